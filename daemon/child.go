@@ -120,11 +120,15 @@ func (w *watched) end(ctx context.Context, pid int) <-chan struct{} {
 	if pid == 0 {
 		return nil
 	}
+	ended := make(chan struct{})
 	p, err := pidfd.Open(pid)
+	if errors.Is(err, os.ErrProcessDone) { // since it answered
+		close(ended)
+		return ended
+	}
 	if err != nil {
 		return nil // the next look finds it gone
 	}
-	ended := make(chan struct{})
 	ctx, w.forget = context.WithCancel(ctx)
 	w.ended = ended
 	go func() {

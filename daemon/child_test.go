@@ -50,6 +50,19 @@ func TestAProcessThatDiedIsStartedAtOnce(t *testing.T) {
 	}
 }
 
+// A process may die between its answer and the beginning of the watch.
+func TestAProcessThatIsGoneAlreadyHasEnded(t *testing.T) {
+	cmd := exec.Command("true")
+	if err := cmd.Run(); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-new(watched).end(t.Context(), cmd.Process.Pid):
+	default:
+		t.Error("its end is not seen")
+	}
+}
+
 // A process that does not answer yet when the agent ends is not left behind, nor is one that takes too long.
 func TestAProcessThatIsBeingStartedEndsWithTheAgent(t *testing.T) {
 	for _, c := range []struct {
