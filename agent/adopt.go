@@ -28,11 +28,10 @@ func (a *Agent) adopt(ctx context.Context) error {
 	var parked []container.Sandbox
 	containers := map[string]container.Status{}
 	for _, status := range found {
-		_, wanted := snap.Replicas.Get(status.ID)
 		switch {
 		case status.Phase == container.Parked && status.Sandbox.Opt == (container.ParkOptions{}):
 			parked = append(parked, status.Sandbox)
-		case !wanted:
+		case !wanted(snap, status.ID):
 			a.log.Info("remove container that belongs to no replica", "id", status.ID)
 			a.pool.discard(status.ID)
 		default:
@@ -57,6 +56,16 @@ func (a *Agent) adopt(ctx context.Context) error {
 		a.log.Warn("remove what replicas left", "err", err)
 	}
 	return nil
+}
+
+// wanted reports whether a container is a replica's, or the hook's of one that is still being prepared.
+func wanted(snap *store.Snapshot, id string) bool {
+	replica := ownerOf(id)
+	if status, ok := snap.Statuses.Get(replica); ok && replica != id && holdfast.Preparing.Before(status.State) {
+		return false
+	}
+	_, ok := snap.Replicas.Get(replica)
+	return ok
 }
 
 // adoptResources takes over what parked sandboxes and containers hold, and frees what nobody does.
@@ -94,26 +103,27 @@ func (a *Agent) adoptReplica(ctx context.Context, snap *store.Snapshot, id strin
 	if !reported {
 		status = &holdfast.Status{ID: id, Node: a.node.ID, State: holdfast.Preparing, Since: a.now()}
 	}
-	switch {
-	case status.State.Ended():
+	if status.State.Ended() {
 		if running {
 			a.pool.discard(id)
 		}
-	case running, holdfast.Preparing.Before(status.State):
-		t, err := a.newTaskFor(snap, replica)
-		if err != nil {
-			a.log.Error("adopt replica", "replica", id, "err", err)
-			return
-		}
-		if t.spec.Static != nil {
-			t.status = *status
-			t.heed(&replica)
-			a.launch(ctx, t, t.runStatic)
-			return
-		}
+		return
+	}
+	t, err := a.newTaskFor(snap, replica)
+	if err != nil {
+		a.log.Error("adopt replica", "replica", id, "err", err)
+		return
+	}
+	t.heed(&replica)
+	switch begun := running || holdfast.Preparing.Before(status.State); {
+	case begun && t.spec.Static != nil:
+		t.status = *status
+		a.launch(ctx, t, t.runStatic)
+	case begun:
 		t.config.StopSignal = found.Labels[labelStopSignal]
-		t.heed(&replica)
 		a.launch(ctx, t, t.adopt(*status, found))
+	case t.adoptHook(containers):
+		a.launch(ctx, t, t.run)
 	}
 }
 
@@ -140,17 +150,6 @@ func (a *Agent) removeLog(replica string) {
 		a.log.Warn("remove log", "replica", replica, "err", err)
 	}
 }
-
-// owner is the replica that a task works for: itself, or for a pre-start hook the one that it prepares.
-func (t *task) owner() string { return ownerOf(t.replica.ID) }
-
-func ownerOf(id string) string {
-	replica, _, _ := strings.Cut(id, hookMark)
-	return replica
-}
-
-// hookMark separates a replica's ID from the number of its pre-start hook; it is in no replica's ID.
-const hookMark = ".pre"
 
 // heartbeatEvery is how often a node shows that it is alive.
 const heartbeatEvery = 30 * time.Second

@@ -245,12 +245,11 @@ func (a *Agent) launch(ctx context.Context, t *task, life func(context.Context))
 	}()
 }
 
-// register makes a container's exit reach t, until the returned function is called.
-func (a *Agent) register(t *task) (unregister func()) {
+// register makes a container's exit reach t, until it is forgotten.
+func (a *Agent) register(t *task) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.tasks[t.replica.ID] = t
-	return func() { a.forget(t.replica.ID) }
 }
 
 func (a *Agent) forget(id string) {

@@ -48,6 +48,7 @@ type task struct {
 	config  v1.Config
 	sandbox container.Sandbox
 	oci     *specs.Spec
+	hooks   preStart
 	exposed string // why the replica has no user namespace of its own though it was not told so
 	started bool   // the container exists, or may
 }
@@ -185,6 +186,9 @@ func (t *task) bringUp(ctx context.Context) error {
 	ctx, cancel := until(ctx, t.stop)
 	defer cancel()
 	tell := func(why string) { t.report(holdfast.Preparing, why) }
+	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).awaitHook}); err != nil { // one that was adopted
+		return err
+	}
 	if err := t.persist(ctx, prepareSteps, prepareSteps, tell); err != nil {
 		return err
 	}
