@@ -23,6 +23,17 @@ func GroupID() (id int, ok bool) {
 	return id, err == nil
 }
 
+// InGroup reports whether this machine's user with the ID is a member of Group.
+func InGroup(uid int) bool {
+	id, ok := GroupID()
+	who, err := user.LookupId(strconv.Itoa(uid))
+	if !ok || err != nil {
+		return false
+	}
+	groups, _ := who.GroupIds()
+	return slices.Contains(groups, strconv.Itoa(id))
+}
+
 // login is what a user who is not let in has to do with Group.
 type login struct {
 	user   string
@@ -32,13 +43,11 @@ type login struct {
 }
 
 func currentLogin() login {
-	l := login{user: "$USER"}
+	l := login{user: "$USER", member: InGroup(os.Getuid())}
 	id, ok := GroupID()
 	l.group = ok
 	if me, err := user.Current(); err == nil {
 		l.user = me.Username
-		groups, _ := me.GroupIds()
-		l.member = ok && slices.Contains(groups, strconv.Itoa(id))
 	}
 	now, _ := os.Getgroups()
 	l.since = ok && (os.Getegid() == id || slices.Contains(now, id))

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -54,6 +55,30 @@ func TestRegistryWaitsForItsPort(t *testing.T) {
 	cancel()
 	if err := <-ended; err != context.Canceled {
 		t.Errorf("it ended with %v", err)
+	}
+}
+
+// Who sends a request and hangs up at once is not taken for root, as which the kernel lists sockets that are closed.
+func TestAClosedSocketIsNobodys(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	conn, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	from, to := conn.LocalAddr().(*net.TCPAddr), l.Addr().(*net.TCPAddr)
+	if uid, err := socketOwner(from, to); err != nil || uid != os.Geteuid() {
+		t.Errorf("an open one is user %d's: %v", uid, err)
+	}
+	if uid, err := socketOwner(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 2), Port: from.Port}, to); err == nil {
+		t.Errorf("one with its port at another address is user %d's", uid)
+	}
+	conn.Close()
+	if uid, err := socketOwner(from, to); err == nil {
+		t.Errorf("a closed one is user %d's", uid)
 	}
 }
 

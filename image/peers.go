@@ -166,7 +166,7 @@ func (src *sources) login(ctx context.Context) (*repository, error) {
 
 // ReadOnly is Handler for other nodes: it serves what the store has and takes nothing.
 func (s *Store) ReadOnly() http.Handler {
-	inner := s.Handler(nil)
+	inner := s.Handler(nil, nil)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			http.Error(w, fmt.Sprintf("%s: other nodes may only read", r.Method), http.StatusMethodNotAllowed)

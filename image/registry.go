@@ -14,16 +14,16 @@ import (
 )
 
 // Handler serves the store over the OCI distribution API (pull, push, list, delete of tags and manifests), for clients
-// such as docker, podman and buildah on this machine and for other nodes. It asks for no credentials: who may reach it
-// is for the caller to decide, and by remove whether an image that a client deletes may go.
+// such as docker, podman and buildah on this machine and for other nodes. It asks for no credentials: the caller decides
+// by admit who is answered (nil: all; ErrForbidden says why not), and by remove whether an image that a client deletes may go.
 //
 // A repository is filed under the address by which the client reached us: what is pushed to localhost:7070/web is the
 // image localhost:7070/web. Names elsewhere can be read, not changed: one that starts with a host, and one with a query
 // ns=<host> as containerd sends it for mirrors, is taken in full: /v2/holdfast.local/arcade/web/… serves holdfast.local/arcade/web.
 //
 // https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md
-func (s *Store) Handler(remove func(ctx context.Context, ref string) error) http.Handler {
-	return &server{store: s, remove: remove, uploads: map[string]*upload{}}
+func (s *Store) Handler(admit func(*http.Request) error, remove func(ctx context.Context, ref string) error) http.Handler {
+	return &server{store: s, admit: admit, remove: remove, uploads: map[string]*upload{}}
 }
 
 // route is what a path of the API names.
@@ -124,6 +124,8 @@ func asAPIError(err error) *apiError {
 		return &apiError{http.StatusInsufficientStorage, "DENIED", err.Error()}
 	case errors.Is(err, holdfast.ErrNotFound):
 		return &apiError{http.StatusNotFound, "MANIFEST_UNKNOWN", err.Error()}
+	case errors.Is(err, holdfast.ErrForbidden):
+		return &apiError{http.StatusForbidden, "DENIED", err.Error()}
 	case errors.Is(err, holdfast.ErrConflict):
 		return &apiError{http.StatusConflict, "DENIED", err.Error()}
 	case errors.Is(err, holdfast.ErrInvalid), errors.Is(err, holdfast.ErrUnsupported):
@@ -162,9 +164,15 @@ func writeError(w http.ResponseWriter, r *http.Request, e *apiError) {
 
 func (g *server) serve(w http.ResponseWriter, r *http.Request, rt route) error {
 	get := r.Method == http.MethodGet || r.Method == http.MethodHead
-	switch {
-	case rt.kind == "base" && get:
+	if rt.kind == "base" && get { // clients that are refused here do not print why
 		return writeReply(w, map[string]string{})
+	}
+	if g.admit != nil {
+		if err := g.admit(r); err != nil {
+			return err
+		}
+	}
+	switch {
 	case rt.kind == "catalog" && get:
 		return g.catalog(w, r)
 	case rt.kind == "tags" && get:

@@ -25,7 +25,7 @@ import (
 // serve serves s and returns the host, by the name that images pushed to it have.
 func serve(t testing.TB, s *Store) string {
 	t.Helper()
-	srv := httptest.NewServer(s.Handler(s.Remove))
+	srv := httptest.NewServer(s.Handler(nil, s.Remove))
 	t.Cleanup(srv.Close)
 	return strings.Replace(strings.TrimPrefix(srv.URL, "http://"), "127.0.0.1", "localhost", 1)
 }
@@ -183,7 +183,7 @@ func TestRegistryListsAndDeletes(t *testing.T) {
 // What a release needs stays, though any program of the machine may ask for its end.
 func TestRegistryDeletesOnlyWhatMayGo(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
-	h := s.Handler(func(_ context.Context, ref string) error {
+	h := s.Handler(nil, func(_ context.Context, ref string) error {
 		return holdfast.Errorf(holdfast.ErrConflict, "%s is needed", ref)
 	})
 	r := httptest.NewRequest("DELETE", "http://localhost:7070/v2/app/manifests/1", nil)
@@ -198,7 +198,7 @@ func TestRegistryDeletesOnlyWhatMayGo(t *testing.T) {
 // TestRegistryProtocol is a script of raw requests: what well-behaved clients never send, and chunked uploads.
 func TestRegistryProtocol(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
-	h := s.Handler(s.Remove)
+	h := s.Handler(nil, s.Remove)
 	data := []byte("some content")
 	digest := digestOf(data)
 	location := ""
@@ -273,7 +273,7 @@ func TestRegistryProtocol(t *testing.T) {
 // TestRegistryUploadSurvivesBrokenConnection resumes an upload whose client broke off in a chunk.
 func TestRegistryUploadSurvivesBrokenConnection(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
-	h := s.Handler(s.Remove)
+	h := s.Handler(nil, s.Remove)
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest("POST", "/v2/app/blobs/uploads/", nil))
 	location := w.Header().Get("Location")

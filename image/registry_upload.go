@@ -19,6 +19,7 @@ import (
 // server is the Handler of a store.
 type server struct {
 	store  *Store
+	admit  func(*http.Request) error
 	remove func(ctx context.Context, ref string) error
 
 	mu      sync.Mutex

@@ -100,7 +100,7 @@ func TestBuildFromAgentsImage(t *testing.T) {
 	if _, err := store.Import(t.Context(), &root, "nobody/published-this:1", nil); err != nil {
 		t.Fatal(err)
 	}
-	srv := httptest.NewServer(store.Handler(store.Remove))
+	srv := httptest.NewServer(store.Handler(nil, store.Remove))
 	defer srv.Close()
 	dir := writeFiles(t, map[string]string{"Dockerfile": "ARG V=2\nFROM nobody/published-this:${V}\nCOPY Dockerfile /\n"})
 	_, img := importInto(t, holdfast.ImageSource{Ref: "holdfast.local/test/onours", Build: &holdfast.BuildSource{

@@ -95,7 +95,7 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	f.registerShared(fl)
 	fl.StringVar(&f.NodeName, "node", "", "name of this node (default: the machine's host name)")
 	fl.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label of this node, for placement; repeat for several")
-	fl.StringVar(&f.Registry, "registry", "", `address of the image registry for docker push and peers; "off" for none (default 127.0.0.1:5050)`)
+	fl.StringVar(&f.Registry, "registry", "", `address of the image registry for docker push; beyond loopback it is open to all; "off" for none (default 127.0.0.1:5050)`)
 	fl.StringVar(&f.Listen, "listen", "", `address for other nodes and remote CLIs; "off" for a node that stays alone (default :7443)`)
 	fl.StringVar(&f.Advertise, "advertise", "", "IP address that other nodes reach this one at (default: the one that this machine sends from)")
 	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a member of the cluster to join; looked at until this node has joined")

@@ -15,7 +15,7 @@ func TestTheGroupUsesTheAgent(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	groups := filepath.Join(n.Dir, "group")
-	if err := os.WriteFile(groups, []byte("root:x:0:\nholdfast:x:54321:\n"), 0o644); err != nil {
+	if err := os.WriteFile(groups, []byte("root:x:0:\nholdfast:x:54321:daemon\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	n.Output("mount", "--bind", groups, "/etc/group")
@@ -38,6 +38,12 @@ func TestTheGroupUsesTheAgent(t *testing.T) {
 		out, _ := cmd.CombinedOutput() // the exit code tells
 		if code := cmd.ProcessState.ExitCode(); code != tc.code || !strings.Contains(string(out), tc.says) {
 			t.Errorf("node ls in group %s: exit %d: %s", tc.group, code, out)
+		}
+	}
+	for user, want := range map[string]string{"root": "200 202 ", "daemon": "200 202 ", "nobody": "403 403 "} {
+		const ask = `curl -so /dev/null -w '%{http_code} ' http://127.0.0.1:5050/v2`
+		if got, _ := n.Command("setpriv", "--reuid", user, "sh", "-c", ask+"/_catalog; "+ask+"/web/blobs/uploads/ -XPOST").CombinedOutput(); string(got) != want {
+			t.Errorf("%s lists images and begins a push: %q, want %q", user, got, want)
 		}
 	}
 	sockets, err := filepath.Glob(filepath.Join(n.RunDir(), "*.sock"))
