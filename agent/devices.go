@@ -1,8 +1,10 @@
 package agent
 
 import (
-	"fmt"
-	"os"
+	"cmp"
+	"errors"
+	"io/fs"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,82 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
 )
-
-// capabilities returns the capabilities that s leaves, in the order of allCapabilities.
-func capabilities(s holdfast.Security) ([]string, error) {
-	if s.Privileged {
-		return slices.Clone(allCapabilities), nil
-	}
-	base := container.DefaultCapabilities
-	switch { // as Docker does: all can be had but some, or none but some
-	case slices.ContainsFunc(s.CapAdd, isAll):
-		base = allCapabilities
-	case slices.ContainsFunc(s.CapDrop, isAll):
-		base = nil
-	}
-	set := map[string]bool{}
-	for _, c := range base {
-		set[c] = true
-	}
-	if err := change(set, s.CapDrop, false); err != nil {
-		return nil, fmt.Errorf("cap_drop: %w", err)
-	}
-	if err := change(set, s.CapAdd, true); err != nil {
-		return nil, fmt.Errorf("cap_add: %w", err)
-	}
-	kept := []string{}
-	for _, c := range allCapabilities {
-		if set[c] {
-			kept = append(kept, c)
-		}
-	}
-	return kept, nil
-}
-
-func isAll(name string) bool { return strings.EqualFold(name, "ALL") }
-
-func change(set map[string]bool, names []string, keep bool) error {
-	for _, name := range names {
-		if isAll(name) {
-			continue
-		}
-		name = strings.ToUpper(name)
-		if !strings.HasPrefix(name, "CAP_") {
-			name = "CAP_" + name
-		}
-		if !slices.Contains(allCapabilities, name) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "unknown capability %s; see capabilities(7)", name)
-		}
-		set[name] = keep
-	}
-	return nil
-}
-
-// allCapabilities in the order of capabilities(7)'s numbers.
-var allCapabilities = []string{
-	"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_SETGID",
-	"CAP_SETUID", "CAP_SETPCAP", "CAP_LINUX_IMMUTABLE", "CAP_NET_BIND_SERVICE", "CAP_NET_BROADCAST", "CAP_NET_ADMIN",
-	"CAP_NET_RAW", "CAP_IPC_LOCK", "CAP_IPC_OWNER", "CAP_SYS_MODULE", "CAP_SYS_RAWIO", "CAP_SYS_CHROOT",
-	"CAP_SYS_PTRACE", "CAP_SYS_PACCT", "CAP_SYS_ADMIN", "CAP_SYS_BOOT", "CAP_SYS_NICE", "CAP_SYS_RESOURCE",
-	"CAP_SYS_TIME", "CAP_SYS_TTY_CONFIG", "CAP_MKNOD", "CAP_LEASE", "CAP_AUDIT_WRITE", "CAP_AUDIT_CONTROL",
-	"CAP_SETFCAP", "CAP_MAC_OVERRIDE", "CAP_MAC_ADMIN", "CAP_SYSLOG", "CAP_WAKE_ALARM", "CAP_BLOCK_SUSPEND",
-	"CAP_AUDIT_READ", "CAP_PERFMON", "CAP_BPF", "CAP_CHECKPOINT_RESTORE",
-}
-
-// nodeCapability returns one of caps that the kernel looks for in the node's own user namespace alone, or "". Containers have CAP_MKNOD by
-// default: so it does not count.
-func nodeCapability(caps []string) string {
-	for _, c := range caps {
-		switch c {
-		case "CAP_LINUX_IMMUTABLE", "CAP_IPC_LOCK", "CAP_SYS_MODULE", "CAP_SYS_RAWIO", "CAP_SYS_PACCT", "CAP_SYS_NICE", "CAP_SYS_RESOURCE",
-			"CAP_SYS_TIME", "CAP_SYS_TTY_CONFIG", "CAP_LEASE", "CAP_SYSLOG", "CAP_WAKE_ALARM", "CAP_BLOCK_SUSPEND", "CAP_PERFMON", "CAP_BPF":
-			return c
-		}
-	}
-	return ""
-}
 
 // defaultDeviceRules lets a container use the devices that every container has: null, zero, full, random, urandom,
 // tty, console, ptmx and pts; and make, but not use, any other node.
@@ -95,11 +22,8 @@ var defaultDeviceRules = []string{
 	"c 5:2 rwm", "c 136:* rwm",
 }
 
+// addDevices gives the container the devices that s names, and to a privileged one all that the node has now.
 func addDevices(oci *specs.Spec, s holdfast.Security) error {
-	if s.Privileged {
-		oci.Linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: true, Access: "rwm"}}
-		return nil
-	}
 	rules := []specs.LinuxDeviceCgroup{{Allow: false, Access: "rwm"}}
 	for _, text := range slices.Concat(defaultDeviceRules, s.DeviceCgroupRule) {
 		rule, err := deviceRule(text)
@@ -108,45 +32,60 @@ func addDevices(oci *specs.Spec, s holdfast.Security) error {
 		}
 		rules = append(rules, rule)
 	}
-	for _, wanted := range s.Devices {
-		devices, err := expandDevice(wanted)
+	wanted := s.Devices
+	if s.Privileged {
+		wanted = append(slices.Clip(wanted), holdfast.Device{Source: "/dev", Target: "/dev"})
+	}
+	taken := map[string]bool{"/dev/ptmx": true, "/dev/console": true} // of the container's own terminals
+	for _, w := range wanted {
+		found, err := nodeDevices(w)
 		if err != nil {
-			return err
+			return holdfast.Errorf(holdfast.ErrInvalid, "device %s: %w", w.Source, err)
 		}
-		for _, d := range devices {
-			device, rule, err := hostDevice(d)
-			if err != nil {
-				return err
+		for _, d := range found {
+			if taken[d.Path] {
+				continue
 			}
-			oci.Linux.Devices = append(oci.Linux.Devices, device)
-			rules = append(rules, rule)
+			taken[d.Path] = true
+			oci.Linux.Devices = append(oci.Linux.Devices, d)
+			rules = append(rules, specs.LinuxDeviceCgroup{Allow: true, Type: d.Type, Major: &d.Major, Minor: &d.Minor, Access: cmp.Or(w.Permissions, "rwm")})
 		}
+	}
+	if s.Privileged {
+		rules = []specs.LinuxDeviceCgroup{{Allow: true, Access: "rwm"}}
 	}
 	oci.Linux.Resources.Devices = rules
 	return nil
 }
 
-func hostDevice(d holdfast.Device) (specs.LinuxDevice, specs.LinuxDeviceCgroup, error) {
-	var st unix.Stat_t
-	if err := unix.Stat(d.Source, &st); err != nil {
-		return specs.LinuxDevice{}, specs.LinuxDeviceCgroup{}, holdfast.Errorf(holdfast.ErrInvalid, "device %s: %w", d.Source, err)
+// nodeDevices returns the device that d names, or all below it when that is a directory, with the owners and modes that they have on the node.
+func nodeDevices(d holdfast.Device) (found []specs.LinuxDevice, err error) {
+	source, err := filepath.EvalSymlinks(d.Source) // as those of /dev/serial/by-id
+	if err != nil {
+		return nil, err
 	}
-	kind := ""
-	switch st.Mode & unix.S_IFMT {
-	case unix.S_IFCHR:
-		kind = "c"
-	case unix.S_IFBLK:
-		kind = "b"
-	default:
-		return specs.LinuxDevice{}, specs.LinuxDeviceCgroup{}, holdfast.Errorf(holdfast.ErrInvalid, "device %s: not a device", d.Source)
-	}
-	major, minor := int64(unix.Major(st.Rdev)), int64(unix.Minor(st.Rdev))
-	access := d.Permissions
-	if access == "" {
-		access = "rwm"
-	}
-	device := specs.LinuxDevice{Path: d.Target, Type: kind, Major: major, Minor: minor}
-	return device, specs.LinuxDeviceCgroup{Allow: true, Type: kind, Major: &major, Minor: &minor, Access: access}, nil
+	err = filepath.WalkDir(source, func(path string, e fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		switch {
+		case err != nil || unix.Lstat(path, &st) != nil: // unplugged just now
+		case e.IsDir() && (path == "/dev/pts" || path == "/dev/shm" || path == "/dev/mqueue"): // each container has its own
+			return fs.SkipDir
+		case e.Type()&fs.ModeDevice != 0:
+			kind := "b"
+			if e.Type()&fs.ModeCharDevice != 0 {
+				kind = "c"
+			}
+			found = append(found, specs.LinuxDevice{
+				Path: filepath.Join(d.Target, strings.TrimPrefix(path, source)), Type: kind,
+				Major: int64(unix.Major(st.Rdev)), Minor: int64(unix.Minor(st.Rdev)),
+				FileMode: new(fs.FileMode(st.Mode).Perm()), UID: &st.Uid, GID: &st.Gid,
+			})
+		case path == source && !e.IsDir():
+			return errors.New("not a device")
+		}
+		return nil
+	})
+	return found, err
 }
 
 func deviceNumber(path string) (major, minor int64, err error) {
@@ -185,27 +124,4 @@ func deviceRule(text string) (specs.LinuxDeviceCgroup, error) {
 		*part.to = &n
 	}
 	return rule, nil
-}
-
-// expandDevice returns d itself, or the devices in it when it names a directory.
-func expandDevice(d holdfast.Device) ([]holdfast.Device, error) {
-	info, err := os.Stat(d.Source)
-	if err != nil {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "device %s: %w", d.Source, err)
-	}
-	if !info.IsDir() {
-		return []holdfast.Device{d}, nil
-	}
-	entries, err := os.ReadDir(d.Source)
-	if err != nil {
-		return nil, fmt.Errorf("read device directory: %w", err)
-	}
-	var all []holdfast.Device
-	for _, e := range entries {
-		if e.Type()&os.ModeDevice == 0 {
-			continue
-		}
-		all = append(all, holdfast.Device{Source: d.Source + "/" + e.Name(), Target: d.Target + "/" + e.Name(), Permissions: d.Permissions})
-	}
-	return all, nil
 }

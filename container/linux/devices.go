@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
+	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -28,12 +30,15 @@ var defaultLinks = [][2]string{
 	{"ptmx", "pts/ptmx"},
 }
 
-// populateDev makes the devices and links of /dev, unless the node's own is mounted there.
+// populateDev makes the devices and links of /dev, but none where something of the node's is mounted: that is not ours to replace.
 func populateDev(root rooted, mounts []*readyMount, extra []specs.LinuxDevice) error {
-	for _, m := range mounts {
-		if path.Clean(m.spec.Destination) == "/dev" && m.opt.bind {
-			return nil
-		}
+	bound := func(name string) bool {
+		return slices.ContainsFunc(mounts, func(m *readyMount) bool {
+			return m.opt.bind && strings.HasPrefix(path.Clean(name)+"/", path.Clean(m.spec.Destination)+"/")
+		})
+	}
+	if bound("/dev") {
+		return nil
 	}
 	dev, err := root.mkdirAll("/dev")
 	if err != nil {
@@ -41,6 +46,9 @@ func populateDev(root rooted, mounts []*readyMount, extra []specs.LinuxDevice) e
 	}
 	defer unix.Close(dev)
 	for _, d := range defaultDevices {
+		if bound("/dev/" + d.name) {
+			continue
+		}
 		err := makeNode(dev, d.name, unix.S_IFCHR|0o666, d.major, d.minor, root.owner, root.owner)
 		if err != nil {
 			return fmt.Errorf("make device /dev/%s: %w", d.name, err)
@@ -52,6 +60,9 @@ func populateDev(root rooted, mounts []*readyMount, extra []specs.LinuxDevice) e
 		}
 	}
 	for _, d := range extra {
+		if bound(d.Path) {
+			continue
+		}
 		if err := makeDevice(root, d); err != nil {
 			return fmt.Errorf("make device %s: %w", d.Path, err)
 		}

@@ -28,7 +28,7 @@ func parseLimits(oci *specs.Spec) (*limits, error) {
 	if in == nil {
 		in = &specs.LinuxResources{}
 	}
-	if err := l.takeDevices(in.Devices, oci.Linux.Devices); err != nil {
+	if err := l.takeDevices(in.Devices); err != nil {
 		return nil, err
 	}
 	if in.Network != nil || len(in.Rdma) > 0 {
@@ -130,8 +130,8 @@ func takeBlockIO(out *cgroups.Resources, in *specs.LinuxBlockIO) {
 	}
 }
 
-// takeDevices makes the device rules: nothing but the defaults, the rules in order, and the devices that are made.
-func (l *limits) takeDevices(rules []specs.LinuxDeviceCgroup, made []specs.LinuxDevice) error {
+// takeDevices makes the device rules: nothing but the defaults and the rules, in order. That a device is made permits nothing.
+func (l *limits) takeDevices(rules []specs.LinuxDeviceCgroup) error {
 	list := denyAll()
 	for _, r := range rules {
 		kind := devices.WildcardDevice
@@ -153,12 +153,6 @@ func (l *limits) takeDevices(rules []specs.LinuxDeviceCgroup, made []specs.Linux
 		}
 		l.devices = l.devices || r.Allow
 		list = append(list, rule)
-	}
-	for _, d := range made {
-		if kind := devices.Type(d.Type[0]); kind.CanCgroup() {
-			l.devices = true
-			list = append(list, &devices.Rule{Type: kind, Major: d.Major, Minor: d.Minor, Permissions: "rwm", Allow: true})
-		}
 	}
 	l.resources.Devices = append(list, allowedDevices()...)
 	l.resources.SkipDevices = !l.devices
