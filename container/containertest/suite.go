@@ -100,9 +100,20 @@ func NewImage(t testing.TB) Image {
 	must(t, os.WriteFile(filepath.Join(dir, "etc/bad"), []byte("no program\n"), 0o755))
 	must(t, os.WriteFile(filepath.Join(dir, "data/mine"), []byte("app's"), 0o600))
 	must(t, os.Chown(filepath.Join(dir, "data/mine"), 1000, 1001))
-	Build(t, filepath.Join(dir, "bin/prog"), "github.com/holdfast/holdfast/container/containertest/testdata/prog")
+	if built := os.Getenv(ProgramEnv); built != "" {
+		must(t, exec.Command("cp", built, filepath.Join(dir, "bin/prog")).Run())
+	} else {
+		Build(t, filepath.Join(dir, "bin/prog"), Program)
+	}
 	return Image{Dir: dir}
 }
+
+const (
+	// Program is the package of what the suite runs in containers.
+	Program = "github.com/holdfast/holdfast/container/containertest/testdata/prog"
+	// ProgramEnv names a build of Program, for machines without Go.
+	ProgramEnv = "HOLDFAST_TEST_PROGRAM"
+)
 
 // Build builds a static Go program of this module.
 func Build(t testing.TB, file, pkg string) {

@@ -3,7 +3,9 @@
 package supervisor
 
 import (
+	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -12,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -104,6 +107,50 @@ func (w *world) statuses() map[string]container.Status {
 		byID[s.ID] = s
 	}
 	return byID
+}
+
+var kills = flag.Int("kills", 10, "at how many moments of a start TestKilledDuringAStart kills; `make test-machines` does at 100")
+
+// Whenever in a start the supervisor is killed, the next one starts, what is left can be removed, and the image is whole.
+func TestKilledDuringAStart(t *testing.T) {
+	w := newWorld(t)
+	files := func() []string {
+		found, _ := filepath.Glob(filepath.Join(w.image.Dir, "*", "*"))
+		return found
+	}
+	whole, cut := files(), 0
+	for i := range *kills {
+		var began time.Time
+		w.start("sound", func(*container.Spec) { began = time.Now() }, "exit", "6")
+		moment := time.Since(began) * time.Duration(i) / time.Duration(*kills)
+		if code := w.exited("sound").ExitCode; code != 6 {
+			t.Fatalf("after %d kills a container ends with %d", i, code)
+		}
+		spec, pid, client := w.park("victim", "tick"), w.pid(), w.c
+		ctx, cancel := context.WithCancel(t.Context())
+		started := make(chan error, 1)
+		go func() {
+			_, err := client.Start(ctx, spec)
+			started <- err
+		}()
+		<-time.After(moment) // any is right
+		w.end(pid, unix.SIGKILL)
+		cancel()
+		if <-started != nil {
+			cut++
+		}
+		client.Close()
+		w.up()
+		for id := range w.statuses() {
+			if err := w.c.Remove(t.Context(), id); err != nil {
+				t.Fatalf("killed after %s: %v", moment, err)
+			}
+		}
+		if now := files(); !slices.Equal(now, whole) {
+			t.Fatalf("killed after %s: the image has %q, and had %q", moment, now, whole)
+		}
+	}
+	t.Logf("%d of %d kills came before the start was answered", cut, *kills)
 }
 
 // TestKilled: containers outlive a supervisor that was killed, and the next one knows all about them.

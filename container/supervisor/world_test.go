@@ -113,16 +113,22 @@ func (w *world) end(pid int, sig syscall.Signal) {
 	}
 }
 
-func (w *world) start(id string, change func(*container.Spec), args ...string) container.Status {
+// park returns a container that only waits for its start.
+func (w *world) park(id string, args ...string) container.Spec {
 	w.Helper()
 	sandbox, err := w.c.Park(w.Context(), container.ParkOptions{})
 	if err != nil {
 		w.Fatal(err)
 	}
-	spec := container.Spec{
+	return container.Spec{
 		ID: id, Sandbox: sandbox.ID, OCI: w.image.Config(w, args...), Rootfs: container.Rootfs{Dirs: []string{w.image.Dir}},
 		Log: container.Log{Path: w.logPath(id)},
 	}
+}
+
+func (w *world) start(id string, change func(*container.Spec), args ...string) container.Status {
+	w.Helper()
+	spec := w.park(id, args...)
 	if change != nil {
 		change(&spec)
 	}

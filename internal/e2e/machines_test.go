@@ -6,12 +6,14 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/container/containertest"
 	"github.com/holdfast/holdfast/image/build"
 	"github.com/holdfast/holdfast/internal/netlab"
 )
@@ -47,6 +49,7 @@ func TestStockMachines(t *testing.T) {
 				{"firewalls", stock.firewalls},
 				{"reboot", stock.reboot},
 				{"purge", stock.purge},
+				{"supervisor", stock.supervisor},
 			} {
 				ok := t.Run(step.name, func(t *testing.T) {
 					node, machine := *m.Node, *m
@@ -238,6 +241,18 @@ func (s stock) reboot() {
 		}
 	})
 	s.as("root", "systemctl --failed --no-legend", 0, "")
+}
+
+// supervisor is killed a hundred times while it starts a container, which each kernel has its own way to do.
+func (s stock) supervisor() {
+	tests, program := filepath.Join(s.dir, "tests"), filepath.Join(s.dir, "program")
+	if out, err := exec.Command("go", "test", "-c", "-o", tests, "../../container/supervisor").CombinedOutput(); err != nil {
+		s.t.Fatalf("%v: %s", err, out)
+	}
+	containertest.Build(s.t, program, containertest.Program)
+	s.copyTo("/srv/tests", tests)
+	s.copyTo("/srv/program", program)
+	s.t.Log(s.Output("env", "TMPDIR=/srv", containertest.ProgramEnv+"=/srv/program", "/srv/tests", "-test.v", "-test.run=TestKilledDuringAStart", "-kills=100"))
 }
 
 // purge leaves nothing but the program.
