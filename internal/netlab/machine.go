@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"golang.org/x/net/proxy"
 )
 
@@ -41,12 +43,11 @@ func BootMachine(t TB, suite string) *Machine {
 	web := freePort(t)
 	m.Web = "http://127.0.0.1:" + web
 	m.machine = m
-	if kvm, err := os.OpenFile("/dev/kvm", os.O_RDWR, 0); err == nil {
-		kvm.Close()
-	} else {
-		m.Slow = emulated
+	accelerator := "kvm"
+	if !hasKVM() {
+		accelerator, m.Slow = "tcg,thread=multi", emulated
 	}
-	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", "kvm", "-accel", "tcg,thread=multi", "-cpu", "max,la57=off", "-smp", "2", "-m", "2560",
+	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", "2", "-m", "2560",
 		"-kernel", m.file("kernel"), "-initrd", m.file("initrd"), "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0",
 		"-drive", "file="+m.file("disk")+",format=raw,if=virtio,snapshot=on,cache=unsafe", "-device", "virtio-rng-pci", // what it writes is thrown away
 		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80",
@@ -68,6 +69,12 @@ func BootMachine(t TB, suite string) *Machine {
 	})
 	m.connect()
 	return m
+}
+
+// hasKVM reports whether guests run on the processor itself. In a virtual machine /dev/kvm may be there and boot nothing.
+func hasKVM() bool {
+	cpus, _ := os.ReadFile("/proc/cpuinfo")
+	return !bytes.Contains(cpus, []byte(" hypervisor")) && unix.Access("/dev/kvm", unix.W_OK) == nil
 }
 
 func (m *Machine) file(name string) string { return filepath.Join(m.dir, name) }
