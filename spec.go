@@ -23,7 +23,7 @@ const (
 
 // Spec is one service of an app, fully resolved: everything that a node needs to run it, and nothing that depends on a
 // node. A Release keeps a Spec unchanged for ever. The zero value of each field means "not asked for"; defaults are
-// filled in when the Compose file is loaded, so that `holdfast config` shows them.
+// filled in when the Compose file is loaded, so that `holdfast config --explain` shows them.
 type Spec struct {
 	Name       string `json:"name"`
 	Kind       Kind   `json:"kind"`

@@ -63,7 +63,7 @@ type Default struct {
 // Defaults are all values that Load fills in, in the order of the documentation.
 var Defaults = []Default{
 	{"volumes.*.x-holdfast.snapshots.keep, copies", fmt.Sprint(defaultKeep) + ", 0", ""},
-	{"x-holdfast.kind", "inferred", "the reason is shown by `holdfast config`"},
+	{"x-holdfast.kind", "inferred", "the reason is shown by `holdfast config --explain`"},
 	{"deploy.mode", "replicated", ""},
 	{"deploy.replicas, scale", "1", ""},
 	{"x-holdfast.sessions.mode, env, durability", "shared, " + defaultSessionEnv + ", fsync", ""},

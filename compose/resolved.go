@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// resolved is what `holdfast config` shows: the whole app as it will be asked for, without any content of secrets and
+// resolved is what `holdfast config --explain` shows: the whole app as it will be asked for, without any content of secrets and
 // configs.
 type resolved struct {
 	Name     string                      `json:"name"`

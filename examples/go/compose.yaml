@@ -1,7 +1,7 @@
 # An image from a Go package, with no Dockerfile and no registry: built without cgo, one binary, nothing else.
 #
 #   holdfast up -f examples/go/compose.yaml
-#   holdfast config -f examples/go/compose.yaml      # see source
+#   holdfast config --explain -f examples/go/compose.yaml      # see source
 # yaml-language-server: $schema=../../compose/x-holdfast.schema.json
 name: go
 services:

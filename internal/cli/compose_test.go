@@ -108,8 +108,9 @@ func TestUpNoDeps(t *testing.T) {
 	r.ok("up")
 	r.project.Deployment.Services[0].Hostname = "changed"
 	r.project.Deployment.Services[1].Hostname = "changed"
-	if out := r.ok("up", "-d", "--no-deps", "web"); !strings.Contains(out, "service web") || strings.Contains(out, "service api") {
-		t.Errorf("up --no-deps web changed\n%s", out)
+	r.ok("up", "-d", "--no-deps", "web")
+	if out := r.ok("plan"); strings.Contains(out, "service web") || !strings.Contains(out, "service api") {
+		t.Errorf("up --no-deps web left to do\n%s", out)
 	}
 }
 
@@ -146,7 +147,7 @@ func TestCreate(t *testing.T) {
 		t.Errorf("after start there are %q", out)
 	}
 	r.project = arcade("nginx:1.28")
-	if out := r.ok("up", "-d", "--no-recreate"); strings.Contains(out, "release") {
+	if out := r.ok("plan", "--no-recreate"); strings.Contains(out, "release") {
 		t.Errorf("up --no-recreate changed\n%s", out)
 	}
 }

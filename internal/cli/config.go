@@ -16,7 +16,7 @@ import (
 
 // configFlags say what config prints.
 type configFlags struct {
-	services, images, networks, volumes, profiles, variables, environment, quiet bool
+	services, images, networks, volumes, profiles, variables, environment, explain, quiet bool
 
 	hash, output, format string
 }
@@ -25,11 +25,12 @@ func (a *app) configCommand() *cobra.Command {
 	var f configFlags
 	cmd := &cobra.Command{
 		Use:   "config [SERVICE...]",
-		Short: "Print the app as it was understood: all defaults, and the kind of each service and why",
-		Long: "Loads the Compose files as up does, and prints the result. Needs no agent.\n" +
-			"The contents of secrets and configs are left out.",
+		Short: "Print the app as one Compose file, or as it was understood",
+		Long: "Loads the Compose files as up does, and prints them merged, with the values of variables and env files: a file that can\n" +
+			"be loaded again. The contents of secrets are left out. Needs no agent.",
 		Example: "  holdfast config -q && echo the file is all right\n" +
-			"  holdfast config --format yaml -o merged.yaml        one Compose file, without variables",
+			"  holdfast config -o merged.yaml        one Compose file, without variables\n" +
+			"  holdfast config --explain             what will run",
 		Args: args(0, -1),
 		RunE: func(cmd *cobra.Command, services []string) error { return a.config(cmd.Context(), f, services) },
 	}
@@ -42,17 +43,18 @@ func (a *app) configCommand() *cobra.Command {
 	fl.BoolVar(&f.variables, "variables", false, "print the variables that the files use, and their defaults")
 	fl.BoolVar(&f.environment, "environment", false, "print what variables are looked up in")
 	fl.StringVar(&f.hash, "hash", "", "print digests of SERVICE,SERVICE, or of all for '*': they change with what would run")
-	fl.StringVar(&f.format, "format", "", "print the merged files in Compose's own form, with all values: yaml or json")
+	fl.BoolVar(&f.explain, "explain", false, "print what Holdfast makes of it: all defaults, and the kind of each service and why")
+	fl.StringVar(&f.format, "format", "yaml", "yaml or json")
 	fl.StringVarP(&f.output, "output", "o", "", "write to this file")
 	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print nothing: only say what is wrong")
 	return cmd
 }
 
 func (a *app) config(ctx context.Context, f configFlags, services []string) error {
-	if f.format != "" && oneOf(f.format, "yaml", "json") != nil {
+	if oneOf(f.format, "yaml", "json") != nil {
 		return usage("--format %s: want yaml or json", f.format)
 	}
-	p, err := a.loadProject(ctx, services) // what is printed has the notes
+	p, err := a.loadProject(ctx, services)
 	if err != nil || f.quiet {
 		return err
 	}
@@ -70,6 +72,7 @@ func (a *app) config(ctx context.Context, f configFlags, services []string) erro
 // configText is what is asked for of p: lines of one kind, or all of it.
 func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte, error) {
 	var lines []string
+	asJSON := a.json || f.format == "json"
 	switch d := &p.Deployment; {
 	case f.networks:
 		lines = sortedKeys(d.Networks)
@@ -103,12 +106,13 @@ func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte
 				lines = append(lines, s.Image)
 			}
 		}
-	case f.format != "":
-		return p.Model(f.format == "json")
-	case a.json:
+	case f.explain && asJSON:
 		return p.JSON()
+	case f.explain:
+		return p.Text() // which has the notes
 	default:
-		return p.Text()
+		a.notes(p)
+		return p.Model(asJSON)
 	}
 	if len(lines) == 0 {
 		return nil, nil

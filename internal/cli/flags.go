@@ -61,17 +61,25 @@ func (g *grace) of(call func(ctx context.Context, app, service string, grace *ho
 type waiting struct {
 	detach, wait bool
 	most         span
+	starts       bool // with detach it still waits until replicas have started
 }
 
 func (w *waiting) register(cmd *cobra.Command) {
 	fl := cmd.Flags()
-	fl.BoolVarP(&w.detach, "detach", "d", false, "return when the change is accepted, without waiting")
+	when := "return when the change is accepted, without waiting"
+	if w.starts {
+		when = "return when all replicas have started, without waiting for the last to be healthy"
+	}
+	fl.BoolVarP(&w.detach, "detach", "d", false, when)
 	fl.BoolVar(&w.wait, "wait", false, "wait all the same, with --detach")
 	fl.Var(&w.most, "wait-timeout", "give up waiting after this long (default: wait for an outcome)")
 }
 
+// detached reports whether no outcome is waited for.
+func (w *waiting) detached() bool { return w.detach && !w.wait }
+
 // not reports whether there is nothing to wait for.
-func (w *waiting) not() bool { return w.detach && !w.wait }
+func (w *waiting) not() bool { return w.detached() && !w.starts }
 
 // within returns ctx with the end that the user gave it.
 func (w *waiting) within(ctx context.Context) (context.Context, context.CancelFunc) {

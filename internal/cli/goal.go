@@ -15,6 +15,8 @@ type goal struct {
 	releases map[string]int  // by service: the release to be rolled out
 	scaled   map[string]bool // services that are to have another number of replicas
 	// Others did not change, and are waited for only while nothing is wrong with them.
+
+	started bool // it is enough that replicas have started
 }
 
 // newGoal compares an app before and after a change. before may be the zero view.
@@ -62,6 +64,8 @@ func (g goal) judge(s *api.ServiceView) (verdict, string) {
 		return reached, "serves as a canary: holdfast promote or rollback " + s.Name + " ends that"
 	case s.Backoff.Lost && (changed || g.scaled[s.Name]):
 		return failed, s.Backoff.Reason
+	case g.started && hasStarted(s):
+		return reached, ""
 	case changed:
 		return judgeRollout(s, target)
 	case s.Ready+s.Finished < s.Want && !troubled(s):
@@ -72,6 +76,25 @@ func (g goal) judge(s *api.ServiceView) (verdict, string) {
 		return reached, s.Backoff.Reason
 	}
 	return reached, ""
+}
+
+// hasStarted reports whether the service has all replicas of its release started and no others, and nothing has gone wrong with them: the
+// next command of a script finds what it expects.
+func hasStarted(s *api.ServiceView) bool {
+	if troubled(s) || s.Rollout.Phase == holdfast.RollingBack || s.Rollout.Phase == holdfast.RolledBack {
+		return false
+	}
+	started := s.Finished
+	for _, r := range s.Replicas {
+		switch state := r.Status.State; {
+		case state.Ended():
+		case r.Release != s.Release || r.Desired != holdfast.Run || state.Before(holdfast.Starting):
+			return false
+		default:
+			started++
+		}
+	}
+	return started == s.Want
 }
 
 // surplus reports whether r is stopping and no other release takes its place.

@@ -34,7 +34,7 @@ type upFlags struct {
 }
 
 func (a *app) upCommand() *cobra.Command {
-	var f upFlags
+	f := upFlags{waiting: waiting{starts: true}}
 	cmd := &cobra.Command{
 		Use:   "up [SERVICE...]",
 		Short: "Make the app what the Compose file says, and wait until it is",
@@ -43,7 +43,7 @@ func (a *app) upCommand() *cobra.Command {
 			"Waits until every service is as wanted, showing progress; exit code 6 when a rollout failed.\n\n" +
 			"When no agent answers, one is started in the background on this machine.",
 		Example: "  holdfast up                                    the compose.yaml here\n" +
-			"  holdfast up -f base.yaml -f prod.yaml -d       two files merged; do not wait\n" +
+			"  holdfast up -f base.yaml -f prod.yaml -d       two files merged; wait for the start alone\n" +
 			"  holdfast up --dry-run                          only say what would change, and why\n" +
 			"  holdfast up --scale web=4 web                  one service and what it depends on, with 4 replicas\n" +
 			"  holdfast up --no-deps --build web              one service alone, built anew",
@@ -115,7 +115,7 @@ func (a *app) up(ctx context.Context, f upFlags, services []string) error {
 		return err
 	case f.dryRun:
 		return a.printChanges(ctx, changes, "Nothing would change.")
-	case f.not() || f.noStart:
+	case f.noStart, f.detached() && len(changes.Changes) == 0:
 		return a.printChanges(ctx, changes, "Nothing to change.")
 	}
 	return a.summary(ctx, p.Name)
@@ -275,6 +275,7 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 		}
 		if first {
 			g, first = newGoal(before, v), false
+			g.started = w.detached()
 		}
 		screen.update(func(b *board) { b.view, b.goal = &v, g })
 		if done, failures := g.result(v); done {

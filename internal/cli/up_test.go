@@ -127,8 +127,8 @@ func TestUpTimeout(t *testing.T) {
 	if got.code != exitRollout || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
-	if got := r.run("up", "--detach"); got.code != 0 {
-		t.Errorf("detached: exit code %d\n%s", got.code, got.errout)
+	if got := r.run("up", "--detach", "--wait-timeout", "100ms"); got.code != exitRollout {
+		t.Errorf("detached, though nothing has started: exit code %d\n%s", got.code, got.errout)
 	}
 }
 

@@ -20,7 +20,7 @@ func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	if len(services) > 0 && !slices.Contains(services, service) {
 		services = append(services, service)
 	}
-	f.detach, f.wait = true, false
+	f.detach, f.wait, f.starts = true, false, false
 	p, before, changes, err := a.deploy(ctx, f, services)
 	if err != nil {
 		return err

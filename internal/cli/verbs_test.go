@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -218,9 +219,11 @@ func TestConfig(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
 	r.project.Text = func() ([]byte, error) { return []byte("name: arcade\n"), nil }
+	r.project.Model = func(asJSON bool) ([]byte, error) { return fmt.Append(nil, "JSON: ", asJSON), nil }
 	r.project.JSON = func() ([]byte, error) { return []byte("{}\n"), nil }
 	for args, want := range map[string]string{
-		"config": "name: arcade\n", "config --json": "{}\n", "config --services": "api\nweb\n",
+		"config": "JSON: false", "config --format json": "JSON: true", "config --json": "JSON: true",
+		"config --explain": "name: arcade\n", "config --explain --json": "{}\n", "config --services": "api\nweb\n",
 		"config --images": "holdfast.local/arcade/api\nnginx:1.27\n",
 	} {
 		if out := r.ok(strings.Fields(args)...); out != want {

@@ -14,9 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"golang.org/x/net/proxy"
+	"golang.org/x/sys/unix"
 )
 
 // Machine is a stock Debian in QEMU, with its own kernel, systemd, AppArmor and firewalls, as a node that runs no agent yet. What asks
