@@ -49,7 +49,7 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 		return -1, err
 	}
 	defer unix.Close(parent)
-	err = unix.Mkdirat(parent, name, 0o755)
+	err = r.create(func() error { return unix.Mkdirat(parent, name, 0o755) })
 	if err == unix.EEXIST { // a symbolic link to nowhere, or another was faster
 		to, lerr := readlinkAt(parent, name)
 		if lerr != nil {
@@ -69,6 +69,26 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 	return unix.Openat(parent, name, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
+// create calls do, which makes a file. In a volume, whose ids are mapped, the node's root is nobody and can own none: there the
+// container's root makes it.
+func (r rooted) create(do func() error) error {
+	if err := do(); err != unix.EOVERFLOW {
+		return err
+	}
+	done := make(chan error)
+	go onSpareThread(func() {
+		const keepCapabilities = 1 << 2 // SECBIT_NO_SETUID_FIXUP
+		err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Prctl(unix.PR_SET_SECUREBITS, keepCapabilities, 0, 0, 0),
+			unix.Setfsgid(r.owner), unix.Setfsuid(r.owner))
+		if err == nil {
+			unix.Umask(0)
+			err = do()
+		}
+		done <- err
+	})
+	return <-done
+}
+
 // mkfile opens the file p by O_PATH; an empty one is made where it is not there.
 func (r rooted) mkfile(p string) (int, error) {
 	fd, err := r.open(p, unix.O_PATH)
@@ -81,7 +101,13 @@ func (r rooted) mkfile(p string) (int, error) {
 		return -1, err
 	}
 	defer unix.Close(parent)
-	fd, err = unix.Openat(parent, name, unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_RDONLY, 0o644)
+	err = r.create(func() (err error) {
+		fd, err = unix.Openat(parent, name, unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_RDONLY, 0o644)
+		return err
+	})
+	if err == unix.EEXIST { // another replica was faster
+		return r.open(p, unix.O_PATH)
+	}
 	if err != nil {
 		return -1, err
 	}

@@ -318,7 +318,7 @@ func specError(err error) error {
 		return err
 	}
 	switch errno {
-	case unix.ENOENT, unix.ENOTDIR, unix.EACCES, unix.ENOEXEC, unix.E2BIG, unix.ELOOP, unix.EISDIR, unix.ENAMETOOLONG, unix.EINVAL:
+	case unix.ENOENT, unix.ENOTDIR, unix.EACCES, unix.ENOEXEC, unix.E2BIG, unix.ELOOP, unix.EISDIR, unix.ENAMETOOLONG, unix.EINVAL, unix.EROFS:
 		return holdfast.Errorf(holdfast.ErrInvalid, "%w", err)
 	}
 	return err

@@ -52,15 +52,15 @@ func (v *visitors) visit(namespace int, do func() error) error {
 		select {
 		case v.jobs <- job:
 		case <-v.free:
-			go v.work(job)
+			go onSpareThread(func() { v.work(job) })
 		}
 	}
 	return <-done
 }
 
-// work never unlocks its thread, so that the runtime ends the thread with it. It leaves the process's first thread
+// onSpareThread, as a goroutine, runs do on a thread that it never unlocks, so that the runtime ends the thread with it. It leaves the process's first thread
 // alone, which would not end, and for which /proc/self stands to all others.
-func (v *visitors) work(job visit) {
+func onSpareThread(do func()) {
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() {
 		defer runtime.UnlockOSThread()
@@ -68,11 +68,15 @@ func (v *visitors) work(job visit) {
 		go func() {
 			runtime.LockOSThread() // on another, since this one is held
 			close(other)
-			v.work(job)
+			do()
 		}()
 		<-other
 		return
 	}
+	do()
+}
+
+func (v *visitors) work(job visit) {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		v.free <- struct{}{}
 		job.done <- fmt.Errorf("unshare root directory: %w", err)
