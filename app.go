@@ -30,6 +30,8 @@ type Deployment struct {
 	RemoveOrphans bool `json:"removeOrphans,omitempty"`
 	// ForceRecreate makes a new release of each service even if its spec did not change.
 	ForceRecreate bool `json:"forceRecreate,omitempty"`
+	// RenewVolumes has new releases begin with new anonymous volumes.
+	RenewVolumes bool `json:"renewVolumes,omitempty"`
 	// NoRecreate leaves services that are there the release that they have; but how many replicas they have changes.
 	NoRecreate bool `json:"noRecreate,omitempty"`
 	// NoStart leaves services that get a release, and those that are stopped, without replicas until they are started.

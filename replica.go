@@ -35,6 +35,9 @@ type Replica struct {
 	Grace     *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil: as its release says
 	Closed    bool                  `json:"closed,omitempty"`    // gets no new owned sessions: they were drained
 	Successor int                   `json:"successor,omitempty"` // release that takes its slot once it has stopped; 0: not for an update
+	// Lineage names the anonymous volumes that it inherits and leaves behind: it is the ID of the first replica that had them.
+	// "": they go with this one.
+	Lineage string `json:"lineage,omitempty"`
 }
 
 // State of a replica as its node sees it. States only move forward, in the order of the constants.

@@ -17,6 +17,7 @@ type Service struct {
 	Stopped  bool   `json:"stopped,omitempty"` // has no replicas until `start` or the next deployment
 	Paused   bool   `json:"paused,omitempty"`  // the rollout waits
 	Removing bool   `json:"removing,omitempty"`
+	Renewed  int    `json:"renewed,omitempty"` // release that inherits no anonymous volumes from those before it
 	// Grace is for replicas that end because of the last stop, removal or rollout: see Replica.Grace.
 	Grace *Duration `json:"grace,omitempty"`
 

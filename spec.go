@@ -40,8 +40,10 @@ type Spec struct {
 	Process    Process  `json:"process"`
 	Security   Security `json:"security"`
 
-	Resources    Resources    `json:"resources"`
-	Mounts       []Mount      `json:"mounts,omitempty"`
+	Resources Resources `json:"resources"`
+	Mounts    []Mount   `json:"mounts,omitempty"`
+	// ImageVolumes are where the image asks for a volume. They follow from Image, and are no part of a release's digest.
+	ImageVolumes []string     `json:"imageVolumes,omitempty"`
 	Files        []FileMount  `json:"files,omitempty"` // secrets and configs
 	Networks     []Attachment `json:"networks,omitempty"`
 	NetworkMode  string       `json:"networkMode,omitempty"` // "", host, none, service:<name>

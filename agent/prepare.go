@@ -220,7 +220,7 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 		fill = volume.FromImage(t.image.Rootfs.EROFS, t.image.Rootfs.Dirs, m.Target)
 	}
 	if m.Source == "" {
-		path, err := t.agent.volumes.AcquireAnonymous(ctx, t.replica.ID, m.Target, fill)
+		path, err := t.anonymousVolume(ctx, m.Target, fill)
 		return t.bind(path, m), err
 	}
 	v, ok := t.app.Volumes[m.Source]
@@ -238,6 +238,18 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 		path, err = t.agent.volumes.Subpath(ctx, v.Name, t.replica.ID, m.Subpath)
 	}
 	return t.bind(path, m), err
+}
+
+// anonymousVolume returns the path of the replica's own, or of its lineage's.
+func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.Fill) (string, error) {
+	r := &t.replica
+	if r.Lineage == "" {
+		return t.agent.volumes.AcquireAnonymous(ctx, r.ID, target, fill)
+	}
+	return t.agent.volumes.Acquire(ctx, holdfast.Volume{
+		Name:   r.App + "_" + volume.AnonymousName(strings.TrimPrefix(r.Lineage, r.App+"-"), filepath.Clean(target)),
+		Labels: map[string]string{holdfast.AppLabel: r.App, holdfast.LineageLabel: r.Lineage},
+	}, r.ID, fill)
 }
 
 // beginAnew makes v what people said it is to begin with when its home became another node. A volume that lives elsewhere

@@ -54,7 +54,7 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (Changes, error) {
 	if in.Body.Name != in.App {
 		return Changes{}, holdfast.Errorf(holdfast.ErrInvalid, "deployment of app %q sent to app %q", in.Body.Name, in.App)
 	}
-	if err := s.useImageHealth(ctx, &in.Body); err != nil {
+	if err := s.useImages(ctx, &in.Body); err != nil {
 		return Changes{}, err
 	}
 	in.Body.SessionKeys = sessionKeys(in.Body.Services)
@@ -81,30 +81,36 @@ func sessionKeys(specs []holdfast.Spec) map[string]string {
 	return keys
 }
 
-// useImageHealth gives services that name no health check the one of their image, and those that adjust it what they leave open.
-// Jobs have none: they are well when they end well. An image that is not here has none either.
-func (s *Server) useImageHealth(ctx context.Context, d *holdfast.Deployment) error {
+// useImages gives services what their images bring along. One that is not here brings nothing.
+func (s *Server) useImages(ctx context.Context, d *holdfast.Deployment) error {
 	for i := range d.Services {
 		spec := &d.Services[i]
-		h := &spec.Health
-		none := *h == holdfast.Health{}
-		if !none && !adjusts(h.Readiness) && !adjusts(h.Liveness) || none && spec.Mode == holdfast.Job {
-			continue
-		}
 		img, err := s.cfg.Images.Get(ctx, spec.Image)
 		if err != nil && !errors.Is(err, holdfast.ErrNotFound) {
 			return fmt.Errorf("service %s: %w", spec.Name, err)
 		}
-		if none {
-			*h = img.Health
-		}
-		h.Readiness, h.Liveness = adjusted(h.Readiness, img.Health.Readiness), adjusted(h.Liveness, img.Health.Liveness)
-		if p := h.Readiness; p != nil {
-			need := p.StartPeriod + holdfast.Duration(p.Retries)*p.Interval
-			spec.Update.Deadline, spec.Rollback.Deadline = max(spec.Update.Deadline, need), max(spec.Rollback.Deadline, need)
-		}
+		spec.ImageVolumes = img.Volumes
+		useHealth(spec, img.Health)
 	}
 	return nil
+}
+
+// useHealth gives a service that names no health check the one of its image, and one that adjusts it what it leaves open.
+// Jobs have none: they are well when they end well.
+func useHealth(spec *holdfast.Spec, image holdfast.Health) {
+	h := &spec.Health
+	none := *h == holdfast.Health{}
+	if !none && !adjusts(h.Readiness) && !adjusts(h.Liveness) || none && spec.Mode == holdfast.Job {
+		return
+	}
+	if none {
+		*h = image
+	}
+	h.Readiness, h.Liveness = adjusted(h.Readiness, image.Readiness), adjusted(h.Liveness, image.Liveness)
+	if p := h.Readiness; p != nil {
+		need := p.StartPeriod + holdfast.Duration(p.Retries)*p.Interval
+		spec.Update.Deadline, spec.Rollback.Deadline = max(spec.Update.Deadline, need), max(spec.Rollback.Deadline, need)
+	}
 }
 
 // adjusts reports whether p says how to ask, and not what: that is the image's.

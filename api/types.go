@@ -155,7 +155,8 @@ type Image struct {
 	Platform  string    `json:"platform,omitempty"`
 	InUse     bool      `json:"inUse,omitempty" doc:"A release in history needs it"`
 
-	Health holdfast.Health `json:"health,omitzero" doc:"The health check that it brings along, for services that name none"`
+	Health  holdfast.Health `json:"health,omitzero" doc:"The health check that it brings along, for services that name none"`
+	Volumes []string        `json:"volumes,omitempty" doc:"Where it asks for a volume"`
 }
 
 // Pinned returns the reference that names exactly this image: "name@sha256:…".
@@ -217,7 +218,7 @@ type VolumeInfo struct {
 	SizeBytes int64             `json:"sizeBytes"`
 	Created   time.Time         `json:"created,omitzero"`
 	UsedBy    []string          `json:"usedBy,omitempty" doc:"Replicas"`
-	Anonymous bool              `json:"anonymous,omitempty" doc:"It has no name in any file, and goes with the replica that it was made for"`
+	Anonymous bool              `json:"anonymous,omitempty" doc:"It has no name in any file"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Damage    string            `json:"damage,omitempty" doc:"Why nothing more is known of it; its data may be whole"`
 	// Snapshot is when the newest one was taken.

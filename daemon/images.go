@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -152,6 +154,7 @@ func (i images) view(img image.Image) api.Image {
 	return api.Image{
 		Name: img.Ref, Digest: img.Digest, SizeBytes: size, Created: img.Created,
 		Platform: img.Config.OS + "/" + img.Config.Architecture, Health: healthOf(img.Config.Config),
+		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)),
 	}
 }
 

@@ -97,12 +97,17 @@ func (v volumes) forgetHomes(ctx context.Context, names ...string) error {
 	})
 }
 
-// owners returns the app of each volume that one names.
+// owners returns the app of each volume that one names, and of each lineage that a replica may yet inherit.
 func (v volumes) owners() map[string]string {
 	owners := map[string]string{}
 	for name, app := range v.state.Snapshot().Apps.All("") {
 		for _, vol := range app.Volumes {
 			owners[vol.Name] = name
+		}
+	}
+	for _, r := range v.state.Snapshot().Replicas.All("") {
+		if r.Lineage != "" {
+			owners[r.Lineage] = r.App
 		}
 	}
 	return owners
@@ -126,6 +131,9 @@ func (v volumes) view(ctx context.Context, info volume.Info, owners map[string]s
 		Name: info.Name, App: owners[info.Name], Driver: "local", Node: v.node, Path: info.Path, SizeBytes: size,
 		Created: info.Created, UsedBy: info.Users, Anonymous: info.Replica != "",
 		Labels: info.Labels, Snapshot: newest.Created,
+	}
+	if lineage, ok := info.Labels[holdfast.LineageLabel]; ok {
+		out.Anonymous, out.App = true, owners[lineage]
 	}
 	v.addPolicy(&out)
 	return out, nil

@@ -15,6 +15,11 @@ import (
 // create makes a replica of release in slot s, and reports false when there is no place for it.
 func (w *work) create(s *slot, release int, why string) bool {
 	rel := w.release(&w.svc, release)
+	before := w.predecessor(rel, s)
+	if before != nil && !before.ended() {
+		w.blocked = obstacle{why: "waits for " + before.ID + " to stop, whose volumes it takes over"}
+		return false
+	}
 	choice := w.place(rel, s)
 	if choice.Node == "" {
 		w.noRoom(choice.Reason)
@@ -31,6 +36,11 @@ func (w *work) create(s *slot, release int, why string) bool {
 		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now,
 	})
 	r.Placed = choice.Reason
+	if before != nil && before.Node == r.Node {
+		r.Lineage = before.Lineage
+	} else if rel.Spec.Inherits() {
+		r.Lineage = r.ID
+	}
 	if s.latest != nil && s.latest.Release == release {
 		r.Restarts = s.latest.Restarts
 	}
@@ -171,6 +181,9 @@ func (w *work) want(rel *holdfast.Release, s *slot) (want place.Want, waits stri
 	case s.pin != "":
 		want.Pin, want.PinReason = s.pin, "the node of slot "+fmt.Sprint(s.number)
 	default:
+		if before := w.predecessor(rel, s); before != nil {
+			want.Pin, want.PinReason = before.Node, "the node that has its anonymous volumes"
+		}
 		for _, volume := range localVolumes(w.snap, w.svc.App, &rel.Spec) {
 			home := w.homeOf(volume)
 			if home == "" {

@@ -204,7 +204,7 @@ func difference(a, b *holdfast.Spec) string {
 	va, vb := reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()
 	for i := range va.NumField() {
 		switch name := va.Type().Field(i).Tag.Get("json"); name {
-		case "kindReason", "replicas", "scale,omitempty", "ports,omitempty":
+		case "kindReason", "replicas", "scale,omitempty", "ports,omitempty", "imageVolumes,omitempty":
 		default:
 			if !reflect.DeepEqual(va.Field(i).Interface(), vb.Field(i).Interface()) {
 				name, _, _ = strings.Cut(name, ",")
@@ -235,6 +235,7 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	watched := settleFor(s, current)
 	newRelease(dp.snap, s, r, dp.now)
 	tryFirst(s, spec)
+	dp.anonymousVolumes(s, spec, current)
 	if spec.Mode == holdfast.Job {
 		s.Run.LastFire = dp.now
 	}

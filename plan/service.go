@@ -113,7 +113,7 @@ const stopFirst = "stop-first"
 func exclusive(spec *holdfast.Spec) bool {
 	return slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Mode == "host" }) ||
 		slices.ContainsFunc(spec.Networks, func(at holdfast.Attachment) bool { return at.IPv4.IsValid() }) ||
-		spec.NetworkMode == "host"
+		spec.NetworkMode == "host" || spec.Inherits()
 }
 
 // slot is a place of the service: at most one replica of the target is meant to run in it.

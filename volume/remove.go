@@ -18,7 +18,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-func anonymousName(replica, target string) string {
+// AnonymousName names the volume that is made for a replica at target.
+func AnonymousName(replica, target string) string {
 	sum := sha256.Sum256([]byte(target))
 	return replica + "." + hex.EncodeToString(sum[:6])
 }

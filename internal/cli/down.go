@@ -46,7 +46,7 @@ func (a *app) downCommand() *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.BoolVarP(&f.volumes, "volumes", "v", false, "delete the app's named volumes and their data")
+	fl.BoolVarP(&f.volumes, "volumes", "v", false, "delete the app's volumes and their data")
 	fl.StringVar(&f.rmi, "rmi", "", "remove its images that no other app needs: all, or local for those that were built for it alone")
 	fl.BoolVarP(&f.detach, "detach", "d", false, "return when the change is accepted, without waiting for the end")
 	fl.BoolVar(&f.dryRun, "dry-run", false, "say what would change and why, and change nothing")
@@ -106,13 +106,18 @@ func (a *app) awaitGone(ctx context.Context, screen *live, name string) error {
 
 // deleteVolumes removes the volumes of an app that was taken down; those of others, and those never made, are left.
 func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppView) error {
+	names, err := a.anonymousVolumes(ctx, before)
+	if err != nil {
+		return err
+	}
 	for _, key := range sortedKeys(before.Volumes) {
-		v := before.Volumes[key]
-		if v.External {
-			continue
+		if v := before.Volumes[key]; !v.External {
+			names = append(names, v.Name)
 		}
-		change := screen.start("delete volume " + v.Name)
-		err := a.api().RemoveVolume(ctx, v.Name)
+	}
+	for _, name := range names {
+		change := screen.start("delete volume " + name)
+		err := a.api().RemoveVolume(ctx, name)
 		if errors.Is(err, holdfast.ErrNotFound) {
 			err = nil
 		}
@@ -122,6 +127,22 @@ func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppVie
 		}
 	}
 	return nil
+}
+
+// anonymousVolumes names those that the replicas of an app have left behind.
+func (a *app) anonymousVolumes(ctx context.Context, of api.AppView) (names []string, err error) {
+	if !slices.ContainsFunc(of.Services, func(s api.ServiceView) bool {
+		return slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return r.Lineage != "" })
+	}) {
+		return nil, nil // to list volumes is to measure them all
+	}
+	all, err := a.api().Volumes(ctx)
+	for _, v := range all {
+		if v.Anonymous && v.Labels[holdfast.AppLabel] == of.Name {
+			names = append(names, v.Name)
+		}
+	}
+	return names, err
 }
 
 // deleteImages removes the images of an app that was taken down, or those alone that were built for it. What others need is left.

@@ -23,6 +23,7 @@ type upFlags struct {
 	noBuild       bool
 	pull          string
 	forceRecreate bool
+	renew         bool
 	noRecreate    bool
 	noStart       bool
 	noDeps        bool
@@ -68,8 +69,9 @@ func (a *app) upCommand() *cobra.Command {
 	cmd.Flags().StringVar(&f.exitCodeFrom, "exit-code-from", "", "SERVICE: print what it writes, stop the app when it has ended, and end as it did: for tests")
 	cmd.Flags().BoolVar(&f.abort, "abort-on-container-exit", false, "goes with --exit-code-from, which does that anyway")
 	cmd.Flags().BoolVarP(&f.watch, "watch", "w", false, "then take over changes of files, as holdfast watch")
+	cmd.Flags().BoolVarP(&f.renew, "renew-anon-volumes", "V", false, "as --force-recreate, and begin with new anonymous volumes")
 	f.register(cmd)
-	anyway(cmd, "V|renew-anon-volumes", "menu=false")
+	anyway(cmd, "menu=false")
 	return cmd
 }
 
@@ -156,13 +158,16 @@ func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*Projec
 		return nil, usage("--build cannot go with --no-build")
 	case f.forceRecreate && f.noRecreate:
 		return nil, usage("--force-recreate cannot go with --no-recreate")
+	case f.renew && f.noRecreate:
+		return nil, usage("--renew-anon-volumes cannot go with --no-recreate")
 	}
 	p, err := a.loadProject(ctx, services)
 	if err != nil {
 		return nil, err
 	}
 	d := &p.Deployment
-	d.ForceRecreate, d.NoRecreate, d.NoStart, d.RemoveOrphans, d.Grace = f.forceRecreate, f.noRecreate, f.noStart, f.removeOrphans, f.grace.given
+	d.ForceRecreate, d.RenewVolumes, d.NoRecreate = f.forceRecreate || f.renew, f.renew, f.noRecreate
+	d.NoStart, d.RemoveOrphans, d.Grace = f.noStart, f.removeOrphans, f.grace.given
 	var names []string
 	for i := range d.Services {
 		names = append(names, d.Services[i].Name)
