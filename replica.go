@@ -29,6 +29,7 @@ type Replica struct {
 	Created   time.Time             `json:"created"`
 	Replaces  string                `json:"replaces,omitempty"` // replica of the same slot that it takes over from once it is ready
 	Restarts  int                   `json:"restarts,omitempty"` // replicas of its release in its slot, itself included, that were replaced as they ended or failed
+	Stops     int                   `json:"stops,omitempty"`    // how often its service had been stopped when it was made
 	StopWhy   string                `json:"stopWhy,omitempty"`  // why it is to stop
 	StopSince time.Time             `json:"stopSince,omitzero"`
 	Kill      bool                  `json:"kill,omitempty"`      // stop at once: no drain, no grace

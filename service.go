@@ -15,6 +15,7 @@ type Service struct {
 	Scale    *int   `json:"scale,omitempty"`   // replicas set by `scale`; nil: the load's or the release's
 	Auto     Auto   `json:"auto,omitzero"`     // for a release with a Scale
 	Stopped  bool   `json:"stopped,omitempty"` // has no replicas until `start` or the next deployment
+	Stops    int    `json:"stops,omitempty"`   // how often it was stopped
 	Paused   bool   `json:"paused,omitempty"`  // the rollout waits
 	Removing bool   `json:"removing,omitempty"`
 	Renewed  int    `json:"renewed,omitempty"` // release that inherits no anonymous volumes from those before it

@@ -50,20 +50,21 @@ type AppView struct {
 // ServiceView is a service, what of its release matters to a reader, and its replicas.
 type ServiceView struct {
 	holdfast.Service
-	Kind       holdfast.Kind      `json:"kind"`
-	KindReason string             `json:"kindReason"`
-	Mode       holdfast.Mode      `json:"mode"`
-	Image      string             `json:"image"`
-	Want       int                `json:"want" doc:"Replicas wanted"`
-	Scaling    *holdfast.Scale    `json:"scaling,omitempty" doc:"By what load the number of replicas is decided"`
-	Ready      int                `json:"ready" doc:"Replicas of any release that are ready"`
-	Updated    int                `json:"updated" doc:"Ready replicas of the wanted release"`
-	Finished   int                `json:"finished,omitempty" doc:"Replicas of the wanted release that ended well and are not to be replaced"`
-	Ports      []holdfast.Port    `json:"ports,omitempty"`
-	Routes     []holdfast.Route   `json:"routes,omitempty"`
-	Triggers   []holdfast.Trigger `json:"triggers,omitempty" doc:"Of a job"`
-	Problems   []Problem          `json:"problems,omitempty" doc:"What keeps clients from it although it runs"`
-	Replicas   []ReplicaView      `json:"replicas" doc:"By slot, then creation"`
+	Kind       holdfast.Kind         `json:"kind"`
+	KindReason string                `json:"kindReason"`
+	Mode       holdfast.Mode         `json:"mode"`
+	Image      string                `json:"image"`
+	Want       int                   `json:"want" doc:"Replicas wanted"`
+	Scaling    *holdfast.Scale       `json:"scaling,omitempty" doc:"By what load the number of replicas is decided"`
+	Ready      int                   `json:"ready" doc:"Replicas of any release that are ready"`
+	Updated    int                   `json:"updated" doc:"Ready replicas of the wanted release"`
+	Finished   int                   `json:"finished,omitempty" doc:"Replicas of the wanted release that ended well and are not to be replaced"`
+	Ports      []holdfast.Port       `json:"ports,omitempty"`
+	Routes     []holdfast.Route      `json:"routes,omitempty"`
+	Triggers   []holdfast.Trigger    `json:"triggers,omitempty" doc:"Of a job"`
+	DependsOn  []holdfast.Dependency `json:"dependsOn,omitempty"`
+	Problems   []Problem             `json:"problems,omitempty" doc:"What keeps clients from it although it runs"`
+	Replicas   []ReplicaView         `json:"replicas" doc:"By slot, then creation"`
 }
 
 // ReplicaView is a replica with what it really does.

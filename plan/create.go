@@ -33,7 +33,7 @@ func (w *work) create(s *slot, release int, why string) bool {
 	}
 	r := w.see(w.snap, &holdfast.Replica{
 		ID: w.newID(s.number), App: w.svc.App, Service: w.svc.Name, Release: release, Slot: s.number, Node: choice.Node,
-		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now,
+		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now, Stops: w.svc.Stops,
 	})
 	r.Placed = choice.Reason
 	if before != nil && before.Node == r.Node {

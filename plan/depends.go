@@ -23,9 +23,9 @@ type obstacle struct {
 	room bool // no node has room
 }
 
-// waits reports whether the first replica of release has to wait, and notes for what. Later ones wait for nothing.
+// waits reports whether the first replica of release, or the first after a stop, has to wait, and notes for what. Later ones wait for nothing.
 func (w *work) waits(release int) bool {
-	if slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release }) {
+	if slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release && w.sinceStop(r) }) {
 		return false
 	}
 	rel := w.release(&w.svc, release)
@@ -35,6 +35,9 @@ func (w *work) waits(release int) bool {
 	}
 	return w.lacks(rel.Spec.DependsOn)
 }
+
+// sinceStop reports whether r is not one of those that were left behind when the service was stopped. A job is not run again for that.
+func (w *work) sinceStop(r *replica) bool { return r.Stops == w.svc.Stops || r.Desired == holdfast.Run }
 
 // lacks reports whether one of deps does not hold yet, and notes which.
 func (w *work) lacks(deps []holdfast.Dependency) bool {
@@ -77,6 +80,7 @@ func (w *work) reached(condition string) obstacle {
 	for _, r := range w.all {
 		switch {
 		case w.svc.Stable == 0 && r.Release != w.svc.Release: // there is nothing that could do in its place
+		case !w.sinceStop(r):
 		case holds(r):
 			return obstacle{}
 		case r.Desired == holdfast.Run && r.ended() && w.keepsEnded(r):
@@ -107,8 +111,7 @@ func (r *replica) completed() bool {
 
 // remove takes down a service that is to go, after those that depend on it, and forgets it once nothing of it runs.
 func (w *work) remove() {
-	if by := w.dependents(); len(by) > 0 {
-		w.replacementOff("waits for " + strings.Join(by, ", ") + " to stop")
+	if w.needed() {
 		return
 	}
 	left := false
@@ -126,30 +129,35 @@ func (w *work) remove() {
 	}
 }
 
-// replacementOff keeps the replicas as they are until it is the service's turn.
-func (w *work) replacementOff(why string) {
-	if w.svc.Backoff.Reason == why {
-		return
+// needed reports whether the service, which is stopped or removed, keeps its replicas as they are until it is its turn, and notes why.
+func (w *work) needed() bool {
+	by := w.dependents(w.svc.Name, map[string]bool{w.svc.Name: true})
+	if len(by) == 0 {
+		return false
 	}
-	w.svc.Backoff.Reason = why
-	a := about(&w.svc, "", why, "keep service %s", w.svc.Name)
-	a.Quiet = true
-	w.add(a)
+	if why := "waits for " + strings.Join(by, ", ") + " to stop"; w.svc.Backoff.Reason != why {
+		w.svc.Backoff.Reason = why
+		a := about(&w.svc, "", why, "keep service %s", w.svc.Name)
+		a.Quiet = true
+		w.add(a)
+	}
+	return true
 }
 
-// dependents returns the services with replicas left that are going too and depend on this one.
-func (w *work) dependents() []string {
-	var out []string
+// dependents returns the services with replicas left that are going too and depend on service, also by way of one that has none left,
+// as a migration. It passes over those that it has seen.
+func (w *work) dependents(service string, seen map[string]bool) (out []string) {
 	app, appThere := w.snap.Apps.Get(w.svc.App)
 	for key, other := range w.snap.Services.All(w.svc.App + "/") {
-		if other.Name == w.svc.Name || !other.Removing && appThere && !app.Removing {
-			continue
-		}
 		rel := w.release(other, other.Release)
-		if rel == nil || !slices.Contains(needs(&rel.Spec), w.svc.Name) {
+		if seen[other.Name] || rel == nil || !slices.Contains(needs(&rel.Spec), service) {
 			continue
 		}
-		if slices.ContainsFunc(w.replicas[key], func(r *replica) bool { return !r.ended() }) {
+		seen[other.Name] = true
+		switch {
+		case !slices.ContainsFunc(w.replicas[key], func(r *replica) bool { return !r.ended() }):
+			out = append(out, w.dependents(other.Name, seen)...)
+		case other.Stopped && rel.Spec.Mode != holdfast.Job, other.Removing, !appThere, app.Removing:
 			out = append(out, other.Name)
 		}
 	}

@@ -63,6 +63,9 @@ func (w *work) plan() {
 		w.job()
 		return
 	}
+	if w.svc.Stopped && w.needed() {
+		return
+	}
 	w.account()
 	w.judge()
 	w.fillSlots()

@@ -257,6 +257,9 @@ func setStopped(snap *store.Snapshot, app, service string, stopped bool, text st
 	}
 	changed := *s
 	changed.Stopped, changed.Backoff, changed.Grace = stopped, holdfast.Backoff{}, nil
+	if stopped {
+		changed.Stops++
+	}
 	return []Action{about(&changed, holdfast.ServiceScaled, "asked for", text, service)}, nil
 }
 

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 )
 
@@ -14,6 +16,7 @@ import (
 type verbOptions struct {
 	waiting
 	dryRun bool
+	stops  bool // so services come before those that they depend on, not after
 }
 
 // changed is what a verb changed of one service.
@@ -75,7 +78,7 @@ func eachService(services []string, do func(string) (changed, error)) ([]changed
 
 func (a *app) restartCommand() *cobra.Command {
 	var within grace
-	cmd := a.serviceVerb(&cobra.Command{
+	cmd := a.serviceVerb(verbOptions{}, &cobra.Command{
 		Use: "restart [SERVICE...]", Short: "Replace replicas by new ones of the same release, as an update does",
 		Example: "  holdfast restart api",
 	}, func() serviceCall { return within.of(a.api().Restart) })
@@ -93,7 +96,7 @@ func (a *app) resumeCommand() *cobra.Command {
 }
 
 func (a *app) promoteCommand() *cobra.Command {
-	cmd := a.serviceVerb(&cobra.Command{
+	cmd := a.serviceVerb(verbOptions{}, &cobra.Command{
 		Use: "promote SERVICE...", Short: "Give a release that serves as a canary all clients",
 	}, func() serviceCall { return a.api().Promote })
 	cmd.Args = args(1, -1)
@@ -107,38 +110,65 @@ func (a *app) simpleVerb(use, short string, call func() serviceCall) *cobra.Comm
 	return &cobra.Command{
 		Use: use, Short: short, Args: args(1, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error {
-			return a.verb(cmd.Context(), services, waiting{detach: true}, call())
+			return a.verb(cmd.Context(), services, verbOptions{waiting: waiting{detach: true}}, call())
 		},
 	}
 }
 
 // verb runs call on services, or on all of the app.
-func (a *app) verb(ctx context.Context, services []string, w waiting, call serviceCall) error {
+func (a *app) verb(ctx context.Context, services []string, opt verbOptions, call serviceCall) error {
 	name, err := a.appName(ctx)
 	if err != nil {
 		return err
 	}
-	return a.verbOf(ctx, name, services, w, call)
+	return a.verbOf(ctx, name, services, opt, call)
 }
 
 // verbOf is verb for the app of that name, whichever one commands are about.
-func (a *app) verbOf(ctx context.Context, name string, services []string, w waiting, call serviceCall) error {
-	if len(services) == 0 {
-		v, err := a.api().App(ctx, name)
-		if err != nil {
-			return err
-		}
-		for _, s := range v.Services {
-			services = append(services, s.Name)
-		}
-		if len(services) == 0 {
-			return errors.New("the app has no services")
-		}
+func (a *app) verbOf(ctx context.Context, name string, services []string, opt verbOptions, call serviceCall) error {
+	v, err := a.api().App(ctx, name)
+	if err != nil {
+		return err
 	}
-	return a.change(ctx, name, verbOptions{waiting: w}, func(ctx context.Context) ([]changed, error) {
+	all := startOrder(v)
+	if opt.stops {
+		slices.Reverse(all)
+	}
+	if len(services) == 0 {
+		services = all
+	}
+	if len(services) == 0 {
+		return errors.New("the app has no services")
+	}
+	services = slices.SortedStableFunc(slices.Values(services), func(x, y string) int { return slices.Index(all, x) - slices.Index(all, y) })
+	return a.change(ctx, name, opt, func(ctx context.Context) ([]changed, error) {
 		return eachService(services, func(s string) (changed, error) {
 			c, err := call(ctx, name, s)
 			return changed{s, c}, err
 		})
 	})
+}
+
+// startOrder names the services of an app, each after those that it depends on.
+func startOrder(v api.AppView) (names []string) {
+	left := map[string][]holdfast.Dependency{}
+	for _, s := range v.Services {
+		left[s.Name] = s.DependsOn
+	}
+	var visit func(name string)
+	visit = func(name string) {
+		deps, ok := left[name]
+		if !ok {
+			return
+		}
+		delete(left, name)
+		for _, dep := range deps {
+			visit(dep.Service)
+		}
+		names = append(names, name)
+	}
+	for _, s := range v.Services {
+		visit(s.Name)
+	}
+	return names
 }

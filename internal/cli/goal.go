@@ -14,6 +14,7 @@ import (
 type goal struct {
 	releases map[string]int  // by service: the release to be rolled out
 	scaled   map[string]bool // services that are to have another number of replicas
+	halted   map[string]bool // those of them that had failed before
 	// Others did not change, and are waited for only while nothing is wrong with them.
 
 	started bool // it is enough that replicas have started
@@ -21,7 +22,7 @@ type goal struct {
 
 // newGoal compares an app before and after a change. before may be the zero view.
 func newGoal(before, after api.AppView) goal {
-	g := goal{releases: map[string]int{}, scaled: map[string]bool{}}
+	g := goal{releases: map[string]int{}, scaled: map[string]bool{}, halted: map[string]bool{}}
 	old := map[string]api.ServiceView{}
 	for _, s := range before.Services {
 		old[s.Name] = s
@@ -33,7 +34,7 @@ func newGoal(before, after api.AppView) goal {
 		if changed {
 			g.releases[s.Name] = s.Release
 		} else if was.Want != s.Want {
-			g.scaled[s.Name] = true
+			g.scaled[s.Name], g.halted[s.Name] = true, was.Rollout.Phase == holdfast.Halted
 		}
 	}
 	return g
@@ -64,6 +65,8 @@ func (g goal) judge(s *api.ServiceView) (verdict, string) {
 		return reached, "serves as a canary: holdfast promote or rollback " + s.Name + " ends that"
 	case s.Backoff.Lost && (changed || g.scaled[s.Name]):
 		return failed, s.Backoff.Reason
+	case g.scaled[s.Name] && !g.halted[s.Name] && s.Rollout.Phase == holdfast.Halted:
+		return failed, s.Rollout.Reason
 	case g.started && hasStarted(s):
 		return reached, ""
 	case changed:

@@ -10,7 +10,7 @@ import (
 
 func (a *app) stopCommand() *cobra.Command {
 	var within grace
-	cmd := a.serviceVerb(&cobra.Command{
+	cmd := a.serviceVerb(verbOptions{stops: true}, &cobra.Command{
 		Use: "stop [SERVICE...]", Short: "End all replicas of services until they are started or deployed again",
 		Long: "Requests in flight are finished first. Volumes, the release and the number of replicas stay.",
 	}, func() serviceCall { return within.of(a.api().StopService) })
@@ -19,19 +19,18 @@ func (a *app) stopCommand() *cobra.Command {
 }
 
 func (a *app) startCommand() *cobra.Command {
-	return a.serviceVerb(&cobra.Command{
+	return a.serviceVerb(verbOptions{}, &cobra.Command{
 		Use: "start [SERVICE...]", Short: "Give stopped services their replicas again",
 	}, func() serviceCall { return a.api().StartService })
 }
 
 // serviceVerb makes cmd call the API for each service that is given, or for all.
-func (a *app) serviceVerb(cmd *cobra.Command, call func() serviceCall) *cobra.Command {
-	var w waiting
+func (a *app) serviceVerb(opt verbOptions, cmd *cobra.Command, call func() serviceCall) *cobra.Command {
 	cmd.Args, cmd.ValidArgsFunction = args(0, -1), a.completeServices
 	cmd.RunE = func(cmd *cobra.Command, services []string) error {
-		return a.verb(cmd.Context(), services, w, call())
+		return a.verb(cmd.Context(), services, opt, call())
 	}
-	w.register(cmd)
+	opt.register(cmd)
 	return cmd
 }
 

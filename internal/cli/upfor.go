@@ -44,7 +44,7 @@ func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 		deployed = append(deployed, spec.Name)
 	}
 	defer func() {
-		if err := a.verbOf(context.WithoutCancel(ctx), p.Name, deployed, waiting{}, f.of(a.api().StopService)); err != nil {
+		if err := a.verbOf(context.WithoutCancel(ctx), p.Name, deployed, verbOptions{stops: true}, f.of(a.api().StopService)); err != nil {
 			a.note("stop %s: %v", p.Name, err)
 		}
 	}()

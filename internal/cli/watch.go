@@ -201,7 +201,7 @@ func (w *watch) take(ctx context.Context, changed []string) error {
 	}
 	failed = append(failed, w.spread(ctx, fresh))
 	if len(restart) > 0 {
-		failed = append(failed, w.verbOf(ctx, w.name, sortedKeys(restart), waiting{}, (&grace{}).of(w.api().Restart)))
+		failed = append(failed, w.verbOf(ctx, w.name, sortedKeys(restart), verbOptions{}, (&grace{}).of(w.api().Restart)))
 	}
 	for service := range exec {
 		for _, r := range w.replicas(service) {
