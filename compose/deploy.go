@@ -71,6 +71,8 @@ func (e *entry) restart() {
 	}
 	switch {
 	case set:
+	case e.oneShot && !e.job && r.MaxAttempts == 0: // a migration that failed half way is not begun again unasked
+		fill(e, "restart.condition", &r.Condition, "none", false)
 	case e.job, e.oneShot:
 		fill(e, "restart.condition", &r.Condition, "on-failure", false)
 		fill(e, "restart.maxAttempts", &r.MaxAttempts, defaultOneShotRetries, r.MaxAttempts != 0)
@@ -149,7 +151,7 @@ func (e *entry) restartPolicy(p *types.RestartPolicy) bool {
 func (e *entry) updates() {
 	d := cmp.Or(e.c.Deploy, &types.DeployConfig{})
 	order := "start-first"
-	if why := e.stopFirst(); why != "" {
+	if single := e.c.ContainerName != "" && !e.serves(); single || e.stopFirst() != "" { // single: as a scheduler, of which there must be one
 		order = "stop-first"
 	}
 	e.spec.Update = e.update("update_config", d.UpdateConfig, holdfast.Update{

@@ -157,7 +157,7 @@ func (w *work) dependents(service string, seen map[string]bool) (out []string) {
 		switch {
 		case !slices.ContainsFunc(w.replicas[key], func(r *replica) bool { return !r.ended() }):
 			out = append(out, w.dependents(other.Name, seen)...)
-		case other.Stopped && rel.Spec.Mode != holdfast.Job, other.Removing, !appThere, app.Removing:
+		case other.Stopped, other.Removing, !appThere, app.Removing:
 			out = append(out, other.Name)
 		}
 	}

@@ -181,6 +181,8 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 		return "changed"
 	case dp.d.ForceRecreate:
 		return "a new release was asked for"
+	case !dp.d.NoRecreate && slices.ContainsFunc(spec.Mounts, isBind) && spec.Mode != holdfast.Job && runToEnd(dp.snap, s):
+		return "it has completed, and what it mounts may have changed"
 	}
 	for _, at := range spec.Networks {
 		if was, now := dp.old.Networks[at.Network], dp.app.Networks[at.Network]; !sameNetwork(was, now) {

@@ -171,6 +171,9 @@ func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*Projec
 	var names []string
 	for i := range d.Services {
 		names = append(names, d.Services[i].Name)
+		if d.Services[i].Name == f.exitCodeFrom {
+			d.Services[i].Restart.Condition = "none"
+		}
 		if f.pull != "" {
 			d.Services[i].PullPolicy = f.pull
 		}
