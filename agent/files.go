@@ -81,7 +81,7 @@ func (t *task) networkFiles() ([]file, error) {
 	}
 	return []file{
 		{target: "/etc/hostname", data: name, mode: 0o644, writable: true},
-		{target: "/etc/hosts", data: hosts, mode: 0o644, writable: true},
+		{target: "/etc/hosts", data: append(hosts, t.host.own...), mode: 0o644, writable: true},
 		{target: "/etc/resolv.conf", data: resolv, mode: 0o644, writable: true},
 	}, nil
 }

@@ -98,6 +98,9 @@ type identity struct {
 	netOf string // the replica whose network it shares; "": it has its own, or the node's
 	dns   holdfast.DNS
 	extra []string // hosts
+	// own are lines of /etc/hosts by which the names of its service lead to itself, not to the service's address: servers listen on
+	// them, and health checks ask them.
+	own string
 }
 
 // identify finds out who the replica is: on the node's network it has the node's name, and on another replica's all that
@@ -130,6 +133,9 @@ func (t *task) identify() (identity, error) {
 	for _, a := range byPriority(spec.Networks) {
 		if addr := of.Addresses[a.Network]; addr.IsValid() {
 			id.addrs = append(id.addrs, addr)
+			if spec.EndpointMode != "dnsrr" { // there they name all replicas, which find each other so
+				id.own += fmt.Sprintf("%s\t%s\n", addr, strings.Join(append([]string{of.Service}, a.Aliases...), " "))
+			}
 		}
 	}
 	return id, nil

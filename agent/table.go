@@ -102,7 +102,7 @@ func (s *tableState) apply(ctx context.Context, a *Agent, snap *store.Snapshot) 
 // NetworkTable is the wanted state of the network of one node.
 func NetworkTable(snap *store.Snapshot, node string) network.Table {
 	var t network.Table
-	b := tableBuilder{snap: snap, node: node, table: &t, served: map[string]bool{}}
+	b := tableBuilder{snap: snap, node: node, table: &t, served: map[string]bool{}, unchecked: map[string][]int{}}
 	b.addNodes()
 	for _, app := range snap.Apps.All("") {
 		for _, n := range app.Networks {
@@ -124,6 +124,8 @@ type tableBuilder struct {
 	node   string
 	table  *network.Table
 	served map[string]bool // services with a replica that is to run on and was ready once, or that is done
+	// unchecked are the places in table.Endpoints, by service, of replicas that run and whose healthcheck has not succeeded yet.
+	unchecked map[string][]int
 }
 
 // addNetwork adds a network once: an external one is named by several apps.
@@ -182,6 +184,10 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 	if standing.Dead() && !peer.Local { // no name leads there; its address stays, for it may be alive
 		peer.Ready, peer.Leaving = false, true
 	}
+	if reported && status.State == holdfast.Starting && !peer.Leaving && isCheck(spec.Health) {
+		key := store.ServiceKey(r.App, r.Service)
+		b.unchecked[key] = append(b.unchecked[key], len(b.table.Endpoints))
+	}
 	peer.Distance = b.distance(r.Node, standing)
 	b.table.Endpoints = append(b.table.Endpoints, peer)
 	if peer.Local && peer.Ready {
@@ -238,6 +244,11 @@ func (b *tableBuilder) addService(s *holdfast.Service) {
 		return
 	}
 	service := network.Service{App: s.App, Name: s.Name, Awaited: b.awaited(s, spec)}
+	if key := store.ServiceKey(s.App, s.Name); s.Stable == 0 && !b.served[key] {
+		for _, i := range b.unchecked[key] { // there are no better ones, and they may get healthy only once others have reached them
+			b.table.Endpoints[i].Ready = true
+		}
+	}
 	for _, a := range spec.Networks {
 		n := app.Networks[a.Network]
 		if !n.Subnet.IsValid() {

@@ -13,7 +13,7 @@ import (
 //	<alias>            the same for all services with the alias
 //	tasks.<service>    its ready replicas
 //	<slot>.<service>   the replica in the slot, ready or not, as peers need it to become ready
-//	<replica>          one replica, by ID or host name
+//	<replica>          one replica, by ID or host name, or as Compose calls it: <app>-<service>-<slot>
 //
 // Each of the first four also with ".<app>" after it.
 func Zone(t Table) dns.Zone {
@@ -64,6 +64,7 @@ func (b *zoneBuilder) addPeer(p Peer) {
 		if p.Hostname != "" && p.Hostname != p.Replica {
 			b.add(r, p.Hostname)
 		}
+		b.add(r, p.App+"-"+p.Service+"-"+strconv.Itoa(p.Slot))
 		b.addQualified(r, slot)
 		b.zone.Pointers = append(b.zone.Pointers, dns.Pointer{Network: network, Addr: addr, Name: p.Replica})
 	}
