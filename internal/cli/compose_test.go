@@ -147,8 +147,9 @@ func TestCreate(t *testing.T) {
 		t.Errorf("after start there are %q", out)
 	}
 	r.project = arcade("nginx:1.28")
-	if out := r.ok("plan", "--no-recreate"); strings.Contains(out, "release") {
-		t.Errorf("up --no-recreate changed\n%s", out)
+	r.ok("up", "-d", "--no-recreate")
+	if out := r.ok("plan"); !strings.Contains(out, "create release 2 of service web") {
+		t.Errorf("up --no-recreate left to do\n%s", out)
 	}
 }
 

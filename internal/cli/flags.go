@@ -71,7 +71,7 @@ func (w *waiting) register(cmd *cobra.Command) {
 		when = "return when all replicas have started, without waiting for the last to be healthy"
 	}
 	fl.BoolVarP(&w.detach, "detach", "d", false, when)
-	fl.BoolVar(&w.wait, "wait", false, "wait all the same, with --detach")
+	fl.BoolVar(&w.wait, "wait", false, "wait with --detach, too, and fail if a service of the app is unhealthy")
 	fl.Var(&w.most, "wait-timeout", "give up waiting after this long (default: wait for an outcome)")
 }
 

@@ -18,6 +18,7 @@ type goal struct {
 	// Others did not change, and are waited for only while nothing is wrong with them.
 
 	started bool // it is enough that replicas have started
+	healthy bool // it is not enough that they are served
 }
 
 // newGoal compares an app before and after a change. before may be the zero view.
@@ -144,9 +145,17 @@ func (g goal) result(v api.AppView) (done bool, failures []failure) {
 			done = false
 		case failed:
 			failures = append(failures, failure{s, failureText(s, why)})
+		case reached:
+			if i := slices.IndexFunc(s.Replicas, unhealthy); i >= 0 && g.healthy {
+				failures = append(failures, failure{s, "service " + s.Name + " is " + s.Replicas[i].Status.Reason})
+			}
 		}
 	}
 	return done, failures
+}
+
+func unhealthy(r api.ReplicaView) bool {
+	return r.Status.Unhealthy && r.Status.State == holdfast.Running
 }
 
 func failureText(s *api.ServiceView, why string) string {

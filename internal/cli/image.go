@@ -182,6 +182,9 @@ func (a *app) imageImportCommand() *cobra.Command {
 		Example: "  docker save nginx:1.27 | holdfast image import -\n" +
 			"  holdfast image import rootfs.tar.gz tools:1",
 		RunE: func(cmd *cobra.Command, given []string) error {
+			if err := a.ensureAgent(cmd.Context()); err != nil {
+				return err
+			}
 			ref := ""
 			if len(given) > 1 {
 				ref = given[1]

@@ -59,6 +59,9 @@ func (a *app) networkCreateCommand() *cobra.Command {
 					return usage("--subnet %s: want a subnet such as 10.5.0.0/24", subnet)
 				}
 			}
+			if err := a.ensureAgent(cmd.Context()); err != nil {
+				return err
+			}
 			n.Name = given[0]
 			all, err := a.networks(cmd.Context())
 			if err != nil {

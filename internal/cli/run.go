@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -18,6 +19,7 @@ import (
 // runFlags are the flags of run. The user, directory and environment are those of the whole container.
 type runFlags struct {
 	execFlags
+	ports                                                   []string
 	detach, remove, noDeps, servicePorts, useAliases, build bool
 	name, entrypoint, pull                                  string
 	volumes, capAdd, capDrop, labels, envFiles              []string
@@ -48,6 +50,7 @@ func (a *app) runCommand() *cobra.Command {
 	fl.BoolVar(&f.remove, "rm", false, "remove it when it has ended, with --detach too")
 	fl.BoolVar(&f.noDeps, "no-deps", false, "do not deploy what the service depends on")
 	fl.BoolVarP(&f.servicePorts, "service-ports", "P", false, "publish the service's ports")
+	fl.StringArrayVarP(&f.ports, "publish", "p", nil, "port to publish, as in the Compose file; repeat for several")
 	fl.BoolVar(&f.useAliases, "use-aliases", false, "have the service's aliases in its networks")
 	fl.BoolVar(&f.build, "build", false, "build images anew even if their inputs did not change")
 	fl.StringVar(&f.name, "name", "", "name of the run (default: SERVICE-run-…)")
@@ -103,7 +106,7 @@ func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command [
 	if a.load.Override, err = f.override(a, service, command); err != nil {
 		return nil, err
 	}
-	p, err := a.project(ctx, []string{service})
+	p, err := a.loadProject(ctx, []string{service})
 	if err != nil {
 		return nil, err
 	}
@@ -148,6 +151,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 	}
 	for key, list := range map[string][]string{
 		"command": command, "environment": env, "volumes": f.volumes, "cap_add": f.capAdd, "cap_drop": f.capDrop, "labels": f.labels, "env_file": f.envFiles,
+		"ports": f.ports,
 	} {
 		if len(list) > 0 {
 			keys[key] = literal(list)
@@ -158,10 +162,21 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 			keys[key] = literal([]string{text})[0]
 		}
 	}
-	if len(keys) == 0 {
+	var entries []string
+	for _, key := range sortedKeys(keys) {
+		value, err := json.Marshal(keys[key]) // which is YAML
+		if err != nil {
+			return nil, err
+		}
+		if key == "ports" && !f.servicePorts {
+			value = append([]byte("!override "), value...)
+		}
+		entries = append(entries, fmt.Sprintf("%s: %s", key, value))
+	}
+	if len(entries) == 0 {
 		return nil, nil
 	}
-	return json.Marshal(map[string]any{"services": map[string]any{service: keys}})
+	return fmt.Appendf(nil, "services: {%q: {%s}}", service, strings.Join(entries, ", ")), nil
 }
 
 // apply makes spec, a service's, that of the run.
@@ -171,7 +186,7 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 	spec.Restart.Condition = "none"
 	spec.Health, spec.Hooks, spec.Routes, spec.Triggers = holdfast.Health{}, holdfast.Hooks{}, nil, nil
 	spec.Process.TTY, spec.Process.Stdin = false, false
-	if !f.servicePorts {
+	if !f.servicePorts && len(f.ports) == 0 {
 		spec.Ports = nil
 	}
 	spec.Networks = slices.Clone(spec.Networks)

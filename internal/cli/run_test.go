@@ -2,10 +2,11 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"reflect"
 	"strings"
 	"testing"
+
+	"go.yaml.in/yaml/v4"
 
 	"github.com/holdfast/holdfast"
 )
@@ -20,7 +21,7 @@ func TestRun(t *testing.T) {
 	var said map[string]any
 	r.env.Load = func(ctx context.Context, opt LoadOptions) (*Project, error) {
 		if len(opt.Override) > 0 {
-			if err := json.Unmarshal(opt.Override, &said); err != nil {
+			if err := yaml.Unmarshal(opt.Override, &said); err != nil {
 				t.Error(err)
 			}
 		}

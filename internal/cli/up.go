@@ -283,7 +283,7 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 		}
 		if first {
 			g, first = newGoal(before, v), false
-			g.started = w.detached()
+			g.started, g.healthy = w.detached(), w.wait
 		}
 		screen.update(func(b *board) { b.view, b.goal = &v, g })
 		if done, failures := g.result(v); done {

@@ -197,8 +197,8 @@ volumes:
 	if r := a.Try(a.dir, "run", "--no-deps", "-e", "EXIT=7", "web"); r.Code != 7 || r.Out != "told to exit with 7\n" {
 		t.Errorf("run ended with %d and printed %q:\n%s", r.Code, r.Out, r.Err)
 	}
-	if got, want := a.run("run", "web", "lookup", "web"), a.mustIn("web", "lookup", "web"); strings.TrimSpace(got) != want {
-		t.Errorf("a run finds web at %q, web itself at %q", got, want)
+	if got, want := a.run("run", "web", "lookup", "web"), a.service("web").VIPs["default"].String(); strings.TrimSpace(got) != want {
+		t.Errorf("a run finds web at %q, which is at %q", got, want)
 	}
 	if r := a.Try(a.dir, "run", "--entrypoint", "/absent", "web"); r.Code != 127 {
 		t.Errorf("run of no program ended with %d: %s", r.Code, r.Err)
