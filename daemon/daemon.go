@@ -65,6 +65,7 @@ func run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer held.Close()
+	defer time.AfterFunc(readyWithin, cfg.tellReady).Stop()
 	tried, err := cfg.beginTrial()
 	if err != nil {
 		return err
@@ -363,6 +364,7 @@ func (d *process) serve(ctx context.Context) error {
 		sessionListener.Close()
 		return err
 	}
+	d.cfg.tellReady() // who connects from now on is answered
 	stop := ctx
 	group, ctx := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {

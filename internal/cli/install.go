@@ -90,7 +90,7 @@ func givenFlags(fl *pflag.FlagSet, not ...string) []string {
 // upgraded; Delegate lets it make cgroups. The agent starts when the disk of its data is mounted, and however often it
 // ended before: a node without an agent heals nothing. After a crash it starts at once, as its lease ends soon. An agent
 // that was told to stop where nothing runs waits for its helpers, so it is given time; when the machine shuts down it ends
-// all containers, and asks for more by NotifyAccess.
+// all containers, and asks for more. It has started when it takes commands.
 func unitText(program string, flags []string, dataDir string) string {
 	words := []string{quoteUnit(program), "agent"}
 	for _, f := range flags {
@@ -104,11 +104,11 @@ RequiresMountsFor=` + quoteUnit(dataDir) + `
 StartLimitIntervalSec=0
 
 [Service]
+Type=notify
 ExecStart=` + strings.Join(words, " ") + `
 Restart=always
 RestartSec=100ms
 KillMode=process
-NotifyAccess=main
 TimeoutStopSec=30
 EnvironmentFile=-/etc/default/holdfast
 Delegate=yes

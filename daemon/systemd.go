@@ -9,6 +9,16 @@ import (
 	systemd "github.com/coreos/go-systemd/v22/daemon"
 )
 
+// readyWithin is when an agent counts as started though it does not answer: it may wait for other members, and the machine's boot must not.
+const readyWithin = 45 * time.Second
+
+// tellReady lets systemctl start return, where systemd runs the agent. It may be called again.
+func (cfg Config) tellReady() {
+	if _, err := systemd.SdNotify(false, systemd.SdNotifyReady); err != nil {
+		cfg.Log.Warn("tell systemd that the agent has started", "err", err)
+	}
+}
+
 // machineStops reports whether systemd is shutting the machine down. Then nothing may be left for it to kill.
 func machineStops(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
