@@ -243,7 +243,11 @@ func (b *board) serviceFact(s *api.ServiceView) string {
 	text := s.Name + ": " + strconv.Itoa(s.Updated) + " of " + strconv.Itoa(s.Want) + " ready"
 	switch state {
 	case reached:
-		text += ", release " + strconv.Itoa(s.Release) + " done"
+		how := " done"
+		if b.goal.started {
+			how = " started"
+		}
+		text += ", release " + strconv.Itoa(s.Release) + how
 	case failed:
 		text = failureText(s, "")
 	default:
