@@ -52,7 +52,7 @@ func (v *visitors) visit(namespace int, do func() error) error {
 		select {
 		case v.jobs <- job:
 		case <-v.free:
-			go onSpareThread(func() { v.work(job) })
+			go v.work(job)
 		}
 	}
 	return <-done
@@ -76,7 +76,10 @@ func onSpareThread(do func()) {
 	do()
 }
 
-func (v *visitors) work(job visit) {
+// work does job, and those that follow, on a thread of its own.
+func (v *visitors) work(job visit) { onSpareThread(func() { v.serve(job) }) }
+
+func (v *visitors) serve(job visit) {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		v.free <- struct{}{}
 		job.done <- fmt.Errorf("unshare root directory: %w", err)
