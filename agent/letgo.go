@@ -12,15 +12,16 @@ import (
 // stuckAfter is how long letGo waits for anything to change: a program that hangs accepts nobody, however long it is waited for.
 const stuckAfter = 2 * time.Second
 
-// letGo waits until the service's address leads elsewhere, and until the program has taken the connections that came by it before: it
-// would reset them when it closes its socket. For that it has as long as its grace, which begins after it.
+// letGo waits until the service's address leads elsewhere, and until the program has begun to answer the connections that came by it
+// before: at its signal it would reset those in its backlog, and close as idle those whose request it has not read yet.
+// For that it has as long as its grace, which begins after it.
 func (t *task) letGo(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, t.stopGrace())
 	defer cancel()
 	ctx, forget := until(ctx, t.kill)
 	defer forget()
 	if t.ledElsewhere(ctx) && t.spec.NetworkMode == "" {
-		awaitAccepted(ctx, func() int { return backlog(t.status.PID) })
+		awaitAccepted(ctx, func() int { return backlog(t.status.PID) + unanswered(t.status.PID, stuckAfter) })
 	}
 }
 
@@ -39,11 +40,11 @@ func (t *task) ledElsewhere(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// awaitAccepted waits until no connection is left in a program's backlog, for as long as they become fewer.
-func awaitAccepted(ctx context.Context, backlog func() int) {
-	fewest, since := backlog(), time.Now()
-	for fewest > 0 && time.Since(since) < stuckAfter && pause.For(ctx, time.Millisecond) == nil {
-		if n := backlog(); n < fewest {
+// awaitAccepted waits until no connection waits for a program, for as long as they become fewer.
+func awaitAccepted(ctx context.Context, waiting func() int) {
+	fewest, since := waiting(), time.Now()
+	for fewest > 0 && time.Since(since) < stuckAfter && pause.For(ctx, 5*time.Millisecond) == nil {
+		if n := waiting(); n < fewest {
 			fewest, since = n, time.Now()
 		}
 	}

@@ -9,6 +9,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
 )
 
 // listener is a socket that takes connections.
@@ -72,6 +77,43 @@ func backlog(pid int) (waiting int) {
 		waiting += l.backlog
 	}
 	return waiting
+}
+
+// unanswered returns how many connections to the programs in the network of process pid were made within the given time, and have not
+// got a byte yet. Older ones are taken for those that never do, as a sender of logs. It is 0 where the kernel does not tell.
+func unanswered(pid int, within time.Duration) (waiting int) {
+	sockets, serves := tcpSockets(pid), map[uint16]bool{}
+	for _, s := range sockets {
+		if s.InetDiagMsg.State == netlink.TCP_LISTEN {
+			serves[s.InetDiagMsg.ID.SourcePort] = true
+		}
+	}
+	for _, s := range sockets {
+		if s.InetDiagMsg.State != netlink.TCP_ESTABLISHED || !serves[s.InetDiagMsg.ID.SourcePort] || s.TCPInfo == nil {
+			continue
+		}
+		if age := time.Duration(s.TCPInfo.Last_data_sent) * time.Millisecond; s.TCPInfo.Data_segs_out == 0 && age < within {
+			waiting++
+		}
+	}
+	return waiting
+}
+
+// tcpSockets are those in the network of process pid, with what sock_diag(7) has counted of each; none when it has ended.
+func tcpSockets(pid int) []*netlink.InetDiagTCPInfoResp {
+	ns, err := netns.GetFromPid(pid)
+	if err != nil {
+		return nil
+	}
+	defer ns.Close()
+	diag, err := netlink.NewHandleAt(ns, unix.NETLINK_INET_DIAG)
+	if err != nil {
+		return nil
+	}
+	defer diag.Close()
+	v4, _ := diag.SocketDiagTCPInfo(unix.AF_INET) // a part of them is better than none
+	v6, _ := diag.SocketDiagTCPInfo(unix.AF_INET6)
+	return append(v4, v6...)
 }
 
 // isFilling reports whether a container whose first process is pid still runs its entrypoint, and that a server for itself alone: so do

@@ -76,6 +76,41 @@ func TestBacklog(t *testing.T) {
 	})
 }
 
+func TestUnanswered(t *testing.T) {
+	inNetwork(t, func() error {
+		l, err := net.Listen("tcp", ":80")
+		if err != nil {
+			return err
+		}
+		defer l.Close()
+		client, err := net.Dial("tcp", "127.0.0.1:80")
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		server, err := l.Accept()
+		if err != nil {
+			return err
+		}
+		defer server.Close()
+		check := func(when string, within time.Duration, want int) {
+			t.Helper()
+			if got := unanswered(unix.Gettid(), within); got != want {
+				t.Errorf("%s: %d wait, want %d", when, got, want)
+			}
+		}
+		check("accepted, and nothing asked yet", time.Hour, 1)
+		check("silent for too long", 0, 0)
+		if _, err := client.Write([]byte("?")); err != nil {
+			return err
+		}
+		check("asked", time.Hour, 1)
+		_, err = server.Write([]byte("!"))
+		check("answered", time.Hour, 0)
+		return err
+	})
+}
+
 func TestIsFilling(t *testing.T) {
 	inNetwork(t, func() error {
 		entrypoint := exec.Command("sh", "-c", "read line; exit 0")
