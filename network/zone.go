@@ -15,7 +15,7 @@ import (
 //	<slot>.<service>   the replica in the slot, ready or not, as peers need it to become ready
 //	<replica>          one replica, by ID or host name, or as Compose calls it: <app>-<service>-<slot>
 //
-// Each of the first four also with ".<app>" after it.
+// Each of the first four also with ".<app>" or ".<network>" after it, and so Compose's name.
 func Zone(t Table) dns.Zone {
 	t, _ = sound(t)
 	b := zoneBuilder{ready: readyPeers(t)}
@@ -64,7 +64,7 @@ func (b *zoneBuilder) addPeer(p Peer) {
 		if p.Hostname != "" && p.Hostname != p.Replica {
 			b.add(r, p.Hostname)
 		}
-		b.add(r, p.App+"-"+p.Service+"-"+strconv.Itoa(p.Slot))
+		b.addQualified(r, p.App+"-"+p.Service+"-"+strconv.Itoa(p.Slot))
 		b.addQualified(r, slot)
 		b.zone.Pointers = append(b.zone.Pointers, dns.Pointer{Network: network, Addr: addr, Name: p.Replica})
 	}
@@ -98,8 +98,11 @@ func (b *zoneBuilder) add(r dns.Record, name string) {
 	b.zone.Records = append(b.zone.Records, r)
 }
 
-// addQualified adds r under name and, for other apps on the network, under name.app.
+// addQualified adds r under name, for other apps on the network under name.app, and as Docker does under name.network.
 func (b *zoneBuilder) addQualified(r dns.Record, name string) {
 	b.add(r, name)
 	b.add(r, name+"."+r.App)
+	if r.Network != r.App {
+		b.add(r, name+"."+r.Network)
+	}
 }
