@@ -277,6 +277,46 @@ func inBubble(t *testing.T, script func(int, container.Spec) fake.Behaviour, tes
 	})
 }
 
+// leaseBy is a lease that the node has once the function has returned.
+type leaseBy func(context.Context) error
+
+func (wait leaseBy) Wait(ctx context.Context) error { return wait(ctx) }
+
+// lateState tells of each change a second after its snapshot has it.
+type lateState struct{ State }
+
+func (s lateState) Wait(ctx context.Context, after int64) (*store.Snapshot, error) {
+	snap, err := s.State.Wait(ctx, after)
+	time.Sleep(time.Second) // the bubble's clock
+	return snap, err
+}
+
+// A replica waits for the lease of a node that is cut off, and its slot is given to another. The lease is back before the agent's
+// loop has come to that.
+func TestALeaseThatIsBackStartsNothingThatWasReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLab(t, func(int, container.Spec) fake.Behaviour {
+			t.Error("a second owner was started")
+			return fake.Behaviour{}
+		})
+		l.spec.Kind = holdfast.Stateful
+		a, waits, back := l.newAgent(), make(chan struct{}), make(chan struct{})
+		a.store, a.lease = lateState{a.store}, leaseBy(func(context.Context) error {
+			close(waits)
+			<-back
+			return nil
+		})
+		l.run(a)
+		l.deploy("web-1")
+		<-waits
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopWhy = holdfast.Stop, "node one is dead" })
+		close(back)
+		time.Sleep(time.Minute) // the bubble's clock
+		l.wantStatus("web-1", holdfast.Stopped, false, "is dead")
+		l.stop()
+	})
+}
+
 func TestReplicaRunsAndStops(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.deploy("web-1")

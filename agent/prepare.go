@@ -485,7 +485,14 @@ func (t *task) waitLease(ctx context.Context) error {
 	if t.spec.Kind != holdfast.Stateful || t.agent.lease == nil {
 		return nil
 	}
-	return t.agent.lease.Wait(ctx)
+	if err := t.agent.lease.Wait(ctx); err != nil {
+		return err
+	}
+	// A node that was taken for dead has its lease back by a state in which the slot is another's, maybe before this task is told.
+	if leaves(t.agent.store.Snapshot(), t.replica.ID) {
+		<-ctx.Done()
+	}
+	return ctx.Err()
 }
 
 // labelStopSignal keeps the image's stop signal for an agent that adopts the container.
