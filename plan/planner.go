@@ -14,7 +14,7 @@ import (
 // wholeEvery is how often a Planner looks at all of the state, whatever has changed.
 const wholeEvery = time.Minute
 
-// Planner makes one plan after the other, each of a later state. It comes to what Plan does, and looks at what changed since
+// Planner makes one plan after the other, each of a later state. It comes to what Plan does, Levelling apart, and looks at what changed since
 // the plan before alone: at the apps that it is of, at those that were not at rest then, and at those whose time has come. When
 // something changes about nodes it looks at all. The zero value is ready. One that makes no more plans is to be let go: all that
 // changes later stays in memory for it.

@@ -39,6 +39,9 @@ func (w *work) move(s *slot, why string) {
 	w.blocked = was
 }
 
+// Levelling is the reason of a move for the sake of a node that is empty. A Planner makes those only when it looks at all.
+const Levelling = "its node has more than twice as many replicas"
+
 // levelAtOnce is how many services move with one look at all for the sake of a node that is empty: one that came back is not to start
 // everything at one time.
 const levelAtOnce = 4
@@ -75,7 +78,7 @@ func (w *work) level() {
 		return
 	}
 	w.leveled++
-	w.move(from, "its node has more than twice as many replicas")
+	w.move(from, Levelling)
 }
 
 // mayMove reports whether the service is at rest and a replica of it may run anywhere.

@@ -23,6 +23,7 @@ func TestFindsPlantedBugs(t *testing.T) {
 		{"does not see that replicas failed", noFailures, "at rest"},
 		{"takes stopping for stopped", stoppingIsStopped, "has not ended"},
 		{"does not know of the replicas it made last", noUnreported, "has address"},
+		{"takes a suspicion for a vote", suspectIsDead, "two owners"},
 	}
 	for _, bug := range bugs {
 		t.Run(bug.name, func(t *testing.T) {
@@ -55,6 +56,7 @@ func changed(snap *store.Snapshot, change func(any) any) *store.Snapshot {
 	nouns = appendChanged(nouns, snap.Nodes, change)
 	nouns = appendChanged(nouns, snap.Standings, change)
 	nouns = appendChanged(nouns, snap.Homes, change)
+	nouns = appendChanged(nouns, snap.Witnesses, change)
 	for i, noun := range nouns {
 		if u, ok := noun.(*unreported); ok {
 			nouns[i] = u.Replica
@@ -91,6 +93,19 @@ func notDrained(noun any) any {
 		return &open
 	}
 	return noun
+}
+
+func suspectIsDead(noun any) any {
+	w, ok := noun.(*holdfast.Witness)
+	if !ok {
+		return noun
+	}
+	hasty := &holdfast.Witness{Node: w.Node, Silent: map[string]holdfast.Silence{}}
+	for id, s := range w.Silent {
+		s.Liveness = holdfast.Dead
+		hasty.Silent[id] = s
+	}
+	return hasty
 }
 
 func noAddresses(noun any) any {

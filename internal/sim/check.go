@@ -35,9 +35,26 @@ func check(before, after *store.Snapshot) error {
 	return nil
 }
 
+// checkOwners: of a stateful service's slot there is one process at most, on all nodes, whatever the store says.
+func (s *Sim) checkOwners() error {
+	var owners []*task
+	for _, n := range s.nodes {
+		for _, t := range n.tasks {
+			if !t.stateful || !t.runs() {
+				continue
+			}
+			if i := slices.IndexFunc(owners, func(o *task) bool { return o.Service == t.Service && o.Slot == t.Slot }); i >= 0 {
+				return fmt.Errorf("a slot has two owners: %s on %s and %s on %s", owners[i].ID, owners[i].Node, t.ID, t.Node)
+			}
+			owners = append(owners, t)
+		}
+	}
+	return nil
+}
+
 // checkCounts: never more than wanted and the surge, and never fewer ready ones than the update may leave.
 func checkCounts(before, after *store.Snapshot, svc *holdfast.Service, rel *holdfast.Release) error {
-	was, now := count(before, before, svc), count(after, before, svc)
+	was, now := count(before, before, after, svc), count(after, before, after, svc)
 	wanted := want(after, svc, rel)
 	if len(now.slots) > wanted {
 		return fmt.Errorf("%d slots are in use, %d are wanted", len(now.slots), wanted)
@@ -71,14 +88,14 @@ type counts struct {
 	slots   map[int]int // alive ones
 }
 
-// count counts what snap wants of a service, by the statuses that reported shows.
-func count(snap, seen *store.Snapshot, svc *holdfast.Service) counts {
+// count counts what snap wants of a service, by the statuses that seen shows, on nodes that are not judged dead.
+func count(snap, seen, judged *store.Snapshot, svc *holdfast.Service) counts {
 	c := counts{slots: make(map[int]int)}
 	ready := make(map[int]bool)
 	gone := drained(snap)
 	for id, r := range snap.Replicas.All("") {
 		st, reported := seen.Statuses.Get(id)
-		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || reported && st.State.Ended() {
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || reported && st.State.Ended() || judged.Standing(r.Node).Dead() {
 			continue
 		}
 		c.alive++
@@ -133,13 +150,16 @@ func checkNew(before, after *store.Snapshot) error {
 		if slices.Contains(drained(before), r.Node) {
 			return fmt.Errorf("%s was made on node %s, which is drained", id, r.Node)
 		}
+		if after.Standing(r.Node).Dead() {
+			return fmt.Errorf("%s was made on node %s, which is dead", id, r.Node)
+		}
 		rel, ok := after.ReleaseOfReplica(r)
 		if !ok || rel.Spec.Update.Order != "stop-first" || rel.Spec.Mode == holdfast.Job {
 			continue
 		}
 		for other, o := range before.Replicas.All("") {
 			st, reported := before.Statuses.Get(other)
-			if o.Service == r.Service && o.Slot == r.Slot && (!reported || !st.State.Ended()) {
+			if o.Service == r.Service && o.Slot == r.Slot && (!reported || !st.State.Ended()) && !after.Standing(o.Node).Dead() {
 				return fmt.Errorf("%s was made while %s has not ended", id, other)
 			}
 		}
@@ -158,7 +178,7 @@ func (s *Sim) atRest() error {
 		if rel.Spec.Mode == holdfast.Job {
 			continue
 		}
-		c, wanted := count(snap, snap, svc), want(snap, svc, rel)
+		c, wanted := count(snap, snap, snap, svc), want(snap, svc, rel)
 		if c.alive != wanted || c.ready != wanted {
 			return fmt.Errorf("at rest, %s has %d replicas meant to run and %d ready slots, wanted %d (%+v, %+v)", key, c.alive, c.ready, wanted, svc.Rollout, svc.Backoff)
 		}

@@ -2,9 +2,11 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/plan/live"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -21,66 +23,122 @@ const (
 
 // node is a simulated node with its agent.
 type node struct {
-	id   string
-	down bool // its agent does nothing
+	id     string
+	member bool
+	booted time.Duration // what its clock showed when the run began
+	rate   float64       // of its clock
+	fence  time.Duration // by its clock: from then on the supervisor lets no stateful replica run
+	tasks  []*task
+
+	down    bool            // its agent does nothing
+	seen    *store.Snapshot // what it has read last, and acts on
+	lease   *live.Lease
+	witness *live.Witness
+	opened  bool // the witness has written its record in this life
 }
 
+// task is what really becomes of a replica on its node, whatever the store has heard of it.
+type task struct {
+	*holdfast.Replica
+	stateful bool
+	fate     fate
+	status   holdfast.Status
+	news     bool // the status is still to be reported
+}
+
+func (t *task) runs() bool { return !t.status.Started.IsZero() && !t.status.State.Ended() }
+
 func (s *Sim) addNodes() {
-	for i := range 1 + s.random.IntN(3) {
-		n := &node{id: string(rune('a' + i))}
+	size := 1 + s.random.IntN(5)
+	for i := range size {
+		n := &node{
+			id: string(rune('a' + i)), member: i == 0 || i < 3 && size >= 3,
+			booted: time.Duration(s.random.Int64N(int64(time.Hour))), rate: 1 + (2*s.random.Float64()-1)*live.Drift,
+		}
 		s.nodes = append(s.nodes, n)
 		s.update(func(_ *store.Snapshot, tx *store.Tx) error {
 			tx.Put(&holdfast.Node{ID: n.id, Name: n.id, CPUs: 8, MemBytes: 16 << 30})
+			if n.member {
+				tx.Put(&holdfast.Standing{Node: n.id, Role: holdfast.RoleMember})
+			}
 			return nil
 		})
+		n.seen = s.store.Snapshot()
+		n.startAgent(s)
 	}
 }
 
-// replicas returns those that are assigned to n and have not ended.
-func (n *node) replicas(snap *store.Snapshot) []*holdfast.Replica {
-	var out []*holdfast.Replica
-	for id, r := range snap.Replicas.All("") {
-		if st, ok := snap.Statuses.Get(id); r.Node == n.id && (!ok || !st.State.Ended()) {
-			out = append(out, r)
-		}
+// read takes over what the store wants of the node, if that gets there now.
+func (n *node) read(s *Sim) {
+	snap := s.store.Snapshot()
+	if snap == n.seen || !s.hasStore(n) || s.chance(8) {
+		return
 	}
-	return out
+	var tasks []*task
+	for id, r := range snap.Replicas.All("") {
+		if r.Node != n.id {
+			continue
+		}
+		t := &task{status: holdfast.Status{ID: id, Node: n.id}}
+		if i := slices.IndexFunc(n.tasks, func(t *task) bool { return t.ID == id }); i >= 0 {
+			t = n.tasks[i]
+		} else if rel, ok := snap.ReleaseOfReplica(r); ok {
+			t.stateful, t.fate = rel.Spec.Kind == holdfast.Stateful, s.bad[rel.Spec.Image]
+		}
+		t.Replica, tasks = r, append(tasks, t)
+	}
+	n.seen, n.tasks = snap, tasks
+}
+
+// busy returns the tasks that the agent has something to do for.
+func (n *node) busy(s *Sim) []*task {
+	n.read(s)
+	return slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return n.down || t.status.State.Ended() && !t.news })
 }
 
 // act moves one of the node's replicas on.
 func (n *node) act(s *Sim) {
-	if all := n.replicas(s.store.Snapshot()); len(all) > 0 && !n.down {
-		n.move(s, all[s.random.IntN(len(all))].ID)
+	if all := n.busy(s); len(all) > 0 {
+		n.move(s, all[s.random.IntN(len(all))])
 	}
 }
 
 // actAll moves all of the node's replicas on.
 func (n *node) actAll(s *Sim) {
-	for _, r := range n.replicas(s.store.Snapshot()) {
-		n.move(s, r.ID)
+	for _, t := range n.busy(s) {
+		n.move(s, t)
 	}
 }
 
-// misfortune kills a replica or the node's agent, or brings the agent back.
+// misfortune kills a replica or the node's agent, or starts the next agent.
 func (n *node) misfortune(s *Sim) {
-	all := n.replicas(s.store.Snapshot())
+	running := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return !t.runs() })
 	switch k := s.random.IntN(10); {
+	case k < 1 || n.down:
+		s.trace("node %s: another agent", n.id)
+		n.startAgent(s)
 	case k < 2:
-		n.down = !n.down
-		s.trace("node %s: agent down %v", n.id, n.down)
-	case len(all) > 0:
-		r := all[s.random.IntN(len(all))]
-		n.report(s, r.ID, func(st *holdfast.Status, _ *holdfast.Replica) bool {
-			if st.Started.IsZero() {
-				return false
-			}
-			if s.random.IntN(4) == 0 { // a liveness probe failed: the node ends it by itself
-				st.State, st.Ready, st.Reason = holdfast.Stopping, false, "unhealthy"
-				return true
-			}
+		s.trace("node %s: agent down", n.id)
+		n.down = true
+	case len(running) > 0:
+		t := running[s.random.IntN(len(running))]
+		if st := &t.status; k < 4 { // a liveness probe failed: the node ends it by itself
+			st.State, st.Ready, st.Reason = holdfast.Stopping, false, "unhealthy"
+		} else {
 			n.end(s, st, []int{0, 1, 137}[s.random.IntN(3)], "")
-			return true
-		})
+		}
+		n.entered(s, t)
+		n.report(s, t)
+	}
+}
+
+// kill ends some of the replicas that run, with or without an agent.
+func (n *node) kill(s *Sim, why string, which func(*task) bool) {
+	for _, t := range n.tasks {
+		if t.runs() && which(t) {
+			n.end(s, &t.status, 137, why)
+			n.entered(s, t)
+		}
 	}
 }
 
@@ -91,46 +149,46 @@ func (n *node) end(s *Sim, st *holdfast.Status, code int, reason string) {
 	}
 }
 
-// report changes the status of a replica, if change says so.
-func (n *node) report(s *Sim, id string, change func(*holdfast.Status, *holdfast.Replica) bool) {
-	s.update(func(snap *store.Snapshot, tx *store.Tx) error {
-		r, ok := snap.Replicas.Get(id)
-		if !ok {
-			return nil
+// entered notes that a replica is in another state.
+func (n *node) entered(s *Sim, t *task) {
+	t.status.Since, t.news = s.now, true
+	s.trace("node %s: replica %s is %s %s", n.id, t.ID, t.status.State, t.status.Reason)
+}
+
+// report writes a status that is news, if the node can.
+func (n *node) report(s *Sim, t *task) {
+	if !t.news || !s.hasStore(n) {
+		return
+	}
+	t.news = false
+	written := s.update(func(snap *store.Snapshot, tx *store.Tx) error {
+		if _, ok := snap.Replicas.Get(t.ID); ok {
+			tx.Put(new(t.status))
 		}
-		st := holdfast.Status{ID: id, Node: n.id}
-		if was, ok := snap.Statuses.Get(id); ok {
-			st = *was
-		}
-		was := st.State
-		if st.State.Ended() || !change(&st, r) {
-			return nil
-		}
-		if st.State != was {
-			st.Since = s.now
-			s.trace("node %s: replica %s is %s", n.id, id, st.State)
-		}
-		tx.Put(&st)
 		return nil
 	})
+	t.news = t.news || !written
 }
 
 // move takes one step of a replica's life.
-func (n *node) move(s *Sim, id string) {
-	n.report(s, id, func(st *holdfast.Status, r *holdfast.Replica) bool {
-		if r.Desired == holdfast.Stop {
-			return n.wind(s, st, r)
-		}
-		image := ""
-		if rel, ok := s.store.Snapshot().ReleaseOfReplica(r); ok {
-			image = rel.Spec.Image
-		}
-		return n.live(s, st, s.bad[image])
-	})
+func (n *node) move(s *Sim, t *task) {
+	was := t.status
+	switch {
+	case was.State.Ended():
+	case t.Desired == holdfast.Stop:
+		n.wind(s, &t.status, t.Replica)
+	case was.State != holdfast.Preparing || !t.stateful || !n.fenced(s): // else it waits for the lease
+		n.live(s, &t.status, t.fate)
+	}
+	if t.status.State != was.State {
+		n.entered(s, t)
+	}
+	t.news = t.news || t.status.Ready != was.Ready
+	n.report(s, t)
 }
 
 // live goes on towards a running replica.
-func (n *node) live(s *Sim, st *holdfast.Status, f fate) bool {
+func (n *node) live(s *Sim, st *holdfast.Status, f fate) {
 	switch st.State {
 	case "":
 		st.State = holdfast.Assigned
@@ -143,7 +201,6 @@ func (n *node) live(s *Sim, st *holdfast.Status, f fate) bool {
 		case f == exitsAtOnce:
 			n.end(s, st, 1, "bad release")
 		case f == neverReady, f == slow && s.now.Sub(st.Started) < 3*time.Second:
-			return false
 		default:
 			st.State, st.Ready, st.ReadyAt = holdfast.Running, true, s.now
 		}
@@ -153,19 +210,16 @@ func (n *node) live(s *Sim, st *holdfast.Status, f fate) bool {
 		switch {
 		case f == exitsSoon && s.now.Sub(st.ReadyAt) > time.Second:
 			n.end(s, st, 2, "bad release")
-		case s.cfg.Steps > 0 && s.kv.fault != nil && s.random.IntN(20) == 0:
+		case s.chance(20):
 			st.Ready = !st.Ready // its probe flaps
-		case !st.Ready:
-			st.Ready = true
 		default:
-			return false
+			st.Ready = true
 		}
 	}
-	return true
 }
 
 // wind goes on towards a stopped replica.
-func (n *node) wind(s *Sim, st *holdfast.Status, r *holdfast.Replica) bool {
+func (n *node) wind(s *Sim, st *holdfast.Status, r *holdfast.Replica) {
 	st.Ready = false
 	switch {
 	case st.Started.IsZero(), r.Kill, st.State == holdfast.Stopping:
@@ -175,7 +229,6 @@ func (n *node) wind(s *Sim, st *holdfast.Status, r *holdfast.Replica) bool {
 	default:
 		st.State = holdfast.Draining
 	}
-	return true
 }
 
 // drained returns the names of the nodes that get no replicas.

@@ -1,17 +1,21 @@
-// Package sim simulates a cluster: the planner decides, simulated nodes obey, crash and report late, users deploy good
-// and bad releases, scale, drain and kill, commits fail or are overtaken; and after every step the promises of package
-// plan are checked. One goroutine steps it all, from one seed, so that a run that fails can be run again.
+// Package sim simulates a cluster: the planner decides; simulated nodes obey, crash, report late, and renew their leases by
+// clocks of their own over a network that drops, delays, repeats and is cut; users deploy good and bad releases, scale, drain
+// and kill; commits fail or are overtaken; and after every step the promises of packages plan and live are checked. One
+// goroutine steps it all, from one seed, so that a run that fails can be run again.
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/plan"
+	"github.com/holdfast/holdfast/plan/live"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/mem"
 )
@@ -34,6 +38,8 @@ type Sim struct {
 	store  *store.Store
 	kv     *faultyKV
 	now    time.Time
+	up     time.Duration // since the run began, by a monotonic clock that is right
+	net    network
 	leader plan.Planner
 	next   time.Time // that the planner named
 	nodes  []*node
@@ -46,7 +52,7 @@ func Run(cfg Config) error {
 	defer cancel()
 	s := &Sim{
 		cfg: cfg, random: rand.New(rand.NewPCG(cfg.Seed, 1)), ids: rand.NewPCG(cfg.Seed, 2),
-		now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), bad: make(map[string]fate),
+		now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), bad: make(map[string]fate), net: network{cut: map[link]bool{}},
 	}
 	s.kv = &faultyKV{KV: mem.New()}
 	defer s.kv.Close()
@@ -64,7 +70,7 @@ func (s *Sim) run() error {
 	s.addNodes()
 	s.kv.fault = s.fault
 	for step := range s.cfg.Steps {
-		if err := s.step(); err != nil {
+		if err := cmp.Or(s.step(), s.checkOwners()); err != nil {
 			return fmt.Errorf("step %d: %w", step, err)
 		}
 	}
@@ -77,26 +83,56 @@ func (s *Sim) step() error {
 	switch n := s.random.IntN(100); {
 	case n < 35:
 		return s.plan()
-	case n < 75:
+	case n < 72:
 		s.node().act(s)
-	case n < 80:
+	case n < 77:
 		s.node().misfortune(s)
+	case n < 80:
+		s.outage()
 	case n < 90:
-		s.wait(time.Duration(s.random.ExpFloat64() * float64(2*time.Second)))
+		return s.wait(time.Duration(s.random.ExpFloat64() * float64(2*time.Second)))
 	case n < 92 && !s.next.IsZero():
-		s.wait(s.next.Sub(s.now))
+		return s.wait(s.next.Sub(s.now))
 	default:
 		s.request()
 	}
 	return nil
 }
 
-func (s *Sim) wait(d time.Duration) {
-	if d > 0 {
-		s.trace("wait %v", d)
-		s.now = s.now.Add(d)
+// wait lets time pass. For two leases at most hearts beat, and whatever is written of them is acted on at once, which is when two
+// owners would meet; the rest is a jump of the wall clock, by which no lease goes.
+func (s *Sim) wait(d time.Duration) error {
+	s.trace("wait %v", d)
+	end := s.now.Add(max(d, 0))
+	for range min(d, 2*live.DefaultLease) / tick {
+		before := s.store.Snapshot().Revision
+		s.tick()
+		if s.store.Snapshot().Revision == before {
+			continue
+		}
+		for range 3 { // steps from placed to started
+			if err := s.round(); err != nil {
+				return err
+			}
+		}
 	}
+	s.now = end
+	return nil
 }
+
+// round gives the leader and each replica a turn.
+func (s *Sim) round() error {
+	if err := s.plan(); err != nil {
+		return err
+	}
+	for _, n := range s.nodes {
+		n.actAll(s)
+	}
+	return s.checkOwners()
+}
+
+// chance is true once in n times while there are faults, and never after.
+func (s *Sim) chance(n int) bool { return s.kv.fault != nil && s.random.IntN(n) == 0 }
 
 func (s *Sim) trace(format string, args ...any) {
 	if s.cfg.Trace != nil {
@@ -108,6 +144,12 @@ func (s *Sim) node() *node { return s.nodes[s.random.IntN(len(s.nodes))] }
 
 // plan plans and applies once, as the leader does, and checks what came of it.
 func (s *Sim) plan() error {
+	if !slices.ContainsFunc(s.nodes, s.hasStore) {
+		return nil
+	}
+	if s.chance(50) {
+		s.leader = plan.Planner{} // another leads
+	}
 	var before *store.Snapshot
 	var actions []plan.Action
 	var different error
@@ -144,6 +186,8 @@ func (s *Sim) plan() error {
 func compare(got, want []plan.Action, next, wantNext time.Time) error {
 	for i := range max(len(got), len(want)) {
 		switch {
+		case i < len(want) && want[i].Reason == plan.Levelling: // may wait for the next look at all, and all behind it depends on it
+			return nil
 		case i >= len(got):
 			return fmt.Errorf("a look at what changed alone misses %v", want[i])
 		case i >= len(want) || got[i].String() != want[i].String():
@@ -157,11 +201,13 @@ func compare(got, want []plan.Action, next, wantNext time.Time) error {
 }
 
 // update writes what a node or a user changes. A failed commit is theirs to try again: they do so at their next turn.
-func (s *Sim) update(change func(*store.Snapshot, *store.Tx) error) {
-	if err := s.store.Update(context.Background(), change); err != nil {
+func (s *Sim) update(change func(*store.Snapshot, *store.Tx) error) (written bool) {
+	err := s.store.Update(context.Background(), change)
+	if err != nil {
 		s.trace("update: %v", err)
 		s.catchUp()
 	}
+	return err == nil
 }
 
 // catchUp waits for the snapshot that shows a commit whose answer was lost: otherwise a run could not be repeated.
@@ -172,15 +218,17 @@ func (s *Sim) catchUp() {
 // settle ends all faults, repairs what a user has to repair, and expects that everything comes to rest as wanted.
 func (s *Sim) settle() error {
 	s.trace("settle")
+	s.mend()
+	if err := s.wait(2 * live.DefaultLease); err != nil {
+		return err
+	}
 	s.repair()
 	const patience = 2000
 	for range patience {
 		before := s.store.Snapshot().Revision
-		if err := s.plan(); err != nil {
+		s.tick()
+		if err := s.round(); err != nil {
 			return err
-		}
-		for _, n := range s.nodes {
-			n.actAll(s)
 		}
 		if s.store.Snapshot().Revision != before {
 			continue
@@ -188,7 +236,7 @@ func (s *Sim) settle() error {
 		if s.next.IsZero() {
 			return s.atRest()
 		}
-		s.wait(s.next.Sub(s.now))
+		s.now = s.next
 	}
 	return fmt.Errorf("still busy after %d rounds", patience)
 }

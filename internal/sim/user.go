@@ -28,7 +28,7 @@ func (s *Sim) do(what string, decide func(*store.Snapshot) ([]plan.Action, error
 // request is one of the things that users ask for.
 func (s *Sim) request() {
 	snap := s.store.Snapshot()
-	service := []string{"web", "db", "every"}[s.random.IntN(3)]
+	service := []string{"web", "db", "game", "every"}[s.random.IntN(4)]
 	switch n := s.random.IntN(20); {
 	case n < 7:
 		s.deploy(s.anyFate(), s.random.IntN(10) == 0)
@@ -96,6 +96,9 @@ func (s *Sim) specs(f fate) []holdfast.Spec {
 	db.Kind, db.Replicas = holdfast.Stateful, 1
 	db.Mounts = []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}
 	db.Update.Order, db.Rollback.Order = "stop-first", "stop-first"
+	game := s.spec("game", image("game")) // no volume keeps it on a node
+	game.Kind, game.Replicas, game.Update, game.Rollback = holdfast.Stateful, 2, db.Update, db.Rollback
+	game.Rollback.Parallelism = 1
 	every := s.spec("every", image("every"))
 	every.Mode = holdfast.Global
 	tidy := s.spec("tidy", s.image("tidy", exitsSoon))
@@ -103,7 +106,7 @@ func (s *Sim) specs(f fate) []holdfast.Spec {
 		tidy.Image = rel.Spec.Image
 	}
 	tidy.Mode, tidy.Restart.Condition, tidy.Restart.MaxAttempts = holdfast.Job, "on-failure", 2
-	return []holdfast.Spec{db, every, tidy, web}
+	return []holdfast.Spec{db, every, game, tidy, web}
 }
 
 func (s *Sim) current(name string) *holdfast.Release {
@@ -130,10 +133,9 @@ func (s *Sim) spec(name, image string) holdfast.Spec {
 	}
 }
 
-// repair does what a user would: bring all agents back, open the nodes, deploy a good release and let it roll.
+// repair does what a user would: open the nodes, deploy a good release and let it roll.
 func (s *Sim) repair() {
 	for _, n := range s.nodes {
-		n.down = false
 		s.update(func(snap *store.Snapshot, tx *store.Tx) error {
 			next := *snap.Standing(n.id)
 			next.Drained = false

@@ -1,0 +1,95 @@
+package sim
+
+import (
+	"slices"
+	"time"
+)
+
+// network is what lies between the nodes.
+type network struct {
+	cut  map[link]bool
+	mail []message
+}
+
+// link is one direction between two nodes.
+type link struct{ from, to *node }
+
+// message is on its way.
+type message struct {
+	at     time.Duration
+	arrive func()
+}
+
+// send has something arrive at another node: perhaps late, twice or never.
+func (s *Sim) send(from, to *node, arrive func()) {
+	switch {
+	case s.net.cut[link{from, to}], s.chance(10):
+	case s.chance(10):
+		s.net.mail = append(s.net.mail, message{s.up + time.Duration(s.random.ExpFloat64()*float64(time.Second)), arrive})
+		if s.chance(2) {
+			arrive()
+		}
+	default:
+		arrive()
+	}
+}
+
+// deliver has arrive what is due.
+func (s *Sim) deliver() {
+	for {
+		i := slices.IndexFunc(s.net.mail, func(m message) bool { return m.at <= s.up })
+		if i < 0 {
+			return
+		}
+		m := s.net.mail[i]
+		s.net.mail = slices.Delete(s.net.mail, i, i+1)
+		m.arrive()
+	}
+}
+
+// hasStore reports whether the agent of n runs, and reaches most members both ways.
+func (s *Sim) hasStore(n *node) bool {
+	lead := 0
+	for _, m := range s.nodes {
+		switch {
+		case !m.member:
+		case m.down || s.net.cut[link{n, m}] || s.net.cut[link{m, n}]:
+			lead--
+		default:
+			lead++
+		}
+	}
+	return !n.down && lead > 0
+}
+
+// outage cuts a link, all links of a node or its power, or mends all.
+func (s *Sim) outage() {
+	switch n, k := s.node(), s.random.IntN(7); {
+	case k < 1:
+		other := s.node()
+		s.trace("node %s: cut from %s, one way", n.id, other.id)
+		s.net.cut[link{n, other}] = other != n
+	case k < 3:
+		s.trace("node %s: cut off", n.id)
+		for _, other := range s.nodes {
+			s.net.cut[link{n, other}], s.net.cut[link{other, n}] = other != n, other != n
+		}
+	case k < 4:
+		s.trace("node %s: power off", n.id)
+		n.down, n.fence = true, 0
+		n.kill(s, "the node was restarted", func(*task) bool { return true })
+	default:
+		s.mend()
+	}
+}
+
+// mend heals all cuts, and starts the agents that are down.
+func (s *Sim) mend() {
+	s.trace("all is mended")
+	clear(s.net.cut)
+	for _, n := range s.nodes {
+		if n.down {
+			n.startAgent(s)
+		}
+	}
+}
