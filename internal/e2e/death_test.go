@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -250,6 +251,55 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 		}
 		return rest.counts("web", 1)
 	})
+}
+
+// A node is cut off for 30 s, in which a service's replicas are all replaced. When that is mended, its containers get the new addresses
+// for the name and no others, and the service's own address leads to them (moby/moby#53141). The figure is logged.
+func TestNamesAreRightAfterALongCut(t *testing.T) {
+	t.Parallel()
+	s := three(t)
+	cut, _, rest := choose(s, expectMembers(t, s.Nodes[0], 3), false)
+	a := deploy(t, rest[0], fmt.Sprintf(`name: shop
+services:
+  api:
+    x-holdfast: {go: {dir: %[1]q, package: ./internal/e2e/server}}
+    deploy: {replicas: 2, update_config: {monitor: 1s}, placement: {constraints: [node.hostname != %[2]s]}}
+  asker: # its node will count as dead, and it is to end: a signal that it takes no notice of leaves it time to ask
+    x-holdfast: {go: {dir: %[1]q, package: ./internal/e2e/server}}
+    stop_signal: SIGWINCH
+    stop_grace_period: 2m
+    deploy: {placement: {constraints: [node.hostname == %[2]s]}}
+`, repository(t), cut.Name))
+	asker := "http://" + a.waitReady("asker", 1)[0].Addresses["default"].String() + ":8080"
+	ask := func(path string) string {
+		out, _ := cut.Command("curl", "-fsSm", "1", asker+path).CombinedOutput() // which tells what failed
+		return string(out)
+	}
+	addresses := func() string {
+		var lines []string
+		for _, r := range a.waitReady("api", 2) {
+			lines = append(lines, r.Addresses["default"].String()+"\n")
+		}
+		slices.Sort(lines)
+		return strings.Join(lines, "")
+	}
+	name := func() (string, error) { return ask("/lookup?name=tasks.api"), nil }
+	before := addresses()
+	a.becomes("the name before the cut", before, name)
+
+	s.Isolate(cut)
+	long := time.After(30 * time.Second)
+	a.run("restart", "api")
+	after := addresses()
+	<-long
+	if stale, _ := name(); stale == after {
+		t.Fatalf("the cut has kept nothing from the node: %q", stale)
+	}
+	mended := s.Heal()
+	a.becomes("the name after the cut", after, name)
+	t.Logf("mended → the name is right: %s", time.Since(mended).Round(10*time.Millisecond))
+	a.becomes("the service's address", "", func() (string, error) { return ask("/to/api:8080/healthz"), nil })
+	t.Logf("mended → the service's address leads there: %s", time.Since(mended).Round(10*time.Millisecond))
 }
 
 // The agent of a stateful replica's node is stopped for longer than a lease lasts, as for an upgrade, and comes back: the replica
