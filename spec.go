@@ -50,9 +50,11 @@ type Spec struct {
 	ExtraHosts   []string     `json:"extraHosts,omitempty"`  // "name=ip"
 	DNS          DNS          `json:"dns"`
 	Hostname     string       `json:"hostname,omitempty"`
-	Domainname   string       `json:"domainname,omitempty"`
-	EndpointMode string       `json:"endpointMode,omitempty"` // vip (default) or dnsrr
-	Ports        []Port       `json:"ports,omitempty"`
+	// ContainerName is what people call the one replica. It is among the aliases, and by those alone a part of a release's digest.
+	ContainerName string `json:"containerName,omitempty"`
+	Domainname    string `json:"domainname,omitempty"`
+	EndpointMode  string `json:"endpointMode,omitempty"` // vip (default) or dnsrr
+	Ports         []Port `json:"ports,omitempty"`
 	// ClientConnections is how many connections and flows a client may have, at each gateway, to the service's published ports that
 	// are not HTTP; 0: no bound.
 	ClientConnections int `json:"clientConnections,omitempty"`

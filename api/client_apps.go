@@ -147,7 +147,7 @@ type LogsRequest struct {
 	Replicas []string
 	Since    time.Time
 	Until    time.Time // not with Follow
-	Tail     int       // of each replica; below 0 all
+	Tail     int       // of each slot; below 0 all
 	Follow   bool
 }
 

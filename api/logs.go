@@ -18,7 +18,7 @@ type logsInput struct {
 	Replica []string  `query:"replica,explode" doc:"Only these replicas; following ends when they have"`
 	Since   time.Time `query:"since" doc:"Only lines written then or later"`
 	Until   time.Time `query:"until" doc:"Only lines written before; not with follow"`
-	Tail    int       `query:"tail" default:"-1" doc:"At most this many of the newest lines of each replica; below 0 all"`
+	Tail    int       `query:"tail" default:"-1" doc:"At most this many of the newest lines of each slot; below 0 all"`
 	Follow  bool      `query:"follow" doc:"Go on with the lines to come, of replicas to come too"`
 }
 
@@ -92,9 +92,13 @@ func (f *logFollower) wanted(snap *store.Snapshot) []ReplicaView {
 
 func (f *logFollower) history(ctx context.Context, snap *store.Snapshot, emit func(LogLine) error) error {
 	var sources []iter.Seq2[LogLine, error]
-	for _, r := range f.wanted(snap) {
-		f.marks[r.ID] = logMark{at: f.in.Since}
-		all := f.marking(linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, f.in.Since, -1, false), r))
+	for _, slot := range bySlot(f.wanted(snap)) {
+		var each []iter.Seq2[LogLine, error]
+		for _, r := range slot {
+			f.marks[r.ID] = logMark{at: f.in.Since}
+			each = append(each, f.marking(linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, f.in.Since, -1, false), r)))
+		}
+		all := mergeLogs(each)
 		if !f.in.Until.IsZero() {
 			all = before(f.in.Until, all)
 		}
@@ -112,6 +116,17 @@ func (f *logFollower) history(ctx context.Context, snap *store.Snapshot, emit fu
 		}
 	}
 	return nil
+}
+
+// bySlot groups replicas that are in the order of services and slots. Those of one slot are what Docker knows as one container.
+func bySlot(replicas []ReplicaView) (slots [][]ReplicaView) {
+	for i, r := range replicas {
+		if i == 0 || r.Service != replicas[i-1].Service || r.Slot != replicas[i-1].Slot {
+			slots = append(slots, nil)
+		}
+		slots[len(slots)-1] = append(slots[len(slots)-1], r)
+	}
+	return slots
 }
 
 // before yields the lines up to a time.

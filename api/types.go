@@ -50,21 +50,23 @@ type AppView struct {
 // ServiceView is a service, what of its release matters to a reader, and its replicas.
 type ServiceView struct {
 	holdfast.Service
-	Kind       holdfast.Kind         `json:"kind"`
-	KindReason string                `json:"kindReason"`
-	Mode       holdfast.Mode         `json:"mode"`
-	Image      string                `json:"image"`
-	Want       int                   `json:"want" doc:"Replicas wanted"`
-	Scaling    *holdfast.Scale       `json:"scaling,omitempty" doc:"By what load the number of replicas is decided"`
-	Ready      int                   `json:"ready" doc:"Replicas of any release that are ready"`
-	Updated    int                   `json:"updated" doc:"Ready replicas of the wanted release"`
-	Finished   int                   `json:"finished,omitempty" doc:"Replicas of the wanted release that ended well and are not to be replaced"`
-	Ports      []holdfast.Port       `json:"ports,omitempty"`
-	Routes     []holdfast.Route      `json:"routes,omitempty"`
-	Triggers   []holdfast.Trigger    `json:"triggers,omitempty" doc:"Of a job"`
-	DependsOn  []holdfast.Dependency `json:"dependsOn,omitempty"`
-	Problems   []Problem             `json:"problems,omitempty" doc:"What keeps clients from it although it runs"`
-	Replicas   []ReplicaView         `json:"replicas" doc:"By slot, then creation"`
+	Kind          holdfast.Kind         `json:"kind"`
+	KindReason    string                `json:"kindReason"`
+	Mode          holdfast.Mode         `json:"mode"`
+	Image         string                `json:"image"`
+	ContainerName string                `json:"containerName,omitempty" doc:"What the Compose file calls its one replica"`
+	Probed        bool                  `json:"probed,omitempty" doc:"It has a health check"`
+	Want          int                   `json:"want" doc:"Replicas wanted"`
+	Scaling       *holdfast.Scale       `json:"scaling,omitempty" doc:"By what load the number of replicas is decided"`
+	Ready         int                   `json:"ready" doc:"Replicas of any release that are ready"`
+	Updated       int                   `json:"updated" doc:"Ready replicas of the wanted release"`
+	Finished      int                   `json:"finished,omitempty" doc:"Replicas of the wanted release that ended well and are not to be replaced"`
+	Ports         []holdfast.Port       `json:"ports,omitempty"`
+	Routes        []holdfast.Route      `json:"routes,omitempty"`
+	Triggers      []holdfast.Trigger    `json:"triggers,omitempty" doc:"Of a job"`
+	DependsOn     []holdfast.Dependency `json:"dependsOn,omitempty"`
+	Problems      []Problem             `json:"problems,omitempty" doc:"What keeps clients from it although it runs"`
+	Replicas      []ReplicaView         `json:"replicas" doc:"By slot, then creation"`
 }
 
 // ReplicaView is a replica with what it really does.
@@ -158,6 +160,7 @@ type Image struct {
 
 	Health  holdfast.Health `json:"health,omitzero" doc:"The health check that it brings along, for services that name none"`
 	Volumes []string        `json:"volumes,omitempty" doc:"Where it asks for a volume"`
+	Others  []string        `json:"others,omitempty" doc:"Of an import: the names of the archive's other images"`
 }
 
 // Pinned returns the reference that names exactly this image: "name@sha256:…".

@@ -74,6 +74,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []ReplicaVie
 		spec := &rel.Spec
 		v.Kind, v.KindReason, v.Mode, v.Image = spec.Kind, spec.KindReason, spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
+		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil
 		v.Want = want(svc, spec, s.Nodes.Len())
 		v.Finished = finished(svc, spec, replicas)
 	}

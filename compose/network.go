@@ -154,6 +154,7 @@ func (e *entry) containerName() {
 		e.bad(at("container_name"), "%q is not a name that DNS can serve", name)
 		return
 	}
+	e.spec.ContainerName = name
 	e.addAlias(name)
 }
 

@@ -86,11 +86,18 @@ func pullProgress(ref string, p image.Progress) api.PullProgress {
 
 // Import implements api.Images.
 func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) (api.Image, error) {
-	img, err := i.store.Import(ctx, r, ref, nil)
+	var names []string
+	img, err := i.store.Import(ctx, r, ref, func(p image.Progress) {
+		if p.Step == image.Done {
+			names = append(names, p.Text)
+		}
+	})
 	if err == nil && hold {
 		i.holds.add(img.Digest, i.store.Hold(img.Digest))
 	}
-	return i.view(img), err
+	view := i.view(img)
+	view.Others = slices.DeleteFunc(names, func(name string) bool { return name == img.Ref })
+	return view, err
 }
 
 // Tag implements api.Images.

@@ -211,6 +211,7 @@ func (s *Store) importSaved(ctx context.Context, a *archive, ref Ref, report *re
 				return Image{}, err
 			}
 		}
+		report.report(Progress{Step: Done, Text: img.Ref})
 		if first.Ref == "" {
 			first = img
 		}

@@ -23,7 +23,7 @@ import (
 
 // Import reads an image from a tar stream, which may be compressed with gzip or zstd: what `docker save` writes, an
 // OCI image layout, or a root file system; which of them is seen by its first entry. ref names the image; when "", the
-// names in the archive do, and all its images are imported. The first is returned. ErrInvalid when r holds none of
+// names in the archive do, and all its images are imported. The first is returned, each is reported as Done. ErrInvalid when r holds none of
 // these or its content is not what its digests say; then, and on a full disk, nothing of it remains.
 func (s *Store) Import(ctx context.Context, r io.Reader, ref string, progress ProgressFunc) (Image, error) {
 	var parsed Ref
@@ -41,7 +41,6 @@ func (s *Store) Import(ctx context.Context, r io.Reader, ref string, progress Pr
 	if err != nil {
 		return Image{}, fmt.Errorf("import image %s: %w", ref, s.explainFull(err))
 	}
-	report.report(Progress{Step: Done, Text: img.Ref})
 	return img, nil
 }
 
@@ -123,9 +122,10 @@ func (s *Store) importRootfs(ctx context.Context, r io.Reader, ref Ref, report *
 	layer := v1.Descriptor{MediaType: types.OCILayerZStd, Size: size, Digest: mustHash(digest)}
 	img, err := s.importImage(ctx, ref, cfg, []v1.Descriptor{layer}, report)
 	if err != nil {
-		err = errors.Join(err, s.forget([]string{digest}))
+		return Image{}, errors.Join(err, s.forget([]string{digest}))
 	}
-	return img, err
+	report.report(Progress{Step: Done, Text: img.Ref})
+	return img, nil
 }
 
 // importImage writes config and manifest for layers that are in the store, and files the image.

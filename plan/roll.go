@@ -132,7 +132,7 @@ func (w *work) fallback(release int) int {
 
 func (w *work) emptyWhy(s *slot, release int) string {
 	switch {
-	case s.latest == nil || s.latest.StopWhy == "scaled down":
+	case s.latest == nil || s.latest.StopWhy == scaledDown || s.latest.StopWhy == stopAsked:
 		if !slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release }) {
 			return fmt.Sprintf("first of release %d", release)
 		}

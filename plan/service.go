@@ -214,6 +214,12 @@ func (w *work) wantReplicated(n int) {
 	w.slots = kept
 }
 
+// Why a slot is emptied.
+const (
+	scaledDown = "scaled down"
+	stopAsked  = "stop asked for"
+)
+
 // drop stops all replicas of some of the slots in use, so that n are left, which it returns. Those that are not ready go
 // first, then those whose spread domain or node has most of them, then those that the autoscaler found to cost least, then the
 // highest. Of a stateful service with volumes, whose slots have an identity, it is always the highest.
@@ -234,8 +240,12 @@ func (w *work) drop(used []*slot, n int) []*slot {
 	if len(used) > n && !identity {
 		w.evenly(used, n)
 	}
+	why := scaledDown
+	if w.svc.Stopped {
+		why = stopAsked
+	}
 	for i := len(used) - 1; i >= n; i-- {
-		w.stopSlot(used[i], "scaled down")
+		w.stopSlot(used[i], why)
 	}
 	return used[:min(n, len(used))]
 }

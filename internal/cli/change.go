@@ -84,7 +84,31 @@ func (a *app) restartCommand() *cobra.Command {
 	}, func() serviceCall { return within.of(a.api().Restart) })
 	within.register(cmd)
 	anyway(cmd, "no-deps")
+	cmd.PreRun = func(cmd *cobra.Command, services []string) { a.noteChangedFiles(cmd.Context(), services) }
 	return cmd
+}
+
+// noteChangedFiles names the secrets and configs of services, or of all, that are others here than in their releases. Under Docker a
+// restart reads them anew; but the files here need not be those that the app was deployed from, so that takes an up.
+func (a *app) noteChangedFiles(ctx context.Context, services []string) {
+	p, err := a.loadProject(ctx, nil)
+	if err != nil {
+		return // a restart needs no Compose file
+	}
+	for _, spec := range p.Deployment.Services {
+		if len(spec.Files) == 0 || len(services) > 0 && !slices.Contains(services, spec.Name) {
+			continue
+		}
+		releases, err := a.api().Releases(ctx, p.Name, spec.Name)
+		if err != nil || len(releases) == 0 {
+			continue
+		}
+		for _, f := range spec.Files {
+			if !slices.Contains(releases[0].Spec.Files, f) {
+				a.note("%s %s of service %s has changed, and a restart keeps what was deployed: give holdfast up", a.errStyle().yellow("note:"), f.Name, spec.Name)
+			}
+		}
+	}
 }
 
 func (a *app) pauseCommand() *cobra.Command {

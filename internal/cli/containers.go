@@ -79,15 +79,21 @@ func onlyStatus(views []api.AppView, states []string) {
 	}
 }
 
+// containerName is what docker compose would call the container in a replica's slot.
+func containerName(s *api.ServiceView, r api.ReplicaView) string {
+	return cmp.Or(s.ContainerName, fmt.Sprintf("%s-%s-%d", r.App, r.Service, r.Slot))
+}
+
 func (a *app) containerRow(s *api.ServiceView, r api.ReplicaView) containerRow {
+	name := containerName(s, r)
 	row := containerRow{
-		CreatedAt: r.Created.String(), ID: r.ID, Image: shortImage(s.Image), Name: r.ID, Names: r.ID, Ports: portsOf(s.Ports), Project: s.App,
+		CreatedAt: r.Created.String(), ID: r.ID, Image: shortImage(s.Image), Name: name, Names: name, Ports: portsOf(s.Ports), Project: s.App,
 		Publishers: []publisher{}, RunningFor: since(a.Now(), r.Created) + " ago", Service: s.Name, State: containerState(r),
 	}
 	for _, p := range s.Ports {
 		row.Publishers = append(row.Publishers, publisher{cmp.Or(p.HostIP, "0.0.0.0"), int(p.Target), int(p.Published), p.Protocol})
 	}
-	row.Health, row.Status = health(r, row.State, a.Now())
+	row.Health, row.Status = health(r, row.State, s.Probed, a.Now())
 	if row.State == "exited" {
 		row.ExitCode = r.Status.ExitCode
 	}
@@ -95,7 +101,7 @@ func (a *app) containerRow(s *api.ServiceView, r api.ReplicaView) containerRow {
 }
 
 // health is a replica's health, and its state in words.
-func health(r api.ReplicaView, state string, now time.Time) (health, status string) {
+func health(r api.ReplicaView, state string, probed bool, now time.Time) (health, status string) {
 	up := r.Status.Started
 	if up.IsZero() {
 		up = r.Created
@@ -107,6 +113,8 @@ func health(r api.ReplicaView, state string, now time.Time) (health, status stri
 		return "", "Created"
 	case r.Status.Unhealthy:
 		health = "unhealthy"
+	case !probed:
+		return "", "Up " + since(now, up)
 	case r.Status.Ready:
 		health = "healthy"
 	default:

@@ -171,6 +171,9 @@ func (a *app) printImages(images []api.Image) error {
 	}
 	for _, i := range images {
 		a.printf("%s\n", i.Pinned())
+		for _, name := range i.Others {
+			a.printf("%s\n", name)
+		}
 	}
 	return nil
 }

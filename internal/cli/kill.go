@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -17,19 +18,22 @@ func (a *app) killCommand() *cobra.Command {
 	var name string
 	var all bool
 	cmd := &cobra.Command{
-		Use:   "kill SERVICE|REPLICA...",
+		Use:   "kill [SERVICE|REPLICA...]",
 		Short: "Send a signal to a replica's first process; one that ends of it is replaced",
 		Long: "Sends a signal, SIGKILL unless said otherwise, past the rollout and past draining. SERVICE stands for one of its\n" +
-			"replicas, with --all for each of them.",
+			"replicas, with --all for each of them. Without a name the whole app is meant, and after SIGKILL it stays down until start or up.",
 		Example: "  holdfast kill web            kill one replica of web; another takes over\n" +
 			"  holdfast kill --all web      kill all of them at once\n" +
 			"  holdfast kill -s HUP web.2   have one replica read its configuration again",
-		Args:              args(1, -1),
+		Args:              args(0, -1),
 		ValidArgsFunction: a.complete(-1, a.replicaNames),
 		RunE: func(cmd *cobra.Command, refs []string) error {
 			sig, err := parseSignal(name)
 			if err != nil {
 				return err
+			}
+			if len(refs) == 0 {
+				return a.killApp(cmd.Context(), sig)
 			}
 			return a.kill(cmd.Context(), refs, sig, all)
 		},
@@ -63,6 +67,32 @@ func (a *app) kill(ctx context.Context, refs []string, sig syscall.Signal, all b
 		}
 		targets = append(targets, found...)
 	}
+	return a.signal(ctx, targets, sig)
+}
+
+// killApp sends a signal to all replicas of the app. Who kills them all wants them gone, not replaced.
+func (a *app) killApp(ctx context.Context, sig syscall.Signal) error {
+	if sig == syscall.SIGKILL {
+		var none grace
+		none.given = new(holdfast.Duration)
+		return a.verb(ctx, nil, verbOptions{stops: true}, none.of(a.api().StopService))
+	}
+	name, err := a.appName(ctx)
+	if err != nil {
+		return err
+	}
+	v, err := a.api().App(ctx, name)
+	if err != nil {
+		return err
+	}
+	var targets []api.ReplicaView
+	for _, s := range v.Services {
+		targets = append(targets, slices.DeleteFunc(s.Replicas, func(r api.ReplicaView) bool { return containerState(r) != "running" })...)
+	}
+	return a.signal(ctx, targets, sig)
+}
+
+func (a *app) signal(ctx context.Context, targets []api.ReplicaView, sig syscall.Signal) error {
 	for _, r := range targets {
 		if err := a.api().Signal(ctx, r.ID, sig); err != nil {
 			return err

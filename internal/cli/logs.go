@@ -47,7 +47,7 @@ func (a *app) logsCommand() *cobra.Command {
 	fl.BoolVarP(&f.follow, "follow", "f", false, "go on with what is written from now on")
 	fl.StringVar(&f.since, "since", "", "only lines from then on: a duration (10m) or a time (2026-01-02T15:04:05Z)")
 	fl.StringVar(&f.until, "until", "", "only lines from before: a duration or a time, as with --since")
-	fl.StringVarP(&f.tail, "tail", "n", "all", "at most this many of the newest lines of each replica")
+	fl.StringVarP(&f.tail, "tail", "n", "all", "at most this many of the newest lines of each replica, those that it replaced counted in")
 	fl.BoolVarP(&f.timestamps, "timestamps", "t", false, "print the time of each line")
 	fl.BoolVar(&f.noPrefix, "no-log-prefix", false, "print the lines alone, without the replica's name")
 	indexFlag(cmd, &f.index)

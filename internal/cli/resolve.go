@@ -12,7 +12,7 @@ import (
 // live reports whether r runs and is meant to.
 func isLive(r api.ReplicaView) bool { return r.Desired == holdfast.Run && !r.Status.State.Ended() }
 
-// resolve finds the replica that ref names: an ID, SERVICE.SLOT, or SERVICE for one of its replicas that is ready.
+// resolve finds the replica that ref names: an ID, SERVICE.SLOT, its container's name, or SERVICE for one of its replicas that is ready.
 func (a *app) resolve(ctx context.Context, ref string) (api.ReplicaView, error) {
 	views, err := a.views(ctx)
 	if err != nil {
@@ -67,7 +67,7 @@ func match(views []api.AppView, ref string) (found []api.ReplicaView) {
 				if r.ID == ref {
 					return []api.ReplicaView{r}
 				}
-				if s.Name == ref || dotted && s.Name == service && r.Slot == slot {
+				if s.Name == ref || containerName(&s, r) == ref || dotted && s.Name == service && r.Slot == slot {
 					found = append(found, r)
 				}
 			}
