@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,15 +70,18 @@ const (
 // askCheck asks a health check from the start on, and not only after an interval as Docker does. What answers that early may be a
 // server that the entrypoint runs for itself alone, to fill a database: so until firstLook, and for as long as that is to be seen,
 // one of the ports has to take a connection as well. A check that fails from then on though the ports are open, and that has not succeeded in any replica of the
-// service, is taken for one that cannot work: the error is a faulty.
+// service, is taken for one that cannot work: the error is a faulty. But a server may just be slow: unless the check's program is
+// missing, that waits for the start period, and for all retries but the one with which a rollout would give up.
 func (t *task) askCheck(probe holdfast.Probe) func(context.Context) error {
 	check, ports, started, pid, failures := t.ask(probe), t.openPorts(), t.status.Started, t.status.PID, 0
 	if !t.address().IsValid() { // its network is another's, or none
 		ports = nil
 	}
 	worked := wasHealthy(&t.replica, &t.status) // under an earlier agent
+	patience := probe.StartPeriod.Std() + time.Duration(max(probe.Retries-1, 0))*probe.Interval.Std()
 	return func(ctx context.Context) error {
-		early := t.agent.now().Sub(started) < firstLook
+		age := t.agent.now().Sub(started)
+		early := age < firstLook
 		closed := askPorts(ctx, t.address(), ports)
 		if closed != nil && (early || isFilling(pid)) {
 			return closed
@@ -87,12 +91,15 @@ func (t *task) askCheck(probe holdfast.Probe) func(context.Context) error {
 			failures = 0
 			return err
 		}
-		if failures++; failures < max(probe.Retries, 1) {
+		if failures++; failures < max(probe.Retries, 1) || age < patience && !noProgram.MatchString(err.Error()) {
 			return err
 		}
 		return faulty{err}
 	}
 }
+
+// noProgram matches what a shell or the runtime says of a program that is not there. Exit codes do not tell: "curl … || exit 1".
+var noProgram = regexp.MustCompile(`: (command )?not found$|^run .*(not found|no such file)`)
 
 // faulty is a failure of a health check that says nothing of the replica.
 type faulty struct{ error }

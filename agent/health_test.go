@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"fmt"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -112,6 +113,36 @@ func TestCheckThatNeverWorkedIsNotHeldAgainstTheReplica(t *testing.T) {
 		l.after(time.Minute)
 		l.wantStatus("web-1", holdfast.Failed, false, "unhealthy: check exited with 1")
 	})
+}
+
+func TestASlowServerHasTheTimeThatItsCheckGives(t *testing.T) {
+	const minute = holdfast.Duration(time.Minute)
+	for name, c := range map[string]struct {
+		probe holdfast.Probe
+		says  string
+		want  holdfast.State
+	}{
+		"start period": {holdfast.Probe{StartPeriod: 3 * minute, Retries: 1}, "no response", holdfast.Starting},
+		"retries":      {holdfast.Probe{Interval: minute, Retries: 5}, "404 Not Found", holdfast.Starting},
+		"no program":   {holdfast.Probe{StartPeriod: 3 * minute, Retries: 1}, "sh: 1: curl: not found", holdfast.Running},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(int, container.Spec) fake.Behaviour {
+				return fake.Behaviour{Exec: func(_ container.ExecSpec, p fake.Process) int {
+					fmt.Fprintln(p.Stdout, c.says)
+					return 1
+				}}
+			}, func(l *lab) {
+				c.probe.Exec = []string{"check"}
+				l.spec.Health = holdfast.Health{Readiness: &c.probe, Liveness: &c.probe}
+				l.deploy("web-1")
+				l.after(2 * time.Minute)
+				l.wantStatus("web-1", c.want, c.want == holdfast.Running, c.says)
+				l.after(3 * time.Minute)
+				l.wantStatus("web-1", holdfast.Running, true, "served all the same")
+			})
+		})
+	}
 }
 
 // A database that is killed because it is slow has its log to replay as well.
