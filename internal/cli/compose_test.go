@@ -162,7 +162,7 @@ func TestPsForScripts(t *testing.T) {
 		{"ps --services -a", "report\nweb\n"},
 		{"ps --services --filter status=running", "web\n"},
 		{"ps --status exited -q", "arcade-report-1-gg\narcade-web-3-ff\n"},
-		{"ps --status created --format {{.Name}}/{{.State}}", "arcade-web-3-ee/created\n"},
+		{"ps --status created --format {{.Name}}/{{.State}}", "arcade-web-3/created\n"},
 		{"ps --status dead -q", ""},
 	} {
 		if got := r.ok(strings.Fields(tt.args)...); got != tt.want {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -24,6 +25,7 @@ const (
 	drillBefore = time.Second     // of load before a replica is killed
 	drillAfter  = time.Second     // and after its replacement is ready
 	drillWait   = 2 * time.Minute // for the replacement, at most
+	drillWatch  = 10_000          // sessions, at most
 	drillLook   = 10 * time.Millisecond
 )
 
@@ -49,9 +51,9 @@ type drilled struct {
 	Failed   int               `json:"failed"`
 	Failures map[string]int    `json:"failures,omitempty"`
 	Longest  holdfast.Duration `json:"longest"`
-	// Keys are those of its sessions, before and after; nil when the session store keeps none.
-	Keys     *[2]int64       `json:"keys,omitempty"`
-	Promised *safety.Outcome `json:"promised"`
+	Sessions int               `json:"sessions"`     // that were watched
+	Gone     int               `json:"sessionsGone"` // of them, before their time
+	Promised *safety.Outcome   `json:"promised"`
 }
 
 func (a *app) drillCommand() *cobra.Command {
@@ -61,9 +63,10 @@ func (a *app) drillCommand() *cobra.Command {
 		Short: "Kill a replica, or all of a node, under watch, and tell what was lost and how long it took",
 		Long: "Asks the service's first route by way of this node's gateway, kills one of the service's replicas with SIGKILL in the\n" +
 			"midst of that, and waits until another is ready. Then it tells how many requests failed, how long the slowest took,\n" +
-			"after what time the replica was replaced, whether the session store still has all keys, and what `holdfast safety`\n" +
+			"after what time the replica was replaced, whether each session is still there, and what `holdfast safety`\n" +
 			"had said of it. It ends with 1 when something was lost that was said to be safe. Nothing is killed when `holdfast\n" +
-			"safety` says that something would be lost, unless --force says so.\n\n" +
+			"safety` says that something would be lost, unless --force says so. Up to 10,000 sessions are watched; one that its\n" +
+			"client ends in those seconds, by logging out, counts as gone.\n\n" +
 			"With --on NODE all replicas of the service on that node are killed at once, after a question. The node itself goes on:\n" +
 			"its other services, its gateway and its part of the session store. When a machine dies the others find that out\n" +
 			"first, which takes some 2 s more.",
@@ -115,7 +118,7 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	if err := a.mayStrike(ctx, victim, d, &out); err != nil {
 		return err
 	}
-	before, kept, err := a.keys(ctx, victim)
+	before, err := a.sessionsOf(ctx, victim)
 	if err != nil {
 		return err
 	}
@@ -142,12 +145,9 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	stop()
 	r := <-result
 	out.Requests, out.Failed, out.Failures, out.Longest = r.Sent, r.Failed, r.Failures, holdfast.Duration(r.Quantile(1))
-	if kept {
-		after, _, err := a.keys(ctx, victim)
-		if err != nil {
-			return err
-		}
-		out.Keys = &[2]int64{before, after}
+	out.Sessions = len(before)
+	if out.Gone, err = a.gone(ctx, victim, before); err != nil {
+		return err
 	}
 	return a.report(&out)
 }
@@ -236,15 +236,38 @@ func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety
 	return nil, holdfast.Errorf(holdfast.ErrInvalid, "service %s is no server: nobody notices when its replicas end", victim.Service)
 }
 
-// keys returns how many keys the session store has of the replica's service; not kept when it keeps none.
-func (a *app) keys(ctx context.Context, r api.ReplicaView) (n int64, kept bool, err error) {
-	all, err := a.api().Sessions(ctx)
-	for _, s := range all {
-		if s.App == r.App && s.Service == r.Service {
-			return s.Keys, true, err
+// sessionsOf returns sessions of the replica's service; none when no store keeps them.
+func (a *app) sessionsOf(ctx context.Context, r api.ReplicaView) ([]api.SessionView, error) {
+	all, err := a.api().ServiceSessions(ctx, r.App, r.Service, "", time.Time{}, drillWatch)
+	if errors.Is(err, holdfast.ErrUnsupported) {
+		return nil, nil
+	}
+	return all, err
+}
+
+// gone counts the sessions of before that the replica's service has no more, though their time was not over.
+func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionView) (n int, err error) {
+	after, err := a.sessionsOf(ctx, r)
+	if err != nil {
+		return 0, err
+	}
+	listed := map[string]bool{}
+	for _, s := range after {
+		listed[s.Name] = true
+	}
+	for _, s := range before {
+		if listed[s.Name] {
+			continue
+		}
+		switch _, err := a.api().Session(ctx, r.App, r.Service, s.Name); { // a list is of some alone
+		case err == nil:
+		case !errors.Is(err, holdfast.ErrNotFound):
+			return 0, err
+		case s.Dies.IsZero() || s.Dies.After(a.Now()):
+			n++
 		}
 	}
-	return 0, false, err
+	return n, nil
 }
 
 // strike kills out's replicas of victim's service after a while, and waits until as many others are ready as were before,
@@ -296,7 +319,7 @@ func (a *app) well(ctx context.Context, r api.ReplicaView) ([]api.ReplicaView, e
 }
 
 func (a *app) report(d *drilled) error {
-	lost := d.Failed > 0 || d.Keys != nil && d.Keys[1] < d.Keys[0]
+	lost := d.Failed > 0 || d.Gone > 0
 	if a.json {
 		if err := a.printJSON(d); err != nil {
 			return err
@@ -309,8 +332,8 @@ func (a *app) report(d *drilled) error {
 				a.printf("  %d × %s\n", n, what)
 			}
 		}
-		if d.Keys != nil {
-			a.printf("the session store had %d keys before and has %d now\n", d.Keys[0], d.Keys[1])
+		if d.Sessions > 0 {
+			a.printf("of %s that it watched, %d are gone\n", plural(d.Sessions, "session"), d.Gone)
 		}
 		a.printf("holdfast safety said: lost is %s; clients wait %s\n", d.Promised.Lost, d.Promised.Until)
 	}
