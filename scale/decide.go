@@ -180,5 +180,13 @@ func (w wish) why() string {
 	case w.signal.Kind == holdfast.Latency:
 		what += ": rate"
 	}
-	return fmt.Sprintf("%s of %.3g %s, %.3g for each", what, w.load, over, w.each)
+	return fmt.Sprintf("%s of %s %s, %s for each", what, figure(w.load), over, figure(w.each))
+}
+
+// figure is a number as people read it: three digits, and no exponent for thousands.
+func figure(v float64) string {
+	if v >= 100 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return fmt.Sprintf("%.3g", v)
 }

@@ -126,7 +126,7 @@ func scaledBy(s *api.ServiceView) string {
 	}
 	var by []string
 	for _, sig := range s.Scaling.Signals {
-		by = append(by, fmt.Sprintf("%s %.3g", sig.Kind, sig.Target))
+		by = append(by, fmt.Sprintf("%s %.9g", sig.Kind, sig.Target))
 	}
 	return fmt.Sprintf("load, %d to %d (%s)", s.Scaling.Min, s.Scaling.Max, strings.Join(by, ", "))
 }

@@ -214,16 +214,16 @@ func applyScale(d *holdfast.Deployment, pairs []string) error {
 			return usage("--scale %s", err)
 		}
 		var known []string
-		found := false
-		for i := range d.Services {
-			known = append(known, d.Services[i].Name)
-			if d.Services[i].Name == name {
-				found = true
-				d.Services[i].Replicas = n
-			}
+		for _, s := range d.Services {
+			known = append(known, s.Name)
 		}
-		if !found {
+		switch i := slices.Index(known, name); {
+		case i < 0:
 			return fmt.Errorf("--scale %s: %w", pair, checkName("service", name, known))
+		case d.Services[i].Scale != nil:
+			return usage("--scale %[1]s: service %[2]s scales by its load; `holdfast scale %[1]s` sets a number in its place", pair, name)
+		default:
+			d.Services[i].Replicas = n
 		}
 	}
 	return nil

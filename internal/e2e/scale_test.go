@@ -188,6 +188,12 @@ func TestANewNodeIsUsed(t *testing.T) {
 		begin := time.Now()
 		a.Eventually(time.Minute, "4 replicas", func() error { return a.atLeast("web", 4) })
 		t.Logf("two replicas on the new node are ready %s after its agent has begun", time.Since(begin).Round(10*time.Millisecond))
+		on := map[string]int{}
+		for _, r := range a.ready("web") {
+			if on[r.Node]++; on[r.Node] > 2 {
+				t.Errorf("node %s has more replicas than room for them", r.Node)
+			}
+		}
 	})
 }
 
