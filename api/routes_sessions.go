@@ -7,6 +7,7 @@ import (
 	"io"
 	"reflect"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -88,6 +89,27 @@ func (s *Server) kept(app, service string) (*keptAt, error) {
 	}
 	k.Book, err = owner.Open(url, k.sessions.TTL.Std())
 	return k, err
+}
+
+// sessionsAtStake says how many sessions a service has, and what becomes of them when replicas end; nothing when no store has any.
+func (s *Server) sessionsAtStake(ctx context.Context, svc *holdfast.Service) []Change {
+	k, err := s.kept(svc.App, svc.Name)
+	if err != nil {
+		return nil
+	}
+	defer k.Close()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a plan does not wait for a store
+	defer cancel()
+	count, why := k.Size, "they are shared, and in no replica"
+	if k.owned() {
+		count, why = k.Total, "those of a replica that ends go on at another, with what was saved last"
+	}
+	n, err := count(ctx)
+	live := strconv.FormatInt(n, 10) + " live"
+	if err != nil {
+		live = "their store does not say how many"
+	}
+	return []Change{{App: svc.App, Service: svc.Name, What: "keep the sessions of service " + svc.Name + " (" + live + ")", Why: why}}
 }
 
 type sessionsInput struct {

@@ -21,7 +21,7 @@ func (s *Server) commit(ctx context.Context, dryRun bool, decide verb) (Changes,
 		if in := s.cfg.Cluster(); in.ID != "" && !in.Member {
 			return Changes{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, and sees of other nodes' services not all that a plan needs: ask a member (`holdfast cluster status`)")
 		}
-		return s.preview(decide)
+		return s.preview(ctx, decide)
 	}
 	var done []plan.Action
 	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) (err error) {
@@ -40,7 +40,7 @@ func (s *Server) commit(ctx context.Context, dryRun bool, decide verb) (Changes,
 	return out, nil
 }
 
-func (s *Server) preview(decide verb) (Changes, error) {
+func (s *Server) preview(ctx context.Context, decide verb) (Changes, error) {
 	snap, now := s.cfg.State.Snapshot(), s.cfg.Now()
 	actions, err := decide(snap, now)
 	if err != nil {
@@ -55,7 +55,14 @@ func (s *Server) preview(decide verb) (Changes, error) {
 		return Changes{}, err
 	}
 	// What the leader does for other apps has nothing to do with this request.
-	return changesOf(slices.DeleteFunc(actions, func(a plan.Action) bool { return !about[a.App] })), nil
+	actions = slices.DeleteFunc(actions, func(a plan.Action) bool { return !about[a.App] })
+	out := changesOf(actions)
+	for _, key := range plan.Disrupted(actions) {
+		if svc, ok := snap.Services.Get(key); ok {
+			out.Changes = append(out.Changes, s.sessionsAtStake(ctx, svc)...)
+		}
+	}
+	return out, nil
 }
 
 func changesOf(actions []plan.Action) Changes {

@@ -2,8 +2,10 @@ package plan
 
 import (
 	"math/rand/v2"
+	"slices"
 	"time"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -28,4 +30,21 @@ func Preview(snap *store.Snapshot, request []Action, now time.Time, random *rand
 		}
 	}
 	return out, nil
+}
+
+// Disrupted returns the keys of the services that go on, but of which actions end replicas, at once or in a rollout; sorted.
+func Disrupted(actions []Action) []string {
+	ends, goes := map[string]bool{}, map[string]bool{}
+	for _, a := range actions {
+		key := store.ServiceKey(a.App, a.Service)
+		for _, v := range a.puts {
+			switch v := v.(type) {
+			case *holdfast.Replica:
+				ends[key] = ends[key] || v.Desired == holdfast.Stop
+			case *holdfast.Service:
+				ends[key], goes[key] = ends[key] || rolls(&v.Rollout), v.Removing
+			}
+		}
+	}
+	return slices.DeleteFunc(sortedKeys(ends), func(key string) bool { return !ends[key] || goes[key] })
 }

@@ -262,6 +262,12 @@ func TestScaleInLosesNoSession(t *testing.T) {
 	}
 	each((*player).counts)
 
+	if r := a.Try(a.dir, "up", "--scale", "web=2"); r.Code != 2 || !strings.Contains(r.Err, "scales by its load") {
+		t.Errorf("a number that would not count is not refused: %d, %s", r.Code, r.Err)
+	}
+	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (500") { // and first tries that failed
+		t.Errorf("the plan does not say how many sessions there are:\n%s", plan)
+	}
 	a.write(aiming(4000)) // of which two replicas have enough
 	a.run("up")
 	failed, asked := 0, 0

@@ -104,11 +104,17 @@ func TestNoSessionIsLostOnOneNode(t *testing.T) {
 	a.waitReady("web", 2)
 	v := visit(a, "", "ada")
 	v.buys("tea")
+	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (1 live)") {
+		t.Errorf("the plan of a rollout does not say how many sessions there are:\n%s", plan)
+	}
+	if plan := a.run("plan", "--scale", "web=3"); strings.Contains(plan, "sessions") {
+		t.Errorf("a plan that ends no replica speaks of sessions:\n%s", plan)
+	}
 	drill := func(path string) (string, error) {
 		out, err := a.Command(netlab.Binary(t), "--socket", a.Socket(), "-p", "shop", "drill", "web", "--url", "http://127.0.0.1"+path).CombinedOutput()
 		return string(out), err
 	}
-	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") {
+	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "of 1 session that it watched, 0 are gone") {
 		t.Errorf("the drill: %v, %s", err, out)
 	}
 	v.buys("tea")
