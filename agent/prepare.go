@@ -489,7 +489,7 @@ func (t *task) waitLease(ctx context.Context) error {
 		return err
 	}
 	// A node that was taken for dead has its lease back by a state in which the slot is another's, maybe before this task is told.
-	if leaves(t.agent.store.Snapshot(), t.replica.ID) {
+	if leaves(t.agent.store.Snapshot(), t.owner()) {
 		<-ctx.Done()
 	}
 	return ctx.Err()
