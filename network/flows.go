@@ -50,13 +50,17 @@ func udpPorts(t Table) map[netip.AddrPort][]netip.AddrPort {
 	return out
 }
 
-// stale reports whether flow f is to be cut.
-func (r flowRules) stale(f *netlink.ConntrackFlow) bool {
-	src, dst, server := addrOf(f.Forward.SrcIP), addrOf(f.Forward.DstIP), addrOf(f.Reverse.SrcIP)
+// stale reports whether flow f is to be cut. One that is over never is: the next connection from its port takes its place, perhaps
+// between this look and the cut, which would then hit that one.
+func (r flowRules) stale(f flow) bool {
+	if f.over {
+		return false
+	}
+	src, dst, server := f.client.Addr(), f.asked.Addr(), f.server.Addr()
 	if r.gone(src) || r.gone(dst) || r.gone(server) {
 		return true
 	}
-	if f.Forward.Protocol != unix.IPPROTO_UDP {
+	if f.protocol != unix.IPPROTO_UDP {
 		return false
 	}
 	if backends, ok := r.vips[dst]; ok {
@@ -65,20 +69,17 @@ func (r flowRules) stale(f *netlink.ConntrackFlow) bool {
 	if !r.local[dst] {
 		return false
 	}
-	targets, ok := r.udp[netip.AddrPortFrom(dst, f.Forward.DstPort)]
+	targets, ok := r.udp[f.asked]
 	if !ok {
-		targets, ok = r.udp[netip.AddrPortFrom(netip.Addr{}, f.Forward.DstPort)]
+		targets, ok = r.udp[netip.AddrPortFrom(netip.Addr{}, f.asked.Port())]
 	}
-	return ok && !slices.Contains(targets, netip.AddrPortFrom(server, f.Reverse.SrcPort))
+	return ok && !slices.Contains(targets, f.server)
 }
 
 // gone reports whether a is an address of our networks that nobody has.
 func (r flowRules) gone(a netip.Addr) bool {
 	return !r.known[a] && slices.ContainsFunc(r.subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 }
-
-// MatchConntrackFlow implements netlink.CustomConntrackFilter.
-func (r flowRules) MatchConntrackFlow(f *netlink.ConntrackFlow) bool { return r.stale(f) }
 
 func addrOf(ip net.IP) netip.Addr {
 	a, _ := netip.AddrFromSlice(ip)
@@ -112,7 +113,7 @@ func (n *Network) cut(r, last flowRules) error {
 	for _, a := range addrs {
 		r.local[addrOf(a.IP)] = true
 	}
-	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, r); err != nil {
+	if err := deleteFlows(r.stale); err != nil {
 		return fmt.Errorf("cut stale flows: %w", err)
 	}
 	return nil

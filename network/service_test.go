@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -108,6 +110,49 @@ func TestServiceAddress(t *testing.T) {
 	n.table.Endpoints[1].Ready = true
 	n.apply()
 	reaches(t, client, vip+":80", "web1", "10.208.0.100")
+}
+
+// To cut what is over may cut the next connection from the same port instead.
+func TestClosedConnectionsAreNotCut(t *testing.T) {
+	if !onNode(t) {
+		return
+	}
+	n := newNode(t)
+	n.net("front", "10.208.0.0/20", false)
+	n.service("web", on("front", "10.208.15.254"))
+	client := n.replica("client", 1, "front=10.208.0.100")
+	n.replica("web", 1, "front=10.208.0.1").echo("web", 80)
+	n.apply()
+	dial := func() *net.TCPConn {
+		c, err := client.dial("tcp", "10.208.15.254:80")
+		must(t, err)
+		t.Cleanup(func() { c.Close() })
+		_, _, err = hello(c)
+		must(t, err)
+		return c.(*net.TCPConn)
+	}
+	flows := func() (all []flow) {
+		must(t, deleteFlows(func(f flow) bool { all = append(all, f); return false }))
+		return all
+	}
+	dial() // stays open
+	closed := dial()
+	must(t, closed.CloseWrite())
+	want := flow{
+		protocol: syscall.IPPROTO_TCP, client: netip.MustParseAddrPort(closed.LocalAddr().String()),
+		asked: netip.MustParseAddrPort("10.208.15.254:80"), server: netip.MustParseAddrPort("10.208.0.1:80"), over: true,
+	}
+	for end := time.Now().Add(time.Minute); !slices.Contains(flows(), want); {
+		if time.Now().After(end) {
+			t.Fatalf("flows are %v, want among them %v", flows(), want)
+		}
+	}
+
+	n.table.Endpoints = n.table.Endpoints[:1]
+	n.apply()
+	if left := flows(); !slices.Equal(left, []flow{want}) {
+		t.Errorf("of a replica that is gone are left %v, want %v", left, want)
+	}
 }
 
 // echoes checks that c, to an echo server, still carries data both ways.

@@ -75,6 +75,9 @@ var passOn = &httputil.ReverseProxy{
 		r.Out.URL = &url.URL{Scheme: "http", Host: host, Path: "/" + path, RawQuery: r.In.URL.RawQuery}
 	},
 	Transport: &http.Transport{DisableKeepAlives: true},
+	ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+		http.Error(w, err.Error(), http.StatusBadGateway)
+	},
 }
 
 func hostOf(addr string) string {

@@ -1,0 +1,88 @@
+package network
+
+import (
+	"encoding/binary"
+	"errors"
+	"net/netip"
+
+	"github.com/mdlayher/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+)
+
+// flow is an entry of the kernel's conntrack table.
+type flow struct {
+	protocol byte
+	client   netip.AddrPort
+	asked    netip.AddrPort // where the client sends to
+	server   netip.AddrPort // who answers
+	over     bool           // a connection that both ends have closed
+}
+
+// deleteFlows has conntrack forget the flows that are stale. A busy node has some 100,000, and the next table waits until all were
+// looked at: so they are read where they lie. The library's own decoding takes a second for half as many.
+func deleteFlows(stale func(flow) bool) error {
+	const conntrack = unix.NFNL_SUBSYS_CTNETLINK << 8
+	conn, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	list := nl.NewNetlinkRequest(conntrack|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP)
+	list.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
+	var failed error
+	err = list.ExecuteIter(unix.NETLINK_NETFILTER, 0, func(entry []byte) bool {
+		if !stale(parseFlow(entry[nl.SizeofNfgenmsg:])) {
+			return true
+		}
+		header := netlink.Header{Type: conntrack | nl.IPCTNL_MSG_CT_DELETE, Flags: netlink.Request | netlink.Acknowledge}
+		if _, err := conn.Execute(netlink.Message{Header: header, Data: entry}); !errors.Is(err, unix.ENOENT) {
+			failed = err
+		}
+		return failed == nil
+	})
+	return errors.Join(err, failed)
+}
+
+// parseFlow reads the attributes of include/uapi/linux/netfilter/nfnetlink_conntrack.h.
+func parseFlow(attrs []byte) flow {
+	there, back := attribute(attrs, nl.CTA_TUPLE_ORIG), attribute(attrs, nl.CTA_TUPLE_REPLY)
+	f := flow{
+		client: endOf(there, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
+		asked:  endOf(there, nl.CTA_IP_V4_DST, nl.CTA_PROTO_DST_PORT),
+		server: endOf(back, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
+	}
+	if protocol := attribute(there, nl.CTA_TUPLE_PROTO, nl.CTA_PROTO_NUM); len(protocol) == 1 {
+		f.protocol = protocol[0]
+	}
+	state := attribute(attrs, nl.CTA_PROTOINFO, nl.CTA_PROTOINFO_TCP, nl.CTA_PROTOINFO_TCP_STATE)
+	f.over = len(state) == 1 && state[0] == nl.TCP_CONNTRACK_TIME_WAIT
+	return f
+}
+
+// endOf returns one end of a tuple; its port is 0 where the protocol has none.
+func endOf(tuple []byte, addrType, portType uint16) netip.AddrPort {
+	addr, _ := netip.AddrFromSlice(attribute(tuple, nl.CTA_TUPLE_IP, addrType))
+	var port [2]byte
+	copy(port[:], attribute(tuple, nl.CTA_TUPLE_PROTO, portType))
+	return netip.AddrPortFrom(addr, binary.BigEndian.Uint16(port[:]))
+}
+
+// attribute returns the value that a path of types leads to in nested netlink attributes; nil when there is none.
+func attribute(attrs []byte, path ...uint16) []byte {
+	for len(path) > 0 {
+		if len(attrs) < unix.NLA_HDRLEN {
+			return nil
+		}
+		size, kind := int(binary.NativeEndian.Uint16(attrs)), binary.NativeEndian.Uint16(attrs[2:])&nl.NLA_TYPE_MASK
+		switch {
+		case size < unix.NLA_HDRLEN || size > len(attrs):
+			return nil
+		case kind == path[0]:
+			attrs, path = attrs[unix.NLA_HDRLEN:size], path[1:]
+		default:
+			attrs = attrs[min(len(attrs), (size+unix.NLA_ALIGNTO-1)&^(unix.NLA_ALIGNTO-1)):]
+		}
+	}
+	return attrs
+}
