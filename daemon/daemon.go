@@ -328,6 +328,9 @@ func (d *process) openVolumes(context.Context) (err error) {
 }
 
 func (d *process) openNetwork(context.Context) (err error) {
+	if d.network != nil {
+		return nil
+	}
 	if d.node.Link, err = d.cfg.link(d.node.Address); err != nil {
 		return err
 	}

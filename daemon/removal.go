@@ -142,6 +142,9 @@ func (d *process) endAll(ctx context.Context) error {
 	if err := ending.Wait(); err != nil {
 		return err
 	}
+	if err := d.openNetwork(ctx); err != nil { // it may have learnt of its removal before it came to that
+		return err
+	}
 	d.endIdle(ctx)
 	return nil
 }
