@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,7 @@ type town struct {
 	addrs map[string]string
 	ends  map[string]func()
 	conns map[string][]net.Conn // to each node, which end with it
+	apart []string              // two nodes that do not reach each other
 }
 
 func newTown(t *testing.T) *town {
@@ -69,12 +71,12 @@ func (v *town) put(nouns ...any) {
 }
 
 // dial connects to another host within the process.
-func (v *town) dial(_ context.Context, node, stream string) (net.Conn, error) {
+func (v *town) dial(from, node, stream string) (net.Conn, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	h := v.hosts[node]
-	if h == nil {
-		return nil, fmt.Errorf("node %s is down", node)
+	if h == nil || slices.Contains(v.apart, from) && slices.Contains(v.apart, node) {
+		return nil, fmt.Errorf("node %s cannot be reached", node)
 	}
 	here, there := net.Pipe()
 	v.conns[node] = append(v.conns[node], there)
@@ -104,8 +106,9 @@ func (v *town) inherit(id string, estate Estate) {
 		l.Close()
 	}
 	h, err := New(Config{
-		Node: id, State: v.state, Dir: filepath.Join(v.dir, id), Listen: v.addrs[id], Dial: v.dial, Inherited: estate,
-		Log: slog.New(slog.NewTextHandler(v.t.Output(), nil)).With("on", id),
+		Node: id, State: v.state, Dir: filepath.Join(v.dir, id), Listen: v.addrs[id], Inherited: estate,
+		Dial: func(_ context.Context, node, stream string) (net.Conn, error) { return v.dial(id, node, stream) },
+		Log:  slog.New(slog.NewTextHandler(v.t.Output(), nil)).With("on", id),
 	})
 	if err != nil {
 		v.t.Fatal(err)
@@ -227,6 +230,34 @@ var cart = &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "c0ffee", Pa
 
 func memberNode(id string) []any {
 	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: holdfast.RoleMember}}
+}
+
+// cut keeps two nodes from each other, and mends the cut before.
+func (v *town) cut(a, b string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.apart = []string{a, b}
+	for _, c := range slices.Concat(v.conns[a], v.conns[b]) { // the others call again
+		c.Close()
+	}
+}
+
+// Whoever leads, two of the three cuts are between it and a follower.
+func TestACutBetweenTwoNodesStopsNoClient(t *testing.T) {
+	v := newTown(t)
+	v.put(cart)
+	all := []string{"n1", "n2", "n3"}
+	for _, id := range all {
+		v.put(memberNode(id)...)
+		v.start(id)
+	}
+	v.voters("n1", 3)
+	for i, a := range all {
+		b := all[(i+1)%len(all)]
+		v.cut(a, b)
+		v.expect(a, "+OK\r\n", "SET", "from", a)
+		v.expect(b, "$2\r\n"+a+"\r\n", "GET", "from")
+	}
 }
 
 // A host is replaced while clients come, go and write: none is refused, none loses its connection, each write is done once.

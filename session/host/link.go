@@ -174,9 +174,10 @@ func (l *link) peer(replica uint64) *peer {
 // connected reports whether the node of a replica can be reached.
 func (l *link) connected(replica uint64) bool {
 	p := l.peer(replica)
-	if p == nil {
-		return false
-	}
+	return p != nil && p.isUp()
+}
+
+func (p *peer) isUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.up
@@ -188,19 +189,45 @@ type carrier struct {
 	id string
 }
 
-// Send implements group.Transport.
+// detourMark ends the route of a frame whose messages are for one replica on a third node.
+const detourMark = "\t"
+
+// Send implements group.Transport. What cannot reach a node goes by way of another: a leader that is cut from one follower alone leads
+// on, and that one's clients would wait until the cut is mended.
 func (c carrier) Send(replica uint64, messages []*raftpb.Message) {
-	p := c.peer(replica)
+	switch p := c.peer(replica); {
+	case p == nil:
+	case p.isUp():
+		c.send(p, c.id, messages)
+	default:
+		c.send(c.detour(), c.id+detourMark, messages)
+	}
+}
+
+// detour returns a node that can be reached, or nil. It is the same each time, so that messages stay in order.
+func (l *link) detour() (via *peer) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range l.peers {
+		if p.isUp() && (via == nil || p.node < via.node) {
+			via = p
+		}
+	}
+	return via
+}
+
+// send queues a frame. It is lost when p is nil, cannot be reached, or has too much waiting.
+func (l *link) send(p *peer, route string, messages []*raftpb.Message) {
 	if p == nil {
 		return
 	}
 	p.mu.Lock()
 	if p.up && len(p.queue) < maxQueue {
-		queue, err := appendFrame(p.queue, c.id, messages)
+		queue, err := appendFrame(p.queue, route, messages)
 		if err == nil {
 			p.queue = queue
 		} else {
-			c.log.Warn("send to another node's session store", "node", p.node, "err", err)
+			l.log.Warn("send to another node's session store", "node", p.node, "err", err)
 		}
 	}
 	p.mu.Unlock()
@@ -312,18 +339,27 @@ func (h *Host) ServePeer(conn net.Conn) error {
 				return fmt.Errorf("read a snapshot of another node's sessions: %w", err)
 			}
 		}
-		h.link.mu.Lock()
-		g := h.link.groups[id]
-		h.link.mu.Unlock()
-		if g != nil {
-			g.Step(messages)
-		}
+		h.link.deliver(id, messages)
 		if large {
 			patient{conn}.Write([]byte{arrived}) //nolint:errcheck // the next read tells
 		}
 		if cap(frame) <= 1<<20 {
 			buf = frame[:0]
 		}
+	}
+}
+
+// deliver gives the messages of a frame to their group, or passes them on: once, so that none goes round.
+func (l *link) deliver(route string, messages []*raftpb.Message) {
+	if route, onward := strings.CutSuffix(route, detourMark); onward && len(messages) > 0 {
+		l.send(l.peer(messages[0].GetTo()), route, messages)
+		return
+	}
+	l.mu.Lock()
+	g := l.groups[route]
+	l.mu.Unlock()
+	if g != nil {
+		g.Step(messages)
 	}
 }
 
