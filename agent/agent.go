@@ -72,7 +72,7 @@ type Lease interface {
 	Wait(ctx context.Context) error
 }
 
-// Config of an Agent. All fields but Lease, Names and MemoryLeft are needed.
+// Config of an Agent. All fields but Lease, Names, Unrouted and MemoryLeft are needed.
 type Config struct {
 	Node    holdfast.Node // as it is to be registered
 	Store   State
@@ -88,6 +88,8 @@ type Config struct {
 	// Names returns when this node's containers resolve the names of the state at revision, or ctx's error. Each container
 	// waits for it. Nil: they do at once.
 	Names func(ctx context.Context, revision int64) error
+	// Unrouted returns when AwaitUnrouted has on another node, or that cannot be asked. Nil: there are no others.
+	Unrouted func(ctx context.Context, node, replica string)
 	// AppArmor gives containers their profile. Nil: they have none unless their service names one.
 	AppArmor *apparmor.Node
 	// MemoryLeft is how much of the machine's memory programs can still get, in bytes. Nil: there is always enough.
@@ -108,6 +110,7 @@ type Agent struct {
 	volumes  Volumes
 	lease    Lease
 	names    func(ctx context.Context, revision int64) error
+	unrouted func(ctx context.Context, node, replica string)
 	apparmor *apparmor.Node
 	memory   func() (left int64, err error)
 	dataDir  string
@@ -130,7 +133,7 @@ type Agent struct {
 func New(cfg Config) *Agent {
 	return &Agent{
 		node: cfg.Node, store: cfg.Store, runtime: cfg.Runtime, images: cfg.Images, network: cfg.Network,
-		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, apparmor: cfg.AppArmor, memory: cfg.MemoryLeft,
+		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryLeft,
 		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, log: cfg.Log,
 		pool:    newPool(cfg.Runtime, cfg.Network, cfg.Log, cfg.PoolMin, cfg.PoolMax),
 		reports: newReporter(cfg.Store, cfg.Log),

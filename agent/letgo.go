@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -25,18 +27,55 @@ func (t *task) letGo(ctx context.Context) {
 	}
 }
 
-// ledElsewhere waits until no new connection is led to the replica; false when that took too long.
+// ledElsewhere waits until no node leads new connections to the replica; false when its own took too long.
 func (t *task) ledElsewhere(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, stuckAfter)
 	defer cancel()
-	snap, err := t.agent.store.Snapshot(), error(nil)
-	for err == nil && !leaves(snap, t.replica.ID) { // its machine goes down, and the report of that is on its way
-		snap, err = t.agent.store.Wait(ctx, snap.Revision)
+	var others sync.WaitGroup
+	defer others.Wait()
+	if ask := t.agent.unrouted; ask != nil {
+		for node := range clientNodes(t.agent.store.Snapshot(), &t.replica) {
+			others.Go(func() { ask(ctx, node, t.replica.ID) })
+		}
+	}
+	return t.agent.AwaitUnrouted(ctx, t.replica.ID)
+}
+
+// clientNodes are the other nodes that are alive and have a replica on one of r's networks.
+func clientNodes(snap *store.Snapshot, r *holdfast.Replica) map[string]bool {
+	app, ok := snap.Apps.Get(r.App)
+	if !ok {
+		return nil
+	}
+	nodes := map[string]bool{}
+	for _, other := range snap.Replicas.All("") {
+		for _, addr := range other.Addresses {
+			for key := range r.Addresses {
+				if app.Networks[key].Subnet.Contains(addr) {
+					nodes[other.Node] = true
+				}
+			}
+		}
+	}
+	maps.DeleteFunc(nodes, func(id string, _ bool) bool {
+		return id == "" || id == r.Node || snap.Standing(id).Dead() || snap.Removed(id)
+	})
+	return nodes
+}
+
+// AwaitUnrouted waits, for 2 s at most, until this node's rules lead no new connection to a replica that is to end, on whichever node
+// that runs, and reports whether they do not.
+func (a *Agent) AwaitUnrouted(ctx context.Context, replica string) bool {
+	ctx, cancel := context.WithTimeout(ctx, stuckAfter)
+	defer cancel()
+	snap, err := a.store.Snapshot(), error(nil)
+	for err == nil && !leaves(snap, replica) { // word of that is on its way
+		snap, err = a.store.Wait(ctx, snap.Revision)
 	}
 	if err != nil {
 		return false
 	}
-	t.agent.applied.await(ctx, snap.Revision)
+	a.applied.await(ctx, snap.Revision)
 	return ctx.Err() == nil
 }
 

@@ -89,6 +89,9 @@ func unanswered(pid int, within time.Duration) (waiting int) {
 		}
 	}
 	for _, s := range sockets {
+		if s.InetDiagMsg.State == netlink.TCP_SYN_RECV { // from another node it takes a round trip more
+			waiting++
+		}
 		if s.InetDiagMsg.State != netlink.TCP_ESTABLISHED || !serves[s.InetDiagMsg.ID.SourcePort] || s.TCPInfo == nil {
 			continue
 		}

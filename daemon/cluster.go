@@ -56,6 +56,7 @@ type belonging struct {
 	api       atomic.Pointer[http.Handler] // for nodes: about what is on this one
 	users     atomic.Pointer[http.Handler] // for users: about all nodes
 	images    atomic.Pointer[http.Handler]
+	unrouted  atomic.Pointer[http.Handler]
 	snapshots atomic.Pointer[http.Handler]
 	state     atomic.Pointer[store.Store]
 	engine    atomic.Pointer[etcd.Engine] // nil where the holder is none
@@ -257,6 +258,8 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	case "/"+first == imagesPath && peer.Kind == cluster.NodeKind:
 		handler = b.images.Load()
+	case "/"+first == unroutedPath && peer.Kind == cluster.NodeKind:
+		handler = b.unrouted.Load()
 	case "/"+first == backup.Path && peer.Kind == cluster.NodeKind:
 		handler = b.snapshots.Load()
 	case strings.Contains(etcdPaths+" ", "/"+first+" "):

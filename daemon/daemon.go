@@ -191,7 +191,8 @@ func (d *process) open(ctx context.Context) error {
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.nodeImages(), Network: d.network,
 		Volumes: d.volumes, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gatewayHome().sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
-		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.pulse, Names: d.awaitNames, MemoryLeft: memoryLeft, Now: time.Now, Log: d.cfg.Log,
+		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.pulse, Names: d.awaitNames, Unrouted: d.awaitUnrouted,
+		MemoryLeft: memoryLeft, Now: time.Now, Log: d.cfg.Log,
 	})
 	measured := d.loads()
 	d.cluster.loads.Store(&measured)
@@ -426,6 +427,7 @@ func (d *process) serve(ctx context.Context) error {
 			return nil
 		}, d.agent.Adopted())
 	})
+	d.cluster.unrouted.Store(new(http.Handler(http.HandlerFunc(d.serveUnrouted))))
 	shared := d.peerImages()
 	d.cluster.images.Store(&shared)
 	snapshots := d.backups.Handler(peerNode)

@@ -35,10 +35,11 @@ func TestNoRequestFailsWhileReplicasChange(t *testing.T) {
 	})
 }
 
-// What an app has in front, such as an nginx of its own, reaches the others by their services' addresses, without a gateway between.
-func TestNoRequestFailsBetweenServices(t *testing.T) {
-	file := func(version string) string {
-		return strings.ReplaceAll(fmt.Sprintf(`name: shop
+// tiers is an app with something in front, such as an nginx of its own: that reaches the others by their services' addresses, without a
+// gateway between.
+func tiers(t *testing.T, version string) string {
+	t.Helper()
+	return strings.ReplaceAll(fmt.Sprintf(`name: shop
 services:
   front:
     IMAGE
@@ -46,7 +47,7 @@ services:
   api:
     IMAGE
     environment: [VERSION=%[1]s]
-    deploy: {replicas: 2, update_config: {monitor: 1s}}
+    deploy: {replicas: 3, update_config: {monitor: 1s}}
   sole:
     IMAGE
     environment: [VERSION=%[1]s]
@@ -54,12 +55,14 @@ services:
     deploy: {update_config: {monitor: 1s}}
 volumes: {data: {}}
 `, version), "IMAGE", fmt.Sprintf("x-holdfast: {go: {dir: %q, package: ./internal/e2e/server}, health: {readiness: {tcp: 8080}}}", repository(t)))
-	}
-	a := deploy(t, started(t), file("one"))
+}
+
+func TestNoRequestFailsBetweenServices(t *testing.T) {
+	a := deploy(t, started(t), tiers(t, "one"))
 	for service, rate := range map[string]float64{"api": 200, "sole": 20} {
 		path := ":18090/to/" + service + ":8080/slow?ms=20"
 		a.underLoad(rate, path, func() {
-			a.write(file("two for " + service))
+			a.write(tiers(t, "two for "+service))
 			a.run("up")
 			a.run("restart", service)
 		})
@@ -67,6 +70,18 @@ volumes: {data: {}}
 			t.Errorf("after the update %s answers %q", service, body)
 		}
 	}
+}
+
+// The rules that lead to a replica are those of its client's node.
+func TestNoRequestFailsBetweenNodes(t *testing.T) {
+	s := three(t)
+	expectMembers(t, s.Nodes[0], 3)
+	a := deploy(t, s.Nodes[0], tiers(t, "one"))
+	a.underLoad(200, ":18090/to/api:8080/slow?ms=20", func() {
+		for range 5 {
+			a.run("restart", "api")
+		}
+	})
 }
 
 func TestBadReleaseGoesBackByItself(t *testing.T) {
