@@ -38,6 +38,12 @@ func (n *Network) Taken() []HostPort {
 }
 
 func (n *Network) apply(ctx context.Context, t Table) error {
+	flows := newFlowRules(t)
+	if len(t.Others) > 0 && n.last != nil && flows.adds(*n.last) {
+		// A replica that is ready when it is first heard of needs its route before a rule leads there. Tunnels need their rules first, so
+		// what fails now is done again below.
+		_ = n.applyRoutes(t)
+	}
 	if err := n.rules.apply(desired(t)); err != nil {
 		return err
 	}
@@ -53,7 +59,7 @@ func (n *Network) apply(ctx context.Context, t Table) error {
 	if err := n.applyRoutes(t); err != nil {
 		return err
 	}
-	return n.applyFlows(newFlowRules(t))
+	return n.applyFlows(flows)
 }
 
 func (n *Network) applyFlows(want flowRules) error {

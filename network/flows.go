@@ -102,6 +102,9 @@ func (r flowRules) takesAway(last flowRules) bool {
 	return !maps.EqualFunc(last.udp, r.udp, slices.Equal)
 }
 
+// adds reports whether r lets flows go where last did not.
+func (r flowRules) adds(last flowRules) bool { return last.takesAway(r) }
+
 // cut ends the flows that r does not want, those of networks that only last had too.
 func (n *Network) cut(r, last flowRules) error {
 	addrs, err := whole(func() ([]netlink.Addr, error) { return n.nl.AddrList(nil, netlink.FAMILY_V4) })
