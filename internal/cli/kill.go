@@ -77,11 +77,7 @@ func (a *app) killApp(ctx context.Context, sig syscall.Signal) error {
 		none.given = new(holdfast.Duration)
 		return a.verb(ctx, nil, verbOptions{stops: true}, none.of(a.api().StopService))
 	}
-	name, err := a.appName(ctx)
-	if err != nil {
-		return err
-	}
-	v, err := a.api().App(ctx, name)
+	v, err := a.appView(ctx)
 	if err != nil {
 		return err
 	}

@@ -59,11 +59,7 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 	if err != nil {
 		return err
 	}
-	name, err := a.appName(ctx)
-	if err != nil {
-		return err
-	}
-	v, err := a.api().App(ctx, name)
+	v, err := a.appView(ctx)
 	if err != nil {
 		return err
 	}
@@ -71,7 +67,7 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 		return err
 	}
 	p := newLogPrinter(a, f, v)
-	for line, err := range a.api().Logs(ctx, name, req) {
+	for line, err := range a.api().Logs(ctx, v.Name, req) {
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
 )
 
 // project is loadProject, and prints what the reader of the files should know.
@@ -32,6 +33,15 @@ func (a *app) notes(p *Project) {
 	for _, n := range p.Notes {
 		a.note("%s %s", a.errStyle().yellow("note:"), n)
 	}
+}
+
+// appView returns the app that commands are about.
+func (a *app) appView(ctx context.Context) (api.AppView, error) {
+	name, err := a.appName(ctx)
+	if err != nil {
+		return api.AppView{}, err
+	}
+	return a.api().App(ctx, name)
 }
 
 // appName is the app that a command is about: --app, HOLDFAST_APP, that of the Compose files, or the only one there is.

@@ -87,11 +87,7 @@ func (a *app) scale(ctx context.Context, pairs []string, w waiting) error {
 
 // scaleWhy prints how the given services, or all, come to their number of replicas.
 func (a *app) scaleWhy(ctx context.Context, services []string) error {
-	name, err := a.appName(ctx)
-	if err != nil {
-		return err
-	}
-	v, err := a.api().App(ctx, name)
+	v, err := a.appView(ctx)
 	if err != nil {
 		return err
 	}
@@ -100,7 +96,7 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 		return err
 	}
 	v = views[0]
-	scaling, err := a.api().Scaling(ctx, name, "")
+	scaling, err := a.api().Scaling(ctx, v.Name, "")
 	if err != nil && !errors.Is(err, holdfast.ErrUnsupported) { // an older agent does not tell what its leader finds
 		return err
 	}

@@ -48,11 +48,7 @@ func (a *app) rmCommand() *cobra.Command {
 }
 
 func (a *app) rm(ctx context.Context, services []string, stop bool) error {
-	name, err := a.appName(ctx)
-	if err != nil {
-		return err
-	}
-	v, err := a.api().App(ctx, name)
+	v, err := a.appView(ctx)
 	if err != nil {
 		return err
 	}
@@ -78,9 +74,9 @@ func (a *app) rm(ctx context.Context, services []string, stop bool) error {
 			return holdfast.Errorf(holdfast.ErrConflict, "service %s runs: stop it first, or give --stop", s)
 		}
 	}
-	return a.change(ctx, name, verbOptions{}, func(ctx context.Context) ([]changed, error) {
+	return a.change(ctx, v.Name, verbOptions{}, func(ctx context.Context) ([]changed, error) {
 		return eachService(gone, func(s string) (changed, error) {
-			c, err := a.api().RemoveService(ctx, name, s, nil)
+			c, err := a.api().RemoveService(ctx, v.Name, s, nil)
 			return changed{s, c}, err
 		})
 	})
