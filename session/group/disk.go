@@ -172,7 +172,7 @@ func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer)
 		}
 	}()
 	sum := crc32.New(castagnoli)
-	out := bufio.NewWriterSize(f, 1<<20)
+	out := bufio.NewWriterSize(durable.Trickle(f), 1<<20)
 	both := io.MultiWriter(out, sum)
 	head, err := proto.Marshal(meta)
 	if err != nil {

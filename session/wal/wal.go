@@ -422,7 +422,7 @@ func zeroed(path string, size int64) (*os.File, error) {
 		return nil, err
 	}
 	for at := int64(0); at < size && err == nil; at += zeroBlock {
-		_, err = f.WriteAt(zeros[:min(zeroBlock, size-at)], at)
+		_, err = durable.Trickle(f).Write(zeros[:min(zeroBlock, size-at)])
 	}
 	if err == nil {
 		err = f.Sync()
