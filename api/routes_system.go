@@ -91,13 +91,14 @@ type eventsInput struct {
 	Until time.Time `query:"until" doc:"Only events from before"`
 }
 
-// events tells of the events that the caller may see.
+// events tells of the events that the caller may see. That a node dies or returns concerns every app.
 func (s *Server) events(ctx context.Context, in *eventsInput, emit func(holdfast.Event) error) error {
 	c := callerIn(ctx)
 	return recount(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.Event] { return snap.Events },
 		func(e *holdfast.Event) bool {
 			timely := !e.Time.Before(in.Since) && (in.Until.IsZero() || e.Time.Before(in.Until))
-			return timely && c.sees(e.App) && (in.App == "" || e.App == in.App) && (in.Service == "" || e.Service == in.Service)
+			concerns := in.App == "" || e.App == in.App || e.Type == holdfast.NodeLost || e.Type == holdfast.NodeReturned
+			return timely && c.sees(e.App) && concerns && (in.Service == "" || e.Service == in.Service)
 		}, in.Tail, in.Follow, emit)
 }
 
