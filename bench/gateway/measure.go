@@ -23,10 +23,10 @@ type bench struct {
 
 // result is one measurement of one candidate.
 type result struct {
-	cpu  float64 // seconds per 100,000 requests
-	rate float64 // requests per second
-	p99  time.Duration
-	rss  int64 // bytes, after it
+	cpu      float64 // seconds per 100,000 requests
+	rate     float64 // requests per second
+	p50, p99 time.Duration
+	rss      int64 // bytes, after it
 }
 
 // proxied measures HTTP/1.1 to the backends.
@@ -57,16 +57,19 @@ func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func
 	}
 	first := candidates[0].name
 	fmt.Printf("\n%s; median of %d rounds of %v, at a load of %s\n\n", what, rounds, b.length, load())
-	fmt.Printf("| | CPU s/100k | ÷ %s | per second | ÷ %s | p99 | RSS MB |\n|---|---|---|---|---|---|---|\n", first, first)
+	fmt.Printf("| | CPU s/100k | ÷ %s | per second | ÷ %s | p50, p99 | RSS MB |\n|---|---|---|---|---|---|---|\n", first, first)
 	base := median(all[0])
 	for i, p := range candidates {
 		m := median(all[i])
-		p99 := ""
+		latency := ""
 		if m.p99 > 0 { // h2load tells of none
-			p99 = m.p99.Round(10 * time.Microsecond).String()
+			latency = m.p99.Round(10 * time.Microsecond).String()
+		}
+		if m.p50 > 0 {
+			latency = m.p50.Round(time.Microsecond).String() + ", " + latency
 		}
 		fmt.Printf("| %s | %.2f | %.2f | %.0f | %.2f | %s | %.1f |\n",
-			p.name, m.cpu, m.cpu/base.cpu, m.rate, m.rate/base.rate, p99, float64(m.rss)/1e6)
+			p.name, m.cpu, m.cpu/base.cpu, m.rate, m.rate/base.rate, latency, float64(m.rss)/1e6)
 	}
 	return nil
 }
@@ -93,6 +96,7 @@ func median(all []result) result {
 	return result{
 		cpu:  pick(func(r result) float64 { return r.cpu }),
 		rate: pick(func(r result) float64 { return r.rate }),
+		p50:  time.Duration(pick(func(r result) float64 { return float64(r.p50) })),
 		p99:  time.Duration(pick(func(r result) float64 { return float64(r.p99) })),
 		rss:  int64(pick(func(r result) float64 { return float64(r.rss) })),
 	}
@@ -137,7 +141,8 @@ func (b *bench) used(p *proxy, load func() (result, int, error)) (result, error)
 var (
 	wrkRequests = regexp.MustCompile(`(\d+) requests in`)
 	wrkRate     = regexp.MustCompile(`Requests/sec:\s+([\d.]+)`)
-	wrk99       = regexp.MustCompile(`99%\s+([\d.]+\w+)`)
+	wrk50       = regexp.MustCompile(`\s50%\s+([\d.]+\w+)`)
+	wrk99       = regexp.MustCompile(`\s99%\s+([\d.]+\w+)`)
 )
 
 func parseWrk(out string) (r result, requests int, err error) {
@@ -153,6 +158,7 @@ func parseWrk(out string) (r result, requests int, err error) {
 	}
 	requests, _ = strconv.Atoi(field(wrkRequests))
 	r.rate, _ = strconv.ParseFloat(field(wrkRate), 64)
+	r.p50, _ = time.ParseDuration(field(wrk50))
 	r.p99, _ = time.ParseDuration(field(wrk99))
 	return r, requests, err
 }

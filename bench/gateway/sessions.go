@@ -30,26 +30,43 @@ func (b *bench) sessions(ctx context.Context, rounds int) error {
 	if err != nil {
 		return err
 	}
+	script, err := b.write("sessions.lua", manySessions)
+	if err != nil {
+		return err
+	}
 	before := len(b.proxies)
 	for i, c := range [][]string{
 		{"loops", "loops"}, {"owned", "loops", "owned", at.String()}, {"sticky", "loops", "sticky", at.String()}, {"std", "std"},
 	} {
 		port := fmt.Sprint(18130 + i)
 		args := append([]string{self, "serve", c[1], port}, c[2:]...)
-		if _, err := b.launch(ctx, c[0], 18130+i, proxyCPU, args...); err != nil {
+		p, err := b.launch(ctx, c[0], 18130+i, proxyCPU, args...)
+		if err != nil {
 			return err
 		}
+		p.script = script
 	}
-	return b.turns("sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
+	return b.turns("10,000 sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
 		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
+// manySessions has wrk ask in each of them in turn.
+const manySessions = `local all, i = {}, 0
+init = function()
+	for n = 1, 10000 do all[n] = wrk.format("GET", nil, {["X-Session"] = "s" .. n}) end
+end
+request = function()
+	i = i % #all + 1
+	return all[i]
+end
+`
+
 const benchSecret = "bench"
 
-// seedSessions has the service keep its clients' sessions, one for each address.
+// seedSessions has the service keep its clients' sessions, named by a header.
 func seedSessions(tx *store.Tx, mode string) error {
 	if err := seed(tx, holdfast.Spec{Sessions: &holdfast.Sessions{
-		Mode: holdfast.SessionMode(mode), By: holdfast.SessionName{Client: true}, TTL: holdfast.Duration(time.Hour),
+		Mode: holdfast.SessionMode(mode), By: holdfast.SessionName{Header: "X-Session"}, TTL: holdfast.Duration(time.Hour),
 	}}); err != nil {
 		return err
 	}
