@@ -71,6 +71,7 @@ var access = map[string]rule{
 	"promote-node": {role: admin, record: once},
 	"demote-node":  {role: admin, record: once},
 	"remove-node":  {role: admin, record: once},
+	"kill-node":    {role: admin, record: once},
 	"get-build":    {role: viewer},
 	"upgrade-node": {role: admin, record: once},
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"strconv"
+	"time"
 )
 
 // Cluster returns the cluster with its nodes.
@@ -34,6 +36,13 @@ func (c *Client) LabelNode(ctx context.Context, node string, labels map[string]s
 // RemoveNode takes a node's certificate back.
 func (c *Client) RemoveNode(ctx context.Context, node string, force bool) (NodeView, error) {
 	return get[NodeView](ctx, c, call{method: http.MethodDelete, path: at("nodes", node), query: values("force", flag(force))})
+}
+
+// KillNode has a node's agent, gateway, session store and replicas die, KillDelay after it returns. The node comes back by itself when it
+// has been dead for so long: 5 s to 5 min, in whole seconds. ErrConflict for the node that answers, and one without which there is no majority.
+func (c *Client) KillNode(ctx context.Context, node string, dead time.Duration) error {
+	_, err := get[none](ctx, c, call{method: http.MethodPost, path: at("nodes", node, "kill"), query: values("seconds", strconv.Itoa(int(dead.Seconds())))})
+	return err
 }
 
 // Build returns the program that a node runs. ErrUnavailable when the node does not answer.

@@ -271,6 +271,9 @@ func callCluster(t *testing.T, c *api.Client) {
 	if _, err := c.ChangeNode(ctx, "n1", "demote"); !errors.Is(err, holdfast.ErrConflict) {
 		t.Errorf("demotion of the only node: %v", err)
 	}
+	if err := c.KillNode(ctx, "one", time.Minute); !errors.Is(err, holdfast.ErrConflict) {
+		t.Errorf("killing the node that answers: %v", err)
+	}
 	program, wrong := "1.3.0 program", strings.Repeat("5", 64)
 	if b, err := c.Build(ctx, "one"); err != nil || b.Version != "1.2.3" || !b.Whole {
 		t.Errorf("the node runs %+v, %v", b, err)

@@ -25,6 +25,7 @@ func (s *Server) routeCluster() {
 		return viewNode(snap, n), nil
 	})
 	handle(s, operation("DELETE /v1/nodes/{node}", "remove-node", tag, "Refuse a node from now on"), s.removeNode)
+	handle(s, operation("POST /v1/nodes/{node}/kill", "kill-node", tag, "Kill all that runs on a node, for a drill; it comes back by itself"), s.killNode)
 	s.routeBuilds(tag)
 	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set labels of a node; an empty value takes one away"), s.labelNode)
 	for _, v := range []struct {

@@ -38,7 +38,7 @@ type builds struct {
 // Build implements api.Builds.
 func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
 	if node != b.node.ID {
-		c, err := b.other(node)
+		c, err := b.every.other(node)
 		if err != nil {
 			return api.Build{}, err
 		}
@@ -74,17 +74,10 @@ func (d *process) whole(ctx context.Context) bool {
 	return d.runtime.IsOwnBuild(ctx)
 }
 
-func (b builds) other(node string) (*api.Client, error) {
-	if b.every == nil || b.every.dial == nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s cannot be reached from here", node)
-	}
-	return b.every.client(node), nil
-}
-
 // Upgrade implements api.Builds.
 func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader) (api.Build, error) {
 	if node != b.node.ID {
-		c, err := b.other(node)
+		c, err := b.every.other(node)
 		if err != nil {
 			return api.Build{}, err
 		}
@@ -217,11 +210,11 @@ var ownSum = sync.OnceValues(func() (string, error) {
 	return hex.EncodeToString(hash.Sum(nil)), nil
 })
 
-// becomeBuild makes this process that of the program in its file's place.
-func becomeBuild() error {
+// becomeBuild makes this process that of the program in its file's place, with more variables in its environment.
+func becomeBuild(env ...string) error {
 	path, err := os.Executable()
 	if err == nil {
-		err = syscall.Exec(path, os.Args, os.Environ())
+		err = syscall.Exec(path, os.Args, append(os.Environ(), env...))
 	}
 	return fmt.Errorf("become the other build: %w", err)
 }

@@ -66,6 +66,9 @@ func run(ctx context.Context, cfg Config) error {
 	}
 	defer held.Close()
 	defer time.AfterFunc(readyWithin, cfg.tellReady).Stop()
+	if cfg.lieDead(ctx); ctx.Err() != nil {
+		return nil
+	}
 	tried, err := cfg.beginTrial()
 	if err != nil {
 		return err
@@ -525,6 +528,9 @@ func (d *process) api(
 		Sessions:  func(ctx context.Context) ([]holdfast.SessionStatus, error) { return d.sessions(ctx, every) },
 		Scaling:   func(ctx context.Context) ([]api.ServiceScaling, error) { return d.scaling(ctx, every) },
 		Authority: d.cluster.authority(), Builds: builds{d, every},
+		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
+			return d.killNode(ctx, every, node, dead)
+		},
 		Log: d.cfg.Log,
 	})
 }

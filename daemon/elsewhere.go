@@ -51,6 +51,14 @@ func (e *everywhere) at(replica string) (*api.Client, *holdfast.Replica, error) 
 	return e.client(r.Node), r, nil
 }
 
+// other is client where e may be nil, or alone: then ErrUnavailable.
+func (e *everywhere) other(node string) (*api.Client, error) {
+	if e == nil || e.dial == nil {
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s cannot be reached from here", node)
+	}
+	return e.client(node), nil
+}
+
 // client returns the client of another node's API.
 func (e *everywhere) client(node string) *api.Client {
 	e.mu.Lock()

@@ -11,8 +11,13 @@ import (
 
 // confirm asks a question on the terminal, and returns an error unless the answer is yes. Where nobody can answer, it says so.
 func (a *app) confirm(question string) error {
+	return a.agree(question, "--force", "nothing was deleted")
+}
+
+// agree asks a question that flag would have answered. Anything but yes is an error that says otherwise.
+func (a *app) agree(question, flag, otherwise string) error {
 	if !isTerminal(a.Stdin) {
-		return usage("%s Nobody can answer here, as standard input is no terminal: --force does it without asking", question)
+		return usage("%s Nobody can answer here, as standard input is no terminal: %s does it without asking", question, flag)
 	}
 	fmt.Fprintf(a.Stderr, "%s [y/N] ", question)
 	answer, err := bufio.NewReader(a.Stdin).ReadString('\n')
@@ -20,7 +25,7 @@ func (a *app) confirm(question string) error {
 		return fmt.Errorf("read the answer: %w", err)
 	}
 	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
-		return &exitError{exitFailed, "nothing was deleted"}
+		return &exitError{exitFailed, otherwise}
 	}
 	return nil
 }

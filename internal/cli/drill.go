@@ -1,18 +1,15 @@
 package cli
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -35,6 +32,7 @@ type drill struct {
 	host  string
 	rate  float64
 	on    string // node
+	dead  time.Duration
 	yes   bool
 	force bool
 }
@@ -42,7 +40,8 @@ type drill struct {
 // drilled is what a drill found.
 type drilled struct {
 	Service  string            `json:"service"`
-	Node     string            `json:"node,omitempty"` // of which all were killed
+	Node     string            `json:"node,omitempty"` // that was killed
+	Back     holdfast.Duration `json:"backAfter,omitempty"`
 	Killed   []string          `json:"killed"`
 	By       []string          `json:"replacedBy"`
 	Took     holdfast.Duration `json:"replacedAfter"`
@@ -60,20 +59,21 @@ func (a *app) drillCommand() *cobra.Command {
 	var d drill
 	cmd := &cobra.Command{
 		Use:   "drill SERVICE",
-		Short: "Kill a replica, or all of a node, under watch, and tell what was lost and how long it took",
+		Short: "Kill a replica, or a whole node, under watch, and tell what was lost and how long it took",
 		Long: "Asks the service's first route by way of this node's gateway, kills one of the service's replicas with SIGKILL in the\n" +
 			"midst of that, and waits until another is ready. Then it tells how many requests failed, how long the slowest took,\n" +
 			"after what time the replica was replaced, whether each session is still there, and what `holdfast safety`\n" +
 			"had said of it. It ends with 1 when something was lost that was said to be safe. Nothing is killed when `holdfast\n" +
 			"safety` says that something would be lost, unless --force says so. Up to 10,000 sessions are watched; one that its\n" +
 			"client ends in those seconds, by logging out, counts as gone.\n\n" +
-			"With --on NODE all replicas of the service on that node are killed at once, after a question. The node itself goes on:\n" +
-			"its other services, its gateway and its part of the session store. When a machine dies the others find that out\n" +
-			"first, which takes some 2 s more.",
+			"With --on NODE that node dies, after a question: its agent, its gateway, its part of the state and of the session store,\n" +
+			"and the replicas of all apps there. It comes back by itself, also when the drill is interrupted. Run it as an admin at\n" +
+			"another node, one that holds the state. The machine goes on, so connections to it are refused at once; to one without\n" +
+			"power they would wait until it counts as dead.",
 		Example: "  holdfast drill web\n" +
 			"  holdfast drill web --url http://127.0.0.1:8080/health --rate 200\n" +
 			"  holdfast drill db             a service without a route: how long its replacement takes\n" +
-			"  holdfast drill web --on n2    all replicas of web on node n2",
+			"  holdfast drill web --on n2    what the death of node n2 does to web",
 		Args:              args(1, 1),
 		ValidArgsFunction: a.completeServices,
 		RunE:              func(cmd *cobra.Command, names []string) error { return a.drill(cmd.Context(), names[0], d) },
@@ -82,8 +82,9 @@ func (a *app) drillCommand() *cobra.Command {
 	f.StringVar(&d.url, "url", "", "what is asked, with GET (default: the service's first route, at port 80 of this node)")
 	f.StringVar(&d.host, "host", "", "Host header (default: the route's)")
 	f.Float64Var(&d.rate, "rate", 50, "requests a second")
-	f.StringVar(&d.on, "on", "", "kill all of the service's replicas on this node")
-	f.BoolVarP(&d.yes, "yes", "y", false, "do not ask before all replicas of a node are killed")
+	f.StringVar(&d.on, "on", "", "kill this node, with all that runs on it")
+	f.DurationVar(&d.dead, "for", 15*time.Second, "how long the node stays dead, from 5s to 5m")
+	f.BoolVarP(&d.yes, "yes", "y", false, "do not ask before a node is killed")
 	f.BoolVar(&d.force, "force", false, "also when `holdfast safety` says that something would be lost")
 	_ = cmd.RegisterFlagCompletionFunc("on", a.complete(-1, a.allNodeNames))
 	return cmd
@@ -93,6 +94,9 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	if d.rate <= 0 || d.rate > 10_000 {
 		return usage("--rate %g: want more than 0 and at most 10000 requests a second", d.rate)
 	}
+	if d.dead < 5*time.Second || d.dead > 5*time.Minute {
+		return usage("--for %s: want from 5s to 5m", d.dead)
+	}
 	victim, err := a.resolve(ctx, service)
 	if err != nil {
 		return err
@@ -100,21 +104,10 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	if victim.Service != service {
 		return usage("drill %s: give the name of a service; %s is one replica", service, service)
 	}
-	out := drilled{Service: service}
-	victims := []api.ReplicaView{victim}
-	if d.on != "" {
-		if victims, err = a.wellOn(ctx, victim, d.on); err != nil {
-			return err
-		}
-		out.Node = d.on
-	}
-	for _, r := range victims {
-		out.Killed = append(out.Killed, r.ID)
-	}
 	if err := a.aim(ctx, &d, victim); err != nil {
 		return err
 	}
-	out.Asked = d.url
+	out := drilled{Service: service, Node: d.on, Asked: d.url}
 	if err := a.mayStrike(ctx, victim, d, &out); err != nil {
 		return err
 	}
@@ -139,7 +132,7 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 		}
 		result <- load.Run(asking, d.rate, ask)
 	}()
-	if err := a.strike(ctx, victim, &out); err != nil {
+	if err := a.strike(ctx, victim, d, &out); err != nil {
 		return err
 	}
 	stop()
@@ -152,49 +145,34 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	return a.report(&out)
 }
 
-// wellOn returns the replicas of r's service that are ready on a node.
-func (a *app) wellOn(ctx context.Context, r api.ReplicaView, node string) (there []api.ReplicaView, err error) {
-	found, err := a.findNode(ctx, node)
-	if err != nil {
-		return nil, err
-	}
-	all, err := a.well(ctx, r)
-	for _, other := range all {
-		if other.Node == found.(holdfast.Node).ID { //nolint:forcetypeassert // it finds no other
-			there = append(there, other)
-		}
-	}
-	if err == nil && len(there) == 0 {
-		err = holdfast.Errorf(holdfast.ErrUnavailable, "--on %s: service %s has no ready replica there: `holdfast ps` shows where", node, r.Service)
-	}
-	return there, err
-}
-
-// mayStrike returns an error when out's replicas are not to be killed: something would be lost, or who asks says no.
+// mayStrike notes which replicas are to die and what is promised of that, or returns why none is to.
 func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
 	fault := safety.ReplicaDies
 	if d.on != "" {
 		fault = safety.NodeDies
 	}
-	if out.Promised, err = a.promised(ctx, victim, fault); err != nil {
-		return err
+	switch out.Promised, err = a.promised(ctx, victim, fault); {
+	case err != nil:
+	case out.Promised == nil:
+		err = holdfast.Errorf(holdfast.ErrInvalid, "service %s is no server: nobody notices when its replicas end", victim.Service)
+	case d.on != "":
+		out.Killed, err = a.mayKillNode(ctx, victim, d)
+	default:
+		out.Killed, err = []string{victim.ID}, d.dares(victim.Service, out.Promised)
 	}
-	if p := out.Promised; !p.Safe && !d.force {
-		return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: holdfast safety says of when %s: lost is %s; clients wait %s; --force does it nevertheless", fault, p.Lost, p.Until)
-	}
-	if d.on == "" || d.yes {
+	return err
+}
+
+// dares returns ErrConflict when a service would come to harm and that was not asked for. p is nil for a job.
+func (d drill) dares(service string, p *safety.Outcome) error {
+	switch {
+	case d.force || p != nil && p.Safe:
 		return nil
+	case p == nil:
+		return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: %s is at work there; --force does it nevertheless", service)
 	}
-	question := fmt.Sprintf("kill %s on %s?", strings.Join(out.Killed, ", "), d.on)
-	if !isTerminal(a.Stdin) {
-		return usage("%s Nobody can be asked: say so with --yes", question)
-	}
-	fmt.Fprintf(a.Stderr, "%s [y/N] ", question)
-	answer, err := bufio.NewReader(a.Stdin).ReadString('\n')
-	if answer = strings.ToLower(strings.TrimSpace(answer)); err != nil || answer != "y" && answer != "yes" {
-		return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed")
-	}
-	return nil
+	return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: holdfast safety says of %s when %s: lost is %s; clients wait %s; --force does it nevertheless",
+		service, p.Fault, p.Lost, p.Until)
 }
 
 // aim settles what is asked.
@@ -220,7 +198,7 @@ func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 	return nil
 }
 
-// promised is what `holdfast safety` says of a fault.
+// promised is what `holdfast safety` says of a fault; nil for a service that is no server.
 func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety.Fault) (*safety.Outcome, error) {
 	reports, err := a.api().Safety(ctx, victim.App)
 	if err != nil {
@@ -233,7 +211,7 @@ func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety
 			}
 		}
 	}
-	return nil, holdfast.Errorf(holdfast.ErrInvalid, "service %s is no server: nobody notices when its replicas end", victim.Service)
+	return nil, nil
 }
 
 // sessionsOf returns sessions of the replica's service; none when no store keeps them.
@@ -270,25 +248,36 @@ func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionV
 	return n, nil
 }
 
-// strike kills out's replicas of victim's service after a while, and waits until as many others are ready as were before,
-// and a while more.
-func (a *app) strike(ctx context.Context, victim api.ReplicaView, out *drilled) error {
+// strike kills after a while, and waits until all is as it was, and a while more.
+func (a *app) strike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) error {
 	before, err := a.well(ctx, victim)
+	switch {
+	case err != nil:
+	case d.on != "":
+		err = a.strikeNode(ctx, victim, before, d.dead, out)
+	default:
+		err = a.strikeReplica(ctx, victim, before, out)
+	}
 	if err != nil {
 		return err
 	}
+	return pause.For(ctx, drillAfter)
+}
+
+func (a *app) strikeReplica(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, out *drilled) error {
 	if err := pause.For(ctx, drillBefore); err != nil {
 		return err
 	}
 	begin := time.Now()
-	group, killing := errgroup.WithContext(ctx)
-	for _, id := range out.Killed {
-		group.Go(func() error { return a.api().Signal(killing, id, 9) })
-	}
-	if err := group.Wait(); err != nil {
+	if err := a.api().Signal(ctx, victim.ID, 9); err != nil {
 		return err
 	}
-	a.note("killed %s", strings.Join(out.Killed, ", "))
+	a.note("killed %s", victim.ID)
+	return a.awaitReplaced(ctx, victim, before, begin, drillWait, out)
+}
+
+// awaitReplaced waits until as many replicas of victim's service are ready as were before, none of them one that was killed at begin.
+func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, begin time.Time, within time.Duration, out *drilled) error {
 	for {
 		now, err := a.well(ctx, victim)
 		if err != nil {
@@ -301,10 +290,10 @@ func (a *app) strike(ctx context.Context, victim api.ReplicaView, out *drilled) 
 					out.By = append(out.By, r.ID)
 				}
 			}
-			return pause.For(ctx, drillAfter)
+			return nil
 		}
-		if time.Since(begin) > drillWait {
-			return holdfast.Errorf(holdfast.ErrUnavailable, "%s: not replaced within %s: `holdfast ps` says why", strings.Join(out.Killed, ", "), drillWait)
+		if time.Since(begin) > within {
+			return holdfast.Errorf(holdfast.ErrUnavailable, "%s: not replaced within %s: `holdfast ps` says why", strings.Join(out.Killed, ", "), within)
 		}
 		if err := pause.For(ctx, drillLook); err != nil {
 			return err
@@ -325,7 +314,12 @@ func (a *app) report(d *drilled) error {
 			return err
 		}
 	} else {
-		a.printf("killed %s; replaced after %s by %s\n", strings.Join(d.Killed, ", "), d.Took.Std().Round(time.Millisecond), strings.Join(d.By, ", "))
+		if d.Node != "" {
+			a.printf("killed node %s; back after %s\n", d.Node, d.Back.Std().Round(100*time.Millisecond))
+		}
+		if len(d.Killed) > 0 {
+			a.printf("killed %s; replaced after %s by %s\n", strings.Join(d.Killed, ", "), d.Took.Std().Round(time.Millisecond), strings.Join(d.By, ", "))
+		}
 		if d.Asked != "" {
 			a.printf("of %d requests to %s failed %d; the slowest took %s\n", d.Requests, d.Asked, d.Failed, d.Longest.Std().Round(time.Millisecond))
 			for what, n := range d.Failures {
@@ -333,7 +327,7 @@ func (a *app) report(d *drilled) error {
 			}
 		}
 		if d.Sessions > 0 {
-			a.printf("of %s that it watched, %d are gone\n", plural(d.Sessions, "session"), d.Gone)
+			a.printf("lost %d of %s that it watched\n", d.Gone, plural(d.Sessions, "session"))
 		}
 		a.printf("holdfast safety said: lost is %s; clients wait %s\n", d.Promised.Lost, d.Promised.Until)
 	}

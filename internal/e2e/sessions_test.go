@@ -111,14 +111,13 @@ func TestNoSessionIsLostOnOneNode(t *testing.T) {
 		t.Errorf("a plan that ends no replica speaks of sessions:\n%s", plan)
 	}
 	drill := func(path string) (string, error) {
-		out, err := a.Command(netlab.Binary(t), "--socket", a.Socket(), "-p", "shop", "drill", "web", "--url", "http://127.0.0.1"+path).CombinedOutput()
-		return string(out), err
+		return a.inside("drill", "web", "--url", "http://127.0.0.1"+path)
 	}
-	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "of 1 session that it watched, 0 are gone") {
+	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "lost 0 of 1 session that it watched") {
 		t.Errorf("the drill: %v, %s", err, out)
 	}
 	v.buys("tea")
-	if out, err := drill("/none"); err == nil || !strings.Contains(out, "so nothing was") {
+	if out, err := drill("/none"); err == nil || !strings.Contains(err.Error(), "so nothing was") {
 		t.Errorf("a drill of what cannot be had: %v, %s", err, out)
 	}
 	a.KillAgent()

@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/plan/safety"
+)
+
+// mayKillNode returns the ready replicas of victim's service on the node of a drill, or an error when that is not to be killed: a service
+// there, of whichever app, would lose something, or who asks says no.
+func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) (killed []string, err error) {
+	node, err := a.api().Node(ctx, d.on)
+	if err != nil {
+		return nil, err
+	}
+	all, err := a.api().Replicas(ctx, "", "", false)
+	if err != nil {
+		return nil, err
+	}
+	hit := map[string]api.ReplicaView{} // one of each service
+	for _, r := range all {
+		if r.Node != node.ID {
+			continue
+		}
+		hit[r.App+"/"+r.Service] = r
+		if r.App == victim.App && r.Service == victim.Service && r.Status.Ready {
+			killed = append(killed, r.ID)
+		}
+	}
+	services := slices.Sorted(maps.Keys(hit))
+	for _, name := range services {
+		p, err := a.promised(ctx, hit[name], safety.NodeDies)
+		if err == nil {
+			err = d.dares(name, p)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if d.yes {
+		return killed, nil
+	}
+	question := fmt.Sprintf("Kill node %s for %s", node.Name, d.dead)
+	if len(services) > 0 {
+		question += ", with its replicas of " + strings.Join(services, ", ")
+	}
+	return killed, a.agree(question+"?", "--yes", "nothing was killed")
+}
+
+// strikeNode kills a node, and waits until the service has as many ready replicas as before and the node is back.
+func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, dead time.Duration, out *drilled) error {
+	if err := a.api().KillNode(ctx, out.Node, dead); err != nil {
+		return err
+	}
+	if err := pause.For(ctx, api.KillDelay); err != nil {
+		return err
+	}
+	begin := time.Now()
+	a.note("killed node %s; it comes back by itself in %s", out.Node, dead)
+	if err := a.awaitReplaced(ctx, victim, before, begin, dead+drillWait, out); err != nil {
+		return err
+	}
+	if err := pause.For(ctx, dead-time.Since(begin)); err != nil {
+		return err
+	}
+	for !a.isBack(ctx, out.Node) {
+		if time.Since(begin) > dead+drillWait {
+			return holdfast.Errorf(holdfast.ErrUnavailable, "node %s is not back after %s: the log of its agent says why", out.Node, dead+drillWait)
+		}
+		if err := pause.For(ctx, 10*drillLook); err != nil {
+			return err
+		}
+	}
+	out.Back = holdfast.Duration(time.Since(begin))
+	return nil
+}
+
+// isBack reports whether a node counts as alive and all of its processes run.
+func (a *app) isBack(ctx context.Context, node string) bool {
+	if n, err := a.api().Node(ctx, node); err != nil || n.Standing.Dead() {
+		return false
+	}
+	b, err := a.api().Build(ctx, node)
+	return err == nil && b.Whole
+}
