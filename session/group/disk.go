@@ -9,26 +9,31 @@ import (
 	"hash"
 	"hash/crc32"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/holdfast/holdfast/durable"
 	"github.com/holdfast/holdfast/session/keyspace"
 	"github.com/holdfast/holdfast/session/wal"
 )
 
 // disk keeps a replica's log and its last snapshot in a directory. One without a directory keeps nothing.
 type disk struct {
-	dir  string
-	lock *os.File
-	log  *wal.Log
-	buf  []byte
-	kept kept
+	dir   string
+	lock  *os.File
+	log   *wal.Log
+	buf   []byte
+	kept  kept
+	files wal.Files
+
+	replacing sync.Mutex // held while the snapshot is replaced
+	saved     uint64     // index of the last snapshot that this disk saved
 }
 
 // kept is what a disk has of a replica's word.
@@ -52,25 +57,28 @@ const (
 	snapshotRecord = 'S' // index: the log begins anew after a snapshot that another node sent
 )
 
-const snapshotName = "snapshot"
+const (
+	snapshotName = "snapshot"
+	logName      = "log"
+)
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// openDisk opens dir, which one disk at a time may have, and loads what it holds into space and mem: it returns what it
+// openDisk opens cfg.Dir, which one disk at a time may have, and loads what it holds into cfg.Space and mem: it returns what it
 // found, or nil. least is the tail's.
-func openDisk(dir string, least int64, space *keyspace.Space, mem *raft.MemoryStorage) (*disk, *replay, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+func openDisk(cfg Config, least int64, mem *raft.MemoryStorage) (*disk, *replay, error) {
+	if err := cfg.files.MkdirAll(cfg.Dir); err != nil {
 		return nil, nil, err
 	}
-	d := &disk{dir: dir}
-	found, err := d.open(least, space, mem)
+	d := &disk{dir: cfg.Dir, files: cfg.files}
+	found, err := d.open(least, cfg.segment, cfg.Space, mem)
 	if err != nil {
 		return nil, nil, errors.Join(err, d.close())
 	}
 	return d, found, nil
 }
 
-func (d *disk) open(least int64, space *keyspace.Space, mem *raft.MemoryStorage) (*replay, error) {
+func (d *disk) open(least, segment int64, space *keyspace.Space, mem *raft.MemoryStorage) (*replay, error) {
 	var err error
 	if d.lock, err = os.Open(d.dir); err != nil {
 		return nil, err
@@ -85,18 +93,23 @@ func (d *disk) open(least int64, space *keyspace.Space, mem *raft.MemoryStorage)
 	defer space.Unlock()
 	defer space.Hurry()()
 	meta, err := d.loadSnapshot(space)
+	if err != nil && !errors.As(err, new(*fs.PathError)) && !errors.Is(err, wal.ErrCorrupt) {
+		err = fmt.Errorf("%w: %w", wal.ErrCorrupt, err) // the file was read, and its content is wrong
+	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("load snapshot in %s: %w", d.dir, err)
 	}
 	r := newReplay(space, meta, least)
-	if d.log, err = wal.Open(filepath.Join(d.dir, "log"), 0, r.take); err != nil {
+	if d.log, err = wal.Open(d.files, filepath.Join(d.dir, logName), segment, r.take); err != nil {
 		return nil, err
 	}
 	switch {
 	case r.applied > 0:
 		return r, r.fill(mem)
-	case r.state != nil || len(r.entries) > 0:
+	case r.state.GetCommit() > 0 || len(r.entries) > 0:
 		return nil, fmt.Errorf("%w: there is a log in %s but no snapshot", wal.ErrCorrupt, d.dir)
+	case r.state != nil: // it was joining, and had not got its first snapshot
+		return r, mem.SetHardState(r.state)
 	}
 	return nil, nil
 }
@@ -160,7 +173,7 @@ func writeAll(data []byte) func(io.Writer) error {
 //
 //	length u32, metadata, the space, crc32c u32 of all
 func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer) error) (err error) {
-	f, err := os.CreateTemp(d.dir, snapshotName+".*.tmp")
+	f, err := d.files.Create(filepath.Join(d.dir, fmt.Sprintf("%s.%d.tmp", snapshotName, meta.GetIndex())))
 	if err != nil {
 		return fmt.Errorf("save snapshot: %w", err)
 	}
@@ -172,7 +185,7 @@ func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer)
 		}
 	}()
 	sum := crc32.New(castagnoli)
-	out := bufio.NewWriterSize(durable.Trickle(f), 1<<20)
+	out := bufio.NewWriterSize(d.files.Trickle(f), 1<<20)
 	both := io.MultiWriter(out, sum)
 	head, err := proto.Marshal(meta)
 	if err != nil {
@@ -190,7 +203,30 @@ func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer)
 	if err = binary.Write(out, binary.LittleEndian, sum.Sum32()); err != nil {
 		return err
 	}
-	return errors.Join(out.Flush(), f.Sync(), f.Close(), os.Rename(f.Name(), filepath.Join(d.dir, snapshotName)), durable.SyncDir(d.dir))
+	if err = out.Flush(); err != nil {
+		return err
+	}
+	if err = d.files.Sync(f); err != nil {
+		return err
+	}
+	if err = f.Close(); err != nil {
+		return err
+	}
+	return d.replaceSnapshot(f.Name(), meta.GetIndex())
+}
+
+// replaceSnapshot makes the file at path the snapshot. It returns keyspace.ErrAborted if a later one came from the leader meanwhile.
+func (d *disk) replaceSnapshot(path string, index uint64) error {
+	d.replacing.Lock()
+	defer d.replacing.Unlock()
+	if index < d.saved {
+		return keyspace.ErrAborted
+	}
+	if err := d.files.Rename(path, filepath.Join(d.dir, snapshotName)); err != nil {
+		return err
+	}
+	d.saved = index
+	return d.files.SyncDir(d.dir)
 }
 
 // clean removes snapshots that a former process did not finish.

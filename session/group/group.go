@@ -7,7 +7,7 @@
 // The messages leave before the disk is written: the leader's disk is no slower than the others'. While one write is under
 // way whatever arrives becomes the next, together with what those send who have just been answered (gather).
 //
-// May import session/{keyspace,wal}, durable, go.etcd.io/raft, the standard library and golang.org/x/sys.
+// May import session/{keyspace,wal}, go.etcd.io/raft, the standard library and golang.org/x/sys.
 package group
 
 import (
@@ -25,6 +25,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/holdfast/holdfast/session/keyspace"
+	"github.com/holdfast/holdfast/session/wal"
 )
 
 // Transport sends messages to another node's replica of the same group. It may lose, repeat and reorder them; it must not
@@ -47,6 +48,9 @@ type Config struct {
 	Cut       int64           // bytes of log after which a snapshot is taken, if the state is no larger; 64 MiB
 	Now       func() time.Time
 	Log       *slog.Logger
+
+	files   wal.Files
+	segment int64 // size of the log's segments; 0: the default
 }
 
 // Group is one node's replica of a key space. Safe for concurrent use.
@@ -109,7 +113,7 @@ func Start(cfg Config) (*Group, error) {
 func (g *Group) load(mem *raft.MemoryStorage) (logged int64, err error) {
 	if g.cfg.Dir != "" {
 		var found *replay
-		if g.disk, found, err = openDisk(g.cfg.Dir, g.leastTail(), g.cfg.Space, mem); err != nil {
+		if g.disk, found, err = openDisk(g.cfg, g.leastTail(), mem); err != nil {
 			return 0, err
 		}
 		if found != nil {
@@ -317,6 +321,7 @@ func (g *Group) cut() {
 	g.core.logged = 0
 	g.running.Go(func() {
 		err := g.disk.saveSnapshot(meta, snap.Save)
+		snap.Abandon() // Save may not have been reached
 		g.post(func() {
 			g.cutting = false
 			if err == nil {

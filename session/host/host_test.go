@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -320,14 +321,22 @@ func TestTheNextHostTakesOver(t *testing.T) {
 	v.expect("n2", fmt.Sprintf("$%d\r\n%s\r\n", len(n), n), "GET", "n")
 }
 
-// A disk that is full ends a key space's replica. It comes back by itself, with all that it acknowledged.
+// A full disk fails a snapshot while the preallocated log still takes writes, or fails the log and ends the replica. Either way the
+// replica goes on by itself when there is space again, and has all that it acknowledged after a restart.
 func TestAReplicaComesBackAfterItsDiskWasFull(t *testing.T) {
+	// Writes are 0.5 MiB each. A segment has 32 MiB and is prepared 16 MiB ahead; a snapshot is due after 64 MiB.
+	t.Run("log", func(t *testing.T) { fillDisk(t, 1, 50) })
+	t.Run("snapshot", func(t *testing.T) { fillDisk(t, 127, 150) })
+}
+
+// fillDisk fills the disk after so many writes, and writes until one fails, which must not be before the least.
+func fillDisk(t *testing.T, after, least int) {
 	v := newTown(t)
 	disk := filepath.Join(v.dir, "n1")
 	if err := os.MkdirAll(disk, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := unix.Mount("tmpfs", disk, "tmpfs", 0, "size=100m"); err != nil {
+	if err := unix.Mount("tmpfs", disk, "tmpfs", 0, "size=140m"); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -340,24 +349,28 @@ func TestAReplicaComesBackAfterItsDiskWasFull(t *testing.T) {
 	v.start("n1")
 	v.expect("n1", "+OK\r\n", "SET", "a", "one")
 	filler := filepath.Join(disk, "filler")
-	if err := os.WriteFile(filler, make([]byte, 60<<20), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	large, acked := strings.Repeat("x", 1<<20), 0
-	for ; acked < 100; acked++ {
-		if reply, err := v.do("n1", "secret", "SET", fmt.Sprint("k", acked), large); err != nil || reply != "+OK\r\n" {
-			t.Logf("after %d MiB: %q, %v", acked, reply, err)
+	large, acked := strings.Repeat("x", 1<<19), 0
+	for ; acked < 300; acked++ {
+		if acked == after {
+			if err := os.WriteFile(filler, make([]byte, 140<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+				t.Fatalf("fill the disk: %v", err)
+			}
+		}
+		// The state stays smaller than the snapshot's write buffer.
+		if reply, err := v.do("n1", "secret", "MSET", "large", large, fmt.Sprint("k", acked), "1"); err != nil || reply != "+OK\r\n" {
 			break
 		}
 	}
-	if acked == 0 || acked == 100 {
+	if acked < least || acked == 300 {
 		t.Fatalf("%d writes were acknowledged", acked)
 	}
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	v.expect("n1", fmt.Sprintf(":%d\r\n", len(large)), "STRLEN", fmt.Sprint("k", acked-1))
-	v.expect("n1", "+OK\r\n", "SET", "a", "two")
+	v.expect("n1", "+OK\r\n", "SET", "b", "two")
+	v.stop("n1")
+	v.start("n1")
+	v.expect("n1", ":3\r\n", "EXISTS", "a", "b", fmt.Sprint("k", acked-1))
 }
 
 // A node whose connection says nothing any more is reached by another one.

@@ -25,7 +25,7 @@ type Snapshot struct {
 	aborted bool
 }
 
-// ErrAborted says that the space was emptied while its snapshot was taken: begin another.
+// ErrAborted says that the space was emptied or replaced while its snapshot was taken: begin another.
 var ErrAborted = errors.New("snapshot was overtaken by a flush")
 
 // SnapshotMagic begins every snapshot and names its version.
@@ -127,7 +127,9 @@ func (n *Snapshot) Next(out []byte) ([]byte, error) {
 	from := len(out)
 	switch {
 	case n.aborted:
-		s.snap = nil
+		if s.snap == n {
+			s.snap = nil
+		}
 		return out, ErrAborted
 	case n.head != nil:
 		out = append(append(append(out, SnapshotMagic...), 0, 0, 0, 0), n.head...)
@@ -200,6 +202,9 @@ func (s *Space) saveRecord(out []byte, d *db, r record) []byte {
 
 // Load reads a snapshot into s, whatever s held before, and from from to the snapshot's end. On an error s must not be used.
 func (s *Space) Load(from io.Reader) error {
+	if s.snap != nil {
+		s.snap.abort()
+	}
 	s.dbs, s.slab, s.heap, s.keys, s.snap, s.origins = [Databases]*db{}, slab{ahead: s.slab.ahead}, objects{}, 0, nil, nil
 	s.stated = false
 	if err := s.load(from); err != nil {

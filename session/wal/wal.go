@@ -24,10 +24,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"golang.org/x/sys/unix"
-
-	"github.com/holdfast/holdfast/durable"
 )
 
 // ErrCorrupt says that records which were synced cannot be read. Nothing has been changed.
@@ -51,6 +47,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Log is an open log. It is for one goroutine.
 type Log struct {
+	files    Files
 	dir      string
 	size     int64 // of segments
 	segments []segment
@@ -75,14 +72,14 @@ type prepared struct {
 
 // Open opens the log in dir, which it makes, and calls read with each record in order; read may keep none of them. size is
 // that of new segments, 0 the default. It fails with ErrCorrupt where records are missing.
-func Open(dir string, size int64, read func(record []byte) (mark uint64, err error)) (*Log, error) {
+func Open(files Files, dir string, size int64, read func(record []byte) (mark uint64, err error)) (*Log, error) {
 	if size == 0 {
 		size = DefaultSegment
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := files.MkdirAll(dir); err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
-	l := &Log{dir: dir, size: size, next: make(chan prepared, 1)}
+	l := &Log{files: files, dir: dir, size: size, next: make(chan prepared, 1)}
 	if err := l.load(read); err != nil {
 		return nil, fmt.Errorf("open log in %s: %w", dir, err)
 	}
@@ -189,17 +186,23 @@ func readFile(buf []byte, path string) (data []byte, size int64, err error) {
 
 func (l *Log) loadSegment(i int, data []byte, size int64, read func([]byte) (uint64, error)) error {
 	s, last := &l.segments[i], i == len(l.segments)-1
-	at := int64(0)
+	var at, synced int64
 	for {
 		r, ok := parse(data, size, at, s.number)
 		if !ok {
 			break
 		}
+		synced = r.synced
 		if at += r.length(); r.kind == kindSeal {
 			if !last {
 				return nil
 			}
-			return l.begin() // the crash came before the next segment
+			// The crash came before the next segment, and perhaps before the seal was synced.
+			if err := l.reopen(s.number, data, size, synced, at); err != nil {
+				return err
+			}
+			l.file.Close()
+			return l.begin()
 		}
 		mark, err := read(r.data)
 		if err != nil {
@@ -213,11 +216,12 @@ func (l *Log) loadSegment(i int, data []byte, size int64, read func([]byte) (uin
 	if later, ok := vouched(data, size, at, s.number); ok {
 		return fmt.Errorf("%w: segment %d is damaged at %d, which was synced before %d was written", ErrCorrupt, s.number, at, later)
 	}
-	return l.reopen(s.number, data, size, at)
+	return l.reopen(s.number, data, size, synced, at)
 }
 
-// reopen goes on writing to a segment at at. What is after it is made zeros: it may be parts of records.
-func (l *Log) reopen(number uint64, data []byte, size, at int64) error {
+// reopen goes on writing to a segment at at. What is after it is made zeros: it may be parts of records. The records from
+// synced on are written again: after a failed sync the kernel serves them from its cache but never writes them.
+func (l *Log) reopen(number uint64, data []byte, size, synced, at int64) error {
 	f, err := os.OpenFile(l.path(number), os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -226,11 +230,13 @@ func (l *Log) reopen(number uint64, data []byte, size, at int64) error {
 	for end > at && data[end-1] == 0 {
 		end--
 	}
-	if end > at {
-		_, err = f.WriteAt(make([]byte, end-at), at)
+	tail := make([]byte, max(end, at)-synced)
+	copy(tail[:at-synced], data[synced:])
+	if err = l.files.writeAt(f, tail, synced); err == nil {
+		err = l.files.Sync(f)
 	}
 	if err == nil {
-		err = f.Sync()
+		err = l.files.SyncDir(l.dir) // that may have failed when the segment got its name
 	}
 	if err != nil {
 		f.Close()
@@ -331,10 +337,10 @@ func (l *Log) Sync() error {
 }
 
 func (l *Log) write() error {
-	if _, err := l.file.WriteAt(l.buf, l.at); err != nil {
+	if err := l.files.writeAt(l.file, l.buf, l.at); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
-	if err := unix.Fdatasync(int(l.file.Fd())); err != nil {
+	if err := l.files.Sync(l.file); err != nil {
 		return fmt.Errorf("sync log: %w", err)
 	}
 	l.at += int64(len(l.buf))
@@ -362,14 +368,14 @@ func (l *Log) order() {
 // make makes a segment of one that was dropped, whose records mean nothing in another place, or of zeros.
 func (l *Log) make() (*os.File, error) {
 	path := filepath.Join(l.dir, tempName)
-	if err := os.Rename(filepath.Join(l.dir, spareName), path); err == nil {
+	if err := l.files.Rename(filepath.Join(l.dir, spareName), path); err == nil {
 		f, err := os.OpenFile(path, os.O_RDWR, 0)
 		if info, err2 := f.Stat(); err == nil && err2 == nil && info.Size() >= l.size {
 			return f, nil
 		}
 		f.Close()
 	}
-	return zeroed(path, l.size)
+	return l.zeroed(path, l.size)
 }
 
 // cut ends the segment and begins the next.
@@ -393,7 +399,7 @@ func (l *Log) cut() {
 
 // begin makes the next segment at once.
 func (l *Log) begin() error {
-	f, err := zeroed(filepath.Join(l.dir, tempName), l.size)
+	f, err := l.zeroed(filepath.Join(l.dir, tempName), l.size)
 	if err != nil {
 		return err
 	}
@@ -405,10 +411,12 @@ func (l *Log) adopt(f *os.File) error {
 	if n := len(l.segments); n > 0 {
 		number = l.segments[n-1].number + 1
 	}
-	if err := os.Rename(f.Name(), l.path(number)); err != nil {
-		return err
+	err := l.files.Rename(f.Name(), l.path(number))
+	if err == nil {
+		err = l.files.SyncDir(l.dir)
 	}
-	if err := durable.SyncDir(l.dir); err != nil {
+	if err != nil {
+		f.Close()
 		return err
 	}
 	l.segments = append(l.segments, segment{number: number})
@@ -416,19 +424,20 @@ func (l *Log) adopt(f *os.File) error {
 	return nil
 }
 
-func zeroed(path string, size int64) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
+func (l *Log) zeroed(path string, size int64) (*os.File, error) {
+	f, err := l.files.Create(path)
 	if err != nil {
 		return nil, err
 	}
 	for at := int64(0); at < size && err == nil; at += zeroBlock {
-		_, err = durable.Trickle(f).Write(zeros[:min(zeroBlock, size-at)])
+		_, err = l.files.Trickle(f).Write(zeros[:min(zeroBlock, size-at)])
 	}
 	if err == nil {
-		err = f.Sync()
+		err = l.files.Sync(f)
 	}
 	if err != nil {
 		f.Close()
+		os.Remove(path) // it would hold the last free space
 		return nil, fmt.Errorf("make segment of log: %w", err)
 	}
 	return f, nil
@@ -438,12 +447,12 @@ func zeroed(path string, size int64) (*os.File, error) {
 func (l *Log) Drop(mark uint64) error {
 	for len(l.segments) > 1 && l.segments[0].mark <= mark {
 		// It becomes the next but one: a file whose blocks are there is written in half the time.
-		if err := os.Rename(l.path(l.segments[0].number), filepath.Join(l.dir, spareName)); err != nil {
+		if err := l.files.Rename(l.path(l.segments[0].number), filepath.Join(l.dir, spareName)); err != nil {
 			return fmt.Errorf("drop segment of log: %w", err)
 		}
 		l.segments = l.segments[1:]
 	}
-	return durable.SyncDir(l.dir)
+	return l.files.SyncDir(l.dir)
 }
 
 // Close closes the log. What was not synced is lost.

@@ -27,7 +27,7 @@ func open(t *testing.T, dir string) (*Log, [][]byte) {
 
 func tryOpen(dir string) (*Log, [][]byte, error) {
 	var all [][]byte
-	l, err := Open(dir, small, func(r []byte) (uint64, error) {
+	l, err := Open(Files{}, dir, small, func(r []byte) (uint64, error) {
 		all = append(all, bytes.Clone(r))
 		return binary.LittleEndian.Uint64(r), nil
 	})
@@ -221,7 +221,7 @@ func FuzzOpen(f *testing.F) {
 		if err := os.WriteFile(filepath.Join(dir, "0000000000000001.wal"), data, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		l, err := Open(dir, small, func([]byte) (uint64, error) { return 0, nil })
+		l, err := Open(Files{}, dir, small, func([]byte) (uint64, error) { return 0, nil })
 		if err == nil {
 			l.Close()
 		}
@@ -234,7 +234,7 @@ func TestRecordsOfZeros(t *testing.T) {
 	want := [][]byte{bytes.Repeat([]byte{255}, zeroBlock-100), make([]byte, 3*zeroBlock), make([]byte, 1)}
 	for n := range len(want) + 1 {
 		var got [][]byte
-		l, err := Open(dir, 0, func(r []byte) (uint64, error) {
+		l, err := Open(Files{}, dir, 0, func(r []byte) (uint64, error) {
 			got = append(got, bytes.Clone(r))
 			return 0, nil
 		})
@@ -260,7 +260,7 @@ func TestRecordsOfZeros(t *testing.T) {
 	if _, err := f.WriteAt([]byte{2}, 50); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(dir, 0, func([]byte) (uint64, error) { return 0, nil }); !errors.Is(err, ErrCorrupt) {
+	if _, err := Open(Files{}, dir, 0, func([]byte) (uint64, error) { return 0, nil }); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("damaged before a record of zeros: %v", err)
 	}
 }
