@@ -69,28 +69,30 @@ func (s *Snapshot) Standing(node string) *holdfast.Standing {
 	return &holdfast.Standing{Node: node}
 }
 
-// cell is one entry: a value and the revision of its last change.
-type cell[T any] struct {
-	value    *T
+// cell is one entry: a value and the revision of its last change. It is not generic: every package that imports store would
+// compile a B-tree for each table.
+type cell struct {
+	value    any // the *T of its table
 	revision int64
 }
 
 // frozen is the Table of a snapshot.
 type frozen[T any] struct {
-	cells *btree.Map[string, cell[T]]
+	cells *btree.Map[string, cell]
 }
 
 func (t frozen[T]) Get(key string) (*T, bool) {
 	c, ok := t.cells.Get(key)
-	return c.value, ok
+	v, _ := c.value.(*T)
+	return v, ok
 }
 
 func (t frozen[T]) Len() int { return t.cells.Len() }
 
 func (t frozen[T]) All(prefix string) iter.Seq2[string, *T] {
 	return func(yield func(string, *T) bool) {
-		t.cells.Ascend(prefix, func(key string, c cell[T]) bool {
-			return strings.HasPrefix(key, prefix) && yield(key, c.value)
+		t.cells.Ascend(prefix, func(key string, c cell) bool {
+			return strings.HasPrefix(key, prefix) && yield(key, c.value.(*T))
 		})
 	}
 }

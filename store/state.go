@@ -109,13 +109,13 @@ func (s *state) snapshot() *Snapshot {
 
 // live is one table that still changes. Freezing shares its nodes; later changes copy the path that they touch.
 type live[T any] struct {
-	cells *btree.Map[string, cell[T]]
+	cells *btree.Map[string, cell]
 	last  frozen[T]
 	dirty bool
 }
 
 func newLive[T any]() *live[T] {
-	return &live[T]{cells: new(btree.Map[string, cell[T]]), dirty: true}
+	return &live[T]{cells: new(btree.Map[string, cell]), dirty: true}
 }
 
 func (l *live[T]) freeze() Table[T] {
@@ -135,7 +135,7 @@ func (l *live[T]) decode(key string, value []byte, revision int64) error {
 }
 
 func (l *live[T]) set(key string, noun any, revision int64) {
-	l.cells.Set(key, cell[T]{value: noun.(*T), revision: revision})
+	l.cells.Set(key, cell{value: noun.(*T), revision: revision})
 	l.dirty = true
 }
 
@@ -145,5 +145,5 @@ func (l *live[T]) remove(key string) {
 }
 
 func (l *live[T]) clear() {
-	l.cells, l.dirty = new(btree.Map[string, cell[T]]), true
+	l.cells, l.dirty = new(btree.Map[string, cell]), true
 }
