@@ -62,6 +62,7 @@ type app struct {
 func deploy(t netlab.TB, n *netlab.Node, compose string) app {
 	t.Helper()
 	a := app{n, t.TempDir()}
+	n.Own(a.dir)
 	a.write(compose)
 	a.Holdfast(a.dir, "up")
 	return a

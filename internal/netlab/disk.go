@@ -3,6 +3,8 @@ package netlab
 import (
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -70,4 +72,34 @@ func (n *Node) FreeDisk() {
 		n.StartAgain()
 	default:
 	}
+}
+
+// Own makes n the only node of its segments that sees this machine's dir. Every other node gets an empty directory of its own at
+// that path, which survives power cuts.
+func (n *Node) Own(dir string) {
+	n.T.Helper()
+	for _, l := range n.links {
+		for _, other := range l.segment.Nodes {
+			if other.Dir == n.Dir || slices.Contains(other.private, dir) {
+				continue
+			}
+			other.private = append(other.private, dir)
+			if other.init != nil {
+				other.mountPrivate(dir)
+			}
+		}
+	}
+}
+
+// mountPrivate covers dir with the node's own version. The node's files and the product's binary stay visible below it.
+func (n *Node) mountPrivate(dir string) {
+	n.T.Helper()
+	own := filepath.Join(n.Dir, "private")
+	n.must("mkdir", "-p", own+dir)
+	for _, keep := range []string{n.Dir, filepath.Dir(Binary(n.T))} {
+		if strings.HasPrefix(keep+"/", dir+"/") {
+			n.must("mount", "--mkdir", "--rbind", keep, own+keep)
+		}
+	}
+	n.must("mount", "--rbind", own+dir, dir)
 }

@@ -107,15 +107,16 @@ type Node struct {
 	// Slow is how many times slower than this machine the node is; 0: it is as fast.
 	Slow int
 
-	run   string // what does not
-	init  *exec.Cmd
-	stdin *os.File
-	nsMu  *sync.Mutex // guards ns, and writes of init: clients dial and start while the power is cut
-	ns    netns.NsHandle
-	agent *exec.Cmd
-	flags []string      // of its last start
-	ended chan struct{} // of the agent
-	links []link
+	run     string // what does not
+	init    *exec.Cmd
+	stdin   *os.File
+	nsMu    *sync.Mutex // guards ns, and writes of init: clients dial and start while the power is cut
+	ns      netns.NsHandle
+	agent   *exec.Cmd
+	flags   []string      // of its last start
+	ended   chan struct{} // of the agent
+	links   []link
+	private []string // directories that it does not share with this machine
 
 	machine *Machine // nil: namespaces of this one
 }
@@ -189,6 +190,9 @@ func (n *Node) Boot() {
 	for _, l := range n.links {
 		n.plug(l)
 	}
+	for _, dir := range n.private {
+		n.mountPrivate(dir)
+	}
 }
 
 // emptyRun leaves the directory itself, on which memory may be mounted.
@@ -200,10 +204,13 @@ func (n *Node) emptyRun() error {
 	return err
 }
 
-// PowerOff kills everything on the node at once. Off already is no error.
+// PowerOff kills everything on the node at once. As in a real power cut, no FIN or RST reaches its peers. Off already is no error.
 func (n *Node) PowerOff() {
 	if n.init == nil {
 		return
+	}
+	for _, l := range n.links {
+		l.unplug()
 	}
 	n.init.Process.Kill() //nolint:errcheck // gone is what we want
 	n.stdin.Close()

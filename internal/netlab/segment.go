@@ -111,6 +111,13 @@ func (n *Node) plug(l link) {
 	n.must("ip", "link", "set", l.device, "up")
 }
 
+// unplug takes the cable's port off the bridge, so that nothing more passes.
+func (l link) unplug() {
+	if hub := l.segment.hub; hub.init != nil {
+		hub.Command("ip", "link", "set", l.port, "nomaster").Run() //nolint:errcheck // a port that is gone passes nothing either
+	}
+}
+
 // Address is where the node is on its first segment.
 func (n *Node) Address() netip.Addr {
 	n.T.Helper()

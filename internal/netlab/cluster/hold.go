@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -33,6 +34,9 @@ func hold(t netlab.TB, p place, nodes int, host string) {
 	l.segment = netlab.Cluster(t, nodes)
 	if host != "" {
 		l.segment.AttachHost(host, lastOf(l.segment))
+	}
+	for _, dir := range projectDirs() {
+		l.segment.Nodes[0].Own(dir)
 	}
 	l.segment.StartAgents()
 	conns := make(chan net.Conn)
@@ -65,6 +69,19 @@ func hold(t netlab.TB, p place, nodes int, host string) {
 			}
 		}
 	}
+}
+
+// projectDirs returns the directories of this machine in which users keep projects and their data.
+func projectDirs() []string {
+	dirs := []string{"/home", "/media", "/mnt", "/opt", "/root", "/srv", "/tmp"}
+	wd, err := os.Getwd()
+	if err == nil && wd != "/" && !slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(wd+"/", dir+"/") }) {
+		dirs = append(dirs, wd)
+	}
+	return slices.DeleteFunc(dirs, func(dir string) bool {
+		_, err := os.Stat(dir)
+		return err != nil
+	})
 }
 
 // serve does one command and reports whether it was the last.

@@ -22,7 +22,7 @@ const usage = `usage: cluster [-dir DIR] COMMAND
 
   up [-nodes 3] [-host DEVICE]  make the cluster and say how to use it; -host "" does not plug this machine in
   status          nodes: address, socket, power
-  kill NODE       cut a node's power: all its processes are gone at once
+  kill NODE       cut a node's power: all its processes are gone at once, and no packet tells its peers
   boot NODE       switch it on again
   stop NODE       kill -9 of its agent alone; boot starts the next one
   cut A B         drop what A sends to B
@@ -31,6 +31,9 @@ const usage = `usage: cluster [-dir DIR] COMMAND
   slow NODE RATE  bound the rate of what is sent to it, such as 1mbit
   heal            make everything pass again
   down            remove all of it
+
+n1 sees this machine's files. Every other node has its own /home, /media, /mnt, /opt, /root, /srv, /tmp and working directory.
+/var/tmp is the same on all nodes, and can stand in for shared storage.
 `
 
 func main() {
