@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/agent/pulse"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/gateway/trace"
 	"github.com/holdfast/holdfast/gateway/upstream"
@@ -54,6 +55,8 @@ type Config struct {
 	Join, Token string
 	// Members is how many nodes hold the cluster's state; default 3.
 	Members int
+	// Lease is how long this node may be silent before its fenced replicas are killed; default 1.5 s.
+	Lease time.Duration
 	// Etcd, where it has URLs, is an external etcd that has the cluster's state in place of its members. Nodes with it are members.
 	Etcd etcd.External
 	// CgroupParent is the absolute path under which containers' cgroups are made; default "/holdfast".
@@ -94,6 +97,7 @@ func (cfg Config) Defaults() Config {
 	setDefault(&cfg.Registry, "127.0.0.1:5050")
 	setDefault(&cfg.Listen, ":7443")
 	setDefault(&cfg.Members, 3)
+	setDefault(&cfg.Lease, pulse.MinLease)
 	setDefault(&cfg.CgroupParent, "/holdfast")
 	setDefault(&cfg.Network, network.Modes[0])
 	setDefault(&cfg.HoldFor, 10*time.Second)
@@ -151,6 +155,9 @@ func (cfg Config) Validate() error {
 	}
 	if err := cfg.checkEtcd(); err != nil {
 		return err
+	}
+	if cfg.Lease < pulse.MinLease || cfg.Lease > pulse.MaxLease {
+		return holdfast.Errorf(holdfast.ErrInvalid, "--lease %s: want a duration from %s to %s", cfg.Lease, pulse.MinLease, pulse.MaxLease)
 	}
 	if cfg.HoldFor < 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--hold %s: must not be negative", cfg.HoldFor)

@@ -28,7 +28,7 @@ const pulseStream = "pulse"
 // openPulse makes this node's heart and, where it holds the state, its ear. That hears at once: other nodes' leases may need it.
 func (d *process) openPulse(ctx context.Context) error {
 	cfg := pulse.Config{
-		Node: d.node.ID, Store: d.state, Fence: fence{d.runtime}, Keeps: d.keepsLease, Remember: d.cfg.rememberEpoch,
+		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: fence{d.runtime}, Keeps: d.keepsLease, Remember: d.cfg.rememberEpoch,
 		Dial: d.dialWitness, Now: supervisor.Boottime, Log: d.cfg.Log,
 	}
 	if d.cluster.holds() {

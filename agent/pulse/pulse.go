@@ -33,10 +33,12 @@ type Fence interface {
 	Move(ctx context.Context, until time.Duration) error
 }
 
-// Config of a Pulse. All fields but Local, Keeps and Remember are needed.
+// Config of a Pulse. All fields but Lease, Local, Keeps and Remember are needed.
 type Config struct {
 	Node  string
 	Store State
+	// Lease is the length of the lease, up to MaxLease. Anything below live.DefaultLease means that.
+	Lease time.Duration
 	// Dial connects to a member for beats.
 	Dial func(ctx context.Context, member string) (net.Conn, error)
 	// Local takes a beat when this node is a member itself; nil when it never is.
@@ -71,6 +73,7 @@ type Pulse struct {
 
 // New returns a pulse that does not beat until Run.
 func New(cfg Config) *Pulse {
+	cfg.Lease = max(cfg.Lease, live.DefaultLease)
 	return &Pulse{
 		Config: cfg, lease: live.NewLease(cfg.Node, live.DefaultLease),
 		senders: make(map[string]sender), renewed: make(chan struct{}), fenced: -1,
@@ -133,9 +136,15 @@ const (
 	// Absence is for how long an agent that ends may be away: its node keeps its lease, and its replicas run on. It is also
 	// how much later the others find out if the machine is lost meanwhile.
 	Absence = 15 * time.Second
+	// MinLease and MaxLease bound Config.Lease.
+	MinLease = live.DefaultLease
+	MaxLease = 30 * time.Second
 	// farewellTime bounds how long an agent that ends waits for that lease.
 	farewellTime = time.Second
 )
+
+// absence is Absence, extended by as much as the configured lease exceeds the default.
+func (p *Pulse) absence() time.Duration { return Absence + p.Lease - live.DefaultLease }
 
 // lengthen asks for a lease as long as the node's standing makes it need one. One over the absence of its agent it needs while the
 // node holds the state and is to no longer: it starts anew once it is taken out of the members, and then has no store any more to
@@ -143,12 +152,12 @@ const (
 func (p *Pulse) lengthen(ctx context.Context, snap *store.Snapshot) {
 	ctx, cancel := context.WithTimeout(ctx, live.BeatEvery(live.DefaultLease))
 	defer cancel()
-	st, length := snap.Standing(p.Node), live.DefaultLease
+	st, length := snap.Standing(p.Node), p.Lease
 	switch {
 	case p.Local != nil && st.Role == holdfast.RoleAgent:
-		length = Absence
+		length = p.absence()
 	case len(st.Witnesses) == 1 && st.Witnesses[0] != p.Node:
-		length = LonelyLease
+		length = max(length, LonelyLease)
 	}
 	p.ask(ctx, length)
 }
@@ -180,7 +189,7 @@ func (p *Pulse) farewell(ctx context.Context, why error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, farewellTime)
 	defer cancel()
-	if !p.ask(ctx, Absence) {
+	if !p.ask(ctx, p.absence()) {
 		return
 	}
 	p.mu.Lock()
@@ -188,7 +197,7 @@ func (p *Pulse) farewell(ctx context.Context, why error) {
 	p.mu.Unlock()
 	begin := p.Now()
 	for p.beat(ctx); ; {
-		if until, endless := p.until(); endless || until-begin >= Absence {
+		if until, endless := p.until(); endless || until-begin >= p.absence() {
 			break
 		}
 		select {
@@ -296,7 +305,7 @@ func (p *Pulse) beat(ctx context.Context) {
 	settled := p.lease.Settle(now)
 	until, _ := p.lease.Until()
 	p.mu.Unlock()
-	if p.moveFence(ctx) && settled && b.Lease < Absence && until-now <= b.Lease {
+	if p.moveFence(ctx) && settled && b.Lease < p.absence() && until-now <= b.Lease {
 		p.confirm(ctx, b.Lease)
 	}
 }

@@ -103,7 +103,7 @@ func config(o cli.AgentOptions) daemon.Config {
 		ACME: daemon.ACME{Email: o.ACMEEmail, URL: o.ACMEURL, CA: o.ACMECA}, Registry: o.Registry,
 		Listen: o.Listen, Advertise: o.Advertise, Join: o.Join, Token: o.Token, Members: o.Members, Network: o.Network,
 		Etcd:         etcd.External{URLs: o.Etcd, CAFile: o.EtcdCA, CertFile: o.EtcdCert, KeyFile: o.EtcdKey},
-		CgroupParent: o.CgroupParent, Resolvers: o.Resolvers, AccessLog: o.AccessLog, Proxies: o.Proxies, HoldFor: o.HoldFor, Trial: o.Trial,
+		CgroupParent: o.CgroupParent, Resolvers: o.Resolvers, AccessLog: o.AccessLog, Proxies: o.Proxies, HoldFor: o.HoldFor, Trial: o.Trial, Lease: o.Lease,
 		ClientConns: o.ClientConns, OTLPEndpoint: o.OTLPEndpoint, TraceSample: o.TraceSample,
 		PoolMin: o.PoolMin, PoolMax: o.PoolMax, Log: o.Log,
 	}

@@ -47,6 +47,7 @@ type AgentOptions struct {
 	Proxies      []netip.Prefix
 	HoldFor      time.Duration
 	Trial        time.Duration
+	Lease        time.Duration
 	ClientConns  int
 	PoolMin      int
 	PoolMax      int
@@ -107,6 +108,7 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringVar(&f.EtcdKey, "etcd-key", "", "FILE of its key")
 	fl.StringVar(&f.CgroupParent, "cgroup-parent", "", "cgroup under which containers' are made (default /holdfast)")
 	fl.StringVar(&f.Network, "network", "", "how packets go to other nodes: auto, routes, vxlan or wireguard (default auto: routes on one segment, else vxlan)")
+	fl.DurationVar(&f.Lease, "lease", 0, "how long this node may miss heartbeats before it is fenced, up to 30s; longer tolerates stalls and delays failover (default 1.5s)")
 	fl.DurationVar(&f.Trial, "trial", 0, "how long another build has to get the node whole after an upgrade, before the node goes back to the former one (default 2m)")
 	fl.IntVar(&f.PoolMin, "pool-min", 0, "sandboxes kept ready at rest (default 2)")
 	fl.IntVar(&f.PoolMax, "pool-max", 0, "sandboxes kept ready while many replicas start (default 16)")

@@ -19,7 +19,7 @@ func TestAgentFlags(t *testing.T) {
 	r.env.Gateway = r.env.Agent
 	r.ok("agent", "--data", "/d", "--run", "/r", "--node", "n", "--label", "disk=ssd", "--label", "zone=", "--http", ":81", "--https", ":444", "--http3", "off", "--acme-email", "a@b.test", "--acme-url", "https://ca.test/dir", "--acme-ca", "/ca.pem",
 		"--registry", "off", "--cgroup-parent", "/c", "--dns", "1.1.1.1", "--dns", "[::1]:5353", "--access-log", "--hold", "3s", "--proxy-protocol", "10.1.2.3/8,192.0.2.7", "--proxy-protocol", "2001:db8::/32",
-		"--client-connections", "200", "--otlp-endpoint", "http://c:4318", "--trace-sample", "0.5", "--trial", "1m", "--pool-min", "1", "--pool-max", "4", "--log-format", "json", "--log-level", "warn")
+		"--client-connections", "200", "--otlp-endpoint", "http://c:4318", "--trace-sample", "0.5", "--trial", "1m", "--lease", "5s", "--pool-min", "1", "--pool-max", "4", "--log-format", "json", "--log-level", "warn")
 	if got.Log == nil {
 		t.Error("no log")
 	}
@@ -31,7 +31,7 @@ func TestAgentFlags(t *testing.T) {
 		Proxies: []netip.Prefix{
 			netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("192.0.2.7/32"), netip.MustParsePrefix("2001:db8::/32"),
 		},
-		AccessLog: true, HoldFor: 3 * time.Second, Trial: time.Minute, ClientConns: 200, OTLPEndpoint: "http://c:4318", TraceSample: 0.5, PoolMin: 1, PoolMax: 4,
+		AccessLog: true, HoldFor: 3 * time.Second, Trial: time.Minute, Lease: 5 * time.Second, ClientConns: 200, OTLPEndpoint: "http://c:4318", TraceSample: 0.5, PoolMin: 1, PoolMax: 4,
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("options are\n%+v, want\n%+v", got, want)
