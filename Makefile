@@ -16,7 +16,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build setup setup-test setup-machines test test-machines check sim chaos soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build setup setup-test setup-machines test test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -89,6 +89,9 @@ redis-suite: setup-test ## Redis' own tests, from Debian's source package, again
 chaos: setup-test build ## hit three nodes with 100 random faults, one after the other; SEED=n repeats a run
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./internal/e2e -v -count 1 -timeout 2h -run TestAClusterSurvivesChaos -chaos 100 \
 		-chaosseed $(or $(SEED),$(shell date +%s))
+
+overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./internal/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
 test-machines: setup-machines ## boot stock Debian machines in QEMU, and do there what their owners do; MACHINES=trixie for one alone
 	$(GO) test ./internal/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES)

@@ -24,6 +24,10 @@ type Deployment struct {
 	Files    []File             `json:"files,omitempty"` // content of secrets and configs that the services mount
 	// SessionKeys are random, one for each service that keeps sessions: the password of a key space that is yet to be made.
 	SessionKeys map[string]string `json:"-"`
+	// Origin is the ID of the node that received the deployment, and Paths is what the nodes have at the sources of its bind mounts.
+	// The server fills in both.
+	Origin string     `json:"-"`
+	Paths  PathSurvey `json:"-"`
 	// Others are services that the file has, too, and that this deployment leaves as they are.
 	Others []string `json:"others,omitempty"`
 	// RemoveOrphans removes services of the app that the deployment no longer names.

@@ -39,6 +39,9 @@ type Replica struct {
 	// Lineage names the anonymous volumes that it inherits and leaves behind: it is the ID of the first replica that had them.
 	// "": they go with this one.
 	Lineage string `json:"lineage,omitempty"`
+	// Pinned marks a stateful replica that no other node can take over. It is not fenced, and it keeps its slot while its node is
+	// dead, until the node is removed from the cluster.
+	Pinned bool `json:"pinned,omitempty"`
 }
 
 // State of a replica as its node sees it. States only move forward, in the order of the constants.
@@ -55,6 +58,9 @@ const (
 	Stopped   State = "stopped"   // ended as asked, or by itself with exit code 0
 	Failed    State = "failed"    // ended otherwise; Status.Reason says how
 )
+
+// Unknown is the state that the API shows for a pinned replica while its node is dead. It is never stored.
+const Unknown State = "unknown"
 
 var stateOrder = map[State]int{
 	"": 0, Assigned: 1, Preparing: 2, Starting: 3, Running: 4, Draining: 5, Stopping: 6, Stopped: 7, Failed: 7,

@@ -21,6 +21,8 @@ type Service struct {
 	Renewed  int    `json:"renewed,omitempty"` // release that inherits no anonymous volumes from those before it
 	// Grace is for replicas that end because of the last stop, removal or rollout: see Replica.Grace.
 	Grace *Duration `json:"grace,omitempty"`
+	// HostPaths says which nodes have the bind mount sources of its releases, as of the last deployment. Sorted by path.
+	HostPaths []HostPath `json:"hostPaths,omitempty"`
 
 	Rollout Rollout               `json:"rollout"`
 	Backoff Backoff               `json:"backoff"`
@@ -120,4 +122,6 @@ type Release struct {
 	Created time.Time `json:"created"`
 	Note    string    `json:"note,omitempty"` // "deployed", "rollback to 3", …
 	Outcome Phase     `json:"outcome,omitempty"`
+	// Previous is the release that was stable when this one was created; 0 if none was.
+	Previous int `json:"previous,omitempty"`
 }

@@ -168,6 +168,7 @@ type Mount struct {
 	Recursive   bool   `json:"recursive,omitempty"`   // bind: include submounts
 	WriteBelow  bool   `json:"writeBelow,omitempty"`  // bind, read-only: submounts are not
 	CreateHost  bool   `json:"createHost,omitempty"`  // bind: make a missing source
+	Shared      bool   `json:"shared,omitempty"`      // bind: the source is the same storage on every node
 	NoCopy      bool   `json:"noCopy,omitempty"`      // volume: do not fill an empty one from the image
 	Subpath     string `json:"subpath,omitempty"`     // volume, image
 	SizeBytes   int64  `json:"sizeBytes,omitempty"`   // tmpfs

@@ -317,6 +317,13 @@ func TestALeaseThatIsBackStartsNothingThatWasReplaced(t *testing.T) {
 	})
 }
 
+func TestAFenceIsThePlatformsFault(t *testing.T) {
+	var task task
+	if state, _ := task.outcome(container.Status{ExitCode: 137, Fenced: true}); state != holdfast.Failed || task.status.Fault != holdfast.PlatformFault {
+		t.Errorf("a fenced replica is %s by fault %q", state, task.status.Fault)
+	}
+}
+
 func TestReplicaRunsAndStops(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.deploy("web-1")

@@ -214,7 +214,11 @@ func tmpfsMount(m holdfast.Mount) specs.Mount {
 }
 
 func (t *task) bindMount(m holdfast.Mount) (specs.Mount, error) {
-	if err := volume.BindSource(m.Source, m.Target, m.CreateHost); err != nil {
+	err := volume.BindSource(m.Source, m.Target, m.CreateHost)
+	if m.Shared && errors.Is(err, holdfast.ErrNotFound) {
+		err = holdfast.Errorf(holdfast.ErrNotFound, "shared storage %s does not exist on node %s: mount it there", m.Source, t.agent.node.Name)
+	}
+	if err != nil {
 		return specs.Mount{}, err
 	}
 	return t.bind(m.Source, m), nil
@@ -474,15 +478,15 @@ func userOf(own, image string) string {
 
 func (t *task) labels() map[string]string {
 	labels := map[string]string{labelStopSignal: t.config.StopSignal}
-	if t.spec.Kind == holdfast.Stateful {
+	if t.replica.Fenced(&t.spec) {
 		labels[container.FencedLabel] = t.replica.Service
 	}
 	return labels
 }
 
-// waitLease waits until the node may run what must not run twice, if the replica is that.
+// waitLease waits until the node holds its lease, if the replica is fenced.
 func (t *task) waitLease(ctx context.Context) error {
-	if t.spec.Kind != holdfast.Stateful || t.agent.lease == nil {
+	if !t.replica.Fenced(&t.spec) || t.agent.lease == nil {
 		return nil
 	}
 	if err := t.agent.lease.Wait(ctx); err != nil {

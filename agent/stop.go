@@ -186,6 +186,9 @@ func (t *task) lost() (holdfast.State, string) {
 func (t *task) fillExit(found container.Status) {
 	t.status.Ready = false
 	t.status.ExitCode, t.status.OOM, t.status.Finished = found.ExitCode, found.OOM, found.Finished
+	if found.Fenced {
+		t.status.Fault = holdfast.PlatformFault
+	}
 }
 
 func exitReason(found container.Status) string {

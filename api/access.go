@@ -131,6 +131,7 @@ var access = map[string]rule{
 	"remove-image": {role: admin, record: once},
 	"prune-images": {role: admin, record: once},
 
+	"survey-paths":    {role: admin},
 	"list-volumes":    {role: viewer, reach: ofSeen},
 	"get-volume":      {role: viewer, reach: ofVolume},
 	"create-volume":   {role: deployer, reach: ofVolume, record: once},

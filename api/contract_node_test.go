@@ -68,6 +68,9 @@ func callVolumes(t *testing.T, a *apitest.Agent, c *api.Client) {
 		t.Errorf("volume is %+v", v)
 	}
 	callSnapshots(t, c)
+	if survey, err := c.SurveyPaths(ctx, []string{"/srv"}); err != nil || survey["n1"]["/srv"] != holdfast.PathPresent {
+		t.Errorf("survey is %v, %v", survey, err)
+	}
 	if _, err := c.RecoverVolume(ctx, "data", api.RecoverRequest{}, true); !errors.Is(err, holdfast.ErrNotFound) {
 		t.Errorf("recover a volume that lives nowhere: %v", err)
 	}

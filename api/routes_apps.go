@@ -57,6 +57,9 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (Changes, error) {
 	if err := s.useImages(ctx, &in.Body); err != nil {
 		return Changes{}, err
 	}
+	if err := s.surveyMounts(ctx, &in.Body); err != nil {
+		return Changes{}, err
+	}
 	in.Body.SessionKeys = sessionKeys(in.Body.Services)
 	out, err := s.commit(ctx, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 		if err := mayDeploy(snap, callerIn(ctx), &in.Body); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/plan"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -74,8 +75,9 @@ type ClusterView struct {
 // NodeView is a node with what the cluster holds of it.
 type NodeView struct {
 	holdfast.Node
-	Standing holdfast.Standing `json:"standing"`
-	Replicas int               `json:"replicas" doc:"How many are assigned to it"`
+	Standing  holdfast.Standing `json:"standing"`
+	Replicas  int               `json:"replicas" doc:"How many are assigned to it and have not ended"`
+	Immovable []string          `json:"immovable,omitempty" doc:"IDs of the replicas that a drain does not move, because their data is on this node"`
 }
 
 func (s *Server) clusterView(context.Context, *struct{}) (ClusterView, error) {
@@ -96,8 +98,11 @@ func (s *Server) clusterView(context.Context, *struct{}) (ClusterView, error) {
 func viewNode(snap *store.Snapshot, n *holdfast.Node) NodeView {
 	v := NodeView{Node: *n, Standing: *snap.Standing(n.ID)}
 	for _, r := range snap.Replicas.All("") {
-		if r.Node == n.ID {
-			v.Replicas++
+		if r.Node != n.ID || viewReplica(snap, r).Status.State.Ended() {
+			continue
+		}
+		if v.Replicas++; plan.NeedsNode(snap, r) {
+			v.Immovable = append(v.Immovable, r.ID)
 		}
 	}
 	return v

@@ -52,6 +52,7 @@ func (s *Server) routeVolumes() {
 				return plan.Recover(snap, in.Volume, on, in.Body.Empty, now)
 			})
 		})
+	handle(s, operation("POST /v1/paths/survey", "survey-paths", tag, "Report which nodes have the given host paths"), s.surveyPaths)
 	s.routeSnapshots(tag)
 }
 

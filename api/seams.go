@@ -97,6 +97,8 @@ type Volumes interface {
 	Export(ctx context.Context, volume, id string, w io.Writer) error
 	// Import makes a volume of a tar. ErrConflict when it is there, ErrInvalid when it is no such tar.
 	Import(ctx context.Context, volume string, r io.Reader) (VolumeInfo, error)
+	// Survey returns what each node that answers has at the given host paths.
+	Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error)
 }
 
 // Router knows where the gateway sends a request.

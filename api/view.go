@@ -137,7 +137,12 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) ReplicaView {
 		v.Status = *st
 	}
 	if _, there := s.Nodes.Get(r.Node); !v.Status.State.Ended() && (!there || s.Standing(r.Node).Dead()) {
-		v.Status.State, v.Status.Ready, v.Status.Reason = holdfast.Failed, false, "node "+s.NodeName(r.Node)+" is dead" // it told nobody
+		v.Status.Ready, v.Status.Reason = false, "node "+s.NodeName(r.Node)+" is dead"
+		if r.Pinned && there && !s.Removed(r.Node) {
+			v.Status.State = holdfast.Unknown
+		} else {
+			v.Status.State = holdfast.Failed
+		}
 	}
 	for _, d := range s.Drains.All(r.ID + "/") {
 		v.InFlight += d.InFlight

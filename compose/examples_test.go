@@ -135,6 +135,9 @@ func TestSchemaOfWholeFile(t *testing.T) {
 		`{"services": {"web": {"image": "web", "x-holdfast": {"health": {"readiness": {"tcp": "no"}}}}}}`:    false,
 		`{"services": {"web": {"image": "web", "x-holdfast": {"health": {"readiness": {"tcp": 80}}}}}}`:      true,
 		`{"services": {"web": {"image": "web", "x-other": 5}}, "x-any": {"x-holdfast": "not looked into"}}`:  true,
+
+		`{"services": {"web": {"image": "web", "volumes": [{"type": "bind", "source": "/a", "target": "/a", "x-holdfast": {"shared": true}}]}}}`: true,
+		`{"services": {"web": {"image": "web", "volumes": [{"type": "bind", "source": "/a", "target": "/a", "x-holdfast": {"share": true}}]}}}`:  false,
 	} {
 		value, err := jsonschema.UnmarshalJSON(strings.NewReader(text))
 		if err != nil {

@@ -373,6 +373,7 @@ func extensionSchema(t *testing.T) (map[string]any, *jsonschema.Schema) {
 	delete(root, "type")
 	delete(root, "properties")
 	delete(root["$defs"].(map[string]any), "volume") // a volume's: TestSchemaOfWholeFile
+	delete(root["$defs"].(map[string]any), "mount")  // likewise
 	c := jsonschema.NewCompiler()
 	if err := c.AddResource("x.json", root); err != nil {
 		t.Fatal(err)

@@ -151,12 +151,7 @@ func keepsData(m holdfast.Mount) bool {
 
 // isData reports whether what is bind-mounted may be a data directory: not a file or socket, and not the node's own.
 func isData(source string) bool {
-	for _, system := range []string{"/dev", "/proc", "/sys", "/run", "/var/run", "/etc", "/lib/modules", "/tmp/.X11-unix"} {
-		if source == system || strings.HasPrefix(source, system+"/") {
-			return false
-		}
-	}
-	if source == "/" {
+	if holdfast.IsSystemPath(source) || strings.HasPrefix(source, "/etc/") {
 		return false
 	}
 	info, err := os.Stat(source)

@@ -74,7 +74,25 @@ func (e *entry) mount(where []any, v types.ServiceVolumeConfig) (holdfast.Mount,
 			e.bad(append(where, o.key), "is for mounts of type %s; this one is of type %s", o.kind, v.Type)
 		}
 	}
+	e.mountExtension(where, v, &m)
 	return m, true
+}
+
+// mountExtension reads the x-holdfast section of a mount.
+func (e *entry) mountExtension(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	section, ok := v.Extensions["x-holdfast"]
+	if !ok {
+		return
+	}
+	r := e.read(append(where, "x-holdfast"), section)
+	defer r.done()
+	if m.Shared = r.flag("shared"); !m.Shared {
+		return
+	}
+	if m.Type != "bind" {
+		e.bad(r.at("shared"), "is for bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
+	}
+	m.CreateHost = false // a missing source means that the node has not mounted the storage
 }
 
 func (e *entry) volumeMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {

@@ -69,12 +69,13 @@ func (l *loading) found(at keyPath, k *Key) {
 
 // scanExtension complains of an x-holdfast where it does nothing, and of what looks like one.
 func (l *loading) scanExtension(at keyPath, name string) {
-	meant := len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes")
+	meant := len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes") ||
+		len(at) == 5 && (at[0] == "services" || at[0] == "jobs") && at[2] == "volumes"
 	pos := l.files.find(at, "")
 	p := Problem{File: pos.file, Line: pos.line, Path: at.String(), Kind: holdfast.ErrInvalid}
 	switch {
 	case name == "x-holdfast" && !meant:
-		p.Reason = "belongs to a service, a job or a volume, not here"
+		p.Reason = "belongs to a service, a job, a volume or a mount, not here"
 	case name != "x-holdfast" && distance(strings.ToLower(name), "x-holdfast") <= 2:
 		p.Reason = `did you mean "x-holdfast"?`
 	default:

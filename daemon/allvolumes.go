@@ -218,3 +218,18 @@ func (v allVolumes) Create(ctx context.Context, vol holdfast.Volume) (api.Volume
 	}
 	return c.CreateVolume(ctx, vol)
 }
+
+// Survey implements api.Volumes.
+func (v allVolumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
+	all, err := v.volumes.Survey(ctx, paths)
+	if err != nil {
+		return nil, err
+	}
+	ask := func(ctx context.Context, c *api.Client) (holdfast.PathSurvey, error) {
+		return c.SurveyPaths(ctx, paths)
+	}
+	for node, answer := range ofOthers(ctx, v, ask) {
+		all[node] = answer[node]
+	}
+	return all, nil
+}

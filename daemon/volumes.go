@@ -268,3 +268,9 @@ func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, erro
 	}
 	return v.Get(ctx, name)
 }
+
+// Survey implements api.Volumes for this node.
+func (v volumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
+	states, err := volume.Survey(ctx, paths)
+	return holdfast.PathSurvey{v.node: states}, err
+}

@@ -1,10 +1,8 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -35,7 +33,7 @@ func (w *work) create(s *slot, release int, why string) bool {
 		ID: w.newID(s.number), App: w.svc.App, Service: w.svc.Name, Release: release, Slot: s.number, Node: choice.Node,
 		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now, Stops: w.svc.Stops,
 	})
-	r.Placed = choice.Reason
+	r.Placed, r.Pinned = choice.Reason, w.pinned(&rel.Spec)
 	if before != nil && before.Node == r.Node {
 		r.Lineage = before.Lineage
 	} else if rel.Spec.Inherits() {
@@ -137,30 +135,15 @@ func (v *view) count(r *replica, rel *holdfast.Release, by int) {
 	}
 }
 
-// localVolumes returns the names of the volumes of spec that live on one node.
-func localVolumes(snap *store.Snapshot, appName string, spec *holdfast.Spec) []string {
-	var out []string
-	for _, m := range spec.Mounts {
-		if m.Type != "volume" || m.Source == "" {
-			continue
-		}
-		app, ok := snap.Apps.Get(appName)
-		if !ok {
-			continue
-		}
-		if vol := app.Volumes[m.Source]; !vol.Remote() {
-			out = append(out, cmp.Or(vol.Name, appName+"_"+m.Source))
-		}
-	}
-	return out
-}
-
 // place chooses a node for a replica of rel in slot s. What the slot's present replicas hold does not count: the new one
 // takes over from them.
 func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
 	want, waits := w.want(rel, s)
 	if waits != "" {
 		return place.Choice{Reason: waits}
+	}
+	if len(want.Among) > 0 {
+		return place.Choose(w.candidates(s), want)
 	}
 	search := w.searches[rel.Number]
 	if search == nil {
@@ -172,37 +155,6 @@ func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
 		choice = place.Choose(w.candidates(s), want)
 	}
 	return choice
-}
-
-// want returns what is to be placed in slot s, or what that waits for.
-func (w *work) want(rel *holdfast.Release, s *slot) (want place.Want, waits string) {
-	want.Spec = &rel.Spec
-	switch {
-	case s.pin != "":
-		want.Pin, want.PinReason = s.pin, "the node of slot "+fmt.Sprint(s.number)
-	default:
-		if before := w.predecessor(rel, s); before != nil {
-			want.Pin, want.PinReason = before.Node, "the node that has its anonymous volumes"
-		}
-		for _, volume := range localVolumes(w.snap, w.svc.App, &rel.Spec) {
-			home := w.homeOf(volume)
-			if home == "" {
-				continue
-			}
-			want.Pin, want.PinReason, want.Instead = home, "the node that has volume "+volume, w.instead(volume, home)
-			if w.at(home).node == nil {
-				return want, "waits for node " + home + ", which is gone from the cluster: it is " + want.PinReason + want.Instead
-			}
-		}
-	}
-	if other, ok := strings.CutPrefix(rel.Spec.NetworkMode, "service:"); ok {
-		node := w.nodeOf(other, s)
-		if node == "" {
-			return want, "waits for a replica of " + other + ", whose network it shares"
-		}
-		want.Pin, want.PinReason = node, "the node of "+other+", whose network it shares"
-	}
-	return want, ""
 }
 
 // freed is what the replicas in slot s hold.
@@ -265,12 +217,12 @@ func (w *work) failuresByNode() map[string]int {
 	return w.failures
 }
 
-// nodeOf returns the node of the running replica of another service in the same slot, or of any, on the node that the
-// slot is bound to; "" when there is none.
-func (w *work) nodeOf(service string, s *slot) string {
+// nodeOf returns the node of the running replica of another service in the same slot, or of any, among the nodes that
+// want allows; "" when there is none.
+func (w *work) nodeOf(service string, s *slot, want *place.Want) string {
 	node := ""
 	for _, r := range w.replicas[store.ServiceKey(w.svc.App, service)] {
-		fits := r.alive() && r.st.State == holdfast.Running && (s.pin == "" || r.Node == s.pin)
+		fits := r.alive() && r.st.State == holdfast.Running && want.Allows(r.Node)
 		if fits && (node == "" || r.Slot == s.number) {
 			node = r.Node
 		}

@@ -124,6 +124,9 @@ func (w *work) remove() {
 			left = true
 		}
 	}
+	if i := slices.IndexFunc(w.all, (*replica).unreachable); i >= 0 {
+		w.keepFor(w.all[i].mayStillRun())
+	}
 	if !left {
 		w.forget()
 	}
@@ -135,13 +138,18 @@ func (w *work) needed() bool {
 	if len(by) == 0 {
 		return false
 	}
-	if why := "waits for " + strings.Join(by, ", ") + " to stop"; w.svc.Backoff.Reason != why {
+	w.keepFor("waits for " + strings.Join(by, ", ") + " to stop")
+	return true
+}
+
+// keepFor records why a service that is stopped or removed still has replicas.
+func (w *work) keepFor(why string) {
+	if w.svc.Backoff.Reason != why {
 		w.svc.Backoff.Reason = why
 		a := about(&w.svc, "", why, "keep service %s", w.svc.Name)
 		a.Quiet = true
 		w.add(a)
 	}
-	return true
 }
 
 // dependents returns the services with replicas left that are going too and depend on service, also by way of one that has none left,

@@ -39,11 +39,12 @@ type deployer struct {
 	now  time.Time
 	old  *holdfast.App // as deployed before; never nil
 
-	app      *holdfast.App
-	vips     *addresses
-	ports    portTable
-	released map[string]bool // services with a new release in this deployment
-	actions  []Action
+	app       *holdfast.App
+	vips      *addresses
+	ports     portTable
+	released  map[string]bool                // services with a new release in this deployment
+	hostPaths map[string][]holdfast.HostPath // by service
+	actions   []Action
 }
 
 func (dp *deployer) run() error {
@@ -58,6 +59,9 @@ func (dp *deployer) run() error {
 	dp.app = &holdfast.App{Name: dp.d.Name, Networks: networks, Volumes: dp.d.Volumes, Updated: dp.now}
 	dp.vips = usedAddresses(dp.snap)
 	dp.ports = publishedPorts(dp.snap, dp.d)
+	if err := dp.locatePaths(); err != nil {
+		return err
+	}
 	dp.released = make(map[string]bool)
 	for _, spec := range inOrder(dp.d.Services) {
 		if err := dp.service(spec); err != nil {
@@ -145,7 +149,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 		same.Replicas, same.Scale = spec.Replicas, spec.Scale
 		spec, digest = &same, current.Digest // which is of the spec before its open ports were chosen
 	}
-	svc.Stopped = svc.Stopped && dp.d.NoStart
+	svc.Stopped, svc.HostPaths = svc.Stopped && dp.d.NoStart, dp.hostPaths[spec.Name]
 	resolved := *spec
 	var err error
 	if resolved.Ports, err = dp.ports.resolve(svc.App, spec, current); err != nil {
@@ -196,6 +200,8 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 	}
 	return ""
 }
+
+func isBind(m holdfast.Mount) bool { return m.Type == "bind" }
 
 func sameNetwork(a, b holdfast.Network) bool {
 	return a.Name == b.Name && a.Internal == b.Internal && a.Subnet == b.Subnet
@@ -282,6 +288,10 @@ func (dp *deployer) awaited(job string) bool {
 
 // newRelease makes r the service's wanted release.
 func newRelease(snap *store.Snapshot, s *holdfast.Service, r *holdfast.Release, now time.Time) {
+	if rejected(snap, s, s.Stable) && s.Release < s.Stable { // a manual rollback is still under way
+		s.Stable = s.Release
+	}
+	r.Previous = s.Stable
 	if runToEnd(snap, s) {
 		s.Stable = 0 // to go back would be to run it again
 	}
@@ -386,6 +396,9 @@ func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current 
 	}
 	if !maps.Equal(was.VIPs, s.VIPs) {
 		dp.add(about(s, "", "networks changed", "give service %s its addresses", s.Name))
+	}
+	if !reflect.DeepEqual(was.HostPaths, s.HostPaths) {
+		dp.add(about(s, "", "other nodes have its bind mount sources", "change where service %s may run", s.Name))
 	}
 }
 

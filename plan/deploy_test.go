@@ -280,3 +280,16 @@ func TestRestartWithDependency(t *testing.T) {
 		t.Errorf("releases db %d, api %d, web %d", db, api, web)
 	}
 }
+
+func TestRollbackNamesRevertedSecrets(t *testing.T) {
+	w := newWorld(t)
+	release := func(number int, digest string) *holdfast.Release {
+		files := []holdfast.FileMount{{Name: "pw", Secret: true, Digest: digest}, {Name: "same", Digest: "x"}}
+		return &holdfast.Release{App: "shop", Service: "web", Number: number, Previous: number - 1, Spec: holdfast.Spec{Files: files}}
+	}
+	w.put(&holdfast.Service{App: "shop", Name: "web", Release: 2, Stable: 2}, release(1, "old"), release(2, "new"))
+	actions, err := plan.Rollback(w.snap(), "shop", "web", 0, w.now)
+	if err != nil || len(actions) != 2 || !actions[1].Note || actions[1].Text != "secret pw goes back to its content in release 1" {
+		t.Errorf("got %v, %v", actions, err)
+	}
+}

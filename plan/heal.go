@@ -25,7 +25,7 @@ const (
 func (w *work) account() {
 	for _, r := range w.all {
 		switch {
-		case r.Desired != holdfast.Run:
+		case r.Desired != holdfast.Run, r.unreachable():
 		case r.ended() && w.keepsEnded(r):
 		case r.ended() && r.Release != w.svc.Release && r.st.Finished.Before(w.svc.Rollout.Started):
 			w.retire(r, "replaced by release "+strconv.Itoa(w.svc.Release), true) // it was kept until now
@@ -110,6 +110,9 @@ func (w *work) stopHung(r *replica) {
 		if r.st.Since.After(since) {
 			since = r.st.Since
 		}
+	}
+	if r.Pinned && r.standing.Since.After(since) { // its node could not report before
+		since = r.standing.Since
 	}
 	if limit == 0 || since.IsZero() || !w.due(since.Add(limit)) {
 		return

@@ -8,7 +8,7 @@ import (
 )
 
 // predecessor returns the replica whose anonymous volumes the next of rel in slot s takes over, on that one's node; nil when it begins with
-// new ones. Nobody waits for a node that is dead or drained: that is what volumes with a name are for.
+// new ones. Only `up -V` and `down` give them up.
 func (w *work) predecessor(rel *holdfast.Release, s *slot) *replica {
 	if !rel.Spec.Inherits() {
 		return nil
@@ -17,11 +17,7 @@ func (w *work) predecessor(rel *holdfast.Release, s *slot) *replica {
 		if r.Slot != s.number || r.Lineage == "" {
 			continue
 		}
-		node, there := w.snap.Nodes.Get(r.Node)
-		if renewed := r.Release < w.svc.Renewed && w.svc.Renewed <= rel.Number; renewed || !there {
-			return nil
-		}
-		if c := w.candidate(node); !c.Eligible(&rel.Spec) {
+		if renewed := r.Release < w.svc.Renewed && w.svc.Renewed <= rel.Number; renewed {
 			return nil
 		}
 		return r

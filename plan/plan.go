@@ -50,6 +50,7 @@ type replica struct {
 	st       *holdfast.Status   // never nil; empty when its node has not reported
 	node     *holdfast.Node     // nil when it is gone
 	standing *holdfast.Standing // of node
+	removed  bool               // its node is, from the cluster
 
 	reported    bool // by its node
 	reportedEnd bool // its node said that it has ended, unlike one that went away with its node
@@ -100,7 +101,12 @@ func (p *planner) see(snap *store.Snapshot, r *holdfast.Replica) *replica {
 		seen.st, seen.reported, seen.reportedEnd = st, true, st.State.Ended()
 	}
 	at := p.at(r.Node)
-	seen.node, seen.standing = at.node, at.standing
+	seen.node, seen.standing, seen.removed = at.node, at.standing, at.removed
+	if seen.unreachable() {
+		last := *seen.st
+		last.Ready = false
+		seen.st = &last
+	}
 	if seen.lost() && !seen.st.State.Ended() {
 		gone := *seen.st
 		gone.State, gone.Reason, gone.Ready = holdfast.Failed, "its node is gone", false
@@ -116,20 +122,24 @@ func (p *planner) see(snap *store.Snapshot, r *holdfast.Replica) *replica {
 type known struct {
 	node     *holdfast.Node // nil when it is gone
 	standing *holdfast.Standing
+	removed  bool
 }
 
 func (p *planner) at(node string) known {
 	k, ok := p.known[node]
 	if !ok {
 		k.node, _ = p.snap.Nodes.Get(node)
-		k.standing = p.standing(node)
+		k.standing, k.removed = p.standing(node), p.snap.Removed(node)
 		p.known[node] = k
 	}
 	return k
 }
 
 // lost reports whether r's node went away with it.
-func (r *replica) lost() bool { return r.node == nil || r.standing.Dead() }
+func (r *replica) lost() bool { return r.node == nil || r.standing.Dead() && (!r.Pinned || r.removed) }
+
+// unreachable reports whether r may still run although its node is dead: it is pinned, so nothing fences it.
+func (r *replica) unreachable() bool { return r.standing.Dead() && !r.lost() && !r.ended() }
 
 func (r *replica) ended() bool { return r.st.State.Ended() }
 

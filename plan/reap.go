@@ -120,6 +120,9 @@ func (p *planner) isJob(r *replica) bool {
 // reapReleases keeps the newest releases and those in use.
 func (p *planner) reapReleases(s *holdfast.Service, replicas []*replica) {
 	needed := map[int]bool{s.Release: true, s.Stable: true, s.Rollout.From: true, s.Rollout.To: true}
+	if current := p.release(s, s.Release); current != nil {
+		needed[current.Previous] = true
+	}
 	for _, r := range replicas {
 		needed[r.Release] = true
 	}

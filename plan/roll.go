@@ -21,6 +21,7 @@ func (w *work) roll() {
 	w.countBusy()
 	w.fill()
 	w.update()
+	w.awaitUnreachable()
 }
 
 // mayUpdate reports whether replicas of another release may be replaced now.
@@ -209,7 +210,12 @@ func (w *work) progress() {
 	switch {
 	case ro.Phase == holdfast.RollingBack:
 		w.enter(holdfast.RolledBack)
-		w.add(about(&w.svc, holdfast.RolloutRolledBack, ro.Reason, "service %s is back at release %d", w.svc.Name, ro.To))
+		a := about(&w.svc, holdfast.RolloutRolledBack, ro.Reason, "service %s is back at release %d", w.svc.Name, ro.To)
+		if release := *w.target; release.Outcome != holdfast.Done { // a manual rollback from it has failed
+			release.Outcome = holdfast.Done
+			a.puts = append(a.puts, &release)
+		}
+		w.add(a)
 	case ro.Phase == holdfast.Rolling, ro.Phase == holdfast.Halted && w.fallback(ro.To) == 0:
 		if ro.Phase == holdfast.Halted { // its failures have been judged
 			ro.Failed, ro.Reason = 0, ""

@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -46,7 +47,7 @@ func TestScripts(t *testing.T) {
 }
 
 func run(t *testing.T, script string) string {
-	s := &scripted{world: newWorld(t), specs: map[string]holdfast.Spec{}}
+	s := &scripted{world: newWorld(t), specs: map[string]holdfast.Spec{}, paths: map[string]holdfast.PathState{}}
 	var out strings.Builder
 	for _, line := range strings.Split(strings.TrimRight(script, "\n"), "\n") {
 		command, ok := strings.CutPrefix(line, "> ")
@@ -65,6 +66,7 @@ type scripted struct {
 	*world
 	specs map[string]holdfast.Spec
 	order []string
+	paths map[string]holdfast.PathState // by node and path
 }
 
 // do runs one command and returns what it prints.
@@ -92,11 +94,17 @@ func (s *scripted) do(command string) string {
 	case "service": // name [setting=value …]: changes what the next deploy sends
 		s.set(args[0], args[1:])
 		return ""
+	case "path": // path present|empty|missing node …
+		for _, node := range args[2:] {
+			s.paths[node+args[0]] = holdfast.PathState(args[1])
+		}
+	case "reset": // service: forgets its settings
+		s.specs[args[0]] = spec(args[0])
 	case "unservice":
 		delete(s.specs, args[0])
 		s.order = slices.DeleteFunc(s.order, func(name string) bool { return name == args[0] })
 		return ""
-	case "deploy": // [orphans] [force] [norecreate] [nostart] [grace=5s]
+	case "deploy": // [orphans] [force] [norecreate] [nostart] [renew] [at=node] [grace=5s]
 		return s.request(s.sendDeploy(args))
 	case "down":
 		return s.request(plan.Down(s.snap(), "shop"))
@@ -287,17 +295,38 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 		}
 	}
 	d := shop(specs...)
-	d.Volumes = volumes
+	d.Volumes, d.Paths = volumes, s.survey(specs)
 	for _, arg := range args {
 		d.RemoveOrphans = d.RemoveOrphans || arg == "orphans"
 		d.ForceRecreate = d.ForceRecreate || arg == "force"
 		d.NoRecreate = d.NoRecreate || arg == "norecreate"
 		d.NoStart = d.NoStart || arg == "nostart"
+		d.RenewVolumes = d.RenewVolumes || arg == "renew"
+		if node, ok := strings.CutPrefix(arg, "at="); ok {
+			d.Origin = node
+		}
 		if text, ok := strings.CutPrefix(arg, "grace="); ok {
 			d.Grace = s.span(text)
 		}
 	}
 	return plan.Deploy(s.snap(), d, s.now)
+}
+
+// survey answers for the nodes that are not dead.
+func (s *scripted) survey(specs []holdfast.Spec) holdfast.PathSurvey {
+	survey := holdfast.PathSurvey{}
+	for id := range s.snap().Nodes.All("") {
+		if s.snap().Standing(id).Dead() {
+			continue
+		}
+		survey[id] = map[string]holdfast.PathState{}
+		for _, sp := range specs {
+			for _, m := range sp.Mounts {
+				survey[id][m.Source] = cmp.Or(s.paths[id+m.Source], holdfast.PathMissing)
+			}
+		}
+	}
+	return survey
 }
 
 func (s *scripted) confirm() {
@@ -386,8 +415,8 @@ func (s *scripted) set(name string, settings []string) {
 			sp.OneOff = &holdfast.OneOff{Of: value, Remove: true}
 		case "volume":
 			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "volume", Source: value, Target: "/data"})
-		case "bind":
-			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "bind", Source: value, Target: "/data"})
+		case "bind", "ro", "shared":
+			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "bind", Source: value, Target: value, ReadOnly: key == "ro", Shared: key == "shared"})
 		case "network":
 			sp.NetworkMode = value
 		case "cron":

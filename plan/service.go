@@ -222,9 +222,9 @@ const (
 
 // drop stops all replicas of some of the slots in use, so that n are left, which it returns. Those that are not ready go
 // first, then those whose spread domain or node has most of them, then those that the autoscaler found to cost least, then the
-// highest. Of a stateful service with volumes, whose slots have an identity, it is always the highest.
+// highest. Of a stateful service with data, whose slots have an identity, it is always the highest.
 func (w *work) drop(used []*slot, n int) []*slot {
-	identity := w.target.Spec.Kind == holdfast.Stateful && keepsVolumes(&w.target.Spec)
+	identity := w.target.Spec.Kind == holdfast.Stateful && (keepsVolumes(&w.target.Spec) || !localData(w.snap, w.svc.App, &w.target.Spec).Empty())
 	slices.SortStableFunc(used, func(a, b *slot) int {
 		if identity {
 			return cmp.Compare(a.number, b.number)
@@ -325,7 +325,7 @@ func (w *work) eligible(n *holdfast.Node) bool {
 func (w *work) wantGlobal() {
 	byNode := make(map[string]*slot)
 	for _, s := range w.slots {
-		if s.empty() {
+		if s.empty() || s.latest.unreachable() {
 			continue
 		}
 		node := s.latest.Node

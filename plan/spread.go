@@ -85,13 +85,10 @@ func (w *work) level() {
 func (w *work) mayMove() bool {
 	spec, ro := &w.target.Spec, w.svc.Rollout.Phase
 	free := spec.Kind != holdfast.Stateful && spec.Mode == holdfast.Replicated && spec.NetworkMode == "" &&
-		w.policy.Order != stopFirst && len(localVolumes(w.snap, w.svc.App, spec)) == 0 && !slices.ContainsFunc(spec.Mounts, isBind)
+		w.policy.Order != stopFirst && localData(w.snap, w.svc.App, spec).Empty()
 	rests := ro != holdfast.Rolling && ro != holdfast.RollingBack && ro != holdfast.Monitoring && !w.svc.Paused
 	return free && rests && w.snap.Nodes.Len() > 1 && w.svc.Backoff == holdfast.Backoff{} && w.allSatisfied()
 }
-
-// isBind reports whether m is a directory of the node's: another node may have nothing there.
-func isBind(m holdfast.Mount) bool { return m.Type == "bind" }
 
 // sharesNetwork reports whether replicas of others are in the network of the service's: they would lose it.
 func (w *work) sharesNetwork() bool {

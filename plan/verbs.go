@@ -144,41 +144,73 @@ func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
 	return []Action{about(&freed, holdfast.ServiceScaled, "asked for", "scale service %s by its load, between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
 }
 
-// Rollback returns what brings a service back to release; 0 is the one before: the stable release while another is being
-// rolled out or has failed, else the newest one before that was stable. ErrNotFound when there is none.
+// Rollback returns what brings a service back to release, and marks the release that it leaves as rolled back. Release 0 is the one
+// that ran before: the stable release while another is being rolled out or has failed, else the current one's predecessor; never one
+// that was rolled back. A note names each secret and config whose content changes. ErrNotFound when there is no such release.
 func Rollback(snap *store.Snapshot, app, service string, release int, now time.Time) ([]Action, error) {
-	s, _, err := find(snap, app, service)
+	s, current, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
 	}
 	if release == 0 {
-		if release = releaseBefore(snap, s); release == 0 {
+		if release = releaseBefore(snap, s, current); release == 0 {
 			return nil, holdfast.Errorf(holdfast.ErrNotFound, "roll %s back: there is no release before %d", service, s.Release)
 		}
 	}
-	if _, ok := snap.Releases.Get(store.ReleaseKey(app, service, release)); !ok {
+	target, ok := snap.Releases.Get(store.ReleaseKey(app, service, release))
+	if !ok {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "roll %s back: there is no release %d", service, release)
 	}
 	if s.Release == release {
 		return nil, nil
 	}
 	back := *s
-	reason := fmt.Sprintf("rollback to release %d asked for", release)
-	aim(&back, release, now, reason)
-	return []Action{about(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)}, nil
+	aim(&back, release, now, fmt.Sprintf("rollback to release %d asked for", release))
+	a := about(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)
+	if left := *current; release < left.Number {
+		left.Outcome = holdfast.RolledBack
+		a.puts = append(a.puts, &left)
+	}
+	return append([]Action{a}, revertedFiles(current, target)...), nil
 }
 
-func releaseBefore(snap *store.Snapshot, s *holdfast.Service) int {
-	if s.Stable != 0 && s.Stable != s.Release {
+func releaseBefore(snap *store.Snapshot, s *holdfast.Service, current *holdfast.Release) int {
+	if s.Stable != 0 && s.Stable != s.Release && !rejected(snap, s, s.Stable) {
 		return s.Stable
 	}
-	before := 0
-	for _, rel := range snap.Releases.All(store.ServiceKey(s.App, s.Name) + "/") {
-		if rel.Number < s.Release && rel.Outcome == holdfast.Done {
-			before = rel.Number
+	for {
+		previous, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, current.Previous))
+		if !ok {
+			return 0
+		}
+		if current = previous; current.Outcome != holdfast.RolledBack {
+			return current.Number
 		}
 	}
-	return before
+}
+
+// rejected reports whether a release of s was rolled back.
+func rejected(snap *store.Snapshot, s *holdfast.Service, release int) bool {
+	rel, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, release))
+	return ok && rel.Outcome == holdfast.RolledBack
+}
+
+// revertedFiles returns a note for each secret and config that has other content in release to than in from.
+func revertedFiles(from, to *holdfast.Release) (notes []Action) {
+	for _, f := range to.Spec.Files {
+		if !slices.ContainsFunc(from.Spec.Files, func(now holdfast.FileMount) bool { return now.Name == f.Name && now.Digest != f.Digest }) {
+			continue
+		}
+		kind := "config"
+		if f.Secret {
+			kind = "secret"
+		}
+		notes = append(notes, Action{
+			App: to.App, Service: to.Service, Note: true, Text: fmt.Sprintf("%s %s goes back to its content in release %d", kind, f.Name, to.Number),
+			Reason: "to keep the current content, deploy the old version with holdfast up instead",
+		})
+	}
+	return notes
 }
 
 // Pause returns what makes a rollout wait as it is. ErrConflict when none is running.

@@ -35,7 +35,7 @@ func (p *planner) homesSeen() map[string]*holdfast.Replica {
 
 // lives notes that r, of rel, has its volumes.
 func (p *planner) lives(r *replica, rel *holdfast.Release) {
-	for _, volume := range localVolumes(p.snap, r.App, &rel.Spec) {
+	for _, volume := range localData(p.snap, r.App, &rel.Spec).Volumes {
 		if has := p.homesSeen()[volume]; has == nil || r.Created.After(has.Created) {
 			p.homes[volume] = r.Replica
 		}
@@ -47,13 +47,13 @@ func (w *work) settleHomes() {
 	if w.target == nil || w.target.Spec.Mode == holdfast.Global { // which has a volume of its own on each node
 		return
 	}
-	for _, volume := range localVolumes(w.snap, w.svc.App, &w.target.Spec) {
+	for _, volume := range localData(w.snap, w.svc.App, &w.target.Spec).Volumes {
 		if _, known := w.snap.Homes.Get(volume); known {
 			continue
 		}
 		for _, r := range slices.Backward(w.all) {
 			rel := w.release(&w.svc, r.Release)
-			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localVolumes(w.snap, w.svc.App, &rel.Spec), volume) {
+			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, &rel.Spec).Volumes, volume) {
 				continue
 			}
 			w.add(Action{
@@ -64,18 +64,6 @@ func (w *work) settleHomes() {
 			break
 		}
 	}
-}
-
-// instead says what people may do about a volume while its home is away for good, or "".
-func (p *planner) instead(volume, home string) string {
-	if at := p.at(home); at.node != nil && !at.standing.Dead() {
-		return ""
-	}
-	b := newestCopy(p.snap, volume, home)
-	if b == nil {
-		return "; no other node has a copy of it"
-	}
-	return fmt.Sprintf("; node %s has a copy of %s: holdfast volume recover %s begins anew with that", p.snap.NodeName(b.Node), stamp(b.Taken), volume)
 }
 
 // stamp is a time as reasons show it: the same at each planning.
@@ -140,8 +128,8 @@ func homeOfVolume(snap *store.Snapshot, volume string, now time.Time) (holdfast.
 	return holdfast.Home{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s lives on no node: nothing that mounts it has run yet", volume)
 }
 
-// lostHome refuses while a volume's home may still run what writes to it: while it does not count as dead, and, if a
-// stateless service writes to it, which no lease ends, until people have taken it out of the cluster.
+// lostHome refuses until a volume's node is both dead and removed from the cluster. Writers of local volumes are not fenced, so only
+// an operator can say that they have stopped.
 func lostHome(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
 	n, there := snap.Nodes.Get(was.Node)
 	if !there {
@@ -159,21 +147,11 @@ func lostHome(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
 	default:
 		return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, is alive: there is nothing to recover from", n.Name, was.Volume)
 	}
-	for _, s := range snap.Services.All("") {
-		rel, ok := snap.ReleaseOf(s)
-		if ok && !removed && rel.Spec.Kind != holdfast.Stateful && writesTo(snap, s.App, &rel.Spec, was.Volume) {
-			return holdfast.Errorf(holdfast.ErrConflict, "service %s, which writes to volume %s, is stateless: node %s may go on running it while it is cut off; if it is gone for good, remove it first (holdfast node rm %s)",
-				s.Name, was.Volume, n.Name, n.Name)
-		}
+	if !removed {
+		return holdfast.Errorf(holdfast.ErrConflict, "node %[1]s may be cut off and still write to volume %[2]s: make sure that it is off, "+
+			"then remove it (holdfast node rm %[1]s); holdfast volume ls shows the age of the copies", n.Name, was.Volume)
 	}
 	return nil
-}
-
-func writesTo(snap *store.Snapshot, appName string, spec *holdfast.Spec, volume string) bool {
-	app, ok := snap.Apps.Get(appName)
-	return ok && slices.ContainsFunc(spec.Mounts, func(m holdfast.Mount) bool {
-		return m.Type == "volume" && m.Source != "" && !m.ReadOnly && app.Volumes[m.Source].Name == volume
-	})
 }
 
 // beginning returns the backup that a volume is to begin with; without a Snapshot where that is nothing.
@@ -223,19 +201,20 @@ func AppOfVolume(snap *store.Snapshot, volume string) string {
 func (p *planner) reapVolumes() {
 	var old []any
 	for _, h := range p.snap.Homes.All("") {
-		if p.gone(h.Node) && AppOfVolume(p.snap, h.Volume) == "" {
+		if gone(p.snap, h.Node) && AppOfVolume(p.snap, h.Volume) == "" {
 			old = append(old, h)
 		}
 	}
 	for _, b := range p.snap.Backups.All("") {
-		if p.gone(b.Node) {
+		if gone(p.snap, b.Node) {
 			old = append(old, b)
 		}
 	}
 	p.forget(old, "records of volumes", "their nodes are gone")
 }
 
-func (p *planner) gone(node string) bool {
-	_, there := p.snap.Nodes.Get(node)
-	return !there || p.snap.Removed(node)
+// gone reports whether a node is no longer part of the cluster.
+func gone(snap *store.Snapshot, node string) bool {
+	_, there := snap.Nodes.Get(node)
+	return !there || snap.Removed(node)
 }

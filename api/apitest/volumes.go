@@ -163,3 +163,12 @@ func (m *Volumes) Import(ctx context.Context, volume string, r io.Reader) (api.V
 	m.Add(v)
 	return v, err
 }
+
+// Survey implements api.Volumes: the node has every path.
+func (m *Volumes) Survey(_ context.Context, paths []string) (holdfast.PathSurvey, error) {
+	states := map[string]holdfast.PathState{}
+	for _, path := range paths {
+		states[path] = holdfast.PathPresent
+	}
+	return holdfast.PathSurvey{"n1": states}, nil
+}

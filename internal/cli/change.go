@@ -38,8 +38,10 @@ func (a *app) change(ctx context.Context, app string, opt verbOptions, do func(c
 	all := api.Changes{Changes: []api.Change{}}
 	for _, c := range done {
 		all.Changes = append(all.Changes, c.changes.Changes...)
+		all.Notes = append(all.Notes, c.changes.Notes...)
 		all.Revision = max(all.Revision, c.changes.Revision)
 	}
+	a.printNotes(all)
 	if opt.dryRun || len(all.Changes) == 0 {
 		return a.printChanges(ctx, all, "Nothing to change.")
 	}
@@ -58,6 +60,12 @@ func (a *app) change(ctx context.Context, app string, opt verbOptions, do func(c
 		a.printf("%s\n", shortDigests(c.What))
 	}
 	return nil
+}
+
+func (a *app) printNotes(changes api.Changes) {
+	for _, n := range changes.Notes {
+		a.note("%s %s: %s", a.errStyle().yellow("note:"), n.What, n.Why)
+	}
 }
 
 // eachService runs do for each service; what was done before an error stays done, and the error says of which.

@@ -99,6 +99,10 @@ func (a *app) nodeVerb(verb, short string) *cobra.Command {
 					return err
 				}
 				a.printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
+				if verb == "drain" && len(n.Immovable) > 0 {
+					a.printf("these replicas stay, because their data is on %s: %s\n"+
+						"if one ends, it is not replaced until: holdfast node undrain %[1]s\n", n.Name, strings.Join(n.Immovable, ", "))
+				}
 			}
 			return nil
 		},

@@ -143,9 +143,7 @@ func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *Proj
 	if err != nil || len(changes.Changes) > 0 {
 		a.notes(p) // who deploys the same again has read them
 	}
-	for _, n := range changes.Notes {
-		a.note("%s %s: %s", a.errStyle().yellow("note:"), n.What, n.Why)
-	}
+	a.printNotes(changes)
 	return p, before, changes, err
 }
 

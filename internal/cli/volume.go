@@ -200,8 +200,8 @@ func (a *app) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover VOLUME", Short: "Have a volume whose node is dead begin anew on another node, with its copy there",
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.volumeNames),
-		Long: "What was written after the copy was taken is lost to the volume; --dry-run says when that was. It is refused while the\n" +
-			"old node may still run what writes to the volume. Should that node come back, what it had is kept there as a snapshot.",
+		Long: "What was written after the copy was taken is lost to the volume; --dry-run says when that was. A dead node may only be\n" +
+			"cut off and still writing, so remove it first with holdfast node rm. Should it join again, what it had is kept there as a snapshot.",
 		Example: "  holdfast volume recover shop_data --dry-run\n" +
 			"  holdfast volume recover shop_data --on three",
 		RunE: func(cmd *cobra.Command, given []string) error {

@@ -47,7 +47,7 @@ services:
     <<: *server
     x-holdfast: {<<: *held, kind: stateful, route: {path: /sole, port: 8080, strip: true}}
     environment: [ALONE=/shared/lock]
-    volumes: [{type: bind, source: %[2]q, target: /shared}]
+    volumes: [{type: bind, source: %[2]q, target: /shared, x-holdfast: {shared: true}}]
     deploy: {replicas: 1}
   room:
     <<: *server

@@ -337,46 +337,31 @@ func TestAnAgentMayBeAway(t *testing.T) {
 	}
 }
 
-// The agent of a stateful replica's node crashes, where it led the cluster, too, and the next starts at once: the replica has run all
-// the time. A busy machine may start the next too late for the rest of the lease, so it has three tries.
+// The agent of a fenced replica's node crashes, and stays away for longer than the default lease. With a longer lease the replica runs
+// all the time. TestSafetyPredictsEachFault has the replicas that need no lease.
 func TestAnAgentMayCrash(t *testing.T) {
 	t.Parallel()
-	s := three(t)
-	for try := 1; ; try++ {
-		lost := crash(t, s)
-		if lost == "" {
-			return
-		}
-		if try == 3 {
-			t.Fatal(lost)
-		}
-		t.Log(lost)
-	}
-}
-
-// crash has the agent crash that leads the cluster, on the node of a stateful replica, and returns what became of that if it has not
-// run all the time.
-func crash(t *testing.T, s *netlab.Segment) (lost string) {
-	t.Helper()
+	const lease = 30 * time.Second
+	s := netlab.Cluster(t, 3)
+	s.StartAgents("--lease", lease.String())
 	leads, id, rest := choose(s, expectMembers(t, s.Nodes[0], 3), true)
-	compose := strings.Replace(serverApp(t, 1, `VERSION=one`, "      placement: {constraints: [node.hostname == "+leads.Name+"]}\n"), "x-holdfast:\n", "x-holdfast:\n      kind: stateful\n", 1)
-	a := deploy(t, rest[0], compose)
-	var owner api.ReplicaView
-	a.Eventually(time.Minute, "the replica runs where the cluster is led", func() error {
-		ready := a.ready("web")
-		if len(ready) != 1 || ready[0].Node != id {
-			return fmt.Errorf("ready are %+v", ready)
+	leads.Holdfast(leads.Dir, "node", "label", leads.Name, "run=yes")
+	compose := strings.Replace(serverApp(t, 1, `VERSION=one`, "      placement: {constraints: [node.labels.run == yes]}\n"), "x-holdfast:\n", "x-holdfast:\n      kind: stateful\n", 1)
+	a := deploy(t, leads, compose)
+	owner := a.waitReady("web", 1)[0]
+	a.Eventually(time.Minute, "the replica is fenced by the configured lease", func() error {
+		for _, n := range expectMembers(t, rest[0], 3).Nodes {
+			if n.ID == id && (owner.Pinned || n.Lease.Std() != lease || len(n.Standing.Witnesses) != 3 || n.Epoch != n.Standing.Epoch) {
+				return fmt.Errorf("pinned: %t, node: %+v", owner.Pinned, n)
+			}
 		}
-		owner = ready[0]
 		return nil
 	})
-	leads.KillAgent()
-	leads.StartAgain()
+	netlab.Fault{Text: "the leader's agent is killed", Node: leads, Hold: 3 * live.DefaultLease, Break: leads.KillAgent, Mend: leads.StartAgain}.Do()
 	for _, n := range s.Nodes {
 		expectMembers(t, n, 3)
 	}
-	if now := a.waitReady("web", 1)[0]; now.ID != owner.ID || now.Status.PID != owner.Status.PID {
-		return fmt.Sprintf("replica %s, process %d, is %s, %d now; %s", owner.ID, owner.Status.PID, now.ID, now.Status.PID, a.run("events"))
+	if now := a.waitReady("web", 1)[0]; !sameReplica(now, owner) || leads.Command("kill", "-0", fmt.Sprint(owner.Status.PID)).Run() != nil {
+		t.Errorf("replica %s was killed: %s", owner.ID, a.run("events"))
 	}
-	return ""
 }

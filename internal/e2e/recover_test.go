@@ -77,7 +77,7 @@ func waitCopy(n *netlab.Node, after time.Time) (found holdfast.Backup) {
 
 // The node of a volume is lost while its service writes. What the service waits for says which copy there is; it begins
 // anew with that, on the node that has it, and has all that was acknowledged before the copy was taken. When the node
-// comes back, what it had is kept there aside, and there is one service.
+// joins again, what it had is kept there aside, and there is one service.
 func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -119,6 +119,10 @@ func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
 	})
 	stop()
 	<-done
+	if r := left.Try(a.dir, "volume", "recover", "shop_data"); r.Code == 0 || !strings.Contains(r.Err, "node rm "+home.Name) {
+		t.Errorf("recovered from a node that may only be cut off: %s%s", r.Out, r.Err)
+	}
+	left.run("node", "rm", home.Name)
 	if out := left.run("volume", "recover", "shop_data", "--dry-run"); !strings.Contains(out, "lost to it is what was written on node "+home.Name+" after") {
 		t.Errorf("what would be lost: %s", out)
 	}
@@ -142,7 +146,10 @@ func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
 	}
 
 	home.Boot()
-	home.StartAgent()
+	if out, err := home.Command(netlab.Binary(t), "agent", "--data", home.DataDir(), "--run", home.RunDir(), "--cgroup-parent", home.CgroupParent()).CombinedOutput(); err == nil || !strings.Contains(string(out), "was removed") {
+		t.Fatalf("the agent of the removed node: %v, %s", err, out)
+	}
+	home.StartAgent(joinFlags(t, left.Node)...)
 	var aside api.VolumeSnapshot
 	client := api.Dial(left.Socket())
 	defer client.Close()

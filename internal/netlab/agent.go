@@ -16,6 +16,23 @@ import (
 // StartAgent runs `holdfast agent` with the flags that keep it to the node, and more, until it answers.
 func (n *Node) StartAgent(more ...string) {
 	n.T.Helper()
+	n.launchAgent(more)
+	n.awaitAgent()
+}
+
+// PowerOn boots nodes that are off and starts their agents together, as they were started last.
+func PowerOn(nodes ...*Node) {
+	for _, n := range nodes {
+		n.Boot()
+		n.launchAgent(n.flags)
+	}
+	for _, n := range nodes {
+		n.awaitAgent()
+	}
+}
+
+func (n *Node) launchAgent(more []string) {
+	n.T.Helper()
 	n.flags = more
 	args := append([]string{
 		"agent", "--data", n.DataDir(), "--run", n.run, "--node", n.Name,
@@ -37,9 +54,13 @@ func (n *Node) StartAgent(more ...string) {
 		close(ended)
 	}()
 	n.agent, n.ended = cmd, ended
+}
+
+func (n *Node) awaitAgent() {
+	n.T.Helper()
 	n.Eventually(30*time.Second, "the agent answers", func() error {
 		select {
-		case <-ended:
+		case <-n.ended:
 			text, _ := os.ReadFile(n.logFile())
 			n.T.Fatalf("the agent ended at its start:\n%s", text)
 		default:
@@ -52,15 +73,15 @@ func (n *Node) StartAgent(more ...string) {
 	})
 }
 
-// StartAgents starts an agent on each node of the segment, makes one cluster of them and waits until it is one: until as many nodes
+// StartAgents starts an agent with flags on each node of the segment, makes one cluster of them and waits until it is one: until as many nodes
 // as are to hold the state do.
-func (s *Segment) StartAgents() {
+func (s *Segment) StartAgents(flags ...string) {
 	s.T.Helper()
 	first := s.Nodes[0]
-	first.StartAgent()
+	first.StartAgent(flags...)
 	for _, n := range s.Nodes[1:] {
 		words := strings.Fields(first.Holdfast(first.Dir, "cluster", "token"))
-		n.StartAgent(words[2:]...)
+		n.StartAgent(append(words[2:], flags...)...)
 	}
 	members := min(3, len(s.Nodes))
 	if members == 2 {

@@ -35,13 +35,17 @@ func check(before, after *store.Snapshot) error {
 	return nil
 }
 
-// checkOwners: of a stateful service's slot there is one process at most, on all nodes, whatever the store says.
+// checkOwners: of a stateful service's slot there is one process at most, on all nodes, whatever the store says. It runs where
+// its data is.
 func (s *Sim) checkOwners() error {
 	var owners []*task
 	for _, n := range s.nodes {
 		for _, t := range n.tasks {
 			if !t.stateful || !t.runs() {
 				continue
+			}
+			if t.Service == "ledger" && n != s.nodes[len(s.nodes)-1] {
+				return fmt.Errorf("%s runs on %s, which does not have %s", t.ID, n.id, ledgerPath)
 			}
 			if i := slices.IndexFunc(owners, func(o *task) bool { return o.Service == t.Service && o.Slot == t.Slot }); i >= 0 {
 				return fmt.Errorf("a slot has two owners: %s on %s and %s on %s", owners[i].ID, owners[i].Node, t.ID, t.Node)

@@ -19,7 +19,7 @@ func (s *Sim) tick() {
 	s.deliver()
 	for _, n := range s.nodes {
 		if n.fenced(s) {
-			n.kill(s, "fenced", func(t *task) bool { return t.stateful })
+			n.kill(s, "fenced", func(t *task) bool { return t.fenced })
 		}
 		if n.down {
 			continue

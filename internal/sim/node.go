@@ -41,6 +41,7 @@ type node struct {
 type task struct {
 	*holdfast.Replica
 	stateful bool
+	fenced   bool
 	fate     fate
 	status   holdfast.Status
 	news     bool // the status is still to be reported
@@ -83,7 +84,7 @@ func (n *node) read(s *Sim) {
 		if i := slices.IndexFunc(n.tasks, func(t *task) bool { return t.ID == id }); i >= 0 {
 			t = n.tasks[i]
 		} else if rel, ok := snap.ReleaseOfReplica(r); ok {
-			t.stateful, t.fate = rel.Spec.Kind == holdfast.Stateful, s.bad[rel.Spec.Image]
+			t.stateful, t.fenced, t.fate = rel.Spec.Kind == holdfast.Stateful, r.Fenced(&rel.Spec), s.bad[rel.Spec.Image]
 		}
 		t.Replica, tasks = r, append(tasks, t)
 	}
@@ -177,7 +178,7 @@ func (n *node) move(s *Sim, t *task) {
 	case was.State.Ended():
 	case t.Desired == holdfast.Stop:
 		n.wind(s, &t.status, t.Replica)
-	case was.State != holdfast.Preparing || !t.stateful || !n.fenced(s): // else it waits for the lease
+	case was.State != holdfast.Preparing || !t.fenced || !n.fenced(s): // else it waits for the lease
 		n.live(s, &t.status, t.fate)
 	}
 	if t.status.State != was.State {

@@ -71,6 +71,7 @@ func (s *Sim) deploy(f fate, fewer bool) {
 		Name:     app,
 		Networks: map[string]holdfast.Network{"default": {Name: "shop_default"}},
 		Volumes:  map[string]holdfast.Volume{"data": {Name: "shop_data"}},
+		Paths:    s.survey(),
 	}
 	d.RemoveOrphans = fewer
 	specs := s.specs(f)
@@ -99,6 +100,9 @@ func (s *Sim) specs(f fate) []holdfast.Spec {
 	game := s.spec("game", image("game")) // no volume keeps it on a node
 	game.Kind, game.Replicas, game.Update, game.Rollback = holdfast.Stateful, 2, db.Update, db.Rollback
 	game.Rollback.Parallelism = 1
+	ledger := s.spec("ledger", image("ledger"))
+	ledger.Kind, ledger.Replicas, ledger.Update, ledger.Rollback = holdfast.Stateful, 1, db.Update, db.Rollback
+	ledger.Mounts = []holdfast.Mount{{Type: "bind", Source: ledgerPath, Target: "/data"}}
 	every := s.spec("every", image("every"))
 	every.Mode = holdfast.Global
 	tidy := s.spec("tidy", s.image("tidy", exitsSoon))
@@ -106,7 +110,19 @@ func (s *Sim) specs(f fate) []holdfast.Spec {
 		tidy.Image = rel.Spec.Image
 	}
 	tidy.Mode, tidy.Restart.Condition, tidy.Restart.MaxAttempts = holdfast.Job, "on-failure", 2
-	return []holdfast.Spec{db, every, game, tidy, web}
+	return []holdfast.Spec{db, every, game, ledger, tidy, web}
+}
+
+// ledgerPath is a directory that only the last node has.
+const ledgerPath = "/srv/ledger"
+
+func (s *Sim) survey() holdfast.PathSurvey {
+	survey := holdfast.PathSurvey{}
+	for _, n := range s.nodes {
+		survey[n.id] = map[string]holdfast.PathState{ledgerPath: holdfast.PathMissing}
+	}
+	survey[s.nodes[len(s.nodes)-1].id][ledgerPath] = holdfast.PathPresent
+	return survey
 }
 
 func (s *Sim) current(name string) *holdfast.Release {
@@ -147,6 +163,7 @@ func (s *Sim) repair() {
 		Name:     app,
 		Networks: map[string]holdfast.Network{"default": {Name: "shop_default"}},
 		Volumes:  map[string]holdfast.Volume{"data": {Name: "shop_data"}},
+		Paths:    s.survey(),
 		Services: s.specs(good),
 	}
 	for i := range d.Services {

@@ -3,6 +3,7 @@ package place
 import (
 	"cmp"
 	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -24,6 +25,14 @@ func Check(constraints []string) error {
 		}
 	}
 	return nil
+}
+
+// NamesOneNode reports whether constraints allow only one node, whatever labels nodes get.
+func NamesOneNode(constraints []string) bool {
+	return slices.ContainsFunc(constraints, func(c string) bool {
+		key, _, equal, _ := split(c)
+		return equal && (key == "node.id" || key == "node.hostname" || key == "node.name")
+	})
 }
 
 // unmet returns the first constraint that n does not meet, or "".

@@ -121,7 +121,7 @@ func (x *Index) poolOf(spec *holdfast.Spec) *pool {
 	p := &pool{spread: spread}
 	groups := make(map[string]*group)
 	for id, n := range x.nodes {
-		if n.closed() != "" || !n.allowed(spec) {
+		if n.closed() != "" || !n.Allowed(spec) {
 			continue
 		}
 		g := p.group(groups, n)

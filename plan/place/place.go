@@ -37,6 +37,16 @@ type Want struct {
 	Pin       string
 	PinReason string
 	Instead   string // what people may do while Pin is away; "" or it starts with "; "
+	// Among, when not empty and Pin is "", are the only nodes that will do; PinReason says why.
+	Among []string
+}
+
+// Allows reports whether Pin and Among allow a node.
+func (w *Want) Allows(node string) bool {
+	if w.Pin != "" {
+		return node == w.Pin
+	}
+	return len(w.Among) == 0 || slices.Contains(w.Among, node)
 }
 
 // Choice is the outcome: the node, or "" when none fits, and why in one line.
@@ -89,11 +99,11 @@ func (n *Node) away(pinned string) string {
 
 // Eligible reports whether a global service runs on n.
 func (n *Node) Eligible(spec *holdfast.Spec) bool {
-	return !n.Standing.Drained && !n.Standing.Dead() && n.allowed(spec)
+	return !n.Standing.Drained && !n.Standing.Dead() && n.Allowed(spec)
 }
 
-// allowed reports whether the constraints of spec let it run on n.
-func (n *Node) allowed(spec *holdfast.Spec) bool {
+// Allowed reports whether the constraints of spec let it run on n.
+func (n *Node) Allowed(spec *holdfast.Spec) bool {
 	return n.Only || unmet(n.Node, n.Standing, spec.Placement.Constraints) == ""
 }
 
@@ -113,7 +123,7 @@ func starts(n *Node, w *Want) bool { return w.Spec.Scale == nil || n.Own == 0 }
 // filters are all of them, the weightiest first. Those before the constraints hold for the node whatever is placed.
 var filters = []filter{
 	{
-		refuses: func(n *Node, w *Want) bool { return w.Pin != "" && n.ID != w.Pin },
+		refuses: func(n *Node, w *Want) bool { return !w.Allows(n.ID) },
 		why:     func(_ *Node, w *Want) string { return "not " + w.PinReason },
 	},
 	{
@@ -183,7 +193,7 @@ func refusals(n *Node, want *Want) (refused, despite []string) {
 		default:
 			refused = append(refused, f.why(n, want))
 		}
-		if want.Pin != "" && n.ID != want.Pin {
+		if !want.Allows(n.ID) {
 			break
 		}
 	}
