@@ -481,7 +481,7 @@ func callSystem(t *testing.T, a *apitest.Agent, c *api.Client) {
 	}
 	reports, err := c.Safety(ctx, "shop")
 	check(t, err)
-	if len(reports) == 0 || len(reports[0].Outcomes) != 5 {
+	if len(reports) == 0 || len(reports[0].Outcomes) != 7 {
 		t.Errorf("safety is %+v", reports)
 	}
 	where, err := c.Whereabouts(ctx, "shop", "web")

@@ -149,7 +149,7 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
 	fault := safety.ReplicaDies
 	if d.on != "" {
-		fault = safety.NodeDies
+		fault = safety.NodeDown
 	}
 	switch out.Promised, err = a.promised(ctx, victim, fault); {
 	case err != nil:

@@ -37,7 +37,7 @@ func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) 
 	}
 	services := slices.Sorted(maps.Keys(hit))
 	for _, name := range services {
-		p, err := a.promised(ctx, hit[name], safety.NodeDies)
+		p, err := a.promised(ctx, hit[name], safety.NodeDown)
 		if err == nil {
 			err = d.dares(name, p)
 		}

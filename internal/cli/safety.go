@@ -14,9 +14,9 @@ func (a *app) safetyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "safety [SERVICE...]",
 		Short: "Say what each service survives as it runs now, and what it would lose",
-		Long: "Says for each service what would be lost, and for how long its clients would wait, when a replica, an agent, a node,\n" +
-			"most of the nodes that hold the state or all power is lost. It is computed from what runs now: on which nodes, with\n" +
-			"which volumes, and how long replicas took to start.",
+		Long: "Predicts for each service what would be lost, and how long its clients would wait, if a replica, an agent or a node\n" +
+			"failed, if quorum were lost, or if all nodes lost power. It uses the current state: where replicas run, which copies of\n" +
+			"their data exist, and how long they took to start. Connections to a replica that dies are always closed.",
 		Example:           "  holdfast safety\n  holdfast safety db",
 		Args:              args(0, -1),
 		ValidArgsFunction: a.completeServices,
@@ -52,6 +52,9 @@ func (a *app) safety(ctx context.Context, services []string) error {
 			a.printf("\n")
 		}
 		a.printf("%s (%s)\n", r.Service, r.Kind)
+		if r.Down != "" {
+			a.printf("  %s %s\n", style.red("down now:"), r.Down)
+		}
 		t := newTable("  WHEN", "SAFE", "LOST", "CLIENTS WAIT")
 		for _, o := range r.Outcomes {
 			t.row("  "+string(o.Fault), safeWord(style, o), o.Lost, o.Until)
@@ -59,8 +62,10 @@ func (a *app) safety(ctx context.Context, services []string) error {
 		if err := t.write(a.Stdout); err != nil {
 			return err
 		}
+		advised := map[string]bool{"": true}
 		for _, o := range r.Outcomes {
-			if o.Do != "" {
+			if !advised[o.Do] {
+				advised[o.Do] = true
 				a.printf("  to be safe when %s: %s\n", o.Fault, o.Do)
 			}
 		}

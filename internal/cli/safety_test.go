@@ -11,7 +11,7 @@ func TestSafety(t *testing.T) {
 	out := strings.Join(strings.Fields(r.ok("safety")), " ")
 	for _, want := range []string{
 		"api (stateless)", "web (stateless) WHEN SAFE LOST CLIENTS WAIT a replica dies yes nothing not at all: the others answer",
-		"a node dies no nothing until the machine is back", "to be safe when a node dies: add nodes",
+		"a node is down no nothing until the node is back", "to be safe when a node is down: add nodes",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("safety does not say %q:\n%s", want, out)

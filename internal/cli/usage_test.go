@@ -83,7 +83,7 @@ func TestMistakes(t *testing.T) {
 		{"drill web.1", 2, `drill web.1: give the name of a service; web.1 is one replica`},
 		{"drill web --on two", 3, "no node named two; `holdfast node ls` lists them"},
 		{"drill web --on one --for 1s", 2, `--for 1s: want from 5s to 5m`},
-		{"drill web --on one", 4, `nothing was killed: holdfast safety says of arcade/api when a node dies: lost is nothing; clients wait until the machine is back: there is no other; --force does it nevertheless`},
+		{"drill web --on one", 4, `nothing was killed: holdfast safety says of arcade/api when a node is down: lost is nothing; clients wait until the node is back: there is no other node; --force does it nevertheless`},
 		{"kill --all web.1", 2, `--all web.1: give the name of a service; web.1 is one replica`},
 		{"cp a b", 2, `neither "a" nor "b" is in a replica: want REPLICA:PATH on one side`},
 		{"cp web:/a api:/b", 2, `copy from replica to replica: copy to a file here first, or pipe one into the other with -`},

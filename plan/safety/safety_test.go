@@ -1,6 +1,7 @@
 package safety_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -32,7 +33,8 @@ func cluster(kind holdfast.Kind, mounts []holdfast.Mount, nodes, members, replic
 	for i := range replicas {
 		id := "shop-web-" + string(rune('1'+i))
 		nouns = append(nouns,
-			&holdfast.Replica{ID: id, App: "shop", Service: "web", Release: 1, Slot: i + 1, Node: ids[i%nodes], Desired: holdfast.Run, Created: created},
+			&holdfast.Replica{ID: id, App: "shop", Service: "web", Release: 1, Slot: i + 1, Node: ids[i%nodes], Desired: holdfast.Run, Created: created,
+				Pinned: kind == holdfast.Stateful && mounts != nil},
 			&holdfast.Status{ID: id, State: holdfast.Running, Ready: true, ReadyAt: created.Add(300 * time.Millisecond)})
 	}
 	return store.NewSnapshot(1, append(nouns, more...)...)
@@ -50,21 +52,22 @@ func TestOutcomes(t *testing.T) {
 	}{
 		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "the others answer"},
 		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, safety.ReplicaDies, true, "about 300ms"},
-		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, safety.ReplicaDies, true, "nothing that was written to data"},
+		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, safety.ReplicaDies, true, "nothing that is on disk"},
 		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, safety.ReplicaDies, false, "what it keeps in memory"},
-		{"one machine", holdfast.Stateless, nil, 1, 1, 3, safety.NodeDies, false, "there is no other"},
-		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDies, true, "those on other nodes answer"},
-		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, safety.NodeDies, true, "some 3 s"},
-		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, safety.NodeDies, true, "not replaced until the node is back"},
-		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, safety.NodeDies, false, "have three nodes hold the state"},
-		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, safety.NodeDies, false, "on that machine alone: data"},
-		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, safety.NodeDies, false, "on that machine alone: data"},
-		{"most members", holdfast.Stateless, nil, 3, 3, 3, safety.MajorityLost, true, "nothing is placed anew"},
-		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, safety.MajorityLost, false, "nothing; until most are back: its replicas are ended"},
-		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.MajorityLost, false, "what its replicas keep in memory"},
-		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDies, true, "connections go on; "},
-		{"the agent of one of three, stateful", holdfast.Stateful, data, 3, 3, 1, safety.AgentDies, true, "within 1.5s"},
-		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "so are volumes"},
+		{"one machine", holdfast.Stateless, nil, 1, 1, 3, safety.NodeDown, false, "there is no other"},
+		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDown, true, "those on other nodes answer"},
+		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, safety.NodeDown, true, "2s to detect"},
+		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, safety.NodeDown, true, "nothing is replaced until the node is back"},
+		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, safety.NodeDown, false, "add nodes"},
+		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
+		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
+		{"no replica", holdfast.Stateless, nil, 3, 3, 0, safety.ReplicaDies, false, "down already"},
+		{"most members", holdfast.Stateless, nil, 3, 3, 3, safety.QuorumLost, true, "none is replaced"},
+		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, safety.QuorumLost, true, "nothing; not at all"},
+		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.QuorumLost, false, "what it keeps in memory; until quorum is back"},
+		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDown, true, "not at all"},
+		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, safety.AgentDown, false, "fenced after 1.5s"},
+		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "nothing that is on disk"},
 		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, safety.PowerCut, false, "in memory"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -89,19 +92,43 @@ func TestADeadNodeIsNotThereToBeLost(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.Standing{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
 	for _, o := range safety.Of(snap, svc).Outcomes {
-		if o.Fault == safety.NodeDies && (o.Safe || !strings.Contains(o.Do, "bring back the nodes that are dead")) {
+		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Do, "bring back the nodes that are dead")) {
 			t.Errorf("safe %t, %s", o.Safe, o.Do)
 		}
 	}
 }
 
-func TestCopiedVolumes(t *testing.T) {
-	policy := &holdfast.SnapshotPolicy{Copies: 1}
-	snap := cluster(holdfast.Stateful, data, 3, 3, 1, &holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Snapshots: policy}}})
+func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
 	svc, _ := snap.Services.Get("shop/web")
-	for _, o := range safety.Of(snap, svc).Outcomes {
-		if o.Fault == safety.NodeDies && (!strings.Contains(o.Lost, "after the newest copies") || !strings.Contains(o.Until, "volume recover")) {
-			t.Errorf("lost %s until %s", o.Lost, o.Until)
+	all := safety.Of(snap, svc).Outcomes
+	return all[slices.IndexFunc(all, func(o safety.Outcome) bool { return o.Fault == fault })]
+}
+
+func TestOnlyCopiesThatExistCount(t *testing.T) {
+	state := []any{&holdfast.Home{Volume: "data", Node: "a"}}
+	for _, step := range []struct {
+		add  any
+		lost string
+	}{
+		{&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Snapshots: &holdfast.SnapshotPolicy{Copies: 1}}}}, "everything in data"},
+		{&holdfast.Backup{Volume: "data", From: "a", Node: "a", Snapshot: "s"}, "everything in data"},
+		{&holdfast.Backup{Volume: "data", From: "a", Node: "d", Snapshot: "s"}, "what was written to data after"},
+		{&holdfast.Standing{Node: "d", Role: holdfast.RoleAgent, Liveness: holdfast.Dead}, "everything in data"},
+	} {
+		state = append(state, step.add)
+		if o := outcome(cluster(holdfast.Stateful, data, 4, 3, 1, state...), safety.NodeLost); !o.DataLoss || !strings.Contains(o.Lost, step.lost) {
+			t.Errorf("after %+v: %+v, want %q", step.add, o, step.lost)
+		}
+	}
+}
+
+func TestUDPServerIsNotAssumedStateless(t *testing.T) {
+	for reason, safe := range map[string]bool{"declared": true, "keeps nothing": false} {
+		snap := cluster(holdfast.Stateless, nil, 3, 3, 1, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+			Kind: holdfast.Stateless, KindReason: reason, Ports: []holdfast.Port{{Target: 8303, Protocol: "udp"}},
+		}})
+		if o := outcome(snap, safety.NodeDown); o.Safe != safe {
+			t.Errorf("%s: %+v", reason, o)
 		}
 	}
 }
@@ -113,12 +140,12 @@ func TestSessionsInMemory(t *testing.T) {
 		safe  bool
 		lost  string
 	}{
-		{1, safety.AgentDies, false, "all sessions when the session store ends"},
-		{1, safety.NodeDies, false, "all sessions"},
-		{3, safety.AgentDies, true, "nothing"},
-		{3, safety.NodeDies, true, "nothing: its sessions are on 3 nodes"},
-		{3, safety.MajorityLost, false, "their last writes"},
-		{3, safety.PowerCut, false, "all sessions: they are in memory alone"},
+		{1, safety.AgentRestarts, false, "all sessions, if it is an upgrade"},
+		{1, safety.NodeDown, false, "all sessions"},
+		{3, safety.AgentRestarts, true, "nothing"},
+		{3, safety.NodeDown, true, "nothing"},
+		{3, safety.QuorumLost, false, "the last session writes"},
+		{3, safety.PowerCut, false, "all sessions: they are in memory only"},
 	} {
 		snap := cluster(holdfast.Stateless, nil, tt.nodes, tt.nodes, tt.nodes,
 			&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{

@@ -20,7 +20,8 @@
 //
 // GET /slow?ms=n answers after n milliseconds. GET /lookup?name=n answers the addresses of a name. GET /busy?ms=n works for n milliseconds, in one of the slots. GET /hang
 // makes /healthz answer no more. GET /compute?ms=n takes n milliseconds of a CPU, GET /keep?mib=n has the server hold n MiB of memory,
-// GET /remember?name=n writes a key into the session store. GET /to/host:port/path is passed on, by a new connection each time.
+// GET /remember?name=n writes a key into the session store, and GET /recall?name=n answers ":1" if it is there.
+// GET /to/host:port/path is passed on, by a new connection each time.
 package main
 
 import (
@@ -93,6 +94,7 @@ func main() {
 	mux.HandleFunc("/compute", compute)
 	mux.Handle("/keep", &keeper{})
 	mux.HandleFunc("/remember", remember)
+	mux.HandleFunc("/recall", recall)
 	mux.HandleFunc("/length", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, os.Getenv("LENGTH")) })
 	mux.HandleFunc("/hang", func(http.ResponseWriter, *http.Request) { hung.Store(true) })
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, r *http.Request) {

@@ -45,32 +45,41 @@ func (k *keeper) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // remember writes a key of r's name into the session store.
 func remember(w http.ResponseWriter, r *http.Request) {
-	if err := set(r.FormValue("name")); err != nil {
+	if _, err := askStore("SET " + r.FormValue("name") + " 1 EX 600"); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
 }
 
-func set(name string) error {
+func recall(w http.ResponseWriter, r *http.Request) {
+	answer, err := askStore("EXISTS " + r.FormValue("name"))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	fmt.Fprint(w, answer)
+}
+
+// askStore sends the session store a command whose reply is one line, and returns that line.
+func askStore(command string) (answer string, err error) {
 	at, err := url.Parse(os.Getenv("REDIS_URL"))
 	if err != nil {
-		return err
+		return "", err
 	}
 	conn, err := net.Dial("tcp", at.Host)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer conn.Close()
 	password, _ := at.User.Password()
-	fmt.Fprintf(conn, "AUTH %s %s\r\nSET %s 1 EX 600\r\n", at.User.Username(), password, name)
+	fmt.Fprintf(conn, "AUTH %s %s\r\n%s\r\n", at.User.Username(), password, command)
 	answers := bufio.NewReader(conn)
 	for range 2 {
-		answer, err := answers.ReadString('\n')
-		if err != nil {
-			return err
+		if answer, err = answers.ReadString('\n'); err != nil {
+			return "", err
 		}
-		if answer != "+OK\r\n" {
-			return fmt.Errorf("the session store answers %q", answer)
+		if answer[0] == '-' {
+			return "", fmt.Errorf("the session store answers %q", answer)
 		}
 	}
-	return nil
+	return answer[:len(answer)-2], nil
 }
