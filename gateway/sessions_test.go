@@ -5,7 +5,9 @@ import (
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -149,14 +151,15 @@ func TestOnlyVerifiedTokensNameSessions(t *testing.T) {
 		r.serve(1, port, names("r"))
 		good := tokenFor(t, "ann", time.Hour)
 		forged := good[:strings.LastIndexByte(good, '.')] + ".AAAA"
+		epoch := regexp.MustCompile(`[1-9]\d*$`)
 		for _, c := range []struct{ path, header, value, want string }{
-			{"/", "Authorization", "Bearer " + good, "r ann 1"},
-			{"/", "Cookie", "token=" + good, "r ann 1"},
+			{"/", "Authorization", "Bearer " + good, "r ann EPOCH"},
+			{"/", "Cookie", "token=" + good, "r ann EPOCH"},
 			{"/", "Authorization", "Bearer " + forged, "401 the token is not valid: its signature is wrong\n"},
 			{"/open", "Authorization", "Bearer " + forged, "r  "},
 			{"/open", "Authorization", "Bearer " + good, "r  "},
 		} {
-			if got := r.visit(r.client(), c.path, c.header, c.value); got != c.want {
+			if got := r.visit(r.client(), c.path, c.header, c.value); epoch.ReplaceAllString(got, "EPOCH") != c.want {
 				t.Errorf("%s with %s: %s: %q, want %q", c.path, c.header, c.value, got, c.want)
 			}
 		}
@@ -248,12 +251,14 @@ func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})
 		in := make(chan string, 2)
+		var hung atomic.Value // the epoch of the first request
 		replicas := map[string]*replica{}
 		for i := range 2 {
 			name := fmt.Sprint("r", i)
 			replicas[name] = r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+				hangs := hung.CompareAndSwap(nil, req.Header.Get(affinity.EpochHeader))
 				in <- name
-				if req.Header.Get(affinity.EpochHeader) == "1" {
+				if hangs {
 					<-req.Context().Done()
 					return
 				}
@@ -264,7 +269,7 @@ func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 		go func() { answer <- r.visit(r.client(), "/?room=a") }()
 		first := <-in
 		replicas[first].status(holdfast.Running, false)
-		if got, next := <-answer, <-in; got != next+" a 2" || next == first {
+		if got, next := <-answer, <-in; !strings.HasPrefix(got, next+" a ") || got <= next+" a "+hung.Load().(string) || next == first {
 			t.Errorf("answered %q, by %s after %s", got, next, first)
 		}
 	})
@@ -278,15 +283,16 @@ func TestAnOwnerThatIsToEndMaySaveFirst(t *testing.T) {
 		Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour), HandOver: holdfast.Duration(time.Hour),
 	})
 	owner := r.serve(1, port, names("r"))
-	if got := r.visit(r.client(), "/?room=a"); got != "r a 1" {
-		t.Fatal(got)
+	var epoch int64
+	if _, err := fmt.Sscanf(r.visit(r.client(), "/?room=a"), "r a %d", &epoch); err != nil {
+		t.Fatal(err)
 	}
 	next := httpSpec(port)
 	next.Sessions = &holdfast.Sessions{Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour)}
 	r.deploy(2, next)
 	owner.drain()
 	r.eventually("a record that it is not done", func() bool { return owner.record() == 1 })
-	if err := book.Release(t.Context(), "a", owner.id, 1); err != nil {
+	if err := book.Release(t.Context(), "a", owner.id, epoch); err != nil {
 		t.Fatal(err)
 	}
 	owner.drained()

@@ -1,6 +1,6 @@
 -- KEYS: the session, the counter of epochs, the claimer's index, the index of all
 -- ARGV: claimer, epoch that may be taken over, ttl in ms, session, now in ms, prefix of indexes, channel, ms that a session lives
---       until it is used again, 1 if it is used
+--       until it is used again, 1 if it is used, least epoch
 local owner, epoch = redis.call('HGET', KEYS[1], 'owner'), redis.call('HGET', KEYS[1], 'epoch')
 if not owner then owner = '' end
 if not epoch then epoch = '0' end
@@ -19,7 +19,7 @@ elseif not state and ARGV[9] ~= '1' then
 end
 redis.call('PEXPIRE', KEYS[1], life)
 if owner ~= ARGV[1] then
-  epoch = redis.call('INCR', KEYS[2])
+  epoch = nextEpoch()
   redis.call('HSET', KEYS[1], 'owner', ARGV[1], 'epoch', epoch)
   redis.call('HDEL', KEYS[1], 'moved')
   moved = '0'

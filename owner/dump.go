@@ -335,7 +335,7 @@ func (b *Book) put(ctx context.Context, line *dumpLine, replace bool) (bool, err
 		dies = time.Now().UnixMilli() + left
 	}
 	done, err := putScript.Run(ctx, b.client, []string{sessionKey(*line.Session), prefix + "epoch", allKey},
-		*line.Session, line.State, left, dies, replace, prefix+"owned-by:", channel).Int()
+		*line.Session, line.State, left, dies, replace, prefix+"owned-by:", channel, leastEpoch()).Int()
 	if err != nil {
 		return false, fmt.Errorf("import session %q: %w", *line.Session, err)
 	}

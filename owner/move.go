@@ -38,7 +38,7 @@ func (b *Book) Move(ctx context.Context, session, to string, patience time.Durat
 			}
 		}
 		epoch, err := moveScript.Run(ctx, b.client, []string{sessionKey(session), prefix + "epoch", ownerKey(to), allKey},
-			to, c.Epoch, session, prefix+"owned-by:", channel).Int64()
+			to, c.Epoch, session, prefix+"owned-by:", channel, leastEpoch()).Int64()
 		if err != nil {
 			return c, fmt.Errorf("move session: %w", err)
 		}

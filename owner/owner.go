@@ -89,6 +89,8 @@ const (
 )
 
 var (
+	//go:embed epoch.lua
+	epochText string
 	//go:embed claim.lua
 	claimText string
 	//go:embed save.lua
@@ -100,9 +102,13 @@ var (
 	//go:embed put.lua
 	putText string
 
-	claimScript, saveScript, releaseScript = redis.NewScript(claimText), redis.NewScript(saveText), redis.NewScript(releaseText)
-	moveScript, putScript                  = redis.NewScript(moveText), redis.NewScript(putText)
+	claimScript, saveScript, releaseScript = redis.NewScript(epochText + claimText), redis.NewScript(saveText), redis.NewScript(releaseText)
+	moveScript, putScript                  = redis.NewScript(epochText + moveText), redis.NewScript(epochText + putText)
 )
+
+// leastEpoch returns the lower bound of a new epoch: the time in microseconds. So epochs keep growing when the store loses
+// its counter or is restored from a backup. They stay below 2^53, which Lua and JavaScript represent exactly.
+func leastEpoch() int64 { return time.Now().UnixMicro() }
 
 func check(session string) error {
 	if session == "" || len(session) > MaxName {
@@ -169,7 +175,7 @@ func (b *Book) claim(ctx context.Context, session, owner string, over int64, use
 	}
 	reply, err := claimScript.Run(ctx, b.client, []string{sessionKey(session), prefix + "epoch", ownerKey(owner), allKey},
 		owner, over, b.ttl.Milliseconds(), session, time.Now().UnixMilli(), prefix+"owned-by:", channel,
-		min(b.ttl, Trial).Milliseconds(), used).Slice()
+		min(b.ttl, Trial).Milliseconds(), used, leastEpoch()).Slice()
 	if err != nil {
 		return c, fmt.Errorf("claim session: %w", err)
 	}

@@ -435,3 +435,30 @@ func FuzzEndpoint(f *testing.F) {
 		}
 	})
 }
+
+func TestEpochsGrowAfterDataLoss(t *testing.T) {
+	for name, url := range map[string]string{"session store": serve(t), "redis": redis(t)} {
+		t.Run(name, func(t *testing.T) {
+			opt, err := goredis.ParseURL(url)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ctx, b, client := t.Context(), book{t, open(t, url)}, goredis.NewClient(opt)
+			defer client.Close()
+			last := b.claims("lobby", "a", 0, "a").Epoch
+			for _, counter := range []int64{0, last, last + time.Hour.Microseconds()} { // lost, of a backup, ahead of the clock
+				b.want("flush", client.FlushAll(ctx).Err(), nil)
+				if counter != 0 {
+					b.want("set the counter", client.Set(ctx, "holdfast:epoch", counter, 0).Err(), nil)
+				}
+				next := b.claims("lobby", "a", 0, "a").Epoch
+				if next <= max(last, counter) {
+					t.Errorf("epoch %d after %d, with the counter at %d", next, last, counter)
+				}
+				b.want("save from before the loss", b.Save(ctx, "lobby", "a", last, nil), owner.ErrStale)
+				b.want("save", b.Save(ctx, "lobby", "a", next, nil), nil)
+				last = next
+			}
+		})
+	}
+}

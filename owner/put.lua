@@ -1,10 +1,10 @@
 -- KEYS: the session, the counter of epochs, the index of all
--- ARGV: session, state, ms that it lives, when it dies, 1 if it may be there already, prefix of indexes, channel
+-- ARGV: session, state, ms that it lives, when it dies, 1 if it may be there already, prefix of indexes, channel, least epoch
 local owner = redis.call('HGET', KEYS[1], 'owner')
 if owner and ARGV[5] ~= '1' then
   return 0
 end
-local epoch = redis.call('INCR', KEYS[2])
+local epoch = nextEpoch()
 redis.call('HSET', KEYS[1], 'owner', '', 'epoch', epoch, 'state', ARGV[2])
 redis.call('PEXPIRE', KEYS[1], ARGV[3])
 redis.call('ZADD', KEYS[3], ARGV[4], ARGV[1])

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -27,13 +28,14 @@ type Book interface {
 }
 
 const (
-	lookAgain   = 25 * time.Millisecond  // between two looks at an owner that cannot be had now
-	newcomer    = 250 * time.Millisecond // for which an owner may be unknown that is taken for a new replica
-	claimTime   = 2 * time.Second        // for one question to the store
-	watchAgain  = 100 * time.Millisecond
-	maxHeld     = 200_000          // sessions that are remembered
-	forgetAfter = 10 * time.Minute // sessions without a request
-	renewAtOnce = 32               // sessions that the store hears of at a time
+	lookAgain    = 25 * time.Millisecond  // between two looks at an owner that cannot be had now
+	newcomer     = 250 * time.Millisecond // for which an owner may be unknown that is taken for a new replica
+	claimTime    = 2 * time.Second        // for one question to the store
+	watchAgain   = 100 * time.Millisecond
+	maxHeld      = 200_000          // sessions that are remembered
+	forgetAfter  = 10 * time.Minute // sessions without a request
+	claimsAtOnce = 3                // of one request without a pause: to learn the owner, to take over, to learn who was faster
+	renewAtOnce  = 32               // sessions that the store hears of at a time
 )
 
 // Owners knows the owners of a service's sessions, and has replicas claim those that have none. What it knows it learned
@@ -115,7 +117,7 @@ func (o *Owners) renew(ctx context.Context) {
 		all.SetLimit(renewAtOnce)
 		for _, h := range o.lasting() {
 			all.Go(func() error {
-				o.renewOne(ctx, h.name, h.owner)
+				o.renewOne(ctx, h.name, h.owner, h.epoch)
 				return nil // the others are to live on, too
 			})
 		}
@@ -123,7 +125,7 @@ func (o *Owners) renew(ctx context.Context) {
 	}
 }
 
-func (o *Owners) renewOne(ctx context.Context, session, by string) {
+func (o *Owners) renewOne(ctx context.Context, session, by string, epoch int64) {
 	ctx, cancel := context.WithTimeout(ctx, claimTime)
 	defer cancel()
 	c, err := o.book.Claim(ctx, session, by, 0)
@@ -134,19 +136,19 @@ func (o *Owners) renewOne(ctx context.Context, session, by string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if known := o.sessions[session]; known != nil {
-		known.hear(c)
+		known.hear(c, epoch)
 		known.used = time.Now()
 	}
 }
 
-// lasting returns the names and owners of the sessions in use that the store is to hear of. One whose owner is to end is left to it: it
+// lasting returns the names, owners and epochs of the sessions in use that the store is to hear of. One whose owner is to end is left to it: it
 // may release it at any time.
 func (o *Owners) lasting() (all []held) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for h := range o.busy {
 		if rep := o.standing(h.owner); time.Since(h.used) > o.renewal() && rep != nil && rep.Leaving().Err() == nil {
-			all = append(all, held{name: h.name, owner: h.owner})
+			all = append(all, held{name: h.name, owner: h.owner, epoch: h.epoch})
 		}
 	}
 	return all
@@ -159,14 +161,14 @@ const lookAtOnce = 500
 // over. All others are asked for with their next request.
 func (o *Owners) catchUp(ctx context.Context, told uint64) {
 	o.mu.Lock()
-	var missed []string
+	missed := map[string]int64{} // epochs by session
 	for h := range o.busy {
 		if h.told != told {
-			missed = append(missed, h.name)
+			missed[h.name] = h.epoch
 		}
 	}
 	o.mu.Unlock()
-	for some := range slices.Chunk(missed, lookAtOnce) {
+	for some := range slices.Chunk(slices.Collect(maps.Keys(missed)), lookAtOnce) {
 		claims, err := o.book.Owners(ctx, some)
 		for err != nil {
 			o.log.Debug("catch up with the owners of sessions", "err", err)
@@ -178,7 +180,7 @@ func (o *Owners) catchUp(ctx context.Context, told uint64) {
 		o.mu.Lock()
 		for _, c := range claims {
 			if h := o.sessions[c.Session]; h != nil && c.Epoch != 0 && o.told.Load() == told {
-				h.hear(c)
+				h.hear(c, missed[c.Session])
 				h.told = told
 			}
 		}
@@ -186,8 +188,12 @@ func (o *Owners) catchUp(ctx context.Context, told uint64) {
 	}
 }
 
-// hear takes in the store's answer.
-func (h *held) hear(c owner.Claim) {
+// hear takes in the store's answer to a question that was sent when h was in epoch asked. An answer that is older than
+// that cannot be late: the store has lost data. It is still the authority, since it decides whose writes are accepted.
+func (h *held) hear(c owner.Claim, asked int64) {
+	if h.epoch == asked && (c.Epoch < asked || c.Epoch == asked && c.Owner != "" && c.Owner != h.owner) {
+		h.epoch = 0
+	}
 	why := ErrMoved
 	if c.Moved != 0 && c.Moved == h.epoch { // the store's word of it is on its way, or was missed
 		why = ErrHandedOn
@@ -203,6 +209,9 @@ func (o *Owners) changed(c owner.Change) {
 		why := ErrMoved
 		if c.Planned {
 			why = ErrHandedOn
+		}
+		if c.Epoch < h.epoch { // a late message, or the store has lost data: the next request asks
+			h.told = 0
 		}
 		h.learn(c.Owner, c.Epoch, why)
 	}
@@ -403,6 +412,7 @@ func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
 	begin := b.Now()
 	var ending time.Duration // when the owner was first seen to end
 	asked := false           // the store, since the last pause
+	claims := 0              // since the last pause
 	for {
 		seat, found := o.seat(h, r, asked)
 		if seat != nil {
@@ -413,13 +423,14 @@ func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
 			return nil, upstream.ErrHoldTimeout
 		}
 		over, wait := o.judge(h, b, found, now-begin, &ending, asked)
-		if wait {
+		if wait || claims == claimsAtOnce {
 			if err := pause.For(ctx, lookAgain); err != nil {
 				return nil, err
 			}
-			asked = false
+			asked, claims = false, 0
 			continue
 		}
+		claims++
 		seat, err := o.claim(ctx, h, r, over)
 		asked = err == nil
 		switch {
@@ -500,7 +511,7 @@ func (o *Owners) closed(replica string) int {
 // claim has a replica claim h, over the owner of that epoch. It returns no seat when another owns it, which h then has.
 func (o *Owners) claim(ctx context.Context, h *held, r Request, over int64) (*Seat, error) {
 	o.mu.Lock()
-	known, told := h.owner, o.told.Load()
+	known, epoch, told := h.owner, h.epoch, o.told.Load()
 	o.mu.Unlock()
 	ep, _ := pick(r.Backends, known)
 	if ep == nil {
@@ -524,7 +535,7 @@ func (o *Owners) claim(ctx context.Context, h *held, r Request, over int64) (*Se
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	h.hear(c)
+	h.hear(c, epoch)
 	h.told = told
 	now := o.told.Load()
 	missed := now != told && now%2 == 0 // changes since the answer, and h was not busy for catchUp

@@ -320,3 +320,34 @@ func TestAClosedReplicaGetsNoNewSessions(t *testing.T) {
 		}
 	})
 }
+
+// The store is followed when its epochs went back: it lost its data, and the next claim came from a node whose clock is behind.
+func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTown(t, &oneSession{epoch: 50}, 0)
+		first := v.mustTake(t)
+		defer leave(first)
+		to := v.book.pass(first.Replica.ID, 1, 0)
+		v.owners.changed(owner.Change{Session: "cart", Owner: to, Epoch: 1})
+		next := v.mustTake(t)
+		defer leave(next)
+		if next.Replica.ID != to || next.Epoch != 1 || !first.Taken() {
+			t.Errorf("at %s in epoch %d, want %s in 1; taken from the former owner: %v", next.Replica.ID, next.Epoch, to, first.Taken())
+		}
+	})
+}
+
+func TestRefusedClaimsArePaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		book := &oneSession{owner: "gone", epoch: 1}
+		book.late = func() {
+			book.epoch++ // each claim comes too late
+			if book.asked > 1000 {
+				t.Fatal("claims follow each other without a pause")
+			}
+		}
+		if _, err := newTown(t, book, 0).take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
+			t.Errorf("got %v, want the request to time out", err)
+		}
+	})
+}
