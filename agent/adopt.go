@@ -70,13 +70,14 @@ func wanted(snap *store.Snapshot, id string) bool {
 
 // adoptResources takes over what parked sandboxes and containers hold, and frees what nobody does.
 func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, containers map[string]container.Status) error {
-	var sandboxes, replicas []string
+	var replicas []string
+	sandboxes := map[string]string{}
 	for _, sandbox := range parked {
-		sandboxes = append(sandboxes, sandbox.ID)
+		sandboxes[sandbox.ID] = sandbox.NetNS
 	}
 	for id, status := range containers {
 		if status.Phase != container.Exited {
-			sandboxes, replicas = append(sandboxes, status.Sandbox.ID), append(replicas, id)
+			sandboxes[status.Sandbox.ID], replicas = status.Sandbox.NetNS, append(replicas, id)
 		}
 	}
 	missing, err := a.network.Adopt(ctx, sandboxes)

@@ -52,7 +52,7 @@ type Network interface {
 	Connect(ctx context.Context, e network.Endpoint) error
 	Release(ctx context.Context, sandbox string) error
 	Apply(ctx context.Context, table network.Table) error
-	Adopt(ctx context.Context, live []string) (missing []string, err error)
+	Adopt(ctx context.Context, live map[string]string) (missing []string, err error)
 	Ranges() ([]netip.Prefix, error)
 }
 

@@ -136,7 +136,7 @@ func (n *netRecorder) Ranges() ([]netip.Prefix, error) { return []netip.Prefix{l
 // lan is where the node's own routes lead.
 var lan = netip.MustParsePrefix("10.208.0.0/20")
 
-func (n *netRecorder) Adopt(context.Context, []string) ([]string, error) { return nil, nil }
+func (n *netRecorder) Adopt(context.Context, map[string]string) ([]string, error) { return nil, nil }
 
 func (n *netRecorder) Apply(_ context.Context, table network.Table) error {
 	time.Sleep(n.slow)

@@ -62,6 +62,9 @@ func (b *tableBuilder) addNodes() {
 			b.table.This = node
 		default:
 			b.table.Others = append(b.table.Others, node)
+			if b.snap.Standing(id).Dead() {
+				b.table.Dead = append(b.table.Dead, id)
+			}
 		}
 	}
 	if b.table.This.ID == "" { // it has no address in the cluster's network yet

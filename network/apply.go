@@ -8,7 +8,8 @@ import (
 
 // Apply makes the node's rules and routes as t says. It is level-triggered: t is everything, only what differs is
 // written, and nothing that stays flickers. When it returns, new flows go where t says; UDP flows to a replica that is
-// no longer ready are cut from it, and so are all flows to an address that is gone. What contradicts the rest of t is
+// no longer ready are cut from it, and so are all flows to an address that is gone. TCP connections to
+// replicas of a node that is newly dead or removed are reset. What contradicts the rest of t is
 // left out, so that one app's mistake is not another's, and named in an error of ErrInvalid or ErrUnsupported; so is a
 // host port that another program on the node has, in one of ErrConflict. With any other error not all of t is done:
 // call it again.
@@ -47,6 +48,11 @@ func (n *Network) apply(ctx context.Context, t Table) error {
 	if err := n.rules.apply(desired(t)); err != nil {
 		return err
 	}
+	// After the rules, so that whoever reconnects is led elsewhere. A kernel that cannot do it must not hold up the rest.
+	if err := n.resetLost(lostAddrs(n.reset, t)); err != nil {
+		n.cfg.Log.Error("reset connections to a dead node", "err", err)
+	}
+	n.reset = t
 	if err := n.applyAddress(t.This.Link.Addr); err != nil {
 		return err
 	}

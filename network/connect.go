@@ -149,17 +149,21 @@ func (n *Network) release(s *sandbox) error {
 	return errors.Join(errs...)
 }
 
-// Adopt tells which sandboxes live after an agent's restart, by ID; the veths of all others are released. Links of
+// Adopt tells which sandboxes live after an agent's restart: the paths of their network namespaces by ID.
+// The veths of all others are released. Links of
 // live ones go on untouched. It returns the IDs of live ones that have no veth here.
-func (n *Network) Adopt(ctx context.Context, live []string) (missing []string, err error) {
+func (n *Network) Adopt(ctx context.Context, live map[string]string) (missing []string, err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, context.Cause(ctx)
 	}
 	n.mu.Lock()
 	keep := map[*sandbox]bool{}
-	for _, id := range live {
+	for id, path := range live {
 		if s := n.sandboxLocked(id); s != nil {
 			keep[s] = true
+			s.mu.Lock()
+			s.netns = path
+			s.mu.Unlock()
 		} else {
 			missing = append(missing, id)
 		}

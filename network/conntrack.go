@@ -19,20 +19,28 @@ type flow struct {
 	over     bool           // a connection that both ends have closed
 }
 
-// deleteFlows has conntrack forget the flows that are stale. A busy node has some 100,000, and the next table waits until all were
+const conntrack = unix.NFNL_SUBSYS_CTNETLINK << 8
+
+// eachFlow yields each flow with its netlink message. A busy node has some 100,000, and the next table waits until all were
 // looked at: so they are read where they lie. The library's own decoding takes a second for half as many.
+func eachFlow(yield func(f flow, entry []byte) bool) error {
+	list := nl.NewNetlinkRequest(conntrack|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP)
+	list.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
+	return list.ExecuteIter(unix.NETLINK_NETFILTER, 0, func(entry []byte) bool {
+		return yield(parseFlow(entry[nl.SizeofNfgenmsg:]), entry)
+	})
+}
+
+// deleteFlows has conntrack forget the flows that are stale.
 func deleteFlows(stale func(flow) bool) error {
-	const conntrack = unix.NFNL_SUBSYS_CTNETLINK << 8
 	conn, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	list := nl.NewNetlinkRequest(conntrack|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP)
-	list.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
 	var failed error
-	err = list.ExecuteIter(unix.NETLINK_NETFILTER, 0, func(entry []byte) bool {
-		if !stale(parseFlow(entry[nl.SizeofNfgenmsg:])) {
+	err = eachFlow(func(f flow, entry []byte) bool {
+		if !stale(f) {
 			return true
 		}
 		header := netlink.Header{Type: conntrack | nl.IPCTNL_MSG_CT_DELETE, Flags: netlink.Request | netlink.Acknowledge}

@@ -64,6 +64,7 @@ type Network struct {
 	ports   portHolder
 	tunnels tunnels
 	table   *Table     // applied last, or tried
+	reset   Table      // the last one for which connections to lost nodes were reset
 	last    *flowRules // of the table applied last; nil when flows were not looked at
 
 	reap   chan released // veths to delete when their sandbox's end did not

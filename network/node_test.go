@@ -198,7 +198,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	before := commits(t)
 	n.open()
 	found := n.rules
-	if missing, err := n.Adopt(context.Background(), []string{client.id, web.id, parked.id, "unknown"}); err != nil || !slices.Equal(missing, []string{"unknown"}) {
+	if missing, err := n.Adopt(context.Background(), map[string]string{client.id: client.path(), web.id: web.path(), parked.id: parked.path(), "unknown": ""}); err != nil || !slices.Equal(missing, []string{"unknown"}) {
 		t.Errorf("adopt: missing %v, %v", missing, err)
 	}
 	n.apply()

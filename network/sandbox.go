@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sandbox is what the node knows of one veth. Everything in it can be read back from the kernel.
+// sandbox is what the node knows of one veth. Everything in it but netns can be read back from the kernel.
 type sandbox struct {
 	name string // of the veth's end on the node
 	host int    // its index
@@ -27,6 +27,7 @@ type sandbox struct {
 	mu    sync.Mutex      // guards the rest
 	inner *netlink.Handle // in the sandbox's namespace, from Prepare to Connect; nil when not open
 	peer  int             // index of eth0 in the sandbox, with inner
+	netns string          // path of its namespace
 	addrs []netip.Addr    // routed to it
 }
 
@@ -73,6 +74,7 @@ func (n *Network) prepare(ctx context.Context, sandboxID, netnsPath string) (*sa
 	if err != nil {
 		return nil, err
 	}
+	s.netns = netnsPath
 	if err := s.openInner(ns); err != nil {
 		return nil, err
 	}

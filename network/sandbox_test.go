@@ -86,7 +86,7 @@ func TestReleasedLinkIsDeleted(t *testing.T) {
 	must(t, n.Release(context.Background(), dead.id))
 	must(t, n.Close())
 	n.open()
-	if _, err := n.Adopt(context.Background(), []string{live.id}); err != nil {
+	if _, err := n.Adopt(context.Background(), map[string]string{live.id: live.path()}); err != nil {
 		t.Fatal(err)
 	}
 	deadline := time.After(5 * time.Second)

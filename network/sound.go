@@ -18,6 +18,7 @@ import (
 func sound(t Table) (Table, error) {
 	c := cleaner{nets: map[string]Net{}}
 	c.out.Hosts = maps.Clone(t.Hosts)
+	c.out.Dead = slices.Clone(t.Dead)
 	c.others(t)
 	networks := slices.Clone(t.Networks)
 	slices.SortFunc(networks, func(a, b Net) int { return strings.Compare(a.Name, b.Name) })

@@ -19,6 +19,8 @@ type Table struct {
 	// unreachable. Both are empty on a node that is alone.
 	This   Node
 	Others []Node
+	// Dead are the IDs of those of Others that were declared dead.
+	Dead []string
 }
 
 // Node is a machine of the cluster.

@@ -92,6 +92,7 @@ func main() {
 		fmt.Fprintln(w, host)
 	})
 	mux.HandleFunc("/compute", compute)
+	mux.Handle("/hold", &holder{})
 	mux.Handle("/keep", &keeper{})
 	mux.HandleFunc("/remember", remember)
 	mux.HandleFunc("/recall", recall)
