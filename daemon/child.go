@@ -23,6 +23,7 @@ import (
 
 	"github.com/holdfast/holdfast/container/linux"
 	"github.com/holdfast/holdfast/container/supervisor"
+	"github.com/holdfast/holdfast/logfile"
 	"github.com/holdfast/holdfast/pause"
 	"github.com/holdfast/holdfast/pidfd"
 )
@@ -291,13 +292,12 @@ func (k child) ask(ctx context.Context) (version string, pid int, err error) {
 // start runs the process detached: it must outlive this one. It returns when the new one answers or ended. One that does not
 // answer yet when ctx ends is ended, unless it is an heir and was given less than its time: that may have its clients' connections already.
 func (k child) start(ctx context.Context, heir bool) (pid int, err error) {
-	log, err := os.OpenFile(k.logs, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return 0, fmt.Errorf("open log: %w", err)
-	}
-	defer log.Close()
 	cmd := exec.Command("/proc/self/exe", k.args...)
-	cmd.Stdout, cmd.Stderr = log, log
+	release, err := logfile.Attach(cmd, k.logs)
+	if err != nil {
+		return 0, err
+	}
+	defer release()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	begin := cmd.Start
 	if k.begin != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/gateway/handover"
 	"github.com/holdfast/holdfast/gateway/trace"
 	"github.com/holdfast/holdfast/gateway/upstream"
+	"github.com/holdfast/holdfast/logfile"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/remote"
 )
@@ -55,7 +56,7 @@ func RunGateway(ctx context.Context, cfg Config) error {
 	if cfg.HTTP == "off" {
 		gwConfig.Listen = []string{}
 	}
-	gwConfig.AccessLog, gwConfig.AccessSample = os.Stdout, -1
+	gwConfig.AccessLog, gwConfig.AccessSample = logfile.Own(), -1
 	if cfg.AccessLog {
 		gwConfig.AccessSample = 1
 	}

@@ -2,16 +2,15 @@ package daemon
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"net/netip"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"syscall"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/logfile"
 	"github.com/holdfast/holdfast/network"
 	"github.com/holdfast/holdfast/network/wireguard"
 )
@@ -36,13 +35,12 @@ func (cfg Config) link(address netip.Addr) (holdfast.Link, error) {
 
 // startTunnel runs `holdfast tunnel` detached: connections over it must outlive the agent. It ends with its link.
 func (cfg Config) startTunnel(link string, mtu int) error {
-	log, err := os.OpenFile(filepath.Join(cfg.DataDir, "tunnel.log"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("open log: %w", err)
-	}
-	defer log.Close()
 	cmd := exec.Command("/proc/self/exe", "tunnel", link, strconv.Itoa(mtu))
-	cmd.Stdout, cmd.Stderr = log, log
+	release, err := logfile.Attach(cmd, filepath.Join(cfg.DataDir, "tunnel.log"))
+	if err != nil {
+		return err
+	}
+	defer release()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return err

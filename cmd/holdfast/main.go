@@ -13,12 +13,14 @@ import (
 
 	"github.com/holdfast/holdfast/daemon"
 	"github.com/holdfast/holdfast/internal/cli"
+	"github.com/holdfast/holdfast/logfile"
 )
 
 func main() {
 	os.Setenv("PATH", withSystem(os.Getenv("PATH"))) //nolint:errcheck // it is a valid name
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
+	go logfile.Own().Bound(ctx)
 	os.Exit(cli.Main(ctx, env(), os.Args[1:]))
 }
 

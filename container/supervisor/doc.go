@@ -13,5 +13,5 @@
 // first byte. A connection carries requests one after the other, each answered by a reply, until one turns it into a
 // stream of statuses (watch) or into the connection to a process (exec, attach).
 //
-// May import only the root package, pause, pidfd, container, container/{children,oci}, container/linux and its sub-packages, and libraries.
+// May import only the root package, logfile, pause, pidfd, container, container/{children,oci}, container/linux and its sub-packages, and libraries.
 package supervisor

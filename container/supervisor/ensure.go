@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/logfile"
 )
 
 // EnsureRunning returns a client of the supervisor at cfg.Socket. When none answers, it starts one: this same binary
@@ -62,15 +63,14 @@ func lockFile(path string) (unlock func(), err error) {
 
 // start runs a supervisor and waits until it answers.
 func start(ctx context.Context, cfg Config) (*Client, error) {
-	log, err := os.OpenFile(cfg.LogFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("open supervisor's log: %w", err)
-	}
-	defer log.Close()
 	cmd := exec.Command("/proc/self/exe", append([]string{"supervisor"}, cfg.Args()...)...)
 	cmd.Args[0] = "holdfast"
 	cmd.Dir = "/"
-	cmd.Stdout, cmd.Stderr = log, log
+	release, err := logfile.Attach(cmd, cfg.LogFile)
+	if err != nil {
+		return nil, fmt.Errorf("start supervisor: %w", err)
+	}
+	defer release()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start supervisor: %w", err)
