@@ -121,6 +121,7 @@ type RouteMatch struct {
 	Host       string           `json:"host" doc:"As it is matched"`
 	Path       string           `json:"path" doc:"As it is matched"`
 	Route      string           `json:"route,omitempty" doc:"Route that takes it; empty: none does"`
+	Refused    string           `json:"refused,omitempty" doc:"Why the gateway answers 400 to this path"`
 	Service    string           `json:"service,omitempty" doc:"As app/service"`
 	Forwarded  string           `json:"forwarded,omitempty" doc:"Path that the replica sees"`
 	Steps      []string         `json:"steps,omitempty" doc:"What the gateway does with it on the way"`

@@ -163,6 +163,7 @@ func (l *loading) checkConverted(all []*entry) {
 		}
 		e.checkScale(names)
 		e.checkWaking(all)
+		e.checkUnguardedPorts()
 	}
 	l.checkPorts(all)
 	l.checkRoutes(all)

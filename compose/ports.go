@@ -145,3 +145,16 @@ func (e *entry) onlyPort() (uint16, bool) {
 	}
 	return 0, false
 }
+
+// checkUnguardedPorts warns of published ports that lead to the same container port as a route with access rules.
+func (e *entry) checkUnguardedPorts() {
+	for _, p := range e.spec.Ports {
+		i := slices.IndexFunc(e.spec.Routes, func(r holdfast.Route) bool {
+			return r.Port == p.Target && (r.Auth != nil || r.BasicAuth != nil || len(r.Allow)+len(r.Deny) > 0)
+		})
+		if i >= 0 && p.Protocol != "udp" && !addr(p.HostIP).IsLoopback() {
+			e.remark(at("ports"), "publishing port %d bypasses the access rules of route %s: remove it from ports, or publish it on 127.0.0.1 only",
+				p.Target, routeName(e.spec.Routes[i]))
+		}
+	}
+}

@@ -20,7 +20,7 @@ func (r router) Match(req api.RouteRequest) api.RouteMatch {
 	e := route.Build(r.state.Snapshot(), r.node).Explain(req.Host, req.Path, &message.Request{
 		Method: cmp.Or(req.Method, http.MethodGet), Header: message.HTTP(req.Header), Query: req.Query,
 	})
-	match := api.RouteMatch{Host: e.Host, Path: e.Path, Route: e.Taken, Forwarded: e.Forwarded, Steps: e.Steps}
+	match := api.RouteMatch{Host: e.Host, Path: e.Path, Route: e.Taken, Forwarded: e.Forwarded, Steps: e.Steps, Refused: e.Refused}
 	if e.Route != nil {
 		match.Service = e.Route.Backend.App + "/" + e.Route.Backend.Service
 	}

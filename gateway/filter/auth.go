@@ -120,7 +120,7 @@ func (u *users) admit(ctx context.Context, r *message.Request) *Answer {
 		})
 	}
 	r.Header.Del("Authorization")
-	dropFields(r.Header, []string{userHeader})
+	DropFields(r.Header, []string{userHeader})
 	r.Header.Set(userHeader, name)
 	return nil
 }

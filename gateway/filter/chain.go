@@ -45,7 +45,7 @@ type slow interface {
 // Options of Compile.
 type Options struct {
 	File func(holdfast.FileRef) ([]byte, bool) // content of a file of the route's app
-	// Normal returns the normal form of a path, in which routes are matched; nil leaves it as it is.
+	// Normal returns the normal form of a path, which requests' paths are in already; nil leaves it as it is.
 	Normal func(path string) string
 	// Client fetches what routes name by URL: keys of issuers, decisions of other servers. nil is http.DefaultClient.
 	Client *http.Client

@@ -53,7 +53,7 @@ func (a *asked) admit(ctx context.Context, r *message.Request) *Answer {
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
 		return passAnswer(resp)
 	}
-	dropFields(r.Header, a.headers)
+	DropFields(r.Header, a.headers)
 	for _, name := range a.headers {
 		for _, value := range resp.Header[name] {
 			r.Header.Add(name, value)
@@ -87,7 +87,7 @@ func (a *asked) ask(ctx context.Context, r *message.Request) (*http.Response, er
 	for name, value := range r.Header.Each {
 		req.Header.Add(name, value)
 	}
-	dropFields(message.HTTP(req.Header), unasked)
+	DropFields(message.HTTP(req.Header), unasked)
 	for name, value := range map[string]string{
 		"X-Forwarded-Method": r.Method, "X-Forwarded-Proto": r.Scheme(), "X-Forwarded-Host": r.Host,
 		"X-Forwarded-Uri": r.Target(), "X-Forwarded-For": r.Client.String(),

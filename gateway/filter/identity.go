@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -49,7 +48,7 @@ func identify(r *holdfast.Route, opt Options) (step, error) {
 }
 
 func (id *identity) admit(ctx context.Context, r *message.Request) *Answer {
-	dropFields(r.Header, id.fills)
+	DropFields(r.Header, id.fills)
 	var fields []token.Field
 	var err error
 	switch {
@@ -109,18 +108,6 @@ func quotable(text string) string {
 		}
 		return c
 	}, text)
-}
-
-// dropFields removes what a client sent in header fields that it must not fill, also where it writes "_" for "-": servers
-// that hand headers on as CGI variables cannot tell the two apart.
-func dropFields(h message.Header, names []string) {
-	if len(names) == 0 {
-		return
-	}
-	h.DelFunc(func(have string) bool {
-		plain := strings.ReplaceAll(have, "_", "-")
-		return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(plain, name) })
-	})
 }
 
 // apiKeys knows the digests of keys.

@@ -19,7 +19,6 @@ import (
 type path struct {
 	from, to string // prefix
 	regexp   *regexp.Regexp
-	normal   func(string) string
 }
 
 func newPath(r *holdfast.Route, normal func(string) string) (*path, error) {
@@ -27,7 +26,7 @@ func newPath(r *holdfast.Route, normal func(string) string) (*path, error) {
 	case rw == nil:
 		return &path{}, nil
 	case rw.Regexp == "":
-		return &path{from: strings.TrimRight(r.PathPrefix, "/"), to: strings.TrimRight(rw.Prefix, "/"), normal: normal}, nil
+		return &path{from: strings.TrimRight(normal(r.PathPrefix), "/"), to: strings.TrimRight(rw.Prefix, "/")}, nil
 	case checkPattern(rw.Regexp) != nil:
 		return nil, checkPattern(rw.Regexp)
 	default:
@@ -35,13 +34,13 @@ func newPath(r *holdfast.Route, normal func(string) string) (*path, error) {
 		if err != nil {
 			return nil, fmt.Errorf("compile rewrite: %w", err)
 		}
-		return &path{regexp: re, to: rw.To, normal: normal}, nil
+		return &path{regexp: re, to: rw.To}, nil
 	}
 }
 
-// Rewrite returns what a replica of r sees of path p, in normal form. It is p when r's rules cannot be compiled.
-func Rewrite(r *holdfast.Route, p string) string {
-	rules, err := newPath(r, func(p string) string { return p })
+// Rewrite returns what a replica of r sees of path p; normal is Options.Normal. It is p when r's rules cannot be compiled.
+func Rewrite(r *holdfast.Route, p string, normal func(string) string) string {
+	rules, err := newPath(r, normal)
 	if err != nil {
 		return p
 	}
@@ -52,9 +51,9 @@ func Rewrite(r *holdfast.Route, p string) string {
 func (p *path) rewrite(text string) string {
 	switch {
 	case p.regexp != nil:
-		text = p.regexp.ReplaceAllString(p.normal(text), p.to)
+		text = p.regexp.ReplaceAllString(text, p.to)
 	case p.to != p.from:
-		text = p.to + strings.TrimPrefix(p.normal(text), p.from)
+		text = p.to + strings.TrimPrefix(text, p.from)
 	default:
 		return text
 	}
@@ -80,8 +79,8 @@ func (c *Chain) redirect(r *holdfast.Route, opt Options) (step, error) {
 		return nil, nil
 	}
 	strip := func(p string) string { return p }
-	if prefix := strings.TrimRight(r.PathPrefix, "/"); r.Strip && prefix != "" {
-		strip = func(p string) string { return strings.TrimPrefix(opt.Normal(p), prefix) }
+	if prefix := strings.TrimRight(opt.Normal(r.PathPrefix), "/"); r.Strip && prefix != "" {
+		strip = func(p string) string { return strings.TrimPrefix(p, prefix) }
 	}
 	return &redirect{r.Redirect, c.path, strip}, nil
 }

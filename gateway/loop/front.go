@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast/gateway/handover"
 	"github.com/holdfast/holdfast/gateway/http1"
+	"github.com/holdfast/holdfast/gateway/route"
 	"github.com/holdfast/holdfast/gateway/std"
 	"github.com/holdfast/holdfast/gateway/upstream"
 )
@@ -207,13 +208,13 @@ func (l *loop) begin(c *conn, data []byte) {
 	view := l.srv.cfg.Set.View()
 	r := c.site.Route(view, text(req.Host), text(req.Path))
 	var v *visit
-	if r != nil && r.Whole {
-		if v = l.visitOf(c, data); r.Asks() {
-			r = c.site.Select(view, v.Host, v.Path, &v.Request)
-		}
+	var refused error
+	if r != nil && (r.Whole || c.site.Port == nil && !route.Plain(text(req.Path))) {
+		v = l.visitOf(c, data)
+		r, refused = c.site.Resolve(view, &v.Request)
 	}
 	if r == nil {
-		a, head := std.Own(upstream.NoRoute(string(req.Host))), string(req.Method) == "HEAD"
+		a, head := std.Unrouted(string(req.Host), refused), string(req.Method) == "HEAD"
 		l.freeVisit(v)
 		l.consume(c, data, req.Size)
 		l.answer(c, a, head, !req.Close && !req.HasBody())

@@ -18,7 +18,8 @@ import (
 )
 
 // visit is what an exchange has of whose request more matters than host and path: its route asks for more, has a filter,
-// sessions or a canary. The head is copied once, so that whatever must wait (a password, a token's keys, the owner of a
+// sessions or a canary, or its path is not route.Plain.
+// The head is copied once, so that whatever must wait (a password, a token's keys, the owner of a
 // session) can be left to a goroutine, which mails the loop what came of it:
 //
 //	begin ─► beginVisit ─► filter ─┬───────────────► enter ─► dispatch ─► pick ─┬─────────► sendTo

@@ -15,7 +15,7 @@ import (
 type Request struct {
 	Method string
 	Host   string
-	Path   string // as sent, without the query
+	Path   string // without the query; as sent until it is routed, then in the form that was matched
 	Query  string // as sent; "": none
 	Client netip.Addr
 	Secure bool  // it came over TLS

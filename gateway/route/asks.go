@@ -93,7 +93,7 @@ func pathOf(spec *holdfast.Route) string {
 	case spec.Exact:
 		return Path(spec.PathPrefix)
 	}
-	return "/" + strings.Trim(spec.PathPrefix, "/")
+	return "/" + strings.Trim(Path(spec.PathPrefix), "/")
 }
 
 // nameOf returns spec's name, with a whole path in normal form.
@@ -105,9 +105,6 @@ func nameOf(spec *holdfast.Route) string {
 	normal.PathPrefix = Path(spec.PathPrefix)
 	return normal.Name()
 }
-
-// Asks reports whether r asks for more than host and path: Select alone knows then whether it takes a request.
-func (r *Route) Asks() bool { return r.asks.any() }
 
 func (a *asks) any() bool { return len(a.methods)+len(a.headers)+len(a.query) > 0 }
 

@@ -72,7 +72,7 @@ func TestSelect(t *testing.T) {
 		if e.Route != got || len(e.Candidates) == 0 {
 			t.Errorf("%s: explained as %v", c.request, e)
 		}
-		if first := table.Match(host, "/"+path); first != got && !first.Asks() {
+		if first := table.Match(host, "/"+path); first != got && !first.Whole {
 			t.Errorf("%s: the loops take it for %s", c.request, first)
 		}
 	}

@@ -105,7 +105,8 @@ func (b *builder) spec(app, service string, release int) *holdfast.Spec {
 // service adds the routes and ports of svc.
 func (b *builder) service(svc *holdfast.Service) {
 	replicas := b.byID[svc.App+"/"+svc.Name]
-	for _, spec := range b.specs(svc, replicas) {
+	specs, firstRoute, firstPort := b.specs(svc, replicas), len(b.table.Routes), len(b.table.Ports)
+	for _, spec := range specs {
 		for i := range spec.Routes {
 			b.route(svc, spec, &spec.Routes[i], replicas)
 		}
@@ -115,6 +116,13 @@ func (b *builder) service(svc *holdfast.Service) {
 			}
 		}
 	}
+	routes := slices.Clone(b.table.Routes[firstRoute:])
+	for _, p := range b.table.Ports[firstPort:] {
+		if p.HTTP != nil {
+			routes = append(routes, p.HTTP)
+		}
+	}
+	protect(routes, specs)
 }
 
 // specs returns the wanted release's spec first, then those of other releases that have a ready replica, newest first.

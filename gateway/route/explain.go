@@ -13,9 +13,10 @@ import (
 
 // Explanation says which route takes a request, and why no other does.
 type Explanation struct {
-	Host       string      `json:"host"` // as matched
-	Path       string      `json:"path"` // as matched
-	Route      *Route      `json:"-"`    // nil: 404
+	Host       string      `json:"host"`              // as matched
+	Path       string      `json:"path"`              // as matched
+	Route      *Route      `json:"-"`                 // nil: 404, or 400 if Refused
+	Refused    string      `json:"refused,omitempty"` // why the path is not accepted
 	Taken      string      `json:"route,omitempty"`
 	Forwarded  string      `json:"forwarded,omitempty"` // the path the replica sees
 	Steps      []string    `json:"steps,omitempty"`     // what is done on the way
@@ -31,17 +32,29 @@ type Candidate struct {
 	Why     string `json:"why"`
 }
 
-// Explain says what Select does with a request and why. Routes of other hosts are left out unless none matches.
+// Explain says what Resolve does with a request and why. Routes of other hosts are left out unless none matches.
 func (t *Table) Explain(host, path string, req *message.Request) Explanation {
 	if req == nil {
 		req = &message.Request{Method: http.MethodGet, Header: message.HTTP{}}
 	}
-	e := Explanation{Host: Host(host), Path: Path(path), Route: t.Select(host, path, req), req: req}
+	e := Explanation{Host: Host(host), Path: Path(path), req: req}
+	resolved := *req
+	resolved.Host, resolved.Path = host, path
+	fields := message.Fields{} // a copy: Resolve removes some
+	for name, value := range req.Header.Each {
+		fields.Add(name, value)
+	}
+	resolved.Header = &fields
+	var err error
+	if e.Route, err = t.Resolve(&resolved); err != nil {
+		e.Refused = err.Error()
+		return e
+	}
 	if e.Route != nil {
 		e.Taken = e.Route.String()
-		e.Forwarded = e.Route.StripPath(path)
+		e.Forwarded = e.Route.StripPath(e.Path)
 		if e.Route.Spec.Rewrite != nil {
-			e.Forwarded = filter.Rewrite(e.Route.Spec, Path(e.Forwarded))
+			e.Forwarded = filter.Rewrite(e.Route.Spec, e.Forwarded, Path)
 		}
 		e.Steps = filter.Describe(e.Route.Spec)
 	}
@@ -134,6 +147,9 @@ func taken(r *Route) string {
 func (e Explanation) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "request    %s%s\n", e.Host, e.Path)
+	if e.Refused != "" {
+		return b.String() + "route      none: 400, " + e.Refused + "\n"
+	}
 	if e.Route == nil {
 		b.WriteString("route      none: 404\n")
 	} else {

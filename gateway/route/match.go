@@ -85,8 +85,8 @@ func cut(path string, n int) string {
 }
 
 // Match returns the route that takes a request for host (of its Host header; port and case do not matter) and path (as
-// sent, without the query), or nil, as if it had all else that routes ask for: when that is more, Asks says so and
-// Select knows. Match allocates only when host or path are not in normal form.
+// sent, without the query), or nil, as if it had all else that routes ask for: when that is more, the route is Whole and
+// Resolve decides. Match allocates only when host or path are not in normal form.
 func (t *Table) Match(host, path string) *Route { return t.Select(host, path, nil) }
 
 // Select is Match for a request that is there in full. An exact host goes before a wildcard and that before any host;

@@ -11,7 +11,7 @@ func Host(host string) string {
 		}
 		return lower(host)
 	}
-	if i := strings.LastIndexByte(host, ':'); i >= 0 {
+	if i := strings.IndexByte(host, ':'); i >= 0 { // the first, as nginx reads it
 		host = host[:i]
 	}
 	return lower(strings.TrimSuffix(host, "."))
@@ -26,48 +26,71 @@ func lower(s string) string {
 	return s
 }
 
-// Path returns the path of a request as it is matched: percent-encoded unreserved characters decoded (RFC 3986
-// §6.2.2.2) and dot segments removed (§5.2.4). It does not allocate when the path is in that form already. A path never
-// climbs above "/", and an encoded slash stays encoded: it separates no segments.
+// Path returns the normal form of a path, in which it is matched and forwarded (RFC 3986 §6.2.2): unreserved characters
+// are decoded, bytes that no path may contain are encoded, hex digits are in upper case, and dot segments are removed. A
+// path never climbs above "/". Empty segments and encoded slashes stay. It does not allocate for a Plain path.
 func Path(path string) string {
-	if isNormal(path) {
+	if Plain(path) {
 		return path
 	}
-	return removeDots(decodeUnreserved(path))
+	if path = normalEscapes(path); hasDots(path) || !strings.HasPrefix(path, "/") {
+		return removeDots(path)
+	}
+	return path
 }
 
-func isNormal(path string) bool {
+// Plain reports whether path is in normal form and has nothing that servers decode, merge or cut off.
+func Plain(path string) bool {
 	if path == "" || path[0] != '/' {
 		return false
 	}
-	for i := 0; i < len(path); i++ {
-		switch path[i] {
-		case '%':
+	for i := 1; i < len(path); i++ {
+		if c := path[i]; !inPath[c] || c == ';' || (c == '.' || c == '/') && path[i-1] == '/' {
 			return false
-		case '.':
-			if path[i-1] == '/' {
-				return false
-			}
 		}
 	}
 	return true
 }
 
-func decodeUnreserved(path string) string {
-	if strings.IndexByte(path, '%') < 0 {
+// inPath has the bytes that need no encoding in a path: those of RFC 3986 §3.3, and brackets, which browsers leave.
+var inPath = func() (t [256]bool) {
+	for c := range t {
+		t[c] = isUnreserved(byte(c)) || strings.IndexByte("/!$&'()*+,;=:@[]", byte(c)) >= 0
+	}
+	return t
+}()
+
+func normalEscapes(path string) string { return recode(path, isUnreserved) }
+
+// recode decodes the encoded bytes that decode selects, and encodes those that need it.
+func recode(path string, decode func(byte) bool) string {
+	const hex = "0123456789ABCDEF"
+	out := make([]byte, 0, 256)
+	for i := 0; i < len(path); i++ {
+		c, literal := path[i], inPath[path[i]]
+		if decoded, ok := unescape(path[i:]); ok {
+			c, literal = decoded, decode(decoded)
+			i += 2
+		}
+		if literal {
+			out = append(out, c)
+		} else {
+			out = append(out, '%', hex[c>>4], hex[c&15])
+		}
+	}
+	if string(out) == path {
 		return path
 	}
-	var b strings.Builder
-	b.Grow(len(path))
-	for i := 0; i < len(path); i++ {
-		if c, ok := unescape(path[i:]); ok && isUnreserved(c) {
-			b.WriteByte(c)
-			i += 2
-			continue
+	return string(out)
+}
+
+func hasDots(path string) bool {
+	for segment := range strings.SplitSeq(path, "/") {
+		if segment == "." || segment == ".." {
+			return true
 		}
-		b.WriteByte(path[i])
 	}
-	return b.String()
+	return false
 }
 
 func unescape(s string) (byte, bool) {
@@ -116,17 +139,11 @@ func removeDots(path string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// StripPath returns path without the route's prefix, starting with "/", when the route strips; otherwise path unchanged. It
-// may return a normalised path when the path as sent matched only in that form.
+// StripPath returns path, which is in normal form and matched r, without the route's prefix and starting with "/" when
+// the route strips; otherwise path unchanged.
 func (r *Route) StripPath(path string) string {
 	if !r.Strip || r.Path == "/" {
 		return path
-	}
-	if !hasPrefix(path, r.Path) {
-		path = Path(path)
-		if !hasPrefix(path, r.Path) {
-			return path
-		}
 	}
 	if path = path[len(r.Path):]; path == "" {
 		return "/"

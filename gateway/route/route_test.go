@@ -67,9 +67,8 @@ func TestMatch(t *testing.T) {
 		{"a.test", "/x/../api/v2", "a.test/api/v2"},
 		{"a.test", "/%61pi", "a.test/api"},
 		{"a.test", "/api/%2e%2e/w", "*.test/w"},
-		{"a.test", "/api%2fv2", "*.test/"},
 		{"a.test", "/../../api", "a.test/api"},
-		{"a.test", "//api", "*.test/"},
+		{"a.test:80:80", "/api", "a.test/api"},
 		{"a.test", "", "*.test/"},
 		{"a.test", "*", "*.test/"},
 	} {
@@ -97,7 +96,7 @@ func TestStripPath(t *testing.T) {
 		{"/", "/x", "/x"},
 	} {
 		r := &Route{Path: c.prefix, Strip: true}
-		if got := r.StripPath(c.path); got != c.want {
+		if got := r.StripPath(Path(c.path)); got != c.want {
 			t.Errorf("%s: StripPath(%q) = %q, want %q", c.prefix, c.path, got, c.want)
 		}
 	}
@@ -263,7 +262,7 @@ func FuzzMatch(f *testing.F) {
 	)
 	f.Fuzz(func(t *testing.T, host, path string) {
 		h, p := Host(host), Path(path)
-		if !strings.HasPrefix(p, "/") || Path(p) != p && !strings.Contains(p, "%") || strings.Contains(p+"/", "/../") {
+		if !strings.HasPrefix(p, "/") || Path(p) != p || strings.Contains(p+"/", "/../") {
 			t.Fatalf("Path(%q) = %q is not normal", path, p)
 		}
 		var want *Route

@@ -100,7 +100,7 @@ type Route struct {
 	// Sessions says which replicas a client's requests go to; nil: to any.
 	Sessions *holdfast.Sessions
 	// Whole is set when more of a request matters than its host and path: what the route asks for, its filter, its sessions,
-	// its canary.
+	// its canary, or the access rules of its service's other routes.
 	Whole bool
 	// Std is set when the loops leave the route to package std: it compresses, replaces bodies, has a mirror, or a replica that
 	// speaks HTTP/2 alone.
@@ -109,6 +109,9 @@ type Route struct {
 	name    string
 	pattern *regexp.Regexp // in place of Path
 	asks    asks
+
+	guards   map[string][]guard // of its service, by their routes' Host
+	reserved []string           // headers that clients may not send
 }
 
 // String returns the route as `holdfast route ls` prints it: host and path, then what else it asks for.

@@ -69,13 +69,8 @@ func (s Site) Scheme() string {
 
 // Route returns the route of a request as route.Table.Match does, or nil.
 func (s Site) Route(v *upstream.View, host, path string) *route.Route {
-	return s.Select(v, host, path, nil)
-}
-
-// Select returns the route of a request as route.Table.Select does, or nil.
-func (s Site) Select(v *upstream.View, host, path string, req *message.Request) *route.Route {
 	if s.Port == nil {
-		return v.Table.Select(host, path, req)
+		return v.Table.Match(host, path)
 	}
 	for _, p := range v.Table.Ports {
 		if p.Listen == *s.Port {
@@ -83,6 +78,26 @@ func (s Site) Select(v *upstream.View, host, path string, req *message.Request) 
 		}
 	}
 	return nil
+}
+
+// Resolve is route.Table.Resolve. A published port has one route for all paths, so it leaves them as they are.
+func (s Site) Resolve(v *upstream.View, req *message.Request) (*route.Route, error) {
+	if s.Port == nil {
+		return v.Table.Resolve(req)
+	}
+	r := s.Route(v, req.Host, req.Path)
+	if r != nil {
+		r.DropReserved(req.Header)
+	}
+	return r, nil
+}
+
+// Unrouted returns the answer to a request for host for which Resolve returned no route, and err.
+func Unrouted(host string, err error) *filter.Answer {
+	if err != nil {
+		return filter.Plain(http.StatusBadRequest, err.Error())
+	}
+	return Own(upstream.NoRoute(host))
 }
 
 // New returns a Server.
@@ -218,6 +233,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			delete(r.Header, name)
 		}
 	}
+	dropNominated(r.Header)
 	x := &exchange{start: time.Now(), view: h.cfg.Set.View(), asked: message.Of(r)}
 	rec := &recorder{ResponseWriter: w, control: http.NewResponseController(w), stall: h.cfg.Limits.Stall, streams: r.ProtoMajor >= 2}
 	defer h.finish(x, rec, r)
@@ -230,9 +246,8 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if h.secured(rec, r) {
 		return
 	}
-	x.route = h.site.Select(x.view, r.Host, path, x.asked)
-	if x.route == nil {
-		write(rec, upstream.NoRoute(r.Host))
+	if x.route, x.err = h.site.Resolve(x.view, x.asked); x.route == nil {
+		Unrouted(r.Host, x.err).Write(rec)
 		return
 	}
 	x.view.Traffic(x.route).Begin()
@@ -247,6 +262,24 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	x.route.Filter.Serve(rec, r, x.asked, http.HandlerFunc(h.forward))
+}
+
+// dropNominated removes the headers that Connection names, and their names from Connection. ReverseProxy would do it only
+// after the filters, and so let a client remove headers that they set.
+func dropNominated(h http.Header) {
+	lines := h["Connection"]
+	delete(h, "Connection")
+	for _, line := range lines {
+		for name := range strings.SplitSeq(line, ",") {
+			switch name = strings.TrimSpace(name); strings.ToLower(name) {
+			case "close", "keep-alive", "upgrade", "te":
+				h.Add("Connection", name)
+			case "connection":
+			default:
+				h.Del(name)
+			}
+		}
+	}
 }
 
 // forward has a replica answer r, whose context has its exchange.
@@ -298,7 +331,7 @@ func (h handler) finish(x *exchange, rec *recorder, r *http.Request) {
 // rewrite makes the replica's request of the client's. The proxy removed hop-by-hop headers.
 func rewrite(p *httputil.ProxyRequest) {
 	x := exchangeOf(p.In.Context())
-	path := x.route.StripPath(p.In.URL.EscapedPath())
+	path := x.route.StripPath(x.asked.Path)
 	if x.route.Filter != nil {
 		path = x.route.Filter.Path(path)
 	}

@@ -126,6 +126,9 @@ func (a *app) printMatch(target string, m api.RouteMatch) error {
 			return err
 		}
 	}
+	if m.Refused != "" {
+		return holdfast.Errorf(holdfast.ErrInvalid, "the gateway answers 400 to %s: %s", target, m.Refused)
+	}
 	if m.Route == "" {
 		return holdfast.Errorf(holdfast.ErrNotFound, "no route takes %s: the gateway answers 404", target)
 	}
