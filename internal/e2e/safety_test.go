@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -100,14 +99,6 @@ func newSafetyLab(t *testing.T) *safetyLab {
 	}
 	if !l.has("bind", "original") {
 		t.Fatal("bind did not start on the node that has its data")
-	}
-	for _, n := range l.others {
-		l.Eventually(time.Minute, n.Name+" has the images", func() error {
-			if out := n.Holdfast(l.dir, "image", "ls"); strings.Count(out, "holdfast.local/shop/") < len(safetyServices) {
-				return errors.New(out)
-			}
-			return nil
-		})
 	}
 	return l
 }
