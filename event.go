@@ -54,7 +54,7 @@ const (
 	IdentityRemoved   EventType = "identity.removed"
 	TokenMade         EventType = "token.made"
 	JobFired          EventType = "job.fired"
-	SessionsLost      EventType = "sessions.lost"   // they were in memory, and none of the nodes that had them has them any more
+	SessionsLost      EventType = "sessions.lost"   // a key space lost its quorum for good, and restarted from one replica or empty
 	SnapshotFailed    EventType = "snapshot.failed" // none was taken, or not copied
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeSetAside    EventType = "volume.set-aside"

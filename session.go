@@ -93,19 +93,18 @@ type SessionSpace struct {
 	Service  string    `json:"service"`
 	ID       string    `json:"id"` // of this key space and no later one of the service; names its files
 	Password string    `json:"password"`
-	Founder  string    `json:"founder"`            // ID of the node that begins the key space: no other may
 	InMemory bool      `json:"inMemory,omitempty"` // as Sessions had it when it was made
 	Created  time.Time `json:"created"`
 }
 
-// SessionSeats says which processes keep a SessionSpace that is in memory. One that ends forgets how it voted and what it
-// acknowledged, so the next one of its node is another replica. The session stores write it.
+// SessionSeats says which replicas keep a SessionSpace. A node whose replica has lost its log, in memory or on disk, takes a new
+// seat. The session stores write it.
 type SessionSeats struct {
 	App     string            `json:"app"`
 	Service string            `json:"service"`
 	Space   string            `json:"space"`            // its ID
 	Begun   int               `json:"begun,omitempty"`  // how often it was begun: each time but the first because what was kept was lost
-	Seats   map[string]uint64 `json:"seats,omitempty"`  // by node, the replica of the process that runs there, or ran last
+	Seats   map[string]uint64 `json:"seats,omitempty"`  // by node, the Raft ID of its replica
 	Voters  []uint64          `json:"voters,omitempty"` // the replicas that may have a vote
 }
 

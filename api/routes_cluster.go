@@ -218,11 +218,14 @@ func (s *Server) labelNode(ctx context.Context, in *labelInput) (NodeView, error
 
 type removeNodeInput struct {
 	NodePath
-	Force bool `query:"force" doc:"Also when it is alive and has replicas: they are placed anew as soon as it counts as dead"`
+	Force bool `query:"force" doc:"Also when it is alive and has replicas: they are placed anew as soon as it counts as dead. Also when sessions depend on it"`
 }
 
 // removeNode takes a node's certificate back; its replicas are nobody's from then on.
 func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (NodeView, error) {
+	if !in.Force {
+		s.awaitSessionMove(ctx, in.Node)
+	}
 	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.Standing) (string, error) {
 		name := snap.NodeName(st.Node)
 		if v := viewNode(snap, &holdfast.Node{ID: st.Node}); v.Replicas > 0 && !st.Dead() && !in.Force {
@@ -235,6 +238,10 @@ func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (NodeView,
 		if err := majorityWithout(snap, st.Node); err != nil && len(s.cfg.Cluster().Etcd) == 0 {
 			return "", err
 		}
+		if err := sessionsWithout(snap, st.Node); err != nil && !in.Force {
+			return "", err
+		}
+		tx.RevokeSessionReplicas(func(node string) bool { return node == st.Node })
 		gone := *a
 		gone.Removed, gone.By = tx.Now(), callerIn(ctx).who
 		tx.Put(&gone)

@@ -310,9 +310,10 @@ func (b *belonging) yieldSessions() {
 	}
 }
 
-// serveSessionPeer leads another member's session store to this node's.
+// serveSessionPeer leads the session store of another member, or of a demoted one that still has a replica, to this node's.
 func (b *belonging) serveSessionPeer(ctx context.Context, conn *cluster.Conn) {
-	if b.isMember(conn.Peer) {
+	state := b.state.Load()
+	if b.isMember(conn.Peer) || conn.Peer.Kind == cluster.NodeKind && state != nil && state.Snapshot().HasSessionReplica(conn.Peer.ID) {
 		b.leadIn(ctx, conn, host.PeerStream)
 	}
 }

@@ -31,7 +31,7 @@ func (dp *deployer) spaces() {
 		dp.add(Action{
 			App: dp.d.Name, Service: spec.Name, Text: text, Reason: "it has none",
 			puts: []any{&holdfast.SessionSpace{
-				App: dp.d.Name, Service: spec.Name, ID: hex.EncodeToString(sum[:8]), Password: key, Founder: hosts[0], InMemory: inMemory,
+				App: dp.d.Name, Service: spec.Name, ID: hex.EncodeToString(sum[:8]), Password: key, InMemory: inMemory,
 				Created: dp.now,
 			}},
 		})

@@ -42,7 +42,7 @@ func TestDeployMakesAKeySpaceOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	made := spacesOf(actions)
-	if len(made) != 1 || made[0].Service != "web" || made[0].Password != "first" || made[0].Founder != "n2" || made[0].ID == "" {
+	if len(made) != 1 || made[0].Service != "web" || made[0].Password != "first" || made[0].ID == "" {
 		t.Fatalf("key spaces %+v", made)
 	}
 	d.SessionKeys["web"] = "second"

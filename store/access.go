@@ -171,6 +171,9 @@ func (v NodeView) mayWrite(op Op) bool {
 	case eventKind:
 		var e holdfast.Event
 		return op.Value != nil && json.Unmarshal(op.Value, &e) == nil && (e.Node == v.Node || v.own(e.Replica))
+	case seatsKind: // a demoted member may lead a group until it has handed it over
+		seats, there := v.Snapshot().Seats.Get(key)
+		return op.Value != nil && there && seats.Seats[v.Node] != 0
 	case homeKind: // that of a volume which it has removed
 		h, there := v.Snapshot().Homes.Get(key)
 		return op.Value == nil && there && h.Node == v.Node

@@ -30,7 +30,7 @@ type Snapshot struct {
 	Audit      Table[holdfast.AuditEntry] // key: id; the newest of the last months
 
 	Spaces  Table[holdfast.SessionSpace] // key: app/service
-	Seats   Table[holdfast.SessionSeats] // key: app/service; of spaces in memory
+	Seats   Table[holdfast.SessionSeats] // key: app/service
 	Homes   Table[holdfast.Home]         // key: name of the volume
 	Backups Table[holdfast.Backup]       // key: name of the volume/node id
 

@@ -144,7 +144,7 @@ func (a *app) nodeRemoveCommand() *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also when it is alive and has replicas")
+	cmd.Flags().BoolVar(&force, "force", false, "also when it is alive and has replicas, or sessions depend on it")
 	return cmd
 }
 

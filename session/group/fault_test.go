@@ -146,3 +146,39 @@ func TestAReceivedSnapshotAbortsALocalOne(t *testing.T) {
 		t.Errorf("a snapshot of a space that was replaced: %v", err)
 	}
 }
+
+// A follower learns that an entry is committed only after the leader has acknowledged it to the client.
+func TestAForkHasEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()
+	d, _, err := openDisk(Config{Dir: from, Space: emptySpace(), segment: 4 << 10}, 0, raft.NewMemoryStorage())
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := keyspace.AppendCommand(keyspace.AppendBatch(nil, 7, 1), 0, 2, args("SET", "a", "b"))
+	err = d.store([]*raftpb.Message{{
+		Term: new(uint64(2)), Commit: new(uint64(10)), Snapshot: &raftpb.Snapshot{Metadata: snapshotAt(10), Data: nothing(t)},
+		Entries: []*raftpb.Entry{{Term: new(uint64(2)), Index: new(uint64(11)), Data: set}},
+	}})
+	if d.close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := Fork(from, to, 5, keyspace.Limits{}); err != nil {
+		t.Fatal(err)
+	}
+	g, err := Start(Config{ID: 5, Dir: to, Space: emptySpace()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer g.Close()
+	if got := must(t, g, "GET", "a"); got != "$1\r\nb\r\n" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestAReplicaThatLostAcknowledgedEntriesFailsWithoutAPanic(t *testing.T) {
+	g := newCluster(t, "").start(t, 2, nil)
+	g.Step([]*raftpb.Message{{
+		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(2)), From: new(uint64(1)), Term: new(uint64(2)), Commit: new(uint64(10)),
+	}})
+	waitFor(t, "ErrCorrupt", func() bool { return errors.Is(g.Failed(), ErrCorrupt) })
+}

@@ -62,6 +62,7 @@ type Group struct {
 	running sync.WaitGroup
 	cutting bool
 	gather  gather
+	broken  error        // raft has panicked: nothing more is sent or written
 	err     error        // why it ended
 	close   func() error // of the disk
 
@@ -211,6 +212,9 @@ func (g *Group) run(ctx context.Context) {
 
 // advance hands in what is to be, and does what there is to do, until nothing is left.
 func (g *Group) advance(ctx context.Context) error {
+	if g.broken != nil {
+		return g.broken
+	}
 	for {
 		if err := g.step(ctx); err != nil {
 			return err
@@ -379,8 +383,18 @@ func (g *Group) Leader() uint64 { return g.leader.Load() }
 // are lost: raft would take them for its own.
 func (g *Group) Step(messages []*raftpb.Message) {
 	g.post(func() {
+		defer func() {
+			// Raft panics when the leader refers to entries that this replica acknowledged and lost. Other groups go on.
+			switch p := recover().(type) {
+			case nil:
+			case raftPanic:
+				g.broken = fmt.Errorf("%w: %s", ErrCorrupt, p)
+			default:
+				panic(p)
+			}
+		}()
 		for _, m := range messages {
-			if m.GetTo() == g.cfg.ID {
+			if m.GetTo() == g.cfg.ID && g.broken == nil {
 				_ = g.core.step(m)
 			}
 		}

@@ -6,6 +6,9 @@ import (
 	"os"
 )
 
+// raftPanic is what raft panics with when one of its invariants is broken.
+type raftPanic string
+
 // raftLog gives raft's messages to a slog.Logger: what raft calls information is for debugging here.
 type raftLog struct{ log *slog.Logger }
 
@@ -17,8 +20,8 @@ func (l raftLog) Warning(v ...any)                 { l.log.Debug(fmt.Sprint(v...
 func (l raftLog) Warningf(format string, v ...any) { l.log.Debug(fmt.Sprintf(format, v...)) }
 func (l raftLog) Error(v ...any)                   { l.log.Error(fmt.Sprint(v...)) }
 func (l raftLog) Errorf(format string, v ...any)   { l.log.Error(fmt.Sprintf(format, v...)) }
-func (l raftLog) Panic(v ...any)                   { panic(fmt.Sprint(v...)) }
-func (l raftLog) Panicf(format string, v ...any)   { panic(fmt.Sprintf(format, v...)) }
+func (l raftLog) Panic(v ...any)                   { panic(raftPanic(fmt.Sprint(v...))) }
+func (l raftLog) Panicf(format string, v ...any)   { panic(raftPanic(fmt.Sprintf(format, v...))) }
 
 func (l raftLog) Fatal(v ...any) {
 	l.log.Error(fmt.Sprint(v...))

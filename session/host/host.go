@@ -21,7 +21,6 @@ import (
 	"maps"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -72,6 +71,7 @@ type Host struct {
 	link   *link
 	door   door
 
+	steering sync.WaitGroup       // calls of reconfigure
 	spreadAt time.Time            // Run's
 	retryAt  map[string]time.Time // Run's: before when a key space is not opened again, by ID
 
@@ -89,10 +89,8 @@ type space struct {
 	replica uint64 // of this node
 	route   string // names the group on the way to other nodes
 
-	// Of one in memory.
-	begun    int             // which of the group's begins this is
 	keys     *keyspace.Space // what it holds
-	hopeless time.Time       // since when too few remember what it held; zero: there are enough
+	hopeless time.Time       // when there last was no reason to refound its group
 	steering atomic.Bool
 }
 
@@ -108,7 +106,7 @@ func New(cfg Config) (*Host, error) {
 	return h, nil
 }
 
-// replicaOf is the number of a node's replica, in every group. A node that has lost its disk has another ID.
+// replicaOf is what the IDs of a node's replicas are made from: they differ from it in their seatBits.
 func replicaOf(node string) uint64 {
 	sum := sha256.Sum256([]byte(node))
 	return binary.BigEndian.Uint64(sum[:]) | 1
@@ -145,31 +143,38 @@ func (h *Host) Run(ctx context.Context) error {
 		if err := h.review(snap, told); err != nil {
 			h.cfg.Log.Error("keep sessions", "err", err)
 		}
-		if err := h.door.open(sending, slices.Contains(snap.SessionHosts(), h.cfg.Node) || h.keeps()); err != nil {
+		if err := h.door.open(sending, slices.Contains(snap.SessionHosts(), h.cfg.Node) || h.keepsAll(snap)); err != nil {
 			h.cfg.Log.Error("listen for clients of the session store", "addr", h.cfg.Listen, "err", err)
 		}
 		h.server.Adopt(h.cfg.Inherited.Clients)
 		h.cfg.Inherited.Clients = nil
 		waiting, cancel := context.WithTimeout(ctx, reviewEvery)
-		next, err := h.cfg.State.Wait(waiting, snap.Revision)
+		h.cfg.State.Wait(waiting, snap.Revision) //nolint:errcheck // a timeout is a reason to review, too
 		cancel()
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return h.leave()
-		case err == nil:
-			snap = next
 		}
+		snap = h.cfg.State.Snapshot()
 	}
 }
 
-func (h *Host) keeps() bool {
+// keepsAll reports whether every key space is open here, as on a demoted member until its groups have moved.
+func (h *Host) keepsAll(snap *store.Snapshot) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	for key, s := range snap.Spaces.All("") {
+		if snap.Stored(key) && h.spaces[s.ID] == nil {
+			return false
+		}
+	}
 	return len(h.spaces) > 0
 }
 
 // retryShare is how many times as long as it takes to open a key space are between two tries: its log may be long.
 const retryShare = 10
+
+// maxRetry bounds the time between two tries.
+const maxRetry = 5 * time.Second
 
 // review opens and closes key spaces as snap has them. told holds what was already said of each.
 func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
@@ -184,29 +189,22 @@ func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
 		h.mu.Lock()
 		open := h.spaces[s.ID]
 		h.mu.Unlock()
-		switch {
-		case open != nil && open.group.Failed() != nil:
-			errs = append(errs, h.close(open)) // the next review opens it again
+		var err error
+		switch seats := seatsOf(snap, s); {
 		case open != nil:
 			open.limits = limits
-			h.server.Settle(open.name(), limits)
-			if open.InMemory {
-				errs = append(errs, h.reseat(snap, open))
-			}
-			h.steer(snap, hosts, open)
-		case s.InMemory && s.Founder != h.cfg.Node && seatsOf(snap, s).Begun == 0:
-			// its founder begins it
-		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || h.has(s.ID):
-			if time.Now().Before(h.retryAt[s.ID]) {
-				continue
-			}
+			err = h.maintain(snap, hosts, open)
+		case time.Now().Before(h.retryAt[s.ID]):
+		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || seats.Seats[h.cfg.Node] != 0:
 			begin := time.Now()
-			err := h.open(s, limits, want.StaleOK)
-			h.retryAt[s.ID] = time.Now().Add(retryShare * time.Since(begin))
-			if err != nil && told[s.ID] != err.Error() {
-				told[s.ID] = err.Error()
-				errs = append(errs, err)
-			}
+			err = h.open(snap, s, limits, want.StaleOK)
+			h.retryAt[s.ID] = time.Now().Add(min(retryShare*time.Since(begin), maxRetry))
+		case hasOtherVoter(snap, seats, 0): // the group goes on without this node
+			err = os.RemoveAll(h.dir(s.ID))
+		}
+		if err != nil && !errors.Is(err, errStale) && told[s.ID] != err.Error() {
+			told[s.ID] = err.Error()
+			errs = append(errs, err)
 		}
 	}
 	h.mu.Lock()
@@ -237,38 +235,15 @@ func passwords(snap *store.Snapshot) iter.Seq[string] {
 
 func (s *space) name() string { return store.ServiceKey(s.App, s.Service) }
 
-func (h *Host) dir(id string) string { return filepath.Join(h.cfg.Dir, id) }
-
-// has reports whether the node keeps data of the key space.
-func (h *Host) has(id string) bool {
-	_, err := os.Stat(h.dir(id))
-	return err == nil
-}
-
-func (h *Host) open(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool) error {
-	if !s.InMemory {
-		return h.start(s, limits, staleOK, nil, nil)
-	}
-	seats, err := h.sit(s)
-	if err != nil {
-		return err
-	}
-	return h.start(s, limits, staleOK, seats, nil)
-}
-
-// start opens a space. seats, of one in memory, say which replica it is; data is what that begins with, nil: nothing.
+// start opens a space. seats say which replica it is; data is what one in memory begins with, nil: nothing.
 func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool, seats *holdfast.SessionSeats, data []byte) error {
-	opened := &space{SessionSpace: *s, limits: limits, staleOK: staleOK, replica: replicaOf(h.cfg.Node), route: s.ID}
+	opened := &space{SessionSpace: *s, limits: limits, staleOK: staleOK, replica: seats.Seats[h.cfg.Node], route: fmt.Sprint(s.ID, ".", seats.Begun)}
 	cfg := group.Config{ID: opened.replica, Log: h.cfg.Log.With("sessions", opened.name())}
-	switch {
-	case seats != nil:
-		opened.begun, opened.replica = seats.Begun, seats.Seats[h.cfg.Node]
-		opened.route += fmt.Sprint(".", seats.Begun)
-		if cfg.ID = opened.replica; slices.Contains(seats.Voters, cfg.ID) {
-			cfg.Voters = []uint64{cfg.ID}
-		}
-	case s.Founder == h.cfg.Node:
+	if slices.Equal(seats.Voters, []uint64{cfg.ID}) {
 		cfg.Voters = []uint64{cfg.ID}
+	}
+	if !s.InMemory {
+		cfg.Dir = h.replicaDir(s.ID, cfg.ID)
 	}
 	cfg.Transport = carrier{h.link, opened.route}
 	svc := session.Service{
@@ -276,12 +251,6 @@ func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK b
 	}
 	err := h.server.Open(svc, func(keys *keyspace.Space) (log session.Log, err error) {
 		opened.keys, cfg.Space = keys, keys
-		if seats == nil {
-			cfg.Dir = h.dir(s.ID)
-			if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-				return nil, fmt.Errorf("make directory of sessions: %w", err)
-			}
-		}
 		if data != nil {
 			keys.Lock()
 			err = keys.Load(bytes.NewReader(data))
@@ -325,36 +294,6 @@ func (h *Host) drop(s *space) error {
 
 // caughtUp is how many entries a learner may lack of the leader's log when it gets its vote.
 const caughtUp = 1000
-
-// steer proposes the next change of a group's members, on the node that leads it.
-func (h *Host) steer(snap *store.Snapshot, hosts []string, s *space) {
-	if !s.group.Leads() {
-		return
-	}
-	nodes, replica := nodesOf(snap), replicaOf
-	seats := seatsOf(snap, &s.SessionSpace)
-	if s.InMemory {
-		replica = func(node string) uint64 { return seats.Seats[node] }
-	}
-	s.group.Members(func(all []group.Member) {
-		c := nextChange(h.cfg.Node, hosts, nodes, replica, all, h.link.connected)
-		if c == nil && !s.InMemory || !s.steering.CompareAndSwap(false, true) {
-			return
-		}
-		go func() { // not within the group's own goroutine
-			defer s.steering.Store(false)
-			if s.InMemory {
-				if err := h.admit(s, seats, all, c); err != nil {
-					h.cfg.Log.Warn("say who may vote", "sessions", s.name(), "err", err)
-					return
-				}
-			}
-			if c != nil {
-				c.on(s.group)
-			}
-		}()
-	})
-}
 
 // spreadEvery is how often a node hands over one of the key spaces that it leads when others lead fewer: to lead is most of
 // the work.
@@ -442,6 +381,7 @@ func (h *Host) leave() error {
 		h.link.part(s.route)
 		errs = append(errs, s.group.Close())
 	}
+	h.steering.Wait()
 	h.server.Close()
 	return errors.Join(errs...)
 }
@@ -493,7 +433,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 		}
 		seats := seatsOf(snap, &s.SessionSpace)
 		for _, m := range all {
-			forgotten := s.InMemory && seats.Seats[name(m.ID)] != m.ID
+			forgotten := seats.Seats[name(m.ID)] != m.ID
 			if !m.Learner && !forgotten {
 				st.Voters = append(st.Voters, name(m.ID))
 			}

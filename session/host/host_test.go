@@ -227,7 +227,7 @@ func (v *town) voters(on string, want int) {
 	})
 }
 
-var cart = &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "c0ffee", Password: "secret", Founder: "n1"}
+var cart = &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "c0ffee", Password: "secret"}
 
 func memberNode(id string) []any {
 	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: holdfast.RoleMember}}
@@ -521,7 +521,7 @@ func TestANodeAloneComesBackAndForgets(t *testing.T) {
 		}
 		return nil
 	})
-	v.put(&holdfast.SessionSpace{App: "shop", Service: "cart", ID: "cafe", Password: "secret", Founder: "n1"})
+	v.put(&holdfast.SessionSpace{App: "shop", Service: "cart", ID: "cafe", Password: "secret"})
 	v.expect("n1", "$-1\r\n", "GET", "a")
 }
 
@@ -621,6 +621,7 @@ func TestNextChange(t *testing.T) {
 		"one has not":                    {"abc", append(voter("a", "b"), learner("c", 5000)), down(), ""},
 		"one is to go":                   {"abc", voter("a", "b", "c", "d"), down(), fmt.Sprint(remove, "d")},
 		"one is to go, after another":    {"abc", voter("a", "b", "d"), down("c"), ""},
+		"one is to go, and is needed":    {"ab", voter("a", "b", "c"), down("b"), ""},
 		"one has forgotten":              {"abe", voter("a", "b", "e"), down("e"), fmt.Sprint(remove, "e")},
 		"one is gone from the cluster":   {"abc", append(voter("a", "b"), group.Member{ID: 5}), down("c"), fmt.Sprint(remove, "5")},
 		"the leader is to go":            {"bcd", voter("a", "b", "c", "d"), down("b"), "hand off c"},

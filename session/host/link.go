@@ -122,13 +122,13 @@ func newLink(node string, dial func(context.Context, string, string) (net.Conn, 
 	return &link{node: node, dial: dial, log: log, groups: map[string]*group.Group{}, peers: map[uint64]*peer{}}
 }
 
-// follow sends to the other members, of which some keep sessions, and to no other node; one that is none sends to nobody.
+// follow sends to the other nodes that take part in groups; a node that takes no part sends to nobody.
 func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	there := map[uint64]bool{}
 	for id := range snap.Nodes.All("") {
-		if id == l.node || !member(snap, id) || !member(snap, l.node) {
+		if id == l.node || !takesPart(snap, l.node) || !takesPart(snap, id) {
 			continue
 		}
 		replica := replicaOf(id) >> seatBits
@@ -148,8 +148,9 @@ func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 	}
 }
 
-func member(snap *store.Snapshot, node string) bool {
-	return snap.Standing(node).Role == holdfast.RoleMember
+// takesPart reports whether a node is a member, or a former one that a group has not removed yet.
+func takesPart(snap *store.Snapshot, node string) bool {
+	return snap.Standing(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node)
 }
 
 func (l *link) join(id string, g *group.Group) {

@@ -1,11 +1,10 @@
 package host
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -16,19 +15,17 @@ import (
 	"github.com/holdfast/holdfast/store"
 )
 
-// A replica that keeps its log in memory has forgotten, when its process is started again, how it voted and what it
-// acknowledged. It must not be taken for the one that it was: it takes another seat, which is its number, in the cluster's
-// state. Whoever leads takes the vote from the former and has the new one join. A group of which a majority has forgotten
-// can never agree on anything again: it is begun anew, by one that has not, with what that has, or empty.
+// A seat is the Raft ID of a node's replica, recorded in the cluster's state. A replica that has lost its log (it was in memory, or
+// its directory is missing or corrupt) has forgotten how it voted and what it acknowledged, so its node takes a new seat. The leader
+// removes the old ID from the group and adds the new one as a learner. A replica that has lost its seat never runs again.
 
-// seatBits are the low bits of the number of a replica in memory, which tell a node's replicas apart; the others tell the
-// node.
+// seatBits are the low bits of a replica's ID, which tell a node's replicas apart; the others tell the node.
 const seatBits = 24
 
-// nextSeat is the number of a node's replica after last, 0 for none.
-func nextSeat(node string, last uint64) uint64 {
+// newSeat returns an ID for a node's next replica. It is random: a counter would repeat after a seat was revoked.
+func newSeat(node string, last uint64) uint64 {
 	const mask = 1<<seatBits - 1
-	return replicaOf(node)&^mask | (last+1)&mask
+	return replicaOf(node)&^mask | (last+1+rand.Uint64N(mask))&mask
 }
 
 // seatsOf returns a copy of a space's seats.
@@ -43,11 +40,15 @@ func seatsOf(snap *store.Snapshot, s *holdfast.SessionSpace) *holdfast.SessionSe
 	return seats
 }
 
-// remembering returns those of voters that have not forgotten: which are the last that took a seat on their node.
-func remembering(voters []uint64, seats *holdfast.SessionSeats, nodes nodes) (left []uint64) {
-	for _, v := range voters {
-		if node, there := nodes.of(v); there && seats.Seats[node] == v {
-			left = append(left, v)
+func sameSeats(a, b *holdfast.SessionSeats) bool {
+	return a.Begun == b.Begun && maps.Equal(a.Seats, b.Seats) && slices.Equal(a.Voters, b.Voters)
+}
+
+// seated returns those of replicas that still have their seat, on a node of the cluster.
+func seated(replicas []uint64, seats *holdfast.SessionSeats, nodes nodes) (left []uint64) {
+	for _, id := range replicas {
+		if node, there := nodes.of(id); there && seats.Seats[node] == id {
+			left = append(left, id)
 		}
 	}
 	return left
@@ -56,7 +57,10 @@ func remembering(voters []uint64, seats *holdfast.SessionSeats, nodes nodes) (le
 // updateTime bounds how long a review waits for the cluster's state.
 const updateTime = 2 * time.Second
 
-// updateSeats changes a space's seats, unless the space is gone.
+// errStale says that the seats have changed since a decision was made. The next review decides again.
+var errStale = holdfast.Errorf(holdfast.ErrConflict, "the seats have changed")
+
+// updateSeats changes a space's seats, unless the space is gone. After an error the change may still be committed, until another one is.
 func (h *Host) updateSeats(s *holdfast.SessionSpace, change func(*store.Snapshot, *store.Tx, *holdfast.SessionSeats) error) (*holdfast.SessionSeats, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), updateTime)
 	defer cancel()
@@ -79,93 +83,42 @@ func (h *Host) updateSeats(s *holdfast.SessionSpace, change func(*store.Snapshot
 	return seats, nil
 }
 
-// sit takes a seat on this node, and begins the group when that is to be: when nobody has, or nobody has anything any more.
-func (h *Host) sit(s *holdfast.SessionSpace) (*holdfast.SessionSeats, error) {
+// takeSeat replaces this node's seat last, 0 for none, by next. It founds the group if no voter has a seat.
+func (h *Host) takeSeat(s *holdfast.SessionSpace, last, next uint64) (*holdfast.SessionSeats, error) {
 	return h.updateSeats(s, func(snap *store.Snapshot, tx *store.Tx, seats *holdfast.SessionSeats) error {
-		seats.Seats[h.cfg.Node] = nextSeat(h.cfg.Node, seats.Seats[h.cfg.Node])
-		switch {
-		case seats.Begun == 0 && s.Founder == h.cfg.Node:
-			h.begin(tx, seats, "")
-		case seats.Begun > 0 && len(remembering(seats.Voters, seats, nodesOf(snap))) == 0:
-			h.begin(tx, seats, "all are lost: they were in memory, and no process that had them runs any more")
+		if seats.Seats[h.cfg.Node] != last {
+			return errStale
+		}
+		seats.Seats[h.cfg.Node] = next
+		if len(seated(seats.Voters, seats, nodesOf(snap))) == 0 {
+			h.found(tx, seats, next, lostAll)
 		}
 		return nil
 	})
 }
 
-// begin makes this node's replica the first of the group, because of a loss unless there is none.
-func (h *Host) begin(tx *store.Tx, seats *holdfast.SessionSeats, loss string) {
+// What a SessionsLost event says.
+const (
+	lostAll  = "all are lost: no replica that had them is left"
+	lostTail = "the last writes may be lost: too few replicas are left for a quorum, and the group restarts from one of them"
+)
+
+// found starts the next generation of a group, with this node's replica alone. It reports loss unless that is the first.
+func (h *Host) found(tx *store.Tx, seats *holdfast.SessionSeats, replica uint64, loss string) {
 	seats.Begun++
-	seats.Voters = []uint64{seats.Seats[h.cfg.Node]}
-	if loss != "" {
+	seats.Seats, seats.Voters = map[string]uint64{h.cfg.Node: replica}, []uint64{replica}
+	if seats.Begun > 1 {
 		tx.Event(holdfast.Event{
 			Type: holdfast.SessionsLost, App: seats.App, Service: seats.Service, Node: h.cfg.Node, Message: "sessions of " + seats.Service + ": " + loss,
 		})
 	}
 }
 
-// patience is for how long one that has something is waited for before a group is begun empty.
-const patience = 10 * time.Second
-
-// reseat begins the group of an open space anew when too many have forgotten it, and leaves it when another has.
-func (h *Host) reseat(snap *store.Snapshot, s *space) error {
-	seats := seatsOf(snap, &s.SessionSpace)
-	if seats.Begun != s.begun {
-		return h.close(s) // the next review opens it again
-	}
-	loss, survives := s.loss(seats, nodesOf(snap))
-	if loss == "" {
-		return nil
-	}
-	var data []byte
-	if survives { // before others hear of it: there is no save while another replica is sent one, and the next review tries again
-		var err error
-		if data, err = s.save(); err != nil {
-			return err
-		}
-	}
-	seats, err := h.updateSeats(&s.SessionSpace, func(_ *store.Snapshot, tx *store.Tx, seats *holdfast.SessionSeats) error {
-		if seats.Begun != s.begun {
-			return holdfast.Errorf(holdfast.ErrConflict, "another node has begun the group anew")
-		}
-		seats.Seats[h.cfg.Node] = nextSeat(h.cfg.Node, seats.Seats[h.cfg.Node])
-		h.begin(tx, seats, loss)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return errors.Join(h.close(s), h.start(&s.SessionSpace, s.limits, s.staleOK, seats, data))
-}
-
-// loss says what is lost when the group can never agree again, else nothing; survives: this replica has what there is.
-func (s *space) loss(seats *holdfast.SessionSeats, nodes nodes) (text string, survives bool) {
-	voters := s.voters()
-	if slices.Contains(voters, s.replica) {
-		if len(remembering(voters, seats, nodes)) <= len(voters)/2 {
-			return "the last writes may be lost: they were in memory, and of the processes that had them only one still runs", true
-		}
-		return "", false
-	}
-	left := remembering(seats.Voters, seats, nodes)
-	if len(left) > (len(seats.Voters)-1)/2 { // the last to come may not have its vote yet
-		s.hopeless = time.Time{}
-		return "", false
-	}
-	if s.hopeless.IsZero() {
-		s.hopeless = time.Now()
-	}
-	if len(left) > 0 && time.Since(s.hopeless) < patience {
-		return "", false
-	}
-	return "all are lost: they were in memory, and no process that had them can be reached", false
-}
-
-// voters returns those that have a vote, as far as this replica knows.
-func (s *space) voters() (ids []uint64) {
+// members returns the group's replicas, as far as this one knows; none when it has ended.
+func (s *space) members() []group.Member {
 	members := make(chan []group.Member, 1)
 	s.group.Members(func(all []group.Member) { members <- all })
-	return votersOf(<-members)
+	return <-members
 }
 
 func votersOf(all []group.Member) (ids []uint64) {
@@ -177,35 +130,61 @@ func votersOf(all []group.Member) (ids []uint64) {
 	return ids
 }
 
-// save returns what the space holds, as Load reads it.
-func (s *space) save() ([]byte, error) {
-	snap, err := s.keys.Begin()
-	if err != nil {
-		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
-	}
-	var data bytes.Buffer
-	if err := snap.Save(&data); err != nil {
-		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
-	}
-	return data.Bytes(), nil
+func hasMember(all []group.Member, id uint64) bool {
+	return slices.ContainsFunc(all, func(m group.Member) bool { return m.ID == id })
 }
 
-// admit has the state say who may vote: before one gets its vote, and after one has lost it.
-func (h *Host) admit(s *space, seats *holdfast.SessionSeats, all []group.Member, c *change) error {
-	want := votersOf(all)
-	if c != nil && c.kind == raftpb.ConfChangeAddNode && !c.handOff {
-		want = append(want, c.replica)
-	}
-	slices.Sort(want)
-	if slices.Equal(want, seats.Voters) {
-		return nil
-	}
-	_, err := h.updateSeats(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, seats *holdfast.SessionSeats) error {
-		if seats.Begun != s.begun {
-			return holdfast.Errorf(holdfast.ErrConflict, "another node has begun the group anew")
+// nextSeats returns what the state must say before c, which may be nil, is proposed to a group of all. A replica is recorded as a voter
+// from before it gets its vote until it has left the group. A node that is no host loses its seat once it has left.
+func nextSeats(seats *holdfast.SessionSeats, hosts []string, all []group.Member, c *change) *holdfast.SessionSeats {
+	next := *seats
+	next.Seats, next.Voters = maps.Clone(seats.Seats), nil
+	for _, m := range all {
+		promoted := c != nil && *c == change{kind: raftpb.ConfChangeAddNode, replica: m.ID}
+		if !m.Learner || promoted || slices.Contains(seats.Voters, m.ID) {
+			next.Voters = append(next.Voters, m.ID)
 		}
-		seats.Voters = want
+	}
+	slices.Sort(next.Voters)
+	maps.DeleteFunc(next.Seats, func(node string, id uint64) bool { return !slices.Contains(hosts, node) && !hasMember(all, id) })
+	return &next
+}
+
+// reconfigure records a group's members in the state, and proposes their next change.
+func (h *Host) reconfigure(snap *store.Snapshot, hosts []string, s *space) error {
+	seats, nodes := seatsOf(snap, &s.SessionSpace), nodesOf(snap)
+	decide := func() (*change, *holdfast.SessionSeats) {
+		all := s.members()
+		if !s.group.Leads() {
+			return nil, seats
+		}
+		c := nextChange(h.cfg.Node, hosts, nodes, func(node string) uint64 { return seats.Seats[node] }, all, h.link.connected)
+		return c, nextSeats(seats, hosts, all, c)
+	}
+	if c, next := decide(); c == nil && sameSeats(seats, next) {
 		return nil
-	})
-	return err
+	}
+	// A leader that was deposed, or is still applying its log, has an old configuration. After a read it has the current one.
+	current := make(chan error, 1)
+	s.group.Read(func(err error) { current <- err })
+	if <-current != nil {
+		return errStale
+	}
+	c, next := decide()
+	if !sameSeats(seats, next) {
+		_, err := h.updateSeats(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
+			if !sameSeats(seats, now) {
+				return errStale
+			}
+			*now = *next
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if c != nil {
+		c.on(s.group)
+	}
+	return nil
 }

@@ -41,7 +41,8 @@ func heir(node string, hosts []string, leads map[string]int) string {
 // nextChange returns the next step of the group that node leads, or nil. hosts are the nodes that are to keep it, nodes
 // all that there are, and replica returns which one a node has, 0 for none. One that its node has no more leaves at once:
 // it has forgotten everything. A node joins as soon as it can be reached, and gets its vote when it has the state. Only then
-// do others leave: those that are no hosts any more, and those that are gone from the cluster.
+// do others leave: those that are no hosts any more, and those that are gone from the cluster. None leaves that the rest need
+// for a quorum.
 func nextChange(
 	node string, hosts []string, nodes nodes, replica func(node string) uint64, all []group.Member, connected func(uint64) bool,
 ) *change {
@@ -76,7 +77,7 @@ func nextChange(
 	}
 	for _, m := range all {
 		host, there := nodes.of(m.ID)
-		if there && (slices.Contains(hosts, host) || !settled) {
+		if there && (slices.Contains(hosts, host) || !settled || !quorumWithout(m.ID, self, all, connected)) {
 			continue
 		}
 		if m.ID != self {
@@ -87,4 +88,18 @@ func nextChange(
 		}
 	}
 	return nil
+}
+
+// quorumWithout reports whether self reaches a majority of the voters that are left without leaving.
+func quorumWithout(leaving, self uint64, all []group.Member, connected func(uint64) bool) bool {
+	voters, up := 0, 0
+	for _, id := range votersOf(all) {
+		if id == leaving {
+			continue
+		}
+		if voters++; id == self || connected(id) {
+			up++
+		}
+	}
+	return 2*up > voters
 }

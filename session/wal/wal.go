@@ -91,6 +91,15 @@ func Open(files Files, dir string, size int64, read func(record []byte) (mark ui
 	return l, nil
 }
 
+// Exists reports whether dir holds a log.
+func Exists(dir string) (bool, error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return false, nil
+	}
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasSuffix(e.Name(), suffix) }), err
+}
+
 func (l *Log) path(number uint64) string {
 	return filepath.Join(l.dir, fmt.Sprintf("%016x%s", number, suffix))
 }

@@ -1,0 +1,67 @@
+package group
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"go.etcd.io/raft/v3"
+
+	"github.com/holdfast/holdfast/session/keyspace"
+	"github.com/holdfast/holdfast/session/wal"
+)
+
+// ErrCorrupt says that a replica has lost something that it acknowledged. It must not be started under its ID again.
+var ErrCorrupt = wal.ErrCorrupt
+
+// Create makes the directory of a new replica, with an empty log.
+func Create(dir string) error {
+	log, err := wal.Open(wal.Files{}, filepath.Join(dir, logName), 0, func([]byte) (uint64, error) { return 0, fs.ErrExist })
+	if err != nil {
+		return err
+	}
+	return log.Close()
+}
+
+// Exists reports whether dir holds a replica. A snapshot without a log is ErrCorrupt.
+func Exists(dir string) (bool, error) {
+	if there, err := wal.Exists(filepath.Join(dir, logName)); there || err != nil {
+		return there, err
+	}
+	_, err := os.Stat(filepath.Join(dir, snapshotName))
+	if err == nil {
+		return false, &fs.PathError{Op: "open", Path: filepath.Join(dir, logName), Err: ErrCorrupt}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return false, err
+}
+
+// Fork creates in the directory to a new group whose only voter is id, with the data of the closed replica in from, which stays
+// usable. Entries that it does not know to be committed are included: the leader may have acknowledged them.
+func Fork(from, to string, id uint64, limits keyspace.Limits) error {
+	space := keyspace.New(id, limits, keyspace.Hooks{})
+	old, found, err := openDisk(Config{Dir: from, Space: space}, 0, raft.NewMemoryStorage())
+	if err != nil {
+		return err
+	}
+	defer old.close()
+	if found != nil {
+		space.Lock()
+		err = found.commit(found.base.GetIndex() + uint64(len(found.entries)))
+		space.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	if err := Create(to); err != nil {
+		return err
+	}
+	snap, err := space.Begin()
+	if err != nil {
+		return err
+	}
+	return (&disk{dir: to}).saveSnapshot(beginning([]uint64{id}), snap.Save)
+}

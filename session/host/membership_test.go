@@ -1,0 +1,214 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/session/group"
+	"github.com/holdfast/holdfast/store"
+)
+
+// withCart starts members that all have the key "a". The test runs in parallel with others.
+func withCart(t *testing.T, ids ...string) *town {
+	t.Parallel()
+	v := newTown(t)
+	v.put(cart)
+	v.join(ids...)
+	v.expect(ids[0], "+OK\r\n", "SET", "a", "one")
+	v.settled(ids...)
+	return v
+}
+
+func (v *town) join(ids ...string) {
+	for _, id := range ids {
+		v.put(memberNode(id)...)
+		v.start(id)
+	}
+}
+
+func (v *town) demote(id string) { v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent}) }
+
+func (v *town) files(id, pattern string) []string {
+	all, _ := filepath.Glob(filepath.Join(v.dir, id, cart.ID, pattern))
+	return all
+}
+
+// settled waits until these nodes are the voters, no other running node has files, and every running node reads "a" and writes.
+func (v *town) settled(ids ...string) {
+	v.t.Helper()
+	for _, id := range ids {
+		v.voters(id, len(ids))
+	}
+	v.eventually(fmt.Sprint("replicas on ", ids), func() error {
+		if got := v.state.Snapshot().SessionVoters("shop/cart"); !slices.Equal(got, ids) {
+			return fmt.Errorf("the voters are %v", got)
+		}
+		for id := range v.hosts {
+			if dirs := v.files(id, "*"); len(dirs) > 1 || (len(dirs) == 1) != slices.Contains(ids, id) {
+				return fmt.Errorf("%s has %v", id, dirs)
+			}
+		}
+		return nil
+	})
+	for id := range v.hosts {
+		v.expect(id, "$3\r\none\r\n", "GET", "a")
+		v.expect(id, "+OK\r\n", "SET", "from", id)
+	}
+}
+
+func (v *town) losses(want ...string) {
+	v.t.Helper()
+	var got []string
+	for _, e := range v.state.Snapshot().Events.All("") {
+		got = append(got, strings.TrimPrefix(e.Message, "sessions of cart: "))
+	}
+	if !slices.Equal(got, want) {
+		v.t.Errorf("events %q, want %q", got, want)
+	}
+}
+
+// damage stops a node, applies harm to the files that match, and starts it again.
+func (v *town) damage(id, pattern string, harm func(string) error) {
+	v.t.Helper()
+	v.stop(id)
+	if err := harm(v.files(id, pattern)[0]); err != nil {
+		v.t.Fatal(err)
+	}
+	v.start(id)
+}
+
+func truncate(path string) error { return os.Truncate(path, 0) }
+
+func TestMembersAreDemotedUntilTheClusterHasMoved(t *testing.T) {
+	v := withCart(t, "n1", "n2", "n3")
+	v.demote("n3")
+	v.settled("n1", "n2")
+	v.demote("n2")
+	v.settled("n1")
+	v.put(append(memberNode("n4"), &holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent})...)
+	v.start("n4")
+	v.settled("n4")
+	v.losses()
+}
+
+func TestAMemberIsReplacedWhileItIsOff(t *testing.T) {
+	v := withCart(t, "n1", "n2", "n3")
+	v.stop("n1")
+	v.demote("n1")
+	v.join("n4")
+	v.settled("n2", "n3", "n4")
+	v.start("n1")
+	v.settled("n2", "n3", "n4")
+	v.losses()
+}
+
+func TestADeadMemberDoesNotBlockFounding(t *testing.T) {
+	v := newTown(t)
+	v.put(append(memberNode("n1"), cart)...)
+	v.join("n2")
+	v.expect("n2", "+OK\r\n", "SET", "a", "one")
+}
+
+func TestWipedAndCorruptReplicasAreReplaced(t *testing.T) {
+	all := []string{"n1", "n2", "n3"}
+	v := withCart(t, all...)
+	v.damage("n1", "", os.RemoveAll)
+	v.settled(all...)
+	v.damage("n2", "*/snapshot", truncate)
+	v.settled(all...)
+	v.damage("n3", "*/log", os.RemoveAll)
+	v.settled(all...)
+	v.losses()
+}
+
+func TestOneOfTwoReplicasIsWipedWhileItRuns(t *testing.T) {
+	v := withCart(t, "n1", "n2")
+	if err := os.Rename(filepath.Join(v.dir, "n1"), filepath.Join(v.dir, "gone")); err != nil {
+		t.Fatal(err)
+	}
+	v.eventually("the next generation", func() error {
+		if seatsOf(v.state.Snapshot(), cart).Begun == 1 {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	v.settled("n1", "n2")
+	v.losses(lostTail)
+}
+
+func TestTheOnlyReplicaIsKeptWhenItIsCorrupt(t *testing.T) {
+	v := withCart(t, "n1")
+	v.damage("n1", "*/snapshot", truncate)
+	v.eventually("clients are refused", func() error {
+		if got, err := v.do("n1", "secret", "GET", "a"); !strings.HasPrefix(got, "-LOADING") {
+			return fmt.Errorf("%q, %v", got, err)
+		}
+		return nil
+	})
+	v.losses()
+	v.damage("n1", "*", func(dir string) error { return os.Rename(dir, dir+"-old") })
+	v.expect("n1", "$-1\r\n", "GET", "a")
+	v.losses(lostAll)
+	if len(v.files("n1", "*.orphan/log")) != 1 {
+		t.Error("the old replica was deleted")
+	}
+}
+
+func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
+	v := withCart(t, "n1", "n2", "n3")
+	v.stop("n3")
+	v.expect("n1", "+OK\r\n", "SET", "a", "unknown to the survivor")
+	v.stop("n1")
+	v.stop("n2")
+	v.start("n3")
+	if err := v.state.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error { Recover(snap, tx, "n3"); return nil }); err != nil {
+		t.Fatal(err)
+	}
+	v.join("n1", "n2")
+	v.settled("n1", "n2", "n3")
+	v.losses(lostTail)
+}
+
+func TestQuorumLoss(t *testing.T) {
+	for name, tc := range map[string]struct {
+		own, recorded, seated, down string // nodes; this one is a
+		want                        string
+		wait                        bool
+	}{
+		"the others are down":               {"abc", "abc", "abc", "bc", "", false},
+		"one is lost, one is down":          {"abc", "abc", "ab", "b", "", false},
+		"two are lost":                      {"abc", "abc", "a", "", lostTail, false},
+		"one is lost before its promotion":  {"a", "ab", "a", "", "", false},
+		"it has not heard of its promotion": {"b", "ab", "a", "", lostTail, false},
+		"it is new, the survivor is down":   {"", "bcd", "ab", "b", "", false},
+		"it is new, all are lost":           {"", "b", "a", "", lostAll, false},
+		"its configuration is old":          {"abc", "ade", "ade", "", "", false},
+		"two of four are lost":              {"abcd", "abcd", "ab", "", lostTail, true},
+		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", "", false},
+	} {
+		v := quorumView{self: replicaOf("a"), nodes: nodes{}, seats: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
+		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>seatBits]) }
+		for node := range strings.SplitSeq("abcde", "") {
+			id := replicaOf(node)
+			v.nodes[id>>seatBits] = node
+			if strings.Contains(tc.own, node) {
+				v.members = append(v.members, group.Member{ID: id})
+			}
+			if strings.Contains(tc.recorded, node) {
+				v.seats.Voters = append(v.seats.Voters, id)
+			}
+			if strings.Contains(tc.seated, node) {
+				v.seats.Seats[node] = id
+			}
+		}
+		if got, wait := v.loss(); got != tc.want || wait != tc.wait {
+			t.Errorf("%s: %q, wait %v", name, got, wait)
+		}
+	}
+}
