@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pause"
 )
 
 // Listener is the one port of a node that other nodes and remote CLIs talk to. Who presents no certificate of the
@@ -67,7 +68,7 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 	handlers.Go(func() { web.Serve(requests) }) //nolint:errcheck // it ends with ctx
 	config := s.tls()
 	for {
-		conn, err := l.Accept()
+		conn, err := pause.Accept(ctx, l.Accept)
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil

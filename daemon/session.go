@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast/holdfast/cluster"
 	"github.com/holdfast/holdfast/gateway/handover"
 	"github.com/holdfast/holdfast/network"
+	"github.com/holdfast/holdfast/pause"
 	"github.com/holdfast/holdfast/pidfd"
 	"github.com/holdfast/holdfast/session"
 	"github.com/holdfast/holdfast/session/host"
@@ -209,7 +210,7 @@ func sessionControl(h *host.Host) http.Handler {
 func serveConns(ctx context.Context, l net.Listener, serve func(net.Conn)) error {
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {
-		conn, err := l.Accept()
+		conn, err := pause.Accept(ctx, l.Accept)
 		if ctx.Err() != nil {
 			return nil
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/gateway/handover"
+	"github.com/holdfast/holdfast/pause"
 )
 
 // A gateway or a session store of another build is not ended: the new one takes its sockets and connections over. Two
@@ -52,7 +53,7 @@ func awaitHeir(ctx context.Context, path string, handOver func(*handover.Conn) e
 		return fmt.Errorf("put socket in place: %w", err)
 	}
 	for {
-		conn, err := handover.Accept(l)
+		conn, err := pause.Accept(ctx, func() (*handover.Conn, error) { return handover.Accept(l) })
 		switch {
 		case ctx.Err() != nil:
 			return nil

@@ -1,4 +1,4 @@
-// Package pause waits for a time. It may import only the standard library.
+// Package pause waits for a time, and between retries. It may import only the standard library.
 package pause
 
 import (

@@ -14,10 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/pause"
 	"github.com/holdfast/holdfast/pidfd"
 )
 
@@ -39,13 +38,9 @@ func (s *server) serve(ctx context.Context, l *net.UnixListener) error {
 	defer stop()
 	defer s.conns.Wait()
 	for {
-		conn, err := l.AcceptUnix()
+		conn, err := pause.Accept(ctx, l.AcceptUnix)
 		if ctx.Err() != nil {
 			return nil
-		}
-		if errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ECONNABORTED) {
-			s.log.Warn("accept client", "err", err)
-			continue
 		}
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/pause"
 )
 
 func (a *app) portForwardCommand() *cobra.Command {
@@ -101,7 +102,7 @@ func (a *app) forwardAll(ctx context.Context, l net.Listener, ref string, port u
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for {
-		conn, err := l.Accept()
+		conn, err := pause.Accept(ctx, l.Accept)
 		if errors.Is(err, net.ErrClosed) {
 			return nil
 		}

@@ -13,6 +13,8 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/ipc"
 	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/holdfast/holdfast/pause"
 )
 
 // Serve makes the link and serves it until ctx ends, the link is deleted or something breaks; the link goes with it.
@@ -37,7 +39,7 @@ func Serve(ctx context.Context, link string, mtu int, log *slog.Logger) error {
 		return fmt.Errorf("listen for the configuration of %s: %w", link, err)
 	}
 	defer socket.Close()
-	go accept(socket, dev)
+	go accept(ctx, socket, dev)
 	if err := dev.Up(); err != nil {
 		return fmt.Errorf("set %s up: %w", link, err)
 	}
@@ -50,9 +52,9 @@ func Serve(ctx context.Context, link string, mtu int, log *slog.Logger) error {
 }
 
 // accept lets whoever may open the socket configure dev, until the socket is closed.
-func accept(socket net.Listener, dev *device.Device) {
+func accept(ctx context.Context, socket net.Listener, dev *device.Device) {
 	for {
-		c, err := socket.Accept()
+		c, err := pause.Accept(ctx, socket.Accept)
 		if err != nil {
 			return
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/epoll"
+	"github.com/holdfast/holdfast/pause"
 )
 
 // door is where clients of this node come in: to this node's server, or by relay to another node's. Its sockets stay the same
@@ -109,7 +110,7 @@ func (d *door) close() {
 func (d *door) lead(ctx context.Context, l net.Listener) {
 	context.AfterFunc(ctx, func() { l.Close() })
 	for {
-		conn, err := l.Accept()
+		conn, err := pause.Accept(ctx, l.Accept)
 		if err != nil {
 			return
 		}

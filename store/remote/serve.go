@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pause"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -55,7 +56,7 @@ func Serve(ctx context.Context, l net.Listener, kv store.KV, access Access) erro
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
 	for {
-		conn, err := l.Accept()
+		conn, err := pause.Accept(ctx, l.Accept)
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil
