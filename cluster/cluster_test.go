@@ -66,7 +66,7 @@ func found(t *testing.T, name string) *town {
 	c.addr = l.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- c.Serve(ctx, l) }()
+	go func() { done <- c.Serve(ctx, &exhausted{Listener: l}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {

@@ -29,8 +29,9 @@ type Listener struct {
 	Join http.Handler
 	Log  *slog.Logger
 
-	mu    sync.Mutex
-	conns map[net.Conn]Identity
+	mu        sync.Mutex
+	peers     map[*tracked]Identity
+	anonymous []*tracked // in the handshake or without a certificate; oldest first
 }
 
 // Conn is a stream of an admitted peer.
@@ -44,6 +45,7 @@ const (
 	webProtocol      = "http/1.1"
 	handshakeTimeout = 10 * time.Second
 	headerTimeout    = 10 * time.Second
+	idleTimeout      = 5 * time.Minute
 	maxHeader        = 64 << 10
 )
 
@@ -53,13 +55,8 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 	defer cancel()
 	requests := newHandedOver(l.Addr())
 	web := &http.Server{
-		Handler: http.HandlerFunc(s.answer), ReadHeaderTimeout: headerTimeout, MaxHeaderBytes: maxHeader,
+		Handler: http.HandlerFunc(s.answer), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
-		ConnState: func(conn net.Conn, state http.ConnState) {
-			if state == http.StateClosed || state == http.StateHijacked {
-				s.forget(conn)
-			}
-		},
 	}
 	stop := context.AfterFunc(ctx, func() { l.Close(); requests.Close(); web.Close(); s.closeAll() })
 	defer stop()
@@ -76,12 +73,14 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 			cancel()
 			return fmt.Errorf("accept connection of the cluster: %w", err)
 		}
-		handlers.Go(func() { s.welcome(ctx, tls.Server(conn, config), requests) })
+		raw := s.track(conn)
+		handlers.Go(func() { s.welcome(ctx, raw, config, requests) })
 	}
 }
 
 // welcome shakes hands and hands the connection to whom it is for.
-func (s *Listener) welcome(ctx context.Context, conn *tls.Conn, requests *handedOver) {
+func (s *Listener) welcome(ctx context.Context, raw *tracked, config *tls.Config, requests *handedOver) {
+	conn := tls.Server(raw, config)
 	shaking, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	err := conn.HandshakeContext(shaking)
 	cancel()
@@ -97,7 +96,7 @@ func (s *Listener) welcome(ctx context.Context, conn *tls.Conn, requests *handed
 	state := conn.ConnectionState()
 	id, err := peerOf(&state)
 	known := err == nil
-	if known && !s.remember(conn, id) {
+	if known && !s.authenticate(raw, id) {
 		conn.Close()
 		return
 	}
@@ -106,7 +105,6 @@ func (s *Listener) welcome(ctx context.Context, conn *tls.Conn, requests *handed
 		requests.hand(ctx, conn)
 		return
 	}
-	defer s.forget(conn)
 	defer conn.Close()
 	if handle := s.Streams[name]; handle != nil && known && id.Kind == NodeKind {
 		handle(ctx, &Conn{Conn: conn, Peer: id})
@@ -153,50 +151,6 @@ func (s *Listener) admit(id Identity) error {
 		return holdfast.Errorf(holdfast.ErrInvalid, "%s is of cluster %s, this is %s", id, id.Cluster, own)
 	}
 	return s.Admit(id)
-}
-
-// Review closes the connections of those whom Admit refuses now.
-func (s *Listener) Review() {
-	s.mu.Lock()
-	var refused []net.Conn
-	for conn, id := range s.conns {
-		if err := s.admit(id); err != nil {
-			s.Log.Warn("hung up on a peer", slog.String("peer", id.String()), slog.Any("err", err))
-			refused = append(refused, conn)
-		}
-	}
-	s.mu.Unlock()
-	for _, conn := range refused {
-		conn.Close()
-	}
-}
-
-// remember keeps the connection for Review. One that was refused in the meantime is not kept.
-func (s *Listener) remember(conn net.Conn, id Identity) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.admit(id) != nil {
-		return false
-	}
-	if s.conns == nil {
-		s.conns = map[net.Conn]Identity{}
-	}
-	s.conns[conn] = id
-	return true
-}
-
-func (s *Listener) forget(conn net.Conn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.conns, conn)
-}
-
-func (s *Listener) closeAll() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for conn := range s.conns {
-		conn.Close()
-	}
 }
 
 // answer passes a request on with who asks in its context.
