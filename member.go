@@ -27,12 +27,12 @@ type Admission struct {
 	Removed  time.Time `json:"removed,omitzero"`
 	By       string    `json:"by,omitempty"` // who removed it
 
-	// Of users alone: the digest of the key that their certificate must be for, for how long one is good, until when the
-	// newest is, and whether they may not have it renewed.
-	KeyDigest string    `json:"keyDigest,omitempty"`
-	Life      Duration  `json:"life,omitempty"`
-	Until     time.Time `json:"until,omitzero"`
-	Once      bool      `json:"once,omitempty"`
+	KeyDigest string `json:"keyDigest,omitempty"` // of the key that the certificate must be for
+
+	// Of users alone: for how long a certificate is good, until when the newest is, and whether they may not have it renewed.
+	Life  Duration  `json:"life,omitempty"`
+	Until time.Time `json:"until,omitzero"`
+	Once  bool      `json:"once,omitempty"`
 }
 
 // Roles of users. Each may do what those after it may.

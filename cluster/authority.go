@@ -89,8 +89,8 @@ func fingerprint(cert *x509.Certificate) string {
 
 // Grant is what a certificate is asked for.
 type Grant struct {
-	Identity Identity
-	Member   bool // also named MemberName
+	Identity Identity // with a KeyDigest, only that key is certified
+	Member   bool     // also named MemberName
 	Now      time.Time
 	Life     time.Duration // default DefaultLife
 }
@@ -125,6 +125,10 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	if _, ok := csr.PublicKey.(*ecdsa.PublicKey); !ok || !validID(g.Identity.ID) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "certificate request of %q: want an ECDSA key and a plain name", g.Identity.ID)
 	}
+	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
+	if want := g.Identity.KeyDigest; want != "" && want != hex.EncodeToString(sum[:]) {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "certificate request of %s is for another key than its own", g.Identity)
+	}
 	if g.Life == 0 {
 		g.Life = DefaultLife
 	}
@@ -147,7 +151,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	return encodeCertificate(der), nil
 }
 
-// ReadGrant returns the digest of the key that a user's certificate, PEM, is for, and when it ends.
+// ReadGrant returns the digest of the key that a certificate, PEM, is for, and when it ends.
 func ReadGrant(certPEM []byte) (keyDigest string, until time.Time, err error) {
 	cert, err := parseCertificate(certPEM)
 	if err != nil {

@@ -292,6 +292,7 @@ func TestCredentialsSurviveAndRenew(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	id.KeyDigest, id.Member = held.Identity().KeyDigest, true
 	if !again.Member() || again.RenewAt().Before(later) || again.Identity() != id {
 		t.Errorf("read back %s, member %t, renewed at %s", again.Identity(), again.Member(), again.RenewAt())
 	}

@@ -150,9 +150,7 @@ func (c *Credentials) Identity() Identity {
 }
 
 // Member reports whether the certificate names a member.
-func (c *Credentials) Member() bool {
-	return c.certificate().Leaf.VerifyHostname(MemberName) == nil
-}
+func (c *Credentials) Member() bool { return c.Identity().Member }
 
 // RenewAt is when a new certificate should be asked for: when a third of its life is left.
 func (c *Credentials) RenewAt() time.Time {

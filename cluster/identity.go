@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,9 +17,10 @@ type Identity struct {
 	Cluster string
 	Kind    Kind
 	ID      string // a node's ID, a user's name
-	// KeyDigest is that of the key that a user's certificate is for, SHA-256 in hexadecimal: a name may be given again,
-	// to another key. "" for nodes.
+	// KeyDigest is that of the certificate's key, SHA-256 in hexadecimal. An admission is for one key.
 	KeyDigest string
+	// Member says that the certificate has MemberName. The state says whether its holder still is a member.
+	Member bool
 }
 
 // Kind of an identity.
@@ -47,12 +49,10 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 			continue
 		}
 		if k := Kind(kind); k == NodeKind || k == UserKind {
-			out := Identity{Cluster: u.Host, Kind: k, ID: id}
-			if k == UserKind {
-				sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-				out.KeyDigest = hex.EncodeToString(sum[:])
-			}
-			return out, nil
+			sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
+			return Identity{
+				Cluster: u.Host, Kind: k, ID: id, KeyDigest: hex.EncodeToString(sum[:]), Member: slices.Contains(cert.DNSNames, MemberName),
+			}, nil
 		}
 	}
 	return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s names no node and no user", cert.Subject)

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -21,6 +22,7 @@ const (
 	memberPath = "/cluster/member" // to become one
 	renewPath  = "/cluster/renew"  // a new certificate
 	maxAsk     = 64 << 10
+	maxAnswer  = 4 << 20
 )
 
 // Join implements cluster.Registrar: it redeems the token and admits the joiner in one transaction.
@@ -47,20 +49,24 @@ func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.
 		return cluster.JoinAnswer{}, compatible(req.Version, n.Version)
 	}
 	answer := cluster.JoinAnswer{Root: authority.Certificate(), Members: map[string]string{}}
+	id := cluster.Identity{Cluster: b.creds.Identity().Cluster, Kind: req.Kind, ID: req.ID}
+	if answer.Certificate, err = authority.Sign(req.Request, cluster.Grant{Identity: id, Member: req.External, Now: time.Now()}); err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	keyDigest, _, err := cluster.ReadGrant(answer.Certificate)
+	if err != nil {
+		return cluster.JoinAnswer{}, err
+	}
 	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		record, _ := snap.Tokens.Get(token.ID)
 		if err := token.Check(record, tx.Now()); err != nil {
 			return err
 		}
 		answer.Role = record.Role
-		return admitted(snap, tx, req, *record)
+		return admitted(snap, tx, req, keyDigest, *record)
 	})
 	if err != nil {
 		b.cfg.Log.Warn("refused a join", "name", req.Name, "err", err)
-		return cluster.JoinAnswer{}, err
-	}
-	id := cluster.Identity{Cluster: b.creds.Identity().Cluster, Kind: req.Kind, ID: req.ID}
-	if answer.Certificate, err = authority.Sign(req.Request, cluster.Grant{Identity: id, Member: req.External, Now: time.Now()}); err != nil {
 		return cluster.JoinAnswer{}, err
 	}
 	snap := state.Snapshot()
@@ -75,7 +81,7 @@ func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.
 
 // admitted writes that the joiner belongs to the cluster. A node that was here under another name, or another node of
 // its name, is ErrConflict; one that was let in and did not get the answer may ask again, with another token.
-func admitted(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, record holdfast.Token) error {
+func admitted(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
 	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
 	if person != (req.Kind == cluster.UserKind) {
@@ -101,7 +107,7 @@ func admitted(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, recor
 	}
 	record.Used, record.UsedBy = tx.Now(), req.Name
 	tx.Put(&record)
-	tx.Put(&holdfast.Admission{Identity: id.Key(), Name: req.Name, Role: record.Role, Apps: record.Apps, Since: tx.Now(), Token: record.ID})
+	tx.Put(&holdfast.Admission{Identity: id.Key(), Name: req.Name, Role: record.Role, Apps: record.Apps, Since: tx.Now(), Token: record.ID, KeyDigest: keyDigest})
 	if req.Kind == cluster.NodeKind {
 		st := *snap.Standing(req.ID)
 		st.Role, st.Pinned = cmp.Or(record.Role, holdfast.RoleAgent), record.Role != ""
@@ -134,7 +140,7 @@ func (b *belonging) founderAdmitted(ctx context.Context) error {
 					return err
 				}
 			}
-			tx.Put(&holdfast.Admission{Identity: key, Name: b.cfg.NodeName, Role: holdfast.RoleMember, Since: tx.Now()})
+			tx.Put(&holdfast.Admission{Identity: key, Name: b.cfg.NodeName, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: b.creds.Identity().KeyDigest})
 		}
 		if st := *snap.Standing(b.id); st.Role == "" {
 			st.Role = holdfast.RoleMember
@@ -204,6 +210,10 @@ type renewal struct {
 }
 
 func (b *belonging) serveRenewal(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	if b.state.Load() == nil {
+		http.Error(w, "the agent is starting and cannot check roles yet", http.StatusServiceUnavailable)
+		return
+	}
 	var ask renewal
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAsk)).Decode(&ask); err != nil {
 		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
@@ -254,12 +264,16 @@ func (b *belonging) ask(ctx context.Context, path string, in any) ([]byte, error
 	defer client.CloseIdleConnections()
 	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
 	for _, id := range b.members() {
-		resp, err := client.Post("https://"+id+path, "application/json", strings.NewReader(string(body)))
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, bytes.NewReader(body))
+		if err != nil {
+			return nil, fmt.Errorf("make request: %w", err)
+		}
+		resp, err := client.Do(req)
 		if err != nil {
 			failed = err
 			continue
 		}
-		text, err := io.ReadAll(io.LimitReader(resp.Body, maxAsk))
+		text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 		resp.Body.Close()
 		if err == nil && resp.StatusCode == http.StatusOK {
 			return text, nil

@@ -48,6 +48,7 @@ type belonging struct {
 	addr   netip.AddrPort // where others reach this node
 	creds  *cluster.Credentials
 	dialer *cluster.Dialer
+	roster savedRoster
 
 	holder    atomic.Pointer[holder] // nil on a node that follows members
 	listener  *cluster.Listener
@@ -86,6 +87,9 @@ func (d *process) openCluster(ctx context.Context) error {
 	if b.creds, err = b.enter(ctx); err != nil {
 		return err
 	}
+	if err := b.roster.load(b.dir); err != nil {
+		return err
+	}
 	if err := b.renewOwn(ctx); err != nil {
 		return err
 	}
@@ -117,6 +121,7 @@ func (d *process) openCluster(ctx context.Context) error {
 		return fmt.Errorf("listen for other nodes (--listen): %w", err)
 	}
 	b.listener = b.newListener()
+	streams.Go(func() error { b.followRoster(serving); return nil })
 	without := api.Problem{
 		What:   "no other node and no remote CLI reaches this one",
 		Advice: "end the program that has the address, or run the agent with another --listen",
@@ -220,11 +225,10 @@ func (b *belonging) newListener() *cluster.Listener {
 	}
 }
 
-// admit refuses whom the state does not know or knows as removed. Before the state is there, all members' certificates
-// are good: they are needed to read it.
+// admit refuses whom the state does not know or knows as removed. Until the state is open it goes by the roster.
 func (b *belonging) admit(id cluster.Identity) error {
 	state := b.state.Load()
-	if state == nil && id.Kind == cluster.NodeKind {
+	if state == nil && b.roster.get().Admits(id) {
 		return nil
 	}
 	if state == nil {
@@ -237,7 +241,10 @@ func (b *belonging) admit(id cluster.Identity) error {
 // isMember reports whether a node holds the state.
 func (b *belonging) isMember(id cluster.Identity) bool {
 	state := b.state.Load()
-	return id.Kind == cluster.NodeKind && (state == nil || state.Snapshot().Standing(id.ID).Role == holdfast.RoleMember)
+	if state == nil {
+		return b.roster.get().IsMember(id)
+	}
+	return id.Kind == cluster.NodeKind && state.Snapshot().Standing(id.ID).Role == holdfast.RoleMember
 }
 
 func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
@@ -252,6 +259,9 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		handler = b.users.Load()
 	case r.URL.Path == memberPath:
 		b.serveMember(w, r, peer)
+		return
+	case r.URL.Path == rosterPath:
+		b.serveRoster(w)
 		return
 	case r.URL.Path == renewPath:
 		b.serveRenewal(w, r, peer)

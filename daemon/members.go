@@ -58,6 +58,9 @@ func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, node strin
 	if engine == nil { // an external etcd has no seats for nodes
 		return s, nil
 	}
+	if err := b.updateRoster(nil); err != nil { // before a quorum can depend on the node
+		return seat{}, err
+	}
 	addr, err := b.address(node)
 	if err != nil {
 		return seat{}, err
@@ -168,13 +171,14 @@ func (b *belonging) insist(ctx context.Context, what string, f func() error) err
 // reviewPeers hangs up on whom the state no longer admits, and writes down where members are.
 func (b *belonging) reviewPeers(ctx context.Context) error {
 	state := b.state.Load()
+	b.disconnectFormerMembers(b.rosterOf(state.Snapshot()))
 	var admissions store.Table[holdfast.Admission]
 	for snap := state.Snapshot(); ; {
 		if b.listener != nil && snap.Admissions != admissions {
 			b.listener.Review()
 		}
 		admissions = snap.Admissions
-		if err := b.rememberMembers(snap); err != nil {
+		if err := errors.Join(b.updateRoster(nil), b.rememberMembers(snap)); err != nil {
 			b.cfg.Log.Warn("remember members", "err", err)
 		}
 		var err error

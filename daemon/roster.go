@@ -1,0 +1,120 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/store"
+)
+
+// rosterPath is where a starting member asks for the current roster.
+const rosterPath = "/cluster/roster"
+
+// savedRoster is the roster as it is on disk. The zero value is empty.
+type savedRoster struct {
+	writing sync.Mutex
+	current atomic.Pointer[cluster.Roster]
+}
+
+func (s *savedRoster) get() cluster.Roster {
+	if r := s.current.Load(); r != nil {
+		return *r
+	}
+	return nil
+}
+
+func (s *savedRoster) load(dir string) error {
+	r, err := cluster.ReadRoster(dir)
+	s.current.Store(&r)
+	return err
+}
+
+// rosterOf lists the nodes that snap admits. A demoted node counts as a member until etcd has removed it: a quorum may need it.
+func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
+	inEtcd := map[string]bool{}
+	if engine := b.engine.Load(); engine != nil {
+		for _, m := range engine.Members() {
+			inEtcd[m.Name] = true
+		}
+	}
+	const prefix = string(cluster.NodeKind) + "/"
+	r := cluster.Roster{}
+	for key, a := range snap.Admissions.All(prefix) {
+		if id := strings.TrimPrefix(key, prefix); a.Removed.IsZero() {
+			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.Standing(id).Role == holdfast.RoleMember}
+		}
+	}
+	return r
+}
+
+// updateRoster saves the state's roster or, while the state is not open, the one that was fetched.
+func (b *belonging) updateRoster(fetched cluster.Roster) error {
+	b.roster.writing.Lock()
+	defer b.roster.writing.Unlock()
+	r := fetched
+	if state := b.state.Load(); state != nil {
+		r = b.rosterOf(state.Snapshot())
+	}
+	if maps.Equal(r, b.roster.get()) {
+		return nil
+	}
+	if err := r.Save(b.dir); err != nil {
+		return err
+	}
+	b.roster.current.Store(&r)
+	return nil
+}
+
+// followRoster fetches the roster until the state is open or ctx ends: the leader may have become a member while this node was off.
+func (b *belonging) followRoster(ctx context.Context) {
+	for b.creds.Member() && b.state.Load() == nil {
+		var r cluster.Roster
+		text, err := b.ask(ctx, rosterPath, struct{}{})
+		if err == nil {
+			err = json.Unmarshal(text, &r)
+		}
+		if err == nil {
+			err = b.updateRoster(r)
+		}
+		if err != nil {
+			b.cfg.Log.Debug("fetch the list of nodes", "err", err)
+		} else {
+			b.disconnectFormerMembers(r)
+		}
+		if pause.For(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
+// disconnectFormerMembers closes the connections that an outdated roster let in as a member's.
+func (b *belonging) disconnectFormerMembers(r cluster.Roster) {
+	if b.listener == nil {
+		return
+	}
+	b.listener.Disconnect(func(id cluster.Identity) error {
+		if id.Member && !r.IsMember(id) {
+			return errors.New("it is no longer a member")
+		}
+		return nil
+	})
+}
+
+func (b *belonging) serveRoster(w http.ResponseWriter) {
+	state, held := b.state.Load(), b.holder.Load()
+	if state == nil || held != nil && !(*held).HasLeader() {
+		http.Error(w, "this node has no current state", http.StatusServiceUnavailable)
+		return
+	}
+	json.NewEncoder(w).Encode(b.rosterOf(state.Snapshot())) //nolint:errcheck // the reader is gone
+}
