@@ -48,6 +48,8 @@ type JoinAnswer struct {
 	Certificate []byte        `json:"certificate"` // PEM
 	Root        []byte        `json:"root"`        // PEM
 	Role        holdfast.Role `json:"role"`
+	// GatewayKey is the content of GatewayKeyFile, for nodes only.
+	GatewayKey []byte `json:"gatewayKey,omitempty"`
 	// Members say where members of the cluster listen, by node ID.
 	Members map[string]string `json:"members"`
 	Warning string            `json:"warning,omitempty"` // for the person who let it join

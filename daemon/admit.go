@@ -57,6 +57,11 @@ func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.
 	if err != nil {
 		return cluster.JoinAnswer{}, err
 	}
+	if req.Kind == cluster.NodeKind {
+		if answer.GatewayKey, err = cluster.ReadGatewayKey(b.dir); err != nil {
+			return cluster.JoinAnswer{}, err
+		}
+	}
 	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		record, _ := snap.Tokens.Get(token.ID)
 		if err := token.Check(record, tx.Now()); err != nil {

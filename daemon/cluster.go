@@ -87,6 +87,9 @@ func (d *process) openCluster(ctx context.Context) error {
 	if b.creds, err = b.enter(ctx); err != nil {
 		return err
 	}
+	if err := d.cfg.installGatewayKey(); err != nil {
+		return err
+	}
 	if err := b.roster.load(b.dir); err != nil {
 		return err
 	}
@@ -180,6 +183,9 @@ func (b *belonging) found() (*cluster.Credentials, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cluster.EnsureGatewayKey(b.dir); err != nil {
+		return nil, err
+	}
 	id := cluster.Identity{Cluster: authority.Fingerprint()[:16], Kind: cluster.NodeKind, ID: b.id}
 	creds, err := authority.Issue(cluster.Grant{Identity: id, Member: true, Now: time.Now()})
 	if err != nil {
@@ -205,6 +211,9 @@ func (b *belonging) join(ctx context.Context) (*cluster.Credentials, error) {
 		b.cfg.Log.Warn("joined the cluster; " + answer.Warning)
 	}
 	if err := b.remember(answer.Members); err != nil {
+		return nil, err
+	}
+	if err := cluster.SaveGatewayKey(b.dir, answer.GatewayKey); err != nil {
 		return nil, err
 	}
 	return creds, creds.Save(b.dir)

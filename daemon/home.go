@@ -15,7 +15,8 @@ import (
 
 	"github.com/holdfast/holdfast/agent"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/gateway/cert"
+	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/durable"
 )
 
 // The gateway reads what strangers send, so it is a user of its own, who may bind any port and nothing else that others may not. The
@@ -49,7 +50,7 @@ func (h gatewayHome) socket() string { return filepath.Join(h.own(), "gateway.so
 // handover is where a gateway waits for the one that will take its place.
 func (h gatewayHome) handover() string { return filepath.Join(h.own(), "handover.sock") }
 
-// makeHome makes the gateway's directories, and its key, unless they are there.
+// makeHome makes the gateway's directories, unless they are there.
 func (cfg Config) makeHome() error {
 	h := cfg.gatewayHome()
 	for _, dir := range []struct {
@@ -65,8 +66,22 @@ func (cfg Config) makeHome() error {
 	if err := cfg.moveHome(); err != nil {
 		return fmt.Errorf("move what is the gateway's: %w", err)
 	}
-	err := cert.EnsureKey(h.key())
-	return errors.Join(err, os.Lchown(h.key(), gatewayUser, gatewayUser))
+	return nil
+}
+
+// installGatewayKey gives the gateway a copy of the cluster's gateway key.
+func (cfg Config) installGatewayKey() error {
+	key, err := cluster.ReadGatewayKey(cfg.clusterDir())
+	if err != nil {
+		return err
+	}
+	path := cfg.gatewayHome().key()
+	if had, err := os.ReadFile(path); err != nil || !bytes.Equal(had, key) {
+		if err := durable.Write(path, key); err != nil {
+			return fmt.Errorf("copy the gateway key: %w", err)
+		}
+	}
+	return os.Lchown(path, gatewayUser, gatewayUser)
 }
 
 // moveHome moves what gateways had in the agent's directories when they were root. Links stay there, for the one that still runs, and

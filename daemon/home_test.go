@@ -52,6 +52,12 @@ func (cfg Config) sh(t *testing.T, script string) string {
 // own directories and writes to its sockets.
 func TestGatewayMayDoLittle(t *testing.T) {
 	cfg := newHome(t, func(Config) {})
+	if _, err := (&belonging{id: "n", dir: cfg.clusterDir()}).found(); err != nil {
+		t.Fatal(err)
+	}
+	if err := cfg.installGatewayKey(); err != nil {
+		t.Fatal(err)
+	}
 	for script, want := range map[string]string{
 		`id -u; id -G`: "2147352576\n2147352576",
 		`grep -E '^(CapPrm|CapEff|CapInh|CapAmb|NoNewPrivs)' /proc/self/status | cut -f2 | uniq`:                                               "0000000000002400\n1",

@@ -23,7 +23,7 @@ import (
 type TLS struct {
 	Listen  []string // addresses; none: no HTTPS
 	HTTP3   bool     // at the same addresses over UDP
-	KeyFile string   // seals what the gateways store; made when it is missing
+	KeyFile string   // seals what the gateways store; see cert.Config
 	ACME    cert.ACME
 }
 

@@ -34,6 +34,9 @@ type tlsRig struct {
 func newTLSRig(t *testing.T, engine func(*Config)) *tlsRig {
 	t.Helper()
 	key, secure := filepath.Join(t.TempDir(), "gateway.key"), freeAddr(t)
+	if err := os.WriteFile(key, []byte(strings.Repeat("5a", 32)), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	r := newRig(t, func(c *Config) {
 		c.TLS = TLS{Listen: []string{secure}, KeyFile: key}
 		engine(c)

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math/big"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -53,6 +54,9 @@ func (b *bench) certify() error {
 func (b *bench) secure(ctx context.Context, rounds int, sizes []int) error {
 	self, err := os.Executable()
 	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(b.file("gateway.key"), []byte(strings.Repeat("5a", 32)), 0o600); err != nil {
 		return err
 	}
 	own, err := b.launch(ctx, "holdfast", 18140, proxyCPU, self, "serve", "loops", "18140", "secure", "18141", b.file("gateway.key"))

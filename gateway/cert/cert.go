@@ -6,7 +6,7 @@
 //	                     └── acme: certmagic; it obtains and renews by itself
 //	                          └── vault: keys, accounts and certificates in the store, sealed
 //
-// May import holdfast (the root), store, durable and libraries.
+// May import holdfast (the root), store and libraries.
 package cert
 
 import (
@@ -36,7 +36,8 @@ type State interface {
 // Config of a Manager. State, KeyFile and Log must be set.
 type Config struct {
 	State State
-	// KeyFile holds the key that seals what is stored. It is made, readable by its owner only, when it is missing.
+	// KeyFile holds the key that seals what is stored. It has 64 hexadecimal digits, the same for all gateways of a
+	// cluster, and must be readable by its owner only.
 	KeyFile string
 	ACME    ACME
 	Log     *slog.Logger

@@ -8,6 +8,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/hex"
 	"encoding/pem"
 	"errors"
 	"io/fs"
@@ -37,9 +38,20 @@ func openStore(t *testing.T) *store.Store {
 	return st
 }
 
+// newKeyFile makes the key of a new cluster. That all nodes get the same one is tested in internal/e2e.
+func newKeyFile(t *testing.T) string {
+	t.Helper()
+	key, path := make([]byte, 32), filepath.Join(t.TempDir(), "key")
+	rand.Read(key)
+	if err := os.WriteFile(path, hex.AppendEncode(nil, key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 func newManager(t *testing.T, change func(*Config)) *Manager {
 	t.Helper()
-	cfg := Config{State: openStore(t), KeyFile: filepath.Join(t.TempDir(), "key"), Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	cfg := Config{State: openStore(t), KeyFile: newKeyFile(t), Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	if change != nil {
 		change(&cfg)
 	}
@@ -210,13 +222,10 @@ func TestOldProtocolsAreRefused(t *testing.T) {
 }
 
 func TestKeyFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "key")
+	path := newKeyFile(t)
 	first, err := openKey(path)
 	if err != nil {
 		t.Fatal(err)
-	}
-	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the key's mode is %v, %v", info.Mode(), err)
 	}
 	again, err := openKey(path)
 	if err != nil || again.id != first.id {
@@ -234,14 +243,14 @@ func TestKeyFile(t *testing.T) {
 	if _, err := openKey(path); !errors.Is(err, holdfast.ErrInvalid) {
 		t.Errorf("a key that is none: %v", err)
 	}
-	if left, err := filepath.Glob(filepath.Join(filepath.Dir(path), ".key-*")); err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v, %v", left, err)
+	if _, err := openKey(path + ".missing"); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("a gateway without the cluster's key must not make its own: %v", err)
 	}
 }
 
 func TestVault(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, filepath.Join(t.TempDir(), "key"), time.Now)
+	v, err := newVault(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -295,7 +304,7 @@ func errOf[T any](_ T, err error) error { return err }
 // A value that somebody with access to the store put in another's place is not taken for it.
 func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, filepath.Join(t.TempDir(), "key"), time.Now)
+	v, err := newVault(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -321,7 +330,7 @@ func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 }
 
 func TestLocksExclude(t *testing.T) {
-	st, key := openStore(t), filepath.Join(t.TempDir(), "key")
+	st, key := openStore(t), newKeyFile(t)
 	var vaults []*vault
 	for range 2 {
 		v, err := newVault(st, key, time.Now)

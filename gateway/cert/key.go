@@ -3,18 +3,13 @@ package cert
 import (
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/durable"
 )
 
 // sealer encrypts with AES-256-GCM. A value can be opened under its own name only.
@@ -23,11 +18,8 @@ type sealer struct {
 	aead cipher.AEAD
 }
 
-// openKey reads the key at path, or makes one.
+// openKey reads the key at path.
 func openKey(path string) (*sealer, error) {
-	if err := EnsureKey(path); err != nil {
-		return nil, err
-	}
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read key: %w", err)
@@ -57,39 +49,6 @@ func newSealer(key []byte) (*sealer, error) {
 	}
 	sum := sha256.Sum256(append([]byte("holdfast: name of a sealing key\n"), key...))
 	return &sealer{id: hex.EncodeToString(sum[:8]), aead: aead}, nil
-}
-
-// EnsureKey makes the key of a Config's KeyFile unless there is one.
-func EnsureKey(path string) error {
-	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-		return nil // who reads it tells what is wrong
-	}
-	if err := makeKey(path); err != nil {
-		return fmt.Errorf("make key: %w", err)
-	}
-	return nil
-}
-
-// makeKey writes a new key to path, whole or not at all, unless another process just did.
-func makeKey(path string) error {
-	key := make([]byte, 32)
-	rand.Read(key)
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".key-*") // with mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp.Name())
-	defer tmp.Close()
-	if _, err := tmp.WriteString(hex.EncodeToString(key) + "\n"); err != nil {
-		return err
-	}
-	if err := tmp.Sync(); err != nil {
-		return err
-	}
-	if err := os.Link(tmp.Name(), path); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return durable.SyncDir(filepath.Dir(path))
 }
 
 func (s *sealer) seal(name string, value []byte) []byte {
