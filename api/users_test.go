@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -362,6 +364,7 @@ func TestARemovedUserIsRefused(t *testing.T) {
 		following <- err
 	}()
 	<-first
+	expectHijackedClosed(t, w)
 	check(t, w.Client.RemoveUser(ctx, "viewer"))
 	if err := <-following; err == nil {
 		t.Error("what he follows ends well")
@@ -379,6 +382,40 @@ func TestARemovedUserIsRefused(t *testing.T) {
 		t.Errorf("the new one: %v", err)
 	}
 	refused("when there is another of his name")
+}
+
+// expectHijackedClosed removes a user who has an exec, an attach and a forwarded port open. None of them would end by itself.
+func expectHijackedClosed(t *testing.T, w *town) {
+	t.Helper()
+	ctx := t.Context()
+	_, c := w.Cluster.User(t, w.Client, api.UserRequest{Name: "eve", Role: holdfast.RoleDeployer})
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	defer l.Close()
+	forwarded, err := c.Forward(ctx, w.shop, uint16(l.Addr().(*net.TCPAddr).Port))
+	check(t, err)
+	defer forwarded.Close()
+	exec, err := c.Exec(ctx, w.shop, container.ExecSpec{Args: []string{"sleep", "120"}})
+	check(t, err)
+	defer exec.Close()
+	attached, err := c.Attach(ctx, w.shop, false)
+	check(t, err)
+	defer attached.Close()
+	check(t, w.Client.RemoveUser(ctx, "eve"))
+	for what, wait := range map[string]func() (int, error){
+		"exec": exec.Wait, "attach": attached.Wait, "port-forward": func() (int, error) { return forwarded.Read(make([]byte, 1)) },
+	} {
+		ended := make(chan error, 1)
+		go func() { _, err := wait(); ended <- err }()
+		select {
+		case err := <-ended:
+			if err == nil {
+				t.Errorf("%s ended without an error", what)
+			}
+		case <-time.After(30 * time.Second):
+			t.Errorf("%s goes on after its user was removed", what)
+		}
+	}
 }
 
 func TestRenewal(t *testing.T) {
