@@ -3,6 +3,7 @@ package cluster
 import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
+	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/x509"
@@ -12,6 +13,7 @@ import (
 	"fmt"
 	"math/big"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -32,6 +34,9 @@ const (
 type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
+	// During a rotation there are two of each. The first are cert and key, which sign.
+	roots []*x509.Certificate
+	keys  []*ecdsa.PrivateKey
 }
 
 // NewAuthority founds a cluster.
@@ -52,32 +57,63 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make the cluster's certificate: %w", err)
 	}
-	return &Authority{cert: cert, key: key}, nil
+	return authorityOf([]*x509.Certificate{cert}, []*ecdsa.PrivateKey{key})
 }
 
 // ParseAuthority reads what Encode wrote.
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
-	cert, err := parseCertificate(certPEM)
+	roots, err := parseAll(certPEM, parseCertificate)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
 	}
-	key, err := parseKey(keyPEM)
+	keys, err := parseAll(keyPEM, parseKey)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's key: %w", err)
 	}
-	if !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "the cluster's key is not that of its certificate")
-	}
-	return &Authority{cert: cert, key: key}, nil
+	return authorityOf(roots, keys)
 }
 
-// Encode returns certificate and key as PEM.
+// authorityOf returns the authority that signs as the first of roots. It reorders keys.
+func authorityOf(roots []*x509.Certificate, keys []*ecdsa.PrivateKey) (*Authority, error) {
+	i := indexOfKey(keys, roots[0])
+	if i < 0 {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "the cluster's key is not that of its certificate")
+	}
+	keys[0], keys[i] = keys[i], keys[0]
+	return &Authority{cert: roots[0], key: keys[0], roots: roots, keys: keys}, nil
+}
+
+func indexOfKey(keys []*ecdsa.PrivateKey, cert *x509.Certificate) int {
+	return slices.IndexFunc(keys, func(key *ecdsa.PrivateKey) bool { return key.PublicKey.Equal(cert.PublicKey) })
+}
+
+// Encode returns the certificates and keys as PEM.
 func (a *Authority) Encode() (certPEM, keyPEM []byte) {
-	return encodeCertificate(a.cert.Raw), encodeKey(a.key)
+	for _, key := range a.keys {
+		keyPEM = append(keyPEM, encodeKey(key)...)
+	}
+	return a.Certificate(), keyPEM
 }
 
 // Certificate is what everybody trusts, as PEM.
-func (a *Authority) Certificate() []byte { return encodeCertificate(a.cert.Raw) }
+func (a *Authority) Certificate() []byte { return encodeRoots(a.roots) }
+
+// StateKeys returns the keys of the state's encryption, the one for writing first. They are derived from the authority's private
+// keys, so they reach the same nodes and backups, and are rotated with them.
+func (a *Authority) StateKeys() [][32]byte {
+	var out [][32]byte
+	for _, key := range a.keys {
+		secret, err := key.Bytes()
+		if err == nil {
+			secret, err = hkdf.Key(sha256.New, secret, nil, "holdfast state encryption", 32)
+		}
+		if err != nil {
+			panic("derive the state's key: " + err.Error()) // the curve and the size are known
+		}
+		out = append(out, [32]byte(secret))
+	}
+	return out
+}
 
 // Fingerprint names the authority in tokens: SHA-256 of its certificate, hexadecimal.
 func (a *Authority) Fingerprint() string { return fingerprint(a.cert) }
@@ -210,4 +246,26 @@ func parseKey(text []byte) (*ecdsa.PrivateKey, error) {
 		return ecdsaKey, nil
 	}
 	return nil, holdfast.Errorf(holdfast.ErrInvalid, "want an ECDSA key")
+}
+
+func encodeRoots(roots []*x509.Certificate) (text []byte) {
+	for _, root := range roots {
+		text = append(text, encodeCertificate(root.Raw)...)
+	}
+	return text
+}
+
+// parseAll parses each PEM block of text. There must be at least one.
+func parseAll[T any](text []byte, parse func([]byte) (T, error)) (all []T, err error) {
+	for {
+		block, rest := pem.Decode(text)
+		if block == nil && len(all) > 0 {
+			return all, nil
+		}
+		one, err := parse(text)
+		if err != nil {
+			return nil, err
+		}
+		all, text = append(all, one), rest
+	}
 }

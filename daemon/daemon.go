@@ -149,6 +149,8 @@ type process struct {
 	down    atomic.Bool       // the machine goes down, and the replicas have ended
 	between http.RoundTripper // to other nodes, by ID; nil on a node that is alone
 
+	encrypted *encryptedHolder // kv, on a member
+
 	endBreath func() error // ends what renews the lease until pulse does; nil: nothing
 
 	upgrading sync.Mutex
@@ -281,10 +283,8 @@ func (d *process) openKV(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		d.kv = d.engine
 		d.cluster.engine.Store(d.engine)
-		d.cluster.hold(d.engine)
-		return nil
+		return d.holdEncrypted(d.engine)
 	}
 	if err := etcd.Remove(dir); err != nil { // its seat was taken: until then its certificate is a member's
 		return err

@@ -111,8 +111,14 @@ func (d *process) openExternal(ctx context.Context) error {
 	if err = errors.Join(err, unfit); err != nil {
 		return err
 	}
-	d.kv = client
-	d.cluster.hold(client)
+	if err := d.holdEncrypted(client); err != nil {
+		return err
+	}
+	if _, _, err := d.kv.Range(ctx, ""); errors.Is(err, store.ErrUndecryptable) { // other errors are retried when the state is read
+		client.Close()
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster, or of this one before a CA rotation: "+
+			"join that (--join, --token), or give this one an etcd of its own: %w", strings.Join(cfg.URLs, ", "), err)
+	}
 	return nil
 }
 
