@@ -51,6 +51,7 @@ const (
 	ImagesRemoved     EventType = "images.removed" // by themselves
 	IdentityAdmitted  EventType = "identity.admitted"
 	IdentityChanged   EventType = "identity.changed"
+	CARotation        EventType = "ca.rotation"
 	IdentityRemoved   EventType = "identity.removed"
 	TokenMade         EventType = "token.made"
 	JobFired          EventType = "job.fired"

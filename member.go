@@ -47,3 +47,22 @@ func (r Role) Covers(need Role) bool {
 	order := map[Role]int{RoleViewer: 1, RoleDeployer: 2, RoleAdmin: 3}
 	return order[r] > 0 && order[need] > 0 && order[r] >= order[need]
 }
+
+// Rotation is a replacement of the cluster's certificate authority (CA) that is in progress. It holds no private key.
+type Rotation struct {
+	Phase  RotationPhase `json:"phase"`
+	Old    string        `json:"old"`            // certificate of the CA, PEM
+	New    string        `json:"new"`            // of its successor
+	Origin string        `json:"origin"`         // ID of the member that made the new key
+	Done   []string      `json:"done,omitempty"` // IDs of the nodes that run in this phase
+}
+
+// RotationPhase is a step of a Rotation. Every node completes one before any node begins the next.
+type RotationPhase string
+
+// Phases, in order.
+const (
+	RotationTrust  RotationPhase = "trust"  // both CAs are trusted; the old one signs and encrypts
+	RotationSwitch RotationPhase = "switch" // the new one signs and encrypts; nodes renew their certificates
+	RotationRetire RotationPhase = "retire" // the state is encrypted anew, and the old CA is deleted
+)

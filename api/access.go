@@ -64,6 +64,8 @@ var access = map[string]rule{
 	"scaling":      {role: viewer, reach: ofSeen},
 	"list-routes":  {role: viewer, reach: ofSeen},
 	"list-audit":   {role: viewer, reach: ofSeen},
+	"get-rotation": {role: viewer},
+	"rotate-ca":    {role: admin, record: once},
 	"make-token":   {role: admin, record: once},
 	"label-node":   {role: admin, record: once},
 	"drain-node":   {role: admin, record: once},

@@ -18,6 +18,16 @@ func (c *Client) MakeToken(ctx context.Context, r TokenRequest) (TokenView, erro
 	return get[TokenView](ctx, c, call{method: http.MethodPost, path: at("tokens"), json: r})
 }
 
+// RotateCA starts a rotation of the cluster's CA, unless one is running. The agent restarts, so the answer may be lost: Rotation tells.
+func (c *Client) RotateCA(ctx context.Context) (RotationView, error) {
+	return get[RotationView](ctx, c, call{method: http.MethodPost, path: at("cluster", "rotation")})
+}
+
+// Rotation returns the progress of the CA rotation.
+func (c *Client) Rotation(ctx context.Context) (RotationView, error) {
+	return get[RotationView](ctx, c, call{method: http.MethodGet, path: at("cluster", "rotation")})
+}
+
 // Node returns one node by its name or ID.
 func (c *Client) Node(ctx context.Context, node string) (NodeView, error) {
 	return get[NodeView](ctx, c, call{method: http.MethodGet, path: at("nodes", node)})

@@ -271,6 +271,12 @@ func callCluster(t *testing.T, c *api.Client) {
 	if _, err := c.ChangeNode(ctx, "n1", "demote"); !errors.Is(err, holdfast.ErrConflict) {
 		t.Errorf("demotion of the only node: %v", err)
 	}
+	if _, err := c.RotateCA(ctx); !errors.Is(err, holdfast.ErrUnsupported) {
+		t.Errorf("rotation without a CA: %v", err)
+	}
+	if r, err := c.Rotation(ctx); err != nil || r.Phase != "" {
+		t.Errorf("the rotation is %+v, %v", r, err)
+	}
 	if err := c.KillNode(ctx, "one", time.Minute); !errors.Is(err, holdfast.ErrConflict) {
 		t.Errorf("killing the node that answers: %v", err)
 	}

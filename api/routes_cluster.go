@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/cluster"
 	"github.com/holdfast/holdfast/plan"
+	"github.com/holdfast/holdfast/plan/rotation"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -27,6 +28,7 @@ func (s *Server) routeCluster() {
 	})
 	handle(s, operation("DELETE /v1/nodes/{node}", "remove-node", tag, "Refuse a node from now on"), s.removeNode)
 	handle(s, operation("POST /v1/nodes/{node}/kill", "kill-node", tag, "Kill all that runs on a node, for a drill; it comes back by itself"), s.killNode)
+	s.routeRotation(tag)
 	s.routeBuilds(tag)
 	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set labels of a node; an empty value takes one away"), s.labelNode)
 	for _, v := range []struct {
@@ -282,6 +284,9 @@ func (s *Server) makeToken(ctx context.Context, in *tokenInput) (TokenView, erro
 	token := cluster.NewToken(info.Fingerprint)
 	v := TokenView{Token: token.String(), Address: info.Address}
 	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if err := rotation.Exclude(snap, tx); err != nil {
+			return err
+		}
 		v.Expires = tx.Now().Add(life)
 		tx.Put(&holdfast.Token{ID: token.ID, Hash: token.Hash(), Role: in.Body.Role, Made: tx.Now(), By: callerIn(ctx).who, Expires: v.Expires})
 		for _, old := range snap.Tokens.All("") {

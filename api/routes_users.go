@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/plan/rotation"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -217,6 +218,9 @@ func (s *Server) grant(ctx context.Context, request []byte, name string, life ti
 	}
 	var user User
 	err = s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if err := rotation.Exclude(snap, tx); err != nil {
+			return err
+		}
 		a, err := admit(snap, tx, digest)
 		if err != nil {
 			return err

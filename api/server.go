@@ -33,6 +33,8 @@ type Config struct {
 	Sessions func(context.Context) ([]holdfast.SessionStatus, error)
 	// Builds are what nodes run. Default: they are not told of, and not changed.
 	Builds Builds
+	// NewCA makes the successor of the cluster's CA, saves its key on this node, and returns the rotation to it. Default: it is refused.
+	NewCA func() (holdfast.Rotation, error)
 	// KillNode has a node die after KillDelay, and come back when it has been dead for so long. Default: it is refused.
 	KillNode func(ctx context.Context, node string, dead time.Duration) error
 	// SessionStore is where the session store answers on this node: HOST:PORT.

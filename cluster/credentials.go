@@ -29,10 +29,10 @@ const (
 // Credentials are one holder's certificate and key, and whom it trusts. They are safe for concurrent use; a renewed
 // certificate is used by the next handshake.
 type Credentials struct {
-	dir  string // "" when they are in memory only
-	key  *ecdsa.PrivateKey
-	root *x509.Certificate
-	pool *x509.CertPool
+	dir   string // "" when they are in memory only
+	key   *ecdsa.PrivateKey
+	roots []*x509.Certificate // two during a rotation; the first signs
+	pool  *x509.CertPool
 
 	mu   sync.Mutex
 	cert *tls.Certificate
@@ -50,12 +50,14 @@ func NewKey() (*ecdsa.PrivateKey, error) {
 
 // NewCredentials are made of PEM; ErrInvalid when the certificate is not key's or root has not signed it.
 func NewCredentials(rootPEM, certPEM []byte, key *ecdsa.PrivateKey) (*Credentials, error) {
-	root, err := parseCertificate(rootPEM)
+	roots, err := parseAll(rootPEM, parseCertificate)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
 	}
-	c := &Credentials{key: key, root: root, pool: x509.NewCertPool()}
-	c.pool.AddCert(root)
+	c := &Credentials{key: key, roots: roots, pool: x509.NewCertPool()}
+	for _, root := range roots {
+		c.pool.AddCert(root)
+	}
 	if err := c.use(certPEM); err != nil {
 		return nil, err
 	}
@@ -99,7 +101,7 @@ func (c *Credentials) Save(dir string) error {
 	for _, f := range []struct {
 		name string
 		text []byte
-	}{{KeyFile, encodeKey(c.key)}, {RootFile, encodeCertificate(c.root.Raw)}, {CertFile, encodeCertificate(c.cert.Leaf.Raw)}} {
+	}{{KeyFile, encodeKey(c.key)}, {RootFile, c.Root()}, {CertFile, encodeCertificate(c.cert.Leaf.Raw)}} {
 		if err := durable.Write(filepath.Join(dir, f.name), f.text); err != nil {
 			return fmt.Errorf("save credentials: %w", err)
 		}
@@ -130,13 +132,32 @@ func (c *Credentials) use(certPEM []byte) error {
 	if err != nil {
 		return err
 	}
-	if !c.key.PublicKey.Equal(leaf.PublicKey) || leaf.CheckSignatureFrom(c.root) != nil {
+	root := issuerOf(leaf, c.roots)
+	if !c.key.PublicKey.Equal(leaf.PublicKey) || root == nil {
 		return holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s is not of this key and cluster", id)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cert, c.id = &tls.Certificate{Certificate: [][]byte{leaf.Raw, c.root.Raw}, PrivateKey: c.key, Leaf: leaf}, id
+	c.cert, c.id = &tls.Certificate{Certificate: [][]byte{leaf.Raw, root.Raw}, PrivateKey: c.key, Leaf: leaf}, id
 	return nil
+}
+
+// issuerOf returns the root that signed leaf, or nil.
+func issuerOf(leaf *x509.Certificate, roots []*x509.Certificate) *x509.Certificate {
+	for _, root := range roots {
+		if leaf.CheckSignatureFrom(root) == nil {
+			return root
+		}
+	}
+	return nil
+}
+
+// Trusted returns the fingerprints of the trusted authorities: two during a rotation.
+func (c *Credentials) Trusted() (fingerprints []string) {
+	for _, root := range c.roots {
+		fingerprints = append(fingerprints, fingerprint(root))
+	}
+	return fingerprints
 }
 
 // Request asks for a certificate for the key that they have.
@@ -162,10 +183,10 @@ func (c *Credentials) RenewAt() time.Time {
 func (c *Credentials) Expired() bool { return time.Now().After(c.certificate().Leaf.NotAfter) }
 
 // Fingerprint names the cluster's authority.
-func (c *Credentials) Fingerprint() string { return fingerprint(c.root) }
+func (c *Credentials) Fingerprint() string { return fingerprint(c.roots[0]) }
 
 // Root is the cluster's certificate as PEM.
-func (c *Credentials) Root() []byte { return encodeCertificate(c.root.Raw) }
+func (c *Credentials) Root() []byte { return encodeRoots(c.roots) }
 
 func (c *Credentials) certificate() *tls.Certificate {
 	c.mu.Lock()
@@ -179,7 +200,11 @@ func SaveAuthority(dir string, a *Authority) error {
 		return fmt.Errorf("save the cluster's key: %w", err)
 	}
 	certPEM, keyPEM := a.Encode()
-	if err := errors.Join(durable.Write(filepath.Join(dir, authFile), keyPEM), durable.Write(filepath.Join(dir, RootFile), certPEM)); err != nil {
+	err := durable.Write(filepath.Join(dir, authFile), keyPEM) // first: no certificate may be there without its key
+	if err == nil {
+		err = durable.Write(filepath.Join(dir, RootFile), certPEM)
+	}
+	if err != nil {
 		return fmt.Errorf("save the cluster's key: %w", err)
 	}
 	return nil

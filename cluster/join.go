@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -179,15 +180,15 @@ func compareClocks(here, there time.Time) error {
 		here.UTC().Format(time.RFC3339), there.UTC().Format(time.RFC3339), skew.Abs().Round(time.Second))
 }
 
-// pinned trusts whom the authority with that fingerprint has signed, whatever its name and whatever the time: the
+// pinned trusts whom an authority with such a fingerprint has signed, whatever its name and whatever the time: the
 // clocks are compared next.
-func pinned(want string) *tls.Config {
+func pinned(want ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{webProtocol},
 		InsecureSkipVerify: true, // verified by fingerprint below: the joiner has no roots yet
 		VerifyConnection: func(state tls.ConnectionState) error {
 			for _, root := range state.PeerCertificates[1:] {
-				if fingerprint(root) == want {
+				if slices.Contains(want, fingerprint(root)) {
 					return state.PeerCertificates[0].CheckSignatureFrom(root)
 				}
 			}
@@ -195,7 +196,7 @@ func pinned(want string) *tls.Config {
 			if n := len(state.PeerCertificates); n > 1 {
 				got = fingerprint(state.PeerCertificates[n-1])
 			}
-			return wrongAuthority(got, want)
+			return wrongAuthority(got, want[0])
 		},
 	}
 }

@@ -37,7 +37,7 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 	if err != nil {
 		return nil, err
 	}
-	config := pinned(c.Fingerprint())
+	config := pinned(c.Trusted()...)
 	signed := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if err := signed(state); err != nil {
@@ -61,8 +61,8 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 // Holder returns the node that asks: the authority has signed its certificate, whose time does not matter, and it has the key.
 func (a *Authority) Holder(req ReadmitRequest) (Identity, error) {
 	cert, err := parseCertificate(req.Certificate)
-	if err == nil {
-		err = cert.CheckSignatureFrom(a.cert)
+	if err == nil && issuerOf(cert, a.roots) == nil {
+		err = errors.New("the cluster's authority has not signed it")
 	}
 	if err != nil {
 		return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "read the certificate that is to be renewed: %w", err)

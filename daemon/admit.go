@@ -245,6 +245,8 @@ func (b *belonging) sign(request []byte, id cluster.Identity) ([]byte, error) {
 
 // renew gets this node a new certificate: members sign theirs themselves.
 func (b *belonging) renew(ctx context.Context) error {
+	b.renewMu.Lock()
+	defer b.renewMu.Unlock()
 	csr, err := b.creds.Request()
 	if err != nil {
 		return err

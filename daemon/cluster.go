@@ -13,8 +13,10 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -49,6 +51,9 @@ type belonging struct {
 	creds  *cluster.Credentials
 	dialer *cluster.Dialer
 	roster savedRoster
+
+	authorityMu sync.Mutex // held to change the authority's files
+	renewMu     sync.Mutex // held to renew the certificate
 
 	holder    atomic.Pointer[holder] // nil on a node that follows members
 	listener  *cluster.Listener
@@ -165,7 +170,10 @@ func (b *belonging) enter(ctx context.Context) (*cluster.Credentials, error) {
 // isTheSame permits flags of a join that has been done; one to another cluster is refused.
 func (b *belonging) isTheSame(creds *cluster.Credentials) error {
 	token, err := cluster.ParseToken(b.cfg.Token)
-	if err != nil || token.Fingerprint == creds.Fingerprint() {
+	if err != nil {
+		return err
+	}
+	if known, err := creds.EverTrusted(); err != nil || slices.Contains(known, token.Fingerprint) {
 		return err
 	}
 	return holdfast.Errorf(holdfast.ErrConflict, "this node is in a cluster already, not in the one of the token: to let it change, stop its apps and its agent, remove %s and %s, and join again",
@@ -268,6 +276,9 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		handler = b.users.Load()
 	case r.URL.Path == memberPath:
 		b.serveMember(w, r, peer)
+		return
+	case r.URL.Path == rotationKeyPath, r.URL.Path == rotationDonePath:
+		b.serveRotation(w, r, peer)
 		return
 	case r.URL.Path == rosterPath:
 		b.serveRoster(w)

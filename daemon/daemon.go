@@ -97,7 +97,7 @@ func run(ctx context.Context, cfg Config) error {
 		case !errors.Is(err, errRole):
 			return err
 		}
-		cfg.Log.Info("start anew: the node's role in the cluster has changed")
+		cfg.Log.Info("start anew: the node's role or credentials have changed")
 	}
 }
 
@@ -416,6 +416,7 @@ func (d *process) serve(ctx context.Context) error {
 		return d.cluster.noticeRemoval(ctx, func() bool { return !d.pulse.Holds() })
 	})
 	group.Go(func() error { return d.cluster.reviewPeers(ctx) })
+	group.Go(func() error { return after(ctx, func() error { return d.followRotation(ctx) }, d.agent.Adopted()) })
 	group.Go(func() error { return d.cluster.keepCertificate(ctx) })
 	if d.engine != nil {
 		group.Go(func() error { return d.cluster.council(ctx) })
@@ -527,7 +528,7 @@ func (d *process) api(
 		RouteLoads: routes, SessionStore: sessionAddr().String(),
 		Sessions:  func(ctx context.Context) ([]holdfast.SessionStatus, error) { return d.sessions(ctx, every) },
 		Scaling:   func(ctx context.Context) ([]api.ServiceScaling, error) { return d.scaling(ctx, every) },
-		Authority: d.cluster.authority(), Builds: builds{d, every},
+		Authority: d.cluster.authority(), NewCA: d.cluster.newCA, Builds: builds{d, every},
 		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
 			return d.killNode(ctx, every, node, dead)
 		},

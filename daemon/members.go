@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -15,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/store/etcd"
 )
 
-// errRole says that the node's role has changed: its process starts anew in it. Containers go on, as over any restart.
+// errRole says that the node's role or credentials have changed: its process starts anew. Containers go on, as over any restart.
 var errRole = errors.New("the node's role has changed")
 
 // seat is what a new member gets from an old one.
@@ -101,7 +102,7 @@ func (b *belonging) takeSeat(ctx context.Context) (map[string]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("become a member: %w", err)
 	}
-	if authority.Fingerprint() != b.creds.Fingerprint() {
+	if !slices.Contains(b.creds.Trusted(), authority.Fingerprint()) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the key is of another cluster")
 	}
 	if err := cluster.SaveAuthority(b.dir, authority); err != nil {
@@ -369,6 +370,8 @@ func (b *belonging) apply(ctx context.Context, engine *etcd.Engine, state *store
 // becomeAgent makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
 // certificate that names no member.
 func (b *belonging) becomeAgent(ctx context.Context) error {
+	b.authorityMu.Lock()
+	defer b.authorityMu.Unlock()
 	if err := cluster.RemoveAuthority(b.dir); err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ const (
 )
 
 // plainKinds are the tables that are not encrypted: who belongs to the cluster, and who leads. Only these may use leases.
-var plainKinds = []string{nodeKind, standingKind, witnessKind, admissionKind, leaderKind, markKind}
+var plainKinds = []string{nodeKind, standingKind, witnessKind, admissionKind, rotationKind, leaderKind, markKind}
 
 // ErrUndecryptable says that a value was encrypted with an unknown key, or was changed since.
 var ErrUndecryptable = errors.New("it is damaged, or encrypted with a key that this node does not have")

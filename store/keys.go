@@ -26,6 +26,7 @@ const (
 	sealedKind    = "sealed"
 	tokenKind     = "tokens"
 	admissionKind = "admissions"
+	rotationKind  = "rotations"
 	auditKind     = "audit"
 	spaceKind     = "spaces"
 	seatsKind     = "seats"
@@ -34,6 +35,9 @@ const (
 	leaderKind    = "leaders"
 	markKind      = "marks"
 )
+
+// rotationKey is the key of the only rotation.
+const rotationKey = "ca"
 
 // ServiceKey is the key of a service in Snapshot.Services. With a "/" behind, it is the prefix of its releases' keys.
 func ServiceKey(app, service string) string { return app + "/" + service }
@@ -86,6 +90,8 @@ func keyOf(noun any) (kind, key string) {
 		return tokenKind, v.ID
 	case *holdfast.Admission:
 		return admissionKind, v.Identity
+	case *holdfast.Rotation:
+		return rotationKind, rotationKey
 	case *holdfast.AuditEntry:
 		return auditKind, v.ID
 	case *holdfast.SessionSpace:
@@ -142,6 +148,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Tokens
 	case admissionKind:
 		table = s.Admissions
+	case rotationKind:
+		table = s.rotations
 	case auditKind:
 		table = s.Audit
 	case spaceKind:

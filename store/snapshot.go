@@ -37,8 +37,16 @@ type Snapshot struct {
 	leaders Table[leader] // key: name of the office
 	marks   Table[mark]   // key: name
 
+	rotations Table[holdfast.Rotation]
+
 	last  *step     // that led here
 	tried *Snapshot // that this was made of by Try
+}
+
+// Rotation returns the CA rotation that is in progress, or nil.
+func (s *Snapshot) Rotation() *holdfast.Rotation {
+	r, _ := s.rotations.Get(rotationKey)
+	return r
 }
 
 // Table is an immutable ordered map from key to *T. Callers must not change what it returns.

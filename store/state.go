@@ -36,6 +36,7 @@ type state struct {
 	seats      *live[holdfast.SessionSeats]
 	homes      *live[holdfast.Home]
 	backups    *live[holdfast.Backup]
+	rotations  *live[holdfast.Rotation]
 	leaders    *live[leader]
 	marks      *live[mark]
 }
@@ -56,14 +57,14 @@ func newState() *state {
 		tokens: newLive[holdfast.Token](), admissions: newLive[holdfast.Admission](), audit: newLive[holdfast.AuditEntry](),
 		spaces: newLive[holdfast.SessionSpace](), seats: newLive[holdfast.SessionSeats](),
 		homes: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
-		leaders: newLive[leader](), marks: newLive[mark](),
+		leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
 		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, standingKind: s.standings, witnessKind: s.witnesses, fileKind: s.files,
 		eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, admissionKind: s.admissions, auditKind: s.audit, spaceKind: s.spaces, seatsKind: s.seats,
-		homeKind: s.homes, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks,
+		homeKind: s.homes, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
 	return s
 }
@@ -102,7 +103,7 @@ func (s *state) snapshot() *Snapshot {
 		Nodes: s.nodes.freeze(), Standings: s.standings.freeze(), Witnesses: s.witnesses.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
 		Tokens: s.tokens.freeze(), Admissions: s.admissions.freeze(), Audit: s.audit.freeze(), Spaces: s.spaces.freeze(), Seats: s.seats.freeze(),
 		Homes: s.homes.freeze(), Backups: s.backups.freeze(),
-		leaders: s.leaders.freeze(), marks: s.marks.freeze(),
+		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}
 }

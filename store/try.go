@@ -57,6 +57,7 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.homes, s.Homes)
 	thaw(st.backups, s.Backups)
 	thaw(st.leaders, s.leaders)
+	thaw(st.rotations, s.rotations)
 	thaw(st.marks, s.marks)
 	return st
 }

@@ -15,7 +15,7 @@ import (
 
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "cluster", Short: "The cluster: let machines and users in, see how it is", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
-	cmd.AddCommand(a.clusterTokenCommand(), a.clusterUserCommand(), a.clusterStatusCommand(), a.clusterUpgradeCommand())
+	cmd.AddCommand(a.clusterTokenCommand(), a.clusterUserCommand(), a.clusterStatusCommand(), a.clusterUpgradeCommand(), a.clusterRotateCommand())
 	return cmd
 }
 

@@ -49,6 +49,7 @@ func TestAnExternalEtcdHasTheState(t *testing.T) {
 
 	a := deploy(t, first, serverApp(t, 4, `VERSION=one`, ""))
 	a.waitReady("web", 4)
+	a.run("cluster", "rotate-ca", "--yes", "--timeout", "3m")
 	v, err := clusterOf(first)
 	if err != nil {
 		t.Fatal(err)

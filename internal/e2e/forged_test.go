@@ -80,7 +80,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	}
 	client := &http.Client{Transport: d.Transport()}
 	defer client.CloseIdleConnections()
-	for _, path := range []string{"/v1/apps", "/cluster/member", "/raft"} {
+	for _, path := range []string{"/v1/apps", "/cluster/member", "/cluster/rotation/key", "/raft"} {
 		resp, err := client.Post("https://"+v.Leader+path, "application/json", strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
@@ -133,11 +133,7 @@ func forged(t *testing.T, name, member string) tls.Certificate {
 	if err := errors.Join(err, creds.Save(dir)); err != nil {
 		t.Fatal(err)
 	}
-	cert, err := tls.LoadX509KeyPair(filepath.Join(dir, cluster.CertFile), filepath.Join(dir, cluster.KeyFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return cert
+	return keyPair(t, dir)
 }
 
 // knock asks for the state with a certificate, and returns how it was refused. TLS 1.3 tells with the first answer only.

@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/pause"
+)
+
+func (a *app) clusterRotateCommand() *cobra.Command {
+	var yes bool
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use: "rotate-ca", Short: "Replace the cluster's CA and the key that encrypts its state", Args: args(0, 0),
+		Long: "Run it on a member after removing a node that was ever a member. Each agent restarts three times; containers and\n" +
+			"gateways keep running. All users and join tokens are revoked. Every node must take part or be removed. The\n" +
+			"rotation continues if this command ends; run it again to follow the one that is in progress.",
+		Example: "  holdfast node rm n3 && holdfast cluster rotate-ca",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if timeout < time.Second {
+				return usage("--timeout %s: want at least 1s", timeout)
+			}
+			if err := a.startRotation(cmd.Context(), yes); err != nil {
+				return err
+			}
+			return a.awaitRotation(cmd.Context(), timeout)
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().DurationVar(&timeout, "timeout", 10*time.Minute, "how long to wait for the rotation")
+	return cmd
+}
+
+func (a *app) startRotation(ctx context.Context, yes bool) error {
+	v, err := a.api().Rotation(ctx)
+	if err != nil || v.Phase != "" && v.Phase != holdfast.RotationTrust { // in the first phase it may have to begin again
+		return err
+	}
+	users, err := a.api().Users(ctx)
+	if err != nil {
+		return err
+	}
+	for _, u := range users {
+		a.note("user %s (%s) will need a new context: holdfast cluster user add", u.Name, u.Scope())
+	}
+	if v.Phase == "" && !yes {
+		if err := a.agree("Rotate the CA, and revoke all users and join tokens?", "--yes", "nothing was changed"); err != nil {
+			return err
+		}
+	}
+	if _, err = a.api().RotateCA(ctx); errors.Is(err, holdfast.ErrUnavailable) {
+		return fmt.Errorf("%w; the rotation may have started: `holdfast events` tells", err)
+	}
+	return err
+}
+
+func (a *app) awaitRotation(ctx context.Context, timeout time.Duration) error {
+	waiting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	progress := "the agent does not answer"
+	for pause.For(waiting, 200*time.Millisecond) == nil {
+		v, err := a.api().Rotation(waiting)
+		switch now := fmt.Sprintf("phase %s: waiting for %s", v.Phase, strings.Join(v.Waiting, ", ")); {
+		case err != nil: // the agent restarts in each phase
+		case v.Phase == "" && a.json:
+			return a.printJSON(v)
+		case v.Phase == "":
+			a.printf("The CA is rotated. Make a new backup: older ones contain the old CA.\n")
+			return nil
+		case now != progress && len(v.Waiting) > 0:
+			progress = now
+			a.note("%s", now)
+		}
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return &exitError{exitFailed, fmt.Sprintf("the rotation is not complete after %s (%s). It continues in the background; "+
+		"start or remove a node that is down, or read its agent's log", timeout, progress)}
+}
