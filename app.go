@@ -57,6 +57,8 @@ type Network struct {
 	Subnet   netip.Prefix      `json:"subnet,omitzero"`    // given by the file or allotted at deploy
 	External bool              `json:"external,omitempty"` // belongs to another app or to nobody; never removed with this one
 	Labels   map[string]string `json:"labels,omitempty"`
+	// Encrypted requires that traffic between nodes is encrypted. While such a network exists, all nodes use WireGuard.
+	Encrypted bool `json:"encrypted,omitempty"`
 }
 
 // Volume is a named volume of an app.
@@ -76,6 +78,12 @@ func (v Volume) Remote() bool {
 		return true
 	}
 	return false
+}
+
+// VolumeOwner records which app a volume belongs to. Like the volume's data, it outlives the app.
+type VolumeOwner struct {
+	Volume string `json:"volume"` // a name, or "<app>_*" for all volumes that are named after App
+	App    string `json:"app"`
 }
 
 // Labels of the volumes that an app has made, as Docker Compose gives them: the app's name, and the volume's key in its file.

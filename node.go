@@ -22,6 +22,10 @@ type Node struct {
 	Started  time.Time         `json:"started"` // of its agent
 	Seen     time.Time         `json:"seen"`    // last heartbeat, by the node's own clock
 	Link     Link              `json:"link"`
+	// HTTP and HTTPS are where its gateway serves routes, and Registry is where its image registry listens: HOST:PORT, :PORT or "off".
+	HTTP     string `json:"http,omitempty"`
+	HTTPS    string `json:"https,omitempty"`
+	Registry string `json:"registry,omitempty"`
 	// Ranges are where its own routes lead: a LAN, a VPN, another program's containers. No network of an app takes them.
 	Ranges []netip.Prefix `json:"ranges,omitempty"`
 	Epoch  uint64         `json:"epoch,omitempty"` // of its Standing: the one by which it renews its lease

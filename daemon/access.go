@@ -13,19 +13,26 @@ import (
 
 // gatewayAccess is what the gateway's process may see and do: what it routes, resolves and serves by, with the secrets of routes and
 // sessions and no others. Nothing of a process shows: no environment, command, hook or volume.
-var gatewayAccess = remote.Access{
-	Read: func(key string) bool {
-		switch table := store.TableOf(key); table {
-		case "files":
-			return strings.HasPrefix(store.FileName(key), holdfast.GatewayFile)
-		case "leaders":
-			return gatewayWrites(key)
-		default:
-			return slices.Contains(gatewayTables, table)
-		}
-	},
-	Shorten: shorten,
-	Write:   gatewayWrites,
+func gatewayAccess(node string) remote.Access {
+	return remote.Access{
+		Read:    gatewayReads,
+		Shorten: shorten,
+		Write: func(op store.Op) bool {
+			_, ok := op.Record()
+			return ok && gatewayWrites(op.Key) && (store.TableOf(op.Key) != "drains" || op.DrainOf(node))
+		},
+	}
+}
+
+func gatewayReads(key string) bool {
+	switch table := store.TableOf(key); table {
+	case "files":
+		return strings.HasPrefix(store.FileName(key), holdfast.GatewayFile)
+	case "leaders":
+		return gatewayWrites(key)
+	default:
+		return slices.Contains(gatewayTables, table)
+	}
 }
 
 // gatewayTables are those that show whole, but for what shorten takes.
@@ -39,9 +46,10 @@ var sessionAccess = remote.Access{
 		return slices.Contains([]string{"services", "releases", "nodes", "standings", "spaces", "seats"}, store.TableOf(key))
 	},
 	Shorten: shorten,
-	Write: func(key string) bool {
-		table := store.TableOf(key)
-		return table == "seats" || table == "events"
+	Write: func(op store.Op) bool {
+		noun, ok := op.Record()
+		table := store.TableOf(op.Key)
+		return ok && (table == "seats" || table == "events" && noun != nil)
 	},
 	NoLeases: true,
 }

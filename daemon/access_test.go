@@ -45,7 +45,7 @@ func TestGatewayReadsOnlyWhatItServesBy(t *testing.T) {
 		"holdfast/a-table-of-tomorrow/1":              false,
 		"elsewhere":                                   false,
 	} {
-		if got := gatewayAccess.Read(key); got != want {
+		if got := gatewayReads(key); got != want {
 			t.Errorf("%s: %v, want %v", key, got, want)
 		}
 	}
@@ -142,7 +142,7 @@ func asGateway(t *testing.T, kv store.KV) *remote.KV {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go remote.Serve(t.Context(), l, kv, gatewayAccess) //nolint:errcheck // the client tells
+	go remote.Serve(t.Context(), l, kv, gatewayAccess("n")) //nolint:errcheck // the client tells
 	return remote.Dial(remote.Unix(path))
 }
 
@@ -258,6 +258,27 @@ func TestGatewayCommits(t *testing.T) {
 		return nil
 	}); !errors.Is(err, holdfast.ErrInvalid) {
 		t.Errorf("a service was written: %v", err)
+	}
+}
+
+func TestChildProcessesWriteOnlyWellFormedRecords(t *testing.T) {
+	gateway := gatewayAccess("n")
+	for _, tt := range []struct {
+		access     remote.Access
+		key, value string
+		ok         bool
+	}{
+		{gateway, "drains/r/n", `{"replica":"r","node":"n"}`, true},
+		{gateway, "drains/r/m", `{"replica":"r","node":"m"}`, false},
+		{gateway, "drains/r/n", `{"replica":"r","node":"m"}`, false},
+		{gateway, "sealed/k/a", `{"key":"k","name":"b"}`, false},
+		{sessionAccess, "events/1", `{"id":"1"}`, true},
+		{sessionAccess, "events/1", `{}`, false},
+		{sessionAccess, "seats/a/b", `{"app":"a","service":"c"}`, false},
+	} {
+		if got := tt.access.Write(store.Op{Key: "holdfast/" + tt.key, Value: []byte(tt.value)}); got != tt.ok {
+			t.Errorf("%s = %s: allowed %v", tt.key, tt.value, got)
+		}
 	}
 }
 

@@ -385,7 +385,7 @@ func (d *process) serve(ctx context.Context) error {
 		}
 		return context.Cause(stop)
 	})
-	group.Go(func() error { return remote.Serve(ctx, storeListener, d.kv, gatewayAccess) })
+	group.Go(func() error { return remote.Serve(ctx, storeListener, d.kv, gatewayAccess(d.node.ID)) })
 	group.Go(func() error { return remote.Serve(ctx, sessionListener, d.kv, sessionAccess) })
 	group.Go(func() error {
 		return after(ctx, func() error {

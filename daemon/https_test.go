@@ -1,6 +1,8 @@
 package daemon
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestGatewayWrites(t *testing.T) {
 	for key, want := range map[string]bool{
@@ -14,7 +16,7 @@ func TestGatewayWrites(t *testing.T) {
 	for key, want := range map[string]bool{
 		"holdfast/files/a/password/d": false, "holdfast/files/a/gateway:cert/d": true, "holdfast/sealed/k/a": true,
 	} {
-		if got := gatewayAccess.Read(key); got != want {
+		if got := gatewayReads(key); got != want {
 			t.Errorf("read %s: %v", key, got)
 		}
 	}

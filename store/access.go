@@ -155,32 +155,37 @@ func (v NodeView) Commit(ctx context.Context, conditions []Condition, ops []Op) 
 }
 
 func (v NodeView) mayWrite(op Op) bool {
+	noun, ok := op.Record()
+	if !ok {
+		return false
+	}
 	table, key, _ := strings.Cut(strings.TrimPrefix(op.Key, root), "/")
 	switch table {
 	case nodeKind:
-		return key == v.Node && op.Value != nil
+		return key == v.Node && noun != nil
 	case statusKind:
-		return v.own(key)
+		st, put := noun.(*holdfast.Status)
+		return v.own(key) && (!put || st.Node == v.Node)
 	case drainKind:
-		_, node, _ := strings.Cut(key, "/")
-		return node == v.Node
+		return op.DrainOf(v.Node)
 	case backupKind:
 		_, node, _ := strings.Cut(key, "/")
-		var b holdfast.Backup
-		return node == v.Node && (op.Value == nil || json.Unmarshal(op.Value, &b) == nil && key == BackupKey(b.Volume, node) && b.Node == node && v.Backup(v.Snapshot(), &b))
+		b, put := noun.(*holdfast.Backup)
+		return node == v.Node && (!put || b.Node == node && v.Backup(v.Snapshot(), b))
 	case eventKind:
-		var e holdfast.Event
-		return op.Value != nil && json.Unmarshal(op.Value, &e) == nil && (e.Node == v.Node || v.own(e.Replica))
+		e, put := noun.(*holdfast.Event)
+		_, there := v.Snapshot().Events.Get(key)
+		return put && !there && (e.Node == v.Node || v.own(e.Replica))
 	case seatsKind: // a demoted member may lead a group until it has handed it over
 		seats, there := v.Snapshot().Seats.Get(key)
 		return op.Value != nil && there && seats.Seats[v.Node] != 0
 	case homeKind: // that of a volume which it has removed
 		h, there := v.Snapshot().Homes.Get(key)
-		return op.Value == nil && there && h.Node == v.Node
+		return noun == nil && there && h.Node == v.Node
 	case auditKind:
-		var e holdfast.AuditEntry
+		e, put := noun.(*holdfast.AuditEntry)
 		_, there := v.Snapshot().Audit.Get(key)
-		return op.Value != nil && !there && json.Unmarshal(op.Value, &e) == nil && e.Node == v.Node && e.ID == key
+		return put && !there && e.Node == v.Node
 	}
 	return v.Gateway(op.Key)
 }

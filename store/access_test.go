@@ -133,3 +133,52 @@ func TestANodeAddsToTheAuditLogAlone(t *testing.T) {
 		}
 	}
 }
+
+func TestAWorkerWritesOnlyWellFormedRecords(t *testing.T) {
+	v := viewOf("w", mem.New())
+	v.Snapshot = func() *store.Snapshot {
+		return store.NewSnapshot(1, &holdfast.Replica{ID: "r", Node: "w"}, &holdfast.Event{ID: "old"})
+	}
+	for _, tt := range []struct {
+		key, value string
+		ok         bool
+	}{
+		{"holdfast/events/1", `{"id":"1","node":"w"}`, true},
+		{"holdfast/events/1", `{"node":"w"}`, false},
+		{"holdfast/events/", `{"node":"w"}`, false},
+		{"holdfast/events/old", `{"id":"old","node":"w"}`, false},
+		{"holdfast/nodes/w", `{"id":"w"}`, true},
+		{"holdfast/nodes/w", `{"id":"m"}`, false},
+		{"holdfast/nodes/w", `{`, false},
+		{"nodes/w", `{"id":"w"}`, false},
+		{"holdfast/statuses/r", `{"id":"r","node":"w"}`, true},
+		{"holdfast/statuses/r", `{"id":"other","node":"w"}`, false},
+		{"holdfast/statuses/r", `{"id":"r","node":"m"}`, false},
+		{"holdfast/drains/r/w", `{"replica":"r","node":"w"}`, true},
+		{"holdfast/drains/r/w", `{"replica":"r","node":"m"}`, false},
+	} {
+		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: tt.key, Value: []byte(tt.value)}}); (err == nil) != tt.ok {
+			t.Errorf("%s = %s: %v", tt.key, tt.value, err)
+		}
+	}
+}
+
+// A malformed record that reached the engine does not make the transaction fail that trims its table.
+func TestARecordUnderAnotherKeyIsSkipped(t *testing.T) {
+	kv := mem.New()
+	if _, err := kv.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/events/1", Value: []byte(`{"node":"w"}`)}}); err != nil {
+		t.Fatal(err)
+	}
+	s, err := store.Open(t.Context(), kv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
+		for _, e := range snap.Events.All("") {
+			tx.Delete(e)
+		}
+		return nil
+	}); err != nil {
+		t.Error(err)
+	}
+}

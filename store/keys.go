@@ -30,6 +30,7 @@ const (
 	auditKind     = "audit"
 	spaceKind     = "spaces"
 	seatsKind     = "seats"
+	ownerKind     = "owners"
 	homeKind      = "homes"
 	backupKind    = "backups"
 	leaderKind    = "leaders"
@@ -98,6 +99,8 @@ func keyOf(noun any) (kind, key string) {
 		return spaceKind, ServiceKey(v.App, v.Service)
 	case *holdfast.SessionSeats:
 		return seatsKind, ServiceKey(v.App, v.Service)
+	case *holdfast.VolumeOwner:
+		return ownerKind, v.Volume
 	case *holdfast.Home:
 		return homeKind, v.Volume
 	case *holdfast.Backup:
@@ -156,6 +159,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Spaces
 	case seatsKind:
 		table = s.Seats
+	case ownerKind:
+		table = s.Owners
 	case homeKind:
 		table = s.Homes
 	case backupKind:

@@ -31,6 +31,7 @@ type Snapshot struct {
 
 	Spaces  Table[holdfast.SessionSpace] // key: app/service
 	Seats   Table[holdfast.SessionSeats] // key: app/service
+	Owners  Table[holdfast.VolumeOwner]  // key: name of the volume
 	Homes   Table[holdfast.Home]         // key: name of the volume
 	Backups Table[holdfast.Backup]       // key: name of the volume/node id
 

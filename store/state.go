@@ -34,6 +34,7 @@ type state struct {
 	audit      *live[holdfast.AuditEntry]
 	spaces     *live[holdfast.SessionSpace]
 	seats      *live[holdfast.SessionSeats]
+	owners     *live[holdfast.VolumeOwner]
 	homes      *live[holdfast.Home]
 	backups    *live[holdfast.Backup]
 	rotations  *live[holdfast.Rotation]
@@ -43,7 +44,7 @@ type state struct {
 
 // kind is what all tables can do, whatever their type.
 type kind interface {
-	decode(key string, value []byte, revision int64) error
+	decode(key string, value []byte) (noun any, err error)
 	set(key string, noun any, revision int64)
 	remove(key string)
 	clear()
@@ -56,7 +57,7 @@ func newState() *state {
 		nodes: newLive[holdfast.Node](), standings: newLive[holdfast.Standing](), witnesses: newLive[holdfast.Witness](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
 		tokens: newLive[holdfast.Token](), admissions: newLive[holdfast.Admission](), audit: newLive[holdfast.AuditEntry](),
 		spaces: newLive[holdfast.SessionSpace](), seats: newLive[holdfast.SessionSeats](),
-		homes: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
+		owners: newLive[holdfast.VolumeOwner](), homes: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
 		leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
@@ -64,7 +65,7 @@ func newState() *state {
 		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, standingKind: s.standings, witnessKind: s.witnesses, fileKind: s.files,
 		eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, admissionKind: s.admissions, auditKind: s.audit, spaceKind: s.spaces, seatsKind: s.seats,
-		homeKind: s.homes, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
+		ownerKind: s.owners, homeKind: s.homes, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
 	return s
 }
@@ -82,9 +83,11 @@ func (s *state) apply(e Entry) error {
 		k.remove(key)
 		return nil
 	}
-	if err := k.decode(key, e.Value, e.Revision); err != nil {
+	noun, err := k.decode(key, e.Value)
+	if err != nil {
 		return fmt.Errorf("decode %s: %w", e.Key, err)
 	}
+	k.set(key, noun, e.Revision)
 	return nil
 }
 
@@ -102,7 +105,7 @@ func (s *state) snapshot() *Snapshot {
 		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(),
 		Nodes: s.nodes.freeze(), Standings: s.standings.freeze(), Witnesses: s.witnesses.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
 		Tokens: s.tokens.freeze(), Admissions: s.admissions.freeze(), Audit: s.audit.freeze(), Spaces: s.spaces.freeze(), Seats: s.seats.freeze(),
-		Homes: s.homes.freeze(), Backups: s.backups.freeze(),
+		Owners: s.owners.freeze(), Homes: s.homes.freeze(), Backups: s.backups.freeze(),
 		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}
@@ -126,13 +129,17 @@ func (l *live[T]) freeze() Table[T] {
 	return l.last
 }
 
-func (l *live[T]) decode(key string, value []byte, revision int64) error {
+// decode refuses a value that belongs under another key. Records are updated and deleted by the key that their value gives, so
+// such a record could never be removed, and would direct writes at another one.
+func (*live[T]) decode(key string, value []byte) (any, error) {
 	v := new(T)
 	if err := json.Unmarshal(value, v); err != nil {
-		return err
+		return nil, err
 	}
-	l.set(key, v, revision)
-	return nil
+	if _, own := keyOf(v); own != key || key == "" {
+		return nil, fmt.Errorf("the value has key %q", own)
+	}
+	return v, nil
 }
 
 func (l *live[T]) set(key string, noun any, revision int64) {

@@ -54,6 +54,7 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.audit, s.Audit)
 	thaw(st.spaces, s.Spaces)
 	thaw(st.seats, s.Seats)
+	thaw(st.owners, s.Owners)
 	thaw(st.homes, s.Homes)
 	thaw(st.backups, s.Backups)
 	thaw(st.leaders, s.leaders)

@@ -86,7 +86,7 @@ func TestAccessIsLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	visible := func(key string) bool { return !strings.HasPrefix(key, "secret") }
-	defer serve(t, path, kv, remote.Access{Read: visible, Write: func(key string) bool { return key == "mine" }})()
+	defer serve(t, path, kv, remote.Access{Read: visible, Write: func(op store.Op) bool { return op.Key == "mine" }})()
 	client := remote.Dial(remote.Unix(path))
 	entries, revision, err := client.Range(t.Context(), "")
 	if err != nil || len(entries) != 1 || entries[0].Key != "open" {

@@ -17,7 +17,7 @@ type Access struct {
 	Read func(key string) bool // other keys do not show
 	// Shorten returns what shows of a value, which it must not change. The entry keeps its revision, so conditions on it hold.
 	Shorten func(key string, value []byte) []byte
-	Write   func(key string) bool // commits that touch other keys are ErrInvalid
+	Write   func(op store.Op) bool // commits with other writes are ErrInvalid
 	// NoLeases refuses leases, and with them offices.
 	NoLeases bool
 }
@@ -110,14 +110,14 @@ func (s *session) answerRange(ctx context.Context, req request) answer {
 func (s *session) commit(ctx context.Context, req request) answer {
 	ops := make([]store.Op, len(req.Ops))
 	for i, op := range req.Ops {
-		if s.access.Write != nil && !s.access.Write(op.Key) {
-			return answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here", op.Key))}
-		}
 		value := op.Value
 		if value == nil && !op.Delete {
 			value = []byte{}
 		}
 		ops[i] = store.Op{Key: op.Key, Value: value, Lease: op.Lease}
+		if s.access.Write != nil && !s.access.Write(ops[i]) {
+			return answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
+		}
 	}
 	revision, err := s.kv.Commit(ctx, req.Conditions, ops)
 	return answer{Revision: revision, Failure: holdfast.FailureOf(err)}
