@@ -21,8 +21,8 @@ const (
 	HTTP3 Scheme = "http3"
 )
 
-// front is an address of the routes' own. It is there while a route needs it and no service publishes it, so that programs
-// and services that bring their own proxy may have it.
+// front is an address of the routes' own. It is there while a route needs it. A service that publishes the same port
+// gets it only if no other app's routes need it.
 type front struct {
 	scheme Scheme
 	addr   string // as configured
@@ -82,10 +82,26 @@ func (f *front) users(t *route.Table) []string {
 	return out
 }
 
+// keptFrom reports whether a route of another app needs f, so that app cannot publish its port. HTTP/3 gives way: its clients
+// fall back to TCP.
+func (f *front) keptFrom(t *route.Table, app string) bool {
+	return f.scheme != HTTP3 && slices.ContainsFunc(t.Routes, func(r *route.Route) bool {
+		return r.Backend.App != app && (f.scheme == HTTP || r.Spec.TLS != nil)
+	})
+}
+
+// blocked reports whether a published port must stay closed because routes need its address.
+func (p *ports) blocked(t *route.Table, port *route.Port) bool {
+	return slices.ContainsFunc(p.fronts, func(f *front) bool { return port.Listen.Meets(f.listen()) && f.keptFrom(t, port.Backend.App) })
+}
+
 // follow opens or closes f as t has it.
 func (p *ports) follow(f *front, t *route.Table) {
 	f.needed, f.err = f.users(t), nil
 	rival := t.Publisher(f.listen())
+	if rival != nil && f.keptFrom(t, rival.App) {
+		rival = nil
+	}
 	if rival != nil {
 		f.err = fmt.Errorf("%s is published by %s", f, rival.Owner())
 		if i := slices.Index(f.needed, rival.Owner()); i >= 0 { // what comes there is for it anyhow

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -67,17 +68,32 @@ func TestRoutesAddresses(t *testing.T) {
 			t.Errorf("over HTTPS: %q", body)
 		}
 
-		// Another service publishes HTTP's port: it has it, and the routes' services are told.
+		// Another app publishes HTTP's port: the routes keep it.
 		other := holdfast.Spec{Name: "proxy", Ports: portSpec("tcp", netip.MustParseAddrPort(r.addr).Port(), port).Ports}
 		r.update(func(_ *store.Snapshot, tx *store.Tx) {
 			tx.Put(&holdfast.Release{App: "blog", Service: "proxy", Number: 1, Spec: other})
 			tx.Put(&holdfast.Service{App: "blog", Name: "proxy", Release: 1, Last: 1})
 		})
+		r.eventually("the port is reported", func() bool {
+			return slices.ContainsFunc(r.gw.Ports(), func(p PortStatus) bool {
+				return p.Service == "blog/proxy" && strings.Contains(p.Error, "serves the routes of other apps")
+			})
+		})
+		if slices.ContainsFunc(r.gw.Ports(), func(p PortStatus) bool { return p.Routes != "" }) {
+			t.Errorf("the routes lost a listener: %+v", r.gw.Ports())
+		}
+
+		// A service of the routes' own app publishes it: it has it, and the routes' services are told.
+		r.update(func(_ *store.Snapshot, tx *store.Tx) {
+			tx.Delete(&holdfast.Service{App: "blog", Name: "proxy"})
+			tx.Put(&holdfast.Release{App: "shop", Service: "proxy", Number: 1, Spec: other})
+			tx.Put(&holdfast.Service{App: "shop", Name: "proxy", Release: 1, Last: 1})
+		})
 		r.eventually("it is open, and the routes' is reported", func() bool {
 			open, told := false, false
 			for _, p := range r.gw.Ports() {
-				open = open || p.Service == "blog/proxy" && p.Error == ""
-				told = told || p.Routes == HTTP && strings.Contains(p.Error, "is published by blog/proxy")
+				open = open || p.Service == "shop/proxy" && p.Error == ""
+				told = told || p.Routes == HTTP && strings.Contains(p.Error, "is published by shop/proxy")
 			}
 			return open && told
 		})
@@ -85,7 +101,7 @@ func TestRoutesAddresses(t *testing.T) {
 		// Without routes nothing is held.
 		r.deploy(2, holdfast.Spec{})
 		r.update(func(s *store.Snapshot, tx *store.Tx) {
-			tx.Delete(&holdfast.Service{App: "blog", Name: "proxy"})
+			tx.Delete(&holdfast.Service{App: "shop", Name: "proxy"})
 			for _, rep := range s.Replicas.All("") {
 				tx.Delete(rep)
 			}

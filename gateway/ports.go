@@ -116,7 +116,7 @@ func (p *ports) prepare(t *route.Table) {
 	wanted := map[portKey]bool{}
 	for _, port := range t.Ports {
 		for _, key := range keysOf(port) {
-			wanted[key] = true
+			wanted[key] = !p.blocked(t, port)
 		}
 	}
 	for key, s := range p.open {
@@ -142,7 +142,9 @@ func (p *ports) sync(t *route.Table) {
 	p.wanted = p.serveFronts()
 	for _, port := range t.Ports {
 		st := PortStatus{Listen: port.Listen.String(), Service: port.Backend.Owner(), HTTP: port.HTTP != nil}
-		if err := p.ensure(port); err != nil {
+		if p.blocked(t, port) {
+			st.Error = fmt.Sprintf("%s serves the routes of other apps", port.Listen)
+		} else if err := p.ensure(port); err != nil {
 			st.Error = err.Error()
 		}
 		p.wanted = append(p.wanted, st)

@@ -165,8 +165,8 @@ type Listen struct {
 	Addr     netip.AddrPort
 }
 
-// meets reports whether a node cannot have l and m both.
-func (l Listen) meets(m Listen) bool {
+// Meets reports whether a node cannot have l and m both.
+func (l Listen) Meets(m Listen) bool {
 	a, b := l.Addr.Addr(), m.Addr.Addr()
 	any := !a.IsValid() || !b.IsValid() || a.IsUnspecified() || b.IsUnspecified()
 	return l.Protocol == m.Protocol && l.Addr.Port() == m.Addr.Port() && (any || a.Unmap() == b.Unmap())
@@ -175,7 +175,7 @@ func (l Listen) meets(m Listen) bool {
 // Publisher returns whose port is in the way of a listener at l; nil when none is.
 func (t *Table) Publisher(l Listen) *Backend {
 	for _, p := range t.Ports {
-		if p.Listen.meets(l) {
+		if p.Listen.Meets(l) {
 			return p.Backend
 		}
 	}
