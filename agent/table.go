@@ -104,6 +104,9 @@ func NetworkTable(snap *store.Snapshot, node string) network.Table {
 	var t network.Table
 	b := tableBuilder{snap: snap, node: node, table: &t, served: map[string]bool{}, unchecked: map[string][]int{}}
 	b.addNodes()
+	if snap.NeedsEncryption() { // also on a node that joined later, or was restarted with another --network
+		t.This.Link.Mode = string(network.WireGuard)
+	}
 	for _, app := range snap.Apps.All("") {
 		for _, n := range app.Networks {
 			b.addNetwork(n)

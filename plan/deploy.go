@@ -40,6 +40,7 @@ type deployer struct {
 	old  *holdfast.App // as deployed before; never nil
 
 	app       *holdfast.App
+	claims    []any // new owner records, written with the app
 	vips      *addresses
 	ports     portTable
 	released  map[string]bool                // services with a new release in this deployment
@@ -54,6 +55,9 @@ func (dp *deployer) run() error {
 		return err
 	}
 	if err := dp.volumes(); err != nil {
+		return err
+	}
+	if dp.claims, err = dp.claimVolumes(); err != nil {
 		return err
 	}
 	dp.app = &holdfast.App{Name: dp.d.Name, Networks: networks, Volumes: dp.d.Volumes, Updated: dp.now}
@@ -153,6 +157,9 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	resolved := *spec
 	var err error
 	if resolved.Ports, err = dp.ports.resolve(svc.App, spec, current); err != nil {
+		return err
+	}
+	if err := checkRoutePorts(dp.snap, svc.App, &resolved); err != nil {
 		return err
 	}
 	if svc.VIPs, err = dp.serviceAddresses(&svc, spec); err != nil {
@@ -447,7 +454,7 @@ func (dp *deployer) finish() {
 	if dp.old.Name == "" {
 		reason = "new app"
 	}
-	a := Action{App: dp.app.Name, Text: text, Reason: reason, puts: []any{dp.app}, event: holdfast.AppDeployed, allots: true}
+	a := Action{App: dp.app.Name, Text: text, Reason: reason, puts: append([]any{dp.app}, dp.claims...), event: holdfast.AppDeployed, allots: true}
 	dp.actions = append([]Action{a}, dp.actions...)
 }
 

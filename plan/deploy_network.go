@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/network/ipam"
@@ -28,6 +29,9 @@ func (dp *deployer) networks() (map[string]holdfast.Network, error) {
 	for _, key := range slices.Sorted(maps.Keys(dp.d.Networks)) {
 		n, err := dp.network(key, others)
 		if err != nil {
+			return nil, fmt.Errorf("network %s: %w", key, err)
+		}
+		if err := checkEncryption(dp.snap, n); err != nil {
 			return nil, fmt.Errorf("network %s: %w", key, err)
 		}
 		out[key] = n
@@ -64,6 +68,9 @@ func (dp *deployer) networks() (map[string]holdfast.Network, error) {
 // containers, too, as the rules that come with it rewrite who sends. A route as wide as a VPN's to all private addresses says little of who is
 // there, and gives way.
 func (dp *deployer) besideRoutes(n holdfast.Network) error {
+	if n.Subnet.Overlaps(ipam.Nodes) {
+		return holdfast.Errorf(holdfast.ErrConflict, "subnet %s overlaps %s, which is reserved for nodes: choose another subnet", n.Subnet, ipam.Nodes)
+	}
 	for _, node := range dp.snap.Nodes.All("") {
 		for _, to := range node.Ranges {
 			if to.Bits() > ipam.Pool.Bits() && to.Overlaps(n.Subnet) {
@@ -156,4 +163,23 @@ func sameMap[T any](a, b map[string]T) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)
 	return errX == nil && errY == nil && string(x) == string(y)
+}
+
+// checkEncryption refuses an encrypted network while any two nodes exchange traffic in clear text. It would switch them to
+// WireGuard, and cut all apps' traffic between them if a firewall blocks its port.
+func checkEncryption(snap *store.Snapshot, n holdfast.Network) error {
+	if !n.Encrypted || snap.NeedsEncryption() {
+		return nil
+	}
+	var plain []string
+	for id, node := range snap.Nodes.All("") {
+		if node.Link.Mode != "wireguard" && !snap.Removed(id) {
+			plain = append(plain, node.Name)
+		}
+	}
+	if len(plain) > 1 { // a pair uses WireGuard if either node asks for it
+		return holdfast.Errorf(holdfast.ErrConflict, "driver_opts asks for encryption, but traffic between nodes %s is not encrypted: "+
+			"start their agents with --network wireguard, or remove the option", strings.Join(plain, ", "))
+	}
+	return nil
 }

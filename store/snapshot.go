@@ -112,6 +112,18 @@ func (t frozen[T]) revisionOf(key string) int64 {
 	return c.revision
 }
 
+// NeedsEncryption reports whether any app has an encrypted network.
+func (s *Snapshot) NeedsEncryption() bool {
+	for _, app := range s.Apps.All("") {
+		for _, n := range app.Networks {
+			if n.Encrypted {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // Removed reports whether people have taken a node out of the cluster.
 func (s *Snapshot) Removed(node string) bool {
 	a, ok := s.Admissions.Get("node/" + node)
