@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/image"
+	"github.com/holdfast/holdfast/plan"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -122,7 +123,7 @@ var access = map[string]rule{
 	"exec":           {role: deployer, reach: ofReplica, record: atOnce, inside: true},
 	"exec-detached":  {role: deployer, reach: ofReplica, record: once, inside: true},
 	"attach":         {role: deployer, reach: ofReplica, record: atOnce, inside: true},
-	"forward-port":   {role: deployer, reach: ofReplica, record: atOnce},
+	"forward-port":   {role: deployer, reach: ofReplica, record: atOnce, inside: true},
 
 	"list-images":  {role: viewer, reach: ofSeen},
 	"get-image":    {role: viewer, reach: ofImage},
@@ -185,11 +186,25 @@ func allow(snap *store.Snapshot, c caller, op string, r rule, param func(string)
 	if !c.role.Covers(r.role) {
 		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: it needs the role %s", c, op, r.role)
 	}
-	if r.inside && c.role != admin {
-		if what := reachesHost(specOfReplica(snap, param("replica"))); what != "" {
-			return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to replica %s: its service has %s, so that it needs the role admin", c, op, param("replica"), what)
-		}
+	if err := inScope(snap, c, op, r, param); err != nil || !r.inside || c.role == admin {
+		return err
 	}
+	rep, ok := snap.Replicas.Get(param("replica"))
+	if !ok {
+		return nil // the handler answers ErrNotFound
+	}
+	what := "a release that is no longer known"
+	if rel, ok := snap.ReleaseOfReplica(rep); ok {
+		what = nodeAccess(snap, rep.App, &rel.Spec)
+	}
+	if what != "" {
+		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to replica %s: its service has %s, so that it needs the role admin", c, op, rep.ID, what)
+	}
+	return nil
+}
+
+// inScope refuses an operation on anything outside the caller's apps.
+func inScope(snap *store.Snapshot, c caller, op string, r rule, param func(string) string) error {
 	if !c.scoped() {
 		return nil
 	}
@@ -218,36 +233,31 @@ func allow(snap *store.Snapshot, c caller, op string, r rule, param func(string)
 	return nil
 }
 
-// seesVolume reports whether a volume is of an app that the caller sees: one that names it, or that it is named after when none
-// does.
+// seesVolume reports whether a volume is in the caller's scope: an app of the caller's declares it as its own or is its
+// recorded owner, or the volume is named after such an app and no other app uses it.
 func (c caller) seesVolume(snap *store.Snapshot, volume string) bool {
 	if !c.scoped() {
 		return true
 	}
-	owned, seen := false, false
+	_, recorded := snap.Owners.Get(volume)
+	others := false
 	for name, app := range snap.Apps.All("") {
 		for _, v := range app.Volumes {
-			if v.Name == volume {
-				owned, seen = true, seen || c.sees(name) && !v.External
+			if v.Name == volume && c.sees(name) && !v.External {
+				return true
 			}
+			others = others || v.Name == volume && !c.sees(name)
 		}
 	}
-	if owned {
-		return seen
-	}
-	for _, app := range c.apps {
-		if strings.HasPrefix(volume, app+"_") {
-			return true
-		}
-	}
-	return false
+	return (recorded || !others) && c.sees(plan.OwnerOf(snap, volume))
 }
 
-// seesImage reports whether an image is named after an app that the caller sees, or after none.
+// seesImage reports whether an image is named after an app that the caller sees, or after none. Scoped users do not see
+// images without a name: those may be former builds of any app.
 func (c caller) seesImage(ref string) bool {
 	rest, built := strings.CutPrefix(ref, image.LocalHost+"/")
 	app, _, _ := strings.Cut(rest, "/")
-	return !built || c.sees(app)
+	return !built && ref != "" || c.sees(app)
 }
 
 // namesImage reports whether the caller may give an image this name: others may run what has it.
@@ -258,7 +268,16 @@ func (c caller) namesImage(ref string) error {
 	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not name an image %q, which other apps may run: it must begin with %s/%s/ (leave out image: beside build:)", c, ref, image.LocalHost, c.apps[0])
 }
 
-func (c caller) mayUseImage(ref string) error {
+// mayUseImage refuses other apps' images, and for scoped users the node's own registry: it has the images of all apps, and lets
+// the agent read and replace them.
+func (c caller) mayUseImage(snap *store.Snapshot, ref string) error {
+	if parsed, err := image.ParseRef(ref); err == nil && c.scoped() && parsed.PlainHTTP() {
+		for _, n := range snap.Nodes.All("") {
+			if port := plan.PortOf(n.Registry); port != 0 && port == plan.PortOf(parsed.Host()) {
+				return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: the node's registry holds the images of all apps", c, ref)
+			}
+		}
+	}
 	if c.seesImage(ref) {
 		return nil
 	}

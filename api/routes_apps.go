@@ -54,6 +54,9 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (Changes, error) {
 	if in.Body.Name != in.App {
 		return Changes{}, holdfast.Errorf(holdfast.ErrInvalid, "deployment of app %q sent to app %q", in.Body.Name, in.App)
 	}
+	if err := s.mayMount(ctx, callerIn(ctx), in.Body.Volumes); err != nil {
+		return Changes{}, err
+	}
 	if err := s.useImages(ctx, &in.Body); err != nil {
 		return Changes{}, err
 	}

@@ -51,6 +51,9 @@ func (s *Server) startExec(ctx context.Context, in *execInput) (container.Exec, 
 	if _, err := s.replica(in.Replica); err != nil {
 		return nil, err
 	}
+	if c, what := callerIn(ctx), adminSetting(in.Body); what != "" && c.role != admin {
+		return nil, c.needsAdmin("exec with %s", what)
+	}
 	if len(in.Body.Args) == 0 && !isHeld(specOfReplica(s.cfg.State.Snapshot(), in.Replica)) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "exec without a command")
 	}

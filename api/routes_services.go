@@ -139,7 +139,11 @@ type rollbackInput struct {
 
 func (s *Server) rollback(ctx context.Context, in *rollbackInput) (Changes, error) {
 	return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
-		return plan.Rollback(snap, in.App, in.Service, in.Body.Release, now)
+		actions, err := plan.Rollback(snap, in.App, in.Service, in.Body.Release, now)
+		if err != nil {
+			return nil, err
+		}
+		return actions, mayRollBack(snap, callerIn(ctx), actions)
 	})
 }
 

@@ -1,7 +1,9 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"io"
 	"reflect"
 	"time"
@@ -35,7 +37,7 @@ func (s *Server) routeVolumes() {
 		})
 	handle(s, operation("DELETE /v1/volumes/{volume}", "remove-volume", tag, "Delete a volume and its data"),
 		func(ctx context.Context, in *VolumePath) (none, error) {
-			return none{}, s.cfg.Volumes.Remove(ctx, in.Volume)
+			return none{}, s.removeVolume(ctx, in.Volume)
 		})
 	handle(s, operation("POST /v1/volumes/{volume}/recover", "recover-volume", tag,
 		"Have a volume whose node is dead begin anew on another, with its copy there"),
@@ -54,6 +56,26 @@ func (s *Server) routeVolumes() {
 		})
 	handle(s, operation("POST /v1/paths/survey", "survey-paths", tag, "Report which nodes have the given host paths"), s.surveyPaths)
 	s.routeSnapshots(tag)
+}
+
+// removeVolume deletes a volume, and the record of its owner unless an app still declares it or snapshots of it remain. Only
+// members can write that record.
+func (s *Server) removeVolume(ctx context.Context, name string) error {
+	removal := s.cfg.Volumes.Remove(ctx, name)
+	if removal != nil && !errors.Is(removal, holdfast.ErrNotFound) {
+		return removal
+	}
+	_, owned := s.cfg.State.Snapshot().Owners.Get(name)
+	if in := s.cfg.Cluster(); !owned || callerIn(ctx).node || in.ID != "" && !in.Member {
+		return removal
+	}
+	if left, err := s.cfg.Volumes.Snapshots(ctx, name); len(left) > 0 || err != nil && !errors.Is(err, holdfast.ErrNotFound) {
+		return removal
+	}
+	return cmp.Or(removal, s.cfg.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		plan.Apply(tx, plan.Disown(snap, name))
+		return nil
+	}))
 }
 
 func (s *Server) routeSnapshots(tag string) {

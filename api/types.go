@@ -225,6 +225,8 @@ type VolumeInfo struct {
 	Anonymous bool              `json:"anonymous,omitempty" doc:"It has no name in any file"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Damage    string            `json:"damage,omitempty" doc:"Why nothing more is known of it; its data may be whole"`
+	// HasDriverOpts does not say which: they may hold a password.
+	HasDriverOpts bool `json:"hasDriverOpts,omitempty" doc:"It mounts a path, a device or a server"`
 	// Snapshot is when the newest one was taken.
 	Snapshot time.Time `json:"snapshot,omitzero" doc:"When the newest snapshot was taken"`
 	// Policy and Backups are of snapshots that are taken by themselves.

@@ -130,7 +130,7 @@ func (v volumes) view(ctx context.Context, info volume.Info, owners map[string]s
 	out := api.VolumeInfo{
 		Name: info.Name, App: owners[info.Name], Driver: "local", Node: v.node, Path: info.Path, SizeBytes: size,
 		Created: info.Created, UsedBy: info.Users, Anonymous: info.Replica != "",
-		Labels: info.Labels, Snapshot: newest.Created,
+		Labels: info.Labels, Snapshot: newest.Created, HasDriverOpts: len(info.DriverOpts) > 0,
 	}
 	if lineage, ok := info.Labels[holdfast.LineageLabel]; ok {
 		out.Anonymous, out.App = true, owners[lineage]

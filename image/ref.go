@@ -80,6 +80,12 @@ func (r Ref) Host() string {
 	return host
 }
 
+// PlainHTTP reports whether the registry may be reached without TLS, as those on loopback and private addresses are.
+func (r Ref) PlainHTTP() bool {
+	registry, err := name.NewRegistry(r.Host())
+	return err == nil && registry.Scheme() == "http" || strings.HasPrefix(r.Host(), "127.")
+}
+
 // Path returns the repository without its registry.
 func (r Ref) Path() string {
 	_, path, _ := strings.Cut(r.Repo, "/")

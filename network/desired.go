@@ -79,7 +79,7 @@ func (c contents) nodes(t Table) {
 			macs[o.ID] = string(mac)
 		case VXLAN:
 			macs[o.ID] = string(nodeMAC(o.ID))
-			c.put(setTunnels, protocol("udp")+port(vxlanPort), "")
+			c.put(setTunnels, protocol("udp")+port(VXLANPort), "")
 			c.put(setHosts, bytesOf(o.Address), "")
 		}
 		c.origin(macs[o.ID], o.Link.Addr)

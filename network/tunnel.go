@@ -18,7 +18,7 @@ import (
 const (
 	vxlanLink = "hf-vxlan"
 	vxlanID   = 0x4846
-	vxlanPort = 7444
+	VXLANPort = 7444
 )
 
 // tunnels are the links to other nodes, by index; 0 where there is none.
@@ -50,7 +50,7 @@ func (n *Network) ensureVXLAN(this Node) (index int, err error) {
 		LinkAttrs: netlink.LinkAttrs{
 			Name: vxlanLink, Flags: net.FlagUp, HardwareAddr: nodeMAC(this.ID), TxQLen: -1, MTU: pathMTU(this.Link, this.Link, VXLAN),
 		},
-		VxlanId: vxlanID, Port: vxlanPort, SrcAddr: this.Address.AsSlice(),
+		VxlanId: vxlanID, Port: VXLANPort, SrcAddr: this.Address.AsSlice(),
 	}
 	found, err := n.nl.LinkByName(vxlanLink)
 	if err == nil {

@@ -24,7 +24,7 @@ import (
 
 const (
 	defaultTunnel = "hf-wg"
-	wireguardPort = 7445
+	WireGuardPort = 7445
 	// awake is how often a node shows itself to each other, so that firewalls between them let the answer in; the first
 	// time at once, which shakes hands.
 	awake = 25 * time.Second
@@ -101,7 +101,7 @@ func wireguardPeers(t Table) map[wgtypes.Key]wgtypes.PeerConfig {
 		}
 		keepalive := awake
 		peers[key] = wgtypes.PeerConfig{
-			PublicKey: key, Endpoint: net.UDPAddrFromAddrPort(netip.AddrPortFrom(o.Address, wireguardPort)), ReplaceAllowedIPs: true,
+			PublicKey: key, Endpoint: net.UDPAddrFromAddrPort(netip.AddrPortFrom(o.Address, WireGuardPort)), ReplaceAllowedIPs: true,
 			AllowedIPs: append(addrs[o.ID], *hostNet(o.Link.Addr)), PersistentKeepaliveInterval: &keepalive,
 		}
 	}
@@ -183,7 +183,7 @@ func (n *Network) configureWireGuard(peers map[wgtypes.Key]wgtypes.PeerConfig) e
 		return err
 	}
 	change := wgtypes.Config{}
-	port := wireguardPort
+	port := WireGuardPort
 	if have.PrivateKey != key || have.ListenPort != port {
 		change.PrivateKey, change.ListenPort = &key, &port
 	}

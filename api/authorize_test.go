@@ -1,0 +1,184 @@
+package api_test
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/store"
+)
+
+// site is an app with one service on the host <app>.test, after change.
+func site(app string, change func(*holdfast.Deployment, *holdfast.Spec)) holdfast.Deployment {
+	d := holdfast.Deployment{Name: app, Services: []holdfast.Spec{web("web:1", 1)}}
+	d.Services[0].Routes[0].Host = strings.ReplaceAll(app, "_", "-") + ".test"
+	if change != nil {
+		change(&d, &d.Services[0])
+	}
+	return d
+}
+
+func wantError(t *testing.T, err, kind error, text string) {
+	t.Helper()
+	if !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want %v with %q", err, kind, text)
+	}
+}
+
+func (w *town) deployAs(t *testing.T, user string, d holdfast.Deployment) error {
+	_, err := w.clients[user].Deploy(t.Context(), d, false)
+	return err
+}
+
+// listenOn gives the nodes listen addresses.
+func (w *town) listenOn(t *testing.T) {
+	check(t, w.Store.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
+		for _, was := range snap.Nodes.All("") {
+			n := *was
+			n.HTTP, n.HTTPS, n.Registry = ":8000", ":443", "127.0.0.1:5050"
+			tx.Put(&n)
+		}
+		return nil
+	}))
+}
+
+func published(port uint16, mode string) []holdfast.Port {
+	return []holdfast.Port{{Target: 81, Published: port, Protocol: "tcp", Mode: mode}}
+}
+
+func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
+	w := newTown(t)
+	w.listenOn(t)
+	w.Volumes.Add(api.VolumeInfo{Name: "shop_etc", HasDriverOpts: true})
+	type (
+		D = holdfast.Deployment
+		S = holdfast.Spec
+	)
+	for want, change := range map[string]func(*D, *S){
+		"with runtime":        func(_ *D, s *S) { s.Runtime = "crun" },
+		"with annotations":    func(_ *D, s *S) { s.Annotations = map[string]string{"run.oci.hooks.stdout": "/etc/passwd"} },
+		"oom_score_adj":       func(_ *D, s *S) { s.Process.OOMScoreAdj = -1000 },
+		"privileged hook":     func(_ *D, s *S) { s.Hooks.PreStop = []holdfast.Hook{{Command: []string{"sh"}, Privileged: true}} },
+		"port of mode host":   func(_ *D, s *S) { s.Ports = published(2222, "host") },
+		"publish port 443":    func(_ *D, s *S) { s.Ports = published(443, "ingress") },
+		"publish port 8000":   func(_ *D, s *S) { s.Ports = published(8000, "ingress") },
+		"publish port 5050":   func(_ *D, s *S) { s.Ports = published(0, "ingress"); s.Ports[0].First, s.Ports[0].Last = 5049, 5051 },
+		`route host "*"`:      func(_ *D, s *S) { s.Routes[0].Host = "" },
+		`route host "*.test"`: func(_ *D, s *S) { s.Routes[0].Host = "*.test" },
+		"the node's registry": func(_ *D, s *S) { s.Image = "localhost:5050/holdfast.local/blog/web:1" },
+		"sessions.store": func(_ *D, s *S) {
+			s.Sessions = &holdfast.Sessions{Mode: holdfast.SharedSessions, Store: "redis://10.208.0.5"}
+		},
+		"auth.forward.url": func(_ *D, s *S) {
+			s.Routes[0].Auth = &holdfast.Auth{Forward: &holdfast.ForwardAuth{URL: "http://10.208.0.5"}}
+		},
+		"with driver_opts": func(d *D, _ *S) { d.Volumes = map[string]holdfast.Volume{"v": {Name: "shop_etc", External: true}} },
+		"subnet 8.8.8.0/24": func(d *D, _ *S) {
+			d.Networks = map[string]holdfast.Network{"n": {Name: "shop_n", Subnet: netip.MustParsePrefix("8.8.8.0/24")}}
+		},
+	} {
+		wantError(t, w.deployAs(t, "scoped", site("shop", change)), holdfast.ErrForbidden, want)
+	}
+	check(t, w.deployAs(t, "scoped", site("shop", func(d *D, s *S) {
+		s.Ports, s.Security.CapDrop, s.Security.IPC = published(8080, "ingress"), []string{"ALL"}, "private"
+		d.Volumes = map[string]holdfast.Volume{"db_data": {Name: "shop_db_data"}}
+		d.Networks = map[string]holdfast.Network{"n": {Name: "shop_n", Subnet: netip.MustParsePrefix("10.210.0.0/24")}}
+	})))
+}
+
+func TestADeployerCannotUseAnAdminsService(t *testing.T) {
+	w := newTown(t)
+	c, ctx := w.clients["scoped"], t.Context()
+	_, err := c.Exec(ctx, w.shop, container.ExecSpec{Args: []string{"true"}, Privileged: true})
+	wantError(t, err, holdfast.ErrForbidden, "--privileged")
+
+	check(t, w.deployAs(t, "admin", site("shop", func(_ *holdfast.Deployment, s *holdfast.Spec) { s.NetworkMode, s.Routes = "host", nil })))
+	for v, err := range c.WatchApp(ctx, "shop", 0) {
+		check(t, err)
+		replicas := v.Services[0].Replicas
+		if i := slices.IndexFunc(replicas, func(r api.ReplicaView) bool { return r.Release == 2 }); i >= 0 {
+			_, err = c.Forward(ctx, replicas[i].ID, 5050)
+			wantError(t, err, holdfast.ErrForbidden, "network_mode host")
+			break
+		}
+	}
+	wantError(t, w.deployAs(t, "scoped", site("shop", func(d *holdfast.Deployment, s *holdfast.Spec) {
+		sidecar := *s
+		sidecar.Name, sidecar.NetworkMode, sidecar.Routes = "sidecar", "service:web", nil
+		d.Services, d.NoRecreate = append(d.Services, sidecar), true // web keeps the admin's release
+	})), holdfast.ErrForbidden, "namespaces of service web")
+
+	check(t, w.deployAs(t, "admin", site("shop", nil)))
+	_, err = c.Rollback(ctx, "shop", "web", 2, false)
+	wantError(t, err, holdfast.ErrForbidden, "network_mode host")
+}
+
+func TestHostsAndPortsHaveOneOwner(t *testing.T) {
+	w := newTown(t)
+	w.listenOn(t)
+	on := func(app, host string) holdfast.Deployment {
+		return site(app, func(_ *holdfast.Deployment, s *holdfast.Spec) { s.Routes[0].Host = host })
+	}
+	check(t, w.deployAs(t, "scoped", on("shop", "new.test")))
+	check(t, w.deployAs(t, "admin", on("news", "shop.test")))
+	_, err := w.Client.Rollback(t.Context(), "shop", "web", 1, false)
+	wantError(t, err, holdfast.ErrConflict, "news/web")
+
+	check(t, w.deployAs(t, "admin", on("blog", "")))
+	wantError(t, w.deployAs(t, "scoped", on("shop", "www.example")), holdfast.ErrForbidden, `app blog answers "*"`)
+	check(t, w.deployAs(t, "scoped", on("shop", "new.test")))
+
+	proxy := func(port uint16) holdfast.Deployment {
+		return site("proxy", func(_ *holdfast.Deployment, s *holdfast.Spec) { s.Routes, s.Ports = nil, published(port, "host") })
+	}
+	wantError(t, w.deployAs(t, "admin", proxy(8000)), holdfast.ErrConflict, "serves the routes of app blog")
+	check(t, w.deployAs(t, "admin", proxy(443))) // no route has TLS
+	secure := on("shop", "new.test")
+	secure.Services[0].Routes[0].TLS = &holdfast.TLS{From: holdfast.CertLocal}
+	wantError(t, w.deployAs(t, "scoped", secure), holdfast.ErrConflict, "need port 443/tcp")
+}
+
+func TestVolumesKeepTheirOwnerAfterDown(t *testing.T) {
+	w := newTown(t)
+	ctx := t.Context()
+	with := func(app, key, name string) holdfast.Deployment {
+		return holdfast.Deployment{Name: app, Volumes: map[string]holdfast.Volume{key: {Name: name}}}
+	}
+	check(t, w.deployAs(t, "admin", with("shop_eu", "data", "shop_eu_data")))
+	check(t, w.deployAs(t, "admin", with("books", "data", "shop_ledger")))
+	check(t, w.Store.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+		tx.Delete(&holdfast.App{Name: "shop_eu"})
+		tx.Delete(&holdfast.App{Name: "books"})
+		return nil
+	}))
+	for _, name := range []string{"shop_eu_data", "shop_eu_anonymous", "shop_ledger"} {
+		w.Volumes.Add(api.VolumeInfo{Name: name})
+		wantError(t, w.clients["scoped"].RemoveVolume(ctx, name), holdfast.ErrForbidden, "another app")
+		wantError(t, w.deployAs(t, "scoped", with("shop", "v", name)), holdfast.ErrForbidden, name)
+	}
+	wantError(t, w.deployAs(t, "admin", with("shop", "eu_data", "shop_eu_data")), holdfast.ErrConflict, "belongs to app shop_eu")
+	check(t, w.Client.RemoveVolume(ctx, "shop_ledger"))
+	check(t, w.deployAs(t, "scoped", with("shop", "ledger", "shop_ledger")))
+}
+
+func TestAnEncryptedNetworkNeedsWireGuard(t *testing.T) {
+	w := newTown(t)
+	join := func(name, mode string) {
+		check(t, w.Store.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+			tx.Put(&holdfast.Node{ID: name, Name: name, Link: holdfast.Link{Mode: mode}})
+			return nil
+		}))
+	}
+	d := holdfast.Deployment{Name: "bank", Networks: map[string]holdfast.Network{"n": {Name: "bank_n", Encrypted: true}}}
+	join("second", "auto")
+	wantError(t, w.deployAs(t, "admin", d), holdfast.ErrConflict, "--network wireguard")
+	join("second", "wireguard")
+	check(t, w.deployAs(t, "admin", d))
+	join("third", "auto")
+	check(t, w.deployAs(t, "admin", d))
+}
