@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/api/apitest"
 	"github.com/holdfast/holdfast/container"
 	"github.com/holdfast/holdfast/store"
 )
@@ -181,4 +182,31 @@ func TestAnEncryptedNetworkNeedsWireGuard(t *testing.T) {
 	check(t, w.deployAs(t, "admin", d))
 	join("third", "auto")
 	check(t, w.deployAs(t, "admin", d))
+}
+
+// The API is public: a client need not have loaded a Compose file.
+func TestTheServerValidatesDeployments(t *testing.T) {
+	c := apitest.Start(t).Client
+	type S = holdfast.Spec
+	for want, change := range map[string]func(*S){
+		"deploy.replicas":     func(s *S) { s.Replicas = 10_001 },
+		"scale.max":           func(s *S) { s.Scale = &holdfast.Scale{Max: 2e9} },
+		"not a host name":     func(s *S) { s.Routes[0].Host = "blog.test." },
+		"kernel.core_pattern": func(s *S) { s.Security.Sysctls = map[string]string{"kernel.core_pattern": "|/x"} },
+		"subpath":             func(s *S) { s.Mounts = []holdfast.Mount{{Type: "image", Source: "a", Target: "/a", Subpath: "../.."}} },
+		"configs.0.mode":      func(s *S) { s.Files = []holdfast.FileMount{{Target: "/a", Mode: 0o4755}} },
+		"an interval":         func(s *S) { s.Health.Liveness = &holdfast.Probe{TCP: 80} },
+		"unknown mode":        func(s *S) { s.Ports = published(8080, "") },
+		"schedule.0.cron":     func(s *S) { s.Triggers = []holdfast.Trigger{{Cron: "TZ=UTC"}} },
+		"no file":             func(s *S) { s.Routes[0].BasicAuth = &holdfast.BasicAuth{} },
+		"control character": func(s *S) {
+			s.Routes[0].RequestHeaders = &holdfast.HeaderEdits{Set: map[string]string{"A": "b\r\nC: d"}}
+		},
+		"token.at": func(s *S) {
+			s.Sessions = &holdfast.Sessions{Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Token: holdfast.DatagramToken{At: -1, Bytes: 1}}}
+		},
+	} {
+		_, err := c.Deploy(t.Context(), site("shop", func(_ *holdfast.Deployment, s *S) { change(s) }), false)
+		wantError(t, err, holdfast.ErrInvalid, want)
+	}
 }

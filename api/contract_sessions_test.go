@@ -35,7 +35,7 @@ func callSessions(t *testing.T, c *api.Client) {
 	}
 	ownedURL, sharedURL := sessionStore(t)
 	rooms, cart, plain := web("img", 2), web("img", 1), web("img", 1)
-	rooms.Name, rooms.Routes, rooms.Sessions = "rooms", nil, &holdfast.Sessions{
+	rooms.Name, rooms.Routes[0].Host, rooms.Sessions = "rooms", "rooms.test", &holdfast.Sessions{
 		Mode: holdfast.OwnedSessions, Store: ownedURL, TTL: holdfast.Duration(time.Hour), By: holdfast.SessionName{Query: "room"},
 	}
 	cart.Name, cart.Routes, cart.Sessions = "cart", nil, &holdfast.Sessions{Mode: holdfast.SharedSessions, Store: sharedURL, Env: []string{"REDIS_URL"}}

@@ -61,7 +61,7 @@ var allowList = map[reflect.Type]fieldRules{
 
 	reflect.TypeFor[holdfast.Deployment]():     open("Name Services Networks Volumes Files Others RemoveOrphans ForceRecreate RenewVolumes NoRecreate NoStart Grace"),
 	reflect.TypeFor[holdfast.Network]():        open("Name Driver Internal Subnet External Labels Encrypted"),
-	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts").admin("Shared", "shared storage"),
+	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts"),
 	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 

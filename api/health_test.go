@@ -12,7 +12,7 @@ import (
 // TestDeployUsesImageHealth: a service that names no health check, and has none disabled, gets that of its image.
 func TestDeployUsesImageHealth(t *testing.T) {
 	a := apitest.Start(t)
-	own := &holdfast.Probe{TCP: 80}
+	own := &holdfast.Probe{TCP: 80, Interval: holdfast.Duration(time.Second), Timeout: holdfast.Duration(time.Second)}
 	brought := holdfast.Health{Readiness: &holdfast.Probe{
 		Exec: []string{"check"}, Interval: holdfast.Duration(time.Minute), Retries: 3, StartPeriod: holdfast.Duration(time.Minute),
 	}}

@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/plan"
 	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/validate"
 )
 
 func (s *Server) routeApps() {
@@ -53,6 +54,9 @@ type deployInput struct {
 func (s *Server) deploy(ctx context.Context, in *deployInput) (Changes, error) {
 	if in.Body.Name != in.App {
 		return Changes{}, holdfast.Errorf(holdfast.ErrInvalid, "deployment of app %q sent to app %q", in.Body.Name, in.App)
+	}
+	if err := validate.Check(&in.Body); err != nil {
+		return Changes{}, err
 	}
 	if err := s.mayMount(ctx, callerIn(ctx), in.Body.Volumes); err != nil {
 		return Changes{}, err

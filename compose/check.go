@@ -8,6 +8,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // checkNames checks what the merged project names its services and jobs.
@@ -106,7 +107,7 @@ func (e *entry) links() {
 		if alias == "" || alias == name {
 			continue
 		}
-		if !validHostname(alias) {
+		if !validate.Hostname(alias) {
 			e.badItem(at("links", i), text, "%q is not a host name", alias)
 		}
 		e.linked = append(e.linked, link{name, alias})
@@ -167,7 +168,6 @@ func (l *loading) checkConverted(all []*entry) {
 	}
 	l.checkPorts(all)
 	l.checkRoutes(all)
-	l.checkAddresses(all)
 }
 
 // checkScale checks what cannot be had more than once.
@@ -184,11 +184,6 @@ func (e *entry) checkScale(names map[string]*entry) {
 	}
 	if name := e.c.ContainerName; name != "" {
 		e.bad(at("container_name"), "is one container's name, but there may be several replicas: take it out, or use networks.*.aliases")
-	}
-	for _, a := range e.spec.Networks {
-		if a.IPv4.IsValid() {
-			e.bad(at("networks", a.Network, "ipv4_address"), "is one replica's address, but there may be several")
-		}
 	}
 	if e.spec.NetworkMode == "host" && e.spec.Mode != holdfast.Global {
 		e.remark(key, "each replica needs a node of its own: with network_mode host they would want the same ports")
@@ -241,23 +236,6 @@ func (l *loading) checkRoutes(all []*entry) {
 				e.bad(where, "%s is routed to %s already (%s:%d)", routeName(r), other.at, pos.file, pos.line)
 			}
 			by[routeName(r)] = e
-		}
-	}
-}
-
-// checkAddresses refuses one fixed address for two services.
-func (l *loading) checkAddresses(all []*entry) {
-	by := map[string]*entry{}
-	for _, e := range all {
-		for _, a := range e.spec.Networks {
-			if !a.IPv4.IsValid() {
-				continue
-			}
-			key := a.Network + " " + a.IPv4.String()
-			if other, ok := by[key]; ok {
-				e.bad(at("networks", a.Network, "ipv4_address"), "%s has this address already", other.at)
-			}
-			by[key] = e
 		}
 	}
 }

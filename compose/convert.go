@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // convert turns the merged project into what Load returns.
@@ -25,6 +26,7 @@ func (l *loading) convert() *Project {
 	files := map[string]holdfast.File{}
 	for _, e := range all {
 		e.convert(files)
+		validate.Service(e.rules(), &e.spec)
 		out.Deployment.Services = append(out.Deployment.Services, e.spec)
 		out.defaulted[e.name] = e.defaulted
 		if e.source != nil {
@@ -35,10 +37,14 @@ func (l *loading) convert() *Project {
 		}
 	}
 	l.checkConverted(all)
+	validate.Addresses(l.rulesAt(nil), out.Deployment.Services)
 	out.Deployment.Networks = l.networks(all)
 	out.Deployment.Volumes = l.volumes(all)
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
+	}
+	if len(l.problems) == 0 { // the parts were checked where their lines are known; this is what the server runs
+		validate.Deployment(l.rulesAt(nil), &out.Deployment)
 	}
 	return out
 }
@@ -66,8 +72,6 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.routes(files)
 	e.traefik()
 	e.uncloud()
-	e.proxyProtocol()
-	e.clientConnections()
 	e.health()
 	e.hooks()
 	e.dependencies()

@@ -37,9 +37,6 @@ const (
 	defaultForwardTimeout   = holdfast.Duration(5 * time.Second)
 	defaultRatePer          = holdfast.Duration(time.Second)
 	defaultCompressMin      = 1 << 10
-	maxReplicas             = 10000
-	maxSecretBytes          = 500 << 10
-	maxConfigBytes          = 1 << 20
 	hostGateway             = "169.254.1.1" // the node, as every container sees it
 	defaultNetwork          = "default"
 	localRepository         = "holdfast.local/"

@@ -2,7 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/docker/go-units"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // mode settles how many replicas there are.
@@ -50,17 +50,13 @@ func (e *entry) replicas(d *types.DeployConfig) {
 	case e.spec.Mode == holdfast.Global:
 	case n == nil:
 		fill(e, "replicas", &e.spec.Replicas, 1, false)
-	case *n < 0 || *n > maxReplicas:
-		e.bad(key, "%d replicas: must be between 0 and %d", *n, maxReplicas)
-	default:
+	case validate.Replicas(e.rules(key...), *n):
 		e.spec.Replicas = *n
 	}
 }
 
 // several reports whether more than one replica may run.
-func (e *entry) several() bool {
-	return e.spec.Mode == holdfast.Global || e.spec.Replicas > 1 || e.spec.Scale != nil && e.spec.Scale.Max > 1
-}
+func (e *entry) several() bool { return validate.Several(&e.spec) }
 
 // restart settles what happens after a replica ended: deploy.restart_policy, else restart, else the default.
 func (e *entry) restart() {
@@ -129,19 +125,16 @@ func (e *entry) restartKey() bool {
 func (e *entry) restartPolicy(p *types.RestartPolicy) bool {
 	r := &e.spec.Restart
 	if p.Delay != nil {
-		r.Delay = e.duration(at("deploy", "restart_policy", "delay"), *p.Delay)
+		r.Delay = holdfast.Duration(*p.Delay)
 	}
 	if p.Window != nil {
-		r.Window = e.duration(at("deploy", "restart_policy", "window"), *p.Window)
+		r.Window = holdfast.Duration(*p.Window)
 	}
 	if p.MaxAttempts != nil {
 		r.MaxAttempts = int(min(*p.MaxAttempts, 1<<31-1))
 	}
 	if p.Condition == "" {
 		return false
-	}
-	if !slices.Contains([]string{"any", "on-failure", "none"}, p.Condition) {
-		e.bad(at("deploy", "restart_policy", "condition"), "unknown condition %q: use any, on-failure or none", p.Condition)
 	}
 	r.Condition = p.Condition
 	return true
@@ -161,9 +154,6 @@ func (e *entry) updates() {
 	e.canary()
 	back.FailureAction, back.Parallelism, back.Delay, back.MaxFailureRatio = "pause", 0, 0, 0
 	e.spec.Rollback = e.update("rollback_config", d.RollbackConfig, back)
-	if e.spec.Rollback.FailureAction == "rollback" {
-		e.bad(at("deploy", "rollback_config", "failure_action"), "a rollback is not rolled back: use pause or continue")
-	}
 }
 
 // stopFirst says why an old replica must be gone before its successor starts, or "".
@@ -182,8 +172,6 @@ func (e *entry) stopFirst() string {
 	return ""
 }
 
-var failureActions = []string{"rollback", "pause", "continue"}
-
 // update reads update_config or rollback_config over its defaults.
 func (e *entry) update(key string, c *types.UpdateConfig, u holdfast.Update) holdfast.Update {
 	where := func(k string) []any { return at("deploy", key, k) }
@@ -201,52 +189,37 @@ func (e *entry) update(key string, c *types.UpdateConfig, u holdfast.Update) hol
 		}
 	}
 	if set("parallelism", "parallelism") && c.Parallelism != nil {
-		u.Parallelism = int(min(*c.Parallelism, maxReplicas))
+		u.Parallelism = int(min(*c.Parallelism, validate.MaxReplicas))
 	}
 	if set("delay", "delay") {
-		u.Delay = e.duration(where("delay"), c.Delay)
+		u.Delay = holdfast.Duration(c.Delay)
 	}
 	if set("monitor", "monitor") {
-		u.Monitor = e.duration(where("monitor"), c.Monitor)
+		u.Monitor = holdfast.Duration(c.Monitor)
 	}
 	if set("failure_action", "failureAction") {
 		u.FailureAction = c.FailureAction
-		if !slices.Contains(failureActions, c.FailureAction) {
-			e.bad(where("failure_action"), "unknown action %q: use %s", c.FailureAction, orList(failureActions))
-		}
 	}
 	if set("max_failure_ratio", "maxFailureRatio") {
 		u.MaxFailureRatio = decimal(c.MaxFailureRatio)
-		if c.MaxFailureRatio < 0 || c.MaxFailureRatio > 1 {
-			e.bad(where("max_failure_ratio"), "must be between 0 and 1")
-		}
 	}
 	u.Deadline = deadline(e.spec.Health.Readiness)
 	return u
 }
-
-var constraint = regexp.MustCompile(`^\s*(node\.(?:id|hostname|name|role|platform\.os|platform\.arch|labels\.[\w.\-/]+))\s*(==|!=)\s*(\S.*)$`)
 
 func (e *entry) placement() {
 	if e.c.Deploy == nil {
 		return
 	}
 	p := e.c.Deploy.Placement
-	for i, text := range p.Constraints {
+	for _, text := range p.Constraints {
 		text = strings.Replace(text, "engine.labels.", "node.labels.", 1)
 		e.spec.Placement.Constraints = append(e.spec.Placement.Constraints, text)
-		if !constraint.MatchString(text) {
-			e.badItem(at("deploy", "placement", "constraints", i), text,
-				"%q is not a constraint: write node.labels.<name> == <value>, or != and node.id, node.hostname, node.role, node.platform.os, node.platform.arch", text)
-		}
 	}
-	for i, pref := range p.Preferences {
-		if label, ok := strings.CutPrefix(pref.Spread, "node.labels."); !ok || label == "" {
-			e.bad(at("deploy", "placement", "preferences", i, "spread"), "%q is not a node label: write node.labels.<name>", pref.Spread)
-		}
+	for _, pref := range p.Preferences {
 		e.spec.Placement.Spread = append(e.spec.Placement.Spread, pref.Spread)
 	}
-	e.spec.Placement.MaxPerNode = int(min(p.MaxReplicas, maxReplicas))
+	e.spec.Placement.MaxPerNode = int(min(p.MaxReplicas, validate.MaxReplicas))
 }
 
 func (e *entry) logging() {

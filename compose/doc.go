@@ -7,5 +7,5 @@
 // reported, not the first one; all defaults are filled in (Defaults is the one table of that); the kind of each
 // service is declared or inferred with the reason.
 //
-// May import the root package and libraries, nothing else of the module.
+// May import the root package, validate, scale and libraries, nothing else of the module.
 package compose

@@ -9,6 +9,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // resolveEnvironment reads the entry's env_file and label_file into its environment and labels, and those of its
@@ -56,7 +57,7 @@ var registerRaw = sync.OnceFunc(func() {
 				continue
 			}
 			key, value, ok := strings.Cut(strings.TrimLeft(line, " \t"), "=")
-			if why := envProblem(key); why != "" {
+			if why := validate.EnvProblem(key); why != "" {
 				return fmt.Errorf("read %s: line %d: %s", name, n, why)
 			}
 			if !ok {
@@ -116,12 +117,4 @@ func envList(vars types.MappingWithEquals) []string {
 		}
 	}
 	return out
-}
-
-// envProblem says what is wrong with a variable's name, or "".
-func envProblem(name string) string {
-	if name == "" || strings.ContainsAny(name, "=\x00 ") {
-		return "a variable's name has no = and no spaces"
-	}
-	return ""
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // extension is a service's x-holdfast section.
@@ -62,8 +63,8 @@ func (e *entry) extension() *extension {
 	x.Static = e.readStatic(r)
 	x.Canary = e.readCanary(r)
 	x.Sessions = e.readSessions(r)
-	e.spec.ProxyProtocol = e.readProxyProtocol(r)
-	e.spec.ClientConnections, _ = r.number("client_connections", 1, maxClientConnections)
+	e.spec.ProxyProtocol = r.text("proxy_protocol")
+	e.spec.ClientConnections, _ = r.number("client_connections", 1, validate.MaxCount)
 	r.get("route") // and auth: read with the routes, once ports are known
 	r.get("auth")
 	r.get("scale")
@@ -129,7 +130,7 @@ func (e *entry) probe(where []any, v any, interval holdfast.Duration) *holdfast.
 	p.Timeout = r.duration("timeout", timeout, false)
 	p.StartPeriod = r.duration("start_period", defaultStartPeriod, true)
 	p.StartInterval = r.duration("start_interval", start, false)
-	retries, _ := r.number("retries", 1, 1000)
+	retries, _ := r.number("retries", 1, validate.MaxRetries)
 	p.Retries = cmp.Or(retries, defaultRetries)
 	r.done()
 	return p
@@ -139,19 +140,11 @@ func (e *entry) httpProbe(where []any, v any) *holdfast.HTTPProbe {
 	r := e.read(where, v)
 	p := &holdfast.HTTPProbe{Path: "/"}
 	port, _ := r.number("port", 1, 65535)
-	if _, ok := r.m["port"]; !ok {
-		e.bad(where, "needs a port")
-	}
 	p.Port = uint16(port)
 	if text := r.text("path"); text != "" {
 		p.Path = text
-		if !strings.HasPrefix(text, "/") || strings.ContainsAny(text, " \r\n#") {
-			e.bad(r.at("path"), "%q must start with / and have no spaces", text)
-		}
 	}
-	if p.Host = r.text("host"); p.Host != "" && !validHostname(p.Host) {
-		e.bad(r.at("host"), "%q is not a host name", p.Host)
-	}
+	p.Host = r.text("host")
 	r.done()
 	return p
 }
@@ -182,7 +175,7 @@ func (e *entry) readGo(r *reader) *holdfast.GoSource {
 		g.Dir = e.pathHere(r.at("go"), cmp.Or(o.text("dir"), "."))
 		g.Flags, g.Env = o.texts("flags"), o.texts("env")
 		for i, v := range g.Env {
-			if name, _, ok := strings.Cut(v, "="); !ok || envProblem(name) != "" {
+			if name, _, ok := strings.Cut(v, "="); !ok || validate.EnvProblem(name) != "" {
 				e.bad(o.at("env", i), "%q is not NAME=value", v)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // fileMounts turns secrets and configs into Spec.Files and their content into files.
@@ -20,17 +21,6 @@ func (e *entry) fileMounts(files map[string]holdfast.File) {
 	}
 	for i, c := range e.c.Configs {
 		e.fileMount(files, "configs", i, types.FileReferenceConfig(c), configDir)
-	}
-	seen := map[string]bool{}
-	for _, f := range e.spec.Files {
-		key := "configs"
-		if f.Secret {
-			key = "secrets"
-		}
-		if seen[f.Target] {
-			e.badItem(at(key, 0), f.Target, "two secrets or configs are mounted at %s", f.Target)
-		}
-		seen[f.Target] = true
 	}
 }
 
@@ -62,10 +52,7 @@ func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref
 	m.Target = path.Clean(m.Target)
 	m.UID, m.GID = e.id(append(where, "uid"), ref.UID), e.id(append(where, "gid"), ref.GID)
 	if ref.Mode != nil {
-		if *ref.Mode < 0 || *ref.Mode > 0o777 {
-			e.bad(append(where, "mode"), "must be permission bits such as 0440 in octal")
-		}
-		m.Mode = uint32(*ref.Mode) & 0o777
+		m.Mode = uint32(*ref.Mode)
 	} else if info, err := os.Stat(object.File); err == nil {
 		m.Mode |= uint32(info.Mode()) & 0o111 // a script stays one
 	}
@@ -101,9 +88,9 @@ func (l *loading) fileNames(secret bool) []string {
 
 // content reads what a secret or config holds.
 func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]byte, bool) {
-	limit, what := maxConfigBytes, "config"
+	what := "config"
 	if secret {
-		limit, what = maxSecretBytes, "secret"
+		what = "secret"
 	}
 	data, key, err := l.contentBytes(o)
 	switch {
@@ -112,12 +99,10 @@ func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]
 	case err != nil:
 		l.invalid(in.at(key), "", "%s: %s", what, err)
 		return nil, false
-	case len(data) > limit:
-		l.invalid(in.at(key), "", "%s of %d bytes is too large: at most %d KiB; mount a volume for more", what, len(data), limit>>10)
-		return nil, false
 	case len(data) == 0 && o.File != "":
 		l.note(in.at("file"), "", "is empty. It is read now: if a service of this file fills it, run `up` again after that")
 	}
+	validate.FileSize(l.rulesAt(in.at(key)), data, secret)
 	return data, true
 }
 
@@ -139,8 +124,8 @@ func (l *loading) contentBytes(o types.FileObjectConfig) (data []byte, key strin
 		if !info.Mode().IsRegular() {
 			return nil, "file", fmt.Errorf("not a regular file: %s", displayName(o.File))
 		}
-		if info.Size() > 2*maxConfigBytes {
-			return nil, "file", fmt.Errorf("%s is %d bytes: at most %d KiB; mount a volume for more", displayName(o.File), info.Size(), maxConfigBytes>>10)
+		if info.Size() > 2*validate.MaxConfigBytes {
+			return nil, "file", fmt.Errorf("%s is %d bytes: at most %d KiB; mount a volume for more", displayName(o.File), info.Size(), validate.MaxConfigBytes>>10)
 		}
 		data, err := os.ReadFile(o.File)
 		return data, "file", err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // health turns healthcheck into both probes, and x-holdfast's health into the ones that it names.
@@ -40,7 +41,9 @@ func (e *entry) healthcheck(h *types.HealthCheckConfig) *holdfast.Probe {
 	interval := func(key string, d *types.Duration, to *holdfast.Duration, value holdfast.Duration) {
 		set := d != nil && *d != 0
 		if set {
-			*to = e.duration(at("healthcheck", key), *d)
+			e.rules("healthcheck", key).Duration(holdfast.Duration(*d))
+			*to = holdfast.Duration(*d)
+			set = *d > 0
 		}
 		fill(e, "health."+key, to, value, set || len(h.Test) == 0)
 	}
@@ -49,7 +52,7 @@ func (e *entry) healthcheck(h *types.HealthCheckConfig) *holdfast.Probe {
 	interval("start_period", h.StartPeriod, &p.StartPeriod, defaultStartPeriod)
 	interval("start_interval", h.StartInterval, &p.StartInterval, defaultStartInterval)
 	if h.Retries != nil {
-		p.Retries = int(min(*h.Retries, 1000))
+		p.Retries = int(min(*h.Retries, validate.MaxRetries))
 	}
 	fill(e, "health.retries", &p.Retries, defaultRetries, p.Retries > 0 || len(h.Test) == 0)
 	return p

@@ -9,8 +9,8 @@ func (e *entry) hooks() {
 	for i, h := range e.c.PreStart {
 		e.spec.Hooks.PreStart = append(e.spec.Hooks.PreStart, e.preStart(i, h))
 	}
-	e.spec.Hooks.PostStart = e.serviceHooks("post_start", e.c.PostStart)
-	e.spec.Hooks.PreStop = e.serviceHooks("pre_stop", e.c.PreStop)
+	e.spec.Hooks.PostStart = e.serviceHooks(e.c.PostStart)
+	e.spec.Hooks.PreStop = e.serviceHooks(e.c.PreStop)
 }
 
 // preStart turns an init container into a Hook. compose-go has completed it with the service's own settings, which is
@@ -21,9 +21,6 @@ func (e *entry) preStart(i int, h types.PreStartHook) holdfast.Hook {
 	}
 	if h.Image != e.c.Image {
 		out.Image = h.Image
-		if why := imageProblem(h.Image); why != "" {
-			e.bad(at("pre_start", i, "image"), "%s", why)
-		}
 	}
 	if e.sets("pre_start", i, "entrypoint") {
 		out.Command = append(out.Command, h.Entrypoint...)
@@ -31,18 +28,12 @@ func (e *entry) preStart(i int, h types.PreStartHook) holdfast.Hook {
 	if e.sets("pre_start", i, "command") {
 		out.Command = append(out.Command, h.Command...)
 	}
-	if len(out.Command) == 0 {
-		e.bad(at("pre_start", i), "needs a command: it is run as it is, without the image's entrypoint")
-	}
 	return out
 }
 
-func (e *entry) serviceHooks(key string, hooks []types.ServiceHook) []holdfast.Hook {
+func (e *entry) serviceHooks(hooks []types.ServiceHook) []holdfast.Hook {
 	var out []holdfast.Hook
-	for i, h := range hooks {
-		if len(h.Command) == 0 {
-			e.bad(at(key, i, "command"), "is empty: write what to run")
-		}
+	for _, h := range hooks {
 		out = append(out, holdfast.Hook{
 			Command: h.Command, User: h.User, Privileged: h.Privileged, WorkingDir: h.WorkingDir,
 			Env: envList(h.Environment.Resolve(types.Mapping(e.env).Resolve)),

@@ -2,7 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/distribution/reference"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // image settles what the service runs: an image of a registry, or a source that makes one.
@@ -27,21 +27,13 @@ func (e *entry) image() {
 		e.bad(at(), "says nothing to run: give image, build, or x-holdfast with go, node, debian, static or tar")
 	}
 	if e.c.Image != "" {
-		if why := imageProblem(e.c.Image); why != "" {
+		if why := validate.ImageProblem(e.c.Image); why != "" {
 			e.bad(at("image"), "%s", why)
 		}
 	}
 	e.pullPolicy()
 	e.platform()
 	e.runtime()
-}
-
-// imageProblem says what is wrong with an image's name, or "".
-func imageProblem(name string) string {
-	if _, err := reference.ParseNormalizedNamed(name); err != nil {
-		return fmt.Sprintf("%q is not an image's name: %s", name, err)
-	}
-	return ""
 }
 
 // imageSource returns how the image is made, or nil when a registry has it.
@@ -152,9 +144,6 @@ func (e *entry) platform() {
 
 func (e *entry) runtime() {
 	e.spec.Runtime, e.spec.Isolation = e.c.Runtime, e.x.Isolation
-	if !slices.Contains([]string{"", "runc", "crun"}, e.c.Runtime) {
-		e.cannot(at("runtime"), "%q is not done: use runc or crun, or leave it out for the one that is built in", e.c.Runtime)
-	}
 }
 
 // build resolves Compose's build section.

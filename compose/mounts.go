@@ -10,26 +10,19 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/docker/go-units"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 func (e *entry) mounts() {
-	add := func(where []any, m holdfast.Mount, ok bool) {
-		if !ok {
-			return
-		}
-		if slices.ContainsFunc(e.spec.Mounts, func(other holdfast.Mount) bool { return other.Target == m.Target }) {
-			e.badItem(where, m.Target, "something else is mounted at %s already", m.Target)
-			return
-		}
+	add := func(where []any, m holdfast.Mount) {
+		validate.Mount(e.rules(where...), m, e.spec.Mounts)
 		e.spec.Mounts = append(e.spec.Mounts, m)
 	}
 	for i, v := range e.c.Volumes {
-		m, ok := e.mount(at("volumes", i), v)
-		add(at("volumes", i), m, ok)
+		add(at("volumes", i), e.mount(at("volumes", i), v))
 	}
 	for i, text := range e.c.Tmpfs {
-		m, ok := e.tmpfs(at("tmpfs", i), text)
-		add(at("tmpfs", i), m, ok)
+		add(at("tmpfs", i), e.tmpfs(at("tmpfs", i), text))
 	}
 	for i, from := range e.c.VolumesFrom {
 		e.mountsFrom(at("volumes_from", i), from)
@@ -38,29 +31,17 @@ func (e *entry) mounts() {
 }
 
 // mount turns one item of volumes, in either form, into a Mount.
-func (e *entry) mount(where []any, v types.ServiceVolumeConfig) (holdfast.Mount, bool) {
-	m := holdfast.Mount{Type: v.Type, Source: v.Source, Target: v.Target, ReadOnly: v.ReadOnly}
-	if !strings.HasPrefix(v.Target, "/") {
-		e.badItem(where, v.Target, "target %q must be an absolute path in the container", v.Target)
-		return m, false
-	}
-	if m.Target = path.Clean(v.Target); m.Target == "/" {
-		e.badItem(where, v.Target, "nothing can be mounted over the container's root")
-		return m, false
-	}
+func (e *entry) mount(where []any, v types.ServiceVolumeConfig) holdfast.Mount {
+	m := holdfast.Mount{Type: v.Type, Source: v.Source, Target: cleanPath(v.Target), ReadOnly: v.ReadOnly}
 	switch v.Type {
 	case "volume":
 		e.volumeMount(where, v, &m)
 	case "bind":
 		e.bindMount(where, v, &m)
 	case "tmpfs":
-		e.tmpfsMount(where, v, &m)
+		tmpfsMount(v, &m)
 	case "image":
-		e.imageMount(where, v, &m)
-	default:
-		e.mistake(holdfast.ErrUnsupported, append(where, "type"), "",
-			fmt.Sprintf("%q mounts are not done: use volume, bind, tmpfs or image", v.Type))
-		return m, false
+		imageMount(v, &m)
 	}
 	for _, o := range []struct {
 		key, kind string
@@ -75,7 +56,7 @@ func (e *entry) mount(where []any, v types.ServiceVolumeConfig) (holdfast.Mount,
 		}
 	}
 	e.mountExtension(where, v, &m)
-	return m, true
+	return m
 }
 
 // mountExtension reads the x-holdfast section of a mount.
@@ -89,18 +70,12 @@ func (e *entry) mountExtension(where []any, v types.ServiceVolumeConfig, m *hold
 	if m.Shared = r.flag("shared"); !m.Shared {
 		return
 	}
-	if m.Type != "bind" {
-		e.bad(r.at("shared"), "is for bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
-	}
 	m.CreateHost = false // a missing source means that the node has not mounted the storage
 }
 
 func (e *entry) volumeMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
 	if v.Volume != nil {
-		m.NoCopy, m.Subpath = v.Volume.NoCopy, e.subpath(append(where, "volume", "subpath"), v.Volume.Subpath)
-		if v.Source == "" && v.Volume.Subpath != "" {
-			e.bad(append(where, "volume", "subpath"), "needs a named volume: give a source")
-		}
+		m.NoCopy, m.Subpath = v.Volume.NoCopy, cleanPath(v.Volume.Subpath)
 	}
 	if v.Source == "" {
 		return
@@ -111,22 +86,15 @@ func (e *entry) volumeMount(where []any, v types.ServiceVolumeConfig, m *holdfas
 	}
 }
 
-// subpath refuses what would leave the volume.
-func (e *entry) subpath(where []any, sub string) string {
-	if sub == "" {
+// cleanPath is path.Clean that keeps "".
+func cleanPath(name string) string {
+	if name == "" {
 		return ""
 	}
-	if path.IsAbs(sub) || slices.Contains(strings.Split(sub, "/"), "..") {
-		e.bad(where, "%q must be a relative path without ..", sub)
-	}
-	return path.Clean(sub)
+	return path.Clean(name)
 }
 
 func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
-	if v.Source == "" {
-		e.bad(where, "a bind mount needs a source: a path on the node")
-		return
-	}
 	if path.Base(v.Source) == "docker.sock" {
 		e.remark(where, "there is no Docker API here, and the service starts only where Docker is installed as well: "+
 			"take this out, or the service if it is for Docker alone, as Traefik is")
@@ -138,9 +106,6 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 	}
 	m.CreateHost = bool(b.CreateHostPath)
 	m.Propagation = b.Propagation
-	if b.Propagation != "" && !slices.Contains(propagations, b.Propagation) {
-		e.bad(append(where, "bind", "propagation"), "unknown propagation %q: use %s", b.Propagation, orList(propagations))
-	}
 	switch b.Recursive {
 	case "", "enabled":
 	case "disabled":
@@ -156,45 +121,24 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 	}
 }
 
-var propagations = []string{"private", "rprivate", "shared", "rshared", "slave", "rslave"}
-
-func (e *entry) tmpfsMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
-	if v.Source != "" {
-		e.bad(append(where, "source"), "a tmpfs has no source")
-	}
-	m.Source = ""
+func tmpfsMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
 	if v.Tmpfs == nil {
 		return
-	}
-	if v.Tmpfs.Size < 0 {
-		e.bad(append(where, "tmpfs", "size"), "is negative")
-	}
-	if v.Tmpfs.Mode > 0o7777 {
-		e.bad(append(where, "tmpfs", "mode"), "is not a mode such as 0755 or 1777 in octal")
 	}
 	m.SizeBytes, m.FileMode = int64(v.Tmpfs.Size), v.Tmpfs.Mode
 }
 
-func (e *entry) imageMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
-	if v.Source == "" {
-		e.bad(where, "an image mount needs a source: the image's name")
-	} else if why := imageProblem(v.Source); why != "" {
-		e.bad(append(where, "source"), "%s", why)
-	}
+func imageMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
 	m.ReadOnly = true
 	if v.Image != nil {
-		m.Subpath = e.subpath(append(where, "image", "subpath"), v.Image.SubPath)
+		m.Subpath = cleanPath(v.Image.SubPath)
 	}
 }
 
 // tmpfs reads an item of the tmpfs key: "/run" or "/run:size=64m,mode=1777".
-func (e *entry) tmpfs(where []any, text string) (holdfast.Mount, bool) {
+func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 	target, options, _ := strings.Cut(text, ":")
 	m := holdfast.Mount{Type: "tmpfs", Target: path.Clean(target)}
-	if !strings.HasPrefix(target, "/") || m.Target == "/" {
-		e.badItem(where, text, "%q must be an absolute path in the container, with options after a colon", target)
-		return m, false
-	}
 	for opt := range strings.SplitSeq(options, ",") {
 		name, value, _ := strings.Cut(opt, "=")
 		var err error
@@ -232,7 +176,7 @@ func (e *entry) tmpfs(where []any, text string) (holdfast.Mount, bool) {
 			e.mistake(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not done: size, mode, uid, gid, exec and ro are", opt))
 		}
 	}
-	return m, true
+	return m
 }
 
 // mountsFrom copies the mounts of another service that keep data.
@@ -251,13 +195,12 @@ func (e *entry) mountsFrom(where []any, from string) {
 		return
 	}
 	for _, v := range other.Volumes {
-		if v.Type == "tmpfs" || v.Source == "" || slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Target == v.Target }) {
+		if v.Type == "tmpfs" || v.Source == "" || slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Target == cleanPath(v.Target) }) {
 			continue
 		}
 		quiet := entry{loading: &loading{project: e.project, files: e.files}, at: e.at}
-		if m, ok := quiet.mount(where, v); ok {
-			m.ReadOnly = m.ReadOnly || mode == "ro"
-			e.spec.Mounts = append(e.spec.Mounts, m)
-		}
+		m := quiet.mount(where, v)
+		m.ReadOnly = m.ReadOnly || mode == "ro"
+		e.spec.Mounts = append(e.spec.Mounts, m)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 func (e *entry) network() {
@@ -22,16 +23,8 @@ func (e *entry) network() {
 	e.dns()
 	if c.Deploy != nil {
 		e.spec.EndpointMode = c.Deploy.EndpointMode
-		if m := c.Deploy.EndpointMode; m != "" && m != "vip" && m != "dnsrr" {
-			e.bad(at("deploy", "endpoint_mode"), "unknown mode %q: use vip or dnsrr", m)
-		}
 	}
 	fill(e, "endpointMode", &e.spec.EndpointMode, "vip", e.spec.EndpointMode != "")
-	for i, p := range c.Expose {
-		if why := exposeProblem(p); why != "" {
-			e.badItem(at("expose", i), p, "%s", why)
-		}
-	}
 	e.spec.Expose = c.Expose
 }
 
@@ -53,8 +46,6 @@ func (e *entry) networkMode() {
 		e.checkNetworkOf(service)
 	case strings.HasPrefix(mode, "container:"):
 		e.cannot(at("network_mode"), "no service has this container_name, and containers outside the app cannot be joined: use service:<name>")
-	default:
-		e.bad(at("network_mode"), "unknown mode %q: use host, none or service:<name>, or networks", mode)
 	}
 	if e.sets("networks") {
 		e.bad(at("networks"), "cannot be used together with network_mode: give one")
@@ -98,11 +89,6 @@ func (e *entry) attach(key string, c *types.ServiceNetworkConfig) {
 	if c != nil {
 		a.Aliases, a.Priority = slices.Sorted(slices.Values(c.Aliases)), c.Priority
 		a.Aliases = slices.Compact(a.Aliases)
-		for i, alias := range c.Aliases {
-			if !validHostname(alias) {
-				e.badItem(at("networks", key, "aliases", i), alias, "%q is not a host name", alias)
-			}
-		}
 		a.IPv4 = e.fixedAddress(key, c.Ipv4Address, n)
 	}
 	e.spec.Networks = append(e.spec.Networks, a)
@@ -150,7 +136,7 @@ func (e *entry) containerName() {
 	if name == "" {
 		return
 	}
-	if !validHostname(name) {
+	if !validate.Hostname(name) {
 		e.bad(at("container_name"), "%q is not a name that DNS can serve", name)
 		return
 	}
@@ -175,12 +161,6 @@ func (e *entry) extraHosts() {
 			if ip == "host-gateway" {
 				ip = hostGateway
 			}
-			if !addr(ip).IsValid() {
-				e.bad(at("extra_hosts", host), "%q is not an IP address, nor host-gateway", ip)
-			}
-			if !validHostname(host) {
-				e.bad(at("extra_hosts", host), "%q is not a host name", host)
-			}
 			e.spec.ExtraHosts = append(e.spec.ExtraHosts, host+"="+ip)
 		}
 	}
@@ -188,11 +168,6 @@ func (e *entry) extraHosts() {
 
 func (e *entry) dns() {
 	c := &e.c
-	for i, s := range c.DNS {
-		if !addr(s).IsValid() {
-			e.badItem(at("dns", i), s, "%q is not an IP address", s)
-		}
-	}
 	e.spec.DNS = holdfast.DNS{Servers: c.DNS, Search: c.DNSSearch, Options: c.DNSOpts}
 }
 
@@ -214,6 +189,7 @@ func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 			continue
 		}
 		out[key] = l.networkOf(key, l.project.Networks[key])
+		validate.Network(l.rulesAt(keyPath{"networks", key}), out[key])
 	}
 	l.checkSubnets(out)
 	return out
@@ -232,10 +208,6 @@ func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network 
 	where := keyPath{"networks", key}
 	out := holdfast.Network{
 		Name: n.Name, Driver: n.Driver, Internal: n.Internal, External: bool(n.External), Labels: nonEmpty(n.Labels),
-	}
-	if !slices.Contains([]string{"", "bridge", "overlay", "default"}, n.Driver) {
-		l.unsupported(where.at("driver"), "", "driver %q is not done: networks are routed, as bridge and overlay say. "+
-			"Leave it out; network_mode: host gives a service the node's addresses", n.Driver)
 	}
 	if d := n.Ipam.Driver; d != "" && d != "default" {
 		l.unsupported(where.at("ipam", "driver"), "", "driver %q is not done: leave it out", d)
@@ -262,8 +234,6 @@ func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network 
 			l.invalid(in, "", "%q is not a subnet such as 10.5.0.0/24", pool.Subnet)
 		case subnets > 0:
 			l.unsupported(in, "", "a network has one subnet")
-		case prefix.Bits() > 29:
-			l.invalid(in, "", "%s is too small: at least a /29", prefix)
 		default:
 			out.Subnet = prefix.Masked()
 		}

@@ -2,7 +2,6 @@ package compose
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 func (e *entry) ports() {
@@ -63,24 +63,13 @@ func (e *entry) port(where []any, hint string, p types.ServicePortConfig) (holdf
 		Mode: cmp.Or(p.Mode, "ingress"), AppProtocol: p.AppProtocol,
 	}
 	before := len(e.problems)
-	if p.Target < 1 || p.Target > 65535 {
+	if p.Target > 65535 {
 		e.badItem(where, hint, "target %d is not a port: 1 to 65535", p.Target)
-	}
-	switch out.Protocol {
-	case "tcp", "udp":
-	case "sctp":
-		e.mistake(holdfast.ErrUnsupported, where, hint, "protocol sctp is not done: use tcp or udp")
-	default:
-		e.badItem(where, hint, "unknown protocol %q: use tcp or udp", p.Protocol)
-	}
-	if out.Mode != "ingress" && out.Mode != "host" {
-		e.badItem(where, hint, "unknown mode %q: use ingress or host", p.Mode)
 	}
 	if addr(p.HostIP) == netip.IPv6Unspecified() {
 		out.HostIP = ""
-	} else if p.HostIP != "" && !addr(p.HostIP).IsValid() {
-		e.badItem(where, hint, "host address %q is not an IP address", p.HostIP)
 	}
+	validate.Port(e.rules(where...).Item(hint), out)
 	if err := publish(&out, p.Published); err != nil {
 		e.badItem(where, hint, "published %q is not a port: 1 to 65535, or a range of them", p.Published)
 	}
@@ -104,24 +93,6 @@ func publish(p *holdfast.Port, text string) error {
 	}
 	p.First, p.Last = uint16(first), uint16(last)
 	return err
-}
-
-// exposeProblem says what is wrong with an item of expose, or "".
-func exposeProblem(text string) string {
-	ports, proto, hasProto := strings.Cut(text, "/")
-	if hasProto && proto != "tcp" && proto != "udp" {
-		return fmt.Sprintf("unknown protocol %q: use tcp or udp", proto)
-	}
-	from, to, isRange := strings.Cut(ports, "-")
-	a, err := strconv.ParseUint(from, 10, 16)
-	b := a
-	if isRange && err == nil {
-		b, err = strconv.ParseUint(to, 10, 16)
-	}
-	if err != nil || a == 0 || b < a {
-		return fmt.Sprintf("%q is not a port: 1 to 65535, or a range of them", text)
-	}
-	return ""
 }
 
 // onlyPort returns the one TCP port that the service listens on, as far as the file says.

@@ -1,16 +1,10 @@
 package compose
 
 import (
-	"bufio"
-	"bytes"
-	"fmt"
-	"regexp"
-	"slices"
 	"strings"
 
-	"golang.org/x/crypto/bcrypt"
-
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // answers reads how a route is answered.
@@ -44,25 +38,8 @@ func (r *routeReader) compress() *holdfast.Compress {
 	}
 	c.MinBytes = o.size("min", defaultCompressMin)
 	o.done()
-	for i, name := range c.Encodings {
-		if !slices.Contains(contentCodings, name) || slices.Index(c.Encodings, name) < i {
-			r.e.bad(o.at("encodings", i), "%q is not zstd, br or gzip, or is there twice", name)
-		}
-	}
-	for i, kind := range c.Types {
-		if !mediaType.MatchString(kind) {
-			r.e.bad(o.at("types", i), "%q is not a media type such as text/html or text/*", kind)
-		}
-	}
-	if len(c.Encodings) == 0 || len(c.Types) == 0 {
-		r.e.bad(o.where, "an empty list compresses nothing: leave compress out")
-	}
 	return c
 }
-
-var mediaType = regexp.MustCompile(`^[a-z]+/(\*|[a-z0-9.+-]+)$`)
-
-var errorStatus = regexp.MustCompile(`^([45]xx|[45][0-9]{2})$`)
 
 func (r *routeReader) errorPages() []holdfast.ErrorPage {
 	v, ok := r.get("error_pages")
@@ -72,9 +49,6 @@ func (r *routeReader) errorPages() []holdfast.ErrorPage {
 	var out []holdfast.ErrorPage
 	o := r.e.read(r.at("error_pages"), v)
 	for _, status := range sortedKeys(o.m) {
-		if !errorStatus.MatchString(status) {
-			r.e.bad(o.at(status), "the key must be a status such as 404, or 4xx or 5xx")
-		}
 		if ref := r.file(o, status, false, anything); ref != nil {
 			out = append(out, holdfast.ErrorPage{Status: status, Page: *ref})
 		}
@@ -110,10 +84,7 @@ func (r *routeReader) basicAuth() *holdfast.BasicAuth {
 	if b.Realm == "" {
 		b.Realm = r.e.name
 	}
-	if strings.ContainsFunc(b.Realm, func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }) {
-		r.e.bad(o.at("realm"), "must be plain text without quotes")
-	}
-	if ref := r.file(o, "users", true, usersProblem); ref != nil {
+	if ref := r.file(o, "users", true, validate.UsersProblem); ref != nil {
 		b.Users = *ref
 	} else if _, ok := o.m["users"]; !ok {
 		r.e.bad(o.where, "needs users: the name of a secret with lines of name:hash")
@@ -150,39 +121,4 @@ func (r *routeReader) file(o *reader, key string, secret bool, problem func([]by
 		return nil
 	}
 	return r.addFile(name, data, secret)
-}
-
-// maxBcryptCost bounds what a request may cost: each step doubles the time, and 14 is about a second.
-const maxBcryptCost = 14
-
-var sha256Hash = regexp.MustCompile(`^\{SHA256\}[0-9a-fA-F]{64}$`)
-
-// usersProblem says what is wrong with lines of "name:hash", without telling what they hold; "" when nothing is.
-func usersProblem(data []byte) string {
-	names := map[string]bool{}
-	lines := bufio.NewScanner(bytes.NewReader(data))
-	for n := 1; lines.Scan(); n++ {
-		line := strings.TrimSpace(lines.Text())
-		if line == "" || line[0] == '#' {
-			continue
-		}
-		name, hash, _ := strings.Cut(line, ":")
-		cost, err := bcrypt.Cost([]byte(hash))
-		switch {
-		case name == "" || err != nil && !sha256Hash.MatchString(hash):
-			return fmt.Sprintf("line %d is not name:hash with a bcrypt hash (htpasswd -nB name) or {SHA256}<64 hex digits>", n)
-		case err == nil && cost > maxBcryptCost:
-			return fmt.Sprintf("line %d has a bcrypt hash of cost %d: at most %d", n, cost, maxBcryptCost)
-		case names[name]:
-			return fmt.Sprintf("line %d names a user twice", n)
-		}
-		names[name] = true
-	}
-	if lines.Err() != nil {
-		return "a line is too long"
-	}
-	if len(names) == 0 {
-		return "it names no user"
-	}
-	return ""
 }

@@ -5,15 +5,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"fmt"
 	"net/http"
-	"net/netip"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // auth reads who may ask on the route: its own auth, or else the service's, unless the route asks for a password. Own
@@ -24,9 +22,6 @@ func (r *routeReader) auth(out *holdfast.Route, service *holdfast.Auth) {
 	case !own && out.BasicAuth == nil:
 		out.Auth = service
 	case own && !off:
-		if out.BasicAuth != nil {
-			r.e.bad(r.at("auth"), "and basic_auth both ask who the client is: give one")
-		}
 		out.Auth = r.e.readAuth(r.at("auth"), v, r.files)
 	}
 }
@@ -56,17 +51,9 @@ func (e *entry) readAuth(where []any, v any, files map[string]holdfast.File) *ho
 		a.Forward = (&routeReader{e.read(r.at("forward"), v), files}).forward()
 	}
 	r.done()
-	if _, forward := r.m["forward"]; r.m != nil && (len(r.m) == 0 || forward && len(r.m) > 1) {
-		e.bad(where, "needs jwt, api_keys or both, or forward alone")
-	}
+	validate.Auth(e.rules(where...), a)
 	return a
 }
-
-var (
-	publicAlgorithms = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
-	// secretAlgorithms, and how long a secret they need in bytes (RFC 7518 §3.2).
-	secretAlgorithms = map[string]int{"HS256": 32, "HS384": 48, "HS512": 64}
-)
 
 func (r *routeReader) jwt() *holdfast.JWTAuth {
 	j := &holdfast.JWTAuth{
@@ -80,14 +67,6 @@ func (r *routeReader) jwt() *holdfast.JWTAuth {
 			j.Audience = []string{one}
 		}
 	}
-	if _, ok := r.m["issuer"]; !ok {
-		r.e.bad(r.where, "needs an issuer: what tokens say in iss")
-	}
-	for _, key := range []string{"header", "cookie"} {
-		if name, _ := r.m[key].(string); name != "" && !isToken(name) {
-			r.e.bad(r.at(key), "%q is not the name of a %s", name, key)
-		}
-	}
 	r.tokenKeys(j)
 	r.algorithms(j)
 	r.done()
@@ -95,15 +74,6 @@ func (r *routeReader) jwt() *holdfast.JWTAuth {
 }
 
 func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
-	known := publicAlgorithms
-	if j.Secret != nil {
-		known = sortedKeys(secretAlgorithms)
-	}
-	for i, name := range j.Algorithms {
-		if !slices.Contains(known, name) {
-			r.e.bad(r.at("algorithms", i), "%q is none that keys of this kind sign with: use %s", name, strings.Join(known, ", "))
-		}
-	}
 	switch {
 	case j.Algorithms != nil && len(j.Algorithms) == 0:
 		r.e.bad(r.at("algorithms"), "is empty: leave it out")
@@ -119,15 +89,8 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 	set, isSet := r.get("jwks")
 	_, isSecret := r.m["secret"]
 	if isSecret {
-		least := secretAlgorithms["HS256"]
-		for _, name := range j.Algorithms {
-			least = max(least, secretAlgorithms[name])
-		}
 		j.Secret = r.file(r.reader, "secret", true, func(data []byte) string {
-			if n := len(strings.TrimSpace(string(data))); n < least {
-				return fmt.Sprintf("has %d bytes: at least %d are needed, or tokens can be forged", n, least)
-			}
-			return ""
+			return validate.SecretProblem(data, j.Algorithms)
 		})
 	}
 	text, isText := set.(string)
@@ -137,28 +100,25 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 	case isSecret:
 	case !isSet:
 		j.Discover = true
-		r.outside("issuer", j.Issuer)
 	case isText && strings.Contains(text, "://"):
 		j.URL = text
-		if !r.inside(j) {
-			r.outside("jwks", text)
-		}
+		r.inside(j)
 	case isText:
-		j.KeySet = r.file(r.reader, "jwks", false, keySetProblem)
+		j.KeySet = r.file(r.reader, "jwks", false, validate.KeySetProblem)
 	default:
 		j.KeySet = r.inlineKeys(set)
 	}
 }
 
 // inside has a key set be fetched from the replicas of another service of the app, if its URL's host is the name of one.
-func (r *routeReader) inside(j *holdfast.JWTAuth) bool {
+func (r *routeReader) inside(j *holdfast.JWTAuth) {
 	u, err := url.Parse(j.URL)
 	if err != nil || u.Scheme != "http" || u.User != nil {
-		return false
+		return
 	}
 	service := u.Hostname()
 	if _, ok := r.e.project.Services[service]; !ok {
-		return false
+		return
 	}
 	port := r.e.portOf(service)
 	if u.Port() != "" {
@@ -172,7 +132,6 @@ func (r *routeReader) inside(j *holdfast.JWTAuth) bool {
 		r.e.bad(r.at("jwks"), "which port of %s? It does not expose exactly one: write http://%s:<port>%s", service, service, u.Path)
 	}
 	j.Service, j.Port = service, port
-	return true
 }
 
 // inlineKeys makes a file of a key set that stands in the Compose file.
@@ -180,7 +139,7 @@ func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
 	data, err := json.Marshal(v)
 	problem := "is no key set"
 	if err == nil {
-		problem = keySetProblem(data)
+		problem = validate.KeySetProblem(data)
 	}
 	if problem != "" {
 		r.e.bad(r.at("jwks"), "%s: give the URL of one, the name of a config, or {keys: [...]}", problem)
@@ -200,41 +159,6 @@ func (r *routeReader) addFile(name string, data []byte, secret bool) *holdfast.F
 	return &holdfast.FileRef{Name: file.Name, Digest: file.Digest}
 }
 
-// keySetProblem says what is wrong with a JSON Web Key Set, without telling what it holds; "" when nothing is.
-func keySetProblem(data []byte) string {
-	var set struct {
-		Keys []map[string]any `json:"keys"`
-	}
-	if json.Unmarshal(data, &set) != nil || len(set.Keys) == 0 {
-		return "is no JSON Web Key Set with keys"
-	}
-	for i, key := range set.Keys {
-		if key["d"] != nil || key["k"] != nil {
-			return fmt.Sprintf("key %d is secret: only public keys belong here (a shared one is secret: <name of a secret>)", i+1)
-		}
-	}
-	return ""
-}
-
-// outside checks a URL that gateways fetch what they trust from: by https, or by http where no stranger is on the way.
-func (r *reader) outside(key, text string) {
-	u, err := url.Parse(text)
-	switch {
-	case err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http":
-		r.e.bad(r.at(key), "must be a URL such as https://example.com/keys")
-	case u.Scheme == "http" && !private(u.Hostname()):
-		r.e.bad(r.at(key), "must be https: whoever is on the way could answer in its place")
-	}
-}
-
-// private reports whether host is of a private network.
-func private(host string) bool {
-	if addr, err := netip.ParseAddr(host); err == nil {
-		return addr.IsLoopback() || addr.IsPrivate()
-	}
-	return !strings.Contains(host, ".") || strings.HasSuffix(host, ".internal") || strings.HasSuffix(host, ".local")
-}
-
 // claims reads a mapping from a claim to a header's name.
 func (r *routeReader) claims() []holdfast.ClaimHeader {
 	v, ok := r.get("claims")
@@ -245,46 +169,20 @@ func (r *routeReader) claims() []holdfast.ClaimHeader {
 	o := r.e.read(r.at("claims"), v)
 	for _, claim := range sortedKeys(o.m) {
 		header := http.CanonicalHeaderKey(o.text(claim))
-		o.headerName(o.at(claim), header, false)
-		if slices.ContainsFunc(out, func(c holdfast.ClaimHeader) bool { return c.Header == header }) {
-			r.e.bad(o.at(claim), "%s is filled by another claim already", header)
-		}
-		if slices.Contains(edgeHeaders, header) {
-			r.e.bad(o.at(claim), "%s is the gateway's own", header)
-		}
 		out = append(out, holdfast.ClaimHeader{Claim: claim, Header: header})
 	}
 	return out
 }
 
-// edgeHeaders are what the gateway says of the client.
-var edgeHeaders = []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-Ip"}
-
 func (r *routeReader) apiKeys() *holdfast.APIKeyAuth {
 	a := &holdfast.APIKeyAuth{Header: http.CanonicalHeaderKey(cmp.Or(r.text("header"), defaultKeyHeader))}
-	if !isToken(a.Header) {
-		r.e.bad(r.at("header"), "%q is not a header's name", a.Header)
-	}
-	if ref := r.file(r.reader, "keys", true, keysProblem); ref != nil {
+	if ref := r.file(r.reader, "keys", true, validate.KeysProblem); ref != nil {
 		a.Keys = *ref
 	} else if _, ok := r.m["keys"]; !ok {
 		r.e.bad(r.where, "needs keys: the name of a secret with lines of name:{SHA256}<digest of the key>")
 	}
 	r.done()
 	return a
-}
-
-// keysProblem is usersProblem of API keys.
-func keysProblem(data []byte) string {
-	if problem := usersProblem(data); problem != "" {
-		return problem
-	}
-	for n, line := range strings.Split(string(data), "\n") {
-		if strings.Contains(line, ":$2") && !strings.HasPrefix(strings.TrimSpace(line), "#") {
-			return fmt.Sprintf("line %d is not name:{SHA256}<64 hex digits>: keys are checked at each request, bcrypt is too slow for that", n+1)
-		}
-	}
-	return ""
 }
 
 func (r *routeReader) forward() *holdfast.ForwardAuth {
@@ -296,18 +194,6 @@ func (r *routeReader) forward() *holdfast.ForwardAuth {
 		f.Path = cmp.Or(r.text("path"), "/")
 	} else if _, ok := r.get("path"); ok {
 		r.e.bad(r.at("path"), "belongs to service")
-	}
-	if !validPath(f.Path) {
-		r.e.bad(r.at("path"), "a path starts with / and has no query")
-	}
-	for i, name := range f.Headers {
-		r.headerName(r.at("headers", i), name, false)
-	}
-	if (f.URL == "") == (f.Service == "") {
-		r.e.bad(r.where, "needs url, or service")
-	}
-	if f.URL != "" {
-		r.outside("url", f.URL)
 	}
 	r.done()
 	return f

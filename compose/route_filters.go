@@ -2,51 +2,33 @@ package compose
 
 import (
 	"cmp"
-	"net/http"
-	"net/netip"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/docker/go-units"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // change reads what a route does to requests and answers.
 func (r *routeReader) change(out *holdfast.Route) {
-	out.Rewrite = r.rewrite(out)
+	out.Rewrite = r.rewrite()
 	out.Redirect = r.redirect()
-	out.RequestHeaders = r.edits("request_headers", true)
-	out.ResponseHeaders = r.edits("response_headers", false)
+	out.RequestHeaders = r.edits("request_headers")
+	out.ResponseHeaders = r.edits("response_headers")
 }
 
-func (r *routeReader) rewrite(out *holdfast.Route) *holdfast.PathRewrite {
+func (r *routeReader) rewrite() *holdfast.PathRewrite {
 	v, ok := r.get("rewrite")
 	if !ok {
 		return nil
 	}
 	o := r.e.read(r.at("rewrite"), v)
-	rw := &holdfast.PathRewrite{Prefix: o.text("prefix"), Regexp: o.pattern("regexp"), To: o.text("to")}
+	rw := &holdfast.PathRewrite{Prefix: o.text("prefix"), Regexp: o.text("regexp"), To: o.text("to")}
 	o.done()
-	if (rw.Prefix == "") == (rw.Regexp == "") || (rw.To == "") != (rw.Regexp == "") {
-		r.e.bad(o.where, "needs prefix, or regexp and to")
-	}
-	if rw.Prefix != "" && (out.Strip || out.Regexp != "") {
-		r.e.bad(o.at("prefix"), "takes the place of the route's path: not with strip or regexp")
-	}
-	if !validPath(rw.Prefix) || !validPath(rw.To) {
-		r.e.bad(o.where, "a path starts with / and has no query")
-	}
 	return rw
 }
-
-var pathText = regexp.MustCompile(`^/[\x21\x22\x24-\x3e\x40-\x7e]*$`)
-
-// validPath reports whether text is "" or a path without query.
-func validPath(text string) bool { return text == "" || pathText.MatchString(text) }
-
-var redirectCodes = []int{301, 302, 303, 307, 308}
 
 func (r *routeReader) redirect() *holdfast.Redirect {
 	v, ok := r.get("redirect")
@@ -55,36 +37,15 @@ func (r *routeReader) redirect() *holdfast.Redirect {
 	}
 	o := r.e.read(r.at("redirect"), v)
 	d := &holdfast.Redirect{Scheme: o.text("scheme"), Host: strings.ToLower(o.text("host")), Path: o.text("path")}
-	code, given := o.number("code", 301, 308)
-	if d.Code = cmp.Or(code, 308); given && !slices.Contains(redirectCodes, code) {
-		r.e.bad(o.at("code"), "must be 301, 302, 303, 307 or 308")
-	}
+	code, _ := o.number("code", 301, 308)
+	d.Code = cmp.Or(code, 308)
 	port, _ := o.number("port", 1, 65535)
 	d.Port = uint16(port)
 	o.done()
-	if d.Scheme != "" && d.Scheme != "http" && d.Scheme != "https" {
-		r.e.bad(o.at("scheme"), "must be http or https")
-	}
-	if d.Host != "" && !validHostname(d.Host) {
-		r.e.bad(o.at("host"), "%q is not a host name", d.Host)
-	}
-	if !validPath(d.Path) {
-		r.e.bad(o.at("path"), "a path starts with / and has no query")
-	}
 	return d
 }
 
-var token = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+.^_`|~-]+$")
-
-func isToken(s string) bool { return token.MatchString(s) }
-
-// framing are headers about the connection and the body: the gateway's own.
-var framing = []string{
-	"Connection", "Content-Length", "Transfer-Encoding", "Upgrade", "Keep-Alive", "Proxy-Connection", "Te", "Trailer",
-	"Content-Encoding",
-}
-
-func (r *routeReader) edits(key string, request bool) *holdfast.HeaderEdits {
+func (r *routeReader) edits(key string) *holdfast.HeaderEdits {
 	v, ok := r.get(key)
 	if !ok {
 		return nil
@@ -92,26 +53,7 @@ func (r *routeReader) edits(key string, request bool) *holdfast.HeaderEdits {
 	o := r.e.read(r.at(key), v)
 	ed := &holdfast.HeaderEdits{Remove: o.texts("remove"), Set: o.fields("set"), Add: o.fields("add")}
 	o.done()
-	for i, name := range ed.Remove {
-		o.headerName(o.at("remove", i), name, false)
-	}
-	for _, name := range sortedKeys(ed.Set) {
-		o.headerName(o.at("set", name), name, request)
-	}
-	for _, name := range sortedKeys(ed.Add) {
-		o.headerName(o.at("add", name), name, false)
-	}
 	return ed
-}
-
-// headerName complains of a header that cannot be edited. Host can be set, in requests.
-func (r *reader) headerName(where []any, name string, host bool) {
-	switch canonical := http.CanonicalHeaderKey(name); {
-	case !isToken(name):
-		r.e.bad(where, "%q is not a header's name", name)
-	case slices.Contains(framing, canonical) || canonical == "Host" && !host:
-		r.e.bad(where, "%s is the gateway's own: it cannot be edited", canonical)
-	}
 }
 
 // fields reads a mapping from a header's name to its value.
@@ -123,11 +65,7 @@ func (r *reader) fields(key string) map[string]string {
 	out := map[string]string{}
 	o := r.e.read(r.at(key), v)
 	for _, name := range sortedKeys(o.m) {
-		value := o.text(name)
-		if strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) {
-			r.e.bad(o.at(name), "has a control character")
-		}
-		out[name] = value
+		out[name] = o.text(name)
 	}
 	return out
 }
@@ -142,7 +80,7 @@ func (r *routeReader) protect(out *holdfast.Route) {
 	out.Timeout = r.duration("timeout", 0, false)
 	if v, ok := r.get("retries"); ok {
 		o := r.e.read(r.at("retries"), v)
-		attempts, _ := o.number("attempts", 1, 10)
+		attempts, _ := o.number("attempts", 1, validate.MaxAttempts)
 		percent, _ := o.number("percent", 1, 100)
 		out.Retries = &holdfast.RouteRetries{Attempts: attempts, Percent: percent}
 		o.done()
@@ -152,15 +90,6 @@ func (r *routeReader) protect(out *holdfast.Route) {
 // prefixes reads a list of addresses and prefixes.
 func (r *reader) prefixes(key string) []string {
 	list := r.texts(key)
-	for i, text := range list {
-		_, err := netip.ParsePrefix(text)
-		if !strings.Contains(text, "/") {
-			_, err = netip.ParseAddr(text)
-		}
-		if err != nil || strings.Contains(text, "%") {
-			r.e.bad(r.at(key, i), "%q is not an address or a prefix such as 10.0.0.0/8", text)
-		}
-	}
 	if list != nil && len(list) == 0 {
 		r.e.bad(r.at(key), "is empty: leave it out")
 	}
@@ -194,23 +123,11 @@ func (r *routeReader) rateLimit() *holdfast.RateLimit {
 	}
 	o := r.e.read(r.at("rate_limit"), v)
 	l := &holdfast.RateLimit{By: cmp.Or(o.text("by"), "client"), Header: o.text("header")}
-	l.Requests, _ = o.number("requests", 1, 1_000_000)
+	l.Requests, _ = o.number("requests", 1, validate.MaxCount)
 	l.Per = o.duration("per", defaultRatePer, false)
-	burst, _ := o.number("burst", 1, 1_000_000)
+	burst, _ := o.number("burst", 1, validate.MaxCount)
 	l.Burst = cmp.Or(burst, l.Requests)
 	o.done()
-	if _, ok := o.m["requests"]; !ok {
-		r.e.bad(o.where, "needs requests")
-	}
-	if !slices.Contains([]string{"client", "route", "header"}, l.By) {
-		r.e.bad(o.at("by"), "must be client, route or header")
-	}
-	if (l.By == "header") != (l.Header != "") || l.Header != "" && !isToken(l.Header) {
-		r.e.bad(o.where, "by: header needs header: <name>, and nothing else has one")
-	}
-	if _, ok := l.Step(); !ok && l.Requests > 0 {
-		r.e.bad(o.where, "a bucket of %d requests would take more than a year to fill: give it a shorter per, more requests or a smaller burst", l.Burst)
-	}
 	return l
 }
 
@@ -225,25 +142,5 @@ func (r *routeReader) cors() *holdfast.CORS {
 		Credentials: o.flag("credentials"), MaxAge: o.duration("max_age", 0, false),
 	}
 	o.done()
-	if len(c.Origins) == 0 {
-		r.e.bad(o.where, "needs origins")
-	}
-	for i, origin := range c.Origins {
-		if origin != "*" && !originText.MatchString(origin) {
-			r.e.bad(o.at("origins", i), `%q is not an origin such as https://example.com, https://*.example.com or "*"`, origin)
-		}
-	}
-	if c.Credentials && slices.Contains(c.Origins, "*") {
-		r.e.bad(o.at("credentials"), `any page could act for its reader: name the origins, not "*"`)
-	}
-	for key, list := range map[string][]string{"headers": c.Headers, "expose": c.Expose} {
-		for i, name := range list {
-			if !isToken(name) {
-				r.e.bad(o.at(key, i), "%q is not a header's name", name)
-			}
-		}
-	}
 	return c
 }
-
-var originText = regexp.MustCompile(`^[a-z][a-z0-9+.-]*://(\*\.)?[A-Za-z0-9_.-]+(:[0-9]{1,5})?$`)

@@ -1,6 +1,8 @@
 package compose
 
-import "github.com/holdfast/holdfast"
+import (
+	"github.com/holdfast/holdfast"
+)
 
 // accessLog reads whether the route's requests are logged; one that does not say follows the gateway.
 func (r *routeReader) accessLog(out *holdfast.Route) {
@@ -18,8 +20,5 @@ func (r *routeReader) accessLog(out *holdfast.Route) {
 	}
 	o := r.e.read(r.at("access_log"), m)
 	out.AccessLog = &holdfast.AccessLog{Sample: o.share("sample")}
-	if out.AccessLog.Sample > 1 {
-		r.e.bad(o.at("sample"), "is more than all: give at most 1")
-	}
 	o.done()
 }

@@ -21,13 +21,6 @@ func (r *routeReader) tls(out *holdfast.Route) {
 	} else {
 		out.TLS = r.tlsOptions(m)
 	}
-	r.e.autoNeedsHost(r.at("tls"), out)
-}
-
-func (e *entry) autoNeedsHost(where []any, r *holdfast.Route) {
-	if r.TLS != nil && r.TLS.From == holdfast.CertAuto && (r.Host == "" || strings.HasPrefix(r.Host, "*")) {
-		e.bad(where, "auto needs a host without *: an authority checks it by asking there")
-	}
 }
 
 func (r *routeReader) tlsOptions(m map[string]any) *holdfast.TLS {

@@ -3,11 +3,11 @@ package compose
 import (
 	"cmp"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // routes reads x-holdfast's route: "host/path", a mapping, or a list of them. Contents that routes need are added to files.
@@ -22,9 +22,6 @@ func (e *entry) routes(files map[string]holdfast.File) {
 	if e.job {
 		e.bad(where, "a job has no routes: it ends")
 		return
-	}
-	if e.spec.NetworkMode != "" {
-		e.bad(where, "needs a network of the service's own: not with network_mode %s", e.spec.NetworkMode)
 	}
 	list, isList := v.([]any)
 	if !isList {
@@ -106,54 +103,23 @@ func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
 // match reads what a request must have.
 func (r *routeReader) match(out *holdfast.Route) {
 	out.Exact = r.flag("exact")
-	out.Regexp = r.pattern("regexp")
-	if out.Regexp != "" && (out.PathPrefix != "" || out.Exact || out.Strip) {
-		r.e.bad(r.at("regexp"), "takes the place of path, exact and strip: give one")
-	}
-	if out.Exact && out.PathPrefix == "" {
-		r.e.bad(r.at("exact"), "needs a path")
-	}
+	out.Regexp = r.text("regexp")
 	out.Methods = r.methods("methods")
 	slices.Sort(out.Methods)
-	out.Headers = r.conditions("headers", func(name string) bool {
-		return isToken(name) && !strings.EqualFold(name, "host")
-	}, http.CanonicalHeaderKey)
-	out.Query = r.conditions("query", func(name string) bool { return name != "" }, func(name string) string { return name })
+	out.Headers = r.conditions("headers", http.CanonicalHeaderKey)
+	out.Query = r.conditions("query", func(name string) string { return name })
 }
-
-var httpMethod = regexp.MustCompile(`^[A-Z][A-Z-]{0,31}$`)
 
 func (r *reader) methods(key string) []string {
 	list := r.texts(key)
-	for i, m := range list {
-		if !httpMethod.MatchString(m) || m == "CONNECT" || slices.Index(list, m) < i {
-			r.e.bad(r.at(key, i), "%q is no method such as GET, or is there twice", m)
-		}
-	}
 	if list != nil && len(list) == 0 {
 		r.e.bad(r.at(key), "is empty: leave it out for all")
 	}
 	return list
 }
 
-// maxPattern bounds the length of a regular expression.
-const maxPattern = 1024
-
-func (r *reader) pattern(key string) string {
-	text := r.text(key)
-	if text == "" {
-		return ""
-	}
-	if len(text) > maxPattern {
-		r.e.bad(r.at(key), "has %d bytes: a regular expression has at most %d", len(text), maxPattern)
-	} else if _, err := regexp.Compile(text); err != nil {
-		r.e.bad(r.at(key), "is not a regular expression (RE2): %v", err)
-	}
-	return text
-}
-
 // conditions reads a mapping from a name to a value, {regexp: …} or {} for any value.
-func (r *reader) conditions(key string, valid func(string) bool, canonical func(string) string) []holdfast.RouteCondition {
+func (r *reader) conditions(key string, canonical func(string) string) []holdfast.RouteCondition {
 	v, ok := r.get(key)
 	if !ok {
 		return nil
@@ -161,15 +127,12 @@ func (r *reader) conditions(key string, valid func(string) bool, canonical func(
 	var out []holdfast.RouteCondition
 	m := r.e.read(r.at(key), v)
 	for _, name := range sortedKeys(m.m) {
-		if !valid(name) {
-			r.e.bad(m.at(name), "%q cannot be asked for by that name", name)
-		}
 		c := holdfast.RouteCondition{Name: canonical(name)}
 		if text, ok := m.m[name].(string); ok && text != "" {
 			c.Value = text
 		} else {
 			o := r.e.read(m.at(name), m.m[name])
-			c.Regexp = o.pattern("regexp")
+			c.Regexp = o.text("regexp")
 			o.done()
 		}
 		out = append(out, c)
@@ -186,20 +149,11 @@ func splitRoute(text string) (host, path string) {
 }
 
 func (e *entry) checkRoute(where []any, r *holdfast.Route) {
-	host := strings.TrimPrefix(r.Host, "*.")
-	switch {
-	case strings.Contains(r.Host, ":"):
-		e.bad(where, "%q: a route has no scheme and no port of the gateway's; write the host name alone", r.Host)
-		return
-	case r.Host != "" && (host == "" || !validHostname(host)):
-		e.bad(where, "%q is not a host name; * may stand for the first label only", r.Host)
+	before := len(e.problems)
+	if validate.Route(e.rules(where...), r); len(e.problems) > before {
 		return
 	}
 	r.Host = strings.ToLower(r.Host)
-	if r.PathPrefix != "" && !strings.HasPrefix(r.PathPrefix, "/") || strings.ContainsAny(r.PathPrefix, "?#* \r\n") {
-		e.bad(where, "path %q must start with / and is a prefix of whole segments: no wildcards, no query", r.PathPrefix)
-		return
-	}
 	if e.spec.Static != nil {
 		if r.Port != 0 {
 			e.bad(where, "a static site has no port: leave it out")

@@ -3,14 +3,13 @@ package compose
 import (
 	"cmp"
 	"fmt"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // scale reads x-holdfast's scale: how many replicas the service has by its load.
@@ -21,31 +20,20 @@ func (e *entry) scale() {
 		return
 	}
 	r := e.read(at("x-holdfast", "scale"), v)
-	switch {
-	case e.job:
-		e.bad(r.where, "a job has no scale: it runs when it is triggered")
-		return
-	case e.spec.Mode == holdfast.Global:
-		e.bad(r.where, "a global service has one replica on each node: take one of the two out")
-		return
-	}
-	lowest, given := r.number("min", 0, maxReplicas)
+	lowest, given := r.number("min", 0, validate.MaxReplicas)
 	if !given {
 		lowest = 1
 	}
-	most, given := r.number("max", 1, maxReplicas)
+	most, given := r.number("max", 1, validate.MaxReplicas)
 	if !given {
 		e.bad(r.where, "needs max: the most replicas there may be")
 		return
-	}
-	if most < lowest {
-		e.bad(r.at("max"), "%d is below min, %d", most, lowest)
 	}
 	out := scale.Defaults(lowest, most)
 	r.signals(&out)
 	r.pace(&out)
 	r.schedules(&out)
-	out.Limit, _ = r.number("limit", 1, 1_000_000)
+	out.Limit, _ = r.number("limit", 1, validate.MaxCount)
 	if out.Limit > 0 && !slices.ContainsFunc(out.Signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.InFlight }) {
 		// What is kept back at the gateways shows in no other signal.
 		out.Signals = append(out.Signals, holdfast.Signal{Kind: holdfast.InFlight, Target: float64(out.Limit)})
@@ -136,18 +124,6 @@ func (r *reader) signals(out *holdfast.Scale) {
 		signals = append(signals, t.external(list)...)
 	}
 	t.done()
-	if len(signals) == 0 {
-		r.e.bad(r.at("target"), "needs at least one of in_flight, rate, latency, cpu, memory, connections, sessions and external")
-		return
-	}
-	if x := r.e.x.Sessions; (x == nil || x.Mode != holdfast.SharedSessions && x.Mode != holdfast.OwnedSessions) &&
-		slices.ContainsFunc(signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.Live }) {
-		r.e.bad(t.at("sessions"), "only sessions that are shared or owned are counted: say so with sessions")
-	}
-	if res := r.e.spec.Resources; res.MemoryBytes == 0 && res.ReservedMemBytes == 0 &&
-		slices.ContainsFunc(signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.Memory }) {
-		r.e.bad(t.at("memory"), "a share of what? Write deploy.resources.limits.memory or reservations.memory")
-	}
 	out.Signals = signals
 }
 
@@ -178,18 +154,12 @@ func (r *reader) external(v any) []holdfast.Signal {
 func (r *reader) pace(out *holdfast.Scale) {
 	if _, given := r.get("use"); given {
 		out.Use = r.share("use")
-		if out.Use > 1 {
-			r.e.bad(r.at("use"), "must be at most 100%%")
-		}
 	}
 	out.Window = r.duration("window", out.Window, false)
 	out.Burst = r.duration("burst", out.Burst, false)
 	out.Down = r.duration("down", out.Down, false)
 	out.Idle = r.duration("idle", out.Idle, false)
 	out.Hold = r.duration("hold", 0, false)
-	if out.Burst > out.Window {
-		r.e.bad(r.at("burst"), "is longer than window")
-	}
 	for _, rate := range []struct {
 		key string
 		to  *float64
@@ -197,9 +167,7 @@ func (r *reader) pace(out *holdfast.Scale) {
 		if _, given := r.get(rate.key); !given {
 			continue
 		}
-		if *rate.to = r.quantity(rate.key); *rate.to <= 1 {
-			r.e.bad(r.at(rate.key), "must be above 1: how many times as many replicas at most")
-		}
+		*rate.to = r.quantity(rate.key)
 	}
 	if _, given := r.get("tolerance"); given {
 		out.Tolerance = r.share("tolerance")
@@ -217,32 +185,18 @@ func (r *reader) schedules(out *holdfast.Scale) {
 		return
 	}
 	for i, item := range list {
-		out.Schedules = append(out.Schedules, r.e.read(r.at("schedule", i), item).schedule(out.Min, out.Max))
+		out.Schedules = append(out.Schedules, r.e.read(r.at("schedule", i), item).schedule())
 	}
 }
 
-// schedule reads other bounds in the place of lowest and most.
-func (r *reader) schedule(lowest, most int) holdfast.ScaleSchedule {
+// schedule reads other bounds for a time.
+func (r *reader) schedule() holdfast.ScaleSchedule {
 	s := holdfast.ScaleSchedule{Cron: r.text("cron"), Timezone: r.text("timezone"), For: r.duration("for", 0, false)}
-	if begins, err := scale.ParseCron(s.Cron, s.Timezone); err != nil || begins.Next(time.Unix(0, 0)).IsZero() {
-		r.e.bad(r.at("cron"), `%q with timezone %q is no beginning: write five fields, such as "0 8 * * 1-5"`, s.Cron, s.Timezone)
+	if n, given := r.number("min", 0, validate.MaxReplicas); given {
+		s.Min = &n
 	}
-	if s.For == 0 {
-		r.e.bad(r.where, "needs for: how long it lasts, such as 10h")
-	}
-	if n, given := r.number("min", 0, maxReplicas); given {
-		s.Min, lowest = &n, n
-	}
-	if n, given := r.number("max", 1, maxReplicas); given {
-		s.Max, most = &n, n
-	}
-	switch {
-	case s.Min == nil && s.Max == nil:
-		r.e.bad(r.where, "needs min, max or both")
-	case most < lowest && s.Max != nil:
-		r.e.bad(r.at("max"), "%d is below min, %d: give another min here", most, lowest)
-	case most < lowest:
-		r.e.bad(r.at("min"), "%d is above max, %d: give another max here", lowest, most)
+	if n, given := r.number("max", 1, validate.MaxReplicas); given {
+		s.Max = &n
 	}
 	r.done()
 	return s
@@ -286,11 +240,6 @@ func (r *reader) seconds(key string) float64 {
 // httpURL reads the address of a web server; "" when there is none.
 func (r *reader) httpURL(key string) string {
 	text := r.text(key)
-	if text == "" {
-		return ""
-	}
-	if u, err := url.Parse(text); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		r.e.bad(r.at(key), "%q is not an http or https URL", text)
-	}
+	validate.HTTPURL(r.e.rules(r.at(key)...), text)
 	return text
 }

@@ -9,65 +9,33 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 func (e *entry) security() {
 	c, s := &e.c, &e.spec.Security
 	s.Privileged, s.ReadOnly = c.Privileged, c.ReadOnly
 	s.CapAdd, s.CapDrop = e.capabilities("cap_add", c.CapAdd), e.capabilities("cap_drop", c.CapDrop)
-	s.UserNS = e.namespace("userns_mode", c.UserNSMode, "host")
-	s.PID = e.namespace("pid", c.Pid, "host")
-	s.IPC = e.namespace("ipc", c.Ipc, "host", "private", "shareable")
-	s.UTS = e.namespace("uts", c.Uts, "host")
-	s.CgroupNS = e.namespace("cgroup", c.Cgroup, "host", "private")
-	s.Sysctls = e.sysctls()
+	s.UserNS = c.UserNSMode
+	s.PID = c.Pid
+	s.IPC = c.Ipc
+	s.UTS = c.Uts
+	s.CgroupNS = c.Cgroup
+	s.Sysctls = nonEmpty(c.Sysctls)
 	s.Ulimits = e.ulimits()
 	s.Devices = e.devices()
-	s.DeviceCgroupRule = e.deviceRules()
-	if c.ShmSize < 0 {
-		e.bad(at("shm_size"), "is negative")
-	}
+	s.DeviceCgroupRule = c.DeviceCgroupRules
 	s.ShmBytes = int64(c.ShmSize)
 	for i, opt := range c.SecurityOpt {
 		e.securityOpt(at("security_opt", i), opt)
 	}
 }
 
-// namespace accepts one of the modes a namespace can have.
-func (e *entry) namespace(key, mode string, modes ...string) string {
-	if mode != "" && !slices.Contains(modes, mode) {
-		if strings.HasPrefix(mode, "service:") || strings.HasPrefix(mode, "container:") {
-			e.cannot(at(key), "%q: containers do not share this namespace; only network_mode can name a service", mode)
-		} else {
-			e.cannot(at(key), "%q is not done: use %s, or leave it out", mode, orList(modes))
-		}
-		return ""
-	}
-	return mode
-}
-
-// orList renders "a", "a or b", "a, b or c".
-func orList(words []string) string {
-	if len(words) < 2 {
-		return strings.Join(words, "")
-	}
-	return strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
-}
-
-var capabilityNames = strings.Fields(`ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN
-	DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD
-	NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYS_ADMIN SYS_BOOT SYS_CHROOT
-	SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG SYSLOG WAKE_ALARM`)
-
 // capabilities checks the names and writes them as Docker does: upper case, without CAP_.
 func (e *entry) capabilities(key string, names []string) []string {
 	var out []string
 	for i, name := range names {
-		n := strings.TrimPrefix(strings.ToUpper(name), "CAP_")
-		if !slices.Contains(capabilityNames, n) {
-			e.badItem(at(key, i), name, "unknown capability %q%s", name, didYouMean(n, capabilityNames))
-			continue
-		}
+		n := validate.Capability(e.rules(key, i), name)
 		if !slices.Contains(out, n) {
 			out = append(out, n)
 		}
@@ -75,26 +43,6 @@ func (e *entry) capabilities(key string, names []string) []string {
 	slices.Sort(out)
 	return out
 }
-
-// namespacedSysctls are those that belong to a container and not to the whole node.
-var namespacedSysctls = []string{
-	"net.", "fs.mqueue.", "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shm", "kernel.domainname",
-	"kernel.hostname",
-}
-
-func (e *entry) sysctls() map[string]string {
-	for _, name := range sortedKeys(e.c.Sysctls) {
-		if !slices.ContainsFunc(namespacedSysctls, func(p string) bool { return strings.HasPrefix(name, p) }) {
-			e.bad(at("sysctls", name), "is the node's, not a container's: set it on the node (sysctl -w %s=…)", name)
-		} else if strings.HasPrefix(name, "net.") && e.c.NetworkMode == "host" {
-			e.bad(at("sysctls", name), "with network_mode host it would change the node's network: set it on the node")
-		}
-	}
-	return nonEmpty(e.c.Sysctls)
-}
-
-var ulimitNames = strings.Fields(`as core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime
-	sigpending stack`)
 
 func (e *entry) ulimits() []holdfast.Ulimit {
 	var out []holdfast.Ulimit
@@ -107,14 +55,6 @@ func (e *entry) ulimits() []holdfast.Ulimit {
 		if u.Single != 0 || !e.sets("ulimits", name, "soft") && !e.sets("ulimits", name, "hard") {
 			limit.Soft, limit.Hard = int64(u.Single), int64(u.Single)
 		}
-		switch {
-		case !slices.Contains(ulimitNames, name):
-			e.bad(at("ulimits", name), "unknown limit%s", didYouMean(name, ulimitNames))
-		case limit.Hard >= 0 && (limit.Soft > limit.Hard || limit.Soft < 0):
-			e.bad(at("ulimits", name), "soft limit %d is above the hard limit %d", limit.Soft, limit.Hard)
-		case limit.Soft < -1 || limit.Hard < -1:
-			e.bad(at("ulimits", name), "a limit is -1 (unlimited) or more")
-		}
 		out = append(out, limit)
 	}
 	return out
@@ -122,12 +62,7 @@ func (e *entry) ulimits() []holdfast.Ulimit {
 
 func (e *entry) devices() []holdfast.Device {
 	var out []holdfast.Device
-	for i, d := range e.c.Devices {
-		if !strings.HasPrefix(d.Source, "/") {
-			e.mistake(holdfast.ErrUnsupported, at("devices", i), d.Source, quoted(d.Source)+
-				" is not a device path: only paths such as /dev/fuse are done, not CDI names")
-			continue
-		}
+	for _, d := range e.c.Devices {
 		dev := holdfast.Device{Source: d.Source, Target: d.Target, Permissions: d.Permissions}
 		if dev.Target == "" {
 			dev.Target = dev.Source
@@ -135,25 +70,9 @@ func (e *entry) devices() []holdfast.Device {
 		if dev.Permissions == "" {
 			dev.Permissions = "rwm"
 		}
-		if strings.Trim(dev.Permissions, "rwm") != "" {
-			e.badItem(at("devices", i), d.Source, "permissions %q: use letters of r, w and m", dev.Permissions)
-		}
 		out = append(out, dev)
 	}
 	return out
-}
-
-func quoted(s string) string { return `"` + s + `"` }
-
-// deviceRules checks rules such as "c 1:3 mr" and "a *:* rwm".
-func (e *entry) deviceRules() []string {
-	for i, rule := range e.c.DeviceCgroupRules {
-		f := strings.Fields(rule)
-		if len(f) != 3 || !strings.Contains("a b c", f[0]) || !strings.Contains(f[1], ":") || strings.Trim(f[2], "rwm") != "" {
-			e.badItem(at("device_cgroup_rules", i), rule, "%q is not a rule: write type major:minor access, such as c 1:3 mr", rule)
-		}
-	}
-	return e.c.DeviceCgroupRules
 }
 
 // securityOpt reads one item of security_opt, with = or : between name and value.

@@ -31,11 +31,6 @@ func (e *entry) staticKeys(o *reader, s *staticSection) {
 	if list := o.texts("index"); list != nil {
 		s.Index = list
 	}
-	for i, name := range s.Index {
-		if strings.Contains(name, "/") {
-			e.bad(o.at("index", i), "%q: the name of a file in each folder, not a path", name)
-		}
-	}
 	if _, ok := o.m["precompressed"]; ok {
 		s.Precompressed = o.flag("precompressed")
 	}
@@ -68,12 +63,6 @@ func (e *entry) siteFile(o *reader, s *staticSection, key string) string {
 // siteCache reads one rule: immutable, no-cache, or a duration.
 func (e *entry) siteCache(c *reader, glob string) holdfast.SiteCache {
 	rule := holdfast.SiteCache{Glob: glob}
-	for segment := range strings.SplitSeq(glob, "/") {
-		if _, err := path.Match(segment, ""); err != nil || glob == "" {
-			e.bad(c.at(glob), "%q is not a pattern: use *, ?, [a-z] and ** for any folders", glob)
-			return rule
-		}
-	}
 	switch text, _ := c.m[glob].(string); text {
 	case "immutable":
 		rule.Immutable = true
@@ -129,7 +118,7 @@ func (e *entry) convertStatic(files map[string]holdfast.File) {
 	e.spec.Kind, e.spec.KindReason = holdfast.Stateless, "static files"
 	e.spec.Mode = holdfast.Global
 	if e.c.StopGracePeriod != nil {
-		e.spec.Process.StopGrace = e.duration(at("stop_grace_period"), *e.c.StopGracePeriod)
+		e.spec.Process.StopGrace = holdfast.Duration(*e.c.StopGracePeriod)
 	}
 	fill(e, "process.stopGrace", &e.spec.Process.StopGrace, defaultStopGrace, e.c.StopGracePeriod != nil)
 	e.ports()

@@ -146,11 +146,10 @@ func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 		quiet := *e
 		quiet.loading = &loading{project: e.project, files: e.files}
 		r.Port, r.Auth = port, e.auth
-		quiet.checkRoute(where, &r)
 		if tls {
 			r.TLS = &holdfast.TLS{From: holdfast.CertAuto}
-			quiet.autoNeedsHost(where, &r)
 		}
+		quiet.checkRoute(where, &r)
 		if len(quiet.problems) > 0 {
 			e.remark(where, "gives no route: %s", quiet.problems[0].Reason)
 			continue

@@ -54,11 +54,10 @@ func (e *entry) uncloudRoute(where []any, text string) {
 	}
 	before := len(e.problems)
 	r := holdfast.Route{Host: m[1], Port: uint16(port), Auth: e.auth}
-	e.checkRoute(where, &r)
 	if m[3] == "https" {
 		r.TLS = &holdfast.TLS{From: holdfast.CertAuto}
-		e.autoNeedsHost(where, &r)
 	}
+	e.checkRoute(where, &r)
 	if len(e.problems) == before {
 		e.spec.Routes = append(e.spec.Routes, r)
 		e.remark(where, "is read as x-holdfast.route %s", routeName(r))

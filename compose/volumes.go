@@ -2,10 +2,10 @@ package compose
 
 import (
 	"slices"
-	"time"
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // volumes are those that entries mount.
@@ -31,6 +31,7 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 		if v.Snapshots != nil {
 			l.checkCopies(key, v, all)
 		}
+		validate.Volume(l.rulesAt(keyPath{"volumes", key}), v)
 		out[key] = v
 	}
 	return out
@@ -38,18 +39,6 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 
 func (l *loading) volumeOf(key string, v types.VolumeConfig) holdfast.Volume {
 	where := keyPath{"volumes", key}
-	if v.Driver != "" && v.Driver != "local" {
-		l.unsupported(where.at("driver"), "", "driver %q is not done: leave it out, or use local with driver_opts", v.Driver)
-	}
-	for _, opt := range sortedKeys(v.DriverOpts) {
-		if !slices.Contains([]string{"type", "o", "device"}, opt) {
-			l.invalid(where.at("driver_opts", opt), "", "the local driver has no such option: type, o and device are known%s",
-				didYouMean(opt, []string{"type", "device"}))
-		}
-	}
-	if len(v.DriverOpts) > 0 && v.DriverOpts["device"] == "" {
-		l.invalid(where.at("driver_opts"), "", "needs device: what to mount")
-	}
 	return holdfast.Volume{
 		Name: v.Name, Driver: v.Driver, DriverOpts: nonEmpty(v.DriverOpts), External: bool(v.External), Labels: nonEmpty(v.Labels),
 		Snapshots: l.snapshotPolicy(where, v),
@@ -74,31 +63,11 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 	}
 	s := e.read(r.at("snapshots"), section)
 	p := &holdfast.SnapshotPolicy{Every: s.duration("every", 0, false), Cron: s.text("cron"), Timezone: s.text("timezone"), Keep: defaultKeep}
-	if n, ok := s.number("keep", 1, 10_000); ok {
+	if n, ok := s.number("keep", 1, validate.MaxSnapshots); ok {
 		p.Keep = n
 	}
-	p.Copies, _ = s.number("copies", 0, 50)
+	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
 	s.done()
-	_, every := s.m["every"]
-	_, timed := s.m["cron"]
-	switch {
-	case every == timed:
-		e.bad(s.where, "needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")
-	case every && p.Every > 0 && p.Every < holdfast.Duration(time.Second):
-		e.bad(s.at("every"), "must be 1s at least")
-	case timed && p.Cron != "":
-		if why := cronProblem(p.Cron); why != "" {
-			e.bad(s.at("cron"), "%s", why)
-		}
-	}
-	if p.Timezone != "" {
-		if _, err := time.LoadLocation(p.Timezone); err != nil || !timed {
-			e.bad(s.at("timezone"), "must be a name such as Europe/Berlin, beside cron")
-		}
-	}
-	if bool(v.External) || len(v.DriverOpts) > 0 {
-		e.bad(s.where, "is for volumes that live on a node: take the snapshots where the data of this one is")
-	}
 	return p
 }
 

@@ -16,7 +16,7 @@ func (e *entry) watches() []holdfast.WatchRule {
 			Path: t.Path, Action: string(t.Action), Target: t.Target, Include: t.Include, Ignore: t.Ignore, InitialSync: t.InitialSync,
 		}
 		if h := t.Exec; len(h.Command) > 0 {
-			rule.Exec = &e.serviceHooks("develop", []types.ServiceHook{h})[0]
+			rule.Exec = &e.serviceHooks([]types.ServiceHook{h})[0]
 		}
 		where := at("develop", "watch", i)
 		switch {

@@ -20,7 +20,7 @@ var floors = []struct {
 }{
 	{"the nouns, standard library only", []string{""}},
 	{"the operating system's part, for all to share", []string{"epoll", "durable", "logfile", "openat", "pause", "pidfd"}},
-	{"capabilities that know nothing of each other", []string{"store", "image", "container", "network", "volume", "scale", "cluster", "owner"}},
+	{"capabilities that know nothing of each other", []string{"store", "image", "container", "network", "volume", "scale", "validate", "cluster", "owner"}},
 	{"pure decisions over the nouns and a snapshot", []string{"plan", "compose"}},
 	{"the loops and the surfaces", []string{"control", "agent", "gateway", "session", "database", "api", "console", "kube"}},
 	{"the wiring", []string{"daemon"}},

@@ -9,7 +9,6 @@ services:
     image: shell
     annotations: {a: b}
     cap_add: [NET_ADMIN]
-    cap_drop: [MKNOD]
     cgroup: host
     command: [run]
     configs:
@@ -86,6 +85,7 @@ services:
     depends_on:
       other: {condition: service_healthy, restart: true, required: false}
   quota:
+    cap_drop: [MKNOD]
     image: quota
     cpu_period: 100000
     cpu_quota: 50000

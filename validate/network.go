@@ -1,0 +1,145 @@
+package validate
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+)
+
+// Network checks a network.
+func Network(at At, n holdfast.Network) {
+	if !slices.Contains([]string{"", "bridge", "overlay", "default"}, n.Driver) {
+		at.Key("driver").cannot("driver %q is not done: networks are routed, as bridge and overlay say. "+
+			"Leave it out; network_mode: host gives a service the node's addresses", n.Driver)
+	}
+	if n.Name == "" {
+		at.Key("name").bad("is empty")
+	}
+	switch in := at.Key("ipam", "config", 0, "subnet"); {
+	case !n.Subnet.IsValid():
+	case !n.Subnet.Addr().Is4() || n.Subnet != n.Subnet.Masked():
+		in.bad("%q is not a subnet such as 10.5.0.0/24", n.Subnet)
+	case n.Subnet.Bits() > 29:
+		in.bad("%s is too small: at least a /29", n.Subnet)
+	}
+}
+
+// Port checks a published port.
+func Port(at At, p holdfast.Port) {
+	if p.Target == 0 {
+		at.bad("target 0 is not a port: 1 to 65535")
+	}
+	if p.Protocol == "sctp" {
+		at.cannot("protocol sctp is not done: use tcp or udp")
+	} else if p.Protocol != "tcp" && p.Protocol != "udp" {
+		at.bad("unknown protocol %q: use tcp or udp", p.Protocol)
+	}
+	if p.Mode != "ingress" && p.Mode != "host" {
+		at.bad("unknown mode %q: use ingress or host", p.Mode)
+	}
+	if p.HostIP != "" && !isIP(p.HostIP) {
+		at.bad("host address %q is not an IP address", p.HostIP)
+	}
+	if p.Last < p.First || p.First == 0 && p.Last != 0 {
+		at.bad("published %d-%d is not a range of ports", p.First, p.Last)
+	}
+}
+
+func networking(at At, s *holdfast.Spec) {
+	if mode := s.NetworkMode; mode != "" {
+		if mode != "host" && mode != "none" && !strings.HasPrefix(mode, "service:") {
+			at.Key("network_mode").bad("unknown mode %q: use host, none or service:<name>, or networks", mode)
+		}
+		if len(s.Networks)+len(s.Ports) > 0 {
+			at.Key("network_mode").bad("cannot be used together with networks or ports")
+		}
+		if len(s.Routes) > 0 {
+			at.Key("x-holdfast", "route").bad("needs a network of the service's own: not with network_mode %s", mode)
+		}
+	}
+	at.Key("deploy", "endpoint_mode").oneOf("mode", s.EndpointMode, "vip", "dnsrr")
+	if s.Hostname != "" && !Hostname(s.Hostname) {
+		at.Key("hostname").bad("%q is not a host name: letters, digits, - and dots, at most 63 a label", s.Hostname)
+	}
+	for i, p := range s.Expose {
+		if why := exposeProblem(p); why != "" {
+			at.Key("expose", i).Item(p).bad("%s", why)
+		}
+	}
+	for _, a := range s.Networks {
+		for i, alias := range a.Aliases {
+			at.Key("networks", a.Network, "aliases", i).Item(alias).hostname(alias)
+		}
+		if in := at.Key("networks", a.Network, "ipv4_address"); a.IPv4.Is6() {
+			in.bad("%q is not an IPv4 address", a.IPv4)
+		} else if a.IPv4.IsValid() && Several(s) {
+			in.bad("is one replica's address, but there may be several")
+		}
+	}
+	for _, entry := range s.ExtraHosts {
+		host, ip, _ := strings.Cut(entry, "=")
+		if !isIP(ip) {
+			at.Key("extra_hosts", host).bad("%q is not an IP address, nor host-gateway", ip)
+		}
+		if !Hostname(host) {
+			at.Key("extra_hosts", host).bad("%q is not a host name", host)
+		}
+	}
+	for i, server := range s.DNS.Servers {
+		if !isIP(server) {
+			at.Key("dns", i).Item(server).bad("%q is not an IP address", server)
+		}
+	}
+}
+
+// Several reports whether more than one replica of s may run.
+func Several(s *holdfast.Spec) bool {
+	return s.Mode == holdfast.Global || s.Replicas > 1 || s.Scale != nil && s.Scale.Max > 1
+}
+
+// proxyProtocol refuses the header where no connection could carry it.
+func proxyProtocol(at At, s *holdfast.Spec) {
+	at.Key("x-holdfast", "proxy_protocol").oneOf("version", s.ProxyProtocol, "v1", "v2")
+	if s.ProxyProtocol != "v1" && s.ProxyProtocol != "v2" || s.OneOff != nil {
+		return
+	}
+	at = at.Key("x-holdfast", "proxy_protocol")
+	if slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return p.Protocol == "tcp" && p.Mode == "host" }) {
+		at.cannot("the kernel forwards ports of mode host, and clients' addresses with them: publish them in mode ingress")
+	}
+	if s.Sessions != nil && s.Sessions.By.Flow {
+		if s.ProxyProtocol == "v1" {
+			at.bad("v1 is a line of text for connections: datagrams of sessions by flow have v2")
+		}
+		return
+	}
+	if !slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return isRelayed(s, p) }) {
+		at.bad("is for published TCP ports that are not HTTP, and there is none: requests have X-Forwarded-For")
+	}
+}
+
+// clientConnections refuses the bound where there is nothing that it could count.
+func clientConnections(at At, s *holdfast.Spec) {
+	between(at.Key("x-holdfast", "client_connections"), s.ClientConnections, 0, MaxCount)
+	if s.ClientConnections == 0 || s.OneOff != nil {
+		return
+	}
+	if !slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool {
+		return p.Mode == "ingress" && (p.Protocol == "udp" || isRelayed(s, p))
+	}) {
+		at.Key("x-holdfast", "client_connections").bad("is for published ports of mode ingress that are not HTTP, and there is none: " +
+			"routes have rate_limit")
+	}
+}
+
+// isRelayed reports whether the gateway passes on bytes that come in on p, and reads no HTTP.
+func isRelayed(s *holdfast.Spec, p holdfast.Port) bool {
+	if p.Protocol != "tcp" || p.Mode == "host" {
+		return p.Protocol == "tcp" // whoever minds the mode has said so
+	}
+	if p.AppProtocol != "" {
+		return !strings.EqualFold(p.AppProtocol, "http")
+	}
+	return !slices.ContainsFunc(s.Routes, func(r holdfast.Route) bool { return r.Port == p.Target })
+}

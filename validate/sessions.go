@@ -1,0 +1,115 @@
+package validate
+
+import (
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+)
+
+const (
+	longestSessionTTL = holdfast.Duration(400 * 24 * time.Hour) // browsers keep no cookie for longer
+	longestHandOver   = holdfast.Duration(10 * time.Minute)
+)
+
+var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+
+func sessions(at At, spec *holdfast.Spec) {
+	s := spec.Sessions
+	if s == nil {
+		return
+	}
+	in := at.Key("x-holdfast", "sessions")
+	if !slices.Contains([]holdfast.SessionMode{holdfast.SharedSessions, holdfast.OwnedSessions, holdfast.SealedSessions, holdfast.StickySessions}, s.Mode) {
+		in.Key("mode").bad("unknown way to keep sessions %q: use shared, owned, sealed or sticky", s.Mode)
+		return
+	}
+	sessionStore(in, s)
+	sessionOwners(in, s)
+	if spec.OneOff != nil { // it has its service's sessions, and none of its routes
+		return
+	}
+	switch {
+	case spec.Mode == holdfast.Job:
+		at.Key("x-holdfast", "sessions").bad("a job runs to its end: it has no clients whose sessions it could keep")
+		return
+	case s.By.OfDatagrams():
+		datagramSessions(at, spec)
+	case s.Mode != holdfast.SharedSessions && len(spec.Routes) == 0:
+		at.Key("x-holdfast", "sessions").bad("%s sessions are those of a route's clients: give the service a route", s.Mode)
+	case s.By.Claim != "" && !slices.ContainsFunc(spec.Routes, func(r holdfast.Route) bool { return r.Auth != nil && r.Auth.JWT != nil }):
+		at.Key("x-holdfast", "sessions", "by", "claim").bad("no route verifies tokens, and anybody can write one: give the service auth: {jwt: …}")
+	}
+	for _, name := range s.Env {
+		if slices.ContainsFunc(spec.Process.Env, func(v string) bool { return strings.HasPrefix(v, name+"=") }) {
+			at.Key("environment", name).bad("sessions sets %s: take it out here, or name another by sessions: {env: …}", name)
+		}
+	}
+}
+
+// datagramSessions refuses sessions that datagrams name where no datagram can.
+func datagramSessions(at At, spec *holdfast.Spec) {
+	if !slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" && p.Mode == "ingress" }) {
+		at.Key("x-holdfast", "sessions", "by").bad("datagrams name sessions at published ports of UDP and mode ingress, and there is none")
+	}
+	if spec.Sessions.Resume {
+		at.Key("x-holdfast", "sessions", "resume").bad("resume is for WebSockets: what a client sends over UDP goes to the next owner anyhow")
+	}
+}
+
+func sessionStore(at At, s *holdfast.Sessions) {
+	notNegative(at, s.MaxBytes, s.MaxKey, s.MaxValue)
+	between(at.Key("max_keys"), s.MaxKeys, 0, MaxSessionKeys)
+	const longestKey, longestValue = 1<<16 - 1, 64 << 20
+	if s.MaxKey > longestKey {
+		at.Key("max_key").bad("the largest is %d bytes", longestKey)
+	}
+	if s.MaxValue > longestValue {
+		at.Key("max_value").bad("the largest is %d bytes", longestValue)
+	}
+	for _, name := range s.Env {
+		if !variableName.MatchString(name) {
+			at.Key("env").bad("%q is no name of a variable", name)
+		}
+	}
+	if s.Store == "" {
+		return
+	}
+	u, err := url.Parse(s.Store)
+	if err != nil || u.Host == "" || !slices.Contains([]string{"redis", "rediss", "valkey", "valkeys"}, u.Scheme) {
+		at.Key("store").bad("want redis://HOST:PORT, or rediss:// for TLS")
+		return
+	}
+	if s.MaxBytes > 0 || s.MaxKeys > 0 || s.MaxKey > 0 || s.MaxValue > 0 || s.StaleOK || s.InMemory {
+		at.Key("store").bad("limits, durability and stale_ok are for Holdfast's own store: set them in %s itself", u.Redacted())
+	}
+}
+
+func sessionOwners(at At, s *holdfast.Sessions) {
+	notNegative(at, s.TTL, s.HandOver)
+	if s.TTL > longestSessionTTL {
+		at.Key("ttl").bad("the longest is %s", longestSessionTTL)
+	}
+	if s.HandOver > longestHandOver {
+		at.Key("hand_over").bad("the longest is %s", longestHandOver)
+	}
+	if s.Mode == holdfast.StickySessions && s.By.Cookie != "" && !s.By.MadeHere {
+		at.Key("by", "made_here").bad("the cookie of a sticky session says which replica it stuck to: gateways make it")
+	}
+	by, name := at.Key("by"), s.By
+	between(by.Key("segment"), name.Segment, 0, MaxSegment)
+	between(by.Key("token", "at"), name.Token.At, 0, MaxTokenAt)
+	between(by.Key("token", "bytes"), name.Token.Bytes, 0, MaxTokenBytes)
+	n := count(name.Cookie != "", name.Header != "", name.Query != "", name.Claim != "", name.Segment > 0, name.Token.Bytes > 0, name.Client, name.Flow)
+	switch {
+	case n != 1 && s.Mode != holdfast.SharedSessions:
+		by.bad("say one of cookie, header, query, segment and claim, or client; of datagrams token, or flow")
+	case name.Cookie != "" && !isToken(name.Cookie):
+		by.Key("cookie").bad("%q is no name of a cookie", name.Cookie)
+	case name.Header != "" && !isToken(name.Header):
+		by.Key("header").bad("%q is no name of a header", name.Header)
+	}
+}

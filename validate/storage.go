@@ -1,0 +1,144 @@
+package validate
+
+import (
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+)
+
+// Mount checks one mount of a container that has the mounts before already.
+func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
+	switch item := at.Item(m.Target); {
+	case !path.IsAbs(m.Target):
+		item.bad("target %q must be an absolute path in the container", m.Target)
+	case path.Clean(m.Target) == "/":
+		item.bad("nothing can be mounted over the container's root")
+	case path.Clean(m.Target) != m.Target:
+		item.bad("target %q must be written as %s", m.Target, path.Clean(m.Target))
+	case slices.ContainsFunc(before, func(other holdfast.Mount) bool { return other.Target == m.Target }):
+		item.bad("something else is mounted at %s already", m.Target)
+	}
+	if path.IsAbs(m.Subpath) || slices.Contains(strings.Split(m.Subpath, "/"), "..") {
+		at.Key(m.Type, "subpath").bad("%q must be a relative path without ..", m.Subpath)
+	}
+	at.Key("bind", "propagation").oneOf("propagation", m.Propagation, "private", "rprivate", "shared", "rshared", "slave", "rslave")
+	if m.Shared && m.Type != "bind" {
+		at.Key("x-holdfast", "shared").bad("is for bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
+	}
+	switch m.Type {
+	case "volume":
+		if m.Source == "" && m.Subpath != "" {
+			at.Key("volume", "subpath").bad("needs a named volume: give a source")
+		}
+	case "bind":
+		if m.Source == "" {
+			at.bad("a bind mount needs a source: a path on the node")
+		}
+	case "tmpfs":
+		if m.Source != "" {
+			at.Key("source").bad("a tmpfs has no source")
+		}
+		if m.SizeBytes < 0 {
+			at.Key("tmpfs", "size").bad("is negative")
+		}
+		if m.FileMode > 0o7777 {
+			at.Key("tmpfs", "mode").bad("is not a mode such as 0755 or 1777 in octal")
+		}
+		notNegative(at.Key("tmpfs", "uid"), m.UID, m.GID)
+	case "image":
+		if m.Source == "" {
+			at.bad("an image mount needs a source: the image's name")
+		}
+		image(at.Key("source"), m.Source)
+	default:
+		at.Key("type").cannot("%q mounts are not done: use volume, bind, tmpfs or image", m.Type)
+	}
+}
+
+func fileMounts(at At, files []holdfast.FileMount) {
+	seen, index := map[string]bool{}, map[string]int{}
+	for _, f := range files {
+		key := "configs"
+		if f.Secret {
+			key = "secrets"
+		}
+		in := at.Key(key, index[key])
+		index[key]++
+		if seen[f.Target] {
+			at.Key(key, 0).Item(f.Target).bad("two secrets or configs are mounted at %s", f.Target)
+		}
+		seen[f.Target] = true
+		if !path.IsAbs(f.Target) || path.Clean(f.Target) != f.Target || f.Target == "/" {
+			in.bad("target %q must be the absolute path of a file in the container", f.Target)
+		}
+		if f.Mode > 0o777 {
+			in.Key("mode").bad("must be permission bits such as 0440 in octal")
+		}
+		between(in.Key("uid"), f.UID, 0, 1<<31-1)
+		between(in.Key("gid"), f.GID, 0, 1<<31-1)
+	}
+}
+
+// FileSize checks the size of a secret or config.
+func FileSize(at At, data []byte, secret bool) {
+	limit, what := MaxConfigBytes, "config"
+	if secret {
+		limit, what = MaxSecretBytes, "secret"
+	}
+	if len(data) > limit {
+		at.bad("%s of %d bytes is too large: at most %d KiB; mount a volume for more", what, len(data), limit>>10)
+	}
+}
+
+var volumeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}$`)
+
+// Volume checks a named volume.
+func Volume(at At, v holdfast.Volume) {
+	if !volumeName.MatchString(v.Name) {
+		at.Key("name").bad("%q is not a volume's name: use at most 200 letters, digits, '_', '.' and '-'", v.Name)
+	}
+	if v.Driver != "" && v.Driver != "local" {
+		at.Key("driver").cannot("driver %q is not done: leave it out, or use local with driver_opts", v.Driver)
+	}
+	for _, opt := range sortedKeys(v.DriverOpts) {
+		if !slices.Contains([]string{"type", "o", "device"}, opt) {
+			at.Key("driver_opts", opt).bad("the local driver has no such option: type, o and device are known%s",
+				DidYouMean(opt, []string{"type", "device"}))
+		}
+	}
+	if len(v.DriverOpts) > 0 && v.DriverOpts["device"] == "" {
+		at.Key("driver_opts").bad("needs device: what to mount")
+	}
+	if v.Snapshots != nil {
+		snapshots(at.Key("x-holdfast", "snapshots"), v)
+	}
+}
+
+func snapshots(at At, v holdfast.Volume) {
+	p := v.Snapshots
+	every, timed := p.Every != 0, p.Cron != ""
+	between(at.Key("keep"), p.Keep, 1, MaxSnapshots)
+	between(at.Key("copies"), p.Copies, 0, MaxCopies)
+	switch {
+	case every == timed:
+		at.bad("needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")
+	case every && p.Every < holdfast.Duration(time.Second):
+		at.Key("every").bad("must be 1s at least")
+	case timed:
+		if why := cronProblem(p.Cron); why != "" {
+			at.Key("cron").bad("%s", why)
+		}
+	}
+	if p.Timezone != "" {
+		if _, err := time.LoadLocation(p.Timezone); err != nil || !timed {
+			at.Key("timezone").bad("must be a name such as Europe/Berlin, beside cron")
+		}
+	}
+	if v.External || len(v.DriverOpts) > 0 {
+		at.bad("is for volumes that live on a node: take the snapshots where the data of this one is")
+	}
+}

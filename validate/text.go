@@ -1,0 +1,188 @@
+package validate
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/distribution/reference"
+	"github.com/robfig/cron/v3"
+	"golang.org/x/sys/unix"
+)
+
+// DidYouMean returns `: did you mean "x"?` for the known word that is nearest to word, or "".
+func DidYouMean(word string, known []string) string {
+	best, bestDistance := "", max(2, len(word)/3+1)
+	for _, k := range known {
+		if d := Distance(word, k); d < bestDistance {
+			best, bestDistance = k, d
+		}
+	}
+	if best == "" || best == word {
+		return ""
+	}
+	return `: did you mean "` + best + `"?`
+}
+
+// Distance is the number of letters to insert, drop, change or swap to get from a to b.
+func Distance(a, b string) int {
+	if len(a) > 64 || len(b) > 64 {
+		return 64
+	}
+	var before, last []int
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := 1; i <= len(a); i++ {
+		before, last = last, row
+		row = make([]int, len(b)+1)
+		row[0] = i
+		for j := 1; j <= len(b); j++ {
+			cost := 1
+			if a[i-1] == b[j-1] {
+				cost = 0
+			}
+			row[j] = slices.Min([]int{last[j] + 1, row[j-1] + 1, last[j-1] + cost})
+			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+				row[j] = min(row[j], before[j-2]+1)
+			}
+		}
+	}
+	return row[len(b)]
+}
+
+// OrList renders "a", "a or b", "a, b or c".
+func OrList(words []string) string {
+	if len(words) < 2 {
+		return strings.Join(words, "")
+	}
+	return strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
+}
+
+// validSignal reports whether s is a signal as Docker takes it: TERM, SIGTERM, 15, SIGRTMIN+3.
+func validSignal(s string) bool {
+	if n, err := strconv.Atoi(s); err == nil {
+		return n >= 1 && n <= 64
+	}
+	name := strings.TrimPrefix(strings.ToUpper(s), "SIG")
+	for _, rt := range []string{"RTMIN", "RTMAX"} {
+		if rest, ok := strings.CutPrefix(name, rt); ok {
+			if rest == "" {
+				return true
+			}
+			n, err := strconv.Atoi(rest)
+			return err == nil && n >= -30 && n <= 30
+		}
+	}
+	return unix.SignalNum("SIG"+name) != 0
+}
+
+// Hostname reports whether name is a host name by RFC 1123.
+func Hostname(name string) bool {
+	if len(name) > 253 {
+		return false
+	}
+	for label := range strings.SplitSeq(name, ".") {
+		if label == "" || len(label) > 63 || label[0] == '-' || label[len(label)-1] == '-' {
+			return false
+		}
+		for _, r := range label {
+			if (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_' {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// EnvProblem says what is wrong with a variable's name, or "".
+func EnvProblem(name string) string {
+	if name == "" || strings.ContainsAny(name, "=\x00 ") {
+		return "a variable's name has no = and no spaces"
+	}
+	return ""
+}
+
+// ImageProblem says what is wrong with an image's name, or "".
+func ImageProblem(name string) string {
+	if _, err := reference.ParseNormalizedNamed(name); err != nil {
+		return fmt.Sprintf("%q is not an image's name: %s", name, err)
+	}
+	return ""
+}
+
+// exposeProblem says what is wrong with an item of expose, or "".
+func exposeProblem(text string) string {
+	ports, proto, hasProto := strings.Cut(text, "/")
+	if hasProto && proto != "tcp" && proto != "udp" {
+		return fmt.Sprintf("unknown protocol %q: use tcp or udp", proto)
+	}
+	from, to, isRange := strings.Cut(ports, "-")
+	a, err := strconv.ParseUint(from, 10, 16)
+	b := a
+	if isRange && err == nil {
+		b, err = strconv.ParseUint(to, 10, 16)
+	}
+	if err != nil || a == 0 || b < a {
+		return fmt.Sprintf("%q is not a port: 1 to 65535, or a range of them", text)
+	}
+	return ""
+}
+
+// cronProblem says what is wrong with a schedule, or "".
+func cronProblem(text string) string {
+	if strings.HasPrefix(text, "TZ=") || strings.HasPrefix(text, "CRON_TZ=") {
+		return "the time zone has a key of its own: timezone"
+	}
+	schedule, err := cron.ParseStandard(text)
+	if err != nil {
+		return fmt.Sprintf("%q is not a schedule: %s; write five fields such as 30 2 * * *, or @daily", text, err)
+	}
+	if schedule.Next(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
+		return fmt.Sprintf("%q never comes", text)
+	}
+	return ""
+}
+
+var pathText = regexp.MustCompile(`^/[\x21\x22\x24-\x3e\x40-\x7e]*$`)
+
+// validPath reports whether text is "" or a path without query.
+func validPath(text string) bool { return text == "" || pathText.MatchString(text) }
+
+var token = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+.^_`|~-]+$")
+
+func isToken(s string) bool { return token.MatchString(s) }
+
+func (at At) problem(why string) {
+	if why != "" {
+		at.bad("%s", why)
+	}
+}
+
+func (at At) hostname(name string) {
+	if !Hostname(name) {
+		at.bad("%q is not a host name", name)
+	}
+}
+
+// token accepts the name of a header or cookie, or "".
+func (at At) token(noun, name string) {
+	if name != "" && !isToken(name) {
+		at.Key(noun).bad("%q is not the name of a %s", name, noun)
+	}
+}
+
+func isIP(text string) bool {
+	_, err := netip.ParseAddr(text)
+	return err == nil
+}
+
+func isTimezone(name string) bool {
+	_, err := time.LoadLocation(name)
+	return err == nil && name != "Local"
+}

@@ -1,0 +1,186 @@
+// Package validate holds the rules for the values in a deployment. Package compose applies them while it reads files, and the API
+// applies them to every deployment, whoever built it. A zero value passes wherever it means the default. Rules that need the
+// cluster's state are in package plan.
+//
+// May import the root package and libraries.
+package validate
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+)
+
+// Problem is one violated rule.
+type Problem struct {
+	Path   []any  // keys and list indexes, as in a Compose file
+	Item   string // text of the list item that is meant, or ""
+	Reason string
+	Kind   error // holdfast.ErrInvalid or holdfast.ErrUnsupported
+}
+
+// At is a place in a Compose file. Rules pass what is wrong there to Report.
+type At struct {
+	Report func(Problem)
+
+	path []any
+	item string
+}
+
+// Key returns a place below at.
+func (at At) Key(parts ...any) At {
+	at.path = slices.Concat(at.path, parts)
+	return at
+}
+
+// Item returns at with the text of a list item, by which its line is found after files were merged.
+func (at At) Item(text string) At {
+	at.item = text
+	return at
+}
+
+func (at At) bad(format string, args ...any) {
+	at.Report(Problem{at.path, at.item, fmt.Sprintf(format, args...), holdfast.ErrInvalid})
+}
+
+func (at At) cannot(format string, args ...any) {
+	at.Report(Problem{at.path, at.item, fmt.Sprintf(format, args...), holdfast.ErrUnsupported})
+}
+
+// oneOf accepts one of words, or "" for the default.
+func (at At) oneOf(noun, value string, words ...string) {
+	if value != "" && !slices.Contains(words, value) {
+		at.bad("unknown %s %q: use %s", noun, value, OrList(words))
+	}
+}
+
+func between[T cmp.Ordered](at At, v, low, high T) {
+	if !(v >= low && v <= high) { // NaN, too
+		at.bad("must be between %v and %v", low, high)
+	}
+}
+
+func notNegative[T ~int | ~int64 | ~float64](at At, values ...T) {
+	if slices.Min(values) < 0 {
+		at.bad("is negative")
+	}
+}
+
+// Duration refuses a negative duration.
+func (at At) Duration(d holdfast.Duration) {
+	if d < 0 {
+		at.bad("%s is negative: durations start at 0s", d.Std())
+	}
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// Upper bounds of numbers and sizes.
+const (
+	MaxReplicas    = 10_000
+	MaxCount       = 1_000_000 // of requests or connections in a limit
+	MaxAttempts    = 10        // of a request
+	MaxRetries     = 1000      // of a probe
+	MaxSnapshots   = 10_000
+	MaxCopies      = 50
+	MaxSecretBytes = 500 << 10
+	MaxConfigBytes = 1 << 20
+	MaxSessionKeys = 1_000_000_000
+	MaxSegment     = 64   // of the path that names a session
+	MaxTokenAt     = 1400 // a datagram that fits every network is no longer
+	MaxTokenBytes  = 64
+)
+
+// Check returns the first problem of d as an error of kind ErrInvalid or ErrUnsupported, or nil.
+func Check(d *holdfast.Deployment) (err error) {
+	Deployment(At{Report: func(p Problem) {
+		if err != nil {
+			return
+		}
+		var keys []string
+		for _, key := range p.Path {
+			keys = append(keys, fmt.Sprint(key))
+		}
+		err = holdfast.Errorf(p.Kind, "deploy %s: %s: %s", d.Name, strings.Join(keys, "."), p.Reason)
+	}}, d)
+	return err
+}
+
+// Deployment applies all rules to d.
+func Deployment(at At, d *holdfast.Deployment) {
+	files := map[holdfast.FileRef][]byte{}
+	for _, f := range d.Files {
+		files[holdfast.FileRef{Name: f.Name, Digest: f.Digest}] = f.Data
+		if f.Secret {
+			FileSize(at.Key("secrets", f.Name), f.Data, true)
+		} else {
+			FileSize(at.Key("configs", f.Name), f.Data, false)
+		}
+	}
+	Addresses(at, d.Services)
+	for i := range d.Services {
+		s := &d.Services[i]
+		in := at.Key(section(s), s.Name)
+		Service(in, s)
+		items(in, s, files)
+	}
+	for _, key := range sortedKeys(d.Networks) {
+		Network(at.Key("networks", key), d.Networks[key])
+	}
+	for _, key := range sortedKeys(d.Volumes) {
+		Volume(at.Key("volumes", key), d.Volumes[key])
+	}
+	if d.Grace != nil {
+		at.Key("grace").Duration(*d.Grace)
+	}
+}
+
+// section returns the top-level key under which a file has s.
+func section(s *holdfast.Spec) string {
+	if s.Mode == holdfast.Job {
+		return "jobs"
+	}
+	return "services"
+}
+
+// Addresses refuses one fixed address for two services.
+func Addresses(at At, services []holdfast.Spec) {
+	by := map[netip.Addr]*holdfast.Spec{}
+	for i := range services {
+		s := &services[i]
+		for _, a := range s.Networks {
+			if other := by[a.IPv4]; other != nil && a.IPv4.IsValid() {
+				at.Key(section(s), s.Name, "networks", a.Network, "ipv4_address").bad("%s.%s has this address already", section(other), other.Name)
+			}
+			by[a.IPv4] = s
+		}
+	}
+}
+
+// items checks the lists that Service leaves out.
+func items(at At, s *holdfast.Spec, files map[holdfast.FileRef][]byte) {
+	for i, m := range s.Mounts {
+		Mount(at.Key("volumes", i), m, s.Mounts[:i])
+	}
+	for i, p := range s.Ports {
+		Port(at.Key("ports", i), p)
+	}
+	for i := range s.Routes {
+		in, r := at.Key("x-holdfast", "route", i), &s.Routes[i]
+		Route(in, r)
+		between(in.Key("port"), r.Port, 1, 65535)
+		Auth(in.Key("auth"), r.Auth)
+		routeFiles(in, r, files)
+	}
+	for _, name := range s.Security.CapAdd {
+		Capability(at.Key("cap_add"), name)
+	}
+	for _, name := range s.Security.CapDrop {
+		Capability(at.Key("cap_drop"), name)
+	}
+}
