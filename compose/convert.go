@@ -21,7 +21,7 @@ func (l *loading) convert() *Project {
 	for _, f := range l.details.ConfigFiles {
 		out.Files = append(out.Files, f.Filename)
 	}
-	all := l.entries()
+	all, rules := l.entries(), l.rulesAt(nil)
 	l.checkTogether(all)
 	files := map[string]holdfast.File{}
 	for _, e := range all {
@@ -37,14 +37,14 @@ func (l *loading) convert() *Project {
 		}
 	}
 	l.checkConverted(all)
-	validate.Addresses(l.rulesAt(nil), out.Deployment.Services)
+	validate.Addresses(rules, out.Deployment.Services)
 	out.Deployment.Networks = l.networks(all)
 	out.Deployment.Volumes = l.volumes(all)
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
 	}
 	if len(l.problems) == 0 { // the parts were checked where their lines are known; this is what the server runs
-		validate.Deployment(l.rulesAt(nil), &out.Deployment)
+		validate.Deployment(rules, &out.Deployment)
 	}
 	return out
 }

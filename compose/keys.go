@@ -180,7 +180,7 @@ const noIPv6 = "IPv6 is not in this version: containers have IPv4 addresses only
 var networkKeys = []Key{
 	{Path: "name", State: Honoured},
 	{Path: "driver", State: Honoured, Note: "bridge and overlay, which are the same here: routed; others are refused"},
-	{Path: "driver_opts", State: Noted, Note: "networks are routed, without a bridge: its options change nothing, and those that shut something off are refused"},
+	{Path: "driver_opts.*", State: Honoured, Note: "encrypted, by WireGuard between nodes; names and MTU of a bridge are noted; options that restrict traffic, and unknown ones, are refused"},
 	{Path: "ipam", State: Honoured},
 	{Path: "ipam.driver", State: Honoured, Note: "default only"},
 	{Path: "ipam.config", State: Honoured},

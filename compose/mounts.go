@@ -143,16 +143,17 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 		name, value, _ := strings.Cut(opt, "=")
 		var err error
 		switch name {
-		case "", "rw", "nosuid", "nodev", "noexec", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // as every tmpfs is, or of no account
-		case "suid", "dev", "nr_inodes", "nr_blocks", "mpol", "huge":
+		case "", "rw", "nosuid", "nodev", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // as every tmpfs is, or of no account
+		case "suid", "dev", "mpol", "huge":
 			e.note(e.at.at(where...), text, "tmpfs option %s changes nothing here", opt)
 		case "ro":
 			m.ReadOnly = true
 		case "size":
 			if strings.HasSuffix(value, "%") {
-				e.note(e.at.at(where...), text, "size %s changes nothing here: give it as in 64m", value)
+				e.mistake(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: give it as in 64m")
 			} else if m.SizeBytes, err = units.RAMInBytes(value); err != nil {
 				e.badItem(where, text, "size %q is not a size such as 64m", value)
+				m.SizeBytes = 0
 			}
 		case "mode":
 			var mode uint64
@@ -160,8 +161,8 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 				e.badItem(where, text, "mode %q is not an octal mode such as 1777", value)
 			}
 			m.FileMode = uint32(mode)
-		case "exec":
-			m.Exec = true
+		case "exec", "noexec":
+			m.Exec = name == "exec"
 		case "uid", "gid":
 			var id uint64
 			if id, err = strconv.ParseUint(value, 10, 31); err != nil {

@@ -3,6 +3,7 @@ package compose
 import (
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -195,13 +196,39 @@ func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 	return out
 }
 
-// closingOptions are options of Docker's bridge that can shut something off, with the value that does not. What else there
-// is concerns the bridge itself.
+// closingOptions are options of Docker's bridge that can shut something off, with the value that does not.
 var closingOptions = map[string]string{
 	"com.docker.network.bridge.enable_icc":           "true",
 	"com.docker.network.bridge.enable_ip_masquerade": "true",
 	"com.docker.network.bridge.host_binding_ipv4":    "0.0.0.0",
 	"com.docker.network.bridge.gateway_mode_ipv4":    "nat",
+}
+
+// harmlessOptions are driver options that ask for no protection.
+var harmlessOptions = []string{
+	"com.docker.network.bridge.name", "com.docker.network.bridge.default_bridge", "com.docker.network.bridge.gateway_mode_ipv6",
+	"com.docker.network.bridge.trusted_host_interfaces", "com.docker.network.container_iface_prefix", "com.docker.network.driver.mtu",
+	"com.docker.network.driver.overlay.vxlanid_list", "com.docker.network.enable_ipv6",
+}
+
+// driverOptions reports whether a network's options ask for encryption. It refuses every other option that is not known to be harmless.
+func (l *loading) driverOptions(where keyPath, options map[string]string) (encrypted bool) {
+	for _, name := range sortedKeys(options) {
+		open, closing := closingOptions[name]
+		switch {
+		case name == "encrypted": // Docker encrypts if the option is there, also without a value
+			on, err := strconv.ParseBool(options[name])
+			encrypted = on || err != nil
+		case closing && options[name] != open:
+			l.unsupported(where.at(name), "", "is not done, and more would be open without it: use internal: true, "+
+				"a network for those alone that talk, or an address in ports")
+		case closing || slices.Contains(harmlessOptions, name):
+			l.note(where.at(name), "", "has no effect: networks are routed, without a bridge, and take their MTU from the nodes")
+		default:
+			l.unsupported(where.at(name), "", "is not supported, so remove it%s", didYouMean(name, []string{"encrypted"}))
+		}
+	}
+	return encrypted
 }
 
 func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network {
@@ -212,12 +239,7 @@ func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network 
 	if d := n.Ipam.Driver; d != "" && d != "default" {
 		l.unsupported(where.at("ipam", "driver"), "", "driver %q is not done: leave it out", d)
 	}
-	for _, name := range sortedKeys(n.DriverOpts) {
-		if open, ok := closingOptions[name]; ok && n.DriverOpts[name] != open {
-			l.unsupported(where.at("driver_opts", name), "", "is not done, and more would be open without it: use internal: true, "+
-				"a network for those alone that talk, or an address in ports")
-		}
-	}
+	out.Encrypted = l.driverOptions(where.at("driver_opts"), n.DriverOpts)
 	subnets := 0
 	for i, pool := range n.Ipam.Config {
 		if pool == nil || pool.Subnet == "" {

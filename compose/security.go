@@ -95,6 +95,8 @@ func (e *entry) securityOpt(where []any, opt string) {
 	case name == "apparmor" && (value == "docker-default" || value == "holdfast-default"): // ours, which is as good
 	case name == "apparmor" && value != "":
 		s.AppArmor = value
+	case name == "label" && !slices.Contains([]string{"disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t"}, value):
+		e.mistake(holdfast.ErrUnsupported, where, opt, "containers get no SELinux label, so this one would not confine it: use apparmor=<profile>, or remove it")
 	case name == "label":
 		e.remark(where, "no SELinux label is ever put on a container")
 	default:

@@ -14,6 +14,8 @@ import (
 var (
 	traefikLabel = regexp.MustCompile(`^traefik\.http\.(routers|services|middlewares)\.([^.]+)\.(.+)$`)
 	traefikOther = regexp.MustCompile(`^traefik\.(tcp|udp|frontend|port)\b`) // of Traefik 1 the last two
+	// traefikHTTPS are the usual names of the public entry point with TLS.
+	traefikHTTPS = regexp.MustCompile(`^(https|(web[-_]?)?secured?)$`)
 	// traefikMatcher is one part of a rule: a name and values between backticks.
 	traefikMatcher = regexp.MustCompile("^(Host|PathPrefix|Path|Method|Header|Headers|Query)\\( *(`[^`]*`(?: *, *`[^`]*`)*) *\\)$")
 )
@@ -26,6 +28,7 @@ type traefikRouter struct {
 	tls         bool
 	service     string
 	middlewares []string
+	restricted  string // a label that may keep clients out, and is not read
 }
 
 // traefikLabels is what the labels of a service say to Traefik.
@@ -44,6 +47,10 @@ func (e *entry) traefik() {
 	t := e.traefikLabels()
 	for _, name := range sortedKeys(t.routers) {
 		r := t.routers[name]
+		if r.restricted != "" && r.rule != "" {
+			e.remark(at("labels", r.restricted), "may keep clients out and is not read, so labels give this service no route: write x-holdfast.route")
+			return
+		}
 		if others := slices.DeleteFunc(slices.Clone(r.middlewares), e.sendsToHTTPS); len(others) > 0 && r.rule != "" {
 			e.remark(at("labels", r.rule), "middlewares are not read (%s), so labels give this service no route: write x-holdfast.route", strings.Join(others, ", "))
 			return
@@ -84,7 +91,14 @@ func (e *entry) traefikLabels() traefikLabels {
 		case "routers.tls.certresolver":
 			r.tls = true
 		case "routers.entrypoints":
-			r.tls = r.tls || strings.Contains(strings.ToLower(value), "secure")
+			entries := strings.Split(strings.ToLower(strings.ReplaceAll(value, " ", "")), ",")
+			secure := slices.ContainsFunc(entries, traefikHTTPS.MatchString)
+			r.tls = r.tls || secure
+			if !secure && !slices.Contains(entries, "web") && !slices.Contains(entries, "http") {
+				r.restricted = label // it may listen on a private address
+			}
+		case "routers.tls.options": // such as client certificates
+			r.restricted = label
 		case "routers.service":
 			r.service = strings.ToLower(value)
 		case "routers.middlewares":
@@ -96,6 +110,7 @@ func (e *entry) traefikLabels() traefikLabels {
 		case "services.loadbalancer.server.scheme":
 			t.https = value != "http"
 		default:
+			r.tls = r.tls || strings.HasPrefix(m[3], "tls.")
 			if m[1] != "middlewares" { // those are told of where they are used
 				e.remark(at("labels", label), traefikUnread)
 			}

@@ -174,6 +174,7 @@ jobs:
   hidden-job: {image: hidden, profiles: [off], triggers: {manual: true}}
 networks:
   front:
+    driver_opts: {encrypted: "true"}
     name: named-network
     driver: overlay
     internal: true

@@ -6,7 +6,6 @@ services:
     build:
       {dockerfile_inline: FROM scratch, cache_to: [example.com/cache], no_cache_filter: [a], provenance: "true", sbom: "true", secrets: [{source: token, uid: "1", gid: "1", mode: 0400}]}
     mac_address: "02:42:ac:11:00:02"
-    cgroup_parent: /x
     cpu_count: 1
     cpu_percent: 50
     cpu_rt_period: 1000
@@ -20,7 +19,7 @@ services:
 x-service-only:
   only: {image: only, attach: false}
 networks:
-  net: {attachable: true, enable_ipv6: true, driver_opts: {com.docker.network.driver.mtu: "1400"}, ipam: {config: [{subnet: 10.5.0.0/24, gateway: 10.5.0.1, ip_range: 10.5.0.0/25}]}}
+  net: {attachable: true, enable_ipv6: true, ipam: {config: [{subnet: 10.5.0.0/24, gateway: 10.5.0.1, ip_range: 10.5.0.0/25}]}}
 secrets:
   token: {environment: TOKEN, name: a, labels: {a: b}}
 configs:

@@ -3,6 +3,7 @@ services:
   web:
     image: web
     credential_spec: {config: a}
+    cgroup_parent: /x
     gpus: all
     isolation: hyperv
     models: [model]
