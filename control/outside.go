@@ -151,7 +151,16 @@ func clientOf(s *store.Store, app string) *http.Client {
 			return dialer.DialContext(ctx, network, addr)
 		},
 	}
-	return &http.Client{Transport: transport}
+	return &http.Client{Transport: transport, CheckRedirect: checkRedirect}
+}
+
+// checkRedirect keeps a server from sending the agent to a clear-text address elsewhere, such as a loopback port of the node.
+func checkRedirect(r *http.Request, via []*http.Request) error {
+	first := via[0].URL
+	if len(via) >= 10 || r.URL.Scheme != "https" && (first.Scheme == "https" || r.URL.Host != first.Host) {
+		return http.ErrUseLastResponse
+	}
+	return nil
 }
 
 // replicaOf returns where the first ready replica of a service is reached.
