@@ -1,11 +1,13 @@
 package api_test
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -208,5 +210,37 @@ func TestTheServerValidatesDeployments(t *testing.T) {
 	} {
 		_, err := c.Deploy(t.Context(), site("shop", func(_ *holdfast.Deployment, s *S) { change(s) }), false)
 		wantError(t, err, holdfast.ErrInvalid, want)
+	}
+}
+
+func TestDryRunDoesNotHideOtherOperationsFromTheAuditLog(t *testing.T) {
+	w := newTown(t)
+	rawGet(t, w.Client, "/v1/volumes/shop_data/export?dryRun=true")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for e, err := range w.Client.Audit(ctx, api.AuditRequest{Tail: -1, Follow: true}) {
+		check(t, err)
+		if e.Operation == "export-volume" {
+			return
+		}
+	}
+	t.Error("the export was not recorded")
+}
+
+func TestViewersSeeNoMountOptionsOrDigests(t *testing.T) {
+	w := newTown(t)
+	check(t, w.deployAs(t, "admin", site("shop", func(d *holdfast.Deployment, _ *holdfast.Spec) {
+		d.Volumes = map[string]holdfast.Volume{"v": {Name: "shop_v", DriverOpts: map[string]string{"type": "cifs", "device": "//nas/v", "o": "password=enigma"}}}
+	})))
+	for _, user := range []string{"viewer", "admin"} {
+		c := w.clients[user]
+		app, err := c.App(t.Context(), "shop")
+		check(t, err)
+		releases, err := c.Releases(t.Context(), "shop", "web")
+		check(t, err)
+		options, digest := app.Volumes["v"].DriverOpts["o"], releases[0].Digest
+		if want := user == "admin"; strings.Contains(options, "enigma") != want || (digest != "") != want {
+			t.Errorf("%s sees options %q and digest %q", user, options, digest)
+		}
 	}
 }

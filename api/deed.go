@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -42,7 +43,9 @@ func (s *Server) newDeed(ctx huma.Context, c caller, r rule) *deed {
 		Who: c.who, Role: c.role, From: c.from, Node: s.cfg.Info().Node, Operation: ctx.Operation().OperationID,
 		App: oneLine(ctx.Param("app"), maxObject), Service: oneLine(ctx.Param("service"), maxObject), Outcome: holdfast.OutcomeDone,
 	}}
-	if c.node || ctx.Query("dryRun") == "true" {
+	// An operation without that parameter ignores it, and runs.
+	hasDryRun := slices.ContainsFunc(ctx.Operation().Parameters, func(p *huma.Param) bool { return p.Name == "dryRun" })
+	if c.node || hasDryRun && ctx.Query("dryRun") == "true" {
 		d.record = never
 	}
 	for _, object := range []string{ctx.Param("replica"), ctx.Param("volume"), ctx.Param("node"), ctx.Param("user"), ctx.Query("ref")} {

@@ -165,7 +165,7 @@ func tailOf(lines iter.Seq2[LogLine, error], n int) iter.Seq2[LogLine, error] {
 				return
 			}
 			last = append(last, line)
-			if len(last) >= 2*n+64 {
+			if len(last)/2-32 >= n { // n may be too large to double
 				last = slices.Clone(last[len(last)-n:])
 			}
 		}

@@ -25,12 +25,32 @@ func (c caller) shown(services []ServiceView) {
 	}
 }
 
+// shownApp hides from viewers what shown does, and the mount options of volumes, which may hold a server's password.
+func (c caller) shownApp(v *AppView) {
+	if c.seesValues() {
+		return
+	}
+	c.shown(v.Services)
+	v.Volumes = maps.Clone(v.Volumes)
+	for key, volume := range v.Volumes {
+		if volume.DriverOpts["o"] != "" {
+			volume.DriverOpts = maps.Clone(volume.DriverOpts)
+			volume.DriverOpts["o"] = hiddenValue
+			v.Volumes[key] = volume
+		}
+	}
+}
+
 // shownRelease is a release as the caller sees it: for viewers variables have no values, and addresses no passwords.
 func (c caller) shownRelease(r holdfast.Release) holdfast.Release {
 	if c.seesValues() {
 		return r
 	}
 	s := &r.Spec
+	r.Digest, s.Files = "", slices.Clone(s.Files) // a digest lets its reader test guesses of a password
+	for i := range s.Files {
+		s.Files[i].Digest = ""
+	}
 	s.Process.Env = withoutValues(s.Process.Env)
 	s.Hooks = holdfast.Hooks{
 		PreStart: hooksWithoutValues(s.Hooks.PreStart), PostStart: hooksWithoutValues(s.Hooks.PostStart), PreStop: hooksWithoutValues(s.Hooks.PreStop),
@@ -65,6 +85,11 @@ func (c caller) shownRoute(r holdfast.Route) holdfast.Route {
 				conditions[i].Value = hiddenValue
 			}
 		}
+	}
+	if r.BasicAuth != nil {
+		basic := *r.BasicAuth
+		basic.Users.Digest = ""
+		r.BasicAuth = &basic
 	}
 	if r.Auth != nil && r.Auth.Forward != nil {
 		auth, forward := *r.Auth, *r.Auth.Forward

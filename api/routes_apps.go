@@ -24,7 +24,7 @@ func (s *Server) routeApps() {
 			problems := s.cfg.Problems(ctx)
 			for i := range apps {
 				explain(apps[i].Services, problems)
-				callerIn(ctx).shown(apps[i].Services)
+				callerIn(ctx).shownApp(&apps[i])
 			}
 			return apps, nil
 		})
@@ -173,7 +173,7 @@ func (s *Server) down(ctx context.Context, in *downInput) (Changes, error) {
 func (s *Server) explainedApp(ctx context.Context, snap *store.Snapshot, name string) (AppView, error) {
 	v, err := viewApp(snap, name)
 	explain(v.Services, s.cfg.Problems(ctx))
-	callerIn(ctx).shown(v.Services)
+	callerIn(ctx).shownApp(&v)
 	return v, err
 }
 
