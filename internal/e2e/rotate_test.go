@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/netlab"
 )
 
-// A member's disk is stolen, and the member is removed. The CA is rotated, with a crash of an agent on the way. Afterwards no node
+// A member's disk is stolen, and the member is removed. The CA is rotated, with crashes of a member and a worker on the way. Afterwards no node
 // accepts or trusts what the stolen key signs, the app has kept running, and a machine can join.
 func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 	t.Parallel()
@@ -28,6 +28,7 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 	first.StartAgent()
 	const secret = "only-in-the-environment"
 	a := deploy(t, first, serverApp(t, 1, "VERSION="+secret, "      placement: {constraints: [node.hostname == n1]}\n"))
+	a.run("cluster", "rotate-ca", "--yes") // a single node can rotate too
 	second.StartAgent(joinFlags(t, first, "--role", "member")...)
 	lost.StartAgent(joinFlags(t, first, "--role", "member")...)
 	worker.StartAgent(joinFlags(t, first, "--role", "agent")...)
@@ -72,6 +73,8 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 	}
 	began := time.Now()
 	worker.KillAgent()
+	second.KillAgent()
+	second.StartAgain()
 	worker.StartAgain()
 	first.Eventually(3*time.Minute, "the command follows the rotation to its end", func() error {
 		if r := first.Try(first.Dir, "cluster", "rotate-ca", "--yes", "--timeout", "50s"); r.Code != 0 {
