@@ -78,6 +78,11 @@ var access = map[string]rule{
 	"get-build":    {role: viewer},
 	"upgrade-node": {role: admin, record: once},
 
+	"backup-cluster":    {role: admin, reach: ofAll, record: once},
+	"restore-cluster":   {role: admin, reach: ofAll, record: once},
+	"recover-cluster":   {role: admin, reach: ofAll, record: once},
+	"readdress-cluster": {role: admin, reach: ofAll, record: once},
+
 	"list-users":        {role: admin},
 	"add-user":          {role: admin, record: once},
 	"set-user":          {role: admin, record: once},

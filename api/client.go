@@ -26,6 +26,8 @@ type Client struct {
 	socket string
 	dial   func(context.Context) (net.Conn, error)
 	http   *http.Client
+
+	onStale func(Stale)
 }
 
 // Dial returns a client of the agent at socket. It does not connect yet.
@@ -119,6 +121,7 @@ func (c *Client) do(ctx context.Context, k call) (*http.Response, error) {
 	if err != nil {
 		return nil, transportError(err)
 	}
+	c.noteStale(resp.Header)
 	if resp.StatusCode < 400 {
 		return resp, nil
 	}

@@ -45,7 +45,9 @@ func (r *recorder) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // serveRecorded serves the agent's API once more, on a socket whose routes are noted.
 func serveRecorded(t *testing.T, a *apitest.Agent) (*api.Client, *recorder) {
 	t.Helper()
-	srv, err := api.New(a.Config())
+	cfg := a.Config()
+	cfg.Recovery = echoRecovery{}
+	srv, err := api.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,6 +91,7 @@ func TestEveryRoute(t *testing.T) {
 	callProcesses(t, c)
 	callSystem(t, a, c)
 	callCluster(t, c)
+	callRecovery(t, c)
 	callSessions(t, c)
 	callUsers(t, c)
 	callImages(t, a, c)

@@ -135,7 +135,10 @@ func (s *Server) write(d *deed) {
 	d.written = true
 	ctx, cancel := context.WithTimeout(context.Background(), auditTimeout)
 	defer cancel()
-	err := s.cfg.State.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error { tx.Audit(d.entry); return nil })
+	err := errors.New("no quorum")
+	if s.stale() == nil {
+		err = s.cfg.State.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error { tx.Audit(d.entry); return nil })
+	}
 	if err != nil {
 		s.cfg.Log.Warn("write the audit log", slog.Any("err", err), slog.String("who", d.entry.Who), slog.String("operation", d.entry.Operation),
 			slog.String("app", d.entry.App), slog.String("object", d.entry.Object), slog.String("outcome", string(d.entry.Outcome)))

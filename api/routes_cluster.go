@@ -72,6 +72,7 @@ type ClusterView struct {
 	Leader  string     `json:"leader,omitempty" doc:"ID of the node that decides"`
 	Nodes   []NodeView `json:"nodes"`
 	Warning string     `json:"warning,omitempty" doc:"What this number of nodes does not survive"`
+	Stale   *Stale     `json:"stale,omitempty" doc:"Set while the node that answers has no quorum"`
 }
 
 // NodeView is a node with what the cluster holds of it.
@@ -84,8 +85,10 @@ type NodeView struct {
 
 func (s *Server) clusterView(context.Context, *struct{}) (ClusterView, error) {
 	snap := s.cfg.State.Snapshot()
-	v := ClusterView{ClusterInfo: s.cfg.Cluster(), Nodes: []NodeView{}}
-	v.Leader, _ = snap.Leader("control")
+	v := ClusterView{ClusterInfo: s.cfg.Cluster(), Nodes: []NodeView{}, Stale: s.stale()}
+	if v.Stale == nil {
+		v.Leader, _ = snap.Leader("control")
+	}
 	for _, n := range snap.Nodes.All("") {
 		if !snap.Removed(n.ID) {
 			v.Nodes = append(v.Nodes, viewNode(snap, n))

@@ -20,6 +20,7 @@ func (s *Server) routeSystem() {
 		func(ctx context.Context, _ *struct{}) (Info, error) {
 			info := s.cfg.Info()
 			info.Problems = append(info.Problems, s.cfg.Problems(ctx)...)
+			info.Stale = s.stale()
 			if callerIn(ctx).scoped() {
 				info.Problems = seen(ctx, info.Problems, func(c caller, p Problem) bool { return p.App == "" || c.sees(p.App) })
 			}

@@ -45,6 +45,12 @@ type Config struct {
 	Advice func(context.Context) ([]ServiceAdvice, error)
 	// Scaling tells why services have the replicas that they have by their load. Default: nothing.
 	Scaling func(context.Context) ([]ServiceScaling, error)
+	// Stale reports whether the node has no quorum, and when one last confirmed State; zero: never. Default: it has one.
+	Stale func() (confirmed time.Time, stale bool)
+	// LocalOnly refuses all but status, logs, volume export and recovery. Processes, Copier, Images, Router and Metrics may be nil then.
+	LocalOnly bool
+	// Recovery backs the cluster up and brings it back. Default: that is refused.
+	Recovery Recovery
 	// Authority makes users' certificates. Default: nobody does.
 	Authority Authority
 	Log       *slog.Logger
@@ -58,13 +64,13 @@ func (c Config) Validate() error {
 		missing bool
 	}{
 		{"State", c.State == nil},
-		{"Processes", c.Processes == nil},
+		{"Processes", c.Processes == nil && !c.LocalOnly},
 		{"Logs", c.Logs == nil},
-		{"Copier", c.Copier == nil},
-		{"Images", c.Images == nil},
+		{"Copier", c.Copier == nil && !c.LocalOnly},
+		{"Images", c.Images == nil && !c.LocalOnly},
 		{"Volumes", c.Volumes == nil},
-		{"Router", c.Router == nil},
-		{"Metrics", c.Metrics == nil},
+		{"Router", c.Router == nil && !c.LocalOnly},
+		{"Metrics", c.Metrics == nil && !c.LocalOnly},
 		{"Info", c.Info == nil},
 		{"Log", c.Log == nil},
 	} {
@@ -112,7 +118,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, mux: http.NewServeMux()}
 	s.api = humago.New(s.mux, document())
-	s.api.UseMiddleware(s.guard)
+	s.api.UseMiddleware(s.markStale, s.guard)
 	s.routeSystem()
 	s.routeApps()
 	s.routeServices()
@@ -122,6 +128,7 @@ func New(cfg Config) (*Server, error) {
 	s.routeVolumes()
 	s.routeSessions()
 	s.routeCluster()
+	s.routeRecovery()
 	s.routeUsers()
 	s.routeAudit()
 	return s, nil

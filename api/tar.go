@@ -1,18 +1,23 @@
 package api
 
-import "net/http"
+import (
+	"cmp"
+	"net/http"
+)
 
 // tarWriter answers with the bytes written to it. An error before the first byte becomes a problem; one after it cuts
 // the connection, so that the caller does not take half a tar for a whole one.
 type tarWriter struct {
 	w       http.ResponseWriter
 	started bool
+
+	contentType string // default: tarType
 }
 
 func (t *tarWriter) Write(p []byte) (int, error) {
 	if !t.started {
 		t.started = true
-		t.w.Header().Set("Content-Type", tarType)
+		t.w.Header().Set("Content-Type", cmp.Or(t.contentType, tarType))
 		t.w.WriteHeader(http.StatusOK)
 	}
 	return t.w.Write(p)

@@ -21,6 +21,7 @@ type Info struct {
 	Gateway  []string  `json:"gateway,omitempty" doc:"Addresses where the gateway takes HTTP, as host:port"`
 	Registry string    `json:"registry,omitempty" doc:"Address where the image registry answers, as host:port"`
 	Problems []Problem `json:"problems,omitempty" doc:"What is wrong on this node"`
+	Stale    *Stale    `json:"stale,omitempty" doc:"Set while the node has no quorum"`
 }
 
 // Problem is something of a node that a person has to do something about, most of all what keeps clients from its services.

@@ -201,8 +201,11 @@ func (v allVolumes) whereKept(name string, do func(*api.Client) error) error {
 	return err
 }
 
-// Import implements api.Volumes.
+// Import implements api.Volumes. A volume whose node is gone for good moves to this one.
 func (v allVolumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
+	if homeIsGone(v.state.Snapshot(), name) {
+		return v.volumes.Import(ctx, name, r)
+	}
 	c, err := v.home(name)
 	if err != nil || c == nil {
 		return here(err, func() (api.VolumeInfo, error) { return v.volumes.Import(ctx, name, r) })

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/gateway/trace"
 	"github.com/holdfast/holdfast/gateway/upstream"
 	"github.com/holdfast/holdfast/network"
+	"github.com/holdfast/holdfast/recovery"
 	"github.com/holdfast/holdfast/store/etcd"
 )
 
@@ -59,6 +60,8 @@ type Config struct {
 	Lease time.Duration
 	// Etcd, where it has URLs, is an external etcd that has the cluster's state in place of its members. Nodes with it are members.
 	Etcd etcd.External
+	// Backup, where it has a Dir, has this member take backups; by default every 6 h, of which 8 are kept.
+	Backup recovery.Schedule
 	// CgroupParent is the absolute path under which containers' cgroups are made; default "/holdfast".
 	CgroupParent string
 	// Resolvers answer for names outside the cluster; default: those of /etc/resolv.conf.
@@ -106,6 +109,10 @@ func (cfg Config) Defaults() Config {
 	setDefault(&cfg.Trial, 2*time.Minute)
 	setDefault(&cfg.PoolMin, 2)
 	setDefault(&cfg.PoolMax, 16)
+	if cfg.Backup.Dir != "" {
+		setDefault(&cfg.Backup.Every, 6*time.Hour)
+		setDefault(&cfg.Backup.Keep, 8)
+	}
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
@@ -158,6 +165,9 @@ func (cfg Config) Validate() error {
 	}
 	if cfg.Lease < pulse.MinLease || cfg.Lease > pulse.MaxLease {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--lease %s: want a duration from %s to %s", cfg.Lease, pulse.MinLease, pulse.MaxLease)
+	}
+	if err := cfg.checkBackup(); err != nil {
+		return err
 	}
 	if cfg.HoldFor < 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--hold %s: must not be negative", cfg.HoldFor)

@@ -30,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/image"
 	"github.com/holdfast/holdfast/network"
 	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/recovery"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/etcd"
 	"github.com/holdfast/holdfast/store/remote"
@@ -97,20 +98,30 @@ func run(ctx context.Context, cfg Config) error {
 		case !errors.Is(err, errRole):
 			return err
 		}
-		cfg.Log.Info("start anew: the node's role or credentials have changed")
+		cfg.Log.Info("restart the agent", "why", err)
+		if r, ok := errors.AsType[*restart](err); ok && r.between != nil {
+			if err := r.between(); err != nil {
+				return err
+			}
+		}
 	}
 }
 
-// live is the process in one role. The API is the sign of a whole agent, so its socket appears last; binding fails
+// live is the process in one role. Unless it has to wait for a quorum, its socket appears last; binding fails
 // before anything is started.
 func live(ctx context.Context, cfg Config, node holdfast.Node, tried *trial) error {
 	d := &process{cfg: cfg, node: node, trial: tried, started: time.Now(), gateway: unixClient(cfg.gatewayHome().socket()), upgrade: make(chan struct{})}
 	defer d.close()
+	ctx, d.restart = context.WithCancelCause(ctx)
+	defer d.restart(nil)
 	err := d.open(ctx)
 	if err == nil {
 		err = d.serve(ctx)
 	}
 	if !isRemoval(err) {
+		if why := context.Cause(ctx); errors.Is(why, errRole) && !errors.Is(err, errBuild) {
+			return why
+		}
 		return err
 	}
 	if err := d.endAll(ctx); err != nil { // no removal: the next start learns of that again, and ends what is left
@@ -153,6 +164,10 @@ type process struct {
 
 	endBreath func() error // ends what renews the lease until pulse does; nil: nothing
 
+	quorum  recovery.Monitor
+	booted  atomic.Pointer[etcd.Engine] // engine, also before it has a quorum
+	restart context.CancelCauseFunc     // takes a *restart
+
 	upgrading sync.Mutex
 	upgraded  sync.Once
 	upgrade   chan struct{} // closed when another build is in this one's place
@@ -177,7 +192,9 @@ func (d *process) open(ctx context.Context) error {
 		what string
 		open func(context.Context) error
 	}{
+		{"staged recovery", d.applyRecovery},
 		{"cluster", d.openCluster},
+		{"address watch", d.openAddressWatch},
 		{"lease", d.openBreath},
 		{"store", d.openStore},
 		{"container runtime", d.openRuntime},
@@ -207,6 +224,7 @@ func (d *process) open(ctx context.Context) error {
 
 // openStore waits for the state as long as the node belongs to its cluster.
 func (d *process) openStore(ctx context.Context) error {
+	defer d.serveWhileWaiting(ctx)()
 	if d.cluster.creds.Expired() { // it was off for longer than that was good
 		if err := d.cluster.insist(ctx, "renew the expired certificate", func() error { return d.cluster.readmit(ctx) }); err != nil {
 			return err
@@ -249,7 +267,7 @@ func (d *process) openState(ctx context.Context) error {
 		return nil
 	}
 	if d.engine != nil {
-		if err := d.engine.Readdress(ctx, d.cluster.url()); err != nil {
+		if err := d.cluster.insist(ctx, "announce the address", func() error { return d.engine.Readdress(ctx, d.cluster.url()) }); err != nil {
 			return err
 		}
 	}
@@ -276,7 +294,7 @@ func (d *process) openKV(ctx context.Context) (err error) {
 				return err
 			}
 		}
-		d.engine, err = etcd.Start(ctx, etcd.Config{Dir: dir, Name: d.node.ID, Peers: d.cluster.enginePeers(join), Log: d.cfg.Log})
+		d.engine, err = etcd.Start(ctx, etcd.Config{Dir: dir, Name: d.node.ID, Peers: d.cluster.enginePeers(join), Booted: d.booted.Store, Log: d.cfg.Log})
 		if errors.Is(err, etcd.ErrRemoved) { // its seat was taken while it was away; whether it gets another is its role's to say
 			return errors.Join(errRole, etcd.Remove(dir), d.cluster.becomeAgent(ctx))
 		}
@@ -385,6 +403,15 @@ func (d *process) serve(ctx context.Context) error {
 		}
 		return context.Cause(stop)
 	})
+	restored := make(chan struct{}) // closed when the containers are adopted and the sessions of a restore imported
+	group.Go(func() error {
+		return after(ctx, func() error { return d.importSessions(ctx, restored) }, d.agent.Adopted())
+	})
+	group.Go(func() error { return after(ctx, func() error { return d.scheduleBackups(ctx) }, restored) })
+	group.Go(func() error { return d.quorum.Run(ctx, d.readQuorum) })
+	if d.engine == nil {
+		group.Go(func() error { return recovery.KeepOutline(ctx, d.cfg.clusterDir(), d.state, d.node.ID, d.cfg.Log) })
+	}
 	group.Go(func() error { return remote.Serve(ctx, storeListener, d.kv, gatewayAccess(d.node.ID)) })
 	group.Go(func() error { return remote.Serve(ctx, sessionListener, d.kv, sessionAccess) })
 	group.Go(func() error {
@@ -399,7 +426,7 @@ func (d *process) serve(ctx context.Context) error {
 				cfg.TTL = officeTTL
 			}
 			return control.Run(ctx, cfg)
-		}, d.agent.Adopted())
+		}, restored)
 	})
 	group.Go(func() error { return d.agent.Run(ctx) })
 	group.Go(func() error {
@@ -413,7 +440,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return d.trial.pass(ctx, d) })
 	group.Go(func() error { return d.cluster.followRole(ctx) })
 	group.Go(func() error {
-		return d.cluster.noticeRemoval(ctx, func() bool { return !d.pulse.Holds() })
+		return d.cluster.noticeRemoval(ctx, func() bool { _, stale := d.quorum.Stale(); return stale || !d.pulse.Holds() })
 	})
 	group.Go(func() error { return d.cluster.reviewPeers(ctx) })
 	group.Go(func() error { return after(ctx, func() error { return d.followRotation(ctx) }, d.agent.Adopted()) })
@@ -452,7 +479,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return d.record.run(ctx) })
 	group.Go(func() error { return d.shareRates(ctx) })
 	group.Go(func() error {
-		return after(ctx, func() error { return server.Serve(ctx, socket) }, d.agent.Adopted(), gateway.tried)
+		return after(ctx, func() error { return server.Serve(ctx, socket) }, restored, gateway.tried)
 	})
 	d.cfg.Log.Info("agent runs", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
 	err = group.Wait()
@@ -514,15 +541,17 @@ func (d *process) api(
 	processes api.Processes, logs api.Logs, copier api.Copier, routes func(context.Context) ([]api.RouteUsage, error), every *everywhere,
 ) (*api.Server, error) {
 	var volumes api.Volumes = d.nodeVolumes()
+	var backups api.Recovery
 	if every != nil {
+		backups = d.recoverer()
 		volumes = allVolumes{d.nodeVolumes(), every}
 	}
 	return api.New(api.Config{
 		State: d.state, Processes: processes, Logs: logs, Copier: copier,
-		Images: d.nodeImages(), Volumes: volumes,
+		Images: d.nodeImages(), Volumes: volumes, Stale: d.quorum.Stale, Recovery: backups,
 		Router: router{d.state, d.node.ID}, Metrics: metricsHandler(d.metrics, d.gateway), Info: d.info, Cluster: d.cluster.info,
 		Problems: func(ctx context.Context) []api.Problem {
-			return slices.Concat(d.trouble.now(ctx), d.takenPorts(), d.fullSessions(ctx, every))
+			return slices.Concat(d.trouble.now(ctx), d.takenPorts(), d.unrestoredSessions(), d.fullSessions(ctx, every))
 		},
 		Advice:     func(ctx context.Context) ([]api.ServiceAdvice, error) { return d.advice(ctx, every) },
 		RouteLoads: routes, SessionStore: sessionAddr().String(),

@@ -95,6 +95,9 @@ const askAgain = 5 * time.Second
 // noticeRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
 func (b *belonging) noticeRemoval(ctx context.Context, isCut func() bool) error {
 	for pause.For(ctx, askAgain) == nil {
+		if err := b.askDeadMembers(ctx); err != nil {
+			return err
+		}
 		if !isCut() {
 			continue
 		}
@@ -103,6 +106,26 @@ func (b *belonging) noticeRemoval(ctx context.Context, isCut func() bool) error 
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// askDeadMembers returns a removal if a member that counts as dead has recovered the cluster without this node. Former members
+// that return together have a quorum among themselves, and would otherwise run a second copy of the cluster for ever.
+func (b *belonging) askDeadMembers(ctx context.Context) error {
+	state := b.state.Load()
+	if state == nil {
+		return nil
+	}
+	for id, st := range state.Snapshot().Standings.All("") {
+		if id == b.id || st.Role != holdfast.RoleMember || !st.Dead() {
+			continue
+		}
+		if addr, err := b.address(id); err == nil {
+			if _, err := cluster.Readmit(ctx, addr, id, b.creds); errors.Is(err, holdfast.ErrForbidden) {
+				return removal{err}
+			}
+		}
+	}
+	return nil
 }
 
 // endGrace is how long replicas of a node that was removed have to end.

@@ -255,11 +255,19 @@ func (v volumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInf
 	return v.settled(ctx, vol.Name)
 }
 
+// homeIsGone reports whether a volume lives on a node that is both removed and dead.
+func homeIsGone(snap *store.Snapshot, name string) bool {
+	h, ok := snap.Homes.Get(name)
+	return ok && snap.Removed(h.Node) && snap.Standing(h.Node).Dead()
+}
+
 // settled returns a volume that people have made here, once the cluster knows that it lives on this node: its app is to run here.
 func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		if _, known := snap.Homes.Get(name); !known {
+		if was, known := snap.Homes.Get(name); !known {
 			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now()})
+		} else if homeIsGone(snap, name) {
+			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now(), Epoch: was.Epoch})
 		}
 		return nil
 	})

@@ -13,7 +13,8 @@ import (
 )
 
 // Export writes the image ref to w as a tar that is both an OCI image layout and what `docker load` reads. Only this
-// platform's part of a multi-platform image is in it. ErrNotFound when the store does not have it.
+// platform's part of a multi-platform image is in it, with its index, so that the digest stays the same.
+// ErrNotFound when the store does not have it.
 func (s *Store) Export(ctx context.Context, ref string, w io.Writer) error {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -24,14 +25,14 @@ func (s *Store) Export(ctx context.Context, ref string, w io.Writer) error {
 		return err
 	}
 	defer s.hold(rec.content(digest)...)()
-	if err := s.export(ctx, r, rec, w); err != nil {
+	if err := s.export(ctx, r, digest, rec, w); err != nil {
 		return fmt.Errorf("export image %s: %w", r, err)
 	}
 	return nil
 }
 
-func (s *Store) export(ctx context.Context, ref Ref, rec record, w io.Writer) error {
-	manifest, err := s.readBlob(rec.Manifest)
+func (s *Store) export(ctx context.Context, ref Ref, digest string, rec record, w io.Writer) error {
+	manifest, err := s.readBlob(digest)
 	if err != nil {
 		return err
 	}
@@ -41,7 +42,7 @@ func (s *Store) export(ctx context.Context, ref Ref, rec record, w io.Writer) er
 	}
 	tw := tar.NewWriter(w)
 	index := v1.IndexManifest{SchemaVersion: 2, MediaType: types.OCIImageIndex, Manifests: []v1.Descriptor{{
-		MediaType: m.mediaType, Size: int64(len(manifest)), Digest: mustHash(rec.Manifest),
+		MediaType: m.mediaType, Size: int64(len(manifest)), Digest: mustHash(digest),
 		Annotations: map[string]string{annotationName: ref.Name(), annotationRefName: ref.Name()},
 	}}}
 	if err := writeEntry(tw, layoutVersionName, []byte(layoutVersion)); err != nil {
@@ -60,7 +61,7 @@ func (s *Store) export(ctx context.Context, ref Ref, rec record, w io.Writer) er
 	if err := writeJSON(tw, savedManifestsName, []any{saved}); err != nil {
 		return err
 	}
-	digests = append(digests, rec.Manifest, rec.Config)
+	digests = append(digests, digest, rec.Manifest, rec.Config)
 	slices.Sort(digests)
 	for _, d := range slices.Compact(digests) {
 		if err := s.writeBlob(ctx, tw, d); err != nil {

@@ -91,6 +91,13 @@ func TestRegistryPushesIndex(t *testing.T) {
 	if img.Digest != digest.String() || img.Manifest == img.Digest || readFile(t, img, "a") != "ours" {
 		t.Errorf("image is %+v", img)
 	}
+	var exported bytes.Buffer
+	if err := s.Export(t.Context(), ref, &exported); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := openStore(t, t.TempDir(), Options{}).Import(t.Context(), &exported, "", nil); err != nil || got.Digest != img.Digest {
+		t.Errorf("after an export its digest is %s, not %s: %v", got.Digest, img.Digest, err)
+	}
 }
 
 // TestRegistryKeepsOthersImages: whoever reaches the registry replaces and removes what was pushed to it, and nothing else.

@@ -105,7 +105,7 @@ func config(o cli.AgentOptions) daemon.Config {
 		Etcd:         etcd.External{URLs: o.Etcd, CAFile: o.EtcdCA, CertFile: o.EtcdCert, KeyFile: o.EtcdKey},
 		CgroupParent: o.CgroupParent, Resolvers: o.Resolvers, AccessLog: o.AccessLog, Proxies: o.Proxies, HoldFor: o.HoldFor, Trial: o.Trial, Lease: o.Lease,
 		ClientConns: o.ClientConns, OTLPEndpoint: o.OTLPEndpoint, TraceSample: o.TraceSample,
-		PoolMin: o.PoolMin, PoolMax: o.PoolMax, Log: o.Log,
+		PoolMin: o.PoolMin, PoolMax: o.PoolMax, Backup: o.Backup, Log: o.Log,
 	}
 }
 

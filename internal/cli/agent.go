@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/recovery"
 )
 
 // AgentOptions are the flags of holdfast agent and holdfast gateway. What is not given has its zero value.
@@ -52,6 +53,8 @@ type AgentOptions struct {
 	PoolMin      int
 	PoolMax      int
 	Log          *slog.Logger
+
+	Backup recovery.Schedule
 }
 
 // agentFlags are the flags as they are typed.
@@ -110,6 +113,10 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringVar(&f.Network, "network", "", "how packets go to other nodes: auto, routes, vxlan or wireguard (default auto: routes on one segment, else vxlan)")
 	fl.DurationVar(&f.Lease, "lease", 0, "how long this node may miss heartbeats before it is fenced, up to 30s; longer tolerates stalls and delays failover (default 1.5s)")
 	fl.DurationVar(&f.Trial, "trial", 0, "how long another build has to get the node whole after an upgrade, before the node goes back to the former one (default 2m)")
+	fl.StringVar(&f.Backup.Dir, "backup-dir", "", "existing directory that this member writes backups of the cluster to, on a schedule (default: none)")
+	fl.StringArrayVar(&f.Backup.Recipients, "backup-recipient", nil, "age public key that scheduled backups are encrypted for; repeat for several")
+	fl.DurationVar(&f.Backup.Every, "backup-every", 0, "time between scheduled backups (default 6h)")
+	fl.IntVar(&f.Backup.Keep, "backup-keep", 0, "how many scheduled backups are kept (default 8)")
 	fl.IntVar(&f.PoolMin, "pool-min", 0, "sandboxes kept ready at rest (default 2)")
 	fl.IntVar(&f.PoolMax, "pool-max", 0, "sandboxes kept ready while many replicas start (default 16)")
 }

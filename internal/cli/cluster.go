@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +17,7 @@ import (
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "cluster", Short: "The cluster: let machines and users in, see how it is", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(a.clusterTokenCommand(), a.clusterUserCommand(), a.clusterStatusCommand(), a.clusterUpgradeCommand(), a.clusterRotateCommand())
+	cmd.AddCommand(a.clusterBackupCommand(), a.clusterRestoreCommand(), a.clusterRecoverCommand(), a.clusterReaddressCommand())
 	return cmd
 }
 
@@ -56,12 +58,19 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 func (a *app) clusterStatusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Who holds the state, who leads, what the cluster survives", Args: args(0, 0),
+		Long: "The exit code is not 0 when the node that answers has no quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v, err := a.api().Cluster(cmd.Context())
 			if err != nil {
 				return err
 			}
-			if a.json {
+			switch {
+			case v.Stale != nil && a.json:
+				return errors.Join(a.printJSON(v), errNoQuorum)
+			case v.Stale != nil:
+				a.printf("cluster   %s\nquorum    lost\n", v.ID)
+				return errNoQuorum
+			case a.json:
 				return a.printJSON(v)
 			}
 			members, alive := 0, 0

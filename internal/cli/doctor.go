@@ -15,7 +15,7 @@ func (a *app) doctorCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "doctor", Short: "Say what is wrong with this machine, and what to do about it", Args: args(0, 0),
 		Long: "Looks at all that containers need of this machine, and asks the agent, if one runs, what is wrong. It changes nothing. The exit\n" +
-			"code is not 0 when no container can run here.",
+			"code is not 0 when no container can run here, or the node has no quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.here("doctor"); err != nil {
 				return err
@@ -34,7 +34,14 @@ func (a *app) doctorCommand() *cobra.Command {
 			opt.DataDir = cmp.Or(info.DataDir, opt.DataDir)
 			checks := a.Examine(cmd.Context(), opt, running)
 			checks = append(checks, a.examineAgent(info, running)...)
-			return a.printChecks(checks)
+			if info.Stale == nil {
+				return a.printChecks(checks)
+			}
+			checks = append(checks, api.Check{What: "quorum", Found: staleText(*info.Stale), Advice: quorumAdvice, Severe: true})
+			if err := a.printChecks(checks); !errors.Is(err, holdfast.ErrUnsupported) {
+				return err
+			}
+			return errNoQuorum
 		},
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"sync"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -46,7 +47,8 @@ type app struct {
 	load    LoadOptions
 	naming  *pflag.FlagSet // the flags that name an app
 
-	client *api.Client
+	client    *api.Client
+	staleOnce sync.Once
 }
 
 func (a *app) root() *cobra.Command {
@@ -214,6 +216,7 @@ func (a *app) socketPath() string {
 func (a *app) api() *api.Client {
 	if a.client == nil {
 		a.client = a.connect()
+		a.client.OnStale(a.warnStale)
 	}
 	return a.client
 }

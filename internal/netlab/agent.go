@@ -2,22 +2,31 @@ package netlab
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/api"
 )
 
-// StartAgent runs `holdfast agent` with the flags that keep it to the node, and more, until it answers.
+// StartAgent runs `holdfast agent` with the flags that keep it to the node, and more, until it answers and has a quorum.
 func (n *Node) StartAgent(more ...string) {
 	n.T.Helper()
 	n.launchAgent(more)
-	n.awaitAgent()
+	n.awaitAgent(true)
+}
+
+// StartWithoutQuorum is StartAgain that returns as soon as the agent answers.
+func (n *Node) StartWithoutQuorum() {
+	n.T.Helper()
+	n.launchAgent(n.flags)
+	n.awaitAgent(false)
 }
 
 // PowerOn boots nodes that are off and starts their agents together, as they were started last.
@@ -27,7 +36,7 @@ func PowerOn(nodes ...*Node) {
 		n.launchAgent(n.flags)
 	}
 	for _, n := range nodes {
-		n.awaitAgent()
+		n.awaitAgent(true)
 	}
 }
 
@@ -56,7 +65,7 @@ func (n *Node) launchAgent(more []string) {
 	n.agent, n.ended = cmd, ended
 }
 
-func (n *Node) awaitAgent() {
+func (n *Node) awaitAgent(quorum bool) {
 	n.T.Helper()
 	n.Eventually(30*time.Second, "the agent answers", func() error {
 		select {
@@ -65,11 +74,15 @@ func (n *Node) awaitAgent() {
 			n.T.Fatalf("the agent ended at its start:\n%s", text)
 		default:
 		}
-		conn, err := net.Dial("unix", n.Socket())
-		if err != nil {
-			return err
+		client := api.Dial(n.Socket())
+		defer client.Close()
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		v, err := client.Cluster(ctx)
+		if err == nil && quorum && v.Stale != nil {
+			return errors.New("it has no quorum")
 		}
-		return conn.Close()
+		return err
 	})
 }
 

@@ -22,7 +22,7 @@ var floors = []struct {
 	{"the operating system's part, for all to share", []string{"epoll", "durable", "logfile", "openat", "pause", "pidfd"}},
 	{"capabilities that know nothing of each other", []string{"store", "image", "container", "network", "volume", "scale", "validate", "cluster", "owner"}},
 	{"pure decisions over the nouns and a snapshot", []string{"plan", "compose"}},
-	{"the loops and the surfaces", []string{"control", "agent", "gateway", "session", "database", "api", "console", "kube"}},
+	{"the loops and the surfaces", []string{"control", "agent", "gateway", "session", "recovery", "database", "api", "console", "kube"}},
 	{"the wiring", []string{"daemon"}},
 	{"the command line and the test rigs", []string{"internal"}},
 	{"the programs", []string{"cmd", "bench", "examples"}},

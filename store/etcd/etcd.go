@@ -32,6 +32,8 @@ type Config struct {
 	Name string
 	// Peers makes the member reachable by others. Default: it is alone, and cannot become one of several.
 	Peers *Peers
+	// Booted is given the member before Start waits for a quorum. Until then only Local, Snapshot and Members work.
+	Booted func(*Engine)
 	// Log gets etcd's warnings and errors. Default: none.
 	Log *slog.Logger
 }
@@ -65,6 +67,8 @@ type Engine struct {
 
 var segmentOnce sync.Once
 
+func setSegmentSize() { wal.SegmentSizeBytes = segmentBytes }
+
 // Start starts the member and returns when it can commit. Each Dir has at most one running member on the machine; a
 // second Start fails with ErrConflict. The member runs until Close; ctx bounds the start alone.
 func Start(ctx context.Context, cfg Config) (*Engine, error) {
@@ -74,7 +78,7 @@ func Start(ctx context.Context, cfg Config) (*Engine, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	segmentOnce.Do(func() { wal.SegmentSizeBytes = segmentBytes })
+	segmentOnce.Do(setSegmentSize)
 	if cfg.Peers == nil { // with others it waits for a majority, as long as that takes
 		limited, cancel := context.WithTimeout(ctx, startTimeout)
 		defer cancel()
@@ -124,6 +128,9 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 	}
 	go e.noticeRemoval()
 	go e.followTerms()
+	if cfg.Booted != nil {
+		cfg.Booted(e)
+	}
 	if err := e.ready(ctx); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}

@@ -185,7 +185,7 @@ func (e *Engine) RemoveMember(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// Readdress tells the others where this member is reached from now on. No news is no change.
+// Readdress tells the others where this member is reached from now on. No news is no change. After ErrUnavailable, try again.
 func (e *Engine) Readdress(ctx context.Context, url string) error {
 	for _, m := range e.Members() {
 		if m.ID == e.Self() && m.URL == url {
@@ -193,6 +193,9 @@ func (e *Engine) Readdress(ctx context.Context, url string) error {
 		}
 	}
 	m := membership.Member{ID: e.server.MemberID(), RaftAttributes: membership.RaftAttributes{PeerURLs: []string{url}}}
+	// Raft drops a change of members silently while another is pending.
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
 	if _, err := e.server.UpdateMember(ctx, m); err != nil {
 		return changeError("change the member's address", err)
 	}

@@ -1,0 +1,146 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"reflect"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/cluster"
+)
+
+// Recovery backs a cluster up and brings it back. After a successful Restore, Recover or Readdress the agent restarts.
+type Recovery interface {
+	// Backup writes a backup that is encrypted for the given age public keys.
+	Backup(ctx context.Context, recipients []string, w io.Writer) error
+	// Restore makes this node the only one of the cluster in a decrypted backup. ErrConflict unless the node is alone and has no apps.
+	Restore(ctx context.Context, backup io.Reader) (RecoveryReport, error)
+	// Recover makes this member the only one of its cluster. ErrConflict while it has a quorum.
+	Recover(ctx context.Context, dryRun bool) (RecoveryReport, error)
+	// Readdress tells this node at which addresses, IP or IP:PORT, the members are now.
+	Readdress(ctx context.Context, addresses []string) (RecoveryReport, error)
+}
+
+// RecoveryReport is the result of a restore, a recovery or a change of addresses.
+type RecoveryReport struct {
+	Notes []string `json:"notes" doc:"What changes and what may be lost, one fact per line"`
+}
+
+type backupInput struct {
+	Body struct {
+		Recipients []string `json:"recipients" minItems:"1" maxItems:"32" doc:"age public keys"`
+	}
+}
+
+type recoverClusterInput struct {
+	DryRun bool `query:"dryRun" doc:"Only say what may be lost"`
+}
+
+type readdressInput struct {
+	Body struct {
+		Addresses []string `json:"addresses" minItems:"1" maxItems:"32" doc:"IP or IP:PORT of members"`
+	}
+}
+
+const (
+	backupType  = "application/octet-stream"
+	archiveType = "application/zip"
+	// backupError is the trailer that says why a backup is incomplete.
+	backupError = "Holdfast-Error"
+)
+
+func (s *Server) routeRecovery() {
+	const tag = "cluster"
+	handleRaw(s, operation("POST /v1/cluster/backup", "backup-cluster", tag, "An encrypted backup of state, keys, sessions and local images"),
+		s.response("A zip file encrypted with age; incomplete if the trailer "+backupError+" is set", backupType, nil), s.backupCluster)
+	restore := operation("POST /v1/cluster/restore", "restore-cluster", tag, "Restore a backup on an empty node; on the socket only")
+	restore.RequestBody = bytesBody(archiveType, "The decrypted backup")
+	handleRaw(s, restore, s.response("What is lost", "application/json", reflect.TypeFor[RecoveryReport]()),
+		func(ctx context.Context, _ *struct{}) (*huma.StreamResponse, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return nil, err
+			}
+			return uploadOf(func(ctx context.Context, r io.Reader) (any, error) { return s.cfg.Recovery.Restore(ctx, r) }), nil
+		})
+	handle(s, operation("POST /v1/cluster/recover", "recover-cluster", tag, "Make a member without quorum the only one; on the socket only"),
+		func(ctx context.Context, in *recoverClusterInput) (RecoveryReport, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return RecoveryReport{}, err
+			}
+			return s.cfg.Recovery.Recover(ctx, in.DryRun)
+		})
+	handle(s, operation("POST /v1/cluster/addresses", "readdress-cluster", tag, "Tell a node the members' new addresses; on the socket only"),
+		func(ctx context.Context, in *readdressInput) (RecoveryReport, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return RecoveryReport{}, err
+			}
+			return s.cfg.Recovery.Readdress(ctx, in.Body.Addresses)
+		})
+}
+
+var errNoRecovery = holdfast.Errorf(holdfast.ErrUnsupported, "backup and recovery are not offered here")
+
+// mayRecover refuses remote callers: without quorum a node cannot know whether they have been removed.
+func (s *Server) mayRecover(ctx context.Context) error {
+	if _, remote := cluster.PeerOf(ctx); remote {
+		return holdfast.Errorf(holdfast.ErrForbidden, "this is not possible through a context: run the command on the node itself")
+	}
+	if s.cfg.Recovery == nil {
+		return errNoRecovery
+	}
+	return nil
+}
+
+func (s *Server) backupCluster(_ context.Context, in *backupInput) (*huma.StreamResponse, error) {
+	if s.cfg.Recovery == nil {
+		return nil, errNoRecovery
+	}
+	return &huma.StreamResponse{Body: func(hctx huma.Context) {
+		_, w := humago.Unwrap(hctx)
+		w.Header().Set("Trailer", backupError)
+		out := &tarWriter{w: w, contentType: backupType}
+		err := s.cfg.Recovery.Backup(hctx.Context(), in.Body.Recipients, out)
+		deedIn(hctx.Context()).end(err)
+		if err != nil && out.started {
+			w.Header().Set(backupError, oneLine(err.Error(), maxDetail))
+			return
+		}
+		out.finish(err)
+	}}, nil
+}
+
+// BackupCluster writes a backup, encrypted for the given age public keys, to w. After an error it is incomplete.
+func (c *Client) BackupCluster(ctx context.Context, recipients []string, w io.Writer) error {
+	resp, err := c.do(ctx, call{method: http.MethodPost, path: at("cluster", "backup"), json: map[string][]string{"recipients": recipients}})
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(w, resp.Body); err != nil {
+		return fmt.Errorf("receive the backup: %w", err)
+	}
+	if why := resp.Trailer.Get(backupError); why != "" {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "back up the cluster: %s", why)
+	}
+	return nil
+}
+
+// RestoreCluster is Recovery.Restore.
+func (c *Client) RestoreCluster(ctx context.Context, backup io.Reader) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "restore"), raw: backup, rawType: archiveType})
+}
+
+// RecoverCluster is Recovery.Recover.
+func (c *Client) RecoverCluster(ctx context.Context, dryRun bool) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "recover"), query: values("dryRun", flag(dryRun))})
+}
+
+// ReaddressCluster is Recovery.Readdress.
+func (c *Client) ReaddressCluster(ctx context.Context, addresses []string) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "addresses"), json: map[string][]string{"addresses": addresses}})
+}

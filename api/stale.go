@@ -1,0 +1,64 @@
+package api
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/holdfast/holdfast"
+)
+
+// StaleHeader is on every response of a node without quorum. Its value is Stale.AgeSeconds.
+const StaleHeader = "Holdfast-Stale"
+
+// Stale says that a node has no quorum, so that what it reports may be out of date.
+type Stale struct {
+	AgeSeconds int64 `json:"ageSeconds" doc:"Since a quorum last confirmed the node's state; -1: it has no copy of the state"`
+}
+
+// stale returns nil while the node has a quorum.
+func (s *Server) stale() *Stale {
+	if s.cfg.Stale == nil {
+		return nil
+	}
+	switch confirmed, stale := s.cfg.Stale(); {
+	case !stale:
+		return nil
+	case confirmed.IsZero():
+		return &Stale{AgeSeconds: -1}
+	default:
+		return &Stale{AgeSeconds: max(0, int64(s.cfg.Now().Sub(confirmed).Seconds()))}
+	}
+}
+
+// localOperations are those that a server with Config.LocalOnly answers.
+var localOperations = []string{
+	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes",
+	"list-apps", "get-app", "list-services", "get-service", "list-releases", "list-replicas", "get-replica", "logs",
+	"list-volumes", "get-volume", "list-snapshots", "export-volume", "recover-cluster", "readdress-cluster",
+}
+
+// markStale is the middleware that sets StaleHeader and enforces Config.LocalOnly.
+func (s *Server) markStale(ctx huma.Context, next func(huma.Context)) {
+	if stale := s.stale(); stale != nil {
+		ctx.SetHeader(StaleHeader, strconv.FormatInt(stale.AgeSeconds, 10))
+	}
+	if s.cfg.LocalOnly && !slices.Contains(localOperations, ctx.Operation().OperationID) {
+		_, w := humago.Unwrap(ctx)
+		writeProblem(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent is waiting for quorum and serves only status, logs and volume export: see `holdfast cluster status`"))
+		return
+	}
+	next(ctx)
+}
+
+// OnStale has c call f for each response of a node without quorum, possibly concurrently. Call it before the first request.
+func (c *Client) OnStale(f func(Stale)) { c.onStale = f }
+
+func (c *Client) noteStale(h http.Header) {
+	if age, err := strconv.ParseInt(h.Get(StaleHeader), 10, 64); err == nil && c.onStale != nil {
+		c.onStale(Stale{AgeSeconds: age})
+	}
+}
