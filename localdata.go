@@ -65,6 +65,11 @@ func (s *Spec) LocalData(volumes map[string]Volume) LocalData {
 	return d
 }
 
+// Persists reports whether replicas of s can write to storage, local or shared, that outlives them.
+func (s *Spec) Persists() bool {
+	return s.Inherits() || slices.ContainsFunc(s.Mounts, func(m Mount) bool { return !m.ReadOnly && m.Source != "" && !IsSystemPath(m.Source) })
+}
+
 func (d *LocalData) addPath(source string, writable bool) {
 	source = path.Clean(source)
 	if i := slices.IndexFunc(d.Paths, func(p HostPath) bool { return p.Path == source }); i >= 0 {

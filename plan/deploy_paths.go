@@ -110,7 +110,7 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 			return before.Nodes, err
 		}
 	}
-	if nodes := l.writersOf(p.Path); len(nodes) > 0 {
+	if nodes := l.writersOf(func(path string) bool { return path == p.Path }); len(nodes) > 0 {
 		return nodes, nil
 	}
 	present, empty := l.having(p.Path, l.eligible, holdfast.PathPresent), l.having(p.Path, l.eligible, holdfast.PathEmpty)
@@ -119,12 +119,19 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 		present = append(present, intersect(silent, before.Nodes)...)
 	}
 	elsewhere := l.having(p.Path, sortedKeys(l.d.Paths), holdfast.PathPresent)
+	related := l.writersOf(func(path string) bool {
+		return strings.HasPrefix(path, p.Path+"/") || strings.HasPrefix(p.Path, path+"/")
+	})
 	switch {
 	case len(silent) > 0 && (p.Writable || len(present) == 0):
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "%s did not answer and may have data in %s: bring it back, remove it (holdfast node rm), "+
 			"or choose another node (%s)", nodeNames(l.snap, silent[:1]), p.Path, constraintHint)
+	case len(intersect(present, related)) > 0:
+		return intersect(present, related), nil
 	case len(present) > 0:
 		return present, nil
+	case len(related) > 0 && len(elsewhere) == 0 && !before.Writable:
+		return related, nil
 	case len(empty) > 0:
 		return empty, nil
 	case len(elsewhere) > 0 || before.Writable:
@@ -139,6 +146,11 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 func (l *locator) stays(p holdfast.HostPath) (bool, error) {
 	home := p.Nodes[0]
 	if slices.Contains(l.eligible, home) || len(l.spec.Placement.Constraints) == 0 {
+		elsewhere := l.having(p.Path, sortedKeys(l.d.Paths), holdfast.PathPresent)
+		if len(elsewhere) > 0 && (l.d.Paths[home][p.Path] == holdfast.PathMissing || gone(l.snap, home)) {
+			return false, holdfast.Errorf(holdfast.ErrConflict, "%s is gone from node %s and exists on %s: to use that, name the node (%s)",
+				p.Path, l.snap.NodeName(home), nodeNames(l.snap, elsewhere), constraintHint)
+		}
 		return true, nil
 	}
 	if state := l.d.Paths[home][p.Path]; state == holdfast.PathMissing || state == holdfast.PathEmpty || gone(l.snap, home) {
@@ -148,12 +160,14 @@ func (l *locator) stays(p holdfast.HostPath) (bool, error) {
 		"stop the service, copy the data to the new node, rename the original, and deploy again", p.Path, l.snap.NodeName(home))
 }
 
-// writersOf returns the eligible nodes on which other services of the app write to path.
-func (l *locator) writersOf(path string) []string {
+// writersOf returns the eligible nodes on which other services of the app write to a matching path.
+func (l *locator) writersOf(matches func(path string) bool) []string {
 	var nodes []string
 	for name, paths := range l.hostPaths {
-		if p := (&holdfast.Service{HostPaths: paths}).HostPath(path); name != l.spec.Name && p.Writable {
-			nodes = append(nodes, p.Nodes...)
+		for _, p := range paths {
+			if name != l.spec.Name && p.Writable && matches(p.Path) {
+				nodes = append(nodes, p.Nodes...)
+			}
 		}
 	}
 	return intersect(l.eligible, nodes)

@@ -285,7 +285,7 @@ func TestRollbackNamesRevertedSecrets(t *testing.T) {
 	w := newWorld(t)
 	release := func(number int, digest string) *holdfast.Release {
 		files := []holdfast.FileMount{{Name: "pw", Secret: true, Digest: digest}, {Name: "same", Digest: "x"}}
-		return &holdfast.Release{App: "shop", Service: "web", Number: number, Previous: number - 1, Spec: holdfast.Spec{Files: files}}
+		return &holdfast.Release{App: "shop", Service: "web", Number: number, Outcome: holdfast.Done, Spec: holdfast.Spec{Files: files}}
 	}
 	w.put(&holdfast.Service{App: "shop", Name: "web", Release: 2, Stable: 2}, release(1, "old"), release(2, "new"))
 	actions, err := plan.Rollback(w.snap(), "shop", "web", 0, w.now)

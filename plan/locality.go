@@ -84,7 +84,11 @@ func (w *work) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits
 	var need requirement
 	local := w.require(&need, &w.svc, &rel.Spec)
 	if before := w.predecessor(rel, s); before != nil {
-		need.add("its anonymous volumes", before.Node)
+		// They are given up only if their node was removed and an operator has recovered the other data elsewhere.
+		recovered := (len(local.Volumes) > 0 || slices.ContainsFunc(local.Paths, writable)) && !slices.Contains(need.nodes, before.Node)
+		if !recovered || !gone(w.snap, before.Node) {
+			need.add("its anonymous volumes", before.Node)
+		}
 	}
 	w.requireForPeers(&need, local)
 	switch {
@@ -118,6 +122,8 @@ func (w *work) require(need *requirement, svc *holdfast.Service, spec *holdfast.
 				nodes = nodes[:1]
 			}
 			need.add(p.Path, nodes...)
+		} else if all := w.replicas[store.ServiceKey(svc.App, svc.Name)]; len(all) > 0 { // deployed before paths were recorded
+			need.add(p.Path, slices.MaxFunc(all, byAge).Node)
 		}
 	}
 	return local
@@ -170,7 +176,12 @@ func (w *work) pinned(spec *holdfast.Spec) bool {
 	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
 		return false
 	}
-	return spec.Mode == holdfast.Global || localData(w.snap, w.svc.App, spec).OnOneNode(&w.svc) || place.NamesOneNode(spec.Placement.Constraints)
+	local := localData(w.snap, w.svc.App, spec)
+	if spec.Mode == holdfast.Global || len(local.Volumes)+len(local.Anonymous) > 0 || slices.ContainsFunc(local.Paths, writable) {
+		return true
+	}
+	// Whatever else it writes to is shared storage. Other nodes may become eligible while it runs, so that needs the fence.
+	return !spec.Persists() && (local.OnOneNode(&w.svc) || place.NamesOneNode(spec.Placement.Constraints))
 }
 
 // NeedsNode reports whether r depends on files that only its node has, so that a drain leaves it there.

@@ -224,7 +224,7 @@ const (
 // first, then those whose spread domain or node has most of them, then those that the autoscaler found to cost least, then the
 // highest. Of a stateful service with data, whose slots have an identity, it is always the highest.
 func (w *work) drop(used []*slot, n int) []*slot {
-	identity := w.target.Spec.Kind == holdfast.Stateful && (keepsVolumes(&w.target.Spec) || !localData(w.snap, w.svc.App, &w.target.Spec).Empty())
+	identity := w.target.Spec.Kind == holdfast.Stateful && w.target.Spec.Persists()
 	slices.SortStableFunc(used, func(a, b *slot) int {
 		if identity {
 			return cmp.Compare(a.number, b.number)
@@ -288,11 +288,6 @@ func (w *work) evenly(used []*slot, n int) {
 	for i := range places {
 		used[i] = places[i].slot
 	}
-}
-
-// keepsVolumes reports whether replicas of spec have data that stays behind them.
-func keepsVolumes(spec *holdfast.Spec) bool {
-	return slices.ContainsFunc(spec.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source != "" && !m.ReadOnly })
 }
 
 // spare returns the slot's place among those that cost least to lose; one that is not among them comes last.

@@ -179,11 +179,11 @@ func releaseBefore(snap *store.Snapshot, s *holdfast.Service, current *holdfast.
 		return s.Stable
 	}
 	for {
-		previous, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, current.Previous))
+		previous, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, cmp.Or(current.Previous, current.Number-1)))
 		if !ok {
 			return 0
 		}
-		if current = previous; current.Outcome != holdfast.RolledBack {
+		if current = previous; current.Outcome == holdfast.Done {
 			return current.Number
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/netlab"
 	"github.com/holdfast/holdfast/plan/safety"
@@ -112,19 +114,15 @@ func (l *safetyLab) try(e safetyCase) {
 	predicted := l.predictions(e.fault)
 
 	e.cause()
-	// Outages are checked last, when the services that recover by themselves have done so.
-	for _, outage := range []bool{false, true} {
-		for _, service := range safetyServices {
-			if p := predicted[service]; p.Outage == outage {
-				l.Eventually(time.Minute, fmt.Sprintf("%s behaves as predicted: %+v", service, p), func() error {
-					if err := l.store(e.gateways, service, "probe"); (err != nil) != outage {
-						return fmt.Errorf("requests end with: %v", err)
-					}
-					return nil
-				})
+	// Failovers take a moment and leases expire late, so the predictions must hold in several rounds in a row.
+	l.Eventually(2*time.Minute, "the outages are as predicted", func() error {
+		for range 3 {
+			if err := l.compare(e.gateways, predicted); err != nil {
+				return err
 			}
 		}
-	}
+		return nil
+	})
 	e.repair()
 	l.awaitServing(l.others, "probe")
 	for service, p := range predicted {
@@ -136,6 +134,20 @@ func (l *safetyLab) try(e safetyCase) {
 		l.T.Errorf("%s: servers on local storage were restarted: %+v", e.fault, after)
 	}
 	l.T.Logf("%s: checked in %v", e.fault, time.Since(begin).Round(time.Second))
+}
+
+// compare asks all services at once, and names those that serve although an outage is predicted, or the reverse.
+func (l *safetyLab) compare(gateways []*netlab.Node, predicted map[string]safety.Outcome) error {
+	var asking errgroup.Group
+	for service, p := range predicted {
+		asking.Go(func() error {
+			if err := l.store(gateways, service, "probe"); (err != nil) != p.Outage {
+				return fmt.Errorf("requests to %s end with %v, predicted %+v", service, err, p)
+			}
+			return nil
+		})
+	}
+	return asking.Wait()
 }
 
 func (l *safetyLab) predictions(fault safety.Fault) map[string]safety.Outcome {

@@ -25,7 +25,6 @@ type facts struct {
 	fenced bool            // a replica is killed when its node's lease expires
 	pinned bool            // no other node can take a replica over
 
-	persists bool               // it writes to storage that outlives a replica
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // of each other local volume, the newest
 
@@ -97,9 +96,6 @@ func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
 	}
 	local := f.spec.LocalData(volumes)
 	f.pinned = f.pinned || f.spec.Mode != holdfast.Global && local.OnOneNode(svc)
-	f.persists = len(local.Anonymous) > 0 || slices.ContainsFunc(f.spec.Mounts, func(m holdfast.Mount) bool {
-		return !m.ReadOnly && m.Source != "" && !holdfast.IsSystemPath(m.Source)
-	})
 	for _, volume := range local.Volumes {
 		if b := plan.NewestCopy(snap, volume); b != nil {
 			f.copies = append(f.copies, b)

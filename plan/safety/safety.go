@@ -95,7 +95,7 @@ func (f *facts) killed(o *Outcome) {
 	switch s := f.spec.Sessions; {
 	case s != nil && s.Mode == holdfast.StickySessions:
 		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
-	case f.spec.Kind == holdfast.Stateful && !f.persists:
+	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
 		o.loses("what it keeps in memory", "give it a volume for what must survive")
 	case f.spec.Kind == holdfast.Stateful:
 		o.Lost = cmp.Or(o.Lost, "nothing that is on disk")
