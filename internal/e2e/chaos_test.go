@@ -5,11 +5,14 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
+	"math/rand/v2"
 	"net/http"
 	"net/http/cookiejar"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -21,8 +24,9 @@ import (
 )
 
 var (
-	chaosCount = flag.Int("chaos", 6, "how many faults TestAClusterSurvivesChaos makes; with more than 20 the arcade is there, too; `make chaos` makes 100")
+	chaosCount = flag.Int("chaos", 6, "how many faults TestAClusterSurvivesChaos makes; with more than 20 the arcade is there, too, and members and disks are hit; `make chaos` makes 100")
 	chaosSeed  = flag.Uint64("chaosseed", 1, "what they are drawn from")
+	chaosOnly  = flag.String("chaosonly", "", "make only these faults, in order: any of demote,shrink,remove,replace,wipe,corrupt,full,recover")
 )
 
 // chaosFaults are what may happen to a node.
@@ -62,9 +66,14 @@ var chaosReplicas = map[string]int{"web": 6, "sole": 1, "room": 2}
 // stateful slot never has two owners, owned sessions count on, nothing of the state that was acknowledged is lost, and each time the
 // cluster is whole again soon: the times are logged.
 func TestAClusterSurvivesChaos(t *testing.T) {
-	s := three(t)
+	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
+	if whole || *chaosOnly != "" {
+		for _, n := range s.Nodes {
+			n.BoundDisk("2g")
+		}
+	}
+	startAll(t, s)
 	c := newChaos(t, s)
-	whole := *chaosCount > 20
 	var l *ledger
 	if whole {
 		l = newLedger(deployArcade(t, s.Nodes[0]))
@@ -127,9 +136,17 @@ func newChaos(t *testing.T, s *netlab.Segment) *chaos {
 
 // faults are those that the leader must get over, and as many of the seed as are left.
 func (c *chaos) faults(whole bool) []netlab.Fault {
+	if *chaosOnly != "" {
+		return c.named(strings.Split(*chaosOnly, ","))
+	}
+	kinds := slices.Clone(chaosFaults)
 	hold, lossy := 3*time.Second, 5*time.Second
 	if whole {
 		hold, lossy = 10*time.Second, 30*time.Second
+		more := c.stateFaults()
+		for _, name := range slices.Sorted(maps.Keys(more)) {
+			kinds = append(kinds, more[name])
+		}
 	}
 	s := c.segment
 	lead, _, rest := choose(s, expectMembers(c.t, s.Nodes[0], 3), true)
@@ -140,10 +157,25 @@ func (c *chaos) faults(whole bool) []netlab.Fault {
 		{Text: "what another sends to the leader is dropped", Node: lead, Hold: hold, Break: func() { s.Cut(other, lead) }, Mend: heal},
 		{Text: "the leader loses 50% of its packets", Node: lead, Hold: lossy, Break: func() { s.Lose(50, lead) }, Mend: heal},
 	}
-	for _, f := range s.Faults(*chaosSeed, chaosFaults...) {
+	for _, f := range s.Faults(*chaosSeed, kinds...) {
 		if len(list) >= *chaosCount {
 			break
 		}
+		list = append(list, f)
+	}
+	return list
+}
+
+// named draws one fault for each name of stateFaults.
+func (c *chaos) named(names []string) (list []netlab.Fault) {
+	r := rand.New(rand.NewPCG(*chaosSeed, 0))
+	for _, name := range names {
+		kind := c.stateFaults()[name]
+		if kind == nil {
+			c.t.Fatalf("-chaosonly: no fault is named %q", name)
+		}
+		f := kind(c.segment, r)
+		f.Hold = 3 * time.Second
 		list = append(list, f)
 	}
 	return list
@@ -156,6 +188,15 @@ func (c *chaos) settle() {
 	for _, n := range c.segment.Nodes {
 		n.Eventually(2*time.Minute, "the cluster is whole, as "+n.Name+" sees it", func() error { return c.whole(n) })
 	}
+	c.awaitCounts()
+	if two, err := os.ReadFile(filepath.Join(c.shared, "lock.two")); err == nil {
+		c.t.Errorf("the slot of a stateful service has two owners: %s", two)
+	}
+}
+
+// awaitCounts waits until each session has counted on.
+func (c *chaos) awaitCounts() {
+	c.t.Helper()
 	for _, v := range c.visitors {
 		if v.counted.Load() == 0 { // it does not run yet
 			continue
@@ -167,9 +208,6 @@ func (c *chaos) settle() {
 			}
 			return nil
 		})
-	}
-	if two, err := os.ReadFile(filepath.Join(c.shared, "lock.two")); err == nil {
-		c.t.Errorf("the slot of a stateful service has two owners: %s", two)
 	}
 }
 
@@ -194,6 +232,9 @@ func (c *chaos) whole(n *netlab.Node) error {
 		if was, now := fmt.Sprint(c.round-1), st.Labels["round"]; c.round > 1 && now != was && now != fmt.Sprint(c.round) {
 			return fmt.Errorf("the state says round %q of node %s, %s was acknowledged", now, other.Name, was)
 		}
+	}
+	if err := sessionVoters(n, 3); err != nil {
+		return err
 	}
 	for service, want := range chaosReplicas {
 		list, err := client.Replicas(ctx, "shop", service, false)
