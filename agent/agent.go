@@ -9,6 +9,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -151,7 +152,12 @@ func (a *Agent) Adopted() <-chan struct{} { return a.adopted }
 // Run adopts what runs on the node and follows the store until ctx ends; containers go on. It returns ctx's cause,
 // or the first error that it cannot live with.
 func (a *Agent) Run(ctx context.Context) error {
-	if err := a.registerNode(ctx); err != nil {
+	err := a.registerNode(ctx)
+	// The member that this node follows may be leaving just now, or the members electing a leader.
+	for try := 0; try < 10 && errors.Is(err, holdfast.ErrUnavailable) && pause.For(ctx, 300*time.Millisecond) == nil; try++ {
+		err = a.registerNode(ctx)
+	}
+	if err != nil {
 		return fmt.Errorf("register node: %w", err)
 	}
 	if err := a.adopt(ctx); err != nil {
@@ -165,7 +171,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	group.Go(func() error { return a.follow(ctx) })
 	group.Go(func() error { return a.followNetwork(ctx) })
 	group.Go(func() error { return a.heartbeat(ctx) })
-	err := group.Wait()
+	err = group.Wait()
 	a.work.Wait()
 	return err
 }

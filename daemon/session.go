@@ -208,6 +208,7 @@ func sessionControl(h *host.Host) http.Handler {
 
 // serveConns hands each connection of l to serve, which owns it, until ctx ends.
 func serveConns(ctx context.Context, l net.Listener, serve func(net.Conn)) error {
+	defer l.Close() // a connection may arrive after ctx has ended and before the function below has run
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {
 		conn, err := pause.Accept(ctx, l.Accept)
