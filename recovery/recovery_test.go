@@ -60,6 +60,7 @@ func TestMonitor(t *testing.T) {
 // fourNodes has the members a, b and c, and the worker w.
 func fourNodes() []any {
 	nouns := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
+	nouns = append(nouns, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
 	for id, role := range map[string]holdfast.Role{"a": holdfast.RoleMember, "b": holdfast.RoleMember, "c": holdfast.RoleMember, "w": holdfast.RoleAgent} {
 		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
 			&holdfast.Standing{Node: id, Role: role, Epoch: 3, Witnesses: []string{"a", "b", "c"}})
@@ -80,7 +81,7 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 	if home, ok := after.Homes.Get("data"); !ok || home.Node != "b" || after.Tokens.Len() > 0 {
 		t.Errorf("the volume is at %+v, and %d tokens are left", home, after.Tokens.Len())
 	}
-	if notes := strings.Join(m.consequences(before, "a"), "\n"); !strings.Contains(notes, "Volume data is on b") {
+	if notes := strings.Join(m.consequences(before, "a"), "\n"); !strings.Contains(notes, "Volume data is on b") || !strings.Contains(notes, "mounts /srv on c") {
 		t.Errorf("the notes are:\n%s", notes)
 	}
 }

@@ -41,6 +41,13 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 			lines = append(lines, fmt.Sprintf("Volume %s is on %s. Its services wait until that node joins again, or for `holdfast volume import` or `holdfast volume recover`.", name, snap.NodeName(home.Node)))
 		}
 	}
+	for key, svc := range snap.Services.All("") {
+		for _, p := range svc.HostPaths {
+			if len(p.Nodes) > 0 && !slices.ContainsFunc(p.Nodes, func(id string) bool { return !slices.Contains(removed, id) }) {
+				lines = append(lines, fmt.Sprintf("Service %s mounts %s on %s. It waits until you put the files on another node, constrain it to that node and deploy again.", key, p.Path, snap.NodeName(p.Nodes[0])))
+			}
+		}
+	}
 	for key, space := range snap.Spaces.All("") {
 		switch {
 		case m.Kind == backupKind || !snap.Stored(key):
