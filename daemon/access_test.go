@@ -108,6 +108,12 @@ func examples(t testing.TB) store.KV {
 			v.DriverOpts = map[string]string{"o": "password=" + hidden}
 			p.Deployment.Volumes[name] = v
 		}
+		p.Deployment.Origin, p.Deployment.Paths = "n", holdfast.PathSurvey{"n": {}}
+		for _, s := range p.Deployment.Services {
+			for _, local := range s.LocalData(p.Deployment.Volumes).Paths {
+				p.Deployment.Paths["n"][local.Path] = holdfast.PathPresent
+			}
+		}
 		change(file, func(snap *store.Snapshot, tx *store.Tx) error {
 			actions, err := plan.Deploy(snap, p.Deployment, now)
 			for _, a := range actions {
