@@ -14,6 +14,11 @@ type Home struct {
 	// Snapshot is the one of Node's that the volume begins with in Epoch; "" is an empty volume.
 	Snapshot string `json:"snapshot,omitempty"`
 	Lost     string `json:"lost,omitempty"` // one line: what the volume does not have since then
+	// ID is the identity of the volume's data, which Node reports once it has created the volume in Epoch. From then on the
+	// volume is never created implicitly.
+	ID string `json:"id,omitempty"`
+	// Missing is set by Node while the volume is not on its disk.
+	Missing bool `json:"missing,omitempty"`
 }
 
 // Backup is the newest snapshot that a node keeps of a volume by the volume's policy. The node alone writes it.
@@ -25,6 +30,8 @@ type Backup struct {
 	Taken    time.Time `json:"taken,omitzero"` // by From's clock
 	Bytes    int64     `json:"bytes,omitempty"`
 	Failed   string    `json:"failed,omitempty"` // one line: why there is no newer one
+	// VolumeID is the identity of the volume that the snapshot was taken of: see Home.ID.
+	VolumeID string `json:"volumeId,omitempty"`
 }
 
 // Copy reports whether b is another node's snapshot.
@@ -37,4 +44,6 @@ type SnapshotPolicy struct {
 	Timezone string   `json:"timezone,omitempty"` // of Cron; "" is UTC
 	Keep     int      `json:"keep"`               // how many of them each node keeps
 	Copies   int      `json:"copies,omitempty"`   // how many other nodes keep them
+	// MaxPause bounds how long a snapshot freezes the volume's users; 0 is 10 s.
+	MaxPause Duration `json:"maxPause,omitempty"`
 }

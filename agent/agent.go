@@ -91,6 +91,8 @@ type Config struct {
 	Names func(ctx context.Context, revision int64) error
 	// Unrouted returns when AwaitUnrouted has on another node, or that cannot be asked. Nil: there are no others.
 	Unrouted func(ctx context.Context, node, replica string)
+	// Freezer is what freezes replicas for snapshots; probes that fail because of it do not count. Nil: nothing does.
+	Freezer *Freezer
 	// AppArmor gives containers their profile. Nil: they have none unless their service names one.
 	AppArmor *apparmor.Node
 	// MemoryLeft is how much of the machine's memory programs can still get, in bytes. Nil: there is always enough.
@@ -119,6 +121,7 @@ type Agent struct {
 	now      func() time.Time
 	log      *slog.Logger
 	pool     *pool
+	freezer  *Freezer
 	reports  *reporter
 	sites    sites
 	adopted  chan struct{}
@@ -138,6 +141,7 @@ func New(cfg Config) *Agent {
 		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, log: cfg.Log,
 		pool:    newPool(cfg.Runtime, cfg.Network, cfg.Log, cfg.PoolMin, cfg.PoolMax),
 		reports: newReporter(cfg.Store, cfg.Log),
+		freezer: cfg.Freezer,
 		sites:   sites{dir: cfg.Sites},
 		adopted: make(chan struct{}),
 		applied: progress{moved: make(chan struct{})},

@@ -45,6 +45,9 @@ func isCheck(h holdfast.Health) bool {
 
 func (t *task) startProbe(ctx context.Context, probe holdfast.Probe, ask func(context.Context) error, verdicts chan<- verdict, liveness ...bool) {
 	p := &prober{probe: withDefaults(probe), liveness: liveness, verdicts: verdicts, ask: ask}
+	if f := t.agent.freezer; f != nil {
+		p.excused = func(asked time.Time) bool { return f.excuses(t.replica.ID, asked) }
+	}
 	go p.run(ctx)
 }
 

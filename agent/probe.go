@@ -32,6 +32,8 @@ type prober struct {
 	liveness []bool // which of the verdicts it gives
 	ask      func(ctx context.Context) error
 	verdicts chan<- verdict
+	// excused, if set, reports whether the failure of a probe that began at asked is to be ignored.
+	excused func(asked time.Time) bool
 }
 
 // firstAsk is the wait before the first ask; the waits grow by half up to the start interval, so that a server is found
@@ -48,9 +50,14 @@ func (p *prober) run(ctx context.Context) {
 	var said verdict                          // the last early one
 	wait := firstAsk
 	for pause.For(ctx, wait) == nil {
+		asked := time.Now()
 		err := p.askOnce(ctx)
 		if ctx.Err() != nil {
 			return
+		}
+		if err != nil && p.excused != nil && p.excused(asked) {
+			wait = p.nextWait(wait, worked || sick || said.faulty)
+			continue
 		}
 		now := time.Now()
 		if early := earlyVerdict(err); early.early && !worked && early != said && (early.faulty || now.Sub(begun) >= firstWord) {

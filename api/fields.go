@@ -62,7 +62,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Deployment]():     open("Name Services Networks Volumes Files Others RemoveOrphans ForceRecreate RenewVolumes NoRecreate NoStart Grace"),
 	reflect.TypeFor[holdfast.Network]():        open("Name Driver Internal Subnet External Labels Encrypted"),
 	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts"),
-	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies"),
+	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Image Static PullPolicy Isolation Process Security Resources

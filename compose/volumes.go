@@ -67,6 +67,7 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 		p.Keep = n
 	}
 	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
+	p.MaxPause = s.duration("max_pause", 0, false)
 	s.done()
 	return p
 }

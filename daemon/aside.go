@@ -19,7 +19,7 @@ func (d *process) aside() []api.Problem {
 		return true
 	})
 	slices.SortFunc(all, func(a, b api.Problem) int { return cmp.Compare(a.What, b.What) })
-	return slices.Concat(all, d.damagedVolumes(), exposed(d.state.Snapshot(), d.node.ID))
+	return slices.Concat(all, d.damagedVolumes(), missingVolumes(d.state.Snapshot()), exposed(d.state.Snapshot(), d.node.ID))
 }
 
 func (d *process) damagedVolumes() (all []api.Problem) {
@@ -32,6 +32,19 @@ func (d *process) damagedVolumes() (all []api.Problem) {
 			all = append(all, api.Problem{
 				What:   fmt.Sprintf("volume %s is damaged: %s", v.Name, v.Damage),
 				Advice: fmt.Sprintf("save what you need of %s, then holdfast volume rm %s", v.Path, v.Name),
+			})
+		}
+	}
+	return all
+}
+
+// missingVolumes names the volumes that their nodes report as missing.
+func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
+	for name, h := range snap.Homes.All("") {
+		if h.Missing {
+			all = append(all, api.Problem{
+				What:   fmt.Sprintf("volume %s is missing on node %s", name, snap.NodeName(h.Node)),
+				Advice: fmt.Sprintf("mount its disk, or see holdfast volume recover %s --dry-run", name),
 			})
 		}
 	}

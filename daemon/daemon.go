@@ -144,6 +144,7 @@ type process struct {
 	images  *image.Store
 	volumes *volume.Store
 	backups *backup.Keeper
+	freezer agent.Freezer
 	network *network.Network
 	runtime *supervisor.Client
 	agent   *agent.Agent
@@ -214,7 +215,7 @@ func (d *process) open(ctx context.Context) error {
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.nodeImages(), Network: d.network,
 		Volumes: d.volumes, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gatewayHome().sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.pulse, Names: d.awaitNames, Unrouted: d.awaitUnrouted,
-		MemoryLeft: memoryLeft, Now: time.Now, Log: d.cfg.Log,
+		Freezer: &d.freezer, MemoryLeft: memoryLeft, Now: time.Now, Log: d.cfg.Log,
 	})
 	measured := d.loads()
 	d.cluster.loads.Store(&measured)
@@ -337,14 +338,14 @@ func (d *process) openVolumes(context.Context) (err error) {
 		return err
 	}
 	go d.volumes.Clear() // nothing waits for it: a large volume takes minutes
-	d.volumes.Follow(func(name string) uint64 {
+	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home {
 		if h, ok := d.state.Snapshot().Homes.Get(name); ok {
-			return h.Epoch
+			return *h
 		}
-		return 0
+		return holdfast.Home{}
 	})
 	d.backups = backup.New(backup.Config{
-		Node: d.node.ID, State: d.state, Volumes: d.volumes, Quiet: d.nodeVolumes().quiet, Nodes: d.between, Now: time.Now, Log: d.cfg.Log,
+		Node: d.node.ID, State: d.state, Volumes: d.volumes, Freezer: d.nodeVolumes().freezer, Nodes: d.between, Now: time.Now, Log: d.cfg.Log,
 	})
 	return nil
 }

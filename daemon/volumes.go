@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/plan/backup"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/volume"
 )
@@ -18,21 +20,18 @@ type volumes struct {
 	store *volume.Store
 	state *store.Store
 	node  string
-	// pausing makes replicas stand still.
-	pausing pausing
+	// pause is volume.Freezer.Pause.
+	pause func(ctx context.Context, replicas []string) (resume func(context.Context) error, err error)
 	// freed waits until a replica that has ended let go of what it held.
 	freed func(ctx context.Context, replica string) error
 }
 
 func (d *process) nodeVolumes() volumes {
 	freed := func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) } // there is no agent yet at the start
-	return volumes{d.volumes, d.state, d.node.ID, d.runtime, freed}
-}
-
-// pausing is what the container runtime does for snapshots.
-type pausing interface {
-	Pause(ctx context.Context, id string) error
-	Resume(ctx context.Context, id string) error
+	pause := func(ctx context.Context, replicas []string) (func(context.Context) error, error) {
+		return d.freezer.Freeze(ctx, d.runtime, replicas)
+	}
+	return volumes{d.volumes, d.state, d.node.ID, pause, freed}
 }
 
 func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
@@ -49,6 +48,13 @@ func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		}
 		views = append(views, view)
 	}
+	for name, h := range v.state.Snapshot().Homes.All("") {
+		if h.Node == v.node && h.Missing {
+			missing := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: v.node, Away: "missing on node " + v.state.Snapshot().NodeName(v.node)}
+			v.addPolicy(&missing)
+			views = append(slices.DeleteFunc(views, func(other api.VolumeInfo) bool { return other.Name == name }), missing)
+		}
+	}
 	return views, nil
 }
 
@@ -62,7 +68,9 @@ func (v volumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 
 // Remove implements api.Volumes. A volume that is gone lives nowhere.
 func (v volumes) Remove(ctx context.Context, name string) error {
-	if err := v.settle(ctx, name); err != nil {
+	if err := v.settle(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
+		return v.forgetHomes(ctx, name) // it is missing, and the user gives it up
+	} else if err != nil {
 		return err
 	}
 	if err := v.store.Remove(ctx, name); err != nil {
@@ -172,41 +180,22 @@ func (v volumes) snapshotView(s volume.Snapshot) api.VolumeSnapshot {
 
 // Snapshot implements api.Volumes.
 func (v volumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
-	s, err := v.store.Snapshot(ctx, name, why, v.quiet(name))
+	s, err := v.store.Snapshot(ctx, name, why, v.freezer(name))
 	if err != nil {
 		return api.VolumeSnapshot{}, err
 	}
 	return v.snapshotView(s), nil
 }
 
-// quiet pauses the containers that use a volume.
-func (v volumes) quiet(name string) volume.Quiet {
-	return func(ctx context.Context) (func(context.Context) error, error) {
-		info, err := v.store.Inspect(name)
-		if err != nil {
-			return nil, err
+// freezer returns how a snapshot pauses the containers that use a volume.
+func (v volumes) freezer(name string) volume.Freezer {
+	f := volume.Freezer{Pause: v.pause}
+	for _, d := range backup.Duties(v.state.Snapshot()) {
+		if d.Volume.Name == name {
+			f.Limit = d.Volume.Snapshots.MaxPause.Std()
 		}
-		var paused []string
-		resume := func(ctx context.Context) error {
-			var errs []error
-			for _, id := range paused {
-				if err := v.pausing.Resume(ctx, id); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
-					errs = append(errs, fmt.Errorf("let %s go on: %w", id, err))
-				}
-			}
-			return errors.Join(errs...)
-		}
-		for _, id := range info.Users {
-			err := v.pausing.Pause(ctx, id)
-			switch {
-			case err == nil:
-				paused = append(paused, id)
-			case !errors.Is(err, holdfast.ErrNotFound) && !errors.Is(err, holdfast.ErrConflict): // it has ended, or not begun
-				return nil, errors.Join(fmt.Errorf("make %s stand still: %w", id, err), resume(context.WithoutCancel(ctx)))
-			}
-		}
-		return resume, nil
 	}
+	return f
 }
 
 // Restore implements api.Volumes.
@@ -215,6 +204,9 @@ func (v volumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapsh
 		return api.VolumeSnapshot{}, err
 	}
 	s, err := v.store.Restore(ctx, name, id)
+	if err == nil {
+		err = v.accept(ctx, name)
+	}
 	if err != nil {
 		return api.VolumeSnapshot{}, err
 	}
@@ -226,15 +218,10 @@ func (v volumes) RemoveSnapshot(_ context.Context, name, id string) error {
 	return v.store.RemoveSnapshot(name, id)
 }
 
-// Export implements api.Volumes. A volume as it is now is a snapshot that is there for as long as it is read.
-func (v volumes) Export(ctx context.Context, name, id string, w io.Writer) (err error) {
+// Export implements api.Volumes.
+func (v volumes) Export(ctx context.Context, name, id string, w io.Writer) error {
 	if id == "" {
-		s, err := v.store.Snapshot(ctx, name, "export", v.quiet(name))
-		if err != nil {
-			return err
-		}
-		id = s.ID
-		defer func() { err = errors.Join(err, v.store.RemoveSnapshot(name, s.ID)) }()
+		return v.store.ExportCurrent(ctx, name, v.freezer(name), w)
 	}
 	return v.store.Export(ctx, name, id, w)
 }
@@ -244,7 +231,23 @@ func (v volumes) Import(ctx context.Context, name string, r io.Reader) (api.Volu
 	if err := v.store.Import(ctx, name, r); err != nil {
 		return api.VolumeInfo{}, err
 	}
+	if err := v.accept(ctx, name); err != nil {
+		return api.VolumeInfo{}, err
+	}
 	return v.settled(ctx, name)
+}
+
+// accept records that the data which a user has just imported or restored replaces a missing volume, if there is one.
+func (v volumes) accept(ctx context.Context, name string) error {
+	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		info, err := v.store.Inspect(name)
+		if h, ok := snap.Homes.Get(name); err == nil && ok && h.Node == v.node && h.ID != "" && h.ID != info.ID {
+			next := *h
+			next.ID, next.Missing = info.ID, false
+			tx.Put(&next)
+		}
+		return err
+	})
 }
 
 // Create implements api.Volumes.

@@ -110,6 +110,12 @@ func (w *work) stopHung(r *replica) {
 		if r.st.Since.After(since) {
 			since = r.st.Since
 		}
+		if w.waitsForVolume(r) {
+			if w.due(since.Add(limit)) { // replaced, so that it is not overdue when the volume returns
+				w.stopFailed(r, w.late)
+			}
+			return
+		}
 	}
 	if r.Pinned && r.standing.Since.After(since) { // its node could not report before
 		since = r.standing.Since

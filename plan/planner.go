@@ -73,6 +73,8 @@ func (m *Planner) follow(p *planner) changes {
 			c.replicas[change.Key] = true
 		case store.Drains:
 			c.replicas[app] = true // whose ID stands where an app's name does
+		case store.Homes:
+			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
 		case store.Files:
 			c.files = true
 		}

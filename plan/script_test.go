@@ -136,6 +136,11 @@ func (s *scripted) do(command string) string {
 		for _, node := range args[1:] {
 			s.put(&holdfast.Backup{Volume: args[0], From: args[1], Node: node, Snapshot: "s" + node, Taken: s.now})
 		}
+	case "missing": // volume: its node reports that
+		was, _ := s.snap().Homes.Get(args[0])
+		h := *was
+		h.Missing = true
+		s.put(&h)
 	case "recover": // volume [node|empty node]
 		on := strings.Join(args[len(args)-1:], "")
 		if len(args) == 1 {
@@ -163,6 +168,8 @@ func (s *scripted) do(command string) string {
 		s.status(s.at(args), func(st *holdfast.Status) {
 			st.State, st.Fault, st.Reason = holdfast.Failed, holdfast.PlatformFault, "no sandbox"
 		})
+	case "preparing": // service slot
+		s.status(s.at(args), func(st *holdfast.Status) { st.State = holdfast.Preparing })
 	case "hook": // service slot: it runs a pre_start hook, or has just done so
 		s.status(s.at(args), func(st *holdfast.Status) { st.State, st.Hook = holdfast.Preparing, !st.Hook })
 	case "stopped": // service slot: the oldest one that is to stop

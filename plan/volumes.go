@@ -81,11 +81,14 @@ func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 }
 
 func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
+	if h, ok := snap.Homes.Get(b.Volume); ok && h.ID != "" && h.ID != b.VolumeID {
+		return false // of an earlier volume of that name
+	}
 	_, there := snap.Nodes.Get(b.Node)
 	return there && b.Snapshot != "" && !snap.Standing(b.Node).Dead() && !snap.Removed(b.Node)
 }
 
-// Recover returns what has a volume begin anew on another node than the dead one that it lives on: with the newest copy
+// Recover returns what has a volume begin anew whose node is dead or reports it missing: with the newest copy
 // that node on keeps, where "" is the node whose copy is the newest, or with nothing where empty is set, which needs on.
 // What was written after the copy was taken is lost to it. ErrNotFound when there is no such volume or copy; ErrConflict
 // while the old node may still run what writes to it.
@@ -94,7 +97,8 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	if err := lostHome(snap, was, now); err != nil {
+	stops, err := vacate(snap, was, now)
+	if err != nil {
 		return nil, err
 	}
 	from, err := beginning(snap, was, on, empty)
@@ -108,11 +112,11 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 		with = "its copy of " + stamp(from.Taken)
 		next.Lost = fmt.Sprintf("what was written on node %s after %s", snap.NodeName(was.Node), stamp(from.Taken))
 	}
-	return []Action{{
+	return append([]Action{{
 		App: AppOfVolume(snap, volume), Text: fmt.Sprintf("volume %s begins anew on node %s with %s", volume, snap.NodeName(from.Node), with),
 		Reason: "asked for; lost to it is " + next.Lost, event: holdfast.VolumeRecovered, puts: []any{&next},
 		depends: []any{&holdfast.Standing{Node: was.Node}, &holdfast.Node{ID: was.Node}, &holdfast.Standing{Node: from.Node}, from},
-	}}, nil
+	}}, stops...), nil
 }
 
 // homeOfVolume returns where a volume lives, also where that is not written down.
@@ -156,8 +160,12 @@ func lostHome(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
 
 // beginning returns the backup that a volume is to begin with; without a Snapshot where that is nothing.
 func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (*holdfast.Backup, error) {
+	lost := was.Node
+	if confirmedMissing(snap, was) {
+		lost = "" // its own node will do, too
+	}
 	if on == "" {
-		b := newestCopy(snap, was.Volume, was.Node)
+		b := newestCopy(snap, was.Volume, lost)
 		switch {
 		case empty:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "to begin volume %s with nothing, say on which node (--on NODE)", was.Volume)
@@ -171,7 +179,7 @@ func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (
 	switch {
 	case !there:
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s does not exist", on)
-	case on == was.Node:
+	case on == lost:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s already", was.Volume, n.Name)
 	case st.Dead() || st.Drained:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %s is dead or drained: nothing would run there", n.Name)

@@ -179,9 +179,10 @@ func (v NodeView) mayWrite(op Op) bool {
 	case seatsKind: // a demoted member may lead a group until it has handed it over
 		seats, there := v.Snapshot().Seats.Get(key)
 		return op.Value != nil && there && seats.Seats[v.Node] != 0
-	case homeKind: // that of a volume which it has removed
+	case homeKind: // that of a volume which it has removed, or reports on
 		h, there := v.Snapshot().Homes.Get(key)
-		return noun == nil && there && h.Node == v.Node
+		next, put := noun.(*holdfast.Home)
+		return there && h.Node == v.Node && (noun == nil || put && isReportOn(*h, *next))
 	case auditKind:
 		e, put := noun.(*holdfast.AuditEntry)
 		_, there := v.Snapshot().Audit.Get(key)
@@ -199,4 +200,13 @@ func (v NodeView) own(id string) bool {
 	}
 	st, ok := snap.Statuses.Get(id)
 	return ok && st.Node == v.Node
+}
+
+// isReportOn reports whether next differs from h only in what the volume's node observes.
+func isReportOn(h, next holdfast.Home) bool {
+	if !next.Since.Equal(h.Since) {
+		return false
+	}
+	h.ID, h.Missing, h.Since = next.ID, next.Missing, next.Since
+	return h == next
 }

@@ -11,6 +11,7 @@ const (
 	Nodes      = nodeKind
 	Standings  = standingKind
 	Witnesses  = witnessKind
+	Homes      = homeKind
 	Files      = fileKind
 	Admissions = admissionKind
 )

@@ -59,7 +59,7 @@ func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io
 	}
 	dir, err := s.takenAt(snap.Volume, snap.From, base)
 	if err == nil {
-		snap, err = s.addSnapshot(snap, func(to string) error { return unpack(ctx, r, to, dir) })
+		err = s.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, s.checkRoom}, to, dir) })
 	}
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("receive snapshot of volume %s: %w", snap.Volume, err)
@@ -140,7 +140,7 @@ func linkSame(base, root *os.Root, h *tar.Header) error {
 		return err
 	}
 	defer dir.Close()
-	return unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", f.Fd()), int(dir.Fd()), filepath.Base(h.Name), unix.AT_SYMLINK_FOLLOW)
+	return unix.Linkat(unix.AT_FDCWD, fdPath(int(f.Fd())), int(dir.Fd()), filepath.Base(h.Name), unix.AT_SYMLINK_FOLLOW)
 }
 
 // Recover makes a volume begin anew in the epoch of its home, with what a snapshot holds, or empty for id "". What this
@@ -150,15 +150,25 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	if err := checkName("volume", v.Name); err != nil {
 		return err
 	}
+	if info, err := s.read(v.Name); err == nil && info.Matches(s.home(v.Name)) {
+		return nil // without waiting for a snapshot in progress
+	}
+	defer s.lockContent(v.Name)()
 	defer s.lock(v.Name)()
+	if err := s.CheckPresent(v.Name); err != nil {
+		return err
+	}
 	info, err := s.read(v.Name)
-	if err == nil && info.Epoch >= s.epoch(v.Name) {
+	if err == nil && info.Matches(s.home(v.Name)) {
 		return nil
 	}
+	next := Info{Name: v.Name, DriverOpts: v.DriverOpts, Labels: v.Labels}
 	if id != "" {
-		if _, err := s.FindSnapshot(v.Name, id); err != nil {
+		snap, err := s.FindSnapshot(v.Name, id)
+		if err != nil {
 			return err
 		}
+		next.ID = snap.VolumeID
 	}
 	if err == nil {
 		_, err = s.setAsideLocked(info, "before the volume began anew")
@@ -168,9 +178,9 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	}
 	var write func(dir string) error
 	if id != "" {
-		write = func(dir string) error { return mirrorTree(ctx, s.SnapshotPath(v.Name, id), dir, nil) }
+		write = func(dir string) error { return copyTree(ctx, s.SnapshotPath(v.Name, id), dir) }
 	}
-	if err := s.create(Info{Name: v.Name, DriverOpts: v.DriverOpts, Labels: v.Labels}, write); err != nil {
+	if err := s.create(next, write); err != nil {
 		return fmt.Errorf("begin volume %s anew: %w", v.Name, err)
 	}
 	return nil
@@ -182,6 +192,7 @@ func (s *Store) SetAside(name, why string) (Snapshot, error) {
 	if err := checkName("volume", name); err != nil {
 		return Snapshot{}, err
 	}
+	defer s.lockContent(name)()
 	defer s.lock(name)()
 	info, err := s.Inspect(name)
 	if err != nil {
@@ -201,7 +212,7 @@ func (s *Store) setAsideLocked(info Info, why string) (Snapshot, error) {
 	if len(info.DriverOpts) > 0 {
 		return Snapshot{}, s.removeLocked(info.Name) // its data is elsewhere and stays there
 	}
-	snap, err := s.exchange(Snapshot{Volume: info.Name, Why: why, Labels: info.Labels}, func(string) error { return nil })
+	snap, err := s.exchange(Snapshot{Volume: info.Name, VolumeID: info.ID, Why: why, Labels: info.Labels}, func(string) error { return nil })
 	if err != nil {
 		return Snapshot{}, err
 	}

@@ -33,12 +33,12 @@ func TestASnapshotIsCarriedToAnotherNode(t *testing.T) {
 	here, data := newVolume(t)
 	write(t, data+"/large", string(bytes.Repeat([]byte("x"), 1<<20)))
 	there := open(t)
-	first, err := here.Schedule(t.Context(), "data", "", nil)
+	first, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	copied, whole := carry(t, here, there, first, time.Time{})
 	write(t, data+"/db/table", "two")
 	must(t, os.Chmod(data+"/db/log", 0o640)) // its content is as it was, it is not
-	second, err := here.Schedule(t.Context(), "data", "", nil)
+	second, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	var wire bytes.Buffer
 	must(t, here.Send(t.Context(), "data", second.ID, first.Created, &wire))
@@ -72,7 +72,7 @@ func (errReader) Read([]byte) (int, error) { return 0, unix.ECONNRESET }
 func TestAVolumeBeginsAnew(t *testing.T) {
 	here, data := newVolume(t)
 	want := listing(t, data)
-	snap, err := here.Schedule(t.Context(), "data", "", nil)
+	snap, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	there := open(t)
 	copied, _ := carry(t, here, there, snap, time.Time{})
@@ -80,8 +80,8 @@ func TestAVolumeBeginsAnew(t *testing.T) {
 	must(t, err)
 	write(t, stale+"/old", "old")
 	was := listing(t, stale)
-	epoch := func(string) uint64 { return 1 }
-	there.Follow(epoch)
+	epoch := func(string) holdfast.Home { return holdfast.Home{Epoch: 1} }
+	there.Follow("n1", epoch)
 	v := holdfast.Volume{Name: "data", Labels: map[string]string{"a": "b"}}
 	if err := there.Recover(t.Context(), v, "none"); !errors.Is(err, holdfast.ErrNotFound) || listing(t, stale) != was {
 		t.Fatalf("recovered from nothing: %v", err)
@@ -105,7 +105,7 @@ func TestAVolumeBeginsAnew(t *testing.T) {
 	}
 
 	// The node that the volume was on comes back.
-	here.Follow(epoch)
+	here.Follow("n1", epoch)
 	_, err = here.Acquire(t.Context(), v, "app-db-1", nil)
 	must(t, err)
 	if _, err := here.SetAside("data", "replaced"); !errors.Is(err, holdfast.ErrConflict) {
@@ -122,20 +122,20 @@ func TestAVolumeBeginsAnew(t *testing.T) {
 // A crash between the steps of beginning anew loses nothing: the next try does the rest.
 func TestAVolumeBeginsAnewAfterACrash(t *testing.T) {
 	s, data := newVolume(t)
-	snap, err := s.Schedule(t.Context(), "data", "", nil)
+	snap, err := s.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	want := listing(t, data)
 	write(t, data+"/db/table", "later")
 	later := listing(t, data)
-	epoch := func(string) uint64 { return 1 }
-	s.Follow(epoch)
+	epoch := func(string) holdfast.Home { return holdfast.Home{Epoch: 1} }
+	s.Follow("n1", epoch)
 	info, err := s.Inspect("data")
 	must(t, err)
 	_, err = s.exchange(Snapshot{Volume: info.Name, Why: "crash"}, func(string) error { return nil })
 	must(t, err)
 	again, err := Open(s.dir, nil)
 	must(t, err)
-	again.Follow(epoch)
+	again.Follow("n1", epoch)
 	must(t, again.Recover(t.Context(), holdfast.Volume{Name: "data"}, snap.ID))
 	if got := listing(t, again.data("data")); got != want {
 		t.Errorf("it begins with\n%swant\n%s", got, want)

@@ -65,11 +65,17 @@ func recoverFill(data string) error {
 			return err
 		}
 	}
-	from := filepath.Join(data, filled)
-	entries, err := os.ReadDir(from)
-	if errors.Is(err, fs.ErrNotExist) {
+	// A container can create this name too, as a link to a directory of the node.
+	dir, err := os.OpenFile(filepath.Join(data, filled), os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
 		return nil
 	}
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	from := fdPath(int(dir.Fd())) + "/."
+	entries, err := dir.ReadDir(0)
 	if err != nil {
 		return err
 	}
@@ -88,7 +94,7 @@ func recoverFill(data string) error {
 	if err := durable.SyncDir(data); err != nil {
 		return err
 	}
-	return os.Remove(from)
+	return os.Remove(dir.Name())
 }
 
 func isEmpty(dir string) (bool, error) {
@@ -208,5 +214,5 @@ func copyFrom(ctx context.Context, root *os.File, target, dir string) error {
 		return err
 	}
 	defer src.Close()
-	return copyTree(ctx, fmt.Sprintf("/proc/self/fd/%d", src.Fd()), dir)
+	return copyTree(ctx, fdPath(int(src.Fd())), dir)
 }

@@ -3,100 +3,103 @@ package volume
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// mirror copies a tree that others write to, in two passes: the first while they write, which takes as long as it
-// takes, the second while they stand still, which copies again only what has changed since. The outcome is the tree as
-// it was at one moment of the second pass, as a power cut then would have left it.
+// mirror copies a tree in passes, each of which copies only what changed since the one before. It preserves owners, modes,
+// times, links, devices and extended attributes.
+//
+// The source is not trusted. Each entry is pinned by an O_PATH descriptor before its type is read, so replacing it with a
+// link, FIFO or device can neither redirect nor block the copy.
 type mirror struct {
-	still  bool             // second pass
-	copied map[string]state // by path in the source, of regular files
-	copier copier
+	src, dst string
+	// room, if set, is called before each file and each chunk of data is written. Its error ends the pass.
+	room func() error
+
+	copied map[string]state // regular files, by destination path
+	live   bool             // the source may change during this pass
+	linked map[inode]string // destination of each file with several names, in this pass
 }
+
+type inode struct{ dev, ino uint64 }
 
 // state tells whether a file may have changed since it was copied.
 type state struct {
 	ino          uint64
 	size         int64
 	mtime, ctime unix.Timespec
-	at           time.Time // when it was read
 }
+
+func stateOf(st *unix.Stat_t) state { return state{st.Ino, st.Size, st.Mtim, st.Ctim} }
 
 // coarse is how far the times of files lag behind the clock at most.
 const coarse = 100 * time.Millisecond
 
-// mirrorTree copies src into the empty directory dst. Writers are made to stand still by quiet, which may be nil when
-// there are none.
-func mirrorTree(ctx context.Context, src, dst string, quiet Quiet) (err error) {
-	m := &mirror{copied: map[string]state{}}
-	if quiet != nil {
-		if err := m.pass(ctx, src, dst); err != nil {
-			return err
-		}
-		resume, err := quiet(ctx)
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, resume(context.WithoutCancel(ctx))) }()
-	}
-	m.still = true
-	err = m.pass(ctx, src, dst)
-	return err
+func newMirror(src, dst string) *mirror {
+	return &mirror{src: src, dst: dst, copied: map[string]state{}}
 }
 
-func (m *mirror) pass(ctx context.Context, src, dst string) error {
-	m.copier = copier{linked: map[inode]string{}}
-	return m.dir(ctx, src, dst)
+// copyTree copies the content and metadata of directory src into the empty directory dst. Src must not change meanwhile.
+func copyTree(ctx context.Context, src, dst string) error {
+	return newMirror(src, dst).pass(ctx, false)
 }
+
+// pass brings the destination up to date. With live set the source may change meanwhile; if it does, only a later pass makes
+// the copy consistent.
+func (m *mirror) pass(ctx context.Context, live bool) error {
+	m.live, m.linked = live, map[inode]string{}
+	return m.dir(ctx, m.src, m.dst)
+}
+
+// fdPath returns a path to the file that fd refers to, whatever has become of its name.
+func fdPath(fd int) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
 func (m *mirror) dir(ctx context.Context, src, dst string) error {
-	entries, err := os.ReadDir(src)
+	dir, err := os.OpenFile(src, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
-		return m.vanished(err)
+		return err
 	}
-	there := map[string]bool{}
-	for _, e := range entries {
+	defer dir.Close()
+	names, err := dir.Readdirnames(0)
+	if err != nil {
+		return err
+	}
+	slices.Sort(names)
+	if err := removeOthers(dst, names); err != nil {
+		return err
+	}
+	fd := int(dir.Fd())
+	for _, name := range names {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		there[e.Name()] = true
-		if err := m.entry(ctx, filepath.Join(src, e.Name()), filepath.Join(dst, e.Name())); err != nil {
-			return err
-		}
-	}
-	if m.still {
-		if err := removeOthers(dst, there); err != nil {
-			return err
+		err := m.entry(ctx, fd, name, filepath.Join(dst, name))
+		if vanished := m.live && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODATA)); err != nil && !vanished {
+			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
 	var st unix.Stat_t
-	if err := unix.Stat(src, &st); err != nil {
-		return m.vanished(&fs.PathError{Op: "stat", Path: src, Err: err})
+	if err := unix.Fstat(fd, &st); err != nil {
+		return os.NewSyscallError("fstat", err)
 	}
-	return m.vanished(copyMeta(src+"/.", dst, &st))
+	return copyMeta(fdPath(fd)+"/.", dst, &st) // last: writing entries changes the times
 }
 
-// vanished makes no error of what went away while it was copied: the second pass sees to it.
-func (m *mirror) vanished(err error) error {
-	if !m.still && errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
-}
-
-func removeOthers(dir string, keep map[string]bool) error {
+// removeOthers removes the entries of dir that are not in the sorted list keep.
+func removeOthers(dir string, keep []string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		if keep[e.Name()] {
+		if _, ok := slices.BinarySearch(keep, e.Name()); ok {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(dir, e.Name())); err != nil {
@@ -106,28 +109,87 @@ func removeOthers(dir string, keep map[string]bool) error {
 	return nil
 }
 
-func (m *mirror) entry(ctx context.Context, src, dst string) error {
-	var st unix.Stat_t
-	if err := unix.Lstat(src, &st); err != nil {
-		return m.vanished(&fs.PathError{Op: "stat", Path: src, Err: err})
+func (m *mirror) entry(ctx context.Context, dir int, name, dst string) error {
+	fd, err := unix.Openat(dir, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("open", err)
 	}
+	defer func() { _ = unix.Close(fd) }()
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return os.NewSyscallError("fstat", err)
+	}
+	id := inode{st.Dev, st.Ino}
+	first, isLink := m.linked[id]
+	if !isLink && st.Nlink > 1 && st.Mode&unix.S_IFMT != unix.S_IFDIR {
+		m.linked[id] = dst
+	}
+	if !isLink && m.unchanged(dst, &st) {
+		return nil
+	}
+	delete(m.copied, dst)
 	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
 		if err := makeDir(dst); err != nil {
 			return err
 		}
-		return m.dir(ctx, src, dst)
+		return m.dir(ctx, fdPath(fd), dst)
 	}
-	if m.still {
-		if m.unchanged(src, &st) {
-			return nil
+	if err := os.RemoveAll(dst); err != nil || st.Mode&unix.S_IFMT == unix.S_IFSOCK { // a socket belongs to a process
+		return err
+	}
+	if isLink {
+		return os.Link(first, dst)
+	}
+	if err = m.content(ctx, fd, dst, &st); err == nil {
+		err = copyMeta(fdPath(dir)+"/"+name, dst, &st) // neither follows nor opens name
+	}
+	if err != nil {
+		delete(m.copied, dst)
+	}
+	return err
+}
+
+// content creates dst as a copy of the file, link or device fd.
+func (m *mirror) content(ctx context.Context, fd int, dst string, st *unix.Stat_t) error {
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFREG:
+		return m.file(ctx, fd, dst, st)
+	case unix.S_IFLNK:
+		var target [unix.PathMax]byte
+		n, err := unix.Readlinkat(fd, "", target[:])
+		if err != nil {
+			return os.NewSyscallError("readlink", err)
 		}
-		if err := os.RemoveAll(dst); err != nil {
+		return os.Symlink(string(target[:n]), dst)
+	}
+	return os.NewSyscallError("mknod", unix.Mknod(dst, st.Mode, int(st.Rdev)))
+}
+
+func (m *mirror) file(ctx context.Context, fd int, dst string, st *unix.Stat_t) error {
+	in, err := os.Open(fdPath(fd))
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	if m.live {
+		if err := m.note(in, dst, st); err != nil {
 			return err
 		}
-	} else if err := m.note(src, &st); err != nil {
-		return m.vanished(err)
 	}
-	return m.vanished(m.copier.entry(ctx, src, dst))
+	out, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	check := func() error {
+		if ctx.Err() != nil || m.room == nil {
+			return context.Cause(ctx)
+		}
+		return m.room()
+	}
+	if err = check(); err == nil && unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) != nil { // the file system has no reflinks
+		err = copySparse(out, in, st, check)
+	}
+	return errors.Join(err, out.Close())
 }
 
 // makeDir makes dst a directory, if it is none yet.
@@ -145,34 +207,27 @@ func makeDir(dst string) error {
 	return os.Mkdir(dst, 0o700)
 }
 
-// note remembers how a regular file with one name is, just before it is copied. It is written out first: what is then
-// stored into it through a mapping changes its time, which later stores to a page that is dirty do not.
-func (m *mirror) note(src string, st *unix.Stat_t) error {
-	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Nlink > 1 {
-		return nil
-	}
-	f, err := os.OpenFile(src, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := unix.Fdatasync(int(f.Fd())); err != nil {
-		return &fs.PathError{Op: "sync", Path: src, Err: err}
-	}
+// note refreshes st and records it just before the file is copied. The file is flushed first: a store through a mapping updates
+// its times only if the page is clean. A file that has just changed is not recorded, as it may change again within the same tick.
+func (m *mirror) note(f *os.File, dst string, st *unix.Stat_t) error {
 	at := time.Now()
-	if err := unix.Fstat(int(f.Fd()), st); err != nil {
-		return &fs.PathError{Op: "stat", Path: src, Err: err}
+	if err := unix.Fdatasync(int(f.Fd())); err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: a read-only file system
+		return os.NewSyscallError("fdatasync", err)
 	}
-	m.copied[src] = state{st.Ino, st.Size, st.Mtim, st.Ctim, at}
+	if err := unix.Fstat(int(f.Fd()), st); err != nil {
+		return os.NewSyscallError("fstat", err)
+	}
+	if time.Unix(st.Ctim.Unix()).Add(coarse).Before(at) {
+		m.copied[dst] = stateOf(st)
+	}
 	return nil
 }
 
-// unchanged reports whether a file is for certain as it was copied. One that changed just before it was read may have
-// changed again at the same time, as far as its times tell.
-func (m *mirror) unchanged(src string, st *unix.Stat_t) bool {
-	was, ok := m.copied[src]
-	if !ok || st.Nlink > 1 || was.ino != st.Ino || was.size != st.Size || was.mtime != st.Mtim || was.ctime != st.Ctim {
+// unchanged reports whether dst is certainly a current copy of the file with status st.
+func (m *mirror) unchanged(dst string, st *unix.Stat_t) bool {
+	if was, ok := m.copied[dst]; !ok || was != stateOf(st) {
 		return false
 	}
-	return time.Unix(was.mtime.Unix()).Add(coarse).Before(was.at) && time.Unix(was.ctime.Unix()).Add(coarse).Before(was.at)
+	_, err := os.Lstat(dst) // an earlier pass may have removed its directory
+	return err == nil
 }

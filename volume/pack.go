@@ -36,6 +36,29 @@ func (s *Store) Export(ctx context.Context, volume, id string, w io.Writer) erro
 	return nil
 }
 
+// ExportCurrent is Export of the volume as it is now. Its temporary copy is no snapshot: Clear removes it after a crash.
+func (s *Store) ExportCurrent(ctx context.Context, name string, f Freezer, w io.Writer) (err error) {
+	if _, err := s.Inspect(name); err != nil {
+		return err
+	}
+	tmp, err := os.MkdirTemp(s.dir, newPrefix)
+	if err != nil {
+		return fmt.Errorf("export volume %s: %w", name, err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
+	data := filepath.Join(tmp, dataDir) // gets the volume's mode, while tmp stays private
+	if err = os.Mkdir(data, 0o700); err == nil {
+		_, err = s.capture(ctx, name, data, f, nil)
+	}
+	if err == nil {
+		err = pack(ctx, data, "", w)
+	}
+	if err != nil {
+		return fmt.Errorf("export volume %s: %w", name, err)
+	}
+	return nil
+}
+
 // Pack writes what is in directory dir as a tar to w, as Import reads it.
 func Pack(ctx context.Context, dir string, w io.Writer) error {
 	if err := pack(ctx, dir, "", w); err != nil {
@@ -66,7 +89,10 @@ func (p packer) pack(ctx context.Context) error {
 		}
 		return p.add(path)
 	})
-	return errors.Join(err, p.tar.Close())
+	if err != nil {
+		return err // without the end marker, which would make the tar look complete
+	}
+	return p.tar.Close()
 }
 
 func (p packer) add(path string) error {

@@ -65,7 +65,9 @@ func (s *Store) releaseOne(name, replica string) error {
 	case info.Replica != "":
 		return s.removeLocked(name)
 	case len(info.DriverOpts) > 0:
-		return unmount(s.data(name))
+		if _, busy := s.capturing.Load(name); !busy { // else endCapture does
+			return unmount(s.data(name))
+		}
 	}
 	return nil
 }
@@ -100,6 +102,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
 	}
+	defer s.lockContent(name)()
 	defer s.lock(name)()
 	info, err := s.Inspect(name)
 	if err != nil {
@@ -181,13 +184,4 @@ func RemoveTree(path string) error {
 		return holdfast.Errorf(holdfast.ErrConflict, "remove %s: something is mounted on %s", path, mounts[0].Mountpoint)
 	}
 	return os.RemoveAll(path)
-}
-
-func writeSync(path string, data []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Sync(), f.Close())
 }

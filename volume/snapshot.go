@@ -24,18 +24,17 @@ import (
 type Snapshot struct {
 	ID         string            `json:"id"` // unique among the volume's
 	Volume     string            `json:"volume"`
+	VolumeID   string            `json:"volumeId,omitempty"` // Info.ID
 	Created    time.Time         `json:"created"`
 	Why        string            `json:"why,omitempty"`
 	Bytes      int64             `json:"bytes"`                // on disk
 	Live       bool              `json:"live,omitempty"`       // taken while replicas used the volume
 	Scheduled  bool              `json:"scheduled,omitempty"`  // taken by the volume's policy, which also forgets it
+	Manual     bool              `json:"manual,omitempty"`     // taken on request, not left by a restore or a recovery
 	From       string            `json:"from,omitempty"`       // node that it was copied from; "" is this one
 	DriverOpts map[string]string `json:"driverOpts,omitempty"` // of the volume
 	Labels     map[string]string `json:"labels,omitempty"`
 }
-
-// Quiet makes the replicas that use a volume stand still, and returns how to let them go on.
-type Quiet func(context.Context) (resume func(context.Context) error, err error)
 
 const (
 	snapshotsDir = ".snapshots"
@@ -49,47 +48,42 @@ func (s *Store) SnapshotPath(volume, id string) string {
 	return filepath.Join(s.snapshots(volume), id, dataDir)
 }
 
-// Snapshot takes a snapshot of a volume. While replicas use it they stand still, by quiet, for as long as it takes to
-// copy what changed in the moment before; the snapshot is as a power cut would have left the volume then. A volume that
-// is mounted from elsewhere is copied too. ErrNotFound when there is no such volume; after any error there is no
-// snapshot.
-func (s *Store) Snapshot(ctx context.Context, name, why string, quiet Quiet) (Snapshot, error) {
-	return s.take(ctx, Snapshot{Volume: name, Why: why}, quiet)
+// Snapshot takes a manual snapshot of a volume. Replicas that use it are frozen while the last changes are copied; the snapshot is
+// as a power cut would have left the volume then. A volume that is mounted from elsewhere is copied too. ErrNotFound when there is
+// no such volume, ErrPauseLimit, ErrUnavailable when the disk is nearly full. No error leaves a partial snapshot.
+func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
+	return s.take(ctx, Snapshot{Volume: name, Why: why, Manual: true}, f)
 }
 
 // Schedule is Snapshot by the volume's policy.
-func (s *Store) Schedule(ctx context.Context, name, why string, quiet Quiet) (Snapshot, error) {
-	return s.take(ctx, Snapshot{Volume: name, Why: why, Scheduled: true}, quiet)
+func (s *Store) Schedule(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
+	return s.take(ctx, Snapshot{Volume: name, Why: why, Scheduled: true}, f)
 }
 
-func (s *Store) take(ctx context.Context, snap Snapshot, quiet Quiet) (Snapshot, error) {
-	name := snap.Volume
-	if err := checkName("volume", name); err != nil {
+func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, error) {
+	if _, err := s.Inspect(snap.Volume); err != nil {
 		return Snapshot{}, err
 	}
-	defer s.lock(name)()
-	info, err := s.Inspect(name)
+	err := s.addSnapshot(&snap, func(dir string) error {
+		info, err := s.capture(ctx, snap.Volume, dir, f, s.checkRoom)
+		snap.VolumeID, snap.DriverOpts, snap.Labels, snap.Live = info.ID, info.DriverOpts, info.Labels, len(info.Users) > 0
+		return err
+	})
 	if err != nil {
-		return Snapshot{}, err
-	}
-	snap.DriverOpts, snap.Labels, snap.Live = info.DriverOpts, info.Labels, len(info.Users) > 0
-	if !snap.Live {
-		quiet = nil
-	} else if quiet == nil {
-		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s", name, strings.Join(info.Users, ", "))
-	}
-	snap, err = s.addSnapshot(snap, func(dir string) error { return mirrorTree(ctx, s.data(name), dir, quiet) })
-	if err != nil {
-		return Snapshot{}, fmt.Errorf("take snapshot of volume %s: %w", name, err)
+		return Snapshot{}, fmt.Errorf("take snapshot of volume %s: %w", snap.Volume, err)
 	}
 	return snap, nil
 }
 
+// Added counts the snapshots that were added since Open: a cheap way to learn that Snapshots has news.
+func (s *Store) Added() uint64 { return s.added.Load() }
+
 // addSnapshot makes a whole snapshot aside, with data that write puts into an empty directory, and renames it into place.
-func (s *Store) addSnapshot(snap Snapshot, write func(dir string) error) (_ Snapshot, err error) {
+// It fills in snap's ID, and its time and size unless they are set.
+func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err error) {
 	tmp, err := os.MkdirTemp(s.dir, newPrefix)
 	if err != nil {
-		return snap, err
+		return err
 	}
 	defer func() {
 		if err != nil {
@@ -98,21 +92,21 @@ func (s *Store) addSnapshot(snap Snapshot, write func(dir string) error) (_ Snap
 	}()
 	data := filepath.Join(tmp, dataDir)
 	if err := os.Mkdir(data, 0o755); err != nil {
-		return snap, err
+		return err
 	}
 	if err := write(data); err != nil {
-		return snap, err
+		return err
 	}
 	if snap.Bytes == 0 {
 		if snap.Bytes, err = sizeOf(context.Background(), data); err != nil {
-			return snap, err
+			return err
 		}
 	}
 	if snap.Created.IsZero() {
 		snap.Created = s.now().UTC()
 	}
 	snap.ID = freshID(snap.Created)
-	return snap, s.publish(snap, tmp)
+	return s.publish(*snap, tmp)
 }
 
 func (s *Store) publish(snap Snapshot, tmp string) error {
@@ -120,7 +114,7 @@ func (s *Store) publish(snap Snapshot, tmp string) error {
 	if err != nil {
 		return err
 	}
-	if err := writeSync(filepath.Join(tmp, snapshotFile), append(text, '\n')); err != nil {
+	if err := durable.Write(filepath.Join(tmp, snapshotFile), append(text, '\n')); err != nil {
 		return err
 	}
 	if err := syncTree(tmp); err != nil {
@@ -132,7 +126,8 @@ func (s *Store) publish(snap Snapshot, tmp string) error {
 	if err := os.Rename(tmp, filepath.Join(s.snapshots(snap.Volume), snap.ID)); err != nil {
 		return err
 	}
-	return errors.Join(durable.SyncDir(s.snapshots(snap.Volume)), durable.SyncDir(filepath.Join(s.dir, snapshotsDir)))
+	s.added.Add(1)
+	return errors.Join(durable.SyncDir(s.snapshots(snap.Volume)), durable.SyncDir(filepath.Join(s.dir, snapshotsDir)), durable.SyncDir(s.dir))
 }
 
 // freshID names a snapshot by its time, and by chance, so that no two on any nodes have the same name.
@@ -219,7 +214,7 @@ func (s *Store) RemoveSnapshot(volume, id string) error {
 	if err != nil {
 		return err
 	}
-	defer s.lock(volume)()
+	defer s.lockContent(volume)()
 	if err := s.discard(filepath.Join(s.snapshots(volume), snap.ID)); err != nil {
 		return fmt.Errorf("remove snapshot %s of volume %s: %w", id, volume, err)
 	}
@@ -249,32 +244,24 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	if err != nil {
 		return Snapshot{}, err
 	}
+	defer s.lockContent(name)()
 	defer s.lock(name)()
+	write := func(dir string) error { return copyTree(ctx, s.SnapshotPath(name, snap.ID), dir) }
 	info, err := s.Inspect(name)
 	switch {
-	case errors.Is(err, holdfast.ErrNotFound):
-		err = s.create(Info{Name: name, DriverOpts: snap.DriverOpts, Labels: snap.Labels}, nil)
-	case err == nil && len(info.Users) > 0:
+	case len(info.Users) > 0:
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s; scale its service to 0 first", name, strings.Join(info.Users, ", "))
-	}
-	if err == nil && len(snap.DriverOpts) > 0 {
+	case len(snap.DriverOpts) > 0:
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s is mounted from elsewhere: copy %s there yourself", name, s.SnapshotPath(name, snap.ID))
-	}
-	if err == nil {
-		err = s.swap(ctx, name, snap)
+	case errors.Is(err, holdfast.ErrNotFound):
+		err = s.create(Info{Name: name, ID: snap.VolumeID, Labels: snap.Labels}, write)
+	case err == nil:
+		_, err = s.exchange(Snapshot{Volume: name, VolumeID: info.ID, Why: "before restore of " + snap.ID}, write)
 	}
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("restore volume %s: %w", name, err)
 	}
 	return snap, nil
-}
-
-// swap gives the volume the snapshot's data.
-func (s *Store) swap(ctx context.Context, name string, snap Snapshot) error {
-	_, err := s.exchange(Snapshot{Volume: name, Why: "before restore of " + snap.ID}, func(dir string) error {
-		return mirrorTree(ctx, s.SnapshotPath(name, snap.ID), dir, nil)
-	})
-	return err
 }
 
 // exchange makes a snapshot of what write puts into an empty directory and exchanges its data with the volume's at once:
@@ -284,7 +271,7 @@ func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapsho
 	if kept.Bytes, err = sizeOf(context.Background(), s.data(kept.Volume)); err != nil {
 		return Snapshot{}, err
 	}
-	if kept, err = s.addSnapshot(kept, write); err != nil {
+	if err := s.addSnapshot(&kept, write); err != nil {
 		return Snapshot{}, err
 	}
 	held := s.SnapshotPath(kept.Volume, kept.ID)

@@ -77,12 +77,12 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 	if _, err := s.Acquire(t.Context(), holdfast.Volume{Name: "data"}, "app-db-1", nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Snapshot(t.Context(), "data", "", nil); !errors.Is(err, holdfast.ErrConflict) {
+	if _, err := s.Snapshot(t.Context(), "data", "", Freezer{}); !errors.Is(err, holdfast.ErrConflict) {
 		t.Fatalf("a volume in use, and no way to make its users stand still: %v", err)
 	}
 	var want string
 	resumed := false
-	quiet := func(context.Context) (func(context.Context) error, error) {
+	pause := func(context.Context, []string) (func(context.Context) error, error) {
 		write(t, data+"/db/table", "two") // as long, and perhaps in the same tick of the clock, as what was copied
 		write(t, data+"/db/new/file", "new")
 		must(t, os.RemoveAll(data+"/pipe"))
@@ -91,7 +91,7 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 		want = listing(t, data)
 		return func(context.Context) error { resumed = true; return nil }, nil
 	}
-	snap, err := s.Snapshot(t.Context(), "data", "test", quiet)
+	snap, err := s.Snapshot(t.Context(), "data", "test", Freezer{Pause: pause})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 func TestRestore(t *testing.T) {
 	s, data := newVolume(t)
 	want := listing(t, data)
-	snap, err := s.Snapshot(t.Context(), "data", "", nil)
+	snap, err := s.Snapshot(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	write(t, data+"/db/table", "lost")
 	after := listing(t, data)
@@ -144,7 +144,7 @@ func TestRestore(t *testing.T) {
 
 func TestExportedVolumeCanBeImported(t *testing.T) {
 	s, data := newVolume(t)
-	snap, err := s.Snapshot(t.Context(), "data", "", nil)
+	snap, err := s.Snapshot(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	var out bytes.Buffer
 	must(t, s.Export(t.Context(), "data", snap.ID, &out))
@@ -174,7 +174,7 @@ func TestHolesStay(t *testing.T) {
 	const size = 64 << 20
 	_, err = f.WriteAt([]byte("middle"), size/2)
 	must(t, errors.Join(err, f.Truncate(size), f.Close()))
-	snap, err := s.Snapshot(t.Context(), "data", "", nil)
+	snap, err := s.Snapshot(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	var out bytes.Buffer
 	must(t, Pack(t.Context(), data, &out))
@@ -195,8 +195,8 @@ func TestHolesStay(t *testing.T) {
 func TestHalfASnapshotNeverShows(t *testing.T) {
 	s, data := newVolume(t)
 	crash := errors.New("power cut")
-	_, err := s.addSnapshot(Snapshot{Volume: "data"}, func(dir string) error {
-		must(t, mirrorTree(t.Context(), data, dir, nil))
+	err := s.addSnapshot(&Snapshot{Volume: "data"}, func(dir string) error {
+		must(t, copyTree(t.Context(), data, dir))
 		if all, err := s.Snapshots(""); err != nil || len(all) != 0 {
 			t.Errorf("it shows: %v, %v", all, err)
 		}
@@ -226,7 +226,7 @@ func FuzzUnpack(f *testing.F) {
 	if data, err := s.Ensure(context.Background(), holdfast.Volume{Name: "data"}, nil); err != nil || os.WriteFile(data+"/a", []byte("b"), 0o600) != nil {
 		f.Fatal(err)
 	}
-	snap, err := s.Snapshot(context.Background(), "data", "", nil)
+	snap, err := s.Snapshot(context.Background(), "data", "", Freezer{})
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -11,37 +11,48 @@ import (
 
 func hasHoles(st *unix.Stat_t) bool { return st.Blocks*512 < st.Size }
 
-// copySparse copies a file into an empty one, and leaves holes where it has some.
-func copySparse(out, in *os.File) error {
-	var st unix.Stat_t
-	if err := unix.Fstat(int(in.Fd()), &st); err != nil {
-		return err
-	}
-	if !hasHoles(&st) {
-		_, err := io.Copy(out, in)
-		return err
-	}
-	for at := int64(0); ; {
-		from, err := in.Seek(at, unix.SEEK_DATA)
+// copyChunk is how much copySparse copies between two checks.
+const copyChunk = 4 << 20
+
+// copySparse copies the first st.Size bytes of a file into an empty one, and leaves holes where it has some. It calls check before
+// each chunk, and ends with its error.
+func copySparse(out, in *os.File, st *unix.Stat_t, check func() error) error {
+	for at := int64(0); at < st.Size; {
+		from, to, err := nextData(in, at, st)
 		if errors.Is(err, unix.ENXIO) { // the rest is a hole
-			return out.Truncate(st.Size)
+			break
 		}
 		if err != nil {
 			return err
 		}
-		if at, err = in.Seek(from, unix.SEEK_HOLE); err != nil {
-			return err
-		}
-		if _, err := in.Seek(from, io.SeekStart); err != nil {
-			return err
-		}
-		if _, err := out.Seek(from, io.SeekStart); err != nil {
-			return err
-		}
-		if _, err := io.CopyN(out, in, at-from); err != nil && !errors.Is(err, io.EOF) { // it may have become shorter
-			return err
+		for at = from; at < to; at = min(at+copyChunk, to) {
+			if err := check(); err != nil {
+				return err
+			}
+			if _, err := out.Seek(at, io.SeekStart); err != nil {
+				return err
+			}
+			if _, err := io.CopyN(out, in, min(copyChunk, to-at)); err != nil && !errors.Is(err, io.EOF) { // it may have become shorter
+				return err
+			}
 		}
 	}
+	return out.Truncate(st.Size)
+}
+
+// nextData seeks to the first data at or after offset at, and returns its range.
+func nextData(f *os.File, at int64, st *unix.Stat_t) (from, to int64, err error) {
+	from, to = at, st.Size
+	if hasHoles(st) {
+		if from, err = f.Seek(at, unix.SEEK_DATA); err != nil {
+			return 0, 0, err
+		}
+		if to, err = f.Seek(from, unix.SEEK_HOLE); err != nil {
+			return 0, 0, err
+		}
+	}
+	_, err = f.Seek(from, io.SeekStart)
+	return from, min(to, st.Size), err
 }
 
 // holes writes to an empty file, and leaves holes for blocks of zeros.

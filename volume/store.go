@@ -1,7 +1,9 @@
 package volume
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -26,6 +29,8 @@ type Info struct {
 	DriverOpts map[string]string `json:"driverOpts,omitempty"`
 	Labels     map[string]string `json:"labels,omitempty"`
 	Created    time.Time         `json:"created"`
+	// ID tells this volume from others that had its name. A volume that is created from a snapshot inherits it.
+	ID string `json:"id,omitempty"`
 	// Epoch is of the volume's home, as the cluster has it, when this was made: see holdfast.Home.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Replica is the one that an anonymous volume belongs to and goes with; "" for a named one.
@@ -41,8 +46,12 @@ type Store struct {
 	dir string
 	log *slog.Logger
 	now func() time.Time
-	// epoch tells which epoch a volume that is made now is of.
-	epoch func(volume string) uint64
+	// node and home are set by Follow.
+	node string
+	home func(volume string) holdfast.Home
+	// capturing has the names of the volumes that are being copied, and whether a replica has used each since the copy began.
+	capturing sync.Map
+	added     atomic.Uint64 // snapshots
 	// left is what a crash left half made or half removed.
 	left []string
 
@@ -60,7 +69,7 @@ func Open(dir string, log *slog.Logger) (*Store, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	s := &Store{dir: dir, log: log, now: time.Now, epoch: func(string) uint64 { return 0 }, locks: map[string]*volumeLock{}}
+	s := &Store{dir: dir, log: log, now: time.Now, home: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("open volumes: %w", err)
 	}
@@ -85,9 +94,6 @@ func (s *Store) Clear() {
 		}
 	}
 }
-
-// Follow has the store ask in which epoch of its home a volume is. It is called before the store is used.
-func (s *Store) Follow(epoch func(volume string) uint64) { s.epoch = epoch }
 
 const (
 	newPrefix  = ".new-"
@@ -132,7 +138,7 @@ func (s *Store) data(name string) string { return filepath.Join(s.dir, name, dat
 
 // Ensure makes volume v if it is not there, and mounts it if it has driver options, and returns the path of its data.
 // An empty volume that nobody uses is filled by fill, unless that is nil. ErrNotFound for an external volume that is
-// not there; ErrConflict when one of that name has other driver options. With an error v is as it was before.
+// not there; ErrConflict when one of that name has other driver options. See also CheckPresent. With an error v is as it was before.
 func (s *Store) Ensure(ctx context.Context, v holdfast.Volume, fill Fill) (path string, err error) {
 	if err := checkName("volume", v.Name); err != nil {
 		return "", err
@@ -151,6 +157,9 @@ func (s *Store) Create(v holdfast.Volume) error {
 		return err
 	}
 	defer s.lock(v.Name)()
+	if err := s.CheckPresent(v.Name); err != nil {
+		return err
+	}
 	info, err := s.read(v.Name)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -205,6 +214,10 @@ func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica str
 	if err != nil {
 		return "", err
 	}
+	if err := s.CheckPresent(v.Name); err != nil {
+		return "", err
+	}
+	s.capturing.CompareAndSwap(v.Name, false, true)
 	info, err := s.read(v.Name)
 	fresh := errors.Is(err, fs.ErrNotExist)
 	switch {
@@ -242,7 +255,8 @@ func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica str
 
 // create makes a whole volume aside, with data that write puts into an empty directory, and renames it into place.
 func (s *Store) create(info Info, write func(dir string) error) error {
-	info.Created, info.Epoch = s.now().UTC(), s.epoch(info.Name)
+	info.Created, info.Epoch = s.now().UTC(), s.home(info.Name).Epoch
+	info.ID = cmp.Or(info.ID, strings.ToLower(rand.Text()))
 	tmp, err := os.MkdirTemp(s.dir, newPrefix)
 	if err != nil {
 		return err
@@ -258,7 +272,10 @@ func (s *Store) create(info Info, write func(dir string) error) error {
 		}
 		if write != nil {
 			data := filepath.Join(tmp, dataDir)
-			if err := errors.Join(write(data), syncTree(data)); err != nil {
+			if err := write(data); err != nil {
+				return err
+			}
+			if err := syncTree(data); err != nil {
 				return err
 			}
 		}
@@ -266,10 +283,7 @@ func (s *Store) create(info Info, write func(dir string) error) error {
 		if err != nil {
 			return err
 		}
-		if err := writeSync(filepath.Join(tmp, infoFile), append(text, '\n')); err != nil {
-			return err
-		}
-		if err := durable.SyncDir(tmp); err != nil {
+		if err := durable.Write(filepath.Join(tmp, infoFile), append(text, '\n')); err != nil {
 			return err
 		}
 		return os.Rename(tmp, s.root(info.Name))

@@ -1,6 +1,7 @@
 // Package backup keeps the snapshots of volumes on this node: it takes those that the policies of its own volumes ask
 // for, fetches those of other nodes that it is to hold copies of, and forgets the old ones. What it has of a volume that
-// began anew elsewhere it sets aside. Nothing of it is remembered but on disk and in the store.
+// began anew elsewhere it sets aside. It also reports which volumes exist on this node, and which are missing.
+// Nothing of it is remembered but on disk and in the store.
 //
 // May import the root package, plan, plan/backup, store and volume.
 package backup
@@ -38,16 +39,17 @@ type Config struct {
 	Node    string
 	State   State
 	Volumes *volume.Store
-	// Quiet makes the replicas that use a volume stand still.
-	Quiet func(volume string) volume.Quiet
-	Nodes http.RoundTripper // to other nodes, by ID; nil on a node that is alone
-	Now   func() time.Time
-	Log   *slog.Logger
+	// Freezer returns how the replicas that use a volume are paused.
+	Freezer func(volume string) volume.Freezer
+	Nodes   http.RoundTripper // to other nodes, by ID; nil on a node that is alone
+	Now     func() time.Time
+	Log     *slog.Logger
 }
 
 // Keeper keeps the snapshots of one node.
 type Keeper struct {
 	Config
+	listed map[string]ownSnapshots // by volume; used by keepOwn only
 
 	mu      sync.Mutex
 	again   map[string]time.Time // when what failed is tried again, by volume
@@ -56,7 +58,7 @@ type Keeper struct {
 
 // New returns a Keeper that does nothing until Run.
 func New(cfg Config) *Keeper {
-	return &Keeper{Config: cfg, again: map[string]time.Time{}, sending: map[string]int{}}
+	return &Keeper{Config: cfg, listed: map[string]ownSnapshots{}, again: map[string]time.Time{}, sending: map[string]int{}}
 }
 
 const (
@@ -75,6 +77,7 @@ const Path = "/snapshots"
 func (k *Keeper) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return k.loop(ctx, k.keepOwn) })
+	group.Go(func() error { return k.loop(ctx, k.reportHomes) })
 	if k.Nodes != nil {
 		group.Go(func() error { return k.loop(ctx, k.keepCopies) })
 	}
@@ -129,62 +132,78 @@ func (k *Keeper) record(snap *store.Snapshot, d policy.Duty) *holdfast.Backup {
 	return b
 }
 
-// take takes a snapshot when it is time for one.
+// take takes a snapshot when one is due, and announces the newest, scheduled or manual, to the nodes that hold copies.
 func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
 	name := d.Volume.Name
-	b := k.record(snap, d)
-	if b != nil && !b.Copy() && b.Failed == "" && b.Snapshot != "" && !k.due(d, b.Taken) || k.waits(name) {
-		return
-	}
 	info, err := k.Volumes.Inspect(name)
-	if errors.Is(err, holdfast.ErrNotFound) || err == nil && info.Epoch < d.Home.Epoch {
-		return // it is made, or made anew, with its next replica
+	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(d.Home) {
+		return // it is missing, or its next replica creates it
 	}
-	newest, err := k.newest(name, "")
-	if err == nil && k.due(d, cmp.Or(newest.Created, info.Created)) {
-		newest, err = k.Volumes.Schedule(ctx, name, policy.Why(d.Volume.Snapshots), k.Quiet(name))
+	var own ownSnapshots
+	if err == nil {
+		own, err = k.own(info)
+	}
+	if err == nil && !k.waits(name) && k.due(snap, d, info, own.scheduled) {
+		own.newest, err = k.Volumes.Schedule(ctx, name, policy.Why(d.Volume.Snapshots), k.Freezer(name))
 	}
 	if err != nil {
-		k.failed(ctx, d, fmt.Errorf("take it: %w", err))
+		if !k.waits(name) {
+			k.failed(ctx, d, fmt.Errorf("take it: %w", err))
+		}
 		return
 	}
-	if newest.ID == "" {
-		return // the first is yet to come
+	if b := k.record(snap, d); own.newest.ID != "" && (b == nil || b.Snapshot != own.newest.ID || b.Failed != "" && !k.waits(name)) {
+		k.rotate(name, info.ID, d.Volume.Snapshots.Keep, own.newest.ID)
+		k.note(ctx, d, "", &own.newest)
 	}
-	k.forget(d)
-	k.note(ctx, d, "", &newest)
 }
 
-// due reports whether it is time for the snapshot after the one of the time last.
-func (k *Keeper) due(d policy.Duty, last time.Time) bool {
-	next := policy.Next(d.Volume.Snapshots, last)
+// ownSnapshots sums up the snapshots that this node took of a volume.
+type ownSnapshots struct {
+	newest    volume.Snapshot // scheduled or manual; zero: none
+	scheduled time.Time       // of the newest scheduled one
+	added     uint64          // volume.Store.Added when they were listed
+}
+
+// own lists a volume's snapshots only if they may have changed.
+func (k *Keeper) own(info volume.Info) (ownSnapshots, error) {
+	own := ownSnapshots{added: k.Volumes.Added()}
+	if was := k.listed[info.Name]; was.added == own.added && was.newest.VolumeID == info.ID && k.Volumes.HasSnapshot(info.Name, was.newest.ID) {
+		return was, nil
+	}
+	all, err := k.Volumes.Snapshots(info.Name)
+	for _, s := range all {
+		switch {
+		case s.VolumeID != info.ID || s.From != "" || s.Created.Before(info.Created):
+		case s.Scheduled:
+			own.newest, own.scheduled = s, s.Created
+		case s.Manual:
+			own.newest = s
+		}
+	}
+	k.listed[info.Name] = own
+	return own, err
+}
+
+func (k *Keeper) due(snap *store.Snapshot, d policy.Duty, info volume.Info, last time.Time) bool {
+	if last.IsZero() && policy.FirstDue(snap, info.Created, info.Users, k.Now()) {
+		return true
+	}
+	next := policy.Next(d.Volume.Snapshots, cmp.Or(last, info.Created))
 	return !next.IsZero() && !next.After(k.Now())
 }
 
-// newest returns the newest scheduled snapshot of a volume that was taken on a node, "" being this one; the zero one
-// when there is none.
-func (k *Keeper) newest(name, from string) (volume.Snapshot, error) {
+// rotate removes all but the newest keep of the scheduled snapshots of the volume with the given identity, and never the one named
+// spare. Snapshots of other volumes that had the same name stay. What cannot be removed now is tried again next time.
+func (k *Keeper) rotate(name, identity string, keep int, spare string) {
 	all, err := k.Volumes.Snapshots(name)
-	for _, s := range slices.Backward(all) {
-		if s.Scheduled && s.From == from {
-			return s, nil
-		}
-	}
-	return volume.Snapshot{}, err
-}
-
-// forget removes the oldest of too many scheduled snapshots. What cannot be removed now is tried again with the next.
-func (k *Keeper) forget(d policy.Duty) { k.forgetBut(d, d.Volume.Snapshots.Keep) }
-
-func (k *Keeper) forgetBut(d policy.Duty, keep int) {
-	all, err := k.Volumes.Snapshots(d.Volume.Name)
 	if err != nil {
-		k.Log.Warn("forget snapshots", "volume", d.Volume.Name, "err", err)
+		k.Log.Warn("forget snapshots", "volume", name, "err", err)
 		return
 	}
-	all = slices.DeleteFunc(all, func(s volume.Snapshot) bool { return !s.Scheduled })
+	all = slices.DeleteFunc(all, func(s volume.Snapshot) bool { return !s.Scheduled || s.VolumeID != identity })
 	for _, s := range all[:max(0, len(all)-keep)] {
-		if k.isSending(s.Volume, s.ID) {
+		if s.ID == spare || k.isSending(s.Volume, s.ID) {
 			continue
 		}
 		if err := k.Volumes.RemoveSnapshot(s.Volume, s.ID); err != nil {
@@ -195,10 +214,12 @@ func (k *Keeper) forgetBut(d policy.Duty, keep int) {
 
 // drop forgets copies that other nodes are to keep, and have.
 func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
-	if k.record(k.State.Snapshot(), d) == nil {
+	snap := k.State.Snapshot()
+	current, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, d.Home.Node))
+	if !ok || current.Snapshot == "" || d.Home.Missing || k.record(snap, d) == nil {
 		return
 	}
-	k.forgetBut(d, 0)
+	k.rotate(d.Volume.Name, current.VolumeID, 0, "")
 	k.update(ctx, func(_ *store.Snapshot, tx *store.Tx) {
 		tx.Delete(&holdfast.Backup{Volume: d.Volume.Name, Node: k.Node})
 	})
@@ -226,7 +247,7 @@ func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 	if b := k.record(snap, d); b != nil && b.From == home && b.Taken.Equal(theirs.Taken) && b.Failed == "" {
 		return
 	}
-	newest, err := k.newest(name, home)
+	newest, err := k.nearest(theirs)
 	if err == nil && !newest.Created.Equal(theirs.Taken) {
 		newest, err = k.fetch(ctx, d, theirs, newest.Created)
 	}
@@ -235,9 +256,20 @@ func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 	case err != nil:
 		k.failed(ctx, d, fmt.Errorf("copy it from node %s: %w", snap.NodeName(home), err))
 	default:
-		k.forget(d)
+		k.rotate(name, newest.VolumeID, d.Volume.Snapshots.Keep, newest.ID)
 		k.note(ctx, d, home, &newest)
 	}
+}
+
+// nearest returns this node's copy of b's snapshot, or else of the newest one before it; the zero Snapshot if it has none.
+func (k *Keeper) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
+	all, err := k.Volumes.Snapshots(b.Volume)
+	for _, s := range slices.Backward(all) {
+		if s.From == b.Node && s.VolumeID == b.VolumeID && !s.Created.After(b.Taken) {
+			return s, nil
+		}
+	}
+	return volume.Snapshot{}, err
 }
 
 // fetch gets a snapshot from the node that took it. base is when the one was taken of which the node may send the
@@ -270,7 +302,7 @@ func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, b
 		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it answers %s", resp.Status)
 	}
 	snap := volume.Snapshot{
-		Volume: b.Volume, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Why(d.Volume.Snapshots), Labels: d.Volume.Labels,
+		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Why(d.Volume.Snapshots), Labels: d.Volume.Labels,
 	}
 	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
 }
@@ -321,7 +353,7 @@ func (k *Keeper) note(ctx context.Context, d policy.Duty, from string, s *volume
 	k.mu.Unlock()
 	b := holdfast.Backup{Volume: d.Volume.Name, Node: k.Node, From: cmp.Or(from, k.Node)}
 	if s != nil {
-		b.Snapshot, b.Taken, b.Bytes = s.ID, s.Created, s.Bytes
+		b.Snapshot, b.Taken, b.Bytes, b.VolumeID = s.ID, s.Created, s.Bytes, s.VolumeID
 	}
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
 		if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); !ok || *was != b {
@@ -338,6 +370,9 @@ func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
 	wait := retryAfter
 	if every := d.Volume.Snapshots.Every.Std(); every > 0 {
 		wait = min(wait, every)
+	}
+	if errors.Is(err, volume.ErrPauseLimit) { // each attempt freezes the service for the whole limit
+		wait = max(retryAfter, min(time.Hour, policy.Next(d.Volume.Snapshots, k.Now()).Sub(k.Now())))
 	}
 	k.mu.Lock()
 	k.again[d.Volume.Name] = k.Now().Add(wait)

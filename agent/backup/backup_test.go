@@ -50,14 +50,14 @@ func (r *rig) keeper(node string) *Keeper {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	volumes.Follow(func(name string) uint64 {
+	volumes.Follow(node, func(name string) holdfast.Home {
 		if h, ok := r.state.Snapshot().Homes.Get(name); ok {
-			return h.Epoch
+			return *h
 		}
-		return 0
+		return holdfast.Home{}
 	})
 	return New(Config{
-		Node: node, State: r.state, Volumes: volumes, Quiet: func(string) volume.Quiet { return nil }, Nodes: r,
+		Node: node, State: r.state, Volumes: volumes, Freezer: func(string) volume.Freezer { return volume.Freezer{} }, Nodes: r,
 		Now: time.Now, Log: slog.New(slog.DiscardHandler),
 	})
 }
@@ -105,6 +105,7 @@ func (r *rig) volume(text string) {
 // look has both nodes look at what is to be done.
 func (r *rig) look() {
 	for _, k := range []*Keeper{r.a, r.b} {
+		k.reportHomes(r.t.Context(), r.state.Snapshot())
 		k.keepOwn(r.t.Context(), r.state.Snapshot())
 		k.keepCopies(r.t.Context(), r.state.Snapshot())
 	}
@@ -262,5 +263,57 @@ func TestWhatIsNotTheVolumeAnyMoreIsSetAside(t *testing.T) {
 		if a := r.backup("a"); a.From != "b" || !a.Taken.Equal(r.backup("b").Taken) {
 			t.Errorf("node a keeps no copies of what is on b: %+v", a)
 		}
+	})
+}
+
+func TestTheFirstAndManualSnapshotsAreCopiedAheadOfTheSchedule(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.volume("first")
+		time.Sleep(10 * time.Second)
+		r.look()
+		r.volume("manual")
+		time.Sleep(time.Second)
+		manual, err := r.a.Volumes.Snapshot(t.Context(), "data", "", volume.Freezer{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.look()
+		if got := r.kept(r.b); got != "first manual" {
+			t.Fatalf("copies: %q", got)
+		}
+		if err := r.a.Volumes.RemoveSnapshot("data", manual.ID); err != nil {
+			t.Fatal(err)
+		}
+		r.look()
+		r.look()
+		if got := r.kept(r.b); got != "first manual" || !r.backup("b").Taken.Equal(r.backup("a").Taken) {
+			t.Errorf("after the manual one was removed: %q, %+v", got, r.backup("b"))
+		}
+	})
+}
+
+func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		rounds := func(missing bool, want string) {
+			t.Helper()
+			for range 3 {
+				time.Sleep(time.Minute)
+				r.look()
+			}
+			if h, _ := r.state.Snapshot().Homes.Get("data"); h.ID == "" || h.Missing != missing || r.kept(r.a) != want || r.kept(r.b) != want {
+				t.Fatalf("home %+v; kept %q and %q, want %q", h, r.kept(r.a), r.kept(r.b), want)
+			}
+		}
+		r.volume("good")
+		rounds(false, "good good")
+		if err := r.a.Volumes.Remove(t.Context(), "data"); err != nil {
+			t.Fatal(err)
+		}
+		rounds(true, "good good")
+		r.put(&holdfast.Home{Volume: "data", Node: "a", Epoch: 1}) // volume recover --empty
+		r.volume("new")
+		rounds(false, "good good new new")
 	})
 }

@@ -198,7 +198,7 @@ func (a *app) recoverCommand() *cobra.Command {
 	var r api.RecoverRequest
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use: "recover VOLUME", Short: "Have a volume whose node is dead begin anew on another node, with its copy there",
+		Use: "recover VOLUME", Short: "Recover a volume that is missing, or whose node is lost, from its newest copy",
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.volumeNames),
 		Long: "What was written after the copy was taken is lost to the volume; --dry-run says when that was. A dead node may only be\n" +
 			"cut off and still writing, so remove it first with holdfast node rm. Should it join again, what it had is kept there as a snapshot.",

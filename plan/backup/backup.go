@@ -52,6 +52,18 @@ func Next(p *holdfast.SnapshotPolicy, last time.Time) time.Time {
 	return s.Next(last)
 }
 
+// firstAfter is the age of a volume at its first snapshot, unless the schedule comes earlier.
+const firstAfter = 10 * time.Second
+
+// FirstDue reports whether a volume without a scheduled snapshot gets one now, ahead of its schedule. It waits for the replicas in
+// users to finish starting: a copy of a half-initialised database is useless.
+func FirstDue(snap *store.Snapshot, created time.Time, users []string, now time.Time) bool {
+	return now.Sub(created) >= firstAfter && !slices.ContainsFunc(users, func(id string) bool {
+		st, ok := snap.Statuses.Get(id)
+		return !ok || st.State.Before(holdfast.Running)
+	})
+}
+
 // Why is the note that a snapshot by policy p carries.
 func Why(p *holdfast.SnapshotPolicy) string {
 	if p.Every > 0 {

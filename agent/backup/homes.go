@@ -1,0 +1,36 @@
+package backup
+
+import (
+	"context"
+	"errors"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/store"
+)
+
+// reportHomes records the identity of each volume that was created on this node, and which of them are missing.
+func (k *Keeper) reportHomes(ctx context.Context, _ *store.Snapshot) {
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		for _, h := range snap.Homes.All("") {
+			if h.Node != k.Node {
+				continue
+			}
+			if seen := k.observe(*h); seen.ID != h.ID || seen.Missing != h.Missing {
+				tx.Put(&seen)
+			}
+		}
+	})
+}
+
+// observe returns h with ID and Missing as the disk has them.
+func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
+	info, err := k.Volumes.Inspect(h.Volume)
+	switch {
+	case err != nil && !errors.Is(err, holdfast.ErrNotFound): // damaged, which volume ls and doctor report
+	case err != nil || !info.Matches(h):
+		h.Missing = h.ID != "" || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
+	case len(info.DriverOpts) == 0: // with options its data is elsewhere, and the directory can be created again
+		h.ID, h.Missing = info.ID, false
+	}
+	return h
+}
