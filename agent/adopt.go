@@ -181,6 +181,18 @@ func (a *Agent) registerNode(ctx context.Context) error {
 	})
 }
 
+// retryRegistration repeats registerNode, which has returned err, while the store is unavailable.
+func (a *Agent) retryRegistration(ctx context.Context, err error) error {
+	for wait := firstRetry; errors.Is(err, holdfast.ErrUnavailable); wait = min(2*wait, lastRetry) {
+		a.log.Warn("register node", "err", err, "again", wait)
+		if pause.For(ctx, wait) != nil {
+			return context.Cause(ctx)
+		}
+		err = a.registerNode(ctx)
+	}
+	return err
+}
+
 // nameIsFree returns ErrConflict when another node has the name: commands could mean either.
 func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
 	for id, other := range snap.Nodes.All("") {

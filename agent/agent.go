@@ -161,7 +161,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	for try := 0; try < 10 && errors.Is(err, holdfast.ErrUnavailable) && pause.For(ctx, 300*time.Millisecond) == nil; try++ {
 		err = a.registerNode(ctx)
 	}
-	if err != nil {
+	// A known node goes on while the store refuses writes, as on a full disk: its containers need their agent.
+	unregistered := err
+	if _, known := a.store.Snapshot().Nodes.Get(a.node.ID); err != nil && (!known || !errors.Is(err, holdfast.ErrUnavailable)) {
 		return fmt.Errorf("register node: %w", err)
 	}
 	if err := a.adopt(ctx); err != nil {
@@ -175,6 +177,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	group.Go(func() error { return a.follow(ctx) })
 	group.Go(func() error { return a.followNetwork(ctx) })
 	group.Go(func() error { return a.heartbeat(ctx) })
+	group.Go(func() error { return a.retryRegistration(ctx, unregistered) })
 	err = group.Wait()
 	a.work.Wait()
 	return err

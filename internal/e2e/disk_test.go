@@ -80,7 +80,7 @@ func TestFullDiskRefusesAndLosesNothing(t *testing.T) {
 	}
 }
 
-// A replica that dies while the state cannot be written is replaced once it can.
+// A replica that dies while the state cannot be written is replaced once it can. The agent can restart meanwhile.
 func TestReplicaThatDiesOnAFullDiskIsReplacedLater(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "small")
@@ -91,6 +91,9 @@ func TestReplicaThatDiesOnAFullDiskIsReplacedLater(t *testing.T) {
 	n.FillDisk()
 	a.Kill(victim.Status.PID)
 	a.mustGet("/")
+	n.KillAgent()
+	n.StartAgent()
+	a.run("ps")
 	n.FreeDisk()
 	a.waitReplaced(victim, 3)
 }

@@ -34,17 +34,33 @@ func newDisk(dir string) *disk {
 
 // check returns ErrUnavailable when too little space is left to write safely.
 func (d *disk) check() error {
+	if err := d.need(reserveBytes); err != nil {
+		return err
+	}
+	d.allocate()
+	return nil
+}
+
+// need returns ErrUnavailable unless that many bytes are free.
+func (d *disk) need(bytes int64) error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(d.dir, &fs); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "look at the disk of %s: %w", d.dir, err)
 	}
 	free := int64(fs.Bavail) * fs.Bsize
-	if free < reserveBytes {
+	if free < bytes {
 		return holdfast.Errorf(holdfast.ErrUnavailable,
-			"disk of %s is full: %d KiB free, %d KiB needed to write state", d.dir, free>>10, int64(reserveBytes)>>10)
+			"disk of %s is full: %d KiB free, %d KiB needed to write state", d.dir, free>>10, bytes>>10)
 	}
-	d.allocate()
 	return nil
+}
+
+// replaced notes that the database is a new file, with nothing allocated ahead.
+func (d *disk) replaced() {
+	d.mu.Lock()
+	d.ahead = 0
+	d.mu.Unlock()
+	d.allocate()
 }
 
 // allocate reserves blocks behind the end of the database file. File systems that cannot are left alone: there the

@@ -4,6 +4,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,18 +37,20 @@ type Config struct {
 	Booted func(*Engine)
 	// Log gets etcd's warnings and errors. Default: none.
 	Log *slog.Logger
+
+	quota int64 // default: quotaBytes
 }
 
 // Sizes that keep a member small. Segments of the log are allocated ahead: a full disk cannot tear an acknowledged write.
 const (
-	segmentBytes     = 8 << 20 // of the write-ahead log
-	requestBytes     = 8 << 20 // largest commit
-	quotaBytes       = 2 << 30 // largest database
-	raftEntries      = 1000    // kept in memory before a snapshot
-	raftCatchUp      = 500     // kept in memory after it
-	compactEvery     = 4000    // revisions
-	historyRevisions = 1000    // that a watch may start in the past
-	defragMegabytes  = 16      // of free pages in the database file, at start
+	segmentBytes     = 8 << 20  // of the write-ahead log
+	requestBytes     = 8 << 20  // largest commit
+	quotaBytes       = 2 << 30  // largest database
+	raftEntries      = 1000     // kept in memory before a snapshot
+	raftCatchUp      = 500      // kept in memory after it
+	compactEvery     = 4000     // revisions
+	historyRevisions = 1000     // that a watch may start in the past
+	compactBytes     = 32 << 20 // of values written
 	startTimeout     = time.Minute
 )
 
@@ -96,7 +99,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 		return nil, err
 	}
 	disk := newDisk(cfg.Dir)
-	if err := disk.check(); err != nil {
+	if err := disk.check(); err != nil && !Exists(cfg.Dir) { // an existing member has allocated what it needs to start
 		return nil, err
 	}
 	unlock, err := lockDir(cfg.Dir)
@@ -134,6 +137,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 	if err := e.ready(ctx); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}
+	e.spawn(func() { e.maintain(cfg.Log) })
 	return e, nil
 }
 
@@ -193,16 +197,15 @@ func serverConfig(cfg Config, log *zap.Logger) (config.ServerConfig, error) {
 		NewCluster:          !net.joins,
 		PeerTLSInfo:         net.tls,
 
-		SnapshotCount:                     raftEntries,
-		SnapshotCatchUpEntries:            raftCatchUp,
-		MaxSnapFiles:                      2,
-		MaxWALFiles:                       2,
-		QuotaBackendBytes:                 quotaBytes,
-		BackendBatchInterval:              time.Second, // of the database file; the log is on disk at once
-		BackendBatchLimit:                 2000,
-		BootstrapDefragThresholdMegabytes: defragMegabytes,
-		MaxTxnOps:                         1 << 16,
-		MaxRequestBytes:                   requestBytes,
+		SnapshotCount:          raftEntries,
+		SnapshotCatchUpEntries: raftCatchUp,
+		MaxSnapFiles:           2,
+		MaxWALFiles:            2,
+		QuotaBackendBytes:      cmp.Or(cfg.quota, quotaBytes),
+		BackendBatchInterval:   time.Second, // of the database file; the log is on disk at once
+		BackendBatchLimit:      2000,
+		MaxTxnOps:              1 << 16,
+		MaxRequestBytes:        requestBytes,
 
 		// Each tick wakes the process: few of them keep an idle node idle. A dead leader is replaced after one to two
 		// election timeouts.

@@ -25,6 +25,7 @@ type kv struct {
 	why    func() error
 
 	compacted  atomic.Int64 // revision
+	written    atomic.Int64 // bytes, since the last compaction
 	compacting atomic.Bool
 	mu         sync.Mutex // orders spawn and Close
 	work       sync.WaitGroup
@@ -80,7 +81,7 @@ func (k *kv) Range(ctx context.Context, prefix string) ([]store.Entry, int64, er
 	return out, resp.Header.Revision, nil
 }
 
-// Commit implements store.KV. When the disk is nearly full it returns ErrUnavailable and writes nothing.
+// Commit implements store.KV.
 func (k *kv) Commit(ctx context.Context, conditions []store.Condition, ops []store.Op) (int64, error) {
 	if err := k.usable(); err != nil {
 		return 0, err
@@ -97,7 +98,7 @@ func (k *kv) Commit(ctx context.Context, conditions []store.Condition, ops []sto
 	if !resp.Succeeded {
 		return 0, holdfast.Errorf(holdfast.ErrConflict, "the state has changed")
 	}
-	k.compactAt(resp.Header.Revision)
+	k.compactAt(resp.Header.Revision, valueBytes(ops))
 	return resp.Header.Revision, nil
 }
 
@@ -193,16 +194,23 @@ func entryOf(kv *mvccpb.KeyValue) store.Entry {
 }
 
 // compactAt forgets old revisions now and then, so that the database stays about as large as the state.
-func (k *kv) compactAt(revision int64) {
-	if revision-k.compacted.Load() < compactEvery+historyRevisions || !k.compacting.CompareAndSwap(false, true) {
+// A commit of size bytes has made revision. After compactBytes no history is kept: watchers that lag read the state again.
+func (k *kv) compactAt(revision, size int64) {
+	written := k.written.Add(size)
+	bySize := written >= compactBytes
+	if !bySize && revision-k.compacted.Load() < compactEvery+historyRevisions || !k.compacting.CompareAndSwap(false, true) {
 		return
 	}
 	k.spawn(func() {
 		defer k.compacting.Store(false)
 		to := revision - historyRevisions
+		if bySize {
+			to = revision
+		}
 		_, err := k.client.Compact(k.closing, to)
 		if err == nil || errors.Is(err, rpctypes.ErrCompacted) {
 			k.compacted.Store(to)
+			k.written.Add(-written)
 		}
 	})
 }

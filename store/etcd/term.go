@@ -72,12 +72,9 @@ func (e *Engine) followTerms() {
 	}
 }
 
-// led waits for a leader, and returns a context for one write in its term. When the disk is nearly full it is
-// ErrUnavailable.
+// led waits for a leader, and returns a context for one write in its term. It is ErrUnavailable on a leader whose disk is nearly
+// full. A follower has to store the others' writes anyway, and its node must go on reporting.
 func (e *Engine) led(ctx context.Context) (context.Context, context.CancelFunc, error) {
-	if err := e.disk.check(); err != nil {
-		return nil, nil, err
-	}
 	t := e.terms.now()
 	for timeout := time.After(leaderWait); !e.HasLeader(); t = e.terms.now() {
 		select {
@@ -91,6 +88,9 @@ func (e *Engine) led(ctx context.Context) (context.Context, context.CancelFunc, 
 		case <-e.fault.happened:
 			return nil, nil, e.usable()
 		}
+	}
+	if err := e.disk.check(); err != nil && e.server.Lead() == e.Self() {
+		return nil, nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(t.settled, func() { cancel(errLeaderLost) })
