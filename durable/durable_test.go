@@ -1,12 +1,14 @@
 package durable_test
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/holdfast/holdfast/durable"
+	"github.com/holdfast/holdfast/durable/durabletest"
 )
 
 func TestWrite(t *testing.T) {
@@ -47,4 +49,23 @@ func TestWhatCannotBeWrittenLeavesTheOld(t *testing.T) {
 	if err := durable.SyncDir(filepath.Join(dir, "none")); !os.IsNotExist(err) {
 		t.Errorf("sync of no directory: %v, want %v", err, fs.ErrNotExist)
 	}
+}
+
+func TestEveryWriteMayFail(t *testing.T) {
+	durabletest.Run(t, map[string]durabletest.Scenario{"write": func(t *testing.T, faulty func(func() error) error) {
+		dir, want := t.TempDir(), "old"
+		path := filepath.Join(dir, "id")
+		if err := durable.Write(path, []byte(want)); err != nil {
+			t.Fatal(err)
+		}
+		if err := faulty(func() error { return durable.Write(path, []byte("new")) }); err == nil || errors.Is(err, durable.ErrNotSynced) {
+			want = "new"
+		}
+		if got, err := os.ReadFile(path); err != nil || string(got) != want {
+			t.Errorf("%q, %v; want %q", got, err, want)
+		}
+		if all, err := os.ReadDir(dir); err != nil || len(all) != 1 {
+			t.Errorf("left behind: %v, %v", all, err)
+		}
+	}})
 }

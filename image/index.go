@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"maps"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -89,7 +88,7 @@ func (idx index) clone() index {
 	return index{Images: maps.Clone(idx.Images), Refs: maps.Clone(idx.Refs)}
 }
 
-// change applies fn to the index and makes the result durable. After an error nothing has changed.
+// change applies fn to the index and makes the result durable. After an error other than durable.ErrNotSynced nothing has changed.
 func (s *Store) change(fn func(*index) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,10 +104,13 @@ func (s *Store) changeLocked(fn func(*index) error) error {
 	if err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
-	if err := writeFileDurably(s.path(tmpDir), s.path(indexFile), data); err != nil {
+	err = durable.Write(s.path(indexFile), data)
+	if err == nil || errors.Is(err, durable.ErrNotSynced) { // or the caller's cleanup would delete content that the file names
+		s.idx = next
+	}
+	if err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
-	s.idx = next
 	return nil
 }
 
@@ -125,32 +127,4 @@ func (s *Store) find(ref Ref) (string, record, error) {
 		return "", record{}, holdfast.Errorf(holdfast.ErrNotFound, "image %s is not in the store", ref)
 	}
 	return digest, r, nil
-}
-
-// writeFileDurably replaces the file at path by way of one in dir tmp: afterwards it has either its old content or all
-// of data.
-func writeFileDurably(tmp, path string, data []byte) (err error) {
-	f, err := os.CreateTemp(tmp, filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			f.Close()
-			os.Remove(f.Name())
-		}
-	}()
-	if _, err := f.Write(data); err != nil {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return durable.SyncDir(filepath.Dir(path))
 }

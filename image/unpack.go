@@ -120,7 +120,11 @@ func (s *Store) unpackPlain(ctx context.Context, u unpacking, final string) (int
 		return 0, err
 	}
 	// The size goes into the name's own file, written before the name is there.
-	if err := writeFileDurably(s.path(tmpDir), final+".size", fmt.Append(nil, w.Bytes)); err != nil {
+	size := dir + "/size"
+	if err := os.WriteFile(size, fmt.Append(nil, w.Bytes), 0o600); err != nil {
+		return 0, err
+	}
+	if err := durable.Rename(size, final+".size"); err != nil {
 		return 0, err
 	}
 	return w.Bytes, os.Rename(w.Root(), final)
