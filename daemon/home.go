@@ -98,18 +98,32 @@ func (cfg Config) moveHome() error {
 		switch {
 		case err == nil && info.Mode().Type() == fs.ModeSymlink:
 			continue
-		case err == nil && info.IsDir():
-			err = errors.Join(agent.Readable(from), os.RemoveAll(to), os.Rename(from, to))
 		case err == nil:
-			err = errors.Join(os.Lchown(from, gatewayUser, gatewayUser), os.Rename(from, to))
+			err = moveToGateway(from, to, info.IsDir())
 		case errors.Is(err, fs.ErrNotExist):
 			err = nil
 		}
-		if err = errors.Join(err, os.Symlink(f.to, from)); err != nil {
+		if err == nil {
+			err = os.Symlink(f.to, from)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// moveToGateway makes a file or directory accessible to the gateway's user, and then moves it.
+func moveToGateway(from, to string, isDir bool) (err error) {
+	if !isDir {
+		err = os.Lchown(from, gatewayUser, gatewayUser)
+	} else if err = agent.Readable(from); err == nil {
+		err = os.RemoveAll(to)
+	}
+	if err != nil {
+		return err
+	}
+	return os.Rename(from, to)
 }
 
 // listenForGateway makes the socket by which the gateway follows the store.
@@ -144,8 +158,7 @@ func (cfg Config) furnish() error {
 		if had, err := os.ReadFile(to); err == nil && bytes.Equal(had, text) {
 			continue // a full disk keeps no gateway from starting
 		}
-		err = os.WriteFile(to, text, 0o644) //nolint:gosec // neither is a secret
-		if err = errors.Join(err, os.Chmod(to, 0o644)); err != nil {
+		if err := durable.WriteMode(to, text, 0o644); err != nil { // neither is a secret
 			return fmt.Errorf("copy what the gateway needs: %w", err)
 		}
 	}

@@ -85,7 +85,7 @@ func (t *trial) goBack(cfg Config, why string) error {
 	if err := t.write(cfg); err != nil {
 		return err
 	}
-	if err := os.Rename(t.Program+Previous, t.Program); err != nil {
+	if err := durable.Rename(t.Program+Previous, t.Program); err != nil {
 		return fmt.Errorf("put the former program back: %w", err)
 	}
 	return becomeBuild()

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+
+	"github.com/holdfast/holdfast/durable"
 )
 
 // firewalldDir has what an administrator tells firewalld.
@@ -57,7 +59,11 @@ func tellFirewalld(dir, prefix string) error {
 			continue
 		}
 		news = append(news, file)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, []byte(text), 0o644)); err != nil {
+		err := os.MkdirAll(filepath.Dir(file), 0o755)
+		if err == nil {
+			err = durable.WriteMode(file, []byte(text), 0o644)
+		}
+		if err != nil {
 			return fmt.Errorf("let replicas through firewalld: %w", err)
 		}
 	}

@@ -178,7 +178,10 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 			errs = append(errs, c.Send(Message{Kind: Listener, Name: name}, part...))
 		}
 	})
-	if err := errors.Join(append(errs, c.Send(Message{Kind: Listeners}), c.Within(readyWithin))...); err != nil {
+	if err := errors.Join(errs...); err != nil {
+		return err // before the message that says that all were sent
+	}
+	if err := errors.Join(c.Send(Message{Kind: Listeners}), c.Within(readyWithin)); err != nil {
 		return err
 	}
 	m, files, err := c.Receive()

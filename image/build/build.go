@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/durable"
 	"github.com/holdfast/holdfast/image"
 )
 
@@ -129,7 +130,7 @@ func (b *builder) cached(repo, tag string, fill func(path string) error) (Result
 	if err := fill(tmp); err != nil {
 		return Result{}, errors.Join(err, removeIfThere(tmp))
 	}
-	return res, os.Rename(tmp, res.Path)
+	return res, durable.Rename(tmp, res.Path)
 }
 
 // unusedFor is how long an image that no build asks for stays in the cache.

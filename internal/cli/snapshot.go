@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/durable"
 )
 
 func (a *app) snapshotCommand() *cobra.Command {
@@ -116,7 +117,7 @@ func writeWhole(file string, r io.Reader) error {
 		err = closing
 	}
 	if err == nil {
-		err = os.Rename(f.Name(), file)
+		err = durable.Rename(f.Name(), file)
 	}
 	if err != nil {
 		os.Remove(f.Name()) //nolint:errcheck // the first error is told
