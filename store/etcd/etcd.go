@@ -124,7 +124,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 	e := &Engine{server: server, disk: disk, fault: fault, name: cfg.Name}
 	e.client, e.begin, e.broken, e.why = v3client.New(server), e.led, fault.happened, fault.err
 	e.closing, e.close = context.WithCancel(context.Background())
-	e.terms.current = newTerm()
+	e.terms.current = newTerm(server.LeaderChangedNotify())
 	disk.unlock = unlock
 	if cfg.Peers != nil && cfg.Peers.Serve != nil {
 		cfg.Peers.Serve(e.guard(etcdhttp.NewPeerHandler(fault.logger(), server)))

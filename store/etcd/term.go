@@ -17,7 +17,8 @@ type terms struct {
 
 // term is the time of one leader.
 type term struct {
-	over chan struct{} // closed when the next leader is known
+	changed <-chan struct{} // closed by etcd when the leader changes; over follows
+	over    chan struct{}   // closed when the next leader is known
 	// settled ends once all that survived of the term has been answered.
 	settled context.Context
 	settle  context.CancelCauseFunc
@@ -29,10 +30,20 @@ var errLeaderLost = holdfast.Errorf(holdfast.ErrUnavailable, "the leader of the 
 // leaderWait bounds how long a write waits for a leader: longer than several elections take.
 const leaderWait = 7 * time.Second
 
-func newTerm() *term {
-	t := &term{over: make(chan struct{})}
+func newTerm(changed <-chan struct{}) *term {
+	t := &term{changed: changed, over: make(chan struct{})}
 	t.settled, t.settle = context.WithCancelCause(context.Background())
 	return t
+}
+
+// ending reports whether the leader has changed. A write that joined t now would be cancelled although its leader is alive.
+func (t *term) ending() bool {
+	select {
+	case <-t.changed:
+		return true
+	default:
+		return false
+	}
 }
 
 func (t *terms) now() *term {
@@ -42,28 +53,26 @@ func (t *terms) now() *term {
 }
 
 // next begins another term and returns the former one.
-func (t *terms) next() *term {
+func (t *terms) next(changed <-chan struct{}) *term {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	former := t.current
-	t.current = newTerm()
+	t.current = newTerm(changed)
 	close(former.over)
 	return former
 }
 
 // followTerms begins a term with each leader, until the member stops.
 func (e *Engine) followTerms() {
-	changed := e.server.LeaderChangedNotify()
 	for {
 		select {
-		case <-changed:
+		case <-e.terms.now().changed:
 		case <-e.closing.Done():
 			return
 		case <-e.fault.happened:
 			return
 		}
-		changed = e.server.LeaderChangedNotify()
-		former := e.terms.next()
+		former := e.terms.next(e.server.LeaderChangedNotify())
 		e.spawn(func() {
 			// It is answered behind the new leader's first entry, and what is left of former terms is before that.
 			e.client.Get(e.closing, "\x00") //nolint:errcheck // without an answer nothing more is to be known either
@@ -76,7 +85,7 @@ func (e *Engine) followTerms() {
 // full. A follower has to store the others' writes anyway, and its node must go on reporting.
 func (e *Engine) led(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	t := e.terms.now()
-	for timeout := time.After(leaderWait); !e.HasLeader(); t = e.terms.now() {
+	for timeout := time.After(leaderWait); !e.HasLeader() || t.ending(); t = e.terms.now() {
 		select {
 		case <-t.over:
 		case <-timeout:
