@@ -123,6 +123,7 @@ func snapshots(at At, v holdfast.Volume) {
 	every, timed := p.Every != 0, p.Cron != ""
 	between(at.Key("keep"), p.Keep, 1, MaxSnapshots)
 	between(at.Key("copies"), p.Copies, 0, MaxCopies)
+	at.Key("max_pause").Duration(p.MaxPause)
 	switch {
 	case every == timed:
 		at.bad("needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")
