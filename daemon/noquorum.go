@@ -83,7 +83,7 @@ func (d *process) serveLocal(ctx context.Context) error {
 	server, err := api.New(api.Config{
 		LocalOnly: true, Stale: stale, State: past{snap}, Cluster: d.cluster.info, Log: d.cfg.Log,
 		Recovery: recoverer{d, past{snap}, stale},
-		Volumes:  volumes{store: local, state: state, node: d.node.ID, pausing: runtime},
+		Volumes:  volumes{store: local, state: state, node: d.node.ID, freezes: &d.freezer, pausing: runtime},
 		Logs:     localLogs{agent.New(agent.Config{Node: d.node, Store: past{snap}, DataDir: d.cfg.DataDir, Now: time.Now, Log: d.cfg.Log})},
 		Info: func() api.Info {
 			return api.Info{Version: Version, PID: os.Getpid(), Node: d.node.ID, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Started: d.started}

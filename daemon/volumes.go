@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/agent"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/plan/backup"
 	"github.com/holdfast/holdfast/store"
@@ -20,18 +21,16 @@ type volumes struct {
 	store *volume.Store
 	state *store.Store
 	node  string
-	// pause is volume.Freezer.Pause.
-	pause func(ctx context.Context, replicas []string) (resume func(context.Context) error, err error)
+	// freezes pauses replicas for snapshots, by way of pausing.
+	freezes *agent.Freezer
+	pausing agent.Pauser
 	// freed waits until a replica that has ended let go of what it held.
 	freed func(ctx context.Context, replica string) error
 }
 
 func (d *process) nodeVolumes() volumes {
 	freed := func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) } // there is no agent yet at the start
-	pause := func(ctx context.Context, replicas []string) (func(context.Context) error, error) {
-		return d.freezer.Freeze(ctx, d.runtime, replicas)
-	}
-	return volumes{d.volumes, d.state, d.node.ID, pause, freed}
+	return volumes{d.volumes, d.state, d.node.ID, &d.freezer, d.runtime, freed}
 }
 
 func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
@@ -189,7 +188,9 @@ func (v volumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnap
 
 // freezer returns how a snapshot pauses the containers that use a volume.
 func (v volumes) freezer(name string) volume.Freezer {
-	f := volume.Freezer{Pause: v.pause}
+	f := volume.Freezer{Pause: func(ctx context.Context, replicas []string) (func(context.Context) error, error) {
+		return v.freezes.Freeze(ctx, v.pausing, replicas)
+	}}
 	for _, d := range backup.Duties(v.state.Snapshot()) {
 		if d.Volume.Name == name {
 			f.Limit = d.Volume.Snapshots.MaxPause.Std()
