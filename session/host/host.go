@@ -200,7 +200,7 @@ func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
 			err = h.open(snap, s, limits, want.StaleOK)
 			h.retryAt[s.ID] = time.Now().Add(min(retryShare*time.Since(begin), maxRetry))
 		case hasOtherVoter(snap, seats, 0): // the group goes on without this node
-			err = os.RemoveAll(h.dir(s.ID))
+			err = h.removeReplicas(s.ID)
 		}
 		if err != nil && !errors.Is(err, errStale) && told[s.ID] != err.Error() {
 			told[s.ID] = err.Error()

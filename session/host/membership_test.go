@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -173,6 +174,28 @@ func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
 	v.join("n1", "n2")
 	v.settled("n1", "n2", "n3")
 	v.losses(lostTail)
+}
+
+func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
+	v := withCart(t, "n1")
+	v.stop("n1")
+	h, err := New(Config{Node: "n2", State: v.state, Dir: filepath.Join(v.dir, "n2"), Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer h.server.Close()
+	for _, name := range []string{"1" + orphan, "2"} {
+		if err := os.MkdirAll(filepath.Join(h.dir(cart.ID), name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i, voter := range []holdfast.Standing{{Node: "n1", Liveness: holdfast.Dead}, {Node: "n1", Liveness: holdfast.Alive}} {
+		v.put(&voter)
+		err := h.review(v.state.Snapshot(), map[string]string{})
+		if left := v.files("n2", "*"); err != nil || len(left) != 2-i || filepath.Ext(left[0]) != orphan {
+			t.Errorf("the only voter is %v: %v are left, %v", voter.Liveness, left, err)
+		}
+	}
 }
 
 func TestQuorumLoss(t *testing.T) {

@@ -62,6 +62,29 @@ func (h *Host) prepare(s *holdfast.SessionSpace, last, next uint64, create func(
 	return nil
 }
 
+// orphan ends the name of a directory that may be the last copy of lost sessions.
+const orphan = ".orphan"
+
+// removeReplicas deletes this node's directories of a space, but for orphans.
+func (h *Host) removeReplicas(id string) error {
+	entries, err := os.ReadDir(h.dir(id))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	kept := false
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == orphan {
+			kept = true
+		} else {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(h.dir(id), e.Name())))
+		}
+	}
+	if kept || err != nil {
+		return err
+	}
+	return os.Remove(h.dir(id))
+}
+
 // prune deletes the directories of a space but for that of this node's seat. If no replica of the group is left anywhere they may be
 // the last copy, and are renamed to *.orphan instead.
 func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
@@ -69,7 +92,6 @@ func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	const orphan = ".orphan"
 	var stale []string
 	var own, others bool
 	for _, e := range entries {
@@ -107,8 +129,13 @@ func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
 	return nil
 }
 
+// hasOtherVoter reports whether a voter beside self is on a living node. A dead one may never return, so no copy is deleted for it.
 func hasOtherVoter(snap *store.Snapshot, seats *holdfast.SessionSeats, self uint64) bool {
-	return slices.ContainsFunc(seated(seats.Voters, seats, nodesOf(snap)), func(id uint64) bool { return id != self })
+	nodes := nodesOf(snap)
+	return slices.ContainsFunc(seated(seats.Voters, seats, nodes), func(id uint64) bool {
+		node, _ := nodes.of(id)
+		return id != self && !snap.Standing(node).Dead()
+	})
 }
 
 // discard gives up the seat of a corrupt replica, so that the next review creates a new one. The last copy is left to the operator.
@@ -118,7 +145,7 @@ func (h *Host) discard(s *holdfast.SessionSpace, seat uint64, cause error) error
 			return errStale
 		}
 		if !hasOtherVoter(snap, seats, seat) {
-			return fmt.Errorf("no other node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, seat))
+			return fmt.Errorf("no other living node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, seat))
 		}
 		delete(seats.Seats, h.cfg.Node)
 		return nil
