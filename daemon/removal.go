@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast/holdfast/durable"
 	"github.com/holdfast/holdfast/pause"
 	"github.com/holdfast/holdfast/pidfd"
+	"github.com/holdfast/holdfast/recovery"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/etcd"
 )
@@ -179,6 +180,13 @@ func (cfg Config) removedFile() string { return cfg.dir("removed") }
 func (cfg Config) leave(why error) error {
 	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
 		return errors.Join(why, err)
+	}
+	kept, err := recovery.KeepSuperseded(why, cfg.DataDir, cfg.clusterDir(), cfg.dir("etcd"), cfg.dir("sessions"))
+	if err != nil {
+		return errors.Join(why, err)
+	}
+	if kept != "" {
+		cfg.Log.Warn("kept the former state, sessions and cluster keys: delete them if the recovered cluster lacks nothing", "dir", kept)
 	}
 	return errors.Join(os.RemoveAll(cfg.clusterDir()), os.RemoveAll(cfg.epochFile()), etcd.Remove(cfg.dir("etcd")), cfg.wasRemoved())
 }

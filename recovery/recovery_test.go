@@ -86,6 +86,18 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 	}
 }
 
+// A new member is a session host before it has copied the sessions.
+func TestRecoveryWarnsOfSessionsThatTheSurvivorLacks(t *testing.T) {
+	m := Manifest{Kind: recoveryKind}
+	snap := store.NewSnapshot(1, append(fourNodes(), &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "s"},
+		&holdfast.SessionSeats{App: "shop", Service: "cart", Space: "s", Seats: map[string]uint64{"b": 2}, Voters: []uint64{2}})...)
+	for survivor, lost := range map[string]bool{"a": true, "b": false} {
+		if notes := strings.Join(m.consequences(snap, survivor), "\n"); strings.Contains(notes, "shop/cart are lost") != lost {
+			t.Errorf("the notes on %s are:\n%s", survivor, notes)
+		}
+	}
+}
+
 // openMember starts an etcd member with the directories of n until the test ends.
 func openMember(t *testing.T, n Target) (*etcd.Engine, *store.Store) {
 	t.Helper()

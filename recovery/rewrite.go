@@ -51,7 +51,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 	for key, space := range snap.Spaces.All("") {
 		switch {
 		case m.Kind == backupKind || !snap.Stored(key):
-		case !slices.Contains(snap.SessionHosts(), self):
+		case !slices.Contains(snap.SessionVoters(key), self):
 			lines = append(lines, fmt.Sprintf("The sessions of %s are lost: this node has no copy of them.", key))
 		case space.InMemory:
 			lines = append(lines, fmt.Sprintf("The sessions of %s may be lost: they are kept in memory only.", key))
@@ -63,7 +63,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 // rewrite makes snap the state of a cluster whose only member has that identity and name.
 func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.Identity, name string) {
 	self := identity.ID
-	command := "holdfast cluster recover on " + name
+	command := recoverCommand + name
 	if m.Kind == backupKind {
 		command = "holdfast cluster restore on " + name
 	}
