@@ -78,7 +78,7 @@ func found(t *testing.T, name string) *town {
 
 func (c *town) holder(t testing.TB, id cluster.Identity) *cluster.Credentials {
 	t.Helper()
-	held, err := c.authority.Issue(cluster.Grant{Identity: id, Now: time.Now()})
+	held, err := c.authority.Issue(cluster.Grant{Identity: id, Member: id.ID == "first", Now: time.Now()})
 	if err != nil {
 		t.Fatal(err)
 	}

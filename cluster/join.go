@@ -122,7 +122,7 @@ const maxSkew = 30 * time.Second
 // Join asks the cluster at addr to let this holder in, and returns its credentials. The key stays here. Errors say
 // which it is: token, authority, clock, name, version or network.
 func Join(ctx context.Context, addr string, token Token, req JoinRequest, now func() time.Time) (*Credentials, JoinAnswer, error) {
-	client := stranger(addr, pinned(token.Fingerprint))
+	client := stranger(addr, pinnedMember(token.Fingerprint))
 	defer client.CloseIdleConnections()
 	var hello Hello
 	if err := ask(ctx, client, http.MethodGet, helloPath, nil, &hello); err != nil {
@@ -199,6 +199,23 @@ func pinned(want ...string) *tls.Config {
 			return wrongAuthority(got, want[0])
 		},
 	}
+}
+
+// pinnedMember is pinned for members only. A user or another node that got a join token could redeem it, and become a member.
+func pinnedMember(want string) *tls.Config {
+	config := pinned(want)
+	signed := config.VerifyConnection
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := signed(state); err != nil {
+			return err
+		}
+		id, err := peerOf(&state)
+		if err == nil && (id.Kind != NodeKind || !id.Member) {
+			err = holdfast.Errorf(holdfast.ErrUnavailable, "%s holds no state, so the token was not sent; join at a member (holdfast node ls)", id)
+		}
+		return err
+	}
+	return config
 }
 
 func wrongAuthority(got, want string) error {
