@@ -91,15 +91,34 @@ func (c caller) shownRoute(r holdfast.Route) holdfast.Route {
 		basic.Users.Digest = ""
 		r.BasicAuth = &basic
 	}
-	if r.Auth != nil && r.Auth.Forward != nil {
-		auth, forward := *r.Auth, *r.Auth.Forward
-		if forward.URL != "" {
-			forward.URL = hiddenValue
-		}
-		auth.Forward = &forward
-		r.Auth = &auth
+	if r.Auth != nil {
+		r.Auth = shownAuth(*r.Auth)
 	}
 	return r
+}
+
+// shownAuth returns a copy of a without the URL of forward authentication, and without the digests of keys.
+func shownAuth(a holdfast.Auth) *holdfast.Auth {
+	if a.Forward != nil && a.Forward.URL != "" {
+		a.Forward = new(*a.Forward)
+		a.Forward.URL = hiddenValue
+	}
+	if a.APIKeys != nil {
+		a.APIKeys = new(*a.APIKeys)
+		a.APIKeys.Keys.Digest = ""
+	}
+	if a.JWT != nil {
+		a.JWT = new(*a.JWT)
+		a.JWT.Secret, a.JWT.KeySet = withoutDigest(a.JWT.Secret), withoutDigest(a.JWT.KeySet)
+	}
+	return &a
+}
+
+func withoutDigest(ref *holdfast.FileRef) *holdfast.FileRef {
+	if ref == nil {
+		return nil
+	}
+	return &holdfast.FileRef{Name: ref.Name}
 }
 
 func shownEdits(e *holdfast.HeaderEdits) *holdfast.HeaderEdits {
