@@ -43,6 +43,9 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *f
 	f.gatherData(snap, svc)
 	if space, ok := snap.Spaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
 		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
+		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet
+			f.sessionHosts = len(voters)
+		}
 	}
 	return f
 }

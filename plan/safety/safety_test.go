@@ -160,6 +160,15 @@ func TestSessionsInMemory(t *testing.T) {
 	}
 }
 
+func TestOnlySessionCopiesThatExistCount(t *testing.T) {
+	snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.SessionSpace{App: "shop", Service: "web"},
+		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions}}},
+		&holdfast.SessionSeats{App: "shop", Service: "web", Seats: map[string]uint64{"a": 1, "b": 2}, Voters: []uint64{1}})
+	if o := outcome(snap, safety.NodeLost); !o.DataLoss {
+		t.Errorf("one node has the sessions: %+v", o)
+	}
+}
+
 func TestJobsHaveNoReport(t *testing.T) {
 	snap := store.NewSnapshot(1, &holdfast.Service{App: "shop", Name: "job", Release: 1},
 		&holdfast.Release{App: "shop", Service: "job", Number: 1, Spec: holdfast.Spec{Mode: holdfast.Job}})
