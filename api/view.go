@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/plan/place"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -75,7 +76,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []ReplicaVie
 		v.Kind, v.KindReason, v.Mode, v.Image = spec.Kind, spec.KindReason, spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
 		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil
-		v.Want = want(svc, spec, s.Nodes.Len())
+		v.Want = want(s, svc, spec)
 		v.Finished = finished(svc, spec, replicas)
 	}
 	for i := range replicas {
@@ -103,12 +104,18 @@ func finished(svc *holdfast.Service, spec *holdfast.Spec, replicas []ReplicaView
 }
 
 // want is how many replicas the service is meant to have; a job has none until it is triggered.
-func want(svc *holdfast.Service, spec *holdfast.Spec, nodes int) int {
+func want(s *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) int {
 	switch {
 	case svc.Removing || svc.Stopped || spec.Mode == holdfast.Job:
 		return 0
 	case spec.Mode == holdfast.Global:
-		return nodes
+		eligible := 0
+		for id, n := range s.Nodes.All("") {
+			if c := (place.Node{Node: n, Standing: s.Standing(id), Only: s.Nodes.Len() == 1}); c.Eligible(spec) {
+				eligible++
+			}
+		}
+		return eligible
 	}
 	return svc.Wanted(spec)
 }

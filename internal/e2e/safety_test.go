@@ -255,7 +255,7 @@ func (l *safetyLab) replaceVictim() {
 	if err := os.WriteFile(filepath.Join(l.dir, "compose.override.yaml"), []byte(override), 0o600); err != nil {
 		l.T.Fatal(err)
 	}
-	l.run("up", "bind")
+	l.run("up", "--wait-timeout", "2m", "bind")
 }
 
 func powerOff(nodes []*netlab.Node) {
