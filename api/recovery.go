@@ -18,9 +18,10 @@ import (
 type Recovery interface {
 	// Backup writes a backup that is encrypted for the given age public keys.
 	Backup(ctx context.Context, recipients []string, w io.Writer) error
-	// Restore makes this node the only one of the cluster in a decrypted backup. ErrConflict unless the node is alone and has no apps.
+	// Restore makes this node the only one of the cluster in a decrypted backup. ErrConflict unless the node is alone and has no apps or users.
 	Restore(ctx context.Context, backup io.Reader) (RecoveryReport, error)
-	// Recover makes this member the only one of its cluster. ErrConflict while it has a quorum.
+	// Recover makes this member the only one of its cluster. ErrConflict while it, or a node that it reaches, has a quorum, and
+	// while a member with newer state is running.
 	Recover(ctx context.Context, dryRun bool) (RecoveryReport, error)
 	// Readdress tells this node at which addresses, IP or IP:PORT, the members are now.
 	Readdress(ctx context.Context, addresses []string) (RecoveryReport, error)

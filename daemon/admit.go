@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -176,6 +177,7 @@ func (b *belonging) memberAddresses() []string {
 			out = append(out, addr)
 		}
 	}
+	slices.Sort(out)
 	return out
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	mathrand "math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
@@ -29,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/cluster"
 	"github.com/holdfast/holdfast/durable"
 	policy "github.com/holdfast/holdfast/plan/backup"
+	"github.com/holdfast/holdfast/recovery"
 	"github.com/holdfast/holdfast/session/host"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/etcd"
@@ -57,6 +59,7 @@ type belonging struct {
 
 	holder    atomic.Pointer[holder] // nil on a node that follows members
 	listener  *cluster.Listener
+	status    http.HandlerFunc             // serves recovery.StatusPath
 	last      map[string]string            // what rememberMembers wrote; its goroutine's alone
 	peers     atomic.Pointer[http.Handler] // of the engine, for other members
 	api       atomic.Pointer[http.Handler] // for nodes: about what is on this one
@@ -84,7 +87,7 @@ func (cfg Config) clusterDir() string { return cfg.dir("cluster") }
 
 // openCluster reads who this node is; one that is nobody yet joins the cluster that it was told of, or founds one.
 func (d *process) openCluster(ctx context.Context) error {
-	b := &belonging{cfg: d.cfg, id: d.node.ID, dir: d.cfg.clusterDir()}
+	b := &belonging{cfg: d.cfg, id: d.node.ID, dir: d.cfg.clusterDir(), status: d.servePeerStatus}
 	var err error
 	if b.addr, err = d.cfg.advertised(); err != nil {
 		return err
@@ -283,6 +286,9 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == rosterPath:
 		b.serveRoster(w)
 		return
+	case r.URL.Path == recovery.StatusPath && b.isMember(peer):
+		b.status(w, r)
+		return
 	case r.URL.Path == renewPath:
 		b.serveRenewal(w, r, peer)
 		return
@@ -354,7 +360,7 @@ func (b *belonging) whileLed(ctx context.Context, held holder, end func()) {
 	end()
 }
 
-// dialMember connects to the store of any member, the one that answered last first.
+// dialMember connects to the store of any member.
 func (b *belonging) dialMember(ctx context.Context) (net.Conn, error) {
 	var failed error
 	for _, id := range b.members() {
@@ -380,18 +386,25 @@ func (b *belonging) address(node string) (string, error) {
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
 }
 
-// members are the IDs of the nodes that hold the state, this one excluded.
+// members returns the IDs of the other members in the order in which to try them. That is random, so that a member that accepts
+// connections but has no quorum is not chosen each time. Dead ones come last: this node's state may be out of date, and one of them
+// the only member that is left.
 func (b *belonging) members() []string {
-	var ids []string
+	var ids, dead []string
 	if state := b.state.Load(); state != nil {
 		snap := state.Snapshot()
 		for id := range snap.Nodes.All("") {
-			if st := snap.Standing(id); id != b.id && st.Role == holdfast.RoleMember && !st.Dead() {
+			switch st := snap.Standing(id); {
+			case id == b.id || st.Role != holdfast.RoleMember:
+			case st.Dead():
+				dead = append(dead, id)
+			default:
 				ids = append(ids, id)
 			}
 		}
 	}
-	if len(ids) > 0 {
+	mathrand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	if ids = append(ids, dead...); len(ids) > 0 {
 		return ids
 	}
 	for id := range b.remembered() {

@@ -242,7 +242,11 @@ func (d *process) openStore(ctx context.Context) error {
 	if why := context.Cause(ctx); isRemoval(why) {
 		return why
 	}
-	return err
+	if err != nil || !d.cluster.holds() || d.endBreath != nil {
+		return err
+	}
+	// No agent has held a lease since the machine booted. Nothing may start that a recovered cluster runs already.
+	return d.cluster.checkRecovered(ctx, func(*holdfast.Standing) bool { return true })
 }
 
 func (d *process) openState(ctx context.Context) error {

@@ -2,9 +2,11 @@ package daemon
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"time"
@@ -95,21 +97,15 @@ func (r recoverer) Backup(ctx context.Context, keys []string, w io.Writer) error
 	}.Backup(ctx, w, recipients)
 }
 
-func (r recoverer) Restore(_ context.Context, backup io.Reader) (api.RecoveryReport, error) {
+func (r recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryReport, error) {
 	if _, err := r.engine(); err != nil {
 		return api.RecoveryReport{}, err
 	}
-	empty := func() error {
-		if snap := r.state.Snapshot(); snap.Apps.Len() > 0 || snap.Nodes.Len() > 1 {
-			return holdfast.Errorf(holdfast.ErrConflict, "this node's cluster has apps or other nodes, which a restore would replace: restore on a newly installed agent")
-		}
-		return nil
-	}
-	if err := empty(); err != nil {
+	if err := recovery.CheckEmpty(r.state.Snapshot()); err != nil {
 		return api.RecoveryReport{}, err
 	}
-	m, err := recovery.StageBackup(r.d.cfg.DataDir, backup, func(m recovery.Manifest) error {
-		return errors.Join(empty(), compatible(Version, m.Version))
+	m, err := recovery.StageBackup(ctx, r.d.cfg.DataDir, backup, func(m recovery.Manifest) error {
+		return errors.Join(recovery.CheckEmpty(r.state.Snapshot()), compatible(Version, m.Version))
 	})
 	if err == nil {
 		r.d.restart(&restart{why: "a backup is to be restored"})
@@ -130,6 +126,9 @@ func (r recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 	if _, known := survivor.State.Nodes.Get(survivor.Node); !known {
 		return api.RecoveryReport{}, holdfast.Errorf(holdfast.ErrConflict, "this member has not received the state yet: recover on another, or restore a backup")
 	}
+	if err := recovery.CheckPeers(survivor.State, engine.Applied(), recovery.AskPeers(ctx, r.d.cluster.creds, survivor.State)); err != nil {
+		return api.RecoveryReport{}, err
+	}
 	report := api.RecoveryReport{Notes: survivor.Plan().Notes}
 	if dryRun {
 		return report, nil
@@ -138,6 +137,20 @@ func (r recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 		r.d.restart(&restart{why: "the cluster is to be recovered"})
 	}
 	return report, err
+}
+
+// servePeerStatus serves recovery.StatusPath, also while the agent waits for a quorum.
+func (d *process) servePeerStatus(w http.ResponseWriter, r *http.Request) {
+	var status recovery.PeerStatus
+	if engine := d.booted.Load(); engine != nil {
+		status.Applied = engine.Applied()
+	}
+	if d.cluster.state.Load() != nil {
+		ctx, cancel := context.WithTimeout(r.Context(), recovery.StatusReadTimeout)
+		defer cancel()
+		status.Quorum = d.readQuorum(ctx) == nil
+	}
+	json.NewEncoder(w).Encode(status) //nolint:errcheck // the reader is gone
 }
 
 // checkBackup validates the flags of scheduled backups.

@@ -96,7 +96,7 @@ const askAgain = 5 * time.Second
 // noticeRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
 func (b *belonging) noticeRemoval(ctx context.Context, isCut func() bool) error {
 	for pause.For(ctx, askAgain) == nil {
-		if err := b.askDeadMembers(ctx); err != nil {
+		if err := b.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
 			return err
 		}
 		if !isCut() {
@@ -109,24 +109,32 @@ func (b *belonging) noticeRemoval(ctx context.Context, isCut func() bool) error 
 	return context.Cause(ctx)
 }
 
-// askDeadMembers returns a removal if a member that counts as dead has recovered the cluster without this node. Former members
-// that return together have a quorum among themselves, and would otherwise run a second copy of the cluster for ever.
-func (b *belonging) askDeadMembers(ctx context.Context) error {
+// recoveryCheckTimeout is how long checkRecovered waits for members that do not respond.
+const recoveryCheckTimeout = 2 * time.Second
+
+// checkRecovered returns a removal if one of the members that ask selects has recovered the cluster without this node. Former members
+// that return together have a quorum among themselves, and would otherwise run a second copy of the cluster.
+func (b *belonging) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
 	state := b.state.Load()
 	if state == nil {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, recoveryCheckTimeout)
+	defer cancel()
+	asking, ctx := errgroup.WithContext(ctx)
 	for id, st := range state.Snapshot().Standings.All("") {
-		if id == b.id || st.Role != holdfast.RoleMember || !st.Dead() {
+		addr, err := b.address(id)
+		if err != nil || id == b.id || st.Role != holdfast.RoleMember || !ask(st) {
 			continue
 		}
-		if addr, err := b.address(id); err == nil {
+		asking.Go(func() error {
 			if _, err := cluster.Readmit(ctx, addr, id, b.creds); errors.Is(err, holdfast.ErrForbidden) {
 				return removal{err}
 			}
-		}
+			return nil
+		})
 	}
-	return nil
+	return asking.Wait()
 }
 
 // endGrace is how long replicas of a node that was removed have to end.

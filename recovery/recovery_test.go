@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"archive/zip"
 	"bytes"
 	"context"
 	"errors"
@@ -117,6 +118,55 @@ func newTarget(t *testing.T, id string) Target {
 	}
 }
 
+// withEntries returns a well-formed copy of a zip file in which some entries have other content.
+func withEntries(t *testing.T, file []byte, replaced map[string][]byte) []byte {
+	t.Helper()
+	in, err := zip.NewReader(bytes.NewReader(file), int64(len(file)))
+	check(t, err)
+	var copied bytes.Buffer
+	out := zip.NewWriter(&copied)
+	for _, f := range in.File {
+		content, ok := replaced[f.Name]
+		if !ok {
+			check(t, out.Copy(f))
+			continue
+		}
+		w, err := out.Create(f.Name)
+		check(t, err)
+		_, err = w.Write(content)
+		check(t, err)
+	}
+	check(t, out.Close())
+	return copied.Bytes()
+}
+
+func TestCheckEmpty(t *testing.T) {
+	fresh := []any{&holdfast.Node{ID: "a"}, &holdfast.Admission{Identity: nodePrefix + "a"}, &holdfast.Admission{Identity: "user/bob", Removed: time.Now()}}
+	check(t, CheckEmpty(store.NewSnapshot(1, fresh...)))
+	for want, noun := range map[string]any{"apps": &holdfast.App{Name: "shop"}, "other nodes": &holdfast.Node{ID: "b"}, "users": &holdfast.Admission{Identity: "user/ada"}} {
+		if err := CheckEmpty(store.NewSnapshot(1, append(fresh, noun)...)); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "has "+want) {
+			t.Errorf("with %s: %v", want, err)
+		}
+	}
+}
+
+func TestCheckPeers(t *testing.T) {
+	snap := store.NewSnapshot(1, fourNodes()...)
+	for _, c := range []struct {
+		peers map[string]PeerStatus
+		want  string
+	}{
+		{nil, ""},
+		{map[string]PeerStatus{"b": {Applied: 10}, "c": {Applied: 9}, "w": {}}, ""},
+		{map[string]PeerStatus{"b": {Applied: 11}, "w": {Quorum: true}}, "node w still reaches a quorum"},
+		{map[string]PeerStatus{"b": {Applied: 11}, "c": {Applied: 12}}, "member c is running and has newer state"},
+	} {
+		if err := CheckPeers(snap, 10, c.peers); (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v: %v, want %q", c.peers, err, c.want)
+		}
+	}
+}
+
 // A damaged backup is not staged. A restore that is interrupted at any of its steps is completed by the next start.
 func TestInterruptedRestore(t *testing.T) {
 	old := newTarget(t, "a")
@@ -144,13 +194,27 @@ func TestInterruptedRestore(t *testing.T) {
 	target, accept := newTarget(t, "new"), func(Manifest) error { return nil }
 	flipped := bytes.Clone(backup)
 	flipped[200] ^= 0xff
-	for _, damaged := range [][]byte{nil, backup[:len(backup)/2], flipped} {
-		_, err := StageBackup(target.DataDir, bytes.NewReader(damaged), accept)
+	other, err := cluster.NewAuthority("other", time.Now())
+	check(t, err)
+	otherDir := t.TempDir()
+	check(t, cluster.SaveAuthority(otherDir, other))
+	otherKeys := map[string][]byte{}
+	for _, name := range []string{cluster.RootFile, "ca.key"} {
+		otherKeys[keysDir+name], err = os.ReadFile(filepath.Join(otherDir, name))
+		check(t, err)
+	}
+	for _, damaged := range [][]byte{
+		nil, backup[:len(backup)/2], flipped,
+		withEntries(t, backup, map[string][]byte{keysDir + "ca.key": []byte("no key")}),
+		withEntries(t, backup, map[string][]byte{stateEntry: []byte("no snapshot")}),
+		withEntries(t, backup, otherKeys),
+	} {
+		_, err := StageBackup(t.Context(), target.DataDir, bytes.NewReader(damaged), accept)
 		if left, _ := os.ReadDir(target.DataDir); !errors.Is(err, holdfast.ErrInvalid) || len(left) > 0 {
 			t.Fatalf("a damaged backup: %v, and it leaves %v", err, left)
 		}
 	}
-	_, err = StageBackup(target.DataDir, bytes.NewReader(backup), accept)
+	_, err = StageBackup(t.Context(), target.DataDir, bytes.NewReader(backup), accept)
 	check(t, err)
 	for step, dir := range []*string{&target.ImageDir, &target.ClusterDir, &target.EtcdDir, &target.SessionDir} {
 		good := *dir

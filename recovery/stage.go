@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -25,6 +26,7 @@ const (
 	stagedFile   = "recovery.zip"            // is applied by the next start
 	importFile   = "recovery-sessions.zip"   // was applied, but for its sessions
 	leftoverFile = "unrestored-sessions.zip" // has sessions that could not be imported
+	trialDir     = "recovery-trial"          // exists while a backup is checked
 )
 
 // staging keeps concurrent requests from writing the same temporary file.
@@ -62,9 +64,30 @@ func (s Survivor) Stage(ctx context.Context) error {
 	})
 }
 
+// CheckEmpty returns ErrConflict if snap has apps, users or a second node, which a restore would delete.
+func CheckEmpty(snap *store.Snapshot) error {
+	var has []string
+	if snap.Apps.Len() > 0 {
+		has = append(has, "apps")
+	}
+	if snap.Nodes.Len() > 1 {
+		has = append(has, "other nodes")
+	}
+	for key, a := range snap.Admissions.All("") {
+		if !strings.HasPrefix(key, nodePrefix) && a.Removed.IsZero() {
+			has = append(has, "users")
+			break
+		}
+	}
+	if len(has) > 0 {
+		return holdfast.Errorf(holdfast.ErrConflict, "this node's cluster has %s, which a restore would replace: restore on a newly installed agent", strings.Join(has, " and "))
+	}
+	return nil
+}
+
 // StageBackup has the next Apply restore the decrypted backup in r. It stages nothing, and returns ErrInvalid, unless the backup is
-// complete and undamaged; nor if accept returns an error.
-func StageBackup(dataDir string, r io.Reader, accept func(Manifest) error) (m Manifest, err error) {
+// complete and its keys open its state; nor if accept returns an error.
+func StageBackup(ctx context.Context, dataDir string, r io.Reader, accept func(Manifest) error) (m Manifest, err error) {
 	err = stage(dataDir, func(f *os.File) error {
 		size, err := io.Copy(f, r)
 		if err != nil {
@@ -73,9 +96,36 @@ func StageBackup(dataDir string, r io.Reader, accept func(Manifest) error) (m Ma
 		if m, err = verify(f, size); err != nil {
 			return holdfast.Errorf(holdfast.ErrInvalid, "not a usable backup: %w", err)
 		}
-		return accept(m)
+		if err := accept(m); err != nil {
+			return err
+		}
+		if err := trialRestore(ctx, filepath.Join(dataDir, trialDir), f, size, m); err != nil {
+			return holdfast.Errorf(holdfast.ErrInvalid, "a trial restore of the backup failed, and nothing was changed: %w", err)
+		}
+		return nil
 	})
 	return m, err
+}
+
+// trialRestore restores a backup's keys and state into dir, and deletes that again. Apply replaces the node's keys, and no agent
+// starts until it has succeeded.
+func trialRestore(ctx context.Context, dir string, r io.ReaderAt, size int64, m Manifest) error {
+	archive, err := zip.NewReader(r, size)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	t := Target{
+		Node: "trial", Name: "trial", URL: "https://127.0.0.1:7443", Log: slog.New(slog.DiscardHandler),
+		ClusterDir: filepath.Join(dir, "cluster"), EtcdDir: filepath.Join(dir, "etcd"),
+	}
+	if err := t.restoreKeys(ctx, archive, &m); err != nil {
+		return err
+	}
+	return t.restoreState(ctx, archive, &m)
 }
 
 // verify checks that a backup has the state and keys, and the checksums of all its entries.

@@ -194,9 +194,7 @@ func (c *chaos) loseQuorum(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 		Mend: func() {
 			for _, n := range lost {
 				n.Boot()
-				out, _ := n.Command("timeout", "120", netlab.Binary(c.t), "agent", "--data", n.DataDir(), "--run", n.RunDir(), "--node", n.Name,
-					"--cgroup-parent", n.CgroupParent(), "--registry", "127.0.0.1:5050").CombinedOutput()
-				if !strings.Contains(string(out), "was removed from the cluster") {
+				if out := runAgentToItsEnd(n); !strings.Contains(out, "was removed from the cluster") {
 					c.t.Fatalf("the agent of the former member %s: %s", n.Name, out)
 				}
 				c.rejoin(n, survivor)

@@ -6,12 +6,15 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"filippo.io/age"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/netlab"
 )
@@ -48,7 +51,7 @@ func awaitNoQuorum(n *netlab.Node) {
 }
 
 // Two of three members are lost. The third says so, also after a reboot, and is recovered with its sessions. The former members
-// return together, find that they were removed, and stop.
+// return together, find that they were removed, and start nothing.
 func TestQuorumIsLostAndRecovered(t *testing.T) {
 	t.Parallel()
 	compose := shopWithVolume(t)
@@ -97,25 +100,93 @@ func TestQuorumIsLostAndRecovered(t *testing.T) {
 	t.Logf("the cart was served %s after the recovery began", time.Since(begin))
 	a.waitReady("db", 1)
 
-	s.Isolate(survivor)
+	var returning sync.WaitGroup
 	for _, n := range lost {
 		n.Boot()
-		n.StartWithoutQuorum()
 	}
-	lost[0].Eventually(time.Minute, "the former members accept a write", func() error {
-		if r := lost[0].Try(a.dir, "node", "label", survivor.Name, "merged=yes"); r.Code != 0 {
-			return errors.New(r.Err)
-		}
-		return nil
-	})
-	s.Heal()
 	for _, n := range lost {
-		n.Eventually(2*time.Minute, "the former member stops", func() error { return idle(n) })
+		returning.Go(func() {
+			if log := runAgentToItsEnd(n); !strings.Contains(log, "was removed from the cluster") || strings.Contains(log, "agent runs") {
+				t.Errorf("the former member %s must learn of its removal before it runs anything:\n%s", n.Name, log)
+			}
+		})
 	}
-	if nodes := expectMembers(t, survivor, 1).Nodes; len(nodes) != 1 || len(nodes[0].Standing.Labels) > 0 {
-		t.Errorf("the recovered cluster has the nodes %+v", nodes)
-	}
+	returning.Wait()
 	v.buys("tea")
+}
+
+// runAgentToItsEnd runs the agent of a node that is expected to refuse to start, and returns its log.
+func runAgentToItsEnd(n *netlab.Node) string {
+	out, _ := n.Command("timeout", "120", netlab.Binary(n.T), "agent", "--data", n.DataDir(), "--run", n.RunDir(), "--node", n.Name,
+		"--cgroup-parent", n.CgroupParent(), "--registry", "127.0.0.1:5050").CombinedOutput()
+	return string(out)
+}
+
+// A partitioned member is not recovered while a worker reaches the quorum. When it is recovered in a complete partition, and that
+// heals, the other members stop without merging their state, and the worker follows the recovered member.
+func TestRecoveryOfAPartitionedMember(t *testing.T) {
+	t.Parallel()
+	s := netlab.Cluster(t, 4)
+	s.StartAgents()
+	var members []*netlab.Node
+	var worker *netlab.Node
+	view := expectMembers(t, s.Nodes[0], 3)
+	slices.SortFunc(view.Nodes, func(x, y api.NodeView) int { return strings.Compare(x.ID, y.ID) }) // the order in which a worker could try them
+	for _, v := range view.Nodes {
+		n := s.Nodes[slices.IndexFunc(s.Nodes, func(n *netlab.Node) bool { return n.Name == v.Name })]
+		if v.Standing.Role == holdfast.RoleMember {
+			members = append(members, n)
+		} else {
+			worker = n
+		}
+	}
+	survivor, majority := members[0], members[1:]
+	seesLabel := func(key string) func() error {
+		return func() error {
+			view, err := clusterOf(worker)
+			if err == nil && !slices.ContainsFunc(view.Nodes, func(n api.NodeView) bool { return n.Standing.Labels[key] != "" }) {
+				err = errors.New("no node has the label " + key)
+			}
+			return err
+		}
+	}
+	for _, n := range members {
+		expectMembers(t, n, 3)
+	}
+
+	cutFromMajority := func(from *netlab.Node) {
+		for _, n := range majority {
+			s.Cut(from, n)
+			s.Cut(n, from)
+		}
+	}
+	cutFromMajority(worker)
+	retryAt(survivor, "node", "label", survivor.Name, "followed=yes")
+	worker.Eventually(time.Minute, "the worker follows the member that is to be partitioned", seesLabel("followed"))
+	s.Heal()
+
+	cutFromMajority(survivor)
+	awaitNoQuorum(survivor)
+	retryAt(majority[0], "node", "label", survivor.Name, "majority=yes")
+	worker.Eventually(time.Minute, "the worker follows the majority", seesLabel("majority"))
+	app{survivor, survivor.Dir}.refuses("node "+worker.Name+" still reaches a quorum", "cluster", "recover", "--yes")
+
+	s.Isolate(survivor)
+	survivor.Holdfast(survivor.Dir, "cluster", "recover", "--yes")
+	retryAt(survivor, "node", "label", survivor.Name, "recovered=yes")
+	s.Heal()
+	for _, n := range majority {
+		n.Eventually(2*time.Minute, "the former member stops and keeps its state", func() error {
+			if len(dataFiles(n, "superseded-*/etcd")) != 1 {
+				return errors.New("there is no superseded state")
+			}
+			return idle(n)
+		})
+	}
+	worker.Eventually(2*time.Minute, "the worker follows the recovered member", seesLabel("recovered"))
+	if seesLabel("majority")() == nil {
+		t.Error("the recovered cluster has a write of the former members")
+	}
 }
 
 // A backup is restored on three empty nodes, which serve the shop with its carts. Then one of them gets another address, and then all.

@@ -37,6 +37,9 @@ func (e *Engine) Local(ctx context.Context) ([]store.Entry, error) {
 	return out, nil
 }
 
+// Applied returns the index of the last Raft entry that this member has applied. The member with the higher one has the newer state.
+func (e *Engine) Applied() uint64 { return e.server.AppliedIndex() }
+
 // Snapshot writes this member's database in the format of `etcdctl snapshot save`. It needs no quorum.
 func (e *Engine) Snapshot(ctx context.Context, w io.Writer) error {
 	if err := e.usable(); err != nil {
