@@ -1,8 +1,11 @@
 package holdfast
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"path"
 	"slices"
+	"strings"
 )
 
 // LineageLabel is on anonymous volumes that outlive their replica: see Replica.Lineage.
@@ -27,4 +30,15 @@ func (s *Spec) AnonymousVolumes() (targets []string) {
 // other services, whose replicas overlap, go with their replica.
 func (s *Spec) Inherits() bool {
 	return s.Kind == Stateful && s.Mode != Job && s.Update.Canary == nil && len(s.AnonymousVolumes()) > 0
+}
+
+// AnonymousName names the anonymous volume that is made for a replica at target.
+func AnonymousName(replica, target string) string {
+	sum := sha256.Sum256([]byte(target))
+	return replica + "." + hex.EncodeToString(sum[:6])
+}
+
+// InheritedVolume names the anonymous volume of r's lineage at target.
+func (r *Replica) InheritedVolume(target string) string {
+	return r.App + "_" + AnonymousName(strings.TrimPrefix(r.Lineage, r.App+"-"), path.Clean(target))
 }

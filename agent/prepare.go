@@ -256,18 +256,22 @@ func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.F
 	if r.Lineage == "" {
 		return t.agent.volumes.AcquireAnonymous(ctx, r.ID, target, fill)
 	}
-	return t.agent.volumes.Acquire(ctx, holdfast.Volume{
-		Name:   r.App + "_" + volume.AnonymousName(strings.TrimPrefix(r.Lineage, r.App+"-"), filepath.Clean(target)),
+	v := holdfast.Volume{
+		Name:   r.InheritedVolume(target),
 		Labels: map[string]string{holdfast.AppLabel: r.App, holdfast.LineageLabel: r.Lineage},
-	}, r.ID, fill)
+	}
+	if err := t.beginAnew(ctx, v); err != nil {
+		return "", err
+	}
+	return t.agent.volumes.Acquire(ctx, v, r.ID, fill)
 }
 
 // beginAnew makes v what people said it is to begin with when its home became another node. A volume that lives elsewhere
 // is refused: what is here of it is not the truth.
 func (t *task) beginAnew(ctx context.Context, v holdfast.Volume) error {
-	home, ok := t.agent.store.Snapshot().Homes.Get(v.Name)
+	home := t.agent.store.Snapshot().HomeOn(v.Name, t.agent.node.ID)
 	switch {
-	case !ok || t.spec.Mode == holdfast.Global: // which has a volume of its own on each node
+	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // which has a volume of its own on each node
 		return nil
 	case home.Node != t.agent.node.ID:
 		return holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s", v.Name, t.agent.store.Snapshot().NodeName(home.Node))

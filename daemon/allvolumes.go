@@ -70,7 +70,7 @@ func ofOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context
 	return out
 }
 
-// List implements api.Volumes. Of volumes whose node does not answer it tells what the state has.
+// List implements api.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
 func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.volumes.List(ctx)
 	if err != nil {
@@ -82,7 +82,7 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	}
 	snap, owners := v.state.Snapshot(), v.owners()
 	for name, h := range snap.Homes.All("") {
-		if _, answered := said[h.Node]; answered || h.Node == v.node {
+		if _, answered := said[h.Node]; answered || h.Node == v.node || h.PerNode || h.Lineage != "" {
 			continue
 		}
 		why := "node " + snap.NodeName(h.Node) + " does not answer"

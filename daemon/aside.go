@@ -40,11 +40,11 @@ func (d *process) damagedVolumes() (all []api.Problem) {
 
 // missingVolumes names the volumes that their nodes report as missing.
 func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
-	for name, h := range snap.Homes.All("") {
+	for _, h := range snap.Homes.All("") {
 		if h.Missing {
 			all = append(all, api.Problem{
-				What:   fmt.Sprintf("volume %s is missing on node %s", name, snap.NodeName(h.Node)),
-				Advice: fmt.Sprintf("mount its disk, or see holdfast volume recover %s --dry-run", name),
+				What:   fmt.Sprintf("volume %s is missing on node %s", h.Volume, snap.NodeName(h.Node)),
+				Advice: h.Remedy(),
 			})
 		}
 	}

@@ -342,12 +342,7 @@ func (d *process) openVolumes(context.Context) (err error) {
 		return err
 	}
 	go d.volumes.Clear() // nothing waits for it: a large volume takes minutes
-	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home {
-		if h, ok := d.state.Snapshot().Homes.Get(name); ok {
-			return *h
-		}
-		return holdfast.Home{}
-	})
+	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home { return d.state.Snapshot().HomeOn(name, d.node.ID) })
 	d.backups = backup.New(backup.Config{
 		Node: d.node.ID, State: d.state, Volumes: d.volumes, Freezer: d.nodeVolumes().freezer, Nodes: d.between, Now: time.Now, Log: d.cfg.Log,
 	})

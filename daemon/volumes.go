@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,11 +48,14 @@ func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		}
 		views = append(views, view)
 	}
-	for name, h := range v.state.Snapshot().Homes.All("") {
+	for _, h := range v.state.Snapshot().Homes.All("") {
 		if h.Node == v.node && h.Missing {
-			missing := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: v.node, Away: "missing on node " + v.state.Snapshot().NodeName(v.node)}
+			missing := api.VolumeInfo{
+				Name: h.Volume, App: owners[cmp.Or(h.Lineage, h.Volume)], Driver: "local", Node: v.node, Anonymous: h.Lineage != "",
+				Away: "missing on node " + v.state.Snapshot().NodeName(v.node),
+			}
 			v.addPolicy(&missing)
-			views = append(slices.DeleteFunc(views, func(other api.VolumeInfo) bool { return other.Name == name }), missing)
+			views = append(slices.DeleteFunc(views, func(other api.VolumeInfo) bool { return other.Name == h.Volume }), missing)
 		}
 	}
 	return views, nil
@@ -96,8 +100,8 @@ func (v volumes) settle(ctx context.Context, name string) error {
 func (v volumes) forgetHomes(ctx context.Context, names ...string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, name := range names {
-			if h, ok := snap.Homes.Get(name); ok && h.Node == v.node {
-				tx.Delete(h)
+			if h := snap.HomeOn(name, v.node); h.Node == v.node {
+				tx.Delete(&h)
 			}
 		}
 		return nil
@@ -242,10 +246,9 @@ func (v volumes) Import(ctx context.Context, name string, r io.Reader) (api.Volu
 func (v volumes) accept(ctx context.Context, name string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		info, err := v.store.Inspect(name)
-		if h, ok := snap.Homes.Get(name); err == nil && ok && h.Node == v.node && h.ID != "" && h.ID != info.ID {
-			next := *h
-			next.ID, next.Missing = info.ID, false
-			tx.Put(&next)
+		if h := snap.HomeOn(name, v.node); err == nil && h.Node == v.node && h.ID != "" && h.ID != info.ID {
+			h.ID, h.Missing = info.ID, false
+			tx.Put(&h)
 		}
 		return err
 	})
@@ -268,7 +271,7 @@ func homeIsGone(snap *store.Snapshot, name string) bool {
 // settled returns a volume that people have made here, once the cluster knows that it lives on this node: its app is to run here.
 func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		if was, known := snap.Homes.Get(name); !known {
+		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {
 			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now()})
 		} else if homeIsGone(snap, name) {
 			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now(), Epoch: was.Epoch})

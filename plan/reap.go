@@ -31,6 +31,7 @@ func (p *planner) reap() {
 	p.reapApps("")
 	p.reapEvents()
 	p.reapAudit()
+	p.reapFixedHomes()
 	p.reapVolumes()
 	p.reapNodes()
 }
@@ -74,6 +75,7 @@ func (p *planner) reapChanged(apps []string, c changes) {
 	}
 	p.reapEvents()
 	p.reapAudit()
+	p.reapFixedHomes()
 }
 
 // reapServices forgets what is old of services whose key begins with prefix.

@@ -136,11 +136,16 @@ func (s *scripted) do(command string) string {
 		for _, node := range args[1:] {
 			s.put(&holdfast.Backup{Volume: args[0], From: args[1], Node: node, Snapshot: "s" + node, Taken: s.now})
 		}
-	case "missing": // volume: its node reports that
-		was, _ := s.snap().Homes.Get(args[0])
+	case "missing": // volume[/node]: its node reports that
+		was, ok := s.snap().Homes.Get(args[0])
+		if !ok {
+			s.t.Fatalf("volume %s has no home", args[0])
+		}
 		h := *was
 		h.Missing = true
 		s.put(&h)
+	case "homes":
+		return s.homes()
 	case "recover": // volume [node|empty node]
 		on := strings.Join(args[len(args)-1:], "")
 		if len(args) == 1 {
@@ -190,6 +195,14 @@ func (s *scripted) do(command string) string {
 		s.t.Fatalf("unknown command %q", command)
 	}
 	return ""
+}
+
+func (s *scripted) homes() string {
+	var out strings.Builder
+	for key, h := range s.snap().Homes.All("") {
+		fmt.Fprintf(&out, "%s: on %s, epoch %d, missing %t\n", key, h.Node, h.Epoch, h.Missing)
+	}
+	return out.String()
 }
 
 func (s *scripted) at(args []string) *holdfast.Replica {

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -44,7 +45,11 @@ func (p *planner) lives(r *replica, rel *holdfast.Release) {
 
 // settleHomes writes down where the service's volumes live: where its newest replica that has them is.
 func (w *work) settleHomes() {
-	if w.target == nil || w.target.Spec.Mode == holdfast.Global { // which has a volume of its own on each node
+	if w.target == nil {
+		return
+	}
+	w.settleFixedHomes()
+	if w.target.Spec.Mode == holdfast.Global { // which has a volume of its own on each node
 		return
 	}
 	for _, volume := range localData(w.snap, w.svc.App, &w.target.Spec).Volumes {
@@ -56,14 +61,19 @@ func (w *work) settleHomes() {
 			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, &rel.Spec).Volumes, volume) {
 				continue
 			}
-			w.add(Action{
-				App: w.svc.App, Service: w.svc.Name, Text: "note that volume " + volume + " lives on node " + r.Node,
-				Reason: "replica " + r.ID + " is there", Quiet: true, puts: []any{&holdfast.Home{Volume: volume, Node: r.Node, Since: w.now}},
-				depends: []any{&holdfast.Replica{ID: r.ID}},
-			})
+			h := w.snap.HomeOn(volume, r.Node) // if a global service has had it there, it keeps its identity
+			h.Volume, h.Node, h.Since, h.PerNode = volume, r.Node, w.now, false
+			w.recordHome(h, r)
 			break
 		}
 	}
+}
+
+func (w *work) recordHome(h holdfast.Home, r *replica) {
+	w.add(Action{
+		App: w.svc.App, Service: w.svc.Name, Text: "note that volume " + h.Volume + " lives on node " + h.Node,
+		Reason: "replica " + r.ID + " is there", Quiet: true, puts: []any{&h}, depends: []any{&holdfast.Replica{ID: r.ID}},
+	})
 }
 
 // stamp is a time as reasons show it: the same at each planning.
@@ -81,7 +91,7 @@ func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 }
 
 func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
-	if h, ok := snap.Homes.Get(b.Volume); ok && h.ID != "" && h.ID != b.VolumeID {
+	if h := snap.HomeOn(b.Volume, b.Node); h.ID != "" && h.ID != b.VolumeID || h.Device != "" {
 		return false // of an earlier volume of that name
 	}
 	_, there := snap.Nodes.Get(b.Node)
@@ -93,9 +103,15 @@ func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
 // What was written after the copy was taken is lost to it. ErrNotFound when there is no such volume or copy; ErrConflict
 // while the old node may still run what writes to it.
 func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time) ([]Action, error) {
-	was, err := homeOfVolume(snap, volume, now)
+	was, err := homeOfVolume(snap, volume, on, now)
 	if err != nil {
 		return nil, err
+	}
+	if was.PerNode || was.Lineage != "" {
+		if on = cmp.Or(on, was.Node); on != was.Node {
+			return nil, holdfast.Errorf(holdfast.ErrInvalid,
+				"anonymous volume %s cannot leave node %s: holdfast up -V starts its service elsewhere with empty volumes", volume, snap.NodeName(was.Node))
+		}
 	}
 	stops, err := vacate(snap, was, now)
 	if err != nil {
@@ -105,7 +121,7 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	next := holdfast.Home{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot}
+	next := holdfast.Home{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Lineage: was.Lineage}
 	with := "nothing"
 	next.Lost = "all that node " + snap.NodeName(was.Node) + " had of it"
 	if !empty {
@@ -119,8 +135,13 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	}}, stops...), nil
 }
 
-// homeOfVolume returns where a volume lives, also where that is not written down.
-func homeOfVolume(snap *store.Snapshot, volume string, now time.Time) (holdfast.Home, error) {
+// homeOfVolume returns where a volume lives, also where that is not written down. on is as for perNodeHome.
+func homeOfVolume(snap *store.Snapshot, volume, on string, now time.Time) (holdfast.Home, error) {
+	if h, err := perNodeHome(snap, volume, on); err != nil {
+		return holdfast.Home{}, err
+	} else if h != nil {
+		return *h, nil
+	}
 	if h, ok := snap.Homes.Get(volume); ok {
 		return *h, nil
 	}
@@ -209,7 +230,7 @@ func AppOfVolume(snap *store.Snapshot, volume string) string {
 func (p *planner) reapVolumes() {
 	var old []any
 	for _, h := range p.snap.Homes.All("") {
-		if gone(p.snap, h.Node) && AppOfVolume(p.snap, h.Volume) == "" {
+		if gone(p.snap, h.Node) && !obsolete(p.snap, h) && AppOfVolume(p.snap, h.Volume) == "" {
 			old = append(old, h)
 		}
 	}

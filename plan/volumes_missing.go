@@ -20,20 +20,38 @@ func isMissing(snap *store.Snapshot, volume string) bool {
 	return ok && h.Missing
 }
 
+// MissingVolumes returns the homes of the volumes that r mounts and that its node reports missing.
+func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.Home) {
+	for _, volume := range volumesOf(snap, r) {
+		if h := snap.HomeOn(volume, r.Node); h.Missing && h.Node == r.Node {
+			missing = append(missing, h)
+		}
+	}
+	return missing
+}
+
+// volumesOf names the local volumes that r mounts and that outlive it.
+func volumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
+	rel, ok := snap.ReleaseOfReplica(r)
+	if !ok {
+		return nil
+	}
+	local := localData(snap, r.App, &rel.Spec)
+	for _, target := range local.Anonymous {
+		local.Volumes = append(local.Volumes, r.InheritedVolume(target))
+	}
+	return local.Volumes
+}
+
 // waitsForVolume reports whether r cannot start because one of its volumes is missing, and makes that the reason why the service
 // waits. Another replica or release would fare no better, so this is no failure.
 func (w *work) waitsForVolume(r *replica) bool {
-	rel := w.release(&w.svc, r.Release)
-	if rel == nil {
+	missing := MissingVolumes(w.snap, r.Replica)
+	if len(missing) == 0 {
 		return false
 	}
-	for _, volume := range localData(w.snap, r.App, &rel.Spec).Volumes {
-		if h, ok := w.snap.Homes.Get(volume); ok && h.Missing && h.Node == r.Node {
-			w.late = "volume " + volume + " is missing on node " + w.snap.NodeName(h.Node) + ": mount its disk, or see holdfast volume recover " + volume + " --dry-run"
-			return true
-		}
-	}
-	return false
+	w.late = "volume " + missing[0].Volume + " is missing on node " + w.snap.NodeName(r.Node) + ": " + missing[0].Remedy()
+	return true
 }
 
 // vacate returns what must happen on a volume's node for the volume to be recovered: replicas that wait for it there are replaced.
@@ -44,8 +62,7 @@ func vacate(snap *store.Snapshot, h holdfast.Home, now time.Time) ([]Action, err
 	}
 	var actions []Action
 	for id, r := range snap.Replicas.All("") {
-		rel, ok := snap.ReleaseOfReplica(r)
-		if !ok || r.Node != h.Node || !slices.Contains(localData(snap, r.App, &rel.Spec).Volumes, h.Volume) {
+		if r.Node != h.Node || !slices.Contains(volumesOf(snap, r), h.Volume) {
 			continue
 		}
 		switch st, reported := snap.Statuses.Get(id); {

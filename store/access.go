@@ -208,5 +208,6 @@ func isReportOn(h, next holdfast.Home) bool {
 		return false
 	}
 	h.ID, h.Missing, h.Since = next.ID, next.Missing, next.Since
+	h.Device, h.DeviceID = next.Device, next.DeviceID
 	return h == next
 }

@@ -15,11 +15,13 @@ func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
 		return store.NewSnapshot(1, &holdfast.Home{Volume: "own", Node: "n2"}, &holdfast.Home{Volume: "other", Node: "n1"})
 	}
 	for h, want := range map[holdfast.Home]bool{
-		{Volume: "own", Node: "n2", ID: "x", Missing: true}: true,
-		{Volume: "own", Node: "n1"}:                         false,
-		{Volume: "own", Node: "n2", Epoch: 1}:               false,
-		{Volume: "other", Node: "n1", Missing: true}:        false,
-		{Volume: "other", Node: "n2"}:                       false,
+		{Volume: "own", Node: "n2", ID: "x", Missing: true}:      true,
+		{Volume: "own", Node: "n2", Device: "/d", DeviceID: "x"}: true,
+		{Volume: "own", Node: "n2", PerNode: true}:               false,
+		{Volume: "own", Node: "n1"}:                              false,
+		{Volume: "own", Node: "n2", Epoch: 1}:                    false,
+		{Volume: "other", Node: "n1", Missing: true}:             false,
+		{Volume: "other", Node: "n2"}:                            false,
 	} {
 		value, err := json.Marshal(h)
 		if err != nil {

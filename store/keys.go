@@ -54,6 +54,8 @@ func FileKey(app, name, digest string) string { return app + "/" + name + "/" + 
 // DrainKey is the key of a drain in Snapshot.Drains.
 func DrainKey(replica, node string) string { return replica + "/" + node }
 
+func perNodeHomeKey(volume, node string) string { return volume + "/" + node }
+
 // BackupKey is the key of a backup in Snapshot.Backups. With node "" it is the prefix of a volume's.
 func BackupKey(volume, node string) string { return volume + "/" + node }
 
@@ -102,6 +104,9 @@ func keyOf(noun any) (kind, key string) {
 	case *holdfast.VolumeOwner:
 		return ownerKind, v.Volume
 	case *holdfast.Home:
+		if v.PerNode {
+			return homeKind, perNodeHomeKey(v.Volume, v.Node)
+		}
 		return homeKind, v.Volume
 	case *holdfast.Backup:
 		return backupKind, BackupKey(v.Volume, v.Node)

@@ -32,7 +32,7 @@ type Snapshot struct {
 	Spaces  Table[holdfast.SessionSpace] // key: app/service
 	Seats   Table[holdfast.SessionSeats] // key: app/service
 	Owners  Table[holdfast.VolumeOwner]  // key: name of the volume
-	Homes   Table[holdfast.Home]         // key: name of the volume
+	Homes   Table[holdfast.Home]         // key: name of the volume; with "/node id" if PerNode
 	Backups Table[holdfast.Backup]       // key: name of the volume/node id
 
 	leaders Table[leader] // key: name of the office
@@ -185,4 +185,17 @@ func (s *Snapshot) SessionHosts() []string {
 		members = all // a node that is alone has no role
 	}
 	return members[:min(len(members), sessionHosts)]
+}
+
+// HomeOn returns the Home that governs a volume on a node: the one on that node, else the cluster-wide one on another node, else the
+// zero Home.
+func (s *Snapshot) HomeOn(volume, node string) holdfast.Home {
+	var home holdfast.Home
+	if h, ok := s.Homes.Get(volume); ok {
+		home = *h
+	}
+	if h, ok := s.Homes.Get(perNodeHomeKey(volume, node)); ok && home.Node != node {
+		home = *h
+	}
+	return home
 }

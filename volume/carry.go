@@ -163,6 +163,9 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 		return nil
 	}
 	next := Info{Name: v.Name, DriverOpts: v.DriverOpts, Labels: v.Labels}
+	if v.External { // its options were given to volume create
+		next.DriverOpts = info.DriverOpts
+	}
 	if id != "" {
 		snap, err := s.FindSnapshot(v.Name, id)
 		if err != nil {

@@ -2,7 +2,10 @@ package volume
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 )
@@ -22,7 +25,12 @@ func (i Info) Matches(h holdfast.Home) bool {
 // one has taken its place. Such a volume is never created implicitly.
 func (s *Store) CheckPresent(name string) error {
 	home := s.home(name)
-	if home.Node != s.node || home.ID == "" {
+	switch {
+	case home.Node != s.node:
+		return nil
+	case DeviceMissing(home):
+		return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s is absent or empty; %s", name, home.Device, home.Remedy())
+	case home.ID == "":
 		return nil
 	}
 	problem := "does not exist"
@@ -35,6 +43,31 @@ func (s *Store) CheckPresent(name string) error {
 	default:
 		problem = "holds another volume of that name"
 	}
-	return holdfast.Errorf(holdfast.ErrUnavailable,
-		"volume %s is missing: %s %s; mount its disk, or see holdfast volume recover %s --dry-run", name, s.root(name), problem, name)
+	return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s %s; %s", name, s.root(name), problem, home.Remedy())
+}
+
+// Device returns the directory that the volume's driver options bind, and its identity. Both are "" unless there is such a directory,
+// it has content, and it is no system path.
+func (i Info) Device() (path, id string) {
+	m, _ := parseOptions(holdfast.Volume{DriverOpts: i.DriverOpts}) // nil if they are invalid
+	if m == nil || m.flags&unix.MS_BIND == 0 || holdfast.IsSystemPath(m.device) || pathState(m.device) != holdfast.PathPresent {
+		return "", ""
+	}
+	return m.device, directoryID(m.device)
+}
+
+// DeviceMissing reports whether the directory that h's volume binds is absent, or an empty one has taken its place. Another
+// directory with content is accepted: an operator has copied the data, or the file system has no stable inode numbers.
+func DeviceMissing(h holdfast.Home) bool {
+	return h.DeviceID != "" && directoryID(h.Device) != h.DeviceID && pathState(h.Device) != holdfast.PathPresent
+}
+
+// directoryID identifies a directory across reboots without writing to it; "" if it cannot be read. The birth time tells the root
+// directories of two file systems apart.
+func directoryID(path string) string {
+	var st unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st) != nil {
+		return ""
+	}
+	return fmt.Sprintf("%d-%d.%d", st.Ino, st.Btime.Sec, st.Btime.Nsec)
 }

@@ -2,8 +2,6 @@ package volume
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,12 +15,6 @@ import (
 
 	"github.com/holdfast/holdfast"
 )
-
-// AnonymousName names the volume that is made for a replica at target.
-func AnonymousName(replica, target string) string {
-	sum := sha256.Sum256([]byte(target))
-	return replica + "." + hex.EncodeToString(sum[:6])
-}
 
 // Release ends a replica's use of all its volumes and removes its anonymous ones. Volumes with driver options that
 // nobody uses any more are unmounted. Releasing what is not there is no error.

@@ -198,7 +198,7 @@ func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, fi
 	if err := checkName("replica", replica); err != nil {
 		return "", err
 	}
-	v := holdfast.Volume{Name: AnonymousName(replica, target)}
+	v := holdfast.Volume{Name: holdfast.AnonymousName(replica, target)}
 	defer s.lock(v.Name)()
 	if path, err = s.ensureLocked(ctx, v, replica, fill); err != nil {
 		return "", err

@@ -100,7 +100,7 @@ func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Sna
 // keepOwn sees to what lives on this node, and to what does not any more.
 func (k *Keeper) keepOwn(ctx context.Context, snap *store.Snapshot) {
 	for _, h := range snap.Homes.All("") {
-		if h.Epoch > 0 && h.Node != k.Node {
+		if h.Epoch > 0 && !h.PerNode && snap.HomeOn(h.Volume, k.Node).Node != k.Node {
 			k.setAside(ctx, snap, h)
 		}
 	}
@@ -136,7 +136,7 @@ func (k *Keeper) record(snap *store.Snapshot, d policy.Duty) *holdfast.Backup {
 func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
 	name := d.Volume.Name
 	info, err := k.Volumes.Inspect(name)
-	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(d.Home) {
+	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(snap.HomeOn(name, k.Node)) {
 		return // it is missing, or its next replica creates it
 	}
 	var own ownSnapshots

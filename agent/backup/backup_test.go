@@ -317,3 +317,45 @@ func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
 		rounds(false, "good good new new")
 	})
 }
+
+// The directory that a volume binds gives way to an empty one, as when its disk is not mounted.
+func TestABoundDirectoryThatVanishesIsMissing(t *testing.T) {
+	r, device := newRig(t), filepath.Join(t.TempDir(), "disk")
+	bound := holdfast.Volume{Name: "bound", DriverOpts: map[string]string{"type": "none", "o": "bind", "device": device}}
+	r.put(&holdfast.Home{Volume: "bound", Node: "a"})
+	for _, step := range []struct {
+		name    string
+		do      func() error
+		missing bool
+	}{
+		{"new", func() error { return os.Mkdir(device, 0o700) }, false},
+		{"written to", func() error { return os.Mkdir(device+"/db", 0o700) }, false},
+		{"emptied by its service", func() error { return os.Remove(device + "/db") }, false},
+		{"absent", func() error { return os.Rename(device, device+".away") }, true},
+		{"an empty mount point", func() error { return os.Mkdir(device, 0o700) }, true},
+		{"a new file system", func() error { return os.Mkdir(device+"/lost+found", 0o700) }, true},
+		{"restored by hand", func() error { return os.Mkdir(device+"/db", 0o700) }, false},
+		{"the restored one emptied", func() error { return os.Remove(device + "/db") }, false},
+	} {
+		if err := step.do(); err != nil {
+			t.Fatal(err)
+		}
+		err := r.a.Volumes.Create(bound)
+		r.look()
+		if h, _ := r.state.Snapshot().Homes.Get("bound"); h.Missing != step.missing || errors.Is(err, holdfast.ErrUnavailable) != step.missing {
+			t.Errorf("%s: %+v, %v", step.name, h, err)
+		}
+	}
+}
+
+func TestRecoveryOfAGlobalVolumeLeavesOtherNodesAlone(t *testing.T) {
+	r := newRig(t)
+	if err := r.b.Volumes.Create(holdfast.Volume{Name: "cache"}); err != nil {
+		t.Fatal(err)
+	}
+	r.put(&holdfast.Home{Volume: "cache", Node: "a", PerNode: true, Epoch: 1})
+	r.look()
+	if _, err := r.b.Volumes.Inspect("cache"); err != nil {
+		t.Error(err)
+	}
+}

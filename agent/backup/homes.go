@@ -6,6 +6,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/volume"
 )
 
 // reportHomes records the identity of each volume that was created on this node, and which of them are missing.
@@ -15,22 +16,27 @@ func (k *Keeper) reportHomes(ctx context.Context, _ *store.Snapshot) {
 			if h.Node != k.Node {
 				continue
 			}
-			if seen := k.observe(*h); seen.ID != h.ID || seen.Missing != h.Missing {
+			if seen := k.observe(*h); seen != *h {
 				tx.Put(&seen)
 			}
 		}
 	})
 }
 
-// observe returns h with ID and Missing as the disk has them.
+// observe returns h with its identity and Missing as the disk has them.
 func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
 	info, err := k.Volumes.Inspect(h.Volume)
 	switch {
 	case err != nil && !errors.Is(err, holdfast.ErrNotFound): // damaged, which volume ls and doctor report
 	case err != nil || !info.Matches(h):
-		h.Missing = h.ID != "" || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
-	case len(info.DriverOpts) == 0: // with options its data is elsewhere, and the directory can be created again
-		h.ID, h.Missing = info.ID, false
+		h.Missing = h.ID != "" || volume.DeviceMissing(h) || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
+	case len(info.DriverOpts) == 0:
+		h.ID, h.Missing, h.Device, h.DeviceID = info.ID, false, "", ""
+	default: // its data is elsewhere, and its own directory can be created again
+		if path, id := info.Device(); id != "" {
+			h.Device, h.DeviceID = path, id
+		}
+		h.Missing = volume.DeviceMissing(h)
 	}
 	return h
 }
