@@ -27,6 +27,8 @@ type facts struct {
 
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // of each other local volume, the newest
+	missing  []missingVolume
+	intact   int // ready replicas that lack no volume
 
 	nodes                int // that are not dead
 	members, deadMembers int
@@ -35,12 +37,16 @@ type facts struct {
 	sessionsInMemory bool
 }
 
+// missingVolume is a volume that a replica's node reports missing.
+type missingVolume struct{ what, remedy string }
+
 func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *facts {
 	f := &facts{spec: spec, runsOn: map[string]bool{}, lease: live.DefaultLease}
 	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
 	f.gatherData(snap, svc)
+	f.gatherMissing(snap, svc)
 	if space, ok := snap.Spaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
 		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
 		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet
@@ -112,6 +118,25 @@ func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
 		}
 	}
 	f.onlyCopy = append(f.onlyCopy, local.Anonymous...)
+}
+
+// gatherMissing looks at the replicas that are to run, or at all if the service is down.
+func (f *facts) gatherMissing(snap *store.Snapshot, svc *holdfast.Service) {
+	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run && f.ready > 0 {
+			continue
+		}
+		homes := plan.MissingVolumes(snap, r)
+		if st, ok := snap.Statuses.Get(id); ok && st.Ready && f.runsOn[r.Node] && len(homes) == 0 {
+			f.intact++
+		}
+		for _, h := range homes {
+			m := missingVolume{"volume " + h.Volume + ", which is missing on node " + snap.NodeName(h.Node), h.Remedy()}
+			if !slices.Contains(f.missing, m) {
+				f.missing = append(f.missing, m)
+			}
+		}
+	}
 }
 
 // spareMember reports whether the cluster keeps its quorum without one more member.

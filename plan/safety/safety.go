@@ -64,6 +64,7 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	} {
 		o := Outcome{Fault: row.fault, Until: "not at all"}
 		row.predict(&o)
+		f.lacksVolumes(&o)
 		if f.down != "" {
 			o.fails("it is down already", "")
 		}
@@ -101,6 +102,22 @@ func (f *facts) killed(o *Outcome) {
 		o.Lost = cmp.Or(o.Lost, "nothing that is on disk")
 	case s == nil && f.udp && f.spec.KindReason != "declared":
 		o.loses("what it keeps in memory for its UDP clients", "if it keeps nothing, declare x-holdfast: {kind: stateless}")
+	}
+}
+
+// lacksVolumes adds the volumes that are missing. A replica that still has one mounted keeps it until the replica ends, and no
+// other starts after it.
+func (f *facts) lacksVolumes(o *Outcome) {
+	spared := o.Fault == AgentRestarts || o.Fault == AgentDown || o.Fault == QuorumLost
+	if len(f.missing) == 0 || spared && f.ready > f.intact {
+		return
+	}
+	o.Do = f.missing[0].remedy
+	for _, m := range f.missing {
+		o.loses(m.what, "")
+	}
+	if f.intact == 0 {
+		o.fails("until the volume is back or recovered", "")
 	}
 }
 

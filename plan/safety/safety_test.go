@@ -177,3 +177,20 @@ func TestJobsHaveNoReport(t *testing.T) {
 		t.Errorf("a job has %+v", r)
 	}
 }
+
+func TestAMissingVolumeIsNotSafe(t *testing.T) {
+	missing := &holdfast.Home{Volume: "data", Node: "a", ID: "x", Missing: true}
+	app := &holdfast.App{Name: "shop"}
+	running := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing)
+	waiting := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing, &holdfast.Status{ID: "shop-web-1", State: holdfast.Preparing})
+	for fault, ends := range map[safety.Fault]bool{
+		safety.ReplicaDies: true, safety.NodeDown: true, safety.NodeLost: true, safety.PowerCut: true, safety.AgentRestarts: false, safety.QuorumLost: false,
+	} {
+		if o := outcome(running, fault); o.DataLoss != ends || o.Outage != ends || strings.Contains(o.Lost, "volume data, which is missing on node a") != ends {
+			t.Errorf("while its replica still runs: %+v", o)
+		}
+		if o := outcome(waiting, fault); !o.DataLoss || !strings.Contains(o.Do, "volume recover data") || strings.Contains(o.Lost, "nothing") {
+			t.Errorf("while its replica waits: %+v", o)
+		}
+	}
+}
