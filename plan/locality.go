@@ -75,8 +75,25 @@ func (w *work) want(rel *holdfast.Release, s *slot) (want place.Want, waits stri
 			return want, waits
 		}
 		want.Pin, want.PinReason = node, "the node of "+other+", whose network it shares"
+		want.Stays = want.Stays || w.hasDataOn(other, node) && !w.at(node).removed
 	}
 	return want, ""
+}
+
+// hasDataOn reports whether a replica of another service runs on node and has its local data there.
+func (w *work) hasDataOn(service, node string) bool {
+	return slices.ContainsFunc(w.replicas[store.ServiceKey(w.svc.App, service)], func(r *replica) bool {
+		return r.Node == node && r.Desired == holdfast.Run && NeedsNode(w.snap, r.Replica)
+	})
+}
+
+// evicted reports whether r, a replica of the target in slot s, is to leave its node because that is drained.
+func (w *work) evicted(r *replica, s *slot) bool {
+	if !r.standing.Drained || w.target.Spec.Mode == holdfast.Global {
+		return r.standing.Drained
+	}
+	want, _ := w.want(w.target, s)
+	return !want.Stays || want.Pin != r.Node
 }
 
 // wantData restricts want to the nodes that have the replica's local data. It returns why there is none, or "".
@@ -101,7 +118,7 @@ func (w *work) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits
 		return ""
 	}
 	want.Pin, want.PinReason = need.nodes[0], "the node that has "+need.strictest()
-	want.Instead = w.remedy(local, want.Pin)
+	want.Instead, want.Stays = w.remedy(local, want.Pin), !w.at(want.Pin).removed
 	if w.at(want.Pin).node == nil {
 		return "waits for node " + want.Pin + ", which is gone from the cluster: it is " + want.PinReason + want.Instead
 	}

@@ -175,7 +175,7 @@ func (w *work) fillSlots() {
 func (w *work) put(s *slot, r *replica) {
 	s.latest = r
 	switch {
-	case r.alive() && r.Release == w.svc.Release && !r.standing.Drained && !w.moved[r.ID]:
+	case r.alive() && r.Release == w.svc.Release && !w.evicted(r, s) && !w.moved[r.ID]:
 		s.news = append(s.news, r)
 	case r.alive():
 		s.olds = append(s.olds, r)

@@ -202,7 +202,7 @@ func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s does not exist", on)
 	case on == lost:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s already", was.Volume, n.Name)
-	case st.Dead() || st.Drained:
+	case st.Dead() || st.Drained && (on != was.Node || snap.Removed(on)):
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %s is dead or drained: nothing would run there", n.Name)
 	case empty:
 		return &holdfast.Backup{Volume: was.Volume, Node: on}, nil

@@ -101,7 +101,7 @@ func (a *app) nodeVerb(verb, short string) *cobra.Command {
 				a.printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
 				if verb == "drain" && len(n.Immovable) > 0 {
 					a.printf("these replicas stay, because their data is on %s: %s\n"+
-						"if one ends, it is not replaced until: holdfast node undrain %[1]s\n", n.Name, strings.Join(n.Immovable, ", "))
+						"they are restarted and updated there; to stop one: holdfast stop SERVICE\n", n.Name, strings.Join(n.Immovable, ", "))
 				}
 			}
 			return nil

@@ -151,8 +151,8 @@ func checkNew(before, after *store.Snapshot) error {
 		if _, old := before.Replicas.Get(id); old {
 			continue
 		}
-		if slices.Contains(drained(before), r.Node) {
-			return fmt.Errorf("%s was made on node %s, which is drained", id, r.Node)
+		if slices.Contains(drained(before), r.Node) && !hasData(before, r) {
+			return fmt.Errorf("%s was made on node %s, which is drained and has none of its data", id, r.Node)
 		}
 		if after.Standing(r.Node).Dead() {
 			return fmt.Errorf("%s was made on node %s, which is dead", id, r.Node)
@@ -169,6 +169,19 @@ func checkNew(before, after *store.Snapshot) error {
 		}
 	}
 	return nil
+}
+
+// hasData reports whether r's node already has a volume or a writable host path that r mounts.
+func hasData(snap *store.Snapshot, r *holdfast.Replica) bool {
+	a, _ := snap.Apps.Get(r.App)
+	svc, _ := snap.Services.Get(store.ServiceKey(r.App, r.Service))
+	rel, ok := snap.ReleaseOfReplica(r)
+	if !ok {
+		return false
+	}
+	local := rel.Spec.LocalData(a.Volumes)
+	return slices.ContainsFunc(local.Volumes, func(volume string) bool { return snap.HomeOn(volume, r.Node).Node == r.Node }) ||
+		slices.ContainsFunc(local.Paths, func(p holdfast.HostPath) bool { return p.Writable && slices.Contains(svc.HostPath(p.Path).Nodes, r.Node) })
 }
 
 // atRest checks that everything is as it was asked for.

@@ -37,6 +37,8 @@ type Want struct {
 	Pin       string
 	PinReason string
 	Instead   string // what people may do while Pin is away; "" or it starts with "; "
+	// Stays lets a drained Pin take the replica, which can run nowhere else.
+	Stays bool
 	// Among, when not empty and Pin is "", are the only nodes that will do; PinReason says why.
 	Among []string
 }
@@ -127,8 +129,8 @@ var filters = []filter{
 		why:     func(_ *Node, w *Want) string { return "not " + w.PinReason },
 	},
 	{
-		refuses: func(n *Node, _ *Want) bool { return n.closed() != "" },
-		why:     func(n *Node, _ *Want) string { return n.closed() },
+		refuses: func(n *Node, w *Want) bool { return n.closed(w.Stays) != "" },
+		why:     func(n *Node, w *Want) string { return n.closed(w.Stays) },
 	},
 	{
 		refuses: func(n *Node, w *Want) bool { return unmet(n.Node, n.Standing, w.Spec.Placement.Constraints) != "" },
@@ -200,12 +202,12 @@ func refusals(n *Node, want *Want) (refused, despite []string) {
 	return refused, despite
 }
 
-// closed returns why n gets no replicas, whatever they are, or "".
-func (n *Node) closed() string {
+// closed returns why n gets no replicas, whatever they are, or "". stays is Want.Stays.
+func (n *Node) closed(stays bool) string {
 	switch {
 	case n.Standing.Liveness == holdfast.Dead, n.Standing.Liveness == holdfast.Suspect:
 		return "is " + string(n.Standing.Liveness)
-	case n.Standing.Drained:
+	case n.Standing.Drained && !stays:
 		return "drained"
 	case n.Leaving:
 		return "shuts down"
