@@ -109,6 +109,21 @@ func TestSnapshotsLeaveRoomForTheVolume(t *testing.T) {
 	must(t, s.checkRoom())
 }
 
+func TestARestoreLeavesRoomForTheVolume(t *testing.T) {
+	s := open(t)
+	must(t, unix.Mount("tmpfs", s.dir, "tmpfs", 0, "size=4m"))
+	data, err := s.Ensure(ctx, dataVolume, nil)
+	must(t, err)
+	for name := range strings.SplitSeq("abcdefghijklmnopqrst", "") {
+		write(t, data+"/"+name, strings.Repeat("x", 68<<10))
+	}
+	_, err = s.Snapshot(ctx, "data", "", Freezer{})
+	must(t, err)
+	_, err = s.Restore(ctx, "data", "")
+	isKind(t, "restore", err, holdfast.ErrUnavailable)
+	must(t, s.checkRoom())
+}
+
 func TestAnUnusedVolumeIsMountedForItsExport(t *testing.T) {
 	s, device := open(t), t.TempDir()
 	write(t, device+"/file", "content of the device")

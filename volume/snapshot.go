@@ -39,6 +39,8 @@ type Snapshot struct {
 const (
 	snapshotsDir = ".snapshots"
 	snapshotFile = "snapshot.json"
+	// maxManualSnapshots bounds the snapshots of a volume on a node that no policy rotates.
+	maxManualSnapshots = 100
 )
 
 func (s *Store) snapshots(volume string) string { return filepath.Join(s.dir, snapshotsDir, volume) }
@@ -50,8 +52,18 @@ func (s *Store) SnapshotPath(volume, id string) string {
 
 // Snapshot takes a manual snapshot of a volume. Replicas that use it are frozen while the last changes are copied; the snapshot is
 // as a power cut would have left the volume then. A volume that is mounted from elsewhere is copied too. ErrNotFound when there is
-// no such volume, ErrPauseLimit, ErrUnavailable when the disk is nearly full. No error leaves a partial snapshot.
+// no such volume, ErrPauseLimit, ErrUnavailable when the disk is nearly full, ErrConflict when the volume has too many snapshots
+// that only a user removes. No error leaves a partial snapshot.
 func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
+	defer s.lock(name + "/manual")() // so that concurrent requests count each other
+	all, err := s.Snapshots(name)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	if kept := slices.DeleteFunc(all, func(snap Snapshot) bool { return snap.Scheduled }); len(kept) >= s.maxManual {
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %[1]s has %[2]d manual snapshots and the limit is %[3]d: remove some, such as the oldest "+
+			"(holdfast volume rm %[1]s@%[4]s), or use x-holdfast.snapshots, which rotates them", name, len(kept), s.maxManual, kept[0].ID)
+	}
 	return s.take(ctx, Snapshot{Volume: name, Why: why, Manual: true}, f)
 }
 
@@ -238,7 +250,8 @@ func (s *Store) discard(path string) error {
 
 // Restore makes a volume what it was when the snapshot was taken; id "" is the newest. What the volume holds now becomes
 // a snapshot itself, so that nothing is lost by it. A volume that is not there is made. ErrConflict while a replica uses
-// it, ErrUnsupported when it is mounted from elsewhere. After an error the volume is as it was, or restored.
+// it, ErrUnsupported when it is mounted from elsewhere, ErrUnavailable when the disk is too full to keep both. After an
+// error the volume is as it was, or restored.
 func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot, err error) {
 	snap, err := s.FindSnapshot(name, id)
 	if err != nil {
@@ -246,7 +259,11 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	}
 	defer s.lockContent(name)()
 	defer s.lock(name)()
-	write := func(dir string) error { return copyTree(ctx, s.SnapshotPath(name, snap.ID), dir) }
+	write := func(dir string) error {
+		m := newMirror(s.SnapshotPath(name, snap.ID), dir)
+		m.room = s.checkRoom
+		return m.pass(ctx, false)
+	}
 	info, err := s.Inspect(name)
 	switch {
 	case len(info.Users) > 0:

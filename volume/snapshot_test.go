@@ -251,3 +251,24 @@ func FuzzUnpack(f *testing.F) {
 		}
 	})
 }
+
+func TestManualSnapshotsAreBounded(t *testing.T) {
+	s, _ := newVolume(t)
+	s.maxManual = 2
+	take := func() error {
+		_, err := s.Snapshot(ctx, "data", "", Freezer{})
+		return err
+	}
+	schedule := func() {
+		_, err := s.Schedule(ctx, "data", "", Freezer{})
+		must(t, err)
+	}
+	first, err := s.Snapshot(ctx, "data", "", Freezer{})
+	must(t, err)
+	schedule()
+	must(t, take())
+	isKind(t, "one too many", take(), holdfast.ErrConflict)
+	schedule()
+	must(t, s.RemoveSnapshot("data", first.ID))
+	must(t, take())
+}

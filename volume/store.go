@@ -52,6 +52,7 @@ type Store struct {
 	// capturing has the names of the volumes that are being copied, and whether a replica has used each since the copy began.
 	capturing sync.Map
 	added     atomic.Uint64 // snapshots
+	maxManual int           // snapshots per volume
 	// left is what a crash left half made or half removed.
 	left []string
 
@@ -69,7 +70,7 @@ func Open(dir string, log *slog.Logger) (*Store, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	s := &Store{dir: dir, log: log, now: time.Now, home: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
+	s := &Store{dir: dir, log: log, now: time.Now, maxManual: maxManualSnapshots, home: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("open volumes: %w", err)
 	}
