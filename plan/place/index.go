@@ -101,7 +101,7 @@ func (x *Index) Replicas(node string) int {
 func (x *Index) Fewest() int {
 	fewest := math.MaxInt32
 	for _, n := range x.nodes {
-		if !n.isLast() && n.closed() == "" {
+		if !n.isLast() && n.closed(false) == "" {
 			fewest = min(fewest, n.Replicas)
 		}
 	}
@@ -121,7 +121,7 @@ func (x *Index) poolOf(spec *holdfast.Spec) *pool {
 	p := &pool{spread: spread}
 	groups := make(map[string]*group)
 	for id, n := range x.nodes {
-		if n.closed() != "" || !n.Allowed(spec) {
+		if n.closed(false) != "" || !n.Allowed(spec) {
 			continue
 		}
 		g := p.group(groups, n)
