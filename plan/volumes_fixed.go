@@ -54,7 +54,8 @@ func (w *work) fixedHomes(r *replica) (homes []holdfast.Home) {
 func obsolete(snap *store.Snapshot, h *holdfast.Home) bool {
 	switch {
 	case h.PerNode:
-		return gone(snap, h.Node) || !snap.HomeOn(h.Volume, h.Node).PerNode
+		shared, ok := snap.Homes.Get(h.Volume)
+		return gone(snap, h.Node) || ok && shared.Node == h.Node
 	case h.Lineage != "":
 		return gone(snap, h.Node) || !inheritable(snap, h.Lineage)
 	}
