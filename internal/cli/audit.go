@@ -29,6 +29,7 @@ func (a *app) auditCommand() *cobra.Command {
 				return usage("--tail %s: want a number of entries, or all", tail)
 			}
 			named := a.nodeNames(cmd.Context())
+			defer a.watchQuorum(cmd.Context(), follow)()
 			for e, err := range a.api().Audit(cmd.Context(), api.AuditRequest{App: app, Since: from, Tail: n, Follow: follow}) {
 				if err != nil && follow {
 					return leftWatching(err)

@@ -38,6 +38,7 @@ func (a *app) eventsCommand() *cobra.Command {
 				req.Service = given[0]
 			}
 			named := a.nodeNames(cmd.Context())
+			defer a.watchQuorum(cmd.Context(), follow)()
 			for e, err := range a.api().Events(cmd.Context(), req) {
 				if err != nil && follow {
 					return leftWatching(err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -66,6 +67,8 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 	if err := chooseLogs(&req, v, refs); err != nil {
 		return err
 	}
+	a.warnOfDeadNodes(ctx, v.Name, req)
+	defer a.watchQuorum(ctx, f.follow)()
 	p := newLogPrinter(a, f, v)
 	for line, err := range a.api().Logs(ctx, v.Name, req) {
 		if err != nil {
@@ -76,6 +79,27 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 		}
 	}
 	return p.flush()
+}
+
+// warnOfDeadNodes names the dead nodes that have logs which req asks for.
+func (a *app) warnOfDeadNodes(ctx context.Context, app string, req api.LogsRequest) {
+	v, _ := a.api().Cluster(ctx) // without an answer there is no warning, and the logs are still printed
+	nodes := slices.DeleteFunc(v.Nodes, func(n api.NodeView) bool { return !n.Standing.Dead() })
+	if len(nodes) == 0 {
+		return
+	}
+	replicas, _ := a.api().Replicas(ctx, app, "", true)
+	for _, n := range nodes {
+		missing := map[string]bool{}
+		for _, r := range replicas {
+			if r.Node == n.ID && (len(req.Services)+len(req.Replicas) == 0 || slices.Contains(req.Services, r.Service) || slices.Contains(req.Replicas, r.ID)) {
+				missing[logName(r.Service, r.Slot)] = true
+			}
+		}
+		if len(missing) > 0 {
+			a.note("%s node %s is dead: the logs that %s wrote there are missing", a.errStyle().yellow("warning:"), n.Name, strings.Join(sortedKeys(missing), ", "))
+		}
+	}
 }
 
 func (f logFlags) request(now time.Time) (api.LogsRequest, error) {

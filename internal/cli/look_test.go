@@ -120,6 +120,19 @@ func TestLogs(t *testing.T) {
 	}
 }
 
+func TestLogsWarnOfDeadNodes(t *testing.T) {
+	r := newRig(t)
+	r.troubled()
+	r.agent.Put(t, &holdfast.Node{ID: "n2", Name: "two"}, &holdfast.Standing{Node: "n2", Liveness: holdfast.Dead},
+		&holdfast.Replica{ID: "arcade-web-3-zz", App: "arcade", Service: "web", Slot: 3, Release: 1, Node: "n2", Desired: holdfast.Run})
+	const warning = "warning: node two is dead: the logs that web.3 wrote there are missing\n"
+	for args, want := range map[string]string{"logs": warning, "logs web": warning, "logs report": "", "logs web.2": ""} {
+		if got := r.run(strings.Fields(args)...); got.code != 0 || got.errout != want {
+			t.Errorf("%s: %+v, want %q", args, got, want)
+		}
+	}
+}
+
 func TestLogParts(t *testing.T) {
 	var out strings.Builder
 	p := &logPrinter{out: &out, prefix: true, parts: map[string]string{}}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	encryption "filippo.io/age"
@@ -35,6 +36,20 @@ func staleText(s api.Stale) string {
 // warnStale prints one warning per run.
 func (a *app) warnStale(s api.Stale) {
 	a.staleOnce.Do(func() { a.note("%s %s", a.errStyle().yellow("warning:"), staleText(s)) })
+}
+
+// watchQuorum has a command that follows a stream warn when the node loses its quorum, until stop is called. Only the header of a
+// response says so, and the stream's was sent before.
+func (a *app) watchQuorum(ctx context.Context, follow bool) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	client := a.api()
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		for follow && pause.For(ctx, time.Second) == nil {
+			client.Info(ctx) //nolint:errcheck // the stream reports an agent that is gone
+		}
+	})
+	return func() { cancel(); polling.Wait() }
 }
 
 func (a *app) clusterBackupCommand() *cobra.Command {
