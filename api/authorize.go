@@ -208,15 +208,15 @@ func (c caller) mayRoute(snap *store.Snapshot, app string, spec *holdfast.Spec) 
 	for _, rel := range activeReleases(snap, "") {
 		for _, r := range rel.Spec.Routes {
 			if rel.App == app {
-				hosts[hostOf(r)], names[r.Name()] = true, true
+				hosts[plan.RouteHost(r)], names[r.Name()] = true, true
 			} else if !c.sees(rel.App) {
-				others[hostOf(r)] = rel.App
+				others[plan.RouteHost(r)] = rel.App
 			}
 		}
 	}
 	for _, theirs := range slices.Sorted(maps.Keys(others)) {
 		for _, r := range spec.Routes {
-			host := hostOf(r)
+			host := plan.RouteHost(r)
 			ownCert := r.TLS != nil && r.TLS.From == holdfast.CertFiles // it would be served for the other app, too
 			if covers(host, theirs) && (!names[r.Name()] || ownCert) || covers(theirs, host) && !hosts[host] {
 				return holdfast.Errorf(holdfast.ErrForbidden, "%s may not route host %q to service %s: app %s answers %q; an admin can deploy the route",
@@ -226,8 +226,6 @@ func (c caller) mayRoute(snap *store.Snapshot, app string, spec *holdfast.Spec) 
 	}
 	return nil
 }
-
-func hostOf(r holdfast.Route) string { return strings.ToLower(strings.TrimSuffix(r.Host, ".")) }
 
 // covers reports whether a route for pattern matches every request for host. "" is any host.
 func covers(pattern, host string) bool {

@@ -18,6 +18,9 @@ func (w *work) create(s *slot, release int, why string) bool {
 		w.blocked = obstacle{why: "waits for " + before.ID + " to stop, whose volumes it takes over"}
 		return false
 	}
+	if w.awaitsFormerWriter(rel) {
+		return false
+	}
 	choice := w.place(rel, s)
 	if choice.Node == "" {
 		w.noRoom(choice.Reason)

@@ -72,6 +72,7 @@ func (dp *deployer) run() error {
 			return fmt.Errorf("service %s: %w", spec.Name, err)
 		}
 	}
+	dp.noteSharedHosts()
 	dp.spaces()
 	dp.orphans()
 	dp.files()
@@ -152,6 +153,9 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 		same := current.Spec
 		same.Replicas, same.Scale = spec.Replicas, spec.Scale
 		spec, digest = &same, current.Digest // which is of the spec before its open ports were chosen
+	}
+	if err := dp.checkOrphanWriters(spec, current); err != nil {
+		return err
 	}
 	svc.Stopped, svc.HostPaths = svc.Stopped && dp.d.NoStart, dp.hostPaths[spec.Name]
 	resolved := *spec

@@ -1,6 +1,9 @@
 package plan
 
 import (
+	"fmt"
+	"strings"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/store"
 )
@@ -43,3 +46,31 @@ func routesOfOthers(snap *store.Snapshot, d *holdfast.Deployment) map[string]str
 	}
 	return by
 }
+
+// noteSharedHosts names the routes of other apps on the hosts that the deployment routes. The more specific route gets a request,
+// without the authentication of the other.
+func (dp *deployer) noteSharedHosts() {
+	hosts := map[string]bool{}
+	for _, spec := range dp.d.Services {
+		for _, r := range spec.Routes {
+			hosts[RouteHost(r)] = r.Host != ""
+		}
+	}
+	for key, s := range dp.snap.Services.All("") {
+		rel, ok := dp.snap.ReleaseOf(s)
+		if !ok || s.App == dp.d.Name || s.Removing {
+			continue
+		}
+		for _, r := range rel.Spec.Routes {
+			if hosts[RouteHost(r)] {
+				dp.add(Action{
+					App: dp.d.Name, Note: true, Text: fmt.Sprintf("route %s belongs to service %s", r.Name(), key),
+					Reason: "the two apps share that host, and this app's authentication does not apply to the other's routes",
+				})
+			}
+		}
+	}
+}
+
+// RouteHost returns the host of a route in lower case and without a final dot; "" for any host.
+func RouteHost(r holdfast.Route) string { return strings.ToLower(strings.TrimSuffix(r.Host, ".")) }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -291,5 +292,26 @@ func TestRollbackNamesRevertedSecrets(t *testing.T) {
 	actions, err := plan.Rollback(w.snap(), "shop", "web", 0, w.now)
 	if err != nil || len(actions) != 2 || !actions[1].Note || actions[1].Text != "secret pw goes back to its content in release 1" {
 		t.Errorf("got %v, %v", actions, err)
+	}
+}
+
+func TestDeployNotesRoutesOfOtherAppsOnItsHosts(t *testing.T) {
+	routed := func(app, host, path string) holdfast.Deployment {
+		web := spec("web")
+		web.Routes = []holdfast.Route{{Host: host, PathPrefix: path, Port: 80}}
+		d := shop(web)
+		d.Name = app
+		return d
+	}
+	snap := store.NewSnapshot(1, &holdfast.Service{App: "eve", Name: "web", Release: 1},
+		&holdfast.Release{App: "eve", Service: "web", Number: 1, Spec: routed("eve", "Pay.example.", "/login").Services[0]})
+	for host, want := range map[string]bool{"pay.example": true, "other.example": false, "": false} {
+		actions, err := plan.Deploy(snap, routed("pay", host, "/"), time.Now())
+		noted := slices.ContainsFunc(actions, func(a plan.Action) bool {
+			return a.Note && strings.Contains(a.Text, "/login belongs to service eve/web")
+		})
+		if err != nil || noted != want {
+			t.Errorf("host %q: noted %t, %v", host, noted, err)
+		}
 	}
 }
