@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"strings"
 
@@ -165,7 +166,7 @@ func (s *Server) guard(ctx huma.Context, next func(huma.Context)) {
 	case !known:
 		err = holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: nobody may", c, op)
 	default:
-		err = allow(snap, c, op, rule, ctx.Param)
+		err = cmp.Or(allow(snap, c, op, rule, ctx.Param), s.allowStale(c, op, rule))
 	}
 	if err != nil {
 		s.cfg.Log.Warn("refused a request", "who", c.who, "from", c.from, "operation", op, "err", err)

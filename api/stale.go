@@ -41,6 +41,15 @@ var localOperations = []string{
 	"list-volumes", "get-volume", "list-snapshots", "export-volume", "recover-cluster", "readdress-cluster",
 }
 
+// allowStale leaves remote users nothing but status while the node has no quorum: it cannot know whether they have been removed.
+func (s *Server) allowStale(c caller, op string, r rule) error {
+	if c.user == "" || s.stale() == nil || r.role == viewer && r.record == never && op != "logs" {
+		return nil
+	}
+	return holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum and cannot check that %s is still admitted: "+
+		"use another member, or run the command on the node itself", c.who)
+}
+
 // markStale is the middleware that sets StaleHeader and enforces Config.LocalOnly.
 func (s *Server) markStale(ctx huma.Context, next func(huma.Context)) {
 	if stale := s.stale(); stale != nil {

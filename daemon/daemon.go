@@ -409,6 +409,7 @@ func (d *process) serve(ctx context.Context) error {
 	})
 	group.Go(func() error { return after(ctx, func() error { return d.scheduleBackups(ctx) }, restored) })
 	group.Go(func() error { return d.quorum.Run(ctx, d.readQuorum) })
+	group.Go(func() error { d.disconnectUsersWhenStale(ctx); return nil })
 	if d.engine == nil {
 		group.Go(func() error { return recovery.KeepOutline(ctx, d.cfg.clusterDir(), d.state, d.node.ID, d.cfg.Log) })
 	}

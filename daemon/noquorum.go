@@ -10,6 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/agent"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/cluster"
 	"github.com/holdfast/holdfast/container"
 	"github.com/holdfast/holdfast/container/logs"
 	"github.com/holdfast/holdfast/container/supervisor"
@@ -30,6 +31,23 @@ func (d *process) readQuorum(ctx context.Context) error {
 	}
 	_, _, err := d.kv.Range(ctx, "\x00")
 	return err
+}
+
+// disconnectUsersWhenStale closes remote users' connections each time that the node loses its quorum, until ctx ends. It would not
+// learn of a user's removal.
+func (d *process) disconnectUsersWhenStale(ctx context.Context) {
+	for was := false; d.cluster.listener != nil && pause.For(ctx, time.Second) == nil; {
+		_, stale := d.quorum.Stale()
+		if stale && !was {
+			d.cluster.listener.Disconnect(func(id cluster.Identity) error {
+				if id.Kind == cluster.UserKind {
+					return recovery.ErrNoQuorum
+				}
+				return nil
+			})
+		}
+		was = stale
+	}
 }
 
 // serveWhileWaiting serves the local API from quorumWait on, until stop is called.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,6 +73,36 @@ func TestQuorumIsLostAndRecovered(t *testing.T) {
 	v.buys("tea")
 	a.refuses("has a quorum", "cluster", "recover", "--yes")
 
+	var followed atomic.Value // all that the follower has printed
+	followed.Store("")
+	go survivor.Follow(t.Context(), func(line string) { followed.Store(followed.Load().(string) + line + "\n") },
+		"sh", "-c", fmt.Sprintf("HOLDFAST_SOCKET=%s exec %s events --follow 2>&1", survivor.Socket(), netlab.Binary(t)))
+	awaitFollowed := func(text string) {
+		a.Eventually(time.Minute, "events --follow prints "+text, func() error {
+			if printed := followed.Load().(string); !strings.Contains(printed, text) {
+				return errors.New(printed)
+			}
+			return nil
+		})
+	}
+	awaitFollowed("node.joined")
+	remote := laptop{survivor, t.TempDir()}
+	remote.join(survivor, "ada", "--role", "admin")
+	asAda := []string{"--context", "ada", "--node", survivor.Address().String() + ":7443"}
+	remoteLogs := remote.command(a.dir, append(asAda, "logs", "--follow", "db")...)
+	remoteOut, err := remoteLogs.StdoutPipe()
+	if err == nil {
+		err = remoteLogs.Start()
+	}
+	if err == nil {
+		_, err = remoteOut.Read(make([]byte, 1))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	remoteEnded := make(chan error, 1)
+	go func() { remoteEnded <- remoteLogs.Wait() }()
+
 	for _, n := range lost {
 		n.PowerOff()
 	}
@@ -79,6 +110,17 @@ func TestQuorumIsLostAndRecovered(t *testing.T) {
 	awaitNoQuorum(survivor)
 	t.Logf("the loss of quorum was reported after %s", time.Since(cut))
 	a.refuses("no quorum", "doctor")
+	awaitFollowed("no quorum")
+	a.Eventually(time.Minute, "the stream of a remote user, who may have been removed, ends", func() error {
+		if len(remoteEnded) == 0 {
+			return errors.New("it is open")
+		}
+		return nil
+	})
+	remote.ok(a.dir, append(asAda, "ps")...)
+	if _, errs, code := remote.try(a.dir, append(asAda, "volume", "export", "shop_data", "remote.tar")...); code == 0 || !strings.Contains(errs, "still admitted") {
+		t.Errorf("a remote user's export without quorum: exit code %d: %s", code, errs)
+	}
 
 	survivor.PowerOff()
 	survivor.Boot()
