@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/store"
 )
 
 // allVolumes are the volumes of all nodes, for users: what is asked of one is asked of the node that it lives on.
@@ -86,7 +87,9 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 			continue
 		}
 		why := "node " + snap.NodeName(h.Node) + " does not answer"
-		if snap.Standing(h.Node).Dead() {
+		if snap.Removed(h.Node) {
+			why = "node " + snap.NodeName(h.Node) + " was removed"
+		} else if snap.Standing(h.Node).Dead() {
 			why = "node " + snap.NodeName(h.Node) + " is dead"
 		}
 		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Away: why}
@@ -106,8 +109,19 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 	return c.Volume(ctx, name)
 }
 
-// Remove implements api.Volumes: on the volume's node, or else on the first that has one of that name.
+// Remove implements api.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
+// good is only forgotten.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
+	if homeIsGone(v.state.Snapshot(), name) {
+		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+			if !homeIsGone(snap, name) {
+				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was recovered just now, and is not removed", name)
+			}
+			h, _ := snap.Homes.Get(name)
+			tx.Delete(h)
+			return nil
+		})
+	}
 	if _, err := v.home(name); err != nil {
 		return err
 	}

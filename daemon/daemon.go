@@ -342,7 +342,14 @@ func (d *process) openVolumes(context.Context) (err error) {
 		return err
 	}
 	go d.volumes.Clear() // nothing waits for it: a large volume takes minutes
-	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home { return d.state.Snapshot().HomeOn(name, d.node.ID) })
+	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home {
+		snap := d.state.Snapshot()
+		h := snap.HomeOn(name, d.node.ID)
+		if h.Node != d.node.ID && homeIsGone(snap, name) {
+			h.Epoch++ // a volume that is created here replaces that one, which is set aside if its node returns
+		}
+		return h
+	})
 	d.backups = backup.New(backup.Config{
 		Node: d.node.ID, State: d.state, Volumes: d.volumes, Freezer: d.nodeVolumes().freezer, Nodes: d.between, Now: time.Now, Log: d.cfg.Log,
 	})

@@ -274,7 +274,11 @@ func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, erro
 		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {
 			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now()})
 		} else if homeIsGone(snap, name) {
-			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now(), Epoch: was.Epoch})
+			info, err := v.store.Inspect(name)
+			if err != nil {
+				return err
+			}
+			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now(), Epoch: max(was.Epoch, info.Epoch)})
 		}
 		return nil
 	})

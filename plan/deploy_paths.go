@@ -110,8 +110,12 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 			return before.Nodes, err
 		}
 	}
-	if nodes := l.writersOf(func(path string) bool { return path == p.Path }); len(nodes) > 0 {
+	writers := l.writersOf(func(path string) bool { return path == p.Path })
+	if nodes := intersect(l.eligible, writers); len(nodes) > 0 {
 		return nodes, nil
+	}
+	if l.waitsFor(p, writers) {
+		return writers, nil
 	}
 	present, empty := l.having(p.Path, l.eligible, holdfast.PathPresent), l.having(p.Path, l.eligible, holdfast.PathEmpty)
 	silent := l.having(p.Path, l.eligible, "")
@@ -119,9 +123,9 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 		present = append(present, intersect(silent, before.Nodes)...)
 	}
 	elsewhere := l.having(p.Path, sortedKeys(l.d.Paths), holdfast.PathPresent)
-	related := l.writersOf(func(path string) bool {
+	related := intersect(l.eligible, l.writersOf(func(path string) bool {
 		return strings.HasPrefix(path, p.Path+"/") || strings.HasPrefix(p.Path, path+"/")
-	})
+	}))
 	switch {
 	case len(silent) > 0 && (p.Writable || len(present) == 0):
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "%s did not answer and may have data in %s: bring it back, remove it (holdfast node rm), "+
@@ -134,6 +138,8 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 		return related, nil
 	case len(empty) > 0:
 		return empty, nil
+	case len(elsewhere) == 0 && l.waitsFor(p, before.Nodes):
+		return before.Nodes, nil
 	case len(elsewhere) > 0 || before.Writable:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "%s does not exist on %s, where the service may run, and was last seen on %s: "+
 			"copy it, or create the directory to start empty", p.Path, nodeNames(l.snap, l.eligible), nodeNames(l.snap, append(elsewhere, before.Nodes...)[:1]))
@@ -160,7 +166,13 @@ func (l *locator) stays(p holdfast.HostPath) (bool, error) {
 		"stop the service, copy the data to the new node, rename the original, and deploy again", p.Path, l.snap.NodeName(home))
 }
 
-// writersOf returns the eligible nodes on which other services of the app write to a matching path.
+// waitsFor reports whether the service only reads p and is to wait for nodes, which had its content and were all removed.
+func (l *locator) waitsFor(p holdfast.HostPath, nodes []string) bool {
+	return !p.Writable && len(l.spec.Placement.Constraints) == 0 && len(nodes) > 0 &&
+		!slices.ContainsFunc(nodes, func(id string) bool { return !gone(l.snap, id) })
+}
+
+// writersOf returns the nodes on which other services of the app write to a matching path.
 func (l *locator) writersOf(matches func(path string) bool) []string {
 	var nodes []string
 	for name, paths := range l.hostPaths {
@@ -170,7 +182,8 @@ func (l *locator) writersOf(matches func(path string) bool) []string {
 			}
 		}
 	}
-	return intersect(l.eligible, nodes)
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
 }
 
 // having returns those of nodes on which path is in the given state; the state "" selects the ones that did not answer.

@@ -226,14 +226,10 @@ func AppOfVolume(snap *store.Snapshot, volume string) string {
 	return ""
 }
 
-// reapVolumes forgets where volumes were that no app names, and what nodes kept of them, once those nodes are gone.
+// reapVolumes forgets the backups that nodes kept which are gone. The home of a named volume stays until a user removes or recovers
+// the volume: its app may only be down, and would otherwise start with an empty one.
 func (p *planner) reapVolumes() {
 	var old []any
-	for _, h := range p.snap.Homes.All("") {
-		if gone(p.snap, h.Node) && !obsolete(p.snap, h) && AppOfVolume(p.snap, h.Volume) == "" {
-			old = append(old, h)
-		}
-	}
 	for _, b := range p.snap.Backups.All("") {
 		if gone(p.snap, b.Node) {
 			old = append(old, b)

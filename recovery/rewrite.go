@@ -37,7 +37,11 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 		lines = append(lines, fmt.Sprintf("Node %s is removed. It must be switched off: its replicas start elsewhere. It needs a new join token to return.", snap.NodeName(id)))
 	}
 	for name, home := range snap.Homes.All("") {
-		if slices.Contains(removed, home.Node) && !home.PerNode && home.Lineage == "" {
+		switch {
+		case !slices.Contains(removed, home.Node) || home.PerNode:
+		case home.Lineage != "":
+			lines = append(lines, fmt.Sprintf("An anonymous volume of replica %s is on %s. Its service waits until that node joins again, or for `holdfast up -V`.", home.Lineage, snap.NodeName(home.Node)))
+		default:
 			lines = append(lines, fmt.Sprintf("Volume %s is on %s. Its services wait until that node joins again, or for `holdfast volume import` or `holdfast volume recover`.", name, snap.NodeName(home.Node)))
 		}
 	}

@@ -3,9 +3,11 @@ package e2e
 import (
 	"archive/tar"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -191,6 +193,41 @@ func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
 	left.Eventually(time.Minute, "an event tells of it", func() error {
 		if events := left.run("events"); !strings.Contains(events, "is not the volume any more") {
 			return fmt.Errorf("there is %s", events)
+		}
+		return nil
+	})
+}
+
+// The volumes of a removed node stay known though no app names them. One is given up and one is imported; when the node joins
+// again, its original of the imported one becomes a snapshot.
+func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
+	t.Parallel()
+	s := netlab.Cluster(t, 2)
+	s.StartAgents()
+	a, lost := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]
+	for _, name := range []string{"imported", "abandoned"} {
+		lost.Holdfast(lost.Dir, "volume", "create", name)
+	}
+	a.run("volume", "export", "imported", "data.tar")
+	lost.PowerOff()
+	a.run("node", "rm", "--force", lost.Name)
+	retryAt(a.Node, "volume", "import", "imported", filepath.Join(a.dir, "data.tar"))
+	if list := a.run("volume", "ls"); !strings.Contains(list, "abandoned") {
+		t.Errorf("the removed node's volume is forgotten:\n%s", list)
+	}
+	a.run("volume", "rm", "abandoned")
+	if list := a.run("volume", "ls"); strings.Contains(list, "abandoned") {
+		t.Errorf("the removed volume is listed:\n%s", list)
+	}
+
+	lost.Boot()
+	if log := runAgentToItsEnd(lost); !strings.Contains(log, "was removed from the cluster") {
+		t.Fatalf("the agent of the removed node: %s", log)
+	}
+	lost.StartAgent(joinFlags(t, a.Node)...)
+	a.Eventually(2*time.Minute, "the original is set aside", func() error {
+		if list := a.run("volume", "snapshots", "imported"); !strings.Contains(list, "set aside") {
+			return errors.New(list)
 		}
 		return nil
 	})

@@ -181,7 +181,9 @@ func hasData(snap *store.Snapshot, r *holdfast.Replica) bool {
 	}
 	local := rel.Spec.LocalData(a.Volumes)
 	return slices.ContainsFunc(local.Volumes, func(volume string) bool { return snap.HomeOn(volume, r.Node).Node == r.Node }) ||
-		slices.ContainsFunc(local.Paths, func(p holdfast.HostPath) bool { return p.Writable && slices.Contains(svc.HostPath(p.Path).Nodes, r.Node) })
+		slices.ContainsFunc(local.Paths, func(p holdfast.HostPath) bool {
+			return p.Writable && slices.Contains(svc.HostPath(p.Path).Nodes, r.Node)
+		})
 }
 
 // atRest checks that everything is as it was asked for.
