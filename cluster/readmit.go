@@ -30,8 +30,8 @@ type ReadmitAnswer struct {
 	Certificate []byte `json:"certificate"`
 }
 
-// Readmit asks a member, node by its ID, at addr for a new certificate for the key of c. ErrForbidden when the cluster has removed
-// its holder: the text says so.
+// Readmit asks the member at addr for a new certificate for the key of c. node is that member's ID, or "" for any member. ErrForbidden
+// when the cluster has removed the holder of c: the text says so. ErrNotFound when it does not know the holder.
 func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []byte, err error) {
 	csr, err := c.Request()
 	if err != nil {
@@ -42,6 +42,9 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if err := signed(state); err != nil {
 			return err
+		}
+		if node == "" {
+			return state.PeerCertificates[0].VerifyHostname(MemberName)
 		}
 		return state.PeerCertificates[0].VerifyHostname(nodeName(node))
 	}

@@ -227,6 +227,9 @@ func (b *belonging) join(ctx context.Context) (*cluster.Credentials, error) {
 	if err := cluster.SaveGatewayKey(b.dir, answer.GatewayKey); err != nil {
 		return nil, err
 	}
+	if err := durable.Write(b.usedTokenFile(), []byte(token.ID)); err != nil {
+		return nil, err
+	}
 	return creds, creds.Save(b.dir)
 }
 

@@ -89,7 +89,9 @@ func run(ctx context.Context, cfg Config) error {
 		err := live(ctx, cfg, node, tried)
 		switch {
 		case isRemoval(err):
-			return cfg.leave(err)
+			if err := cfg.leave(err); err != nil {
+				return err
+			}
 		case ctx.Err() != nil:
 			return err
 		case errors.Is(err, errBuild):
@@ -225,6 +227,9 @@ func (d *process) open(ctx context.Context) error {
 
 // openStore waits for the state as long as the node belongs to its cluster.
 func (d *process) openStore(ctx context.Context) error {
+	if err := d.cluster.checkNewToken(ctx); err != nil {
+		return err
+	}
 	defer d.serveWhileWaiting(ctx)()
 	if d.cluster.creds.Expired() { // it was off for longer than that was good
 		if err := d.cluster.insist(ctx, "renew the expired certificate", func() error { return d.cluster.readmit(ctx) }); err != nil {

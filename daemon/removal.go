@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -137,6 +138,35 @@ func (b *belonging) checkRecovered(ctx context.Context, ask func(*holdfast.Stand
 	return asking.Wait()
 }
 
+// usedTokenFile has the ID of the join token that this node was last started with and that has had its effect.
+func (b *belonging) usedTokenFile() string { return filepath.Join(b.dir, "token-id") }
+
+// errRejoin marks a removal after which the agent joins at once, with the token that it was given.
+var errRejoin = errors.New("this node joins again")
+
+// checkNewToken handles a node that has credentials and is started with a join token that it has not used. It returns a removal with
+// errRejoin if the member at --join has removed the node or never knew it. After a restore the node has no other way to find out.
+func (b *belonging) checkNewToken(ctx context.Context) error {
+	if b.cfg.Join == "" {
+		return nil
+	}
+	token, err := cluster.ParseToken(b.cfg.Token)
+	if used, _ := os.ReadFile(b.usedTokenFile()); err != nil || string(used) == token.ID {
+		return err
+	}
+	switch _, err := cluster.Readmit(ctx, b.cfg.Join, "", b.creds); {
+	case errors.Is(err, holdfast.ErrForbidden):
+		return removal{errors.Join(err, errRejoin)}
+	case errors.Is(err, holdfast.ErrNotFound):
+		return removal{errors.Join(err, recovery.ErrSuperseded, errRejoin)}
+	case err != nil:
+		b.cfg.Log.Warn("the join token is not used: this node has joined before, and --join does not answer; the next start asks again", "err", err)
+		return nil
+	}
+	b.cfg.Log.Info("the join token is not needed: this node is in the cluster already")
+	return durable.Write(b.usedTokenFile(), []byte(token.ID))
+}
+
 // endGrace is how long replicas of a node that was removed have to end.
 const endGrace = 10 * time.Second
 
@@ -184,7 +214,7 @@ func (d *process) endAll(ctx context.Context) error {
 // removedFile says why this node is in no cluster, until it joins one again.
 func (cfg Config) removedFile() string { return cfg.dir("removed") }
 
-// leave forgets the cluster that the node was removed from, and returns what to do next.
+// leave forgets the cluster that the node was removed from, and returns what to do next: nil if that is to join again.
 func (cfg Config) leave(why error) error {
 	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
 		return errors.Join(why, err)
@@ -196,7 +226,11 @@ func (cfg Config) leave(why error) error {
 	if kept != "" {
 		cfg.Log.Warn("kept the former state, sessions and cluster keys: delete them if the recovered cluster lacks nothing", "dir", kept)
 	}
-	return errors.Join(os.RemoveAll(cfg.clusterDir()), os.RemoveAll(cfg.epochFile()), etcd.Remove(cfg.dir("etcd")), cfg.wasRemoved())
+	err = errors.Join(os.RemoveAll(cfg.clusterDir()), os.RemoveAll(cfg.epochFile()), etcd.Remove(cfg.dir("etcd")))
+	if errors.Is(why, errRejoin) {
+		return err
+	}
+	return errors.Join(err, cfg.wasRemoved())
 }
 
 // wasRemoved returns ErrConflict on a node that was removed from its cluster and has joined none since.

@@ -11,7 +11,7 @@ import (
 )
 
 func TestOnlyARemovalByRecoveryKeepsTheState(t *testing.T) {
-	for by, want := range map[string]int{"holdfast cluster recover on n1": 1, "user ada": 0} {
+	for by, want := range map[string]int{"holdfast cluster recover on n1": 1, "holdfast cluster restore on n1": 1, "user ada": 0} {
 		cfg := Config{DataDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
 		paths := []string{"etcd/etcd/member", "cluster/ca.key"}
 		for _, path := range paths {

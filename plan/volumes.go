@@ -191,7 +191,7 @@ func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (
 		case empty:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "to begin volume %s with nothing, say on which node (--on NODE)", was.Volume)
 		case b == nil:
-			return nil, holdfast.Errorf(holdfast.ErrNotFound, "no living node has a copy of volume %s: to begin it with nothing, give --empty --on NODE", was.Volume)
+			return nil, holdfast.Errorf(holdfast.ErrNotFound, "no living node has reported a copy of volume %s: holdfast volume snapshots lists any others, to export and import; to begin it with nothing, give --empty --on NODE", was.Volume)
 		}
 		return b, nil
 	}

@@ -69,7 +69,7 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	self := identity.ID
 	command := recoverCommand + name
 	if m.Kind == backupKind {
-		command = "holdfast cluster restore on " + name
+		command = restoreCommand + name
 	}
 	removed := m.removedNodes(snap, self)
 	for key, a := range snap.Admissions.All(nodePrefix) {

@@ -11,14 +11,21 @@ import (
 	"github.com/holdfast/holdfast/durable"
 )
 
-// recoverCommand, followed by the survivor's name, is who removes the other members in a recovery. No user can have such a name.
-const recoverCommand = "holdfast cluster recover on "
+// These, followed by a node's name, are who removes the other nodes in a recovery or restore. No user can have such a name.
+const (
+	recoverCommand = "holdfast cluster recover on "
+	restoreCommand = "holdfast cluster restore on "
+)
 
-// KeepSuperseded moves paths into a new directory in dataDir and returns it, if removal says that a recovery removed this node.
+// ErrSuperseded marks the removal of a node that its cluster does not know: it joined after the backup that was restored.
+var ErrSuperseded = errors.New("the cluster was restored without this node")
+
+// KeepSuperseded moves paths into a new directory in dataDir and returns it, if removal says that a recovery or restore removed this node.
 // Otherwise it returns "". The survivor may only have been partitioned: then the removed members have the only copies of what their
 // quorum has acknowledged since. It deletes nothing, and skips paths that do not exist.
 func KeepSuperseded(removal error, dataDir string, paths ...string) (string, error) {
-	if !strings.Contains(removal.Error(), " by "+recoverCommand) {
+	text := removal.Error()
+	if !strings.Contains(text, " by "+recoverCommand) && !strings.Contains(text, " by "+restoreCommand) && !errors.Is(removal, ErrSuperseded) {
 		return "", nil
 	}
 	dir, err := os.MkdirTemp(dataDir, "superseded-")

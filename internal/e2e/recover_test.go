@@ -202,14 +202,14 @@ func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
 // again, its original of the imported one becomes a snapshot.
 func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 	t.Parallel()
-	s := netlab.Cluster(t, 2)
-	s.StartAgents()
+	s := three(t)
 	a, lost := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]
 	for _, name := range []string{"imported", "abandoned"} {
 		lost.Holdfast(lost.Dir, "volume", "create", name)
 	}
 	a.run("volume", "export", "imported", "data.tar")
 	lost.PowerOff()
+	retryAt(a.Node, "node", "label", a.Name, "quorum=yes") // a removal that times out cannot be repeated
 	a.run("node", "rm", "--force", lost.Name)
 	retryAt(a.Node, "volume", "import", "imported", filepath.Join(a.dir, "data.tar"))
 	if list := a.run("volume", "ls"); !strings.Contains(list, "abandoned") {
@@ -221,9 +221,6 @@ func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 	}
 
 	lost.Boot()
-	if log := runAgentToItsEnd(lost); !strings.Contains(log, "was removed from the cluster") {
-		t.Fatalf("the agent of the removed node: %s", log)
-	}
 	lost.StartAgent(joinFlags(t, a.Node)...)
 	a.Eventually(2*time.Minute, "the original is set aside", func() error {
 		if list := a.run("volume", "snapshots", "imported"); !strings.Contains(list, "set aside") {
@@ -231,4 +228,24 @@ func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A machine of the cluster that a backup was taken of joins the restored cluster with a new token, and brings its volume.
+func TestAFormerNodeJoinsARestoredCluster(t *testing.T) {
+	t.Parallel()
+	s := netlab.Cluster(t, 2)
+	old, restored := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]
+	old.StartAgent()
+	old.run("volume", "create", "data")
+	old.run("cluster", "backup", "cluster.age", "--key", "backup.key")
+	old.PowerOff()
+	restored.StartAgent()
+	restored.Holdfast(old.dir, "cluster", "restore", "cluster.age", "--key", "backup.key")
+
+	old.Boot()
+	old.StartAgent(joinFlags(t, restored)...)
+	retryAt(restored, "volume", "export", "data", filepath.Join(old.dir, "data.tar"))
+	if len(dataFiles(old.Node, "superseded-*/etcd")) != 1 {
+		t.Error("the former state, which is newer than the backup, was not kept")
+	}
 }
