@@ -106,6 +106,19 @@ type SessionSeats struct {
 	Begun   int               `json:"begun,omitempty"`  // how often it was begun: each time but the first because what was kept was lost
 	Seats   map[string]uint64 `json:"seats,omitempty"`  // by node, the Raft ID of its replica
 	Voters  []uint64          `json:"voters,omitempty"` // the replicas that may have a vote
+
+	// Founder is the replica that began this generation. It tells apart generations that have the same Begun after a restore.
+	Founder uint64 `json:"founder,omitempty"`
+	// Sealed says that this generation has lost its quorum for good: its replicas stop, and record in Logs where their logs end.
+	Sealed bool `json:"sealed,omitempty"`
+	// Logs is by replica. The most advanced one founds the next generation, in which Logs lists the replicas that it supersedes.
+	Logs map[uint64]LogPosition `json:"logs,omitempty"`
+}
+
+// LogPosition is the last entry of a Raft log; zero for a replica that has no data.
+type LogPosition struct {
+	Term  uint64 `json:"term"`
+	Index uint64 `json:"index"`
 }
 
 // URL returns where the service keeps its sessions, for a session store that answers at addr, HOST:PORT.

@@ -2,11 +2,14 @@ package group
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/holdfast/holdfast/session/keyspace"
 	"github.com/holdfast/holdfast/session/wal"
@@ -37,6 +40,40 @@ func Exists(dir string) (bool, error) {
 		return false, nil
 	}
 	return false, err
+}
+
+// Seal stops the replica, so that its log cannot advance, and returns the term and index of its last entry. It may be called twice.
+// Close must still be called.
+func (g *Group) Seal() (term, index uint64, err error) {
+	g.end()
+	g.running.Wait()
+	if index, err = g.core.mem.LastIndex(); err == nil {
+		term, err = g.core.mem.Term(index)
+	}
+	return term, index, err
+}
+
+// ApplyLog applies to the Space of a sealed replica the entries that it does not know to be committed: the leader may have
+// acknowledged them. It may be called twice.
+func (g *Group) ApplyLog() error {
+	c := g.core
+	last, err := c.mem.LastIndex()
+	if err != nil || last <= c.applied {
+		return err
+	}
+	entries, err := c.mem.Entries(c.applied+1, last+1, math.MaxUint64)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if e.GetType() == raftpb.EntryNormal {
+			if err := c.applyOne(e); err != nil {
+				return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
+			}
+		}
+		c.applied = e.GetIndex()
+	}
+	return nil
 }
 
 // Fork creates in the directory to a new group whose only voter is id, with the data of the closed replica in from, which stays

@@ -355,3 +355,34 @@ func TestWhatIsForAFormerReplicaIsIgnored(t *testing.T) {
 		t.Error("it follows who leads another")
 	}
 }
+
+func TestASealedReplicaAppliesWhatItDidNotKnowToBeCommitted(t *testing.T) {
+	c := newCluster(t, "", 1)
+	space := keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{})
+	g, err := Start(Config{ID: 2, Voters: []uint64{2, 3}, Space: space, Transport: c, Tick: time.Hour})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer g.Close()
+	appendEntry := func(index uint64) {
+		set := keyspace.AppendCommand(keyspace.AppendBatch(nil, 7, index-1), 0, 2, args("SET", fmt.Sprint(index), "v"))
+		g.Step([]*raftpb.Message{{
+			Type: raftpb.MsgApp.Enum(), From: new(uint64(3)), To: new(uint64(2)), Term: new(uint64(2)),
+			LogTerm: new(index - 1), Index: new(index - 1), Commit: new(uint64(1)),
+			Entries: []*raftpb.Entry{{Term: new(uint64(2)), Index: new(index), Data: set}},
+		}})
+	}
+	appendEntry(2)
+	for deadline := time.Now().Add(time.Minute); g.Leader() == 0 && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond) // the poll of a condition
+	}
+	for range 2 {
+		if term, index, err := g.Seal(); term != 2 || index != 2 || err != nil {
+			t.Fatalf("the log ends at term %d, index %d: %v", term, index, err)
+		}
+		if err := g.ApplyLog(); err != nil || space.Usage().Keys != 1 {
+			t.Fatalf("%d keys, %v", space.Usage().Keys, err)
+		}
+		appendEntry(3)
+	}
+}

@@ -71,6 +71,8 @@ type Host struct {
 	link   *link
 	door   door
 
+	patience time.Duration // defaultPatience, except in tests
+
 	steering sync.WaitGroup       // calls of reconfigure
 	spreadAt time.Time            // Run's
 	retryAt  map[string]time.Time // Run's: before when a key space is not opened again, by ID
@@ -91,6 +93,7 @@ type space struct {
 
 	keys     *keyspace.Space // what it holds
 	hopeless time.Time       // when there last was no reason to refound its group
+	sealed   time.Time       // when this host saw that its generation is sealed
 	steering atomic.Bool
 }
 
@@ -100,7 +103,7 @@ func New(cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start session store: %w", err)
 	}
-	h := &Host{cfg: cfg, server: server, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
+	h := &Host{cfg: cfg, server: server, patience: defaultPatience, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
 	h.link = newLink(cfg.Node, cfg.Dial, cfg.Log)
 	h.door.host, h.door.fds = h, cfg.Inherited.Listening
 	return h, nil
@@ -260,6 +263,9 @@ func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK b
 			}
 		}
 		opened.group, err = group.Start(cfg)
+		if err == nil && seats.Sealed { // the log must end where it was reported to
+			_, _, err = opened.group.Seal()
+		}
 		return opened.group, err
 	})
 	if err != nil {

@@ -42,6 +42,8 @@ type town struct {
 	ends  map[string]func()
 	conns map[string][]net.Conn // to each node, which end with it
 	apart []string              // two nodes that do not reach each other
+
+	patience map[string]time.Duration // of the nodes that do not have the default
 }
 
 func newTown(t *testing.T) *town {
@@ -113,6 +115,9 @@ func (v *town) inherit(id string, estate Estate) {
 	})
 	if err != nil {
 		v.t.Fatal(err)
+	}
+	if patience, ok := v.patience[id]; ok {
+		h.patience = patience
 	}
 	ctx, cancel := context.WithCancel(v.t.Context())
 	done := make(chan error, 1)

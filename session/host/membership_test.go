@@ -8,10 +8,16 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/session/group"
+	"github.com/holdfast/holdfast/session/keyspace"
 	"github.com/holdfast/holdfast/store"
 )
 
@@ -176,6 +182,80 @@ func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
 	v.losses(lostTail)
 }
 
+// revoke takes the seats of nodes, as their removal does.
+func (v *town) revoke(ids ...string) {
+	v.t.Helper()
+	err := v.state.Update(v.t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+		tx.RevokeSessionReplicas(func(node string) bool { return slices.Contains(ids, node) })
+		return nil
+	})
+	if err != nil {
+		v.t.Fatal(err)
+	}
+}
+
+// direct is a group.Transport between replicas that run without hosts. It sends no snapshots.
+type direct struct {
+	group.Transport
+	groups sync.Map
+}
+
+func (d *direct) Send(to uint64, messages []*raftpb.Message) {
+	if g, ok := d.groups.Load(to); ok {
+		for _, m := range messages {
+			g.(*group.Group).Step([]*raftpb.Message{proto.CloneOf(m)})
+		}
+	}
+}
+
+// fourVoters leaves the files and seats of a group that is replacing a member. All but n1 have the key "a".
+func (v *town) fourVoters() {
+	all := []string{"n1", "n2", "n3", "n4"}
+	seats := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
+	for _, id := range all {
+		seats.Seats[id], seats.Voters = replicaOf(id), append(seats.Voters, replicaOf(id))
+	}
+	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, seats)...)
+	var net direct
+	var g *group.Group
+	for _, id := range all {
+		var err error
+		g, err = group.Start(group.Config{
+			ID: replicaOf(id), Voters: seats.Voters, Dir: filepath.Join(v.dir, id, cart.ID, fmt.Sprintf("%016x", replicaOf(id))),
+			Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), Transport: &net, Tick: 20 * time.Millisecond,
+		})
+		if err != nil {
+			v.t.Fatal(err)
+		}
+		defer g.Close()
+		if id != "n1" {
+			net.groups.Store(replicaOf(id), g)
+		}
+	}
+	v.eventually("a write is acknowledged", func() error {
+		done := make(chan error, 1)
+		set := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, [][]byte{[]byte("SET"), []byte("a"), []byte("one")})
+		g.Submit(set, func(_ [][]byte, err error) { done <- err })
+		return <-done
+	})
+}
+
+func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
+	t.Parallel()
+	v := newTown(t)
+	v.fourVoters()
+	v.revoke("n3", "n4")
+	v.patience = map[string]time.Duration{"n1": 0, "n2": time.Hour} // the one that is behind acts first
+	v.start("n1")
+	v.start("n2")
+	v.expect("n1", "+OK\r\n", "SET", "b", "two")
+	if got, err := v.do("n1", "secret", "GET", "a"); got != "$3\r\none\r\n" {
+		t.Fatalf("the acknowledged write reads %q, %v", got, err)
+	}
+	v.settled("n1", "n2")
+	v.losses(lostTail)
+}
+
 func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 	v := withCart(t, "n1")
 	v.stop("n1")
@@ -201,19 +281,18 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 func TestQuorumLoss(t *testing.T) {
 	for name, tc := range map[string]struct {
 		own, recorded, seated, down string // nodes; this one is a
-		want                        string
-		wait                        bool
+		want, wait                  bool
 	}{
-		"the others are down":               {"abc", "abc", "abc", "bc", "", false},
-		"one is lost, one is down":          {"abc", "abc", "ab", "b", "", false},
-		"two are lost":                      {"abc", "abc", "a", "", lostTail, false},
-		"one is lost before its promotion":  {"a", "ab", "a", "", "", false},
-		"it has not heard of its promotion": {"b", "ab", "a", "", lostTail, false},
-		"it is new, the survivor is down":   {"", "bcd", "ab", "b", "", false},
-		"it is new, all are lost":           {"", "b", "a", "", lostAll, false},
-		"its configuration is old":          {"abc", "ade", "ade", "", "", false},
-		"two of four are lost":              {"abcd", "abcd", "ab", "", lostTail, true},
-		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", "", false},
+		"the others are down":               {"abc", "abc", "abc", "bc", false, false},
+		"one is lost, one is down":          {"abc", "abc", "ab", "b", false, false},
+		"two are lost":                      {"abc", "abc", "a", "", true, false},
+		"one is lost before its promotion":  {"a", "ab", "a", "", false, false},
+		"it has not heard of its promotion": {"b", "ab", "a", "", true, false},
+		"it is new, the survivor is down":   {"", "bcd", "ab", "b", false, false},
+		"it is new, all are lost":           {"", "b", "a", "", true, false},
+		"its configuration is old":          {"abc", "ade", "ade", "", false, false},
+		"two of four are lost":              {"abcd", "abcd", "ab", "", true, true},
+		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", false, false},
 	} {
 		v := quorumView{self: replicaOf("a"), nodes: nodes{}, seats: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
 		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>seatBits]) }
@@ -230,8 +309,38 @@ func TestQuorumLoss(t *testing.T) {
 				v.seats.Seats[node] = id
 			}
 		}
-		if got, wait := v.loss(); got != tc.want || wait != tc.wait {
-			t.Errorf("%s: %q, wait %v", name, got, wait)
+		if got, wait := v.lost(); got != tc.want || wait != tc.wait {
+			t.Errorf("%s: lost %v, wait %v", name, got, wait)
+		}
+	}
+}
+
+func TestSuccessor(t *testing.T) {
+	type logs = map[string]holdfast.LogPosition
+	at := func(term, index uint64) holdfast.LogPosition { return holdfast.LogPosition{Term: term, Index: index} }
+	for name, tc := range map[string]struct {
+		logs              logs // a and b are voters, c is a learner
+		dead              string
+		inMemory, overdue bool
+		best, awaited     string
+	}{
+		"the term counts first":        {logs: logs{"a": at(2, 9), "b": at(3, 5), "c": {}}, best: "b"},
+		"a learner is ahead":           {logs: logs{"a": at(2, 8), "b": at(2, 8), "c": at(2, 9)}, best: "c"},
+		"a learner is awaited":         {logs: logs{"a": at(2, 9), "b": at(2, 8)}, awaited: "c"},
+		"a learner is overdue":         {logs: logs{"a": at(2, 9), "b": at(2, 8)}, overdue: true, best: "a"},
+		"a dead voter has a disk":      {logs: logs{"a": at(2, 9), "c": {}}, dead: "b", overdue: true, awaited: "b"},
+		"a dead voter had only memory": {logs: logs{"a": at(2, 8), "b": at(2, 9), "c": {}}, dead: "b", inMemory: true, best: "a"},
+	} {
+		seats := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
+		nouns := []any{&holdfast.Standing{Node: tc.dead, Liveness: holdfast.Dead}}
+		for _, node := range []string{"a", "b", "c"} {
+			nouns, seats.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
+			if log, ok := tc.logs[node]; ok {
+				seats.Logs[replicaOf(node)] = log
+			}
+		}
+		if best, awaited := successor(store.NewSnapshot(1, nouns...), seats, tc.inMemory, tc.overdue); best != seats.Seats[tc.best] || awaited != tc.awaited {
+			t.Errorf("%s: best %x, awaited %q", name, best, awaited)
 		}
 	}
 }

@@ -2,7 +2,9 @@ package host
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -12,11 +14,15 @@ import (
 	"github.com/holdfast/holdfast/store"
 )
 
-// A group in which half of the voters or more have lost their seats can never commit again. One survivor founds its next generation,
-// with its own data. Voters that are merely down keep their seats, and are waited for.
+// A group in which half of the voters or more have lost their seats can never commit again. Voters that are merely down keep
+// their seats, and are waited for. The next generation is founded in three steps, each a commit to the cluster's state:
+//
+//  1. A replica that sees the loss seals the generation.
+//  2. Each replica stops, also after a restart, and records where its log ends.
+//  3. The replica with the most advanced log, by term and then index, founds the next generation with its data.
 
-// patience is how long a group has had no quorum before a replica acts that is not its only survivor.
-const patience = 10 * time.Second
+// defaultPatience is how long a group has had no quorum before a replica acts that is not its only survivor.
+const defaultPatience = 10 * time.Second
 
 // quorumView is what a replica knows about its group's quorum.
 type quorumView struct {
@@ -28,47 +34,116 @@ type quorumView struct {
 	connected    func(uint64) bool
 }
 
-// loss returns what is lost if this replica refounds the group, or "" if it must not. wait says that it must see so for patience first.
-func (v quorumView) loss() (text string, wait bool) {
+// lost reports whether the group has lost its quorum for good. wait says that the replica must see so for its patience first.
+func (v quorumView) lost() (lost, wait bool) {
 	voters, left := votersOf(v.members), seated(v.seats.Voters, v.seats, v.nodes)
 	switch {
-	case len(left) == 0 && len(voters) == 0:
-		return lostAll, false
 	case len(left) == 0:
-		return lostTail, false
+		return true, false
 	case !slices.Contains(left, v.self):
 		if v.inMemory && len(left) <= (len(v.seats.Voters)-1)/2 { // the last to come may not have its vote yet
-			return lostAll, true
+			return true, true
 		}
-		return "", false
+		return false, false
 	case len(voters) == 0, 2*len(seated(voters, v.seats, v.nodes)) > len(voters):
-		return "", false
+		return false, false
 	case len(left) == 1:
-		return lostTail, false
+		return true, false
 	}
 	// The others may have gone on in a configuration that this replica has not heard of.
 	if slices.Contains(left, v.leader) || slices.ContainsFunc(left, func(id uint64) bool {
 		return id != v.self && (!v.connected(id) || !hasMember(v.members, id))
 	}) {
-		return "", false
+		return false, false
 	}
-	return lostTail, true
+	return true, true
 }
 
-// loss returns what is lost if it is time for this node to refound the group of s, or "".
-func (h *Host) loss(s *space, seats *holdfast.SessionSeats, nodes nodes) string {
-	text, wait := "", false
+// lost reports whether it is time for this node to seal the group of s.
+func (h *Host) lost(s *space, seats *holdfast.SessionSeats, nodes nodes) bool {
+	lost, wait := false, false
 	leader, left := s.group.Leader(), seated(seats.Voters, seats, nodes)
 	if len(left) < len(seats.Voters) || !slices.Contains(left, leader) { // members waits for the replica's disk
-		text, wait = quorumView{s.replica, leader, s.InMemory, s.members(), seats, nodes, h.link.connected}.loss()
+		lost, wait = quorumView{s.replica, leader, s.InMemory, s.members(), seats, nodes, h.link.connected}.lost()
 	}
-	if text == "" || s.hopeless.IsZero() {
+	if !lost || s.hopeless.IsZero() {
 		s.hopeless = time.Now()
 	}
-	if wait && time.Since(s.hopeless) < patience {
-		return ""
+	return lost && (!wait || time.Since(s.hopeless) >= h.patience)
+}
+
+// seal ends the generation, unless the seats have changed.
+func (h *Host) seal(s *space, seats *holdfast.SessionSeats) error {
+	_, err := h.updateSeats(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
+		if !sameSeats(seats, now) {
+			return errStale
+		}
+		now.Sealed, now.Logs = true, nil
+		return nil
+	})
+	return err
+}
+
+// elect stops the replica of a sealed generation and records where its log ends. It founds the next one if it is the most advanced.
+func (h *Host) elect(snap *store.Snapshot, s *space, seats *holdfast.SessionSeats) error {
+	term, index, err := s.group.Seal()
+	if err != nil {
+		return fmt.Errorf("stop the replica of the sessions of %s: %w", s.name(), err)
 	}
-	return text
+	if s.sealed.IsZero() {
+		s.sealed = time.Now()
+	}
+	own := holdfast.LogPosition{Term: term, Index: index}
+	if recorded, ok := seats.Logs[s.replica]; !ok || recorded != own {
+		_, err := h.updateSeats(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
+			if !now.Sealed || now.Seats[h.cfg.Node] != s.replica {
+				return errStale
+			}
+			logs := map[uint64]holdfast.LogPosition{}
+			maps.Copy(logs, now.Logs)
+			logs[s.replica], now.Logs = own, logs
+			return nil
+		})
+		return err
+	}
+	overdue := time.Since(s.sealed) >= h.patience
+	best, awaited := successor(snap, seats, s.InMemory, overdue)
+	if awaited == "" && best != s.replica {
+		awaited, _ = nodesOf(snap).of(best)
+	}
+	switch {
+	case awaited != "" && overdue:
+		return fmt.Errorf("restart the sessions of %s: waiting for node %s, which may have the latest writes: start it, or remove it with `holdfast node rm`",
+			s.name(), snap.NodeName(awaited))
+	case best != s.replica:
+		return nil
+	case index == 0:
+		return h.refound(s, seats, lostAll)
+	}
+	return h.refound(s, seats, lostTail)
+}
+
+// successor returns the seated replica with the most advanced log, or else a node whose report is awaited. A voter is awaited unless
+// its log died with its node. A learner may have entries that the voters lack, but is not awaited once it is dead or overdue.
+func successor(snap *store.Snapshot, seats *holdfast.SessionSeats, inMemory, overdue bool) (best uint64, awaited string) {
+	nodes := nodesOf(snap)
+	for _, id := range seated(slices.Sorted(maps.Values(seats.Seats)), seats, nodes) {
+		node, _ := nodes.of(id)
+		log, reported := seats.Logs[id]
+		voter, dead := slices.Contains(seats.Voters, id), snap.Standing(node).Dead()
+		switch {
+		case dead && (inMemory || !voter), !reported && !voter && overdue:
+		case !reported:
+			return 0, node
+		case best == 0 || compareLogs(log, seats.Logs[best]) > 0:
+			best = id
+		}
+	}
+	return best, ""
+}
+
+func compareLogs(a, b holdfast.LogPosition) int {
+	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index))
 }
 
 // refound replaces s by the only voter of the group's next generation, with the same data, unless the seats have changed.
@@ -88,6 +163,8 @@ func (h *Host) refound(s *space, seats *holdfast.SessionSeats, loss string) (err
 			return errStale
 		}
 		h.found(tx, now, next, loss)
+		now.Logs = maps.Clone(seats.Logs)
+		maps.DeleteFunc(now.Logs, func(_ uint64, log holdfast.LogPosition) bool { return compareLogs(log, seats.Logs[s.replica]) > 0 })
 		return nil
 	})
 	if err != nil {
@@ -104,8 +181,11 @@ func (h *Host) refound(s *space, seats *holdfast.SessionSeats, loss string) (err
 	return h.start(&s.SessionSpace, s.limits, s.staleOK, founded, data)
 }
 
-// save returns what the space holds, as Load reads it.
+// save returns what the log of a sealed space holds, as Load reads it.
 func (s *space) save() ([]byte, error) {
+	if err := s.group.ApplyLog(); err != nil {
+		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
+	}
 	snap, err := s.keys.Begin()
 	if err != nil {
 		return nil, fmt.Errorf("keep what is left of sessions: %w", err)

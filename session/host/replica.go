@@ -170,8 +170,11 @@ func (h *Host) maintain(snap *store.Snapshot, hosts []string, s *space) error {
 		return h.discard(&s.SessionSpace, s.replica, failed)
 	}
 	h.server.Settle(s.name(), s.limits)
-	if loss := h.loss(s, seats, nodesOf(snap)); loss != "" {
-		return h.refound(s, seats, loss)
+	if seats.Sealed {
+		return h.elect(snap, s, seats)
+	}
+	if h.lost(s, seats, nodesOf(snap)) {
+		return h.seal(s, seats)
 	}
 	if s.group.Leads() && s.steering.CompareAndSwap(false, true) {
 		h.steering.Go(func() {

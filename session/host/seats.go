@@ -41,7 +41,8 @@ func seatsOf(snap *store.Snapshot, s *holdfast.SessionSpace) *holdfast.SessionSe
 }
 
 func sameSeats(a, b *holdfast.SessionSeats) bool {
-	return a.Begun == b.Begun && maps.Equal(a.Seats, b.Seats) && slices.Equal(a.Voters, b.Voters)
+	return a.Begun == b.Begun && maps.Equal(a.Seats, b.Seats) && slices.Equal(a.Voters, b.Voters) &&
+		a.Sealed == b.Sealed && maps.Equal(a.Logs, b.Logs)
 }
 
 // seated returns those of replicas that still have their seat, on a node of the cluster.
@@ -83,14 +84,14 @@ func (h *Host) updateSeats(s *holdfast.SessionSpace, change func(*store.Snapshot
 	return seats, nil
 }
 
-// takeSeat replaces this node's seat last, 0 for none, by next. It founds the group if no voter has a seat.
+// takeSeat replaces this node's seat last, 0 for none, by next. It founds the group if no other replica has a seat.
 func (h *Host) takeSeat(s *holdfast.SessionSpace, last, next uint64) (*holdfast.SessionSeats, error) {
 	return h.updateSeats(s, func(snap *store.Snapshot, tx *store.Tx, seats *holdfast.SessionSeats) error {
 		if seats.Seats[h.cfg.Node] != last {
 			return errStale
 		}
 		seats.Seats[h.cfg.Node] = next
-		if len(seated(seats.Voters, seats, nodesOf(snap))) == 0 {
+		if !slices.ContainsFunc(seated(slices.Collect(maps.Values(seats.Seats)), seats, nodesOf(snap)), func(id uint64) bool { return id != next }) {
 			h.found(tx, seats, next, lostAll)
 		}
 		return nil
@@ -100,12 +101,13 @@ func (h *Host) takeSeat(s *holdfast.SessionSpace, last, next uint64) (*holdfast.
 // What a SessionsLost event says.
 const (
 	lostAll  = "all are lost: no replica that had them is left"
-	lostTail = "the last writes may be lost: too few replicas are left for a quorum, and the group restarts from one of them"
+	lostTail = "the last writes may be lost: too few replicas are left for a quorum, and the group restarts from the most up-to-date one"
 )
 
 // found starts the next generation of a group, with this node's replica alone. It reports loss unless that is the first.
 func (h *Host) found(tx *store.Tx, seats *holdfast.SessionSeats, replica uint64, loss string) {
 	seats.Begun++
+	seats.Founder, seats.Sealed, seats.Logs = replica, false, nil
 	seats.Seats, seats.Voters = map[string]uint64{h.cfg.Node: replica}, []uint64{replica}
 	if seats.Begun > 1 {
 		tx.Event(holdfast.Event{
