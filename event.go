@@ -55,8 +55,9 @@ const (
 	IdentityRemoved   EventType = "identity.removed"
 	TokenMade         EventType = "token.made"
 	JobFired          EventType = "job.fired"
-	SessionsLost      EventType = "sessions.lost"   // a key space lost its quorum for good, and restarted from one replica or empty
-	SnapshotFailed    EventType = "snapshot.failed" // none was taken, or not copied
+	SessionsLost      EventType = "sessions.lost"      // a key space lost its quorum for good, and restarted from one replica or empty
+	SessionsSetAside  EventType = "sessions.set-aside" // a node keeps an old replica that may have the only copy of some sessions
+	SnapshotFailed    EventType = "snapshot.failed"    // none was taken, or not copied
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeSetAside    EventType = "volume.set-aside"
 )

@@ -42,6 +42,19 @@ func Exists(dir string) (bool, error) {
 	return false, err
 }
 
+// Empty reports whether dir is known to hold no data: it has no snapshot, and no entries in its log.
+func Empty(dir string) bool {
+	if _, err := os.Stat(filepath.Join(dir, snapshotName)); !errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	if there, err := Exists(dir); !there {
+		return err == nil
+	}
+	// Entries without a snapshot are ErrCorrupt.
+	d, _, err := openDisk(Config{Dir: dir, Space: keyspace.New(0, keyspace.Limits{}, keyspace.Hooks{})}, 0, raft.NewMemoryStorage())
+	return err == nil && d.close() == nil
+}
+
 // Seal stops the replica, so that its log cannot advance, and returns the term and index of its last entry. It may be called twice.
 // Close must still be called.
 func (g *Group) Seal() (term, index uint64, err error) {

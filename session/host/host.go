@@ -4,7 +4,7 @@
 //
 //	clients of this node ─► session.Server ─► session/group ◄─► link ◄─► the same on the other nodes
 //
-// May import the root package, epoll, pause, store, session, session/{group,keyspace}, the standard library, go.etcd.io/raft and
+// May import the root package, durable, epoll, pause, store, session, session/{group,keyspace}, the standard library, go.etcd.io/raft and
 // golang.org/x/sys.
 package host
 
@@ -203,7 +203,7 @@ func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
 			err = h.open(snap, s, limits, want.StaleOK)
 			h.retryAt[s.ID] = time.Now().Add(min(retryShare*time.Since(begin), maxRetry))
 		case hasOtherVoter(snap, seats, 0): // the group goes on without this node
-			err = h.removeReplicas(s.ID)
+			err = h.removeReplicas(snap, s)
 		}
 		if err != nil && !errors.Is(err, errStale) && told[s.ID] != err.Error() {
 			told[s.ID] = err.Error()
@@ -247,6 +247,9 @@ func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK b
 	}
 	if !s.InMemory {
 		cfg.Dir = h.replicaDir(s.ID, cfg.ID)
+		if err := markGeneration(cfg.Dir, seats); err != nil {
+			return fmt.Errorf("record the generation of the sessions of %s: %w", opened.name(), err)
+		}
 	}
 	cfg.Transport = carrier{h.link, opened.route}
 	svc := session.Service{

@@ -57,7 +57,8 @@ func (v *town) settled(ids ...string) {
 			return fmt.Errorf("the voters are %v", got)
 		}
 		for id := range v.hosts {
-			if dirs := v.files(id, "*"); len(dirs) > 1 || (len(dirs) == 1) != slices.Contains(ids, id) {
+			dirs := slices.DeleteFunc(v.files(id, "*"), func(dir string) bool { return filepath.Ext(dir) == orphan })
+			if len(dirs) > 1 || (len(dirs) == 1) != slices.Contains(ids, id) {
 				return fmt.Errorf("%s has %v", id, dirs)
 			}
 		}
@@ -69,11 +70,21 @@ func (v *town) settled(ids ...string) {
 	}
 }
 
+// orphans checks how many directories the nodes have set aside.
+func (v *town) orphans(want int) {
+	v.t.Helper()
+	if got := v.files("*", "*"+orphan); len(got) != want {
+		v.t.Errorf("set aside %v, want %d", got, want)
+	}
+}
+
 func (v *town) losses(want ...string) {
 	v.t.Helper()
 	var got []string
 	for _, e := range v.state.Snapshot().Events.All("") {
-		got = append(got, strings.TrimPrefix(e.Message, "sessions of cart: "))
+		if e.Type == holdfast.SessionsLost {
+			got = append(got, strings.TrimPrefix(e.Message, "sessions of cart: "))
+		}
 	}
 	if !slices.Equal(got, want) {
 		v.t.Errorf("events %q, want %q", got, want)
@@ -101,6 +112,7 @@ func TestMembersAreDemotedUntilTheClusterHasMoved(t *testing.T) {
 	v.put(append(memberNode("n4"), &holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent})...)
 	v.start("n4")
 	v.settled("n4")
+	v.orphans(0)
 	v.losses()
 }
 
@@ -112,6 +124,7 @@ func TestAMemberIsReplacedWhileItIsOff(t *testing.T) {
 	v.settled("n2", "n3", "n4")
 	v.start("n1")
 	v.settled("n2", "n3", "n4")
+	v.orphans(0)
 	v.losses()
 }
 
@@ -131,6 +144,7 @@ func TestWipedAndCorruptReplicasAreReplaced(t *testing.T) {
 	v.settled(all...)
 	v.damage("n3", "*/log", os.RemoveAll)
 	v.settled(all...)
+	v.orphans(0)
 	v.losses()
 }
 
@@ -179,6 +193,7 @@ func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
 	}
 	v.join("n1", "n2")
 	v.settled("n1", "n2", "n3")
+	v.orphans(2)
 	v.losses(lostTail)
 }
 
@@ -253,7 +268,33 @@ func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
 		t.Fatalf("the acknowledged write reads %q, %v", got, err)
 	}
 	v.settled("n1", "n2")
+	v.orphans(0)
 	v.losses(lostTail)
+}
+
+func TestAReplicaIsSetAsideAfterItsGroupRestartedEmpty(t *testing.T) {
+	for _, role := range []holdfast.Role{holdfast.RoleMember, holdfast.RoleAgent} {
+		t.Run(string(role), func(t *testing.T) {
+			v := withCart(t, "n1")
+			old := v.files("n1", "*")[0]
+			v.stop("n1")
+			v.revoke("n1")
+			v.join("n2")
+			v.expect("n2", "$-1\r\n", "GET", "a")
+			v.put(&holdfast.Standing{Node: "n1", Role: role})
+			v.start("n1")
+			v.expect("n1", "$-1\r\n", "GET", "a")
+			if there, err := group.Exists(old + orphan); !there {
+				t.Fatalf("the only copy of the old sessions was deleted: %v", err)
+			}
+			for _, e := range v.state.Snapshot().Events.All("") {
+				if e.Type == holdfast.SessionsSetAside && e.Node == "n1" && strings.Contains(e.Message, old+orphan) {
+					return
+				}
+			}
+			t.Error("no event names the directory")
+		})
+	}
 }
 
 func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
@@ -275,6 +316,28 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 		if left := v.files("n2", "*"); err != nil || len(left) != 2-i || filepath.Ext(left[0]) != orphan {
 			t.Errorf("the only voter is %v: %v are left, %v", voter.Liveness, left, err)
 		}
+	}
+}
+
+func TestOnlyTheNewestOrphansAreKept(t *testing.T) {
+	v := newTown(t)
+	h := &Host{cfg: Config{Node: "n1", State: v.state, Dir: filepath.Join(v.dir, "n1"), Log: slog.New(slog.DiscardHandler)}}
+	var want []string
+	for i := range maxOrphans + 2 {
+		dir, at := h.replicaDir(cart.ID, uint64(100-i)), time.Unix(int64(i), 0)
+		for _, step := range []func() error{
+			func() error { return os.MkdirAll(dir, 0o700) },
+			func() error { return os.Chtimes(dir, at, at) },
+			func() error { return h.setAside(cart, dir) },
+		} {
+			if err := step(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		want = slices.Insert(want, 0, dir+orphan)
+	}
+	if got := v.files("n1", "*"); !slices.Equal(got, want[:maxOrphans]) {
+		t.Errorf("kept %v, want %v", got, want[:maxOrphans])
 	}
 }
 
