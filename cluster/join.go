@@ -23,7 +23,9 @@ const (
 	maxJoin   = 64 << 10
 )
 
-func isJoin(path string) bool { return path == helloPath || path == joinPath || path == readmitPath }
+func isJoin(path string) bool {
+	return path == helloPath || path == joinPath || path == readmitPath || path == endorsePath
+}
 
 // Hello is what a cluster tells anybody.
 type Hello struct {

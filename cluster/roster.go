@@ -22,6 +22,16 @@ type Roster map[string]RosterEntry
 type RosterEntry struct {
 	KeyDigest string `json:"keyDigest"`
 	Member    bool   `json:"member,omitempty"`
+	// Revision is that of the state's last change to any node, when the roster was made.
+	Revision int64 `json:"revision,omitempty"`
+}
+
+// Revision tells which of two rosters is the newer.
+func (r Roster) Revision() (revision int64) {
+	for _, e := range r {
+		revision = max(revision, e.Revision)
+	}
+	return revision
 }
 
 // Admits reports whether id is a listed node with its own key.

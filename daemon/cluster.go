@@ -54,6 +54,8 @@ type belonging struct {
 	dialer *cluster.Dialer
 	roster savedRoster
 
+	endorsed sync.Map // by endorsedKey, the revision of the roster that its endorsement was verified by
+
 	authorityMu sync.Mutex // held to change the authority's files
 	renewMu     sync.Mutex // held to renew the certificate
 
@@ -133,6 +135,7 @@ func (d *process) openCluster(ctx context.Context) error {
 	}
 	b.listener = b.newListener()
 	streams.Go(func() error { b.followRoster(serving); return nil })
+	streams.Go(func() error { b.presentEndorsements(serving); return nil })
 	without := api.Problem{
 		What:   "no other node and no remote CLI reaches this one",
 		Advice: "end the program that has the address, or run the agent with another --listen",
@@ -242,16 +245,16 @@ func (b *belonging) newListener() *cluster.Listener {
 			host.PeerStream: b.serveSessionPeer, host.ClientStream: b.serveSessionClient,
 		},
 		HTTP: http.HandlerFunc(b.serveHTTP),
-		Join: cluster.JoinHandler(func() cluster.Hello {
+		Join: cluster.WithEndorsements(cluster.JoinHandler(func() cluster.Hello {
 			return cluster.Hello{Cluster: b.creds.Identity().Cluster, Version: Version, Now: time.Now()}
-		}, b),
+		}, b), b.acceptEndorsements),
 	}
 }
 
 // admit refuses whom the state does not know or knows as removed. Until the state is open it goes by the roster.
 func (b *belonging) admit(id cluster.Identity) error {
 	state := b.state.Load()
-	if state == nil && b.roster.get().Admits(id) {
+	if state == nil && b.roster.get().Admits(id) || b.isEndorsed(id) {
 		return nil
 	}
 	if state == nil {
@@ -302,7 +305,7 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/"+first == backup.Path && peer.Kind == cluster.NodeKind:
 		handler = b.snapshots.Load()
 	case strings.Contains(etcdPaths+" ", "/"+first+" "):
-		if handler = b.peers.Load(); !b.isMember(peer) {
+		if handler = b.peers.Load(); !b.isMember(peer) && !b.isEndorsed(peer) {
 			b.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
 			http.Error(w, "for members only", http.StatusForbidden)
 			return

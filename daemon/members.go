@@ -24,6 +24,8 @@ type seat struct {
 	Join map[string]string `json:"join"` // engine's members by name, for its start
 	Cert []byte            `json:"cert"` // of the cluster's authority, PEM
 	Key  []byte            `json:"key"`
+
+	Endorsements cluster.Endorsements `json:"endorsements,omitempty"`
 }
 
 func (b *belonging) url() string { return "https://" + b.addr.String() }
@@ -40,7 +42,7 @@ func (b *belonging) serveMember(w http.ResponseWriter, r *http.Request, peer clu
 		http.Error(w, "the cluster does not want this node as a member", http.StatusForbidden)
 		return
 	}
-	s, err := b.seatFor(r.Context(), b.engine.Load(), peer.ID)
+	s, err := b.seatFor(r.Context(), b.engine.Load(), peer)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
@@ -49,7 +51,8 @@ func (b *belonging) serveMember(w http.ResponseWriter, r *http.Request, peer clu
 	json.NewEncoder(w).Encode(s) //nolint:errcheck // the reader is gone
 }
 
-func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, node string) (seat, error) {
+func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (seat, error) {
+	node := peer.ID
 	authority, err := cluster.ReadAuthority(b.dir)
 	if err != nil {
 		return seat{}, err
@@ -60,6 +63,17 @@ func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, node strin
 		return s, nil
 	}
 	if err := b.updateRoster(nil); err != nil { // before a quorum can depend on the node
+		return seat{}, err
+	}
+	own, err := cluster.ReadEndorsements(b.dir)
+	if err != nil {
+		return seat{}, err
+	}
+	r := b.roster.get()
+	if !b.isMember(peer) { // checked after r was made: the endorsement must be older than any demotion
+		return seat{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
+	}
+	if s.Endorsements, err = b.creds.Endorse(own, peer, r.Revision()); err != nil {
 		return seat{}, err
 	}
 	addr, err := b.address(node)
@@ -106,6 +120,9 @@ func (b *belonging) takeSeat(ctx context.Context) (map[string]string, error) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the key is of another cluster")
 	}
 	if err := cluster.SaveAuthority(b.dir, authority); err != nil {
+		return nil, err
+	}
+	if err := s.Endorsements.Save(b.dir); err != nil {
 		return nil, err
 	}
 	return s.Join, b.renew(ctx)

@@ -48,10 +48,10 @@ func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
 		}
 	}
 	const prefix = string(cluster.NodeKind) + "/"
-	r := cluster.Roster{}
+	r, revision := cluster.Roster{}, snap.NodesRevision()
 	for key, a := range snap.Admissions.All(prefix) {
 		if id := strings.TrimPrefix(key, prefix); a.Removed.IsZero() {
-			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.Standing(id).Role == holdfast.RoleMember}
+			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.Standing(id).Role == holdfast.RoleMember, Revision: revision}
 		}
 	}
 	return r

@@ -76,7 +76,46 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 		}
 	}
 
+	endorse := func(by *cluster.Credentials, own cluster.Endorsements, whom *cluster.Credentials, revision int64) cluster.Endorsements {
+		chain, err := by.Endorse(own, whom.Identity(), revision)
+		check(err)
+		return chain
+	}
+	expectEndorsements := func(when string) {
+		now := b.currentRoster().Revision()
+		first, second := issue("promoted", true), issue("second", true)
+		toFirst := endorse(peers["member"], nil, first, now+1)
+		altered := endorse(peers["member"], nil, peers["demoted"], now)
+		altered[0].Revision++
+		for name, tc := range map[string]struct {
+			who   *cluster.Credentials
+			chain cluster.Endorsements
+			want  bool
+		}{
+			"by a member":              {first, toFirst, true},
+			"by an endorsed member":    {second, endorse(first, toFirst, second, now+2), true},
+			"for another key":          {issue("promoted", true), toFirst, false},
+			"from before the demotion": {peers["demoted"], endorse(peers["member"], nil, peers["demoted"], now), false},
+			"from before the removal":  {peers["removed"], endorse(peers["member"], nil, peers["removed"], now), false},
+			"altered":                  {peers["demoted"], altered, false},
+			"by a worker":              {peers["unknown"], endorse(peers["worker"], nil, peers["unknown"], now+1), false},
+			"by a demoted node":        {peers["demoted"], endorse(peers["demoted"], toFirst, peers["demoted"], now+1), false},
+			"by a removed node":        {peers["unknown"], endorse(peers["removed"], nil, peers["unknown"], now+1), false},
+			"by the authority's key":   {peers["unknown"], endorse(peers["member with another key"], nil, peers["unknown"], now+1), false},
+		} {
+			peer := as(tc.who)
+			_, refusal := peer.dialer.Present(ctx, "self", tc.chain)
+			if _, err := peer.ask(ctx, "/raft", nil); (err == nil) != tc.want {
+				t.Errorf("%s: endorsed %s (%v), asks for /raft: %v", when, name, refusal, err)
+			}
+		}
+		peers["endorsed by an older roster"] = first
+		admit(issue("newcomer", false), holdfast.RoleAgent, time.Time{})
+	}
+
 	b.state.Store(state)
+	expect("running")
+	expectEndorsements("running")
 	check(b.updateRoster(nil))
 	expect("running")
 	foreign, err := peers["unknown"].Request()
@@ -97,6 +136,7 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	b.state.Store(nil)
 	check(b.roster.load(b.dir))
 	expect("starting")
+	expectEndorsements("starting")
 	if err := as(peers["worker"]).renew(ctx); err == nil {
 		t.Error("a starting member signs a worker's certificate")
 	}

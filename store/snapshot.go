@@ -130,6 +130,14 @@ func (s *Snapshot) Removed(node string) bool {
 	return ok && !a.Removed.IsZero()
 }
 
+// NodesRevision returns the revision of the last change to any node's admission or standing.
+func (s *Snapshot) NodesRevision() (last int64) {
+	for key := range s.Admissions.All("node/") {
+		last = max(last, revisionOf(s, admissionKind, key), revisionOf(s, standingKind, key[len("node/"):]))
+	}
+	return last
+}
+
 // NodeName returns the name of a node, or its ID when there is no record of it.
 func (s *Snapshot) NodeName(id string) string {
 	if n, ok := s.Nodes.Get(id); ok {
