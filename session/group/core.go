@@ -31,6 +31,9 @@ var (
 // maxPending is how many bytes of batches may wait.
 const maxPending = 64 << 20
 
+// maxUncommitted is how many bytes a leader's log may have that are not committed. Batches that wait are proposed again and again.
+const maxUncommitted = 2 * maxPending
+
 // core is the replica of one group without time, network and disk: it is told what happened and says what is to be sent and
 // what written. One goroutine has it.
 type core struct {
@@ -95,6 +98,7 @@ func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, 
 	c.rn, err = raft.NewRawNode(&raft.Config{
 		ID: id, ElectionTick: electionTicks, HeartbeatTick: 1, Storage: mem, Applied: c.applied, AsyncStorageWrites: true,
 		MaxSizePerMsg: 1 << 20, MaxCommittedSizePerReady: 4 << 20, MaxInflightMsgs: 256, CheckQuorum: true, PreVote: true, Logger: log,
+		MaxUncommittedEntriesSize: maxUncommitted,
 	})
 	if v := conf.GetVoters(); err == nil && len(v) == 1 && v[0] == id {
 		err = c.rn.Campaign() // nobody else could

@@ -6,13 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/holdfast/holdfast/session/keyspace"
@@ -384,5 +388,88 @@ func TestASealedReplicaAppliesWhatItDidNotKnowToBeCommitted(t *testing.T) {
 			t.Fatalf("%d keys, %v", space.Usage().Keys, err)
 		}
 		appendEntry(3)
+	}
+}
+
+func logBytes(t *testing.T, mem *raft.MemoryStorage) (n int64) {
+	t.Helper()
+	first, _ := mem.FirstIndex()
+	last, _ := mem.LastIndex()
+	entries, err := mem.Entries(first, last+1, math.MaxUint64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		n += sizeOf(e)
+	}
+	return n
+}
+
+func TestTheLogIsBoundedInBytes(t *testing.T) {
+	const size = 256 << 10
+	dir := t.TempDir()
+	g, err := Start(Config{ID: 1, Voters: []uint64{1}, Dir: dir, Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), Cut: 4 * size, segment: 2 * size})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer g.Close()
+	for range 40 {
+		must(t, g, "SET", "a", strings.Repeat("x", size))
+		for cutting := make(chan bool, 1); g.post(func() { cutting <- g.cutting }) && <-cutting; {
+			time.Sleep(time.Millisecond) // the poll of a condition
+		}
+	}
+	if err := g.Close(); err != nil {
+		t.Fatal(err)
+	}
+	var onDisk int64
+	files, _ := filepath.Glob(filepath.Join(dir, logName, "*"))
+	for _, path := range files {
+		if info, err := os.Stat(path); err == nil {
+			onDisk += info.Size()
+		}
+	}
+	if inMemory := logBytes(t, g.core.mem); inMemory > 3*size || onDisk == 0 || onDisk > 16*size {
+		t.Errorf("after 40 writes of %d bytes the log has %d in memory and %d on disk", size, inMemory, onDisk)
+	}
+}
+
+// The follower answers heartbeats and stores nothing, so the leader proposes the same batch again and again.
+func TestTheUncommittedLogIsBoundedInBytes(t *testing.T) {
+	mem := raft.NewMemoryStorage()
+	if err := mem.ApplySnapshot(&raftpb.Snapshot{Metadata: beginning([]uint64{1, 2})}); err != nil {
+		t.Fatal(err)
+	}
+	c, err := newCore(1, 1, keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), mem, func() int64 { return 1 }, raftLog{slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	answers := map[raftpb.MessageType]raftpb.MessageType{
+		raftpb.MsgPreVote: raftpb.MsgPreVoteResp, raftpb.MsgVote: raftpb.MsgVoteResp, raftpb.MsgHeartbeat: raftpb.MsgHeartbeatResp,
+	}
+	run := func(ticks int) {
+		for range ticks {
+			c.tick()
+			err := c.work()
+			for _, m := range c.write {
+				err = errors.Join(err, c.stored(m))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, m := range c.send {
+				if answer, ok := answers[m.GetType()]; ok {
+					_ = c.step(&raftpb.Message{Type: answer.Enum(), From: m.To, To: m.From, Term: m.Term})
+				}
+			}
+			c.send, c.write = nil, nil
+		}
+	}
+	run(4 * electionTicks)
+	const size = maxUncommitted / 8
+	c.submit(keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, args("SET", "a", strings.Repeat("x", size))), func([][]byte, error) {})
+	run(8 * patienceTicks)
+	if got := logBytes(t, mem); !c.leads() || got < size || got > maxUncommitted {
+		t.Errorf("the log has %d MiB; leads: %v", got>>20, c.leads())
 	}
 }
