@@ -394,18 +394,34 @@ func (d *process) sessionSpaces(ctx context.Context) ([]holdfast.SessionStatus, 
 	return out, nil
 }
 
-// sessions tells what this node's session store keeps, or where that is nothing, another's.
+// sessions tells what this node's session store keeps, or where that is nothing, another's. ErrUnavailable on a worker, which
+// may not ask other nodes, and when no node that has replicas answers.
 func (d *process) sessions(ctx context.Context, every *everywhere) ([]holdfast.SessionStatus, error) {
-	own, err := d.sessionSpaces(ctx)
 	snap := d.state.Snapshot()
-	if err == nil && len(own) > 0 || every == nil || every.dial == nil || !keepsSessions(snap) {
+	alone := every == nil || every.dial == nil || !keepsSessions(snap)
+	if !alone && !d.cluster.holds() {
+		var names []string
+		for _, host := range snap.SessionHosts() {
+			names = append(names, snap.NodeName(host))
+		}
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and cannot list sessions; run the command on a member: %s", strings.Join(names, ", "))
+	}
+	own, err := d.sessionSpaces(ctx)
+	if err == nil && len(own) > 0 || alone {
 		return own, err
 	}
 	for _, host := range snap.SessionHosts() {
-		if host == d.node.ID || snap.Standing(host).Dead() {
+		if host == d.node.ID {
 			continue
 		}
-		if others, failed := every.client(host).Sessions(ctx); failed == nil && len(others) > 0 {
+		if snap.Standing(host).Dead() {
+			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: it counts as dead", snap.NodeName(host)))
+			continue
+		}
+		others, failed := every.client(host).Sessions(ctx)
+		if failed != nil {
+			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: %w", snap.NodeName(host), failed))
+		} else if len(others) > 0 {
 			return others, nil
 		}
 	}
