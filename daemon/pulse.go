@@ -63,6 +63,14 @@ func (cfg Config) rememberEpoch(st *holdfast.Standing) error {
 // take an election to open, and the lease is shorter than that. It is for one start alone: an agent that never gets further does not
 // look after its node, and others must take over.
 func (d *process) openBreath(ctx context.Context) error {
+	return d.resumeLease(ctx, func() (pulse.Fence, error) {
+		err := d.openRuntime(ctx)
+		return fence{d.runtime}, err
+	})
+}
+
+// resumeLease is openBreath with the fence that openFence returns. It calls that only if there is a lease to resume.
+func (d *process) resumeLease(ctx context.Context, openFence func() (pulse.Fence, error)) error {
 	text, err := os.ReadFile(d.cfg.epochFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -74,7 +82,8 @@ func (d *process) openBreath(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("read the epoch of the last agent: %w", err)
 	}
-	if err := d.openRuntime(ctx); err != nil {
+	f, err := openFence()
+	if err != nil {
 		return err
 	}
 	nouns := []any{&last}
@@ -84,7 +93,7 @@ func (d *process) openBreath(ctx context.Context) error {
 		}
 	}
 	breath := pulse.New(pulse.Config{
-		Node: d.node.ID, Store: past{store.NewSnapshot(0, nouns...)}, Fence: forward{fence{d.runtime}},
+		Node: d.node.ID, Store: past{store.NewSnapshot(0, nouns...)}, Fence: forward{f},
 		Dial: d.dialWitness, Now: supervisor.Boottime, Log: d.cfg.Log,
 	})
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pulse.Absence)
@@ -110,14 +119,14 @@ func (p past) Update(context.Context, func(*store.Snapshot, *store.Tx) error) er
 }
 
 // forward is a fence that is never set back: the last agent may have left a longer lease.
-type forward struct{ fence }
+type forward struct{ pulse.Fence }
 
 func (f forward) Move(ctx context.Context, until time.Duration) error {
 	stands, err := f.Stands(ctx)
 	if err != nil || stands == 0 || until != 0 && until <= stands {
 		return err
 	}
-	return f.fence.Move(ctx, until)
+	return f.Fence.Move(ctx, until)
 }
 
 // keepsLease reports whether others are not to take this node for dead while no agent runs: it has something that goes on, or the
