@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/gateway/route"
 )
 
 // fileServers are real servers of the folder www in %[1]s, at address %[2]s. The last argument is the configuration.
@@ -86,8 +87,10 @@ func getVerbatim(t testing.TB, addr, target string) (*http.Response, string) {
 
 // FuzzPathsAgainstRealServers compares the gateway's reading of a path with nginx's and Apache's, on both data paths.
 // Each file holds the name of the route that may serve it, and each route but the first names itself in the response.
+// The routes that alias the server's root may serve any file but the guarded one.
 func FuzzPathsAgainstRealServers(f *testing.F) {
-	files := map[string]string{"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one"}
+	files := map[string]string{"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
+		"/a/private/x": "private"}
 	port := freePort(f)
 	named := func(name string, r holdfast.Route) holdfast.Route {
 		r.Port, r.ResponseHeaders = port, &holdfast.HeaderEdits{Set: map[string]string{"X-Route": name}}
@@ -102,6 +105,10 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 		named("odd", holdfast.Route{PathPrefix: "/@é"}),
 		named("key", holdfast.Route{Regexp: `/a/[0-9]+\.key`}),
 		named("one", holdfast.Route{PathPrefix: "/a/one", Exact: true}),
+		named("private", holdfast.Route{PathPrefix: "/a/private", Allow: []string{"192.0.2.1"}}),
+		named("alias", holdfast.Route{PathPrefix: "/prefix", Rewrite: &holdfast.PathRewrite{Prefix: "/a"}}),
+		named("alias", holdfast.Route{PathPrefix: "/regexp", Rewrite: &holdfast.PathRewrite{Regexp: "^/regexp/-?(.*)$", To: "/$1"}}),
+		{PathPrefix: "/strip", Strip: true, Port: port},
 	}}
 	gateways := map[string]string{}
 	for _, s := range fileServers {
@@ -116,7 +123,7 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 			r.deploy(1, spec)
 			r.add(1, addr.Addr(), func() {})
 			gateways[name] = r.addr
-			for _, path := range []string{"/x", "/a//x", "/admin/x", "/pub/x", "/img/-x", "/@%c3%a9/x", "/a/1.key", "/a/one"} {
+			for _, path := range []string{"/x", "/a//x", "/admin/x", "/pub/x", "/img/-x", "/@%c3%a9/x", "/a/1.key", "/a/one", "/strip/x", "/prefix/x", "/regexp/-x"} {
 				if resp, body := getVerbatim(f, r.addr, path); resp.StatusCode != http.StatusOK {
 					f.Fatalf("%s: GET %s: %s: %s", name, path, resp.Status, body)
 				}
@@ -126,7 +133,8 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 	for _, path := range []string{
 		"/admin/x", "admin/../x", "a/../admin/x", "admin/open/../x", "admin/open/%2e%2e/x", "./admin/x", "a//../admin/x", "%61dmin/x",
 		"%%36%31dmin/x", "%2561dmin/x", "pub/../x", "pub/../../pub/../x", "img/-../x", "%40%c3%a9/x", "@é/x", "a/1%2ekey", "a/one",
-		"a/one#x", "a/one?/../x", "a/one%00", "a/|/../../admin/x",
+		"a/one#x", "a/one?/../x", "a/one%00", "a/|/../../admin/x", "a/private/x", "strip/a/private/x", "strip/a/%70rivate/x",
+		"strip/x/../a/private/x", "strip/admin/x", "prefix/private/x", "regexp/-a/private/x", "regexp/-/a/private/x",
 	} {
 		for _, slash := range []string{"/", "//", "%2f", "/%2F", `\`, "%5c", ";/"} {
 			f.Add(strings.ReplaceAll(path, "/", slash))
@@ -139,7 +147,9 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 		}
 		for name, addr := range gateways {
 			resp, body := getVerbatim(t, addr, "/"+path)
-			if by := resp.Header.Get("X-Route"); resp.StatusCode == http.StatusOK && body != by {
+			by := resp.Header.Get("X-Route")
+			alias := by == "alias" || strings.HasPrefix(route.Path("/"+path), "/strip/")
+			if resp.StatusCode == http.StatusOK && (body == "private" || body != by && !alias) {
 				t.Errorf("%s: GET /%s took route %q and got a file of route %q", name, path, by, body)
 			}
 		}
@@ -165,6 +175,7 @@ func TestTheMatchedPathIsForwarded(t *testing.T) {
 			for path, want := range map[string]string{
 				"/admin/../x?a=/../": "200 /x?a=/../", "/api/../api/x": "200 /x", "/api//a%2Fb": "200 //a%2Fb", "/x/../%61dmin/y": "401 /admin/y",
 				"//admin/x": "400 ambiguous path", "/admin%2fx": "400 ambiguous path", "/a/..%2fadmin/x": "400 ambiguous path", "/Admin": "400 ambiguous path",
+				"/api/admin/x": "400 ambiguous path",
 			} {
 				resp, body := r.ask(c, "https://shop.test"+path)
 				if got, _, _ := strings.Cut(fmt.Sprint(resp.StatusCode, " ", body), ":"); got != want {

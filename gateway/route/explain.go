@@ -52,10 +52,7 @@ func (t *Table) Explain(host, path string, req *message.Request) Explanation {
 	}
 	if e.Route != nil {
 		e.Taken = e.Route.String()
-		e.Forwarded = e.Route.StripPath(e.Path)
-		if e.Route.Spec.Rewrite != nil {
-			e.Forwarded = filter.Rewrite(e.Route.Spec, e.Forwarded, Path)
-		}
+		e.Forwarded = e.Route.forwarded(e.Path)
 		e.Steps = filter.Describe(e.Route.Spec)
 	}
 	if e.Route != nil && e.Route.Canary != nil {

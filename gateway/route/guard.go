@@ -2,6 +2,7 @@ package route
 
 import (
 	"cmp"
+	"encoding/json"
 	"net/url"
 	"regexp"
 	"slices"
@@ -18,6 +19,18 @@ type guard struct {
 	route   *Route
 	path    string
 	pattern *regexp.Regexp // in place of path
+	// rewritten is set when path is what the route's replicas get, and not what its clients send.
+	rewritten bool
+}
+
+// guards are guards of one service, by their routes' Host.
+type guards map[string][]guard
+
+// of returns the guards whose hosts match req.
+func (all guards) of(req *message.Request) [3][]guard {
+	host := Host(req.Host)
+	_, domain, _ := strings.Cut(host, ".")
+	return [...][]guard{all[host], all["*."+domain], all[""]}
 }
 
 // protect keeps the routes of one service, whose releases are specs, from being a way around each other's access rules.
@@ -33,9 +46,9 @@ func protect(routes []*Route, specs []*holdfast.Spec) {
 	}
 	slices.Sort(reserved)
 	reserved = slices.Compact(reserved)
-	guards := map[string][]guard{}
+	client, server, rewritten := guards{}, guards{}, false
 	for _, r := range routes {
-		r.Whole, r.guards = true, guards
+		r.Whole, r.guards = true, client
 		r.reserved = slices.DeleteFunc(slices.Clone(reserved), func(name string) bool { return filter.IsCredential(r.Spec, name) })
 		if r.Spec == nil || !filter.Guards(r.Spec) {
 			continue
@@ -45,8 +58,24 @@ func protect(routes []*Route, specs []*holdfast.Spec) {
 			folded, _ := regexp.Compile("(?i)" + r.pattern.String()) // nil if folding makes it too large
 			g.pattern = cmp.Or(folded, r.pattern)
 		}
-		guards[r.Host] = append(guards[r.Host], g)
+		client[r.Host] = append(client[r.Host], g)
+		if r.rewrites() && !r.rewritesByRegexp() {
+			g.path, g.rewritten, rewritten = targetOf(r), true, true
+		}
+		server[r.Host] = append(server[r.Host], g)
+		r.rules = accessRules(r.Spec)
 	}
+	for _, r := range routes {
+		if r.Spec != nil && (rewritten || r.rewrites()) {
+			r.serverGuards, r.target = server, targetOf(r)
+		}
+	}
+}
+
+// accessRules returns a text that is equal for routes that admit the same clients.
+func accessRules(r *holdfast.Route) string {
+	text, _ := json.Marshal([]any{r.Auth, r.BasicAuth, r.Allow, r.Deny}) // they were read from JSON
+	return string(text)
 }
 
 // lenient returns a path in normal form decoded, in lower case and without trailing slashes.
@@ -71,17 +100,20 @@ func (r *Route) checkGuards(path string, req *message.Request) error {
 	if len(r.guards) == 0 {
 		return nil
 	}
-	host, path := Host(req.Host), lenient(path)
-	_, domain, _ := strings.Cut(host, ".")
-	for _, guards := range [...][]guard{r.guards[host], r.guards["*."+domain], r.guards[""]} {
+	path = lenient(path)
+	for _, guards := range r.guards.of(req) {
 		for _, g := range guards {
-			first := cmp.Or(cmp.Compare(hostRank(g.route.Host), hostRank(r.Host)), cmp.Compare(g.route.Index, r.Index)) < 0
-			if first && g.covers(path) && g.route.takes(req) && !r.spellsOut(g) {
+			if goesBefore(g.route, r) && g.covers(path) && g.route.takes(req) && !r.spellsOut(g) {
 				return errAmbiguous
 			}
 		}
 	}
 	return nil
+}
+
+// goesBefore reports whether a is tried before b for a request that has the hosts of both.
+func goesBefore(a, b *Route) bool {
+	return cmp.Or(cmp.Compare(hostRank(a.Host), hostRank(b.Host)), cmp.Compare(a.Index, b.Index)) < 0
 }
 
 // spellsOut reports whether r names another spelling of g's path, as "/a/" beside "/a": the service tells them apart then.

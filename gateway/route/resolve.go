@@ -2,7 +2,6 @@ package route
 
 import (
 	"errors"
-	"fmt"
 	"net/url"
 	"slices"
 	"strings"
@@ -36,10 +35,8 @@ func (t *Table) Resolve(req *message.Request) (*Route, error) {
 	if err := t.checkReadings(r, req); err != nil {
 		return nil, err
 	}
-	if rw := r.Spec.Rewrite; rw != nil && rw.Regexp != "" && r.Filter != nil { // it can make "/img/../x" of "/img-../x"
-		if _, err := readings(normalEscapes(r.Filter.Path(r.StripPath(req.Path)))); err != nil {
-			return nil, fmt.Errorf("after rewriting: %w", err)
-		}
+	if err := t.checkForwarded(r, req); err != nil {
+		return nil, err
 	}
 	r.DropReserved(req.Header)
 	return r, nil

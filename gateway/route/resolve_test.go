@@ -62,6 +62,52 @@ func TestResolve(t *testing.T) {
 	}
 }
 
+func TestRewritingDoesNotBypassGuards(t *testing.T) {
+	type R = holdfast.Route
+	auth, basic := &holdfast.Auth{}, &holdfast.BasicAuth{}
+	to := func(prefix string) *holdfast.PathRewrite { return &holdfast.PathRewrite{Prefix: prefix} }
+	replace := func(from, to string) *holdfast.PathRewrite { return &holdfast.PathRewrite{Regexp: from, To: to} }
+	admin, all, pub := R{PathPrefix: "/admin", Auth: auth}, R{Auth: auth}, R{PathPrefix: "/pub", Strip: true}
+	for name, c := range map[string]struct {
+		routes          []R
+		served, refused string
+	}{
+		"strip":             {[]R{admin, pub}, "/pub /pub/x /pub/a//admin /admin/x", "/pub/admin /pub/admin/x /pub//admin /pub/Admin /pub/admin%2fx /pub/;a/admin"},
+		"prefix":            {[]R{{PathPrefix: "/v1/admin", Auth: auth}, {PathPrefix: "/pub", Rewrite: to("/v1")}}, "/pub/admin2", "/pub/admin"},
+		"regexp":            {[]R{admin, {Rewrite: replace("^/-(.*)", "/$1")}}, "/-x /x", "/-admin"},
+		"exact guard":       {[]R{{PathPrefix: "/m", Exact: true, Allow: []string{"::1"}}, pub}, "/pub/m/x", "/pub/m /pub/m/"},
+		"pattern guard":     {[]R{{Regexp: "/[0-9]+", Auth: auth}, pub}, "/pub/x", "/pub/1"},
+		"open exception":    {[]R{all, {PathPrefix: "/health"}, pub}, "/pub/health", "/pub /pub/x /pub/pub/x"},
+		"other rules":       {[]R{admin, {PathPrefix: "/pub", Strip: true, BasicAuth: basic}}, "/pub/x", "/pub/admin"},
+		"same rules":        {[]R{admin, {PathPrefix: "/pub", Strip: true, Auth: auth}}, "/pub/admin", ""},
+		"second login":      {[]R{all, {PathPrefix: "/pub", Strip: true, BasicAuth: basic}}, "/pub/x", ""},
+		"other port":        {[]R{admin, {PathPrefix: "/pub", Strip: true, Port: 2}}, "/pub/admin", ""},
+		"other host":        {[]R{{Host: "b.test", Auth: auth}, pub}, "/pub/x", ""},
+		"any host":          {[]R{admin, {Host: "a.test", PathPrefix: "/pub", Strip: true}}, "/pub/x", "/pub/admin"},
+		"other method":      {[]R{{Methods: []string{"PUT"}, Auth: auth}, pub}, "/pub/x", ""},
+		"redirect":          {[]R{admin, {PathPrefix: "/pub", Strip: true, Redirect: &holdfast.Redirect{}}}, "/pub/admin", ""},
+		"named target":      {[]R{all, {PathPrefix: "/a/b", Auth: auth}, {PathPrefix: "/pub", Rewrite: to("/a")}}, "/pub/x", "/pub/b"},
+		"named by regexp":   {[]R{all, {PathPrefix: "/pub", Rewrite: replace("^/pub/-(.*)", "/a/b$1")}}, "/pub/-x /pub/x", ""},
+		"not named":         {[]R{admin, {PathPrefix: "/pub", Rewrite: replace("^/pub/-(.*)", "/admin$1")}}, "/pub/-x", "/pub/-/x"},
+		"within own path":   {[]R{all, {PathPrefix: "/pub", Rewrite: replace("/v1/", "/")}}, "/pub/v1/x", ""},
+		"guard's target":    {[]R{{}, {PathPrefix: "/in/open"}, {PathPrefix: "/admin", Auth: auth, Rewrite: to("/in")}, pub}, "/x /admin/x /in/open", "/in /In/x //in /pub/in"},
+		"guard that strips": {[]R{{PathPrefix: "/admin", Auth: auth, Strip: true}, {PathPrefix: "/health"}, pub}, "/health /admin/x", "/pub/x"},
+	} {
+		for i := range c.routes {
+			c.routes[i].Port = max(c.routes[i].Port, 1)
+		}
+		table := build(app("a", c.routes...))
+		for refuse, paths := range map[bool]string{false: c.served, true: c.refused} {
+			for path := range strings.FieldsSeq(paths) {
+				r, err := table.Resolve(&message.Request{Method: "GET", Host: "a.test", Path: path, Header: message.HTTP{}})
+				if (err != nil) != refuse || !refuse && r == nil || refuse && !table.Match("a.test", path).Whole {
+					t.Errorf("%s: %s goes to %v, %v; want refused: %t", name, path, r, err, refuse)
+				}
+			}
+		}
+	}
+}
+
 // FuzzResolve checks that a forwarded path resolves to itself, and that the loops' shortcut agrees with Resolve.
 func FuzzResolve(f *testing.F) {
 	for _, path := range []string{"api/x", "%2561dmin", "a/%2e./api//;", "both/", "\xff|"} {

@@ -110,8 +110,11 @@ type Route struct {
 	pattern *regexp.Regexp // in place of Path
 	asks    asks
 
-	guards   map[string][]guard // of its service, by their routes' Host
-	reserved []string           // headers that clients may not send
+	guards       guards   // of its service, by the paths that clients send
+	serverGuards guards   // the same, by the paths that replicas get; nil if neither this route nor a guarded one rewrites
+	target       string   // see targetOf; set with serverGuards
+	rules        string   // see accessRules; "" if it has none
+	reserved     []string // headers that clients may not send
 }
 
 // String returns the route as `holdfast route ls` prints it: host and path, then what else it asks for.
