@@ -53,15 +53,16 @@ func TestRoutesAddresses(t *testing.T) {
 			return err == nil && resp.StatusCode == 200
 		})
 		plain.Close()
-		r.eventually("HTTP is served, and nobody sent to HTTPS", func() bool {
+		r.eventually("HTTP is served", func() bool {
 			req, _ := http.NewRequest("GET", "http://"+r.addr, nil)
-			req.Host = "shop.test"
+			req.Host = "plain.test"
 			resp, err := r.client().Do(req)
 			if err == nil {
 				resp.Body.Close()
 			}
 			return err == nil && resp.StatusCode == 200
 		})
+		r.wantNoClearText("shop.test")
 		secure.Close()
 		r.eventually("HTTPS is served", func() bool { return len(r.gw.Ports()) == 1 })
 		if _, body := r.ask(r.https("h2"), "https://shop.test/"); body != "shop.test" {

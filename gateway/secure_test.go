@@ -333,3 +333,33 @@ func TestHTTP2GatewayEnds(t *testing.T) {
 	<-ended
 	r.end = func() {}
 }
+
+// wantNoClearText checks that requests for host are refused in clear text, also below the path of ACME challenges.
+func (r *rig) wantNoClearText(host string) {
+	r.t.Helper()
+	for _, path := range []string{"/", "/.well-known/acme-challenge/x"} {
+		req, _ := http.NewRequest("GET", "http://"+r.addr+path, nil)
+		req.Host = host
+		resp, err := r.client().Do(req)
+		if body := read(r.t, resp, err); resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(body, "requires HTTPS") {
+			r.t.Errorf("GET http://%s%s: %s: %s", host, path, resp.Status, body)
+		}
+	}
+}
+
+func TestHostsWithTLSAreNeverServedInClearText(t *testing.T) {
+	onText(t, func(t *testing.T, engine func(*Config)) {
+		for _, r := range []*rig{newRig(t, engine), newTLSRig(t, engine).rig} { // without HTTPS, and without the certificate
+			port, missing := freePort(t), &holdfast.TLS{From: holdfast.CertFiles}
+			r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
+				{Port: port}, {Host: "shop.test", PathPrefix: "/cart", Port: port, TLS: missing}, {Host: "*.shop.test", Port: port, TLS: missing},
+			}})
+			r.serve(1, port, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+			r.wantNoClearText("SHOP.test.:80")
+			r.wantNoClearText("www.shop.test")
+			if resp, body := getVerbatim(t, r.addr, "/"); resp.StatusCode != http.StatusOK {
+				t.Errorf("a host without TLS: %s: %s", resp.Status, body)
+			}
+		}
+	})
+}

@@ -201,11 +201,11 @@ func (l *loop) begin(c *conn, data []byte) {
 		l.bequeath(c, data)
 		return
 	}
-	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.Clear(c.site.Site, text(req.Host), text(req.Path)) {
+	view := l.srv.cfg.Set.View()
+	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.Clear(view, c.site.Site, text(req.Host), text(req.Path)) {
 		l.handOver(c, data)
 		return
 	}
-	view := l.srv.cfg.Set.View()
 	r := c.site.Route(view, text(req.Host), text(req.Path))
 	var v *visit
 	var refused error

@@ -32,6 +32,7 @@ func Build(snap *store.Snapshot, self string) *Table {
 			Revision: snap.Revision,
 			exact:    map[string]*paths{},
 			wildcard: map[string]*paths{},
+			secure:   map[string]bool{},
 		},
 	}
 	b.replicas()

@@ -105,10 +105,23 @@ func (t *Table) Select(host, path string, req *message.Request) *Route {
 	return t.any.find(path, req)
 }
 
-// index fills the maps that Select reads from Routes, which are in the order in which they are tried.
+// RequiresTLS reports whether a route with TLS matches host, of a Host header. Such a host is never served in clear text.
+func (t *Table) RequiresTLS(host string) bool {
+	if len(t.secure) == 0 {
+		return false
+	}
+	host = Host(host)
+	i := strings.IndexByte(host, '.')
+	return t.secure[host] || i > 0 && t.secure[host[i:]] || t.secure[""]
+}
+
+// index fills the maps that Select and RequiresTLS read from Routes, which are in the order in which they are tried.
 func (t *Table) index() {
 	for _, r := range t.Routes {
 		t.hostPaths(r.Host).add(r)
+		if r.Spec.TLS != nil {
+			t.secure[strings.TrimPrefix(r.Host, "*")] = true
+		}
 	}
 }
 

@@ -28,6 +28,7 @@ type Table struct {
 	exact    map[string]*paths // by host
 	wildcard map[string]*paths // by what follows the first label, with its dot
 	any      *paths
+	secure   map[string]bool // hosts of routes with TLS; of a wildcard what follows the "*"
 }
 
 // Backend is what answers one route or port: replicas of one service.

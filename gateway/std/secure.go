@@ -26,12 +26,12 @@ type Secure interface {
 const challengePath = "/.well-known/acme-challenge/"
 
 // Clear reports whether a request that came to site in clear text is to be served by package std because HTTPS has to do
-// with it.
-func (s *Server) Clear(site Site, host, path string) bool {
-	if s.cfg.Secure == nil || site.Port != nil || site.TLS != nil {
+// with it. v must be the view that routes the request otherwise.
+func (s *Server) Clear(v *upstream.View, site Site, host, path string) bool {
+	if site.Port != nil || site.TLS != nil {
 		return false
 	}
-	return strings.HasPrefix(path, challengePath) || s.cfg.Secure.Port(host) != 0
+	return v.Table.RequiresTLS(host) || s.cfg.Secure != nil && strings.HasPrefix(path, challengePath)
 }
 
 // HSTS returns the Strict-Transport-Security header of host's responses on site; "" for none.
@@ -50,21 +50,32 @@ func (s *Server) AltSvc(site Site) string {
 	return s.cfg.Secure.AltSvc()
 }
 
+// noHTTPS answers a request in clear text for a host that requires TLS while it cannot be served over HTTPS.
+var noHTTPS = upstream.Answer{
+	Status: http.StatusServiceUnavailable, RetryAfter: 5,
+	Text: "this host requires HTTPS, which is not available: its certificate is not ready, the HTTPS port is taken, or the agent has no --https address",
+}
+
 // secured answers what comes in clear text for a host of HTTPS, and reports whether it did.
-func (h handler) secured(rec *recorder, r *http.Request) bool {
-	if h.cfg.Secure == nil || h.site.Port != nil {
+func (h handler) secured(v *upstream.View, rec *recorder, r *http.Request) bool {
+	switch {
+	case h.site.Port != nil:
 		return false
-	}
-	if h.site.TLS != nil {
+	case h.site.TLS != nil:
 		rec.hsts, rec.altSvc = h.HSTS(h.site, r.Host), h.AltSvc(h.site)
 		return false
-	}
-	if h.cfg.Secure.Challenge(rec, r) {
+	case h.cfg.Secure != nil && h.cfg.Secure.Challenge(rec, r):
 		return true
-	}
-	port := h.cfg.Secure.Port(r.Host)
-	if port == 0 {
+	case !v.Table.RequiresTLS(r.Host):
 		return false
+	}
+	port := 0
+	if h.cfg.Secure != nil {
+		port = h.cfg.Secure.Port(r.Host)
+	}
+	if port == 0 {
+		write(rec, noHTTPS)
+		return true
 	}
 	rec.Header().Set("Location", "https://"+authority(r.Host, port)+r.URL.RequestURI())
 	write(rec, upstream.Answer{Status: http.StatusPermanentRedirect, Text: "use https"})

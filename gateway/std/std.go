@@ -243,7 +243,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		write(rec, upstream.Answer{Status: http.StatusNotImplemented, Text: "this is no forward proxy"})
 		return
 	}
-	if h.secured(rec, r) {
+	if h.secured(x.view, rec, r) {
 		return
 	}
 	if x.route, x.err = h.site.Resolve(x.view, x.asked); x.route == nil {
