@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -288,6 +289,48 @@ func (c caller) mayUseImage(snap *store.Snapshot, ref string) error {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: it is of another app", c, ref)
+}
+
+// mayUseImages is mayUseImage with the rule for digests. A node finds a pinned image by its digest alone, whatever name stands before
+// it, and fetches it from other nodes. So a scoped user may use a digest that the cluster knows only if an image that the user
+// sees, or a release of the user's apps, has it.
+func (s *Server) mayUseImages(ctx context.Context, refs ...string) error {
+	c, snap := callerIn(ctx), s.cfg.State.Snapshot()
+	var visible map[string]bool
+	for _, ref := range refs {
+		err := c.mayUseImage(snap, ref)
+		_, digest, pinned := strings.Cut(ref, "@")
+		if err == nil && pinned && c.scoped() && visible == nil {
+			visible, err = s.visibleDigests(ctx, snap, c)
+		}
+		if err != nil {
+			return err
+		}
+		if sees, known := visible[digest]; pinned && known && !sees {
+			return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: that digest is of another app's image, or of one without a name; an admin can deploy it", c, ref)
+		}
+	}
+	return nil
+}
+
+// visibleDigests says of each digest in the node's images and in releases whether c may use it.
+func (s *Server) visibleDigests(ctx context.Context, snap *store.Snapshot, c caller) (map[string]bool, error) {
+	images, err := s.cfg.Images.List(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list images: %w", err)
+	}
+	visible := map[string]bool{}
+	for _, img := range images {
+		visible[img.Digest] = visible[img.Digest] || c.seesImage(img.Name)
+	}
+	for _, rel := range snap.Releases.All("") {
+		for _, ref := range rel.Spec.ImageRefs() {
+			if name, digest, pinned := strings.Cut(*ref, "@"); pinned {
+				visible[digest] = visible[digest] || c.sees(rel.App) || c.seesImage(name)
+			}
+		}
+	}
+	return visible, nil
 }
 
 func specOfReplica(snap *store.Snapshot, id string) *holdfast.Spec {

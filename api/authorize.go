@@ -73,7 +73,7 @@ func (c caller) mayRun(snap *store.Snapshot, app string, spec *holdfast.Spec) er
 			return err
 		}
 	}
-	return cmp.Or(c.mayRoute(snap, app, spec), c.mayConnect(spec))
+	return cmp.Or(c.mayRoute(snap, app, spec), c.mayConnect(spec), c.mayResolve(snap, app, spec))
 }
 
 // nodeAccess names what gives the replicas of spec access to their node, or returns "": a setting of its own, of a volume, or of a
@@ -272,6 +272,38 @@ func (c caller) mayConnect(spec *holdfast.Spec) error {
 		}
 	}
 	return err
+}
+
+// mayResolve refuses DNS servers that are not on the internet, unless the app has them already. The node forwards a replica's
+// queries to them, and it reaches its own loopback ports and the networks of all apps.
+func (c caller) mayResolve(snap *store.Snapshot, app string, spec *holdfast.Spec) error {
+	for _, server := range spec.DNS.Servers {
+		has := func(r *holdfast.Release) bool { return slices.Contains(r.Spec.DNS.Servers, server) }
+		if addr, _ := netip.ParseAddr(server); !isPublic(snap, addr.Unmap()) && !slices.ContainsFunc(activeReleases(snap, app+"/"), has) {
+			return c.needsAdmin("deploy service %s with DNS server %s, which is not a public address outside the cluster", spec.Name, server)
+		}
+	}
+	return nil
+}
+
+// sharedAddresses is the range of carrier-grade NAT (RFC 6598), which VPNs use too.
+var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
+
+// isPublic reports whether addr is on the internet, and belongs to no node and no network of an app.
+func isPublic(snap *store.Snapshot, addr netip.Addr) bool {
+	for _, n := range snap.Nodes.All("") {
+		if n.Address == addr {
+			return false
+		}
+	}
+	for _, a := range snap.Apps.All("") {
+		for _, n := range a.Networks {
+			if n.Subnet.Contains(addr) {
+				return false
+			}
+		}
+	}
+	return addr.IsGlobalUnicast() && !addr.IsPrivate() && !sharedAddresses.Contains(addr)
 }
 
 // ownService reports whether the autoscaler resolves host as a service of spec's app: spec itself, or one that it requires.

@@ -44,6 +44,7 @@ func (w *town) listenOn(t *testing.T) {
 		for _, was := range snap.Nodes.All("") {
 			n := *was
 			n.HTTP, n.HTTPS, n.Registry = ":8000", ":443", "127.0.0.1:5050"
+			n.Address = netip.MustParseAddr("203.0.113.1")
 			tx.Put(&n)
 		}
 		return nil
@@ -62,18 +63,24 @@ func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
 		D = holdfast.Deployment
 		S = holdfast.Spec
 	)
+	check(t, w.deployAs(t, "admin", D{Name: "bank", Networks: map[string]holdfast.Network{"n": {Name: "bank_n", Subnet: netip.MustParsePrefix("198.51.100.0/24")}}}))
 	for want, change := range map[string]func(*D, *S){
-		"with runtime":        func(_ *D, s *S) { s.Runtime = "crun" },
-		"with annotations":    func(_ *D, s *S) { s.Annotations = map[string]string{"run.oci.hooks.stdout": "/etc/passwd"} },
-		"oom_score_adj":       func(_ *D, s *S) { s.Process.OOMScoreAdj = -1000 },
-		"privileged hook":     func(_ *D, s *S) { s.Hooks.PreStop = []holdfast.Hook{{Command: []string{"sh"}, Privileged: true}} },
-		"port of mode host":   func(_ *D, s *S) { s.Ports = published(2222, "host") },
-		"publish port 443":    func(_ *D, s *S) { s.Ports = published(443, "ingress") },
-		"publish port 8000":   func(_ *D, s *S) { s.Ports = published(8000, "ingress") },
-		"publish port 5050":   func(_ *D, s *S) { s.Ports = published(0, "ingress"); s.Ports[0].First, s.Ports[0].Last = 5049, 5051 },
-		`route host "*"`:      func(_ *D, s *S) { s.Routes[0].Host = "" },
-		`route host "*.test"`: func(_ *D, s *S) { s.Routes[0].Host = "*.test" },
-		"the node's registry": func(_ *D, s *S) { s.Image = "localhost:5050/holdfast.local/blog/web:1" },
+		"with runtime":                   func(_ *D, s *S) { s.Runtime = "crun" },
+		"with annotations":               func(_ *D, s *S) { s.Annotations = map[string]string{"run.oci.hooks.stdout": "/etc/passwd"} },
+		"oom_score_adj":                  func(_ *D, s *S) { s.Process.OOMScoreAdj = -1000 },
+		"privileged hook":                func(_ *D, s *S) { s.Hooks.PreStop = []holdfast.Hook{{Command: []string{"sh"}, Privileged: true}} },
+		"port of mode host":              func(_ *D, s *S) { s.Ports = published(2222, "host") },
+		"publish port 443":               func(_ *D, s *S) { s.Ports = published(443, "ingress") },
+		"publish port 8000":              func(_ *D, s *S) { s.Ports = published(8000, "ingress") },
+		"publish port 5050":              func(_ *D, s *S) { s.Ports = published(0, "ingress"); s.Ports[0].First, s.Ports[0].Last = 5049, 5051 },
+		`route host "*"`:                 func(_ *D, s *S) { s.Routes[0].Host = "" },
+		`route host "*.test"`:            func(_ *D, s *S) { s.Routes[0].Host = "*.test" },
+		"the node's registry":            func(_ *D, s *S) { s.Image = "localhost:5050/holdfast.local/blog/web:1" },
+		"DNS server 127.0.0.53":          func(_ *D, s *S) { s.DNS.Servers = []string{"1.1.1.1", "127.0.0.53"} },
+		"DNS server 10.208.0.5":          func(_ *D, s *S) { s.DNS.Servers = []string{"10.208.0.5"} },
+		"DNS server 0.0.0.0":             func(_ *D, s *S) { s.DNS.Servers = []string{"0.0.0.0"} },
+		"DNS server ::ffff:198.51.100.2": func(_ *D, s *S) { s.DNS.Servers = []string{"::ffff:198.51.100.2"} },
+		"DNS server 203.0.113.1":         func(_ *D, s *S) { s.DNS.Servers = []string{"203.0.113.1"} },
 		"sessions.store": func(_ *D, s *S) {
 			s.Sessions = &holdfast.Sessions{Mode: holdfast.SharedSessions, Store: "redis://10.208.0.5"}
 		},
@@ -89,9 +96,50 @@ func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
 	}
 	check(t, w.deployAs(t, "scoped", site("shop", func(d *D, s *S) {
 		s.Ports, s.Security.CapDrop, s.Security.IPC = published(8080, "ingress"), []string{"ALL"}, "private"
+		s.DNS.Servers = []string{"1.1.1.1"}
 		d.Volumes = map[string]holdfast.Volume{"db_data": {Name: "shop_db_data"}}
 		d.Networks = map[string]holdfast.Network{"n": {Name: "shop_n", Subnet: netip.MustParsePrefix("10.210.0.0/24")}}
 	})))
+	for _, user := range []string{"admin", "scoped"} {
+		check(t, w.deployAs(t, user, site("shop", func(_ *D, s *S) { s.DNS.Servers = []string{"192.168.1.1"} })))
+	}
+}
+
+func TestADigestDoesNotOpenAnotherAppsImage(t *testing.T) {
+	w := newTown(t)
+	c, ctx := w.clients["scoped"], t.Context()
+	digest := func(digit string) string { return "sha256:" + strings.Repeat(digit, 64) }
+	running := func(app, ref string) holdfast.Deployment {
+		return site(app, func(_ *holdfast.Deployment, s *holdfast.Spec) { s.Image = ref })
+	}
+	for name, digit := range map[string]string{
+		"holdfast.local/blog/web:1": "1", "": "2", "holdfast.local/shop/web:1": "4", "holdfast.local/blog/same:1": "4", "nginx:1": "5",
+	} {
+		w.Images.Add(api.Image{Name: name, Digest: digest(digit)})
+	}
+	check(t, w.deployAs(t, "admin", running("blog", "holdfast.local/blog/web:2@"+digest("3")))) // only other nodes have it
+	for _, digit := range []string{"1", "2", "3"} {
+		for _, ref := range []string{"holdfast.local/shop/web:1@" + digest(digit), "nginx@" + digest(digit)} {
+			_, inspect := c.Image(ctx, ref)
+			_, pull := c.Pull(ctx, ref, api.PullOptions{}, func(api.PullProgress) {})
+			for _, err := range []error{
+				inspect, pull, c.Tag(ctx, ref, "holdfast.local/shop/stolen:1"),
+				c.Push(ctx, ref, api.RegistryAuth{Username: "eve"}, func(api.PullProgress) {}),
+				w.deployAs(t, "scoped", running("shop", ref)),
+				w.deployAs(t, "scoped", site("shop", func(_ *holdfast.Deployment, s *holdfast.Spec) {
+					s.Mounts = []holdfast.Mount{{Type: "image", Source: ref, Target: "/stolen"}}
+				})),
+			} {
+				wantError(t, err, holdfast.ErrForbidden, "digest")
+			}
+		}
+	}
+	for _, ref := range []string{"holdfast.local/shop/web:1@" + digest("4"), "nginx:1@" + digest("5"), "redis@" + digest("6")} {
+		check(t, w.deployAs(t, "scoped", running("shop", ref)))
+	}
+	for _, user := range []string{"admin", "scoped"} {
+		check(t, w.deployAs(t, user, running("shop", "holdfast.local/shop/web:1@"+digest("2"))))
+	}
 }
 
 func TestADeployerCannotUseAnAdminsService(t *testing.T) {

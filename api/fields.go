@@ -55,7 +55,7 @@ func mountType(parent any) string {
 
 // allowList says which fields of a deployment and of an exec users other than admins may set. A field that is missing here is for
 // admins only, and fails TestEveryFieldIsClassified. A field is open if no value of it gives access to the node. Names that apps
-// share (hosts, ports, subnets, volumes, images, URLs) are open here and checked by mayDeploy.
+// share (hosts, ports, subnets, volumes, images, URLs, DNS servers) are open here and checked by mayDeploy.
 var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[container.ExecSpec](): open("Args Env User WorkingDir TTY Rows Cols").admin("Privileged", "--privileged"),
 

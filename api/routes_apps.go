@@ -61,6 +61,9 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (Changes, error) {
 	if err := s.mayMount(ctx, callerIn(ctx), in.Body.Volumes); err != nil {
 		return Changes{}, err
 	}
+	if err := s.mayUseImages(ctx, imagesOf(in.Body)...); err != nil {
+		return Changes{}, err
+	}
 	if err := s.useImages(ctx, &in.Body); err != nil {
 		return Changes{}, err
 	}

@@ -20,7 +20,7 @@ func (s *Server) routeImages() {
 		})
 	handle(s, operation("GET /v1/images/inspect", "get-image", tag, "One image"),
 		func(ctx context.Context, in *imageInput) (Image, error) {
-			if err := callerIn(ctx).mayUseImage(s.cfg.State.Snapshot(), in.Ref); err != nil {
+			if err := s.mayUseImages(ctx, in.Ref); err != nil {
 				return Image{}, err
 			}
 			return s.cfg.Images.Get(ctx, in.Ref)
@@ -34,7 +34,7 @@ func (s *Server) routeImages() {
 		func(ctx context.Context, in *tagInput) (none, error) {
 			deedIn(ctx).about(in.Body.Name)
 			c := callerIn(ctx)
-			if err := cmp.Or(c.mayUseImage(s.cfg.State.Snapshot(), in.Body.Ref), c.namesImage(in.Body.Name)); err != nil {
+			if err := cmp.Or(s.mayUseImages(ctx, in.Body.Ref), c.namesImage(in.Body.Name)); err != nil {
 				return none{}, err
 			}
 			return none{}, s.cfg.Images.Tag(ctx, in.Body.Ref, in.Body.Name)
@@ -71,7 +71,7 @@ type tagInput struct {
 
 func (s *Server) pull(ctx context.Context, in *pullInput, emit func(PullProgress) error) error {
 	deedIn(ctx).about(in.Body.Ref)
-	if err := callerIn(ctx).mayUseImage(s.cfg.State.Snapshot(), in.Body.Ref); err != nil {
+	if err := s.mayUseImages(ctx, in.Body.Ref); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -97,7 +97,7 @@ type pushInput struct {
 func (s *Server) push(ctx context.Context, in *pushInput, emit func(PullProgress) error) error {
 	deedIn(ctx).about(in.Body.Ref)
 	c := callerIn(ctx)
-	if err := c.mayUseImage(s.cfg.State.Snapshot(), in.Body.Ref); err != nil {
+	if err := s.mayUseImages(ctx, in.Body.Ref); err != nil {
 		return err
 	}
 	if c.scoped() && in.Body.Auth == (RegistryAuth{}) { // the agent's own would let him replace what other apps run
