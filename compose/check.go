@@ -84,9 +84,6 @@ func (e *entry) checkDependency(name string, dep types.ServiceDependency, other 
 	case dep.Condition == types.ServiceConditionHealthy && !other.hasHealth():
 		e.remark(append(where, "condition"), "the file has no health check of %s: the image's own counts, else it is healthy once it runs", name)
 	}
-	if other.job && !e.job {
-		e.bad(where, "%s is a job, and a service cannot wait for a job: make it a service with restart: on-failure", name)
-	}
 }
 
 func (e *entry) hasHealth() bool {
@@ -162,8 +159,7 @@ func (l *loading) checkConverted(all []*entry) {
 				other.addAlias(ln.alias)
 			}
 		}
-		e.checkScale(names)
-		e.checkWaking(all)
+		e.checkScale()
 		e.checkUnguardedPorts()
 	}
 	l.checkPorts(all)
@@ -171,7 +167,7 @@ func (l *loading) checkConverted(all []*entry) {
 }
 
 // checkScale checks what cannot be had more than once.
-func (e *entry) checkScale(names map[string]*entry) {
+func (e *entry) checkScale() {
 	key := at("deploy", "replicas")
 	if e.sets("scale") {
 		key = at("scale")
@@ -179,19 +175,8 @@ func (e *entry) checkScale(names map[string]*entry) {
 		key = at("deploy", "mode")
 	}
 	e.cannotShare()
-	if !e.several() {
-		return
-	}
-	if name := e.c.ContainerName; name != "" {
-		e.bad(at("container_name"), "is one container's name, but there may be several replicas: take it out, or use networks.*.aliases")
-	}
-	if e.spec.NetworkMode == "host" && e.spec.Mode != holdfast.Global {
+	if e.several() && e.spec.NetworkMode == "host" && e.spec.Mode != holdfast.Global {
 		e.remark(key, "each replica needs a node of its own: with network_mode host they would want the same ports")
-	}
-	if target, ok := strings.CutPrefix(e.spec.NetworkMode, "service:"); ok && names[target] != nil &&
-		names[target].spec.Replicas != e.spec.Replicas {
-		e.bad(at("network_mode"), "%s has %d replicas and this has %d: each joins the one of its number", target,
-			names[target].spec.Replicas, e.spec.Replicas)
 	}
 }
 

@@ -37,9 +37,12 @@ func (l *loading) convert() *Project {
 		}
 	}
 	l.checkConverted(all)
-	validate.Addresses(rules, out.Deployment.Services)
+	validate.Together(rules, out.Deployment.Services, false)
 	out.Deployment.Networks = l.networks(all)
 	out.Deployment.Volumes = l.volumes(all)
+	for _, key := range sortedKeys(out.Deployment.Volumes) {
+		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes[key], out.Deployment.Services)
+	}
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
 	}

@@ -157,20 +157,7 @@ func (e *entry) updates() {
 }
 
 // stopFirst says why an old replica must be gone before its successor starts, or "".
-func (e *entry) stopFirst() string {
-	switch {
-	case e.spec.Kind == holdfast.Stateful && e.dataMount() != "":
-		return "two replicas must not write the same data"
-	case e.spec.NetworkMode == "host":
-		return "two replicas cannot listen on the same port of the node"
-	}
-	for _, a := range e.spec.Networks {
-		if a.IPv4.IsValid() {
-			return "two replicas cannot have the same address"
-		}
-	}
-	return ""
-}
+func (e *entry) stopFirst() string { return validate.StopFirst(&e.spec, e.dataMount() != "") }
 
 // update reads update_config or rollback_config over its defaults.
 func (e *entry) update(key string, c *types.UpdateConfig, u holdfast.Update) holdfast.Update {

@@ -67,14 +67,12 @@ func ownMode(project *types.Project, mode string) string {
 }
 
 func (e *entry) checkNetworkOf(service string) {
-	other, ok := e.project.Services[service]
+	_, ok := e.project.Services[service]
 	switch {
 	case !ok:
 		e.bad(at("network_mode"), "no service %q%s", service, didYouMean(service, sortedKeys(e.project.Services)))
 	case service == e.name:
 		e.bad(at("network_mode"), "names the service itself")
-	case strings.HasPrefix(ownMode(e.project, other.NetworkMode), "service:"):
-		e.cannot(at("network_mode"), "%s has no network of its own: name the service that has", service)
 	}
 }
 
@@ -137,12 +135,10 @@ func (e *entry) containerName() {
 	if name == "" {
 		return
 	}
-	if !validate.Hostname(name) {
-		e.bad(at("container_name"), "%q is not a name that DNS can serve", name)
-		return
-	}
 	e.spec.ContainerName = name
-	e.addAlias(name)
+	if validate.Hostname(name) { // or package validate reports it
+		e.addAlias(name)
+	}
 }
 
 // addAlias adds a DNS name on all of the entry's networks.

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/validate"
 )
 
 // mirror reads which other service gets copies of the route's requests, and of how many.
@@ -16,12 +17,7 @@ func (r *routeReader) mirror(out *holdfast.Route) {
 		m.Percent = percent
 	}
 	m.Service, m.Port = o.target()
-	switch {
-	case m.Service == "":
-		r.e.bad(o.where, "needs service: the name of another service of this file")
-	case m.Service == r.e.name:
-		r.e.bad(o.at("service"), "is the service itself: name another one")
-	}
+	validate.Mirror(r.e.rules(o.where...), m, r.e.name)
 	o.done()
 	out.Mirror = m
 }

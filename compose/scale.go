@@ -44,53 +44,6 @@ func (e *entry) scale() {
 	e.spec.Scale = &out
 }
 
-// checkWaking refuses that a service has no replicas where nothing could start the first one, once all services are known.
-func (e *entry) checkWaking(all []*entry) {
-	s := e.spec.Scale
-	if s == nil {
-		return
-	}
-	var none [][]any // where it says that there may be none
-	if s.Min == 0 {
-		none = append(none, at("x-holdfast", "scale", "min"))
-	}
-	for i := range s.Schedules {
-		if n := s.Schedules[i].Min; n != nil && *n == 0 {
-			none = append(none, at("x-holdfast", "scale", "schedule", i, "min"))
-		}
-	}
-	direct := slices.ContainsFunc(e.spec.Ports, func(p holdfast.Port) bool { return p.Mode == "host" })
-	for _, where := range none {
-		switch {
-		case direct:
-			e.bad(where, "nobody answers its ports of mode host while it has no replica, and nobody starts one: publish them in mode ingress, or set it to 1")
-		case !e.wakes(all):
-			e.bad(where, "nothing would start the first replica: calls by its name inside the app do not. Give it a route or a published port, or set it to 1")
-		}
-	}
-}
-
-// wakes reports whether something starts a replica when there is none: what comes in by a gateway, a number that somebody else
-// tells, or a time.
-func (e *entry) wakes(all []*entry) bool {
-	if len(e.spec.Routes) > 0 || len(e.spec.Ports) > 0 ||
-		slices.ContainsFunc(e.spec.Scale.Signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.External }) ||
-		slices.ContainsFunc(e.spec.Scale.Schedules, func(s holdfast.ScaleSchedule) bool { return s.Min != nil && *s.Min > 0 }) {
-		return true
-	}
-	for _, other := range all {
-		for i := range other.spec.Routes {
-			r := &other.spec.Routes[i]
-			for _, to := range r.Others() {
-				if to.Service == e.name && (r.Mirror == nil || r.Mirror.Service != e.name) { // copies do not wait for a replica
-					return true
-				}
-			}
-		}
-	}
-	return false
-}
-
 // signalKey is how the target of a signal is written.
 type signalKey struct {
 	kind holdfast.SignalKind

@@ -28,9 +28,6 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 			continue
 		}
 		v := l.volumeOf(key, l.project.Volumes[key])
-		if v.Snapshots != nil {
-			l.checkCopies(key, v, all)
-		}
 		validate.Volume(l.rulesAt(keyPath{"volumes", key}), v)
 		out[key] = v
 	}
@@ -70,15 +67,4 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 	p.MaxPause = s.duration("max_pause", 0, false)
 	s.done()
 	return p
-}
-
-// checkCopies refuses copies of what each node has one of its own of.
-func (l *loading) checkCopies(key string, v holdfast.Volume, all []*entry) {
-	for _, e := range all {
-		mounts := slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source == key })
-		if mounts && e.spec.Mode == holdfast.Global && v.Snapshots.Copies > 0 {
-			l.invalid(keyPath{"volumes", key, "x-holdfast", "snapshots", "copies"}, "",
-				"must be left out: service %s is global, so that each node has a volume of its own by this name", e.name)
-		}
-	}
 }

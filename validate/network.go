@@ -62,6 +62,11 @@ func networking(at At, s *holdfast.Spec) {
 	if s.Hostname != "" && !Hostname(s.Hostname) {
 		at.Key("hostname").bad("%q is not a host name: letters, digits, - and dots, at most 63 a label", s.Hostname)
 	}
+	if name := s.ContainerName; name != "" && !Hostname(name) {
+		at.Key("container_name").bad("%q is not a name that DNS can serve", name)
+	} else if name != "" && Several(s) {
+		at.Key("container_name").bad("is one container's name, but there may be several replicas: take it out, or use networks.*.aliases")
+	}
 	for i, p := range s.Expose {
 		if why := exposeProblem(p); why != "" {
 			at.Key("expose", i).Item(p).bad("%s", why)
@@ -89,6 +94,15 @@ func networking(at At, s *holdfast.Spec) {
 	for i, server := range s.DNS.Servers {
 		if !isIP(server) {
 			at.Key("dns", i).Item(server).bad("%q is not an IP address", server)
+		}
+	}
+}
+
+// subnets refuses a fixed address on a network whose subnet the cluster chooses.
+func subnets(at At, s *holdfast.Spec, networks map[string]holdfast.Network) {
+	for _, a := range s.Networks {
+		if n, ok := networks[a.Network]; ok && a.IPv4.IsValid() && !n.External && !n.Subnet.IsValid() {
+			at.Key("networks", a.Network, "ipv4_address").bad("network %s has no subnet: give it one under ipam.config", a.Network)
 		}
 	}
 }

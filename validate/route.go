@@ -279,3 +279,14 @@ func answers(at At, r *holdfast.Route) {
 		}
 	}
 }
+
+// Mirror checks the target of a mirror, which may be nil, of a route of service.
+func Mirror(at At, m *holdfast.Mirror, service string) {
+	switch {
+	case m == nil:
+	case m.Service == "":
+		at.bad("needs service: the name of another service of this file")
+	case m.Service == service:
+		at.Key("service").bad("is the service itself: name another one")
+	}
+}

@@ -34,10 +34,12 @@ func Service(at At, s *holdfast.Spec) {
 	restart(at.Key("deploy", "restart_policy"), &s.Restart)
 	update(at.Key("deploy", "update_config"), &s.Update)
 	rollback(at.Key("deploy", "rollback_config"), s)
+	order(at.Key("deploy"), s)
 	canary(x.Key("canary"), s)
 	placement(at, &s.Placement)
 	logging(at.Key("logging"), &s.Logging)
 	static(x.Key("static"), s.Static)
+	staticService(at, s)
 	scale(x.Key("scale"), s)
 	sessions(at, s)
 	for i, t := range s.Triggers {

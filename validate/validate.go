@@ -122,18 +122,20 @@ func Deployment(at At, d *holdfast.Deployment) {
 			FileSize(at.Key("configs", f.Name), f.Data, false)
 		}
 	}
-	Addresses(at, d.Services)
+	Together(at, d.Services, len(d.Others) > 0)
 	for i := range d.Services {
 		s := &d.Services[i]
 		in := at.Key(section(s), s.Name)
 		Service(in, s)
 		items(in, s, files)
+		subnets(in, s, d.Networks)
 	}
 	for _, key := range sortedKeys(d.Networks) {
 		Network(at.Key("networks", key), d.Networks[key])
 	}
 	for _, key := range sortedKeys(d.Volumes) {
 		Volume(at.Key("volumes", key), d.Volumes[key])
+		Copies(at.Key("volumes", key), key, d.Volumes[key], d.Services)
 	}
 	if d.Grace != nil {
 		at.Key("grace").Duration(*d.Grace)
@@ -148,8 +150,8 @@ func section(s *holdfast.Spec) string {
 	return "services"
 }
 
-// Addresses refuses one fixed address for two services.
-func Addresses(at At, services []holdfast.Spec) {
+// addresses refuses one fixed address for two services.
+func addresses(at At, services []holdfast.Spec) {
 	by := map[netip.Addr]*holdfast.Spec{}
 	for i := range services {
 		s := &services[i]
@@ -170,12 +172,18 @@ func items(at At, s *holdfast.Spec, files map[holdfast.FileRef][]byte) {
 	for i, p := range s.Ports {
 		Port(at.Key("ports", i), p)
 	}
+	routes := map[string]bool{}
 	for i := range s.Routes {
 		in, r := at.Key("x-holdfast", "route", i), &s.Routes[i]
 		Route(in, r)
 		between(in.Key("port"), r.Port, 1, 65535)
 		Auth(in.Key("auth"), r.Auth)
 		routeFiles(in, r, files)
+		Mirror(in.Key("mirror"), r.Mirror, s.Name)
+		if routes[r.Name()] {
+			in.bad("%s is routed twice", r.Name())
+		}
+		routes[r.Name()] = true
 	}
 	for _, name := range s.Security.CapAdd {
 		Capability(at.Key("cap_add"), name)
