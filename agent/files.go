@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
@@ -120,8 +119,7 @@ func (t *task) mountFile(dir string, f file) error {
 
 // file returns the content that a release names.
 func (a *Agent) file(app string, m holdfast.FileMount) ([]byte, error) {
-	key := strings.Join([]string{app, m.Name, m.Digest}, "/")
-	f, ok := a.store.Snapshot().Files.Get(key)
+	f, ok := a.store.Snapshot().File(app, m.Name, m.Digest)
 	if !ok {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "content of %s %s is not in the store", kindOfFile(m.Secret), m.Name)
 	}

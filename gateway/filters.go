@@ -70,7 +70,7 @@ func (f *filters) limits() map[string]*filter.Rate {
 func (f *filters) compile(r *route.Route, snap *store.Snapshot, told string) madeChain {
 	chain, err := filter.Compile(r.Spec, filter.Options{
 		File: func(ref holdfast.FileRef) ([]byte, bool) {
-			file, ok := snap.Files.Get(store.FileKey(r.Backend.App, ref.Name, ref.Digest))
+			file, ok := snap.File(r.Backend.App, ref.Name, ref.Digest)
 			if !ok {
 				return nil, false
 			}

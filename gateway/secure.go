@@ -113,16 +113,15 @@ func wanted(snap *store.Snapshot) (wants []cert.Want, hosts map[string]time.Dura
 			if _, had := hosts[w.Host]; had {
 				continue
 			}
-			w.Cert, _ = snap.Files.Get(store.FileKey(svc.App, r.TLS.Cert.Name, r.TLS.Cert.Digest))
-			w.Key, _ = snap.Files.Get(store.FileKey(svc.App, r.TLS.Key.Name, r.TLS.Key.Digest))
+			w.Cert, _ = snap.File(svc.App, r.TLS.Cert.Name, r.TLS.Cert.Digest)
+			w.Key, _ = snap.File(svc.App, r.TLS.Key.Name, r.TLS.Key.Digest)
 			wants, hosts[w.Host] = append(wants, w), time.Duration(r.TLS.HSTS)
 		}
 	}
 	return wants, hosts
 }
 
-// Port implements std.Secure. A host whose certificate is still being obtained is served in clear text until it is there, and so
-// is every host while another program has the port.
+// Port implements std.Secure. It returns 0 until the host has its certificate, and while another program has the port.
 func (s *secure) Port(host string) int {
 	if hosts := s.hosts.Load(); !s.open.Load() || hosts == nil || len(*hosts) == 0 || !s.certs.Ready(route.Host(host)) {
 		return 0

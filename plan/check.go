@@ -120,7 +120,7 @@ func hasFile(snap *store.Snapshot, d *holdfast.Deployment, name, digest string) 
 	if slices.ContainsFunc(d.Files, func(x holdfast.File) bool { return x.Name == name && x.Digest == digest }) {
 		return true
 	}
-	_, there := snap.Files.Get(store.FileKey(d.Name, name, digest))
+	_, there := snap.File(d.Name, name, digest)
 	return there
 }
 

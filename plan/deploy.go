@@ -440,7 +440,7 @@ func (dp *deployer) files() {
 	for i := range dp.d.Files {
 		f := &dp.d.Files[i]
 		f.App = dp.d.Name
-		if _, there := dp.snap.Files.Get(store.FileKey(f.App, f.Name, f.Digest)); there {
+		if _, there := dp.snap.File(f.App, f.Name, f.Digest); there {
 			continue
 		}
 		dp.add(Action{App: f.App, Text: "store file " + f.Name, Reason: "new content", Quiet: true, puts: []any{f}})

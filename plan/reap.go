@@ -200,17 +200,18 @@ func (p *planner) reapFiles() {
 	if p.snap.Files.Len() == 0 {
 		return
 	}
-	needed := make(map[string]bool)
+	type content struct{ app, name, digest string }
+	needed := make(map[content]bool)
 	for _, rel := range p.snap.Releases.All("") {
 		for _, f := range rel.Spec.Files {
-			needed[store.FileKey(rel.App, f.Name, f.Digest)] = true
+			needed[content{rel.App, f.Name, f.Digest}] = true
 		}
 		for _, f := range rel.Spec.RouteFiles() {
-			needed[store.FileKey(rel.App, f.Name, f.Digest)] = true
+			needed[content{rel.App, f.Name, f.Digest}] = true
 		}
 	}
-	for key, f := range p.snap.Files.All("") {
-		if !needed[key] {
+	for _, f := range p.snap.Files.All("") {
+		if !needed[content{f.App, f.Name, f.Digest}] {
 			p.unsettled = true
 			p.add(Action{
 				App: f.App, Text: "forget the content of file " + f.Name, Reason: "no release mounts it", Quiet: true,

@@ -26,10 +26,11 @@ const (
 // plainKinds are the tables that are not encrypted: who belongs to the cluster, and who leads. Only these may use leases.
 var plainKinds = []string{nodeKind, standingKind, witnessKind, admissionKind, rotationKind, leaderKind, markKind}
 
-// ErrUndecryptable says that a value was encrypted with an unknown key, or was changed since.
-var ErrUndecryptable = errors.New("it is damaged, or encrypted with a key that this node does not have")
+// ErrUndecryptable says that a value is not encrypted, was encrypted with an unknown key, or was changed since.
+var ErrUndecryptable = errors.New("it is damaged, not encrypted, or encrypted with a key that this node does not have")
 
-// Encrypted is a KV that encrypts values before they reach the engine. Keys stay readable. It reads plain values as they are.
+// Encrypted is a KV that encrypts values before they reach the engine. Keys stay readable. Outside
+// plainKinds it refuses values that are not encrypted.
 type Encrypted struct {
 	KV
 	keys []masterKey
@@ -83,7 +84,7 @@ func (e *Encrypted) encrypt(key string, value []byte) []byte {
 }
 
 func (e *Encrypted) decrypt(key string, value []byte) ([]byte, error) {
-	if len(value) == 0 || value[0] != encryptedFormat || isPlain(key) {
+	if value == nil || isPlain(key) {
 		return value, nil
 	}
 	for _, k := range e.keys {

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/store"
 	"github.com/holdfast/holdfast/store/mem"
 	"github.com/holdfast/holdfast/store/storetest"
@@ -45,6 +47,8 @@ func TestEncryptedHidesAndAuthenticates(t *testing.T) {
 		}
 		putValue(t, raw, key+"b", stored[0].Value)
 		refused("moved", kv, key+"b")
+		putValue(t, raw, key+"c", []byte(`{"name":"injected"}`))
+		refused("not encrypted", kv, key+"c")
 	}
 }
 
@@ -85,5 +89,46 @@ func TestReencryptSurvivesWritesAndCrashes(t *testing.T) {
 	got, _, err := next.Range(t.Context(), "")
 	if err != nil || len(got) != 600 || string(got[0].Value) != "meanwhile" || string(got[599].Value) != "before" {
 		t.Errorf("with the new key alone: %d values, %v", len(got), err)
+	}
+}
+
+func TestKeysDoNotDependOnTheContentOfFiles(t *testing.T) {
+	keysOf := func(digests ...string) (keys []string) {
+		raw := mem.New()
+		s, err := store.Open(t.Context(), raw)
+		if err != nil {
+			t.Fatal(err)
+		}
+		update := func(write func(*store.Tx, any), digests ...string) {
+			if err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+				for _, digest := range digests {
+					write(tx, &holdfast.File{App: "shop", Name: "password", Digest: digest})
+				}
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		update((*store.Tx).Put, digests[0], digests[1], digests[0])
+		update((*store.Tx).Delete, digests[0], "unknown")
+		update((*store.Tx).Put, digests[1], digests[2], digests[3])
+		var have []string
+		for _, f := range s.Snapshot().Files.All("") {
+			have = append(have, f.Digest)
+		}
+		if slices.Sort(have); !slices.Equal(have, digests[1:]) {
+			t.Errorf("the store has %q, want %q", have, digests[1:])
+		}
+		entries, _, err := raw.Range(t.Context(), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range entries {
+			keys = append(keys, e.Key)
+		}
+		return keys
+	}
+	if a, b := keysOf("a", "b", "c", "d"), keysOf("e", "f", "g", "h"); !slices.Equal(a, b) {
+		t.Errorf("keys differ by content: %q and %q", a, b)
 	}
 }

@@ -48,9 +48,6 @@ func ReleaseKey(app, service string, number int) string {
 	return fmt.Sprintf("%s/%s/%08d", app, service, number)
 }
 
-// FileKey is the key of a file in Snapshot.Files.
-func FileKey(app, name, digest string) string { return app + "/" + name + "/" + digest }
-
 // DrainKey is the key of a drain in Snapshot.Drains.
 func DrainKey(replica, node string) string { return replica + "/" + node }
 
@@ -62,7 +59,8 @@ func BackupKey(volume, node string) string { return volume + "/" + node }
 // SealedKey is the key of a value in Snapshot.Sealed.
 func SealedKey(key, name string) string { return key + "/" + name }
 
-// keyOf returns the kind of noun and its key in the kind's table; "" when it is none of the store's nouns.
+// keyOf returns the kind of noun and its key in the kind's table; "" when it is none of the store's nouns. A file's key
+// lacks its number.
 func keyOf(noun any) (kind, key string) {
 	switch v := noun.(type) {
 	case *holdfast.App:
@@ -84,7 +82,7 @@ func keyOf(noun any) (kind, key string) {
 	case *holdfast.Witness:
 		return witnessKind, v.Node
 	case *holdfast.File:
-		return fileKind, FileKey(v.App, v.Name, v.Digest)
+		return fileKind, filePrefix(v.App, v.Name)
 	case *holdfast.Event:
 		return eventKind, v.ID
 	case *holdfast.Sealed:
@@ -190,7 +188,7 @@ func TableOf(key string) string {
 
 // FileName returns the name of the file that an engine's key belongs to, or "" when it is no file's.
 func FileName(key string) string {
-	parts := strings.Split(strings.TrimPrefix(key, root), "/") // kind, app, name, digest
+	parts := strings.Split(strings.TrimPrefix(key, root), "/") // kind, app, name, number
 	if TableOf(key) != fileKind || len(parts) != 4 {
 		return ""
 	}

@@ -2,6 +2,7 @@ package store
 
 import (
 	"iter"
+	"strconv"
 	"strings"
 
 	"github.com/tidwall/btree"
@@ -22,7 +23,7 @@ type Snapshot struct {
 	Nodes      Table[holdfast.Node]       // key: id
 	Standings  Table[holdfast.Standing]   // key: node id; see Snapshot.Standing
 	Witnesses  Table[holdfast.Witness]    // key: node id of the member
-	Files      Table[holdfast.File]       // key: app/name/digest
+	Files      Table[holdfast.File]       // key: app/name/number; see File
 	Events     Table[holdfast.Event]      // key: id; the newest few thousand
 	Sealed     Table[holdfast.Sealed]     // key: name of the sealing key/name
 	Tokens     Table[holdfast.Token]      // key: id
@@ -62,8 +63,11 @@ type Table[T any] interface {
 // a store: tests, and planning on a made-up state.
 func NewSnapshot(revision int64, nouns ...any) *Snapshot {
 	st := newState()
-	for _, noun := range nouns {
+	for i, noun := range nouns {
 		kind, key := keyOf(noun)
+		if kind == fileKind {
+			key += strconv.Itoa(i)
+		}
 		st.kinds[kind].set(key, noun, revision)
 	}
 	st.revision = revision

@@ -136,7 +136,11 @@ func (*live[T]) decode(key string, value []byte) (any, error) {
 	if err := json.Unmarshal(value, v); err != nil {
 		return nil, err
 	}
-	if _, own := keyOf(v); own != key || key == "" {
+	kind, own := keyOf(v)
+	if kind == fileKind { // it is found by its digest, whatever its number
+		key = key[:strings.LastIndexByte(key, '/')+1]
+	}
+	if own != key || key == "" {
 		return nil, fmt.Errorf("the value has key %q", own)
 	}
 	return v, nil

@@ -60,7 +60,7 @@ func TestEveryNounIsKept(t *testing.T) {
 			keys(snap.Statuses, ""), keys(snap.Drains, ""), keys(snap.Nodes, ""), keys(snap.Standings, ""), keys(snap.Witnesses, ""), keys(snap.Files, ""), keys(snap.Sealed, ""),
 			keys(snap.Tokens, ""), keys(snap.Admissions, ""), keys(snap.Audit, ""),
 		}, " ")
-		if want := "shop shop/web shop/web/00000012 r1 r1 r1/n1 n1 n1 n1 shop/key/sha256:00 k1/a/b t1 user/eve a1"; got != want {
+		if want := "shop shop/web shop/web/00000012 r1 r1 r1/n1 n1 n1 n1 shop/key/1 k1/a/b t1 user/eve a1"; got != want {
 			t.Errorf("%s sees %q, want %q", what, got, want)
 		}
 		if st, ok := snap.Statuses.Get("r1"); !ok || st.State != holdfast.Running {

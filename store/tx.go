@@ -20,6 +20,7 @@ type Tx struct {
 	order      []string // keys of ops, in the order of their first write
 	ops        map[string]Op
 	conditions map[string]int64
+	newFiles   map[string]string // digests of files that the snapshot lacks, by the keys reserved for them
 	err        error
 }
 
@@ -81,6 +82,9 @@ func (tx *Tx) Now() time.Time { return tx.now }
 
 func (tx *Tx) depend(v any) (kind, key string) {
 	kind, key = keyOf(v)
+	if f, ok := v.(*holdfast.File); ok {
+		key = tx.fileKey(f)
+	}
 	if kind == "" || key == "" {
 		tx.fail(fmt.Errorf("write %T with key %q: not a noun of the store", v, key))
 		return kind, key
