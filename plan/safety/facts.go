@@ -139,6 +139,10 @@ func (f *facts) gatherMissing(snap *store.Snapshot, svc *holdfast.Service) {
 	}
 }
 
+func (f *facts) sticky() bool {
+	return f.spec.Sessions != nil && f.spec.Sessions.Mode == holdfast.StickySessions
+}
+
 // spareMember reports whether the cluster keeps its quorum without one more member.
 func (f *facts) spareMember() bool { return f.members-f.deadMembers-1 > f.members/2 }
 

@@ -94,7 +94,7 @@ const (
 // killed adds what is lost with the process of a replica.
 func (f *facts) killed(o *Outcome) {
 	switch s := f.spec.Sessions; {
-	case s != nil && s.Mode == holdfast.StickySessions:
+	case f.sticky():
 		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
 		o.loses("what it keeps in memory", "give it a volume for what must survive")
@@ -219,6 +219,9 @@ func (f *facts) quorumLost(o *Outcome) {
 		o.fails(until+": the session store needs it", "")
 	default:
 		o.Until = "not at all while a replica survives; none is replaced"
+	}
+	if f.sticky() && !f.fenced { // the nodes that are gone had some
+		f.killed(o)
 	}
 	if f.sessionsInMemory {
 		o.loses("the last session writes, or all sessions: they are in memory only", useDisk)

@@ -194,3 +194,11 @@ func TestAMissingVolumeIsNotSafe(t *testing.T) {
 		}
 	}
 }
+
+func TestStickySessionsAreLostWithTheQuorum(t *testing.T) {
+	snap := cluster(holdfast.Stateless, nil, 3, 3, 3,
+		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.StickySessions}}})
+	if o := outcome(snap, safety.QuorumLost); !o.DataLoss || o.Outage {
+		t.Errorf("%+v", o)
+	}
+}
