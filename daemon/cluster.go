@@ -305,9 +305,8 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/"+first == backup.Path && peer.Kind == cluster.NodeKind:
 		handler = b.snapshots.Load()
 	case strings.Contains(etcdPaths+" ", "/"+first+" "):
-		if handler = b.peers.Load(); !b.isMember(peer) && !b.isEndorsed(peer) {
-			b.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
-			http.Error(w, "for members only", http.StatusForbidden)
+		if handler = b.peers.Load(); !b.isRaftPeer(peer) {
+			b.refuseRaft(w, r, peer)
 			return
 		}
 	case !b.isMember(peer):

@@ -57,6 +57,23 @@ func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
 	return r
 }
 
+// isRaftPeer reports whether id may exchange etcd's peer traffic with this node. A demoted node may until etcd has removed it: that
+// removal can need its vote.
+func (b *belonging) isRaftPeer(id cluster.Identity) bool {
+	return b.isMember(id) || b.isEndorsed(id) || b.currentRoster().IsMember(id)
+}
+
+// refuseRaft refuses a request for etcd's peer traffic. etcd takes 403 for its removal, and its agent then deletes its log. This node
+// may only be out of date, so a member's certificate gets 403 only if etcd has recorded that removal.
+func (b *belonging) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	b.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
+	status := http.StatusForbidden
+	if engine := b.engine.Load(); peer.Member && (engine == nil || !engine.SenderIsRemoved(r)) {
+		status = http.StatusServiceUnavailable
+	}
+	http.Error(w, "for members only", status)
+}
+
 // updateRoster saves the state's roster or, while the state is not open, the one that was fetched.
 func (b *belonging) updateRoster(fetched cluster.Roster) error {
 	b.roster.writing.Lock()

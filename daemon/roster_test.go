@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/cluster"
 	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/store/etcd"
 	"github.com/holdfast/holdfast/store/mem"
 )
 
@@ -139,5 +140,21 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	expectEndorsements("starting")
 	if err := as(peers["worker"]).renew(ctx); err == nil {
 		t.Error("a starting member signs a worker's certificate")
+	}
+
+	// A voter that is answered 403 deletes its log, and can take the quorum with it.
+	b.state.Store(state)
+	for _, name := range []string{"self", "demoted"} { // of etcd's only member
+		engine, err := etcd.Start(ctx, etcd.Config{Dir: t.TempDir(), Name: name})
+		check(err)
+		b.engine.Store(engine)
+		_, err = as(peers["demoted"]).ask(ctx, "/raft", nil)
+		check(engine.Close())
+		if name == "demoted" && err != nil {
+			t.Errorf("a demoted node that etcd still counts: %v", err)
+		}
+		if name == "self" && (err == nil || !strings.Contains(err.Error(), "503")) {
+			t.Errorf("a member's certificate that etcd has not recorded as removed: %v", err)
+		}
 	}
 }

@@ -137,6 +137,12 @@ func memberOf(m *membership.Member, lead uint64) Member {
 	return Member{ID: uint64(m.ID), Name: m.Name, URL: urlOf(m), Learner: m.IsLearner, Leads: uint64(m.ID) == lead}
 }
 
+// SenderIsRemoved reports whether a request of etcd's peer protocol names a sender that was removed from the cluster.
+func (e *Engine) SenderIsRemoved(r *http.Request) bool {
+	id, err := types.IDFromString(r.Header.Get("X-Server-From"))
+	return err == nil && e.server.IsIDRemoved(uint64(id))
+}
+
 // Self is this member's ID.
 func (e *Engine) Self() uint64 { return uint64(e.server.MemberID()) }
 
