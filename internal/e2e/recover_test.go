@@ -204,8 +204,9 @@ func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	a, lost := app{s.Nodes[0], t.TempDir()}, s.Nodes[1]
+	a.write("any file")
 	for _, name := range []string{"imported", "abandoned"} {
-		lost.Holdfast(lost.Dir, "volume", "create", name)
+		lost.Holdfast(lost.Dir, "volume", "import", name, a.dir)
 	}
 	a.run("volume", "export", "imported", "data.tar")
 	lost.PowerOff()
