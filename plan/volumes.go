@@ -122,6 +122,9 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 		return nil, err
 	}
 	next := holdfast.Home{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Lineage: was.Lineage}
+	if gone(snap, was.Node) {
+		next.Epoch++ // an import that failed halfway may have left a volume of the next epoch on that node
+	}
 	with := "nothing"
 	next.Lost = "all that node " + snap.NodeName(was.Node) + " had of it"
 	if !empty {

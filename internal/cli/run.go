@@ -123,6 +123,9 @@ func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command [
 		f.name = service[:min(len(service), 50)] + "-run-" + strings.ToLower(rand.Text()[:6])
 	}
 	f.apply(&spec)
+	for _, s := range d.Services { // those that the deployment leaves out are no orphans
+		d.Others = append(slices.Clip(d.Others), s.Name)
+	}
 	d.Services = slices.Delete(slices.Clone(d.Services), at, at+1)
 	if f.noDeps {
 		d.Services, spec.DependsOn = nil, nil
