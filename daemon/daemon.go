@@ -308,6 +308,10 @@ func (d *process) openKV(ctx context.Context) (err error) {
 		if errors.Is(err, etcd.ErrRemoved) { // its seat was taken while it was away; whether it gets another is its role's to say
 			return errors.Join(errRole, etcd.Remove(dir), d.cluster.becomeAgent(ctx))
 		}
+		if err != nil && join != nil && !etcd.Exists(dir) && pause.For(ctx, time.Second) == nil {
+			// etcd compares join with the list of any one member, which may be behind.
+			return &restart{why: "joining etcd failed: " + err.Error(), between: func() error { return etcd.Remove(dir) }}
+		}
 		if err != nil {
 			return err
 		}
