@@ -125,6 +125,7 @@ func (l *loop) backTimeout(b *conn) {
 		l.endFlow(b)
 	case connecting:
 		c, gen := b.peer, b.peer.gen
+		b.ep.Unanswered()
 		l.backFailed(b, errConnectTimeout)
 		l.frontResume(c, gen)
 	}

@@ -304,6 +304,9 @@ func (l *loop) sendBody(x *exchange, p []byte) bool {
 // finish counts x and ends the replica's part in it.
 func (l *loop) finish(x *exchange) {
 	if b := x.back; b != nil {
+		if b.phase == connecting || !x.bare && !x.got && !x.started {
+			b.ep.Unanswered()
+		}
 		b.peer, b.x = nil, nil
 		l.letGo(b, x.reusable && x.sentAll)
 	}

@@ -29,6 +29,9 @@ func (l *loop) outlive(x *exchange) {
 	if b.phase != responseHead && b.phase != responseBody {
 		return
 	}
+	if !x.got {
+		b.ep.Unanswered()
+	}
 	b.late = &leftover{extent: x.reply, room: leftoverBytes, head: x.head, started: x.started, reusable: x.reusable}
 	x.back, x.front.peer, b.x, b.peer, b.phase = nil, nil, nil, nil, outliving
 	l.due(b, leftoverFor)

@@ -50,6 +50,9 @@ func (t roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 			return resp, nil
 		}
 		ep.Done()
+		if r.Context().Err() != nil || errors.Is(err, upstream.ErrSlow) || errors.Is(err, context.DeadlineExceeded) {
+			ep.Unanswered()
+		}
 		if r.Context().Err() != nil {
 			return nil, context.Cause(r.Context())
 		}

@@ -173,7 +173,7 @@ type Found int
 // What can be found of a replica.
 const (
 	Absent  Found = iota // it is none of the backend's that are ready
-	Refuses              // it refuses connections
+	Refuses              // it refuses connections or is unreachable
 	Full                 // it has as much in flight as it may
 	Usable               // it was picked
 )
@@ -190,7 +190,7 @@ func (b *Backend) PickReplica(id string, now time.Duration) (*Endpoint, Found) {
 			continue
 		case !e.Replica.ready.Load():
 			return nil, Absent
-		case e.ejected.Load() > int64(now):
+		case e.isEjected(now):
 			return nil, Refuses
 		case e.acquire():
 			return e, Usable

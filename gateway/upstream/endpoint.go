@@ -36,6 +36,9 @@ type Endpoint struct {
 	ejected  atomic.Int64               // no picks until then, since the Set's start
 	born     time.Duration              // since the Set's start
 	record   record
+
+	probing     atomic.Bool // see Unanswered
+	unreachable atomic.Bool // the last probe got no answer
 }
 
 // farness makes a near endpoint get more than a far one, but not all: its load counts as much less.
@@ -126,7 +129,11 @@ func (e *Endpoint) Refused(now time.Duration) {
 }
 
 func (e *Endpoint) usable(now time.Duration) bool {
-	return e.Replica.ready.Load() && e.ejected.Load() <= int64(now) && !e.full()
+	return e.Replica.ready.Load() && !e.isEjected(now) && !e.full()
+}
+
+func (e *Endpoint) isEjected(now time.Duration) bool {
+	return e.ejected.Load() > int64(now) || e.unreachable.Load()
 }
 
 // better returns whichever of a and b is to get the next request: the one with less in flight, weighed by distance, and by

@@ -2,7 +2,7 @@
 // how quick it is, which refuse connections, who waits for one to become ready, and what was measured. The data paths
 // share it; all of it survives a change of the routing table.
 //
-// May import only holdfast (the root), gateway/{proxyproto,route,static} and the standard library.
+// May import only holdfast (the root), pause, gateway/{proxyproto,route,static} and the standard library.
 package upstream
 
 import (
@@ -32,6 +32,8 @@ type Options struct {
 	OnTooMany func(client netip.Addr)
 	// OnHold, when not nil, is called when something begins to wait for a replica. It must not block.
 	OnHold func()
+	// Reachable probes an endpoint for Endpoint.Unanswered. The default makes a TCP connection.
+	Reachable func(context.Context, netip.AddrPort) bool
 }
 
 // heldFloor is what a held request counts at least: its connection's buffers.
@@ -107,6 +109,9 @@ func New(opt Options) *Set {
 	opt.ClientConns = cmp.Or(opt.ClientConns, DefaultClientConns)
 	if opt.Now == nil {
 		opt.Now = time.Now
+	}
+	if opt.Reachable == nil {
+		opt.Reachable = reachable
 	}
 	s := &Set{
 		opt:       opt,

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/netlab"
 	"github.com/holdfast/holdfast/plan/safety"
@@ -31,6 +33,17 @@ services:
   sessions:
     x-holdfast: {<<: *server, route: {path: /sessions, port: 8080, strip: true}, sessions: shared}
     deploy: {mode: global}
+  volatile:
+    x-holdfast: {<<: *server, route: {path: /volatile, port: 8080, strip: true}, sessions: {mode: shared, durability: memory}}
+    deploy: {mode: global}
+  owned:
+    x-holdfast: {<<: *server, route: {path: /owned, port: 8080, strip: true}, sessions: {mode: owned, by: {query: text}}}
+    deploy: {mode: global}
+  sticky:
+    user: "0"
+    x-holdfast: {<<: *server, route: {path: /sticky, port: 8080, strip: true}, kind: stateless, sessions: {mode: sticky, by: {query: text}}}
+    tmpfs: [/data]
+    deploy: {mode: global}
   memory:
     <<: *single
     x-holdfast: {<<: *server, route: {path: /memory, port: 8080, strip: true}, kind: stateful}
@@ -39,6 +52,10 @@ services:
     <<: *single
     x-holdfast: {<<: *server, route: {path: /volume, port: 8080, strip: true}}
     volumes: ["data:/data"]
+  copied:
+    <<: *single
+    x-holdfast: {<<: *server, route: {path: /copied, port: 8080, strip: true}}
+    volumes: ["copied:/data"]
   shared:
     <<: *single
     x-holdfast: {<<: *server, route: {path: /shared, port: 8080, strip: true}}
@@ -47,10 +64,16 @@ services:
     user: "0"
     x-holdfast: {<<: *server, route: {path: /bind, port: 8080, strip: true}}
     volumes: ["./data:/data"]
-volumes: {data: {}}
+volumes: {data: {}, copied: {x-holdfast: {snapshots: {every: 24h, copies: 1}}}}
 `
 
-var safetyServices = []string{"web", "sessions", "memory", "volume", "shared", "bind"}
+var (
+	safetyGlobals  = []string{"web", "sessions", "volatile", "owned", "sticky"}
+	safetyServices = slices.Concat(safetyGlobals, []string{"memory", "volume", "copied", "shared", "bind"})
+)
+
+// safetyRequests is how many requests store sends through each gateway.
+const safetyRequests = 10
 
 // safetyLab runs safetyApp with a replica of every service on victim. Commands go to another node.
 type safetyLab struct {
@@ -86,6 +109,9 @@ func TestSafetyPredictsEachFault(t *testing.T) {
 	} {
 		l.try(e)
 	}
+	if !l.has("copied", "before-the-copy") {
+		t.Error("the recovered volume lacks what was written before its copy was taken")
+	}
 }
 
 func newSafetyLab(t *testing.T) *safetyLab {
@@ -102,7 +128,26 @@ func newSafetyLab(t *testing.T) *safetyLab {
 	if !l.has("bind", "original") {
 		t.Fatal("bind did not start on the node that has its data")
 	}
+	l.copyVolume()
 	return l
+}
+
+// copyVolume writes to the volume that has copies, and waits until another node has a copy of that.
+func (l *safetyLab) copyVolume() {
+	l.Eventually(time.Minute, "copied stores a note", func() error { return l.store(l.others, "copied", "before-the-copy") })
+	written := time.Now()
+	l.run("volume", "snapshot", "shop_copied")
+	l.Eventually(time.Minute, "the snapshot is copied", func() error {
+		for _, v := range volumes(l.Node) {
+			if slices.ContainsFunc(v.Backups, func(b holdfast.Backup) bool { return b.Copy() && b.Taken.After(written) }) {
+				return nil
+			}
+		}
+		return errors.New("there is no copy")
+	})
+	if p := l.predictions(safety.NodeLost)["copied"]; !strings.Contains(p.Lost, "what was written to shop_copied after") {
+		l.T.Errorf("the copy does not count: %+v", p)
+	}
 }
 
 func (l *safetyLab) try(e safetyCase) {
@@ -110,7 +155,7 @@ func (l *safetyLab) try(e safetyCase) {
 	l.gather()
 	marker := strings.ReplaceAll(string(e.fault), " ", "-")
 	l.awaitServing(l.segment.Nodes, marker)
-	before := slices.Concat(l.ready("volume"), l.ready("bind"))
+	before := slices.Concat(l.ready("volume"), l.ready("copied"), l.ready("bind"))
 	predicted := l.predictions(e.fault)
 
 	e.cause()
@@ -126,11 +171,13 @@ func (l *safetyLab) try(e safetyCase) {
 	e.repair()
 	l.awaitServing(l.others, "probe")
 	for service, p := range predicted {
-		if lost := !l.has(service, marker); lost != p.DataLoss {
+		// Whether the surviving node had received the last writes is chance, so a loss must be predicted and need not occur.
+		chance := service == "volatile" && e.fault == safety.QuorumLost
+		if lost := !l.has(service, marker); (lost || chance) != p.DataLoss {
 			l.T.Errorf("%s: data lost: %t, predicted %+v", service, lost, p)
 		}
 	}
-	if after := slices.Concat(l.ready("volume"), l.ready("bind")); e.spares && !slices.EqualFunc(before, after, sameReplica) {
+	if after := slices.Concat(l.ready("volume"), l.ready("copied"), l.ready("bind")); e.spares && !slices.EqualFunc(before, after, sameReplica) {
 		l.T.Errorf("%s: servers on local storage were restarted: %+v", e.fault, after)
 	}
 	l.T.Logf("%s: checked in %v", e.fault, time.Since(begin).Round(time.Second))
@@ -174,24 +221,32 @@ func (l *safetyLab) gather() {
 		}
 	}
 	label("yes")
-	l.waitReady("web", 3)
-	l.waitReady("sessions", 3)
+	for _, service := range safetyGlobals {
+		l.waitReady(service, 3)
+	}
 }
 
-// store has a service store text, several times through each gateway so that every replica is asked.
+// store has a service store text, several times through each gateway so that every replica is asked. For owned and sticky
+// sessions each request is a session of its own.
 func (l *safetyLab) store(gateways []*netlab.Node, service, text string) error {
 	path := "/note?text="
 	switch service {
 	case "web":
 		path = "/?"
-	case "sessions":
+	case "sessions", "volatile":
 		path = "/remember?name="
+	case "owned":
+		path = "/count?text="
 	}
-	for _, n := range gateways {
+	for g, n := range gateways {
 		client := n.Client()
 		client.Timeout = time.Second
 		defer client.CloseIdleConnections()
-		for range 10 {
+		for i := range safetyRequests {
+			text := text
+			if service == "owned" || service == "sticky" {
+				text = sessionName(text, g*safetyRequests+i)
+			}
 			resp, err := client.Post("http://127.0.0.1/"+service+path+text, "", http.NoBody)
 			if err != nil {
 				return fmt.Errorf("at %s: %w", n.Name, err)
@@ -204,6 +259,8 @@ func (l *safetyLab) store(gateways []*netlab.Node, service, text string) error {
 	return nil
 }
 
+func sessionName(text string, n int) string { return fmt.Sprintf("%s-%02d", text, n) }
+
 func (l *safetyLab) awaitServing(gateways []*netlab.Node, text string) {
 	for _, service := range safetyServices {
 		l.Eventually(time.Minute, service+" stores "+text, func() error { return l.store(gateways, service, text) })
@@ -215,10 +272,27 @@ func (l *safetyLab) has(service, text string) bool {
 	switch service {
 	case "web":
 		return true
-	case "sessions":
-		return l.mustGet("/sessions/recall?name="+text) == ":1"
+	case "sessions", "volatile":
+		return l.mustGet("/"+service+"/recall?name="+text) == ":1"
+	case "owned":
+		return l.allSessions(text, func(name string) bool { return !strings.HasPrefix(l.mustGet("/owned/count?text="+name), "0 ") })
+	case "sticky":
+		return l.allSessions(text, func(name string) bool {
+			notes, _ := l.get("/sticky/note?text=" + name) // a new replica answers 404
+			return strings.Contains(notes, name)
+		})
 	}
 	return strings.Contains(l.mustGet("/"+service+"/note"), text)
+}
+
+// allSessions reports whether kept is true for each session in which store has put text through all gateways.
+func (l *safetyLab) allSessions(text string, kept func(name string) bool) bool {
+	for n := range len(l.segment.Nodes) * safetyRequests {
+		if !kept(sessionName(text, n)) {
+			return false
+		}
+	}
+	return true
 }
 
 func (l *safetyLab) killReplicas() {
@@ -250,6 +324,7 @@ func (l *safetyLab) replaceVictim() {
 	}
 	l.run("node", "rm", l.victim.Name)
 	l.run("volume", "recover", "shop_data", "--empty", "--on", l.Name)
+	l.run("volume", "recover", "shop_copied")
 	l.Output("mkdir", data)
 	override := "services: {bind: {deploy: {update_config: {monitor: 1ms}, placement: {constraints: [node.hostname == " + l.Name + "]}}}}"
 	if err := os.WriteFile(filepath.Join(l.dir, "compose.override.yaml"), []byte(override), 0o600); err != nil {
