@@ -3,7 +3,7 @@
 GO      ?= go
 BIN     := bin/holdfast
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-LDFLAGS := -s -w -X github.com/holdfast/holdfast/daemon.Version=$(VERSION)
+LDFLAGS := -s -w -X github.com/holdfast/holdfast/internal/daemon.Version=$(VERSION)
 export CGO_ENABLED = 0
 # Everything is built in one way, what tests build too: packages are compiled once.
 export GOFLAGS += -trimpath
@@ -46,7 +46,7 @@ demo-down: build ## remove all that the demo made
 	@./scripts/demo-down $(BIN)
 
 cluster: build ## a cluster of 3 nodes on this machine, to play with and to break
-	@$(GO) build -o bin/cluster ./internal/netlab/cluster
+	@$(GO) build -o bin/cluster ./test/netlab/cluster
 	@HOLDFAST_BIN=$(abspath $(BIN)) bin/cluster up
 
 cluster-down: ## remove it
@@ -63,41 +63,41 @@ check: ## vet, and look for what is badly formatted or never called
 	$(GO) vet ./...
 	@./scripts/deadcode
 
-lint: ## run the linters, at the versions that tools/go.mod pins
-	$(GO) tool -modfile=tools/go.mod golangci-lint run
+lint: ## run the linters, at the versions that scripts/tools/go.mod pins
+	$(GO) tool -modfile=scripts/tools/go.mod golangci-lint run
 
 fmt: ## format all code
 	gofmt -w .
 
 sim: ## simulate the cluster with 10,000 seeds: the planner, and the leases
-	$(GO) test ./internal/sim -run TestSimulation -timeout 2h -seeds 10000
-	$(GO) test ./plan/live -run TestNeverTwoOwners -timeout 2h -seeds 10000
+	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000
+	$(GO) test ./internal/plan/liveness -run TestNeverTwoOwners -timeout 2h -seeds 10000
 
 soak: ## half an hour of rollouts, deaths and clients that misbehave, at the gateway (SOAK=15m: on each of two data paths)
-	$(GO) test ./gateway -run TestSoak -v -timeout 3h -soak $(or $(SOAK),15m)
+	$(GO) test ./internal/gateway -run TestSoak -v -timeout 3h -soak $(or $(SOAK),15m)
 
 starts: setup-test build ## start ordinary apps 20 times, each time from nothing: all must work the first time
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./internal/e2e -v -count 1 -timeout 2h -run TestAnOrdinaryAppWorksTheFirstTime -starts 20
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAnOrdinaryAppWorksTheFirstTime -starts 20
 
 faults: build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n draws the same ones again
-	$(GO) test ./internal/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
+	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl
-	$(GO) test ./session -run TestRedisSuite -v -count 1 -timeout 1h -suite "$$(./scripts/redis-suite)"
+	$(GO) test ./internal/session -run TestRedisSuite -v -count 1 -timeout 1h -suite "$$(./scripts/redis-suite)"
 
 chaos: setup-test build ## hit three nodes with 100 random faults, one after the other; SEED=n repeats a run
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./internal/e2e -v -count 1 -timeout 2h -run TestAClusterSurvivesChaos -chaos 100 \
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAClusterSurvivesChaos -chaos 100 \
 		-chaosseed $(or $(SEED),$(shell date +%s))
 
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./internal/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
 test-machines: setup-machines ## boot stock Debian machines in QEMU, and do there what their owners do; MACHINES=trixie for one alone
-	$(GO) test ./internal/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES)
+	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES)
 
 bench: build ## compare the hot paths with their peers; takes some minutes
 	./scripts/bench
 
-bench-%: build ## run one of the entries of bench/
-	$(GO) run ./bench/$*
+bench-%: build ## run one of the entries of test/bench/
+	$(GO) run ./test/bench/$*

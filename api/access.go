@@ -10,9 +10,9 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/image"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // reach is what part of a request names the app that it is about.

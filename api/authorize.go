@@ -13,10 +13,10 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/network"
-	"github.com/holdfast/holdfast/network/ipam"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/network/ipam"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // mayDeploy returns ErrForbidden if d would give the caller access to a node, or to what belongs to apps outside the caller's scope.

@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/api/apitest"
-	"github.com/holdfast/holdfast/container"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // site is an app with one service on the host <app>.test, after change.

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
-	"github.com/holdfast/holdfast/pidfd"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // caller is who sent a request, and what the state says he may do.

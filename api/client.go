@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 // Client calls one agent. Safe for concurrent use. Its errors are of the kinds that the agent's were; ErrUnavailable

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/plan/safety"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/safety"
 )
 
 // Info tells which agent answers.

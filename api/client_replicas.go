@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // Replicas lists replicas of an app, or of all for ""; with ended also those that ended.

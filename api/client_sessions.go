@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/owner"
+	"github.com/holdfast/holdfast/internal/ownership"
 )
 
 // Sessions returns what the node that answers keeps of services' sessions.
@@ -51,7 +51,7 @@ func (c *Client) DrainSessions(ctx context.Context, app, service, replica string
 	})
 }
 
-// ExportSessions returns a dump of a service's sessions, which the caller closes. It is whole if owner.CheckDump says so.
+// ExportSessions returns a dump of a service's sessions, which the caller closes. It is whole if ownership.CheckDump says so.
 func (c *Client) ExportSessions(ctx context.Context, app, service string) (io.ReadCloser, error) {
 	resp, err := c.do(ctx, call{method: http.MethodGet, path: sessionsAt(app, service, "export")})
 	if err != nil {
@@ -61,8 +61,8 @@ func (c *Client) ExportSessions(ctx context.Context, app, service string) (io.Re
 }
 
 // ImportSessions reads a dump into a service's sessions; with replace also over those that are there.
-func (c *Client) ImportSessions(ctx context.Context, app, service string, dump io.Reader, replace bool) (owner.Imported, error) {
-	return get[owner.Imported](ctx, c, call{
+func (c *Client) ImportSessions(ctx context.Context, app, service string, dump io.Reader, replace bool) (ownership.Imported, error) {
+	return get[ownership.Imported](ctx, c, call{
 		method: http.MethodPost, path: sessionsAt(app, service, "import"), query: values("replace", flag(replace)), raw: dump, rawType: dumpType,
 	})
 }

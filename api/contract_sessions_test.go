@@ -9,8 +9,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/owner"
-	"github.com/holdfast/holdfast/session"
+	"github.com/holdfast/holdfast/internal/ownership"
+	"github.com/holdfast/holdfast/internal/session"
 )
 
 // sessionStore serves a session store with two services, and returns their URLs.
@@ -51,7 +51,7 @@ func callSessions(t *testing.T, c *api.Client) {
 	replicas, err := c.Replicas(ctx, "kept", "rooms", false)
 	check(t, err)
 	first, second := replicas[0].ID, replicas[1].ID
-	book, err := owner.Open(ownedURL, time.Hour)
+	book, err := ownership.Open(ownedURL, time.Hour)
 	check(t, err)
 	defer book.Close()
 	for _, name := range []string{"a b/c", "lobby"} {
@@ -96,7 +96,7 @@ func callSessions(t *testing.T, c *api.Client) {
 	text, err := io.ReadAll(dump)
 	check(t, err)
 	dump.Close()
-	if n, err := owner.CheckDump(bytes.NewReader(text)); err != nil || n != 2 {
+	if n, err := ownership.CheckDump(bytes.NewReader(text)); err != nil || n != 2 {
 		t.Errorf("the dump has %d, %v: %s", n, err, text)
 	}
 	if done, err := c.ImportSessions(ctx, "kept", "rooms", bytes.NewReader(text), false); err != nil || done.Kept != 2 {

@@ -13,8 +13,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // deed is what one request does, for the audit log. A nil deed is of no request and records nothing.

@@ -16,7 +16,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // upgraded answers 101 and hands the connection to serve, which owns it until it returns. onFail is called when the

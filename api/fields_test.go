@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 func TestEveryFieldIsClassified(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/pidfd"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // Listen makes the unix socket at path, with its directory, for root (and the user who runs this) alone: by mode 0600

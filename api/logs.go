@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container/logs"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/container/logs"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 type logsInput struct {

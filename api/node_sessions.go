@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // sessionsWithout returns ErrConflict when a node has the only copy of a key space, or is alive and needed for its quorum.

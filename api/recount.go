@@ -3,7 +3,7 @@ package api
 import (
 	"context"
 
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // recount emits the records of a table that are wanted, the newest tail of them at most (below 0: all), and with follow each

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/store"
-	"github.com/holdfast/holdfast/validate"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/validate"
 )
 
 func (s *Server) routeApps() {

@@ -9,7 +9,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 const programType = "application/octet-stream"

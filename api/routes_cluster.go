@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/plan/rotation"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeCluster() {

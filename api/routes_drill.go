@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 // KillDelay is how long after its answer a node dies that is killed.

@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // forwardProtocol is the Upgrade header's value of a forwarded port: bytes as they are, both ways, half-closes included.

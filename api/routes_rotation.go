@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan/rotation"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeRotation(tag string) {

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/plan/safety"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeServices() {

@@ -14,8 +14,8 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/owner"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/ownership"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeSessions() {
@@ -36,7 +36,7 @@ func (s *Server) routeSessions() {
 		s.response("Dump", dumpType, nil), s.exportSessions)
 	load := operation("POST "+at+"/import", "import-sessions", tag, "Read a dump")
 	load.RequestBody = bytesBody(dumpType, "What export wrote")
-	handleRaw(s, load, s.response("What was done", "application/json", reflect.TypeFor[owner.Imported]()), s.importSessions)
+	handleRaw(s, load, s.response("What was done", "application/json", reflect.TypeFor[ownership.Imported]()), s.importSessions)
 }
 
 const dumpType = "application/x-ndjson"
@@ -56,7 +56,7 @@ type SessionView struct {
 
 // keptAt is where a service's sessions are kept.
 type keptAt struct {
-	*owner.Book
+	*ownership.Book
 	snap     *store.Snapshot
 	service  *holdfast.Service
 	sessions *holdfast.Sessions
@@ -87,7 +87,7 @@ func (s *Server) kept(app, service string) (*keptAt, error) {
 		}
 		url = space.URL(s.cfg.SessionStore)
 	}
-	k.Book, err = owner.Open(url, k.sessions.TTL.Std())
+	k.Book, err = ownership.Open(url, k.sessions.TTL.Std())
 	return k, err
 }
 
@@ -143,11 +143,11 @@ func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]SessionView
 	return out, unreachable(err)
 }
 
-func viewSession(s owner.Session) SessionView {
+func viewSession(s ownership.Session) SessionView {
 	return SessionView{Name: s.Name, Owner: s.Owner, Epoch: s.Epoch, Bytes: s.Bytes, Dies: s.Dies}
 }
 
-func viewKey(k owner.Key) SessionView {
+func viewKey(k ownership.Key) SessionView {
 	return SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Dies: k.Dies, State: k.Items}
 }
 
@@ -156,9 +156,9 @@ func unreachable(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, owner.ErrNone):
+	case errors.Is(err, ownership.ErrNone):
 		return holdfast.Errorf(holdfast.ErrNotFound, "%w; it may have died", err)
-	case errors.Is(err, owner.ErrDump), errors.Is(err, owner.ErrName):
+	case errors.Is(err, ownership.ErrDump), errors.Is(err, ownership.ErrName):
 		return holdfast.Errorf(holdfast.ErrInvalid, "%w", err)
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%w", err)
@@ -335,7 +335,7 @@ func (k *keptAt) empty(ctx context.Context, replica string) (moved int, err erro
 	}
 	for _, name := range names {
 		_, err := k.Move(ctx, name, seats.fewest(), k.sessions.HandOver.Std())
-		if errors.Is(err, owner.ErrNone) {
+		if errors.Is(err, ownership.ErrNone) {
 			continue
 		}
 		if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeSystem() {

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/cluster"
-	"github.com/holdfast/holdfast/plan/rotation"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // Authority makes the certificates of users.

@@ -12,8 +12,8 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func (s *Server) routeVolumes() {

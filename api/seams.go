@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
-	"github.com/holdfast/holdfast/container/logs"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/logs"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // State is the store: *store.Store is one.

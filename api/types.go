@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
-	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
 // Info tells about the agent that answers.
@@ -146,8 +146,8 @@ type ServiceAdvice struct {
 	Service string    `json:"service"`
 	Since   time.Time `json:"since" doc:"Beginning of what was measured"`
 	// Used is what a node tells others, which make one advice of it.
-	Used *scale.Used `json:"used,omitempty" doc:"Readings by 5 % wide buckets; between nodes"`
-	scale.Advice
+	Used *autoscale.Used `json:"used,omitempty" doc:"Readings by 5 % wide buckets; between nodes"`
+	autoscale.Advice
 }
 
 // Image is an image in the node's store.

@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/api/apitest"
-	"github.com/holdfast/holdfast/cluster"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 func certificateRequest(t *testing.T) []byte {

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan/place"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // viewApp reads one app out of a snapshot.

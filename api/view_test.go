@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // `up` waits for the wanted number of replicas, so it must not count nodes on which the planner creates none.

@@ -17,9 +17,9 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/scale"
-	"github.com/holdfast/holdfast/store"
-	"github.com/holdfast/holdfast/store/mem"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
 // Epoch is when the agents of tests were started.
@@ -183,9 +183,9 @@ func scaling(context.Context) ([]api.ServiceScaling, error) {
 func advice(context.Context) ([]api.ServiceAdvice, error) {
 	var out []api.ServiceAdvice
 	for _, service := range []string{"api", "web"} {
-		out = append(out, api.ServiceAdvice{App: "shop", Service: service, Advice: scale.Advice{
-			CPU:    scale.Use{P50: 0.1, P95: 0.2, Max: 0.5, Reserve: 0.23, LimitedTo: 1},
-			Memory: scale.Use{P50: 10 << 20, P95: 20 << 20, Max: 30 << 20, Limit: 64 << 20, Reserve: 32 << 20, LimitedTo: 48 << 20},
+		out = append(out, api.ServiceAdvice{App: "shop", Service: service, Advice: autoscale.Advice{
+			CPU:    autoscale.Use{P50: 0.1, P95: 0.2, Max: 0.5, Reserve: 0.23, LimitedTo: 1},
+			Memory: autoscale.Use{P50: 10 << 20, P95: 20 << 20, Max: 30 << 20, Limit: 64 << 20, Reserve: 32 << 20, LimitedTo: 48 << 20},
 		}})
 	}
 	return out, nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/image"
+	"github.com/holdfast/holdfast/internal/image"
 )
 
 // Images holds images by name. Any name but one that starts with "absent" can be pulled.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/holdfast/holdfast/container/logs"
+	"github.com/holdfast/holdfast/internal/container/logs"
 )
 
 // Logs keeps lines by replica.

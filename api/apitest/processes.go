@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // Processes runs real local processes in place of replicas'. An attached one is `cat`.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 // Cluster grants certificates to users of an Agent, and answers them once it listens.

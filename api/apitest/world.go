@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // World plays the control loop and the nodes: replicas of the wanted release are ready as soon as they are wanted, and

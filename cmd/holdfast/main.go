@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/holdfast/holdfast/daemon"
 	"github.com/holdfast/holdfast/internal/cli"
-	"github.com/holdfast/holdfast/logfile"
+	"github.com/holdfast/holdfast/internal/daemon"
+	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
 func main() {

@@ -8,13 +8,13 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/compose"
-	"github.com/holdfast/holdfast/container/supervisor"
-	"github.com/holdfast/holdfast/daemon"
-	"github.com/holdfast/holdfast/image"
-	"github.com/holdfast/holdfast/image/build"
 	"github.com/holdfast/holdfast/internal/cli"
-	"github.com/holdfast/holdfast/store/etcd"
+	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/daemon"
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/image/build"
+	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
 // load is the CLI's way to package compose.

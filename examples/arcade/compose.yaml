@@ -1,6 +1,6 @@
 # The arcade: two web servers, a REST API and its database, each as a user has them, unmodified; and a game that keeps its
 # rooms with Holdfast.
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: arcade
 
 services:

@@ -2,7 +2,7 @@
 #
 #   NAME=you holdfast up -f examples/configs/compose.yaml
 #   curl localhost:18007/files
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: configs
 services:
   web:

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/debian/compose.yaml
 #   curl localhost:18004
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: debian
 services:
   web:

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/depends-on/compose.yaml
 #   holdfast events                             # in this order
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: depends-on
 services:
   db:

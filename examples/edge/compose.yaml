@@ -6,7 +6,7 @@
 #   curl -i -H 'X-Canary: 1' localhost/           # answered by canary
 #   for i in $(seq 20); do curl -s -o /dev/null -w '%{http_code} ' localhost/api; done   # 429 past ten at once
 #   holdfast route test localhost/admin           # says all this
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: edge
 services:
   web:

@@ -1,7 +1,7 @@
 # One replica on each node, such as a collector of metrics.
 #
 #   holdfast up -f examples/global/compose.yaml
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: global
 services:
   collector:

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/go/compose.yaml
 #   holdfast config --explain -f examples/go/compose.yaml      # see source
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: go
 services:
   short:

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/healthcheck/compose.yaml
 #   holdfast ps                                 # starting, then ready
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: healthcheck
 services:
   slow:

@@ -4,7 +4,7 @@
 #   curl localhost:18001                        # again and again: the replicas take turns
 #   holdfast scale -p hello web=5
 #   holdfast kill …                             # any replica: another is there at once
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: hello
 services:
   web:

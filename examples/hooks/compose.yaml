@@ -4,7 +4,7 @@
 #   holdfast up -f examples/hooks/compose.yaml
 #   curl localhost:18013/files                  # what the hooks wrote
 #   holdfast restart -p hooks web && curl localhost:18013/files
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: hooks
 services:
   web:

@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/jobs/compose.yaml
 #   holdfast logs -p jobs -f                    # a line each minute
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: jobs
 services:
   web:

@@ -4,7 +4,7 @@
 #   curl localhost:18012/eat?mb=32              # fine
 #   curl localhost:18012/eat?mb=128             # killed for memory
 #   holdfast top
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: limits
 services:
   web:

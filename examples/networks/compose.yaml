@@ -4,7 +4,7 @@
 #   holdfast up -f examples/networks/compose.yaml
 #   curl localhost:18011/peer                   # web → api
 #   holdfast exec -p networks web /hello check http://db:8080/    # no such host
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: networks
 services:
   web:

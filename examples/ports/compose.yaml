@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/ports/compose.yaml
 #   curl localhost:18015; curl localhost:18016; holdfast ps      # the port that was chosen for 8080
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: ports
 services:
   web:

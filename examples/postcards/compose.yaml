@@ -4,7 +4,7 @@
 #   holdfast up -f examples/postcards/compose.yaml
 #   curl -F text='Greetings from the coast' -F picture=@photo.jpg localhost:18024/cards
 #   curl localhost:18024/cards                  # or open it in a browser
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: postcards
 
 x-app: &app

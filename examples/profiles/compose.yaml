@@ -2,7 +2,7 @@
 #
 #   holdfast up -f examples/profiles/compose.yaml                   # web
 #   holdfast up -f examples/profiles/compose.yaml --profile debug   # web and debug
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: profiles
 services:
   web:

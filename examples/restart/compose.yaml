@@ -3,7 +3,7 @@
 #   holdfast up -f examples/restart/compose.yaml
 #   curl localhost:18017/crash                  # replaced at once
 #   holdfast ps                                 # broken waits longer and longer, then gives up
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: restart
 services:
   web:

@@ -2,7 +2,7 @@
 #
 #   holdfast config -f examples/reuse/compose.yaml
 #   holdfast up -f examples/reuse/compose.yaml && curl localhost:18021/peer
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: reuse
 include:
   - backend.yaml

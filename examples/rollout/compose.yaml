@@ -5,7 +5,7 @@
 #   VERSION=2 holdfast up -f examples/rollout/compose.yaml       # while curl localhost:18014 goes on
 #   READY_AFTER=1h holdfast up -f examples/rollout/compose.yaml  # never ready: rolled back after its deadline
 #   holdfast history -p rollout web
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: rollout
 services:
   web:

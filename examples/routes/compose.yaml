@@ -3,7 +3,7 @@
 #   holdfast up -f examples/routes/compose.yaml
 #   curl -H 'Host: shop.example' localhost/       # web
 #   curl -H 'Host: shop.example' localhost/api/x  # api, which sees /x
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: routes
 services:
   web:

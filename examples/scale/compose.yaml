@@ -6,7 +6,7 @@
 #   holdfast scale simulate web -f examples/scale/compose.yaml --trace examples/scale/monday.csv
 #   holdfast scale web=3                          # by hand; web=auto gives it back to the load
 #   holdfast top --advice                         # what replicas used, and what to reserve for them
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: scale
 services:
   web:

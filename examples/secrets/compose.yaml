@@ -3,7 +3,7 @@
 #
 #   API_TOKEN=abc holdfast up -f examples/secrets/compose.yaml
 #   curl localhost:18006/files                  # sizes and digests
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: secrets
 services:
   web:

@@ -3,7 +3,7 @@
 #
 #   holdfast up -f examples/security/compose.yaml
 #   holdfast exec -p security web /hello append /etc/x y    # read-only file system
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: security
 services:
   web:

@@ -7,7 +7,7 @@
 #   holdfast kill web-1; holdfast kill web-2         # whichever you like, or all
 #   curl -b jar localhost/cart                       # the same cart
 #   holdfast sessions ls
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: shop
 services:
   web:

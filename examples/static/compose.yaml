@@ -5,7 +5,7 @@
 #   curl -i -H 'Host: site.example' localhost/assets/site.css
 #
 # Change a file and say `holdfast up` again: a new release, which `holdfast rollback` takes back.
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: static
 services:
   site:

@@ -6,7 +6,7 @@
 #   curl -H "Authorization: Bearer $token" localhost/me         # {"player":"ada"}
 #   curl -H 'X-Player: eve' -H "Authorization: Bearer $token" localhost/me   # still ada
 #   holdfast route test localhost/me                            # says what is asked for
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: tokens
 services:
   api:

@@ -2,7 +2,7 @@
 #
 #   holdfast config -f examples/variables/compose.yaml
 #   GREETING=hi holdfast up -f examples/variables/compose.yaml && curl localhost:18020
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: variables
 services:
   web:

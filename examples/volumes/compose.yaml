@@ -4,7 +4,7 @@
 #   holdfast up -f examples/volumes/compose.yaml
 #   curl localhost:18005/visits                 # counts
 #   holdfast restart -p volumes counter         # and goes on counting
-# yaml-language-server: $schema=../../compose/x-holdfast.schema.json
+# yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: volumes
 services:
   counter:

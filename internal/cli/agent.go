@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/recovery"
+	"github.com/holdfast/holdfast/internal/recovery"
 )
 
 // AgentOptions are the flags of holdfast agent and holdfast gateway. What is not given has its zero value.

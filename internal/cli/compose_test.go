@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/api/apitest"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 // TestFlagsBeforeTheCommand: those that name an app are read on both sides of it, and -f means there what it means there.

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
+	"github.com/holdfast/holdfast/internal/plan"
 )
 
 // configFlags say what config prints.

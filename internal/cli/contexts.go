@@ -19,8 +19,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/cluster"
-	"github.com/holdfast/holdfast/durable"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
 // localContext is the name of the agent on this machine, by its socket.

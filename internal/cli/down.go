@@ -11,7 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/image"
+	"github.com/holdfast/holdfast/internal/image"
 )
 
 // downFlags say what goes with an app, and how.

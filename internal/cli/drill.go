@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/load"
-	"github.com/holdfast/holdfast/pause"
-	"github.com/holdfast/holdfast/plan/safety"
+	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/pause"
-	"github.com/holdfast/holdfast/plan/safety"
+	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // mayKillNode returns the ready replicas of victim's service on the node of a drill, or an error when that is not to be killed: a service

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 func (a *app) portForwardCommand() *cobra.Command {

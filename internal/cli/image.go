@@ -14,7 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/image"
+	"github.com/holdfast/holdfast/internal/image"
 )
 
 func (a *app) imageCommand() *cobra.Command {

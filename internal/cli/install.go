@@ -17,7 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/durable"
+	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
 // unitName is the systemd unit.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/image"
+	"github.com/holdfast/holdfast/internal/image"
 )
 
 func (a *app) imagePruneCommand() *cobra.Command {

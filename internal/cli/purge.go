@@ -10,8 +10,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/network"
-	"github.com/holdfast/holdfast/volume"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/volume"
 )
 
 // purge takes all apps of this machine down, ends the agent and deletes its directories, once the user has said yes or force is set.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/durable"
-	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 const quorumAdvice = "bring the other members back; if their addresses changed, run `holdfast cluster readdress`; if they are lost for good, `holdfast cluster recover`"

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/pause"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 func (a *app) clusterRotateCommand() *cobra.Command {

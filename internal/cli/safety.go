@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/plan/safety"
+	"github.com/holdfast/holdfast/internal/plan/safety"
 )
 
 func (a *app) safetyCommand() *cobra.Command {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
 func (a *app) scaleRecordCommand() *cobra.Command {
@@ -69,7 +69,7 @@ type recorder struct {
 }
 
 // add returns the load between the last round and now; there is none at the first.
-func (r *recorder) add(now api.RouteStats) (p scale.Point, ok bool) {
+func (r *recorder) add(now api.RouteStats) (p autoscale.Point, ok bool) {
 	inFlight := 0
 	for _, row := range routeUse(r.last, now) {
 		p.Rate += row.Rate // answered

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
 // simulation is what `scale simulate` was asked for.
@@ -54,7 +54,7 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 	if err != nil {
 		return err
 	}
-	world := scale.World{Each: s.each, Takes: s.takes, Start: s.start}
+	world := autoscale.World{Each: s.each, Takes: s.takes, Start: s.start}
 	if world.Each == 0 {
 		world.Each = inFlightTarget(policy)
 	}
@@ -72,11 +72,11 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 		return holdfast.Errorf(holdfast.ErrInvalid, "--trace: %w", err)
 	}
 	defer file.Close()
-	trace, err := scale.ReadTrace(s.trace, file)
+	trace, err := autoscale.ReadTrace(s.trace, file)
 	if err != nil {
 		return err
 	}
-	result := scale.Simulate(world, trace, scale.NewPolicy(policy))
+	result := autoscale.Simulate(world, trace, autoscale.NewPolicy(policy))
 	if s.svg != "" {
 		if err := os.WriteFile(s.svg, []byte(drawSVG(result)), 0o644); err != nil {
 			return holdfast.Errorf(holdfast.ErrInvalid, "--svg: %w", err)
@@ -96,7 +96,7 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 func (a *app) tellUnsimulated(service string, p *holdfast.Scale) error {
 	var missing []string
 	for _, s := range p.Signals {
-		if !scale.Simulated(s.Kind) {
+		if !autoscale.Simulated(s.Kind) {
 			missing = append(missing, string(s.Kind))
 		}
 	}
@@ -140,7 +140,7 @@ func inFlightTarget(p *holdfast.Scale) float64 {
 }
 
 // peaks returns the largest of replicas and of those needed in each of n equal parts of a result.
-func peaks(r scale.Result, n int) (replicas, needed []int, most int) {
+func peaks(r autoscale.Result, n int) (replicas, needed []int, most int) {
 	replicas, needed = make([]int, n), make([]int, n)
 	for i, m := range r.Moments {
 		at := i * n / len(r.Moments)
@@ -151,7 +151,7 @@ func peaks(r scale.Result, n int) (replicas, needed []int, most int) {
 }
 
 // drawText draws replicas (│) over what was needed (█) in columns.
-func drawText(r scale.Result, width, height int) string {
+func drawText(r autoscale.Result, width, height int) string {
 	replicas, needed, most := peaks(r, min(width, len(r.Moments)))
 	out := ""
 	for row := height; row > 0; row-- {
@@ -177,7 +177,7 @@ func drawText(r scale.Result, width, height int) string {
 }
 
 // drawSVG draws the same as lines.
-func drawSVG(r scale.Result) string {
+func drawSVG(r autoscale.Result) string {
 	const width, height = 1200, 400
 	n := min(width, len(r.Moments))
 	replicas, needed, most := peaks(r, n)

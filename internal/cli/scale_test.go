@@ -11,14 +11,14 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
 func TestScaleByLoad(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
-	policy := scale.Defaults(2, 9)
+	policy := autoscale.Defaults(2, 9)
 	r.project.Deployment.Services[1].Scale = &policy
 	r.ok("up")
 	if out := r.ok("scale", "--why"); !strings.Contains(out, "load, 2 to 9 (in_flight 20)   a burst was less than 20s ago; as deployed: its load has asked for no other number yet") ||
@@ -40,7 +40,7 @@ func TestScaleByLoad(t *testing.T) {
 func TestScaleSimulate(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
-	policy := scale.Defaults(1, 9)
+	policy := autoscale.Defaults(1, 9)
 	r.project.Deployment.Services[1].Scale = &policy
 	dir := t.TempDir()
 	trace, picture := filepath.Join(dir, "t.csv"), filepath.Join(dir, "t.svg")
@@ -93,7 +93,7 @@ func TestScaleRecord(t *testing.T) {
 
 	// 10 requests a second come at two gateways, of which one begins to answer none.
 	var rec recorder
-	var got scale.Trace
+	var got autoscale.Trace
 	for i := range 4 {
 		at := api.RouteStats{Time: time.Unix(int64(10+i), 0)}
 		for node, load := range map[string]holdfast.RouteLoad{
@@ -107,7 +107,7 @@ func TestScaleRecord(t *testing.T) {
 			got = append(got, p)
 		}
 	}
-	if want := (scale.Trace{{At: 0, Rate: 10}, {At: time.Second, Rate: 10}, {At: 2 * time.Second, Rate: 10}}); !slices.Equal(got, want) {
+	if want := (autoscale.Trace{{At: 0, Rate: 10}, {At: time.Second, Rate: 10}, {At: 2 * time.Second, Rate: 10}}); !slices.Equal(got, want) {
 		t.Errorf("recorded %v, want %v", got, want)
 	}
 }

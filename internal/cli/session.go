@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 // session joins the program's streams with a process behind the API.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/owner"
+	"github.com/holdfast/holdfast/internal/ownership"
 )
 
 func (a *app) sessionsCommand() *cobra.Command {
@@ -257,12 +257,12 @@ func (a *app) sessionsExportCommand() *cobra.Command {
 			}
 			defer dump.Close()
 			if len(given) == 1 || given[1] == "-" {
-				_, err := owner.CheckDump(io.TeeReader(dump, a.Stdout))
+				_, err := ownership.CheckDump(io.TeeReader(dump, a.Stdout))
 				return err
 			}
 			check, feed := io.Pipe()
 			go func() {
-				n, err := owner.CheckDump(io.TeeReader(dump, feed))
+				n, err := ownership.CheckDump(io.TeeReader(dump, feed))
 				if err == nil {
 					a.note(fmt.Sprintf("exported %d sessions", n))
 				}
@@ -286,7 +286,7 @@ func (a *app) sessionsImportCommand() *cobra.Command {
 				return usage("import: %s", err)
 			}
 			defer f.Close()
-			if _, err := owner.CheckDump(f); err != nil {
+			if _, err := ownership.CheckDump(f); err != nil {
 				return usage("import: %s: %s", given[1], err)
 			}
 			if _, err := f.Seek(0, io.SeekStart); err != nil {

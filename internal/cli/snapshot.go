@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/durable"
+	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
 func (a *app) snapshotCommand() *cobra.Command {

@@ -6,7 +6,7 @@ import (
 	"os/exec"
 	"syscall"
 
-	"github.com/holdfast/holdfast/logfile"
+	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
 // SpawnSelf starts this program again with args, detached from the terminal and the session, its output going to the end

@@ -8,7 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/pidfd"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 func (a *app) agentStopCommand() *cobra.Command {

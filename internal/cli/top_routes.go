@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/scale"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
 func (a *app) topRoutes(ctx context.Context, app, service string, interval time.Duration, once bool) error {
@@ -119,9 +119,9 @@ func sum(list []uint64) (n uint64) {
 	return n
 }
 
-// percentile is scale.Percentile, 0 for none.
+// percentile is autoscale.Percentile, 0 for none.
 func percentile(counts []uint64, share float64) float64 {
-	return max(scale.Percentile(counts, share), 0)
+	return max(autoscale.Percentile(counts, share), 0)
 }
 
 func routesTable(rows []routeRow) *table {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/cluster"
+	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 func (a *app) clusterUserCommand() *cobra.Command {

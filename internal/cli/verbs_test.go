@@ -14,7 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api/apitest"
-	"github.com/holdfast/holdfast/store"
+	"github.com/holdfast/holdfast/internal/store"
 )
 
 func TestScaleRestartRollback(t *testing.T) {

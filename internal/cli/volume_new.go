@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/volume"
+	"github.com/holdfast/holdfast/internal/volume"
 )
 
 func (a *app) volumeCreateCommand() *cobra.Command {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/holdfast/holdfast/volume"
+	"github.com/holdfast/holdfast/internal/volume"
 )
 
 func TestVolumeCreate(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/container"
+	"github.com/holdfast/holdfast/internal/container"
 )
 
 func (a *app) watchCommand() *cobra.Command {

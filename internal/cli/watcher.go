@@ -15,7 +15,7 @@ import (
 	"github.com/moby/patternmatcher"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/image/build"
+	"github.com/holdfast/holdfast/internal/image/build"
 )
 
 // watchRule is a rule of one service with its patterns read.

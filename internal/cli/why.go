@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/plan"
-	"github.com/holdfast/holdfast/plan/place"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/place"
 )
 
 // why prints where the replicas of a service are, why there, and what the placement makes of each node.

@@ -1,0 +1,290 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// adopt takes over the containers and sandboxes of an earlier agent on this node, ends replicas whose container is
+// gone, and removes what belongs to no replica.
+func (a *Agent) adopt(ctx context.Context) error {
+	found, err := a.runtime.List(ctx)
+	if err != nil {
+		return fmt.Errorf("list containers: %w", err)
+	}
+	snap := a.store.Snapshot()
+	var parked []container.Sandbox
+	containers := map[string]container.Status{}
+	for _, status := range found {
+		switch {
+		case status.Phase == container.Parked && status.Sandbox.Opt == (container.ParkOptions{}):
+			parked = append(parked, status.Sandbox)
+		case !wanted(snap, status.ID):
+			a.log.Info("remove container that belongs to no replica", "id", status.ID)
+			a.pool.discard(status.ID)
+		default:
+			containers[status.ID] = status
+		}
+		if status.Phase == container.Paused { // for a snapshot that the earlier agent did not end
+			if err := a.runtime.Resume(ctx, status.ID); err != nil {
+				a.log.Error("let a replica go on", "replica", status.ID, "err", err)
+			}
+		}
+	}
+	if err := a.adoptResources(ctx, parked, containers); err != nil {
+		return err
+	}
+	for id, replica := range snap.Replicas.All("") {
+		if replica.Node == a.node.ID {
+			a.adoptReplica(ctx, snap, id, *replica, containers)
+		}
+	}
+	a.reports.flush(ctx)
+	if err := errors.Join(a.sites.sweep(snap, a.node.ID), a.sweepFiles(snap)); err != nil { // they take space, and no more
+		a.log.Warn("remove what replicas left", "err", err)
+	}
+	return nil
+}
+
+// wanted reports whether a container is a replica's, or the hook's of one that is still being prepared.
+func wanted(snap *store.Snapshot, id string) bool {
+	replica := ownerOf(id)
+	if status, ok := snap.Statuses.Get(replica); ok && replica != id && holdfast.Preparing.Before(status.State) {
+		return false
+	}
+	_, ok := snap.Replicas.Get(replica)
+	return ok
+}
+
+// adoptResources takes over what parked sandboxes and containers hold, and frees what nobody does.
+func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, containers map[string]container.Status) error {
+	var replicas []string
+	sandboxes := map[string]string{}
+	for _, sandbox := range parked {
+		sandboxes[sandbox.ID] = sandbox.NetNS
+	}
+	for id, status := range containers {
+		if status.Phase != container.Exited {
+			sandboxes[status.Sandbox.ID], replicas = status.Sandbox.NetNS, append(replicas, id)
+		}
+	}
+	missing, err := a.network.Adopt(ctx, sandboxes)
+	if err != nil {
+		return fmt.Errorf("adopt network: %w", err)
+	}
+	parked = slices.DeleteFunc(parked, func(s container.Sandbox) bool {
+		unusable := slices.Contains(missing, s.ID)
+		if unusable {
+			a.pool.discard(s.ID)
+		}
+		return unusable
+	})
+	a.pool.adopt(parked)
+	if err := a.volumes.Adopt(ctx, replicas); err != nil { // one bad volume does not stop a node
+		a.log.Error("release the volumes of replicas that are no more", "err", err)
+	}
+	return nil
+}
+
+func (a *Agent) adoptReplica(ctx context.Context, snap *store.Snapshot, id string, replica holdfast.Replica, containers map[string]container.Status) {
+	status, reported := snap.Statuses.Get(id)
+	found, running := containers[id]
+	if !reported {
+		status = &holdfast.Status{ID: id, Node: a.node.ID, State: holdfast.Preparing, Since: a.now()}
+	}
+	if status.State.Ended() {
+		if running {
+			a.pool.discard(id)
+		}
+		return
+	}
+	t, err := a.newTaskFor(snap, replica)
+	if err != nil {
+		a.log.Error("adopt replica", "replica", id, "err", err)
+		return
+	}
+	t.heed(&replica)
+	switch begun := running || holdfast.Preparing.Before(status.State); {
+	case begun && t.spec.Static != nil:
+		t.status = *status
+		a.launch(ctx, t, t.runStatic)
+	case begun:
+		t.config.StopSignal = found.Labels[labelStopSignal]
+		a.launch(ctx, t, t.adopt(*status, found))
+	case t.adoptHook(containers):
+		a.launch(ctx, t, t.run)
+	}
+}
+
+// sweepFiles removes the files and logs of replicas that are no more.
+func (a *Agent) sweepFiles(snap *store.Snapshot) error {
+	var errs []error
+	for _, dir := range []string{filepath.Join(a.runDir, "files"), filepath.Join(a.dataDir, "logs")} {
+		entries, err := os.ReadDir(dir)
+		if err != nil && !os.IsNotExist(err) {
+			errs = append(errs, err)
+		}
+		for _, e := range entries {
+			if _, ok := snap.Replicas.Get(ownerOf(e.Name())); ok {
+				continue
+			}
+			errs = append(errs, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (a *Agent) removeLog(replica string) {
+	if err := os.RemoveAll(filepath.Dir(a.logPath(replica))); err != nil {
+		a.log.Warn("remove log", "replica", replica, "err", err)
+	}
+}
+
+// heartbeatEvery is how often a node shows that it is alive.
+const heartbeatEvery = 30 * time.Second
+
+func (a *Agent) registerNode(ctx context.Context) error {
+	node := a.node
+	ranges, err := a.network.Ranges()
+	if err != nil {
+		return fmt.Errorf("register node: %w", err)
+	}
+	return a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		node.Started, node.Seen = a.now(), a.now()
+		node.Ranges = ranges
+		old, known := snap.Nodes.Get(node.ID)
+		if !known || old.Name != node.Name {
+			if err := nameIsFree(snap, node); err != nil {
+				return err
+			}
+		}
+		if known {
+			node.Link.Addr = old.Link.Addr
+			node.Epoch, node.Lease, node.MemShort = old.Epoch, old.Lease, old.MemShort
+		} else {
+			tx.Event(holdfast.Event{Type: holdfast.NodeJoined, Node: node.ID, Message: "node " + node.Name + " joined"})
+		}
+		tx.Put(&node)
+		return nil
+	})
+}
+
+// retryRegistration repeats registerNode, which has returned err, while the store is unavailable.
+func (a *Agent) retryRegistration(ctx context.Context, err error) error {
+	for wait := firstRetry; errors.Is(err, holdfast.ErrUnavailable); wait = min(2*wait, lastRetry) {
+		a.log.Warn("register node", "err", err, "again", wait)
+		if pause.For(ctx, wait) != nil {
+			return context.Cause(ctx)
+		}
+		err = a.registerNode(ctx)
+	}
+	return err
+}
+
+// nameIsFree returns ErrConflict when another node has the name: commands could mean either.
+func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
+	for id, other := range snap.Nodes.All("") {
+		if id != node.ID && other.Name == node.Name && !snap.Removed(id) {
+			return holdfast.Errorf(holdfast.ErrConflict, "another node of the cluster (%s) is named %s: start this agent with another --node", id, node.Name)
+		}
+	}
+	return nil
+}
+
+// heartbeat shows that the node is alive, and at once where its routes lead when they change: what a deployment was refused for may just
+// have been removed.
+func (a *Agent) heartbeat(ctx context.Context) error {
+	var ranges []netip.Prefix
+	for last := a.now(); pause.For(ctx, time.Second) == nil; {
+		found, err := a.network.Ranges()
+		if a.now().Sub(last) < heartbeatEvery && (err != nil || slices.Equal(found, ranges)) {
+			continue
+		}
+		last, ranges = a.now(), found
+		if err == nil {
+			err = a.beat(ctx, ranges)
+		}
+		if err != nil && ctx.Err() == nil {
+			a.log.Warn("write heartbeat", "err", err)
+		}
+	}
+	return context.Cause(ctx)
+}
+
+func (a *Agent) beat(ctx context.Context, ranges []netip.Prefix) error {
+	return a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		node, ok := snap.Nodes.Get(a.node.ID)
+		if !ok {
+			return holdfast.Errorf(holdfast.ErrNotFound, "node %s is not in the store", a.node.ID)
+		}
+		seen := *node
+		seen.Seen, seen.Ranges, seen.MemShort = a.now(), ranges, a.isShort(node)
+		tx.Put(&seen)
+		return nil
+	})
+}
+
+// isShort reports whether less than a tenth of the node's memory is left. Once that is so it takes a seventh to say otherwise.
+func (a *Agent) isShort(node *holdfast.Node) bool {
+	if a.memory == nil {
+		return false
+	}
+	left, err := a.memory()
+	if err != nil {
+		a.log.Warn("read how much memory is left", "err", err)
+		return node.MemShort
+	}
+	if node.MemShort {
+		return left < node.MemBytes/7
+	}
+	return left < node.MemBytes/10
+}
+
+// runningReplica returns a running replica of a service on this node, for network_mode service:…: the one in the slot, if it
+// is here.
+func (a *Agent) runningReplica(app, service string, slot int) (*holdfast.Replica, error) {
+	snap := a.store.Snapshot()
+	var found *holdfast.Replica
+	for id, r := range snap.Replicas.All("") {
+		if r.App != app || r.Service != service || r.Node != a.node.ID || r.Desired != holdfast.Run {
+			continue
+		}
+		st, ok := snap.Statuses.Get(id)
+		runs := ok && (st.State == holdfast.Starting || st.State == holdfast.Running)
+		if runs && (found == nil || r.Slot == slot) {
+			found = r
+		}
+	}
+	if found != nil {
+		return found, nil
+	}
+	return nil, holdfast.Errorf(holdfast.ErrUnavailable, "service %s, whose network it shares, has no running replica on this node", service)
+}
+
+// firstOfRelease reports whether no other replica of r's release was ever ready.
+func (a *Agent) firstOfRelease(r holdfast.Replica) bool {
+	snap := a.store.Snapshot()
+	for id, other := range snap.Replicas.All("") {
+		if id == r.ID || other.App != r.App || other.Service != r.Service || other.Release != r.Release {
+			continue
+		}
+		if st, ok := snap.Statuses.Get(id); ok && !st.ReadyAt.IsZero() {
+			return false
+		}
+	}
+	return r.Slot == 1 || r.Slot == 0
+}
+
+func cutService(mode string) (service string, ok bool) { return strings.CutPrefix(mode, "service:") }

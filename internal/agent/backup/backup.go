@@ -1,0 +1,415 @@
+// Package backup keeps the snapshots of volumes on this node: it takes those that the policies of its own volumes ask
+// for, fetches those of other nodes that it is to hold copies of, and forgets the old ones. What it has of a volume that
+// began anew elsewhere it sets aside. It also reports which volumes exist on this node, and which are missing.
+// Nothing of it is remembered but on disk and in the store.
+//
+// May import the root package, plan, plan/backup, store and volume.
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan"
+	policy "github.com/holdfast/holdfast/internal/plan/backup"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/volume"
+)
+
+// State is what a Keeper needs of the store.
+type State interface {
+	Snapshot() *store.Snapshot
+	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
+}
+
+// Config of a Keeper. All fields are needed but Nodes.
+type Config struct {
+	Node    string
+	State   State
+	Volumes *volume.Store
+	// Freezer returns how the replicas that use a volume are paused.
+	Freezer func(volume string) volume.Freezer
+	Nodes   http.RoundTripper // to other nodes, by ID; nil on a node that is alone
+	Now     func() time.Time
+	Log     *slog.Logger
+}
+
+// Keeper keeps the snapshots of one node.
+type Keeper struct {
+	Config
+	listed map[string]ownSnapshots // by volume; used by keepOwn only
+
+	mu      sync.Mutex
+	again   map[string]time.Time // when what failed is tried again, by volume
+	sending map[string]int       // how often a snapshot, as volume@id, is being sent now
+}
+
+// New returns a Keeper that does nothing until Run.
+func New(cfg Config) *Keeper {
+	return &Keeper{Config: cfg, listed: map[string]ownSnapshots{}, again: map[string]time.Time{}, sending: map[string]int{}}
+}
+
+const (
+	lookEvery   = time.Second
+	retryAfter  = time.Minute
+	writeLimit  = 10 * time.Second
+	stalledFor  = 30 * time.Second
+	baseInQuery = "base"
+)
+
+// Path is where a node serves its snapshots to others, on the port between nodes.
+const Path = "/snapshots"
+
+// Run keeps them until ctx ends, and returns its cause. Snapshots are taken one after the other, and fetched one after
+// the other: neither disks nor networks are to be busy with more.
+func (k *Keeper) Run(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return k.loop(ctx, k.keepOwn) })
+	group.Go(func() error { return k.loop(ctx, k.reportHomes) })
+	if k.Nodes != nil {
+		group.Go(func() error { return k.loop(ctx, k.keepCopies) })
+	}
+	return group.Wait()
+}
+
+func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Snapshot)) error {
+	tick := time.NewTicker(lookEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			look(ctx, k.State.Snapshot())
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// keepOwn sees to what lives on this node, and to what does not any more.
+func (k *Keeper) keepOwn(ctx context.Context, snap *store.Snapshot) {
+	for _, h := range snap.Homes.All("") {
+		if h.Epoch > 0 && !h.PerNode && snap.HomeOn(h.Volume, k.Node).Node != k.Node {
+			k.setAside(ctx, snap, h)
+		}
+	}
+	for _, d := range policy.Duties(snap) {
+		if ctx.Err() != nil {
+			return
+		}
+		if b := k.record(snap, d); b != nil && b.Snapshot != "" && !k.Volumes.HasSnapshot(b.Volume, b.Snapshot) {
+			k.note(ctx, d, "", nil) // people have removed it
+		}
+		switch {
+		case d.Home.Node == k.Node, d.Home.Node == "" && k.uses(d):
+			k.take(ctx, snap, d)
+		case !policy.Keeps(snap, d, k.Node):
+			k.drop(ctx, d)
+		}
+	}
+}
+
+// uses reports whether the volume is in use here, which it may be on each node where it lives on none.
+func (k *Keeper) uses(d policy.Duty) bool {
+	info, err := k.Volumes.Inspect(d.Volume.Name)
+	return err == nil && len(info.Users) > 0
+}
+
+// record is what the store has of this node's snapshots of a volume, or nil.
+func (k *Keeper) record(snap *store.Snapshot, d policy.Duty) *holdfast.Backup {
+	b, _ := snap.Backups.Get(store.BackupKey(d.Volume.Name, k.Node))
+	return b
+}
+
+// take takes a snapshot when one is due, and announces the newest, scheduled or manual, to the nodes that hold copies.
+func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
+	name := d.Volume.Name
+	info, err := k.Volumes.Inspect(name)
+	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(snap.HomeOn(name, k.Node)) {
+		return // it is missing, or its next replica creates it
+	}
+	var own ownSnapshots
+	if err == nil {
+		own, err = k.own(info)
+	}
+	if err == nil && !k.waits(name) && k.due(snap, d, info, own.scheduled) {
+		own.newest, err = k.Volumes.Schedule(ctx, name, policy.Why(d.Volume.Snapshots), k.Freezer(name))
+	}
+	if err != nil {
+		if !k.waits(name) {
+			k.failed(ctx, d, fmt.Errorf("take it: %w", err))
+		}
+		return
+	}
+	if b := k.record(snap, d); own.newest.ID != "" && (b == nil || b.Snapshot != own.newest.ID || b.Failed != "" && !k.waits(name)) {
+		k.rotate(name, info.ID, d.Volume.Snapshots.Keep, own.newest.ID)
+		k.note(ctx, d, "", &own.newest)
+	}
+}
+
+// ownSnapshots sums up the snapshots that this node took of a volume.
+type ownSnapshots struct {
+	newest    volume.Snapshot // scheduled or manual; zero: none
+	scheduled time.Time       // of the newest scheduled one
+	added     uint64          // volume.Store.Added when they were listed
+}
+
+// own lists a volume's snapshots only if they may have changed.
+func (k *Keeper) own(info volume.Info) (ownSnapshots, error) {
+	own := ownSnapshots{added: k.Volumes.Added()}
+	if was := k.listed[info.Name]; was.added == own.added && was.newest.VolumeID == info.ID && k.Volumes.HasSnapshot(info.Name, was.newest.ID) {
+		return was, nil
+	}
+	all, err := k.Volumes.Snapshots(info.Name)
+	for _, s := range all {
+		switch {
+		case s.VolumeID != info.ID || s.From != "" || s.Created.Before(info.Created):
+		case s.Scheduled:
+			own.newest, own.scheduled = s, s.Created
+		case s.Manual:
+			own.newest = s
+		}
+	}
+	k.listed[info.Name] = own
+	return own, err
+}
+
+func (k *Keeper) due(snap *store.Snapshot, d policy.Duty, info volume.Info, last time.Time) bool {
+	if last.IsZero() && policy.FirstDue(snap, info.Created, info.Users, k.Now()) {
+		return true
+	}
+	next := policy.Next(d.Volume.Snapshots, cmp.Or(last, info.Created))
+	return !next.IsZero() && !next.After(k.Now())
+}
+
+// rotate removes all but the newest keep of the scheduled snapshots of the volume with the given identity, and never the one named
+// spare. Snapshots of other volumes that had the same name stay. What cannot be removed now is tried again next time.
+func (k *Keeper) rotate(name, identity string, keep int, spare string) {
+	all, err := k.Volumes.Snapshots(name)
+	if err != nil {
+		k.Log.Warn("forget snapshots", "volume", name, "err", err)
+		return
+	}
+	all = slices.DeleteFunc(all, func(s volume.Snapshot) bool { return !s.Scheduled || s.VolumeID != identity })
+	for _, s := range all[:max(0, len(all)-keep)] {
+		if s.ID == spare || k.isSending(s.Volume, s.ID) {
+			continue
+		}
+		if err := k.Volumes.RemoveSnapshot(s.Volume, s.ID); err != nil {
+			k.Log.Warn("forget a snapshot", "volume", s.Volume, "snapshot", s.ID, "err", err)
+		}
+	}
+}
+
+// drop forgets copies that other nodes are to keep, and have.
+func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
+	snap := k.State.Snapshot()
+	current, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, d.Home.Node))
+	if !ok || current.Snapshot == "" || d.Home.Missing || k.record(snap, d) == nil {
+		return
+	}
+	k.rotate(d.Volume.Name, current.VolumeID, 0, "")
+	k.update(ctx, func(_ *store.Snapshot, tx *store.Tx) {
+		tx.Delete(&holdfast.Backup{Volume: d.Volume.Name, Node: k.Node})
+	})
+}
+
+// keepCopies fetches what other nodes have taken and this one is to have, too.
+func (k *Keeper) keepCopies(ctx context.Context, snap *store.Snapshot) {
+	for _, d := range policy.Duties(snap) {
+		if ctx.Err() != nil {
+			return
+		}
+		if slices.Contains(policy.Holders(snap, d), k.Node) && !snap.Standing(d.Home.Node).Dead() {
+			k.copy(ctx, snap, d)
+		}
+	}
+}
+
+// copy fetches the newest snapshot of a volume, unless it is here.
+func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
+	name, home := d.Volume.Name, d.Home.Node
+	theirs, ok := snap.Backups.Get(store.BackupKey(name, home))
+	if !ok || theirs.Snapshot == "" || theirs.Copy() || k.waits(name) {
+		return
+	}
+	if b := k.record(snap, d); b != nil && b.From == home && b.Taken.Equal(theirs.Taken) && b.Failed == "" {
+		return
+	}
+	newest, err := k.nearest(theirs)
+	if err == nil && !newest.Created.Equal(theirs.Taken) {
+		newest, err = k.fetch(ctx, d, theirs, newest.Created)
+	}
+	switch {
+	case errors.Is(err, holdfast.ErrNotFound): // there is a newer one by now
+	case err != nil:
+		k.failed(ctx, d, fmt.Errorf("copy it from node %s: %w", snap.NodeName(home), err))
+	default:
+		k.rotate(name, newest.VolumeID, d.Volume.Snapshots.Keep, newest.ID)
+		k.note(ctx, d, home, &newest)
+	}
+}
+
+// nearest returns this node's copy of b's snapshot, or else of the newest one before it; the zero Snapshot if it has none.
+func (k *Keeper) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
+	all, err := k.Volumes.Snapshots(b.Volume)
+	for _, s := range slices.Backward(all) {
+		if s.From == b.Node && s.VolumeID == b.VolumeID && !s.Created.After(b.Taken) {
+			return s, nil
+		}
+	}
+	return volume.Snapshot{}, err
+}
+
+// fetch gets a snapshot from the node that took it. base is when the one was taken of which the node may send the
+// changes alone.
+func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, base time.Time) (volume.Snapshot, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stalled := time.AfterFunc(stalledFor, func() {
+		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "nothing came for %v", stalledFor))
+	})
+	defer stalled.Stop()
+	from := "https://" + b.Node + Path + "/" + url.PathEscape(b.Volume) + "/" + url.PathEscape(b.Snapshot)
+	if !base.IsZero() {
+		from += "?" + baseInQuery + "=" + url.QueryEscape(base.Format(time.RFC3339Nano))
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, from, nil)
+	if err != nil {
+		return volume.Snapshot{}, err
+	}
+	resp, err := k.Nodes.RoundTrip(req)
+	if err != nil {
+		return volume.Snapshot{}, err
+	}
+	defer resp.Body.Close()
+	switch resp.StatusCode {
+	case http.StatusOK:
+	case http.StatusNotFound:
+		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrNotFound, "it has no such snapshot")
+	default:
+		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it answers %s", resp.Status)
+	}
+	snap := volume.Snapshot{
+		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Why(d.Volume.Snapshots), Labels: d.Volume.Labels,
+	}
+	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
+}
+
+// progress calls come whenever something was read.
+type progress struct {
+	r    io.Reader
+	come func()
+}
+
+func (p progress) Read(b []byte) (int, error) {
+	n, err := p.r.Read(b)
+	if n > 0 {
+		p.come()
+	}
+	return n, err
+}
+
+// setAside makes a snapshot of what this node has of a volume that began anew on another.
+func (k *Keeper) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast.Home) {
+	info, err := k.Volumes.Inspect(h.Volume)
+	if errors.Is(err, holdfast.ErrNotFound) || err == nil && (info.Epoch >= h.Epoch || len(info.Users) > 0) {
+		return
+	}
+	var kept volume.Snapshot
+	if err == nil {
+		kept, err = k.Volumes.SetAside(h.Volume, "set aside: the volume began anew on node "+snap.NodeName(h.Node))
+	}
+	if err != nil {
+		k.Log.Warn("set a volume aside", "volume", h.Volume, "err", err)
+		return
+	}
+	text := "there was nothing in it"
+	if kept.ID != "" {
+		text = "kept as " + h.Volume + "@" + kept.ID
+	}
+	text = fmt.Sprintf("what node %s had of volume %s is not the volume any more, since it began anew on node %s: %s", snap.NodeName(k.Node), h.Volume, snap.NodeName(h.Node), text)
+	k.Log.Warn(text)
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		tx.Event(holdfast.Event{Type: holdfast.VolumeSetAside, App: plan.AppOfVolume(snap, h.Volume), Node: k.Node, Message: text})
+	})
+}
+
+// note writes down which snapshot of a volume this node has; nil is none.
+func (k *Keeper) note(ctx context.Context, d policy.Duty, from string, s *volume.Snapshot) {
+	k.mu.Lock()
+	delete(k.again, d.Volume.Name)
+	k.mu.Unlock()
+	b := holdfast.Backup{Volume: d.Volume.Name, Node: k.Node, From: cmp.Or(from, k.Node)}
+	if s != nil {
+		b.Snapshot, b.Taken, b.Bytes, b.VolumeID = s.ID, s.Created, s.Bytes, s.VolumeID
+	}
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); !ok || *was != b {
+			tx.Put(&b)
+		}
+	})
+}
+
+// failed writes down that there is no newer snapshot, and why. One reason is one event, however often it is tried.
+func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	wait := retryAfter
+	if every := d.Volume.Snapshots.Every.Std(); every > 0 {
+		wait = min(wait, every)
+	}
+	if errors.Is(err, volume.ErrPauseLimit) { // each attempt freezes the service for the whole limit
+		wait = max(retryAfter, min(time.Hour, policy.Next(d.Volume.Snapshots, k.Now()).Sub(k.Now())))
+	}
+	k.mu.Lock()
+	k.again[d.Volume.Name] = k.Now().Add(wait)
+	k.mu.Unlock()
+	k.Log.Warn("keep a snapshot", "volume", d.Volume.Name, "err", err)
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		b := holdfast.Backup{Volume: d.Volume.Name, Node: k.Node, From: k.Node}
+		if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); ok {
+			b = *was
+		}
+		if b.Failed == err.Error() {
+			return
+		}
+		if b.Failed == "" {
+			tx.Event(holdfast.Event{
+				Type: holdfast.SnapshotFailed, App: d.App, Node: k.Node,
+				Message: fmt.Sprintf("no new snapshot of volume %s on node %s: %v", b.Volume, snap.NodeName(k.Node), err),
+			})
+		}
+		b.Failed = err.Error()
+		tx.Put(&b)
+	})
+}
+
+// waits reports whether what failed for a volume is not to be tried again yet.
+func (k *Keeper) waits(name string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.again[name].After(k.Now())
+}
+
+// update writes, or says why not: the next look finds the same to write.
+func (k *Keeper) update(ctx context.Context, change func(*store.Snapshot, *store.Tx)) {
+	ctx, cancel := context.WithTimeout(ctx, writeLimit)
+	defer cancel()
+	err := k.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error { change(snap, tx); return nil })
+	if err != nil {
+		k.Log.Warn("write down what is kept of volumes", "err", err)
+	}
+}

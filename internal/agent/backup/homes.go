@@ -1,0 +1,42 @@
+package backup
+
+import (
+	"context"
+	"errors"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/volume"
+)
+
+// reportHomes records the identity of each volume that was created on this node, and which of them are missing.
+func (k *Keeper) reportHomes(ctx context.Context, _ *store.Snapshot) {
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		for _, h := range snap.Homes.All("") {
+			if h.Node != k.Node {
+				continue
+			}
+			if seen := k.observe(*h); seen != *h {
+				tx.Put(&seen)
+			}
+		}
+	})
+}
+
+// observe returns h with its identity and Missing as the disk has them.
+func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
+	info, err := k.Volumes.Inspect(h.Volume)
+	switch {
+	case err != nil && !errors.Is(err, holdfast.ErrNotFound): // damaged, which volume ls and doctor report
+	case err != nil || !info.Matches(h):
+		h.Missing = h.ID != "" || volume.DeviceMissing(h) || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
+	case len(info.DriverOpts) == 0:
+		h.ID, h.Missing, h.Device, h.DeviceID = info.ID, false, "", ""
+	default: // its data is elsewhere, and its own directory can be created again
+		if path, id := info.Device(); id != "" {
+			h.Device, h.DeviceID = path, id
+		}
+		h.Missing = volume.DeviceMissing(h)
+	}
+	return h
+}

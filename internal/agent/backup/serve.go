@@ -1,0 +1,75 @@
+package backup
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	policy "github.com/holdfast/holdfast/internal/plan/backup"
+)
+
+// Handler sends snapshots to the nodes that are to hold copies of them, and to no other. node tells who asks.
+func (k *Keeper) Handler(node func(*http.Request) string) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+Path+"/{volume}/{snapshot}", func(w http.ResponseWriter, r *http.Request) {
+		k.send(w, r, node(r))
+	})
+	return mux
+}
+
+func (k *Keeper) send(w http.ResponseWriter, r *http.Request, node string) {
+	name, id := r.PathValue("volume"), r.PathValue("snapshot")
+	if !k.isHolder(name, node) {
+		k.Log.Warn("refused a snapshot", "peer", node, "volume", name)
+		http.Error(w, "this node is to hold no copy of it", http.StatusForbidden)
+		return
+	}
+	var base time.Time
+	if text := r.URL.Query().Get(baseInQuery); text != "" {
+		var err error
+		if base, err = time.Parse(time.RFC3339Nano, text); err != nil {
+			http.Error(w, "base is no time", http.StatusBadRequest)
+			return
+		}
+	}
+	defer k.beginSending(name, id)()
+	if !k.Volumes.HasSnapshot(name, id) {
+		http.Error(w, "no such snapshot", http.StatusNotFound)
+		return
+	}
+	if err := k.Volumes.Send(r.Context(), name, id, base, w); err != nil {
+		k.Log.Warn("send a snapshot", "peer", node, "volume", name, "err", err)
+		panic(http.ErrAbortHandler) // so that what was sent does not look whole
+	}
+}
+
+func (k *Keeper) isHolder(name, node string) bool {
+	snap := k.State.Snapshot()
+	for _, d := range policy.Duties(snap) {
+		if d.Volume.Name == name && slices.Contains(policy.Holders(snap, d), node) {
+			return true
+		}
+	}
+	return false
+}
+
+// beginSending keeps a snapshot from being forgotten until end is called.
+func (k *Keeper) beginSending(name, id string) (end func()) {
+	key := name + "@" + id
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.sending[key]++
+	return func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if k.sending[key]--; k.sending[key] == 0 {
+			delete(k.sending, key)
+		}
+	}
+}
+
+func (k *Keeper) isSending(name, id string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.sending[name+"@"+id] > 0
+}

@@ -1,0 +1,134 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/network"
+)
+
+// writeFiles puts the container's hosts, resolv.conf and hostname, and the secrets and configs it mounts, under the
+// run directory (memory on every sane machine; readable by root alone) and adds their mounts.
+func (t *task) writeFiles(context.Context) error {
+	dir := t.agent.filesDir(t.replica.ID)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("make directory: %w", err)
+	}
+	files, err := t.networkFiles()
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		if t.mountsAt(f.target) {
+			continue
+		}
+		if err := t.mountFile(dir, f); err != nil {
+			return err
+		}
+	}
+	for _, m := range t.spec.Files {
+		data, err := t.agent.file(t.replica.App, m)
+		if err != nil {
+			return err
+		}
+		f := file{target: m.Target, data: data, uid: m.UID, gid: m.GID, mode: os.FileMode(m.Mode)}
+		if err := t.mountFile(dir, f); err != nil {
+			return fmt.Errorf("%s: %w", m.Name, err)
+		}
+	}
+	return nil
+}
+
+// file is one file that is bind-mounted read-only into a container.
+type file struct {
+	target   string
+	data     []byte
+	uid, gid int
+	mode     os.FileMode
+	writable bool
+}
+
+// networkFiles are what the container's resolver reads. On the host's network it reads the host's.
+func (t *task) networkFiles() ([]file, error) {
+	name, err := network.HostnameFile(t.host.name)
+	if err != nil {
+		return nil, err
+	}
+	first := network.OwnHosts
+	resolv, err := network.ResolvConfFile(t.host.dns, t.agent.searchList())
+	if err != nil {
+		return nil, err
+	}
+	if t.spec.NetworkMode == "host" {
+		if text, err := os.ReadFile("/etc/hosts"); err == nil {
+			first = string(text)
+		}
+		if resolv, err = os.ReadFile("/etc/resolv.conf"); err != nil {
+			resolv = nil // the C library's default
+		}
+	}
+	hosts, err := network.HostsFile(first, t.host.name, t.spec.Domainname, t.host.addrs, t.host.extra)
+	if err != nil {
+		return nil, err
+	}
+	return []file{
+		{target: "/etc/hostname", data: name, mode: 0o644, writable: true},
+		{target: "/etc/hosts", data: append(hosts, t.host.own...), mode: 0o644, writable: true},
+		{target: "/etc/resolv.conf", data: resolv, mode: 0o644, writable: true},
+	}, nil
+}
+
+// searchList is the node's own.
+func (a *Agent) searchList() []string {
+	text, err := os.ReadFile("/etc/resolv.conf")
+	if err != nil {
+		return nil
+	}
+	return network.SearchOf(text)
+}
+
+// mountFile writes f for its container's ids, as the node sees them: the run directory's file system may have no id-mapped mounts.
+func (t *task) mountFile(dir string, f file) error {
+	path := filepath.Join(dir, fmt.Sprintf("%d-%s", len(t.oci.Mounts), filepath.Base(f.target)))
+	if err := os.WriteFile(path, f.data, 0o600); err != nil {
+		return fmt.Errorf("write file: %w", err)
+	}
+	if err := os.Chown(path, int(t.sandbox.UIDs)+f.uid, int(t.sandbox.UIDs)+f.gid); err != nil {
+		return fmt.Errorf("set owner: %w", err)
+	}
+	if err := os.Chmod(path, f.mode); err != nil {
+		return fmt.Errorf("set mode: %w", err)
+	}
+	options := []string{"bind", "rprivate", container.NoIDMap, "nosuid", "nodev"}
+	if f.mode&0o111 == 0 {
+		options = append(options, "noexec")
+	}
+	if !f.writable {
+		options = append(options, "ro")
+	}
+	t.oci.Mounts = append(t.oci.Mounts, specs.Mount{Destination: f.target, Type: "bind", Source: path, Options: options})
+	return nil
+}
+
+// file returns the content that a release names.
+func (a *Agent) file(app string, m holdfast.FileMount) ([]byte, error) {
+	f, ok := a.store.Snapshot().File(app, m.Name, m.Digest)
+	if !ok {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "content of %s %s is not in the store", kindOfFile(m.Secret), m.Name)
+	}
+	return slices.Clone(f.Data), nil
+}
+
+func kindOfFile(secret bool) string {
+	if secret {
+		return "secret"
+	}
+	return "config"
+}

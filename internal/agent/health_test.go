@@ -1,0 +1,236 @@
+package agent
+
+import (
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/fake"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// freePort returns a port of this machine that nobody listens on, and what opens it.
+func freePort(t *testing.T) (port uint16, open func()) {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr := l.Addr().(*net.TCPAddr)
+	l.Close()
+	return uint16(addr.Port), func() {
+		l, err := net.ListenTCP("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { l.Close() })
+	}
+}
+
+func tcp(ports ...uint16) (all []holdfast.Port) {
+	for _, p := range ports {
+		all = append(all, holdfast.Port{Target: p, Published: p, Protocol: "tcp"})
+	}
+	return all
+}
+
+// checked is a health as Compose's healthcheck gives one.
+func checked() holdfast.Health {
+	probe := holdfast.Probe{Exec: []string{"check"}, Retries: 3, StartPeriod: holdfast.Duration(time.Minute), StartInterval: holdfast.Duration(time.Second)}
+	live := probe
+	return holdfast.Health{Readiness: &probe, Liveness: &live}
+}
+
+func answering(code *atomic.Int32) func(int, container.Spec) fake.Behaviour {
+	return func(int, container.Spec) fake.Behaviour {
+		return fake.Behaviour{Exec: func(container.ExecSpec, fake.Process) int { return int(code.Load()) }}
+	}
+}
+
+func (l *lab) after(d time.Duration) {
+	time.Sleep(d)
+	l.settle()
+}
+
+func TestAnyDeclaredPortIsEnough(t *testing.T) {
+	closed, _ := freePort(t)
+	used, open := freePort(t)
+	open()
+	inBubble(t, nil, func(l *lab) {
+		l.spec.NetworkMode, l.spec.Ports = "host", tcp(closed, used)
+		l.deploy("web-1")
+		l.wantStatus("web-1", holdfast.Running, true, "")
+	})
+}
+
+func TestPortThatNobodyListensOnHarmsNothing(t *testing.T) {
+	closed, _ := freePort(t)
+	inBubble(t, nil, func(l *lab) {
+		l.spec.NetworkMode, l.spec.Ports = "host", tcp(closed)
+		l.deploy("web-1")
+		l.after(5 * time.Second)
+		l.wantStatus("web-1", holdfast.Starting, false, "connection refused")
+		l.after(10 * time.Second)
+		l.wantStatus("web-1", holdfast.Running, true, "")
+	})
+}
+
+// The entrypoint of a database runs a server of its own first, in which the health check succeeds and no port is open.
+func TestHealthyOnlyWithAnOpenPort(t *testing.T) {
+	port, open := freePort(t)
+	var code atomic.Int32
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.NetworkMode, l.spec.Ports, l.spec.Health = "host", tcp(port), checked()
+		l.deploy("web-1")
+		l.after(10 * time.Second)
+		l.wantStatus("web-1", holdfast.Starting, false, "connection refused")
+		open()
+		l.after(2 * time.Second)
+		l.wantStatus("web-1", holdfast.Running, true, "")
+	})
+}
+
+func TestCheckThatNeverWorkedIsNotHeldAgainstTheReplica(t *testing.T) {
+	var code atomic.Int32
+	code.Store(1)
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.Health = checked()
+		l.deploy("web-1")
+		l.after(5 * time.Second)
+		l.wantStatus("web-1", holdfast.Starting, false, "check exited with 1")
+		l.after(5 * time.Minute)
+		l.wantStatus("web-1", holdfast.Running, true, "unhealthy, and served all the same: check exited with 1")
+		code.Store(0)
+		l.after(time.Minute)
+		if l.wantStatus("web-1", holdfast.Running, true, ""); l.status("web-1").Unhealthy {
+			t.Fatal("still unhealthy")
+		}
+		code.Store(1) // now it means something
+		l.after(time.Minute)
+		l.wantStatus("web-1", holdfast.Failed, false, "unhealthy: check exited with 1")
+	})
+}
+
+func TestASlowServerHasTheTimeThatItsCheckGives(t *testing.T) {
+	const minute = holdfast.Duration(time.Minute)
+	for name, c := range map[string]struct {
+		probe holdfast.Probe
+		says  string
+		want  holdfast.State
+	}{
+		"start period": {holdfast.Probe{StartPeriod: 3 * minute, Retries: 1}, "no response", holdfast.Starting},
+		"retries":      {holdfast.Probe{Interval: minute, Retries: 5}, "404 Not Found", holdfast.Starting},
+		"no program":   {holdfast.Probe{StartPeriod: 3 * minute, Retries: 1}, "sh: 1: curl: not found", holdfast.Running},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(int, container.Spec) fake.Behaviour {
+				return fake.Behaviour{Exec: func(_ container.ExecSpec, p fake.Process) int {
+					fmt.Fprintln(p.Stdout, c.says)
+					return 1
+				}}
+			}, func(l *lab) {
+				c.probe.Exec = []string{"check"}
+				l.spec.Health = holdfast.Health{Readiness: &c.probe, Liveness: &c.probe}
+				l.deploy("web-1")
+				l.after(2 * time.Minute)
+				l.wantStatus("web-1", c.want, c.want == holdfast.Running, c.says)
+				l.after(3 * time.Minute)
+				l.wantStatus("web-1", holdfast.Running, true, "served all the same")
+			})
+		})
+	}
+}
+
+// A database that is killed because it is slow has its log to replay as well.
+func TestStatefulServiceIsNotEndedByTheHealthCheck(t *testing.T) {
+	var code atomic.Int32
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.Kind, l.spec.Health = holdfast.Stateful, checked()
+		l.deploy("db-1")
+		l.after(time.Minute)
+		l.wantStatus("db-1", holdfast.Running, true, "")
+		code.Store(1)
+		l.after(time.Hour)
+		if l.wantStatus("db-1", holdfast.Running, true, "unhealthy, and served all the same: check exited with 1"); !l.status("db-1").Unhealthy {
+			t.Fatal("not said to be unhealthy")
+		}
+		code.Store(0)
+		l.after(time.Minute)
+		if l.wantStatus("db-1", holdfast.Running, true, ""); l.status("db-1").Unhealthy {
+			t.Fatal("still unhealthy")
+		}
+		l.spec.Health.Liveness = &holdfast.Probe{Exec: []string{"alive"}, Retries: 1}
+		l.deploy("db-2")
+		l.after(time.Minute)
+		code.Store(1)
+		l.after(time.Minute)
+		l.wantStatus("db-2", holdfast.Failed, false, "unhealthy: alive exited with 1")
+	})
+}
+
+// A database may be filled for an hour, during which its port is closed. Who ends it leaves half of it.
+func TestStartIsNotEndedByTheHealthCheck(t *testing.T) {
+	port, open := freePort(t)
+	var code atomic.Int32
+	code.Store(1)
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.NetworkMode, l.spec.Ports, l.spec.Health = "host", tcp(port), checked()
+		l.deploy("web-1")
+		l.after(time.Hour)
+		if l.wantStatus("web-1", holdfast.Starting, false, "unhealthy: check exited with 1"); !l.status("web-1").Unhealthy {
+			t.Fatal("not said to be unhealthy")
+		}
+		open()
+		code.Store(0)
+		l.after(time.Minute)
+		if l.wantStatus("web-1", holdfast.Running, true, ""); l.status("web-1").Unhealthy {
+			t.Fatal("still unhealthy")
+		}
+	})
+}
+
+func TestCheckThatWorkedBeforeIsHeldAgainstTheReplica(t *testing.T) {
+	var code atomic.Int32
+	code.Store(1)
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.Health = checked()
+		l.update(func(_ *store.Snapshot, tx *store.Tx) {
+			tx.Put(&holdfast.Replica{ID: "web-0", App: "shop", Service: "web", Release: 1, Node: "n2", Desired: holdfast.Stop})
+			tx.Put(&holdfast.Status{ID: "web-0", Node: "n2", State: holdfast.Stopped, ReadyAt: time.Now()})
+		})
+		l.deploy("web-1")
+		l.after(50 * time.Second)
+		l.wantStatus("web-1", holdfast.Starting, false, "check exited with 1")
+	})
+}
+
+// What worked under an earlier agent is not taken for a check that cannot work.
+func TestNextAgentKnowsThatTheCheckWorked(t *testing.T) {
+	var code atomic.Int32
+	inBubble(t, answering(&code), func(l *lab) {
+		l.spec.Health = checked()
+		l.deploy("web-1")
+		l.after(time.Minute)
+		l.stop()
+		code.Store(1)
+		l.runtime = l.runtime.Reopen()
+		l.start()
+		l.after(5 * time.Minute)
+		l.wantStatus("web-1", holdfast.Failed, false, "unhealthy: check exited with 1")
+	})
+}
+
+// The clients of the only replica find no other one: to wait for them puts off what they cannot be spared.
+func TestClientsOfTheOnlyReplicaDoNotDelayItsStop(t *testing.T) {
+	inBubble(t, nil, func(l *lab) {
+		l.spec.Ports, l.spec.Health.Readiness = tcp(5432), &holdfast.Probe{Exec: []string{"ok"}}
+		l.deploy("web-1")
+		l.wantStatus("web-1", holdfast.Running, true, "")
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired = holdfast.Stop })
+		l.wantStatus("web-1", holdfast.Stopped, false, "")
+	})
+}

@@ -1,0 +1,348 @@
+package heartbeat_test
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/agent/heartbeat"
+	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// gate is a fence that remembers where it stands.
+type gate struct {
+	mu    sync.Mutex
+	until time.Duration
+	end   func() // of the pulse
+}
+
+func (g *gate) Stands(context.Context) (time.Duration, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.until, nil
+}
+
+func (g *gate) Move(_ context.Context, until time.Duration) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.until = until
+	return nil
+}
+
+// member acknowledges all beats, unless it is mute.
+type member struct {
+	mute  bool
+	dials atomic.Int32
+	open  atomic.Int32 // connections
+}
+
+func (m *member) answer(conn net.Conn) {
+	m.dials.Add(1)
+	m.open.Add(1)
+	defer m.open.Add(-1)
+	defer conn.Close()
+	var beat [liveness.BeatSize]byte
+	for {
+		if _, err := io.ReadFull(conn, beat[:]); err != nil {
+			return
+		}
+		if m.mute {
+			continue
+		}
+		if _, err := conn.Write(binary.BigEndian.AppendUint64(nil, liveness.ParseBeat("n", beat).Seq)); err != nil {
+			return
+		}
+	}
+}
+
+// cluster runs the pulse of node n, with members a, b and c.
+func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbeat.Pulse, *gate, *store.Store) {
+	s, err := store.Open(t.Context(), mem.New())
+	if err != nil {
+		t.Fatal(err)
+	}
+	members := map[string]*member{"a": {}, "b": {}, "c": {}}
+	for _, id := range mute {
+		members[id].mute = true
+	}
+	err = s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+		for id := range members {
+			tx.Put(&holdfast.Standing{Node: id, Role: holdfast.RoleMember})
+		}
+		tx.Put(&standing)
+		tx.Put(&holdfast.Node{ID: "n"})
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	began := time.Now()
+	g := &gate{}
+	p := heartbeat.New(heartbeat.Config{
+		Node: "n", Store: s, Fence: g, Now: func() time.Duration { return time.Since(began) + time.Hour },
+		Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Keeps: func(error) bool { return true }, Local: func(liveness.Beat) bool { return false },
+		Dial: func(_ context.Context, id string) (net.Conn, error) {
+			ours, theirs := net.Pipe()
+			go members[id].answer(theirs)
+			return ours, nil
+		},
+	})
+	g.end = beats(t, p)
+	t.Cleanup(g.end)
+	return p, g, s
+}
+
+// beats has p run until end is called.
+func beats(t *testing.T, p *heartbeat.Pulse) (end func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- p.Run(ctx) }()
+	return sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// An agent that ends leaves a lease for the time until the next one, which makes do with the usual one again.
+func TestAnAbsenceIsBridged(t *testing.T) {
+	for name, c := range map[string]struct {
+		mute    []string
+		bridged bool
+	}{"all answer": {nil, true}, "most answer": {[]string{"c"}, true}, "too few answer": {[]string{"b", "c"}, false}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p, g, s := cluster(t, three, c.mute...)
+				time.Sleep(time.Minute) // of the bubble's clock
+				begin := p.Now()
+				g.end()
+				until, _ := g.Stands(t.Context())
+				n, _ := s.Snapshot().Nodes.Get("n")
+				if got := until-begin >= heartbeat.Absence; got != c.bridged || n.Lease != holdfast.Duration(heartbeat.Absence) {
+					t.Errorf("the fence is %v away, the record says %v", until-begin, n.Lease)
+				}
+				if !c.bridged {
+					return
+				}
+				time.Sleep(heartbeat.Absence / 2)
+				next := heartbeat.New(p.Config)
+				defer beats(t, next)()
+				if err := next.Wait(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Second)
+				synctest.Wait()
+				if n, _ := s.Snapshot().Nodes.Get("n"); n.Lease != 0 || n.Epoch != 7 {
+					t.Errorf("the record says %v in epoch %d", n.Lease, n.Epoch)
+				}
+				if until, _ := g.Stands(t.Context()); until-p.Now() > liveness.DefaultLease {
+					t.Errorf("the fence is still %v away", until-p.Now())
+				}
+			})
+		})
+	}
+}
+
+// A member that is to be one no longer asks for the time of its agent's start while it still can, and no more when it stays.
+func TestALeavingMemberBridgesItsStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, three)
+		become := func(role holdfast.Role) {
+			err := s.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
+				st := *snap.Standing("n")
+				st.Role = role
+				tx.Put(&st)
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			synctest.Wait()
+		}
+		lease := func() (record, left time.Duration) {
+			n, _ := s.Snapshot().Nodes.Get("n")
+			until, _ := g.Stands(t.Context())
+			return n.Lease.Std(), until - p.Now()
+		}
+		become(holdfast.RoleMember)
+		if record, left := lease(); record != 0 || left > liveness.DefaultLease {
+			t.Errorf("of a member the record says %v, the fence is %v away", record, left)
+		}
+		become(holdfast.RoleAgent)
+		if record, left := lease(); record != heartbeat.Absence || left < heartbeat.Absence/2 {
+			t.Errorf("of one that leaves the record says %v, the fence is %v away", record, left)
+		}
+		become(holdfast.RoleMember)
+		if record, _ := lease(); record != heartbeat.Absence {
+			t.Errorf("the record says %v while the long lease lasts", record)
+		}
+		time.Sleep(heartbeat.Absence)
+		synctest.Wait()
+		if record, left := lease(); record != 0 || left > liveness.DefaultLease {
+			t.Errorf("of one that stays the record says %v, the fence is %v away", record, left)
+		}
+	})
+}
+
+var three = holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a", "b", "c"}}
+
+func TestLeaseMovesTheFenceAndIsConfirmed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, three, "c")
+		if err := p.Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute) // of the bubble's clock
+		synctest.Wait()
+		until, _ := g.Stands(t.Context())
+		if left := until - time.Minute - time.Hour; left <= 0 || left > liveness.DefaultLease {
+			t.Errorf("after a minute the fence is %v away", left)
+		}
+		if n, _ := s.Snapshot().Nodes.Get("n"); n.Epoch != 7 {
+			t.Errorf("the node's record shows epoch %d", n.Epoch)
+		}
+	})
+}
+
+// Of two nodes one holds the state and alone grants the other its lease, which lasts while the agent there starts anew.
+func TestALonelyWitnessMayBeAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a"}})
+		lease := func(want time.Duration) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			n, _ := s.Snapshot().Nodes.Get("n")
+			until, _ := g.Stands(t.Context())
+			if left := until - p.Now(); left > want || left < want*3/4 || max(n.Lease.Std(), liveness.DefaultLease) != want || n.Epoch == 0 {
+				t.Errorf("the fence is %v away, the record says %v in epoch %d; want %v", left, n.Lease, n.Epoch, want)
+			}
+		}
+		lease(heartbeat.LonelyLease)
+		err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+			tx.Put(&holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		lease(liveness.DefaultLease)
+	})
+}
+
+// Who neither holds the state any more nor grants the lease gets no beats, and is not called again and again.
+func TestAFormerMemberIsLeftAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, three)
+		g.end()
+		former, others := &member{}, &member{}
+		p.Dial = func(_ context.Context, id string) (net.Conn, error) {
+			m := others
+			if id == "a" {
+				m = former
+			}
+			ours, theirs := net.Pipe()
+			go m.answer(theirs)
+			return ours, nil
+		}
+		defer beats(t, heartbeat.New(p.Config))()
+		put := func(standings ...holdfast.Standing) {
+			t.Helper()
+			err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+				for _, st := range standings {
+					tx.Put(&st)
+				}
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			synctest.Wait()
+		}
+		put(holdfast.Standing{Node: "a", Role: holdfast.RoleAgent})
+		if former.open.Load() != 1 {
+			t.Error("one that still grants the lease gets no beats")
+		}
+		put(holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"b", "c"}})
+		if former.open.Load() != 0 || former.dials.Load() != 1 || others.open.Load() != 2 {
+			t.Errorf("a former member has %d connections after %d calls, the others %d", former.open.Load(), former.dials.Load(), others.open.Load())
+		}
+	})
+}
+
+// A next agent may beat by what it finds before it has the state: it never is of another epoch than the node's record shows, or will.
+func TestAnEpochIsRememberedBeforeItShows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, three)
+		g.end()
+		var told []holdfast.Standing
+		p.Remember = func(st *holdfast.Standing) error {
+			if told = append(told, *st); len(told) == 1 {
+				return errors.New("no space left on device")
+			}
+			if n, _ := s.Snapshot().Nodes.Get("n"); n.Epoch == st.Epoch {
+				t.Errorf("the record shows epoch %d before", n.Epoch)
+			}
+			return nil
+		}
+		err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+			tx.Put(&holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer beats(t, heartbeat.New(p.Config))()
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if n, _ := s.Snapshot().Nodes.Get("n"); n.Epoch != 8 || len(told) != 2 || told[1].Epoch != 8 || len(told[1].Witnesses) != 3 {
+			t.Errorf("the record shows epoch %d, told was %+v", n.Epoch, told)
+		}
+	})
+}
+
+func TestWithoutAMajorityThereIsNoLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, g, s := cluster(t, three, "b", "c")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := p.Wait(ctx); err == nil {
+			t.Error("one of three grants a lease")
+		}
+		if until, _ := g.Stands(t.Context()); until == 0 || until > time.Hour {
+			t.Errorf("the fence stands at %v", until)
+		}
+		if n, _ := s.Snapshot().Nodes.Get("n"); n.Epoch != 0 {
+			t.Errorf("the node's record shows epoch %d", n.Epoch)
+		}
+	})
+}
+
+func TestANodeThatGetsItsFirstWitnessesKeepsRunning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first := three
+		first.Former = [][]string{{"n"}}
+		p, g, _ := cluster(t, first, "a", "b", "c")
+		if err := p.Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if until, _ := g.Stands(t.Context()); until != 0 {
+			t.Errorf("the fence stands at %v before a witness granted a lease", until)
+		}
+	})
+}

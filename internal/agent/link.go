@@ -1,0 +1,95 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/network/ipam"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// ensureLink sees to it that this node has an address of its own in the cluster's network. Two nodes that join at one
+// time may choose the same: the one of the higher ID then takes another.
+func (a *Agent) ensureLink(ctx context.Context, snap *store.Snapshot) error {
+	if node, ok := snap.Nodes.Get(a.node.ID); !ok || hasOwnAddress(snap, node) {
+		return nil
+	}
+	err := a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		node, ok := snap.Nodes.Get(a.node.ID)
+		if !ok || hasOwnAddress(snap, node) {
+			return nil
+		}
+		changed := *node
+		taken := map[netip.Addr]bool{}
+		for id, other := range snap.Nodes.All("") {
+			taken[other.Link.Addr] = id != node.ID
+		}
+		var err error
+		if changed.Link.Addr, err = ipam.AllotNode(node.ID, func(addr netip.Addr) bool { return taken[addr] }); err != nil {
+			return err
+		}
+		tx.Put(&changed)
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("take an address in the cluster's network: %w", err)
+	}
+	return nil
+}
+
+func hasOwnAddress(snap *store.Snapshot, node *holdfast.Node) bool {
+	if !node.Link.Addr.IsValid() {
+		return false
+	}
+	for id, other := range snap.Nodes.All("") {
+		if id < node.ID && other.Link.Addr == node.Link.Addr {
+			return false
+		}
+	}
+	return true
+}
+
+// addNodes adds the nodes that can be reached and belong to the cluster, unless this one is alone.
+func (b *tableBuilder) addNodes() {
+	for id, n := range b.snap.Nodes.All("") {
+		node := network.Node{ID: id, Address: n.Address, Link: n.Link}
+		switch {
+		case !n.Address.IsValid() || !n.Link.Addr.IsValid() || b.snap.Removed(id):
+		case id == b.node:
+			b.table.This = node
+		default:
+			b.table.Others = append(b.table.Others, node)
+			if b.snap.Standing(id).Dead() {
+				b.table.Dead = append(b.table.Dead, id)
+			}
+		}
+	}
+	if b.table.This.ID == "" { // it has no address in the cluster's network yet
+		b.table.Others = nil
+	}
+}
+
+// distance puts replicas of this node first, then those of its zone, and those of silent nodes last.
+func (b *tableBuilder) distance(node string, standing *holdfast.Standing) network.Distance {
+	zone := b.zone(node)
+	switch {
+	case node == b.node:
+		return network.SameNode
+	case standing.Liveness == holdfast.Suspect:
+		return network.Doubtful
+	case zone != "" && zone == b.zone(b.node):
+		return network.SameZone
+	}
+	return network.Elsewhere
+}
+
+func (b *tableBuilder) zone(node string) string {
+	n, ok := b.snap.Nodes.Get(node)
+	if !ok {
+		return ""
+	}
+	return b.snap.Standing(node).Label(n, "zone")
+}

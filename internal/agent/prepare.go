@@ -1,0 +1,561 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/ownership"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/volume"
+)
+
+// cleanupTimeout bounds what is done for a replica that has ended.
+const cleanupTimeout = 30 * time.Second
+
+func (t *task) getImage(ctx context.Context) error {
+	image, err := t.agent.images.Ensure(ctx, t.spec.Image, t.spec.PullPolicy)
+	if err != nil {
+		return err
+	}
+	t.image, t.config = image, image.Config
+	return nil
+}
+
+func (t *task) prepareConfig(ctx context.Context) (err error) {
+	if t.host, err = t.identify(); err != nil {
+		return err
+	}
+	if t.oci, err = ociSpec(&t.spec, t.config, t.host.name); err != nil {
+		return err
+	}
+	t.oci.Process.ApparmorProfile = t.profile(ctx)
+	env, err := t.sessionEnv(t.spec.Sessions)
+	if err != nil {
+		return err
+	}
+	t.oci.Process.Env = environment(t.oci.Process.Env, env)
+	return nil
+}
+
+// profile is the AppArmor profile that the replica runs under; "" is none.
+func (t *task) profile(ctx context.Context) string {
+	s := t.spec.Security
+	switch {
+	case s.AppArmor == "unconfined", s.AppArmor == "" && (s.Privileged || t.agent.apparmor == nil):
+		return ""
+	case s.AppArmor != "":
+		return s.AppArmor
+	}
+	return t.agent.apparmor.Confine(ctx)
+}
+
+// sessionEnv tells the replica where its service keeps sessions, with the password that lets it, and how it asks about
+// those that it owns.
+func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
+	if s == nil || len(s.Env) == 0 && s.Mode != holdfast.OwnedSessions {
+		return nil, nil
+	}
+	service := t.replica.Service
+	if once := t.spec.OneOff; once != nil {
+		service = once.Of
+	}
+	space, ok := t.agent.store.Snapshot().Spaces.Get(store.ServiceKey(t.replica.App, service))
+	if !ok && s.NeedSecret() {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no key space for its sessions yet: deploy it first, with holdfast up", service)
+	}
+	url := s.Store
+	if url == "" {
+		url = space.URL(netip.AddrPortFrom(network.Gateway, holdfast.SessionPort).String())
+	}
+	for _, name := range s.Env {
+		env = append(env, name+"="+url)
+	}
+	if s.Mode == holdfast.OwnedSessions {
+		env = append(env, fmt.Sprintf("HOLDFAST_SESSIONS_URL=http://%s:%d", network.Gateway, holdfast.OwnedPort),
+			"HOLDFAST_SESSIONS_TOKEN="+ownership.Token(space.Password, t.replica.ID))
+	}
+	return env, nil
+}
+
+// identity is who a container is on its network.
+type identity struct {
+	name  string
+	addrs []netip.Addr
+	netOf string // the replica whose network it shares; "": it has its own, or the node's
+	dns   holdfast.DNS
+	extra []string // hosts
+	// own are lines of /etc/hosts by which the names of its service lead to itself, not to the service's address: servers listen on
+	// them, and health checks ask them.
+	own string
+}
+
+// identify finds out who the replica is: on the node's network it has the node's name, and on another replica's all that
+// is that one's, as with Docker.
+func (t *task) identify() (identity, error) {
+	of, spec := &t.replica, &t.spec
+	id := identity{dns: t.spec.DNS, extra: t.spec.ExtraHosts}
+	if service, ok := cutService(t.spec.NetworkMode); ok {
+		var err error
+		if of, err = t.agent.runningReplica(t.replica.App, service, t.replica.Slot); err != nil {
+			return id, err
+		}
+		release, ok := t.agent.store.Snapshot().Releases.Get(store.ReleaseKey(of.App, of.Service, of.Release))
+		if !ok {
+			return id, holdfast.Errorf(holdfast.ErrNotFound, "release %d of service %s, whose network it shares, is gone", of.Release, service)
+		}
+		spec, id.netOf = &release.Spec, of.ID
+		id.extra = slices.Concat(spec.ExtraHosts, id.extra)
+		if len(id.dns.Search)+len(id.dns.Options) == 0 {
+			id.dns = spec.DNS
+		}
+	}
+	id.name = hostnameOf(spec, of)
+	if t.spec.NetworkMode == "host" {
+		if name, err := os.Hostname(); err == nil {
+			id.name = name
+		}
+	}
+	id.name = cmp.Or(t.spec.Hostname, id.name)
+	for _, a := range byPriority(spec.Networks) {
+		if addr := of.Addresses[a.Network]; addr.IsValid() {
+			id.addrs = append(id.addrs, addr)
+			if spec.EndpointMode != "dnsrr" { // there they name all replicas, which find each other so
+				id.own += fmt.Sprintf("%s\t%s\n", addr, strings.Join(append([]string{of.Service}, a.Aliases...), " "))
+			}
+		}
+	}
+	return id, nil
+}
+
+func hostnameOf(spec *holdfast.Spec, r *holdfast.Replica) string {
+	if spec.Hostname != "" {
+		return spec.Hostname
+	}
+	return fmt.Sprintf("%s-%d", r.Service, r.Slot)
+}
+
+// prepareVolumes makes sure that what is to be mounted is there, and adds the mounts.
+func (t *task) prepareVolumes(ctx context.Context) error {
+	for _, m := range t.spec.Mounts {
+		mount, err := t.mount(ctx, m)
+		if err != nil {
+			return fmt.Errorf("%s: %w", m.Target, err)
+		}
+		t.oci.Mounts = append(t.oci.Mounts, mount)
+	}
+	for target := range t.config.Volumes {
+		if t.mountsAt(target) {
+			continue
+		}
+		mount, err := t.mount(ctx, holdfast.Mount{Type: "volume", Target: target})
+		if err != nil {
+			return fmt.Errorf("%s: %w", target, err)
+		}
+		t.oci.Mounts = append(t.oci.Mounts, mount)
+	}
+	return nil
+}
+
+func (t *task) mountsAt(target string) bool {
+	for _, m := range t.oci.Mounts {
+		if filepath.Clean(m.Destination) == filepath.Clean(target) {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *task) mount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
+	switch m.Type {
+	case "tmpfs":
+		return tmpfsMount(m), nil
+	case "bind":
+		return t.bindMount(m)
+	case "volume":
+		return t.volumeMount(ctx, m)
+	case "image":
+		return t.imageMount(ctx, m)
+	default:
+		return specs.Mount{}, holdfast.Errorf(holdfast.ErrUnsupported, "mount type %s", m.Type)
+	}
+}
+
+func tmpfsMount(m holdfast.Mount) specs.Mount {
+	options := []string{"nosuid", "nodev", fmt.Sprintf("uid=%d", m.UID), fmt.Sprintf("gid=%d", m.GID)}
+	if !m.Exec {
+		options = append(options, "noexec")
+	}
+	if m.SizeBytes > 0 {
+		options = append(options, fmt.Sprintf("size=%d", m.SizeBytes))
+	}
+	mode := m.FileMode
+	if mode == 0 {
+		mode = 0o1777
+	}
+	options = append(options, fmt.Sprintf("mode=%o", mode))
+	if m.ReadOnly {
+		options = append(options, "ro")
+	}
+	return specs.Mount{Destination: m.Target, Type: "tmpfs", Source: "tmpfs", Options: options}
+}
+
+func (t *task) bindMount(m holdfast.Mount) (specs.Mount, error) {
+	err := volume.BindSource(m.Source, m.Target, m.CreateHost)
+	if m.Shared && errors.Is(err, holdfast.ErrNotFound) {
+		err = holdfast.Errorf(holdfast.ErrNotFound, "shared storage %s does not exist on node %s: mount it there", m.Source, t.agent.node.Name)
+	}
+	if err != nil {
+		return specs.Mount{}, err
+	}
+	return t.bind(m.Source, m), nil
+}
+
+func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
+	var fill volume.Fill
+	if !m.NoCopy {
+		fill = volume.FromImage(t.image.Rootfs.EROFS, t.image.Rootfs.Dirs, m.Target)
+	}
+	if m.Source == "" {
+		path, err := t.anonymousVolume(ctx, m.Target, fill)
+		return t.bind(path, m), err
+	}
+	v, ok := t.app.Volumes[m.Source]
+	if !ok {
+		return specs.Mount{}, holdfast.Errorf(holdfast.ErrNotFound, "the app has no volume %s", m.Source)
+	}
+	labels := map[string]string{holdfast.AppLabel: t.app.Name, holdfast.VolumeLabel: m.Source}
+	maps.Copy(labels, v.Labels)
+	v.Labels = labels
+	if err := t.beginAnew(ctx, v); err != nil {
+		return specs.Mount{}, err
+	}
+	path, err := t.agent.volumes.Acquire(ctx, v, t.replica.ID, fill)
+	if err == nil && m.Subpath != "" {
+		path, err = t.agent.volumes.Subpath(ctx, v.Name, t.replica.ID, m.Subpath)
+	}
+	return t.bind(path, m), err
+}
+
+// anonymousVolume returns the path of the replica's own, or of its lineage's.
+func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.Fill) (string, error) {
+	r := &t.replica
+	if r.Lineage == "" {
+		return t.agent.volumes.AcquireAnonymous(ctx, r.ID, target, fill)
+	}
+	v := holdfast.Volume{
+		Name:   r.InheritedVolume(target),
+		Labels: map[string]string{holdfast.AppLabel: r.App, holdfast.LineageLabel: r.Lineage},
+	}
+	if err := t.beginAnew(ctx, v); err != nil {
+		return "", err
+	}
+	return t.agent.volumes.Acquire(ctx, v, r.ID, fill)
+}
+
+// beginAnew makes v what people said it is to begin with when its home became another node. A volume that lives elsewhere
+// is refused: what is here of it is not the truth.
+func (t *task) beginAnew(ctx context.Context, v holdfast.Volume) error {
+	home := t.agent.store.Snapshot().HomeOn(v.Name, t.agent.node.ID)
+	switch {
+	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // which has a volume of its own on each node
+		return nil
+	case home.Node != t.agent.node.ID:
+		return holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s", v.Name, t.agent.store.Snapshot().NodeName(home.Node))
+	case home.Epoch == 0:
+		return nil
+	}
+	return t.agent.volumes.Recover(ctx, v, home.Snapshot)
+}
+
+// imageMount shows the files of another image, read-only: a copy that goes with the replica.
+func (t *task) imageMount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
+	other, err := t.agent.images.Ensure(ctx, m.Source, "")
+	if err != nil {
+		return specs.Mount{}, err
+	}
+	fill := volume.FromImage(other.Rootfs.EROFS, other.Rootfs.Dirs, cmp.Or(m.Subpath, "/"))
+	path, err := t.agent.volumes.AcquireAnonymous(ctx, t.replica.ID, m.Target, fill)
+	m.ReadOnly = true
+	return t.bind(path, m), err
+}
+
+// bind mounts a path of the node. Ownership in it is the container's own ("idmap"), so root in the container is
+// root in the volume also where the container has a user namespace.
+func (t *task) bind(source string, m holdfast.Mount) specs.Mount {
+	options := []string{"rbind"}
+	if m.Type == "bind" && !m.Recursive {
+		options = []string{"bind"}
+	}
+	switch {
+	case m.ReadOnly && m.WriteBelow:
+		options = append(options, "ro")
+	case m.ReadOnly:
+		options = append(options, "rro") // what is mounted below the source, too
+	}
+	propagation := m.Propagation
+	if propagation == "" {
+		propagation = "rprivate"
+	}
+	options = append(options, propagation)
+	if m.Type != "bind" || !m.ReadOnly { // what is only read is shown as well as it can be: see unmapped
+		options = append(options, "idmap")
+	}
+	return specs.Mount{Destination: m.Target, Type: "bind", Source: source, Options: options}
+}
+
+// takeSandbox takes one with a user namespace of its own, unless the service says otherwise, or has a capability or mounts what can only
+// be used without.
+func (t *task) takeSandbox(ctx context.Context) (err error) {
+	opt := t.parkOptions()
+	caps, mounts, err := t.inSandbox()
+	if err != nil {
+		return err
+	}
+	if c := nodeCapability(caps); c != "" && !opt.HostUserNS && opt.NetOf == "" {
+		opt.HostUserNS = true
+		t.exposed = "in one " + c + " would permit nothing"
+	}
+	if t.sandbox, err = t.agent.pool.take(ctx, opt); err != nil || opt.NetOf != "" { // whose user namespace it shares, too
+		return err
+	}
+	source, err := t.unmapped(mounts)
+	if err != nil || source == "" {
+		return err
+	}
+	t.agent.pool.discard(t.sandbox.ID)
+	opt.HostUserNS = true
+	t.exposed = "it mounts " + source + ", whose file system maps no ids"
+	t.sandbox, err = t.agent.pool.take(ctx, opt)
+	return err
+}
+
+// inSandbox returns the capabilities and mounts of the replica, and of those that will share its network and so its user namespace.
+func (t *task) inSandbox() (caps []string, mounts []specs.Mount, err error) {
+	caps, mounts = slices.Clone(t.oci.Process.Capabilities.Bounding), slices.Clone(t.oci.Mounts)
+	snap := t.agent.store.Snapshot()
+	for _, s := range snap.Services.All(t.replica.App + "/") {
+		r, ok := snap.ReleaseOf(s)
+		if !ok || r.Spec.NetworkMode != "service:"+t.replica.Service {
+			continue
+		}
+		more, err := capabilities(r.Spec.Security)
+		if err != nil {
+			return nil, nil, fmt.Errorf("service %s: %w", s.Name, err)
+		}
+		caps = append(caps, more...)
+		for _, m := range r.Spec.Mounts {
+			if _, err := os.Stat(m.Source); m.Type == "bind" && err == nil {
+				mounts = append(mounts, t.bind(m.Source, m))
+			}
+		}
+	}
+	return caps, mounts, nil
+}
+
+// unmapped returns a source of mounts whose ids cannot be mapped for the sandbox's user namespace though they have to be, or "". They
+// have to where the container reads only, too, or it would read what is for everybody alone; but not below a mount that it reads, as of
+// the node's /, nor in the kernel's own file systems.
+func (t *task) unmapped(mounts []specs.Mount) (string, error) {
+	userNS := t.sandbox.UserNS()
+	if userNS == "" {
+		return "", nil
+	}
+	for _, m := range mounts {
+		writes := slices.Contains(m.Options, "idmap")
+		if !writes && (m.Type != "bind" || slices.Contains(m.Options, container.NoIDMap) || ofKernel(m.Source)) {
+			continue
+		}
+		if ok, err := volume.MapsIDs(m.Source, writes && slices.Contains(m.Options, "rbind"), userNS); err != nil || !ok {
+			return m.Source, err
+		}
+	}
+	return "", nil
+}
+
+// ofKernel reports whether path shows what the kernel itself holds.
+func ofKernel(path string) bool {
+	below := func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+	return below("/proc") || below("/sys") || below("/dev") && !below("/dev/shm")
+}
+
+func (t *task) parkOptions() container.ParkOptions {
+	s := t.spec.Security
+	return container.ParkOptions{
+		HostUserNS: s.UserNS == "host" || s.Privileged || s.PID == "host" || t.spec.NetworkMode == "host",
+		HostNet:    t.spec.NetworkMode == "host",
+		HostPID:    s.PID == "host", HostIPC: s.IPC == "host", HostUTS: s.UTS == "host",
+		NetOf:   t.host.netOf,
+		Runtime: t.spec.Runtime,
+	}
+}
+
+// waitPeers waits until the replica finds and reaches what was there before it: the database that it has waited for, too.
+func (t *task) waitPeers(ctx context.Context) error {
+	if mode := t.spec.NetworkMode; mode == "host" || mode == "none" {
+		return nil
+	}
+	revision := t.agent.store.Snapshot().Revision
+	t.agent.applied.await(ctx, revision)
+	if t.agent.names == nil {
+		return ctx.Err()
+	}
+	return t.agent.names(ctx, revision)
+}
+
+func (t *task) connectNetwork(ctx context.Context) error {
+	if t.spec.NetworkMode != "" {
+		return nil
+	}
+	err := t.agent.network.Connect(ctx, t.endpoint())
+	if errors.Is(err, holdfast.ErrNotFound) { // another sandbox may do
+		return holdfast.Errorf(holdfast.ErrUnavailable, "%v", err)
+	}
+	return err
+}
+
+func (t *task) endpoint() network.Endpoint {
+	e := network.Endpoint{Sandbox: t.sandbox.ID, NetNS: t.sandbox.NetNS, Replica: t.replica.ID}
+	for _, a := range byPriority(t.spec.Networks) {
+		addr := t.replica.Addresses[a.Network]
+		if !addr.IsValid() {
+			continue
+		}
+		n := t.app.Networks[a.Network]
+		e.Attachments = append(e.Attachments, network.Attachment{Network: n.Name, Subnet: n.Subnet, Addr: addr})
+	}
+	// The way out of the cluster must not start on an internal network.
+	internal := func(x network.Attachment) bool {
+		return slices.ContainsFunc(t.spec.Networks, func(a holdfast.Attachment) bool {
+			n := t.app.Networks[a.Network]
+			return n.Name == x.Network && n.Internal
+		})
+	}
+	slices.SortStableFunc(e.Attachments, func(x, y network.Attachment) int { return boolRank(internal(x)) - boolRank(internal(y)) })
+	return e
+}
+
+func boolRank(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// containerSpec is what the runtime gets; the OCI config is shared.
+func (t *task) containerSpec() container.Spec {
+	return container.Spec{
+		ID: t.replica.ID, Sandbox: t.sandbox.ID, OCI: t.oci, Rootfs: t.image.Rootfs,
+		User: userOf(t.spec.Process.User, t.config.User), Groups: t.spec.Process.GroupAdd,
+		Init: t.spec.Process.Init, Hold: t.spec.OneOff != nil && t.spec.OneOff.Hold, Stdin: t.spec.Process.Stdin, Log: t.logFile(),
+		Labels: t.labels(),
+	}
+}
+
+// userOf is whom a service's program runs as: user[:group], of which the image's user fills in what is empty. With a variable that
+// is not set, "${UID}:${GID}" is ":".
+func userOf(own, image string) string {
+	user, group, _ := strings.Cut(own, ":")
+	switch {
+	case user == "" && group == "":
+		return image
+	case group == "":
+		return user
+	case user == "":
+		user, _, _ = strings.Cut(cmp.Or(image, "0"), ":")
+	}
+	return user + ":" + group
+}
+
+func (t *task) labels() map[string]string {
+	labels := map[string]string{labelStopSignal: t.config.StopSignal}
+	if t.replica.Fenced(&t.spec) {
+		labels[container.FencedLabel] = t.replica.Service
+	}
+	return labels
+}
+
+// waitLease waits until the node holds its lease, if the replica is fenced.
+func (t *task) waitLease(ctx context.Context) error {
+	if !t.replica.Fenced(&t.spec) || t.agent.lease == nil {
+		return nil
+	}
+	if err := t.agent.lease.Wait(ctx); err != nil {
+		return err
+	}
+	// A node that was taken for dead has its lease back by a state in which the slot is another's, maybe before this task is told.
+	if leaves(t.agent.store.Snapshot(), t.owner()) {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+// labelStopSignal keeps the image's stop signal for an agent that adopts the container.
+const labelStopSignal = "holdfast.stop-signal"
+
+func (t *task) logFile() container.Log {
+	l := t.spec.Logging
+	if l.Driver == "none" {
+		return container.Log{}
+	}
+	return container.Log{Path: t.agent.logPath(t.replica.ID), MaxBytes: l.MaxBytes, MaxFiles: l.MaxFiles}
+}
+
+func (t *task) startContainer(ctx context.Context) error {
+	if err := os.MkdirAll(filepath.Dir(t.agent.logPath(t.replica.ID)), 0o700); err != nil {
+		return fmt.Errorf("make log directory: %w", err)
+	}
+	status, err := t.agent.runtime.Start(ctx, t.containerSpec())
+	switch {
+	case errors.Is(err, holdfast.ErrNotFound): // the sandbox went with its supervisor
+		return holdfast.Errorf(holdfast.ErrUnavailable, "%v", err)
+	case errors.Is(err, holdfast.ErrUnavailable): // what became of it is not known
+		t.started = true
+		return err
+	case err != nil:
+		return err
+	}
+	t.started = true
+	t.status.Started, t.status.PID = status.Started, status.PID
+	return nil
+}
+
+// cleanup frees all that the replica held on this node but its log. What fails is logged: the next agent's start
+// sweeps what belongs to no replica.
+func (t *task) cleanup() {
+	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
+	defer cancel()
+	ids := []string{t.replica.ID}
+	if !t.started && t.sandbox.ID != "" {
+		ids = append(ids, t.sandbox.ID)
+	}
+	for _, id := range ids {
+		if err := t.agent.runtime.Remove(ctx, id); err != nil {
+			t.log.Warn("remove container", "id", id, "err", err)
+		}
+	}
+	if t.sandbox.ID != "" && !t.sandbox.Opt.HostNet && t.sandbox.Opt.NetOf == "" {
+		if err := t.agent.network.Release(ctx, t.sandbox.ID); err != nil {
+			t.log.Warn("release network", "err", err)
+		}
+	}
+	if err := t.agent.volumes.Release(ctx, t.replica.ID); err != nil {
+		t.log.Warn("release volumes", "err", err)
+	}
+	if err := os.RemoveAll(t.agent.filesDir(t.replica.ID)); err != nil {
+		t.log.Warn("remove files", "err", err)
+	}
+}

@@ -1,0 +1,235 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// verdict is what a probe says after its threshold of successes or failures in a row.
+type verdict struct {
+	liveness bool // of the liveness probe; else of readiness
+	healthy  bool
+	early    bool   // no verdict yet: what the probe answers until then
+	faulty   bool   // early, and none will come: see askCheck
+	detail   string // why not
+}
+
+// prober asks one replica one probe again and again.
+type prober struct {
+	probe    holdfast.Probe
+	liveness []bool // which of the verdicts it gives
+	ask      func(ctx context.Context) error
+	verdicts chan<- verdict
+	// excused, if set, reports whether the failure of a probe that began at asked is to be ignored.
+	excused func(asked time.Time) bool
+}
+
+// firstAsk is the wait before the first ask; the waits grow by half up to the start interval, so that a server is found
+// ready within milliseconds, or a third of the time that it takes.
+const firstAsk = time.Millisecond
+
+// run asks until ctx ends. It reports each change of verdict: the first success at once, and failures when Retries of
+// them were counted in a row. One failure counts per Interval, the first not before one has passed, and none of those
+// within StartPeriod before a first success: a server that is asked every millisecond of its start is not unhealthy yet.
+func (p *prober) run(ctx context.Context) {
+	begun := time.Now()
+	counted, grace := begun, begun.Add(p.probe.StartPeriod.Std())
+	failures, worked, sick := 0, false, false // sick: that was the last verdict
+	var said verdict                          // the last early one
+	wait := firstAsk
+	for pause.For(ctx, wait) == nil {
+		asked := time.Now()
+		err := p.askOnce(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil && p.excused != nil && p.excused(asked) {
+			wait = p.nextWait(wait, worked || sick || said.faulty)
+			continue
+		}
+		now := time.Now()
+		if early := earlyVerdict(err); early.early && !worked && early != said && (early.faulty || now.Sub(begun) >= firstWord) {
+			said = early
+			p.send(ctx, early)
+		}
+		switch {
+		case err == nil:
+			failures, counted = 0, now
+			if !worked || sick {
+				worked, sick = true, false
+				p.tell(ctx, verdict{healthy: true})
+			}
+		case !worked && now.Before(grace):
+			counted = now
+		case now.Sub(counted) >= p.probe.Interval.Std():
+			failures, counted = failures+1, now
+			if failures >= max(p.probe.Retries, 1) && !sick {
+				sick = true
+				p.tell(ctx, verdict{detail: err.Error()})
+			}
+		}
+		wait = p.nextWait(wait, worked || sick || said.faulty)
+	}
+}
+
+func (p *prober) nextWait(last time.Duration, known bool) time.Duration {
+	if known {
+		return p.probe.Interval.Std()
+	}
+	limit := p.probe.StartInterval.Std()
+	if limit <= 0 {
+		limit = p.probe.Interval.Std()
+	}
+	return min(last+last/2, limit)
+}
+
+func (p *prober) askOnce(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, p.probe.Timeout.Std())
+	defer cancel()
+	err := p.ask(ctx)
+	if err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return err
+	}
+	late := fmt.Errorf("no answer within %s", p.probe.Timeout)
+	if errors.As(err, new(faulty)) {
+		return faulty{late}
+	}
+	return late
+}
+
+func (p *prober) tell(ctx context.Context, v verdict) {
+	for _, v.liveness = range p.liveness {
+		p.send(ctx, v)
+	}
+}
+
+func (p *prober) send(ctx context.Context, v verdict) {
+	select {
+	case p.verdicts <- v:
+	case <-ctx.Done():
+	}
+}
+
+// firstWord is when failures are told that count for nothing yet: most servers are up before.
+const firstWord = time.Second
+
+// earlyVerdict is what err says before there is a verdict; the zero value when nothing.
+func earlyVerdict(err error) verdict {
+	if err == nil {
+		return verdict{}
+	}
+	return verdict{early: true, faulty: errors.As(err, new(faulty)), detail: err.Error()}
+}
+
+func askTCP(addr netip.Addr, port uint16) func(context.Context) error {
+	target := netip.AddrPortFrom(addr, port).String()
+	return func(ctx context.Context) error {
+		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", target)
+		if err != nil {
+			return fmt.Errorf("tcp port %d: %w", port, cause(err))
+		}
+		return conn.Close()
+	}
+}
+
+// cause strips the addresses that the net package puts before an error.
+func cause(err error) error {
+	var op *net.OpError
+	if errors.As(err, &op) {
+		return op.Err
+	}
+	return err
+}
+
+func askHTTP(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) error {
+	transport := &http.Transport{DisableKeepAlives: true, Proxy: nil}
+	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	path := "/" + strings.TrimPrefix(probe.Path, "/")
+	url := "http://" + net.JoinHostPort(addr.String(), strconv.Itoa(int(probe.Port))) + path
+	return func(ctx context.Context) error {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+		if err != nil {
+			return fmt.Errorf("make request: %w", err)
+		}
+		req.Header.Set("User-Agent", "holdfast-health")
+		if probe.Host != "" {
+			req.Host = probe.Host
+		}
+		resp, err := client.Do(req)
+		if err != nil {
+			return fmt.Errorf("GET %s: %w", path, cause(err))
+		}
+		defer resp.Body.Close()
+		io.Copy(io.Discard, io.LimitReader(resp.Body, 64<<10)) //nolint:errcheck // the status has decided
+		if resp.StatusCode < 200 || resp.StatusCode > 399 {
+			return fmt.Errorf("GET %s answered %d", path, resp.StatusCode)
+		}
+		return nil
+	}
+}
+
+func askExec(runtime container.Runtime, id string, args []string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		code, output, err := runIn(ctx, runtime, id, container.ExecSpec{Args: args})
+		if err != nil {
+			return fmt.Errorf("run %s: %w", args[0], err)
+		}
+		if code != 0 {
+			return fmt.Errorf("%s exited with %d%s", args[0], code, lastLine(output))
+		}
+		return nil
+	}
+}
+
+// runIn runs a command in a container to its end, or kills it when ctx ends, and returns the end of its output.
+func runIn(ctx context.Context, runtime container.Runtime, id string, spec container.ExecSpec) (code int, output string, err error) {
+	exec, err := runtime.Exec(ctx, id, spec)
+	if err != nil {
+		return 0, "", err
+	}
+	defer exec.Close()
+	stop := context.AfterFunc(ctx, func() { exec.Close() })
+	defer stop()
+	if in := exec.Stdin(); in != nil {
+		in.Close()
+	}
+	tail := &tailBuffer{limit: 4096}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if stderr := exec.Stderr(); stderr != nil {
+			io.Copy(tail, stderr) //nolint:errcheck // ends with the process
+		}
+	}()
+	io.Copy(tail, exec.Stdout()) //nolint:errcheck // ends with the process
+	<-done
+	code, err = exec.Wait()
+	if ctx.Err() != nil {
+		return 0, tail.String(), context.Cause(ctx)
+	}
+	return code, tail.String(), err
+}
+
+func lastLine(output string) string {
+	lines := strings.Split(strings.TrimSpace(output), "\n")
+	last := strings.TrimSpace(lines[len(lines)-1])
+	if last == "" {
+		return ""
+	}
+	if len(last) > 200 {
+		last = last[:200] + "…"
+	}
+	return ": " + last
+}

@@ -1,0 +1,379 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// task takes one replica from assigned to ended. Its goroutine runs the steps in order and is the only one to change
+// its status; the agent's loop tells it of changes through channels.
+type task struct {
+	agent   *Agent
+	log     *slog.Logger
+	replica holdfast.Replica
+	app     holdfast.App
+	spec    holdfast.Spec
+
+	stop     chan struct{} // closed when the replica is to stop
+	kill     chan struct{} // closed when it is to stop without drain and grace
+	stopOnce sync.Once
+	killOnce sync.Once
+	stopWhy  string             // once stop is closed, as is grace
+	grace    *holdfast.Duration // from stop signal to SIGKILL; nil: as the service says
+	// interrupted is whether the replica is wanted still, though it stops.
+	interrupted bool
+	drained     chan struct{} // closed when every gateway has confirmed
+	drainSet    sync.Once
+	exited      chan container.Status // capacity 1
+	done        chan struct{}         // closed when the goroutine ended
+
+	status holdfast.Status
+
+	// Filled in by the steps.
+	host    identity
+	image   Image
+	config  v1.Config
+	sandbox container.Sandbox
+	oci     *specs.Spec
+	hooks   preStart
+	exposed string // why the replica has no user namespace of its own though it was not told so
+	started bool   // the container exists, or may
+}
+
+func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast.Spec) *task {
+	return &task{
+		agent: a, log: a.log.With("replica", replica.ID), replica: replica, app: app, spec: spec,
+		stop: make(chan struct{}), kill: make(chan struct{}), drained: make(chan struct{}),
+		exited: make(chan container.Status, 1), done: make(chan struct{}),
+		status: holdfast.Status{ID: replica.ID, Node: replica.Node},
+	}
+}
+
+// heed asks the task to stop when the replica's record says so.
+func (t *task) heed(r *holdfast.Replica) {
+	if r.Desired == holdfast.Stop {
+		t.askStop(r.StopWhy, r.Grace, r.Kill)
+	}
+}
+
+// askStop asks the task to stop; with kill at once. It may be called again, also to turn a stop into a kill.
+func (t *task) askStop(why string, grace *holdfast.Duration, kill bool) {
+	t.stopOnce.Do(func() {
+		t.stopWhy, t.grace = why, grace
+		close(t.stop)
+	})
+	if kill {
+		t.killOnce.Do(func() { close(t.kill) })
+	}
+}
+
+func (t *task) confirmDrained() { t.drainSet.Do(func() { close(t.drained) }) }
+
+// step is one step on the way up. Each is undone by cleanup, whatever was reached.
+type step struct {
+	what string
+	do   func(*task, context.Context) error
+}
+
+// prepareSteps lead from nothing to a sandbox that waits for its network and its container.
+var prepareSteps = []step{
+	{"get image", (*task).getImage},
+	{"prepare container", (*task).prepareConfig},
+	{"mount volumes", (*task).prepareVolumes},
+	{"park sandbox", (*task).takeSandbox},
+	{"write files", (*task).writeFiles},
+	{"wait for names", (*task).waitPeers},
+}
+
+// startSteps come after the pre-start hooks, which have the replica's addresses until then.
+var startSteps = []step{
+	{"connect network", (*task).connectNetwork},
+	{"wait for the node's lease", (*task).waitLease},
+	{"start container", (*task).startContainer},
+}
+
+var allSteps = slices.Concat(prepareSteps, startSteps)
+
+func (t *task) runSteps(ctx context.Context, steps ...step) error {
+	for _, s := range steps {
+		if err := s.do(t, ctx); err != nil {
+			return fmt.Errorf("%s: %w", s.what, err)
+		}
+	}
+	return nil
+}
+
+// persist runs the steps until they succeed. What fails because of the node, or for now, says nothing of the service: it is told,
+// undone, and done again from the first of all steps on, ever more slowly. Plan ends that when it takes too long. A container that
+// may have run is not started again: a replica is replaced.
+func (t *task) persist(ctx context.Context, steps, again []step, tell func(why string)) error {
+	for wait := firstRetry; ; wait = min(2*wait, lastRetry) {
+		err := t.runSteps(ctx, steps...)
+		if err == nil || ctx.Err() != nil || t.started || !passes(err) {
+			return err
+		}
+		t.log.Warn("prepare replica", "err", err, "again", wait)
+		tell(err.Error() + "; trying again")
+		t.cleanup()
+		t.sandbox = container.Sandbox{}
+		if err := pause.For(ctx, wait); err != nil {
+			return err
+		}
+		steps = again
+	}
+}
+
+const firstRetry, lastRetry = 100 * time.Millisecond, 10 * time.Second
+
+// passes reports whether what failed may succeed later, though nobody changes the service or the node.
+func passes(err error) bool {
+	kind := holdfast.KindOf(err)
+	return kind == nil || kind == holdfast.ErrUnavailable
+}
+
+// run takes a new replica through its life.
+func (t *task) run(ctx context.Context) {
+	t.report(holdfast.Preparing, "")
+	if err := t.bringUp(ctx); err != nil {
+		if ctx.Err() != nil {
+			t.cleanup()
+			return // the next agent starts it anew
+		}
+		t.endEarly(ctx, err)
+		return
+	}
+	t.report(holdfast.Starting, t.startingReason())
+	t.supervise(ctx)
+}
+
+// adopt takes over a container that an earlier agent started; found is the zero Status when it is gone. It reports what
+// has changed since, and returns the rest of the replica's life.
+func (t *task) adopt(last holdfast.Status, found container.Status) (life func(context.Context)) {
+	t.status = last
+	t.sandbox, t.started = found.Sandbox, found.ID != ""
+	switch {
+	case !t.started:
+		t.report(t.lost())
+		return t.cleanupOnly
+	case found.Phase == container.Exited:
+		t.report(t.outcome(found))
+		return t.cleanupOnly
+	}
+	if last.State.Before(holdfast.Starting) {
+		t.status.Started, t.status.PID = found.Started, found.PID
+		t.report(holdfast.Starting, t.startingReason())
+	}
+	return t.supervise
+}
+
+func (t *task) cleanupOnly(context.Context) { t.cleanup() }
+
+// bringUp runs the start steps; a stop that comes meanwhile cancels them.
+func (t *task) bringUp(ctx context.Context) error {
+	ctx, cancel := until(ctx, t.stop)
+	defer cancel()
+	tell := func(why string) { t.report(holdfast.Preparing, why) }
+	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).awaitHook}); err != nil { // one that was adopted
+		return err
+	}
+	if err := t.persist(ctx, prepareSteps, prepareSteps, tell); err != nil {
+		return err
+	}
+	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).runPreStart}); err != nil {
+		return err
+	}
+	if err := t.persist(ctx, startSteps, allSteps, tell); err != nil {
+		return err
+	}
+	return t.runSteps(ctx, step{"run post_start hook", (*task).runPostStart})
+}
+
+// endEarly reports a replica that never ran, or was stopped on its way up.
+func (t *task) endEarly(ctx context.Context, err error) {
+	defer t.cleanup()
+	if t.started {
+		if _, ok := t.killed(ctx); !ok {
+			return
+		}
+	}
+	t.status.Finished = t.agent.now()
+	select {
+	case <-t.stop:
+		t.report(holdfast.Stopped, t.stopWhy)
+	default:
+		if errors.Is(err, holdfast.ErrUnavailable) {
+			t.status.Fault = holdfast.PlatformFault
+		}
+		t.report(holdfast.Failed, err.Error())
+	}
+}
+
+// supervise follows a running container to its end.
+func (t *task) supervise(ctx context.Context) {
+	probing, stopProbes := context.WithCancel(ctx)
+	defer stopProbes()
+	verdicts := make(chan verdict)
+	t.startProbes(probing, verdicts)
+	for {
+		select {
+		case <-ctx.Done():
+			return // the container goes on; the next agent adopts it
+		case found := <-t.exited:
+			t.ended(found)
+			return
+		case <-t.stop:
+			stopProbes()
+			t.shutDown(ctx)
+			return
+		case v := <-verdicts:
+			if !t.judge(v) {
+				stopProbes()
+				t.replaceUnhealthy(ctx, v.detail)
+				return
+			}
+		}
+	}
+}
+
+// judge takes a probe's verdict in; false when the replica has to go. One whose health check has not succeeded yet may be a database
+// that is being filled, and would be left half full: whether something can do in its place, plan knows. Nor is a database ended that
+// has too much to do to answer, or replays its log: it would begin again at once, with more to replay.
+func (t *task) judge(v verdict) bool {
+	starting := t.status.State == holdfast.Starting
+	marked := v.faulty || !v.healthy && !v.early && !starting && t.spec.Kind == holdfast.Stateful && isCheck(t.spec.Health)
+	switch {
+	case marked && (starting || !t.status.Unhealthy):
+		t.status.Unhealthy, t.status.Ready = true, false
+		t.setReady(true, "unhealthy, and served all the same: "+v.detail)
+	case v.early && t.status.Unhealthy && starting:
+		t.setReady(false, "unhealthy: "+v.detail)
+	case v.early:
+		if starting {
+			t.setReady(false, v.detail)
+		}
+	case !v.healthy && t.status.Unhealthy: // as is known
+	case !v.healthy && v.liveness && starting && isCheck(t.spec.Health):
+		t.status.Unhealthy = true
+		t.setReady(false, "unhealthy: "+v.detail)
+	case v.liveness:
+		return v.healthy
+	default:
+		if t.status.Unhealthy {
+			t.status.Unhealthy, t.status.Ready = false, false
+		}
+		t.setReady(v.healthy, v.detail)
+	}
+	return true
+}
+
+func (t *task) setReady(ready bool, detail string) {
+	if ready == t.status.Ready && t.status.State == holdfast.Running {
+		return
+	}
+	if !ready && t.status.State != holdfast.Running {
+		t.status.Reason = detail
+		t.agent.reports.put(t.status)
+		return
+	}
+	t.status.Ready = ready
+	t.status.Reason = detail
+	event := holdfast.ReplicaUnready
+	if ready {
+		if !t.status.Unhealthy {
+			event = holdfast.ReplicaReady
+		}
+		if t.status.ReadyAt.IsZero() {
+			t.status.ReadyAt = t.agent.now()
+		}
+	}
+	t.advance(holdfast.Running)
+	t.agent.reports.put(t.status, t.event(event, t.readyMessage(detail)))
+}
+
+func (t *task) readyMessage(detail string) string {
+	if detail != "" {
+		return detail
+	}
+	return fmt.Sprintf("ready %s after its start", t.status.ReadyAt.Sub(t.status.Started).Round(time.Millisecond))
+}
+
+// report moves the status forward and hands it to the reporter.
+func (t *task) report(state holdfast.State, reason string) {
+	if state == holdfast.Stopped && t.interrupted {
+		state, t.status.Fault = holdfast.Failed, holdfast.PlatformFault
+	}
+	leaving := t.status.State.Before(holdfast.Draining)
+	t.status.Reason = reason
+	t.advance(state)
+	var events []holdfast.Event
+	switch state {
+	case holdfast.Starting:
+		if t.exposed != "" {
+			events = append(events, t.event(holdfast.ReplicaExposed, "runs without a user namespace of its own, as under Docker: "+t.exposed))
+		}
+	case holdfast.Draining, holdfast.Stopping:
+		if leaving {
+			events = append(events, t.event(holdfast.ReplicaStopping, reason))
+		}
+	case holdfast.Stopped:
+		events = append(events, t.event(holdfast.ReplicaStopped, reason))
+	case holdfast.Failed:
+		events = append(events, t.event(holdfast.ReplicaFailed, reason))
+	}
+	t.agent.reports.put(t.status, events...)
+}
+
+func (t *task) advance(state holdfast.State) {
+	if t.status.State.Before(state) {
+		t.status.State = state
+		t.status.Since = t.agent.now()
+	}
+}
+
+func (t *task) event(kind holdfast.EventType, message string) holdfast.Event {
+	r := t.replica
+	return holdfast.Event{Type: kind, App: r.App, Service: r.Service, Release: r.Release, Replica: r.ID, Node: r.Node, Message: message}
+}
+
+// address is where probes reach the replica from this node; invalid when nowhere.
+func (t *task) address() netip.Addr {
+	if t.spec.NetworkMode == "host" {
+		return netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	}
+	return primaryAddress(&t.spec, t.replica.Addresses)
+}
+
+// until returns a context that ends with ctx, or once c is closed.
+func until(ctx context.Context, c <-chan struct{}) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-c:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
+func closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,181 @@
+package cluster_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+)
+
+func (c *town) user(t testing.TB, name string) *cluster.Context {
+	t.Helper()
+	creds := c.holder(t, cluster.Identity{Cluster: c.Credentials.Identity().Cluster, Kind: cluster.UserKind, ID: name})
+	pass, err := cluster.NewContext(creds, map[string]string{"first": c.addr})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pass
+}
+
+func TestContextSurvives(t *testing.T) {
+	c := found(t, "c1")
+	pass := c.user(t, "ada")
+	again, err := cluster.ParseContext(pass.Encode())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if again.User != "ada" || again.Key != pass.Key || !again.Expires().Equal(pass.Expires()) {
+		t.Errorf("read back %+v", again)
+	}
+	for _, bad := range []struct {
+		what   string
+		change func(*cluster.Context)
+	}{
+		{"another user", func(c *cluster.Context) { c.User = "bob" }},
+		{"another cluster", func(c *cluster.Context) { c.Cluster = "c2" }},
+		{"no node", func(c *cluster.Context) { c.Nodes = nil }},
+		{"no port", func(c *cluster.Context) { c.Nodes = map[string]string{"first": "10.0.0.1"} }},
+		{"no key", func(c *cluster.Context) { c.Key = "" }},
+		{"another's key", func(p *cluster.Context) { p.Key = c.user(t, "bob").Key }},
+		{"another root", func(p *cluster.Context) { p.Root = found(t, "c1").user(t, "ada").Root }},
+	} {
+		one := *pass
+		bad.change(&one)
+		text, err := json.Marshal(one)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := cluster.ParseContext(text); !errors.Is(err, holdfast.ErrInvalid) {
+			t.Errorf("%s: %v", bad.what, err)
+		}
+	}
+}
+
+func TestUsersReachNodesAndNothingElse(t *testing.T) {
+	c := found(t, "c1")
+	pass := c.user(t, "ada")
+	whoami := func(addr string) (string, error) {
+		client := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return pass.Dial(ctx, addr)
+		}}}
+		defer client.CloseIdleConnections()
+		resp, err := client.Get("http://agent/whoami")
+		if err != nil {
+			return "", err
+		}
+		defer resp.Body.Close()
+		text, err := io.ReadAll(resp.Body)
+		return string(text), err
+	}
+	for _, addr := range []string{"", c.addr} {
+		if who, err := whoami(addr); err != nil || who != "user/ada" {
+			t.Errorf("at %q it is %q, %v", addr, who, err)
+		}
+	}
+	asNode := &cluster.Dialer{
+		Credentials: c.holder(t, cluster.Identity{Cluster: c.Credentials.Identity().Cluster, Kind: cluster.UserKind, ID: "ada"}),
+		Address:     func(string) (string, error) { return c.addr, nil },
+	}
+	if conn, err := asNode.Dial(t.Context(), "first", "echo"); err == nil {
+		defer conn.Close()
+		if n, err := conn.Read(make([]byte, 1)); err == nil {
+			t.Errorf("a stream between nodes answers a user with %d bytes", n)
+		}
+	}
+	pass.Nodes["first"] = "127.0.0.1:9"
+	if _, err := pass.Dial(t.Context(), ""); !errors.Is(err, holdfast.ErrUnavailable) {
+		t.Errorf("nobody there: %v", err)
+	}
+	pass.Nodes = map[string]string{"another": c.addr}
+	if _, err := pass.Dial(t.Context(), ""); !errors.Is(err, holdfast.ErrInvalid) {
+		t.Errorf("another node answers: %v", err)
+	}
+	pass.Nodes = map[string]string{"first": found(t, "c2").addr}
+	if _, err := pass.Dial(t.Context(), ""); !errors.Is(err, holdfast.ErrInvalid) {
+		t.Errorf("another cluster answers: %v", err)
+	}
+	c.mu.Lock()
+	c.removed["user/ada"] = true
+	c.mu.Unlock()
+	pass.Nodes = map[string]string{"first": c.addr}
+	var refused *cluster.RefusedError
+	if _, err := whoami(""); !errors.As(err, &refused) || !errors.Is(err, holdfast.ErrForbidden) {
+		t.Errorf("after his removal: %v", err)
+	}
+	conn, err := pass.Dial(t.Context(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	io.Copy(io.Discard, conn) //nolint:errcheck // it is refused
+	conn.Close()
+	if _, err := conn.Write([]byte("GET")); !errors.As(err, &refused) {
+		t.Errorf("who writes while another closes the connection is told %v", err)
+	}
+}
+
+func TestAdmitted(t *testing.T) {
+	ada := cluster.Identity{Kind: cluster.UserKind, ID: "ada", KeyDigest: "k1"}
+	for _, tt := range []struct {
+		a    *holdfast.Admission
+		says string
+	}{
+		{nil, "user ada was never admitted"},
+		{&holdfast.Admission{KeyDigest: "k1", Removed: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}, "user ada was removed at 2026-01-02T03:04:05Z"},
+		{&holdfast.Admission{KeyDigest: "k2"}, "user ada has a certificate for another key now"},
+		{&holdfast.Admission{KeyDigest: "k1"}, ""},
+	} {
+		err := cluster.Admitted(tt.a, ada)
+		if got := errorText(err); got != tt.says {
+			t.Errorf("%+v: %q, want %q", tt.a, got, tt.says)
+		}
+	}
+}
+
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
+// FuzzParseContext: whatever a file holds, reading it ends in a context that is whole, or in ErrInvalid that tells no key.
+func FuzzParseContext(f *testing.F) {
+	a, err := cluster.NewAuthority("c1", time.Now())
+	if err != nil {
+		f.Fatal(err)
+	}
+	c := &town{authority: a}
+	creds := c.holder(f, cluster.Identity{Cluster: "c1", Kind: cluster.UserKind, ID: "ada"})
+	pass, err := cluster.NewContext(creds, map[string]string{"first": "10.0.0.1:7443"})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(pass.Encode())
+	f.Add([]byte(strings.Replace(string(pass.Encode()), `"ada"`, `"bob"`, 1)))
+	f.Add([]byte(`{"cluster":"c1","user":"ada","nodes":{"first":"10.0.0.1:7443"},"root":"","certificate":"","key":"-----BEGIN PRIVATE KEY-----"}`))
+	f.Add([]byte(`{}`))
+	f.Add([]byte(`[1]`))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		got, err := cluster.ParseContext(text)
+		if err != nil {
+			if !errors.Is(err, holdfast.ErrInvalid) {
+				t.Errorf("%v is not ErrInvalid", err)
+			}
+			if strings.Contains(err.Error(), "PRIVATE KEY") {
+				t.Errorf("%v tells the key", err)
+			}
+			return
+		}
+		if again, err := cluster.ParseContext(got.Encode()); err != nil || again.User != got.User {
+			t.Errorf("written and read again: %v", err)
+		}
+	})
+}

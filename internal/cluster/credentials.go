@@ -1,0 +1,235 @@
+package cluster
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// Files of a credentials directory; other programs, such as etcd's peers, read them by these names.
+const (
+	RootFile = "ca.crt" // whom to trust
+	CertFile = "node.crt"
+	KeyFile  = "node.key"
+	authFile = "ca.key" // members only
+)
+
+// Credentials are one holder's certificate and key, and whom it trusts. They are safe for concurrent use; a renewed
+// certificate is used by the next handshake.
+type Credentials struct {
+	dir   string // "" when they are in memory only
+	key   *ecdsa.PrivateKey
+	roots []*x509.Certificate // two during a rotation; the first signs
+	pool  *x509.CertPool
+
+	mu   sync.Mutex
+	cert *tls.Certificate
+	id   Identity
+}
+
+// NewKey makes a holder's key.
+func NewKey() (*ecdsa.PrivateKey, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, fmt.Errorf("make key: %w", err)
+	}
+	return key, nil
+}
+
+// NewCredentials are made of PEM; ErrInvalid when the certificate is not key's or root has not signed it.
+func NewCredentials(rootPEM, certPEM []byte, key *ecdsa.PrivateKey) (*Credentials, error) {
+	roots, err := parseAll(rootPEM, parseCertificate)
+	if err != nil {
+		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
+	}
+	c := &Credentials{key: key, roots: roots, pool: x509.NewCertPool()}
+	for _, root := range roots {
+		c.pool.AddCert(root)
+	}
+	if err := c.use(certPEM); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// ReadCredentials reads what Save wrote; ErrNotFound when there are none.
+func ReadCredentials(dir string) (*Credentials, error) {
+	var texts [3][]byte
+	for i, name := range []string{RootFile, CertFile, KeyFile} {
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, holdfast.Errorf(holdfast.ErrNotFound, "no credentials in %s", dir)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read credentials: %w", err)
+		}
+		texts[i] = text
+	}
+	key, err := parseKey(texts[2])
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", filepath.Join(dir, KeyFile), err)
+	}
+	c, err := NewCredentials(texts[0], texts[1], key)
+	if err != nil {
+		return nil, fmt.Errorf("read credentials in %s: %w", dir, err)
+	}
+	c.dir = dir
+	return c, nil
+}
+
+// Save writes them to dir, readable by the owner alone; a renewed certificate goes there, too. The certificate is
+// written last: without it there are none.
+func (c *Credentials) Save(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("save credentials: %w", err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.dir = dir
+	for _, f := range []struct {
+		name string
+		text []byte
+	}{{KeyFile, encodeKey(c.key)}, {RootFile, c.Root()}, {CertFile, encodeCertificate(c.cert.Leaf.Raw)}} {
+		if err := durable.Write(filepath.Join(dir, f.name), f.text); err != nil {
+			return fmt.Errorf("save credentials: %w", err)
+		}
+	}
+	return nil
+}
+
+// Renew takes a new certificate for the same key.
+func (c *Credentials) Renew(certPEM []byte) error {
+	if err := c.use(certPEM); err != nil {
+		return err
+	}
+	if c.dir == "" {
+		return nil
+	}
+	if err := durable.Write(filepath.Join(c.dir, CertFile), certPEM); err != nil {
+		return fmt.Errorf("save renewed certificate: %w", err)
+	}
+	return nil
+}
+
+func (c *Credentials) use(certPEM []byte) error {
+	leaf, err := parseCertificate(certPEM)
+	if err != nil {
+		return fmt.Errorf("read certificate: %w", err)
+	}
+	id, err := IdentityOf(leaf)
+	if err != nil {
+		return err
+	}
+	root := issuerOf(leaf, c.roots)
+	if !c.key.PublicKey.Equal(leaf.PublicKey) || root == nil {
+		return holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s is not of this key and cluster", id)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cert, c.id = &tls.Certificate{Certificate: [][]byte{leaf.Raw, root.Raw}, PrivateKey: c.key, Leaf: leaf}, id
+	return nil
+}
+
+// issuerOf returns the root that signed leaf, or nil.
+func issuerOf(leaf *x509.Certificate, roots []*x509.Certificate) *x509.Certificate {
+	for _, root := range roots {
+		if leaf.CheckSignatureFrom(root) == nil {
+			return root
+		}
+	}
+	return nil
+}
+
+// Trusted returns the fingerprints of the trusted authorities: two during a rotation.
+func (c *Credentials) Trusted() (fingerprints []string) {
+	for _, root := range c.roots {
+		fingerprints = append(fingerprints, fingerprint(root))
+	}
+	return fingerprints
+}
+
+// Request asks for a certificate for the key that they have.
+func (c *Credentials) Request() ([]byte, error) { return Request(c.key) }
+
+// Identity is whose they are.
+func (c *Credentials) Identity() Identity {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.id
+}
+
+// Member reports whether the certificate names a member.
+func (c *Credentials) Member() bool { return c.Identity().Member }
+
+// RenewAt is when a new certificate should be asked for: when a third of its life is left.
+func (c *Credentials) RenewAt() time.Time {
+	leaf := c.certificate().Leaf
+	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
+}
+
+// Expired reports whether the certificate is good no more.
+func (c *Credentials) Expired() bool { return time.Now().After(c.certificate().Leaf.NotAfter) }
+
+// Fingerprint names the cluster's authority.
+func (c *Credentials) Fingerprint() string { return fingerprint(c.roots[0]) }
+
+// Root is the cluster's certificate as PEM.
+func (c *Credentials) Root() []byte { return encodeRoots(c.roots) }
+
+func (c *Credentials) certificate() *tls.Certificate {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.cert
+}
+
+// SaveAuthority writes the authority's key beside a member's credentials.
+func SaveAuthority(dir string, a *Authority) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("save the cluster's key: %w", err)
+	}
+	certPEM, keyPEM := a.Encode()
+	err := durable.Write(filepath.Join(dir, authFile), keyPEM) // first: no certificate may be there without its key
+	if err == nil {
+		err = durable.Write(filepath.Join(dir, RootFile), certPEM)
+	}
+	if err != nil {
+		return fmt.Errorf("save the cluster's key: %w", err)
+	}
+	return nil
+}
+
+// ReadAuthority reads what SaveAuthority wrote; ErrNotFound when this node was not given the key.
+func ReadAuthority(dir string) (*Authority, error) {
+	keyPEM, err := os.ReadFile(filepath.Join(dir, authFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "the cluster's key is not on this node")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the cluster's key: %w", err)
+	}
+	certPEM, err := os.ReadFile(filepath.Join(dir, RootFile))
+	if err != nil {
+		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
+	}
+	return ParseAuthority(certPEM, keyPEM)
+}
+
+// RemoveAuthority deletes the authority's key from a node that is no member any more. Not there is no error.
+func RemoveAuthority(dir string) error {
+	if err := os.Remove(filepath.Join(dir, authFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove the cluster's key: %w", err)
+	}
+	return nil
+}

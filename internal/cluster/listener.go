@@ -1,0 +1,218 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// Listener is the one port of a node that other nodes and remote CLIs talk to. Who presents no certificate of the
+// cluster may ask to join, and nothing else.
+type Listener struct {
+	Credentials *Credentials
+	// Admit says whether a holder of a valid certificate may talk now; its error goes to the log.
+	Admit func(Identity) error
+	// Streams are the handlers of raw streams by name, for nodes alone; each owns its connection until it returns.
+	Streams map[string]func(context.Context, *Conn)
+	// HTTP answers requests; PeerOf tells who asks.
+	HTTP http.Handler
+	// Join answers those without a certificate; nil refuses them.
+	Join http.Handler
+	Log  *slog.Logger
+
+	mu        sync.Mutex
+	peers     map[*tracked]Identity
+	anonymous []*tracked // in the handshake or without a certificate; oldest first
+}
+
+// Conn is a stream of an admitted peer.
+type Conn struct {
+	net.Conn
+	Peer Identity
+}
+
+const (
+	streamPrefix     = "holdfast/" // of ALPN names
+	webProtocol      = "http/1.1"
+	handshakeTimeout = 10 * time.Second
+	headerTimeout    = 10 * time.Second
+	idleTimeout      = 5 * time.Minute
+	maxHeader        = 64 << 10
+)
+
+// Serve accepts on l until ctx ends, closes l and all connections, and returns when the handlers have.
+func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	requests := newHandedOver(l.Addr())
+	web := &http.Server{
+		Handler: http.HandlerFunc(s.answer), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
+		ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
+	}
+	stop := context.AfterFunc(ctx, func() { l.Close(); requests.Close(); web.Close(); s.closeAll() })
+	defer stop()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	handlers.Go(func() { web.Serve(requests) }) //nolint:errcheck // it ends with ctx
+	config := s.tls()
+	for {
+		conn, err := pause.Accept(ctx, l.Accept)
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			cancel()
+			return fmt.Errorf("accept connection of the cluster: %w", err)
+		}
+		raw := s.track(conn)
+		handlers.Go(func() { s.welcome(ctx, raw, config, requests) })
+	}
+}
+
+// welcome shakes hands and hands the connection to whom it is for.
+func (s *Listener) welcome(ctx context.Context, raw *tracked, config *tls.Config, requests *handedOver) {
+	conn := tls.Server(raw, config)
+	shaking, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	err := conn.HandshakeContext(shaking)
+	cancel()
+	if err != nil {
+		level, what := slog.LevelDebug, "refused a connection"
+		if errors.As(err, new(*tls.CertificateVerificationError)) {
+			level, what = slog.LevelWarn, "refused a certificate"
+		}
+		s.Log.Log(ctx, level, what, slog.Any("from", conn.RemoteAddr()), slog.Any("err", err))
+		conn.Close()
+		return
+	}
+	state := conn.ConnectionState()
+	id, err := peerOf(&state)
+	known := err == nil
+	if known && !s.authenticate(raw, id) {
+		conn.Close()
+		return
+	}
+	name, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix)
+	if !stream {
+		requests.hand(ctx, conn)
+		return
+	}
+	defer conn.Close()
+	if handle := s.Streams[name]; handle != nil && known && id.Kind == NodeKind {
+		handle(ctx, &Conn{Conn: conn, Peer: id})
+	}
+}
+
+func cutPrefix(text, prefix string) (rest string, ok bool) {
+	if len(text) > len(prefix) && text[:len(prefix)] == prefix {
+		return text[len(prefix):], true
+	}
+	return text, false
+}
+
+// tls asks for a certificate, which only joiners may lack, and refuses whom the cluster no longer admits.
+func (s *Listener) tls() *tls.Config {
+	protocols := []string{webProtocol}
+	for name := range s.Streams {
+		protocols = append(protocols, streamPrefix+name)
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: protocols, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: s.Credentials.pool,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.Credentials.certificate(), nil },
+		VerifyConnection: func(state tls.ConnectionState) error {
+			if len(state.PeerCertificates) == 0 {
+				if _, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix); stream {
+					return holdfast.Errorf(holdfast.ErrInvalid, "a stream needs a certificate of the cluster")
+				}
+				return nil
+			}
+			id, err := peerOf(&state)
+			if err == nil {
+				err = s.admit(id)
+			}
+			if err != nil {
+				s.Log.Warn("refused a peer", slog.String("peer", id.String()), slog.Any("err", err))
+			}
+			return err
+		},
+	}
+}
+
+func (s *Listener) admit(id Identity) error {
+	if own := s.Credentials.Identity().Cluster; id.Cluster != own {
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s is of cluster %s, this is %s", id, id.Cluster, own)
+	}
+	return s.Admit(id)
+}
+
+// answer passes a request on with who asks in its context.
+func (s *Listener) answer(w http.ResponseWriter, r *http.Request) {
+	id, err := peerOf(r.TLS)
+	switch {
+	case err == nil:
+		s.HTTP.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), peerKey{}, id)))
+	case s.Join != nil && isJoin(r.URL.Path):
+		s.Join.ServeHTTP(w, r)
+	default:
+		http.Error(w, "a certificate of the cluster is needed: join with a token first", http.StatusUnauthorized)
+	}
+}
+
+type peerKey struct{}
+
+// PeerOf returns who sent a request to HTTP.
+func PeerOf(ctx context.Context) (Identity, bool) {
+	id, ok := ctx.Value(peerKey{}).(Identity)
+	return id, ok
+}
+
+var errNoCertificate = errors.New("no certificate")
+
+func peerOf(state *tls.ConnectionState) (Identity, error) {
+	if state == nil || len(state.PeerCertificates) == 0 {
+		return Identity{}, errNoCertificate
+	}
+	return IdentityOf(state.PeerCertificates[0])
+}
+
+// handedOver is a net.Listener of connections that were accepted elsewhere.
+type handedOver struct {
+	addr   net.Addr
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+func newHandedOver(addr net.Addr) *handedOver {
+	return &handedOver{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+func (h *handedOver) hand(ctx context.Context, conn net.Conn) {
+	select {
+	case h.conns <- conn:
+	case <-h.closed:
+		conn.Close()
+	case <-ctx.Done():
+		conn.Close()
+	}
+}
+
+func (h *handedOver) Accept() (net.Conn, error) {
+	select {
+	case conn := <-h.conns:
+		return conn, nil
+	case <-h.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (h *handedOver) Close() error   { h.once.Do(func() { close(h.closed) }); return nil }
+func (h *handedOver) Addr() net.Addr { return h.addr }

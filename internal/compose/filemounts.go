@@ -1,0 +1,134 @@
+package compose
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+// fileMounts turns secrets and configs into Spec.Files and their content into files.
+func (e *entry) fileMounts(files map[string]holdfast.File) {
+	for i, s := range e.c.Secrets {
+		e.fileMount(files, "secrets", i, types.FileReferenceConfig(s), secretDir)
+	}
+	for i, c := range e.c.Configs {
+		e.fileMount(files, "configs", i, types.FileReferenceConfig(c), configDir)
+	}
+}
+
+func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref types.FileReferenceConfig, dir string) {
+	where := at(key, i)
+	secret := key == "secrets"
+	object, ok := e.fileObject(secret, ref.Source)
+	if !ok {
+		e.badItem(where, ref.Source, "%q is not declared under the top-level %s%s", ref.Source, key,
+			didYouMean(ref.Source, e.fileNames(secret)))
+		return
+	}
+	data, ok := e.content(keyPath{key, ref.Source}, object, secret)
+	if !ok {
+		return
+	}
+	sum := sha256.Sum256(data)
+	file := holdfast.File{
+		App: e.project.Name, Name: ref.Source, Secret: secret, Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: data,
+	}
+	files[ref.Source+"\x00"+file.Digest] = file
+	m := holdfast.FileMount{Name: ref.Source, Digest: file.Digest, Secret: secret, Mode: defaultFileMode, Target: ref.Target}
+	if m.Target == "" {
+		m.Target = ref.Source
+	}
+	if !strings.HasPrefix(m.Target, "/") {
+		m.Target = dir + m.Target
+	}
+	m.Target = path.Clean(m.Target)
+	m.UID, m.GID = e.id(append(where, "uid"), ref.UID), e.id(append(where, "gid"), ref.GID)
+	if ref.Mode != nil {
+		m.Mode = uint32(*ref.Mode)
+	} else if info, err := os.Stat(object.File); err == nil {
+		m.Mode |= uint32(info.Mode()) & 0o111 // a script stays one
+	}
+	e.spec.Files = append(e.spec.Files, m)
+}
+
+func (e *entry) id(where []any, text string) int {
+	if text == "" {
+		return 0
+	}
+	n, err := strconv.ParseUint(text, 10, 31)
+	if err != nil {
+		e.bad(where, "%q is not a number: names are not known outside the image", text)
+	}
+	return int(n)
+}
+
+func (l *loading) fileObject(secret bool, name string) (types.FileObjectConfig, bool) {
+	if secret {
+		o, ok := l.project.Secrets[name]
+		return types.FileObjectConfig(o), ok
+	}
+	o, ok := l.project.Configs[name]
+	return types.FileObjectConfig(o), ok
+}
+
+func (l *loading) fileNames(secret bool) []string {
+	if secret {
+		return sortedKeys(l.project.Secrets)
+	}
+	return sortedKeys(l.project.Configs)
+}
+
+// content reads what a secret or config holds.
+func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]byte, bool) {
+	what := "config"
+	if secret {
+		what = "secret"
+	}
+	data, key, err := l.contentBytes(o)
+	switch {
+	case bool(o.External):
+		return nil, false // refused by key
+	case err != nil:
+		l.invalid(in.at(key), "", "%s: %s", what, err)
+		return nil, false
+	case len(data) == 0 && o.File != "":
+		l.note(in.at("file"), "", "is empty. It is read now: if a service of this file fills it, run `up` again after that")
+	}
+	validate.FileSize(l.rulesAt(in.at(key)), data, secret)
+	return data, true
+}
+
+func (l *loading) contentBytes(o types.FileObjectConfig) (data []byte, key string, err error) {
+	switch {
+	case bool(o.External):
+		return nil, "external", nil
+	case o.Environment != "":
+		v, ok := l.env[o.Environment]
+		if !ok {
+			return nil, "environment", fmt.Errorf("environment variable %s is not set: export it, or write it into .env", o.Environment)
+		}
+		return []byte(v), "environment", nil
+	case o.File != "":
+		info, err := os.Stat(o.File)
+		if err != nil {
+			return nil, "file", fmt.Errorf("%s", missing("file", o.File, err))
+		}
+		if !info.Mode().IsRegular() {
+			return nil, "file", fmt.Errorf("not a regular file: %s", displayName(o.File))
+		}
+		if info.Size() > 2*validate.MaxConfigBytes {
+			return nil, "file", fmt.Errorf("%s is %d bytes: at most %d KiB; mount a volume for more", displayName(o.File), info.Size(), validate.MaxConfigBytes>>10)
+		}
+		data, err := os.ReadFile(o.File)
+		return data, "file", err
+	}
+	return []byte(o.Content), "content", nil
+}

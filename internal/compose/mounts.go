@@ -1,0 +1,207 @@
+package compose
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/docker/go-units"
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+func (e *entry) mounts() {
+	add := func(where []any, m holdfast.Mount) {
+		validate.Mount(e.rules(where...), m, e.spec.Mounts)
+		e.spec.Mounts = append(e.spec.Mounts, m)
+	}
+	for i, v := range e.c.Volumes {
+		add(at("volumes", i), e.mount(at("volumes", i), v))
+	}
+	for i, text := range e.c.Tmpfs {
+		add(at("tmpfs", i), e.tmpfs(at("tmpfs", i), text))
+	}
+	for i, from := range e.c.VolumesFrom {
+		e.mountsFrom(at("volumes_from", i), from)
+	}
+	slices.SortStableFunc(e.spec.Mounts, func(a, b holdfast.Mount) int { return strings.Compare(a.Target, b.Target) })
+}
+
+// mount turns one item of volumes, in either form, into a Mount.
+func (e *entry) mount(where []any, v types.ServiceVolumeConfig) holdfast.Mount {
+	m := holdfast.Mount{Type: v.Type, Source: v.Source, Target: cleanPath(v.Target), ReadOnly: v.ReadOnly}
+	switch v.Type {
+	case "volume":
+		e.volumeMount(where, v, &m)
+	case "bind":
+		e.bindMount(where, v, &m)
+	case "tmpfs":
+		tmpfsMount(v, &m)
+	case "image":
+		imageMount(v, &m)
+	}
+	for _, o := range []struct {
+		key, kind string
+		set       bool
+	}{
+		{"bind", "bind", v.Bind != nil && v.Bind.SELinux == ""}, // z and Z may stand behind a volume too
+		{"volume", "volume", v.Volume != nil},
+		{"tmpfs", "tmpfs", v.Tmpfs != nil}, {"image", "image", v.Image != nil},
+	} {
+		if o.set && o.kind != v.Type {
+			e.bad(append(where, o.key), "is for mounts of type %s; this one is of type %s", o.kind, v.Type)
+		}
+	}
+	e.mountExtension(where, v, &m)
+	return m
+}
+
+// mountExtension reads the x-holdfast section of a mount.
+func (e *entry) mountExtension(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	section, ok := v.Extensions["x-holdfast"]
+	if !ok {
+		return
+	}
+	r := e.read(append(where, "x-holdfast"), section)
+	defer r.done()
+	if m.Shared = r.flag("shared"); !m.Shared {
+		return
+	}
+	m.CreateHost = false // a missing source means that the node has not mounted the storage
+}
+
+func (e *entry) volumeMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	if v.Volume != nil {
+		m.NoCopy, m.Subpath = v.Volume.NoCopy, cleanPath(v.Volume.Subpath)
+	}
+	if v.Source == "" {
+		return
+	}
+	if _, ok := e.project.Volumes[v.Source]; !ok {
+		e.badItem(where, v.Source, "volume %q is not declared: add it under the top-level volumes%s", v.Source,
+			didYouMean(v.Source, sortedKeys(e.project.Volumes)))
+	}
+}
+
+// cleanPath is path.Clean that keeps "".
+func cleanPath(name string) string {
+	if name == "" {
+		return ""
+	}
+	return path.Clean(name)
+}
+
+func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	if path.Base(v.Source) == "docker.sock" {
+		e.remark(where, "there is no Docker API here, and the service starts only where Docker is installed as well: "+
+			"take this out, or the service if it is for Docker alone, as Traefik is")
+	}
+	m.Recursive, m.CreateHost = true, true
+	b := v.Bind
+	if b == nil {
+		return
+	}
+	m.CreateHost = bool(b.CreateHostPath)
+	m.Propagation = b.Propagation
+	switch b.Recursive {
+	case "", "enabled":
+	case "disabled":
+		m.Recursive = false
+	case "writable":
+		m.WriteBelow = v.ReadOnly
+	case "readonly":
+		if !v.ReadOnly {
+			e.bad(append(where, "bind", "recursive"), "readonly needs read_only: true beside it")
+		}
+	default:
+		e.bad(append(where, "bind", "recursive"), "unknown value %q: use enabled, disabled, writable or readonly", b.Recursive)
+	}
+}
+
+func tmpfsMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	if v.Tmpfs == nil {
+		return
+	}
+	m.SizeBytes, m.FileMode = int64(v.Tmpfs.Size), v.Tmpfs.Mode
+}
+
+func imageMount(v types.ServiceVolumeConfig, m *holdfast.Mount) {
+	m.ReadOnly = true
+	if v.Image != nil {
+		m.Subpath = cleanPath(v.Image.SubPath)
+	}
+}
+
+// tmpfs reads an item of the tmpfs key: "/run" or "/run:size=64m,mode=1777".
+func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
+	target, options, _ := strings.Cut(text, ":")
+	m := holdfast.Mount{Type: "tmpfs", Target: path.Clean(target)}
+	for opt := range strings.SplitSeq(options, ",") {
+		name, value, _ := strings.Cut(opt, "=")
+		var err error
+		switch name {
+		case "", "rw", "nosuid", "nodev", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // as every tmpfs is, or of no account
+		case "suid", "dev", "mpol", "huge":
+			e.note(e.at.at(where...), text, "tmpfs option %s changes nothing here", opt)
+		case "ro":
+			m.ReadOnly = true
+		case "size":
+			if strings.HasSuffix(value, "%") {
+				e.mistake(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: give it as in 64m")
+			} else if m.SizeBytes, err = units.RAMInBytes(value); err != nil {
+				e.badItem(where, text, "size %q is not a size such as 64m", value)
+				m.SizeBytes = 0
+			}
+		case "mode":
+			var mode uint64
+			if mode, err = strconv.ParseUint(value, 8, 12); err != nil {
+				e.badItem(where, text, "mode %q is not an octal mode such as 1777", value)
+			}
+			m.FileMode = uint32(mode)
+		case "exec", "noexec":
+			m.Exec = name == "exec"
+		case "uid", "gid":
+			var id uint64
+			if id, err = strconv.ParseUint(value, 10, 31); err != nil {
+				e.badItem(where, text, "%s %q is not a number", name, value)
+			}
+			if name == "uid" {
+				m.UID = int(id)
+			} else {
+				m.GID = int(id)
+			}
+		default:
+			e.mistake(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not done: size, mode, uid, gid, exec and ro are", opt))
+		}
+	}
+	return m
+}
+
+// mountsFrom copies the mounts of another service that keep data.
+func (e *entry) mountsFrom(where []any, from string) {
+	name, mode, _ := strings.Cut(from, ":")
+	if name == "container" {
+		e.mistake(holdfast.ErrUnsupported, where, from, "mounts of a container outside the app cannot be taken: name a service")
+		return
+	}
+	if mode != "" && mode != "ro" && mode != "rw" {
+		e.badItem(where, from, "%q is neither ro nor rw", mode)
+	}
+	other, ok := e.project.Services[name]
+	if !ok {
+		e.badItem(where, from, "no service %q%s", name, didYouMean(name, sortedKeys(e.project.Services)))
+		return
+	}
+	for _, v := range other.Volumes {
+		if v.Type == "tmpfs" || v.Source == "" || slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Target == cleanPath(v.Target) }) {
+			continue
+		}
+		quiet := entry{loading: &loading{project: e.project, files: e.files}, at: e.at}
+		m := quiet.mount(where, v)
+		m.ReadOnly = m.ReadOnly || mode == "ro"
+		e.spec.Mounts = append(e.spec.Mounts, m)
+	}
+}

@@ -1,0 +1,124 @@
+package compose
+
+import (
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+// answers reads how a route is answered.
+func (r *routeReader) answers(out *holdfast.Route) {
+	out.Compress = r.compress()
+	out.ErrorPages = r.errorPages()
+	out.Maintenance = r.maintenance()
+}
+
+var contentCodings = []string{"zstd", "br", "gzip"}
+
+func (r *routeReader) compress() *holdfast.Compress {
+	v, ok := r.get("compress")
+	if !ok {
+		return nil
+	}
+	c := &holdfast.Compress{Encodings: contentCodings, MinBytes: defaultCompressMin, Types: defaultCompressTypes}
+	m, isMap := v.(map[string]any)
+	if !isMap {
+		if !r.flag("compress") {
+			return nil
+		}
+		return c
+	}
+	o := r.e.read(r.at("compress"), m)
+	if list := o.texts("encodings"); list != nil {
+		c.Encodings = list
+	}
+	if list := o.texts("types"); list != nil {
+		c.Types = list
+	}
+	c.MinBytes = o.size("min", defaultCompressMin)
+	o.done()
+	return c
+}
+
+func (r *routeReader) errorPages() []holdfast.ErrorPage {
+	v, ok := r.get("error_pages")
+	if !ok {
+		return nil
+	}
+	var out []holdfast.ErrorPage
+	o := r.e.read(r.at("error_pages"), v)
+	for _, status := range sortedKeys(o.m) {
+		if ref := r.file(o, status, false, anything); ref != nil {
+			out = append(out, holdfast.ErrorPage{Status: status, Page: *ref})
+		}
+	}
+	return out
+}
+
+func (r *routeReader) maintenance() *holdfast.Maintenance {
+	v, ok := r.get("maintenance")
+	if !ok {
+		return nil
+	}
+	if _, isMap := v.(map[string]any); !isMap {
+		if !r.flag("maintenance") {
+			return nil
+		}
+		return &holdfast.Maintenance{}
+	}
+	o := r.e.read(r.at("maintenance"), v)
+	m := &holdfast.Maintenance{Allow: o.prefixes("allow"), RetryAfter: o.duration("retry_after", 0, false)}
+	m.Page = r.file(o, "page", false, anything)
+	o.done()
+	return m
+}
+
+func (r *routeReader) basicAuth() *holdfast.BasicAuth {
+	v, ok := r.get("basic_auth")
+	if !ok {
+		return nil
+	}
+	o := r.e.read(r.at("basic_auth"), v)
+	b := &holdfast.BasicAuth{Realm: o.text("realm")}
+	if b.Realm == "" {
+		b.Realm = r.e.name
+	}
+	if ref := r.file(o, "users", true, validate.UsersProblem); ref != nil {
+		b.Users = *ref
+	} else if _, ok := o.m["users"]; !ok {
+		r.e.bad(o.where, "needs users: the name of a secret with lines of name:hash")
+	}
+	o.done()
+	return b
+}
+
+// anything is a problem of no content.
+func anything([]byte) string { return "" }
+
+// file reads the name of a config or secret whose content the gateway gets, under a name of its own. problem says what is
+// wrong with that, without telling what it holds.
+func (r *routeReader) file(o *reader, key string, secret bool, problem func([]byte) string) *holdfast.FileRef {
+	name := o.text(key)
+	if name == "" {
+		return nil
+	}
+	kind := "configs"
+	if secret {
+		kind = "secrets"
+	}
+	object, ok := r.e.fileObject(secret, name)
+	if !ok {
+		r.e.bad(o.at(key), "%q is not declared under the top-level %s%s", name, kind, didYouMean(name, r.e.fileNames(secret)))
+		return nil
+	}
+	data, ok := r.e.content(keyPath{kind, name}, object, secret)
+	if !ok {
+		return nil
+	}
+	if why := problem(data); why != "" {
+		r.e.bad(o.at(key), "%s %s: %s", strings.TrimSuffix(kind, "s"), name, why)
+		return nil
+	}
+	return r.addFile(name, data, secret)
+}

@@ -1,0 +1,234 @@
+package compose
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+// auth reads who may ask on the route: its own auth, or else the service's, unless the route asks for a password. Own
+// is "auth: off".
+func (r *routeReader) auth(out *holdfast.Route, service *holdfast.Auth) {
+	v, own := r.get("auth")
+	switch off := v == "off" || v == false; {
+	case !own && out.BasicAuth == nil:
+		out.Auth = service
+	case own && !off:
+		out.Auth = r.e.readAuth(r.at("auth"), v, r.files)
+	}
+}
+
+// serviceAuth reads x-holdfast's auth, which is that of the service's routes.
+func (e *entry) serviceAuth(x map[string]any, files map[string]holdfast.File) *holdfast.Auth {
+	v, ok := x["auth"]
+	if !ok {
+		return nil
+	}
+	if _, routed := x["route"]; !routed {
+		e.bad(at("x-holdfast", "auth"), "is for requests that come by a route: give route as well")
+	}
+	return e.readAuth(at("x-holdfast", "auth"), v, files)
+}
+
+func (e *entry) readAuth(where []any, v any, files map[string]holdfast.File) *holdfast.Auth {
+	r := &routeReader{e.read(where, v), files}
+	a := &holdfast.Auth{}
+	if v, ok := r.get("jwt"); ok {
+		a.JWT = (&routeReader{e.read(r.at("jwt"), v), files}).jwt()
+	}
+	if v, ok := r.get("api_keys"); ok {
+		a.APIKeys = (&routeReader{e.read(r.at("api_keys"), v), files}).apiKeys()
+	}
+	if v, ok := r.get("forward"); ok {
+		a.Forward = (&routeReader{e.read(r.at("forward"), v), files}).forward()
+	}
+	r.done()
+	validate.Auth(e.rules(where...), a)
+	return a
+}
+
+func (r *routeReader) jwt() *holdfast.JWTAuth {
+	j := &holdfast.JWTAuth{
+		Issuer: r.text("issuer"), Leeway: r.duration("leeway", 0, true), Algorithms: r.texts("algorithms"),
+		Header: r.text("header"), Cookie: r.text("cookie"), Query: r.text("query"), Claims: r.claims(),
+	}
+	if v, _ := r.get("audience"); v != nil {
+		if _, isList := v.([]any); isList {
+			j.Audience = r.texts("audience")
+		} else if one := r.text("audience"); one != "" {
+			j.Audience = []string{one}
+		}
+	}
+	r.tokenKeys(j)
+	r.algorithms(j)
+	r.done()
+	return j
+}
+
+func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
+	switch {
+	case j.Algorithms != nil && len(j.Algorithms) == 0:
+		r.e.bad(r.at("algorithms"), "is empty: leave it out")
+	case j.Algorithms == nil && j.Secret != nil:
+		j.Algorithms = []string{"HS256"}
+	case j.Algorithms == nil:
+		j.Algorithms = []string{"RS256", "ES256", "EdDSA"}
+	}
+}
+
+// tokenKeys reads what tokens are verified with.
+func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
+	set, isSet := r.get("jwks")
+	_, isSecret := r.m["secret"]
+	if isSecret {
+		j.Secret = r.file(r.reader, "secret", true, func(data []byte) string {
+			return validate.SecretProblem(data, j.Algorithms)
+		})
+	}
+	text, isText := set.(string)
+	switch {
+	case isSet && isSecret:
+		r.e.bad(r.at("secret"), "and jwks both say what to verify with: give one")
+	case isSecret:
+	case !isSet:
+		j.Discover = true
+	case isText && strings.Contains(text, "://"):
+		j.URL = text
+		r.inside(j)
+	case isText:
+		j.KeySet = r.file(r.reader, "jwks", false, validate.KeySetProblem)
+	default:
+		j.KeySet = r.inlineKeys(set)
+	}
+}
+
+// inside has a key set be fetched from the replicas of another service of the app, if its URL's host is the name of one.
+func (r *routeReader) inside(j *holdfast.JWTAuth) {
+	u, err := url.Parse(j.URL)
+	if err != nil || u.Scheme != "http" || u.User != nil {
+		return
+	}
+	service := u.Hostname()
+	if _, ok := r.e.project.Services[service]; !ok {
+		return
+	}
+	port := r.e.portOf(service)
+	if u.Port() != "" {
+		n, _ := strconv.ParseUint(u.Port(), 10, 16) // too large a number is no port
+		port = uint16(n)
+	}
+	switch {
+	case r.e.isStatic(service):
+		r.e.bad(r.at("jwks"), "%s is a static site: name a service that runs", service)
+	case port == 0:
+		r.e.bad(r.at("jwks"), "which port of %s? It does not expose exactly one: write http://%s:<port>%s", service, service, u.Path)
+	}
+	j.Service, j.Port = service, port
+}
+
+// inlineKeys makes a file of a key set that stands in the Compose file.
+func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
+	data, err := json.Marshal(v)
+	problem := "is no key set"
+	if err == nil {
+		problem = validate.KeySetProblem(data)
+	}
+	if problem != "" {
+		r.e.bad(r.at("jwks"), "%s: give the URL of one, the name of a config, or {keys: [...]}", problem)
+		return nil
+	}
+	return r.addFile("jwks-"+r.e.name, data, false)
+}
+
+// addFile has gateways get data under a name of their own.
+func (r *routeReader) addFile(name string, data []byte, secret bool) *holdfast.FileRef {
+	sum := sha256.Sum256(data)
+	file := holdfast.File{
+		App: r.e.project.Name, Name: holdfast.GatewayFile + name, Secret: secret,
+		Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: data,
+	}
+	r.files[file.Name+"\x00"+file.Digest] = file
+	return &holdfast.FileRef{Name: file.Name, Digest: file.Digest}
+}
+
+// claims reads a mapping from a claim to a header's name.
+func (r *routeReader) claims() []holdfast.ClaimHeader {
+	v, ok := r.get("claims")
+	if !ok {
+		return nil
+	}
+	var out []holdfast.ClaimHeader
+	o := r.e.read(r.at("claims"), v)
+	for _, claim := range sortedKeys(o.m) {
+		header := http.CanonicalHeaderKey(o.text(claim))
+		out = append(out, holdfast.ClaimHeader{Claim: claim, Header: header})
+	}
+	return out
+}
+
+func (r *routeReader) apiKeys() *holdfast.APIKeyAuth {
+	a := &holdfast.APIKeyAuth{Header: http.CanonicalHeaderKey(cmp.Or(r.text("header"), defaultKeyHeader))}
+	if ref := r.file(r.reader, "keys", true, validate.KeysProblem); ref != nil {
+		a.Keys = *ref
+	} else if _, ok := r.m["keys"]; !ok {
+		r.e.bad(r.where, "needs keys: the name of a secret with lines of name:{SHA256}<digest of the key>")
+	}
+	r.done()
+	return a
+}
+
+func (r *routeReader) forward() *holdfast.ForwardAuth {
+	f := &holdfast.ForwardAuth{
+		URL: r.text("url"), Headers: r.texts("headers"), Timeout: r.duration("timeout", defaultForwardTimeout, false),
+	}
+	f.Service, f.Port = r.target()
+	if f.Service != "" {
+		f.Path = cmp.Or(r.text("path"), "/")
+	} else if _, ok := r.get("path"); ok {
+		r.e.bad(r.at("path"), "belongs to service")
+	}
+	r.done()
+	return f
+}
+
+// target reads another service of the app and its port.
+func (r *reader) target() (service string, port uint16) {
+	service = r.text("service")
+	n, given := r.number("port", 1, 65535)
+	if service == "" {
+		if given {
+			r.e.bad(r.at("port"), "belongs to service")
+		}
+		return "", 0
+	}
+	if port = uint16(n); port == 0 {
+		port = r.e.portOf(service)
+	}
+	if _, ok := r.e.project.Services[service]; !ok {
+		r.e.bad(r.at("service"), "no service %q%s", service, didYouMean(service, sortedKeys(r.e.project.Services)))
+	} else if r.e.isStatic(service) {
+		r.e.bad(r.at("service"), "%s is a static site: name a service that runs", service)
+	} else if port == 0 {
+		r.e.bad(r.at("service"), "which port of %s? It does not expose exactly one: give port", service)
+	}
+	return service, port
+}
+
+// portOf returns the one TCP port that another service names, or 0.
+func (e *entry) portOf(service string) uint16 {
+	other := &entry{loading: e.loading, at: keyPath{"services", service}, name: service, c: e.project.Services[service]}
+	for _, p := range other.c.Ports {
+		other.spec.Ports = append(other.spec.Ports, holdfast.Port{Target: uint16(p.Target), Protocol: cmp.Or(p.Protocol, "tcp")})
+	}
+	other.spec.Expose = other.c.Expose
+	port, _ := other.onlyPort()
+	return port
+}

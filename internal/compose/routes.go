@@ -1,0 +1,194 @@
+package compose
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+// routes reads x-holdfast's route: "host/path", a mapping, or a list of them. Contents that routes need are added to files.
+func (e *entry) routes(files map[string]holdfast.File) {
+	x, _ := e.c.Extensions["x-holdfast"].(map[string]any)
+	e.auth = e.serviceAuth(x, files)
+	v, ok := x["route"]
+	if !ok {
+		return
+	}
+	where := at("x-holdfast", "route")
+	if e.job {
+		e.bad(where, "a job has no routes: it ends")
+		return
+	}
+	list, isList := v.([]any)
+	if !isList {
+		e.spec.Routes = e.route(where, v, nil, files)
+		return
+	}
+	if len(list) == 0 {
+		e.bad(where, "is empty: give host/path, or leave it out")
+	}
+	for i, item := range list {
+		e.spec.Routes = e.route(append(where, i), item, e.spec.Routes, files)
+	}
+	slices.SortStableFunc(e.spec.Routes, func(a, b holdfast.Route) int {
+		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PathPrefix, b.PathPrefix))
+	})
+}
+
+// route appends one route to list.
+func (e *entry) route(where []any, v any, list []holdfast.Route, files map[string]holdfast.File) []holdfast.Route {
+	out := holdfast.Route{}
+	before := len(e.problems)
+	switch v := v.(type) {
+	case string:
+		out.Host, out.PathPrefix = splitRoute(v)
+		if strings.TrimSpace(v) == "" {
+			e.bad(where, "is empty: write host/path, such as example.com or /api")
+			return list
+		}
+		out.Auth = e.auth
+	case map[string]any:
+		e.routeKeys(&routeReader{e.read(where, v), files}, &out)
+	default:
+		e.bad(where, "must be host/path, or a mapping with host, path, port and more")
+		return list
+	}
+	if !out.Exact {
+		out.PathPrefix = strings.TrimRight(out.PathPrefix, "/")
+	}
+	e.checkRoute(where, &out)
+	if len(e.problems) > before {
+		return list
+	}
+	if slices.ContainsFunc(list, func(r holdfast.Route) bool { return routeName(r) == routeName(out) }) {
+		e.bad(where, "%s is routed twice", routeName(out))
+		return list
+	}
+	return append(list, out)
+}
+
+// routeReader reads the mapping of a route.
+type routeReader struct {
+	*reader
+	files map[string]holdfast.File
+}
+
+// laterRouteKeys are keys of a route that later versions will fill.
+var laterRouteKeys = []string{"split"}
+
+func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
+	out.Host, out.PathPrefix, out.Strip = r.text("host"), r.text("path"), r.flag("strip")
+	port, _ := r.number("port", 1, 65535)
+	out.Port = uint16(port)
+	r.match(out)
+	r.change(out)
+	r.protect(out)
+	r.auth(out, e.auth)
+	r.answers(out)
+	r.tls(out)
+	r.mirror(out)
+	r.accessLog(out)
+	for _, key := range laterRouteKeys {
+		if _, ok := r.get(key); ok {
+			e.cannot(r.at(key), "is not in this version yet: take it out")
+		}
+	}
+	r.done()
+}
+
+// match reads what a request must have.
+func (r *routeReader) match(out *holdfast.Route) {
+	out.Exact = r.flag("exact")
+	out.Regexp = r.text("regexp")
+	out.Methods = r.methods("methods")
+	slices.Sort(out.Methods)
+	out.Headers = r.conditions("headers", http.CanonicalHeaderKey)
+	out.Query = r.conditions("query", func(name string) string { return name })
+}
+
+func (r *reader) methods(key string) []string {
+	list := r.texts(key)
+	if list != nil && len(list) == 0 {
+		r.e.bad(r.at(key), "is empty: leave it out for all")
+	}
+	return list
+}
+
+// conditions reads a mapping from a name to a value, {regexp: …} or {} for any value.
+func (r *reader) conditions(key string, canonical func(string) string) []holdfast.RouteCondition {
+	v, ok := r.get(key)
+	if !ok {
+		return nil
+	}
+	var out []holdfast.RouteCondition
+	m := r.e.read(r.at(key), v)
+	for _, name := range sortedKeys(m.m) {
+		c := holdfast.RouteCondition{Name: canonical(name)}
+		if text, ok := m.m[name].(string); ok && text != "" {
+			c.Value = text
+		} else {
+			o := r.e.read(m.at(name), m.m[name])
+			c.Regexp = o.text("regexp")
+			o.done()
+		}
+		out = append(out, c)
+	}
+	return out
+}
+
+// splitRoute splits "host/path"; a text that starts with / has no host.
+func splitRoute(text string) (host, path string) {
+	if i := strings.IndexByte(text, '/'); i >= 0 {
+		return text[:i], text[i:]
+	}
+	return text, ""
+}
+
+func (e *entry) checkRoute(where []any, r *holdfast.Route) {
+	before := len(e.problems)
+	if validate.Route(e.rules(where...), r); len(e.problems) > before {
+		return
+	}
+	r.Host = strings.ToLower(r.Host)
+	if e.spec.Static != nil {
+		if r.Port != 0 {
+			e.bad(where, "a static site has no port: leave it out")
+		}
+		r.Port = staticPort
+		return
+	}
+	if r.Port != 0 {
+		return
+	}
+	port, ok := e.onlyPort()
+	if !ok && (e.cut(e.at.at("ports")) || e.cut(e.at.at("expose"))) {
+		return
+	}
+	if !ok {
+		e.bad(where, "which port? The service does not expose exactly one: give port: <number>, or one port under expose")
+		return
+	}
+	r.Port = port
+}
+
+// routeName tells a route from those that take other requests.
+func routeName(r holdfast.Route) string {
+	name := cmp.Or(r.Host, "any host") + cmp.Or(r.PathPrefix, r.Regexp, "/")
+	switch {
+	case r.Exact:
+		name += " (the whole path)"
+	case r.Regexp != "":
+		name += " (an expression)"
+	}
+	if len(r.Methods) > 0 {
+		name += " " + strings.Join(r.Methods, ",")
+	}
+	for _, c := range slices.Concat(r.Headers, r.Query) {
+		name += " " + c.Name + "=" + cmp.Or(c.Value, c.Regexp, "*")
+	}
+	return name
+}

@@ -1,0 +1,166 @@
+package compose
+
+import (
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+const (
+	defaultSessionEnv = "REDIS_URL"
+	defaultSessionTTL = holdfast.Duration(24 * time.Hour)
+)
+
+// sessionKeys are the keys of sessions that each mode takes, beside mode. Owned ones take all that there are.
+var sessionKeys = map[holdfast.SessionMode][]string{
+	holdfast.SharedSessions: {"env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
+	holdfast.OwnedSessions:  {"by", "ttl", "hand_over", "resume", "env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
+	holdfast.StickySessions: {"by"},
+	holdfast.SealedSessions: {"ttl"},
+}
+
+// readSessions reads sessions: a mode, or a mapping with more about it.
+func (e *entry) readSessions(r *reader) *holdfast.Sessions {
+	v, ok := r.get("sessions")
+	if !ok {
+		return nil
+	}
+	if mode, short := v.(string); short {
+		v = map[string]any{"mode": mode}
+	}
+	o := e.read(r.at("sessions"), v)
+	s := &holdfast.Sessions{Mode: holdfast.SessionMode(o.text("mode"))}
+	if s.Mode == "" {
+		s.Mode = holdfast.SharedSessions
+	}
+	keys, known := sessionKeys[s.Mode]
+	if !known {
+		return s
+	}
+	for _, key := range sortedKeys(o.m) {
+		if !slices.Contains(keys, key) && slices.Contains(sessionKeys[holdfast.OwnedSessions], key) {
+			e.bad(o.at(key), "%s is not for %s sessions", key, s.Mode)
+			o.known = append(o.known, key)
+		}
+	}
+	if slices.Contains(keys, "store") {
+		e.sessionStoring(o, s)
+	}
+	e.sessionOwning(o, s, keys)
+	o.done()
+	return s
+}
+
+// sessionStoring reads what is said of the store.
+func (e *entry) sessionStoring(o *reader, s *holdfast.Sessions) {
+	s.Env = e.sessionEnv(o)
+	if len(s.Env) == 0 && s.Mode == holdfast.SharedSessions {
+		s.Env = []string{defaultSessionEnv}
+	}
+	switch d := o.text("durability"); d {
+	case "", "fsync":
+	case "memory":
+		s.InMemory = true
+	default:
+		e.bad(o.at("durability"), "unknown durability %q: use fsync or memory", d)
+	}
+	s.Store = o.text("store")
+	s.MaxBytes = o.size("max_bytes", 0)
+	if n, given := o.number("max_keys", 1, validate.MaxSessionKeys); given {
+		s.MaxKeys = int64(n)
+	}
+	s.MaxKey, s.MaxValue = o.size("max_key", 0), o.size("max_value", 0)
+	if _, given := o.get("stale_ok"); given {
+		s.StaleOK = o.flag("stale_ok")
+	}
+}
+
+// sessionOwning reads what is said of sessions' names, owners and lives; keys are those that their mode takes.
+func (e *entry) sessionOwning(o *reader, s *holdfast.Sessions, keys []string) {
+	if slices.Contains(keys, "by") {
+		s.By = e.sessionName(o)
+	}
+	if s.Mode == holdfast.SealedSessions {
+		s.By.Cookie = e.cookie("holdfast_sealed")
+	}
+	if slices.Contains(keys, "ttl") {
+		s.TTL = o.duration("ttl", defaultSessionTTL, false)
+	}
+	if slices.Contains(keys, "hand_over") {
+		s.HandOver = o.duration("hand_over", 0, true)
+		if _, given := o.get("resume"); given {
+			s.Resume = o.flag("resume")
+		}
+	}
+}
+
+// cookie returns the name of a cookie of the service's own: others may be on its host.
+func (e *entry) cookie(kind string) string { return kind + "." + e.project.Name + "." + e.name }
+
+// sessionName reads by: client, or a mapping with one key.
+func (e *entry) sessionName(o *reader) (name holdfast.SessionName) {
+	v, given := o.get("by")
+	switch {
+	case !given:
+		return holdfast.SessionName{Cookie: e.cookie("holdfast_session"), MadeHere: true}
+	case v == "client":
+		return holdfast.SessionName{Client: true}
+	case v == "flow":
+		return holdfast.SessionName{Flow: true}
+	}
+	by := e.read(o.at("by"), v)
+	name.Cookie, name.Header, name.Query, name.Claim = by.text("cookie"), by.text("header"), by.text("query"), by.text("claim")
+	name.Segment, _ = by.number("segment", 1, validate.MaxSegment)
+	name.Token = e.datagramToken(by)
+	name.MadeHere = name.Cookie != ""
+	if _, given := by.get("made_here"); given {
+		if name.MadeHere = by.flag("made_here"); name.Cookie == "" {
+			e.bad(by.at("made_here"), "made_here is for a cookie")
+		}
+	}
+	by.done()
+	return name
+}
+
+// datagramToken reads token: where a datagram names its session.
+func (e *entry) datagramToken(by *reader) (token holdfast.DatagramToken) {
+	v, given := by.get("token")
+	if !given {
+		return token
+	}
+	r := e.read(by.at("token"), v)
+	token.At, _ = r.number("at", 0, validate.MaxTokenAt)
+	if token.Bytes, given = r.number("bytes", 1, validate.MaxTokenBytes); !given {
+		e.bad(by.at("token"), "say how many bytes of a datagram name its session: {at: 0, bytes: 8}")
+		token.Bytes = 1 // said to be there all the same
+	}
+	r.done()
+	return token
+}
+
+// sessionEnv reads the names of the variables that get the store's URL.
+func (e *entry) sessionEnv(o *reader) []string {
+	var names []string
+	if name, one := o.m["env"].(string); one {
+		o.known = append(o.known, "env")
+		names = []string{name}
+	} else {
+		names = o.texts("env")
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// sessions settles what the service's sessions make of it.
+func (e *entry) sessions() {
+	s := e.x.Sessions
+	if s == nil {
+		return
+	}
+	if s.Mode == holdfast.StickySessions {
+		e.remark(at("x-holdfast", "sessions"), "sticky sessions end with their replica, also with each update: shared, owned and sealed ones go on")
+	}
+	e.spec.Sessions = s
+}

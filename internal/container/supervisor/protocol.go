@@ -1,0 +1,83 @@
+//go:build linux
+
+package supervisor
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/stdio"
+)
+
+// request is a call of one of container.Runtime's methods, or of our own.
+type request struct {
+	Op     string                 `json:"op"`
+	ID     string                 `json:"id,omitempty"`
+	Signal int                    `json:"signal,omitempty"`
+	Park   *container.ParkOptions `json:"park,omitempty"`
+	Spec   *container.Spec        `json:"spec,omitempty"`
+	Exec   *container.ExecSpec    `json:"exec,omitempty"`
+	Binary string                 `json:"binary,omitempty"` // of upgrade
+	Fence  *Fence                 `json:"fence,omitempty"`
+}
+
+// reply answers a request. Watch sends many.
+type reply struct {
+	Err    *holdfast.Failure `json:"err,omitempty"`
+	Result json.RawMessage   `json:"result,omitempty"`
+}
+
+// Messages on the connection to a process, once exec or attach was answered.
+type (
+	// toProcess is sent by the client, and answered in order.
+	toProcess struct {
+		Signal     int  `json:"signal,omitempty"`
+		CloseStdin bool `json:"closeStdin,omitempty"`
+	}
+	// fromProcess is either an answer to a toProcess or the process's end.
+	fromProcess struct {
+		Ended    bool              `json:"ended,omitempty"`
+		ExitCode int               `json:"exitCode,omitempty"`
+		Err      *holdfast.Failure `json:"err,omitempty"`
+	}
+)
+
+// streamSet says which of a process's streams come with a reply, in this order.
+type streamSet struct {
+	Stdin    bool `json:"stdin,omitempty"`
+	Stdout   bool `json:"stdout,omitempty"`
+	Stderr   bool `json:"stderr,omitempty"`
+	Terminal bool `json:"terminal,omitempty"`
+}
+
+func packFiles(f stdio.Files) (set streamSet, files []*os.File) {
+	for _, s := range []struct {
+		has  *bool
+		file *os.File
+	}{{&set.Stdin, f.Stdin}, {&set.Stdout, f.Stdout}, {&set.Stderr, f.Stderr}, {&set.Terminal, f.Terminal}} {
+		if *s.has = s.file != nil; *s.has {
+			files = append(files, s.file)
+		}
+	}
+	return set, files
+}
+
+func unpackFiles(set streamSet, files []*os.File) (f stdio.Files, err error) {
+	for _, s := range []struct {
+		has bool
+		to  **os.File
+	}{{set.Stdin, &f.Stdin}, {set.Stdout, &f.Stdout}, {set.Stderr, &f.Stderr}, {set.Terminal, &f.Terminal}} {
+		if !s.has {
+			continue
+		}
+		if len(files) == 0 {
+			return f, fmt.Errorf("a descriptor is missing")
+		}
+		*s.to, files = files[0], files[1:]
+	}
+	closeFiles(files)
+	return f, nil
+}

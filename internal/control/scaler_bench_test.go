@@ -1,0 +1,94 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// BenchmarkScaler is one second of the autoscaler's work on 1,000 services with a schedule, of which one scales: two looks at all, and
+// what a node tells of all in between. "cpu-%" is of one core.
+func BenchmarkScaler(b *testing.B) {
+	const services = 1000
+	ctx := b.Context()
+	st, err := store.Open(ctx, mem.New())
+	if err != nil {
+		b.Fatal(err)
+	}
+	policy := autoscale.Defaults(1, 1_000_000)
+	five := 5
+	policy.Schedules = []holdfast.ScaleSchedule{{Cron: "0 8 * * 1-5", Timezone: "Europe/Berlin", For: holdfast.Duration(10 * time.Hour), Min: &five}}
+	deployment := holdfast.Deployment{Name: "shop"}
+	for i := range services {
+		deployment.Services = append(deployment.Services, holdfast.Spec{
+			Name: fmt.Sprintf("web%04d", i), Kind: holdfast.Stateless, Mode: holdfast.Replicated, Replicas: 1, Image: "web", Scale: &policy,
+		})
+	}
+	if err := st.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		actions, err := plan.Deploy(snap, deployment, time.Now())
+		plan.Apply(tx, actions)
+		return err
+	}); err != nil {
+		b.Fatal(err)
+	}
+	l, err := st.Campaign(ctx, office, "a", time.Minute)
+	if err != nil {
+		b.Fatal(err)
+	}
+	now := time.Now()
+	s := &scaler{
+		store: st, reasons: &Reasons{}, log: slog.New(slog.DiscardHandler), now: func() time.Time { return now }, services: map[string]*scaled{},
+	}
+	s.look(st.Snapshot())
+	before := cpuTime(b)
+	for i := 0; b.Loop(); i++ {
+		for range 2 {
+			now = now.Add(autoscale.Tick)
+			tick(b, ctx, s, l, i%services, float64(i))
+		}
+	}
+	b.ReportMetric(100*(cpuTime(b)-before).Seconds()/float64(b.N), "cpu-%")
+}
+
+// tick has a node tell of all services, one of which grows, and decides.
+func tick(b *testing.B, ctx context.Context, s *scaler, l *store.Leadership, grows int, by float64) {
+	b.Helper()
+	told := nodeLoads{node: "n"}
+	for i := range len(s.services) {
+		load := holdfast.Load{App: "shop", Service: fmt.Sprintf("web%04d", i), Seconds: 0.5, InFlight: 12, Requests: 60}
+		if i == grows {
+			load.InFlight = 1000 + by*50
+		}
+		told.loads = append(told.loads, load)
+	}
+	s.take(told)
+	snap := s.store.Snapshot()
+	s.look(snap)
+	s.tell(ctx, l, snap)
+	all := make([]*scaled, 0, len(s.services))
+	for _, t := range s.services {
+		all = append(all, t)
+	}
+	if err := s.decide(ctx, l, all); err != nil {
+		b.Fatal(err)
+	}
+}
+
+func cpuTime(b *testing.B) time.Duration {
+	b.Helper()
+	var u unix.Rusage
+	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}

@@ -1,0 +1,28 @@
+package daemon
+
+import (
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// encryptedHolder is a holder whose values are encrypted at rest.
+type encryptedHolder struct {
+	*store.Encrypted
+	engine holder
+	ca     string // fingerprint of the CA whose key encrypts
+}
+
+func (h *encryptedHolder) HasLeader() bool { return h.engine.HasLeader() }
+
+// holdEncrypted makes engine this member's state. All reads and writes pass the encryption. On an error it closes engine.
+func (d *process) holdEncrypted(engine holder) error {
+	authority, err := cluster.ReadAuthority(d.cluster.dir)
+	if err != nil {
+		engine.Close()
+		return err
+	}
+	d.encrypted = &encryptedHolder{Encrypted: store.Encrypt(engine, authority.StateKeys()), engine: engine, ca: authority.Fingerprint()}
+	d.kv = d.encrypted
+	d.cluster.hold(d.encrypted)
+	return nil
+}

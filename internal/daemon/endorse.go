@@ -1,0 +1,74 @@
+package daemon
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// A member that was off or cut off during a promotion can learn of it only from etcd's leader, which may be the new member. So the
+// new member presents an endorsement by the member that added it, and is then let through to etcd.
+
+// endorsedKey is the node and key that an endorsement is for.
+type endorsedKey struct{ node, keyDigest string }
+
+// currentRoster is the state's roster, or the saved one until the state is open.
+func (b *belonging) currentRoster() cluster.Roster {
+	if state := b.state.Load(); state != nil {
+		return b.rosterOf(state.Snapshot())
+	}
+	return b.roster.get()
+}
+
+// acceptEndorsements notes the new member that chain proves, and reports whether the roster has it already.
+func (b *belonging) acceptEndorsements(_ context.Context, chain cluster.Endorsements) (known bool, err error) {
+	if len(chain) == 0 {
+		return false, holdfast.Errorf(holdfast.ErrInvalid, "the request has no endorsement")
+	}
+	r, last := b.currentRoster(), chain[len(chain)-1]
+	if r.IsMember(cluster.Identity{Kind: cluster.NodeKind, ID: last.Node, KeyDigest: last.KeyDigest, Member: true}) {
+		return true, nil
+	}
+	e, err := r.Verify(chain)
+	if err != nil {
+		return false, err
+	}
+	if before, _ := b.endorsed.Swap(endorsedKey{e.Node, e.KeyDigest}, r.Revision()); before == nil {
+		b.cfg.Log.Info("accepted the endorsement of a member whose promotion this node missed", "member", e.Node)
+	}
+	return false, nil
+}
+
+// isEndorsed reports whether id has presented an endorsement since the roster last changed.
+func (b *belonging) isEndorsed(id cluster.Identity) bool {
+	revision, ok := b.endorsed.Load(endorsedKey{id.ID, id.KeyDigest})
+	return ok && id.Kind == cluster.NodeKind && id.Member && revision == b.currentRoster().Revision()
+}
+
+// presentEndorsements shows this member's endorsements to each other member until that one has it in its roster, or ctx ends.
+func (b *belonging) presentEndorsements(ctx context.Context) {
+	known := map[string]bool{b.id: true}
+	for b.creds.Member() {
+		done := b.state.Load() != nil // until then this node may still be about to get its endorsements
+		chain, err := cluster.ReadEndorsements(b.dir)
+		if err != nil {
+			b.cfg.Log.Warn("members that missed this node's promotion may refuse it", "err", err)
+			return
+		}
+		for id, entry := range b.currentRoster() {
+			if len(chain) == 0 || !entry.Member || known[id] {
+				continue
+			}
+			if known[id], err = b.dialer.Present(ctx, id, chain); err != nil {
+				b.cfg.Log.Debug("present endorsements", "member", id, "err", err)
+			}
+			done = done && known[id]
+		}
+		if done || pause.For(ctx, time.Second) != nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,398 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/etcd"
+)
+
+// errRole says that the node's role or credentials have changed: its process starts anew. Containers go on, as over any restart.
+var errRole = errors.New("the node's role has changed")
+
+// seat is what a new member gets from an old one.
+type seat struct {
+	Join map[string]string `json:"join"` // engine's members by name, for its start
+	Cert []byte            `json:"cert"` // of the cluster's authority, PEM
+	Key  []byte            `json:"key"`
+
+	Endorsements cluster.Endorsements `json:"endorsements,omitempty"`
+}
+
+func (b *belonging) url() string { return "https://" + b.addr.String() }
+
+// serveMember adds the asking node to the engine as a learner and gives it the cluster's key. Only a node that the
+// cluster wants as a member gets it.
+func (b *belonging) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	if b.state.Load() == nil || !b.holds() {
+		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
+		return
+	}
+	if !b.isMember(peer) {
+		b.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
+		http.Error(w, "the cluster does not want this node as a member", http.StatusForbidden)
+		return
+	}
+	s, err := b.seatFor(r.Context(), b.engine.Load(), peer)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	json.NewEncoder(w).Encode(s) //nolint:errcheck // the reader is gone
+}
+
+func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (seat, error) {
+	node := peer.ID
+	authority, err := cluster.ReadAuthority(b.dir)
+	if err != nil {
+		return seat{}, err
+	}
+	s := seat{Join: map[string]string{}}
+	s.Cert, s.Key = authority.Encode()
+	if engine == nil { // an external etcd has no seats for nodes
+		return s, nil
+	}
+	if err := b.updateRoster(nil); err != nil { // before a quorum can depend on the node
+		return seat{}, err
+	}
+	own, err := cluster.ReadEndorsements(b.dir)
+	if err != nil {
+		return seat{}, err
+	}
+	r := b.roster.get()
+	if !b.isMember(peer) { // checked after r was made: the endorsement must be older than any demotion
+		return seat{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
+	}
+	if s.Endorsements, err = b.creds.Endorse(own, peer, r.Revision()); err != nil {
+		return seat{}, err
+	}
+	addr, err := b.address(node)
+	if err != nil {
+		return seat{}, err
+	}
+	url := "https://" + addr
+	for _, m := range engine.Members() {
+		if m.Name == node { // it had a seat and has lost its files, and with them what it promised in it
+			if err := engine.RemoveMember(ctx, m.ID); err != nil {
+				return seat{}, err
+			}
+		}
+	}
+	if err := engine.AddLearner(ctx, node, url); err != nil {
+		return seat{}, err
+	}
+	for _, m := range engine.Members() {
+		name := m.Name
+		if m.URL == url {
+			name = node
+		}
+		s.Join[name] = m.URL
+	}
+	return s, nil
+}
+
+// takeSeat makes this node ready to start as a member: it has the cluster's key, a member's certificate, and is known
+// to the others.
+func (b *belonging) takeSeat(ctx context.Context) (map[string]string, error) {
+	text, err := b.ask(ctx, memberPath, struct{}{})
+	if err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	var s seat
+	if err := json.Unmarshal(text, &s); err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	authority, err := cluster.ParseAuthority(s.Cert, s.Key)
+	if err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	if !slices.Contains(b.creds.Trusted(), authority.Fingerprint()) {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the key is of another cluster")
+	}
+	if err := cluster.SaveAuthority(b.dir, authority); err != nil {
+		return nil, err
+	}
+	if err := s.Endorsements.Save(b.dir); err != nil {
+		return nil, err
+	}
+	return s.Join, b.renew(ctx)
+}
+
+// enginePeers is how the engine of this node meets the others.
+func (b *belonging) enginePeers(join map[string]string) *etcd.Peers {
+	file := func(name string) string { return filepath.Join(b.dir, name) }
+	return &etcd.Peers{
+		URL: b.url(), Token: b.creds.Identity().Cluster, Join: join,
+		CertFile: file(cluster.CertFile), KeyFile: file(cluster.KeyFile), RootFile: file(cluster.RootFile), ServerName: cluster.MemberName,
+		Serve: func(h http.Handler) { b.peers.Store(&h) },
+	}
+}
+
+// followRole ends with errRole when the cluster wants this node in another role than the one it runs in.
+func (b *belonging) followRole(ctx context.Context) error {
+	state := b.state.Load()
+	for snap := state.Snapshot(); ; {
+		if a, ok := snap.Admissions.Get(b.creds.Identity().Key()); ok && !a.Removed.IsZero() {
+			return removal{removedBy(a)}
+		}
+		wanted := snap.Standing(b.id).Role == holdfast.RoleMember
+		if wanted && !b.holds() {
+			return b.becomeMember(ctx)
+		}
+		var err error
+		if snap, err = state.Wait(ctx, snap.Revision); err != nil {
+			return err
+		}
+	}
+}
+
+// becomeMember gets this node a member's certificate; with it, the next start takes a seat.
+func (b *belonging) becomeMember(ctx context.Context) error {
+	return b.insist(ctx, "become a member", func() error {
+		if err := b.renew(ctx); err != nil {
+			return err
+		}
+		return errRole
+	})
+}
+
+// insist does f again, once a second, until it succeeds or ctx ends, and logs the first error.
+func (b *belonging) insist(ctx context.Context, what string, f func() error) error {
+	for first := true; ; first = false {
+		err := f()
+		if err == nil || errors.Is(err, errRole) || isRemoval(err) {
+			return err
+		}
+		if first {
+			b.cfg.Log.Warn(what, "err", err)
+		}
+		timer := time.NewTimer(time.Second)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return errors.Join(context.Cause(ctx), err)
+		}
+	}
+}
+
+// reviewPeers hangs up on whom the state no longer admits, and writes down where members are.
+func (b *belonging) reviewPeers(ctx context.Context) error {
+	state := b.state.Load()
+	b.disconnectFormerMembers(b.rosterOf(state.Snapshot()))
+	var admissions store.Table[holdfast.Admission]
+	for snap := state.Snapshot(); ; {
+		if b.listener != nil && snap.Admissions != admissions {
+			b.listener.Review()
+		}
+		admissions = snap.Admissions
+		if err := errors.Join(b.updateRoster(nil), b.rememberMembers(snap)); err != nil {
+			b.cfg.Log.Warn("remember members", "err", err)
+		}
+		var err error
+		if snap, err = state.Wait(ctx, snap.Revision); err != nil {
+			return err
+		}
+	}
+}
+
+func (b *belonging) rememberMembers(snap *store.Snapshot) error {
+	now, before := map[string]string{}, b.last
+	for id := range snap.Nodes.All("") {
+		if addr, err := b.address(id); err == nil && snap.Standing(id).Role == holdfast.RoleMember {
+			now[id] = addr
+		}
+	}
+	if len(now) == 0 || mapsEqual(now, before) {
+		return nil
+	}
+	b.last = now
+	return b.remember(now)
+}
+
+func mapsEqual(a, b map[string]string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for k, v := range a {
+		if b[k] != v {
+			return false
+		}
+	}
+	return true
+}
+
+// renewOwn signs this node's certificate anew, if it has the cluster's key and the certificate is due or names no member. It
+// comes before the state is open: with an expired one the other members would not let this one open it, and one that names no
+// member would have the state deleted.
+func (b *belonging) renewOwn(ctx context.Context) error {
+	if _, err := cluster.ReadAuthority(b.dir); errors.Is(err, holdfast.ErrNotFound) {
+		return nil
+	}
+	if b.creds.Member() && time.Now().Before(b.creds.RenewAt()) {
+		return nil
+	}
+	return b.renew(ctx)
+}
+
+// keepCertificate renews the certificate before it runs out.
+func (b *belonging) keepCertificate(ctx context.Context) error {
+	const again = 10 * time.Minute // after a renewal that failed
+	for wait := time.Until(b.creds.RenewAt()); ; {
+		timer := time.NewTimer(max(0, wait))
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return context.Cause(ctx)
+		}
+		err := b.renew(ctx)
+		if wait = time.Until(b.creds.RenewAt()); err != nil {
+			b.cfg.Log.Warn("renew certificate", "err", err, "good until", b.creds.RenewAt())
+			wait = again
+		}
+	}
+}
+
+// councilEvery is how often the leader looks at who holds the state; a change of the state wakes it, too.
+const councilEvery = 2 * time.Second
+
+// council keeps the right number of nodes holding the state while this one leads the engine.
+func (b *belonging) council(ctx context.Context) error {
+	engine, state := b.engine.Load(), b.state.Load()
+	var told string
+	var last cluster.SeatChange
+	for {
+		pause := councilEvery
+		if leads, _ := engine.Leads(); leads {
+			change := cluster.NextSeat(b.seats(engine, state.Snapshot()), max(b.cfg.Members, mostMembers(state.Snapshot())), time.Now())
+			var err error
+			if change.Do != cluster.TakeSeat || change == last { // a round for its agent to ask for a lease over its start
+				err = b.apply(ctx, engine, state, change)
+			}
+			last = change
+			if err == nil && change.Do == cluster.GiveVote {
+				pause = 0
+			}
+			if text := fmt.Sprint(change, err); err != nil && text != told {
+				told = text
+				b.cfg.Log.Warn("change who holds the state", "change", change.String(), "err", err)
+			}
+		}
+		timer := time.NewTimer(pause)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// mostMembers is the largest number of members that a node was told (--members), so that it does not matter which leads, nor which are
+// dead. While a member has not said what it was told, none is too many.
+func mostMembers(snap *store.Snapshot) (most int) {
+	members, silent := 0, false
+	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		id := key[len(cluster.NodeKind)+1:]
+		if snap.Removed(id) {
+			continue
+		}
+		told := 0
+		if n, ok := snap.Nodes.Get(id); ok {
+			told = n.Members
+		}
+		most = max(most, told)
+		if snap.Standing(id).Role == holdfast.RoleMember {
+			members++
+			silent = silent || told == 0
+		}
+	}
+	if silent {
+		most = max(most, members)
+	}
+	return most
+}
+
+// seats are the nodes of the cluster, with what the engine knows of each.
+func (b *belonging) seats(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
+	members := map[string]etcd.Member{}
+	for _, m := range engine.Members() {
+		if m.Name != "" {
+			members[m.Name] = m
+		}
+		for id := range snap.Nodes.All("") {
+			if addr, err := b.address(id); err == nil && m.Name == "" && m.URL == "https://"+addr {
+				members[id] = m
+			}
+		}
+		if m.ID == engine.Self() {
+			members[b.id] = m
+		}
+	}
+	var seats []cluster.Seat
+	for key, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		id := key[len(cluster.NodeKind)+1:]
+		node, known := snap.Nodes.Get(id)
+		st := snap.Standing(id)
+		m, holds := members[id]
+		s := cluster.Seat{
+			Node: id, Known: known, Removed: !a.Removed.IsZero(), Wanted: st.Role == holdfast.RoleMember, Pinned: st.Pinned, Dead: st.Dead(), Since: st.Since,
+			Engine: m.ID, Voter: holds && !m.Learner, Learner: holds && m.Learner, Leads: holds && m.Leads,
+		}
+		if known {
+			s.Zone = st.Label(node, "zone")
+		}
+		seats = append(seats, s)
+	}
+	return seats
+}
+
+func (b *belonging) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.SeatChange) error {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	switch c.Do {
+	case cluster.GiveVote:
+		return engine.Promote(ctx, c.Engine)
+	case cluster.TakeSeat:
+		return engine.RemoveMember(ctx, c.Engine)
+	case cluster.HandOver:
+		return engine.HandOver(ctx, c.Engine)
+	case cluster.WantMember, cluster.WantAgent:
+		role := holdfast.RoleMember
+		if c.Do == cluster.WantAgent {
+			role = holdfast.RoleAgent
+		}
+		return state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+			st := *snap.Standing(c.Node)
+			st.Role = role
+			tx.Put(&st)
+			tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: c.Node, Message: c.String()})
+			return nil
+		})
+	}
+	return nil
+}
+
+// becomeAgent makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
+// certificate that names no member.
+func (b *belonging) becomeAgent(ctx context.Context) error {
+	b.authorityMu.Lock()
+	defer b.authorityMu.Unlock()
+	if err := cluster.RemoveAuthority(b.dir); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	return b.renew(ctx)
+}

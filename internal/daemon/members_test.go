@@ -1,0 +1,83 @@
+package daemon
+
+import (
+	"log/slog"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// newMember is the process of a node with a data directory of its own, as far as its place in the cluster goes.
+func newMember(t *testing.T, dir string) *process {
+	t.Helper()
+	b, err := newNode(t, "n1", Config{DataDir: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &process{cfg: b.cfg, node: holdfast.Node{ID: b.id}, cluster: b}
+}
+
+// newNode is a node's place in the cluster that cfg leads to.
+func newNode(t *testing.T, id string, cfg Config) (*belonging, error) {
+	cfg.NodeName, cfg.Log = id, slog.New(slog.DiscardHandler)
+	b := &belonging{cfg: cfg, id: id, dir: cfg.clusterDir(), addr: netip.MustParseAddrPort("127.0.0.1:7443")}
+	var err error
+	if b.creds, err = b.enter(t.Context()); err != nil {
+		return nil, err
+	}
+	b.dialer = &cluster.Dialer{Credentials: b.creds, Address: b.address}
+	return b, b.renewOwn(t.Context())
+}
+
+// TestADemotedMemberKeepsTheState: as long as nobody took its seat it holds the state, over new certificates and new starts.
+func TestADemotedMemberKeepsTheState(t *testing.T) {
+	dir := t.TempDir()
+	d := newMember(t, dir)
+	if err := d.openStore(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	err := d.state.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+		tx.Put(&holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent, Pinned: true})
+		tx.Put(&holdfast.App{Name: "shop"})
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := d.cluster.renew(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	d.close()
+	nameNoMember(t, d.cluster) // as a version did that went by the role alone
+	d = newMember(t, dir)
+	defer d.close()
+	if err := d.openStore(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, ok := d.state.Snapshot().Apps.Get("shop"); !ok {
+		t.Error("the state is gone")
+	}
+}
+
+func nameNoMember(t *testing.T, b *belonging) {
+	t.Helper()
+	authority, err := cluster.ReadAuthority(b.dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, err := b.creds.Request()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := authority.Sign(request, cluster.Grant{Identity: b.creds.Identity(), Now: time.Now()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := b.creds.Renew(cert); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,64 @@
+package daemon
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// lock makes this process the only agent of the data directory until it ends.
+func lock(dataDir string) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(dataDir, "agent.lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open lock: %w", err)
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		f.Close()
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "another agent runs on %s; stop it first, or give --data another directory", dataDir)
+	}
+	return f, nil
+}
+
+// nodeFile is the file of a node's identity.
+const nodeFile = "node-id"
+
+// nodeID returns the identity of this node, made on first use and kept for ever.
+func nodeID(dataDir string) (string, error) {
+	path := filepath.Join(dataDir, nodeFile)
+	text, err := os.ReadFile(path)
+	if err == nil && len(strings.TrimSpace(string(text))) > 0 {
+		return strings.TrimSpace(string(text)), nil
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", fmt.Errorf("read node id: %w", err)
+	}
+	id := strings.ToLower(rand.Text()[:12])
+	if err := durable.Write(path, []byte(id+"\n")); err != nil {
+		return "", fmt.Errorf("write node id: %w", err)
+	}
+	return id, nil
+}
+
+// thisNode describes the machine.
+func thisNode(cfg Config, id string) (holdfast.Node, error) {
+	var info unix.Sysinfo_t
+	if err := unix.Sysinfo(&info); err != nil {
+		return holdfast.Node{}, fmt.Errorf("read memory size: %w", err)
+	}
+	return holdfast.Node{
+		ID: id, Name: cfg.NodeName, Labels: cfg.Labels, Version: Version, Gateway: true,
+		HTTP: cfg.HTTP, HTTPS: cfg.HTTPS, Registry: cfg.Registry,
+		CPUs: float64(runtime.NumCPU()), MemBytes: int64(info.Totalram) * int64(info.Unit), Arch: runtime.GOARCH,
+		Members: cfg.Members,
+	}, nil
+}

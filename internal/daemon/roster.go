@@ -1,0 +1,137 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// rosterPath is where a starting member asks for the current roster.
+const rosterPath = "/cluster/roster"
+
+// savedRoster is the roster as it is on disk. The zero value is empty.
+type savedRoster struct {
+	writing sync.Mutex
+	current atomic.Pointer[cluster.Roster]
+}
+
+func (s *savedRoster) get() cluster.Roster {
+	if r := s.current.Load(); r != nil {
+		return *r
+	}
+	return nil
+}
+
+func (s *savedRoster) load(dir string) error {
+	r, err := cluster.ReadRoster(dir)
+	s.current.Store(&r)
+	return err
+}
+
+// rosterOf lists the nodes that snap admits. A demoted node counts as a member until etcd has removed it: a quorum may need it.
+func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
+	inEtcd := map[string]bool{}
+	if engine := b.engine.Load(); engine != nil {
+		for _, m := range engine.Members() {
+			inEtcd[m.Name] = true
+		}
+	}
+	const prefix = string(cluster.NodeKind) + "/"
+	r, revision := cluster.Roster{}, snap.NodesRevision()
+	for key, a := range snap.Admissions.All(prefix) {
+		if id := strings.TrimPrefix(key, prefix); a.Removed.IsZero() {
+			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.Standing(id).Role == holdfast.RoleMember, Revision: revision}
+		}
+	}
+	return r
+}
+
+// isRaftPeer reports whether id may exchange etcd's peer traffic with this node. A demoted node may until etcd has removed it: that
+// removal can need its vote.
+func (b *belonging) isRaftPeer(id cluster.Identity) bool {
+	return b.isMember(id) || b.isEndorsed(id) || b.currentRoster().IsMember(id)
+}
+
+// refuseRaft refuses a request for etcd's peer traffic. etcd takes 403 for its removal, and its agent then deletes its log. This node
+// may only be out of date, so a member's certificate gets 403 only if etcd has recorded that removal.
+func (b *belonging) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	b.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
+	status := http.StatusForbidden
+	if engine := b.engine.Load(); peer.Member && (engine == nil || !engine.SenderIsRemoved(r)) {
+		status = http.StatusServiceUnavailable
+	}
+	http.Error(w, "for members only", status)
+}
+
+// updateRoster saves the state's roster or, while the state is not open, the one that was fetched.
+func (b *belonging) updateRoster(fetched cluster.Roster) error {
+	b.roster.writing.Lock()
+	defer b.roster.writing.Unlock()
+	r := fetched
+	if state := b.state.Load(); state != nil {
+		r = b.rosterOf(state.Snapshot())
+	}
+	if maps.Equal(r, b.roster.get()) {
+		return nil
+	}
+	if err := r.Save(b.dir); err != nil {
+		return err
+	}
+	b.roster.current.Store(&r)
+	return nil
+}
+
+// followRoster fetches the roster until the state is open or ctx ends: the leader may have become a member while this node was off.
+func (b *belonging) followRoster(ctx context.Context) {
+	for b.creds.Member() && b.state.Load() == nil {
+		var r cluster.Roster
+		text, err := b.ask(ctx, rosterPath, struct{}{})
+		if err == nil {
+			err = json.Unmarshal(text, &r)
+		}
+		if err == nil {
+			err = b.updateRoster(r)
+		}
+		if err != nil {
+			b.cfg.Log.Debug("fetch the list of nodes", "err", err)
+		} else {
+			b.disconnectFormerMembers(r)
+		}
+		if pause.For(ctx, time.Second) != nil {
+			return
+		}
+	}
+}
+
+// disconnectFormerMembers closes the connections that an outdated roster let in as a member's.
+func (b *belonging) disconnectFormerMembers(r cluster.Roster) {
+	if b.listener == nil {
+		return
+	}
+	b.listener.Disconnect(func(id cluster.Identity) error {
+		if id.Member && !r.IsMember(id) {
+			return errors.New("it is no longer a member")
+		}
+		return nil
+	})
+}
+
+func (b *belonging) serveRoster(w http.ResponseWriter) {
+	state, held := b.state.Load(), b.holder.Load()
+	if state == nil || held != nil && !(*held).HasLeader() {
+		http.Error(w, "this node has no current state", http.StatusServiceUnavailable)
+		return
+	}
+	json.NewEncoder(w).Encode(b.rosterOf(state.Snapshot())) //nolint:errcheck // the reader is gone
+}

@@ -1,0 +1,158 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// What nodes ask of members during a CA rotation. Both take the holdfast.Rotation that the node has seen.
+const (
+	rotationKeyPath  = "/cluster/rotation/key" // the new private key never enters the state, which the old key decrypts
+	rotationDonePath = "/cluster/rotation/done"
+)
+
+// newCA implements api.Config.NewCA.
+func (b *belonging) newCA() (holdfast.Rotation, error) {
+	b.authorityMu.Lock()
+	defer b.authorityMu.Unlock()
+	current, err := cluster.ReadAuthority(b.dir)
+	if errors.Is(err, holdfast.ErrNotFound) {
+		err = holdfast.Errorf(holdfast.ErrInvalid, "this node does not have the CA's key: run the command on a member (holdfast node ls)")
+	}
+	if err != nil {
+		return holdfast.Rotation{}, err
+	}
+	now := time.Now()
+	next, err := cluster.NewAuthority(b.creds.Identity().Cluster+" "+now.UTC().Format(time.RFC3339), now)
+	if err != nil {
+		return holdfast.Rotation{}, err
+	}
+	return holdfast.Rotation{Old: current.Signer(), New: next.Signer(), Origin: b.id}, cluster.SaveAuthority(b.dir, current.WithKeys(next))
+}
+
+// followRotation does this node's part of CA rotations. It ends with errRole to enter a phase: etcd reads its trusted roots only
+// when it starts, and the restart ends all connections that were made under the former trust.
+func (d *process) followRotation(ctx context.Context) error {
+	for snap := d.state.Snapshot(); ; {
+		err := d.cluster.insist(ctx, "rotate the CA", func() error { return d.stepRotation(ctx) })
+		if err != nil {
+			return err
+		}
+		if snap, err = d.state.Wait(ctx, snap.Revision); err != nil {
+			return err
+		}
+	}
+}
+
+func (d *process) stepRotation(ctx context.Context) error {
+	b, snap := d.cluster, d.state.Snapshot()
+	r := snap.Rotation()
+	if r == nil {
+		return nil
+	}
+	switch waiting := rotation.Waiting(snap); {
+	case len(waiting) == 0 && b.holds():
+		return d.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error { rotation.Advance(snap, tx); return nil })
+	case !slices.Contains(waiting, b.id):
+		return nil
+	case !b.creds.InPhase(r):
+		return d.enterPhase(ctx, *r)
+	case b.holds():
+		return b.confirmPhase(ctx, b.id, r)
+	default:
+		_, err := b.ask(ctx, rotationDonePath, r)
+		return err
+	}
+}
+
+// enterPhase writes this node's credentials for r's phase, and returns errRole.
+func (d *process) enterPhase(ctx context.Context, r holdfast.Rotation) (err error) {
+	b := d.cluster
+	b.authorityMu.Lock()
+	defer b.authorityMu.Unlock()
+	if r.Phase == holdfast.RotationRetire && (!b.creds.IssuedFor(&r) || b.holds() && d.encrypted.ca != cluster.FingerprintOf(r.New)) {
+		r.Phase = holdfast.RotationSwitch // its role changed meanwhile, and a member that had not switched yet served it
+	}
+	var authority *cluster.Authority
+	if b.holds() {
+		if authority, err = b.authorityFor(ctx, &r); err != nil {
+			return err
+		}
+		if r.Phase == holdfast.RotationRetire {
+			if err := d.encrypted.Reencrypt(ctx); err != nil {
+				return fmt.Errorf("encrypt the state with the new key: %w", err)
+			}
+		}
+	}
+	if err := b.creds.SavePhase(&r, authority); err != nil {
+		return err
+	}
+	if !b.creds.IssuedFor(&r) && slices.Contains(b.creds.Trusted(), cluster.FingerprintOf(r.New)) {
+		if err := b.renew(ctx); err != nil {
+			return err
+		}
+	}
+	d.cfg.Log.Info("enter a phase of the CA rotation", "phase", r.Phase)
+	return errRole
+}
+
+// authorityFor returns this member's authority with r's new key, which it fetches from another member if necessary.
+func (b *belonging) authorityFor(ctx context.Context, r *holdfast.Rotation) (*cluster.Authority, error) {
+	own, err := cluster.ReadAuthority(b.dir)
+	if err != nil || own.HasKey(r.New) {
+		return own, err
+	}
+	key, err := b.ask(ctx, rotationKeyPath, r)
+	if err != nil {
+		return nil, fmt.Errorf("fetch the new CA's key: %w", err)
+	}
+	next, err := cluster.ParseAuthority([]byte(r.New), key)
+	if err != nil {
+		return nil, err
+	}
+	return own.WithKeys(next), nil
+}
+
+func (b *belonging) confirmPhase(ctx context.Context, node string, seen *holdfast.Rotation) error {
+	return b.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if rotation.Confirm(snap, tx, node, seen) {
+			return nil
+		}
+		return holdfast.Errorf(holdfast.ErrUnavailable, "this member does not see phase %s of the rotation", seen.Phase)
+	})
+}
+
+func (b *belonging) serveRotation(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	var seen holdfast.Rotation
+	switch err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAsk)).Decode(&seen); {
+	case err != nil:
+		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
+	case b.state.Load() == nil || !b.holds():
+		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
+	case r.URL.Path == rotationDonePath:
+		if err := b.confirmPhase(r.Context(), peer.ID, &seen); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		}
+	case !b.isMember(peer):
+		b.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
+		http.Error(w, "for members only", http.StatusForbidden)
+	default:
+		authority, err := cluster.ReadAuthority(b.dir)
+		if err != nil || !authority.HasKey(seen.New) {
+			http.Error(w, "this member does not have that key", http.StatusServiceUnavailable)
+			return
+		}
+		_, key := authority.Encode()
+		w.Write(key) //nolint:errcheck // the reader is gone
+	}
+}

@@ -1,0 +1,74 @@
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// spreadEvery is how often, at the most, a node looks for images to keep a copy of.
+const spreadEvery = time.Second
+
+// spread keeps a copy of every image that no registry has and a release needs. Those were built or imported on one node;
+// with that node they would be lost, and with them what the others need to take over its replicas. It runs until ctx ends.
+func (i images) spread(ctx context.Context, log *slog.Logger) error {
+	settled, told := map[string]bool{}, map[string]bool{} // those that are here, or in a registry
+	for snap := i.state.Snapshot(); ; {
+		late := false
+		for _, ref := range imagesOf(snap) {
+			if settled[ref] {
+				continue
+			}
+			err := i.keepCopy(ctx, ref)
+			if settled[ref] = err == nil; err == nil {
+				continue
+			}
+			if late = true; !told[ref] && ctx.Err() == nil {
+				log.Warn("keep a copy of an image that no registry has", "image", ref, "err", err)
+				told[ref] = true
+			}
+		}
+		if pause.For(ctx, spreadEvery) != nil {
+			return nil
+		}
+		if late { // the node that has it may be back before anything else changes
+			snap = i.state.Snapshot()
+			continue
+		}
+		var err error
+		if snap, err = i.state.Wait(ctx, snap.Revision); err != nil {
+			return nil //nolint:nilerr // ctx ended
+		}
+	}
+}
+
+// keepCopy sees to it that an image is here, unless a registry has it.
+func (i images) keepCopy(ctx context.Context, ref string) error {
+	if _, err := i.store.Get(ctx, ref); err == nil {
+		return nil
+	}
+	if !image.IsBuild(ref) && !strings.HasPrefix(ref, image.LocalHost+"/") {
+		if brought, err := image.IsBrought(ctx, ref, i.peers()); err != nil || !brought {
+			return err
+		}
+	}
+	_, err := i.Ensure(ctx, ref, "")
+	return err
+}
+
+// imagesOf returns the images of all releases.
+func imagesOf(snap *store.Snapshot) (refs []string) {
+	for _, r := range snap.Releases.All("") {
+		for _, ref := range r.Spec.ImageRefs() {
+			if *ref != "" {
+				refs = append(refs, *ref)
+			}
+		}
+	}
+	return refs
+}

@@ -1,0 +1,42 @@
+package daemon
+
+import (
+	"time"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
+)
+
+// authority makes users' certificates where this node has the cluster's key; nil where nobody could use them.
+func (b *belonging) authority() api.Authority {
+	if b.listener == nil {
+		return nil
+	}
+	return userAuthority{b}
+}
+
+type userAuthority struct{ *belonging }
+
+// Sign implements api.Authority.
+func (a userAuthority) Sign(request []byte, user string, life time.Duration) ([]byte, error) {
+	authority, err := cluster.ReadAuthority(a.dir)
+	if err != nil {
+		return nil, err
+	}
+	id := cluster.Identity{Cluster: a.creds.Identity().Cluster, Kind: cluster.UserKind, ID: user}
+	return authority.Sign(request, cluster.Grant{Identity: id, Now: time.Now(), Life: life})
+}
+
+// Root implements api.Authority.
+func (a userAuthority) Root() []byte { return a.creds.Root() }
+
+// Members implements api.Authority.
+func (a userAuthority) Members() map[string]string {
+	members := map[string]string{a.id: a.addr.String()}
+	for _, id := range a.members() {
+		if addr, err := a.address(id); err == nil {
+			members[id] = addr
+		}
+	}
+	return members
+}

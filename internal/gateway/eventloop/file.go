@@ -1,0 +1,65 @@
+package eventloop
+
+import (
+	"os"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// sendMore sends what more follows at once: the kernel may wait for it and make one packet of both.
+func sendMore(fd int32, p []byte) (int, syscall.Errno) {
+	n, _, errno := syscall.RawSyscall6(syscall.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)),
+		unix.MSG_NOSIGNAL|unix.MSG_MORE, 0, 0)
+	return int(n), errno
+}
+
+// sendFile sends n bytes of a file from the offset on. It waits for the disk when they are not in memory.
+func sendFile(to int32, file int, from int64, n int) (int, syscall.Errno) {
+	sent, _, errno := syscall.RawSyscall6(
+		syscall.SYS_SENDFILE, uintptr(to), uintptr(file), uintptr(unsafe.Pointer(&from)), uintptr(n), 0, 0)
+	return int(sent), errno
+}
+
+// residentStep is how far apart resident looks: the kernel reads ahead, and lets go, by more than that.
+const residentStep = 128 << 10
+
+// resident reports whether n bytes of a file from the offset on are in memory, as far as a few looks tell. scratch is
+// written to. A file system that cannot say counts as memory.
+func resident(file int, from int64, n int, scratch []byte) bool {
+	last := from + int64(n) - 1
+	for at := from; ; at = min(at+residentStep, last) {
+		iov := unix.Iovec{Base: &scratch[0], Len: 1}
+		_, _, errno := syscall.RawSyscall6(
+			unix.SYS_PREADV2, uintptr(file), uintptr(unsafe.Pointer(&iov)), 1, uintptr(at), 0, unix.RWF_NOWAIT)
+		if errno == unix.EAGAIN {
+			return false
+		}
+		if at >= last {
+			return true
+		}
+	}
+}
+
+// readAt reads what is in memory; what is not makes it wait for the disk.
+func readAt(file int, from int64, p []byte) (int, syscall.Errno) {
+	n, _, errno := syscall.RawSyscall6(
+		syscall.SYS_PREAD64, uintptr(file), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), uintptr(from), 0, 0)
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), 0
+}
+
+// readThrough reads a part of a file so that it is in memory afterwards. What goes wrong shows when it is sent.
+func readThrough(f *os.File, from, to int64) {
+	buf := make([]byte, 256<<10)
+	for from < to {
+		n, err := f.ReadAt(buf[:min(int64(len(buf)), to-from)], from)
+		if err != nil || n == 0 {
+			return
+		}
+		from += int64(n)
+	}
+}

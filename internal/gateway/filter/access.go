@@ -1,0 +1,88 @@
+package filter
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+)
+
+// prefixes parses addresses and prefixes.
+func prefixes(list []string) ([]netip.Prefix, error) {
+	var out []netip.Prefix
+	for _, text := range list {
+		if !strings.Contains(text, "/") {
+			addr, err := netip.ParseAddr(text)
+			if err != nil {
+				return nil, fmt.Errorf("parse address: %w", err)
+			}
+			out = append(out, netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen()))
+			continue
+		}
+		p, err := netip.ParsePrefix(text)
+		if err != nil {
+			return nil, fmt.Errorf("parse prefix: %w", err)
+		}
+		out = append(out, p.Masked())
+	}
+	return out, nil
+}
+
+func contains(list []netip.Prefix, addr netip.Addr) bool {
+	return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(addr) })
+}
+
+// byAddress refuses clients by address.
+type byAddress struct{ allow, deny []netip.Prefix }
+
+func addresses(r *holdfast.Route, _ Options) (step, error) {
+	if len(r.Allow)+len(r.Deny) == 0 {
+		return nil, nil
+	}
+	allow, err := prefixes(r.Allow)
+	if err != nil {
+		return nil, err
+	}
+	deny, err := prefixes(r.Deny)
+	if err != nil {
+		return nil, err
+	}
+	return byAddress{allow, deny}, nil
+}
+
+func (b byAddress) admit(_ context.Context, r *message.Request) *Answer {
+	if contains(b.deny, r.Client) || len(b.allow) > 0 && !contains(b.allow, r.Client) {
+		return Plain(http.StatusForbidden, "this address may not ask here")
+	}
+	return nil
+}
+
+// sized refuses bodies that are told to be above a size.
+type sized int64
+
+func bodyLimit(r *holdfast.Route, _ Options) (step, error) {
+	if r.MaxBodyBytes <= 0 {
+		return nil, nil
+	}
+	return sized(r.MaxBodyBytes), nil
+}
+
+func (s sized) admit(_ context.Context, r *message.Request) *Answer {
+	if r.Length > int64(s) {
+		return TooLarge(int64(s))
+	}
+	return nil
+}
+
+// TooLarge is the answer to a request with a body above limit. In Serve one that grew above it fails with an
+// *http.MaxBytesError.
+func TooLarge(limit int64) *Answer {
+	a := Plain(http.StatusRequestEntityTooLarge, fmt.Sprintf("the body is too large: at most %d bytes", limit))
+	a.Close = true
+	return a
+}

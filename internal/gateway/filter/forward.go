@@ -1,0 +1,114 @@
+package filter
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+)
+
+// maxForwarded bounds the body of the answer that a client gets of the server that was asked about it.
+const maxForwarded = 64 << 10
+
+// asked asks another server whether a request may go on.
+type asked struct {
+	url     string
+	via     http.RoundTripper
+	headers []string
+	timeout time.Duration
+}
+
+func forwardAuth(r *holdfast.Route, opt Options) (step, error) {
+	if r.Auth == nil || r.Auth.Forward == nil {
+		return nil, nil
+	}
+	f := r.Auth.Forward
+	a := &asked{url: f.URL, timeout: time.Duration(f.Timeout)}
+	for _, name := range f.Headers {
+		a.headers = append(a.headers, http.CanonicalHeaderKey(name))
+	}
+	switch {
+	case f.Service == "" && opt.Client != nil:
+		a.via = opt.Client.Transport
+	case f.Service != "" && opt.Service != nil:
+		a.url, a.via = "http://"+f.Service+f.Path, opt.Service(f.Service, f.Port)
+	}
+	if a.via == nil {
+		a.via = http.DefaultTransport
+	}
+	return a, nil
+}
+
+func (a *asked) admit(ctx context.Context, r *message.Request) *Answer {
+	resp, err := a.ask(ctx, r)
+	if err != nil {
+		return unavailable("whoever decides about this request does not answer")
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode < 200 || resp.StatusCode > 299 {
+		return passAnswer(resp)
+	}
+	DropFields(r.Header, a.headers)
+	for _, name := range a.headers {
+		for _, value := range resp.Header[name] {
+			r.Header.Add(name, value)
+		}
+	}
+	_, _ = io.CopyN(io.Discard, resp.Body, maxForwarded)
+	return nil
+}
+
+// waits implements slow.
+func (a *asked) waits(*message.Request) bool { return true }
+
+// unasked are header fields of a request that are not those of the question about it.
+var unasked = []string{
+	"Connection", "Content-Length", "Content-Encoding", "Content-Type", "Expect", "Keep-Alive", "Proxy-Authenticate",
+	"Proxy-Authorization", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Range", "If-Match",
+	"If-None-Match", "If-Modified-Since", "If-Unmodified-Since", "If-Range", "Forwarded", "X-Forwarded-Uri",
+	"X-Forwarded-Method", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-For", "X-Real-Ip",
+}
+
+// ask sends the head of r, in no other words than the client's, and says what it was about in X-Forwarded headers.
+func (a *asked) ask(ctx context.Context, r *message.Request) (*http.Response, error) {
+	client := http.Client{
+		Transport: a.via, Timeout: a.timeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, a.url, nil)
+	if err != nil {
+		return nil, fmt.Errorf("ask %s: %w", a.url, err)
+	}
+	for name, value := range r.Header.Each {
+		req.Header.Add(name, value)
+	}
+	DropFields(message.HTTP(req.Header), unasked)
+	for name, value := range map[string]string{
+		"X-Forwarded-Method": r.Method, "X-Forwarded-Proto": r.Scheme(), "X-Forwarded-Host": r.Host,
+		"X-Forwarded-Uri": r.Target(), "X-Forwarded-For": r.Client.String(),
+	} {
+		req.Header.Set(name, value)
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return nil, fmt.Errorf("ask %s: %w", a.url, err)
+	}
+	return resp, nil
+}
+
+// passAnswer returns the answer of whoever was asked for the client: a login page, a redirect, a refusal.
+func passAnswer(resp *http.Response) *Answer {
+	out := &Answer{Status: resp.StatusCode}
+	for name, value := range message.HTTP(resp.Header).Each {
+		if !slices.Contains(unasked, name) || name == "Content-Type" || name == "Content-Encoding" {
+			out.Header.Add(name, value)
+		}
+	}
+	out.Body, _ = io.ReadAll(io.LimitReader(resp.Body, maxForwarded))
+	return out
+}

@@ -1,0 +1,96 @@
+package filter
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+)
+
+// edits are changes of a header.
+type edits struct {
+	remove   []string
+	set, add []message.Field
+}
+
+func newEdits(e *holdfast.HeaderEdits) *edits {
+	fields := func(m map[string]string) []message.Field {
+		var out []message.Field
+		for _, name := range slices.Sorted(maps.Keys(m)) {
+			out = append(out, message.Field{Name: http.CanonicalHeaderKey(name), Value: m[name]})
+		}
+		return out
+	}
+	return &edits{remove: e.Remove, set: fields(e.Set), add: fields(e.Add)}
+}
+
+// apply edits h. Host is not in it: see host. It may be called on nil.
+func (e *edits) apply(h message.Header) {
+	if e == nil {
+		return
+	}
+	for _, name := range e.remove {
+		h.Del(name)
+	}
+	for _, f := range e.set {
+		if f.Name != "Host" {
+			h.Set(f.Name, f.Value)
+		}
+	}
+	for _, f := range e.add {
+		h.Add(f.Name, f.Value)
+	}
+}
+
+// host returns what Host is set to, or what it was.
+func (e *edits) host(was string) string {
+	for _, f := range e.set {
+		if f.Name == "Host" {
+			return f.Value
+		}
+	}
+	return was
+}
+
+// headWriter calls final before the header of the final answer is written.
+type headWriter struct {
+	http.ResponseWriter
+	final func(h http.Header, status int)
+	done  bool
+}
+
+func (w *headWriter) WriteHeader(status int) {
+	if !w.done && isFinal(status) {
+		w.done = true
+		w.final(w.Header(), status)
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *headWriter) Write(p []byte) (int, error) {
+	if !w.done {
+		w.WriteHeader(http.StatusOK)
+	}
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap lets http.ResponseController flush and hijack.
+func (w *headWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// isFinal reports whether no other status follows.
+func isFinal(status int) bool { return status >= 200 || status == http.StatusSwitchingProtocols }
+
+// vary notes that the answer depends on a request header.
+func vary(h message.Header, name string) {
+	for _, line := range h.Values("Vary") {
+		for part := range strings.SplitSeq(line, ",") {
+			if part = strings.TrimSpace(part); part == "*" || strings.EqualFold(part, name) {
+				return
+			}
+		}
+	}
+	h.Add("Vary", name)
+}

@@ -1,0 +1,162 @@
+package filter
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/internal/gateway/token"
+)
+
+// identity lets in whoever brings a good token or key.
+type identity struct {
+	realm  string
+	tokens *bearer  // nil: none
+	keys   *apiKeys // nil: none
+	fills  []string // header fields that only the gateway sets
+}
+
+// userHeader is where a replica finds the name of an API key or of a user.
+const userHeader = "X-Forwarded-User"
+
+func identify(r *holdfast.Route, opt Options) (step, error) {
+	if r.Auth == nil || r.Auth.JWT == nil && r.Auth.APIKeys == nil {
+		return nil, nil
+	}
+	id := &identity{realm: r.Host}
+	var err error
+	if r.Auth.JWT != nil {
+		if id.tokens, err = newBearer(r.Auth.JWT, opt); err != nil {
+			return nil, err
+		}
+		for _, c := range r.Auth.JWT.Claims {
+			id.fills = append(id.fills, c.Header)
+		}
+	}
+	if r.Auth.APIKeys != nil {
+		if id.keys, err = newAPIKeys(r.Auth.APIKeys, opt); err != nil {
+			return nil, err
+		}
+		id.fills = append(id.fills, userHeader)
+	}
+	return id, nil
+}
+
+func (id *identity) admit(ctx context.Context, r *message.Request) *Answer {
+	DropFields(r.Header, id.fills)
+	var fields []token.Field
+	var err error
+	switch {
+	case id.keys != nil && id.keys.given(r):
+		fields, err = id.keys.check(r)
+	case id.tokens != nil:
+		fields, err = id.tokens.check(ctx, r)
+	default:
+		err = errNothing
+	}
+	if err != nil {
+		return id.refuse(err)
+	}
+	for _, f := range fields {
+		r.Header.Set(f.Name, f.Value)
+	}
+	return nil
+}
+
+// waits implements slow: a token that was not seen before is verified, perhaps with keys that are yet to be fetched.
+func (id *identity) waits(r *message.Request) bool {
+	if id.tokens == nil || id.keys != nil && id.keys.given(r) {
+		return false
+	}
+	text, err := id.tokens.find(r)
+	return err == nil && id.tokens.Known(text) == nil
+}
+
+// Why a request is refused, beside what package token says.
+var (
+	errNothing = errors.New("a token or key is needed here")
+	errKey     = errors.New("the key is not known")
+	errTwice   = errors.New("there is more than one token")
+)
+
+// refuse answers as RFC 6750 §3 says.
+func (id *identity) refuse(err error) *Answer {
+	if errors.Is(err, token.ErrUnavailable) {
+		return unavailable("tokens cannot be verified now")
+	}
+	status, challenge := http.StatusUnauthorized, `Bearer realm="`+quotable(id.realm)+`"`
+	switch {
+	case errors.Is(err, errTwice):
+		status = http.StatusBadRequest
+		challenge += `, error="invalid_request"`
+	case !errors.Is(err, errNothing) && !errors.Is(err, errKey):
+		challenge += `, error="invalid_token", error_description="` + quotable(err.Error()) + `"`
+	}
+	return Plain(status, err.Error(), message.Field{Name: "WWW-Authenticate", Value: challenge})
+}
+
+// quotable returns text with nothing that ends a quoted string.
+func quotable(text string) string {
+	return strings.Map(func(c rune) rune {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return -1
+		}
+		return c
+	}, text)
+}
+
+// apiKeys knows the digests of keys.
+type apiKeys struct {
+	header string
+	names  map[[sha256.Size]byte]string
+}
+
+func newAPIKeys(a *holdfast.APIKeyAuth, opt Options) (*apiKeys, error) {
+	data, ok := opt.File(a.Keys)
+	if !ok {
+		return nil, fmt.Errorf("the content of %s is missing", a.Keys.Name)
+	}
+	names, err := parseKeys(data)
+	if err != nil {
+		return nil, err
+	}
+	return &apiKeys{header: a.Header, names: names}, nil
+}
+
+// parseKeys reads lines of "name:{SHA256}digest".
+func parseKeys(data []byte) (map[[sha256.Size]byte]string, error) {
+	users, err := ParseUsers(data)
+	if err != nil {
+		return nil, err
+	}
+	out := make(map[[sha256.Size]byte]string, len(users))
+	for name, hash := range users {
+		digest, ok := shaDigest(hash)
+		if !ok {
+			return nil, fmt.Errorf("the key of %s is not {SHA256} and the hex digest: keys are long and random, and asked for with each request", name)
+		}
+		out[digest] = name
+	}
+	return out, nil
+}
+
+func (k *apiKeys) given(r *message.Request) bool { return len(r.Header.Values(k.header)) > 0 }
+
+// check returns whose key the request has. The replica does not see the key.
+func (k *apiKeys) check(r *message.Request) ([]token.Field, error) {
+	values := r.Header.Values(k.header)
+	if len(values) != 1 {
+		return nil, errTwice
+	}
+	name, ok := k.names[sha256.Sum256([]byte(values[0]))]
+	if !ok {
+		return nil, errKey
+	}
+	r.Header.Del(k.header)
+	return []token.Field{{Name: userHeader, Value: name}}, nil
+}

@@ -1,0 +1,164 @@
+package filter
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+)
+
+// maxBuckets bounds how many clients a limit remembers.
+const maxBuckets = 1 << 16
+
+// Rate is a token bucket for each client, as the generic cell rate algorithm: of a bucket it keeps only when it will be full
+// again. What other gateways let through is taken from it as well. Safe for concurrent use.
+type Rate struct {
+	by, header string
+	step       time.Duration // one token
+	depth      time.Duration // all tokens
+	now        func() time.Time
+
+	mu    sync.Mutex
+	full  map[uint64]time.Time // buckets that are not full
+	taken map[uint64]int       // let through here, and not told yet
+}
+
+// Taken is how many requests of a key's a gateway let through.
+type Taken struct {
+	Key uint64 `json:"k"` // the same at all gateways
+	N   int    `json:"n"`
+}
+
+func rateLimit(r *holdfast.Route, opt Options) (step, error) {
+	l := r.RateLimit
+	if l == nil {
+		return nil, nil
+	}
+	step, ok := l.Step()
+	if !ok {
+		return nil, errors.New("a rate limit needs requests and a time above 0, and a burst that comes back within a year")
+	}
+	return &Rate{
+		by: l.By, header: l.Header, step: step, depth: step * time.Duration(max(l.Burst, 1)), now: opt.Now,
+		full: map[uint64]time.Time{}, taken: map[uint64]int{},
+	}, nil
+}
+
+func (l *Rate) admit(_ context.Context, r *message.Request) *Answer {
+	if wait := l.take(l.key(r), l.now()); wait > 0 {
+		after := strconv.Itoa(int((wait + time.Second - 1) / time.Second))
+		return Plain(http.StatusTooManyRequests, "too many requests", message.Field{Name: "Retry-After", Value: after})
+	}
+	return nil
+}
+
+// key returns whose bucket a request takes from. Of tokens of clients it is a digest, so that they are not kept.
+func (l *Rate) key(r *message.Request) uint64 {
+	switch {
+	case l.by == "route":
+		return 0
+	case l.by == "header":
+		if v := r.Header.Get(l.header); v != "" {
+			sum := sha256.Sum256([]byte(v))
+			return binary.BigEndian.Uint64(sum[:])
+		}
+	}
+	addr := holdfast.Subscriber(r.Client)
+	b := addr.As16()
+	if addr.Unmap().Is4() {
+		return binary.BigEndian.Uint64(b[8:])
+	}
+	return binary.BigEndian.Uint64(b[:8])
+}
+
+// take takes a token of key's bucket, and returns 0, or how long there will be none.
+func (l *Rate) take(key uint64, now time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	full := l.fullLocked(key, now).Add(l.step)
+	if over := full.Sub(now) - l.depth; over > 0 {
+		return over
+	}
+	l.putLocked(key, full, now)
+	if _, ok := l.taken[key]; ok || len(l.taken) < maxBuckets {
+		l.taken[key]++
+	}
+	return 0
+}
+
+// fullLocked returns when key's bucket is full.
+func (l *Rate) fullLocked(key uint64, now time.Time) time.Time {
+	if full := l.full[key]; full.After(now) {
+		return full
+	}
+	return now
+}
+
+func (l *Rate) putLocked(key uint64, full, now time.Time) {
+	if _, ok := l.full[key]; !ok && len(l.full) >= maxBuckets {
+		l.forgetLocked(now)
+	}
+	l.full[key] = full
+}
+
+// forgetLocked drops the buckets that are full again, and then any until a quarter of the room is free: so many strangers
+// come before it is looked through again.
+func (l *Rate) forgetLocked(now time.Time) {
+	for key, full := range l.full {
+		if !full.After(now) {
+			delete(l.full, key)
+		}
+	}
+	for key := range l.full {
+		if len(l.full) <= maxBuckets*3/4 {
+			return
+		}
+		delete(l.full, key)
+	}
+}
+
+// Taken returns what was let through here since it was last called, of up to most keys: the rest is told the next time.
+func (l *Rate) Taken(most int) []Taken {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var all []Taken
+	for key, n := range l.taken {
+		if len(all) == most {
+			break
+		}
+		all = append(all, Taken{key, n})
+		delete(l.taken, key)
+	}
+	return all
+}
+
+// maxDebt bounds for how long a bucket may stay empty for what other gateways let through: with a report of each four times
+// a second, what 50 gateways that are all asked for more than the limit let through between two of them.
+const maxDebt = 15 * time.Second
+
+// Take takes what another gateway let through: more than there is, if need be, so that the limit holds over time.
+func (l *Rate) Take(all []Taken) {
+	now := l.now()
+	last := now.Add(l.depth + maxDebt)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, t := range all {
+		if t.N <= 0 {
+			continue
+		}
+		full := l.fullLocked(t.Key, now)
+		if n := int64(last.Sub(full) / l.step); int64(t.N) < n {
+			full = full.Add(time.Duration(t.N) * l.step)
+		} else {
+			full = last
+		}
+		l.putLocked(t.Key, full, now)
+	}
+}

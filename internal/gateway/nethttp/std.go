@@ -1,0 +1,483 @@
+// Package nethttp is the gateway's HTTP data path on the standard library: net/http in front, httputil.ReverseProxy behind.
+// It speaks all of HTTP/1.1 and serves what the loops do not.
+//
+// May import only gateway/{access,affinity,filter,http1,message,proxyproto,route,trace,upstream} and the standard library.
+package nethttp
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/netip"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/gateway/access"
+	"github.com/holdfast/holdfast/internal/gateway/affinity"
+	"github.com/holdfast/holdfast/internal/gateway/filter"
+	"github.com/holdfast/holdfast/internal/gateway/http1"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
+	"github.com/holdfast/holdfast/internal/gateway/route"
+	"github.com/holdfast/holdfast/internal/gateway/trace"
+	"github.com/holdfast/holdfast/internal/gateway/upstream"
+)
+
+// Config of a Server.
+type Config struct {
+	Set    *upstream.Set
+	Limits upstream.Limits
+	Access *access.Log // nil: none
+	Secure Secure      // nil: no HTTPS
+	// Tracer records spans; nil: what clients say of traces is passed on as it is.
+	Tracer *trace.Tracer
+	// Affinity returns what a service's sessions are kept by, or nil. It is asked only for routes with sessions.
+	Affinity func(app, service string) *affinity.Affinity
+	// Proxies are those whose connections say whom they speak for.
+	Proxies proxyproto.Proxies
+	Log     *slog.Logger
+}
+
+// Server serves HTTP. Safe for concurrent use.
+type Server struct {
+	cfg   Config
+	proxy *httputil.ReverseProxy
+	pools sync.Map // *upstream.Endpoint → *pool
+}
+
+// Site says which route takes what comes in on one listener: all requests when Port is given, else as the table says.
+type Site struct {
+	Port *route.Listen
+	TLS  *tls.Config // nil: clear text
+}
+
+// Scheme of the site's URLs.
+func (s Site) Scheme() string {
+	if s.TLS != nil {
+		return "https"
+	}
+	return "http"
+}
+
+// Route returns the route of a request as route.Table.Match does, or nil.
+func (s Site) Route(v *upstream.View, host, path string) *route.Route {
+	if s.Port == nil {
+		return v.Table.Match(host, path)
+	}
+	for _, p := range v.Table.Ports {
+		if p.Listen == *s.Port {
+			return p.HTTP
+		}
+	}
+	return nil
+}
+
+// Resolve is route.Table.Resolve. A published port has one route for all paths, so it leaves them as they are.
+func (s Site) Resolve(v *upstream.View, req *message.Request) (*route.Route, error) {
+	if s.Port == nil {
+		return v.Table.Resolve(req)
+	}
+	r := s.Route(v, req.Host, req.Path)
+	if r != nil {
+		r.DropReserved(req.Header)
+	}
+	return r, nil
+}
+
+// Unrouted returns the answer to a request for host for which Resolve returned no route, and err.
+func Unrouted(host string, err error) *filter.Answer {
+	if err != nil {
+		return filter.Plain(http.StatusBadRequest, err.Error())
+	}
+	return Own(upstream.NoRoute(host))
+}
+
+// New returns a Server.
+func New(cfg Config) *Server {
+	cfg.Limits = cfg.Limits.WithDefaults()
+	s := &Server{cfg: cfg}
+	s.proxy = &httputil.ReverseProxy{
+		Rewrite:   rewrite,
+		Transport: roundTripper{s},
+		ModifyResponse: func(resp *http.Response) error {
+			return exchangeOf(resp.Request.Context()).answer(resp)
+		},
+		ErrorHandler: s.fail,
+		ErrorLog:     slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
+		BufferPool:   bufferPool{},
+	}
+	return s
+}
+
+// Handler returns what serves the requests of site that others have read.
+func (s *Server) Handler(site Site) http.Handler { return handler{s, site} }
+
+// Serve serves connections of l until ctx ends; then it takes no more, and gives those it has up to grace to finish
+// what they are at. It closes l. Connections to a site with TLS are *tls.Conn, or as those.
+func (s *Server) Serve(ctx context.Context, l net.Listener, site Site, grace time.Duration) error {
+	srv := &http.Server{
+		Handler:           handler{s, site},
+		ReadHeaderTimeout: s.cfg.Limits.Head,
+		IdleTimeout:       s.cfg.Limits.Idle,
+		MaxHeaderBytes:    s.cfg.Limits.HeadBytes,
+		ErrorLog:          slog.NewLogLogger(s.cfg.Log.Handler(), slog.LevelDebug),
+		HTTP2:             http2(s.cfg.Limits),
+	}
+	if site.TLS != nil {
+		srv.TLSConfig = site.TLS.Clone() // the server writes into it
+	}
+	done := make(chan error, 1)
+	stop := context.AfterFunc(ctx, func() {
+		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), upstream.Grace(ctx, grace))
+		defer cancel()
+		err := srv.Shutdown(limit)
+		if err != nil {
+			err = srv.Close()
+		}
+		done <- err
+	})
+	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		stop()
+		return fmt.Errorf("serve %s: %w", l.Addr(), err)
+	}
+	return <-done
+}
+
+// Listener is a listening address of a Server.
+type Listener struct {
+	net.Listener
+	srv     *Server
+	site    Site
+	once    sync.Once
+	unbound chan struct{}
+}
+
+// Listen binds addr; network is tcp, tcp4 or tcp6.
+func (s *Server) Listen(network, addr string, site Site) (*Listener, error) {
+	l, err := net.Listen(network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return s.On(l, site), nil
+}
+
+// On returns l as a listener of the server's.
+func (s *Server) On(l net.Listener, site Site) *Listener {
+	return &Listener{Listener: l, srv: s, site: site, unbound: make(chan struct{})}
+}
+
+// Close implements net.Listener.
+func (l *Listener) Close() error {
+	defer l.once.Do(func() { close(l.unbound) })
+	return l.Listener.Close()
+}
+
+// Unbound is closed when the address is let go of: soon after the end of Serve's context.
+func (l *Listener) Unbound() <-chan struct{} { return l.unbound }
+
+// Secure makes l one of HTTPS. It must be called before Serve.
+func (l *Listener) Secure(config *tls.Config) { l.site.TLS = config }
+
+// Serve is Server.Serve.
+func (l *Listener) Serve(ctx context.Context, grace time.Duration) error {
+	var under net.Listener = proxyproto.Listener{
+		Listener: l, Proxies: l.srv.cfg.Proxies, Clients: l.srv.cfg.Set.Clients(), Within: l.srv.cfg.Limits.Head,
+	}
+	if l.site.TLS != nil {
+		under = tls.NewListener(under, l.site.TLS)
+	}
+	return l.srv.Serve(ctx, under, l.site, grace)
+}
+
+// exchange is one request on its way.
+type exchange struct {
+	start   time.Time
+	view    *upstream.View
+	route   *route.Route
+	backend *upstream.Backend
+	rec     *recorder
+	body    *replayBody // nil: no body
+	copy    *copied     // nil: the request is not mirrored
+	last    *upstream.Endpoint
+	tries   int
+	err     error
+	asked   *message.Request // by the client, after the route's filters
+
+	affinity *affinity.Affinity // nil: any replica may answer
+	session  string             // "": none
+	seat     *affinity.Seat     // of this try
+
+	traced
+}
+
+type exchangeKey struct{}
+
+func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{}).(*exchange) }
+
+type handler struct {
+	*Server
+	site Site
+}
+
+func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	for name := range r.Header {
+		if http1.Claimed([]byte(name)) {
+			delete(r.Header, name)
+		}
+	}
+	dropNominated(r.Header)
+	x := &exchange{start: time.Now(), view: h.cfg.Set.View(), asked: message.Of(r)}
+	rec := &recorder{ResponseWriter: w, control: http.NewResponseController(w), stall: h.cfg.Limits.Stall, streams: r.ProtoMajor >= 2}
+	defer h.finish(x, rec, r)
+	defer func() { x.seat.Leave() }()
+	path := x.asked.Path
+	if r.Method == http.MethodConnect || !strings.HasPrefix(path, "/") {
+		write(rec, upstream.Answer{Status: http.StatusNotImplemented, Text: "this is no forward proxy"})
+		return
+	}
+	if h.secured(x.view, rec, r) {
+		return
+	}
+	if x.route, x.err = h.site.Resolve(x.view, x.asked); x.route == nil {
+		Unrouted(r.Host, x.err).Write(rec)
+		return
+	}
+	x.view.Traffic(x.route).Begin()
+	h.trace(x, r)
+	x.rec, x.backend = rec, x.view.Backend(x.route)
+	if c := x.route.Canary; c != nil && c.Takes(x.asked) {
+		x.backend = x.view.Backends[c.Backend.Index]
+	}
+	r = r.WithContext(context.WithValue(r.Context(), exchangeKey{}, x))
+	if x.route.Filter == nil {
+		h.forward(rec, r)
+		return
+	}
+	x.route.Filter.Serve(rec, r, x.asked, http.HandlerFunc(h.forward))
+}
+
+// dropNominated removes the headers that Connection names, and their names from Connection. ReverseProxy would do it only
+// after the filters, and so let a client remove headers that they set.
+func dropNominated(h http.Header) {
+	lines := h["Connection"]
+	delete(h, "Connection")
+	for _, line := range lines {
+		for name := range strings.SplitSeq(line, ",") {
+			switch name = strings.TrimSpace(name); strings.ToLower(name) {
+			case "close", "keep-alive", "upgrade", "te":
+				h.Add("Connection", name)
+			case "connection":
+			default:
+				h.Del(name)
+			}
+		}
+	}
+}
+
+// forward has a replica answer r, whose context has its exchange.
+func (s *Server) forward(w http.ResponseWriter, r *http.Request) {
+	x := exchangeOf(r.Context())
+	_ = x.rec.control.EnableFullDuplex() // a replica may answer while it is being sent to
+	x.backend.Earn()
+	if !s.seatFor(x, w) {
+		return
+	}
+	x.copy = s.copyOf(x, r)
+	defer x.copy.end()
+	x.body = newReplayBody(r, x.copy.tee(stallReader{x.rec, r.Body}), s.cfg.Limits.ReplayBytes)
+	s.proxy.ServeHTTP(w, r)
+}
+
+// finish counts the request. It runs also when the proxy panics with http.ErrAbortHandler.
+func (h handler) finish(x *exchange, rec *recorder, r *http.Request) {
+	took := time.Since(x.start)
+	in := x.body.size()
+	if x.route != nil {
+		x.view.Traffic(x.route).Count(rec.status, took, in, rec.out)
+	}
+	if x.last != nil {
+		x.last.Traffic.Count(rec.status, took, in, rec.out)
+		x.last.Judge(rec.status < 500, h.cfg.Set.Now())
+	}
+	h.endSpan(x, rec, in, took)
+	if !h.cfg.Access.Wants(rec.status, x.route.AccessLog()) {
+		return
+	}
+	e := access.Entry{
+		Start: x.start, Client: r.RemoteAddr, Method: r.Method, Host: r.Host, Path: r.RequestURI,
+		Status: rec.status, In: in, Out: rec.out, Took: took, Tries: x.tries,
+		Trace: x.traceID(r),
+	}
+	if x.route != nil {
+		e.App, e.Service = x.route.Backend.App, x.route.Backend.Service
+	}
+	if x.last != nil {
+		e.Release, e.Replica = x.last.Release, x.last.Replica.ID
+	}
+	if x.err != nil {
+		e.Error = x.err.Error()
+	}
+	h.cfg.Access.Write(&e)
+}
+
+// rewrite makes the replica's request of the client's. The proxy removed hop-by-hop headers.
+func rewrite(p *httputil.ProxyRequest) {
+	x := exchangeOf(p.In.Context())
+	path := x.route.StripPath(x.asked.Path)
+	if x.route.Filter != nil {
+		path = x.route.Filter.Path(path)
+	}
+	p.Out.URL.Scheme, p.Out.URL.Host = "http", x.backend.Desc().Service
+	if u, err := p.Out.URL.Parse(escapeOnce(path)); err == nil {
+		p.Out.URL.Path, p.Out.URL.RawPath = u.Path, u.RawPath
+	}
+	p.Out.URL.RawQuery = p.In.URL.RawQuery
+	p.Out.Host = p.In.Host
+	if isHTTP(p.Out.Header.Get("Upgrade")) { // more requests would go past the gateway's rules
+		p.Out.Header.Del("Upgrade")
+		p.Out.Header.Del("Connection")
+	}
+	p.SetXForwarded()
+	proto := "http"
+	if p.In.TLS != nil {
+		proto = "https"
+	}
+	p.Out.Header.Set("Forwarded", Forwarded(p.In.RemoteAddr, p.In.Host, proto))
+	if _, ok := p.In.Header["User-Agent"]; !ok {
+		p.Out.Header["User-Agent"] = nil // or the transport adds its own
+	}
+	x.pass(p.Out.Header)
+	if x.route.Filter != nil {
+		p.Out.Host = x.route.Filter.Outgoing(message.HTTP(p.Out.Header), p.Out.Host)
+	}
+}
+
+// isHTTP reports whether one of the protocols that a client offers to change to is another form of HTTP, or may carry one.
+func isHTTP(upgrade string) bool {
+	for protocol := range strings.SplitSeq(upgrade, ",") {
+		name, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(protocol)), "/")
+		if name == "h2c" || name == "http" || name == "tls" {
+			return true
+		}
+	}
+	return false
+}
+
+// escapeOnce keeps a path that starts with "//" from being read as an authority.
+func escapeOnce(path string) string {
+	if strings.HasPrefix(path, "//") {
+		return "/." + path
+	}
+	return path
+}
+
+// Forwarded returns the value of a Forwarded header (RFC 7239).
+func Forwarded(client, host, proto string) string {
+	node := client
+	if ap, err := netip.ParseAddrPort(client); err == nil {
+		addr := ap.Addr().Unmap()
+		if node = addr.String(); addr.Is6() {
+			node = `"[` + node + `]"`
+		}
+	}
+	return "for=" + node + ";host=" + strconv.Quote(host) + ";proto=" + proto
+}
+
+// fail answers a request that no replica answered.
+func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
+	x := exchangeOf(r.Context())
+	x.err = err
+	if r.Context().Err() != nil {
+		return // the client is gone
+	}
+	if big := new(http.MaxBytesError); errors.As(x.body.failed(), &big) {
+		filter.TooLarge(big.Limit).Write(w)
+		return
+	}
+	be := x.backend.Desc()
+	write(w, upstream.Failure(be.App+"/"+be.Service, err))
+}
+
+func write(w http.ResponseWriter, a upstream.Answer) { Own(a).Write(w) }
+
+// Own returns an answer of the gateway's own as it is given.
+func Own(a upstream.Answer) *filter.Answer {
+	out := filter.Plain(a.Status, a.Text)
+	if a.RetryAfter > 0 {
+		out.Header.Add("Retry-After", strconv.Itoa(a.RetryAfter))
+	}
+	return out
+}
+
+// recorder notes what was answered, and gives the client stall for each step.
+type recorder struct {
+	http.ResponseWriter
+	control *http.ResponseController
+	stall   time.Duration
+	streams bool   // HTTP/2 and 3
+	hsts    string // told to the client
+	altSvc  string // as hsts
+	status  int
+	out     int64
+}
+
+// WriteHeader passes status on, but for a replica's 100 (Continue): the server sends one itself when the body is read.
+func (r *recorder) WriteHeader(status int) {
+	if status == http.StatusContinue {
+		return
+	}
+	if r.status == 0 && (status >= 200 || status == http.StatusSwitchingProtocols) {
+		r.status = status
+	}
+	if r.hsts != "" && status >= 200 {
+		r.Header().Set("Strict-Transport-Security", r.hsts)
+	}
+	if r.altSvc != "" && status >= 200 {
+		r.Header().Set("Alt-Svc", r.altSvc)
+	}
+	r.ResponseWriter.WriteHeader(status)
+}
+
+func (r *recorder) Write(p []byte) (int, error) {
+	if r.status == 0 {
+		r.status = http.StatusOK
+	}
+	r.hurry()
+	n, err := r.ResponseWriter.Write(p)
+	r.relax()
+	r.out += int64(n)
+	return n, err
+}
+
+// Unwrap lets http.ResponseController flush and hijack.
+func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+
+// stallReader reads the client's body, and gives it stall for each step.
+type stallReader struct {
+	rec  *recorder
+	body io.Reader
+}
+
+func (s stallReader) Read(p []byte) (int, error) {
+	_ = s.rec.control.SetReadDeadline(time.Now().Add(s.rec.stall))
+	n, err := s.body.Read(p)
+	if s.rec.streams {
+		_ = s.rec.control.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}
+
+type bufferPool struct{}
+
+var buffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
+
+func (bufferPool) Get() []byte  { return buffers.Get().(*[32 << 10]byte)[:] }
+func (bufferPool) Put(b []byte) { buffers.Put((*[32 << 10]byte)(b)) }

@@ -1,0 +1,259 @@
+package gateway
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/gateway/nethttp"
+	"github.com/holdfast/holdfast/internal/gateway/route"
+	"github.com/holdfast/holdfast/internal/gateway/upstream"
+)
+
+// portRetry is how long a port that could not be opened waits for the next try.
+const portRetry = time.Second
+
+// PortStatus is how a published port is, or an address of the routes' own.
+type PortStatus struct {
+	Listen  string `json:"listen"` // "tcp 0.0.0.0:8080"
+	Service string `json:"service"`
+	HTTP    bool   `json:"http,omitempty"`
+	Routes  Scheme `json:"routes,omitempty"` // which of the routes' addresses it is; "": a published port
+	Error   string `json:"error,omitempty"`  // why it is not open; tried again every second
+}
+
+// ports keeps the gateway's listeners as the table wants them.
+type ports struct {
+	g      *Gateway
+	fronts []*front // of the routes
+	done   sync.WaitGroup
+
+	mu     sync.Mutex
+	ctx    context.Context // nil: nothing is served yet
+	open   map[portKey]*socket
+	wanted []PortStatus
+}
+
+// portKey names a listener of a published port and what it speaks.
+type portKey struct {
+	listen route.Listen
+	at     netip.AddrPort
+	http   bool
+}
+
+// listener is a listening address of one of the data paths.
+type listener interface {
+	Addr() net.Addr
+	Close() error
+	Secure(*tls.Config) // before Serve
+	Serve(ctx context.Context, grace time.Duration) error
+	Unbound() <-chan struct{} // closed when Serve, whose context ended, has let go of the address
+}
+
+// socket is a listener that is served.
+type socket struct {
+	listener
+	end context.CancelFunc
+}
+
+// close returns when the address is free. What came in by it goes on.
+func (s *socket) close() {
+	s.end()
+	<-s.Unbound()
+}
+
+func (p *ports) listenHTTP(network, addr string, site nethttp.Site) (listener, error) {
+	if p.g.cfg.Engine != "std" {
+		return p.g.loops.Listen(network, addr, site)
+	}
+	return p.g.std.Listen(network, addr, site)
+}
+
+func newPorts(g *Gateway) *ports { return &ports{g: g, open: map[portKey]*socket{}} }
+
+// start lets sync open ports until ctx ends.
+func (p *ports) start(ctx context.Context) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ctx = ctx
+}
+
+// wait returns when all that was served until ctx ended has ended.
+func (p *ports) wait() {
+	p.mu.Lock() // from here on sync serves nothing more
+	for _, f := range p.fronts {
+		if f.end == nil { // bound, and ctx ended before it was served
+			f.close()
+		}
+	}
+	p.mu.Unlock()
+	p.done.Wait()
+}
+
+func (p *ports) serve(ctx context.Context, what string, run func(context.Context) error) {
+	p.done.Go(func() {
+		if err := run(ctx); err != nil {
+			p.g.cfg.Log.Error("gateway listener ended", "listen", what, "err", err)
+		}
+	})
+}
+
+// prepare closes what t does not want any more, and binds the routes' addresses that it wants: a certificate authority may ask
+// there as soon as the certificates know of t.
+func (p *ports) prepare(t *route.Table) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx != nil && p.ctx.Err() != nil {
+		return // another gateway has them
+	}
+	wanted := map[portKey]bool{}
+	for _, port := range t.Ports {
+		for _, key := range keysOf(port) {
+			wanted[key] = !p.blocked(t, port)
+		}
+	}
+	for key, s := range p.open {
+		if !wanted[key] {
+			s.close()
+			delete(p.open, key)
+		}
+	}
+	for _, f := range p.fronts {
+		p.follow(f, t)
+	}
+	p.g.tls.opened(slices.ContainsFunc(p.fronts, func(f *front) bool { return f.scheme == HTTPS && f.bound != nil }))
+}
+
+// sync serves what is bound, and opens published ports, so that all are those of t, which was prepared.
+func (p *ports) sync(t *route.Table) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx.Err() != nil {
+		return // another gateway has them
+	}
+	was := p.wanted
+	p.wanted = p.serveFronts()
+	for _, port := range t.Ports {
+		st := PortStatus{Listen: port.Listen.String(), Service: port.Backend.Owner(), HTTP: port.HTTP != nil}
+		if p.blocked(t, port) {
+			st.Error = fmt.Sprintf("%s serves the routes of other apps", port.Listen)
+		} else if err := p.ensure(port); err != nil {
+			st.Error = err.Error()
+		}
+		p.wanted = append(p.wanted, st)
+	}
+	for _, st := range p.wanted {
+		p.report(was, st)
+	}
+}
+
+// keysOf are port's listeners: one for IPv4 and one for IPv6 where it is to be open for both.
+func keysOf(port *route.Port) []portKey {
+	key := portKey{listen: port.Listen, at: port.Listen.Addr, http: port.HTTP != nil}
+	if !port.Both {
+		return []portKey{key}
+	}
+	six := key
+	six.at = netip.AddrPortFrom(netip.IPv6Unspecified(), key.at.Port())
+	return []portKey{key, six}
+}
+
+// report logs st if it is news.
+func (p *ports) report(was []PortStatus, st PortStatus) {
+	switch {
+	case slices.Contains(was, st):
+	case st.Error != "":
+		p.g.cfg.Log.Warn("port is not open", "listen", st.Listen, "service", st.Service, "err", st.Error)
+	default:
+		p.g.cfg.Log.Info("published port is open", "listen", st.Listen, "service", st.Service)
+	}
+}
+
+func (p *ports) ensure(port *route.Port) error {
+	for _, key := range keysOf(port) {
+		if p.open[key] != nil {
+			continue
+		}
+		err := p.openPort(key)
+		if errors.Is(err, syscall.EAFNOSUPPORT) && key.at != port.Listen.Addr {
+			continue // a node without IPv6
+		}
+		if err != nil {
+			return explainListen(route.Listen{Protocol: key.listen.Protocol, Addr: key.at}, key.at.Addr().String(), err)
+		}
+	}
+	return nil
+}
+
+// explainListen says why at, an address of a host of this node, cannot be had.
+func explainListen(at fmt.Stringer, host string, err error) error {
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return fmt.Errorf("%s is taken by another program or listener on this node", at)
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return fmt.Errorf("%s is not an address of this node", host)
+	case errors.Is(err, syscall.EACCES):
+		return fmt.Errorf("%s needs more privileges", at)
+	}
+	return err
+}
+
+// openPort binds a port and serves it.
+func (p *ports) openPort(key portKey) error {
+	network := key.listen.Protocol + "4"
+	if key.at.Addr().Is6() {
+		network = key.listen.Protocol + "6"
+	}
+	l, err := p.listenPort(network, key.at.String(), key)
+	if err != nil {
+		return err
+	}
+	ctx, end := context.WithCancel(p.ctx)
+	p.open[key] = &socket{l, end}
+	p.serve(ctx, network+" "+key.at.String(), func(ctx context.Context) error { return l.Serve(ctx, p.g.cfg.Grace) })
+	return nil
+}
+
+func (p *ports) listenPort(network, addr string, key portKey) (listener, error) {
+	if key.http {
+		return p.listenHTTP(network, addr, nethttp.Site{Port: &key.listen})
+	}
+	l, err := p.g.loops.Listen(network, addr, nethttp.Site{})
+	if err == nil {
+		l.Relay(p.backend(key))
+	}
+	return l, err
+}
+
+// backend returns what answers on a port now.
+func (p *ports) backend(key portKey) func() *upstream.Backend {
+	return func() *upstream.Backend {
+		view := p.g.set.View()
+		for _, port := range view.Table.Ports {
+			if port.Listen == key.listen {
+				return view.Backends[port.Backend.Index]
+			}
+		}
+		return nil
+	}
+}
+
+// failing reports whether a wanted port is not open.
+func (p *ports) failing() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.wanted, func(s PortStatus) bool { return s.Error != "" })
+}
+
+func (p *ports) status() []PortStatus {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.wanted)
+}

@@ -1,0 +1,126 @@
+package gateway
+
+import (
+	"encoding/json"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway/filter"
+)
+
+// limited returns a gateway whose service has so many requests in an hour, and what asks it once.
+func limited(t *testing.T, requests int) (r *rig, ask func() int) {
+	r = newRig(t, nil)
+	port := freePort(t)
+	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, RateLimit: &holdfast.RateLimit{
+		Requests: requests, Per: holdfast.Duration(time.Hour), Burst: requests, By: "client",
+	}}}})
+	r.serve(1, port, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	return r, func() int {
+		resp, err := r.client().Get("http://" + r.addr + "/")
+		read(t, resp, err)
+		return resp.StatusCode
+	}
+}
+
+// Three gateways let through what one would: each tells the others.
+func TestGatewaysShareALimit(t *testing.T) {
+	const gateways, limit = 3, 6
+	var all [gateways]*rig
+	var ask [gateways]func() int
+	for i := range all {
+		all[i], ask[i] = limited(t, limit)
+	}
+	for n := range limit {
+		from := n % 2
+		if status := ask[from](); status != http.StatusOK {
+			t.Fatalf("request %d of %d: %d", n+1, limit, status)
+		}
+		taken := all[from].gw.taken()
+		for i, r := range all {
+			if i != from {
+				r.gw.Take(taken)
+			}
+		}
+	}
+	for i := range all {
+		if status := ask[i](); status != http.StatusTooManyRequests {
+			t.Errorf("gateway %d, when others let through all that may pass: %d", i, status)
+		}
+	}
+}
+
+func TestWhatIsTakenIsTold(t *testing.T) {
+	r, ask := limited(t, 1_000_000)
+	told := make(chan Taken, 1)
+	go r.gw.WatchTaken(t.Context(), func(taken Taken) bool {
+		told <- taken
+		return false
+	})
+	r.eventually("a report", func() bool {
+		ask()
+		select {
+		case taken := <-told:
+			for key, keys := range taken {
+				if key != r.gw.Table().Routes[0].Backend.Key || len(keys) != 1 || keys[0].N < 1 {
+					t.Errorf("%s: %v", key, keys)
+				}
+			}
+			return true
+		default:
+			return false
+		}
+	})
+}
+
+// A gateway that another has taken over from tells nobody any more.
+func TestWatchesEndWithTheGateway(t *testing.T) {
+	r := newRig(t, nil)
+	ended := make(chan string, 2)
+	go func() {
+		r.gw.WatchTaken(t.Context(), func(Taken) bool { return true })
+		ended <- "taken"
+	}()
+	go func() {
+		r.gw.WatchLoad(t.Context(), func([]holdfast.Load) bool { return true })
+		ended <- "load"
+	}()
+	r.gw.leave()
+	for range 2 {
+		select {
+		case <-ended:
+		case <-time.After(10 * time.Second):
+			t.Fatal("a watch goes on")
+		}
+	}
+}
+
+func FuzzTaken(f *testing.F) {
+	f.Add([]byte(`{"shop/web route */":[{"k":1,"n":3}]}`))
+	f.Add([]byte(`{"shop/web route */":[{"k":18446744073709551615,"n":-1},{}],"x":null}`))
+	f.Add([]byte(`[`))
+	chain, err := filter.Compile(&holdfast.Route{RateLimit: &holdfast.RateLimit{
+		Requests: 1, Per: holdfast.Duration(time.Second), Burst: 1, By: "client",
+	}}, filter.Options{})
+	if err != nil {
+		f.Fatal(err)
+	}
+	g := &Gateway{}
+	g.filters.rates.Store(&map[string]*filter.Rate{"shop/web route */": chain.Rate()})
+	f.Fuzz(func(t *testing.T, text []byte) {
+		taken, err := ParseTaken(text)
+		if err != nil {
+			return
+		}
+		g.Take(taken)
+		again, err := json.Marshal(taken)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := ParseTaken(again); err != nil {
+			t.Errorf("%s: %v", again, err)
+		}
+	})
+}

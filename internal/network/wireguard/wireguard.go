@@ -1,0 +1,63 @@
+// Package wireguard is WireGuard for kernels that have none: a process of its own that turns what is sent to a TUN link
+// into WireGuard's packets and back. It is configured through the same socket as every userspace WireGuard. It imports
+// WireGuard's own library and the standard library only.
+package wireguard
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/device"
+	"golang.zx2c4.com/wireguard/ipc"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// Serve makes the link and serves it until ctx ends, the link is deleted or something breaks; the link goes with it.
+func Serve(ctx context.Context, link string, mtu int, log *slog.Logger) error {
+	t, err := tun.CreateTUN(link, mtu)
+	if err != nil {
+		return fmt.Errorf("create link %s (is there a /dev/net/tun?): %w", link, err)
+	}
+	dev := device.NewDevice(t, conn.NewDefaultBind(), &device.Logger{
+		Verbosef: device.DiscardLogf,
+		Errorf: func(format string, args ...any) {
+			log.Warn("wireguard", "link", link, "err", fmt.Sprintf(format, args...))
+		},
+	})
+	defer dev.Close()
+	file, err := ipc.UAPIOpen(link)
+	if err != nil {
+		return fmt.Errorf("open the socket of %s: %w", link, err)
+	}
+	socket, err := ipc.UAPIListen(link, file)
+	if err != nil {
+		return fmt.Errorf("listen for the configuration of %s: %w", link, err)
+	}
+	defer socket.Close()
+	go accept(ctx, socket, dev)
+	if err := dev.Up(); err != nil {
+		return fmt.Errorf("set %s up: %w", link, err)
+	}
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-dev.Wait():
+		return fmt.Errorf("link %s is gone", link)
+	}
+}
+
+// accept lets whoever may open the socket configure dev, until the socket is closed.
+func accept(ctx context.Context, socket net.Listener, dev *device.Device) {
+	for {
+		c, err := pause.Accept(ctx, socket.Accept)
+		if err != nil {
+			return
+		}
+		go dev.IpcHandle(c)
+	}
+}

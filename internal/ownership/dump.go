@@ -1,0 +1,416 @@
+package ownership
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// A dump is all that a service keeps in its store, as lines of JSON: a head, a line for each owned session and each other
+// key, an end. It can be read into any store of the same or another service.
+const (
+	dumpKind    = "holdfast sessions"
+	dumpVersion = 1
+	databases   = 16
+	dumpBatch   = 256 // keys that are read at once
+)
+
+// ErrDump is what is not a whole dump.
+var ErrDump = errors.New("not a whole dump of sessions")
+
+// dumpLine is a line of a dump.
+type dumpLine struct {
+	Kind    string `json:"kind,omitempty"` // of the head
+	Version int    `json:"version,omitempty"`
+
+	Session *string `json:"session,omitempty"`
+	State   []byte  `json:"state,omitempty"`
+
+	Key  []byte `json:"key,omitempty"`
+	DB   int    `json:"db,omitempty"`
+	Type string `json:"type,omitempty"` // as TYPE says
+	// Items are a string; the elements of a list or a set; a hash's fields and values by turns, a sorted set's members and
+	// scores, a stream's IDs, each with the number of texts that follow, and those.
+	Items [][]byte `json:"items,omitempty"`
+
+	Dies int64 `json:"dies,omitempty"` // milliseconds of Unix time; 0: never
+
+	End   bool  `json:"end,omitempty"`
+	Count int64 `json:"count,omitempty"` // of the lines between head and end
+}
+
+// Export writes a dump. Each session and each key is as it was at one moment, not all at the same.
+func (b *Book) Export(ctx context.Context, w io.Writer) (count int64, err error) {
+	buf := bufio.NewWriterSize(w, 64<<10)
+	out := json.NewEncoder(buf)
+	if err := out.Encode(dumpLine{Kind: dumpKind, Version: dumpVersion}); err != nil {
+		return 0, err
+	}
+	err = b.eachDatabase(ctx, func(client *redis.Client, db int) error {
+		n, err := exportDatabase(ctx, client, db, out)
+		count += n
+		return err
+	})
+	if err != nil {
+		return count, fmt.Errorf("export sessions: %w", err)
+	}
+	if err := out.Encode(dumpLine{End: true, Count: count}); err != nil {
+		return count, err
+	}
+	return count, buf.Flush()
+}
+
+// at returns a client of another database of the store, or nil when it has not so many.
+func (b *Book) at(ctx context.Context, db int) (*redis.Client, error) {
+	if db == b.client.Options().DB {
+		return b.client, nil
+	}
+	opt := *b.client.Options()
+	opt.DB = db
+	client := redis.NewClient(&opt)
+	err := client.Ping(ctx).Err()
+	if err == nil {
+		return client, nil
+	}
+	client.Close()
+	if strings.Contains(err.Error(), "out of range") {
+		return nil, nil
+	}
+	return nil, fmt.Errorf("reach database %d of the sessions' store: %w", db, err)
+}
+
+func exportDatabase(ctx context.Context, client *redis.Client, db int, out *json.Encoder) (count int64, err error) {
+	written := map[string]bool{} // SCAN may name one twice
+	for cursor := uint64(0); ; {
+		keys, next, err := client.Scan(ctx, cursor, "", dumpBatch).Result()
+		if err != nil {
+			return count, err
+		}
+		for _, key := range keys {
+			if written[key] {
+				continue
+			}
+			written[key] = true
+			line, err := exportKey(ctx, client, db, key)
+			if err != nil {
+				return count, fmt.Errorf("key %q: %w", key, err)
+			}
+			if line == nil {
+				continue
+			}
+			if err := out.Encode(line); err != nil {
+				return count, err
+			}
+			count++
+		}
+		if cursor = next; cursor == 0 {
+			return count, nil
+		}
+	}
+}
+
+// exportKey returns the line of a key; nil when there is nothing to keep of it.
+func exportKey(ctx context.Context, client *redis.Client, db int, key string) (*dumpLine, error) {
+	name, owned := strings.CutPrefix(key, sessionKey(""))
+	if !owned && strings.HasPrefix(key, prefix) {
+		return nil, nil // indexes, which come with the sessions
+	}
+	kind, err := client.Type(ctx, key).Result()
+	if err != nil || kind == "none" {
+		return nil, err
+	}
+	pipe := client.TxPipeline()
+	ttl := pipe.PTTL(ctx, key)
+	read, err := reader(ctx, pipe, kind, key)
+	if err != nil {
+		return nil, err
+	}
+	now := time.Now()
+	if _, err := pipe.Exec(ctx); err != nil && !errors.Is(err, redis.Nil) {
+		return nil, err
+	}
+	items := read()
+	line := dumpLine{Key: []byte(key), DB: db, Type: kind, Items: items}
+	if left := ttl.Val(); left > 0 {
+		line.Dies = now.Add(left).UnixMilli()
+	} else if left == -2 { // it is gone by now
+		return nil, nil
+	}
+	if !owned {
+		return &line, nil
+	}
+	line = dumpLine{Session: &name, Dies: line.Dies, State: []byte{}}
+	for ; len(items) > 1; items = items[2:] {
+		if string(items[0]) == "state" {
+			line.State = items[1]
+		}
+	}
+	return &line, nil
+}
+
+// reader adds to pipe what reads a key, and returns what gives the items once it ran.
+func reader(ctx context.Context, pipe redis.Pipeliner, kind, key string) (items func() [][]byte, err error) {
+	switch kind {
+	case "string":
+		c := pipe.Get(ctx, key)
+		return func() [][]byte { return [][]byte{[]byte(c.Val())} }, nil
+	case "hash":
+		c := pipe.HGetAll(ctx, key)
+		return func() (out [][]byte) {
+			for field, value := range c.Val() {
+				out = append(out, []byte(field), []byte(value))
+			}
+			return out
+		}, nil
+	case "list":
+		c := pipe.LRange(ctx, key, 0, -1)
+		return func() [][]byte { return bytesOf(c.Val()) }, nil
+	case "set":
+		c := pipe.SMembers(ctx, key)
+		return func() [][]byte { return bytesOf(c.Val()) }, nil
+	case "zset":
+		c := pipe.ZRangeWithScores(ctx, key, 0, -1)
+		return func() (out [][]byte) {
+			for _, z := range c.Val() {
+				out = append(out, []byte(z.Member.(string)), strconv.AppendFloat(nil, z.Score, 'g', -1, 64)) //nolint:forcetypeassert // go-redis says so
+			}
+			return out
+		}, nil
+	case "stream":
+		c := pipe.Do(ctx, "XRANGE", key, "-", "+") // pipe.XRange would give each field once
+		return func() (out [][]byte) {
+			entries, _ := c.Slice()
+			for _, e := range entries {
+				entry := e.([]any) //nolint:forcetypeassert // an ID and texts, as XRANGE says
+				texts := entry[1].([]any)
+				out = append(out, []byte(entry[0].(string)), strconv.AppendInt(nil, int64(len(texts)), 10))
+				for _, text := range texts {
+					out = append(out, []byte(text.(string)))
+				}
+			}
+			return out
+		}, nil
+	}
+	return nil, fmt.Errorf("it is of type %q, which is not exported", kind)
+}
+
+func bytesOf(texts []string) [][]byte {
+	out := make([][]byte, len(texts))
+	for i, text := range texts {
+		out[i] = []byte(text)
+	}
+	return out
+}
+
+// Imported is what an Import did.
+type Imported struct {
+	Read int64 `json:"read" doc:"Sessions and keys of the dump"`
+	Kept int64 `json:"kept" doc:"That were there already, and were left as they were"`
+	Over int64 `json:"over" doc:"Whose time was over"`
+}
+
+// Import reads a dump into the store. What is there already is left alone, or replaced: then the session has no owner
+// until its next request. ErrDump when r ends too early, or is no dump: what came before is imported by then.
+func (b *Book) Import(ctx context.Context, r io.Reader, replace bool) (done Imported, err error) {
+	clients := map[int]*redis.Client{}
+	defer func() {
+		for _, client := range clients {
+			if client != b.client {
+				client.Close()
+			}
+		}
+	}()
+	done.Read, err = readDump(r, func(line *dumpLine) error {
+		if line.Dies > 0 && line.Dies <= time.Now().UnixMilli() {
+			done.Over++
+			return nil
+		}
+		client := clients[line.DB]
+		if client == nil {
+			var err error
+			if client, err = b.at(ctx, line.DB); err != nil {
+				return err
+			}
+			if client == nil {
+				return fmt.Errorf("the store has no database %d", line.DB)
+			}
+			clients[line.DB] = client
+		}
+		var put bool
+		var err error
+		if line.Session != nil {
+			put, err = b.put(ctx, line, replace)
+		} else {
+			put, err = importKey(ctx, client, line, replace)
+		}
+		if err == nil && !put {
+			done.Kept++
+		}
+		return err
+	})
+	return done, err
+}
+
+// CheckDump reads a dump through, and returns how many sessions and keys it has. ErrDump.
+func CheckDump(r io.Reader) (int64, error) { return readDump(r, func(*dumpLine) error { return nil }) }
+
+// readDump calls each for the lines between head and end.
+func readDump(r io.Reader, each func(*dumpLine) error) (count int64, err error) {
+	in := json.NewDecoder(bufio.NewReaderSize(r, 64<<10))
+	for n := 0; ; n++ {
+		var line dumpLine
+		switch err := in.Decode(&line); {
+		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+			return count, fmt.Errorf("%w: it ends after %d lines, without its last one", ErrDump, n)
+		case err != nil:
+			return count, fmt.Errorf("%w: line %d: %w", ErrDump, n+1, err)
+		case n == 0 && (line.Kind != dumpKind || line.Version < 1):
+			return count, fmt.Errorf("%w: line 1 does not say so", ErrDump)
+		case n == 0 && line.Version > dumpVersion:
+			return count, fmt.Errorf("%w: it is of version %d, this is for %d", ErrDump, line.Version, dumpVersion)
+		case n == 0:
+			continue
+		case line.End && line.Count != count:
+			return count, fmt.Errorf("%w: it had %d sessions and keys, these are %d", ErrDump, line.Count, count)
+		case line.End:
+			return count, nil
+		}
+		if err := line.check(); err != nil {
+			return count, fmt.Errorf("%w: line %d: %w", ErrDump, n+1, err)
+		}
+		if err := each(&line); err != nil {
+			return count, fmt.Errorf("line %d: %w", n+1, err)
+		}
+		count++
+	}
+}
+
+func (l *dumpLine) check() error {
+	switch {
+	case l.Session != nil && len(l.State) > MaxState:
+		return ErrState
+	case l.Session != nil:
+		return check(*l.Session)
+	case l.DB < 0 || l.DB >= databases:
+		return fmt.Errorf("database %d", l.DB)
+	case strings.HasPrefix(string(l.Key), prefix):
+		return fmt.Errorf("the key %q is Holdfast's own", l.Key)
+	}
+	pairs := len(l.Items)%2 == 0
+	switch l.Type {
+	case "string":
+		if len(l.Items) != 1 {
+			return fmt.Errorf("a string of %d items", len(l.Items))
+		}
+	case "hash", "zset":
+		if !pairs || len(l.Items) == 0 {
+			return fmt.Errorf("a %s of %d items", l.Type, len(l.Items))
+		}
+	case "list", "set", "stream":
+		if len(l.Items) == 0 {
+			return fmt.Errorf("a %s of no items", l.Type)
+		}
+	default:
+		return fmt.Errorf("type %q", l.Type)
+	}
+	return nil
+}
+
+// foreverMillis is how long a session lives whose dump does not say: there is none.
+const foreverMillis = int64(24 * time.Hour / time.Millisecond)
+
+func (b *Book) put(ctx context.Context, line *dumpLine, replace bool) (bool, error) {
+	left, dies := foreverMillis, line.Dies
+	if dies > 0 {
+		left = max(1, dies-time.Now().UnixMilli())
+	} else {
+		dies = time.Now().UnixMilli() + left
+	}
+	done, err := putScript.Run(ctx, b.client, []string{sessionKey(*line.Session), prefix + "epoch", allKey},
+		*line.Session, line.State, left, dies, replace, prefix+"owned-by:", channel, leastEpoch()).Int()
+	if err != nil {
+		return false, fmt.Errorf("import session %q: %w", *line.Session, err)
+	}
+	return done == 1, nil
+}
+
+func importKey(ctx context.Context, client *redis.Client, line *dumpLine, replace bool) (done bool, err error) {
+	key := string(line.Key)
+	err = client.Watch(ctx, func(tx *redis.Tx) error {
+		there, err := tx.Exists(ctx, key).Result()
+		if err != nil || there > 0 && !replace {
+			return err
+		}
+		_, err = tx.TxPipelined(ctx, func(pipe redis.Pipeliner) error {
+			if there > 0 {
+				pipe.Del(ctx, key)
+			}
+			if err := writeKey(ctx, pipe, key, line); err != nil {
+				return err
+			}
+			if line.Dies > 0 {
+				pipe.PExpireAt(ctx, key, time.UnixMilli(line.Dies))
+			}
+			return nil
+		})
+		done = err == nil
+		return err
+	}, key)
+	if errors.Is(err, redis.TxFailedErr) { // written meanwhile: by the service, so it is newer
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("import key %q: %w", key, err)
+	}
+	return done, nil
+}
+
+func writeKey(ctx context.Context, pipe redis.Pipeliner, key string, line *dumpLine) error {
+	all := make([]any, len(line.Items))
+	for i, item := range line.Items {
+		all[i] = item
+	}
+	switch line.Type {
+	case "string":
+		pipe.Set(ctx, key, line.Items[0], 0)
+	case "hash":
+		pipe.HSet(ctx, key, all...)
+	case "list":
+		pipe.RPush(ctx, key, all...)
+	case "set":
+		pipe.SAdd(ctx, key, all...)
+	case "zset":
+		for i := 0; i < len(line.Items); i += 2 {
+			score, err := strconv.ParseFloat(string(line.Items[i+1]), 64)
+			if err != nil {
+				return fmt.Errorf("a score: %w", err)
+			}
+			pipe.ZAdd(ctx, key, redis.Z{Score: score, Member: line.Items[i]})
+		}
+	case "stream":
+		for rest := line.Items; len(rest) > 0; {
+			if len(rest) < 2 {
+				return errors.New("a stream's entry without its length")
+			}
+			n, err := strconv.Atoi(string(rest[1]))
+			if err != nil || n < 2 || n > len(rest)-2 {
+				return fmt.Errorf("a stream's entry of %q texts", rest[1])
+			}
+			values := make([]any, n)
+			for i, text := range rest[2 : 2+n] {
+				values[i] = text
+			}
+			pipe.XAdd(ctx, &redis.XAddArgs{Stream: key, ID: string(rest[0]), Values: values})
+			rest = rest[2+n:]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,255 @@
+package ownership
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+// Token returns what a replica shows that it is itself: its ID, and a MAC of it with its service's secret.
+func Token(secret, replica string) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	io.WriteString(mac, "holdfast owned sessions\n"+replica) //nolint:errcheck // it never fails
+	return replica + "." + hex.EncodeToString(mac.Sum(nil))
+}
+
+// SplitToken returns the replica that a token is said to be of.
+func SplitToken(token string) (replica, mac string, err error) {
+	i := strings.LastIndexByte(token, '.')
+	if i < 1 {
+		return "", "", errors.New("not a token")
+	}
+	return token[:i], token[i+1:], nil
+}
+
+// CheckToken reports whether a token is its replica's.
+func CheckToken(secret, token string) bool {
+	replica, _, err := SplitToken(token)
+	return err == nil && hmac.Equal([]byte(token), []byte(Token(secret, replica)))
+}
+
+// Holder is a replica that asks about its sessions.
+type Holder struct {
+	Replica string
+	Book    *Book
+	Ending  <-chan struct{} // closed when the replica is to end
+}
+
+// Headers of the endpoint.
+const (
+	epochHeader = "Holdfast-Epoch"
+	ownerHeader = "Holdfast-Owner"
+)
+
+// Endpoint returns what answers replicas about the sessions they own. Each request carries a token as its bearer; who
+// finds the Holder that it is of. The paths are
+//
+//	GET    /v1/sessions               the names of the replica's sessions: a JSON array
+//	GET    /v1/sessions/NAME          its state
+//	POST   /v1/sessions/NAME/claim    claim it: its state
+//	PUT    /v1/sessions/NAME          save its state
+//	POST   /v1/sessions/NAME/release  give it up, with what was saved
+//	DELETE /v1/sessions/NAME          forget it
+//	GET    /v1/watch                  what happens to the replica's sessions: a line of JSON each
+//
+// Holdfast-Epoch is the session's epoch, in the answers of the first two and in the requests of the next three. 409 is the
+// answer to one that does not own the session, with Holdfast-Owner.
+func Endpoint(who func(token string) (Holder, bool)) http.Handler {
+	mux := http.NewServeMux()
+	for pattern, serve := range map[string]func(Holder, http.ResponseWriter, *http.Request) error{
+		"GET /v1/sessions":                 Holder.list,
+		"GET /v1/sessions/{name}":          Holder.look,
+		"POST /v1/sessions/{name}/claim":   Holder.claim,
+		"PUT /v1/sessions/{name}":          Holder.save,
+		"POST /v1/sessions/{name}/release": Holder.release,
+		"DELETE /v1/sessions/{name}":       Holder.forget,
+		"GET /v1/watch":                    Holder.watch,
+	} {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+			h, ok := who(token)
+			if !bearer || !ok {
+				http.Error(w, "this is no replica that may own sessions: send HOLDFAST_SESSIONS_TOKEN as the bearer", http.StatusUnauthorized)
+				return
+			}
+			if err := serve(h, w, r); err != nil {
+				fail(w, err)
+			}
+		})
+	}
+	return mux
+}
+
+func fail(w http.ResponseWriter, err error) {
+	status := http.StatusServiceUnavailable
+	switch {
+	case errors.Is(err, ErrStale):
+		status = http.StatusConflict
+	case errors.Is(err, ErrName), errors.Is(err, errEpoch):
+		status = http.StatusBadRequest
+	case errors.Is(err, ErrState), errors.As(err, new(*http.MaxBytesError)):
+		status, err = http.StatusRequestEntityTooLarge, ErrState
+	}
+	http.Error(w, err.Error(), status)
+}
+
+var errEpoch = fmt.Errorf("%s is to be the number that claim, or the request, came with", epochHeader)
+
+func epochOf(r *http.Request) (int64, error) {
+	n, err := strconv.ParseInt(r.Header.Get(epochHeader), 10, 64)
+	if err != nil {
+		return 0, errEpoch
+	}
+	return n, nil
+}
+
+func (h Holder) list(w http.ResponseWriter, r *http.Request) error {
+	names, err := h.Book.List(r.Context(), h.Replica)
+	if err != nil {
+		return err
+	}
+	if names == nil {
+		names = []string{}
+	}
+	w.Header().Set("Content-Type", "application/json")
+	json.NewEncoder(w).Encode(names) //nolint:errcheck // the reader is gone
+	return nil
+}
+
+func (h Holder) look(w http.ResponseWriter, r *http.Request) error {
+	c, err := h.Book.Look(r.Context(), r.PathValue("name"))
+	if err != nil {
+		return err
+	}
+	return h.tell(w, c)
+}
+
+func (h Holder) claim(w http.ResponseWriter, r *http.Request) error {
+	c, err := h.Book.claim(r.Context(), r.PathValue("name"), h.Replica, 0, 0)
+	if err != nil {
+		return err
+	}
+	return h.tell(w, c)
+}
+
+// tell answers with a session, if it is the holder's.
+func (h Holder) tell(w http.ResponseWriter, c Claim) error {
+	w.Header().Set(epochHeader, strconv.FormatInt(c.Epoch, 10))
+	if c.Owner != h.Replica {
+		w.Header().Set(ownerHeader, c.Owner)
+		return ErrStale
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Write(c.State) //nolint:errcheck // the reader is gone
+	return nil
+}
+
+func (h Holder) save(w http.ResponseWriter, r *http.Request) error {
+	epoch, err := epochOf(r)
+	if err != nil {
+		return err
+	}
+	state, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxState))
+	if err != nil {
+		return fmt.Errorf("read state: %w", err)
+	}
+	return h.done(w, h.Book.Save(r.Context(), r.PathValue("name"), h.Replica, epoch, state))
+}
+
+func (h Holder) release(w http.ResponseWriter, r *http.Request) error {
+	epoch, err := epochOf(r)
+	if err != nil {
+		return err
+	}
+	return h.done(w, h.Book.Release(r.Context(), r.PathValue("name"), h.Replica, epoch))
+}
+
+func (h Holder) forget(w http.ResponseWriter, r *http.Request) error {
+	epoch, err := epochOf(r)
+	if err != nil {
+		return err
+	}
+	return h.done(w, h.Book.End(r.Context(), r.PathValue("name"), h.Replica, epoch))
+}
+
+func (h Holder) done(w http.ResponseWriter, err error) error {
+	if err == nil {
+		w.WriteHeader(http.StatusNoContent)
+	}
+	return err
+}
+
+// event is a line of watch.
+type event struct {
+	Event   string `json:"event"` // owned, lost, wanted or end
+	Session string `json:"session,omitempty"`
+	Epoch   int64  `json:"epoch,omitempty"`
+}
+
+// watch tells of the replica's sessions until the store or the client is gone: what it owns at first and from then on, what
+// it lost to another, what is wanted elsewhere and at last that it is to end, so that it saves and releases them.
+func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
+	w.Header().Set("Content-Type", "application/x-ndjson") // before anybody writes
+	var mu sync.Mutex
+	begun := false // the answer
+	out, control := json.NewEncoder(w), http.NewResponseController(w)
+	tell := func(all ...event) {
+		mu.Lock()
+		defer mu.Unlock()
+		begun = true
+		for _, e := range all {
+			out.Encode(e) //nolint:errcheck // the watch ends with the reader
+		}
+		control.Flush() //nolint:errcheck // as above
+	}
+	ctx, cancel := context.WithCancel(r.Context())
+	var ending sync.WaitGroup
+	ending.Go(func() {
+		select {
+		case <-h.Ending:
+			tell(event{Event: "end"})
+		case <-ctx.Done():
+		}
+	})
+	mine := map[string]bool{} // by session, of this watch's own goroutine
+	err := h.Book.Watch(ctx, func() {
+		names, err := h.Book.List(ctx, h.Replica)
+		if err != nil {
+			cancel()
+			return
+		}
+		var owned []event
+		for _, name := range names {
+			mine[name] = true
+			owned = append(owned, event{Event: "owned", Session: name})
+		}
+		tell(owned...)
+	}, func(c Change) {
+		switch {
+		case c.Wished && c.Owner == h.Replica:
+			tell(event{"wanted", c.Session, c.Epoch})
+		case c.Wished:
+		case c.Owner == h.Replica:
+			mine[c.Session] = true
+			tell(event{"owned", c.Session, c.Epoch})
+		case mine[c.Session]:
+			delete(mine, c.Session)
+			tell(event{"lost", c.Session, c.Epoch})
+		}
+	})
+	cancel()
+	ending.Wait()
+	if begun {
+		return nil // who reads sees that it ends
+	}
+	return err
+}

@@ -1,0 +1,101 @@
+package ownership
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Key is one of those that a service keeps by itself: a shared session, most often.
+type Key struct {
+	Name string
+	DB   int
+	Type string    // as TYPE says
+	Dies time.Time // the zero time: never
+	// Items are its content, as a dump has it; Keys leaves them out.
+	Items [][]byte
+}
+
+// Keys returns limit at most of the keys that the service keeps by itself, in no order.
+func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
+	var out []Key
+	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
+		for cursor := uint64(0); len(out) < limit; {
+			names, next, err := client.Scan(ctx, cursor, "", dumpBatch).Result()
+			if err != nil {
+				return err
+			}
+			kinds, ttls, pipe := make([]*redis.StatusCmd, len(names)), make([]*redis.DurationCmd, len(names)), client.Pipeline()
+			for i, name := range names {
+				kinds[i], ttls[i] = pipe.Type(ctx, name), pipe.PTTL(ctx, name)
+			}
+			now := time.Now()
+			if _, err := pipe.Exec(ctx); err != nil && len(names) > 0 {
+				return err
+			}
+			for i, name := range names {
+				if strings.HasPrefix(name, prefix) || kinds[i].Val() == "none" || len(out) >= limit {
+					continue
+				}
+				k := Key{Name: name, DB: db, Type: kinds[i].Val()}
+				if left := ttls[i].Val(); left > 0 {
+					k.Dies = now.Add(left)
+				}
+				out = append(out, k)
+			}
+			if cursor = next; cursor == 0 {
+				break
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list sessions: %w", err)
+	}
+	return out, nil
+}
+
+// Key returns the keys of that name, one of each database at the most, with what they hold. ErrNone.
+func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
+	var out []Key
+	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
+		line, err := exportKey(ctx, client, db, name)
+		if line == nil || line.Session != nil || err != nil {
+			return err
+		}
+		k := Key{Name: name, DB: db, Type: line.Type, Items: line.Items}
+		if line.Dies > 0 {
+			k.Dies = time.UnixMilli(line.Dies)
+		}
+		out = append(out, k)
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("look up session: %w", err)
+	}
+	if len(out) == 0 {
+		return nil, ErrNone
+	}
+	return out, nil
+}
+
+// eachDatabase calls f for each database that the store has, up to an error.
+func (b *Book) eachDatabase(ctx context.Context, f func(client *redis.Client, db int) error) error {
+	for db := range databases {
+		client, err := b.at(ctx, db)
+		if client == nil || err != nil {
+			return err
+		}
+		err = f(client, db)
+		if client != b.client {
+			client.Close()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

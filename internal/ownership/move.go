@@ -1,0 +1,149 @@
+package ownership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// ErrNone is a session that is not there.
+var ErrNone = errors.New("there is no such session")
+
+const (
+	moveTries = 5                     // owners that a Move sees come and go
+	moveLook  = 25 * time.Millisecond // between two looks at whether the owner has released it
+)
+
+// Move makes to the session's owner. The present one is asked to save and release it first, and has patience for that;
+// then it is taken over with what was saved last. What the former owner has in flight is finished, as far as it need not
+// save. ErrNone.
+func (b *Book) Move(ctx context.Context, session, to string, patience time.Duration) (Claim, error) {
+	for range moveTries {
+		c, err := b.Look(ctx, session)
+		switch {
+		case err != nil:
+			return c, err
+		case c.Epoch == 0:
+			return c, ErrNone
+		case c.Owner == to:
+			return c, nil
+		}
+		if c.Owner != "" && patience > 0 {
+			if c, err = b.wish(ctx, c, patience); err != nil {
+				return c, err
+			}
+		}
+		epoch, err := moveScript.Run(ctx, b.client, []string{sessionKey(session), prefix + "epoch", ownerKey(to), allKey},
+			to, c.Epoch, session, prefix+"owned-by:", channel, leastEpoch()).Int64()
+		if err != nil {
+			return c, fmt.Errorf("move session: %w", err)
+		}
+		if epoch != 0 {
+			return Claim{Session: session, Owner: to, Epoch: epoch, State: c.State}, nil
+		}
+	}
+	return Claim{Session: session}, fmt.Errorf("move session: it had %d owners meanwhile", moveTries)
+}
+
+// wish asks the owner of c to release it, and returns what is known of the session after that or after patience.
+func (b *Book) wish(ctx context.Context, c Claim, patience time.Duration) (Claim, error) {
+	if err := b.client.Publish(ctx, channel, fmt.Sprintf("?%d %s %s", c.Epoch, c.Owner, c.Session)).Err(); err != nil {
+		return c, fmt.Errorf("ask the session's owner to release it: %w", err)
+	}
+	tick := time.NewTicker(moveLook)
+	defer tick.Stop()
+	for over := time.After(patience); ; {
+		select {
+		case <-ctx.Done():
+			return c, context.Cause(ctx)
+		case <-over:
+			return c, nil
+		case <-tick.C:
+		}
+		now, err := b.Look(ctx, c.Session)
+		if err != nil || now.Epoch == 0 || now.Owner != c.Owner || now.Epoch != c.Epoch {
+			return now, err
+		}
+		c.State = now.State
+	}
+}
+
+// Session is what is known of a session beside its state.
+type Session struct {
+	Name  string
+	Owner string // ID of a replica; "": nobody
+	Epoch int64
+	Bytes int64     // of its state
+	Dies  time.Time // when nobody uses it until then
+}
+
+// Sessions returns those of an owner, or of all for "", by when they die, from the first on that comes at or after from:
+// limit of them, and all that die in the same millisecond as the last: the next page begins behind it.
+func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit int64) ([]Session, error) {
+	index := allKey
+	if owner != "" {
+		index = ownerKey(owner)
+	}
+	if now := time.Now(); from.Before(now) {
+		from = now
+	}
+	names, err := b.client.ZRangeArgsWithScores(ctx, redis.ZRangeArgs{
+		Key: index, ByScore: true, Start: from.UnixMilli(), Stop: "+inf", Count: limit,
+	}).Result()
+	if err != nil {
+		return nil, fmt.Errorf("list sessions: %w", err)
+	}
+	if n := len(names); n > 0 && int64(n) == limit {
+		last := names[n-1].Score
+		names = slices.DeleteFunc(names, func(z redis.Z) bool { return z.Score == last })
+		same, err := b.client.ZRangeArgsWithScores(ctx, redis.ZRangeArgs{Key: index, ByScore: true, Start: int64(last), Stop: int64(last)}).Result()
+		if err != nil {
+			return nil, fmt.Errorf("list sessions: %w", err)
+		}
+		names = append(names, same...)
+	}
+	pipe := b.client.Pipeline()
+	known, sizes := make([]*redis.SliceCmd, len(names)), make([]*redis.IntCmd, len(names))
+	for i, z := range names {
+		key := sessionKey(z.Member.(string)) //nolint:forcetypeassert // go-redis says so
+		known[i], sizes[i] = pipe.HMGet(ctx, key, "owner", "epoch"), pipe.HStrLen(ctx, key, "state")
+	}
+	if _, err := pipe.Exec(ctx); err != nil && len(names) > 0 {
+		return nil, fmt.Errorf("list sessions: %w", err)
+	}
+	var out []Session
+	for i, z := range names {
+		s := Session{Name: z.Member.(string), Bytes: sizes[i].Val(), Dies: time.UnixMilli(int64(z.Score))} //nolint:forcetypeassert // as above
+		var kept struct {
+			Owner string `redis:"owner"`
+			Epoch int64  `redis:"epoch"`
+		}
+		if err := known[i].Scan(&kept); err != nil {
+			return nil, fmt.Errorf("list sessions: %w", err)
+		}
+		if s.Owner, s.Epoch = kept.Owner, kept.Epoch; s.Epoch != 0 {
+			out = append(out, s)
+		}
+	}
+	return out, nil
+}
+
+// Session returns one session with its state. ErrNone.
+func (b *Book) Session(ctx context.Context, name string) (Session, []byte, error) {
+	c, err := b.Look(ctx, name)
+	if err != nil {
+		return Session{}, nil, err
+	}
+	if c.Epoch == 0 {
+		return Session{}, nil, ErrNone
+	}
+	dies, err := b.client.ZScore(ctx, allKey, name).Result()
+	if err != nil && !errors.Is(err, redis.Nil) {
+		return Session{}, nil, fmt.Errorf("look up session: %w", err)
+	}
+	return Session{Name: name, Owner: c.Owner, Epoch: c.Epoch, Bytes: int64(len(c.State)), Dies: time.UnixMilli(int64(dies))}, c.State, nil
+}

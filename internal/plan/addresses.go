@@ -1,0 +1,131 @@
+package plan
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/network/ipam"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// addresses counts the uses of addresses, and knows which was given last in each subnet.
+type addresses struct{ blocks map[netip.Prefix]*block }
+
+// block is the addresses of one stand-in for a subnet.
+type block struct {
+	used   [1 << (32 - ipam.SubnetBits)]int16
+	last   netip.Addr
+	newest time.Time // when last was given
+}
+
+func newAddresses() *addresses { return &addresses{blocks: make(map[netip.Prefix]*block)} }
+
+// at returns the block of an IPv4 address, and where in it that is. Of others none is ever in use.
+func (a *addresses) at(addr netip.Addr) (b *block, i int) {
+	if !addr.Is4() {
+		return new(block), 0
+	}
+	prefix := blockOf(addr)
+	if b = a.blocks[prefix]; b == nil {
+		b = new(block)
+		a.blocks[prefix] = b
+	}
+	bytes := addr.As4()
+	return b, int(binary.BigEndian.Uint32(bytes[:])) & (len(b.used) - 1)
+}
+
+func (a *addresses) taken(addr netip.Addr) bool {
+	b, i := a.at(addr)
+	return b.used[i] > 0
+}
+
+// take counts so many more uses.
+func (a *addresses) take(addr netip.Addr, by int) {
+	b, i := a.at(addr)
+	b.used[i] += int16(by)
+}
+
+// usedAddresses returns those of services, of replicas that have not ended, and those that specs ask for.
+func usedAddresses(snap *store.Snapshot) *addresses {
+	a := reservedAddresses(snap)
+	for id, r := range snap.Replicas.All("") {
+		st, reported := snap.Statuses.Get(id)
+		a.note(r, reported && st.State.Ended(), 1)
+	}
+	return a
+}
+
+// reservedAddresses returns those that are in use whatever replicas there are.
+func reservedAddresses(snap *store.Snapshot) *addresses {
+	a := newAddresses()
+	for _, s := range snap.Services.All("") {
+		a.reserve(snap, s, 1)
+	}
+	return a
+}
+
+// reserve counts what a service has whatever replicas of it there are.
+func (a *addresses) reserve(snap *store.Snapshot, s *holdfast.Service, by int) {
+	for _, vip := range s.VIPs {
+		a.take(vip, by)
+	}
+	r, ok := snap.ReleaseOf(s)
+	if !ok {
+		return
+	}
+	for _, at := range r.Spec.Networks {
+		if at.IPv4.IsValid() {
+			a.take(at.IPv4, by)
+		}
+	}
+}
+
+// note counts what a replica was given; one that its node reported as ended has it no more.
+func (a *addresses) note(r *holdfast.Replica, ended bool, by int) {
+	for _, addr := range r.Addresses {
+		b, i := a.at(addr)
+		if !ended {
+			b.used[i] += int16(by)
+		}
+		if !r.Created.Before(b.newest) {
+			b.newest, b.last = r.Created, addr
+		}
+	}
+}
+
+// blockOf is a stand-in for the subnet of an address: subnets are of this size or of the user's choice.
+func blockOf(addr netip.Addr) netip.Prefix {
+	p, err := addr.Prefix(ipam.SubnetBits)
+	if err != nil {
+		return netip.Prefix{}
+	}
+	return p
+}
+
+// allot chooses the address of a replica of spec on each network. They are in use once the replica is noted.
+func (a *addresses) allot(app *holdfast.App, spec *holdfast.Spec) (map[string]netip.Addr, error) {
+	if spec.NetworkMode != "" || len(spec.Networks) == 0 {
+		return nil, nil
+	}
+	out := make(map[string]netip.Addr, len(spec.Networks))
+	for _, at := range spec.Networks {
+		if at.IPv4.IsValid() {
+			out[at.Network] = at.IPv4
+			continue
+		}
+		subnet := app.Networks[at.Network].Subnet
+		b, _ := a.at(subnet.Addr())
+		hint := b.last
+		if hint.IsValid() {
+			hint = hint.Next()
+		}
+		addr, err := ipam.AllotAddr(subnet, a.taken, hint)
+		if err != nil {
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "network %s: %w", at.Network, err)
+		}
+		out[at.Network] = addr
+	}
+	return out, nil
+}

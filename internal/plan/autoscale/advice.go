@@ -1,0 +1,108 @@
+package autoscale
+
+import (
+	"math"
+
+	"github.com/holdfast/holdfast"
+)
+
+// Spread is how a value was spread over time: counts in buckets that are 5 % wide. The zero value is empty.
+type Spread struct {
+	Buckets map[int]uint64 `json:"buckets,omitempty"`
+	N       uint64         `json:"n"`
+	Max     float64        `json:"max"`
+}
+
+const bucketWidth = 1.05
+
+// Add counts a value from 0 up.
+func (s *Spread) Add(v float64) {
+	if s.Buckets == nil {
+		s.Buckets = map[int]uint64{}
+	}
+	s.Buckets[int(math.Ceil(math.Log(max(v, 1e-6))/math.Log(bucketWidth)))]++
+	s.N++
+	s.Max = max(s.Max, v)
+}
+
+// Merge adds what o has counted.
+func (s *Spread) Merge(o *Spread) {
+	if s.Buckets == nil {
+		s.Buckets = map[int]uint64{}
+	}
+	for b, n := range o.Buckets {
+		s.Buckets[b] += n
+	}
+	s.N += o.N
+	s.Max = max(s.Max, o.Max)
+}
+
+// Quantile returns a value that share of all values does not exceed, up to 5 % too large; 0 when there is none.
+func (s *Spread) Quantile(share float64) float64 {
+	lowest, highest := math.MaxInt, math.MinInt
+	for b := range s.Buckets {
+		lowest, highest = min(lowest, b), max(highest, b)
+	}
+	var below uint64
+	for b := lowest; b <= highest; b++ {
+		if below += s.Buckets[b]; float64(below) >= share*float64(s.N) {
+			return min(math.Pow(bucketWidth, float64(b)), s.Max)
+		}
+	}
+	return s.Max
+}
+
+// Used is how what replicas of a service used was spread, by one reading of one replica each.
+type Used struct {
+	CPU    Spread `json:"cpu"`    // cores
+	Memory Spread `json:"memory"` // bytes
+}
+
+// Merge adds what o has counted.
+func (u *Used) Merge(o *Used) {
+	u.CPU.Merge(&o.CPU)
+	u.Memory.Merge(&o.Memory)
+}
+
+// Advice is what one replica of a service used, and what to set so that it has room and does not hold what others need.
+type Advice struct {
+	CPU    Use `json:"cpu"`    // cores
+	Memory Use `json:"memory"` // bytes
+}
+
+// Use is what was used of one resource, what is set, and what to set. 0 is not set.
+type Use struct {
+	P50       float64 `json:"p50"`
+	P95       float64 `json:"p95"`
+	Max       float64 `json:"max"`
+	Reserved  float64 `json:"reserved,omitempty"`
+	Limit     float64 `json:"limit,omitempty"`
+	Reserve   float64 `json:"reserve"`   // advice
+	LimitedTo float64 `json:"limitedTo"` // advice
+}
+
+// Headroom over what was seen: to reserve is what is used nearly always; a limit that is reached slows a replica down
+// (CPU) or kills it (memory), so it is well above all that was seen.
+const (
+	reserveRoom     = 1.15
+	cpuLimitRoom    = 2
+	memoryLimitRoom = 1.5
+	leastCPU        = 0.01
+	leastMemory     = 16 << 20
+)
+
+// Advise returns advice for replicas with resources r that used so much.
+func Advise(r holdfast.Resources, u *Used) Advice {
+	a := Advice{CPU: useOf(&u.CPU), Memory: useOf(&u.Memory)}
+	a.CPU.Reserved, a.CPU.Limit = r.ReservedCPUs, r.CPUs
+	a.CPU.Reserve = roundUp(max(a.CPU.P95*reserveRoom, leastCPU), leastCPU)
+	a.CPU.LimitedTo = roundUp(max(a.CPU.Max*cpuLimitRoom, 10*leastCPU), 10*leastCPU)
+	a.Memory.Reserved, a.Memory.Limit = float64(r.ReservedMemBytes), float64(r.MemoryBytes)
+	a.Memory.Reserve = roundUp(max(a.Memory.P95*reserveRoom, leastMemory), leastMemory)
+	a.Memory.LimitedTo = roundUp(max(a.Memory.Max*memoryLimitRoom, 2*leastMemory), leastMemory)
+	return a
+}
+
+func useOf(s *Spread) Use { return Use{P50: s.Quantile(0.5), P95: s.Quantile(0.95), Max: s.Max} }
+
+func roundUp(v, unit float64) float64 { return math.Ceil(v/unit-1e-9) * unit }

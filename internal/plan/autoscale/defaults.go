@@ -1,0 +1,19 @@
+package autoscale
+
+import (
+	"time"
+
+	"github.com/holdfast/holdfast"
+)
+
+// Defaults returns a policy for between lowest and most replicas by requests in flight, with everything that a Compose
+// file may leave out.
+func Defaults(lowest, most int) holdfast.Scale {
+	return holdfast.Scale{
+		Min: lowest, Max: most,
+		Signals: []holdfast.Signal{{Kind: holdfast.InFlight, Target: 20}},
+		Use:     0.75, Tolerance: 0.1, UpRate: 1000, DownRate: 2,
+		Window: holdfast.Duration(20 * time.Second), Burst: holdfast.Duration(time.Second),
+		Down: holdfast.Duration(30 * time.Second), Idle: holdfast.Duration(time.Minute),
+	}
+}

@@ -1,0 +1,22 @@
+package autoscale
+
+import "github.com/holdfast/holdfast"
+
+// Percentile returns the upper bound, in seconds, of the bucket that the given share of all counted requests does not
+// exceed; counts are by holdfast.LatencyBounds. It is below 0 when nothing was counted.
+func Percentile(counts []uint64, share float64) float64 {
+	var all, below uint64
+	for _, n := range counts {
+		all += n
+	}
+	if all == 0 {
+		return -1
+	}
+	for i, n := range counts {
+		below += n
+		if float64(below) >= share*float64(all) && i < len(holdfast.LatencyBounds) {
+			return holdfast.LatencyBounds[i].Seconds()
+		}
+	}
+	return 2 * holdfast.LatencyBounds[len(holdfast.LatencyBounds)-1].Seconds()
+}

@@ -1,0 +1,234 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// create makes a replica of release in slot s, and reports false when there is no place for it.
+func (w *work) create(s *slot, release int, why string) bool {
+	rel := w.release(&w.svc, release)
+	before := w.predecessor(rel, s)
+	if before != nil && !before.ended() {
+		w.blocked = obstacle{why: "waits for " + before.ID + " to stop, whose volumes it takes over"}
+		return false
+	}
+	if w.awaitsFormerWriter(rel) {
+		return false
+	}
+	choice := w.place(rel, s)
+	if choice.Node == "" {
+		w.noRoom(choice.Reason)
+		return false
+	}
+	app, _ := w.snap.Apps.Get(w.svc.App)
+	addrs, err := w.seen().addresses.allot(app, &rel.Spec)
+	if err != nil {
+		w.noRoom(err.Error())
+		return false
+	}
+	r := w.see(w.snap, &holdfast.Replica{
+		ID: w.newID(s.number), App: w.svc.App, Service: w.svc.Name, Release: release, Slot: s.number, Node: choice.Node,
+		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now, Stops: w.svc.Stops,
+	})
+	r.Placed, r.Pinned = choice.Reason, w.pinned(&rel.Spec)
+	if before != nil && before.Node == r.Node {
+		r.Lineage = before.Lineage
+	} else if rel.Spec.Inherits() {
+		r.Lineage = r.ID
+	}
+	if s.latest != nil && s.latest.Release == release {
+		r.Restarts = s.latest.Restarts
+	}
+	w.all = append(w.all, r)
+	w.made[r.ID] = true
+	w.ownByNode()[r.Node]++
+	w.view.count(r, rel, 1)
+	w.created = append(w.created, created{r, rel})
+	w.lives(r, rel)
+	if release == w.svc.Release {
+		s.news = append(s.news, r)
+	} else {
+		s.olds = append(s.olds, r)
+	}
+	a := w.replicaAction(r, holdfast.ReplicaCreated, why, "create replica %s of release %d on node %s", r.ID, release, r.Node)
+	a.uses = true
+	a.depends = []any{
+		&holdfast.Service{App: w.svc.App, Name: w.svc.Name}, &holdfast.App{Name: w.svc.App}, &holdfast.Node{ID: r.Node},
+		&holdfast.Standing{Node: r.Node},
+	}
+	w.add(a)
+	return true
+}
+
+// roomLimit is how long a service waits for room before it is said that none comes by itself.
+const roomLimit = 30 * time.Second
+
+// noRoom notes that there is no place for a replica now.
+func (w *work) noRoom(why string) {
+	since := w.now
+	if b := &w.svc.Backoff; b.Reason == why && !b.Since.IsZero() {
+		since = b.Since
+	}
+	w.blocked = obstacle{why: why, lost: w.due(since.Add(roomLimit)), room: true}
+}
+
+const idLetters = "23456789abcdefghjkmnpqrstvwxyz"
+
+// newID returns an ID that no replica has.
+func (w *work) newID(slot int) string {
+	for {
+		var tail [6]byte
+		for i := range tail {
+			tail[i] = idLetters[w.random.IntN(len(idLetters))]
+		}
+		id := fmt.Sprintf("%s-%s-%d-%s", w.svc.App, w.svc.Name, slot, tail[:])
+		if _, taken := w.snap.Replicas.Get(id); !taken && !w.made[id] {
+			return id
+		}
+	}
+}
+
+// view is what placing replicas needs to know of the whole cluster.
+type view struct {
+	addresses *addresses
+	all       []place.Node // as the index has them, by ID
+	nodes     *place.Index
+}
+
+// created is a replica that a plan has made.
+type created struct {
+	*replica
+	release *holdfast.Release
+}
+
+// seen returns the view, made on the first call.
+func (p *planner) seen() *view {
+	if p.view != nil {
+		return p.view
+	}
+	v := &view{addresses: reservedAddresses(p.snap)}
+	for _, n := range p.snap.Nodes.All("") {
+		v.all = append(v.all, p.candidate(n))
+	}
+	v.nodes = place.NewIndex(v.all)
+	for _, r := range p.snap.Replicas.All("") {
+		v.count(p.see(p.snap, r), p.releaseOf(r.App, r.Service, r.Release), 1)
+	}
+	p.view = v
+	return v
+}
+
+// candidate is n as placements see it, without what is on it.
+func (p *planner) candidate(n *holdfast.Node) place.Node {
+	st := p.standing(n.ID)
+	return place.Node{Node: n, Standing: st, Only: p.snap.Nodes.Len() == 1, Calm: !st.Calm.After(p.now)}
+}
+
+// count adds what a replica of rel holds; nil is a release that is gone. It takes it away when by is below 0.
+func (v *view) count(r *replica, rel *holdfast.Release, by int) {
+	v.addresses.note(r.Replica, r.reportedEnd, by)
+	if rel != nil && !r.ended() {
+		v.nodes.Add(r.Node, &rel.Spec, by)
+	}
+}
+
+// place chooses a node for a replica of rel in slot s. What the slot's present replicas hold does not count: the new one
+// takes over from them.
+func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
+	want, waits := w.want(rel, s)
+	if waits != "" {
+		return place.Choice{Reason: waits}
+	}
+	if len(want.Among) > 0 {
+		return place.Choose(w.candidates(s), want)
+	}
+	search := w.searches[rel.Number]
+	if search == nil {
+		search = w.seen().nodes.Search(&rel.Spec, w.ownByNode(), w.failuresByNode())
+		w.searches[rel.Number] = search
+	}
+	choice := search.Choose(want, w.freed(s))
+	if choice.Node == "" {
+		choice = place.Choose(w.candidates(s), want)
+	}
+	return choice
+}
+
+// freed is what the replicas in slot s hold.
+func (w *work) freed(s *slot) []place.Freed {
+	var out []place.Freed
+	for _, list := range [][]*replica{s.olds, s.news, s.stopping} {
+		for _, r := range list {
+			f := place.Freed{Node: r.Node}
+			if rel := w.release(&w.svc, r.Release); rel != nil {
+				f.Spec = &rel.Spec
+			}
+			out = append(out, f)
+		}
+	}
+	return out
+}
+
+// candidates returns all nodes as the placement in slot s is to see them.
+func (w *work) candidates(s *slot) []place.Node {
+	own, failures := w.ownByNode(), w.failuresByNode()
+	out := slices.Clone(w.seen().all)
+	at := make(map[string]*place.Node, len(out))
+	for i := range out {
+		n := &out[i]
+		n.Own, n.Failures, at[n.ID] = own[n.ID], failures[n.ID], n
+	}
+	for _, f := range w.freed(s) {
+		if n := at[f.Node]; n != nil {
+			n.Without(f.Spec)
+		}
+	}
+	return out
+}
+
+// ownByNode counts the service's replicas that have not ended, on nodes that are there. Who adds one counts it.
+func (w *work) ownByNode() map[string]int {
+	if w.own == nil {
+		w.own = make(map[string]int)
+		for _, r := range w.all {
+			if !r.ended() {
+				w.own[r.Node]++
+			}
+		}
+	}
+	return w.own
+}
+
+// failuresByNode counts the service's replicas that failed lately, where there is a choice of nodes.
+func (w *work) failuresByNode() map[string]int {
+	const lately = 5 * time.Minute
+	if w.failures != nil || len(w.seen().all) < 2 {
+		return w.failures
+	}
+	w.failures = make(map[string]int)
+	for _, r := range w.all {
+		if r.st.State == holdfast.Failed && w.now.Sub(r.st.Finished) < lately {
+			w.failures[r.Node]++
+		}
+	}
+	return w.failures
+}
+
+// nodeOf returns the node of the running replica of another service in the same slot, or of any, among the nodes that
+// want allows; "" when there is none.
+func (w *work) nodeOf(service string, s *slot, want *place.Want) string {
+	node := ""
+	for _, r := range w.replicas[store.ServiceKey(w.svc.App, service)] {
+		fits := r.alive() && r.st.State == holdfast.Running && want.Allows(r.Node)
+		if fits && (node == "" || r.Slot == s.number) {
+			node = r.Node
+		}
+	}
+	return node
+}

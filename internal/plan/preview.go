@@ -1,0 +1,50 @@
+package plan
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Preview returns the actions that a request decided on, followed by those that the leader would take at once if they
+// were applied: which replicas start and stop first, and where. What comes after that depends on how the replicas fare.
+func Preview(snap *store.Snapshot, request []Action, now time.Time, random *rand.Rand) ([]Action, error) {
+	if !Changes(request) {
+		return request, nil
+	}
+	after, err := snap.Try(now, func(tx *store.Tx) error {
+		Apply(tx, request)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := append([]Action(nil), request...)
+	following, _ := Plan(after, now, random)
+	for _, a := range following {
+		if !a.Quiet {
+			out = append(out, a)
+		}
+	}
+	return out, nil
+}
+
+// Disrupted returns the keys of the services that go on, but of which actions end replicas, at once or in a rollout; sorted.
+func Disrupted(actions []Action) []string {
+	ends, goes := map[string]bool{}, map[string]bool{}
+	for _, a := range actions {
+		key := store.ServiceKey(a.App, a.Service)
+		for _, v := range a.puts {
+			switch v := v.(type) {
+			case *holdfast.Replica:
+				ends[key] = ends[key] || v.Desired == holdfast.Stop
+			case *holdfast.Service:
+				ends[key], goes[key] = ends[key] || rolls(&v.Rollout), v.Removing
+			}
+		}
+	}
+	return slices.DeleteFunc(sortedKeys(ends), func(key string) bool { return !ends[key] || goes[key] })
+}

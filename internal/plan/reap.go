@@ -1,0 +1,276 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// What is kept for people to look at.
+const (
+	keptReplicas = 3 // ended ones per slot
+	keptRuns     = 10
+	keptReleases = 10
+	keptEvents   = 2000
+	eventSlack   = 200 // trimmed in one go, not one by one
+	keptAudit    = 10_000
+	auditSlack   = 500
+	auditAge     = 180 * 24 * time.Hour
+)
+
+// reap forgets what nobody needs any more.
+func (p *planner) reap() {
+	p.reapServices("")
+	p.reapStrays(p.strayReports())
+	p.reapFiles()
+	p.reapApps("")
+	p.reapEvents()
+	p.reapAudit()
+	p.reapFixedHomes()
+	p.reapVolumes()
+	p.reapNodes()
+}
+
+// keptNodes is how long the record of a node that was removed stays: by it those who hold the state find its seat.
+const keptNodes = 10 * time.Minute
+
+// reapNodes forgets nodes that were removed, unless a volume lives there. Their admissions stay, by which they are refused.
+func (p *planner) reapNodes() {
+	homes := make(map[string]bool)
+	for _, h := range p.snap.Homes.All("") {
+		homes[h.Node] = true
+	}
+	var old []any
+	for id := range p.snap.Nodes.All("") {
+		_, removed := p.removal(id)
+		if st := p.standing(id); removed && st.Dead() && p.now.Sub(st.Since) > keptNodes && !homes[id] {
+			old = append(old, &holdfast.Node{ID: id}, &holdfast.Standing{Node: id}, &holdfast.Witness{Node: id})
+		}
+	}
+	p.forget(old, "records of nodes", "they were removed")
+}
+
+// reapChanged is reap for some apps, and for replicas that something changed of.
+func (p *planner) reapChanged(apps []string, c changes) {
+	for _, app := range apps {
+		p.reapServices(app + "/")
+	}
+	var strays []any
+	for _, id := range slices.Sorted(maps.Keys(c.replicas)) {
+		if st, ok := p.snap.Statuses.Get(id); ok && p.isGone(id) {
+			strays = append(strays, st)
+		}
+	}
+	p.reapStrays(strays)
+	if c.files {
+		p.reapFiles()
+	}
+	for _, app := range apps {
+		p.reapApps(app)
+	}
+	p.reapEvents()
+	p.reapAudit()
+	p.reapFixedHomes()
+}
+
+// reapServices forgets what is old of services whose key begins with prefix.
+func (p *planner) reapServices(prefix string) {
+	for key, s := range p.snap.Services.All(prefix) {
+		if app, ok := p.snap.Apps.Get(s.App); !ok || app.Removing || s.Removing {
+			continue
+		}
+		p.reapReplicas(p.replicas[key])
+		p.reapReleases(s, p.replicas[key])
+	}
+}
+
+// reapReplicas keeps the newest ended replicas of each slot, or of a job.
+func (p *planner) reapReplicas(all []*replica) {
+	kept := make(map[int]int)
+	for i := len(all) - 1; i >= 0; i-- {
+		r := all[i]
+		if !r.ended() {
+			continue
+		}
+		job := p.isJob(r)
+		if r.Desired == holdfast.Run && !job {
+			continue
+		}
+		slot, limit := r.Slot, keptReplicas
+		if job {
+			slot, limit = 0, keptRuns
+		}
+		if kept[slot]++; kept[slot] > limit {
+			p.add(Action{
+				App: r.App, Service: r.Service, Replica: r.ID, Text: "forget replica " + r.ID, Reason: "it ended long ago",
+				Quiet: true, deletes: p.records(r),
+			})
+		}
+	}
+}
+
+func (p *planner) isJob(r *replica) bool {
+	rel, ok := p.snap.ReleaseOfReplica(r.Replica)
+	return ok && rel.Spec.Mode == holdfast.Job
+}
+
+// reapReleases keeps the newest releases and those in use.
+func (p *planner) reapReleases(s *holdfast.Service, replicas []*replica) {
+	needed := map[int]bool{s.Release: true, s.Stable: true, s.Rollout.From: true, s.Rollout.To: true}
+	if current := p.release(s, s.Release); current != nil {
+		needed[current.Previous] = true
+	}
+	for _, r := range replicas {
+		needed[r.Release] = true
+	}
+	var numbers []int
+	for _, rel := range p.snap.Releases.All(store.ServiceKey(s.App, s.Name) + "/") {
+		numbers = append(numbers, rel.Number)
+	}
+	for _, n := range numbers[:max(0, len(numbers)-keptReleases)] {
+		if !needed[n] {
+			p.add(Action{
+				App: s.App, Service: s.Name, Release: n, Text: fmt.Sprintf("forget release %d of service %s", n, s.Name),
+				Reason: fmt.Sprintf("more than %d newer ones", keptReleases), Quiet: true,
+				deletes: []any{&holdfast.Release{App: s.App, Service: s.Name, Number: n}},
+			})
+		}
+	}
+}
+
+func (p *planner) isGone(replica string) bool {
+	_, there := p.snap.Replicas.Get(replica)
+	return !there
+}
+
+// strayReports returns the reports on replicas that are gone.
+func (p *planner) strayReports() (strays []any) {
+	reported := 0
+	for _, r := range p.all {
+		if r.reported {
+			reported++
+		}
+	}
+	if reported == p.snap.Statuses.Len() {
+		return nil
+	}
+	for id, st := range p.snap.Statuses.All("") {
+		if p.isGone(id) {
+			strays = append(strays, st)
+		}
+	}
+	return strays
+}
+
+// reapStrays forgets replicas of services that are gone, and reports and confirmations of replicas that are gone.
+func (p *planner) reapStrays(reports []any) {
+	var strays []any
+	for key, all := range p.replicas {
+		if _, ok := p.snap.Services.Get(key); !ok {
+			for _, r := range all {
+				strays = append(strays, &holdfast.Replica{ID: r.ID})
+			}
+		}
+	}
+	slices.SortFunc(strays, func(a, b any) int { return strings.Compare(a.(*holdfast.Replica).ID, b.(*holdfast.Replica).ID) })
+	strays = append(strays, reports...)
+	for _, d := range p.snap.Drains.All("") {
+		if p.isGone(d.Replica) {
+			strays = append(strays, d)
+		}
+	}
+	p.forget(strays, "records", "their replicas are gone")
+}
+
+// forget deletes records that are of no app.
+func (p *planner) forget(old []any, what, why string) {
+	if len(old) > 0 {
+		p.unsettled = true
+		p.add(Action{Text: fmt.Sprintf("forget %d %s", len(old), what), Reason: why, Quiet: true, deletes: old})
+	}
+}
+
+// reapFiles forgets contents that no release mounts.
+func (p *planner) reapFiles() {
+	if p.snap.Files.Len() == 0 {
+		return
+	}
+	type content struct{ app, name, digest string }
+	needed := make(map[content]bool)
+	for _, rel := range p.snap.Releases.All("") {
+		for _, f := range rel.Spec.Files {
+			needed[content{rel.App, f.Name, f.Digest}] = true
+		}
+		for _, f := range rel.Spec.RouteFiles() {
+			needed[content{rel.App, f.Name, f.Digest}] = true
+		}
+	}
+	for _, f := range p.snap.Files.All("") {
+		if !needed[content{f.App, f.Name, f.Digest}] {
+			p.unsettled = true
+			p.add(Action{
+				App: f.App, Text: "forget the content of file " + f.Name, Reason: "no release mounts it", Quiet: true,
+				deletes: []any{&holdfast.File{App: f.App, Name: f.Name, Digest: f.Digest}},
+				depends: []any{&holdfast.App{Name: f.App}},
+			})
+		}
+	}
+}
+
+// reapApps forgets apps, of those whose name begins with prefix, that were to be removed and have no service left.
+func (p *planner) reapApps(prefix string) {
+	for _, app := range p.snap.Apps.All(prefix) {
+		if !app.Removing || hasAny(p.snap.Services.All(app.Name+"/")) {
+			continue
+		}
+		p.add(Action{
+			App: app.Name, Text: "remove app " + app.Name, Reason: "all its services are gone",
+			deletes: []any{&holdfast.App{Name: app.Name}}, event: holdfast.AppRemoved,
+		})
+	}
+}
+
+func (p *planner) reapEvents() {
+	n := p.snap.Events.Len()
+	if n <= keptEvents+eventSlack {
+		return
+	}
+	var old []any
+	for _, e := range p.snap.Events.All("") {
+		if len(old) == n-keptEvents {
+			break
+		}
+		old = append(old, e)
+	}
+	p.add(Action{Text: fmt.Sprintf("forget %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
+}
+
+// reapAudit forgets the oldest of too many entries, and those that are too old.
+func (p *planner) reapAudit() {
+	most := p.snap.Audit.Len()
+	if most > keptAudit+auditSlack {
+		most = keptAudit
+	}
+	var old []any
+	for _, e := range p.snap.Audit.All("") {
+		if p.snap.Audit.Len()-len(old) <= most && p.now.Sub(e.Time) <= auditAge {
+			break
+		}
+		old = append(old, e)
+	}
+	if len(old) > 0 {
+		p.add(Action{Text: fmt.Sprintf("forget %d entries of the audit log", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
+	}
+}
+
+func hasAny[T any](all func(func(string, *T) bool)) bool {
+	for range all {
+		return true
+	}
+	return false
+}

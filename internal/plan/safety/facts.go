@@ -1,0 +1,157 @@
+package safety
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// facts are what the predictions for one service are made from.
+type facts struct {
+	spec   *holdfast.Spec
+	down   string          // see Report.Down
+	ready  int             // replicas
+	runsOn map[string]bool // nodes with a ready replica
+	start  time.Duration   // median time from creation to ready; 0: unknown
+	lease  time.Duration   // the longest of the nodes in runsOn
+	udp    bool            // it publishes a UDP port
+	fenced bool            // a replica is killed when its node's lease expires
+	pinned bool            // no other node can take a replica over
+
+	onlyCopy []string           // local data that no other node has
+	copies   []*holdfast.Backup // of each other local volume, the newest
+	missing  []missingVolume
+	intact   int // ready replicas that lack no volume
+
+	nodes                int // that are not dead
+	members, deadMembers int
+
+	sessionHosts     int // nodes that store its sessions; 0: it has none in the session store
+	sessionsInMemory bool
+}
+
+// missingVolume is a volume that a replica's node reports missing.
+type missingVolume struct{ what, remedy string }
+
+func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *facts {
+	f := &facts{spec: spec, runsOn: map[string]bool{}, lease: liveness.DefaultLease}
+	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
+	f.gatherNodes(snap)
+	f.gatherReplicas(snap, svc)
+	f.gatherData(snap, svc)
+	f.gatherMissing(snap, svc)
+	if space, ok := snap.Spaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
+		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
+		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet
+			f.sessionHosts = len(voters)
+		}
+	}
+	return f
+}
+
+func (f *facts) gatherNodes(snap *store.Snapshot) {
+	eligible := 0
+	for id, n := range snap.Nodes.All("") {
+		st := snap.Standing(id)
+		if !st.Dead() {
+			f.nodes++
+		}
+		if c := (place.Node{Node: n, Standing: st}); c.Eligible(f.spec) {
+			eligible++
+		}
+		if st.Role != holdfast.RoleAgent {
+			if f.members++; st.Dead() {
+				f.deadMembers++
+			}
+		}
+	}
+	f.pinned = eligible < 2
+}
+
+func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
+	var starts []time.Duration
+	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
+		st, reported := snap.Statuses.Get(id)
+		n, there := snap.Nodes.Get(r.Node)
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || !reported || !st.Ready || !there || snap.Standing(r.Node).Dead() {
+			continue
+		}
+		f.runsOn[r.Node], f.lease = true, max(f.lease, n.Lease.Std())
+		f.fenced, f.pinned = f.fenced || r.Fenced(f.spec), f.pinned || r.Pinned
+		starts = append(starts, st.ReadyAt.Sub(r.Created))
+	}
+	slices.Sort(starts)
+	switch f.ready = len(starts); {
+	case f.ready > 0:
+		f.start = starts[f.ready/2]
+	case svc.Stopped:
+		f.down = "it is stopped"
+	case f.spec.Scale == nil || svc.Wanted(f.spec) > 0: // else the next request starts it
+		f.down = cmp.Or(svc.Backoff.Reason, "no replica is ready")
+	}
+}
+
+func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
+	var volumes map[string]holdfast.Volume
+	if app, ok := snap.Apps.Get(svc.App); ok {
+		volumes = app.Volumes
+	}
+	local := f.spec.LocalData(volumes)
+	f.pinned = f.pinned || f.spec.Mode != holdfast.Global && local.OnOneNode(svc)
+	for _, volume := range local.Volumes {
+		if b := plan.NewestCopy(snap, volume); b != nil {
+			f.copies = append(f.copies, b)
+		} else {
+			f.onlyCopy = append(f.onlyCopy, volume)
+		}
+	}
+	for _, p := range local.Paths {
+		if p.Writable {
+			f.onlyCopy = append(f.onlyCopy, p.Path)
+		}
+	}
+	f.onlyCopy = append(f.onlyCopy, local.Anonymous...)
+}
+
+// gatherMissing looks at the replicas that are to run, or at all if the service is down.
+func (f *facts) gatherMissing(snap *store.Snapshot, svc *holdfast.Service) {
+	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run && f.ready > 0 {
+			continue
+		}
+		homes := plan.MissingVolumes(snap, r)
+		if st, ok := snap.Statuses.Get(id); ok && st.Ready && f.runsOn[r.Node] && len(homes) == 0 {
+			f.intact++
+		}
+		for _, h := range homes {
+			m := missingVolume{"volume " + h.Volume + ", which is missing on node " + snap.NodeName(h.Node), h.Remedy()}
+			if !slices.Contains(f.missing, m) {
+				f.missing = append(f.missing, m)
+			}
+		}
+	}
+}
+
+func (f *facts) sticky() bool {
+	return f.spec.Sessions != nil && f.spec.Sessions.Mode == holdfast.StickySessions
+}
+
+// spareMember reports whether the cluster keeps its quorum without one more member.
+func (f *facts) spareMember() bool { return f.members-f.deadMembers-1 > f.members/2 }
+
+// detection is how long it takes to declare a silent node dead.
+func (f *facts) detection() time.Duration { return liveness.DeadAfter(f.lease).Round(time.Second) }
+
+func (f *facts) startTime() string {
+	if f.start <= 0 {
+		return "the start of a replica"
+	}
+	return fmt.Sprintf("the start of a replica (about %s)", f.start.Round(10*time.Millisecond))
+}

@@ -1,0 +1,237 @@
+// Package safety predicts what each kind of fault would do to a service, from the cluster's current state. It is pure.
+// TestSafetyPredictsEachFault in test/e2e causes the faults and compares.
+//
+// May import the root package, plan, plan/live, plan/place and store (for its snapshot).
+package safety
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.
+type Fault string
+
+// Faults.
+const (
+	ReplicaDies   Fault = "a replica dies"
+	AgentRestarts Fault = "an agent restarts"
+	AgentDown     Fault = "an agent stays down"
+	NodeDown      Fault = "a node is down"
+	NodeLost      Fault = "a node is lost for good"
+	QuorumLost    Fault = "quorum is lost" // predicted for the replicas on the surviving nodes
+	PowerCut      Fault = "all nodes lose power"
+)
+
+// Outcome is what a fault would do to a service.
+type Outcome struct {
+	Fault    Fault  `json:"fault"`
+	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
+	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
+	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
+	Lost     string `json:"lost"`         // what is lost, in words; "nothing"
+	Until    string `json:"until"`        // for how long clients wait, in words
+	Do       string `json:"do,omitempty"` // what would make it safe
+}
+
+// Report is what one service survives.
+type Report struct {
+	App      string        `json:"app"`
+	Service  string        `json:"service"`
+	Kind     holdfast.Kind `json:"kind"`
+	Down     string        `json:"down,omitempty"` // why it serves nobody now; "" if it does
+	Outcomes []Outcome     `json:"outcomes"`
+}
+
+// Of reports on a service; nil when it has no release, is a job, or is being removed.
+func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
+	rel, ok := snap.ReleaseOf(svc)
+	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
+		return nil
+	}
+	f := gather(snap, svc, &rel.Spec)
+	r := &Report{App: svc.App, Service: svc.Name, Kind: rel.Spec.Kind, Down: f.down}
+	for _, row := range []struct {
+		fault   Fault
+		predict func(*Outcome)
+	}{
+		{ReplicaDies, f.replicaDies}, {AgentRestarts, f.agentRestarts}, {AgentDown, f.agentDown}, {NodeDown, f.nodeDown},
+		{NodeLost, f.nodeLost}, {QuorumLost, f.quorumLost}, {PowerCut, f.powerCut},
+	} {
+		o := Outcome{Fault: row.fault, Until: "not at all"}
+		row.predict(&o)
+		f.lacksVolumes(&o)
+		if f.down != "" {
+			o.fails("it is down already", "")
+		}
+		o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
+		r.Outcomes = append(r.Outcomes, o)
+	}
+	return r
+}
+
+// loses adds to what is lost. Of several pieces of advice, the first stands.
+func (o *Outcome) loses(what, advice string) {
+	if o.DataLoss {
+		what = o.Lost + "; " + what
+	}
+	o.DataLoss, o.Lost, o.Do = true, what, cmp.Or(o.Do, advice)
+}
+
+func (o *Outcome) fails(until, advice string) {
+	o.Outage, o.Until, o.Do = true, until, cmp.Or(o.Do, advice)
+}
+
+const (
+	addNodes = "add nodes until there are three: holdfast cluster token"
+	useDisk  = "keep sessions on disk: durability: fsync"
+)
+
+// killed adds what is lost with the process of a replica.
+func (f *facts) killed(o *Outcome) {
+	switch s := f.spec.Sessions; {
+	case f.sticky():
+		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
+	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
+		o.loses("what it keeps in memory", "give it a volume for what must survive")
+	case f.spec.Kind == holdfast.Stateful:
+		o.Lost = cmp.Or(o.Lost, "nothing that is on disk")
+	case s == nil && f.udp && f.spec.KindReason != "declared":
+		o.loses("what it keeps in memory for its UDP clients", "if it keeps nothing, declare x-holdfast: {kind: stateless}")
+	}
+}
+
+// lacksVolumes adds the volumes that are missing. A replica that still has one mounted keeps it until the replica ends, and no
+// other starts after it.
+func (f *facts) lacksVolumes(o *Outcome) {
+	spared := o.Fault == AgentRestarts || o.Fault == AgentDown || o.Fault == QuorumLost
+	if len(f.missing) == 0 || spared && f.ready > f.intact {
+		return
+	}
+	o.Do = f.missing[0].remedy
+	for _, m := range f.missing {
+		o.loses(m.what, "")
+	}
+	if f.intact == 0 {
+		o.fails("until the volume is back or recovered", "")
+	}
+}
+
+func (f *facts) replicaDies(o *Outcome) {
+	f.killed(o)
+	switch {
+	case f.ready > 1 && f.spec.Kind != holdfast.Stateful:
+		o.Until = "not at all: the others answer"
+	case f.spec.Restart.Condition == "none":
+		o.fails("until it is deployed again", "set restart: always")
+	default:
+		o.Until = "for " + f.startTime()
+	}
+}
+
+func (f *facts) agentRestarts(o *Outcome) {
+	if f.sessionHosts > 1 {
+		o.Until = "for their sessions, on that node, while it restarts"
+	}
+	if f.sessionsInMemory && f.sessionHosts < 2 {
+		o.loses("all sessions, if it is an upgrade", useDisk)
+	}
+}
+
+func (f *facts) agentDown(o *Outcome) {
+	const supervise = "let systemd restart the agent: holdfast agent install"
+	switch {
+	case f.nodes < 2:
+	case f.fenced:
+		o.fails(fmt.Sprintf("at that node, until the agent is back: replicas are fenced after %v", f.lease), supervise)
+		f.killed(o)
+	case f.pinned:
+		o.fails("at other nodes, until the agent is back: it keeps running", supervise)
+	case f.sessionHosts > 0:
+		o.fails("for their sessions, at that node, until the agent is back", supervise)
+	default: // other nodes replace its replicas
+		f.killed(o)
+	}
+}
+
+func (f *facts) nodeDown(o *Outcome) { f.withoutNode(o, "until the node is back") }
+
+func (f *facts) nodeLost(o *Outcome) {
+	until := "until it is deployed on another node"
+	if len(f.onlyCopy) > 0 {
+		o.loses("everything in "+strings.Join(f.onlyCopy, ", ")+": no other node has a copy",
+			"keep data in a named volume with x-holdfast: {snapshots: {every: 15m, copies: 1}}, or on shared storage")
+	}
+	for _, b := range f.copies {
+		o.loses(fmt.Sprintf("what was written to %s after %s", b.Volume, b.Taken.UTC().Format("2006-01-02 15:04:05 UTC")), "use a service that replicates its data")
+		until = "until holdfast volume recover"
+	}
+	if f.sessionHosts == 1 && !f.sessionsInMemory {
+		o.loses("all sessions: one node has them", addNodes)
+	}
+	if !f.spareMember() {
+		until = "until the cluster is recovered or restored"
+	}
+	f.withoutNode(o, until)
+}
+
+// withoutNode adds what happens while one node is off. until says how an outage would end.
+func (f *facts) withoutNode(o *Outcome, until string) {
+	f.killed(o)
+	if f.sessionsInMemory && f.sessionHosts < 2 {
+		o.loses("all sessions: they are in the memory of one node", useDisk)
+	}
+	spread := len(f.runsOn) > 1 && f.spec.Kind != holdfast.Stateful
+	switch {
+	case f.nodes < 2 && f.deadMembers == 0:
+		o.fails(until+": there is no other node", addNodes)
+	case f.pinned:
+		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
+	case !f.spareMember() && spread && f.sessionHosts == 0:
+		o.Until = "not at all, but nothing is replaced " + until
+	case !f.spareMember() && f.deadMembers > 0:
+		o.fails(until+": quorum would be lost", "bring back the nodes that are dead")
+	case !f.spareMember():
+		o.fails(until+": quorum would be lost", addNodes)
+	case spread && f.sessionHosts > 0:
+		o.Until = "for about 2s, while the session store fails over"
+	case spread:
+		o.Until = "not at all: those on other nodes answer"
+	default:
+		o.Until = fmt.Sprintf("for %v to detect it, then %s", f.detection(), f.startTime())
+	}
+}
+
+func (f *facts) quorumLost(o *Outcome) {
+	const until = "until quorum is back"
+	switch {
+	case f.nodes < 2 && f.deadMembers == 0:
+		f.nodeDown(o)
+		return
+	case f.fenced:
+		f.killed(o)
+		o.fails(until+": its replicas are fenced", "")
+	case f.sessionHosts > 0:
+		o.fails(until+": the session store needs it", "")
+	default:
+		o.Until = "not at all while a replica survives; none is replaced"
+	}
+	if f.sticky() && !f.fenced { // the nodes that are gone had some
+		f.killed(o)
+	}
+	if f.sessionsInMemory {
+		o.loses("the last session writes, or all sessions: they are in memory only", useDisk)
+	}
+}
+
+func (f *facts) powerCut(o *Outcome) {
+	f.killed(o)
+	if f.sessionsInMemory {
+		o.loses("all sessions: they are in memory only", useDisk)
+	}
+	o.Until = "until the nodes have booted, then " + f.startTime()
+}

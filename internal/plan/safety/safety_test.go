@@ -1,0 +1,204 @@
+package safety_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+var data = []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}
+
+// cluster is a state of nodes that run one replica of web each, all of them ready.
+func cluster(kind holdfast.Kind, mounts []holdfast.Mount, nodes, members, replicas int, more ...any) *store.Snapshot {
+	created := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	nouns := []any{
+		&holdfast.Service{App: "shop", Name: "web", Release: 1},
+		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+			Name: "web", Kind: kind, Mode: holdfast.Replicated, Replicas: replicas, Mounts: mounts,
+		}},
+	}
+	ids := []string{"a", "b", "c", "d"}[:nodes]
+	for i, id := range ids {
+		role := holdfast.RoleAgent
+		if i < members {
+			role = holdfast.RoleMember
+		}
+		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: role})
+	}
+	for i := range replicas {
+		id := "shop-web-" + string(rune('1'+i))
+		nouns = append(nouns,
+			&holdfast.Replica{ID: id, App: "shop", Service: "web", Release: 1, Slot: i + 1, Node: ids[i%nodes], Desired: holdfast.Run, Created: created,
+				Pinned: kind == holdfast.Stateful && mounts != nil},
+			&holdfast.Status{ID: id, State: holdfast.Running, Ready: true, ReadyAt: created.Add(300 * time.Millisecond)})
+	}
+	return store.NewSnapshot(1, append(nouns, more...)...)
+}
+
+func TestOutcomes(t *testing.T) {
+	for _, tt := range []struct {
+		name                     string
+		kind                     holdfast.Kind
+		mounts                   []holdfast.Mount
+		nodes, members, replicas int
+		fault                    safety.Fault
+		safe                     bool
+		text                     string // of lost, until and do
+	}{
+		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "the others answer"},
+		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, safety.ReplicaDies, true, "about 300ms"},
+		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, safety.ReplicaDies, true, "nothing that is on disk"},
+		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, safety.ReplicaDies, false, "what it keeps in memory"},
+		{"one machine", holdfast.Stateless, nil, 1, 1, 3, safety.NodeDown, false, "there is no other"},
+		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDown, true, "those on other nodes answer"},
+		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, safety.NodeDown, true, "2s to detect"},
+		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, safety.NodeDown, true, "nothing is replaced until the node is back"},
+		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, safety.NodeDown, false, "add nodes"},
+		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
+		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
+		{"no replica", holdfast.Stateless, nil, 3, 3, 0, safety.ReplicaDies, false, "down already"},
+		{"most members", holdfast.Stateless, nil, 3, 3, 3, safety.QuorumLost, true, "none is replaced"},
+		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, safety.QuorumLost, true, "nothing; not at all"},
+		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.QuorumLost, false, "what it keeps in memory; until quorum is back"},
+		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDown, true, "not at all"},
+		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, safety.AgentDown, false, "fenced after 1.5s"},
+		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "nothing that is on disk"},
+		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, safety.PowerCut, false, "in memory"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			snap := cluster(tt.kind, tt.mounts, tt.nodes, tt.members, tt.replicas)
+			svc, _ := snap.Services.Get("shop/web")
+			for _, o := range safety.Of(snap, svc).Outcomes {
+				if o.Fault != tt.fault {
+					continue
+				}
+				if text := o.Lost + "; " + o.Until + "; " + o.Do; o.Safe != tt.safe || !strings.Contains(text, tt.text) {
+					t.Errorf("safe %v, %s; want %v, %s", o.Safe, text, tt.safe, tt.text)
+				}
+				return
+			}
+			t.Errorf("nothing is said of %q", tt.fault)
+		})
+	}
+}
+
+// Of three nodes that hold the state one may be lost, and of the two that are left none.
+func TestADeadNodeIsNotThereToBeLost(t *testing.T) {
+	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.Standing{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
+	svc, _ := snap.Services.Get("shop/web")
+	for _, o := range safety.Of(snap, svc).Outcomes {
+		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Do, "bring back the nodes that are dead")) {
+			t.Errorf("safe %t, %s", o.Safe, o.Do)
+		}
+	}
+}
+
+func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
+	svc, _ := snap.Services.Get("shop/web")
+	all := safety.Of(snap, svc).Outcomes
+	return all[slices.IndexFunc(all, func(o safety.Outcome) bool { return o.Fault == fault })]
+}
+
+func TestOnlyCopiesThatExistCount(t *testing.T) {
+	state := []any{&holdfast.Home{Volume: "data", Node: "a"}}
+	for _, step := range []struct {
+		add  any
+		lost string
+	}{
+		{&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Snapshots: &holdfast.SnapshotPolicy{Copies: 1}}}}, "everything in data"},
+		{&holdfast.Backup{Volume: "data", From: "a", Node: "a", Snapshot: "s"}, "everything in data"},
+		{&holdfast.Backup{Volume: "data", From: "a", Node: "d", Snapshot: "s"}, "what was written to data after"},
+		{&holdfast.Standing{Node: "d", Role: holdfast.RoleAgent, Liveness: holdfast.Dead}, "everything in data"},
+	} {
+		state = append(state, step.add)
+		if o := outcome(cluster(holdfast.Stateful, data, 4, 3, 1, state...), safety.NodeLost); !o.DataLoss || !strings.Contains(o.Lost, step.lost) {
+			t.Errorf("after %+v: %+v, want %q", step.add, o, step.lost)
+		}
+	}
+}
+
+func TestUDPServerIsNotAssumedStateless(t *testing.T) {
+	for reason, safe := range map[string]bool{"declared": true, "keeps nothing": false} {
+		snap := cluster(holdfast.Stateless, nil, 3, 3, 1, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+			Kind: holdfast.Stateless, KindReason: reason, Ports: []holdfast.Port{{Target: 8303, Protocol: "udp"}},
+		}})
+		if o := outcome(snap, safety.NodeDown); o.Safe != safe {
+			t.Errorf("%s: %+v", reason, o)
+		}
+	}
+}
+
+func TestSessionsInMemory(t *testing.T) {
+	for _, tt := range []struct {
+		nodes int
+		fault safety.Fault
+		safe  bool
+		lost  string
+	}{
+		{1, safety.AgentRestarts, false, "all sessions, if it is an upgrade"},
+		{1, safety.NodeDown, false, "all sessions"},
+		{3, safety.AgentRestarts, true, "nothing"},
+		{3, safety.NodeDown, true, "nothing"},
+		{3, safety.QuorumLost, false, "the last session writes"},
+		{3, safety.PowerCut, false, "all sessions: they are in memory only"},
+	} {
+		snap := cluster(holdfast.Stateless, nil, tt.nodes, tt.nodes, tt.nodes,
+			&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+				Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions, InMemory: true},
+			}}, &holdfast.SessionSpace{App: "shop", Service: "web", InMemory: true})
+		svc, _ := snap.Services.Get("shop/web")
+		for _, o := range safety.Of(snap, svc).Outcomes {
+			if o.Fault == tt.fault && (o.Safe != tt.safe || !strings.Contains(o.Lost, tt.lost)) {
+				t.Errorf("%d nodes, %s: safe %v, lost: %s; want %v, %s", tt.nodes, o.Fault, o.Safe, o.Lost, tt.safe, tt.lost)
+			}
+		}
+	}
+}
+
+func TestOnlySessionCopiesThatExistCount(t *testing.T) {
+	snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.SessionSpace{App: "shop", Service: "web"},
+		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions}}},
+		&holdfast.SessionSeats{App: "shop", Service: "web", Seats: map[string]uint64{"a": 1, "b": 2}, Voters: []uint64{1}})
+	if o := outcome(snap, safety.NodeLost); !o.DataLoss {
+		t.Errorf("one node has the sessions: %+v", o)
+	}
+}
+
+func TestJobsHaveNoReport(t *testing.T) {
+	snap := store.NewSnapshot(1, &holdfast.Service{App: "shop", Name: "job", Release: 1},
+		&holdfast.Release{App: "shop", Service: "job", Number: 1, Spec: holdfast.Spec{Mode: holdfast.Job}})
+	svc, _ := snap.Services.Get("shop/job")
+	if r := safety.Of(snap, svc); r != nil {
+		t.Errorf("a job has %+v", r)
+	}
+}
+
+func TestAMissingVolumeIsNotSafe(t *testing.T) {
+	missing := &holdfast.Home{Volume: "data", Node: "a", ID: "x", Missing: true}
+	app := &holdfast.App{Name: "shop"}
+	running := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing)
+	waiting := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing, &holdfast.Status{ID: "shop-web-1", State: holdfast.Preparing})
+	for fault, ends := range map[safety.Fault]bool{
+		safety.ReplicaDies: true, safety.NodeDown: true, safety.NodeLost: true, safety.PowerCut: true, safety.AgentRestarts: false, safety.QuorumLost: false,
+	} {
+		if o := outcome(running, fault); o.DataLoss != ends || o.Outage != ends || strings.Contains(o.Lost, "volume data, which is missing on node a") != ends {
+			t.Errorf("while its replica still runs: %+v", o)
+		}
+		if o := outcome(waiting, fault); !o.DataLoss || !strings.Contains(o.Do, "volume recover data") || strings.Contains(o.Lost, "nothing") {
+			t.Errorf("while its replica waits: %+v", o)
+		}
+	}
+}
+
+func TestStickySessionsAreLostWithTheQuorum(t *testing.T) {
+	snap := cluster(holdfast.Stateless, nil, 3, 3, 3,
+		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.StickySessions}}})
+	if o := outcome(snap, safety.QuorumLost); !o.DataLoss || o.Outage {
+		t.Errorf("%+v", o)
+	}
+}

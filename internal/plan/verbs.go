@@ -1,0 +1,377 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Down returns what removes an app: its services stop in the reverse order of their dependencies. ErrNotFound when there
+// is no such app. An app that is going already needs nothing.
+func Down(snap *store.Snapshot, app string) ([]Action, error) {
+	a, ok := snap.Apps.Get(app)
+	if !ok {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "app %s does not exist", app)
+	}
+	if a.Removing {
+		return nil, nil
+	}
+	for _, other := range snap.Apps.All("") {
+		for key, n := range other.Networks {
+			if other.Name == app || !n.External || other.Removing {
+				continue
+			}
+			for _, own := range a.Networks {
+				if own.Name == n.Name && !own.External {
+					return nil, holdfast.Errorf(holdfast.ErrConflict, "app %s uses network %s of %s as its %s: take it down first", other.Name, n.Name, app, key)
+				}
+			}
+		}
+	}
+	going := *a
+	going.Removing = true
+	actions := []Action{{App: app, Text: "take app " + app + " down", Reason: "asked for", puts: []any{&going}, event: holdfast.AppRemoved}}
+	for _, s := range snap.Services.All(app + "/") {
+		gone := *s
+		gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
+		actions = append(actions, about(&gone, "", "app "+app+" is taken down", "remove service %s", s.Name))
+	}
+	return actions, nil
+}
+
+// Remove returns what removes services of an app and leaves its volumes. ErrNotFound when there is no such service.
+func Remove(snap *store.Snapshot, app, service string) ([]Action, error) {
+	s, _, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	for _, other := range snap.Services.All(app + "/") {
+		if rel, ok := snap.ReleaseOf(other); ok && !other.Removing && slices.Contains(needs(&rel.Spec), service) {
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "remove %s: service %s depends on it: remove that first", service, other.Name)
+		}
+	}
+	gone := *s
+	gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
+	return []Action{about(&gone, holdfast.ServiceRemoved, "asked for", "remove service %s", service)}, nil
+}
+
+// Scale returns what sets the number of replicas of services of an app, by name. ErrInvalid when a number is negative
+// or the service is not replicated.
+func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, error) {
+	var actions []Action
+	for _, name := range sortedKeys(counts) {
+		n := counts[name]
+		s, rel, err := find(snap, app, name)
+		if err != nil {
+			return nil, err
+		}
+		fixed := slices.ContainsFunc(rel.Spec.Networks, func(at holdfast.Attachment) bool { return at.IPv4.IsValid() })
+		was, byLoad := s.Wanted(&rel.Spec), rel.Spec.Scale != nil && s.Scale == nil
+		switch {
+		case n < 0:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: must not be negative", name, n)
+		case rel.Spec.Mode != holdfast.Replicated:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s: its mode is %s, only replicated services have a number of replicas", name, rel.Spec.Mode)
+		case fixed && n > 1:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: it has a fixed address, which is for one replica only", name, n)
+		case was == n && !byLoad:
+			continue
+		}
+		scaled := *s
+		scaled.Scale, scaled.Stopped = &n, false
+		scaled.Auto.Spare = nil // is of another time
+		a := about(&scaled, holdfast.ServiceScaled, "asked for", "scale service %s from %d to %d", name, was, n)
+		if was == n {
+			a.Text = fmt.Sprintf("keep service %s at %d, whatever its load", name, n)
+		}
+		actions = append(actions, a)
+	}
+	return actions, nil
+}
+
+// Autoscale returns what gives a service as many replicas as its load asks for, by to; nothing when it has them, when people have
+// set another number, or when its release does not scale.
+func Autoscale(snap *store.Snapshot, app, service string, to holdfast.Auto) ([]Action, error) {
+	s, rel, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	was := s.Wanted(&rel.Spec)
+	scaled := *s
+	scaled.Auto = to
+	if scaled.Wanted(&rel.Spec) == was {
+		return nil, nil
+	}
+	if to.Replicas > was {
+		scaled.Auto.Spare = nil
+	}
+	return []Action{about(&scaled, holdfast.ServiceScaled, to.Reason, "scale service %s from %d to %d", service, was, to.Replicas)}, nil
+}
+
+// Short returns what tells that there is no room for replicas that a service's load asks for.
+func Short(app, service string, missing int, why string) Action {
+	return Action{
+		App: app, Service: service, Reason: why, Text: fmt.Sprintf("no room for %d more of service %s", missing, service),
+		event: holdfast.ServiceShort,
+	}
+}
+
+// Unmeasured returns what tells that a number is not known which a service is scaled by.
+func Unmeasured(app, service, why string) Action {
+	return Action{
+		App: app, Service: service, Reason: why, Text: "the load of service " + service + " is not known: nothing is taken away",
+		event: holdfast.ServiceUnmeasured,
+	}
+}
+
+// ScaleByLoad returns what takes back the number of replicas that people have set.
+func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
+	s, rel, err := find(snap, app, service)
+	switch {
+	case err != nil:
+		return nil, err
+	case rel.Spec.Scale == nil:
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s by its load: its Compose file has no x-holdfast.scale", service)
+	case s.Scale == nil:
+		return nil, nil
+	}
+	freed := *s
+	freed.Scale = nil
+	return []Action{about(&freed, holdfast.ServiceScaled, "asked for", "scale service %s by its load, between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
+}
+
+// Rollback returns what brings a service back to release, and marks the release that it leaves as rolled back. Release 0 is the one
+// that ran before: the stable release while another is being rolled out or has failed, else the current one's predecessor; never one
+// that was rolled back. A note names each secret and config whose content changes. ErrNotFound when there is no such release.
+func Rollback(snap *store.Snapshot, app, service string, release int, now time.Time) ([]Action, error) {
+	s, current, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	if release == 0 {
+		if release = releaseBefore(snap, s, current); release == 0 {
+			return nil, holdfast.Errorf(holdfast.ErrNotFound, "roll %s back: there is no release before %d", service, s.Release)
+		}
+	}
+	target, ok := snap.Releases.Get(store.ReleaseKey(app, service, release))
+	if !ok {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "roll %s back: there is no release %d", service, release)
+	}
+	if s.Release == release {
+		return nil, nil
+	}
+	back := *s
+	aim(&back, release, now, fmt.Sprintf("rollback to release %d asked for", release))
+	a := about(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)
+	if left := *current; release < left.Number {
+		left.Outcome = holdfast.RolledBack
+		a.puts = append(a.puts, &left)
+	}
+	return append([]Action{a}, revertedFiles(current, target)...), nil
+}
+
+func releaseBefore(snap *store.Snapshot, s *holdfast.Service, current *holdfast.Release) int {
+	if s.Stable != 0 && s.Stable != s.Release && !rejected(snap, s, s.Stable) {
+		return s.Stable
+	}
+	for {
+		previous, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, cmp.Or(current.Previous, current.Number-1)))
+		if !ok {
+			return 0
+		}
+		if current = previous; current.Outcome == holdfast.Done {
+			return current.Number
+		}
+	}
+}
+
+// rejected reports whether a release of s was rolled back.
+func rejected(snap *store.Snapshot, s *holdfast.Service, release int) bool {
+	rel, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, release))
+	return ok && rel.Outcome == holdfast.RolledBack
+}
+
+// revertedFiles returns a note for each secret and config that has other content in release to than in from.
+func revertedFiles(from, to *holdfast.Release) (notes []Action) {
+	for _, f := range to.Spec.Files {
+		if !slices.ContainsFunc(from.Spec.Files, func(now holdfast.FileMount) bool { return now.Name == f.Name && now.Digest != f.Digest }) {
+			continue
+		}
+		kind := "config"
+		if f.Secret {
+			kind = "secret"
+		}
+		notes = append(notes, Action{
+			App: to.App, Service: to.Service, Note: true, Text: fmt.Sprintf("%s %s goes back to its content in release %d", kind, f.Name, to.Number),
+			Reason: "to keep the current content, deploy the old version with holdfast up instead",
+		})
+	}
+	return notes
+}
+
+// Pause returns what makes a rollout wait as it is. ErrConflict when none is running.
+func Pause(snap *store.Snapshot, app, service string) ([]Action, error) {
+	s, _, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	if p := s.Rollout.Phase; p != holdfast.Rolling && p != holdfast.Monitoring && p != holdfast.RollingBack {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "pause %s: no rollout is running", service)
+	}
+	if s.Paused {
+		return nil, nil
+	}
+	paused := *s
+	paused.Paused = true
+	return []Action{about(&paused, holdfast.RolloutPaused, "asked for", "pause the rollout of release %d of service %s", s.Release, service)}, nil
+}
+
+// Resume returns what lets a paused or halted rollout go on. ErrConflict when there is none.
+func Resume(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
+	s, _, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	if !s.Paused && s.Rollout.Phase != holdfast.Halted {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "resume %s: its rollout is not paused", service)
+	}
+	on := *s
+	on.Paused = false
+	if on.Rollout.Phase == holdfast.Halted {
+		on.Rollout.Phase, on.Rollout.Failed, on.Rollout.Reason = holdfast.Rolling, 0, ""
+		on.Backoff = holdfast.Backoff{}
+	}
+	on.Rollout.Changed = now
+	a := about(&on, holdfast.RolloutResumed, "asked for", "resume the rollout of release %d of service %s", s.Release, service)
+	a.puts = append(a.puts, letGo(snap, s, now)...)
+	return []Action{a}, nil
+}
+
+// Restart returns what replaces all replicas of a service with new ones of the same spec, as an update would: with a new
+// release.
+func Restart(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
+	s, rel, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	if rel.Spec.Mode == holdfast.Job {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "restart %s: it is a job; run it instead", service)
+	}
+	r := *rel
+	r.Number, r.Created, r.Outcome = s.Last+1, now, ""
+	r.Note = fmt.Sprintf("restart of release %d", rel.Number)
+	svc := *s
+	svc.Stopped = false
+	newRelease(snap, &svc, &r, now)
+	a := about(&svc, holdfast.ReleaseCreated, "restart asked for", "create release %d of service %s, equal to %d", r.Number, service, rel.Number)
+	a.puts = append(a.puts, &r)
+	return []Action{a}, nil
+}
+
+// StopService returns what ends all replicas of a service until it is started again, in the release and number that it has.
+func StopService(snap *store.Snapshot, app, service string) ([]Action, error) {
+	return setStopped(snap, app, service, true, "stop service %s")
+}
+
+// StartService returns what gives a stopped service its replicas again.
+func StartService(snap *store.Snapshot, app, service string) ([]Action, error) {
+	return setStopped(snap, app, service, false, "start service %s")
+}
+
+func setStopped(snap *store.Snapshot, app, service string, stopped bool, text string) ([]Action, error) {
+	s, _, err := find(snap, app, service)
+	if err != nil || s.Stopped == stopped {
+		return nil, err
+	}
+	changed := *s
+	changed.Stopped, changed.Backoff, changed.Grace = stopped, holdfast.Backoff{}, nil
+	if stopped {
+		changed.Stops++
+	}
+	return []Action{about(&changed, holdfast.ServiceScaled, "asked for", text, service)}, nil
+}
+
+// Within gives the replicas that end because of actions, which are a verb's, so much time from the stop signal to SIGKILL; nil: as much
+// as their releases say.
+func Within(grace *holdfast.Duration, actions []Action) []Action {
+	if grace == nil {
+		return actions
+	}
+	for _, a := range actions {
+		for _, v := range a.puts {
+			if s, ok := v.(*holdfast.Service); ok {
+				s.Grace = grace
+			}
+		}
+	}
+	return actions
+}
+
+// Stop returns what ends one replica: in the orderly way, or at once when kill is true. The service replaces it.
+// ErrNotFound when there is no such replica; ErrConflict when it has ended.
+func Stop(snap *store.Snapshot, id string, kill bool, now time.Time) ([]Action, error) {
+	r, ok := snap.Replicas.Get(id)
+	if !ok {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "replica %s does not exist", id)
+	}
+	if st, ok := snap.Statuses.Get(id); ok && st.State.Ended() {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "replica %s has ended already", id)
+	}
+	if r.Desired == holdfast.Stop && (r.Kill || !kill) {
+		return nil, nil
+	}
+	verb, why := "stop", "restart asked for"
+	if kill {
+		verb, why = "kill", "kill asked for"
+	}
+	stopped := *r
+	stopped.Desired, stopped.Kill = holdfast.Stop, kill
+	stopped.StopWhy = cmp.Or(r.StopWhy, why)
+	if r.StopSince.IsZero() {
+		stopped.StopSince = now
+	}
+	return []Action{{
+		App: r.App, Service: r.Service, Replica: id, Release: r.Release, Reason: why,
+		Text: verb + " replica " + id, puts: []any{&stopped},
+	}}, nil
+}
+
+// RunJob returns what runs a job once.
+func RunJob(snap *store.Snapshot, app, service string) ([]Action, error) {
+	s, rel, err := find(snap, app, service)
+	if err != nil {
+		return nil, err
+	}
+	if rel.Spec.Mode != holdfast.Job {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "run %s: it is no job", service)
+	}
+	asked := *s
+	asked.Run.Requested++
+	return []Action{about(&asked, "", "asked for", "run job %s", service)}, nil
+}
+
+// find returns a service and its wanted release.
+func find(snap *store.Snapshot, app, service string) (*holdfast.Service, *holdfast.Release, error) {
+	s, ok := snap.Services.Get(store.ServiceKey(app, service))
+	if !ok || s.Removing {
+		return nil, nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s of app %s does not exist", service, app)
+	}
+	rel, ok := snap.Releases.Get(store.ReleaseKey(app, service, s.Release))
+	if !ok {
+		return nil, nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s of app %s has no release", service, app)
+	}
+	return s, rel, nil
+}
+
+func sortedKeys[V any](m map[string]V) []string {
+	keys := make([]string, 0, len(m))
+	for k := range m {
+		keys = append(keys, k)
+	}
+	slices.Sort(keys)
+	return keys
+}

@@ -1,0 +1,107 @@
+package plan
+
+import (
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Inherited anonymous volumes and those of global services never move to another node. They have homes so that their node notices
+// when they are missing.
+
+// settleFixedHomes records the homes of such volumes for the replicas that are to run.
+func (w *work) settleFixedHomes() {
+	if w.target.Spec.Mode != holdfast.Global && !w.target.Spec.Inherits() {
+		return
+	}
+	settled := map[holdfast.Home]bool{}
+	for _, r := range w.all {
+		if r.Desired != holdfast.Run {
+			continue
+		}
+		for _, h := range w.fixedHomes(r) {
+			if settled[h] || w.snap.HomeOn(h.Volume, h.Node).Node == h.Node || obsolete(w.snap, &h) {
+				continue
+			}
+			settled[h] = true
+			h.Since = w.now
+			w.recordHome(h, r)
+		}
+	}
+}
+
+func (w *work) fixedHomes(r *replica) (homes []holdfast.Home) {
+	rel := w.release(&w.svc, r.Release)
+	if rel == nil {
+		return nil
+	}
+	local := localData(w.snap, r.App, &rel.Spec)
+	if rel.Spec.Mode == holdfast.Global {
+		for _, volume := range local.Volumes {
+			homes = append(homes, holdfast.Home{Volume: volume, Node: r.Node, PerNode: true})
+		}
+	}
+	if r.Lineage != "" {
+		for _, target := range local.Anonymous {
+			homes = append(homes, holdfast.Home{Volume: r.InheritedVolume(target), Node: r.Node, Lineage: r.Lineage})
+		}
+	}
+	return homes
+}
+
+// obsolete reports whether h is the home of such a volume, and no replica will ask for it again.
+func obsolete(snap *store.Snapshot, h *holdfast.Home) bool {
+	switch {
+	case h.PerNode:
+		shared, ok := snap.Homes.Get(h.Volume)
+		return gone(snap, h.Node) || ok && shared.Node == h.Node
+	case h.Lineage != "":
+		return gone(snap, h.Node) || !inheritable(snap, h.Lineage)
+	}
+	return false
+}
+
+// inheritable reports whether a lineage is still that of its slot: see predecessor.
+func inheritable(snap *store.Snapshot, lineage string) bool {
+	slot := lineage[:strings.LastIndex(lineage, "-")+1]
+	var newest *holdfast.Replica
+	for id, r := range snap.Replicas.All(slot) {
+		switch {
+		case r.Lineage == "" || len(id) != len(lineage): // the latter is of another service
+		case r.Lineage == lineage && r.Desired == holdfast.Run:
+			return true
+		case newest == nil || r.Created.After(newest.Created) || r.Created.Equal(newest.Created) && r.Lineage == lineage:
+			newest = r
+		}
+	}
+	return newest != nil && newest.Lineage == lineage
+}
+
+func (p *planner) reapFixedHomes() {
+	var old []any
+	for _, h := range p.snap.Homes.All("") {
+		if obsolete(p.snap, h) {
+			old = append(old, h)
+		}
+	}
+	p.forget(old, "records of volumes", "no replica will mount them")
+}
+
+// perNodeHome returns the home of a global service's volume on node on, or for "" on the node where it is missing; nil if there is none.
+func perNodeHome(snap *store.Snapshot, volume, on string) (*holdfast.Home, error) {
+	_, shared := snap.Homes.Get(volume)
+	var found *holdfast.Home
+	for _, h := range snap.Homes.All(volume + "/") {
+		switch {
+		case h.Node == on && (h.Missing || !shared):
+			return h, nil
+		case on != "" || !h.Missing:
+		case found != nil:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s is missing on several nodes: choose one with --on NODE", volume)
+		default:
+			found = h
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,82 @@
+package plan
+
+import (
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// confirmedMissing reports whether h's node is alive and says that the volume is not on its disk.
+func confirmedMissing(snap *store.Snapshot, h holdfast.Home) bool {
+	_, there := snap.Nodes.Get(h.Node)
+	st := snap.Standing(h.Node)
+	return h.Missing && there && !st.Dead() && st.Liveness != holdfast.Suspect
+}
+
+func isMissing(snap *store.Snapshot, volume string) bool {
+	h, ok := snap.Homes.Get(volume)
+	return ok && h.Missing
+}
+
+// MissingVolumes returns the homes of the volumes that r mounts and that its node reports missing.
+func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.Home) {
+	for _, volume := range volumesOf(snap, r) {
+		if h := snap.HomeOn(volume, r.Node); h.Missing && h.Node == r.Node {
+			missing = append(missing, h)
+		}
+	}
+	return missing
+}
+
+// volumesOf names the local volumes that r mounts and that outlive it.
+func volumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
+	rel, ok := snap.ReleaseOfReplica(r)
+	if !ok {
+		return nil
+	}
+	local := localData(snap, r.App, &rel.Spec)
+	for _, target := range local.Anonymous {
+		local.Volumes = append(local.Volumes, r.InheritedVolume(target))
+	}
+	return local.Volumes
+}
+
+// waitsForVolume reports whether r cannot start because one of its volumes is missing, and makes that the reason why the service
+// waits. Another replica or release would fare no better, so this is no failure.
+func (w *work) waitsForVolume(r *replica) bool {
+	missing := MissingVolumes(w.snap, r.Replica)
+	if len(missing) == 0 {
+		return false
+	}
+	w.late = "volume " + missing[0].Volume + " is missing on node " + w.snap.NodeName(r.Node) + ": " + missing[0].Remedy()
+	return true
+}
+
+// vacate returns what must happen on a volume's node for the volume to be recovered: replicas that wait for it there are replaced.
+// ErrConflict while anything there may still write to it.
+func vacate(snap *store.Snapshot, h holdfast.Home, now time.Time) ([]Action, error) {
+	if !confirmedMissing(snap, h) {
+		return nil, lostHome(snap, h, now)
+	}
+	var actions []Action
+	for id, r := range snap.Replicas.All("") {
+		if r.Node != h.Node || !slices.Contains(volumesOf(snap, r), h.Volume) {
+			continue
+		}
+		switch st, reported := snap.Statuses.Get(id); {
+		case reported && st.State.Ended():
+		case reported && holdfast.Preparing.Before(st.State):
+			return nil, holdfast.Errorf(holdfast.ErrConflict,
+				"replica %s still runs with volume %s mounted: save what you need of it (holdfast cp), then holdfast stop %s", id, h.Volume, r.Service)
+		case r.Desired == holdfast.Run:
+			stop, err := Stop(snap, id, false, now)
+			if err != nil {
+				return nil, err
+			}
+			actions = append(actions, stop...)
+		}
+	}
+	return actions, nil
+}

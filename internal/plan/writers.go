@@ -1,0 +1,78 @@
+package plan
+
+import (
+	"cmp"
+	"path"
+	"slices"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// This file keeps a renamed stateful service from running twice on its data. To the planner a rename is one service that leaves
+// and one that is new. Services that one file names together may share storage.
+
+// writes returns the volumes and host paths to which replicas of a stateful service write. volumes are the app's.
+func writes(spec *holdfast.Spec, volumes map[string]holdfast.Volume) (storage []string) {
+	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
+		return nil
+	}
+	for _, m := range spec.Mounts {
+		switch {
+		case m.ReadOnly || m.Source == "":
+		case m.Type == "volume":
+			storage = append(storage, "volume "+path.Join(cmp.Or(volumes[m.Source].Name, m.Source), m.Subpath))
+		case m.Type == "bind" && !holdfast.IsSystemPath(path.Clean(m.Source)):
+			storage = append(storage, path.Clean(m.Source))
+		}
+	}
+	return storage
+}
+
+// checkOrphanWriters returns ErrConflict if spec would begin to write where a service writes that the file no longer names, and that
+// the deployment keeps. current is the service's release so far, or nil.
+func (dp *deployer) checkOrphanWriters(spec *holdfast.Spec, current *holdfast.Release) error {
+	if dp.d.RemoveOrphans {
+		return nil
+	}
+	wanted := writes(spec, dp.d.Volumes)
+	for _, orphan := range dp.snap.Services.All(dp.d.Name + "/") {
+		rel, ok := dp.snap.ReleaseOf(orphan)
+		if !ok || orphan.Removing || !dp.d.Orphan(orphan.Name) {
+			continue
+		}
+		for _, storage := range intersect(wanted, writes(&rel.Spec, dp.old.Volumes)) {
+			if current == nil || !slices.Contains(writes(&current.Spec, dp.old.Volumes), storage) {
+				return holdfast.Errorf(holdfast.ErrConflict, "it would write to %s together with service %s, which the file no longer names: "+
+					"if that is its old name, deploy with --remove-orphans; to run both, name both in the file", storage, orphan.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// awaitsFormerWriter reports whether a new replica of rel must wait for one of a service that is being removed and writes to
+// the same storage, and notes that.
+func (w *work) awaitsFormerWriter(rel *holdfast.Release) bool {
+	app, _ := w.snap.Apps.Get(w.svc.App)
+	wanted := writes(&rel.Spec, app.Volumes)
+	if len(wanted) == 0 {
+		return false
+	}
+	for _, other := range w.snap.Services.All(w.svc.App + "/") {
+		if !other.Removing {
+			continue
+		}
+		for _, r := range w.replicas[store.ServiceKey(other.App, other.Name)] {
+			theirs := w.release(other, r.Release)
+			if r.ended() || theirs == nil {
+				continue
+			}
+			if both := intersect(wanted, writes(&theirs.Spec, app.Volumes)); len(both) > 0 {
+				w.blocked = obstacle{why: "waits for " + r.ID + " to stop, which writes to " + both[0]}
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,41 @@
+package recovery
+
+import (
+	"context"
+	"crypto/tls"
+	"net/netip"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+)
+
+// Locate connects to each address, IP or IP:PORT, and returns by node ID the addresses of the other nodes whose certificates it
+// saw there. self is this node's address, and has the default port. An address without a node of the cluster is an error.
+func Locate(ctx context.Context, creds *cluster.Credentials, self netip.AddrPort, addresses []string) (map[string]string, error) {
+	found := map[string]string{}
+	for _, text := range addresses {
+		addr, err := netip.ParseAddrPort(text)
+		if ip, notIP := netip.ParseAddr(text); notIP == nil {
+			addr, err = netip.AddrPortFrom(ip, self.Port()), nil
+		}
+		if err != nil {
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "address %q: want IP or IP:PORT", text)
+		}
+		conn, err := cluster.DialAddress(ctx, creds, addr.String())
+		if err != nil {
+			return nil, err
+		}
+		id, err := cluster.IdentityOf(conn.(*tls.Conn).ConnectionState().PeerCertificates[0])
+		conn.Close()
+		if err != nil {
+			return nil, err
+		}
+		if id.ID != creds.Identity().ID {
+			found[id.ID] = addr.String()
+		}
+	}
+	if len(found) == 0 {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "only this node answers there: give the addresses of the other members")
+	}
+	return found, nil
+}

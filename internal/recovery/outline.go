@@ -1,0 +1,97 @@
+package recovery
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// outline is what a node without a copy of the state keeps on disk, to show its replicas and their logs after a start without
+// quorum. It has no specs and no secrets.
+type outline struct {
+	Nodes     []*holdfast.Node
+	Standings []*holdfast.Standing
+	Replicas  []*holdfast.Replica
+	Statuses  []*holdfast.Status
+}
+
+const (
+	outlineFile  = "outline.json"
+	outlineEvery = 10 * time.Second
+)
+
+// KeepOutline saves the nodes, and the replicas of node, in dir when the state has changed, until ctx ends.
+func KeepOutline(ctx context.Context, dir string, state *store.Store, node string, log *slog.Logger) error {
+	for revision := int64(0); ; {
+		snap, err := state.Wait(ctx, revision)
+		if err != nil {
+			return err
+		}
+		revision = snap.Revision
+		if err := saveOutline(dir, snap, node); err != nil {
+			log.Warn("save the list of this node's replicas", "err", err)
+		}
+		if err := pause.For(ctx, outlineEvery); err != nil {
+			return err
+		}
+	}
+}
+
+func saveOutline(dir string, snap *store.Snapshot, node string) error {
+	var o outline
+	for id, n := range snap.Nodes.All("") {
+		if !snap.Removed(id) {
+			o.Nodes, o.Standings = append(o.Nodes, n), append(o.Standings, snap.Standing(id))
+		}
+	}
+	for id, r := range snap.Replicas.All("") {
+		if st, ok := snap.Statuses.Get(id); ok && r.Node == node {
+			o.Statuses = append(o.Statuses, st)
+			o.Replicas = append(o.Replicas, &holdfast.Replica{
+				ID: id, App: r.App, Service: r.Service, Release: r.Release, Slot: r.Slot, Node: node, Desired: r.Desired, Created: r.Created,
+			})
+		}
+	}
+	text, err := json.Marshal(o)
+	if err != nil {
+		return err
+	}
+	return durable.Write(filepath.Join(dir, outlineFile), text)
+}
+
+// ReadOutline returns what KeepOutline saved; an empty snapshot if it saved nothing.
+func ReadOutline(dir string) (*store.Snapshot, error) {
+	var o outline
+	text, err := os.ReadFile(filepath.Join(dir, outlineFile))
+	if err == nil {
+		err = json.Unmarshal(text, &o)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read %s: %w", filepath.Join(dir, outlineFile), err)
+	}
+	var nouns []any
+	for _, n := range o.Nodes {
+		nouns = append(nouns, n)
+	}
+	for _, st := range o.Standings {
+		nouns = append(nouns, st)
+	}
+	for _, st := range o.Statuses {
+		nouns = append(nouns, st)
+	}
+	for _, r := range o.Replicas {
+		nouns = append(nouns, r, &holdfast.App{Name: r.App}, &holdfast.Service{App: r.App, Name: r.Service, Release: r.Release})
+	}
+	return store.NewSnapshot(0, nouns...), nil
+}

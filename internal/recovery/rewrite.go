@@ -1,0 +1,111 @@
+package recovery
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// epochBump puts a lease's epoch above any that the lost members may have begun after this copy of the state.
+const epochBump = 1 << 20
+
+const nodePrefix = "node/" // of admissions
+
+// removedNodes returns the IDs of the nodes that leave the cluster: the other members in a recovery, all other nodes in a restore.
+func (m *Manifest) removedNodes(snap *store.Snapshot, self string) (ids []string) {
+	for key := range snap.Admissions.All(nodePrefix) {
+		id := strings.TrimPrefix(key, nodePrefix)
+		member := snap.Standing(id).Role == holdfast.RoleMember || slices.Contains(m.Members, id)
+		if id != self && !snap.Removed(id) && (member || m.Kind == backupKind) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// consequences says, one fact per line, what applying the archive on node self loses or may lose.
+func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
+	lines := []string{fmt.Sprintf("Changes that this copy of the state (from %s) does not have are lost: deployments, session writes, and removals of users and nodes.",
+		m.Taken.UTC().Format(time.RFC3339))}
+	removed := m.removedNodes(snap, self)
+	for _, id := range removed {
+		lines = append(lines, fmt.Sprintf("Node %s is removed. It must be switched off: its replicas start elsewhere. It needs a new join token to return.", snap.NodeName(id)))
+	}
+	for name, home := range snap.Homes.All("") {
+		switch {
+		case !slices.Contains(removed, home.Node) || home.PerNode:
+		case home.Lineage != "":
+			lines = append(lines, fmt.Sprintf("An anonymous volume of replica %s is on %s. Its service waits until that node joins again, or for `holdfast up -V`.", home.Lineage, snap.NodeName(home.Node)))
+		default:
+			lines = append(lines, fmt.Sprintf("Volume %s is on %s. Its services wait until that node joins again, or for `holdfast volume import` or `holdfast volume recover`.", name, snap.NodeName(home.Node)))
+		}
+	}
+	for key, svc := range snap.Services.All("") {
+		for _, p := range svc.HostPaths {
+			if len(p.Nodes) > 0 && !slices.ContainsFunc(p.Nodes, func(id string) bool { return !slices.Contains(removed, id) }) {
+				lines = append(lines, fmt.Sprintf("Service %s mounts %s on %s. It waits until you put the files on another node, constrain it to that node and deploy again.", key, p.Path, snap.NodeName(p.Nodes[0])))
+			}
+		}
+	}
+	for key, space := range snap.Spaces.All("") {
+		switch {
+		case m.Kind == backupKind || !snap.Stored(key):
+		case !slices.Contains(snap.SessionVoters(key), self):
+			lines = append(lines, fmt.Sprintf("The sessions of %s are lost: this node has no copy of them.", key))
+		case space.InMemory:
+			lines = append(lines, fmt.Sprintf("The sessions of %s may be lost: they are kept in memory only.", key))
+		}
+	}
+	return lines
+}
+
+// rewrite makes snap the state of a cluster whose only member has that identity and name.
+func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.Identity, name string) {
+	self := identity.ID
+	command := recoverCommand + name
+	if m.Kind == backupKind {
+		command = restoreCommand + name
+	}
+	removed := m.removedNodes(snap, self)
+	for key, a := range snap.Admissions.All(nodePrefix) {
+		id := strings.TrimPrefix(key, nodePrefix)
+		st := *snap.Standing(id)
+		st.Epoch, st.Witnesses, st.Former = st.Epoch+epochBump, []string{self}, nil // the former witnesses can never vote again
+		if slices.Contains(removed, id) {
+			gone := *a
+			gone.Removed, gone.By = tx.Now(), command
+			tx.Put(&gone)
+			st.Role, st.Drained = holdfast.RoleAgent, true
+			st.Liveness, st.Since, st.Why = holdfast.Dead, tx.Now(), "removed by "+command
+		}
+		tx.Put(&st)
+	}
+	if _, known := snap.Admissions.Get(nodePrefix + self); !known || snap.Removed(self) || m.Kind == backupKind {
+		tx.Put(&holdfast.Admission{Identity: nodePrefix + self, Name: name, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: identity.KeyDigest})
+	}
+	own := snap.Standing(self)
+	tx.Put(&holdfast.Standing{
+		Node: self, Role: holdfast.RoleMember, Liveness: holdfast.Alive, Since: tx.Now(), Labels: own.Labels,
+		Epoch: own.Epoch + epochBump, Witnesses: []string{self},
+	})
+	for _, w := range snap.Witnesses.All("") {
+		tx.Delete(w)
+	}
+	for _, token := range snap.Tokens.All("") { // any of them may have been used since
+		tx.Delete(token)
+	}
+	if m.Kind == backupKind {
+		for _, seats := range snap.Seats.All("") { // the session store then founds each key space anew
+			tx.Delete(seats)
+		}
+	}
+	tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: self, Message: command + ": it is the only member now"})
+	for _, line := range m.consequences(snap, self) {
+		tx.Event(holdfast.Event{Type: holdfast.NodeChanged, Node: self, Message: line})
+	}
+}

@@ -1,0 +1,119 @@
+package session
+
+import "github.com/holdfast/holdfast/internal/session/keyspace"
+
+// batch is the commands of one round that go to the log of a service, or that wait for it to be fresh.
+type batch struct {
+	service *service
+	read    bool
+	data    []byte
+	from    []waiter // whose command it was, of each
+}
+
+func (b *batch) add(c *conn, args [][]byte) {
+	b.data = keyspace.AppendCommand(b.data, c.db, c.proto, args)
+	b.from = append(b.from, waiter{c, c.gen})
+}
+
+// batchSize is from how many bytes on the rest of a round goes into another batch.
+const batchSize = 256 << 10
+
+// batch returns this round's batch for v.
+func (l *loop) batch(v *service, read bool) *batch {
+	for _, b := range l.open {
+		if b.service == v && b.read == read && len(b.data) < batchSize {
+			return b
+		}
+	}
+	b := &batch{}
+	if n := len(l.spare); n > 0 {
+		b, l.spare = l.spare[n-1], l.spare[:n-1]
+	}
+	b.service, b.read = v, read
+	if b.data, b.from = b.data[:0], b.from[:0]; b.data == nil {
+		b.data = make([]byte, 0, l.usual)
+	}
+	if !read {
+		b.data = keyspace.AppendBatch(b.data, 0, 0)
+	}
+	l.open = append(l.open, b)
+	return b
+}
+
+// submit hands in the batches of this round.
+func (l *loop) submit() {
+	for i, b := range l.open {
+		if b.read {
+			b.service.log.Read(func(err error) { l.post(func() { l.fresh(b, err) }) })
+		} else {
+			l.usual = max(len(b.data)+len(b.data)/4, l.usual-l.usual/16)
+			b.service.log.Submit(b.data, func(replies [][]byte, err error) {
+				l.post(func() { l.applied(b, replies, err) })
+			})
+			b.data = nil // the log's now
+		}
+		l.open[i] = nil
+	}
+	l.open = l.open[:0]
+}
+
+// applied answers the commands of a batch that the log has applied.
+func (l *loop) applied(b *batch, replies [][]byte, err error) {
+	for i, w := range b.from {
+		c := w.conn
+		if c.gen != w.gen {
+			continue
+		}
+		c.writes--
+		if err != nil {
+			l.out = append(l.out[:0], errorReply(err)...)
+			c.out = append(c.out, l.out...)
+			l.out = l.out[:0]
+			continue
+		}
+		c.out = append(c.out, replies[i]...)
+		if c.before >= 0 && c.writes == 0 {
+			c.executed(replies[i])
+		}
+	}
+	l.finish(b)
+}
+
+func errorReply(err error) []byte { return []byte("-" + err.Error() + "\r\n") }
+
+// fresh executes the reads of a batch.
+func (l *loop) fresh(b *batch, err error) {
+	l.now = l.srv.cfg.Now().UnixMilli() // not before the log's word
+	in := b.data
+	for _, w := range b.from {
+		c := w.conn
+		var call keyspace.Call
+		in = call.Decode(in)
+		if c.gen != w.gen {
+			continue
+		}
+		c.reads--
+		c.last = c.last && c.reads > 0
+		l.out = l.out[:0]
+		if err != nil {
+			l.out = append(l.out, errorReply(err)...)
+		} else {
+			l.execute(c, keyspace.Lookup(call.Args[0]), call.Args)
+		}
+		c.out = append(c.out, l.out...)
+	}
+	l.letGo()
+	l.out = l.out[:0]
+	l.finish(b)
+}
+
+// finish sends what the connections of b have got, and goes on with what they sent since.
+func (l *loop) finish(b *batch) {
+	for _, w := range b.from {
+		if c := w.conn; c.gen == w.gen && len(c.out) > 0 && l.flush(c) {
+			l.resume(c)
+		}
+	}
+	clear(b.from)
+	l.spare = append(l.spare, b)
+}

@@ -1,0 +1,246 @@
+package session
+
+import (
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/session/keyspace"
+	"github.com/holdfast/holdfast/internal/session/resp"
+	"github.com/holdfast/holdfast/internal/sys/epoll"
+)
+
+// conn is a client's connection. It belongs to its loop.
+type conn struct {
+	loop    *loop
+	fd      int32
+	gen     uint32
+	id      uint64
+	client  netip.AddrPort
+	since   time.Time
+	service *service // nil: has not told its password
+	limits  resp.Limits
+	proto   resp.Version
+	db      int
+	name    string
+	library [2]string // name and version
+
+	in     []byte // came, and not used yet
+	out    []byte // not sent yet
+	events uint32 // what epoll watches for
+	eof    bool   // close when out is sent
+	awaits bool   // with the command that tells its password, for a service to be opened
+	waited bool   // for that as long as may be
+	writes int    // commands that wait for the log
+	reads  int    // commands that wait until this node is fresh
+	last   bool   // the last of those is an XREAD: nothing may pass it
+
+	multi   *transaction
+	before  int // the database before the transaction whose reply is awaited; -1: none
+	watched []keyspace.Watch
+	subs    map[subscription]bool
+	blocked *blocked
+}
+
+// Limits of what a connection may have outstanding.
+const (
+	maxOut     = 32 << 20 // bytes that a subscriber leaves unread before it is cut off
+	pauseOut   = 1 << 20  // bytes of replies before no more commands are read
+	maxWaiting = 4096     // commands that wait for the log
+	keepIn     = 16 << 10 // bytes of a buffer that an idle connection keeps
+)
+
+func (l *loop) opened(fd int32, client netip.AddrPort) { l.connected(fd, client, l.srv.clients.Add(1)) }
+
+// connected begins to serve a connection; nil when that cannot be.
+func (l *loop) connected(fd int32, client netip.AddrPort, id uint64) *conn {
+	l.gen++
+	if l.gen == 0 {
+		l.gen++
+	}
+	c := &conn{
+		loop: l, fd: fd, gen: l.gen, id: id, client: client, since: l.srv.cfg.Now(),
+		proto: 2, limits: resp.Untrusted, before: -1, events: unix.EPOLLIN,
+	}
+	if err := epoll.Add(l.epoll, fd, c.gen, c.events); err != nil {
+		closeFD(fd)
+		return nil
+	}
+	for int(fd) >= len(l.conns) {
+		l.conns = append(l.conns, make([]*conn, int(fd)+64-len(l.conns))...)
+	}
+	l.conns[fd] = c
+	return c
+}
+
+func (l *loop) close(c *conn) {
+	if l.conns[c.fd] != c {
+		return
+	}
+	l.conns[c.fd] = nil
+	closeFD(c.fd)
+	c.gen = 0
+	if c.service != nil {
+		c.service.hub.leave(c)
+	}
+	l.unblock(c)
+}
+
+// stalled reports whether c is to be left alone until something that it waits for has come.
+func (c *conn) stalled() bool {
+	return c.eof || c.awaits || c.blocked != nil || len(c.out) > pauseOut || c.loop.heir != nil
+}
+
+func (l *loop) readable(c *conn) {
+	if c.stalled() {
+		l.watch(c)
+		return
+	}
+	n, errno := epoll.Recv(c.fd, l.in)
+	for errno == unix.EINTR {
+		n, errno = epoll.Recv(c.fd, l.in)
+	}
+	switch {
+	case errno == unix.EAGAIN:
+		return
+	case errno != 0 || n == 0:
+		l.close(c)
+		return
+	}
+	if len(c.in) == 0 {
+		l.serve(c, l.in[:n])
+		return
+	}
+	c.in = append(c.in, l.in[:n]...)
+	l.serve(c, c.in)
+}
+
+// serve executes the commands in in, which is either new or c.in, and keeps what is left of it.
+func (l *loop) serve(c *conn, in []byte) {
+	l.out = l.out[:0]
+	used := l.process(c, in)
+	l.letGo()
+	rest := in[used:]
+	switch {
+	case len(rest) == 0 && cap(c.in) > keepIn:
+		c.in = nil
+	case len(rest) == 0:
+		c.in = c.in[:0]
+	case used > 0 || len(c.in) == 0:
+		if need := l.parser.Need(); cap(c.in) < need && need < 2*readSize+len(rest) {
+			c.in = append(make([]byte, 0, need), rest...)
+		} else {
+			c.in = append(c.in[:0], rest...)
+		}
+	}
+	l.send(c)
+	if used > 0 && len(c.in) > 0 && c.gen != 0 && !c.stalled() && c.writes+c.reads == 0 {
+		l.serve(c, c.in) // it stopped because there were many replies
+	}
+}
+
+// process executes commands until in is used up or c has to wait, and returns how much was used.
+func (l *loop) process(c *conn, in []byte) int {
+	used := 0
+	for used < len(in) && !c.stalled() && len(l.out) < pauseOut {
+		n, err := l.parser.Next(in[used:], &c.limits)
+		if err != nil {
+			if c.writes+c.reads > 0 {
+				break // what comes before has its reply first
+			}
+			l.fail("ERR " + err.Error())
+			c.eof = true
+			return len(in)
+		}
+		if n == 0 || len(l.parser.Args) > 0 && !l.command(c, l.parser.Args) {
+			break
+		}
+		used += n
+	}
+	return used
+}
+
+// send sends the replies to c.
+func (l *loop) send(c *conn) {
+	if len(l.out) > 0 {
+		if len(c.out) > 0 {
+			c.out = append(c.out, l.out...)
+		} else {
+			n, errno := epoll.Send(c.fd, l.out)
+			switch {
+			case errno == unix.EAGAIN || errno == unix.EINTR:
+				n = 0
+			case errno != 0:
+				l.close(c)
+				return
+			}
+			c.out = append(c.out, l.out[n:]...)
+		}
+		if cap(l.out) > 4*pauseOut {
+			l.out = nil
+		}
+		l.out = l.out[:0]
+	}
+	if len(c.out) > 0 {
+		l.flush(c)
+		return
+	}
+	l.watch(c)
+}
+
+// flush sends what c has not taken yet. It reports false when c is closed.
+func (l *loop) flush(c *conn) bool {
+	for len(c.out) > 0 {
+		n, errno := epoll.Send(c.fd, c.out)
+		if errno == unix.EAGAIN {
+			break
+		}
+		if errno != 0 && errno != unix.EINTR {
+			l.close(c)
+			return false
+		}
+		c.out = c.out[max(n, 0):]
+	}
+	if len(c.out) == 0 {
+		c.out = nil
+	}
+	return l.watch(c)
+}
+
+// watch has epoll report what c can do something about. It reports false when c is closed.
+func (l *loop) watch(c *conn) bool {
+	if c.eof && len(c.out) == 0 {
+		l.close(c)
+		return false
+	}
+	events := uint32(0)
+	if !c.stalled() && !c.backed() {
+		events |= unix.EPOLLIN
+	}
+	if len(c.out) > 0 {
+		events |= unix.EPOLLOUT
+	}
+	if c.blocked != nil {
+		events |= unix.EPOLLRDHUP // what it sends is left alone, that it has gone is not
+	}
+	if events != c.events {
+		c.events = events
+		_ = epoll.Mod(l.epoll, c.fd, c.gen, events) // fails only for an fd that is not there
+	}
+	return true
+}
+
+// backed reports whether c has commands that were read and cannot be executed yet.
+func (c *conn) backed() bool { return len(c.in) > 0 && c.writes+c.reads > 0 }
+
+// resume goes on with the commands that c could not execute before.
+func (l *loop) resume(c *conn) {
+	if len(c.in) > 0 && !c.stalled() {
+		l.serve(c, c.in)
+		return
+	}
+	l.watch(c)
+}
+
+func (l *loop) fail(text string) { l.out = resp.AppendError(l.out, text) }

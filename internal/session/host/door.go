@@ -1,0 +1,177 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"runtime"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/epoll"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// door is where clients of this node come in: to this node's server, or by relay to another node's. Its sockets stay the same
+// from its first opening on, so that nobody is refused while it changes where it leads, or who keeps it.
+type door struct {
+	host  *Host
+	end   context.CancelFunc // nil while it is shut
+	local bool
+
+	mu  sync.Mutex
+	fds []int32
+}
+
+// open opens it, or changes where it leads.
+func (d *door) open(ctx context.Context, local bool) error {
+	if d.end != nil && d.local == local {
+		return nil
+	}
+	if err := d.listen(); err != nil {
+		return err
+	}
+	fds, err := d.sockets()
+	if err != nil {
+		return err
+	}
+	d.shut()
+	ctx, d.end = context.WithCancel(ctx)
+	if d.local = local; local {
+		d.host.server.Accept(ctx, fds)
+		return nil
+	}
+	for _, fd := range fds {
+		f := os.NewFile(uintptr(fd), d.host.cfg.Listen)
+		l, err := net.FileListener(f)
+		f.Close() // FileListener has a copy
+		if err != nil {
+			return fmt.Errorf("listen on %s: %w", d.host.cfg.Listen, err)
+		}
+		go d.lead(ctx, l)
+	}
+	return nil
+}
+
+func (d *door) listen() (err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(d.fds) == 0 {
+		d.fds, _, err = epoll.ListenShared("tcp", d.host.cfg.Listen, runtime.NumCPU())
+	}
+	return err
+}
+
+// sockets returns copies of the sockets.
+func (d *door) sockets() (copies []int32, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, fd := range d.fds {
+		n, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			closeAll(copies)
+			return nil, fmt.Errorf("copy listening socket: %w", err)
+		}
+		copies = append(copies, int32(n))
+	}
+	return copies, nil
+}
+
+func closeAll(fds []int32) {
+	for _, fd := range fds {
+		unix.Close(int(fd))
+	}
+}
+
+// shut has nobody come in: who comes waits.
+func (d *door) shut() {
+	if d.end != nil {
+		d.end()
+		d.end = nil
+	}
+}
+
+// close has who comes refused, unless another host has the sockets too.
+func (d *door) close() {
+	d.shut()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	closeAll(d.fds)
+	d.fds = nil
+}
+
+// lead leads those who come in at l to other nodes until ctx ends.
+func (d *door) lead(ctx context.Context, l net.Listener) {
+	context.AfterFunc(ctx, func() { l.Close() })
+	for {
+		conn, err := pause.Accept(ctx, l.Accept)
+		if err != nil {
+			return
+		}
+		go d.host.relay(ctx, conn)
+	}
+}
+
+// relay leads a client to a node that keeps the data.
+func (h *Host) relay(ctx context.Context, client net.Conn) {
+	defer client.Close()
+	there, err := h.reach(ctx)
+	if err != nil {
+		io.WriteString(client, "-TRYAGAIN no node of the session store can be reached\r\n") //nolint:errcheck // it is gone
+		h.cfg.Log.Debug("relay a client of the session store", "err", err)
+		return
+	}
+	Join(client, there)
+}
+
+// reachTime bounds the search for a node.
+const reachTime = 3 * time.Second
+
+func (h *Host) reach(ctx context.Context) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, reachTime)
+	defer cancel()
+	snap := h.cfg.State.Snapshot()
+	hosts := snap.SessionHosts()
+	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
+	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node keeps sessions")
+	for _, node := range hosts {
+		if snap.Standing(node).Dead() {
+			continue
+		}
+		conn, failed := h.cfg.Dial(ctx, node, ClientStream)
+		if failed == nil {
+			return conn, nil
+		}
+		err = failed
+	}
+	return nil, err
+}
+
+// ServeClient answers a client of another node, which conn is, until it ends.
+func (h *Host) ServeClient(conn net.Conn) error {
+	here, err := net.Dial("tcp", h.cfg.Listen)
+	if err != nil {
+		return fmt.Errorf("answer a client of another node: %w", err)
+	}
+	Join(conn, here)
+	return nil
+}
+
+// Join passes on what comes from either connection to the other until one ends, and closes both.
+func Join(a, b net.Conn) {
+	var both sync.WaitGroup
+	for _, way := range [][2]net.Conn{{a, b}, {b, a}} {
+		both.Go(func() {
+			io.Copy(way[0], way[1]) //nolint:errcheck // either end is gone
+			a.Close()
+			b.Close()
+		})
+	}
+	both.Wait()
+}

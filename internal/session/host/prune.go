@@ -1,0 +1,164 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/session/raftgroup"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+const (
+	// orphan ends the name of a directory that may have the only copy of some sessions.
+	orphan = ".orphan"
+	// maxOrphans is how many of them a node keeps of one key space. The oldest makes room for the next.
+	maxOrphans = 3
+	// generationFile, in a replica's directory, names the generation that the replica ran in.
+	generationFile = "generation"
+)
+
+func generationOf(seats *holdfast.SessionSeats) string {
+	return fmt.Sprintf("%d %016x\n", seats.Begun, seats.Founder)
+}
+
+// markGeneration writes the generationFile of a replica that is about to start.
+func markGeneration(dir string, seats *holdfast.SessionSeats) error {
+	path := filepath.Join(dir, generationFile)
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return durable.Write(path, []byte(generationOf(seats)))
+}
+
+// replicaDirs lists the directories of a space on this node.
+func (h *Host) replicaDirs(id string) (replicas, orphans []string, err error) {
+	entries, err := os.ReadDir(h.dir(id))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, nil
+	}
+	for _, e := range entries {
+		if path := filepath.Join(h.dir(id), e.Name()); filepath.Ext(path) == orphan {
+			orphans = append(orphans, path)
+		} else {
+			replicas = append(replicas, path)
+		}
+	}
+	return replicas, orphans, err
+}
+
+// removeReplicas retires this node's directories of a space whose group goes on without it.
+func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.SessionSpace) error {
+	stale, _, err := h.replicaDirs(s.ID)
+	if err != nil || len(stale) == 0 {
+		return err
+	}
+	if err := h.retire(snap, s, stale); err != nil {
+		return err
+	}
+	if _, orphans, err := h.replicaDirs(s.ID); err != nil || len(orphans) > 0 {
+		return err
+	}
+	return os.Remove(h.dir(s.ID))
+}
+
+// prune retires the directories of a space but for that of this node's seat.
+func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
+	stale, _, err := h.replicaDirs(s.ID)
+	stale = slices.DeleteFunc(stale, func(path string) bool { return path == h.replicaDir(s.ID, seat) })
+	if err != nil || len(stale) == 0 {
+		return err
+	}
+	// The commit proves that seat is current, and that no earlier attempt to take another can still succeed.
+	var current *store.Snapshot
+	_, err = h.updateSeats(s, func(snap *store.Snapshot, _ *store.Tx, seats *holdfast.SessionSeats) error {
+		if current = snap; seats.Seats[h.cfg.Node] != seat {
+			return errStale
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return h.retire(current, s, stale)
+}
+
+// retire deletes each of the directories, which have no seat, if it is redundant, and else sets it aside.
+func (h *Host) retire(snap *store.Snapshot, s *holdfast.SessionSpace, dirs []string) (err error) {
+	for _, dir := range dirs {
+		if h.redundant(snap, s, dir) {
+			err = os.RemoveAll(dir)
+		} else {
+			err = h.setAside(s, dir)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// redundant reports whether a directory without a seat is known to have no acknowledged write that the group lacks.
+func (h *Host) redundant(snap *store.Snapshot, s *holdfast.SessionSpace, dir string) bool {
+	seats := seatsOf(snap, s)
+	seat := seats.Seats[h.cfg.Node]
+	generation, err := os.ReadFile(filepath.Join(dir, generationFile))
+	own, _ := raftgroup.Exists(h.replicaDir(s.ID, seat))
+	switch {
+	case raftgroup.Empty(dir):
+		return true
+	case errors.Is(err, fs.ErrNotExist): // it never ran: a fork of this node's replica that got no seat
+		return own
+	case seats.Sealed || !hasOtherVoter(snap, seats, seat):
+		return false
+	case string(generation) == generationOf(seats):
+		return 2*len(seated(seats.Voters, seats, nodesOf(snap))) > len(seats.Voters)
+	}
+	for superseded := range seats.Logs {
+		if dir == h.replicaDir(s.ID, superseded) {
+			return true
+		}
+	}
+	return false
+}
+
+// setAside renames a directory to *.orphan and tells the operator.
+func (h *Host) setAside(s *holdfast.SessionSpace, dir string) error {
+	_, older, err := h.replicaDirs(s.ID)
+	if err != nil {
+		return err
+	}
+	if err := os.Rename(dir, dir+orphan); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("sessions of %s: an old replica may have sessions that the group lacks, and is kept in %s: delete it when it is not needed",
+		s.Service, dir+orphan)
+	slices.SortFunc(older, func(a, b string) int { return modified(b).Compare(modified(a)) })
+	for _, path := range older[min(len(older), maxOrphans-1):] {
+		text += fmt.Sprintf("; deleted %s, because only the newest %d are kept", path, maxOrphans)
+		err = errors.Join(err, os.RemoveAll(path))
+	}
+	h.cfg.Log.Warn(text)
+	ctx, cancel := context.WithTimeout(context.Background(), updateTime)
+	defer cancel()
+	return errors.Join(err, h.cfg.State.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+		tx.Event(holdfast.Event{Type: holdfast.SessionsSetAside, App: s.App, Service: s.Service, Node: h.cfg.Node, Message: text})
+		return nil
+	}))
+}
+
+// modified is when a file was last changed; zero if that is not known.
+func modified(path string) time.Time {
+	info, err := os.Stat(path)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}

@@ -1,0 +1,272 @@
+package keyspace
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"github.com/holdfast/holdfast/internal/session/resp"
+)
+
+// A batch is the commands that one node hands in together: an entry of the replicated log.
+//
+//	0   leader time, ms since 1970; the leader fills it in
+//	8   origin: the node's process
+//	16  sequence of the batch among those of its origin, from 1
+//	24  the commands: protocol, database, number of arguments, arguments, each with its length before it
+//
+// An origin's batches are applied in order, each once: whoever is not sure that a batch arrived hands it in again.
+const batchHead = 24
+
+// AppendBatch begins a batch.
+func AppendBatch(out []byte, origin, sequence uint64) []byte {
+	out = append(out, make([]byte, 8)...)
+	out = binary.LittleEndian.AppendUint64(out, origin)
+	return binary.LittleEndian.AppendUint64(out, sequence)
+}
+
+// Stamp fills in the leader's time.
+func Stamp(batch []byte, now int64) { binary.LittleEndian.PutUint64(batch, uint64(now)) }
+
+// Stamped returns the leader's time that a batch was stamped with.
+func Stamped(batch []byte) int64 { return int64(binary.LittleEndian.Uint64(batch)) }
+
+// AppendCommand adds a command to a batch.
+func AppendCommand(out []byte, db int, proto resp.Version, args [][]byte) []byte {
+	out = append(out, byte(proto), byte(db))
+	out = binary.AppendUvarint(out, uint64(len(args)))
+	for _, a := range args {
+		out = binary.AppendUvarint(out, uint64(len(a)))
+		out = append(out, a...)
+	}
+	return out
+}
+
+var errBatch = errors.New("batch of commands is damaged")
+
+// decode reads the first command of in into c and returns the rest.
+func (c *Call) decode(in []byte) ([]byte, error) {
+	if len(in) < 3 || in[1] >= Databases {
+		return nil, errBatch
+	}
+	c.Proto, c.DB = resp.Version(in[0]), int(in[1])
+	count, n := binary.Uvarint(in[2:])
+	in = in[2+max(n, 0):]
+	c.Args = c.Args[:0]
+	for range count {
+		size, n := binary.Uvarint(in)
+		if n <= 0 || size > uint64(len(in)-n) {
+			return nil, errBatch
+		}
+		in = in[n:]
+		c.Args = append(c.Args, in[:size:size])
+		in = in[size:]
+	}
+	if len(c.Args) == 0 {
+		return nil, errBatch
+	}
+	return in, nil
+}
+
+// Decode is the reverse of AppendCommand: it reads the first command of in into c and returns the rest. The input must be
+// of this process; nil is returned for what is damaged.
+func (c *Call) Decode(in []byte) []byte {
+	rest, _ := c.decode(in)
+	return rest
+}
+
+// Outcome of applying a batch.
+type Outcome int
+
+// A batch was applied, or had been before, or another of its origin is missing before it.
+const (
+	Applied Outcome = iota
+	Repeated
+	Early
+)
+
+// origins holds, of each origin that was heard of lately, its last batch.
+type origins map[uint64]lastBatch
+
+type lastBatch struct {
+	sequence uint64
+	at       int64 // leader time
+}
+
+// Origins that are remembered; the one that was silent for longest is forgotten first.
+const maxOrigins = 1024
+
+func (s *Space) admit(origin, sequence uint64, now int64) Outcome {
+	last, known := s.origins[origin]
+	switch {
+	case sequence <= last.sequence:
+		return Repeated
+	case sequence != last.sequence+1:
+		return Early
+	}
+	if s.origins == nil {
+		s.origins = origins{}
+	}
+	if !known && len(s.origins) >= maxOrigins {
+		delete(s.origins, s.origins.oldest())
+	}
+	s.origins[origin] = lastBatch{sequence, now}
+	return Applied
+}
+
+func (o origins) oldest() uint64 {
+	ids := make([]uint64, 0, len(o))
+	for id := range o {
+		ids = append(ids, id)
+	}
+	return slices.MinFunc(ids, func(a, b uint64) int {
+		if d := o[a].at - o[b].at; d != 0 {
+			return int(max(min(d, 1), -1))
+		}
+		if a < b {
+			return -1
+		}
+		return 1
+	})
+}
+
+// Apply executes the commands of a batch. reply, unless nil, is called with the reply to each, which it must copy.
+func (s *Space) Apply(batch []byte, reply func([]byte)) (Outcome, error) {
+	if len(batch) < batchHead {
+		return 0, errBatch
+	}
+	now := max(Stamped(batch), s.clock)
+	s.clock = now
+	origin, sequence := binary.LittleEndian.Uint64(batch[8:]), binary.LittleEndian.Uint64(batch[16:])
+	if o := s.admit(origin, sequence, now); o != Applied {
+		return o, nil
+	}
+	c := &s.call
+	var err error
+	for in := batch[batchHead:]; len(in) > 0; {
+		if in, err = c.decode(in); err != nil {
+			return 0, err
+		}
+		c.Now, c.Out = now, c.Out[:0]
+		s.dispatch(c)
+		if reply != nil {
+			reply(c.Out)
+		}
+	}
+	if cap(c.Out) > 1<<20 {
+		c.Out = nil
+	}
+	return Applied, nil
+}
+
+// dispatch executes a command that came from elsewhere: even one that is wrong has a reply.
+func (s *Space) dispatch(c *Call) {
+	cmd := Lookup(c.Args[0])
+	switch {
+	case cmd == nil:
+		c.fail("ERR unknown command '" + string(c.Args[0]) + "'")
+	case !cmd.Takes(len(c.Args)):
+		c.cmd = cmd
+		c.fail("ERR wrong number of arguments for '" + c.name() + "' command")
+	default:
+		s.Execute(cmd, c)
+	}
+}
+
+// Watch is a key that a transaction depends on, as it was when the client looked.
+type Watch struct {
+	DB      int
+	Key     []byte
+	Version uint32
+}
+
+// Version is the version of a key now, 0 when it is not there.
+func (s *Space) Version(db int, key []byte, now int64) uint32 {
+	p := s.find(s.db(db, false), key)
+	if p.rec == nil || expired(p.rec, now) {
+		return 0
+	}
+	return p.rec.version()
+}
+
+var execCommands = []Command{
+	{Name: "HOLDFAST.EXEC", Arity: 3, Write: true, Internal: true, run: (*Call).exec},
+	{Name: "HOLDFAST.SAY", Arity: 2, Internal: true, run: func(c *Call) { c.Out = append(c.Out, c.Args[1]...) }},
+}
+
+// Transaction returns the arguments of the command that executes a queue, which AppendCommand has written, if the watched
+// keys are as they were.
+func Transaction(watched []Watch, queue []byte) [][]byte {
+	var w []byte
+	for _, k := range watched {
+		w = append(w, byte(k.DB))
+		w = binary.LittleEndian.AppendUint32(w, k.Version)
+		w = binary.AppendUvarint(w, uint64(len(k.Key)))
+		w = append(w, k.Key...)
+	}
+	return [][]byte{[]byte("HOLDFAST.EXEC"), w, queue}
+}
+
+// Say returns the arguments of a command whose reply is reply.
+func Say(reply []byte) [][]byte { return [][]byte{[]byte("HOLDFAST.SAY"), reply} }
+
+func (c *Call) exec() {
+	unchanged, ok := c.unchanged(c.Args[1])
+	switch {
+	case !ok:
+		c.fail("ERR " + errBatch.Error())
+		return
+	case !unchanged:
+		c.Out = resp.AppendNullArray(c.Out, c.Proto)
+		return
+	}
+	n, queue := 0, c.Args[2]
+	sub := Call{Now: c.Now}
+	for in := queue; len(in) > 0; n++ {
+		var err error
+		if in, err = sub.decode(in); err != nil {
+			c.fail("ERR " + err.Error())
+			return
+		}
+	}
+	c.array(n)
+	sub.Out = c.Out
+	for in := queue; len(in) > 0; {
+		in, _ = sub.decode(in)
+		c.s.dispatch(&sub)
+	}
+	c.Out = sub.Out
+}
+
+func (c *Call) unchanged(w []byte) (same, ok bool) {
+	for len(w) > 0 {
+		if len(w) < 5 || w[0] >= Databases {
+			return false, false
+		}
+		size, n := binary.Uvarint(w[5:])
+		if n <= 0 || size > uint64(len(w)-5-n) {
+			return false, false
+		}
+		key := w[5+n : 5+n+int(size)]
+		if c.s.Version(int(w[0]), key, c.Now) != le32(w[1:]) {
+			return false, true
+		}
+		w = w[5+n+int(size):]
+	}
+	return true, true
+}
+
+// Number fills in the origin and the sequence of a batch.
+func Number(batch []byte, origin, sequence uint64) {
+	binary.LittleEndian.PutUint64(batch[8:], origin)
+	binary.LittleEndian.PutUint64(batch[16:], sequence)
+}
+
+// IsNumbered reports whether a batch is of the origin and has the sequence.
+func IsNumbered(batch []byte, origin, sequence uint64) bool {
+	return len(batch) >= batchHead && binary.LittleEndian.Uint64(batch[8:]) == origin &&
+		binary.LittleEndian.Uint64(batch[16:]) == sequence
+}
+
+// LastOf returns the sequence of the last batch of an origin.
+func (s *Space) LastOf(origin uint64) uint64 { return s.origins[origin].sequence }

@@ -1,0 +1,292 @@
+package keyspace
+
+import (
+	"slices"
+
+	"github.com/holdfast/holdfast/internal/session/resp"
+)
+
+var listCommands = []Command{
+	{Name: "LPUSH", Arity: -3, First: 1, Write: true, grows: true, run: func(c *Call) { c.push(true, false) }},
+	{Name: "RPUSH", Arity: -3, First: 1, Write: true, grows: true, run: func(c *Call) { c.push(false, false) }},
+	{Name: "LPUSHX", Arity: -3, First: 1, Write: true, grows: true, run: func(c *Call) { c.push(true, true) }},
+	{Name: "RPUSHX", Arity: -3, First: 1, Write: true, grows: true, run: func(c *Call) { c.push(false, true) }},
+	{Name: "LPOP", Arity: -2, First: 1, Write: true, run: func(c *Call) { c.pop(true) }},
+	{Name: "RPOP", Arity: -2, First: 1, Write: true, run: func(c *Call) { c.pop(false) }},
+	{Name: "LLEN", Arity: 2, First: 1, run: func(c *Call) { c.length(listKind) }},
+	{Name: "LINDEX", Arity: 3, First: 1, run: (*Call).lindex},
+	{Name: "LRANGE", Arity: 4, First: 1, run: (*Call).lrange},
+	{Name: "LTRIM", Arity: 4, First: 1, Write: true, run: (*Call).ltrim},
+	{Name: "LREM", Arity: 4, First: 1, Write: true, run: (*Call).lrem},
+	{Name: "LSET", Arity: 4, First: 1, Write: true, grows: true, run: (*Call).lset},
+}
+
+// list holds its first half, if it was pushed to the front, in reverse: both ends grow in constant time.
+type list struct {
+	front []string // the first element last
+	back  []string
+	bytes int64
+}
+
+func (l *list) kind() kind    { return listKind }
+func (l *list) len() int      { return len(l.front) + len(l.back) }
+func (l *list) weight() int64 { return l.bytes + int64(l.len())*24 }
+
+func (l *list) at(i int) *string {
+	if i < len(l.front) {
+		return &l.front[len(l.front)-1-i]
+	}
+	return &l.back[i-len(l.front)]
+}
+
+func (l *list) push(s string, front bool) {
+	l.bytes += int64(len(s))
+	if front {
+		l.front = append(l.front, s)
+	} else {
+		l.back = append(l.back, s)
+	}
+}
+
+// pop takes from an end of a list that is not empty. When one half is used up the other gives half of it.
+func (l *list) pop(front bool) string {
+	near, far := &l.back, &l.front
+	if front {
+		near, far = far, near
+	}
+	if len(*near) == 0 {
+		n := (len(*far) + 1) / 2
+		*near = slices.Clone((*far)[:n])
+		slices.Reverse(*near)
+		*far = slices.Clone((*far)[n:])
+	}
+	last := len(*near) - 1
+	s := (*near)[last]
+	(*near)[last] = ""
+	*near = (*near)[:last]
+	l.bytes -= int64(len(s))
+	return s
+}
+
+// reset makes l hold what items are.
+func (l *list) reset(items []string) {
+	*l = list{back: items}
+	for _, s := range items {
+		l.bytes += int64(len(s))
+	}
+}
+
+func (l *list) items(from, to int) []string {
+	items := make([]string, 0, to-from)
+	for i := from; i < to; i++ {
+		items = append(items, *l.at(i))
+	}
+	return items
+}
+
+func (c *Call) push(front, onlyThere bool) {
+	l, p, ok := objectAt[*list](c, c.Args[1], listKind)
+	if !ok {
+		return
+	}
+	for _, a := range c.Args[2:] {
+		if !c.fits(nil, len(a)) {
+			return
+		}
+	}
+	if l == nil {
+		if onlyThere {
+			c.int(0)
+			return
+		}
+		l = &list{}
+		if !c.create(&p, c.Args[1], l) {
+			return
+		}
+	}
+	before := l.weight()
+	for _, a := range c.Args[2:] {
+		l.push(string(a), front)
+	}
+	event := "rpush"
+	if front {
+		event = "lpush"
+	}
+	c.changed(p, c.Args[1], l, before, onList, event)
+	c.s.ready(c.DB, c.Args[1])
+	c.int(int64(l.len()))
+}
+
+func (s *Space) ready(db int, key []byte) {
+	if s.hooks.Ready != nil {
+		s.hooks.Ready(db, key)
+	}
+}
+
+func (c *Call) pop(front bool) {
+	count, counted := int64(1), len(c.Args) == 3
+	if len(c.Args) > 3 {
+		c.fail("ERR wrong number of arguments for '" + c.name() + "' command")
+		return
+	}
+	if counted {
+		n, ok := parseInt(c.Args[2])
+		if !ok || n < 0 {
+			c.fail("ERR value is out of range, must be positive")
+			return
+		}
+		count = n
+	}
+	l, p, ok := objectAt[*list](c, c.Args[1], listKind)
+	switch {
+	case !ok:
+		return
+	case l == nil && counted:
+		c.Out = resp.AppendNullArray(c.Out, c.Proto)
+		return
+	case l == nil:
+		c.null()
+		return
+	}
+	before := l.weight()
+	count = min(count, int64(l.len()))
+	if counted {
+		c.array(int(count))
+	}
+	for range count {
+		c.Out = resp.AppendBulk(c.Out, l.pop(front))
+	}
+	event := "rpop"
+	if front {
+		event = "lpop"
+	}
+	if count > 0 {
+		c.changed(p, c.Args[1], l, before, onList, event)
+	}
+}
+
+func (c *Call) lindex() {
+	i, ok := c.number(2)
+	if !ok {
+		return
+	}
+	l, _, ok := objectAt[*list](c, c.Args[1], listKind)
+	if !ok {
+		return
+	}
+	if l != nil {
+		if i < 0 {
+			i += int64(l.len())
+		}
+		if i >= 0 && i < int64(l.len()) {
+			c.Out = resp.AppendBulk(c.Out, *l.at(int(i)))
+			return
+		}
+	}
+	c.null()
+}
+
+// listSpan finds the list and the part of it that two arguments mean.
+func (c *Call) listSpan() (l *list, p place, from, to int, ok bool) {
+	a, ok := c.number(2)
+	if !ok {
+		return
+	}
+	b, ok := c.number(3)
+	if !ok {
+		return
+	}
+	if l, p, ok = objectAt[*list](c, c.Args[1], listKind); l != nil {
+		from, to = span(a, b, l.len())
+	}
+	return
+}
+
+func (c *Call) lrange() {
+	l, _, from, to, ok := c.listSpan()
+	if !ok {
+		return
+	}
+	c.array(to - from)
+	for i := from; i < to; i++ {
+		c.Out = resp.AppendBulk(c.Out, *l.at(i))
+	}
+}
+
+func (c *Call) ltrim() {
+	l, p, from, to, ok := c.listSpan()
+	if !ok {
+		return
+	}
+	if l != nil {
+		before := l.weight()
+		l.reset(l.items(from, to))
+		c.changed(p, c.Args[1], l, before, onList, "ltrim")
+	}
+	c.ok()
+}
+
+func (c *Call) lrem() {
+	count, ok := c.number(2)
+	if !ok {
+		return
+	}
+	l, p, ok := objectAt[*list](c, c.Args[1], listKind)
+	if !ok {
+		return
+	}
+	if l == nil {
+		c.int(0)
+		return
+	}
+	before, items := l.weight(), l.items(0, l.len())
+	if count < 0 {
+		slices.Reverse(items)
+	}
+	limit, n := count, int64(0)
+	if limit < 0 {
+		limit = -limit
+	}
+	items = slices.DeleteFunc(items, func(s string) bool {
+		gone := s == string(c.Args[3]) && (limit == 0 || n < limit)
+		if gone {
+			n++
+		}
+		return gone
+	})
+	if count < 0 {
+		slices.Reverse(items)
+	}
+	if n > 0 {
+		l.reset(items)
+		c.changed(p, c.Args[1], l, before, onList, "lrem")
+	}
+	c.int(n)
+}
+
+func (c *Call) lset() {
+	i, ok := c.number(2)
+	if !ok {
+		return
+	}
+	l, p, ok := objectAt[*list](c, c.Args[1], listKind)
+	switch {
+	case !ok:
+		return
+	case l == nil:
+		c.fail(errNoKey)
+		return
+	}
+	if i < 0 {
+		i += int64(l.len())
+	}
+	if i < 0 || i >= int64(l.len()) {
+		c.fail("ERR index out of range")
+		return
+	}
+	before, at := l.weight(), l.at(int(i))
+	l.bytes += int64(len(c.Args[3]) - len(*at))
+	*at = string(c.Args[3])
+	c.changed(p, c.Args[1], l, before, onList, "lset")
+	c.ok()
+}

@@ -1,0 +1,126 @@
+package session
+
+import (
+	"bytes"
+
+	"github.com/holdfast/holdfast/internal/session/keyspace"
+	"github.com/holdfast/holdfast/internal/session/resp"
+)
+
+// transaction is what a client has queued since MULTI.
+type transaction struct {
+	queue  []byte // as keyspace.AppendCommand writes it
+	n      int
+	db     int  // selected before
+	spoilt bool // a command could not be queued: EXEC will not execute any
+}
+
+func (c *conn) queued() int {
+	if c.multi == nil {
+		return -1
+	}
+	return c.multi.n
+}
+
+// spoil has EXEC fail, if a transaction is under way.
+func (c *conn) spoil() {
+	if c.multi != nil {
+		c.multi.spoilt = true
+	}
+}
+
+func (l *loop) multi(c *conn, _ [][]byte) {
+	if c.multi != nil {
+		l.fail("ERR MULTI calls can not be nested")
+		return
+	}
+	c.multi = &transaction{db: c.db}
+	l.out = resp.AppendOK(l.out)
+}
+
+// queue adds a command to the transaction. One that is the connection's own is executed now and its reply kept.
+func (l *loop) queue(c *conn, local *local, args [][]byte) {
+	switch {
+	case local != nil && !local.plain:
+		c.spoil()
+		l.fail("ERR Command not allowed inside a transaction")
+		return
+	case local != nil:
+		before := len(l.out)
+		local.run(l, c, args)
+		args = keyspace.Say(bytes.Clone(l.out[before:]))
+		l.out = l.out[:before]
+	}
+	if limit := c.limits.Bulk; len(c.multi.queue) > limit {
+		c.spoil()
+		l.fail("ERR transaction is too large")
+		return
+	}
+	c.multi.queue = keyspace.AppendCommand(c.multi.queue, c.db, c.proto, args)
+	c.multi.n++
+	l.out = resp.AppendSimple(l.out, "QUEUED")
+}
+
+func (l *loop) exec(c *conn, _ [][]byte) {
+	t, watched := c.multi, c.watched
+	if t == nil {
+		l.fail("ERR EXEC without MULTI")
+		return
+	}
+	c.multi, c.watched = nil, nil
+	switch {
+	case t.spoilt:
+		c.db = t.db
+		l.fail("EXECABORT Transaction discarded because of previous errors.")
+	case t.n == 0:
+		l.out = resp.AppendArray(l.out, 0)
+	default:
+		args := keyspace.Transaction(watched, t.queue)
+		before := len(l.out)
+		if t.db != c.db {
+			c.before = t.db
+		}
+		if l.keyed(c, keyspace.Lookup(args[0]), args); c.writes == 0 {
+			c.executed(l.out[before:])
+		}
+	}
+}
+
+// executed undoes a SELECT of a transaction that was not executed.
+func (c *conn) executed(reply []byte) {
+	if c.before >= 0 && bytes.Equal(reply, resp.AppendNullArray(nil, c.proto)) {
+		c.db = c.before
+	}
+	c.before = -1
+}
+
+func (l *loop) discard(c *conn, _ [][]byte) {
+	if c.multi == nil {
+		l.fail("ERR DISCARD without MULTI")
+		return
+	}
+	c.db = c.multi.db
+	c.multi, c.watched = nil, nil
+	l.out = resp.AppendOK(l.out)
+}
+
+// watchKeys is WATCH. It may see less than the newest state; the transaction then fails where it need not, never the other
+// way round.
+func (l *loop) watchKeys(c *conn, args [][]byte) {
+	if c.multi != nil {
+		l.fail("ERR WATCH inside MULTI is not allowed")
+		return
+	}
+	l.hold(c.service.space)
+	for _, key := range args[1:] {
+		version := c.service.space.Version(c.db, key, l.clock(c.service))
+		c.watched = append(c.watched, keyspace.Watch{DB: c.db, Key: append([]byte(nil), key...), Version: version})
+	}
+	l.letGo()
+	l.out = resp.AppendOK(l.out)
+}
+
+func (l *loop) unwatch(c *conn, _ [][]byte) {
+	c.watched = nil
+	l.out = resp.AppendOK(l.out)
+}

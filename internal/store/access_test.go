@@ -1,0 +1,184 @@
+package store_test
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// viewOf is what a node sees that holds no state; short stands for what is shortened.
+func viewOf(node string, kv store.KV) store.NodeView {
+	return store.NodeView{
+		KV: kv, Node: node, Gateway: func(string) bool { return false }, SharedFile: func(string) bool { return false },
+		Shorten: func(string, []byte) []byte { return []byte(`{"note":"short"}`) }, Refused: func(error) {},
+	}
+}
+
+// TestANodeSeesSecretsOfItsOwnAppsAlone: from the moment that a replica is assigned to it, in the same change, until the last one
+// is gone.
+func TestANodeSeesSecretsOfItsOwnAppsAlone(t *testing.T) {
+	ctx, kv := t.Context(), mem.New()
+	s, err := store.Open(ctx, kv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	put := func(nouns ...any) {
+		t.Helper()
+		if err := s.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+			for _, n := range nouns {
+				tx.Put(n)
+			}
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	release := func(app string, number int) *holdfast.Release {
+		return &holdfast.Release{App: app, Service: "db", Number: number, Spec: holdfast.Spec{Process: holdfast.Process{Env: []string{"PASSWORD=" + app}}}}
+	}
+	const whole, short, none = "whole", "short", "none"
+	look := func(entries []store.Entry) map[string]string {
+		seen := map[string]string{}
+		for _, e := range entries {
+			switch text := string(e.Value); {
+			case strings.Contains(text, "PASSWORD") || strings.Contains(e.Key, "/files/"):
+				seen[e.Key] = whole
+			case strings.Contains(text, short):
+				seen[e.Key] = short
+			}
+		}
+		return seen
+	}
+	want := func(when string, seen map[string]string, key, want string) {
+		t.Helper()
+		if got := cmp.Or(seen["holdfast/"+key], none); got != want {
+			t.Errorf("%s: %s shows %s, want %s", when, key, got, want)
+		}
+	}
+	for _, app := range []string{"bank", "bank2", "shop"} {
+		put(&holdfast.App{Name: app}, release(app, 1), &holdfast.File{App: app, Name: "key", Digest: "1"})
+	}
+	put(&holdfast.Replica{ID: "s", App: "shop", Node: "n2"}, &holdfast.Token{ID: "t"})
+
+	v := viewOf("n2", kv)
+	entries, revision, err := v.Range(ctx, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	seen := look(entries)
+	want("at first", seen, "releases/shop/db/00000001", whole)
+	want("at first", seen, "files/shop/key/1", whole)
+	want("at first", seen, "releases/bank/db/00000001", short)
+	want("at first", seen, "files/bank/key/1", none)
+	if strings.Contains(fmt.Sprint(entries), "tokens") {
+		t.Error("it sees tokens")
+	}
+	batches, err := v.Watch(ctx, "", revision+1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := func() map[string]string { return look((<-batches).Changes) }
+	put(release("bank", 2))
+	want("before an assignment", next(), "releases/bank/db/00000002", short)
+	put(&holdfast.Replica{ID: "b", App: "bank", Node: "n2"})
+	seen = next()
+	want("with an assignment", seen, "releases/bank/db/00000001", whole)
+	want("with an assignment", seen, "releases/bank/db/00000002", whole)
+	want("with an assignment", seen, "files/bank/key/1", whole)
+	want("with an assignment", seen, "releases/bank2/db/00000001", none)
+	put(release("bank", 3))
+	want("while assigned", next(), "releases/bank/db/00000003", whole)
+	if err := s.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error { tx.Delete(&holdfast.Replica{ID: "b"}); return nil }); err != nil {
+		t.Fatal(err)
+	}
+	next()
+	put(release("bank", 4))
+	want("after it", next(), "releases/bank/db/00000004", short)
+}
+
+// TestANodeAddsToTheAuditLogAlone: a node that holds no state records what was asked of it, and can neither read, change nor
+// remove what is there.
+func TestANodeAddsToTheAuditLogAlone(t *testing.T) {
+	old := &holdfast.AuditEntry{ID: "1", Node: "n2", Who: "user eve"}
+	v := viewOf("n2", mem.New())
+	commit := func(op store.Op) error { _, err := v.Commit(t.Context(), nil, []store.Op{op}); return err }
+	v.Snapshot = func() *store.Snapshot { return store.NewSnapshot(1, old) }
+	for _, tt := range []struct {
+		what string
+		key  string
+		e    *holdfast.AuditEntry
+		ok   bool
+	}{
+		{"its own", "2", &holdfast.AuditEntry{ID: "2", Node: "n2"}, true},
+		{"another node's", "2", &holdfast.AuditEntry{ID: "2", Node: "n1"}, false},
+		{"under another key", "3", &holdfast.AuditEntry{ID: "2", Node: "n2"}, false},
+		{"one that is there", "1", &holdfast.AuditEntry{ID: "1", Node: "n2"}, false},
+		{"removal", "1", nil, false},
+	} {
+		op := store.Op{Key: "holdfast/audit/" + tt.key}
+		if tt.e != nil {
+			var err error
+			if op.Value, err = json.Marshal(tt.e); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := commit(op); (err == nil) != tt.ok {
+			t.Errorf("%s: %v", tt.what, err)
+		}
+	}
+}
+
+func TestAWorkerWritesOnlyWellFormedRecords(t *testing.T) {
+	v := viewOf("w", mem.New())
+	v.Snapshot = func() *store.Snapshot {
+		return store.NewSnapshot(1, &holdfast.Replica{ID: "r", Node: "w"}, &holdfast.Event{ID: "old"})
+	}
+	for _, tt := range []struct {
+		key, value string
+		ok         bool
+	}{
+		{"holdfast/events/1", `{"id":"1","node":"w"}`, true},
+		{"holdfast/events/1", `{"node":"w"}`, false},
+		{"holdfast/events/", `{"node":"w"}`, false},
+		{"holdfast/events/old", `{"id":"old","node":"w"}`, false},
+		{"holdfast/nodes/w", `{"id":"w"}`, true},
+		{"holdfast/nodes/w", `{"id":"m"}`, false},
+		{"holdfast/nodes/w", `{`, false},
+		{"nodes/w", `{"id":"w"}`, false},
+		{"holdfast/statuses/r", `{"id":"r","node":"w"}`, true},
+		{"holdfast/statuses/r", `{"id":"other","node":"w"}`, false},
+		{"holdfast/statuses/r", `{"id":"r","node":"m"}`, false},
+		{"holdfast/drains/r/w", `{"replica":"r","node":"w"}`, true},
+		{"holdfast/drains/r/w", `{"replica":"r","node":"m"}`, false},
+	} {
+		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: tt.key, Value: []byte(tt.value)}}); (err == nil) != tt.ok {
+			t.Errorf("%s = %s: %v", tt.key, tt.value, err)
+		}
+	}
+}
+
+// A malformed record that reached the engine does not make the transaction fail that trims its table.
+func TestARecordUnderAnotherKeyIsSkipped(t *testing.T) {
+	kv := mem.New()
+	if _, err := kv.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/events/1", Value: []byte(`{"node":"w"}`)}}); err != nil {
+		t.Fatal(err)
+	}
+	s, err := store.Open(t.Context(), kv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
+		for _, e := range snap.Events.All("") {
+			tx.Delete(e)
+		}
+		return nil
+	}); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,261 @@
+// Package etcd is the durable store engine: an etcd member inside this process, on disk before it acknowledges. It has
+// no listener of its own: what other members ask of it comes through a handler. Or an etcd that people run elsewhere, as its
+// client. May import store, the root package and libraries.
+package etcd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/config"
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
+	"go.etcd.io/etcd/server/v3/features"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
+
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Config says where and how the member runs.
+type Config struct {
+	// Dir holds all its files. It is made when missing, and readable by its owner only.
+	Dir string
+	// Name of the member. Default: "holdfast". It must not change between starts.
+	Name string
+	// Peers makes the member reachable by others. Default: it is alone, and cannot become one of several.
+	Peers *Peers
+	// Booted is given the member before Start waits for a quorum. Until then only Local, Snapshot and Members work.
+	Booted func(*Engine)
+	// Log gets etcd's warnings and errors. Default: none.
+	Log *slog.Logger
+
+	quota int64 // default: quotaBytes
+}
+
+// Sizes that keep a member small. Segments of the log are allocated ahead: a full disk cannot tear an acknowledged write.
+const (
+	segmentBytes     = 8 << 20  // of the write-ahead log
+	requestBytes     = 8 << 20  // largest commit
+	quotaBytes       = 2 << 30  // largest database
+	raftEntries      = 1000     // kept in memory before a snapshot
+	raftCatchUp      = 500      // kept in memory after it
+	compactEvery     = 4000     // revisions
+	historyRevisions = 1000     // that a watch may start in the past
+	compactBytes     = 32 << 20 // of values written
+	startTimeout     = time.Minute
+)
+
+// loneURL names a member that nobody reaches.
+const loneURL = "http://127.0.0.1:2380"
+
+// Engine is a running member. It implements store.KV.
+type Engine struct {
+	kv
+	server *etcdserver.EtcdServer
+	disk   *disk
+	fault  *fault
+	terms  terms
+
+	name string
+}
+
+var segmentOnce sync.Once
+
+func setSegmentSize() { wal.SegmentSizeBytes = segmentBytes }
+
+// Start starts the member and returns when it can commit. Each Dir has at most one running member on the machine; a
+// second Start fails with ErrConflict. The member runs until Close; ctx bounds the start alone.
+func Start(ctx context.Context, cfg Config) (*Engine, error) {
+	if cfg.Name == "" {
+		cfg.Name = "holdfast"
+	}
+	if cfg.Log == nil {
+		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	segmentOnce.Do(setSegmentSize)
+	if cfg.Peers == nil { // with others it waits for a majority, as long as that takes
+		limited, cancel := context.WithTimeout(ctx, startTimeout)
+		defer cancel()
+		ctx = limited
+	}
+	e, err := start(ctx, cfg)
+	if err != nil {
+		return nil, fmt.Errorf("start state store in %s: %w", cfg.Dir, err)
+	}
+	return e, nil
+}
+
+func start(ctx context.Context, cfg Config) (*Engine, error) {
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	disk := newDisk(cfg.Dir)
+	if err := disk.check(); err != nil && !Exists(cfg.Dir) { // an existing member has allocated what it needs to start
+		return nil, err
+	}
+	unlock, err := lockDir(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := intact(filepath.Join(cfg.Dir, "etcd")); err != nil {
+		unlock()
+		return nil, err
+	}
+	fault := newFault(cfg.Log)
+	config, err := serverConfig(cfg, fault.logger())
+	if err != nil {
+		unlock()
+		return nil, err
+	}
+	server, err := boot(ctx, config, fault)
+	if err != nil {
+		unlock()
+		return nil, err
+	}
+	e := &Engine{server: server, disk: disk, fault: fault, name: cfg.Name}
+	e.client, e.begin, e.broken, e.why = v3client.New(server), e.led, fault.happened, fault.err
+	e.closing, e.close = context.WithCancel(context.Background())
+	e.terms.current = newTerm(server.LeaderChangedNotify())
+	disk.unlock = unlock
+	if cfg.Peers != nil && cfg.Peers.Serve != nil {
+		cfg.Peers.Serve(e.guard(etcdhttp.NewPeerHandler(fault.logger(), server)))
+	}
+	go e.noticeRemoval()
+	go e.followTerms()
+	if cfg.Booted != nil {
+		cfg.Booted(e)
+	}
+	if err := e.ready(ctx); err != nil {
+		return nil, errors.Join(err, e.Close())
+	}
+	e.spawn(func() { e.maintain(cfg.Log) })
+	return e, nil
+}
+
+// boot makes the server in a goroutine of its own, which a fatal error ends in place of the process.
+func boot(ctx context.Context, cfg config.ServerConfig, fault *fault) (*etcdserver.EtcdServer, error) {
+	type result struct {
+		server *etcdserver.EtcdServer
+		err    error
+	}
+	done := make(chan result, 1)
+	go func() {
+		server, err := etcdserver.NewServer(cfg)
+		if err == nil {
+			server.Start()
+		}
+		done <- result{server, err}
+	}()
+	select {
+	case r := <-done:
+		return r.server, r.err
+	case <-fault.happened:
+		return nil, fault.err()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// ready waits until the member's cluster has a leader and it has applied the whole log.
+func (e *Engine) ready(ctx context.Context) error {
+	select {
+	case <-e.server.ReadyNotify():
+	case <-e.fault.happened:
+		return e.fault.err()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	resp, err := e.client.Get(ctx, "\x00")
+	if err != nil {
+		return fmt.Errorf("read revision: %w", err)
+	}
+	e.compacted.Store(max(0, resp.Header.Revision-compactEvery))
+	return nil
+}
+
+func serverConfig(cfg Config, log *zap.Logger) (config.ServerConfig, error) {
+	net, err := cfg.Peers.resolve(cfg.Name)
+	if err != nil {
+		return config.ServerConfig{}, err
+	}
+	return config.ServerConfig{
+		Name:                cfg.Name,
+		DataDir:             filepath.Join(cfg.Dir, "etcd"),
+		PeerURLs:            net.own,
+		ClientURLs:          net.own,
+		InitialPeerURLsMap:  net.all,
+		InitialClusterToken: net.token,
+		NewCluster:          !net.joins,
+		PeerTLSInfo:         net.tls,
+
+		SnapshotCount:          raftEntries,
+		SnapshotCatchUpEntries: raftCatchUp,
+		MaxSnapFiles:           2,
+		MaxWALFiles:            2,
+		QuotaBackendBytes:      cmp.Or(cfg.quota, quotaBytes),
+		BackendBatchInterval:   time.Second, // of the database file; the log is on disk at once
+		BackendBatchLimit:      2000,
+		MaxTxnOps:              1 << 16,
+		MaxRequestBytes:        requestBytes,
+
+		// Each tick wakes the process: few of them keep an idle node idle. A dead leader is replaced after one to two
+		// election timeouts.
+		TickMs:                     100,
+		ElectionTicks:              7,
+		InitialElectionTickAdvance: true,
+		PreVote:                    true,
+		StrictReconfigCheck:        true,
+
+		WarningApplyDuration:        time.Second,
+		WarningUnaryRequestDuration: time.Second,
+		DowngradeCheckTime:          time.Hour,
+		CompactHashCheckTime:        time.Hour,
+		BcryptCost:                  10,
+		MaxLearners:                 2,
+		Metrics:                     "basic",
+		V2Deprecation:               config.V2DeprDefault,
+		ServerFeatureGate:           features.NewDefaultServerFeatureGate(cfg.Name, log),
+		Logger:                      log,
+	}, nil
+}
+
+// Failed is closed when the member had to stop because its files can no longer be written or read. Only a new process
+// can use them again.
+func (e *Engine) Failed() <-chan struct{} { return e.fault.happened }
+
+// Err says why Failed was closed.
+func (e *Engine) Err() error { return e.fault.err() }
+
+// Close implements store.KV: it stops the member. What was acknowledged is on disk already.
+func (e *Engine) Close() error {
+	if e.end() {
+		return nil
+	}
+	e.work.Wait()
+	select {
+	case <-e.fault.happened:
+		if errors.Is(e.fault.err(), ErrRemoved) {
+			break
+		}
+		return nil // its goroutines hold locks that are never given back
+	default:
+	}
+	err := e.client.Close()
+	if errors.Is(err, context.Canceled) {
+		err = nil
+	}
+	e.server.HardStop()
+	e.disk.unlock()
+	return err
+}
+
+var _ store.KV = (*Engine)(nil)

@@ -1,0 +1,168 @@
+package etcd
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/etcdutl/v3/snapshot"
+	"go.etcd.io/etcd/server/v3/storage/backend"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
+	"go.uber.org/zap"
+
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// Local returns all entries that this member has applied. It needs no quorum, so they may be out of date.
+func (e *Engine) Local(ctx context.Context) ([]store.Entry, error) {
+	if err := e.usable(); err != nil {
+		return nil, err
+	}
+	resp, err := e.client.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithSerializable())
+	if err != nil {
+		return nil, kindOf(ctx, err)
+	}
+	out := make([]store.Entry, len(resp.Kvs))
+	for i, kv := range resp.Kvs {
+		out[i] = entryOf(kv)
+	}
+	return out, nil
+}
+
+// Applied returns the index of the last Raft entry that this member has applied. The member with the higher one has the newer state.
+func (e *Engine) Applied() uint64 { return e.server.AppliedIndex() }
+
+// Snapshot writes this member's database in the format of `etcdctl snapshot save`. It needs no quorum.
+func (e *Engine) Snapshot(ctx context.Context, w io.Writer) error {
+	if err := e.usable(); err != nil {
+		return err
+	}
+	resp, err := e.client.SnapshotWithVersion(ctx)
+	if err == nil {
+		defer resp.Snapshot.Close()
+		_, err = io.Copy(w, resp.Snapshot)
+	}
+	if err != nil {
+		return fmt.Errorf("take a snapshot of the state: %w", err)
+	}
+	return nil
+}
+
+// revisionBump keeps revisions rising for clients that have seen a later state than the restored one.
+const revisionBump = 1 << 30
+
+// Restore replaces the files in dir by those of the only member of a new cluster, with the content of a Snapshot. That cluster has
+// a new ID, so etcd refuses all traffic with members of the former one. A damaged snapshot changes nothing. After a crash Restore
+// must be called again. ErrConflict while a member runs in dir.
+func Restore(dir, name, url string, from io.Reader) error {
+	if err := restore(dir, name, url, from); err != nil {
+		return fmt.Errorf("restore the state in %s: %w", dir, err)
+	}
+	return nil
+}
+
+func restore(dir, name, url string, from io.Reader) error {
+	segmentOnce.Do(setSegmentSize)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	unlock, err := lockDir(dir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	work := filepath.Join(dir, "restoring")
+	if err := errors.Join(os.RemoveAll(work), os.Mkdir(work, 0o700)); err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	source, restored := filepath.Join(work, "snapshot"), filepath.Join(work, "etcd")
+	if err := durable.WriteStream(source, func(f *os.File) error { _, err := io.Copy(f, from); return err }); err != nil {
+		return err
+	}
+	err = snapshot.NewV3(zap.NewNop()).Restore(snapshot.RestoreConfig{
+		SnapshotPath: source, OutputDataDir: restored, Name: name, PeerURLs: []string{url},
+		InitialCluster: name + "=" + url, InitialClusterToken: rand.Text(), RevisionBump: revisionBump, MarkCompacted: true,
+	})
+	if err != nil {
+		return err
+	}
+	for _, sub := range []string{"member/snap", "member", "."} {
+		if err := durable.SyncDir(filepath.Join(restored, sub)); err != nil {
+			return err
+		}
+	}
+	if err := Remove(dir); err != nil {
+		return err
+	}
+	if err := os.Rename(restored, filepath.Join(dir, "etcd")); err != nil {
+		return err
+	}
+	return durable.SyncDir(dir)
+}
+
+// SetPeerURLs changes where the stopped member in dir looks for other members, which urls names. It needs no quorum and leaves
+// the membership as it is. It may be called again.
+func SetPeerURLs(dir string, urls map[string]string) error {
+	segmentOnce.Do(setSegmentSize)
+	unlock, err := lockDir(dir)
+	if err != nil {
+		return fmt.Errorf("change addresses in %s: %w", dir, err)
+	}
+	defer unlock()
+	db := backend.NewDefaultBackend(zap.NewNop(), filepath.Join(dir, "etcd", "member", "snap", "db"))
+	table := schema.NewMembershipBackend(zap.NewNop(), db)
+	members, _ := table.MustReadMembersFromBackend()
+	for _, m := range members {
+		if url, ok := urls[m.Name]; ok {
+			m.PeerURLs = []string{url}
+			table.MustSaveMemberToBackend(m)
+		}
+	}
+	if err := errors.Join(skipReplay(filepath.Join(dir, "etcd", "member", "wal"), db), db.Close()); err != nil {
+		return fmt.Errorf("change addresses in %s: %w", dir, err)
+	}
+	return nil
+}
+
+// skipReplay records a Raft snapshot at the last entry that db has applied. At its start etcd replays the address changes since the
+// last snapshot, which would bring old addresses back.
+func skipReplay(walDir string, db backend.Backend) error {
+	log, tx := zap.NewNop(), db.ReadTx()
+	tx.RLock()
+	index, term := schema.UnsafeReadConsistentIndex(tx)
+	voters := schema.UnsafeConfStateFromBackend(log, tx)
+	tx.RUnlock()
+	snapshots, err := wal.ValidSnapshotEntries(log, walDir)
+	if err != nil {
+		return err
+	}
+	last := &walpb.Snapshot{}
+	if len(snapshots) > 0 {
+		last = snapshots[len(snapshots)-1]
+	}
+	if index <= last.GetIndex() {
+		return nil
+	}
+	w, err := wal.Open(log, walDir, last)
+	if err != nil {
+		return err
+	}
+	_, state, _, err := w.ReadAll()
+	if err == nil {
+		state.Commit = new(max(state.GetCommit(), index)) // applied implies committed; the stored commit index may lag
+		err = w.Save(state, nil)
+	}
+	if err == nil {
+		err = w.SaveSnapshot(&walpb.Snapshot{Index: &index, Term: &term, ConfState: voters})
+	}
+	return errors.Join(err, w.Close())
+}

@@ -1,0 +1,184 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// Access is what the clients of Serve may do. A nil function permits everything.
+type Access struct {
+	Read func(key string) bool // other keys do not show
+	// Shorten returns what shows of a value, which it must not change. The entry keeps its revision, so conditions on it hold.
+	Shorten func(key string, value []byte) []byte
+	Write   func(op store.Op) bool // commits with other writes are ErrInvalid
+	// NoLeases refuses leases, and with them offices.
+	NoLeases bool
+}
+
+// show returns what clients see of entries.
+func (a Access) show(entries []store.Entry) []entry {
+	out := make([]entry, 0, len(entries))
+	for _, e := range entries {
+		if a.Read != nil && !a.Read(e.Key) {
+			continue
+		}
+		shown := entry{e.Key, e.Value, e.Value == nil, e.Revision}
+		if a.Shorten != nil && !shown.Deleted {
+			shown.Value = a.Shorten(e.Key, e.Value)
+		}
+		out = append(out, shown)
+	}
+	return out
+}
+
+// ServeConn answers one connection until it or ctx ends, and closes it.
+func ServeConn(ctx context.Context, conn net.Conn, kv store.KV, access Access) {
+	defer conn.Close()
+	hangUp := context.AfterFunc(ctx, func() { conn.Close() })
+	defer hangUp()
+	s := session{wire: newWire(conn), kv: kv, access: access}
+	s.run(ctx)
+}
+
+// Serve answers on l until ctx ends, and closes l. The caller decides who may connect.
+func Serve(ctx context.Context, l net.Listener, kv store.KV, access Access) error {
+	var conns sync.WaitGroup
+	defer conns.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { l.Close() })
+	defer stop()
+	for {
+		conn, err := pause.Accept(ctx, l.Accept)
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			return fmt.Errorf("accept store connection: %w", err)
+		}
+		conns.Go(func() { ServeConn(ctx, conn, kv, access) })
+	}
+}
+
+// session is the server's side of one connection.
+type session struct {
+	*wire
+	kv     store.KV
+	access Access
+}
+
+// run answers requests until the connection ends; how it ends is the client's business.
+func (s *session) run(ctx context.Context) {
+	for {
+		var req request
+		if s.read(&req) != nil {
+			return
+		}
+		var err error
+		switch req.Method {
+		case methodRange:
+			err = s.out.Encode(s.answerRange(ctx, req))
+		case methodCommit:
+			err = s.out.Encode(s.commit(ctx, req))
+		case methodWatch:
+			s.watch(ctx, req)
+			return
+		case methodGrant:
+			s.grant(ctx, req)
+			return
+		default:
+			err = s.out.Encode(answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no method %q", req.Method))})
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+func (s *session) answerRange(ctx context.Context, req request) answer {
+	entries, revision, err := s.kv.Range(ctx, req.Prefix)
+	return answer{Revision: revision, Entries: s.access.show(entries), Failure: holdfast.FailureOf(err)}
+}
+
+func (s *session) commit(ctx context.Context, req request) answer {
+	ops := make([]store.Op, len(req.Ops))
+	for i, op := range req.Ops {
+		value := op.Value
+		if value == nil && !op.Delete {
+			value = []byte{}
+		}
+		ops[i] = store.Op{Key: op.Key, Value: value, Lease: op.Lease}
+		if s.access.Write != nil && !s.access.Write(ops[i]) {
+			return answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
+		}
+	}
+	revision, err := s.kv.Commit(ctx, req.Conditions, ops)
+	return answer{Revision: revision, Failure: holdfast.FailureOf(err)}
+}
+
+// watch streams batches until either side ends.
+func (s *session) watch(ctx context.Context, req request) {
+	ctx, cancel := s.untilHangUp(ctx)
+	defer cancel()
+	batches, err := s.kv.Watch(ctx, req.Prefix, req.From)
+	if s.out.Encode(answer{Failure: holdfast.FailureOf(err)}) != nil || err != nil {
+		return
+	}
+	for b := range batches {
+		if s.out.Encode(answer{Revision: b.Revision, Entries: s.access.show(b.Changes)}) != nil {
+			return
+		}
+	}
+}
+
+// grant holds a lease until the client hangs up or revokes it.
+func (s *session) grant(ctx context.Context, req request) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if s.access.NoLeases {
+		s.out.Encode(answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
+		return
+	}
+	lease, err := s.kv.Grant(ctx, req.TTL)
+	if err != nil {
+		s.out.Encode(answer{Failure: holdfast.FailureOf(err)}) //nolint:errcheck // the connection ends next
+		return
+	}
+	if s.out.Encode(answer{Lease: lease.ID()}) != nil {
+		return
+	}
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		select {
+		case <-lease.Lost():
+			if watching.Err() == nil { // else it was revoked, which is still to be answered
+				s.conn.Close()
+			}
+		case <-watching.Done():
+		}
+	}()
+	var next request
+	if s.read(&next) != nil || next.Method != methodRevoke {
+		return
+	}
+	stop()
+	s.out.Encode(answer{Failure: holdfast.FailureOf(lease.Revoke(ctx))}) //nolint:errcheck // the connection ends next
+}
+
+// untilHangUp ends with ctx or when the client closes; a client that watches sends nothing more.
+func (s *session) untilHangUp(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() {
+		s.conn.Read(make([]byte, 1)) //nolint:errcheck // any end is the end
+		cancel(errors.New("the client hung up"))
+	}()
+	return ctx, func() { cancel(nil) }
+}

@@ -1,0 +1,305 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// Snapshot is a volume as it was at one moment.
+type Snapshot struct {
+	ID         string            `json:"id"` // unique among the volume's
+	Volume     string            `json:"volume"`
+	VolumeID   string            `json:"volumeId,omitempty"` // Info.ID
+	Created    time.Time         `json:"created"`
+	Why        string            `json:"why,omitempty"`
+	Bytes      int64             `json:"bytes"`                // on disk
+	Live       bool              `json:"live,omitempty"`       // taken while replicas used the volume
+	Scheduled  bool              `json:"scheduled,omitempty"`  // taken by the volume's policy, which also forgets it
+	Manual     bool              `json:"manual,omitempty"`     // taken on request, not left by a restore or a recovery
+	From       string            `json:"from,omitempty"`       // node that it was copied from; "" is this one
+	DriverOpts map[string]string `json:"driverOpts,omitempty"` // of the volume
+	Labels     map[string]string `json:"labels,omitempty"`
+}
+
+const (
+	snapshotsDir = ".snapshots"
+	snapshotFile = "snapshot.json"
+	// maxManualSnapshots bounds the snapshots of a volume on a node that no policy rotates.
+	maxManualSnapshots = 100
+)
+
+func (s *Store) snapshots(volume string) string { return filepath.Join(s.dir, snapshotsDir, volume) }
+
+// SnapshotPath returns the path of a snapshot's data.
+func (s *Store) SnapshotPath(volume, id string) string {
+	return filepath.Join(s.snapshots(volume), id, dataDir)
+}
+
+// Snapshot takes a manual snapshot of a volume. Replicas that use it are frozen while the last changes are copied; the snapshot is
+// as a power cut would have left the volume then. A volume that is mounted from elsewhere is copied too. ErrNotFound when there is
+// no such volume, ErrPauseLimit, ErrUnavailable when the disk is nearly full, ErrConflict when the volume has too many snapshots
+// that only a user removes. No error leaves a partial snapshot.
+func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
+	defer s.lock(name + "/manual")() // so that concurrent requests count each other
+	all, err := s.Snapshots(name)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	if kept := slices.DeleteFunc(all, func(snap Snapshot) bool { return snap.Scheduled }); len(kept) >= s.maxManual {
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %[1]s has %[2]d manual snapshots and the limit is %[3]d: remove some, such as the oldest "+
+			"(holdfast volume rm %[1]s@%[4]s), or use x-holdfast.snapshots, which rotates them", name, len(kept), s.maxManual, kept[0].ID)
+	}
+	return s.take(ctx, Snapshot{Volume: name, Why: why, Manual: true}, f)
+}
+
+// Schedule is Snapshot by the volume's policy.
+func (s *Store) Schedule(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
+	return s.take(ctx, Snapshot{Volume: name, Why: why, Scheduled: true}, f)
+}
+
+func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, error) {
+	if _, err := s.Inspect(snap.Volume); err != nil {
+		return Snapshot{}, err
+	}
+	err := s.addSnapshot(&snap, func(dir string) error {
+		info, err := s.capture(ctx, snap.Volume, dir, f, s.checkRoom)
+		snap.VolumeID, snap.DriverOpts, snap.Labels, snap.Live = info.ID, info.DriverOpts, info.Labels, len(info.Users) > 0
+		return err
+	})
+	if err != nil {
+		return Snapshot{}, fmt.Errorf("take snapshot of volume %s: %w", snap.Volume, err)
+	}
+	return snap, nil
+}
+
+// Added counts the snapshots that were added since Open: a cheap way to learn that Snapshots has news.
+func (s *Store) Added() uint64 { return s.added.Load() }
+
+// addSnapshot makes a whole snapshot aside, with data that write puts into an empty directory, and renames it into place.
+// It fills in snap's ID, and its time and size unless they are set.
+func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err error) {
+	tmp, err := os.MkdirTemp(s.dir, newPrefix)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, os.RemoveAll(tmp))
+		}
+	}()
+	data := filepath.Join(tmp, dataDir)
+	if err := os.Mkdir(data, 0o755); err != nil {
+		return err
+	}
+	if err := write(data); err != nil {
+		return err
+	}
+	if snap.Bytes == 0 {
+		if snap.Bytes, err = sizeOf(context.Background(), data); err != nil {
+			return err
+		}
+	}
+	if snap.Created.IsZero() {
+		snap.Created = s.now().UTC()
+	}
+	snap.ID = freshID(snap.Created)
+	return s.publish(*snap, tmp)
+}
+
+func (s *Store) publish(snap Snapshot, tmp string) error {
+	text, err := json.MarshalIndent(snap, "", "\t")
+	if err != nil {
+		return err
+	}
+	if err := durable.Write(filepath.Join(tmp, snapshotFile), append(text, '\n')); err != nil {
+		return err
+	}
+	if err := syncTree(tmp); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(s.snapshots(snap.Volume), 0o700); err != nil {
+		return err
+	}
+	if err := os.Rename(tmp, filepath.Join(s.snapshots(snap.Volume), snap.ID)); err != nil {
+		return err
+	}
+	s.added.Add(1)
+	return errors.Join(durable.SyncDir(s.snapshots(snap.Volume)), durable.SyncDir(filepath.Join(s.dir, snapshotsDir)), durable.SyncDir(s.dir))
+}
+
+// freshID names a snapshot by its time, and by chance, so that no two on any nodes have the same name.
+func freshID(at time.Time) string {
+	return at.Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:5])
+}
+
+// Snapshots returns the snapshots of a volume, or with "" of all, the oldest of each first. They are there also when the
+// volume is not.
+func (s *Store) Snapshots(volume string) ([]Snapshot, error) {
+	pattern := "*"
+	if volume != "" {
+		if err := checkName("volume", volume); err != nil {
+			return nil, err
+		}
+		pattern = volume // which has no meta characters
+	}
+	files, err := filepath.Glob(filepath.Join(s.dir, snapshotsDir, pattern, "*", snapshotFile))
+	if err != nil {
+		return nil, fmt.Errorf("list snapshots: %w", err)
+	}
+	var all []Snapshot
+	for _, file := range files {
+		snap, err := readSnapshot(file)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			s.log.Warn("leave out a damaged snapshot", "err", err)
+			continue
+		}
+		all = append(all, snap)
+	}
+	slices.SortFunc(all, func(a, b Snapshot) int {
+		return cmp.Or(strings.Compare(a.Volume, b.Volume), a.Created.Compare(b.Created), strings.Compare(a.ID, b.ID))
+	})
+	return all, nil
+}
+
+func readSnapshot(file string) (Snapshot, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	var snap Snapshot
+	if err := json.Unmarshal(text, &snap); err != nil {
+		return Snapshot{}, fmt.Errorf("read %s: %w", file, err)
+	}
+	return snap, nil
+}
+
+// FindSnapshot returns one snapshot; id "" is the newest. ErrNotFound when it is not there.
+func (s *Store) FindSnapshot(volume, id string) (Snapshot, error) {
+	all, err := s.Snapshots(volume)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	if id == "" && len(all) > 0 {
+		return all[len(all)-1], nil
+	}
+	for _, snap := range all {
+		if snap.ID == id {
+			return snap, nil
+		}
+	}
+	if id == "" {
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s has no snapshot on this node", volume)
+	}
+	return Snapshot{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s has no snapshot %s on this node", volume, id)
+}
+
+// HasSnapshot reports whether a snapshot is there.
+func (s *Store) HasSnapshot(volume, id string) bool {
+	if checkName("volume", volume) != nil || checkName("snapshot", id) != nil {
+		return false
+	}
+	_, err := os.Lstat(filepath.Join(s.snapshots(volume), id))
+	return err == nil
+}
+
+// RemoveSnapshot removes a snapshot. ErrNotFound when it is not there.
+func (s *Store) RemoveSnapshot(volume, id string) error {
+	snap, err := s.FindSnapshot(volume, id)
+	if err != nil {
+		return err
+	}
+	defer s.lockContent(volume)()
+	if err := s.discard(filepath.Join(s.snapshots(volume), snap.ID)); err != nil {
+		return fmt.Errorf("remove snapshot %s of volume %s: %w", id, volume, err)
+	}
+	return nil
+}
+
+// discard makes path disappear by one rename, and then removes what it was.
+func (s *Store) discard(path string) error {
+	gone, err := os.MkdirTemp(s.dir, gonePrefix)
+	if err != nil {
+		return err
+	}
+	if err := os.Rename(path, filepath.Join(gone, filepath.Base(path))); err != nil {
+		return errors.Join(err, os.Remove(gone))
+	}
+	if err := durable.SyncDir(filepath.Dir(path)); err != nil {
+		return err
+	}
+	return RemoveTree(gone)
+}
+
+// Restore makes a volume what it was when the snapshot was taken; id "" is the newest. What the volume holds now becomes
+// a snapshot itself, so that nothing is lost by it. A volume that is not there is made. ErrConflict while a replica uses
+// it, ErrUnsupported when it is mounted from elsewhere, ErrUnavailable when the disk is too full to keep both. After an
+// error the volume is as it was, or restored.
+func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot, err error) {
+	snap, err := s.FindSnapshot(name, id)
+	if err != nil {
+		return Snapshot{}, err
+	}
+	defer s.lockContent(name)()
+	defer s.lock(name)()
+	write := func(dir string) error {
+		m := newMirror(s.SnapshotPath(name, snap.ID), dir)
+		m.room = s.checkRoom
+		return m.pass(ctx, false)
+	}
+	info, err := s.Inspect(name)
+	switch {
+	case len(info.Users) > 0:
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s; scale its service to 0 first", name, strings.Join(info.Users, ", "))
+	case len(snap.DriverOpts) > 0:
+		return Snapshot{}, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s is mounted from elsewhere: copy %s there yourself", name, s.SnapshotPath(name, snap.ID))
+	case errors.Is(err, holdfast.ErrNotFound):
+		err = s.create(Info{Name: name, ID: snap.VolumeID, Labels: snap.Labels}, write)
+	case err == nil:
+		_, err = s.exchange(Snapshot{Volume: name, VolumeID: info.ID, Why: "before restore of " + snap.ID}, write)
+	}
+	if err != nil {
+		return Snapshot{}, fmt.Errorf("restore volume %s: %w", name, err)
+	}
+	return snap, nil
+}
+
+// exchange makes a snapshot of what write puts into an empty directory and exchanges its data with the volume's at once:
+// then it holds what the volume held, and is kept unless that was nothing; then it returns the zero Snapshot. A crash
+// before leaves one snapshot too many, and never one too few.
+func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapshot, err error) {
+	if kept.Bytes, err = sizeOf(context.Background(), s.data(kept.Volume)); err != nil {
+		return Snapshot{}, err
+	}
+	if err := s.addSnapshot(&kept, write); err != nil {
+		return Snapshot{}, err
+	}
+	held := s.SnapshotPath(kept.Volume, kept.ID)
+	if err := unix.Renameat2(unix.AT_FDCWD, held, unix.AT_FDCWD, s.data(kept.Volume), unix.RENAME_EXCHANGE); err != nil {
+		return Snapshot{}, errors.Join(err, s.discard(filepath.Dir(held)))
+	}
+	if err := errors.Join(durable.SyncDir(s.root(kept.Volume)), durable.SyncDir(filepath.Dir(held))); err != nil {
+		return Snapshot{}, err
+	}
+	if empty, err := isEmpty(held); err != nil || !empty {
+		return kept, err
+	}
+	return Snapshot{}, s.discard(filepath.Dir(held))
+}

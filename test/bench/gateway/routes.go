@@ -1,0 +1,48 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// routes measures what n routes cost a request, against the few that all other measurements have.
+func (b *bench) routes(ctx context.Context, rounds, n int) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	name := fmt.Sprintf("%d routes", n)
+	if _, err := b.launch(ctx, name, 18120, proxyCPU, self, "serve", "loops", "18120", "routes", fmt.Sprint(n)); err != nil {
+		return err
+	}
+	var few *proxy
+	for _, p := range b.proxies {
+		if p.name == "holdfast loops" {
+			few = p
+		}
+	}
+	if few == nil {
+		return fmt.Errorf("measure routes: -engines has no loops")
+	}
+	return b.turns("cost of routes, 200 bytes, 64 connections; ratios to the first", rounds,
+		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
+}
+
+// seedRoutes adds n routes of hosts and paths that no request is for.
+func seedRoutes(tx *store.Tx, n int) error {
+	spec := holdfast.Spec{Name: "many", Mode: holdfast.Replicated, Replicas: 1}
+	for i := range n {
+		r := holdfast.Route{Host: fmt.Sprintf("host-%d.test", i/10), PathPrefix: fmt.Sprintf("/path-%d", i%10), Port: backendPort}
+		if i%10 == 0 { // and of any host, beside those that requests take
+			r.Host, r.PathPrefix = "", fmt.Sprintf("/some/path-%d", i)
+		}
+		spec.Routes = append(spec.Routes, r)
+	}
+	tx.Put(&holdfast.Service{App: "bench", Name: "many", Release: 1})
+	tx.Put(&holdfast.Release{App: "bench", Service: "many", Number: 1, Spec: spec})
+	return nil
+}

@@ -1,0 +1,106 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"runtime/pprof"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// serve is the gateway as a process of its own, with one event loop and everything on: routing, balancing over four
+// replicas, metrics, timeouts. Its arguments are the engine, the port and, where there is something beside, what that is:
+//
+//	routes N              as many more routes
+//	site DIR              the files of a site, in place of the replicas
+//	owned|sticky ADDRESS  how sessions are kept, and where their store is
+//	secure PORT KEY       HTTPS too; the file of the key that certificates are sealed with
+//	relay TCP UDP         published ports of the echo
+//	tokens KEYS           routes that ask for a token, by the key set in a file
+func serve(ctx context.Context, args []string) error {
+	engine, port := args[0], args[1]
+	st, err := store.Open(context.WithoutCancel(ctx), mem.New())
+	if err != nil {
+		return err
+	}
+	cfg := gateway.Config{
+		State: st, NodeID: "n1", Listen: []string{"127.0.0.1:" + port}, Engine: engine, Loops: 1,
+		Metrics: prometheus.NewRegistry(), Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+	}
+	mode, arg := "", ""
+	if len(args) > 3 {
+		mode, arg = args[2], args[3]
+	}
+	err = st.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+		switch mode {
+		case "":
+			return seed(tx, holdfast.Spec{})
+		case "site":
+			cfg.Sites = arg
+			return seedSite(tx)
+		case "owned", "sticky":
+			cfg.SessionStore = arg
+			return seedSessions(tx, mode)
+		case "secure":
+			cfg.TLS = gateway.TLS{Listen: []string{"127.0.0.1:" + arg}, KeyFile: args[4]}
+			return seed(tx, holdfast.Spec{Routes: []holdfast.Route{{Host: "localhost", Port: backendPort, TLS: &holdfast.TLS{From: holdfast.CertLocal}}}})
+		case "relay":
+			return seedRelay(tx, args[3:])
+		case "tokens":
+			return seedTokens(tx, arg)
+		}
+		n, err := strconv.Atoi(arg)
+		if err != nil {
+			return err
+		}
+		if err := seed(tx, holdfast.Spec{}); err != nil {
+			return err
+		}
+		return seedRoutes(tx, n)
+	})
+	if err != nil {
+		return err
+	}
+	gw, err := gateway.New(cfg)
+	if err != nil {
+		return err
+	}
+	if path := os.Getenv("CPUPROFILE"); path != "" {
+		f, err := os.Create(path + "." + engine)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if err := pprof.StartCPUProfile(f); err != nil {
+			return err
+		}
+		defer pprof.StopCPUProfile()
+	}
+	return gw.Run(ctx)
+}
+
+// seed has four replicas, with a route for any path and what more says beside.
+func seed(tx *store.Tx, more holdfast.Spec) error {
+	more.Name, more.Mode, more.Replicas = "web", holdfast.Replicated, 4
+	more.Routes = append(more.Routes, holdfast.Route{Port: backendPort}, holdfast.Route{PathPrefix: "/ws", Port: socketPort})
+	tx.Put(&holdfast.Service{App: "bench", Name: "web", Release: 1})
+	tx.Put(&holdfast.Release{App: "bench", Service: "web", Number: 1, Spec: more})
+	for i, ip := range backends() {
+		id := fmt.Sprintf("bench-web-%d", i)
+		tx.Put(&holdfast.Replica{
+			ID: id, App: "bench", Service: "web", Release: 1, Slot: i + 1, Node: "n1", Desired: holdfast.Run,
+			Addresses: map[string]netip.Addr{"default": netip.MustParseAddr(ip)},
+		})
+		tx.Put(&holdfast.Status{ID: id, Node: "n1", State: holdfast.Running, Ready: true})
+	}
+	return nil
+}

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/session"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// sessions measures what it costs to lead a session's requests to its owner, or to the replica that it stuck to, against
+// requests that any replica may answer: on the loops, which serve both, and on the standard library's path.
+func (b *bench) sessions(ctx context.Context, rounds int) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	kept, err := session.New(session.Config{Loops: 1})
+	if err != nil {
+		return err
+	}
+	defer kept.Close()
+	if err := kept.Open(session.Service{Name: "bench/web", Passwords: []string{benchSecret}}, nil); err != nil {
+		return err
+	}
+	at, err := kept.Listen(ctx, "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	script, err := b.write("sessions.lua", manySessions)
+	if err != nil {
+		return err
+	}
+	before := len(b.proxies)
+	for i, c := range [][]string{
+		{"loops", "loops"}, {"owned", "loops", "owned", at.String()}, {"sticky", "loops", "sticky", at.String()}, {"std", "std"},
+	} {
+		port := fmt.Sprint(18130 + i)
+		args := append([]string{self, "serve", c[1], port}, c[2:]...)
+		p, err := b.launch(ctx, c[0], 18130+i, proxyCPU, args...)
+		if err != nil {
+			return err
+		}
+		p.script = script
+	}
+	return b.turns("10,000 sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
+		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
+}
+
+// manySessions has wrk ask in each of them in turn.
+const manySessions = `local all, i = {}, 0
+init = function()
+	for n = 1, 10000 do all[n] = wrk.format("GET", nil, {["X-Session"] = "s" .. n}) end
+end
+request = function()
+	i = i % #all + 1
+	return all[i]
+end
+`
+
+const benchSecret = "bench"
+
+// seedSessions has the service keep its clients' sessions, named by a header.
+func seedSessions(tx *store.Tx, mode string) error {
+	if err := seed(tx, holdfast.Spec{Sessions: &holdfast.Sessions{
+		Mode: holdfast.SessionMode(mode), By: holdfast.SessionName{Header: "X-Session"}, TTL: holdfast.Duration(time.Hour),
+	}}); err != nil {
+		return err
+	}
+	tx.Put(&holdfast.SessionSpace{App: "bench", Service: "web", ID: "bench", Password: benchSecret})
+	return nil
+}

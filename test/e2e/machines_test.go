@@ -1,0 +1,263 @@
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/container/containertest"
+	"github.com/holdfast/holdfast/internal/image/build"
+	"github.com/holdfast/holdfast/test/netlab"
+)
+
+var releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make test-machines`")
+
+// stock is an app on a machine that came as Debian makes it.
+type stock struct {
+	app
+	t       *testing.T
+	machine *netlab.Machine
+	next    string // another build of the product
+}
+
+// TestStockMachines does with machines as they come what their owners do, from the first command to the last.
+func TestStockMachines(t *testing.T) {
+	if *releases == "" {
+		t.Skip("it takes an hour: make test-machines")
+	}
+	next := buildOf(t, "v0.1.0")
+	for release := range strings.SplitSeq(*releases, ",") {
+		t.Run(release, func(t *testing.T) {
+			m := netlab.BootMachine(t, release)
+			for i, step := range []struct {
+				name string
+				run  func(stock)
+			}{
+				{"install", stock.install},
+				{"group", stock.group},
+				{"AppArmor", stock.confined},
+				{"examples", func(s stock) { runExamples(s.t, s.Node) }},
+				{"load", stock.underway},
+				{"firewalls", stock.firewalls},
+				{"reboot", stock.reboot},
+				{"purge", stock.purge},
+				{"supervisor", stock.supervisor},
+			} {
+				ok := t.Run(step.name, func(t *testing.T) {
+					node, machine := *m.Node, *m
+					node.T, machine.Node = t, &node
+					step.run(stock{app{&node, t.TempDir()}, t, &machine, next})
+				})
+				if !ok && i == 0 {
+					t.FailNow() // there is nothing to look at
+				}
+			}
+		})
+	}
+}
+
+// as runs a script in a new login of a user's, and wants an exit code and a text.
+func (s stock) as(user, script string, code int, text string) {
+	s.t.Helper()
+	out, got := s.machine.Login(user, script)
+	if got != code || !strings.Contains(out, text) {
+		s.t.Fatalf("%s: %s: exit %d, want %d and %q:\n%s", user, script, got, code, text, out)
+	}
+}
+
+func (s stock) copyTo(path, file string) {
+	s.t.Helper()
+	f, err := os.Open(file)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer f.Close()
+	cmd := s.Command("sh", "-ec", "mkdir -p $(dirname "+path+"); cat >"+path+"; chmod 755 "+path)
+	cmd.Stdin = f
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.t.Fatalf("copy %s to the machine: %v: %s", file, err, out)
+	}
+}
+
+func (s stock) install() {
+	image, err := build.Build(s.t.Context(), holdfast.ImageSource{
+		Ref: "hello", Go: &holdfast.GoSource{Dir: repository(s.t), Package: "./examples/hello"},
+	}, build.Options{CacheDir: s.t.TempDir()})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.copyTo("/usr/local/bin/holdfast", netlab.Binary(s.t))
+	s.copyTo("/srv/hello/hello.tar", image.Path)
+	s.write(`services: {web: {x-holdfast: {tar: hello.tar}, ports: ["18001:8080"], deploy: {replicas: 3}}}`)
+	s.copyTo("/srv/hello/compose.yaml", filepath.Join(s.dir, "compose.yaml"))
+	s.as("root", "cd /srv/hello && holdfast up", 0, "3 of 3 ready")
+	if got := s.mustGet(":18001/"); !strings.HasPrefix(got, "hello from") {
+		s.t.Errorf("the published port answers %q", got)
+	}
+	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+}
+
+// group has ada do what the agent's refusal says.
+func (s stock) group() {
+	s.as("ada", "holdfast ps --app hello", 8, "sudo usermod -aG holdfast ada and log in again")
+	s.as("ada", "sudo usermod -aG holdfast ada; holdfast ps --app hello", 8, "log in again")
+	s.as("ada", "holdfast ps --app hello && holdfast exec --app hello web /hello say well && holdfast logs --app hello web", 0, "listens on")
+	s.as("ada", "holdfast down --app hello", 0, "")
+	s.as("ada", "ls /run/holdfast", 2, "Permission denied")
+}
+
+// confined looks at the labels that the kernel has for processes of containers, and at what they may not do.
+func (s stock) confined() {
+	s.as("root", "echo 'profile mine flags=(attach_disconnected) { file, network, capability, signal, }' | apparmor_parser --replace", 0, "")
+	s.write(`name: armour
+services:
+  usual: &tools
+    x-holdfast: {debian: {packages: [busybox-static]}}
+    command: [busybox, sleep, inf]
+    cap_add: [SYS_ADMIN]
+  init: {<<: *tools, init: true}
+  open: {<<: *tools, security_opt: ["apparmor=unconfined"]}
+  own: {<<: *tools, security_opt: ["apparmor=mine"]}
+`)
+	s.run("up")
+	busybox := func(service string, args ...string) string {
+		r := s.Try(s.dir, append([]string{"exec", service, "busybox"}, args...)...)
+		return strings.TrimSpace(r.Out + r.Err)
+	}
+	// Since AppArmor 4, busybox without a profile has one of its own, which allows everything: "busybox (unconfined)".
+	for service, label := range map[string]string{
+		"usual": "holdfast-default (enforce)", "init": "holdfast-default (enforce)", "open": "unconfined", "own": "mine (enforce)",
+	} {
+		for _, process := range []string{"1", "self"} {
+			if got := busybox(service, "cat", "/proc/"+process+"/attr/apparmor/current"); !strings.Contains(got, label) {
+				s.t.Errorf("process %s of %s runs under %q, want %q", process, service, got, label)
+			}
+		}
+		if got := busybox(service, "kill", "-0", "1"); got != "" {
+			s.t.Errorf("%s cannot signal its first process: %s", service, got)
+		}
+	}
+	if got := busybox("usual", "mount", "-t", "tmpfs", "none", "/tmp"); !strings.Contains(got, "ermission denied") {
+		s.t.Errorf("a container mounts something: %q", got)
+	}
+	if got := busybox("open", "mount", "-t", "tmpfs", "none", "/tmp"); got != "" {
+		s.t.Errorf("one without a profile mounts nothing: %s", got)
+	}
+	s.write(`{name: armour, services: {own: {x-holdfast: {debian: {packages: [busybox-static]}}, security_opt: ["apparmor=lost"]}}}`)
+	if r := s.Try(s.dir, "up"); r.Code == 0 || !strings.Contains(r.Out+r.Err, `"lost" is not loaded on this node`) {
+		s.t.Errorf("a profile that is not there: exit %d: %s", r.Code, r.Err)
+	}
+	s.run("down")
+}
+
+// underway changes everything that can be changed while clients come: no request fails, and only a new release replaces replicas.
+func (s stock) underway() {
+	s.write(serverApp(s.t, 3, "VERSION=one", ""))
+	s.run("up")
+	resp, err := http.Get(s.machine.Web)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		s.t.Errorf("clients from outside get %s", resp.Status)
+	}
+	s.underLoad(100, "/", func() {
+		s.write(serverApp(s.t, 3, "VERSION=two", ""))
+		s.run("up")
+		s.run("rollback", "web")
+	})
+	before := s.ready("web")
+	s.underLoad(100, "/", func() {
+		s.as("root", "systemctl restart holdfast && holdfast ps && systemctl kill --signal KILL holdfast", 0, "")
+		s.Eventually(time.Minute, "the agent is back", func() error {
+			if r := s.Try(s.dir, "ps"); r.Code != 0 {
+				return fmt.Errorf("%s", r.Err)
+			}
+			return nil
+		})
+		s.run("cluster", "upgrade", "--binary", s.next)
+	})
+	s.as("root", "holdfast version", 0, "v0.1.0")
+	after := s.ready("web")
+	for i, r := range before {
+		if i >= len(after) || !sameReplica(r, after[i]) {
+			s.t.Errorf("replica %s was replaced", r.ID)
+		}
+	}
+	s.run("down")
+}
+
+// firewalls start, reload and end beside running containers.
+func (s stock) firewalls() {
+	outside, err := net.Listen("tcp", "127.0.0.1:0") // which the machine finds at its gateway
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer outside.Close()
+	go http.Serve(outside, http.NotFoundHandler()) //nolint:errcheck // it ends with the test
+	_, port, _ := net.SplitHostPort(outside.Addr().String())
+	s.write(networksApp(s.t))
+	s.run("up")
+	stranger := s.addresses("db", "back")[0]
+	connected := func(when string) {
+		s.t.Helper()
+		s.Eventually(20*time.Second, when+" containers reach what they may", func() error {
+			for _, url := range []string{"http://api:8080/healthz", "http://10.0.2.2:" + port} {
+				if _, err := s.in("web", "get", url); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if _, err := s.in("web", "get", "http://"+stranger+":8080/healthz"); err == nil {
+			s.t.Errorf("%s web reaches a container that shares no network with it", when)
+		}
+	}
+	connected("at first")
+	for _, change := range []string{
+		"systemctl restart nftables", "systemctl start firewalld", "firewall-cmd --reload", "systemctl restart holdfast", "systemctl stop firewalld",
+	} {
+		s.as("root", change, 0, "")
+		connected("after " + change)
+	}
+	s.run("down")
+}
+
+// reboot is done while the arcade's database commits.
+func (s stock) reboot() {
+	l := newLedger(deployArcade(s.t, s.Node))
+	l.during("a reboot", func() {
+		if down := s.machine.Reboot(); strings.Contains(down, "Sending SIGKILL to PID") {
+			s.t.Errorf("something had to be killed:\n%s", down)
+		}
+	})
+	s.as("root", "systemctl --failed --no-legend", 0, "")
+}
+
+// supervisor is killed a hundred times while it starts a container, which each kernel has its own way to do.
+func (s stock) supervisor() {
+	tests, program := filepath.Join(s.dir, "tests"), filepath.Join(s.dir, "program")
+	if out, err := exec.Command("go", "test", "-c", "-o", tests, "../../internal/container/supervisor").CombinedOutput(); err != nil {
+		s.t.Fatalf("%v: %s", err, out)
+	}
+	containertest.Build(s.t, program, containertest.Program)
+	s.copyTo("/srv/tests", tests)
+	s.copyTo("/srv/program", program)
+	s.t.Log(s.Output("env", "TMPDIR=/srv", containertest.ProgramEnv+"=/srv/program", "/srv/tests", "-test.v", "-test.run=TestKilledDuringAStart", "-kills=100"))
+}
+
+// purge leaves nothing but the program.
+func (s stock) purge() {
+	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the program itself is left")
+	s.as("root", `! { pgrep -a holdfast; nft list table ip holdfast; findmnt -l | grep holdfast; getent group holdfast; find /etc -name '*holdfast*'
+		ls -d /sys/fs/cgroup/holdfast /var/lib/holdfast /run/holdfast; ip -o link | grep hf; } 2>/dev/null | grep .`, 0, "")
+}

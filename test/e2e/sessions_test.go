@@ -1,0 +1,209 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/netlab"
+	"github.com/holdfast/holdfast/test/npmtest"
+)
+
+// visitor of examples/shop knows what must be in the cart.
+type visitor struct {
+	app
+	client *http.Client
+	path   string // of the shop
+	bought int
+}
+
+// visit logs in at the shop at path.
+func visit(a app, path, user string) *visitor {
+	a.T.Helper()
+	jar, err := cookiejar.New(nil)
+	if err != nil {
+		a.T.Fatal(err)
+	}
+	v := &visitor{app: a, client: a.Client(), path: path}
+	v.client.Jar = jar
+	a.Eventually(time.Minute, "the visitor is logged in", func() error { _, err := v.post("/login", "user", user); return err })
+	return v
+}
+
+func (v *visitor) post(path, key, value string) (cart map[string]int, err error) {
+	resp, err := v.client.PostForm("http://127.0.0.1"+v.path+path, url.Values{key: {value}})
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("POST %s: answered %d", path, resp.StatusCode)
+	}
+	var seen struct{ Cart map[string]int }
+	if path == "/cart" {
+		err = json.NewDecoder(resp.Body).Decode(&seen)
+	}
+	return seen.Cart, err
+}
+
+// buys puts one more into the cart, and wants all that was put there before. A request that failed may have been carried
+// out, or not: only what was answered counts.
+func (v *visitor) buys(article string) {
+	v.T.Helper()
+	v.Eventually(time.Minute, "the visitor buys "+article, func() error {
+		cart, err := v.post("/cart", "article", article)
+		if err != nil {
+			return err
+		}
+		if cart[article] <= v.bought {
+			v.T.Fatalf("%d × %s are in the cart, there were %d before", cart[article], article, v.bought)
+		}
+		v.bought = cart[article]
+		return nil
+	})
+}
+
+// shops are the services of examples/shop that are tested on three nodes, by their paths.
+var shops = map[string]string{"web": "", "express": "/express"}
+
+// shop is the Compose file of examples/shop with one of its services, of so many replicas.
+func shop(t *testing.T, service string, replicas int) string {
+	t.Helper()
+	npmtest.OnPath(t)
+	text, err := os.ReadFile(filepath.Join(repository(t), "examples/shop/compose.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	head, services, _ := strings.Cut(string(text), "services:\n")
+	for compose := range strings.SplitSeq(services, "\n\n") {
+		if strings.Contains("\n"+compose, "\n  "+service+":\n") {
+			return head + "services:\n" + strings.NewReplacer(
+				"go: ./server", fmt.Sprintf("go: {dir: %q, package: ./examples/shop/server}", repository(t)),
+				"node: ./express", fmt.Sprintf("node: %q", filepath.Join(repository(t), "examples/shop/express")),
+				"replicas: 2", fmt.Sprint("replicas: ", replicas)).Replace(compose) + "\n"
+		}
+	}
+	t.Fatalf("examples/shop has no service %s", service)
+	return ""
+}
+
+// One node: the cart goes on without the agent, and is what it was after the session store was killed, and after a power
+// cut.
+func TestNoSessionIsLostOnOneNode(t *testing.T) {
+	a := deploy(t, started(t), shop(t, "web", 2))
+	a.waitReady("web", 2)
+	v := visit(a, "", "ada")
+	v.buys("tea")
+	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (1 live)") {
+		t.Errorf("the plan of a rollout does not say how many sessions there are:\n%s", plan)
+	}
+	if plan := a.run("plan", "--scale", "web=3"); strings.Contains(plan, "sessions") {
+		t.Errorf("a plan that ends no replica speaks of sessions:\n%s", plan)
+	}
+	drill := func(path string) (string, error) {
+		return a.inside("drill", "web", "--url", "http://127.0.0.1"+path)
+	}
+	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "lost 0 of 1 session that it watched") {
+		t.Errorf("the drill: %v, %s", err, out)
+	}
+	v.buys("tea")
+	if out, err := drill("/none"); err == nil || !strings.Contains(err.Error(), "so nothing was") {
+		t.Errorf("a drill of what cannot be had: %v, %s", err, out)
+	}
+	a.KillAgent()
+	v.buys("tea")
+	if err := unix.Kill(a.child("session-store"), unix.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	a.StartAgent()
+	v.buys("tea")
+	a.PowerOff()
+	a.Boot()
+	a.StartAgent()
+	a.waitReady("web", 2)
+	v.buys("tea")
+	a.write(strings.Replace(shop(t, "web", 2), "max_bytes: 64m", "max_keys: 1", 1))
+	for _, command := range []string{"up", "ps"} {
+		if r := a.Try(a.dir, command); !strings.Contains(r.Out+r.Err, "web: its sessions have 100 % of their max_keys: new ones are refused\n") {
+			t.Errorf("%s does not say that the store is full:\n%s%s", command, r.Out, r.Err)
+		}
+	}
+}
+
+// Three nodes keep the sessions. Servers are killed, then the node that decides the order of writes loses its power: the
+// carts are what they were.
+func TestNoSessionIsLostWithItsNode(t *testing.T) {
+	for service, path := range shops {
+		t.Run(service, func(t *testing.T) { loseSessionsNode(t, service, path) })
+	}
+}
+
+func loseSessionsNode(t *testing.T, service, path string) {
+	s := three(t)
+	a := deploy(t, s.Nodes[0], shop(t, service, 3))
+	for _, r := range a.waitReady(service, 3) {
+		v := visit(a, path, "ada")
+		v.buys("tea")
+		a.run("kill", r.ID) // on whichever node it runs
+		v.buys("tea")
+	}
+	leader := a.threeKeepSessions()
+	lost, rest := nodeOf(t, s, leader)
+	on := app{rest[0], a.dir}
+	var visitors []*visitor
+	for i := range 20 {
+		v := visit(on, path, fmt.Sprint("visitor", i))
+		v.buys("tea")
+		visitors = append(visitors, v)
+	}
+	begin := time.Now()
+	lost.PowerOff()
+	visitors[0].buys("tea")
+	t.Logf("the leader's power is cut → the next write is acknowledged: %s", time.Since(begin).Round(10*time.Millisecond))
+	for _, v := range visitors {
+		v.buys("tea")
+	}
+}
+
+// threeKeepSessions waits until three nodes keep the app's sessions, and returns the ID of the one that leads.
+func (a app) threeKeepSessions() (leader string) {
+	a.T.Helper()
+	a.Eventually(time.Minute, "three nodes keep the sessions", func() error {
+		client := api.Dial(a.Socket())
+		defer client.Close()
+		all, err := client.Sessions(a.T.Context())
+		if err != nil || len(all) != 1 || len(all[0].Voters) != 3 || all[0].Leader == "" {
+			return fmt.Errorf("%+v, %v", all, err)
+		}
+		leader = all[0].Leader
+		return nil
+	})
+	return leader
+}
+
+// nodeOf returns the node with an ID, and the others.
+func nodeOf(t *testing.T, s *netlab.Segment, id string) (found *netlab.Node, rest []*netlab.Node) {
+	t.Helper()
+	for _, n := range expectMembers(t, s.Nodes[0], 3).Nodes {
+		for _, on := range s.Nodes {
+			switch {
+			case n.Name != on.Name:
+			case n.ID == id:
+				found = on
+			default:
+				rest = append(rest, on)
+			}
+		}
+	}
+	return found, rest
+}

@@ -1,0 +1,157 @@
+// Package hub makes images that do what Docker Hub's official ones do, for tests on machines that reach no registry. The programs are
+// Debian's; the entrypoints are our own, and go through the same steps: as root first, then as the server's user, with passwords read
+// from files and a new database filled by a server that only its container reaches.
+//
+// May import image/build, the root package and libraries.
+package hub
+
+import (
+	"context"
+	"embed"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/image/build"
+)
+
+//go:embed files
+var files embed.FS
+
+// group is images with one root file system, which is installed, sent and unpacked once.
+type group struct {
+	name   string
+	from   holdfast.DebianSource
+	images map[string]v1.Config
+}
+
+type set = map[string]struct{}
+
+var environment = []string{
+	"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/usr/lib/postgresql/15/bin", "LANG=C.UTF-8",
+}
+
+func servers(dir string) group {
+	at := func(name string) string { return filepath.Join(dir, "files", name) }
+	return group{
+		name: "servers",
+		from: holdfast.DebianSource{
+			Packages: []string{"gettext-base", "gosu", "mariadb-server", "nginx-light", "postgresql-15", "redis-server", "util-linux"},
+			Users:    map[string]int{"mysql": 997, "nginx": 101, "postgres": 999, "redis": 998},
+			Copy: map[string]string{
+				"/hub": at(""), "/etc/nginx/nginx.conf": at("nginx.conf"), "/etc/nginx/conf.d/default.conf": at("default.conf"),
+			},
+		},
+		images: map[string]v1.Config{
+			"mariadb:10.11": {
+				Entrypoint: []string{"/hub/mariadb"}, Cmd: []string{"mariadbd"}, Env: environment,
+				ExposedPorts: set{"3306/tcp": {}}, Volumes: set{"/var/lib/mysql": {}},
+			},
+			"nginx:1.28": {
+				Entrypoint: []string{"/hub/nginx"}, Cmd: []string{"nginx", "-g", "daemon off;"}, Env: environment,
+				ExposedPorts: set{"80/tcp": {}}, StopSignal: "SIGQUIT",
+			},
+			"postgres:17": {
+				Entrypoint: []string{"/hub/postgres"}, Cmd: []string{"postgres"}, Env: append(environment, "PGDATA=/var/lib/postgresql/data"),
+				ExposedPorts: set{"5432/tcp": {}}, Volumes: set{"/var/lib/postgresql/data": {}}, StopSignal: "SIGINT",
+			},
+			"redis:8": {
+				Entrypoint: []string{"/hub/redis"}, Cmd: []string{"redis-server"}, Env: environment,
+				ExposedPorts: set{"6379/tcp": {}}, Volumes: set{"/data": {}}, WorkingDir: "/data",
+			},
+		},
+	}
+}
+
+// python has what examples/postcards asks pip for, so that pip asks nobody.
+var python = group{
+	name: "python",
+	from: holdfast.DebianSource{
+		Packages: []string{
+			"gunicorn", "passwd", "python-is-python3", "python3-flask", "python3-pip", "python3-psycopg", "python3-redis", "python3-websockets",
+		},
+		Run: []string{
+			"ldconfig", // psycopg looks for the C library there
+			"python3 -m compileall -q /usr/lib/python3 /usr/lib/python3.*",
+			// Debian's psycopg comes with the C library, which is a package of this name for pip.
+			`version=$(python3 -c 'from importlib.metadata import version; print(version("psycopg"))')
+			cd /usr/lib/python3/dist-packages
+			mkdir psycopg_binary-$version.dist-info
+			printf 'Metadata-Version: 2.1\nName: psycopg-binary\nVersion: %s\n' $version >psycopg_binary-$version.dist-info/METADATA`,
+		},
+	},
+	images: map[string]v1.Config{
+		"python:3.13-slim": {Cmd: []string{"python3"}, Env: append(environment, "PIP_BREAK_SYSTEM_PACKAGES=1", "PIP_DISABLE_PIP_VERSION_CHECK=1")},
+	},
+}
+
+// Save writes all images to a file below dir, as docker save does, and returns its path. What is installed for them is kept in cache,
+// which is the CacheDir of build.Options.
+func Save(ctx context.Context, cache, dir string) (string, error) {
+	if err := writeFiles(dir); err != nil {
+		return "", err
+	}
+	images := map[name.Reference]v1.Image{}
+	for _, g := range []group{servers(dir), python} {
+		base, err := g.install(ctx, cache, filepath.Join(dir, g.name))
+		if err != nil {
+			return "", fmt.Errorf("install what %s has: %w", g.name, err)
+		}
+		for as, config := range g.images {
+			tag, err := name.NewTag(as)
+			if err != nil {
+				return "", err
+			}
+			if images[tag], err = mutate.Config(base, config); err != nil {
+				return "", err
+			}
+		}
+	}
+	saved := filepath.Join(dir, "images.tar")
+	return saved, tarball.MultiRefWriteToFile(saved, images)
+}
+
+// writeFiles puts the embedded files below dir, where programs are such.
+func writeFiles(dir string) error {
+	if err := os.CopyFS(dir, files); err != nil {
+		return err
+	}
+	all, err := filepath.Glob(filepath.Join(dir, "files", "*"))
+	for _, file := range all {
+		if err == nil {
+			err = os.Chmod(file, 0o755)
+		}
+	}
+	return err
+}
+
+// install returns the image that all of the group are made of; its layers are read from dir.
+func (g group) install(ctx context.Context, cache, dir string) (v1.Image, error) {
+	built, err := build.Build(ctx, holdfast.ImageSource{Ref: "holdfast.local/hub/" + g.name, Debian: &g.from}, build.Options{CacheDir: cache})
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return nil, err
+	}
+	if out, err := exec.CommandContext(ctx, "tar", "-C", dir, "-xf", built.Path).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("%w: %s", err, out)
+	}
+	index, err := layout.ImageIndexFromPath(dir)
+	if err != nil {
+		return nil, err
+	}
+	list, err := index.IndexManifest()
+	if err != nil {
+		return nil, err
+	}
+	return index.Image(list.Manifests[0].Digest)
+}

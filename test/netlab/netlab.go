@@ -1,0 +1,396 @@
+// Package netlab runs the real binary on pretend machines: each node has its own network, mount and process
+// namespaces, so that killing a process, killing the agent and cutting the power are three different things, and so
+// that several tests, and an agent of the host's own, do not meet.
+//
+// A test binary that uses it calls Main from its TestMain, a program Program. It needs root, and util-linux for nsenter.
+package netlab
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/container/containertest"
+)
+
+// initEnv makes the test binary the first process of a node.
+const initEnv = "HOLDFAST_NETLAB_INIT"
+
+// TB is what a node needs of a test; *testing.T is one.
+type TB interface {
+	Helper()
+	Log(args ...any)
+	Logf(format string, args ...any)
+	Error(args ...any)
+	Errorf(format string, args ...any)
+	Fatal(args ...any)
+	Fatalf(format string, args ...any)
+	Failed() bool
+	Cleanup(f func())
+	TempDir() string
+	Context() context.Context
+}
+
+// Main runs the tests, or the first process of a node when the binary was started as one.
+func Main(m *testing.M) {
+	if os.Getenv(initEnv) != "" {
+		os.Exit(initMain())
+	}
+	code := m.Run()
+	cleanBinary()
+	os.Exit(code)
+}
+
+// initMain mounts the node's own /proc and reaps what is orphaned, until it is killed or its parent's pipe closes.
+func initMain() int {
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		fmt.Fprintln(os.Stderr, "netlab init: make mounts private:", err)
+		return 1
+	}
+	if err := unix.Mount("proc", "/proc", "proc", 0, ""); err != nil {
+		fmt.Fprintln(os.Stderr, "netlab init: mount /proc:", err)
+		return 1
+	}
+	children := make(chan os.Signal, 16)
+	signal.Notify(children, unix.SIGCHLD)
+	parent := make(chan struct{})
+	go func() {
+		os.Stdin.Read(make([]byte, 1)) //nolint:errcheck // any end of it is the end
+		close(parent)
+	}()
+	fmt.Println("up")
+	for {
+		select {
+		case <-parent:
+			return 0
+		case <-children:
+			for {
+				pid, err := unix.Wait4(-1, nil, unix.WNOHANG, nil)
+				if pid <= 0 || err != nil {
+					break
+				}
+			}
+		}
+	}
+}
+
+// Node is a pretend machine. Its data survives PowerOff.
+type Node struct {
+	T    TB
+	Name string
+	Dir  string // what survives PowerOff is below it
+	// Program is what its agents run; "" is the Binary of all.
+	Program string
+	// Env is what Try adds to the environment, as "NAME=value".
+	Env []string
+	// Inside has Try run the CLI on the node, where builders reach the agent's images, and nothing else.
+	Inside bool
+	// Slow is how many times slower than this machine the node is; 0: it is as fast.
+	Slow int
+
+	run     string // what does not
+	init    *exec.Cmd
+	stdin   *os.File
+	nsMu    *sync.Mutex // guards ns, and writes of init: clients dial and start while the power is cut
+	ns      netns.NsHandle
+	agent   *exec.Cmd
+	flags   []string      // of its last start
+	ended   chan struct{} // of the agent
+	links   []link
+	private []string // directories that it does not share with this machine
+
+	machine *Machine // nil: namespaces of this one
+}
+
+// New boots a node; it is powered off and removed when the test ends.
+func New(t TB, name string) *Node {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Fatal("netlab needs root: run the tests as root, as CI does")
+	}
+	// A unix socket's path is short; t.TempDir's is not. What a power cut empties is memory, as /run is on a machine.
+	dir, err := os.MkdirTemp("", "hf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := &Node{T: t, Name: name, Dir: dir, run: filepath.Join("/dev/shm", filepath.Base(dir)), ns: netns.None(), nsMu: new(sync.Mutex)}
+	t.Cleanup(func() {
+		load, _ := os.ReadFile("/proc/loadavg")
+		if t.Failed() {
+			n.dumpEvents()
+		}
+		n.PowerOff()
+		if t.Failed() {
+			n.T.Logf("at the node's end the machine's load was %s\n%s", load, n.logs())
+		}
+		if err := errors.Join(containertest.RemoveCgroups(n.cgroup()), os.RemoveAll(n.run), os.RemoveAll(dir)); err != nil {
+			t.Errorf("remove node: %v", err)
+		}
+	})
+	n.favour()
+	n.Boot()
+	return n
+}
+
+// Boot starts the node's first process, in new namespaces; its run directory is empty.
+func (n *Node) Boot() {
+	n.T.Helper()
+	if err := errors.Join(n.emptyRun(), os.MkdirAll(n.run, 0o700)); err != nil {
+		n.T.Fatalf("boot node %s: %v", n.Name, err)
+	}
+	in, hold, err := os.Pipe()
+	if err != nil {
+		n.T.Fatal(err)
+	}
+	n.stdin = hold
+	first := exec.Command("/proc/self/exe", "-test.run=^$")
+	first.Env = append(os.Environ(), initEnv+"=1")
+	first.Stdin, first.Stderr = in, os.Stderr
+	first.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
+	}
+	out, err := first.StdoutPipe()
+	if err != nil {
+		n.T.Fatal(err)
+	}
+	if err := first.Start(); err != nil {
+		n.T.Fatalf("boot node %s: %v", n.Name, err)
+	}
+	in.Close()
+	ready := make([]byte, 3)
+	if _, err := out.Read(ready); err != nil || string(ready) != "up\n" {
+		n.T.Fatalf("boot node %s: %q, %v", n.Name, ready, err)
+	}
+	n.nsMu.Lock()
+	defer n.nsMu.Unlock()
+	n.init = first
+	if n.ns, err = netns.GetFromPid(first.Process.Pid); err != nil {
+		n.T.Fatalf("open network namespace: %v", err)
+	}
+	n.must("ip", "link", "set", "lo", "up")
+	for _, l := range n.links {
+		n.plug(l)
+	}
+	for _, dir := range n.private {
+		n.mountPrivate(dir)
+	}
+}
+
+// emptyRun leaves the directory itself, on which memory may be mounted.
+func (n *Node) emptyRun() error {
+	names, err := filepath.Glob(filepath.Join(n.run, "*"))
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(name))
+	}
+	return err
+}
+
+// PowerOff kills everything on the node at once. As in a real power cut, no FIN or RST reaches its peers. Off already is no error.
+func (n *Node) PowerOff() {
+	if n.init == nil {
+		return
+	}
+	for _, l := range n.links {
+		l.unplug()
+	}
+	n.init.Process.Kill() //nolint:errcheck // gone is what we want
+	n.stdin.Close()
+	if n.agent != nil {
+		n.awaitEnd() // first: a node's init ends only after all whose parents are elsewhere were waited for
+	}
+	n.init.Wait() //nolint:errcheck // killed
+	n.nsMu.Lock()
+	n.init = nil
+	n.ns.Close()
+	n.nsMu.Unlock()
+}
+
+// Command is a program to run on the node. It dies with the node.
+func (n *Node) Command(name string, args ...string) *exec.Cmd {
+	if n.machine != nil {
+		return n.machine.command(name, args...)
+	}
+	enter := []string{"-t", fmt.Sprint(n.init.Process.Pid), "-n", "-m", "-p", "-u", "-i", "--", name}
+	return exec.Command("nsenter", append(enter, args...)...)
+}
+
+// Follow runs a program on the node and calls each with every whole line that it prints, until it ends: by itself, with ctx, or
+// with the node's power. A node without power runs nothing. It may be called while the power is cut.
+func (n *Node) Follow(ctx context.Context, each func(line string), name string, args ...string) {
+	n.nsMu.Lock()
+	if n.init == nil {
+		n.nsMu.Unlock()
+		return
+	}
+	cmd := n.Command(name, args...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	n.nsMu.Unlock()
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		n.T.Errorf("run %s on %s: %v", name, n.Name, err)
+		return
+	}
+	defer cmd.Wait() //nolint:errcheck // it is killed in the end
+	// What it has printed until then is read: who wrote down what it does has done it.
+	defer context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })()
+	for lines := bufio.NewReader(out); ; {
+		line, err := lines.ReadString('\n')
+		if err != nil { // what stands before the end without one was torn by it
+			return
+		}
+		each(strings.TrimSuffix(line, "\n"))
+	}
+}
+
+func (n *Node) must(name string, args ...string) {
+	n.T.Helper()
+	if out, err := n.Command(name, args...).CombinedOutput(); err != nil {
+		n.T.Fatalf("%s %s on %s: %v: %s", name, strings.Join(args, " "), n.Name, err, out)
+	}
+}
+
+// Output runs a program on the node and returns what it printed; a failure fails the test.
+func (n *Node) Output(name string, args ...string) string {
+	n.T.Helper()
+	var out, errs bytes.Buffer
+	cmd := n.Command(name, args...)
+	cmd.Stdout, cmd.Stderr = &out, &errs
+	if err := cmd.Run(); err != nil {
+		n.T.Fatalf("%s %s on %s: %v: %s%s", name, strings.Join(args, " "), n.Name, err, &out, &errs)
+	}
+	return out.String()
+}
+
+// Dial connects from inside the node's network.
+func (n *Node) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	if n.machine != nil {
+		return n.machine.dial(ctx, network, addr)
+	}
+	return inNetwork(n, func() (net.Conn, error) { return (&net.Dialer{}).DialContext(ctx, network, addr) })
+}
+
+// inNetwork runs open in the node's network namespace, where the socket then stays.
+func inNetwork[S any](n *Node, open func() (S, error)) (socket S, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // never unlocked: the thread ends in the other namespace
+		n.nsMu.Lock()
+		err = netns.Set(n.ns)
+		n.nsMu.Unlock()
+		if err == nil {
+			socket, err = open()
+		}
+	}()
+	<-done
+	return socket, err
+}
+
+// Client is an HTTP client on the node. Its connections are bounded: each costs a thread to dial, and a backlog of
+// requests that all dial would keep a small machine from serving what it waits for.
+func (n *Node) Client() *http.Client {
+	const conns = 64
+	return &http.Client{Timeout: n.patience(20 * time.Second), Transport: &http.Transport{DialContext: n.Dial, MaxConnsPerHost: conns, MaxIdleConnsPerHost: conns}}
+}
+
+func (n *Node) patience(d time.Duration) time.Duration { return d * time.Duration(max(1, n.Slow)) }
+
+// Eventually asks until the answer is nil, or fails the test with the last one.
+func (n *Node) Eventually(within time.Duration, what string, ask func() error) {
+	n.T.Helper()
+	deadline := time.Now().Add(n.patience(within))
+	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
+		err := ask()
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			n.T.Fatalf("not within %s: %s: %v", within, what, err)
+		}
+		time.Sleep(pause)
+	}
+}
+
+// DataDir is what survives a power cut.
+func (n *Node) DataDir() string { return filepath.Join(n.Dir, "data") }
+
+// RunDir is what a power cut empties.
+func (n *Node) RunDir() string { return n.run }
+
+func (n *Node) logFile() string { return filepath.Join(n.Dir, "agent.log") }
+
+// cgroup has all of the node's containers in it.
+func (n *Node) cgroup() string { return "/holdfast-test-" + filepath.Base(n.Dir) }
+
+// CgroupParent is where its agent, or another program like it, makes the containers' cgroups.
+func (n *Node) CgroupParent() string { return n.cgroup() + "/agent" }
+
+// favour gives the node's containers together the weight of 16 processes. By default they have that of one, and each compiler
+// that runs beside the tests has as much: then containers stand still for seconds.
+func (n *Node) favour() {
+	for _, v := range []struct{ hierarchy, file, text string }{
+		{"/sys/fs/cgroup/cpu", "cpu.shares", "16384"}, // cgroup v1
+		{"/sys/fs/cgroup", "cpu.weight", "1600"},      // v2
+	} {
+		dir := v.hierarchy + n.cgroup()
+		if _, err := os.Stat(v.hierarchy + "/cgroup.procs"); err == nil && os.MkdirAll(dir, 0o755) == nil {
+			os.WriteFile(filepath.Join(dir, v.file), []byte(v.text), 0o644) //nolint:errcheck // it only helps
+		}
+	}
+}
+
+// Socket is the node's API.
+func (n *Node) Socket() string { return filepath.Join(n.run, "api.sock") }
+
+// dumpEvents tells what the node knows to have happened, if it still answers.
+func (n *Node) dumpEvents() {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	client := api.Dial(n.Socket())
+	defer client.Close()
+	var text strings.Builder
+	for e, err := range client.Events(ctx, api.EventsRequest{Tail: 100}) {
+		if err != nil {
+			fmt.Fprintln(&text, err)
+			break
+		}
+		fmt.Fprintf(&text, "%s %s %s: %s\n", e.Time.Format(time.StampMilli), e.Type, cmp.Or(e.Replica, e.Service), e.Message)
+	}
+	n.T.Logf("events at %s:\n%s", n.Name, text.String())
+}
+
+// logs returns the end of what each of the node's own processes has logged.
+func (n *Node) logs() string {
+	const most = 16 << 10
+	var all strings.Builder
+	for _, dir := range []string{n.Dir, n.DataDir(), filepath.Join(n.DataDir(), "containers")} {
+		logs, _ := filepath.Glob(filepath.Join(dir, "*.log"))
+		for _, log := range logs {
+			text, _ := os.ReadFile(log)
+			fmt.Fprintf(&all, "%s of %s:\n%s\n", filepath.Base(log), n.Name, text[max(0, len(text)-most):])
+		}
+	}
+	return all.String()
+}

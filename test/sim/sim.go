@@ -1,0 +1,285 @@
+// Package sim simulates a cluster: the planner decides; simulated nodes obey, crash, report late, and renew their leases by
+// clocks of their own over a network that drops, delays, repeats and is cut; users deploy good and bad releases, scale, drain
+// and kill; commits fail or are overtaken; and after every step the promises of packages plan and live are checked. One
+// goroutine steps it all, from one seed, so that a run that fails can be run again.
+package sim
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/liveness"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// Config of a run.
+type Config struct {
+	Seed  uint64
+	Steps int // of faults and requests, before all must settle
+	// Tamper, when not nil, changes what the planner sees: a planted bug.
+	Tamper func(*store.Snapshot) *store.Snapshot
+	// Trace, when not nil, is told of every step.
+	Trace func(format string, args ...any)
+}
+
+// Sim is one run.
+type Sim struct {
+	cfg    Config
+	random *rand.Rand
+	ids    *rand.PCG // of replicas
+	store  *store.Store
+	kv     *faultyKV
+	now    time.Time
+	up     time.Duration // since the run began, by a monotonic clock that is right
+	net    network
+	leader plan.Planner
+	next   time.Time // that the planner named
+	nodes  []*node
+	bad    map[string]fate // what becomes of replicas, by image
+}
+
+// Run runs a simulation. Its error says which promise was broken, and when.
+func Run(cfg Config) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	s := &Sim{
+		cfg: cfg, random: rand.New(rand.NewPCG(cfg.Seed, 1)), ids: rand.NewPCG(cfg.Seed, 2),
+		now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), bad: make(map[string]fate), net: network{cut: map[link]bool{}},
+	}
+	s.kv = &faultyKV{KV: mem.New()}
+	defer s.kv.Close()
+	var err error
+	if s.store, err = store.Open(ctx, s.kv, store.WithNow(func() time.Time { return s.now })); err != nil {
+		return err
+	}
+	if err := s.run(); err != nil {
+		return fmt.Errorf("seed %d, at %v: %w", cfg.Seed, s.now.Format("15:04:05.000"), err)
+	}
+	return nil
+}
+
+func (s *Sim) run() error {
+	s.addNodes()
+	s.kv.fault = s.fault
+	for step := range s.cfg.Steps {
+		if err := cmp.Or(s.step(), s.checkOwners()); err != nil {
+			return fmt.Errorf("step %d: %w", step, err)
+		}
+	}
+	s.kv.fault = nil
+	return s.settle()
+}
+
+// step does one thing, whoever's turn it is.
+func (s *Sim) step() error {
+	switch n := s.random.IntN(100); {
+	case n < 35:
+		return s.plan()
+	case n < 72:
+		s.node().act(s)
+	case n < 77:
+		s.node().misfortune(s)
+	case n < 80:
+		s.outage()
+	case n < 90:
+		return s.wait(time.Duration(s.random.ExpFloat64() * float64(2*time.Second)))
+	case n < 92 && !s.next.IsZero():
+		return s.wait(s.next.Sub(s.now))
+	default:
+		s.request()
+	}
+	return nil
+}
+
+// wait lets time pass. For two leases at most hearts beat, and whatever is written of them is acted on at once, which is when two
+// owners would meet; the rest is a jump of the wall clock, by which no lease goes.
+func (s *Sim) wait(d time.Duration) error {
+	s.trace("wait %v", d)
+	end := s.now.Add(max(d, 0))
+	for range min(d, 2*liveness.DefaultLease) / tick {
+		before := s.store.Snapshot().Revision
+		s.tick()
+		if s.store.Snapshot().Revision == before {
+			continue
+		}
+		for range 3 { // steps from placed to started
+			if err := s.round(); err != nil {
+				return err
+			}
+		}
+	}
+	s.now = end
+	return nil
+}
+
+// round gives the leader and each replica a turn.
+func (s *Sim) round() error {
+	if err := s.plan(); err != nil {
+		return err
+	}
+	for _, n := range s.nodes {
+		n.actAll(s)
+	}
+	return s.checkOwners()
+}
+
+// chance is true once in n times while there are faults, and never after.
+func (s *Sim) chance(n int) bool { return s.kv.fault != nil && s.random.IntN(n) == 0 }
+
+func (s *Sim) trace(format string, args ...any) {
+	if s.cfg.Trace != nil {
+		s.cfg.Trace(format, args...)
+	}
+}
+
+func (s *Sim) node() *node { return s.nodes[s.random.IntN(len(s.nodes))] }
+
+// plan plans and applies once, as the leader does, and checks what came of it.
+func (s *Sim) plan() error {
+	if !slices.ContainsFunc(s.nodes, s.hasStore) {
+		return nil
+	}
+	if s.chance(50) {
+		s.leader = plan.Planner{} // another leads
+	}
+	var before *store.Snapshot
+	var actions []plan.Action
+	var different error
+	err := s.store.Update(context.Background(), func(snap *store.Snapshot, tx *store.Tx) error {
+		before = snap
+		if s.cfg.Tamper != nil {
+			snap = s.cfg.Tamper(snap)
+		}
+		ids := *s.ids
+		actions, s.next = s.leader.Plan(snap, s.now, rand.New(s.ids))
+		whole, next := plan.Plan(snap, s.now, rand.New(&ids))
+		different = compare(actions, whole, s.next, next)
+		plan.Apply(tx, actions)
+		return nil
+	})
+	if different != nil {
+		return different
+	}
+	if err != nil {
+		s.trace("plan: %v", err)
+		s.catchUp()
+		if !errors.Is(err, holdfast.ErrUnavailable) {
+			return err
+		}
+		return nil
+	}
+	for _, a := range actions {
+		s.trace("plan: %v", a)
+	}
+	return check(before, s.store.Snapshot())
+}
+
+// compare returns an error when the plan of who remembers others is not the one that a look at all comes to.
+func compare(got, want []plan.Action, next, wantNext time.Time) error {
+	for i := range max(len(got), len(want)) {
+		switch {
+		case i < len(want) && want[i].Reason == plan.Levelling: // may wait for the next look at all, and all behind it depends on it
+			return nil
+		case i >= len(got):
+			return fmt.Errorf("a look at what changed alone misses %v", want[i])
+		case i >= len(want) || got[i].String() != want[i].String():
+			return fmt.Errorf("a look at what changed alone comes to %v", got[i])
+		}
+	}
+	if !next.Equal(wantNext) {
+		return fmt.Errorf("a look at what changed alone is to be repeated at %v, not %v", next, wantNext)
+	}
+	return nil
+}
+
+// update writes what a node or a user changes. A failed commit is theirs to try again: they do so at their next turn.
+func (s *Sim) update(change func(*store.Snapshot, *store.Tx) error) (written bool) {
+	err := s.store.Update(context.Background(), change)
+	if err != nil {
+		s.trace("update: %v", err)
+		s.catchUp()
+	}
+	return err == nil
+}
+
+// catchUp waits for the snapshot that shows a commit whose answer was lost: otherwise a run could not be repeated.
+func (s *Sim) catchUp() {
+	_, _ = s.store.Wait(context.Background(), s.kv.last-1) // the store lives as long as the run
+}
+
+// settle ends all faults, repairs what a user has to repair, and expects that everything comes to rest as wanted.
+func (s *Sim) settle() error {
+	s.trace("settle")
+	s.mend()
+	if err := s.wait(2 * liveness.DefaultLease); err != nil {
+		return err
+	}
+	s.repair()
+	const patience = 2000
+	for range patience {
+		before := s.store.Snapshot().Revision
+		s.tick()
+		if err := s.round(); err != nil {
+			return err
+		}
+		if s.store.Snapshot().Revision != before {
+			continue
+		}
+		if s.next.IsZero() {
+			return s.atRest()
+		}
+		s.now = s.next
+	}
+	return fmt.Errorf("still busy after %d rounds", patience)
+}
+
+// faultyKV lets something happen just before a commit, or makes it fail.
+type faultyKV struct {
+	store.KV
+	fault func() error
+	busy  bool
+	last  int64 // revision of the newest commit
+}
+
+var errLostAnswer = errors.New("the answer is lost")
+
+func (kv *faultyKV) Commit(ctx context.Context, conditions []store.Condition, ops []store.Op) (int64, error) {
+	var err error
+	if kv.fault != nil && !kv.busy {
+		kv.busy = true
+		err = kv.fault()
+		kv.busy = false
+	}
+	if err != nil && !errors.Is(err, errLostAnswer) {
+		return 0, err
+	}
+	revision, failed := kv.KV.Commit(ctx, conditions, ops)
+	if failed == nil {
+		kv.last = revision
+	}
+	if failed == nil && err != nil {
+		return 0, holdfast.Errorf(holdfast.ErrUnavailable, "commit: %w", err)
+	}
+	return revision, failed
+}
+
+// fault is what goes wrong with a commit.
+func (s *Sim) fault() error {
+	switch n := s.random.IntN(100); {
+	case n < 3:
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the store is away")
+	case n < 6:
+		return errLostAnswer
+	case n < 16: // somebody else writes first
+		s.node().act(s)
+	}
+	return nil
+}
