@@ -120,7 +120,7 @@ func (r *Route) refuses(req *message.Request) string {
 	if preflight {
 		method = req.Header.Get("Access-Control-Request-Method")
 	}
-	if len(a.methods) > 0 && !slices.Contains(a.methods, method) {
+	if len(a.methods) > 0 && !matchesMethod(a.methods, method) {
 		return fmt.Sprintf("method %s is not %s", method, strings.Join(a.methods, " or "))
 	}
 	for _, c := range a.headers {
@@ -145,6 +145,7 @@ func before(a, b *Route) int {
 		-cmp.Compare(min(len(a.asks.methods), 1), min(len(b.asks.methods), 1)),
 		-cmp.Compare(len(a.asks.headers), len(b.asks.headers)),
 		-cmp.Compare(len(a.asks.query), len(b.asks.query)),
+		cmp.Compare(headRank(a.asks.methods), headRank(b.asks.methods)),
 		cmp.Compare(a.name, b.name),
 	)
 }
@@ -175,4 +176,18 @@ func (r *Route) hasPath(path string) bool {
 		return r.Path == path
 	}
 	return hasPrefix(path, r.Path)
+}
+
+// matchesMethod reports whether a route's methods include method. GET includes HEAD: servers run the same handler for both, so
+// HEAD must not bypass the authentication of a GET route.
+func matchesMethod(methods []string, method string) bool {
+	return slices.Contains(methods, method) || method == "HEAD" && slices.Contains(methods, "GET")
+}
+
+// headRank sorts a route that names HEAD but not GET before a GET route, which would otherwise take its requests.
+func headRank(methods []string) int {
+	if slices.Contains(methods, "HEAD") && !slices.Contains(methods, "GET") {
+		return 0
+	}
+	return 1
 }

@@ -27,6 +27,9 @@ func TestSelect(t *testing.T) {
 			holdfast.Route{Host: "b.test", Headers: cond("X-Canary", "", ""), Query: cond("v", "", "[0-9]+"), Port: 1},
 			holdfast.Route{Host: "b.test", PathPrefix: "/only", Query: cond("q", "z", ""), Port: 1}),
 		app("c", holdfast.Route{Host: "c.test", Methods: []string{"PUT"}, Port: 1}),
+		app("e", holdfast.Route{Host: "e.test", Methods: []string{"GET"}, Port: 1},
+			holdfast.Route{Host: "f.test", Methods: []string{"GET"}, Port: 1},
+			holdfast.Route{Host: "f.test", Methods: []string{"HEAD"}, Port: 1}),
 		app("cors", holdfast.Route{Host: "d.test", Methods: []string{"PUT"}, Headers: cond("X-A", "1", ""), CORS: &holdfast.CORS{}, Port: 1}),
 	)
 	for _, c := range []struct{ request, header, want string }{
@@ -50,6 +53,9 @@ func TestSelect(t *testing.T) {
 		{"GET b.test/only?q=y", "", "b.test/"},
 		{"PUT c.test/", "", "c.test/ PUT"},
 		{"GET c.test/", "", "*/"},
+		{"HEAD c.test/", "", "*/"},
+		{"HEAD e.test/", "", "e.test/ GET"},
+		{"HEAD f.test/", "", "f.test/ HEAD"},
 		{"OPTIONS d.test/", "Origin: https://x\nAccess-Control-Request-Method: PUT", "d.test/ PUT header X-A=1"},
 		{"OPTIONS d.test/", "Origin: https://x\nAccess-Control-Request-Method: POST", "*/"},
 		{"OPTIONS d.test/", "", "*/"},
