@@ -37,14 +37,16 @@ type publisher struct {
 	Protocol      string
 }
 
-// containerStates are what docker compose calls the states of containers. A replica is in one of the first three.
-var containerStates = []string{"created", "running", "exited", "paused", "restarting", "removing", "dead"}
+// containerStates are Docker's container states, and "unknown" for a replica on a dead node. A replica is in one of the first four.
+var containerStates = []string{"created", "running", "exited", "unknown", "paused", "restarting", "removing", "dead"}
 
 // containerState is what docker compose would call a replica's state.
 func containerState(r api.ReplicaView) string {
 	switch {
 	case r.Status.State.Ended():
 		return "exited"
+	case r.Status.State == holdfast.Unknown:
+		return "unknown"
 	case r.Status.State.Before(holdfast.Starting):
 		return "created"
 	}
@@ -111,6 +113,8 @@ func health(r api.ReplicaView, state string, probed bool, now time.Time) (health
 		return "", fmt.Sprintf("Exited (%d) %s ago", r.Status.ExitCode, since(now, r.Status.Finished))
 	case state == "created":
 		return "", "Created"
+	case state == "unknown":
+		return "", "Unknown"
 	case r.Status.Unhealthy:
 		health = "unhealthy"
 	case !probed:

@@ -83,5 +83,5 @@ func appStatus(v api.AppView, all bool) (text string, runs bool) {
 	for _, state := range sortedKeys(count) {
 		out = append(out, fmt.Sprintf("%s(%d)", state, count[state]))
 	}
-	return strings.Join(out, ", "), count["created"]+count["running"] > 0
+	return strings.Join(out, ", "), count["created"]+count["running"]+count["unknown"] > 0
 }

@@ -290,6 +290,8 @@ func serviceState(now time.Time, s *api.ServiceView) string {
 		return "backing-off"
 	case s.Mode == holdfast.Job:
 		return "idle"
+	case s.Want == 0 && s.Mode == "": // a worker without quorum has no specs
+		return "unknown"
 	case s.Want == 0:
 		return "scaled-to-0"
 	case s.Finished >= s.Want:
