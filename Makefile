@@ -1,14 +1,15 @@
-# The only commands a newcomer needs. `make` lists them.
+# `make` lists the targets.
 
 GO      ?= go
+TOOL    := $(GO) tool -modfile=scripts/tools/go.mod
 BIN     := bin/holdfast
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X github.com/holdfast/holdfast/internal/daemon.Version=$(VERSION)
 export CGO_ENABLED = 0
-# Everything is built in one way, what tests build too: packages are compiled once.
+# Tests that build programs use the same flags, so they share the build cache.
 export GOFLAGS += -trimpath
 
-# What `make demo` needs of Debian, and what the tests need beside it.
+# Debian packages for `make demo`, and the additional ones for `make test-e2e`.
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
@@ -16,7 +17,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build setup setup-test setup-machines test test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -27,13 +28,13 @@ build: ## build the one binary into bin/
 setup: ## install the Debian packages that the demo needs
 	@./scripts/install $(DEMO_PACKAGES)
 
-setup-test: ## install the Debian packages that the tests need
+setup-test: ## install the Debian packages that test-e2e needs
 	@./scripts/install $(DEMO_PACKAGES) $(TEST_PACKAGES)
 
 setup-machines: ## install the Debian packages that test-machines needs
 	@./scripts/install $(MACHINE_PACKAGES)
 
-# Passwords of the demo, made on first use and known to nobody.
+# Passwords of the demo, generated on first use.
 examples/arcade/secrets/%:
 	@mkdir -p $(@D)
 	@umask 077 && head -c 24 /dev/urandom | base64 >$@
@@ -42,44 +43,47 @@ demo: setup build examples/arcade/secrets/db_password examples/arcade/secrets/jw
 	@$(BIN) up -f examples/arcade/compose.yaml
 	@./scripts/demo-hints $(BIN)
 
-demo-down: build ## remove all that the demo made
+demo-down: build ## remove the demo
 	@./scripts/demo-down $(BIN)
 
 cluster: build ## a cluster of 3 nodes on this machine, to play with and to break
 	@$(GO) build -o bin/cluster ./test/netlab/cluster
 	@HOLDFAST_BIN=$(abspath $(BIN)) bin/cluster up
 
-cluster-down: ## remove it
+cluster-down: ## remove that cluster
 	@bin/cluster down
 
-# What is compiled while servers run starves them: that comes first.
-test: setup-test build ## run all tests
+test: ## run the fast tests: no root, no system packages
+	$(GO) test -short -shuffle=on -vet=off $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab|bench)')
+
+# Compiling starves the servers that tests run, so it comes first.
+test-e2e: setup-test build ## run all tests with the race detector, including those that need root or real servers
+	@test "$$(id -u)" = 0 || { echo 'make test-e2e needs root; make test does not'; exit 1; }
 	./scripts/sweep
 	CGO_ENABLED=1 $(GO) build -race ./...
-	CGO_ENABLED=1 ./scripts/test
+	CGO_ENABLED=1 ./scripts/test-e2e
 
-check: ## vet, and look for what is badly formatted or never called
-	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
-	$(GO) vet ./...
+check: build lint ## run the linters, and check for dead code and the version stamp
 	@./scripts/deadcode
+	@$(BIN) --version | grep -qF '$(VERSION)' || { echo 'the binary lacks its version: check LDFLAGS in the Makefile'; exit 1; }
 
 lint: ## run the linters, at the versions that scripts/tools/go.mod pins
-	$(GO) tool -modfile=scripts/tools/go.mod golangci-lint run
+	$(TOOL) golangci-lint run
 
 fmt: ## format all code
-	gofmt -w .
+	$(TOOL) golangci-lint fmt
 
 sim: ## simulate the cluster with 10,000 seeds: the planner, and the leases
 	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000
 	$(GO) test ./internal/plan/liveness -run TestNeverTwoOwners -timeout 2h -seeds 10000
 
-soak: ## half an hour of rollouts, deaths and clients that misbehave, at the gateway (SOAK=15m: on each of two data paths)
+soak: ## half an hour of rollouts, crashes and misbehaving clients at the gateway (SOAK=15m: on each of two data paths)
 	$(GO) test ./internal/gateway -run TestSoak -v -timeout 3h -soak $(or $(SOAK),15m)
 
 starts: setup-test build ## start ordinary apps 20 times, each time from nothing: all must work the first time
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAnOrdinaryAppWorksTheFirstTime -starts 20
 
-faults: build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n draws the same ones again
+faults: build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
@@ -93,11 +97,11 @@ chaos: setup-test build ## hit three nodes with 100 random faults, one after the
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
-test-machines: setup-machines ## boot stock Debian machines in QEMU, and do there what their owners do; MACHINES=trixie for one alone
+test-machines: setup-machines ## boot stock Debian machines in QEMU, and install, upgrade, reboot and purge; MACHINES=trixie for one
 	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES)
 
 bench: build ## compare the hot paths with their peers; takes some minutes
 	./scripts/bench
 
-bench-%: build ## run one of the entries of test/bench/
+bench-%: build ## run one benchmark of test/bench/
 	$(GO) run ./test/bench/$*

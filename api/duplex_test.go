@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/api/apitest"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // withReplica starts an agent with one replica, shop-web-1.
@@ -234,9 +235,7 @@ func TestListen(t *testing.T) {
 
 // TestOtherUsersAreRefused connects as nobody to a socket whose mode was opened by mistake.
 func TestOtherUsersAreRefused(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can become somebody else")
-	}
+	testenv.Root(t)
 	a := apitest.Start(t)
 	check(t, os.Chmod(a.Socket, 0o666))
 	openWay(t, filepath.Dir(a.Socket))
@@ -257,9 +256,7 @@ func openWay(t *testing.T, dir string) {
 }
 
 func TestMembersOfTheGroupAreAnswered(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can become somebody else")
-	}
+	testenv.Root(t)
 	const group, nobody = 54321, 65534
 	run := filepath.Join(t.TempDir(), "run")
 	check(t, os.Mkdir(run, 0o700))

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -13,14 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // inNetwork runs do in a new network that has loopback alone. Programs that it starts are in it, too.
 func inNetwork(t *testing.T, do func() error) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for a network of its own")
-	}
+	testenv.Root(t)
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked: the thread ends in the other network

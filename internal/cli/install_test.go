@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // fakeSystemd puts a systemctl in the path that writes down what it was called with, and fails for fail. The agent answers once it
@@ -68,9 +70,7 @@ func TestInstallAndUninstall(t *testing.T) {
 
 // TestPurgeOfARemovedNode deletes what an agent had, and nothing that is beside another socket.
 func TestPurgeOfARemovedNode(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root may purge")
-	}
+	testenv.Root(t)
 	r := newRig(t)
 	data, run := t.TempDir(), t.TempDir()
 	left := filepath.Join(run, "letter")

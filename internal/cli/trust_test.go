@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestTrustPrint(t *testing.T) {
@@ -40,6 +42,7 @@ func TestTrustPrint(t *testing.T) {
 
 // Debian's own program takes the root up, in folders of the test's.
 func TestTrustInstall(t *testing.T) {
+	testenv.Program(t, "openssl")
 	dir := t.TempDir()
 	local, etc := filepath.Join(dir, "local"), filepath.Join(dir, "etc")
 	if err := os.Mkdir(etc, 0o755); err != nil {

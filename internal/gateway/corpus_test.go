@@ -3,7 +3,6 @@ package gateway
 import (
 	"bufio"
 	"bytes"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -25,6 +24,7 @@ import (
 	"golang.org/x/net/http2/hpack"
 
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var rewriteAttacks = flag.Bool("rewrite-attacks", false, "write what each proxy does into testdata/attacks")
@@ -253,11 +253,9 @@ func startAttacked(t *testing.T, name string) *proxyUnderAttack {
 	if err := os.WriteFile(filepath.Join(dir, "conf"), []byte(conf), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd := exec.Command(testenv.Program(t, argv[0]), argv[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); errors.Is(err, exec.ErrNotFound) {
-		t.Skipf("%s is not installed: make setup-test", name)
-	} else if err != nil {
+	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // trickle sends one byte of each write at a time.
@@ -283,6 +284,7 @@ func (deaf) Read([]byte) (int, error) { select {} }
 
 // A client of TLS 1.2 that wants to negotiate anew is refused; openssl is one.
 func TestRenegotiationIsRefused(t *testing.T) {
+	testenv.Program(t, "openssl")
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
 		port := freePort(t)

@@ -12,10 +12,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestCurlInAllItsWays has curl ask in all the ways it has. A browser asks in test/e2e.
 func TestCurlInAllItsWays(t *testing.T) {
+	testenv.Program(t, "curl")
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))
 	content := bytes.Repeat([]byte("0123456789"), 50_000)
@@ -58,6 +61,8 @@ func TestCurlInAllItsWays(t *testing.T) {
 
 // TestLoadPrograms has wrk and h2load ask for a second: no request fails.
 func TestLoadPrograms(t *testing.T) {
+	testenv.Program(t, "h2load")
+	testenv.Program(t, "wrk")
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))
 	r.serve(1, port, text("hello"))

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // proxies are those of the tests: loopback addresses that no client of theirs has.
@@ -159,10 +160,7 @@ func TestTCPServicesAreToldWhoseAConnectionIs(t *testing.T) {
 
 // TestNginxTakesTheHeader: a real server reads what is sent.
 func TestNginxTakesTheHeader(t *testing.T) {
-	path, err := exec.LookPath("nginx")
-	if err != nil {
-		t.Skip("no nginx")
-	}
+	path := testenv.Program(t, "nginx")
 	for _, v := range []proxyproto.Version{proxyproto.V1, proxyproto.V2} {
 		r, published, target, ip := newRig(t, nil), freePort(t), freePort(t), nextIP()
 		conf := filepath.Join(t.TempDir(), "nginx.conf")

@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // tlsRig is a rig whose gateway serves HTTPS too.
@@ -182,6 +183,7 @@ func (r *tlsRig) file(name string, data []byte) holdfast.FileRef {
 // leafPEM is a certificate for shop.test and its key, made by openssl as a user would.
 func leafPEM(t *testing.T) []byte {
 	t.Helper()
+	testenv.Program(t, "openssl")
 	dir := t.TempDir()
 	cmd := exec.Command("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2",
 		"-subj", "/CN=shop.test", "-addext", "subjectAltName=DNS:shop.test", "-keyout", dir+"/key", "-out", dir+"/cert")
@@ -201,6 +203,7 @@ func leafPEM(t *testing.T) []byte {
 
 // curl, which is OpenSSL and nghttp2, agrees with us on TLS 1.2 and 1.3, HTTP/1.1 and 2.
 func TestCurl(t *testing.T) {
+	testenv.Program(t, "curl")
 	r := newTLSRig(t, func(*Config) {})
 	port := freePort(t)
 	r.deploy(1, secureSpec(port, local()))

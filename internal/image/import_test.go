@@ -19,6 +19,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // entries makes a tar of exactly these headers, each with its data.
@@ -180,13 +181,14 @@ func TestExportedImageCanBeImported(t *testing.T) {
 	if err := s.Export(t.Context(), "none", io.Discard); !errors.Is(err, holdfast.ErrNotFound) {
 		t.Errorf("export of none: %v", err)
 	}
-	if podman, err := exec.LookPath("podman"); err == nil { // another implementation reads it as well
-		load := exec.Command(podman, "--root", t.TempDir(), "--runroot", t.TempDir(), "--storage-driver", "vfs", "load")
+	t.Run("podman loads it", func(t *testing.T) {
+		testenv.Root(t)
+		load := exec.Command(testenv.Program(t, "podman"), "--root", t.TempDir(), "--runroot", t.TempDir(), "--storage-driver", "vfs", "load")
 		load.Stdin = &out
 		if text, err := load.CombinedOutput(); err != nil {
 			t.Errorf("podman load: %v\n%s", err, text)
 		}
-	}
+	})
 }
 
 // TestMalformedInput gives every kind of broken archive; nothing of any of them may remain.

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestPullPolicies(t *testing.T) {
@@ -142,9 +143,7 @@ func TestPullWithCredentials(t *testing.T) {
 // smallDisk mounts a file system of that many bytes.
 func smallDisk(t *testing.T, bytes int) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount")
-	}
+	testenv.Root(t)
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", bytes)); err != nil {
 		t.Fatal(err)
@@ -224,9 +223,7 @@ func TestProgressPerLayer(t *testing.T) {
 
 // TestRegistryServesBuildah pulls from and pushes to a store with another implementation of the protocol.
 func TestRegistryServesBuildah(t *testing.T) {
-	if _, err := exec.LookPath("buildah"); err != nil {
-		t.Skip("buildah is not installed")
-	}
+	testenv.Program(t, "buildah")
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	push(t, host+"/app:1", imageOf(t, tarOf(t, map[string]string{"hello": "hi"})))

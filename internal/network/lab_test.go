@@ -22,6 +22,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/holdfast/holdfast/internal/network/dns"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 const labEnv = "HOLDFAST_TEST_NODE"
@@ -33,9 +34,7 @@ func onNode(t testing.TB) bool {
 	if os.Getenv(labEnv) == t.Name() {
 		return true
 	}
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for network namespaces")
-	}
+	testenv.Root(t)
 	if p, ok := t.(interface{ Parallel() }); ok {
 		p.Parallel() // each has a node of its own
 	}

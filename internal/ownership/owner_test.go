@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/session/keyspace"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // stores runs a test on the session store and on a real Redis.
@@ -58,10 +59,7 @@ func limited(t testing.TB, limits keyspace.Limits) string {
 
 func redis(t *testing.T) string {
 	t.Helper()
-	path, err := exec.LookPath("redis-server")
-	if err != nil {
-		t.Fatalf("%v: run make setup-test", err)
-	}
+	path := testenv.Program(t, "redis-server")
 	socket := t.TempDir() + "/redis.sock"
 	cmd := exec.CommandContext(t.Context(), path, "--port", "0", "--unixsocket", socket, "--save", "", "--dir", t.TempDir())
 	if err := cmd.Start(); err != nil {

@@ -15,6 +15,7 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"github.com/holdfast/holdfast/test/npmtest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // Programs that use the client libraries of other languages, with what their session middlewares ask for. Each prints what
@@ -124,10 +125,7 @@ type user func(t *testing.T, addr, password string) (said string, err error)
 // program is a user that is a command, which host, port and password follow.
 func program(name string, args ...string) user {
 	return func(t *testing.T, addr, password string) (string, error) {
-		path, err := exec.LookPath(name)
-		if err != nil {
-			t.Fatalf("%v: run make setup-test", err)
-		}
+		path := testenv.Program(t, name)
 		host, port, err := net.SplitHostPort(addr)
 		if err != nil {
 			t.Fatal(err)

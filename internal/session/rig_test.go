@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
 	"github.com/holdfast/holdfast/internal/session/resp"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // serve returns the address of a server with one service, "app", whose password is "secret".
@@ -53,10 +54,7 @@ func serveOn(t testing.TB, connect func(*keyspace.Space) (Log, error), change fu
 // redis returns the address of a real Redis.
 func redis(t testing.TB, flags ...string) string {
 	t.Helper()
-	path, err := exec.LookPath("redis-server")
-	if err != nil {
-		t.Fatalf("%v: run make setup-test", err)
-	}
+	path := testenv.Program(t, "redis-server")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

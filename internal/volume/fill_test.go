@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // image makes a root file system with all kinds of things at /var/lib/db.
@@ -80,6 +81,7 @@ func checkFilled(t *testing.T, dir string) {
 }
 
 func TestFill(t *testing.T) {
+	testenv.Program(t, "mkfs.erofs")
 	s := open(t)
 	root := image(t)
 	for i, target := range []string{"/var/lib/db", "var/lib/db/", "/lib/db", "/../../var/lib/db"} {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"os/exec"
 	"testing"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/test/netlab"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // browser is a headless Chromium, with a page of the arena.
@@ -39,10 +39,7 @@ type seen struct {
 // browse opens the arena by way of a node's gateway.
 func browse(t *testing.T, n *netlab.Node, room string) *browser {
 	t.Helper()
-	path, err := exec.LookPath("chromium")
-	if err != nil {
-		t.Fatalf("%v: run make setup-test", err)
-	}
+	path := testenv.Program(t, "chromium")
 	allocated, end := chromedp.NewExecAllocator(t.Context(), append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.Flag("disable-dev-shm-usage", true))...)
 	t.Cleanup(end)

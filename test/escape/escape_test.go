@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // attacks are the published ways out; the source of each is with its function.
@@ -50,9 +51,7 @@ var attacks = []struct {
 }
 
 func TestEscapes(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	image := newImage(t)
 	for _, target := range targets(t) {
 		t.Run(target.name, func(t *testing.T) {

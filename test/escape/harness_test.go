@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -25,6 +24,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/oci"
 	"github.com/holdfast/holdfast/internal/container/seccomp"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // target is a runtime that is attacked.
@@ -62,11 +62,7 @@ func targets(t *testing.T) []target {
 		{"own-hostuserns", container.ParkOptions{HostUserNS: true}, own, self, false},
 	}
 	for _, program := range []string{"runc", "crun"} {
-		path, err := exec.LookPath(program)
-		if err != nil {
-			t.Logf("%s is not attacked: %v", program, err)
-			continue
-		}
+		path := testenv.Program(t, program)
 		list = append(list, target{program, container.ParkOptions{}, foreign(program), path, true})
 	}
 	return list

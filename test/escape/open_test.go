@@ -13,14 +13,13 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestAttacksWork makes the attacks in containers that are left open on purpose, so that one that finds nothing elsewhere
 // is known to look.
 func TestAttacksWork(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	image := newImage(t)
 	all := targets(t)[1] // our own, root on the node
 	for _, c := range []struct {
@@ -86,9 +85,7 @@ func listen(a *arena) string {
 
 // TestProwlerWorks lets the prowler see the node's processes, whose root directories lead to the secret.
 func TestProwlerWorks(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	target := targets(t)[1]
 	target.park.HostPID = true
 	a := newArena(t, target, newImage(t))

@@ -30,6 +30,7 @@ import (
 
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/container/containertest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // initEnv makes the test binary the first process of a node.
@@ -124,8 +125,10 @@ type Node struct {
 // New boots a node; it is powered off and removed when the test ends.
 func New(t TB, name string) *Node {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Fatal("netlab needs root: run the tests as root, as CI does")
+	if test, ok := t.(testing.TB); ok {
+		testenv.Root(test)
+	} else if os.Geteuid() != 0 {
+		t.Fatal("netlab needs root")
 	}
 	// A unix socket's path is short; t.TempDir's is not. What a power cut empties is memory, as /run is on a machine.
 	dir, err := os.MkdirTemp("", "hf")

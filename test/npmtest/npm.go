@@ -16,6 +16,8 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // npm's own tarball has all that it needs; Debian's package brings some 300 others.
@@ -29,9 +31,7 @@ const (
 // cache. It fails the test when there is no Node.js. Tests that run in parallel may call it.
 func OnPath(t testing.TB) {
 	t.Helper()
-	if _, err := exec.LookPath("node"); err != nil {
-		t.Fatalf("%v: run make setup-test", err)
-	}
+	testenv.Program(t, "node")
 	if err := extendPath(); err != nil {
 		t.Fatalf("npm: %v", err)
 	}

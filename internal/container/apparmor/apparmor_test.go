@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // machine is one whose kernel has the profile "mine", and whose parser adds to the kernel's list what it loads.
@@ -91,6 +92,7 @@ func TestCheck(t *testing.T) {
 
 // TestProfile has the real parser read the profile. It needs no AppArmor in the kernel.
 func TestProfile(t *testing.T) {
+	testenv.Program(t, "apparmor_parser")
 	cmd := exec.Command("apparmor_parser", "--skip-kernel-load", "--skip-cache", "--names")
 	cmd.Stdin = strings.NewReader(string(defaultText))
 	out, err := cmd.Output()

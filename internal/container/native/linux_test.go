@@ -11,10 +11,12 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/containertest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // config is a runtime's whose state is in dir and that meets nobody else's on this machine.
 func config(t testing.TB, dir string) Config {
+	testenv.Root(t)
 	cgroup := "/holdfast-test-" + filepath.Base(filepath.Dir(dir)) + "-" + filepath.Base(dir)
 	if _, err := os.Stat(filepath.Join(dir, "lib")); err != nil { // when the last runtime of dir has ended: cleanups go backwards
 		t.Cleanup(func() {
@@ -40,6 +42,7 @@ func open(t testing.TB, dir string) *Runtime {
 }
 
 func TestContract(t *testing.T) {
+	testenv.Root(t)
 	containertest.Run(t, containertest.Config{
 		Open: func(t testing.TB, dir string) (container.Runtime, func()) {
 			r := open(t, dir)
@@ -56,6 +59,7 @@ func TestContract(t *testing.T) {
 // makeEROFS packs a directory with the reference tool.
 func makeEROFS(t testing.TB, dir string) string {
 	t.Helper()
+	testenv.Program(t, "mkfs.erofs")
 	file := filepath.Join(t.TempDir(), "image.erofs")
 	if out, err := exec.Command("mkfs.erofs", "--quiet", file, dir).CombinedOutput(); err != nil {
 		t.Fatalf("mkfs.erofs: %v\n%s", err, out)

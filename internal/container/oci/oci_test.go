@@ -4,7 +4,6 @@ package oci
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/containertest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestRunc(t *testing.T) { contract(t, "runc") }
@@ -38,12 +38,8 @@ func open(program string) func(t testing.TB, dir string) (container.Runtime, fun
 
 func needs(t testing.TB, program string) {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
-	if _, err := exec.LookPath(program); err != nil {
-		t.Skip("needs the Debian package of", program)
-	}
+	testenv.Root(t)
+	testenv.Program(t, program)
 }
 
 func contract(t *testing.T, program string) {

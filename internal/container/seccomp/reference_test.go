@@ -14,6 +14,8 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // reference is the helper around libseccomp, built once; its directory goes away with the process's temporary files.
@@ -40,11 +42,7 @@ func TestMain(m *testing.M) {
 
 func referenceBinary(t testing.TB) string {
 	t.Helper()
-	for _, need := range []string{"/usr/include/seccomp.h", "/usr/bin/gcc"} {
-		if _, err := os.Stat(need); err != nil {
-			t.Skip("the comparison with libseccomp needs gcc and libseccomp-dev:", err)
-		}
-	}
+	testenv.Program(t, "gcc")
 	bin, err := reference()
 	if err != nil {
 		t.Fatal(err)

@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"syscall"
@@ -19,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/containertest"
 	"github.com/holdfast/holdfast/internal/container/native"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestMain lets the test binary be the supervisor that EnsureRunning starts.
@@ -45,6 +45,7 @@ func TestMain(m *testing.M) {
 
 // config is a supervisor's whose state is in dir and that meets nobody else's on this machine.
 func config(t testing.TB, dir string) Config {
+	testenv.Root(t)
 	sockets, err := os.MkdirTemp("", "hf") // dir may be too long for a socket
 	if err != nil {
 		t.Fatal(err)
@@ -66,6 +67,7 @@ func config(t testing.TB, dir string) Config {
 }
 
 func TestContract(t *testing.T) {
+	testenv.Root(t)
 	cfgs := map[string]Config{}
 	containertest.Run(t, containertest.Config{
 		Open: func(t testing.TB, dir string) (container.Runtime, func()) {
@@ -120,9 +122,7 @@ func waitFor(t testing.TB, socket string, served <-chan error) *Client {
 
 // TestOtherRuntime: a sandbox of runc's is used like one of our own, over a kill of the supervisor.
 func TestOtherRuntime(t *testing.T) {
-	if _, err := exec.LookPath("runc"); err != nil {
-		t.Skip("runc is not installed")
-	}
+	testenv.Program(t, "runc")
 	w := newWorld(t)
 	watched, err := w.c.Watch(t.Context())
 	if err != nil {

@@ -2,11 +2,11 @@ package build
 
 import (
 	"os"
-	"os/exec"
 	"testing"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // importInto builds src and imports the result into a fresh store.
@@ -43,20 +43,13 @@ func importFile(t testing.TB, res Result) image.Image {
 
 func needMmdebstrap(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("downloads Debian packages")
-	}
-	if _, err := exec.LookPath("mmdebstrap"); err != nil {
-		t.Skip("mmdebstrap is not installed")
-	}
+	testenv.Program(t, "mmdebstrap")
 }
 
 // BenchmarkDebian builds images of servers, with the lists of packages in the cache from the second on, and reports
 // their sizes.
 func BenchmarkDebian(b *testing.B) {
-	if _, err := exec.LookPath("mmdebstrap"); err != nil {
-		b.Skip("mmdebstrap is not installed")
-	}
+	testenv.Program(b, "mmdebstrap")
 	for _, p := range []string{"nginx-light", "apache2", "postgresql-15"} {
 		b.Run(p, func(b *testing.B) {
 			src := holdfast.ImageSource{Ref: "a/b", Debian: &holdfast.DebianSource{Packages: []string{p}}}

@@ -7,7 +7,6 @@ import (
 	"log"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,13 +22,12 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func needBuildah(t *testing.T) {
 	t.Helper()
-	if _, err := exec.LookPath("buildah"); err != nil {
-		t.Skip("buildah is not installed")
-	}
+	testenv.Program(t, "buildah")
 }
 
 func writeFiles(t *testing.T, files map[string]string) string {
@@ -120,10 +118,7 @@ func TestBuildFromAgentsImage(t *testing.T) {
 // TestBuildFromLocalRegistry builds on an image of a registry on this machine, with a RUN step and a secret.
 func TestBuildFromLocalRegistry(t *testing.T) {
 	needBuildah(t)
-	busybox, err := exec.LookPath("busybox")
-	if err != nil {
-		t.Skip("busybox is not installed")
-	}
+	busybox := testenv.Program(t, "busybox")
 	srv := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
 	defer srv.Close()
 	base := strings.TrimPrefix(srv.URL, "http://") + "/base:1"

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // sharedCache is the command line's: what the examples need is there before, and what is installed here is there afterwards.
@@ -43,9 +45,7 @@ func only(have string) func(string) string {
 // smallDisk mounts a file system of that many bytes.
 func smallDisk(t *testing.T, bytes int) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount")
-	}
+	testenv.Root(t)
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", bytes)); err != nil {
 		t.Fatal(err)

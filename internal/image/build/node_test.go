@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/test/npmtest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // nodeFiles is a program that needs a package in the folder, one that is packed, and one for development.
@@ -160,9 +161,7 @@ func TestNodeImage(t *testing.T) {
 // TestNodeRuns runs a program as its image says.
 func TestNodeRuns(t *testing.T) {
 	needMmdebstrap(t)
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to change the root")
-	}
+	testenv.Root(t)
 	res, img := importInto(t, nodeSource(nodeProgram(t)), Options{CacheDir: sharedCache})
 	forget(t, res)
 	c := img.Config.Config

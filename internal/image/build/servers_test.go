@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // running is a server in namespaces of its own, on the root file system of an image.
@@ -30,9 +31,7 @@ type running struct {
 func start(t *testing.T, src holdfast.DebianSource, uid int, argv ...string) *running {
 	t.Helper()
 	needMmdebstrap(t)
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount and to make namespaces")
-	}
+	testenv.Root(t)
 	_, img := importInto(t, holdfast.ImageSource{Ref: "holdfast.local/test/server", Debian: &src}, Options{CacheDir: sharedCache})
 	work := t.TempDir()
 	for _, sub := range []string{"upper", "work", "root", "lower"} {

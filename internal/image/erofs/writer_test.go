@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/image/rootfs"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // write makes an image of the layers and returns its path.
@@ -258,9 +259,7 @@ func ignoreImplied(line string) string {
 }
 
 func TestFsckAcceptsImage(t *testing.T) {
-	if _, err := exec.LookPath("fsck.erofs"); err != nil {
-		t.Skip("fsck.erofs is not installed (Debian: erofs-utils)")
-	}
+	testenv.Program(t, "fsck.erofs")
 	image := write(t, everything(t))
 	if out, err := exec.Command("fsck.erofs", "--extract", image).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -13,12 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/image/rootfs"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestWriter(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to change owners")
-	}
+	testenv.Root(t)
 	mtime := time.Unix(1700000000, 5000)
 	var buf bytes.Buffer
 	tw := tar.NewWriter(&buf)

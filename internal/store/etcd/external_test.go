@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/store/etcd/etcdtest"
 	"github.com/holdfast/holdfast/internal/store/storetest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // roomy is an etcd with limits as they are asked for.
@@ -32,6 +33,7 @@ func dial(t *testing.T, s *etcdtest.Server) *etcd.Client {
 }
 
 func TestContractOfAnExternalOne(t *testing.T) {
+	testenv.Program(t, "etcd")
 	var one sync.Mutex // at a time starts: they write much
 	storetest.Run(t, func(t *testing.T) store.KV {
 		one.Lock()
@@ -74,6 +76,7 @@ func unused(t *testing.T) string {
 }
 
 func TestWhatAnExternalOneMustBe(t *testing.T) {
+	testenv.Program(t, "etcd")
 	local := net.IPv4(127, 0, 0, 1)
 	good, other := etcdtest.Certify(t, local), etcdtest.Certify(t, local)
 	secured := roomy
@@ -117,6 +120,7 @@ func TestWhatAnExternalOneMustBe(t *testing.T) {
 }
 
 func TestAnExternalOneStops(t *testing.T) {
+	testenv.Program(t, "etcd")
 	s := etcdtest.Start(t, roomy)
 	c := dial(t, s)
 	defer c.Close()

@@ -12,14 +12,13 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // smallDisk mounts a tmpfs of the given size.
 func smallDisk(t *testing.T, mib int) string {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root to mount a file system")
-	}
+	testenv.Root(t)
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm", mib)); err != nil {
 		t.Fatalf("mount tmpfs: %v", err)

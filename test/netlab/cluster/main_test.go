@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/test/netlab"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestMain(m *testing.M) { netlab.Main(m) }
 
 // A person makes a cluster, breaks it, heals it and removes it; nothing of it is left.
 func TestAClusterToPlayWith(t *testing.T) {
+	testenv.Root(t)
 	tmp := t.TempDir()
 	program := filepath.Join(tmp, "cluster")
 	build := exec.Command("go", "build", "-o", program, ".")

@@ -26,7 +26,7 @@ type Server struct {
 	cmd  *exec.Cmd
 }
 
-// Start starts an etcd that ends with the test.
+// Start starts an etcd that stops with the test. The caller declares it with testenv.Program.
 func Start(t testing.TB, cfg Config) *Server {
 	t.Helper()
 	host, scheme := cfg.Host, "http"
