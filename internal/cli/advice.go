@@ -22,7 +22,7 @@ func (a *app) topAdvice(ctx context.Context, app, service string) error {
 	}
 	cores := func(v float64) string { return fmt.Sprintf("%.2f", v) }
 	bytes := func(v float64) string { return size(int64(v)) }
-	t := newTable("SERVICE", "OF ONE REPLICA", "P50", "P95", "MAX", "RESERVED", "LIMIT", "ADVICE", "MEASURED FOR")
+	t := newTable("SERVICE", "PER REPLICA", "P50", "P95", "MAX", "RESERVED", "LIMIT", "ADVICE", "MEASURED FOR")
 	for _, s := range all {
 		row := func(name, what string, u autoscale.Use, text func(float64) string) {
 			set := func(v float64) string {

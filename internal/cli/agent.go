@@ -71,10 +71,10 @@ func (a *app) agentCommand() *cobra.Command {
 	var f agentFlags
 	cmd := &cobra.Command{
 		Use:   "agent",
-		Short: "Run this node's agent in the foreground; or install it as a service",
-		Long: "The agent is the one long-running process of a node: it serves the API, decides, runs what is assigned to its node\n" +
-			"and keeps the cluster's state. It needs root. When it ends, containers and their connections go on; the next one\n" +
-			"adopts them. holdfast up starts one by itself when none runs.",
+		Short: "Run this node's agent in the foreground, or install it as a service",
+		Long: "The agent serves the API, plans placements, runs the replicas assigned to its node and stores the\n" +
+			"cluster state. It needs root. Containers and their connections keep running when it stops, and the\n" +
+			"next agent adopts them. holdfast up starts an agent if none is running.",
 		Example: "  holdfast agent                               in the foreground; ctrl-c ends it\n" +
 			"  holdfast agent install                       as a systemd unit that starts with the machine\n" +
 			"  holdfast agent --data /srv/hf --http :8080",
@@ -101,45 +101,45 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label of this node, for placement; repeat for several")
 	fl.StringVar(&f.Registry, "registry", "", `address of the image registry for docker push; beyond loopback it is open to all; "off" for none (default 127.0.0.1:5050)`)
 	fl.StringVar(&f.Listen, "listen", "", `address for other nodes and remote CLIs; "off" for a node that stays alone (default :7443)`)
-	fl.StringVar(&f.Advertise, "advertise", "", "IP address that other nodes reach this one at (default: the one that this machine sends from)")
-	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a member of the cluster to join; looked at until this node has joined")
-	fl.StringVar(&f.Token, "token", "", "join token, as holdfast cluster token prints it")
-	fl.IntVar(&f.Members, "members", 0, "how many nodes hold the cluster's state: 1, 3 or 5 (default 3)")
-	fl.StringSliceVar(&f.Etcd, "etcd", nil, "URL,… of an external etcd that has the cluster's state, in place of its members; for a new cluster, and for nodes that join it as members")
-	fl.StringVar(&f.EtcdCA, "etcd-ca", "", "FILE of roots that vouch for that etcd (default: the system's)")
-	fl.StringVar(&f.EtcdCert, "etcd-cert", "", "FILE of the certificate to show to it")
-	fl.StringVar(&f.EtcdKey, "etcd-key", "", "FILE of its key")
-	fl.StringVar(&f.CgroupParent, "cgroup-parent", "", "cgroup under which containers' are made (default /holdfast)")
-	fl.StringVar(&f.Network, "network", "", "how packets go to other nodes: auto, routes, vxlan or wireguard (default auto: routes on one segment, else vxlan)")
+	fl.StringVar(&f.Advertise, "advertise", "", "IP address at which other nodes reach this one (default: the machine's outgoing address)")
+	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a cluster member to join; ignored once this node has joined")
+	fl.StringVar(&f.Token, "token", "", "join token from holdfast cluster token")
+	fl.IntVar(&f.Members, "members", 0, "number of members that store the cluster state: 1, 3 or 5 (default 3)")
+	fl.StringSliceVar(&f.Etcd, "etcd", nil, "URL,… of an external etcd to use instead of the embedded one; for a new cluster, and for nodes that join as members")
+	fl.StringVar(&f.EtcdCA, "etcd-ca", "", "FILE of CA certificates for the external etcd (default: the system's)")
+	fl.StringVar(&f.EtcdCert, "etcd-cert", "", "FILE of the client certificate for the external etcd")
+	fl.StringVar(&f.EtcdKey, "etcd-key", "", "FILE of the client key for the external etcd")
+	fl.StringVar(&f.CgroupParent, "cgroup-parent", "", "parent cgroup of all containers (default /holdfast)")
+	fl.StringVar(&f.Network, "network", "", "transport between nodes: auto, routes, vxlan or wireguard (default auto: routes on one segment, else vxlan)")
 	fl.DurationVar(&f.Lease, "lease", 0, "how long this node may miss heartbeats before it is fenced, up to 30s; longer tolerates stalls and delays failover (default 1.5s)")
-	fl.DurationVar(&f.Trial, "trial", 0, "how long another build has to get the node whole after an upgrade, before the node goes back to the former one (default 2m)")
+	fl.DurationVar(&f.Trial, "trial", 0, "time an upgraded agent has to become ready before the node rolls back to the previous build (default 2m)")
 	fl.StringVar(&f.Backup.Dir, "backup-dir", "", "existing directory that this member writes backups of the cluster to, on a schedule (default: none)")
 	fl.StringArrayVar(&f.Backup.Recipients, "backup-recipient", nil, "age public key that scheduled backups are encrypted for; repeat for several")
 	fl.DurationVar(&f.Backup.Every, "backup-every", 0, "time between scheduled backups (default 6h)")
 	fl.IntVar(&f.Backup.Keep, "backup-keep", 0, "how many scheduled backups are kept (default 8)")
-	fl.IntVar(&f.PoolMin, "pool-min", 0, "sandboxes kept ready at rest (default 2)")
-	fl.IntVar(&f.PoolMax, "pool-max", 0, "sandboxes kept ready while many replicas start (default 16)")
+	fl.IntVar(&f.PoolMin, "pool-min", 0, "prewarmed sandboxes to keep when idle (default 2)")
+	fl.IntVar(&f.PoolMax, "pool-max", 0, "prewarmed sandboxes to keep while many replicas start (default 16)")
 }
 
 // registerShared adds the flags that the gateway's process has too.
 func (f *agentFlags) registerShared(fl *pflag.FlagSet) {
-	fl.StringVar(&f.DataDir, "data", "", "directory of what must survive a reboot (default /var/lib/holdfast)")
-	fl.StringVar(&f.RunDir, "run", "", "directory of sockets (default /run/holdfast)")
+	fl.StringVar(&f.DataDir, "data", "", "directory for persistent data (default /var/lib/holdfast)")
+	fl.StringVar(&f.RunDir, "run", "", "directory for sockets (default /run/holdfast)")
 	fl.StringVar(&f.HTTP, "http", "", `address of the gateway for routes; "off" for none (default :80)`)
 	fl.StringVar(&f.HTTPS, "https", "", `address of the gateway for routes with TLS; "off" for none (default :443; off if --http is not :80)`)
 	fl.StringVar(&f.HTTP3, "http3", "", `whether HTTP/3 is served beside HTTPS, over UDP: "on" or "off" (default on)`)
-	fl.StringVar(&f.ACMEEmail, "acme-email", "", "address that the certificate authority may write to, for routes with tls: auto")
-	fl.StringVar(&f.ACMEURL, "acme-url", "", "directory of the ACME certificate authority (default: Let's Encrypt's)")
-	fl.StringVar(&f.ACMECA, "acme-ca", "", "FILE of roots to trust when talking to that authority (default: the system's)")
+	fl.StringVar(&f.ACMEEmail, "acme-email", "", "contact address of the ACME account, for routes with tls: auto")
+	fl.StringVar(&f.ACMEURL, "acme-url", "", "ACME directory URL (default: Let's Encrypt)")
+	fl.StringVar(&f.ACMECA, "acme-ca", "", "FILE of CA certificates for the ACME server (default: the system's)")
 	fl.DurationVar(&f.HoldFor, "hold", 0, "how long the gateway holds a request while no replica is ready (default 10s)")
-	fl.BoolVar(&f.AccessLog, "access-log", false, "have the gateway log each request")
+	fl.BoolVar(&f.AccessLog, "access-log", false, "log each request at the gateway")
 	fl.StringVar(&f.OTLPEndpoint, "otlp-endpoint", "", `URL of the OTLP/HTTP receiver of the gateway's spans; "off" for none (default $OTEL_EXPORTER_OTLP_ENDPOINT, else off)`)
-	fl.Float64Var(&f.TraceSample, "trace-sample", 0.01, "share of the traces that begin at the gateway that are recorded, 0 to 1; of others their beginner decides")
-	fl.StringSliceVar(&f.proxies, "proxy-protocol", nil, "FROM,… addresses or prefixes of proxies in front, whose connections begin with a header of the PROXY protocol")
-	fl.IntVar(&f.ClientConns, "client-connections", 0, "how many connections to the gateway one client's address may have open; -1 for any number (default 10000)")
-	fl.StringArrayVar(&f.resolvers, "dns", nil, "ADDRESS[:PORT] of a DNS server for names outside (default: those of /etc/resolv.conf)")
-	fl.StringVar(&f.logFormat, "log-format", "text", "format of the log: text or json")
-	fl.StringVar(&f.logLevel, "log-level", "info", "least level that is logged: debug, info, warn or error")
+	fl.Float64Var(&f.TraceSample, "trace-sample", 0.01, "fraction of new traces to sample, 0 to 1; incoming traces keep their caller's decision")
+	fl.StringSliceVar(&f.proxies, "proxy-protocol", nil, "FROM,… addresses or prefixes of upstream proxies that send a PROXY protocol header")
+	fl.IntVar(&f.ClientConns, "client-connections", 0, "maximum gateway connections per client address; -1 for no limit (default 10000)")
+	fl.StringArrayVar(&f.resolvers, "dns", nil, "ADDRESS[:PORT] of a DNS server for external names (default: from /etc/resolv.conf)")
+	fl.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
+	fl.StringVar(&f.logLevel, "log-level", "info", "minimum log level: debug, info, warn or error")
 }
 
 // options checks the flags and fills in what is made of them.
@@ -233,7 +233,7 @@ func quietEnd(ctx context.Context, err error) error {
 func (a *app) gatewayCommand() *cobra.Command {
 	var f agentFlags
 	cmd := &cobra.Command{
-		Use: "gateway", Short: "The gateway's process; the agent starts it", Hidden: true, Args: args(0, 0),
+		Use: "gateway", Short: "Run the gateway process (started by the agent)", Hidden: true, Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			opt, err := f.options(a)
 			if err != nil {
@@ -250,7 +250,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 func (a *app) sessionStoreCommand() *cobra.Command {
 	var f agentFlags
 	cmd := &cobra.Command{
-		Use: "session-store", Short: "The session store's process; the agent starts it", Hidden: true, Args: args(0, 0),
+		Use: "session-store", Short: "Run the session store process (started by the agent)", Hidden: true, Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			opt, err := f.options(a)
 			if err != nil {
@@ -266,7 +266,7 @@ func (a *app) sessionStoreCommand() *cobra.Command {
 // tunnelCommand is WireGuard's process, which the agent starts where the kernel has none.
 func (a *app) tunnelCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "tunnel LINK MTU", Short: "WireGuard's process; the agent starts it", Hidden: true, Args: args(2, 2),
+		Use: "tunnel LINK MTU", Short: "Run the userspace WireGuard process (started by the agent)", Hidden: true, Args: args(2, 2),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			mtu, err := strconv.Atoi(given[1])
 			if err != nil || mtu <= 0 {
@@ -280,7 +280,7 @@ func (a *app) tunnelCommand() *cobra.Command {
 // supervisorCommand is the parent of all containers, which the agent starts; its arguments are between the two.
 func (a *app) supervisorCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "supervisor", Short: "The parent of all containers; the agent starts it", Hidden: true,
+		Use: "supervisor", Short: "Run the container supervisor (started by the agent)", Hidden: true,
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, given []string) error {
 			if err := a.Supervisor(cmd.Context(), given); err != nil {

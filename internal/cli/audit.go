@@ -14,9 +14,9 @@ func (a *app) auditCommand() *cobra.Command {
 	var follow bool
 	var app, since, tail string
 	cmd := &cobra.Command{
-		Use: "audit", Short: "Print who changed what, from where, and how it went", Args: args(0, 0),
-		Long: "Every change, what was refused, and every connection into a replica is recorded, with names alone: nothing of what was\n" +
-			"sent. The last 10,000 entries of the last 180 days are kept.",
+		Use: "audit", Short: "Print the audit log", Args: args(0, 0),
+		Long: "The audit log records every change, every denied request and every connection into a replica. It\n" +
+			"stores names, never request contents. It keeps the last 10,000 entries, for up to 180 days.",
 		Example: "  holdfast audit --app shop --since 24h\n" +
 			"  holdfast audit -f",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -45,10 +45,10 @@ func (a *app) auditCommand() *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.StringVarP(&app, "app", "p", "", "only what was done to this app (default: all)")
-	fl.StringVar(&since, "since", "", "only from then on: a duration (10m) or a time (2026-01-02T15:04:05Z)")
-	fl.StringVarP(&tail, "tail", "n", "all", "at most this many of the newest entries")
-	fl.BoolVarP(&follow, "follow", "f", false, "go on with what is done from now on")
+	fl.StringVarP(&app, "app", "p", "", "only entries for this app (default: all)")
+	fl.StringVar(&since, "since", "", "only entries since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
+	fl.StringVarP(&tail, "tail", "n", "all", "number of recent entries to print")
+	fl.BoolVarP(&follow, "follow", "f", false, "keep printing new entries")
 	return cmd
 }
 

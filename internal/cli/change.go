@@ -87,7 +87,7 @@ func eachService(services []string, do func(string) (changed, error)) ([]changed
 func (a *app) restartCommand() *cobra.Command {
 	var within grace
 	cmd := a.serviceVerb(verbOptions{}, &cobra.Command{
-		Use: "restart [SERVICE...]", Short: "Replace replicas by new ones of the same release, as an update does",
+		Use: "restart [SERVICE...]", Short: "Restart services with a rolling replacement of their replicas",
 		Example: "  holdfast restart api",
 	}, func() serviceCall { return within.of(a.api().Restart) })
 	within.register(cmd)
@@ -129,7 +129,7 @@ func (a *app) resumeCommand() *cobra.Command {
 
 func (a *app) promoteCommand() *cobra.Command {
 	cmd := a.serviceVerb(verbOptions{}, &cobra.Command{
-		Use: "promote SERVICE...", Short: "Give a release that serves as a canary all clients",
+		Use: "promote SERVICE...", Short: "Promote a canary release to serve all traffic",
 	}, func() serviceCall { return a.api().Promote })
 	cmd.Args = args(1, -1)
 	return cmd

@@ -15,7 +15,7 @@ import (
 )
 
 func (a *app) clusterCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "cluster", Short: "The cluster: let machines and users in, see how it is", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "cluster", Short: "Manage the cluster: join tokens, users, status, backups and upgrades", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(a.clusterTokenCommand(), a.clusterUserCommand(), a.clusterStatusCommand(), a.clusterUpgradeCommand(), a.clusterRotateCommand())
 	cmd.AddCommand(a.clusterBackupCommand(), a.clusterRestoreCommand(), a.clusterRecoverCommand(), a.clusterReaddressCommand())
 	return cmd
@@ -25,9 +25,9 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 	var role string
 	var ttl time.Duration
 	cmd := &cobra.Command{
-		Use: "token", Short: "Print the command by which one machine joins, once",
-		Long: "The token holds a secret that is told this once, and the fingerprint by which the machine that joins knows this\n" +
-			"cluster. It is good for one machine.",
+		Use: "token", Short: "Print a join command with a single-use join token",
+		Long: "The token admits one machine and is shown only once. It contains a secret and the fingerprint that\n" +
+			"the joining machine uses to verify the cluster.",
 		Example: "  holdfast cluster token                       the cluster chooses whether the machine holds its state\n" +
 			"  holdfast cluster token --role agent --ttl 10m  a machine that never holds it",
 		Args: args(0, 0),
@@ -50,15 +50,15 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "", "member (holds the cluster's state) or agent (never does); default: the cluster chooses")
-	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long the token is good")
+	cmd.Flags().StringVar(&role, "role", "", "member (stores the cluster state) or agent (never does); default: the cluster chooses")
+	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long the token is valid")
 	return cmd
 }
 
 func (a *app) clusterStatusCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "Who holds the state, who leads, what the cluster survives", Args: args(0, 0),
-		Long: "The exit code is not 0 when the node that answers has no quorum.",
+		Use: "status", Short: "Show members, leader, quorum and fault tolerance", Args: args(0, 0),
+		Long: "Exits with a non-zero code when the responding node has no quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v, err := a.api().Cluster(cmd.Context())
 			if err != nil {

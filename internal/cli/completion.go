@@ -9,7 +9,7 @@ import (
 func (a *app) completionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion bash|zsh|fish",
-		Short: "Print the shell's script for completing commands and names",
+		Short: "Print a shell completion script",
 		Long:  "The bash script needs the package bash-completion.",
 		Example: "  holdfast completion bash > /etc/bash_completion.d/holdfast\n" +
 			"  holdfast completion zsh > \"${fpath[1]}/_holdfast\"\n" +

@@ -172,7 +172,7 @@ func TestPsForScripts(t *testing.T) {
 	golden(t, "ps-format.txt", r.ok("ps", "-a", "--format", "json", "web")+r.ok("ps", "--format", `table {{.Service}}\t{{.Status}}\t{{.Ports}}`))
 	for args, want := range map[string]string{
 		"--filter health=good":   "--filter health=good: want status=STATUS",
-		"--status fine":          "--status fine: want created, running or exited",
+		"--status fine":          "--status fine: want created, running, exited or unknown",
 		"--format {{.Command}}":  "--format {{.Command}}: there is CreatedAt, ExitCode, Health, ID, Image, Name, Names, Ports, Project, Publishers, RunningFor, Service, State, Status",
 		"--format {{.Name}}{{if": `--format {{.Name}}{{if: template: --format:1: unclosed action`,
 	} {

@@ -25,9 +25,9 @@ func (a *app) configCommand() *cobra.Command {
 	var f configFlags
 	cmd := &cobra.Command{
 		Use:   "config [SERVICE...]",
-		Short: "Print the app as one Compose file, or as it was understood",
-		Long: "Loads the Compose files as up does, and prints them merged, with the values of variables and env files: a file that can\n" +
-			"be loaded again. The contents of secrets are left out. Needs no agent.",
+		Short: "Print the merged and resolved Compose file",
+		Long: "Loads the Compose files as up does and prints them as one valid file, with variables and env files\n" +
+			"resolved. Secret contents are omitted. Needs no agent.",
 		Example: "  holdfast config -q && echo the file is all right\n" +
 			"  holdfast config -o merged.yaml        one Compose file, without variables\n" +
 			"  holdfast config --explain             what will run",
@@ -35,18 +35,18 @@ func (a *app) configCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, services []string) error { return a.config(cmd.Context(), f, services) },
 	}
 	fl := cmd.Flags()
-	fl.BoolVar(&f.services, "services", false, "print the names of the services alone")
-	fl.BoolVar(&f.images, "images", false, "print the images alone")
-	fl.BoolVar(&f.networks, "networks", false, "print the names of the networks alone")
-	fl.BoolVar(&f.volumes, "volumes", false, "print the names of the volumes alone")
-	fl.BoolVar(&f.profiles, "profiles", false, "print the names of the profiles alone")
+	fl.BoolVar(&f.services, "services", false, "print only service names")
+	fl.BoolVar(&f.images, "images", false, "print only images")
+	fl.BoolVar(&f.networks, "networks", false, "print only network names")
+	fl.BoolVar(&f.volumes, "volumes", false, "print only volume names")
+	fl.BoolVar(&f.profiles, "profiles", false, "print only profile names")
 	fl.BoolVar(&f.variables, "variables", false, "print the variables that the files use, and their defaults")
-	fl.BoolVar(&f.environment, "environment", false, "print what variables are looked up in")
-	fl.StringVar(&f.hash, "hash", "", "print digests of SERVICE,SERVICE, or of all for '*': they change with what would run")
-	fl.BoolVar(&f.explain, "explain", false, "print what Holdfast makes of it: all defaults, and the kind of each service and why")
+	fl.BoolVar(&f.environment, "environment", false, "print the environment used for interpolation")
+	fl.StringVar(&f.hash, "hash", "", "print the spec digests of SERVICE,SERVICE, or of all services for '*'")
+	fl.BoolVar(&f.explain, "explain", false, "print the effective spec: all defaults, and each service's kind with the reason")
 	fl.StringVar(&f.format, "format", "yaml", "yaml or json")
 	fl.StringVarP(&f.output, "output", "o", "", "write to this file")
-	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print nothing: only say what is wrong")
+	fl.BoolVarP(&f.quiet, "quiet", "q", false, "only validate")
 	return cmd
 }
 

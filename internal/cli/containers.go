@@ -64,7 +64,7 @@ func (f *psFlags) check() error {
 	}
 	for _, s := range f.status {
 		if !slices.Contains(containerStates, s) {
-			return usage("--status %s: want created, running or exited", s)
+			return usage("--status %s: want created, running, exited or unknown", s)
 		}
 	}
 	return nil

@@ -263,10 +263,10 @@ func (a *app) where() string {
 
 func (a *app) contextCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "context", Short: "Clusters that are reached from here", Args: cobra.ArbitraryArgs, RunE: unknownCommand,
-		Long: "A context is a file that `holdfast cluster user add` wrote: where a cluster is, and a certificate for it. It is kept\n" +
-			"in ~/.config/holdfast, readable by its owner alone. All commands go to the context that --context, HOLDFAST_CONTEXT\n" +
-			"or `holdfast context use` names; \"local\" is the agent on this machine.",
+		Use: "context", Short: "Manage contexts for remote clusters", Args: cobra.ArbitraryArgs, RunE: unknownCommand,
+		Long: "A context holds a cluster's addresses and a user certificate. `holdfast cluster user add` creates\n" +
+			"it. Contexts are stored in ~/.config/holdfast, readable only by you. Commands use the context named\n" +
+			"by --context, HOLDFAST_CONTEXT or `holdfast context use`; \"local\" is the agent on this machine.",
 	}
 	cmd.AddCommand(a.contextAddCommand(), a.contextListCommand(), a.contextUseCommand(), a.contextRemoveCommand())
 	return cmd
@@ -275,8 +275,8 @@ func (a *app) contextCommand() *cobra.Command {
 func (a *app) contextAddCommand() *cobra.Command {
 	var use bool
 	cmd := &cobra.Command{
-		Use: "add NAME FILE", Short: "Keep a context under a name; FILE - is standard input", Args: args(2, 2),
-		Long: "Delete FILE afterwards: who has it is the user.",
+		Use: "add NAME FILE", Short: "Save a context under a name; FILE - is standard input", Args: args(2, 2),
+		Long: "Delete FILE afterwards: it contains the user's private key.",
 		Example: "  holdfast context add prod ada.context && rm ada.context\n" +
 			"  ssh root@node holdfast cluster user add ada --role deployer --out - | holdfast context add prod - --use",
 		RunE: func(_ *cobra.Command, given []string) error {
@@ -310,7 +310,7 @@ func (a *app) contextAddCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&use, "use", false, "and use it from now on")
+	cmd.Flags().BoolVar(&use, "use", false, "also make it the current context")
 	return cmd
 }
 
@@ -376,7 +376,7 @@ func (a *app) contextListCommand() *cobra.Command {
 }
 
 func (a *app) printContexts(views []contextView) error {
-	t := newTable("CONTEXT", "USER", "CLUSTER", "NODES", "GOOD FOR")
+	t := newTable("CONTEXT", "USER", "CLUSTER", "NODES", "EXPIRES IN")
 	for _, v := range views {
 		name := v.Name
 		if v.InUse {
@@ -404,7 +404,7 @@ func goodFor(now, until time.Time) string {
 
 func (a *app) contextUseCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "use NAME", Short: "Send commands there from now on; local is the agent on this machine", Args: args(1, 1),
+		Use: "use NAME", Short: "Set the current context; local is the agent on this machine", Args: args(1, 1),
 		ValidArgsFunction: a.complete(1, a.contextNames),
 		RunE: func(_ *cobra.Command, given []string) error {
 			all, err := a.contexts()
@@ -423,7 +423,7 @@ func (a *app) contextUseCommand() *cobra.Command {
 
 func (a *app) contextRemoveCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Forget contexts; the cluster goes on to admit their users", Args: args(1, -1),
+		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove contexts from this machine; their users stay valid", Args: args(1, -1),
 		ValidArgsFunction: a.complete(-1, a.contextNames),
 		RunE: func(_ *cobra.Command, given []string) error {
 			all, err := a.contexts()

@@ -18,9 +18,10 @@ func (a *app) cpCommand() *cobra.Command {
 	var index int
 	cmd := &cobra.Command{
 		Use:   "cp SOURCE TARGET",
-		Short: "Copy files into a replica or out of it",
-		Long: "One side is REPLICA:PATH, where REPLICA may be SERVICE or SERVICE.SLOT too; the other is a path here, or - for a tar\n" +
-			"on standard input or output. As with cp, a target that is a directory gets the source put into it.",
+		Short: "Copy files to or from a replica",
+		Long: "One argument is REPLICA:PATH, where REPLICA may also be SERVICE or SERVICE.SLOT. The other is a\n" +
+			"local path, or - for a tar archive on standard input or output. As with cp, the source is copied\n" +
+			"into a target that is a directory.",
 		Example: "  holdfast cp index.html web.1:/var/www/html/\n" +
 			"  holdfast cp db:/var/lib/postgresql/data/postgresql.conf .\n" +
 			"  holdfast cp web:/etc/nginx - | tar t",

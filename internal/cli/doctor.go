@@ -13,9 +13,10 @@ import (
 
 func (a *app) doctorCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "doctor", Short: "Say what is wrong with this machine, and what to do about it", Args: args(0, 0),
-		Long: "Looks at all that containers need of this machine, and asks the agent, if one runs, what is wrong. It changes nothing. The exit\n" +
-			"code is not 0 when no container can run here, or the node has no quorum.",
+		Use: "doctor", Short: "Check this machine for problems and suggest fixes", Args: args(0, 0),
+		Long: "Checks the host requirements for containers and asks the agent, if one is running, for problems. It\n" +
+			"changes nothing. Exits with a non-zero code when containers cannot run here or the node has no\n" +
+			"quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.here("doctor"); err != nil {
 				return err

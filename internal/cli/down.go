@@ -25,7 +25,7 @@ func (a *app) downCommand() *cobra.Command {
 	var f downFlags
 	cmd := &cobra.Command{
 		Use:   "down",
-		Short: "Stop and remove the app; its volumes stay unless asked",
+		Short: "Stop and remove the app; volumes are kept by default",
 		Example: "  holdfast down              stop the app here, draining what is in flight\n" +
 			"  holdfast down --volumes    and delete its data, also if it is down already",
 		Args: args(0, 0),
@@ -47,9 +47,9 @@ func (a *app) downCommand() *cobra.Command {
 	}
 	fl := cmd.Flags()
 	fl.BoolVarP(&f.volumes, "volumes", "v", false, "delete the app's volumes and their data")
-	fl.StringVar(&f.rmi, "rmi", "", "remove its images that no other app needs: all, or local for those that were built for it alone")
-	fl.BoolVarP(&f.detach, "detach", "d", false, "return when the change is accepted, without waiting for the end")
-	fl.BoolVar(&f.dryRun, "dry-run", false, "say what would change and why, and change nothing")
+	fl.StringVar(&f.rmi, "rmi", "", "remove images that no other app needs: all, or local for those built for this app")
+	fl.BoolVarP(&f.detach, "detach", "d", false, "return once the change is accepted, without waiting")
+	fl.BoolVar(&f.dryRun, "dry-run", false, "print the planned changes without applying them")
 	f.register(cmd)
 	anyway(cmd, "remove-orphans")
 	return cmd

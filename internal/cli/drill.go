@@ -59,17 +59,16 @@ func (a *app) drillCommand() *cobra.Command {
 	var d drill
 	cmd := &cobra.Command{
 		Use:   "drill SERVICE",
-		Short: "Kill a replica, or a whole node, under watch, and tell what was lost and how long it took",
-		Long: "Asks the service's first route by way of this node's gateway, kills one of the service's replicas with SIGKILL in the\n" +
-			"midst of that, and waits until another is ready. Then it tells how many requests failed, how long the slowest took,\n" +
-			"after what time the replica was replaced, whether each session is still there, and what `holdfast safety`\n" +
-			"had said of it. It ends with 1 when something was lost that was said to be safe. Nothing is killed when `holdfast\n" +
-			"safety` says that something would be lost, unless --force says so. Up to 10,000 sessions are watched; one that its\n" +
-			"client ends in those seconds, by logging out, counts as gone.\n\n" +
-			"With --on NODE that node dies, after a question: its agent, its gateway, its part of the state and of the session store,\n" +
-			"and the replicas of all apps there. It comes back by itself, also when the drill is interrupted. Run it as an admin at\n" +
-			"another node, one that holds the state. The machine goes on, so connections to it are refused at once; to one without\n" +
-			"power they would wait until it counts as dead.",
+		Short: "Kill a replica or a node, and report data loss and downtime",
+		Long: "Sends requests to the service's first route through this node's gateway, kills one replica with\n" +
+			"SIGKILL, and waits for its replacement. It reports failed requests, the slowest request, the time to\n" +
+			"replacement and any lost sessions, next to the prediction of `holdfast safety`. It exits with 1 if\n" +
+			"something predicted safe was lost. If a loss is predicted, it kills nothing without --force. It\n" +
+			"tracks up to 10,000 sessions; a session that logs out during the drill counts as lost.\n\n" +
+			"With --on NODE it asks for confirmation and kills the whole node: agent, gateway, etcd member,\n" +
+			"session store and the replicas of all apps. The node restarts by itself, even if the drill is\n" +
+			"interrupted. Run this as an admin through another member. The machine stays up, so connections to it\n" +
+			"are refused at once; after a real power cut they would hang until the node is declared dead.",
 		Example: "  holdfast drill web\n" +
 			"  holdfast drill web --url http://127.0.0.1:8080/health --rate 200\n" +
 			"  holdfast drill db             a service without a route: how long its replacement takes\n" +
@@ -79,13 +78,13 @@ func (a *app) drillCommand() *cobra.Command {
 		RunE:              func(cmd *cobra.Command, names []string) error { return a.drill(cmd.Context(), names[0], d) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&d.url, "url", "", "what is asked, with GET (default: the service's first route, at port 80 of this node)")
+	f.StringVar(&d.url, "url", "", "URL to GET (default: the service's first route, on port 80 of this node)")
 	f.StringVar(&d.host, "host", "", "Host header (default: the route's)")
-	f.Float64Var(&d.rate, "rate", 50, "requests a second")
-	f.StringVar(&d.on, "on", "", "kill this node, with all that runs on it")
+	f.Float64Var(&d.rate, "rate", 50, "requests per second")
+	f.StringVar(&d.on, "on", "", "kill this node and everything on it")
 	f.DurationVar(&d.dead, "for", 15*time.Second, "how long the node stays dead, from 5s to 5m")
 	f.BoolVarP(&d.yes, "yes", "y", false, "do not ask before a node is killed")
-	f.BoolVar(&d.force, "force", false, "also when `holdfast safety` says that something would be lost")
+	f.BoolVar(&d.force, "force", false, "run even if `holdfast safety` predicts a loss")
 	_ = cmd.RegisterFlagCompletionFunc("on", a.complete(-1, a.allNodeNames))
 	return cmd
 }

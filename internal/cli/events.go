@@ -15,7 +15,7 @@ func (a *app) eventsCommand() *cobra.Command {
 	var tail, from, to string
 	cmd := &cobra.Command{
 		Use:   "events [SERVICE]",
-		Short: "Print what happened, and why",
+		Short: "Print cluster events",
 		Example: "  holdfast events -n 20        the last 20\n" +
 			"  holdfast events -f web       those of one service, as they happen",
 		Args:              args(0, 1),
@@ -53,10 +53,10 @@ func (a *app) eventsCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with what happens from now on")
-	cmd.Flags().StringVar(&from, "since", "", "only those from then on: a duration (10m) or a time (2026-01-02T15:04:05Z)")
-	cmd.Flags().StringVar(&to, "until", "", "only those from before: a duration or a time, as with --since")
-	cmd.Flags().StringVarP(&tail, "tail", "n", "all", "at most this many of the newest events")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events")
+	cmd.Flags().StringVar(&from, "since", "", "only events since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
+	cmd.Flags().StringVar(&to, "until", "", "only events before a duration ago or a time")
+	cmd.Flags().StringVarP(&tail, "tail", "n", "all", "number of recent events to print")
 	return cmd
 }
 

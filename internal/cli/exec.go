@@ -26,9 +26,9 @@ func (a *app) execCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "exec SERVICE|REPLICA COMMAND [ARG...]",
 		Short: "Run a command in a replica",
-		Long: "Runs a command beside a replica's own process and ends with its exit code. SERVICE stands for one of its ready\n" +
-			"replicas, SERVICE.2 for the one in slot 2. On a terminal, input and a terminal are given to it by themselves.\n" +
-			"Exit code 127: the replica has no such program; 126: it cannot be executed.",
+		Long: "Runs a command in a replica's container and exits with its exit code. SERVICE selects any ready\n" +
+			"replica; SERVICE.2 selects slot 2. On a terminal, standard input and a TTY are attached by default.\n" +
+			"Exit code 127 means the program was not found; 126 means it is not executable.",
 		Example: "  holdfast exec web sh                           a shell in a replica of web\n" +
 			"  holdfast exec -T db pg_dump -U arcade > dump    no terminal: bytes as they are\n" +
 			"  holdfast exec -u nobody -w /srv -e A=1 web.2 env",
@@ -40,8 +40,8 @@ func (a *app) execCommand() *cobra.Command {
 		},
 	}
 	f.register(cmd)
-	cmd.Flags().BoolVar(&f.privileged, "privileged", false, "with all capabilities")
-	cmd.Flags().BoolVarP(&f.detach, "detach", "d", false, "leave it running, without its output; it ends with the node's agent at the latest")
+	cmd.Flags().BoolVar(&f.privileged, "privileged", false, "run with all capabilities")
+	cmd.Flags().BoolVarP(&f.detach, "detach", "d", false, "run in the background and discard the output; it stops at the latest when the node's agent does")
 	indexFlag(cmd, &f.index)
 	return cmd
 }
@@ -50,12 +50,12 @@ func (a *app) execCommand() *cobra.Command {
 func (f *execFlags) register(cmd *cobra.Command) {
 	fl := cmd.Flags()
 	fl.SetInterspersed(false)
-	fl.BoolVarP(&f.interactive, "interactive", "i", true, "send standard input")
-	fl.BoolVarP(&f.tty, "tty", "t", false, "give the command a terminal (default: when there is one here)")
-	fl.BoolVarP(&f.noTTY, "no-tty", "T", false, "give it none, even on a terminal")
-	fl.StringVarP(&f.user, "user", "u", "", "user to run it as: name, UID or UID:GID")
-	fl.StringVarP(&f.workdir, "workdir", "w", "", "directory to run it in")
-	fl.StringArrayVarP(&f.env, "env", "e", nil, "NAME=VALUE to set, or NAME to pass on; repeat for several")
+	fl.BoolVarP(&f.interactive, "interactive", "i", true, "attach standard input")
+	fl.BoolVarP(&f.tty, "tty", "t", false, "allocate a TTY (default: when run on a terminal)")
+	fl.BoolVarP(&f.noTTY, "no-tty", "T", false, "do not allocate a TTY")
+	fl.StringVarP(&f.user, "user", "u", "", "user to run as: name, UID or UID:GID")
+	fl.StringVarP(&f.workdir, "workdir", "w", "", "working directory")
+	fl.StringArrayVarP(&f.env, "env", "e", nil, "NAME=VALUE to set, or NAME to pass through; repeat for several")
 }
 
 func (a *app) exec(ctx context.Context, f execFlags, ref string, command []string) error {
@@ -148,17 +148,17 @@ func (a *app) attachCommand() *cobra.Command {
 	var index int
 	cmd := &cobra.Command{
 		Use:   "attach SERVICE|REPLICA",
-		Short: "Connect to a replica's own input and output",
-		Long: "Connects this terminal to the standard streams of a replica's own process. ctrl-c leaves, or ctrl-p ctrl-q when the\n" +
-			"process has a terminal and ctrl-c is for it; neither that nor the end of the input ends the process. Output written\n" +
-			"before is not shown: see holdfast logs.",
+		Short: "Attach to a replica's standard streams",
+		Long: "Attaches this terminal to a replica's main process. Detach with ctrl-c, or with ctrl-p ctrl-q if the\n" +
+			"process has a TTY. Neither detaching nor the end of input stops the process. For earlier output, use\n" +
+			"holdfast logs.",
 		Args:              args(1, 1),
 		ValidArgsFunction: a.complete(1, a.replicaNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			return a.attach(cmd.Context(), atIndex(given[0], index), noStdin)
 		},
 	}
-	cmd.Flags().BoolVar(&noStdin, "no-stdin", false, "send no input")
+	cmd.Flags().BoolVar(&noStdin, "no-stdin", false, "do not attach standard input")
 	indexFlag(cmd, &index)
 	anyway(cmd, "sig-proxy=false")
 	return cmd

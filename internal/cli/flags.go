@@ -66,12 +66,12 @@ type waiting struct {
 
 func (w *waiting) register(cmd *cobra.Command) {
 	fl := cmd.Flags()
-	when := "return when the change is accepted, without waiting"
+	when := "return once the change is accepted, without waiting"
 	if w.starts {
 		when = "return when all replicas have started, without waiting for the last to be healthy"
 	}
 	fl.BoolVarP(&w.detach, "detach", "d", false, when)
-	fl.BoolVar(&w.wait, "wait", false, "wait with --detach, too, and fail if a service of the app is unhealthy")
+	fl.BoolVar(&w.wait, "wait", false, "wait even with --detach, and fail if any service of the app is unhealthy")
 	fl.Var(&w.most, "wait-timeout", "give up waiting after this long (default: wait for an outcome)")
 }
 

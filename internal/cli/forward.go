@@ -19,9 +19,9 @@ func (a *app) portForwardCommand() *cobra.Command {
 	var address string
 	cmd := &cobra.Command{
 		Use:   "port-forward SERVICE|REPLICA [LOCAL:]PORT...",
-		Short: "Make a TCP port of a replica a port of this machine",
-		Long: "Listens here and passes each connection on to the replica. For SERVICE each connection goes to a replica that is\n" +
-			"ready then, so that it goes on working while replicas come and go. Ends with ctrl-c.",
+		Short: "Forward a local TCP port to a replica",
+		Long: "Listens on this machine and forwards each connection to the replica. With SERVICE, each connection\n" +
+			"goes to a ready replica, so forwarding survives updates. Stop it with ctrl-c.",
 		Example: "  holdfast port-forward db 5432\n" +
 			"  holdfast port-forward web 8080:80 8443:443",
 		Args:              args(2, -1),

@@ -14,7 +14,7 @@ import (
 func (a *app) historyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "history [SERVICE]",
-		Short: "List releases: what was deployed when, and how it went",
+		Short: "List releases and their outcomes",
 		Example: "  holdfast history          all services\n" +
 			"  holdfast history web      one",
 		Args:              args(0, 1),
@@ -92,9 +92,9 @@ func (a *app) rollbackCommand() *cobra.Command {
 	var opt verbOptions
 	cmd := &cobra.Command{
 		Use:   "rollback [SERVICE] [RELEASE]",
-		Short: "Go back to an earlier release, without dropping a request",
-		Long: "Makes the wanted release of a service one that it had before: RELEASE, or the last one whose rollout completed.\n" +
-			"Without SERVICE, every service of the app that has a release to go back to goes back.",
+		Short: "Roll back to an earlier release without dropping requests",
+		Long: "Rolls a service back to RELEASE, or by default to the last release whose rollout completed. Without\n" +
+			"SERVICE, it rolls back every service that has an earlier release.",
 		Example: "  holdfast rollback web        to the release before\n" +
 			"  holdfast rollback web 3      to release 3 (see holdfast history web)",
 		Args:              args(0, 2),
@@ -111,7 +111,7 @@ func (a *app) rollbackCommand() *cobra.Command {
 			return a.rollback(cmd.Context(), given, release, opt)
 		},
 	}
-	cmd.Flags().BoolVar(&opt.dryRun, "dry-run", false, "say what would change and why, and change nothing")
+	cmd.Flags().BoolVar(&opt.dryRun, "dry-run", false, "print the planned changes without applying them")
 	opt.register(cmd)
 	return cmd
 }

@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) imageCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "image", Short: "Images of this node", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "image", Short: "Manage this node's images", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	build := a.buildCommand()
 	a.projectFlags(build)
 	cmd.AddCommand(a.imageListCommand(), a.imagePullCommand(), a.imageImportCommand(), build, a.imageTagCommand(), a.imageRemoveCommand(), a.imagePruneCommand())
@@ -37,7 +37,7 @@ func (a *app) imageListCommand() *cobra.Command {
 			return a.listImages(images, quiet)
 		},
 	}
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the names alone")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	return cmd
 }
 
@@ -85,7 +85,7 @@ func (a *app) imagesCommand() *cobra.Command {
 			return a.listImages(images, quiet)
 		},
 	}
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the names alone")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	f.register(cmd)
 	return cmd
 }
@@ -135,7 +135,7 @@ func (a *app) imageTable(images []api.Image) *table {
 func (a *app) imagePullCommand() *cobra.Command {
 	var missing bool
 	cmd := &cobra.Command{
-		Use: "pull IMAGE...", Short: "Fetch images from their registries", Args: args(1, -1),
+		Use: "pull IMAGE...", Short: "Pull images from their registries", Args: args(1, -1),
 		Example: "  holdfast image pull nginx:1.27",
 		RunE: func(cmd *cobra.Command, refs []string) error {
 			policy := "always"
@@ -145,7 +145,7 @@ func (a *app) imagePullCommand() *cobra.Command {
 			return a.pullEach(cmd.Context(), "images", refs, policy)
 		},
 	}
-	cmd.Flags().BoolVar(&missing, "missing", false, "do not ask the registry for what is there")
+	cmd.Flags().BoolVar(&missing, "missing", false, "pull only images that are missing")
 	return cmd
 }
 
@@ -180,8 +180,9 @@ func (a *app) printImages(images []api.Image) error {
 
 func (a *app) imageImportCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "import FILE [IMAGE]", Short: "Take in a tar: docker save, OCI layout or a root file system", Args: args(1, 2),
-		Long: "Reads a tar, plain or compressed, and names the image IMAGE, or as the tar says. FILE - is standard input.",
+		Use: "import FILE [IMAGE]", Short: "Import an image from a tar archive: docker save, OCI layout or root file system", Args: args(1, 2),
+		Long: "Reads a plain or compressed tar archive. The image is named IMAGE, or keeps the name in the archive.\n" +
+			"FILE - is standard input.",
 		Example: "  docker save nginx:1.27 | holdfast image import -\n" +
 			"  holdfast image import rootfs.tar.gz tools:1",
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -222,7 +223,7 @@ type buildFlags struct {
 func (a *app) buildCommand() *cobra.Command {
 	var f buildFlags
 	cmd := &cobra.Command{
-		Use: "build [SERVICE...]", Short: "Build the images of the Compose file that no registry has", Args: args(0, -1),
+		Use: "build [SERVICE...]", Short: "Build the images of the Compose file", Args: args(0, -1),
 		RunE: func(cmd *cobra.Command, services []string) error {
 			p, err := a.project(cmd.Context(), services)
 			if err != nil {
@@ -242,11 +243,11 @@ func (a *app) buildCommand() *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.BoolVar(&f.noCache, "no-cache", false, "build everything anew, even if the inputs did not change")
-	fl.BoolVar(&f.pull, "pull", false, "ask registries for newer images to build on")
-	fl.StringArrayVar(&f.args, "build-arg", nil, "NAME=VALUE of an ARG of Dockerfiles, or NAME to pass on; repeat for several")
-	fl.BoolVar(&f.push, "push", false, "then send them to their registries, as holdfast push")
-	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print nothing but the images")
+	fl.BoolVar(&f.noCache, "no-cache", false, "rebuild everything, even if the inputs are unchanged")
+	fl.BoolVar(&f.pull, "pull", false, "pull newer base images")
+	fl.StringArrayVar(&f.args, "build-arg", nil, "NAME=VALUE for a Dockerfile ARG, or NAME to pass through; repeat for several")
+	fl.BoolVar(&f.push, "push", false, "push the images after building")
+	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print only the images")
 	anyway(cmd, "with-dependencies")
 	return cmd
 }
@@ -303,8 +304,9 @@ func (a *app) buildAll(ctx context.Context, p *Project, f upFlags) error {
 func (a *app) pushCommand() *cobra.Command {
 	var deps, lenient, quiet bool
 	cmd := &cobra.Command{
-		Use: "push [SERVICE...]", Short: "Send the images that were built here to the registries that image: names",
-		Long: "Nodes of a cluster need none: they fetch images from each other. This is for those outside of it.",
+		Use: "push [SERVICE...]", Short: "Push built images to the registries named in image:",
+		Long: "Use this to share images outside the cluster. Nodes fetch images from each other and need no\n" +
+			"registry.",
 		Args: args(0, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error {
 			a.quiet = a.quiet || quiet
@@ -319,9 +321,9 @@ func (a *app) pushCommand() *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.BoolVar(&deps, "include-deps", false, "also those of what the services depend on")
-	fl.BoolVar(&lenient, "ignore-push-failures", false, "go on with the others when a registry refuses one")
-	fl.BoolVarP(&quiet, "quiet", "q", false, "do not show the progress")
+	fl.BoolVar(&deps, "include-deps", false, "also push the images of dependencies")
+	fl.BoolVar(&lenient, "ignore-push-failures", false, "continue when a push fails")
+	fl.BoolVarP(&quiet, "quiet", "q", false, "do not show progress")
 	return cmd
 }
 
@@ -360,7 +362,7 @@ func (a *app) pushAll(ctx context.Context, p *Project, lenient bool) error {
 
 func (a *app) imageTagCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "tag IMAGE NAME", Short: "Give an image another name as well", Args: args(2, 2),
+		Use: "tag IMAGE NAME", Short: "Add a name to an image", Args: args(2, 2),
 		ValidArgsFunction: a.complete(1, a.imageNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			if err := a.api().Tag(cmd.Context(), given[0], given[1]); err != nil {
@@ -377,7 +379,7 @@ func (a *app) imageTagCommand() *cobra.Command {
 
 func (a *app) imageRemoveCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm IMAGE...", Aliases: []string{"remove"}, Short: "Remove images; never one that a release in history needs",
+		Use: "rm IMAGE...", Aliases: []string{"remove"}, Short: "Remove images that no release in the history needs",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.imageNames),
 		RunE: func(cmd *cobra.Command, refs []string) error {
 			return a.removeEach(refs, func(ref string) error { return a.api().RemoveImage(cmd.Context(), ref) })

@@ -14,7 +14,7 @@ func (a *app) inspectCommand() *cobra.Command {
 	var kind string
 	cmd := &cobra.Command{
 		Use:   "inspect NAME...",
-		Short: "Print all that is known of an app, service, replica, node, image or volume, as JSON",
+		Short: "Print details of an app, service, replica, node, image or volume as JSON",
 		Example: "  holdfast inspect web.1\n" +
 			"  holdfast inspect --type image nginx:1.27",
 		Args:              args(1, -1),
@@ -31,7 +31,7 @@ func (a *app) inspectCommand() *cobra.Command {
 			return a.printJSON(out)
 		},
 	}
-	cmd.Flags().StringVar(&kind, "type", "", "what NAME is, when several things have it: app, service, replica, node, image or volume")
+	cmd.Flags().StringVar(&kind, "type", "", "type of NAME, if it is ambiguous: app, service, replica, node, image or volume")
 	return cmd
 }
 

@@ -28,7 +28,7 @@ func (a *app) agentInstallCommand() *cobra.Command {
 	var printOnly bool
 	cmd := &cobra.Command{
 		Use:   "install",
-		Short: "Install the agent as a systemd unit, start it, and have it start with the machine",
+		Short: "Install, start and enable the agent as a systemd unit",
 		Long: "Writes " + unitPath + " with the agent's flags that are given here, and enables and starts it.\n" +
 			"An agent that runs in the background is stopped first; containers go on.\n" +
 			"Makes the group " + api.Group + ", whose members may use the agent as root may.\n" +
@@ -62,7 +62,7 @@ func (a *app) agentInstallCommand() *cobra.Command {
 		},
 	}
 	f.register(cmd.Flags())
-	cmd.Flags().BoolVar(&printOnly, "print", false, "print the unit and do nothing")
+	cmd.Flags().BoolVar(&printOnly, "print", false, "only print the unit")
 	return cmd
 }
 
@@ -216,9 +216,10 @@ func (a *app) agentUninstallCommand() *cobra.Command {
 	var purge, force bool
 	var data string
 	cmd := &cobra.Command{
-		Use: "uninstall", Short: "Stop the agent's systemd unit and remove it; containers and data stay, unless --purge says otherwise", Args: args(0, 0),
-		Long: "With --purge nothing of Holdfast stays on this machine but the program: it asks, takes all apps down, ends the agent, and\n" +
-			"deletes volumes, snapshots, images, certificates and all else in its directories, also where systemd does not run it.",
+		Use: "uninstall", Short: "Stop and remove the agent's systemd unit; containers and data are kept without --purge", Args: args(0, 0),
+		Long: "--purge removes everything except the holdfast binary, with or without systemd. After confirmation\n" +
+			"it takes all apps down, stops the agent, and deletes volumes, snapshots, images, certificates and\n" +
+			"all other data.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if purge {
 				return a.purge(cmd.Context(), data, force)
@@ -232,7 +233,7 @@ func (a *app) agentUninstallCommand() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&purge, "purge", false, "take all apps down and delete all data")
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "with --purge: do not ask")
-	cmd.Flags().StringVar(&data, "data", defaultData, "with --purge: where the agent's data is, on a machine that was removed from its cluster")
+	cmd.Flags().StringVar(&data, "data", defaultData, "with --purge: the agent's data directory, on a machine that was removed from its cluster")
 	return cmd
 }
 

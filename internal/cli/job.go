@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) jobCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "job", Short: "Jobs: services that run to their end", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "job", Short: "Manage jobs: services that run to completion", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(a.jobListCommand(), a.jobRunCommand())
 	return cmd
 }
@@ -83,7 +83,7 @@ func lastRun(s api.ServiceView) (id, result string) {
 func (a *app) jobRunCommand() *cobra.Command {
 	var detach bool
 	cmd := &cobra.Command{
-		Use: "run JOB", Short: "Start a job once, print its output and end with its exit code", Args: args(1, 1),
+		Use: "run JOB", Short: "Run a job once, print its output and exit with its exit code", Args: args(1, 1),
 		ValidArgsFunction: a.complete(1, a.jobNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			return a.jobRun(cmd.Context(), given[0], detach)

@@ -19,9 +19,10 @@ func (a *app) killCommand() *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "kill [SERVICE|REPLICA...]",
-		Short: "Send a signal to a replica's first process; one that ends of it is replaced",
-		Long: "Sends a signal, SIGKILL unless said otherwise, past the rollout and past draining. SERVICE stands for one of its\n" +
-			"replicas, with --all for each of them. Without a name the whole app is meant, and after SIGKILL it stays down until start or up.",
+		Short: "Send a signal to a replica's main process; a replica that exits is replaced",
+		Long: "Sends a signal (SIGKILL by default) immediately, without draining. SERVICE selects one of its\n" +
+			"replicas, or all with --all. Without arguments it signals the whole app, which after SIGKILL stays\n" +
+			"down until start or up.",
 		Example: "  holdfast kill web            kill one replica of web; another takes over\n" +
 			"  holdfast kill --all web      kill all of them at once\n" +
 			"  holdfast kill -s HUP web.2   have one replica read its configuration again",

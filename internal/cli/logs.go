@@ -27,7 +27,7 @@ func (a *app) logsCommand() *cobra.Command {
 	var f logFlags
 	cmd := &cobra.Command{
 		Use:   "logs [SERVICE|REPLICA...]",
-		Short: "Print what replicas wrote, merged by time",
+		Short: "Print the logs of replicas, merged by time",
 		Example: "  holdfast logs -f                    everything of the app, as it comes\n" +
 			"  holdfast logs --since 10m api       the last ten minutes of one service\n" +
 			"  holdfast logs -n 20 -t web.2        the last 20 lines of one replica, with their times",
@@ -45,12 +45,12 @@ func (a *app) logsCommand() *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.BoolVarP(&f.follow, "follow", "f", false, "go on with what is written from now on")
-	fl.StringVar(&f.since, "since", "", "only lines from then on: a duration (10m) or a time (2026-01-02T15:04:05Z)")
-	fl.StringVar(&f.until, "until", "", "only lines from before: a duration or a time, as with --since")
-	fl.StringVarP(&f.tail, "tail", "n", "all", "at most this many of the newest lines of each replica, those that it replaced counted in")
+	fl.BoolVarP(&f.follow, "follow", "f", false, "keep printing new lines")
+	fl.StringVar(&f.since, "since", "", "only lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
+	fl.StringVar(&f.until, "until", "", "only lines before a duration ago or a time")
+	fl.StringVarP(&f.tail, "tail", "n", "all", "number of recent lines per replica, including the replicas that it replaced")
 	fl.BoolVarP(&f.timestamps, "timestamps", "t", false, "print the time of each line")
-	fl.BoolVar(&f.noPrefix, "no-log-prefix", false, "print the lines alone, without the replica's name")
+	fl.BoolVar(&f.noPrefix, "no-log-prefix", false, "omit the replica name")
 	indexFlag(cmd, &f.index)
 	return cmd
 }

@@ -214,7 +214,7 @@ func TestCompletion(t *testing.T) {
 		want string
 	}{
 		{[]string{"logs", ""}, "api web api.1 arcade-api-1-r1 web.1 arcade-web-1-r1 web.2 arcade-web-2-r1"},
-		{[]string{"scale", ""}, "record Write down what a service is asked for, for scale simulate simulate Replay a load through a service's scale, without running anything api= web="},
+		{[]string{"scale", ""}, "record Record a service's request rate for scale simulate simulate Simulate autoscaling on a recorded load api= web="},
 		{[]string{"image", "rm", ""}, "holdfast.local/arcade/api holdfast.local/arcade/api:built nginx:1.27"},
 		{[]string{"history", "web", ""}, ""},
 		{[]string{"completion", ""}, "bash zsh fish"},

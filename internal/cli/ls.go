@@ -24,13 +24,13 @@ type lsFlags struct {
 func (a *app) lsCommand() *cobra.Command {
 	var f lsFlags
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the apps that run", Args: args(0, 0),
+		Use: "ls", Short: "List running apps", Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.ls(cmd.Context(), f) },
 	}
 	fl := cmd.Flags()
-	fl.BoolVarP(&f.all, "all", "a", false, "also those of which nothing runs")
-	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print the names alone")
-	fl.StringVar(&f.filter, "filter", "", "name=TEXT: only apps whose name has this in it")
+	fl.BoolVarP(&f.all, "all", "a", false, "include stopped apps")
+	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print only names")
+	fl.StringVar(&f.filter, "filter", "", "name=TEXT: only apps whose name contains TEXT")
 	f.format.register(cmd)
 	return cmd
 }

@@ -34,9 +34,9 @@ type networkInfo struct {
 }
 
 func (a *app) networkCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "network", Short: "Networks that several apps share", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "network", Short: "Manage networks shared between apps", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(a.networkCreateCommand(), a.networkListCommand(), &cobra.Command{
-		Use: "rm NETWORK...", Aliases: []string{"remove"}, Short: "Remove networks that network create made; never one in use",
+		Use: "rm NETWORK...", Aliases: []string{"remove"}, Short: "Remove unused networks that were made with network create",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.ownNetworkNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.removeEach(names, func(n string) error { return a.removeNetwork(cmd.Context(), n) })
@@ -49,8 +49,8 @@ func (a *app) networkCreateCommand() *cobra.Command {
 	var n holdfast.Network
 	var subnet string
 	cmd := &cobra.Command{
-		Use: "create NETWORK", Short: "Make a network that apps can name as external", Args: args(1, 1),
-		Long: "It is there for all nodes, and stays until it is removed. An app joins it by its Compose file:\n" +
+		Use: "create NETWORK", Short: "Create a network that apps can use as external", Args: args(1, 1),
+		Long: "The network spans all nodes and exists until it is removed. An app joins it in its Compose file:\n" +
 			"networks: {default: {external: true, name: NETWORK}}.",
 		Example: "  holdfast network create proxy",
 		RunE: func(cmd *cobra.Command, given []string) (err error) {
@@ -78,8 +78,8 @@ func (a *app) networkCreateCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&n.Internal, "internal", false, "without a way out of the cluster")
-	cmd.Flags().StringVar(&subnet, "subnet", "", "its addresses, such as 10.5.0.0/24 (default: a free one)")
+	cmd.Flags().BoolVar(&n.Internal, "internal", false, "block traffic out of the cluster")
+	cmd.Flags().StringVar(&subnet, "subnet", "", "subnet, such as 10.5.0.0/24 (default: a free one)")
 	return cmd
 }
 
@@ -112,7 +112,7 @@ func (a *app) networkListCommand() *cobra.Command {
 			return t.write(a.Stdout)
 		},
 	}
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the names alone")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	return cmd
 }
 

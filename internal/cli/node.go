@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "node", Short: "Machines of the cluster", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
 		a.nodeListCommand(), a.nodeInspectCommand(),
 		a.nodeVerb("drain", "Give a node no replicas and move those it has, without dropping a request"),
@@ -73,7 +73,7 @@ func nodeAddress(n api.NodeView) string {
 
 func (a *app) nodeInspectCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect NODE...", Short: "Print all that is known of nodes, as JSON",
+		Use: "inspect NODE...", Short: "Print details of nodes as JSON",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.allNodeNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			var out []api.NodeView
@@ -111,7 +111,7 @@ func (a *app) nodeVerb(verb, short string) *cobra.Command {
 
 func (a *app) nodeLabelCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "label NODE NAME=VALUE...", Short: "Set labels of a node for placement; NAME= takes one away",
+		Use: "label NODE NAME=VALUE...", Short: "Set a node's placement labels; NAME= removes one",
 		Args: args(2, -1), ValidArgsFunction: a.complete(1, a.allNodeNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			labels := map[string]string{}
@@ -135,7 +135,7 @@ func (a *app) nodeLabelCommand() *cobra.Command {
 func (a *app) nodeRemoveCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Take a node out of the cluster; its certificate is refused from then on",
+		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove a node from the cluster and revoke its certificate",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.allNodeNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.removeEach(names, func(name string) error {
@@ -144,7 +144,7 @@ func (a *app) nodeRemoveCommand() *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also when it is alive and has replicas, or sessions depend on it")
+	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it is alive with replicas, or sessions depend on it")
 	return cmd
 }
 

@@ -9,7 +9,7 @@ func (a *app) planCommand() *cobra.Command {
 	var why string
 	cmd := &cobra.Command{
 		Use:   "plan [SERVICE...]",
-		Short: "Say what up would change, and why, and change nothing",
+		Short: "Print the changes that up would make, without applying them",
 		Example: "  holdfast plan\n" +
 			"  holdfast plan --scale web=6\n" +
 			"  holdfast plan --why web      why each replica of web is where it is, or nowhere",
@@ -25,6 +25,6 @@ func (a *app) planCommand() *cobra.Command {
 		},
 	}
 	f.register(cmd)
-	cmd.Flags().StringVar(&why, "why", "", "SERVICE: say instead why each replica of it is where it is, or nowhere, and what is so of each node")
+	cmd.Flags().StringVar(&why, "why", "", "SERVICE: explain the placement of its replicas, and which nodes are eligible")
 	return cmd
 }

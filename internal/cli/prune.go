@@ -15,15 +15,16 @@ import (
 func (a *app) imagePruneCommand() *cobra.Command {
 	var all, force bool
 	cmd := &cobra.Command{
-		Use: "prune", Short: "Delete the images that nothing uses and nobody has named; with --all those with a name, too", Args: args(0, 0),
-		Long: "Lists them and asks first. An image is used while a release in history names it: after holdfast down nothing uses the app's\n" +
-			"images. --all deletes those that were imported or pushed here as well, though they may be nowhere else.\n" +
-			"By themselves go images of former builds, after a day, and when less than 15 % of the disk is free those that a registry has.",
+		Use: "prune", Short: "Delete unused untagged images, or all unused images with --all", Args: args(0, 0),
+		Long: "Lists the images and asks for confirmation. An image is in use while a release in the history refers\n" +
+			"to it, so an app's images are unused after holdfast down. --all also deletes imported and pushed\n" +
+			"images, which may have no other copy. Garbage collection removes images of earlier builds after a\n" +
+			"day, and images available from a registry when less than 15% of the disk is free.",
 		Example: "  holdfast image prune\n" +
 			"  holdfast image prune --all --force    ask nothing",
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.pruneImages(cmd.Context(), all, force) },
 	}
-	cmd.Flags().BoolVarP(&all, "all", "a", false, "images with a name, too")
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "include tagged images")
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not ask")
 	return cmd
 }
@@ -56,14 +57,15 @@ func (a *app) pruneImages(ctx context.Context, all, force bool) error {
 func (a *app) volumePruneCommand() *cobra.Command {
 	var all, force bool
 	cmd := &cobra.Command{
-		Use: "prune", Short: "Delete the anonymous volumes that nothing uses; with --all those with a name, too", Args: args(0, 0),
-		Long: "Lists them and asks first. A volume is used while a replica mounts it or a deployed app names it: after holdfast down\n" +
-			"nothing uses the app's volumes, and --all deletes its data.",
+		Use: "prune", Short: "Delete unused anonymous volumes, or all unused volumes with --all", Args: args(0, 0),
+		Long: "Lists the volumes and asks for confirmation. A volume is in use while a replica mounts it or a\n" +
+			"deployed app refers to it. After holdfast down the app's volumes are unused, so --all deletes its\n" +
+			"data.",
 		Example: "  holdfast volume prune\n" +
 			"  holdfast volume prune --all --force    ask nothing",
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.pruneVolumes(cmd.Context(), all, force) },
 	}
-	cmd.Flags().BoolVarP(&all, "all", "a", false, "volumes with a name, too")
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "include named volumes")
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not ask")
 	return cmd
 }

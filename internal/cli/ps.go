@@ -27,7 +27,7 @@ func (a *app) psCommand() *cobra.Command {
 	var f psFlags
 	cmd := &cobra.Command{
 		Use:   "ps [SERVICE...]",
-		Short: "List replicas and how they are",
+		Short: "List replicas and their status",
 		Example: "  holdfast ps              what runs of the app here, or of all apps\n" +
 			"  holdfast ps -a web       also what ended, of service web alone",
 		Args:              args(0, -1),
@@ -35,11 +35,11 @@ func (a *app) psCommand() *cobra.Command {
 		RunE:              func(cmd *cobra.Command, services []string) error { return a.ps(cmd.Context(), f, services) },
 	}
 	fl := cmd.Flags()
-	fl.BoolVarP(&f.all, "all", "a", false, "also replicas that ended")
-	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print the replicas' IDs alone")
-	fl.BoolVar(&f.services, "services", false, "print the names of services that have such replicas alone")
-	fl.StringArrayVar(&f.status, "status", nil, "only replicas that docker compose would call so: created, running or exited; repeat for several")
-	fl.StringVar(&f.filter, "filter", "", "status=STATUS: as --status")
+	fl.BoolVarP(&f.all, "all", "a", false, "include replicas that have exited")
+	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print only replica IDs")
+	fl.BoolVar(&f.services, "services", false, "print only the names of services with matching replicas")
+	fl.StringArrayVar(&f.status, "status", nil, "filter by status: created, running, exited or unknown; repeat for several")
+	fl.StringVar(&f.filter, "filter", "", "status=STATUS: same as --status")
 	f.format.register(cmd)
 	anyway(cmd, "orphans", "no-trunc")
 	return cmd

@@ -181,7 +181,7 @@ func (d decrypting) Read(p []byte) (int, error) {
 func (a *app) clusterRecoverCommand() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "recover", Short: "Continue with this member alone, after quorum is lost for good", Args: args(0, 0),
+		Use: "recover", Short: "Recover from permanent loss of quorum, with this node as the only member", Args: args(0, 0),
 		Long: "Removes all other members and continues with this node's copy of the state and the sessions. Without --yes it says what may\n" +
 			"be lost and asks. Switch the other members off first, and run it on one node only. It cannot be undone.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -206,7 +206,7 @@ func (a *app) clusterRecoverCommand() *cobra.Command {
 
 func (a *app) clusterReaddressCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "readdress ADDRESS...", Short: "Tell this node the members' new addresses, after a network was renumbered", Args: args(1, 32),
+		Use: "readdress ADDRESS...", Short: "Update the members' addresses after a network was renumbered", Args: args(1, 32),
 		Long: "The agents at the addresses, IP or IP:PORT, must run: their certificates say which node is where. Nothing is lost.\n" +
 			"Run it on one member, then on each node that still has no quorum.",
 		Example: "  holdfast cluster readdress 10.1.0.11 10.1.0.12 10.1.0.13",

@@ -54,7 +54,7 @@ type app struct {
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "holdfast",
-		Short:         "Run servers: a Compose file in, real servers out, nothing dropped",
+		Short:         "Run stateless and stateful servers from a Compose file, on one machine or many",
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
@@ -142,10 +142,10 @@ var groups = []struct {
 func (a *app) globalFlags(root *cobra.Command) {
 	f := root.PersistentFlags()
 	f.StringVar(&a.socket, "socket", "", "agent's socket (env HOLDFAST_SOCKET; default "+defaultSocket+")")
-	f.StringVar(&a.context, "context", "", "cluster to talk to, by the name of a context, or local (env HOLDFAST_CONTEXT; default: the one in use)")
-	f.StringVar(&a.node, "node", "", "node of the context to talk to, HOST:PORT (default: any)")
+	f.StringVar(&a.context, "context", "", "context to use, or local (env HOLDFAST_CONTEXT; default: the current context)")
+	f.StringVar(&a.node, "node", "", "HOST:PORT of the context's node to connect to (default: any)")
 	f.BoolVar(&a.json, "json", false, "print JSON, one document or one per line")
-	f.BoolVar(&a.noColor, "no-color", false, "print no colours (env NO_COLOR)")
+	f.BoolVar(&a.noColor, "no-color", false, "disable colours (env NO_COLOR)")
 }
 
 // composeFlags adds those that docker compose has before the command alone. Help leaves them out.
@@ -188,10 +188,10 @@ func (a *app) projectFlags(cmd *cobra.Command) {
 
 func (a *app) namingFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
-	f.StringVarP(&a.name, "app", "p", "", "app to work on (env HOLDFAST_APP; default: that of the Compose file here, or the only one)")
+	f.StringVarP(&a.name, "app", "p", "", "app name (env HOLDFAST_APP; default: from the Compose file, or the only app)")
 	f.StringArrayVarP(&a.load.Files, "file", "f", nil, "Compose file; repeat to merge several (default: compose.yaml here or above)")
-	f.StringVar(&a.load.ProjectDir, "project-directory", "", "directory that relative paths start from (default: that of the first file)")
-	f.StringArrayVar(&a.load.EnvFiles, "env-file", nil, "file of variables, in place of .env")
+	f.StringVar(&a.load.ProjectDir, "project-directory", "", "base directory for relative paths (default: the first file's directory)")
+	f.StringArrayVar(&a.load.EnvFiles, "env-file", nil, "file of variables to use instead of .env")
 	f.StringArrayVar(&a.load.Profiles, "profile", nil, "profile to activate (env COMPOSE_PROFILES)")
 	also(f, "app", "project-name")
 	return f

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) routeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "route", Short: "Routes of the gateway", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "route", Short: "Inspect the gateway's routes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
 		&cobra.Command{
 			Use: "ls", Aliases: []string{"list"}, Short: "List the routes", Args: args(0, 0),
@@ -38,7 +38,7 @@ func (a *app) routeTestCommand() *cobra.Command {
 	var method string
 	var header []string
 	cmd := &cobra.Command{
-		Use: "test URL", Short: "Say where the gateway sends a request for URL, and why", Args: args(1, 1),
+		Use: "test URL", Short: "Explain which route matches a request for URL", Args: args(1, 1),
 		Example: "  holdfast route test http://shop.example.com/api/orders\n" +
 			"  holdfast route test /api/orders        for any host\n" +
 			"  holdfast route test -X POST -H 'X-Canary: 1' shop.example.com/api?v=2",
@@ -118,7 +118,7 @@ func (a *app) printMatch(target string, m api.RouteMatch) error {
 		return a.printJSON(m)
 	}
 	if len(m.Candidates) > 0 {
-		t := newTable("ROUTE", "SERVICE", "WHY")
+		t := newTable("ROUTE", "SERVICE", "REASON")
 		for _, c := range m.Candidates {
 			t.row(c.Route, c.Service, c.Why)
 		}

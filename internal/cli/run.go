@@ -29,10 +29,11 @@ func (a *app) runCommand() *cobra.Command {
 	var f runFlags
 	cmd := &cobra.Command{
 		Use:   "run SERVICE [COMMAND] [ARG...]",
-		Short: "Run a command once in a new container like those of a service",
-		Long: "Starts a container with the image, environment, networks, volumes and secrets that the Compose file gives the service,\n" +
-			"runs the command in it, or the service's own, and ends with its exit code; then the container is gone. What the service\n" +
-			"depends on is deployed first. The container is none of the service's replicas: it gets no requests and publishes no ports.",
+		Short: "Run a one-off command in a new container of a service",
+		Long: "Starts a container with the service's image, environment, networks, volumes and secrets, and runs\n" +
+			"COMMAND or the service's own command. It exits with the command's exit code and removes the\n" +
+			"container. Dependencies are deployed first. The container is not a replica of the service: it\n" +
+			"receives no requests and publishes no ports.",
 		Example: "  holdfast run web python manage.py migrate\n" +
 			"  holdfast run --no-deps web sh                     a shell\n" +
 			"  holdfast run -T db pg_dump -h db shop > dump.sql   no terminal: bytes as they are\n" +
@@ -46,21 +47,21 @@ func (a *app) runCommand() *cobra.Command {
 	}
 	f.register(cmd)
 	fl := cmd.Flags()
-	fl.BoolVarP(&f.detach, "detach", "d", false, "return when it is started, and print its name; it stays until holdfast rm NAME")
-	fl.BoolVar(&f.remove, "rm", false, "remove it when it has ended, with --detach too")
-	fl.BoolVar(&f.noDeps, "no-deps", false, "do not deploy what the service depends on")
+	fl.BoolVarP(&f.detach, "detach", "d", false, "run in the background and print its name; remove it with holdfast rm NAME")
+	fl.BoolVar(&f.remove, "rm", false, "remove it when it exits, even with --detach")
+	fl.BoolVar(&f.noDeps, "no-deps", false, "do not deploy dependencies")
 	fl.BoolVarP(&f.servicePorts, "service-ports", "P", false, "publish the service's ports")
 	fl.StringArrayVarP(&f.ports, "publish", "p", nil, "port to publish, as in the Compose file; repeat for several")
-	fl.BoolVar(&f.useAliases, "use-aliases", false, "have the service's aliases in its networks")
-	fl.BoolVar(&f.build, "build", false, "build images anew even if their inputs did not change")
+	fl.BoolVar(&f.useAliases, "use-aliases", false, "use the service's network aliases")
+	fl.BoolVar(&f.build, "build", false, "rebuild images even if their inputs are unchanged")
 	fl.StringVar(&f.name, "name", "", "name of the run (default: SERVICE-run-…)")
-	fl.StringVar(&f.entrypoint, "entrypoint", "", "program in place of the image's; its arguments are COMMAND's alone")
-	fl.StringArrayVarP(&f.volumes, "volume", "v", nil, "volume or directory to mount besides, as in the Compose file; repeat for several")
-	fl.StringArrayVar(&f.capAdd, "cap-add", nil, "capability to have besides; repeat for several")
-	fl.StringArrayVar(&f.capDrop, "cap-drop", nil, "capability to do without; repeat for several")
+	fl.StringVar(&f.entrypoint, "entrypoint", "", "override the image's entrypoint; COMMAND supplies all its arguments")
+	fl.StringArrayVarP(&f.volumes, "volume", "v", nil, "additional volume or directory to mount, as in the Compose file; repeat for several")
+	fl.StringArrayVar(&f.capAdd, "cap-add", nil, "capability to add; repeat for several")
+	fl.StringArrayVar(&f.capDrop, "cap-drop", nil, "capability to drop; repeat for several")
 	fl.StringArrayVarP(&f.labels, "label", "l", nil, "NAME=VALUE: label of the container; repeat for several")
 	fl.StringArrayVar(&f.envFiles, "env-from-file", nil, "file of environment variables; repeat for several")
-	fl.StringVar(&f.pull, "pull", "", "ask the registry for the image: always, missing or never (default: what the file says)")
+	fl.StringVar(&f.pull, "pull", "", "pull policy: always, missing or never (default: from the Compose file)")
 	anyway(cmd, "quiet-build", "quiet-pull")
 	return cmd
 }

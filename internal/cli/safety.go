@@ -13,7 +13,7 @@ import (
 func (a *app) safetyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "safety [SERVICE...]",
-		Short: "Say what each service survives as it runs now, and what it would lose",
+		Short: "Predict data loss and downtime for each service under each fault",
 		Long: "Predicts for each service what would be lost, and how long its clients would wait, if a replica, an agent or a node\n" +
 			"failed, if quorum were lost, or if all nodes lost power. It uses the current state: where replicas run, which copies of\n" +
 			"their data exist, and how long they took to start. Connections to a replica that dies are always closed.",

@@ -22,9 +22,9 @@ func (a *app) scaleCommand() *cobra.Command {
 	var why bool
 	cmd := &cobra.Command{
 		Use:   "scale SERVICE=N...",
-		Short: "Set how many replicas of a service run, or see why there are so many",
-		Long: "Set how many replicas of a service run. A service whose Compose file has x-holdfast.scale has as many as its load\n" +
-			"asks for; a number set here goes before that until it is set to auto.",
+		Short: "Set a service's replica count, or explain it",
+		Long: "Sets the number of replicas of a service. For a service with x-holdfast.scale, the number overrides\n" +
+			"autoscaling until you set it to auto.",
 		Example: "  holdfast scale web=6             six replicas of web\n" +
 			"  holdfast scale web=2 api=4 -d    do not wait\n" +
 			"  holdfast scale web=auto          as many as its load asks for again\n" +
@@ -42,7 +42,7 @@ func (a *app) scaleCommand() *cobra.Command {
 		},
 	}
 	w.register(cmd)
-	cmd.Flags().BoolVar(&why, "why", false, "say what services are scaled by, and why they have as many replicas as they have")
+	cmd.Flags().BoolVar(&why, "why", false, "show each service's scaling signal and the reason for its replica count")
 	anyway(cmd, "no-deps")
 	cmd.AddCommand(a.scaleRecordCommand(), a.scaleSimulateCommand())
 	return cmd
@@ -103,7 +103,7 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 	if a.json {
 		return a.printJSON(v.Services)
 	}
-	t := newTable("SERVICE", "READY", "WANTED", "BY", "WHY")
+	t := newTable("SERVICE", "READY", "DESIRED", "SIGNAL", "REASON")
 	for i := range v.Services {
 		if s := &v.Services[i]; s.Mode == holdfast.Replicated {
 			t.row(s.Name, fmt.Sprint(s.Ready), fmt.Sprint(s.Want), scaledBy(s), scaleReason(s, scaling, a.Now()))

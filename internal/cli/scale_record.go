@@ -15,9 +15,9 @@ func (a *app) scaleRecordCommand() *cobra.Command {
 	var interval, length time.Duration
 	cmd := &cobra.Command{
 		Use:   "record SERVICE",
-		Short: "Write down what a service is asked for, for scale simulate",
-		Long: "Write down how many requests a second come in by a service's routes, through the gateways of all nodes, as\n" +
-			"scale simulate reads them: until ctrl-c, or for a time.",
+		Short: "Record a service's request rate for scale simulate",
+		Long: "Records the requests per second on a service's routes, summed over all gateways, in the format that\n" +
+			"scale simulate reads. It runs until ctrl-c or for the time given.",
 		Example: "  holdfast scale record web --for 24h > monday.csv\n" +
 			"  holdfast scale simulate web --trace monday.csv",
 		Args:              args(1, 1),
@@ -29,7 +29,7 @@ func (a *app) scaleRecordCommand() *cobra.Command {
 			return leftWatching(a.scaleRecord(cmd.Context(), given[0], interval, length))
 		},
 	}
-	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two lines")
+	cmd.Flags().DurationVar(&interval, "interval", time.Second, "sampling interval")
 	cmd.Flags().DurationVar(&length, "for", 0, "how long to record (default until ctrl-c)")
 	return cmd
 }

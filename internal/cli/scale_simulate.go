@@ -26,11 +26,11 @@ func (a *app) scaleSimulateCommand() *cobra.Command {
 	var s simulation
 	cmd := &cobra.Command{
 		Use:   "simulate SERVICE",
-		Short: "Replay a load through a service's scale, without running anything",
-		Long: "Replay a load through the x-holdfast.scale of a service in the Compose file: how many replicas it would have had,\n" +
-			"how many were needed, and for how long requests would have waited. Nothing is run and no agent is asked.\n\n" +
-			"The trace is a file of lines \"seconds,requests a second\", as scale record writes it.\n" +
-			"Signals that a load does not tell of, such as memory, are left out.",
+		Short: "Simulate autoscaling on a recorded load",
+		Long: "Replays a load through a service's x-holdfast.scale. It reports the resulting replica counts, the\n" +
+			"counts needed, and how long requests would have waited. It runs no containers and needs no agent.\n\n" +
+			"The trace has lines of \"seconds,requests per second\", as written by scale record. Signals that the\n" +
+			"trace lacks, such as memory, are ignored.",
 		Example: "  holdfast scale simulate web --trace monday.csv --takes 80ms\n" +
 			"  holdfast scale simulate web --trace monday.csv --begin 2026-01-05 --svg monday.svg",
 		Args:              args(1, 1),
@@ -40,11 +40,11 @@ func (a *app) scaleSimulateCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&s.trace, "trace", "", `file of the load: lines "seconds,requests a second"`)
-	cmd.Flags().StringVar(&s.svg, "svg", "", "write a picture of load and replicas to this file")
-	cmd.Flags().DurationVar(&s.takes, "takes", 100*time.Millisecond, "that a request takes in a replica")
-	cmd.Flags().Float64Var(&s.each, "each", 0, "requests that a replica can answer at a time (default its target of in_flight)")
-	cmd.Flags().StringVar(&s.begin, "begin", "", "when the trace begins, which schedules go by, such as 2026-01-05 (default today)")
-	cmd.Flags().DurationVar(&s.start, "start", time.Second, "from a replica's being wanted until it is ready")
+	cmd.Flags().StringVar(&s.svg, "svg", "", "write a chart of load and replicas to this file")
+	cmd.Flags().DurationVar(&s.takes, "takes", 100*time.Millisecond, "time a replica takes per request")
+	cmd.Flags().Float64Var(&s.each, "each", 0, "concurrent requests a replica can serve (default its in_flight target)")
+	cmd.Flags().StringVar(&s.begin, "begin", "", "start time of the trace, for schedules, such as 2026-01-05 (default today)")
+	cmd.Flags().DurationVar(&s.start, "start", time.Second, "time a new replica takes to become ready")
 	cmd.MarkFlagRequired("trace") //nolint:errcheck // the flag is there
 	return cmd
 }

@@ -11,8 +11,8 @@ import (
 func (a *app) stopCommand() *cobra.Command {
 	var within grace
 	cmd := a.serviceVerb(verbOptions{stops: true}, &cobra.Command{
-		Use: "stop [SERVICE...]", Short: "End all replicas of services until they are started or deployed again",
-		Long: "Requests in flight are finished first. Volumes, the release and the number of replicas stay.",
+		Use: "stop [SERVICE...]", Short: "Stop services until they are started or deployed again",
+		Long: "In-flight requests finish first. Volumes, the release and the replica count are kept.",
 	}, func() serviceCall { return within.of(a.api().StopService) })
 	within.register(cmd)
 	return cmd
@@ -20,7 +20,7 @@ func (a *app) stopCommand() *cobra.Command {
 
 func (a *app) startCommand() *cobra.Command {
 	return a.serviceVerb(verbOptions{}, &cobra.Command{
-		Use: "start [SERVICE...]", Short: "Give stopped services their replicas again",
+		Use: "start [SERVICE...]", Short: "Start stopped services",
 	}, func() serviceCall { return a.api().StartService })
 }
 
@@ -37,12 +37,12 @@ func (a *app) serviceVerb(opt verbOptions, cmd *cobra.Command, call func() servi
 func (a *app) rmCommand() *cobra.Command {
 	var stop bool
 	cmd := &cobra.Command{
-		Use: "rm [SERVICE...]", Short: "Remove services that are stopped, and runs that have ended",
+		Use: "rm [SERVICE...]", Short: "Remove stopped services and finished runs",
 		Example: "  holdfast rm -s web      stop and remove web; the next up brings it back",
 		Args:    args(0, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error { return a.rm(cmd.Context(), services, stop) },
 	}
-	cmd.Flags().BoolVarP(&stop, "stop", "s", false, "also those that run")
+	cmd.Flags().BoolVarP(&stop, "stop", "s", false, "stop running services first")
 	anyway(cmd, "f|force", "v|volumes")
 	return cmd
 }
@@ -86,7 +86,7 @@ func (a *app) pullCommand() *cobra.Command {
 	var policy string
 	var quiet bool
 	cmd := &cobra.Command{
-		Use: "pull [SERVICE...]", Short: "Fetch the images that services, and what they depend on, have from registries",
+		Use: "pull [SERVICE...]", Short: "Pull the images of services and their dependencies",
 		Args: args(0, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error {
 			if oneOf(policy, "always", "missing") != nil {
@@ -110,8 +110,8 @@ func (a *app) pullCommand() *cobra.Command {
 			return a.pullEach(cmd.Context(), p.Name, refs, policy)
 		},
 	}
-	cmd.Flags().StringVar(&policy, "policy", "always", "always, or missing: do not ask the registry for what is there")
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print nothing but the images")
+	cmd.Flags().StringVar(&policy, "policy", "always", "always, or missing to pull only absent images")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the images")
 	anyway(cmd, "include-deps", "ignore-buildable")
 	return cmd
 }

@@ -19,7 +19,7 @@ import (
 )
 
 func (a *app) sessionsCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "sessions", Short: "Sessions: what is kept and where; move, export, import", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "sessions", Short: "Inspect, move, export and import sessions", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
 		a.sessionsListCommand(), a.sessionsTopCommand(), a.sessionsInspectCommand(), a.sessionsMoveCommand(), a.sessionsDrainCommand(),
 		a.sessionsExportCommand(), a.sessionsImportCommand(),
@@ -31,9 +31,9 @@ const noSessions = "this node keeps no sessions"
 
 func (a *app) sessionsListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Short: "List the services whose sessions this node keeps", Args: args(0, 0),
-		Long: "Lists for each service how many keys its sessions take and how many bytes, which node decides the order of writes,\n" +
-			"and on which nodes each write is before it is acknowledged: on a majority of those.",
+		Use: "ls", Short: "List the services whose sessions this node stores", Args: args(0, 0),
+		Long: "Shows each service's key count, size, Raft leader and replica nodes. A write is acknowledged once a\n" +
+			"majority of those nodes has it.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := a.api().Sessions(cmd.Context())
 			if err != nil {
@@ -54,7 +54,7 @@ func (a *app) sessionsListCommand() *cobra.Command {
 				a.note(noSessions)
 				return nil
 			}
-			t := newTable("SERVICE", "KEYS", "BYTES", "LEADER", "ON", "BEHIND")
+			t := newTable("SERVICE", "KEYS", "BYTES", "LEADER", "NODES", "LAGGING")
 			for _, s := range all {
 				t.row(s.App+"/"+s.Service, fmt.Sprint(s.Keys), size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Behind))
 			}
@@ -83,9 +83,9 @@ func (a *app) sessionsInspectCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "inspect SERVICE [SESSION]", Short: "List a service's sessions, or show one with its state", Args: args(1, 2),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
-		Long: "Owned sessions come by when they are forgotten if nobody uses them, with the replica that owns each and since which epoch.\n" +
-			"Shared ones are what the service keeps by itself: Redis keys, in no order. With the name of a session its state is shown\n" +
-			"too; --raw writes it to the output as it is.",
+		Long: "Owned sessions are sorted by expiry and show their owner and epoch. Shared sessions are the\n" +
+			"service's own Redis keys, in no order. With a session name, it also shows that session's state;\n" +
+			"--raw prints the state unchanged.",
 		Example: "  holdfast sessions inspect arena\n  holdfast sessions inspect arena lobby\n  holdfast sessions inspect arena lobby --raw | jq .",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			name, err := a.appName(cmd.Context())
@@ -116,21 +116,21 @@ func (a *app) sessionsInspectCommand() *cobra.Command {
 			return a.sessionTable(all).write(a.Stdout)
 		},
 	}
-	cmd.Flags().StringVar(&replica, "replica", "", "only what this replica owns")
-	cmd.Flags().IntVar(&limit, "limit", 1000, "how many at most")
-	cmd.Flags().BoolVar(&raw, "raw", false, "write the state of the one session to the output, and nothing else")
+	cmd.Flags().StringVar(&replica, "replica", "", "only sessions owned by this replica")
+	cmd.Flags().IntVar(&limit, "limit", 1000, "maximum number of sessions")
+	cmd.Flags().BoolVar(&raw, "raw", false, "print only the session's state")
 	return cmd
 }
 
 func (a *app) sessionTable(all []api.SessionView) *table {
 	if all[0].Type != "" {
-		t := newTable("SESSION", "TYPE", "DB", "FORGOTTEN IN")
+		t := newTable("SESSION", "TYPE", "DB", "TTL")
 		for _, s := range all {
 			t.row(printable(s.Name), s.Type, fmt.Sprint(s.DB), a.until(s.Dies))
 		}
 		return t
 	}
-	t := newTable("SESSION", "OWNER", "EPOCH", "STATE", "FORGOTTEN IN")
+	t := newTable("SESSION", "OWNER", "EPOCH", "STATE", "TTL")
 	for _, s := range all {
 		t.row(printable(s.Name), s.Owner, fmt.Sprint(s.Epoch), size(s.Bytes), a.until(s.Dies))
 	}
@@ -182,10 +182,11 @@ func (a *app) inspectSession(ctx context.Context, app, service, session string, 
 func (a *app) sessionsMoveCommand() *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
-		Use: "move SERVICE SESSION", Short: "Give an owned session another owner", Args: args(2, 2),
+		Use: "move SERVICE SESSION", Short: "Move an owned session to another replica", Args: args(2, 2),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
-		Long: "The session goes on at another replica, with what was saved last; a service with hand_over is asked to save and release it\n" +
-			"first. Requests that are in flight are finished where they are, WebSockets that resume stay open.",
+		Long: "The session continues on another replica from its last saved state. A service with hand_over is\n" +
+			"first asked to save and release it. In-flight requests finish on the old owner, and resumable\n" +
+			"WebSockets stay open.",
 		Example: "  holdfast sessions move arena lobby\n  holdfast sessions move arena lobby --to arcade-arena-2-x7k2pq",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			name, err := a.appName(cmd.Context())
@@ -203,18 +204,18 @@ func (a *app) sessionsMoveCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&to, "to", "", "replica that is to own it (default: the one that owns the fewest)")
+	cmd.Flags().StringVar(&to, "to", "", "new owner (default: the replica with the fewest sessions)")
 	return cmd
 }
 
 func (a *app) sessionsDrainCommand() *cobra.Command {
 	var undo bool
 	cmd := &cobra.Command{
-		Use: "drain REPLICA", Short: "Give all owned sessions of a replica to others, and it no new ones", Args: args(1, 1),
+		Use: "drain REPLICA", Short: "Move all owned sessions off a replica and assign it no new ones", Args: args(1, 1),
 		ValidArgsFunction: a.completeServices,
-		Long: "Moves each session that the replica, an ID or SERVICE.SLOT, owns to the one of the others that owns the fewest, as\n" +
-			"`holdfast sessions move` does. It gets no new ones as long as others are ready; with --undo it gets them again. An\n" +
-			"update, a scale-in and a node's drain do this by themselves.",
+		Long: "Moves each session of the replica (an ID or SERVICE.SLOT) to the replica with the fewest, as\n" +
+			"`holdfast sessions move` does. The replica gets no new sessions while others are ready, until you\n" +
+			"run this with --undo. Updates, scale-in and node drains do this automatically.",
 		Example: "  holdfast sessions drain arena.2\n  holdfast sessions drain arena.2 --undo",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			r, err := a.resolve(cmd.Context(), given[0])
@@ -235,16 +236,17 @@ func (a *app) sessionsDrainCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&undo, "undo", false, "have it get new sessions again")
+	cmd.Flags().BoolVar(&undo, "undo", false, "assign it new sessions again")
 	return cmd
 }
 
 func (a *app) sessionsExportCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "export SERVICE [FILE]", Short: "Write all of a service's sessions with their states", Args: args(1, 2),
+		Use: "export SERVICE [FILE]", Short: "Export a service's sessions", Args: args(1, 2),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
-		Long: "Writes lines of JSON, which `holdfast sessions import` reads into any store: this cluster's, another's, a Redis. Each\n" +
-			"session is as it was at one moment. FILE - or none is standard output. What it holds is as secret as the sessions are.",
+		Long: "Writes JSON lines that `holdfast sessions import` can load into this cluster, another cluster or\n" +
+			"Redis. Each session is internally consistent. FILE - or none is standard output. Protect the output:\n" +
+			"it contains session secrets.",
 		Example: "  holdfast sessions export cart carts.ndjson",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			name, err := a.appName(cmd.Context())
@@ -276,9 +278,9 @@ func (a *app) sessionsExportCommand() *cobra.Command {
 func (a *app) sessionsImportCommand() *cobra.Command {
 	var replace bool
 	cmd := &cobra.Command{
-		Use: "import SERVICE FILE", Short: "Read what export wrote into a service's sessions", Args: args(2, 2),
-		Long: "What is there already is left alone; with --replace it is replaced, and owned sessions go on with what was read at their\n" +
-			"next request. The file is read through before anything is imported.",
+		Use: "import SERVICE FILE", Short: "Import exported sessions into a service", Args: args(2, 2),
+		Long: "Existing sessions are kept unless --replace is given. A replaced owned session uses the imported\n" +
+			"state from its next request. The whole file is validated before anything is imported.",
 		Example: "  holdfast sessions import cart carts.ndjson", ValidArgsFunction: a.completeImport,
 		RunE: func(cmd *cobra.Command, given []string) error {
 			f, err := os.Open(given[1])
@@ -307,7 +309,7 @@ func (a *app) sessionsImportCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&replace, "replace", false, "replace those that are there")
+	cmd.Flags().BoolVar(&replace, "replace", false, "overwrite existing sessions")
 	return cmd
 }
 
@@ -323,9 +325,9 @@ func (a *app) sessionsTopCommand() *cobra.Command {
 	var interval time.Duration
 	var once bool
 	cmd := &cobra.Command{
-		Use: "top", Short: "Show what services do with their sessions: keys, bytes, commands a second", Args: args(0, 0),
-		Long: "Refreshed in place on a terminal until ctrl-c. When the output is no terminal, or with --once, it measures over one interval\n" +
-			"and prints once. Reads are those that this node answers, writes those of all nodes.",
+		Use: "top", Short: "Show session store usage: keys, bytes and commands per second", Args: args(0, 0),
+		Long: "On a terminal it refreshes until ctrl-c. Otherwise, or with --once, it measures one interval and\n" +
+			"prints once. Reads are counted on this node, writes on all nodes.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if interval < 100*time.Millisecond {
 				return usage("--interval %s: want at least 100ms", interval)
@@ -334,7 +336,7 @@ func (a *app) sessionsTopCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two measurements")
-	cmd.Flags().BoolVar(&once, "once", false, "print once and end")
+	cmd.Flags().BoolVar(&once, "once", false, "print once and exit")
 	return cmd
 }
 

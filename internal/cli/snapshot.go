@@ -14,10 +14,10 @@ import (
 func (a *app) snapshotCommand() *cobra.Command {
 	var why string
 	cmd := &cobra.Command{
-		Use: "snapshot VOLUME...", Short: "Keep volumes as they are now", Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.volumeNames),
-		Long: "Takes a snapshot of each volume and prints its name, VOLUME@SNAPSHOT. Replicas that use the volume go on while it is\n" +
-			"copied and stand still only for what changed meanwhile: the snapshot is what a power cut at that moment would have\n" +
-			"left, from which databases recover by themselves. On btrfs and XFS it shares its content with the volume.",
+		Use: "snapshot VOLUME...", Short: "Take snapshots of volumes", Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.volumeNames),
+		Long: "Takes a snapshot of each volume and prints its name, VOLUME@SNAPSHOT. Replicas keep running during\n" +
+			"the copy and are paused only while the last changes are copied. The snapshot is crash-consistent, so\n" +
+			"databases recover from it as from a power cut. On btrfs and XFS it shares blocks with the volume.",
 		Example: "  holdfast volume snapshot shop_data --why 'before the migration'",
 		RunE: func(cmd *cobra.Command, volumes []string) error {
 			taken := []api.VolumeSnapshot{}
@@ -37,7 +37,7 @@ func (a *app) snapshotCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&why, "why", "", "note for those who read the list")
+	cmd.Flags().StringVar(&why, "why", "", "note to show in the snapshot list")
 	return cmd
 }
 
@@ -53,7 +53,7 @@ func (a *app) snapshotsCommand() *cobra.Command {
 				return a.printJSON(all)
 			}
 			named := a.nodeNames(cmd.Context())
-			t := newTable("SNAPSHOT", "SIZE", "AGE", "NODE", "WHY")
+			t := newTable("SNAPSHOT", "SIZE", "AGE", "NODE", "REASON")
 			for _, s := range all {
 				t.row(s.Volume+"@"+s.ID, size(s.SizeBytes), since(a.Now(), s.Created), named.Replace(s.Node), s.Why)
 			}
@@ -64,10 +64,10 @@ func (a *app) snapshotsCommand() *cobra.Command {
 
 func (a *app) restoreCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore VOLUME[@SNAPSHOT]", Short: "Make a volume what it was; by default when its newest snapshot was taken",
+		Use: "restore VOLUME[@SNAPSHOT]", Short: "Restore a volume from a snapshot, by default the newest",
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.snapshotNames),
-		Long: "No replica may use the volume: scale its service to 0 first. What the volume holds now becomes a snapshot, so that a\n" +
-			"restore can be undone by another. A volume that was removed is made anew.",
+		Long: "The volume must not be in use: scale its service to 0 first. The current contents are saved as a\n" +
+			"snapshot, so you can undo the restore. A removed volume is recreated.",
 		Example: "  holdfast scale db=0 && holdfast volume restore shop_data && holdfast scale db=1",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			volume, id, _ := strings.Cut(given[0], "@")
@@ -86,9 +86,9 @@ func (a *app) restoreCommand() *cobra.Command {
 
 func (a *app) exportCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "export VOLUME[@SNAPSHOT] [FILE]", Short: "Write a volume, or a snapshot of it, as a tar", Args: args(1, 2),
+		Use: "export VOLUME[@SNAPSHOT] [FILE]", Short: "Export a volume or a snapshot as a tar archive", Args: args(1, 2),
 		ValidArgsFunction: a.complete(1, a.snapshotNames),
-		Long:              "Writes owners, attributes, links and devices too. FILE - or none is standard output.",
+		Long:              "Preserves owners, attributes, links and devices. FILE - or none is standard output.",
 		Example:           "  holdfast volume export shop_data | zstd > shop_data.tar.zst",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			volume, id, _ := strings.Cut(given[0], "@")

@@ -13,10 +13,11 @@ import (
 
 func (a *app) agentStopCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "stop", Short: "Stop the agent; containers go on until the next one adopts them", Args: args(0, 0),
-		Long: "Asks the agent to end and waits until it has. Containers, their connections and names, and the gateway go on; when none run, all\n" +
-			"of it ends with the agent: processes, mounts, cgroups and the node's network. Data and images stay.\n" +
-			"One that systemd runs is started again by it: use systemctl stop holdfast.",
+		Use: "stop", Short: "Stop the agent; containers keep running and the next agent adopts them", Args: args(0, 0),
+		Long: "Stops the agent and waits for it to exit. Containers, their connections, DNS and the gateway keep\n" +
+			"running. If no containers run, the helper processes, mounts, cgroups and node network are removed\n" +
+			"too. Data and images are kept. If systemd manages the agent, use systemctl stop holdfast, or systemd\n" +
+			"restarts it.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.stopAgent(cmd.Context()); err != nil {
 				return err

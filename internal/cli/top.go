@@ -21,12 +21,12 @@ func (a *app) topCommand() *cobra.Command {
 	var f format
 	cmd := &cobra.Command{
 		Use: "top [SERVICE]", Aliases: []string{"stats"},
-		Short: "Show what replicas use: CPU, memory, processes, I/O",
-		Long: "Shows the use of resources, refreshed in place on a terminal until ctrl-c. When the output is no terminal, or with\n" +
-			"--once, it measures over one interval and prints once.\n\n" +
-			"With --routes it shows what the gateways of all nodes do for each route: answered requests a second and those in\n" +
-			"flight; the times that 50, 95 and 99 % of the requests did not exceed, to the bucket; answers of 4xx and failures\n" +
-			"(5xx, and clients that left); bytes of bodies.",
+		Short: "Show the resource usage of replicas: CPU, memory, processes, I/O",
+		Long: "On a terminal it refreshes until ctrl-c. Otherwise, or with --once, it measures one interval and\n" +
+			"prints once.\n\n" +
+			"--routes shows each route over all gateways: request rate, in-flight requests, p50, p95 and p99\n" +
+			"latency (rounded to histogram buckets), 4xx responses, failures (5xx and client disconnects) and\n" +
+			"body bytes.",
 		Args:              args(0, 1),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -54,12 +54,12 @@ func (a *app) topCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two measurements")
-	cmd.Flags().BoolVar(&once, "once", false, "print once and end")
-	cmd.Flags().BoolVar(&routes, "routes", false, "show routes instead: requests, how long they took, failures")
+	cmd.Flags().BoolVar(&once, "once", false, "print once and exit")
+	cmd.Flags().BoolVar(&routes, "routes", false, "show routes instead: requests, latency and failures")
 	also(cmd.Flags(), "once", "no-stream")
 	f.register(cmd)
 	anyway(cmd, "no-trunc")
-	cmd.Flags().BoolVar(&advice, "advice", false, "say what replicas have used of CPU and memory, and what to reserve and limit")
+	cmd.Flags().BoolVar(&advice, "advice", false, "recommend CPU and memory reservations and limits from past usage")
 	return cmd
 }
 

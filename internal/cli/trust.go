@@ -30,9 +30,9 @@ func (a *app) trustCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trust",
 		Short: "Trust the certificates of routes with tls: local on this machine",
-		Long: "Routes with tls: local have certificates of the cluster's own authority, which exists for development. This adds its\n" +
-			"root to the system's store (as Debian and Ubuntu have it), for curl and most programs. Browsers with a store of their\n" +
-			"own take the file that --print writes.",
+		Long: "Routes with tls: local use certificates from the cluster's development CA. This adds its root to the\n" +
+			"system trust store on Debian and Ubuntu, which curl and most programs use. For browsers with their\n" +
+			"own store, import the output of --print.",
 		Example: "  holdfast trust                        needs root\n  holdfast trust --print > root.pem",
 		Args:    args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -55,7 +55,7 @@ func (a *app) trustCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&printOnly, "print", false, "print the root's certificate in PEM and change nothing")
+	cmd.Flags().BoolVar(&printOnly, "print", false, "only print the root certificate as PEM")
 	return cmd
 }
 

@@ -38,11 +38,11 @@ func (a *app) upCommand() *cobra.Command {
 	f := upFlags{waiting: waiting{starts: true}}
 	cmd := &cobra.Command{
 		Use:   "up [SERVICE...]",
-		Short: "Make the app what the Compose file says, and wait until it is",
-		Long: "Loads the Compose files, builds and pulls what images they need, and deploys. A service whose definition changed\n" +
-			"gets a new release, which is rolled out without dropping a request and rolled back by itself when it is no good.\n" +
-			"Waits until every service is as wanted, showing progress; exit code 6 when a rollout failed.\n\n" +
-			"When no agent answers, one is started in the background on this machine.",
+		Short: "Deploy the app and wait until it is ready",
+		Long: "Loads the Compose files, builds and pulls images, and deploys. Each changed service gets a new\n" +
+			"release, which rolls out without dropping requests and rolls back automatically if it fails. It\n" +
+			"shows progress until every service is ready, and exits with 6 if a rollout failed.\n\n" +
+			"If no agent is running, it starts one in the background on this machine.",
 		Example: "  holdfast up                                    the compose.yaml here\n" +
 			"  holdfast up -f base.yaml -f prod.yaml -d       two files merged; wait for the start alone\n" +
 			"  holdfast up --dry-run                          only say what would change, and why\n" +
@@ -64,12 +64,12 @@ func (a *app) upCommand() *cobra.Command {
 	}
 	f.waiting.register(cmd)
 	f.grace.register(cmd)
-	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "say what would change and why, and change nothing")
-	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "leave what is new or changed without replicas, as holdfast create")
-	cmd.Flags().StringVar(&f.exitCodeFrom, "exit-code-from", "", "SERVICE: print what it writes, stop the app when it has ended, and end as it did: for tests")
-	cmd.Flags().BoolVar(&f.abort, "abort-on-container-exit", false, "goes with --exit-code-from, which does that anyway")
-	cmd.Flags().BoolVarP(&f.watch, "watch", "w", false, "then take over changes of files, as holdfast watch")
-	cmd.Flags().BoolVarP(&f.renew, "renew-anon-volumes", "V", false, "as --force-recreate, and begin with new anonymous volumes")
+	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "print the planned changes without applying them")
+	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "deploy new and changed services without starting them, as holdfast create")
+	cmd.Flags().StringVar(&f.exitCodeFrom, "exit-code-from", "", "SERVICE: print its logs, stop the app when it exits, and exit with its code; for tests")
+	cmd.Flags().BoolVar(&f.abort, "abort-on-container-exit", false, "implied by --exit-code-from, which it requires")
+	cmd.Flags().BoolVarP(&f.watch, "watch", "w", false, "then watch files for changes, as holdfast watch")
+	cmd.Flags().BoolVarP(&f.renew, "renew-anon-volumes", "V", false, "as --force-recreate, with new anonymous volumes")
 	f.register(cmd)
 	anyway(cmd, "menu=false")
 	return cmd
@@ -78,7 +78,7 @@ func (a *app) upCommand() *cobra.Command {
 func (a *app) createCommand() *cobra.Command {
 	f := upFlags{noStart: true}
 	cmd := &cobra.Command{
-		Use: "create [SERVICE...]", Short: "Deploy, but leave what is new or changed without replicas until holdfast start",
+		Use: "create [SERVICE...]", Short: "Deploy without starting new or changed services; holdfast start starts them",
 		Args: args(0, -1),
 		RunE: func(cmd *cobra.Command, services []string) error { return a.up(cmd.Context(), f, services) },
 	}
@@ -89,13 +89,13 @@ func (a *app) createCommand() *cobra.Command {
 // register adds the flags that up, create and plan share.
 func (f *upFlags) register(cmd *cobra.Command) {
 	fl := cmd.Flags()
-	fl.BoolVar(&f.build, "build", false, "build images anew even if their inputs did not change")
-	fl.BoolVar(&f.noBuild, "no-build", false, "build nothing: use what was built last")
-	fl.StringVar(&f.pull, "pull", "", "ask registries for images: always, missing or never (default: what the file says)")
-	fl.BoolVar(&f.forceRecreate, "force-recreate", false, "make a new release of each service even if nothing changed")
-	fl.BoolVar(&f.noRecreate, "no-recreate", false, "leave services that are there as they are, though the file has changed")
-	fl.BoolVar(&f.noDeps, "no-deps", false, "leave what the services depend on as it is")
-	fl.BoolVar(&f.removeOrphans, "remove-orphans", false, "remove services that the file no longer names")
+	fl.BoolVar(&f.build, "build", false, "rebuild images even if their inputs are unchanged")
+	fl.BoolVar(&f.noBuild, "no-build", false, "do not build; use the last built images")
+	fl.StringVar(&f.pull, "pull", "", "pull policy: always, missing or never (default: from the Compose file)")
+	fl.BoolVar(&f.forceRecreate, "force-recreate", false, "create a new release of each service even if nothing changed")
+	fl.BoolVar(&f.noRecreate, "no-recreate", false, "do not update existing services, even if the file changed")
+	fl.BoolVar(&f.noDeps, "no-deps", false, "do not deploy dependencies")
+	fl.BoolVar(&f.removeOrphans, "remove-orphans", false, "remove services that are no longer in the file")
 	fl.StringArrayVar(&f.scale, "scale", nil, "SERVICE=N: run N replicas of a service; repeat for several")
 	anyway(cmd, "quiet-build", "quiet-pull", "y|yes")
 }

@@ -38,12 +38,12 @@ func (a *app) clusterUpgradeCommand() *cobra.Command {
 	var binary string
 	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use: "upgrade [--binary FILE]", Short: "Have all nodes run another version of holdfast, one after the other", Args: args(0, 0),
-		Long: "Sends the program to one node after the other: those that hold no state first, the leader last. The node puts it in the\n" +
-			"place of the one that it runs and becomes it: containers, connections and sessions go on. The next node comes when\n" +
-			"the one before answers with that program, its gateway is of that version, and its replicas are as ready as before. It\n" +
-			"stops at the first node that does not come back; given again it goes on there. Versions may be one minor release apart,\n" +
-			"and each build must have a version of its own. What was replaced stays beside it, as FILE.previous.",
+		Use: "upgrade [--binary FILE]", Short: "Upgrade holdfast on all nodes, one at a time", Args: args(0, 0),
+		Long: "Sends the binary to each node in turn: workers first, the leader last. Each agent replaces its\n" +
+			"binary and re-executes; containers, connections and sessions are not interrupted. The upgrade moves\n" +
+			"on when the node's agent and gateway run the new version and its replicas are as ready as before. It\n" +
+			"stops at the first node that fails; run it again to resume. Versions may differ by one minor\n" +
+			"release, and each build needs a distinct version. The previous binary is kept as FILE.previous.",
 		Example: "  holdfast cluster upgrade                           with the program that this command is\n" +
 			"  holdfast cluster upgrade --binary ./holdfast-1.5.0",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -63,8 +63,8 @@ func (a *app) clusterUpgradeCommand() *cobra.Command {
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&binary, "binary", "", "the program that nodes are to run (default: this one)")
-	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long a node may take to come back")
+	cmd.Flags().StringVar(&binary, "binary", "", "binary to install (default: this one)")
+	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "how long to wait for each node")
 	return cmd
 }
 

@@ -18,7 +18,7 @@ import (
 )
 
 func (a *app) clusterUserCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Who may talk to the cluster from elsewhere, and what he may do", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "user", Short: "Manage remote users and their roles", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(a.userAddCommand(), a.userListCommand(), a.userSetCommand(), a.userRemoveCommand())
 	return cmd
 }
@@ -35,13 +35,13 @@ type userFlags struct {
 func (a *app) userAddCommand() *cobra.Command {
 	var f userFlags
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Make a certificate for a user, in one file for him to take away",
-		Long: "A viewer sees everything but secrets. A deployer changes apps as well, and goes inside them; nothing that reaches a\n" +
-			"node's machine, as bind mounts and privileged services do. An admin may do everything. --app narrows a viewer or a\n" +
-			"deployer to some apps, whether they are there yet or not.\n\n" +
-			"The key is made here and stands in the file alone; the cluster keeps its digest. Who has the file is the user: send\n" +
-			"it by a safe way, and delete it once it was added with `holdfast context add`. The user's program renews the\n" +
-			"certificate by itself when a third of its time is left.",
+		Use: "add NAME", Short: "Add a user and write their context file",
+		Long: "A viewer can read everything except secrets. A deployer can also change apps and exec into them, but\n" +
+			"cannot use host access such as bind mounts and privileged services. An admin can do everything.\n" +
+			"--app limits a viewer or deployer to the named apps, which need not exist yet.\n\n" +
+			"The private key is generated here and exists only in the file; the cluster stores its digest. Anyone\n" +
+			"with the file can act as the user, so send it securely and delete it after `holdfast context add`.\n" +
+			"The CLI renews the certificate automatically when a third of its lifetime is left.",
 		Example: "  holdfast cluster user add ada --role deployer --app shop --app blog\n" +
 			"  holdfast cluster user add ci --role deployer --app shop --for 12h --once --out -",
 		Args: args(1, 1),
@@ -49,11 +49,11 @@ func (a *app) userAddCommand() *cobra.Command {
 	}
 	fl := cmd.Flags()
 	fl.StringVar(&f.role, "role", "", "admin, deployer or viewer")
-	fl.StringArrayVar(&f.apps, "app", nil, "app that he may see and touch; repeat for several (default: all)")
-	fl.StringVar(&f.life, "for", "90d", "how long a certificate is good: days (90d) or a duration (12h)")
+	fl.StringArrayVar(&f.apps, "app", nil, "app the user may access; repeat for several (default: all)")
+	fl.StringVar(&f.life, "for", "90d", "certificate lifetime: days (90d) or a duration (12h)")
 	fl.StringVar(&f.out, "out", "", "file to write, - for standard output (default: NAME.context)")
-	fl.BoolVar(&f.once, "once", false, "let him not renew it")
-	fl.BoolVar(&f.replace, "replace", false, "also when there is a user of that name: his certificate is refused from then on")
+	fl.BoolVar(&f.once, "once", false, "do not allow certificate renewal")
+	fl.BoolVar(&f.replace, "replace", false, "replace an existing user of that name and revoke their certificate")
 	return cmd
 }
 
@@ -155,7 +155,7 @@ func (a *app) userListCommand() *cobra.Command {
 			if a.json {
 				return a.printJSON(users)
 			}
-			t := newTable("USER", "ROLE", "APPS", "SINCE", "CERTIFICATE GOOD FOR", "RENEWED")
+			t := newTable("USER", "ROLE", "APPS", "SINCE", "EXPIRES IN", "RENEWED")
 			for _, u := range users {
 				apps, renewed := strings.Join(u.Apps, " "), "by himself"
 				if apps == "" {
@@ -176,8 +176,9 @@ func (a *app) userSetCommand() *cobra.Command {
 	var apps []string
 	var all bool
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change what a user may do, from his next request on; his certificate stays", Args: args(1, 1),
-		Long: "What is not given stays as it is. Connections into replicas that are open go on: `holdfast cluster user rm` ends those.",
+		Use: "set NAME", Short: "Change a user's role or apps, effective from their next request", Args: args(1, 1),
+		Long: "Omitted settings and the certificate are unchanged. Open connections into replicas continue;\n" +
+			"`holdfast cluster user rm` closes them.",
 		Example: "  holdfast cluster user set ada --role viewer\n" +
 			"  holdfast cluster user set ada --app shop --app blog",
 		ValidArgsFunction: a.complete(1, a.userNames),
@@ -206,14 +207,14 @@ func (a *app) userSetCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&role, "role", "", "admin, deployer or viewer")
-	f.StringArrayVar(&apps, "app", nil, "app that he may see and touch, instead of those so far; repeat for several")
-	f.BoolVar(&all, "all-apps", false, "let him see and touch all apps")
+	f.StringArrayVar(&apps, "app", nil, "app the user may access, replacing the current list; repeat for several")
+	f.BoolVar(&all, "all-apps", false, "allow access to all apps")
 	return cmd
 }
 
 func (a *app) userRemoveCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Refuse users from now on, also on connections that are open",
+		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove users and close their open connections",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.userNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			return a.removeEach(names, func(name string) error { return a.api().RemoveUser(cmd.Context(), name) })

@@ -16,7 +16,7 @@ func (a *app) versionCommand() *cobra.Command {
 	var f format
 	cmd := &cobra.Command{
 		Use:   "version",
-		Short: "Print the version of this program and of the agent",
+		Short: "Print the client and agent versions",
 		Args:  args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			switch {
@@ -33,7 +33,7 @@ func (a *app) versionCommand() *cobra.Command {
 			return a.printVersion(info, err == nil)
 		},
 	}
-	cmd.Flags().BoolVar(&short, "short", false, "print this program's alone")
+	cmd.Flags().BoolVar(&short, "short", false, "print only the client version")
 	f.register(cmd)
 	return cmd
 }

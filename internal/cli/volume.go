@@ -13,11 +13,11 @@ import (
 )
 
 func (a *app) volumeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "volume", Short: "Volumes and their snapshots", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "volume", Short: "Manage volumes and their snapshots", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
 		a.volumeListCommand(), a.recoverCommand(), a.snapshotCommand(), a.snapshotsCommand(), a.restoreCommand(), a.exportCommand(), a.importCommand(), a.volumeCreateCommand(),
 		&cobra.Command{
-			Use: "inspect VOLUME...", Short: "Print all that is known of volumes, as JSON",
+			Use: "inspect VOLUME...", Short: "Print details of volumes as JSON",
 			Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.volumeNames),
 			RunE: func(cmd *cobra.Command, names []string) error {
 				var out []api.VolumeInfo
@@ -32,7 +32,7 @@ func (a *app) volumeCommand() *cobra.Command {
 			},
 		},
 		&cobra.Command{
-			Use: "rm VOLUME[@SNAPSHOT]...", Aliases: []string{"remove"}, Short: "Delete volumes and their data, or snapshots; never a volume in use",
+			Use: "rm VOLUME[@SNAPSHOT]...", Aliases: []string{"remove"}, Short: "Delete unused volumes and their data, or snapshots",
 			Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.snapshotNames),
 			RunE: func(cmd *cobra.Command, names []string) error {
 				return a.removeEach(names, func(n string) error {
@@ -60,7 +60,7 @@ func (a *app) volumeListCommand() *cobra.Command {
 			return a.listVolumes(cmd.Context(), volumes, quiet)
 		},
 	}
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the names alone")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	return cmd
 }
 
@@ -92,7 +92,7 @@ func (a *app) volumesCommand() *cobra.Command {
 			return printRows(a, f, false, rows)
 		},
 	}
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the names alone")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only names")
 	f.register(cmd)
 	return cmd
 }
@@ -200,8 +200,9 @@ func (a *app) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover VOLUME", Short: "Recover a volume that is missing, or whose node is lost, from its newest copy",
 		Args: args(1, 1), ValidArgsFunction: a.complete(1, a.volumeNames),
-		Long: "What was written after the copy was taken is lost to the volume; --dry-run says when that was. A dead node may only be\n" +
-			"cut off and still writing, so remove it first with holdfast node rm. Should it join again, what it had is kept there as a snapshot.",
+		Long: "Writes made after the copy was taken are lost; --dry-run shows when that was. A dead node may only\n" +
+			"be partitioned and still writing, so remove it first with holdfast node rm. If it rejoins, its old\n" +
+			"data is kept there as a snapshot.",
 		Example: "  holdfast volume recover shop_data --dry-run\n" +
 			"  holdfast volume recover shop_data --on three",
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -213,9 +214,9 @@ func (a *app) recoverCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&r.On, "on", "", "node to begin on (default: the one with the newest copy)")
-	f.BoolVar(&r.Empty, "empty", false, "begin with nothing: when there is no copy; needs --on")
-	f.BoolVar(&dryRun, "dry-run", false, "say what would change and what would be lost, and change nothing")
+	f.StringVar(&r.On, "on", "", "node to recover on (default: the one with the newest copy)")
+	f.BoolVar(&r.Empty, "empty", false, "start with an empty volume when there is no copy; needs --on")
+	f.BoolVar(&dryRun, "dry-run", false, "print the planned changes and the data loss without applying them")
 	if err := cmd.RegisterFlagCompletionFunc("on", a.complete(-1, a.allNodeNames)); err != nil {
 		panic(err) // there is no such flag
 	}

@@ -16,8 +16,8 @@ import (
 func (a *app) volumeCreateCommand() *cobra.Command {
 	var v holdfast.Volume
 	cmd := &cobra.Command{
-		Use: "create VOLUME", Short: "Make an empty volume, which files can use as external", Args: args(1, 1),
-		Long: "A volume of that name that is there already stays as it is.",
+		Use: "create VOLUME", Short: "Create an empty volume that apps can use as external", Args: args(1, 1),
+		Long: "An existing volume of that name is left unchanged.",
 		Example: "  holdfast volume create shared\n" +
 			"  holdfast volume create -o type=nfs -o o=addr=nas.lan,rw -o device=:/films films",
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -38,16 +38,17 @@ func (a *app) volumeCreateCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVarP(&v.Driver, "driver", "d", "local", "driver; local is the only one")
-	f.StringToStringVarP(&v.DriverOpts, "opt", "o", nil, "option of the driver: type, o, device, as mount takes them")
+	f.StringToStringVarP(&v.DriverOpts, "opt", "o", nil, "driver option: type, o or device, as for mount")
 	f.StringToStringVar(&v.Labels, "label", nil, "label, KEY=VALUE")
 	return cmd
 }
 
 func (a *app) importCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "import VOLUME [DIR|FILE]", Short: "Make a volume of what is in a directory or a tar", Args: args(1, 2),
-		Long: "The volume must not be there yet. FILE - or none is a tar on standard input. Owners, modes, extended attributes, links and\n" +
-			"sparse files stay as they are. Nothing may write to the directory meanwhile.",
+		Use: "import VOLUME [DIR|FILE]", Short: "Create a volume from a directory or a tar archive", Args: args(1, 2),
+		Long: "The volume must not exist yet. FILE - or none reads a tar archive from standard input. Owners,\n" +
+			"modes, extended attributes, links and sparse files are preserved. Do not write to the directory\n" +
+			"during the import.",
 		Example: "  holdfast volume import shop_data /var/lib/docker/volumes/shop_data/_data\n" +
 			"  holdfast volume import shop_data shop_data.tar",
 		RunE: func(cmd *cobra.Command, given []string) error {

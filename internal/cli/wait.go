@@ -13,8 +13,9 @@ import (
 func (a *app) waitCommand() *cobra.Command {
 	var down bool
 	cmd := &cobra.Command{
-		Use: "wait SERVICE...", Short: "Wait until services have ended, and end with their exit code",
-		Long: "Waits for the replicas that the services have now, or had last, whether they are replaced or not. The last one's exit code counts.",
+		Use: "wait SERVICE...", Short: "Wait for services to exit, and exit with their exit code",
+		Long: "Waits for the services' current or most recent replicas, not for their replacements. It returns the\n" +
+			"exit code of the last one.",
 		Args: args(1, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error {
 			name, err := a.appName(cmd.Context())

@@ -23,10 +23,10 @@ func (a *app) watchCommand() *cobra.Command {
 	var noUp, quiet bool
 	cmd := &cobra.Command{
 		Use:   "watch [SERVICE...]",
-		Short: "Deploy, and take over changes of your files as develop.watch says, until ctrl-c",
-		Long: "The Compose file says what to do when files change: sync copies them into the running replicas, rebuild builds the service\n" +
-			"anew and rolls it out, restart replaces its replicas. What was synced is in a replica alone: sync+restart builds the service\n" +
-			"anew as well.",
+		Short: "Deploy, then apply file changes according to develop.watch until ctrl-c",
+		Long: "The Compose file sets the action for each change. sync copies files into the running replicas,\n" +
+			"rebuild builds and rolls out the service, and restart replaces its replicas. Synced files exist only\n" +
+			"in the current replicas, so sync+restart also rebuilds the service.",
 		Args: args(0, -1), ValidArgsFunction: a.completeServices,
 		RunE: func(cmd *cobra.Command, services []string) error {
 			a.quiet = a.quiet || quiet
@@ -39,7 +39,7 @@ func (a *app) watchCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&noUp, "no-up", false, "do not deploy first")
-	cmd.Flags().BoolVar(&quiet, "quiet", false, "do not show the progress of builds")
+	cmd.Flags().BoolVar(&quiet, "quiet", false, "do not show build progress")
 	anyway(cmd, "prune=false")
 	return cmd
 }

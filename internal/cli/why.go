@@ -31,7 +31,7 @@ func (a *app) why(ctx context.Context, service string) error {
 	}
 	a.printf("\n")
 	if len(at.Slots) > 0 {
-		t := newTable("SLOT", "REPLICA", "STATE", "NODE", "WHY")
+		t := newTable("SLOT", "REPLICA", "STATE", "NODE", "REASON")
 		for _, s := range at.Slots {
 			t.row(strconv.Itoa(s.Slot), s.Replica, stateThere(s), cmp.Or(named.Replace(s.Node), "nowhere"), named.Replace(whyThere(s)))
 		}
@@ -114,7 +114,7 @@ func alike(at plan.Whereabouts) []*slotGroup {
 }
 
 func verdictTable(named *strings.Replacer, all []place.Verdict) *table {
-	t := newTable("NODE", "FITS", "WHY")
+	t := newTable("NODE", "FITS", "REASON")
 	for i, v := range all {
 		switch {
 		case len(v.Refused) > 0:

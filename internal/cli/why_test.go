@@ -14,8 +14,8 @@ func TestPlanWhy(t *testing.T) {
 	r.agent.Put(t, &holdfast.Node{ID: "n9", Name: "spare", CPUs: 1}, &holdfast.Standing{Node: "n9", Drained: true})
 	out := strings.Join(strings.Fields(r.ok("plan", "--why", "web")), " ")
 	for _, want := range []string{
-		"web (replicated) SLOT REPLICA STATE NODE WHY 1 arcade-web-1-r1 running one",
-		"slots 1, 2, as its placement sees the nodes now: NODE FITS WHY one best",
+		"web (replicated) SLOT REPLICA STATE NODE REASON 1 arcade-web-1-r1 running one",
+		"slots 1, 2, as its placement sees the nodes now: NODE FITS REASON one best",
 		"1 of the service on it, 0 % reserved, 3 replicas in all spare no drained",
 	} {
 		if !strings.Contains(out, want) {
