@@ -146,3 +146,12 @@ type SessionStatus struct {
 	Voters  []string `json:"voters" doc:"IDs of the nodes of which a majority has each write before it is acknowledged"`
 	Behind  []string `json:"behind,omitempty" doc:"IDs of the nodes that do not have everything yet"`
 }
+
+// ReportedKind returns the kind that users are shown, and the reason for it. A service with owned or sticky sessions is stateful
+// for its clients, because only one replica can serve each of them. Spec.Kind still decides how its replicas are replaced.
+func (s *Spec) ReportedKind() (Kind, string) {
+	if s.Kind != Stateful && s.Sessions != nil && (s.Sessions.Mode == OwnedSessions || s.Sessions.Mode == StickySessions) {
+		return Stateful, "has " + string(s.Sessions.Mode) + " sessions"
+	}
+	return s.Kind, s.KindReason
+}

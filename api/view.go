@@ -73,7 +73,8 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []ReplicaVie
 	}
 	if rel, ok := s.ReleaseOf(svc); ok {
 		spec := &rel.Spec
-		v.Kind, v.KindReason, v.Mode, v.Image = spec.Kind, spec.KindReason, spec.Mode, spec.Image
+		v.Kind, v.KindReason = spec.ReportedKind()
+		v.Mode, v.Image = spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
 		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil
 		v.Want = want(s, svc, spec)

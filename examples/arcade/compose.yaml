@@ -46,7 +46,6 @@ services:
   arena:
     x-holdfast:
       go: ./arena
-      kind: stateless
       route: {path: /arena, port: 8080}
       sessions: {mode: owned, by: {query: room}, ttl: 1h, resume: true}
       health:

@@ -397,7 +397,7 @@ func (a *app) printContexts(views []contextView) error {
 // goodFor is how long a certificate still is good.
 func goodFor(now, until time.Time) string {
 	if !until.After(now) {
-		return "ended"
+		return "expired"
 	}
 	return age(until.Sub(now))
 }

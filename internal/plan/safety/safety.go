@@ -54,7 +54,8 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 		return nil
 	}
 	f := gather(snap, svc, &rel.Spec)
-	r := &Report{App: svc.App, Service: svc.Name, Kind: rel.Spec.Kind, Down: f.down}
+	kind, _ := rel.Spec.ReportedKind()
+	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
 	for _, row := range []struct {
 		fault   Fault
 		predict func(*Outcome)

@@ -202,3 +202,18 @@ func TestStickySessionsAreLostWithTheQuorum(t *testing.T) {
 		t.Errorf("%+v", o)
 	}
 }
+
+func TestOwnedAndStickySessionsAreReportedAsStateful(t *testing.T) {
+	for mode, want := range map[holdfast.SessionMode]holdfast.Kind{
+		holdfast.OwnedSessions: holdfast.Stateful, holdfast.StickySessions: holdfast.Stateful,
+		holdfast.SharedSessions: holdfast.Stateless, holdfast.SealedSessions: holdfast.Stateless,
+	} {
+		snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
+			Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: mode},
+		}})
+		svc, _ := snap.Services.Get("shop/web")
+		if got := safety.Of(snap, svc).Kind; got != want {
+			t.Errorf("%s sessions: reported as %s, want %s", mode, got, want)
+		}
+	}
+}
