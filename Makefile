@@ -57,7 +57,7 @@ test: ## run the fast tests: no root, no system packages
 	$(GO) test -short -shuffle=on -vet=off $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab|bench)')
 
 # Compiling starves the servers that tests run, so it comes first.
-test-e2e: setup-test build ## run all tests with the race detector, including those that need root or real servers
+test-e2e: setup-test build ## run the tests that need root or real servers, and the concurrent ones with the race detector
 	@test "$$(id -u)" = 0 || { echo 'make test-e2e needs root; make test does not'; exit 1; }
 	./scripts/sweep
 	CGO_ENABLED=1 $(GO) build -race ./...
