@@ -19,27 +19,27 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Lives of certificates. Nodes and users renew theirs when a third is left.
+// Certificate lifetimes. Nodes and users renew a certificate when a third of its lifetime is left.
 const (
 	authorityLife = 20 * 365 * 24 * time.Hour
-	// DefaultLife is how long a node's certificate is good.
+	// DefaultLife is the lifetime of a node certificate.
 	DefaultLife = 30 * 24 * time.Hour
-	// UserLife is how long a user's is, unless another life is asked for.
+	// UserLife is the default lifetime of a user certificate.
 	UserLife = 90 * 24 * time.Hour
-	// early is how far before now a certificate begins, for clocks that go behind.
-	early = 10 * time.Minute
+	// backdate is subtracted from NotBefore to tolerate slow clocks.
+	backdate = 10 * time.Minute
 )
 
 // Authority is the cluster's certificate authority. Members hold it.
 type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
-	// During a rotation there are two of each. The first are cert and key, which sign.
+	// During a rotation there are two roots and keys. The first ones are cert and key, which sign.
 	roots []*x509.Certificate
 	keys  []*ecdsa.PrivateKey
 }
 
-// NewAuthority founds a cluster.
+// NewAuthority creates the CA for a new cluster.
 func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -47,7 +47,7 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: "holdfast cluster " + cluster}, IsCA: true, BasicConstraintsValid: true,
-		MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-early), NotAfter: now.Add(authorityLife),
+		MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-backdate), NotAfter: now.Add(authorityLife),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
@@ -73,7 +73,7 @@ func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	return authorityOf(roots, keys)
 }
 
-// authorityOf returns the authority that signs as the first of roots. It reorders keys.
+// authorityOf returns an Authority that signs with the first of roots. It reorders keys.
 func authorityOf(roots []*x509.Certificate, keys []*ecdsa.PrivateKey) (*Authority, error) {
 	i := indexOfKey(keys, roots[0])
 	if i < 0 {
@@ -95,11 +95,11 @@ func (a *Authority) Encode() (certPEM, keyPEM []byte) {
 	return a.Certificate(), keyPEM
 }
 
-// Certificate is what everybody trusts, as PEM.
+// Certificate returns the trusted roots as PEM.
 func (a *Authority) Certificate() []byte { return encodeRoots(a.roots) }
 
-// StateKeys returns the keys of the state's encryption, the one for writing first. They are derived from the authority's private
-// keys, so they reach the same nodes and backups, and are rotated with them.
+// StateKeys returns the state encryption keys, with the key for writing first. They are derived
+// from the CA's private keys, so they reach the same nodes and backups, and are rotated with them.
 func (a *Authority) StateKeys() [][32]byte {
 	var out [][32]byte
 	for _, key := range a.keys {
@@ -115,7 +115,7 @@ func (a *Authority) StateKeys() [][32]byte {
 	return out
 }
 
-// Fingerprint names the authority in tokens: SHA-256 of its certificate, hexadecimal.
+// Fingerprint returns the hex SHA-256 of the CA certificate. Join tokens use it to identify the CA.
 func (a *Authority) Fingerprint() string { return fingerprint(a.cert) }
 
 func fingerprint(cert *x509.Certificate) string {
@@ -123,15 +123,15 @@ func fingerprint(cert *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Grant is what a certificate is asked for.
+// Grant holds the parameters of a certificate to issue.
 type Grant struct {
-	Identity Identity // with a KeyDigest, only that key is certified
-	Member   bool     // also named MemberName
+	Identity Identity // if KeyDigest is set, only that key is certified
+	Member   bool     // adds MemberName to the DNS names
 	Now      time.Time
 	Life     time.Duration // default DefaultLife
 }
 
-// Issue makes a key and the credentials for it, of whoever is where the authority is.
+// Issue generates a key and its credentials locally, on a node that holds the CA.
 func (a *Authority) Issue(g Grant) (*Credentials, error) {
 	key, err := NewKey()
 	if err != nil {
@@ -148,8 +148,8 @@ func (a *Authority) Issue(g Grant) (*Credentials, error) {
 	return NewCredentials(a.Certificate(), cert, key)
 }
 
-// Sign makes a certificate, PEM, for the key of a certificate request; nothing else of the request is taken over.
-// Without the key that the request is for, it cannot have been made: ErrInvalid.
+// Sign issues a PEM certificate for the public key of a CSR and ignores its other fields. It
+// returns ErrInvalid if the CSR is not signed with that key.
 func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	csr, err := x509.ParseCertificateRequest(request)
 	if err == nil {
@@ -171,7 +171,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: g.Identity.ID, Organization: []string{"holdfast"}},
 		URIs: []*url.URL{g.Identity.uri()}, KeyUsage: x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-early), NotAfter: g.Now.Add(g.Life),
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-backdate), NotAfter: g.Now.Add(g.Life),
 	}
 	if g.Identity.Kind == NodeKind {
 		template.DNSNames = []string{nodeName(g.Identity.ID)}
@@ -187,7 +187,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	return encodeCertificate(der), nil
 }
 
-// ReadGrant returns the digest of the key that a certificate, PEM, is for, and when it ends.
+// ReadGrant returns the key digest and expiry of a PEM certificate.
 func ReadGrant(certPEM []byte) (keyDigest string, until time.Time, err error) {
 	cert, err := parseCertificate(certPEM)
 	if err != nil {
@@ -197,7 +197,7 @@ func ReadGrant(certPEM []byte) (keyDigest string, until time.Time, err error) {
 	return id.KeyDigest, cert.NotAfter, err
 }
 
-// Request makes a certificate request for key; its private half stays where it is.
+// Request creates a DER certificate signing request (CSR) for key.
 func Request(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {

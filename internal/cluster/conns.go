@@ -15,7 +15,8 @@ const (
 	anonymousLife = 45 * time.Second // for a handshake and a join
 )
 
-// tracked is a connection that its Listener knows until it is closed, also after an HTTP handler has hijacked it.
+// tracked is a connection that its Listener tracks until it is closed, even if an HTTP handler
+// hijacks it.
 type tracked struct {
 	net.Conn
 	listener *Listener
@@ -32,8 +33,9 @@ func (c *tracked) Close() error {
 	return c.Conn.Close()
 }
 
-// track registers a new connection as anonymous. Over the limit it closes the oldest one of the source that has the most:
-// refusing the new one would let a flood lock the cluster's own nodes out.
+// track registers a new connection as anonymous. Over the limit, it closes the oldest connection
+// from the source that has the most. Refusing new connections instead would let a flood lock out
+// the cluster's own nodes.
 func (s *Listener) track(conn net.Conn) *tracked {
 	c := &tracked{Conn: conn, listener: s, source: sourceOf(conn)}
 	s.mu.Lock()
@@ -75,7 +77,8 @@ func (s *Listener) dropAnonymousLocked(c *tracked) bool {
 	return true
 }
 
-// authenticate records whose connection c is. It reports false if c was closed, or id removed, since the handshake.
+// authenticate records c's peer identity. It reports false if c was closed or id was removed since
+// the handshake.
 func (s *Listener) authenticate(c *tracked, id Identity) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +92,7 @@ func (s *Listener) authenticate(c *tracked, id Identity) bool {
 	return true
 }
 
-// Review closes the connections of those whom Admit refuses now.
+// Review closes the connections of peers that Admit now refuses.
 func (s *Listener) Review() { s.Disconnect(s.admit) }
 
 // Disconnect closes the connections of the peers for which check returns an error, and logs it.

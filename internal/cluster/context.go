@@ -17,23 +17,24 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Context is all that a user needs to talk to a cluster from anywhere, in one file. It holds a key: who has the file is
-// the user.
+// Context holds everything a user needs to reach a cluster, in one file. It includes the private
+// key, so anyone with the file can act as the user.
 type Context struct {
 	Cluster     string            `json:"cluster"`
 	User        string            `json:"user"`
-	Nodes       map[string]string `json:"nodes"` // where nodes listen, HOST:PORT by ID
-	Root        string            `json:"root"`  // certificate of the cluster, PEM
+	Nodes       map[string]string `json:"nodes"` // HOST:PORT by node ID
+	Root        string            `json:"root"`  // cluster CA certificate, PEM
 	Certificate string            `json:"certificate"`
 	Key         string            `json:"key"`
 
 	credentials *Credentials
 }
 
-// MaxContext bounds a file that somebody may have been sent.
+// MaxContext limits the size of a context file, which may be untrusted.
 const MaxContext = 64 << 10
 
-// NewContext puts together what a cluster gave to a user. ErrInvalid when the parts do not belong together.
+// NewContext builds a context from a user's credentials. It returns ErrInvalid if the parts do not
+// match.
 func NewContext(creds *Credentials, nodes map[string]string) (*Context, error) {
 	c := &Context{
 		Cluster: creds.Identity().Cluster, User: creds.Identity().ID, Nodes: nodes, Root: string(creds.Root()),
@@ -42,7 +43,7 @@ func NewContext(creds *Credentials, nodes map[string]string) (*Context, error) {
 	return c, c.check()
 }
 
-// ParseContext reads what Encode wrote. ErrInvalid says what is wrong with it and never repeats the key.
+// ParseContext parses the output of Encode. Its errors are ErrInvalid and never include the key.
 func ParseContext(text []byte) (*Context, error) {
 	if len(text) > MaxContext {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a context: larger than %d bytes", MaxContext)
@@ -58,7 +59,7 @@ func ParseContext(text []byte) (*Context, error) {
 	return c, c.check()
 }
 
-// check reads the credentials and holds what the file says against them.
+// check parses the credentials and verifies that the other fields match them.
 func (c *Context) check() error {
 	if len(c.Nodes) == 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "the context names no node")
@@ -88,22 +89,22 @@ func (c *Context) check() error {
 func (c *Context) Encode() []byte {
 	text, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
-		panic("encode a context: " + err.Error()) // strings alone
+		panic("encode a context: " + err.Error()) // it has only strings
 	}
 	return append(text, '\n')
 }
 
-// Expires is when the certificate ends.
+// Expires returns the certificate's expiry.
 func (c *Context) Expires() time.Time { return c.credentials.certificate().Leaf.NotAfter }
 
-// RenewAt is when a new certificate should be asked for.
+// RenewAt returns when the certificate should be renewed.
 func (c *Context) RenewAt() time.Time { return c.credentials.RenewAt() }
 
-// Request asks for a certificate for the key that the context has.
+// Request creates a CSR for the context's key.
 func (c *Context) Request() ([]byte, error) { return c.credentials.Request() }
 
-// Renewed is the context with a new certificate for its key, and the nodes as they are now. ErrInvalid when the
-// certificate is not of this user and key.
+// Renewed returns a copy of the context with a new certificate and node list. It returns ErrInvalid
+// if the certificate is for another user or key.
 func (c *Context) Renewed(certPEM []byte, nodes map[string]string) (*Context, error) {
 	next := &Context{Cluster: c.Cluster, User: c.User, Nodes: nodes, Root: c.Root, Certificate: string(certPEM), Key: c.Key}
 	if len(nodes) == 0 {
@@ -112,9 +113,10 @@ func (c *Context) Renewed(certPEM []byte, nodes map[string]string) (*Context, er
 	return next, next.check()
 }
 
-// Dial opens a stream of requests to the node at addr, or for "" to the first of the context's that answers.
-// ErrUnavailable when none does, ErrInvalid when who answers is not of the cluster. A certificate that the cluster does
-// not take shows with the first read: as *RefusedError.
+// Dial opens a connection for HTTP requests to the node at addr. If addr is empty, it uses the
+// first reachable node. It returns ErrUnavailable if no node is reachable, and ErrInvalid if the
+// server is not part of the cluster. If the cluster rejects the certificate, the first read returns
+// a *RefusedError.
 func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if addr != "" {
 		return c.dial(ctx, c.nodeAt(addr), addr)
@@ -152,18 +154,19 @@ func (c *Context) dial(ctx context.Context, node, addr string) (conn net.Conn, e
 	return &userConn{Conn: conn, user: c.User}, nil
 }
 
-// RefusedError says that the cluster does not take a user's certificate. It is ErrForbidden.
+// RefusedError means that the cluster rejected a user's certificate. It matches ErrForbidden.
 type RefusedError struct{ User string }
 
 func (e *RefusedError) Error() string {
 	return "the cluster refuses the certificate of user " + e.User + ": it was removed, replaced or has run out; ask an admin for a new context (holdfast cluster user add)"
 }
 
-// Unwrap makes it ErrForbidden.
+// Unwrap returns ErrForbidden.
 func (e *RefusedError) Unwrap() error { return holdfast.ErrForbidden }
 
-// userConn says what the alert means by which a node refuses a certificate: under TLS 1.3 it comes after the client's
-// handshake has ended well. Who has read it closes the connection, and who writes at that time has to know why, too.
+// userConn translates a TLS certificate alert into a RefusedError. In TLS 1.3 the alert arrives
+// after the client's handshake has succeeded. The reader then closes the connection, so concurrent
+// writes must report the same cause.
 type userConn struct {
 	net.Conn
 	user    string
@@ -188,5 +191,5 @@ func (c *userConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// CloseWrite ends what is sent; the other direction goes on.
+// CloseWrite closes the sending side of the connection.
 func (c *userConn) CloseWrite() error { return c.Conn.(interface{ CloseWrite() error }).CloseWrite() }

@@ -18,16 +18,17 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// Files of a credentials directory; other programs, such as etcd's peers, read them by these names.
+// File names in a credentials directory. Other code, such as etcd's peer transport, reads them by
+// name.
 const (
-	RootFile = "ca.crt" // whom to trust
+	RootFile = "ca.crt" // trusted CAs
 	CertFile = "node.crt"
 	KeyFile  = "node.key"
 	authFile = "ca.key" // members only
 )
 
-// Credentials are one holder's certificate and key, and whom it trusts. They are safe for concurrent use; a renewed
-// certificate is used by the next handshake.
+// Credentials hold a certificate, its key and the trusted CAs. They are safe for concurrent use. A
+// renewed certificate takes effect at the next handshake.
 type Credentials struct {
 	dir   string // "" when they are in memory only
 	key   *ecdsa.PrivateKey
@@ -39,7 +40,7 @@ type Credentials struct {
 	id   Identity
 }
 
-// NewKey makes a holder's key.
+// NewKey generates a private key for a node or user.
 func NewKey() (*ecdsa.PrivateKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -48,7 +49,8 @@ func NewKey() (*ecdsa.PrivateKey, error) {
 	return key, nil
 }
 
-// NewCredentials are made of PEM; ErrInvalid when the certificate is not key's or root has not signed it.
+// NewCredentials builds credentials from PEM. It returns ErrInvalid if the certificate does not
+// match key or is not signed by a root.
 func NewCredentials(rootPEM, certPEM []byte, key *ecdsa.PrivateKey) (*Credentials, error) {
 	roots, err := parseAll(rootPEM, parseCertificate)
 	if err != nil {
@@ -64,7 +66,7 @@ func NewCredentials(rootPEM, certPEM []byte, key *ecdsa.PrivateKey) (*Credential
 	return c, nil
 }
 
-// ReadCredentials reads what Save wrote; ErrNotFound when there are none.
+// ReadCredentials loads credentials written by Save. It returns ErrNotFound if there are none.
 func ReadCredentials(dir string) (*Credentials, error) {
 	var texts [3][]byte
 	for i, name := range []string{RootFile, CertFile, KeyFile} {
@@ -89,8 +91,8 @@ func ReadCredentials(dir string) (*Credentials, error) {
 	return c, nil
 }
 
-// Save writes them to dir, readable by the owner alone; a renewed certificate goes there, too. The certificate is
-// written last: without it there are none.
+// Save writes the credentials to dir, readable only by the owner. Renew writes there too. The
+// certificate is written last, so an incomplete directory counts as having no credentials.
 func (c *Credentials) Save(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("save credentials: %w", err)
@@ -109,7 +111,7 @@ func (c *Credentials) Save(dir string) error {
 	return nil
 }
 
-// Renew takes a new certificate for the same key.
+// Renew installs a new certificate for the same key.
 func (c *Credentials) Renew(certPEM []byte) error {
 	if err := c.use(certPEM); err != nil {
 		return err
@@ -160,10 +162,10 @@ func (c *Credentials) Trusted() (fingerprints []string) {
 	return fingerprints
 }
 
-// Request asks for a certificate for the key that they have.
+// Request creates a CSR for the credentials' key.
 func (c *Credentials) Request() ([]byte, error) { return Request(c.key) }
 
-// Identity is whose they are.
+// Identity returns the identity in the certificate.
 func (c *Credentials) Identity() Identity {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,19 +175,20 @@ func (c *Credentials) Identity() Identity {
 // Member reports whether the certificate names a member.
 func (c *Credentials) Member() bool { return c.Identity().Member }
 
-// RenewAt is when a new certificate should be asked for: when a third of its life is left.
+// RenewAt returns when the certificate should be renewed, which is when a third of its lifetime is
+// left.
 func (c *Credentials) RenewAt() time.Time {
 	leaf := c.certificate().Leaf
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
 }
 
-// Expired reports whether the certificate is good no more.
+// Expired reports whether the certificate has expired.
 func (c *Credentials) Expired() bool { return time.Now().After(c.certificate().Leaf.NotAfter) }
 
-// Fingerprint names the cluster's authority.
+// Fingerprint returns the fingerprint of the signing CA.
 func (c *Credentials) Fingerprint() string { return fingerprint(c.roots[0]) }
 
-// Root is the cluster's certificate as PEM.
+// Root returns the trusted CA certificates as PEM.
 func (c *Credentials) Root() []byte { return encodeRoots(c.roots) }
 
 func (c *Credentials) certificate() *tls.Certificate {
@@ -200,7 +203,7 @@ func SaveAuthority(dir string, a *Authority) error {
 		return fmt.Errorf("save the cluster's key: %w", err)
 	}
 	certPEM, keyPEM := a.Encode()
-	err := durable.Write(filepath.Join(dir, authFile), keyPEM) // first: no certificate may be there without its key
+	err := durable.Write(filepath.Join(dir, authFile), keyPEM) // key first: a certificate must never exist without its key
 	if err == nil {
 		err = durable.Write(filepath.Join(dir, RootFile), certPEM)
 	}
@@ -210,7 +213,8 @@ func SaveAuthority(dir string, a *Authority) error {
 	return nil
 }
 
-// ReadAuthority reads what SaveAuthority wrote; ErrNotFound when this node was not given the key.
+// ReadAuthority loads the CA written by SaveAuthority. It returns ErrNotFound if this node does not
+// have the key.
 func ReadAuthority(dir string) (*Authority, error) {
 	keyPEM, err := os.ReadFile(filepath.Join(dir, authFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -226,7 +230,7 @@ func ReadAuthority(dir string) (*Authority, error) {
 	return ParseAuthority(certPEM, keyPEM)
 }
 
-// RemoveAuthority deletes the authority's key from a node that is no member any more. Not there is no error.
+// RemoveAuthority deletes the CA key from a node that is no longer a member. It is idempotent.
 func RemoveAuthority(dir string) error {
 	if err := os.Remove(filepath.Join(dir, authFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove the cluster's key: %w", err)

@@ -17,22 +17,22 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Dialer connects to nodes by their ID, and makes sure that it is they who answer. Safe for concurrent use.
+// Dialer connects to nodes by ID and verifies their identity. It is safe for concurrent use.
 type Dialer struct {
 	Credentials *Credentials
-	// Address tells where a node listens, host:port.
+	// Address returns a node's host:port.
 	Address func(node string) (string, error)
 }
 
 const (
 	dialTimeout = 3 * time.Second
-	// silent is after how long without an answer of its kernel a peer's connection ends: one whose power went says
-	// nothing.
-	silent = 3 * time.Second
+	// peerTimeout is how long a peer's kernel may be unresponsive before the connection is closed.
+	// A machine that loses power sends no FIN or RST.
+	peerTimeout = 3 * time.Second
 )
 
-// Dial opens a stream to the handler of that name on a node. ErrUnavailable when it cannot be reached, ErrInvalid when
-// another answers in its place.
+// Dial opens a stream to the named handler on a node. It returns ErrUnavailable if the node is
+// unreachable, and ErrInvalid if the server has another identity.
 func (d *Dialer) Dial(ctx context.Context, node, stream string) (net.Conn, error) {
 	addr, err := d.Address(node)
 	if err != nil {
@@ -41,7 +41,7 @@ func (d *Dialer) Dial(ctx context.Context, node, stream string) (net.Conn, error
 	return dial(ctx, addr, d.Credentials.client(nodeName(node), streamPrefix+stream))
 }
 
-// DialWeb opens a stream of requests to a node.
+// DialWeb opens a connection for HTTP requests to a node.
 func (d *Dialer) DialWeb(ctx context.Context, node string) (net.Conn, error) {
 	addr, err := d.Address(node)
 	if err != nil {
@@ -50,7 +50,7 @@ func (d *Dialer) DialWeb(ctx context.Context, node string) (net.Conn, error) {
 	return dial(ctx, addr, d.Credentials.client(nodeName(node), webProtocol))
 }
 
-// Transport sends requests to nodes: the host of a URL is a node's ID.
+// Transport returns an HTTP transport that treats the URL's host as a node ID.
 func (d *Dialer) Transport() *http.Transport {
 	return &http.Transport{
 		MaxIdleConnsPerHost: 4, IdleConnTimeout: time.Minute, ResponseHeaderTimeout: 0,
@@ -64,10 +64,11 @@ func (d *Dialer) Transport() *http.Transport {
 	}
 }
 
-// DialAddress opens a stream of requests to whichever node of the cluster is at addr, for those who know no node yet.
+// DialAddress opens a connection for HTTP requests to any cluster node at addr. It is for callers
+// that do not know the node's ID.
 func DialAddress(ctx context.Context, c *Credentials, addr string) (net.Conn, error) {
 	config := c.client("", webProtocol)
-	config.InsecureSkipVerify = true // the name alone is not known; the chain is verified below
+	config.InsecureSkipVerify = true // only the name is unknown; the chain is verified below
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		_, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: c.pool})
 		if err != nil {
@@ -94,21 +95,21 @@ func dial(ctx context.Context, addr string, config *tls.Config) (net.Conn, error
 	defer cancel()
 	raw, err := connect(ctx, addr)
 	if err != nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, plainly(err))
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, withHint(err))
 	}
 	conn := tls.Client(raw, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
-		return nil, refused(addr, err)
+		return nil, handshakeError(addr, err)
 	}
 	return conn, nil
 }
 
-// tryEvery is how often another try to connect is begun while those before have no answer.
-const tryEvery = 250 * time.Millisecond
+// dialInterval is the time between parallel connection attempts.
+const dialInterval = 250 * time.Millisecond
 
-// connect connects by whichever try is answered first. The kernel repeats one whose packet was lost after 1 s, then after 2
-// more: a node would be found again that much later than its network is.
+// connect starts overlapping attempts and returns the first result. The kernel retransmits a lost
+// SYN only after 1 s and then 2 s more, which would delay reconnection after a network outage.
 func connect(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -121,13 +122,13 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := Plain.DialContext(ctx, "tcp", addr)
 		select {
 		case outcomes <- outcome{conn, err}:
-		case <-ctx.Done(): // another was first
+		case <-ctx.Done(): // another attempt won
 			if conn != nil {
 				conn.Close()
 			}
 		}
 	}
-	ticker := time.NewTicker(tryEvery)
+	ticker := time.NewTicker(dialInterval)
 	defer ticker.Stop()
 	for {
 		go try()
@@ -141,26 +142,26 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// Plain dials like Dialer does below TLS: it notices within seconds that the other machine is gone.
+// Plain is the TCP dialer that Dialer uses. Its connections detect a dead peer within seconds.
 var Plain = &net.Dialer{
 	Timeout:         dialTimeout,
-	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: silent / 3, Interval: silent / 3, Count: 2},
-	Control:         noticeSilence,
+	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 3, Interval: peerTimeout / 3, Count: 2},
+	Control:         setUserTimeout,
 }
 
-// Listening makes sockets like Plain's.
-var Listening = &net.ListenConfig{KeepAliveConfig: Plain.KeepAliveConfig, Control: noticeSilence}
+// Listening creates listeners with the same socket options as Plain.
+var Listening = &net.ListenConfig{KeepAliveConfig: Plain.KeepAliveConfig, Control: setUserTimeout}
 
-func noticeSilence(_, _ string, c syscall.RawConn) error {
+func setUserTimeout(_, _ string, c syscall.RawConn) error {
 	var failed error
 	err := c.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silent.Milliseconds()))
+		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerTimeout.Milliseconds()))
 	})
 	return errors.Join(err, failed)
 }
 
-// plainly says what a person can do about an error of the network.
-func plainly(err error) error {
+// withHint adds troubleshooting advice to a network error.
+func withHint(err error) error {
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED):
 		return fmt.Errorf("nothing listens there (is the agent running, and is the address that of its --listen?): %w", err)
@@ -170,8 +171,8 @@ func plainly(err error) error {
 	return err
 }
 
-// refused gives an error of the handshake its kind and says what it means.
-func refused(addr string, err error) error {
+// handshakeError assigns an error kind and an explanation to a TLS handshake error.
+func handshakeError(addr string, err error) error {
 	var invalid x509.CertificateInvalidError
 	var unknown x509.UnknownAuthorityError
 	var other x509.HostnameError

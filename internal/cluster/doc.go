@@ -1,6 +1,6 @@
-// Package cluster is who belongs to the cluster and how they talk: its certificate authority, the tokens that let
-// strangers in, each node's identity, and the one listener per node on which everything between nodes is mutual TLS
-// 1.3. It knows nothing of what is said: streams go to handlers by name, requests to an HTTP handler.
+// Package cluster implements cluster identity and transport: the certificate authority, join
+// tokens, node and user identities, and each node's single mutual TLS 1.3 listener. It does not
+// interpret traffic. Streams are dispatched to handlers by name, and requests to an HTTP handler.
 //
-// May import the root package, durable, pause, the standard library and golang.org/x/sys.
+// May import the root package, sys/durable, sys/pause, the standard library and golang.org/x/sys.
 package cluster

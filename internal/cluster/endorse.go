@@ -55,8 +55,9 @@ func (c *Credentials) Endorse(own Endorsements, member Identity, revision int64)
 	return chain[max(0, len(chain)-maxEndorsements):], nil
 }
 
-// Verify returns the last endorsement of chain, if a member of r vouches for it, directly or through the chain. Only endorsements
-// that are newer than r count, so none overrides a demotion or removal that r knows of. ErrForbidden otherwise.
+// Verify returns the last endorsement of chain if a member of r signed it, directly or through the
+// chain. Otherwise it returns ErrForbidden. Only endorsements newer than r count, so none can
+// override a demotion or removal that r records.
 func (r Roster) Verify(chain Endorsements) (Endorsement, error) {
 	trusted := map[string]bool{}
 	for _, entry := range r {
@@ -94,7 +95,7 @@ func (chain Endorsements) Save(dir string) error {
 	return nil
 }
 
-// ReadEndorsements reads what Save wrote. The founder of a cluster has none.
+// ReadEndorsements loads a chain written by Save. The node that bootstrapped the cluster has none.
 func ReadEndorsements(dir string) (chain Endorsements, err error) {
 	path := filepath.Join(dir, endorsementsFile)
 	text, err := os.ReadFile(path)
@@ -111,12 +112,12 @@ func ReadEndorsements(dir string) (chain Endorsements, err error) {
 func WithEndorsements(join http.Handler, accept func(context.Context, Endorsements) (known bool, err error)) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", join)
-	mux.HandleFunc("POST "+endorsePath, answering(accept))
+	mux.HandleFunc("POST "+endorsePath, jsonHandler(accept))
 	return mux
 }
 
-// Present shows chain to a node, and reports whether that node's roster already has the member. It presents no certificate, which
-// the node may refuse until it has seen chain.
+// Present sends chain to a node and reports whether that node's roster already has the member. It
+// uses no client certificate, because the node may refuse it until it has seen chain.
 func (d *Dialer) Present(ctx context.Context, node string, chain Endorsements) (known bool, err error) {
 	addr, err := d.Address(node)
 	if err != nil {
@@ -126,6 +127,6 @@ func (d *Dialer) Present(ctx context.Context, node string, chain Endorsements) (
 	config.GetClientCertificate = nil
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	err = ask(ctx, stranger(addr, config), http.MethodPost, endorsePath, chain, &known)
+	err = call(ctx, anonymousClient(addr, config), http.MethodPost, endorsePath, chain, &known)
 	return known, err
 }

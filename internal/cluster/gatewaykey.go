@@ -11,8 +11,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// GatewayKeyFile is where a credentials directory has the key with which all gateways of the cluster encrypt the certificates and
-// ACME accounts that they share: 64 hexadecimal digits. The founder makes it; other nodes get it when they join.
+// GatewayKeyFile names the file in a credentials directory that holds the gateway key, as 64 hex
+// digits. All gateways use it to encrypt their shared certificates and ACME accounts. The first
+// node generates it, and other nodes receive it when they join.
 const GatewayKeyFile = "gateway.key"
 
 // EnsureGatewayKey makes the gateway key of a new cluster, unless dir has one.

@@ -12,14 +12,16 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Identity is whom a certificate was given to. It stands in the certificate as a URI, holdfast://CLUSTER/KIND/ID.
+// Identity is the subject of a certificate. It is encoded as the URI holdfast://CLUSTER/KIND/ID.
 type Identity struct {
 	Cluster string
 	Kind    Kind
 	ID      string // a node's ID, a user's name
-	// KeyDigest is that of the certificate's key, SHA-256 in hexadecimal. An admission is for one key.
+	// KeyDigest is the hex SHA-256 of the certificate's public key. A principal is bound to one
+	// key.
 	KeyDigest string
-	// Member says that the certificate has MemberName. The state says whether its holder still is a member.
+	// Member is set if the certificate contains MemberName. Only the cluster state shows whether
+	// the node is still a member.
 	Member bool
 }
 
@@ -41,7 +43,7 @@ func (i Identity) uri() *url.URL {
 	return &url.URL{Scheme: "holdfast", Host: i.Cluster, Path: "/" + i.Key()}
 }
 
-// IdentityOf reads the identity of a certificate that was verified already; ErrInvalid when it has none.
+// IdentityOf returns the identity in an already verified certificate, or ErrInvalid if it has none.
 func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	for _, u := range cert.URIs {
 		kind, id, ok := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
@@ -58,8 +60,8 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s names no node and no user", cert.Subject)
 }
 
-// Admitted says whether a holder of a valid certificate may talk, by what the state holds of him: nil is nothing.
-// ErrNotFound when he may not, or not with this key.
+// Admitted checks the holder of a valid certificate against its principal record a, which may be
+// nil. It returns ErrNotFound if the principal is unknown, removed, or bound to another key.
 func Admitted(a *holdfast.Admission, id Identity) error {
 	switch {
 	case a == nil:
@@ -72,10 +74,10 @@ func Admitted(a *holdfast.Admission, id Identity) error {
 	return nil
 }
 
-// ValidName reports whether a user may be called so.
+// ValidName reports whether name is a valid user name.
 func ValidName(name string) bool { return validID(name) }
 
-// validID permits what is safe in keys, DNS names and paths.
+// validID reports whether id is safe in keys, DNS names and paths.
 func validID(id string) bool {
 	if id == "" || len(id) > 63 || id[0] == '-' || id[0] == '.' {
 		return false
@@ -90,8 +92,8 @@ func validID(id string) bool {
 	return true
 }
 
-// nodeName is the DNS name in a node's certificate, by which whoever dials it knows that it is the one meant.
+// nodeName returns the DNS name in a node's certificate, which dialers verify.
 func nodeName(id string) string { return id + ".node.holdfast" }
 
-// MemberName is the DNS name that only certificates of members have.
+// MemberName is a DNS name found only in member certificates.
 const MemberName = "member.holdfast"

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Paths that a stranger may ask.
+// Paths that need no client certificate.
 const (
 	helloPath = "/cluster/hello"
 	joinPath  = "/cluster/join"
@@ -27,7 +27,7 @@ func isJoin(path string) bool {
 	return path == helloPath || path == joinPath || path == readmitPath || path == endorsePath
 }
 
-// Hello is what a cluster tells anybody.
+// Hello is the public information about a cluster.
 type Hello struct {
 	Cluster string    `json:"cluster"`
 	Version string    `json:"version"`
@@ -38,42 +38,45 @@ type Hello struct {
 type JoinRequest struct {
 	Token   string `json:"token"`
 	Kind    Kind   `json:"kind"`
-	ID      string `json:"id"` // of the node; the name of the person
+	ID      string `json:"id"` // node ID or user name
 	Name    string `json:"name"`
 	Version string `json:"version"`
 	Request []byte `json:"request"` // certificate request, DER
-	// External says that the node reaches the external etcd that has the cluster's state, and is to be a member for that.
+	// External is set if the node can reach the cluster's external etcd, and so should become a
+	// member.
 	External bool `json:"external,omitempty"`
 }
 
-// JoinAnswer is what a joiner needs from then on.
+// JoinResponse holds what a node or user needs after joining.
 type JoinAnswer struct {
 	Certificate []byte        `json:"certificate"` // PEM
 	Root        []byte        `json:"root"`        // PEM
 	Role        holdfast.Role `json:"role"`
 	// GatewayKey is the content of GatewayKeyFile, for nodes only.
 	GatewayKey []byte `json:"gatewayKey,omitempty"`
-	// Members say where members of the cluster listen, by node ID.
+	// Members maps the members' node IDs to their addresses.
 	Members map[string]string `json:"members"`
-	Warning string            `json:"warning,omitempty"` // for the person who let it join
+	Warning string            `json:"warning,omitempty"` // shown to the operator
 }
 
-// Registrar decides who joins: it redeems the token and makes the certificate, both or neither; and who stays.
+// Registrar handles join and readmission requests. Join redeems the token and issues the
+// certificate atomically.
 type Registrar interface {
 	Join(ctx context.Context, req JoinRequest) (JoinAnswer, error)
 	Readmit(ctx context.Context, req ReadmitRequest) (ReadmitAnswer, error)
 }
 
-// JoinHandler answers strangers. hello gives the answer's time at the moment it is asked.
+// JoinHandler serves unauthenticated clients. It calls hello for each request, so the time is
+// current.
 func JoinHandler(hello func() Hello, r Registrar) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+helloPath, func(w http.ResponseWriter, _ *http.Request) { reply(w, hello(), nil) })
-	mux.HandleFunc("POST "+joinPath, answering(r.Join))
-	mux.HandleFunc("POST "+readmitPath, answering(r.Readmit))
+	mux.HandleFunc("POST "+joinPath, jsonHandler(r.Join))
+	mux.HandleFunc("POST "+readmitPath, jsonHandler(r.Readmit))
 	return mux
 }
 
-func answering[Q, A any](answer func(context.Context, Q) (A, error)) http.HandlerFunc {
+func jsonHandler[Q, A any](answer func(context.Context, Q) (A, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
 		var ask Q
 		if err := json.NewDecoder(http.MaxBytesReader(w, req.Body, maxJoin)).Decode(&ask); err != nil {
@@ -85,8 +88,8 @@ func answering[Q, A any](answer func(context.Context, Q) (A, error)) http.Handle
 	}
 }
 
-// failure is an error that keeps its kind.
-type failure struct {
+// wireError is a serialized error that keeps its kind.
+type wireError struct {
 	Kind string `json:"kind"`
 	Text string `json:"error"`
 }
@@ -96,7 +99,7 @@ var statuses = []struct {
 	code int
 }{
 	{holdfast.ErrInvalid, http.StatusBadRequest},
-	{holdfast.ErrNotFound, http.StatusForbidden}, // of a token: who guesses must not see the difference to a route
+	{holdfast.ErrNotFound, http.StatusForbidden}, // unknown token; do not reveal more to a client that guesses
 	{holdfast.ErrForbidden, http.StatusForbidden},
 	{holdfast.ErrConflict, http.StatusConflict},
 	{holdfast.ErrUnavailable, http.StatusServiceUnavailable},
@@ -108,7 +111,7 @@ func reply(w http.ResponseWriter, answer any, err error) {
 		json.NewEncoder(w).Encode(answer) //nolint:errcheck // the reader is gone
 		return
 	}
-	code, text := http.StatusInternalServerError, failure{Text: err.Error()}
+	code, text := http.StatusInternalServerError, wireError{Text: err.Error()}
 	for _, s := range statuses {
 		if errors.Is(err, s.kind) {
 			code, text.Kind = s.code, s.kind.Error()
@@ -118,30 +121,31 @@ func reply(w http.ResponseWriter, answer any, err error) {
 	json.NewEncoder(w).Encode(text) //nolint:errcheck // the reader is gone
 }
 
-// maxSkew is how far a joiner's clock may be from the cluster's: leases and certificates are of no use beyond it.
+// maxSkew is the largest clock difference allowed when joining. Leases and certificates are
+// unreliable beyond it.
 const maxSkew = 30 * time.Second
 
-// Join asks the cluster at addr to let this holder in, and returns its credentials. The key stays here. Errors say
-// which it is: token, authority, clock, name, version or network.
+// Join joins the cluster at addr and returns the new credentials. The private key never leaves this
+// process. Errors name the cause: token, CA, clock, name, version or network.
 func Join(ctx context.Context, addr string, token Token, req JoinRequest, now func() time.Time) (*Credentials, JoinAnswer, error) {
-	client := stranger(addr, pinnedMember(token.Fingerprint))
+	client := anonymousClient(addr, pinnedMember(token.Fingerprint))
 	defer client.CloseIdleConnections()
 	var hello Hello
-	if err := ask(ctx, client, http.MethodGet, helloPath, nil, &hello); err != nil {
+	if err := call(ctx, client, http.MethodGet, helloPath, nil, &hello); err != nil {
 		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
 	if err := compareClocks(now(), hello.Now); err != nil {
 		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
-	c, answer, err := enter(ctx, client, token, req)
+	c, answer, err := redeem(ctx, client, token, req)
 	if err != nil {
 		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
 	return c, answer, nil
 }
 
-// stranger is a client without a certificate for the cluster at addr.
-func stranger(addr string, config *tls.Config) *http.Client {
+// anonymousClient returns an HTTP client for addr that presents no certificate.
+func anonymousClient(addr string, config *tls.Config) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -150,7 +154,7 @@ func stranger(addr string, config *tls.Config) *http.Client {
 	}}
 }
 
-func enter(ctx context.Context, client *http.Client, token Token, req JoinRequest) (*Credentials, JoinAnswer, error) {
+func redeem(ctx context.Context, client *http.Client, token Token, req JoinRequest) (*Credentials, JoinAnswer, error) {
 	key, err := NewKey()
 	if err != nil {
 		return nil, JoinAnswer{}, err
@@ -160,7 +164,7 @@ func enter(ctx context.Context, client *http.Client, token Token, req JoinReques
 		return nil, JoinAnswer{}, err
 	}
 	var answer JoinAnswer
-	if err := ask(ctx, client, http.MethodPost, joinPath, req, &answer); err != nil {
+	if err := call(ctx, client, http.MethodPost, joinPath, req, &answer); err != nil {
 		return nil, JoinAnswer{}, err
 	}
 	c, err := NewCredentials(answer.Root, answer.Certificate, key)
@@ -182,8 +186,8 @@ func compareClocks(here, there time.Time) error {
 		here.UTC().Format(time.RFC3339), there.UTC().Format(time.RFC3339), skew.Abs().Round(time.Second))
 }
 
-// pinned trusts whom an authority with such a fingerprint has signed, whatever its name and whatever the time: the
-// clocks are compared next.
+// pinned trusts any certificate signed by a CA with one of the given fingerprints. It ignores names
+// and validity periods; the clocks are compared afterwards.
 func pinned(want ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{webProtocol},
@@ -203,7 +207,8 @@ func pinned(want ...string) *tls.Config {
 	}
 }
 
-// pinnedMember is pinned for members only. A user or another node that got a join token could redeem it, and become a member.
+// pinnedMember is like pinned but trusts only members. A user or worker that received a join token
+// could redeem it and become a member.
 func pinnedMember(want string) *tls.Config {
 	config := pinned(want)
 	signed := config.VerifyConnection
@@ -224,7 +229,7 @@ func wrongAuthority(got, want string) error {
 	return holdfast.Errorf(holdfast.ErrInvalid, "who answers is not the cluster that made the token: its authority is %.16s, the token names %.16s", got, want)
 }
 
-func ask(ctx context.Context, client *http.Client, method, path string, in, out any) error {
+func call(ctx context.Context, client *http.Client, method, path string, in, out any) error {
 	var body io.Reader
 	if in != nil {
 		text, err := json.Marshal(in)
@@ -239,14 +244,14 @@ func ask(ctx context.Context, client *http.Client, method, path string, in, out 
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return errors.Unwrap(err) // of *url.Error: its URL says nothing
+		return errors.Unwrap(err) // drop the *url.Error, whose URL is a placeholder
 	}
 	defer resp.Body.Close()
 	limited := io.LimitReader(resp.Body, maxJoin)
 	if resp.StatusCode == http.StatusOK {
 		return json.NewDecoder(limited).Decode(out)
 	}
-	var f failure
+	var f wireError
 	if err := json.NewDecoder(limited).Decode(&f); err != nil || f.Text == "" {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "ask %s: %s", path, resp.Status)
 	}

@@ -15,17 +15,19 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Listener is the one port of a node that other nodes and remote CLIs talk to. Who presents no certificate of the
-// cluster may ask to join, and nothing else.
+// Listener serves a node's single port for other nodes and remote CLIs. A client without a cluster
+// certificate can only use the Join handler.
 type Listener struct {
 	Credentials *Credentials
-	// Admit says whether a holder of a valid certificate may talk now; its error goes to the log.
+	// Admit checks whether the holder of a valid certificate is currently allowed. Its error is
+	// logged.
 	Admit func(Identity) error
-	// Streams are the handlers of raw streams by name, for nodes alone; each owns its connection until it returns.
+	// Streams holds the raw stream handlers by name. Only nodes may open streams. A handler owns
+	// its connection until it returns.
 	Streams map[string]func(context.Context, *Conn)
-	// HTTP answers requests; PeerOf tells who asks.
+	// HTTP serves authenticated requests. PeerOf returns the caller.
 	HTTP http.Handler
-	// Join answers those without a certificate; nil refuses them.
+	// Join serves clients without a certificate. If nil, they are refused.
 	Join http.Handler
 	Log  *slog.Logger
 
@@ -34,7 +36,7 @@ type Listener struct {
 	anonymous []*tracked // in the handshake or without a certificate; oldest first
 }
 
-// Conn is a stream of an admitted peer.
+// Conn is a stream from an authenticated peer.
 type Conn struct {
 	net.Conn
 	Peer Identity
@@ -49,13 +51,14 @@ const (
 	maxHeader        = 64 << 10
 )
 
-// Serve accepts on l until ctx ends, closes l and all connections, and returns when the handlers have.
+// Serve accepts connections on l until ctx is done. It then closes l and all connections, and waits
+// for the handlers.
 func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	requests := newHandedOver(l.Addr())
+	requests := newChanListener(l.Addr())
 	web := &http.Server{
-		Handler: http.HandlerFunc(s.answer), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
+		Handler: http.HandlerFunc(s.serveHTTP), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader,
 		ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
 	}
 	stop := context.AfterFunc(ctx, func() { l.Close(); requests.Close(); web.Close(); s.closeAll() })
@@ -74,12 +77,12 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 			return fmt.Errorf("accept connection of the cluster: %w", err)
 		}
 		raw := s.track(conn)
-		handlers.Go(func() { s.welcome(ctx, raw, config, requests) })
+		handlers.Go(func() { s.serveConn(ctx, raw, config, requests) })
 	}
 }
 
-// welcome shakes hands and hands the connection to whom it is for.
-func (s *Listener) welcome(ctx context.Context, raw *tracked, config *tls.Config, requests *handedOver) {
+// serveConn performs the TLS handshake and dispatches the connection to its handler.
+func (s *Listener) serveConn(ctx context.Context, raw *tracked, config *tls.Config, requests *chanListener) {
 	conn := tls.Server(raw, config)
 	shaking, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	err := conn.HandshakeContext(shaking)
@@ -102,7 +105,7 @@ func (s *Listener) welcome(ctx context.Context, raw *tracked, config *tls.Config
 	}
 	name, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix)
 	if !stream {
-		requests.hand(ctx, conn)
+		requests.push(ctx, conn)
 		return
 	}
 	defer conn.Close()
@@ -118,7 +121,8 @@ func cutPrefix(text, prefix string) (rest string, ok bool) {
 	return text, false
 }
 
-// tls asks for a certificate, which only joiners may lack, and refuses whom the cluster no longer admits.
+// tls returns the server configuration. It requests a client certificate, which only joining
+// clients may omit, and refuses peers that are no longer admitted.
 func (s *Listener) tls() *tls.Config {
 	protocols := []string{webProtocol}
 	for name := range s.Streams {
@@ -153,8 +157,8 @@ func (s *Listener) admit(id Identity) error {
 	return s.Admit(id)
 }
 
-// answer passes a request on with who asks in its context.
-func (s *Listener) answer(w http.ResponseWriter, r *http.Request) {
+// serveHTTP dispatches a request, with the peer's identity in its context.
+func (s *Listener) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	id, err := peerOf(r.TLS)
 	switch {
 	case err == nil:
@@ -168,7 +172,7 @@ func (s *Listener) answer(w http.ResponseWriter, r *http.Request) {
 
 type peerKey struct{}
 
-// PeerOf returns who sent a request to HTTP.
+// PeerOf returns the sender of a request that Listener.HTTP is serving.
 func PeerOf(ctx context.Context) (Identity, bool) {
 	id, ok := ctx.Value(peerKey{}).(Identity)
 	return id, ok
@@ -183,19 +187,19 @@ func peerOf(state *tls.ConnectionState) (Identity, error) {
 	return IdentityOf(state.PeerCertificates[0])
 }
 
-// handedOver is a net.Listener of connections that were accepted elsewhere.
-type handedOver struct {
+// chanListener is a net.Listener for connections that were accepted elsewhere.
+type chanListener struct {
 	addr   net.Addr
 	conns  chan net.Conn
 	closed chan struct{}
 	once   sync.Once
 }
 
-func newHandedOver(addr net.Addr) *handedOver {
-	return &handedOver{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{})}
+func newChanListener(addr net.Addr) *chanListener {
+	return &chanListener{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{})}
 }
 
-func (h *handedOver) hand(ctx context.Context, conn net.Conn) {
+func (h *chanListener) push(ctx context.Context, conn net.Conn) {
 	select {
 	case h.conns <- conn:
 	case <-h.closed:
@@ -205,7 +209,7 @@ func (h *handedOver) hand(ctx context.Context, conn net.Conn) {
 	}
 }
 
-func (h *handedOver) Accept() (net.Conn, error) {
+func (h *chanListener) Accept() (net.Conn, error) {
 	select {
 	case conn := <-h.conns:
 		return conn, nil
@@ -214,5 +218,5 @@ func (h *handedOver) Accept() (net.Conn, error) {
 	}
 }
 
-func (h *handedOver) Close() error   { h.once.Do(func() { close(h.closed) }); return nil }
-func (h *handedOver) Addr() net.Addr { return h.addr }
+func (h *chanListener) Close() error   { h.once.Do(func() { close(h.closed) }); return nil }
+func (h *chanListener) Addr() net.Addr { return h.addr }

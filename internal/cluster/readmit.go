@@ -15,23 +15,26 @@ import (
 
 const readmitPath = "/cluster/readmit"
 
-// readmitWait is how long a member has to answer: a frozen one is not to keep its asker from the others.
+// readmitWait is the timeout per member, so that a hung member does not keep the caller from trying
+// others.
 const readmitWait = 10 * time.Second
 
-// ReadmitRequest is of a node that presents no certificate, as its own is refused: it was off for longer than that was good, or
-// has been removed and does not know.
+// ReadmitRequest is sent without a client certificate by a node whose certificate is refused.
+// Either the certificate expired while the node was off, or the node was removed and does not know
+// it.
 type ReadmitRequest struct {
 	Certificate []byte `json:"certificate"` // its own, PEM
 	Request     []byte `json:"request"`     // for the same key, DER
 }
 
-// ReadmitAnswer has the new certificate, PEM.
+// ReadmitResponse holds the new certificate as PEM.
 type ReadmitAnswer struct {
 	Certificate []byte `json:"certificate"`
 }
 
-// Readmit asks the member at addr for a new certificate for the key of c. node is that member's ID, or "" for any member. ErrForbidden
-// when the cluster has removed the holder of c: the text says so. ErrNotFound when it does not know the holder.
+// Readmit asks the member at addr for a new certificate for c's key. node is that member's ID, or
+// "" for any member. It returns ErrForbidden with an explanation if the cluster has removed this
+// node, and ErrNotFound if the cluster does not know it.
 func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []byte, err error) {
 	csr, err := c.Request()
 	if err != nil {
@@ -48,20 +51,21 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 		}
 		return state.PeerCertificates[0].VerifyHostname(nodeName(node))
 	}
-	client := stranger(addr, config)
+	client := anonymousClient(addr, config)
 	defer client.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(ctx, readmitWait)
 	defer cancel()
 	var answer ReadmitAnswer
 	req := ReadmitRequest{Certificate: encodeCertificate(c.certificate().Leaf.Raw), Request: csr}
-	err = ask(ctx, client, http.MethodPost, readmitPath, req, &answer)
+	err = call(ctx, client, http.MethodPost, readmitPath, req, &answer)
 	if err != nil && !errors.Is(err, holdfast.ErrForbidden) {
 		err = fmt.Errorf("ask %s for a new certificate: %w", addr, err)
 	}
 	return answer.Certificate, err
 }
 
-// Holder returns the node that asks: the authority has signed its certificate, whose time does not matter, and it has the key.
+// Holder authenticates req and returns the node's identity. The certificate must be signed by this
+// CA but may be expired. The CSR must prove possession of its key.
 func (a *Authority) Holder(req ReadmitRequest) (Identity, error) {
 	cert, err := parseCertificate(req.Certificate)
 	if err == nil && issuerOf(cert, a.roots) == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// RosterFile is where a credentials directory has the Roster.
+// RosterFile names the file in a credentials directory that holds the Roster.
 const RosterFile = "roster.json"
 
 // Roster lists the admitted nodes by ID. A node keeps it on disk to authorize peers until its state is open, which takes a quorum.
@@ -22,11 +22,11 @@ type Roster map[string]RosterEntry
 type RosterEntry struct {
 	KeyDigest string `json:"keyDigest"`
 	Member    bool   `json:"member,omitempty"`
-	// Revision is that of the state's last change to any node, when the roster was made.
+	// Revision is the revision of the last change to any node at the time the roster was built.
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// Revision tells which of two rosters is the newer.
+// Revision returns the roster's revision. A newer roster has a higher one.
 func (r Roster) Revision() (revision int64) {
 	for _, e := range r {
 		revision = max(revision, e.Revision)
@@ -55,7 +55,8 @@ func (r Roster) Save(dir string) error {
 	return nil
 }
 
-// ReadRoster reads what Save wrote. Without the file the roster is empty, and admits nobody.
+// ReadRoster loads a roster written by Save. A missing file yields an empty roster, which admits no
+// node.
 func ReadRoster(dir string) (Roster, error) {
 	path := filepath.Join(dir, RosterFile)
 	var r Roster

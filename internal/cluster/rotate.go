@@ -29,7 +29,7 @@ func rootsIn(r *holdfast.Rotation) []byte {
 	}
 }
 
-// FingerprintOf returns the fingerprint of a certificate in PEM, or "" if it is none.
+// FingerprintOf returns the fingerprint of a PEM certificate, or "" if it does not parse.
 func FingerprintOf(certPEM string) string {
 	cert, err := parseCertificate([]byte(certPEM))
 	if err != nil {
@@ -54,7 +54,7 @@ func (a *Authority) WithKeys(other *Authority) *Authority {
 	return &next
 }
 
-// IssuedFor reports whether the certificate is of the authority that signs in r's phase.
+// IssuedFor reports whether the certificate was issued by the CA that signs in r's phase.
 func (c *Credentials) IssuedFor(r *holdfast.Rotation) bool {
 	signer, err := parseCertificate(rootsIn(r))
 	return err == nil && c.certificate().Leaf.CheckSignatureFrom(signer) == nil

@@ -10,15 +10,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Token is what a person carries from a cluster to whoever joins it: a secret, and the fingerprint by which the joiner
-// knows that it talks to that cluster. The state holds its hash only.
+// Token is a join token: a secret, and the CA fingerprint with which the joining client
+// authenticates the cluster. The cluster state stores only the hash of the secret.
 type Token struct {
 	ID          string
 	Secret      string
 	Fingerprint string // of the authority
 }
 
-// tokenPrefix tells a token from other secrets, for people and for scanners of leaked secrets.
+// tokenPrefix makes tokens recognizable to people and secret scanners.
 const tokenPrefix = "hfjoin"
 
 // NewToken makes a token for the cluster of an authority.
@@ -26,12 +26,12 @@ func NewToken(fingerprint string) Token {
 	return Token{ID: strings.ToLower(rand.Text()[:8]), Secret: strings.ToLower(rand.Text()), Fingerprint: fingerprint}
 }
 
-// String is the one line that a person copies.
+// String returns the token as one line for the user to copy.
 func (t Token) String() string {
 	return strings.Join([]string{tokenPrefix, t.ID, t.Secret, t.Fingerprint}, "-")
 }
 
-// ParseToken reads what String wrote; ErrInvalid says what is wrong with it and never repeats the secret.
+// ParseToken parses the output of String. Its errors are ErrInvalid and never include the secret.
 func ParseToken(text string) (Token, error) {
 	parts := strings.Split(strings.TrimSpace(text), "-")
 	if len(parts) != 4 || parts[0] != tokenPrefix {
@@ -44,14 +44,15 @@ func ParseToken(text string) (Token, error) {
 	return t, nil
 }
 
-// Hash is what the state holds of the secret.
+// Hash returns the hash of the secret, as stored in the cluster state.
 func (t Token) Hash() []byte {
 	sum := sha256.Sum256([]byte(t.Secret))
 	return sum[:]
 }
 
-// Check says whether a presented token is good at now by its record: ErrNotFound, ErrConflict (used) or ErrUnavailable
-// (expired) with what to do. record is nil when the state has none.
+// Check validates the token against its stored record, which is nil if there is none. It returns
+// ErrNotFound (unknown), ErrConflict (used) or ErrUnavailable (expired), each with advice for the
+// user.
 func (t Token) Check(record *holdfast.Token, now time.Time) error {
 	const advice = "make another with `holdfast cluster token`"
 	switch {

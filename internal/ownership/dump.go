@@ -14,21 +14,21 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// A dump is all that a service keeps in its store, as lines of JSON: a head, a line for each owned session and each other
-// key, an end. It can be read into any store of the same or another service.
+// A dump holds everything in a service's store as JSON lines: a header, one line per owned session
+// or other key, and a trailer. It can be imported into the store of any service.
 const (
 	dumpKind    = "holdfast sessions"
 	dumpVersion = 1
 	databases   = 16
-	dumpBatch   = 256 // keys that are read at once
+	dumpBatch   = 256 // keys per SCAN
 )
 
-// ErrDump is what is not a whole dump.
+// ErrDump means that a dump is invalid or truncated.
 var ErrDump = errors.New("not a whole dump of sessions")
 
 // dumpLine is a line of a dump.
 type dumpLine struct {
-	Kind    string `json:"kind,omitempty"` // of the head
+	Kind    string `json:"kind,omitempty"` // header only
 	Version int    `json:"version,omitempty"`
 
 	Session *string `json:"session,omitempty"`
@@ -36,18 +36,20 @@ type dumpLine struct {
 
 	Key  []byte `json:"key,omitempty"`
 	DB   int    `json:"db,omitempty"`
-	Type string `json:"type,omitempty"` // as TYPE says
-	// Items are a string; the elements of a list or a set; a hash's fields and values by turns, a sorted set's members and
-	// scores, a stream's IDs, each with the number of texts that follow, and those.
+	Type string `json:"type,omitempty"` // as reported by TYPE
+	// Items holds the value: one string, the elements of a list or set, or alternating fields and
+	// values (hash) or members and scores (sorted set). For a stream, each entry is its ID, the
+	// number of strings that follow, and those strings.
 	Items [][]byte `json:"items,omitempty"`
 
-	Dies int64 `json:"dies,omitempty"` // milliseconds of Unix time; 0: never
+	Dies int64 `json:"dies,omitempty"` // expiry in Unix ms; 0 for none
 
 	End   bool  `json:"end,omitempty"`
-	Count int64 `json:"count,omitempty"` // of the lines between head and end
+	Count int64 `json:"count,omitempty"` // lines between header and trailer
 }
 
-// Export writes a dump. Each session and each key is as it was at one moment, not all at the same.
+// Export writes a dump. Each session and key is read atomically, but the dump is not a
+// point-in-time snapshot.
 func (b *Book) Export(ctx context.Context, w io.Writer) (count int64, err error) {
 	buf := bufio.NewWriterSize(w, 64<<10)
 	out := json.NewEncoder(buf)
@@ -68,8 +70,8 @@ func (b *Book) Export(ctx context.Context, w io.Writer) (count int64, err error)
 	return count, buf.Flush()
 }
 
-// at returns a client of another database of the store, or nil when it has not so many.
-func (b *Book) at(ctx context.Context, db int) (*redis.Client, error) {
+// clientFor returns a client for database db, or nil if the store has fewer databases.
+func (b *Book) clientFor(ctx context.Context, db int) (*redis.Client, error) {
 	if db == b.client.Options().DB {
 		return b.client, nil
 	}
@@ -88,7 +90,7 @@ func (b *Book) at(ctx context.Context, db int) (*redis.Client, error) {
 }
 
 func exportDatabase(ctx context.Context, client *redis.Client, db int, out *json.Encoder) (count int64, err error) {
-	written := map[string]bool{} // SCAN may name one twice
+	written := map[string]bool{} // SCAN may return a key twice
 	for cursor := uint64(0); ; {
 		keys, next, err := client.Scan(ctx, cursor, "", dumpBatch).Result()
 		if err != nil {
@@ -117,11 +119,11 @@ func exportDatabase(ctx context.Context, client *redis.Client, db int, out *json
 	}
 }
 
-// exportKey returns the line of a key; nil when there is nothing to keep of it.
+// exportKey returns the dump line for a key, or nil if the key should be skipped.
 func exportKey(ctx context.Context, client *redis.Client, db int, key string) (*dumpLine, error) {
 	name, owned := strings.CutPrefix(key, sessionKey(""))
 	if !owned && strings.HasPrefix(key, prefix) {
-		return nil, nil // indexes, which come with the sessions
+		return nil, nil // indexes are rebuilt on import
 	}
 	kind, err := client.Type(ctx, key).Result()
 	if err != nil || kind == "none" {
@@ -141,7 +143,7 @@ func exportKey(ctx context.Context, client *redis.Client, db int, key string) (*
 	line := dumpLine{Key: []byte(key), DB: db, Type: kind, Items: items}
 	if left := ttl.Val(); left > 0 {
 		line.Dies = now.Add(left).UnixMilli()
-	} else if left == -2 { // it is gone by now
+	} else if left == -2 { // deleted meanwhile
 		return nil, nil
 	}
 	if !owned {
@@ -156,7 +158,7 @@ func exportKey(ctx context.Context, client *redis.Client, db int, key string) (*
 	return &line, nil
 }
 
-// reader adds to pipe what reads a key, and returns what gives the items once it ran.
+// reader queues the command that reads a key on pipe. Call items after the pipeline has run.
 func reader(ctx context.Context, pipe redis.Pipeliner, kind, key string) (items func() [][]byte, err error) {
 	switch kind {
 	case "string":
@@ -185,7 +187,7 @@ func reader(ctx context.Context, pipe redis.Pipeliner, kind, key string) (items 
 			return out
 		}, nil
 	case "stream":
-		c := pipe.Do(ctx, "XRANGE", key, "-", "+") // pipe.XRange would give each field once
+		c := pipe.Do(ctx, "XRANGE", key, "-", "+") // pipe.XRange would drop duplicate fields
 		return func() (out [][]byte) {
 			entries, _ := c.Slice()
 			for _, e := range entries {
@@ -210,15 +212,16 @@ func bytesOf(texts []string) [][]byte {
 	return out
 }
 
-// Imported is what an Import did.
+// Imported summarizes an Import.
 type Imported struct {
 	Read int64 `json:"read" doc:"Sessions and keys of the dump"`
 	Kept int64 `json:"kept" doc:"That were there already, and were left as they were"`
 	Over int64 `json:"over" doc:"Whose time was over"`
 }
 
-// Import reads a dump into the store. What is there already is left alone, or replaced: then the session has no owner
-// until its next request. ErrDump when r ends too early, or is no dump: what came before is imported by then.
+// Import reads a dump into the store. Existing sessions and keys are kept unless replace is set. A
+// replaced session has no owner until its next request. Import returns ErrDump if r is truncated or
+// invalid; earlier lines stay imported.
 func (b *Book) Import(ctx context.Context, r io.Reader, replace bool) (done Imported, err error) {
 	clients := map[int]*redis.Client{}
 	defer func() {
@@ -236,7 +239,7 @@ func (b *Book) Import(ctx context.Context, r io.Reader, replace bool) (done Impo
 		client := clients[line.DB]
 		if client == nil {
 			var err error
-			if client, err = b.at(ctx, line.DB); err != nil {
+			if client, err = b.clientFor(ctx, line.DB); err != nil {
 				return err
 			}
 			if client == nil {
@@ -259,10 +262,10 @@ func (b *Book) Import(ctx context.Context, r io.Reader, replace bool) (done Impo
 	return done, err
 }
 
-// CheckDump reads a dump through, and returns how many sessions and keys it has. ErrDump.
+// CheckDump validates a dump and returns its number of sessions and keys, or ErrDump.
 func CheckDump(r io.Reader) (int64, error) { return readDump(r, func(*dumpLine) error { return nil }) }
 
-// readDump calls each for the lines between head and end.
+// readDump calls each for the lines between header and trailer.
 func readDump(r io.Reader, each func(*dumpLine) error) (count int64, err error) {
 	in := json.NewDecoder(bufio.NewReaderSize(r, 64<<10))
 	for n := 0; ; n++ {
@@ -324,11 +327,12 @@ func (l *dumpLine) check() error {
 	return nil
 }
 
-// foreverMillis is how long a session lives whose dump does not say: there is none.
-const foreverMillis = int64(24 * time.Hour / time.Millisecond)
+// defaultTTLMillis is the lifetime of an imported session that has no expiry. Export never writes
+// one.
+const defaultTTLMillis = int64(24 * time.Hour / time.Millisecond)
 
 func (b *Book) put(ctx context.Context, line *dumpLine, replace bool) (bool, error) {
-	left, dies := foreverMillis, line.Dies
+	left, dies := defaultTTLMillis, line.Dies
 	if dies > 0 {
 		left = max(1, dies-time.Now().UnixMilli())
 	} else {
@@ -364,7 +368,7 @@ func importKey(ctx context.Context, client *redis.Client, line *dumpLine, replac
 		done = err == nil
 		return err
 	}, key)
-	if errors.Is(err, redis.TxFailedErr) { // written meanwhile: by the service, so it is newer
+	if errors.Is(err, redis.TxFailedErr) { // the service wrote it meanwhile, so its value is newer
 		return false, nil
 	}
 	if err != nil {

@@ -15,14 +15,14 @@ import (
 	"sync"
 )
 
-// Token returns what a replica shows that it is itself: its ID, and a MAC of it with its service's secret.
+// Token returns a replica's bearer token: its ID and an HMAC of the ID under its service's secret.
 func Token(secret, replica string) string {
 	mac := hmac.New(sha256.New, []byte(secret))
 	io.WriteString(mac, "holdfast owned sessions\n"+replica) //nolint:errcheck // it never fails
 	return replica + "." + hex.EncodeToString(mac.Sum(nil))
 }
 
-// SplitToken returns the replica that a token is said to be of.
+// SplitToken splits a token into its replica ID and MAC, without verifying it.
 func SplitToken(token string) (replica, mac string, err error) {
 	i := strings.LastIndexByte(token, '.')
 	if i < 1 {
@@ -31,17 +31,17 @@ func SplitToken(token string) (replica, mac string, err error) {
 	return token[:i], token[i+1:], nil
 }
 
-// CheckToken reports whether a token is its replica's.
+// CheckToken reports whether token is valid.
 func CheckToken(secret, token string) bool {
 	replica, _, err := SplitToken(token)
 	return err == nil && hmac.Equal([]byte(token), []byte(Token(secret, replica)))
 }
 
-// Holder is a replica that asks about its sessions.
+// Holder is an authenticated replica that calls the endpoint.
 type Holder struct {
 	Replica string
 	Book    *Book
-	Ending  <-chan struct{} // closed when the replica is to end
+	Ending  <-chan struct{} // closed when the replica is told to stop
 }
 
 // Headers of the endpoint.
@@ -50,28 +50,29 @@ const (
 	ownerHeader = "Holdfast-Owner"
 )
 
-// Endpoint returns what answers replicas about the sessions they own. Each request carries a token as its bearer; who
-// finds the Holder that it is of. The paths are
+// Endpoint returns the HTTP API that replicas use for the sessions they own. Each request carries a
+// bearer token, which who resolves to a Holder.
 //
-//	GET    /v1/sessions               the names of the replica's sessions: a JSON array
-//	GET    /v1/sessions/NAME          its state
-//	POST   /v1/sessions/NAME/claim    claim it: its state
-//	PUT    /v1/sessions/NAME          save its state
-//	POST   /v1/sessions/NAME/release  give it up, with what was saved
-//	DELETE /v1/sessions/NAME          forget it
-//	GET    /v1/watch                  what happens to the replica's sessions: a line of JSON each
+//	GET    /v1/sessions               list the replica's session names as a JSON array
+//	GET    /v1/sessions/NAME          get the state
+//	POST   /v1/sessions/NAME/claim    claim the session and get its state
+//	PUT    /v1/sessions/NAME          save the state
+//	POST   /v1/sessions/NAME/release  release the session and keep its state
+//	DELETE /v1/sessions/NAME          delete the session
+//	GET    /v1/watch                  stream the replica's session events as JSON lines
 //
-// Holdfast-Epoch is the session's epoch, in the answers of the first two and in the requests of the next three. 409 is the
-// answer to one that does not own the session, with Holdfast-Owner.
+// The Holdfast-Epoch header carries the session's epoch. It is set in get and claim responses, and
+// required in save, release and delete requests. A replica that does not own the session gets 409;
+// get and claim then also set Holdfast-Owner.
 func Endpoint(who func(token string) (Holder, bool)) http.Handler {
 	mux := http.NewServeMux()
 	for pattern, serve := range map[string]func(Holder, http.ResponseWriter, *http.Request) error{
 		"GET /v1/sessions":                 Holder.list,
-		"GET /v1/sessions/{name}":          Holder.look,
+		"GET /v1/sessions/{name}":          Holder.get,
 		"POST /v1/sessions/{name}/claim":   Holder.claim,
 		"PUT /v1/sessions/{name}":          Holder.save,
 		"POST /v1/sessions/{name}/release": Holder.release,
-		"DELETE /v1/sessions/{name}":       Holder.forget,
+		"DELETE /v1/sessions/{name}":       Holder.delete,
 		"GET /v1/watch":                    Holder.watch,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -125,12 +126,12 @@ func (h Holder) list(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (h Holder) look(w http.ResponseWriter, r *http.Request) error {
+func (h Holder) get(w http.ResponseWriter, r *http.Request) error {
 	c, err := h.Book.Look(r.Context(), r.PathValue("name"))
 	if err != nil {
 		return err
 	}
-	return h.tell(w, c)
+	return h.respond(w, c)
 }
 
 func (h Holder) claim(w http.ResponseWriter, r *http.Request) error {
@@ -138,11 +139,11 @@ func (h Holder) claim(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return h.tell(w, c)
+	return h.respond(w, c)
 }
 
-// tell answers with a session, if it is the holder's.
-func (h Holder) tell(w http.ResponseWriter, c Claim) error {
+// respond writes a session's state, or returns ErrStale if the holder does not own it.
+func (h Holder) respond(w http.ResponseWriter, c Claim) error {
 	w.Header().Set(epochHeader, strconv.FormatInt(c.Epoch, 10))
 	if c.Owner != h.Replica {
 		w.Header().Set(ownerHeader, c.Owner)
@@ -173,7 +174,7 @@ func (h Holder) release(w http.ResponseWriter, r *http.Request) error {
 	return h.done(w, h.Book.Release(r.Context(), r.PathValue("name"), h.Replica, epoch))
 }
 
-func (h Holder) forget(w http.ResponseWriter, r *http.Request) error {
+func (h Holder) delete(w http.ResponseWriter, r *http.Request) error {
 	epoch, err := epochOf(r)
 	if err != nil {
 		return err
@@ -188,21 +189,22 @@ func (h Holder) done(w http.ResponseWriter, err error) error {
 	return err
 }
 
-// event is a line of watch.
+// event is one line of the watch stream.
 type event struct {
 	Event   string `json:"event"` // owned, lost, wanted or end
 	Session string `json:"session,omitempty"`
 	Epoch   int64  `json:"epoch,omitempty"`
 }
 
-// watch tells of the replica's sessions until the store or the client is gone: what it owns at first and from then on, what
-// it lost to another, what is wanted elsewhere and at last that it is to end, so that it saves and releases them.
+// watch streams events until the store or the client disconnects. It reports the sessions that the
+// replica owns, initially and later, those it lost, and those that are wanted elsewhere. A final
+// event tells a stopping replica to save and release its sessions.
 func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
-	w.Header().Set("Content-Type", "application/x-ndjson") // before anybody writes
+	w.Header().Set("Content-Type", "application/x-ndjson") // before any goroutine writes
 	var mu sync.Mutex
-	begun := false // the answer
+	begun := false // whether the response has started
 	out, control := json.NewEncoder(w), http.NewResponseController(w)
-	tell := func(all ...event) {
+	emit := func(all ...event) {
 		mu.Lock()
 		defer mu.Unlock()
 		begun = true
@@ -216,11 +218,11 @@ func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
 	ending.Go(func() {
 		select {
 		case <-h.Ending:
-			tell(event{Event: "end"})
+			emit(event{Event: "end"})
 		case <-ctx.Done():
 		}
 	})
-	mine := map[string]bool{} // by session, of this watch's own goroutine
+	mine := map[string]bool{} // by session; used only by this goroutine
 	err := h.Book.Watch(ctx, func() {
 		names, err := h.Book.List(ctx, h.Replica)
 		if err != nil {
@@ -232,24 +234,24 @@ func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
 			mine[name] = true
 			owned = append(owned, event{Event: "owned", Session: name})
 		}
-		tell(owned...)
+		emit(owned...)
 	}, func(c Change) {
 		switch {
 		case c.Wished && c.Owner == h.Replica:
-			tell(event{"wanted", c.Session, c.Epoch})
+			emit(event{"wanted", c.Session, c.Epoch})
 		case c.Wished:
 		case c.Owner == h.Replica:
 			mine[c.Session] = true
-			tell(event{"owned", c.Session, c.Epoch})
+			emit(event{"owned", c.Session, c.Epoch})
 		case mine[c.Session]:
 			delete(mine, c.Session)
-			tell(event{"lost", c.Session, c.Epoch})
+			emit(event{"lost", c.Session, c.Epoch})
 		}
 	})
 	cancel()
 	ending.Wait()
 	if begun {
-		return nil // who reads sees that it ends
+		return nil // the client sees the stream end
 	}
 	return err
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Key is one of those that a service keeps by itself: a shared session, most often.
+// Key is a key that the service itself wrote, usually a shared session.
 type Key struct {
 	Name string
 	DB   int
-	Type string    // as TYPE says
-	Dies time.Time // the zero time: never
-	// Items are its content, as a dump has it; Keys leaves them out.
+	Type string    // as reported by TYPE
+	Dies time.Time // expiry; zero for none
+	// Items is the value in dump format. Keys leaves it empty.
 	Items [][]byte
 }
 
-// Keys returns limit at most of the keys that the service keeps by itself, in no order.
+// Keys returns up to limit of the service's own keys, in no particular order.
 func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
 	var out []Key
 	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
@@ -58,7 +58,8 @@ func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
 	return out, nil
 }
 
-// Key returns the keys of that name, one of each database at the most, with what they hold. ErrNone.
+// Key returns the named key from each database that has it, with its value. It returns ErrNone if
+// there is none.
 func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
 	var out []Key
 	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
@@ -82,10 +83,10 @@ func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
 	return out, nil
 }
 
-// eachDatabase calls f for each database that the store has, up to an error.
+// eachDatabase calls f for each database of the store, and stops at the first error.
 func (b *Book) eachDatabase(ctx context.Context, f func(client *redis.Client, db int) error) error {
 	for db := range databases {
-		client, err := b.at(ctx, db)
+		client, err := b.clientFor(ctx, db)
 		if client == nil || err != nil {
 			return err
 		}

@@ -10,18 +10,19 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// ErrNone is a session that is not there.
+// ErrNone means that a session does not exist.
 var ErrNone = errors.New("there is no such session")
 
 const (
-	moveTries = 5                     // owners that a Move sees come and go
-	moveLook  = 25 * time.Millisecond // between two looks at whether the owner has released it
+	moveTries = 5                     // attempts, if the owner keeps changing
+	movePoll  = 25 * time.Millisecond // between checks for the release
 )
 
-// Move makes to the session's owner. The present one is asked to save and release it first, and has patience for that;
-// then it is taken over with what was saved last. What the former owner has in flight is finished, as far as it need not
-// save. ErrNone.
-func (b *Book) Move(ctx context.Context, session, to string, patience time.Duration) (Claim, error) {
+// Move makes the replica to the session's owner. It first asks the current owner to save and
+// release the session, and waits up to grace. It then takes the session over with the last saved
+// state. The former owner's requests in flight can finish, but can no longer save. Move returns
+// ErrNone if the session does not exist.
+func (b *Book) Move(ctx context.Context, session, to string, grace time.Duration) (Claim, error) {
 	for range moveTries {
 		c, err := b.Look(ctx, session)
 		switch {
@@ -32,8 +33,8 @@ func (b *Book) Move(ctx context.Context, session, to string, patience time.Durat
 		case c.Owner == to:
 			return c, nil
 		}
-		if c.Owner != "" && patience > 0 {
-			if c, err = b.wish(ctx, c, patience); err != nil {
+		if c.Owner != "" && grace > 0 {
+			if c, err = b.requestRelease(ctx, c, grace); err != nil {
 				return c, err
 			}
 		}
@@ -49,14 +50,15 @@ func (b *Book) Move(ctx context.Context, session, to string, patience time.Durat
 	return Claim{Session: session}, fmt.Errorf("move session: it had %d owners meanwhile", moveTries)
 }
 
-// wish asks the owner of c to release it, and returns what is known of the session after that or after patience.
-func (b *Book) wish(ctx context.Context, c Claim, patience time.Duration) (Claim, error) {
+// requestRelease asks c's owner to release the session, and returns the claim after the release or
+// after grace.
+func (b *Book) requestRelease(ctx context.Context, c Claim, grace time.Duration) (Claim, error) {
 	if err := b.client.Publish(ctx, channel, fmt.Sprintf("?%d %s %s", c.Epoch, c.Owner, c.Session)).Err(); err != nil {
 		return c, fmt.Errorf("ask the session's owner to release it: %w", err)
 	}
-	tick := time.NewTicker(moveLook)
+	tick := time.NewTicker(movePoll)
 	defer tick.Stop()
-	for over := time.After(patience); ; {
+	for over := time.After(grace); ; {
 		select {
 		case <-ctx.Done():
 			return c, context.Cause(ctx)
@@ -72,17 +74,18 @@ func (b *Book) wish(ctx context.Context, c Claim, patience time.Duration) (Claim
 	}
 }
 
-// Session is what is known of a session beside its state.
+// Session is a session's metadata.
 type Session struct {
 	Name  string
-	Owner string // ID of a replica; "": nobody
+	Owner string // replica ID; "" if unowned
 	Epoch int64
-	Bytes int64     // of its state
-	Dies  time.Time // when nobody uses it until then
+	Bytes int64     // size of its state
+	Dies  time.Time // expiry, unless it is used before then
 }
 
-// Sessions returns those of an owner, or of all for "", by when they die, from the first on that comes at or after from:
-// limit of them, and all that die in the same millisecond as the last: the next page begins behind it.
+// Sessions returns one page of an owner's sessions, or of all sessions if owner is "". They are
+// ordered by expiry, starting at from. A page has limit sessions plus all that expire in the same
+// millisecond as the last, so the next page starts after that millisecond.
 func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit int64) ([]Session, error) {
 	index := allKey
 	if owner != "" {
@@ -132,7 +135,7 @@ func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit
 	return out, nil
 }
 
-// Session returns one session with its state. ErrNone.
+// Session returns one session and its state, or ErrNone.
 func (b *Book) Session(ctx context.Context, name string) (Session, []byte, error) {
 	c, err := b.Look(ctx, name)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 )
 
-// Locate connects to each address, IP or IP:PORT, and returns by node ID the addresses of the other nodes whose certificates it
-// saw there. self is this node's address, and has the default port. An address without a node of the cluster is an error.
+// Locate connects to each address (IP or IP:PORT) and identifies the node there by its certificate.
+// It returns the other nodes' addresses by node ID. self is this node's address and supplies the
+// default port. An address without a cluster node is an error.
 func Locate(ctx context.Context, creds *cluster.Credentials, self netip.AddrPort, addresses []string) (map[string]string, error) {
 	found := map[string]string{}
 	for _, text := range addresses {

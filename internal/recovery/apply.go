@@ -27,13 +27,14 @@ import (
 // Target is the node that a staged archive is applied to.
 type Target struct {
 	Node, Name string // its ID and name
-	URL        string // at which other members are to reach it
+	URL        string // its etcd peer URL
 
 	DataDir, ClusterDir, EtcdDir, ImageDir, SessionDir string
 
-	// Reset ends the processes, and deletes the files, that depend on the former membership. restore: on the former keys, too.
+	// Reset stops the processes and deletes the files that depend on the old membership. If restore
+	// is set, it includes those that depend on the old keys.
 	Reset func(ctx context.Context, restore bool) error
-	// RecoverSessions has the session store continue with the replicas of one node.
+	// RecoverSessions makes the session store continue with only the survivor's replicas.
 	RecoverSessions func(snap *store.Snapshot, tx *store.Tx, survivor string)
 	Log             *slog.Logger
 }
@@ -76,7 +77,7 @@ func (t Target) apply(ctx context.Context, path string, archive *zip.Reader) err
 			return err
 		}
 	}
-	if err := os.RemoveAll(t.SessionDir); err != nil { // of the same key spaces, if this machine was in the cluster
+	if err := os.RemoveAll(t.SessionDir); err != nil { // stale replicas of the same keyspaces, if this machine was in the cluster
 		return err
 	}
 	return os.Rename(path, filepath.Join(t.DataDir, importFile))
@@ -97,7 +98,7 @@ func (t Target) restoreImages(ctx context.Context, archive *zip.Reader, _ *Manif
 	return errors.Join(err, images.Close())
 }
 
-// restoreKeys replaces the node's credentials by new ones of the restored authority.
+// restoreKeys replaces the node's credentials with new ones from the restored CA.
 func (t Target) restoreKeys(_ context.Context, archive *zip.Reader, m *Manifest) error {
 	if err := errors.Join(os.RemoveAll(t.ClusterDir), os.Mkdir(t.ClusterDir, 0o700)); err != nil {
 		return err
@@ -123,7 +124,8 @@ func (t Target) restoreKeys(_ context.Context, archive *zip.Reader, m *Manifest)
 	return creds.Save(t.ClusterDir)
 }
 
-// restoreState makes a new etcd cluster of the snapshot, and rewrites its membership before any other node can connect.
+// restoreState creates a new etcd cluster from the snapshot, and rewrites its membership before any
+// other node can connect.
 func (t Target) restoreState(ctx context.Context, archive *zip.Reader, m *Manifest) (err error) {
 	creds, err := cluster.ReadCredentials(t.ClusterDir)
 	if err != nil {
@@ -166,8 +168,9 @@ func OpenState(ctx context.Context, raw store.KV, clusterDir string) (*store.Sto
 	return store.Open(ctx, store.Encrypt(raw, authority.StateKeys()))
 }
 
-// importPatience is how long the import of one service's sessions is retried while the session store starts.
-const importPatience = time.Minute
+// importTimeout is how long the import of one service's sessions is retried while the session store
+// starts.
+const importTimeout = time.Minute
 
 // ImportSessions completes a restore, if one is in progress, by importing its sessions into the store at addr. No replica may
 // start before it returns. Sessions that the store does not accept are logged and kept for Unrestored; they are no error.
@@ -191,7 +194,7 @@ func ImportSessions(ctx context.Context, dataDir string, snap *store.Snapshot, a
 			if ended := pause.For(ctx, 200*time.Millisecond); ended != nil {
 				return ended
 			}
-			if time.Since(begin) > importPatience {
+			if time.Since(begin) > importTimeout {
 				log.Error("restore sessions", "service", key, "err", err)
 				complete = false
 				break
@@ -212,16 +215,17 @@ func importSpace(ctx context.Context, archive fs.FS, key, url string, ttl time.D
 		return err
 	}
 	defer dump.Close()
-	book, err := ownership.Open(url, ttl)
+	registry, err := ownership.Open(url, ttl)
 	if err != nil {
 		return err
 	}
-	defer book.Close()
-	_, err = book.Import(ctx, dump, true)
+	defer registry.Close()
+	_, err = registry.Import(ctx, dump, true)
 	return err
 }
 
-// Unrestored returns the path of the archive whose sessions a restore could not all import, if there is one.
+// Unrestored returns the path of an archive with sessions that a restore failed to import, if there
+// is one.
 func Unrestored(dataDir string) (path string, exists bool) {
 	path = filepath.Join(dataDir, leftoverFile)
 	_, err := os.Stat(path)

@@ -35,7 +35,7 @@ const (
 
 	formatVersion = 1
 	backupKind    = "backup"
-	recoveryKind  = "recovery" // the state alone, staged by the member that it is from
+	recoveryKind  = "recovery" // only the state, staged by the member that it came from
 )
 
 // The files of a member's credentials that belong to the cluster, not to the node.
@@ -55,7 +55,7 @@ type Manifest struct {
 	Notes   []string  `json:"notes,omitempty"`   // what applying it loses, one fact per line
 }
 
-// Source is the member that a backup is taken of.
+// Source is the member to back up.
 type Source struct {
 	Cluster, Version string
 	ClusterDir       string // has the keys
@@ -67,7 +67,8 @@ type Source struct {
 	SessionStore string // HOST:PORT
 }
 
-// ParseRecipients parses age public keys. ErrInvalid, also for none. The error does not repeat a key, which may be a secret one.
+// ParseRecipients parses age public keys. It returns ErrInvalid if one is invalid or there are
+// none. The error never includes a key, in case it is a private one.
 func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	all, err := age.ParseRecipients(strings.NewReader(strings.Join(keys, "\n")))
 	if err != nil {
@@ -76,7 +77,8 @@ func ParseRecipients(keys []string) ([]age.Recipient, error) {
 	return all, nil
 }
 
-// Backup writes a backup to w that any of the recipients can decrypt. After an error what was written does not decrypt.
+// Backup writes a backup to w that any of the recipients can decrypt. After an error, the partial
+// output fails to decrypt.
 func (s Source) Backup(ctx context.Context, w io.Writer, recipients []age.Recipient) error {
 	snap := s.State.Snapshot()
 	if snap.Rotation() != nil {
@@ -127,7 +129,8 @@ func writeKey(w io.Writer, path string, key []byte) error {
 	return err
 }
 
-// snapshot writes the state, which must have no release that listed lacks: the images were chosen by listed.
+// snapshot writes the etcd snapshot. It fails if a release was added since listed, because the
+// images were chosen from listed.
 func (s Source) snapshot(ctx context.Context, listed *store.Snapshot, w io.Writer) error {
 	if err := s.Engine.Snapshot(ctx, w); err != nil {
 		return err
@@ -140,8 +143,8 @@ func (s Source) snapshot(ctx context.Context, listed *store.Snapshot, w io.Write
 	return nil
 }
 
-// localImages returns the images of releases that no registry has. One that cannot be found is an error if a service is to run it,
-// and a note if only a rollback would.
+// localImages returns the release images that are not in any registry. A missing image is an error
+// for a current release, and a note for an earlier one.
 func (s Source) localImages(ctx context.Context, snap *store.Snapshot) (refs, notes []string, _ error) {
 	found := map[string]bool{}
 	for _, release := range snap.Releases.All("") {
@@ -171,12 +174,12 @@ func (s Source) localImages(ctx context.Context, snap *store.Snapshot) (refs, no
 }
 
 func exportSessions(ctx context.Context, url string, w io.Writer) error {
-	book, err := ownership.Open(url, 0)
+	registry, err := ownership.Open(url, 0)
 	if err != nil {
 		return err
 	}
-	defer book.Close()
-	_, err = book.Export(ctx, w)
+	defer registry.Close()
+	_, err = registry.Export(ctx, w)
 	return err
 }
 

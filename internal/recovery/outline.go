@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// outline is what a node without a copy of the state keeps on disk, to show its replicas and their logs after a start without
-// quorum. It has no specs and no secrets.
+// outline is the summary that a worker saves to disk, so that it can show its replicas and their
+// logs after starting without quorum. It has no specs or secrets.
 type outline struct {
 	Nodes     []*holdfast.Node
 	Standings []*holdfast.Standing
@@ -70,7 +70,7 @@ func saveOutline(dir string, snap *store.Snapshot, node string) error {
 	return durable.Write(filepath.Join(dir, outlineFile), text)
 }
 
-// ReadOutline returns what KeepOutline saved; an empty snapshot if it saved nothing.
+// ReadOutline returns the outline saved by KeepOutline, or an empty snapshot if there is none.
 func ReadOutline(dir string) (*store.Snapshot, error) {
 	var o outline
 	text, err := os.ReadFile(filepath.Join(dir, outlineFile))
@@ -80,18 +80,18 @@ func ReadOutline(dir string) (*store.Snapshot, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read %s: %w", filepath.Join(dir, outlineFile), err)
 	}
-	var nouns []any
+	var records []any
 	for _, n := range o.Nodes {
-		nouns = append(nouns, n)
+		records = append(records, n)
 	}
 	for _, st := range o.Standings {
-		nouns = append(nouns, st)
+		records = append(records, st)
 	}
 	for _, st := range o.Statuses {
-		nouns = append(nouns, st)
+		records = append(records, st)
 	}
 	for _, r := range o.Replicas {
-		nouns = append(nouns, r, &holdfast.App{Name: r.App}, &holdfast.Service{App: r.App, Name: r.Service, Release: r.Release})
+		records = append(records, r, &holdfast.App{Name: r.App}, &holdfast.Service{App: r.App, Name: r.Service, Release: r.Release})
 	}
-	return store.NewSnapshot(0, nouns...), nil
+	return store.NewSnapshot(0, records...), nil
 }

@@ -27,7 +27,7 @@ const (
 	maxStatus         = 1 << 10
 )
 
-// PeerStatus is what a node tells a member that is about to be recovered.
+// PeerStatus is a node's report to a member that is about to run a recovery.
 type PeerStatus struct {
 	Quorum  bool   `json:"quorum"`            // a quorum has just confirmed a read of this node
 	Applied uint64 `json:"applied,omitempty"` // index of the last Raft entry that it has applied; 0 on a worker

@@ -1,9 +1,12 @@
-// Package recovery detects the loss of quorum and brings a cluster back: from a surviving member, from a backup, or at new addresses.
+// Package recovery detects the loss of quorum and recovers a cluster from a surviving member, from
+// a backup, or at new addresses.
 //
-// Recovery and restore take the same path. The running agent stages an archive in its data directory and restarts. Each start
-// applies a staged archive before the node talks to any other, so a crash at any point only repeats the work.
+// Recovery and restore work the same way. The running agent stages an archive in its data directory
+// and restarts. Each start applies a staged archive before the node contacts any other, so a crash
+// at any point only repeats the work.
 //
-// May import the root package, durable, pause, cluster, image, owner, store and libraries.
+// May import the root package, sys/durable, sys/pause, cluster, image, ownership, store and
+// libraries.
 package recovery
 
 import (
@@ -24,7 +27,8 @@ const (
 	staleAfter = 3 * time.Second
 )
 
-// Monitor knows when a quorum last confirmed the state of this node. The zero value is ready; safe for concurrent use.
+// Monitor tracks when a quorum last confirmed this node's state. The zero value is ready to use,
+// and it is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
 	confirmed time.Time
@@ -79,7 +83,7 @@ func LastWritten(snap *store.Snapshot) (last time.Time) {
 // Frozen is a read-only store.KV of fixed entries: the state of a node that has started without quorum.
 type Frozen []store.Entry
 
-// ErrNoQuorum is the error of what needs a quorum on a node that has none.
+// ErrNoQuorum is returned by operations that need a quorum when the node has none.
 var ErrNoQuorum = holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum")
 
 // Range implements store.KV.
@@ -111,7 +115,8 @@ func (Frozen) Grant(context.Context, time.Duration) (store.Lease, error) { retur
 // Close implements store.KV.
 func (Frozen) Close() error { return nil }
 
-// MarkStopped corrects the statuses of node's replicas that tx's snapshot calls started and that are not among running.
+// MarkStopped marks node's replicas as failed if snap shows them as started but they are not in
+// running.
 func MarkStopped(snap *store.Snapshot, tx *store.Tx, node string, running map[string]bool) {
 	for id, st := range snap.Statuses.All("") {
 		if st.Node == node && st.PID != 0 && !st.State.Ended() && !running[id] {

@@ -60,13 +60,13 @@ func TestMonitor(t *testing.T) {
 
 // fourNodes has the members a, b and c, and the worker w.
 func fourNodes() []any {
-	nouns := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
-	nouns = append(nouns, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
+	records := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
+	records = append(records, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
 	for id, role := range map[string]holdfast.Role{"a": holdfast.RoleMember, "b": holdfast.RoleMember, "c": holdfast.RoleMember, "w": holdfast.RoleAgent} {
-		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
+		records = append(records, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
 			&holdfast.Standing{Node: id, Role: role, Epoch: 3, Witnesses: []string{"a", "b", "c"}})
 	}
-	return nouns
+	return records
 }
 
 func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {

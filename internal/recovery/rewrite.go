@@ -11,10 +11,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// epochBump puts a lease's epoch above any that the lost members may have begun after this copy of the state.
+// epochBump raises a lease's epoch above any that the lost members may have started after this copy
+// of the state.
 const epochBump = 1 << 20
 
-const nodePrefix = "node/" // of admissions
+const nodePrefix = "node/" // key prefix of node principals
 
 // removedNodes returns the IDs of the nodes that leave the cluster: the other members in a recovery, all other nodes in a restore.
 func (m *Manifest) removedNodes(snap *store.Snapshot, self string) (ids []string) {
@@ -28,7 +29,8 @@ func (m *Manifest) removedNodes(snap *store.Snapshot, self string) (ids []string
 	return ids
 }
 
-// consequences says, one fact per line, what applying the archive on node self loses or may lose.
+// consequences lists what is or may be lost by applying the archive on node self, one fact per
+// line.
 func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 	lines := []string{fmt.Sprintf("Changes that this copy of the state (from %s) does not have are lost: deployments, session writes, and removals of users and nodes.",
 		m.Taken.UTC().Format(time.RFC3339))}
@@ -64,7 +66,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 	return lines
 }
 
-// rewrite makes snap the state of a cluster whose only member has that identity and name.
+// rewrite changes the state so that the node with this identity and name is the only member.
 func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.Identity, name string) {
 	self := identity.ID
 	command := recoverCommand + name
@@ -100,7 +102,7 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 		tx.Delete(token)
 	}
 	if m.Kind == backupKind {
-		for _, seats := range snap.Seats.All("") { // the session store then founds each key space anew
+		for _, seats := range snap.Seats.All("") { // the session store then bootstraps each keyspace again
 			tx.Delete(seats)
 		}
 	}

@@ -27,8 +27,9 @@ const (
 	retryAfter = time.Minute
 )
 
-// Run calls backup when one is due, and report with each outcome, until ctx ends. Its files begin with prefix; it touches no others.
-// Old backups are deleted only after a new one is on disk.
+// Run calls backup whenever one is due and report with each result, until ctx is done. It touches
+// only files whose names start with prefix. Old backups are deleted only after a new one is on
+// disk.
 func (s Schedule) Run(ctx context.Context, prefix string, backup func(context.Context, io.Writer) error, report func(error)) error {
 	for {
 		wait, err := s.step(prefix, func(f *os.File) error { return backup(ctx, f) })

@@ -23,8 +23,8 @@ import (
 
 // Files in the data directory. A staged backup is renamed from one to the next.
 const (
-	stagedFile   = "recovery.zip"            // is applied by the next start
-	importFile   = "recovery-sessions.zip"   // was applied, but for its sessions
+	stagedFile   = "recovery.zip"            // applied at the next start
+	importFile   = "recovery-sessions.zip"   // applied, except for its sessions
 	leftoverFile = "unrestored-sessions.zip" // has sessions that could not be imported
 	trialDir     = "recovery-trial"          // exists while a backup is checked
 )
@@ -47,7 +47,7 @@ type Survivor struct {
 	Confirmed time.Time // when a quorum last confirmed State
 }
 
-// Plan returns what a recovery from this member does.
+// Plan returns the manifest for a recovery from this member.
 func (s Survivor) Plan() Manifest {
 	m := Manifest{Format: formatVersion, Kind: recoveryKind, Taken: s.Confirmed}
 	for _, member := range s.Engine.Members() {
@@ -57,7 +57,7 @@ func (s Survivor) Plan() Manifest {
 	return m
 }
 
-// Stage has the next Target.Apply make this member a cluster of its own.
+// Stage stages an archive that makes this member a single-member cluster at the next Target.Apply.
 func (s Survivor) Stage(ctx context.Context) error {
 	return stage(s.DataDir, func(f *os.File) error {
 		return writeArchive(f, s.Plan(), []entry{{stateEntry, func(w io.Writer) error { return s.Engine.Snapshot(ctx, w) }}})
@@ -85,8 +85,9 @@ func CheckEmpty(snap *store.Snapshot) error {
 	return nil
 }
 
-// StageBackup has the next Apply restore the decrypted backup in r. It stages nothing, and returns ErrInvalid, unless the backup is
-// complete and its keys open its state; nor if accept returns an error.
+// StageBackup stages the decrypted backup in r for the next Apply. It returns ErrInvalid if the
+// backup is incomplete or its keys do not decrypt its state. It stages nothing in that case, or if
+// accept returns an error.
 func StageBackup(ctx context.Context, dataDir string, r io.Reader, accept func(Manifest) error) (m Manifest, err error) {
 	err = stage(dataDir, func(f *os.File) error {
 		size, err := io.Copy(f, r)
@@ -107,8 +108,9 @@ func StageBackup(ctx context.Context, dataDir string, r io.Reader, accept func(M
 	return m, err
 }
 
-// trialRestore restores a backup's keys and state into dir, and deletes that again. Apply replaces the node's keys, and no agent
-// starts until it has succeeded.
+// trialRestore tests a backup by restoring its keys and state into the temporary directory dir. A
+// bad backup must not reach Apply, which replaces the node's keys and blocks the agent's start
+// until it succeeds.
 func trialRestore(ctx context.Context, dir string, r io.ReaderAt, size int64, m Manifest) error {
 	archive, err := zip.NewReader(r, size)
 	if err != nil {
@@ -167,7 +169,8 @@ func readManifest(archive *zip.Reader) (m Manifest, err error) {
 	return m, err
 }
 
-// each calls read with the entries whose names begin with prefix, and the rest of each name, until it fails.
+// each calls read for every entry whose name starts with prefix, passing the rest of the name. It
+// stops at the first error.
 func each(archive *zip.Reader, prefix string, read func(name string, r io.Reader) error) error {
 	for _, f := range archive.File {
 		name, ok := strings.CutPrefix(f.Name, prefix)

@@ -11,18 +11,21 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// These, followed by a node's name, are who removes the other nodes in a recovery or restore. No user can have such a name.
+// One of these prefixes plus a node name is recorded as the actor that removed the other nodes in a
+// recovery or restore. No user can have such a name.
 const (
 	recoverCommand = "holdfast cluster recover on "
 	restoreCommand = "holdfast cluster restore on "
 )
 
-// ErrSuperseded marks the removal of a node that its cluster does not know: it joined after the backup that was restored.
+// ErrSuperseded means that the cluster does not know this node, because it joined after the
+// restored backup was taken.
 var ErrSuperseded = errors.New("the cluster was restored without this node")
 
-// KeepSuperseded moves paths into a new directory in dataDir and returns it, if removal says that a recovery or restore removed this node.
-// Otherwise it returns "". The survivor may only have been partitioned: then the removed members have the only copies of what their
-// quorum has acknowledged since. It deletes nothing, and skips paths that do not exist.
+// KeepSuperseded moves paths into a new directory in dataDir and returns that directory, if removal
+// shows that a recovery or restore removed this node. Otherwise it returns "". The survivor may
+// only have been partitioned, in which case the removed members hold the only copy of later writes.
+// It deletes nothing and skips missing paths.
 func KeepSuperseded(removal error, dataDir string, paths ...string) (string, error) {
 	text := removal.Error()
 	if !strings.Contains(text, " by "+recoverCommand) && !strings.Contains(text, " by "+restoreCommand) && !errors.Is(removal, ErrSuperseded) {

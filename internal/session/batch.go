@@ -2,12 +2,13 @@ package session
 
 import "github.com/holdfast/holdfast/internal/session/keyspace"
 
-// batch is the commands of one round that go to the log of a service, or that wait for it to be fresh.
+// batch holds one loop iteration's commands for a service: either writes for its log, or reads that
+// wait for Log.Read.
 type batch struct {
 	service *service
 	read    bool
 	data    []byte
-	from    []waiter // whose command it was, of each
+	from    []waiter // the sender of each command
 }
 
 func (b *batch) add(c *conn, args [][]byte) {
@@ -15,10 +16,10 @@ func (b *batch) add(c *conn, args [][]byte) {
 	b.from = append(b.from, waiter{c, c.gen})
 }
 
-// batchSize is from how many bytes on the rest of a round goes into another batch.
+// batchSize is the size in bytes at which a new batch is started.
 const batchSize = 256 << 10
 
-// batch returns this round's batch for v.
+// batch returns the current iteration's batch for v.
 func (l *loop) batch(v *service, read bool) *batch {
 	for _, b := range l.open {
 		if b.service == v && b.read == read && len(b.data) < batchSize {
@@ -31,7 +32,7 @@ func (l *loop) batch(v *service, read bool) *batch {
 	}
 	b.service, b.read = v, read
 	if b.data, b.from = b.data[:0], b.from[:0]; b.data == nil {
-		b.data = make([]byte, 0, l.usual)
+		b.data = make([]byte, 0, l.batchHint)
 	}
 	if !read {
 		b.data = keyspace.AppendBatch(b.data, 0, 0)
@@ -40,24 +41,24 @@ func (l *loop) batch(v *service, read bool) *batch {
 	return b
 }
 
-// submit hands in the batches of this round.
+// submit submits the current iteration's batches.
 func (l *loop) submit() {
 	for i, b := range l.open {
 		if b.read {
-			b.service.log.Read(func(err error) { l.post(func() { l.fresh(b, err) }) })
+			b.service.log.Read(func(err error) { l.post(func() { l.serveReads(b, err) }) })
 		} else {
-			l.usual = max(len(b.data)+len(b.data)/4, l.usual-l.usual/16)
+			l.batchHint = max(len(b.data)+len(b.data)/4, l.batchHint-l.batchHint/16)
 			b.service.log.Submit(b.data, func(replies [][]byte, err error) {
 				l.post(func() { l.applied(b, replies, err) })
 			})
-			b.data = nil // the log's now
+			b.data = nil // now owned by the log
 		}
 		l.open[i] = nil
 	}
 	l.open = l.open[:0]
 }
 
-// applied answers the commands of a batch that the log has applied.
+// applied replies to the commands of a batch that the log has applied.
 func (l *loop) applied(b *batch, replies [][]byte, err error) {
 	for i, w := range b.from {
 		c := w.conn
@@ -81,9 +82,9 @@ func (l *loop) applied(b *batch, replies [][]byte, err error) {
 
 func errorReply(err error) []byte { return []byte("-" + err.Error() + "\r\n") }
 
-// fresh executes the reads of a batch.
-func (l *loop) fresh(b *batch, err error) {
-	l.now = l.srv.cfg.Now().UnixMilli() // not before the log's word
+// serveReads executes the reads of a batch.
+func (l *loop) serveReads(b *batch, err error) {
+	l.now = l.srv.cfg.Now().UnixMilli() // must not predate the log's confirmation
 	in := b.data
 	for _, w := range b.from {
 		c := w.conn
@@ -102,12 +103,12 @@ func (l *loop) fresh(b *batch, err error) {
 		}
 		c.out = append(c.out, l.out...)
 	}
-	l.letGo()
+	l.unlock()
 	l.out = l.out[:0]
 	l.finish(b)
 }
 
-// finish sends what the connections of b have got, and goes on with what they sent since.
+// finish flushes the replies to b's connections and resumes their buffered commands.
 func (l *loop) finish(b *batch) {
 	for _, w := range b.from {
 		if c := w.conn; c.gen == w.gen && len(c.out) > 0 && l.flush(c) {

@@ -8,14 +8,14 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// blocked is an XREAD that waits.
+// blocked is a blocked XREAD.
 type blocked struct {
-	args  [][]byte // with what $ meant when it came
+	args  [][]byte // with $ resolved at the time of the call
 	names []string // in service.waiting
 	timer *time.Timer
 }
 
-// block has c wait for one of the streams of an XREAD. The space's lock is held.
+// block makes c wait for one of the streams of an XREAD. The caller holds the keyspace's lock.
 func (l *loop) block(c *conn, args [][]byte, r keyspace.Reading) {
 	b := &blocked{}
 	for _, a := range args {
@@ -56,9 +56,9 @@ func (l *loop) unblock(c *conn) {
 	if b.timer != nil {
 		b.timer.Stop()
 	}
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	l.unwait(c, b)
-	l.letGo()
+	l.unlock()
 }
 
 func (l *loop) unwait(c *conn, b *blocked) {
@@ -78,7 +78,7 @@ func (l *loop) unwait(c *conn, b *blocked) {
 	}
 }
 
-// blocked is how many clients wait. The space's lock is held.
+// blocked returns the number of blocked clients. The caller holds the keyspace's lock.
 func (v *service) blocked() int {
 	clients := map[*conn]bool{}
 	for _, waiting := range v.waiting {
@@ -89,23 +89,23 @@ func (v *service) blocked() int {
 	return len(clients)
 }
 
-// retry looks again for what c waits for.
+// retry runs c's blocked XREAD again.
 func (l *loop) retry(c *conn, gen uint32) {
 	if c.gen != gen || c.blocked == nil {
 		return
 	}
 	l.out = l.out[:0]
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	l.call.Args, l.call.DB, l.call.Now, l.call.Proto, l.call.Out = c.blocked.args, c.db, l.clock(c.service), c.proto, nil
 	c.service.space.Execute(keyspace.Lookup([]byte("XREAD")), &l.call)
 	nothing := bytes.Equal(l.call.Out, resp.AppendNullArray(nil, c.proto))
-	if nothing || l.call.Out[0] == '-' { // another kind of value is there now: a stream may be later
+	if nothing || l.call.Out[0] == '-' { // the key now has another type, but may become a stream later
 		l.unwait(c, c.blocked)
 		l.wait(c)
-		l.letGo()
+		l.unlock()
 		return
 	}
-	l.letGo()
+	l.unlock()
 	l.unblock(c)
 	l.out = append(l.out[:0], l.call.Out...)
 	l.send(c)

@@ -40,7 +40,7 @@ func (l *loop) client(c *conn, args [][]byte) {
 		l.out = resp.AppendOK(l.out)
 	case "SETINFO":
 		l.setInfo(c, args)
-	case "INFO", "LIST": // a client is told of itself only: the others may be another service's
+	case "INFO", "LIST": // list only this client, because others may belong to another service
 		l.out = resp.AppendBulk(l.out, c.describe(l)+"\n")
 	case "REPLY":
 		l.fail("ERR CLIENT REPLY is not supported")
@@ -72,7 +72,7 @@ func (c *conn) describe(l *loop) string {
 		c.library[0], c.library[1], c.service.Name)
 }
 
-// commands is COMMAND, of which clients ask little.
+// commands implements the subset of COMMAND that clients use.
 func (l *loop) commands(c *conn, args [][]byte) {
 	sub := ""
 	if len(args) > 1 {
@@ -159,7 +159,7 @@ func (l *loop) commandKeys(args [][]byte) {
 	}
 }
 
-// config is CONFIG: what clients look at, and the one thing that they may set.
+// config implements CONFIG. Clients can read common settings and set only notify-keyspace-events.
 func (l *loop) config(c *conn, args [][]byte) {
 	switch sub := strings.ToUpper(string(args[1])); {
 	case sub == "GET" && len(args) > 2:
@@ -180,10 +180,10 @@ func (l *loop) config(c *conn, args [][]byte) {
 const notifyOption = "notify-keyspace-events"
 
 func (l *loop) configGet(c *conn, patterns [][]byte) {
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	events := c.service.space.Events()
 	limits, _ := c.service.space.Limits()
-	l.letGo()
+	l.unlock()
 	all := [][2]string{
 		{"appendonly", "yes"}, {"databases", "16"}, {"maxmemory", fmt.Sprint(limits.Bytes)},
 		{"maxmemory-policy", "noeviction"}, {notifyOption, events}, {"replica-read-only", "no"}, {"save", ""}, {"timeout", "0"},
@@ -203,11 +203,11 @@ func (l *loop) configGet(c *conn, patterns [][]byte) {
 	}
 }
 
-// Compatible is the version of Redis whose behaviour is ours.
+// Compatible is the Redis version whose behaviour the server matches.
 const Compatible = "7.0.0"
 
 func (l *loop) info(c *conn, args [][]byte) {
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	keys := ""
 	for i := range keyspace.Databases {
 		if n, expires := c.service.space.Size(i); n > 0 {
@@ -216,7 +216,7 @@ func (l *loop) info(c *conn, args [][]byte) {
 	}
 	used, blocked := c.service.space.Usage(), c.service.blocked()
 	limits, _ := c.service.space.Limits()
-	l.letGo()
+	l.unlock()
 	up := int(l.srv.cfg.Now().Sub(l.srv.began).Seconds())
 	sections := []struct{ name, text string }{
 		{"server", fmt.Sprintf("redis_version:%s\r\nredis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nrun_id:%s\r\n"+

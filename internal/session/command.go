@@ -8,7 +8,8 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// lookup finds a command of the key space. Clients repeat themselves, so the last one is tried first.
+// lookup finds a keyspace command. It caches the last result, because clients often repeat a
+// command.
 func (l *loop) lookup(name []byte) *keyspace.Command {
 	if bytes.Equal(name, l.name) {
 		return l.cmd
@@ -20,34 +21,34 @@ func (l *loop) lookup(name []byte) *keyspace.Command {
 	return l.cmd
 }
 
-// command executes one command, or reports false: it must wait until those before it have been answered.
+// command executes one command. It reports false if the command must wait for earlier replies.
 func (l *loop) command(c *conn, args [][]byte) bool {
 	if c.before >= 0 && c.writes > 0 {
-		return false // which database is selected depends on a transaction that is under way
+		return false // the selected database depends on a transaction in flight
 	}
 	cmd := l.lookup(args[0])
 	if cmd == nil || c.service == nil || c.multi != nil || len(c.subs) > 0 && c.proto < 3 || !cmd.Takes(len(args)) {
 		if c.writes+c.reads > 0 {
 			return false
 		}
-		l.uncommon(c, cmd, args)
+		l.slowPath(c, cmd, args)
 		return !c.awaits
 	}
 	return l.keyed(c, cmd, args)
 }
 
-// uncommon executes what is not a plain command of the key space.
-func (l *loop) uncommon(c *conn, cmd *keyspace.Command, args [][]byte) {
-	l.letGo()
+// slowPath executes anything other than a plain keyspace command.
+func (l *loop) slowPath(c *conn, cmd *keyspace.Command, args [][]byte) {
+	l.unlock()
 	local := findLocal(args[0])
 	switch {
 	case c.service == nil && (local == nil || !local.open):
 		l.fail("NOAUTH Authentication required.")
 	case cmd == nil && local == nil:
-		c.spoil()
+		c.abortMulti()
 		l.fail(unknown(args))
 	case cmd != nil && !cmd.Takes(len(args)) || local != nil && !takes(local.arity, len(args)):
-		c.spoil()
+		c.abortMulti()
 		l.fail("ERR wrong number of arguments for '" + strings.ToLower(string(args[0])) + "' command")
 	case len(c.subs) > 0 && c.proto < 3 && (local == nil || !local.subscribed):
 		l.fail("ERR Can't execute '" + strings.ToLower(string(args[0])) +
@@ -71,7 +72,7 @@ func unknown(args [][]byte) string {
 	return text
 }
 
-// keyed executes a command of the key space.
+// keyed executes a keyspace command.
 func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 	v := c.service
 	reading := !cmd.Write && c.writes == 0
@@ -94,18 +95,18 @@ func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 
 // execute executes a command on this node's Space.
 func (l *loop) execute(c *conn, cmd *keyspace.Command, args [][]byte) {
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	l.call.Args, l.call.DB, l.call.Now, l.call.Proto, l.call.Out = args, c.db, l.clock(c.service), c.proto, l.out
 	before := len(l.out)
 	c.service.space.Execute(cmd, &l.call)
 	l.out, l.call.Out = l.call.Out, nil
 	if cmd.Name == "XREAD" {
-		l.perhapsBlock(c, args, before)
+		l.maybeBlock(c, args, before)
 	}
 }
 
-// perhapsBlock has c wait when its XREAD found nothing and is to wait.
-func (l *loop) perhapsBlock(c *conn, args [][]byte, before int) {
+// maybeBlock blocks c if its XREAD has the BLOCK option and found nothing.
+func (l *loop) maybeBlock(c *conn, args [][]byte, before int) {
 	nothing := resp.AppendNullArray(nil, c.proto)
 	r, fault := keyspace.ParseRead(args)
 	if fault != "" || r.Block < 0 || c.multi != nil || !bytes.Equal(l.out[before:], nothing) {

@@ -19,33 +19,33 @@ type conn struct {
 	id      uint64
 	client  netip.AddrPort
 	since   time.Time
-	service *service // nil: has not told its password
+	service *service // nil until authenticated
 	limits  resp.Limits
 	proto   resp.Version
 	db      int
 	name    string
 	library [2]string // name and version
 
-	in     []byte // came, and not used yet
+	in     []byte // received, not yet processed
 	out    []byte // not sent yet
 	events uint32 // what epoll watches for
 	eof    bool   // close when out is sent
-	awaits bool   // with the command that tells its password, for a service to be opened
-	waited bool   // for that as long as may be
+	awaits bool   // authentication is waiting for the service to open
+	waited bool   // that wait has timed out
 	writes int    // commands that wait for the log
-	reads  int    // commands that wait until this node is fresh
-	last   bool   // the last of those is an XREAD: nothing may pass it
+	reads  int    // commands that wait for Log.Read
+	last   bool   // the last of those is an XREAD, which nothing may overtake
 
 	multi   *transaction
-	before  int // the database before the transaction whose reply is awaited; -1: none
+	before  int // the database selected before the transaction in flight, or -1
 	watched []keyspace.Watch
 	subs    map[subscription]bool
 	blocked *blocked
 }
 
-// Limits of what a connection may have outstanding.
+// Per-connection limits.
 const (
-	maxOut     = 32 << 20 // bytes that a subscriber leaves unread before it is cut off
+	maxOut     = 32 << 20 // unsent bytes at which a subscriber is disconnected
 	pauseOut   = 1 << 20  // bytes of replies before no more commands are read
 	maxWaiting = 4096     // commands that wait for the log
 	keepIn     = 16 << 10 // bytes of a buffer that an idle connection keeps
@@ -53,7 +53,7 @@ const (
 
 func (l *loop) opened(fd int32, client netip.AddrPort) { l.connected(fd, client, l.srv.clients.Add(1)) }
 
-// connected begins to serve a connection; nil when that cannot be.
+// connected starts serving a connection. It returns nil on failure.
 func (l *loop) connected(fd int32, client netip.AddrPort, id uint64) *conn {
 	l.gen++
 	if l.gen == 0 {
@@ -87,9 +87,9 @@ func (l *loop) close(c *conn) {
 	l.unblock(c)
 }
 
-// stalled reports whether c is to be left alone until something that it waits for has come.
+// stalled reports whether c's input must not be processed for now.
 func (c *conn) stalled() bool {
-	return c.eof || c.awaits || c.blocked != nil || len(c.out) > pauseOut || c.loop.heir != nil
+	return c.eof || c.awaits || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
 }
 
 func (l *loop) readable(c *conn) {
@@ -116,11 +116,11 @@ func (l *loop) readable(c *conn) {
 	l.serve(c, c.in)
 }
 
-// serve executes the commands in in, which is either new or c.in, and keeps what is left of it.
+// serve executes the commands in in, which is new data or c.in, and buffers the rest.
 func (l *loop) serve(c *conn, in []byte) {
 	l.out = l.out[:0]
 	used := l.process(c, in)
-	l.letGo()
+	l.unlock()
 	rest := in[used:]
 	switch {
 	case len(rest) == 0 && cap(c.in) > keepIn:
@@ -136,18 +136,18 @@ func (l *loop) serve(c *conn, in []byte) {
 	}
 	l.send(c)
 	if used > 0 && len(c.in) > 0 && c.gen != 0 && !c.stalled() && c.writes+c.reads == 0 {
-		l.serve(c, c.in) // it stopped because there were many replies
+		l.serve(c, c.in) // processing had paused for the reply limit
 	}
 }
 
-// process executes commands until in is used up or c has to wait, and returns how much was used.
+// process executes commands until in is consumed or c must wait. It returns the bytes consumed.
 func (l *loop) process(c *conn, in []byte) int {
 	used := 0
 	for used < len(in) && !c.stalled() && len(l.out) < pauseOut {
 		n, err := l.parser.Next(in[used:], &c.limits)
 		if err != nil {
 			if c.writes+c.reads > 0 {
-				break // what comes before has its reply first
+				break // send the replies to earlier commands first
 			}
 			l.fail("ERR " + err.Error())
 			c.eof = true
@@ -189,7 +189,7 @@ func (l *loop) send(c *conn) {
 	l.watch(c)
 }
 
-// flush sends what c has not taken yet. It reports false when c is closed.
+// flush sends c's buffered output. It reports false if c is closed.
 func (l *loop) flush(c *conn) bool {
 	for len(c.out) > 0 {
 		n, errno := epoll.Send(c.fd, c.out)
@@ -208,33 +208,33 @@ func (l *loop) flush(c *conn) bool {
 	return l.watch(c)
 }
 
-// watch has epoll report what c can do something about. It reports false when c is closed.
+// watch updates the epoll events for c. It reports false if c is closed.
 func (l *loop) watch(c *conn) bool {
 	if c.eof && len(c.out) == 0 {
 		l.close(c)
 		return false
 	}
 	events := uint32(0)
-	if !c.stalled() && !c.backed() {
+	if !c.stalled() && !c.backlogged() {
 		events |= unix.EPOLLIN
 	}
 	if len(c.out) > 0 {
 		events |= unix.EPOLLOUT
 	}
 	if c.blocked != nil {
-		events |= unix.EPOLLRDHUP // what it sends is left alone, that it has gone is not
+		events |= unix.EPOLLRDHUP // ignore input, but detect a disconnect
 	}
 	if events != c.events {
 		c.events = events
-		_ = epoll.Mod(l.epoll, c.fd, c.gen, events) // fails only for an fd that is not there
+		_ = epoll.Mod(l.epoll, c.fd, c.gen, events) // fails only for an unregistered fd
 	}
 	return true
 }
 
-// backed reports whether c has commands that were read and cannot be executed yet.
-func (c *conn) backed() bool { return len(c.in) > 0 && c.writes+c.reads > 0 }
+// backlogged reports whether c has buffered commands that cannot be executed yet.
+func (c *conn) backlogged() bool { return len(c.in) > 0 && c.writes+c.reads > 0 }
 
-// resume goes on with the commands that c could not execute before.
+// resume continues with c's buffered commands.
 func (l *loop) resume(c *conn) {
 	if len(c.in) > 0 && !c.stalled() {
 		l.serve(c, c.in)

@@ -9,13 +9,13 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// local is a command that is the connection's own affair.
+// local is a command that the connection handles itself, outside the keyspace.
 type local struct {
 	arity      int
-	open       bool // permitted before the password
-	subscribed bool // permitted to a subscriber that speaks RESP2
+	open       bool // allowed before authentication
+	subscribed bool // allowed for a RESP2 subscriber
 	immediate  bool // executed, not queued, in a transaction
-	plain      bool // has an effect on nothing but the connection; may be queued
+	plain      bool // affects only the connection; may be queued
 	run        func(l *loop, c *conn, args [][]byte)
 }
 
@@ -93,7 +93,7 @@ func (l *loop) quit(c *conn, _ [][]byte) {
 	c.eof = true
 }
 
-// reset makes c as it was when it was new.
+// reset restores c's initial state.
 func (l *loop) reset(c *conn, _ [][]byte) {
 	if c.service != nil {
 		c.service.hub.leave(c)
@@ -121,11 +121,11 @@ func (l *loop) login(c *conn, user, password []byte) bool {
 	return true
 }
 
-// openTime is how long a client may have to wait for its service to be open. go-redis waits 3 s for a reply.
+// openTime limits how long a client waits for its service to open. go-redis waits 3 s for a reply.
 const openTime = 2 * time.Second
 
-// await has c wait until a service is opened, and then execute the same command again. Real clients are better served by that than
-// by being told to try again: ioredis fails what its program has asked for meanwhile.
+// await makes c wait until a service is opened, and then run the same command again. This works
+// better than an error reply, on which ioredis fails all the commands it has queued meanwhile.
 func (l *loop) await(c *conn) {
 	c.awaits = true
 	gen := c.gen
@@ -144,7 +144,7 @@ func (l *loop) awaited(c *conn) {
 	l.resume(c)
 }
 
-// enter lets c use a service.
+// enter attaches an authenticated connection to its service.
 func (c *conn) enter(v *service) {
 	c.service, c.limits = v, resp.Limits{}.WithDefaults()
 }
@@ -237,7 +237,7 @@ func (l *loop) time(c *conn, _ [][]byte) {
 	l.out = resp.AppendBulk(l.out, strconv.Itoa(now.Nanosecond()/1000))
 }
 
-// others returns how many other nodes have what was acknowledged to c.
+// others returns the number of other nodes that have c's acknowledged writes.
 func (c *conn) others() int64 {
 	if c.service.log == nil {
 		return 0
@@ -245,7 +245,8 @@ func (c *conn) others() int64 {
 	return int64(c.service.log.Others())
 }
 
-// waitOthers is WAIT: nothing is acknowledged before it is where it is to be, so there is nothing to wait for.
+// waitOthers implements WAIT. Writes are replicated before they are acknowledged, so it returns
+// immediately.
 func (l *loop) waitOthers(c *conn, _ [][]byte) { l.out = resp.AppendInt(l.out, c.others()) }
 
 func (l *loop) waitSynced(c *conn, _ [][]byte) {

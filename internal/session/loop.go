@@ -17,25 +17,25 @@ type loop struct {
 	srv   *Server
 	epoll int
 	mail  *epoll.Mailbox
-	now   int64 // ms since 1970, of this round
+	now   int64 // Unix ms at the start of this iteration
 
 	conns     []*conn // by fd
 	listening map[int32]bool
 	gen       uint32
 
-	in     []byte // what is read
-	out    []byte // replies to the connection that is being served
-	parser resp.Parser
-	call   keyspace.Call
-	held   *keyspace.Space
-	name   []byte // of the last command, as it came
-	cmd    *keyspace.Command
-	open   []*batch // of this round
-	spare  []*batch
-	usual  int // bytes of a batch, of late
+	in        []byte // read buffer
+	out       []byte // replies to the connection that is being served
+	parser    resp.Parser
+	call      keyspace.Call
+	locked    *keyspace.Space
+	name      []byte // of the last command, as received
+	cmd       *keyspace.Command
+	open      []*batch // batches of this iteration
+	spare     []*batch
+	batchHint int // recent batch size in bytes
 
-	heir       func(Bequest) // set: nothing is served any more
-	bequeathed func()        // to be called when all connections have gone there
+	successor    func(Bequest) // set during a handover; no more commands are served
+	handoverDone func()        // called once all connections are handed over
 }
 
 const readSize = 64 << 10
@@ -59,10 +59,12 @@ func (l *loop) destroy() {
 	unix.Close(l.epoll)
 }
 
-// post has f run by the loop, unless the loop has ended. It may be called from anywhere, under any lock but the mail's.
+// post runs f on the loop, unless the loop has stopped. It may be called from any goroutine, under
+// any lock but the mailbox's.
 func (l *loop) post(f func()) { l.mail.Post(f) }
 
-// The scheduler is given a turn before it would take one by force; after a round with this many events, more are likely.
+// The loop yields every goschedEvery, before the scheduler would preempt it. After an iteration
+// with worthPolling events, more are likely, so it polls without blocking.
 const (
 	goschedEvery = 8 * time.Millisecond
 	worthPolling = 4
@@ -94,8 +96,8 @@ func (l *loop) run(ctx context.Context) {
 			l.handle(&events[i])
 		}
 		l.submit()
-		if l.heir != nil {
-			l.bequeath()
+		if l.successor != nil {
+			l.handOverIdle()
 		}
 	}
 	for _, c := range l.conns {
@@ -122,7 +124,7 @@ func (l *loop) handle(ev *unix.EpollEvent) {
 	}
 	c := l.conns[ev.Fd]
 	if c == nil || c.gen != uint32(ev.Pad) {
-		return // closed while the round was being worked on
+		return // closed earlier in this iteration
 	}
 	if ev.Events&unix.EPOLLOUT != 0 {
 		if !l.flush(c) {
@@ -153,12 +155,12 @@ func (l *loop) unlisten(fd int32) {
 	}
 }
 
-// acceptPause is how long nothing is accepted after files or memory ran out.
+// acceptPause is how long to stop accepting after running out of file descriptors or memory.
 const acceptPause = 50 * time.Millisecond
 
 func (l *loop) acceptAll(fd int32) {
 	var from unix.RawSockaddrAny
-	for range 64 { // the event comes again while there are more
+	for range 64 { // the event fires again if more are pending
 		at, errno := epoll.Accept(fd, &from)
 		switch errno {
 		case 0:
@@ -182,19 +184,19 @@ func (l *loop) acceptAll(fd int32) {
 	}
 }
 
-// hold takes the lock of a space, for all commands in a row that need it.
-func (l *loop) hold(s *keyspace.Space) {
-	if l.held != s {
-		l.letGo()
+// lock locks a keyspace. Consecutive commands on it share one acquisition.
+func (l *loop) lock(s *keyspace.Space) {
+	if l.locked != s {
+		l.unlock()
 		s.Lock()
-		l.held = s
+		l.locked = s
 	}
 }
 
-func (l *loop) letGo() {
-	if l.held != nil {
-		l.held.Unlock()
-		l.held = nil
+func (l *loop) unlock() {
+	if l.locked != nil {
+		l.locked.Unlock()
+		l.locked = nil
 	}
 }
 

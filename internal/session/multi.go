@@ -9,10 +9,10 @@ import (
 
 // transaction is what a client has queued since MULTI.
 type transaction struct {
-	queue  []byte // as keyspace.AppendCommand writes it
-	n      int
-	db     int  // selected before
-	spoilt bool // a command could not be queued: EXEC will not execute any
+	queue   []byte // as keyspace.AppendCommand writes it
+	n       int
+	db      int  // selected before MULTI
+	aborted bool // a command could not be queued, so EXEC will fail
 }
 
 func (c *conn) queued() int {
@@ -22,10 +22,10 @@ func (c *conn) queued() int {
 	return c.multi.n
 }
 
-// spoil has EXEC fail, if a transaction is under way.
-func (c *conn) spoil() {
+// abortMulti makes EXEC fail, if a transaction is open.
+func (c *conn) abortMulti() {
 	if c.multi != nil {
-		c.multi.spoilt = true
+		c.multi.aborted = true
 	}
 }
 
@@ -38,11 +38,12 @@ func (l *loop) multi(c *conn, _ [][]byte) {
 	l.out = resp.AppendOK(l.out)
 }
 
-// queue adds a command to the transaction. One that is the connection's own is executed now and its reply kept.
+// queue adds a command to the transaction. A local command runs immediately, and its reply is
+// queued instead.
 func (l *loop) queue(c *conn, local *local, args [][]byte) {
 	switch {
 	case local != nil && !local.plain:
-		c.spoil()
+		c.abortMulti()
 		l.fail("ERR Command not allowed inside a transaction")
 		return
 	case local != nil:
@@ -52,7 +53,7 @@ func (l *loop) queue(c *conn, local *local, args [][]byte) {
 		l.out = l.out[:before]
 	}
 	if limit := c.limits.Bulk; len(c.multi.queue) > limit {
-		c.spoil()
+		c.abortMulti()
 		l.fail("ERR transaction is too large")
 		return
 	}
@@ -69,7 +70,7 @@ func (l *loop) exec(c *conn, _ [][]byte) {
 	}
 	c.multi, c.watched = nil, nil
 	switch {
-	case t.spoilt:
+	case t.aborted:
 		c.db = t.db
 		l.fail("EXECABORT Transaction discarded because of previous errors.")
 	case t.n == 0:
@@ -104,19 +105,19 @@ func (l *loop) discard(c *conn, _ [][]byte) {
 	l.out = resp.AppendOK(l.out)
 }
 
-// watchKeys is WATCH. It may see less than the newest state; the transaction then fails where it need not, never the other
-// way round.
+// watchKeys implements WATCH. It may read stale state, which can abort a transaction needlessly but
+// never lets one succeed wrongly.
 func (l *loop) watchKeys(c *conn, args [][]byte) {
 	if c.multi != nil {
 		l.fail("ERR WATCH inside MULTI is not allowed")
 		return
 	}
-	l.hold(c.service.space)
+	l.lock(c.service.space)
 	for _, key := range args[1:] {
 		version := c.service.space.Version(c.db, key, l.clock(c.service))
 		c.watched = append(c.watched, keyspace.Watch{DB: c.db, Key: append([]byte(nil), key...), Version: version})
 	}
-	l.letGo()
+	l.unlock()
 	l.out = resp.AppendOK(l.out)
 }
 

@@ -30,7 +30,7 @@ type subscription struct {
 	name string
 }
 
-// hub knows who of this node subscribed to what in one service.
+// hub tracks one service's subscriptions on this node.
 type hub struct {
 	mu   sync.Mutex
 	subs map[subscription]map[*conn]uint32 // with the connection's generation
@@ -76,7 +76,7 @@ func (h *hub) leave(c *conn) {
 	}
 }
 
-// publish delivers a message and returns to how many.
+// publish delivers a message and returns the number of receivers.
 func (h *hub) publish(channel, message []byte, shard bool) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -104,7 +104,7 @@ func (h *hub) deliver(s subscription, channel, message []byte) int {
 	if len(all) == 0 {
 		return 0
 	}
-	var forms [2][]byte // of RESP2, of RESP3
+	var forms [2][]byte // encoded for RESP2 and RESP3
 	for i := range forms {
 		out := resp.AppendPush(nil, resp.Version(2+i), len(messageNames)+map[bool]int{true: 1}[s.kind == pattern])
 		out = resp.AppendBulk(out, messageNames[s.kind])
@@ -119,7 +119,7 @@ func (h *hub) deliver(s subscription, channel, message []byte) int {
 	return len(all)
 }
 
-// push sends c a message that answers no command.
+// push sends c an out-of-band message.
 func (l *loop) push(c *conn, gen uint32, forms *[2][]byte) {
 	if c.gen != gen {
 		return
@@ -178,7 +178,7 @@ func unsubscribe(kind channelKind) func(*loop, *conn, [][]byte) {
 	}
 }
 
-// confirm tells of a subscription that has begun or ended, and how many there are now.
+// confirm appends the reply to a subscribe or unsubscribe, with the subscription count.
 func (l *loop) confirm(c *conn, names [3]string, kind channelKind, s *subscription) {
 	n := 0
 	for other := range c.subs {
@@ -195,7 +195,7 @@ func (l *loop) confirm(c *conn, names [3]string, kind channelKind, s *subscripti
 	l.out = resp.AppendInt(l.out, int64(n))
 }
 
-// pubsub is PUBSUB, of this node's subscribers.
+// pubsub implements PUBSUB for this node's subscribers.
 func (l *loop) pubsub(c *conn, args [][]byte) {
 	h := &c.service.hub
 	h.mu.Lock()

@@ -1,13 +1,14 @@
-// Package session is the session store as its clients see it: a server that speaks the Redis protocol, with a key space,
-// credentials and limits for each service. Package keyspace decides what a command does, package group replicates it; this
-// one owns the connections: event loops, one per core, in whose steady state a command allocates nothing.
+// Package session is the session store's server. It speaks the Redis protocol and has a keyspace,
+// credentials and limits for each service. Package keyspace executes commands, and package
+// raftgroup replicates them. This package owns the connections. It runs one event loop per core,
+// and a command allocates nothing in the steady state.
 //
-//	readable ─► parse ─► command ─┬─► local: the connection's own (HELLO, SUBSCRIBE, MULTI …)
-//	                              ├─► direct: no log, or a read that is fresh here ─► reply
-//	                              ├─► read: wait for the log's word that what is here is fresh ─► reply
-//	                              └─► batch: with all other changes of this round, to the log ─► applied ─► reply
+//	readable ─► parse ─► command ─┬─► local: handled by the connection (HELLO, SUBSCRIBE, MULTI …)
+//	                              ├─► direct: no log, or a read on an up-to-date replica ─► reply
+//	                              ├─► read: wait until the log confirms that this replica is current ─► reply
+//	                              └─► batch: to the log, with this iteration's other writes ─► applied ─► reply
 //
-// May import epoll, the root package, session/..., the standard library and golang.org/x/sys.
+// May import sys/epoll, the root package, session/..., the standard library and golang.org/x/sys.
 package session
 
 import (
@@ -32,17 +33,17 @@ import (
 
 // Config of a Server.
 type Config struct {
-	Loops int              // one per CPU
-	Now   func() time.Time // time.Now
+	Loops int              // default: one per CPU
+	Now   func() time.Time // default: time.Now
 	Log   *slog.Logger
 }
 
-// Service is whose sessions are kept.
+// Service describes a service whose sessions the server stores.
 type Service struct {
 	Name      string
-	Passwords []string        // each lets a client in; at least one
-	Limits    keyspace.Limits // until its log says others: see Server.Settle
-	StaleOK   bool            // reads need not see what other nodes have acknowledged just now
+	Passwords []string        // accepted passwords; at least one
+	Limits    keyspace.Limits // initial limits, until the log sets others; see Server.SetLimits
+	StaleOK   bool            // reads may miss writes just acknowledged on other nodes
 }
 
 // Server serves sessions. Safe for concurrent use.
@@ -51,7 +52,7 @@ type Server struct {
 	loops   []*loop
 	end     context.CancelFunc
 	running sync.WaitGroup
-	clients atomic.Uint64 // ever
+	clients atomic.Uint64 // last client ID assigned
 	began   time.Time
 	runID   string
 
@@ -73,7 +74,7 @@ func New(cfg Config) (*Server, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	if want := cfg.Loops + 2; runtime.GOMAXPROCS(0) < want {
-		runtime.GOMAXPROCS(want) // so that the scheduler leaves a loop that waits its processor
+		runtime.GOMAXPROCS(want) // so that a loop blocked in epoll keeps its processor
 	}
 	ctx, end := context.WithCancel(context.Background())
 	s := &Server{
@@ -95,7 +96,7 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Close closes all connections and ends the loops. The services' logs are their owner's to close.
+// Close closes all connections and stops the loops. The caller must close the services' logs.
 func (s *Server) Close() {
 	s.end()
 	for _, l := range s.loops {
@@ -104,27 +105,31 @@ func (s *Server) Close() {
 	s.running.Wait()
 }
 
-// Log carries batches of commands to all replicas of a service and applies them to this node's Space in the order that all
-// agree on.
+// Log replicates batches of commands to all replicas of a service, and applies them to this node's
+// Space in the agreed order.
 type Log interface {
-	// Submit hands in a batch, which begins with keyspace.AppendBatch: origin and sequence are the log's to fill in. done
-	// is called once, when the batch has been applied here, with the replies to its commands, or with an error, whose text is what
-	// clients are told: TRYAGAIN and why, if it was not applied and will not be.
+	// Submit proposes a batch that was started with keyspace.AppendBatch. The log fills in its
+	// origin and sequence. done is called once: with the replies after the batch is applied
+	// locally, or with an error whose text is sent to clients. That text starts with TRYAGAIN if
+	// the batch was not and will not be applied.
 	Submit(batch []byte, done func(replies [][]byte, err error))
-	// Read calls done when this node's Space holds all that was acknowledged anywhere before the call, or with an error as Submit's.
+	// Read calls done once this node's Space holds all writes acknowledged anywhere before the
+	// call. Errors are as for Submit.
 	Read(done func(error))
-	// Fresh reports whether it holds that always, so that no Read is needed.
+	// Fresh reports whether the Space is always up to date, so that Read is not needed.
 	Fresh() bool
-	// Leads reports whether this node decides the order.
+	// Leads reports whether this node is the leader.
 	Leads() bool
-	// Others returns how many other nodes have, at the least, what was acknowledged.
+	// Others returns the minimum number of other nodes that have each acknowledged write.
 	Others() int
-	// Ahead returns how many ms the clock that decides when keys expire is ahead of this node's.
+	// Ahead returns how many ms the leader's clock, which decides key expiry, is ahead of this
+	// node's.
 	Ahead() int64
 }
 
-// Open makes a service's Space and lets its clients in. connect, unless nil, is given the Space and returns the Log that
-// changes it from then on; without one this process' memory is all there is.
+// Open creates a service's Space and starts accepting its clients. If connect is not nil, it
+// receives the Space and returns the Log that modifies it from then on. Otherwise the data exists
+// only in this process's memory.
 func (s *Server) Open(svc Service, connect func(*keyspace.Space) (Log, error)) error {
 	if len(svc.Passwords) == 0 {
 		return fmt.Errorf("open sessions of %s: no password", svc.Name)
@@ -152,7 +157,8 @@ func (s *Server) Open(svc Service, connect func(*keyspace.Space) (Log, error)) e
 	return nil
 }
 
-// Drop closes a service's connections and forgets its sessions. It may be called for one that is not open.
+// Drop closes a service's connections and discards its Space. It does nothing if the service is not
+// open.
 func (s *Server) Drop(name string) {
 	s.mu.Lock()
 	v := s.services[name]
@@ -171,8 +177,9 @@ func (s *Server) Drop(name string) {
 	}
 }
 
-// Settle has the log of a service say its limits, unless it has: all replicas then refuse the same commands, also when they apply them
-// again. What is there already stays. What it says may be lost like any command, so it is to be called again and again.
+// SetLimits writes a service's limits to its log, unless they are already there. All replicas then
+// refuse the same commands, including during replay. Existing data is kept. The command may be lost
+// like any other, so call SetLimits periodically.
 func (s *Server) Settle(name string, l keyspace.Limits) {
 	s.mu.RLock()
 	v := s.services[name]
@@ -183,11 +190,11 @@ func (s *Server) Settle(name string, l keyspace.Limits) {
 	v.space.Lock()
 	now, stated := v.space.Limits()
 	v.space.Unlock()
-	if stated && (now == l.WithDefaults() || !v.log.Leads()) || !v.settling.CompareAndSwap(false, true) {
+	if stated && (now == l.WithDefaults() || !v.log.Leads()) || !v.settingLimits.CompareAndSwap(false, true) {
 		return
 	}
 	batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, keyspace.SayLimits(l))
-	v.log.Submit(batch, func([][]byte, error) { v.settling.Store(false) })
+	v.log.Submit(batch, func([][]byte, error) { v.settingLimits.Store(false) })
 }
 
 // Usage returns what a service's Space holds.
@@ -203,8 +210,8 @@ func (s *Server) Usage(name string) (keyspace.Usage, bool) {
 	return v.space.Usage(), true
 }
 
-// Expect names the passwords of all services that are open or are to be, in the place of those that were named before. Until a
-// service is open its clients wait; those that have waited for long are told to try again.
+// Expect replaces the set of passwords of all services that are open or about to be. Their clients
+// wait until the service opens, and are told to retry after a timeout.
 func (s *Server) Expect(passwords iter.Seq[string]) {
 	expected := map[[sha256.Size]byte]bool{}
 	for p := range passwords {
@@ -220,7 +227,7 @@ var (
 	errLoading = errors.New("LOADING the sessions of the service are not open here yet: try again")
 )
 
-// login finds the service that a password is of. The user is the service's name, or "default".
+// login returns the service that password belongs to. user must be the service's name or "default".
 func (s *Server) login(user, password []byte) (*service, error) {
 	hash := sha256.Sum256(password)
 	s.mu.RLock()
@@ -236,7 +243,8 @@ func (s *Server) login(user, password []byte) (*service, error) {
 	return v, nil
 }
 
-// Listen serves clients on addr until ctx ends, and returns what it is bound to. It fails when anything else listens there.
+// Listen serves clients on addr until ctx is done, and returns the bound address. It fails if the
+// address is in use.
 func (s *Server) Listen(ctx context.Context, addr string) (net.Addr, error) {
 	fds, at, err := epoll.ListenShared("tcp", addr, len(s.loops))
 	if err != nil {
@@ -246,7 +254,7 @@ func (s *Server) Listen(ctx context.Context, addr string) (net.Addr, error) {
 	return at, nil
 }
 
-// Accept serves clients that come in at listening sockets, which are the server's then, until ctx ends.
+// Accept takes ownership of listening sockets and serves their clients until ctx is done.
 func (s *Server) Accept(ctx context.Context, fds []int32) {
 	for i, fd := range fds {
 		l := s.loops[i%len(s.loops)]
@@ -255,7 +263,7 @@ func (s *Server) Accept(ctx context.Context, fds []int32) {
 	}
 }
 
-// Sweeping: how often expired keys are looked for, and what part of the time that may take.
+// The sweep for expired keys runs every sweepEvery and may use 1/sweepShare of that time.
 const (
 	sweepEvery = 100 * time.Millisecond
 	sweepShare = 4

@@ -17,13 +17,13 @@ type service struct {
 	hub   hub
 	swept int // where the last sweep ended
 
-	settling atomic.Bool // Settle waits for its command
+	settingLimits atomic.Bool // a SetLimits command is in flight
 
 	waiting map[string][]waiter // for streams, by database and key; guarded by the space's lock
 	now     atomic.Int64
 }
 
-// waiter is a connection that waits for something to be ready.
+// waiter is a connection that waits for a reply or a key.
 type waiter struct {
 	conn *conn
 	gen  uint32
@@ -40,7 +40,8 @@ func newService(srv *Server, s Service) *service {
 	return v
 }
 
-// seedOf is the seed of a service's hashes: the same on all nodes, so that a cursor of SCAN means the same on each.
+// seedOf returns a service's hash seed. It is the same on all nodes, so a SCAN cursor is valid on
+// each.
 func seedOf(name string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(name) {
@@ -55,7 +56,7 @@ func (v *service) full(keys, bytes int64, refused bool) {
 	}
 }
 
-// clock returns when it is, by the one that decides when the service's keys expire.
+// clock returns the current time in Unix ms by the leader's clock, which decides key expiry.
 func (l *loop) clock(v *service) int64 {
 	if v.log == nil {
 		return l.now
@@ -65,7 +66,7 @@ func (l *loop) clock(v *service) int64 {
 
 func waitKey(db int, key []byte) string { return strconv.Itoa(db) + ":" + string(key) }
 
-// ready has those who wait for a key look again. The space's lock is held.
+// ready wakes the clients that are blocked on a key. The caller holds the keyspace's lock.
 func (v *service) ready(db int, key []byte) {
 	if len(v.waiting) == 0 {
 		return
@@ -77,7 +78,7 @@ func (v *service) ready(db int, key []byte) {
 	delete(v.waiting, name)
 }
 
-// sweep removes what has expired, until limit.
+// sweep removes expired keys until the time limit.
 func (v *service) sweep(now int64, limit time.Time) {
 	if v.log != nil {
 		if v.log.Leads() {
@@ -108,7 +109,7 @@ func sweepArgs(db, shard int) [][]byte {
 	return [][]byte{[]byte("HOLDFAST.SWEEP"), strconv.AppendInt(nil, int64(db), 10), strconv.AppendInt(nil, int64(shard), 10)}
 }
 
-// sweepByLog asks all replicas for a sweep of what is due, a part at a time.
+// sweepByLog submits sweep commands to the log for a limited number of shards with expired keys.
 func (v *service) sweepByLog(now int64) {
 	const most = 64
 	n := 0

@@ -9,20 +9,22 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// NodeView is the state as a node that does not hold it may see and write it: everything that is no secret, the secrets of
-// the apps that it has a replica of, and its own records. It is a KV.
+// NodeView is a KV that restricts what a worker may read and write. A worker reads everything that
+// is not secret, and the secrets of the apps that have a replica on it. It writes only its own
+// records.
 type NodeView struct {
 	KV
 	Node     string
 	Snapshot func() *Snapshot
-	// SharedFile says which files all nodes may see, by name, and Gateway which keys their gateways write.
+	// SharedFile reports whether all nodes may read the named file. Gateway reports whether a
+	// node's gateway may write key.
 	SharedFile func(name string) bool
 	Gateway    func(key string) bool
-	// Shorten returns what all nodes may see of a value that may have secrets of an app.
+	// Redact returns value without any app secrets that it contains.
 	Shorten func(key string, value []byte) []byte
-	// Backup reports whether the node may say of itself that it has a snapshot.
+	// Backup reports whether the node may record that it holds a volume snapshot.
 	Backup func(*Snapshot, *holdfast.Backup) bool
-	// Refused is told why a commit was refused.
+	// Refused is called with the reason for each refused commit.
 	Refused func(error)
 }
 
@@ -34,7 +36,8 @@ func (v NodeView) Range(ctx context.Context, prefix string) ([]Entry, int64, err
 	return v.show(entries, mine), revision, err
 }
 
-// Watch implements KV. What an assignment has made visible comes with it, in the same batch.
+// Watch implements KV. Entries that become visible through a replica assignment arrive in the same
+// batch as the assignment.
 func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan Batch, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	batches, err := v.KV.Watch(ctx, prefix, from)
@@ -56,7 +59,7 @@ func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan 
 			apps := mine.follow(v.Node, b.Changes)
 			changes, err := v.reveal(ctx, apps)
 			if err != nil {
-				return // who watches reads all again
+				return // the watcher falls back to Range
 			}
 			select {
 			case out <- Batch{Revision: b.Revision, Changes: append(v.show(b.Changes, mine), changes...)}:
@@ -68,11 +71,12 @@ func (v NodeView) Watch(ctx context.Context, prefix string, from int64) (<-chan 
 	return out, nil
 }
 
-// assigned are the replicas of one node, with their apps. It goes by the entries that the node is shown, not by a snapshot,
-// which may be of another revision: a node must never see its replica and not the whole release of it.
+// assigned maps the IDs of a node's replicas to their apps. It is built from the entries sent to
+// the node, because a snapshot may be at another revision. A node must never see its replica
+// without the full release.
 type assigned map[string]string
 
-// follow takes over changes, and returns the apps of the replicas among them that are the node's.
+// follow applies changes and returns the apps of the changed replicas that are assigned to node.
 func (a assigned) follow(node string, changes []Entry) (apps []string) {
 	for _, c := range changes {
 		id, ok := strings.CutPrefix(c.Key, root+replicaKind+"/")
@@ -101,7 +105,7 @@ func (a assigned) has(app string) bool {
 	return false
 }
 
-// show returns what the node sees of entries while mine are its replicas.
+// show filters and redacts entries for a node that runs the replicas in mine.
 func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 	var out []Entry
 	for _, e := range entries {
@@ -123,7 +127,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 	return out
 }
 
-// reveal returns what is shown whole, or at all, to nodes with replicas of apps only.
+// reveal returns the entries that only nodes with replicas of apps may read in full.
 func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err error) {
 	for _, app := range apps {
 		for _, kind := range []string{appKind, releaseKind, fileKind} {
@@ -133,7 +137,7 @@ func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err e
 				return nil, err
 			}
 			for _, e := range entries {
-				if e.Key == key || strings.HasPrefix(e.Key, key+"/") { // not those of an app whose name begins alike
+				if e.Key == key || strings.HasPrefix(e.Key, key+"/") { // skip apps whose name merely has this prefix
 					out = append(out, e)
 				}
 			}
@@ -142,7 +146,7 @@ func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err e
 	return out, nil
 }
 
-// Commit implements KV; it refuses what is not the node's own to write.
+// Commit implements KV. It refuses writes to records that the node does not own.
 func (v NodeView) Commit(ctx context.Context, conditions []Condition, ops []Op) (int64, error) {
 	for _, op := range ops {
 		if !v.mayWrite(op) {
@@ -155,43 +159,44 @@ func (v NodeView) Commit(ctx context.Context, conditions []Condition, ops []Op) 
 }
 
 func (v NodeView) mayWrite(op Op) bool {
-	noun, ok := op.Record()
+	record, ok := op.Record()
 	if !ok {
 		return false
 	}
 	table, key, _ := strings.Cut(strings.TrimPrefix(op.Key, root), "/")
 	switch table {
 	case nodeKind:
-		return key == v.Node && noun != nil
+		return key == v.Node && record != nil
 	case statusKind:
-		st, put := noun.(*holdfast.Status)
+		st, put := record.(*holdfast.Status)
 		return v.own(key) && (!put || st.Node == v.Node)
 	case drainKind:
 		return op.DrainOf(v.Node)
 	case backupKind:
 		_, node, _ := strings.Cut(key, "/")
-		b, put := noun.(*holdfast.Backup)
+		b, put := record.(*holdfast.Backup)
 		return node == v.Node && (!put || b.Node == node && v.Backup(v.Snapshot(), b))
 	case eventKind:
-		e, put := noun.(*holdfast.Event)
+		e, put := record.(*holdfast.Event)
 		_, there := v.Snapshot().Events.Get(key)
 		return put && !there && (e.Node == v.Node || v.own(e.Replica))
-	case seatsKind: // a demoted member may lead a group until it has handed it over
+	case incarnationsKind: // a demoted member may lead a group until it has handed it over
 		seats, there := v.Snapshot().Seats.Get(key)
 		return op.Value != nil && there && seats.Seats[v.Node] != 0
-	case homeKind: // that of a volume which it has removed, or reports on
+	case bindingKind: // the node may delete or report on the binding of its own volume
 		h, there := v.Snapshot().Homes.Get(key)
-		next, put := noun.(*holdfast.Home)
-		return there && h.Node == v.Node && (noun == nil || put && isReportOn(*h, *next))
+		next, put := record.(*holdfast.Home)
+		return there && h.Node == v.Node && (record == nil || put && isReportOn(*h, *next))
 	case auditKind:
-		e, put := noun.(*holdfast.AuditEntry)
+		e, put := record.(*holdfast.AuditEntry)
 		_, there := v.Snapshot().Audit.Get(key)
 		return put && !there && e.Node == v.Node
 	}
 	return v.Gateway(op.Key)
 }
 
-// own reports whether a replica, or a hook of one, is the node's: assigned to it, or gone, with a status of it left.
+// own reports whether a replica or hook belongs to the node: it is assigned to the node, or it is
+// gone and the node's status for it remains.
 func (v NodeView) own(id string) bool {
 	snap := v.Snapshot()
 	owner, _, _ := strings.Cut(id, ".")

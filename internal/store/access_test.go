@@ -28,10 +28,10 @@ func TestANodeSeesSecretsOfItsOwnAppsAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put := func(nouns ...any) {
+	put := func(records ...any) {
 		t.Helper()
 		if err := s.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
-			for _, n := range nouns {
+			for _, n := range records {
 				tx.Put(n)
 			}
 			return nil

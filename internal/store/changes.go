@@ -1,6 +1,6 @@
 package store
 
-// Tables that a Change may be in, beside those that nobody asks for.
+// Table names for Change. Only the tables that callers need are exported.
 const (
 	Apps       = appKind
 	Services   = serviceKind
@@ -9,25 +9,25 @@ const (
 	Statuses   = statusKind
 	Drains     = drainKind
 	Nodes      = nodeKind
-	Standings  = standingKind
-	Witnesses  = witnessKind
-	Homes      = homeKind
+	Standings  = nodeStatusKind
+	Witnesses  = livenessKind
+	Homes      = bindingKind
 	Files      = fileKind
-	Admissions = admissionKind
+	Admissions = principalKind
 )
 
-// Change is a key of a table that may have another value than before.
+// Change identifies a key whose value may have changed.
 type Change struct{ Table, Key string }
 
-// step is what changed from one snapshot to the next. Each has the one that follows it, so that who holds a snapshot can go
-// on from there, and what nobody can go on from is forgotten.
-type step struct {
+// delta holds the changes from one snapshot to the next. Deltas link forward, so the holder of a
+// snapshot can reach all later changes, and older deltas are garbage collected.
+type delta struct {
 	changes []Change
-	next    *step
+	next    *delta
 }
 
-// Since returns what has changed since former, an earlier snapshot of the same store; a key may be there several times. It
-// reports false when that is not known: after the store had to read all anew.
+// Since returns the changes since former, an earlier snapshot of the same store. A key may appear
+// more than once. It reports false if the changes are unknown because the store reloaded its state.
 func (s *Snapshot) Since(former *Snapshot) (changes []Change, ok bool) {
 	switch {
 	case s == former:
@@ -46,9 +46,9 @@ func (s *Snapshot) Since(former *Snapshot) (changes []Change, ok bool) {
 	return changes, true
 }
 
-// advance ends the step that leads to the snapshot that is made now.
-func (s *state) advance() *step {
-	next := &step{changes: s.changes}
+// advance completes and returns the delta for the snapshot being taken.
+func (s *state) advance() *delta {
+	next := &delta{changes: s.changes}
 	if s.last != nil {
 		s.last.next = next
 	}

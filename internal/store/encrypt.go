@@ -23,10 +23,11 @@ const (
 	headerSize      = keyTagSize + 24
 )
 
-// plainKinds are the tables that are not encrypted: who belongs to the cluster, and who leads. Only these may use leases.
-var plainKinds = []string{nodeKind, standingKind, witnessKind, admissionKind, rotationKind, leaderKind, markKind}
+// plainKinds are the unencrypted tables: cluster membership and leadership. Only these may use
+// leases.
+var plainKinds = []string{nodeKind, nodeStatusKind, livenessKind, principalKind, rotationKind, leaderKind, markKind}
 
-// ErrUndecryptable says that a value is not encrypted, was encrypted with an unknown key, or was changed since.
+// ErrUndecryptable means that a value is unencrypted, encrypted with an unknown key, or modified.
 var ErrUndecryptable = errors.New("it is damaged, not encrypted, or encrypted with a key that this node does not have")
 
 // Encrypted is a KV that encrypts values before they reach the engine. Keys stay readable. Outside
@@ -38,10 +39,10 @@ type Encrypted struct {
 
 type masterKey struct {
 	secret [32]byte
-	tag    []byte // with which its values begin
+	tag    []byte // prefix of the values that this key encrypts
 }
 
-// Encrypt wraps kv. The first key, which must be there, encrypts; all of them decrypt.
+// Encrypt wraps kv. keys must not be empty. The first key encrypts; all keys decrypt.
 func Encrypt(kv KV, keys [][32]byte) *Encrypted {
 	e := &Encrypted{KV: kv}
 	for _, secret := range keys {
@@ -58,7 +59,7 @@ func (k masterKey) derive(from []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// aead returns the cipher of the one value that has this header, and its nonce.
+// aead returns the cipher and nonce for the value with this header.
 func (k masterKey) aead(header []byte) (cipher.AEAD, []byte) {
 	block, err := aes.NewCipher(k.derive(header))
 	if err != nil {
@@ -66,7 +67,7 @@ func (k masterKey) aead(header []byte) (cipher.AEAD, []byte) {
 	}
 	aead, err := cipher.NewGCM(block)
 	if err != nil {
-		panic(err) // so is the block's
+		panic(err) // the block size is fixed
 	}
 	return aead, make([]byte, aead.NonceSize())
 }
@@ -109,7 +110,8 @@ func (e *Encrypted) decryptAll(entries []Entry) (out []Entry, err error) {
 	return out, nil
 }
 
-// Range implements KV. One value that cannot be decrypted fails it with ErrUndecryptable: a partial state would be acted on.
+// Range implements KV. It fails with ErrUndecryptable if any value cannot be decrypted, so that
+// callers never act on partial state.
 func (e *Encrypted) Range(ctx context.Context, prefix string) ([]Entry, int64, error) {
 	entries, revision, err := e.KV.Range(ctx, prefix)
 	if err == nil {
@@ -175,7 +177,8 @@ func (e *Encrypted) Reencrypt(ctx context.Context) error {
 	}
 }
 
-// rewriteBatch returns a commit that writes the first entries again unless they have changed: at least one, and about 1 MiB at most.
+// rewriteBatch returns a commit that rewrites the first entries if they are unchanged. It covers at
+// least one entry and at most about 1 MiB.
 func rewriteBatch(entries []Entry) (conditions []Condition, ops []Op) {
 	size := 0
 	for _, v := range entries[:min(len(entries), 256)] {

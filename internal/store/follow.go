@@ -9,13 +9,13 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// follower keeps a Store's snapshot up to date. It alone touches its state.
+// follower keeps a Store's snapshot up to date. Only the follower accesses state.
 type follower struct {
 	store *Store
 	state *state
 }
 
-// load replaces the state by what the engine holds now.
+// load replaces the state with the engine's current contents.
 func (f *follower) load(ctx context.Context) error {
 	entries, revision, err := f.store.kv.Range(ctx, root)
 	if err != nil {
@@ -49,7 +49,7 @@ func (f *follower) publish() {
 	}
 }
 
-// run applies changes until ctx ends. When the engine's watch breaks off, it reads all again.
+// run applies changes until ctx is done. It reloads the state whenever the watch breaks.
 func (f *follower) run(ctx context.Context) {
 	const firstDelay, maxDelay = 10 * time.Millisecond, 2 * time.Second
 	delay := firstDelay
@@ -85,7 +85,7 @@ func (f *follower) watch(ctx context.Context) (delivered bool) {
 	return delivered
 }
 
-// takeWaiting takes what is there already, so that a burst of commits makes one snapshot.
+// takeWaiting applies all queued batches, so that a burst of commits produces one snapshot.
 func (f *follower) takeWaiting(batches <-chan Batch) {
 	for {
 		select {

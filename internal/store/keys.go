@@ -7,40 +7,41 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// root is the prefix of all keys; a kind's name and the key within its table follow.
+// root is the prefix of all keys. A full key is root + kind + "/" + key.
 const root = "holdfast/"
 
 // Kinds of key.
 const (
-	appKind       = "apps"
-	serviceKind   = "services"
-	releaseKind   = "releases"
-	replicaKind   = "replicas"
-	statusKind    = "statuses"
-	drainKind     = "drains"
-	nodeKind      = "nodes"
-	standingKind  = "standings"
-	witnessKind   = "witnesses"
-	fileKind      = "files"
-	eventKind     = "events"
-	sealedKind    = "sealed"
-	tokenKind     = "tokens"
-	admissionKind = "admissions"
-	rotationKind  = "rotations"
-	auditKind     = "audit"
-	spaceKind     = "spaces"
-	seatsKind     = "seats"
-	ownerKind     = "owners"
-	homeKind      = "homes"
-	backupKind    = "backups"
-	leaderKind    = "leaders"
-	markKind      = "marks"
+	appKind          = "apps"
+	serviceKind      = "services"
+	releaseKind      = "releases"
+	replicaKind      = "replicas"
+	statusKind       = "statuses"
+	drainKind        = "drains"
+	nodeKind         = "nodes"
+	nodeStatusKind   = "standings"
+	livenessKind     = "witnesses"
+	fileKind         = "files"
+	eventKind        = "events"
+	sealedKind       = "sealed"
+	tokenKind        = "tokens"
+	principalKind    = "admissions"
+	rotationKind     = "rotations"
+	auditKind        = "audit"
+	keyspaceKind     = "spaces"
+	incarnationsKind = "seats"
+	ownerKind        = "owners"
+	bindingKind      = "homes"
+	backupKind       = "backups"
+	leaderKind       = "leaders"
+	markKind         = "marks"
 )
 
 // rotationKey is the key of the only rotation.
 const rotationKey = "ca"
 
-// ServiceKey is the key of a service in Snapshot.Services. With a "/" behind, it is the prefix of its releases' keys.
+// ServiceKey returns a service's key in Snapshot.Services. With "/" appended, it is the prefix of
+// the service's release keys.
 func ServiceKey(app, service string) string { return app + "/" + service }
 
 // ReleaseKey is the key of a release in Snapshot.Releases.
@@ -51,18 +52,19 @@ func ReleaseKey(app, service string, number int) string {
 // DrainKey is the key of a drain in Snapshot.Drains.
 func DrainKey(replica, node string) string { return replica + "/" + node }
 
-func perNodeHomeKey(volume, node string) string { return volume + "/" + node }
+func perNodeBindingKey(volume, node string) string { return volume + "/" + node }
 
-// BackupKey is the key of a backup in Snapshot.Backups. With node "" it is the prefix of a volume's.
+// BackupKey returns a backup's key in Snapshot.Backups. With an empty node, it is the prefix of all
+// backups of the volume.
 func BackupKey(volume, node string) string { return volume + "/" + node }
 
 // SealedKey is the key of a value in Snapshot.Sealed.
 func SealedKey(key, name string) string { return key + "/" + name }
 
-// keyOf returns the kind of noun and its key in the kind's table; "" when it is none of the store's nouns. A file's key
-// lacks its number.
-func keyOf(noun any) (kind, key string) {
-	switch v := noun.(type) {
+// keyOf returns the kind of record and its key in that kind's table, or "" if the store does not
+// hold that type. A file's key lacks its number.
+func keyOf(record any) (kind, key string) {
+	switch v := record.(type) {
 	case *holdfast.App:
 		return appKind, v.Name
 	case *holdfast.Service:
@@ -78,9 +80,9 @@ func keyOf(noun any) (kind, key string) {
 	case *holdfast.Node:
 		return nodeKind, v.ID
 	case *holdfast.Standing:
-		return standingKind, v.Node
+		return nodeStatusKind, v.Node
 	case *holdfast.Witness:
-		return witnessKind, v.Node
+		return livenessKind, v.Node
 	case *holdfast.File:
 		return fileKind, filePrefix(v.App, v.Name)
 	case *holdfast.Event:
@@ -90,22 +92,22 @@ func keyOf(noun any) (kind, key string) {
 	case *holdfast.Token:
 		return tokenKind, v.ID
 	case *holdfast.Admission:
-		return admissionKind, v.Identity
+		return principalKind, v.Identity
 	case *holdfast.Rotation:
 		return rotationKind, rotationKey
 	case *holdfast.AuditEntry:
 		return auditKind, v.ID
 	case *holdfast.SessionSpace:
-		return spaceKind, ServiceKey(v.App, v.Service)
+		return keyspaceKind, ServiceKey(v.App, v.Service)
 	case *holdfast.SessionSeats:
-		return seatsKind, ServiceKey(v.App, v.Service)
+		return incarnationsKind, ServiceKey(v.App, v.Service)
 	case *holdfast.VolumeOwner:
 		return ownerKind, v.Volume
 	case *holdfast.Home:
 		if v.PerNode {
-			return homeKind, perNodeHomeKey(v.Volume, v.Node)
+			return bindingKind, perNodeBindingKey(v.Volume, v.Node)
 		}
-		return homeKind, v.Volume
+		return bindingKind, v.Volume
 	case *holdfast.Backup:
 		return backupKind, BackupKey(v.Volume, v.Node)
 	case *leader:
@@ -116,7 +118,7 @@ func keyOf(noun any) (kind, key string) {
 	return "", ""
 }
 
-// revisionOf returns the revision at which the key of kind last changed as snap shows it; 0 when it is not there.
+// revisionOf returns the revision of a key's last change in snap, or 0 if the key does not exist.
 func revisionOf(snap *Snapshot, kind, key string) int64 {
 	return snap.table(kind).revisionOf(key)
 }
@@ -140,9 +142,9 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Drains
 	case nodeKind:
 		table = s.Nodes
-	case standingKind:
+	case nodeStatusKind:
 		table = s.Standings
-	case witnessKind:
+	case livenessKind:
 		table = s.Witnesses
 	case fileKind:
 		table = s.Files
@@ -152,19 +154,19 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Sealed
 	case tokenKind:
 		table = s.Tokens
-	case admissionKind:
+	case principalKind:
 		table = s.Admissions
 	case rotationKind:
 		table = s.rotations
 	case auditKind:
 		table = s.Audit
-	case spaceKind:
+	case keyspaceKind:
 		table = s.Spaces
-	case seatsKind:
+	case incarnationsKind:
 		table = s.Seats
 	case ownerKind:
 		table = s.Owners
-	case homeKind:
+	case bindingKind:
 		table = s.Homes
 	case backupKind:
 		table = s.Backups
@@ -186,7 +188,7 @@ func TableOf(key string) string {
 	return table
 }
 
-// FileName returns the name of the file that an engine's key belongs to, or "" when it is no file's.
+// FileName returns the name of the file stored at an engine key, or "" for other keys.
 func FileName(key string) string {
 	parts := strings.Split(strings.TrimPrefix(key, root), "/") // kind, app, name, number
 	if TableOf(key) != fileKind || len(parts) != 4 {
@@ -195,11 +197,11 @@ func FileName(key string) string {
 	return parts[2]
 }
 
-// OfficeOf returns the office whose holder an engine's key tells, or "".
+// ElectionOf returns the election whose leader is stored at an engine key, or "" for other keys.
 func OfficeOf(key string) string {
-	office, _ := strings.CutPrefix(key, root+leaderKind+"/")
-	if office == key {
+	election, _ := strings.CutPrefix(key, root+leaderKind+"/")
+	if election == key {
 		return ""
 	}
-	return office
+	return election
 }

@@ -1,8 +1,10 @@
-// Package store keeps the state of the cluster: typed tables over a small key-value engine, an immutable in-memory
-// snapshot that follows every change, and transactions that are refused when what they read has changed.
+// Package store holds the cluster state. It provides typed tables over a small key-value engine,
+// immutable in-memory snapshots that follow every change, and optimistic transactions.
 //
-// Engines live in store/etcd (durable, the default) and store/mem (tests and simulation); store/storetest holds the
-// contract that both pass. May import only holdfast (the root), pause and libraries.
+// The engines are store/etcd (durable, the default) and store/mem (tests and simulation). Both pass
+// the contract tests in store/storetest.
+//
+// May import only the root package, sys/pause and libraries.
 package store
 
 import (
@@ -10,19 +12,21 @@ import (
 	"time"
 )
 
-// KV is the engine. Keys are ordered byte strings. Every commit has a revision, larger than all before it.
-// All methods are safe for concurrent use.
+// KV is the storage engine. Keys are ordered byte strings. Each commit has a higher revision than
+// all earlier ones. All methods are safe for concurrent use.
 type KV interface {
 	// Range returns all entries whose key starts with prefix, in key order, and the revision they are from.
 	Range(ctx context.Context, prefix string) ([]Entry, int64, error)
-	// Commit applies ops atomically if all conditions hold, and returns the new revision; durable on return.
-	// Returns holdfast.ErrConflict when a condition does not hold, ErrUnavailable when nothing is known to be decided.
+	// Commit applies ops atomically if all conditions hold, and returns the new revision. The write
+	// is durable on return. It returns holdfast.ErrConflict if a condition fails, and
+	// ErrUnavailable if the outcome is unknown.
 	Commit(ctx context.Context, conditions []Condition, ops []Op) (int64, error)
-	// Watch delivers the changes of keys that start with prefix, from revision from on, in order; the changes of one
-	// commit come in one batch. The channel is closed when ctx ends or the engine can no longer deliver without a
-	// gap; Range again then.
+	// Watch delivers changes to keys with prefix, in order, starting at revision from. Each batch
+	// is one commit. The channel is closed when ctx is done or the engine cannot continue without a
+	// gap; the caller must then call Range again.
 	Watch(ctx context.Context, prefix string, from int64) (<-chan Batch, error)
-	// Grant makes a lease that removes its keys when it was not kept alive for ttl. It is kept alive until ctx ends.
+	// Grant creates a lease and renews it until ctx is done. The lease's keys are deleted when it
+	// has not been renewed for ttl.
 	Grant(ctx context.Context, ttl time.Duration) (Lease, error)
 	Close() error
 }
@@ -30,8 +34,8 @@ type KV interface {
 // Lease ties keys to the life of a process.
 type Lease interface {
 	ID() int64
-	// Lost is closed when the lease has run out, at the latest when others may see its keys gone, by the local
-	// monotonic clock.
+	// Lost is closed when the lease expires by the local monotonic clock. That is no later than
+	// other processes can see its keys deleted.
 	Lost() <-chan struct{}
 	// Revoke removes the lease and its keys now.
 	Revoke(ctx context.Context) error
@@ -50,7 +54,8 @@ type Condition struct {
 	Revision int64
 }
 
-// Op puts Value at Key, or deletes Key when Value is nil. Lease, when not 0, is the lease the key dies with.
+// Op puts Value at Key, or deletes Key if Value is nil. A nonzero Lease attaches the key to that
+// lease.
 type Op struct {
 	Key   string
 	Value []byte

@@ -7,10 +7,11 @@ import (
 // decoders are empty tables, used only for their types.
 var decoders = newState().kinds
 
-// Record decodes a write that comes from a less trusted process. It returns the noun that op puts, or nil for a deletion. It reports
-// false when the key is in no table, the value does not decode or belongs under another key, or anything but an office is
-// attached to a lease, whose expiry would delete it.
-func (op Op) Record() (noun any, ok bool) {
+// Record decodes a write from a less trusted process. It returns the record that op puts, or nil
+// for a deletion. It reports false if the key is in no table, or the value does not decode or
+// belongs under another key. It also reports false for a lease on anything but a leader record,
+// because expiry would delete the record.
+func (op Op) Record() (record any, ok bool) {
 	table := TableOf(op.Key)
 	key, inTable := strings.CutPrefix(op.Key, root+table+"/")
 	k, known := decoders[table]
@@ -20,11 +21,11 @@ func (op Op) Record() (noun any, ok bool) {
 	if op.Value == nil {
 		return nil, true
 	}
-	noun, err := k.decode(key, op.Value)
-	return noun, err == nil
+	record, err := k.decode(key, op.Value)
+	return record, err == nil
 }
 
-// DrainOf reports whether op's key is that of a drain confirmation of node's gateway.
+// DrainOf reports whether op's key is a drain confirmation by node's gateway.
 func (op Op) DrainOf(node string) bool {
 	key, isDrain := strings.CutPrefix(op.Key, root+drainKind+"/")
 	_, by, _ := strings.Cut(key, "/")

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// HasSessionReplica reports whether a node has a replica of any key space. A demoted member has until the groups have removed it.
+// HasSessionReplica reports whether node has a replica of any keyspace. A demoted member keeps its
+// replicas until the Raft groups remove them.
 func (s *Snapshot) HasSessionReplica(node string) bool {
 	for _, seats := range s.Seats.All("") {
 		if seats.Seats[node] != 0 {
@@ -15,7 +16,8 @@ func (s *Snapshot) HasSessionReplica(node string) bool {
 	return false
 }
 
-// SessionVoters returns the IDs, in order, of the nodes that have a voting replica of the key space of the service with this key.
+// SessionVoters returns the sorted IDs of the nodes with a voting replica of the keyspace of the
+// service at key.
 func (s *Snapshot) SessionVoters(key string) (nodes []string) {
 	seats, ok := s.Seats.Get(key)
 	if !ok {
@@ -30,7 +32,8 @@ func (s *Snapshot) SessionVoters(key string) (nodes []string) {
 	return nodes
 }
 
-// RevokeSessionReplicas ends, for good, the session replicas of the nodes that match. Call it once in a transaction.
+// RevokeSessionReplicas permanently revokes the session replicas of the matching nodes. Call it at
+// most once per transaction.
 func (tx *Tx) RevokeSessionReplicas(match func(node string) bool) {
 	for _, old := range tx.snap.Seats.All("") {
 		seats := *old

@@ -24,11 +24,11 @@ type Snapshot struct {
 	Standings  Table[holdfast.Standing]   // key: node id; see Snapshot.Standing
 	Witnesses  Table[holdfast.Witness]    // key: node id of the member
 	Files      Table[holdfast.File]       // key: app/name/number; see File
-	Events     Table[holdfast.Event]      // key: id; the newest few thousand
+	Events     Table[holdfast.Event]      // key: id; the latest few thousand
 	Sealed     Table[holdfast.Sealed]     // key: name of the sealing key/name
 	Tokens     Table[holdfast.Token]      // key: id
 	Admissions Table[holdfast.Admission]  // key: node/id or user/name
-	Audit      Table[holdfast.AuditEntry] // key: id; the newest of the last months
+	Audit      Table[holdfast.AuditEntry] // key: id; the latest entries of recent months
 
 	Spaces  Table[holdfast.SessionSpace] // key: app/service
 	Seats   Table[holdfast.SessionSeats] // key: app/service
@@ -36,13 +36,13 @@ type Snapshot struct {
 	Homes   Table[holdfast.Home]         // key: name of the volume; with "/node id" if PerNode
 	Backups Table[holdfast.Backup]       // key: name of the volume/node id
 
-	leaders Table[leader] // key: name of the office
+	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name
 
 	rotations Table[holdfast.Rotation]
 
-	last  *step     // that led here
-	tried *Snapshot // that this was made of by Try
+	last  *delta    // changes since the previous snapshot
+	tried *Snapshot // the snapshot that Try derived this one from
 }
 
 // Rotation returns the CA rotation that is in progress, or nil.
@@ -59,22 +59,23 @@ type Table[T any] interface {
 	All(prefix string) iter.Seq2[string, *T]
 }
 
-// NewSnapshot returns a snapshot of the given nouns, each a pointer that Tx.Put takes, for callers that decide without
-// a store: tests, and planning on a made-up state.
-func NewSnapshot(revision int64, nouns ...any) *Snapshot {
+// NewSnapshot returns a snapshot of the given records, each a pointer that Tx.Put accepts. It
+// serves tests and planning on hypothetical state.
+func NewSnapshot(revision int64, records ...any) *Snapshot {
 	st := newState()
-	for i, noun := range nouns {
-		kind, key := keyOf(noun)
+	for i, record := range records {
+		kind, key := keyOf(record)
 		if kind == fileKind {
 			key += strconv.Itoa(i)
 		}
-		st.kinds[kind].set(key, noun, revision)
+		st.kinds[kind].set(key, record, revision)
 	}
 	st.revision = revision
 	return st.snapshot()
 }
 
-// Standing returns what the cluster holds of a node, also when it has no record of its own yet. Callers must not change it.
+// Standing returns the cluster's view of a node, or a default if there is no record yet. Callers
+// must not modify it.
 func (s *Snapshot) Standing(node string) *holdfast.Standing {
 	if st, ok := s.Standings.Get(node); ok {
 		return st
@@ -82,8 +83,8 @@ func (s *Snapshot) Standing(node string) *holdfast.Standing {
 	return &holdfast.Standing{Node: node}
 }
 
-// cell is one entry: a value and the revision of its last change. It is not generic: every package that imports store would
-// compile a B-tree for each table.
+// cell is a value and the revision of its last change. It is not generic, because every importer of
+// store would then compile one B-tree per table.
 type cell struct {
 	value    any // the *T of its table
 	revision int64
@@ -128,16 +129,16 @@ func (s *Snapshot) NeedsEncryption() bool {
 	return false
 }
 
-// Removed reports whether people have taken a node out of the cluster.
+// Removed reports whether an operator has removed node from the cluster.
 func (s *Snapshot) Removed(node string) bool {
 	a, ok := s.Admissions.Get("node/" + node)
 	return ok && !a.Removed.IsZero()
 }
 
-// NodesRevision returns the revision of the last change to any node's admission or standing.
+// NodesRevision returns the revision of the last change to any node's Principal or NodeStatus.
 func (s *Snapshot) NodesRevision() (last int64) {
 	for key := range s.Admissions.All("node/") {
-		last = max(last, revisionOf(s, admissionKind, key), revisionOf(s, standingKind, key[len("node/"):]))
+		last = max(last, revisionOf(s, principalKind, key), revisionOf(s, nodeStatusKind, key[len("node/"):]))
 	}
 	return last
 }
@@ -150,20 +151,20 @@ func (s *Snapshot) NodeName(id string) string {
 	return id
 }
 
-// sessionHosts is on how many nodes the session store keeps its data, at the most.
+// sessionHosts is the maximum number of nodes that store session data.
 const sessionHosts = 3
 
-// ReleaseOf returns the release that svc is to have.
+// ReleaseOf returns the desired release of svc.
 func (s *Snapshot) ReleaseOf(svc *holdfast.Service) (*holdfast.Release, bool) {
 	return s.Releases.Get(ReleaseKey(svc.App, svc.Name, svc.Release))
 }
 
-// ReleaseOfReplica returns the release that r is of.
+// ReleaseOfReplica returns the release that r runs.
 func (s *Snapshot) ReleaseOfReplica(r *holdfast.Replica) (*holdfast.Release, bool) {
 	return s.Releases.Get(ReleaseKey(r.App, r.Service, r.Release))
 }
 
-// SessionsOf returns what the wanted release of the service with this key says of its sessions; nil: nothing.
+// SessionsOf returns the session settings of the desired release of the service at key, or nil.
 func (s *Snapshot) SessionsOf(key string) *holdfast.Sessions {
 	svc, ok := s.Services.Get(key)
 	if !ok {
@@ -176,15 +177,15 @@ func (s *Snapshot) SessionsOf(key string) *holdfast.Sessions {
 	return rel.Spec.Sessions
 }
 
-// Stored reports whether the session store keeps the key space of the service with this key: it does unless the service
-// keeps its sessions elsewhere.
+// Stored reports whether the session store holds the keyspace of the service at key. It does unless
+// the service stores its sessions elsewhere.
 func (s *Snapshot) Stored(key string) bool {
 	sessions := s.SessionsOf(key)
 	return sessions == nil || sessions.InStore()
 }
 
-// SessionHosts returns the IDs, in order, of the nodes that keep the session store's data: the first of those that hold
-// the cluster's state.
+// SessionHosts returns the sorted IDs of the nodes that store session data: the first sessionHosts
+// members.
 func (s *Snapshot) SessionHosts() []string {
 	var members, all []string
 	for id := range s.Nodes.All("") {
@@ -194,19 +195,19 @@ func (s *Snapshot) SessionHosts() []string {
 		}
 	}
 	if len(members) == 0 {
-		members = all // a node that is alone has no role
+		members = all // a standalone node has no role
 	}
 	return members[:min(len(members), sessionHosts)]
 }
 
-// HomeOn returns the Home that governs a volume on a node: the one on that node, else the cluster-wide one on another node, else the
-// zero Home.
+// HomeOn returns the binding that applies to volume on node. It prefers a binding to that node,
+// then the cluster-wide binding to another node, then the zero value.
 func (s *Snapshot) HomeOn(volume, node string) holdfast.Home {
 	var home holdfast.Home
 	if h, ok := s.Homes.Get(volume); ok {
 		home = *h
 	}
-	if h, ok := s.Homes.Get(perNodeHomeKey(volume, node)); ok && home.Node != node {
+	if h, ok := s.Homes.Get(perNodeBindingKey(volume, node)); ok && home.Node != node {
 		home = *h
 	}
 	return home

@@ -10,42 +10,42 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// state is the mutable side of the snapshots: one goroutine applies batches to it and freezes it.
+// state is the mutable source of snapshots. One goroutine applies batches to it and freezes it.
 type state struct {
 	revision int64
 	kinds    map[string]kind
-	last     *step    // to the newest snapshot
-	changes  []Change // since then
+	last     *delta   // leads to the latest snapshot
+	changes  []Change // since the latest snapshot
 
-	apps       *live[holdfast.App]
-	services   *live[holdfast.Service]
-	releases   *live[holdfast.Release]
-	replicas   *live[holdfast.Replica]
-	statuses   *live[holdfast.Status]
-	drains     *live[holdfast.Drain]
-	nodes      *live[holdfast.Node]
-	standings  *live[holdfast.Standing]
-	witnesses  *live[holdfast.Witness]
-	files      *live[holdfast.File]
-	events     *live[holdfast.Event]
-	sealed     *live[holdfast.Sealed]
-	tokens     *live[holdfast.Token]
-	admissions *live[holdfast.Admission]
-	audit      *live[holdfast.AuditEntry]
-	spaces     *live[holdfast.SessionSpace]
-	seats      *live[holdfast.SessionSeats]
-	owners     *live[holdfast.VolumeOwner]
-	homes      *live[holdfast.Home]
-	backups    *live[holdfast.Backup]
-	rotations  *live[holdfast.Rotation]
-	leaders    *live[leader]
-	marks      *live[mark]
+	apps         *live[holdfast.App]
+	services     *live[holdfast.Service]
+	releases     *live[holdfast.Release]
+	replicas     *live[holdfast.Replica]
+	statuses     *live[holdfast.Status]
+	drains       *live[holdfast.Drain]
+	nodes        *live[holdfast.Node]
+	nodeStatuses *live[holdfast.Standing]
+	liveness     *live[holdfast.Witness]
+	files        *live[holdfast.File]
+	events       *live[holdfast.Event]
+	sealed       *live[holdfast.Sealed]
+	tokens       *live[holdfast.Token]
+	principals   *live[holdfast.Admission]
+	audit        *live[holdfast.AuditEntry]
+	keyspaces    *live[holdfast.SessionSpace]
+	incarnations *live[holdfast.SessionSeats]
+	owners       *live[holdfast.VolumeOwner]
+	bindings     *live[holdfast.Home]
+	backups      *live[holdfast.Backup]
+	rotations    *live[holdfast.Rotation]
+	leaders      *live[leader]
+	marks        *live[mark]
 }
 
-// kind is what all tables can do, whatever their type.
+// kind is the type-independent interface of a table.
 type kind interface {
-	decode(key string, value []byte) (noun any, err error)
-	set(key string, noun any, revision int64)
+	decode(key string, value []byte) (record any, err error)
+	set(key string, record any, revision int64)
 	remove(key string)
 	clear()
 }
@@ -54,23 +54,24 @@ func newState() *state {
 	s := &state{
 		apps: newLive[holdfast.App](), services: newLive[holdfast.Service](), releases: newLive[holdfast.Release](),
 		replicas: newLive[holdfast.Replica](), statuses: newLive[holdfast.Status](), drains: newLive[holdfast.Drain](),
-		nodes: newLive[holdfast.Node](), standings: newLive[holdfast.Standing](), witnesses: newLive[holdfast.Witness](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
-		tokens: newLive[holdfast.Token](), admissions: newLive[holdfast.Admission](), audit: newLive[holdfast.AuditEntry](),
-		spaces: newLive[holdfast.SessionSpace](), seats: newLive[holdfast.SessionSeats](),
-		owners: newLive[holdfast.VolumeOwner](), homes: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
+		nodes: newLive[holdfast.Node](), nodeStatuses: newLive[holdfast.Standing](), liveness: newLive[holdfast.Witness](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
+		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Admission](), audit: newLive[holdfast.AuditEntry](),
+		keyspaces: newLive[holdfast.SessionSpace](), incarnations: newLive[holdfast.SessionSeats](),
+		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
 		leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
-		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, standingKind: s.standings, witnessKind: s.witnesses, fileKind: s.files,
+		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, nodeStatusKind: s.nodeStatuses, livenessKind: s.liveness, fileKind: s.files,
 		eventKind: s.events, sealedKind: s.sealed,
-		tokenKind: s.tokens, admissionKind: s.admissions, auditKind: s.audit, spaceKind: s.spaces, seatsKind: s.seats,
-		ownerKind: s.owners, homeKind: s.homes, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
+		tokenKind: s.tokens, principalKind: s.principals, auditKind: s.audit, keyspaceKind: s.keyspaces, incarnationsKind: s.incarnations,
+		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
 	return s
 }
 
-// apply makes one change. An unknown kind of key is no error: a newer version wrote it.
+// apply applies one change. It ignores keys of unknown kinds, which a newer version may have
+// written.
 func (s *state) apply(e Entry) error {
 	name, key, _ := strings.Cut(strings.TrimPrefix(e.Key, root), "/")
 	k, known := s.kinds[name]
@@ -83,11 +84,11 @@ func (s *state) apply(e Entry) error {
 		k.remove(key)
 		return nil
 	}
-	noun, err := k.decode(key, e.Value)
+	record, err := k.decode(key, e.Value)
 	if err != nil {
 		return fmt.Errorf("decode %s: %w", e.Key, err)
 	}
-	k.set(key, noun, e.Revision)
+	k.set(key, record, e.Revision)
 	return nil
 }
 
@@ -103,15 +104,15 @@ func (s *state) snapshot() *Snapshot {
 		Revision: s.revision,
 		Apps:     s.apps.freeze(), Services: s.services.freeze(), Releases: s.releases.freeze(),
 		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(),
-		Nodes: s.nodes.freeze(), Standings: s.standings.freeze(), Witnesses: s.witnesses.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
-		Tokens: s.tokens.freeze(), Admissions: s.admissions.freeze(), Audit: s.audit.freeze(), Spaces: s.spaces.freeze(), Seats: s.seats.freeze(),
-		Owners: s.owners.freeze(), Homes: s.homes.freeze(), Backups: s.backups.freeze(),
+		Nodes: s.nodes.freeze(), Standings: s.nodeStatuses.freeze(), Witnesses: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
+		Tokens: s.tokens.freeze(), Admissions: s.principals.freeze(), Audit: s.audit.freeze(), Spaces: s.keyspaces.freeze(), Seats: s.incarnations.freeze(),
+		Owners: s.owners.freeze(), Homes: s.bindings.freeze(), Backups: s.backups.freeze(),
 		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}
 }
 
-// live is one table that still changes. Freezing shares its nodes; later changes copy the path that they touch.
+// live is a mutable table. Freezing shares its B-tree nodes, which later changes copy on write.
 type live[T any] struct {
 	cells *btree.Map[string, cell]
 	last  frozen[T]
@@ -137,7 +138,7 @@ func (*live[T]) decode(key string, value []byte) (any, error) {
 		return nil, err
 	}
 	kind, own := keyOf(v)
-	if kind == fileKind { // it is found by its digest, whatever its number
+	if kind == fileKind { // files are looked up by digest, so the number is ignored
 		key = key[:strings.LastIndexByte(key, '/')+1]
 	}
 	if own != key || key == "" {
@@ -146,8 +147,8 @@ func (*live[T]) decode(key string, value []byte) (any, error) {
 	return v, nil
 }
 
-func (l *live[T]) set(key string, noun any, revision int64) {
-	l.cells.Set(key, cell{value: noun.(*T), revision: revision})
+func (l *live[T]) set(key string, record any, revision int64) {
+	l.cells.Set(key, cell{value: record.(*T), revision: revision})
 	l.dirty = true
 }
 

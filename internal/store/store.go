@@ -17,23 +17,24 @@ type Store struct {
 	now   func() time.Time
 	log   *slog.Logger
 	ids   eventIDs
-	ended <-chan struct{} // the context of Open
+	ended <-chan struct{} // closed when Open's context is done
 
 	mu      sync.Mutex
 	snap    *Snapshot
 	changed chan struct{} // closed when snap is replaced
 }
 
-// Option changes how Open makes a Store.
+// Option configures Open.
 type Option func(*Store)
 
-// WithNow makes the store take the time of events from now instead of time.Now.
+// WithNow sets the clock for event timestamps. The default is time.Now.
 func WithNow(now func() time.Time) Option { return func(s *Store) { s.now = now } }
 
-// WithLog makes the store report trouble with the engine to log. The default discards it.
+// WithLog sets the logger for engine errors. By default they are discarded.
 func WithLog(log *slog.Logger) Option { return func(s *Store) { s.log = log } }
 
-// Open reads the state from kv and follows it until ctx ends. It returns when the first snapshot is there.
+// Open loads the state from kv and follows it until ctx is done. It returns once the first snapshot
+// is available.
 func Open(ctx context.Context, kv KV, opts ...Option) (*Store, error) {
 	s := &Store{
 		kv: kv, now: time.Now, log: slog.New(slog.DiscardHandler), ids: newEventIDs(),
@@ -57,8 +58,8 @@ func (s *Store) Snapshot() *Snapshot {
 	return s.snap
 }
 
-// Wait returns the newest snapshot as soon as its revision is above after, or ctx's error. When the store has ended it
-// returns ErrUnavailable.
+// Wait returns the latest snapshot as soon as its revision is above after. It returns ctx's error
+// if ctx is done first, and ErrUnavailable if the store is closed.
 func (s *Store) Wait(ctx context.Context, after int64) (*Snapshot, error) {
 	for {
 		s.mu.Lock()
@@ -77,10 +78,12 @@ func (s *Store) Wait(ctx context.Context, after int64) (*Snapshot, error) {
 	}
 }
 
-// Update runs change on the newest snapshot and commits what it wrote, atomically and only if nothing that it wrote
-// over, and nothing it named with Tx.Depend, has changed since; otherwise it catches up and runs change again, until
-// ctx ends. An error of change is returned as it is and nothing is written. After Update returned nil, Snapshot
-// shows the change. After ErrUnavailable the change may or may not have been written.
+// Update runs change on the latest snapshot and commits its writes atomically. If a key that it
+// wrote or passed to Tx.Depend has changed meanwhile, Update runs change again on a newer snapshot,
+// until ctx is done. If change fails, Update writes nothing and returns the error unwrapped.
+//
+// After a nil result, Snapshot includes the change. After ErrUnavailable, the change may or may not
+// have been written.
 func (s *Store) Update(ctx context.Context, change func(*Snapshot, *Tx) error) error {
 	for snap := s.Snapshot(); ; {
 		tx := s.begin(snap)

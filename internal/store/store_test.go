@@ -25,11 +25,11 @@ func open(t *testing.T, kv store.KV) *store.Store {
 	return s
 }
 
-func update(t *testing.T, s *store.Store, nouns ...any) {
+func update(t *testing.T, s *store.Store, records ...any) {
 	t.Helper()
 	err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-		for _, noun := range nouns {
-			tx.Put(noun)
+		for _, record := range records {
+			tx.Put(record)
 		}
 		return nil
 	})

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// tries orders Try: copying a table marks it as shared, for which the copied one is written to, too.
+// tries serializes thaw. Copying a table writes to the original to mark it as shared.
 var tries sync.Mutex
 
-// Try returns what s would be after change, at the next revision. Nothing is written.
+// Try returns the snapshot that change would produce, at the next revision. It writes nothing.
 func (s *Snapshot) Try(now time.Time, change func(*Tx) error) (*Snapshot, error) {
 	ids := newEventIDs()
 	tx := &Tx{snap: s, now: now, ids: &ids, ops: make(map[string]Op), conditions: make(map[string]int64)}
@@ -31,7 +31,7 @@ func (s *Snapshot) Try(now time.Time, change func(*Tx) error) (*Snapshot, error)
 	return next, nil
 }
 
-// thaw returns a state that starts as s.
+// thaw returns a mutable copy of s.
 func (s *Snapshot) thaw() *state {
 	tries.Lock()
 	defer tries.Unlock()
@@ -44,18 +44,18 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.statuses, s.Statuses)
 	thaw(st.drains, s.Drains)
 	thaw(st.nodes, s.Nodes)
-	thaw(st.standings, s.Standings)
-	thaw(st.witnesses, s.Witnesses)
+	thaw(st.nodeStatuses, s.Standings)
+	thaw(st.liveness, s.Witnesses)
 	thaw(st.files, s.Files)
 	thaw(st.events, s.Events)
 	thaw(st.sealed, s.Sealed)
 	thaw(st.tokens, s.Tokens)
-	thaw(st.admissions, s.Admissions)
+	thaw(st.principals, s.Admissions)
 	thaw(st.audit, s.Audit)
-	thaw(st.spaces, s.Spaces)
-	thaw(st.seats, s.Seats)
+	thaw(st.keyspaces, s.Spaces)
+	thaw(st.incarnations, s.Seats)
 	thaw(st.owners, s.Owners)
-	thaw(st.homes, s.Homes)
+	thaw(st.bindings, s.Homes)
 	thaw(st.backups, s.Backups)
 	thaw(st.leaders, s.leaders)
 	thaw(st.rotations, s.rotations)

@@ -20,7 +20,7 @@ type Tx struct {
 	order      []string // keys of ops, in the order of their first write
 	ops        map[string]Op
 	conditions map[string]int64
-	newFiles   map[string]string // digests of files that the snapshot lacks, by the keys reserved for them
+	newFiles   map[string]string // digests of files not in the snapshot, by reserved key
 	err        error
 }
 
@@ -31,7 +31,8 @@ func (s *Store) begin(snap *Snapshot) *Tx {
 	}
 }
 
-// Put writes v, one of *holdfast.App, Service, Release, Replica, Status, Drain, Node, Standing, Witness, File, Sealed, Token, Admission, Rotation, AuditEntry, SessionSpace, SessionSeats, VolumeOwner, Home, Backup, under its key.
+// Put writes v under its key. v must be a pointer to one of the record types in Snapshot, such as
+// *holdfast.App.
 func (tx *Tx) Put(v any) {
 	kind, key := tx.depend(v)
 	data, err := json.Marshal(v)
@@ -42,7 +43,8 @@ func (tx *Tx) Put(v any) {
 	tx.write(Op{Key: root + kind + "/" + key, Value: data})
 }
 
-// Delete removes v's key; only its key fields need be set. Removing what is not there is no error.
+// Delete removes v's key. Only the key fields of v must be set. Deleting a missing key is not an
+// error.
 func (tx *Tx) Delete(v any) {
 	kind, key := tx.depend(v)
 	tx.write(Op{Key: root + kind + "/" + key})
@@ -65,19 +67,20 @@ func (tx *Tx) Audit(e holdfast.AuditEntry) {
 	tx.Put(&e)
 }
 
-// mark is written by transactions that must not run side by side.
+// mark is a record that transactions write in order to conflict with each other.
 type mark struct {
 	Name string `json:"name"`
 }
 
-// Serialize makes transactions that name the same thing run one after the other: each sees what those before it wrote,
-// whatever keys they touched. Writing and deciding on what others decide on too (a free address, a free port) need it.
+// Serialize orders all transactions that pass the same name. Each sees the writes of the earlier
+// ones, whichever keys they touched. Use it to allocate from a shared pool, such as addresses or
+// ports.
 func (tx *Tx) Serialize(name string) { tx.Put(&mark{Name: name}) }
 
 // DependOn makes the commit fail if a transaction that serialized on name was committed since the snapshot.
 func (tx *Tx) DependOn(name string) { tx.Depend(&mark{Name: name}) }
 
-// Now returns the time that the transaction's events carry.
+// Now returns the timestamp of the transaction's events.
 func (tx *Tx) Now() time.Time { return tx.now }
 
 func (tx *Tx) depend(v any) (kind, key string) {
@@ -106,7 +109,7 @@ func (tx *Tx) fail(err error) {
 	}
 }
 
-// finish returns what to commit. A key that only was deleted and is not there is left out.
+// finish returns the conditions and ops to commit. It omits deletions of keys that do not exist.
 func (tx *Tx) finish() ([]Condition, []Op, error) {
 	if tx.err != nil {
 		return nil, nil, tx.err
@@ -124,7 +127,7 @@ func (tx *Tx) finish() ([]Condition, []Op, error) {
 	return conditions, ops, nil
 }
 
-// eventIDs makes IDs that sort by time and differ between processes.
+// eventIDs generates IDs that sort by time and are unique across processes.
 type eventIDs struct {
 	process string
 	count   *atomic.Uint32

@@ -15,15 +15,17 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Freezer says how a snapshot pauses the replicas that use its volume. With the zero Freezer a volume in use is ErrConflict.
+// Freezer pauses the replicas that use a volume during a snapshot. With the zero Freezer, a
+// snapshot of a volume in use fails with ErrConflict.
 type Freezer struct {
-	// Pause freezes replicas and returns how to resume them. An error of resume fails the snapshot.
+	// Pause freezes replicas and returns a function that resumes them. An error from resume fails
+	// the snapshot.
 	Pause func(ctx context.Context, replicas []string) (resume func(context.Context) error, err error)
 	// Limit bounds how long they stay frozen. Default: 10 s.
 	Limit time.Duration
 }
 
-// ErrPauseLimit is why a snapshot failed that needed to freeze replicas for longer than Freezer.Limit.
+// ErrPauseLimit means that a snapshot would have frozen replicas for longer than Freezer.Limit.
 var ErrPauseLimit = errors.New("the changed files could not be copied within the pause limit")
 
 const (
@@ -33,12 +35,12 @@ const (
 	shortPass  = time.Second
 )
 
-// lockContent serialises what copies, replaces or removes a volume's whole content. Acquire and Release do not take it.
-// Take it before lock.
+// lockContent serializes operations that copy, replace or remove a volume's whole content. Acquire
+// and Release do not take it. Take it before lock.
 func (s *Store) lockContent(name string) (unlock func()) { return s.lock(name + "/content") }
 
-// capture copies a volume, as it is at one moment, into the empty directory dst and returns its Info of that moment.
-// Replicas may acquire and release it meanwhile. room is as for mirror.
+// capture makes a point-in-time copy of a volume in the empty directory dst, and returns its Info
+// at that time. Replicas may acquire and release the volume meanwhile. See mirror for room.
 func (s *Store) capture(ctx context.Context, name, dst string, f Freezer, room func() error) (_ Info, err error) {
 	defer s.lockContent(name)()
 	if err := s.beginCapture(ctx, name); err != nil {
@@ -89,8 +91,8 @@ func (s *Store) endCapture(name string) error {
 	return nil
 }
 
-// frozenPass runs the last pass while the volume's users are frozen and new ones wait. They continue at f.Limit at the latest,
-// even if the pass is stuck in I/O.
+// frozenPass runs the last pass while the volume's users are frozen and new ones wait. They resume
+// after f.Limit at the latest, even if the pass is stuck in I/O.
 func (s *Store) frozenPass(ctx context.Context, name string, m *mirror, f Freezer) (Info, error) {
 	unlock := sync.OnceFunc(s.lock(name))
 	defer unlock()
@@ -123,8 +125,8 @@ func (s *Store) frozenPass(ctx context.Context, name string, m *mirror, f Freeze
 	return info, errors.Join(err, thaw())
 }
 
-// checkRoom returns ErrUnavailable when the free space is down to what snapshots must leave for the volumes themselves:
-// 5% of the disk, at most 1 GiB.
+// checkRoom returns ErrUnavailable if free space is below the reserve that snapshots leave for
+// volumes: 5% of the disk, at most 1 GiB.
 func (s *Store) checkRoom() error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(s.dir, &fs); err != nil {

@@ -89,7 +89,7 @@ func TestAPlantedLinkIsNotTakenForAnInterruptedFill(t *testing.T) {
 	s, data := newVolume(t)
 	outside := t.TempDir()
 	write(t, outside+"/shadow", "of the node")
-	must(t, os.Symlink(outside, filepath.Join(data, filled)))
+	must(t, os.Symlink(outside, filepath.Join(data, stagedDir)))
 	_, err := s.Acquire(ctx, dataVolume, "db-2", nil)
 	must(t, err)
 	_, err = os.Stat(outside + "/shadow")

@@ -70,7 +70,7 @@ func TestEveryWriteMayFail(t *testing.T) {
 				t.Errorf("the store holds\n%s\nwant\n%s", got, want)
 			}
 			if empty, _ := isEmpty(data); empty {
-				if info, _ := s.Inspect("data"); info.Matches(s.home("data")) {
+				if info, _ := s.Inspect("data"); info.Matches(s.binding("data")) {
 					t.Error("a replica would start on an empty volume")
 				}
 			}

@@ -10,10 +10,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Follow tells the store how to look up a volume's home: the zero Home if the cluster knows none. node is this node's ID.
-// Call it before the store is used.
-func (s *Store) Follow(node string, home func(volume string) holdfast.Home) {
-	s.node, s.home = node, home
+// Follow sets this node's ID and the function that looks up a volume's binding, which returns the
+// zero value for an unbound volume. Call it before using the store.
+func (s *Store) Follow(node string, binding func(volume string) holdfast.Home) {
+	s.node, s.binding = node, binding
 }
 
 // Matches reports whether i is the volume that h describes, not an older or unrelated one of the same name.
@@ -24,13 +24,13 @@ func (i Info) Matches(h holdfast.Home) bool {
 // CheckPresent returns ErrUnavailable if the cluster has recorded the volume on this node, and it is absent or another
 // one has taken its place. Such a volume is never created implicitly.
 func (s *Store) CheckPresent(name string) error {
-	home := s.home(name)
+	binding := s.binding(name)
 	switch {
-	case home.Node != s.node:
+	case binding.Node != s.node:
 		return nil
-	case DeviceMissing(home):
-		return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s is absent or empty; %s", name, home.Device, home.Remedy())
-	case home.ID == "":
+	case DeviceMissing(binding):
+		return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s is absent or empty; %s", name, binding.Device, binding.Remedy())
+	case binding.ID == "":
 		return nil
 	}
 	problem := "does not exist"
@@ -38,12 +38,12 @@ func (s *Store) CheckPresent(name string) error {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
 		return err
-	case info.Matches(home):
+	case info.Matches(binding):
 		return nil
 	default:
 		problem = "holds another volume of that name"
 	}
-	return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s %s; %s", name, s.root(name), problem, home.Remedy())
+	return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s %s; %s", name, s.root(name), problem, binding.Remedy())
 }
 
 // Device returns the directory that the volume's driver options bind, and its identity. Both are "" unless there is such a directory,

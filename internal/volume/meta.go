@@ -10,7 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// copyMeta gives dst the owner, then attributes (a change of owner drops capabilities), mode and times of src.
+// copyMeta copies the owner, extended attributes, mode and times of src to dst. The owner comes
+// first, because chown drops capabilities.
 func copyMeta(src, dst string, st *unix.Stat_t) error {
 	if err := os.Lchown(dst, int(st.Uid), int(st.Gid)); err != nil {
 		return err
@@ -30,7 +31,8 @@ func copyMeta(src, dst string, st *unix.Stat_t) error {
 	return nil
 }
 
-// copyXattrs copies extended attributes, as far as the target's file system has them, and without overlayfs' own.
+// copyXattrs copies extended attributes, except those of overlayfs, if the target file system
+// supports them.
 func copyXattrs(src, dst string) error {
 	var errs []error
 	err := readXattrs(src, func(name, value string) {
@@ -41,7 +43,7 @@ func copyXattrs(src, dst string) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// readXattrs calls f with each extended attribute of path but overlayfs' own.
+// readXattrs calls f for each extended attribute of path, except those of overlayfs.
 func readXattrs(path string, f func(name, value string)) error {
 	names, err := readXattr(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
 	if errors.Is(err, unix.EOPNOTSUPP) {

@@ -25,12 +25,12 @@ type mirror struct {
 
 	copied map[string]state // regular files, by destination path
 	live   bool             // the source may change during this pass
-	linked map[inode]string // destination of each file with several names, in this pass
+	linked map[inode]string // destination of each hard-linked file in this pass
 }
 
 type inode struct{ dev, ino uint64 }
 
-// state tells whether a file may have changed since it was copied.
+// state holds the fields that show whether a file may have changed since it was copied.
 type state struct {
 	ino          uint64
 	size         int64
@@ -39,8 +39,8 @@ type state struct {
 
 func stateOf(st *unix.Stat_t) state { return state{st.Ino, st.Size, st.Mtim, st.Ctim} }
 
-// coarse is how far the times of files lag behind the clock at most.
-const coarse = 100 * time.Millisecond
+// timestampLag is the most that file timestamps lag behind the clock.
+const timestampLag = 100 * time.Millisecond
 
 func newMirror(src, dst string) *mirror {
 	return &mirror{src: src, dst: dst, copied: map[string]state{}}
@@ -58,7 +58,7 @@ func (m *mirror) pass(ctx context.Context, live bool) error {
 	return m.dir(ctx, m.src, m.dst)
 }
 
-// fdPath returns a path to the file that fd refers to, whatever has become of its name.
+// fdPath returns a path to the file that fd refers to, even if it was renamed or unlinked.
 func fdPath(fd int) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
 
 func (m *mirror) dir(ctx context.Context, src, dst string) error {
@@ -192,7 +192,7 @@ func (m *mirror) file(ctx context.Context, fd int, dst string, st *unix.Stat_t) 
 	return errors.Join(err, out.Close())
 }
 
-// makeDir makes dst a directory, if it is none yet.
+// makeDir ensures that dst is a directory.
 func makeDir(dst string) error {
 	err := os.Mkdir(dst, 0o700)
 	if !errors.Is(err, fs.ErrExist) {
@@ -207,8 +207,9 @@ func makeDir(dst string) error {
 	return os.Mkdir(dst, 0o700)
 }
 
-// note refreshes st and records it just before the file is copied. The file is flushed first: a store through a mapping updates
-// its times only if the page is clean. A file that has just changed is not recorded, as it may change again within the same tick.
+// note refreshes st and records it just before the file is copied. It flushes the file first,
+// because a write through a memory mapping updates the timestamps only if the page is clean. A file
+// that has just changed is not recorded, as it may change again within the same tick.
 func (m *mirror) note(f *os.File, dst string, st *unix.Stat_t) error {
 	at := time.Now()
 	if err := unix.Fdatasync(int(f.Fd())); err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: a read-only file system
@@ -217,7 +218,7 @@ func (m *mirror) note(f *os.File, dst string, st *unix.Stat_t) error {
 	if err := unix.Fstat(int(f.Fd()), st); err != nil {
 		return os.NewSyscallError("fstat", err)
 	}
-	if time.Unix(st.Ctim.Unix()).Add(coarse).Before(at) {
+	if time.Unix(st.Ctim.Unix()).Add(timestampLag).Before(at) {
 		m.copied[dst] = stateOf(st)
 	}
 	return nil

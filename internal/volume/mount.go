@@ -16,7 +16,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// options are the driver options of a volume of the local driver, as mount(2) takes them. Nil is a plain directory.
+// options are the local driver's options, as arguments for mount(2). A nil value means a plain
+// directory.
 type options struct {
 	fsType string
 	device string
@@ -24,7 +25,7 @@ type options struct {
 	data   []string
 }
 
-// mountFlags are the words of option o that are flags of mount(2); those of value 0 ask for what is so anyway.
+// mountFlags maps the words in option o to mount(2) flags. Words with value 0 are the default.
 var mountFlags = map[string]uintptr{
 	"defaults": 0, "rw": 0, "suid": 0, "dev": 0, "exec": 0, "async": 0, "atime": 0, "diratime": 0, "norelatime": 0,
 	"ro": unix.MS_RDONLY, "nosuid": unix.MS_NOSUID, "nodev": unix.MS_NODEV, "noexec": unix.MS_NOEXEC,
@@ -33,7 +34,8 @@ var mountFlags = map[string]uintptr{
 	"bind": unix.MS_BIND, "rbind": unix.MS_BIND | unix.MS_REC,
 }
 
-// parseOptions returns v's driver options, ErrInvalid or ErrUnsupported saying which one is wrong.
+// parseOptions parses v's driver options. It returns ErrInvalid or ErrUnsupported naming the bad
+// option.
 func parseOptions(v holdfast.Volume) (*options, error) {
 	if v.Driver != "" && v.Driver != "local" {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s: driver %q: only local is there", v.Name, v.Driver)
@@ -86,7 +88,7 @@ func (m *options) mount(ctx context.Context, path string) error {
 	if err := unix.Mount(m.device, path, m.fsType, m.flags, data); err != nil {
 		return m.explain(err)
 	}
-	// A bind mount takes its other flags only when it is there.
+	// A bind mount accepts other flags only on a remount.
 	if extra := m.flags &^ (unix.MS_BIND | unix.MS_REC); m.flags&unix.MS_BIND != 0 && extra != 0 {
 		if err := unix.Mount("", path, "", unix.MS_BIND|unix.MS_REMOUNT|extra, ""); err != nil {
 			return errors.Join(m.explain(err), unmount(path))
@@ -95,7 +97,8 @@ func (m *options) mount(ctx context.Context, path string) error {
 	return nil
 }
 
-// resolved returns the file system's own options; the kernel wants the address of an NFS or CIFS server as a number.
+// resolved returns the file-system-specific options with host names resolved. The kernel needs the
+// IP address of an NFS or CIFS server.
 func (m *options) resolved(ctx context.Context) (string, error) {
 	data := slices.Clone(m.data)
 	if server := m.shareServer(); server != "" {
@@ -115,7 +118,8 @@ func (m *options) resolved(ctx context.Context) (string, error) {
 	return strings.Join(data, ","), nil
 }
 
-// shareServer returns the server of a CIFS share that only its name tells, as in //nas/films; else "".
+// shareServer returns the server in a CIFS device such as //nas/films, or "" if the options already
+// give an address or the volume is not CIFS.
 func (m *options) shareServer() string {
 	named := slices.ContainsFunc(m.data, func(word string) bool { return strings.HasPrefix(word, "addr=") || strings.HasPrefix(word, "ip=") })
 	if share, ok := strings.CutPrefix(m.device, "//"); ok && !named && (m.fsType == "cifs" || m.fsType == "smb3") {
@@ -140,7 +144,7 @@ func (m *options) explain(err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
-// unmount unmounts path; when nothing is mounted there, that is no error.
+// unmount unmounts path. It is not an error if nothing is mounted there.
 func unmount(path string) error {
 	err := unix.Unmount(path, unix.UMOUNT_NOFOLLOW)
 	if err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, fs.ErrNotExist) {

@@ -18,13 +18,15 @@ import (
 )
 
 const (
-	// xattrRecord is how tar, bsdtar and star name extended attributes.
+	// xattrRecord is the PAX prefix that tar, bsdtar and star use for extended attributes.
 	xattrRecord = "SCHILY.xattr."
-	// holesRecord marks files that are sparse. Their zeros are in the tar: any program can read it.
+	// holesRecord marks sparse files. Their zeros are still written, so any tar program can read
+	// them.
 	holesRecord = "HOLDFAST.holes"
 )
 
-// Export writes a snapshot as a tar to w, with owners by number, extended attributes, links and devices.
+// Export writes a snapshot to w as a tar, with numeric owners, extended attributes, links and
+// devices.
 func (s *Store) Export(ctx context.Context, volume, id string, w io.Writer) error {
 	snap, err := s.FindSnapshot(volume, id)
 	if err != nil {
@@ -36,7 +38,8 @@ func (s *Store) Export(ctx context.Context, volume, id string, w io.Writer) erro
 	return nil
 }
 
-// ExportCurrent is Export of the volume as it is now. Its temporary copy is no snapshot: Clear removes it after a crash.
+// ExportCurrent is like Export for the volume's current content. It uses a temporary copy, which
+// Clear removes after a crash.
 func (s *Store) ExportCurrent(ctx context.Context, name string, f Freezer, w io.Writer) (err error) {
 	if _, err := s.Inspect(name); err != nil {
 		return err
@@ -59,7 +62,7 @@ func (s *Store) ExportCurrent(ctx context.Context, name string, f Freezer, w io.
 	return nil
 }
 
-// Pack writes what is in directory dir as a tar to w, as Import reads it.
+// Pack writes the contents of dir to w as a tar that Import can read.
 func Pack(ctx context.Context, dir string, w io.Writer) error {
 	if err := pack(ctx, dir, "", w); err != nil {
 		return fmt.Errorf("pack %s: %w", dir, err)
@@ -70,11 +73,12 @@ func Pack(ctx context.Context, dir string, w io.Writer) error {
 type packer struct {
 	tar    *tar.Writer
 	root   string
-	base   string // directory whose files need not be sent again; "": none
+	base   string // if set, files that are unchanged from this directory are sent without content
 	linked map[inode]string
 }
 
-// pack writes what is in directory root as a tar. Of regular files that are the same in base the name alone is written.
+// pack writes the contents of root as a tar. It omits the content of regular files that are the
+// same in base.
 func pack(ctx context.Context, root, base string, w io.Writer) error {
 	return packer{tar: tar.NewWriter(w), root: root, base: base, linked: map[inode]string{}}.pack(ctx)
 }
@@ -168,13 +172,13 @@ func (p packer) addKind(path string, h *tar.Header, st *unix.Stat_t) (err error)
 	return err
 }
 
-// Import makes a volume of what is in the tar r: whole, or with an error not at all. ErrConflict when a volume of that
-// name is there, ErrInvalid when r is no tar or names what is outside of it.
+// Import atomically creates a volume from the tar in r. It returns ErrConflict if the volume
+// exists, and ErrInvalid if r is not a tar or has paths that escape it.
 func (s *Store) Import(ctx context.Context, name string, r io.Reader) error {
 	if err := checkName("volume", name); err != nil {
 		return err
 	}
-	defer s.lock(name)() // who wants to use it waits for its data
+	defer s.lock(name)() // users wait until the data is complete
 	if _, err := s.Inspect(name); !errors.Is(err, holdfast.ErrNotFound) {
 		if err == nil {
 			err = holdfast.Errorf(holdfast.ErrConflict, "volume %s exists; remove it first (holdfast volume rm %s), or import under another name", name, name)
@@ -187,8 +191,8 @@ func (s *Store) Import(ctx context.Context, name string, r io.Reader) error {
 	return nil
 }
 
-// unpack writes the entries of a tar into dir. Names are resolved inside dir, links in them too. Files that the tar says
-// are those of base become other names of them; with base "" that is an error.
+// unpack extracts a tar into dir. Paths and symlinks are resolved inside dir. Entries marked with
+// sameRecord are hard-linked from base, which must then not be "".
 func unpack(ctx context.Context, r io.Reader, dir, base string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -273,7 +277,7 @@ func unpackEntry(root *os.Root, in io.Reader, h *tar.Header) error {
 			return err
 		}
 	default:
-		return nil // a comment, or a kind that volumes have none of
+		return nil // a comment, or an unsupported entry type
 	}
 	return unpackMeta(root, h)
 }
@@ -308,7 +312,8 @@ func unpackMeta(root *os.Root, h *tar.Header) error {
 	return root.Chtimes(h.Name, h.ModTime, h.ModTime)
 }
 
-// unpackXattrs sets attributes through a descriptor: a name could lead elsewhere by now.
+// unpackXattrs sets attributes through a descriptor, because the path could resolve elsewhere by
+// now.
 func unpackXattrs(root *os.Root, h *tar.Header) error {
 	for record, value := range h.PAXRecords {
 		name, ok := strings.CutPrefix(record, xattrRecord)

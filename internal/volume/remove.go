@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Release ends a replica's use of all its volumes and removes its anonymous ones. Volumes with driver options that
-// nobody uses any more are unmounted. Releasing what is not there is no error.
+// Release ends a replica's use of all its volumes and removes its anonymous ones. Unused volumes
+// with driver options are unmounted. It is idempotent.
 func (s *Store) Release(ctx context.Context, replica string) error {
 	if err := checkName("replica", replica); err != nil {
 		return err
@@ -51,20 +51,20 @@ func (s *Store) releaseOne(name, replica string) error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist) || err == nil && len(info.Users) > 0:
 		return nil
-	case err != nil: // List tells of it; all that is known is that it must stay
+	case err != nil: // damaged; keep it, and List reports it
 		s.log.Warn("leave a damaged volume alone", "volume", name, "err", err)
 		return nil
 	case info.Replica != "":
 		return s.removeLocked(name)
 	case len(info.DriverOpts) > 0:
-		if _, busy := s.capturing.Load(name); !busy { // else endCapture does
+		if _, busy := s.capturing.Load(name); !busy { // otherwise endCapture unmounts it
 			return unmount(s.data(name))
 		}
 	}
 	return nil
 }
 
-// Adopt tells which replicas live, after an agent's restart: all others are released.
+// Adopt releases the volumes of all replicas that are not in live. Call it after an agent restart.
 func (s *Store) Adopt(ctx context.Context, live []string) error {
 	all, err := s.List()
 	if err != nil {
@@ -85,8 +85,9 @@ func (s *Store) Adopt(ctx context.Context, live []string) error {
 	return errors.Join(errs...)
 }
 
-// Remove removes a volume and all that is in it. ErrNotFound when it is not there, ErrConflict while a replica uses it.
-// What a volume with driver options has mounted is unmounted and stays as it is.
+// Remove deletes a volume and its data. It returns ErrNotFound if the volume does not exist, and
+// ErrConflict while a replica uses it. A volume with driver options is unmounted, and its data is
+// kept.
 func (s *Store) Remove(ctx context.Context, name string) error {
 	if err := checkName("volume", name); err != nil {
 		return err
@@ -116,8 +117,8 @@ func (s *Store) removeLocked(name string) error {
 	return s.discard(s.root(name))
 }
 
-// Size returns the bytes that a volume takes on disk. Files with several names count once; what is mounted in it from
-// elsewhere does not count.
+// Size returns a volume's disk usage in bytes. Hard-linked files count once, and other file systems
+// mounted in it do not count.
 func (s *Store) Size(ctx context.Context, name string) (int64, error) {
 	if _, err := s.Inspect(name); err != nil {
 		return 0, err
@@ -129,7 +130,7 @@ func (s *Store) Size(ctx context.Context, name string) (int64, error) {
 	return total, nil
 }
 
-// sizeOf returns the bytes on disk of a tree on the file system of the directory that it is in.
+// sizeOf returns the disk usage of the tree at dir, counting only the file system of dir's parent.
 func sizeOf(ctx context.Context, dir string) (int64, error) {
 	var root unix.Stat_t
 	if err := unix.Lstat(filepath.Dir(dir), &root); err != nil {
@@ -139,7 +140,7 @@ func sizeOf(ctx context.Context, dir string) (int64, error) {
 	seen := map[uint64]bool{}
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // removed while we look
+			return nil // removed during the walk
 		}
 		if err != nil {
 			return err
@@ -166,7 +167,7 @@ func sizeOf(ctx context.Context, dir string) (int64, error) {
 	return total, err
 }
 
-// RemoveTree removes path and all below it, unless anything is mounted there: that is not ours to empty.
+// RemoveTree removes path recursively. It refuses if anything is mounted at or below path.
 func RemoveTree(path string) error {
 	mounts, err := mountinfo.GetMounts(mountinfo.PrefixFilter(path))
 	if err != nil {

@@ -20,18 +20,18 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// Snapshot is a volume as it was at one moment.
+// Snapshot is a point-in-time copy of a volume.
 type Snapshot struct {
-	ID         string            `json:"id"` // unique among the volume's
+	ID         string            `json:"id"` // unique per volume
 	Volume     string            `json:"volume"`
 	VolumeID   string            `json:"volumeId,omitempty"` // Info.ID
 	Created    time.Time         `json:"created"`
 	Why        string            `json:"why,omitempty"`
 	Bytes      int64             `json:"bytes"`                // on disk
 	Live       bool              `json:"live,omitempty"`       // taken while replicas used the volume
-	Scheduled  bool              `json:"scheduled,omitempty"`  // taken by the volume's policy, which also forgets it
+	Scheduled  bool              `json:"scheduled,omitempty"`  // taken and later pruned by the volume's policy
 	Manual     bool              `json:"manual,omitempty"`     // taken on request, not left by a restore or a recovery
-	From       string            `json:"from,omitempty"`       // node that it was copied from; "" is this one
+	From       string            `json:"from,omitempty"`       // node it was copied from; "" for a local snapshot
 	DriverOpts map[string]string `json:"driverOpts,omitempty"` // of the volume
 	Labels     map[string]string `json:"labels,omitempty"`
 }
@@ -50,10 +50,13 @@ func (s *Store) SnapshotPath(volume, id string) string {
 	return filepath.Join(s.snapshots(volume), id, dataDir)
 }
 
-// Snapshot takes a manual snapshot of a volume. Replicas that use it are frozen while the last changes are copied; the snapshot is
-// as a power cut would have left the volume then. A volume that is mounted from elsewhere is copied too. ErrNotFound when there is
-// no such volume, ErrPauseLimit, ErrUnavailable when the disk is nearly full, ErrConflict when the volume has too many snapshots
-// that only a user removes. No error leaves a partial snapshot.
+// Snapshot takes a manual, crash-consistent snapshot of a volume. Replicas that use it are frozen
+// while the last changes are copied. Volumes with driver options are copied too. A failure never
+// leaves a partial snapshot.
+//
+// It returns ErrNotFound if the volume does not exist, ErrPauseLimit if the freeze takes too long,
+// ErrUnavailable if the disk is nearly full, and ErrConflict if the volume has too many unscheduled
+// snapshots.
 func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
 	defer s.lock(name + "/manual")() // so that concurrent requests count each other
 	all, err := s.Snapshots(name)
@@ -67,7 +70,7 @@ func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snap
 	return s.take(ctx, Snapshot{Volume: name, Why: why, Manual: true}, f)
 }
 
-// Schedule is Snapshot by the volume's policy.
+// Schedule is like Snapshot, but marks the snapshot as taken by the volume's policy.
 func (s *Store) Schedule(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
 	return s.take(ctx, Snapshot{Volume: name, Why: why, Scheduled: true}, f)
 }
@@ -87,11 +90,11 @@ func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, e
 	return snap, nil
 }
 
-// Added counts the snapshots that were added since Open: a cheap way to learn that Snapshots has news.
+// Added returns the number of snapshots added since Open. It is a cheap way to detect new ones.
 func (s *Store) Added() uint64 { return s.added.Load() }
 
-// addSnapshot makes a whole snapshot aside, with data that write puts into an empty directory, and renames it into place.
-// It fills in snap's ID, and its time and size unless they are set.
+// addSnapshot builds a snapshot in a temporary directory, with data from write, and renames it into
+// place. It sets snap's ID, and its time and size if they are zero.
 func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err error) {
 	tmp, err := os.MkdirTemp(s.dir, newPrefix)
 	if err != nil {
@@ -117,7 +120,7 @@ func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err e
 	if snap.Created.IsZero() {
 		snap.Created = s.now().UTC()
 	}
-	snap.ID = freshID(snap.Created)
+	snap.ID = newSnapshotID(snap.Created)
 	return s.publish(*snap, tmp)
 }
 
@@ -142,20 +145,20 @@ func (s *Store) publish(snap Snapshot, tmp string) error {
 	return errors.Join(durable.SyncDir(s.snapshots(snap.Volume)), durable.SyncDir(filepath.Join(s.dir, snapshotsDir)), durable.SyncDir(s.dir))
 }
 
-// freshID names a snapshot by its time, and by chance, so that no two on any nodes have the same name.
-func freshID(at time.Time) string {
+// newSnapshotID returns a timestamp with a random suffix, so that IDs are unique across nodes.
+func newSnapshotID(at time.Time) string {
 	return at.Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:5])
 }
 
-// Snapshots returns the snapshots of a volume, or with "" of all, the oldest of each first. They are there also when the
-// volume is not.
+// Snapshots returns the snapshots of a volume, or of all volumes if volume is "". They are sorted
+// by volume, oldest first. Snapshots of removed volumes are included.
 func (s *Store) Snapshots(volume string) ([]Snapshot, error) {
 	pattern := "*"
 	if volume != "" {
 		if err := checkName("volume", volume); err != nil {
 			return nil, err
 		}
-		pattern = volume // which has no meta characters
+		pattern = volume // checkName rules out glob characters
 	}
 	files, err := filepath.Glob(filepath.Join(s.dir, snapshotsDir, pattern, "*", snapshotFile))
 	if err != nil {
@@ -191,7 +194,8 @@ func readSnapshot(file string) (Snapshot, error) {
 	return snap, nil
 }
 
-// FindSnapshot returns one snapshot; id "" is the newest. ErrNotFound when it is not there.
+// FindSnapshot returns a snapshot, or the latest if id is "". It returns ErrNotFound if there is
+// none.
 func (s *Store) FindSnapshot(volume, id string) (Snapshot, error) {
 	all, err := s.Snapshots(volume)
 	if err != nil {
@@ -211,7 +215,7 @@ func (s *Store) FindSnapshot(volume, id string) (Snapshot, error) {
 	return Snapshot{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s has no snapshot %s on this node", volume, id)
 }
 
-// HasSnapshot reports whether a snapshot is there.
+// HasSnapshot reports whether a snapshot exists.
 func (s *Store) HasSnapshot(volume, id string) bool {
 	if checkName("volume", volume) != nil || checkName("snapshot", id) != nil {
 		return false
@@ -220,7 +224,7 @@ func (s *Store) HasSnapshot(volume, id string) bool {
 	return err == nil
 }
 
-// RemoveSnapshot removes a snapshot. ErrNotFound when it is not there.
+// RemoveSnapshot removes a snapshot. It returns ErrNotFound if there is none.
 func (s *Store) RemoveSnapshot(volume, id string) error {
 	snap, err := s.FindSnapshot(volume, id)
 	if err != nil {
@@ -233,7 +237,7 @@ func (s *Store) RemoveSnapshot(volume, id string) error {
 	return nil
 }
 
-// discard makes path disappear by one rename, and then removes what it was.
+// discard atomically renames path away and then deletes it.
 func (s *Store) discard(path string) error {
 	gone, err := os.MkdirTemp(s.dir, gonePrefix)
 	if err != nil {
@@ -248,10 +252,12 @@ func (s *Store) discard(path string) error {
 	return RemoveTree(gone)
 }
 
-// Restore makes a volume what it was when the snapshot was taken; id "" is the newest. What the volume holds now becomes
-// a snapshot itself, so that nothing is lost by it. A volume that is not there is made. ErrConflict while a replica uses
-// it, ErrUnsupported when it is mounted from elsewhere, ErrUnavailable when the disk is too full to keep both. After an
-// error the volume is as it was, or restored.
+// Restore rolls a volume back to a snapshot, or to the latest if id is "". The current content is
+// kept as a new snapshot. A missing volume is created. After an error the volume is either
+// unchanged or fully restored.
+//
+// It returns ErrConflict while a replica uses the volume, ErrUnsupported if it has driver options,
+// and ErrUnavailable if the disk cannot hold both copies.
 func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot, err error) {
 	snap, err := s.FindSnapshot(name, id)
 	if err != nil {
@@ -281,9 +287,9 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	return snap, nil
 }
 
-// exchange makes a snapshot of what write puts into an empty directory and exchanges its data with the volume's at once:
-// then it holds what the volume held, and is kept unless that was nothing; then it returns the zero Snapshot. A crash
-// before leaves one snapshot too many, and never one too few.
+// exchange creates a snapshot with data from write, and atomically swaps that data with the
+// volume's. The snapshot then holds the volume's old content. If that is empty, exchange deletes it
+// and returns the zero Snapshot. A crash can leave an extra snapshot but never loses one.
 func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapshot, err error) {
 	if kept.Bytes, err = sizeOf(context.Background(), s.data(kept.Volume)); err != nil {
 		return Snapshot{}, err

@@ -17,8 +17,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// BindSource checks the host path of a bind mount to target, and with create makes a directory of it where nothing is.
-// ErrNotFound without create, and for what is surely no directory: a file or a socket could not be made where one is.
+// BindSource checks the host path of a bind mount to target. If create is set, it creates a missing
+// path as a directory. It returns ErrNotFound for a missing path if create is unset, or if the name
+// suggests a file or socket, which a directory would then block.
 func BindSource(source, target string, create bool) error {
 	if !filepath.IsAbs(source) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "bind source %q is not absolute", source)
@@ -44,7 +45,7 @@ func BindSource(source, target string, create bool) error {
 	return nil
 }
 
-// sockets are where desktops and D-Bus listen, as patterns of filepath.Match.
+// sockets are filepath.Match patterns for common desktop and D-Bus sockets.
 var sockets = []string{
 	"/run/dbus/system_bus_socket", "/run/user/*/bus", "/run/user/*/pulse/native", "/run/user/*/pipewire-?", "/run/user/*/wayland-?",
 	"/tmp/.X11-unix/X*",
@@ -58,7 +59,7 @@ func isSocket(path string) bool {
 	})
 }
 
-// isFile reports whether path ends as files do and directories do not: unlike conf.d, app.data or .config.
+// isFile reports whether path has a typical file extension, unlike conf.d, app.data or .config.
 func isFile(path string) bool {
 	return slices.Contains([]string{
 		".cfg", ".cnf", ".conf", ".crt", ".db", ".env", ".htpasswd", ".ini", ".json", ".key", ".log", ".pem", ".php", ".properties", ".py", ".sh",
@@ -66,8 +67,9 @@ func isFile(path string) bool {
 	}, filepath.Ext(path))
 }
 
-// MapsIDs reports whether a mount of path, with what is mounted below it if all is set, can show its files to the user namespace at
-// userNS as if they were of its ids. NFS, CIFS, exFAT, most of FUSE and others cannot. Devices need not.
+// MapsIDs reports whether path supports an ID-mapped mount for the user namespace at userNS. If all
+// is set, its submounts must too. NFS, CIFS, exFAT, most FUSE file systems and others do not.
+// Devices need no mapping and report true.
 func MapsIDs(path string, all bool, userNS string) (bool, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
@@ -97,9 +99,9 @@ func MapsIDs(path string, all bool, userNS string) (bool, error) {
 // subpathsDir holds the mounts of Subpath.
 const subpathsDir = ".subpaths"
 
-// Subpath returns a path at which the file or directory sub of volume name is mounted for replica, until Release. Links
-// in sub are followed inside the volume only, and what another replica does to the volume later does not change what
-// is mounted. ErrNotFound when there is no such thing.
+// Subpath mounts the file or directory sub of a volume for replica, until Release, and returns the
+// mount point. Symlinks in sub resolve only inside the volume, and later changes by other replicas
+// cannot redirect the mount. It returns ErrNotFound if sub does not exist.
 func (s *Store) Subpath(ctx context.Context, name, replica, sub string) (path string, err error) {
 	if err := errors.Join(checkName("volume", name), checkName("replica", replica)); err != nil {
 		return "", err
@@ -134,7 +136,7 @@ func (s *Store) mountSubpath(src *os.File, dir, id string) (string, error) {
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return "", err
 	}
-	if err := unmount(path); err != nil { // of an attempt before
+	if err := unmount(path); err != nil { // left by an earlier attempt
 		return "", err
 	}
 	st, err := src.Stat()
@@ -167,7 +169,7 @@ func (s *Store) dropSubpaths(replica string) error {
 		if err := unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) {
 			return fmt.Errorf("unmount %s: %w", path, err)
 		}
-		if err := os.Remove(path); err != nil { // never what is in it
+		if err := os.Remove(path); err != nil { // not recursive: the data must stay
 			return err
 		}
 	}

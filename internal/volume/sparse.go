@@ -14,8 +14,8 @@ func hasHoles(st *unix.Stat_t) bool { return st.Blocks*512 < st.Size }
 // copyChunk is how much copySparse copies between two checks.
 const copyChunk = 4 << 20
 
-// copySparse copies the first st.Size bytes of a file into an empty one, and leaves holes where it has some. It calls check before
-// each chunk, and ends with its error.
+// copySparse copies the first st.Size bytes of in to the empty file out, preserving holes. It calls
+// check before each chunk and stops on its error.
 func copySparse(out, in *os.File, st *unix.Stat_t, check func() error) error {
 	for at := int64(0); at < st.Size; {
 		from, to, err := nextData(in, at, st)
@@ -32,7 +32,7 @@ func copySparse(out, in *os.File, st *unix.Stat_t, check func() error) error {
 			if _, err := out.Seek(at, io.SeekStart); err != nil {
 				return err
 			}
-			if _, err := io.CopyN(out, in, min(copyChunk, to-at)); err != nil && !errors.Is(err, io.EOF) { // it may have become shorter
+			if _, err := io.CopyN(out, in, min(copyChunk, to-at)); err != nil && !errors.Is(err, io.EOF) { // the file may have shrunk
 				return err
 			}
 		}
@@ -55,14 +55,14 @@ func nextData(f *os.File, at int64, st *unix.Stat_t) (from, to int64, err error)
 	return from, min(to, st.Size), err
 }
 
-// holes writes to an empty file, and leaves holes for blocks of zeros.
-type holes struct {
+// sparseWriter writes to an empty file and leaves holes for blocks of zeros.
+type sparseWriter struct {
 	file *os.File
 	size int64
 }
 
-func (h *holes) Write(p []byte) (int, error) {
-	var zeros [4096]byte // a block of the usual file systems
+func (h *sparseWriter) Write(p []byte) (int, error) {
+	var zeros [4096]byte // the usual file system block size
 	for rest := p; len(rest) > 0; {
 		block := rest[:min(len(rest), len(zeros))]
 		if !bytes.Equal(block, zeros[:len(block)]) {
@@ -76,9 +76,9 @@ func (h *holes) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// writeSparse writes what r gives into an empty file, with holes.
+// writeSparse copies r to the empty file f, with holes for zeros.
 func writeSparse(f *os.File, r io.Reader) error {
-	h := &holes{file: f}
+	h := &sparseWriter{file: f}
 	if _, err := io.Copy(h, r); err != nil {
 		return err
 	}

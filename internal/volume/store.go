@@ -29,32 +29,36 @@ type Info struct {
 	DriverOpts map[string]string `json:"driverOpts,omitempty"`
 	Labels     map[string]string `json:"labels,omitempty"`
 	Created    time.Time         `json:"created"`
-	// ID tells this volume from others that had its name. A volume that is created from a snapshot inherits it.
+	// ID distinguishes this volume from earlier ones with the same name. A volume created from a
+	// snapshot inherits it.
 	ID string `json:"id,omitempty"`
-	// Epoch is of the volume's home, as the cluster has it, when this was made: see holdfast.Home.
+	// Epoch is the epoch of the volume's binding when the volume was created. See
+	// holdfast.VolumeBinding.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// Replica is the one that an anonymous volume belongs to and goes with; "" for a named one.
+	// Replica owns an anonymous volume, which is removed with it. It is "" for a named volume.
 	Replica string   `json:"replica,omitempty"`
 	Path    string   `json:"path,omitempty"`  // of its data on this node
 	Users   []string `json:"users,omitempty"` // replicas, sorted
-	// Damage says why nothing is known of it but its name, path and users; its data may be whole.
+	// Damage is the error from reading the metadata. If set, only Name, Path and Users are valid.
+	// The data may be intact.
 	Damage string `json:"damage,omitempty"`
 }
 
-// Store is this node's volumes. One per directory and machine; safe for concurrent use.
+// Store manages this node's volumes. Only one Store may use a directory. It is safe for concurrent
+// use.
 type Store struct {
 	dir string
 	log *slog.Logger
 	now func() time.Time
-	// node and home are set by Follow.
-	node string
-	home func(volume string) holdfast.Home
+	// node and binding are set by Follow.
+	node    string
+	binding func(volume string) holdfast.Home
 	// capturing has the names of the volumes that are being copied, and whether a replica has used each since the copy began.
 	capturing sync.Map
 	added     atomic.Uint64 // snapshots
 	maxManual int           // snapshots per volume
-	// left is what a crash left half made or half removed.
-	left []string
+	// leftovers are the partly created or removed directories found by Open.
+	leftovers []string
 
 	mu    sync.Mutex // guards locks
 	locks map[string]*volumeLock
@@ -65,12 +69,12 @@ type volumeLock struct {
 	waiters int
 }
 
-// Open opens the store in dir, which it makes. Log may be nil.
+// Open opens the store in dir, creating it if needed. log may be nil.
 func Open(dir string, log *slog.Logger) (*Store, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	s := &Store{dir: dir, log: log, now: time.Now, maxManual: maxManualSnapshots, home: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
+	s := &Store{dir: dir, log: log, now: time.Now, maxManual: maxManualSnapshots, binding: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("open volumes: %w", err)
 	}
@@ -80,16 +84,16 @@ func Open(dir string, log *slog.Logger) (*Store, error) {
 	}
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), newPrefix) || strings.HasPrefix(e.Name(), gonePrefix) {
-			s.left = append(s.left, filepath.Join(dir, e.Name()))
+			s.leftovers = append(s.leftovers, filepath.Join(dir, e.Name()))
 		}
 	}
 	return s, nil
 }
 
-// Clear removes what a crash had left half made or half removed when the store was opened. That may take long, and the store works
-// meanwhile. What cannot be removed is logged, and left to the next start.
+// Clear removes the leftovers of a crash that Open found. It may take a long time, and the store is
+// usable meanwhile. Failures are logged and retried at the next start.
 func (s *Store) Clear() {
-	for _, path := range s.left {
+	for _, path := range s.leftovers {
 		if err := RemoveTree(path); err != nil {
 			s.log.Warn("remove what is left of a volume", "path", path, "err", err)
 		}
@@ -104,16 +108,16 @@ const (
 	usersDir   = "users"
 )
 
-var goodName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}$`)
+var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}$`)
 
 func checkName(kind, name string) error {
-	if !goodName.MatchString(name) {
+	if !validName.MatchString(name) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "%s name %q: want letters, digits, _ . and -, starting with a letter or digit", kind, name)
 	}
 	return nil
 }
 
-// lock serialises what is done to one volume.
+// lock serializes operations on one volume.
 func (s *Store) lock(name string) (unlock func()) {
 	s.mu.Lock()
 	l := s.locks[name]
@@ -137,19 +141,21 @@ func (s *Store) lock(name string) (unlock func()) {
 func (s *Store) root(name string) string { return filepath.Join(s.dir, name) }
 func (s *Store) data(name string) string { return filepath.Join(s.dir, name, dataDir) }
 
-// Ensure makes volume v if it is not there, and mounts it if it has driver options, and returns the path of its data.
-// An empty volume that nobody uses is filled by fill, unless that is nil. ErrNotFound for an external volume that is
-// not there; ErrConflict when one of that name has other driver options. See also CheckPresent. With an error v is as it was before.
-func (s *Store) Ensure(ctx context.Context, v holdfast.Volume, fill Fill) (path string, err error) {
+// Ensure creates volume v if needed, mounts it if it has driver options, and returns its data path.
+// If populate is not nil, it is applied to an empty, unused volume. After an error, v is unchanged.
+//
+// It returns ErrNotFound for a missing external volume, and ErrConflict if the volume exists with
+// other driver options. See also CheckPresent.
+func (s *Store) Ensure(ctx context.Context, v holdfast.Volume, populate Fill) (path string, err error) {
 	if err := checkName("volume", v.Name); err != nil {
 		return "", err
 	}
 	defer s.lock(v.Name)()
-	return s.ensureLocked(ctx, v, "", fill)
+	return s.ensureLocked(ctx, v, "", populate)
 }
 
-// Create makes volume v, as a file with external: true expects it. One of that name with the same driver options is left as it is;
-// with others it is ErrConflict. Nothing is mounted yet.
+// Create creates volume v without mounting it, for Compose files with external: true. It does
+// nothing if v exists with the same driver options, and returns ErrConflict if they differ.
 func (s *Store) Create(v holdfast.Volume) error {
 	if err := checkName("volume", v.Name); err != nil {
 		return err
@@ -178,13 +184,13 @@ func errOtherOptions(name string) error {
 	return holdfast.Errorf(holdfast.ErrConflict, "volume %s exists with other driver options; remove it first, or name another", name)
 }
 
-// Acquire is Ensure on behalf of a replica, which then uses v until Release.
-func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, fill Fill) (path string, err error) {
+// Acquire is like Ensure, and records that replica uses v until Release.
+func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, populate Fill) (path string, err error) {
 	if err := errors.Join(checkName("volume", v.Name), checkName("replica", replica)); err != nil {
 		return "", err
 	}
 	defer s.lock(v.Name)()
-	if path, err = s.ensureLocked(ctx, v, "", fill); err != nil {
+	if path, err = s.ensureLocked(ctx, v, "", populate); err != nil {
 		return "", err
 	}
 	if err := s.addUser(v.Name, replica); err != nil {
@@ -193,15 +199,15 @@ func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, 
 	return path, nil
 }
 
-// AcquireAnonymous is Acquire of a volume that has no name and belongs to the replica: it goes when the replica is
-// released. Target is where the replica sees it: each target has its own.
-func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, fill Fill) (path string, err error) {
+// AcquireAnonymous is like Acquire for the replica's anonymous volume at the mount point target.
+// Release removes the volume.
+func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, populate Fill) (path string, err error) {
 	if err := checkName("replica", replica); err != nil {
 		return "", err
 	}
 	v := holdfast.Volume{Name: holdfast.AnonymousName(replica, target)}
 	defer s.lock(v.Name)()
-	if path, err = s.ensureLocked(ctx, v, replica, fill); err != nil {
+	if path, err = s.ensureLocked(ctx, v, replica, populate); err != nil {
 		return "", err
 	}
 	if err := s.addUser(v.Name, replica); err != nil {
@@ -210,7 +216,7 @@ func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, fi
 	return path, nil
 }
 
-func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica string, fill Fill) (string, error) {
+func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica string, populate Fill) (string, error) {
 	m, err := parseOptions(v)
 	if err != nil {
 		return "", err
@@ -243,20 +249,20 @@ func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica str
 		}
 		return "", err
 	}
-	if err := recoverFill(s.data(v.Name)); err != nil {
+	if err := finishPopulate(s.data(v.Name)); err != nil {
 		return "", fmt.Errorf("recover volume %s: %w", v.Name, err)
 	}
-	if fill != nil {
-		if err := s.fill(ctx, v.Name, fill); err != nil {
+	if populate != nil {
+		if err := s.populate(ctx, v.Name, populate); err != nil {
 			return "", fmt.Errorf("fill volume %s from the image: %w", v.Name, err)
 		}
 	}
 	return s.data(v.Name), nil
 }
 
-// create makes a whole volume aside, with data that write puts into an empty directory, and renames it into place.
+// create builds a volume in a temporary directory, with data from write, and renames it into place.
 func (s *Store) create(info Info, write func(dir string) error) error {
-	info.Created, info.Epoch = s.now().UTC(), s.home(info.Name).Epoch
+	info.Created, info.Epoch = s.now().UTC(), s.binding(info.Name).Epoch
 	info.ID = cmp.Or(info.ID, strings.ToLower(rand.Text()))
 	tmp, err := os.MkdirTemp(s.dir, newPrefix)
 	if err != nil {
@@ -322,7 +328,8 @@ func (s *Store) users(name string) ([]string, error) {
 	return users, nil // sorted by ReadDir
 }
 
-// addUser need not be on disk: after a power cut nobody uses anything.
+// addUser records that replica uses a volume. It does not sync, because no replica survives a power
+// loss.
 func (s *Store) addUser(name, replica string) error {
 	f, err := os.Create(filepath.Join(s.root(name), usersDir, replica))
 	if err != nil {
@@ -331,7 +338,7 @@ func (s *Store) addUser(name, replica string) error {
 	return f.Close()
 }
 
-// Inspect returns one volume. ErrNotFound when it is not there.
+// Inspect returns a volume's Info, or ErrNotFound.
 func (s *Store) Inspect(name string) (Info, error) {
 	if err := checkName("volume", name); err != nil {
 		return Info{}, err
@@ -343,7 +350,7 @@ func (s *Store) Inspect(name string) (Info, error) {
 	return info, err
 }
 
-// List returns all volumes by name, also those that are damaged.
+// List returns all volumes, including damaged ones, sorted by name.
 func (s *Store) List() ([]Info, error) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -351,7 +358,7 @@ func (s *Store) List() ([]Info, error) {
 	}
 	var out []Info
 	for _, e := range entries {
-		if !goodName.MatchString(e.Name()) {
+		if !validName.MatchString(e.Name()) {
 			continue
 		}
 		info, err := s.read(e.Name())
@@ -359,7 +366,7 @@ func (s *Store) List() ([]Info, error) {
 			continue // removed meanwhile, or not ours
 		}
 		if err != nil {
-			users, _ := s.users(e.Name()) // none are known where that fails, too
+			users, _ := s.users(e.Name()) // nil if that fails too
 			info = Info{Name: e.Name(), Path: s.data(e.Name()), Users: users, Damage: err.Error()}
 		}
 		out = append(out, info)

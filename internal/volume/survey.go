@@ -32,7 +32,8 @@ func Survey(ctx context.Context, paths []string) (map[string]holdfast.PathState,
 	}
 }
 
-// pathState counts what cannot be read as present, since it may hold data.
+// pathState returns the state of path. An unreadable path counts as present, since it may hold
+// data.
 func pathState(path string) holdfast.PathState {
 	dir, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if errors.Is(err, fs.ErrNotExist) {

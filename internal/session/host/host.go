@@ -1,11 +1,12 @@
-// Package host keeps the key spaces of the cluster's services on one node. On a node that keeps the session store's data
-// it opens a replica of each key space, answers clients, and has the group that a space is follow the cluster: nodes that
-// are to keep it join as learners and become voters, others leave. On any other node it leads clients to one that does.
+// Package host runs the session store on one node. On a node that stores session data, it opens a
+// replica of each keyspace, serves clients, and keeps each Raft group in line with the cluster: new
+// hosts join as learners and become voters, and former hosts leave. On other nodes it relays
+// clients to a node that has the data.
 //
-//	clients of this node ─► session.Server ─► session/group ◄─► link ◄─► the same on the other nodes
+//	clients of this node ─► session.Server ─► raftgroup ◄─► link ◄─► the same on the other nodes
 //
-// May import the root package, durable, epoll, pause, store, session, session/{group,keyspace}, the standard library, go.etcd.io/raft and
-// golang.org/x/sys.
+// May import the root package, sys/{durable,epoll,pause}, store, session,
+// session/{raftgroup,keyspace}, the standard library, go.etcd.io/raft and golang.org/x/sys.
 package host
 
 import (
@@ -35,30 +36,31 @@ import (
 
 // Streams between nodes.
 const (
-	PeerStream   = "session"         // of groups' messages
-	ClientStream = "session-clients" // of a client of a node that keeps no data
+	PeerStream   = "session"         // Raft messages
+	ClientStream = "session-clients" // clients relayed from a node without data
 )
 
-// State is what is needed of the store.
+// State is the part of the store that a Host uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Config of a Host. All fields but Inherited are needed.
+// Config configures a Host. All fields except Inherited are required.
 type Config struct {
 	Node   string
 	State  State
-	Dir    string // holds a directory for each key space
-	Listen string // where clients come in
+	Dir    string // holds one directory per keyspace
+	Listen string // client address
 	// Dial opens a stream to another node's host.
 	Dial      func(ctx context.Context, node, stream string) (net.Conn, error)
 	Inherited Estate
 	Log       *slog.Logger
 }
 
-// Estate is what a host that has ended leaves to the next of its node. The sockets are the next one's.
+// HandoverState is what a stopped Host passes to its successor on the same node. The successor owns
+// the sockets.
 type Estate struct {
 	Listening []int32 // at Config.Listen
 	Clients   []session.Bequest
@@ -66,35 +68,35 @@ type Estate struct {
 
 // Host is the session store of a node. Safe for concurrent use.
 type Host struct {
-	cfg    Config
-	server *session.Server
-	link   *link
-	door   door
+	cfg      Config
+	server   *session.Server
+	link     *link
+	listener listener
 
-	patience time.Duration // defaultPatience, except in tests
+	quorumWait time.Duration // defaultQuorumWait, except in tests
 
-	steering sync.WaitGroup       // calls of reconfigure
-	spreadAt time.Time            // Run's
-	retryAt  map[string]time.Time // Run's: before when a key space is not opened again, by ID
+	reconfiguring sync.WaitGroup       // calls of reconfigure
+	rebalancedAt  time.Time            // used only by Run
+	retryAt       map[string]time.Time // earliest next attempt to open each keyspace, by ID; used only by Run
 
-	mu     sync.Mutex
-	spaces map[string]*space // by ID
-	heir   func(session.Bequest)
+	mu        sync.Mutex
+	spaces    map[string]*space // by ID
+	successor func(session.Bequest)
 }
 
-// space is a key space that is open here.
+// space is a keyspace that is open on this node.
 type space struct {
 	holdfast.SessionSpace
 	group   *raftgroup.Group
 	limits  keyspace.Limits
 	staleOK bool
-	replica uint64 // of this node
-	route   string // names the group on the way to other nodes
+	replica uint64 // this node's Raft ID
+	route   string // identifies the group in frames between nodes
 
-	keys     *keyspace.Space // what it holds
-	hopeless time.Time       // when there last was no reason to refound its group
-	sealed   time.Time       // when this host saw that its generation is sealed
-	steering atomic.Bool
+	keys          *keyspace.Space // the data
+	lastViable    time.Time       // when the group last had no reason to start a new generation
+	sealed        time.Time       // when this host saw that the generation is sealed
+	reconfiguring atomic.Bool
 }
 
 // New returns a host that does nothing until Run.
@@ -103,65 +105,68 @@ func New(cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start session store: %w", err)
 	}
-	h := &Host{cfg: cfg, server: server, patience: defaultPatience, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
+	h := &Host{cfg: cfg, server: server, quorumWait: defaultQuorumWait, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
 	h.link = newLink(cfg.Node, cfg.Dial, cfg.Log)
-	h.door.host, h.door.fds = h, cfg.Inherited.Listening
+	h.listener.host, h.listener.fds = h, cfg.Inherited.Listening
 	return h, nil
 }
 
-// replicaOf is what the IDs of a node's replicas are made from: they differ from it in their seatBits.
+// replicaOf returns the base of a node's Raft IDs. They differ from it only in the low
+// incarnationBits.
 func replicaOf(node string) uint64 {
 	sum := sha256.Sum256([]byte(node))
 	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
-// nodes are the cluster's, by the part of their replicas' numbers that is theirs.
+// nodes maps the high bits of a Raft ID to the node's ID.
 type nodes map[uint64]string
 
-// of returns the node of a replica, unless it is gone from the cluster.
+// of returns a replica's node, or false if the node has left the cluster.
 func (n nodes) of(replica uint64) (string, bool) {
-	id, there := n[replica>>seatBits]
+	id, there := n[replica>>incarnationBits]
 	return id, there
 }
 
 func nodesOf(snap *store.Snapshot) nodes {
 	all := nodes{}
 	for id := range snap.Nodes.All("") {
-		all[replicaOf(id)>>seatBits] = id
+		all[replicaOf(id)>>incarnationBits] = id
 	}
 	return all
 }
 
-// reviewEvery is how often groups are compared with what they are to be.
-const reviewEvery = 500 * time.Millisecond
+// reconcileEvery is the longest interval between reconciliations.
+const reconcileEvery = 500 * time.Millisecond
 
-// Run keeps what the state says until ctx ends. Then it hands over what it leads and closes.
+// Run reconciles the keyspaces with the cluster state until ctx is done. It then transfers
+// leadership of its groups and closes.
 func (h *Host) Run(ctx context.Context) error {
 	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	defer h.door.close()
-	told := map[string]string{}
+	defer h.listener.close()
+	reported := map[string]string{}
 	for snap := h.cfg.State.Snapshot(); ; {
 		h.link.follow(sending, snap)
-		if err := h.review(snap, told); err != nil {
+		if err := h.reconcile(snap, reported); err != nil {
 			h.cfg.Log.Error("keep sessions", "err", err)
 		}
-		if err := h.door.open(sending, slices.Contains(snap.SessionHosts(), h.cfg.Node) || h.keepsAll(snap)); err != nil {
+		if err := h.listener.open(sending, slices.Contains(snap.SessionHosts(), h.cfg.Node) || h.keepsAll(snap)); err != nil {
 			h.cfg.Log.Error("listen for clients of the session store", "addr", h.cfg.Listen, "err", err)
 		}
 		h.server.Adopt(h.cfg.Inherited.Clients)
 		h.cfg.Inherited.Clients = nil
-		waiting, cancel := context.WithTimeout(ctx, reviewEvery)
+		waiting, cancel := context.WithTimeout(ctx, reconcileEvery)
 		h.cfg.State.Wait(waiting, snap.Revision) //nolint:errcheck // a timeout is a reason to review, too
 		cancel()
 		if ctx.Err() != nil {
-			return h.leave()
+			return h.shutdown()
 		}
 		snap = h.cfg.State.Snapshot()
 	}
 }
 
-// keepsAll reports whether every key space is open here, as on a demoted member until its groups have moved.
+// keepsAll reports whether every keyspace is open here, as on a demoted member until its groups
+// have moved.
 func (h *Host) keepsAll(snap *store.Snapshot) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -173,14 +178,16 @@ func (h *Host) keepsAll(snap *store.Snapshot) bool {
 	return len(h.spaces) > 0
 }
 
-// retryShare is how many times as long as it takes to open a key space are between two tries: its log may be long.
-const retryShare = 10
+// retryFactor is the retry delay as a multiple of the time spent opening a keyspace, whose log may
+// be long.
+const retryFactor = 10
 
-// maxRetry bounds the time between two tries.
+// maxRetry caps the retry delay.
 const maxRetry = 5 * time.Second
 
-// review opens and closes key spaces as snap has them. told holds what was already said of each.
-func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
+// reconcile opens and closes keyspaces to match snap. reported holds the last error returned for
+// each, to avoid repeats.
+func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error {
 	h.server.Expect(passwords(snap))
 	hosts := snap.SessionHosts()
 	wanted := map[string]bool{}
@@ -193,20 +200,20 @@ func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
 		open := h.spaces[s.ID]
 		h.mu.Unlock()
 		var err error
-		switch seats := seatsOf(snap, s); {
+		switch incarnations := incarnationsOf(snap, s); {
 		case open != nil:
 			open.limits = limits
 			err = h.maintain(snap, hosts, open)
 		case time.Now().Before(h.retryAt[s.ID]):
-		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || seats.Seats[h.cfg.Node] != 0:
+		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || incarnations.Seats[h.cfg.Node] != 0:
 			begin := time.Now()
 			err = h.open(snap, s, limits, want.StaleOK)
-			h.retryAt[s.ID] = time.Now().Add(min(retryShare*time.Since(begin), maxRetry))
-		case hasOtherVoter(snap, seats, 0): // the group goes on without this node
+			h.retryAt[s.ID] = time.Now().Add(min(retryFactor*time.Since(begin), maxRetry))
+		case hasOtherVoter(snap, incarnations, 0): // the group continues without this node
 			err = h.removeReplicas(snap, s)
 		}
-		if err != nil && !errors.Is(err, errStale) && told[s.ID] != err.Error() {
-			told[s.ID] = err.Error()
+		if err != nil && !errors.Is(err, errStale) && reported[s.ID] != err.Error() {
+			reported[s.ID] = err.Error()
 			errs = append(errs, err)
 		}
 	}
@@ -221,11 +228,11 @@ func (h *Host) review(snap *store.Snapshot, told map[string]string) error {
 	for _, s := range gone {
 		errs = append(errs, h.drop(s))
 	}
-	h.spread(snap, hosts)
+	h.rebalance(snap, hosts)
 	return errors.Join(errs...)
 }
 
-// passwords are those of all key spaces that are kept somewhere.
+// passwords yields the passwords of all keyspaces in the session store.
 func passwords(snap *store.Snapshot) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for key, s := range snap.Spaces.All("") {
@@ -238,20 +245,21 @@ func passwords(snap *store.Snapshot) iter.Seq[string] {
 
 func (s *space) name() string { return store.ServiceKey(s.App, s.Service) }
 
-// start opens a space. seats say which replica it is; data is what one in memory begins with, nil: nothing.
-func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool, seats *holdfast.SessionSeats, data []byte) error {
-	opened := &space{SessionSpace: *s, limits: limits, staleOK: staleOK, replica: seats.Seats[h.cfg.Node], route: fmt.Sprint(s.ID, ".", seats.Begun)}
+// start opens a keyspace as the replica that incarnations assigns to this node. data is the initial
+// content of an in-memory replica, or nil.
+func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool, incarnations *holdfast.SessionSeats, data []byte) error {
+	opened := &space{SessionSpace: *s, limits: limits, staleOK: staleOK, replica: incarnations.Seats[h.cfg.Node], route: fmt.Sprint(s.ID, ".", incarnations.Begun)}
 	cfg := raftgroup.Config{ID: opened.replica, Log: h.cfg.Log.With("sessions", opened.name())}
-	if slices.Equal(seats.Voters, []uint64{cfg.ID}) {
+	if slices.Equal(incarnations.Voters, []uint64{cfg.ID}) {
 		cfg.Voters = []uint64{cfg.ID}
 	}
 	if !s.InMemory {
 		cfg.Dir = h.replicaDir(s.ID, cfg.ID)
-		if err := markGeneration(cfg.Dir, seats); err != nil {
+		if err := markGeneration(cfg.Dir, incarnations); err != nil {
 			return fmt.Errorf("record the generation of the sessions of %s: %w", opened.name(), err)
 		}
 	}
-	cfg.Transport = carrier{h.link, opened.route}
+	cfg.Transport = transport{h.link, opened.route}
 	svc := session.Service{
 		Name: opened.name(), Passwords: []string{s.Password}, Limits: limits, StaleOK: staleOK,
 	}
@@ -266,7 +274,7 @@ func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK b
 			}
 		}
 		opened.group, err = raftgroup.Start(cfg)
-		if err == nil && seats.Sealed { // the log must end where it was reported to
+		if err == nil && incarnations.Sealed { // the log must not grow past its reported end
 			_, _, err = opened.group.Seal()
 		}
 		return opened.group, err
@@ -277,21 +285,21 @@ func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK b
 	h.mu.Lock()
 	h.spaces[s.ID] = opened
 	h.mu.Unlock()
-	h.link.join(opened.route, opened.group)
+	h.link.addGroup(opened.route, opened.group)
 	return nil
 }
 
-// close closes a key space. What is on disk stays.
+// close closes a keyspace and keeps its files.
 func (h *Host) close(s *space) error {
 	h.mu.Lock()
 	delete(h.spaces, s.ID)
 	h.mu.Unlock()
-	h.link.part(s.route)
+	h.link.removeGroup(s.route)
 	h.server.Drop(s.name())
 	return s.group.Close()
 }
 
-// drop closes a key space whose service is gone, and forgets what it held.
+// drop closes the keyspace of a deleted service and removes its files.
 func (h *Host) drop(s *space) error {
 	err := h.close(s)
 	delete(h.retryAt, s.ID)
@@ -301,18 +309,18 @@ func (h *Host) drop(s *space) error {
 	return err
 }
 
-// caughtUp is how many entries a learner may lack of the leader's log when it gets its vote.
-const caughtUp = 1000
+// maxLag is how many entries a learner may be behind the leader and still be promoted.
+const maxLag = 1000
 
-// spreadEvery is how often a node hands over one of the key spaces that it leads when others lead fewer: to lead is most of
-// the work.
-const spreadEvery = 2 * time.Second
+// rebalanceEvery is how often a node transfers leadership of one keyspace to a node that leads
+// fewer. The leader does most of the work.
+const rebalanceEvery = 2 * time.Second
 
-func (h *Host) spread(snap *store.Snapshot, hosts []string) {
-	if time.Since(h.spreadAt) < spreadEvery {
+func (h *Host) rebalance(snap *store.Snapshot, hosts []string) {
+	if time.Since(h.rebalancedAt) < rebalanceEvery {
 		return
 	}
-	h.spreadAt = time.Now()
+	h.rebalancedAt = time.Now()
 	nodes, leads := nodesOf(snap), map[string]int{}
 	var mine []*space
 	h.mu.Lock()
@@ -326,7 +334,7 @@ func (h *Host) spread(snap *store.Snapshot, hosts []string) {
 	}
 	h.mu.Unlock()
 	hosts = slices.DeleteFunc(slices.Clone(hosts), func(node string) bool { return snap.Standing(node).Drained })
-	to := heir(h.cfg.Node, hosts, leads)
+	to := rebalanceTarget(h.cfg.Node, hosts, leads)
 	if to == "" {
 		return
 	}
@@ -340,23 +348,26 @@ func (h *Host) spread(snap *store.Snapshot, hosts []string) {
 	}
 }
 
-// handOffTime bounds how long others are waited for to lead.
+// handOffTime limits the wait for leadership transfers.
 const handOffTime = 2 * time.Second
 
-// bequeathTime bounds how long clients may have to wait for replies before they are left to the next host.
-const bequeathTime = time.Second
+// handoverTime limits the wait for pending replies before clients are handed over to the next Host.
+const handoverTime = time.Second
 
-// Listening returns copies of the sockets that clients come in at, for the next host. The caller closes them.
-func (h *Host) Listening() ([]int32, error) { return h.door.sockets() }
+// Listening returns duplicates of the listening sockets for the next Host. The caller must close
+// them.
+func (h *Host) Listening() ([]int32, error) { return h.listener.sockets() }
 
-// Bequeath has Run, when its context ends, leave the clients to take, which is called by any goroutine.
+// Handover makes Run pass its client connections to take when its context is done. take may be
+// called from any goroutine.
 func (h *Host) Bequeath(take func(session.Bequest)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.heir = take
+	h.successor = take
 }
 
-// Yield hands over what this node leads, as far as there are others that can lead it. It may lead again at any time.
+// Yield transfers leadership of this node's groups where another replica can take it. The node may
+// be elected again at any time.
 func (h *Host) Yield() {
 	h.mu.Lock()
 	spaces := slices.Collect(maps.Values(h.spaces))
@@ -372,35 +383,36 @@ func (h *Host) Yield() {
 	}
 }
 
-// leave hands over what this node leads, leaves its clients to the heir, if there is one, and closes everything.
-func (h *Host) leave() error {
+// shutdown transfers leadership, hands clients over to the successor if there is one, and closes
+// everything.
+func (h *Host) shutdown() error {
 	h.Yield()
 	h.mu.Lock()
-	spaces, heir := h.spaces, h.heir
+	spaces, take := h.spaces, h.successor
 	h.spaces = map[string]*space{}
 	h.mu.Unlock()
-	h.door.close()
-	if heir != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), bequeathTime)
-		h.server.Bequeath(ctx, heir)
+	h.listener.close()
+	if take != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), handoverTime)
+		h.server.Bequeath(ctx, take)
 		cancel()
 	}
 	var errs []error
 	for _, s := range spaces {
-		h.link.part(s.route)
+		h.link.removeGroup(s.route)
 		errs = append(errs, s.group.Close())
 	}
-	h.steering.Wait()
+	h.reconfiguring.Wait()
 	h.server.Close()
 	return errors.Join(errs...)
 }
 
-// handOff asks another voter to lead, and reports whether there is one.
+// handOff asks another voter to take over leadership, and reports whether it found one.
 func (s *space) handOff(connected func(replica uint64) bool) bool {
 	asked := make(chan bool, 1)
 	s.group.Members(func(all []raftgroup.Member) {
 		i := slices.IndexFunc(all, func(m raftgroup.Member) bool {
-			return !m.Learner && m.ID != s.replica && m.Behind < caughtUp && connected(m.ID)
+			return !m.Learner && m.ID != s.replica && m.Behind < maxLag && connected(m.ID)
 		})
 		if i >= 0 {
 			go s.group.HandOff(all[i].ID)
@@ -410,7 +422,8 @@ func (s *space) handOff(connected func(replica uint64) bool) bool {
 	return <-asked
 }
 
-// Statuses returns the key spaces that are open here, by name. ErrUnavailable when one has not answered before ctx ended.
+// Statuses returns the status of the open keyspaces, sorted by name. It returns ErrUnavailable if a
+// replica does not respond before ctx is done.
 func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 	snap := h.cfg.State.Snapshot()
 	nodes := nodesOf(snap)
@@ -440,13 +453,13 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 			App: s.App, Service: s.Service, Keys: usage.Keys, Bytes: usage.Bytes, Held: usage.Held,
 			Reads: usage.Reads, Writes: usage.Writes, Leader: name(s.group.Leader()), Voters: []string{},
 		}
-		seats := seatsOf(snap, &s.SessionSpace)
+		incarnations := incarnationsOf(snap, &s.SessionSpace)
 		for _, m := range all {
-			forgotten := seats.Seats[name(m.ID)] != m.ID
+			forgotten := incarnations.Seats[name(m.ID)] != m.ID
 			if !m.Learner && !forgotten {
 				st.Voters = append(st.Voters, name(m.ID))
 			}
-			if m.Learner || forgotten || m.Behind > caughtUp {
+			if m.Learner || forgotten || m.Behind > maxLag {
 				st.Behind = append(st.Behind, name(m.ID))
 			}
 		}

@@ -117,7 +117,7 @@ func (v *town) inherit(id string, estate Estate) {
 		v.t.Fatal(err)
 	}
 	if patience, ok := v.patience[id]; ok {
-		h.patience = patience
+		h.quorumWait = patience
 	}
 	ctx, cancel := context.WithCancel(v.t.Context())
 	done := make(chan error, 1)
@@ -390,7 +390,7 @@ func TestASilentPeerIsCalledAgain(t *testing.T) {
 	defer cancel()
 	n2 := replicaOf("n2")
 	p := &peer{node: "n2", wake: make(chan struct{}, 1)}
-	l.peers[n2>>seatBits] = p
+	l.peers[n2>>incarnationBits] = p
 	go l.serve(ctx, p)
 	silent := <-calls
 	defer silent.Close()
@@ -399,13 +399,13 @@ func TestASilentPeerIsCalledAgain(t *testing.T) {
 	}
 	again := <-calls
 	defer again.Close()
-	go beat(ctx, again)
+	go sendHeartbeats(ctx, again)
 	for deadline := time.Now().Add(time.Minute); !l.connected(n2); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("it is not connected")
 		}
 	}
-	carrier{l, "c0ffee"}.Send(n2, []*raftpb.Message{{To: new(n2)}})
+	transport{l, "c0ffee"}.Send(n2, []*raftpb.Message{{To: new(n2)}})
 	frame, err := readFrame(bufio.NewReader(again), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -535,14 +535,14 @@ func TestHeir(t *testing.T) {
 		a, b, c int
 		want    string
 	}{{3, 0, 1, "b"}, {2, 1, 0, "c"}, {2, 1, 1, ""}, {1, 0, 0, ""}, {0, 5, 5, ""}, {6, 9, 4, "c"}} {
-		if got := heir("a", []string{"a", "b", "c"}, map[string]int{"a": tc.a, "b": tc.b, "c": tc.c}); got != tc.want {
+		if got := rebalanceTarget("a", []string{"a", "b", "c"}, map[string]int{"a": tc.a, "b": tc.b, "c": tc.c}); got != tc.want {
 			t.Errorf("%+v: %q", tc, got)
 		}
 	}
-	if got := heir("a", nil, map[string]int{"a": 9}); got != "" {
+	if got := rebalanceTarget("a", nil, map[string]int{"a": 9}); got != "" {
 		t.Errorf("alone: %q", got)
 	}
-	if got := heir("a", []string{"b", "c"}, map[string]int{"a": 1, "b": 2, "c": 1}); got != "c" {
+	if got := rebalanceTarget("a", []string{"b", "c"}, map[string]int{"a": 1, "b": 2, "c": 1}); got != "c" {
 		t.Errorf("to lead nothing: %q", got)
 	}
 }
@@ -584,7 +584,7 @@ func TestLeadersAreSpread(t *testing.T) {
 func TestNextChange(t *testing.T) {
 	nodes := nodes{}
 	for _, id := range []string{"a", "b", "c", "d", "e"} {
-		nodes[replicaOf(id)>>seatBits] = id
+		nodes[replicaOf(id)>>incarnationBits] = id
 	}
 	voter := func(ids ...string) (all []raftgroup.Member) {
 		for _, id := range ids {

@@ -22,10 +22,11 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// A frame carries messages of one group: the length of what follows, four bytes; the length of the group's route, one
-// byte; the route; then each message behind its length, four bytes. Numbers are big-endian.
+// A frame carries messages of one group. It consists of the length of the rest (4 bytes), the
+// length of the group's route (1 byte), the route, and the messages, each prefixed by its length (4
+// bytes). Numbers are big-endian.
 const (
-	maxFrame = 1 << 30 // far more than the messages of a queue have
+	maxFrame = 1 << 30 // far more than a full queue
 	maxQueue = 64 << 20
 )
 
@@ -85,7 +86,7 @@ func readFrame(in *bufio.Reader, buf []byte) (frame []byte, err error) {
 		_, err = io.ReadFull(in, buf)
 		return buf, err
 	}
-	frame = buf[:0] // grows as it comes: who only claims much gets little
+	frame = buf[:0] // grow as data arrives, so a false length cannot force a large allocation
 	for len(frame) < n {
 		part := min(n-len(frame), 1<<20)
 		frame = append(frame, make([]byte, part)...)
@@ -104,10 +105,10 @@ type link struct {
 
 	mu     sync.Mutex
 	groups map[string]*raftgroup.Group // by route
-	peers  map[uint64]*peer            // by the node's part of its replicas' numbers
+	peers  map[uint64]*peer            // by the high bits of the Raft ID
 }
 
-// peer is another node as messages are sent to it.
+// peer is the send queue for another node.
 type peer struct {
 	node string
 	wake chan struct{}
@@ -122,7 +123,8 @@ func newLink(node string, dial func(context.Context, string, string) (net.Conn, 
 	return &link{node: node, dial: dial, log: log, groups: map[string]*raftgroup.Group{}, peers: map[uint64]*peer{}}
 }
 
-// follow sends to the other nodes that take part in groups; a node that takes no part sends to nobody.
+// follow updates the set of peers to the other nodes that take part in groups. A node that takes no
+// part has no peers.
 func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -131,7 +133,7 @@ func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 		if id == l.node || !takesPart(snap, l.node) || !takesPart(snap, id) {
 			continue
 		}
-		replica := replicaOf(id) >> seatBits
+		replica := replicaOf(id) >> incarnationBits
 		there[replica] = true
 		if l.peers[replica] == nil {
 			ctx, end := context.WithCancel(ctx)
@@ -153,13 +155,13 @@ func takesPart(snap *store.Snapshot, node string) bool {
 	return snap.Standing(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node)
 }
 
-func (l *link) join(id string, g *raftgroup.Group) {
+func (l *link) addGroup(id string, g *raftgroup.Group) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.groups[id] = g
 }
 
-func (l *link) part(id string) {
+func (l *link) removeGroup(id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.groups, id)
@@ -169,7 +171,7 @@ func (l *link) part(id string) {
 func (l *link) peer(replica uint64) *peer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.peers[replica>>seatBits]
+	return l.peers[replica>>incarnationBits]
 }
 
 // connected reports whether the node of a replica can be reached.
@@ -184,8 +186,8 @@ func (p *peer) isUp() bool {
 	return p.up
 }
 
-// carrier is the link as one group's Transport.
-type carrier struct {
+// transport adapts the link to one group's raftgroup.Transport.
+type transport struct {
 	*link
 	id string
 }
@@ -193,9 +195,10 @@ type carrier struct {
 // detourMark ends the route of a frame whose messages are for one replica on a third node.
 const detourMark = "\t"
 
-// Send implements raftgroup.Transport. What cannot reach a node goes by way of another: a leader that is cut from one follower alone leads
-// on, and that one's clients would wait until the cut is mended.
-func (c carrier) Send(replica uint64, messages []*raftpb.Message) {
+// Send implements raftgroup.Transport. Messages for an unreachable node are routed through a third
+// node. Otherwise a leader that is partitioned from one follower would stay leader, and that
+// follower's clients would wait until the partition heals.
+func (c transport) Send(replica uint64, messages []*raftpb.Message) {
 	switch p := c.peer(replica); {
 	case p == nil:
 	case p.isUp():
@@ -205,7 +208,8 @@ func (c carrier) Send(replica uint64, messages []*raftpb.Message) {
 	}
 }
 
-// detour returns a node that can be reached, or nil. It is the same each time, so that messages stay in order.
+// detour returns a reachable node, or nil. It always picks the same one, so that messages stay in
+// order.
 func (l *link) detour() (via *peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -217,7 +221,7 @@ func (l *link) detour() (via *peer) {
 	return via
 }
 
-// send queues a frame. It is lost when p is nil, cannot be reached, or has too much waiting.
+// send queues a frame. It drops the frame if p is nil or unreachable, or its queue is full.
 func (l *link) send(p *peer, route string, messages []*raftpb.Message) {
 	if p == nil {
 		return
@@ -239,41 +243,41 @@ func (l *link) send(p *peer, route string, messages []*raftpb.Message) {
 }
 
 const (
-	betweenTries = 100 * time.Millisecond // to reach a node
-	beatEvery    = 250 * time.Millisecond // a node that is sent messages says that it is there
-	// silence is after how long without a beat another connection is tried: after a cut it is there long before the kernel
-	// sends again what was lost.
-	silence = 6 * beatEvery
-	// stuck is how long the first beat, or a write of part bytes, may take.
-	stuck = 5 * time.Second
-	part  = 1 << 20
+	redialDelay    = 100 * time.Millisecond // between connection attempts
+	heartbeatEvery = 250 * time.Millisecond // sent by the receiving side of a connection
+	// heartbeatTimeout is how long to wait for a heartbeat before reconnecting. After a partition,
+	// a new connection works long before the kernel retransmits on the old one.
+	heartbeatTimeout = 6 * heartbeatEvery
+	// stallTimeout limits the wait for the first heartbeat, and each write of chunkSize bytes.
+	stallTimeout = 5 * time.Second
+	chunkSize    = 1 << 20
 )
 
-// serve keeps a connection to a node and sends it what is in its queue, until ctx ends.
+// serve maintains a connection to p and sends its queue until ctx is done.
 func (l *link) serve(ctx context.Context, p *peer) {
 	for ctx.Err() == nil {
-		if err := l.talk(ctx, p); ctx.Err() == nil {
+		if err := l.stream(ctx, p); ctx.Err() == nil {
 			l.log.Debug("other node's session store", "node", p.node, "err", err)
 		}
-		pause.For(ctx, betweenTries) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, redialDelay) //nolint:errcheck // the loop asks ctx
 	}
 }
 
-// listen waits for the other end's beats until they cease, and calls up at the first.
-func listen(conn net.Conn, up func()) error {
+// readHeartbeats reads the peer's heartbeats until they stop. It calls up on the first one.
+func readHeartbeats(conn net.Conn, up func()) error {
 	beats := make([]byte, 64)
-	for patience := stuck; ; patience = silence {
-		conn.SetReadDeadline(time.Now().Add(patience)) //nolint:errcheck // the read tells
+	for timeout := stallTimeout; ; timeout = heartbeatTimeout {
+		conn.SetReadDeadline(time.Now().Add(timeout)) //nolint:errcheck // the read tells
 		if _, err := conn.Read(beats); err != nil {
 			return fmt.Errorf("wait for a beat: %w", err)
 		}
-		if patience == stuck {
+		if timeout == stallTimeout {
 			up()
 		}
 	}
 }
 
-func (l *link) talk(ctx context.Context, p *peer) error {
+func (l *link) stream(ctx context.Context, p *peer) error {
 	conn, err := l.dial(ctx, p.node, PeerStream)
 	if err != nil {
 		return err
@@ -282,7 +286,7 @@ func (l *link) talk(ctx context.Context, p *peer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	go func() {
-		cancel(listen(conn, func() {
+		cancel(readHeartbeats(conn, func() {
 			p.mu.Lock()
 			p.up, p.queue = true, p.queue[:0]
 			p.mu.Unlock()
@@ -307,7 +311,7 @@ func (l *link) talk(ctx context.Context, p *peer) error {
 		if len(sending) == 0 {
 			continue
 		}
-		if _, err := (patient{conn}).Write(sending); err != nil {
+		if _, err := (deadlineConn{conn}).Write(sending); err != nil {
 			return err
 		}
 		if cap(sending) > maxQueue {
@@ -316,11 +320,11 @@ func (l *link) talk(ctx context.Context, p *peer) error {
 	}
 }
 
-// ServePeer takes the messages that another node sends over conn, until it ends.
+// ServePeer receives another node's Raft messages until conn closes.
 func (h *Host) ServePeer(conn net.Conn) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go beat(ctx, conn)
+	go sendHeartbeats(ctx, conn)
 	in := bufio.NewReaderSize(conn, 64<<10)
 	for buf := make([]byte, 0, 64<<10); ; {
 		frame, err := readFrame(in, buf)
@@ -342,7 +346,7 @@ func (h *Host) ServePeer(conn net.Conn) error {
 		}
 		h.link.deliver(id, messages)
 		if large {
-			patient{conn}.Write([]byte{arrived}) //nolint:errcheck // the next read tells
+			deadlineConn{conn}.Write([]byte{snapshotAck}) //nolint:errcheck // the next read tells
 		}
 		if cap(frame) <= 1<<20 {
 			buf = frame[:0]
@@ -350,7 +354,8 @@ func (h *Host) ServePeer(conn net.Conn) error {
 	}
 }
 
-// deliver gives the messages of a frame to their group, or passes them on: once, so that none goes round.
+// deliver passes a frame's messages to their group, or forwards a detour frame. A frame is
+// forwarded only once, so it cannot loop.
 func (l *link) deliver(route string, messages []*raftpb.Message) {
 	if route, onward := strings.CutSuffix(route, detourMark); onward && len(messages) > 0 {
 		l.send(l.peer(messages[0].GetTo()), route, messages)
@@ -364,13 +369,13 @@ func (l *link) deliver(route string, messages []*raftpb.Message) {
 	}
 }
 
-// beat says again and again that this end is there, until ctx ends or conn breaks.
-func beat(ctx context.Context, conn net.Conn) {
-	ticker := time.NewTicker(beatEvery)
+// sendHeartbeats writes heartbeats until ctx is done or conn breaks.
+func sendHeartbeats(ctx context.Context, conn net.Conn) {
+	ticker := time.NewTicker(heartbeatEvery)
 	defer ticker.Stop()
 	for {
-		conn.SetWriteDeadline(time.Now().Add(stuck)) //nolint:errcheck // the write tells
-		if _, err := conn.Write([]byte{alive}); err != nil {
+		conn.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write tells
+		if _, err := conn.Write([]byte{heartbeatByte}); err != nil {
 			conn.Close()
 			return
 		}

@@ -154,7 +154,7 @@ func TestOneOfTwoReplicasIsWipedWhileItRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.eventually("the next generation", func() error {
-		if seatsOf(v.state.Snapshot(), cart).Begun == 1 {
+		if incarnationsOf(v.state.Snapshot(), cart).Begun == 1 {
 			return errors.New("not yet")
 		}
 		return nil
@@ -226,17 +226,17 @@ func (d *direct) Send(to uint64, messages []*raftpb.Message) {
 // fourVoters leaves the files and seats of a group that is replacing a member. All but n1 have the key "a".
 func (v *town) fourVoters() {
 	all := []string{"n1", "n2", "n3", "n4"}
-	seats := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
+	incarnations := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
 	for _, id := range all {
-		seats.Seats[id], seats.Voters = replicaOf(id), append(seats.Voters, replicaOf(id))
+		incarnations.Seats[id], incarnations.Voters = replicaOf(id), append(incarnations.Voters, replicaOf(id))
 	}
-	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, seats)...)
+	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, incarnations)...)
 	var net direct
 	var g *raftgroup.Group
 	for _, id := range all {
 		var err error
 		g, err = raftgroup.Start(raftgroup.Config{
-			ID: replicaOf(id), Voters: seats.Voters, Dir: filepath.Join(v.dir, id, cart.ID, fmt.Sprintf("%016x", replicaOf(id))),
+			ID: replicaOf(id), Voters: incarnations.Voters, Dir: filepath.Join(v.dir, id, cart.ID, fmt.Sprintf("%016x", replicaOf(id))),
 			Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), Transport: &net, Tick: 20 * time.Millisecond,
 		})
 		if err != nil {
@@ -312,7 +312,7 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 	}
 	for i, voter := range []holdfast.Standing{{Node: "n1", Liveness: holdfast.Dead}, {Node: "n1", Liveness: holdfast.Alive}} {
 		v.put(&voter)
-		err := h.review(v.state.Snapshot(), map[string]string{})
+		err := h.reconcile(v.state.Snapshot(), map[string]string{})
 		if left := v.files("n2", "*"); err != nil || len(left) != 2-i || filepath.Ext(left[0]) != orphan {
 			t.Errorf("the only voter is %v: %v are left, %v", voter.Liveness, left, err)
 		}
@@ -328,7 +328,7 @@ func TestOnlyTheNewestOrphansAreKept(t *testing.T) {
 		for _, step := range []func() error{
 			func() error { return os.MkdirAll(dir, 0o700) },
 			func() error { return os.Chtimes(dir, at, at) },
-			func() error { return h.setAside(cart, dir) },
+			func() error { return h.keepOrphan(cart, dir) },
 		} {
 			if err := step(); err != nil {
 				t.Fatal(err)
@@ -357,19 +357,19 @@ func TestQuorumLoss(t *testing.T) {
 		"two of four are lost":              {"abcd", "abcd", "ab", "", true, true},
 		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", false, false},
 	} {
-		v := quorumView{self: replicaOf("a"), nodes: nodes{}, seats: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
-		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>seatBits]) }
+		v := quorumView{self: replicaOf("a"), nodes: nodes{}, incarnations: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
+		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>incarnationBits]) }
 		for node := range strings.SplitSeq("abcde", "") {
 			id := replicaOf(node)
-			v.nodes[id>>seatBits] = node
+			v.nodes[id>>incarnationBits] = node
 			if strings.Contains(tc.own, node) {
 				v.members = append(v.members, raftgroup.Member{ID: id})
 			}
 			if strings.Contains(tc.recorded, node) {
-				v.seats.Voters = append(v.seats.Voters, id)
+				v.incarnations.Voters = append(v.incarnations.Voters, id)
 			}
 			if strings.Contains(tc.seated, node) {
-				v.seats.Seats[node] = id
+				v.incarnations.Seats[node] = id
 			}
 		}
 		if got, wait := v.lost(); got != tc.want || wait != tc.wait {
@@ -394,15 +394,15 @@ func TestSuccessor(t *testing.T) {
 		"a dead voter has a disk":      {logs: logs{"a": at(2, 9), "c": {}}, dead: "b", overdue: true, awaited: "b"},
 		"a dead voter had only memory": {logs: logs{"a": at(2, 8), "b": at(2, 9), "c": {}}, dead: "b", inMemory: true, best: "a"},
 	} {
-		seats := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
+		incarnations := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
 		nouns := []any{&holdfast.Standing{Node: tc.dead, Liveness: holdfast.Dead}}
 		for _, node := range []string{"a", "b", "c"} {
-			nouns, seats.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
+			nouns, incarnations.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
 			if log, ok := tc.logs[node]; ok {
-				seats.Logs[replicaOf(node)] = log
+				incarnations.Logs[replicaOf(node)] = log
 			}
 		}
-		if best, awaited := successor(store.NewSnapshot(1, nouns...), seats, tc.inMemory, tc.overdue); best != seats.Seats[tc.best] || awaited != tc.awaited {
+		if best, awaited := successor(store.NewSnapshot(1, nouns...), incarnations, tc.inMemory, tc.overdue); best != incarnations.Seats[tc.best] || awaited != tc.awaited {
 			t.Errorf("%s: best %x, awaited %q", name, best, awaited)
 		}
 	}

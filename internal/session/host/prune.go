@@ -17,25 +17,25 @@ import (
 )
 
 const (
-	// orphan ends the name of a directory that may have the only copy of some sessions.
+	// orphan is the suffix of a directory that may hold the only copy of some sessions.
 	orphan = ".orphan"
-	// maxOrphans is how many of them a node keeps of one key space. The oldest makes room for the next.
+	// maxOrphans is how many orphans a node keeps per keyspace. The oldest is deleted first.
 	maxOrphans = 3
 	// generationFile, in a replica's directory, names the generation that the replica ran in.
 	generationFile = "generation"
 )
 
-func generationOf(seats *holdfast.SessionSeats) string {
-	return fmt.Sprintf("%d %016x\n", seats.Begun, seats.Founder)
+func generationOf(incarnations *holdfast.SessionSeats) string {
+	return fmt.Sprintf("%d %016x\n", incarnations.Begun, incarnations.Founder)
 }
 
 // markGeneration writes the generationFile of a replica that is about to start.
-func markGeneration(dir string, seats *holdfast.SessionSeats) error {
+func markGeneration(dir string, incarnations *holdfast.SessionSeats) error {
 	path := filepath.Join(dir, generationFile)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return durable.Write(path, []byte(generationOf(seats)))
+	return durable.Write(path, []byte(generationOf(incarnations)))
 }
 
 // replicaDirs lists the directories of a space on this node.
@@ -54,7 +54,7 @@ func (h *Host) replicaDirs(id string) (replicas, orphans []string, err error) {
 	return replicas, orphans, err
 }
 
-// removeReplicas retires this node's directories of a space whose group goes on without it.
+// removeReplicas retires this node's directories of a keyspace whose group continues without it.
 func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.SessionSpace) error {
 	stale, _, err := h.replicaDirs(s.ID)
 	if err != nil || len(stale) == 0 {
@@ -69,17 +69,18 @@ func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.SessionSpace) er
 	return os.Remove(h.dir(s.ID))
 }
 
-// prune retires the directories of a space but for that of this node's seat.
-func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
+// prune retires all directories of a keyspace except that of the given incarnation.
+func (h *Host) prune(s *holdfast.SessionSpace, incarnation uint64) error {
 	stale, _, err := h.replicaDirs(s.ID)
-	stale = slices.DeleteFunc(stale, func(path string) bool { return path == h.replicaDir(s.ID, seat) })
+	stale = slices.DeleteFunc(stale, func(path string) bool { return path == h.replicaDir(s.ID, incarnation) })
 	if err != nil || len(stale) == 0 {
 		return err
 	}
-	// The commit proves that seat is current, and that no earlier attempt to take another can still succeed.
+	// The commit proves that the incarnation is current, and that no earlier attempt to register
+	// another can still succeed.
 	var current *store.Snapshot
-	_, err = h.updateSeats(s, func(snap *store.Snapshot, _ *store.Tx, seats *holdfast.SessionSeats) error {
-		if current = snap; seats.Seats[h.cfg.Node] != seat {
+	_, err = h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.SessionSeats) error {
+		if current = snap; incarnations.Seats[h.cfg.Node] != incarnation {
 			return errStale
 		}
 		return nil
@@ -90,13 +91,14 @@ func (h *Host) prune(s *holdfast.SessionSpace, seat uint64) error {
 	return h.retire(current, s, stale)
 }
 
-// retire deletes each of the directories, which have no seat, if it is redundant, and else sets it aside.
+// retire deletes the redundant directories among dirs and keeps the others as orphans. None may
+// belong to a current incarnation.
 func (h *Host) retire(snap *store.Snapshot, s *holdfast.SessionSpace, dirs []string) (err error) {
 	for _, dir := range dirs {
 		if h.redundant(snap, s, dir) {
 			err = os.RemoveAll(dir)
 		} else {
-			err = h.setAside(s, dir)
+			err = h.keepOrphan(s, dir)
 		}
 		if err != nil {
 			return err
@@ -105,23 +107,24 @@ func (h *Host) retire(snap *store.Snapshot, s *holdfast.SessionSpace, dirs []str
 	return nil
 }
 
-// redundant reports whether a directory without a seat is known to have no acknowledged write that the group lacks.
+// redundant reports whether a stale directory is known to hold no acknowledged write that the group
+// lacks.
 func (h *Host) redundant(snap *store.Snapshot, s *holdfast.SessionSpace, dir string) bool {
-	seats := seatsOf(snap, s)
-	seat := seats.Seats[h.cfg.Node]
+	incarnations := incarnationsOf(snap, s)
+	incarnation := incarnations.Seats[h.cfg.Node]
 	generation, err := os.ReadFile(filepath.Join(dir, generationFile))
-	own, _ := raftgroup.Exists(h.replicaDir(s.ID, seat))
+	own, _ := raftgroup.Exists(h.replicaDir(s.ID, incarnation))
 	switch {
 	case raftgroup.Empty(dir):
 		return true
-	case errors.Is(err, fs.ErrNotExist): // it never ran: a fork of this node's replica that got no seat
+	case errors.Is(err, fs.ErrNotExist): // it never ran: a fork of this node's replica that was never registered
 		return own
-	case seats.Sealed || !hasOtherVoter(snap, seats, seat):
+	case incarnations.Sealed || !hasOtherVoter(snap, incarnations, incarnation):
 		return false
-	case string(generation) == generationOf(seats):
-		return 2*len(seated(seats.Voters, seats, nodesOf(snap))) > len(seats.Voters)
+	case string(generation) == generationOf(incarnations):
+		return 2*len(currentReplicas(incarnations.Voters, incarnations, nodesOf(snap))) > len(incarnations.Voters)
 	}
-	for superseded := range seats.Logs {
+	for superseded := range incarnations.Logs {
 		if dir == h.replicaDir(s.ID, superseded) {
 			return true
 		}
@@ -129,8 +132,8 @@ func (h *Host) redundant(snap *store.Snapshot, s *holdfast.SessionSpace, dir str
 	return false
 }
 
-// setAside renames a directory to *.orphan and tells the operator.
-func (h *Host) setAside(s *holdfast.SessionSpace, dir string) error {
+// keepOrphan renames a directory to *.orphan and tells the operator.
+func (h *Host) keepOrphan(s *holdfast.SessionSpace, dir string) error {
 	_, older, err := h.replicaDirs(s.ID)
 	if err != nil {
 		return err
@@ -154,7 +157,7 @@ func (h *Host) setAside(s *holdfast.SessionSpace, dir string) error {
 	}))
 }
 
-// modified is when a file was last changed; zero if that is not known.
+// modified returns a file's modification time, or zero if unknown.
 func modified(path string) time.Time {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -14,24 +14,26 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// A replica's directory is named by its seat. It is complete before the seat is committed and is deleted only after the seat is gone,
-// so the state names a whole replica wherever a crash comes.
+// dir returns the directory of a keyspace, which holds one directory per incarnation. Each is
+// complete before its incarnation is committed and deleted only after it is revoked. The cluster
+// state therefore names a complete replica after any crash.
 
 func (h *Host) dir(id string) string { return filepath.Join(h.cfg.Dir, id) }
 
-func (h *Host) replicaDir(id string, seat uint64) string {
-	return filepath.Join(h.dir(id), fmt.Sprintf("%016x", seat))
+func (h *Host) replicaDir(id string, incarnation uint64) string {
+	return filepath.Join(h.dir(id), fmt.Sprintf("%016x", incarnation))
 }
 
-// open starts this node's replica of a space, or a new one if it has none. Only a new one needs the cluster's quorum.
+// open starts this node's replica of a keyspace, creating it if needed. Only creating one needs the
+// cluster's quorum.
 func (h *Host) open(snap *store.Snapshot, s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool) error {
-	seats := seatsOf(snap, s)
-	last := seats.Seats[h.cfg.Node]
-	next := newSeat(h.cfg.Node, last)
+	incarnations := incarnationsOf(snap, s)
+	last := incarnations.Seats[h.cfg.Node]
+	next := newIncarnation(h.cfg.Node, last)
 	if !s.InMemory {
 		there, err := raftgroup.Exists(h.replicaDir(s.ID, last))
 		if there {
-			err = h.start(s, limits, staleOK, seats, nil)
+			err = h.start(s, limits, staleOK, incarnations, nil)
 		}
 		if errors.Is(err, raftgroup.ErrCorrupt) {
 			return h.discard(s, last, err)
@@ -43,14 +45,15 @@ func (h *Host) open(snap *store.Snapshot, s *holdfast.SessionSpace, limits keysp
 			return err
 		}
 	}
-	seats, err := h.takeSeat(s, last, next)
+	incarnations, err := h.register(s, last, next)
 	if err != nil {
 		return err
 	}
-	return h.start(s, limits, staleOK, seats, nil)
+	return h.start(s, limits, staleOK, incarnations, nil)
 }
 
-// prepare has create fill the directory of the seat next, which is to replace last. It clears away those of all other seats first.
+// prepare calls create to fill the directory of the incarnation next, which will replace last. It
+// first prunes all other directories.
 func (h *Host) prepare(s *holdfast.SessionSpace, last, next uint64, create func(dir string) error) error {
 	if err := h.prune(s, last); err != nil {
 		return err
@@ -62,25 +65,27 @@ func (h *Host) prepare(s *holdfast.SessionSpace, last, next uint64, create func(
 	return nil
 }
 
-// hasOtherVoter reports whether a voter beside self is on a living node. A dead one may never return, so no copy is deleted for it.
-func hasOtherVoter(snap *store.Snapshot, seats *holdfast.SessionSeats, self uint64) bool {
+// hasOtherVoter reports whether a voter other than self is on a live node. A dead node may never
+// return, so it does not justify deleting a copy.
+func hasOtherVoter(snap *store.Snapshot, incarnations *holdfast.SessionSeats, self uint64) bool {
 	nodes := nodesOf(snap)
-	return slices.ContainsFunc(seated(seats.Voters, seats, nodes), func(id uint64) bool {
+	return slices.ContainsFunc(currentReplicas(incarnations.Voters, incarnations, nodes), func(id uint64) bool {
 		node, _ := nodes.of(id)
 		return id != self && !snap.Standing(node).Dead()
 	})
 }
 
-// discard gives up the seat of a corrupt replica, so that the next review creates a new one. The last copy is left to the operator.
-func (h *Host) discard(s *holdfast.SessionSpace, seat uint64, cause error) error {
-	_, err := h.updateSeats(s, func(snap *store.Snapshot, _ *store.Tx, seats *holdfast.SessionSeats) error {
-		if seats.Seats[h.cfg.Node] != seat {
+// discard revokes the incarnation of a corrupt replica, so that the next reconcile creates a new
+// one. The last copy is left for the operator to repair.
+func (h *Host) discard(s *holdfast.SessionSpace, incarnation uint64, cause error) error {
+	_, err := h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.SessionSeats) error {
+		if incarnations.Seats[h.cfg.Node] != incarnation {
 			return errStale
 		}
-		if !hasOtherVoter(snap, seats, seat) {
-			return fmt.Errorf("no other living node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, seat))
+		if !hasOtherVoter(snap, incarnations, incarnation) {
+			return fmt.Errorf("no other living node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, incarnation))
 		}
-		delete(seats.Seats, h.cfg.Node)
+		delete(incarnations.Seats, h.cfg.Node)
 		return nil
 	})
 	if err != nil {
@@ -90,10 +95,11 @@ func (h *Host) discard(s *holdfast.SessionSpace, seat uint64, cause error) error
 	return nil
 }
 
-// maintain closes an open replica that cannot go on, which the next review replaces, or else keeps its group in shape.
+// maintain closes a replica that cannot continue, which the next reconcile replaces. Otherwise it
+// handles quorum loss and membership changes.
 func (h *Host) maintain(snap *store.Snapshot, hosts []string, s *space) error {
-	seats, failed := seatsOf(snap, &s.SessionSpace), s.group.Failed()
-	if failed != nil || seats.Seats[h.cfg.Node] != s.replica || h.wiped(s) {
+	incarnations, failed := incarnationsOf(snap, &s.SessionSpace), s.group.Failed()
+	if failed != nil || incarnations.Seats[h.cfg.Node] != s.replica || h.wiped(s) {
 		if failed == nil {
 			delete(h.retryAt, s.ID)
 		}
@@ -103,15 +109,15 @@ func (h *Host) maintain(snap *store.Snapshot, hosts []string, s *space) error {
 		return h.discard(&s.SessionSpace, s.replica, failed)
 	}
 	h.server.Settle(s.name(), s.limits)
-	if seats.Sealed {
-		return h.elect(snap, s, seats)
+	if incarnations.Sealed {
+		return h.elect(snap, s, incarnations)
 	}
-	if h.lost(s, seats, nodesOf(snap)) {
-		return h.seal(s, seats)
+	if h.lost(s, incarnations, nodesOf(snap)) {
+		return h.seal(s, incarnations)
 	}
-	if s.group.Leads() && s.steering.CompareAndSwap(false, true) {
-		h.steering.Go(func() {
-			defer s.steering.Store(false)
+	if s.group.Leads() && s.reconfiguring.CompareAndSwap(false, true) {
+		h.reconfiguring.Go(func() {
+			defer s.reconfiguring.Store(false)
 			if err := h.reconfigure(snap, hosts, s); err != nil && !errors.Is(err, errStale) {
 				h.cfg.Log.Warn("change the members of a session group", "sessions", s.name(), "err", err)
 			}

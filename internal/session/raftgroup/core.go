@@ -13,14 +13,15 @@ import (
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 )
 
-// Ticks of the group's clock.
+// Timeouts, in ticks.
 const (
 	electionTicks = 10
-	repeatTicks   = 5  // before a batch or a read that was not answered is handed in again; twice as many after each time
-	patienceTicks = 50 // before a client is told that it was not
+	repeatTicks   = 5  // before a pending batch or read is retried; doubles with each retry of a batch
+	timeoutTicks  = 50 // before the client gets an error
 )
 
-// Errors as clients see them. At TRYAGAIN clients repeat the command by themselves: it was not executed, and will not be.
+// Errors returned to clients. TRYAGAIN means that the command was not and will not be executed, so
+// clients retry it automatically.
 var (
 	ErrUnknown  = errors.New("UNKNOWN the store lost its leader: the command may have been executed, or may yet be")
 	ErrNoLeader = errors.New("TRYAGAIN the store has no leader")
@@ -28,14 +29,15 @@ var (
 	ErrClosed   = errors.New("TRYAGAIN the store is closed here")
 )
 
-// maxPending is how many bytes of batches may wait.
+// maxPending limits the bytes of pending batches.
 const maxPending = 64 << 20
 
-// maxUncommitted is how many bytes a leader's log may have that are not committed. Batches that wait are proposed again and again.
+// maxUncommitted limits the uncommitted bytes in a leader's log. Pending batches are proposed
+// repeatedly and would otherwise pile up.
 const maxUncommitted = 2 * maxPending
 
-// core is the replica of one group without time, network and disk: it is told what happened and says what is to be sent and
-// what written. One goroutine has it.
+// core is the logic of one replica, without timers, network or disk. It receives events and queues
+// the messages to send and write. It is used by one goroutine.
 type core struct {
 	id    uint64
 	space *keyspace.Space
@@ -47,19 +49,19 @@ type core struct {
 	applied, appliedTerm uint64
 	leader, term         uint64
 	ahead                atomic.Int64 // ms that the leader's clock is ahead of this node's
-	logged               int64        // bytes applied since the log was last cut
+	logged               int64        // bytes applied since the last compaction
 	tail                 tail
 
 	origin, sequence uint64
 	pending          []*proposal
 	pendingBytes     int
-	repeatAt         int // in ticks: when pending is handed in again, if nothing is applied until then
+	repeatAt         int // tick at which pending is proposed again, if nothing is applied before
 	repeatAfter      int
 
 	ticks     int
-	asked     uint64 // the last read request
-	queued    []read // not asked for yet
-	asking    []read // asked for
+	asked     uint64 // number of the last ReadIndex request
+	queued    []read // waiting for the next ReadIndex request
+	asking    []read // covered by the request in flight
 	askedAt   int
 	confirmed []read
 
@@ -101,19 +103,20 @@ func newCore(id, origin uint64, space *keyspace.Space, mem *raft.MemoryStorage, 
 		MaxUncommittedEntriesSize: maxUncommitted,
 	})
 	if v := conf.GetVoters(); err == nil && len(v) == 1 && v[0] == id {
-		err = c.rn.Campaign() // nobody else could
+		err = c.rn.Campaign() // the only voter
 	}
 	return c, err
 }
 
 func (c *core) leads() bool { return c.leader == c.id }
 
-// alone reports whether this replica decides without others.
+// alone reports whether this replica is the leader and the only voter.
 func (c *core) alone() bool {
 	return c.leads() && len(c.conf.GetVoters()) == 1 && len(c.conf.GetVotersOutgoing()) == 0
 }
 
-// fresh reports whether reads need no word from others: what was acknowledged before a crash is applied, too.
+// fresh reports whether reads need no ReadIndex request: the replica is alone and has applied
+// everything acknowledged before a crash.
 func (c *core) fresh() bool { return c.alone() && c.appliedTerm == c.term }
 
 func (c *core) tick() {
@@ -121,10 +124,10 @@ func (c *core) tick() {
 	c.rn.Tick()
 	if len(c.pending) > 0 && c.ticks >= c.repeatAt {
 		c.repeat()
-		c.await(2 * c.repeatAfter)
+		c.scheduleRetry(2 * c.repeatAfter)
 	}
 	for _, p := range c.pending {
-		if p.done != nil && c.ticks-p.since > patienceTicks {
+		if p.done != nil && c.ticks-p.since > timeoutTicks {
 			p.done(nil, c.giveUp(p))
 			p.done = nil
 		}
@@ -132,15 +135,15 @@ func (c *core) tick() {
 	if len(c.asking) > 0 && c.ticks-c.askedAt >= repeatTicks {
 		c.queued, c.asking = append(c.asking, c.queued...), nil
 	}
-	if len(c.asking) == 0 { // also those that waited for a space that was to be fresh, when others came to vote
-		c.ask()
+	if len(c.asking) == 0 { // includes reads that were waiting for fresh when other voters joined
+		c.requestReadIndex()
 	}
-	c.queued = c.impatient(c.queued)
-	c.asking = c.impatient(c.asking)
+	c.queued = c.expireReads(c.queued)
+	c.asking = c.expireReads(c.asking)
 }
 
-// giveUp returns what to tell the client of a batch that was not answered in time. Where no leader can have it, it never will be
-// executed: an empty one takes its number.
+// giveUp returns the error for a batch that timed out. If no leader can have the batch, an empty
+// batch takes over its sequence number, so it is never executed.
 func (c *core) giveUp(p *proposal) error {
 	if p.offered {
 		return ErrUnknown
@@ -151,22 +154,22 @@ func (c *core) giveUp(p *proposal) error {
 	return ErrNoLeader
 }
 
-func (c *core) impatient(reads []read) []read {
-	for len(reads) > 0 && c.ticks-reads[0].since > patienceTicks {
+func (c *core) expireReads(reads []read) []read {
+	for len(reads) > 0 && c.ticks-reads[0].since > timeoutTicks {
 		reads[0].done(ErrNoLeader)
 		reads = reads[1:]
 	}
 	return reads
 }
 
-// submit hands in a batch, whose origin and sequence are filled in here.
+// submit fills in a batch's origin and sequence, and proposes it.
 func (c *core) submit(data []byte, done func([][]byte, error)) {
 	if c.pendingBytes+len(data) > maxPending {
 		done(nil, ErrBusy)
 		return
 	}
 	if len(c.pending) == 0 {
-		c.await(repeatTicks)
+		c.scheduleRetry(repeatTicks)
 	}
 	c.sequence++
 	keyspace.Number(data, c.origin, c.sequence)
@@ -176,7 +179,7 @@ func (c *core) submit(data []byte, done func([][]byte, error)) {
 	c.propose(p, p.data)
 }
 
-// propose offers data, which is p's, to the log. It may be lost; it is repeated until it was applied.
+// propose proposes data for p. A proposal may be lost, so it is repeated until it is applied.
 func (c *core) propose(p *proposal, data []byte) {
 	err := c.step(&raftpb.Message{
 		Type: raftpb.MsgProp.Enum(), From: new(c.id), Entries: []*raftpb.Entry{{Data: data}},
@@ -184,22 +187,22 @@ func (c *core) propose(p *proposal, data []byte) {
 	p.offered = p.offered || !errors.Is(err, raft.ErrProposalDropped)
 }
 
-// await gives what is pending so many ticks before it is handed in again: a store that is slow would only get slower by what
-// is repeated.
-func (c *core) await(ticks int) {
-	c.repeatAfter = min(ticks, patienceTicks)
+// scheduleRetry sets the delay before pending batches are proposed again. Early retries would only
+// slow down a slow store further.
+func (c *core) scheduleRetry(ticks int) {
+	c.repeatAfter = min(ticks, timeoutTicks)
 	c.repeatAt = c.ticks + c.repeatAfter
 }
 
-// repeat hands in again, in order, what was not applied. Each may be in the log already: then it is not applied twice.
+// repeat proposes all pending batches again, in order. Duplicates in the log are applied only once.
 func (c *core) repeat() {
 	for _, p := range c.pending {
 		c.propose(p, append([]byte(nil), p.data...))
 	}
 }
 
-// step takes a message of another node, or of this one. The leader stamps what is proposed with its time. What raft refuses, with
-// an error, is lost like a message on the way, and repeated like one.
+// step processes a message from this or another node. The leader stamps proposals with its time. A
+// message that raft rejects counts as lost in transit and is retried the same way.
 func (c *core) step(m *raftpb.Message) error {
 	if m.GetType() == raftpb.MsgProp && c.rn.BasicStatus().RaftState == raft.StateLeader {
 		for _, e := range m.GetEntries() {
@@ -209,19 +212,20 @@ func (c *core) step(m *raftpb.Message) error {
 		}
 	}
 	err := c.rn.Step(m)
-	if at := m.GetRejectHint(); at != 0 && telling(m) && m.GetFrom() == c.rn.BasicStatus().Lead {
+	if at := m.GetRejectHint(); at != 0 && carriesTime(m) && m.GetFrom() == c.rn.BasicStatus().Lead {
 		c.ahead.Store(int64(at) - c.now())
 	}
 	return err
 }
 
-// telling reports whether m is one that leaders tell their time with, in a field that raft has no use for there. Former versions tell
-// none. Who asks before a read hears it after all that was answered before: what had expired then has expired for the read, too.
-func telling(m *raftpb.Message) bool {
+// carriesTime reports whether m is a message in which the leader sends its clock, in the otherwise
+// unused RejectHint. Older versions send none. A reader gets that time after all earlier replies,
+// so a key that had expired for them has also expired for the read.
+func carriesTime(m *raftpb.Message) bool {
 	return m.GetType() == raftpb.MsgHeartbeat || m.GetType() == raftpb.MsgReadIndexResp
 }
 
-// read calls done when the space holds all that was acknowledged before.
+// read calls done once the keyspace holds all previously acknowledged writes.
 func (c *core) read(done func(error)) {
 	if c.fresh() {
 		done(nil)
@@ -229,12 +233,13 @@ func (c *core) read(done func(error)) {
 	}
 	c.queued = append(c.queued, read{done: done, since: c.ticks})
 	if len(c.asking) == 0 {
-		c.ask()
+		c.requestReadIndex()
 	}
 }
 
-// ask asks for all reads that are queued at once. Where there is nobody to ask they wait until the space is fresh.
-func (c *core) ask() {
+// requestReadIndex sends one ReadIndex request for all queued reads. On a sole voter they wait
+// until it is fresh instead.
+func (c *core) requestReadIndex() {
 	if len(c.queued) == 0 || c.alone() {
 		return
 	}
@@ -243,7 +248,7 @@ func (c *core) ask() {
 	c.rn.ReadIndex(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, c.origin), c.asked))
 }
 
-func (c *core) answered(rs raft.ReadState) {
+func (c *core) handleReadState(rs raft.ReadState) {
 	if len(rs.RequestCtx) != 16 || binary.LittleEndian.Uint64(rs.RequestCtx) != c.origin ||
 		binary.LittleEndian.Uint64(rs.RequestCtx[8:]) != c.asked {
 		return
@@ -253,7 +258,7 @@ func (c *core) answered(rs raft.ReadState) {
 		c.confirmed = append(c.confirmed, r)
 	}
 	c.asking = nil
-	c.ask()
+	c.requestReadIndex()
 }
 
 func (c *core) serveReads() {
@@ -274,8 +279,8 @@ func (c *core) serveReads() {
 	c.confirmed = left
 }
 
-// work does all that can be done now: applies what is committed, and collects in send and write what is to be done
-// outside. It reports an error when the state machine cannot go on.
+// work applies committed entries and queues outgoing messages in send and write. It returns an
+// error if the state machine cannot continue.
 func (c *core) work() error {
 	for c.rn.HasReady() {
 		rd := c.rn.Ready()
@@ -292,21 +297,21 @@ func (c *core) work() error {
 				}
 				c.respond(m)
 			default:
-				if telling(m) {
+				if carriesTime(m) {
 					m.RejectHint = new(uint64(c.now()))
 				}
 				c.send = append(c.send, m)
 			}
 		}
 		for _, rs := range rd.ReadStates {
-			c.answered(rs)
+			c.handleReadState(rs)
 		}
 	}
 	c.serveReads()
 	return nil
 }
 
-// follow notes who leads. A new leader is given what the last one may have lost.
+// follow records the leader. After a leader change it resends pending batches and reads.
 func (c *core) follow(leader uint64) {
 	changed := leader != c.leader && leader != raft.None
 	c.leader, c.term = leader, c.rn.BasicStatus().GetTerm()
@@ -316,7 +321,7 @@ func (c *core) follow(leader uint64) {
 	if changed {
 		c.repeat()
 		c.queued, c.asking = append(c.asking, c.queued...), nil
-		c.ask()
+		c.requestReadIndex()
 	}
 }
 
@@ -330,7 +335,7 @@ func (c *core) respond(m *raftpb.Message) {
 	}
 }
 
-// stored is to be called when a message of write is on the disk.
+// stored must be called once a message from write is on disk.
 func (c *core) stored(m *raftpb.Message) error {
 	if snap := m.GetSnapshot(); snap != nil && !raft.IsEmptySnap(snap) {
 		if err := c.mem.ApplySnapshot(&raftpb.Snapshot{Metadata: snap.GetMetadata()}); err != nil {
@@ -352,7 +357,7 @@ func (c *core) stored(m *raftpb.Message) error {
 	return nil
 }
 
-// hardState is the part of a message to the disk that is not about entries, or nil.
+// hardState returns the HardState in a storage message, or nil.
 func hardState(m *raftpb.Message) *raftpb.HardState {
 	if m.GetTerm() == 0 && m.GetVote() == 0 && m.GetCommit() == 0 {
 		return nil
@@ -360,7 +365,7 @@ func hardState(m *raftpb.Message) *raftpb.HardState {
 	return &raftpb.HardState{Term: new(m.GetTerm()), Vote: new(m.GetVote()), Commit: new(m.GetCommit())}
 }
 
-// install replaces the state by a snapshot of another node.
+// install replaces the state with a snapshot from another node.
 func (c *core) install(snap *raftpb.Snapshot) error {
 	c.space.Lock()
 	err := c.space.Load(newReader(snap.GetData()))
@@ -372,7 +377,7 @@ func (c *core) install(snap *raftpb.Snapshot) error {
 	c.applied, c.appliedTerm = snap.GetMetadata().GetIndex(), snap.GetMetadata().GetTerm()
 	c.conf = snap.GetMetadata().GetConfState()
 	for len(c.pending) > 0 && c.pending[0].sequence <= last {
-		c.finish(nil, ErrUnknown) // it was applied, but what the reply was only others know
+		c.finish(nil, ErrUnknown) // it was applied, but the snapshot does not contain the reply
 	}
 	return nil
 }
@@ -394,7 +399,8 @@ func (c *core) apply(entries []*raftpb.Entry) error {
 	return nil
 }
 
-// trim forgets the log that nobody is likely to need, after so many bytes more were applied.
+// trim accounts for size newly applied bytes, and drops in-memory entries that followers are
+// unlikely to need.
 func (c *core) trim(size int64) error {
 	c.space.Lock()
 	drop := c.tail.add(c.applied, size, c.space)
@@ -456,9 +462,9 @@ func split(all []byte, ends []int) [][]byte {
 	return out
 }
 
-// finish takes the first pending batch off.
+// finish completes the first pending batch.
 func (c *core) finish(replies [][]byte, err error) {
-	c.await(repeatTicks)
+	c.scheduleRetry(repeatTicks)
 	p := c.pending[0]
 	c.pending[0] = nil
 	c.pending = c.pending[1:]
@@ -468,7 +474,7 @@ func (c *core) finish(replies [][]byte, err error) {
 	}
 }
 
-// stop tells all who wait that nothing will come.
+// stop fails all pending batches and reads.
 func (c *core) stop() {
 	for len(c.pending) > 0 {
 		c.finish(nil, ErrUnknown)
@@ -479,7 +485,7 @@ func (c *core) stop() {
 	c.confirmed, c.asking, c.queued = nil, nil, nil
 }
 
-// members are the replicas of the group, and how far behind the leader, if it is this one, knows them to be.
+// members returns the group's replicas. On the leader it includes their lag.
 func (c *core) members() []Member {
 	status := c.rn.Status()
 	last, err := c.mem.LastIndex()
@@ -496,7 +502,7 @@ func (c *core) members() []Member {
 	for i, m := range all {
 		switch p, ok := status.Progress[m.ID]; {
 		case ok && p.Match == 0:
-			all[i].Behind = math.MaxUint64 // nothing was heard of it: however short the log, it has not what was before
+			all[i].Behind = math.MaxUint64 // no response yet: it lacks the initial snapshot, however short the log is
 		case ok && p.Match < last:
 			all[i].Behind = last - p.Match
 		}

@@ -23,28 +23,29 @@ import (
 	"github.com/holdfast/holdfast/internal/session/wal"
 )
 
-// disk keeps a replica's log and its last snapshot in a directory. One without a directory keeps nothing.
+// disk stores a replica's log and latest snapshot in a directory. A nil disk stores nothing.
 type disk struct {
-	dir   string
-	lock  *os.File
-	log   *wal.Log
-	buf   []byte
-	kept  kept
-	files wal.Files
+	dir       string
+	lock      *os.File
+	log       *wal.Log
+	buf       []byte
+	persisted persistedState
+	files     wal.Files
 
 	replacing sync.Mutex // held while the snapshot is replaced
 	saved     uint64     // index of the last snapshot that this disk saved
 }
 
-// kept is what a disk has of a replica's word.
-type kept struct{ term, vote uint64 }
+// persistedState is the Raft term and vote stored on disk.
+type persistedState struct{ term, vote uint64 }
 
-// due notes a message, and reports whether all that was recorded must be on the disk before it is answered. How far the log is
-// committed need not be: that is known again from the log, or from others. So a batch costs one sync, not two.
-func (k *kept) due(m *raftpb.Message) bool {
+// needsSync records m and reports whether the log must be synced before m is acknowledged. The
+// commit index needs no sync, because it can be recovered from the log or from peers. A batch
+// therefore costs one sync instead of two.
+func (k *persistedState) needsSync(m *raftpb.Message) bool {
 	now := *k
 	if hs := hardState(m); hs != nil {
-		now = kept{hs.GetTerm(), hs.GetVote()}
+		now = persistedState{hs.GetTerm(), hs.GetVote()}
 	}
 	defer func() { *k = now }()
 	return now != *k || len(m.GetEntries()) > 0 || !raft.IsEmptySnap(m.GetSnapshot())
@@ -53,8 +54,8 @@ func (k *kept) due(m *raftpb.Message) bool {
 // Records of the log.
 const (
 	entryRecord    = 'E' // term, index, type, data
-	stateRecord    = 'C' // term, vote, commit: of entries before it, so that what is torn off at the end is never committed
-	snapshotRecord = 'S' // index: the log begins anew after a snapshot that another node sent
+	stateRecord    = 'C' // term, vote, commit; follows the entries it commits, so a torn tail is never committed
+	snapshotRecord = 'S' // index: the log restarts after a snapshot from another node
 )
 
 const (
@@ -64,8 +65,8 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// openDisk opens cfg.Dir, which one disk at a time may have, and loads what it holds into cfg.Space and mem: it returns what it
-// found, or nil. least is the tail's.
+// openDisk locks cfg.Dir and loads its contents into cfg.Space and mem. It returns the replay, or
+// nil if the directory is empty. least is the minimum size of the in-memory tail.
 func openDisk(cfg Config, least int64, mem *raft.MemoryStorage) (*disk, *replay, error) {
 	if err := cfg.files.MkdirAll(cfg.Dir); err != nil {
 		return nil, nil, err
@@ -108,20 +109,20 @@ func (d *disk) open(least, segment int64, space *keyspace.Space, mem *raft.Memor
 		return r, r.fill(mem)
 	case r.state.GetCommit() > 0 || len(r.entries) > 0:
 		return nil, fmt.Errorf("%w: there is a log in %s but no snapshot", wal.ErrCorrupt, d.dir)
-	case r.state != nil: // it was joining, and had not got its first snapshot
+	case r.state != nil: // it was joining and had not received its first snapshot
 		return r, mem.SetHardState(r.state)
 	}
 	return nil, nil
 }
 
-// store writes messages to the disk in order and waits for them once, if it must.
+// store writes messages to disk in order, and syncs the log at the end if needed.
 func (d *disk) store(all []*raftpb.Message) error {
 	if d == nil {
 		return nil
 	}
 	due := false
 	for _, m := range all {
-		due = d.kept.due(m) || due
+		due = d.persisted.needsSync(m) || due
 		if snap := m.GetSnapshot(); snap != nil && !raft.IsEmptySnap(snap) {
 			if err := d.log.Sync(); err != nil {
 				return err
@@ -138,7 +139,7 @@ func (d *disk) store(all []*raftpb.Message) error {
 	return d.log.Sync()
 }
 
-// records calls add with what is to be recorded of a message.
+// records calls add for each log record that m produces.
 func records(m *raftpb.Message, add func(kind byte, mark, a, b, c uint64, data []byte)) {
 	if snap := m.GetSnapshot(); !raft.IsEmptySnap(snap) {
 		index := snap.GetMetadata().GetIndex()
@@ -157,7 +158,7 @@ func (d *disk) record(kind byte, mark, a, b, c uint64, data []byte) {
 	d.log.Append(mark, d.buf, data)
 }
 
-// appendRecord appends a record but for its data.
+// appendRecord appends a record's header.
 func appendRecord(to []byte, kind byte, a, b, c uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(append(to, kind), a), b), c)
 }
@@ -169,9 +170,10 @@ func writeAll(data []byte) func(io.Writer) error {
 	}
 }
 
-// saveSnapshot replaces the snapshot, once the new one is on the disk. It may run beside store.
+// saveSnapshot writes a snapshot and atomically replaces the old one. It may run concurrently with
+// store. The format is:
 //
-//	length u32, metadata, the space, crc32c u32 of all
+//	length u32, metadata, keyspace, crc32c u32 of everything before
 func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer) error) (err error) {
 	f, err := d.files.Create(filepath.Join(d.dir, fmt.Sprintf("%s.%d.tmp", snapshotName, meta.GetIndex())))
 	if err != nil {
@@ -252,7 +254,7 @@ func (d *disk) loadSnapshot(space *keyspace.Space) (*raftpb.SnapshotMetadata, er
 	if info.Size() < 8 {
 		return nil, io.ErrUnexpectedEOF
 	}
-	in := &summed{in: bufio.NewReaderSize(io.LimitReader(f, info.Size()-4), 1<<20), sum: crc32.New(castagnoli)}
+	in := &checksumReader{in: bufio.NewReaderSize(io.LimitReader(f, info.Size()-4), 1<<20), sum: crc32.New(castagnoli)}
 	meta, err := readMeta(in, info.Size())
 	if err != nil {
 		return nil, err
@@ -289,13 +291,13 @@ func readMeta(in io.Reader, most int64) (*raftpb.SnapshotMetadata, error) {
 	return &meta, proto.Unmarshal(head, &meta)
 }
 
-// summed is a reader that sums up what was read.
-type summed struct {
+// checksumReader computes a checksum of the data read.
+type checksumReader struct {
 	in  io.Reader
 	sum hash.Hash32
 }
 
-func (s *summed) Read(p []byte) (int, error) {
+func (s *checksumReader) Read(p []byte) (int, error) {
 	n, err := s.in.Read(p)
 	s.sum.Write(p[:n])
 	return n, err

@@ -96,7 +96,7 @@ func TestNoDiskFaultLosesAnAcknowledgedWrite(t *testing.T) {
 }
 
 func snapshotAt(index uint64) *raftpb.SnapshotMetadata {
-	meta := beginning([]uint64{2})
+	meta := initialSnapshot([]uint64{2})
 	meta.Index = new(index)
 	return meta
 }

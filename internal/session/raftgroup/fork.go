@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/session/wal"
 )
 
-// ErrCorrupt says that a replica has lost something that it acknowledged. It must not be started under its ID again.
+// ErrCorrupt means that a replica has lost acknowledged data. It must not be restarted with the
+// same ID.
 var ErrCorrupt = wal.ErrCorrupt
 
 // Create makes the directory of a new replica, with an empty log.
@@ -66,8 +67,8 @@ func (g *Group) Seal() (term, index uint64, err error) {
 	return term, index, err
 }
 
-// ApplyLog applies to the Space of a sealed replica the entries that it does not know to be committed: the leader may have
-// acknowledged them. It may be called twice.
+// ApplyLog applies a sealed replica's uncommitted entries to its Space, because the leader may have
+// acknowledged them. It is idempotent.
 func (g *Group) ApplyLog() error {
 	c := g.core
 	last, err := c.mem.LastIndex()
@@ -89,8 +90,9 @@ func (g *Group) ApplyLog() error {
 	return nil
 }
 
-// Fork creates in the directory to a new group whose only voter is id, with the data of the closed replica in from, which stays
-// usable. Entries that it does not know to be committed are included: the leader may have acknowledged them.
+// Fork creates a new group in the directory to, with id as its only voter. It copies the data of
+// the closed replica in from, which stays usable. Uncommitted entries are included, because the
+// leader may have acknowledged them.
 func Fork(from, to string, id uint64, limits keyspace.Limits) error {
 	space := keyspace.New(id, limits, keyspace.Hooks{})
 	old, found, err := openDisk(Config{Dir: from, Space: space}, 0, raft.NewMemoryStorage())
@@ -113,5 +115,5 @@ func Fork(from, to string, id uint64, limits keyspace.Limits) error {
 	if err != nil {
 		return err
 	}
-	return (&disk{dir: to}).saveSnapshot(beginning([]uint64{id}), snap.Save)
+	return (&disk{dir: to}).saveSnapshot(initialSnapshot([]uint64{id}), snap.Save)
 }

@@ -1,11 +1,12 @@
-// Package raftgroup replicates one key space over the nodes that hold it, with Raft: every acknowledged change is on a
-// majority of them, and on their disks unless the group keeps none, before it is acknowledged. core decides, knowing
-// neither time nor network nor disk; disk keeps; Group drives both with one goroutine.
+// Package raftgroup replicates one keyspace with Raft. A change is acknowledged once a majority of
+// the replicas have it, on disk unless the group is in-memory. core holds the logic and does no
+// I/O, disk persists the log, and Group drives both from one goroutine.
 //
-//	Submit ─► core ─► messages to the others ─► the disk ─► committed ─► applied to the Space ─► replies
+//	Submit ─► core ─► messages to peers ─► disk ─► committed ─► applied to the Space ─► replies
 //
-// The messages leave before the disk is written: the leader's disk is no slower than the others'. While one write is under
-// way whatever arrives becomes the next, together with what those send who have just been answered (gather).
+// The leader sends messages before it writes to disk, so its write runs in parallel with the
+// followers' writes. Batches that arrive during a write are combined into the next one (see
+// batcher).
 //
 // May import session/{keyspace,wal}, go.etcd.io/raft, the standard library and golang.org/x/sys.
 package raftgroup
@@ -32,20 +33,20 @@ import (
 // block, and must not change or share the messages.
 type Transport interface {
 	Send(node uint64, messages []*raftpb.Message)
-	// SendSnapshot sends a message whose snapshot lacks its data, with what save writes for that. It returns once it has arrived, or may
-	// have. An error means that it has not: another is taken later.
+	// SendSnapshot sends a snapshot message, whose data is written by save. A nil result means that
+	// it has arrived or may have. An error means that it has not, and a new snapshot is sent later.
 	SendSnapshot(ctx context.Context, node uint64, message *raftpb.Message, save func(io.Writer) error) error
 }
 
 // Config of a Group.
 type Config struct {
-	ID        uint64          // of this node's replica; not 0. One that has forgotten its log must come back under another
-	Voters    []uint64        // of a group that begins; empty for a replica that joins one
-	Dir       string          // where the log is kept; "" keeps none: a change is acknowledged when a majority has it in memory
-	Space     *keyspace.Space // empty; the group's from then on
+	ID        uint64          // this replica's nonzero Raft ID; a replica that lost its log needs a new one
+	Voters    []uint64        // voters of a new group; empty when joining
+	Dir       string          // log directory; if "", changes are acknowledged once a majority has them in memory
+	Space     *keyspace.Space // must be empty; owned by the group afterwards
 	Transport Transport       // nil for a group of one
-	Tick      time.Duration   // 100 ms; an election begins after 10 to 20
-	Cut       int64           // bytes of log after which a snapshot is taken, if the state is no larger; 64 MiB
+	Tick      time.Duration   // default 100 ms; an election starts after 10 to 20 ticks
+	Cut       int64           // log bytes that trigger a snapshot, unless the state is larger; default 64 MiB
 	Now       func() time.Time
 	Log       *slog.Logger
 
@@ -53,18 +54,18 @@ type Config struct {
 	segment int64 // size of the log's segments; 0: the default
 }
 
-// Group is one node's replica of a key space. Safe for concurrent use.
+// Group is one node's replica of a keyspace. It is safe for concurrent use.
 type Group struct {
-	cfg     Config
-	core    *core
-	disk    *disk
-	end     context.CancelFunc
-	running sync.WaitGroup
-	cutting bool
-	gather  gather
-	broken  error        // raft has panicked: nothing more is sent or written
-	err     error        // why it ended
-	close   func() error // of the disk
+	cfg        Config
+	core       *core
+	disk       *disk
+	end        context.CancelFunc
+	running    sync.WaitGroup
+	compacting bool
+	batcher    batcher
+	broken     error        // raft has panicked: nothing more is sent or written
+	err        error        // why the replica stopped
+	close      func() error // closes the disk
 
 	isFresh, isLeader atomic.Bool
 	leader            atomic.Uint64
@@ -91,7 +92,7 @@ func Start(cfg Config) (*Group, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	g := &Group{cfg: cfg, wake: make(chan struct{}, 1), gather: gather{timer: time.NewTimer(0)}}
+	g := &Group{cfg: cfg, wake: make(chan struct{}, 1), batcher: batcher{timer: time.NewTimer(0)}}
 	mem := raft.NewMemoryStorage()
 	logged, err := g.load(mem)
 	if err != nil {
@@ -109,7 +110,7 @@ func Start(cfg Config) (*Group, error) {
 	return g, nil
 }
 
-// load fills mem from the disk, or with the begin of a new group, and returns how many bytes of log there are behind the
+// load fills mem from disk, or bootstraps a new group. It returns the number of log bytes after the
 // snapshot.
 func (g *Group) load(mem *raft.MemoryStorage) (logged int64, err error) {
 	if g.cfg.Dir != "" {
@@ -124,7 +125,7 @@ func (g *Group) load(mem *raft.MemoryStorage) (logged int64, err error) {
 	if len(g.cfg.Voters) == 0 {
 		return 0, nil
 	}
-	meta := beginning(g.cfg.Voters)
+	meta := initialSnapshot(g.cfg.Voters)
 	if g.disk != nil {
 		snap, err := g.cfg.Space.Begin()
 		if err != nil {
@@ -139,19 +140,19 @@ func (g *Group) load(mem *raft.MemoryStorage) (logged int64, err error) {
 
 func (g *Group) leastTail() int64 { return g.cfg.Cut / 16 }
 
-// beginning is what the log of a new group begins after.
-func beginning(voters []uint64) *raftpb.SnapshotMetadata {
+// initialSnapshot returns the snapshot metadata that a new group's log starts from.
+func initialSnapshot(voters []uint64) *raftpb.SnapshotMetadata {
 	return &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1)), ConfState: &raftpb.ConfState{Voters: voters}}
 }
 
-// Close ends the replica. What was submitted and not applied ends with an error. It may be called twice.
+// Close stops the replica. Submitted batches that were not applied fail. It is idempotent.
 func (g *Group) Close() error {
 	g.end()
 	g.running.Wait()
 	return g.close()
 }
 
-// post has the group's goroutine run f, or reports false: it has ended.
+// post runs f on the group's goroutine. It reports false if the group has stopped.
 func (g *Group) post(f func()) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -180,7 +181,7 @@ func (g *Group) readMail() {
 func (g *Group) run(ctx context.Context) {
 	ticker := time.NewTicker(g.cfg.Tick)
 	defer ticker.Stop()
-	defer g.gather.timer.Stop()
+	defer g.batcher.timer.Stop()
 	err := g.advance(ctx)
 	for err == nil {
 		select {
@@ -191,7 +192,7 @@ func (g *Group) run(ctx context.Context) {
 			g.core.tick()
 		case <-g.wake:
 			g.readMail()
-		case <-g.gather.timer.C:
+		case <-g.batcher.timer.C:
 		}
 		err = g.advance(ctx)
 	}
@@ -204,13 +205,13 @@ func (g *Group) run(ctx context.Context) {
 	g.closed, g.err = true, err
 	g.mu.Unlock()
 	g.readMail()
-	for _, b := range g.gather.waiting {
+	for _, b := range g.batcher.waiting {
 		b.done(nil, ErrClosed)
 	}
 	g.core.stop()
 }
 
-// advance hands in what is to be, and does what there is to do, until nothing is left.
+// advance submits batches that are due and runs step, until no work is left.
 func (g *Group) advance(ctx context.Context) error {
 	if g.broken != nil {
 		return g.broken
@@ -219,20 +220,20 @@ func (g *Group) advance(ctx context.Context) error {
 		if err := g.step(ctx); err != nil {
 			return err
 		}
-		lot := g.gather.take(time.Now())
-		if len(lot) == 0 {
+		round := g.batcher.take(time.Now())
+		if len(round) == 0 {
 			return nil
 		}
-		for _, b := range lot {
+		for _, b := range round {
 			g.core.submit(b.data, func(replies [][]byte, err error) {
-				g.gather.answered(time.Now())
+				g.batcher.completed(time.Now())
 				b.done(replies, err)
 			})
 		}
 	}
 }
 
-// step does all there is to do: sends, then writes, then tells core what was written, until nothing is left.
+// step sends messages, writes to disk and reports the writes to core, until no work is left.
 func (g *Group) step(ctx context.Context) error {
 	for {
 		if err := g.core.work(); err != nil {
@@ -257,8 +258,8 @@ func (g *Group) step(ctx context.Context) error {
 			}
 		}
 	}
-	if g.disk != nil && g.core.logged > g.cfg.Cut && !g.cutting && g.core.logged > g.held() {
-		g.cut()
+	if g.disk != nil && g.core.logged > g.cfg.Cut && !g.compacting && g.core.logged > g.stateSize() {
+		g.compact()
 	}
 	return nil
 }
@@ -281,18 +282,18 @@ func (g *Group) sendAll(ctx context.Context) {
 	}
 }
 
-// begin begins a snapshot of what is applied now.
+// begin starts a snapshot of the applied state.
 func (g *Group) begin() (*keyspace.Snapshot, *raftpb.SnapshotMetadata, error) {
 	c := g.core
 	snap, err := g.cfg.Space.Begin()
 	return snap, &raftpb.SnapshotMetadata{Index: new(c.applied), Term: new(c.appliedTerm), ConfState: c.conf}, err
 }
 
-// sendSnapshot sends a replica that is too far behind the whole state.
+// sendSnapshot sends the whole state to a replica that is too far behind.
 func (g *Group) sendSnapshot(ctx context.Context, m *raftpb.Message) {
 	to := m.GetTo()
 	snap, meta, err := g.begin()
-	if err != nil { // another is being taken: raft asks again
+	if err != nil { // another snapshot is in progress; raft will retry
 		g.core.rn.ReportSnapshot(to, raft.SnapshotFailure)
 		return
 	}
@@ -308,26 +309,26 @@ func (g *Group) sendSnapshot(ctx context.Context, m *raftpb.Message) {
 	})
 }
 
-// held is how large a snapshot would be, about: one is not written for a log that is shorter.
-func (g *Group) held() int64 {
+// stateSize estimates the size of a snapshot. A log shorter than that is not compacted.
+func (g *Group) stateSize() int64 {
 	g.cfg.Space.Lock()
 	defer g.cfg.Space.Unlock()
 	return g.cfg.Space.Usage().Bytes
 }
 
-// cut takes a snapshot beside the traffic and drops the log before it.
-func (g *Group) cut() {
+// compact takes a snapshot in the background and drops the log before it.
+func (g *Group) compact() {
 	snap, meta, err := g.begin()
 	if err != nil {
 		return
 	}
-	g.cutting = true
+	g.compacting = true
 	g.core.logged = 0
 	g.running.Go(func() {
 		err := g.disk.saveSnapshot(meta, snap.Save)
 		snap.Abandon() // Save may not have been reached
 		g.post(func() {
-			g.cutting = false
+			g.compacting = false
 			if err == nil {
 				err = g.drop(meta.GetIndex())
 			}
@@ -343,34 +344,34 @@ func (g *Group) drop(index uint64) error {
 	if err != nil {
 		return err
 	}
-	g.disk.record(stateRecord, 0, hs.GetTerm(), hs.GetVote(), hs.GetCommit(), nil) // the only one may be in what is dropped
+	g.disk.record(stateRecord, 0, hs.GetTerm(), hs.GetVote(), hs.GetCommit(), nil) // the only state record may be in a dropped segment
 	if err := g.disk.log.Sync(); err != nil {
 		return err
 	}
 	return g.disk.log.Drop(index)
 }
 
-// Submit hands in a batch of commands; see session.Log.
+// Submit proposes a batch of commands. See session.Log.
 func (g *Group) Submit(data []byte, done func([][]byte, error)) {
-	if !g.post(func() { g.gather.add(batch{data, done}) }) {
+	if !g.post(func() { g.batcher.add(batch{data, done}) }) {
 		done(nil, ErrClosed)
 	}
 }
 
-// Read calls done when the Space holds all that was acknowledged before.
+// Read calls done once the Space holds all previously acknowledged writes.
 func (g *Group) Read(done func(error)) {
 	if !g.post(func() { g.core.read(done) }) {
 		done(ErrClosed)
 	}
 }
 
-// Fresh reports whether the Space always holds all that was acknowledged.
+// Fresh reports whether the Space always holds all acknowledged writes, so that Read is not needed.
 func (g *Group) Fresh() bool { return g.isFresh.Load() }
 
 // Leads reports whether this replica leads.
 func (g *Group) Leads() bool { return g.isLeader.Load() }
 
-// Others returns how many other replicas have, at the least, what was acknowledged.
+// Others returns the minimum number of other replicas that have each acknowledged write.
 func (g *Group) Others() int { return int(g.others.Load()) }
 
 // Ahead returns how many ms the leader's clock is ahead of this node's.
@@ -379,8 +380,8 @@ func (g *Group) Ahead() int64 { return g.core.ahead.Load() }
 // Leader returns the replica that leads, 0 when none is known.
 func (g *Group) Leader() uint64 { return g.leader.Load() }
 
-// Step takes messages that another node's Transport sent. Those for another replica than this, such as one that was on its node before,
-// are lost: raft would take them for its own.
+// Step processes messages from another node's Transport. It drops messages addressed to another ID,
+// such as an earlier incarnation on this node, because raft does not check the recipient.
 func (g *Group) Step(messages []*raftpb.Message) {
 	g.post(func() {
 		defer func() {
@@ -401,26 +402,29 @@ func (g *Group) Step(messages []*raftpb.Message) {
 	})
 }
 
-// HandOff asks another replica to lead. It takes a round trip, and does nothing on a replica that does not lead.
+// HandOff transfers leadership to another replica, which takes a round trip. It does nothing on a
+// follower.
 func (g *Group) HandOff(to uint64) {
 	g.post(func() {
-		if g.core.leads() { // else raft would ask the leader to
+		if g.core.leads() { // on a follower, raft would forward the request to the leader
 			g.core.rn.TransferLeader(to)
 		}
 	})
 }
 
-// Change proposes a change of the group's members: learners are added, become voters when they are added as such, and
-// either may be removed. It is done when Members shows it; it may be lost, and be proposed again.
+// Change proposes a membership change: adding a learner, promoting it by adding it as a voter, or
+// removing a replica. The change is complete when Members shows it. The proposal may be lost and
+// can be repeated.
 func (g *Group) Change(kind raftpb.ConfChangeType, node uint64) {
 	g.post(func() {
-		_ = g.core.rn.ProposeConfChange(&raftpb.ConfChangeV2{ // lost like any proposal
+		_ = g.core.rn.ProposeConfChange(&raftpb.ConfChangeV2{ // may be lost like any proposal
 			Changes: []*raftpb.ConfChangeSingle{{Type: kind.Enum(), NodeId: new(node)}},
 		})
 	})
 }
 
-// Failed returns why the replica has ended, unless it was closed; nil while it goes on.
+// Failed returns the error that stopped the replica. It is nil while the replica runs and after
+// Close.
 func (g *Group) Failed() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -433,11 +437,11 @@ func (g *Group) Failed() error {
 // Member is a replica of a group.
 type Member struct {
 	ID      uint64
-	Learner bool   // it has the state, or is about to get it, and no vote
-	Behind  uint64 // entries of the log that the leader does not know it to have; 0 at another replica than the leader
+	Learner bool   // non-voting; has the state or is receiving it
+	Behind  uint64 // lag in log entries, as known to the leader; 0 on followers
 }
 
-// Members calls f with the group's replicas, the voters first, as far as this replica knows; with none when it has ended.
+// Members calls f with the replicas known to this one, voters first, or with nil if it has stopped.
 func (g *Group) Members(f func([]Member)) {
 	if !g.post(func() { f(g.core.members()) }) {
 		f(nil)

@@ -415,7 +415,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	defer g.Close()
 	for range 40 {
 		must(t, g, "SET", "a", strings.Repeat("x", size))
-		for cutting := make(chan bool, 1); g.post(func() { cutting <- g.cutting }) && <-cutting; {
+		for cutting := make(chan bool, 1); g.post(func() { cutting <- g.compacting }) && <-cutting; {
 			time.Sleep(time.Millisecond) // the poll of a condition
 		}
 	}
@@ -437,7 +437,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 // The follower answers heartbeats and stores nothing, so the leader proposes the same batch again and again.
 func TestTheUncommittedLogIsBoundedInBytes(t *testing.T) {
 	mem := raft.NewMemoryStorage()
-	if err := mem.ApplySnapshot(&raftpb.Snapshot{Metadata: beginning([]uint64{1, 2})}); err != nil {
+	if err := mem.ApplySnapshot(&raftpb.Snapshot{Metadata: initialSnapshot([]uint64{1, 2})}); err != nil {
 		t.Fatal(err)
 	}
 	c, err := newCore(1, 1, keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), mem, func() int64 { return 1 }, raftLog{slog.New(slog.DiscardHandler)})
@@ -468,7 +468,7 @@ func TestTheUncommittedLogIsBoundedInBytes(t *testing.T) {
 	run(4 * electionTicks)
 	const size = maxUncommitted / 8
 	c.submit(keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, args("SET", "a", strings.Repeat("x", size))), func([][]byte, error) {})
-	run(8 * patienceTicks)
+	run(8 * timeoutTicks)
 	if got := logBytes(t, mem); !c.leads() || got < size || got > maxUncommitted {
 		t.Errorf("the log has %d MiB; leads: %v", got>>20, c.leads())
 	}

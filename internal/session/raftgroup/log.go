@@ -9,7 +9,7 @@ import (
 // raftPanic is what raft panics with when one of its invariants is broken.
 type raftPanic string
 
-// raftLog gives raft's messages to a slog.Logger: what raft calls information is for debugging here.
+// raftLog adapts raft's logger to slog. Info and warning messages are logged at debug level.
 type raftLog struct{ log *slog.Logger }
 
 func (l raftLog) Debug(v ...any)                   {}

@@ -14,15 +14,15 @@ import (
 	"github.com/holdfast/holdfast/internal/session/wal"
 )
 
-// replay brings a space to where the log on the disk says that it was: what is known to be committed is applied as it is
-// read, so that a long log takes little memory. The space's lock is held.
+// replay rebuilds a keyspace from the log on disk. It applies committed entries as it reads them,
+// so a long log needs little memory. The caller holds the keyspace's lock.
 type replay struct {
 	space         *keyspace.Space
-	applied, term uint64            // of the last entry that space holds; 0: there is no snapshot to begin with
+	applied, term uint64            // of the last entry applied to space; 0 if there is no snapshot
 	conf          *raftpb.ConfState // as of applied
-	base          *raftpb.Entry     // the last that is forgotten
-	entries       []*raftpb.Entry   // behind base
-	state         *raftpb.HardState // the last; nil: none
+	base          *raftpb.Entry     // the last discarded entry
+	entries       []*raftpb.Entry   // after base
+	state         *raftpb.HardState // the latest, or nil
 	tail          tail
 	blocks, spare []block
 	bytes         int64 // of the log that was applied
@@ -64,7 +64,7 @@ func (r *replay) take(record []byte) (uint64, error) {
 	return 0, errRecord
 }
 
-// add appends an entry; one that was written again replaces what was after it.
+// add appends an entry. A rewritten index replaces that entry and all later ones.
 func (r *replay) add(term, index uint64, kind raftpb.EntryType, data []byte) error {
 	if index <= r.applied {
 		return nil
@@ -72,7 +72,7 @@ func (r *replay) add(term, index uint64, kind raftpb.EntryType, data []byte) err
 	at := index - r.base.GetIndex() - 1
 	if at > uint64(len(r.entries)) {
 		if len(r.entries) == 0 {
-			return nil // older than a snapshot that was sent to us: the record of that follows
+			return nil // superseded by a received snapshot, whose record follows
 		}
 		return fmt.Errorf("%w: entry %d follows entry %d", wal.ErrCorrupt, index, r.base.GetIndex()+uint64(len(r.entries)))
 	}
@@ -81,7 +81,8 @@ func (r *replay) add(term, index uint64, kind raftpb.EntryType, data []byte) err
 	return nil
 }
 
-// block is memory of entries, which is used again when they are forgotten: it is touching new memory that takes time.
+// block is a buffer for entry data. It is reused after its entries are discarded, because touching
+// new memory is slow.
 type block struct {
 	data []byte
 	last uint64 // the highest index
@@ -146,15 +147,15 @@ func (r *replay) commit(index uint64) error {
 func (r *replay) apply(e *raftpb.Entry) (err error) {
 	switch {
 	case e.GetType() == raftpb.EntryConfChangeV2:
-		r.conf, err = changed(r.conf, r.applied, e.GetData())
+		r.conf, err = applyConfChange(r.conf, r.applied, e.GetData())
 	case len(e.GetData()) > 0:
 		_, err = r.space.Apply(e.GetData(), nil)
 	}
 	return err
 }
 
-// changed is the members after a change of one of them.
-func changed(before *raftpb.ConfState, index uint64, data []byte) (*raftpb.ConfState, error) {
+// applyConfChange returns the configuration after a single membership change.
+func applyConfChange(before *raftpb.ConfState, index uint64, data []byte) (*raftpb.ConfState, error) {
 	var change raftpb.ConfChangeV2
 	if err := unmarshal(data, &change); err != nil {
 		return nil, err
@@ -170,7 +171,7 @@ func changed(before *raftpb.ConfState, index uint64, data []byte) (*raftpb.ConfS
 	return c.Tracker.ConfState(), nil
 }
 
-// fill gives raft what was found.
+// fill loads the replayed state into raft's storage.
 func (r *replay) fill(mem *raft.MemoryStorage) error {
 	begin := &raftpb.SnapshotMetadata{Index: r.base.Index, Term: r.base.Term, ConfState: r.conf}
 	if err := mem.ApplySnapshot(&raftpb.Snapshot{Metadata: begin}); err != nil {
@@ -190,22 +191,23 @@ func (r *replay) fill(mem *raft.MemoryStorage) error {
 	})
 }
 
-// sizeOf is what an entry takes, about.
+// sizeOf estimates the size of an entry.
 func sizeOf(e *raftpb.Entry) int64 { return int64(len(e.GetData())) + 32 }
 
-// tail is the part of the applied log that stays in memory, for replicas that are a little behind: as much as an eighth of
-// the state, which is what they are sent otherwise, and at most twice that.
+// tail tracks the applied entries kept in memory for slightly lagging replicas. It keeps between an
+// eighth and a quarter of the size of the state, which those replicas would otherwise be sent.
 type tail struct {
 	least int64
 	bytes int64  // since mark
 	mark  uint64 // an index
 }
 
-const mostTail = 64 << 20
+const maxTail = 64 << 20
 
-// add notes that an entry was applied, and returns up to which index the log need not be kept. The space's lock is held.
+// add records an applied entry and returns the index up to which the log can be dropped, or 0. The
+// caller holds the keyspace's lock.
 func (t *tail) add(index uint64, size int64, space *keyspace.Space) (drop uint64) {
-	if t.bytes += size; t.bytes < t.least || t.bytes < min(space.Usage().Bytes/8, mostTail) {
+	if t.bytes += size; t.bytes < t.least || t.bytes < min(space.Usage().Bytes/8, maxTail) {
 		return 0
 	}
 	drop, t.mark, t.bytes = t.mark, index, 0

@@ -43,7 +43,7 @@ type simNode struct {
 	meta *raftpb.SnapshotMetadata
 	data []byte
 	log  []simRecord
-	kept kept
+	kept persistedState
 	safe int // of log: what a crash leaves
 }
 
@@ -63,7 +63,7 @@ func newSimulation(t *testing.T, seed uint64, nodes, clients int) *simulation {
 	s := &simulation{t: t, random: rand.New(rand.NewPCG(seed, 7)), clients: make([]simClient, clients), cut: map[[2]int]bool{}}
 	voters := []uint64{1, 2, 3}[:nodes]
 	for _, id := range voters {
-		n := &simNode{id: id, skew: s.random.Int64N(2000) - 1000, meta: beginning(voters)}
+		n := &simNode{id: id, skew: s.random.Int64N(2000) - 1000, meta: initialSnapshot(voters)}
 		n.data = nothing(t)
 		s.nodes = append(s.nodes, n)
 		s.start(n)
@@ -114,7 +114,7 @@ func (s *simulation) start(n *simNode) {
 
 // keep is what a disk does with a message, or with the first parts of it.
 func (n *simNode) keep(m *raftpb.Message, parts int) {
-	due := n.kept.due(m)
+	due := n.kept.needsSync(m)
 	if snap := m.GetSnapshot(); !raft.IsEmptySnap(snap) && parts > 0 {
 		n.meta, n.data = snap.GetMetadata(), snap.GetData()
 		parts--
@@ -260,7 +260,7 @@ func (s *simulation) crash(n *simNode) {
 		if len(n.core.write) > 0 {
 			n.keep(n.core.write[0], s.random.IntN(4))
 		}
-		n.log, n.kept = n.log[:n.safe+s.random.IntN(len(n.log)-n.safe+1)], kept{}
+		n.log, n.kept = n.log[:n.safe+s.random.IntN(len(n.log)-n.safe+1)], persistedState{}
 	}
 	n.core, n.down = nil, s.random.IntN(400)
 	for i := range s.clients {
@@ -397,7 +397,7 @@ func TestAClientIsToldWhetherToTryAgain(t *testing.T) {
 	set := func(n *simNode, key string) (answer error) {
 		batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, args("SET", key, "1"))
 		n.core.submit(batch, func(_ [][]byte, err error) { answer = err })
-		for range patienceTicks + 1 { // which nobody else hears
+		for range timeoutTicks + 1 { // which nobody else hears
 			n.core.tick()
 			s.work(n)
 			s.wire = nil

@@ -28,7 +28,8 @@ func AppendSimple(out []byte, s string) []byte {
 	return append(out, '\r', '\n')
 }
 
-// AppendError appends an error; text begins with its kind, "ERR" as a rule. Line breaks in it become spaces.
+// AppendError appends an error. text starts with the error code, usually "ERR". Line breaks become
+// spaces.
 func AppendError(out []byte, text string) []byte {
 	out = append(out, '-')
 	for i := range len(text) {
@@ -51,10 +52,10 @@ func AppendBulk[T []byte | string](out []byte, s T) []byte {
 	return append(out, '\r', '\n')
 }
 
-// AppendArray appends the head of an array of n.
+// AppendArray appends the header of an array of n elements.
 func AppendArray(out []byte, n int) []byte { return header(out, '*', int64(n)) }
 
-// AppendMap appends the head of a map of n pairs.
+// AppendMap appends the header of a map of n pairs.
 func AppendMap(out []byte, v Version, n int) []byte {
 	if v < 3 {
 		return AppendArray(out, 2*n)
@@ -62,7 +63,7 @@ func AppendMap(out []byte, v Version, n int) []byte {
 	return header(out, '%', int64(n))
 }
 
-// AppendSet appends the head of a set of n.
+// AppendSet appends the header of a set of n elements.
 func AppendSet(out []byte, v Version, n int) []byte {
 	if v < 3 {
 		return AppendArray(out, n)
@@ -70,7 +71,7 @@ func AppendSet(out []byte, v Version, n int) []byte {
 	return header(out, '~', int64(n))
 }
 
-// AppendPush appends the head of a message of n parts that answers no command.
+// AppendPush appends the header of an out-of-band message of n elements.
 func AppendPush(out []byte, v Version, n int) []byte {
 	if v < 3 {
 		return AppendArray(out, n)
@@ -78,7 +79,7 @@ func AppendPush(out []byte, v Version, n int) []byte {
 	return header(out, '>', int64(n))
 }
 
-// AppendNull appends the null that stands for a string.
+// AppendNull appends a null bulk string.
 func AppendNull(out []byte, v Version) []byte {
 	if v < 3 {
 		return append(out, "$-1\r\n"...)
@@ -86,7 +87,7 @@ func AppendNull(out []byte, v Version) []byte {
 	return append(out, "_\r\n"...)
 }
 
-// AppendNullArray appends the null that stands for an array.
+// AppendNullArray appends a null array.
 func AppendNullArray(out []byte, v Version) []byte {
 	if v < 3 {
 		return append(out, "*-1\r\n"...)
@@ -106,7 +107,8 @@ func AppendDouble(out []byte, v Version, f float64) []byte {
 	return append(out, '\r', '\n')
 }
 
-// FormatDouble appends f as Redis writes scores: as few digits as tell it from all others, no exponent where it is short.
+// FormatDouble appends f in Redis's score format: integers below 1e17 in full, other numbers with
+// up to 17 significant digits.
 func FormatDouble(out []byte, f float64) []byte {
 	switch {
 	case math.IsInf(f, 1):

@@ -1,5 +1,5 @@
-// Package resp is the Redis serialization protocol, versions 2 and 3, as a server speaks it: a parser of commands that
-// copies nothing, and functions that append replies.
+// Package resp implements the server side of the Redis serialization protocol, versions 2 and 3: a
+// zero-copy command parser, and functions that append replies.
 //
 // The specification is https://redis.io/docs/latest/develop/reference/protocol-spec/.
 //
@@ -19,7 +19,7 @@ type Limits struct {
 	Inline int // bytes of an inline command; 64 KiB
 }
 
-// Untrusted are the limits of a client that has not told its password.
+// Untrusted holds the limits for unauthenticated clients.
 var Untrusted = Limits{Args: 16, Bulk: 16 << 10, Inline: 4 << 10}
 
 // WithDefaults returns l with its zero fields filled in.
@@ -36,8 +36,8 @@ func (l Limits) WithDefaults() Limits {
 	return l
 }
 
-// What is wrong with a command, in Redis' words. The connection cannot go on after one of them: where the next command
-// begins is not known.
+// Protocol errors, with Redis's messages. The connection must be closed after one, because the
+// start of the next command is unknown.
 var (
 	ErrMultibulk = errors.New("Protocol error: invalid multibulk length")
 	ErrBulk      = errors.New("Protocol error: invalid bulk length")
@@ -48,15 +48,15 @@ var (
 
 // Parser reads commands. The zero value is ready.
 type Parser struct {
-	Args [][]byte // of the last command; they are parts of what was parsed
+	Args [][]byte // the last command; slices of the input
 	need int
 }
 
-// Need is how long the input must at least be for Next to find a command in it, when it found none.
+// Need returns the minimum input length for Next to succeed, after it found an incomplete command.
 func (p *Parser) Need() int { return p.need }
 
-// Next parses the command that in begins with. It returns how many bytes that took, or 0 when in holds only a part of it.
-// Empty commands have no Args; they are to be passed over.
+// Next parses the command at the start of in. It returns the bytes consumed, or 0 if the command is
+// incomplete. Empty commands have no Args and should be skipped.
 func (p *Parser) Next(in []byte, limits *Limits) (int, error) {
 	p.Args = p.Args[:0]
 	p.need = len(in) + 1
@@ -96,8 +96,8 @@ func (p *Parser) Next(in []byte, limits *Limits) (int, error) {
 	return at, nil
 }
 
-// number reads the decimal that in[at:] begins with and the end of its line. The second result is where the next line
-// begins, 0 when the line has not all come.
+// number parses the decimal at in[at:] and its line ending. next is the start of the next line, or
+// 0 if the line is incomplete.
 func number(in []byte, at int) (n, next int, ok bool) {
 	const digits = 10
 	from, negative := at, false
@@ -131,7 +131,7 @@ func number(in []byte, at int) (n, next int, ok bool) {
 	return n, at + 2, true
 }
 
-// inline parses a command that a person typed: a line of words, which may be quoted.
+// inline parses an inline command: a line of words, which may be quoted.
 func (p *Parser) inline(in []byte, limit int) (int, error) {
 	end := bytes.IndexByte(in, '\n')
 	if end > limit || end < 0 && len(in) > limit {

@@ -1,15 +1,16 @@
-// Package wal is a write-ahead log: records in segments of a fixed size, each with a checksum, on the disk when Sync
-// returns. After a crash it gives back every record that was synced, and perhaps some that were not. What it cannot give
-// back it refuses to be silent about: only what comes after the last sync may be damaged.
+// Package wal implements a write-ahead log of checksummed records in fixed-size segments. Records
+// are durable when Sync returns. After a crash, Open returns every synced record and possibly some
+// unsynced ones. Damage before the last sync is reported as an error.
 //
-// A segment is named by its number. It is an older one, written over, or zeros, so that a sync writes data and nothing else:
+// A segment is named by its number. It is a recycled segment or preallocated with zeros, so a sync
+// writes no metadata. The record format is:
 //
-//	record: length u32 | crc32c u32 of segment number, position, synced, kind and data | synced u64 | kind u8 | data | to 8 bytes
+//	length u32 | crc32c u32 of segment number, position, synced, kind and data | synced u64 | kind u8 | data | padding to 8 bytes
 //
-// synced is up to where the segment was on the disk when the record was written. A damaged record that a later one says
-// was synced is corruption; one that none vouches for is a write that the crash cut short.
+// synced is the offset up to which the segment was durable when the record was written. A damaged
+// record is corruption if a later record shows that it was synced. Otherwise it is a torn write.
 //
-// May import only durable, the standard library and golang.org/x/sys.
+// May import only sys/durable, the standard library and golang.org/x/sys.
 package wal
 
 import (
@@ -26,14 +27,14 @@ import (
 	"strings"
 )
 
-// ErrCorrupt says that records which were synced cannot be read. Nothing has been changed.
+// ErrCorrupt means that synced records are unreadable. The files are left unchanged.
 var ErrCorrupt = errors.New("log is corrupt")
 
 const (
 	head      = 17
 	align     = 8
 	kindData  = 1
-	kindSeal  = 2 // the last record of a segment that another follows
+	kindSeal  = 2 // ends a segment that has a successor
 	suffix    = ".wal"
 	tempName  = "next.tmp"
 	spareName = "spare.tmp"
@@ -45,24 +46,24 @@ const DefaultSegment = 32 << 20
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Log is an open log. It is for one goroutine.
+// Log is an open log. It is not safe for concurrent use.
 type Log struct {
-	files    Files
-	dir      string
-	size     int64 // of segments
-	segments []segment
-	file     *os.File
-	at       int64  // where the next record goes
-	synced   int64  // up to where the file is on the disk
-	buf      []byte // records that are not written yet, from at on
-	next     chan prepared
-	awaited  bool  // something will come on next
-	failed   error // the first error of a write: nothing is known of the file after one
+	files     Files
+	dir       string
+	size      int64 // of segments
+	segments  []segment
+	file      *os.File
+	at        int64  // where the next record goes
+	synced    int64  // offset up to which the file is durable
+	buf       []byte // unwritten records, starting at offset at
+	next      chan prepared
+	preparing bool  // a segment is being prepared and will arrive on next
+	failed    error // first write error; the file's state is unknown after it
 }
 
 type segment struct {
 	number uint64
-	mark   uint64 // the highest of its records
+	mark   uint64 // highest mark of its records
 }
 
 type prepared struct {
@@ -70,8 +71,9 @@ type prepared struct {
 	err  error
 }
 
-// Open opens the log in dir, which it makes, and calls read with each record in order; read may keep none of them. size is
-// that of new segments, 0 the default. It fails with ErrCorrupt where records are missing.
+// Open opens or creates the log in dir and calls read for each record in order. read must not
+// retain the record. size is the size of new segments, or 0 for the default. Open returns
+// ErrCorrupt if records are missing.
 func Open(files Files, dir string, size int64, read func(record []byte) (mark uint64, err error)) (*Log, error) {
 	if size == 0 {
 		size = DefaultSegment
@@ -136,7 +138,7 @@ func (l *Log) load(read func([]byte) (uint64, error)) error {
 	used <- nil
 	used <- nil
 	all := slices.Clone(l.segments)
-	go func() { // one is read while the one before it is worked on
+	go func() { // read the next segment while the current one is processed
 		for _, s := range all {
 			var next content
 			select {
@@ -167,8 +169,8 @@ func (l *Log) load(read func([]byte) (uint64, error)) error {
 
 var zeros [zeroBlock]byte
 
-// readFile reads a file into buf, all but the zeros at its end: most of the last segment are zeros, and it is touching new memory
-// that takes time.
+// readFile reads a file into buf, omitting trailing zeros. Most of the last segment is zeros, and
+// touching new memory is slow.
 func readFile(buf []byte, path string) (data []byte, size int64, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -222,14 +224,15 @@ func (l *Log) loadSegment(i int, data []byte, size int64, read func([]byte) (uin
 	if !last {
 		return fmt.Errorf("%w: segment %d ends at %d without a seal", ErrCorrupt, s.number, at)
 	}
-	if later, ok := vouched(data, size, at, s.number); ok {
+	if later, ok := syncedLater(data, size, at, s.number); ok {
 		return fmt.Errorf("%w: segment %d is damaged at %d, which was synced before %d was written", ErrCorrupt, s.number, at, later)
 	}
 	return l.reopen(s.number, data, size, synced, at)
 }
 
-// reopen goes on writing to a segment at at. What is after it is made zeros: it may be parts of records. The records from
-// synced on are written again: after a failed sync the kernel serves them from its cache but never writes them.
+// reopen resumes writing to a segment at offset at. It zeroes the rest, which may hold partial
+// records. It rewrites the records from synced on, because after a failed sync the kernel serves
+// them from its cache but never writes them.
 func (l *Log) reopen(number uint64, data []byte, size, synced, at int64) error {
 	f, err := os.OpenFile(l.path(number), os.O_RDWR, 0)
 	if err != nil {
@@ -245,7 +248,7 @@ func (l *Log) reopen(number uint64, data []byte, size, synced, at int64) error {
 		err = l.files.Sync(f)
 	}
 	if err == nil {
-		err = l.files.SyncDir(l.dir) // that may have failed when the segment got its name
+		err = l.files.SyncDir(l.dir) // this sync may have failed when the segment was renamed
 	}
 	if err != nil {
 		f.Close()
@@ -265,10 +268,11 @@ func (r parsed) length() int64 { return padded(len(r.data)) }
 
 func padded(n int) int64 { return int64(head+n+align-1) / align * align }
 
-// parse reads the record at at of a segment of size bytes, of which data lacks zeros at the end.
+// parse reads the record at offset at in a segment of size bytes. data omits the segment's trailing
+// zeros.
 func parse(data []byte, size, at int64, number uint64) (parsed, bool) {
 	if at+head > int64(len(data)) {
-		return parsed{}, false // a record's kind is the last byte of its head, and no zero
+		return parsed{}, false // the last header byte is the kind, which is never zero
 	}
 	h := data[at:]
 	n := int64(binary.LittleEndian.Uint32(h))
@@ -291,10 +295,11 @@ func checksum(number uint64, at int64, rest []byte) uint32 {
 	return crc32.Update(crc32.Checksum(where[:], castagnoli), castagnoli, rest)
 }
 
-// vouched looks for a record after at that was written when what is at at had been synced.
-func vouched(data []byte, size, at int64, number uint64) (int64, bool) {
+// syncedLater looks for a later record that proves that offset at had been synced.
+func syncedLater(data []byte, size, at int64, number uint64) (int64, bool) {
 	for i := at + align; i+head <= int64(len(data)); i += align {
-		// What a record says was synced ends before it: data that only look like a record are not all summed up.
+		// A record's synced offset cannot exceed its own. This check avoids checksumming most data
+		// that only looks like a record.
 		if synced := int64(binary.LittleEndian.Uint64(data[i+8:])); synced <= at || synced > i {
 			continue
 		}
@@ -305,14 +310,15 @@ func vouched(data []byte, size, at int64, number uint64) (int64, bool) {
 	return 0, false
 }
 
-// Append adds a record. mark is what Drop goes by; it is the caller's number, which rises. Nothing is written before Sync.
+// Append buffers a record until the next Sync. mark is an increasing number, chosen by the caller,
+// that Drop uses.
 func (l *Log) Append(mark uint64, parts ...[]byte) {
 	n := 0
 	for _, p := range parts {
 		n += len(p)
 	}
 	if used := l.at + int64(len(l.buf)); used > 0 && used+padded(n)+padded(0) > l.size {
-		l.cut()
+		l.rotate()
 	}
 	l.add(kindData, parts...)
 	s := &l.segments[len(l.segments)-1]
@@ -336,8 +342,8 @@ func (l *Log) add(kind byte, parts ...[]byte) {
 	}
 }
 
-// Sync writes what was appended and waits until it is on the disk. After an error every later Sync fails too: what the
-// kernel dropped cannot be written again.
+// Sync writes the appended records and waits until they are durable. After an error every later
+// Sync fails too, because data that the kernel dropped cannot be rewritten.
 func (l *Log) Sync() error {
 	if l.failed == nil && len(l.buf) > 0 {
 		l.failed = l.write()
@@ -358,15 +364,15 @@ func (l *Log) write() error {
 		l.buf = nil
 	}
 	if l.at > l.size/2 {
-		l.order()
+		l.prepareNext()
 	}
 	return nil
 }
 
-// order has the next segment made, so that a cut need not wait for it.
-func (l *Log) order() {
-	if !l.awaited {
-		l.awaited = true
+// prepareNext creates the next segment in the background, so that rotate need not wait.
+func (l *Log) prepareNext() {
+	if !l.preparing {
+		l.preparing = true
 		go func() {
 			f, err := l.make()
 			l.next <- prepared{f, err}
@@ -374,7 +380,8 @@ func (l *Log) order() {
 	}
 }
 
-// make makes a segment of one that was dropped, whose records mean nothing in another place, or of zeros.
+// make creates a segment by recycling a dropped one, or from zeros. Old records fail their checksum
+// under a new segment number.
 func (l *Log) make() (*os.File, error) {
 	path := filepath.Join(l.dir, tempName)
 	if err := l.files.Rename(filepath.Join(l.dir, spareName), path); err == nil {
@@ -387,18 +394,18 @@ func (l *Log) make() (*os.File, error) {
 	return l.zeroed(path, l.size)
 }
 
-// cut ends the segment and begins the next.
-func (l *Log) cut() {
+// rotate seals the current segment and starts the next.
+func (l *Log) rotate() {
 	l.add(kindSeal)
 	if l.Sync() != nil {
 		return
 	}
 	l.file.Close()
 	l.file = nil
-	l.order()
+	l.prepareNext()
 	p := <-l.next
-	l.awaited = false
-	if p.err != nil { // that may be long ago, when the disk was full
+	l.preparing = false
+	if p.err != nil { // the error may be stale, such as a disk that was full
 		p.file, p.err = l.make()
 	}
 	if l.failed = p.err; p.err == nil {
@@ -406,7 +413,7 @@ func (l *Log) cut() {
 	}
 }
 
-// begin makes the next segment at once.
+// begin creates the next segment synchronously.
 func (l *Log) begin() error {
 	f, err := l.zeroed(filepath.Join(l.dir, tempName), l.size)
 	if err != nil {
@@ -452,10 +459,10 @@ func (l *Log) zeroed(path string, size int64) (*os.File, error) {
 	return f, nil
 }
 
-// Drop removes the segments whose records all have marks up to mark, but for the one that is being written.
+// Drop removes the segments whose records all have marks up to mark, except the current segment.
 func (l *Log) Drop(mark uint64) error {
 	for len(l.segments) > 1 && l.segments[0].mark <= mark {
-		// It becomes the next but one: a file whose blocks are there is written in half the time.
+		// Keep it for recycling: a file with allocated blocks is written in half the time.
 		if err := l.files.Rename(l.path(l.segments[0].number), filepath.Join(l.dir, spareName)); err != nil {
 			return fmt.Errorf("drop segment of log: %w", err)
 		}
@@ -464,13 +471,13 @@ func (l *Log) Drop(mark uint64) error {
 	return l.files.SyncDir(l.dir)
 }
 
-// Close closes the log. What was not synced is lost.
+// Close closes the log. Unsynced records are lost.
 func (l *Log) Close() error {
 	var err error
 	if l.file != nil {
 		err = l.file.Close()
 	}
-	if l.awaited {
+	if l.preparing {
 		if p := <-l.next; p.file != nil {
 			p.file.Close()
 		}

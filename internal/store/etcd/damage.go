@@ -17,15 +17,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// intact returns an error when what was acknowledged can no longer be read from the log of the member in dir. A write that a power
-// cut tore is none: it was not acknowledged, and etcd cuts it off. But it does the same where a record in the middle shows a
-// wrong length or zeros, and with it forgets all that stands behind.
-func intact(dir string) error {
+// checkWAL returns an error if acknowledged entries are unreadable in the WAL of the member in dir.
+// A torn final write is harmless: it was not acknowledged, and etcd truncates it. But etcd also
+// truncates at a bad length or zeros in the middle of the log, and so loses all later entries.
+func checkWAL(dir string) error {
 	files, err := filepath.Glob(filepath.Join(dir, "member", "wal", "*.wal")) // their names sort by age
 	if err != nil {
 		return err
 	}
-	var log wholeLog
+	var log walReader
 	for i, file := range files {
 		data, err := os.ReadFile(file)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -42,7 +42,7 @@ func intact(dir string) error {
 			log.last = max(log.last, first-1)
 		}
 		end := log.read(data)
-		committed, more := committedBehind(data[end:])
+		committed, more := committedAfter(data[end:])
 		if newest := i == len(files)-1; newest && committed > log.last || !newest && more {
 			return holdfast.Errorf(holdfast.ErrUnavailable, "%s is damaged at byte %d, and behind that stands what was acknowledged. If other nodes hold the state, remove %s and start the agent again: it gets the state from them. If none does, put a copy of that directory in its place", file, end, dir)
 		}
@@ -50,17 +50,17 @@ func intact(dir string) error {
 	return nil
 }
 
-// castagnoli is what records are summed by, each together with all before it.
+// castagnoli is the table for the WAL's rolling checksum.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// wholeLog is what can be read of a log from its beginning.
-type wholeLog struct {
-	last uint64 // entry
+// walReader tracks the valid prefix of a WAL.
+type walReader struct {
+	last uint64 // index of the last entry
 	sum  uint32
 }
 
-// read reads a file and returns the offset up to which its records are whole.
-func (l *wholeLog) read(data []byte) (end int) {
+// read scans one file and returns the offset at which its valid records end.
+func (l *walReader) read(data []byte) (end int) {
 	for {
 		r, size := record(data[end:])
 		if r == nil {
@@ -79,9 +79,10 @@ func (l *wholeLog) read(data []byte) (end int) {
 	}
 }
 
-// committedBehind looks for records in what follows a place that cannot be read, and returns up to which entry they say that a
-// majority had it. A record counts when its sum follows from that of the one before it.
-func committedBehind(data []byte) (committed uint64, more bool) {
+// committedAfter scans the data after a damaged spot. It returns the highest commit index recorded
+// there, and whether it found any valid record. A record is valid if its checksum continues that of
+// its predecessor.
+func committedAfter(data []byte) (committed uint64, more bool) {
 	const alignment = 8
 	for at := 0; at < len(data); {
 		first, size := record(data[at:])
@@ -112,8 +113,9 @@ func committedBehind(data []byte) (committed uint64, more bool) {
 	return committed, more
 }
 
-// record returns the record that data begins with, and its size with all around it; nil when there is none. Its length is in the
-// lower 56 bits of the first eight bytes, and that of what fills it up in the upper, whose sign says that it is filled up.
+// record returns the record at the start of data and its framed size, or nil. The lower 56 bits of
+// the 8-byte header hold the length. The top byte holds the padding size, which is valid if the
+// sign bit is set.
 func record(data []byte) (*walpb.Record, int) {
 	const header = 8
 	if len(data) < header {

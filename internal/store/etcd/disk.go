@@ -11,21 +11,21 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Space that is kept free or allocated ahead, so that no write of etcd itself ever meets a full disk: etcd ends its
-// process when one does.
+// Disk space that is reserved or preallocated, because etcd exits the process if a write hits a
+// full disk.
 const (
 	reserveBytes = segmentBytes + 8<<20 // below this, commits are refused
-	aheadBytes   = 8 << 20              // allocated behind the end of the database file
+	aheadBytes   = 8 << 20              // preallocated past the end of the database file
 )
 
-// disk watches over the file system that holds the member's files.
+// disk monitors the file system that holds the member's files.
 type disk struct {
 	dir    string
 	db     string
 	unlock func()
 
 	mu    sync.Mutex
-	ahead int64 // size of the database file up to which its blocks are allocated
+	ahead int64 // offset up to which the database file is preallocated
 }
 
 func newDisk(dir string) *disk {
@@ -55,7 +55,7 @@ func (d *disk) need(bytes int64) error {
 	return nil
 }
 
-// replaced notes that the database is a new file, with nothing allocated ahead.
+// replaced restarts preallocation after the database file was replaced.
 func (d *disk) replaced() {
 	d.mu.Lock()
 	d.ahead = 0
@@ -63,8 +63,8 @@ func (d *disk) replaced() {
 	d.allocate()
 }
 
-// allocate reserves blocks behind the end of the database file. File systems that cannot are left alone: there the
-// reserve of free space alone must do.
+// allocate preallocates blocks past the end of the database file. File systems without fallocate
+// rely on the free space reserve alone.
 func (d *disk) allocate() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -81,7 +81,7 @@ func (d *disk) allocate() {
 	_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, d.ahead)
 }
 
-// lockDir makes sure that one process at a time runs a member in dir. etcd itself would wait for ever.
+// lockDir ensures that only one process runs a member in dir. etcd itself would block forever.
 func lockDir(dir string) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

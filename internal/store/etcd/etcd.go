@@ -1,6 +1,8 @@
-// Package etcd is the durable store engine: an etcd member inside this process, on disk before it acknowledges. It has
-// no listener of its own: what other members ask of it comes through a handler. Or an etcd that people run elsewhere, as its
-// client. May import store, the root package and libraries.
+// Package etcd is the durable store engine. Engine is an embedded etcd member that syncs writes to
+// disk before it acknowledges them. It has no listener of its own: peer requests arrive through an
+// HTTP handler. Client uses an external etcd instead.
+//
+// May import store, the root package and libraries.
 package etcd
 
 import (
@@ -25,15 +27,17 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Config says where and how the member runs.
+// Config configures an embedded member.
 type Config struct {
-	// Dir holds all its files. It is made when missing, and readable by its owner only.
+	// Dir holds the member's files. It is created with mode 0700 if missing.
 	Dir string
 	// Name of the member. Default: "holdfast". It must not change between starts.
 	Name string
-	// Peers makes the member reachable by others. Default: it is alone, and cannot become one of several.
+	// Peers makes the member reachable by other members. If nil, the member is standalone and no
+	// others can join it.
 	Peers *Peers
-	// Booted is given the member before Start waits for a quorum. Until then only Local, Snapshot and Members work.
+	// Booted is called before Start waits for a quorum. Until there is one, only Local, Snapshot
+	// and Members work.
 	Booted func(*Engine)
 	// Log gets etcd's warnings and errors. Default: none.
 	Log *slog.Logger
@@ -41,7 +45,8 @@ type Config struct {
 	quota int64 // default: quotaBytes
 }
 
-// Sizes that keep a member small. Segments of the log are allocated ahead: a full disk cannot tear an acknowledged write.
+// Limits that keep a member small. WAL segments are preallocated, so a full disk cannot tear an
+// acknowledged write.
 const (
 	segmentBytes     = 8 << 20  // of the write-ahead log
 	requestBytes     = 8 << 20  // largest commit
@@ -49,13 +54,13 @@ const (
 	raftEntries      = 1000     // kept in memory before a snapshot
 	raftCatchUp      = 500      // kept in memory after it
 	compactEvery     = 4000     // revisions
-	historyRevisions = 1000     // that a watch may start in the past
+	historyRevisions = 1000     // how far in the past a watch may start
 	compactBytes     = 32 << 20 // of values written
 	startTimeout     = time.Minute
 )
 
-// loneURL names a member that nobody reaches.
-const loneURL = "http://127.0.0.1:2380"
+// standaloneURL is the placeholder peer URL of a standalone member.
+const standaloneURL = "http://127.0.0.1:2380"
 
 // Engine is a running member. It implements store.KV.
 type Engine struct {
@@ -72,8 +77,8 @@ var segmentOnce sync.Once
 
 func setSegmentSize() { wal.SegmentSizeBytes = segmentBytes }
 
-// Start starts the member and returns when it can commit. Each Dir has at most one running member on the machine; a
-// second Start fails with ErrConflict. The member runs until Close; ctx bounds the start alone.
+// Start starts the member and returns once it can commit. It fails with ErrConflict if a member
+// already runs in Dir. ctx applies only to startup; the member runs until Close.
 func Start(ctx context.Context, cfg Config) (*Engine, error) {
 	if cfg.Name == "" {
 		cfg.Name = "holdfast"
@@ -82,7 +87,7 @@ func Start(ctx context.Context, cfg Config) (*Engine, error) {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	segmentOnce.Do(setSegmentSize)
-	if cfg.Peers == nil { // with others it waits for a majority, as long as that takes
+	if cfg.Peers == nil { // a member with peers waits indefinitely for a quorum
 		limited, cancel := context.WithTimeout(ctx, startTimeout)
 		defer cancel()
 		ctx = limited
@@ -106,7 +111,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := intact(filepath.Join(cfg.Dir, "etcd")); err != nil {
+	if err := checkWAL(filepath.Join(cfg.Dir, "etcd")); err != nil {
 		unlock()
 		return nil, err
 	}
@@ -122,7 +127,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 		return nil, err
 	}
 	e := &Engine{server: server, disk: disk, fault: fault, name: cfg.Name}
-	e.client, e.begin, e.broken, e.why = v3client.New(server), e.led, fault.happened, fault.err
+	e.client, e.begin, e.broken, e.cause = v3client.New(server), e.beginWrite, fault.happened, fault.err
 	e.closing, e.close = context.WithCancel(context.Background())
 	e.terms.current = newTerm(server.LeaderChangedNotify())
 	disk.unlock = unlock
@@ -141,7 +146,8 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 	return e, nil
 }
 
-// boot makes the server in a goroutine of its own, which a fatal error ends in place of the process.
+// boot creates the server on its own goroutine, so that a fatal error ends that goroutine instead
+// of the process.
 func boot(ctx context.Context, cfg config.ServerConfig, fault *fault) (*etcdserver.EtcdServer, error) {
 	type result struct {
 		server *etcdserver.EtcdServer
@@ -165,7 +171,7 @@ func boot(ctx context.Context, cfg config.ServerConfig, fault *fault) (*etcdserv
 	}
 }
 
-// ready waits until the member's cluster has a leader and it has applied the whole log.
+// ready waits until the cluster has a leader and the member has applied the whole log.
 func (e *Engine) ready(ctx context.Context) error {
 	select {
 	case <-e.server.ReadyNotify():
@@ -202,13 +208,13 @@ func serverConfig(cfg Config, log *zap.Logger) (config.ServerConfig, error) {
 		MaxSnapFiles:           2,
 		MaxWALFiles:            2,
 		QuotaBackendBytes:      cmp.Or(cfg.quota, quotaBytes),
-		BackendBatchInterval:   time.Second, // of the database file; the log is on disk at once
+		BackendBatchInterval:   time.Second, // for the database file; the WAL is synced immediately
 		BackendBatchLimit:      2000,
 		MaxTxnOps:              1 << 16,
 		MaxRequestBytes:        requestBytes,
 
-		// Each tick wakes the process: few of them keep an idle node idle. A dead leader is replaced after one to two
-		// election timeouts.
+		// Each tick wakes the process, so long ticks keep an idle node idle. A dead leader is
+		// replaced after one to two election timeouts.
 		TickMs:                     100,
 		ElectionTicks:              7,
 		InitialElectionTickAdvance: true,
@@ -228,16 +234,16 @@ func serverConfig(cfg Config, log *zap.Logger) (config.ServerConfig, error) {
 	}, nil
 }
 
-// Failed is closed when the member had to stop because its files can no longer be written or read. Only a new process
-// can use them again.
+// Failed is closed when the member has stopped because its files cannot be read or written. Only a
+// new process can reopen them.
 func (e *Engine) Failed() <-chan struct{} { return e.fault.happened }
 
-// Err says why Failed was closed.
+// Err returns the reason Failed was closed.
 func (e *Engine) Err() error { return e.fault.err() }
 
-// Close implements store.KV: it stops the member. What was acknowledged is on disk already.
+// Close implements store.KV. It stops the member. Acknowledged writes are already on disk.
 func (e *Engine) Close() error {
-	if e.end() {
+	if e.stop() {
 		return nil
 	}
 	e.work.Wait()
@@ -246,7 +252,7 @@ func (e *Engine) Close() error {
 		if errors.Is(e.fault.err(), ErrRemoved) {
 			break
 		}
-		return nil // its goroutines hold locks that are never given back
+		return nil // its goroutines hold locks that are never released
 	default:
 	}
 	err := e.client.Close()

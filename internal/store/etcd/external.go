@@ -22,36 +22,37 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// External is an etcd that people run themselves.
+// External configures the connection to a user-managed etcd.
 type External struct {
-	URLs []string // of its members; one at least
-	// CAFile has the roots that vouch for its certificates; default: the system's.
+	URLs []string // endpoints; at least one
+	// CAFile holds the CAs that verify the server. Default: the system roots.
 	CAFile string
-	// CertFile and KeyFile are what is shown to it; default: nothing.
+	// CertFile and KeyFile are the client certificate. Default: none.
 	CertFile, KeyFile string
 	// Log gets the client's warnings and errors. Default: none.
 	Log *slog.Logger
 }
 
-// What an external etcd must be able to do, and how long it is waited for.
+// Requirements and timeouts for an external etcd.
 const (
 	oldestMajor, oldestMinor = 3, 4
-	externalOps              = 10_000       // in one transaction
-	externalBytes            = requestBytes // of one
+	externalOps              = 10_000       // per transaction
+	externalBytes            = requestBytes // per transaction
 	dialWait                 = 5 * time.Second
-	readWait                 = 30 * time.Second // for all of the state, or as much as one transaction may have
-	answerWait               = 2 * time.Second
-	refusalWait              = time.Second
+	readWait                 = 30 * time.Second // to read the whole state or send the largest transaction
+	responseWait             = 2 * time.Second
+	probeWait                = time.Second
 )
 
-// Client keeps the state in an external etcd, which should serve nothing else. It implements store.KV.
+// Client stores the state in an external etcd, which should be dedicated to Holdfast. It implements
+// store.KV.
 type Client struct{ kv }
 
-// errSilent is what a write gets that etcd did not answer.
-var errSilent = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not answer; the change may or may not have been written")
+// errNoResponse is returned for a write that etcd did not respond to.
+var errNoResponse = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not answer; the change may or may not have been written")
 
-// Dial returns a client of an etcd of which one member at least is reached now. ErrInvalid when it is none that can keep
-// the state, ErrUnavailable when none is reached; the error says why.
+// Dial connects to an external etcd. It returns ErrInvalid if that etcd is unsuitable, and
+// ErrUnavailable if no member is reachable.
 func Dial(ctx context.Context, cfg External) (*Client, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -73,7 +74,7 @@ func Dial(ctx context.Context, cfg External) (*Client, error) {
 	}
 	c := &Client{kv{client: client}}
 	c.begin = func(ctx context.Context) (context.Context, context.CancelFunc, error) {
-		ctx, cancel := context.WithTimeoutCause(ctx, leaderWait, errSilent)
+		ctx, cancel := context.WithTimeoutCause(ctx, leaderWait, errNoResponse)
 		return ctx, cancel, nil
 	}
 	c.closing, c.close = context.WithCancel(context.Background())
@@ -98,15 +99,15 @@ func (cfg External) tls() (*tls.Config, error) {
 	if _, err := tls.LoadX509KeyPair(cfg.CertFile, cfg.KeyFile); err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "--etcd-cert, --etcd-key: %w", err)
 	}
-	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // as it is now: it gets renewed
+	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // reloaded each time to pick up renewals
 		cert, err := tls.LoadX509KeyPair(cfg.CertFile, cfg.KeyFile)
 		return &cert, err
 	}
 	return out, nil
 }
 
-// inspect looks at each member, and whether transactions as large as ours may be are taken: it asks with some that change
-// nothing. Members that are away are logged, unless all are.
+// inspect checks each member's version, then probes the transaction limits with read-only
+// transactions. Unreachable members are logged; it is an error only if all are unreachable.
 func inspect(ctx context.Context, config clientv3.Config, log *slog.Logger) error {
 	config.MaxUnaryRetries = 1
 	client, err := clientv3.New(config)
@@ -118,7 +119,7 @@ func inspect(ctx context.Context, config clientv3.Config, log *slog.Logger) erro
 	for _, url := range config.Endpoints {
 		version, err := versionOf(ctx, client, url)
 		if err != nil {
-			away = append(away, reason(url, cmp.Or(refusal(ctx, config.TLS, url), err)))
+			away = append(away, memberError(url, cmp.Or(probeTLS(ctx, config.TLS, url), err)))
 			continue
 		}
 		if err := checkVersion(url, version); err != nil {
@@ -134,7 +135,8 @@ func inspect(ctx context.Context, config clientv3.Config, log *slog.Logger) erro
 	return checkLimits(ctx, client)
 }
 
-// versionOf asks one member. The client itself would wait for it, and not tell why it is away.
+// versionOf queries one member directly. The client would wait for an unreachable member and hide
+// the cause.
 func versionOf(ctx context.Context, client *clientv3.Client, url string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialWait)
 	defer cancel()
@@ -147,29 +149,29 @@ func versionOf(ctx context.Context, client *clientv3.Client, url string) (string
 	return answer.GetVersion(), err
 }
 
-// refusal returns how a member ends a connection that says nothing, if it does: then gRPC may have noticed no more than that it
-// was ended.
-func refusal(ctx context.Context, trust *tls.Config, url string) error {
+// probeTLS opens an idle TLS connection and returns the error with which the member rejects it, if
+// any. gRPC may report only that the connection was closed.
+func probeTLS(ctx context.Context, trust *tls.Config, url string) error {
 	addr, secured := strings.CutPrefix(url, "https://")
 	if !secured {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, refusalWait)
+	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: trust}).DialContext(ctx, "tcp", strings.TrimSuffix(addr, "/"))
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	conn.SetReadDeadline(time.Now().Add(refusalWait)) //nolint:errcheck // the read tells
+	conn.SetReadDeadline(time.Now().Add(probeWait)) //nolint:errcheck // the read tells
 	if _, err = conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}
 	return err
 }
 
-// reason gives the error of a member a kind. gRPC tells those of TLS as text only.
-func reason(url string, err error) error {
+// memberError assigns an error kind to a member's error. gRPC reports TLS errors only as text.
+func memberError(url string, err error) error {
 	text := status.Convert(err).Message()
 	if strings.Contains(text, "tls: ") || strings.Contains(text, "x509: ") {
 		return holdfast.Errorf(holdfast.ErrInvalid, "%s: %s: look at --etcd-ca, --etcd-cert and --etcd-key", url, text)
@@ -219,14 +221,15 @@ func (c *Client) Range(ctx context.Context, prefix string) ([]store.Entry, int64
 	return entries, revision, err
 }
 
-// Watch implements store.KV. It ends when the member that it is at has lost its cluster: another may not have.
+// Watch implements store.KV. It ends when the connected member loses its leader, because another
+// member may still have one.
 func (c *Client) Watch(ctx context.Context, prefix string, from int64) (<-chan store.Batch, error) {
 	return c.kv.Watch(clientv3.WithRequireLeader(ctx), prefix, from)
 }
 
-// HasLeader reports whether etcd can decide.
+// HasLeader reports whether etcd has a quorum.
 func (c *Client) HasLeader() bool {
-	ctx, cancel := context.WithTimeout(c.closing, answerWait)
+	ctx, cancel := context.WithTimeout(c.closing, responseWait)
 	defer cancel()
 	_, err := c.client.Get(ctx, "\x00")
 	return err == nil
@@ -234,7 +237,7 @@ func (c *Client) HasLeader() bool {
 
 // Close implements store.KV.
 func (c *Client) Close() error {
-	if c.end() {
+	if c.stop() {
 		return nil
 	}
 	c.work.Wait()

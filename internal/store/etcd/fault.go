@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// fault catches the errors at which etcd would end the process. The goroutine that meets one ends instead; the member
-// is of no use then.
+// fault intercepts the errors on which etcd would exit the process. The goroutine that hits one
+// exits instead, and the member becomes unusable.
 type fault struct {
 	log      *slog.Logger
 	happened chan struct{}
@@ -37,8 +37,9 @@ func (f *fault) err() error {
 	}
 }
 
-// logger returns the logger for etcd: warnings and errors go to slog, fatal ones to f as well. Of what etcd says again and
-// again, as it does ten times a second of a member that is away, a minute shows two.
+// logger returns the logger for etcd. Warnings and errors go to slog, and fatal errors also trip f.
+// Each message is limited to two per minute, because etcd reports an unreachable member ten times
+// per second.
 func (f *fault) logger() *zap.Logger {
 	return zap.New(zapcore.NewSamplerWithOptions(&core{log: f.log}, time.Minute, 2, 0), zap.WithFatalHook(f), zap.WithPanicHook(f))
 }
@@ -72,7 +73,8 @@ type core struct {
 	fields []zapcore.Field
 }
 
-// expected are what etcd warns of on every first start: until its first snapshot, its files do not tell their version.
+// expected lists the warnings that etcd logs on every first start. Its files have no schema version
+// until the first snapshot.
 var expected = map[string]bool{
 	"Failed to detect schema version":  true,
 	"failed to update storage version": true,

@@ -15,14 +15,15 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// kv is store.KV over etcd's client: a member's own, or one of an etcd elsewhere.
+// kv implements store.KV over a client of an embedded or external etcd.
 type kv struct {
 	client *clientv3.Client
-	// begin waits until one write can be made, and returns the context that bounds it.
+	// begin waits until a write is possible and returns the context for that write.
 	begin func(context.Context) (context.Context, context.CancelFunc, error)
-	// broken is closed when nothing can be asked any more, for the reason that why returns; nil: never.
+	// broken is closed when etcd has failed permanently, and cause returns the reason. It may be
+	// nil.
 	broken <-chan struct{}
-	why    func() error
+	cause  func() error
 
 	compacted  atomic.Int64 // revision
 	written    atomic.Int64 // bytes, since the last compaction
@@ -44,8 +45,8 @@ func (k *kv) spawn(f func()) {
 	}
 }
 
-// end ends what runs, without waiting for it, and reports whether it did before.
-func (k *kv) end() (again bool) {
+// stop cancels background work without waiting. It reports whether it was called before.
+func (k *kv) stop() (again bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	again = k.closing.Err() != nil
@@ -53,11 +54,11 @@ func (k *kv) end() (again bool) {
 	return again
 }
 
-// usable returns ErrUnavailable when nothing can be asked of etcd.
+// usable returns ErrUnavailable if etcd has failed or is closed.
 func (k *kv) usable() error {
 	select {
 	case <-k.broken:
-		return holdfast.Errorf(holdfast.ErrUnavailable, "state store has stopped: %w", k.why())
+		return holdfast.Errorf(holdfast.ErrUnavailable, "state store has stopped: %w", k.cause())
 	case <-k.closing.Done():
 		return holdfast.Errorf(holdfast.ErrUnavailable, "state store is closed")
 	default:
@@ -93,7 +94,7 @@ func (k *kv) Commit(ctx context.Context, conditions []store.Condition, ops []sto
 	defer done()
 	resp, err := k.client.Txn(writing).If(compares(conditions)...).Then(requests(ops)...).Commit()
 	if err != nil {
-		return 0, k.outcome(ctx, writing, err)
+		return 0, k.writeError(ctx, writing, err)
 	}
 	if !resp.Succeeded {
 		return 0, holdfast.Errorf(holdfast.ErrConflict, "the state has changed")
@@ -193,8 +194,9 @@ func entryOf(kv *mvccpb.KeyValue) store.Entry {
 	return store.Entry{Key: string(kv.Key), Value: value, Revision: kv.ModRevision}
 }
 
-// compactAt forgets old revisions now and then, so that the database stays about as large as the state.
-// A commit of size bytes has made revision. After compactBytes no history is kept: watchers that lag read the state again.
+// compactAt periodically compacts old revisions, so that the database stays about as large as the
+// state. revision and size describe the latest commit. After compactBytes of writes it keeps no
+// history, and lagging watchers reload the state.
 func (k *kv) compactAt(revision, size int64) {
 	written := k.written.Add(size)
 	bySize := written >= compactBytes
@@ -215,11 +217,12 @@ func (k *kv) compactAt(revision, size int64) {
 	})
 }
 
-// errLate is what a write gets that etcd gave up on.
-var errLate = holdfast.Errorf(holdfast.ErrUnavailable, "the state store took too long; the change may or may not have been written")
+// errTimeout is returned for a write that timed out inside etcd.
+var errTimeout = holdfast.Errorf(holdfast.ErrUnavailable, "the state store took too long; the change may or may not have been written")
 
-// outcome is the error of a write for ctx whose request, in the context that begin gave, failed with err.
-func (k *kv) outcome(ctx, writing context.Context, err error) error {
+// writeError translates err from a failed write. ctx is the caller's context, and writing is the
+// one from begin.
+func (k *kv) writeError(ctx, writing context.Context, err error) error {
 	if failed := k.usable(); failed != nil {
 		return failed
 	}
@@ -228,13 +231,13 @@ func (k *kv) outcome(ctx, writing context.Context, err error) error {
 	}
 	for _, late := range []error{rpctypes.ErrTimeout, rpctypes.ErrTimeoutDueToLeaderFail, rpctypes.ErrTimeoutDueToConnectionLost} {
 		if errors.Is(err, late) {
-			return errLate
+			return errTimeout
 		}
 	}
 	return kindOf(ctx, err)
 }
 
-// kindOf gives err a kind.
+// kindOf assigns an error kind to err.
 func kindOf(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:

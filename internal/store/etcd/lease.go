@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Grant implements store.KV. etcd counts in seconds and has a shortest ttl of about two.
+// Grant implements store.KV. etcd rounds ttl up to whole seconds, with a minimum of about two.
 func (k *kv) Grant(ctx context.Context, ttl time.Duration) (store.Lease, error) {
 	if err := k.usable(); err != nil {
 		return nil, err
@@ -25,11 +25,11 @@ func (k *kv) Grant(ctx context.Context, ttl time.Duration) (store.Lease, error) 
 	asked := time.Now()
 	resp, err := k.client.Grant(writing, seconds(ttl.Seconds()))
 	if err != nil {
-		return nil, k.outcome(ctx, writing, err)
+		return nil, k.writeError(ctx, writing, err)
 	}
 	l := &lease{kv: k, id: resp.ID, lost: make(chan struct{}), revoked: make(chan struct{})}
 	until := asked.Add(time.Duration(resp.TTL) * time.Second)
-	k.spawn(func() { l.keep(ctx, until) })
+	k.spawn(func() { l.keepAlive(ctx, until) })
 	return l, nil
 }
 
@@ -54,9 +54,9 @@ func (l *lease) Revoke(ctx context.Context) error {
 	return nil
 }
 
-// keep renews the lease three times in its life. The life is counted from before each request was sent, so that lost
-// closes before the member can give the keys away.
-func (l *lease) keep(ctx context.Context, until time.Time) {
+// keepAlive renews the lease three times per TTL. It measures the TTL from before each request is
+// sent, so lost is closed before etcd can delete the keys.
+func (l *lease) keepAlive(ctx context.Context, until time.Time) {
 	defer close(l.lost)
 	life := time.Until(until)
 	renew := time.NewTimer(life / 3)

@@ -19,7 +19,8 @@ import (
 
 const (
 	maintainEvery = time.Second
-	// maintainBackoff follows a failure or a transfer of leadership, which goes round while all members' disks are full.
+	// maintainBackoff is the pause after a failure or a leadership transfer. Leadership keeps
+	// rotating while all members' disks are full.
 	maintainBackoff = 10 * time.Second
 	transferTimeout = 2 * time.Second
 	// smallCommit is the size up to which commits are accepted when space is short: statuses, plans and removals.
@@ -34,10 +35,12 @@ func (e *Engine) usage() usage {
 	return usage{db.Size(), db.SizeInUse(), e.server.Cfg.QuotaBackendBytes}
 }
 
-// crowded reports whether large commits are refused. At the quota etcd refuses all, also those that remove an app.
-func (u usage) crowded() bool { return u.inUse > u.quota/4*3 }
+// nearlyFull reports whether large commits are refused. At the quota etcd refuses all commits, even
+// those that remove an app.
+func (u usage) nearlyFull() bool { return u.inUse > u.quota/4*3 }
 
-// nearQuota reports whether the file, by which etcd raises its NOSPACE alarm, is about to reach the quota.
+// nearQuota reports whether the file size, which triggers etcd's NOSPACE alarm, is close to the
+// quota.
 func (u usage) nearQuota() bool { return u.file > u.quota/8*7 }
 
 // fragmented reports whether rewriting the file is worth blocking the member for.
@@ -46,14 +49,15 @@ func (u usage) fragmented() bool {
 	return free > u.quota/32 && (free > u.inUse || u.nearQuota())
 }
 
-// Commit implements store.KV. It returns ErrUnavailable and writes nothing when space is short: on a leader whose disk is nearly
-// full, and for a large commit also on such a follower or near the quota.
+// Commit implements store.KV. It returns ErrUnavailable and writes nothing when space is short. A
+// leader with a nearly full disk refuses all commits. Large commits are also refused on a follower
+// with a nearly full disk, and near the quota.
 func (e *Engine) Commit(ctx context.Context, conditions []store.Condition, ops []store.Op) (int64, error) {
 	if valueBytes(ops) > smallCommit && e.usable() == nil {
 		if err := e.disk.check(); err != nil {
 			return 0, err
 		}
-		if u := e.usage(); u.crowded() {
+		if u := e.usage(); u.nearlyFull() {
 			return 0, holdfast.Errorf(holdfast.ErrUnavailable,
 				"state store is nearly full, %d of %d MiB: remove apps with large configs or secrets", u.inUse>>20, u.quota>>20)
 		}
@@ -76,7 +80,7 @@ func (e *Engine) maintain(log *slog.Logger) {
 			log.Warn("transferred leadership to another member", "reason", full)
 			wait = maintainBackoff
 		}
-		// A fatal error of etcd never returns to its caller, and Close must not wait for that.
+		// A fatal etcd error never returns to its caller, and Close must not block on it.
 		done := make(chan error, 1)
 		go func() { done <- e.reclaim(e.closing) }()
 		select {
@@ -90,8 +94,8 @@ func (e *Engine) maintain(log *slog.Logger) {
 	}
 }
 
-// stepDown transfers leadership, if this member has it, to the next voter by ID that takes it, and reports whether one did.
-// In that order it reaches a member with free space if there is any.
+// stepDown transfers leadership, if this member has it, to the next voter by ID that accepts it,
+// and reports whether one did. This order eventually reaches a member with free space, if any.
 func (e *Engine) stepDown() bool {
 	members := e.Members()
 	self := slices.IndexFunc(members, func(m Member) bool { return m.ID == e.Self() && m.Leads })
@@ -105,13 +109,14 @@ func (e *Engine) stepDown() bool {
 	})
 }
 
-// reclaim compacts and defragments the database as needed. Once there is room it clears the NOSPACE alarms, which etcd never does.
-// That includes those of other members: they may be gone, and raise them again if need be.
+// reclaim compacts and defragments the database as needed. Once there is room it clears the NOSPACE
+// alarms, which etcd never does. It also clears other members' alarms: those members may be gone,
+// and otherwise raise them again if needed.
 func (e *Engine) reclaim(ctx context.Context) error {
 	if !e.HasLeader() {
 		return nil
 	}
-	if u := e.usage(); u.crowded() {
+	if u := e.usage(); u.nearlyFull() {
 		_, err := e.client.Compact(ctx, e.server.KV().Rev(), clientv3.WithCompactPhysical())
 		if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
 			return fmt.Errorf("compact: %w", err)
@@ -132,7 +137,7 @@ func (e *Engine) reclaim(ctx context.Context) error {
 }
 
 func (e *Engine) defragment() error {
-	if e.usage().crowded() {
+	if e.usage().nearlyFull() {
 		e.server.KV().Commit() // freed pages count as in use until the next transaction
 	}
 	u := e.usage()

@@ -21,22 +21,25 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Peers is how a member and the others of its cluster reach each other.
+// Peers configures communication between members.
 type Peers struct {
-	// URL is where others reach this member; whoever listens there passes requests to the handler that Serve is given.
+	// URL is this member's peer URL. The listener there must pass requests to the handler given to
+	// Serve.
 	URL string
-	// Token tells apart clusters that would otherwise look the same.
+	// Token distinguishes otherwise identical clusters.
 	Token string
-	// Join lists the members of the cluster to join by name, this one included, which must have been added to it; nil
-	// founds a cluster. Once the member has files they say it, and Join is not looked at.
+	// Join maps the names of the existing cluster's members to their URLs. It includes this member,
+	// which must already have been added. If nil, a new cluster is bootstrapped. Join is ignored
+	// once the member has data files.
 	Join map[string]string
-	// Files of the identity that this member shows to others and of whom it trusts, and the name that others must have.
+	// This member's certificate and key, the trusted CA, and the name required in peer
+	// certificates.
 	CertFile, KeyFile, RootFile, ServerName string
-	// Serve is given the handler of the others' requests while the member starts.
+	// Serve is called during startup with the handler for peer requests.
 	Serve func(http.Handler)
 }
 
-// Member is one of a cluster's.
+// Member describes an etcd member.
 type Member struct {
 	ID      uint64
 	Name    string // empty until it has started
@@ -45,10 +48,10 @@ type Member struct {
 	Leads   bool
 }
 
-// ErrRemoved is why Failed was closed when the member was removed from its cluster.
+// ErrRemoved is the reason Failed is closed when the member is removed from its cluster.
 var ErrRemoved = errors.New("this member was removed from its cluster")
 
-// peerNet is Peers as etcd wants it.
+// peerNet is Peers in etcd's types.
 type peerNet struct {
 	own   types.URLs
 	all   types.URLsMap
@@ -59,7 +62,7 @@ type peerNet struct {
 
 func (p *Peers) resolve(name string) (peerNet, error) {
 	if p == nil {
-		own := types.MustNewURLs([]string{loneURL})
+		own := types.MustNewURLs([]string{standaloneURL})
 		return peerNet{own: own, all: types.URLsMap{name: own}, token: "holdfast"}, nil
 	}
 	own, err := types.NewURLs([]string{p.URL})
@@ -84,7 +87,7 @@ func Exists(dir string) bool {
 	return err == nil
 }
 
-// Remove deletes a member's files; it must not run.
+// Remove deletes a member's files. The member must be stopped.
 func Remove(dir string) error {
 	if err := os.RemoveAll(filepath.Join(dir, "etcd")); err != nil {
 		return fmt.Errorf("remove state of a former member: %w", err)
@@ -92,8 +95,8 @@ func Remove(dir string) error {
 	return nil
 }
 
-// guard keeps requests of other members away from files that are closed. Streams of raft touch none, and end with the
-// server.
+// guard keeps peer requests from accessing closed files. Raft streams are exempt: they access no
+// files and end with the server.
 func (e *Engine) guard(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.Path, rafthttp.RaftStreamPrefix) {
@@ -115,7 +118,7 @@ func (e *Engine) guard(h http.Handler) http.Handler {
 	})
 }
 
-// noticeRemoval fails the engine when the server ends though nobody closed it.
+// noticeRemoval fails the engine if the server stops without Close.
 func (e *Engine) noticeRemoval() {
 	<-e.server.StopNotify()
 	if e.closing.Err() == nil {
@@ -123,7 +126,7 @@ func (e *Engine) noticeRemoval() {
 	}
 }
 
-// Members are those of the cluster as this one knows them, by ID.
+// Members returns the members known to this one, sorted by ID.
 func (e *Engine) Members() []Member {
 	var out []Member
 	for _, m := range e.server.Cluster().Members() {
@@ -152,10 +155,11 @@ func (e *Engine) Leads() (leads bool, changed <-chan struct{}) {
 	return e.server.Lead() == e.Self(), changed
 }
 
-// HasLeader reports whether the cluster can decide, as far as this member knows.
+// HasLeader reports whether this member knows of a leader.
 func (e *Engine) HasLeader() bool { return e.server.Lead() != 0 }
 
-// AddLearner adds a member without a vote, which then starts with Join. Added already is no error.
+// AddLearner adds a non-voting member, which must then be started with Peers.Join. It is
+// idempotent.
 func (e *Engine) AddLearner(ctx context.Context, name, url string) error {
 	urls, err := types.NewURLs([]string{url})
 	if err != nil {
@@ -174,7 +178,7 @@ func (e *Engine) AddLearner(ctx context.Context, name, url string) error {
 	return nil
 }
 
-// Promote gives a learner a vote; ErrUnavailable while it has not caught up.
+// Promote makes a learner a voter. It returns ErrUnavailable until the learner has caught up.
 func (e *Engine) Promote(ctx context.Context, id uint64) error {
 	if _, err := e.server.PromoteMember(ctx, id); err != nil {
 		return changeError("promote member", err)
@@ -182,7 +186,7 @@ func (e *Engine) Promote(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// RemoveMember removes a member; its engine fails with ErrRemoved. Not there is no error.
+// RemoveMember removes a member, whose engine then fails with ErrRemoved. It is idempotent.
 func (e *Engine) RemoveMember(ctx context.Context, id uint64) error {
 	_, err := e.server.RemoveMember(ctx, id)
 	if err != nil && !errors.Is(err, membership.ErrIDNotFound) && !errors.Is(err, membership.ErrIDRemoved) {
@@ -191,7 +195,8 @@ func (e *Engine) RemoveMember(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// Readdress tells the others where this member is reached from now on. No news is no change. After ErrUnavailable, try again.
+// Readdress updates this member's peer URL in the cluster, if it has changed. Retry after
+// ErrUnavailable.
 func (e *Engine) Readdress(ctx context.Context, url string) error {
 	for _, m := range e.Members() {
 		if m.ID == e.Self() && m.URL == url {
@@ -199,7 +204,7 @@ func (e *Engine) Readdress(ctx context.Context, url string) error {
 		}
 	}
 	m := membership.Member{ID: e.server.MemberID(), RaftAttributes: membership.RaftAttributes{PeerURLs: []string{url}}}
-	// Raft drops a change of members silently while another is pending.
+	// Raft silently drops a membership change while another is pending.
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if _, err := e.server.UpdateMember(ctx, m); err != nil {
@@ -208,7 +213,7 @@ func (e *Engine) Readdress(ctx context.Context, url string) error {
 	return nil
 }
 
-// HandOver makes another member lead.
+// HandOver transfers leadership to another member.
 func (e *Engine) HandOver(ctx context.Context, to uint64) error {
 	if err := e.server.MoveLeader(ctx, e.Self(), to); err != nil {
 		return changeError("hand leadership over", err)
@@ -226,7 +231,7 @@ func changeError(what string, err error) error {
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%s: %w", what, err)
 }
 
-// urlOf is "" for a member that has none, which none has.
+// urlOf returns m's peer URL, or "" if it has none, which should not happen.
 func urlOf(m *membership.Member) string {
 	if len(m.PeerURLs) == 0 {
 		return ""

@@ -56,12 +56,14 @@ func (e *Engine) Snapshot(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// revisionBump keeps revisions rising for clients that have seen a later state than the restored one.
+// revisionBump keeps revisions increasing for clients that have seen a later state than the
+// restored one.
 const revisionBump = 1 << 30
 
-// Restore replaces the files in dir by those of the only member of a new cluster, with the content of a Snapshot. That cluster has
-// a new ID, so etcd refuses all traffic with members of the former one. A damaged snapshot changes nothing. After a crash Restore
-// must be called again. ErrConflict while a member runs in dir.
+// Restore replaces the files in dir with a new single-member cluster that holds the contents of a
+// Snapshot. The new cluster has a new ID, so etcd refuses all traffic with members of the old one.
+// A damaged snapshot changes nothing. After a crash, Restore must be called again. It returns
+// ErrConflict while a member runs in dir.
 func Restore(dir, name, url string, from io.Reader) error {
 	if err := restore(dir, name, url, from); err != nil {
 		return fmt.Errorf("restore the state in %s: %w", dir, err)
@@ -109,8 +111,8 @@ func restore(dir, name, url string, from io.Reader) error {
 	return durable.SyncDir(dir)
 }
 
-// SetPeerURLs changes where the stopped member in dir looks for other members, which urls names. It needs no quorum and leaves
-// the membership as it is. It may be called again.
+// SetPeerURLs rewrites the peer URLs known to the stopped member in dir. urls is keyed by member
+// name. It needs no quorum, does not change the membership, and is idempotent.
 func SetPeerURLs(dir string, urls map[string]string) error {
 	segmentOnce.Do(setSegmentSize)
 	unlock, err := lockDir(dir)

@@ -8,26 +8,26 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// terms tells writes when the leader that they went to is gone. etcd passes a write on to whoever leads as far as the
-// member knows; one that was on its way to a leader that has died is lost, and etcd waits for its answer for seconds.
+// terms fails writes quickly when their leader is gone. etcd forwards a write to the last known
+// leader. If that leader has died, the write is lost and etcd waits seconds for a response.
 type terms struct {
 	mu      sync.Mutex
 	current *term
 }
 
-// term is the time of one leader.
+// term is the tenure of one leader.
 type term struct {
 	changed <-chan struct{} // closed by etcd when the leader changes; over follows
 	over    chan struct{}   // closed when the next leader is known
-	// settled ends once all that survived of the term has been answered.
+	// settled is canceled once all surviving writes of the term have completed.
 	settled context.Context
 	settle  context.CancelCauseFunc
 }
 
-// errLeaderLost is what a write gets that was not answered in its leader's term.
+// errLeaderLost is returned for a write that did not complete in its leader's term.
 var errLeaderLost = holdfast.Errorf(holdfast.ErrUnavailable, "the leader of the cluster was lost; the change may or may not have been written")
 
-// leaderWait bounds how long a write waits for a leader: longer than several elections take.
+// leaderWait limits how long a write waits for a leader. It allows for several elections.
 const leaderWait = 7 * time.Second
 
 func newTerm(changed <-chan struct{}) *term {
@@ -62,7 +62,7 @@ func (t *terms) next(changed <-chan struct{}) *term {
 	return former
 }
 
-// followTerms begins a term with each leader, until the member stops.
+// followTerms starts a new term on each leader change, until the member stops.
 func (e *Engine) followTerms() {
 	for {
 		select {
@@ -74,16 +74,18 @@ func (e *Engine) followTerms() {
 		}
 		former := e.terms.next(e.server.LeaderChangedNotify())
 		e.spawn(func() {
-			// It is answered behind the new leader's first entry, and what is left of former terms is before that.
+			// This read completes after the new leader's first entry, which follows all surviving
+			// entries of earlier terms.
 			e.client.Get(e.closing, "\x00") //nolint:errcheck // without an answer nothing more is to be known either
 			former.settle(errLeaderLost)
 		})
 	}
 }
 
-// led waits for a leader, and returns a context for one write in its term. It is ErrUnavailable on a leader whose disk is nearly
-// full. A follower has to store the others' writes anyway, and its node must go on reporting.
-func (e *Engine) led(ctx context.Context) (context.Context, context.CancelFunc, error) {
+// beginWrite waits for a leader and returns a context for one write in its term. It returns
+// ErrUnavailable on a leader whose disk is nearly full. A follower is exempt: it must store the
+// other members' writes anyway, and its node must keep reporting.
+func (e *Engine) beginWrite(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	t := e.terms.now()
 	for timeout := time.After(leaderWait); !e.HasLeader() || t.ending(); t = e.terms.now() {
 		select {

@@ -1,5 +1,5 @@
-// Package mem is a store engine in memory, for tests and the simulation. It keeps time with the time package, so that
-// testing/synctest can run it.
+// Package mem is an in-memory store engine for tests and the simulation. It uses the time package,
+// so it works under testing/synctest.
 package mem
 
 import (
@@ -151,7 +151,7 @@ func (kv *KV) deliver(ctx context.Context, prefix string, next int64, out chan<-
 	}
 }
 
-// since returns the commits from revision next on; gap when some of them are forgotten.
+// since returns the commits from revision next on. gap reports that some were already discarded.
 func (kv *KV) since(next int64) (batches []store.Batch, changed <-chan struct{}, gap bool) {
 	kv.mu.Lock()
 	defer kv.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Dialer connects to the other side of Serve.
+// Dialer connects to a server started with Serve.
 type Dialer func(ctx context.Context) (net.Conn, error)
 
 // Unix returns a Dialer to a unix socket.
@@ -22,8 +22,8 @@ func Unix(path string) Dialer {
 	}
 }
 
-// KV is the client's side: a store.KV. While the other side is away calls fail with ErrUnavailable and watches end; it
-// is connected again by the next call.
+// KV is the client, a store.KV. While the server is down, calls fail with ErrUnavailable and
+// watches end. The next call reconnects.
 type KV struct {
 	dial Dialer
 
@@ -38,7 +38,7 @@ var _ store.KV = (*KV)(nil)
 // Dial returns a KV; it connects when it is first used.
 func Dial(dial Dialer) *KV { return &KV{dial: dial, open: map[*wire]bool{}} }
 
-// Close ends all watches and leases; calls fail from then on.
+// Close ends all watches and leases. Later calls fail.
 func (k *KV) Close() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -75,7 +75,7 @@ func (k *KV) Watch(ctx context.Context, prefix string, from int64) (<-chan store
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
-	if _, err := k.ask(w, request{Method: methodWatch, Prefix: prefix, From: from}); err != nil {
+	if _, err := k.roundTrip(w, request{Method: methodWatch, Prefix: prefix, From: from}); err != nil {
 		stop()
 		k.hangUp(w)
 		return nil, err
@@ -86,7 +86,7 @@ func (k *KV) Watch(ctx context.Context, prefix string, from int64) (<-chan store
 		defer k.hangUp(w)
 		defer stop()
 		for {
-			var a answer
+			var a response
 			if w.read(&a) != nil {
 				return
 			}
@@ -106,7 +106,7 @@ func (k *KV) Grant(ctx context.Context, ttl time.Duration) (store.Lease, error) 
 	if err != nil {
 		return nil, err
 	}
-	a, err := k.ask(w, request{Method: methodGrant, TTL: ttl})
+	a, err := k.roundTrip(w, request{Method: methodGrant, TTL: ttl})
 	if err != nil {
 		k.hangUp(w)
 		return nil, err
@@ -117,7 +117,7 @@ func (k *KV) Grant(ctx context.Context, ttl time.Duration) (store.Lease, error) 
 		defer close(l.lost)
 		defer k.hangUp(w)
 		defer stop()
-		var a answer
+		var a response
 		err := w.read(&a)
 		if err == nil {
 			err = a.Failure.Err()
@@ -156,33 +156,34 @@ func (l *lease) Revoke(ctx context.Context) error {
 	return l.err
 }
 
-// call sends one request on a pooled connection. One that the other side closed while it was idle is replaced once.
-func (k *KV) call(ctx context.Context, req request) (answer, error) {
+// call sends one request on a pooled connection. A Range is retried once if the server had closed
+// the idle connection.
+func (k *KV) call(ctx context.Context, req request) (response, error) {
 	w, pooled, err := k.take(ctx)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	a, err := k.exchange(ctx, w, req)
 	if err != nil && pooled && req.Method == methodRange && errors.Is(err, errBroken) && ctx.Err() == nil {
 		if w, err = k.connect(ctx); err != nil {
-			return answer{}, err
+			return response{}, err
 		}
 		a, err = k.exchange(ctx, w, req)
 	}
 	if errors.Is(err, errBroken) {
-		return answer{}, holdfast.Errorf(holdfast.ErrUnavailable, "%s in the store: %w", req.Method, err)
+		return response{}, holdfast.Errorf(holdfast.ErrUnavailable, "%s in the store: %w", req.Method, err)
 	}
 	return a, err
 }
 
-// exchange asks on w, and puts it back if it is still good.
-func (k *KV) exchange(ctx context.Context, w *wire, req request) (answer, error) {
+// exchange sends req on w, and returns w to the pool if it is still usable.
+func (k *KV) exchange(ctx context.Context, w *wire, req request) (response, error) {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
-	a, err := k.ask(w, req)
+	a, err := k.roundTrip(w, req)
 	if !stop() || errors.Is(err, errBroken) {
 		k.hangUp(w)
 		if ctx.Err() != nil {
-			return answer{}, context.Cause(ctx)
+			return response{}, context.Cause(ctx)
 		}
 		return a, err
 	}
@@ -190,16 +191,16 @@ func (k *KV) exchange(ctx context.Context, w *wire, req request) (answer, error)
 	return a, err
 }
 
-// errBroken says that the connection ended before the answer came.
+// errBroken means that the connection closed before the response arrived.
 var errBroken = errors.New("the connection broke")
 
-func (k *KV) ask(w *wire, req request) (answer, error) {
+func (k *KV) roundTrip(w *wire, req request) (response, error) {
 	if err := w.out.Encode(req); err != nil {
-		return answer{}, fmt.Errorf("%w: %w", errBroken, err)
+		return response{}, fmt.Errorf("%w: %w", errBroken, err)
 	}
-	var a answer
+	var a response
 	if err := w.read(&a); err != nil {
-		return answer{}, fmt.Errorf("%w: %w", errBroken, err)
+		return response{}, fmt.Errorf("%w: %w", errBroken, err)
 	}
 	return a, a.Failure.Err()
 }

@@ -1,9 +1,9 @@
-// Package remote is a store engine at the other end of a connection: Serve gives access to an engine, or to a part of
-// it, and Dial uses it from another process. So a process that must outlive the agent (the gateway) follows the same
-// state by the same code.
+// Package remote accesses a store engine over a connection. Serve exposes all or part of an engine,
+// and Dial uses it from another process. This lets a process that outlives the agent, such as the
+// gateway, follow the state with the same code.
 //
-// One gob stream per connection: a request, its answers, and again. Calls use pooled connections; each watch and each
-// lease has its own, so that its end is the connection's end.
+// Each connection carries one gob stream of requests and responses. Calls use pooled connections.
+// Each watch and lease has its own connection and ends with it.
 package remote
 
 import (
@@ -36,7 +36,8 @@ type request struct {
 	Lease      int64         // revoke
 }
 
-// operation is a store.Op that gob keeps a deletion apart from an empty value in.
+// operation is the wire form of store.Op. It has a Delete flag because gob does not distinguish nil
+// from empty values.
 type operation struct {
 	Key    string
 	Value  []byte
@@ -44,7 +45,7 @@ type operation struct {
 	Lease  int64
 }
 
-type answer struct {
+type response struct {
 	Revision int64
 	Entries  []entry // range; the changes of one commit for watch
 	Lease    int64
@@ -70,7 +71,7 @@ func fromEntries(in []entry) []store.Entry {
 	return out
 }
 
-// maxMessage bounds what one side makes the other hold in memory.
+// maxMessage limits the memory that one message can make the receiver allocate.
 const maxMessage = 256 << 20
 
 // wire is one connection with its codecs.

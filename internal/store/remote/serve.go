@@ -14,15 +14,16 @@ import (
 
 // Access is what the clients of Serve may do. A nil function permits everything.
 type Access struct {
-	Read func(key string) bool // other keys do not show
-	// Shorten returns what shows of a value, which it must not change. The entry keeps its revision, so conditions on it hold.
+	Read func(key string) bool // other keys are hidden
+	// Redact returns the visible part of value, which it must not modify. The entry keeps its
+	// revision, so conditions on it still hold.
 	Shorten func(key string, value []byte) []byte
-	Write   func(op store.Op) bool // commits with other writes are ErrInvalid
-	// NoLeases refuses leases, and with them offices.
+	Write   func(op store.Op) bool // a commit with any other write fails with ErrInvalid
+	// NoLeases refuses leases, and therefore Store.Campaign.
 	NoLeases bool
 }
 
-// show returns what clients see of entries.
+// show filters and redacts entries for clients.
 func (a Access) show(entries []store.Entry) []entry {
 	out := make([]entry, 0, len(entries))
 	for _, e := range entries {
@@ -38,7 +39,7 @@ func (a Access) show(entries []store.Entry) []entry {
 	return out
 }
 
-// ServeConn answers one connection until it or ctx ends, and closes it.
+// ServeConn serves one connection until it closes or ctx is done, and then closes it.
 func ServeConn(ctx context.Context, conn net.Conn, kv store.KV, access Access) {
 	defer conn.Close()
 	hangUp := context.AfterFunc(ctx, func() { conn.Close() })
@@ -47,7 +48,8 @@ func ServeConn(ctx context.Context, conn net.Conn, kv store.KV, access Access) {
 	s.run(ctx)
 }
 
-// Serve answers on l until ctx ends, and closes l. The caller decides who may connect.
+// Serve accepts connections on l until ctx is done, and then closes l. The caller must restrict who
+// can connect.
 func Serve(ctx context.Context, l net.Listener, kv store.KV, access Access) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
@@ -74,7 +76,8 @@ type session struct {
 	access Access
 }
 
-// run answers requests until the connection ends; how it ends is the client's business.
+// run serves requests until the connection closes. Connection errors are left for the client to
+// report.
 func (s *session) run(ctx context.Context) {
 	for {
 		var req request
@@ -84,7 +87,7 @@ func (s *session) run(ctx context.Context) {
 		var err error
 		switch req.Method {
 		case methodRange:
-			err = s.out.Encode(s.answerRange(ctx, req))
+			err = s.out.Encode(s.serveRange(ctx, req))
 		case methodCommit:
 			err = s.out.Encode(s.commit(ctx, req))
 		case methodWatch:
@@ -94,7 +97,7 @@ func (s *session) run(ctx context.Context) {
 			s.grant(ctx, req)
 			return
 		default:
-			err = s.out.Encode(answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no method %q", req.Method))})
+			err = s.out.Encode(response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no method %q", req.Method))})
 		}
 		if err != nil {
 			return
@@ -102,12 +105,12 @@ func (s *session) run(ctx context.Context) {
 	}
 }
 
-func (s *session) answerRange(ctx context.Context, req request) answer {
+func (s *session) serveRange(ctx context.Context, req request) response {
 	entries, revision, err := s.kv.Range(ctx, req.Prefix)
-	return answer{Revision: revision, Entries: s.access.show(entries), Failure: holdfast.FailureOf(err)}
+	return response{Revision: revision, Entries: s.access.show(entries), Failure: holdfast.FailureOf(err)}
 }
 
-func (s *session) commit(ctx context.Context, req request) answer {
+func (s *session) commit(ctx context.Context, req request) response {
 	ops := make([]store.Op, len(req.Ops))
 	for i, op := range req.Ops {
 		value := op.Value
@@ -116,11 +119,11 @@ func (s *session) commit(ctx context.Context, req request) answer {
 		}
 		ops[i] = store.Op{Key: op.Key, Value: value, Lease: op.Lease}
 		if s.access.Write != nil && !s.access.Write(ops[i]) {
-			return answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
+			return response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
 		}
 	}
 	revision, err := s.kv.Commit(ctx, req.Conditions, ops)
-	return answer{Revision: revision, Failure: holdfast.FailureOf(err)}
+	return response{Revision: revision, Failure: holdfast.FailureOf(err)}
 }
 
 // watch streams batches until either side ends.
@@ -128,11 +131,11 @@ func (s *session) watch(ctx context.Context, req request) {
 	ctx, cancel := s.untilHangUp(ctx)
 	defer cancel()
 	batches, err := s.kv.Watch(ctx, req.Prefix, req.From)
-	if s.out.Encode(answer{Failure: holdfast.FailureOf(err)}) != nil || err != nil {
+	if s.out.Encode(response{Failure: holdfast.FailureOf(err)}) != nil || err != nil {
 		return
 	}
 	for b := range batches {
-		if s.out.Encode(answer{Revision: b.Revision, Entries: s.access.show(b.Changes)}) != nil {
+		if s.out.Encode(response{Revision: b.Revision, Entries: s.access.show(b.Changes)}) != nil {
 			return
 		}
 	}
@@ -143,15 +146,15 @@ func (s *session) grant(ctx context.Context, req request) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if s.access.NoLeases {
-		s.out.Encode(answer{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
+		s.out.Encode(response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
 		return
 	}
 	lease, err := s.kv.Grant(ctx, req.TTL)
 	if err != nil {
-		s.out.Encode(answer{Failure: holdfast.FailureOf(err)}) //nolint:errcheck // the connection ends next
+		s.out.Encode(response{Failure: holdfast.FailureOf(err)}) //nolint:errcheck // the connection ends next
 		return
 	}
-	if s.out.Encode(answer{Lease: lease.ID()}) != nil {
+	if s.out.Encode(response{Lease: lease.ID()}) != nil {
 		return
 	}
 	watching, stop := context.WithCancel(ctx)
@@ -159,7 +162,7 @@ func (s *session) grant(ctx context.Context, req request) {
 	go func() {
 		select {
 		case <-lease.Lost():
-			if watching.Err() == nil { // else it was revoked, which is still to be answered
+			if watching.Err() == nil { // otherwise it was revoked, and the response is still to be sent
 				s.conn.Close()
 			}
 		case <-watching.Done():
@@ -170,10 +173,11 @@ func (s *session) grant(ctx context.Context, req request) {
 		return
 	}
 	stop()
-	s.out.Encode(answer{Failure: holdfast.FailureOf(lease.Revoke(ctx))}) //nolint:errcheck // the connection ends next
+	s.out.Encode(response{Failure: holdfast.FailureOf(lease.Revoke(ctx))}) //nolint:errcheck // the connection ends next
 }
 
-// untilHangUp ends with ctx or when the client closes; a client that watches sends nothing more.
+// untilHangUp returns a context that is also canceled when the client disconnects. A watching
+// client sends no more data.
 func (s *session) untilHangUp(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {

@@ -69,7 +69,7 @@ func isLost(t *testing.T, lease store.Lease) {
 	t.Helper()
 	select {
 	case <-lease.Lost():
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Error("Lost was not closed")
 	}
 }

@@ -1,4 +1,4 @@
-// Package storetest is the contract of store.KV, as a suite that every engine passes.
+// Package storetest is the contract test suite for store.KV implementations.
 package storetest
 
 import (
@@ -50,7 +50,7 @@ func Run(t *testing.T, open func(t *testing.T) store.KV) {
 	}
 }
 
-const patience = 20 * time.Second
+const timeout = 20 * time.Second
 
 func commit(t *testing.T, kv store.KV, conditions []store.Condition, ops ...store.Op) int64 {
 	t.Helper()
@@ -92,7 +92,7 @@ func next(t *testing.T, batches <-chan store.Batch) store.Batch {
 			t.Fatal("watch ended")
 		}
 		return b
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("nothing was delivered")
 	}
 	return store.Batch{}
@@ -252,7 +252,7 @@ func watchEnds(t *testing.T, kv store.KV) {
 		t.Fatal(err)
 	}
 	cancel()
-	ended := time.After(patience)
+	ended := time.After(timeout)
 	for {
 		select {
 		case _, open := <-batches:

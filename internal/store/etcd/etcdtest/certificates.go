@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Certificates are what an etcd and its clients show each other: one certificate for both sides, of an authority of its own.
+// Certificates holds a test CA and one certificate that both etcd and its clients present.
 type Certificates struct{ CAFile, CertFile, KeyFile string }
 
 // Certify makes Certificates for an etcd at ip.

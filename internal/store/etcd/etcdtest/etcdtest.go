@@ -1,4 +1,4 @@
-// Package etcdtest runs Debian's etcd, as people run one, for tests.
+// Package etcdtest runs Debian's etcd as an external server for tests.
 package etcdtest
 
 import (
@@ -12,32 +12,32 @@ import (
 	"testing"
 )
 
-// Config of an etcd. The zero value is one as it comes, at a port of loopback.
+// Config configures a test etcd. The zero value uses etcd's defaults on a loopback port.
 type Config struct {
-	Host     string        // that it listens at; default 127.0.0.1
-	TLS      *Certificates // who shows none of its authority is refused then
-	MaxOps   int           // in one transaction; default etcd's
-	MaxBytes int           // of one; default etcd's
+	Host     string        // listen address; default 127.0.0.1
+	TLS      *Certificates // if set, clients must present a certificate from this CA
+	MaxOps   int           // per transaction; default etcd's
+	MaxBytes int           // per transaction; default etcd's
 }
 
-// Server is a running etcd of one member.
+// Server is a running single-member etcd.
 type Server struct {
 	Addr string // HOST:PORT
 	cmd  *exec.Cmd
 }
 
-// Start starts an etcd that ends with the test.
+// Start starts an etcd and stops it when the test ends.
 func Start(t testing.TB, cfg Config) *Server {
 	t.Helper()
 	host, scheme := cfg.Host, "http"
 	if host == "" {
 		host = "127.0.0.1"
 	}
-	const peers = "http://127.0.0.1:0" // whom nobody asks
+	const peers = "http://127.0.0.1:0" // unused
 	args := []string{
 		"--name", "external", "--data-dir", filepath.Join(t.TempDir(), "etcd"), "--initial-cluster", "external=" + peers,
 		"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers, "--logger", "zap", "--log-level", "info",
-		"--heartbeat-interval", "10", "--election-timeout", "100", // it is alone
+		"--heartbeat-interval", "10", "--election-timeout", "100", // single member
 	}
 	if cfg.TLS != nil {
 		scheme = "https"
@@ -73,7 +73,7 @@ func Start(t testing.TB, cfg Config) *Server {
 	return nil
 }
 
-// Stop kills the etcd; again does nothing.
+// Stop kills the server. It is idempotent.
 func (s *Server) Stop() {
 	if s.cmd.ProcessState == nil {
 		_ = s.cmd.Process.Kill()

@@ -1,8 +1,10 @@
-// Package ownership keeps who owns which session of a service, and what its owner last saved of it, in a store that speaks the
-// Redis protocol: the session store, or a Redis or Valkey of the user's.
+// Package ownership records which replica owns each session of a service, and the state that the
+// owner last saved. It uses any store that speaks the Redis protocol: the built-in session store,
+// or the user's Redis or Valkey.
 //
-// Each change of the owner gives the session a new epoch, a number greater than all that the service's sessions had. What
-// a former owner saves with its old one is refused (a fencing token: Kleppmann, "How to do distributed locking").
+// Each change of owner gives the session a new epoch, greater than any the service has used. Saves
+// with an old epoch are refused. The epoch is a fencing token (Kleppmann, "How to do distributed
+// locking").
 //
 // May import only go-redis and the standard library.
 package ownership
@@ -19,51 +21,52 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Trial is how long a session lives, at the most, that was claimed for one request and neither saved nor used again: most are of clients
-// that keep no cookies.
+// InitialTTL is the maximum lifetime of a session that was claimed for one request and never saved
+// or used again. Most such sessions come from clients that ignore cookies.
 const Trial = 10 * time.Minute
 
-// Limits of what is kept.
+// Size limits.
 const (
 	MaxName  = 512     // bytes of a session's name
-	MaxState = 8 << 20 // bytes of what is saved of one
+	MaxState = 8 << 20 // bytes of a session's state
 )
 
 var (
-	// ErrStale is a write of one that does not own the session, or not in this epoch.
+	// ErrStale means that the writer does not own the session in the given epoch.
 	ErrStale = errors.New("the session has another owner by now")
-	// ErrName is a session's name that is empty or too long.
+	// ErrName means that a session name is empty or too long.
 	ErrName = fmt.Errorf("a session's name has 1 to %d bytes", MaxName)
-	// ErrState is a state that is too long.
+	// ErrState means that a session's state is too large.
 	ErrState = fmt.Errorf("a session's state has at most %d bytes", MaxState)
 )
 
-// Claim is who owns a session since when. The zero Owner is nobody: Epoch is then that of the last one.
+// Claim describes a session's ownership. If Owner is empty, the session is unowned and Epoch is
+// that of the last owner.
 type Claim struct {
 	Session string
 	Owner   string // ID of a replica
 	Epoch   int64
 	State   []byte // as last saved
-	New     bool   // what Claim says: the session was not there. It lives for Trial until it is used again
-	Moved   int64  // what Claim and Owners say: the epoch from which it was moved by plan, whose owner finishes what it has in flight; 0: it was not
+	New     bool   // set by Claim if it created the session, which lives for InitialTTL until it is used again
+	Moved   int64  // set by Claim and Owners: the epoch before a planned move, whose owner may finish its requests; or 0
 }
 
-// Book is what is known of a service's sessions. Safe for concurrent use.
+// Registry holds the ownership records of a service's sessions. It is safe for concurrent use.
 type Book struct {
 	client *redis.Client
 	ttl    time.Duration
 }
 
-func init() { redis.SetLogger(silent{}) } // what fails is an error that is returned
+func init() { redis.SetLogger(nopLogger{}) } // failures are returned as errors
 
-// silent is a logger that says nothing.
-type silent struct{}
+// nopLogger discards go-redis log output.
+type nopLogger struct{}
 
-func (silent) Printf(context.Context, string, ...any) {}
+func (nopLogger) Printf(context.Context, string, ...any) {}
 
-// Open returns the Book at a redis:// URL. A session is forgotten when nothing was done with it for ttl.
+// Open returns the Registry at a redis:// URL. A session expires after ttl without use.
 func Open(url string, ttl time.Duration) (*Book, error) {
-	if rest, ok := strings.CutPrefix(url, "valkey"); ok { // the library knows only the scheme that came first
+	if rest, ok := strings.CutPrefix(url, "valkey"); ok { // go-redis knows only the redis schemes
 		url = "redis" + rest
 	}
 	opt, err := redis.ParseURL(url)
@@ -71,11 +74,11 @@ func Open(url string, ttl time.Duration) (*Book, error) {
 		return nil, fmt.Errorf("open the sessions' store: %w", err)
 	}
 	opt.DialTimeout, opt.ReadTimeout, opt.WriteTimeout = 2*time.Second, 3*time.Second, 3*time.Second
-	opt.PoolSize, opt.MaxRetries = 32, 3 // what is tried again is done once: see the scripts
+	opt.PoolSize, opt.MaxRetries = 32, 3 // the scripts are idempotent, so retries are safe
 	return &Book{redis.NewClient(opt), ttl}, nil
 }
 
-// Close ends the Book's connections.
+// Close closes the Registry's connections.
 func (b *Book) Close() error { return b.client.Close() }
 
 const prefix = "holdfast:"
@@ -85,7 +88,7 @@ func ownerKey(owner string) string  { return prefix + "owned-by:" + owner }
 
 const (
 	channel = prefix + "owners"
-	allKey  = prefix + "sessions" // each with when it dies, as the index of each owner
+	allKey  = prefix + "sessions" // index of all sessions by expiry, like the per-owner indexes
 )
 
 var (
@@ -117,7 +120,7 @@ func check(session string) error {
 	return nil
 }
 
-// Look returns who owns a session, without claiming it.
+// Lookup returns a session's owner and state, without claiming it.
 func (b *Book) Look(ctx context.Context, session string) (Claim, error) {
 	c := Claim{Session: session}
 	if err := check(session); err != nil {
@@ -133,7 +136,7 @@ func (b *Book) Look(ctx context.Context, session string) (Claim, error) {
 	return c, nil
 }
 
-// Owners returns who owns each of the sessions, without what was saved of it.
+// Owners returns the owner of each session, without its state.
 func (b *Book) Owners(ctx context.Context, sessions []string) ([]Claim, error) {
 	pipe := b.client.Pipeline()
 	fields := make([]*redis.SliceCmd, len(sessions))
@@ -153,21 +156,21 @@ func (b *Book) Owners(ctx context.Context, sessions []string) ([]Claim, error) {
 	return claims, nil
 }
 
-// number is a field's number; 0 when the session has no such field.
+// number parses a numeric field. It returns 0 if the field is missing.
 func number(field any) int64 {
 	text, _ := field.(string)
 	n, _ := strconv.ParseInt(text, 10, 64)
 	return n
 }
 
-// Claim makes owner the session's owner if nobody is, or if the present owner has it since the epoch over: that one is
-// then known to be gone. It returns who owns the session now; that is owner when the claim was granted. A session that it
-// owns already is used anew: it lives for another ttl.
+// Claim makes owner the session's owner if it has none, or if its current epoch is over. Callers
+// pass the epoch of an owner that is known to be gone. Claim returns the resulting ownership, which
+// names owner if the claim was granted. Claiming a session that owner already has renews its TTL.
 func (b *Book) Claim(ctx context.Context, session, owner string, over int64) (Claim, error) {
 	return b.claim(ctx, session, owner, over, 1)
 }
 
-// claim is Claim; used is 0 when no request of the session's is the reason for it.
+// claim implements Claim. used is 0 if the claim is not caused by a client request.
 func (b *Book) claim(ctx context.Context, session, owner string, over int64, used int) (Claim, error) {
 	c := Claim{Session: session}
 	if err := check(session); err != nil {
@@ -191,7 +194,8 @@ func (b *Book) claim(ctx context.Context, session, owner string, over int64, use
 	return c, nil
 }
 
-// Save keeps state as the session's. ErrStale when owner does not own it in this epoch.
+// Save stores the session's state. It returns ErrStale if owner does not own the session in this
+// epoch.
 func (b *Book) Save(ctx context.Context, session, owner string, epoch int64, state []byte) error {
 	if len(state) > MaxState {
 		return ErrState
@@ -199,12 +203,12 @@ func (b *Book) Save(ctx context.Context, session, owner string, epoch int64, sta
 	return b.write(ctx, "save", saveScript, session, owner, epoch, state)
 }
 
-// Release gives the session up: the next to claim it has what was saved. ErrStale as Save has it.
+// Release gives up ownership. The next owner gets the saved state. It returns ErrStale like Save.
 func (b *Book) Release(ctx context.Context, session, owner string, epoch int64) error {
 	return b.write(ctx, "release", releaseScript, session, owner, epoch, "keep")
 }
 
-// End forgets the session. ErrStale as Save has it.
+// End deletes the session. It returns ErrStale like Save.
 func (b *Book) End(ctx context.Context, session, owner string, epoch int64) error {
 	return b.write(ctx, "end", releaseScript, session, owner, epoch, "end")
 }
@@ -224,18 +228,19 @@ func (b *Book) write(ctx context.Context, what string, script *redis.Script, ses
 	return nil
 }
 
-// Count returns how many sessions an owner has that are alive.
+// Count returns the number of an owner's unexpired sessions.
 func (b *Book) Count(ctx context.Context, owner string) (int64, error) {
 	return b.count(ctx, ownerKey(owner))
 }
 
-// Total returns how many sessions are alive, whoever owns them.
+// Total returns the number of all unexpired sessions.
 func (b *Book) Total(ctx context.Context) (int64, error) { return b.count(ctx, allKey) }
 
-// deadWeight is how many dead sessions an index may have beside as many as live ones.
-const deadWeight = 1000
+// maxExpired is how many more expired than live sessions an index may hold before it is pruned.
+const maxExpired = 1000
 
-// count counts those of an index that are alive, and rids it of the others when they are many.
+// count returns the number of unexpired sessions in an index, and prunes it if it has many expired
+// ones.
 func (b *Book) count(ctx context.Context, index string) (int64, error) {
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	pipe := b.client.Pipeline()
@@ -243,7 +248,7 @@ func (b *Book) count(ctx context.Context, index string) (int64, error) {
 	if _, err := pipe.Exec(ctx); err != nil {
 		return 0, fmt.Errorf("count sessions: %w", err)
 	}
-	if all.Val() > 2*live.Val()+deadWeight {
+	if all.Val() > 2*live.Val()+maxExpired {
 		if err := b.client.ZRemRangeByScore(ctx, index, "-inf", "("+now).Err(); err != nil {
 			return 0, fmt.Errorf("forget sessions that are over: %w", err)
 		}
@@ -251,7 +256,7 @@ func (b *Book) count(ctx context.Context, index string) (int64, error) {
 	return live.Val(), nil
 }
 
-// List returns the names of the sessions that an owner has, sorted by how long they have not been used, longest first.
+// List returns the names of an owner's sessions, least recently used first.
 func (b *Book) List(ctx context.Context, owner string) ([]string, error) {
 	names, err := b.client.ZRangeArgs(ctx, redis.ZRangeArgs{
 		Key: ownerKey(owner), ByScore: true, Start: strconv.FormatInt(time.Now().UnixMilli(), 10), Stop: "+inf",
@@ -262,7 +267,7 @@ func (b *Book) List(ctx context.Context, owner string) ([]string, error) {
 	return names, nil
 }
 
-// Size returns how many keys the service has in the store, of whatever kind.
+// Size returns the number of keys of any kind that the service has in the store.
 func (b *Book) Size(ctx context.Context) (int64, error) {
 	n, err := b.client.DBSize(ctx).Result()
 	if err != nil {
@@ -271,26 +276,26 @@ func (b *Book) Size(ctx context.Context) (int64, error) {
 	return n, nil
 }
 
-// Change is a session's new owner; the zero Owner: it was released.
+// Change reports a session's new owner. An empty Owner means that it was released.
 type Change struct {
 	Session string
 	Owner   string
 	Epoch   int64
-	Planned bool // the former owner is well, and finishes what it has in flight
-	Wished  bool // nothing has changed: Owner is asked to save and release it
+	Planned bool // the former owner is healthy and finishes its requests in flight
+	Wished  bool // no change yet; Owner is asked to save and release the session
 }
 
-// pulse is how often a connection that says nothing is asked whether it lives.
-const pulse = 500 * time.Millisecond
+// pingEvery is how often an idle connection is pinged.
+const pingEvery = 500 * time.Millisecond
 
-// Watch calls changed for each Change until ctx ends or the connection to the store does, and returns why. It calls began
-// as soon as no Change is missed any more.
+// Watch calls changed for each Change until ctx is done or the connection fails, and returns the
+// cause. It calls began once it is subscribed and can no longer miss a Change.
 func (b *Book) Watch(ctx context.Context, began func(), changed func(Change)) error {
 	sub := b.client.Subscribe(ctx, channel)
 	defer sub.Close()
 	waiting := false
 	for {
-		msg, err := sub.ReceiveTimeout(ctx, pulse)
+		msg, err := sub.ReceiveTimeout(ctx, pingEvery)
 		var late interface{ Timeout() bool }
 		switch {
 		case ctx.Err() != nil:
@@ -316,7 +321,8 @@ func (b *Book) Watch(ctx context.Context, began func(), changed func(Change)) er
 	}
 }
 
-// parseChange parses "EPOCH OWNER SESSION", with a + before it if it is planned and a ? if it is wished.
+// parseChange parses "EPOCH OWNER SESSION". A leading + marks a planned move, and a leading ? a
+// release request.
 func parseChange(text string) (c Change, ok bool) {
 	text, c.Planned = strings.CutPrefix(text, "+")
 	text, c.Wished = strings.CutPrefix(text, "?")

@@ -8,14 +8,14 @@ import (
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
 )
 
-// change is one step of a group towards the members that it is to have.
+// change is one step towards a group's desired membership.
 type change struct {
 	kind    raftpb.ConfChangeType
 	replica uint64
-	handOff bool // the leader is to leave: replica leads in its place first
+	handOff bool // transfer leadership to replica, because the leader must leave
 }
 
-func (c *change) on(g *raftgroup.Group) {
+func (c *change) propose(g *raftgroup.Group) {
 	if c.handOff {
 		g.HandOff(c.replica)
 		return
@@ -23,9 +23,10 @@ func (c *change) on(g *raftgroup.Group) {
 	g.Change(c.kind, c.replica)
 }
 
-// heir returns the node that is to lead a key space in the place of node, which leads too many of them, or is not among those
-// that are to lead any, or "": leads is how many each leads.
-func heir(node string, hosts []string, leads map[string]int) string {
+// rebalanceTarget returns the node that should take over leadership of one keyspace from node, or
+// "". It returns one if node leads too many keyspaces or is not in hosts. leads counts the
+// keyspaces that each node leads.
+func rebalanceTarget(node string, hosts []string, leads map[string]int) string {
 	least := ""
 	for _, host := range hosts {
 		if least == "" || leads[host] < leads[least] {
@@ -38,11 +39,14 @@ func heir(node string, hosts []string, leads map[string]int) string {
 	return least
 }
 
-// nextChange returns the next step of the group that node leads, or nil. hosts are the nodes that are to keep it, nodes
-// all that there are, and replica returns which one a node has, 0 for none. One that its node has no more leaves at once:
-// it has forgotten everything. A node joins as soon as it can be reached, and gets its vote when it has the state. Only then
-// do others leave: those that are no hosts any more, and those that are gone from the cluster. None leaves that the rest need
-// for a quorum.
+// nextChange returns the next membership change for the group that node leads, or nil. hosts are
+// the nodes that should store the keyspace, and nodes are all nodes. replica returns a node's
+// current incarnation, or 0.
+//
+// A revoked incarnation is removed immediately, because it has lost its state. A host joins as a
+// learner as soon as it is reachable, and is promoted when it has caught up. Only then are former
+// hosts removed, unless the rest need them for a quorum. Nodes that have left the cluster are
+// removed without waiting.
 func nextChange(
 	node string, hosts []string, nodes nodes, replica func(node string) uint64, all []raftgroup.Member, connected func(uint64) bool,
 ) *change {
@@ -67,7 +71,7 @@ func nextChange(
 			return &change{kind: raftpb.ConfChangeAddLearnerNode, replica: id}
 		case !in:
 			settled = false
-		case m.Learner && m.Behind <= caughtUp && connected(id):
+		case m.Learner && m.Behind <= maxLag && connected(id):
 			return &change{kind: raftpb.ConfChangeAddNode, replica: id}
 		case m.Learner:
 			settled = false
@@ -90,7 +94,8 @@ func nextChange(
 	return nil
 }
 
-// quorumWithout reports whether self reaches a majority of the voters that are left without leaving.
+// quorumWithout reports whether self can reach a majority of the voters that remain after leaving
+// is removed.
 func quorumWithout(leaving, self uint64, all []raftgroup.Member, connected func(uint64) bool) bool {
 	voters, up := 0, 0
 	for _, id := range votersOf(all) {

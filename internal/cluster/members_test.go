@@ -28,10 +28,10 @@ func TestNextSeat(t *testing.T) {
 	pinned.Pinned = true
 	at := func(zone string, s cluster.Seat) cluster.Seat { s.Zone = zone; return s }
 	for _, c := range []struct {
-		what  string
-		seats []cluster.Seat
-		do    cluster.SeatAct
-		node  string
+		what       string
+		candidates []cluster.Seat
+		do         cluster.SeatAct
+		node       string
 	}{
 		{"one alone", []cluster.Seat{leader}, cluster.Nothing, ""},
 		{"two nodes have one holder", []cluster.Seat{leader, free("b", "z2")}, cluster.Nothing, ""},
@@ -56,7 +56,7 @@ func TestNextSeat(t *testing.T) {
 		{"too many, one of them gone for good", []cluster.Seat{leader, voter("a2"), dead, voter("c")}, cluster.WantAgent, "b"},
 		{"too many, one of them away", []cluster.Seat{leader, voter("a2"), rebooting, voter("c")}, cluster.Nothing, ""},
 	} {
-		if got := cluster.NextSeat(c.seats, 3, now); got.Do != c.do || got.Node != c.node {
+		if got := cluster.NextSeat(c.candidates, 3, now); got.Do != c.do || got.Node != c.node {
 			t.Errorf("%s: %s", c.what, got)
 		}
 	}

@@ -203,7 +203,7 @@ func TestCrashDuringFill(t *testing.T) {
 	if line != "half way\n" {
 		t.Fatalf("the child said %q", line)
 	}
-	if _, err := os.Stat(filepath.Join(s.data("v"), filling, "half")); err != nil {
+	if _, err := os.Stat(filepath.Join(s.data("v"), stagingDir, "half")); err != nil {
 		t.Fatalf("the child left nothing: %v", err)
 	}
 	s, err = Open(s.dir, nil)
@@ -218,7 +218,7 @@ func TestCrashAfterFill(t *testing.T) {
 	s := open(t)
 	path, err := s.Ensure(ctx, holdfast.Volume{Name: "v"}, nil)
 	must(t, err)
-	tmp := filepath.Join(path, filled)
+	tmp := filepath.Join(path, stagedDir)
 	must(t, os.Mkdir(tmp, 0o755))
 	must(t, copyTree(ctx, filepath.Join(image(t), "var/lib/db"), tmp))
 	must(t, os.Rename(filepath.Join(tmp, "hard"), filepath.Join(path, "hard")))

@@ -12,13 +12,14 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// A server that ends can leave its clients' connections to the next process: each as soon as it waits for no reply, with
-// what was read and not executed, what was not sent yet, and all that the client has said of itself.
+// A stopping server can hand its client connections over to the next process. Each connection moves
+// as soon as it has no pending reply, together with its unprocessed input, unsent output and client
+// settings.
 
-// Bequest is a client's connection on the way from one server to another.
+// ConnState is the state of a client connection during a handover.
 type Bequest struct {
-	FD      int    `json:"-"` // the receiver's
-	Service string // "": it has not told its password
+	FD      int    `json:"-"` // valid in the receiving process
+	Service string // "" if not authenticated
 	ID      uint64
 	Client  netip.AddrPort
 	Since   time.Time
@@ -32,29 +33,30 @@ type Bequest struct {
 	Multi   *BequestMulti
 }
 
-// BequestSub is a subscription.
+// SubscriptionState is a subscription in a ConnState.
 type BequestSub struct {
 	Kind uint8
 	Name string
 }
 
-// BequestMulti is a transaction that is being queued.
+// MultiState is an open transaction in a ConnState.
 type BequestMulti struct {
 	Queue  []byte
 	N, DB  int
 	Spoilt bool
 }
 
-// maxBequest is how much a connection may have read or to write, each, to be left to another process.
-const maxBequest = 32 << 10
+// maxHandoverBuffer limits the buffered input and output, separately, of a connection that is
+// handed over.
+const maxHandoverBuffer = 32 << 10
 
-// Bequeath stops serving and calls take with each connection, which any loop does. It returns when there is none left, or
-// ctx ended: what is left then is closed with the server.
+// Handover stops serving and calls take for each connection, from any loop's goroutine. It returns
+// when no connection is left or ctx is done. Remaining connections are closed with the server.
 func (s *Server) Bequeath(ctx context.Context, take func(Bequest)) {
 	var left sync.WaitGroup
 	for _, l := range s.loops {
 		left.Add(1)
-		l.post(func() { l.heir, l.bequeathed = take, left.Done })
+		l.post(func() { l.successor, l.handoverDone = take, left.Done })
 	}
 	gone := make(chan struct{})
 	go func() {
@@ -67,8 +69,8 @@ func (s *Server) Bequeath(ctx context.Context, take func(Bequest)) {
 	}
 }
 
-// bequeath leaves all connections that can go.
-func (l *loop) bequeath() {
+// handOverIdle hands over all connections that have no pending commands.
+func (l *loop) handOverIdle() {
 	left := 0
 	for _, c := range l.conns {
 		switch {
@@ -78,19 +80,19 @@ func (l *loop) bequeath() {
 		case c.eof:
 			l.close(c)
 		default:
-			l.leave(c)
+			l.handOver(c)
 		}
 	}
-	if left == 0 && l.bequeathed != nil {
-		l.bequeathed()
-		l.bequeathed = nil
+	if left == 0 && l.handoverDone != nil {
+		l.handoverDone()
+		l.handoverDone = nil
 	}
 }
 
-// leave leaves c to the heir.
-func (l *loop) leave(c *conn) {
+// handOver passes c to the successor.
+func (l *loop) handOver(c *conn) {
 	in := c.in
-	if c.blocked != nil { // it asks again
+	if c.blocked != nil { // the successor runs the command again
 		in = resp.AppendArray(nil, len(c.blocked.args))
 		for _, a := range c.blocked.args {
 			in = resp.AppendBulk(in, string(a))
@@ -109,16 +111,17 @@ func (l *loop) leave(c *conn) {
 	}
 	size := len(b.In)
 	if m := c.multi; m != nil {
-		b.Multi = &BequestMulti{m.queue, m.n, m.db, m.spoilt}
+		b.Multi = &BequestMulti{m.queue, m.n, m.db, m.aborted}
 		size += len(m.queue)
 	}
-	if size <= maxBequest && len(b.Out) <= maxBequest {
-		l.heir(b)
+	if size <= maxHandoverBuffer && len(b.Out) <= maxHandoverBuffer {
+		l.successor(b)
 	}
 	l.close(c)
 }
 
-// Adopt serves connections that another server has left. One whose service is not open is closed.
+// Adopt serves connections handed over by another server. It closes those whose service is not
+// open.
 func (s *Server) Adopt(all []Bequest) {
 	for i, b := range all {
 		l := s.loops[i%len(s.loops)]

@@ -18,19 +18,20 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// door is where clients of this node come in: to this node's server, or by relay to another node's. Its sockets stay the same
-// from its first opening on, so that nobody is refused while it changes where it leads, or who keeps it.
-type door struct {
+// listener accepts this node's clients and passes them to the local server or relays them to
+// another node. It keeps the same sockets throughout, so no client is refused while the target
+// changes or during a handover.
+type listener struct {
 	host  *Host
-	end   context.CancelFunc // nil while it is shut
+	end   context.CancelFunc // nil while paused
 	local bool
 
 	mu  sync.Mutex
 	fds []int32
 }
 
-// open opens it, or changes where it leads.
-func (d *door) open(ctx context.Context, local bool) error {
+// open starts accepting clients, or switches between serving locally and relaying.
+func (d *listener) open(ctx context.Context, local bool) error {
 	if d.end != nil && d.local == local {
 		return nil
 	}
@@ -41,7 +42,7 @@ func (d *door) open(ctx context.Context, local bool) error {
 	if err != nil {
 		return err
 	}
-	d.shut()
+	d.pause()
 	ctx, d.end = context.WithCancel(ctx)
 	if d.local = local; local {
 		d.host.server.Accept(ctx, fds)
@@ -54,12 +55,12 @@ func (d *door) open(ctx context.Context, local bool) error {
 		if err != nil {
 			return fmt.Errorf("listen on %s: %w", d.host.cfg.Listen, err)
 		}
-		go d.lead(ctx, l)
+		go d.relayAll(ctx, l)
 	}
 	return nil
 }
 
-func (d *door) listen() (err error) {
+func (d *listener) listen() (err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if len(d.fds) == 0 {
@@ -69,7 +70,7 @@ func (d *door) listen() (err error) {
 }
 
 // sockets returns copies of the sockets.
-func (d *door) sockets() (copies []int32, err error) {
+func (d *listener) sockets() (copies []int32, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, fd := range d.fds {
@@ -89,25 +90,25 @@ func closeAll(fds []int32) {
 	}
 }
 
-// shut has nobody come in: who comes waits.
-func (d *door) shut() {
+// pause stops accepting. New clients wait in the listen backlog.
+func (d *listener) pause() {
 	if d.end != nil {
 		d.end()
 		d.end = nil
 	}
 }
 
-// close has who comes refused, unless another host has the sockets too.
-func (d *door) close() {
-	d.shut()
+// close closes the sockets. New clients are refused unless another Host shares the sockets.
+func (d *listener) close() {
+	d.pause()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	closeAll(d.fds)
 	d.fds = nil
 }
 
-// lead leads those who come in at l to other nodes until ctx ends.
-func (d *door) lead(ctx context.Context, l net.Listener) {
+// relayAll relays the clients accepted on l to other nodes until ctx is done.
+func (d *listener) relayAll(ctx context.Context, l net.Listener) {
 	context.AfterFunc(ctx, func() { l.Close() })
 	for {
 		conn, err := pause.Accept(ctx, l.Accept)
@@ -118,7 +119,7 @@ func (d *door) lead(ctx context.Context, l net.Listener) {
 	}
 }
 
-// relay leads a client to a node that keeps the data.
+// relay connects a client to a node that stores session data.
 func (h *Host) relay(ctx context.Context, client net.Conn) {
 	defer client.Close()
 	there, err := h.reach(ctx)
@@ -130,7 +131,7 @@ func (h *Host) relay(ctx context.Context, client net.Conn) {
 	Join(client, there)
 }
 
-// reachTime bounds the search for a node.
+// reachTime limits the search for a reachable node.
 const reachTime = 3 * time.Second
 
 func (h *Host) reach(ctx context.Context) (net.Conn, error) {
@@ -153,7 +154,7 @@ func (h *Host) reach(ctx context.Context) (net.Conn, error) {
 	return nil, err
 }
 
-// ServeClient answers a client of another node, which conn is, until it ends.
+// ServeClient serves a client relayed from another node until conn closes.
 func (h *Host) ServeClient(conn net.Conn) error {
 	here, err := net.Dial("tcp", h.cfg.Listen)
 	if err != nil {
@@ -163,7 +164,7 @@ func (h *Host) ServeClient(conn net.Conn) error {
 	return nil
 }
 
-// Join passes on what comes from either connection to the other until one ends, and closes both.
+// Join copies data between a and b in both directions until one side closes, and then closes both.
 func Join(a, b net.Conn) {
 	var both sync.WaitGroup
 	for _, way := range [][2]net.Conn{{a, b}, {b, a}} {

@@ -17,7 +17,7 @@ import (
 func TestSnapshotsAreCarriedWhole(t *testing.T) {
 	const route = "c0ffee"
 	to := replicaOf("n2")
-	pieces := [][]byte{bytes.Repeat([]byte("a"), 10), nil, bytes.Repeat([]byte("b"), 3*part+1), []byte("c")}
+	pieces := [][]byte{bytes.Repeat([]byte("a"), 10), nil, bytes.Repeat([]byte("b"), 3*chunkSize+1), []byte("c")}
 	whole := bytes.Join(pieces, nil)
 	broken := errors.New("overtaken by a flush")
 	for name, fails := range map[string]error{"whole": nil, "broken off": broken} {
@@ -31,7 +31,7 @@ func TestSnapshotsAreCarriedWhole(t *testing.T) {
 				here, other := net.Pipe()
 				go func() {
 					defer other.Close()
-					go beat(t.Context(), other)
+					go sendHeartbeats(t.Context(), other)
 					in := bufio.NewReader(other)
 					frame, err := readFrame(in, nil)
 					if err == nil {
@@ -45,13 +45,13 @@ func TestSnapshotsAreCarriedWhole(t *testing.T) {
 						data, err = receive(in)
 					}
 					there <- got{data, err}
-					other.Write([]byte{arrived}) //nolint:errcheck // the sender tells
+					other.Write([]byte{snapshotAck}) //nolint:errcheck // the sender tells
 				}()
 				return here, nil
 			}, slog.New(slog.DiscardHandler))
-			l.peers[to>>seatBits] = &peer{node: "n2", wake: make(chan struct{}, 1), up: true}
+			l.peers[to>>incarnationBits] = &peer{node: "n2", wake: make(chan struct{}, 1), up: true}
 			m := &raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: new(to), Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{}}}
-			err := carrier{l, route}.SendSnapshot(t.Context(), to, m, func(w io.Writer) error {
+			err := transport{l, route}.SendSnapshot(t.Context(), to, m, func(w io.Writer) error {
 				for _, piece := range pieces {
 					if _, err := w.Write(piece); err != nil {
 						return err

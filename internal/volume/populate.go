@@ -16,20 +16,21 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/openat"
 )
 
-// Fill writes a volume's first content into dir, which is empty, and gives dir itself the right owner and mode. When it
-// fails nothing of what it wrote is kept.
+// Populate writes a volume's initial content into the empty directory dir, and sets the owner and
+// mode of dir. If it fails, its output is discarded.
 type Fill func(ctx context.Context, dir string) error
 
-// Filling writes into filling, inside the volume so that it works on any file system; the rename to filled says that
-// all is there and on disk; then its entries move up. A crash before the rename leaves what recoverFill throws away,
-// one after it leaves what recoverFill completes.
+// Initial content is written to stagingDir, which is inside the volume so that this works on any
+// file system. The rename to stagedDir marks it complete and durable. Its entries are then moved
+// up. finishPopulate discards the content after a crash before the rename, and completes the move
+// after a later one.
 const (
-	filling = ".holdfast-filling"
-	filled  = ".holdfast-filled"
+	stagingDir = ".holdfast-filling"
+	stagedDir  = ".holdfast-filled"
 )
 
-// fill fills volume name, which is locked, if it is empty and nobody uses it.
-func (s *Store) fill(ctx context.Context, name string, fill Fill) error {
+// populate populates a volume if it is empty and unused. The caller holds the volume's lock.
+func (s *Store) populate(ctx context.Context, name string, populate Fill) error {
 	users, err := s.users(name)
 	if err != nil || len(users) > 0 {
 		return err
@@ -38,35 +39,36 @@ func (s *Store) fill(ctx context.Context, name string, fill Fill) error {
 	if empty, err := isEmpty(data); err != nil || !empty {
 		return err
 	}
-	tmp := filepath.Join(data, filling)
+	tmp := filepath.Join(data, stagingDir)
 	err = func() error {
 		if err := os.Mkdir(tmp, 0o755); err != nil {
 			return err
 		}
-		if err := fill(ctx, tmp); err != nil {
+		if err := populate(ctx, tmp); err != nil {
 			return err
 		}
 		if err := syncTree(tmp); err != nil {
 			return err
 		}
-		return os.Rename(tmp, filepath.Join(data, filled))
+		return os.Rename(tmp, filepath.Join(data, stagedDir))
 	}()
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
-	return recoverFill(data)
+	return finishPopulate(data)
 }
 
-// recoverFill ends a fill that a crash interrupted, or that has just been written.
-func recoverFill(data string) error {
-	half := filepath.Join(data, filling)
-	if _, err := os.Lstat(half); err == nil { // asked first, for volumes that are read-only
+// finishPopulate completes or rolls back a populate, either a new one or one that a crash
+// interrupted.
+func finishPopulate(data string) error {
+	half := filepath.Join(data, stagingDir)
+	if _, err := os.Lstat(half); err == nil { // check first, because the volume may be read-only
 		if err := os.RemoveAll(half); err != nil {
 			return err
 		}
 	}
 	// A container can create this name too, as a link to a directory of the node.
-	dir, err := os.OpenFile(filepath.Join(data, filled), os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	dir, err := os.OpenFile(filepath.Join(data, stagedDir), os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
 		return nil
 	}
@@ -109,7 +111,7 @@ func isEmpty(dir string) (bool, error) {
 	return true, nil
 }
 
-// syncTree puts all of dir's file system on disk.
+// syncTree syncs the whole file system that contains dir.
 func syncTree(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -122,8 +124,9 @@ func syncTree(dir string) error {
 	return nil
 }
 
-// FromDir fills a volume with what is at target in the root file system at root. When there is no such directory the
-// volume stays empty. Links in target's path are followed as in a container: they cannot lead out of root.
+// FromDir populates a volume from the directory target in the root file system at root. If target
+// does not exist, the volume stays empty. Symlinks in target resolve as in a container and cannot
+// escape root.
 func FromDir(root, target string) Fill {
 	return func(ctx context.Context, dir string) error {
 		f, err := os.Open(root)
@@ -135,8 +138,9 @@ func FromDir(root, target string) Fill {
 	}
 }
 
-// FromImage fills a volume with what is at target in an image: an EROFS file, or lower directories, uppermost first,
-// as container.Rootfs has them. The image is mounted where nobody sees it.
+// FromImage populates a volume from the directory target in an image. The image is an EROFS file or
+// a list of lower directories, uppermost first, as in container.Rootfs. It is mounted detached, so
+// other processes do not see it.
 func FromImage(erofs string, dirs []string, target string) Fill {
 	return func(ctx context.Context, dir string) error {
 		if erofs == "" && len(dirs) == 1 {
@@ -151,7 +155,7 @@ func FromImage(erofs string, dirs []string, target string) Fill {
 	}
 }
 
-// mountImage returns the root of a mount that nobody else sees and that goes with the file.
+// mountImage returns the root of a detached mount, which is released when the file is closed.
 func mountImage(erofs string, dirs []string) (*os.File, error) {
 	if erofs == "" {
 		return mountDirs(dirs)
@@ -174,7 +178,8 @@ func mountImage(erofs string, dirs []string) (*os.File, error) {
 	return os.NewFile(uintptr(mnt), erofs), nil
 }
 
-// mountDirs mounts an overlay the old way, as fsconfig(2) takes 256 bytes of paths only, and detaches it at once.
+// mountDirs mounts an overlay and detaches it immediately. It uses mount(2), because fsconfig(2)
+// accepts only 256 bytes of paths.
 func mountDirs(dirs []string) (*os.File, error) {
 	escaped := make([]string, len(dirs))
 	for i, d := range dirs {
@@ -196,7 +201,7 @@ func mountDirs(dirs []string) (*os.File, error) {
 	return root, nil
 }
 
-// openInRoot opens path as a process with root as its root would.
+// openInRoot opens path as if root were the root directory.
 func openInRoot(root *os.File, path string, flags int) (*os.File, error) {
 	fd, err := openat.Open(int(root.Fd()), path, flags, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 	if err != nil {

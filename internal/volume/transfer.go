@@ -17,11 +17,13 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// sameRecord marks files of a tar that are in the snapshot before as well, and whose content it leaves out.
+// sameRecord marks tar entries whose content is omitted because the base snapshot has the same
+// file.
 const sameRecord = "HOLDFAST.same"
 
-// Send writes a snapshot as a tar for Receive on another node. Of what is the same in the snapshot that was taken here at
-// the time base it writes the names alone, if that is still there. ErrNotFound.
+// Send writes a snapshot as a tar for Receive on another node. If the local snapshot taken at the
+// time base still exists, Send omits the content of files that are unchanged since. It returns
+// ErrNotFound if the snapshot to send does not exist.
 func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, w io.Writer) error {
 	snap, err := s.FindSnapshot(volume, id)
 	if err != nil {
@@ -37,7 +39,7 @@ func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, w i
 	return nil
 }
 
-// takenAt returns the path of the data of a snapshot by where and when it was taken; "" when there is none.
+// takenAt returns the data path of the snapshot with the given origin and time, or "".
 func (s *Store) takenAt(volume, from string, at time.Time) (string, error) {
 	all, err := s.Snapshots(volume)
 	if err != nil || at.IsZero() {
@@ -51,8 +53,8 @@ func (s *Store) takenAt(volume, from string, at time.Time) (string, error) {
 	return "", nil
 }
 
-// Receive makes a snapshot of what another node sent, whole, or with an error not at all. snap says of which volume, node
-// and time it is, and base what Send was told. Its ID here is another than there.
+// Receive atomically creates a snapshot from the output of Send. snap gives its volume, origin and
+// time. base must be the value passed to Send. The snapshot gets a new ID on this node.
 func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io.Reader) (Snapshot, error) {
 	if err := checkName("volume", snap.Volume); err != nil {
 		return Snapshot{}, err
@@ -67,7 +69,8 @@ func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io
 	return snap, nil
 }
 
-// sameFile reports whether the regular file at path, with status st, is the same at other: content and all.
+// sameFile reports whether other has the same content and metadata as the regular file at path,
+// whose status is st.
 func sameFile(other, path string, st *unix.Stat_t) (bool, error) {
 	var was unix.Stat_t
 	if err := unix.Lstat(other, &was); err != nil {
@@ -85,7 +88,7 @@ func sameFile(other, path string, st *unix.Stat_t) (bool, error) {
 			return false, err
 		}
 	}
-	if fmt.Sprint(attributes[0]) != fmt.Sprint(attributes[1]) { // which sorts
+	if fmt.Sprint(attributes[0]) != fmt.Sprint(attributes[1]) { // fmt sorts map keys
 		return false, nil
 	}
 	return sameContent(other, path)
@@ -117,7 +120,7 @@ func sameContent(a, b string) (bool, error) {
 	}
 }
 
-// linkSame gives a file of base its name in root.
+// linkSame hard-links an unchanged file from base into root.
 func linkSame(base, root *os.Root, h *tar.Header) error {
 	if base == nil || h.Typeflag != tar.TypeReg {
 		return holdfast.Errorf(holdfast.ErrInvalid, "it is not in the tar, and there is no snapshot to take it from")
@@ -143,14 +146,17 @@ func linkSame(base, root *os.Root, h *tar.Header) error {
 	return unix.Linkat(unix.AT_FDCWD, fdPath(int(f.Fd())), int(dir.Fd()), filepath.Base(h.Name), unix.AT_SYMLINK_FOLLOW)
 }
 
-// Recover makes a volume begin anew in the epoch of its home, with what a snapshot holds, or empty for id "". What this
-// node had of it is kept as a snapshot. When it has begun already, nothing is done. ErrConflict while a replica uses it,
-// ErrNotFound when there is no such snapshot. A crash leaves what there was, nothing, or the volume begun anew.
+// Recover re-creates a volume in the epoch of its binding, from snapshot id, or empty if id is "".
+// This node's old data is kept as a snapshot. It does nothing if the volume already matches its
+// binding.
+//
+// It returns ErrConflict while a replica uses the volume, and ErrNotFound if the snapshot does not
+// exist. A crash leaves the old volume, no volume, or the new one.
 func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error {
 	if err := checkName("volume", v.Name); err != nil {
 		return err
 	}
-	if info, err := s.read(v.Name); err == nil && info.Matches(s.home(v.Name)) {
+	if info, err := s.read(v.Name); err == nil && info.Matches(s.binding(v.Name)) {
 		return nil // without waiting for a snapshot in progress
 	}
 	defer s.lockContent(v.Name)()
@@ -159,7 +165,7 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 		return err
 	}
 	info, err := s.read(v.Name)
-	if err == nil && info.Matches(s.home(v.Name)) {
+	if err == nil && info.Matches(s.binding(v.Name)) {
 		return nil
 	}
 	next := Info{Name: v.Name, DriverOpts: v.DriverOpts, Labels: v.Labels}
@@ -189,8 +195,9 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	return nil
 }
 
-// SetAside makes a snapshot of a volume that is not the truth any more, and removes it; it returns the zero Snapshot when
-// the volume held nothing. ErrConflict while a replica uses it, ErrNotFound when it is not there.
+// SetAside turns a superseded volume into a snapshot and removes the volume. It returns the zero
+// Snapshot if the volume was empty, ErrConflict while a replica uses it, and ErrNotFound if it does
+// not exist.
 func (s *Store) SetAside(name, why string) (Snapshot, error) {
 	if err := checkName("volume", name); err != nil {
 		return Snapshot{}, err

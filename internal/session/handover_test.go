@@ -57,7 +57,7 @@ func TestClientsGoOnAtTheNextServer(t *testing.T) {
 		t.Fatal(got)
 	}
 	large := connect()
-	if _, err := fmt.Fprintf(large, "PING\r\n*2\r\n$4\r\nECHO\r\n$%d\r\n%s", 2*maxBequest, strings.Repeat("x", 2*maxBequest-1)); err != nil {
+	if _, err := fmt.Fprintf(large, "PING\r\n*2\r\n$4\r\nECHO\r\n$%d\r\n%s", 2*maxHandoverBuffer, strings.Repeat("x", 2*maxHandoverBuffer-1)); err != nil {
 		t.Fatal(err)
 	}
 	large.reply()
