@@ -2,15 +2,16 @@ package container
 
 import "github.com/opencontainers/runtime-spec/specs-go"
 
-// DefaultCapabilities are what a container keeps of root's powers unless its spec says otherwise: Docker's set.
+// DefaultCapabilities are the capabilities of a container whose spec does not change them. They
+// match Docker's.
 var DefaultCapabilities = []string{
 	"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_MKNOD", "CAP_NET_BIND_SERVICE",
 	"CAP_NET_RAW", "CAP_SETFCAP", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID", "CAP_SYS_CHROOT", "CAP_AUDIT_WRITE",
 }
 
-// DefaultSpec returns a new OCI config with everything that a container needs and nothing more than Docker would
-// give it: the standard mounts, masked and read-only paths, default capabilities, no seccomp profile yet and
-// no process arguments. Runtimes mount what is listed here and add nothing of their own.
+// DefaultSpec returns a new OCI config with Docker's defaults: the standard mounts, masked and
+// read-only paths, and default capabilities. It has no seccomp profile and no process arguments.
+// Runtimes mount only what the config lists.
 func DefaultSpec() *specs.Spec {
 	caps := func() []string { return append([]string(nil), DefaultCapabilities...) }
 	return &specs.Spec{

@@ -23,17 +23,17 @@ import (
 
 const maxArchiveEntries = 20000
 
-// archive is an archive of images, its entries in temporary files.
+// archive is an image archive whose entries are spooled to temporary files.
 type archive struct {
 	files map[string]*archiveFile // by cleaned name
-	links map[string]string       // name to name
+	links map[string]string       // link name to target
 }
 
 type archiveFile struct {
 	path   string
 	digest string
 	size   int64
-	// layerType is the media type it has if it is a layer.
+	// layerType is the file's media type, assuming it is a layer.
 	layerType types.MediaType
 }
 
@@ -43,7 +43,7 @@ func (a *archive) close() {
 	}
 }
 
-// find returns the file of that name, through links.
+// find returns the named file, following links.
 func (a *archive) find(name string) (*archiveFile, error) {
 	name = cleanEntry(name)
 	for range 8 {
@@ -83,7 +83,7 @@ func (f *archiveFile) read() ([]byte, error) {
 	return readSmall(r)
 }
 
-// importArchive reads all of r and files the images in it.
+// importArchive reads all of r and adds its images to the store.
 func (s *Store) importArchive(ctx context.Context, r io.Reader, ref Ref, report *reporter) (Image, error) {
 	a := &archive{files: map[string]*archiveFile{}, links: map[string]string{}}
 	defer a.close()
@@ -104,7 +104,7 @@ func (s *Store) readArchive(r io.Reader, a *archive) error {
 			return nil
 		}
 		if err != nil {
-			return blameLayer(fmt.Errorf("read archive: %w", err))
+			return asInvalidInput(fmt.Errorf("read archive: %w", err))
 		}
 		if n == maxArchiveEntries {
 			return holdfast.Errorf(holdfast.ErrInvalid, "archive has more than %d entries", maxArchiveEntries)
@@ -117,7 +117,8 @@ func (s *Store) readArchive(r io.Reader, a *archive) error {
 
 func (s *Store) readEntry(tr io.Reader, h *tar.Header, a *archive) error {
 	name := cleanEntry(h.Name)
-	// The manifest names what is beside it, and each tool in its own way; a folder of another name is one of a root file system.
+	// Top-level names vary by tool, so all are accepted. An unknown directory indicates a root file
+	// system.
 	if strings.Contains("/"+h.Name+"/", "/../") || strings.IndexByte(h.Name, 0) >= 0 || strings.Contains(name, "/") && !isArchiveEntry(name) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "name does not belong into an archive of images")
 	}
@@ -139,7 +140,7 @@ func (s *Store) readEntry(tr io.Reader, h *tar.Header, a *archive) error {
 	}
 	f, err := s.spool(tr)
 	if err != nil {
-		return blameLayer(err)
+		return asInvalidInput(err)
 	}
 	a.files[name] = f
 	if hexName, ok := strings.CutPrefix(name, "blobs/sha256/"); ok && f.digest != "sha256:"+hexName {
@@ -156,7 +157,7 @@ func (s *Store) spool(r io.Reader) (*archiveFile, error) {
 	}
 	h := sha256.New()
 	br := bufio.NewReaderSize(r, 64<<10)
-	head, _ := br.Peek(4) // an error comes again from Copy
+	head, _ := br.Peek(4) // Copy reports any error again
 	kind := layerType(head)
 	size, err := io.Copy(io.MultiWriter(f, h), br)
 	err = errors.Join(err, f.Close())
@@ -167,23 +168,23 @@ func (s *Store) spool(r io.Reader) (*archiveFile, error) {
 	return &archiveFile{f.Name(), "sha256:" + hex.EncodeToString(h.Sum(nil)), size, kind}, nil
 }
 
-// keep moves an archive's file into the store.
-func (s *Store) keep(a *archiveFile) error {
+// storeFile moves an archive's file into the store.
+func (s *Store) storeFile(a *archiveFile) error {
 	if s.hasBlob(a.digest) {
 		return nil
 	}
 	f, err := os.OpenFile(a.path, os.O_RDWR, 0)
-	if errors.Is(err, os.ErrNotExist) { // two names in the archive with one content
+	if errors.Is(err, os.ErrNotExist) { // already moved under another name with the same content
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	return s.adopt(f, a.digest)
+	return s.commitBlob(f, a.digest)
 }
 
-// importSaved files what `docker save` wrote.
+// importSaved imports the output of `docker save`.
 func (s *Store) importSaved(ctx context.Context, a *archive, ref Ref, report *reporter) (Image, error) {
 	var saved []struct {
 		Config   string
@@ -222,7 +223,8 @@ func (s *Store) importSaved(ctx context.Context, a *archive, ref Ref, report *re
 	return first, nil
 }
 
-// archiveRefs returns the names for an image of an archive: ref when given, else those of the archive.
+// archiveRefs returns the names for an archived image: ref if set, otherwise the names in the
+// archive.
 func archiveRefs(ref Ref, names []string) ([]Ref, error) {
 	if ref.Repo != "" {
 		return []Ref{ref}, nil
@@ -254,20 +256,20 @@ func (s *Store) importSavedOne(ctx context.Context, a *archive, ref Ref, config 
 		}
 		files, digests = append(files, f), append(digests, f.digest)
 	}
-	release := s.hold(digests...)
+	release := s.pin(digests...)
 	img, err := s.importFiles(ctx, ref, files, report)
 	release()
 	if err != nil {
-		err = errors.Join(err, s.forget(digests))
+		err = errors.Join(err, s.removeUnreferenced(digests))
 	}
 	return img, err
 }
 
-// importFiles files the image whose config and layers are files, in that order.
+// importFiles imports an image from files: first the config, then the layers.
 func (s *Store) importFiles(ctx context.Context, ref Ref, files []*archiveFile, report *reporter) (Image, error) {
 	descriptors := make([]v1.Descriptor, len(files))
 	for i, f := range files {
-		if err := s.keep(f); err != nil {
+		if err := s.storeFile(f); err != nil {
 			return Image{}, err
 		}
 		descriptors[i] = v1.Descriptor{MediaType: f.layerType, Size: f.size, Digest: mustHash(f.digest)}

@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// assemble files the image with the given digest, whose content is in the store already but not in the index, under
-// ref, and unpacks it.
+// assemble unpacks the image with the given digest and adds it to the index under ref. Its blobs
+// must already be in the store.
 func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *reporter) (Image, error) {
 	rec := record{Manifest: digest, Brought: true}
 	m, err := s.storedManifest(digest)
@@ -29,7 +29,7 @@ func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *re
 		}
 	}
 	rec.Config, rec.Layers = m.image.Config.Digest.String(), layersOf(m.image)
-	release := s.hold(rec.content(digest)...)
+	release := s.pin(rec.content(digest)...)
 	defer release()
 	for _, d := range rec.content(digest) {
 		if !s.hasBlob(d) {
@@ -44,7 +44,7 @@ func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *re
 	if err != nil {
 		return Image{}, err
 	}
-	defer s.hold(s.rootfsName(cfg.RootFS.DiffIDs))()
+	defer s.pin(s.rootfsName(cfg.RootFS.DiffIDs))()
 	u := unpacking{layers: rec.Layers, diffIDs: cfg.RootFS.DiffIDs, ready: allReady, report: report}
 	if rec.Rootfs, rec.RootfsBytes, err = s.unpack(ctx, u); err != nil {
 		return Image{}, err

@@ -40,13 +40,13 @@ func (s *Store) blobPath(digest string) string {
 	return s.path(blobDir, strings.TrimPrefix(digest, "sha256:"))
 }
 
-// hasBlob reports whether the store has the content digest, whole.
+// hasBlob reports whether the store has the complete blob.
 func (s *Store) hasBlob(digest string) bool {
 	_, err := os.Stat(s.blobPath(digest))
 	return err == nil
 }
 
-// openBlob opens the content digest. ErrNotFound when the store does not have it.
+// openBlob opens a blob. It returns ErrNotFound if the store does not have it.
 func (s *Store) openBlob(digest string) (*os.File, error) {
 	f, err := os.Open(s.blobPath(digest))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -73,7 +73,7 @@ func readSmall(r io.Reader) ([]byte, error) {
 	return data, err
 }
 
-// decodeBlob reads the JSON content digest into v.
+// decodeBlob decodes a JSON blob into v.
 func (s *Store) decodeBlob(digest string, v any) error {
 	data, err := s.readBlob(digest)
 	if err != nil {
@@ -85,7 +85,7 @@ func (s *Store) decodeBlob(digest string, v any) error {
 	return nil
 }
 
-// tempFile makes a file that is gone after the next Open unless it was renamed.
+// tempFile creates a temporary file. The next Open deletes it unless it was renamed.
 func (s *Store) tempFile() (*os.File, error) { return os.CreateTemp(s.path(tmpDir), "*") }
 
 func discard(f *os.File) {
@@ -93,7 +93,8 @@ func discard(f *os.File) {
 	os.Remove(f.Name())
 }
 
-// putBlob stores all of r and returns its digest and size. It is synced, but its name is only with syncBlobs.
+// putBlob stores all of r and returns its digest and size. The content is synced, but the directory
+// entry is not durable until syncBlobs.
 func (s *Store) putBlob(ctx context.Context, r io.Reader) (digest string, size int64, err error) {
 	f, err := s.tempFile()
 	if err != nil {
@@ -106,7 +107,7 @@ func (s *Store) putBlob(ctx context.Context, r io.Reader) (digest string, size i
 		return "", 0, err
 	}
 	digest = "sha256:" + hex.EncodeToString(h.Sum(nil))
-	return digest, size, s.adopt(f, digest)
+	return digest, size, s.commitBlob(f, digest)
 }
 
 // putBytes stores data, which the caller has checked.
@@ -115,18 +116,18 @@ func (s *Store) putBytes(ctx context.Context, data []byte) (digest string, err e
 	return digest, err
 }
 
-// adopt syncs f, whose content is digest, and gives it its place.
-func (s *Store) adopt(f *os.File, digest string) error {
+// commitBlob syncs f and renames it into the store as digest.
+func (s *Store) commitBlob(f *os.File, digest string) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
 	return os.Rename(f.Name(), s.blobPath(digest))
 }
 
-// syncBlobs makes the names of all stored content durable.
+// syncBlobs makes the directory entries of all blobs durable.
 func (s *Store) syncBlobs() error { return durable.SyncDir(s.path(blobDir)) }
 
-// ctxReader stops reading when its context ends.
+// ctxReader stops reading when its context is done.
 type ctxReader struct {
 	ctx context.Context
 	r   io.Reader
@@ -141,7 +142,7 @@ func (c *ctxReader) Read(p []byte) (int, error) {
 
 func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// explainFull adds what to do to an error that a full disk caused.
+// explainFull adds a hint to a disk-full error.
 func (s *Store) explainFull(err error) error {
 	if err == nil || !isFull(err) {
 		return err

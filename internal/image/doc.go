@@ -1,10 +1,14 @@
-// Package image keeps the images of a node: a content-addressed OCI store on disk, filled by pulling, importing and
-// pushing, each image's layers flattened into one read-only root file system that the container runtime mounts.
+// Package image is a node's image store: a content-addressed OCI store on disk, filled by pulls,
+// imports and pushes. Each image's layers are flattened into one read-only root file system that
+// the container runtime mounts.
 //
-// What is in the store is durable and whole: content is written aside, checked against its digest, synced and renamed,
-// and only then named in the index, which is replaced as a whole. A process killed at any point leaves a store that
-// opens, holds all that was acknowledged, and nothing half-done that counts.
+// The store is crash-safe. A blob is written to a temporary file, verified against its digest,
+// synced and renamed. Only then is it added to the index, which is replaced atomically. After a
+// crash at any point the store opens, contains everything that was acknowledged, and exposes no
+// partial content.
 //
-// image/rootfs flattens layers, image/erofs and image/plain write the result, image/build makes images in the CLI's
-// process. May import those, the root package, durable, pause and libraries.
+// image/rootfs flattens layers, and image/erofs and image/plain write the result. image/build
+// builds images in the CLI process.
+//
+// May import those packages, the root package, sys/durable, sys/pause and libraries.
 package image

@@ -19,8 +19,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// download makes sure that the store has the layer l. A download that breaks off is taken up where it ended, in this
-// call a few times and in a later one as well.
+// download fetches layer l unless the store has it. An interrupted download is resumed, a few times
+// in this call and again in a later one.
 func (s *Store) download(ctx context.Context, repo *repository, l Layer, report *reporter) error {
 	p := Progress{Layer: l.Digest, Total: l.Size}
 	unlock, err := s.locks.lock(ctx, l.Digest, func() { p.Step = Waiting; report.report(p) })
@@ -58,7 +58,7 @@ func (s *Store) partialPath(digest string) string {
 	return s.path(partialDir, strings.TrimPrefix(digest, "sha256:"))
 }
 
-// dropPartials frees what was downloaded of layers that are not complete.
+// dropPartials deletes the partial downloads of layers.
 func (s *Store) dropPartials(layers []Layer) error {
 	var errs []error
 	for _, l := range layers {
@@ -69,8 +69,8 @@ func (s *Store) dropPartials(layers []Layer) error {
 	return errors.Join(errs...)
 }
 
-// downloadOnce goes on with the layer's partial file until the connection ends. ErrUnavailable when another attempt
-// may do better; ErrInvalid when the content is not what its digest says.
+// downloadOnce makes one attempt to complete the layer's partial file. It returns ErrUnavailable if
+// a retry may succeed, and ErrInvalid on a digest mismatch.
 func (s *Store) downloadOnce(ctx context.Context, repo *repository, l Layer, report *reporter) error {
 	f, err := os.OpenFile(s.partialPath(l.Digest), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -91,15 +91,15 @@ func (s *Store) downloadOnce(ctx context.Context, repo *repository, l Layer, rep
 		if err := os.Remove(f.Name()); err != nil {
 			return err
 		}
-		if resumed { // what was left of an earlier download may be to blame
+		if resumed { // the earlier partial download may be corrupt
 			return holdfast.Errorf(holdfast.ErrUnavailable, "resumed download has content %s", got)
 		}
 		return holdfast.Errorf(holdfast.ErrInvalid, "corrupted: content is %s", got)
 	}
-	return s.adopt(f, l.Digest)
+	return s.commitBlob(f, l.Digest)
 }
 
-// receive appends to the partial file what is missing of it.
+// receive downloads the rest of the partial file.
 func (s *Store) receive(ctx context.Context, repo *repository, d *partial, report *reporter) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -123,7 +123,7 @@ func (s *Store) receive(ctx context.Context, repo *repository, d *partial, repor
 	return stallCause(ctx, d.copy(body, func() { stall.Reset(s.opt.Stall) }))
 }
 
-// stallCause replaces an error that came of our own cancellation by its cause.
+// stallCause replaces a cancellation error with the context's cause.
 func stallCause(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -131,7 +131,7 @@ func stallCause(ctx context.Context, err error) error {
 	return err
 }
 
-// partial is a layer of which a part is on disk.
+// partial is a partially downloaded layer.
 type partial struct {
 	file  *os.File
 	hash  hash.Hash // of the bytes up to have
@@ -139,7 +139,7 @@ type partial struct {
 	layer Layer
 }
 
-// rehash reads what an earlier download left.
+// rehash hashes the bytes that an earlier download left.
 func (d *partial) rehash() error {
 	n, err := io.Copy(d.hash, d.file)
 	if err != nil {
@@ -162,7 +162,8 @@ func (d *partial) restart() error {
 	return err
 }
 
-// position makes the file fit the part that the registry sends, and checks that this ends where the layer ends.
+// position aligns the file with the range in the response, and checks that the range ends at the
+// layer's size.
 func (d *partial) position(resp *http.Response) error {
 	switch resp.StatusCode {
 	case http.StatusRequestedRangeNotSatisfiable:
@@ -190,7 +191,7 @@ func (d *partial) position(resp *http.Response) error {
 	return nil
 }
 
-// copy appends body to the file. A write error is returned as it is; what the connection is to blame for is
+// copy appends body to the file. It returns write errors unchanged and connection errors as
 // ErrUnavailable.
 func (d *partial) copy(body io.Reader, alive func()) error {
 	buf := make([]byte, 128<<10)

@@ -12,9 +12,9 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// Export writes the image ref to w as a tar that is both an OCI image layout and what `docker load` reads. Only this
-// platform's part of a multi-platform image is in it, with its index, so that the digest stays the same.
-// ErrNotFound when the store does not have it.
+// Export writes the image ref to w as a tar that is both an OCI image layout and valid input for
+// `docker load`. For a multi-platform image it writes this platform's image and the index, so that
+// the digest is unchanged. It returns ErrNotFound if the store does not have the image.
 func (s *Store) Export(ctx context.Context, ref string, w io.Writer) error {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -24,7 +24,7 @@ func (s *Store) Export(ctx context.Context, ref string, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer s.hold(rec.content(digest)...)()
+	defer s.pin(rec.content(digest)...)()
 	if err := s.export(ctx, r, digest, rec, w); err != nil {
 		return fmt.Errorf("export image %s: %w", r, err)
 	}

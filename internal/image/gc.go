@@ -12,15 +12,16 @@ import (
 	"time"
 )
 
-// Pruned says what Prune removed.
+// Pruned describes what Prune removed.
 type Pruned struct {
-	Images []string `json:"images"` // references, and digests of images that had none; sorted
+	Images []string `json:"images"` // references, or digests of untagged images; sorted
 	Bytes  int64    `json:"bytes"`  // freed on disk
 }
 
-// Prune removes each image for whose reference and digest keep is false, and frees all content that no image is left
-// to need. An image without a name is asked for with ref "". What is being pulled, pushed, imported or held stays, and
-// so does content that no image names for the time Options.Grace, since a push names it last.
+// Prune removes each image for which keep returns false, and garbage-collects unreferenced content.
+// For an untagged image, keep is called with an empty ref. Prune skips images that are pinned or
+// are being pulled, pushed or imported. It keeps unreferenced blobs for Options.Grace, because a
+// push uploads its manifest last.
 func (s *Store) Prune(ctx context.Context, keep func(ref, digest string) bool) (Pruned, error) {
 	var out Pruned
 	err := s.change(func(idx *index) error {
@@ -37,7 +38,8 @@ func (s *Store) Prune(ctx context.Context, keep func(ref, digest string) bool) (
 	return out, nil
 }
 
-// drop takes out of idx what keep and the leases do not protect, and returns it.
+// drop removes the entries that neither keep nor a lease protects from idx, and returns their
+// names.
 func drop(idx *index, leases map[string]int, keep func(ref, digest string) bool) []string {
 	var gone []string
 	named := map[string]bool{}
@@ -60,7 +62,8 @@ func drop(idx *index, leases map[string]int, keep func(ref, digest string) bool)
 	return gone
 }
 
-// sweep frees what no image needs: it is moved aside while nothing can start to use it, and then deleted.
+// sweep frees unreferenced content. It moves the files to a trash directory under the lock and
+// deletes them afterwards.
 func (s *Store) sweep() (int64, error) {
 	trash, err := os.MkdirTemp(s.path(tmpDir), "trash-*")
 	if err != nil {
@@ -76,13 +79,13 @@ func (s *Store) sweep() (int64, error) {
 func (s *Store) moveUnneededLocked(trash string) error {
 	needed := s.neededLocked()
 	return errors.Join(
-		s.moveAside(blobDir, trash, s.opt.Grace, func(name string) bool { return needed["sha256:"+name] }),
-		s.moveAside(partialDir, trash, 24*s.opt.Grace, func(name string) bool { return needed["sha256:"+name] }),
-		s.moveAside(rootfsDir, trash, 0, func(name string) bool { return needed[strings.TrimSuffix(name, ".size")] }),
+		s.moveToTrash(blobDir, trash, s.opt.Grace, func(name string) bool { return needed["sha256:"+name] }),
+		s.moveToTrash(partialDir, trash, 24*s.opt.Grace, func(name string) bool { return needed["sha256:"+name] }),
+		s.moveToTrash(rootfsDir, trash, 0, func(name string) bool { return needed[strings.TrimSuffix(name, ".size")] }),
 	)
 }
 
-// neededLocked returns the digests and root file systems that some image needs or somebody holds.
+// neededLocked returns the digests and root file systems that are referenced by an image or pinned.
 func (s *Store) neededLocked() map[string]bool {
 	needed := map[string]bool{}
 	for digest, rec := range s.idx.Images {
@@ -97,8 +100,8 @@ func (s *Store) neededLocked() map[string]bool {
 	return needed
 }
 
-// moveAside renames into trash what sub has that is older than grace and not needed.
-func (s *Store) moveAside(sub, trash string, grace time.Duration, needed func(name string) bool) error {
+// moveToTrash moves the entries of sub that are not needed and older than grace into trash.
+func (s *Store) moveToTrash(sub, trash string, grace time.Duration, needed func(name string) bool) error {
 	entries, err := os.ReadDir(s.path(sub))
 	if err != nil {
 		return err
@@ -123,8 +126,9 @@ func (s *Store) moveAside(sub, trash string, grace time.Duration, needed func(na
 	return nil
 }
 
-// forget frees those of digests that no image needs and nobody holds, at once: what a failed import brought.
-func (s *Store) forget(digests []string) error {
+// removeUnreferenced immediately deletes those of digests that are neither referenced nor pinned.
+// It cleans up after a failed import.
+func (s *Store) removeUnreferenced(digests []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	needed := s.neededLocked()

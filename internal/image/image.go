@@ -6,12 +6,12 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
-// Image is an image that a store holds, ready to run.
+// Image is a stored image that is ready to run.
 type Image struct {
-	// Ref is how it was asked for, in full; "" when it has no name any more.
+	// Ref is the fully qualified reference, or "" for an untagged image.
 	Ref string `json:"ref"`
-	// Digest is what the reference resolves to and can be pinned to: of the index for a multi-platform image, else of
-	// the manifest.
+	// Digest is the digest that the reference resolves to: the index's for a multi-platform image,
+	// otherwise the manifest's.
 	Digest string `json:"digest"`
 	// Manifest is the digest of this platform's manifest.
 	Manifest string `json:"manifest"`
@@ -24,8 +24,9 @@ type Image struct {
 	Dirs    []string  `json:"dirs,omitempty"`
 	Size    int64     `json:"size"` // bytes on disk: layers as stored and the root file system
 	Created time.Time `json:"created,omitzero"`
-	Pulled  time.Time `json:"pulled,omitzero"` // when the reference was last resolved or imported
-	// Brought is whether it came by an import or a push, or was named here: no registry need have it.
+	Pulled  time.Time `json:"pulled,omitzero"` // time of the last pull or import
+	// Imported reports that the image was imported, pushed or tagged locally, so it may not exist
+	// in any registry.
 	Brought bool `json:"brought,omitempty"`
 }
 
@@ -52,14 +53,14 @@ const (
 	Done        Step = "done"
 )
 
-// Progress tells how far getting an image has come.
+// Progress reports the progress of a pull, push, import or build.
 type Progress struct {
 	Step    Step   `json:"step"`
-	Layer   string `json:"layer,omitempty"`   // digest; "" when it is about the image
+	Layer   string `json:"layer,omitempty"`   // digest; empty for the image as a whole
 	Current int64  `json:"current,omitempty"` // bytes
-	Total   int64  `json:"total,omitempty"`   // bytes; 0 unknown
+	Total   int64  `json:"total,omitempty"`   // bytes; 0 if unknown
 	Text    string `json:"text,omitempty"`
 }
 
-// ProgressFunc takes progress. It is called by one goroutine at a time and must be quick.
+// ProgressFunc receives progress reports. Calls are serialized and must return quickly.
 type ProgressFunc func(Progress)

@@ -13,7 +13,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Get returns the image that ref names, from the store alone. ErrNotFound when it is not there.
+// Get returns the image that ref names, without pulling. It returns ErrNotFound if the store does
+// not have it.
 func (s *Store) Get(ctx context.Context, ref string) (Image, error) {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -23,12 +24,12 @@ func (s *Store) Get(ctx context.Context, ref string) (Image, error) {
 	if err != nil {
 		return Image{}, err
 	}
-	defer s.hold(append(rec.content(digest), rec.Rootfs)...)()
+	defer s.pin(append(rec.content(digest), rec.Rootfs)...)()
 	return s.describe(ctx, r, digest, rec)
 }
 
-// describe makes the Image of a record, whose content the caller holds. A root file system that is missing, because
-// the kernel now takes another form, is made again.
+// describe converts a record to an Image. The caller must have pinned its content. The root file
+// system is unpacked again if it is missing, as when a kernel change requires the other format.
 func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record) (Image, error) {
 	var cfg v1.ConfigFile
 	if err := s.decodeBlob(rec.Config, &cfg); err != nil {
@@ -53,7 +54,7 @@ func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record
 }
 
 func (s *Store) unpackAgain(ctx context.Context, digest string, rec record, diffIDs []v1.Hash) (record, error) {
-	release := s.hold(s.rootfsName(diffIDs))
+	release := s.pin(s.rootfsName(diffIDs))
 	defer release()
 	u := unpacking{layers: rec.Layers, diffIDs: diffIDs, ready: allReady}
 	name, size, err := s.unpack(ctx, u)
@@ -69,8 +70,8 @@ func (s *Store) unpackAgain(ctx context.Context, digest string, rec record, diff
 	})
 }
 
-// List returns all images: one for each reference, and one without Ref for each that has lost its names. Sorted by
-// Ref, then Digest.
+// List returns one Image for each reference and one with an empty Ref for each untagged image. They
+// are sorted by Ref, then Digest.
 func (s *Store) List(ctx context.Context) ([]Image, error) {
 	s.mu.Lock()
 	idx := s.idx.clone()
@@ -120,7 +121,7 @@ func (s *Store) list(ref, digest string, rec record) (Image, error) {
 	return img, err
 }
 
-// Tag gives the image that ref names another name as well. What the name stood for before loses it.
+// Tag adds the name newRef to the image that ref names. An image that had this name loses it.
 func (s *Store) Tag(_ context.Context, ref, newRef string) error {
 	from, err := ParseRef(ref)
 	if err != nil {
@@ -149,8 +150,9 @@ func (s *Store) Tag(_ context.Context, ref, newRef string) error {
 	})
 }
 
-// Remove takes the name ref from its image, or, for a pinned ref, the image with all its names. The space is freed by
-// the next Prune. ErrNotFound when there is no such image, ErrConflict when it is being used.
+// Remove removes the tag ref. If ref has a digest, it removes the image and all of its tags. The
+// next Prune frees the space. Remove returns ErrNotFound if there is no such image and ErrConflict
+// if the image is in use.
 func (s *Store) Remove(_ context.Context, ref string) error {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -201,8 +203,8 @@ func (s *Store) pulled(ref Ref) time.Time {
 	return s.idx.Refs[ref.String()].Pulled
 }
 
-// add files an image whose content is all in the store, and returns it. The caller holds the content and the root file
-// system.
+// add adds an image to the index and returns it. The caller must have stored and pinned its blobs
+// and root file system.
 func (s *Store) add(ctx context.Context, ref Ref, digest string, rec record) (Image, error) {
 	size := int64(0)
 	for _, d := range slices.Compact(slices.Sorted(slices.Values(rec.content(digest)))) {

@@ -21,10 +21,13 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Import reads an image from a tar stream, which may be compressed with gzip or zstd: what `docker save` writes, an
-// OCI image layout, or a root file system; which of them is seen by its first entry. ref names the image; when "", the
-// names in the archive do, and all its images are imported. The first is returned, each is reported as Done. ErrInvalid when r holds none of
-// these or its content is not what its digests say; then, and on a full disk, nothing of it remains.
+// Import reads images from a tar stream, optionally compressed with gzip or zstd. The first entry
+// determines the format: `docker save` output, an OCI image layout, or a root file system. ref
+// names the image. If it is empty, all images in the archive are imported under their own names.
+// Import reports each image as Done and returns the first.
+//
+// Import returns ErrInvalid for an unknown format or a digest mismatch. In those cases, and on a
+// full disk, it leaves nothing of the image behind.
 func (s *Store) Import(ctx context.Context, r io.Reader, ref string, progress ProgressFunc) (Image, error) {
 	var parsed Ref
 	if ref != "" {
@@ -63,16 +66,17 @@ func (s *Store) importStream(ctx context.Context, r io.Reader, ref Ref, report *
 	return s.importArchive(ctx, stream, ref, report)
 }
 
-// TarKind says what a tar that can be imported holds.
+// TarKind is the format of an importable tar.
 type TarKind string
 
 // Kinds of tar.
 const (
-	ArchiveTar TarKind = "archive" // images, as docker save or an OCI layout has them
+	ArchiveTar TarKind = "archive" // docker save output or an OCI layout
 	RootfsTar  TarKind = "rootfs"
 )
 
-// Detect reads the beginning of r, which may be compressed, and says what it holds. ErrInvalid when it is no tar.
+// Detect reads the beginning of r, which may be compressed, and returns its format. It returns
+// ErrInvalid if r is not a tar.
 func Detect(r io.Reader) (TarKind, error) {
 	zr, err := decompress(r)
 	if err != nil {
@@ -101,7 +105,7 @@ func isArchiveEntry(name string) bool { return archiveEntry.MatchString(name) }
 
 func cleanEntry(name string) string { return strings.TrimPrefix(path.Clean("/"+name), "/") }
 
-// importRootfs files a tar of a root file system as an image of one layer and an empty config.
+// importRootfs imports a root file system tar as a single-layer image with an empty config.
 func (s *Store) importRootfs(ctx context.Context, r io.Reader, ref Ref, report *reporter) (Image, error) {
 	if ref.Repo == "" {
 		return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "a root file system needs a name to be imported under")
@@ -112,23 +116,23 @@ func (s *Store) importRootfs(ctx context.Context, r io.Reader, ref Ref, report *
 	digest, size, err := s.putBlob(ctx, pr)
 	pr.CloseWithError(err)
 	if err != nil {
-		return Image{}, blameLayer(err)
+		return Image{}, asInvalidInput(err)
 	}
 	cfg := v1.ConfigFile{
 		OS: s.opt.Platform.OS, Architecture: s.opt.Platform.Architecture,
 		RootFS:  v1.RootFS{Type: "layers", DiffIDs: []v1.Hash{{Algorithm: "sha256", Hex: hex.EncodeToString(diffID.Sum(nil))}}},
-		History: []v1.History{{CreatedBy: "holdfast image import"}}, // one for each layer, or buildah builds nothing on it
+		History: []v1.History{{CreatedBy: "holdfast image import"}}, // buildah needs one entry per layer in a base image
 	}
 	layer := v1.Descriptor{MediaType: types.OCILayerZStd, Size: size, Digest: mustHash(digest)}
 	img, err := s.importImage(ctx, ref, cfg, []v1.Descriptor{layer}, report)
 	if err != nil {
-		return Image{}, errors.Join(err, s.forget([]string{digest}))
+		return Image{}, errors.Join(err, s.removeUnreferenced([]string{digest}))
 	}
 	report.report(Progress{Step: Done, Text: img.Ref})
 	return img, nil
 }
 
-// importImage writes config and manifest for layers that are in the store, and files the image.
+// importImage writes a config and manifest for stored layers, and adds the image.
 func (s *Store) importImage(ctx context.Context, ref Ref, cfg v1.ConfigFile, layers []v1.Descriptor, report *reporter) (Image, error) {
 	data, err := json.Marshal(cfg)
 	if err != nil {
@@ -158,7 +162,7 @@ func (s *Store) importManifest(ctx context.Context, ref Ref, config v1.Descripto
 		for _, l := range layers {
 			brought = append(brought, l.Digest.String())
 		}
-		return Image{}, errors.Join(err, s.forget(brought))
+		return Image{}, errors.Join(err, s.removeUnreferenced(brought))
 	}
 	return img, nil
 }
@@ -175,7 +179,7 @@ func compress(w io.Writer, r io.Reader) error {
 	return zw.Close()
 }
 
-// mustHash converts a digest that this package made or checked.
+// mustHash converts a digest that is known to be valid.
 func mustHash(digest string) v1.Hash {
 	return v1.Hash{Algorithm: "sha256", Hex: strings.TrimPrefix(digest, "sha256:")}
 }

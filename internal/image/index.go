@@ -16,7 +16,7 @@ import (
 
 const indexFile = "index.json"
 
-// index is all that a store knows beside its content. It is small, and replaced on disk as a whole.
+// index is the store's metadata. It is small, so each change rewrites the whole file.
 type index struct {
 	Images map[string]record `json:"images"` // by the digest that references resolve to
 	Refs   map[string]target `json:"refs"`   // by Ref.String
@@ -28,20 +28,20 @@ type target struct {
 	Pulled time.Time `json:"pulled"`
 }
 
-// record is one image; its content is all there.
+// record describes one image whose blobs are all in the store.
 type record struct {
-	Manifest     string  `json:"manifest"` // the image's digest itself, or of the manifest that its index names for us
+	Manifest     string  `json:"manifest"` // the image's digest, or that of this platform's manifest in its index
 	Config       string  `json:"config"`
 	Layers       []Layer `json:"layers"`
 	Rootfs       string  `json:"rootfs"`
 	RootfsBytes  int64   `json:"rootfsBytes"`
 	ContentBytes int64   `json:"contentBytes"`
-	// Brought is whether it came by an import or a push, or was named, here or on the node that it was pulled from: no registry need
-	// have it.
+	// Imported reports that the image was imported, pushed or tagged, here or on the node it was
+	// pulled from. It may not exist in any registry.
 	Brought bool `json:"brought,omitempty"`
 }
 
-// content returns the digests of all that the image digest is made of.
+// content returns the digests of all of the image's blobs.
 func (r record) content(digest string) []string {
 	all := []string{digest, r.Manifest, r.Config}
 	for _, l := range r.Layers {
@@ -65,8 +65,8 @@ func readIndex(path string) (index, error) {
 	return idx, nil
 }
 
-// put files rec as the image digest under ref. A pinned reference is filed only when nothing else of its repository
-// names the image; it does not move the tag that it may carry.
+// put adds rec as the image digest under ref. A reference with a digest is recorded only if no tag
+// of its repository names the image, and never moves a tag.
 func (idx *index) put(ref Ref, digest string, rec record, now time.Time) {
 	idx.Images[digest] = rec
 	if ref.Repo == "" {
@@ -105,7 +105,7 @@ func (s *Store) changeLocked(fn func(*index) error) error {
 		return fmt.Errorf("write index: %w", err)
 	}
 	err = durable.Write(s.path(indexFile), data)
-	if err == nil || errors.Is(err, durable.ErrNotSynced) { // or the caller's cleanup would delete content that the file names
+	if err == nil || errors.Is(err, durable.ErrNotSynced) { // the file was replaced, so the caller's cleanup must not delete blobs that it references
 		s.idx = next
 	}
 	if err != nil {
@@ -114,7 +114,7 @@ func (s *Store) changeLocked(fn func(*index) error) error {
 	return nil
 }
 
-// find returns the image that ref names: its digest when pinned, whatever the tag resolves to now otherwise.
+// find returns the image that ref names: by digest if it has one, otherwise by tag.
 func (s *Store) find(ref Ref) (string, record, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Annotations by which archives name their images.
+// Annotations that name the images in an archive.
 const (
 	annotationName     = "io.containerd.image.name"
 	annotationRefName  = "org.opencontainers.image.ref.name"
@@ -21,7 +21,7 @@ const (
 	savedManifestsName = "manifest.json"
 )
 
-// importLayout files the images of an OCI image layout.
+// importLayout imports the images of an OCI image layout.
 func (s *Store) importLayout(ctx context.Context, a *archive, ref Ref, report *reporter) (Image, error) {
 	var index v1.IndexManifest
 	if err := a.decode(layoutIndex, &index); err != nil {
@@ -72,20 +72,20 @@ func (s *Store) importLayoutOne(ctx context.Context, a *archive, ref Ref, top st
 	if err != nil {
 		return Image{}, err
 	}
-	release := s.hold(digests...)
-	err = s.keepAll(a, digests)
+	release := s.pin(digests...)
+	err = s.storeFiles(a, digests)
 	var img Image
 	if err == nil {
 		img, err = s.assemble(ctx, ref, top, report)
 	}
 	release()
 	if err != nil {
-		err = errors.Join(err, s.forget(digests))
+		err = errors.Join(err, s.removeUnreferenced(digests))
 	}
 	return img, err
 }
 
-// layoutContent returns the digests of all that the image top of the archive is made of.
+// layoutContent returns the digests of all blobs of the archived image top.
 func (s *Store) layoutContent(a *archive, top string) ([]string, error) {
 	digests := []string{top}
 	m, err := a.manifest(top)
@@ -128,8 +128,9 @@ func (a *archive) manifest(digest string) (manifest, error) {
 	return m, nil
 }
 
-// keepAll moves content from the archive into the store. A layer may be missing from the archive if the store has it.
-func (s *Store) keepAll(a *archive, digests []string) error {
+// storeFiles moves blobs from the archive into the store. The archive may omit a blob that the
+// store already has.
+func (s *Store) storeFiles(a *archive, digests []string) error {
 	for _, d := range digests {
 		f, err := a.find(layoutBlobs + mustHash(d).Hex)
 		if err != nil {
@@ -138,7 +139,7 @@ func (s *Store) keepAll(a *archive, digests []string) error {
 			}
 			return err
 		}
-		if err := s.keep(f); err != nil {
+		if err := s.storeFile(f); err != nil {
 			return err
 		}
 	}

@@ -22,7 +22,7 @@ type manifest struct {
 	mediaType types.MediaType
 	image     *v1.Manifest
 	index     *v1.IndexManifest
-	brought   bool // says the node that sent it; see record
+	imported  bool // reported by the peer that sent it; see record.Imported
 }
 
 // parseManifest parses and checks what a registry, archive or client sent. mediaType may be "".

@@ -13,20 +13,21 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Peer is another node, whose store is asked before a registry is.
+// Peer is another node whose store is tried before the registry.
 type Peer struct {
 	Name      string
-	URL       string // its Handler's: what is below it is /v2/…
+	URL       string // base URL of its Handler, without /v2
 	Transport http.RoundTripper
 }
 
-// neverPull is the policy that asks no registry.
+// neverPull is the pull policy that never contacts a registry.
 const neverPull = "never"
 
-// lookTimeout is how long a peer may take to tell whether it has an image.
-const lookTimeout = 2 * time.Second
+// headTimeout bounds the wait for peers to report whether they have an image.
+const headTimeout = 2 * time.Second
 
-// repository is the peer's side of the repository of ref. It gets one try: there are others.
+// repository returns the peer's repository for ref. Downloads get one attempt, since there are
+// other sources.
 func (p Peer) repository(ref Ref) (*repository, error) {
 	base, err := url.Parse(strings.TrimSuffix(p.URL, "/") + "/v2/" + ref.Path())
 	if err != nil {
@@ -36,24 +37,24 @@ func (p Peer) repository(ref Ref) (*repository, error) {
 	return &repository{name: "node " + p.Name, client: &http.Client{Transport: p.Transport}, base: *base, attempts: 1}, nil
 }
 
-// sources are where the content of one image comes from: peers that have it, in the order in which they said so, and
-// then its registry, which is logged in to when it is needed.
+// sources lists where an image can be fetched: first the peers that have it, in the order they
+// responded, then its registry. The registry login happens on first use.
 type sources struct {
 	peers    []*repository
-	registry func(context.Context) (*repository, error) // nil: there is none
+	registry func(context.Context) (*repository, error) // nil if there is none
 	log      func(source string, err error)
 
 	mu   sync.Mutex
-	repo *repository // of the registry, once logged in
+	repo *repository // the registry, after login
 }
 
-// sources asks all peers at once which of them have ref, if it is pinned: what else a name stands for only its registry
-// knows.
+// sources returns the sources for ref. If ref has a digest, it queries all peers concurrently. Only
+// the registry can resolve a tag.
 func (s *Store) sources(ctx context.Context, ref Ref, opt PullOptions) *sources {
 	src := &sources{log: func(source string, err error) {
 		s.opt.Log.Info("image is taken from elsewhere", "image", ref.String(), "not", source, "reason", err)
 	}}
-	if ref.Host() != LocalHost && opt.Policy != neverPull { // nodes may be asked all the same
+	if ref.Host() != LocalHost && opt.Policy != neverPull { // peers are tried regardless
 		src.registry = func(ctx context.Context) (*repository, error) {
 			return s.connect(ctx, registryHost(ref.Host()), ref.Path(), opt.Auth)
 		}
@@ -61,14 +62,14 @@ func (s *Store) sources(ctx context.Context, ref Ref, opt PullOptions) *sources 
 	if ref.Digest == "" || len(opt.Peers) == 0 {
 		return src
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, headTimeout)
 	defer cancel()
 	found := make(chan *repository, len(opt.Peers))
 	var looks sync.WaitGroup
 	for _, p := range opt.Peers {
 		looks.Go(func() {
 			if repo, err := p.repository(ref); err == nil {
-				if has, _, _ := repo.look(ctx, ref.Digest); has {
+				if has, _, _ := repo.head(ctx, ref.Digest); has {
 					found <- repo
 				}
 			}
@@ -82,11 +83,11 @@ func (s *Store) sources(ctx context.Context, ref Ref, opt PullOptions) *sources 
 	return src
 }
 
-// broughtHeader tells other nodes that an image was brought; see record.
-const broughtHeader = "Holdfast-Brought"
+// importedHeader tells peers that an image was imported; see record.Imported.
+const importedHeader = "Holdfast-Brought"
 
-// look asks a peer whether it has an image, and whether that was brought.
-func (r *repository) look(ctx context.Context, digest string) (has, brought bool, err error) {
+// head asks a peer whether it has an image and whether that was imported.
+func (r *repository) head(ctx context.Context, digest string) (has, brought bool, err error) {
 	u := r.base
 	u.Path += "/manifests/" + digest
 	req, err := http.NewRequestWithContext(ctx, http.MethodHead, u.String(), nil)
@@ -98,17 +99,18 @@ func (r *repository) look(ctx context.Context, digest string) (has, brought bool
 		return false, false, err
 	}
 	resp.Body.Close()
-	return resp.StatusCode == http.StatusOK, resp.Header.Get(broughtHeader) != "", nil
+	return resp.StatusCode == http.StatusOK, resp.Header.Get(importedHeader) != "", nil
 }
 
-// IsBrought reports whether a peer has the image ref, which is pinned, by an import or a push, so that no registry need have it. An
-// error says that one did not answer, and none of the others has.
+// IsImported reports whether a peer has ref as an imported or pushed image, which may not exist in
+// any registry. ref must have a digest. An error means that a peer did not respond and no other
+// peer has it as imported.
 func IsBrought(ctx context.Context, ref string, peers []Peer) (bool, error) {
 	r, err := ParseRef(ref)
 	if err != nil || r.Digest == "" {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, headTimeout)
 	defer cancel()
 	var silent error
 	for _, p := range peers {
@@ -116,7 +118,7 @@ func IsBrought(ctx context.Context, ref string, peers []Peer) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		has, brought, err := repo.look(ctx, r.Digest)
+		has, brought, err := repo.head(ctx, r.Digest)
 		if has && brought {
 			return true, nil
 		}
@@ -127,8 +129,8 @@ func IsBrought(ctx context.Context, ref string, peers []Peer) (bool, error) {
 	return false, silent
 }
 
-// try calls get with one source after the other until it succeeds, beginning with peer number first, so that the parts
-// of an image come from several. A full disk ends it: no source helps.
+// try calls get with each source until one succeeds. It starts at peer number first, which spreads
+// an image's layers across peers. It stops on a full disk.
 func (src *sources) try(ctx context.Context, first int, get func(*repository) error) error {
 	var last error
 	for i := range src.peers {
@@ -139,7 +141,7 @@ func (src *sources) try(ctx context.Context, first int, get func(*repository) er
 		src.log(repo.name, last)
 	}
 	if src.registry == nil {
-		return cmp.Or(last, errNowhere)
+		return cmp.Or(last, errNoSource)
 	}
 	repo, err := src.login(ctx)
 	if err != nil {
@@ -148,7 +150,7 @@ func (src *sources) try(ctx context.Context, first int, get func(*repository) er
 	return get(repo)
 }
 
-var errNowhere = holdfast.Errorf(holdfast.ErrNotFound, "it is not in the store of any node that answers, and no registry has it: it was built or imported under this name")
+var errNoSource = holdfast.Errorf(holdfast.ErrNotFound, "it is not in the store of any node that answers, and no registry has it: it was built or imported under this name")
 
 func (src *sources) login(ctx context.Context) (*repository, error) {
 	src.mu.Lock()
@@ -164,7 +166,7 @@ func (src *sources) login(ctx context.Context) (*repository, error) {
 	return repo, nil
 }
 
-// ReadOnly is Handler for other nodes: it serves what the store has and takes nothing.
+// ReadOnly returns a read-only Handler, for other nodes.
 func (s *Store) ReadOnly() http.Handler {
 	inner := s.Handler(nil, nil)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -8,8 +8,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// needsPull decides whether an image is to be pulled. has tells whether the store has it, pulled when its reference
-// was last resolved. Policies are Compose's: always, missing (the default), never, daily, weekly, every_<duration>.
+// needsPull reports whether an image must be pulled. has is whether the store has it, and pulled is
+// when its reference was last resolved. The policies are Compose's: always, missing (the default),
+// never, daily, weekly, every_<duration>.
 func needsPull(policy string, has bool, pulled, now time.Time) (bool, error) {
 	var every time.Duration
 	switch policy {

@@ -15,7 +15,7 @@ func allocated(info fs.FileInfo) int64 {
 	return info.Size()
 }
 
-// reporter hands progress to a ProgressFunc, one at a time. The nil reporter and one of a nil function do nothing.
+// reporter serializes calls to a ProgressFunc. A nil reporter or a nil function does nothing.
 type reporter struct {
 	mu sync.Mutex
 	fn ProgressFunc

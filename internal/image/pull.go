@@ -11,18 +11,19 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// PullOptions says how to pull.
+// PullOptions configures Pull.
 type PullOptions struct {
-	Policy   string // see Spec.PullPolicy; "" is missing
+	Policy   string // see Spec.PullPolicy; "" means "missing"
 	Auth     Auth
 	Progress ProgressFunc // may be nil
-	Peers    []Peer       // asked first for a pinned reference
+	Peers    []Peer       // tried first if the reference has a digest
 }
 
-// Pull makes sure that the store has the image ref as far as the policy asks, and returns it. ErrNotFound when there
-// is none, ErrInvalid when what the registry sends is not what the digests say or the registry refuses, ErrUnsupported
-// when it is not for this platform, ErrUnavailable when the registry cannot be reached. What an interrupted download
-// got so far is kept and used by the next; else nothing remains of a failed pull.
+// Pull pulls the image ref if the policy requires it, and returns the image. It returns ErrNotFound
+// if the image does not exist, ErrInvalid on a digest mismatch or if the registry rejects the
+// request, ErrUnsupported if the image is for another platform, and ErrUnavailable if the registry
+// is unreachable. Partial downloads are kept for the next pull to resume. A failed pull adds no
+// image.
 func (s *Store) Pull(ctx context.Context, ref string, opt PullOptions) (Image, error) {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -63,12 +64,12 @@ func (s *Store) local(ctx context.Context, ref Ref, opt PullOptions) (img Image,
 	if need {
 		return Image{}, true, nil
 	}
-	defer s.hold(append(rec.content(digest), rec.Rootfs)...)()
+	defer s.pin(append(rec.content(digest), rec.Rootfs)...)()
 	img, err = s.describe(ctx, ref, digest, rec)
 	return img, false, err
 }
 
-// pullFrom pulls what of the image is not here yet, each part from the first source that has it.
+// pullFrom pulls the missing parts of an image, each from the first source that has it.
 func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *reporter) (Image, error) {
 	p := &pull{store: s, src: src, report: report}
 	if err := src.try(ctx, 0, func(repo *repository) error {
@@ -78,7 +79,7 @@ func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *rep
 	}); err != nil {
 		return Image{}, err
 	}
-	release := s.hold(append(p.rec.content(p.digest), s.rootfsName(p.config.RootFS.DiffIDs))...)
+	release := s.pin(append(p.rec.content(p.digest), s.rootfsName(p.config.RootFS.DiffIDs))...)
 	var img Image
 	err := p.fetch(ctx)
 	if err == nil {
@@ -86,15 +87,15 @@ func (s *Store) pullFrom(ctx context.Context, src *sources, ref Ref, report *rep
 	}
 	release()
 	if isFull(err) {
-		err = errors.Join(err, s.forget(p.rec.content(p.digest)), s.dropPartials(p.rec.Layers))
+		err = errors.Join(err, s.removeUnreferenced(p.rec.content(p.digest)), s.dropPartials(p.rec.Layers))
 	}
 	return img, err
 }
 
-// LocalHost is the registry in the names of images that are built, not pulled. There is no such host.
+// LocalHost is the placeholder registry in the names of locally built images. No such host exists.
 const LocalHost = "holdfast.local"
 
-// registryHost is where the registry of that name is reached.
+// registryHost returns the host to contact for a registry name.
 func registryHost(host string) string {
 	if host == "docker.io" {
 		return "index.docker.io"
@@ -102,21 +103,21 @@ func registryHost(host string) string {
 	return host
 }
 
-// pull is one image on its way.
+// pull is an image pull in progress.
 type pull struct {
 	store  *Store
 	src    *sources
-	repo   *repository // that has told what the image is
+	repo   *repository // the source that resolved the reference
 	report *reporter
 
-	digest    string   // of what the reference resolves to
+	digest    string   // what the reference resolves to
 	documents [][]byte // index, manifest and config
 	manifest  *v1.Manifest
 	config    *v1.ConfigFile
 	rec       record
 }
 
-// resolve fetches and checks all but the layers.
+// resolve fetches and verifies everything except the layers.
 func (p *pull) resolve(ctx context.Context, ref Ref) error {
 	which := ref.Tag
 	if ref.Digest != "" {
@@ -127,7 +128,7 @@ func (p *pull) resolve(ctx context.Context, ref Ref) error {
 		return err
 	}
 	p.digest, p.documents = digestOf(data), [][]byte{data}
-	p.rec.Manifest, p.rec.Brought = p.digest, m.brought
+	p.rec.Manifest, p.rec.Brought = p.digest, m.imported
 	if m.index != nil {
 		d, err := choose(m.index, p.store.opt.Platform)
 		if err != nil {
@@ -166,7 +167,8 @@ func (p *pull) resolveConfig(ctx context.Context) error {
 	return err
 }
 
-// fetch downloads the layers, several at a time, and unpacks each as soon as it and all below it are there.
+// fetch downloads the layers concurrently, and unpacks each as soon as it and all lower layers have
+// arrived.
 func (p *pull) fetch(ctx context.Context) error {
 	for _, data := range p.documents {
 		if _, err := p.store.putBytes(ctx, data); err != nil {

@@ -14,9 +14,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Push sends the image ref to the registry that its name tells, what is there already left out. Of a multi-platform image only this
-// platform's part is sent. ErrNotFound when the store does not have it, ErrInvalid when its name has no registry or that refuses it,
-// ErrUnavailable when the registry cannot be reached.
+// Push uploads the image ref to the registry in its name, skipping blobs that the registry has. For
+// a multi-platform image it pushes only this platform. It returns ErrNotFound if the store does not
+// have the image, ErrInvalid if the name has no registry or the registry rejects the push, and
+// ErrUnavailable if the registry is unreachable.
 func (s *Store) Push(ctx context.Context, ref string, auth Auth, progress ProgressFunc) error {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -29,7 +30,7 @@ func (s *Store) Push(ctx context.Context, ref string, auth Auth, progress Progre
 	if r.Host() == LocalHost {
 		return holdfast.Errorf(holdfast.ErrInvalid, "push %s: its name has no registry: give it one, as REGISTRY/NAME:TAG, with image: in the Compose file", r)
 	}
-	defer s.hold(rec.content(digest)...)()
+	defer s.pin(rec.content(digest)...)()
 	if err := s.push(ctx, r, rec, auth, &reporter{fn: progress}); err != nil {
 		return fmt.Errorf("push %s: %w", r, err)
 	}
@@ -65,7 +66,7 @@ func (s *Store) push(ctx context.Context, ref Ref, rec record, auth Auth, report
 	return nil
 }
 
-// stored is an image of the store as the registry client reads it.
+// stored adapts a stored image to the registry client's interface.
 type stored struct {
 	store     *Store
 	rec       record

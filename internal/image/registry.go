@@ -13,20 +13,22 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Handler serves the store over the OCI distribution API (pull, push, list, delete of tags and manifests), for clients
-// such as docker, podman and buildah on this machine and for other nodes. It asks for no credentials: the caller decides
-// by admit who is answered (nil: all; ErrForbidden says why not), and by remove whether an image that a client deletes may go.
+// Handler serves the store over the OCI distribution API: pull, push, list, and deletion of tags
+// and manifests. Its clients are other nodes and local tools such as docker, podman and buildah. It
+// does no authentication. admit authorizes requests and returns ErrForbidden to deny one; a nil
+// admit allows all. remove is called to delete an image and may refuse.
 //
-// A repository is filed under the address by which the client reached us: what is pushed to localhost:7070/web is the
-// image localhost:7070/web. Names elsewhere can be read, not changed: one that starts with a host, and one with a query
-// ns=<host> as containerd sends it for mirrors, is taken in full: /v2/holdfast.local/arcade/web/… serves holdfast.local/arcade/web.
+// A repository is stored under the address that the client used, so a push to localhost:7070/web
+// creates the image localhost:7070/web. Other registries' names are read-only. A name is fully
+// qualified if it starts with a host, or if the query has ns=<host> as containerd sends to mirrors.
+// For example, /v2/holdfast.local/arcade/web/… serves holdfast.local/arcade/web.
 //
 // https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md
 func (s *Store) Handler(admit func(*http.Request) error, remove func(ctx context.Context, ref string) error) http.Handler {
 	return &server{store: s, admit: admit, remove: remove, uploads: map[string]*upload{}}
 }
 
-// route is what a path of the API names.
+// route is a parsed API path.
 type route struct {
 	kind string // base, catalog, tags, manifest, blob, uploads, upload, referrers
 	name string // repository
@@ -39,7 +41,7 @@ var (
 	uploadPattern = regexp.MustCompile(`^[A-Z2-7]{26}$`)
 )
 
-// parseRoute parses the path of a request. The error has a code of the specification.
+// parseRoute parses a request path. Errors carry the specification's error codes.
 func parseRoute(path string) (route, error) {
 	rest, ok := strings.CutPrefix(path, "/v2")
 	switch {
@@ -60,7 +62,7 @@ func parseRoute(path string) (route, error) {
 	return r, r.checkArg()
 }
 
-// splitRoute splits "name/…": names have slashes, so the end decides.
+// splitRoute splits "name/…". Names may contain slashes, so it matches on the suffix.
 func splitRoute(path string) (route, bool) {
 	if name, ok := strings.CutSuffix(path, "/tags/list"); ok {
 		return route{kind: "tags", name: name}, true
@@ -101,7 +103,7 @@ func (r route) checkArg() error {
 	return nil
 }
 
-// apiError is an error as the API tells it.
+// apiError is an error response of the distribution API.
 type apiError struct {
 	status  int
 	code    string
@@ -164,7 +166,7 @@ func writeError(w http.ResponseWriter, r *http.Request, e *apiError) {
 
 func (g *server) serve(w http.ResponseWriter, r *http.Request, rt route) error {
 	get := r.Method == http.MethodGet || r.Method == http.MethodHead
-	if rt.kind == "base" && get { // clients that are refused here do not print why
+	if rt.kind == "base" && get { // clients do not show the reason for a denial here
 		return writeReply(w, map[string]string{})
 	}
 	if g.admit != nil {
@@ -211,7 +213,7 @@ func repoOf(r *http.Request, name string) string {
 	return canonicalHost(r.Host) + "/" + name
 }
 
-// canonicalHost gives this machine one name.
+// canonicalHost rewrites loopback addresses as localhost.
 func canonicalHost(hostport string) string {
 	host, port, err := net.SplitHostPort(hostport)
 	if err != nil {
@@ -232,22 +234,23 @@ func refOf(r *http.Request, rt route) (Ref, error) {
 	return ParseRef(text + ":" + rt.arg)
 }
 
-// ownRef returns the reference that a request is to change. It must be under the address by which the request came, whatever
-// its headers say: who may only reach us must not put an image in the place of another registry's.
-func ownRef(r *http.Request, rt route) (Ref, error) {
+// writableRef returns the reference that a request modifies. It must be under the local address
+// that received the request, regardless of headers. Otherwise any client could replace another
+// registry's image.
+func writableRef(r *http.Request, rt route) (Ref, error) {
 	ref, err := refOf(r, rt)
 	if err != nil {
 		return Ref{}, err
 	}
-	here := arrival(r)
+	here := localAddr(r)
 	if ref.Host() != here {
 		return Ref{}, apiErr(http.StatusForbidden, "DENIED", "%s is not this registry's: push to %s/NAME, or use holdfast image tag", ref.Name(), here)
 	}
 	return ref, nil
 }
 
-// arrival is the address that a request was sent to.
-func arrival(r *http.Request) string {
+// localAddr returns the local address that received the request.
+func localAddr(r *http.Request) string {
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		return canonicalHost(addr.String())
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// getBlob serves content, whole or a range of it. What a push asks for is about to be named: it is not collected for a
-// while.
+// getBlob serves a blob or a range of it. A HEAD request restarts the blob's grace period, since a
+// push is probably about to reference it.
 func (g *server) getBlob(w http.ResponseWriter, r *http.Request, rt route) error {
 	f, err := g.store.openBlob(rt.arg)
 	if err != nil {
@@ -37,7 +37,7 @@ func (g *server) getBlob(w http.ResponseWriter, r *http.Request, rt route) error
 	return nil
 }
 
-// touch starts the grace time of content anew.
+// touch restarts a blob's garbage collection grace period.
 func (s *Store) touch(digest string) error {
 	now := s.opt.Now()
 	return os.Chtimes(s.blobPath(digest), now, now)
@@ -66,16 +66,16 @@ func (g *server) getManifest(w http.ResponseWriter, r *http.Request, rt route) e
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	w.Header().Set("Docker-Content-Digest", digest)
 	if _, rec, err := g.store.find(Ref{Digest: digest}); err == nil && rec.Brought {
-		w.Header().Set(broughtHeader, "1")
+		w.Header().Set(importedHeader, "1")
 	}
 	if r.Method == http.MethodHead {
 		return nil
 	}
-	_, _ = w.Write(data) // the answer has begun: there is nobody to tell
+	_, _ = w.Write(data) // too late to report an error
 	return nil
 }
 
-// referrers answers that nothing refers to the image: what is not an image is not stored.
+// referrers responds with an empty list, because the store holds only images.
 func (g *server) referrers(w http.ResponseWriter) error {
 	w.Header().Set("Content-Type", string(types.OCIImageIndex))
 	return json.NewEncoder(w).Encode(v1.IndexManifest{SchemaVersion: 2, MediaType: types.OCIImageIndex, Manifests: []v1.Descriptor{}})
@@ -120,7 +120,7 @@ func (g *server) catalog(w http.ResponseWriter, r *http.Request) error {
 	for _, name := range g.store.names() {
 		parsed, err := ParseRef(name)
 		if err != nil {
-			continue // filed by another version; it cannot be asked for either
+			continue // written by another version and not addressable
 		}
 		repos = append(repos, strings.TrimPrefix(parsed.Repo, canonicalHost(r.Host)+"/"))
 	}
@@ -132,7 +132,8 @@ func (g *server) catalog(w http.ResponseWriter, r *http.Request) error {
 	return writeReply(w, map[string]any{"repositories": repos})
 }
 
-// page cuts the sorted list to what the query's n and last ask for, and links to the rest.
+// page applies the query's n and last parameters to the sorted list, and sets a Link header for the
+// next page.
 func page(w http.ResponseWriter, r *http.Request, list []string) ([]string, error) {
 	q := r.URL.Query()
 	if last := q.Get("last"); last != "" {

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// server is the Handler of a store.
+// server implements Store.Handler.
 type server struct {
 	store  *Store
 	admit  func(*http.Request) error
@@ -29,19 +29,20 @@ type server struct {
 // maxUploads bounds how many uploads may be open at a time.
 const maxUploads = 1000
 
-// upload is content that a client is sending. It does not survive the process; the client starts again.
+// upload is a blob upload in progress. It does not survive a restart; the client then starts over.
 type upload struct {
 	id   string
 	repo string
 
 	mu   sync.Mutex // held while a request works on the upload
-	file *os.File   // nil when it has ended
+	file *os.File   // nil once finished or canceled
 	hash hash.Hash
 	size int64
 	last time.Time
 }
 
-// startUpload begins an upload, or takes content at once: in the body, or because it is there already.
+// startUpload starts an upload session. A blob mount or a single-request upload completes
+// immediately.
 func (g *server) startUpload(w http.ResponseWriter, r *http.Request, rt route) error {
 	q := r.URL.Query()
 	if from := q.Get("mount"); digestPattern.MatchString(from) && g.store.hasBlob(from) {
@@ -87,7 +88,7 @@ func (g *server) newUpload(repo string) (*upload, error) {
 	return u, nil
 }
 
-// expireLocked ends uploads that nobody has worked on for the grace time.
+// expireLocked cancels uploads that have been idle for the grace period.
 func (g *server) expireLocked() {
 	limit := g.store.opt.Now().Add(-g.store.opt.Grace)
 	for id, u := range g.uploads {
@@ -102,7 +103,7 @@ func (g *server) expireLocked() {
 	}
 }
 
-// end gives up the upload's file. u.mu is held.
+// end deletes the upload's file. The caller holds u.mu.
 func (u *upload) end() {
 	if u.file != nil {
 		discard(u.file)
@@ -141,7 +142,7 @@ func (g *server) serveUpload(w http.ResponseWriter, r *http.Request, rt route) e
 	return apiErr(http.StatusMethodNotAllowed, "UNSUPPORTED", "%s is not supported here", r.Method)
 }
 
-// drop ends u. u.mu is held.
+// drop ends u and unregisters it. The caller holds u.mu.
 func (g *server) drop(u *upload) {
 	u.end()
 	g.mu.Lock()
@@ -149,7 +150,8 @@ func (g *server) drop(u *upload) {
 	g.mu.Unlock()
 }
 
-// accepted tells the client where to go on. An empty upload's range is "0-0" too; that is how the protocol is.
+// accepted tells the client where to continue. The protocol reports an empty upload's range as
+// "0-0" too.
 func (u *upload) accepted(w http.ResponseWriter, status int) {
 	h := w.Header()
 	h.Set("Location", "/v2/"+u.repo+"/blobs/uploads/"+u.id)
@@ -171,7 +173,7 @@ func (g *server) patch(w http.ResponseWriter, r *http.Request, u *upload) error 
 	return nil
 }
 
-// receive appends the request's body. When the client breaks off, what came so far counts.
+// receive appends the request body. If the client disconnects, the bytes received so far are kept.
 func (g *server) receive(r *http.Request, u *upload) error {
 	want := int64(-1)
 	if text := r.Header.Get("Content-Range"); text != "" {
@@ -197,7 +199,7 @@ func (g *server) receive(r *http.Request, u *upload) error {
 	return nil
 }
 
-// copyHashed appends r to u so that hash and size agree with the file whatever happens.
+// copyHashed appends r to u, keeping hash and size consistent with the file even on error.
 func copyHashed(u *upload, r io.Reader) (int64, error) {
 	buf := make([]byte, 128<<10)
 	total := int64(0)
@@ -221,7 +223,8 @@ func copyHashed(u *upload, r io.Reader) (int64, error) {
 	}
 }
 
-// finish takes the last part, if there is one, checks the digest, and files the content. u.mu is held.
+// finish appends the final chunk, if any, verifies the digest and stores the blob. The caller holds
+// u.mu.
 func (g *server) finish(w http.ResponseWriter, r *http.Request, u *upload, digest string) error {
 	if !digestPattern.MatchString(digest) {
 		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "%.100q is not a sha256 digest", digest)
@@ -233,7 +236,7 @@ func (g *server) finish(w http.ResponseWriter, r *http.Request, u *upload, diges
 	if got := "sha256:" + hex.EncodeToString(u.hash.Sum(nil)); got != digest {
 		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "content is %s (%d bytes), not %s", got, u.size, digest)
 	}
-	if err := g.store.adopt(u.file, digest); err != nil {
+	if err := g.store.commitBlob(u.file, digest); err != nil {
 		return err
 	}
 	if err := g.store.syncBlobs(); err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// putManifest files an image that was pushed. Its content must be there already. An image is unpacked before the push
-// is acknowledged, so that what is listed can be run.
+// putManifest adds a pushed image, whose blobs must already be uploaded. It unpacks the image
+// before acknowledging the push, so every listed image can run.
 func (g *server) putManifest(w http.ResponseWriter, r *http.Request, rt route) error {
 	data, err := readSmall(http.MaxBytesReader(w, r.Body, maxManifest+1))
 	if err != nil {
@@ -27,12 +27,12 @@ func (g *server) putManifest(w http.ResponseWriter, r *http.Request, rt route) e
 	if err != nil {
 		return err
 	}
-	parsed, err := ownRef(r, rt)
+	parsed, err := writableRef(r, rt)
 	if err != nil {
 		return err
 	}
 	if byDigest {
-		parsed = Ref{} // a part of an index, or named later
+		parsed = Ref{} // part of an index, or to be tagged later
 	}
 	if err := g.acceptManifest(r.Context(), parsed, digest, data, m); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (g *server) acceptManifest(ctx context.Context, parsed Ref, digest string, 
 			}
 		}
 	}
-	release := s.hold(digest)
+	release := s.pin(digest)
 	defer release()
 	if _, err := s.putBytes(ctx, data); err != nil {
 		return err
@@ -67,9 +67,10 @@ func (g *server) acceptManifest(ctx context.Context, parsed Ref, digest string, 
 	return err
 }
 
-// deleteManifest takes a tag from its image, or removes an image by its digest, unless it has names elsewhere too.
+// deleteManifest removes a tag, or an image by digest. It refuses to remove an image that also has
+// names under another registry.
 func (g *server) deleteManifest(w http.ResponseWriter, r *http.Request, rt route) error {
-	parsed, err := ownRef(r, rt)
+	parsed, err := writableRef(r, rt)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Auth is what a registry asks for; the zero value is anonymous.
+// Auth holds registry credentials. The zero value is anonymous.
 type Auth struct {
 	Username      string `json:"username,omitempty"`
 	Password      string `json:"password,omitempty"`
@@ -25,8 +25,9 @@ type Auth struct {
 	RegistryToken string `json:"registryToken,omitempty"`
 }
 
-// Credentials returns what the user's Docker configuration ($DOCKER_CONFIG or ~/.docker/config.json, and the credential
-// helpers that it names) holds for the registry of ref. For the process that has the user's home: the CLI.
+// Credentials returns the credentials for ref's registry from the user's Docker configuration
+// ($DOCKER_CONFIG or ~/.docker/config.json) and its credential helpers. It is meant for the CLI,
+// which runs as the user.
 func Credentials(ctx context.Context, ref string) (Auth, error) {
 	r, err := ParseRef(ref)
 	if err != nil {
@@ -56,12 +57,12 @@ func (a Auth) authenticator() authn.Authenticator {
 	})
 }
 
-// repository is one repository of a registry that we are logged in to.
+// repository is an authenticated client for one repository.
 type repository struct {
-	name     string // of the registry or node, for people
+	name     string // registry or node name, for messages
 	client   *http.Client
 	base     url.URL // …/v2/<repository>
-	attempts int     // at one layer; 0: as the store's options say
+	attempts int     // per layer; 0 means Options.Attempts
 }
 
 // connect logs in to the registry at host for pulling from the repository path.
@@ -82,7 +83,8 @@ func (s *Store) connect(ctx context.Context, host, path string, auth Auth) (*rep
 	return &repository{name: host, client: &http.Client{Transport: rt}, base: base}, nil
 }
 
-// isPlainHTTP reports whether host may be talked to without TLS: this machine, and what the options name.
+// isPlainHTTP reports whether host may be contacted without TLS: it is loopback or listed in
+// Options.Insecure.
 func (s *Store) isPlainHTTP(host string) bool {
 	name := host
 	if i := strings.LastIndexByte(host, ':'); i > 0 && !strings.HasSuffix(host, "]") {
@@ -99,7 +101,8 @@ func (s *Store) isPlainHTTP(host string) bool {
 	return false
 }
 
-// get sends a GET for path below the repository. Answers but 200, 206 and 416 are errors.
+// get sends a GET for path under the repository. Any status other than 200, 206 and 416 is an
+// error.
 func (r *repository) get(ctx context.Context, path string, header http.Header) (*http.Response, error) {
 	u := r.base
 	u.Path += path
@@ -144,11 +147,11 @@ func (r *repository) manifest(ctx context.Context, which, want string) (data []b
 		return nil, manifest{}, holdfast.Errorf(holdfast.ErrInvalid, "manifest %s has content %s", want, got)
 	}
 	m, err = parseManifest(data, resp.Header.Get("Content-Type"))
-	m.brought = resp.Header.Get(broughtHeader) != ""
+	m.imported = resp.Header.Get(importedHeader) != ""
 	return data, m, err
 }
 
-// remoteError gives err the kind that says whether another try is of use.
+// remoteError assigns err a kind, which tells the caller whether to retry.
 func remoteError(err error) error {
 	var te *transport.Error
 	switch {

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image/erofs"
 )
 
-// Options of a store. The zero value is good.
+// Options configures a Store. The zero value is valid.
 type Options struct {
 	Log *slog.Logger // nil discards
 	// Platform of the images that are run; default: this machine's.
@@ -29,16 +29,16 @@ type Options struct {
 	PlainDirs bool
 	// Parallel is how many layers of one image are downloaded at a time; default 4.
 	Parallel int
-	// Attempts is how often a download that broke off is taken up again; default 5.
+	// Attempts is the maximum number of tries per layer download; default 5.
 	Attempts int
-	// Backoff is the wait before the second attempt, doubled with each; default 300ms.
+	// Backoff is the wait before the second attempt, and doubles after each; default 300ms.
 	Backoff time.Duration
-	// Stall is how long a download may deliver nothing before it counts as broken off; default 30s.
+	// Stall is how long a download may receive nothing before it is aborted; default 30s.
 	Stall time.Duration
-	// Grace is how long content that no image names yet is kept, for pushes and pulls that go on later; default 1h.
+	// Grace is how long unreferenced blobs are kept for unfinished pushes and pulls; default 1h.
 	Grace     time.Duration
 	Transport http.RoundTripper // to registries; default: http.DefaultTransport
-	Insecure  []string          // registries (host:port) without TLS, beside those on this machine
+	Insecure  []string          // registries (host:port) without TLS, in addition to loopback
 	Now       func() time.Time  // default time.Now
 }
 
@@ -71,30 +71,31 @@ func defaultTo[T comparable](v, def T) T {
 	return v
 }
 
-// Store is a node's images. One process has it open at a time. Safe for concurrent use.
+// Store is a node's image store. Only one process may have it open. It is safe for concurrent use.
 type Store struct {
 	dir   string
 	opt   Options
 	plain bool
 	locks keyLocks
 
-	mu     sync.Mutex // guards what follows; held by no one who waits for I/O but of the index
+	mu     sync.Mutex // guards the fields below; held during index writes and garbage collection, but not downloads
 	idx    index
-	leases map[string]int // digests and root file systems that must not be collected now
+	leases map[string]int // pin counts of digests and root file systems
 
 	lock *os.File
 }
 
-// Folders of a store.
+// Directories of a store.
 const (
 	blobDir    = "blobs/sha256"
-	partialDir = "partial" // what interrupted downloads have so far, by digest
+	partialDir = "partial" // interrupted downloads, by digest
 	rootfsDir  = "rootfs"
 	uploadDir  = "uploads"
 	tmpDir     = "tmp"
 )
 
-// Open opens the store in dir, which it makes if need be. ErrConflict when another process has it open.
+// Open opens the store in dir, creating it if necessary. It returns ErrConflict if another process
+// has it open.
 func Open(dir string, opt Options) (*Store, error) {
 	s := &Store{dir: dir, opt: opt.withDefaults(), leases: map[string]int{}}
 	if err := s.open(); err != nil {
@@ -107,7 +108,7 @@ func (s *Store) open() error {
 	if err := s.lockDir(); err != nil {
 		return err
 	}
-	// What a process that was killed left here belongs to nothing.
+	// Remove temporary files left by a crash.
 	for _, stale := range []string{tmpDir, uploadDir} {
 		if err := os.RemoveAll(s.path(stale)); err != nil {
 			return err
@@ -126,7 +127,8 @@ func (s *Store) open() error {
 	return err
 }
 
-// probe decides whether root file systems are plain directories. The file system counts as much as the kernel.
+// probe reports whether root file systems must be plain directories. That depends on both the
+// kernel and the underlying file system.
 func (s *Store) probe() (plain bool, err error) {
 	if s.opt.PlainDirs {
 		return true, nil
@@ -136,7 +138,7 @@ func (s *Store) probe() (plain bool, err error) {
 	case errors.Is(err, holdfast.ErrUnsupported):
 		s.opt.Log.Info("images are unpacked to plain directories", "reason", err)
 		return true, nil
-	case isFull(err): // nothing can be tried: go on as before
+	case isFull(err): // cannot probe; keep the existing format
 		for _, rec := range s.idx.Images {
 			return strings.HasSuffix(rec.Rootfs, plainSuffix), nil
 		}
@@ -160,21 +162,22 @@ func (s *Store) lockDir() error {
 	return nil
 }
 
-// Close lets another process open the store. Calls under way must have returned.
+// Close releases the store's lock. All other calls must have returned.
 func (s *Store) Close() error { return s.lock.Close() }
 
 func (s *Store) path(parts ...string) string {
 	return filepath.Join(append([]string{s.dir}, parts...)...)
 }
 
-// Hold keeps the image with the given digest from being collected until the returned function is called: from the
-// moment an image is chosen for a container until something that Prune's keep knows names it.
+// Pin protects the image with the given digest from garbage collection until release is called. It
+// covers the time between choosing an image for a container and Prune's keep function knowing about
+// it.
 func (s *Store) Hold(digest string) (release func()) {
-	return s.hold(digest)
+	return s.pin(digest)
 }
 
-// hold keeps content and root file systems with these names from being collected.
-func (s *Store) hold(names ...string) (release func()) {
+// pin protects the named blobs and root file systems from garbage collection.
+func (s *Store) pin(names ...string) (release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, name := range names {
@@ -191,7 +194,7 @@ func (s *Store) hold(names ...string) (release func()) {
 	})
 }
 
-// keyLocks are mutexes by name that one can give up waiting for.
+// keyLocks is a set of mutexes by key, with cancelable waiting.
 type keyLocks struct {
 	mu    sync.Mutex
 	locks map[string]*keyLock
@@ -202,7 +205,8 @@ type keyLock struct {
 	waiters int
 }
 
-// lock waits until it has the lock of key, or for ctx. waiting, when not nil, is called once if it has to wait.
+// lock blocks until it acquires the lock for key or ctx is done. If it has to wait, it first calls
+// waiting, which may be nil.
 func (k *keyLocks) lock(ctx context.Context, key string, waiting func()) (unlock func(), err error) {
 	k.mu.Lock()
 	l := k.locks[key]

@@ -16,7 +16,8 @@ import (
 // zstdMemory bounds the window that a zstd stream may ask for.
 const zstdMemory = 512 << 20
 
-// decompress returns what r holds when it is gzip or zstd, by its first bytes, and else r itself.
+// decompress detects gzip or zstd by magic number and returns the decompressed stream. Uncompressed
+// input passes through.
 func decompress(r io.Reader) (io.ReadCloser, error) {
 	br := bufio.NewReaderSize(r, 256<<10)
 	head, err := br.Peek(4)
@@ -42,8 +43,8 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 	return io.NopCloser(br), nil
 }
 
-// readAhead reads r in a goroutine of its own, so that decompressing and unpacking use two cores. Close ends it and
-// waits until it no longer reads r.
+// readAhead reads r in a separate goroutine, so that decompression and unpacking can use two cores.
+// Close stops the goroutine and waits for it.
 type readAhead struct {
 	full chan []byte
 	free chan []byte
@@ -94,7 +95,7 @@ func (a *readAhead) run(r io.Reader) {
 	}
 }
 
-// fill reads until buf is full or r gives an error, which it returns as it is.
+// fill reads until buf is full or r returns an error, which it returns unchanged.
 func fill(r io.Reader, buf []byte) (n int, err error) {
 	for n < len(buf) && err == nil {
 		var m int

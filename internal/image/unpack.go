@@ -18,7 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// rootfsFormat is part of a root file system's name: raise it when what is made of the same layers changes.
+// rootfsFormat is part of a root file system's name. Increment it when the same layers would unpack
+// differently.
 const rootfsFormat = "1"
 
 // Suffixes of the names of root file systems.
@@ -41,13 +42,13 @@ func (s *Store) rootfsName(diffIDs []v1.Hash) string {
 	return name + erofsSuffix
 }
 
-// writer is what both forms of a root file system share.
+// writer is implemented by both root file system formats.
 type writer interface {
 	rootfs.Content
 	Finish(root *rootfs.Node) error
 }
 
-// unpacking is one root file system in the making.
+// unpacking describes a root file system to unpack.
 type unpacking struct {
 	layers  []Layer
 	diffIDs []v1.Hash
@@ -56,11 +57,11 @@ type unpacking struct {
 	report *reporter
 }
 
-// allReady is the ready of layers that are all in the store.
+// allReady is the ready function for layers that are already stored.
 func allReady(context.Context, int) error { return nil }
 
-// unpack makes the root file system of u's layers, unless the store has it, and returns its name and size. The caller
-// holds the name.
+// unpack builds the root file system for u's layers unless the store has it, and returns its name
+// and size. The caller must have pinned the name.
 func (s *Store) unpack(ctx context.Context, u unpacking) (name string, size int64, err error) {
 	name = s.rootfsName(u.diffIDs)
 	unlock, err := s.locks.lock(ctx, name, nil)
@@ -119,7 +120,7 @@ func (s *Store) unpackPlain(ctx context.Context, u unpacking, final string) (int
 	if err := s.applyAll(ctx, u, w); err != nil {
 		return 0, err
 	}
-	// The size goes into the name's own file, written before the name is there.
+	// Write the size file before the directory gets its final name.
 	size := dir + "/size"
 	if err := os.WriteFile(size, fmt.Append(nil, w.Bytes), 0o600); err != nil {
 		return 0, err
@@ -130,7 +131,7 @@ func (s *Store) unpackPlain(ctx context.Context, u unpacking, final string) (int
 	return w.Bytes, os.Rename(w.Root(), final)
 }
 
-// rootfsBytes returns the size of a root file system that is there.
+// rootfsBytes returns the size of an existing root file system.
 func (s *Store) rootfsBytes(name string) (int64, error) {
 	if !s.plain {
 		return diskBytes(s.path(rootfsDir, name))
@@ -157,7 +158,7 @@ func (s *Store) applyAll(ctx context.Context, u unpacking, w writer) error {
 	return w.Finish(tree.Root())
 }
 
-// apply lays layer i over the tree and checks that its uncompressed content is what the image's config says.
+// apply applies layer i to the tree and verifies its diff ID against the image config.
 func (s *Store) apply(ctx context.Context, u unpacking, i int, tree *rootfs.Tree) error {
 	f, err := s.openBlob(u.layers[i].Digest)
 	if err != nil {
@@ -174,10 +175,10 @@ func (s *Store) apply(ctx context.Context, u unpacking, i int, tree *rootfs.Tree
 	ahead := newReadAhead(io.TeeReader(zr, h))
 	defer ahead.Close()
 	if err := tree.Apply(ahead); err != nil {
-		return blameLayer(err)
+		return asInvalidInput(err)
 	}
 	if _, err := io.Copy(io.Discard, ahead); err != nil {
-		return blameLayer(err)
+		return asInvalidInput(err)
 	}
 	counted.done()
 	if got := hex.EncodeToString(h.Sum(nil)); got != u.diffIDs[i].Hex {
@@ -186,8 +187,8 @@ func (s *Store) apply(ctx context.Context, u unpacking, i int, tree *rootfs.Tree
 	return nil
 }
 
-// blameLayer marks the errors of decompression, which have many types, as the input's fault.
-func blameLayer(err error) error {
+// asInvalidInput maps decompression errors, which have many types, to ErrInvalid.
+func asInvalidInput(err error) error {
 	var pathErr *os.PathError
 	if holdfast.KindOf(err) != nil || isFull(err) || errors.As(err, &pathErr) ||
 		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {

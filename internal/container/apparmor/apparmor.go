@@ -1,4 +1,5 @@
-// Package apparmor knows the AppArmor profile that containers have, and which others this node's kernel has.
+// Package apparmor loads the default AppArmor profile for containers and checks which profiles the
+// node's kernel has.
 //
 // May import only the root package and the standard library.
 package apparmor
@@ -20,20 +21,20 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Default is the profile of containers whose service names none.
+// Default is the profile for containers whose service does not specify one.
 const Default = "holdfast-default"
 
 //go:embed holdfast-default
 var defaultText []byte
 
-// Node is what a machine has of AppArmor.
+// Node gives access to a machine's AppArmor state.
 type Node struct {
-	Sys    string // where sysfs is, with securityfs in it; "": /sys
-	Parser string // the program that loads profiles; "": apparmor_parser
+	Sys    string // sysfs mount point, with securityfs under it; default /sys
+	Parser string // the program that loads profiles; default apparmor_parser
 	Log    *slog.Logger
 
 	mu     sync.Mutex
-	loaded bool // Default, as this program has it
+	loaded bool // this process has loaded Default
 	warned bool
 }
 
@@ -44,13 +45,14 @@ func (n *Node) sys(name string) string {
 	return filepath.Join(n.Sys, name)
 }
 
-// Enabled reports whether the kernel confines programs by profiles.
+// Enabled reports whether AppArmor is enabled in the kernel.
 func (n *Node) Enabled() bool {
 	text, err := os.ReadFile(n.sys("module/apparmor/parameters/enabled"))
 	return err == nil && bytes.HasPrefix(text, []byte("Y"))
 }
 
-// Check reports why a container cannot have a profile: ErrUnsupported where AppArmor is off, ErrInvalid when there is none of the name.
+// Check verifies that a container can use profile. It returns ErrUnsupported if AppArmor is off and
+// ErrInvalid if the profile is not loaded.
 func (n *Node) Check(profile string) error {
 	if !n.Enabled() {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "AppArmor profile %q: AppArmor is off on this node", profile)
@@ -71,8 +73,9 @@ func (n *Node) has(profile string) (bool, error) {
 	return strings.Contains("\n"+string(text), "\n"+profile+" ("), nil
 }
 
-// Confine returns the profile for a container whose service names none: Default, which it loads if need be, or "" where AppArmor is
-// off or cannot load it. The latter is logged once: a container without it is still in its namespaces.
+// Confine returns the profile for a container whose service does not specify one. That is Default,
+// which it loads if necessary, or "" if AppArmor is off or loading fails. A load failure is only
+// logged, once, since namespaces still isolate the container.
 func (n *Node) Confine(ctx context.Context) string {
 	if !n.Enabled() {
 		return ""
@@ -91,7 +94,8 @@ func (n *Node) Confine(ctx context.Context) string {
 	return ""
 }
 
-// load loads Default unless it was and still is: another build's may differ, and an administrator may remove it.
+// load loads Default, unless this process already did and it is still loaded. Another build's
+// profile may differ, and an administrator may unload it.
 func (n *Node) load(ctx context.Context) error {
 	if n.loaded {
 		if has, err := n.has(Default); has || err != nil {

@@ -1,8 +1,9 @@
-// Package archive moves files in and out of a running container as tar streams. Every path is resolved inside the
-// container's root by openat2(2) with RESOLVE_IN_ROOT, so that no link of the container leads out of it, whatever it
-// changes meanwhile (CVE-2018-15664, CVE-2019-14271: nothing of the container is executed either).
+// Package archive copies files in and out of a running container as tar streams. It resolves every
+// path inside the container's root with openat2(2) and RESOLVE_IN_ROOT, so symlinks cannot escape
+// even if the container changes them concurrently (CVE-2018-15664). It never executes anything from
+// the container (CVE-2019-14271).
 //
-// It may import the root package, openat and libraries only.
+// May import only the root package, sys/openat and libraries.
 package archive
 
 import (
@@ -24,7 +25,8 @@ type Root struct {
 	ids uint32 // host id of the container's id 0
 }
 
-// Open opens the root of the container whose first process is pid on this node and whose id 0 is ids here.
+// Open opens the root of a container. pid is the host PID of its main process, and ids is the host
+// ID that its ID 0 maps to.
 func Open(pid int, ids uint32) (*Root, error) {
 	dir, err := os.Open(fmt.Sprintf("/proc/%d/root", pid))
 	if err != nil {
@@ -33,7 +35,7 @@ func Open(pid int, ids uint32) (*Root, error) {
 	return &Root{dir: dir, ids: ids}, nil
 }
 
-// Close lets go of the root.
+// Close closes the root directory.
 func (r *Root) Close() error { return r.dir.Close() }
 
 const resolve = unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS
@@ -62,8 +64,8 @@ func notFound(name string, err error) error {
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// asContainer runs work on a thread whose files belong to the container's root, with the powers of ours: in a mount
-// with mapped ids nobody else can create any. The thread ends with it.
+// asContainer runs work on a disposable thread that has the file system IDs of the container's root
+// and this process's capabilities. An unmapped ID cannot create files in an ID-mapped mount.
 func (r *Root) asContainer(work func() error) error {
 	if r.ids == 0 {
 		return work()
@@ -80,14 +82,16 @@ func (r *Root) asContainer(work func() error) error {
 	return <-done
 }
 
-// becomeOwner sets the calling thread's file system ids, and raises the capabilities that this drops again.
+// becomeOwner sets the calling thread's file system IDs and restores the capabilities that this
+// drops.
 func becomeOwner(id int) error {
 	hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var caps [2]unix.CapUserData
 	if err := unix.Capget(&hdr, &caps[0]); err != nil {
 		return fmt.Errorf("get capabilities: %w", err)
 	}
-	// Both calls return the former id and never an error; what they did shows at the first file.
+	// Both calls return the previous ID and never an error. A failure shows when the first file is
+	// created.
 	unix.SetfsgidRetGid(id) //nolint:errcheck // see above
 	unix.SetfsuidRetUid(id) //nolint:errcheck // see above
 	if err := unix.Capset(&hdr, &caps[0]); err != nil {

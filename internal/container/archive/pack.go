@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Pack writes name, a file or a directory with all in it, as a tar to w. Names in it start with name's base; owners
-// are the container's. Sockets are left out.
+// Pack writes name, a file or a directory tree, to w as a tar. Entry names start with name's base,
+// and owners are container IDs. Sockets are skipped.
 func (r *Root) Pack(name string, w io.Writer) error {
 	fd, err := r.openAt(name, unix.O_PATH|unix.O_NOFOLLOW)
 	if err != nil {
@@ -39,7 +39,7 @@ type packer struct {
 	seen map[[2]uint64]string // first name of each file with several links
 }
 
-// add writes what the O_PATH descriptor fd stands for, as name.
+// add writes the file behind the O_PATH descriptor fd as name.
 func (p *packer) add(fd int, name string) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
@@ -74,12 +74,12 @@ func (p *packer) add(fd int, name string) error {
 func (p *packer) header(st *unix.Stat_t, name string) *tar.Header {
 	return &tar.Header{
 		Name: name, Mode: int64(st.Mode & 0o7777), ModTime: time.Unix(st.Mtim.Sec, st.Mtim.Nsec),
-		Uid: p.own(st.Uid), Gid: p.own(st.Gid), Format: tar.FormatPAX,
+		Uid: p.containerID(st.Uid), Gid: p.containerID(st.Gid), Format: tar.FormatPAX,
 	}
 }
 
-// own translates an id of the node to the container's.
-func (p *packer) own(id uint32) int {
+// containerID translates a host ID to a container ID.
+func (p *packer) containerID(id uint32) int {
 	if id >= p.root.ids {
 		return int(id - p.root.ids)
 	}
@@ -138,7 +138,7 @@ func (p *packer) addDir(fd int, name string) error {
 	for _, entry := range entries {
 		child, err := unix.Openat(fd, entry, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 		if err == unix.ENOENT {
-			continue // gone since
+			continue // deleted in the meantime
 		}
 		if err != nil {
 			return fmt.Errorf("open %s/%s: %w", name, entry, err)
@@ -152,7 +152,7 @@ func (p *packer) addDir(fd int, name string) error {
 	return nil
 }
 
-// reopen opens what an O_PATH descriptor stands for; no name is looked up again.
+// reopen opens the file behind an O_PATH descriptor without resolving its path again.
 func reopen(fd, flags int) (*os.File, error) {
 	path := fmt.Sprintf("/proc/self/fd/%d", fd)
 	opened, err := unix.Open(path, flags|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)

@@ -13,8 +13,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Unpack unpacks the tar in into the directory dir of the container, which must exist. Files of the same names are
-// replaced; names that lead out of dir are refused, and device nodes are.
+// Unpack extracts the tar stream in into the container's directory dir, which must exist. It
+// replaces existing files. It rejects device nodes and names that escape dir.
 func (r *Root) Unpack(dir string, in io.Reader) error {
 	fd, err := r.openAt(dir, unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
@@ -96,7 +96,7 @@ func (u *unpacker) inside(name string) (string, error) {
 	return full, nil
 }
 
-// mkdirs returns dir inside the root, made if needed, as an O_PATH descriptor.
+// mkdirs returns an O_PATH descriptor for dir inside the root, creating it if necessary.
 func (u *unpacker) mkdirs(dir string) (int, error) {
 	fd, err := u.root.openAt(dir, unix.O_PATH|unix.O_DIRECTORY)
 	if err == nil || dir == "/" || !errors.Is(err, unix.ENOENT) {
@@ -116,7 +116,7 @@ func (u *unpacker) mkdirs(dir string) (int, error) {
 	return u.root.openAt(dir, unix.O_PATH|unix.O_DIRECTORY)
 }
 
-// replace makes a new entry, removing an old one that is no directory.
+// replace calls make to create an entry, removing any existing non-directory of that name.
 func replace(parent int, base string, make func() error) error {
 	err := make()
 	if err != unix.EEXIST {

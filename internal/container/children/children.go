@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package children tells a process's own children, for which somebody in it waits, from the orphans that the kernel
-// gave it as the reaper of all below it (PR_SET_CHILD_SUBREAPER in prctl(2)), and reaps these.
+// Package children reaps the orphans that a subreaper process inherits (PR_SET_CHILD_SUBREAPER in
+// prctl(2)). It leaves alone the children that other code in the process waits for.
 package children
 
 import (
@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Adopt makes this process the parent of all orphans below it, for good.
+// Adopt permanently makes this process the subreaper of its descendants.
 func Adopt() error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become reaper of orphans: %w", err)
@@ -25,22 +25,24 @@ func Adopt() error {
 	return nil
 }
 
-// Set holds the children that somebody waits for. Its zero value is empty. It may be used by several goroutines.
+// Set tracks the children that other code waits for. The zero value is an empty set. It is safe for
+// concurrent use.
 type Set struct {
-	// births is held for reading while a child is made and its pid not yet known.
-	births sync.RWMutex
+	// forks is read-locked while a child is being created and its PID is not yet known.
+	forks sync.RWMutex
 
 	mu   sync.Mutex
 	pids map[int]bool
 }
 
-// Birth says that a child is about to be made whose process ID is not known yet, until done is called.
+// BeginFork suspends reaping until done is called. Call it before creating a child, and call done
+// after Add.
 func (s *Set) Birth() (done func()) {
-	s.births.RLock()
-	return s.births.RUnlock
+	s.forks.RLock()
+	return s.forks.RUnlock
 }
 
-// Add says that somebody waits for a child.
+// Add records that the caller will wait for the child pid.
 func (s *Set) Add(pid int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,7 +52,7 @@ func (s *Set) Add(pid int) {
 	s.pids[pid] = true
 }
 
-// Remove says that it was waited for.
+// Remove records that the child pid has been reaped.
 func (s *Set) Remove(pid int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,10 +65,10 @@ func (s *Set) has(pid int) bool {
 	return s.pids[pid]
 }
 
-// reapEvery bounds how long a zombie stays whose signal was lost in another's.
+// reapEvery bounds the lifetime of a zombie whose SIGCHLD was coalesced with another.
 const reapEvery = 5 * time.Second
 
-// Reap waits for orphans until ctx ends. Only a process whose every child is in s may call it.
+// Reap reaps orphans until ctx is done. All of the process's own children must be in s.
 func (s *Set) Reap(ctx context.Context) {
 	died := make(chan os.Signal, 1)
 	signal.Notify(died, syscall.SIGCHLD)
@@ -74,7 +76,7 @@ func (s *Set) Reap(ctx context.Context) {
 	ticker := time.NewTicker(reapEvery)
 	defer ticker.Stop()
 	for {
-		s.reapDead()
+		s.reapZombies()
 		select {
 		case <-ctx.Done():
 			return
@@ -84,14 +86,14 @@ func (s *Set) Reap(ctx context.Context) {
 	}
 }
 
-func (s *Set) reapDead() {
-	if !s.births.TryLock() {
-		return // the next signal or tick comes; waiting here would hold up all births
+func (s *Set) reapZombies() {
+	if !s.forks.TryLock() {
+		return // retry on the next signal or tick; waiting would block all forks
 	}
-	defer s.births.Unlock()
+	defer s.forks.Unlock()
 	for {
-		pid := firstDead()
-		if pid == 0 || s.has(pid) { // whoever waits for it will make room for the next
+		pid := firstZombie()
+		if pid == 0 || s.has(pid) { // later zombies become visible once its owner reaps it
 			return
 		}
 		var status unix.WaitStatus
@@ -101,8 +103,8 @@ func (s *Set) reapDead() {
 	}
 }
 
-// firstDead returns a dead child that nobody waited for, and leaves it so; 0 when there is none.
-func firstDead() int {
+// firstZombie returns the PID of a zombie child without reaping it, or 0 if there is none.
+func firstZombie() int {
 	var info struct { // siginfo_t, as waitid(2) fills it in
 		_, _, _, _, pid int32
 		_               [108]byte

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RemoveCgroups removes the cgroup path, which a test's containers had theirs in, and all below it from every hierarchy.
-// What was killed may be in them for a moment more; what is for longer is an error.
+// RemoveCgroups recursively removes a test's parent cgroup from every hierarchy. It waits up to ten
+// seconds for killed processes to leave, then fails.
 func RemoveCgroups(path string) error {
 	end := time.Now().Add(10 * time.Second)
 	roots, err := filepath.Glob("/sys/fs/cgroup/*" + path)

@@ -102,7 +102,7 @@ func testBind(h *harness) {
 	equal(h, "single file", h.output([]string{"read", "/etc/one"}, bind(h.file("one", "1"), "/etc/one", "ro")), "1")
 }
 
-// A link of the image is followed inside the image: an absolute one starts at the container's root.
+// Symlinks in the image resolve inside the image: an absolute one starts at the container's root.
 func testBindLinks(h *harness) {
 	dir := h.TempDir()
 	must(h, os.Chmod(dir, 0o755))
@@ -161,7 +161,7 @@ func testDevices(h *harness) {
 	for name, want := range map[string]string{
 		"null": "20666 0 0 1:3", "zero": "20666 0 0 1:5", "full": "20666 0 0 1:7", "random": "20666 0 0 1:8", "urandom": "20666 0 0 1:9", "tty": "20666 0 0 5:0",
 	} {
-		// Bound device nodes of the host keep its owner, which a user namespace does not show.
+		// Bind-mounted device nodes keep their host owner, which is unmapped in a user namespace.
 		got := strings.Fields(lineWith(h, out, "/dev/"+name+" "))
 		equal(h, name, got[0]+" "+got[3], strings.Fields(want)[0]+" "+strings.Fields(want)[3])
 	}

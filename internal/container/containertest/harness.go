@@ -15,10 +15,10 @@ import (
 	"github.com/holdfast/holdfast/internal/container/logs"
 )
 
-// patience is how long a condition is waited for before a test fails.
-const patience = 30 * time.Second
+// waitTimeout is how long a test waits for a condition before it fails.
+const waitTimeout = 30 * time.Second
 
-// harness is one test's runtime and what it made.
+// harness holds one test's runtime and the containers that it created.
 type harness struct {
 	*testing.T
 	cfg   Config
@@ -43,7 +43,7 @@ func newHarness(t *testing.T, cfg Config, image Image) *harness {
 	return h
 }
 
-// reopen is what a restart of the process that holds the runtime does.
+// reopen simulates a restart of the runtime's process.
 func (h *harness) reopen() {
 	h.Helper()
 	h.close()
@@ -53,10 +53,10 @@ func (h *harness) reopen() {
 // option changes a container before it starts.
 type option func(*container.Spec)
 
-// spec parks a sandbox and returns what runs the suite's program in it.
+// spec creates a sandbox and returns a spec that runs the suite's program in it.
 func (h *harness) spec(args []string, options ...option) container.Spec {
 	h.Helper()
-	sandbox := h.park(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Park)
 	id := "t" + strings.ToLower(rand.Text())[:12]
 	h.ids = append(h.ids, id)
 	spec := container.Spec{
@@ -69,7 +69,7 @@ func (h *harness) spec(args []string, options ...option) container.Spec {
 	return spec
 }
 
-func (h *harness) park(opt container.ParkOptions) container.Sandbox {
+func (h *harness) prewarm(opt container.ParkOptions) container.Sandbox {
 	h.Helper()
 	sandbox, err := h.rt.Park(h.Context(), opt)
 	if err != nil {
@@ -89,7 +89,8 @@ func (h *harness) start(args []string, options ...option) container.Status {
 	return status
 }
 
-// run runs the suite's program to its end and returns its exit code and standard output, then error.
+// run runs the suite's program to completion. It returns the exit code, and stdout followed by
+// stderr.
 func (h *harness) run(args []string, options ...option) (code int, output string) {
 	h.Helper()
 	status := h.exited(h.start(args, options...).ID)
@@ -106,7 +107,7 @@ func (h *harness) output(args []string, options ...option) string {
 	return out
 }
 
-// exited waits for the end of the container.
+// exited waits for the container to exit.
 func (h *harness) exited(id string) container.Status {
 	h.Helper()
 	return h.until(id, func(s container.Status) bool { return s.Phase == container.Exited })
@@ -115,7 +116,7 @@ func (h *harness) exited(id string) container.Status {
 // until waits for a status of the container.
 func (h *harness) until(id string, ok func(container.Status) bool) container.Status {
 	h.Helper()
-	ctx, cancel := context.WithTimeout(h.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.Context(), waitTimeout)
 	defer cancel()
 	changes, err := h.rt.Watch(ctx)
 	must(h, err)
@@ -162,16 +163,16 @@ func (h *harness) log(id string) string {
 	return out.String() + errs.String()
 }
 
-// says waits until the container's log holds text.
-func (h *harness) says(id, text string) {
+// waitForLog waits until the container's log contains text.
+func (h *harness) waitForLog(id, text string) {
 	h.Helper()
 	h.eventually("log of "+id+" says "+text, func() bool { return strings.Contains(h.log(id), text) })
 }
 
-// eventually waits for a condition that nothing announces.
+// eventually polls until ok returns true.
 func (h *harness) eventually(what string, ok func() bool) {
 	h.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	again := time.NewTicker(5 * time.Millisecond)
 	defer again.Stop()
 	for !ok() {

@@ -24,17 +24,17 @@ var limitTests = []contractTest{
 
 func testStats(h *harness) {
 	id := h.start([]string{"spin", "60ms"}).ID
-	h.says(id, "asleep")
+	h.waitForLog(id, "asleep")
 	stats, err := h.rt.Stats(h.Context(), id)
 	must(h, err)
-	if stats.CPU < 50*time.Millisecond || stats.CPU > patience {
+	if stats.CPU < 50*time.Millisecond || stats.CPU > waitTimeout {
 		h.Errorf("CPU time %v", stats.CPU)
 	}
-	if stats.Memory <= 0 || stats.PIDs <= 0 || time.Since(stats.Time) > patience || stats.OOMKills != 0 {
+	if stats.Memory <= 0 || stats.PIDs <= 0 || time.Since(stats.Time) > waitTimeout || stats.OOMKills != 0 {
 		h.Errorf("%+v", stats)
 	}
 	id = h.start([]string{"alloc", "24"}).ID
-	h.says(id, "asleep")
+	h.waitForLog(id, "asleep")
 	stats, err = h.rt.Stats(h.Context(), id)
 	must(h, err)
 	if stats.Memory < 24<<20 {
@@ -59,7 +59,7 @@ func memory(bytes int64) option {
 
 func testMemory(h *harness) {
 	id := h.start([]string{"alloc", "8"}, memory(40<<20)).ID
-	h.says(id, "asleep")
+	h.waitForLog(id, "asleep")
 	stats, err := h.rt.Stats(h.Context(), id)
 	must(h, err)
 	equal(h, "limit", stats.MemoryLimit, 40<<20)
@@ -82,7 +82,7 @@ func testOOM(h *harness) {
 func testPIDs(h *harness) {
 	limit := int64(20)
 	id := h.start([]string{"fork", "40"}, func(s *container.Spec) { s.OCI.Linux.Resources.Pids = &specs.LinuxPids{Limit: &limit} }).ID
-	h.says(id, "started ")
+	h.waitForLog(id, "started ")
 	var started int
 	_, err := fmt.Sscan(lineWith(h, h.log(id), "started "), &started)
 	must(h, err)
@@ -92,11 +92,11 @@ func testPIDs(h *harness) {
 }
 
 func testCPU(h *harness) {
-	quota, period, shares := int64(5_000), uint64(100_000), uint64(512) // little enough to be reached beside much else
+	quota, period, shares := int64(5_000), uint64(100_000), uint64(512) // low enough to be reached on a busy machine
 	id := h.start([]string{"spin", "40ms"}, func(s *container.Spec) {
 		s.OCI.Linux.Resources.CPU = &specs.LinuxCPU{Quota: &quota, Period: &period, Shares: &shares}
 	}).ID
-	h.says(id, "asleep")
+	h.waitForLog(id, "asleep")
 	stats, err := h.rt.Stats(h.Context(), id)
 	must(h, err)
 	if stats.Throttled <= 0 {

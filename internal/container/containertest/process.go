@@ -121,7 +121,7 @@ func testRlimits(h *harness) {
 		h.Fatal(err)
 	}
 	text := fmt.Sprint(most.Max)
-	if unix.Setrlimit(unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: most.Cur, Max: unix.RLIM_INFINITY}) == nil { // as a runtime with the right can
+	if unix.Setrlimit(unix.RLIMIT_MEMLOCK, &unix.Rlimit{Cur: most.Cur, Max: unix.RLIM_INFINITY}) == nil { // as a privileged runtime can
 		most.Max, text = unix.RLIM_INFINITY, "unlimited"
 	}
 	out := h.output([]string{"rlimit"}, func(s *container.Spec) {
@@ -182,9 +182,9 @@ func testInit(h *harness) {
 	code, _ := h.run([]string{"exit", "17"}, withInit)
 	equal(h, "exit code", code, 17)
 	id := h.start([]string{"catch", "4"}, withInit).ID
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	must(h, h.rt.Signal(h.Context(), id, 1))
-	h.says(id, "caught 1")
+	h.waitForLog(id, "caught 1")
 	must(h, h.rt.Signal(h.Context(), id, 15))
 	equal(h, "exit code", h.exited(id).ExitCode, 4)
 	out := h.output([]string{"status", "Pid", "CapEff", "Seccomp"}, withInit, user(1000, 1000))
@@ -193,7 +193,8 @@ func testInit(h *harness) {
 	}
 }
 
-// The program of a container with Hold is run by an Exec, and the container waits for more until it gets a signal.
+// With Hold, the container's program runs only through Exec, and the container stays up until it
+// gets a signal.
 func testHold(h *harness) {
 	id := h.start([]string{"env", "A"}, func(s *container.Spec) { s.Hold, s.OCI.Process.Env = true, []string{"A=1"} }).ID
 	for range 2 {
@@ -210,7 +211,7 @@ func testHold(h *harness) {
 }
 
 func testUserNS(h *harness) {
-	sandbox := h.park(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Park)
 	if sandbox.UIDs == 0 {
 		h.Fatal("root in the sandbox is root on the node")
 	}
@@ -222,7 +223,7 @@ func testUserNS(h *harness) {
 	equal(h, "own file", h.output([]string{"read", "/data/mine"}, user(1000, 1001)), "app's")
 	opt := h.cfg.Park
 	opt.HostUserNS = true
-	if sandbox := h.park(opt); sandbox.UIDs != 0 {
+	if sandbox := h.prewarm(opt); sandbox.UIDs != 0 {
 		h.Errorf("with the host's user namespace: %+v", sandbox)
 	}
 }

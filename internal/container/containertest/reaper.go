@@ -7,9 +7,10 @@ import (
 	"github.com/holdfast/holdfast/internal/container/children"
 )
 
-// Reap reaps this process's orphans until stop is called, as a supervisor does: a program that fails may leave its helper
-// behind, and until somebody reaps that one its container cannot end. Only children in born may be waited for meanwhile,
-// so that a Runtime must have opened first: it knows then which of its containers ended while none was open.
+// Reap reaps this process's orphans until stop is called, as a supervisor does. A failed OCI
+// runtime may leave a helper process behind, and its container cannot exit until that is reaped.
+// While Reap runs, only the children in born may be waited for. Open the Runtime first, so that it
+// can collect the containers that exited while no Runtime was open.
 func Reap(born *children.Set) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup

@@ -109,7 +109,7 @@ func testStdinEmpty(h *harness) {
 
 func testAttach(h *harness) {
 	id := h.start([]string{"catch", "3"}).ID
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	conn, err := h.rt.Attach(h.Context(), id)
 	must(h, err)
 	if conn.Stdin() != nil {
@@ -152,7 +152,7 @@ func testAttachClose(h *harness) {
 		must(h, err)
 		must(h, conn.Close())
 	}
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	equal(h, "phase", h.list()[id].Phase, container.Running)
 }
 
@@ -160,7 +160,7 @@ func testTerminal(h *harness) {
 	id := h.start([]string{"resized", "33"}, func(s *container.Spec) {
 		s.Stdin, s.OCI.Process.Terminal, s.OCI.Process.ConsoleSize = true, true, nil
 	}).ID
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	conn, err := h.rt.Attach(h.Context(), id)
 	must(h, err)
 	if conn.Stderr() != nil {
@@ -176,7 +176,8 @@ func testTerminal(h *harness) {
 	equal(h, "exit code", h.exited(id).ExitCode, 0)
 }
 
-// Start scripts give their log, /dev/stdout, to the user that they go on as; programs that run as a user open it again.
+// Entrypoint scripts chown /dev/stdout to the user that they switch to, and non-root programs
+// reopen it.
 func testOutputOwner(h *harness) {
 	for who, u := range map[string]option{"root": user(0, 0), "app": user(1000, 1001)} {
 		equal(h, who+" owns the output", h.output([]string{"call", "own-output"}, u), "own-output <nil>\n")
@@ -199,7 +200,7 @@ func testTerminalOwner(h *harness) {
 	}
 }
 
-// exec runs the suite's program in a container to its end.
+// exec runs the suite's program in a container to completion.
 func (h *harness) exec(id string, spec container.ExecSpec) (code int, stdout, stderr string) {
 	h.Helper()
 	spec.Args = append([]string{"/bin/prog"}, spec.Args...)
@@ -245,7 +246,7 @@ func testExecStreams(h *harness) {
 	text := strings.Repeat("some text\n", 50_000)
 	go func() {
 		defer p.Stdin().Close()
-		_, _ = io.WriteString(p.Stdin(), text) // what is lost shows in what comes back
+		_, _ = io.WriteString(p.Stdin(), text) // a short write shows up in the echoed output
 	}()
 	out, err := io.ReadAll(p.Stdout())
 	must(h, err)
@@ -291,7 +292,7 @@ func testExecClose(h *harness) {
 				n++
 			}
 		}
-		return n == 2 // the container's and the listing
+		return n == 2 // the main process and the list command
 	})
 }
 

@@ -1,6 +1,7 @@
-// Package containertest is the contract that every container.Runtime passes: Run is called by the tests of each.
+// Package containertest is the contract test suite for container.Runtime. Each implementation's
+// tests call Run.
 //
-// May import only the root package, container and what is below it, and libraries.
+// May import only the root package, container and its sub-packages, and libraries.
 package containertest
 
 import (
@@ -29,19 +30,19 @@ const (
 	Init        Feature = "init"         // Spec.Init
 	EROFS       Feature = "erofs"        // Rootfs.EROFS
 	Stdin       Feature = "stdin"        // Spec.Stdin with Attach
-	ExitOffline Feature = "exit-offline" // the exit code of what ended while no Runtime was open
+	ExitOffline Feature = "exit-offline" // exit codes of containers that exited while no Runtime was open
 	OOM         Feature = "oom"          // Status.OOM
-	ExecSize    Feature = "exec-size"    // the size of a terminal before the program that Exec starts in it looks
+	ExecSize    Feature = "exec-size"    // an Exec terminal has its size before the program starts
 )
 
-// Config says how to make the runtime under test.
+// Config describes the runtime under test.
 type Config struct {
-	// Open opens a runtime whose state is in dir, which exists and may be anything between empty and what an earlier
-	// Open left; close lets go of it without stopping its containers.
+	// Open opens a runtime with its state in dir, which exists and is either empty or left by an
+	// earlier Open. close shuts the runtime down without stopping its containers.
 	Open func(t testing.TB, dir string) (rt container.Runtime, close func())
-	// Park is given to Park unless a test needs another.
+	// Sandbox holds the default options for Prewarm.
 	Park container.ParkOptions
-	// Missing tells of each feature that is not there why.
+	// Missing maps each unsupported feature to the reason.
 	Missing map[Feature]string
 	// EROFS makes an EROFS file of a directory.
 	EROFS func(t testing.TB, dir string) (file string)
@@ -59,7 +60,7 @@ func Run(t *testing.T, cfg Config) {
 		name  string
 		tests []contractTest
 	}{
-		{"life", lifeTests}, {"streams", streamTests}, {"process", processTests}, {"files", fileTests}, {"limits", limitTests},
+		{"life", lifecycleTests}, {"streams", streamTests}, {"process", processTests}, {"files", fileTests}, {"limits", limitTests},
 	} {
 		t.Run(group.name, func(t *testing.T) {
 			for _, test := range group.tests {
@@ -109,7 +110,7 @@ func NewImage(t testing.TB) Image {
 }
 
 const (
-	// Program is the package of what the suite runs in containers.
+	// Program is the package of the program that the suite runs in containers.
 	Program = "github.com/holdfast/holdfast/internal/container/containertest/testdata/prog"
 	// ProgramEnv names a build of Program, for machines without Go.
 	ProgramEnv = "HOLDFAST_TEST_PROGRAM"

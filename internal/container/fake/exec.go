@@ -59,7 +59,7 @@ func (s sink) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// run ends when the program does, or at once when it is killed or its container ends.
+// run returns when the program does, or as soon as it is killed or its container exits.
 func (p *process) run(b *box, spec container.ExecSpec) {
 	defer close(p.done)
 	defer p.input.Close()
@@ -141,7 +141,7 @@ func (r *Runtime) Attach(ctx context.Context, id string) (container.Exec, error)
 	return c, nil
 }
 
-// connection is an attachment to a container's own process.
+// connection is an attachment to a container's main process.
 type connection struct {
 	*attached
 	r *Runtime

@@ -1,5 +1,5 @@
-// Package fake is a container.Runtime in memory, for tests of what uses one: it does what its script says, keeps time by
-// the clock it is given, and gives the same IDs on every run.
+// Package fake is an in-memory container.Runtime for tests. It follows a script, uses an injected
+// clock, and produces the same IDs on every run.
 //
 // May import only the root package, container and libraries.
 package fake
@@ -25,33 +25,36 @@ type Config struct {
 	Now func() time.Time
 	// AfterFunc runs f after d on that clock, like time.AfterFunc, which is the default; stop may be called at any time.
 	AfterFunc func(d time.Duration, f func()) (stop func() bool)
-	// Script says what the nth start (from 1, over the life of the machine) does; nil is the zero Behaviour for all.
-	// It is called under a lock and must not call the runtime.
+	// Script returns the behaviour of the nth start, counted from 1 across Reopen and Reboot. If it
+	// is nil, all containers get the zero Behaviour. It is called under a lock and must not call
+	// the runtime.
 	Script func(n int, spec container.Spec) Behaviour
-	// Park fails the nth call of Park (from 1) when it returns an error; nil never.
+	// Prewarm, if not nil, can fail the nth Prewarm call (counted from 1) by returning an error.
 	Park func(n int) error
 	// Changed, when not nil, is called with every change, in order, before the call that made it returns. It must not
 	// call the runtime. Unlike Watch it needs no goroutine.
 	Changed func(container.Status)
 }
 
-// Behaviour is what one container does. The zero value runs until SIGKILL or a signal that would end a process.
+// Behaviour scripts one container. The zero value runs until it gets a terminating signal.
 type Behaviour struct {
 	Err        error         // Start fails with this
 	Delay      time.Duration // Start takes this long
-	Exits      bool          // it ends by itself ExitAfter its start
+	Exits      bool          // it exits by itself, ExitAfter after its start
 	ExitAfter  time.Duration
 	ExitCode   int
-	OOM        bool          // the kernel kills it when it exits; ExitCode is then 137
-	IgnoreTERM bool          // only SIGKILL ends it
-	TermAfter  time.Duration // it ends this long after a signal that ends it
+	OOM        bool          // its exit is an OOM kill, with exit code 137
+	IgnoreTERM bool          // only SIGKILL stops it
+	TermAfter  time.Duration // delay between a terminating signal and the exit
 	NeverReady bool          // see Runtime.Ready
 	ReadyAfter time.Duration
 	Stats      container.Stats
-	// Program, when not nil, is the container's process instead of the above: it runs on a goroutine and gets all
-	// signals but SIGKILL, which ends the container whether it returns or not.
+	// Program, if not nil, runs as the container's process and overrides the exit and signal
+	// settings above. It runs in a goroutine and receives all signals except SIGKILL, which stops
+	// the container even if Program does not return.
 	Program func(Process) (exitCode int)
-	// Exec is what Exec runs; nil: a program that ends at once with exit code 0.
+	// Exec is the program that Runtime.Exec runs. If it is nil, the process exits immediately with
+	// code 0.
 	Exec func(container.ExecSpec, Process) (exitCode int)
 }
 
@@ -70,15 +73,15 @@ type Runtime struct {
 	m *machine
 }
 
-// machine is what outlives a Runtime.
+// machine is the state that outlives a Runtime.
 type machine struct {
-	cfg    Config
-	mu     sync.Mutex
-	hub    watch.Hub
-	open   *Runtime // calls on any other fail
-	parks  int
-	starts int
-	boxes  map[string]*box
+	cfg      Config
+	mu       sync.Mutex
+	hub      watch.Hub
+	open     *Runtime // calls on any other fail
+	prewarms int
+	starts   int
+	boxes    map[string]*box
 }
 
 // box is a sandbox or container.
@@ -122,7 +125,7 @@ func (r *Runtime) Reopen() *Runtime {
 	return next
 }
 
-// Reboot is Reopen after a power cut: all containers and sandboxes are gone.
+// Reboot is like Reopen but simulates a power loss: all containers and sandboxes are gone.
 func (r *Runtime) Reboot() *Runtime {
 	next := r.Reopen()
 	r.m.mu.Lock()
@@ -141,7 +144,8 @@ func (r *Runtime) Starts() int {
 	return r.m.starts
 }
 
-// Ready reports whether the container runs and its script lets it be ready: the answer of a test's health check.
+// Ready reports whether the container is running and scripted to be ready. Tests use it as a health
+// check.
 func (r *Runtime) Ready(id string) bool {
 	r.m.mu.Lock()
 	defer r.m.mu.Unlock()
@@ -149,7 +153,7 @@ func (r *Runtime) Ready(id string) bool {
 	return b != nil && b.status.Phase == container.Running && !b.behaviour.NeverReady && !r.m.cfg.Now().Before(b.readyAt)
 }
 
-// Exit ends the running container with code now, as if its process had ended by itself.
+// Exit makes a running container exit now with the given code.
 func (r *Runtime) Exit(id string, code int) error {
 	r.m.mu.Lock()
 	defer r.m.mu.Unlock()
@@ -161,7 +165,7 @@ func (r *Runtime) Exit(id string, code int) error {
 	return nil
 }
 
-// lock takes the machine's lock if ctx goes on and r is still the one in charge.
+// lock takes the machine's lock. It fails if ctx is done or r has been replaced.
 func (r *Runtime) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -180,15 +184,15 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 		return container.Sandbox{}, err
 	}
 	defer r.m.mu.Unlock()
-	r.m.parks++
+	r.m.prewarms++
 	if r.m.cfg.Park != nil {
-		if err := r.m.cfg.Park(r.m.parks); err != nil {
+		if err := r.m.cfg.Park(r.m.prewarms); err != nil {
 			return container.Sandbox{}, err
 		}
 	}
-	id := fmt.Sprintf("sandbox-%d", r.m.parks)
+	id := fmt.Sprintf("sandbox-%d", r.m.prewarms)
 	box := &box{status: container.Status{
-		ID: id, Phase: container.Parked, PID: 1000 + r.m.parks,
+		ID: id, Phase: container.Parked, PID: 1000 + r.m.prewarms,
 		Sandbox: container.Sandbox{ID: id, NetNS: "/fake/" + id, Opt: opt},
 	}}
 	if opt.NetOf != "" {

@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// output takes what a program writes: to the log, and to all who are attached.
+// output copies a program's output to the log and to attached clients.
 type output struct {
-	now  func() time.Time
-	mu   sync.Mutex
-	file *os.File // nil: no log
-	part map[string][]byte
-	subs map[*attached]struct{}
-	over bool
+	now    func() time.Time
+	mu     sync.Mutex
+	file   *os.File // nil: no log
+	part   map[string][]byte
+	subs   map[*attached]struct{}
+	closed bool
 }
 
 func newOutput(now func() time.Time, path string) (*output, error) {
@@ -44,7 +44,7 @@ func (o *output) stream(name string) io.Writer { return stream{o, name} }
 func (s stream) Write(p []byte) (int, error) {
 	s.o.mu.Lock()
 	defer s.o.mu.Unlock()
-	if s.o.over {
+	if s.o.closed {
 		return 0, os.ErrClosed
 	}
 	for a := range s.o.subs {
@@ -84,17 +84,17 @@ func (o *output) logLocked(name, text string, partial bool) error {
 	return nil
 }
 
-// close ends the output: nothing is written any more.
+// close flushes the output and rejects further writes.
 func (o *output) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.over {
+	if o.closed {
 		return
 	}
-	o.over = true
+	o.closed = true
 	for _, name := range []string{"stdout", "stderr"} {
 		if text := o.part[name]; len(text) > 0 {
-			// There is nobody left to tell of a full disk: the container ended.
+			// The container has exited, so there is no caller to report an error to.
 			_ = o.logLocked(name, string(text), true)
 		}
 	}
@@ -106,11 +106,11 @@ func (o *output) close() {
 	}
 }
 
-// attach adds a reader of what comes from now on.
+// attach subscribes a to new output.
 func (o *output) attach(a *attached) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.over {
+	if o.closed {
 		a.end()
 		return
 	}
@@ -146,10 +146,10 @@ func (a *attached) end() {
 
 // buffer is a pipe that never blocks its writer.
 type buffer struct {
-	mu   sync.Mutex
-	more sync.Cond
-	data bytes.Buffer
-	over bool
+	mu     sync.Mutex
+	more   sync.Cond
+	data   bytes.Buffer
+	closed bool
 }
 
 func newBuffer() *buffer {
@@ -168,7 +168,7 @@ func (b *buffer) write(p []byte) {
 func (b *buffer) end() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.over = true
+	b.closed = true
 	b.more.Broadcast()
 }
 
@@ -176,7 +176,7 @@ func (b *buffer) end() {
 func (b *buffer) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for b.data.Len() == 0 && !b.over {
+	for b.data.Len() == 0 && !b.closed {
 		b.more.Wait()
 	}
 	return b.data.Read(p)

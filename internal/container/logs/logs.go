@@ -1,5 +1,7 @@
-// Package logs reads the log files that containers leave, in the format of container.Log: rotated files of one JSON
-// object a line, the newest at the path itself. It may import the standard library only.
+// Package logs reads container log files in the format of container.Log: rotated files with one
+// JSON object per line, the newest at the path itself.
+//
+// May import only the standard library.
 package logs
 
 import (
@@ -23,16 +25,18 @@ type Entry struct {
 	Text    string    `json:"m"`
 }
 
-// Options choose entries.
+// Options selects the entries to read.
 type Options struct {
 	Since time.Time // zero: all
-	Tail  int       // at most so many of the newest; below 0: all
-	// Ended, when not nil, makes Read go on with what is written later, until it is closed and all was read.
+	Tail  int       // only the newest Tail entries; negative means all
+	// Ended, if not nil, makes Read follow the log until Ended is closed and all entries have been
+	// read.
 	Ended <-chan struct{}
 }
 
-// Read yields the entries of the log at path, oldest first. A log that does not exist is fs.ErrNotExist, unless it is
-// followed: then it is waited for. A line that is no entry (a crash tore it) is left out.
+// Read yields the entries of the log at path, oldest first. A missing log yields fs.ErrNotExist,
+// except that a follower waits for it to appear. Malformed lines, such as those torn by a crash,
+// are skipped.
 func Read(ctx context.Context, path string, opt Options) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		r := &reader{path: path, opt: opt, yield: yield}
@@ -43,11 +47,11 @@ func Read(ctx context.Context, path string, opt Options) iter.Seq2[Entry, error]
 	}
 }
 
-// poll is how often a followed file is looked at.
+// poll is the polling interval for a followed file.
 const poll = 100 * time.Millisecond
 
-// errEnough says that the caller wants no more.
-var errEnough = errors.New("enough")
+// errStop signals that the caller stopped iterating.
+var errStop = errors.New("enough")
 
 type reader struct {
 	path  string
@@ -56,7 +60,7 @@ type reader struct {
 
 	file *os.File // the newest file, read up to here
 	buf  *bufio.Reader
-	part []byte // a line that is not whole yet
+	part []byte // incomplete last line
 }
 
 func (r *reader) run(ctx context.Context) error {
@@ -64,13 +68,13 @@ func (r *reader) run(ctx context.Context) error {
 	if err == nil && r.opt.Ended != nil {
 		err = r.follow(ctx)
 	}
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errStop) {
 		return nil
 	}
 	return err
 }
 
-// readAll reads the rotated files and then the newest, as far as it goes now.
+// readAll reads the rotated files and then the newest file, up to its current end.
 func (r *reader) readAll() error {
 	files, err := r.open()
 	if err != nil {
@@ -157,13 +161,13 @@ func (r *reader) drain(skip *int) error {
 			return nil
 		}
 		if !r.yield(e, nil) {
-			return errEnough
+			return errStop
 		}
 		return nil
 	})
 }
 
-// each reads whole lines to the present end of the file in use.
+// each reads complete lines up to the end of the current file.
 func (r *reader) each(take func(Entry) error) error {
 	for {
 		chunk, err := r.buf.ReadSlice('\n')
@@ -186,7 +190,8 @@ func (r *reader) each(take func(Entry) error) error {
 	}
 }
 
-// follow reads what comes, across rotations, until the container ended and the file holds no more.
+// follow reads new entries, across rotations, until the container has exited and the log is
+// drained.
 func (r *reader) follow(ctx context.Context) error {
 	ticker := time.NewTicker(poll)
 	defer ticker.Stop()
@@ -213,7 +218,7 @@ func (r *reader) follow(ctx context.Context) error {
 	}
 }
 
-// next reads to the end of the present file and, when it was rotated away, of the new one.
+// next reads to the end of the current file and, after a rotation, of the new one.
 func (r *reader) next(skip *int) error {
 	if r.file != nil {
 		if err := r.drain(skip); err != nil {

@@ -19,9 +19,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// adopt takes over what an earlier runtime left, and removes what belongs to nothing.
+// adopt takes over the previous runtime's sandboxes and containers, and removes orphaned resources.
 func (r *Runtime) adopt() error {
-	if err := r.vault.adopt(); err != nil {
+	if err := r.fdStore.adopt(); err != nil {
 		return fmt.Errorf("adopt vault: %w", err)
 	}
 	if err := r.adoptBoxes(); err != nil {
@@ -44,7 +44,7 @@ func (r *Runtime) adoptBoxes() error {
 		if err != nil {
 			r.cfg.Log.Info("drop sandbox", "file", file, "reason", err)
 			r.forgetBox(strings.TrimSuffix(filepath.Base(file), ".json"))
-			continue // its process, if any, goes with its cgroup
+			continue // sweepCgroups kills its process, if any
 		}
 		r.boxes[b.sandbox.ID] = b
 	}
@@ -66,7 +66,7 @@ func (r *Runtime) adoptContainers() error {
 			r.removeAll(r.boxDir(e.Name()))
 			continue
 		}
-		if rec.Boot != r.cfg.BootID && rec.Status.Phase != container.Exited { // no end of its own, so none is told
+		if rec.Boot != r.cfg.BootID && rec.Status.Phase != container.Exited { // lost in a reboot, so there is no exit to report
 			r.cfg.Log.Info("drop what was lost with the machine's power", "container", rec.Status.ID)
 			r.removeAll(r.boxDir(e.Name()))
 			continue
@@ -79,7 +79,7 @@ func (r *Runtime) adoptContainers() error {
 }
 
 func (r *Runtime) adoptContainer(rec *record) error {
-	c := &ctr{id: rec.Status.ID, now: rec.Status, record: *rec, done: make(chan struct{}), freed: make(chan struct{})}
+	c := &ctr{id: rec.Status.ID, state: rec.Status, record: *rec, done: make(chan struct{}), freed: make(chan struct{})}
 	r.containers[c.id] = c
 	if rec.Status.Phase == container.Exited {
 		close(c.done)
@@ -94,13 +94,13 @@ func (r *Runtime) adoptContainer(rec *record) error {
 	fd, err := r.findProcess(rec)
 	if err != nil {
 		r.cfg.Log.Warn("container ended unseen", "container", c.id, "reason", err)
-		return r.buryContainer(c)
+		return r.markLost(c)
 	}
 	if c.cgroup.frozen() {
-		c.now.Phase = container.Paused
+		c.state.Phase = container.Paused
 	}
 	r.ids.share(rec.Status.Sandbox.UIDs)
-	r.vault.use(rec.Slots)
+	r.fdStore.use(rec.Slots)
 	r.cfg.Children.Add(rec.Status.PID)
 	if c.proc, err = pidfd.Of(fd); err != nil {
 		return err
@@ -110,20 +110,21 @@ func (r *Runtime) adoptContainer(rec *record) error {
 	return nil
 }
 
-// findProcess returns a pidfd of the container's first process, alive or not, that tells how it ended.
+// findProcess returns a pidfd for the container's main process, which may have exited already. The
+// pidfd yields the exit status.
 func (r *Runtime) findProcess(rec *record) (int, error) {
-	if fd, err := r.vault.take(rec.Slots.Process); err == nil {
+	if fd, err := r.fdStore.take(rec.Slots.Process); err == nil {
 		return fd, nil
 	}
 	return openProcess(rec.Status.PID, rec.StartTime)
 }
 
-// buryContainer records the end of a container that nobody can tell more about.
-func (r *Runtime) buryContainer(c *ctr) error {
+// markLost records the exit of a container whose exit status cannot be recovered.
+func (r *Runtime) markLost(c *ctr) error {
 	if err := c.cgroup.killAll(); err != nil {
 		return err
 	}
-	r.ended(c, pidfd.UnknownExit, c.cgroup.exists() && c.cgroup.oomKills() > 0)
+	r.recordExit(c, pidfd.UnknownExit, c.cgroup.exists() && c.cgroup.oomKills() > 0)
 	close(c.freed)
 	r.removeLayer(c)
 	return nil
@@ -131,23 +132,23 @@ func (r *Runtime) buryContainer(c *ctr) error {
 
 func (r *Runtime) removeLayer(c *ctr) {
 	for _, name := range []string{"upper", "work"} {
-		r.removeAll(filepath.Join(r.boxDir(c.now.Sandbox.ID), name))
+		r.removeAll(filepath.Join(r.boxDir(c.state.Sandbox.ID), name))
 	}
 }
 
-// removeAll removes what nobody needs. A file that cannot be removed takes its space, and keeps nothing from running.
+// removeAll removes path and only logs errors: a leftover file wastes space but breaks nothing.
 func (r *Runtime) removeAll(path string) {
 	if err := os.RemoveAll(path); err != nil {
 		r.cfg.Log.Warn("remove what a container left", "err", err)
 	}
 }
 
-// reopenStreams opens our ends of the streams of a container that runs. What cannot be opened is lost: the container
-// does not notice.
+// reopenStreams reopens the runtime's ends of a running container's streams. A stream that cannot
+// be reopened is lost, which the container does not notice.
 func (r *Runtime) reopenStreams(rec *record) *streams {
 	s := &streams{
 		dir: r.pipeDir(rec.Status.Sandbox.ID), ends: [3]int{-1, -1, -1}, log: stdio.NewLog(rec.Log, r.cfg.Now),
-		tty: r.vault.takeFile(rec.Slots.Terminal, "terminal"), stdin: r.vault.takeFile(rec.Slots.Stdin, "stdin"),
+		tty: r.fdStore.takeFile(rec.Slots.Terminal, "terminal"), stdin: r.fdStore.takeFile(rec.Slots.Stdin, "stdin"),
 	}
 	defer s.start()
 	open := func(stream *stdio.Stream, err error) *stdio.Stream {
@@ -166,7 +167,7 @@ func (r *Runtime) reopenStreams(rec *record) *streams {
 	return s
 }
 
-// sweepPipes removes pipes of containers that are not there.
+// sweepPipes removes the pipes of containers that no longer exist.
 func (r *Runtime) sweepPipes() {
 	dir := filepath.Join(r.cfg.RunDir, pipesDir)
 	entries, err := os.ReadDir(dir)
@@ -181,24 +182,25 @@ func (r *Runtime) sweepPipes() {
 	}
 }
 
-// sandboxesInUse are the IDs of sandboxes that are parked, or in which a container runs.
+// sandboxesInUse returns the IDs of sandboxes that are prewarmed or hold a running container.
 func (r *Runtime) sandboxesInUse() map[string]bool {
 	used := map[string]bool{}
 	for id := range r.boxes {
 		used[id] = true
 	}
 	for _, c := range r.containers {
-		if !c.ended() {
-			used[c.now.Sandbox.ID] = true
+		if !c.exited() {
+			used[c.state.Sandbox.ID] = true
 		}
 	}
 	return used
 }
 
-// sweepCgroups kills and removes what is left in cgroups of ours that belong to no sandbox and no running container.
+// sweepCgroups kills and removes the runtime's cgroups that belong to no sandbox or running
+// container.
 func (r *Runtime) sweepCgroups() error {
 	used := r.sandboxesInUse()
-	for name := range r.leftCgroups() {
+	for name := range r.sandboxCgroups() {
 		if used[name] {
 			continue
 		}
@@ -213,8 +215,8 @@ func (r *Runtime) sweepCgroups() error {
 	return nil
 }
 
-// leftCgroups are the names of sandboxes' cgroups in any hierarchy.
-func (r *Runtime) leftCgroups() map[string]bool {
+// sandboxCgroups returns the names of sandbox cgroups found in any hierarchy.
+func (r *Runtime) sandboxCgroups() map[string]bool {
 	roots := []string{unifiedRoot}
 	if !cgroups.IsCgroup2UnifiedMode() {
 		roots = nil

@@ -42,12 +42,12 @@ func startOf(t *testing.T, r *Runtime, image containertest.Image, id string, arg
 // vaultOf waits for the vault, which is filled beside a start's return.
 func vaultOf(t *testing.T, r *Runtime) int {
 	t.Helper()
-	for !r.vault.open() {
+	for !r.fdStore.open() {
 		runtime.Gosched()
 	}
-	r.vault.mu.Lock()
-	defer r.vault.mu.Unlock()
-	return r.vault.child.pid
+	r.fdStore.mu.Lock()
+	defer r.fdStore.mu.Unlock()
+	return r.fdStore.child.pid
 }
 
 // TestTornState: whatever a crash left of the state's files, the next runtime opens, keeps what is whole and sweeps the

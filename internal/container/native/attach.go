@@ -42,17 +42,17 @@ func (s *streams) attach() (files stdio.Files, err error) {
 			return files, err
 		}
 	}
-	if files.Terminal, err = copyFile(s.tty); err != nil {
+	if files.Terminal, err = dupFile(s.tty); err != nil {
 		return files, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	files.Stdin, err = copyFile(s.stdin)
+	files.Stdin, err = dupFile(s.stdin)
 	return files, err
 }
 
-// copyFile returns another descriptor of f; nil for nil.
-func copyFile(f *os.File) (*os.File, error) {
+// dupFile duplicates f. It returns nil if f is nil.
+func dupFile(f *os.File) (*os.File, error) {
 	if f == nil {
 		return nil, nil
 	}
@@ -70,7 +70,7 @@ func copyFile(f *os.File) (*os.File, error) {
 	return os.NewFile(uintptr(fd), f.Name()), nil
 }
 
-// attached is a connection to a container's first process.
+// attached is a connection to a container's main process.
 type attached struct {
 	r *Runtime
 	c *ctr
@@ -87,11 +87,11 @@ func (a *attached) Wait() (int, error) {
 	return a.c.status().ExitCode, nil
 }
 
-// CloseStdin implements stdio.Control: the container reads to the end of what was written.
+// CloseStdin implements stdio.Control. The container reads the remaining input and then EOF.
 func (a *attached) CloseStdin() error {
 	var slot int
 	err := a.c.save(a.r, false, func(rec *record) { slot, rec.Slots.Stdin = rec.Slots.Stdin, 0 })
-	return errors.Join(err, a.c.io.closeStdin(), a.r.vault.drop(slot))
+	return errors.Join(err, a.c.io.closeStdin(), a.r.fdStore.drop(slot))
 }
 
 // Close implements stdio.Control.

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// boxRecord is what is kept of a sandbox, for as long as this boot lasts.
+// boxRecord is a sandbox's stored state. It is valid only for the current boot.
 type boxRecord struct {
 	Version   int               `json:"version"`
 	Boot      string            `json:"boot"`
@@ -27,7 +27,8 @@ type boxRecord struct {
 	Mounts    map[string]int    `json:"mounts"`
 }
 
-// boxVersion is that of initproc's programs: a child only understands the binary it was cloned from.
+// boxVersion is the version of initproc's program format. A child understands only the format of
+// the binary it was cloned from.
 const boxVersion = initproc.Ops
 
 func (r *Runtime) boxSocket(id string) string {
@@ -38,13 +39,14 @@ func (r *Runtime) boxFile(id string) string {
 	return filepath.Join(r.cfg.RunDir, boxesDir, id+".json")
 }
 
-// boxDir is where a sandbox, and the container that runs in it, has its state and writable layer.
+// boxDir returns the directory for the state and writable layer of a sandbox and its container.
 func (r *Runtime) boxDir(id string) string { return filepath.Join(r.cfg.Dir, id) }
 
-// pipeDir is where they have their standard streams.
+// pipeDir returns the directory for a sandbox's standard stream FIFOs.
 func (r *Runtime) pipeDir(id string) string { return filepath.Join(r.cfg.RunDir, pipesDir, id) }
 
-// makeBoxDirs makes what costs time on a busy disk, ahead of the start.
+// makeBoxDirs creates the sandbox's directories and FIFOs ahead of Start, since that is slow on a
+// busy disk.
 func (r *Runtime) makeBoxDirs(b *box) error {
 	pipes := r.pipeDir(b.sandbox.ID)
 	for _, dir := range []string{r.boxDir(b.sandbox.ID), pipes} {
@@ -86,14 +88,14 @@ func (r *Runtime) writeBox(b *box) error {
 	if err != nil {
 		return fmt.Errorf("encode sandbox: %w", err)
 	}
-	// Not replaced atomically: what a crash leaves half written does not decode, and its sandbox is swept.
+	// The write is not atomic. A file torn by a crash fails to decode, and its sandbox is swept.
 	if err := os.WriteFile(r.boxFile(b.sandbox.ID), data, 0o600); err != nil {
 		return fmt.Errorf("record sandbox: %w", err)
 	}
 	return nil
 }
 
-// forgetBox removes the traces of a sandbox, whether used or discarded.
+// forgetBox removes the record and control socket of a used or discarded sandbox.
 func (r *Runtime) forgetBox(id string) {
 	for _, file := range []string{r.boxFile(id), r.boxSocket(id)} {
 		if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +104,7 @@ func (r *Runtime) forgetBox(id string) {
 	}
 }
 
-// openBox takes over a sandbox from the runtime that parked it.
+// openBox adopts a sandbox created by a previous runtime.
 func (r *Runtime) openBox(file string) (*box, error) {
 	data, err := os.ReadFile(file)
 	if err != nil {
@@ -118,7 +120,7 @@ func (r *Runtime) openBox(file string) (*box, error) {
 	b := &box{sandbox: rec.Sandbox, mounts: rec.Mounts, mnt: -1, child: &child{children: r.cfg.Children, pid: rec.PID, pidfd: -1, ctl: -1}}
 	err = r.connectBox(b, rec)
 	if err == nil && fileExists(filepath.Join(r.boxDir(rec.Sandbox.ID), recordFile)) {
-		// It would not be waiting if its container had started.
+		// The child would not be waiting if its container had started.
 		err = errors.Join(errors.New("a start was interrupted"), os.RemoveAll(r.boxDir(rec.Sandbox.ID)))
 	}
 	if err != nil {
@@ -149,7 +151,7 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// close gives up what this process holds of the sandbox, which waits for another runtime.
+// close closes this process's handles to the sandbox, which keeps waiting for the next runtime.
 func (b *box) close() {
 	b.child.close()
 	if b.mnt >= 0 {
@@ -158,7 +160,8 @@ func (b *box) close() {
 	}
 }
 
-// openProcess returns a pidfd of the process that had the pid at startTime.
+// openProcess returns a pidfd for pid. It fails if the start time differs, which means the PID was
+// reused.
 func openProcess(pid int, startTime uint64) (int, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {

@@ -29,8 +29,8 @@ const allCaps = 1<<41 - 1
 // capSets are a process's capability sets as bit masks.
 type capSets struct{ bounding, effective, permitted, inheritable, ambient uint64 }
 
-// parseCaps converts c. Sets that the kernel would refuse, such as an effective capability that is not permitted, are
-// cut to what it takes; a capability that this machine does not have is left out.
+// parseCaps converts c to bit masks. It drops capabilities that are not available, and those that
+// the kernel would reject, such as an effective capability that is not permitted.
 func parseCaps(c *specs.LinuxCapabilities, available uint64) (sets capSets, err error) {
 	if c == nil {
 		return capSets{}, nil
@@ -87,7 +87,7 @@ func ownBounding() (uint64, error) {
 	return 0, fmt.Errorf("read own capabilities: no CapBnd line")
 }
 
-// dropBounding removes all but the sets' bounding capabilities for ever.
+// dropBounding permanently drops all capabilities outside sets.bounding.
 func (p *program) dropBounding(sets capSets, lastCap int) {
 	for bit := range lastCap + 1 {
 		if sets.bounding&(1<<bit) == 0 {
@@ -96,7 +96,7 @@ func (p *program) dropBounding(sets capSets, lastCap int) {
 	}
 }
 
-// setCaps sets the other sets. It is the last step that needs any of them.
+// setCaps sets the remaining capability sets. It must follow every step that needs a capability.
 func (p *program) setCaps(sets capSets) {
 	const version3 = 0x20080522
 	half := func(mask uint64, high bool) uint32 {

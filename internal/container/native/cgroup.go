@@ -16,14 +16,14 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// cgroup is a container's cgroup, in every hierarchy that there is.
+// cgroup is a container's cgroup across all hierarchies.
 type cgroup struct {
 	manager cgroups.Manager
 }
 
 const unifiedRoot = "/sys/fs/cgroup"
 
-// newCgroup describes the cgroup called name below parent; attach makes it.
+// newCgroup returns a handle for the cgroup name under parent. attach creates the cgroup.
 func newCgroup(parent, name string) (*cgroup, error) {
 	config := &cgroups.Cgroup{Path: path.Join(parent, name), Resources: &cgroups.Resources{}}
 	var manager cgroups.Manager
@@ -39,8 +39,8 @@ func newCgroup(parent, name string) (*cgroup, error) {
 	return &cgroup{manager: manager}, nil
 }
 
-// attach makes the cgroup where it is not there and moves pid into it. The first attach in a while takes 8 to 15 ms in
-// the kernel.
+// attach creates the cgroup if necessary and moves pid into it. The first attach after an idle
+// period takes 8 to 15 ms in the kernel.
 func (c *cgroup) attach(pid int) error {
 	if err := c.manager.Apply(pid); err != nil {
 		return fmt.Errorf("attach process to cgroup: %w", err)
@@ -65,12 +65,12 @@ func (c *cgroup) set(r *cgroups.Resources) error {
 	return nil
 }
 
-// exists tells whether anything of the cgroup is there.
+// exists reports whether the cgroup exists.
 func (c *cgroup) exists() bool { return c.manager.Exists() }
 
-// killAll sends SIGKILL to every process in the cgroup until none is left that was there.
+// killAll sends SIGKILL to every process in the cgroup until it is empty, for up to 32 rounds.
 func (c *cgroup) killAll() error {
-	for range 32 { // a fork bomb is outrun by freezing it first
+	for range 32 { // freezing first stops a fork bomb
 		pids, err := c.manager.GetAllPids()
 		if errors.Is(err, unix.ENOENT) {
 			return nil
@@ -82,7 +82,7 @@ func (c *cgroup) killAll() error {
 			return nil
 		}
 		if len(pids) > 1 {
-			_ = c.manager.Freeze(cgroups.Frozen) // without a freezer the loop still ends
+			_ = c.manager.Freeze(cgroups.Frozen) // best effort; the loop is bounded
 		}
 		for _, pid := range pids {
 			_ = unix.Kill(pid, unix.SIGKILL)
@@ -94,7 +94,8 @@ func (c *cgroup) killAll() error {
 	return nil
 }
 
-// remove deletes the cgroup. Its last process may still be on its way out: the library retries for a while.
+// remove deletes the cgroup. The library retries for a while, since the last process may still be
+// exiting.
 func (c *cgroup) remove() error { return c.manager.Destroy() }
 
 func (c *cgroup) freeze(state cgroups.FreezerState) error {
@@ -109,7 +110,7 @@ func (c *cgroup) frozen() bool {
 	return err == nil && state == cgroups.Frozen
 }
 
-// oomKills counts the processes that the kernel killed for memory.
+// oomKills returns the number of processes killed by the OOM killer.
 func (c *cgroup) oomKills() uint64 {
 	n, err := c.manager.OOMKillCount()
 	if err != nil {
@@ -132,7 +133,7 @@ func (c *cgroup) stats(now time.Time) (container.Stats, error) {
 		OOMKills:   int64(c.oomKills()),
 		Throttled:  time.Duration(s.CpuStats.ThrottlingData.ThrottledTime),
 	}
-	const noLimit = 1 << 62 // v1 says so by a number near the greatest
+	const noLimit = 1 << 62 // cgroup v1 reports no limit as a huge number
 	if limit := s.MemoryStats.Usage.Limit; limit < noLimit {
 		out.MemoryLimit = int64(limit)
 	}
@@ -147,7 +148,7 @@ func (c *cgroup) stats(now time.Time) (container.Stats, error) {
 	return out, nil
 }
 
-// workingSet is the memory in use without the file cache that the kernel would give back first.
+// workingSet returns memory usage minus the inactive file cache, which the kernel reclaims first.
 func workingSet(m cgroups.MemoryStats) int64 {
 	used := m.Usage.Usage
 	inactive, ok := m.Stats["total_inactive_file"]

@@ -37,15 +37,15 @@ var v1Controllers = sync.OnceValue(func() []string {
 })
 
 // cgroupMounts lists the file systems that make up /sys/fs/cgroup in a container.
-func cgroupMounts() []ownFS {
+func cgroupMounts() []namespaceFS {
 	names := v1Controllers()
 	if len(names) == 0 {
-		return []ownFS{{"cgroup2", "cgroup2", ""}}
+		return []namespaceFS{{"cgroup2", "cgroup2", ""}}
 	}
-	const most = 20 // registers are few
-	var list []ownFS
+	const most = 20 // each needs one of the child's few registers
+	var list []namespaceFS
 	for _, name := range names[:min(len(names), most)] {
-		list = append(list, ownFS{"cgroup/" + name, "cgroup", name})
+		list = append(list, namespaceFS{"cgroup/" + name, "cgroup", name})
 	}
 	return list
 }

@@ -11,32 +11,34 @@ import (
 	"github.com/holdfast/holdfast/internal/container/children"
 )
 
-// Config says where a Runtime keeps its things. The zero value of a field takes the default named with it.
+// Config configures a Runtime. Zero fields take the documented defaults.
 type Config struct {
-	// Dir holds each container's state and writable layer: /var/lib/holdfast/containers. It must be on a file system
-	// that can be an overlay's upper layer (ext4, xfs, btrfs, tmpfs).
+	// Dir holds each container's state and writable layer. Its file system must support overlayfs
+	// upper layers (ext4, xfs, btrfs, tmpfs). Default: /var/lib/holdfast/containers.
 	Dir string
-	// RunDir holds what does not survive a reboot, pipes and mount points: /run/holdfast/containers.
+	// RunDir holds pipes, mount points and other state that does not survive a reboot. Default:
+	// /run/holdfast/containers.
 	RunDir string
-	// CgroupParent is the cgroup, from the root of the hierarchy, below which containers get theirs: /holdfast.
+	// CgroupParent is the parent of all container cgroups, relative to the hierarchy's root.
+	// Default: /holdfast.
 	CgroupParent string
-	// IDBase is the first user and group id on the node that containers are mapped to, IDSize how many each gets, and
-	// IDRanges how many containers can have one at a time: 0x70000000, 65536, 4094.
+	// IDBase is the first host user and group ID used for user namespaces. IDSize is the number of
+	// IDs per container, and IDRanges the number of such ranges. Defaults: 0x70000000, 65536, 4094.
 	IDBase, IDSize, IDRanges uint32
 	// HostUserNS turns user namespaces off for all containers.
 	HostUserNS bool
-	// BootID tells one boot of the machine from another: the kernel's boot_id.
+	// BootID identifies the current boot. Default: the kernel's boot_id.
 	BootID string
-	// Children is told of the processes that the runtime waits for, so that whoever reaps orphans in this process
-	// leaves them alone: a set of its own, of which nobody reaps.
+	// Children tracks the processes that the runtime waits for, so that an orphan reaper in this
+	// process skips them. Default: a private set with no reaper.
 	Children *children.Set
-	// Log: slog.Default().
+	// Log defaults to slog.Default().
 	Log *slog.Logger
-	// Now: time.Now.
+	// Now defaults to time.Now.
 	Now func() time.Time
 }
 
-// Validate fills in the defaults and reports what is wrong.
+// Validate fills in the defaults and checks the configuration.
 func (c *Config) Validate() error {
 	def := func(p *string, v string) {
 		if *p == "" {

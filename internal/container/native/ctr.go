@@ -13,18 +13,18 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// ctr is a container that runs or ran.
+// ctr is a running or exited container.
 type ctr struct {
 	id     string
 	cgroup *cgroup
-	image  *imageMount    // nil: none, or freed
-	io     *streams       // nil once ended, or when nothing of it is left to adopt
-	done   chan struct{}  // closed when it ended and its exit is on disk
-	freed  chan struct{}  // closed when nothing is left of it but that
-	proc   *pidfd.Process // its first; nil in a record of one that ended
+	image  *imageMount    // nil if unused or released
+	io     *streams       // nil if adopted after it exited
+	done   chan struct{}  // closed once the exit status is on disk
+	freed  chan struct{}  // closed once everything but the record is released
+	proc   *pidfd.Process // the main process; nil if adopted after it exited
 
-	mu  sync.Mutex
-	now container.Status
+	mu    sync.Mutex
+	state container.Status
 
 	saving sync.Mutex
 	record record
@@ -33,33 +33,35 @@ type ctr struct {
 func (c *ctr) status() container.Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.now
+	return c.state
 }
 
-func (c *ctr) ended() bool { return c.status().Phase == container.Exited }
+func (c *ctr) exited() bool { return c.status().Phase == container.Exited }
 
-// kill ends all processes of the container.
+// kill kills all of the container's processes.
 func (c *ctr) kill() error {
-	_ = c.proc.Signal(unix.SIGKILL) // it ends all others of its pid namespace with it
+	_ = c.proc.Signal(unix.SIGKILL) // this kills its whole PID namespace
 	err := c.cgroup.killAll()
-	if err != nil && c.ended() { // its cgroup is being removed
+	if err != nil && c.exited() { // its cgroup is being removed
 		return nil
 	}
 	return err
 }
 
-// change updates the container's status and tells the watchers, in one order for all.
+// change updates the container's status and publishes it. All watchers see changes in the same
+// order.
 func (r *Runtime) change(c *ctr, f func(*container.Status)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c.mu.Lock()
-	f(&c.now)
-	s := c.now
+	f(&c.state)
+	s := c.state
 	c.mu.Unlock()
 	r.hub.Publish(s)
 }
 
-// record writes the container down before its program runs, so that a crash from then on loses nothing of it.
+// record writes the container's record before its program runs, so that it can be adopted after a
+// crash.
 func (s *starting) record() error {
 	b, r := s.box, s.r
 	stat, err := pidfd.ReadStat(b.child.pid)
@@ -67,11 +69,11 @@ func (s *starting) record() error {
 		return err
 	}
 	c := &ctr{id: s.spec.ID, cgroup: b.cgroup, done: make(chan struct{}), freed: make(chan struct{})}
-	c.now = container.Status{
+	c.state = container.Status{
 		ID: s.spec.ID, Phase: container.Running, PID: b.child.pid, Sandbox: b.sandbox, Labels: s.spec.Labels, Started: r.cfg.Now(),
 	}
 	c.record = record{
-		Version: recordVersion, Boot: r.cfg.BootID, StartTime: stat.StartTime, Status: c.now,
+		Version: recordVersion, Boot: r.cfg.BootID, StartTime: stat.StartTime, Status: c.state,
 		Process: s.spec.OCI.Process, Seccomp: s.spec.OCI.Linux.Seccomp, User: s.spec.User, Groups: s.spec.Groups,
 		Log: s.spec.Log, Stdin: s.spec.Stdin, Hold: s.spec.Hold, Slots: s.slots,
 	}
@@ -79,8 +81,9 @@ func (s *starting) record() error {
 	return c.record.write(r.recordPath(c), false)
 }
 
-// keepStreams puts into the vault what would be lost with this process.
-func (s *starting) keepStreams() error {
+// storeStreams puts the terminal and stdin descriptors in the fd store, so that they survive this
+// process.
+func (s *starting) storeStreams() error {
 	for _, kept := range []struct {
 		slot int
 		file *os.File
@@ -88,7 +91,7 @@ func (s *starting) keepStreams() error {
 		if kept.file == nil {
 			continue
 		}
-		if err := s.r.vault.put(kept.slot, rawFD(kept.file)); err != nil {
+		if err := s.r.fdStore.put(kept.slot, rawFD(kept.file)); err != nil {
 			return err
 		}
 	}
@@ -112,10 +115,10 @@ func (c *ctr) save(r *Runtime, durable bool, change func(*record)) error {
 }
 
 func (r *Runtime) recordPath(c *ctr) string {
-	return filepath.Join(r.boxDir(c.now.Sandbox.ID), recordFile)
+	return filepath.Join(r.boxDir(c.state.Sandbox.ID), recordFile)
 }
 
-// started makes the container known and waits for its end in the background.
+// started registers the container and waits for its exit in the background.
 func (r *Runtime) started(s *starting) container.Status {
 	c := s.ctr
 	c.image, c.io = s.image, s.io
@@ -131,22 +134,22 @@ func (r *Runtime) started(s *starting) container.Status {
 	r.mu.Unlock()
 	r.change(c, func(*container.Status) {})
 	status := c.status()
-	r.settling.Add(1)
+	r.storing.Add(1)
 	r.background.Go(func() {
-		err := c.proc.Use(func(fd int) error { return r.vault.put(s.slots.Process, fd) })
+		err := c.proc.Use(func(fd int) error { return r.fdStore.put(s.slots.Process, fd) })
 		if err != nil {
 			r.cfg.Log.Warn("keep process", "container", c.id, "err", err)
 		}
 		s.close()
 		s.box.close()
 		r.forgetBox(s.box.sandbox.ID)
-		r.settling.Done()
+		r.storing.Done()
 		r.await(c)
 	})
 	return status
 }
 
-// close gives up what only the start needed.
+// close releases the descriptors that only the start needed.
 func (s *starting) close() {
 	for _, m := range s.mounts {
 		m.close()
@@ -158,7 +161,7 @@ func (s *starting) close() {
 	}
 }
 
-// abort leaves nothing of a container that could not be started.
+// abort cleans up after a failed start.
 func (s *starting) abort() {
 	r := s.r
 	s.close()
@@ -166,7 +169,7 @@ func (s *starting) abort() {
 		s.io.close()
 	}
 	r.discard(s.box)
-	if err := r.vault.drop(s.slots.list()...); err != nil {
+	if err := r.fdStore.drop(s.slots.list()...); err != nil {
 		r.cfg.Log.Warn("empty vault", "container", s.spec.ID, "err", err)
 	}
 	r.dropImage(s.image)
@@ -175,33 +178,33 @@ func (s *starting) abort() {
 	delete(r.claimed, s.spec.ID)
 }
 
-// letGo stops watching a container, for another runtime to do so.
-func (c *ctr) letGo() {
-	if c.ended() {
+// detach stops watching the container, so that another runtime can adopt it.
+func (c *ctr) detach() {
+	if c.exited() {
 		return
 	}
 	c.proc.Close()
-	c.io.letGo()
+	c.io.detach()
 }
 
-// await waits for the container's end, and cleans up after it.
+// await waits for the container to exit and cleans up after it.
 func (r *Runtime) await(c *ctr) {
 	code, err := c.exitCode()
-	if err != nil { // closed: the next runtime will see the end
+	if err != nil { // the runtime is closing; the next one will see the exit
 		return
 	}
-	r.cfg.Children.Remove(c.now.PID)
+	r.cfg.Children.Remove(c.state.PID)
 	if err := c.cgroup.killAll(); err != nil {
 		r.cfg.Log.Warn("kill what the container left", "container", c.id, "err", err)
 	}
 	oom := c.cgroup.oomKills() > 0
 	c.io.finish()
-	r.ended(c, code, oom)
+	r.recordExit(c, code, oom)
 	r.release(c)
 }
 
-// ended records the exit, for good, before anybody hears of it.
-func (r *Runtime) ended(c *ctr, code int, oom bool) {
+// recordExit syncs the exit status to disk and then publishes it.
+func (r *Runtime) recordExit(c *ctr, code int, oom bool) {
 	finish := func(s *container.Status) {
 		s.Phase, s.ExitCode, s.OOM, s.Finished = container.Exited, code, oom, r.cfg.Now()
 	}
@@ -212,26 +215,26 @@ func (r *Runtime) ended(c *ctr, code int, oom bool) {
 	close(c.done)
 }
 
-// release frees what an ended container does not need.
+// release frees an exited container's resources.
 func (r *Runtime) release(c *ctr) {
 	defer close(c.freed)
 	if err := c.cgroup.remove(); err != nil {
 		r.cfg.Log.Warn("remove cgroup", "container", c.id, "err", err)
 	}
 	c.proc.Close()
-	if err := r.vault.drop(c.record.Slots.list()...); err != nil {
+	if err := r.fdStore.drop(c.record.Slots.list()...); err != nil {
 		r.cfg.Log.Warn("empty vault", "container", c.id, "err", err)
 	}
 	r.ids.drop(c.status().Sandbox.UIDs)
 	r.dropImage(c.image)
 	r.removeLayer(c)
-	r.removeAll(r.pipeDir(c.now.Sandbox.ID))
+	r.removeAll(r.pipeDir(c.state.Sandbox.ID))
 }
 
-// exitCode waits for the first process to end. An error says that the runtime is closing.
+// exitCode waits for the main process to exit. An error means that the runtime is closing.
 func (c *ctr) exitCode() (code int, err error) {
 	err = c.proc.Until(func(fd int) (done bool) {
-		code, done = pidfd.Exit(fd, c.now.PID, c.record.StartTime)
+		code, done = pidfd.Exit(fd, c.state.PID, c.record.StartTime)
 		return done
 	})
 	return code, err

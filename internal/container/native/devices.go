@@ -30,10 +30,11 @@ var defaultLinks = [][2]string{
 	{"ptmx", "pts/ptmx"},
 }
 
-// populateDev makes the devices and links of /dev, but none where something of the node's is mounted: that is not ours to replace.
-func populateDev(root rooted, mounts []*readyMount, extra []specs.LinuxDevice) error {
+// populateDev creates the device nodes and symlinks in /dev. It skips device nodes under bind
+// mounts, because those files belong to the node.
+func populateDev(root rooted, mounts []*detachedMount, extra []specs.LinuxDevice) error {
 	bound := func(name string) bool {
-		return slices.ContainsFunc(mounts, func(m *readyMount) bool {
+		return slices.ContainsFunc(mounts, func(m *detachedMount) bool {
 			return m.opt.bind && strings.HasPrefix(path.Clean(name)+"/", path.Clean(m.spec.Destination)+"/")
 		})
 	}
@@ -70,7 +71,7 @@ func populateDev(root rooted, mounts []*readyMount, extra []specs.LinuxDevice) e
 	return nil
 }
 
-// makeNode runs on a visitor, whose umask is 0.
+// makeNode creates a device node. It must run inside withMountNS, where the umask is 0.
 func makeNode(dir int, name string, mode, major, minor uint32, uid, gid int) error {
 	err := unix.Mknodat(dir, name, mode, int(unix.Mkdev(major, minor)))
 	if err == unix.EEXIST { // the image may have anything there
@@ -116,7 +117,7 @@ func makeDevice(root rooted, d specs.LinuxDevice) error {
 	return makeNode(parent, name, kind|mode, uint32(d.Major), uint32(d.Minor), id(d.UID), id(d.GID))
 }
 
-// maskPaths covers paths so that nothing of them shows: files by /dev/null, directories by an empty one.
+// maskPaths hides paths by mounting /dev/null over files and an empty tmpfs over directories.
 func maskPaths(root rooted, paths []string, null int) error {
 	empty := -1
 	defer func() {
@@ -142,7 +143,7 @@ func maskPaths(root rooted, paths []string, null int) error {
 	return nil
 }
 
-// maskOne attaches null or empty; when it is in use already, a copy of it.
+// maskOne mounts null or empty on target. If that mount is already attached, it uses a clone.
 func maskOne(target, null int, empty *int, nullUsed *bool) error {
 	var st unix.Stat_t
 	if err := unix.Fstat(target, &st); err != nil {
@@ -175,7 +176,8 @@ func attachCopy(mount, target int) error {
 	return attach(fd, target)
 }
 
-// nullMount returns a detached mount of the node's /dev/null, checked to be it (CVE-2025-31133).
+// nullMount returns a detached mount of the node's /dev/null, after verifying that it is the null
+// device (CVE-2025-31133).
 func nullMount() (int, error) {
 	fd, err := cloneTree(unix.AT_FDCWD, "/dev/null", false)
 	if err != nil {
@@ -189,7 +191,7 @@ func nullMount() (int, error) {
 	return fd, nil
 }
 
-// protectPaths makes paths and all below them read-only.
+// protectPaths makes paths recursively read-only.
 func protectPaths(root rooted, paths []string) error {
 	for _, p := range paths {
 		target, err := root.open(p, unix.O_PATH)

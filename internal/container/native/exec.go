@@ -66,7 +66,7 @@ func (r *Runtime) exec(c *ctr, spec container.ExecSpec) (container.Exec, error) 
 	return stdio.NewExec(files, p), nil
 }
 
-// addExec makes p end with the runtime.
+// addExec tracks p, so that Close kills it.
 func (r *Runtime) addExec(p *process) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -83,7 +83,7 @@ func (r *Runtime) addExec(p *process) {
 func (c *ctr) openRoot() (rooted, error) {
 	status := c.status()
 	fd, err := unix.Open(fmt.Sprintf("/proc/%d/root", status.PID), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err == nil && c.proc.Signal(0) != nil { // the pid may be another's by now
+	if err == nil && c.proc.Signal(0) != nil { // the PID may have been reused
 		unix.Close(fd)
 		err = unix.ESRCH
 	}
@@ -93,7 +93,8 @@ func (c *ctr) openRoot() (rooted, error) {
 	return rooted{fd: fd, owner: int(status.Sandbox.UIDs)}, nil
 }
 
-// execLaunch decides what runs: as the container's own process unless spec says otherwise.
+// execLaunch returns the launch for an exec. It inherits the container's process settings unless
+// spec overrides them.
 func (r *Runtime) execLaunch(c *ctr, spec container.ExecSpec, root rooted) (*launch, error) {
 	proc := *c.record.Process
 	filter := c.record.Seccomp
@@ -125,7 +126,7 @@ func (r *Runtime) execLaunch(c *ctr, spec container.ExecSpec, root rooted) (*lau
 	return l, l.setHome(root)
 }
 
-// mergeEnv returns base with its entries replaced by those of the same name in more, and the others added.
+// mergeEnv returns base with the entries of more added, replacing those of the same name.
 func mergeEnv(base, more []string) []string {
 	merged := slices.Clone(base)
 	for _, entry := range more {
@@ -140,7 +141,7 @@ func mergeEnv(base, more []string) []string {
 	return merged
 }
 
-// execStreams makes pipes, or a terminal. ends are the process's, in order.
+// execStreams creates pipes or a terminal. ends are the process's stdin, stdout and stderr.
 func execStreams(spec container.ExecSpec, root rooted, u user) (ends []int, files stdio.Files, err error) {
 	if spec.TTY {
 		return execTerminal(spec, root, u)
@@ -166,10 +167,10 @@ func execStreams(spec container.ExecSpec, root rooted, u user) (ends []int, file
 		}
 		ends = append(ends, fd)
 	}
-	return ends, files, givePipes(ends, root, u)
+	return ends, files, chownPipes(ends, root, u)
 }
 
-// blockingCopy closes f and returns a descriptor of the same file that blocks, as programs expect it.
+// blockingCopy closes f and returns a duplicate in blocking mode, which programs expect.
 func blockingCopy(f *os.File) (int, error) {
 	defer f.Close()
 	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0) // Fd makes it blocking
@@ -205,7 +206,8 @@ func execTerminal(spec container.ExecSpec, root rooted, u user) ([]int, stdio.Fi
 	return ends, files, nil
 }
 
-// terminalIn makes a terminal on the devpts of a running container, which may have put anything in its place.
+// terminalIn opens a terminal on a running container's /dev/pts. It checks the file system type,
+// since the container may have mounted anything there.
 func terminalIn(root rooted) (master, slave int, err error) {
 	dir, err := root.open("/dev/pts", unix.O_PATH|unix.O_DIRECTORY)
 	if err != nil {
@@ -231,7 +233,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 	}
 	status := c.status()
 	var enter program
-	// By the pidfd of the container's first process, not its number: that may be another's by now.
+	// Use the main process's pidfd, since its PID may have been reused.
 	enter.do("enter container", unix.SYS_SETNS, reg(1), namespacesOf(status.Sandbox))
 	enter.do("clone", initproc.OpFork, unix.CLONE_PARENT)
 	var child *child
@@ -239,7 +241,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 		child, err = helper.fork(&enter, fd)
 		return err
 	})
-	if errors.Is(err, os.ErrClosed) { // the container ended, and there was no fork
+	if errors.Is(err, os.ErrClosed) { // the container exited before the fork
 		helper.reap()
 		err = holdfast.Errorf(holdfast.ErrNotFound, "the container ended")
 	}
@@ -252,8 +254,8 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 		p.do("become root of the user namespace", unix.SYS_SETRESUID, 0, 0, 0)
 	}
 	l.perform(&p)
-	answer, err := p.run(child.ctl, ends...)
-	if err == nil && !answer.gone {
+	reply, err := p.run(child.ctl, ends...)
+	if err == nil && !reply.gone {
 		err = errors.New("process answered out of turn")
 	}
 	if err != nil {
@@ -263,7 +265,8 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 	return &process{child: child, done: make(chan struct{})}, nil
 }
 
-// namespacesOf are the flags for setns(2) of the namespaces that are the sandbox's and not the node's.
+// namespacesOf returns the setns(2) flags for the namespaces that the sandbox does not share with
+// the node.
 func namespacesOf(s container.Sandbox) int {
 	flags := int(cloneFlags(s.Opt)) | unix.CLONE_NEWCGROUP
 	if s.Opt.NetOf != "" {
@@ -275,18 +278,18 @@ func namespacesOf(s container.Sandbox) int {
 	return flags
 }
 
-// process is one that Exec started.
+// process is a process started by Exec.
 type process struct {
 	child *child
 	done  chan struct{}
 	once  sync.Once
 	code  int
 
-	mu sync.Mutex // the child is open while it is held and done is not closed
+	mu sync.Mutex // child is valid while mu is held and done is open
 }
 
 func (p *process) await() {
-	_ = waitForEnd(p.child.pidfd) // then it is a zombie at least
+	_ = waitForExit(p.child.pidfd) // afterwards wait does not block
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.code = p.child.wait()
@@ -314,7 +317,7 @@ func (p *process) Wait() (int, error) {
 	return p.code, nil
 }
 
-// CloseStdin implements stdio.Control: whoever has the pipe closes it.
+// CloseStdin implements stdio.Control. It does nothing, because the holder of the pipe closes it.
 func (p *process) CloseStdin() error { return nil }
 
 // Close implements stdio.Control. It kills the process.

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
-// compileFilter returns the profile as a program; compiling is cached there.
+// compileFilter compiles profile to BPF. Package seccomp caches the result.
 func compileFilter(profile *specs.LinuxSeccomp) ([]unix.SockFilter, uint, error) {
 	return seccomp.Compile(profile)
 }

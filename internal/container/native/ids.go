@@ -10,20 +10,20 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// idRanges hands out ranges of user and group ids on the node, one per sandbox with a user namespace.
+// idRanges allocates ranges of host user and group IDs, one per user namespace.
 type idRanges struct {
 	base, size, count uint32
 
 	mu   sync.Mutex
-	used map[uint32]int // range's first id -> how many sandboxes share it
-	next uint32         // where to look first, so that a range is not used again at once
+	used map[uint32]int // reference count by the range's first ID
+	next uint32         // round-robin cursor, so that a range is not reused immediately
 }
 
 func newIDRanges(base, size, count uint32) *idRanges {
 	return &idRanges{base: base, size: size, count: count, used: map[uint32]int{}}
 }
 
-// take returns the first id of a free range.
+// take allocates a range and returns its first ID.
 func (r *idRanges) take() (uint32, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -38,7 +38,7 @@ func (r *idRanges) take() (uint32, error) {
 	return 0, holdfast.Errorf(holdfast.ErrUnavailable, "all %d user id ranges are in use", r.count)
 }
 
-// share counts another user of a range.
+// share adds a reference to a range.
 func (r *idRanges) share(first uint32) {
 	if first == 0 {
 		return
@@ -48,7 +48,7 @@ func (r *idRanges) share(first uint32) {
 	r.used[first]++
 }
 
-// drop counts one user less. 0 is no range.
+// drop releases a reference to a range. It ignores 0.
 func (r *idRanges) drop(first uint32) {
 	if first == 0 {
 		return

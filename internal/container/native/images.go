@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// images mounts each image file once, for all containers that use it.
+// images mounts each image file once and shares the mount among containers.
 type images struct {
 	dir string // mount points; on a private mount
 
@@ -24,7 +24,7 @@ type images struct {
 	byID map[imageID]*imageMount
 }
 
-// imageID is a file on this machine, whatever its name.
+// imageID identifies a file independently of its path.
 type imageID struct {
 	dev, ino uint64
 	mtime    unix.Timespec
@@ -38,7 +38,7 @@ type imageMount struct {
 	loop  *os.File
 }
 
-// use mounts the image file, or counts another user of its mount.
+// use mounts the image file, or adds a reference to its existing mount.
 func (im *images) use(file string) (*imageMount, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -84,7 +84,7 @@ func (im *images) mount(file string, id imageID, f *os.File) (*imageMount, error
 	return m, nil
 }
 
-// place attaches the mount, since overlayfs takes only attached layers before Linux 6.15.
+// place attaches the mount. Before Linux 6.15, overlayfs accepts only attached layers.
 func (m *imageMount) place(fd int) error {
 	if err := os.MkdirAll(m.point, 0o700); err != nil {
 		return err
@@ -108,7 +108,7 @@ func (m *imageMount) close() {
 	}
 }
 
-// drop counts one user less, and unmounts the image with the last one.
+// drop releases a reference and unmounts the image after the last one.
 func (im *images) drop(m *imageMount) error {
 	im.mu.Lock()
 	defer im.mu.Unlock()
@@ -125,7 +125,7 @@ func (im *images) drop(m *imageMount) error {
 	return os.Remove(m.point)
 }
 
-// attachLoop returns a loop device that shows f, and frees itself after its last use.
+// attachLoop returns a loop device backed by f that detaches itself after its last use.
 func attachLoop(f *os.File) (*os.File, error) {
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
@@ -147,7 +147,7 @@ func attachLoop(f *os.File) (*os.File, error) {
 			return loop, nil
 		}
 		loop.Close()
-		if err != unix.EBUSY { // another took it first
+		if err != unix.EBUSY { // EBUSY means another process took the device
 			return nil, fmt.Errorf("set up loop device: %w", err)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernelVersion is the running kernel's, 6.18 as 6018.
+// kernelVersion returns the running kernel's version, with 6.18 encoded as 6018.
 var kernelVersion = sync.OnceValue(func() int {
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
@@ -24,7 +24,7 @@ var kernelVersion = sync.OnceValue(func() int {
 
 const (
 	kernelNeeded   = 5012 // mount_setattr
-	kernelDetached = 6015 // overlayfs takes layers that are mounted nowhere
+	kernelDetached = 6015 // overlayfs accepts detached mounts as layers
 )
 
 func detachedLayers() bool { return kernelVersion() >= kernelDetached }

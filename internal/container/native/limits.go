@@ -13,11 +13,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// limits are what a container's cgroup is set to. The device rules of a container that asks for none are set when its
-// sandbox is parked.
+// limits are a container's cgroup settings. The default device rules are applied earlier, when the
+// sandbox is created.
 type limits struct {
 	resources *cgroups.Resources
-	devices   bool // it asks for device rules of its own
+	devices   bool // the spec allows additional devices
 	oomScore  *int
 }
 
@@ -130,7 +130,8 @@ func takeBlockIO(out *cgroups.Resources, in *specs.LinuxBlockIO) {
 	}
 }
 
-// takeDevices makes the device rules: nothing but the defaults and the rules, in order. That a device is made permits nothing.
+// takeDevices builds the device rules: deny all, then rules in order, then the default devices.
+// Listing a device node in the spec does not grant access to it.
 func (l *limits) takeDevices(rules []specs.LinuxDeviceCgroup) error {
 	list := denyAll()
 	for _, r := range rules {
@@ -163,7 +164,8 @@ func denyAll() []*devices.Rule {
 	return []*devices.Rule{{Type: devices.WildcardDevice, Major: devices.Wildcard, Minor: devices.Wildcard, Permissions: "rwm"}}
 }
 
-// allowedDevices are the rules for what every container has in /dev: it may make any node, and open these.
+// allowedDevices returns the rules that every container gets: it may mknod any device, but open
+// only the default ones.
 func allowedDevices() []*devices.Rule {
 	list := []*devices.Rule{
 		{Type: devices.CharDevice, Major: devices.Wildcard, Minor: devices.Wildcard, Permissions: "m", Allow: true},
@@ -177,12 +179,12 @@ func allowedDevices() []*devices.Rule {
 	return list
 }
 
-// defaultLimits are what a parked sandbox gets.
+// defaultLimits returns the cgroup settings of a prewarmed sandbox.
 func defaultLimits() *cgroups.Resources {
 	return &cgroups.Resources{Devices: append(denyAll(), allowedDevices()...)}
 }
 
-// empty tells whether there is nothing to set beyond what a parked sandbox has.
+// empty reports whether l adds nothing to defaultLimits.
 func (l *limits) empty() bool {
 	r := *l.resources
 	return !l.devices && r.PidsLimit == nil && r.Memory == 0 && r.MemoryReservation == 0 && r.MemorySwap == 0 &&
@@ -194,7 +196,7 @@ func (l *limits) empty() bool {
 		len(r.HugetlbLimit) == 0 && len(r.Unified) == 0
 }
 
-// apply sets the sandbox's cgroup, and its process's place in the queue of those that are killed for memory.
+// apply configures the sandbox's cgroup and its process's OOM score adjustment.
 func (l *limits) apply(b *box) error {
 	if !l.empty() {
 		if err := b.cgroup.set(l.resources); err != nil {

@@ -13,13 +13,13 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// mountOptions are the options of an OCI mount, sorted by who takes them.
+// mountOptions are the parsed options of an OCI mount.
 type mountOptions struct {
 	bind, recursive bool
-	own, tree       unix.MountAttr // attributes of the mount itself, and of all below it
+	own, tree       unix.MountAttr // non-recursive and recursive mount attributes
 	propagation     uint64         // 0: private
 	propagateTree   bool
-	idmap, noidmap  bool     // ids must be mapped, or must not; see container.NoIDMap
+	idmap, noidmap  bool     // require or disable ID mapping; see container.NoIDMap
 	fs              []string // pairs for newFS
 }
 
@@ -50,7 +50,8 @@ var propagations = map[string]uint64{
 	"private": unix.MS_PRIVATE, "slave": unix.MS_SLAVE, "shared": unix.MS_SHARED, "unbindable": unix.MS_UNBINDABLE,
 }
 
-// parseMount sorts m's options. An option that nobody knows goes to the file system, and is an error for a bind mount.
+// parseMount parses m's options. Unknown options are passed to the file system; for a bind mount
+// they are an error.
 func parseMount(m specs.Mount) (*mountOptions, error) {
 	o := &mountOptions{bind: m.Type == "bind" || slices.Contains(m.Options, "bind") || slices.Contains(m.Options, "rbind")}
 	for _, option := range m.Options {

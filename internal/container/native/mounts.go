@@ -14,17 +14,17 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// readyMount is a mount that is made but not in its place yet.
-type readyMount struct {
+// detachedMount is a mount that has been created but not yet attached.
+type detachedMount struct {
 	spec specs.Mount
 	opt  *mountOptions
 	fd   int
-	file bool // it covers a file and not a directory
-	// parts are mounted below it: the controllers of cgroup v1.
+	file bool // the mount is a file, not a directory
+	// parts are submounts, one per cgroup v1 hierarchy.
 	parts map[string]int
 }
 
-func (m *readyMount) close() {
+func (m *detachedMount) close() {
 	if m.fd >= 0 {
 		unix.Close(m.fd)
 		m.fd = -1
@@ -35,8 +35,8 @@ func (m *readyMount) close() {
 	m.parts = nil
 }
 
-// makeMounts makes all mounts of a container, on this side of its mount namespace.
-func makeMounts(list []specs.Mount, b *box, userNS int) (ready []*readyMount, err error) {
+// makeMounts creates all of a container's mounts, detached, from outside its mount namespace.
+func makeMounts(list []specs.Mount, b *box, userNS int) (ready []*detachedMount, err error) {
 	defer func() {
 		if err != nil {
 			for _, m := range ready {
@@ -49,7 +49,7 @@ func makeMounts(list []specs.Mount, b *box, userNS int) (ready []*readyMount, er
 		if err != nil {
 			return ready, err
 		}
-		m := &readyMount{spec: spec, opt: opt, fd: -1}
+		m := &detachedMount{spec: spec, opt: opt, fd: -1}
 		ready = append(ready, m)
 		if err := m.make(b, userNS); err != nil {
 			return ready, fmt.Errorf("mount %s: %w", spec.Destination, err)
@@ -58,7 +58,7 @@ func makeMounts(list []specs.Mount, b *box, userNS int) (ready []*readyMount, er
 	return ready, nil
 }
 
-func (m *readyMount) make(b *box, userNS int) (err error) {
+func (m *detachedMount) make(b *box, userNS int) (err error) {
 	switch {
 	case m.opt.bind:
 		err = m.makeBind(userNS)
@@ -79,8 +79,8 @@ func (m *readyMount) make(b *box, userNS int) (err error) {
 	return m.propagate()
 }
 
-// fsOptions are the file system's options as the node sees them: ids in them are the container's.
-func (m *readyMount) fsOptions(owner int) []string {
+// fsOptions returns the file system options, with container IDs translated to host IDs.
+func (m *detachedMount) fsOptions(owner int) []string {
 	options := append([]string(nil), m.opt.fs...)
 	if m.spec.Source != "" {
 		options = append(options, "source", m.spec.Source)
@@ -105,9 +105,9 @@ func (m *readyMount) fsOptions(owner int) []string {
 	return options
 }
 
-// makeBind copies the mount at the source. In a container with a user namespace its ids are mapped, so that what root
-// owns here belongs to root there, where the file system can do that.
-func (m *readyMount) makeBind(userNS int) error {
+// makeBind clones the mount at the source. With a user namespace it maps IDs if the file system
+// supports that, so that files owned by root on the node belong to root in the container.
+func (m *detachedMount) makeBind(userNS int) error {
 	var st unix.Stat_t
 	if err := unix.Stat(m.spec.Source, &st); err != nil {
 		return holdfast.Errorf(holdfast.ErrInvalid, "bind source %s: %w", m.spec.Source, err)
@@ -125,7 +125,7 @@ func (m *readyMount) makeBind(userNS int) error {
 			return holdfast.Errorf(holdfast.ErrUnsupported, "map ids of %s, as its file system cannot: read-only, or with userns_mode: host, "+
 				"it can be mounted: %w", m.spec.Source, err)
 		}
-		if err != nil && m.opt.recursive { // perhaps only what is mounted below cannot be mapped
+		if err != nil && m.opt.recursive { // perhaps only a submount cannot be mapped
 			_ = setAttr(fd, attr, false)
 		}
 	}
@@ -156,8 +156,8 @@ func setAttr(fd int, attr unix.MountAttr, recursive bool) error {
 	return nil
 }
 
-// propagate makes the mount private unless its options ask for more.
-func (m *readyMount) propagate() error {
+// propagate sets the mount's propagation, private by default.
+func (m *detachedMount) propagate() error {
 	attr := unix.MountAttr{Propagation: unix.MS_PRIVATE}
 	tree := true
 	if m.opt.propagation != 0 {
@@ -168,8 +168,8 @@ func (m *readyMount) propagate() error {
 	return setAttr(m.fd, attr, tree)
 }
 
-// makeCgroup makes the view of the container's own cgroup: one mount with v2, a directory of mounts with v1.
-func (m *readyMount) makeCgroup(b *box) (err error) {
+// makeCgroup creates the container's view of its cgroup: one mount on v2, a tmpfs of mounts on v1.
+func (m *detachedMount) makeCgroup(b *box) (err error) {
 	controllers := v1Controllers()
 	if len(controllers) == 0 {
 		if m.fd, err = b.takeMount("cgroup2"); err != nil {
@@ -177,7 +177,7 @@ func (m *readyMount) makeCgroup(b *box) (err error) {
 		}
 		return setAttr(m.fd, m.opt.own, false)
 	}
-	attrs := int(m.opt.own.Attr_set &^ unix.MOUNT_ATTR_RDONLY) // until its directories are made
+	attrs := int(m.opt.own.Attr_set &^ unix.MOUNT_ATTR_RDONLY) // writable until its directories exist
 	if m.fd, err = newFS("tmpfs", attrs, m.ownerOptions(b)...); err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (m *readyMount) makeCgroup(b *box) (err error) {
 	for _, c := range controllers {
 		fd, err := b.takeMount("cgroup/" + c)
 		if errors.Is(err, holdfast.ErrUnsupported) {
-			continue // a hierarchy that was added meanwhile
+			continue // the hierarchy is newer than the sandbox
 		}
 		if err != nil {
 			return err
@@ -204,12 +204,12 @@ func (m *readyMount) makeCgroup(b *box) (err error) {
 	return nil
 }
 
-func (m *readyMount) ownerOptions(b *box) []string {
+func (m *detachedMount) ownerOptions(b *box) []string {
 	owner := strconv.Itoa(int(b.sandbox.UIDs))
 	return []string{"mode", "755", "size", "64k", "uid", owner, "gid", owner}
 }
 
-// linkControllers makes links from each controller to the hierarchy of several: cpu -> cpu,cpuacct.
+// linkControllers symlinks each co-mounted controller to its hierarchy: cpu -> cpu,cpuacct.
 func linkControllers(dir int, hierarchy string) error {
 	if !strings.Contains(hierarchy, ",") {
 		return nil
@@ -223,7 +223,7 @@ func linkControllers(dir int, hierarchy string) error {
 }
 
 // place attaches the mount below root. It runs in the container's mount namespace.
-func (m *readyMount) place(root rooted) error {
+func (m *detachedMount) place(root rooted) error {
 	target, err := root.mountPoint(m.spec.Destination, m.file)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 )
 
-// launch is all that a process in a container is, decided before it is made.
+// launch fully describes a container process before it is created.
 type launch struct {
 	args, env []string
 	cwd       string
@@ -31,11 +31,11 @@ type launch struct {
 	filter    []unix.SockFilter
 	filterArg uint
 	rlimits   []rlimit
-	profile   string // of AppArmor; "": inherited
+	profile   string // AppArmor profile; empty inherits
 	terminal  bool
-	init      bool // PID 1 of ours above it
-	hold      bool // PID 1 of ours in its place
-	// Of a container's first process only.
+	init      bool // run under the built-in PID 1
+	hold      bool // run only the built-in PID 1
+	// For a container's main process only.
 	hostname, domainname string
 	sysctls              [][2]string // path below /proc/sys, value
 }
@@ -49,10 +49,11 @@ type rlimit struct {
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// Registers that the standard streams come in.
+// regStdin is the first of the three registers that hold the standard streams.
 const regStdin = 1
 
-// perform writes the steps from a parked child to execve. The standard streams are in registers 1, 2 and 3.
+// perform adds the steps that take a waiting child to execve. The standard streams are in registers
+// 1, 2 and 3.
 func (l *launch) perform(p *program) {
 	for fd := range 3 {
 		p.do("set standard streams", unix.SYS_DUP3, reg(regStdin+fd), fd, 0)
@@ -67,7 +68,7 @@ func (l *launch) perform(p *program) {
 		p.do("set domain name", unix.SYS_SETDOMAINNAME, p.str(l.domainname), len(l.domainname))
 	}
 	if len(l.sysctls) > 0 || l.profile != "" {
-		p.makeFS(regProc, ownFS{kind: "proc"})
+		p.makeFS(regProc, namespaceFS{kind: "proc"})
 	}
 	l.setSysctls(p)
 	for _, r := range l.rlimits {
@@ -78,7 +79,7 @@ func (l *launch) perform(p *program) {
 		p.do("set umask", unix.SYS_UMASK, l.umask)
 	}
 	l.confine(p)
-	// From here nothing of the node is open, so that no path can lead back there (CVE-2024-21626).
+	// Close all host descriptors, so that no path can resolve to the host (CVE-2024-21626).
 	p.do("close descriptors", unix.SYS_CLOSE_RANGE, initproc.FirstFree, 1<<32-1, 0)
 	l.enterWorkingDir(p)
 	l.dropPrivileges(p)
@@ -95,28 +96,30 @@ func (l *launch) perform(p *program) {
 }
 
 func (l *launch) session(p *program) {
-	p.do("make session", unix.SYS_SETSID).Flags = initproc.IgnoreError // a parked child may lead one already
+	p.do("make session", unix.SYS_SETSID).Flags = initproc.IgnoreError // the child may already be a session leader
 	if l.terminal {
 		p.do("take terminal", unix.SYS_IOCTL, 0, unix.TIOCSCTTY, 0)
 	}
 }
 
-// regProc has a procfs of the process's own, in which nothing is mounted over anything (CVE-2025-52881, CVE-2019-16884).
+// regProc holds a private procfs mount with nothing mounted over it (CVE-2025-52881,
+// CVE-2019-16884).
 const regProc = regMounts
 
 // writeProc writes to a file in regProc.
-func (p *program) writeProc(words, file, text string) {
+func (p *program) writeProc(desc, file, text string) {
 	const regFile = regSocket
 	how := binary.NativeEndian.AppendUint64(nil, unix.O_WRONLY|unix.O_CLOEXEC)
 	how = binary.NativeEndian.AppendUint64(how, 0)
 	how = binary.NativeEndian.AppendUint64(how, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_XDEV)
-	p.do(words, unix.SYS_OPENAT2, reg(regProc), p.str(file), p.bytes(how), len(how)).Dst = regFile
-	p.do(words, unix.SYS_WRITE, reg(regFile), p.str(text), len(text))
-	p.do(words, unix.SYS_CLOSE, reg(regFile))
+	p.do(desc, unix.SYS_OPENAT2, reg(regProc), p.str(file), p.bytes(how), len(how)).Dst = regFile
+	p.do(desc, unix.SYS_WRITE, reg(regFile), p.str(text), len(text))
+	p.do(desc, unix.SYS_CLOSE, reg(regFile))
 }
 
-// confine puts the AppArmor profile on the program from its first instruction on. PID 1 of ours executes nothing, so it gets it now, and
-// what it starts inherits it: processes of one profile may signal each other.
+// confine applies the AppArmor profile at execve. The built-in PID 1 never execs, so it changes
+// profile immediately and its child inherits that. Sharing a profile lets the two signal each
+// other.
 func (l *launch) confine(p *program) {
 	if l.profile == "" {
 		return
@@ -128,27 +131,29 @@ func (l *launch) confine(p *program) {
 	p.writeProc("set AppArmor profile "+l.profile, "self/attr/apparmor/"+file, command+l.profile)
 }
 
-// setSysctls writes them by regProc. Linux 6.1 hides some of a network from user namespaces, net.core.somaxconn for one: what the
-// node has and the container has not keeps its default.
+// setSysctls writes the sysctls through regProc. Linux 6.1 hides some network sysctls, such as
+// net.core.somaxconn, from user namespaces. A sysctl that exists on the node but not in the
+// container is skipped.
 func (l *launch) setSysctls(p *program) {
 	for _, s := range l.sysctls {
-		words := "set sysctl " + strings.ReplaceAll(s[0], "/", ".")
+		desc := "set sysctl " + strings.ReplaceAll(s[0], "/", ".")
 		if _, err := os.Stat("/proc/sys/" + s[0]); err == nil {
-			there := p.do(words, unix.SYS_FACCESSAT, reg(regProc), p.str("sys/"+s[0]), unix.F_OK)
+			there := p.do(desc, unix.SYS_FACCESSAT, reg(regProc), p.str("sys/"+s[0]), unix.F_OK)
 			there.Flags, there.Skip = initproc.Try, 1
-			p.do(words, unix.SYS_GETPID).Skip = 3 // what writeProc does
+			p.do(desc, unix.SYS_GETPID).Skip = 3 // skip writeProc's three ops
 		}
-		p.writeProc(words, "sys/"+s[0], s[1])
+		p.writeProc(desc, "sys/"+s[0], s[1])
 	}
 }
 
-// enterWorkingDir changes to it, and checks that the kernel can name it from the container's root.
+// enterWorkingDir changes to the working directory and verifies that it is inside the container's
+// root.
 func (l *launch) enterWorkingDir(p *program) {
-	words := "change to working directory " + l.cwd
-	p.do(words, unix.SYS_CHDIR, p.str(l.cwd))
+	desc := "change to working directory " + l.cwd
+	p.do(desc, unix.SYS_CHDIR, p.str(l.cwd))
 	buf := p.space(unix.PathMax)
-	p.do(words, unix.SYS_GETCWD, buf, unix.PathMax)
-	p.do(words+" outside of the container", initproc.OpByte, buf, int('/'), int(unix.EPERM))
+	p.do(desc, unix.SYS_GETCWD, buf, unix.PathMax)
+	p.do(desc+" outside of the container", initproc.OpByte, buf, int('/'), int(unix.EPERM))
 }
 
 func (l *launch) dropPrivileges(p *program) {
@@ -181,7 +186,7 @@ func (l *launch) installFilter(p *program) {
 	p.do("install seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, int(l.filterArg), fprog)
 }
 
-// exec tries the places where the program may be.
+// exec adds an execve attempt for each candidate path.
 func (l *launch) exec(p *program) {
 	args, env := p.strs(l.args), p.strs(l.env)
 	for _, file := range l.candidates() {
@@ -220,7 +225,7 @@ func appendUint32(b []byte, list ...uint32) []byte {
 	return b
 }
 
-// newLaunch converts an OCI process. What it cannot honour is an error.
+// newLaunch converts an OCI process. Unsupported settings are an error.
 func (r *Runtime) newLaunch(proc *specs.Process, filter *specs.LinuxSeccomp, userNS bool) (*launch, error) {
 	if err := checkProcess(proc); err != nil {
 		return nil, err

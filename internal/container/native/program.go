@@ -15,14 +15,14 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 )
 
-// program is a list of system calls for a child, with the memory they use. Build it, then send it; a failed step is
-// reported by the words given for it.
+// program is a list of system calls for a child to run, plus the memory they use. A failed step is
+// reported by its description.
 type program struct {
 	image  []byte
-	relocs []uint64 // places in image that hold a pointer
+	relocs []uint64 // offsets of pointers in image
 	ops    []initproc.Op
 	argMem []uint8 // per op: which arguments are pointers
-	words  []string
+	desc   []string
 }
 
 // Arguments of a step are plain numbers, mem or reg.
@@ -68,14 +68,15 @@ func (p *program) strs(list []string) mem {
 	return array
 }
 
-// pointer puts a pointer to at into the image, at the place given.
+// pointer writes a pointer to at into the image at offset place.
 func (p *program) pointer(place mem, at mem) {
 	binary.NativeEndian.PutUint64(p.image[place:], uint64(at))
 	p.relocs = append(p.relocs, uint64(place))
 }
 
-// do adds the step nr and returns it, for its flags to be set. words say what it does: "set user 33".
-func (p *program) do(words string, nr uint32, args ...any) *initproc.Op {
+// do appends the step nr and returns it, so that the caller can set flags. desc describes it in
+// errors: "set user 33".
+func (p *program) do(desc string, nr uint32, args ...any) *initproc.Op {
 	op := initproc.Op{NR: nr, Dst: initproc.NoReg}
 	var pointers uint8
 	for i, arg := range args {
@@ -98,7 +99,7 @@ func (p *program) do(words string, nr uint32, args ...any) *initproc.Op {
 	}
 	p.ops = append(p.ops, op)
 	p.argMem = append(p.argMem, pointers)
-	p.words = append(p.words, words)
+	p.desc = append(p.desc, desc)
 	return &p.ops[len(p.ops)-1]
 }
 
@@ -127,7 +128,7 @@ func (p *program) layout() ([]byte, initproc.Header) {
 	}
 }
 
-// send hands the program to the child at the other end of ctl, with files as its registers 1, 2, ….
+// send sends the program to the child on ctl. The files arrive in registers 1, 2, and so on.
 func (p *program) send(ctl int, files ...int) error {
 	image, header := p.layout()
 	fd, err := unix.MemfdCreate("program", unix.MFD_CLOEXEC)
@@ -150,14 +151,14 @@ func (p *program) send(ctl int, files ...int) error {
 	return nil
 }
 
-// result is what a child answered: gone is true when it closed the socket, by execve or by its death.
+// result is a child's reply. gone means that the child closed the socket, by execve or by dying.
 type result struct {
 	gone      bool
 	pid       int
 	registers [initproc.Registers]int64
 }
 
-// receive waits for the child's answer to p.
+// receive waits for the child's reply to p.
 func (p *program) receive(ctl int) (result, error) {
 	var wire struct {
 		initproc.Answer
@@ -179,12 +180,12 @@ func (p *program) receive(ctl int) (result, error) {
 		break
 	}
 	if wire.Errno != 0 {
-		return result{}, os.NewSyscallError(p.words[wire.Index], syscall.Errno(wire.Errno))
+		return result{}, os.NewSyscallError(p.desc[wire.Index], syscall.Errno(wire.Errno))
 	}
 	return result{pid: int(wire.PID), registers: wire.regs}, nil
 }
 
-// run sends p and waits for its answer.
+// run sends p and waits for the reply.
 func (p *program) run(ctl int, files ...int) (result, error) {
 	if err := p.send(ctl, files...); err != nil {
 		return result{}, err

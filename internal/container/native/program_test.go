@@ -62,12 +62,12 @@ func TestProgram(t *testing.T) {
 	p.image[iov+8] = 6
 	p.do("write vector", unix.SYS_WRITEV, reg(21), iov, 1)
 	p.do("answer", initproc.OpAnswer)
-	answer, err := p.run(c.ctl)
-	if err != nil || answer.gone {
-		t.Fatalf("%+v, %v", answer, err)
+	reply, err := p.run(c.ctl)
+	if err != nil || reply.gone {
+		t.Fatalf("%+v, %v", reply, err)
 	}
-	if answer.registers[20] != -1 || answer.registers[21] < initproc.FirstFree {
-		t.Errorf("registers %v", answer.registers)
+	if reply.registers[20] != -1 || reply.registers[21] < initproc.FirstFree {
+		t.Errorf("registers %v", reply.registers)
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "file")); err != nil || string(got) != "hello again" {
 		t.Errorf("%q, %v", got, err)
@@ -98,11 +98,11 @@ func TestProgram(t *testing.T) {
 func TestWriteProc(t *testing.T) {
 	c := spawn(t, newZygote(t), "")
 	var p program
-	p.makeFS(regProc, ownFS{kind: "proc"})
+	p.makeFS(regProc, namespaceFS{kind: "proc"})
 	p.writeProc("set name", "self/comm", "another")
 	p.do("answer", initproc.OpAnswer)
-	if answer, err := p.run(c.ctl); err != nil || answer.gone {
-		t.Fatalf("%+v, %v", answer, err)
+	if reply, err := p.run(c.ctl); err != nil || reply.gone {
+		t.Fatalf("%+v, %v", reply, err)
 	}
 	if name, err := os.ReadFile("/proc/" + strconv.Itoa(c.pid) + "/comm"); string(name) != "another\n" {
 		t.Errorf("the child's name is %q, %v", name, err)
@@ -134,9 +134,9 @@ func TestProgramTry(t *testing.T) {
 			p.do("execute "+file, unix.SYS_EXECVE, p.str(file), p.strs(l.args), p.strs(nil)).Flags = initproc.Try
 		}
 		p.do("execute", initproc.OpFail, int(unix.ENOENT))
-		answer, err := p.run(c.ctl)
-		if !errors.Is(err, tc.want) || answer.gone != (tc.want == nil) {
-			t.Errorf("%v: %+v, %v", tc.files, answer.gone, err)
+		reply, err := p.run(c.ctl)
+		if !errors.Is(err, tc.want) || reply.gone != (tc.want == nil) {
+			t.Errorf("%v: %+v, %v", tc.files, reply.gone, err)
 		}
 		if code := c.wait(); code != tc.code {
 			t.Errorf("%v: exit code %d", tc.files, code)
@@ -156,9 +156,9 @@ func TestChildOutlivesConnection(t *testing.T) {
 		var p program
 		p.do("get pid", unix.SYS_GETPID).Dst = 20
 		p.do("answer", initproc.OpAnswer)
-		answer, err := p.run(c.ctl)
-		if err != nil || int(answer.registers[20]) != c.pid {
-			t.Fatalf("%d: %+v, %v", i, answer, err)
+		reply, err := p.run(c.ctl)
+		if err != nil || int(reply.registers[20]) != c.pid {
+			t.Fatalf("%d: %+v, %v", i, reply, err)
 		}
 		unix.Close(c.ctl)
 		if c.ctl, err = connectControl(address); err != nil {
@@ -184,8 +184,8 @@ func TestZygoteRestarts(t *testing.T) {
 	for _, c := range []*child{first, second} {
 		var p program
 		p.do("answer", initproc.OpAnswer)
-		if answer, err := p.run(c.ctl); err != nil || answer.gone {
-			t.Errorf("%+v, %v", answer, err)
+		if reply, err := p.run(c.ctl); err != nil || reply.gone {
+			t.Errorf("%+v, %v", reply, err)
 		}
 	}
 }

@@ -21,24 +21,24 @@ const (
 	recordVersion = 1
 )
 
-// record is what is kept of a container, in the directory of its sandbox, for a runtime that adopts it.
+// record is a container's stored state, used for adoption. It lives in the sandbox's directory.
 type record struct {
 	Version   int                 `json:"version"`
 	Boot      string              `json:"boot"`
-	StartTime uint64              `json:"startTime"` // of its first process, in ticks since boot
+	StartTime uint64              `json:"startTime"` // of the main process, in ticks since boot
 	Status    container.Status    `json:"status"`
 	Log       container.Log       `json:"log"`
 	Stdin     bool                `json:"stdin,omitempty"`
-	Process   *specs.Process      `json:"process"`           // what an Exec inherits
-	Hold      bool                `json:"hold,omitempty"`    // the program too
-	Seccomp   *specs.LinuxSeccomp `json:"seccomp,omitempty"` // likewise
-	User      string              `json:"user,omitempty"`    // likewise, looked up again
+	Process   *specs.Process      `json:"process"`           // inherited by Exec
+	Hold      bool                `json:"hold,omitempty"`    // Exec inherits Process.Args too
+	Seccomp   *specs.LinuxSeccomp `json:"seccomp,omitempty"` // inherited by Exec
+	User      string              `json:"user,omitempty"`    // resolved again for each Exec
 	Groups    []string            `json:"groups,omitempty"`
-	Slots     slots               `json:"slots,omitzero"` // what the vault keeps of it
+	Slots     slots               `json:"slots,omitzero"` // its descriptors in the fd store
 }
 
-// write replaces the file at path by the record. sync waits for the disk: what is running is lost with the power
-// anyway, how it ended must not be.
+// write atomically replaces the file at path with the record, and fsyncs it if sync is set. An exit
+// status must survive a power loss; a running container would not survive one anyway.
 func (rec *record) write(path string, sync bool) error {
 	data, err := json.Marshal(rec)
 	if err != nil {

@@ -23,8 +23,9 @@ var rlimitNumbers = map[string]int{
 	"RTPRIO": unix.RLIMIT_RTPRIO, "RTTIME": unix.RLIMIT_RTTIME,
 }
 
-// inherited are the limits that this process was started with, which containers have where theirs say nothing. It raises its own as far
-// as the kernel lets it: a container cannot raise what it inherits, once it has a user namespace.
+// inherited returns this process's original rlimits, which are the defaults for containers. As a
+// side effect it raises this process's hard limits as far as the kernel allows, because a process
+// in a user namespace cannot raise the hard limits it inherits.
 var inherited = sync.OnceValue(func() (limits []rlimit) {
 	for name, number := range rlimitNumbers {
 		var own unix.Rlimit
@@ -43,8 +44,8 @@ var inherited = sync.OnceValue(func() (limits []rlimit) {
 	return limits
 })
 
-// parseRlimits converts limits. None gets above this process's own hard limit: without CAP_SYS_RESOURCE the kernel
-// would refuse it.
+// parseRlimits converts limits and caps them at this process's hard limits. The kernel would reject
+// higher ones without CAP_SYS_RESOURCE.
 func parseRlimits(list []specs.POSIXRlimit) ([]rlimit, error) {
 	limits := slices.Clone(inherited())
 	for _, l := range list {

@@ -14,11 +14,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/openat"
 )
 
-// rooted is a container's root directory. All paths below it may have been laid as traps by an image, or, inside a
-// volume, be changed this moment by another container: nothing is ever looked up twice.
+// rooted is a container's root directory. Paths under it are untrusted: an image may contain
+// malicious symlinks, and another container may modify a shared volume concurrently. Paths are
+// therefore resolved once and then used by descriptor.
 type rooted struct {
 	fd    int
-	owner int // what is made in it belongs to this user and group
+	owner int // host UID and GID for new files
 }
 
 // open opens p with symbolic links resolved as the container would see them.
@@ -26,12 +27,12 @@ func (r rooted) open(p string, flags int) (int, error) {
 	return openat.Open(r.fd, p, flags, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_MAGICLINKS)
 }
 
-// openPlain opens p, which must have no symbolic link in it.
-func (r rooted) openPlain(p string, flags int) (int, error) {
+// openNoSymlinks opens p and fails if it contains a symbolic link.
+func (r rooted) openNoSymlinks(p string, flags int) (int, error) {
 	return openat.Open(r.fd, p, flags, unix.RESOLVE_IN_ROOT|unix.RESOLVE_NO_SYMLINKS)
 }
 
-// mkdirAll opens the directory p, which it makes, with its parents, where it is not there.
+// mkdirAll opens the directory p, creating it and its parents if necessary.
 func (r rooted) mkdirAll(p string) (int, error) {
 	return r.mkdir(p, 0)
 }
@@ -50,7 +51,7 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 	}
 	defer unix.Close(parent)
 	err = r.create(func() error { return unix.Mkdirat(parent, name, 0o755) })
-	if err == unix.EEXIST { // a symbolic link to nowhere, or another was faster
+	if err == unix.EEXIST { // a dangling symlink, or a concurrent mkdir
 		to, lerr := readlinkAt(parent, name)
 		if lerr != nil {
 			return r.open(p, unix.O_PATH|unix.O_DIRECTORY)
@@ -69,8 +70,8 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 	return unix.Openat(parent, name, unix.O_PATH|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
-// create calls do, which makes a file. In a volume, whose ids are mapped, the node's root is nobody and can own none: there the
-// container's root makes it.
+// create calls do, which creates a file. The node's root is unmapped in an ID-mapped volume and
+// cannot own files there, so create retries as the container's root.
 func (r rooted) create(do func() error) error {
 	if err := do(); err != unix.EOVERFLOW {
 		return err
@@ -89,7 +90,7 @@ func (r rooted) create(do func() error) error {
 	return <-done
 }
 
-// mkfile opens the file p by O_PATH; an empty one is made where it is not there.
+// mkfile opens the file p with O_PATH, creating an empty one if necessary.
 func (r rooted) mkfile(p string) (int, error) {
 	fd, err := r.open(p, unix.O_PATH)
 	if !errors.Is(err, unix.ENOENT) {
@@ -105,7 +106,7 @@ func (r rooted) mkfile(p string) (int, error) {
 		fd, err = unix.Openat(parent, name, unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_RDONLY, 0o644)
 		return err
 	})
-	if err == unix.EEXIST { // another replica was faster
+	if err == unix.EEXIST { // another replica created it first
 		return r.open(p, unix.O_PATH)
 	}
 	if err != nil {
@@ -118,8 +119,8 @@ func (r rooted) mkfile(p string) (int, error) {
 	return unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
-// mountPoint opens what a mount at p would cover; it is made where it is not there, a file for a file. What lies in
-// procfs or sysfs is refused, unless it is one of the files that lxcfs and its like replace.
+// mountPoint opens the mount point p, creating a directory or a file if necessary. It rejects paths
+// inside procfs, except for the files that tools like lxcfs replace.
 func (r rooted) mountPoint(p string, file bool) (int, error) {
 	p = path.Clean("/" + p)
 	if p == "/" {
@@ -129,7 +130,7 @@ func (r rooted) mountPoint(p string, file bool) (int, error) {
 	var err error
 	switch {
 	case p == "/proc" || p == "/sys":
-		if fd, err = r.openPlain(p, unix.O_PATH|unix.O_DIRECTORY); errors.Is(err, unix.ENOENT) {
+		if fd, err = r.openNoSymlinks(p, unix.O_PATH|unix.O_DIRECTORY); errors.Is(err, unix.ENOENT) {
 			fd, err = r.mkdirAll(p)
 		}
 	case file:

@@ -14,16 +14,16 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// rootfs is a container's overlay while it is made.
+// rootfs is a container's overlay under construction.
 type rootfs struct {
 	image  *imageMount // nil when it consists of directories
 	layers []int
-	dir    string   // on a private mount, where id-mapped layers are attached meanwhile: one left by a crash is gone with it
-	points []string // there
+	dir    string   // temporary mount points for ID-mapped layers; a private mount, discarded after a crash
+	points []string // mount points in dir
 }
 
-// makeRootfs returns a detached overlay mount on the image whose writable layer is in dir. userNS is a descriptor of
-// the container's user namespace; -1 when it has none.
+// makeRootfs returns a detached overlay of the image, with its writable layer in dir. userNS is a
+// descriptor for the container's user namespace, or -1.
 func (r *Runtime) makeRootfs(spec container.Rootfs, dir string, userNS int) (_ int, image *imageMount, err error) {
 	fs := &rootfs{dir: r.images.dir}
 	defer fs.close()
@@ -108,7 +108,7 @@ func (fs *rootfs) plainImage() error {
 	return err
 }
 
-// mapLayer returns a copy of the mount that source is on, with the ids of userNS.
+// mapLayer returns a clone of source's mount, ID-mapped to userNS.
 func (fs *rootfs) mapLayer(source, userNS int) (int, error) {
 	fd, err := cloneTree(source, "", false)
 	if err != nil {
@@ -134,12 +134,12 @@ func (fs *rootfs) mapLayer(source, userNS int) (int, error) {
 	return unix.Open(point, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 }
 
-// close gives up what the overlay, once made, holds itself.
+// close releases the layers. A finished overlay holds its own references.
 func (fs *rootfs) close() {
 	closeAll(fs.layers)
 	for _, p := range fs.points {
 		_ = unix.Unmount(p, unix.MNT_DETACH)
-		_ = unix.Rmdir(p) // it never goes into a layer that is still there
+		_ = unix.Rmdir(p) // not RemoveAll, which would descend into a layer that is still mounted
 	}
 }
 
@@ -149,7 +149,7 @@ func closeAll(fds []int) {
 	}
 }
 
-// openUpper opens the directories of the writable layer. The root of it gets the mode of the image's root.
+// openUpper opens the writable layer's directories and gives its root the mode of the image's root.
 func openUpper(dir string, lower int) (upper, work int, err error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(lower, &st); err != nil {
@@ -169,14 +169,15 @@ func openUpper(dir string, lower int) (upper, work int, err error) {
 	return upper, work, nil
 }
 
-// newOverlay makes the overlay. It is volatile: nobody reads its writable layer after a crash, so syncs can be saved.
+// newOverlay creates the overlay. It is volatile, which skips syncs, because the writable layer is
+// never read after a crash.
 func newOverlay(layers []int, upper, work int) (int, error) {
 	options := []string{"upperdir", fdPath(upper), "workdir", fdPath(work), "volatile", "", "source", "overlay"}
 	paths := make([]string, len(layers))
 	for i, fd := range layers {
 		paths[i] = fdPath(fd)
 	}
-	const longest = 255 // of one option
+	const longest = 255 // maximum length of an option value
 	if all := strings.Join(paths, ":"); len(all) <= longest {
 		return newFS("overlay", 0, append(options, "lowerdir", all)...)
 	}

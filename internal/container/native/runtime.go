@@ -28,20 +28,20 @@ type Runtime struct {
 	cfg        Config
 	zygote     zygote
 	ids        *idRanges
-	visitors   visitors
-	vault      vault
+	nsThreads  nsThreads
+	fdStore    fdStore
 	images     images
 	bounding   uint64 // capabilities of this process
 	lastCap    int
 	userNS     userNSProbe
 	lockFD     int
 	background sync.WaitGroup
-	settling   sync.WaitGroup // starts whose containers run and of which not all is in the vault yet
+	storing    sync.WaitGroup // started containers whose pidfd is not yet in the fd store
 
 	mu         sync.Mutex
 	boxes      map[string]*box
 	containers map[string]*ctr
-	claimed    map[string]bool // IDs on their way into containers
+	claimed    map[string]bool // IDs of containers that are starting
 	execs      map[*process]bool
 	hub        watch.Hub
 }
@@ -51,14 +51,15 @@ var _ container.Runtime = (*Runtime)(nil)
 var errLocked = holdfast.Errorf(holdfast.ErrConflict, "another runtime uses the same directory")
 
 const (
-	newRootDir = "root"   // in RunDir: where new roots are attached meanwhile
+	newRootDir = "root"   // in RunDir: temporary mount point for new roots
 	imagesDir  = "images" // in RunDir: mounts of image files
 	pipesDir   = "pipes"  // in RunDir: standard streams
 	boxesDir   = "boxes"  // in RunDir: records and control sockets of sandboxes
 )
 
-// New makes a Runtime and adopts the containers that an earlier one left in Config.Dir; those that ran in an earlier boot are gone.
-// One Runtime at a time may use a Dir, a RunDir and a CgroupParent: a second one gets ErrConflict.
+// New creates a Runtime and adopts the containers that a previous one left in Config.Dir.
+// Containers that were running in an earlier boot are dropped. Only one Runtime at a time may use a
+// Dir, RunDir and CgroupParent; a second one gets ErrConflict.
 func New(cfg Config) (*Runtime, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -82,7 +83,7 @@ func New(cfg Config) (*Runtime, error) {
 }
 
 func (r *Runtime) open() (err error) {
-	r.zygote.children, r.zygote.sock, r.lockFD, r.vault.runtime = r.cfg.Children, -1, -1, r
+	r.zygote.children, r.zygote.sock, r.lockFD, r.fdStore.runtime = r.cfg.Children, -1, -1, r
 	if r.cfg.BootID == "" {
 		id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 		if err != nil {
@@ -93,7 +94,7 @@ func (r *Runtime) open() (err error) {
 	if err := r.makeDirs(); err != nil {
 		return err
 	}
-	inherited() // before the zygote has them
+	inherited() // raise rlimits before the zygote inherits them
 	if r.bounding, err = ownBounding(); err != nil {
 		return err
 	}
@@ -106,12 +107,13 @@ func (r *Runtime) open() (err error) {
 	return r.adopt()
 }
 
-// makeDirs makes our directories. Mounts go below one that is private and empty: what a dead runtime left is gone.
+// makeDirs creates the runtime's directories. Image mounts go under a fresh private tmpfs, which
+// discards those of a crashed runtime.
 func (r *Runtime) makeDirs() error {
 	if err := os.MkdirAll(r.cfg.Dir, 0o711); err != nil {
 		return err
 	}
-	if err := spread(r.cfg.Dir); err != nil {
+	if err := markTopDir(r.cfg.Dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(r.cfg.RunDir, 0o711); err != nil {
@@ -120,7 +122,7 @@ func (r *Runtime) makeDirs() error {
 	if err := r.lock(); err != nil {
 		return err
 	}
-	for unix.Unmount(r.images.dir, unix.MNT_DETACH) == nil { // one for each runtime that died here
+	for unix.Unmount(r.images.dir, unix.MNT_DETACH) == nil { // each crashed runtime left one
 	}
 	for _, name := range []string{newRootDir, imagesDir, pipesDir, boxesDir} {
 		if err := os.MkdirAll(filepath.Join(r.cfg.RunDir, name), 0o700); err != nil {
@@ -136,16 +138,16 @@ func (r *Runtime) makeDirs() error {
 	return nil
 }
 
-// Close gives up the runtime. Containers run on and sandboxes wait; the next New adopts them. Processes of Exec are
-// killed.
+// Close shuts down the runtime and kills Exec processes. Containers and sandboxes keep running, and
+// the next New adopts them.
 func (r *Runtime) Close() error {
 	r.mu.Lock()
 	boxes, containers, execs := r.boxes, slices.Collect(maps.Values(r.containers)), slices.Collect(maps.Keys(r.execs))
 	r.boxes = map[string]*box{}
 	r.mu.Unlock()
-	r.settling.Wait()
+	r.storing.Wait()
 	for _, c := range containers {
-		c.letGo()
+		c.detach()
 	}
 	for _, b := range boxes {
 		b.close()
@@ -159,16 +161,16 @@ func (r *Runtime) Close() error {
 }
 
 func (r *Runtime) close() {
-	r.vault.close()
+	r.fdStore.close()
 	if r.zygote.self != nil {
 		r.zygote.close()
 	}
-	r.visitors.close()
+	r.nsThreads.close()
 	if r.lockFD < 0 {
 		return
 	}
 	unix.Close(r.lockFD)
-	_ = unix.Unmount(r.images.dir, unix.MNT_DETACH) // what containers use of it stays
+	_ = unix.Unmount(r.images.dir, unix.MNT_DETACH) // running containers keep their references
 }
 
 // find returns the container with the ID.
@@ -181,19 +183,19 @@ func (r *Runtime) find(id string) (*ctr, error) {
 	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no container %q", id)
 }
 
-// running returns the container if it has not ended.
+// running returns the container if it has not exited.
 func (r *Runtime) running(id string) (*ctr, error) {
 	c, err := r.find(id)
 	if err != nil {
 		return nil, err
 	}
-	if c.ended() {
+	if c.exited() {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s ended", id)
 	}
 	return c, nil
 }
 
-// processOf returns the first process of a container or sandbox, and where its ids start on the node.
+// processOf returns the main PID of a container or sandbox, and the start of its host ID range.
 func (r *Runtime) processOf(id string) (pid int, ids uint32, err error) {
 	r.mu.Lock()
 	b := r.boxes[id]
@@ -252,10 +254,10 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 	return nil
 }
 
-// Kill implements container.Runtime. Killing what ended is no error.
+// Kill implements container.Runtime. Killing an exited container is not an error.
 func (r *Runtime) Kill(_ context.Context, id string) error {
 	c, err := r.find(id)
-	if err != nil || c.ended() {
+	if err != nil || c.exited() {
 		return err
 	}
 	if err := c.kill(); err != nil {
@@ -284,7 +286,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 }
 
 func (r *Runtime) remove(ctx context.Context, c *ctr) error {
-	if !c.ended() {
+	if !c.exited() {
 		if err := c.kill(); err != nil {
 			return err
 		}
@@ -300,8 +302,8 @@ func (r *Runtime) remove(ctx context.Context, c *ctr) error {
 		return nil
 	}
 	r.mu.Unlock()
-	// The record goes first: a crash after it leaves a directory that belongs to nothing, which New sweeps.
-	if err := errors.Join(c.record.remove(r.recordPath(c)), os.RemoveAll(r.boxDir(c.now.Sandbox.ID))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	// Remove the record first. A crash then leaves an orphaned directory, which New sweeps.
+	if err := errors.Join(c.record.remove(r.recordPath(c)), os.RemoveAll(r.boxDir(c.state.Sandbox.ID))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	r.mu.Lock()

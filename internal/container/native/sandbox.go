@@ -17,19 +17,20 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
 )
 
-// box is a parked sandbox: a child in its own namespaces and cgroup that waits for its last program.
+// box is a prewarmed sandbox: a child in its own namespaces and cgroup, waiting for its final
+// program.
 type box struct {
 	sandbox container.Sandbox
 	child   *child
 	cgroup  *cgroup
 	mnt     int            // its mount namespace
-	mounts  map[string]int // file systems that only it can make: descriptor numbers in the child, by type
+	mounts  map[string]int // the child's descriptors for the mounts that only it can create, by type
 }
 
-// boxPrefix begins the IDs of sandboxes, and the names of cgroups.
+// boxPrefix is the prefix of sandbox IDs, which are also cgroup names.
 const boxPrefix = "sb-"
 
-// Park makes a sandbox. It implements container.Runtime.
+// Prewarm creates a sandbox. It implements container.Runtime.
 func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
 	if err := ctx.Err(); err != nil {
 		return container.Sandbox{}, err
@@ -37,7 +38,7 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 	if opt.Runtime != "" {
 		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrUnsupported, "park sandbox: runtime %q is not this one", opt.Runtime)
 	}
-	b, err := r.park(opt)
+	b, err := r.prewarm(opt)
 	if err != nil {
 		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
 	}
@@ -52,7 +53,7 @@ func (b *box) status() container.Status {
 	return container.Status{ID: b.sandbox.ID, Phase: container.Parked, PID: b.child.pid, Sandbox: b.sandbox}
 }
 
-func (r *Runtime) park(opt container.ParkOptions) (_ *box, err error) {
+func (r *Runtime) prewarm(opt container.ParkOptions) (_ *box, err error) {
 	b := &box{sandbox: container.Sandbox{ID: boxPrefix + strings.ToLower(rand.Text()[:16]), Opt: opt}, mnt: -1}
 	defer func() {
 		if err != nil {
@@ -66,9 +67,9 @@ func (r *Runtime) park(opt container.ParkOptions) (_ *box, err error) {
 		return nil, err
 	}
 	if opt.NetOf != "" {
-		err = r.spawnBeside(b)
+		err = r.spawnJoined(b)
 	} else {
-		err = r.spawnAlone(b)
+		err = r.spawnIsolated(b)
 	}
 	if err != nil {
 		return nil, err
@@ -92,8 +93,8 @@ func (r *Runtime) park(opt container.ParkOptions) (_ *box, err error) {
 	return b, r.writeBox(b)
 }
 
-// wantsUserNS tells whether a sandbox can have a user namespace: what the node owns, such as its network, can only be
-// used by the node's own root.
+// wantsUserNS reports whether a sandbox gets a user namespace. One that shares the node's network,
+// PID or IPC namespace does not, because only the node's root has privileges there.
 func (r *Runtime) wantsUserNS(opt container.ParkOptions) bool {
 	own := !r.cfg.HostUserNS && !opt.HostUserNS && !opt.HostNet && !opt.HostPID && !opt.HostIPC
 	return own && r.userNS.ok(r)
@@ -117,7 +118,7 @@ func cloneFlags(opt container.ParkOptions) uint64 {
 	return flags
 }
 
-func (r *Runtime) spawnAlone(b *box) (err error) {
+func (r *Runtime) spawnIsolated(b *box) (err error) {
 	flags := cloneFlags(b.sandbox.Opt)
 	if r.wantsUserNS(b.sandbox.Opt) {
 		flags |= unix.CLONE_NEWUSER
@@ -134,8 +135,8 @@ func (r *Runtime) spawnAlone(b *box) (err error) {
 	return nil
 }
 
-// spawnBeside makes the sandbox in the network and user namespaces of another.
-func (r *Runtime) spawnBeside(b *box) error {
+// spawnJoined creates the sandbox's child in another container's network and user namespaces.
+func (r *Runtime) spawnJoined(b *box) error {
 	pid, ids, err := r.processOf(b.sandbox.Opt.NetOf)
 	if err != nil {
 		return err
@@ -162,16 +163,16 @@ func (r *Runtime) spawnBeside(b *box) error {
 	return err
 }
 
-// fork runs a program that ends in OpFork; c is used up and the new process, a child of ours as well, returned. It waits
-// for a program.
+// fork runs a program that ends in OpFork. It consumes c and returns the new process, which is also
+// a child of this process and waits for a program.
 func (c *child) fork(p *program, files ...int) (*child, error) {
 	defer c.children.Birth()()
-	answer, err := p.run(c.ctl, files...)
-	if err != nil || answer.gone {
+	reply, err := p.run(c.ctl, files...)
+	if err != nil || reply.gone {
 		c.reap()
-		return nil, errors.Join(err, goneError(answer.gone))
+		return nil, errors.Join(err, goneError(reply.gone))
 	}
-	next := &child{children: c.children, pid: answer.pid, ctl: c.ctl}
+	next := &child{children: c.children, pid: reply.pid, ctl: c.ctl}
 	c.ctl = -1
 	c.wait()
 	return next, next.open()
@@ -184,42 +185,43 @@ func goneError(gone bool) error {
 	return nil
 }
 
-// Registers of the child that hold what prepare made.
+// Child registers used by prepare.
 const (
 	regSocket = 15
 	regFS     = 16
 	regMounts = 17
 )
 
-// prepare runs what a child can do before it knows its container.
+// prepare runs the child's setup steps that do not depend on the container spec.
 func (b *box) prepare() error {
-	p := parkProgram(b.sandbox)
-	answer, err := p.run(b.child.ctl)
-	if err != nil || answer.gone {
-		return errors.Join(err, goneError(answer.gone))
+	p := prewarmProgram(b.sandbox)
+	reply, err := p.run(b.child.ctl)
+	if err != nil || reply.gone {
+		return errors.Join(err, goneError(reply.gone))
 	}
 	b.mounts = map[string]int{}
-	for i, fs := range ownMounts() {
-		if fd := answer.registers[regMounts+i]; fd >= 0 {
+	for i, fs := range namespaceMounts() {
+		if fd := reply.registers[regMounts+i]; fd >= 0 {
 			b.mounts[fs.key] = int(fd)
 		}
 	}
 	return nil
 }
 
-func parkProgram(s container.Sandbox) *program {
+func prewarmProgram(s container.Sandbox) *program {
 	p := &program{}
 	if s.UIDs != 0 {
 		p.do("become root of the user namespace", unix.SYS_SETRESGID, 0, 0, 0)
 		p.do("become root of the user namespace", unix.SYS_SETRESUID, 0, 0, 0)
 	}
 	p.do("make cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
-	// Nothing that is mounted here shows on the node; what is mounted there may still come in by shared volumes.
+	// Mounts made here do not propagate to the node. The node's mounts may still propagate in
+	// through shared volumes.
 	p.do("make mounts private", unix.SYS_MOUNT, 0, p.str("/"), 0, unix.MS_REC|unix.MS_SLAVE, 0)
 	if !s.Opt.HostNet && s.Opt.NetOf == "" {
 		p.loopbackUp()
 	}
-	for i, fs := range ownMounts() {
+	for i, fs := range namespaceMounts() {
 		p.makeFS(regMounts+i, fs)
 	}
 	p.do("answer", initproc.OpAnswer)
@@ -235,21 +237,23 @@ func (p *program) loopbackUp() {
 	p.do("close socket", unix.SYS_CLOSE, reg(regSocket))
 }
 
-// ownFS is a file system that shows a namespace and therefore has to be made by a process in it.
-type ownFS struct {
+// namespaceFS is a file system that exposes a namespace, so a process in that namespace must create
+// it.
+type namespaceFS struct {
 	key   string // in box.mounts
 	kind  string
-	flags string // options, with commas between
+	flags string // comma-separated options
 }
 
-// ownMounts lists them. What a sandbox may not mount is found out when a container wants it.
-func ownMounts() []ownFS {
-	list := []ownFS{{"proc", "proc", ""}, {"sysfs", "sysfs", ""}, {"mqueue", "mqueue", ""}}
+// namespaceMounts lists a sandbox's namespace file systems. A failure to create one is reported
+// only when a container needs it.
+func namespaceMounts() []namespaceFS {
+	list := []namespaceFS{{"proc", "proc", ""}, {"sysfs", "sysfs", ""}, {"mqueue", "mqueue", ""}}
 	return append(list, cgroupMounts()...)
 }
 
-// makeFS leaves the descriptor of a new detached mount in register dst, or -1 there.
-func (p *program) makeFS(dst int, fs ownFS) {
+// makeFS creates a detached mount and stores its descriptor in register dst, or -1 on failure.
+func (p *program) makeFS(dst int, fs namespaceFS) {
 	const fsconfigCreate, fsconfigFlag = 6, 0
 	first := len(p.ops)
 	p.do("open file system", unix.SYS_FSOPEN, p.str(fs.kind), unix.FSOPEN_CLOEXEC).Dst = regFS
@@ -264,7 +268,7 @@ func (p *program) makeFS(dst int, fs ownFS) {
 	}
 }
 
-// takeMount copies a descriptor of the child's into this process.
+// takeMount copies one of the child's mount descriptors into this process.
 func (b *box) takeMount(key string) (int, error) {
 	fd, ok := b.mounts[key]
 	if !ok {
@@ -277,7 +281,7 @@ func (b *box) takeMount(key string) (int, error) {
 	return own, nil
 }
 
-// discard ends a sandbox and frees what it held.
+// discard kills a sandbox and frees its resources.
 func (r *Runtime) discard(b *box) {
 	if b.child != nil {
 		b.child.reap()

@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// selfImage is this binary in a form that no one can write to through /proc/<pid>/exe (CVE-2019-5736): a file of an
-// overlay without an upper layer, which no remount makes writable; or, where that cannot be, a sealed memfd.
+// selfImage is this binary in a form that cannot be overwritten through /proc/<pid>/exe
+// (CVE-2019-5736). It is a file in an overlay without an upper layer, which cannot be remounted
+// writable. The fallback is a sealed memfd.
 type selfImage struct {
 	fd   int
 	file string // below fd; "" when fd is the file itself
@@ -31,8 +32,8 @@ func (s *selfImage) path() string { return filepath.Join(fdPath(s.fd), s.file) }
 
 func (s *selfImage) close() { unix.Close(s.fd) }
 
-// overlaySelf puts empty below the binary's directory: an overlay that nobody can write to has two layers at least. Before Linux 6.15
-// they have to be mounted.
+// overlaySelf mounts the binary's directory as a read-only overlay. Such an overlay needs two
+// layers, so the directory empty is the second. Before Linux 6.15, layers must be attached mounts.
 func overlaySelf(empty string) (*selfImage, error) {
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -59,7 +60,8 @@ func overlaySelf(empty string) (*selfImage, error) {
 	return s, nil
 }
 
-// replaced tells whether a new binary is in the place of the one that runs: children must be of this build.
+// replaced reports whether the binary on disk differs from the running one. Children must run the
+// same build as the runtime.
 func (s *selfImage) replaced() bool {
 	if s.file == "" {
 		return false

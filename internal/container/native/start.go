@@ -22,7 +22,7 @@ import (
 
 var validID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,200}$`)
 
-// starting is a container on its way from a sandbox to its first instruction.
+// starting holds the state of a container start in progress.
 type starting struct {
 	r      *Runtime
 	box    *box
@@ -30,16 +30,16 @@ type starting struct {
 	launch *launch
 	limits *limits
 	dir    string // in Config.Dir
-	root   int    // its overlay; -1 before
+	root   int    // the overlay; -1 until created
 	image  *imageMount
-	mounts []*readyMount
-	null   int // /dev/null of the node; -1 before
+	mounts []*detachedMount
+	null   int // the node's /dev/null; -1 until opened
 	io     *streams
 	ctr    *ctr
 	slots  slots
 }
 
-// Start runs spec in a parked sandbox. It implements container.Runtime.
+// Start runs spec in a prewarmed sandbox. It implements container.Runtime.
 func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Status, error) {
 	if err := ctx.Err(); err != nil {
 		return container.Status{}, err
@@ -57,7 +57,7 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 	return status, nil
 }
 
-// claim takes the sandbox out of the pool and the container's ID into use.
+// claim takes the sandbox from the pool and reserves the container ID.
 func (r *Runtime) claim(spec container.Spec) (*box, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -82,25 +82,25 @@ func (r *Runtime) claim(spec container.Spec) (*box, error) {
 }
 
 func (s *starting) start() (container.Status, error) {
-	if err := s.decide(); err != nil {
+	if err := s.parseSpec(); err != nil {
 		return container.Status{}, err
 	}
 	s.reserveSlots()
 	recorded := make(chan error, 1)
-	go func() { recorded <- s.record() }() // beside the rest: the disk may be busy
+	go func() { recorded <- s.record() }() // concurrently, since the disk may be slow
 	err := s.build()
 	if err = errors.Join(err, <-recorded); err != nil {
 		return container.Status{}, err
 	}
-	if err := s.keepStreams(); err != nil {
+	if err := s.storeStreams(); err != nil {
 		return container.Status{}, err
 	}
 	return s.run()
 }
 
-// reserveSlots reserves room in the vault for what is put there later.
+// reserveSlots reserves fd store slots for the container's descriptors.
 func (s *starting) reserveSlots() {
-	v := &s.r.vault
+	v := &s.r.fdStore
 	s.slots.Process = v.reserve()
 	if s.spec.OCI.Process.Terminal {
 		s.slots.Terminal = v.reserve()
@@ -109,19 +109,19 @@ func (s *starting) reserveSlots() {
 	}
 }
 
-// build makes the container around the waiting process.
+// build sets up the container's file system and limits around the waiting process.
 func (s *starting) build() error {
 	if err := s.make(); err != nil {
 		return err
 	}
-	if err := s.r.visitors.visit(s.box.mnt, func() error { return specError(s.assemble()) }); err != nil {
+	if err := s.r.nsThreads.withMountNS(s.box.mnt, func() error { return specError(s.assemble()) }); err != nil {
 		return err
 	}
 	return s.limits.apply(s.box)
 }
 
-// decide reads the whole spec before anything is made.
-func (s *starting) decide() (err error) {
+// parseSpec validates and converts the whole spec before anything is created.
+func (s *starting) parseSpec() (err error) {
 	oci := s.spec.OCI
 	if err := checkSpec(oci); err != nil {
 		return err
@@ -142,7 +142,7 @@ func (s *starting) decide() (err error) {
 	return err
 }
 
-// make makes all that can be made without entering the container.
+// make creates everything that does not require entering the container's mount namespace.
 func (s *starting) make() (err error) {
 	userNS := -1
 	if s.box.sandbox.UIDs != 0 {
@@ -153,7 +153,7 @@ func (s *starting) make() (err error) {
 		defer unix.Close(userNS)
 	}
 	overlaid := make(chan error, 1)
-	go func() { // beside the rest: overlayfs makes files, and the disk may be busy
+	go func() { // concurrently, since overlayfs creates files and the disk may be slow
 		var err error
 		s.root, s.image, err = s.r.makeRootfs(s.spec.Rootfs, s.dir, userNS)
 		overlaid <- err
@@ -162,7 +162,7 @@ func (s *starting) make() (err error) {
 	return errors.Join(<-overlaid, err)
 }
 
-// makeParts makes what does not need the root file system.
+// makeParts creates the mounts and streams, which do not need the root file system.
 func (s *starting) makeParts(userNS int) (err error) {
 	if s.mounts, err = makeMounts(s.spec.OCI.Mounts, s.box, userNS); err != nil {
 		return specError(err)
@@ -174,7 +174,7 @@ func (s *starting) makeParts(userNS int) (err error) {
 	return err
 }
 
-// ptsMount is the mount of /dev/pts, on which a terminal is made. -1: none.
+// ptsMount returns the descriptor of the /dev/pts mount, or -1 if there is none.
 func (s *starting) ptsMount() int {
 	for _, m := range s.mounts {
 		if m.spec.Type == "devpts" && filepath.Clean(m.spec.Destination) == "/dev/pts" {
@@ -184,7 +184,8 @@ func (s *starting) ptsMount() int {
 	return -1
 }
 
-// assemble builds the container's tree and makes it the root of its mount namespace, in which it runs.
+// assemble builds the container's mount tree and pivots into it. It runs in the container's mount
+// namespace.
 func (s *starting) assemble() error {
 	oci := s.spec.OCI
 	root := rooted{fd: s.root, owner: int(s.box.sandbox.UIDs)}
@@ -206,7 +207,7 @@ func (s *starting) assemble() error {
 	if err := s.launch.setHome(root); err != nil {
 		return err
 	}
-	if err := s.giveStreams(root); err != nil {
+	if err := s.chownStreams(root); err != nil {
 		return err
 	}
 	if err := s.makeWorkingDir(root); err != nil {
@@ -226,7 +227,8 @@ func (s *starting) assemble() error {
 	return pivot(s.root, oci.Linux.RootfsPropagation)
 }
 
-// pivot makes root the root of the namespace and of all processes in it, and unmounts the former one.
+// pivot makes root the root of the mount namespace and all of its processes, and unmounts the old
+// root.
 func pivot(root int, propagation string) error {
 	old, err := unix.Open("/", unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -254,12 +256,14 @@ func pivot(root int, propagation string) error {
 	return setAttr(root, unix.MountAttr{Propagation: propagations[propagation[1:]]}, true)
 }
 
-// validPropagation: "", or a name in propagations with or without the r of recursive.
+// validPropagation reports whether p is empty or a name in propagations, optionally prefixed with
+// "r" for recursive.
 func validPropagation(p string) bool {
 	return p == "" || propagations[p] != 0 || p[0] == 'r' && propagations[p[1:]] != 0
 }
 
-// lookUp sets the user to who, with groups, which only the container's own files explain. "" leaves it.
+// lookUp resolves who and groups in the container's /etc/passwd and /etc/group, and sets l.user. An
+// empty who keeps the current IDs.
 func (l *launch) lookUp(root rooted, who string, groups []string) (err error) {
 	if who == "" && len(groups) == 0 {
 		return nil
@@ -271,7 +275,7 @@ func (l *launch) lookUp(root rooted, who string, groups []string) (err error) {
 	return err
 }
 
-// setHome sets HOME, where the environment lacks it, to the user's in the container.
+// setHome sets HOME to the user's home directory, unless the environment already has it.
 func (l *launch) setHome(root rooted) error {
 	if slices.ContainsFunc(l.env, func(e string) bool { return strings.HasPrefix(e, "HOME=") }) {
 		return nil
@@ -288,7 +292,7 @@ func (l *launch) setHome(root rooted) error {
 	return nil
 }
 
-// makeWorkingDir makes it where the image has none, for the user who will work there.
+// makeWorkingDir creates the working directory if the image lacks it.
 func (s *starting) makeWorkingDir(root rooted) error {
 	fd, err := root.mkdirAll(s.launch.cwd)
 	if err != nil {
@@ -297,12 +301,12 @@ func (s *starting) makeWorkingDir(root rooted) error {
 	return unix.Close(fd)
 }
 
-// run sends the last program and waits until it ended in execve.
+// run sends the final program and waits for its execve.
 func (s *starting) run() (container.Status, error) {
 	var p program
 	s.launch.perform(&p)
-	answer, err := p.run(s.box.child.ctl, s.io.child()...)
-	if err == nil && !answer.gone {
+	reply, err := p.run(s.box.child.ctl, s.io.child()...)
+	if err == nil && !reply.gone {
 		err = errors.New("process answered out of turn")
 	}
 	if err != nil {
@@ -311,7 +315,7 @@ func (s *starting) run() (container.Status, error) {
 	return s.r.started(s), nil
 }
 
-// specError gives an error on the way into the container a kind: what the spec names is the caller's, and fails the next time too.
+// specError maps errnos caused by a bad spec to ErrInvalid, since a retry would fail too.
 func specError(err error) error {
 	var errno syscall.Errno
 	if holdfast.KindOf(err) != nil || !errors.As(err, &errno) {

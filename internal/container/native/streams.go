@@ -17,11 +17,12 @@ import (
 	"github.com/holdfast/holdfast/internal/container/stdio"
 )
 
-// streams are a container's standard streams. Outputs are named pipes that the container's own descriptors keep open
-// for reading as well: when this process dies, writes go on to succeed, and the next one reads the pipe by its name.
+// streams are a container's standard streams. Outputs are FIFOs that the container holds open
+// read-write. Its writes therefore still succeed if this process dies, and the next runtime reopens
+// the FIFOs by name.
 type streams struct {
-	dir  string // of the pipes
-	ends [3]int // the container's; -1 when given away
+	dir  string // holds the FIFOs
+	ends [3]int // the container's ends; -1 once closed here
 	log  *stdio.Log
 	out  *stdio.Stream
 	err  *stdio.Stream // nil with a terminal
@@ -55,7 +56,7 @@ func openStreams(dir string, spec container.Spec, pts int, now func() time.Time)
 	return s, err
 }
 
-// openOutput opens both ends of an output; theirs is the container's.
+// openOutput opens both ends of an output FIFO. theirs is the container's end.
 func (s *streams) openOutput(name string) (ours *stdio.Stream, theirs int, err error) {
 	theirs, err = unix.Open(filepath.Join(s.dir, name), unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -78,7 +79,7 @@ func (s *streams) reopenOutput(name string) (*stdio.Stream, error) {
 	return stdio.NewStream(name, f, s.log), nil
 }
 
-// makePipe makes a named pipe. Whoever the container runs as may open it again as /dev/stdout.
+// makePipe creates a FIFO with mode 0666, so that any container user can reopen it as /dev/stdout.
 func makePipe(path string) error {
 	if err := unix.Mkfifo(path, 0o666); err != nil {
 		return fmt.Errorf("make pipe: %w", err)
@@ -89,7 +90,7 @@ func makePipe(path string) error {
 	return nil
 }
 
-// openInput makes the pipe to standard input. The container sees its end when we close ours.
+// openInput creates the stdin FIFO. The container reads EOF when the runtime closes its end.
 func (s *streams) openInput() (err error) {
 	path := filepath.Join(s.dir, "stdin")
 	if err := makePipe(path); err != nil {
@@ -132,19 +133,19 @@ func (s *streams) openTerminal(pts int, spec container.Spec) error {
 	return nil
 }
 
-// terminalOutput returns the stream of what the terminal shows.
+// terminalOutput returns a stream of the terminal's output.
 func (s *streams) terminalOutput() (*stdio.Stream, error) {
 	if s.tty == nil {
 		return nil, errors.New("the terminal is lost")
 	}
-	f, err := copyFile(s.tty)
+	f, err := dupFile(s.tty)
 	if err != nil {
 		return nil, err
 	}
 	return stdio.NewStream("stdout", f, s.log), nil
 }
 
-// newTerminal makes a terminal on a devpts mount; its master does not block.
+// newTerminal opens a pseudoterminal on a devpts mount. The master is non-blocking.
 func newTerminal(pts int) (master, slave int, err error) {
 	master, err = unix.Openat(pts, "ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -180,7 +181,7 @@ func resize(master int, rows, cols uint16) error {
 // child returns the container's ends, in order.
 func (s *streams) child() []int { return s.ends[:] }
 
-// start moves output from now on. The container has its ends.
+// start begins copying output. The container must already have its ends.
 func (s *streams) start() {
 	s.closeEnds()
 	go s.out.Run()
@@ -198,13 +199,13 @@ func (s *streams) closeEnds() {
 	}
 }
 
-// finish waits until all that the container wrote is in the log. Nothing of it lives any more.
+// finish waits until all output is logged. All of the container's processes must have exited.
 func (s *streams) finish() {
 	if s == nil {
 		return
 	}
-	const patience = 2 * time.Second // for a descriptor that was passed to a process outside of the container
-	timer := time.NewTimer(patience)
+	const timeout = 2 * time.Second // in case a descriptor was passed to a process outside the container
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for _, stream := range []*stdio.Stream{s.out, s.err} {
 		if stream == nil {
@@ -219,8 +220,8 @@ func (s *streams) finish() {
 	s.close()
 }
 
-// letGo gives up our ends; the container keeps its own.
-func (s *streams) letGo() {
+// detach closes the runtime's ends. The container keeps its own.
+func (s *streams) detach() {
 	if s == nil {
 		return
 	}
@@ -248,7 +249,7 @@ func (s *streams) closeStdin() error {
 	return err
 }
 
-// close gives up all.
+// close closes all descriptors and the log.
 func (s *streams) close() {
 	s.closeEnds()
 	for _, stream := range []*stdio.Stream{s.out, s.err} {
@@ -263,17 +264,17 @@ func (s *streams) close() {
 	s.log.Close()
 }
 
-// giveStreams makes the container's user the owner of its streams.
-func (s *starting) giveStreams(root rooted) error {
+// chownStreams makes the container's user the owner of its streams.
+func (s *starting) chownStreams(root rooted) error {
 	if s.io.tty == nil {
-		return givePipes(s.io.child(), root, s.launch.user)
+		return chownPipes(s.io.child(), root, s.launch.user)
 	}
 	return s.placeConsole(root)
 }
 
-// givePipes makes u the owner of the pipes among ends, so that it may open them again as /dev/stdout, and root in the
-// container may give them to others.
-func givePipes(ends []int, root rooted, u user) error {
+// chownPipes makes u the owner of the pipes among ends. That lets u reopen them as /dev/stdout, and
+// lets the container's root chown them.
+func chownPipes(ends []int, root rooted, u user) error {
 	for _, fd := range ends {
 		var st unix.Stat_t
 		err := unix.Fstat(fd, &st)
@@ -308,5 +309,5 @@ func (s *starting) placeConsole(root rooted) error {
 	return nil
 }
 
-// ttyGroup owns terminals, by Debian's and everybody's /etc/group.
+// ttyGroup is the conventional GID of the tty group, as on Debian.
 const ttyGroup = 5

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fdPath is the path by which the kernel finds this process's descriptor again.
+// fdPath returns the /proc path of one of this process's descriptors.
 func fdPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
 
 func ignoreEINTR[T any](call func() (T, error)) (T, error) {
@@ -24,7 +24,8 @@ func ignoreEINTR[T any](call func() (T, error)) (T, error) {
 	}
 }
 
-// newFS makes a file system that is mounted nowhere yet. options are pairs of name and value, a flag's value being "".
+// newFS creates a detached mount of a new file system. options are name and value pairs; a flag has
+// an empty value.
 func newFS(kind string, attrs int, options ...string) (int, error) {
 	fs, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -39,37 +40,37 @@ func newFS(kind string, attrs int, options ...string) (int, error) {
 			err = unix.FsconfigSetString(fs, name, value)
 		}
 		if err != nil {
-			return -1, fmt.Errorf("set %s option %s=%s: %w", kind, name, value, kernelSays(fs, err))
+			return -1, fmt.Errorf("set %s option %s=%s: %w", kind, name, value, withKernelLog(fs, err))
 		}
 	}
 	if err := unix.FsconfigCreate(fs); err != nil {
-		return -1, fmt.Errorf("create file system %s: %w", kind, kernelSays(fs, err))
+		return -1, fmt.Errorf("create file system %s: %w", kind, withKernelLog(fs, err))
 	}
 	fd, err := unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attrs)
 	if err != nil {
-		return -1, fmt.Errorf("mount %s: %w", kind, kernelSays(fs, err))
+		return -1, fmt.Errorf("mount %s: %w", kind, withKernelLog(fs, err))
 	}
 	return fd, nil
 }
 
-// kernelSays adds the kernel's own words about fs to err.
-func kernelSays(fs int, err error) error {
-	var words []string
+// withKernelLog appends the kernel's messages for the file system context fs to err.
+func withKernelLog(fs int, err error) error {
+	var desc []string
 	buf := make([]byte, 512)
-	for len(words) < 4 {
+	for len(desc) < 4 {
 		n, e := unix.Read(fs, buf)
 		if e != nil || n <= 0 {
 			break
 		}
-		words = append(words, strings.TrimSpace(strings.TrimPrefix(string(buf[:n]), "e ")))
+		desc = append(desc, strings.TrimSpace(strings.TrimPrefix(string(buf[:n]), "e ")))
 	}
-	if len(words) == 0 {
+	if len(desc) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w (%s)", err, strings.Join(words, "; "))
+	return fmt.Errorf("%w (%s)", err, strings.Join(desc, "; "))
 }
 
-// cloneTree copies the mount at path (relative to dir) into one that is mounted nowhere yet.
+// cloneTree returns a detached clone of the mount at path, relative to dir.
 func cloneTree(dir int, path string, recursive bool) (int, error) {
 	flags := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC)
 	if recursive {
@@ -86,8 +87,8 @@ func attach(fd, target int) error {
 	return unix.MoveMount(fd, "", target, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 }
 
-// waitForEnd waits until the process is a zombie or gone.
-func waitForEnd(pidfd int) error {
+// waitForExit waits until the process has exited, without reaping it.
+func waitForExit(pidfd int) error {
 	fds := []unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}
 	_, err := ignoreEINTR(func() (int, error) { return unix.Poll(fds, -1) })
 	return err

@@ -15,8 +15,8 @@ var ipcSysctls = []string{
 	"kernel/shm_rmid_forced",
 }
 
-// parseSysctls returns the settings, by paths below /proc/sys, in order. Those that are not a namespace's own would
-// change the node, and are refused.
+// parseSysctls returns the settings sorted by their path under /proc/sys. It rejects sysctls that
+// are not namespaced, because they would affect the node.
 func parseSysctls(settings map[string]string, opt container.ParkOptions) ([][2]string, error) {
 	var list [][2]string
 	for name, value := range settings {

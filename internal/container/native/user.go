@@ -17,15 +17,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// user is whom a process runs as, by ids in the container.
+// user is the identity of a process, in container IDs.
 type user struct {
 	uid, gid uint32
 	groups   []uint32
 	home     string
 }
 
-// lookupUser finds who names, name|uid[:name|gid], in the container's own files, with the groups it is a member of (if
-// no group is named) and those in extra.
+// lookupUser resolves who (name|uid[:name|gid]) in the container's /etc/passwd and /etc/group. The
+// supplementary groups are those in extra plus, if who names no group, the user's memberships.
 func lookupUser(root rooted, who string, extra []string) (user, error) {
 	name, groupName, hasGroup := strings.Cut(who, ":")
 	u, err := findUser(root, name)
@@ -107,8 +107,9 @@ func parseID(s string) (uint32, bool) {
 	return uint32(n), err == nil
 }
 
-// eachEntry calls take with the fields of each whole line of a colon-separated file, until it returns false. A file
-// that is not there is empty. The file is the image's: it is only read when it is a plain file, and not for ever.
+// eachEntry calls take with the fields of each complete line of a colon-separated file, until take
+// returns false. A missing file counts as empty. The file is untrusted, so it must be a regular
+// file and only its first 8 MiB are read.
 func eachEntry(root rooted, file string, fields int, take func([]string) bool) error {
 	fd, err := root.open(file, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {

@@ -11,11 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// userNSProbe finds out whether this kernel makes user namespaces and overlays of id-mapped layers. What did not work is tried again for
-// the next sandbox: it may have been a full disk.
+// userNSProbe detects kernel support for user namespaces and overlays of ID-mapped layers. A failed
+// probe is repeated for the next sandbox, since the cause may be temporary, such as a full disk.
 type userNSProbe struct {
-	mu          sync.Mutex
-	works, told bool
+	mu            sync.Mutex
+	works, warned bool
 }
 
 func (p *userNSProbe) ok(r *Runtime) bool {
@@ -25,8 +25,8 @@ func (p *userNSProbe) ok(r *Runtime) bool {
 		return true
 	}
 	err := r.tryUserNS()
-	if p.works = err == nil; !p.works && !p.told {
-		p.told = true
+	if p.works = err == nil; !p.works && !p.warned {
+		p.warned = true
 		r.cfg.Log.Warn("containers get no user namespaces: root in them is root on the node", "reason", err)
 	}
 	return p.works

@@ -19,7 +19,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// zygote is the process that clones this runtime's children. It is started at the first need, and again when it died.
+// zygote is the process that clones the runtime's children. It is started on first use and
+// restarted if it dies.
 type zygote struct {
 	children *children.Set
 
@@ -29,7 +30,7 @@ type zygote struct {
 	sock int // -1: not running
 }
 
-// child is a process of ours that takes programs on ctl.
+// child is a child process that receives programs on ctl.
 type child struct {
 	children *children.Set
 
@@ -38,7 +39,7 @@ type child struct {
 	ctl   int
 }
 
-// open makes a newborn one of the runtime's children.
+// open opens a pidfd for a new child and registers it in children.
 func (c *child) open() (err error) {
 	if c.pidfd, err = unix.PidfdOpen(c.pid, 0); err != nil {
 		c.pidfd = -1
@@ -49,7 +50,8 @@ func (c *child) open() (err error) {
 	return nil
 }
 
-// close gives up control of the child; one that still waits for a program ends by it.
+// close closes the child's descriptors. A waiting child exits, unless it listens for another
+// runtime.
 func (c *child) close() {
 	if c.ctl >= 0 {
 		unix.Close(c.ctl)
@@ -61,16 +63,16 @@ func (c *child) close() {
 	}
 }
 
-// reap kills and waits for a child that is not needed.
+// reap kills the child and waits for it.
 func (c *child) reap() {
-	_ = unix.PidfdSendSignal(c.pidfd, unix.SIGKILL, nil, 0) // ESRCH: it is dead
+	_ = unix.PidfdSendSignal(c.pidfd, unix.SIGKILL, nil, 0) // ESRCH if it is already dead
 	c.wait()
 }
 
-// wait waits for the child's end.
+// wait waits for the child to exit and returns its exit code.
 func (c *child) wait() int {
 	code, ended, _ := pidfd.Reap(c.pidfd, 0)
-	if !ended { // the child of a runtime that died
+	if !ended { // adopted from a crashed runtime, so not our child
 		code = pidfd.UnknownExit
 	}
 	c.children.Remove(c.pid)
@@ -78,8 +80,8 @@ func (c *child) wait() int {
 	return code
 }
 
-// spawn clones a child with the namespaces in flags. If address is not "", the child listens there, so that another
-// runtime can take it over; else it ends with this process.
+// spawn clones a child with the namespaces in flags. If address is set, the child listens there, so
+// that another runtime can adopt it. Otherwise it exits with this process.
 func (z *zygote) spawn(flags uint64, address string) (*child, error) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -106,7 +108,7 @@ func (z *zygote) request(flags uint64, address string) (*child, error) {
 		return nil, fmt.Errorf("make control socket: %w", err)
 	}
 	defer unix.Close(theirs)
-	resp, err := z.ask(initproc.Request{Flags: flags}, theirs)
+	resp, err := z.roundTrip(initproc.Request{Flags: flags}, theirs)
 	if err != nil {
 		unix.Close(ours)
 		if address != "" {
@@ -118,7 +120,7 @@ func (z *zygote) request(flags uint64, address string) (*child, error) {
 	return c, c.open()
 }
 
-func (z *zygote) ask(req initproc.Request, socket int) (resp initproc.Response, err error) {
+func (z *zygote) roundTrip(req initproc.Request, socket int) (resp initproc.Response, err error) {
 	msg := unsafe.Slice((*byte)(unsafe.Pointer(&req)), unsafe.Sizeof(req))
 	if err := unix.Sendmsg(z.sock, msg, unix.UnixRights(socket), nil, unix.MSG_NOSIGNAL); err != nil {
 		return resp, errors.Join(errZygoteGone, err)
@@ -134,7 +136,8 @@ func (z *zygote) ask(req initproc.Request, socket int) (resp initproc.Response, 
 	return resp, nil
 }
 
-// controlSocket returns both ends of a connection, theirs listening at address if that is not "".
+// controlSocket returns both ends of a control connection. If address is set, theirs is a socket
+// listening there.
 func controlSocket(address string) (ours, theirs int, err error) {
 	const kind = unix.SOCK_SEQPACKET | unix.SOCK_CLOEXEC
 	if address == "" {
@@ -175,7 +178,7 @@ func connectControl(address string) (int, error) {
 	return fd, nil
 }
 
-// atAddress calls use with a name for the socket address that is short enough for the kernel.
+// atAddress calls use with an alias for address that fits in sockaddr_un.
 func atAddress(address string, use func(string) error) error {
 	dir, err := unix.Open(filepath.Dir(address), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -208,7 +211,7 @@ func (z *zygote) start() error {
 	defer null.Close()
 	proc, err := os.StartProcess(z.self.path(), []string{initproc.Name}, &os.ProcAttr{
 		Dir: "/",
-		// One thread less to clone around, and no signals that the terminal sends to us.
+		// GOMAXPROCS=1 saves a thread. Setsid keeps terminal signals away from the zygote.
 		Env:   []string{"GOMAXPROCS=1"},
 		Files: []*os.File{null, null, null, theirs},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
@@ -219,7 +222,7 @@ func (z *zygote) start() error {
 	}
 	z.sock, z.proc = pair[0], proc
 	z.children.Add(proc.Pid)
-	// Containers do not inherit the protection that the supervisor has.
+	// Containers must not inherit the supervisor's OOM protection.
 	if err := writeFile("/proc/"+strconv.Itoa(proc.Pid)+"/oom_score_adj", "0"); err != nil {
 		z.stop()
 		return fmt.Errorf("reset OOM score of zygote: %w", err)
@@ -227,18 +230,18 @@ func (z *zygote) start() error {
 	return nil
 }
 
-// stop ends the zygote; its children live on.
+// stop terminates the zygote. Its children keep running.
 func (z *zygote) stop() {
 	if z.sock < 0 {
 		return
 	}
 	unix.Close(z.sock)
 	z.sock = -1
-	_, _ = z.proc.Wait() // how it ended means nothing
+	_, _ = z.proc.Wait() // the exit status does not matter
 	z.children.Remove(z.proc.Pid)
 }
 
-// close ends the zygote for good.
+// close stops the zygote permanently.
 func (z *zygote) close() {
 	z.mu.Lock()
 	defer z.mu.Unlock()

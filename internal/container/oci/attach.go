@@ -38,7 +38,8 @@ func (a *attachment) end() {
 	a.stderr.end(io.EOF)
 }
 
-// buffer is a pipe whose writer never waits. A reader that is too slow loses the connection, not the container its time.
+// buffer is a pipe whose writer never blocks. A reader that falls too far behind is disconnected,
+// so it cannot slow the container.
 type buffer struct {
 	mu   sync.Mutex
 	more sync.Cond
@@ -108,14 +109,14 @@ func (r *Runtime) Attach(_ context.Context, id string) (container.Exec, error) {
 	return stdio.NewExec(files, c), nil
 }
 
-// connection is an attachment to a container's own process.
+// connection is an attachment to a container's main process.
 type connection struct {
 	*attachment
 	r *Runtime
 	b *box
 }
 
-// open makes the streams: pipes that get what the attachment does.
+// open creates pipes that deliver the attachment's output.
 func (c *connection) open() (files stdio.Files, err error) {
 	terminal := c.b.Spec.OCI.Process.Terminal
 	if files.Stdout, err = pump(c.stdout); err != nil {
@@ -135,7 +136,7 @@ func (c *connection) open() (files stdio.Files, err error) {
 	return files, err
 }
 
-// pump returns a pipe that gets what is read from b.
+// pump returns a pipe that delivers the data from b.
 func pump(b *buffer) (*os.File, error) {
 	reader, writer, err := os.Pipe()
 	if err != nil {
@@ -143,7 +144,7 @@ func pump(b *buffer) (*os.File, error) {
 	}
 	go func() {
 		defer writer.Close()
-		_, _ = io.Copy(writer, b) // until the reader is gone or the container ended
+		_, _ = io.Copy(writer, b) // until the reader closes or the container exits
 		b.end(io.EOF)
 	}()
 	return reader, nil
@@ -164,7 +165,7 @@ func duplicate(f *os.File) (*os.File, error) {
 	return os.NewFile(uintptr(copied), f.Name()), nil
 }
 
-// Signal implements stdio.Control, as the rest.
+// Signal and the following methods implement stdio.Control.
 func (c *connection) Signal(sig syscall.Signal) error {
 	return c.r.Signal(context.Background(), c.b.Status.ID, sig)
 }
@@ -176,7 +177,8 @@ func (c *connection) Wait() (int, error) {
 	return c.b.Status.ExitCode, nil
 }
 
-// CloseStdin ends the container's standard input for good: it has no other writer then than those attached.
+// CloseStdin permanently closes the runtime's end of the container's stdin. Attached clients are
+// then its only writers.
 func (c *connection) CloseStdin() error {
 	if c.b.stdin == nil {
 		return nil

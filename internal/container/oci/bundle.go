@@ -18,10 +18,10 @@ import (
 // initPath is where the program for Spec.Init is mounted.
 const initPath = "/dev/.holdfast-init"
 
-// writeBundle writes the config.json that the program gets.
+// writeBundle writes the config.json for the OCI runtime.
 func (r *Runtime) writeBundle(b *box) error {
 	config := *b.Spec.OCI
-	config.Version = "1.0.2" // what the oldest supported programs know; newer fields were checked
+	config.Version = "1.0.2" // known to the oldest supported runtimes; check has vetted newer fields
 	process := *config.Process
 	if b.Spec.User != "" || len(b.Spec.Groups) > 0 {
 		user, err := lookup(b.path(r, "rootfs"), orRoot(b.Spec.User), b.Spec.Groups)
@@ -32,7 +32,7 @@ func (r *Runtime) writeBundle(b *box) error {
 		process.User = user
 	}
 	if !b.Spec.Hold && path.IsAbs(process.Args[0]) && !covered(config.Mounts, process.Args[0]) {
-		if err := r.programIn(b, process.Args[0]); err != nil {
+		if err := r.checkExecutable(b, process.Args[0]); err != nil {
 			return err
 		}
 	}
@@ -73,7 +73,7 @@ func (r *Runtime) writeBundle(b *box) error {
 	return nil
 }
 
-// withoutIDMaps leaves out what says how ids are mapped: they are the node's here.
+// withoutIDMaps strips the ID mapping options, since this runtime uses no user namespaces.
 func withoutIDMaps(mounts []specs.Mount) []specs.Mount {
 	out := slices.Clone(mounts)
 	for i, m := range out {
@@ -82,8 +82,8 @@ func withoutIDMaps(mounts []specs.Mount) []specs.Mount {
 	return out
 }
 
-// withDevices puts the rules for device files before r's own: without any, crun allows all. Any may be made, but only
-// the harmless ones opened.
+// withDevices prepends the default device rules to r's, because crun allows all devices if there
+// are no rules. The defaults allow mknod of any device, but opening only the standard ones.
 func withDevices(r *specs.LinuxResources) *specs.LinuxResources {
 	rule := func(allow bool, kind string, major, minor int64, access string) specs.LinuxDeviceCgroup {
 		d := specs.LinuxDeviceCgroup{Allow: allow, Type: kind, Access: access}
@@ -117,7 +117,7 @@ func orRoot(user string) string {
 	return user
 }
 
-// covered reports whether a mount may bring what is at p.
+// covered reports whether p is at or under a mount point.
 func covered(mounts []specs.Mount, p string) bool {
 	for _, m := range mounts {
 		for dir := path.Clean(p); ; dir = path.Dir(dir) {

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// cgroup returns the cgroup that the program made for the container.
+// cgroup returns the cgroup that the OCI runtime created for the container.
 func (r *Runtime) cgroup(id string) (cgroups.Manager, error) {
 	config := &cgroups.Cgroup{Path: path.Join(r.cfg.CgroupParent, id), Resources: &cgroups.Resources{SkipDevices: true}}
 	var manager cgroups.Manager
@@ -32,13 +32,13 @@ func (r *Runtime) cgroup(id string) (cgroups.Manager, error) {
 	return manager, nil
 }
 
-// killCgroup ends all processes of the container.
+// killCgroup kills all of the container's processes.
 func (r *Runtime) killCgroup(id string) error {
 	manager, err := r.cgroup(id)
 	if err != nil {
 		return err
 	}
-	for range 32 { // a fork bomb is outrun: each round kills all that there were
+	for range 32 { // each round kills every listed process, to outrun a fork bomb
 		pids, err := manager.GetAllPids()
 		if errors.Is(err, unix.ENOENT) || err == nil && len(pids) == 0 {
 			return nil
@@ -46,10 +46,10 @@ func (r *Runtime) killCgroup(id string) error {
 		if err != nil {
 			return fmt.Errorf("list processes of %s: %w", id, err)
 		}
-		// Frozen while they are killed they cannot fork; a failure costs another round.
+		// Frozen processes cannot fork. A failure to freeze only costs another round.
 		_ = manager.Freeze(cgroups.Frozen)
 		for _, pid := range pids {
-			_ = unix.Kill(pid, unix.SIGKILL) // it may have ended
+			_ = unix.Kill(pid, unix.SIGKILL) // it may have exited
 		}
 		if err := manager.Freeze(cgroups.Thawed); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("thaw killed processes of %s: %w", id, err)
@@ -77,7 +77,7 @@ func (r *Runtime) freeze(id string, state cgroups.FreezerState) error {
 	return nil
 }
 
-// oomKills counts the processes that the kernel killed for memory.
+// oomKills returns the number of processes killed by the OOM killer.
 func (r *Runtime) oomKills(id string) uint64 {
 	manager, err := r.cgroup(id)
 	if err != nil {
@@ -95,7 +95,7 @@ func readStats(manager cgroups.Manager, now time.Time) (container.Stats, error) 
 	if err != nil {
 		return container.Stats{}, fmt.Errorf("read use of resources: %w", err)
 	}
-	const noLimit = 1 << 62 // version 1 says so by a number near the greatest
+	const noLimit = 1 << 62 // cgroup v1 reports no limit as a huge number
 	m := s.MemoryStats
 	cache, ok := m.Stats["total_inactive_file"]
 	if !ok {

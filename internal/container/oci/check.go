@@ -21,7 +21,8 @@ func invalid(format string, args ...any) error {
 	return holdfast.Errorf(holdfast.ErrInvalid, format, args...)
 }
 
-// check refuses what the contract of container.Spec does not name, and what the programs would let pass.
+// check rejects settings outside the container.Spec contract, and invalid ones that runc or crun
+// would accept.
 func check(spec container.Spec) error {
 	c := spec.OCI
 	switch {
@@ -49,15 +50,15 @@ func check(spec container.Spec) error {
 	if err := checkMounts(c.Mounts); err != nil {
 		return err
 	}
-	if !ownDev(c.Mounts) {
+	if !hasTmpfsDev(c.Mounts) {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "container %s: /dev must be a tmpfs: the image's may lead the OCI "+
 			"runtime out of the container (CVE-2025-31133, CVE-2025-52565)", spec.ID)
 	}
 	return checkLinux(spec.ID, c.Linux)
 }
 
-// ownDev reports whether /dev is the runtime's own making.
-func ownDev(mounts []specs.Mount) bool {
+// hasTmpfsDev reports whether /dev is a tmpfs rather than the image's directory.
+func hasTmpfsDev(mounts []specs.Mount) bool {
 	return slices.ContainsFunc(mounts, func(m specs.Mount) bool {
 		return path.Clean(m.Destination) == "/dev" && m.Type == "tmpfs"
 	})
@@ -87,7 +88,7 @@ func checkLinux(id string, l *specs.Linux) error {
 	return checkSysctls(l.Sysctl)
 }
 
-// checkMounts refuses what crun takes for something else.
+// checkMounts rejects relative destinations, which crun misinterprets.
 func checkMounts(mounts []specs.Mount) error {
 	for _, m := range mounts {
 		if !path.IsAbs(m.Destination) {
@@ -97,18 +98,18 @@ func checkMounts(mounts []specs.Mount) error {
 	return nil
 }
 
-// ownSysctls are what belongs to a container's namespaces; names that end in a dot are prefixes.
-var ownSysctls = []string{
+// namespacedSysctls lists the namespaced sysctls. Names that end in a dot are prefixes.
+var namespacedSysctls = []string{
 	"net.", "fs.mqueue.", "kernel.domainname", "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall",
 	"kernel.shmmax", "kernel.shmmni", "kernel.shm_rmid_forced",
 }
 
-// checkSysctls lets only those through that change nothing on the node (the class of CVE-2022-0811).
+// checkSysctls allows only sysctls that cannot affect the node (see CVE-2022-0811).
 func checkSysctls(values map[string]string) error {
 	for name := range values {
 		dotted := strings.ReplaceAll(name, "/", ".")
 		ok := false
-		for _, own := range ownSysctls {
+		for _, own := range namespacedSysctls {
 			ok = ok || dotted == own || strings.HasSuffix(own, ".") && strings.HasPrefix(dotted, own)
 		}
 		if !ok || strings.Contains(dotted, "..") {
@@ -118,7 +119,7 @@ func checkSysctls(values map[string]string) error {
 	return nil
 }
 
-// checkCapabilities refuses unknown ones, which the programs drop with a warning.
+// checkCapabilities rejects unknown capabilities, which runc and crun would drop with a warning.
 func checkCapabilities(c *specs.LinuxCapabilities) error {
 	if c == nil {
 		return nil
@@ -133,7 +134,7 @@ func checkCapabilities(c *specs.LinuxCapabilities) error {
 	return nil
 }
 
-// capabilityOrder are all capabilities by number.
+// capabilityOrder lists all capabilities by number.
 var capabilityOrder = func() []string {
 	names := strings.Fields(`CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP
 		LINUX_IMMUTABLE NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT

@@ -16,13 +16,13 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// command is one call of the program.
+// command is one invocation of the OCI runtime.
 type command struct {
 	args                  []string
-	stdin, stdout, stderr *os.File // nil: /dev/null; stderr nil: kept for the error
+	stdin, stdout, stderr *os.File // nil means /dev/null; with nil stdout and stderr, stderr is captured for the error
 }
 
-// call runs the program. Its complaint becomes the error.
+// call runs the OCI runtime and turns its error message into an error.
 func (r *Runtime) call(ctx context.Context, c command) error {
 	log, err := os.CreateTemp(r.path("run"), ".log-*")
 	if err != nil {
@@ -33,8 +33,8 @@ func (r *Runtime) call(ctx context.Context, c command) error {
 	args := append([]string{"--root", r.path("run"), "--log", log.Name(), "--log-format", "json"}, c.args...)
 	cmd := exec.CommandContext(ctx, r.cfg.Program, args...)
 	cmd.Dir = "/"
-	var complaint bytes.Buffer
-	// Files are given as such: a pipe of os/exec would stay open in the container.
+	var stderr bytes.Buffer
+	// Pass files directly. A pipe created by os/exec would stay open in the container.
 	if c.stdin != nil {
 		cmd.Stdin = c.stdin
 	}
@@ -44,19 +44,19 @@ func (r *Runtime) call(ctx context.Context, c command) error {
 	if c.stderr != nil {
 		cmd.Stderr = c.stderr
 	} else if c.stdout == nil {
-		cmd.Stderr = &complaint
+		cmd.Stderr = &stderr
 	}
 	if err := r.run(cmd); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s %s: %s (%w)", cmd.Path, c.args[0], lastWords(log.Name(), complaint.String()), err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s %s: %s (%w)", cmd.Path, c.args[0], lastError(log.Name(), stderr.String()), err)
 	}
 	return nil
 }
 
-// lastWords finds the reason in the program's log of JSON lines.
-func lastWords(log, fallback string) string {
+// lastError returns the last error message in the OCI runtime's JSON log, or fallback.
+func lastError(log, fallback string) string {
 	text, err := os.ReadFile(log)
 	if err != nil {
 		return strings.TrimSpace(fallback)
@@ -86,9 +86,10 @@ func (r *Runtime) run(cmd *exec.Cmd) error {
 	return cmd.Wait()
 }
 
-// begin starts cmd; where the unified hierarchy must be hidden, from a thread that has a mount namespace of its own.
+// begin starts cmd. If the unified cgroup hierarchy must be hidden, it does so from a thread with a
+// private mount namespace.
 func (r *Runtime) begin(cmd *exec.Cmd) error {
-	if !r.hidden {
+	if !r.hideCgroup2 {
 		return cmd.Start()
 	}
 	return onThread(func() error {

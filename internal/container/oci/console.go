@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// console is the socket on which the program hands over the master side of a terminal.
+// console is the socket on which the OCI runtime passes a terminal's master.
 type console struct {
 	path     string
 	dir      *os.File
@@ -20,7 +20,8 @@ type console struct {
 	listener *net.UnixListener
 }
 
-// listenConsole makes the socket. Its path leads through a descriptor, since the length of one is limited.
+// listenConsole creates the socket. Its path goes through a descriptor to stay within the
+// sockaddr_un limit.
 func (r *Runtime) listenConsole() (*console, error) {
 	dir, err := os.MkdirTemp(r.path("run"), ".console-")
 	if err != nil {
@@ -38,7 +39,7 @@ func (r *Runtime) listenConsole() (*console, error) {
 	return c, nil
 }
 
-// accept returns the terminal. The program sent it before it ended.
+// accept returns the terminal, which the OCI runtime sent before it exited.
 func (c *console) accept() (*os.File, error) {
 	if err := c.listener.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
 		return nil, err
@@ -79,7 +80,7 @@ func (c *console) close() {
 	os.RemoveAll(filepath.Clean(c.name)) // an empty directory may stay behind at worst
 }
 
-// bounded reports whether this process may have the capability of a number.
+// bounded reports whether capability n is in this process's bounding set.
 func bounded(n int) bool {
 	ok, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 	return err == nil && ok == 1

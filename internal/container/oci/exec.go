@@ -62,8 +62,8 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 	}}
 	p, err := r.spawn(ctx, b, c, spec, filepath.Join(dir, "pid"))
 	if err != nil {
-		// What crun leaves of a process that it could not start is now a zombie of ours, for which the end of the
-		// container would wait.
+		// When crun fails to start a process, it leaves a zombie child of ours, which would block
+		// the container's exit.
 		r.execs.Lock()
 		r.reapStrays()
 		r.execs.Unlock()
@@ -72,7 +72,7 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 	return p, nil
 }
 
-// spawn has the program start the process. Its ID is written to pidFile.
+// spawn starts the process through the OCI runtime, which writes its PID to pidFile.
 func (r *Runtime) spawn(ctx context.Context, b *box, c command, spec container.ExecSpec, pidFile string) (*process, error) {
 	r.execs.RLock()
 	defer r.execs.RUnlock()
@@ -103,8 +103,8 @@ func (r *Runtime) spawn(ctx context.Context, b *box, c command, spec container.E
 	return p, nil
 }
 
-// reapStrays reaps those zombies among our children that are of a container and that nobody waits for. The caller
-// holds execs: no process is between its start and its entry in known.
+// reapStrays reaps zombie children that belong to a container and have no waiter. The caller holds
+// execs, so no process is between its start and its entry in known.
 func (r *Runtime) reapStrays() {
 	lists, err := filepath.Glob("/proc/self/task/*/children")
 	if err != nil {
@@ -113,7 +113,7 @@ func (r *Runtime) reapStrays() {
 	for _, list := range lists {
 		text, err := os.ReadFile(list)
 		if err != nil {
-			continue // the thread ended
+			continue // the thread exited
 		}
 		for _, word := range strings.Fields(string(text)) {
 			pid, err := strconv.Atoi(word)
@@ -128,7 +128,7 @@ func (r *Runtime) reapStrays() {
 	}
 }
 
-// awaited reports whether pid is a container's first process or one that Exec returned.
+// awaited reports whether pid is a container's main process or was returned by Exec.
 func (r *Runtime) awaited(pid int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -151,7 +151,7 @@ func inOtherPIDNS(pid int) bool {
 	return false
 }
 
-// writeProcess writes the process of the container, changed as spec says.
+// writeProcess writes the container's process config to file, with spec's overrides.
 func (r *Runtime) writeProcess(b *box, spec container.ExecSpec, file string) error {
 	text, err := os.ReadFile(b.path(r, "config.json"))
 	if err != nil {
@@ -189,7 +189,7 @@ func (r *Runtime) writeProcess(b *box, spec container.ExecSpec, file string) err
 	return os.WriteFile(file, text, 0o600)
 }
 
-// ownCapabilities are those of this process: more cannot be given.
+// ownCapabilities returns this process's bounding set, which is the most it can grant.
 func ownCapabilities() []string {
 	var all []string
 	for n, name := range capabilityOrder {
@@ -200,7 +200,7 @@ func ownCapabilities() []string {
 	return all
 }
 
-// mergeEnv adds variables, the later ones of one name in place of the earlier.
+// mergeEnv returns env with the variables of more added, replacing those of the same name.
 func mergeEnv(env, more []string) []string {
 	out := append([]string(nil), env...)
 	for _, e := range more {
@@ -295,7 +295,7 @@ func (p *process) Wait() (int, error) {
 	return p.code, p.err
 }
 
-// CloseStdin has nothing to do: the near end of the pipe is the only one.
+// CloseStdin does nothing, because the caller holds the pipe's only write end.
 func (p *process) CloseStdin() error { return nil }
 
 // Close kills the process if it still runs, and reaps it.

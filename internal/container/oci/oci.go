@@ -1,14 +1,18 @@
 //go:build linux
 
-// Package oci is a container.Runtime that has an OCI runtime program, runc or crun, run the containers. It is the other
-// back end beside container/linux, and the oracle of its tests.
+// Package oci implements container.Runtime by invoking an OCI runtime, runc or crun. It is the
+// alternative to container/native and the oracle for that package's tests.
 //
-// All state is on disk: containers, which are children of the nearest subreaper and not of the program, go on when the
-// process that holds the Runtime ends, and the next one adopts them. What it cannot do: user namespaces (the programs
-// are too old for id-mapped layers), and keep standard input or a terminal open over a restart. With crun, a program that Exec
-// starts in a terminal may find it without a size, and hear of that (SIGWINCH) a moment later.
+// All state is on disk. Containers are children of the nearest subreaper, not of the OCI runtime.
+// They keep running when the process that holds the Runtime exits, and the next Runtime adopts
+// them.
 //
-// May import only the root package, container and what is below it, durable, pidfd, and libraries.
+// User namespaces are not supported, because the OCI runtimes are too old for ID-mapped layers.
+// Standard input and terminals do not survive a restart. With crun, a program that Exec starts in a
+// terminal may see a zero size at first and get SIGWINCH shortly afterwards.
+//
+// May import only the root package, container and its sub-packages, sys/durable, sys/pidfd and
+// libraries.
 package oci
 
 import (
@@ -34,28 +38,29 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Config of a Runtime. Only Program must be given; the zero value of another field takes the default named with it.
+// Config configures a Runtime. Only Program is required. Other zero fields take the documented
+// defaults.
 type Config struct {
 	// Program is runc or crun, a path or a name to look up.
 	Program string
-	// Dir holds all state and the writable layers: /var/lib/holdfast/oci/<program>. It must be on a file system that can
-	// be an overlay's upper layer.
+	// Dir holds all state and the writable layers. Its file system must support overlayfs upper
+	// layers. Default: /var/lib/holdfast/oci/<program>.
 	Dir string
-	// CgroupParent is the cgroup below which containers get theirs: /holdfast.
+	// CgroupParent is the parent of all container cgroups. Default: /holdfast.
 	CgroupParent string
-	// Init is a static program that, given "--" and a command, is PID 1 for it: the first that is installed of catatonit,
-	// tini and docker-init. With none, Spec.Init is ErrUnsupported.
+	// Init is a static init program that takes "--" and a command. Default: the first installed of
+	// catatonit, tini and docker-init. Without one, Spec.Init gives ErrUnsupported.
 	Init string
-	// BootID tells one boot of the machine from another: the kernel's boot_id.
+	// BootID identifies the current boot. Default: the kernel's boot_id.
 	BootID string
-	// Children is told of the processes that the runtime waits for, so that whoever reaps orphans in this process
-	// leaves them alone: a set of its own, of which nobody reaps.
+	// Children tracks the processes that the runtime waits for, so that an orphan reaper in this
+	// process skips them. Default: a private set with no reaper.
 	Children *children.Set
-	Log      *slog.Logger     // slog.Default()
-	Now      func() time.Time // time.Now
+	Log      *slog.Logger     // default slog.Default()
+	Now      func() time.Time // default time.Now
 }
 
-// Validate fills in the defaults and reports what is wrong.
+// Validate fills in the defaults and checks the configuration.
 func (c *Config) Validate() error {
 	program, err := exec.LookPath(c.Program)
 	if err != nil {
@@ -95,26 +100,26 @@ func (c *Config) Validate() error {
 
 // Runtime is a container.Runtime.
 type Runtime struct {
-	cfg    Config
-	hidden bool // the program must not see the unified cgroup hierarchy
+	cfg         Config
+	hideCgroup2 bool // hide the unified cgroup hierarchy from the OCI runtime
 
 	mu     sync.Mutex
 	boxes  map[string]*box
-	known  map[int]bool // processes that Exec started and nobody has waited for
+	known  map[int]bool // Exec processes that have not been reaped
 	closed bool
 	hub    watch.Hub
-	execs  sync.RWMutex   // read: a process is being started in a container
-	work   sync.WaitGroup // goroutines that look after containers
+	execs  sync.RWMutex   // read-locked while an Exec process is starting
+	work   sync.WaitGroup // goroutines that wait for containers
 }
 
 // box is a sandbox, or a container.
 type box struct {
 	record
-	starting   bool           // nobody may see it yet
-	pidfd      *pidfd.Process // of a container that runs
+	starting   bool           // hidden from callers until Start succeeds
+	pidfd      *pidfd.Process // while running
 	createdPID int
-	out        *output       // of a container that runs
-	stdin      *os.File      // ours, with Spec.Stdin
+	out        *output       // while running
+	stdin      *os.File      // the write end, with Spec.Stdin
 	master     *os.File      // of a terminal
 	ended      chan struct{} // closed when the status is Exited
 	removing   sync.Mutex
@@ -122,8 +127,8 @@ type box struct {
 
 var _ container.Runtime = (*Runtime)(nil)
 
-// New opens the runtime, adopts what runs and sweeps what an earlier one left half made. It makes the process a child
-// subreaper.
+// New opens the runtime, adopts running containers and removes half-created ones. It makes the
+// process a child subreaper.
 func New(cfg Config) (*Runtime, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -131,7 +136,7 @@ func New(cfg Config) (*Runtime, error) {
 	if err := children.Adopt(); err != nil {
 		return nil, err
 	}
-	r := &Runtime{cfg: cfg, boxes: map[string]*box{}, known: map[int]bool{}, hidden: filepath.Base(cfg.Program) == "crun" && hybrid()}
+	r := &Runtime{cfg: cfg, boxes: map[string]*box{}, known: map[int]bool{}, hideCgroup2: filepath.Base(cfg.Program) == "crun" && hybrid()}
 	for _, dir := range []string{cfg.Dir, r.path("net"), r.path("box"), r.path("run")} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("make state directory: %w", err)
@@ -143,20 +148,20 @@ func New(cfg Config) (*Runtime, error) {
 	return r, nil
 }
 
-// Close lets go of all containers, which go on. The Runtime must not be used after it.
+// Close shuts down the Runtime, which must not be used afterwards. Containers keep running.
 func (r *Runtime) Close() error {
 	r.mu.Lock()
 	r.closed = true
 	for _, b := range r.boxes {
-		b.letGo()
+		b.detach()
 	}
 	r.mu.Unlock()
 	r.work.Wait()
 	return nil
 }
 
-// letGo closes what the process holds of a container.
-func (b *box) letGo() {
+// detach closes this process's handles to the container.
+func (b *box) detach() {
 	if b.pidfd != nil {
 		b.pidfd.Close()
 	}
@@ -170,7 +175,7 @@ func (b *box) letGo() {
 	}
 }
 
-// path is a file of the state directory.
+// path returns a path in the state directory.
 func (r *Runtime) path(parts ...string) string {
 	return filepath.Join(append([]string{r.cfg.Dir}, parts...)...)
 }
@@ -215,7 +220,7 @@ func (r *Runtime) get(id string) (*box, error) {
 	return b, nil
 }
 
-// running returns the container if it has not ended.
+// running returns the container if it has not exited.
 func (r *Runtime) running(id string) (*box, error) {
 	b, err := r.get(id)
 	if err != nil {
@@ -229,7 +234,7 @@ func (r *Runtime) running(id string) (*box, error) {
 	return b, nil
 }
 
-// change writes a new status of b and tells the watchers.
+// change updates b's status, saves it and publishes it.
 func (r *Runtime) change(b *box, change func(*container.Status)) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -248,13 +253,13 @@ func (r *Runtime) change(b *box, change func(*container.Status)) error {
 	return nil
 }
 
-// hybrid reports whether the unified cgroup hierarchy is mounted beside version 1's.
+// hybrid reports whether the unified cgroup hierarchy is mounted alongside cgroup v1.
 func hybrid() bool {
 	var st unix.Statfs_t
 	return unix.Statfs("/sys/fs/cgroup/unified", &st) == nil && st.Type == unix.CGROUP2_SUPER_MAGIC
 }
 
-// ignore drops the errors of cleaning up what may be half there.
+// ignore returns nil if err matches one of but, and err otherwise.
 func ignore(err error, but ...error) error {
 	for _, b := range but {
 		if errors.Is(err, b) {

@@ -17,23 +17,23 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// output carries what a container writes into its log and to those who are attached. The container writes into named
-// pipes that it holds open for reading too: it never sees a broken pipe, and no output is lost while no process of ours
-// reads, but for what is in the pipe when it ends meanwhile.
+// output copies a container's output to its log and to attached clients. The container writes to
+// FIFOs that it holds open read-write, so it never sees a broken pipe. No output is lost while the
+// runtime is down, except what is still in the FIFO if the container exits during that time.
 type output struct {
 	now   func() time.Time
 	pipes []*os.File
 	done  sync.WaitGroup
 
-	mu   sync.Mutex
-	log  *logFile // nil: discarded
-	subs map[*attachment]struct{}
-	over bool
+	mu     sync.Mutex
+	log    *logFile // nil: discarded
+	subs   map[*attachment]struct{}
+	closed bool
 }
 
 var streamNames = []string{"stdout", "stderr"}
 
-// openOutput opens our side of the container's pipes and goes on with its log.
+// openOutput opens the read ends of the container's FIFOs and opens its log for appending.
 func (r *Runtime) openOutput(b *box) (*output, error) {
 	o := &output{now: r.cfg.Now, subs: map[*attachment]struct{}{}}
 	if b.Spec.Log.Path != "" {
@@ -44,7 +44,7 @@ func (r *Runtime) openOutput(b *box) (*output, error) {
 		o.log = log
 	}
 	if b.Spec.OCI.Process.Terminal {
-		return o, nil // read gets the terminal
+		return o, nil // the caller passes the terminal to read
 	}
 	for _, name := range streamNames {
 		f, err := os.OpenFile(b.path(r, name), os.O_RDONLY|unix.O_NONBLOCK, 0)
@@ -57,7 +57,7 @@ func (r *Runtime) openOutput(b *box) (*output, error) {
 	return o, nil
 }
 
-// read takes what comes from f until its end.
+// read copies output from f in the background until EOF.
 func (o *output) read(f *os.File, name string) {
 	o.mu.Lock()
 	o.pipes = append(o.pipes, f)
@@ -70,7 +70,7 @@ func (o *output) read(f *os.File, name string) {
 			if n > 0 {
 				o.take(name, &line, buf[:n])
 			}
-			if err != nil { // EOF; EIO of a terminal; closed by stop
+			if err != nil { // EOF, EIO on a terminal, or closed by stop
 				break
 			}
 		}
@@ -91,15 +91,16 @@ func (o *output) take(name string, line *lineBuffer, p []byte) {
 	line.add(p, func(text []byte, partial bool) { o.writeLocked(name, text, partial) })
 }
 
-// writeLocked writes a line to the log. A disk that is full must not stop the container: the line is lost, and the
-// next one that can be written tells so by its time.
+// writeLocked writes a line to the log. A full disk must not stop the container, so on error the
+// line is dropped. Only the gap in timestamps shows that.
 func (o *output) writeLocked(name string, text []byte, partial bool) {
 	if o.log != nil {
 		_ = o.log.write(o.now(), name, text, partial)
 	}
 }
 
-// drain waits until all was read, for a while: a process that outlives the container may hold a pipe open.
+// drain waits up to limit for EOF, then stops. A process that outlives the container may hold a
+// FIFO open.
 func (o *output) drain(limit time.Duration) {
 	over := make(chan struct{})
 	go func() {
@@ -113,7 +114,7 @@ func (o *output) drain(limit time.Duration) {
 	o.stop()
 }
 
-// stop ends all reading.
+// stop stops reading and closes the log.
 func (o *output) stop() {
 	o.mu.Lock()
 	pipes := o.pipes
@@ -124,10 +125,10 @@ func (o *output) stop() {
 	o.done.Wait()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.over {
+	if o.closed {
 		return
 	}
-	o.over = true
+	o.closed = true
 	if o.log != nil {
 		o.log.close()
 	}
@@ -136,11 +137,11 @@ func (o *output) stop() {
 	}
 }
 
-// attach adds a to those who get what comes from now on.
+// attach subscribes a to new output.
 func (o *output) attach(a *attachment) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.over {
+	if o.closed {
 		a.end()
 		return
 	}
@@ -205,7 +206,8 @@ func openLog(log container.Log) (*logFile, error) {
 	return &logFile{log: log, file: f, size: size}, nil
 }
 
-// endTornLine ends a line that a crash left without its end, so that readers skip only that, and returns the size.
+// endTornLine terminates a line left incomplete by a crash, so that readers skip only that line. It
+// returns the file size.
 func endTornLine(f *os.File) (int64, error) {
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil || size == 0 {

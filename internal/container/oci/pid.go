@@ -11,7 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// openPID returns the process pid that began at startTime (0: any). It is nil when that process is no more.
+// openPID opens the process pid if it started at startTime; 0 matches any time. It returns nil if
+// that process is gone.
 func openPID(pid int, startTime uint64) (*pidfd.Process, error) {
 	p, err := pidfd.Open(pid)
 	if errors.Is(err, os.ErrProcessDone) {
@@ -27,8 +28,8 @@ func openPID(pid int, startTime uint64) (*pidfd.Process, error) {
 	return p, nil
 }
 
-// waitPID waits for the end of the process and returns its exit code. It fails when p is closed. The code is that of
-// pidfd.Exit.
+// waitPID waits for the process to exit and returns its code, as pidfd.Exit does. It fails if p is
+// closed.
 func waitPID(p *pidfd.Process, pid int, startTime uint64) (code int, err error) {
 	err = p.Until(func(fd int) (over bool) {
 		code, over = pidfd.Exit(fd, pid, startTime)

@@ -58,8 +58,8 @@ func (r *Runtime) layers(b *box) ([]string, error) {
 	return image.Dirs, nil
 }
 
-// overlay mounts by the new mount calls: each option stands alone, so that no path can smuggle in another and their
-// number is not limited by a page.
+// overlay mounts an overlay with the new mount API. Options are passed separately, so a path cannot
+// inject another option and the total is not limited to one page.
 func overlay(layers []string, upper, work, target string) error {
 	fd, err := unix.Fsopen("overlay", unix.FSOPEN_CLOEXEC)
 	if err != nil {
@@ -67,7 +67,7 @@ func overlay(layers []string, upper, work, target string) error {
 	}
 	defer unix.Close(fd)
 	options := [][2]string{{"source", "overlay"}, {"upperdir", upper}, {"workdir", work}}
-	if all := joinLayers(layers); len(all) <= 255 { // of one option
+	if all := joinLayers(layers); len(all) <= 255 { // maximum length of an option value
 		options = append(options, [2]string{"lowerdir", all})
 	} else {
 		for _, l := range layers { // Linux 6.5
@@ -108,7 +108,7 @@ func joinLayers(layers []string) string {
 	return strings.Join(escaped, ":")
 }
 
-// unmountRootfs undoes mountRootfs, however far that came.
+// unmountRootfs undoes a complete or partial mountRootfs.
 func (r *Runtime) unmountRootfs(b *box) error {
 	for _, name := range []string{"rootfs", "image"} {
 		if err := ignore(unix.Unmount(b.path(r, name), unix.MNT_DETACH), unix.EINVAL, unix.ENOENT); err != nil {
@@ -118,9 +118,9 @@ func (r *Runtime) unmountRootfs(b *box) error {
 	return nil
 }
 
-// programIn checks that the file, if the image has it and no mount covers it, is one that the kernel can run: the OCI
-// programs learn that only after they reported success.
-func (r *Runtime) programIn(b *box, path string) error {
+// checkExecutable checks that the image's file at path, if it exists, is an ELF binary or a script.
+// runc and crun would find a bad format only after reporting success.
+func (r *Runtime) checkExecutable(b *box, path string) error {
 	root, err := os.OpenRoot(b.path(r, "rootfs"))
 	if err != nil {
 		return fmt.Errorf("open root file system: %w", err)
@@ -128,7 +128,7 @@ func (r *Runtime) programIn(b *box, path string) error {
 	defer root.Close()
 	f, err := root.OpenFile(strings.TrimPrefix(path, "/"), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil // the program says what is wrong, or a mount brings it
+		return nil // the OCI runtime reports the error, or a mount provides the file
 	}
 	defer f.Close()
 	head := make([]byte, 4)

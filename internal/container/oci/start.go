@@ -18,8 +18,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Start implements container.Runtime. It returns when the program said that it started the process, which is a moment
-// before execve: of what can fail there, only files of an unknown format are found before.
+// Start implements container.Runtime. It returns when the OCI runtime reports the process as
+// started, which is just before execve. Start checks the executable's format itself; other execve
+// failures are not detected in time.
 func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Status, error) {
 	b, err := r.reserve(ctx, spec)
 	if err != nil {
@@ -37,7 +38,7 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 	return b.Status, nil
 }
 
-// reapFailed ends the process of a container that was created and not started.
+// reapFailed kills and reaps the process of a container that was created but not started.
 func (r *Runtime) reapFailed(b *box) error {
 	if b.pidfd == nil {
 		return nil
@@ -50,7 +51,7 @@ func (r *Runtime) reapFailed(b *box) error {
 	return err
 }
 
-// reserve uses up the sandbox and takes the container's ID, on disk too.
+// reserve consumes the sandbox and reserves the container ID, in memory and on disk.
 func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -83,7 +84,7 @@ func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error
 	if err == nil {
 		err = r.change(b, func(*container.Status) {})
 	}
-	// From here on the namespace is the container's, should we die: sweepNets leaves it.
+	// The container's record now owns the network namespace, so sweepNets keeps it after a crash.
 	if err == nil {
 		err = os.RemoveAll(sandbox.path(r))
 	}
@@ -138,7 +139,7 @@ func (r *Runtime) make(ctx context.Context, b *box) (pid int, startTime uint64, 
 	return pid, stat.StartTime, nil
 }
 
-// create has the program make the container, whose process waits for start.
+// create runs the OCI runtime's create command. The container's process then waits for start.
 func (r *Runtime) create(ctx context.Context, b *box) error {
 	c := command{args: []string{"create", "--bundle", b.path(r), "--pid-file", b.path(r, "pid")}}
 	if b.Spec.OCI.Process.Terminal {
@@ -149,7 +150,7 @@ func (r *Runtime) create(ctx context.Context, b *box) error {
 			return fmt.Errorf("make pipe for %s: %w", name, err)
 		}
 	}
-	// Open for reading and writing: the container itself keeps its pipes alive.
+	// Open read-write, so that the container keeps its own FIFOs alive.
 	files := make([]*os.File, 2)
 	for i, name := range streamNames {
 		fd, err := unix.Open(b.path(r, name), unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -231,10 +232,10 @@ func readPIDFile(file string) (int, pidfd.Stat, error) {
 	return pid, stat, nil
 }
 
-// discard removes all that there may be of a container or sandbox, but for its log.
+// discard removes all resources of a container or sandbox except its log.
 func (r *Runtime) discard(ctx context.Context, b *box) error {
 	id := b.Status.ID
-	b.letGo()
+	b.detach()
 	if b.Status.Phase != container.Parked {
 		if err := r.killCgroup(id); err != nil {
 			return err

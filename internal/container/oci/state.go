@@ -14,16 +14,16 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// record is what is on disk of a sandbox or container.
+// record is the stored state of a sandbox or container.
 type record struct {
 	Boot      string           `json:"boot"`
-	Starting  bool             `json:"starting,omitempty"` // Start has not returned: swept by the next Runtime
+	Starting  bool             `json:"starting,omitempty"` // Start has not returned; the next Runtime removes the container
 	Status    container.Status `json:"status"`
 	Spec      container.Spec   `json:"spec"`
-	StartTime uint64           `json:"startTime,omitempty"` // of process PID, in clock ticks since boot: tells it from a later one
+	StartTime uint64           `json:"startTime,omitempty"` // of the main process, in ticks since boot; detects PID reuse
 }
 
-// save writes the record of b: after it returns, the next Runtime knows of b whatever happens.
+// save durably writes b's record.
 func (r *Runtime) save(b *box) error {
 	b.Boot, b.Starting = r.cfg.BootID, b.starting
 	text, err := json.Marshal(b.record)
@@ -36,7 +36,7 @@ func (r *Runtime) save(b *box) error {
 	return nil
 }
 
-// load adopts what is on disk.
+// load adopts the sandboxes and containers recorded on disk.
 func (r *Runtime) load() error {
 	entries, err := os.ReadDir(r.path("box"))
 	if err != nil {
@@ -68,7 +68,7 @@ func (r *Runtime) load() error {
 	return nil
 }
 
-// sweep removes what is left of a container that did not start, or of another boot.
+// sweep removes the remains of a container that failed to start or is from an earlier boot.
 func (r *Runtime) sweep(b *box) {
 	if err := r.discard(context.Background(), b); err != nil {
 		r.cfg.Log.Warn("sweep what is left of a container", "container", b.Status.ID, "err", err)
@@ -94,7 +94,7 @@ func (r *Runtime) sweepNets() {
 	}
 }
 
-// adopt takes up a container that an earlier Runtime started.
+// adopt takes over a container that a previous Runtime started.
 func (r *Runtime) adopt(b *box) error {
 	switch b.Status.Phase {
 	case container.Parked:

@@ -19,24 +19,24 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// lookup finds the ids of user (name|uid[:name|gid]) and groups in the passwd and group files below root, which an
-// attacker may have laid out. A uid that has no entry has group 0.
+// lookup resolves user (name|uid[:name|gid]) and groups in the untrusted passwd and group files
+// under root. A UID without an entry gets group 0.
 func lookup(root, user string, groups []string) (specs.User, error) {
 	r, err := os.OpenRoot(root)
 	if err != nil {
 		return specs.User{}, fmt.Errorf("open root file system: %w", err)
 	}
 	defer r.Close()
-	people, err := readColons(r, "etc/passwd", 4)
+	users, err := readColons(r, "etc/passwd", 4)
 	if err != nil {
 		return specs.User{}, err
 	}
-	teams, err := readColons(r, "etc/group", 3)
+	groupEntries, err := readColons(r, "etc/group", 3)
 	if err != nil {
 		return specs.User{}, err
 	}
 	name, group, given := strings.Cut(user, ":")
-	id, entry, err := findID(people, name, "user")
+	id, entry, err := findID(users, name, "user")
 	if err != nil {
 		return specs.User{}, err
 	}
@@ -48,11 +48,11 @@ func lookup(root, user string, groups []string) (specs.User, error) {
 		name = entry[0]
 	}
 	if given {
-		if out.GID, _, err = findID(teams, group, "group"); err != nil {
+		if out.GID, _, err = findID(groupEntries, group, "group"); err != nil {
 			return specs.User{}, err
 		}
 	} else {
-		for _, t := range teams {
+		for _, t := range groupEntries {
 			gid, err := parseID(t[2])
 			if err == nil && len(t) > 3 && slices.Contains(strings.Split(t[3], ","), name) {
 				out.AdditionalGids = append(out.AdditionalGids, gid)
@@ -60,7 +60,7 @@ func lookup(root, user string, groups []string) (specs.User, error) {
 		}
 	}
 	for _, g := range groups {
-		gid, _, err := findID(teams, g, "group")
+		gid, _, err := findID(groupEntries, g, "group")
 		if err != nil {
 			return specs.User{}, err
 		}
@@ -71,7 +71,8 @@ func lookup(root, user string, groups []string) (specs.User, error) {
 	return out, nil
 }
 
-// findID finds a name or number in the third field; entry is nil for a number that has none.
+// findID looks up a name or numeric ID and returns the ID from the third field. entry is nil for a
+// number without an entry.
 func findID(entries [][]string, name, what string) (id uint32, entry []string, err error) {
 	number, nerr := parseID(name)
 	for _, e := range entries {
@@ -94,7 +95,7 @@ func parseID(s string) (uint32, error) {
 const maxUsersFile = 4 << 20
 
 func readColons(root *os.Root, name string, fields int) ([][]string, error) {
-	// Not waiting for a writer: it may be a named pipe.
+	// O_NONBLOCK, in case the file is a FIFO.
 	f, err := root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil

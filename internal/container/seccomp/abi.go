@@ -14,11 +14,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// abi is one way to make system calls.
+// abi is a system call ABI.
 type abi struct {
 	arch   specs.Arch
-	audit  uint32 // AUDIT_ARCH_*, what the kernel tells the filter
-	bit    uint32 // set in all its numbers
+	audit  uint32 // AUDIT_ARCH_*, as the filter sees it
+	bit    uint32 // set in all of the ABI's call numbers
 	wide   bool   // arguments are 64 bits
 	column int    // in syscalls.txt
 	last   uint32 // highest number of the common table, without bit
@@ -35,20 +35,21 @@ var (
 	arm   = &abi{arch: specs.ArchARM, audit: unix.AUDIT_ARCH_ARM, column: 5, last: 471}
 )
 
-// families are the ABIs that one machine can run, its own first.
+// families lists the ABIs that each GOARCH can run, native first.
 var families = map[string][]*abi{
 	"amd64": {x8664, x86, x32},
 	"arm64": {arm64, arm},
 }
 
-// foreign are architectures that none of our machines runs: a profile may name them to no effect.
+// foreign lists the architectures that Holdfast does not run on. A profile may name them, with no
+// effect.
 var foreign = []specs.Arch{
 	specs.ArchMIPS, specs.ArchMIPS64, specs.ArchMIPS64N32, specs.ArchMIPSEL, specs.ArchMIPSEL64, specs.ArchMIPSEL64N32,
 	specs.ArchPPC, specs.ArchPPC64, specs.ArchPPC64LE, specs.ArchS390, specs.ArchS390X, specs.ArchPARISC,
 	specs.ArchPARISC64, specs.ArchRISCV64, specs.ArchLOONGARCH64, specs.ArchM68K, specs.ArchSH, specs.ArchSHEB,
 }
 
-// abisOf returns the machine's own ABI and those of wanted that it can run.
+// abisOf returns the native ABI of goarch, plus those in wanted that it can run.
 func abisOf(wanted []specs.Arch, goarch string) ([]*abi, error) {
 	family, ok := families[goarch]
 	if !ok {
@@ -104,7 +105,8 @@ func (a *abi) number(name string) (uint32, bool) {
 	return uint32(row[a.column]) | a.bit, true
 }
 
-// subcalls are what x86's socketcall (net.h) and ipc (ipc.h) do by their first argument.
+// subcalls lists the calls that x86 multiplexes through socketcall (net.h) and ipc (ipc.h),
+// selected by the first argument.
 var subcalls = map[string]struct {
 	by    string
 	value uint64
@@ -120,7 +122,7 @@ var subcalls = map[string]struct {
 	"shmat": {"ipc", 21}, "shmdt": {"ipc", 22}, "shmget": {"ipc", 23}, "shmctl": {"ipc", 24},
 }
 
-// rules returns set's rules by call number in a, in the order of trial.
+// rules returns set's rules by call number in a, in evaluation order.
 func (a *abi) rules(set ruleSet) map[uint32][]rule {
 	byNumber := map[uint32][]rule{}
 	for _, name := range sortedKeys(set.calls) {
@@ -132,7 +134,7 @@ func (a *abi) rules(set ruleSet) map[uint32][]rule {
 		a.addSubcalls(byNumber, set)
 	}
 	for nr, rules := range byNumber {
-		byNumber[nr] = decide(rules)
+		byNumber[nr] = prioritize(rules)
 	}
 	return byNumber
 }
@@ -145,8 +147,8 @@ func (a *abi) narrowed(rules []rule) []rule {
 	return out
 }
 
-// addSubcalls adds set's rules for socket and IPC calls to those of socketcall and ipc. What a rule says of the first
-// argument is lost there: it is in memory, which a filter cannot read.
+// addSubcalls adds set's rules for socket and IPC calls to those of socketcall and ipc. Conditions
+// on the first argument are dropped, because that is then in memory, which a filter cannot read.
 func (a *abi) addSubcalls(byNumber map[uint32][]rule, set ruleSet) {
 	for _, name := range sortedKeys(set.calls) {
 		sub, ok := subcalls[name]

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// assembler builds a program from its end: BPF jumps only forward, so what is jumped to comes first.
+// assembler builds a program backwards. BPF jumps only forward, so a jump's target is always
+// emitted before the jump.
 type assembler struct {
 	code []unix.SockFilter // in reverse
 	rets map[uint32]label
@@ -16,8 +17,8 @@ type assembler struct {
 // label is an instruction's place in assembler.code.
 type label int
 
-// near is how far back a label may be to be jumped to directly: the 8-bit offset, less the instructions that jump puts
-// between.
+// near is the maximum distance of a direct conditional jump: the 8-bit offset, minus room for the
+// trampolines that jump inserts.
 const near = 250
 
 func (a *assembler) emit(ins unix.SockFilter) label {
@@ -27,7 +28,7 @@ func (a *assembler) emit(ins unix.SockFilter) label {
 
 func (a *assembler) far(to label) bool { return len(a.code)-int(to) > near }
 
-// ret ends with verdict.
+// ret emits a return of verdict, or reuses a nearby one.
 func (a *assembler) ret(verdict uint32) label {
 	if a.rets == nil {
 		a.rets = map[uint32]label{}
@@ -40,7 +41,7 @@ func (a *assembler) ret(verdict uint32) label {
 	return l
 }
 
-// always goes on at to.
+// always emits an unconditional jump.
 func (a *assembler) always(to label) label {
 	return a.emit(unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JA, K: uint32(len(a.code) - int(to) - 1)})
 }
@@ -69,7 +70,7 @@ func (a *assembler) follow(next label) {
 	}
 }
 
-// load loads the word at offset of struct seccomp_data and goes on at next.
+// load loads the word at offset in struct seccomp_data and continues at next.
 func (a *assembler) load(offset uint32, next label) label {
 	a.follow(next)
 	return a.emit(unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset})
@@ -83,7 +84,8 @@ func (a *assembler) and(mask uint32, next label) label {
 	return a.emit(unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: mask})
 }
 
-// search finds the span that the accumulator is in, in a balanced tree. done holds the leaves emitted for it so far.
+// search emits a binary search for the span that contains the accumulator. done caches the leaves
+// already emitted.
 func (a *assembler) search(spans []span, done map[string]label) label {
 	if len(spans) > 1 {
 		mid := len(spans) / 2
@@ -119,8 +121,8 @@ func (a *assembler) leaf(l leaf) label {
 	return next
 }
 
-// compare goes on at yes when c holds, else at no. It compares the high half of 64-bit arguments only: narrow made the
-// masks of other ABIs 32 bits.
+// compare continues at yes if c holds, otherwise at no. It compares the high half only for 64-bit
+// arguments, since narrow has reduced other ABIs' masks to 32 bits.
 func (a *assembler) compare(c cond, yes, no label) label {
 	switch c.op {
 	case specs.OpNotEqual:

@@ -25,7 +25,7 @@ type span struct {
 	leaf  leaf
 }
 
-// leaf is what is decided once the number is known: rules in order, then fallback.
+// leaf decides the verdict for one call number: rules in order, then fallback.
 type leaf struct {
 	rules    []rule
 	fallback uint32
@@ -93,7 +93,8 @@ func spansOf(audit uint32, abis []*abi, set ruleSet) []span {
 	return merge(leaves)
 }
 
-// unknownLeaf is the verdict on calls newer than the tables, where it is not the fallback.
+// unknownLeaf returns the ENOSYS verdict for calls newer than the tables, and whether it replaces
+// the fallback.
 func unknownLeaf(fallback uint32) (leaf, bool) {
 	nosys := uint32(unix.SECCOMP_RET_ERRNO | unix.ENOSYS)
 	return leaf{fallback: nosys}, fallback&unix.SECCOMP_RET_ACTION_FULL == unix.SECCOMP_RET_ERRNO && fallback != nosys

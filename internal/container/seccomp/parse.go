@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Parse reads a profile in Docker's JSON format for a container whose bounding set is caps. ErrInvalid when it is none,
-// or when Compile refuses it.
+// Parse reads a profile in Docker's JSON format for a container whose bounding set is caps. It
+// returns ErrInvalid for malformed text, and Compile's error if the profile does not compile.
 func Parse(text []byte, caps []string) (*specs.LinuxSeccomp, error) {
 	spec := &specs.Spec{Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{Bounding: caps}}}
 	profile, err := moby.LoadProfile(string(text), spec)

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// ruleSet is a profile, checked and in terms of seccomp(2), before it meets an architecture.
+// ruleSet is a validated, architecture-independent profile in seccomp(2) terms.
 type ruleSet struct {
 	fallback uint32            // verdict when no rule matches
 	calls    map[string][]rule // by name, in the profile's order
@@ -26,7 +26,7 @@ type rule struct {
 type cond struct {
 	arg   uint
 	op    specs.LinuxSeccompOperator
-	mask  uint64 // all ones but for OpMaskedEqual
+	mask  uint64 // all ones except for OpMaskedEqual
 	value uint64
 }
 
@@ -63,7 +63,7 @@ func rulesOf(profile *specs.LinuxSeccomp) (ruleSet, error) {
 	return set, nil
 }
 
-// split makes one rule of conds, or one of each when an argument occurs twice.
+// split returns one rule with all of conds, or one rule per condition if an argument occurs twice.
 func split(conds []cond, action uint32) []rule {
 	var seen [maxArgs]bool
 	twice := false
@@ -129,9 +129,9 @@ func actionOf(act specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	return 0, holdfast.Errorf(holdfast.ErrInvalid, "unknown seccomp action %q", act)
 }
 
-// decide turns the rules of one call into the order in which they are tried: an unconditional one alone, or the
-// conditional ones, strictest action first.
-func decide(rules []rule) []rule {
+// prioritize returns one call's rules in evaluation order: the first unconditional rule alone, or
+// else the conditional ones, strictest action first.
+func prioritize(rules []rule) []rule {
 	for _, r := range rules {
 		if len(r.conds) == 0 {
 			return []rule{r}
@@ -142,7 +142,7 @@ func decide(rules []rule) []rule {
 	return rules
 }
 
-// narrow returns conds for an ABI whose arguments are 32 bits wide, and without those that always hold.
+// narrow truncates conds to 32 bits unless wide is set, and drops those that always hold.
 func narrow(conds []cond, wide bool) []cond {
 	var kept []cond
 	for _, c := range conds {

@@ -1,7 +1,9 @@
 // Package seccomp compiles OCI seccomp profiles into the BPF programs that seccomp(2) loads.
 //
-// It does what runc does with libseccomp, without it: the test suite compares the verdicts of both for every system
-// call. May import only the root package and libraries.
+// It matches the behaviour of runc with libseccomp, without linking that library. The tests compare
+// the verdicts of both for every system call.
+//
+// May import only the root package and libraries.
 package seccomp
 
 import (
@@ -47,19 +49,19 @@ const cacheSize = 64
 // empty filter: install none. The caller must not change the filter, which is shared by all callers of one profile.
 //
 // Semantics are runc's and libseccomp's:
-//   - calls that an architecture does not have, and names nobody knows, are left out;
+//   - calls that an architecture does not have, and unknown names, are ignored;
 //   - the arguments of one rule must all match, unless it names one argument twice: then any may match;
-//   - a rule without arguments beats all rules with arguments for the same call; the first such rule counts;
+//   - a rule without arguments overrides all rules with arguments for the same call; the first such rule counts;
 //   - of several matching rules with arguments the strictest action counts, in the order of seccomp(2);
-//   - a rule whose action is the default one is left out;
+//   - a rule whose action is the default one is ignored;
 //   - 32-bit ABIs (x86, x32, arm) compare the low halves of arguments; on x86 a rule for a socket or System V IPC call
-//     also rules the sub-call of socketcall or ipc;
+//     also applies to the sub-call of socketcall or ipc;
 //   - calls of other architectures, and x32's where the profile lacks it, kill the thread.
 //
 // Unlike libseccomp, and like runc, calls that are newer than the tables here fail with ENOSYS and not with the errno of
 // a default SCMP_ACT_ERRNO, so that programs fall back to older calls.
 //
-// It returns ErrInvalid for a profile that means nothing, ErrUnsupported for SCMP_ACT_NOTIFY.
+// It returns ErrInvalid for a malformed profile and ErrUnsupported for SCMP_ACT_NOTIFY.
 func Compile(profile *specs.LinuxSeccomp) (filter []unix.SockFilter, flags uint, err error) {
 	if profile == nil {
 		return nil, 0, nil
@@ -90,7 +92,7 @@ func Compile(profile *specs.LinuxSeccomp) (filter []unix.SockFilter, flags uint,
 // maxInstructions is the kernel's BPF_MAXINSNS.
 const maxInstructions = 4096
 
-// compile is Compile for the machine goarch, not cached.
+// compile is Compile for the architecture goarch, without the cache.
 func compile(profile *specs.LinuxSeccomp, goarch string) (program, error) {
 	abis, err := abisOf(profile.Architectures, goarch)
 	if err != nil {

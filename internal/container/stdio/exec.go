@@ -12,14 +12,15 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// Files are the near ends of a process's streams. Any may be nil.
+// Files are the caller's ends of a process's streams. Any may be nil.
 type Files struct {
 	Stdin, Stdout, Stderr *os.File
-	// Terminal is its master; input goes there too. Stdout, when not nil, is a copy of what the terminal shows.
+	// Terminal is the terminal's master, which also takes input. Stdout, if not nil, carries a copy
+	// of the terminal's output.
 	Terminal *os.File
 }
 
-// Close closes all.
+// Close closes all the files.
 func (f Files) Close() {
 	for _, file := range []*os.File{f.Stdin, f.Stdout, f.Stderr, f.Terminal} {
 		if file != nil {
@@ -28,11 +29,11 @@ func (f Files) Close() {
 	}
 }
 
-// Control is a process whose streams Files are.
+// Control controls the process behind a Files.
 type Control interface {
 	Signal(sig syscall.Signal) error
 	Wait() (int, error)
-	CloseStdin() error // so that the process sees its end
+	CloseStdin() error // makes the process read EOF
 	Close() error      // as container.Exec
 }
 
@@ -46,7 +47,7 @@ type Exec struct {
 
 var _ container.Exec = (*Exec)(nil)
 
-// NewExec returns the container.Exec that files and control make up.
+// NewExec combines files and control into a container.Exec.
 func NewExec(files Files, control Control) *Exec { return &Exec{files: files, control: control} }
 
 // Files returns the streams.
@@ -66,7 +67,7 @@ func (e *Exec) Stdin() io.WriteCloser {
 	return nil
 }
 
-// input is standard input. A terminal is not closed by closing it.
+// input is a process's standard input. For a terminal, Close does nothing.
 type input struct {
 	file    *os.File
 	control Control
@@ -104,7 +105,8 @@ type eof struct{}
 
 func (eof) Read([]byte) (int, error) { return 0, io.EOF }
 
-// terminal reads a master: EIO says that nobody has the other end any more.
+// terminal reads from a terminal master. It maps EIO, which means that the other end is closed, to
+// io.EOF.
 type terminal struct{ file *os.File }
 
 func (t terminal) Read(p []byte) (int, error) {
@@ -141,7 +143,7 @@ func (e *Exec) Resize(rows, cols uint16) error {
 // Signal implements container.Exec.
 func (e *Exec) Signal(sig syscall.Signal) error { return e.control.Signal(sig) }
 
-// Wait implements container.Exec. What the process wrote can still be read after it.
+// Wait implements container.Exec. Buffered output can still be read after it returns.
 func (e *Exec) Wait() (int, error) { return e.control.Wait() }
 
 // Close implements container.Exec. It may be called more than once.

@@ -1,6 +1,6 @@
-// Package stdio moves what containers print into log files, in the format of container.Log, and to those who are
-// attached. Nothing here ever holds up a container for longer than a write to a file takes: what cannot be kept is
-// dropped and counted.
+// Package stdio copies container output to log files, in the format of container.Log, and to
+// attached clients. It never blocks a container for longer than a file write takes. Output that
+// cannot be logged is dropped and counted.
 //
 // May import only package container and the standard library.
 package stdio
@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 )
 
-// MaxLine is the longest text of one entry; longer lines go on in the next.
+// MaxLine is the maximum text length of an entry. Longer lines are split into several entries.
 const MaxLine = 16 << 10
 
 // appendEntry appends one line of the log format.
@@ -29,7 +29,7 @@ func appendEntry(b []byte, now time.Time, stream string, partial bool, text []by
 	return append(b, '}', '\n')
 }
 
-// appendString appends text as a JSON string; bytes that are no UTF-8 become U+FFFD.
+// appendString appends text as a JSON string. Invalid UTF-8 becomes U+FFFD.
 func appendString(b, text []byte) []byte {
 	b = append(b, '"')
 	start := 0
@@ -74,8 +74,9 @@ func appendEscape(b []byte, c byte) []byte {
 	return strconv.AppendUint(b, uint64(c), 16)
 }
 
-// cut returns how much of a line that is too long to keep goes into one entry: up to MaxLine, whole characters.
-func cut(text []byte) int {
+// splitPoint returns how many bytes of an overlong line go into one entry: at most MaxLine, ending
+// at a character boundary.
+func splitPoint(text []byte) int {
 	n := min(len(text), MaxLine)
 	for back := range utf8.UTFMax {
 		if n == len(text) || n-back <= 0 || utf8.RuneStart(text[n-back]) {

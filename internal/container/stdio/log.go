@@ -16,15 +16,15 @@ type Log struct {
 	opt container.Log
 	now func() time.Time
 
-	mu   sync.Mutex
-	file *os.File // nil: not open
-	size int64
-	lost int   // entries dropped since the last one that was written
-	why  error // the first of them
-	buf  []byte
+	mu      sync.Mutex
+	file    *os.File // nil: not open
+	size    int64
+	lost    int   // entries dropped since the last one that was written
+	lostErr error // the error that dropped the first of them
+	buf     []byte
 }
 
-// NewLog returns a log that opens its file when there is something to write.
+// NewLog returns a log that opens its file on the first write.
 func NewLog(opt container.Log, now func() time.Time) *Log { return &Log{opt: opt, now: now} }
 
 // entry is a piece of a line.
@@ -43,7 +43,7 @@ func (l *Log) write(stream string, entries []entry) {
 	now := l.now()
 	l.buf = l.buf[:0]
 	if l.lost > 0 {
-		text := fmt.Sprintf("holdfast: %d lines were lost: %v", l.lost, l.why)
+		text := fmt.Sprintf("holdfast: %d lines were lost: %v", l.lost, l.lostErr)
 		l.buf = appendEntry(l.buf, now, "stderr", false, []byte(text))
 	}
 	waiting := 0 // entries in buf
@@ -68,23 +68,23 @@ func (l *Log) write(stream string, entries []entry) {
 func (l *Log) flushLocked(data []byte, count int) {
 	if err := l.appendLocked(data); err != nil {
 		if l.lost == 0 {
-			l.why = err
+			l.lostErr = err
 		}
 		l.lost += count
 		return
 	}
-	l.lost, l.why = 0, nil
+	l.lost, l.lostErr = 0, nil
 }
 
 func (l *Log) fullLocked(more int) bool {
 	return l.opt.MaxBytes > 0 && l.size+int64(more) > l.opt.MaxBytes
 }
 
-// Lost counts the entries that were dropped since the last one that was written, and says why.
+// Lost returns the number of entries dropped since the last successful write, and the cause.
 func (l *Log) Lost() (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.lost, l.why
+	return l.lost, l.lostErr
 }
 
 func (l *Log) appendLocked(data []byte) error {
@@ -100,7 +100,7 @@ func (l *Log) appendLocked(data []byte) error {
 	}
 	n, err := l.file.Write(data)
 	if err != nil {
-		if n > 0 { // half an entry
+		if n > 0 { // undo the partial write
 			err = errors.Join(err, l.file.Truncate(l.size))
 		}
 		return err
@@ -122,7 +122,8 @@ func (l *Log) openLocked() error {
 	return nil
 }
 
-// rotateLocked renames Path to Path.1, Path.1 to Path.2 and so on, and starts anew. At most MaxFiles files are kept.
+// rotateLocked renames Path to Path.1, Path.1 to Path.2 and so on, and opens a new file. It keeps
+// at most MaxFiles files.
 func (l *Log) rotateLocked() error {
 	name := func(i int) string {
 		if i == 0 {

@@ -79,10 +79,10 @@ func FuzzSplit(f *testing.F) {
 
 func TestCut(t *testing.T) {
 	long := []byte(strings.Repeat("x", MaxLine-1) + "é tail")
-	if n := cut(long); n != MaxLine-1 || !utf8.Valid(long[:n]) {
+	if n := splitPoint(long); n != MaxLine-1 || !utf8.Valid(long[:n]) {
 		t.Errorf("cut at %d", n)
 	}
-	if n := cut(bytes.Repeat([]byte{0x80}, MaxLine+10)); n != MaxLine {
+	if n := splitPoint(bytes.Repeat([]byte{0x80}, MaxLine+10)); n != MaxLine {
 		t.Errorf("bytes that are no text: cut at %d", n)
 	}
 }

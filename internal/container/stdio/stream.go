@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// Stream reads one of a container's outputs until nobody can write to it any more.
+// Stream reads a container's stdout or stderr until all writers have closed it.
 type Stream struct {
 	name string
 	src  *os.File // non-blocking
@@ -20,21 +20,22 @@ type Stream struct {
 	taps  map[*os.File]struct{}
 	ended bool
 
-	rest []byte // the line that is not whole yet
+	rest []byte // incomplete last line
 }
 
-// NoStream returns a stream that ended.
+// NoStream returns a stream that has already ended.
 func NoStream() *Stream { return &Stream{done: make(chan struct{}), ended: true} }
 
-// buffers are shared: a silent stream has none.
+// buffers is shared, so that an idle stream holds no buffer.
 var buffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
 
-// NewStream returns the stream that reads src, a pipe, fifo or terminal in non-blocking mode. Run does the work.
+// NewStream returns a stream that reads src, a pipe, FIFO or terminal in non-blocking mode. Call
+// Run to start it.
 func NewStream(name string, src *os.File, log *Log) *Stream {
 	return &Stream{name: name, src: src, log: log, done: make(chan struct{}), taps: map[*os.File]struct{}{}}
 }
 
-// Run moves output until its end, then closes src and the taps.
+// Run copies output until EOF, then closes src and the pipes of attached clients.
 func (s *Stream) Run() {
 	defer close(s.done)
 	if s.src == nil {
@@ -45,20 +46,20 @@ func (s *Stream) Run() {
 	if err != nil {
 		return
 	}
-	_ = raw.Read(func(fd uintptr) bool { return s.drain(int(fd)) }) // ends at the latest when src is closed
+	_ = raw.Read(func(fd uintptr) bool { return s.drain(int(fd)) }) // closing src interrupts this
 }
 
-// Done is closed when all output was moved.
+// Done returns a channel that is closed when Run returns.
 func (s *Stream) Done() <-chan struct{} { return s.done }
 
-// Stop ends the stream though there may be more to read later, by another process.
+// Stop ends the stream early. Another process can read the remaining output.
 func (s *Stream) Stop() {
 	if s.src != nil {
 		s.src.Close()
 	}
 }
 
-// drain reads what is there. True: there will be no more.
+// drain reads the available data and reports whether the stream has ended.
 func (s *Stream) drain(fd int) bool {
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
@@ -69,7 +70,7 @@ func (s *Stream) drain(fd int) bool {
 			continue
 		case err == syscall.EAGAIN:
 			return false
-		case err != nil || n <= 0: // EIO: the last user of a terminal is gone
+		case err != nil || n <= 0: // EIO means the terminal's other end is closed
 			return true
 		}
 		s.take((*buf)[:n])
@@ -85,7 +86,8 @@ func (s *Stream) take(data []byte) {
 	s.log.write(s.name, s.split(data))
 }
 
-// split cuts data, after what was kept of the line before, into entries, and keeps what is no whole line.
+// split splits the buffered partial line plus data into entries, and buffers any incomplete last
+// line.
 func (s *Stream) split(data []byte) (entries []entry) {
 	if len(s.rest) > 0 {
 		data = append(s.rest, data...)
@@ -95,7 +97,7 @@ func (s *Stream) split(data []byte) (entries []entry) {
 		line, after, whole := bytes.Cut(data, []byte{'\n'})
 		switch {
 		case len(line) > MaxLine:
-			n := cut(line)
+			n := splitPoint(line)
 			entries = append(entries, entry{text: line[:n], partial: true})
 			after = data[n:]
 		case !whole:
@@ -108,7 +110,7 @@ func (s *Stream) split(data []byte) (entries []entry) {
 	return entries
 }
 
-// end writes the last line, whose end is missing, and lets go of everything.
+// end logs the unterminated last line, if any, and closes all files.
 func (s *Stream) end() {
 	if len(s.rest) > 0 {
 		s.log.write(s.name, []entry{{text: s.rest, partial: true}})
@@ -124,8 +126,8 @@ func (s *Stream) end() {
 	s.taps = nil
 }
 
-// Attach returns a pipe that delivers output from now on. Who does not read it misses output; the container does not
-// wait. Closing it ends it.
+// Attach returns a pipe that delivers new output. A slow reader misses output; the container never
+// waits for it. Close the pipe to detach.
 func (s *Stream) Attach() (*os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -141,7 +143,7 @@ func (s *Stream) Attach() (*os.File, error) {
 	return r, nil
 }
 
-// sendLocked writes to a tap what fits without waiting.
+// sendLocked writes as much of data to tap as fits without blocking.
 func (s *Stream) sendLocked(tap *os.File, data []byte) {
 	raw, err := tap.SyscallConn()
 	if err == nil {

@@ -16,23 +16,24 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// Client uses a supervisor. It implements container.Runtime, connects at need and again after the supervisor was
-// restarted; calls wait for that up to their context's end or Patience, then fail with ErrUnavailable. A Start during
-// which the supervisor dies has an unknown outcome, and fails with ErrUnavailable too: List tells.
+// Client implements container.Runtime by calling a supervisor. It connects on demand and reconnects
+// after a supervisor restart. A call waits for a connection until its context is done or
+// ConnectTimeout has passed; the timeout gives ErrUnavailable. If the supervisor dies during Start,
+// the call also fails with ErrUnavailable and the outcome is unknown; use List to find out.
 type Client struct {
 	socket string
 
-	mu   sync.Mutex
-	idle []*wire
-	gone bool
+	mu     sync.Mutex
+	idle   []*wire
+	closed bool
 }
 
 var _ container.Runtime = (*Client)(nil)
 
-// Patience is how long a call waits for a supervisor that does not answer.
+// ConnectTimeout is how long a call waits for an unreachable supervisor.
 const Patience = 5 * time.Second
 
-// maxIdle is how many connections are kept for later calls.
+// maxIdle is the maximum number of pooled idle connections.
 const maxIdle = 8
 
 func dial(socket string) (*Client, error) {
@@ -49,7 +50,7 @@ func dial(socket string) (*Client, error) {
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.gone = true
+	c.closed = true
 	for _, w := range c.idle {
 		w.conn.Close()
 	}
@@ -65,7 +66,7 @@ func (c *Client) connect() (*wire, error) {
 	return &wire{conn: conn}, nil
 }
 
-// acquire returns a connection whose other end is there.
+// acquire returns a live connection, from the pool or newly dialed.
 func (c *Client) acquire(ctx context.Context) (*wire, error) {
 	for w := c.take(); w != nil; w = c.take() {
 		if w.alive() {
@@ -103,7 +104,7 @@ func (c *Client) take() *wire {
 func (c *Client) release(w *wire) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.gone || len(c.idle) >= maxIdle {
+	if c.closed || len(c.idle) >= maxIdle {
 		w.conn.Close()
 		return
 	}
@@ -120,7 +121,7 @@ func (c *Client) call(ctx context.Context, req request, result any) error {
 		return err
 	}
 	stop := context.AfterFunc(ctx, func() { w.conn.SetDeadline(time.Unix(1, 0)) })
-	rep, files, err := w.ask(req)
+	rep, files, err := w.roundTrip(req)
 	if !stop() {
 		w.conn.Close()
 		closeFiles(files)
@@ -141,8 +142,8 @@ func (c *Client) call(ctx context.Context, req request, result any) error {
 	return nil
 }
 
-// ask sends one request and receives one reply.
-func (w *wire) ask(req request) (rep reply, files []*os.File, err error) {
+// roundTrip sends one request and receives its reply.
+func (w *wire) roundTrip(req request) (rep reply, files []*os.File, err error) {
 	if err = w.write(req); err == nil {
 		files, err = w.read(&rep)
 	}
@@ -158,7 +159,8 @@ func (c *Client) Park(ctx context.Context, opt container.ParkOptions) (s contain
 	return s, err
 }
 
-// Start implements container.Runtime. Once it was sent, the end of ctx is not waited for: a start takes milliseconds.
+// Start implements container.Runtime. It ignores cancellation once the request is under way,
+// because a start takes only milliseconds.
 func (c *Client) Start(ctx context.Context, spec container.Spec) (s container.Status, err error) {
 	if err := ctx.Err(); err != nil {
 		return s, err
@@ -204,22 +206,22 @@ func (c *Client) Resume(ctx context.Context, id string) error {
 	return c.call(ctx, request{Op: "resume", ID: id}, nil)
 }
 
-// MoveFence moves the time at which fenced containers are killed.
+// MoveFence sets the deadline at which fenced containers are killed.
 func (c *Client) MoveFence(ctx context.Context, to Fence) error {
 	return c.call(ctx, request{Op: "fence", Fence: &to}, nil)
 }
 
-// Fence returns where the fence stands.
+// Fence returns the current fence deadline.
 func (c *Client) Fence(ctx context.Context) (f Fence, err error) {
 	err = c.call(ctx, request{Op: "fence"}, &f)
 	return f, err
 }
 
-// hello is what a supervisor says of itself.
+// hello identifies a supervisor.
 type hello struct {
 	PID     int    `json:"pid"`
-	Binary  string `json:"binary"`  // names its build
-	Started int64  `json:"started"` // tells it from its successor in the same process
+	Binary  string `json:"binary"`  // identifies the build
+	Started int64  `json:"started"` // changes on upgrade, when the PID does not
 }
 
 func (c *Client) hello(ctx context.Context) (h hello, err error) {
@@ -227,13 +229,15 @@ func (c *Client) hello(ctx context.Context) (h hello, err error) {
 	return h, err
 }
 
-// PID returns the supervisor's process, as the caller's namespace numbers it only if both share one.
+// PID returns the supervisor's process ID. It is valid for the caller only if both share a PID
+// namespace.
 func (c *Client) PID(ctx context.Context) (int, error) {
 	h, err := c.hello(ctx)
 	return h.PID, err
 }
 
-// Watch implements container.Runtime. When the supervisor is restarted, all present statuses are delivered again.
+// Watch implements container.Runtime. After a supervisor restart, it delivers all current statuses
+// again.
 func (c *Client) Watch(ctx context.Context) (<-chan container.Status, error) {
 	w, err := c.openWatch(ctx)
 	if err != nil {
@@ -249,7 +253,7 @@ func (c *Client) Watch(ctx context.Context) (<-chan container.Status, error) {
 			if ctx.Err() != nil {
 				return
 			}
-			w, _ = c.openWatch(ctx) // it waited; it is tried for ever
+			w, _ = c.openWatch(ctx) // openWatch backs off, so retry forever
 		}
 	}()
 	return out, nil
@@ -267,7 +271,7 @@ func (c *Client) openWatch(ctx context.Context) (*wire, error) {
 	return w, nil
 }
 
-// follow delivers statuses until the connection or ctx ends.
+// follow delivers statuses until the connection closes or ctx is done.
 func follow(ctx context.Context, w *wire, out chan<- container.Status) {
 	defer w.conn.Close()
 	defer context.AfterFunc(ctx, func() { w.conn.Close() })()

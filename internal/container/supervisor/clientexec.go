@@ -30,7 +30,7 @@ func (c *Client) process(ctx context.Context, req request) (container.Exec, erro
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
-	rep, files, err := w.ask(req)
+	rep, files, err := w.roundTrip(req)
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
 	}
@@ -50,23 +50,23 @@ func (c *Client) process(ctx context.Context, req request) (container.Exec, erro
 		w.conn.Close()
 		return nil, err
 	}
-	p := &remote{wire: w, ended: make(chan struct{}), answers: make(chan error)}
+	p := &remote{wire: w, exited: make(chan struct{}), replies: make(chan error)}
 	go p.receive()
 	return stdio.NewExec(streams, p), nil
 }
 
-// remote is a process at the other end of a connection.
+// remote controls a process over a supervisor connection.
 type remote struct {
 	wire    *wire
 	calls   sync.Mutex // one at a time
-	answers chan error
+	replies chan error
 
-	ended chan struct{} // closed when code and err are set
-	code  int
-	err   error
+	exited chan struct{} // closed when code and err are set
+	code   int
+	err    error
 }
 
-// receive takes what the supervisor says until the connection ends.
+// receive reads the supervisor's messages until the connection closes.
 func (p *remote) receive() {
 	done := false
 	for {
@@ -77,16 +77,16 @@ func (p *remote) receive() {
 		case err != nil:
 			if !done {
 				p.err = holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process ended: %w", err)
-				close(p.ended)
+				close(p.exited)
 			}
-			close(p.answers)
+			close(p.replies)
 			return
 		case msg.Ended:
 			p.code, p.err = msg.ExitCode, msg.Err.Err()
 			done = true
-			close(p.ended)
+			close(p.exited)
 		default:
-			p.answers <- msg.Err.Err()
+			p.replies <- msg.Err.Err()
 		}
 	}
 }
@@ -97,7 +97,7 @@ func (p *remote) call(msg toProcess) error {
 	if err := p.wire.write(msg); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "reach process: %w", err)
 	}
-	err, open := <-p.answers
+	err, open := <-p.replies
 	if !open {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process ended")
 	}
@@ -112,11 +112,12 @@ func (p *remote) CloseStdin() error { return p.call(toProcess{CloseStdin: true})
 
 // Wait implements stdio.Control.
 func (p *remote) Wait() (int, error) {
-	<-p.ended
+	<-p.exited
 	return p.code, p.err
 }
 
-// Close implements stdio.Control: at the connection's end the supervisor kills what Exec started.
+// Close implements stdio.Control. When the connection closes, the supervisor kills a process
+// started by Exec.
 func (p *remote) Close() error {
 	if err := p.wire.conn.Close(); err != nil {
 		return fmt.Errorf("close connection to process: %w", err)

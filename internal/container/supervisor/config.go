@@ -13,19 +13,20 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native"
 )
 
-// Config says how a supervisor runs. The zero value of a field takes the default named with it.
+// Config configures a supervisor. Zero fields take the documented defaults.
 type Config struct {
-	// Socket is where it answers: supervisor.sock beside Runtime.RunDir.
+	// Socket is the Unix socket to listen on. Default: supervisor.sock next to Runtime.RunDir.
 	Socket string
-	// LogFile is where a supervisor that EnsureRunning starts logs to: supervisor.log in Runtime.Dir.
+	// LogFile is the log of a supervisor started by EnsureRunning. Default: supervisor.log in
+	// Runtime.Dir.
 	LogFile string
-	// OCIDir holds the state of runc's and crun's containers: oci beside Runtime.Dir.
+	// OCIDir holds the state of runc and crun containers. Default: oci next to Runtime.Dir.
 	OCIDir string
-	// Runtime is its containers'.
+	// Runtime configures the native runtime.
 	Runtime native.Config
 }
 
-// Validate fills in the defaults and reports what is wrong.
+// Validate fills in the defaults and checks the configuration.
 func (c *Config) Validate() error {
 	if err := c.Runtime.Validate(); err != nil {
 		return err
@@ -39,14 +40,14 @@ func (c *Config) Validate() error {
 	if c.OCIDir == "" {
 		c.OCIDir = filepath.Join(filepath.Dir(c.Runtime.Dir), "oci")
 	}
-	const longest = 107 // of sockaddr_un, less its final zero
+	const longest = 107 // sockaddr_un's path, without the trailing NUL
 	if len(c.Socket) > longest || !filepath.IsAbs(c.Socket) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "supervisor: socket %q: want an absolute path of at most %d bytes", c.Socket, longest)
 	}
 	return nil
 }
 
-// Args returns the arguments from which Run makes the same configuration.
+// Args encodes c as command-line arguments for Run.
 func (c Config) Args() []string {
 	r := c.Runtime
 	args := []string{"--socket", c.Socket, "--oci-dir", c.OCIDir, "--dir", r.Dir, "--run", r.RunDir, "--cgroup-parent", r.CgroupParent}
@@ -65,10 +66,10 @@ func (c Config) Args() []string {
 	return args
 }
 
-// ParseArgs reads what Args wrote.
+// ParseArgs is the inverse of Config.Args.
 func ParseArgs(args []string) (c Config, err error) {
 	f := flag.NewFlagSet("supervisor", flag.ContinueOnError)
-	f.SetOutput(io.Discard) // the error says it
+	f.SetOutput(io.Discard) // the caller reports the error
 	f.StringVar(&c.Socket, "socket", "", "unix socket to answer on")
 	f.StringVar(&c.OCIDir, "oci-dir", "", "directory of runc's and crun's state")
 	f.StringVar(&c.Runtime.Dir, "dir", "", "directory of containers' state")

@@ -1,17 +1,19 @@
 //go:build linux
 
-// Package supervisor is the small process of each node that is the parent of all its containers. It owns package
-// linux's runtime, so that containers, their logs and their exit codes survive whatever happens to the agent, and lets
-// others use it over a unix socket: Dial returns a container.Runtime.
+// Package supervisor implements the small per-node process that is the parent of all containers. It
+// hosts the native runtime, so that containers, logs and exit codes survive agent crashes and
+// restarts. It serves the runtime on a Unix socket; Client implements container.Runtime on top of
+// that.
 //
-// It upgrades itself by execve, keeping its process and so its children. If it is killed, containers go on, and the
-// next one takes them over.
+// The supervisor upgrades itself with execve, which preserves its PID and its children. If it is
+// killed, containers keep running and the next supervisor adopts them.
 //
-//	agent ── Dial ──▶ supervisor.sock ── Serve ──▶ linux.Runtime (or runc, crun) ──▶ containers
+//	agent ── Client ──▶ supervisor.sock ── Run ──▶ native.Runtime (or runc, crun) ──▶ containers
 //
-// The protocol is frames: four bytes of length, little endian, and as much JSON; descriptors travel with a frame's
-// first byte. A connection carries requests one after the other, each answered by a reply, until one turns it into a
-// stream of statuses (watch) or into the connection to a process (exec, attach).
+// A protocol frame is a four-byte little-endian length followed by that much JSON. File descriptors
+// are passed with a frame's first byte. A connection carries sequential requests and replies, until
+// a request turns it into a status stream (watch) or a process connection (exec, attach).
 //
-// May import only the root package, logfile, pause, pidfd, container, container/{children,oci}, container/linux and its sub-packages, and libraries.
+// May import only the root package, sys/{logfile,pause,pidfd}, container,
+// container/{children,native,oci,stdio,watch} and libraries.
 package supervisor

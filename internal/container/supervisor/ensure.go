@@ -20,9 +20,10 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
-// EnsureRunning returns a client of the supervisor at cfg.Socket. When none answers, it starts one: this same binary
-// with the argument "supervisor" and cfg.Args, in a session and cgroup of its own, so that it outlives its starter. One
-// of another build is asked to become this one, which it does without a word to its containers.
+// EnsureRunning returns a client for the supervisor at cfg.Socket. If none is running, it starts
+// this binary with the argument "supervisor" and cfg.Args. The new process gets its own session and
+// cgroup, so it outlives the caller. A supervisor of a different build is upgraded to this one
+// without disturbing its containers.
 func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -32,7 +33,7 @@ func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 			return nil, fmt.Errorf("make directory: %w", err)
 		}
 	}
-	unlock, err := lockFile(cfg.Socket + ".lock") // two starters at a time
+	unlock, err := lockFile(cfg.Socket + ".lock") // serialize concurrent callers
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +62,7 @@ func lockFile(path string) (unlock func(), err error) {
 	return func() { unix.Close(fd) }, nil
 }
 
-// start runs a supervisor and waits until it answers.
+// start launches a supervisor and waits until it responds.
 func start(ctx context.Context, cfg Config) (*Client, error) {
 	cmd := exec.Command("/proc/self/exe", append([]string{"supervisor"}, cfg.Args()...)...)
 	cmd.Args[0] = "holdfast"
@@ -107,10 +108,10 @@ func lastLine(file string) string {
 	return lines[len(lines)-1]
 }
 
-// binaryID names the build of the running program.
+// binaryID identifies the build of the running program.
 var binaryID = sync.OnceValue(func() string { return fileID("/proc/self/exe") })
 
-// fileID names a build by its file; "": there is none.
+// fileID identifies a build by its file's metadata. It returns "" if the file does not exist.
 func fileID(program string) string {
 	var st unix.Stat_t
 	if err := unix.Stat(program, &st); err != nil {
@@ -119,13 +120,14 @@ func fileID(program string) string {
 	return fmt.Sprintf("%d.%d.%d.%d", st.Dev, st.Ino, st.Size, st.Mtim.Nano())
 }
 
-// IsOwnBuild reports whether the supervisor answers and is of this process's build.
+// IsOwnBuild reports whether the supervisor responds and runs the same build as this process.
 func (c *Client) IsOwnBuild(ctx context.Context) bool {
 	h, err := c.hello(ctx)
 	return err == nil && h.Binary == binaryID()
 }
 
-// ensureBuild upgrades the supervisor if it is of another build than this process. One that cannot execute this build goes on as it is.
+// ensureBuild upgrades the supervisor if its build differs from this process's. A supervisor that
+// cannot execute this build keeps running its own.
 func (c *Client) ensureBuild(ctx context.Context) error {
 	h, err := c.hello(ctx)
 	if err != nil || h.Binary == binaryID() {
@@ -137,7 +139,7 @@ func (c *Client) ensureBuild(ctx context.Context) error {
 	}
 	var there unix.Stat_t
 	if err := unix.Stat(exe, &there); err != nil {
-		return nil // it was replaced or removed: the next agent is of the new build
+		return nil // our binary was replaced or removed; the next agent will upgrade the supervisor
 	}
 	if err := c.Upgrade(ctx, exe); !errors.Is(err, holdfast.ErrUnsupported) {
 		return err
@@ -145,9 +147,10 @@ func (c *Client) ensureBuild(ctx context.Context) error {
 	return nil
 }
 
-// Upgrade makes the supervisor execute binary in its process, and waits until it answers again. Containers, their logs
-// and sandboxes go on; processes of Exec are killed, and attached clients cut off. It returns ErrUnsupported when binary cannot be executed:
-// then the supervisor is what it was, and does not try the same file again.
+// Upgrade makes the supervisor exec binary and waits until it responds again. Containers, logs and
+// sandboxes are unaffected. Exec processes are killed and attached clients are disconnected. If
+// binary cannot be executed, Upgrade returns ErrUnsupported; the supervisor keeps its old build and
+// does not retry that file.
 func (c *Client) Upgrade(ctx context.Context, binary string) error {
 	before, err := c.hello(ctx)
 	if err != nil {

@@ -21,36 +21,37 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Fence is until when fenced containers may run, by this machine's CLOCK_BOOTTIME, which counts suspended time too. The
-// agent moves it with each renewal of its node's lease; when it is passed the supervisor kills, whatever the agent does.
-// Zero: no limit, as in a cluster of one.
+// Fence is the deadline for fenced containers, on the local CLOCK_BOOTTIME, which includes time
+// spent suspended. The agent extends it on each renewal of the node's lease. When it passes, the
+// supervisor kills those containers regardless of the agent's state. Zero means no deadline, as in
+// a single-node cluster.
 type Fence struct {
 	Until time.Duration `json:"until"`
 }
 
-// Boottime is the clock of Fence.
+// Boottime returns the current CLOCK_BOOTTIME, the clock that Fence uses.
 func Boottime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic(err) // every kernel that has namespaces has it
+		panic(err) // every kernel with namespaces has this clock
 	}
 	return time.Duration(ts.Nano())
 }
 
-// fence kills the fenced containers when their time is over, and lets none start then. The time is in shared memory of
-// a file, so that a supervisor that was killed and started again goes on with it.
+// fence kills fenced containers when the deadline passes and then refuses to start new ones. The
+// deadline lives in a memory-mapped file, so it survives a supervisor crash.
 type fence struct {
 	runtime container.Runtime
 	log     *slog.Logger
-	page    []byte // the file's; 8 bytes of it are used
+	page    []byte // the mapped file; the first 8 bytes are the deadline
 	timer   *os.File
 
 	mu     sync.Mutex
 	fenced map[string]bool // by container ID: killed by the fence
-	moving sync.Mutex      // held by set: the timer is that of the page
+	setMu  sync.Mutex      // held by set, to keep timer and page consistent
 }
 
-// openFence maps the file, which it makes if it is not there.
+// openFence maps the file at path, creating it if necessary.
 func openFence(path string, rt container.Runtime, log *slog.Logger) (*fence, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -73,7 +74,7 @@ func openFence(path string, rt container.Runtime, log *slog.Logger) (*fence, err
 	fence := &fence{
 		runtime: rt, log: log, page: page, timer: os.NewFile(uintptr(fd), "fence-timer"), fenced: make(map[string]bool),
 	}
-	if err := fence.arm(fence.until()); err != nil { // what an earlier supervisor left
+	if err := fence.arm(fence.until()); err != nil { // the previous supervisor's deadline
 		return nil, errors.Join(err, fence.timer.Close(), fence.close())
 	}
 	return fence, nil
@@ -81,7 +82,7 @@ func openFence(path string, rt container.Runtime, log *slog.Logger) (*fence, err
 
 func (f *fence) word() *int64 { return (*int64)(unsafe.Pointer(&f.page[0])) }
 
-// until is the time limit; 0 when there is none.
+// until returns the deadline, or 0 if there is none.
 func (f *fence) until() time.Duration { return time.Duration(atomic.LoadInt64(f.word())) }
 
 func (f *fence) passed() bool {
@@ -89,18 +90,18 @@ func (f *fence) passed() bool {
 	return until != 0 && Boottime() >= until
 }
 
-// set moves the fence. One that is passed already cuts at once.
+// set changes the deadline. A deadline in the past is enforced immediately.
 func (f *fence) set(to Fence) error {
 	if to.Until < 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "fence at %v", to.Until)
 	}
-	f.moving.Lock()
-	defer f.moving.Unlock()
+	f.setMu.Lock()
+	defer f.setMu.Unlock()
 	atomic.StoreInt64(f.word(), int64(to.Until))
 	return f.arm(to.Until)
 }
 
-// arm makes the timer fire at the given time of CLOCK_BOOTTIME, or never.
+// arm sets the timer to fire at the given CLOCK_BOOTTIME. Zero disarms it.
 func (f *fence) arm(at time.Duration) error {
 	raw, err := f.timer.SyscallConn()
 	if err != nil {
@@ -116,7 +117,7 @@ func (f *fence) arm(at time.Duration) error {
 	return nil
 }
 
-// run cuts whenever the fence is passed, until the timer is closed.
+// run enforces the deadline each time it passes, until the timer is closed.
 func (f *fence) run(ctx context.Context) {
 	var fired [8]byte
 	for {
@@ -127,16 +128,16 @@ func (f *fence) run(ctx context.Context) {
 			return
 		}
 		if binary.NativeEndian.Uint64(fired[:]) > 0 && f.passed() {
-			f.cut(ctx)
+			f.enforce(ctx)
 		}
 	}
 }
 
-// cut kills the fenced containers that run, again and again while some are left and the fence is not moved.
-func (f *fence) cut(ctx context.Context) {
+// enforce kills fenced containers, repeating until none is left or the deadline is extended.
+func (f *fence) enforce(ctx context.Context) {
 	const again = 20 * time.Millisecond
 	for f.passed() && ctx.Err() == nil {
-		left := f.left(ctx)
+		left := f.remaining(ctx)
 		if len(left) == 0 {
 			return
 		}
@@ -162,8 +163,8 @@ func (f *fence) kill(ctx context.Context, id string) {
 	}
 }
 
-// left returns the fenced containers that have not ended.
-func (f *fence) left(ctx context.Context) []string {
+// remaining returns the IDs of fenced containers that have not exited.
+func (f *fence) remaining(ctx context.Context) []string {
 	all, err := f.runtime.List(ctx)
 	if err != nil {
 		f.log.Error("list containers at fence", "err", err)
@@ -177,7 +178,8 @@ func (f *fence) left(ctx context.Context) []string {
 	return ids
 }
 
-// start starts a container, unless it is fenced and its time is over. One whose time ends meanwhile is killed.
+// start starts a container, unless it is fenced and the deadline has passed. If the deadline passes
+// during the start, the container is killed.
 func (f *fence) start(ctx context.Context, spec container.Spec) (container.Status, error) {
 	fenced := spec.Labels[container.FencedLabel] != ""
 	if fenced && f.passed() {
@@ -185,12 +187,12 @@ func (f *fence) start(ctx context.Context, spec container.Spec) (container.Statu
 	}
 	status, err := f.runtime.Start(ctx, spec)
 	if err == nil && fenced && f.passed() {
-		f.cut(ctx)
+		f.enforce(ctx)
 	}
 	return status, err
 }
 
-// mark tells in status what the fence did.
+// mark sets status.Fenced if the fence killed the container.
 func (f *fence) mark(status container.Status) container.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -198,14 +200,14 @@ func (f *fence) mark(status container.Status) container.Status {
 	return status
 }
 
-// forget lets go of a container that is removed.
+// forget drops the record of a removed container.
 func (f *fence) forget(id string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.fenced, id)
 }
 
-// close comes after run has ended, which closing the timer makes it do.
+// close unmaps the file. The caller must first close the timer and wait for run to return.
 func (f *fence) close() error {
 	return unix.Munmap(f.page)
 }

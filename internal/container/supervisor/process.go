@@ -24,7 +24,7 @@ func (s *server) process(ctx context.Context, w *wire, req request) error {
 	if err == nil {
 		err = w.write(reply{Result: text}, files...)
 	}
-	e.Files().Close() // the client has them
+	e.Files().Close() // the client has its own copies
 	if err != nil {
 		_ = e.Control().Close()
 		return err
@@ -35,7 +35,7 @@ func (s *server) process(ctx context.Context, w *wire, req request) error {
 		files, err := w.read(&msg)
 		closeFiles(files)
 		if err != nil { // the client is gone
-			_ = e.Control().Close() // nobody is there to hear of it
+			_ = e.Control().Close() // there is no client to report an error to
 			return errDone
 		}
 		if err := w.write(fromProcess{Err: holdfast.FailureOf(apply(e.Control(), msg))}); err != nil {
@@ -73,7 +73,7 @@ func apply(c stdio.Control, msg toProcess) error {
 	return c.Signal(syscall.Signal(msg.Signal))
 }
 
-// report tells the client of the process's end. If the client is gone before, nobody wants to know.
+// report sends the process's exit status to the client, if it is still connected.
 func (s *server) report(w *wire, c stdio.Control) {
 	code, err := c.Wait()
 	_ = w.write(fromProcess{Ended: true, ExitCode: code, Err: holdfast.FailureOf(err)})

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/stdio"
 )
 
-// request is a call of one of container.Runtime's methods, or of our own.
+// request is a call to a container.Runtime method or a supervisor operation.
 type request struct {
 	Op     string                 `json:"op"`
 	ID     string                 `json:"id,omitempty"`
@@ -20,24 +20,24 @@ type request struct {
 	Park   *container.ParkOptions `json:"park,omitempty"`
 	Spec   *container.Spec        `json:"spec,omitempty"`
 	Exec   *container.ExecSpec    `json:"exec,omitempty"`
-	Binary string                 `json:"binary,omitempty"` // of upgrade
+	Binary string                 `json:"binary,omitempty"` // for upgrade
 	Fence  *Fence                 `json:"fence,omitempty"`
 }
 
-// reply answers a request. Watch sends many.
+// reply is the response to a request. A watch gets many.
 type reply struct {
 	Err    *holdfast.Failure `json:"err,omitempty"`
 	Result json.RawMessage   `json:"result,omitempty"`
 }
 
-// Messages on the connection to a process, once exec or attach was answered.
+// Messages on a process connection, after the reply to exec or attach.
 type (
-	// toProcess is sent by the client, and answered in order.
+	// toProcess is sent by the client. Replies come in order.
 	toProcess struct {
 		Signal     int  `json:"signal,omitempty"`
 		CloseStdin bool `json:"closeStdin,omitempty"`
 	}
-	// fromProcess is either an answer to a toProcess or the process's end.
+	// fromProcess is either the reply to a toProcess or the process's exit status.
 	fromProcess struct {
 		Ended    bool              `json:"ended,omitempty"`
 		ExitCode int               `json:"exitCode,omitempty"`
@@ -45,7 +45,7 @@ type (
 	}
 )
 
-// streamSet says which of a process's streams come with a reply, in this order.
+// streamSet lists the stream descriptors that accompany a reply, in field order.
 type streamSet struct {
 	Stdin    bool `json:"stdin,omitempty"`
 	Stdout   bool `json:"stdout,omitempty"`

@@ -20,37 +20,38 @@ import (
 	"github.com/holdfast/holdfast/internal/container/watch"
 )
 
-// router is our own runtime, and runc and crun where ParkOptions.Runtime asks for them.
+// router dispatches calls to the native runtime, or to runc or crun as selected by
+// SandboxOptions.Runtime.
 type router struct {
-	cfg Config
-	own *native.Runtime
-	hub watch.Hub // changes of the others
+	cfg    Config
+	native *native.Runtime
+	hub    watch.Hub // status changes from the OCI runtimes
 
-	ctx    context.Context // ends with the router
+	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 
-	mu     sync.Mutex
-	others map[string]*oci.Runtime
+	mu          sync.Mutex
+	ociRuntimes map[string]*oci.Runtime
 }
 
 var _ container.Runtime = (*router)(nil)
 
-// programs are the names that ParkOptions.Runtime may have.
+// programs are the valid values of SandboxOptions.Runtime.
 var programs = []string{"runc", "crun"}
 
-// openRuntime opens our own runtime, and the others that have been in use.
+// openRuntime opens the native runtime and any OCI runtime that has been used before.
 func openRuntime(cfg Config) (*router, error) {
 	own, err := native.New(cfg.Runtime)
 	if err != nil {
 		return nil, err
 	}
-	r := &router{cfg: cfg, own: own, others: map[string]*oci.Runtime{}}
+	r := &router{cfg: cfg, native: own, ociRuntimes: map[string]*oci.Runtime{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	for _, name := range programs {
 		if _, err := os.Stat(r.dirOf(name)); err != nil {
 			continue
 		}
-		if _, err := r.other(name); err != nil {
+		if _, err := r.ociRuntime(name); err != nil {
 			cfg.Runtime.Log.Error("open OCI runtime: its containers are not seen", "runtime", name, "err", err)
 		}
 	}
@@ -59,14 +60,14 @@ func openRuntime(cfg Config) (*router, error) {
 
 func (r *router) dirOf(name string) string { return filepath.Join(r.cfg.OCIDir, name) }
 
-// other returns runc or crun, which is opened at its first use.
-func (r *router) other(name string) (*oci.Runtime, error) {
+// ociRuntime returns the runc or crun runtime, opening it on first use.
+func (r *router) ociRuntime(name string) (*oci.Runtime, error) {
 	if !slices.Contains(programs, name) {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "runtime %q: want runc, crun or none", name)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if rt := r.others[name]; rt != nil {
+	if rt := r.ociRuntimes[name]; rt != nil {
 		return rt, nil
 	}
 	own := r.cfg.Runtime
@@ -86,50 +87,50 @@ func (r *router) other(name string) (*oci.Runtime, error) {
 			r.hub.Publish(s)
 		}
 	}()
-	r.others[name] = rt
+	r.ociRuntimes[name] = rt
 	return rt, nil
 }
 
-// opened returns the others that are in use.
+// opened returns the OCI runtimes that are open.
 func (r *router) opened() []*oci.Runtime {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []*oci.Runtime
 	for _, name := range programs {
-		if rt := r.others[name]; rt != nil {
+		if rt := r.ociRuntimes[name]; rt != nil {
 			list = append(list, rt)
 		}
 	}
 	return list
 }
 
-// of returns the runtime that has the sandbox or container; our own when none has.
-func (r *router) of(ctx context.Context, id string) container.Runtime {
+// runtimeFor returns the runtime that has the sandbox or container. It defaults to the native one.
+func (r *router) runtimeFor(ctx context.Context, id string) container.Runtime {
 	for _, rt := range r.opened() {
 		list, err := rt.List(ctx)
 		if err == nil && slices.ContainsFunc(list, func(s container.Status) bool { return s.ID == id }) {
 			return rt
 		}
 	}
-	return r.own
+	return r.native
 }
 
-// Close lets go of all containers.
+// Close closes all runtimes. Containers keep running.
 func (r *router) Close() error {
 	r.cancel()
-	errs := []error{r.own.Close()}
+	errs := []error{r.native.Close()}
 	for _, rt := range r.opened() {
 		errs = append(errs, rt.Close())
 	}
 	return errors.Join(errs...)
 }
 
-// Park implements container.Runtime, as do all that follow.
+// Prewarm and the following methods implement container.Runtime.
 func (r *router) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
 	if opt.Runtime == "" {
-		return r.own.Park(ctx, opt)
+		return r.native.Park(ctx, opt)
 	}
-	rt, err := r.other(opt.Runtime)
+	rt, err := r.ociRuntime(opt.Runtime)
 	if err != nil {
 		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
 	}
@@ -137,27 +138,31 @@ func (r *router) Park(ctx context.Context, opt container.ParkOptions) (container
 }
 
 func (r *router) Start(ctx context.Context, spec container.Spec) (container.Status, error) {
-	return r.of(ctx, spec.Sandbox).Start(ctx, spec)
+	return r.runtimeFor(ctx, spec.Sandbox).Start(ctx, spec)
 }
 
 func (r *router) Signal(ctx context.Context, id string, sig syscall.Signal) error {
-	return r.of(ctx, id).Signal(ctx, id, sig)
+	return r.runtimeFor(ctx, id).Signal(ctx, id, sig)
 }
 
-func (r *router) Kill(ctx context.Context, id string) error { return r.of(ctx, id).Kill(ctx, id) }
+func (r *router) Kill(ctx context.Context, id string) error {
+	return r.runtimeFor(ctx, id).Kill(ctx, id)
+}
 
-func (r *router) Remove(ctx context.Context, id string) error { return r.of(ctx, id).Remove(ctx, id) }
+func (r *router) Remove(ctx context.Context, id string) error {
+	return r.runtimeFor(ctx, id).Remove(ctx, id)
+}
 
 func (r *router) List(ctx context.Context) ([]container.Status, error) {
-	all, err := r.own.List(ctx)
+	all, err := r.native.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	others, err := r.listOthers(ctx)
+	others, err := r.listOCI(ctx)
 	return append(all, others...), err
 }
 
-func (r *router) listOthers(ctx context.Context) (all []container.Status, err error) {
+func (r *router) listOCI(ctx context.Context) (all []container.Status, err error) {
 	for _, rt := range r.opened() {
 		list, err := rt.List(ctx)
 		if err != nil {
@@ -168,14 +173,15 @@ func (r *router) listOthers(ctx context.Context) (all []container.Status, err er
 	return all, nil
 }
 
-// Watch merges our own runtime's changes with the others'. A change of theirs at this moment may be delivered twice.
+// Watch merges the changes of all runtimes. An OCI runtime's change that races with the call may be
+// delivered twice.
 func (r *router) Watch(ctx context.Context) (<-chan container.Status, error) {
-	own, err := r.own.Watch(ctx)
+	own, err := r.native.Watch(ctx)
 	if err != nil {
 		return nil, err
 	}
 	subscribed := r.hub.Subscribe(ctx, nil)
-	first, err := r.listOthers(ctx)
+	first, err := r.listOCI(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -205,17 +211,21 @@ func (r *router) Watch(ctx context.Context) (<-chan container.Status, error) {
 }
 
 func (r *router) Exec(ctx context.Context, id string, spec container.ExecSpec) (container.Exec, error) {
-	return r.of(ctx, id).Exec(ctx, id, spec)
+	return r.runtimeFor(ctx, id).Exec(ctx, id, spec)
 }
 
 func (r *router) Attach(ctx context.Context, id string) (container.Exec, error) {
-	return r.of(ctx, id).Attach(ctx, id)
+	return r.runtimeFor(ctx, id).Attach(ctx, id)
 }
 
 func (r *router) Stats(ctx context.Context, id string) (container.Stats, error) {
-	return r.of(ctx, id).Stats(ctx, id)
+	return r.runtimeFor(ctx, id).Stats(ctx, id)
 }
 
-func (r *router) Pause(ctx context.Context, id string) error { return r.of(ctx, id).Pause(ctx, id) }
+func (r *router) Pause(ctx context.Context, id string) error {
+	return r.runtimeFor(ctx, id).Pause(ctx, id)
+}
 
-func (r *router) Resume(ctx context.Context, id string) error { return r.of(ctx, id).Resume(ctx, id) }
+func (r *router) Resume(ctx context.Context, id string) error {
+	return r.runtimeFor(ctx, id).Resume(ctx, id)
+}

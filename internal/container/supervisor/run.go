@@ -45,8 +45,9 @@ func serve(ctx context.Context, cfg Config, l *net.UnixListener, upgrade func(st
 	return errors.Join(err, fence.close(), rt.Close())
 }
 
-// listen binds the socket. What is left there by a dead supervisor is replaced; a living one is ErrConflict, found by
-// asking, and against a race by the lock on the runtime's directory.
+// listen binds the socket, replacing a stale one. It returns ErrConflict if a supervisor accepts
+// connections there. The lock on the runtime's directory covers the race between two that start at
+// once.
 func listen(socket string) (*net.UnixListener, error) {
 	if err := os.MkdirAll(filepath.Dir(socket), 0o711); err != nil {
 		return nil, fmt.Errorf("make directory of socket: %w", err)
@@ -62,7 +63,7 @@ func listen(socket string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", socket, err)
 	}
-	l.SetUnlinkOnClose(false) // it may have a successor
+	l.SetUnlinkOnClose(false) // a successor may inherit it
 	if err := os.Chmod(socket, 0o600); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("protect socket: %w", err)
@@ -70,17 +71,18 @@ func listen(socket string) (*net.UnixListener, error) {
 	return l, nil
 }
 
-// listenEnv names the descriptor of the socket that a supervisor gets from the one whose process it took.
+// listenEnv passes the listening socket's descriptor number across an upgrade.
 const listenEnv = "HOLDFAST_SUPERVISOR_LISTEN"
 
-// Run is the supervisor's process, with the arguments of Config.Args. It returns nil when ctx ended.
+// Run is the supervisor's main function; args come from Config.Args. It returns nil when ctx is
+// done.
 func Run(ctx context.Context, args []string) error {
 	cfg, err := ParseArgs(args)
 	if err != nil {
 		return err
 	}
 	cfg.Runtime.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
-	if err := settle(cfg); err != nil {
+	if err := setupProcess(cfg); err != nil {
 		return err
 	}
 	sock, err := inherit()
@@ -100,11 +102,11 @@ func Run(ctx context.Context, args []string) error {
 		cfg.Runtime.Log.Info("upgrade", "binary", next)
 		failed = fileID(next)
 		err = replace(next, sock)
-		cfg.Runtime.Log.Error("upgrade", "binary", next, "err", err) // this one goes on
+		cfg.Runtime.Log.Error("upgrade", "binary", next, "err", err) // keep running this build
 	}
 }
 
-// bind returns the listening socket as a file, which outlives listeners made of it.
+// bind returns the listening socket as a file, which outlives the listeners created from it.
 func bind(socket string) (*os.File, error) {
 	l, err := listen(socket)
 	if err != nil {
@@ -118,10 +120,10 @@ func bind(socket string) (*os.File, error) {
 	return f, nil
 }
 
-// settle makes this process fit to be the parent of all.
-func settle(cfg Config) error {
-	const frugal = 50 // the heap is small: collecting it twice as often costs nothing
-	debug.SetGCPercent(frugal)
+// setupProcess prepares this process to be the long-lived parent of all containers.
+func setupProcess(cfg Config) error {
+	const gcPercent = 50 // the heap is small, so collecting twice as often is cheap
+	debug.SetGCPercent(gcPercent)
 	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
 	if err := children.Adopt(); err != nil {
 		return err
@@ -137,7 +139,7 @@ func settle(cfg Config) error {
 	return native.EnterCgroup(cfg.Runtime.CgroupParent, "supervisor", os.Getpid())
 }
 
-// inherit returns the listening socket of this process's former program, if there was one.
+// inherit returns the listening socket passed on by an upgrade, or nil.
 func inherit() (*os.File, error) {
 	text := os.Getenv(listenEnv)
 	if text == "" {
@@ -152,7 +154,8 @@ func inherit() (*os.File, error) {
 	return os.NewFile(uintptr(fd), "supervisor.sock"), nil
 }
 
-// runOnce serves until ctx ends or an upgrade is asked for, but to the build that failed, and returns the path of its binary.
+// runOnce serves until ctx is done or a client requests an upgrade, and returns the new binary's
+// path. It rejects upgrades to the build identified by failed.
 func runOnce(ctx context.Context, cfg Config, sock *os.File, failed string) (next string, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -177,13 +180,13 @@ func runOnce(ctx context.Context, cfg Config, sock *os.File, failed string) (nex
 	return next, err
 }
 
-// upgradeDelay lets the answer to the request get out.
+// upgradeDelay gives the server time to reply to the upgrade request.
 const upgradeDelay = 10 * time.Millisecond
 
-// replace executes binary in this process. It only returns when that failed. Clients that connect meanwhile wait in
-// the socket's queue.
+// replace execs binary and returns only on failure. Clients that connect in the meantime wait in
+// the socket's backlog.
 func replace(binary string, sock *os.File) error {
-	fd, err := unix.FcntlInt(sock.Fd(), unix.F_DUPFD, 0) // open across execve
+	fd, err := unix.FcntlInt(sock.Fd(), unix.F_DUPFD, 0) // without close-on-exec
 	if err != nil {
 		return fmt.Errorf("keep socket: %w", err)
 	}

@@ -20,19 +20,20 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// server answers clients.
+// server handles client requests.
 type server struct {
 	runtime container.Runtime
 	fence   *fence
 	log     *slog.Logger
 	started time.Time
-	// upgrade is called with the path of the new binary when a client asked for it. It does not wait.
+	// upgrade is called with the new binary's path when a client requests an upgrade. It does not
+	// block.
 	upgrade func(binary string) error
 
 	conns sync.WaitGroup
 }
 
-// serve accepts clients until ctx ends, and then waits until those it has are done.
+// serve accepts connections until ctx is done, then waits for their handlers to return.
 func (s *server) serve(ctx context.Context, l *net.UnixListener) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
@@ -45,12 +46,12 @@ func (s *server) serve(ctx context.Context, l *net.UnixListener) error {
 		if err != nil {
 			return err
 		}
-		s.conns.Go(func() { s.client(ctx, conn) })
+		s.conns.Go(func() { s.serveConn(ctx, conn) })
 	}
 }
 
-// client serves one connection.
-func (s *server) client(ctx context.Context, conn *net.UnixConn) {
+// serveConn serves one connection.
+func (s *server) serveConn(ctx context.Context, conn *net.UnixConn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -65,7 +66,7 @@ func (s *server) client(ctx context.Context, conn *net.UnixConn) {
 		files, err := w.read(&req)
 		closeFiles(files)
 		if err == nil {
-			err = s.answer(ctx, w, req)
+			err = s.handle(ctx, w, req)
 		}
 		if err != nil {
 			if !errors.Is(err, io.EOF) && !errors.Is(err, errDone) && ctx.Err() == nil {
@@ -76,10 +77,10 @@ func (s *server) client(ctx context.Context, conn *net.UnixConn) {
 	}
 }
 
-// errDone ends a connection that was turned into a stream.
+// errDone signals the normal end of a connection that became a stream.
 var errDone = errors.New("done")
 
-// checkPeer lets only root and our own user in.
+// checkPeer admits only root and the supervisor's own user.
 func checkPeer(conn *net.UnixConn) error {
 	cred, err := pidfd.Peer(conn)
 	if err != nil {
@@ -91,8 +92,8 @@ func checkPeer(conn *net.UnixConn) error {
 	return nil
 }
 
-// answer performs one request.
-func (s *server) answer(ctx context.Context, w *wire, req request) error {
+// handle performs one request.
+func (s *server) handle(ctx context.Context, w *wire, req request) error {
 	switch req.Op {
 	case "watch":
 		return s.watch(ctx, w)
@@ -168,7 +169,7 @@ func (s *server) act(ctx context.Context, req request) error {
 
 var errNoArgument = holdfast.Errorf(holdfast.ErrInvalid, "the request lacks its argument")
 
-// watch streams statuses until the client is gone.
+// watch streams statuses until the client disconnects.
 func (s *server) watch(ctx context.Context, w *wire) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -178,7 +179,7 @@ func (s *server) watch(ctx context.Context, w *wire) error {
 	}
 	go func() {
 		defer cancel()
-		_, _ = w.conn.Read(make([]byte, 1)) // clients say nothing more: it ends when they go
+		_, _ = w.conn.Read(make([]byte, 1)) // the client sends nothing more, so this returns on disconnect
 	}()
 	for status := range changes {
 		text, err := json.Marshal(s.fence.mark(status))

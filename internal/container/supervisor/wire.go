@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxFrame is more than any spec needs.
+// maxFrame is the maximum frame size, ample for any spec.
 const maxFrame = 16 << 20
 
-// maxFiles is how many descriptors come with one frame.
+// maxFiles is the maximum number of descriptors per frame.
 const maxFiles = 4
 
 // wire is a connection that carries frames. One goroutine may receive while others send.
@@ -27,7 +27,7 @@ type wire struct {
 	send sync.Mutex
 }
 
-// write sends v, and files with it; they stay the caller's.
+// write sends v along with files. The caller keeps ownership of the files.
 func (w *wire) write(v any, files ...*os.File) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -65,7 +65,8 @@ func (w *wire) writeFrame(frame []byte, files []*os.File) error {
 	return err
 }
 
-// read receives into v. The descriptors that came with it are the caller's to close. io.EOF: the other end is gone.
+// read decodes a frame into v. The caller must close the returned files. It returns io.EOF if the
+// peer disconnected.
 func (w *wire) read(v any) ([]*os.File, error) {
 	header, files, err := w.readHeader()
 	if err == nil {
@@ -142,7 +143,7 @@ func closeFiles(files []*os.File) {
 	}
 }
 
-// alive tells whether an idle connection's other end is still there, and silent.
+// alive reports whether an idle connection is still open and has no unread data.
 func (w *wire) alive() bool {
 	raw, err := w.conn.SyscallConn()
 	if err != nil {

@@ -146,7 +146,7 @@ func FuzzServer(f *testing.F) {
 		served := make(chan struct{})
 		go func() {
 			defer close(served)
-			s.client(context.Background(), b)
+			s.serveConn(context.Background(), b)
 		}()
 		go func() {
 			_, _ = a.Write(data) // it may hang up first

@@ -1,4 +1,5 @@
-// Package watch fans out changes of containers' status to any number of watchers, none of which can hold up another.
+// Package watch fans out container status changes to any number of watchers. A slow watcher does
+// not block the others.
 //
 // May import only the container package and libraries.
 package watch
@@ -10,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// Hub delivers what is published to all subscribers, in order. The zero value is ready.
+// Hub delivers published statuses to all subscribers, in order. The zero value is ready to use.
 type Hub struct {
 	mu   sync.Mutex
 	subs map[*subscriber]struct{}
@@ -31,8 +32,9 @@ func (h *Hub) Publish(status container.Status) {
 	}
 }
 
-// Subscribe returns a channel that delivers first and then all that is published from now on. It is closed when ctx
-// ends. To miss nothing, read first and call Subscribe under the lock that orders the calls of Publish.
+// Subscribe returns a channel that delivers the statuses in first and then all that are published
+// later. It is closed when ctx is done. To avoid missing a change, compute first and call Subscribe
+// under the lock that serializes Publish.
 func (h *Hub) Subscribe(ctx context.Context, first []container.Status) <-chan container.Status {
 	s := &subscriber{queue: append([]container.Status(nil), first...), more: make(chan struct{}, 1)}
 	s.wake()

@@ -1,8 +1,8 @@
-// Package build makes images that no registry has: from Debian packages, from a Go package, from a Node.js program, from a
-// folder of files, with whichever builder is installed, or from a tar. It runs in the CLI's process, as the user, where sources and credentials are; the result is
-// a file that the agent imports.
+// Package build builds images from Debian packages, a Go package, a Node.js program, a directory of
+// static files, a Dockerfile (with an installed builder), or a tar. It runs in the CLI process as
+// the user, who has the sources and credentials. The result is a file that the agent imports.
 //
-// Each image's tag is made of its inputs, so that equal inputs are built once.
+// Each image's tag is a hash of its inputs, so identical inputs are built only once.
 //
 // May import image, the root package and libraries.
 package build
@@ -26,31 +26,34 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// format is part of every key: raise it when the same inputs make another image.
+// format is part of every cache key. Increment it when the same inputs would produce a different
+// image.
 const format = "2"
 
 // Options of a build.
 type Options struct {
-	// CacheDir keeps built images and the builders' own caches; it is made if need be.
+	// CacheDir holds built images and the builders' own caches. It is created if necessary.
 	CacheDir string
 	// Progress may be nil. It is called by one goroutine at a time.
 	Progress image.ProgressFunc
-	// Digest returns that of the image that the agent has by the name ref, "" when it has none; nil is never.
+	// Digest returns the digest of the agent's image ref, or "" if it has none. If Digest is nil,
+	// the agent is assumed to have no images.
 	Digest func(ref string) string
-	// Registry is where builders find the agent's images, as host:port without TLS; "" when they cannot.
+	// Registry is the plain-HTTP host:port that serves the agent's images to builders, or "" if
+	// there is none.
 	Registry string
-	// Rebuild builds even what the cache or the agent has.
+	// Rebuild forces a build even if the cache or the agent has the image.
 	Rebuild bool
 }
 
 // Result is a built image.
 type Result struct {
-	Ref  string // with the tag made of its inputs
+	Ref  string // tagged with the hash of its inputs
 	Path string // OCI layout or docker tar to import as Ref; "" when the agent has it already
 }
 
-// Build makes the image of src. ErrInvalid when the source is wrong, with the builder's own words; ErrUnsupported when
-// a program that it needs is not installed, with how to install it.
+// Build builds the image for src. It returns ErrInvalid, with the builder's output, if the source
+// is faulty. It returns ErrUnsupported, with installation advice, if a required program is missing.
 func Build(ctx context.Context, src holdfast.ImageSource, opt Options) (Result, error) {
 	b := &builder{Options: opt}
 	if err := os.MkdirAll(opt.CacheDir, 0o700); err != nil {
@@ -90,7 +93,7 @@ func (b *builder) build(ctx context.Context, src holdfast.ImageSource) (Result, 
 	return Result{}, holdfast.Errorf(holdfast.ErrInvalid, "the image has no source")
 }
 
-func (b *builder) say(text string) {
+func (b *builder) report(text string) {
 	if b.Progress != nil {
 		b.Progress(image.Progress{Step: image.Building, Text: text})
 	}
@@ -98,7 +101,7 @@ func (b *builder) say(text string) {
 
 func (b *builder) has(ref string) bool { return !b.Rebuild && b.Digest != nil && b.Digest(ref) != "" }
 
-// key returns a tag made of inputs, which must marshal the same way each time.
+// key hashes inputs into a tag. The inputs must marshal deterministically.
 func key(inputs ...any) (string, error) {
 	h := sha256.New()
 	enc := json.NewEncoder(h)
@@ -110,8 +113,8 @@ func key(inputs ...any) (string, error) {
 	return hex.EncodeToString(h.Sum(nil))[:32], nil
 }
 
-// cached returns the image with that tag, made by fill unless the agent or the cache has it. fill writes the image to
-// the path that it is given; two processes that want the same image make it once.
+// cached returns the image with the given tag. Unless the agent or the cache has it, cached calls
+// fill to write it to a path. A file lock keeps two processes from building the same image.
 func (b *builder) cached(repo, tag string, fill func(path string) error) (Result, error) {
 	res := Result{Ref: repo + ":" + tag}
 	if b.has(res.Ref) {
@@ -133,7 +136,7 @@ func (b *builder) cached(repo, tag string, fill func(path string) error) (Result
 	return res, durable.Rename(tmp, res.Path)
 }
 
-// unusedFor is how long an image that no build asks for stays in the cache.
+// unusedFor is how long an unused image stays in the cache.
 const unusedFor = 30 * 24 * time.Hour
 
 func touch(path string) error {
@@ -141,7 +144,7 @@ func touch(path string) error {
 	return os.Chtimes(path, now, now)
 }
 
-// expire removes images from the cache that no build has asked for in a long time.
+// expire removes cached images that have been unused for longer than unusedFor.
 func (b *builder) expire() error {
 	images, err := filepath.Glob(filepath.Join(b.CacheDir, "*.tar"))
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// copied is one file or directory of the user's that goes into an image. What is exported identifies its content.
+// copied is a user's file or directory to copy into an image. The exported fields are part of the
+// cache key.
 type copied struct {
 	To   string
 	Hash string // of all names, permissions and contents
@@ -25,10 +26,11 @@ type copied struct {
 	dir  bool
 }
 
-// epochFloor is the time that files which a build makes have at least, and package files at most: 2020.
+// epochFloor is the minimum SOURCE_DATE_EPOCH of a build: 2020-01-01. Later file times are clamped
+// to the epoch.
 const epochFloor = 1577836800
 
-// hashCopies reads all that is to be copied. newest is the latest modification time of it.
+// hashCopies hashes the files to copy. newest is their latest modification time.
 func hashCopies(copies map[string]string) (out []copied, newest int64, err error) {
 	newest = epochFloor
 	for _, to := range slices.Sorted(maps.Keys(copies)) {
@@ -57,7 +59,7 @@ func hashTree(h io.Writer, root string) (newest int64, err error) {
 		if err != nil {
 			return err
 		}
-		info, err := os.Stat(path) // links are copied as what they lead to
+		info, err := os.Stat(path) // follow symlinks, as the copy does
 		if err != nil {
 			return err
 		}
@@ -86,7 +88,7 @@ func hashFile(h io.Writer, path string) error {
 	return err
 }
 
-// writeCopies writes a layer of what is to be copied, owned by root. Links are copied as what they lead to.
+// writeCopies writes a layer with the copied files, owned by root. It follows symlinks.
 func writeCopies(w io.Writer, copies []copied) error {
 	tw := tar.NewWriter(w)
 	for _, c := range copies {

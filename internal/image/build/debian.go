@@ -18,18 +18,18 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// extractVariant unpacks packages and runs none of their scripts: small and quick. What the scripts would have done is
-// in fixups.
+// extractVariant unpacks packages without running their maintainer scripts, which is small and
+// fast. fixupScript does the scripts' essential work.
 const extractVariant = "extract"
 
-// extractBase is what an image of the extract variant has beside its packages: a shell with the usual tools, users,
-// name service, and the file system's skeleton.
+// extractBase lists the packages that every extract-variant image has: a shell with the usual
+// tools, users, name service and the directory skeleton.
 var extractBase = []string{
 	"base-files", "base-passwd", "coreutils", "dash", "debianutils", "findutils", "grep", "hostname", "libc-bin",
 	"mawk", "netbase", "sed",
 }
 
-// debianConfig is how servers expect to be run.
+// debianConfig is the default config of a Debian-based image.
 var debianConfig = v1.Config{
 	Env: []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"},
 	Cmd: []string{"/bin/sh"},
@@ -55,7 +55,7 @@ func (b *builder) debian(ctx context.Context, repo string, src holdfast.DebianSo
 	if err != nil {
 		return Result{}, err
 	}
-	src.Copy = nil // its content counts, not where it comes from
+	src.Copy = nil // the key depends on content, not on source paths
 	tag, err := debianKey(src, copies)
 	if err != nil {
 		return Result{}, err
@@ -70,18 +70,19 @@ func (b *builder) debian(ctx context.Context, repo string, src holdfast.DebianSo
 	})
 }
 
-// debianKey is the tag of src, which checkDebian has completed.
+// debianKey returns the tag for src, whose defaults checkDebian must have filled in.
 func debianKey(src holdfast.DebianSource, copies []copied) (string, error) {
 	return key("debian", src, copies, fixupScript, setupScript)
 }
 
-// onPackages makes an image of two layers: the packages, which are taken from the cache, and the user's files, which files
-// writes as a tar. To change a page is so a matter of milliseconds. Commands, which may work on the files, do not allow it.
+// onPackages builds a two-layer image: the cached package layer, and the user's files, which files
+// writes as a tar. Changing a file then takes only milliseconds. It cannot be used with run
+// commands, which may depend on the files.
 func (b *builder) onPackages(ctx context.Context, repo string, src holdfast.DebianSource, files func(io.Writer) error,
 	cfg v1.Config, out string,
 ) error {
 	whole := &builder{Options: b.Options}
-	whole.Digest = nil // the layer is needed, wherever its image is
+	whole.Digest = nil // the layer is needed locally even if the agent has the image
 	base, err := whole.debian(ctx, repo, src)
 	if err != nil {
 		return err
@@ -146,8 +147,9 @@ func checkDebian(src *holdfast.DebianSource, host debianHost) error {
 	return nil
 }
 
-// systemPath comes first where mmdebstrap looks for programs: it starts one for each package, in a Python that /usr/bin/env finds,
-// and a version manager's shim in that place takes longer than the work.
+// systemPath is prepended to mmdebstrap's PATH. mmdebstrap starts a Python program through
+// /usr/bin/env for each package, and a version manager's shim would take longer than the work
+// itself.
 const systemPath = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 // debianBuild is one run of mmdebstrap.
@@ -219,7 +221,7 @@ func (d *debianBuild) arguments(work string) ([]string, error) {
 		packages = append(slices.Clone(extractBase), packages...)
 		hook = "--extract-hook=" // the last hook of this variant
 		args = append(args, "--setup-hook="+filepath.Join(work, "setup.sh"))
-	} else { // no dpkg runs in the other: mmdebstrap would filter each package by a program that takes most of the time
+	} else { // only where dpkg runs; with extract, mmdebstrap would use a slow filter program on each package
 		for _, c := range cleaned {
 			args = append(args, "--dpkgopt=path-exclude="+c)
 		}
@@ -235,7 +237,8 @@ func (d *debianBuild) arguments(work string) ([]string, error) {
 	return append(args, d.src.Suite, "-", filepath.Join(work, "apt.sources")), nil
 }
 
-// explainDebian names the package that does not exist.
+// explainDebian turns mmdebstrap's output into a specific error for an unknown package or a network
+// failure.
 func explainDebian(err error, output []string, suite string) error {
 	for _, line := range output {
 		m := noPackage.FindStringSubmatch(line)

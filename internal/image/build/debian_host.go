@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// debianHost is how this machine's apt reaches its packages.
+// debianHost is the local machine's apt configuration.
 type debianHost struct {
-	suite   string // codename, "bookworm"; "stable" where this machine has none
+	suite   string // codename, such as "bookworm"; "stable" if unknown
 	entries []aptSource
 	aptConf string // proxies and checks that the user configured
 }
@@ -22,7 +22,7 @@ type debianHost struct {
 // aptSource is one deb822 stanza.
 type aptSource struct {
 	URIs, Suites, Components, SignedBy string
-	Other                              []string // further fields, as they are
+	Other                              []string // other fields, verbatim
 }
 
 const debianMirror = "http://deb.debian.org/debian"
@@ -60,17 +60,18 @@ func readHost(root string) (debianHost, error) {
 	return h, nil
 }
 
-// patientAptConf has apt try again what a mirror refused or cut off; the user's own settings come after it, and count.
-const patientAptConf = "Acquire::Retries \"5\";\nAcquire::http::Timeout \"30\";\n"
+// retryAptConf makes apt retry failed downloads. The user's own settings follow it and take
+// precedence.
+const retryAptConf = "Acquire::Retries \"5\";\nAcquire::http::Timeout \"30\";\n"
 
-// hostAptConf returns those of apt's settings that say how to reach a mirror.
+// hostAptConf returns the local apt settings that affect access to mirrors.
 func hostAptConf() string {
 	out, err := exec.Command("apt-config", "dump").Output()
-	if err != nil { // no apt here: mmdebstrap brings its own complaint
-		return patientAptConf
+	if err != nil { // no apt; mmdebstrap reports that itself
+		return retryAptConf
 	}
 	var b strings.Builder
-	b.WriteString(patientAptConf)
+	b.WriteString(retryAptConf)
 	for line := range strings.Lines(string(out)) {
 		low := strings.ToLower(line)
 		if !strings.HasPrefix(low, "acquire::") || strings.HasSuffix(strings.TrimSpace(line), `"";`) {
@@ -86,8 +87,8 @@ func hostAptConf() string {
 	return b.String()
 }
 
-// sources returns the deb822 text for suite: this machine's own entries when it has some, else its Debian mirror's
-// entries with the suite replaced.
+// sources returns the deb822 sources for suite: the machine's own entries if it has any, otherwise
+// its Debian mirror's entries with the suite replaced.
 func (h debianHost) sources(suite string) string {
 	var own []aptSource
 	for _, e := range h.entries {
@@ -125,7 +126,7 @@ func suitesOf(suites, suite string) string {
 	return strings.Join(keep, " ")
 }
 
-// translated makes entries for a suite that this machine has no sources of.
+// translated derives entries for a suite that the machine has no sources for.
 func (h debianHost) translated(suite string) []aptSource {
 	var out []aptSource
 	for _, e := range h.entries {
@@ -202,7 +203,8 @@ func parseDeb822(text string) []aptSource {
 	return out
 }
 
-// stanzaFields returns the fields by lower-case name. Lines that go on keep their line breaks, as keys in the text do.
+// stanzaFields returns the fields by lower-case name. Continuation lines keep their line breaks,
+// which inline keys need.
 func stanzaFields(stanza string) map[string]string {
 	fields := map[string]string{}
 	last := ""

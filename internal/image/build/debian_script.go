@@ -24,8 +24,9 @@ for d in bin sbin lib lib64; do
 done
 `
 
-// listsScripts return the scripts that take the lists of packages from the cache at dir before they are updated, and
-// that put them there afterwards. Apt checks them like any others; what did not change is not downloaded again.
+// listsScripts returns scripts that restore apt's package lists from the cache at dir before an
+// update, and save them afterwards. Apt verifies the lists as usual and downloads only those that
+// changed.
 func listsScripts(dir string) (load, save string) {
 	load = `#!/bin/sh
 cache=` + quote(dir) + `
@@ -46,8 +47,8 @@ rm -rf "$new"
 	return load, save
 }
 
-// fixupScript does what maintainer scripts do on installation, where no such script has run, and removes what a server
-// does not need. Everything in it first looks whether it is needed: it runs in all variants.
+// fixupScript does the work of maintainer scripts that have not run, and removes files that a
+// server does not need. It runs in all variants, so each step first checks whether it is needed.
 const fixupScript = `#!/bin/sh
 set -eu
 root=$1
@@ -132,7 +133,7 @@ func (d *debianBuild) finishScript() string {
 		fmt.Fprintf(&b, "grep -q '^%s:' \"$root/etc/group\" || echo '%s:x:%d:' >>\"$root/etc/group\"\n", name, name, id)
 		fmt.Fprintf(&b, "grep -q '^%s:' \"$root/etc/passwd\" || echo '%s:x:%d:%d::/nonexistent:/usr/sbin/nologin' >>\"$root/etc/passwd\"\n", name, name, id, id)
 	}
-	if d.src.Variant == extractVariant { // the package manager's own state: there is none
+	if d.src.Variant == extractVariant { // this variant has no package manager state
 		b.WriteString("rm -rf \"$root\"/var/lib/dpkg/status* \"$root\"/etc/dpkg/dpkg.cfg.d/* \"$root\"/etc/apt/sources.list*\n")
 	}
 	for _, c := range d.copies {
@@ -152,7 +153,7 @@ func (d *debianBuild) finishScript() string {
 	return b.String()
 }
 
-// quote makes one word of text for the shell.
+// quote quotes text as one shell word.
 func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
 
 func parentDir(path string) string {

@@ -23,7 +23,7 @@ import (
 // tool is a program that builds Dockerfiles.
 type tool struct {
 	name string
-	// check, when not nil, is a command that succeeds when the program can work, its daemon runs.
+	// check, if not nil, is a command that succeeds when the tool's daemon is running.
 	check []string
 	// steps returns the commands that build j and leave a docker archive at j.archive.
 	steps func(j job) [][]string
@@ -36,15 +36,15 @@ var tools = []tool{
 	{name: "docker", check: []string{"version"}, steps: dockerSteps},
 }
 
-// job is one build from a Dockerfile, with the files that it needs made.
+// job is one Dockerfile build and its working files.
 type job struct {
 	holdfast.BuildSource
-	dir        string // scratch; gone after the build
-	state      string // of the builder, kept
+	dir        string // scratch directory, removed after the build
+	state      string // the builder's persistent storage
 	dockerfile string // path, or "" for the context's own
 	archive    string // path of the result
-	name       string // a reference for the builder's own use, the same for each build of one repository
-	bases      []base // images of the agent's that it builds on
+	name       string // the builder's internal reference, stable per repository
+	bases      []base // base images that come from the agent
 }
 
 // external builds a Dockerfile, unless the same inputs were built before.
@@ -67,12 +67,12 @@ func (b *builder) external(ctx context.Context, repo string, src holdfast.BuildS
 	if err != nil {
 		return Result{}, err
 	}
-	unlock, err := lockFile(b.madeFile(inputs) + ".lock") // services that share a Dockerfile are built at the same time
+	unlock, err := lockFile(b.tagFile(inputs) + ".lock") // services that share a Dockerfile are built at the same time
 	if err != nil {
 		return Result{}, err
 	}
 	defer unlock()
-	if res, ok, err := b.made(repo, inputs); ok || err != nil {
+	if res, ok, err := b.previousBuild(repo, inputs); ok || err != nil {
 		return res, err
 	}
 	id, err := b.runTool(ctx, j)
@@ -83,7 +83,7 @@ func (b *builder) external(ctx context.Context, repo string, src holdfast.BuildS
 	if err != nil {
 		return Result{}, err
 	}
-	return res, os.WriteFile(b.madeFile(inputs), []byte(id[:32]), 0o600)
+	return res, os.WriteFile(b.tagFile(inputs), []byte(id[:32]), 0o600)
 }
 
 // runTool builds j with the first tool that is installed and works, and returns the image's ID.
@@ -111,7 +111,8 @@ func (b *builder) runTool(ctx context.Context, j job) (id string, err error) {
 	return id, nil
 }
 
-// ownMounts gives a builder a mount namespace of its own where we may, so that nothing it mounts outlives it.
+// ownMounts gives a builder a private mount namespace when running as root, so that its mounts do
+// not outlive it.
 func ownMounts() *unix.SysProcAttr {
 	if os.Geteuid() != 0 {
 		return &unix.SysProcAttr{}
@@ -191,14 +192,15 @@ func (j *job) findDockerfile() error {
 // registriesConf is where buildah finds its registries; see environment.
 func (j job) registriesConf() string { return filepath.Join(j.dir, "registries.conf") }
 
-// environment returns what a builder needs beside the user's own environment. Buildah is to pull as docker does: names
-// without a registry from Docker Hub, and without TLS from registries on this machine. What the user configured stays.
+// environment returns the variables to add to the user's environment. They make buildah pull as
+// docker does: unqualified names from Docker Hub, and without TLS from loopback registries. The
+// user's own configuration is kept.
 func (j job) environment() ([]string, error) {
 	main, err := os.ReadFile("/etc/containers/registries.conf")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	old := strings.Contains(string(main), "[registries.") // a format that cannot be added to
+	old := strings.Contains(string(main), "[registries.") // the old format, which cannot be extended
 	if os.Getenv("CONTAINERS_REGISTRIES_CONF") != "" || old {
 		return nil, nil
 	}

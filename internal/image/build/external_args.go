@@ -13,14 +13,14 @@ import (
 
 var localRegistry = regexp.MustCompile(`\b(localhost|127\.\d+\.\d+\.\d+)(:\d+)?/`)
 
-// buildahSteps builds in a chroot, which works in containers and for users that may do little, and with storage of our
-// own, so that nothing of it shows in the user's.
+// buildahSteps uses chroot isolation, which works inside containers and for unprivileged users. It
+// also uses private storage, leaving the user's untouched.
 func buildahSteps(j job) [][]string {
 	global := []string{
 		"--root", filepath.Join(j.state, "buildah"), "--runroot", filepath.Join(j.state, "buildah-run"),
 	}
 	var steps [][]string
-	for _, b := range j.bases { // as if they had been pulled by their own names
+	for _, b := range j.bases { // store each under its original name
 		steps = append(steps, append(slices.Clone(global), "pull", "--quiet", "--tls-verify=false", b.from),
 			append(slices.Clone(global), "tag", b.from, b.Name))
 	}

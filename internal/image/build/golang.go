@@ -17,10 +17,11 @@ import (
 
 const nonroot = "65532:65532"
 
-// caFile is where images of programs have the certificate authorities that this machine trusts.
+// caFile is the path in Go and Node.js images of the CA bundle copied from the build machine.
 const caFile = "etc/ssl/certs/ca-certificates.crt"
 
-// golang builds a static binary and puts it into an image with nothing else but certificates, time zones and a user.
+// golang builds a static binary into an image that otherwise contains only CA certificates, time
+// zones and a user.
 func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource) (Result, error) {
 	if _, err := exec.LookPath("go"); err != nil {
 		return Result{}, holdfast.Errorf(holdfast.ErrUnsupported, "images from Go packages need the go command: https://go.dev/dl")

@@ -19,11 +19,11 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 )
 
-// base is an image of the agent's that a Dockerfile names.
+// base is an image in the agent's store that a Dockerfile refers to.
 type base struct {
-	Name   string // in full
+	Name   string // fully qualified
 	Digest string
-	from   string // where the builder finds it
+	from   string // where the builder pulls it from
 }
 
 var (
@@ -31,7 +31,8 @@ var (
 	defaultArg = regexp.MustCompile(`(?im)^[ \t]*ARG[ \t]+(\w+)=["']?([^\s"']*)`)
 )
 
-// bases returns the images of the agent's that the Dockerfile builds on: it has them as Docker's own daemon would.
+// bases returns the Dockerfile's base images that the agent has. The build uses them as Docker
+// would use its daemon's local images.
 func (b *builder) bases(dockerfile string, args map[string]string) (list []base) {
 	if b.Registry == "" || b.Digest == nil {
 		return nil
@@ -51,7 +52,7 @@ func (b *builder) bases(dockerfile string, args map[string]string) (list []base)
 			return otherwise
 		}))
 		if err != nil || ref.Digest != "" || m[1] == "scratch" {
-			continue // a stage, or not for us to judge; what is pinned is the same everywhere
+			continue // scratch, not a valid reference, or pinned and so the same everywhere
 		}
 		digest := b.Digest(ref.String())
 		if digest == "" || slices.ContainsFunc(list, func(other base) bool { return other.Name == ref.String() }) {
@@ -62,9 +63,9 @@ func (b *builder) bases(dockerfile string, args map[string]string) (list []base)
 	return list
 }
 
-// inputs returns what is the same for builds that are sent the same: the Dockerfile, the files beside it that it may copy,
-// the arguments, and the agent's images that it builds on. Times do not count, nor where the files are. What a build fetches is
-// not known here: who wants that anew says so.
+// inputs returns the build's cache key. It covers the Dockerfile, the context's files, the
+// arguments and the base images from the agent. It ignores timestamps and the context's location.
+// It cannot cover what the build downloads; use Options.Rebuild to refresh that.
 func (b *builder) inputs(j job, dockerfile string) (string, error) {
 	src := j.BuildSource
 	src.Tags, src.Pull, src.NoCache = nil, false, false
@@ -78,7 +79,7 @@ func (b *builder) inputs(j job, dockerfile string) (string, error) {
 	return key("dockerfile", src, dockerfile, j.bases, hex.EncodeToString(h.Sum(nil)))
 }
 
-// hashContext reads all that a builder is sent of dir.
+// hashContext hashes the files of the build context dir that are not ignored.
 func hashContext(h io.Writer, dir, dockerfile string) error {
 	ignored, err := IgnoreRules(dir, dockerfile)
 	if err != nil {
@@ -86,7 +87,7 @@ func hashContext(h io.Writer, dir, dockerfile string) error {
 	}
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // it went while we read
+			return nil // deleted during the walk
 		}
 		rel, relErr := filepath.Rel(dir, path)
 		if err = errors.Join(err, relErr); err != nil || rel == "." {
@@ -122,7 +123,8 @@ func hashEntry(h io.Writer, path, rel string, d fs.DirEntry) error {
 	return nil
 }
 
-// IgnoreRules say what of a directory is not sent to the builder: those of the Dockerfile's own ignore file, else of the directory's.
+// IgnoreRules returns the ignore patterns for a build context. The Dockerfile's own ignore file
+// takes precedence over the directory's.
 func IgnoreRules(dir, dockerfile string) (*patternmatcher.PatternMatcher, error) {
 	var patterns []string
 	for _, name := range []string{dockerfile + ".dockerignore", filepath.Join(dir, ".containerignore"), filepath.Join(dir, ".dockerignore")} {
@@ -142,9 +144,10 @@ func IgnoreRules(dir, dockerfile string) (*patternmatcher.PatternMatcher, error)
 	return patternmatcher.New(patterns)
 }
 
-// made returns the image that the same inputs made before, if the agent or the cache still has it.
-func (b *builder) made(repo, inputs string) (Result, bool, error) {
-	tag, err := os.ReadFile(b.madeFile(inputs))
+// previousBuild returns the image previously built from the same inputs, if the agent or the cache
+// still has it.
+func (b *builder) previousBuild(repo, inputs string) (Result, bool, error) {
+	tag, err := os.ReadFile(b.tagFile(inputs))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return Result{}, false, err
 	}
@@ -160,5 +163,5 @@ func (b *builder) made(repo, inputs string) (Result, bool, error) {
 
 var errGone = errors.New("the image is gone")
 
-// madeFile holds the tag of what these inputs made.
-func (b *builder) madeFile(inputs string) string { return filepath.Join(b.CacheDir, inputs+".made") }
+// tagFile returns the path of the file that records the tag built from inputs.
+func (b *builder) tagFile(inputs string) string { return filepath.Join(b.CacheDir, inputs+".made") }

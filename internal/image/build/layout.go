@@ -18,7 +18,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// layerFile writes one layer, compressed, to a temporary file while its digests are made.
+// layerFile compresses a layer into a temporary file while computing its digests.
 type layerFile struct {
 	file   *os.File
 	zstd   *zstd.Encoder
@@ -51,7 +51,7 @@ func (l *layerFile) remove() {
 	os.Remove(l.file.Name())
 }
 
-// finish ends the stream and returns the layer, which is there until remove.
+// finish ends the stream and returns the layer, which is valid until remove.
 func (l *layerFile) finish() (layer, error) {
 	if err := l.zstd.Close(); err != nil {
 		return layer{}, err
@@ -84,7 +84,7 @@ func writeLayout(path string, cfg v1.Config, layers ...layer) error {
 	var descriptors []v1.Descriptor
 	for _, l := range layers {
 		file.RootFS.DiffIDs = append(file.RootFS.DiffIDs, l.diffID)
-		file.History = append(file.History, v1.History{CreatedBy: "holdfast"}) // one for each layer, or buildah builds nothing on it
+		file.History = append(file.History, v1.History{CreatedBy: "holdfast"}) // buildah needs one entry per layer in a base image
 		descriptors = append(descriptors, l.descriptor())
 	}
 	config, err := json.Marshal(file)

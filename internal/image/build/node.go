@@ -28,15 +28,16 @@ import (
 // nodeDir is where the program is in its image.
 const nodeDir = "app"
 
-// nodeConfig starts what package.json's main names. Node is the entry point and "." its argument, so that a service's
-// command can name another file of the program.
+// nodeConfig runs the main file of package.json. The entrypoint is node and the command is ".", so
+// a service's command can select another file.
 var nodeConfig = v1.Config{
 	Entrypoint: []string{"node"}, Cmd: []string{"."}, User: nonroot, WorkingDir: "/" + nodeDir,
 	Env: append(slices.Clone(debianConfig.Env), "HOME=/tmp", "NODE_ENV=production", "SSL_CERT_FILE=/"+caFile),
 }
 
-// node makes an image of two layers: Debian's nodejs, which all programs share, and the program's folder with the packages
-// that npm installs in a copy of it. The tag is made of names and contents, not of times. What has it is not asked of npm again.
+// node builds a two-layer image: Debian's nodejs, shared by all programs, and the program's
+// directory with the dependencies that npm installs in a copy of it. The tag depends on names and
+// contents, not timestamps. npm does not run if the tag is cached.
 func (b *builder) node(ctx context.Context, repo string, src holdfast.NodeSource) (Result, error) {
 	host, err := readHost("/")
 	if err != nil {
@@ -73,8 +74,9 @@ func (b *builder) node(ctx context.Context, repo string, src holdfast.NodeSource
 	})
 }
 
-// copyProgram copies the program at from to the folder to and returns the digest of what counts of it: names, contents, and
-// whether files can be run. Of package.json and package-lock.json, and of what `node .` starts, it says what is wrong.
+// copyProgram copies the program from one directory to another and returns a digest of its names,
+// contents and executable bits. It first validates package.json, package-lock.json and the file
+// that `node .` would run.
 func copyProgram(from, to string) (digest string, err error) {
 	root, err := os.OpenRoot(from)
 	if err != nil {
@@ -115,7 +117,8 @@ func checkProgram(root *os.Root) error {
 	return holdfast.Errorf(holdfast.ErrInvalid, "package.json names %s as main, which is not there: build it, or name the file that starts the program", p.Main)
 }
 
-// notCopied are names that stay out of images, wherever they are: what npm makes anew, and what is the user's own.
+// notCopied lists the names excluded from images at any depth: npm's output and the user's private
+// files.
 var notCopied = []string{"node_modules", ".git", ".env"}
 
 type programCopy struct {
@@ -185,7 +188,7 @@ func filePerm(info fs.FileInfo) fs.FileMode {
 	return 0o644
 }
 
-// linkWithin returns what a link leads to, which must be within root.
+// linkWithin returns a symlink's target, which must be within root.
 func linkWithin(root *os.Root, name string) (target string, err error) {
 	if _, err := root.Stat(name); err != nil {
 		return "", holdfast.Errorf(holdfast.ErrInvalid, "%s is a link that leads out of the folder, or to nothing: put there what it leads to: %w", name, err)
@@ -193,13 +196,13 @@ func linkWithin(root *os.Root, name string) (target string, err error) {
 	return root.Readlink(name)
 }
 
-// npmCode finds the kind of error in what npm says.
+// npmCode extracts the error code from npm's output.
 var npmCode = regexp.MustCompile(`(?m)^npm (?:error|ERR!) code (\S+)$`)
 
-// npmNetwork are the kinds that another try may not meet.
+// npmNetwork matches the codes of transient network errors.
 var npmNetwork = regexp.MustCompile(`^(ECONN.*|ENOTFOUND|ETIMEDOUT|EAI_.*|E.*UNREACH|ERR_SOCKET_TIMEOUT|E5..)$`)
 
-// npm installs the packages of the program in work, a copy of dir's. No package's scripts are run.
+// npm installs the program's dependencies in work, a copy of dir. It does not run package scripts.
 func (b *builder) npm(ctx context.Context, dir, work string) error {
 	if _, err := exec.LookPath("npm"); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "images of Node.js programs need npm: apt-get install npm")
@@ -223,8 +226,9 @@ func (b *builder) npm(ctx context.Context, dir, work string) error {
 	return err
 }
 
-// writeNodeLayer writes the layer of the program that npm was run in. Its own files keep their times, which make the ETags
-// of what it serves; packages' files, which npm has just written, have the time of package-lock.json.
+// writeNodeLayer writes the program's layer after npm has run. The program's own files keep their
+// modification times, which determine the ETags that it serves. Files in node_modules get the time
+// of package-lock.json.
 func writeNodeLayer(w io.Writer, dir string, trusted []byte) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -235,7 +239,7 @@ func writeNodeLayer(w io.Writer, dir string, trusted []byte) error {
 	if err != nil {
 		return err
 	}
-	p := programPacking{tar: tar.NewWriter(w), root: root, installed: lock.ModTime()}
+	p := programPacker{tar: tar.NewWriter(w), root: root, installed: lock.ModTime()}
 	for at := range strings.SplitSeq("etc etc/ssl etc/ssl/certs "+nodeDir, " ") {
 		if err := p.dir(at); err != nil {
 			return err
@@ -252,18 +256,18 @@ func writeNodeLayer(w io.Writer, dir string, trusted []byte) error {
 	return p.tar.Close()
 }
 
-type programPacking struct {
+type programPacker struct {
 	tar       *tar.Writer
 	root      *os.Root
 	installed time.Time
 }
 
-func (p *programPacking) visit(name string, d fs.DirEntry, err error) error {
+func (p *programPacker) visit(name string, d fs.DirEntry, err error) error {
 	to := path.Join(nodeDir, name)
 	switch {
 	case err != nil:
 		return err
-	case name == ".", name == ".npmrc": // which has the user's way into registries
+	case name == ".", name == ".npmrc": // .npmrc may contain registry credentials
 		return nil
 	case d.IsDir():
 		return p.dir(to)
@@ -277,7 +281,7 @@ func (p *programPacking) visit(name string, d fs.DirEntry, err error) error {
 	return p.file(name, to)
 }
 
-func (p *programPacking) file(name, to string) error {
+func (p *programPacker) file(name, to string) error {
 	f, err := p.root.Open(name)
 	if err != nil {
 		return err
@@ -299,6 +303,6 @@ func (p *programPacking) file(name, to string) error {
 	return err
 }
 
-func (p *programPacking) dir(name string) error {
+func (p *programPacker) dir(name string) error {
 	return p.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o755})
 }

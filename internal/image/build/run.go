@@ -18,17 +18,19 @@ import (
 // tailLines is how much of a builder's output an error quotes.
 const tailLines = 12
 
-// niceness of builders: what serves has about ten times their share of a processor that both want.
+// niceness is the builders' nice value. Under contention, servers get about ten times a builder's
+// CPU share.
 const niceness = 10
 
-// run runs cmd, nicely, and hands each line of its messages to b.say. When it fails the error quotes the last of them.
-// Ending ctx ends cmd and all that it started in its process group.
+// run runs cmd at low priority and reports each line of its output as progress. On failure, the
+// error quotes the last lines. Canceling ctx terminates cmd's process group.
 func (b *builder) run(ctx context.Context, cmd *exec.Cmd) (output []string, err error) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &unix.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Setpgid = true
-	// Who kills us has the builder take down what it mounted. The kernel means the thread that started it, not the process.
+	// If this process is killed, SIGTERM lets the builder undo its mounts. Pdeathsig is tied to the
+	// parent thread, so lock it.
 	cmd.SysProcAttr.Pdeathsig = unix.SIGTERM
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -40,7 +42,7 @@ func (b *builder) run(ctx context.Context, cmd *exec.Cmd) (output []string, err 
 	var reading sync.WaitGroup
 	reading.Go(func() { output = b.follow(pr) })
 	if err = cmd.Start(); err == nil {
-		_ = unix.Setpriority(unix.PRIO_PGRP, cmd.Process.Pid, niceness) // it may have ended just now
+		_ = unix.Setpriority(unix.PRIO_PGRP, cmd.Process.Pid, niceness) // it may have exited already
 		stop := context.AfterFunc(ctx, func() { _ = unix.Kill(-cmd.Process.Pid, unix.SIGTERM) })
 		err = cmd.Wait()
 		stop()
@@ -76,7 +78,7 @@ func (b *builder) follow(r io.Reader) []string {
 		if lines = append(lines, line); len(lines) > keep {
 			lines = lines[len(lines)-keep/2:]
 		}
-		b.say(line)
+		b.report(line)
 	}
 	_, _ = io.Copy(io.Discard, r) // a line too long to scan must not block the program
 	return lines

@@ -18,8 +18,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// site makes an image of a folder of files. Its tag is made of names and contents, not of times: a fresh checkout of the
-// same files is the same site.
+// site builds an image from a directory of static files. The tag depends on names and contents, not
+// timestamps, so a fresh checkout gives the same tag.
 func (b *builder) site(repo string, src holdfast.SiteSource) (Result, error) {
 	root, err := os.OpenRoot(src.Dir)
 	if err != nil {
@@ -56,7 +56,7 @@ func siteKey(list holdfast.Site) (string, error) {
 
 // writeSite writes the layer of a site and returns its list of files, which is the layer's last entry.
 func writeSite(w io.Writer, root *os.Root) (holdfast.Site, error) {
-	p := packing{tar: tar.NewWriter(w), root: root}
+	p := sitePacker{tar: tar.NewWriter(w), root: root}
 	if err := fs.WalkDir(root.FS(), ".", p.visit); err != nil {
 		return holdfast.Site{}, err
 	}
@@ -73,15 +73,15 @@ func writeSite(w io.Writer, root *os.Root) (holdfast.Site, error) {
 	return p.list, p.tar.Close()
 }
 
-type packing struct {
+type sitePacker struct {
 	tar  *tar.Writer
 	root *os.Root
 	list holdfast.Site
 }
 
-// visit packs one file or directory. Names that start with a dot stay out, but for .well-known. A link to a file of the
-// folder is packed as that file.
-func (p *packing) visit(name string, d fs.DirEntry, err error) error {
+// visit packs one file or directory. It skips names that start with a dot, except .well-known. A
+// symlink to a file within the directory is packed as that file.
+func (p *sitePacker) visit(name string, d fs.DirEntry, err error) error {
 	switch {
 	case err != nil:
 		return err
@@ -93,7 +93,7 @@ func (p *packing) visit(name string, d fs.DirEntry, err error) error {
 	case d.IsDir():
 		return p.tar.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: path.Join(holdfast.SiteFiles, name) + "/", Mode: 0o755})
 	}
-	info, err := p.root.Stat(name) // follows links, not out of the root
+	info, err := p.root.Stat(name) // follows symlinks, but only within the root
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (p *packing) visit(name string, d fs.DirEntry, err error) error {
 	return p.file(name, info)
 }
 
-func (p *packing) file(name string, info fs.FileInfo) error {
+func (p *sitePacker) file(name string, info fs.FileInfo) error {
 	f, err := p.root.Open(name)
 	if err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 )
 
-// tarball takes an archive as it is.
+// tarball uses an existing archive unchanged.
 func (b *builder) tarball(repo, path string) (Result, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -40,7 +40,7 @@ func (l *layout) superblock() []byte {
 	return block
 }
 
-// writePlain writes the directories and links that have blocks of their own.
+// writePlain writes the directories and symlinks that are not inline.
 func (l *layout) writePlain(w *bufio.Writer) error {
 	for _, in := range l.inodes {
 		if !in.ownBlocks() {
@@ -53,7 +53,8 @@ func (l *layout) writePlain(w *bufio.Writer) error {
 	return nil
 }
 
-// content returns what the layout itself stores of in: a directory's entries, a link's target, a small file.
+// content returns the data that the layout itself stores for in: directory entries, a symlink
+// target or a small file.
 func (l *layout) content(in *inode) []byte {
 	if in.IsDir() {
 		return l.dirents(in)
@@ -221,8 +222,8 @@ var xattrPrefixes = []struct {
 	{"system.posix_acl_access", 2}, {"system.posix_acl_default", 3},
 }
 
-// encodeXattrs returns the attributes as they follow an inode, sorted by name. Namespaces that the format has no room
-// for are left out.
+// encodeXattrs encodes the attributes that follow an inode, sorted by name. It omits namespaces
+// that EROFS cannot represent.
 func encodeXattrs(xattrs map[string]string) ([]byte, error) {
 	var out []byte
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {

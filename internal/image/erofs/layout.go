@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	slot      = 32 // a node number counts these from the start of the metadata
+	slot      = 32 // the unit of a node ID, an offset from the start of the metadata
 	inodeSize = 64 // of the extended inode, the only form written
 
 	flatPlain  = 0
 	flatInline = 2
 )
 
-// layout says where everything of an image lies.
+// layout holds the position of everything in an image.
 type layout struct {
 	inodes []*inode // in the order in which they are written; the root first
 	byNode map[*rootfs.Node]*inode
@@ -36,7 +36,7 @@ type inode struct {
 	size   int64
 	format uint16 // flatPlain or flatInline
 	block  int64  // of flatPlain content
-	tail   []byte // content that the layout holds: inline file, link; directories make theirs when written
+	tail   []byte // inline file data or symlink target; directory entries are generated on write
 	xattrs []byte
 }
 
@@ -108,8 +108,8 @@ func (l *layout) collectDir(in *inode) error {
 	return nil
 }
 
-// place decides how the inode's content is stored and where the inode lies, at or after offset from the start of the
-// metadata, and returns the offset after it.
+// place chooses the inode's data layout and its position, at or after offset from the start of the
+// metadata. It returns the offset after the inode.
 func (in *inode) place(offset int64) int64 {
 	head := inodeSize + int64(len(in.xattrs))
 	tail := int64(0)
@@ -130,7 +130,8 @@ func (in *inode) place(offset int64) int64 {
 
 func (in *inode) inlines() bool { return in.stored() && in.size <= inlineMax }
 
-// stored reports whether the layout itself stores content of in: all but what went to blocks through Put.
+// stored reports whether the layout holds in's content, as opposed to Put having written it to data
+// blocks.
 func (in *inode) stored() bool { return in.IsDir() || len(in.tail) > 0 }
 
 // ownBlocks reports whether the layout stores in's content in blocks of its own.

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/image/rootfs"
 )
 
-// Probe reports whether this kernel mounts an EROFS file of a directory without a loop device (Linux 6.12 and later),
-// by doing so. Nothing stays mounted. The error is of kind ErrUnsupported when it does not.
+// Probe tests whether the kernel can mount an EROFS file in dir without a loop device (Linux 6.12
+// and later). It returns ErrUnsupported if not. Nothing stays mounted.
 func Probe(dir string) error {
 	f, err := os.CreateTemp(dir, "probe-*.erofs")
 	if err != nil {
@@ -34,7 +34,7 @@ func Probe(dir string) error {
 	return unix.Close(fd)
 }
 
-// open mounts the image at path, attached nowhere, and returns the mount's descriptor.
+// open returns a detached mount of the image at path.
 func open(path string) (int, error) {
 	path, err := filepath.Abs(path)
 	if err != nil {

@@ -1,9 +1,10 @@
-// Package erofs writes a flattened image as one EROFS file, which Linux mounts as it is and a virtual machine takes as
-// its disk. Data is written once, as the layers are read; names and attributes follow at the end. Other than
-// github.com/erofs/go-erofs, which reads the result in the tests, it writes hard links, keeps times in all inodes, and
-// needs no second copy of the data while it works.
+// Package erofs writes a flattened image as one EROFS file, which Linux can mount directly and a
+// virtual machine can use as a disk. File data is written once, as the layers are read; metadata
+// follows at the end. Unlike github.com/erofs/go-erofs, which the tests use to read the result, it
+// writes hard links, keeps timestamps in all inodes, and needs no temporary copy of the data.
 //
-// Format: https://docs.kernel.org/filesystems/erofs.html and https://erofs.docs.kernel.org/en/latest/core_ondisk.html
+// Format: https://docs.kernel.org/filesystems/erofs.html and
+// https://erofs.docs.kernel.org/en/latest/core_ondisk.html
 //
 // May import only image/rootfs, the root package and libraries.
 package erofs
@@ -26,7 +27,7 @@ const (
 	inlineMax = 2048
 	// inlineBudget bounds the memory that inline contents take until they are written.
 	inlineBudget = 16 << 20
-	// sparseCheck is the size of a file from which on it is first checked that the disk has room for it.
+	// sparseCheck is the file size at which Put first checks for free disk space.
 	sparseCheck = 64 << 20
 )
 
@@ -64,7 +65,7 @@ func (w *Writer) Put(r io.Reader, size int64) (rootfs.Handle, error) {
 		w.inline = append(w.inline, data)
 		return rootfs.Handle(-len(w.inline)), nil
 	}
-	if err := w.room(size); err != nil {
+	if err := w.checkSpace(size); err != nil {
 		return 0, err
 	}
 	n, err := io.CopyN(w.buf, r, size)
@@ -79,8 +80,8 @@ func (w *Writer) Put(r io.Reader, size int64) (rootfs.Handle, error) {
 	return rootfs.Handle(at), nil
 }
 
-// room refuses a large file that the disk has no room for before anything of it is written.
-func (w *Writer) room(size int64) error {
+// checkSpace rejects a large file that would not fit on the disk, before any of it is written.
+func (w *Writer) checkSpace(size int64) error {
 	if size < sparseCheck {
 		return nil
 	}
@@ -104,7 +105,7 @@ func (w *Writer) pad(n int64) error {
 
 func blocks(size int64) int64 { return (size + blockSize - 1) / blockSize }
 
-// Drop implements rootfs.Content: the space is given back to the disk by Finish.
+// Drop implements rootfs.Content. Finish frees the space.
 func (w *Writer) Drop(h rootfs.Handle, size int64) error {
 	if h < 0 {
 		w.budget += int(size)
@@ -141,7 +142,7 @@ func (w *Writer) writeAll(l *layout) error {
 	return err
 }
 
-// punch gives the blocks of dropped data back to the disk. A file system that cannot do it keeps them.
+// punch frees the blocks of dropped data, if the file system supports hole punching.
 func (w *Writer) punch() error {
 	for _, e := range w.dropped {
 		err := unix.Fallocate(int(w.f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE,

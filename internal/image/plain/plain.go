@@ -1,7 +1,9 @@
-// Package plain writes a flattened image as an ordinary directory, for kernels that cannot mount an EROFS file.
+// Package plain writes a flattened image as an ordinary directory, for kernels that cannot mount an
+// EROFS file.
 //
-// Data goes to numbered files as the layers are read; at the end these are renamed into the tree. The tree is made in
-// an empty directory, each directory by this package itself, so no link of the image is ever followed.
+// File data goes to numbered files as the layers are read, and those are renamed into the tree at
+// the end. This package creates every directory of the tree itself, so it never follows a symlink
+// from the image.
 //
 // May import only image/rootfs, the root package and libraries.
 package plain
@@ -23,8 +25,8 @@ import (
 type Writer struct {
 	dir  string
 	next rootfs.Handle
-	made map[*rootfs.Node]string // where a node with data or several names lies
-	// Bytes counts the data of the files.
+	made map[*rootfs.Node]string // first path of each hard-linked node
+	// Bytes is the total size of file data.
 	Bytes int64
 }
 
@@ -85,7 +87,7 @@ func (w *Writer) Finish(root *rootfs.Node) error {
 	return unix.Syncfs(int(f.Fd()))
 }
 
-// fill makes what is below the directory n, which lies at path, and then sets n's own attributes.
+// fill creates the children of the directory n at path, and then sets n's own attributes.
 func (w *Writer) fill(path string, n *rootfs.Node) error {
 	for _, name := range n.Names() {
 		child, at := n.Child(name), filepath.Join(path, name)
@@ -136,7 +138,8 @@ func (w *Writer) makeFile(path string, n *rootfs.Node) error {
 	return f.Close()
 }
 
-// attributes sets owner, mode, extended attributes and time, in the order in which none undoes another.
+// attributes sets owner, mode, extended attributes and time, ordered so that no step undoes
+// another.
 func attributes(path string, n *rootfs.Node) error {
 	if err := os.Lchown(path, int(n.UID), int(n.GID)); err != nil {
 		return err

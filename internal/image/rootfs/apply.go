@@ -19,9 +19,8 @@ const (
 	whiteoutOpaque = ".wh..wh..opq"
 )
 
-// Apply lays the layer that r holds as an uncompressed tar stream over the tree. It reads r up to the end of the
-// archive, not to the end of the stream. After an error the tree is of no use. Errors that the layer is to blame for
-// are of kind ErrInvalid.
+// Apply applies a layer, given as an uncompressed tar stream, to the tree. It reads r to the end of
+// the archive, not to EOF. After an error the tree is unusable. A malformed layer gives ErrInvalid.
 func (t *Tree) Apply(r io.Reader) error {
 	t.layer++
 	tr := tar.NewReader(r)
@@ -94,7 +93,7 @@ func (t *Tree) applyWhiteout(dir *Node, base string) error {
 	case base == whiteoutOpaque:
 		return t.removeLower(dir)
 	case strings.HasPrefix(base, whiteoutMeta):
-		return nil // aufs' own files
+		return nil // aufs metadata
 	}
 	name := base[len(whiteout):]
 	if name == "" || name == "." || name == ".." {
@@ -107,13 +106,13 @@ func (t *Tree) applyWhiteout(dir *Node, base string) error {
 	if e.layer < t.layer {
 		return t.remove(dir, name)
 	}
-	if e.node.IsDir() { // the layer put it back: only what was there before goes
+	if e.node.IsDir() { // this layer recreated it, so remove only the lower layers' entries
 		return t.removeLower(e.node)
 	}
 	return nil
 }
 
-// node makes the node that h describes; a hard link is the node that it links to.
+// node creates the node that h describes. For a hard link it returns the target's node.
 func (t *Tree) node(h *tar.Header, r io.Reader) (*Node, error) {
 	if h.Typeflag == tar.TypeLink {
 		return t.linked(h)
@@ -170,7 +169,7 @@ func (t *Tree) linked(h *tar.Header) (*Node, error) {
 	return n, nil
 }
 
-// attributes fills in what h says of n but its data.
+// attributes copies the metadata in h to n.
 func attributes(n *Node, h *tar.Header) error {
 	kind, err := kindOf(h.Typeflag)
 	if err != nil {
@@ -220,8 +219,8 @@ func kindOf(typeflag byte) (uint32, error) {
 
 const paxXattr = "SCHILY.xattr."
 
-// xattrs returns the extended attributes that h carries. Those of overlayfs are left out: in an image that becomes a
-// lower layer they would steer the overlay.
+// xattrs returns h's extended attributes. It drops overlayfs attributes, which would let an image
+// control the overlay mounted on it.
 func xattrs(h *tar.Header) (map[string]string, error) {
 	var out map[string]string
 	for key, value := range h.PAXRecords {

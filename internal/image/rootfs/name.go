@@ -12,11 +12,11 @@ const (
 	maxPath    = 4096
 	maxName    = 255
 	maxSymlink = 4095
-	maxFollow  = 40 // symbolic links followed in one path, as the kernel
+	maxFollow  = 40 // symlinks followed per path, as in the kernel
 )
 
-// split cleans the path of a tar entry and returns its components; none for the root itself. A path may be absolute,
-// which means the root of the image; one that leaves the root is refused.
+// split cleans the path of a tar entry and returns its components, or none for the root. An
+// absolute path is relative to the image's root. Paths containing ".." are rejected.
 func split(path string) ([]string, error) {
 	if len(path) > maxPath {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "path of %d bytes is longer than %d", len(path), maxPath)
@@ -48,8 +48,9 @@ func (t *Tree) Resolve(path string) *Node {
 	return n
 }
 
-// parent returns the directory that holds the last component of parts, following symbolic links on the way inside the
-// tree. Directories that are missing are made, and all on the way count as touched by the present layer.
+// parent returns the directory that contains the last component of parts, following symlinks within
+// the tree. It creates missing directories and marks the whole path as touched by the current
+// layer.
 func (t *Tree) parent(parts []string) (*Node, error) {
 	return t.walk(parts[:len(parts)-1], true)
 }

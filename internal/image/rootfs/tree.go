@@ -1,6 +1,7 @@
-// Package rootfs flattens the layers of an image into one tree of files in memory: whiteouts, opaque directories, hard
-// links and symbolic links in parents are resolved as container engines do, and everything that could reach outside the
-// tree is refused. Only the names and attributes are in memory; the data goes to a Content as it is read.
+// Package rootfs flattens the layers of an image into one in-memory file tree. It resolves
+// whiteouts, opaque directories, hard links and symlinked parents as container engines do, and
+// rejects anything that could escape the tree. Only metadata is kept in memory; file data is
+// streamed to a Content.
 //
 // May import only the root package and libraries.
 package rootfs
@@ -12,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Content takes the data of regular files while layers are read.
+// Content stores the data of regular files while layers are read.
 type Content interface {
 	// Put stores size bytes of r and returns a handle to them. size is above 0.
 	Put(r io.Reader, size int64) (Handle, error)
-	// Drop tells that no file of the tree has the size bytes of h any more.
+	// Drop reports that the tree no longer references the size bytes of h.
 	Drop(h Handle, size int64) error
 }
 
@@ -35,7 +36,7 @@ type Node struct {
 	Data    Handle // of regular files with a Size above 0
 	Target  string // of symbolic links
 	Xattrs  map[string]string
-	Links   int // names that this node has
+	Links   int // hard link count
 
 	children map[string]*entry // of directories
 }
@@ -73,7 +74,7 @@ func (n *Node) Child(name string) *Node {
 	return nil
 }
 
-// Tree is a root file system in the making.
+// Tree is a root file system under construction.
 type Tree struct {
 	root    *Node
 	content Content
@@ -129,7 +130,7 @@ func (t *Tree) remove(dir *Node, name string) error {
 	return t.unlink(e.node)
 }
 
-// unlink counts one name less for n, and drops its data, or what is below it, with the last.
+// unlink decrements n's link count. At zero it drops n's data or children.
 func (t *Tree) unlink(n *Node) error {
 	n.Links--
 	if n.Links > 0 {
@@ -146,7 +147,8 @@ func (t *Tree) unlink(n *Node) error {
 	return nil
 }
 
-// removeLower takes out of dir all that the present layer did not touch: what an opaque directory means.
+// removeLower removes everything under dir that the current layer did not touch. It implements
+// opaque directories.
 func (t *Tree) removeLower(dir *Node) error {
 	for _, name := range dir.Names() {
 		e := dir.children[name]

@@ -1,4 +1,5 @@
-// Package durable writes files so that a crash leaves the old content or the new, and what was reported written is there.
+// Package durable writes files atomically and durably. A crash leaves either the old content or the
+// new, and a successful write survives it.
 //
 // May import only the standard library.
 package durable
@@ -10,14 +11,14 @@ import (
 	"path/filepath"
 )
 
-// ErrNotSynced marks an error of Write after which the file has its new content, but a power cut may bring the old one back.
+// ErrNotSynced means that Write replaced the file, but a power loss may restore the old content.
 var ErrNotSynced = errors.New("replaced, but not synced")
 
-// Write replaces the file at path, which only its owner may read, by one with data. There is one writer of a path at a time.
-// After an error other than ErrNotSynced the file is unchanged.
+// Write atomically replaces the file at path with data, using mode 0600. Only one writer may use a
+// path at a time. After an error other than ErrNotSynced, the file is unchanged.
 func Write(path string, data []byte) error { return WriteMode(path, data, 0o600) }
 
-// WriteMode is Write of a file with the given permissions, whatever the umask.
+// WriteMode is like Write but sets the given permissions, regardless of the umask.
 func WriteMode(path string, data []byte, mode os.FileMode) error {
 	tmp := path + ".tmp"
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
@@ -39,7 +40,8 @@ func WriteMode(path string, data []byte, mode os.FileMode) error {
 	return nil
 }
 
-// Rename syncs the complete file at from and then gives it the name to, so that a power cut leaves no partial file there.
+// Rename syncs the file at from and renames it to to, so that a power loss cannot leave a partial
+// file there.
 func Rename(from, to string) error {
 	f, err := os.Open(from)
 	if err != nil {
@@ -54,7 +56,7 @@ func Rename(from, to string) error {
 	return SyncDir(filepath.Dir(to))
 }
 
-// SyncDir makes durable which names are in a directory: what was made, renamed or removed in it.
+// SyncDir syncs a directory, which makes creations, renames and removals in it durable.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -6,8 +6,9 @@ import (
 	"syscall"
 )
 
-// Trickle returns a writer to f whose writes wait until the disk has taken them. A large file that is synced at its end alone comes to the
-// disk all at once, and everybody else's sync waits behind it. Write about a MiB at a time; f must still be synced.
+// Trickle returns a writer to f that flushes each write to disk. Syncing a large file only at the
+// end would stall all other syncs on that disk. Write about 1 MiB at a time. f must still be
+// synced.
 func Trickle(f *os.File) io.Writer { return trickle{f} }
 
 type trickle struct{ file *os.File }
@@ -17,6 +18,6 @@ func (t trickle) Write(p []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	const writeAndWait = 7 // SYNC_FILE_RANGE_WRITE_AND_WAIT; an error that it reports the sync will not report again
+	const writeAndWait = 7 // SYNC_FILE_RANGE_WRITE_AND_WAIT; fsync does not repeat errors that this reports
 	return n, os.NewSyscallError("sync_file_range", syscall.SyncFileRange(int(t.file.Fd()), 0, 0, writeAndWait))
 }

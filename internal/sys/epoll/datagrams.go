@@ -15,20 +15,21 @@ import (
 const (
 	// BatchSize is how many datagrams a Batch has room for.
 	BatchSize = 32
-	roomEach  = 64 << 10
-	// runMost is how many bytes leave as one for the kernel to cut.
-	runMost     = 64000
-	controlSize = 64 // of IPV6_PKTINFO and UDP_GRO together
+	slotSize  = 64 << 10
+	// maxGSOBytes is the maximum payload of one UDP_SEGMENT send.
+	maxGSOBytes = 64000
+	controlSize = 64 // fits IPV6_PKTINFO and UDP_GRO
 )
 
-// Peer is a client of UDP as the kernel names it, with its scope, and the address of this machine that it speaks to.
+// Peer is a UDP client's socket address, including its scope, and the local address that it sends
+// to.
 type Peer struct {
-	sa    unix.RawSockaddrInet6 // of either family: they share their beginning
+	sa    unix.RawSockaddrInet6 // also holds IPv4; both families start with the same fields
 	size  uint32
-	local netip.Addr // zero: that of the socket
+	local netip.Addr // zero means the socket's own address
 }
 
-// Addr is whose datagrams the peer's are.
+// Addr returns the peer's address.
 func (p *Peer) Addr() netip.AddrPort {
 	if p.sa.Family == unix.AF_INET {
 		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(&p.sa))
@@ -41,10 +42,11 @@ func (p *Peer) Addr() netip.AddrPort {
 	return netip.AddrPortFrom(ip, p.sa.Port<<8|p.sa.Port>>8)
 }
 
-// Local is the address of this machine that the peer speaks to; the zero Addr where its socket has one alone.
+// Local returns the local address that the peer sends to. It is zero if the socket is bound to a
+// single address.
 func (p *Peer) Local() netip.Addr { return p.local }
 
-// PeerAt is the Peer whose Addr and Local these are.
+// PeerAt returns the Peer with the given Addr and Local.
 func PeerAt(addr netip.AddrPort, local netip.Addr) Peer {
 	p := Peer{local: local}
 	port := addr.Port()<<8 | addr.Port()>>8
@@ -53,25 +55,26 @@ func PeerAt(addr netip.AddrPort, local netip.Addr) Peer {
 		p.size = unix.SizeofSockaddrInet4
 		return p
 	}
-	scope, _ := strconv.ParseUint(addr.Addr().Zone(), 10, 32) // none: 0
+	scope, _ := strconv.ParseUint(addr.Addr().Zone(), 10, 32) // 0 if there is no zone
 	p.sa = unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: port, Addr: addr.Addr().As16(), Scope_id: uint32(scope)}
 	p.size = unix.SizeofSockaddrInet6
 	return p
 }
 
-// Batch is datagrams that are received in one call and sent in one call. What the kernel has put together of one sender's
-// (UDP_GRO) stays together, and what one sender sent in a row of one size is sent as one for the kernel to cut (UDP_SEGMENT), so
-// that bulk passes the network's layers once and not once for each datagram.
+// Batch holds datagrams that are received or sent in one system call. Datagrams that the kernel
+// coalesced (UDP_GRO) stay together. Consecutive datagrams of one sender and size are sent as one
+// message for the kernel to segment (UDP_SEGMENT). Bulk traffic thus passes through the network
+// stack once per run instead of once per datagram.
 type Batch struct {
-	got      [BatchSize]message
-	sent     [BatchSize]message
-	firsts   [BatchSize + 1]int // of the slots that each of sent is of
-	parts    [BatchSize]unix.Iovec
-	peers    [BatchSize]Peer
-	segments [BatchSize]uint16 // 0: one datagram
-	heard    [BatchSize][controlSize]byte
-	said     [BatchSize][controlSize]byte
-	room     []byte
+	received    [BatchSize]message
+	sent        [BatchSize]message
+	firsts      [BatchSize + 1]int // index of the first slot of each message in sent
+	parts       [BatchSize]unix.Iovec
+	peers       [BatchSize]Peer
+	segments    [BatchSize]uint16 // GRO segment size; 0 for a single datagram
+	recvControl [BatchSize][controlSize]byte
+	sendControl [BatchSize][controlSize]byte
+	buf         []byte
 }
 
 // message is a struct mmsghdr.
@@ -80,41 +83,42 @@ type message struct {
 	size uint32
 }
 
-// NewBatch returns an empty Batch. Its room takes memory as far as it was ever used.
+// NewBatch returns an empty Batch. Its buffer uses physical memory only where it has been written.
 func NewBatch() *Batch {
-	b := &Batch{room: make([]byte, BatchSize*roomEach)}
+	b := &Batch{buf: make([]byte, BatchSize*slotSize)}
 	for i := range b.parts {
-		b.parts[i].Base = &b.room[i*roomEach]
-		b.got[i].hdr.Name, b.got[i].hdr.Iov = (*byte)(unsafe.Pointer(&b.peers[i].sa)), &b.parts[i]
-		b.got[i].hdr.SetIovlen(1)
+		b.parts[i].Base = &b.buf[i*slotSize]
+		b.received[i].hdr.Name, b.received[i].hdr.Iov = (*byte)(unsafe.Pointer(&b.peers[i].sa)), &b.parts[i]
+		b.received[i].hdr.SetIovlen(1)
 	}
 	return b
 }
 
-// Receive fills the slots from the at-th on, of which there must be one, with what waits on fd, and returns how many.
+// Receive reads pending datagrams from fd into the slots starting at index at, which must be less
+// than BatchSize. It returns the number of slots filled.
 func (b *Batch) Receive(fd int32, at int) (int, syscall.Errno) {
 	for i := at; i < BatchSize; i++ {
-		b.parts[i].SetLen(roomEach)
-		b.got[i].hdr.Namelen = uint32(unsafe.Sizeof(b.peers[i].sa))
-		b.got[i].hdr.Control = &b.heard[i][0]
-		b.got[i].hdr.SetControllen(controlSize)
+		b.parts[i].SetLen(slotSize)
+		b.received[i].hdr.Namelen = uint32(unsafe.Sizeof(b.peers[i].sa))
+		b.received[i].hdr.Control = &b.recvControl[i][0]
+		b.received[i].hdr.SetControllen(controlSize)
 	}
 	n, _, errno := syscall.RawSyscall6(
-		unix.SYS_RECVMMSG, uintptr(fd), uintptr(unsafe.Pointer(&b.got[at])), uintptr(BatchSize-at), unix.MSG_DONTWAIT, 0, 0)
+		unix.SYS_RECVMMSG, uintptr(fd), uintptr(unsafe.Pointer(&b.received[at])), uintptr(BatchSize-at), unix.MSG_DONTWAIT, 0, 0)
 	if errno != 0 {
 		return 0, errno
 	}
 	for i := at; i < at+int(n); i++ {
-		b.parts[i].SetLen(int(b.got[i].size))
-		b.peers[i].size, b.peers[i].local, b.segments[i] = b.got[i].hdr.Namelen, netip.Addr{}, 0
-		b.listen(i)
+		b.parts[i].SetLen(int(b.received[i].size))
+		b.peers[i].size, b.peers[i].local, b.segments[i] = b.received[i].hdr.Namelen, netip.Addr{}, 0
+		b.parseControl(i)
 	}
 	return int(n), 0
 }
 
-// listen reads what the kernel says of slot i.
-func (b *Batch) listen(i int) {
-	rest := b.heard[i][:b.got[i].hdr.Controllen]
+// parseControl parses the control messages of slot i.
+func (b *Batch) parseControl(i int) {
+	rest := b.recvControl[i][:b.received[i].hdr.Controllen]
 	for len(rest) >= unix.SizeofCmsghdr {
 		h := (*unix.Cmsghdr)(unsafe.Pointer(&rest[0]))
 		size := int(h.Len)
@@ -138,10 +142,10 @@ func (b *Batch) listen(i int) {
 	}
 }
 
-// Peer is whom slot i is from.
+// Peer returns the sender of slot i.
 func (b *Batch) Peer(i int) *Peer { return &b.peers[i] }
 
-// Run returns the end of the run of slots from i on, before end, that have one sender.
+// Run returns the end of the longest run of slots in [i, end) that starts at i and has one sender.
 func (b *Batch) Run(i, end int) int {
 	j := i + 1
 	for j < end && b.same(i, j) {
@@ -156,12 +160,12 @@ func (b *Batch) same(i, j int) bool {
 		return false
 	}
 	if p.sa.Family == unix.AF_INET {
-		return p.sa.Flowinfo == q.sa.Flowinfo // where the address of IPv4 is
+		return p.sa.Flowinfo == q.sa.Flowinfo // the IPv4 address overlays this field
 	}
 	return p.sa.Addr == q.sa.Addr && p.sa.Scope_id == q.sa.Scope_id
 }
 
-// Size is how many bytes the slots from i to before end have.
+// Size returns the number of bytes in slots [i, end).
 func (b *Batch) Size(i, end int) int {
 	n := 0
 	for ; i < end; i++ {
@@ -170,20 +174,20 @@ func (b *Batch) Size(i, end int) int {
 	return n
 }
 
-// Address makes p whom the slots from i to before end go to.
+// Address sets the destination of slots [i, end) to p.
 func (b *Batch) Address(i, end int, p *Peer) {
 	for ; i < end; i++ {
 		b.peers[i] = *p
 	}
 }
 
-// Send sends the slots from i to before end on fd: to their peers or, where it is connected, to its own. It returns the
-// first slot that was not sent, and why; end and 0 when all were. What a datagram is too long for, or where no way leads, is lost,
-// as datagrams may be, and the rest is sent.
+// Send sends slots [i, end) on fd, to their peers or, if connected is set, to the socket's peer. It
+// returns the first unsent slot and the error, or end and 0. Datagrams that are too long or
+// unroutable are dropped, and the rest are sent.
 func (b *Batch) Send(fd int32, i, end int, connected bool) (int, syscall.Errno) {
 	whole := true
 	for i < end {
-		n := b.gather(i, end, connected, whole)
+		n := b.buildMessages(i, end, connected, whole)
 		sent, _, errno := syscall.RawSyscall6(
 			unix.SYS_SENDMMSG, uintptr(fd), uintptr(unsafe.Pointer(&b.sent[0])), uintptr(n), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, 0, 0)
 		switch {
@@ -193,9 +197,9 @@ func (b *Batch) Send(fd int32, i, end int, connected bool) (int, syscall.Errno) 
 		case errno == unix.EINTR:
 		case errno == unix.EAGAIN || errno == unix.ENOBUFS || errno == unix.ECONNREFUSED:
 			return i, errno
-		case whole && (b.firsts[1] > i+1 || b.segments[i] != 0): // no device on the way can cut it
+		case whole && (b.firsts[1] > i+1 || b.segments[i] != 0): // segmentation offload is unavailable on this route
 			if b.segments[i] != 0 {
-				b.cut(fd, i, connected)
+				b.sendSegments(fd, i, connected)
 				i++
 				continue
 			}
@@ -207,13 +211,14 @@ func (b *Batch) Send(fd int32, i, end int, connected bool) (int, syscall.Errno) 
 	return end, 0
 }
 
-// gather makes messages of the slots from i to before end, and returns how many; runs as one where whole.
-func (b *Batch) gather(i, end int, connected, whole bool) int {
+// buildMessages builds the messages for slots [i, end) and returns their number. If whole is set,
+// each run becomes one message.
+func (b *Batch) buildMessages(i, end int, connected, whole bool) int {
 	n := 0
 	for ; i < end; n++ {
 		j := i + 1
 		if whole && b.segments[i] == 0 {
-			j = b.run(i, end)
+			j = b.gsoRun(i, end)
 		}
 		segment := int(b.segments[i])
 		if j > i+1 {
@@ -227,8 +232,8 @@ func (b *Batch) gather(i, end int, connected, whole bool) int {
 		if !connected {
 			m.hdr.Name, m.hdr.Namelen, local = (*byte)(unsafe.Pointer(&b.peers[i].sa)), b.peers[i].size, b.peers[i].local
 		}
-		if size := say(&b.said[n], local, segment); size > 0 {
-			m.hdr.Control = &b.said[n][0]
+		if size := putControl(&b.sendControl[n], local, segment); size > 0 {
+			m.hdr.Control = &b.sendControl[n][0]
 			m.hdr.SetControllen(size)
 		}
 		b.firsts[n] = i
@@ -238,13 +243,14 @@ func (b *Batch) gather(i, end int, connected, whole bool) int {
 	return n
 }
 
-// run returns the end of the run of slots from i on that the kernel could cut from one: of one size, but for a shorter last.
-func (b *Batch) run(i, end int) int {
+// gsoRun returns the end of the run starting at slot i that can be sent with UDP_SEGMENT. All of
+// its datagrams have one size, except that the last may be shorter.
+func (b *Batch) gsoRun(i, end int) int {
 	size := int(b.parts[i].Len)
 	all, j := size, i+1
 	for size > 0 && j < end && b.segments[j] == 0 && b.same(i, j) {
 		next := int(b.parts[j].Len)
-		if next == 0 || next > size || all+next > runMost {
+		if next == 0 || next > size || all+next > maxGSOBytes {
 			break
 		}
 		all += next
@@ -256,13 +262,13 @@ func (b *Batch) run(i, end int) int {
 	return j
 }
 
-// cut sends each of the datagrams that are together in slot i.
-func (b *Batch) cut(fd int32, i int, connected bool) {
+// sendSegments sends the coalesced datagrams of slot i one by one.
+func (b *Batch) sendSegments(fd int32, i int, connected bool) {
 	m := message{}
 	var control [controlSize]byte
 	if !connected {
 		m.hdr.Name, m.hdr.Namelen = (*byte)(unsafe.Pointer(&b.peers[i].sa)), b.peers[i].size
-		if n := say(&control, b.peers[i].local, 0); n > 0 {
+		if n := putControl(&control, b.peers[i].local, 0); n > 0 {
 			m.hdr.Control = &control[0]
 			m.hdr.SetControllen(n)
 		}
@@ -276,11 +282,11 @@ func (b *Batch) cut(fd int32, i int, connected bool) {
 	}
 }
 
-// Datagrams are what is in the slots from i to before end, one by one.
+// Datagrams yields the individual datagrams in slots [i, end).
 func (b *Batch) Datagrams(i, end int) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for ; i < end; i++ {
-			data, size := b.room[i*roomEach:][:b.parts[i].Len], int(b.segments[i])
+			data, size := b.buf[i*slotSize:][:b.parts[i].Len], int(b.segments[i])
 			if size == 0 && !yield(data) {
 				return
 			}
@@ -295,7 +301,7 @@ func (b *Batch) Datagrams(i, end int) iter.Seq[[]byte] {
 	}
 }
 
-// SendPrefixed is Send on a connected fd of datagrams that each begin with prefix.
+// SendPrefixed is like Send on a connected socket, but prepends prefix to each datagram.
 func (b *Batch) SendPrefixed(fd int32, i, end int, prefix []byte) (int, syscall.Errno) {
 	for ; i < end; i++ {
 		for d := range b.Datagrams(i, i+1) {
@@ -314,9 +320,9 @@ func (b *Batch) SendPrefixed(fd int32, i, end int, prefix []byte) (int, syscall.
 	return end, 0
 }
 
-// say writes what the kernel is to know of a message, and returns how much that is: the address that it is from, and where to
-// cut it.
-func say(to *[controlSize]byte, local netip.Addr, segment int) int {
+// putControl writes the control messages for a source address and segment size, and returns their
+// length.
+func putControl(to *[controlSize]byte, local netip.Addr, segment int) int {
 	n := 0
 	add := func(level, kind int32, size int) unsafe.Pointer {
 		h := (*unix.Cmsghdr)(unsafe.Pointer(&to[n]))
@@ -338,10 +344,11 @@ func say(to *[controlSize]byte, local netip.Addr, segment int) int {
 	return n
 }
 
-// datagramQueue is how much may wait on a socket that many clients send to.
+// datagramQueue is the receive buffer size of a listening socket.
 const datagramQueue = 4 << 20
 
-// ListenDatagrams is ListenShared for UDP: network is udp4 or udp6. Each client's datagrams come in on one of the sockets.
+// ListenDatagrams is ListenShared for UDP; network is udp4 or udp6. All of a client's datagrams
+// arrive on the same socket.
 func ListenDatagrams(network, addr string, n int) (fds []int32, at *net.UDPAddr, err error) {
 	probe, err := net.ListenPacket(network, addr)
 	if err != nil {
@@ -367,14 +374,14 @@ func ListenDatagrams(network, addr string, n int) (fds []int32, at *net.UDPAddr,
 func bindDatagrams(addr netip.AddrPort) (int32, error) {
 	family, sa := sockaddr(addr)
 	options := []option{{unix.SOL_SOCKET, unix.SO_REUSEPORT, 1}}
-	everywhere := addr.Addr().IsUnspecified() // then answers must say which address they are from
+	wildcard := addr.Addr().IsUnspecified() // replies must then set their source address
 	switch {
 	case family == unix.AF_INET6:
 		options = append(options, option{unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1})
-		if everywhere {
+		if wildcard {
 			options = append(options, option{unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1})
 		}
-	case everywhere:
+	case wildcard:
 		options = append(options, option{unix.IPPROTO_IP, unix.IP_PKTINFO, 1})
 	}
 	fd, err := datagramSocket(family, options...)
@@ -391,14 +398,14 @@ func bindDatagrams(addr netip.AddrPort) (int32, error) {
 	return int32(fd), nil
 }
 
-// ConnectDatagrams returns a socket that sends to addr, for client as with Connect, and hears nobody else.
+// ConnectDatagrams returns a UDP socket connected to addr. client is as for Connect.
 func ConnectDatagrams(addr netip.AddrPort, client netip.Addr) (int32, error) {
 	family, sa := sockaddr(addr)
 	fd, err := datagramSocket(family)
 	if err != nil {
 		return -1, fmt.Errorf("open socket: %w", err)
 	}
-	speakFor(fd, client)
+	setClientIP(fd, client)
 	if err := unix.Connect(fd, sa); err != nil {
 		unix.Close(fd)
 		return -1, fmt.Errorf("connect to %s: %w", addr, err)
@@ -415,6 +422,6 @@ func datagramSocket(family int, options ...option) (int, error) {
 		unix.Close(fd)
 		return -1, err
 	}
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, 1) // or each comes by itself
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, 1) // optional
 	return fd, nil
 }

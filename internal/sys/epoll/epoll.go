@@ -1,5 +1,6 @@
-// Package epoll is the kernel interface of event loops: readiness, non-blocking sockets, listening sockets that the loops of
-// one process share. It holds no policy and keeps no state.
+// Package epoll wraps the system calls that event loops need: readiness polling, non-blocking
+// sockets, and listening sockets shared by the loops of one process. It contains no policy and
+// keeps no state.
 //
 // May import only the standard library and golang.org/x/sys.
 package epoll
@@ -15,22 +16,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The calls on the request path skip the scheduler's hand-off: all sockets are non-blocking, so none takes long.
+// Calls on the request path use RawSyscall to bypass the Go scheduler. That is safe because all
+// sockets are non-blocking.
 
-// Recv reads what waits on fd into p, which is not empty. 0 without an error is the end of the stream.
+// Recv reads available data from fd into p, which must not be empty. It returns 0 with no error at
+// EOF.
 func Recv(fd int32, p []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.RawSyscall6(syscall.SYS_RECVFROM, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), 0, 0, 0)
 	return int(n), errno
 }
 
-// Peek is Recv that leaves what it reads on fd.
+// Peek is like Recv but does not consume the data.
 func Peek(fd int32, p []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.RawSyscall6(
 		syscall.SYS_RECVFROM, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_PEEK, 0, 0)
 	return int(n), errno
 }
 
-// Send writes as much of p, which is not empty, as the socket takes.
+// Send writes as much of p as the socket accepts. p must not be empty.
 func Send(fd int32, p []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.RawSyscall6(
 		syscall.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_NOSIGNAL, 0, 0)
@@ -44,7 +47,7 @@ func Splice(from, to int32, n int) (int, syscall.Errno) {
 	return int(moved), errno
 }
 
-// Vector is what a gathering send needs, kept by the loop so that it is not allocated.
+// Vector holds the structures for a vectored send. A loop reuses one to avoid allocation.
 type Vector struct {
 	msg unix.Msghdr
 	iov [3]unix.Iovec
@@ -63,7 +66,7 @@ func (v *Vector) Send(fd int32, parts ...[]byte) (int, syscall.Errno) {
 	return int(n), errno
 }
 
-// Accept takes a connection that waits on the listening socket fd, and fills in whom it is from.
+// Accept accepts a pending connection on fd and stores the peer's address in from.
 func Accept(fd int32, from *unix.RawSockaddrAny) (int32, syscall.Errno) {
 	size := uint32(unsafe.Sizeof(*from))
 	n, _, errno := syscall.RawSyscall6(
@@ -72,7 +75,7 @@ func Accept(fd int32, from *unix.RawSockaddrAny) (int32, syscall.Errno) {
 	return int32(n), errno
 }
 
-// AddrOf is what sa says, or the zero value when it is no internet address.
+// AddrOf converts sa. It returns the zero value if sa is not an IP address.
 func AddrOf(sa *unix.RawSockaddrAny) netip.AddrPort {
 	switch sa.Addr.Family {
 	case unix.AF_INET:
@@ -85,8 +88,8 @@ func AddrOf(sa *unix.RawSockaddrAny) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Connect begins a connection to addr for client, or the node itself: see speakFor. Connected tells how it went once the socket is
-// writable.
+// Connect starts a non-blocking connection to addr on behalf of client, or of the node itself; see
+// setClientIP. Once the socket is writable, Connected returns the result.
 func Connect(addr netip.AddrPort, client netip.Addr) (int32, error) {
 	family, sa := sockaddr(addr)
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -94,7 +97,7 @@ func Connect(addr netip.AddrPort, client netip.Addr) (int32, error) {
 		return -1, fmt.Errorf("open socket: %w", err)
 	}
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
-	speakFor(fd, client)
+	setClientIP(fd, client)
 	if err := unix.Connect(fd, sa); err != nil && err != unix.EINPROGRESS {
 		unix.Close(fd)
 		return -1, fmt.Errorf("connect to %s: %w", addr, err)
@@ -102,10 +105,11 @@ func Connect(addr netip.AddrPort, client netip.Addr) (int32, error) {
 	return int32(fd), nil
 }
 
-// speakFor has a replica on this node see client as the sender of what fd sends to it: the rules of package network take the address from
-// the priority of its packets, and nothing else on the way there minds that. Without CAP_NET_RAW, or for a client that has no IPv4
-// address, the sender stays the node.
-func speakFor(fd int, client netip.Addr) {
+// setClientIP makes a replica on this node see client as the source address of fd's packets. It
+// stores the address in SO_PRIORITY, where the rules of package network read it. Nothing else on
+// that path uses the priority. Without CAP_NET_RAW, or for a client without an IPv4 address, the
+// source remains the node.
+func setClientIP(fd int, client netip.Addr) {
 	if client = client.Unmap(); client.Is4() && !client.IsLoopback() {
 		a := client.As4()
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, int(binary.NativeEndian.Uint32(a[:])))
@@ -119,7 +123,7 @@ func sockaddr(addr netip.AddrPort) (int, unix.Sockaddr) {
 	return unix.AF_INET6, &unix.SockaddrInet6{Addr: addr.Addr().As16(), Port: int(addr.Port())}
 }
 
-// Connected returns why a connection that was begun failed, or nil.
+// Connected returns the error of a connection started by Connect, or nil.
 func Connected(fd int32) error {
 	errno, err := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_ERROR)
 	switch {
@@ -131,8 +135,8 @@ func Connected(fd int32) error {
 	return nil
 }
 
-// ListenShared opens n sockets on addr that share its connections; network is as for net.Listen. It fails when anything else
-// listens there: sharing is for this process only.
+// ListenShared opens n SO_REUSEPORT sockets on addr; network is as for net.Listen. It fails if the
+// address is already in use, so the port is shared only within this process.
 func ListenShared(network, addr string, n int) (fds []int32, at *net.TCPAddr, err error) {
 	probe, err := net.Listen(network, addr)
 	if err != nil {
@@ -165,7 +169,7 @@ func listenOne(at *net.TCPAddr, onlySix bool) (int32, error) {
 	options := []option{
 		{unix.SOL_SOCKET, unix.SO_REUSEADDR, 1},
 		{unix.SOL_SOCKET, unix.SO_REUSEPORT, 1},
-		{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1}, // inherited by what is accepted, as the next
+		{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1}, // accepted sockets inherit this option and the next
 		{unix.IPPROTO_TCP, unix.TCP_NODELAY, 1},
 	}
 	if family == unix.AF_INET6 {
@@ -190,7 +194,7 @@ func listenOne(at *net.TCPAddr, onlySix bool) (int32, error) {
 	return int32(fd), nil
 }
 
-// option is one of a socket.
+// option is a socket option.
 type option struct{ level, name, value int }
 
 func set(fd int, options []option) error {
@@ -202,7 +206,8 @@ func set(fd int, options []option) error {
 	return nil
 }
 
-// Add watches fd for events. What they report carries gen, so that a loop knows events of a socket that is closed by then.
+// Add watches fd for events. Events carry the generation gen, so that a loop can recognize stale
+// events of a closed socket.
 func Add(ep int, fd int32, gen uint32, events uint32) error {
 	ev := unix.EpollEvent{Events: events, Fd: fd, Pad: int32(gen)}
 	return unix.EpollCtl(ep, unix.EPOLL_CTL_ADD, int(fd), &ev)
@@ -214,7 +219,7 @@ func Mod(ep int, fd int32, gen uint32, events uint32) error {
 	return unix.EpollCtl(ep, unix.EPOLL_CTL_MOD, int(fd), &ev)
 }
 
-// Poll looks without waiting.
+// Poll returns the number of ready events without blocking.
 func Poll(ep int, events []unix.EpollEvent) int {
 	n, _, errno := syscall.RawSyscall6(
 		syscall.SYS_EPOLL_PWAIT, uintptr(ep), uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), 0, 0, 0)
@@ -224,7 +229,7 @@ func Poll(ep int, events []unix.EpollEvent) int {
 	return int(n)
 }
 
-// HasMore reports whether there is something to read that was not read, be it the end.
+// HasMore reports whether fd has unread data or an unread EOF.
 func HasMore(fd int32) bool {
 	const closeWait = 8 // include/net/tcp_states.h
 	if n, err := unix.IoctlGetInt(int(fd), unix.TIOCINQ); err == nil && n > 0 {

@@ -7,17 +7,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mailbox has functions run by an event loop. Post may be called from anywhere; Read and Close are the loop's.
+// Mailbox queues functions for an event loop to run. Any goroutine may call Post. Only the loop may
+// call Read and Close.
 type Mailbox struct {
-	FD int32 // readable when there is mail
+	FD int32 // readable when functions are queued
 
 	mu     sync.Mutex
 	closed bool
 	mail   []func()
-	inbox  []func() // the mail that is being read
+	inbox  []func() // the functions that Read is running
 }
 
-// NewMailbox returns a Mailbox whose FD the epoll instance poll watches, edge-triggered and with tag 0.
+// NewMailbox returns a Mailbox and adds its FD to the epoll instance poll, edge-triggered and with
+// generation 0.
 func NewMailbox(poll int) (*Mailbox, error) {
 	fd, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
 	if err != nil {
@@ -30,7 +32,7 @@ func NewMailbox(poll int) (*Mailbox, error) {
 	return &Mailbox{FD: int32(fd)}, nil
 }
 
-// Post has f run by the loop, unless the mailbox is closed.
+// Post queues f for the loop, unless the mailbox is closed.
 func (m *Mailbox) Post(f func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -39,14 +41,14 @@ func (m *Mailbox) Post(f func()) {
 	}
 	if m.mail = append(m.mail, f); len(m.mail) == 1 {
 		one := [8]byte{0: 1}
-		_, _ = unix.Write(int(m.FD), one[:]) // can only fail when a wake-up is pending already
+		_, _ = unix.Write(int(m.FD), one[:]) // fails only if a wake-up is already pending
 	}
 }
 
-// Read runs what was posted before it was called.
+// Read runs the functions that were posted before the call.
 func (m *Mailbox) Read() {
 	var count [8]byte
-	_, _ = unix.Read(int(m.FD), count[:]) // an empty counter is no matter
+	_, _ = unix.Read(int(m.FD), count[:]) // an empty counter is harmless
 	m.mu.Lock()
 	m.inbox, m.mail = m.mail, m.inbox[:0]
 	m.mu.Unlock()
@@ -56,7 +58,7 @@ func (m *Mailbox) Read() {
 	}
 }
 
-// Close drops what is posted and not read.
+// Close closes the mailbox and drops any queued functions.
 func (m *Mailbox) Close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -1,8 +1,12 @@
-// Package handover is the wire between a gateway, or a session store, and the one that takes its place: listening sockets first, then, when
-// the next one is ready, connections one by one, with what was read and not used or not yet written, and all the while
-// what is in flight in the former one.
+// Package handover is the protocol by which a gateway or session store passes its sockets to its
+// successor. The old process first sends its listening sockets. Once the successor is ready, it
+// sends its connections one by one with their buffered data, along with updates of its in-flight
+// request counts.
 //
-//	next ── connects ─► former: a listener each ─► "listeners" ─► next: "ready" ─► former: clients, relays, flows, counts … end
+//	new: connects
+//	old: Listener for each address, then Listeners
+//	new: Ready
+//	old: Client, Relay, Flow, Flows and Counts messages, then closes
 //
 // May import only the standard library and golang.org/x/sys.
 package handover
@@ -26,24 +30,24 @@ type Kind string
 
 const (
 	Listener  Kind = "listener"  // files: the sockets that share an address
-	Listeners Kind = "listeners" // there are no more
-	Ready     Kind = "ready"     // of the next gateway: it accepts now
-	Client    Kind = "client"    // files: a client's connection between two requests; of the session store with its state
+	Listeners Kind = "listeners" // all listeners have been sent
+	Ready     Kind = "ready"     // from the successor: it is accepting connections
+	Client    Kind = "client"    // files: an idle client connection; the session store adds State
 	Relay     Kind = "relay"     // files: a client's connection and its replica's
-	Flow      Kind = "flow"      // files: the socket to the replica of a client of UDP
-	Flows     Kind = "flows"     // all flows of a socket have come
-	Counts    Kind = "counts"    // what is in flight
+	Flow      Kind = "flow"      // files: a UDP client's socket to its replica
+	Flows     Kind = "flows"     // all flows of a socket have been sent
+	Counts    Kind = "counts"    // in-flight request counts
 )
 
-// Message is what is said at a time. Files come with it.
+// Message is one protocol message. File descriptors may accompany it.
 type Message struct {
 	Kind   Kind            `json:"kind"`
-	Name   string          `json:"name,omitempty"`   // of a listener: network and address
-	Socket int             `json:"socket,omitempty"` // which of a listener's a flow came in on
+	Name   string          `json:"name,omitempty"`   // a listener's network and address
+	Socket int             `json:"socket,omitempty"` // index of the listener's socket that a flow arrived on
 	Client netip.AddrPort  `json:"client,omitzero"`
-	To     netip.Addr      `json:"to,omitzero"`     // of this machine's: which one a flow's client speaks to
-	Token  []byte          `json:"token,omitempty"` // of the session that a flow is of
-	In     []byte          `json:"in,omitempty"`    // read from the client and not used
+	To     netip.Addr      `json:"to,omitzero"`     // the local address that a flow's client sends to
+	Token  []byte          `json:"token,omitempty"` // the flow's session token
+	In     []byte          `json:"in,omitempty"`    // read from the client but not yet consumed
 	Out    []byte          `json:"out,omitempty"`   // to be written to the client
 	State  json.RawMessage `json:"state,omitempty"`
 
@@ -54,11 +58,12 @@ type Message struct {
 	ClientEnded  bool           `json:"clientEnded,omitempty"`
 	ReplicaEnded bool           `json:"replicaEnded,omitempty"`
 
-	Revision int64          `json:"revision,omitempty"` // of the table that InFlight goes by
-	InFlight map[string]int `json:"inFlight,omitempty"` // by replica; all of them
+	Revision int64          `json:"revision,omitempty"` // of the routing table that InFlight refers to
+	InFlight map[string]int `json:"inFlight,omitempty"` // by replica; a complete snapshot
 }
 
-// MaxBuffered is how much a connection may have read or to write to be passed on.
+// MaxBuffered is the most unconsumed or unwritten data that a connection may have and still be
+// handed over.
 const MaxBuffered = 64 << 10
 
 const (
@@ -66,7 +71,7 @@ const (
 	maxFiles   = 200
 )
 
-// Conn is one side of a hand-over. One goroutine may send while another receives.
+// Conn is one side of a handover. One goroutine may send while another receives.
 type Conn struct {
 	conn *net.UnixConn
 	buf  []byte
@@ -77,7 +82,7 @@ func newConn(c *net.UnixConn) *Conn {
 	return &Conn{conn: c, buf: make([]byte, maxMessage)}
 }
 
-// Pair returns both sides of a hand-over.
+// Pair returns both sides of a handover.
 func Pair() (a, b *Conn, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -96,7 +101,7 @@ func Pair() (a, b *Conn, err error) {
 	return both[0], both[1], nil
 }
 
-// Send sends m with files, which stay the caller's.
+// Send sends m along with files. The caller keeps ownership of the files.
 func (c *Conn) Send(m Message, files ...int) error {
 	text, err := json.Marshal(m)
 	if err != nil {
@@ -115,8 +120,8 @@ func (c *Conn) Send(m Message, files ...int) error {
 	return nil
 }
 
-// Receive returns the next message and its files, which are the caller's. An error means that the other side is gone, or
-// is none.
+// Receive returns the next message and its files, which the caller must close. An error means that
+// the peer disconnected or does not speak this protocol.
 func (c *Conn) Receive() (m Message, files []int, err error) {
 	rights := make([]byte, unix.CmsgSpace(4*maxFiles))
 	n, rn, flags, _, err := c.conn.ReadMsgUnix(c.buf, rights)
@@ -166,11 +171,11 @@ func CloseAll(files []int) {
 	}
 }
 
-// readyWithin is how long the next process may take from the listeners to Ready.
-const readyWithin = time.Minute
+// readyTimeout is how long the successor may take to send Ready after receiving the listeners.
+const readyTimeout = time.Minute
 
-// Offer sends the sockets that listen at each name, and waits until the other side is ready. An error means that it went away
-// before.
+// Offer sends the listening sockets for each name and waits until the successor is ready. An error
+// means that the successor did not become ready.
 func (c *Conn) Offer(listeners func(send func(name string, files []int))) error {
 	var errs []error
 	listeners(func(name string, files []int) {
@@ -179,9 +184,9 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 		}
 	})
 	if err := errors.Join(errs...); err != nil {
-		return err // before the message that says that all were sent
+		return err // do not claim that all were sent
 	}
-	if err := errors.Join(c.Send(Message{Kind: Listeners}), c.Within(readyWithin)); err != nil {
+	if err := errors.Join(c.Send(Message{Kind: Listeners}), c.Within(readyTimeout)); err != nil {
 		return err
 	}
 	m, files, err := c.Receive()
@@ -195,7 +200,7 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 	return nil
 }
 
-// Within has Receive fail when nothing came for d; 0 is for ever.
+// SetTimeout sets the deadline for Receive to d from now. Zero removes the deadline.
 func (c *Conn) Within(d time.Duration) error {
 	if d == 0 {
 		return c.conn.SetReadDeadline(time.Time{})
@@ -203,26 +208,26 @@ func (c *Conn) Within(d time.Duration) error {
 	return c.conn.SetReadDeadline(time.Now().Add(d))
 }
 
-// Close ends the hand-over.
+// Close ends the handover.
 func (c *Conn) Close() error { return c.conn.Close() }
 
-// Estate is what a former process leaves to the next. A nil one is empty.
+// State is what a successor inherits from the old process. A nil State is empty.
 type Estate struct {
 	*Conn
 	mu        sync.Mutex
 	listeners map[string][]int
 }
 
-// claimTime bounds how long one that is asked for its sockets, and may hang, is waited for.
-const claimTime = 10 * time.Second
+// claimTimeout bounds the wait for the sockets of an old process, which may be hung.
+const claimTimeout = 10 * time.Second
 
-// Claim asks the process that answers at path for its sockets; nil when none answers.
+// Claim requests the sockets of the process listening at path. It returns nil if there is none.
 func Claim(path string) (*Estate, error) {
 	c, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: path, Net: "unixpacket"})
 	if err != nil {
-		return nil, nil //nolint:nilerr // nobody there: nothing to take over
+		return nil, nil //nolint:nilerr // no old process to take over from
 	}
-	if err := c.SetReadDeadline(time.Now().Add(claimTime)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(claimTimeout)); err != nil {
 		return nil, fmt.Errorf("inherit listeners: %w", err)
 	}
 	e, err := Inherit(newConn(c))
@@ -232,7 +237,7 @@ func Claim(path string) (*Estate, error) {
 	return e, e.Within(0)
 }
 
-// Inherit takes the listening sockets of the process at the other side of c.
+// Inherit receives the listening sockets of the process at the other end of c.
 func Inherit(c *Conn) (*Estate, error) {
 	e := &Estate{Conn: c, listeners: map[string][]int{}}
 	for {
@@ -248,7 +253,7 @@ func Inherit(c *Conn) (*Estate, error) {
 	}
 }
 
-// Take returns the sockets that listen at name; none: nil. They are the caller's.
+// Take returns the sockets that listen at name, or nil. The caller owns them.
 func (e *Estate) Take(name string) []int {
 	if e == nil {
 		return nil
@@ -260,7 +265,8 @@ func (e *Estate) Take(name string) []int {
 	return files
 }
 
-// Refuse closes what was not taken, and leaves the rest to the former process, which goes on.
+// Abort cancels the handover and closes the listeners that were not taken. The old process keeps
+// serving.
 func (e *Estate) Refuse() {
 	if e == nil {
 		return
@@ -269,7 +275,8 @@ func (e *Estate) Refuse() {
 	e.Close()
 }
 
-// Begin tells the former process that this one accepts. What was not taken is closed.
+// Begin tells the old process that this one is accepting connections. It closes the listeners that
+// were not taken.
 func (e *Estate) Begin() error {
 	e.closeRest()
 	return e.Send(Message{Kind: Ready})
@@ -284,7 +291,7 @@ func (e *Estate) closeRest() {
 	clear(e.listeners)
 }
 
-// Accept returns the next process that asks at l.
+// Accept waits for a successor to connect to l.
 func Accept(l *net.UnixListener) (*Conn, error) {
 	c, err := l.AcceptUnix()
 	if err != nil {

@@ -1,10 +1,13 @@
 // Package logfile bounds the log files of Holdfast's own processes.
 //
-// Each process rotates its own log, so the bound holds while the agent is away. It copies the log to NAME.1 and truncates
-// it, using only descriptors that it inherited: the gateway may not open or rename files there, and a process and its
-// successor share the log during a handover. The log is standard output and error, so it gets panics too. NAME.1 takes
-// the place of standard input, which these processes do not read, which survives an upgrade by execve, and which their
-// children do not inherit.
+// Each process rotates its own log, so the bound holds while the agent is down. It copies the log
+// to NAME.1 and truncates it, using only inherited descriptors. That is necessary because the
+// gateway may not open or rename files there, and because a process shares the log with its
+// successor during a handover.
+//
+// The log is standard output and error, so it also receives panics. NAME.1 is passed as standard
+// input: these processes do not read it, it survives an upgrade by execve, and their children do
+// not inherit it.
 //
 // May import only the standard library and x/sys.
 package logfile
@@ -78,8 +81,9 @@ func openedAs(f *os.File, mode int) bool {
 	return err == nil && flags&(unix.O_ACCMODE|unix.O_APPEND) == mode|unix.O_APPEND
 }
 
-// Write appends p. Use it for output whose rate others control: it keeps the bound at any rate, and this process's
-// rotation loses none of it. A line that is written past it, between the copy and the truncation, is lost.
+// Write appends p. Use it for output whose rate is controlled externally: it enforces the bound at
+// any rate, and this process's rotation never loses it. Output that bypasses Write is lost if it
+// arrives between the copy and the truncation.
 func (l *Log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +93,7 @@ func (l *Log) Write(p []byte) (int, error) {
 	return l.current.Write(p)
 }
 
-// Bound rotates the log when it has reached Limit, now and until ctx ends.
+// Bound rotates the log whenever it reaches Limit, until ctx is done.
 func (l *Log) Bound(ctx context.Context) {
 	if l.previous == nil {
 		return
@@ -124,8 +128,8 @@ func (l *Log) rotateIfFull() error {
 		return err
 	}
 	if err = l.previous.Truncate(0); err == nil {
-		const most = Limit + 2*checkBytes // of a log that has grown further, the end is kept
+		const most = Limit + 2*checkBytes // if the log is larger, keep its end
 		_, err = io.Copy(l.previous, io.NewSectionReader(l.current, max(0, info.Size()-most), most+checkBytes))
 	}
-	return errors.Join(err, l.current.Truncate(0)) // also without a copy: a full disk needs the space
+	return errors.Join(err, l.current.Truncate(0)) // truncate even if the copy failed, to free a full disk
 }

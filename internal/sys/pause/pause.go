@@ -1,4 +1,6 @@
-// Package pause waits for a time, and between retries. It may import only the standard library.
+// Package pause provides cancelable sleeps and retry backoff.
+//
+// May import only the standard library.
 package pause
 
 import (
@@ -6,7 +8,7 @@ import (
 	"time"
 )
 
-// For waits for d, or until ctx ends: then it returns ctx's cause.
+// For waits for d. If ctx is done first, it returns ctx's cause.
 func For(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -14,18 +14,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// UnknownExit is the exit code of a process whose real one nobody kept.
+// UnknownExit is the exit code reported when the real one cannot be recovered.
 const UnknownExit = 255
 
-// Exit returns the exit code of a process that has ended, 128 and the signal for one that was killed. It reaps a child of this
-// process; of others the code is known while they are zombies, and from Linux 6.15 on for as long as the pidfd is open, else it
-// is UnknownExit. startTime is the process's Stat.StartTime.
+// Exit returns the exit code of an exited process, or 128+signal if it was killed. It reaps the
+// process if that is a child of the caller. The code of any other process is available while it is
+// a zombie and, since Linux 6.15, for as long as the pidfd is open. Otherwise the code is
+// UnknownExit. startTime is the process's Stat.StartTime.
 func Exit(fd, pid int, startTime uint64) (code int, ended bool) {
 	code, ended, err := Reap(fd, unix.WNOHANG)
 	if err == nil {
 		return code, ended
 	}
-	if !Ended(fd) { // another's child
+	if !Ended(fd) { // not our child
 		return 0, false
 	}
 	if s, err := ReadStat(pid); err == nil && s.State == 'Z' && s.StartTime == startTime {
@@ -37,7 +38,8 @@ func Exit(fd, pid int, startTime uint64) (code int, ended bool) {
 	return UnknownExit, true
 }
 
-// Reap waits for a child of this process to end, unless flags have unix.WNOHANG. It is unix.ECHILD for the child of another.
+// Reap reaps a child of this process. It blocks until the child exits, unless flags include
+// unix.WNOHANG. It returns unix.ECHILD for another process's child.
 func Reap(fd, flags int) (code int, ended bool, err error) {
 	var info struct { // siginfo_t as waitid(2) fills it in
 		signo, errno, code, _ int32
@@ -52,7 +54,7 @@ func Reap(fd, flags int) (code int, ended bool, err error) {
 	}
 	const exited = 1 // CLD_EXITED
 	switch {
-	case errors.Is(err, unix.EAGAIN): // the pidfd does not block
+	case errors.Is(err, unix.EAGAIN): // the pidfd is non-blocking
 		return 0, false, nil
 	case err != nil || info.pid == 0:
 		return 0, false, err
@@ -69,7 +71,7 @@ func codeOf(status syscall.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// lastStatus asks for the wait status of a process that was reaped.
+// lastStatus returns the wait status of an already reaped process.
 func lastStatus(fd int) (syscall.WaitStatus, bool) {
 	// struct pidfd_info of <linux/pidfd.h>, first version.
 	var info struct {
@@ -86,10 +88,10 @@ func lastStatus(fd int) (syscall.WaitStatus, bool) {
 	return syscall.WaitStatus(info.exit), errno == 0 && info.mask&infoExit != 0
 }
 
-// Stat is what /proc/PID/stat tells of a process (proc_pid_stat(5)).
+// Stat holds fields of /proc/PID/stat; see proc_pid_stat(5).
 type Stat struct {
-	State     byte   // 'Z': it has ended, and nobody waited for it
-	StartTime uint64 // in clock ticks after the boot: with the ID it names a process for ever
+	State     byte   // 'Z' for a zombie
+	StartTime uint64 // in clock ticks since boot; with the PID it identifies the process
 	exit      syscall.WaitStatus
 }
 

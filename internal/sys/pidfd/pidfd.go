@@ -1,7 +1,9 @@
 //go:build linux
 
-// Package pidfd finds, watches and ends processes that need not be children of this one (pidfd_open(2)). It may import only
-// the standard library and golang.org/x/sys.
+// Package pidfd finds, watches and signals processes that need not be children of this one; see
+// pidfd_open(2).
+//
+// May import only the standard library and golang.org/x/sys.
 package pidfd
 
 import (
@@ -18,10 +20,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is a process that was there when it was opened. Its ID may be another's by now; the Process never is.
+// Process is a handle to a process. Unlike a PID, it can never come to refer to another process.
 type Process struct{ file *os.File }
 
-// Open returns the process with the ID. It is os.ErrProcessDone when there is none.
+// Open returns the process with the given PID, or os.ErrProcessDone if there is none.
 func Open(pid int) (*Process, error) {
 	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) {
@@ -33,16 +35,17 @@ func Open(pid int) (*Process, error) {
 	return &Process{os.NewFile(uintptr(fd), "pidfd")}, nil
 }
 
-// Of makes the pidfd fd a Process, which closes it.
+// Of wraps the pidfd fd in a Process, which takes ownership of it.
 func Of(fd int) (*Process, error) {
 	err := unix.SetNonblock(fd, true)
 	return &Process{os.NewFile(uintptr(fd), "pidfd")}, err
 }
 
-// Close lets go of the process, which goes on.
+// Close closes the handle. The process keeps running.
 func (p *Process) Close() error { return p.file.Close() }
 
-// Signal sends sig. It is os.ErrProcessDone when the process has ended and was waited for, os.ErrClosed when p is closed.
+// Signal sends sig. It returns os.ErrProcessDone if the process has been reaped, and os.ErrClosed
+// if p is closed.
 func (p *Process) Signal(sig syscall.Signal) error {
 	err := p.Use(func(fd int) error { return unix.PidfdSendSignal(fd, sig, nil, 0) })
 	if errors.Is(err, unix.ESRCH) {
@@ -51,7 +54,8 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	return err
 }
 
-// Use calls f with the process's pidfd, which stays open until f returns; it is os.ErrClosed when p is closed.
+// Use calls f with the pidfd, which stays open until f returns. It returns os.ErrClosed if p is
+// closed.
 func (p *Process) Use(f func(fd int) error) error {
 	conn, err := p.file.SyscallConn()
 	if err != nil {
@@ -64,16 +68,17 @@ func (p *Process) Use(f func(fd int) error) error {
 	return used
 }
 
-// Until calls over at once and whenever something has happened to the process, until it reports true. It fails when p is closed.
-func (p *Process) Until(over func(fd int) bool) error {
+// Until calls done immediately and then on each pidfd event, until done returns true. It fails if p
+// is closed.
+func (p *Process) Until(done func(fd int) bool) error {
 	conn, err := p.file.SyscallConn()
 	if err != nil {
 		return err
 	}
-	return conn.Read(func(fd uintptr) bool { return over(int(fd)) })
+	return conn.Read(func(fd uintptr) bool { return done(int(fd)) })
 }
 
-// Wait returns when the process has ended, or ctx's cause. No two may wait at once.
+// Wait blocks until the process exits, or returns ctx's cause. It must not be called concurrently.
 func (p *Process) Wait(ctx context.Context) error {
 	defer p.file.SetReadDeadline(time.Time{})                                          //nolint:errcheck // of a wait that was given up
 	defer context.AfterFunc(ctx, func() { p.file.SetReadDeadline(time.Unix(1, 0)) })() //nolint:errcheck // as above
@@ -84,16 +89,16 @@ func (p *Process) Wait(ctx context.Context) error {
 	return err
 }
 
-// Ended reports whether the process of a pidfd has.
+// Exited reports whether the pidfd's process has exited.
 func Ended(fd int) bool {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
 	return err == nil && n > 0
 }
 
-// End asks a process to end, by SIGTERM, and waits until it has. One that is gone is no error.
+// Terminate sends SIGTERM to a process and waits for it to exit. A missing process is not an error.
 func End(ctx context.Context, pid int) error { return end(ctx, pid, unix.SIGTERM) }
 
-// Kill is End for a process that does not listen any more.
+// Kill is like Terminate but sends SIGKILL.
 func Kill(ctx context.Context, pid int) error { return end(ctx, pid, unix.SIGKILL) }
 
 func end(ctx context.Context, pid int, sig syscall.Signal) error {
@@ -111,8 +116,9 @@ func end(ctx context.Context, pid int, sig syscall.Signal) error {
 	return p.Wait(ctx)
 }
 
-// Listener asks the kernel who listens on a unix socket: the process's own word for its ID is that of its PID namespace, which
-// need not be ours. It is 0 for one that is in a namespace out of sight.
+// Listener returns the PID of the process listening on a Unix socket. It asks the kernel, because a
+// self-reported PID would be relative to that process's own PID namespace. The PID is 0 if the
+// process is not visible in the caller's namespace.
 func Listener(ctx context.Context, socket string) (pid int, err error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -126,9 +132,9 @@ func Listener(ctx context.Context, socket string) (pid int, err error) {
 	return int(peer.Pid), nil
 }
 
-// Peer asks the kernel who is at the other end of a unix socket, or was when it was connected.
+// Peer returns the credentials of a Unix socket's peer, as of connection time.
 func Peer(conn net.Conn) (peer *unix.Ucred, err error) {
-	err = ask(conn, func(fd int) (err error) {
+	err = withFD(conn, func(fd int) (err error) {
 		peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 		return err
 	})
@@ -138,16 +144,16 @@ func Peer(conn net.Conn) (peer *unix.Ucred, err error) {
 // PeerGroups returns the supplementary groups of Peer.
 func PeerGroups(conn net.Conn) (groups []uint32, err error) {
 	const size = 4                       // of a gid_t
-	groups = make([]uint32, 64)          // more than most are in
+	groups = make([]uint32, 64)          // usually enough
 	length := uint32(size * len(groups)) // socklen_t
-	err = ask(conn, func(fd int) error {
+	err = withFD(conn, func(fd int) error {
 		for {
 			_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS,
 				uintptr(unsafe.Pointer(unsafe.SliceData(groups))), uintptr(unsafe.Pointer(&length)), 0)
 			switch errno {
 			case 0:
 				return nil
-			case unix.ERANGE: // length is what it takes
+			case unix.ERANGE: // length now holds the required size
 				groups = make([]uint32, length/size)
 			default:
 				return errno
@@ -160,8 +166,8 @@ func PeerGroups(conn net.Conn) (groups []uint32, err error) {
 	return groups[:length/size], nil
 }
 
-// ask calls f with the file descriptor of a unix socket.
-func ask(conn net.Conn, f func(fd int) error) error {
+// withFD calls f with the file descriptor of a Unix socket.
+func withFD(conn net.Conn, f func(fd int) error) error {
 	local, ok := conn.(*net.UnixConn)
 	if !ok {
 		return errors.New("not a connection to a socket")

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel commands ask the kernel, so that only a real container answers.
+// kernel lists the commands that need a real container.
 var kernel = map[string]command{
 	"user": user, "status": status, "cwd": cwd, "hostname": hostname, "read": read, "write": write, "stat": stat,
 	"list": list, "alloc": alloc, "spin": spin, "fork": fork, "orphan": orphan, "fds": fds, "rlimit": rlimit,
@@ -102,7 +102,7 @@ func list(p Process, args []string) int {
 	return fail(p, err)
 }
 
-// alloc MIB: touches so much memory, then sleeps
+// alloc MIB: touches that much memory, then sleeps
 func alloc(p Process, args []string) int {
 	mib, err := strconv.Atoi(args[0])
 	if err != nil {
@@ -154,7 +154,7 @@ func fork(p Process, args []string) int {
 
 // orphan: leaves a dead grandchild to PID 1 and waits until it is reaped
 func orphan(p Process, args []string) int {
-	if len(args) > 0 { // the child: starts one that ends, and does not wait for it
+	if len(args) > 0 { // the child: start a process that exits, and do not wait for it
 		child := exec.Command(p.Args[0], "exit", "0")
 		if err := child.Start(); err != nil {
 			return fail(p, err)
@@ -178,8 +178,8 @@ func orphan(p Process, args []string) int {
 	return 1
 }
 
-// fds: open file descriptors, their mode and what they are, but for the one that this call and those that Go's poller
-// opens
+// fds: open file descriptors with their mode and target, except those opened by this command and
+// Go's poller
 func fds(p Process, _ []string) int {
 	entries, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -205,7 +205,8 @@ func fds(p Process, _ []string) int {
 
 // rlimit: soft and hard limit of open files
 func rlimit(p Process, _ []string) int {
-	// Go raises the soft limit as it starts and gives the old one to children only: /proc tells the truth for the hard.
+	// Go raises the soft limit at startup and restores it only for children. The hard limit in
+	// /proc is accurate.
 	data, err := os.ReadFile("/proc/self/limits")
 	for line := range strings.Lines(string(data)) {
 		if strings.HasPrefix(line, "Max core file size") || strings.HasPrefix(line, "Max open files") || strings.HasPrefix(line, "Max locked memory") {
@@ -226,7 +227,7 @@ func terminal(p Process, _ []string) int {
 	return fail(p, err)
 }
 
-// resized ROWS: waits for SIGWINCH until the terminal has so many, and prints its size
+// resized ROWS: waits for SIGWINCH until the terminal has that many rows, and prints its size
 func resized(p Process, args []string) int {
 	fmt.Fprintln(p.Stdout, "ready")
 	for range p.Signals {

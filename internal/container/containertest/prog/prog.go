@@ -10,25 +10,25 @@ import (
 	"syscall"
 )
 
-// Process is the program's surroundings.
+// Process is the program's environment.
 type Process struct {
 	Args    []string // path, command, its arguments
 	Env     []string
 	Stdin   io.Reader
 	Stdout  io.Writer
 	Stderr  io.Writer
-	Signals <-chan syscall.Signal // what Catches says is caught
+	Signals <-chan syscall.Signal // delivered only to commands for which Catches is true
 	Killed  <-chan struct{}       // the fake's SIGKILL; nil in a real process
 }
 
 type command func(p Process, args []string) int
 
-// commands that need nothing but Process.
+// plain lists the commands that need only a Process.
 var plain = map[string]command{
 	"exit": exit, "print": printBoth, "lines": lines, "sleep": sleep, "catch": catch, "ignore": ignore, "cat": cat, "env": env,
 }
 
-// Catches reports whether the command catches signals; all others die of them.
+// Catches reports whether the command handles signals. All other commands are killed by them.
 func Catches(name string) bool { return name == "catch" || name == "ignore" || name == "resized" }
 
 // Plain reports whether the command is one that the fake runtime can run too.

@@ -1,17 +1,19 @@
 //go:build linux
 
-// Package initproc is what runs in a container before its program does. It has two parts.
+// Package initproc is the code that runs in a container before the container's program. It has two
+// parts.
 //
-// The zygote is this same binary, executed once per runtime from a copy of itself that nobody can write to, under the
-// name Name. It does nothing but clone children, which become children of its own parent (CLONE_PARENT).
+// The zygote is this binary, executed once per runtime from a read-only copy with Name as argv[0].
+// It only clones children, which become children of the zygote's parent (CLONE_PARENT).
 //
-// A child never returns to Go's scheduler: it reads a Program (a list of system calls, decided and laid out by package
-// linux), performs it, answers, and waits for the next one, until a program ends in execve. That costs no second
-// start of the Go runtime, and a waiting child shares nearly all its memory with the zygote.
+// A child never returns to the Go scheduler. It reads a program (a list of system calls built by
+// package native), runs it, replies, and waits for the next, until a program ends in execve. This
+// avoids starting the Go runtime again, and a waiting child shares nearly all of its memory with
+// the zygote.
 //
-// The package's init function is the one exception to the rule that nothing here happens in init: a hook in a leaf
-// package runs before the other packages of a big binary are initialised, which keeps the zygote small, and it works in
-// every binary, test binaries included, without a call in main.
+// This package is the project's one exception to the rule against init functions. The init of a
+// leaf package runs before the rest of a large binary is initialized, which keeps the zygote small.
+// It also works in every binary, including tests, without a call in main.
 //
 // May import only small packages of the standard library.
 package initproc

@@ -7,7 +7,8 @@ import (
 	"unsafe" // also for go:linkname
 )
 
-// These are the runtime's own guards around a fork: signals are blocked during it, and the child's handlers are reset. Package syscall uses them the same way.
+// These are the Go runtime's fork hooks, which package syscall uses in the same way. They block
+// signals during the fork and reset the child's handlers.
 
 //go:linkname beforeFork syscall.runtime_BeforeFork
 func beforeFork()
@@ -18,8 +19,9 @@ func afterFork()
 //go:linkname afterForkInChild syscall.runtime_AfterForkInChild
 func afterForkInChild()
 
-// clone makes a child that serves programs from the socket ctl and never returns. All in it and below must not grow
-// the stack, allocate or take a lock: other threads of this process do not exist in the child.
+// clone creates a child that serves programs from the socket ctl and never returns. This function
+// and its callees must not grow the stack, allocate or take a lock, because the child has none of
+// this process's other threads.
 //
 //go:noinline
 //go:norace

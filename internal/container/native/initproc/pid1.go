@@ -7,14 +7,15 @@ import (
 	"unsafe"
 )
 
-// initFork goes on as the child in a new process; the caller becomes the container's PID 1 and never returns.
+// initFork forks and returns in the child. The parent becomes the container's PID 1 and never
+// returns.
 //
 //go:nosplit
 //go:norace
 //go:nocheckptr
 func initFork() syscall.Errno {
 	blockSignals()
-	// Not clone3: filters refuse it, since they cannot look at its flags.
+	// Seccomp filters reject clone3, because they cannot inspect its flags.
 	pid, _, errno := syscall.RawSyscall6(syscall.SYS_CLONE, uintptr(syscall.SIGCHLD), 0, 0, 0, 0, 0)
 	if errno != 0 || pid == 0 {
 		return errno
@@ -32,7 +33,7 @@ func blockSignals() {
 	syscall.RawSyscall6(syscall.SYS_RT_SIGPROCMASK, sigBlock, uintptr(unsafe.Pointer(&sigset)), 0, 8, 0, 0)
 }
 
-// becomeInit is the rest of a PID 1's life: with forked above it, or alone when that is 0.
+// becomeInit is the main loop of PID 1. forked is the main process, or 0 if there is none.
 //
 //go:nosplit
 //go:norace
@@ -47,7 +48,7 @@ func becomeInit() {
 
 const sigBlock = 0 // SIG_BLOCK
 
-// reapAndForward waits for one signal (sigset, all of them, is blocked) and handles it.
+// reapAndForward waits for one signal and handles it. All signals must be blocked.
 //
 //go:nosplit
 //go:norace
@@ -59,7 +60,7 @@ func reapAndForward() {
 		return
 	}
 	if errno != 0 {
-		exit(125) // the container's own filter forbids it: an init that cannot wait would spin
+		exit(125) // the container's seccomp filter forbids the call; exit rather than spin
 	}
 	if sig != uintptr(syscall.SIGCHLD) && forked == 0 {
 		exit(0)
@@ -83,7 +84,7 @@ func reapAndForward() {
 	}
 }
 
-// exitCode is what a shell would call the status: 128+signal for a killed process.
+// exitCode converts a wait status to a shell exit code: 128+signal for a killed process.
 //
 //go:nosplit
 //go:norace

@@ -2,48 +2,51 @@
 
 package initproc
 
-// An Op is one step of a Program: a system call, or one of the Op… numbers below.
+// An Op is one step of a program: a system call, or one of the Op… numbers below.
 //
-// Memory that a call reads or writes lies in the program's own image, and pointers are offsets into it: Program.Relocs
-// lists every place in the image (arguments of ops included) that holds one. A bit in Regs says that the argument is
-// the number of a register instead of a value.
+// Memory that a call reads or writes is part of the program's image, and pointers are offsets into
+// it. The table at Header.Relocs lists every pointer in the image, including op arguments. A set
+// bit in Regs marks an argument as a register number instead of a value.
 type Op struct {
 	NR    uint32
 	Flags uint16
 	Regs  uint8 // bit i: Args[i] is a register
 	Dst   uint8 // register that receives the result; NoReg for none
 	Okay  int32 // this errno counts as success, and result 0
-	Skip  int32 // on success skip as many ops
+	Skip  int32 // number of ops to skip on success
 	Args  [6]uint64
 }
 
 // Flags of an Op.
 const (
-	// IgnoreError goes on whatever the call returned.
+	// IgnoreError continues after any error.
 	IgnoreError = 1 << iota
-	// Try goes on when the file is not there or may not be executed, and remembers the latter for OpFail.
+	// Try continues if the file is missing or not executable, and remembers EACCES for OpFail.
 	Try
 	// MinusOne stores ^0 in Dst when the call failed and that was ignored.
 	MinusOne
 )
 
-// NoReg as Dst throws the result away.
+// NoReg as Dst discards the result.
 const NoReg = 0xff
 
-// Registers is their number. The first ones hold the descriptors that came with the program: 0 is the program itself.
+// Registers is the number of registers. The first ones hold the descriptors sent with the program;
+// register 0 is the program itself.
 const Registers = 48
 
 // Op numbers that are not system calls.
 const (
-	// OpFork clones with Args[0] as clone flags. The parent answers with the child's pid and exits. It is a program's last
-	// op: the child waits for the next program, so that its answers come after that one.
+	// OpFork clones with Args[0] as clone flags. The parent replies with the child's PID and exits.
+	// It must be the last op: the child then waits for the next program, so its replies follow the
+	// parent's.
 	OpFork = 1<<16 + iota
-	// OpInit forks; the child goes on, the parent becomes a PID 1 that reaps all, forwards signals to the child, and
-	// exits as the child does.
+	// OpInit forks, and the child continues the program. The parent becomes a PID 1 that reaps
+	// zombies, forwards signals to the child, and exits with the child's status.
 	OpInit
-	// OpHold makes the process a PID 1 that reaps all and exits with 0 at any other signal. It is a program's last op.
+	// OpHold makes the process a PID 1 that reaps zombies and exits with 0 on any signal but
+	// SIGCHLD. It must be the last op.
 	OpHold
-	// OpAnswer answers success with the registers and waits for the next program.
+	// OpReply replies with success and the registers, then waits for the next program.
 	OpAnswer
 	// OpFail fails with the error that Try remembered, else with Args[0].
 	OpFail
@@ -52,20 +55,22 @@ const (
 	// OpExit exits with status Args[0].
 	OpExit
 
-	// Ops is how many there are. A process of another build that knows another number understands other programs.
+	// Ops is the number of special ops. It doubles as the program format's version.
 	Ops = iota
 )
 
-// Header is the message that announces a Program; descriptors come with it, the first being the program's image.
+// Header is the message that announces a program. It carries descriptors, of which the first is the
+// program's image.
 type Header struct {
 	Size   uint64 // of the image
 	Ops    uint64 // offset of the first Op
 	NumOps uint64
-	Relocs uint64 // offset of the offsets of pointers
+	Relocs uint64 // offset of the relocation table
 	NumRel uint64
 }
 
-// Answer is a child's reply to a program, followed by its registers. A successful execve answers by closing the socket.
+// Reply is a child's reply to a program, followed by its registers. A successful execve closes the
+// socket instead.
 type Answer struct {
 	Index int32 // of the op that failed
 	Errno int32 // 0: success
@@ -75,5 +80,5 @@ type Answer struct {
 // MaxFiles is how many descriptors can come with one program.
 const MaxFiles = 14
 
-// FirstFree is the lowest descriptor that means nothing to a child: below are its standard streams and its sockets.
+// FirstFree is the lowest descriptor that a child does not use for its standard streams or sockets.
 const FirstFree = 5

@@ -7,13 +7,13 @@ import (
 	"unsafe"
 )
 
-// What follows lives in the data segment since a child must not allocate; each child has its own copy.
+// These variables are global because a child must not allocate. Each child has its own copy.
 var (
 	cloneArgs struct {
 		flags, pidfd, childTID, parentTID, exitSignal, stack, stackSize, tls, setTID, setTIDSize, cgroup uint64
 	}
-	header Header
-	answer struct {
+	header   Header
+	response struct {
 		Answer
 		regs [Registers]int64
 	}
@@ -37,8 +37,9 @@ const (
 	opSize        = unsafe.Sizeof(Op{})
 )
 
-// serve performs programs that arrive over ctl, for ever. ctl is either a listening socket, to which a runtime connects
-// and, when that died, another; or a connected one, whose end is the child's.
+// serve runs the programs that arrive on ctl and never returns. If ctl is a listening socket, the
+// child accepts one runtime after another. If it is a connected socket, the child exits when it
+// closes.
 //
 //go:nosplit
 //go:norace
@@ -52,7 +53,7 @@ func serve(ctl uintptr) {
 		for receive() {
 			base := mapImage()
 			if errno := syscall.Errno(perform(base)); errno != 0 {
-				answer.Errno = int32(errno)
+				response.Errno = int32(errno)
 				reply()
 				exit(1)
 			}
@@ -75,7 +76,7 @@ func accept() (listening bool) {
 		switch errno {
 		case syscall.EINTR:
 			continue
-		case syscall.EINVAL: // connected; ctlFD stays, so that FirstFree is
+		case syscall.EINVAL: // already connected; keep ctlFD open, so that new descriptors start at FirstFree
 			syscall.RawSyscall(syscall.SYS_DUP3, ctlFD, connFD, syscall.O_CLOEXEC)
 			return false
 		case 0:
@@ -89,7 +90,8 @@ func accept() (listening bool) {
 	}
 }
 
-// receive waits for a program and puts its descriptors into the registers. False: the runtime is gone.
+// receive waits for a program and puts its descriptors in the registers. It returns false if the
+// runtime disconnected.
 //
 //go:nosplit
 //go:norace
@@ -115,7 +117,7 @@ func receive() bool {
 	hdr := (*syscall.Cmsghdr)(unsafe.Pointer(&control))
 	count := (uintptr(hdr.Len) - syscall.SizeofCmsghdr) / 4
 	for i := uintptr(0); i < count && i < MaxFiles; i++ {
-		answer.regs[i] = int64(*(*int32)(unsafe.Add(unsafe.Pointer(&control), syscall.SizeofCmsghdr+4*i)))
+		response.regs[i] = int64(*(*int32)(unsafe.Add(unsafe.Pointer(&control), syscall.SizeofCmsghdr+4*i)))
 	}
 	return true
 }
@@ -126,7 +128,7 @@ func receive() bool {
 //go:norace
 //go:nocheckptr
 func mapImage() unsafe.Pointer {
-	fd := uintptr(answer.regs[0])
+	fd := uintptr(response.regs[0])
 	addr, _, errno := syscall.RawSyscall6(syscall.SYS_MMAP, 0, uintptr(header.Size),
 		syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_PRIVATE, fd, 0)
 	if errno != 0 {
@@ -141,7 +143,8 @@ func mapImage() unsafe.Pointer {
 	return base
 }
 
-// perform runs the program's ops in order. It returns the error of the one that failed, whose index is then in answer.
+// perform runs the program's ops in order. If one fails, it returns the errno and leaves the op's
+// index in response.
 //
 //go:nosplit
 //go:norace
@@ -150,10 +153,10 @@ func perform(base unsafe.Pointer) uintptr {
 	denied = 0
 	for i := uintptr(0); i < uintptr(header.NumOps); i++ {
 		op := (*Op)(unsafe.Add(base, uintptr(header.Ops)+opSize*i))
-		answer.Index = int32(i)
+		response.Index = int32(i)
 		for a := uintptr(0); a < 6; a++ {
 			if op.Regs&(1<<a) != 0 {
-				op.Args[a] = uint64(answer.regs[op.Args[a]])
+				op.Args[a] = uint64(response.regs[op.Args[a]])
 			}
 		}
 		result, errno := step(op)
@@ -172,7 +175,7 @@ func perform(base unsafe.Pointer) uintptr {
 			return uintptr(errno)
 		}
 		if op.Dst != NoReg {
-			answer.regs[op.Dst] = int64(result)
+			response.regs[op.Dst] = int64(result)
 		}
 	}
 	return 0
@@ -191,7 +194,7 @@ func step(op *Op) (uintptr, syscall.Errno) {
 		forked = 0
 		becomeInit()
 	case OpAnswer:
-		answer.Errno = 0
+		response.Errno = 0
 		reply()
 		return 0, 0
 	case OpFail:
@@ -223,8 +226,8 @@ func fork(flags uintptr) syscall.Errno {
 	}
 	pid, _, errno := syscall.RawSyscall(sysClone3, uintptr(unsafe.Pointer(&cloneArgs)), cloneArgsSize, 0)
 	if errno == 0 && pid != 0 {
-		answer.Errno = 0
-		answer.PID = int64(pid)
+		response.Errno = 0
+		response.PID = int64(pid)
 		reply()
 		exit(0)
 	}
@@ -235,7 +238,7 @@ func fork(flags uintptr) syscall.Errno {
 //go:norace
 //go:nocheckptr
 func reply() {
-	syscall.RawSyscall(syscall.SYS_WRITE, connFD, uintptr(unsafe.Pointer(&answer)), unsafe.Sizeof(answer))
+	syscall.RawSyscall(syscall.SYS_WRITE, connFD, uintptr(unsafe.Pointer(&response)), unsafe.Sizeof(response))
 }
 
 //go:nosplit

@@ -12,8 +12,8 @@ import (
 // Name is the argv[0] under which this binary becomes a zygote instead of running main.
 const Name = "holdfast-init"
 
-// RequestFD is the zygote's end of its SOCK_SEQPACKET socket. A request is a Request with the child's control socket;
-// the answer a Response.
+// RequestFD is the zygote's end of its SOCK_SEQPACKET socket. The zygote reads a Request with the
+// child's control socket attached, and writes a Response.
 const RequestFD = 3
 
 // Request asks the zygote for a child.
@@ -21,7 +21,7 @@ type Request struct {
 	Flags uint64 // clone flags; CLONE_PARENT is added
 }
 
-// Response tells the child's pid as the zygote sees it, or why there is none.
+// Response holds the child's PID in the zygote's namespace, or the errno from clone.
 type Response struct {
 	PID   int64
 	Errno int64
@@ -31,13 +31,13 @@ func init() {
 	if len(os.Args) == 1 && os.Args[0] == Name {
 		debug.SetGCPercent(-1)
 		zygote()
-		exit(0) // no exit handler has anything to do here; the race detector's waits for a second
+		exit(0) // skip exit hooks; the race detector's sleeps for a second
 	}
 }
 
 // zygote serves requests until the runtime closes the socket.
 func zygote() {
-	const dumpable = 0 // nothing in a container may look into it or its children
+	const dumpable = 0 // keep containers from inspecting the zygote or its children
 	if _, _, errno := syscall.RawSyscall(syscall.SYS_PRCTL, syscall.PR_SET_DUMPABLE, dumpable, 0); errno != 0 {
 		os.Exit(1)
 	}

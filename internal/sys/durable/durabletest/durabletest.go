@@ -1,5 +1,8 @@
-// Package durabletest makes writes, syncs and renames fail, one after the other. It intercepts the system calls with
-// seccomp_unotify(2), so the code under test needs no hooks and cannot bypass it. May import the standard library and x/sys/unix.
+// Package durabletest injects failures into writes, syncs and renames, one call at a time. It
+// intercepts the system calls with seccomp_unotify(2), so the code under test needs no hooks and
+// cannot bypass it.
+//
+// May import the standard library and x/sys/unix.
 package durabletest
 
 import (
@@ -55,9 +58,9 @@ func Run(t *testing.T, scenarios map[string]Scenario) {
 }
 
 type fault struct {
-	skip    int    // calls that are still to succeed
-	lasting bool   // all calls after the first that fails do so too
-	hit     string // that call
+	skip    int    // calls to allow before failing
+	lasting bool   // all later calls fail too
+	hit     string // the first call that failed
 }
 
 type injector struct {
@@ -88,7 +91,8 @@ func (in *injector) try(t *testing.T, name string, scenario Scenario, f fault) b
 	return f.hit != ""
 }
 
-// calls are the intercepted system calls, and which argument is the file descriptor; -1: none is.
+// calls maps each intercepted system call to its name and the index of its descriptor argument, or
+// -1.
 var calls = map[int32]struct {
 	name string
 	fd   int
@@ -98,8 +102,9 @@ var calls = map[int32]struct {
 	unix.SYS_RENAMEAT: {"rename", -1}, unix.SYS_RENAMEAT2: {"rename", -1},
 }
 
-// intercept installs the filter on all threads and returns its listener. The Go runtime's own writes pass, as it cannot wait for a
-// goroutine: those to standard error, and those of 8 bytes, which wake its poller.
+// intercept installs the filter on all threads and returns its listener. It exempts the Go
+// runtime's own writes, which cannot wait for a goroutine: those to standard error, and the 8-byte
+// writes that wake the poller.
 func intercept() (listener uintptr, err error) {
 	const nr, arg0, arg2 = 0, 16, 32 // offsets in struct seccomp_data
 	load := func(offset uint32) unix.SockFilter {
@@ -146,7 +151,7 @@ type response struct {
 	flags uint32
 }
 
-// serve answers intercepted calls until the process ends.
+// serve responds to intercepted calls until the process exits.
 func (in *injector) serve(listener uintptr) {
 	for {
 		var req request

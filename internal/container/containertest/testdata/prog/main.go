@@ -26,7 +26,7 @@ func main() {
 			caught <- s.(syscall.Signal)
 		}
 	}()
-	time.AfterFunc(1<<62, func() {}) // while a timer runs, waiting for ever is no deadlock to Go
+	time.AfterFunc(1<<62, func() {}) // a pending timer keeps Go's deadlock detector quiet
 	os.Exit(prog.Run(prog.Process{
 		Args: os.Args, Env: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Signals: caught,
 	}))

@@ -9,7 +9,7 @@ import (
 )
 
 func TestVisitorsLeaveFirstThread(t *testing.T) {
-	var v visitors
+	var v nsThreads
 	if err := v.open(); err != nil {
 		t.Fatal(err)
 	}
@@ -18,7 +18,7 @@ func TestVisitorsLeaveFirstThread(t *testing.T) {
 	on, made := 0, 0
 	onFirstThread(func() {
 		on = unix.Gettid()
-		v.work(visit{namespace: v.home, done: done, do: func() error {
+		v.work(nsJob{namespace: v.hostNS, done: done, do: func() error {
 			made = unix.Gettid()
 			return nil
 		}})

@@ -41,7 +41,7 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 	return r.m.runLocked(sandbox, spec, behave)
 }
 
-// takeLocked uses up the spec's sandbox and checks the rest.
+// takeLocked consumes the spec's sandbox and validates the spec.
 func (m *machine) takeLocked(spec container.Spec) (container.Sandbox, error) {
 	b := m.boxes[spec.Sandbox]
 	if b == nil || b.status.Phase != container.Parked {
@@ -116,7 +116,7 @@ func (m *machine) program(b *box) {
 	m.exitLocked(b, code, false)
 }
 
-// exitAfterLocked ends b after d; at once when d is 0.
+// exitAfterLocked makes b exit after d, or immediately if d is 0.
 func (m *machine) exitAfterLocked(b *box, d time.Duration, code int, oom bool) {
 	if d <= 0 {
 		m.exitLocked(b, code, oom)
@@ -138,7 +138,7 @@ func (m *machine) exitLocked(b *box, code int, oom bool) {
 	m.publishLocked(b)
 }
 
-// release stops all that goes on in b.
+// release stops b's timers and closes its streams.
 func (b *box) release() {
 	for _, stop := range b.stops {
 		stop()
@@ -179,7 +179,7 @@ func (m *machine) signalLocked(b *box, sig syscall.Signal) {
 	case b.behaviour.Program != nil:
 		select {
 		case b.signals <- sig:
-		default: // like the kernel's, pending signals are not counted
+		default: // drop it, as the kernel coalesces pending signals
 		}
 	case b.behaviour.IgnoreTERM || harmless(sig):
 	default:

@@ -16,19 +16,19 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// vault is a process that holds what containers would miss if this one died: masters of terminals, our ends of
-// standard inputs, and a pidfd of each, from which the kernel (6.15 and newer) tells the exit code even of a process
-// that somebody else reaped meanwhile. It is a child of the zygote that does nothing but keep descriptors, and serves
-// one runtime after the other.
-type vault struct {
+// fdStore is a helper process that keeps descriptors open across runtime crashes and restarts, like
+// systemd's file descriptor store. It holds terminal masters, the write ends of stdin, and a pidfd
+// for each container. On Linux 6.15 and later, a pidfd yields the exit code even after another
+// process has reaped the container. The helper is a child of the zygote and does nothing else.
+type fdStore struct {
 	runtime *Runtime
 
 	mu    sync.Mutex
-	child *child // nil: none yet
+	child *child // nil until first use
 	used  map[int]bool
 }
 
-// slots are numbers of descriptors in the vault; 0 is none.
+// slots are descriptor numbers in the fd store. 0 means unused.
 type slots struct {
 	Process  int `json:"process,omitempty"`
 	Terminal int `json:"terminal,omitempty"`
@@ -39,18 +39,18 @@ func (s slots) list() []int { return []int{s.Process, s.Terminal, s.Stdin} }
 
 const firstSlot = 64
 
-// vaultRecord says which process the vault is.
-type vaultRecord struct {
+// fdStoreRecord identifies the fd store's process.
+type fdStoreRecord struct {
 	Version   int    `json:"version"`
 	Boot      string `json:"boot"`
 	PID       int    `json:"pid"`
 	StartTime uint64 `json:"startTime"`
 }
 
-func (v *vault) file(name string) string { return filepath.Join(v.runtime.cfg.RunDir, "vault."+name) }
+func (v *fdStore) file(name string) string { return filepath.Join(v.runtime.cfg.RunDir, "vault."+name) }
 
 // reserve returns the number of a free slot.
-func (v *vault) reserve() int {
+func (v *fdStore) reserve() int {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for slot := firstSlot; ; slot++ {
@@ -62,7 +62,7 @@ func (v *vault) reserve() int {
 }
 
 // put copies fd into a reserved slot.
-func (v *vault) put(slot, fd int) error {
+func (v *fdStore) put(slot, fd int) error {
 	var p program
 	p.do("keep descriptor", unix.SYS_DUP3, reg(1), slot, 0)
 	p.do("close copy", unix.SYS_CLOSE, reg(1))
@@ -73,11 +73,11 @@ func (v *vault) put(slot, fd int) error {
 }
 
 // drop closes slots and makes them free.
-func (v *vault) drop(list ...int) error {
+func (v *fdStore) drop(list ...int) error {
 	var p program
 	for _, slot := range list {
 		if slot != 0 {
-			p.do("close descriptor", unix.SYS_CLOSE, slot).Flags = initproc.IgnoreError // it may never have been put
+			p.do("close descriptor", unix.SYS_CLOSE, slot).Flags = initproc.IgnoreError // a reserved slot may be empty
 		}
 	}
 	var err error
@@ -95,14 +95,14 @@ func (v *vault) drop(list ...int) error {
 	return nil
 }
 
-func (v *vault) open() bool {
+func (v *fdStore) open() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.child != nil
 }
 
-// take returns a copy of what is in a slot.
-func (v *vault) take(slot int) (int, error) {
+// take returns a duplicate of the descriptor in slot.
+func (v *fdStore) take(slot int) (int, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.child == nil || slot == 0 {
@@ -115,8 +115,8 @@ func (v *vault) take(slot int) (int, error) {
 	return fd, nil
 }
 
-// takeFile is take for a stream; nil when it is not there.
-func (v *vault) takeFile(slot int, name string) *os.File {
+// takeFile is like take but returns a non-blocking file, or nil on failure.
+func (v *fdStore) takeFile(slot int, name string) *os.File {
 	fd, err := v.take(slot)
 	if err != nil {
 		return nil
@@ -128,8 +128,8 @@ func (v *vault) takeFile(slot int, name string) *os.File {
 	return os.NewFile(uintptr(fd), name)
 }
 
-// run runs p in the vault, which is started at the first need.
-func (v *vault) run(p *program, files ...int) error {
+// run runs p in the fd store's process, starting that on first use.
+func (v *fdStore) run(p *program, files ...int) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.child == nil {
@@ -138,16 +138,16 @@ func (v *vault) run(p *program, files ...int) error {
 		}
 	}
 	p.do("answer", initproc.OpAnswer)
-	answer, err := p.run(v.child.ctl, files...)
-	if err == nil && !answer.gone {
+	reply, err := p.run(v.child.ctl, files...)
+	if err == nil && !reply.gone {
 		return nil
 	}
-	v.child.reap() // a new one keeps what comes from now on
+	v.child.reap() // the next call starts a new one
 	v.child = nil
-	return errors.Join(err, goneError(answer.gone))
+	return errors.Join(err, goneError(reply.gone))
 }
 
-func (v *vault) startLocked() error {
+func (v *fdStore) startLocked() error {
 	if err := os.RemoveAll(v.file("sock")); err != nil {
 		return err
 	}
@@ -158,12 +158,12 @@ func (v *vault) startLocked() error {
 	var p program
 	p.do("make session", unix.SYS_SETSID)
 	p.do("answer", initproc.OpAnswer)
-	answer, err := p.run(c.ctl)
+	reply, err := p.run(c.ctl)
 	if err == nil {
-		err = goneError(answer.gone)
+		err = goneError(reply.gone)
 	}
 	if err == nil {
-		err = v.settle(c.pid)
+		err = v.register(c.pid)
 	}
 	if err != nil {
 		c.reap()
@@ -173,11 +173,12 @@ func (v *vault) startLocked() error {
 	return nil
 }
 
-// vaultCgroup, below Config.CgroupParent, holds the vault, so that one that nobody can reach any more is found.
-const vaultCgroup = "vault"
+// fdStoreCgroup is the fd store's cgroup under Config.CgroupParent. It lets a later runtime find
+// and kill an unreachable fd store.
+const fdStoreCgroup = "vault"
 
-func (v *vault) settle(pid int) error {
-	g, err := newCgroup(v.runtime.cfg.CgroupParent, vaultCgroup)
+func (v *fdStore) register(pid int) error {
+	g, err := newCgroup(v.runtime.cfg.CgroupParent, fdStoreCgroup)
 	if err != nil {
 		return err
 	}
@@ -187,20 +188,20 @@ func (v *vault) settle(pid int) error {
 	return v.writeRecord(pid)
 }
 
-func (v *vault) writeRecord(pid int) error {
+func (v *fdStore) writeRecord(pid int) error {
 	stat, err := pidfd.ReadStat(pid)
 	if err != nil {
 		return err
 	}
-	data, err := json.Marshal(vaultRecord{Version: boxVersion, Boot: v.runtime.cfg.BootID, PID: pid, StartTime: stat.StartTime})
+	data, err := json.Marshal(fdStoreRecord{Version: boxVersion, Boot: v.runtime.cfg.BootID, PID: pid, StartTime: stat.StartTime})
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(v.file("json"), data, 0o600)
 }
 
-// adopt takes over the vault of an earlier runtime, if there is one, and ends one that cannot be.
-func (v *vault) adopt() error {
+// adopt takes over the previous runtime's fd store, if any. It kills one that cannot be adopted.
+func (v *fdStore) adopt() error {
 	v.used = map[int]bool{}
 	err := v.connect()
 	if err == nil {
@@ -212,12 +213,12 @@ func (v *vault) adopt() error {
 	return v.sweep()
 }
 
-func (v *vault) connect() error {
+func (v *fdStore) connect() error {
 	data, err := os.ReadFile(v.file("json"))
 	if err != nil {
 		return err
 	}
-	var rec vaultRecord
+	var rec fdStoreRecord
 	if err := json.Unmarshal(data, &rec); err != nil {
 		return fmt.Errorf("decode vault: %w", err)
 	}
@@ -237,17 +238,17 @@ func (v *vault) connect() error {
 	return nil
 }
 
-// sweep ends whatever is in the vault's cgroup.
-func (v *vault) sweep() error {
-	g, err := newCgroup(v.runtime.cfg.CgroupParent, vaultCgroup)
+// sweep kills all processes in the fd store's cgroup.
+func (v *fdStore) sweep() error {
+	g, err := newCgroup(v.runtime.cfg.CgroupParent, fdStoreCgroup)
 	if err != nil || !g.exists() {
 		return err
 	}
 	return errors.Join(g.killAll(), g.remove())
 }
 
-// use marks the slots of an adopted container.
-func (v *vault) use(s slots) {
+// use reserves the slots of an adopted container.
+func (v *fdStore) use(s slots) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, slot := range s.list() {
@@ -257,8 +258,8 @@ func (v *vault) use(s slots) {
 	}
 }
 
-// close leaves the vault to the next runtime; an empty one ends.
-func (v *vault) close() {
+// close leaves the fd store running for the next runtime, or stops it if it is empty.
+func (v *fdStore) close() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.child == nil {
@@ -269,7 +270,7 @@ func (v *vault) close() {
 	} else {
 		v.child.reap()
 		if err := errors.Join(os.Remove(v.file("sock")), os.Remove(v.file("json")), v.sweep()); err != nil {
-			v.runtime.cfg.Log.Warn("remove vault", "err", err) // the next runtime can do with it
+			v.runtime.cfg.Log.Warn("remove vault", "err", err) // the next runtime copes with leftovers
 		}
 	}
 	v.child = nil

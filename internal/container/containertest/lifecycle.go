@@ -13,10 +13,10 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-var lifeTests = []contractTest{
-	{"park", nil, testPark},
-	{"park-hostnet", []Feature{Kernel}, testParkHostNet},
-	{"park-netof", []Feature{Kernel}, testParkNetOf},
+var lifecycleTests = []contractTest{
+	{"park", nil, testPrewarm},
+	{"park-hostnet", []Feature{Kernel}, testPrewarmHostNet},
+	{"park-netof", []Feature{Kernel}, testPrewarmNetOf},
 	{"start", nil, testStart},
 	{"exit-codes", nil, testExitCodes},
 	{"signals", nil, testSignals},
@@ -35,8 +35,8 @@ var lifeTests = []contractTest{
 	{"many", nil, testMany},
 }
 
-func testPark(h *harness) {
-	one, two := h.park(h.cfg.Park), h.park(h.cfg.Park)
+func testPrewarm(h *harness) {
+	one, two := h.prewarm(h.cfg.Park), h.prewarm(h.cfg.Park)
 	if one.ID == "" || one.ID == two.ID || one.NetNS == "" || one.NetNS == two.NetNS {
 		h.Errorf("two sandboxes: %+v %+v", one, two)
 	}
@@ -49,10 +49,10 @@ func testPark(h *harness) {
 	}
 }
 
-func testParkHostNet(h *harness) {
+func testPrewarmHostNet(h *harness) {
 	opt := h.cfg.Park
 	opt.HostNet = true
-	sandbox := h.park(opt)
+	sandbox := h.prewarm(opt)
 	mine, err := os.Stat("/proc/self/ns/net")
 	must(h, err)
 	theirs, err := os.Stat(sandbox.NetNS)
@@ -60,18 +60,18 @@ func testParkHostNet(h *harness) {
 	if !os.SameFile(mine, theirs) {
 		h.Error("the sandbox has a network namespace of its own")
 	}
-	own, err := os.Stat(h.park(h.cfg.Park).NetNS)
+	own, err := os.Stat(h.prewarm(h.cfg.Park).NetNS)
 	must(h, err)
 	if os.SameFile(mine, own) {
 		h.Error("the sandbox has the host's network namespace")
 	}
 }
 
-func testParkNetOf(h *harness) {
+func testPrewarmNetOf(h *harness) {
 	first := h.start([]string{"sleep"})
 	opt := h.cfg.Park
 	opt.NetOf = first.ID
-	second := h.park(opt)
+	second := h.prewarm(opt)
 	a, err := os.Stat(first.Sandbox.NetNS)
 	must(h, err)
 	b, err := os.Stat(second.NetNS)
@@ -103,7 +103,7 @@ func testStart(h *harness) {
 	if _, there := listed[spec.Sandbox]; there {
 		h.Error("the used sandbox is still listed")
 	}
-	h.says(spec.ID, "asleep")
+	h.waitForLog(spec.ID, "asleep")
 }
 
 func testExitCodes(h *harness) {
@@ -119,9 +119,9 @@ func testExitCodes(h *harness) {
 
 func testSignals(h *harness) {
 	id := h.start([]string{"catch", "7"}).ID
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	must(h, h.rt.Signal(h.Context(), id, syscall.SIGHUP))
-	h.says(id, "caught 1")
+	h.waitForLog(id, "caught 1")
 	must(h, h.rt.Signal(h.Context(), id, syscall.SIGTERM))
 	equal(h, "exit code", h.exited(id).ExitCode, 7)
 	for _, id := range []string{id, "nobody"} {
@@ -133,7 +133,7 @@ func testSignals(h *harness) {
 
 func testKill(h *harness) {
 	id := h.start([]string{"ignore"}).ID
-	h.says(id, "ready")
+	h.waitForLog(id, "ready")
 	must(h, h.rt.Signal(h.Context(), id, syscall.SIGTERM))
 	must(h, h.rt.Kill(h.Context(), id))
 	equal(h, "exit code", h.exited(id).ExitCode, 137)
@@ -150,7 +150,7 @@ func testKill(h *harness) {
 
 func testKillChildren(h *harness) {
 	id := h.start([]string{"fork", "3"}).ID
-	h.says(id, "started 3")
+	h.waitForLog(id, "started 3")
 	stats, err := h.rt.Stats(h.Context(), id)
 	must(h, err)
 	if stats.PIDs < 4 {
@@ -205,11 +205,11 @@ func testInvalid(h *harness) {
 	}
 	equal(h, "the first container", h.list()[first.ID].Phase, container.Running)
 	for name, err := range map[string]error{
-		"stats":  second2(h.rt.Stats(h.Context(), "nobody")),
+		"stats":  errOf(h.rt.Stats(h.Context(), "nobody")),
 		"pause":  h.rt.Pause(h.Context(), "nobody"),
 		"resume": h.rt.Resume(h.Context(), "nobody"),
-		"exec":   second2(h.rt.Exec(h.Context(), "nobody", container.ExecSpec{Args: []string{"/bin/prog", "exit", "0"}})),
-		"attach": second2(h.rt.Attach(h.Context(), "nobody")),
+		"exec":   errOf(h.rt.Exec(h.Context(), "nobody", container.ExecSpec{Args: []string{"/bin/prog", "exit", "0"}})),
+		"attach": errOf(h.rt.Attach(h.Context(), "nobody")),
 	} {
 		if !errors.Is(err, holdfast.ErrNotFound) {
 			h.Errorf("%s of nobody: %v", name, err)
@@ -217,7 +217,7 @@ func testInvalid(h *harness) {
 	}
 }
 
-func second2[T any](_ T, err error) error { return err }
+func errOf[T any](_ T, err error) error { return err }
 
 func testMissingProgram(h *harness) {
 	for _, path := range []string{"/bin/nothing", "/etc/plain", "/etc/bad", "/proc", "relative/nothing"} {
@@ -247,7 +247,7 @@ func testSandboxUsedUp(h *harness) {
 
 func testWatch(h *harness) {
 	early := h.start([]string{"sleep"})
-	ctx, cancel := context.WithTimeout(h.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.Context(), waitTimeout)
 	defer cancel()
 	changes, err := h.rt.Watch(ctx)
 	must(h, err)
@@ -277,7 +277,7 @@ func testWatchEnds(h *harness) {
 	changes, err := h.rt.Watch(ctx)
 	must(h, err)
 	cancel()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		select {
 		case _, open := <-changes:
@@ -291,13 +291,13 @@ func testWatchEnds(h *harness) {
 }
 
 func testReopen(h *harness) {
-	sandbox := h.park(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Park)
 	spec := h.spec([]string{"catch", "9"}, func(s *container.Spec) { s.Labels = map[string]string{"k": "v"} })
 	before, err := h.rt.Start(h.Context(), spec)
 	must(h, err)
 	ended := h.start([]string{"exit", "5"})
 	h.exited(ended.ID)
-	h.says(before.ID, "ready")
+	h.waitForLog(before.ID, "ready")
 	h.reopen()
 	listed := h.list()
 	equal(h, "sandbox", listed[sandbox.ID].Phase, container.Parked)
@@ -307,7 +307,7 @@ func testReopen(h *harness) {
 		h.Errorf("before %+v\nafter  %+v", before, after)
 	}
 	must(h, h.rt.Signal(h.Context(), before.ID, syscall.SIGHUP))
-	h.says(before.ID, "caught 1")
+	h.waitForLog(before.ID, "caught 1")
 	must(h, h.rt.Signal(h.Context(), before.ID, syscall.SIGTERM))
 	equal(h, "exit code", h.exited(before.ID).ExitCode, 9)
 	spec = h.spec([]string{"exit", "6"}, func(s *container.Spec) { s.Sandbox = sandbox.ID })
@@ -318,7 +318,7 @@ func testReopen(h *harness) {
 
 func testReopenExited(h *harness) {
 	status := h.start([]string{"catch", "21"})
-	h.says(status.ID, "ready")
+	h.waitForLog(status.ID, "ready")
 	h.close()
 	process, err := os.FindProcess(status.PID)
 	must(h, err)
@@ -329,7 +329,7 @@ func testReopenExited(h *harness) {
 
 func testPause(h *harness) {
 	id := h.start([]string{"catch", "0"}).ID
-	h.says(id, "ready") // before, the signal below would be lost, or end it
+	h.waitForLog(id, "ready") // an earlier signal would be lost or would kill it
 	must(h, h.rt.Resume(h.Context(), id))
 	for range 2 {
 		must(h, h.rt.Pause(h.Context(), id))
@@ -348,9 +348,10 @@ func testPause(h *harness) {
 
 func testPauseStops(h *harness) {
 	id := h.start([]string{"tick"}).ID
-	h.says(id, "3")
+	h.waitForLog(id, "3")
 	must(h, h.rt.Pause(h.Context(), id))
-	// What was written before may still be on its way: the log must become still, and grow again later.
+	// Earlier output may still be in flight. The log must stop growing, and grow again after
+	// Resume.
 	var still int
 	h.eventually("the log is still", func() bool {
 		n := len(h.entries(id))

@@ -17,27 +17,27 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// lastOutput is how long the output of an ended container is waited for: nearly always it is at its end already.
-const lastOutput = 2 * time.Second
+// drainTimeout bounds the wait for an exited container's remaining output.
+const drainTimeout = 2 * time.Second
 
-// follow waits for the container's end and records it.
+// follow waits for the container to exit and records that.
 func (r *Runtime) follow(b *box) {
 	code := pidfd.UnknownExit
 	if b.pidfd != nil {
 		c, err := waitPID(b.pidfd, b.Status.PID, b.StartTime)
 		r.cfg.Children.Remove(b.Status.PID)
 		if err != nil {
-			return // closed: the next Runtime sees to it
+			return // the runtime is closing; the next one will see the exit
 		}
 		code = c
 	}
 	oom := r.oomKills(b.Status.ID) > 0
-	b.out.drain(lastOutput)
+	b.out.drain(drainTimeout)
 	err := r.change(b, func(s *container.Status) {
 		s.Phase, s.ExitCode, s.OOM, s.Finished = container.Exited, code, oom, r.cfg.Now()
 	})
 	if err != nil && !errors.Is(err, holdfast.ErrUnavailable) {
-		// The exit is known to this process even if the disk is full.
+		// Publish the exit even if it cannot be saved, as on a full disk.
 		r.cfg.Log.Error("record the end of a container", "container", b.Status.ID, "code", code, "err", err)
 		r.mu.Lock()
 		b.Status.Phase, b.Status.ExitCode, b.Status.OOM, b.Status.Finished = container.Exited, code, oom, r.cfg.Now()
@@ -79,7 +79,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 		return nil
 	}
 	if b.Status.Phase == container.Parked {
-		delete(r.boxes, id) // nobody may start in it from now on
+		delete(r.boxes, id) // prevent a Start in this sandbox
 		r.mu.Unlock()
 		return r.discard(ctx, b)
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// Park implements container.Runtime. Of the namespaces only the network's is made ahead. Root in the container is root
-// on the node, whatever opt.HostUserNS says: Sandbox.UIDs is 0.
+// Prewarm implements container.Runtime. It creates only the network namespace in advance. There is
+// no user namespace, regardless of opt.HostUserNS, so Sandbox.UIDs is 0.
 func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
 	if err := ctx.Err(); err != nil {
 		return container.Sandbox{}, err
@@ -48,7 +48,7 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 	return sandbox, nil
 }
 
-// netOf returns the path of the network namespace to use; "" is a new one.
+// netOf returns the path of the network namespace to join, or "" for a new one.
 func (r *Runtime) netOf(opt container.ParkOptions) (string, error) {
 	switch {
 	case opt.HostNet && opt.NetOf != "":
@@ -65,7 +65,7 @@ func (r *Runtime) netOf(opt container.ParkOptions) (string, error) {
 	return "", nil
 }
 
-// bindNet makes a network namespace, or takes the one at from, and keeps it at path.
+// bindNet bind-mounts a network namespace at path: the one at from, or a new one if from is empty.
 func bindNet(from, path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -90,8 +90,8 @@ func bindNet(from, path string) error {
 	return nil
 }
 
-// onThread runs f on a thread that ends after it, so that f may change what the thread shares. That must not be the
-// process's first, which never ends, and for which /proc/self stands.
+// onThread runs f on a disposable thread, so that f may change per-thread state. It avoids the main
+// thread, which Go does not terminate and which /proc/self refers to.
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
@@ -101,7 +101,7 @@ func onThread(f func() error) error {
 			return
 		}
 		defer runtime.UnlockOSThread()
-		done <- onThread(f) // on another, since this one is taken
+		done <- onThread(f) // gets another thread, since the main one is locked
 	}()
 	return <-done
 }
@@ -130,7 +130,7 @@ func loopbackUp() error {
 	return nil
 }
 
-// dropNet gives up a sandbox's network namespace.
+// dropNet releases a sandbox's network namespace.
 func (r *Runtime) dropNet(id string) error {
 	path := r.path("net", id)
 	if err := ignore(unix.Unmount(path, unix.MNT_DETACH), unix.EINVAL, unix.ENOENT); err != nil {

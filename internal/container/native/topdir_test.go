@@ -12,7 +12,7 @@ import (
 func TestSpread(t *testing.T) {
 	dir := t.TempDir()
 	for range 2 {
-		if err := spread(dir); err != nil {
+		if err := markTopDir(dir); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -29,7 +29,7 @@ func TestSpread(t *testing.T) {
 	if fs.Type == unix.EXT4_SUPER_MAGIC && (err != nil || flags&topDir == 0) {
 		t.Errorf("flags are %#x, %v", flags, err)
 	}
-	if spread(dir+"/nothing") == nil {
+	if markTopDir(dir+"/nothing") == nil {
 		t.Error("no error where nothing is")
 	}
 }
