@@ -31,7 +31,8 @@ func serverTar(b *testing.B) []byte {
 	return makeTar(b, entries...)
 }
 
-// BenchmarkUnpack imports a layer, less the hashing and storing of its blob: what a pull does while it downloads.
+// BenchmarkUnpack measures unpacking a layer, as a pull does while downloading. It excludes hashing
+// and storing the blob.
 func BenchmarkUnpack(b *testing.B) {
 	data := serverTar(b)
 	zw, err := zstd.NewWriter(nil)

@@ -34,7 +34,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// crashWorker imports, tags and prunes without end, counting from first, and writes a line for each that was acknowledged.
+// crashWorker imports, tags and prunes forever, counting from first. It prints a line for each
+// acknowledged operation.
 func crashWorker(dir string, first int) error {
 	s, err := Open(dir, Options{Grace: time.Nanosecond})
 	if err != nil {
@@ -73,8 +74,8 @@ var crashTar = func() []byte {
 	return makeTar(&t, entry("n", '0', "NUMBERHERE"), entry("more", '0', strings.Repeat("x", 20000)))
 }()
 
-// TestStoreSurvivesKill kills a process that works on a store at random moments, and checks each time that the store
-// opens, that what was acknowledged is there and whole, and that nothing else counts.
+// TestStoreSurvivesKill kills a process that uses a store at random times. The store must then
+// open, have all acknowledged images intact, and expose nothing partial.
 func TestStoreSurvivesKill(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(3, 4))
@@ -114,7 +115,7 @@ func runUntilKilled(t *testing.T, dir string, first int, after time.Duration) st
 		t.Fatal(err)
 	}
 	<-ready
-	timer := time.AfterFunc(after, func() { cmd.Process.Kill() }) //nolint:errcheck // it may have ended
+	timer := time.AfterFunc(after, func() { cmd.Process.Kill() }) //nolint:errcheck // it may have exited
 	defer timer.Stop()
 	cmd.Wait() //nolint:errcheck // it was killed
 	if errOut.Len() > 0 {
@@ -151,7 +152,7 @@ func checkAfterKill(t *testing.T, dir string, acked map[string]string) {
 		}
 		n := strings.TrimLeft(readFile(t, img, "n"), "0")
 		digest, number, _ := strings.Cut(want, " ")
-		// The import after the last acknowledged one may have been completed, and not yet said so.
+		// The import after the last acknowledged one may have completed without being reported.
 		if img.Digest != digest && n <= number && len(n) <= len(number) {
 			t.Errorf("%s is import %s, want %s or later", ref, n, number)
 		}

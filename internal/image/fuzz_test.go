@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// FuzzImport gives any bytes to Import: what it refuses leaves nothing, what it takes can be read.
+// FuzzImport checks that rejected input leaves nothing behind and that accepted input is readable.
 func FuzzImport(f *testing.F) {
 	layer := tarOf(f, map[string]string{"a": "1"})
 	f.Add(layer)

@@ -24,7 +24,7 @@ func importFS(t testing.TB, s *Store, ref string, seed uint64) Image {
 
 func keepNone(string, string) bool { return false }
 
-func TestPruneKeepsWhatIsNeeded(t *testing.T) {
+func TestPruneKeepsImagesInUse(t *testing.T) {
 	for _, plain := range []bool{false, true} {
 		now := time.Now()
 		s := openStore(t, t.TempDir(), Options{PlainDirs: plain, Now: func() time.Time { return now }})
@@ -100,8 +100,8 @@ func TestFreshContentIsNotCollected(t *testing.T) {
 	}
 }
 
-// TestPruneDuringPulls prunes all the time while images are pulled: each that Pull returned and that is held must be
-// whole.
+// TestPruneDuringPulls prunes continuously during pulls. Every pulled and pinned image must stay
+// intact.
 func TestPruneDuringPulls(t *testing.T) {
 	host := startRegistry(t)
 	shared := randomLayer(t, 99, 20000)
@@ -191,8 +191,9 @@ func TestRemoveAndTag(t *testing.T) {
 	}
 }
 
-// TestOtherFormIsMadeAgain opens a store of EROFS files where only directories can be used, as after a kernel downgrade.
-func TestOtherFormIsMadeAgain(t *testing.T) {
+// TestRootfsIsUnpackedAgain opens a store of EROFS files where only directories can be used, as
+// after a kernel downgrade.
+func TestRootfsIsUnpackedAgain(t *testing.T) {
 	dir := t.TempDir()
 	s := openStore(t, dir, Options{})
 	importFS(t, s, "a:1", 1)
@@ -204,7 +205,7 @@ func TestOtherFormIsMadeAgain(t *testing.T) {
 	}
 }
 
-func TestStoreIsOpenOnce(t *testing.T) {
+func TestStoreLockIsExclusive(t *testing.T) {
 	dir := t.TempDir()
 	openStore(t, dir, Options{})
 	if _, err := Open(dir, Options{}); !errors.Is(err, holdfast.ErrConflict) {

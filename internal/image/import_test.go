@@ -189,7 +189,7 @@ func TestExportedImageCanBeImported(t *testing.T) {
 	}
 }
 
-// TestMalformedInput gives every kind of broken archive; nothing of any of them may remain.
+// TestMalformedInput checks that broken archives of every kind leave nothing behind.
 func TestMalformedInput(t *testing.T) {
 	good := tarOf(t, map[string]string{"a": "1"})
 	config := configOf(t, digestOf(good))

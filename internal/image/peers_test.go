@@ -40,10 +40,10 @@ func newPeerNode(t *testing.T, name string) *peerNode {
 	return n
 }
 
-// nowhere is a peer that does not answer.
-var nowhere = Peer{Name: "gone", URL: "http://127.0.0.1:1", Transport: http.DefaultTransport}
+// unreachable is a peer that does not respond.
+var unreachable = Peer{Name: "gone", URL: "http://127.0.0.1:1", Transport: http.DefaultTransport}
 
-// An image that one node has costs its registry nothing more, whatever becomes of one of the nodes that have it.
+// Once a node has an image, other nodes pull it without the registry, even if one peer fails.
 func TestNodesPullFromEachOther(t *testing.T) {
 	origin := startBadRegistry(t)
 	ref := origin.host + "/lib/app:1"
@@ -56,7 +56,7 @@ func TestNodesPullFromEachOther(t *testing.T) {
 	pinned := ref + "@" + img.Digest
 	once := origin.gets.Load()
 	second, third := newPeerNode(t, "second"), newPeerNode(t, "third")
-	if _, err := second.store.Pull(t.Context(), pinned, PullOptions{Peers: []Peer{nowhere, third.peer, first.peer}}); err != nil {
+	if _, err := second.store.Pull(t.Context(), pinned, PullOptions{Peers: []Peer{unreachable, third.peer, first.peer}}); err != nil {
 		t.Fatalf("from the only node that has it: %v", err)
 	}
 	second.spoil.Store(true)
@@ -69,8 +69,8 @@ func TestNodesPullFromEachOther(t *testing.T) {
 	}
 }
 
-// Where no node has it whole, the registry does.
-func TestRegistryServesWhatNoNodeDoes(t *testing.T) {
+// The registry is the fallback when no peer has the complete image.
+func TestPullFallsBackToRegistry(t *testing.T) {
 	origin := startBadRegistry(t)
 	ref := origin.host + "/lib/app:1"
 	pushed := imageOf(t, tarOf(t, map[string]string{"a": "1"}))
@@ -91,7 +91,7 @@ func TestRegistryServesWhatNoNodeDoes(t *testing.T) {
 	}
 }
 
-// What was built has no registry: it comes from a node that has it, also where the policy is never to pull.
+// A built image has no registry. It is pulled from a peer, even with the pull policy never.
 func TestBuiltImagesComeFromNodes(t *testing.T) {
 	first, second := newPeerNode(t, "first"), newPeerNode(t, "second")
 	ref := LocalHost + "/shop/web:latest"
@@ -105,7 +105,7 @@ func TestBuiltImagesComeFromNodes(t *testing.T) {
 			t.Errorf("policy %q: %v", policy, err)
 		}
 	}
-	_, err = second.store.Pull(t.Context(), ref+"@"+img.Digest, PullOptions{Peers: []Peer{nowhere}})
+	_, err = second.store.Pull(t.Context(), ref+"@"+img.Digest, PullOptions{Peers: []Peer{unreachable}})
 	if !errors.Is(err, holdfast.ErrNotFound) || !strings.Contains(fmt.Sprint(err), "not in the store of any node") {
 		t.Errorf("no node has it: %v", err)
 	}

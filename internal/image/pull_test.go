@@ -25,13 +25,13 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// badRegistry is a registry whose answers to requests for content a test can spoil.
+// badRegistry is a registry whose blob responses a test can corrupt.
 type badRegistry struct {
 	host  string
 	inner http.Handler
 	mu    sync.Mutex
-	spoil func(w http.ResponseWriter, r *http.Request) bool // true: it has answered
-	gets  atomic.Int32                                      // of content
+	spoil func(w http.ResponseWriter, r *http.Request) bool // reports whether it handled the request
+	gets  atomic.Int32                                      // blob requests
 }
 
 func startBadRegistry(t testing.TB) *badRegistry {
@@ -93,7 +93,7 @@ func layerDigest(t testing.TB, img v1.Image, i int) string {
 	return d.String()
 }
 
-func TestSpoiledLayersAreRefused(t *testing.T) {
+func TestCorruptLayersAreRejected(t *testing.T) {
 	bad := startBadRegistry(t)
 	ref := bad.host + "/app:1"
 	img := imageOf(t, randomLayer(t, 1, 5000), randomLayer(t, 2, 300000))
@@ -168,7 +168,8 @@ func TestSpoiledLayersAreRefused(t *testing.T) {
 	}
 }
 
-// TestLayerMustMatchConfig refuses a layer that its digest admits but whose content is not what the config says.
+// TestLayerMustMatchConfig checks that a layer with a valid digest but the wrong diff ID is
+// rejected.
 func TestLayerMustMatchConfig(t *testing.T) {
 	host := startRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 100))
@@ -189,9 +190,9 @@ func TestLayerMustMatchConfig(t *testing.T) {
 	}
 }
 
-// TestInterruptedPullGoesOn cuts the connection in the middle of a layer, opens the store anew as after a crash, and
-// checks that only the rest is asked for.
-func TestInterruptedPullGoesOn(t *testing.T) {
+// TestInterruptedPullResumes drops the connection in the middle of a layer, reopens the store as
+// after a crash, and checks that only the remainder is requested.
+func TestInterruptedPullResumes(t *testing.T) {
 	bad := startBadRegistry(t)
 	ref := bad.host + "/app:1"
 	img := imageOf(t, randomLayer(t, 1, 1<<20))
@@ -245,7 +246,7 @@ func TestBrokenPartialIsNotTrusted(t *testing.T) {
 	}
 }
 
-func TestStalledDownloadIsTakenUpAgain(t *testing.T) {
+func TestStalledDownloadIsRetried(t *testing.T) {
 	bad := startBadRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 100000))
 	push(t, bad.host+"/app:1", img)

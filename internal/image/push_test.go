@@ -11,12 +11,12 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// TestPush sends an image from one store to the registry of another, and nothing twice.
+// TestPush pushes an image to another store's registry and checks that no blob is sent twice.
 func TestPush(t *testing.T) {
 	from, to := openStore(t, t.TempDir(), Options{}), openStore(t, t.TempDir(), Options{})
 	source, host := serve(t, from), serve(t, to)
 	big := make([]byte, 3<<20)
-	rand.NewChaCha8([32]byte{}).Read(big) // what could be compressed would be sent in one go
+	rand.NewChaCha8([32]byte{}).Read(big) // incompressible, so that it is not sent in one piece
 	push(t, source+"/web:1", imageOf(t, tarOf(t, map[string]string{"big": string(big)})))
 	ref := host + "/team/web:2"
 	if err := from.Tag(t.Context(), source+"/web:1", ref); err != nil {
@@ -47,7 +47,7 @@ func TestPush(t *testing.T) {
 	}
 }
 
-func TestPushOfWhatCannotBe(t *testing.T) {
+func TestPushErrors(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	push(t, host+"/web:1", imageOf(t, tarOf(t, map[string]string{"a": "a"})))

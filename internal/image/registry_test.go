@@ -100,8 +100,9 @@ func TestRegistryPushesIndex(t *testing.T) {
 	}
 }
 
-// TestRegistryKeepsOthersImages: whoever reaches the registry replaces and removes what was pushed to it, and nothing else.
-func TestRegistryKeepsOthersImages(t *testing.T) {
+// TestRegistryProtectsOtherImages checks that clients can replace and remove only images pushed to
+// this registry.
+func TestRegistryProtectsOtherImages(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	push(t, host+"/mine:1", imageOf(t, tarOf(t, map[string]string{"a": "mine"})))
@@ -187,8 +188,8 @@ func TestRegistryListsAndDeletes(t *testing.T) {
 	}
 }
 
-// What a release needs stays, though any program of the machine may ask for its end.
-func TestRegistryDeletesOnlyWhatMayGo(t *testing.T) {
+// An image that a release needs cannot be deleted, although any local program may request it.
+func TestRegistryKeepsImagesInUse(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
 	h := s.Handler(nil, func(_ context.Context, ref string) error {
 		return holdfast.Errorf(holdfast.ErrConflict, "%s is needed", ref)
@@ -251,7 +252,7 @@ func TestRegistryProtocol(t *testing.T) {
 	}
 	check(do("PATCH", strings.Replace(location, "/app/", "/other/", 1), "x"), 404, "BLOB_UPLOAD_UNKNOWN")
 	check(do("PUT", location+"?digest="+digest, "content", "Content-Range", "5-11"), 201, "")
-	check(do("PUT", location+"?digest="+digest, ""), 405, "") // location is the content's now
+	check(do("PUT", location+"?digest="+digest, ""), 405, "") // location now refers to the blob
 	check(do("GET", "/v2/app/blobs/"+digest, "", "Range", "bytes=5-6"), 206, "co")
 	check(do("GET", "/v2/app/blobs/"+digest, "", "Range", "bytes=99-"), 416, "")
 	check(do("GET", "/v2/app/manifests/"+digest, ""), 404, "MANIFEST_UNKNOWN")
@@ -277,7 +278,8 @@ func TestRegistryProtocol(t *testing.T) {
 	}
 }
 
-// TestRegistryUploadSurvivesBrokenConnection resumes an upload whose client broke off in a chunk.
+// TestRegistryUploadSurvivesBrokenConnection resumes an upload whose client disconnected in the
+// middle of a chunk.
 func TestRegistryUploadSurvivesBrokenConnection(t *testing.T) {
 	s := openStore(t, t.TempDir(), Options{})
 	h := s.Handler(nil, s.Remove)

@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// machine is one whose kernel has the profile "mine", and whose parser adds to the kernel's list what it loads.
+// machine returns a fake node whose kernel has the profile "mine". Its parser adds loaded profiles
+// to the kernel's list.
 func machine(t *testing.T, enabled string) (n *Node, log *strings.Builder) {
 	t.Helper()
 	log = &strings.Builder{}
@@ -67,7 +68,7 @@ func TestConfineWithoutParser(t *testing.T) {
 	}
 }
 
-func TestConfineWhereItIsOff(t *testing.T) {
+func TestConfineWhenDisabled(t *testing.T) {
 	n, log := machine(t, "N")
 	if got := n.Confine(t.Context()); got != "" || log.Len() > 0 {
 		t.Errorf("a container gets profile %q; log: %s", got, log)
@@ -89,7 +90,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestProfile has the real parser read the profile. It needs no AppArmor in the kernel.
+// TestProfile checks the profile with the real parser. It does not need AppArmor in the kernel.
 func TestProfile(t *testing.T) {
 	cmd := exec.Command("apparmor_parser", "--skip-kernel-load", "--skip-cache", "--names")
 	cmd.Stdin = strings.NewReader(string(defaultText))

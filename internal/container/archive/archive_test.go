@@ -69,7 +69,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestOwnersAreTheContainers(t *testing.T) {
+func TestOwnersAreContainerIDs(t *testing.T) {
 	const base = 200_000
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o777))
@@ -108,14 +108,14 @@ func tarOf(t *testing.T, headers ...tar.Header) io.Reader {
 	return &buf
 }
 
-func TestNothingGetsOutOfTheRoot(t *testing.T) {
+func TestPathsCannotEscapeRoot(t *testing.T) {
 	reg := func(name string) tar.Header {
 		return tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o644, Size: 1}
 	}
 	for _, tc := range []struct {
 		name    string
 		headers []tar.Header
-		kind    error // nil: unpacks, inside
+		kind    error // nil means it unpacks inside the root
 	}{
 		{"dots", []tar.Header{reg("../../escaped")}, holdfast.ErrInvalid},
 		{"link, then through it", []tar.Header{{Name: "l", Typeflag: tar.TypeSymlink, Linkname: "/"}, reg("l/escaped")}, nil},

@@ -16,8 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestReap has a child of ours and an orphan die, the orphan first and last: the orphan is reaped, and the child is left
-// to whoever waits for it.
+// TestReap checks that orphans are reaped and that a registered child is left for its waiter.
 func TestReap(t *testing.T) {
 	if err := Adopt(); err != nil {
 		t.Fatal(err)
@@ -29,7 +28,7 @@ func TestReap(t *testing.T) {
 	defer reaper.Wait()
 	defer stop()
 	for range 50 {
-		// The shell ends with status 3 after it left a process behind, which ends when its standard input does.
+		// The shell exits with status 3 and leaves an orphan, which exits when its input closes.
 		cmd := exec.Command("/bin/sh", "-c", `cat <&3 >/dev/null & echo $!; exit 3`)
 		out, err := cmd.StdoutPipe()
 		if err != nil {
@@ -68,14 +67,14 @@ func TestReap(t *testing.T) {
 		}
 		s.Remove(cmd.Process.Pid)
 		for deadline := time.Now().Add(30 * time.Second); ; {
-			// ESRCH: it is not even a zombie any more. A signal to a zombie is no error.
+			// ESRCH means that it was reaped. Signaling a zombie succeeds.
 			if err := unix.PidfdSendSignal(pidfd, 0, nil, 0); err == unix.ESRCH {
 				break
 			}
 			if time.Now().After(deadline) {
 				t.Fatalf("orphan %d was not reaped", orphan)
 			}
-			time.Sleep(time.Millisecond) // the poll of a condition
+			time.Sleep(time.Millisecond) // polling
 		}
 		unix.Close(pidfd)
 	}

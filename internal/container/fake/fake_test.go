@@ -19,7 +19,7 @@ import (
 )
 
 func TestContract(t *testing.T) {
-	open := map[string]*Runtime{} // by directory: what would be on disk
+	open := map[string]*Runtime{} // by directory, in place of state on disk
 	containertest.Run(t, containertest.Config{
 		Open: func(_ testing.TB, dir string) (container.Runtime, func()) {
 			if open[dir] == nil {
@@ -138,7 +138,7 @@ func TestScript(t *testing.T) {
 	})
 }
 
-func TestStartGivesUp(t *testing.T) {
+func TestStartCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := New(Config{Script: func(int, container.Spec) Behaviour { return Behaviour{Delay: time.Hour} }})
 		sandbox, err := r.Park(t.Context(), container.ParkOptions{})
@@ -156,7 +156,7 @@ func TestStartGivesUp(t *testing.T) {
 	})
 }
 
-func TestParkFails(t *testing.T) {
+func TestPrewarmFails(t *testing.T) {
 	full := holdfast.Errorf(holdfast.ErrUnavailable, "full")
 	r := New(Config{Park: func(n int) error {
 		if n == 2 {
@@ -206,7 +206,7 @@ func TestChangesAreDeterministic(t *testing.T) {
 	}
 }
 
-// stepped is a clock that moves when it is told.
+// stepped is a manually advanced clock.
 type stepped struct {
 	now    time.Time
 	timers []func()

@@ -39,8 +39,8 @@ func startOf(t *testing.T, r *Runtime, image containertest.Image, id string, arg
 	return status
 }
 
-// vaultOf waits for the vault, which is filled beside a start's return.
-func vaultOf(t *testing.T, r *Runtime) int {
+// fdStoreOf waits for the fd store, which is filled asynchronously after Start returns.
+func fdStoreOf(t *testing.T, r *Runtime) int {
 	t.Helper()
 	for !r.fdStore.open() {
 		runtime.Gosched()
@@ -50,8 +50,8 @@ func vaultOf(t *testing.T, r *Runtime) int {
 	return r.fdStore.child.pid
 }
 
-// TestTornState: whatever a crash left of the state's files, the next runtime opens, keeps what is whole and sweeps the
-// rest, processes included.
+// TestTornState checks that a runtime opens over state files damaged by a crash. It keeps intact
+// containers and removes the rest, including their processes.
 func TestTornState(t *testing.T) {
 	dir := t.TempDir()
 	r := open(t, dir)
@@ -67,7 +67,7 @@ func TestTornState(t *testing.T) {
 		t.Fatal(err)
 	}
 	processes := map[string]int{}
-	for id, pid := range map[string]int{"torn": torn.PID, "lost": lost.PID, "the vault": vaultOf(t, r)} {
+	for id, pid := range map[string]int{"torn": torn.PID, "lost": lost.PID, "the vault": fdStoreOf(t, r)} {
 		fd, err := unix.PidfdOpen(pid, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -132,7 +132,8 @@ func TestTornState(t *testing.T) {
 	}
 }
 
-// TestFullDiskStart: a container that cannot be written down is not started, and nothing is left of it.
+// TestFullDiskStart checks that a container whose record cannot be written does not start and
+// leaves nothing behind.
 func TestFullDiskStart(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("small", dir, "tmpfs", 0, "size=1m"); err != nil {
@@ -201,11 +202,11 @@ func TestOneRuntime(t *testing.T) {
 	}
 }
 
-// TestCloseAtStart: a runtime that is closed as soon as a container runs leaves it to the next one like any other.
+// TestCloseAtStart checks that a container can be adopted if its runtime closes right after Start.
 func TestCloseAtStart(t *testing.T) {
 	image := containertest.NewImage(t)
 	for range 20 {
-		dir := t.TempDir() // its vault is not started yet
+		dir := t.TempDir() // its fd store has not started yet
 		r := open(t, dir)
 		status := startOf(t, r, image, "x", "sleep")
 		if err := r.Close(); err != nil {
@@ -233,8 +234,8 @@ func TestCloseAtStart(t *testing.T) {
 	}
 }
 
-// Before Linux 6.15 the layers of an image are attached while a container starts. Who is killed then leaves them so: the next runtime
-// deletes nothing of the image.
+// Before Linux 6.15, image layers are attached while a container starts. If the runtime is killed
+// then, they stay attached. The next runtime must not delete the image's files.
 func TestKilledWhileLayersAreAttached(t *testing.T) {
 	was := kernelVersion
 	kernelVersion = func() int { return 6001 }
@@ -268,7 +269,7 @@ func TestKilledWhileLayersAreAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	unix.Close(layer)
-	unix.Close(r.lockFD) // as SIGKILL does, after which nothing else is closed
+	unix.Close(r.lockFD) // simulate SIGKILL, which runs no other cleanup
 	r.lockFD = -1
 	next := open(t, dir)
 	if _, err := os.Stat(file); err != nil {

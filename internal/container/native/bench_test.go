@@ -21,9 +21,9 @@ import (
 	"github.com/holdfast/holdfast/test/instant"
 )
 
-// BenchmarkStart measures from the call of Start, in a parked sandbox, to the first instruction of a static program
-// that reads the monotonic clock, with the default seccomp profile and no network: p50-ms, p90-ms and p99-ms.
-// returned-p50-ms is when Start returned.
+// BenchmarkStart measures the time from calling Start in a prewarmed sandbox to the first
+// instruction of a static program, with the default seccomp profile and no network. It reports
+// p50-ms, p90-ms and p99-ms. returned-p50-ms is the time until Start returns.
 func BenchmarkStart(b *testing.B) {
 	for _, bb := range []struct {
 		name string
@@ -63,7 +63,7 @@ func benchmarkStart(b *testing.B, opt container.ParkOptions, dirs bool) {
 	report(b, returned, "returned-p50-ms", 50)
 }
 
-// BenchmarkChurn measures containers a second from Park to the end of Remove, with four at a time.
+// BenchmarkChurn measures containers per second, from Prewarm through Remove, four at a time.
 func BenchmarkChurn(b *testing.B) {
 	bench := newBench(b, false)
 	const workers = 4
@@ -139,7 +139,8 @@ func (x *bench) spec(b *testing.B, opt container.ParkOptions, i int) container.S
 	}
 }
 
-// first waits for the container's end and returns what its program printed: the clock at its first instruction.
+// first waits for the container to exit and returns its output: the monotonic clock at its first
+// instruction.
 func (x *bench) first(b *testing.B, id string) time.Duration {
 	c, err := x.r.find(id)
 	if err != nil {

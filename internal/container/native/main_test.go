@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The main goroutine stays on the process's first thread, so that tests can run something there.
+// Lock the main goroutine to the main thread, so that tests can run code there.
 func init() { runtime.LockOSThread() }
 
 var firstThread = make(chan func())
@@ -26,8 +26,8 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// onFirstThread runs do on the process's first thread.
-func onFirstThread(do func()) {
+// onMainThread runs do on the process's main thread.
+func onMainThread(do func()) {
 	done := make(chan struct{})
 	firstThread <- func() { defer close(done); do() }
 	<-done

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestVisitorsLeaveFirstThread(t *testing.T) {
+func TestNSThreadsAvoidMainThread(t *testing.T) {
 	var v nsThreads
 	if err := v.open(); err != nil {
 		t.Fatal(err)
@@ -16,7 +16,7 @@ func TestVisitorsLeaveFirstThread(t *testing.T) {
 	defer v.close()
 	done := make(chan error, 1)
 	on, made := 0, 0
-	onFirstThread(func() {
+	onMainThread(func() {
 		on = unix.Gettid()
 		v.work(nsJob{namespace: v.hostNS, done: done, do: func() error {
 			made = unix.Gettid()

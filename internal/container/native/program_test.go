@@ -43,7 +43,7 @@ func spawn(t *testing.T, z *zygote, address string) *child {
 	return c
 }
 
-// TestProgram: calls, pointers, registers, and what goes on after which error.
+// TestProgram covers system calls, pointers, registers and the error flags.
 func TestProgram(t *testing.T) {
 	c := spawn(t, newZygote(t), "")
 	dir := t.TempDir()
@@ -72,7 +72,7 @@ func TestProgram(t *testing.T) {
 	if got, err := os.ReadFile(filepath.Join(dir, "file")); err != nil || string(got) != "hello again" {
 		t.Errorf("%q, %v", got, err)
 	}
-	// Files that come with a program, in one that fails.
+	// Pass files with a program that fails.
 	f, err := os.Create(filepath.Join(dir, "passed"))
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +94,8 @@ func TestProgram(t *testing.T) {
 	}
 }
 
-// TestWriteProc writes to a file of the child's own, as AppArmor's profile is set; make test-machines sets one.
+// TestWriteProc writes to the child's own /proc file, the way an AppArmor profile is set. make
+// test-machines sets a real one.
 func TestWriteProc(t *testing.T) {
 	c := spawn(t, newZygote(t), "")
 	var p program
@@ -109,7 +110,7 @@ func TestWriteProc(t *testing.T) {
 	}
 }
 
-// TestProgramTry: the first file that can be executed is; a denied one is remembered.
+// TestProgramTry checks that the first executable candidate runs and that EACCES is remembered.
 func TestProgramTry(t *testing.T) {
 	z := newZygote(t)
 	dir := t.TempDir()
@@ -144,7 +145,8 @@ func TestProgramTry(t *testing.T) {
 	}
 }
 
-// TestChildOutlivesConnection: a child that listens takes programs from one runtime after the other.
+// TestChildOutlivesConnection checks that a listening child accepts programs from successive
+// runtimes.
 func TestChildOutlivesConnection(t *testing.T) {
 	z := newZygote(t)
 	address := filepath.Join(t.TempDir(), strings.Repeat("long", 40), "sock")
@@ -190,7 +192,7 @@ func TestZygoteRestarts(t *testing.T) {
 	}
 }
 
-// TestSelfImage: nobody can write to the binary that children run from, root included.
+// TestSelfImage checks that not even root can write to the binary that children run.
 func TestSelfImage(t *testing.T) {
 	for name, make := range map[string]func() (*selfImage, error){
 		"overlay": func() (*selfImage, error) { return overlaySelf(t.TempDir()) }, "memfd": memfdSelf,
@@ -221,7 +223,8 @@ func TestSelfImage(t *testing.T) {
 	}
 }
 
-// TestBinaryReplaced: a zygote that is started after an upgrade on disk still is of the running build.
+// TestBinaryReplaced checks that a zygote started after an on-disk upgrade still runs the current
+// build.
 func TestBinaryReplaced(t *testing.T) {
 	exe, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -236,7 +239,7 @@ func TestBinaryReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	z := &zygote{children: &children.Set{}, self: &selfImage{fd: fd, file: "binary"}, sock: -1} // of another time than ours
+	z := &zygote{children: &children.Set{}, self: &selfImage{fd: fd, file: "binary"}, sock: -1} // its mtime differs from the running binary's
 	defer z.close()
 	c := spawn(t, z, "")
 	if link, err := os.Readlink("/proc/" + strconv.Itoa(c.pid) + "/exe"); err != nil || !strings.HasPrefix(link, "/memfd:") {

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestSpread(t *testing.T) {
+func TestMarkTopDir(t *testing.T) {
 	dir := t.TempDir()
 	for range 2 {
 		if err := markTopDir(dir); err != nil {

@@ -18,7 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/container/containertest"
 )
 
-// crashEnv makes the test binary a process that uses a runtime until it is killed: program, directory, image, parent of the cgroups.
+// crashEnv makes the test binary use a runtime until it is killed. It holds the program, directory,
+// image and parent cgroup.
 const crashEnv = "HOLDFAST_TEST_CRASH"
 
 func TestMain(m *testing.M) {
@@ -31,10 +32,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// testCgroup is the parent of the containers' cgroups, of this run alone: what a killed one left is not in its way.
+// testCgroup returns a parent cgroup unique to this run, so that a killed run's leftovers do not
+// interfere.
 func testCgroup(name string) string { return fmt.Sprintf("/holdfast-test-%s-%d", name, os.Getpid()) }
 
-// churn starts containers for ever and prints the ID of each that was started.
+// churn starts containers forever and prints each started container's ID.
 func churn(args []string) error {
 	r, err := New(Config{Program: args[0], Dir: args[1], CgroupParent: args[3]})
 	if err != nil {
@@ -58,8 +60,9 @@ func churn(args []string) error {
 	}
 }
 
-// TestCrash kills a process that uses the runtime at any moment, several times over one state: the next runtime has all
-// containers that were acknowledged, running, and when all it knows are removed nothing is left on the machine.
+// TestCrash repeatedly kills a process that uses the runtime, reusing its state. The next runtime
+// must list all acknowledged containers as running, and removing everything it lists must leave
+// nothing behind.
 func TestCrash(t *testing.T) {
 	needs(t, "crun")
 	image := containertest.NewImage(t).Dir
@@ -143,7 +146,7 @@ func nothingLeft(t *testing.T, dir string) {
 	removeCgroups(t, testCgroup("crash"))
 }
 
-// TestTornState opens over state that a crash or a fault of the disk left unreadable.
+// TestTornState opens a runtime over state that a crash or disk fault made unreadable.
 func TestTornState(t *testing.T) {
 	needs(t, "runc")
 	dir := filepath.Join(t.TempDir(), "oci")

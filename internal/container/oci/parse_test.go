@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// FuzzLookup reads user files that an image's author wrote: whatever is in them, there is a user or an error of a kind.
+// FuzzLookup checks that any passwd and group files yield either a user or an error with a kind.
 func FuzzLookup(f *testing.F) {
 	f.Add("root:x:0:0:root:/root:/bin/sh\napp:x:1000:1001::/:/bin/sh\n", "extra:x:2000:app\n", "app:extra", "extra")
 	f.Add("a:b:c\n:::\napp:x:99999999999:1::\n", "\x00:x:-1:", "app", "2000")
@@ -36,7 +36,7 @@ func FuzzLookup(f *testing.F) {
 	})
 }
 
-// FuzzLines cuts any output into lines: joined again they are the output.
+// FuzzLines checks that splitting output into lines and joining them restores it.
 func FuzzLines(f *testing.F) {
 	f.Add([]byte("one\ntwo"), 3)
 	f.Add(bytes.Repeat([]byte("x"), 40_000), 7000)

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSameVerdicts runs our program and libseccomp's for every call and around every comparison.
+// TestSameVerdicts compares our filter with libseccomp's for every call and at the boundaries of
+// every comparison.
 func TestSameVerdicts(t *testing.T) {
 	for name, profile := range profiles(t) {
 		for goarch := range families {
@@ -23,7 +24,7 @@ func compareVerdicts(t *testing.T, profile *specs.LinuxSeccomp, goarch string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Calls newer than the installed libseccomp are TestNewCalls's.
+	// TestNewCalls covers calls newer than the installed libseccomp.
 	profile = without(profile, unknown)
 	ours, err := compile(profile, goarch)
 	if err != nil {
@@ -43,7 +44,7 @@ func compareVerdicts(t *testing.T, profile *specs.LinuxSeccomp, goarch string) {
 	t.Logf("%d verdicts compared", checked)
 }
 
-// newerThanTables is the one difference that Compile's comment tells of.
+// newerThanTables recognizes the one difference that Compile documents.
 func newerThanTables(profile *specs.LinuxSeccomp, d data, got uint32) bool {
 	if profile.DefaultAction != specs.ActErrno || got != unix.SECCOMP_RET_ERRNO|uint32(unix.ENOSYS) {
 		return false

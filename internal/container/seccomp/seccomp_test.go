@@ -17,7 +17,7 @@ import (
 
 const nosys = unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)
 
-// TestNewCalls covers what libseccomp may be too old to be compared on.
+// TestNewCalls covers calls that the installed libseccomp may be too old to know.
 func TestNewCalls(t *testing.T) {
 	profile, err := Default(nil)
 	if err != nil {
@@ -44,7 +44,8 @@ func TestNewCalls(t *testing.T) {
 	}
 }
 
-// TestStrictestWins is our answer where libseccomp's depends on how its tree grew.
+// TestStrictestWins fixes our behaviour in a case where libseccomp's depends on the shape of its
+// rule tree.
 func TestStrictestWins(t *testing.T) {
 	rule := func(action specs.LinuxSeccompAction, arg specs.LinuxSeccompArg) specs.LinuxSyscall {
 		return specs.LinuxSyscall{Names: []string{"ioctl"}, Action: action, Args: []specs.LinuxSeccompArg{arg}}
@@ -123,8 +124,8 @@ func TestCompileTwice(t *testing.T) {
 	}
 }
 
-// TestKernelTakesIt loads the default filter on a thread of its own, which ends with the test.
-func TestKernelTakesIt(t *testing.T) {
+// TestKernelAcceptsFilter loads the default filter on a disposable thread.
+func TestKernelAcceptsFilter(t *testing.T) {
 	profile, err := Default(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +155,7 @@ func TestKernelTakesIt(t *testing.T) {
 	}
 }
 
-// FuzzCompile gives any JSON as a profile: what compiles must be a program that ends with a verdict on every input.
+// FuzzCompile checks that any JSON profile that compiles returns a verdict for every input.
 func FuzzCompile(f *testing.F) {
 	profile, err := Default(nil)
 	if err != nil {

@@ -46,7 +46,7 @@ func FuzzEntry(f *testing.F) {
 	})
 }
 
-// FuzzSplit: whatever the pieces that output comes in, the entries make up the output again.
+// FuzzSplit checks that the entries reproduce the output, however it is chunked.
 func FuzzSplit(f *testing.F) {
 	f.Add([]byte("one\ntwo\nthree"), uint16(3))
 	f.Add([]byte(strings.Repeat("é", MaxLine)+"\nend\n"), uint16(1000))
@@ -77,7 +77,7 @@ func FuzzSplit(f *testing.F) {
 	})
 }
 
-func TestCut(t *testing.T) {
+func TestSplitPoint(t *testing.T) {
 	long := []byte(strings.Repeat("x", MaxLine-1) + "é tail")
 	if n := splitPoint(long); n != MaxLine-1 || !utf8.Valid(long[:n]) {
 		t.Errorf("cut at %d", n)
@@ -139,7 +139,7 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// TestLost: what cannot be written is counted, and told of when it can.
+// TestLost checks that dropped entries are counted and reported on the next successful write.
 func TestLost(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "later")
 	l := NewLog(container.Log{Path: filepath.Join(dir, "log")}, at)
@@ -203,7 +203,7 @@ func TestStream(t *testing.T) {
 	}
 }
 
-// TestSlowTap: one who is attached and reads nothing, or went away, holds nobody up.
+// TestSlowTap checks that a stalled or disconnected client does not block the stream.
 func TestSlowTap(t *testing.T) {
 	l, path := newLog(t, container.Log{})
 	s, w := pipe(t, l)

@@ -23,7 +23,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/logs"
 )
 
-// populate starts one container of each kind that can suffer from the supervisor's death.
+// populate starts one container of each kind that a supervisor crash could affect.
 func (w *world) populate() {
 	w.start("tick", nil, "tick")
 	w.start("later", nil, "catch", "7")
@@ -39,7 +39,8 @@ func (w *world) populate() {
 	w.exited("ended")
 }
 
-// check looks at what populate started, after the supervisor was replaced. before are its statuses before that.
+// check verifies populate's containers after the supervisor was replaced. before holds their
+// earlier statuses.
 func (w *world) check(before map[string]container.Status) {
 	w.Helper()
 	for _, id := range []string{"tick", "later", "init", "stdin", "terminal"} {
@@ -111,7 +112,8 @@ func (w *world) statuses() map[string]container.Status {
 
 var kills = flag.Int("kills", 10, "at how many moments of a start TestKilledDuringAStart kills; `make test-machines` does at 100")
 
-// Whenever in a start the supervisor is killed, the next one starts, what is left can be removed, and the image is whole.
+// After a supervisor is killed at any point during a start, the next one starts, leftovers can be
+// removed, and the image is intact.
 func TestKilledDuringAStart(t *testing.T) {
 	w := newWorld(t)
 	files := func() []string {
@@ -126,14 +128,14 @@ func TestKilledDuringAStart(t *testing.T) {
 		if code := w.exited("sound").ExitCode; code != 6 {
 			t.Fatalf("after %d kills a container ends with %d", i, code)
 		}
-		spec, pid, client := w.park("victim", "tick"), w.pid(), w.c
+		spec, pid, client := w.prewarm("victim", "tick"), w.pid(), w.c
 		ctx, cancel := context.WithCancel(t.Context())
 		started := make(chan error, 1)
 		go func() {
 			_, err := client.Start(ctx, spec)
 			started <- err
 		}()
-		<-time.After(moment) // any is right
+		<-time.After(moment) // any delay is valid
 		w.end(pid, unix.SIGKILL)
 		cancel()
 		if <-started != nil {
@@ -153,7 +155,7 @@ func TestKilledDuringAStart(t *testing.T) {
 	t.Logf("%d of %d kills came before the start was answered", cut, *kills)
 }
 
-// TestKilled: containers outlive a supervisor that was killed, and the next one knows all about them.
+// TestKilled checks that containers survive a killed supervisor and that the next one adopts them.
 func TestKilled(t *testing.T) {
 	w := newWorld(t)
 	w.populate()
@@ -188,7 +190,7 @@ func TestKilled(t *testing.T) {
 	if s := w.status(sandbox.ID); s.Phase != container.Parked {
 		t.Errorf("sandbox: %+v", s)
 	}
-	for s := range watched { // the old client's, after the new supervisor's list
+	for s := range watched { // the old client's watch resumes with the new supervisor's list
 		if s.ID == "later" && s.Phase == container.Exited && s.ExitCode == 7 {
 			break
 		}
@@ -251,7 +253,7 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// TestReboot: of what ran in another boot of the machine nothing is left.
+// TestReboot checks that containers from an earlier boot are removed.
 func TestReboot(t *testing.T) {
 	w := newWorld(t)
 	w.start("lost", nil, "sleep")
@@ -281,7 +283,8 @@ func TestReboot(t *testing.T) {
 	}
 }
 
-// TestFullDisk: a log that cannot be written holds nobody up, and says afterwards what is missing.
+// TestFullDisk checks that an unwritable log does not block the container and later reports the
+// lost lines.
 func TestFullDisk(t *testing.T) {
 	w := newWorld(t)
 	disk := filepath.Join(w.dir, "disk")

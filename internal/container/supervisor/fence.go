@@ -68,7 +68,7 @@ func openFence(path string, rt container.Runtime, log *slog.Logger) (*fence, err
 	}
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
-		unix.Munmap(page) //nolint:errcheck // the other error tells
+		unix.Munmap(page) //nolint:errcheck // the timer error is reported
 		return nil, fmt.Errorf("make timer of fence: %w", err)
 	}
 	fence := &fence{
@@ -146,7 +146,7 @@ func (f *fence) enforce(ctx context.Context) {
 			kills.Go(func() { f.kill(ctx, id) })
 		}
 		kills.Wait()
-		pause.For(ctx, again) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, again) //nolint:errcheck // the loop checks ctx
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/fake"
 )
 
-// fenced runs one fenced and one free container under a fence whose file is at path.
+// fenced runs one fenced and one unfenced container under a fence whose file is at path.
 func fenced(t *testing.T, path string) (*fence, container.Runtime) {
 	t.Helper()
 	rt := fake.New(fake.Config{})
@@ -86,7 +86,7 @@ func phases(t *testing.T, rt container.Runtime, want map[string]container.Phase)
 	t.Fatalf("never came to be: %v", left)
 }
 
-func TestFenceKillsWhatIsFenced(t *testing.T) {
+func TestFenceKillsFencedContainers(t *testing.T) {
 	f, rt := fenced(t, filepath.Join(t.TempDir(), "fence"))
 	if err := f.set(Fence{Until: Boottime() + 50*time.Millisecond}); err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestFenceKillsWhatIsFenced(t *testing.T) {
 	}
 }
 
-func TestNothingFencedStartsBehindTheFence(t *testing.T) {
+func TestExpiredFenceRefusesStart(t *testing.T) {
 	f, rt := fenced(t, filepath.Join(t.TempDir(), "fence"))
 	if err := f.set(Fence{Until: 1}); err != nil {
 		t.Fatal(err)
@@ -117,7 +117,7 @@ func TestNothingFencedStartsBehindTheFence(t *testing.T) {
 	}
 }
 
-func TestFenceThatIsMovedInTimeKillsNobody(t *testing.T) {
+func TestExtendedFenceKillsNothing(t *testing.T) {
 	f, rt := fenced(t, filepath.Join(t.TempDir(), "fence"))
 	for _, until := range []time.Duration{Boottime() + time.Hour, 0} {
 		if err := f.set(Fence{Until: until}); err != nil {

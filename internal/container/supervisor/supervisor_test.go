@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
-	if len(os.Args) == 3 && os.Args[1] == "hello" { // TestStrangerRefused
+	if len(os.Args) == 3 && os.Args[1] == "hello" { // TestNonRootRefused
 		c := &Client{socket: os.Args[2]}
 		if _, err := c.hello(context.Background()); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// config is a supervisor's whose state is in dir and that meets nobody else's on this machine.
+// config returns a Config with its state in dir, isolated from other supervisors on the machine.
 func config(t testing.TB, dir string) Config {
 	sockets, err := os.MkdirTemp("", "hf") // dir may be too long for a socket
 	if err != nil {
@@ -93,7 +93,7 @@ func TestContract(t *testing.T) {
 	})
 }
 
-// waitFor returns a client once the supervisor answers.
+// waitFor returns a client once the supervisor responds.
 func waitFor(t testing.TB, socket string, served <-chan error) *Client {
 	t.Helper()
 	c := &Client{socket: socket}
@@ -118,7 +118,8 @@ func waitFor(t testing.TB, socket string, served <-chan error) *Client {
 	return c
 }
 
-// TestOtherRuntime: a sandbox of runc's is used like one of our own, over a kill of the supervisor.
+// TestOtherRuntime checks that a runc sandbox works like a native one, including across a
+// supervisor crash.
 func TestOtherRuntime(t *testing.T) {
 	if _, err := exec.LookPath("runc"); err != nil {
 		t.Skip("runc is not installed")

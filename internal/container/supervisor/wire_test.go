@@ -91,7 +91,7 @@ func TestWire(t *testing.T) {
 	}
 }
 
-func TestFilesKeepTheirPlaces(t *testing.T) {
+func TestPackFilesRoundTrip(t *testing.T) {
 	f := os.Stdin
 	for _, want := range []stdio.Files{{}, {Stdout: f}, {Stdin: f, Stdout: f, Stderr: f}, {Stdout: f, Terminal: f}} {
 		set, files := packFiles(want)
@@ -120,7 +120,7 @@ func TestArgs(t *testing.T) {
 	}
 }
 
-// FuzzServer: whatever a client sends, the server answers or hangs up, and serves the next.
+// FuzzServer checks that for any input the server replies or disconnects, and keeps serving.
 func FuzzServer(f *testing.F) {
 	frame := func(v any) []byte {
 		body, err := json.Marshal(v)
@@ -157,8 +157,9 @@ func FuzzServer(f *testing.F) {
 	})
 }
 
-// TestStrangerRefused: only root may use the supervisor, even where the socket lets others in.
-func TestStrangerRefused(t *testing.T) {
+// TestNonRootRefused checks that other users are refused even if the socket's permissions admit
+// them.
+func TestNonRootRefused(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error, 1)
@@ -176,13 +177,13 @@ func TestStrangerRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	probe := strings.TrimSuffix(cfg.Socket, "s") + "probe" // the test binary may lie where others cannot go
+	probe := strings.TrimSuffix(cfg.Socket, "s") + "probe" // other users may be unable to reach the test binary
 	if err := os.WriteFile(probe, exe, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(probe, "hello", cfg.Socket)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-	out, err := cmd.CombinedOutput() // how it notices depends on when the server hangs up
+	out, err := cmd.CombinedOutput() // the error depends on when the server disconnects
 	if err == nil || !strings.Contains(string(out), "EOF") && !strings.Contains(string(out), "reset") && !strings.Contains(string(out), "broken pipe") {
 		t.Errorf("a stranger: %v: %s", err, out)
 	}

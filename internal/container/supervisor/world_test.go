@@ -20,7 +20,8 @@ import (
 	"github.com/holdfast/holdfast/internal/container/logs"
 )
 
-// serveHere runs a supervisor in this process until ctx ends; containers go on. It has no process of its own to upgrade.
+// serveHere runs a supervisor in this process until ctx is done. Containers keep running
+// afterwards. It cannot be upgraded.
 func serveHere(ctx context.Context, cfg Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -95,7 +96,7 @@ func (w *world) pid() int {
 	return h.PID
 }
 
-// end sends sig to a process and waits until it is dead.
+// end sends sig to a process and waits for it to exit.
 func (w *world) end(pid int, sig syscall.Signal) {
 	w.Helper()
 	fd, err := unix.PidfdOpen(pid, 0)
@@ -113,8 +114,8 @@ func (w *world) end(pid int, sig syscall.Signal) {
 	}
 }
 
-// park returns a container that only waits for its start.
-func (w *world) park(id string, args ...string) container.Spec {
+// prewarm creates a sandbox and returns a spec that is ready to start in it.
+func (w *world) prewarm(id string, args ...string) container.Spec {
 	w.Helper()
 	sandbox, err := w.c.Park(w.Context(), container.ParkOptions{})
 	if err != nil {
@@ -128,7 +129,7 @@ func (w *world) park(id string, args ...string) container.Spec {
 
 func (w *world) start(id string, change func(*container.Spec), args ...string) container.Status {
 	w.Helper()
-	spec := w.park(id, args...)
+	spec := w.prewarm(id, args...)
 	if change != nil {
 		change(&spec)
 	}

@@ -119,7 +119,7 @@ func TestDebianSourceErrors(t *testing.T) {
 	}
 }
 
-func TestDebianExplainsMissingThings(t *testing.T) {
+func TestDebianExplainsErrors(t *testing.T) {
 	src := holdfast.ImageSource{Ref: "a/b", Debian: &holdfast.DebianSource{Packages: []string{"no-such-package-x"}}}
 	t.Run("package", func(t *testing.T) {
 		needMmdebstrap(t)
@@ -145,7 +145,8 @@ func TestDebianExplainsMissingThings(t *testing.T) {
 	})
 }
 
-// TestKeyFollowsInputs: what the agent has is not built, and each input counts.
+// TestKeyFollowsInputs checks that an image the agent has is not rebuilt, and that every input
+// affects the key.
 func TestKeyFollowsInputs(t *testing.T) {
 	dir := t.TempDir()
 	page := filepath.Join(dir, "page")
@@ -252,8 +253,9 @@ func TestFullDiskDuringBuild(t *testing.T) {
 	}
 }
 
-// TestFilesAreALayerOfTheirOwn changes a file of an image: the packages' layer stays, and mmdebstrap does not run.
-func TestFilesAreALayerOfTheirOwn(t *testing.T) {
+// TestFilesHaveSeparateLayer checks that changing a file reuses the package layer without running
+// mmdebstrap.
+func TestFilesHaveSeparateLayer(t *testing.T) {
 	needMmdebstrap(t)
 	page := filepath.Join(t.TempDir(), "page")
 	build := func(text string) image.Image {

@@ -59,7 +59,7 @@ func TestBuildFromScratch(t *testing.T) {
 	if c.Labels["a"] != "b" || !strings.Contains(strings.Join(c.Env, " "), "WHO=me") || c.Healthcheck == nil {
 		t.Errorf("config is %+v", c)
 	}
-	t.Setenv("PATH", t.TempDir()) // from here nothing can be built
+	t.Setenv("PATH", t.TempDir()) // any further build would fail
 	change := func(file, data string) {
 		t.Helper()
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(data), 0o644); err != nil {
@@ -83,7 +83,7 @@ func TestBuildFromScratch(t *testing.T) {
 	}
 }
 
-// TestBuildFromAgentsImage: a Dockerfile finds what was built or imported here, though no registry has it.
+// TestBuildFromAgentsImage checks that a Dockerfile can use a locally built or imported base image.
 func TestBuildFromAgentsImage(t *testing.T) {
 	needBuildah(t)
 	store, err := image.Open(t.TempDir(), image.Options{})

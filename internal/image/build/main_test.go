@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sharedCache is the command line's: what the examples need is there before, and what is installed here is there afterwards.
+// sharedCache is the CLI's build cache, so that tests and examples reuse each other's images.
 var sharedCache = func() string {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -19,7 +19,7 @@ var sharedCache = func() string {
 	return filepath.Join(cache, "holdfast")
 }()
 
-// forget removes an image of this test alone from the shared cache when the test ends.
+// forget removes a test-specific image from the shared cache at cleanup.
 func forget(t *testing.T, res Result) {
 	t.Cleanup(func() {
 		for _, path := range []string{res.Path, strings.TrimSuffix(res.Path, "tar") + "lock"} {
@@ -30,7 +30,7 @@ func forget(t *testing.T, res Result) {
 	})
 }
 
-// only is the Digest of an agent that has one image.
+// only returns an Options.Digest for an agent that has exactly one image.
 func only(have string) func(string) string {
 	return func(ref string) string {
 		if ref == have {

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast/holdfast/test/npmtest"
 )
 
-// nodeFiles is a program that needs a package in the folder, one that is packed, and one for development.
+// nodeFiles returns a program with a local dependency, a tarball dependency and a dev dependency.
 func nodeFiles() map[string]string {
 	return map[string]string{
 		"package.json": `{"name": "program", "version": "1.0.0", "main": "src/server",
@@ -69,7 +69,7 @@ func nodeProgram(t *testing.T) string {
 	return dir
 }
 
-// tree lists what is below dir: files with their contents, links with what they lead to.
+// tree lists the files under dir with their contents, and symlinks with their targets.
 func tree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -99,7 +99,8 @@ func nodeSource(dir string) holdfast.ImageSource {
 	return holdfast.ImageSource{Ref: "holdfast.local/test/node", Node: &holdfast.NodeSource{Dir: dir}}
 }
 
-// A program is built with what its lock names, on packages that all programs share; the user's folder stays as it is.
+// The image has the lock file's dependencies on the shared base layer. The user's directory is
+// unchanged.
 func TestNodeImage(t *testing.T) {
 	needMmdebstrap(t)
 	dir := nodeProgram(t)
@@ -135,14 +136,14 @@ func TestNodeImage(t *testing.T) {
 		t.Errorf("a file that only its owner could read: %v, %v", info, err)
 	}
 
-	// The same again, but for what the cache still has: the packages.
+	// Build again with only the package layer cached.
 	if err := os.Remove(res.Path); err != nil {
 		t.Fatal(err)
 	}
 	if _, again := importInto(t, nodeSource(dir), Options{CacheDir: sharedCache}); again.Digest != img.Digest {
 		t.Errorf("two builds give %s and %s", img.Digest, again.Digest)
 	}
-	// What was built is not asked of npm again, and another program shares the packages.
+	// A cached build does not run npm, and another program shares the package layer.
 	if err := os.WriteFile(filepath.Join(dir, "src/server.js"), []byte(`console.log("other")`), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +158,7 @@ func TestNodeImage(t *testing.T) {
 	}
 }
 
-// TestNodeRuns runs a program as its image says.
+// TestNodeRuns runs a program with its image's config.
 func TestNodeRuns(t *testing.T) {
 	needMmdebstrap(t)
 	if os.Geteuid() != 0 {
@@ -264,7 +265,7 @@ func TestNodeSourceErrors(t *testing.T) {
 	}
 }
 
-func TestNodeExplainsWhatNPMSays(t *testing.T) {
+func TestNodeExplainsNPMErrors(t *testing.T) {
 	build := func(dir string) error {
 		t.Helper()
 		_, err := Build(t.Context(), nodeSource(dir), Options{CacheDir: t.TempDir()})

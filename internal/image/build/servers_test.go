@@ -65,7 +65,7 @@ func start(t *testing.T, src holdfast.DebianSource, uid int, argv ...string) *ru
 			text, _ := os.ReadFile(log.Name())
 			t.Logf("server's output:\n%s", text)
 		}
-		cmd.Process.Kill() //nolint:errcheck // it may have ended
+		cmd.Process.Kill() //nolint:errcheck // it may have exited
 	})
 	r.pid = childOf(t, cmd.Process.Pid)
 	return r
@@ -102,8 +102,8 @@ func (r *running) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return (&net.Dialer{}).DialContext(ctx, network, addr)
 }
 
-// dialAside is dial in a goroutine of its own.
-func (r *running) dialAside(ctx context.Context, network, addr string) (net.Conn, error) {
+// dialAsync runs dial in a separate goroutine.
+func (r *running) dialAsync(ctx context.Context, network, addr string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
 		err  error
@@ -136,7 +136,7 @@ func (r *running) eventually(what string, f func() error) {
 
 func (r *running) get(path string) string {
 	r.t.Helper()
-	client := &http.Client{Transport: &http.Transport{DialContext: r.dialAside, DisableKeepAlives: true}}
+	client := &http.Client{Transport: &http.Transport{DialContext: r.dialAsync, DisableKeepAlives: true}}
 	var body string
 	r.eventually("GET "+path, func() error {
 		resp, err := client.Get("http://127.0.0.1" + path)
@@ -154,7 +154,7 @@ func (r *running) get(path string) string {
 	return body
 }
 
-// stop sends a signal and waits for the end.
+// stop sends a signal and waits for the server to exit.
 func (r *running) stop(sig unix.Signal) {
 	r.t.Helper()
 	if err := unix.Kill(r.pid, sig); err != nil {
@@ -182,7 +182,7 @@ func TestPackagedConfigurationsRun(t *testing.T) {
 	}
 }
 
-// databases is one image with two servers: most of a test is to install it.
+// databases is one image with both servers, because installation dominates the test time.
 var databases = holdfast.DebianSource{
 	Packages: []string{"mariadb-server", "redis-server"},
 	Users:    map[string]int{"mysql": 999},
@@ -192,7 +192,7 @@ var databases = holdfast.DebianSource{
 func TestRedisRuns(t *testing.T) {
 	r := start(t, databases, 0, "redis-server", "--save", "", "--dir", "/tmp")
 	r.eventually("PING", func() error {
-		conn, err := r.dialAside(t.Context(), "tcp", "127.0.0.1:6379")
+		conn, err := r.dialAsync(t.Context(), "tcp", "127.0.0.1:6379")
 		if err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ func TestMariaDBRuns(t *testing.T) {
 	r := start(t, databases, 999, "sh", "-c",
 		"mariadb-install-db --auth-root-authentication-method=normal --skip-test-db >/dev/null && exec mariadbd --bind-address=127.0.0.1 --socket=/tmp/s")
 	r.eventually("handshake", func() error {
-		conn, err := r.dialAside(t.Context(), "tcp", "127.0.0.1:3306")
+		conn, err := r.dialAsync(t.Context(), "tcp", "127.0.0.1:3306")
 		if err != nil {
 			return err
 		}

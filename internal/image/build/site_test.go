@@ -88,7 +88,7 @@ func unpackedRoot(t *testing.T, res Result) string {
 	return img.Dirs[0]
 }
 
-func TestSiteIsTheSameWhateverItsTimes(t *testing.T) {
+func TestSiteTagIgnoresTimestamps(t *testing.T) {
 	dir := folder(t, map[string]string{"index.html": "home"})
 	first, err := buildSite(t, dir)
 	if err != nil {
@@ -108,7 +108,7 @@ func TestSiteIsTheSameWhateverItsTimes(t *testing.T) {
 	}
 }
 
-func TestSiteRefusesWhatIsNotItsOwn(t *testing.T) {
+func TestSiteRejectsInvalidFiles(t *testing.T) {
 	out := folder(t, map[string]string{"index.html": "home"})
 	if err := os.Symlink("/etc/passwd", filepath.Join(out, "users.txt")); err != nil {
 		t.Fatal(err)

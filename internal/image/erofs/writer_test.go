@@ -77,7 +77,7 @@ func file(name, data string) tar.Header {
 	return tar.Header{Name: name, Typeflag: tar.TypeReg, PAXRecords: map[string]string{"TEST.data": data}}
 }
 
-// everything holds each kind of file at the sizes where the format changes its ways.
+// everything returns a layer with every file type, at the sizes where the format changes.
 func everything(t testing.TB) []byte {
 	rng := rand.New(rand.NewPCG(1, 2))
 	random := func(n int) string {
@@ -215,8 +215,8 @@ func mount(t *testing.T, image string) string {
 	return dir
 }
 
-// TestKernelReadsWhatTarWould compares a mounted image with what tar unpacks of the same layer.
-func TestKernelReadsWhatTarWould(t *testing.T) {
+// TestMountedImageMatchesTar compares a mounted image with the same layer extracted by tar.
+func TestMountedImageMatchesTar(t *testing.T) {
 	layer := everything(t)
 	want := t.TempDir()
 	untar := exec.Command("tar", "--extract", "--same-owner", "--preserve-permissions", "--xattrs", "--xattrs-include=*",
@@ -244,8 +244,8 @@ func compare(t *testing.T, got, want []string) {
 	}
 }
 
-// ignoreImplied drops what differs by nature: the time of directories that no entry names, overlay attributes (left
-// out on purpose).
+// ignoreImplied drops expected differences: the times of implicit directories, and the deliberately
+// omitted overlay attributes.
 func ignoreImplied(line string) string {
 	line = strings.ReplaceAll(line, " trusted.overlay.opaque=79", "")
 	fields := strings.Split(line, " ")
@@ -267,7 +267,7 @@ func TestFsckAcceptsImage(t *testing.T) {
 	}
 }
 
-func TestReaderOfOthersReadsImage(t *testing.T) {
+func TestGoEROFSReadsImage(t *testing.T) {
 	f, err := os.Open(write(t, everything(t)))
 	if err != nil {
 		t.Fatal(err)

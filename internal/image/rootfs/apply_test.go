@@ -71,7 +71,7 @@ func layer(t testing.TB, lines ...string) []byte {
 	return buf.Bytes()
 }
 
-// show lists a tree in the form of layer, sorted, and checks what must hold of any tree.
+// show lists a tree in layer's notation, sorted, and checks the tree's invariants.
 func show(t testing.TB, tree *Tree, m *memory) []string {
 	t.Helper()
 	var lines []string
@@ -206,7 +206,7 @@ func TestTooManyEntries(t *testing.T) {
 	}
 }
 
-// FuzzApply gives two layers of any bytes: whatever they are, the tree stays a tree.
+// FuzzApply checks that any two layers preserve the tree's invariants.
 func FuzzApply(f *testing.F) {
 	f.Add(layer(f, "d/", "d/a=1", "b=>d/a", "l->d"), layer(f, "l/x=2", "d/.wh.a=", "d/.wh..wh..opq="))
 	f.Add(layer(f, "a->b", "b->a", "a/c=1"), []byte{})

@@ -31,13 +31,13 @@ func TestWrite(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeWrittenLeavesTheOld(t *testing.T) {
+func TestFailedWriteKeepsOldContent(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "id")
 	if err := durable.Write(path, []byte("old")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Mkdir(path+".tmp", 0o700); err != nil { // in the way of the new content
+	if err := os.Mkdir(path+".tmp", 0o700); err != nil { // blocks the temporary file
 		t.Fatal(err)
 	}
 	if err := durable.Write(path, []byte("new")); err == nil {

@@ -18,7 +18,7 @@ func TestMailboxRunsEachFunctionOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	const senders, each = 8, 500
-	got := make([]int, senders) // next number of each sender, the loop's alone
+	got := make([]int, senders) // next number per sender; used only by the loop
 	var sending sync.WaitGroup
 	for s := range senders {
 		sending.Go(func() {

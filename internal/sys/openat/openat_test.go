@@ -14,7 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/openat"
 )
 
-// TestOpenWhileOthersRename: who renames without end somewhere on the machine keeps nobody from his files.
+// TestOpenWhileOthersRename checks that a rename loop elsewhere on the machine does not make Open
+// fail.
 func TestOpenWhileOthersRename(t *testing.T) {
 	root, elsewhere := t.TempDir(), t.TempDir()
 	deep := strings.Repeat("a/../", 200) + "file"
@@ -48,7 +49,7 @@ func TestOpenWhileOthersRename(t *testing.T) {
 			}
 		}
 	})
-	refused := 0 // by the kernel, of as many as a test may have time for
+	refused := 0 // by the kernel, within the test's time budget
 	for range 2000 {
 		if fd, err := unix.Openat2(dir, deep, &unix.OpenHow{Flags: unix.O_RDONLY, Resolve: unix.RESOLVE_IN_ROOT}); err == nil {
 			unix.Close(fd)

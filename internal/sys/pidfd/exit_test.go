@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exitOf waits for the end of a process that began at startTime.
+// exitOf waits for a process that started at startTime to exit, and returns its code.
 func exitOf(t *testing.T, p *Process, pid int, startTime uint64) (code int) {
 	t.Helper()
 	if err := p.Until(func(fd int) (ended bool) { code, ended = Exit(fd, pid, startTime); return ended }); err != nil {
@@ -67,8 +67,9 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// Nobody waits for the child's child, which is a zombie then. A shell gives what runs in the background no standard input of its own.
-func TestExitCodeOfAnothersChild(t *testing.T) {
+// The grandchild is never reaped, so it stays a zombie. It reads descriptor 3, because a shell does
+// not give background jobs its stdin.
+func TestExitCodeOfNonChild(t *testing.T) {
 	cmd := exec.Command("sh", "-c", `exec 3<&0; (read line <&3; exit 7) & echo $!; exec sleep 1000`)
 	in, err := cmd.StdinPipe()
 	if err != nil {

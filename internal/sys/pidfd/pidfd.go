@@ -80,7 +80,7 @@ func (p *Process) Until(done func(fd int) bool) error {
 
 // Wait blocks until the process exits, or returns ctx's cause. It must not be called concurrently.
 func (p *Process) Wait(ctx context.Context) error {
-	defer p.file.SetReadDeadline(time.Time{})                                          //nolint:errcheck // of a wait that was given up
+	defer p.file.SetReadDeadline(time.Time{})                                          //nolint:errcheck // clear the deadline of a canceled wait
 	defer context.AfterFunc(ctx, func() { p.file.SetReadDeadline(time.Unix(1, 0)) })() //nolint:errcheck // as above
 	err := p.Until(Ended)
 	if ctx.Err() != nil {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// sleeper returns a process that sleeps, and a channel that is closed when it was waited for.
+// sleeper starts a sleeping process. The channel is closed once it has been reaped.
 func sleeper(t *testing.T) (pid int, reaped chan struct{}) {
 	t.Helper()
 	cmd := exec.Command("sleep", "1000")
@@ -32,7 +32,7 @@ func sleeper(t *testing.T) (pid int, reaped chan struct{}) {
 	return cmd.Process.Pid, reaped
 }
 
-func TestAProcessIsWaitedForAndEnded(t *testing.T) {
+func TestWaitAndTerminate(t *testing.T) {
 	pid, reaped := sleeper(t)
 	p, err := Open(pid)
 	if err != nil {
@@ -65,7 +65,7 @@ func TestAProcessIsWaitedForAndEnded(t *testing.T) {
 	}
 }
 
-func TestWhoListensIsKnown(t *testing.T) {
+func TestListenerPID(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "s")
 	if _, err := Listener(t.Context(), socket); err == nil {
 		t.Error("nobody listens, and no error")

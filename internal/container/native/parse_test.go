@@ -181,8 +181,9 @@ func TestLookupUser(t *testing.T) {
 	}
 }
 
-// TestUserFileIsNoFile: an image cannot hold the runtime up by what it puts in the place of /etc/passwd.
-func TestUserFileIsNoFile(t *testing.T) {
+// TestPasswdMustBeRegularFile checks that an image cannot block the runtime with a special file at
+// /etc/passwd.
+func TestPasswdMustBeRegularFile(t *testing.T) {
 	root, dir := rootedDir(t)
 	passwd := filepath.Join(dir, "etc/passwd")
 	if err := unix.Mkfifo(passwd, 0o644); err != nil {
@@ -194,7 +195,7 @@ func TestUserFileIsNoFile(t *testing.T) {
 	if err := os.Remove(passwd); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink("/etc/passwd", passwd); err != nil { // itself, inside
+	if err := os.Symlink("/etc/passwd", passwd); err != nil { // inside the root, a symlink loop
 		t.Fatal(err)
 	}
 	if _, err := lookupUser(root, "root", nil); err == nil {

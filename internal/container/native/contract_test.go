@@ -13,10 +13,10 @@ import (
 	"github.com/holdfast/holdfast/internal/container/containertest"
 )
 
-// config is a runtime's whose state is in dir and that meets nobody else's on this machine.
+// config returns a Config with its state in dir, isolated from other runtimes on the machine.
 func config(t testing.TB, dir string) Config {
 	cgroup := "/holdfast-test-" + filepath.Base(filepath.Dir(dir)) + "-" + filepath.Base(dir)
-	if _, err := os.Stat(filepath.Join(dir, "lib")); err != nil { // when the last runtime of dir has ended: cleanups go backwards
+	if _, err := os.Stat(filepath.Join(dir, "lib")); err != nil { // cleanups run in reverse, so this follows the close of dir's last runtime
 		t.Cleanup(func() {
 			if err := containertest.RemoveCgroups(cgroup); err != nil {
 				t.Error(err)
