@@ -13,22 +13,23 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// drainPause is how long a change of what is in flight may wait for others, unless it is the last.
+// drainPause is how long a change of an in-flight count is delayed for batching. A drop to zero is
+// written at once.
 const drainPause = 100 * time.Millisecond
 
-// drainRetry is how long a failed write of drain records waits.
+// drainRetry is the delay before a failed write of drain records is retried.
 const drainRetry = 500 * time.Millisecond
 
 // drainer confirms in the store which replicas this gateway no longer routes to.
 type drainer struct {
-	cfg     Config
-	set     *upstream.Set
-	seen    map[string]bool                            // replicas whose leaving was noticed; follow's own
-	now     chan struct{}                              // write at once
-	soon    chan struct{}                              // write within drainPause
-	former  atomic.Pointer[handover.Message]           // what is in flight in the gateway that was replaced; nil: nothing
-	unsaved func(replica string) func(context.Context) // of sessions
-	saving  sync.Map                                   // replicas that have sessions to save before they end
+	cfg      Config
+	set      *upstream.Set
+	seen     map[string]bool                            // replicas already known to be draining; used only by follow
+	now      chan struct{}                              // write at once
+	soon     chan struct{}                              // write within drainPause
+	previous atomic.Pointer[handover.Message]           // in-flight counts of the previous gateway; nil if there is none
+	unsaved  func(replica string) func(context.Context) // see sessions.unsaved
+	saving   sync.Map                                   // replicas that must save sessions before they stop
 }
 
 func newDrainer(cfg Config, set *upstream.Set, unsaved func(replica string) func(context.Context)) *drainer {
@@ -36,24 +37,24 @@ func newDrainer(cfg Config, set *upstream.Set, unsaved func(replica string) func
 		cfg: cfg, set: set, seen: map[string]bool{}, now: make(chan struct{}, 1), soon: make(chan struct{}, 1), unsaved: unsaved,
 	}
 	if cfg.Inherited != nil {
-		d.former.Store(&handover.Message{Revision: -1}) // not known yet
+		d.previous.Store(&handover.Message{Revision: -1}) // not known yet
 	}
 	return d
 }
 
-func poke(c chan struct{}) {
+func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// follow notices which replicas leave in a table that was just applied.
+// follow starts tracking the replicas that are draining in t, which was just applied.
 func (d *drainer) follow(ctx context.Context, t *route.Table) {
 	present := make(map[string]bool, len(t.Replicas))
 	for _, r := range t.Replicas {
 		present[r.ID] = true
-		if r.Phase < route.Draining { // also one that came back with its node
+		if r.Phase < route.Draining { // includes replicas whose node has recovered
 			delete(d.seen, r.ID)
 			continue
 		}
@@ -68,7 +69,7 @@ func (d *drainer) follow(ctx context.Context, t *route.Table) {
 			delete(d.seen, id)
 		}
 	}
-	poke(d.now)
+	notify(d.now)
 }
 
 func (d *drainer) notice(ctx context.Context, id string) {
@@ -81,14 +82,14 @@ func (d *drainer) notice(ctx context.Context, id string) {
 		go func() {
 			wait(ctx)
 			d.saving.Delete(id)
-			poke(d.now)
+			notify(d.now)
 		}()
 	}
 	rep.OnFall(func(n int) {
 		if n == 0 {
-			poke(d.now)
+			notify(d.now)
 		} else {
-			poke(d.soon)
+			notify(d.soon)
 		}
 		if d.cfg.OnDrain != nil {
 			d.cfg.OnDrain(id, n)
@@ -99,7 +100,7 @@ func (d *drainer) notice(ctx context.Context, id string) {
 	}
 }
 
-// run writes records until ctx ends.
+// run writes drain records until ctx is done.
 func (d *drainer) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -137,7 +138,8 @@ func (d *drainer) write(ctx context.Context) error {
 	})
 }
 
-// inFlight returns what is in flight to a replica that this gateway does not route to any more; ok is false while it may.
+// inFlight returns the in-flight count of a replica that this gateway no longer routes to. ok is
+// false while the replica may still receive traffic.
 func (d *drainer) inFlight(id string) (n int, ok bool) {
 	revision := d.set.View().Table.Revision
 	rep := d.set.Replica(id)
@@ -148,29 +150,30 @@ func (d *drainer) inFlight(id string) (n int, ok bool) {
 	if _, saving := d.saving.Load(id); saving {
 		n++
 	}
-	former := d.former.Load()
+	former := d.previous.Load()
 	switch {
 	case former == nil:
 		return n, true
-	case former.Revision < revision: // it may not know yet that the replica leaves
+	case former.Revision < revision: // the previous gateway may still route to the replica
 		return 0, false
 	}
 	return n + former.InFlight[id], true
 }
 
-// inherit notes what is in flight in the gateway that was replaced; nil: it has ended.
+// inherit records the in-flight counts of the previous gateway. A nil m means that it has exited.
 func (d *drainer) inherit(m *handover.Message) {
-	d.former.Store(m)
-	poke(d.now)
+	d.previous.Store(m)
+	notify(d.now)
 }
 
-// drainPlan is what is to change in the records of one gateway.
+// drainPlan lists the changes to one gateway's drain records.
 type drainPlan struct{ put, remove []*holdfast.Drain }
 
 func (p drainPlan) empty() bool { return len(p.put)+len(p.remove) == 0 }
 
-// planDrains compares node's records with what is in flight: one for each replica that is leaving and has not ended, none
-// for replicas that are no more. One that ended keeps the record it has, at 0.
+// planDrains reconciles node's drain records with the in-flight counts. Each draining replica gets
+// a record, and records of deleted replicas are removed. A stopped replica keeps an existing
+// record, with a count of 0, but gets no new one.
 func planDrains(snap *store.Snapshot, node string, inFlight func(replica string) (int, bool)) drainPlan {
 	var p drainPlan
 	for _, rep := range snap.Replicas.All("") {

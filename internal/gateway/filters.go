@@ -13,52 +13,53 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// filters keeps the chains of routes from one table to the next: a chain counts, and is made anew only when its rules
-// change. Used by one goroutine.
+// filters caches the filter chains of routes across routing tables. A chain holds counters, so it
+// is recompiled only when its rules change. Used by one goroutine.
 type filters struct {
 	now func() time.Time
 	log *slog.Logger
-	// service reaches the backend with a key.
-	service func(key string) http.RoundTripper
-	made    map[string]madeChain // by backend
-	rates   atomic.Pointer[map[string]*filter.Rate]
+	// service returns a transport to the backend with the given key.
+	service  func(key string) http.RoundTripper
+	compiled map[string]compiledChain // by backend key
+	rates    atomic.Pointer[map[string]*filter.Rate]
 }
 
-// outside fetches what routes name by URL. Nothing it does waits long: see the contexts of its callers.
-var outside = &http.Client{Transport: &http.Transport{
+// externalClient fetches the URLs that routes refer to. Callers set timeouts through their
+// contexts.
+var externalClient = &http.Client{Transport: &http.Transport{
 	Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute, ForceAttemptHTTP2: true,
 	TLSHandshakeTimeout: 5 * time.Second, MaxResponseHeaderBytes: 64 << 10,
 }}
 
-type madeChain struct {
+type compiledChain struct {
 	spec   *holdfast.Route
-	claim  string // that names sessions
+	claim  string // the claim that identifies sessions
 	chain  *filter.Chain
-	failed string // why chain refuses all; "": it does not
+	failed string // the compile error, if chain rejects all requests because of one
 }
 
-// attach gives the routes of a table, which nothing serves yet, their chains.
+// attach sets the filter chains of t's routes. t must not be in use yet.
 func (f *filters) attach(t *route.Table, snap *store.Snapshot) {
-	made, rates := make(map[string]madeChain, len(f.made)), map[string]*filter.Rate{}
+	compiled, rates := make(map[string]compiledChain, len(f.compiled)), map[string]*filter.Rate{}
 	for _, r := range t.Routes {
 		if !filter.Needed(r.Spec) {
 			continue
 		}
-		m, ok := f.made[r.Backend.Key]
+		m, ok := f.compiled[r.Backend.Key]
 		if !ok || m.failed != "" || m.claim != sessionClaim(r) || m.spec != r.Spec && !reflect.DeepEqual(m.spec, r.Spec) {
-			m = f.compile(r, snap, m.failed) // one that failed, too: its file may have come
+			m = f.compile(r, snap, m.failed) // failed chains are retried: a missing file may have arrived
 		}
-		made[r.Backend.Key] = m
+		compiled[r.Backend.Key] = m
 		r.Filter = m.chain
 		if rate := m.chain.Rate(); rate != nil {
 			rates[r.Backend.Key] = rate
 		}
 	}
-	f.made = made
+	f.compiled = compiled
 	f.rates.Store(&rates)
 }
 
-// limits returns the limits of the routes' rates, by backend.
+// limits returns the routes' rate limiters by backend key.
 func (f *filters) limits() map[string]*filter.Rate {
 	if rates := f.rates.Load(); rates != nil {
 		return *rates
@@ -66,8 +67,8 @@ func (f *filters) limits() map[string]*filter.Rate {
 	return nil
 }
 
-// compile logs a failure unless it is the one that was told before.
-func (f *filters) compile(r *route.Route, snap *store.Snapshot, told string) madeChain {
+// compile compiles r's filter chain. It logs an error unless it equals lastErr.
+func (f *filters) compile(r *route.Route, snap *store.Snapshot, lastErr string) compiledChain {
 	chain, err := filter.Compile(r.Spec, filter.Options{
 		File: func(ref holdfast.FileRef) ([]byte, bool) {
 			file, ok := snap.File(r.Backend.App, ref.Name, ref.Digest)
@@ -77,7 +78,7 @@ func (f *filters) compile(r *route.Route, snap *store.Snapshot, told string) mad
 			return file.Data, true
 		},
 		Normal: route.Path,
-		Client: outside,
+		Client: externalClient,
 		Service: func(service string, port uint16) http.RoundTripper {
 			return f.service(route.InnerKey(r.Backend.App, service, port))
 		},
@@ -86,15 +87,15 @@ func (f *filters) compile(r *route.Route, snap *store.Snapshot, told string) mad
 		Now:          f.now,
 	})
 	if err == nil {
-		return madeChain{spec: r.Spec, claim: sessionClaim(r), chain: chain}
+		return compiledChain{spec: r.Spec, claim: sessionClaim(r), chain: chain}
 	}
-	if err.Error() != told {
+	if err.Error() != lastErr {
 		f.log.Error("compile route", "app", r.Backend.App, "service", r.Backend.Service, "route", r.String(), "err", err)
 	}
-	return madeChain{chain: filter.Broken(), failed: err.Error()}
+	return compiledChain{chain: filter.Broken(), failed: err.Error()}
 }
 
-// sessionClaim returns the claim that names the sessions of r's clients; "": none does.
+// sessionClaim returns the token claim that identifies sessions on r, or "".
 func sessionClaim(r *route.Route) string {
 	if r.Sessions == nil {
 		return ""

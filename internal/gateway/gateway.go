@@ -1,12 +1,14 @@
-// Package gateway is where clients come in: it follows the store, keeps the routing table, listens on the node's HTTP
-// address and on published ports, and confirms when a replica is drained.
+// Package gateway is the cluster's ingress. It watches the store, maintains the routing table,
+// listens on the node's HTTP(S) addresses and published ports, and confirms when a replica has
+// drained.
 //
-//	store ──► follow ──► route.Build ──► upstream.Set ◄── pick, hold, done ── loop (HTTP, TCP, UDP) | std (HTTP)
+//	store ──► follow ──► route.Build ──► upstream.Set ◄── pick, hold, done ── eventloop | nethttp
 //	            │                            │                                    ▲
 //	            ├──► ports: open, close ─────┼────────────────────────────────────┘
-//	            └──► drains ◄── in flight fell ┘ ──► store
+//	            └──► drains ◄─── in flight ──┘ ──► store
 //
-// May import holdfast (the root), pause, store, its own subpackages and libraries.
+// May import holdfast (the root), ownership, store, packages in sys, its own subpackages and
+// libraries.
 package gateway
 
 import (
@@ -33,7 +35,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// State is what the gateway needs of the store.
+// State is the part of the store that the gateway uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
@@ -41,48 +43,54 @@ type State interface {
 	Campaign(ctx context.Context, office, holder string, ttl time.Duration) (*store.Leadership, error)
 }
 
-// Config of a Gateway. State, NodeID and Log must be set.
+// Config configures a Gateway. State, NodeID and Log are required.
 type Config struct {
 	State  State
 	NodeID string
-	// Listen are the routes' addresses for HTTP, which are open while there are routes and no service publishes them; nil is
-	// ":80". An empty, non-nil slice opens none.
+	// Listen are the HTTP entrypoints. They are open while routes exist and no service publishes
+	// the same port. Nil means ":80"; an empty, non-nil slice opens none.
 	Listen []string
 	TLS    TLS
-	// Inherited is what a former gateway leaves to this one; nil: nothing. It is the Gateway's, also when New fails.
+	// Inherited is the state handed over by the previous gateway, or nil. The Gateway owns it, even
+	// if New fails.
 	Inherited *handover.Estate
-	// Others calls send with sockets that are not the gateway's, but go to the next one's process with it; nil: none.
+	// Others, if not nil, calls send with other sockets of this process that are handed over with
+	// the gateway's.
 	Others func(send func(name string, files []int))
-	// Engine is the data path of HTTP: "loops" (event loops of the gateway's own) or "std" (net/http); "" is the default.
+	// Engine selects the HTTP data path: "loops" (package eventloop, the default) or "std"
+	// (net/http).
 	Engine string
-	Loops  int // event loops; one per CPU
+	Loops  int // number of event loops; default one per CPU
 	Limits upstream.Limits
 	Hold   upstream.Options // HoldMax, HoldBytes, ClientConns
 	UDP    eventloop.Flows
-	// SessionStore is where the session store answers on this node, HOST:PORT, and OwnedSessions where replicas ask about
-	// the sessions that they own; "": there are none.
+	// SessionStore is the HOST:PORT of this node's session store. OwnedSessions is the address on
+	// which the gateway serves the session ownership API to replicas. Empty means none.
 	SessionStore, OwnedSessions string
-	// Proxies are the prefixes whose TCP connections must begin with a header of the PROXY protocol, which says whom they are of.
+	// Proxies are trusted prefixes. TCP connections from them must start with a PROXY protocol
+	// header, which carries the client's address.
 	Proxies []netip.Prefix
-	// Sites is the folder that the agent unpacks static sites to, by the digests of their images.
+	// Sites is the directory into which the agent unpacks static sites, by image digest.
 	Sites string
-	// Grace is how long requests and connections may go on after Run's context ended; 10 s.
+	// Grace is how long requests and connections may continue after Run's context is done. The
+	// default is 10 s.
 	Grace time.Duration
-	// OnDrain, when not nil, is called with a replica that is not routed to any more and what is still in flight to it:
-	// once when that becomes true and then whenever it falls. It must not block.
+	// OnDrain, if not nil, is called with a draining replica's in-flight count: once when the drain
+	// starts, then on every decrease. It must not block.
 	OnDrain func(replica string, inFlight int)
-	// AccessLog, when not nil, gets one line of JSON for a share AccessSample (0 to 1) of all requests, and for all that
-	// failed. Below 0 it gets those of routes that ask for it. A route's own rule goes first.
+	// AccessLog, if not nil, receives one JSON line for every failed request and for a fraction
+	// AccessSample (0 to 1) of all requests. If AccessSample is negative, only routes that enable
+	// the access log are logged. A route's own setting takes precedence.
 	AccessLog    io.Writer
 	AccessSample float64
-	// Tracer records spans of requests; nil: none. Run runs it.
+	// Tracer, if not nil, records request spans. Gateway.Run runs it.
 	Tracer  *trace.Tracer
 	Metrics prometheus.Registerer // nil: none
 	Log     *slog.Logger
 	Now     func() time.Time // time.Now
 }
 
-// Validate reports what is missing.
+// Validate reports missing and invalid fields.
 func (c Config) Validate() error {
 	var errs []error
 	if c.State == nil {
@@ -108,20 +116,21 @@ type Gateway struct {
 	loops *eventloop.Server
 	ports *ports
 	drain *drainer
-	tls   *secure // nil: no HTTPS
+	tls   *httpsState // nil if HTTPS is off
 
 	filters  filters
 	sites    sites
 	sessions sessions
-	end      context.CancelCauseFunc // of Run; set before began is closed
-	began    chan struct{}           // closed when the first table is served
-	leaving  context.Context         // ends with that of Run
+	end      context.CancelCauseFunc // cancels Run; set before started is closed
+	started  chan struct{}           // closed when the first table is served
+	leaving  context.Context         // done when Run's context is done
 	leave    context.CancelFunc
-	ended    chan struct{} // closed when nothing is served any more
-	held     bell          // something has begun to wait for a replica
+	ended    chan struct{} // closed when all listeners have stopped
+	held     notifier      // notified when a request starts waiting for a replica
 }
 
-// New returns a gateway that has not begun yet. It has no address before something needs one.
+// New returns a gateway that is not running yet. Addresses are bound only when a route or published
+// port needs them.
 func New(cfg Config) (*Gateway, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure gateway: %w", err)
@@ -135,9 +144,9 @@ func New(cfg Config) (*Gateway, error) {
 		cfg.Now = time.Now
 	}
 	cfg.Hold.Now = cfg.Now
-	g := &Gateway{cfg: cfg, began: make(chan struct{}), ended: make(chan struct{})}
+	g := &Gateway{cfg: cfg, started: make(chan struct{}), ended: make(chan struct{})}
 	g.leaving, g.leave = context.WithCancel(context.Background())
-	cfg.Hold.OnHold = g.held.poke
+	cfg.Hold.OnHold = g.held.notify
 	cfg.Hold.Proxies = cfg.Proxies
 	cfg.Hold.OnTooMany = func(client netip.Addr) {
 		cfg.Log.Warn("refused a connection of a client that has as many as it may", "client", client)
@@ -147,7 +156,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.filters.service = func(key string) http.RoundTripper { return g.std.Service(key) }
 	g.sites = newSites(cfg.Sites, cfg.Log)
 	g.sessions = sessions{
-		storeAt: cfg.SessionStore, state: cfg.State.Snapshot, standing: g.set.Replica, taken: g.sever, replicas: g.set.Ready, now: cfg.Now, log: cfg.Log,
+		storeAt: cfg.SessionStore, state: cfg.State.Snapshot, replica: g.set.Replica, onTakeover: g.sever, replicas: g.set.Ready, now: cfg.Now, log: cfg.Log,
 	}
 	g.drain = newDrainer(cfg, g.set, g.sessions.unsaved)
 	g.ports = newPorts(g)
@@ -164,7 +173,7 @@ func New(cfg Config) (*Gateway, error) {
 	return g, nil
 }
 
-// serveHTTP makes the data paths of HTTP, and the routes' addresses.
+// serveHTTP creates the HTTP data paths and the entrypoints.
 func (g *Gateway) serveHTTP() error {
 	var log *access.Log
 	if g.cfg.AccessLog != nil {
@@ -175,7 +184,7 @@ func (g *Gateway) serveHTTP() error {
 		Affinity: g.sessions.of, Log: g.cfg.Log,
 	}
 	if len(g.cfg.TLS.Listen) > 0 {
-		g.tls = &secure{}
+		g.tls = &httpsState{}
 		stdConfig.Secure = g.tls
 	}
 	g.std = nethttp.New(stdConfig)
@@ -192,10 +201,10 @@ func (g *Gateway) serveHTTP() error {
 			return err
 		}
 	}
-	return g.ports.addFronts()
+	return g.ports.addEntrypoints()
 }
 
-// close frees what New made.
+// close releases the resources that New allocated.
 func (g *Gateway) close() {
 	if g.loops != nil {
 		g.loops.Close()
@@ -204,11 +213,12 @@ func (g *Gateway) close() {
 	g.cfg.Inherited.Refuse()
 }
 
-// Began is closed when the gateway serves its first table; from then on HandOver may be called.
-func (g *Gateway) Began() <-chan struct{} { return g.began }
+// Started returns a channel that is closed once the gateway serves its first table. HandOver may be
+// called after that.
+func (g *Gateway) Began() <-chan struct{} { return g.started }
 
-// Run serves until ctx ends, then lets what is in flight finish for up to Grace. It returns nil then, and an error when
-// the store can no longer be followed.
+// Run serves until ctx is done, waits up to Grace for in-flight traffic, and returns nil. It
+// returns an error if watching the store fails.
 func (g *Gateway) Run(ctx context.Context) error {
 	ctx, g.end = context.WithCancelCause(ctx)
 	defer g.end(nil)
@@ -225,7 +235,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	loops.Go(func() {
 		<-ctx.Done()
 		g.ports.wait()
-		end(nil) // what was held and handed over is over too
+		end(nil) // held and handed-over work has finished too
 	})
 	err := g.follow(life, snap, table)
 	g.end(err)
@@ -237,7 +247,8 @@ func (g *Gateway) Run(ctx context.Context) error {
 	return err
 }
 
-// export exports spans until the function that it returns has returned: when nothing is served any more.
+// export starts exporting spans. Call the returned function after serving has stopped; it waits for
+// the exporter to exit.
 func (g *Gateway) export(ctx context.Context) (end func()) {
 	if g.cfg.Tracer == nil {
 		return func() {}
@@ -251,7 +262,8 @@ func (g *Gateway) export(ctx context.Context) (end func()) {
 	}
 }
 
-// lifeOf returns the context of what goes on after a hand-over; it ends with ctx otherwise.
+// lifeOf returns a context that is canceled with ctx, except when the cause is a handover. It is
+// for work that continues after one.
 func lifeOf(ctx context.Context) (context.Context, context.CancelCauseFunc) {
 	life, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	context.AfterFunc(ctx, func() {
@@ -262,10 +274,11 @@ func lifeOf(ctx context.Context) (context.Context, context.CancelCauseFunc) {
 	return life, end
 }
 
-// sever cuts off who waits at former owners of sessions. Package std is told by each session.
+// sever aborts traffic to the previous owners of sessions that were taken over. Package nethttp is
+// notified through each session instead.
 func (g *Gateway) sever() { g.loops.Sever() }
 
-// route makes the routing table of snap the gateway's.
+// route builds the routing table for snap and applies it.
 func (g *Gateway) route(ctx context.Context, snap *store.Snapshot) *route.Table {
 	table := route.Build(snap, g.cfg.NodeID)
 	g.filters.attach(table, snap)
@@ -278,16 +291,16 @@ func (g *Gateway) route(ctx context.Context, snap *store.Snapshot) *route.Table 
 	return table
 }
 
-// follow makes every new state of the store the gateway's, from snap and its table on, until ctx ends.
+// follow applies every new store snapshot until ctx is done. It starts from snap and its table.
 func (g *Gateway) follow(ctx context.Context, snap *store.Snapshot, table *route.Table) error {
 	var inheriting sync.WaitGroup
 	defer inheriting.Wait()
 	for first := true; ; first = false {
 		g.drain.follow(ctx, table)
 		g.ports.sync(table)
-		g.sites.closeOthers(table)
+		g.sites.closeStopped(table)
 		if first {
-			close(g.began)
+			close(g.started)
 			inheriting.Go(func() { g.inherit(ctx) })
 		}
 		var err error
@@ -301,7 +314,8 @@ func (g *Gateway) follow(ctx context.Context, snap *store.Snapshot, table *route
 	}
 }
 
-// next returns the next snapshot. While a port could not be opened it returns, every so often, the one there is.
+// next waits for the next snapshot. While a port cannot be opened, it returns the current snapshot
+// after portRetry so that the port is retried.
 func (g *Gateway) next(ctx context.Context, after int64) (*store.Snapshot, error) {
 	wait := ctx
 	if g.ports.failing() {
@@ -316,9 +330,8 @@ func (g *Gateway) next(ctx context.Context, after int64) (*store.Snapshot, error
 	return snap, err
 }
 
-// Table returns the routing table, for explanations.
+// Table returns the current routing table.
 func (g *Gateway) Table() *route.Table { return g.set.View().Table }
 
-// Ports returns the published ports that the gateway has or wants, and how they are, and the routes' own addresses that it could
-// not have.
+// Ports returns the status of all published ports and of the entrypoints that could not be opened.
 func (g *Gateway) Ports() []PortStatus { return g.ports.status() }

@@ -10,9 +10,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// serveHTTP3 serves HTTP/3 at the address of a listener of HTTPS until ctx ends. While another has the port (the gateway
-// that this one replaces, until the last of its clients of HTTP/3 is gone) it tries again every so often, and clients are
-// told of none.
+// serveHTTP3 serves HTTP/3 on the address of an HTTPS listener until ctx is done. While the port is
+// in use it retries periodically and does not advertise HTTP/3. A previous gateway keeps the port
+// until its last HTTP/3 client disconnects.
 func (g *Gateway) serveHTTP3(ctx context.Context, at *net.TCPAddr) error {
 	conn := g.bindHTTP3(ctx, at)
 	if conn == nil {
@@ -25,7 +25,7 @@ func (g *Gateway) serveHTTP3(ctx context.Context, at *net.TCPAddr) error {
 	})
 }
 
-// bindHTTP3 returns the socket, or nil when ctx has ended.
+// bindHTTP3 binds the UDP socket, retrying on errors. It returns nil if ctx is done first.
 func (g *Gateway) bindHTTP3(ctx context.Context, at *net.TCPAddr) *net.UDPConn {
 	network := "udp"
 	if at.IP.To4() != nil {
@@ -47,12 +47,12 @@ func (g *Gateway) bindHTTP3(ctx context.Context, at *net.TCPAddr) *net.UDPConn {
 }
 
 // AltSvc implements nethttp.Secure.
-func (s *secure) AltSvc() string {
+func (s *httpsState) AltSvc() string {
 	if !s.http3.Load() {
 		return ""
 	}
 	return s.altSvc
 }
 
-// altSvcOf tells clients of HTTP/3 at port, for a day.
+// altSvcOf returns an Alt-Svc value that advertises HTTP/3 on port for one day.
 func altSvcOf(port int) string { return fmt.Sprintf(`h3=":%d"; ma=86400`, port) }

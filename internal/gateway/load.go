@@ -10,13 +10,14 @@ import (
 )
 
 const (
-	loadEvery   = 500 * time.Millisecond // between two reports
-	loadSample  = 100 * time.Millisecond // between two looks at what is in flight
-	loadSoonest = 20 * time.Millisecond  // between two reports of what has begun to wait
+	loadEvery       = 500 * time.Millisecond // report interval
+	loadSample      = 100 * time.Millisecond // sampling interval for in-flight counts
+	loadMinInterval = 20 * time.Millisecond  // minimum report interval when requests start waiting
 )
 
-// WatchLoad yields what is measured of the services that scale by their load, every half second, and at once when
-// something begins to wait for a replica, until ctx ends, another gateway takes over or yield returns false.
+// WatchLoad yields the load of autoscaled services every half second, and immediately when a
+// request starts waiting for a replica. It returns when ctx is done, another gateway takes over, or
+// yield returns false.
 func (g *Gateway) WatchLoad(ctx context.Context, yield func([]holdfast.Load) bool) {
 	held, stop := g.held.listen()
 	defer stop()
@@ -32,24 +33,24 @@ func (g *Gateway) WatchLoad(ctx context.Context, yield func([]holdfast.Load) boo
 		case <-g.leaving.Done():
 			return
 		case <-sample.C:
-			meter.Sample(scales(g.cfg.State.Snapshot()))
+			meter.Sample(autoscaled(g.cfg.State.Snapshot()))
 			continue
 		case <-held:
-			if wait := loadSoonest - g.cfg.Now().Sub(last); wait > 0 {
-				time.AfterFunc(wait, g.held.poke)
+			if wait := loadMinInterval - g.cfg.Now().Sub(last); wait > 0 {
+				time.AfterFunc(wait, g.held.notify)
 				continue
 			}
 		case <-report.C:
 		}
 		last = g.cfg.Now()
-		meter.Sample(scales(g.cfg.State.Snapshot()))
+		meter.Sample(autoscaled(g.cfg.State.Snapshot()))
 		if !yield(g.sessions.count(meter.Report())) {
 			return
 		}
 	}
 }
 
-// RouteLoads returns what was counted of each route, in the order of the table.
+// RouteLoads returns the counters of each route, in table order.
 func (g *Gateway) RouteLoads() []holdfast.RouteLoad {
 	view := g.set.View()
 	out := make([]holdfast.RouteLoad, len(view.Table.Routes))
@@ -63,8 +64,8 @@ func (g *Gateway) RouteLoads() []holdfast.RouteLoad {
 	return out
 }
 
-// scales returns whether a service scales by its load.
-func scales(snap *store.Snapshot) func(app, service string) bool {
+// autoscaled returns a function that reports whether a service is autoscaled.
+func autoscaled(snap *store.Snapshot) func(app, service string) bool {
 	return func(app, service string) bool {
 		svc, ok := snap.Services.Get(store.ServiceKey(app, service))
 		if !ok || svc.Scale != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// collector turns what an upstream.Set measured into Prometheus metrics. It costs the data path nothing.
+// collector exports the counters of an upstream.Set as Prometheus metrics. It adds no cost to the
+// data path.
 type collector struct {
 	set    *upstream.Set
 	loops  *eventloop.Server

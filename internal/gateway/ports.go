@@ -17,53 +17,53 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// portRetry is how long a port that could not be opened waits for the next try.
+// portRetry is the interval between attempts to open a port.
 const portRetry = time.Second
 
-// PortStatus is how a published port is, or an address of the routes' own.
+// PortStatus is the status of a published port or an entrypoint.
 type PortStatus struct {
 	Listen  string `json:"listen"` // "tcp 0.0.0.0:8080"
 	Service string `json:"service"`
 	HTTP    bool   `json:"http,omitempty"`
-	Routes  Scheme `json:"routes,omitempty"` // which of the routes' addresses it is; "": a published port
-	Error   string `json:"error,omitempty"`  // why it is not open; tried again every second
+	Routes  Scheme `json:"routes,omitempty"` // the entrypoint's scheme; "" for a published port
+	Error   string `json:"error,omitempty"`  // why it is not open; retried every second
 }
 
-// ports keeps the gateway's listeners as the table wants them.
+// ports reconciles the gateway's listeners with the routing table.
 type ports struct {
-	g      *Gateway
-	fronts []*front // of the routes
-	done   sync.WaitGroup
+	g           *Gateway
+	entrypoints []*entrypoint
+	done        sync.WaitGroup
 
 	mu     sync.Mutex
-	ctx    context.Context // nil: nothing is served yet
+	ctx    context.Context // nil until start is called
 	open   map[portKey]*socket
 	wanted []PortStatus
 }
 
-// portKey names a listener of a published port and what it speaks.
+// portKey identifies a listener of a published port, including its protocol.
 type portKey struct {
 	listen route.Listen
 	at     netip.AddrPort
 	http   bool
 }
 
-// listener is a listening address of one of the data paths.
+// listener is a bound address on either data path.
 type listener interface {
 	Addr() net.Addr
 	Close() error
-	Secure(*tls.Config) // before Serve
+	Secure(*tls.Config) // must be called before Serve
 	Serve(ctx context.Context, grace time.Duration) error
-	Unbound() <-chan struct{} // closed when Serve, whose context ended, has let go of the address
+	Unbound() <-chan struct{} // closed when Serve has released the address after its context is done
 }
 
-// socket is a listener that is served.
+// socket is a listener that is being served.
 type socket struct {
 	listener
 	end context.CancelFunc
 }
 
-// close returns when the address is free. What came in by it goes on.
+// close returns once the address is released. Accepted connections continue.
 func (s *socket) close() {
 	s.end()
 	<-s.Unbound()
@@ -78,18 +78,18 @@ func (p *ports) listenHTTP(network, addr string, site nethttp.Site) (listener, e
 
 func newPorts(g *Gateway) *ports { return &ports{g: g, open: map[portKey]*socket{}} }
 
-// start lets sync open ports until ctx ends.
+// start allows sync to open ports until ctx is done.
 func (p *ports) start(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ctx = ctx
 }
 
-// wait returns when all that was served until ctx ended has ended.
+// wait returns once all listeners have stopped. The context passed to start must be done.
 func (p *ports) wait() {
-	p.mu.Lock() // from here on sync serves nothing more
-	for _, f := range p.fronts {
-		if f.end == nil { // bound, and ctx ended before it was served
+	p.mu.Lock() // after this, sync starts no more listeners
+	for _, f := range p.entrypoints {
+		if f.end == nil { // bound, but ctx was done before it was served
 			f.close()
 		}
 	}
@@ -105,13 +105,13 @@ func (p *ports) serve(ctx context.Context, what string, run func(context.Context
 	})
 }
 
-// prepare closes what t does not want any more, and binds the routes' addresses that it wants: a certificate authority may ask
-// there as soon as the certificates know of t.
+// prepare closes the listeners that t no longer needs and binds the entrypoints that it does need.
+// They must be bound early: an ACME challenge can arrive as soon as the certificate manager sees t.
 func (p *ports) prepare(t *route.Table) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ctx != nil && p.ctx.Err() != nil {
-		return // another gateway has them
+		return // the successor owns the ports
 	}
 	wanted := map[portKey]bool{}
 	for _, port := range t.Ports {
@@ -125,21 +125,22 @@ func (p *ports) prepare(t *route.Table) {
 			delete(p.open, key)
 		}
 	}
-	for _, f := range p.fronts {
+	for _, f := range p.entrypoints {
 		p.follow(f, t)
 	}
-	p.g.tls.opened(slices.ContainsFunc(p.fronts, func(f *front) bool { return f.scheme == HTTPS && f.bound != nil }))
+	p.g.tls.setOpen(slices.ContainsFunc(p.entrypoints, func(f *entrypoint) bool { return f.scheme == HTTPS && f.bound != nil }))
 }
 
-// sync serves what is bound, and opens published ports, so that all are those of t, which was prepared.
+// sync serves the bound entrypoints and opens t's published ports. prepare must have been called
+// with t.
 func (p *ports) sync(t *route.Table) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.ctx.Err() != nil {
-		return // another gateway has them
+		return // the successor owns the ports
 	}
 	was := p.wanted
-	p.wanted = p.serveFronts()
+	p.wanted = p.serveEntrypoints()
 	for _, port := range t.Ports {
 		st := PortStatus{Listen: port.Listen.String(), Service: port.Backend.Owner(), HTTP: port.HTTP != nil}
 		if p.blocked(t, port) {
@@ -154,7 +155,7 @@ func (p *ports) sync(t *route.Table) {
 	}
 }
 
-// keysOf are port's listeners: one for IPv4 and one for IPv6 where it is to be open for both.
+// keysOf returns the keys of port's listeners. A dual-stack port has one for IPv4 and one for IPv6.
 func keysOf(port *route.Port) []portKey {
 	key := portKey{listen: port.Listen, at: port.Listen.Addr, http: port.HTTP != nil}
 	if !port.Both {
@@ -165,7 +166,7 @@ func keysOf(port *route.Port) []portKey {
 	return []portKey{key, six}
 }
 
-// report logs st if it is news.
+// report logs st if it has changed.
 func (p *ports) report(was []PortStatus, st PortStatus) {
 	switch {
 	case slices.Contains(was, st):
@@ -192,7 +193,7 @@ func (p *ports) ensure(port *route.Port) error {
 	return nil
 }
 
-// explainListen says why at, an address of a host of this node, cannot be had.
+// explainListen turns an error from binding at into a message for users.
 func explainListen(at fmt.Stringer, host string, err error) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
@@ -232,7 +233,7 @@ func (p *ports) listenPort(network, addr string, key portKey) (listener, error) 
 	return l, err
 }
 
-// backend returns what answers on a port now.
+// backend returns a function that looks up the port's current backend.
 func (p *ports) backend(key portKey) func() *upstream.Backend {
 	return func() *upstream.Backend {
 		view := p.g.set.View()

@@ -10,16 +10,16 @@ import (
 )
 
 const (
-	takenEvery = 250 * time.Millisecond // between two reports
-	takenMost  = 4096                   // keys in a report
-	// TakenBytes bounds how long a report is as text.
+	rateUsageInterval = 250 * time.Millisecond // report interval
+	maxRateUsageKeys  = 4096                   // keys per report
+	// MaxRateUsageBytes is the maximum size of an encoded RateUsage.
 	TakenBytes = 4 << 20
 )
 
-// Taken is what a gateway let through under limits of rates, by the keys of the routes' backends.
+// RateUsage lists the rate limit tokens that a gateway consumed, by backend key.
 type Taken map[string][]filter.Taken
 
-// ParseTaken reads the report of another gateway.
+// ParseRateUsage parses a report from another gateway.
 func ParseTaken(text []byte) (Taken, error) {
 	var t Taken
 	if err := json.Unmarshal(text, &t); err != nil {
@@ -28,12 +28,13 @@ func ParseTaken(text []byte) (Taken, error) {
 	return t, nil
 }
 
-// WatchTaken yields what this gateway lets through under its routes' limits of rates, four times a second where there is
-// something to tell, until ctx ends, another gateway takes over or yield returns false. It has one caller at a time.
+// WatchRateUsage yields the rate limit tokens that this gateway consumes, four times a second.
+// Empty reports are skipped. It returns when ctx is done, another gateway takes over, or yield
+// returns false. Only one call may run at a time.
 func (g *Gateway) WatchTaken(ctx context.Context, yield func(Taken) bool) {
-	tick := time.NewTicker(takenEvery)
+	tick := time.NewTicker(rateUsageInterval)
 	defer tick.Stop()
-	g.taken() // of before is too late
+	g.rateUsage() // discard stale usage
 	for {
 		select {
 		case <-ctx.Done():
@@ -42,15 +43,16 @@ func (g *Gateway) WatchTaken(ctx context.Context, yield func(Taken) bool) {
 			return
 		case <-tick.C:
 		}
-		if t := g.taken(); len(t) > 0 && !yield(t) {
+		if t := g.rateUsage(); len(t) > 0 && !yield(t) {
 			return
 		}
 	}
 }
 
-// taken returns what was let through since it was last called. What finds no room in a report is told in the next.
-func (g *Gateway) taken() Taken {
-	t, room := Taken{}, takenMost
+// rateUsage returns the usage since the last call. Keys that do not fit are left for the next
+// report.
+func (g *Gateway) rateUsage() Taken {
+	t, room := Taken{}, maxRateUsageKeys
 	for key, rate := range g.filters.limits() {
 		if all := rate.Taken(room); len(all) > 0 {
 			t[key] = all
@@ -60,7 +62,7 @@ func (g *Gateway) taken() Taken {
 	return t
 }
 
-// Take takes what another node's gateway let through from the limits that both have.
+// ApplyRateUsage deducts another node's usage from the rate limiters that both gateways have.
 func (g *Gateway) Take(t Taken) {
 	limits := g.filters.limits()
 	for key, all := range t {
@@ -70,5 +72,6 @@ func (g *Gateway) Take(t Taken) {
 	}
 }
 
-// Leaving is done when the gateway takes nothing new: it ends, or another has taken over.
+// Leaving returns a context that is done when the gateway stops accepting traffic, on shutdown or
+// handover.
 func (g *Gateway) Leaving() context.Context { return g.leaving }

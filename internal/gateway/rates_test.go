@@ -38,7 +38,7 @@ func TestGatewaysShareALimit(t *testing.T) {
 		if status := ask[from](); status != http.StatusOK {
 			t.Fatalf("request %d of %d: %d", n+1, limit, status)
 		}
-		taken := all[from].gw.taken()
+		taken := all[from].gw.rateUsage()
 		for i, r := range all {
 			if i != from {
 				r.gw.Take(taken)
@@ -54,15 +54,15 @@ func TestGatewaysShareALimit(t *testing.T) {
 
 func TestWhatIsTakenIsTold(t *testing.T) {
 	r, ask := limited(t, 1_000_000)
-	told := make(chan Taken, 1)
+	lastErr := make(chan Taken, 1)
 	go r.gw.WatchTaken(t.Context(), func(taken Taken) bool {
-		told <- taken
+		lastErr <- taken
 		return false
 	})
 	r.eventually("a report", func() bool {
 		ask()
 		select {
-		case taken := <-told:
+		case taken := <-lastErr:
 			for key, keys := range taken {
 				if key != r.gw.Table().Routes[0].Backend.Key || len(keys) != 1 || keys[0].N < 1 {
 					t.Errorf("%s: %v", key, keys)

@@ -24,69 +24,69 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// sessions keeps what the gateway knows of services' sessions from one table to the next. follow is used by one
-// goroutine, the rest by any.
+// sessions holds the per-service session state across routing tables. Only one goroutine may call
+// follow; the other methods are safe for concurrent use.
 type sessions struct {
-	// storeAt is where the session store answers on this node: HOST:PORT.
-	storeAt  string
-	state    func() *store.Snapshot
-	standing func(replica string) *upstream.Replica
-	taken    func()                        // a session was taken over from a replica that is working on it
-	replicas func(service string) []string // that are ready
-	now      func() time.Time
-	log      *slog.Logger
+	// storeAt is the HOST:PORT of this node's session store.
+	storeAt    string
+	state      func() *store.Snapshot
+	replica    func(replica string) *upstream.Replica
+	onTakeover func()                        // called when a session is taken over from a replica that is still serving it
+	replicas   func(service string) []string // returns the ready replicas
+	now        func() time.Time
+	log        *slog.Logger
 
-	kept atomic.Pointer[map[string]*keptSessions] // by app/service
+	services atomic.Pointer[map[string]*serviceSessions] // by app/service
 }
 
-// keptSessions is what is kept of one service's.
-type keptSessions struct {
+// serviceSessions is the session state of one service.
+type serviceSessions struct {
 	spec     *holdfast.Sessions
-	space    holdfast.SessionSpace // the zero one: they need none
+	keyspace holdfast.SessionSpace // zero if the sessions need no keyspace
 	counted  bool
-	book     *ownership.Book    // of owned sessions, and shared ones that are counted
-	affinity *affinity.Affinity // nil: shared
+	registry *ownership.Book    // set for owned sessions, and for shared sessions that are counted
+	affinity *affinity.Affinity // nil for shared sessions
 	end      context.CancelFunc
-	live     atomic.Pointer[map[string]float64] // sessions, as holdfast.Load has them; nil: not known
+	live     atomic.Pointer[map[string]float64] // session counts in the format of holdfast.Load; nil if unknown
 }
 
-func (k *keptSessions) close() {
+func (k *serviceSessions) close() {
 	if k.end != nil {
 		k.end()
 	}
-	if k.book != nil {
-		k.book.Close()
+	if k.registry != nil {
+		k.registry.Close()
 	}
 }
 
-// follow takes over what snap says, until ctx ends.
+// follow applies snap. The goroutines that it starts run until ctx is done.
 func (s *sessions) follow(ctx context.Context, snap *store.Snapshot) {
 	old := s.all()
-	next := map[string]*keptSessions{}
+	next := map[string]*serviceSessions{}
 	for key, svc := range snap.Services.All("") {
 		rel, ok := snap.ReleaseOf(svc)
 		if !ok || rel.Spec.Sessions == nil {
 			continue
 		}
-		k := &keptSessions{spec: rel.Spec.Sessions, counted: counts(&rel.Spec)}
+		k := &serviceSessions{spec: rel.Spec.Sessions, counted: counts(&rel.Spec)}
 		space, ok := snap.Spaces.Get(key)
 		switch {
 		case k.spec.Mode == holdfast.SharedSessions && !k.counted, !ok && k.spec.NeedSecret():
 			continue
 		case ok:
-			k.space = *space
+			k.keyspace = *space
 		}
-		if was := old[key]; was.isLike(k) {
+		if was := old[key]; was.sameConfig(k) {
 			next[key] = was
 			continue
 		}
-		if err := s.keep(ctx, key, k); err != nil {
+		if err := s.open(ctx, key, k); err != nil {
 			s.log.Error("keep sessions", "service", key, "err", err)
 			continue
 		}
 		next[key] = k
 	}
-	s.kept.Store(&next)
+	s.services.Store(&next)
 	for key, k := range old {
 		if next[key] != k {
 			time.AfterFunc(closeAfter, k.close)
@@ -94,17 +94,17 @@ func (s *sessions) follow(ctx context.Context, snap *store.Snapshot) {
 	}
 }
 
-// closeAfter is for how long requests may go on with what a service said of its sessions before.
+// closeAfter is how long in-flight requests may keep using a service's previous session state.
 const closeAfter = time.Minute
 
-// isLike reports whether what is kept is kept as other is to be.
-func (k *keptSessions) isLike(other *keptSessions) bool {
-	return k != nil && k.space == other.space && k.counted == other.counted &&
+// sameConfig reports whether k and other have the same configuration.
+func (k *serviceSessions) sameConfig(other *serviceSessions) bool {
+	return k != nil && k.keyspace == other.keyspace && k.counted == other.counted &&
 		(k.spec == other.spec || reflect.DeepEqual(k.spec, other.spec))
 }
 
-// counts reports whether a service's sessions are to be counted: those of owned ones tell also which replica is the
-// cheapest to lose.
+// counts reports whether a service's sessions must be counted. For owned sessions, the counts also
+// show which replica is cheapest to remove.
 func counts(spec *holdfast.Spec) bool {
 	return spec.Scale != nil && (spec.Sessions.Mode == holdfast.OwnedSessions ||
 		slices.ContainsFunc(spec.Scale.Signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.Live }))
@@ -113,8 +113,8 @@ func counts(spec *holdfast.Spec) bool {
 // countEvery is how often sessions are counted.
 const countEvery = time.Second
 
-// countAll counts a service's sessions until ctx ends.
-func (s *sessions) countAll(ctx context.Context, k *keptSessions, key string) {
+// countAll counts a service's sessions periodically until ctx is done.
+func (s *sessions) countAll(ctx context.Context, k *serviceSessions, key string) {
 	for tick := time.NewTicker(countEvery); ; {
 		live, err := s.countOnce(ctx, k, key)
 		if err == nil {
@@ -131,31 +131,31 @@ func (s *sessions) countAll(ctx context.Context, k *keptSessions, key string) {
 	}
 }
 
-// countOnce counts a service's sessions: shared ones by the store's keys, owned ones by their owners that are ready; ""
-// has the rest.
-func (s *sessions) countOnce(ctx context.Context, k *keptSessions, key string) (map[string]float64, error) {
+// countOnce counts a service's sessions. Shared sessions are counted as keys in the store. Owned
+// sessions are counted per ready replica. The key "" holds the remainder.
+func (s *sessions) countOnce(ctx context.Context, k *serviceSessions, key string) (map[string]float64, error) {
 	if k.spec.Mode == holdfast.SharedSessions {
-		n, err := k.book.Size(ctx)
+		n, err := k.registry.Size(ctx)
 		return map[string]float64{"": float64(n)}, err
 	}
-	total, err := k.book.Total(ctx)
+	total, err := k.registry.Total(ctx)
 	if err != nil {
 		return nil, err
 	}
 	live := map[string]float64{"": float64(total)}
 	for _, id := range s.replicas(key) {
-		n, err := k.book.Count(ctx, id)
+		n, err := k.registry.Count(ctx, id)
 		if err != nil {
 			return nil, err
 		}
 		live[id] = float64(n)
 		live[""] -= float64(n)
 	}
-	live[""] = max(live[""], 0) // counted one after the other
+	live[""] = max(live[""], 0) // the counts are not read atomically
 	return live, nil
 }
 
-// count adds to loads how many sessions services have.
+// count adds session counts to loads.
 func (s *sessions) count(loads []holdfast.Load) []holdfast.Load {
 	seen := map[string]bool{}
 	for i := range loads {
@@ -174,22 +174,22 @@ func (s *sessions) count(loads []holdfast.Load) []holdfast.Load {
 	return loads
 }
 
-func (s *sessions) all() map[string]*keptSessions {
-	if all := s.kept.Load(); all != nil {
+func (s *sessions) all() map[string]*serviceSessions {
+	if all := s.services.Load(); all != nil {
 		return *all
 	}
 	return nil
 }
 
-// keep begins with what k says, which it completes.
-func (s *sessions) keep(ctx context.Context, key string, k *keptSessions) error {
+// open initializes the rest of k from its configuration and starts its goroutines.
+func (s *sessions) open(ctx context.Context, key string, k *serviceSessions) error {
 	ttl := k.spec.TTL.Std()
 	var owners *affinity.Owners
 	var sealer *affinity.Sealer
 	switch k.spec.Mode {
 	case holdfast.OwnedSessions, holdfast.SharedSessions:
 		var err error
-		if k.book, err = ownership.Open(cmp.Or(k.spec.Store, k.space.URL(s.storeAt)), ttl); err != nil {
+		if k.registry, err = ownership.Open(cmp.Or(k.spec.Store, k.keyspace.URL(s.storeAt)), ttl); err != nil {
 			return err
 		}
 		ctx, k.end = context.WithCancel(ctx)
@@ -199,16 +199,16 @@ func (s *sessions) keep(ctx context.Context, key string, k *keptSessions) error 
 		if k.spec.Mode == holdfast.SharedSessions {
 			return nil
 		}
-		owners = affinity.NewOwners(k.book, ttl, k.spec.HandOver.Std(), s.standing, s.taken, s.log)
+		owners = affinity.NewOwners(k.registry, ttl, k.spec.HandOver.Std(), s.replica, s.onTakeover, s.log)
 		go owners.Run(ctx)
 	case holdfast.SealedSessions:
-		sealer = affinity.NewSealer(k.space.Password, key, k.spec.By.Cookie, ttl, s.now)
+		sealer = affinity.NewSealer(k.keyspace.Password, key, k.spec.By.Cookie, ttl, s.now)
 	}
 	k.affinity = affinity.New(k.spec, owners, sealer)
 	return nil
 }
 
-// rescue has no request left at an owner that is not well.
+// rescue moves requests away from unhealthy session owners.
 func (s *sessions) rescue(ctx context.Context) {
 	for _, k := range s.all() {
 		if k.affinity != nil {
@@ -217,19 +217,19 @@ func (s *sessions) rescue(ctx context.Context) {
 	}
 }
 
-// saveLook is how often it is looked whether a replica has released its sessions.
-const saveLook = 100 * time.Millisecond
+// savePollInterval is how often to check whether a replica has released its sessions.
+const savePollInterval = 100 * time.Millisecond
 
-// unsaved returns what waits until a replica that is to end has released its sessions, or has had the time that its service gives it
-// for that; nil: it has saved them before it answered.
+// unsaved returns a function that waits until a draining replica has released its sessions or its
+// handover timeout has passed. It returns nil if the replica saves sessions before it responds.
 func (s *sessions) unsaved(replica string) func(context.Context) {
-	rep := s.standing(replica)
+	rep := s.replica(replica)
 	if rep == nil {
 		return nil
 	}
 	k := s.all()[store.ServiceKey(rep.App, rep.Service)]
 	handOver := handOverOf(s.state(), replica)
-	if k == nil || k.book == nil || handOver == 0 {
+	if k == nil || k.registry == nil || handOver == 0 {
 		return nil
 	}
 	return func(ctx context.Context) {
@@ -237,15 +237,16 @@ func (s *sessions) unsaved(replica string) func(context.Context) {
 		defer cancel()
 		defer context.AfterFunc(rep.Gone(), cancel)()
 		for {
-			n, err := k.book.Count(ctx, replica)
-			if err == nil && n == 0 || pause.For(ctx, saveLook) != nil {
+			n, err := k.registry.Count(ctx, replica)
+			if err == nil && n == 0 || pause.For(ctx, savePollInterval) != nil {
 				return
 			}
 		}
 	}
 }
 
-// handOverOf is the time that a replica's own release gives it: the service may want another by now, which is why it is to end.
+// handOverOf returns the handover timeout of the replica's own release. The service's desired
+// release may differ, which is often why the replica is draining.
 func handOverOf(snap *store.Snapshot, replica string) time.Duration {
 	rep, ok := snap.Replicas.Get(replica)
 	if !ok {
@@ -266,32 +267,35 @@ func (s *sessions) of(app, service string) *affinity.Affinity {
 	return nil
 }
 
-// holder returns who asks with a token: a replica that may own sessions.
+// holder authenticates a token and returns the replica that it belongs to, if that replica may own
+// sessions.
 func (s *sessions) holder(token string) (ownership.Holder, bool) {
 	id, _, err := ownership.SplitToken(token)
 	if err != nil {
 		return ownership.Holder{}, false
 	}
-	rep := s.standing(id)
+	rep := s.replica(id)
 	if rep == nil {
 		return ownership.Holder{}, false
 	}
 	k := s.all()[store.ServiceKey(rep.App, rep.Service)]
-	if k == nil || k.affinity == nil || k.book == nil || !ownership.CheckToken(k.space.Password, token) {
+	if k == nil || k.affinity == nil || k.registry == nil || !ownership.CheckToken(k.keyspace.Password, token) {
 		return ownership.Holder{}, false
 	}
-	return ownership.Holder{Replica: id, Book: k.book, Ending: rep.Leaving().Done()}, true
+	return ownership.Holder{Replica: id, Book: k.registry, Ending: rep.Leaving().Done()}, true
 }
 
 const (
-	// bindAgain is how often it is tried to listen for replicas: the address is there once the node has replicas' network.
-	bindAgain = 500 * time.Millisecond
-	// bindNext is how often while another listens there: a former gateway that is another user's, which shares with its own alone.
-	bindNext = 10 * time.Millisecond
+	// bindRetry is the interval between attempts to listen for replicas. The address exists only
+	// once the node has a replica network.
+	bindRetry = 500 * time.Millisecond
+	// bindRetryInUse is the interval while the address is in use. That happens when the previous
+	// gateway runs as another user, because SO_REUSEPORT shares a port only within one user.
+	bindRetryInUse = 10 * time.Millisecond
 )
 
-// serve answers replicas about the sessions that they own, at addr, until ctx ends. The next gateway may listen there
-// already.
+// serve serves the session ownership API to replicas on addr until ctx is done. A successor may
+// listen on the same address at the same time.
 func (s *sessions) serve(ctx context.Context, addr string) {
 	listen := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var failed error
@@ -300,27 +304,27 @@ func (s *sessions) serve(ctx context.Context, addr string) {
 	}}
 	server := &http.Server{Handler: ownership.Endpoint(s.holder), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
-	told := ""
+	lastErr := ""
 	for ctx.Err() == nil && addr != "" {
-		again := bindAgain
+		again := bindRetry
 		if s.owned() {
 			l, err := listen.Listen(ctx, "tcp", addr)
 			if err == nil {
 				err = server.Serve(l)
 			}
-			if ctx.Err() == nil && told != err.Error() {
-				told = err.Error()
+			if ctx.Err() == nil && lastErr != err.Error() {
+				lastErr = err.Error()
 				s.log.Warn("answer replicas about their sessions", "addr", addr, "err", err)
 			}
 			if errors.Is(err, unix.EADDRINUSE) {
-				again = bindNext
+				again = bindRetryInUse
 			}
 		}
-		pause.For(ctx, again) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, again) //nolint:errcheck // the loop checks ctx
 	}
 }
 
-// owned reports whether a service has owned sessions.
+// owned reports whether any service has owned sessions.
 func (s *sessions) owned() bool {
 	for _, k := range s.all() {
 		if k.spec.Mode == holdfast.OwnedSessions {

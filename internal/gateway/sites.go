@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/static"
 )
 
-// sites keeps the files of static replicas open from one table to the next. Used by one goroutine.
+// sites keeps the static sites of replicas open across routing tables. Used by one goroutine.
 type sites struct {
 	dir   string
 	log   *slog.Logger
@@ -24,8 +24,8 @@ func newSites(dir string, log *slog.Logger) sites {
 	return sites{dir: dir, log: log, cache: static.NewCache(), open: map[string]*static.Site{}}
 }
 
-// attach gives the static endpoints of a table, which nothing serves yet, their sites. One whose files cannot be opened is
-// taken out: its service is without a replica here until the next table.
+// attach sets the Site of t's static endpoints. t must not be in use yet. An endpoint whose files
+// cannot be opened is removed, so its service has no replica on this node until the next table.
 func (s *sites) attach(t *route.Table) {
 	for _, b := range t.Backends {
 		if !b.Static {
@@ -68,8 +68,8 @@ func (s *sites) openSite(f *route.Files) (*static.Site, error) {
 	return opened, nil
 }
 
-// closeOthers closes the sites of replicas that ended: nothing is being sent from them any more.
-func (s *sites) closeOthers(t *route.Table) {
+// closeStopped closes the sites of replicas that have stopped. No response is using them any more.
+func (s *sites) closeStopped(t *route.Table) {
 	live := map[string]bool{}
 	for _, r := range t.Replicas {
 		live[r.ID] = r.Phase != route.Ended

@@ -81,7 +81,7 @@ func soak(t *testing.T, engine string) {
 			}
 		})
 	}
-	began, early, told := time.Now(), 0, time.Now()
+	began, early, lastErr := time.Now(), 0, time.Now()
 	for release := 2; time.Since(began) < *soakFor; release++ {
 		before := s.answered.Load()
 		r.eventually("requests go on", func() bool { return s.answered.Load() > before+20 })
@@ -91,8 +91,8 @@ func soak(t *testing.T, engine string) {
 		if early == 0 && time.Since(began) > *soakFor/5 {
 			early = heap()
 		}
-		if time.Since(told) > time.Minute {
-			told = time.Now()
+		if time.Since(lastErr) > time.Minute {
+			lastErr = time.Now()
 			s.tell(release)
 		}
 	}

@@ -89,10 +89,10 @@ func (r *rig) askTraced(path string, header http.Header) (id, parent, flags, sta
 	}
 	req.Header = header
 	resp, err := r.client().Do(req)
-	told, state, _ := strings.Cut(read(r.t, resp, err), " ")
-	parts := strings.Split(told, "-")
+	lastErr, state, _ := strings.Cut(read(r.t, resp, err), " ")
+	parts := strings.Split(lastErr, "-")
 	if len(parts) != 4 || parts[0] != "00" || len(parts[1]) != 32 || len(parts[2]) != 16 {
-		r.t.Fatalf("the replica is told of trace %q", told)
+		r.t.Fatalf("the replica is told of trace %q", lastErr)
 	}
 	return parts[1], parts[2], parts[3], state
 }

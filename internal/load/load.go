@@ -1,6 +1,7 @@
-// Package load is an open-loop load generator: requests start at their time whether or not earlier ones were answered,
-// as those of many independent clients do, so that a stall shows as latency and not as a lower rate (Schroeder et al.,
-// "Open Versus Closed: A Cautionary Tale", NSDI 2006).
+// Package load is an open-loop load generator. Requests start on schedule whether or not earlier
+// ones have completed, like those of many independent clients. A stall therefore shows as latency
+// rather than as a lower rate (Schroeder et al., "Open Versus Closed: A Cautionary Tale", NSDI
+// 2006).
 package load
 
 import (
@@ -14,34 +15,36 @@ import (
 	"time"
 )
 
-// Result of a run.
+// Result is the result of a run.
 type Result struct {
 	Sent      int
 	Failed    int
 	Skipped   int            // not sent: see AtMost
 	Failures  map[string]int // by error text, at most maxKinds of them
 	Latencies []time.Duration
-	answers   []answer
+	samples   []sample
 }
 
-// answer is one request: when it was due, since the run began, and what came of it.
-type answer struct {
+// sample is one request: its scheduled time since the start of the run, its latency and its
+// outcome.
+type sample struct {
 	due, took time.Duration
 	failed    bool
 }
 
-// slice is what Settled looks at by itself.
-const slice = 100 * time.Millisecond
+// window is the interval that Settled evaluates at a time.
+const window = 100 * time.Millisecond
 
-// Settled returns when the run had come to rest: from then on, of the requests due in each tenth of a second none failed
-// and share took no longer than limit. It is the run's length when it never did.
+// Settled returns the time from which the run was stable: in every later 100 ms window, no request
+// failed and at least the fraction share took no longer than limit. It returns the run's length if
+// the run never settled.
 func (r *Result) Settled(limit time.Duration, share float64) time.Duration {
 	type count struct{ all, good int }
 	counts := map[time.Duration]count{}
 	failed := map[time.Duration]bool{}
 	var last time.Duration
-	for _, a := range r.answers {
-		at := a.due / slice
+	for _, a := range r.samples {
+		at := a.due / window
 		c := counts[at]
 		c.all++
 		if a.failed {
@@ -54,7 +57,7 @@ func (r *Result) Settled(limit time.Duration, share float64) time.Duration {
 	settled := time.Duration(0)
 	for at := time.Duration(0); at <= last; at++ {
 		if c := counts[at]; failed[at] || float64(c.good) < share*float64(c.all) {
-			settled = (at + 1) * slice
+			settled = (at + 1) * window
 		}
 	}
 	return settled
@@ -62,7 +65,7 @@ func (r *Result) Settled(limit time.Duration, share float64) time.Duration {
 
 const maxKinds = 20
 
-// Quantile returns the latency that a share q of all answered requests did not exceed.
+// Quantile returns the q-quantile of the latencies of successful requests.
 func (r *Result) Quantile(q float64) time.Duration {
 	if len(r.Latencies) == 0 {
 		return 0
@@ -76,12 +79,13 @@ func (r *Result) String() string {
 		r.Quantile(0.5).Round(10*time.Microsecond), r.Quantile(0.99).Round(10*time.Microsecond), r.Quantile(1).Round(10*time.Microsecond))
 }
 
-// Run calls ask rate times a second until ctx ends, waits for the last answers, and returns what came of it.
-func Run(ctx context.Context, rate float64, ask func(context.Context) error) *Result {
+// Run calls send rate times a second until ctx is done, waits for the outstanding calls, and
+// returns the result.
+func Run(ctx context.Context, rate float64, send func(context.Context) error) *Result {
 	result := &Result{Failures: map[string]int{}}
 	var mu sync.Mutex
-	var asks sync.WaitGroup
-	// One that was begun is finished, within its own limits, also when the run is over.
+	var sends sync.WaitGroup
+	// Requests in flight when the run ends finish under their own timeouts.
 	finish := context.WithoutCancel(ctx)
 	begin := time.Now()
 	for n := 0; ; n++ {
@@ -89,8 +93,8 @@ func Run(ctx context.Context, rate float64, ask func(context.Context) error) *Re
 		if !waitUntil(ctx, due) {
 			break
 		}
-		asks.Go(func() {
-			err := ask(finish)
+		sends.Go(func() {
+			err := send(finish)
 			took := time.Since(due)
 			mu.Lock()
 			defer mu.Unlock()
@@ -99,32 +103,33 @@ func Run(ctx context.Context, rate float64, ask func(context.Context) error) *Re
 				return
 			}
 			result.Sent++
-			result.take(err, took)
-			result.answers = append(result.answers, answer{due.Sub(begin), took, err != nil})
+			result.record(err, took)
+			result.samples = append(result.samples, sample{due.Sub(begin), took, err != nil})
 		})
 	}
-	asks.Wait()
+	sends.Wait()
 	return result
 }
 
 var errBehind = errors.New("too many wait for their answer")
 
-// AtMost returns an ask that sends nothing while n others wait for their answer. A machine that has no time for them would keep all waiting
-// until they fail, and that says nothing of the server; one that hangs fails those n.
-func AtMost(n int, ask func(context.Context) error) func(context.Context) error {
+// AtMost wraps send so that calls are skipped while n are outstanding. On an overloaded test
+// machine, requests would otherwise pile up and fail through no fault of the server. A server that
+// hangs still fails those n.
+func AtMost(n int, send func(context.Context) error) func(context.Context) error {
 	places := make(chan struct{}, n)
 	return func(ctx context.Context) error {
 		select {
 		case places <- struct{}{}:
 			defer func() { <-places }()
-			return ask(ctx)
+			return send(ctx)
 		default:
 			return errBehind
 		}
 	}
 }
 
-func (r *Result) take(err error, took time.Duration) {
+func (r *Result) record(err error, took time.Duration) {
 	if err == nil {
 		r.Latencies = append(r.Latencies, took)
 		return
@@ -146,7 +151,8 @@ func waitUntil(ctx context.Context, due time.Time) bool {
 	}
 }
 
-// Get returns an ask that GETs url and fails unless the answer is a whole 200.
+// Get returns a function for Run that GETs url and fails unless it receives a complete 200
+// response.
 func Get(client *http.Client, url string, header http.Header) func(context.Context) error {
 	return func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)

@@ -1,4 +1,5 @@
-// Package access writes the gateway's access log: one line of JSON per request, off unless asked for, sampled.
+// Package access writes the gateway's access log: one JSON line per request. The log is off by
+// default and supports sampling.
 //
 // May import only holdfast (the root) and the standard library.
 package access
@@ -30,7 +31,7 @@ type Entry struct {
 	Replica string
 	Tries   int // requests sent to replicas
 	Error   string
-	Trace   string // ID of the trace that it is part of
+	Trace   string // trace ID
 }
 
 // Log writes entries. A nil Log drops them. Safe for concurrent use.
@@ -41,11 +42,12 @@ type Log struct {
 	buf    []byte
 }
 
-// New returns a Log that writes to w a share of all requests, from 0 to 1, and of those that failed (status 5xx or a
-// broken connection) all. Below 0 it writes those of routes that ask for it.
+// New returns a Log that writes to w all requests with a 5xx status and a fraction sample (0 to 1)
+// of the others. If sample is negative, it logs only routes that enable the access log.
 func New(w io.Writer, sample float64) *Log { return &Log{w: w, sample: sample} }
 
-// May reports whether any request may be written of a route that says rule; nil: it says nothing.
+// Enabled reports whether any request may be logged for a route with the given rule, which may be
+// nil.
 func (l *Log) May(rule *holdfast.AccessLog) bool {
 	switch {
 	case l == nil:
@@ -56,7 +58,7 @@ func (l *Log) May(rule *holdfast.AccessLog) bool {
 	return !rule.Off
 }
 
-// Wants reports whether an entry with this status, of a route that says rule, is to be written.
+// Wants reports whether to log a request with this status on a route with the given rule.
 func (l *Log) Wants(status int, rule *holdfast.AccessLog) bool {
 	if !l.May(rule) {
 		return false
@@ -68,7 +70,7 @@ func (l *Log) Wants(status int, rule *holdfast.AccessLog) bool {
 	return status >= 500 || sample >= 1 || rand.Float64() < sample
 }
 
-// Write writes e. What a client sent is escaped; an entry is always one line.
+// Write writes e. Client input is escaped, so an entry is always one line.
 func (l *Log) Write(e *Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,7 +1,9 @@
-// Package affinity brings a request to the replica that its session belongs to: its owner, the one it stuck to, or any,
-// with the session sealed into the client's cookie.
+// Package affinity implements session affinity. A request goes to its session's owner (owned
+// sessions), to the replica that it went to before (sticky sessions), or to any replica with the
+// session state encrypted in a cookie (sealed sessions).
 //
-// May import only holdfast (the root), owner, pause, gateway/{message,upstream}, the standard library and golang.org/x/sync.
+// May import only holdfast (the root), ownership, the wait helpers in sys,
+// gateway/{message,upstream}, the standard library and golang.org/x/sync.
 package affinity
 
 import (
@@ -16,17 +18,18 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Headers that a service and the gateways tell each other of sessions by. None passes to or from a client.
+// Session headers exchanged between gateways and services. They are never forwarded to or from
+// clients.
 const (
-	SessionHeader = "Holdfast-Session" // its name, to the replica
-	EpochHeader   = "Holdfast-Epoch"   // since when the replica owns it, to the replica
-	ResumeHeader  = "Holdfast-Resume"  // "1" to the replica: the client's WebSocket is open already
-	SealedHeader  = "Holdfast-Sealed"  // what the client had sealed, to the replica
-	SealHeader    = "Holdfast-Seal"    // what is to be sealed, from the replica; empty: nothing any more
+	SessionHeader = "Holdfast-Session" // to the replica: the session's name
+	EpochHeader   = "Holdfast-Epoch"   // to the replica: its ownership epoch
+	ResumeHeader  = "Holdfast-Resume"  // to the replica: "1" if the client's WebSocket is already open
+	SealedHeader  = "Holdfast-Sealed"  // to the replica: the state from the client's cookie
+	SealHeader    = "Holdfast-Seal"    // from the replica: the state to seal; empty clears it
 )
 
-// strip takes away what is between gateways and services, also where a name has "_" for "-": servers that hand headers on
-// as CGI variables cannot tell the two apart.
+// strip removes the session headers, including spellings with "_" for "-". Servers that expose
+// headers as CGI variables cannot distinguish the two.
 func strip(h message.Header) {
 	h.DelFunc(func(name string) bool {
 		const prefix = len("Holdfast-")
@@ -41,52 +44,56 @@ func strip(h message.Header) {
 	})
 }
 
-// Causes of a seat's Lost.
+// Causes of Assignment.Lost.
 var (
-	// ErrMoved is a session that was taken over: nothing that its former owner says counts any more.
+	// ErrMoved means that the session was taken over. Responses from the previous owner are no
+	// longer valid.
 	ErrMoved = errors.New("the session has another owner by now")
-	// ErrHandedOn is one that was moved from an owner who is well: what is in flight there is finished.
+	// ErrHandedOn means that the session was moved from a healthy owner. In-flight requests there
+	// may finish.
 	ErrHandedOn = errors.New("the session was handed on")
 )
 
-// Affinity is what a service says of its sessions. Safe for concurrent use.
+// Affinity routes the sessions of one service. Safe for concurrent use.
 type Affinity struct {
 	spec   *holdfast.Sessions
 	owners *Owners // of owned sessions
 	sealer *Sealer // of sealed ones
 }
 
-// New returns the affinity of a service: owners keeps its owned sessions, sealer seals its sealed ones.
+// New returns a service's affinity. owners is used for owned sessions and sealer for sealed
+// sessions.
 func New(spec *holdfast.Sessions, owners *Owners, sealer *Sealer) *Affinity {
 	return &Affinity{spec: spec, owners: owners, sealer: sealer}
 }
 
-// Resumes reports whether clients' WebSockets stay while their session changes its owner.
+// Resumes reports whether clients' WebSockets stay open when their session changes owner.
 func (a *Affinity) Resumes() bool { return a.spec.Mode == holdfast.OwnedSessions && a.spec.Resume }
 
-// Seat is a replica's endpoint that was acquired for a request of a session. The endpoint's Done stays the caller's.
+// Assignment is an endpoint acquired for a session's request. The caller must call the endpoint's
+// Done.
 type Seat struct {
 	*upstream.Endpoint
 	Epoch int64 // of an owned session, else 0
-	held  *held
-	lost  context.Context // of held, as it was when the seat was taken
+	entry *entry
+	lost  context.Context // entry.lost at the time of the assignment
 }
 
-// Lost is done when another replica owns the session although this one was not asked to end. Its cause is ErrMoved or
-// ErrHandedOn.
+// Lost is done when another replica becomes the session's owner while this one is not draining. Its
+// cause is ErrMoved or ErrHandedOn.
 func (s *Seat) Lost() context.Context {
-	if s == nil || s.held == nil {
+	if s == nil || s.entry == nil {
 		return context.Background()
 	}
 	return s.lost
 }
 
-// Taken reports whether the session was taken over.
+// TakenOver reports whether the session was taken over.
 func (s *Seat) Taken() bool {
 	return errors.Is(context.Cause(s.Lost()), ErrMoved)
 }
 
-// AfterTaken has f called once the session was taken over, as context.AfterFunc has it.
+// AfterTakeover calls f once the session is taken over, in the manner of context.AfterFunc.
 func (s *Seat) AfterTaken(f func()) (stop func() bool) {
 	lost := s.Lost()
 	return context.AfterFunc(lost, func() {
@@ -96,49 +103,51 @@ func (s *Seat) AfterTaken(f func()) (stop func() bool) {
 	})
 }
 
-// Leave ends the request's part in the session. It may be called on nil.
+// Leave releases the assignment. It may be called on nil.
 func (s *Seat) Leave() {
-	if s != nil && s.held != nil {
-		s.held.leave()
+	if s != nil && s.entry != nil {
+		s.entry.leave()
 	}
 }
 
-// Mistaken notes that the replica says it does not own the session: who does is looked up anew.
+// Invalidate records that the replica denies owning the session, so that the owner is looked up
+// again.
 func (s *Seat) Mistaken() {
-	if s != nil && s.held != nil {
-		s.held.owners.forget(s.held.name)
+	if s != nil && s.entry != nil {
+		s.entry.owners.forget(s.entry.name)
 	}
 }
 
-// Request is a request of a session. The zero Request is of none.
+// Request is a request for a session's replica. The zero Request has no session.
 type Request struct {
 	Session string
-	// Backends have the replicas that may own the session; new sessions go to those of the first.
+	// Backends contain the replicas that may own the session. New sessions go to the first backend.
 	Backends []*upstream.Backend
 	upstream.Want
 }
 
-// Owned reports whether a request of that session belongs to the session's owner and to no other replica.
+// Owned reports whether requests of session must go to its owner.
 func (a *Affinity) Owned(session string) bool {
 	return session != "" && a.spec.Mode == holdfast.OwnedSessions
 }
 
-// Known returns the endpoint that r's session belongs to, as far as that is known here. It never waits. nil is an owned
-// session that Acquire must look for; any other may go to any replica then.
+// Known returns the assignment for r's session from local knowledge, without blocking. If it
+// returns nil, an owned session must be looked up with Acquire; any other request may go to any
+// replica.
 func (a *Affinity) Known(r Request) *Seat {
 	switch {
 	case a.Owned(r.Session):
 		return a.owners.known(r)
 	case r.Session != "" && a.spec.Mode == holdfast.StickySessions:
-		if ep := a.stuck(r); ep != nil {
+		if ep := a.sticky(r); ep != nil {
 			return &Seat{Endpoint: ep}
 		}
 	}
 	return nil
 }
 
-// Acquire returns the endpoint that r's session belongs to, after a wait for one where need be. Errors are those of
-// upstream.Backend.Wait, and of the store.
+// Acquire returns the assignment for r's session, waiting for a replica if necessary. Errors come
+// from upstream.Backend.Wait or the session store.
 func (a *Affinity) Acquire(ctx context.Context, r Request) (*Seat, error) {
 	if seat := a.Known(r); seat != nil {
 		return seat, nil
@@ -153,16 +162,17 @@ func (a *Affinity) Acquire(ctx context.Context, r Request) (*Seat, error) {
 	return &Seat{Endpoint: ep}, nil
 }
 
-// Rescue is to be called when replicas have come, or are not ready any more: requests of owned sessions that wait for the
-// answer of one that is not well are not left there. It does not wait; what it begins ends with ctx.
+// Rescue reassigns owned sessions that have requests in flight on an unhealthy replica. Call it
+// when replicas become ready or unready. It does not block; the work that it starts stops when ctx
+// is done.
 func (a *Affinity) Rescue(ctx context.Context) {
 	if a.owners != nil {
 		a.owners.rescue(ctx)
 	}
 }
 
-// Outgoing gives the header of the replica's request what it is to know of the session, but for the epoch (see EpochHeader),
-// and takes away what the client claimed.
+// Outgoing removes any session headers that the client sent and sets those for the replica, except
+// EpochHeader.
 func (a *Affinity) Outgoing(h message.Header, in *message.Request, session string) {
 	strip(h)
 	switch a.spec.Mode {
@@ -170,7 +180,7 @@ func (a *Affinity) Outgoing(h message.Header, in *message.Request, session strin
 		if session != "" {
 			h.Set(SessionHeader, session)
 		}
-		if a.Resumes() { // what is compressed depends on what was sent before, perhaps by another replica
+		if a.Resumes() { // compression state depends on earlier messages, perhaps from another replica
 			h.Del("Sec-WebSocket-Extensions")
 		}
 	case holdfast.StickySessions:
@@ -184,11 +194,11 @@ func (a *Affinity) Outgoing(h message.Header, in *message.Request, session strin
 	}
 }
 
-// Resuming tells a replica that the client's WebSocket is open already.
+// Resuming tells a replica that the client's WebSocket is already open.
 func (a *Affinity) Resuming(h message.Header) { h.Set(ResumeHeader, "1") }
 
-// Answer takes from the header of replica's answer what is for the gateway, and gives it what is for the client. ErrSeal is
-// the only error.
+// EditResponse removes the session headers from a replica's response and sets the client's cookies.
+// The only error is ErrSeal.
 func (a *Affinity) Answer(h message.Header, in *message.Request, replica string) error {
 	seal := h.Values(SealHeader)
 	strip(h)
@@ -200,7 +210,7 @@ func (a *Affinity) Answer(h message.Header, in *message.Request, replica string)
 		}
 		h.Add("Set-Cookie", sealed.String())
 		if a.sealer.renamed(in) {
-			h.Add("Set-Cookie", cookie(formerSealed, "", -time.Second, in.Secure).String())
+			h.Add("Set-Cookie", cookie(legacySealed, "", -time.Second, in.Secure).String())
 		}
 	case a.spec.Mode == holdfast.StickySessions && a.spec.By.MadeHere:
 		if mark := markOf(replica); in.Cookie(a.spec.By.Cookie) != mark {

@@ -15,8 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 )
 
-// Name returns the name of a request's session; "" when it has none, and is any replica's. made is the cookie that the
-// client gets when the gateway has just made the name; "": none.
+// Name returns the name of a request's session, or "" if it has none and may go to any replica. If
+// the gateway generated the name, made is the Set-Cookie value for the client.
 func (a *Affinity) Name(r *message.Request) (name, made string, err error) {
 	if a.spec.Mode == holdfast.SealedSessions {
 		return "", "", nil
@@ -24,50 +24,50 @@ func (a *Affinity) Name(r *message.Request) (name, made string, err error) {
 	name = a.nameOf(r)
 	known := name != ""
 	if !known {
-		name = a.formerName(r)
+		name = a.legacyName(r)
 	}
 	if len(name) > ownership.MaxName || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7f }) {
 		return "", "", ownership.ErrName
 	}
 	if !known && a.spec.By.MadeHere && a.spec.Mode == holdfast.OwnedSessions {
-		name = cmp.Or(name, rand.Text()) // that nobody guesses, and that is one word everywhere
-		made = cookie(a.spec.By.Cookie, name, longest, r.Secure).String()
+		name = cmp.Or(name, rand.Text()) // unguessable, and needs no quoting anywhere
+		made = cookie(a.spec.By.Cookie, name, maxCookieAge, r.Secure).String()
 	}
 	return name, made, nil
 }
 
-// Cookies that earlier versions kept the sessions of all services in. Two services on one host took each other's: each has a
-// cookie of its own by now, and takes over what clients still have in these.
+// Legacy cookie names, which all services once shared. Two services on one host overwrote each
+// other's cookies. Each service now has its own name and migrates values from these.
 const (
-	formerCookie = "holdfast_session"
-	formerSealed = "holdfast_sealed"
+	legacyCookie = "holdfast_session"
+	legacySealed = "holdfast_sealed"
 )
 
-// formerName returns what r's client has in formerCookie, if that may be this service's.
-func (a *Affinity) formerName(r *message.Request) string {
-	if !a.spec.By.MadeHere || !strings.HasPrefix(a.spec.By.Cookie, formerCookie+".") {
-		return "" // somebody chose the cookie's name
+// legacyName returns the value of r's legacyCookie if it may belong to this service.
+func (a *Affinity) legacyName(r *message.Request) string {
+	if !a.spec.By.MadeHere || !strings.HasPrefix(a.spec.By.Cookie, legacyCookie+".") {
+		return "" // the user chose the cookie name
 	}
-	name := r.Cookie(formerCookie)
+	name := r.Cookie(legacyCookie)
 	if a.spec.Mode == holdfast.OwnedSessions && len(name) != len(rand.Text()) {
-		return "" // it says which replica of another service a session stuck to
+		return "" // another service's sticky session mark
 	}
 	return name
 }
 
-// longest is for how long browsers keep a cookie at the most. A session's name is told once, and the session lives for as long as it is
-// used.
-const longest = 400 * 24 * time.Hour
+// maxCookieAge is the longest that browsers keep a cookie. A session's cookie is set only once, and
+// the session lives as long as it is used.
+const maxCookieAge = 400 * 24 * time.Hour
 
-// cookie is one of the gateway's own. Without an age it lasts as long as the browser.
+// cookie returns one of the gateway's cookies. With an age of 0 it lasts for the browser session.
 func cookie(name, value string, age time.Duration, secure bool) *http.Cookie {
 	return &http.Cookie{
 		Name: name, Value: value, Path: "/", MaxAge: int(age.Seconds()), HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
 	}
 }
 
-// DatagramName returns the name of the session of a client's datagram that has the token; "" when it has none, and is any
-// replica's.
+// DatagramName returns the session name of a client's datagram with the given token, or "" if it
+// has none and may go to any replica.
 func (a *Affinity) DatagramName(client netip.AddrPort, token string) string {
 	if a.spec.By.Flow {
 		return client.String()
@@ -93,7 +93,7 @@ func (a *Affinity) nameOf(r *message.Request) string {
 	return ""
 }
 
-// segment returns the n-th segment of path; "" when it has less.
+// segment returns the n-th segment of path, or "" if there are fewer.
 func segment(path string, n int) string {
 	rest := strings.TrimPrefix(path, "/")
 	for ; n > 1; n-- {

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Book is what is needed of ownership.Book.
+// Registry is the part of ownership.Registry that this package uses.
 type Book interface {
 	Claim(ctx context.Context, session, owner string, over int64) (ownership.Claim, error)
 	Owners(ctx context.Context, sessions []string) ([]ownership.Claim, error)
@@ -28,97 +28,98 @@ type Book interface {
 }
 
 const (
-	lookAgain    = 25 * time.Millisecond  // between two looks at an owner that cannot be had now
-	newcomer     = 250 * time.Millisecond // for which an owner may be unknown that is taken for a new replica
-	claimTime    = 2 * time.Second        // for one question to the store
-	watchAgain   = 100 * time.Millisecond
-	maxHeld      = 200_000          // sessions that are remembered
-	forgetAfter  = 10 * time.Minute // sessions without a request
-	claimsAtOnce = 3                // of one request without a pause: to learn the owner, to take over, to learn who was faster
-	renewAtOnce  = 32               // sessions that the store hears of at a time
+	pollInterval    = 25 * time.Millisecond  // between checks of an unavailable owner
+	newReplicaGrace = 250 * time.Millisecond // how long an unknown owner is assumed to be a new replica
+	claimTimeout    = 2 * time.Second        // for one store request
+	watchRetry      = 100 * time.Millisecond
+	maxEntries      = 200_000          // cached sessions
+	forgetAfter     = 10 * time.Minute // idle time before a session may be evicted
+	claimsAtOnce    = 3                // per request without a pause: find the owner, take over, find who won the race
+	renewAtOnce     = 32               // concurrent renewals
 )
 
-// Owners knows the owners of a service's sessions, and has replicas claim those that have none. What it knows it learned
-// from the store, which tells it of changes; while it cannot be told it asks for each request. Safe for concurrent use.
+// Owners caches the owners of a service's sessions and claims unowned sessions for replicas. It
+// watches the session store for changes. While the watch is down, it queries the store for every
+// request. Safe for concurrent use.
 type Owners struct {
-	book     Book
-	standing func(replica string) *upstream.Replica
-	taken    func()
-	handOver time.Duration
-	ttl      time.Duration
-	log      *slog.Logger
+	registry   Book
+	replica    func(replica string) *upstream.Replica
+	onTakeover func()
+	handOver   time.Duration
+	ttl        time.Duration
+	log        *slog.Logger
 
-	told atomic.Uint64 // which connection to the store tells of changes; odd: none does; becomes even under mu
+	watchGen atomic.Uint64 // generation of the store watch; odd while it is down; becomes even under mu
 
 	mu       sync.Mutex
-	sessions map[string]*held
-	owned    map[string]int // sessions by their owner
-	busy     map[*held]bool // have requests in flight
+	sessions map[string]*entry
+	owned    map[string]int  // session count by owner
+	busy     map[*entry]bool // sessions with requests in flight
 }
 
-// held is what is known of one session.
-type held struct {
+// entry is the cached state of one session.
+type entry struct {
 	owners *Owners
 	name   string
-	turn   chan struct{} // full while one request finds out who owns it
+	turn   chan struct{} // semaphore: one request at a time looks up the owner
 
 	// Guarded by owners.mu.
-	owner    string
-	epoch    int64
-	told     uint64    // as Owners.told was when it was learned; 0: not known
-	used     time.Time // when the store last heard that it is; zero: it heard of the first request only
-	asked    time.Time // by a request
-	inFlight int
-	backends []*upstream.Backend // of the request that began last
-	users    int                 // that have a pointer to it
-	lost     context.Context
-	lose     context.CancelCauseFunc
+	owner       string
+	epoch       int64
+	watchGen    uint64    // Owners.watchGen when the owner was learned; 0: unknown
+	renewed     time.Time // last renewal in the store; zero if the store saw only the first request
+	lastRequest time.Time // time of the last request
+	inFlight    int
+	backends    []*upstream.Backend // of the latest request
+	users       int                 // goroutines that hold a pointer to it
+	lost        context.Context
+	lose        context.CancelCauseFunc
 }
 
-// NewOwners returns the owners of the sessions in book, which live for ttl, for a service that gives owners that end
-// handOver to release them. standing returns the live state of a replica, or nil. taken is called when a session was taken over
-// that had requests in flight; it must not block.
+// NewOwners returns an Owners for the sessions in registry, which live for ttl. A draining owner
+// has handOver to release its sessions. replica returns a replica's live state, or nil. onTakeover
+// is called when a session with requests in flight is taken over; it must not block.
 func NewOwners(
-	book Book, ttl, handOver time.Duration, standing func(replica string) *upstream.Replica, taken func(), log *slog.Logger,
+	registry Book, ttl, handOver time.Duration, replica func(replica string) *upstream.Replica, onTakeover func(), log *slog.Logger,
 ) *Owners {
 	o := &Owners{
-		book: book, standing: standing, taken: taken, handOver: handOver, ttl: ttl, log: log,
-		sessions: map[string]*held{}, owned: map[string]int{}, busy: map[*held]bool{},
+		registry: registry, replica: replica, onTakeover: onTakeover, handOver: handOver, ttl: ttl, log: log,
+		sessions: map[string]*entry{}, owned: map[string]int{}, busy: map[*entry]bool{},
 	}
-	o.told.Store(1)
+	o.watchGen.Store(1)
 	return o
 }
 
-// Run has the store tell of changes, and hear of the sessions in use, until ctx ends.
+// Run watches the store for changes and renews the sessions in use until ctx is done.
 func (o *Owners) Run(ctx context.Context) {
 	go o.renew(ctx)
 	for ctx.Err() == nil {
 		watching, end := context.WithCancel(ctx)
-		err := o.book.Watch(watching, func() {
+		err := o.registry.Watch(watching, func() {
 			o.mu.Lock()
-			told := o.told.Load() | 1 + 1
-			o.told.Store(told)
+			watchGen := o.watchGen.Load() | 1 + 1
+			o.watchGen.Store(watchGen)
 			o.mu.Unlock()
-			go o.catchUp(watching, told)
+			go o.catchUp(watching, watchGen)
 		}, o.changed)
 		end()
-		o.told.Store(o.told.Load() | 1)
+		o.watchGen.Store(o.watchGen.Load() | 1)
 		if ctx.Err() == nil {
 			o.log.Debug("watch owners of sessions", "err", err)
 		}
-		pause.For(ctx, watchAgain) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, watchRetry) //nolint:errcheck // the loop checks ctx
 	}
 }
 
-// renew has the store hear of sessions whose requests last, until ctx ends: they live for as long.
+// renew keeps sessions with long-running requests alive in the store until ctx is done.
 func (o *Owners) renew(ctx context.Context) {
 	for pause.For(ctx, min(o.renewal(), ownership.Trial/4)) == nil {
 		var all errgroup.Group
 		all.SetLimit(renewAtOnce)
-		for _, h := range o.lasting() {
+		for _, h := range o.dueForRenewal() {
 			all.Go(func() error {
 				o.renewOne(ctx, h.name, h.owner, h.epoch)
-				return nil // the others are to live on, too
+				return nil // keep renewing the others
 			})
 		}
 		_ = all.Wait()
@@ -126,9 +127,9 @@ func (o *Owners) renew(ctx context.Context) {
 }
 
 func (o *Owners) renewOne(ctx context.Context, session, by string, epoch int64) {
-	ctx, cancel := context.WithTimeout(ctx, claimTime)
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	c, err := o.book.Claim(ctx, session, by, 0)
+	c, err := o.registry.Claim(ctx, session, by, 0)
 	if err != nil {
 		o.log.Debug("tell that a session is in use", "err", err)
 		return
@@ -136,72 +137,74 @@ func (o *Owners) renewOne(ctx context.Context, session, by string, epoch int64) 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if known := o.sessions[session]; known != nil {
-		known.hear(c, epoch)
-		known.used = time.Now()
+		known.applyClaim(c, epoch)
+		known.renewed = time.Now()
 	}
 }
 
-// lasting returns the names, owners and epochs of the sessions in use that the store is to hear of. One whose owner is to end is left to it: it
-// may release it at any time.
-func (o *Owners) lasting() (all []held) {
+// dueForRenewal returns the names, owners and epochs of the busy sessions that need renewal. It
+// skips those of draining owners, which may release them at any time.
+func (o *Owners) dueForRenewal() (all []entry) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for h := range o.busy {
-		if rep := o.standing(h.owner); time.Since(h.used) > o.renewal() && rep != nil && rep.Leaving().Err() == nil {
-			all = append(all, held{name: h.name, owner: h.owner, epoch: h.epoch})
+		if rep := o.replica(h.owner); time.Since(h.renewed) > o.renewal() && rep != nil && rep.Leaving().Err() == nil {
+			all = append(all, entry{name: h.name, owner: h.owner, epoch: h.epoch})
 		}
 	}
 	return all
 }
 
-// lookAtOnce is how many sessions' owners are asked for with one question.
-const lookAtOnce = 500
+// lookupBatch is how many owners are fetched in one store request.
+const lookupBatch = 500
 
-// catchUp asks whose the sessions are that have requests in flight: while the store told of no changes, these may have been taken
-// over. All others are asked for with their next request.
-func (o *Owners) catchUp(ctx context.Context, told uint64) {
+// catchUp refreshes the owners of sessions with requests in flight, which may have been taken over
+// while the watch was down. Other sessions are refreshed by their next request.
+func (o *Owners) catchUp(ctx context.Context, watchGen uint64) {
 	o.mu.Lock()
 	missed := map[string]int64{} // epochs by session
 	for h := range o.busy {
-		if h.told != told {
+		if h.watchGen != watchGen {
 			missed[h.name] = h.epoch
 		}
 	}
 	o.mu.Unlock()
-	for some := range slices.Chunk(slices.Collect(maps.Keys(missed)), lookAtOnce) {
-		claims, err := o.book.Owners(ctx, some)
+	for some := range slices.Chunk(slices.Collect(maps.Keys(missed)), lookupBatch) {
+		claims, err := o.registry.Owners(ctx, some)
 		for err != nil {
 			o.log.Debug("catch up with the owners of sessions", "err", err)
-			if pause.For(ctx, watchAgain) != nil {
+			if pause.For(ctx, watchRetry) != nil {
 				return
 			}
-			claims, err = o.book.Owners(ctx, some)
+			claims, err = o.registry.Owners(ctx, some)
 		}
 		o.mu.Lock()
 		for _, c := range claims {
-			if h := o.sessions[c.Session]; h != nil && c.Epoch != 0 && o.told.Load() == told {
-				h.hear(c, missed[c.Session])
-				h.told = told
+			if h := o.sessions[c.Session]; h != nil && c.Epoch != 0 && o.watchGen.Load() == watchGen {
+				h.applyClaim(c, missed[c.Session])
+				h.watchGen = watchGen
 			}
 		}
 		o.mu.Unlock()
 	}
 }
 
-// hear takes in the store's answer to a question that was sent when h was in epoch asked. An answer that is older than
-// that cannot be late: the store has lost data. It is still the authority, since it decides whose writes are accepted.
-func (h *held) hear(c ownership.Claim, asked int64) {
+// applyClaim applies the store's reply to a request that was sent when h was in epoch asked. An
+// older reply cannot be merely late: the store has lost data. The store is still authoritative,
+// because it decides whose writes are accepted.
+func (h *entry) applyClaim(c ownership.Claim, asked int64) {
 	if h.epoch == asked && (c.Epoch < asked || c.Epoch == asked && c.Owner != "" && c.Owner != h.owner) {
 		h.epoch = 0
 	}
 	why := ErrMoved
-	if c.Moved != 0 && c.Moved == h.epoch { // the store's word of it is on its way, or was missed
+	if c.Moved != 0 && c.Moved == h.epoch { // the watch event is still in transit, or was missed
 		why = ErrHandedOn
 	}
 	h.learn(c.Owner, c.Epoch, why)
 }
 
-// changed takes in what the store tells. It may come before the answer that first tells whose the session was.
+// changed applies a watch event. The event may arrive before the reply that first reports the
+// session's owner.
 func (o *Owners) changed(c ownership.Change) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -210,23 +213,23 @@ func (o *Owners) changed(c ownership.Change) {
 		if c.Planned {
 			why = ErrHandedOn
 		}
-		if c.Epoch < h.epoch { // a late message, or the store has lost data: the next request asks
-			h.told = 0
+		if c.Epoch < h.epoch { // a late event, or the store lost data: the next request checks
+			h.watchGen = 0
 		}
 		h.learn(c.Owner, c.Epoch, why)
 	}
 }
 
-// learn notes who owns h since epoch, and why. Who is at a former owner loses it, unless that one was asked to end: then it
-// finishes what it is at.
-func (h *held) learn(owner string, epoch int64, why error) {
+// learn records that owner owns h since epoch. Assignments to the previous owner are lost with
+// cause why, unless that owner is draining; it then finishes its requests.
+func (h *entry) learn(owner string, epoch int64, why error) {
 	if epoch < h.epoch || epoch == h.epoch && (owner == h.owner || owner != "") {
 		return
 	}
-	if rep := h.owners.standing(h.owner); owner != "" && h.owner != "" && (rep == nil || rep.Leaving().Err() == nil) {
+	if rep := h.owners.replica(h.owner); owner != "" && h.owner != "" && (rep == nil || rep.Leaving().Err() == nil) {
 		h.lose(why)
 		if why == ErrMoved && h.inFlight > 0 {
-			h.owners.taken()
+			h.owners.onTakeover()
 		}
 		h.lost, h.lose = context.WithCancelCause(context.Background())
 	}
@@ -235,38 +238,38 @@ func (h *held) learn(owner string, epoch int64, why error) {
 	h.owner, h.epoch = owner, epoch
 }
 
-// count notes that a replica owns n sessions more.
+// count adds n to a replica's session count.
 func (o *Owners) count(replica string, n int) {
 	if o.owned[replica] += n; replica == "" || o.owned[replica] == 0 {
 		delete(o.owned, replica)
 	}
 }
 
-// of returns what is known of a session, for one more user.
-func (o *Owners) of(name string) *held {
+// of returns a session's entry, creating it if needed, and increments its users.
+func (o *Owners) of(name string) *entry {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	h := o.sessions[name]
 	if h == nil {
-		if len(o.sessions) >= maxHeld {
+		if len(o.sessions) >= maxEntries {
 			o.sweep()
 		}
-		name = strings.Clone(name) // not all of the head that it came in
-		h = &held{owners: o, name: name, turn: make(chan struct{}, 1)}
+		name = strings.Clone(name) // do not retain the request head
+		h = &entry{owners: o, name: name, turn: make(chan struct{}, 1)}
 		h.lost, h.lose = context.WithCancelCause(context.Background())
 		o.sessions[name] = h
 	}
 	h.users++
-	h.asked = time.Now()
+	h.lastRequest = time.Now()
 	return h
 }
 
-// sweep forgets sessions that nobody uses: the older half, of those that are not young.
+// sweep evicts unused sessions, in order of idle time, until the cache has room.
 func (o *Owners) sweep() {
 	limit := time.Now().Add(-forgetAfter)
-	for len(o.sessions) >= maxHeld && limit.Before(time.Now()) {
+	for len(o.sessions) >= maxEntries && limit.Before(time.Now()) {
 		for name, h := range o.sessions {
-			if h.users == 0 && h.inFlight == 0 && h.asked.Before(limit) {
+			if h.users == 0 && h.inFlight == 0 && h.lastRequest.Before(limit) {
 				o.count(h.owner, -1)
 				delete(o.sessions, name)
 			}
@@ -275,24 +278,24 @@ func (o *Owners) sweep() {
 	}
 }
 
-// forget has the owner of a session asked for anew.
+// forget invalidates a session's cached owner.
 func (o *Owners) forget(name string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if h := o.sessions[name]; h != nil {
-		h.told = 0
+		h.watchGen = 0
 	}
 }
 
-// sit begins a request's part in h, at ep.
-func (h *held) sit(ep *upstream.Endpoint, backends []*upstream.Backend) *Seat {
+// assign counts a request of h as in flight on ep.
+func (h *entry) assign(ep *upstream.Endpoint, backends []*upstream.Backend) *Seat {
 	h.inFlight++
 	h.backends = backends
 	h.owners.busy[h] = true
-	return &Seat{Endpoint: ep, Epoch: h.epoch, held: h, lost: h.lost}
+	return &Seat{Endpoint: ep, Epoch: h.epoch, entry: h, lost: h.lost}
 }
 
-func (h *held) leave() {
+func (h *entry) leave() {
 	h.owners.mu.Lock()
 	defer h.owners.mu.Unlock()
 	if h.inFlight--; h.inFlight == 0 {
@@ -300,30 +303,30 @@ func (h *held) leave() {
 	}
 }
 
-// rescue has other replicas claim the sessions that have requests in flight at an owner that is not well any more. Those
-// requests are lost, or sent to the new owner; without that they would wait for an answer, and for the session's next
-// request to have it moved. It does not wait.
+// rescue has other replicas claim the sessions with requests in flight on an unhealthy owner. Those
+// requests then fail or are resent to the new owner. Otherwise they would hang until the session's
+// next request moved it. It does not block.
 func (o *Owners) rescue(ctx context.Context) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	unwell := map[string]bool{}
+	unhealthy := map[string]bool{}
 	for h := range o.busy {
-		if _, looked := unwell[h.owner]; !looked {
-			rep := o.standing(h.owner)
-			unwell[h.owner] = rep != nil && !rep.Ready() && rep.Leaving().Err() == nil
+		if _, looked := unhealthy[h.owner]; !looked {
+			rep := o.replica(h.owner)
+			unhealthy[h.owner] = rep != nil && !rep.Ready() && rep.Leaving().Err() == nil
 		}
-		if unwell[h.owner] {
+		if unhealthy[h.owner] {
 			go o.move(ctx, Request{Session: h.name, Backends: h.backends})
 		}
 	}
 }
 
-// move has the session of r claimed by a replica that is well, if there is one now: when one is ready later, rescue is
-// called again.
+// move has a healthy replica claim r's session, if there is one. rescue is called again when a
+// replica becomes ready.
 func (o *Owners) move(ctx context.Context, r Request) {
-	ctx, cancel := context.WithTimeout(ctx, claimTime)
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	r.Deadline = r.Backends[0].Now() + claimTime
+	r.Deadline = r.Backends[0].Now() + claimTimeout
 	seat, err := o.acquire(ctx, r)
 	if err != nil {
 		o.log.Debug("take a session from an owner that is not well", "err", err)
@@ -350,13 +353,13 @@ func (o *Owners) acquire(ctx context.Context, r Request) (*Seat, error) {
 	return o.find(ctx, h, r)
 }
 
-// knows reports whether what is known of h is what the store says: it tells of changes, or was asked just now.
-func (o *Owners) knows(h *held, asked bool) bool {
-	told := o.told.Load()
-	return h.told != 0 && h.told == told && (told%2 == 0 || asked)
+// isFresh reports whether h is up to date: the watch is running, or the store was just queried.
+func (o *Owners) isFresh(h *entry, asked bool) bool {
+	watchGen := o.watchGen.Load()
+	return h.watchGen != 0 && h.watchGen == watchGen && (watchGen%2 == 0 || asked)
 }
 
-// known returns the endpoint of the session's owner if the store need not be asked.
+// known returns an assignment to the session's owner if no store request is needed.
 func (o *Owners) known(r Request) *Seat {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -364,34 +367,35 @@ func (o *Owners) known(r Request) *Seat {
 	if h == nil {
 		return nil
 	}
-	h.asked = time.Now()
-	seat, _ := o.seatLocked(h, r, false)
+	h.lastRequest = time.Now()
+	seat, _ := o.tryAssignLocked(h, r, false)
 	return seat
 }
 
-// seat returns a place at the owner that is known, if it can be had and the store need not hear of it.
-func (o *Owners) seat(h *held, r Request, asked bool) (*Seat, upstream.Found) {
+// tryAssign returns an assignment to the cached owner if it is usable and the session needs no
+// renewal.
+func (o *Owners) tryAssign(h *entry, r Request, asked bool) (*Seat, upstream.Found) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.seatLocked(h, r, asked)
+	return o.tryAssignLocked(h, r, asked)
 }
 
-func (o *Owners) seatLocked(h *held, r Request, asked bool) (*Seat, upstream.Found) {
-	if !o.knows(h, asked) || h.owner == "" {
+func (o *Owners) tryAssignLocked(h *entry, r Request, asked bool) (*Seat, upstream.Found) {
+	if !o.isFresh(h, asked) || h.owner == "" {
 		return nil, upstream.Absent
 	}
 	ep, found := pick(r.Backends, h.owner)
 	switch {
 	case ep == nil:
 		return nil, found
-	case time.Since(h.used) > o.renewal():
+	case time.Since(h.renewed) > o.renewal():
 		ep.Done()
 		return nil, found
 	}
-	return h.sit(ep, r.Backends), found
+	return h.assign(ep, r.Backends), found
 }
 
-// renewal is how long a session may be used before the store hears of it again.
+// renewal returns how long a session may be used before it is renewed in the store.
 func (o *Owners) renewal() time.Duration { return o.ttl / 4 }
 
 func pick(backends []*upstream.Backend, replica string) (*upstream.Endpoint, upstream.Found) {
@@ -406,15 +410,16 @@ func pick(backends []*upstream.Backend, replica string) (*upstream.Endpoint, ups
 	return nil, best
 }
 
-// find learns who owns h, or makes a replica its owner. Only one request of a session does it at a time.
-func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
+// find looks up h's owner or claims h for a replica. Only one request per session runs it at a
+// time.
+func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Seat, error) {
 	b := r.Backends[0]
 	begin := b.Now()
-	var ending time.Duration // when the owner was first seen to end
-	asked := false           // the store, since the last pause
+	var ending time.Duration // when the owner was first seen draining
+	asked := false           // the store was queried since the last pause
 	claims := 0              // since the last pause
 	for {
-		seat, found := o.seat(h, r, asked)
+		seat, found := o.tryAssign(h, r, asked)
 		if seat != nil {
 			return seat, nil
 		}
@@ -422,9 +427,9 @@ func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
 		if now >= r.Deadline {
 			return nil, upstream.ErrHoldTimeout
 		}
-		over, wait := o.judge(h, b, found, now-begin, &ending, asked)
+		over, wait := o.decide(h, b, found, now-begin, &ending, asked)
 		if wait || claims == claimsAtOnce {
-			if err := pause.For(ctx, lookAgain); err != nil {
+			if err := pause.For(ctx, pollInterval); err != nil {
 				return nil, err
 			}
 			asked, claims = false, 0
@@ -438,7 +443,7 @@ func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
 			return seat, nil
 		case errors.Is(err, upstream.ErrSessions):
 			o.log.Debug("claim a session", "err", err)
-			if err := pause.For(ctx, lookAgain); err != nil {
+			if err := pause.For(ctx, pollInterval); err != nil {
 				return nil, err
 			}
 			if b.Now() >= r.Deadline {
@@ -450,25 +455,26 @@ func (o *Owners) find(ctx context.Context, h *held, r Request) (*Seat, error) {
 	}
 }
 
-// judge says whether to wait for the session's owner, else from which epoch on another may take it over; 0: none may.
-func (o *Owners) judge(
-	h *held, b *upstream.Backend, found upstream.Found, waited time.Duration, ending *time.Duration, asked bool,
+// decide reports whether to wait for the session's owner. If not, over is the epoch that another
+// replica may take over, or 0 if none may.
+func (o *Owners) decide(
+	h *entry, b *upstream.Backend, found upstream.Found, waited time.Duration, ending *time.Duration, asked bool,
 ) (over int64, wait bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.knows(h, asked) {
-		return 0, false // ask first
+	if !o.isFresh(h, asked) {
+		return 0, false // query the store first
 	}
-	rep := o.standing(h.owner)
+	rep := o.replica(h.owner)
 	switch {
 	case h.owner == "" || found == upstream.Refuses:
 		return h.epoch, false
 	case found == upstream.Full:
 		return 0, true
 	case found == upstream.Usable:
-		return 0, false // the store is to hear that the session is used
+		return 0, false // the session needs renewal
 	case rep == nil:
-		return h.epoch, waited < newcomer
+		return h.epoch, waited < newReplicaGrace
 	case rep.Gone().Err() == nil && rep.Leaving().Err() != nil:
 		now := b.Now()
 		if *ending == 0 {
@@ -479,9 +485,9 @@ func (o *Owners) judge(
 	return h.epoch, false
 }
 
-// idlest returns the endpoint of the replica that owns the fewest sessions, as far as is known here; nil when none is
-// ready. Those that are closed come last.
-func (o *Owners) idlest(r Request) *upstream.Endpoint {
+// leastLoaded returns the endpoint of the replica that owns the fewest cached sessions, or nil if
+// none is ready. Closed replicas come last.
+func (o *Owners) leastLoaded(r Request) *upstream.Endpoint {
 	ids := slices.Collect(r.Backends[0].Usable)
 	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 	o.mu.Lock()
@@ -500,22 +506,23 @@ func (o *Owners) idlest(r Request) *upstream.Endpoint {
 	return nil
 }
 
-// closed is 1 for a replica that is to own no more sessions, else 0.
+// closed returns 1 for a replica that is closed to new sessions, and 0 otherwise.
 func (o *Owners) closed(replica string) int {
-	if rep := o.standing(replica); rep != nil && rep.Closed() {
+	if rep := o.replica(replica); rep != nil && rep.Closed() {
 		return 1
 	}
 	return 0
 }
 
-// claim has a replica claim h, over the owner of that epoch. It returns no seat when another owns it, which h then has.
-func (o *Owners) claim(ctx context.Context, h *held, r Request, over int64) (*Seat, error) {
+// claim claims h for a replica, taking it over from the owner at epoch over. If another replica
+// owns it, claim updates h and returns nil.
+func (o *Owners) claim(ctx context.Context, h *entry, r Request, over int64) (*Seat, error) {
 	o.mu.Lock()
-	known, epoch, told := h.owner, h.epoch, o.told.Load()
+	known, epoch, watchGen := h.owner, h.epoch, o.watchGen.Load()
 	o.mu.Unlock()
 	ep, _ := pick(r.Backends, known)
 	if ep == nil {
-		ep = o.idlest(r)
+		ep = o.leastLoaded(r)
 	}
 	if ep == nil {
 		var err error
@@ -523,9 +530,9 @@ func (o *Owners) claim(ctx context.Context, h *held, r Request, over int64) (*Se
 			return nil, err
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, claimTime)
+	asking, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	c, err := o.book.Claim(asking, h.name, ep.Replica.ID, over)
+	c, err := o.registry.Claim(asking, h.name, ep.Replica.ID, over)
 	if err != nil {
 		ep.Done()
 		if ctx.Err() != nil {
@@ -535,16 +542,16 @@ func (o *Owners) claim(ctx context.Context, h *held, r Request, over int64) (*Se
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	h.hear(c, epoch)
-	h.told = told
-	now := o.told.Load()
-	missed := now != told && now%2 == 0 // changes since the answer, and h was not busy for catchUp
+	h.applyClaim(c, epoch)
+	h.watchGen = watchGen
+	now := o.watchGen.Load()
+	missed := now != watchGen && now%2 == 0 // the watch restarted since the reply, and catchUp skipped h as not busy
 	if c.Owner != ep.Replica.ID || h.owner != c.Owner || missed {
 		ep.Done()
 		return nil, nil
 	}
-	if h.used = time.Now(); c.New {
-		h.used = time.Time{} // the next request tells the store that the client has come back
+	if h.renewed = time.Now(); c.New {
+		h.renewed = time.Time{} // the next request renews it, which shows that the client came back
 	}
-	return h.sit(ep, r.Backends), nil
+	return h.assign(ep, r.Backends), nil
 }

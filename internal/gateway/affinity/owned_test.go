@@ -79,15 +79,15 @@ func (b *oneSession) pass(from string, epoch, moved int64) (to string) {
 // town is a service of replicas r0 and r1, whose sessions live for an hour.
 type town struct {
 	*Affinity
-	book *oneSession
-	set  *upstream.Set
-	ctx  context.Context
+	registry *oneSession
+	set      *upstream.Set
+	ctx      context.Context
 }
 
-func newTown(t *testing.T, book *oneSession, limit int) *town {
-	v := &town{book: book, set: upstream.New(upstream.Options{}), ctx: t.Context()}
+func newTown(t *testing.T, registry *oneSession, limit int) *town {
+	v := &town{registry: registry, set: upstream.New(upstream.Options{}), ctx: t.Context()}
 	v.apply(limit, "", route.Ready, route.Ready)
-	owners := NewOwners(book, time.Hour, 0, v.set.Replica, func() {}, slog.New(slog.DiscardHandler))
+	owners := NewOwners(registry, time.Hour, 0, v.set.Replica, func() {}, slog.New(slog.DiscardHandler))
 	v.Affinity = New(&holdfast.Sessions{Mode: holdfast.OwnedSessions}, owners, nil)
 	go owners.Run(v.ctx)
 	synctest.Wait()
@@ -141,7 +141,7 @@ func TestAMoveIsToldToARequestFirst(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				v := newTown(t, &oneSession{mute: make(chan struct{})}, 0)
 				first := v.mustTake(t)
-				to := v.book.pass(first.Replica.ID, 3, tc.moved)
+				to := v.registry.pass(first.Replica.ID, 3, tc.moved)
 				next := v.mustTake(t)
 				if next.Replica.ID != to || next.Epoch != 3 {
 					t.Errorf("the next request is at %s in epoch %d", next.Replica.ID, next.Epoch)
@@ -167,17 +167,17 @@ func TestMissedChangesAreCaughtUpWith(t *testing.T) {
 				tells := make(chan struct{})
 				v := newTown(t, &oneSession{mute: tells}, 0)
 				first := v.mustTake(t)
-				v.book.pass(first.Replica.ID, 2, tc.moved)
+				v.registry.pass(first.Replica.ID, 2, tc.moved)
 				close(tells)
 				synctest.Wait()
 				if why := context.Cause(first.Lost()); why != tc.want {
 					t.Errorf("it was told: %v, want %v", why, tc.want)
 				}
 				leave(first)
-				asked := v.book.asked
+				asked := v.registry.asked
 				next := v.mustTake(t)
-				if next.Replica == first.Replica || next.Epoch != 2 || v.book.asked != asked {
-					t.Errorf("the next is at %s in epoch %d, and the store was asked %d times", next.Replica.ID, next.Epoch, v.book.asked-asked)
+				if next.Replica == first.Replica || next.Epoch != 2 || v.registry.asked != asked {
+					t.Errorf("the next is at %s in epoch %d, and the store was asked %d times", next.Replica.ID, next.Epoch, v.registry.asked-asked)
 				}
 				leave(next)
 			})
@@ -188,12 +188,12 @@ func TestMissedChangesAreCaughtUpWith(t *testing.T) {
 // The store's word of a change overtakes its answer to a claim from before: they come over two connections.
 func TestAChangeOvertakesAnAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		book := &oneSession{}
-		v := newTown(t, book, 0)
+		registry := &oneSession{}
+		v := newTown(t, registry, 0)
 		var to string
-		book.late = func() {
-			book.late = nil
-			to = book.pass(book.owner, 2, 0)
+		registry.late = func() {
+			registry.late = nil
+			to = registry.pass(registry.owner, 2, 0)
 			v.owners.changed(ownership.Change{Session: "cart", Owner: to, Epoch: 2})
 		}
 		seat := v.mustTake(t)
@@ -224,17 +224,17 @@ func TestAFullOwnerKeepsItsSession(t *testing.T) {
 				if seat, err := v.take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
 					t.Fatalf("%+v, %v while its owner is full", seat, err)
 				}
-				if first.Lost().Err() != nil || v.book.epoch != 1 {
-					t.Errorf("the session has been taken from its owner: epoch %d", v.book.epoch)
+				if first.Lost().Err() != nil || v.registry.epoch != 1 {
+					t.Errorf("the session has been taken from its owner: epoch %d", v.registry.epoch)
 				}
 				leave(first)
-				asked := v.book.asked
+				asked := v.registry.asked
 				again := v.mustTake(t)
 				if again.Replica != first.Replica || again.Epoch != 1 {
 					t.Errorf("%s in epoch %d after %s", again.Replica.ID, again.Epoch, first.Replica.ID)
 				}
-				if (v.book.asked > asked) != (tc.mute || tc.fresh) {
-					t.Errorf("the store was asked %d times", v.book.asked-asked)
+				if (v.registry.asked > asked) != (tc.mute || tc.fresh) {
+					t.Errorf("the store was asked %d times", v.registry.asked-asked)
 				}
 				leave(again)
 			})
@@ -278,19 +278,19 @@ func TestSessionsInUseLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{fresh: true}, 0)
 		for i, asked := range []int{1, 2, 2} {
-			if leave(v.mustTake(t)); v.book.asked != asked {
-				t.Errorf("after request %d the store was asked %d times, want %d", i, v.book.asked, asked)
+			if leave(v.mustTake(t)); v.registry.asked != asked {
+				t.Errorf("after request %d the store was asked %d times, want %d", i, v.registry.asked, asked)
 			}
 		}
 		lasts := v.mustTake(t)
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		if n := v.book.asked; n < 24 || n > 100 || lasts.Lost().Err() != nil {
+		if n := v.registry.asked; n < 24 || n > 100 || lasts.Lost().Err() != nil {
 			t.Errorf("in a day in which the request lasted the store heard of it %d times", n)
 		}
 		leave(lasts)
-		asked := v.book.asked
-		if time.Sleep(24 * time.Hour); v.book.asked != asked {
+		asked := v.registry.asked
+		if time.Sleep(24 * time.Hour); v.registry.asked != asked {
 			t.Error("the store hears of a session that nobody uses")
 		}
 	})
@@ -327,7 +327,7 @@ func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
 		v := newTown(t, &oneSession{epoch: 50}, 0)
 		first := v.mustTake(t)
 		defer leave(first)
-		to := v.book.pass(first.Replica.ID, 1, 0)
+		to := v.registry.pass(first.Replica.ID, 1, 0)
 		v.owners.changed(ownership.Change{Session: "cart", Owner: to, Epoch: 1})
 		next := v.mustTake(t)
 		defer leave(next)
@@ -339,14 +339,14 @@ func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
 
 func TestRefusedClaimsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		book := &oneSession{owner: "gone", epoch: 1}
-		book.late = func() {
-			book.epoch++ // each claim comes too late
-			if book.asked > 1000 {
+		registry := &oneSession{owner: "gone", epoch: 1}
+		registry.late = func() {
+			registry.epoch++ // each claim comes too late
+			if registry.asked > 1000 {
 				t.Fatal("claims follow each other without a pause")
 			}
 		}
-		if _, err := newTown(t, book, 0).take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
+		if _, err := newTown(t, registry, 0).take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
 			t.Errorf("got %v, want the request to time out", err)
 		}
 	})

@@ -19,14 +19,15 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// MaxSealed is how many bytes can be sealed: a browser takes a cookie of 4096 bytes.
+// MaxSealed is the maximum size of sealed state. Browsers limit a cookie to 4096 bytes.
 const MaxSealed = 2800
 
-// ErrSeal is an answer whose state cannot be sealed.
+// ErrSeal is returned for a response whose state is too large to seal.
 var ErrSeal = fmt.Errorf("what is to be sealed is longer than %d bytes", MaxSealed)
 
-// Sealer seals a service's sessions into cookies and opens them: AES-256-GCM with a random nonce. Each period of ttl has a
-// key of its own, derived (HKDF, RFC 5869) from the service's secret; what was sealed longer than ttl ago is not opened.
+// Sealer encrypts a service's sessions into cookies and decrypts them, using AES-256-GCM with a
+// random nonce. Each period of length ttl has its own key, derived from the service's secret with
+// HKDF (RFC 5869). Cookies older than ttl are rejected.
 type Sealer struct {
 	secret  []byte
 	service string
@@ -35,10 +36,10 @@ type Sealer struct {
 	now     func() time.Time
 }
 
-// NewSealer returns the Sealer of a service, with a secret that all gateways have. cookie is the name of the service's; "" is the
-// one that all had once.
+// NewSealer returns a service's Sealer. All gateways must use the same secret. cookie is the cookie
+// name; "" selects the legacy shared name.
 func NewSealer(secret, service, cookie string, ttl time.Duration, now func() time.Time) *Sealer {
-	return &Sealer{[]byte(secret), service, cmp.Or(cookie, formerSealed), ttl, now}
+	return &Sealer{[]byte(secret), service, cmp.Or(cookie, legacySealed), ttl, now}
 }
 
 func (s *Sealer) aead(period int64) (cipher.AEAD, error) {
@@ -55,7 +56,7 @@ func (s *Sealer) aead(period int64) (cipher.AEAD, error) {
 
 func (s *Sealer) period(t time.Time) int64 { return t.UnixNano() / int64(s.ttl) }
 
-// seal returns the cookie that holds text; empty text takes the client's cookie away.
+// seal returns a cookie that holds text. Empty text deletes the client's cookie.
 func (s *Sealer) seal(text string, secure bool) (*http.Cookie, error) {
 	if text == "" {
 		return cookie(s.cookie, "", -time.Second, secure), nil
@@ -79,7 +80,7 @@ func (s *Sealer) seal(text string, secure bool) (*http.Cookie, error) {
 
 var errNotSealed = errors.New("not sealed by this service, or too long ago")
 
-// open returns what a cookie's value holds.
+// open decrypts a cookie value.
 func (s *Sealer) open(value string) (string, error) {
 	number, body, ok := strings.Cut(value, ".")
 	period, err := strconv.ParseInt(number, 36, 64)
@@ -106,12 +107,12 @@ func (s *Sealer) open(value string) (string, error) {
 	return string(plain[8:]), nil
 }
 
-// opened returns what a client had sealed.
+// opened returns the decrypted state from a request's cookie.
 func (s *Sealer) opened(in *message.Request) (string, bool) {
 	if text, ok := s.openedFrom(in, s.cookie); ok {
 		return text, true
 	}
-	return s.openedFrom(in, formerSealed)
+	return s.openedFrom(in, legacySealed)
 }
 
 func (s *Sealer) openedFrom(in *message.Request, cookie string) (string, bool) {
@@ -123,8 +124,8 @@ func (s *Sealer) openedFrom(in *message.Request, cookie string) (string, bool) {
 	return text, err == nil
 }
 
-// renamed reports whether what in's client had sealed is in the cookie that all services had once, and is to leave it.
+// renamed reports whether the client's state is in the legacy cookie, which should then be deleted.
 func (s *Sealer) renamed(in *message.Request) bool {
-	_, there := s.openedFrom(in, formerSealed)
-	return there && s.cookie != formerSealed
+	_, there := s.openedFrom(in, legacySealed)
+	return there && s.cookie != legacySealed
 }

@@ -10,13 +10,13 @@ import (
 
 const markSize = 9
 
-// markOf is what a client's cookie says of the replica that its session stuck to.
+// markOf returns the cookie value that identifies replica in a sticky session.
 func markOf(replica string) string {
 	sum := sha256.Sum256([]byte(replica))
 	return base64.RawURLEncoding.EncodeToString(sum[:markSize])
 }
 
-// marked returns whichever of a backend's replicas has that mark, or "".
+// marked returns the replica of b that has the given mark, or "".
 func marked(b *upstream.Backend, mark string) string {
 	var want [markSize]byte
 	if n, err := base64.RawURLEncoding.Decode(want[:], []byte(mark)); n != markSize || err != nil {
@@ -30,9 +30,10 @@ func marked(b *upstream.Backend, mark string) string {
 	return ""
 }
 
-// heaviest returns the replica that a session's name weighs most with (rendezvous hashing: Thaler and Ravishankar, 1998), so
-// that few sessions move when replicas come and go. It passes over avoid.
-func heaviest(b *upstream.Backend, session string, avoid *upstream.Endpoint) string {
+// rendezvous returns the replica with the highest hash weight for session, skipping avoid. With
+// rendezvous hashing (Thaler and Ravishankar, 1998), few sessions move when replicas are added or
+// removed.
+func rendezvous(b *upstream.Backend, session string, avoid *upstream.Endpoint) string {
 	best, most := "", uint64(0)
 	text := append([]byte(session), '\n')
 	for id := range b.Usable {
@@ -47,15 +48,15 @@ func heaviest(b *upstream.Backend, session string, avoid *upstream.Endpoint) str
 	return best
 }
 
-// stuck returns the endpoint that r's session stuck to, nil when it has none or that one cannot be had. Sessions that the
-// gateway gave a cookie name their replica in it; others go to the one that their name weighs most with.
-func (a *Affinity) stuck(r Request) *upstream.Endpoint {
+// sticky returns the endpoint of r's sticky session, or nil if there is none or it is unusable. A
+// cookie set by the gateway identifies the replica. Other session names use rendezvous hashing.
+func (a *Affinity) sticky(r Request) *upstream.Endpoint {
 	for _, b := range r.Backends {
 		var id string
 		if a.spec.By.MadeHere {
 			id = marked(b, r.Session)
 		} else {
-			id = heaviest(b, r.Session, r.Avoid)
+			id = rendezvous(b, r.Session, r.Avoid)
 		}
 		if r.Avoid != nil && r.Avoid.Replica.ID == id {
 			continue

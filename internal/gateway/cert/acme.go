@@ -17,13 +17,13 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// acmeProtocol is what a certificate authority speaks that checks a host by a handshake (RFC 8737).
+// acmeProtocol is the ALPN protocol of TLS-ALPN-01 challenges (RFC 8737).
 const acmeProtocol = "acme-tls/1"
 
-// acme obtains and renews certificates. Nothing of it exists before the first host that needs it.
+// acme obtains and renews certificates. Its client is created for the first host that needs it.
 type acme struct {
 	cfg   Config
-	vault *vault
+	store *certStore
 	use   atomic.Pointer[client]
 
 	mu      sync.Mutex
@@ -38,9 +38,9 @@ type client struct {
 	end    context.CancelFunc
 }
 
-func newACME(cfg Config, v *vault) *acme { return &acme{cfg: cfg, vault: v} }
+func newACME(cfg Config, v *certStore) *acme { return &acme{cfg: cfg, store: v} }
 
-// manage makes hosts, sorted, those that have certificates.
+// manage sets the hosts whose certificates are managed. hosts must be sorted.
 func (a *acme) manage(hosts []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -74,7 +74,7 @@ func (a *acme) newClient() *client {
 		GetConfigForCert:   func(certmagic.Certificate) (*certmagic.Config, error) { return c.magic, nil },
 		RenewCheckInterval: a.cfg.check, Logger: log,
 	})
-	c.magic = certmagic.New(c.cache, certmagic.Config{Storage: a.vault, Logger: log})
+	c.magic = certmagic.New(c.cache, certmagic.Config{Storage: a.store, Logger: log})
 	template := certmagic.ACMEIssuer{
 		CA: a.cfg.ACME.URL, Email: a.cfg.ACME.Email, Agreed: true, TrustedRoots: a.cfg.ACME.Roots, Logger: log,
 	}
@@ -85,7 +85,8 @@ func (a *acme) newClient() *client {
 	return c
 }
 
-// listening takes apart an address that the gateway listens at. certmagic finds it taken, and leaves the answers to us.
+// listening splits one of the gateway's listening addresses. certmagic finds the address in use and
+// leaves serving challenges to the gateway.
 func listening(addr string) (host string, port int, off bool) {
 	host, text, err := net.SplitHostPort(addr)
 	port, numErr := strconv.Atoi(text)
@@ -120,7 +121,7 @@ func (a *acme) close() {
 	}
 }
 
-// zapSlog writes certmagic's log to slog: what asks for attention only.
+// zapSlog forwards certmagic's warnings and errors to slog.
 type zapSlog struct {
 	log    *slog.Logger
 	fields []zapcore.Field

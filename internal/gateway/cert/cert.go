@@ -1,10 +1,11 @@
-// Package cert owns the gateway's certificates: it gives each TLS handshake the one of the host that the client names.
+// Package cert manages the gateway's certificates and selects one for each TLS handshake by server
+// name.
 //
 //	routes ─► Apply ─► hosts ◄── handshake
-//	                     ├── files: a pair of the app's secrets
-//	                     ├── authority: the cluster's own, for development
-//	                     └── acme: certmagic; it obtains and renews by itself
-//	                          └── vault: keys, accounts and certificates in the store, sealed
+//	                     ├── files: a certificate and key from the app's secrets
+//	                     ├── authority: the cluster's local CA, for development
+//	                     └── acme: certmagic obtains and renews certificates
+//	                           └── certStore: keys, accounts and certificates, encrypted in the store
 //
 // May import holdfast (the root), store and libraries.
 package cert
@@ -26,46 +27,47 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// State is what the package needs of the store.
+// State is the part of the store that this package uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
-	Campaign(ctx context.Context, office, holder string, ttl time.Duration) (*store.Leadership, error)
+	Campaign(ctx context.Context, election, holder string, ttl time.Duration) (*store.Leadership, error)
 }
 
-// Config of a Manager. State, KeyFile and Log must be set.
+// Config configures a Manager. State, KeyFile and Log are required.
 type Config struct {
 	State State
-	// KeyFile holds the key that seals what is stored. It has 64 hexadecimal digits, the same for all gateways of a
-	// cluster, and must be readable by its owner only.
+	// KeyFile holds the key that encrypts stored values, as 64 hexadecimal digits. All gateways of
+	// a cluster use the same key. The file must be readable only by its owner.
 	KeyFile string
 	ACME    ACME
 	Log     *slog.Logger
 	Now     func() time.Time // time.Now
 
-	check time.Duration // how often renewals are looked for; certmagic's default
+	check time.Duration // renewal check interval; 0 is certmagic's default
 }
 
-// ACME says who makes certificates for "tls: auto".
+// ACME configures the certificate authority for "tls: auto".
 type ACME struct {
-	URL   string         // directory of the certificate authority; Let's Encrypt's
+	URL   string         // directory URL; default Let's Encrypt
 	Email string         // of the account; may be ""
-	Roots *x509.CertPool // trusted when talking to URL; the system's
-	// HTTP and HTTPS are the addresses at which the gateway answers challenges; "" is not at all.
+	Roots *x509.CertPool // trusted roots for URL; default the system's
+	// HTTP and HTTPS are the addresses on which the gateway serves challenges. "" disables that
+	// challenge type.
 	HTTP, HTTPS string
 }
 
-// Want is a host that is to have a certificate.
+// Want is a host that needs a certificate.
 type Want struct {
 	Host      string // "" any; "*.example.com" one label; lower case
 	From      holdfast.CertSource
-	Cert, Key *holdfast.File // for CertFiles; nil: not there yet
+	Cert, Key *holdfast.File // for CertFiles; nil if not in the store yet
 }
 
-// Manager has the certificates of one gateway. Safe for concurrent use.
+// Manager manages the certificates of one gateway. Safe for concurrent use.
 type Manager struct {
 	cfg   Config
-	vault *vault
+	store *certStore
 	local *authority
 	acme  *acme
 	hosts atomic.Pointer[hosts]
@@ -76,20 +78,20 @@ func New(cfg Config) (*Manager, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	v, err := newVault(cfg.State, cfg.KeyFile, cfg.Now)
+	v, err := newCertStore(cfg.State, cfg.KeyFile, cfg.Now)
 	if err != nil {
 		return nil, err
 	}
-	m := &Manager{cfg: cfg, vault: v, local: newAuthority(v, cfg.Now), acme: newACME(cfg, v)}
+	m := &Manager{cfg: cfg, store: v, local: newAuthority(v, cfg.Now), acme: newACME(cfg, v)}
 	m.hosts.Store(&hosts{})
 	return m, nil
 }
 
-// Close ends what renews certificates.
+// Close stops certificate renewal.
 func (m *Manager) Close() { m.acme.close() }
 
-// Apply makes wants the hosts that have certificates. Of two for one host the first counts. Only one goroutine may call it
-// at a time.
+// Apply sets the hosts that need certificates. If a host appears twice, the first entry wins. Only
+// one goroutine may call it at a time.
 func (m *Manager) Apply(wants []Want) {
 	was, now := m.hosts.Load(), &hosts{byName: map[string]*host{}}
 	var managed []string
@@ -130,17 +132,17 @@ func (m *Manager) newHost(w Want) *host {
 	return h
 }
 
-// host is a Want with what was made of it.
+// host is a Want with its parsed certificate.
 type host struct {
 	Want
 	pair *tls.Certificate // CertFiles
 	err  error
 }
 
-// hosts never change.
+// hosts is an immutable set of hosts.
 type hosts struct{ byName map[string]*host }
 
-// find returns the host that name is: itself, the wildcard that covers it, or the one for any.
+// find returns the host for name: an exact match, a wildcard, or the catch-all.
 func (h *hosts) find(name string) *host {
 	if found := h.byName[name]; found != nil && name != "" {
 		return found
@@ -153,7 +155,7 @@ func (h *hosts) find(name string) *host {
 	return h.byName[""]
 }
 
-// Ready reports whether a handshake for name, a host as in Host headers less its port, would be given a certificate now.
+// Ready reports whether a certificate is available for name, a Host header without its port.
 func (m *Manager) Ready(name string) bool {
 	h := m.hosts.Load().find(name)
 	switch {
@@ -165,11 +167,12 @@ func (m *Manager) Ready(name string) bool {
 	return h.err == nil
 }
 
-// TLS returns how connections are secured: TLS 1.2 with forward secrecy and authenticated encryption only, or 1.3.
+// TLS returns the server configuration: TLS 1.3, or TLS 1.2 with forward secrecy and authenticated
+// encryption only.
 func (m *Manager) TLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12,
-		CipherSuites: []uint16{ // of 1.2; those of 1.3 are all good
+		CipherSuites: []uint16{ // for TLS 1.2; all TLS 1.3 suites qualify
 			tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 			tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
 			tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -179,7 +182,7 @@ func (m *Manager) TLS() *tls.Config {
 	}
 }
 
-// certificate answers a handshake.
+// certificate selects the certificate for a handshake.
 func (m *Manager) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if slices.Contains(hello.SupportedProtos, acmeProtocol) {
 		return m.acme.certificate(hello)
@@ -199,7 +202,8 @@ func (m *Manager) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return h.pair, nil
 }
 
-// leafName is what a client believes to talk to that named no host: the address.
+// leafName returns the name to issue a certificate for: name, or the local address if the client
+// sent no SNI.
 func leafName(name string, hello *tls.ClientHelloInfo) string {
 	if name != "" || hello.Conn == nil {
 		return name
@@ -211,11 +215,11 @@ func leafName(name string, hello *tls.ClientHelloInfo) string {
 	return host
 }
 
-// Challenge answers r if it is a certificate authority's, and reports whether it was.
+// Challenge serves an ACME challenge and reports whether r was one.
 func (m *Manager) Challenge(w http.ResponseWriter, r *http.Request) bool {
 	return m.acme.challenge(w, r)
 }
 
-// LocalRoot returns the certificate, in PEM, of the authority that signs for "tls: local". The first call in a cluster
-// makes it.
+// LocalRoot returns the PEM root certificate of the CA for "tls: local". The first call in a
+// cluster creates it.
 func (m *Manager) LocalRoot(ctx context.Context) ([]byte, error) { return m.local.root(ctx) }

@@ -184,12 +184,12 @@ func TestLocalAuthority(t *testing.T) {
 
 func TestLeavesAreBounded(t *testing.T) {
 	m := newManager(t, nil)
-	for i := range leavesKept + 10 {
+	for i := range maxLeaves + 10 {
 		if _, err := m.local.leaf(t.Context(), "h"+strings.Repeat("x", i%50)+"."+strings.Repeat("y", i/50+1)+".test"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := len(m.local.leaves); n != leavesKept || m.local.recent.Len() != n {
+	if n := len(m.local.leaves); n != maxLeaves || m.local.recent.Len() != n {
 		t.Errorf("%d leaves are kept", n)
 	}
 }
@@ -250,7 +250,7 @@ func TestKeyFile(t *testing.T) {
 
 func TestVault(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, newKeyFile(t), time.Now)
+	v, err := newCertStore(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -304,7 +304,7 @@ func errOf[T any](_ T, err error) error { return err }
 // A value that somebody with access to the store put in another's place is not taken for it.
 func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, newKeyFile(t), time.Now)
+	v, err := newCertStore(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -331,9 +331,9 @@ func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 
 func TestLocksExclude(t *testing.T) {
 	st, key := openStore(t), newKeyFile(t)
-	var vaults []*vault
+	var vaults []*certStore
 	for range 2 {
-		v, err := newVault(st, key, time.Now)
+		v, err := newCertStore(st, key, time.Now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -361,7 +361,7 @@ func TestLocksExclude(t *testing.T) {
 	if err := vaults[1].Unlock(ctx, "x"); err != nil {
 		t.Fatal(err)
 	}
-	if slices.ContainsFunc(vaults, func(v *vault) bool { return len(v.locks) > 0 }) {
+	if slices.ContainsFunc(vaults, func(v *certStore) bool { return len(v.locks) > 0 }) {
 		t.Error("locks are kept")
 	}
 }

@@ -12,9 +12,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// sealer encrypts with AES-256-GCM. A value can be opened under its own name only.
+// sealer encrypts with AES-256-GCM. A value can be decrypted only under the name that it was
+// encrypted with.
 type sealer struct {
-	id   string // names the key and tells nothing of it
+	id   string // identifies the key without revealing it
 	aead cipher.AEAD
 }
 

@@ -20,26 +20,27 @@ import (
 	"time"
 )
 
-// Lifetimes of the local authority's certificates. Leaves are made anew when a third of their time is left.
+// Lifetimes of the local CA's certificates. A leaf is reissued when a third of its lifetime
+// remains.
 const (
 	rootLife = 10 * 365 * 24 * time.Hour
 	leafLife = 7 * 24 * time.Hour
-	// leavesKept bounds the leaves kept in memory: clients choose the names, where a route takes any host.
-	leavesKept = 1024
+	// maxLeaves limits the cached leaves. On a catch-all route, clients choose the names.
+	maxLeaves = 1024
 )
 
-// rootName is where the vault has the root: its certificate and its key in PEM.
+// rootName is the certStore entry that holds the root certificate and key in PEM.
 const rootName = "local/root.pem"
 
-// authority is the cluster's own certificate authority. Its root is made when it is first needed.
+// authority is the cluster's local CA. Its root is created on first use.
 type authority struct {
-	vault *vault
+	store *certStore
 	now   func() time.Time
 
 	mu     sync.Mutex
 	ca     *tls.Certificate
 	leaves map[string]*list.Element
-	recent *list.List // of *leaf, the last used first
+	recent *list.List // of *leaf, most recently used first
 }
 
 type leaf struct {
@@ -47,8 +48,8 @@ type leaf struct {
 	cert *tls.Certificate
 }
 
-func newAuthority(v *vault, now func() time.Time) *authority {
-	return &authority{vault: v, now: now, leaves: map[string]*list.Element{}, recent: list.New()}
+func newAuthority(v *certStore, now func() time.Time) *authority {
+	return &authority{store: v, now: now, leaves: map[string]*list.Element{}, recent: list.New()}
 }
 
 // root returns the root's certificate in PEM.
@@ -81,7 +82,7 @@ func (a *authority) leaf(ctx context.Context, name string) (*tls.Certificate, er
 		return nil, fmt.Errorf("sign certificate for %s: %w", name, err)
 	}
 	a.leaves[name] = a.recent.PushFront(&leaf{name, cert})
-	if a.recent.Len() > leavesKept {
+	if a.recent.Len() > maxLeaves {
 		a.dropLocked(a.recent.Back())
 	}
 	return cert, nil
@@ -92,17 +93,17 @@ func (a *authority) dropLocked(e *list.Element) {
 	a.recent.Remove(e)
 }
 
-// openLocked reads the root, or makes it.
+// openLocked loads or creates the root.
 func (a *authority) openLocked(ctx context.Context) error {
 	if a.ca != nil {
 		return nil
 	}
-	text, err := a.vault.Load(ctx, rootName)
+	text, err := a.store.Load(ctx, rootName)
 	if errors.Is(err, fs.ErrNotExist) {
 		if text, err = newRoot(a.now()); err != nil {
 			return fmt.Errorf("make local authority: %w", err)
 		}
-		text, err = a.vault.first(ctx, rootName, text)
+		text, err = a.store.loadOrStore(ctx, rootName, text)
 	}
 	if err != nil {
 		return fmt.Errorf("open local authority: %w", err)

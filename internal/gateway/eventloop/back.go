@@ -11,19 +11,20 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// pool holds a loop's idle connections to one endpoint, the one used last at the end.
+// pool holds a loop's idle connections to one endpoint, most recently used last.
 type pool struct{ idle []*conn }
 
 const (
 	poolMax = 512
-	// poolIdle is how long a connection to a replica is kept unused.
+	// poolIdle is the idle timeout of pooled connections.
 	poolIdle = 30 * time.Second
-	// unsafeIdle is how long it may have been unused to carry a request that must not be repeated: replicas close idle
-	// connections when they like.
+	// unsafeIdle is the maximum idle time of a connection reused for a non-idempotent request.
+	// Replicas may close idle connections at any time.
 	unsafeIdle = time.Second
 )
 
-// pooled takes an idle connection to x's endpoint; nil when there is none that will do.
+// pooled takes an idle connection to x's endpoint from the pool. It returns nil if none is
+// suitable.
 func (l *loop) pooled(x *exchange) *conn {
 	p := l.pools[x.ep]
 	if p == nil || len(p.idle) == 0 || x.fresh {
@@ -38,8 +39,8 @@ func (l *loop) pooled(x *exchange) *conn {
 	return b
 }
 
-// letGo puts b into its pool, or closes it.
-func (l *loop) letGo(b *conn, reusable bool) {
+// putIdle returns b to its pool, or closes it.
+func (l *loop) putIdle(b *conn, reusable bool) {
 	if !reusable || b.hup || b.readable || !b.ep.Replica.Ready() {
 		l.close(b)
 		return
@@ -74,11 +75,11 @@ func (l *loop) backEvent(b *conn, events uint32) {
 	switch b.phase {
 	case idle:
 		if b.readable {
-			l.unpool(b) // closed, or talks without being asked
+			l.unpool(b) // closed, or sent unsolicited data
 		}
 		return
-	case outliving:
-		l.readLeftover(b)
+	case discarding:
+		l.readDiscard(b)
 		return
 	case relaying:
 		l.backRelay(b, events)
@@ -107,8 +108,8 @@ func (l *loop) connected(b *conn) {
 	}
 	l.wheel.remove(b)
 	b.ep.Connected()
-	if b.x.bare {
-		l.connectedBare(b.x)
+	if b.x.tcp {
+		l.connectedTCP(b.x)
 		return
 	}
 	b.phase = responseHead
@@ -119,7 +120,7 @@ func (l *loop) backTimeout(b *conn) {
 	switch b.phase {
 	case idle:
 		l.unpool(b)
-	case outliving:
+	case discarding:
 		l.close(b)
 	case flowing:
 		l.endFlow(b)
@@ -129,10 +130,10 @@ func (l *loop) backTimeout(b *conn) {
 		l.backFailed(b, errConnectTimeout)
 		l.frontResume(c, gen)
 	}
-	// Any other deadline is left over from before: the client's connection has the one that counts.
+	// Any other deadline is stale: the one on the client connection applies.
 }
 
-// backRead takes what a replica sent, for as long as the client takes it.
+// backRead reads from a replica for as long as the client accepts the data.
 func (l *loop) backRead(b *conn) {
 	gen := b.gen
 	for i := 0; b.gen == gen && b.x != nil && !b.peer.blocked(); i++ {
@@ -140,7 +141,7 @@ func (l *loop) backRead(b *conn) {
 			l.relayRead(b)
 			return
 		}
-		if i == share {
+		if i == maxBurst {
 			l.later(b)
 			return
 		}
@@ -160,10 +161,11 @@ func (l *loop) backRead(b *conn) {
 	}
 }
 
-// backFailed ends a try: b failed with err. The request is tried again where that is safe.
+// backFailed ends an attempt whose connection b failed with err. The request is retried if that is
+// safe.
 func (l *loop) backFailed(b *conn, err error) {
 	x, c := b.x, b.peer
-	ep, refused, stale := x.ep, b.phase == connecting, b.reused && !x.got
+	ep, refused, stale := x.ep, b.phase == connecting, b.reused && !x.received
 	l.close(b)
 	x.back, c.peer, x.ep = nil, nil, nil
 	if refused {
@@ -195,12 +197,12 @@ func (l *loop) backFailed(b *conn, err error) {
 	l.dispatch(x)
 }
 
-// sweep follows a change of the table: idle connections to replicas that left are closed, and what is in flight to those
-// that are gone has failed.
+// sweep reacts to a table change. It closes idle connections to draining replicas and fails
+// in-flight traffic to replicas that are gone.
 func (l *loop) sweep() {
 	l.now = l.srv.cfg.Set.Now()
 	for _, s := range l.sites {
-		s.learn()
+		s.refreshSessionName()
 	}
 	for ep, p := range l.pools {
 		if ep.Replica.Leaving().Err() == nil {
@@ -224,13 +226,14 @@ func (l *loop) sweep() {
 	}
 }
 
-// severBack ends what b's replica was at when it went. What it said before is passed on, where some of it is here still.
+// severBack ends the exchange on b, whose replica is gone. Data that the replica already sent is
+// still forwarded.
 func (l *loop) severBack(b *conn) {
 	c, gen := b.peer, b.peer.gen
 	switch {
 	case b.x.started && (b.hup || epoll.HasMore(b.fd)):
 		b.x.orphan = true
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	case b.phase == relaying:
 		l.abort(c)
 	default:
@@ -239,10 +242,10 @@ func (l *loop) severBack(b *conn) {
 	}
 }
 
-// closeIdle closes all connections to replicas that no client has.
+// closeIdle closes all replica connections that no client is using.
 func (l *loop) closeIdle() {
 	for _, b := range l.conns {
-		if b != nil && b.phase == outliving {
+		if b != nil && b.phase == discarding {
 			l.close(b)
 		}
 	}

@@ -16,42 +16,42 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 )
 
-// bridge is a stream that package std serves, in a goroutine of its own: what the loops do not. The loop and the handler
-// meet in two bounded buffers.
+// bridge connects an HTTP/2 stream that the loops cannot serve to a nethttp handler running in its
+// own goroutine. The loop and the handler exchange data through two bounded buffers.
 type bridge struct {
 	loop *loop
 	ctx  context.Context
 	end  context.CancelFunc
-	kick func() // has the loop pump
+	kick func() // runs pump; posted to the loop
 
-	more chan struct{} // there is more to read
-	room chan struct{} // there is room to write
+	more chan struct{} // signaled when in has data
+	room chan struct{} // signaled when out has space
 
 	mu      sync.Mutex
-	posted  bool // kick is on its way
+	posted  bool // kick is queued
 	in      []byte
 	inEnd   bool
-	used    int // of the body: read by the handler
+	used    int // request body bytes read by the handler
 	heads   []bridgedHead
 	out     []byte
-	trailer []byte // lines
+	trailer []byte // as header lines
 	done    bool   // the handler has returned
-	failed  bool   // without a whole response
+	failed  bool   // the response is incomplete
 }
 
-// bridgedHead is the head of a response, or of an interim one.
+// bridgedHead is the head of a final or interim response.
 type bridgedHead struct {
 	status int
 	header http.Header
 }
 
-// bridgeBytes bounds what a handler writes ahead of the client.
+// bridgeBytes limits how far a handler can write ahead of the client.
 const bridgeBytes = 64 << 10
 
 var errStreamGone = errors.New("the client gave up the request")
 
-// handStream gives c, whose request has this head, to package std.
-func (l *loop) handStream(c *conn, head []byte) {
+// delegateStream passes stream c, whose request head is head, to package nethttp.
+func (l *loop) delegateStream(c *conn, head []byte) {
 	r, err := http.ReadRequest(bufio.NewReader(bytes.NewReader(head)))
 	if err != nil {
 		l.refuse(c, &http1.Error{Status: http.StatusBadRequest, Text: "malformed request"})
@@ -78,7 +78,7 @@ func (l *loop) handStream(c *conn, head []byte) {
 	go b.serve(l.srv.cfg.Std.Handler(c.site.Site), r.WithContext(b.ctx))
 }
 
-// serve runs the handler. One that panics, as it does to cut a response off, has the stream reset.
+// serve runs the handler. A panic, which is how a handler aborts a response, resets the stream.
 func (b *bridge) serve(h http.Handler, r *http.Request) {
 	w := &bridgedWriter{bridge: b, header: http.Header{}, head: r.Method == http.MethodHead}
 	defer b.end()
@@ -92,7 +92,7 @@ func (b *bridge) serve(h http.Handler, r *http.Request) {
 	h.ServeHTTP(w, r)
 }
 
-// change makes a change that the loop is to see.
+// change runs f under the lock and notifies the loop.
 func (b *bridge) change(f func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -103,7 +103,7 @@ func (b *bridge) change(f func()) {
 	}
 }
 
-// pump moves what a handler has written to the client, as far as that takes it.
+// pump moves the handler's output to the client, as far as the client accepts it.
 func (l *loop) pump(c *conn) {
 	st := c.stream
 	b := st.bridge
@@ -135,7 +135,7 @@ func (l *loop) pump(c *conn) {
 	case b.done:
 		l.endStream(c)
 	case c.blocked():
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	}
 }
 
@@ -154,10 +154,10 @@ func (l *loop) bridgeHead(c *conn, h bridgedHead, end bool) {
 	}
 }
 
-// cut ends the handler: its client is gone.
-func (b *bridge) cut() { b.end() }
+// cancel cancels the handler because its client is gone.
+func (b *bridge) cancel() { b.end() }
 
-// body takes the next part of the request's body. The client's window bounds what may wait.
+// body buffers the next part of the request body. The flow control window limits the buffer's size.
 func (b *bridge) body(p []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -179,7 +179,8 @@ func signal(c chan struct{}) {
 	}
 }
 
-// wait returns when c is signalled, or by then with an error.
+// wait returns when c is signaled. It returns an error if the stream is gone or the deadline
+// passes.
 func (b *bridge) wait(c chan struct{}, by time.Time) error {
 	var late <-chan time.Time
 	if !by.IsZero() {
@@ -197,10 +198,10 @@ func (b *bridge) wait(c chan struct{}, by time.Time) error {
 	}
 }
 
-// bridgedBody is the request's body as the handler reads it.
+// bridgedBody is the request body that the handler reads.
 type bridgedBody struct {
 	*bridge
-	expect bool // the client waits to be told to send it
+	expect bool // the client is waiting for 100 Continue
 }
 
 func (r *bridgedBody) Read(p []byte) (int, error) {
@@ -234,7 +235,7 @@ func (r *bridgedBody) take(p []byte) (n int, err error) {
 
 func (r *bridgedBody) Close() error { return nil }
 
-// bridgedWriter is the response as the handler writes it.
+// bridgedWriter is the handler's http.ResponseWriter.
 type bridgedWriter struct {
 	*bridge
 	header   http.Header
@@ -270,7 +271,7 @@ func (w *bridgedWriter) WriteHeader(status int) {
 	w.change(func() { w.heads = append(w.heads, bridgedHead{status, h}) })
 }
 
-// hopByHop reports whether a header of HTTP/1.1 has no place in HTTP/2.
+// hopByHop reports whether name is a connection-specific header, which HTTP/2 forbids.
 func hopByHop(name string) bool {
 	switch name {
 	case "Connection", "Keep-Alive", "Proxy-Connection", "Transfer-Encoding", "Upgrade":
@@ -298,7 +299,7 @@ func (w *bridgedWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// put writes as much of p as there is room for.
+// put writes as much of p as fits in the buffer.
 func (w *bridgedWriter) put(p []byte) (n int) {
 	w.change(func() {
 		n = min(len(p), bridgeBytes-len(w.out))
@@ -322,12 +323,12 @@ func (w *bridgedWriter) trailers() (lines []byte) {
 	return lines
 }
 
-// What http.ResponseController asks for. What is written is on its way at once, and reading and writing never wait for
-// each other.
+// The methods below support http.ResponseController. Writes are flushed immediately, and reads and
+// writes never block each other.
 
 func (w *bridgedWriter) FlushError() error { return w.ctx.Err() }
 
-// EnableFullDuplex does nothing: it is always so.
+// EnableFullDuplex does nothing: streams are always full duplex.
 func (w *bridgedWriter) EnableFullDuplex() error { return nil }
 
 func (w *bridgedWriter) SetWriteDeadline(t time.Time) error {

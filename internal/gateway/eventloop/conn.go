@@ -10,71 +10,71 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// phase of a connection: what is done with what comes in on it.
+// phase is the state of a connection. It determines how input is handled.
 type phase uint8
 
 const (
-	// Of a client's connection.
-	readHead     phase = iota // a request's head is awaited or half there
-	introduction              // a proxy is to say whom it speaks for
-	hello                     // TLS: the client's hello is awaited, or waits for its turn
-	shaking                   // TLS: the handshake has the connection
-	readBody                  // a request is being answered, and not all of its body has come
-	waiting                   // a request is being answered; nothing is read
-	linger                    // all was said: what still comes is dropped until the client closes
-	muxed                     // it speaks HTTP/2: its streams have phases of their own
+	// Client connections.
+	readHead    phase = iota // waiting for a request head, or the rest of one
+	proxyHeader              // waiting for a PROXY protocol header
+	hello                    // TLS: waiting for the ClientHello, or for a handshake slot
+	handshaking              // TLS: the handshake goroutine owns the connection
+	readBody                 // serving a request whose body is incomplete
+	waiting                  // serving a request; not reading
+	linger                   // response sent; discarding input until the client closes
+	muxed                    // HTTP/2; each stream has its own phase
 
-	// Of a replica's connection.
+	// Replica connections.
 	connecting
 	idle         // in a pool
-	responseHead // a response is awaited
+	responseHead // waiting for a response
 	responseBody
-	outliving // the rest of a response is dropped: its client has left
+	discarding // discarding the rest of a response whose client has left
 
-	flowing // of UDP
+	flowing // a UDP flow
 
-	// Of both.
+	// Both.
 	relaying // after an upgrade
 )
 
 // conn is one connection. It belongs to one loop.
 type conn struct {
 	fd    int32
-	gen   uint32 // tells events of this connection from those of an earlier one with the same fd
+	gen   uint32 // distinguishes its events from those of an earlier connection with the same fd
 	phase phase
 
-	front    bool // a client's
-	readable bool // there may be something to read
-	hup      bool // the other side will send nothing more
-	eof      bool // and all that it sent was read
-	armed    bool // told when it becomes writable
-	closing  bool // to be closed when out is written
-	told     bool // of a relay: that its peer sends nothing more
-	spoken   bool // a client's: it has made a request
-	counted  bool // a client's: it is among the client's open connections
-	reused   bool // a replica's: it has answered before
-	bulk     bool // relayed: what comes is spliced
+	front      bool // a client connection
+	readable   bool // there may be something to read
+	hup        bool // the other side has closed its write half
+	eof        bool // hup, and all input has been read
+	armed      bool // registered for EPOLLOUT
+	closing    bool // close after out is written
+	eofSent    bool // relay: the peer's EOF has been forwarded
+	hadRequest bool // client: has made a request
+	counted    bool // client: counted against the per-client limit
+	reused     bool // replica: has served a response before
+	bulk       bool // relay: input is spliced
 
-	seen   int32  // of in: looked at and found not to be a whole head
-	outAt  int32  // of out: written
-	in     []byte // read and not used yet
-	out    []byte // to be written
-	peer   *conn  // the other end of the exchange or relay
-	x      *exchange
-	ep     *upstream.Endpoint // a replica's
-	late   *leftover          // a replica's that is outliving its client
-	site   *site              // a client's, or that of a flow
-	tls    *secured           // a client's; nil: clear text
-	pipe   *pipe              // to be written after out; nil: nothing
-	mux    *mux               // a client's that speaks HTTP/2
-	flow   *flow              // this is a client's way of UDP to a replica
-	among  *upstream.Clients  // of the service, that it is counted among; nil: none
-	stream *stream            // this is a stream of such a one, and has no file
-	client netip.AddrPort     // a client's, or that of a flow
+	seen           int32  // bytes of in already scanned without finding a complete head
+	outAt          int32  // bytes of out already written
+	in             []byte // read but not yet consumed
+	out            []byte // to be written
+	peer           *conn  // the other end of the exchange or relay
+	x              *exchange
+	ep             *upstream.Endpoint // replica: its endpoint
+	discard        *discardBody       // replica: the response being discarded
+	site           *site              // client or flow: its listener
+	tls            *tlsConn           // client: nil for cleartext
+	pipe           *pipe              // spliced data to write after out, or nil
+	mux            *mux               // client: HTTP/2 state
+	flow           *flow              // set if this is a UDP flow to a replica
+	serviceClients *upstream.Clients  // the service's per-client counter that counts it, or nil
+	stream         *stream            // set if this is an HTTP/2 stream, which has no fd
+	client         netip.AddrPort     // client or flow: the client's address
 
 	idleSince  time.Duration
 	deadline   time.Duration
-	tick       int64 // in the wheel; 0: not there
+	tick       int64 // position in the wheel; 0 if not scheduled
 	next, prev *conn
 }
 
@@ -83,7 +83,7 @@ const (
 	bothEvents = readEvents | unix.EPOLLOUT
 )
 
-// open makes a connection of fd known to the loop; nil when the loop cannot watch it: fd is closed then.
+// open registers fd with the loop. If that fails, it closes fd and returns nil.
 func (l *loop) open(fd int32, events uint32) *conn {
 	for int(fd) >= len(l.conns) {
 		l.conns = append(l.conns, nil)
@@ -108,14 +108,14 @@ func (l *loop) open(fd int32, events uint32) *conn {
 	return c
 }
 
-// close closes c and forgets it. It does not look at its exchange or pool.
+// close closes and frees c. It does not touch c's exchange or pool.
 func (l *loop) close(c *conn) {
 	fd := c.fd
 	l.release(c)
 	unix.Close(int(fd))
 }
 
-// release forgets c and leaves its file open.
+// release frees c and leaves its descriptor open.
 func (l *loop) release(c *conn) {
 	l.wheel.remove(c)
 	l.conns[c.fd] = nil
@@ -131,7 +131,7 @@ func (l *loop) release(c *conn) {
 	if c.counted {
 		l.srv.clients.Leave(c.client.Addr())
 	}
-	c.among.Leave(c.client.Addr())
+	c.serviceClients.Leave(c.client.Addr())
 	*c = conn{fd: -1, next: l.free}
 	l.free = c
 }
@@ -148,14 +148,14 @@ func (l *loop) buffer() []byte {
 	return make([]byte, 0, bufferSize)
 }
 
-// putBuffer takes a buffer back, if it is worth keeping.
+// putBuffer returns b to the free list, if it is worth keeping.
 func (l *loop) putBuffer(b []byte) {
 	if cap(b) >= bufferSize && cap(b) <= 4*bufferSize && len(l.buffers) < 4096 {
 		l.buffers = append(l.buffers, b[:0])
 	}
 }
 
-// keep appends p to what c has unused.
+// keep appends p to c's unconsumed input.
 func (l *loop) keep(c *conn, p []byte) {
 	if len(p) == 0 {
 		return
@@ -166,7 +166,7 @@ func (l *loop) keep(c *conn, p []byte) {
 	c.in = append(c.in, p...)
 }
 
-// used takes n bytes off what c has unused.
+// used removes n bytes from c's unconsumed input.
 func (l *loop) used(c *conn, n int) {
 	rest := copy(c.in, c.in[n:])
 	if c.in, c.seen = c.in[:rest], 0; rest == 0 {
@@ -175,14 +175,14 @@ func (l *loop) used(c *conn, n int) {
 	}
 }
 
-// read reads into p, as much as there is. It returns 0 when there is nothing now or nothing more: c.eof tells which;
-// ok is false when the connection is broken.
+// read reads available data into p. It returns 0 if no data is available or at EOF; c.eof
+// distinguishes the two. ok is false if the connection is broken.
 func (l *loop) read(c *conn, p []byte) (n int, ok bool) {
 	if !c.readable {
 		return 0, true
 	}
 	if c.tls != nil {
-		return l.readSecured(c, p)
+		return l.readTLS(c, p)
 	}
 	n, errno := epoll.Recv(c.fd, p)
 	for errno == unix.EINTR {
@@ -198,25 +198,25 @@ func (l *loop) read(c *conn, p []byte) (n int, ok bool) {
 		c.eof, c.readable = true, false
 		return 0, true
 	case n < len(p) && !c.hup:
-		c.readable = false // drained: the next byte makes a new event
+		c.readable = false // drained: the next byte triggers a new event
 	}
 	return n, true
 }
 
-// blocked reports whether something waits to be written to c.
+// blocked reports whether c has unwritten output.
 func (c *conn) blocked() bool { return int(c.outAt) < len(c.out) || c.pipe != nil && c.pipe.size > 0 }
 
-// write sends the parts, none of them empty, now or, what does not fit, when c becomes writable. It reports false when
-// the connection is broken.
+// write sends parts, none of which may be empty, and buffers the rest until c becomes writable. It
+// reports false if the connection is broken.
 func (l *loop) write(c *conn, parts ...[]byte) bool {
 	if c.tls != nil {
-		return l.writeSecured(c, parts)
+		return l.writeTLS(c, parts)
 	}
-	return l.put(c, parts...)
+	return l.writeRaw(c, parts...)
 }
 
-// put is write for bytes that go out as they are.
-func (l *loop) put(c *conn, parts ...[]byte) bool {
+// writeRaw is like write but bypasses TLS.
+func (l *loop) writeRaw(c *conn, parts ...[]byte) bool {
 	if c.blocked() {
 		for _, p := range parts {
 			c.out = append(c.out, p...)
@@ -253,7 +253,7 @@ func (l *loop) put(c *conn, parts ...[]byte) bool {
 	return true
 }
 
-// flush writes what waits for c. It reports false when the connection is broken.
+// flush writes c's buffered output. It reports false if the connection is broken.
 func (l *loop) flush(c *conn) bool {
 	for int(c.outAt) < len(c.out) {
 		n, errno := epoll.Send(c.fd, c.out[c.outAt:])
@@ -273,13 +273,13 @@ func (l *loop) flush(c *conn) bool {
 	return c.pipe == nil || l.flushPipe(c)
 }
 
-// arm has the loop told when c becomes writable.
+// arm requests an event when c becomes writable.
 func (l *loop) arm(c *conn) {
 	if !c.armed {
 		c.armed = true
-		_ = epoll.Mod(l.epoll, c.fd, c.gen, bothEvents) // fails only for an fd that is not there
+		_ = epoll.Mod(l.epoll, c.fd, c.gen, bothEvents) // fails only for an unregistered fd
 	}
 }
 
-// due sets when c times out.
-func (l *loop) due(c *conn, in time.Duration) { l.wheel.set(c, l.now+in) }
+// setTimeout sets c's deadline, relative to now.
+func (l *loop) setTimeout(c *conn, in time.Duration) { l.wheel.set(c, l.now+in) }

@@ -16,63 +16,63 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// exchange is one request on its way and its response.
+// exchange is one in-flight request and its response.
 type exchange struct {
-	id      uint64 // tells a late wake-up that the exchange is another by now
+	id      uint64 // lets a late wake-up detect that the exchange was reused
 	front   *conn
 	back    *conn
 	view    *upstream.View
 	route   *route.Route
 	backend *upstream.Backend
-	ep      *upstream.Endpoint // counted in flight
-	last    *upstream.Endpoint // that was tried
+	ep      *upstream.Endpoint // counts this exchange as in flight
+	last    *upstream.Endpoint // last endpoint tried
 	avoid   *upstream.Endpoint
 	waiter  upstream.Waiter
-	entry   *access.Entry // nil when nothing is logged
-	span    *trace.Span   // nil when none is recorded
-	visit   *visit        // nil unless more of the request matters than host and path
-	serving *serving      // nil unless files of a static site are being sent
-	next    *exchange     // free one
+	entry   *access.Entry   // nil if not logged
+	span    *trace.Span     // nil if not traced
+	reqCtx  *requestContext // nil unless more of the request than host and path is needed
+	file    *fileBody       // nil unless a static file is being sent
+	next    *exchange       // free list
 	since   time.Duration
-	began   time.Duration // this try
+	began   time.Duration // start of this attempt
 	in, out int64
-	hsts    string // told to the client; "": nothing
-	altSvc  string // as hsts
+	hsts    string // Strict-Transport-Security value for the response, or ""
+	altSvc  string // Alt-Svc value for the response, or ""
 
-	// The request as the replica gets it.
-	buf  []byte // head, and what was read of the body and is not sent, or kept for another try
-	left int64  // of the body, when not chunked
-	// maxBody is how long the body may be; 0: there is no limit.
+	// The request as sent to the replica.
+	buf  []byte // the head, plus body bytes that are unsent or kept for a retry
+	left int64  // body bytes remaining, if not chunked
+	// maxBody is the body size limit; 0 means none.
 	maxBody int64
 	chunks  http1.Chunks
-	sent    int32 // of buf
+	sent    int32 // bytes of buf already sent
 	tries   int32
 
 	// The response.
 	status int32
 	reply  extent
-	whole  int // bytes of the response that is waited for in full; 0: none
+	whole  int // size of a response that is being buffered in full, or 0
 
-	// Of the request.
-	keep       bool // buf holds all that was sent
-	sentAll    bool // all of the request was read from the client
-	touched    bool // something was sent in this try
+	// Request flags.
+	keep       bool // buf holds everything that was sent
+	sentAll    bool // the whole request has been read from the client
+	touched    bool // data was sent in this attempt
 	idempotent bool
 	head       bool // the method is HEAD
 	upgrade    bool
-	lastly     bool // the client's connection is closed after the response
+	closeAfter bool // close the client connection after the response
 	chunked    bool
-	sized      bool // the body's length was told
+	sized      bool // the request has a Content-Length
 	fresh      bool // do not use a pooled connection
-	held       bool // waits for a replica
+	held       bool // waiting for a replica
 	waited     bool
 
-	// Of the response.
-	started  bool // its head was passed on
-	got      bool // something came
-	reusable bool // the replica's connection
-	bare     bool // bytes of a TCP service, no HTTP
-	orphan   bool // the replica is gone: only what it said before still comes
+	// Response flags.
+	started  bool // the head has been forwarded
+	received bool // some response data has arrived
+	reusable bool // the replica connection can be reused
+	tcp      bool // a TCP relay, not HTTP
+	orphan   bool // the replica is gone; only data that it already sent remains
 }
 
 func (l *loop) newExchange(c *conn) *exchange {
@@ -88,39 +88,39 @@ func (l *loop) newExchange(c *conn) *exchange {
 	return x
 }
 
-// drop forgets x.
+// drop frees x.
 func (l *loop) drop(x *exchange) {
 	if x.held {
 		x.backend.Unhold(&x.waiter)
 	}
 	l.putBuffer(x.buf)
-	if x.serving != nil {
-		l.putServing(x.serving)
+	if x.file != nil {
+		l.putFileBody(x.file)
 	}
 	if x.span != nil {
 		l.srv.cfg.Tracer.Drop(x.span)
 	}
-	if x.visit != nil {
-		l.dropVisit(x.visit)
+	if x.reqCtx != nil {
+		l.dropRequestContext(x.reqCtx)
 	}
 	x.front.x = nil
 	*x = exchange{next: l.xfree}
 	l.xfree = x
 }
 
-// describe notes what matters of req later.
+// describe copies the properties of req that are needed later.
 func (x *exchange) describe(req *http1.Request) {
 	method := text(req.Method)
 	x.idempotent = upstream.Idempotent(method)
 	x.keep = x.idempotent
 	x.head = method == "HEAD"
-	x.lastly = req.Close
+	x.closeAfter = req.Close
 	x.upgrade = isWebSocket(req.Upgrade)
 	x.chunked, x.sized, x.left = req.Chunked, req.Sized, req.Length
 	x.sentAll = !req.HasBody()
 }
 
-// take notes p as the next part of the request's body and returns how much of it belongs to it.
+// take scans p as the next part of the request body and returns how many bytes belong to the body.
 func (x *exchange) take(p []byte) (int, error) {
 	if x.sentAll {
 		return 0, nil
@@ -139,7 +139,7 @@ func (x *exchange) take(p []byte) (int, error) {
 	return n, nil
 }
 
-// body returns how long the request's body is so far.
+// body returns the length of the request body so far.
 func (x *exchange) body() int64 {
 	if x.chunked && x.front.stream == nil {
 		return x.chunks.Data
@@ -147,9 +147,9 @@ func (x *exchange) body() int64 {
 	return x.in
 }
 
-// dispatch finds a replica for x and begins to send, or holds x, or fails it.
+// dispatch picks a replica for x and starts sending. If there is none, it holds or fails x.
 func (l *loop) dispatch(x *exchange) {
-	x.sent, x.touched, x.got, x.whole = 0, false, false, 0
+	x.sent, x.touched, x.received, x.whole = 0, false, false, 0
 	for {
 		if x.waited && l.now-x.since >= x.backend.HoldFor(l.srv.cfg.Limits.HoldFor) {
 			x.backend.Refused.Add(1)
@@ -163,7 +163,7 @@ func (l *loop) dispatch(x *exchange) {
 	}
 }
 
-// sendTo has ep, which was picked for x, answer it. It reports false when ep refused the connection at once.
+// sendTo sends x to ep, which was picked for it. It reports false if connecting failed immediately.
 func (l *loop) sendTo(x *exchange, ep *upstream.Endpoint) bool {
 	x.ep, x.last, x.began = ep, ep, l.now
 	if ep.Site != nil {
@@ -179,14 +179,15 @@ func (l *loop) sendTo(x *exchange, ep *upstream.Endpoint) bool {
 	if l.connect(x) {
 		return true
 	}
-	x.waited = true // bounded by the time to hold
+	x.waited = true // limit retries by the hold timeout
 	return false
 }
 
-// hold has x wait for a usable replica. It reports false when there is one already.
+// hold queues x until a replica is usable. It reports false if the caller should pick again
+// instead.
 func (l *loop) hold(x *exchange) bool {
 	id := x.id
-	x.waiter.Client, x.waiter.Bytes = x.front.client.Addr(), x.mayHold()
+	x.waiter.Client, x.waiter.Bytes = x.front.client.Addr(), x.maxHeldBytes()
 	x.waiter.Wake = func() { l.post(func() { l.wake(x, id) }) }
 	queued, err := x.backend.Hold(&x.waiter, l.now)
 	switch {
@@ -207,8 +208,8 @@ func (l *loop) hold(x *exchange) bool {
 	return true
 }
 
-// mayHold is how many bytes x may come to take while it waits.
-func (x *exchange) mayHold() int64 {
+// maxHeldBytes returns how much memory x may use while it waits.
+func (x *exchange) maxHeldBytes() int64 {
 	n := int64(cap(x.buf))
 	if x.front.stream != nil && !x.sentAll {
 		n += http2.StreamWindow
@@ -216,7 +217,7 @@ func (x *exchange) mayHold() int64 {
 	return n
 }
 
-// wake tries again to find a replica for the exchange that was x.
+// wake dispatches a held exchange again, unless x has been reused since it had this id.
 func (l *loop) wake(x *exchange, id uint64) {
 	if x.id != id || !x.held {
 		return
@@ -228,10 +229,10 @@ func (l *loop) wake(x *exchange, id uint64) {
 	l.frontResume(c, gen)
 }
 
-// connect begins a connection to x's endpoint. It reports false when that failed at once.
+// connect starts connecting to x's endpoint. It reports false if that fails immediately.
 func (l *loop) connect(x *exchange) bool {
-	var client netip.Addr // connections for requests serve many
-	if x.bare && x.ep.Near() {
+	var client netip.Addr // unset for HTTP: those connections are shared between clients
+	if x.tcp && x.ep.Near() {
 		client = x.front.client.Addr()
 	}
 	fd, err := epoll.Connect(x.ep.Addr, client)
@@ -240,7 +241,7 @@ func (l *loop) connect(x *exchange) bool {
 			b.phase = connecting
 			l.attach(x, b)
 			l.wheel.set(x.front, never)
-			l.due(b, l.srv.cfg.Limits.Connect)
+			l.setTimeout(b, l.srv.cfg.Limits.Connect)
 			return true
 		}
 	}
@@ -255,19 +256,19 @@ func (l *loop) attach(x *exchange, b *conn) {
 	b.x = x
 }
 
-// sendRequest sends what is to be sent of x now.
+// sendRequest sends the unsent part of x.buf.
 func (l *loop) sendRequest(x *exchange) {
 	for b := x.back; int(x.sent) < len(x.buf); {
 		n, errno := epoll.Send(b.fd, x.buf[x.sent:])
 		switch {
 		case errno == unix.EAGAIN:
 			l.arm(b)
-			l.due(x.front, l.srv.cfg.Limits.Response)
+			l.setTimeout(x.front, l.srv.cfg.Limits.Response)
 			return
 		case errno == unix.EINTR:
 			continue
 		case errno != 0:
-			b.readable = true // it may have answered before it closed: an answer goes first
+			b.readable = true // the replica may have responded before closing; prefer the response
 			l.backRead(b)
 			return
 		}
@@ -280,14 +281,14 @@ func (l *loop) sendRequest(x *exchange) {
 	switch {
 	case x.started:
 	case x.sentAll:
-		l.due(x.front, x.route.Timeout(l.srv.cfg.Limits.Response))
+		l.setTimeout(x.front, x.route.Timeout(l.srv.cfg.Limits.Response))
 	default:
-		l.due(x.front, l.srv.cfg.Limits.Stall)
+		l.setTimeout(x.front, l.srv.cfg.Limits.Stall)
 	}
 }
 
-// sendBody sends p, the next part of x's body, and keeps it if x may be tried again. It reports whether the exchange goes
-// on as it was.
+// sendBody sends p, the next part of x's body, and keeps it if x may be retried. It reports whether
+// the same attempt is still in progress.
 func (l *loop) sendBody(x *exchange, p []byte) bool {
 	if len(p) == 0 {
 		return true
@@ -301,27 +302,27 @@ func (l *loop) sendBody(x *exchange, p []byte) bool {
 	return c.gen == gen && c.x == x && x.back == back
 }
 
-// finish counts x and ends the replica's part in it.
+// finish records x's statistics and releases its replica connection and endpoint.
 func (l *loop) finish(x *exchange) {
 	if b := x.back; b != nil {
-		if b.phase == connecting || !x.bare && !x.got && !x.started {
+		if b.phase == connecting || !x.tcp && !x.received && !x.started {
 			b.ep.Unanswered()
 		}
 		b.peer, b.x = nil, nil
-		l.letGo(b, x.reusable && x.sentAll)
+		l.putIdle(b, x.reusable && x.sentAll)
 	}
 	x.front.peer = nil
 	if x.ep != nil {
 		x.ep.Done()
 	}
 	took := l.now - x.since
-	if x.bare {
+	if x.tcp {
 		if x.last != nil {
 			x.last.Traffic.Bytes(x.in, x.out)
 		}
 		return
 	}
-	if x.route != nil { // nil: begun in a former gateway
+	if x.route != nil { // nil if it started in the previous gateway
 		x.view.Traffic(x.route).Count(int(x.status), took, x.in, x.out)
 	}
 	if x.last != nil {
@@ -336,11 +337,11 @@ func (l *loop) finish(x *exchange) {
 	}
 }
 
-// complete ends an exchange whose response was passed on.
+// complete ends an exchange whose response has been forwarded.
 func (l *loop) complete(x *exchange) {
 	c := x.front
 	whole := x.sentAll
-	last := x.lastly || c.site.closing || !whole
+	last := x.closeAfter || c.site.closing || !whole
 	l.finish(x)
 	l.drop(x)
 	l.nextRequest(c, last)
@@ -358,11 +359,11 @@ func (l *loop) nextRequest(c *conn, last bool) {
 	}
 	c.phase = readHead
 	if c.blocked() {
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 		return
 	}
-	l.due(c, l.srv.cfg.Limits.Idle)
-	if c.site.heir != nil && len(c.in) <= handover.MaxBuffered {
-		l.bequeath(c, c.in)
+	l.setTimeout(c, l.srv.cfg.Limits.Idle)
+	if c.site.successor != nil && len(c.in) <= handover.MaxBuffered {
+		l.handOverConn(c, c.in)
 	}
 }

@@ -8,25 +8,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendMore sends what more follows at once: the kernel may wait for it and make one packet of both.
+// sendMore sends p with MSG_MORE, so the kernel may combine it with the next write into one packet.
 func sendMore(fd int32, p []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.RawSyscall6(syscall.SYS_SENDTO, uintptr(fd), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)),
 		unix.MSG_NOSIGNAL|unix.MSG_MORE, 0, 0)
 	return int(n), errno
 }
 
-// sendFile sends n bytes of a file from the offset on. It waits for the disk when they are not in memory.
+// sendFile sends n bytes of file starting at offset from. It blocks on the disk if they are not in
+// the page cache.
 func sendFile(to int32, file int, from int64, n int) (int, syscall.Errno) {
 	sent, _, errno := syscall.RawSyscall6(
 		syscall.SYS_SENDFILE, uintptr(to), uintptr(file), uintptr(unsafe.Pointer(&from)), uintptr(n), 0, 0)
 	return int(sent), errno
 }
 
-// residentStep is how far apart resident looks: the kernel reads ahead, and lets go, by more than that.
+// residentStep is the distance between resident's probes. The kernel reads ahead and evicts in
+// larger units.
 const residentStep = 128 << 10
 
-// resident reports whether n bytes of a file from the offset on are in memory, as far as a few looks tell. scratch is
-// written to. A file system that cannot say counts as memory.
+// resident reports whether n bytes of file starting at offset from are in the page cache, judging
+// by a few probes. It overwrites scratch. It reports true if the file system cannot tell.
 func resident(file int, from int64, n int, scratch []byte) bool {
 	last := from + int64(n) - 1
 	for at := from; ; at = min(at+residentStep, last) {
@@ -42,7 +44,8 @@ func resident(file int, from int64, n int, scratch []byte) bool {
 	}
 }
 
-// readAt reads what is in memory; what is not makes it wait for the disk.
+// readAt reads from file at offset from. It blocks on the disk if the data is not in the page
+// cache.
 func readAt(file int, from int64, p []byte) (int, syscall.Errno) {
 	n, _, errno := syscall.RawSyscall6(
 		syscall.SYS_PREAD64, uintptr(file), uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), uintptr(from), 0, 0)
@@ -52,7 +55,8 @@ func readAt(file int, from int64, p []byte) (int, syscall.Errno) {
 	return int(n), 0
 }
 
-// readThrough reads a part of a file so that it is in memory afterwards. What goes wrong shows when it is sent.
+// readThrough loads a range of f into the page cache. Errors are ignored; they surface when the
+// range is sent.
 func readThrough(f *os.File, from, to int64) {
 	buf := make([]byte, 256<<10)
 	for from < to {

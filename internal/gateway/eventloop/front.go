@@ -13,31 +13,31 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// lingerFor is how long a client may take to notice that the connection is closed, while what it sends is dropped: a
-// close with unread input would destroy the answer on its way.
+// lingerFor is how long a client's input is discarded while waiting for it to close. Closing with
+// unread input would send a reset and destroy the response in transit.
 const lingerFor = 2 * time.Second
 
-// never is a deadline that does not come.
+// never is an effectively infinite deadline.
 const never = 1 << 20 * time.Hour
 
 func (l *loop) frontEvent(c *conn, events uint32) {
 	gen := c.gen
-	if c.phase == shaking {
-		c.tls.socket.shake.stir()
+	if c.phase == handshaking {
+		c.tls.socket.handshake.notify()
 		return
 	}
 	if events&unix.EPOLLOUT != 0 && c.blocked() && !l.frontWritable(c) {
 		return
 	}
-	if events&unix.EPOLLOUT != 0 && c.gen == gen && c.x != nil && c.x.serving != nil {
+	if events&unix.EPOLLOUT != 0 && c.gen == gen && c.x != nil && c.x.file != nil {
 		l.stream(c.x)
 	}
 	if c.gen != gen || !c.readable {
 		return
 	}
 	switch c.phase {
-	case introduction:
-		l.readIntroduction(c)
+	case proxyHeader:
+		l.readProxyHeader(c)
 	case hello:
 		l.readHello(c)
 	case relaying:
@@ -45,8 +45,8 @@ func (l *loop) frontEvent(c *conn, events uint32) {
 	case linger:
 		l.drain(c)
 	case waiting:
-		if c.hup && !c.x.bare { // a client of TCP may have said all before it is heard
-			l.outlive(c.x)
+		if c.hup && !c.x.tcp { // a TCP client may half-close before its data is relayed
+			l.startDiscard(c.x)
 			l.abort(c)
 		}
 	default:
@@ -54,15 +54,16 @@ func (l *loop) frontEvent(c *conn, events uint32) {
 	}
 }
 
-// frontWritable writes what waits for the client, and goes on with what waited for that. It reports false when c is gone.
+// frontWritable flushes c's buffered output and resumes whatever was blocked on it. It reports
+// false if c was closed.
 func (l *loop) frontWritable(c *conn) bool {
 	if !l.flush(c) {
 		l.abort(c)
 		return false
 	}
 	if c.blocked() {
-		if c.phase != relaying || c.x.orphan { // who relays may take as long as it likes
-			l.due(c, l.srv.cfg.Limits.Stall)
+		if c.phase != relaying || c.x.orphan { // relays have no stall timeout
+			l.setTimeout(c, l.srv.cfg.Limits.Stall)
 		}
 		return true
 	}
@@ -74,38 +75,40 @@ func (l *loop) frontWritable(c *conn) bool {
 		l.muxWritable(c)
 	case c.phase == relaying:
 		l.relayWritable(c)
-	case c.x != nil && c.x.serving != nil:
-		// frontEvent goes on with it
+	case c.x != nil && c.x.file != nil:
+		// frontEvent resumes it.
 	case c.x != nil && c.x.back != nil && c.x.back.readable:
-		l.unhurried(c)
+		l.clearStall(c)
 		l.backRead(c.x.back)
 		l.frontResume(c, gen)
 	case c.x != nil:
-		l.unhurried(c)
+		l.clearStall(c)
 	default:
-		l.due(c, l.srv.cfg.Limits.Idle)
+		l.setTimeout(c, l.srv.cfg.Limits.Idle)
 		l.frontRead(c)
 	}
 	return c.gen == gen
 }
 
-// unhurried gives c's replica the time it likes for the rest of its response, if it is still there.
-func (l *loop) unhurried(c *conn) {
+// clearStall removes the deadline for the rest of c's response. If the replica is gone, the stall
+// timeout still applies.
+func (l *loop) clearStall(c *conn) {
 	if c.x.orphan {
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	} else {
 		l.wheel.set(c, never)
 	}
 }
 
-// frontResume goes on with a client's connection after its exchange moved on; gen tells whether it is still there.
+// frontResume resumes reading from a client after its exchange made progress. gen detects whether c
+// was closed meanwhile.
 func (l *loop) frontResume(c *conn, gen uint32) {
 	if c.gen == gen && (c.readable || len(c.in) > 0 || c.eof) {
 		l.frontRead(c)
 	}
 }
 
-// frontRead takes requests from a client for as long as there is input and none is being answered.
+// frontRead processes a client's input until it runs out or a response is pending.
 func (l *loop) frontRead(c *conn) {
 	switch {
 	case c.mux != nil:
@@ -117,7 +120,7 @@ func (l *loop) frontRead(c *conn) {
 	}
 	gen := c.gen
 	for n := 0; c.gen == gen && !c.blocked() && !c.closing; n++ {
-		if n == share {
+		if n == maxBurst {
 			l.later(c)
 			return
 		}
@@ -136,7 +139,8 @@ func (l *loop) frontRead(c *conn) {
 	}
 }
 
-// readHead takes what came, and begins a request when its head is complete. It reports false when there is no more.
+// readHead reads input and begins a request once its head is complete. It reports false if there is
+// nothing more to do.
 func (l *loop) readHead(c *conn) bool {
 	limit := l.srv.cfg.Limits.HeadBytes
 	data := c.in
@@ -173,7 +177,7 @@ func (l *loop) readHead(c *conn) bool {
 		return true
 	}
 	if c.seen == 0 {
-		l.due(c, l.srv.cfg.Limits.Head)
+		l.setTimeout(c, l.srv.cfg.Limits.Head)
 	}
 	if len(c.in) == 0 {
 		l.keep(c, data)
@@ -182,8 +186,8 @@ func (l *loop) readHead(c *conn) bool {
 	return true
 }
 
-// readFront reads from the client into frontBuf. It ends the connection when that is broken or at its end, and returns 0
-// then or when there is nothing to read now.
+// readFront reads from the client into frontBuf. It returns 0 if no data is available. On an error
+// or EOF it aborts the connection and returns 0.
 func (l *loop) readFront(c *conn) int {
 	n, ok := l.read(c, l.frontBuf)
 	if !ok || n == 0 && c.eof {
@@ -195,46 +199,46 @@ func (l *loop) readFront(c *conn) int {
 
 // begin starts the exchange of the request in l.req, whose head is at the start of data.
 func (l *loop) begin(c *conn, data []byte) {
-	c.spoken = true
+	c.hadRequest = true
 	req := &l.req
-	if c.site.heir != nil && c.stream == nil && len(data) <= handover.MaxBuffered {
-		l.bequeath(c, data)
+	if c.site.successor != nil && c.stream == nil && len(data) <= handover.MaxBuffered {
+		l.handOverConn(c, data)
 		return
 	}
 	view := l.srv.cfg.Set.View()
 	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.Clear(view, c.site.Site, text(req.Host), text(req.Path)) {
-		l.handOver(c, data)
+		l.delegate(c, data)
 		return
 	}
 	r := c.site.Route(view, text(req.Host), text(req.Path))
-	var v *visit
+	var v *requestContext
 	var refused error
 	if r != nil && (r.Whole || c.site.Port == nil && !route.Plain(text(req.Path))) {
-		v = l.visitOf(c, data)
+		v = l.newRequestContext(c, data)
 		r, refused = c.site.Resolve(view, &v.Request)
 	}
 	if r == nil {
 		a, head := nethttp.Unrouted(string(req.Host), refused), string(req.Method) == "HEAD"
-		l.freeVisit(v)
+		l.freeRequestContext(v)
 		l.consume(c, data, req.Size)
-		l.answer(c, a, head, !req.Close && !req.HasBody())
+		l.reply(c, a, head, !req.Close && !req.HasBody())
 		return
 	}
-	if !l.stays(r) {
-		l.freeVisit(v)
-		l.handOver(c, data)
+	if !l.supports(r) {
+		l.freeRequestContext(v)
+		l.delegate(c, data)
 		return
 	}
 	x := l.newExchange(c)
-	x.view, x.route, x.backend, x.visit = view, r, view.Backend(r), v
+	x.view, x.route, x.backend, x.reqCtx = view, r, view.Backend(r), v
 	x.hsts, x.altSvc = l.srv.cfg.Std.HSTS(c.site.Site, text(req.Host)), l.srv.cfg.Std.AltSvc(c.site.Site)
 	t := l.trace(x, req, data)
-	l.note(x, req, t)
+	l.newLogEntry(x, req, t)
 	if v != nil {
-		l.beginVisit(x, data, t)
+		l.beginWithContext(x, data, t)
 		return
 	}
-	if r.Backend.Static && !req.HasBody() && l.beginSite(x, data) {
+	if r.Backend.Static && !req.HasBody() && l.beginStatic(x, data) {
 		return
 	}
 	x.backend.Earn()
@@ -255,15 +259,15 @@ func (l *loop) begin(c *conn, data []byte) {
 	l.dispatch(x)
 }
 
-// rare reports whether the request is one for package std.
+// rare reports whether the request uses a feature that only package nethttp supports.
 func rare(r *http1.Request) bool {
 	return r.Minor == 0 || r.Path == nil || r.Expect || r.Upgrade != nil && (r.HasBody() || !isWebSocket(r.Upgrade)) || string(r.Method) == "CONNECT"
 }
 
-// text views b as a string without a copy: for look-ups only.
+// text converts b to a string without copying. Use it only for lookups.
 func text(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// consume notes that the first n bytes of data, which is c.in or was just read, are used.
+// consume marks the first n bytes of data as consumed. data is either c.in or freshly read input.
 func (l *loop) consume(c *conn, data []byte, n int) {
 	if len(c.in) > 0 {
 		l.used(c, n)
@@ -272,8 +276,8 @@ func (l *loop) consume(c *conn, data []byte, n int) {
 	l.keep(c, data[n:])
 }
 
-// readBody passes on the next part of a request's body. It reports false when there is none now, or when the replica has
-// to take what it was sent first.
+// readBody forwards the next part of a request body. It reports false if no data is available or
+// the replica has not yet accepted the previous part.
 func (l *loop) readBody(c *conn) bool {
 	x := c.x
 	if x.back == nil || x.back.phase == connecting || int(x.sent) < len(x.buf) {
@@ -283,7 +287,7 @@ func (l *loop) readBody(c *conn) bool {
 	if n == 0 {
 		return false
 	}
-	l.due(c, l.srv.cfg.Limits.Stall)
+	l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	data := l.frontBuf[:n]
 	n, err := x.take(data)
 	if err != nil {
@@ -300,7 +304,7 @@ func (l *loop) readBody(c *conn) bool {
 	return l.sendBody(x, data[:n])
 }
 
-// drain drops what a client still sends.
+// drain discards a client's remaining input.
 func (l *loop) drain(c *conn) {
 	for {
 		n, ok := l.read(c, l.frontBuf)
@@ -339,7 +343,7 @@ func (l *loop) frontTimeout(c *conn) {
 	}
 }
 
-// closeFront closes a client's connection that has no exchange.
+// closeFront closes a client connection that has no exchange.
 func (l *loop) closeFront(c *conn) {
 	if c.stream != nil {
 		l.closeStream(c)
@@ -347,10 +351,10 @@ func (l *loop) closeFront(c *conn) {
 	}
 	s := c.site
 	l.close(c)
-	l.left(s)
+	l.connClosed(s)
 }
 
-// closeSoon closes c once all that waits for it is written.
+// closeSoon closes c after its buffered output is written.
 func (l *loop) closeSoon(c *conn) {
 	if !l.closeNotify(c) {
 		l.closeFront(c)
@@ -358,26 +362,27 @@ func (l *loop) closeSoon(c *conn) {
 	}
 	c.closing = true
 	if c.blocked() {
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 		return
 	}
 	l.closeNow(c)
 }
 
-// closeNow tells the client that nothing more comes, and waits a moment for it to have read everything.
+// closeNow shuts down c's write side and lingers so that the client can read the response.
 func (l *loop) closeNow(c *conn) {
 	if c.hup || unix.Shutdown(int(c.fd), unix.SHUT_WR) != nil {
 		l.closeFront(c)
 		return
 	}
 	c.phase, c.closing, c.tls = linger, false, nil
-	l.due(c, lingerFor)
+	l.setTimeout(c, lingerFor)
 	if c.readable {
 		l.drain(c)
 	}
 }
 
-// isGRPC reports whether the request, whose head is at the start of data, is for a server that speaks HTTP/2 alone.
+// isGRPC reports whether the request, whose head is at the start of data, is a gRPC request. gRPC
+// servers require HTTP/2.
 func isGRPC(r *http1.Request, data []byte) bool {
 	if string(r.Method) != "POST" {
 		return false

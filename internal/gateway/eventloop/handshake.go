@@ -14,26 +14,28 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// A handshake costs a signature, and waits for the client: it has a goroutine, from the whole of the client's hello, which
-// the loop reads, to the end. A client that does not even say hello costs none.
+// A TLS handshake computes a signature and waits for the client, so it runs in its own goroutine.
+// The goroutine starts only after the loop has read the complete ClientHello, so a silent client
+// costs none.
 
-// maxHandshakes is how many may be under way on a loop. More wait for their turn, within the time to send a head.
+// maxHandshakes limits concurrent handshakes per loop. Further ones are queued, subject to
+// Limits.Head.
 const maxHandshakes = 1024
 
-// maxHello bounds a client's hello.
+// maxHello is the maximum size of a ClientHello.
 const maxHello = 32 << 10
 
-// handshake is how a handshake and its loop talk.
+// handshake is the state shared by a handshake goroutine and its loop.
 type handshake struct {
-	ahead []byte        // what the loop read
-	wake  chan struct{} // the socket has changed
-	cut   atomic.Bool   // it is to end
-	armed bool          // told when the socket becomes writable
+	ahead   []byte        // input that the loop already read
+	wake    chan struct{} // signaled on socket events
+	aborted atomic.Bool   // set to abort the handshake
+	armed   bool          // registered for EPOLLOUT
 }
 
-var errCut = errors.New("the handshake was cut off")
+var errAborted = errors.New("the handshake was cut off")
 
-func (h *handshake) stir() {
+func (h *handshake) notify() {
 	select {
 	case h.wake <- struct{}{}:
 	default:
@@ -46,7 +48,7 @@ func (h *handshake) read(fd int32, p []byte) (int, error) {
 		h.ahead = h.ahead[n:]
 		return n, nil
 	}
-	for !h.cut.Load() {
+	for !h.aborted.Load() {
 		n, errno := epoll.Recv(fd, p)
 		switch {
 		case errno == unix.EAGAIN:
@@ -60,11 +62,11 @@ func (h *handshake) read(fd int32, p []byte) (int, error) {
 			return n, nil
 		}
 	}
-	return 0, errCut
+	return 0, errAborted
 }
 
 func (h *handshake) write(s *socket, p []byte) (int, error) {
-	for done := 0; !h.cut.Load(); {
+	for done := 0; !h.aborted.Load(); {
 		n, errno := epoll.Send(s.fd, p[done:])
 		switch {
 		case errno == unix.EAGAIN:
@@ -85,13 +87,13 @@ func (h *handshake) write(s *socket, p []byte) (int, error) {
 			}
 		}
 	}
-	return 0, errCut
+	return 0, errAborted
 }
 
-// readHello takes what a client sends first, and begins the handshake when its hello is whole.
+// readHello reads a client's first bytes and starts the handshake once the ClientHello is complete.
 func (l *loop) readHello(c *conn) {
 	if whole, _ := wholeHello(c.in); whole {
-		return // it waits for its turn
+		return // queued for a handshake slot
 	}
 	for c.readable {
 		n := l.readFront(c)
@@ -100,7 +102,7 @@ func (l *loop) readHello(c *conn) {
 		}
 		l.keep(c, l.frontBuf[:n])
 		switch whole, ok := wholeHello(c.in); {
-		case !ok && c.in[0] >= 'A' && c.in[0] <= 'Z': // a method of HTTP
+		case !ok && c.in[0] >= 'A' && c.in[0] <= 'Z': // an HTTP method
 			l.refuse(c, &http1.Error{Status: 400, Text: "this port speaks HTTPS"})
 			return
 		case !ok:
@@ -110,20 +112,20 @@ func (l *loop) readHello(c *conn) {
 			l.beginHandshake(c)
 			return
 		case whole:
-			l.hellos = append(l.hellos, unfinished{c, c.gen})
+			l.hellos = append(l.hellos, connRef{c, c.gen})
 			return
 		}
 	}
 }
 
-// wholeHello reports whether data has all of a client's hello (RFC 8446 §4.1.2, in records of §5.1), and whether it can
-// be one at all.
+// wholeHello reports whether data holds a complete ClientHello (RFC 8446 §4.1.2, in the records of
+// §5.1). ok is false if data cannot be the start of one.
 func wholeHello(data []byte) (whole, ok bool) {
 	const (
 		recordHandshake = 22
 		clientHello     = 1
 	)
-	said, need := 0, 4 // of the message: the first four bytes are its type and length
+	said, need := 0, 4 // message bytes; the first four are its type and length
 	for len(data) > 0 {
 		if data[0] != recordHandshake || len(data) > 1 && data[1] != 3 || said > maxHello {
 			return false, false
@@ -157,9 +159,9 @@ func wholeHello(data []byte) (whole, ok bool) {
 func (l *loop) beginHandshake(c *conn) {
 	h := &handshake{ahead: slices.Clone(c.in), wake: make(chan struct{}, 1)}
 	l.used(c, len(c.in))
-	s := &secured{socket: socket{loop: l, shake: h, fd: c.fd, gen: c.gen, from: c.client}}
+	s := &tlsConn{socket: socket{loop: l, handshake: h, fd: c.fd, gen: c.gen, from: c.client}}
 	s.conn = tls.Server(&s.socket, c.site.TLS)
-	c.tls, c.phase = s, shaking
+	c.tls, c.phase = s, handshaking
 	l.handshakes++
 	go func() {
 		err := s.conn.HandshakeContext(context.Background())
@@ -167,37 +169,37 @@ func (l *loop) beginHandshake(c *conn) {
 		if err == nil {
 			protocol = s.conn.ConnectionState().NegotiatedProtocol
 		}
-		l.post(func() { l.shaken(c, protocol, err) })
+		l.post(func() { l.handshakeDone(c, protocol, err) })
 	}()
 }
 
-// shaken goes on with a connection whose handshake has ended.
-func (l *loop) shaken(c *conn, protocol string, err error) {
+// handshakeDone continues with a connection whose handshake has finished.
+func (l *loop) handshakeDone(c *conn, protocol string, err error) {
 	s := &c.tls.socket
-	h := s.shake
-	s.shake = nil
+	h := s.handshake
+	s.handshake = nil
 	c.armed = c.armed || h.armed
 	c.readable, s.hup = true, c.hup
 	l.handshakes--
 	l.nextHello()
 	switch {
-	case h.cut.Load():
+	case h.aborted.Load():
 		l.closeFront(c)
 	case err != nil:
-		l.closeNow(c) // the alert is on its way
+		l.closeNow(c) // the alert has been sent
 	case protocol == "h2":
-		l.due(c, l.srv.cfg.Limits.Head)
+		l.setTimeout(c, l.srv.cfg.Limits.Head)
 		l.startMux(c, nil)
-	case protocol != "" && protocol != "http/1.1": // a certificate authority has seen what it wanted
+	case protocol != "" && protocol != "http/1.1": // an ACME TLS-ALPN challenge is complete
 		l.closeSoon(c)
 	default:
 		c.phase = readHead
-		l.due(c, l.srv.cfg.Limits.Head)
+		l.setTimeout(c, l.srv.cfg.Limits.Head)
 		l.frontRead(c)
 	}
 }
 
-// nextHello begins the handshake that has waited for its turn the longest.
+// nextHello starts queued handshakes, oldest first.
 func (l *loop) nextHello() {
 	for len(l.hellos) > 0 && l.handshakes < maxHandshakes {
 		next := l.hellos[0]
@@ -207,9 +209,9 @@ func (l *loop) nextHello() {
 	}
 }
 
-// cutHandshake ends a handshake. The connection is closed when that is done.
-func (l *loop) cutHandshake(c *conn) {
-	h := c.tls.socket.shake
-	h.cut.Store(true)
-	h.stir()
+// abortHandshake aborts a handshake. The connection is closed when its goroutine returns.
+func (l *loop) abortHandshake(c *conn) {
+	h := c.tls.socket.handshake
+	h.aborted.Store(true)
+	h.notify()
 }

@@ -75,7 +75,7 @@ type ended struct {
 func (e *ended) Read(p []byte) (int, error) {
 	if len(e.data) == 0 {
 		e.more = true
-		return 0, errDry
+		return 0, errWouldBlock
 	}
 	n := copy(p, e.data)
 	e.data = e.data[n:]

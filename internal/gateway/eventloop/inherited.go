@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// inherited returns listening sockets of a former gateway, if there are any, and where they listen.
+// inherited returns the listening sockets inherited from the previous gateway, if any, and their
+// address.
 func inherited(files []int) (fds []int32, at net.Addr, err error) {
 	if len(files) == 0 {
 		return nil, nil, nil
@@ -20,7 +21,7 @@ func inherited(files []int) (fds []int32, at net.Addr, err error) {
 		handover.CloseAll(files)
 		return nil, nil, fmt.Errorf("inherit listener: %w", err)
 	}
-	switch sa := sa.(type) { // the address of UDP is asked for by nobody
+	switch sa := sa.(type) { // a TCPAddr even for UDP, whose address is never used
 	case *unix.SockaddrInet4:
 		at = net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port)))
 	case *unix.SockaddrInet6:

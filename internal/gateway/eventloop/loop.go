@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// loop is one event loop: a goroutine with connections, pools and buffers of its own.
+// loop is one event loop: a goroutine with its own connections, pools and buffers.
 type loop struct {
 	srv   *Server
 	epoll int
@@ -27,39 +27,39 @@ type loop struct {
 	free    *conn
 	buffers [][]byte
 	pipes   []*pipe
-	noPipes time.Duration // until then none is made
+	noPipes time.Duration // no pipes are created before this time
 	xfree   *exchange
 	wheel   wheel
 	pools   map[*upstream.Endpoint]*pool
 	sites   map[int32]*site // by listening fd
-	todo    []unfinished
+	todo    []connRef
 	random  uint64
-	serial  uint64 // of exchanges
+	serial  uint64 // last exchange ID
 
-	complained time.Duration // when a proxy was last said to be wrong; 0: never
-	handshakes int           // under way
-	hellos     []unfinished  // that wait for their turn
+	lastProxyWarning time.Duration // when an invalid PROXY header was last logged; 0 if never
+	handshakes       int           // in progress
+	hellos           []connRef     // waiting for a handshake slot
 
 	muxes muxes
 
-	fromClients *epoll.Batch // of UDP; nil while there was none
+	fromClients *epoll.Batch // UDP; nil until the first UDP listener
 	toClients   *epoll.Batch
 	replies     int   // in toClients
-	repliesOf   *site // whose socket they leave by
+	repliesOf   *site // the listener whose socket sends them
 
-	frontBuf []byte // what is read from a client
-	backBuf  []byte // what is read from a replica
-	head     []byte // a response's head as it is written
-	plain    []byte // what is gathered to be sealed
-	sealed   []byte // records of TLS to be sent
-	vector   epoll.Vector
-	ask      static.Request // to a static site
-	date     date
-	servings []*serving     // free ones
-	visits   *visit         // free ones
-	fields   message.Fields // of a head as it is written
-	req      http1.Request
-	resp     http1.Response
+	frontBuf     []byte // read buffer for clients
+	backBuf      []byte // read buffer for replicas
+	head         []byte // scratch space for a response head
+	plain        []byte // plaintext gathered for encryption
+	records      []byte // TLS records to send
+	vector       epoll.Vector
+	staticReq    static.Request // scratch request for a static site
+	date         date
+	freeFiles    []*fileBody     // free list
+	freeContexts *requestContext // free list
+	fields       message.Fields  // scratch fields for the head being written
+	req          http1.Request
+	resp         http1.Response
 }
 
 const readSize = 64 << 10
@@ -93,26 +93,27 @@ func (l *loop) destroy() {
 	unix.Close(l.epoll)
 }
 
-// post has f run by the loop, unless the loop has ended. It may be called from anywhere.
+// post runs f on the loop, unless the loop has exited. Safe for concurrent use.
 func (l *loop) post(f func()) { l.mail.Post(f) }
 
-// goschedEvery is how long the loop may run without giving the scheduler a turn. The scheduler would take one by force
-// after 10 ms, and watch the process more closely, and dearly, from then on.
+// goschedEvery is how long the loop runs without yielding to the Go scheduler. After 10 ms the
+// runtime would preempt it and then monitor the process more often, which costs CPU.
 const goschedEvery = 8 * time.Millisecond
 
-// worthPolling is how many events a round must have had for more to be likely at once: then a look without waiting saves
-// the scheduler's part in a wait; otherwise it would be a call for nothing.
+// worthPolling is the number of events in one iteration from which more are likely to be ready. A
+// non-blocking poll then avoids the scheduler's overhead for a blocking call. With fewer events it
+// would be a wasted system call.
 const worthPolling = 4
 
-// run serves until ctx ends and no connection is left.
+// run serves until ctx is done and no connections remain.
 func (l *loop) run(ctx context.Context) {
 	defer l.destroy()
 	events := make([]unix.EpollEvent, 256)
 	busy, turn := false, time.Duration(0)
 	for {
 		l.now = l.srv.cfg.Set.Now()
-		l.wheel.due(l.now, l.timeout)
-		l.settleAll()
+		l.wheel.expire(l.now, l.timeout)
+		l.flushMuxes()
 		if ctx.Err() != nil && l.live == 0 && len(l.sites) == 0 {
 			return
 		}
@@ -132,25 +133,26 @@ func (l *loop) run(ctx context.Context) {
 			l.handle(&events[i])
 		}
 		l.sendReplies()
-		l.goOn()
-		l.settleAll()
+		l.runDeferred()
+		l.flushMuxes()
 	}
 }
 
-// share is how many reads or requests a connection may have in a row while others wait.
-const share = 16
+// maxBurst is how many consecutive reads or requests one connection gets before it yields to
+// others.
+const maxBurst = 16
 
-// unfinished is a connection that had its share and has more to do.
-type unfinished struct {
+// connRef refers to a connection with pending work. gen detects whether it was closed meanwhile.
+type connRef struct {
 	conn *conn
 	gen  uint32
 }
 
-// later has goOn resume c after all others had their turn.
-func (l *loop) later(c *conn) { l.todo = append(l.todo, unfinished{c, c.gen}) }
+// later schedules c for runDeferred, after all other connections have had a turn.
+func (l *loop) later(c *conn) { l.todo = append(l.todo, connRef{c, c.gen}) }
 
-// goOn resumes the connections that were put off before it was called.
-func (l *loop) goOn() {
+// runDeferred resumes the connections that were deferred before the call.
+func (l *loop) runDeferred() {
 	n := len(l.todo)
 	for i := range n {
 		c, gen := l.todo[i].conn, l.todo[i].gen
@@ -158,7 +160,7 @@ func (l *loop) goOn() {
 		case c.gen != gen:
 		case c.phase == relaying:
 			l.relayRead(c)
-		case c.x != nil && c.x.serving != nil:
+		case c.x != nil && c.x.file != nil:
 			l.stream(c.x)
 			l.frontResume(c, gen)
 		case c.front:
@@ -188,13 +190,13 @@ func (l *loop) block(events []unix.EpollEvent) int {
 }
 
 func (l *loop) handle(ev *unix.EpollEvent) {
-	if ev.Pad == 0 { // no connection, but for one in four billion
+	if ev.Pad == 0 { // generation 0: not a connection, except when gen wraps around
 		if ev.Fd == l.mail.FD {
 			l.mail.Read()
 			return
 		}
 		if s := l.sites[ev.Fd]; s != nil {
-			l.welcomeAll(s)
+			l.siteReadable(s)
 			return
 		}
 	}
@@ -203,7 +205,7 @@ func (l *loop) handle(ev *unix.EpollEvent) {
 	}
 	c := l.conns[ev.Fd]
 	if c == nil || c.gen != uint32(ev.Pad) {
-		return // closed while the batch was being worked on
+		return // closed earlier in this batch
 	}
 	if ev.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0 {
 		c.readable = true
@@ -211,8 +213,8 @@ func (l *loop) handle(ev *unix.EpollEvent) {
 	if ev.Events&(unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0 {
 		c.hup = true
 	}
-	if c.tls != nil && c.phase != shaking {
-		c.tls.socket.dry, c.tls.socket.hup = !c.readable, c.hup
+	if c.tls != nil && c.phase != handshaking {
+		c.tls.socket.drained, c.tls.socket.hup = !c.readable, c.hup
 	}
 	if c.front {
 		l.frontEvent(c, ev.Events)
@@ -221,7 +223,7 @@ func (l *loop) handle(ev *unix.EpollEvent) {
 	}
 }
 
-// timeout ends what c was to do by now.
+// timeout handles c's expired deadline.
 func (l *loop) timeout(c *conn) {
 	if c.front {
 		l.frontTimeout(c)

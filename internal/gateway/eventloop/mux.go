@@ -6,37 +6,37 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http2"
 )
 
-// mux is a client's connection that speaks HTTP/2. Each of its streams is a conn of its own, without a file, so that
-// exchanges go on as they do over HTTP/1.1. What is to be written is gathered, and written when the loop's round is over:
-// one call for the answers of many streams.
+// mux is an HTTP/2 client connection. Each stream is a conn without a descriptor, so exchanges work
+// as they do for HTTP/1.1. Output is buffered and written at the end of the loop iteration, so one
+// system call carries the responses of many streams.
 type mux struct {
 	http2.Conn
-	loop    *loop
-	conn    *conn        // nil: it is gone
-	pending []unfinished // streams that have something to write and may, in turns
-	dirty   bool         // it is to be settled when the round is over
-	hurried bool         // the time to send a head runs
-	over    bool         // it takes nothing any more, and is to be closed
-	broken  bool         // it cannot be written to
+	loop      *loop
+	conn      *conn     // nil after close
+	pending   []connRef // streams ready to write, served round-robin
+	dirty     bool      // must be flushed at the end of the iteration
+	headTimer bool      // the head timeout is running
+	over      bool      // accepts no more input and must be closed
+	broken    bool      // a write failed
 }
 
-// muxes is what the loop's muxes share.
+// muxes is the state shared by a loop's muxes.
 type muxes struct {
 	shared *http2.Shared
 	dirty  []*mux
-	stages [][]byte // for what is gathered
+	stages [][]byte // free output buffers
 	free   *stream
-	lower  []byte // a header's name
+	lower  []byte // scratch space for a lower-case header name
 	emit   func(name, value []byte)
-	to     *mux // of emit
+	to     *mux // the target of emit
 }
 
 const (
-	// stageSize is how much is gathered before it is written.
+	// stageSize is how much output is buffered before it is written.
 	stageSize = 32 << 10
-	// maxStreams is how many requests a client may have at once on a connection.
+	// maxStreams limits the concurrent streams per connection.
 	maxStreams = 128
-	// drainFor is how long a client may take to notice that it is to begin no more streams.
+	// drainFor is how long a client has to acknowledge a graceful shutdown.
 	drainFor = 2 * time.Second
 )
 
@@ -44,24 +44,25 @@ func newMuxes(headBytes int) muxes {
 	return muxes{shared: http2.NewShared(http2.Limits{HeadBytes: headBytes, Streams: maxStreams})}
 }
 
-// preface tells whether data, the first that came on c, begins as HTTP/2 does, and whether all of that is there.
+// preface reports whether data, the first input on c, starts like the HTTP/2 preface, and whether
+// the preface is complete.
 func (c *conn) preface(data []byte) (begun, whole bool) {
-	if c.spoken || len(data) < 3 || data[0] != 'P' || data[1] != 'R' {
+	if c.hadRequest || len(data) < 3 || data[0] != 'P' || data[1] != 'R' {
 		return false, false
 	}
 	n := min(len(data), len(http2.Preface))
 	return string(data[:n]) == http2.Preface[:n], n == len(http2.Preface)
 }
 
-// startMux makes c, of which data was read and nothing used, one that speaks HTTP/2.
+// startMux switches c to HTTP/2. data is input that was read but not consumed.
 func (l *loop) startMux(c *conn, data []byte) {
-	in := c.in // data may be in it
+	in := c.in // data may alias it
 	c.in = nil
 	m := &mux{loop: l, conn: c}
 	c.mux, c.phase, c.seen = m, muxed, 0
 	l.touch(m)
 	m.Start(l.muxes.shared, m, l.now)
-	if c.site.closing || c.site.heir != nil {
+	if c.site.closing || c.site.successor != nil {
 		m.Drain()
 	}
 	l.feed(m, data)
@@ -69,7 +70,7 @@ func (l *loop) startMux(c *conn, data []byte) {
 	l.muxRead(c)
 }
 
-// touch has m settled at the end of the round, and Out ready to be written to.
+// touch marks m for flushing at the end of the iteration and gives it an output buffer.
 func (l *loop) touch(m *mux) {
 	if m.dirty || m.conn == nil {
 		return
@@ -84,16 +85,16 @@ func (l *loop) touch(m *mux) {
 	m.Out = make([]byte, 0, stageSize)
 }
 
-// settleAll writes what was gathered in this round.
-func (l *loop) settleAll() {
-	for i := 0; i < len(l.muxes.dirty); i++ { // settling one may have others be touched
-		l.settle(l.muxes.dirty[i])
+// flushMuxes writes the output buffered in this iteration.
+func (l *loop) flushMuxes() {
+	for i := 0; i < len(l.muxes.dirty); i++ { // flushing one may touch others
+		l.flushMux(l.muxes.dirty[i])
 		l.muxes.dirty[i] = nil
 	}
 	l.muxes.dirty = l.muxes.dirty[:0]
 }
 
-func (l *loop) settle(m *mux) {
+func (l *loop) flushMux(m *mux) {
 	if m.conn != nil {
 		l.serveStreams(m)
 		l.writeOut(m)
@@ -112,11 +113,11 @@ func (l *loop) settle(m *mux) {
 		m.over = true
 		l.closeSoon(c)
 	case c.blocked():
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	}
 }
 
-// writeOut writes what was gathered.
+// writeOut writes m's buffered output.
 func (l *loop) writeOut(m *mux) {
 	if len(m.Out) > 0 && !l.write(m.conn, m.Out) {
 		m.broken = true
@@ -124,18 +125,18 @@ func (l *loop) writeOut(m *mux) {
 	m.Out = m.Out[:0]
 }
 
-// makeRoom has room for n bytes in Out, where it can.
+// makeRoom writes out m.Out if n more bytes would not fit.
 func (l *loop) makeRoom(m *mux, n int) {
 	if len(m.Out)+n > cap(m.Out) {
 		l.writeOut(m)
 	}
 }
 
-// muxRead takes what came from a client, for as long as it takes what it is sent.
+// muxRead processes a client's input for as long as the client accepts output.
 func (l *loop) muxRead(c *conn) {
 	m := c.mux
 	for i := 0; m.conn == c && !c.blocked() && !m.over && !m.broken; i++ {
-		if i == share {
+		if i == maxBurst {
 			l.later(c)
 			return
 		}
@@ -153,7 +154,7 @@ func (l *loop) muxRead(c *conn) {
 	}
 }
 
-// feed has m take data.
+// feed passes data to the HTTP/2 parser.
 func (l *loop) feed(m *mux, data []byte) {
 	c := m.conn
 	l.touch(m)
@@ -165,37 +166,37 @@ func (l *loop) feed(m *mux, data []byte) {
 	l.keep(c, data[n:])
 	switch {
 	case !m.Reading():
-		if m.hurried {
-			m.hurried = false
+		if m.headTimer {
+			m.headTimer = false
 			l.muxIdle(m)
 		}
-	case !m.hurried:
-		m.hurried = true
-		l.due(c, l.srv.cfg.Limits.Head)
+	case !m.headTimer:
+		m.headTimer = true
+		l.setTimeout(c, l.srv.cfg.Limits.Head)
 	}
 }
 
-// muxIdle sets how long m may go on as it is, when a stream ended or a head was read.
+// muxIdle updates m's deadline after a stream ended or a head was read.
 func (l *loop) muxIdle(m *mux) {
 	switch {
-	case m.hurried || m.conn.blocked():
+	case m.headTimer || m.conn.blocked():
 	case m.Draining():
-		l.due(m.conn, drainFor)
+		l.setTimeout(m.conn, drainFor)
 	case m.Streams() == 0:
-		l.due(m.conn, l.srv.cfg.Limits.Idle)
+		l.setTimeout(m.conn, l.srv.cfg.Limits.Idle)
 	default:
 		l.wheel.set(m.conn, never)
 	}
 }
 
-// muxWritable goes on after all that waited for the client was written.
+// muxWritable resumes c after its buffered output was written.
 func (l *loop) muxWritable(c *conn) {
 	l.touch(c.mux)
 	l.muxIdle(c.mux)
 	l.muxRead(c)
 }
 
-// muxTimeout ends a client's connection that is slow or idle, and goes on with the end of one that drains.
+// muxTimeout closes a slow or idle connection, or advances the shutdown of a draining one.
 func (l *loop) muxTimeout(c *conn) {
 	m := c.mux
 	if c.blocked() || c.closing {
@@ -204,19 +205,19 @@ func (l *loop) muxTimeout(c *conn) {
 	}
 	l.touch(m)
 	m.Refuse()
-	if !m.Draining() || m.hurried {
+	if !m.Draining() || m.headTimer {
 		m.over = true
 	}
 }
 
-// drainMux tells a client to begin no more streams.
+// drainMux tells the client to open no more streams.
 func (l *loop) drainMux(m *mux) {
 	l.touch(m)
 	m.Drain()
 	l.muxIdle(m)
 }
 
-// endStreams ends all streams of m without a word to the client.
+// endStreams aborts all of m's streams without notifying the client.
 func (l *loop) endStreams(m *mux) {
 	m.Each(func(s *http2.Stream) {
 		if c, ok := s.Owner.(*conn); ok {
@@ -226,7 +227,7 @@ func (l *loop) endStreams(m *mux) {
 	})
 }
 
-// endMux ends what m is at. Its connection is closed by whoever calls.
+// endMux aborts m's streams and detaches it. The caller closes the connection.
 func (l *loop) endMux(m *mux) {
 	c := m.conn
 	m.conn = nil
@@ -234,7 +235,7 @@ func (l *loop) endMux(m *mux) {
 	c.mux = nil
 }
 
-// serveStreams has streams write in turns what waits for the client.
+// serveStreams writes the pending output of streams, round-robin.
 func (l *loop) serveStreams(m *mux) {
 	for len(m.pending) > 0 && !m.conn.blocked() && !m.broken && m.Open() {
 		c, gen := m.pending[0].conn, m.pending[0].gen
@@ -246,7 +247,7 @@ func (l *loop) serveStreams(m *mux) {
 	}
 }
 
-// What an http2.Conn tells of.
+// mux receives the events of its http2.Conn.
 var _ http2.Handler = (*mux)(nil)
 
 // Request implements http2.Handler.

@@ -2,8 +2,8 @@ package eventloop
 
 import "golang.org/x/sys/unix"
 
-// startRelay passes on the response that changes the protocol, and from then on bytes both ways. The exchange stays: it
-// counts as in flight until both sides closed.
+// startRelay forwards the upgrade response and then relays bytes in both directions. The exchange
+// counts as in flight until both sides have closed.
 func (l *loop) startRelay(x *exchange, head, first []byte) {
 	c, b := x.front, x.back
 	c.phase, b.phase = relaying, relaying
@@ -11,16 +11,16 @@ func (l *loop) startRelay(x *exchange, head, first []byte) {
 	l.wheel.remove(b)
 	l.putBuffer(x.buf)
 	x.buf = nil
-	if x.visit != nil { // it may take a long time, and asks for nothing more
-		l.dropVisit(x.visit)
-		x.visit = nil
+	if x.reqCtx != nil { // relays are long-lived and no longer need it
+		l.dropRequestContext(x.reqCtx)
+		x.reqCtx = nil
 	}
 	x.out += int64(len(first))
 	ok := len(head) == 0 || l.write(c, head)
 	if ok && len(first) > 0 {
 		ok = l.write(c, first)
 	}
-	if early := c.in; ok && len(early) > 0 { // sent before the protocol changed
+	if early := c.in; ok && len(early) > 0 { // sent before the upgrade completed
 		x.in += int64(len(early))
 		ok = l.write(b, early)
 		l.used(c, len(early))
@@ -34,16 +34,16 @@ func (l *loop) startRelay(x *exchange, head, first []byte) {
 	if c.gen == gen {
 		l.relayRead(b)
 	}
-	if c.gen == gen && c.site.heir != nil {
-		l.bequeathRelay(c)
+	if c.gen == gen && c.site.successor != nil {
+		l.handOverRelay(c)
 	}
 }
 
-// relayRead moves bytes from c to its peer, for as long as the peer takes them.
+// relayRead moves bytes from c to its peer for as long as the peer accepts them.
 func (l *loop) relayRead(c *conn) {
 	p, x := c.peer, c.x
 	for i := 0; !p.blocked(); i++ {
-		if i == share {
+		if i == maxBurst {
 			l.later(c)
 			return
 		}
@@ -54,7 +54,7 @@ func (l *loop) relayRead(c *conn) {
 		}
 		if n == 0 {
 			if c.eof {
-				l.passEnd(c)
+				l.forwardEOF(c)
 				return
 			}
 			if !c.readable {
@@ -74,7 +74,7 @@ func (l *loop) relayRead(c *conn) {
 	}
 }
 
-// relayPart reads from c, or moves on to p at once what comes in bulk.
+// relayPart reads from c into frontBuf, or splices directly to p in bulk mode.
 func (l *loop) relayPart(c, p *conn) (n int, ok, moved bool) {
 	if c.bulk {
 		n, ok = l.spliceFrom(c, p)
@@ -85,29 +85,30 @@ func (l *loop) relayPart(c, p *conn) (n int, ok, moved bool) {
 	return n, ok, false
 }
 
-// relayWritable goes on after all that waited for c was written.
+// relayWritable resumes the relay after c's buffered output was written.
 func (l *loop) relayWritable(c *conn) {
 	if c.peer.eof {
-		l.passEnd(c.peer)
+		l.forwardEOF(c.peer)
 		return
 	}
 	l.relayRead(c.peer)
 }
 
-// passEnd tells c's peer, once, that c sends nothing more. The relay ends when neither does.
-func (l *loop) passEnd(c *conn) {
+// forwardEOF forwards c's EOF to its peer, once. The relay ends when both sides have reached EOF.
+func (l *loop) forwardEOF(c *conn) {
 	p := c.peer
 	switch {
-	case p.blocked(): // told when that is written
+	case p.blocked(): // forwarded after the output is written
 	case p.eof:
 		l.endRelay(c)
-	case !p.told:
-		p.told = true
+	case !p.eofSent:
+		p.eofSent = true
 		if !l.closeNotify(p) {
 			l.endRelay(c)
 			return
 		}
-		// It fails when p is no longer connected; what p has sent before goes to c all the same.
+		// Shutdown fails if p is no longer connected. Data that p already sent is still relayed to
+		// c.
 		_ = unix.Shutdown(int(p.fd), unix.SHUT_WR)
 	}
 }
@@ -120,7 +121,7 @@ func (l *loop) endRelay(c *conn) {
 	}
 }
 
-// backRelay handles an event of a replica's connection that is relayed.
+// backRelay handles an event on the replica side of a relay.
 func (l *loop) backRelay(b *conn, events uint32) {
 	if events&unix.EPOLLOUT != 0 && b.blocked() {
 		if !l.flush(b) {

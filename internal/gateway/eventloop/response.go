@@ -8,33 +8,34 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// framing is how the end of a response's body is found.
+// framing is how the end of a response body is determined.
 type framing uint8
 
 const (
 	none framing = iota
 	sized
 	chunked
-	untilClose // passed on in chunks
+	untilClose // forwarded with chunked encoding
 )
 
-// copyUpTo is how long a body is copied behind its head rather than sent by a gathering call, which costs more.
+// copyUpTo is the largest body that is copied after its head. Larger ones use a vectored write,
+// which has more overhead.
 const copyUpTo = 4 << 10
 
-// wholeUpTo is how long a response may be, with its head, that the client gets only when all of it is here: when the replica
-// dies in the midst of it another may still answer.
-const wholeUpTo = 16 << 10
+// bufferUpTo is the largest response, including its head, that is buffered in full before it is
+// forwarded. If the replica dies partway through, the request can still be retried.
+const bufferUpTo = 16 << 10
 
-// responseHeadBytes bounds the head of a response.
+// responseHeadBytes is the maximum size of a response head.
 const responseHeadBytes = 64 << 10
 
 var errConnectTimeout = errors.New("connect to the replica: timed out")
 
-// backData takes the next part of what a replica sent.
+// backData processes the next data from a replica.
 func (l *loop) backData(b *conn, data []byte) {
-	b.x.got = true
+	b.x.received = true
 	if b.phase == responseBody {
-		l.passOn(b.x, data, l.head[:0])
+		l.forwardResponse(b.x, data, l.head[:0])
 		return
 	}
 	if old := len(b.in); old > 0 {
@@ -84,11 +85,12 @@ func (l *loop) backData(b *conn, data []byte) {
 	}
 }
 
-// short reports whether the rest of the response, whose head is in l.resp and at the start of data, is waited for.
+// short reports whether the response is incomplete and small enough to buffer in full. Its head is
+// in l.resp and at the start of data.
 func (l *loop) short(b *conn, data []byte) bool {
 	x, resp := b.x, &l.resp
 	size := int64(resp.Size) + resp.Length
-	if resp.Chunked || resp.Length <= 0 || resp.Bodyless(x.head) || size > wholeUpTo || int64(len(data)) >= size {
+	if resp.Chunked || resp.Length <= 0 || resp.Bodyless(x.head) || size > bufferUpTo || int64(len(data)) >= size {
 		return false
 	}
 	if x.whole = int(size); len(b.in) == 0 {
@@ -97,7 +99,7 @@ func (l *loop) short(b *conn, data []byte) bool {
 	return true
 }
 
-// interim passes on an interim response, but for 100 (Continue): the client did not ask for it.
+// interim forwards an interim response, except 100 Continue, which the client did not request.
 func (l *loop) interim(b *conn, data []byte) {
 	if l.resp.Status == 100 {
 		return
@@ -117,20 +119,20 @@ func (l *loop) interim(b *conn, data []byte) {
 	}
 }
 
-// startResponse passes on the head in l.resp, which is at the start of data, and what follows it.
+// startResponse forwards the head in l.resp, which is at the start of data, and the data after it.
 func (l *loop) startResponse(b *conn, data []byte) {
 	x, resp := b.x, &l.resp
 	if resp.Status == 101 && !x.upgrade {
 		l.backFailed(b, upstream.ErrBadResponse)
 		return
 	}
-	if x.visit != nil {
+	if x.reqCtx != nil {
 		if err := l.edit(x, data); err != nil {
 			l.backFailed(b, err)
 			return
 		}
 	}
-	in := b.in // data may be in it
+	in := b.in // data may alias it
 	b.in = nil
 	defer l.putBuffer(in)
 	x.ep.Answered(l.now-x.began, l.now)
@@ -143,7 +145,7 @@ func (l *loop) startResponse(b *conn, data []byte) {
 	head := append(l.head[:0], "HTTP/1.1"...)
 	head = append(head, resp.Reason...)
 	head = append(head, "\r\n"...)
-	if x.visit == nil {
+	if x.reqCtx == nil {
 		head = resp.AppendFields(head, data)
 	} else {
 		head = l.fields.Append(head)
@@ -156,19 +158,19 @@ func (l *loop) startResponse(b *conn, data []byte) {
 	if resp.Status == 101 {
 		l.startRelay(x, head, data[resp.Size:])
 	} else {
-		l.passOn(x, data[resp.Size:], head)
+		l.forwardResponse(x, data[resp.Size:], head)
 	}
 	l.head = head[:0]
 }
 
-// extent is where a response's body ends.
+// extent tracks where a response body ends.
 type extent struct {
 	framing framing
 	chunks  http1.Chunks
-	rest    int64 // when sized
+	rest    int64 // bytes remaining, if sized
 }
 
-// extentOf returns that of resp, which answers a HEAD or another method.
+// extentOf returns the extent of resp. head is true if the request method was HEAD.
 func extentOf(resp *http1.Response, head bool) extent {
 	switch {
 	case resp.Bodyless(head):
@@ -207,20 +209,20 @@ func (l *loop) appendFraming(head []byte, x *exchange, resp *http1.Response) []b
 		head = strconv.AppendInt(head, resp.Length, 10)
 		head = append(head, "\r\n"...)
 	}
-	if x.lastly || x.front.site.closing {
-		x.lastly = true
+	if x.closeAfter || x.front.site.closing {
+		x.closeAfter = true
 		head = append(head, "Connection: close\r\n"...)
 	}
 	return head
 }
 
-// appendSecure appends what a client of HTTPS is told.
+// appendSecure appends the HSTS and Alt-Svc headers.
 func (x *exchange) appendSecure(head []byte) []byte {
 	head = appendField(head, "Strict-Transport-Security: ", x.hsts)
 	return appendField(head, "Alt-Svc: ", x.altSvc)
 }
 
-// appendField appends a line of name, which ends in a colon, and value, unless that is "".
+// appendField appends a header line, unless value is empty. name must include the colon.
 func appendField(head []byte, name, value string) []byte {
 	if value == "" {
 		return head
@@ -230,8 +232,8 @@ func appendField(head []byte, name, value string) []byte {
 	return append(head, "\r\n"...)
 }
 
-// passOn writes head, if any, and data, the next part of the response's body, to the client.
-func (l *loop) passOn(x *exchange, data, head []byte) {
+// forwardResponse writes head, if any, and data, the next part of the response body, to the client.
+func (l *loop) forwardResponse(x *exchange, data, head []byte) {
 	if x.front.stream != nil {
 		l.streamOn(x, data)
 		return
@@ -264,7 +266,7 @@ func (l *loop) passOn(x *exchange, data, head []byte) {
 		x.reusable = x.reusable && n == len(data)
 		l.complete(x)
 	case c.blocked():
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	}
 }
 
@@ -273,7 +275,7 @@ var (
 	lastChunk = []byte("0\r\n\r\n")
 )
 
-// backEnd deals with a replica that closed the connection.
+// backEnd handles EOF from a replica.
 func (l *loop) backEnd(b *conn) {
 	x := b.x
 	switch {
@@ -289,6 +291,6 @@ func (l *loop) backEnd(b *conn) {
 		}
 		l.complete(x)
 	default:
-		l.abort(x.front) // the client sees that the response is cut off
+		l.abort(x.front) // the client sees a truncated response
 	}
 }

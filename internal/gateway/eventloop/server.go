@@ -1,16 +1,20 @@
-// Package eventloop is the gateway's data path of HTTP/1.1 and HTTP/2, in clear text and over TLS, on event loops of its own:
-// one per core, each with its own epoll, listening sockets, connections, buffers and pools of connections to replicas. In
-// the steady state a request allocates nothing and shares nothing but the routing table and counters. What is rare
-// (HTTP/1.0, Expect, CONNECT, targets that are not paths) is handed to package std, connection and all; of HTTP/2, whose
-// streams are conns like any other, the stream alone.
+// Package eventloop is the gateway's fast data path: HTTP/1.1 and HTTP/2, in cleartext and over
+// TLS, and TCP and UDP relays. It runs one event loop per core, each with its own epoll instance,
+// listening sockets, connections, buffers and replica connection pools. In the steady state a
+// request allocates nothing and shares only the routing table and counters.
+//
+// Rare requests (HTTP/1.0, Expect, CONNECT, targets that are not paths) are delegated to package
+// nethttp with their connection. For HTTP/2, whose streams are conns like any other, only the
+// stream is delegated. In names, "front" is the client side and "back" is the replica side.
 //
 //	accept ─► readHead ─► begin ─► dispatch ─┬─► pooled ───────────────► sendRequest ─► responseHead ─► responseBody ─► complete
 //	             ▲          │                ├─► connecting ─► connected ──┘    │                │                        │
 //	             │          └─► readBody ─►──┴─► hold ─► woken                  └──► backFailed ─┴─► dispatch, fail       │
 //	             └────────────────────────────────────────────────────────────────────────────────────────────────────────┘
 //
-// May import only holdfast (the root), epoll, gateway/{access,affinity,filter,handover,http1,http2,message,proxyproto,route,
-// static,std,trace,upstream}, the standard library and golang.org/x/sys.
+// May import only holdfast (the root), sys/{epoll,handover}, gateway/{access,affinity,filter,
+// http1,http2,message,nethttp,proxyproto,route,static,trace,upstream}, the standard library and
+// golang.org/x/sys.
 package eventloop
 
 import (
@@ -39,21 +43,21 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
 	Set    *upstream.Set
 	Limits upstream.Limits
 	Flows  Flows
-	Loops  int             // one per CPU
-	Std    *nethttp.Server // serves what the loops do not
+	Loops  int             // default one per CPU
+	Std    *nethttp.Server // serves the requests that the loops do not support
 	Access *access.Log     // nil: none
-	// Affinity is nethttp.Config's.
+	// Affinity is the same as in nethttp.Config.
 	Affinity func(app, service string) *affinity.Affinity
-	// Tracer records spans; nil: what clients say of traces is passed on as it is.
+	// Tracer records spans. If nil, trace headers are forwarded unchanged.
 	Tracer *trace.Tracer
-	// Proxies are those whose connections say whom they speak for.
+	// Proxies are the trusted proxies, whose connections start with a PROXY protocol header.
 	Proxies proxyproto.Proxies
-	// Inherited has listening sockets of a former gateway; nil: none.
+	// Inherited holds the previous gateway's listening sockets, or is nil.
 	Inherited *handover.Estate
 	Log       *slog.Logger
 }
@@ -66,7 +70,7 @@ type Server struct {
 	end       context.CancelFunc
 	running   sync.WaitGroup
 	unwatch   func()
-	heir      atomic.Pointer[func(Bequest)]
+	successor atomic.Pointer[func(Bequest)]
 	adopted   atomic.Uint32
 	listeners sync.Map // by name
 
@@ -74,7 +78,7 @@ type Server struct {
 	refusedFlows atomic.Uint64
 }
 
-// New returns a running Server. Close ends it. It may raise the process' GOMAXPROCS.
+// New returns a running Server; Close stops it. New may raise GOMAXPROCS.
 func New(cfg Config) (*Server, error) {
 	cfg.Limits, cfg.Flows = cfg.Limits.WithDefaults(), cfg.Flows.withDefaults()
 	if cfg.Loops == 0 {
@@ -105,15 +109,16 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// spareProcessor raises GOMAXPROCS above the number of loops. With a processor to spare, Go's scheduler leaves a loop that
-// waits in epoll its own; without one it takes it away each time, which costs a busy gateway an eighth of its CPU time.
+// spareProcessor raises GOMAXPROCS above the number of loops. With an idle P available, the Go
+// scheduler lets a loop keep its P while it blocks in epoll. Otherwise it retakes the P on every
+// wait, which costs a busy gateway an eighth of its CPU time.
 func spareProcessor(loops int) {
 	if want := loops + 2; runtime.GOMAXPROCS(0) < want {
 		runtime.GOMAXPROCS(want)
 	}
 }
 
-// Close ends the loops. The Listeners must have ended before.
+// Close stops the loops. All Listeners must have stopped first.
 func (s *Server) Close() {
 	s.unwatch()
 	s.end()
@@ -125,28 +130,28 @@ func (s *Server) Close() {
 
 // Listener is a listening address of a Server.
 type Listener struct {
-	srv      *Server
-	name     string // network and address as asked for
-	site     nethttp.Site
-	addr     net.Addr
-	fds      []int32
-	backend  func() *upstream.Backend // nil: HTTP
-	udp      bool
-	heritage bool          // its sockets are of a former gateway
-	served   chan struct{} // closed when Serve has begun, or Close was called
-	unbound  chan struct{}
+	srv       *Server
+	name      string // network and address as passed to Listen
+	site      nethttp.Site
+	addr      net.Addr
+	fds       []int32
+	backend   func() *upstream.Backend // nil for HTTP
+	udp       bool
+	inherited bool          // its sockets came from the previous gateway
+	served    chan struct{} // closed when Serve has started or Close was called
+	unbound   chan struct{}
 }
 
-// Listen binds addr; network is tcp, tcp4, tcp6, udp4 or udp6. It fails when anything else listens there. A port of UDP must
-// Relay.
+// Listen binds addr. network is tcp, tcp4, tcp6, udp4 or udp6. It fails if the address is in use.
+// The caller must call Relay on a UDP listener.
 func (s *Server) Listen(network, addr string, site nethttp.Site) (*Listener, error) {
 	ln := &Listener{srv: s, name: network + " " + addr, site: site, udp: strings.HasPrefix(network, "udp"), served: make(chan struct{}), unbound: make(chan struct{})}
 	var err error
 	if ln.fds, ln.addr, err = inherited(s.cfg.Inherited.Take(ln.name)); err != nil {
 		return nil, err
 	}
-	switch ln.heritage = ln.fds != nil; {
-	case ln.heritage:
+	switch ln.inherited = ln.fds != nil; {
+	case ln.inherited:
 	case ln.udp:
 		ln.fds, ln.addr, err = epoll.ListenDatagrams(network, addr, len(s.loops))
 	default:
@@ -159,16 +164,16 @@ func (s *Server) Listen(network, addr string, site nethttp.Site) (*Listener, err
 	return ln, nil
 }
 
-// Secure makes ln one of HTTPS. It must be called before Serve.
+// Secure enables TLS on ln. It must be called before Serve.
 func (ln *Listener) Secure(config *tls.Config) {
 	ln.site.TLS = config.Clone()
-	ln.site.TLS.DynamicRecordSizingDisabled = true // small records save a first byte's time, and cost each later one's
+	ln.site.TLS.DynamicRecordSizingDisabled = true // small records speed up the first byte but slow down the rest
 }
 
-// Addr returns what the listener is bound to.
+// Addr returns the listener's address.
 func (ln *Listener) Addr() net.Addr { return ln.addr }
 
-// Close unbinds a listener that is not served.
+// Close unbinds a listener that is not being served.
 func (ln *Listener) Close() error {
 	defer ln.forget()
 	for _, fd := range ln.fds {
@@ -183,34 +188,34 @@ func (ln *Listener) forget() {
 	}
 }
 
-// site is a listener as one loop has it.
+// site is one loop's share of a Listener.
 type site struct {
 	nethttp.Site
-	fd      int32
-	name    string
-	scheme  string
-	handed  chan<- net.Conn          // connections for package std
-	backend func() *upstream.Backend // of a TCP or UDP service
-	flows   map[flowKey]*conn        // of UDP; nil: TCP
-	seeks   map[flowKey]*seek        // flows that have no replica yet
-	by      holdfast.SessionName     // datagrams, as they name sessions; the zero value: they have none
-	socket  int                      // which of the listener's it has
-	heard   bool                     // its socket is watched
-	closing bool                     // no new requests
-	heir    func(Bequest)            // takes the connections; nil: none
-	conns   int
-	done    func() // called once, when closing or left, and the last connection is gone
+	fd        int32
+	name      string
+	scheme    string
+	delegated chan<- net.Conn          // connections delegated to package nethttp
+	backend   func() *upstream.Backend // set for a TCP or UDP service
+	flows     map[flowKey]*conn        // nil for TCP
+	lookups   map[flowKey]*lookup      // flows that have no replica yet
+	by        holdfast.SessionName     // how datagrams identify sessions; zero if they do not
+	socket    int                      // index among the listener's sockets
+	watched   bool                     // the socket is registered with epoll
+	closing   bool                     // no new requests
+	successor func(Bequest)            // receives the connections during a handover; otherwise nil
+	conns     int
+	done      func() // called once, when the last connection is gone after a close or handover
 }
 
-// Serve serves connections until ctx ends; then it takes no more, and gives those it has up to grace to finish what they
-// are at.
+// Serve serves connections until ctx is done. It then stops accepting and gives open connections up
+// to grace to finish.
 func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
-	handed := newHanded(ln.addr)
+	handed := newDelegateListener(ln.addr)
 	var all sync.WaitGroup
 	var rest error
-	rarer, endRarer := context.WithCancelCause(context.WithoutCancel(ctx))
+	delegateCtx, cancelDelegate := context.WithCancelCause(context.WithoutCancel(ctx))
 	if !ln.udp {
-		all.Go(func() { rest = ln.srv.cfg.Std.Serve(rarer, handed, ln.site, grace) })
+		all.Go(func() { rest = ln.srv.cfg.Std.Serve(delegateCtx, handed, ln.site, grace) })
 	}
 	var loops sync.WaitGroup
 	sites := make([]*site, len(ln.fds))
@@ -218,21 +223,21 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 		l := ln.loop(i)
 		loops.Add(1)
 		sites[i] = &site{
-			Site: ln.site, fd: fd, name: ln.name, scheme: ln.site.Scheme(), backend: ln.backend, socket: i, heard: true,
-			handed: handed.conns, done: loops.Done,
+			Site: ln.site, fd: fd, name: ln.name, scheme: ln.site.Scheme(), backend: ln.backend, socket: i, watched: true,
+			delegated: handed.conns, done: loops.Done,
 		}
 		if ln.udp {
-			sites[i].flows, sites[i].seeks, sites[i].heard = map[flowKey]*conn{}, map[flowKey]*seek{}, !ln.heritage
+			sites[i].flows, sites[i].lookups, sites[i].watched = map[flowKey]*conn{}, map[flowKey]*lookup{}, !ln.inherited
 		}
 		l.post(func() { l.addSite(sites[i]) })
 	}
 	close(ln.served)
 	<-ctx.Done()
 	ln.srv.listeners.CompareAndDelete(ln.name, ln)
-	endRarer(context.Cause(ctx))
+	cancelDelegate(context.Cause(ctx))
 	leave := (*loop).closeSite
-	if ln.srv.heir.Load() != nil && ln.site.TLS == nil {
-		leave = (*loop).bequeathSite
+	if ln.srv.successor.Load() != nil && ln.site.TLS == nil {
+		leave = (*loop).handOverSite
 	}
 	var bound sync.WaitGroup
 	bound.Add(len(sites))
@@ -242,17 +247,18 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 	})
 	bound.Wait()
 	close(ln.unbound)
-	limit := time.AfterFunc(upstream.Grace(ctx, grace), func() { ln.each(sites, (*loop).cutSite) })
+	limit := time.AfterFunc(upstream.Grace(ctx, grace), func() { ln.each(sites, (*loop).abortSite) })
 	defer limit.Stop()
 	loops.Wait()
 	all.Wait()
 	return rest
 }
 
-// Unbound is closed when Serve, whose context ended, has let go of the address.
+// Unbound returns a channel that is closed when Serve has released the address after its context is
+// done.
 func (ln *Listener) Unbound() <-chan struct{} { return ln.unbound }
 
-// loop returns the loop that has the i-th socket.
+// loop returns the loop that owns the i-th socket.
 func (ln *Listener) loop(i int) *loop { return ln.srv.loops[i%len(ln.srv.loops)] }
 
 func (ln *Listener) each(sites []*site, f func(*loop, *site)) {
@@ -264,15 +270,15 @@ func (ln *Listener) each(sites []*site, f func(*loop, *site)) {
 
 func (l *loop) addSite(s *site) {
 	l.sites[s.fd] = s
-	s.learn()
+	s.refreshSessionName()
 	if s.flows != nil && l.fromClients == nil {
 		l.fromClients, l.toClients = epoll.NewBatch(), epoll.NewBatch()
 	}
-	if s.heard {
+	if s.watched {
 		l.watchSite(s)
 		return
 	}
-	time.AfterFunc(hearWithin, func() { l.post(func() { l.hear(s) }) })
+	time.AfterFunc(flowHandoverTimeout, func() { l.post(func() { l.startReading(s) }) })
 }
 
 func (l *loop) watchSite(s *site) {
@@ -284,49 +290,51 @@ func (l *loop) watchSite(s *site) {
 	}
 }
 
-// newcomerFor is how long a client that has connected to a site that closes may take for the request it came for.
-const newcomerFor = time.Second
+// firstRequestTimeout is how long a newly connected client has to send its request when the site
+// closes.
+const firstRequestTimeout = time.Second
 
-// closeSite takes what was accepted by the kernel already, unless an heir does, and no more. Idle connections are closed; who
-// has only just connected may ask once.
+// closeSite stops accepting on s. It first accepts the kernel's queue, unless a successor will.
+// Idle connections are closed; a client that has just connected may send one request.
 func (l *loop) closeSite(s *site) {
 	if l.sites[s.fd] != s {
 		return
 	}
-	if l.srv.heir.Load() == nil && s.flows == nil {
+	if l.srv.successor.Load() == nil && s.flows == nil {
 		l.acceptAll(s.fd, s)
 	}
-	l.sendReplies() // while s' socket is there
+	l.sendReplies() // before the socket is closed
 	l.forgetSite(s)
 	s.closing = true
-	s.giveUpSeeks()
+	s.cancelLookups()
 	if s.flows != nil {
-		l.cutSite(s)
+		l.abortSite(s)
 		return
 	}
 	l.eachOf(s, func(c *conn) {
-		waits := (c.phase == readHead || c.phase == hello || c.phase == introduction) && len(c.in) == 0 && !c.blocked() && !epoll.HasMore(c.fd)
+		waits := (c.phase == readHead || c.phase == hello || c.phase == proxyHeader) && len(c.in) == 0 && !c.blocked() && !epoll.HasMore(c.fd)
 		switch {
 		case c.mux != nil:
 			l.drainMux(c.mux)
-		case waits && c.spoken:
+		case waits && c.hadRequest:
 			l.closeFront(c)
 		case waits:
-			l.due(c, newcomerFor)
+			l.setTimeout(c, firstRequestTimeout)
 		}
 	})
 	l.siteDone(s)
 }
 
-// forgetSite watches s' socket no more. A close alone would leave it watched where an heir has it open.
+// forgetSite removes s's socket from epoll and closes it. Closing alone would leave it registered
+// while a successor has it open.
 func (l *loop) forgetSite(s *site) {
 	_ = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_DEL, int(s.fd), nil)
 	unix.Close(int(s.fd))
 	delete(l.sites, s.fd)
 }
 
-// cutSite closes all connections of s.
-func (l *loop) cutSite(s *site) {
+// abortSite closes all connections of s.
+func (l *loop) abortSite(s *site) {
 	l.eachOf(s, func(c *conn) {
 		if c.flow != nil {
 			l.endFlow(c)
@@ -346,16 +354,16 @@ func (l *loop) eachOf(s *site, f func(*conn)) {
 }
 
 func (l *loop) siteDone(s *site) {
-	if (s.closing || s.heir != nil) && s.conns == 0 && s.done != nil {
+	if (s.closing || s.successor != nil) && s.conns == 0 && s.done != nil {
 		s.done()
 		s.done = nil
 	}
 }
 
-// acceptPause is how long nothing is accepted after files or memory ran out.
+// acceptPause is how long accepting pauses after running out of descriptors or memory.
 const acceptPause = 50 * time.Millisecond
 
-// pauseAccept leaves new connections to the kernel's queue for a moment: the loop would only spin.
+// pauseAccept briefly leaves new connections in the kernel's queue, so that the loop does not spin.
 func (l *loop) pauseAccept(s *site) {
 	l.srv.cfg.Log.Warn("out of files or memory: accepting no connections for a moment")
 	_ = epoll.Mod(l.epoll, s.fd, 0, 0)
@@ -368,8 +376,8 @@ func (l *loop) pauseAccept(s *site) {
 	})
 }
 
-// welcomeAll takes what waits on s.
-func (l *loop) welcomeAll(s *site) {
+// siteReadable reads the datagrams or accepts the connections pending on s.
+func (l *loop) siteReadable(s *site) {
 	if s.flows != nil {
 		l.readDatagrams(s)
 	} else {
@@ -377,10 +385,10 @@ func (l *loop) welcomeAll(s *site) {
 	}
 }
 
-// acceptAll takes the connections that wait on s.
+// acceptAll accepts the connections pending on s.
 func (l *loop) acceptAll(fd int32, s *site) {
 	var from unix.RawSockaddrAny
-	for range 64 { // the event comes again while there are more
+	for range 64 { // level-triggered: the event repeats if more are pending
 		at, errno := epoll.Accept(fd, &from)
 		switch errno {
 		case 0:
@@ -408,24 +416,24 @@ func (l *loop) acceptAll(fd int32, s *site) {
 		c.front, c.site, c.client, c.counted = true, s, client, !proxy
 		s.conns++
 		if proxy {
-			c.phase = introduction
-			l.due(c, l.srv.cfg.Limits.Head)
+			c.phase = proxyHeader
+			l.setTimeout(c, l.srv.cfg.Limits.Head)
 			continue
 		}
-		l.welcome(c)
+		l.startConn(c)
 	}
 }
 
-// welcome begins with a connection whose client is known.
-func (l *loop) welcome(c *conn) {
+// startConn starts serving a connection whose client address is known.
+func (l *loop) startConn(c *conn) {
 	switch {
 	case c.site.backend != nil:
-		l.beginBare(c)
+		l.beginTCP(c)
 		return
 	case c.site.TLS != nil:
 		c.phase = hello
 	default:
 		c.phase = readHead
 	}
-	l.due(c, l.srv.cfg.Limits.Head)
+	l.setTimeout(c, l.srv.cfg.Limits.Head)
 }

@@ -8,28 +8,29 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// Small messages are copied through the loop's buffer: two calls each. Bulk is spliced through a pipe, which costs two
-// calls as well but no copies. A connection is one of bulk from the first read that fills the buffer to the first splice
-// that finds little.
+// Small messages are copied through the loop's buffer with two system calls. Bulk data is spliced
+// through a pipe, which also takes two calls but copies nothing. A connection enters bulk mode when
+// a read fills the buffer and leaves it when a splice moves less than minSplice.
 
 const (
 	pipeSize = 256 << 10
-	// little is what is better copied.
-	little = 8 << 10
-	// pipesMax is how many pipes a loop keeps for the next bulk.
+	// minSplice is the size below which copying is cheaper.
+	minSplice = 8 << 10
+	// pipesMax is how many idle pipes a loop keeps.
 	pipesMax = 32
-	// pipesAgain is for how long bulk is copied after there was no good pipe for it.
-	pipesAgain = time.Second
+	// pipeRetry is how long bulk data is copied after creating a pipe failed.
+	pipeRetry = time.Second
 )
 
-// pipe has bytes on their way to a connection. It is empty whenever it is in the loop's pool.
+// pipe holds bytes to be written to a connection. Pooled pipes are always empty.
 type pipe struct {
 	from, to int32
-	size     int // of what is in it
+	size     int // bytes in the pipe
 }
 
-// takePipe returns nil when copying is better: out of files, or of what the gateway's user may have in pipes. That is 64 MiB
-// (fs.pipe-user-pages-soft), and any more of them have room for two pages.
+// takePipe returns a pipe, or nil if the caller should copy instead. That happens when the process
+// is out of descriptors or its user has exceeded fs.pipe-user-pages-soft (64 MiB), after which new
+// pipes hold only two pages.
 func (l *loop) takePipe() *pipe {
 	if n := len(l.pipes); n > 0 {
 		p := l.pipes[n-1]
@@ -42,7 +43,7 @@ func (l *loop) takePipe() *pipe {
 	if p := newPipe(); p != nil {
 		return p
 	}
-	l.noPipes = l.now + pipesAgain
+	l.noPipes = l.now + pipeRetry
 	return nil
 }
 
@@ -52,7 +53,7 @@ func newPipe() *pipe {
 		return nil
 	}
 	p := &pipe{from: int32(fds[0]), to: int32(fds[1])}
-	_, _ = unix.FcntlInt(uintptr(fds[1]), unix.F_SETPIPE_SZ, pipeSize) // or it stays smaller
+	_, _ = unix.FcntlInt(uintptr(fds[1]), unix.F_SETPIPE_SZ, pipeSize) // on failure it keeps its size
 	if size, err := unix.FcntlInt(uintptr(fds[1]), unix.F_GETPIPE_SZ, 0); err != nil || size < readSize {
 		p.close()
 		return nil
@@ -73,7 +74,7 @@ func (p *pipe) close() {
 	unix.Close(int(p.to))
 }
 
-// spliceFrom moves what there is from c towards its peer. Results are read's.
+// spliceFrom splices the available data from c to peer. The results are the same as for read.
 func (l *loop) spliceFrom(c, peer *conn) (n int, ok bool) {
 	if peer.pipe == nil {
 		if peer.pipe = l.takePipe(); peer.pipe == nil {
@@ -98,11 +99,11 @@ func (l *loop) spliceFrom(c, peer *conn) (n int, ok bool) {
 		return 0, true
 	}
 	p.size += n
-	c.bulk = n >= little
+	c.bulk = n >= minSplice
 	return n, l.flush(peer)
 }
 
-// flushPipe writes what is in c's pipe. It reports false when the connection is broken.
+// flushPipe writes the contents of c's pipe. It reports false if the connection is broken.
 func (l *loop) flushPipe(c *conn) bool {
 	for c.pipe.size > 0 {
 		n, errno := epoll.Splice(c.pipe.from, c.fd, c.pipe.size)

@@ -10,13 +10,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http2"
 )
 
-// stream is what a conn has that is a stream of HTTP/2.
+// stream is the extra state of a conn that is an HTTP/2 stream.
 type stream struct {
-	*http2.Stream // nil: it is over
+	*http2.Stream // nil once the stream is closed
 	mux           *mux
-	trailers      []byte // of the request
-	last          []byte // of the response, as lines
-	ends          bool   // out, and last, end the response
+	trailers      []byte // request trailers
+	last          []byte // response trailers, as header lines
+	ends          bool   // the response ends after out and last
 	queued        bool   // in mux.pending
 	bridge        *bridge
 	next          *stream
@@ -24,7 +24,8 @@ type stream struct {
 
 var errHeadTooLarge = &http1.Error{Status: 431, Text: "the head is too large"}
 
-// asHTTP returns err, which http1 gave, or what it means that a head is not whole.
+// asHTTP returns err as an *http1.Error. Any other value, such as nil for an incomplete head,
+// becomes a 400.
 func asHTTP(err error) *http1.Error {
 	if e, ok := err.(*http1.Error); ok {
 		return e
@@ -32,7 +33,7 @@ func asHTTP(err error) *http1.Error {
 	return &http1.Error{Status: 400, Text: "malformed request"}
 }
 
-// newStream makes a conn of s.
+// newStream creates a conn for s.
 func (l *loop) newStream(m *mux, s *http2.Stream) *conn {
 	c := l.free
 	if c == nil {
@@ -48,12 +49,12 @@ func (l *loop) newStream(m *mux, s *http2.Stream) *conn {
 	}
 	l.gen++
 	*st = stream{Stream: s, mux: m, trailers: st.trailers[:0], last: st.last[:0]}
-	*c = conn{fd: -1, gen: l.gen, phase: readBody, front: true, spoken: true, stream: st, site: m.conn.site, client: m.conn.client}
+	*c = conn{fd: -1, gen: l.gen, phase: readBody, front: true, hadRequest: true, stream: st, site: m.conn.site, client: m.conn.client}
 	s.Owner = c
 	return c
 }
 
-// closeStream ends a stream, with a word to the client if it is not over, and forgets it.
+// closeStream frees a stream. It resets the stream first if it is still open.
 func (l *loop) closeStream(c *conn) {
 	st := c.stream
 	m := st.mux
@@ -62,7 +63,7 @@ func (l *loop) closeStream(c *conn) {
 		m.Abort(st.Stream, http2.InternalError)
 	}
 	if st.bridge != nil {
-		st.bridge.cut()
+		st.bridge.cancel()
 	}
 	l.wheel.remove(c)
 	l.putBuffer(c.in)
@@ -79,13 +80,13 @@ func (l *loop) closeStream(c *conn) {
 	}
 }
 
-// streamBody takes p, the next part of the body of c's request.
+// streamBody handles p, the next part of c's request body.
 func (l *loop) streamBody(c *conn, p []byte) {
 	c.eof = c.stream.Ended()
 	switch {
 	case c.stream.bridge != nil:
 		c.stream.bridge.body(p)
-	case c.closing: // answered already
+	case c.closing: // the response is already complete
 		l.consumed(c, len(p))
 	case len(c.in) == 0 && c.readyForBody():
 		l.forwardBody(c, p)
@@ -111,7 +112,7 @@ func (l *loop) streamEnd(c *conn, trailers []byte) {
 	l.streamRead(c)
 }
 
-// streamRead goes on with the body of c's request: what came and was not sent yet.
+// streamRead forwards c's buffered request body.
 func (l *loop) streamRead(c *conn) {
 	if !c.readyForBody() || len(c.in) == 0 && !c.eof {
 		return
@@ -122,10 +123,10 @@ func (l *loop) streamRead(c *conn) {
 	l.putBuffer(data)
 }
 
-// forwardBody sends p, the next part of the body of c's request, to the replica. c may be gone afterwards.
+// forwardBody sends p, the next part of c's request body, to the replica. It may close c.
 func (l *loop) forwardBody(c *conn, p []byte) {
 	x := c.x
-	l.due(c, l.srv.cfg.Limits.Stall)
+	l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	l.consumed(c, len(p))
 	if x.in += int64(len(p)); l.tooLong(x) {
 		return
@@ -157,7 +158,7 @@ func appendChunk(to, p []byte) []byte {
 	return append(append(to, p...), crlf...)
 }
 
-// consumed lets the client send n bytes more.
+// consumed returns n bytes to the client's flow control window.
 func (l *loop) consumed(c *conn, n int) {
 	if n > 0 {
 		l.touch(c.stream.mux)
@@ -165,8 +166,8 @@ func (l *loop) consumed(c *conn, n int) {
 	}
 }
 
-// streamWrite writes p, the next part of c's response, and ends the response when end is true. What the client does not
-// take now waits.
+// streamWrite writes p, the next part of c's response, and ends the response if end is true. Data
+// that the client cannot accept yet is buffered.
 func (l *loop) streamWrite(c *conn, p []byte, end bool) {
 	st := c.stream
 	m := st.mux
@@ -198,7 +199,7 @@ func (l *loop) streamWrite(c *conn, p []byte, end bool) {
 	l.enqueue(c)
 }
 
-// streamLast ends c's response, whose body was written.
+// streamLast ends c's response after its body has been written.
 func (l *loop) streamLast(c *conn) {
 	st := c.stream
 	if len(st.last) > 0 {
@@ -209,7 +210,7 @@ func (l *loop) streamLast(c *conn) {
 	st.Stream = nil
 }
 
-// enqueue has c write what waits when it is its turn, if it may.
+// enqueue schedules c's buffered output, if flow control allows.
 func (l *loop) enqueue(c *conn) {
 	st := c.stream
 	if st.queued || !c.blocked() && !st.ends || st.Stream == nil || st.mux.Stalled(st.Stream) {
@@ -217,10 +218,10 @@ func (l *loop) enqueue(c *conn) {
 	}
 	st.queued = true
 	l.touch(st.mux)
-	st.mux.pending = append(st.mux.pending, unfinished{c, c.gen})
+	st.mux.pending = append(st.mux.pending, connRef{c, c.gen})
 }
 
-// streamFlush writes a frame of what waits for c's client.
+// streamFlush writes one frame of c's buffered output.
 func (l *loop) streamFlush(c *conn) {
 	st := c.stream
 	m := st.mux
@@ -233,7 +234,7 @@ func (l *loop) streamFlush(c *conn) {
 	}
 	if c.blocked() {
 		l.enqueue(c)
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 		return
 	}
 	l.putBuffer(c.out)
@@ -245,7 +246,7 @@ func (l *loop) streamFlush(c *conn) {
 	l.streamWritable(c)
 }
 
-// streamWritable goes on after all that waited for c's client was written.
+// streamWritable resumes c after its buffered output was written.
 func (l *loop) streamWritable(c *conn) {
 	gen := c.gen
 	switch {
@@ -253,18 +254,18 @@ func (l *loop) streamWritable(c *conn) {
 		l.closeStream(c)
 	case c.stream.bridge != nil:
 		l.pump(c)
-	case c.x != nil && c.x.serving != nil:
+	case c.x != nil && c.x.file != nil:
 		l.stream(c.x)
 	case c.x != nil && c.x.back != nil && c.x.back.readable:
-		l.unhurried(c)
+		l.clearStall(c)
 		l.backRead(c.x.back)
 		l.frontResume(c, gen)
 	case c.x != nil:
-		l.unhurried(c)
+		l.clearStall(c)
 	}
 }
 
-// endStream forgets c once its response is written.
+// endStream frees c once its response is written.
 func (l *loop) endStream(c *conn) {
 	if c.stream.Stream == nil {
 		l.closeStream(c)
@@ -274,10 +275,10 @@ func (l *loop) endStream(c *conn) {
 	l.consumed(c, len(c.in))
 	l.putBuffer(c.in)
 	c.in = nil
-	l.due(c, l.srv.cfg.Limits.Stall)
+	l.setTimeout(c, l.srv.cfg.Limits.Stall)
 }
 
-// emitTo returns a function that adds a field to the head that m writes.
+// emitTo returns a function that adds a field to the head that m is writing.
 func (l *loop) emitTo(m *mux) func(name, value []byte) {
 	mx := &l.muxes
 	mx.to = m
@@ -293,7 +294,8 @@ func (l *loop) emitTo(m *mux) func(name, value []byte) {
 	return mx.emit
 }
 
-// respond passes on the head in l.resp, which is at the start of data, and what follows it.
+// respond forwards the head in l.resp, which is at the start of data, and the data after it to an
+// HTTP/2 client.
 func (l *loop) respond(x *exchange, b *conn, data []byte) {
 	c, resp := x.front, &l.resp
 	st := c.stream
@@ -301,7 +303,7 @@ func (l *loop) respond(x *exchange, b *conn, data []byte) {
 	l.touch(m)
 	l.makeRoom(m, resp.Size+http2.FrameOverhead)
 	m.Respond(st.Stream, resp.Status)
-	if emit := l.emitTo(m); x.visit == nil {
+	if emit := l.emitTo(m); x.reqCtx == nil {
 		resp.Each(data, emit)
 	} else {
 		for _, f := range l.fields {
@@ -327,7 +329,7 @@ func (l *loop) respond(x *exchange, b *conn, data []byte) {
 	l.streamOn(x, data[resp.Size:])
 }
 
-// streamHead gives c the head of a response, as HTTP/1 writes it. end tells whether no body follows.
+// streamHead sends c a response head given in HTTP/1 format. end is true if no body follows.
 func (l *loop) streamHead(c *conn, status int, head []byte, end bool) {
 	st := c.stream
 	m := st.mux
@@ -340,7 +342,7 @@ func (l *loop) streamHead(c *conn, status int, head []byte, end bool) {
 	}
 }
 
-// streamOn passes on data, the next part of the body of x's response.
+// streamOn forwards data, the next part of x's response body.
 func (l *loop) streamOn(x *exchange, data []byte) {
 	c := x.front
 	var n int
@@ -359,12 +361,12 @@ func (l *loop) streamOn(x *exchange, data []byte) {
 		x.reusable = x.reusable && n == len(data)
 		l.complete(x)
 	case c.blocked():
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	}
 }
 
-// streamChunks passes on what chunks in data hold. Each piece waits for what follows it, so that the last can end the
-// stream.
+// streamChunks forwards the payload of the chunks in data. Each piece is held until the next is
+// found, so that the last one can end the stream.
 func (l *loop) streamChunks(x *exchange, data []byte) (n int, done bool, err error) {
 	c := x.front
 	var piece []byte
@@ -388,8 +390,8 @@ func (l *loop) streamChunks(x *exchange, data []byte) (n int, done bool, err err
 	return n, done, nil
 }
 
-// answerStream gives c the gateway's own answer.
-func (l *loop) answerStream(c *conn, a *filter.Answer, head bool) {
+// replyStream sends stream c a response generated by the gateway.
+func (l *loop) replyStream(c *conn, a *filter.Answer, head bool) {
 	st := c.stream
 	m := st.mux
 	l.touch(m)
@@ -411,7 +413,7 @@ func (l *loop) answerStream(c *conn, a *filter.Answer, head bool) {
 	l.endStream(c)
 }
 
-// streamInterim passes on the interim response in l.resp.
+// streamInterim forwards the interim response in l.resp.
 func (l *loop) streamInterim(c *conn, data []byte) {
 	m := c.stream.mux
 	l.touch(m)

@@ -7,13 +7,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Relay makes ln one of a TCP or UDP service: bytes both ways, and no HTTP. backend returns what answers now, or nil. It must be
-// called before Serve.
+// Relay makes ln relay TCP or UDP instead of serving HTTP. backend returns the current backend, or
+// nil. Relay must be called before Serve.
 func (ln *Listener) Relay(backend func() *upstream.Backend) { ln.backend = backend }
 
-// beginBare begins the exchange that a connection to a TCP service is: it is held, and moved on from replicas that refuse,
-// as a request is, until one takes it.
-func (l *loop) beginBare(c *conn) {
+// beginTCP starts the exchange for a connection to a TCP service. Like a request, it is held and
+// retried on other replicas until one accepts it.
+func (l *loop) beginTCP(c *conn) {
 	backend := c.site.backend()
 	c.phase = waiting
 	if backend == nil {
@@ -25,15 +25,15 @@ func (l *loop) beginBare(c *conn) {
 		l.reset(c)
 		return
 	}
-	c.among = among
+	c.serviceClients = among
 	x := l.newExchange(c)
 	x.view, x.backend = l.srv.cfg.Set.View(), backend
-	x.bare, x.fresh, x.idempotent, x.sentAll = true, true, true, true
+	x.tcp, x.fresh, x.idempotent, x.sentAll = true, true, true, true
 	l.dispatch(x)
 }
 
-// connectedBare relays between a client and the replica that took its connection.
-func (l *loop) connectedBare(x *exchange) {
+// connectedTCP starts relaying between a client and the replica that accepted its connection.
+func (l *loop) connectedTCP(x *exchange) {
 	x.ep.Answered(l.now-x.began, l.now)
 	x.started = true
 	if v := x.ep.ProxyProtocol; v != proxyproto.None && !l.write(x.back, proxyproto.Append(nil, v, x.front.client, localOf(x.front.fd))) {
@@ -43,13 +43,13 @@ func (l *loop) connectedBare(x *exchange) {
 	l.startRelay(x, nil, nil)
 }
 
-// reset closes a client's connection so that the client sees that it was not served.
+// reset closes a client connection with a TCP reset, so the client sees that it was not served.
 func (l *loop) reset(c *conn) {
 	resetOnClose(c.fd)
 	l.closeFront(c)
 }
 
-// resetClose is reset for a connection that the loop does not know yet.
+// resetClose is like reset for a connection that is not registered with the loop.
 func resetClose(fd int32) {
 	resetOnClose(fd)
 	unix.Close(int(fd))

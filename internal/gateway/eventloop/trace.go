@@ -7,13 +7,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 )
 
-// traced is what a replica is told of a request's trace; nothing when it is not valid.
+// traced is the trace context sent to a replica. An invalid one is not sent.
 type traced struct {
 	trace.Context
-	state bool // the client's tracestate goes along
+	state bool // forward the client's tracestate
 }
 
-// trace makes x, whose request's head is in req and data, part of a trace, if there is a tracer.
+// trace joins x to a trace if there is a tracer. The request head is in req and data.
 func (l *loop) trace(x *exchange, req *http1.Request, data []byte) traced {
 	if l.srv.cfg.Tracer == nil {
 		return traced{}
@@ -42,7 +42,7 @@ func (l *loop) noteSpan(x *exchange, s *trace.Span, req *http1.Request, data []b
 	x.span = s
 }
 
-// endSpan has the span of x exported.
+// endSpan ends x's span and queues it for export.
 func (l *loop) endSpan(x *exchange, took time.Duration) {
 	s := x.span
 	x.span = nil
@@ -53,7 +53,7 @@ func (l *loop) endSpan(x *exchange, took time.Duration) {
 	l.srv.cfg.Tracer.End(s)
 }
 
-// append appends the header lines that tell of t.
+// append appends t's header lines.
 func (t traced) append(to []byte, req *http1.Request, data []byte) []byte {
 	if !t.Valid() {
 		return to
@@ -66,7 +66,8 @@ func (t traced) append(to []byte, req *http1.Request, data []byte) []byte {
 	return to
 }
 
-// id returns the trace's, for the access log: the one the client named when there is no tracer.
+// id returns the trace ID for the access log. Without a tracer, that is the ID that the client
+// sent.
 func (t traced) id(req *http1.Request) string {
 	if t.Valid() {
 		return t.Trace.String()

@@ -13,15 +13,15 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// Flows bound what UDP keeps. Zero fields take their defaults.
+// Flows limits UDP flow state. Zero fields take their defaults.
 type Flows struct {
-	Idle   time.Duration // a flow ends when nothing came either way for that long; 60 s
-	Linger time.Duration // a flow that moved still takes replies of its old replica for that long; 1 s
-	Most   int           // at a time, over all ports; 65,536
+	Idle   time.Duration // timeout without traffic in either direction; 60 s
+	Linger time.Duration // how long a moved flow still relays replies from its old replica; 1 s
+	Most   int           // concurrent flows over all ports; 65,536
 }
 
-// unansweredPart is the part of Idle that a flow has whose replica has not answered yet: whoever makes up addresses shall not
-// fill the table for long.
+// unansweredPart divides Idle for flows whose replica has not replied yet, so that spoofed
+// addresses cannot fill the table for long.
 const unansweredPart = 4
 
 func (f Flows) withDefaults() Flows {
@@ -37,36 +37,38 @@ func (f Flows) withDefaults() Flows {
 	return f
 }
 
-// Flows returns how many flows there are, and how many were not made because there were as many as may be.
+// Flows returns the number of open flows and the number refused because of the flow limit.
 func (s *Server) Flows() (open int, refused uint64) {
 	return int(s.flows.Load()), s.refusedFlows.Load()
 }
 
-// flow is one client address's way to one replica, by a socket of its own, which the replica knows the client by. All datagrams
-// of the address, and of one session where they name any, go to that replica, and to another as soon as it is not ready any more
-// or the session is another's. While no replica is ready, or the session's owner is looked for, what the client sends is kept.
+// flow connects one client address to one replica through a dedicated socket, by which the replica
+// identifies the client. All datagrams from the address go to that replica, or all of one session
+// if datagrams carry a session token. The flow moves when the replica is no longer ready or no
+// longer owns the session. The client's datagrams are buffered while no replica is ready or the
+// owner is being looked up.
 type flow struct {
 	to       epoll.Peer
 	token    string
 	answered bool
-	moved    bool   // its client has another by now
-	prefix   []byte // of each datagram: whom it is from
+	moved    bool   // the client has a newer flow
+	prefix   []byte // PROXY protocol header prepended to each datagram
 
-	// Of a session.
-	seat  *affinity.Seat // at its owner; nil: that is not known, or there is none
-	view  *upstream.View // by which the replica was the right one
-	again time.Duration  // when that is to be asked again
+	// Session state.
+	assignment *affinity.Seat // the assignment to the owner; nil if unknown or there is none
+	view       *upstream.View // the view in which the replica was last confirmed
+	again      time.Duration  // when to confirm it again
 }
 
-// flowKey tells the flows of a port apart.
+// flowKey identifies a flow within a port.
 type flowKey struct {
 	client netip.AddrPort
-	token  string // bytes of the datagram that name its session; "": none do
+	token  string // the datagram's session token, or ""
 }
 
 func (c *conn) flowKey() flowKey { return flowKey{c.client, c.flow.token} }
 
-// readDatagrams passes on a batch of what clients sent to s.
+// readDatagrams forwards a batch of the datagrams that clients sent to s.
 func (l *loop) readDatagrams(s *site) {
 	n, errno := l.fromClients.Receive(s.fd, 0)
 	if errno != 0 {
@@ -83,7 +85,8 @@ func (l *loop) readDatagrams(s *site) {
 	}
 }
 
-// forward sends what is from one client, and of one session, to its replica, or to another when that one is not there.
+// forward sends datagrams of one client and session to their replica. If the replica refuses them,
+// it tries one more.
 func (l *loop) forward(s *site, i, end int, token []byte) {
 	for range 2 {
 		c, k := l.flowOf(s, l.fromClients.Peer(i), token)
@@ -103,7 +106,7 @@ func (l *loop) forward(s *site, i, end int, token []byte) {
 			i, errno = l.fromClients.Send(c.fd, i, end, true)
 		}
 		if errno != unix.ECONNREFUSED {
-			l.stir(c)
+			l.touchFlow(c)
 			return
 		}
 		c.ep.Refused(l.now)
@@ -111,9 +114,9 @@ func (l *loop) forward(s *site, i, end int, token []byte) {
 	}
 }
 
-// flowOf returns the flow of a client, made or moved as needed, or the search for the replica that it is to lead to; neither when
-// none will come or there are too many.
-func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *seek) {
+// flowOf returns a client's flow, creating or moving it as needed, or else the pending lookup of
+// its replica. Both are nil if no replica is expected or a limit is reached.
+func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *lookup) {
 	client := from.Addr()
 	if c := s.flows[flowKey{client, string(token)}]; c != nil {
 		if c.ep.Replica.Ready() && (!s.by.OfDatagrams() || l.belongs(c)) {
@@ -121,7 +124,7 @@ func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *seek) {
 		}
 		l.moveFlow(c)
 	}
-	if k := s.seeks[flowKey{client, string(token)}]; k != nil {
+	if k := s.lookups[flowKey{client, string(token)}]; k != nil {
 		return nil, k
 	}
 	backend := s.backend()
@@ -133,48 +136,50 @@ func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *seek) {
 		return nil, nil
 	}
 	key := flowKey{client, string(token)}
-	seat, k := l.seatFlow(s, from, key, backend)
-	if seat == nil {
+	assignment, k := l.assignFlow(s, from, key, backend)
+	if assignment == nil {
 		return nil, k
 	}
-	return l.openFlow(s, from, key, backend, seat), nil
+	return l.openFlow(s, from, key, backend, assignment), nil
 }
 
-// openFlow opens a client's way to seat's replica; nil when the client has too many or there is no way.
-func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend, seat *affinity.Seat) *conn {
+// openFlow opens a flow to the assigned replica. It returns nil if the client is over its limit or
+// connecting fails.
+func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend, assignment *affinity.Seat) *conn {
 	client := key.client.Addr()
 	if l.srv.clients.Enter(client) {
 		if among, ok := backend.Enter(client); ok {
-			if c := l.connectFlow(s, from, key, seat); c != nil {
-				c.counted, c.among = true, among
+			if c := l.connectFlow(s, from, key, assignment); c != nil {
+				c.counted, c.serviceClients = true, among
 				return c
 			}
-			seat.Refused(l.now)
+			assignment.Refused(l.now)
 			among.Leave(client)
 		}
 		l.srv.clients.Leave(client)
 	}
-	giveUp(seat)
+	releaseAssignment(assignment)
 	return nil
 }
 
-func (l *loop) connectFlow(s *site, from *epoll.Peer, key flowKey, seat *affinity.Seat) *conn {
+func (l *loop) connectFlow(s *site, from *epoll.Peer, key flowKey, assignment *affinity.Seat) *conn {
 	var client netip.Addr
-	if seat.Near() {
+	if assignment.Near() {
 		client = key.client.Addr()
 	}
-	fd, err := epoll.ConnectDatagrams(seat.Addr, client)
+	fd, err := epoll.ConnectDatagrams(assignment.Addr, client)
 	if err != nil {
 		return nil
 	}
-	c := l.addFlow(s, fd, from, key.token, seat.Endpoint)
+	c := l.addFlow(s, fd, from, key.token, assignment.Endpoint)
 	if c != nil {
-		l.sitFlow(c, seat)
+		l.bindFlow(c, assignment)
 	}
 	return c
 }
 
-// addFlow makes fd, a socket that sends to ep, the way of a client; nil when the loop cannot watch it.
+// addFlow registers fd, a socket connected to ep, as a client's flow. It returns nil if the loop
+// cannot watch fd.
 func (l *loop) addFlow(s *site, fd int32, from *epoll.Peer, token string, ep *upstream.Endpoint) *conn {
 	c := l.open(fd, unix.EPOLLIN)
 	if c == nil {
@@ -191,12 +196,12 @@ func (l *loop) addFlow(s *site, fd int32, from *epoll.Peer, token string, ep *up
 	s.flows[c.flowKey()] = c
 	s.conns++
 	l.srv.flows.Add(1)
-	l.stir(c)
+	l.touchFlow(c)
 	return c
 }
 
-// stir puts off the end of a flow that something came on.
-func (l *loop) stir(c *conn) {
+// touchFlow extends the idle deadline of a flow that had traffic.
+func (l *loop) touchFlow(c *conn) {
 	idle := l.srv.cfg.Flows.Idle
 	switch {
 	case c.flow.moved:
@@ -204,10 +209,10 @@ func (l *loop) stir(c *conn) {
 	case !c.flow.answered:
 		idle /= unansweredPart
 	}
-	l.due(c, idle)
+	l.setTimeout(c, idle)
 }
 
-// readReplies takes what c's replica says to its client, for sendReplies.
+// readReplies reads the replies of c's replica and queues them for sendReplies.
 func (l *loop) readReplies(c *conn) {
 	if l.replies == epoll.BatchSize || l.repliesOf != c.site {
 		l.sendReplies()
@@ -216,7 +221,7 @@ func (l *loop) readReplies(c *conn) {
 	at := l.replies
 	n, errno := l.toClients.Receive(c.fd, at)
 	switch {
-	case errno == unix.ECONNREFUSED: // the replica has no such port any more: the next datagram opens another flow
+	case errno == unix.ECONNREFUSED: // the replica closed the port; the next datagram opens a new flow
 		c.ep.Refused(l.now)
 		l.endFlow(c)
 		return
@@ -227,18 +232,18 @@ func (l *loop) readReplies(c *conn) {
 	l.toClients.Address(at, l.replies, &c.flow.to)
 	c.ep.Traffic.Bytes(0, int64(l.toClients.Size(at, l.replies)))
 	c.flow.answered = true
-	l.stir(c)
+	l.touchFlow(c)
 }
 
-// sendReplies sends what replicas said to clients of one port, in one call.
+// sendReplies sends the queued replies of one port in one system call.
 func (l *loop) sendReplies() {
 	if l.replies > 0 {
-		_, _ = l.toClients.Send(l.repliesOf.fd, 0, l.replies, false) // what does not fit into the socket is lost
+		_, _ = l.toClients.Send(l.repliesOf.fd, 0, l.replies, false) // dropped if the socket buffer is full
 		l.replies = 0
 	}
 }
 
-// reroute follows a change of the table. A flow that moves is opened again by its client's next datagram.
+// reroute reacts to a table change. A moved flow is reopened by the client's next datagram.
 func (l *loop) reroute(c *conn) {
 	switch {
 	case c.ep.Replica.Gone().Err() != nil:
@@ -248,13 +253,13 @@ func (l *loop) reroute(c *conn) {
 	}
 }
 
-// moveFlow makes room for another flow of c's client; late replies still come by this one.
+// moveFlow retires c so that its client can get a new flow. c still relays late replies.
 func (l *loop) moveFlow(c *conn) {
 	if !c.flow.moved {
 		c.flow.moved = true
 		delete(c.site.flows, c.flowKey())
 		c.flow.leave()
-		l.due(c, l.srv.cfg.Flows.Linger)
+		l.setTimeout(c, l.srv.cfg.Flows.Linger)
 	}
 }
 
@@ -262,10 +267,10 @@ func (l *loop) endFlow(c *conn) {
 	ep := c.ep
 	s := l.forgetFlow(c, l.close)
 	ep.Done()
-	l.left(s)
+	l.connClosed(s)
 }
 
-// forgetFlow takes c out of all counts but its replica's.
+// forgetFlow removes c from all counts except its replica's in-flight count.
 func (l *loop) forgetFlow(c *conn, forget func(*conn)) *site {
 	s := c.site
 	c.flow.leave()
@@ -277,10 +282,11 @@ func (l *loop) forgetFlow(c *conn, forget func(*conn)) *site {
 	return s
 }
 
-// bequeathFlow leaves c to the heir: its replica goes on knowing the client.
-func (l *loop) bequeathFlow(c *conn) {
+// handOverFlow hands c over to the successor. The socket is kept, so the replica still recognizes
+// the client.
+func (l *loop) handOverFlow(c *conn) {
 	if c.flow.moved {
-		l.endFlow(c) // there is no socket to answer by any more
+		l.endFlow(c) // no socket is left to send its replies on
 		return
 	}
 	ep := c.ep
@@ -292,24 +298,25 @@ func (l *loop) bequeathFlow(c *conn) {
 		Files: []int{int(c.fd)}, Done: ep.Done,
 	}
 	s := l.forgetFlow(c, l.unwatch)
-	s.heir(b)
-	l.left(s)
+	s.successor(b)
+	l.connClosed(s)
 }
 
-// hearWithin is how long an inherited socket is not read unless the former gateway says before that all its flows have come. A
-// client whose flow is still on its way would get another.
-const hearWithin = 2 * time.Second
+// flowHandoverTimeout is how long an inherited UDP socket stays unread, unless the previous gateway
+// reports earlier that all flows were sent. Reading sooner would give a second flow to a client
+// whose flow is still in transit.
+const flowHandoverTimeout = 2 * time.Second
 
-// hear begins to read an inherited socket.
-func (l *loop) hear(s *site) {
-	if l.sites[s.fd] == s && !s.heard {
-		s.heard = true
+// startReading starts reading an inherited socket.
+func (l *loop) startReading(s *site) {
+	if l.sites[s.fd] == s && !s.watched {
+		s.watched = true
 		l.watchSite(s)
 	}
 }
 
 func (l *loop) adoptFlow(b Bequest, s *site, ep *upstream.Endpoint) {
-	if s.flows[flowKey{b.Client, string(b.Token)}] != nil { // it came too late
+	if s.flows[flowKey{b.Client, string(b.Token)}] != nil { // the client already has a new flow
 		handover.CloseAll(b.Files)
 		ep.Done()
 		return

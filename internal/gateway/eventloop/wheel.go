@@ -10,15 +10,16 @@ const (
 	wheelTick  = 50 * time.Millisecond
 )
 
-// wheel finds connections whose deadline has passed. A deadline that moves to a later time costs nothing: the connection
-// stays where it is and is put off when its slot comes up. Deadlines beyond the horizon are put off likewise.
+// wheel is a timing wheel of connection deadlines. Extending a deadline is free: the connection
+// stays in its slot and is rescheduled when that slot expires. Deadlines beyond the wheel's horizon
+// work the same way.
 type wheel struct {
 	slots [wheelSlots]*conn
-	used  [wheelSlots / 64]uint64 // a bit per slot that is not empty
-	tick  int64                   // all slots up to it were handled
+	used  [wheelSlots / 64]uint64 // one bit per non-empty slot
+	tick  int64                   // the last tick handled
 }
 
-// set makes c due at the time at, in time since the Set's start.
+// set sets c's deadline to at, measured from the Set's start.
 func (w *wheel) set(c *conn, at time.Duration) {
 	c.deadline = at
 	tick := min(max(int64(at/wheelTick)+1, w.tick+1), w.tick+wheelSlots-1)
@@ -56,8 +57,9 @@ func (w *wheel) remove(c *conn) {
 	c.tick, c.next, c.prev = 0, nil, nil
 }
 
-// due calls f with every connection whose deadline is not after now, which f removes or gives a new one.
-func (w *wheel) due(now time.Duration, f func(*conn)) {
+// expire calls f for every connection whose deadline is not after now. f removes the connection or
+// sets a new deadline.
+func (w *wheel) expire(now time.Duration, f func(*conn)) {
 	for last := int64(now / wheelTick); w.tick < last; {
 		w.tick++
 		for c := w.slots[w.tick%wheelSlots]; c != nil; c = w.slots[w.tick%wheelSlots] {
@@ -72,7 +74,7 @@ func (w *wheel) due(now time.Duration, f func(*conn)) {
 	}
 }
 
-// wait returns how long it is until the next slot that is not empty; -1 when all are.
+// wait returns the time until the next non-empty slot, or -1 if all are empty.
 func (w *wheel) wait(now time.Duration) time.Duration {
 	for ahead := int64(1); ahead < wheelSlots; {
 		slot := (w.tick + ahead) % wheelSlots

@@ -29,7 +29,7 @@ func TestWheelFiresEachOnceInTime(t *testing.T) {
 			break
 		}
 		now += wait + time.Duration(rng.IntN(3))*time.Millisecond
-		w.due(now, func(c *conn) {
+		w.expire(now, func(c *conn) {
 			at, ok := want[c]
 			if !ok || now < at || now > at+2*wheelTick {
 				t.Fatalf("fired at %v, want %v (%v)", now, at, ok)

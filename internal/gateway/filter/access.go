@@ -62,25 +62,25 @@ func (b byAddress) admit(_ context.Context, r *message.Request) *Answer {
 	return nil
 }
 
-// sized refuses bodies that are told to be above a size.
-type sized int64
+// maxBodyStep rejects requests whose Content-Length exceeds a limit.
+type maxBodyStep int64
 
 func bodyLimit(r *holdfast.Route, _ Options) (step, error) {
 	if r.MaxBodyBytes <= 0 {
 		return nil, nil
 	}
-	return sized(r.MaxBodyBytes), nil
+	return maxBodyStep(r.MaxBodyBytes), nil
 }
 
-func (s sized) admit(_ context.Context, r *message.Request) *Answer {
+func (s maxBodyStep) admit(_ context.Context, r *message.Request) *Answer {
 	if r.Length > int64(s) {
 		return TooLarge(int64(s))
 	}
 	return nil
 }
 
-// TooLarge is the answer to a request with a body above limit. In Serve one that grew above it fails with an
-// *http.MaxBytesError.
+// TooLarge returns the response for a request whose body exceeds limit. In Serve, reading a body
+// past the limit fails with an *http.MaxBytesError.
 func TooLarge(limit int64) *Answer {
 	a := Plain(http.StatusRequestEntityTooLarge, fmt.Sprintf("the body is too large: at most %d bytes", limit))
 	a.Close = true

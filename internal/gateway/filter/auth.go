@@ -23,19 +23,21 @@ import (
 )
 
 const (
-	// maxVerified bounds how many right passwords are remembered.
+	// maxVerified limits how many verified passwords are cached.
 	maxVerified = 4096
-	// maxHashing bounds how many passwords are hashed at the same time, over all routes: bcrypt is slow by intent.
+	// maxHashing limits concurrent password hashing over all routes, because bcrypt is deliberately
+	// slow.
 	maxHashing = 2
 )
 
 var hashing = make(chan struct{}, maxHashing)
 
-// users checks names and passwords. Right ones are remembered by a keyed digest, so that each is hashed once.
+// users implements basic authentication. Verified credentials are cached by keyed digest, so each
+// is hashed only once.
 type users struct {
 	realm  string
 	hashes map[string]string
-	dummy  string // hash that unknown names are checked against: the time must not tell
+	dummy  string // checked for unknown users, so that timing does not reveal them
 	key    []byte
 
 	mu       sync.Mutex
@@ -66,7 +68,8 @@ func basicAuth(r *holdfast.Route, opt Options) (step, error) {
 
 const shaPrefix = "{SHA256}"
 
-// ParseUsers reads lines of "name:hash"; empty ones and those that begin with # are passed over.
+// ParseUsers parses lines of the form "name:hash". It skips empty lines and lines that start with
+// #.
 func ParseUsers(data []byte) (map[string]string, error) {
 	out := map[string]string{}
 	lines := bufio.NewScanner(bytes.NewReader(data))
@@ -93,7 +96,7 @@ func ParseUsers(data []byte) (map[string]string, error) {
 	return out, nil
 }
 
-// shaDigest returns the digest in a hash of {SHA256}.
+// shaDigest returns the digest of a {SHA256} hash.
 func shaDigest(hash string) ([sha256.Size]byte, bool) {
 	text, ok := strings.CutPrefix(hash, shaPrefix)
 	digest, err := hex.DecodeString(text)
@@ -125,7 +128,7 @@ func (u *users) admit(ctx context.Context, r *message.Request) *Answer {
 	return nil
 }
 
-// waits implements slow: a password that was not seen before may take a tenth of a second.
+// waits implements slow: verifying an uncached password can take 100 ms.
 func (u *users) waits(r *message.Request) bool {
 	name, password, ok := credentials(r)
 	if !ok || strings.HasPrefix(u.hashOf(name), shaPrefix) {
@@ -134,7 +137,7 @@ func (u *users) waits(r *message.Request) bool {
 	return !u.known(u.digest(name, password))
 }
 
-// credentials returns the name and password that r comes with.
+// credentials returns r's basic auth name and password.
 func credentials(r *message.Request) (name, password string, ok bool) {
 	as := http.Request{Header: http.Header{"Authorization": {r.Header.Get("Authorization")}}}
 	return as.BasicAuth()
@@ -153,7 +156,7 @@ func (u *users) known(digest [sha256.Size]byte) bool {
 	return known
 }
 
-// hashOf returns what name's password is checked against.
+// hashOf returns the hash to check name's password against.
 func (u *users) hashOf(name string) string {
 	if hash, ok := u.hashes[name]; ok {
 		return hash
@@ -178,7 +181,8 @@ func (u *users) check(ctx context.Context, name, password string) bool {
 	return true
 }
 
-// verify compares in constant time. It gives up when ctx ends before its turn comes.
+// verify checks password against hash in constant time. It reports false if ctx is done before a
+// hashing slot is free.
 func verify(ctx context.Context, hash, password string) bool {
 	if digest, ok := shaDigest(hash); ok {
 		sum := sha256.Sum256([]byte(password))

@@ -68,7 +68,8 @@ func keysOf(j *holdfast.JWTAuth, opt Options) (token.Keys, error) {
 	return parse(data)
 }
 
-// check returns what r's token is to fill, and notes the session that it names.
+// check verifies r's token, sets r.Claim to its session claim, and returns the header fields to
+// set.
 func (b *bearer) check(ctx context.Context, r *message.Request) ([]token.Field, error) {
 	text, err := b.find(r)
 	if err != nil {
@@ -105,10 +106,11 @@ func (b *bearer) find(r *message.Request) (string, error) {
 			return values[0], nil
 		}
 	}
-	return "", errNothing
+	return "", errNoCredentials
 }
 
-// bearerIn returns the token in the first of a field's values, which may be nothing but that when bare is true.
+// bearerIn returns the token in the first of values. If bare is true, the "Bearer" prefix is
+// optional.
 func bearerIn(values []string, bare bool) (string, bool) {
 	if len(values) == 0 {
 		return "", false

@@ -1,8 +1,8 @@
-// Package filter is what the gateway does with a request and its answer beside passing them on: who may ask, how much,
-// what is rewritten, where a client is sent instead, how an answer is compressed or replaced. It compiles a
-// holdfast.Route to a Chain.
+// Package filter implements per-route middleware: access control, rate limits, rewrites, redirects,
+// compression and error pages. It compiles a holdfast.Route to a Chain.
 //
-// May import only holdfast (the root), gateway/{message,token}, the standard library, bcrypt and libraries that compress.
+// May import only holdfast (the root), gateway/{message,token}, the standard library, bcrypt and
+// compression libraries.
 package filter
 
 import (
@@ -17,12 +17,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// Chain is what a route does on the way. Its rules never change; what it counts does. Safe for concurrent use.
+// Chain is a route's compiled filters. Its rules are immutable; its counters are not. Safe for
+// concurrent use.
 type Chain struct {
 	path     *path
-	steps    []step // on the way in
-	request  *edits // of the header that the replica gets
-	response *edits // of the header that the client gets
+	steps    []step // run on each request
+	request  *edits // edits of the request header
+	response *edits // edits of the response header
 	cors     *cors
 	pages    pages
 	compress *holdfast.Compress
@@ -30,47 +31,51 @@ type Chain struct {
 	maxBody  int64 // 0: no limit
 }
 
-// step is one of the way in.
+// step is one request filter.
 type step interface {
-	// admit lets r go on, perhaps changed, or answers it. It may wait until ctx ends.
+	// admit returns nil to let r continue, possibly modified, or else the response for it. It may
+	// block until ctx is done.
 	admit(ctx context.Context, r *message.Request) *Answer
 }
 
-// slow is a step that waits for some requests.
+// slow is a step that blocks for some requests.
 type slow interface {
 	step
 	waits(r *message.Request) bool
 }
 
-// Options of Compile.
+// Options configures Compile.
 type Options struct {
 	File func(holdfast.FileRef) ([]byte, bool) // content of a file of the route's app
-	// Normal returns the normal form of a path, which requests' paths are in already; nil leaves it as it is.
+	// Normal normalizes a path. Request paths are already normalized. If nil, paths are left
+	// unchanged.
 	Normal func(path string) string
-	// Client fetches what routes name by URL: keys of issuers, decisions of other servers. nil is http.DefaultClient.
+	// Client fetches the URLs that routes refer to: issuers' keys and forward auth servers. The
+	// default is http.DefaultClient.
 	Client *http.Client
-	// Service reaches the replicas of another service of the route's app at a port of theirs.
+	// Service returns a transport to a port of another service in the route's app.
 	Service func(service string, port uint16) http.RoundTripper
-	// SessionClaim is the claim of verified tokens that names clients' sessions; "": none does.
+	// SessionClaim is the token claim that identifies a client's session, or "".
 	SessionClaim string
 	Log          *slog.Logger     // nil: none
 	Now          func() time.Time // time.Now
 }
 
-// Needed reports whether a route needs a chain: it says more than which requests it takes, for how long and how often.
+// Needed reports whether a route needs a chain, that is, whether it configures more than matching,
+// timeouts and retries.
 func Needed(r *holdfast.Route) bool {
 	return r.Rewrite != nil || r.Redirect != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
 		len(r.Allow) > 0 || len(r.Deny) > 0 || r.RateLimit != nil || r.BasicAuth != nil || r.Auth != nil || r.CORS != nil ||
 		r.MaxBodyBytes > 0 || r.Maintenance != nil || ChangesBodies(r)
 }
 
-// ChangesBodies reports whether a route's chain puts other bodies in the place of a replica's: then only Serve does all of
-// it.
+// ChangesBodies reports whether a route's chain modifies or replaces response bodies. Only Serve
+// applies such filters.
 func ChangesBodies(r *holdfast.Route) bool { return r.Compress != nil || len(r.ErrorPages) > 0 }
 
-// Compile makes the chain of r. The way in asks who it is (addresses, CORS preflights, rate, user, token or key, another
-// server), then comes maintenance, redirect and the body's size; the way out marks for CORS, puts error pages in, compresses
-// and edits the header.
+// Compile builds r's chain. Request filters run in this order: address lists, CORS preflight, rate
+// limit, basic auth, token or API key, forward auth, maintenance, redirect, body size. Response
+// filters add CORS headers, substitute error pages, compress and edit the header.
 func Compile(r *holdfast.Route, opt Options) (*Chain, error) {
 	if opt.Now == nil {
 		opt.Now = time.Now
@@ -109,8 +114,8 @@ func Compile(r *holdfast.Route, opt Options) (*Chain, error) {
 	return c, nil
 }
 
-// Broken returns a chain for a route whose rules cannot be had: it answers 503 rather than let anything pass that they
-// would have stopped.
+// Broken returns a chain for a route whose rules cannot be compiled. It fails closed, with status
+// 503.
 func Broken() *Chain { return &Chain{path: &path{}, steps: []step{broken{}}} }
 
 type broken struct{}
@@ -119,8 +124,8 @@ func (broken) admit(context.Context, *message.Request) *Answer {
 	return unavailable("the rules of this route cannot be applied")
 }
 
-// Admit takes r through the steps of the way in from the given one on. It returns the answer of the one that does not let
-// it pass, or nil. It may wait until ctx ends.
+// Admit runs the request filters starting at index from. It returns the response of the first that
+// rejects r, or nil. It may block until ctx is done.
 func (c *Chain) Admit(ctx context.Context, r *message.Request, from int) *Answer {
 	for _, s := range c.steps[from:] {
 		if a := s.admit(ctx, r); a != nil {
@@ -130,7 +135,8 @@ func (c *Chain) Admit(ctx context.Context, r *message.Request, from int) *Answer
 	return nil
 }
 
-// AdmitNow is Admit from the first step on, up to one that may wait: ok is false then, and the rest is left to Admit.
+// AdmitNow is a non-blocking Admit from the first step. If it reaches a step that may block, ok is
+// false and the caller must continue with Admit from rest.
 func (c *Chain) AdmitNow(r *message.Request) (a *Answer, rest int, ok bool) {
 	for i, s := range c.steps {
 		if s, is := s.(slow); is && s.waits(r) {
@@ -143,16 +149,17 @@ func (c *Chain) AdmitNow(r *message.Request) (a *Answer, rest int, ok bool) {
 	return nil, 0, true
 }
 
-// Rate is the limit of the route's rate, or nil.
+// Rate returns the route's rate limiter, or nil.
 func (c *Chain) Rate() *Rate { return c.rate }
 
-// MaxBody is how long a request's body may be; 0: there is no limit. Admit knows only of bodies whose length is told.
+// MaxBody returns the request body limit; 0 means none. Admit checks only bodies with a declared
+// length.
 func (c *Chain) MaxBody() int64 { return c.maxBody }
 
-// Path returns what the replica sees of a path that the route took and stripped.
+// Path applies the route's rewrite to a path that has been matched and stripped.
 func (c *Chain) Path(p string) string { return c.path.rewrite(p) }
 
-// Outgoing edits the header that a replica gets, and returns its Host.
+// Outgoing edits the header sent to a replica and returns the Host to send.
 func (c *Chain) Outgoing(h message.Header, host string) string {
 	if c.request == nil {
 		return host
@@ -161,13 +168,15 @@ func (c *Chain) Outgoing(h message.Header, host string) string {
 	return c.request.host(host)
 }
 
-// Finish edits the header of the answer to r, whoever gives it.
+// Finish edits the header of the response to r, whether it comes from a replica or from the
+// gateway.
 func (c *Chain) Finish(r *message.Request, h message.Header) {
 	c.cors.mark(r, h)
 	c.response.apply(h)
 }
 
-// Serve answers r, which says what m does, with next for what the replica answers.
+// Serve runs the whole chain around next, which proxies to the replica. m must describe the same
+// request as r.
 func (c *Chain) Serve(w http.ResponseWriter, r *http.Request, m *message.Request, next http.Handler) {
 	if c.response != nil {
 		w = &headWriter{ResponseWriter: w, final: func(h http.Header, _ int) { c.response.apply(message.HTTP(h)) }}
@@ -178,7 +187,7 @@ func (c *Chain) Serve(w http.ResponseWriter, r *http.Request, m *message.Request
 	}
 	cw := &compressWriter{ResponseWriter: w, rules: c.compress, request: r}
 	c.serve(cw, r, m, next)
-	cw.finish() // not when next panics: a cut answer must not look whole
+	cw.finish() // not deferred: after a panic, a truncated response must not look complete
 }
 
 func (c *Chain) serve(w http.ResponseWriter, r *http.Request, m *message.Request, next http.Handler) {
@@ -198,15 +207,15 @@ func (c *Chain) serve(w http.ResponseWriter, r *http.Request, m *message.Request
 	next.ServeHTTP(w, r)
 }
 
-// Answer is what a chain answers itself.
+// Response is a response generated by a filter.
 type Answer struct {
 	Status int
 	Header message.Fields
 	Body   []byte
-	Close  bool // the connection is not to be used again
+	Close  bool // close the connection afterwards
 }
 
-// Write gives a to the client of w.
+// Write sends a to w.
 func (a *Answer) Write(w http.ResponseWriter) {
 	h := w.Header()
 	for _, f := range a.Header {
@@ -222,14 +231,14 @@ func (a *Answer) Write(w http.ResponseWriter) {
 	_, _ = w.Write(a.Body)
 }
 
-// Plain returns an answer of one line of plain text, as the gateway's own are.
+// Plain returns a one-line, plain-text response.
 func Plain(status int, text string, more ...message.Field) *Answer {
 	return &Answer{Status: status, Body: []byte(text + "\n"), Header: append(message.Fields{
 		{Name: "Content-Type", Value: "text/plain; charset=utf-8"}, {Name: "X-Content-Type-Options", Value: "nosniff"},
 	}, more...)}
 }
 
-// unavailable is plain for what may be well again soon.
+// unavailable returns a 503 response with Retry-After.
 func unavailable(text string) *Answer {
 	return Plain(http.StatusServiceUnavailable, text, message.Field{Name: "Retry-After", Value: "5"})
 }

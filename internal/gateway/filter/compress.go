@@ -18,17 +18,17 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// encoder compresses one answer at a time.
+// encoder compresses one response at a time.
 type encoder interface {
 	io.WriteCloser
 	Flush() error
 	Reset(io.Writer)
 }
 
-// zstdWindow is a megabyte: what a client must have to read the answer (RFC 9659 allows eight).
+// zstdWindow is 1 MiB. A client needs this much memory to decode a response; RFC 9659 allows 8 MiB.
 const zstdWindow = 1 << 20
 
-// encoders are pools of encoders by content coding. Levels are those at which a byte saved costs the least CPU time.
+// encoders pools encoders by content coding. The levels minimize CPU time per byte saved.
 var encoders = map[string]*sync.Pool{
 	"gzip": {New: func() any {
 		e, _ := gzip.NewWriterLevel(nil, flate.BestSpeed+4)
@@ -41,7 +41,7 @@ var encoders = map[string]*sync.Pool{
 	}},
 }
 
-// compressWriter compresses the body when the header says that it may.
+// compressWriter compresses the body if the response header allows it.
 type compressWriter struct {
 	http.ResponseWriter
 	rules   *holdfast.Compress
@@ -74,14 +74,14 @@ func (w *compressWriter) begin(status int) {
 	h.Del("Accept-Ranges")
 	h.Del("Content-Md5")
 	if tag := h.Get("Etag"); strings.HasPrefix(tag, `"`) {
-		h.Set("Etag", "W/"+tag) // other bytes, same meaning
+		h.Set("Etag", "W/"+tag) // different bytes, same content
 	}
 	w.pool = encoders[coding]
 	w.enc = w.pool.Get().(encoder)
 	w.enc.Reset(w.ResponseWriter)
 }
 
-// compressible reports whether an answer may be compressed and is worth it.
+// compressible reports whether a response may be compressed and is worth compressing.
 func compressible(rules *holdfast.Compress, h http.Header, status int) bool {
 	if status < 200 || status == http.StatusNoContent || status == http.StatusPartialContent || status == http.StatusNotModified {
 		return false
@@ -133,22 +133,23 @@ func (w *compressWriter) finish() {
 	w.enc = nil
 }
 
-// negotiate returns the first of codings among those that the Accept-Encoding lines like best, or "" for none.
+// negotiate returns the coding with the highest weight in the Accept-Encoding lines, or "". Ties go
+// to the first in codings.
 func negotiate(lines, codings []string) string {
-	likes := map[string]float64{}
+	weights := map[string]float64{}
 	for _, line := range lines {
 		for part := range strings.SplitSeq(line, ",") {
 			name, params, _ := strings.Cut(part, ";")
 			if name = strings.ToLower(strings.TrimSpace(name)); name != "" {
-				likes[name] = quality(params)
+				weights[name] = quality(params)
 			}
 		}
 	}
 	best, most := "", 0.0
 	for _, coding := range codings {
-		q, ok := likes[coding]
+		q, ok := weights[coding]
 		if !ok {
-			q = likes["*"]
+			q = weights["*"]
 		}
 		if q > most {
 			best, most = coding, q
@@ -157,7 +158,7 @@ func negotiate(lines, codings []string) string {
 	return best
 }
 
-// quality reads a weight (RFC 9110 §12.4.2); one that cannot be read is 0.
+// quality parses a weight (RFC 9110 §12.4.2). An invalid weight is 0.
 func quality(params string) float64 {
 	name, value, ok := strings.Cut(params, "=")
 	if !ok || !strings.EqualFold(strings.TrimSpace(name), "q") {

@@ -12,24 +12,24 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// cors is the Fetch standard's protocol (§3.2) for the route's answers.
+// cors implements the CORS protocol (Fetch standard §3.2) for a route.
 type cors struct {
 	*holdfast.CORS
 	methods string
 	expose  string
 }
 
-// usualMethods are allowed when a route names none.
-var usualMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"}
+// defaultMethods are allowed if a route lists none.
+var defaultMethods = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"}
 
-// crossOrigin returns r's, or nil.
+// crossOrigin returns r's CORS filter, or nil.
 func crossOrigin(r *holdfast.Route) *cors {
 	if r.CORS == nil {
 		return nil
 	}
 	methods := r.CORS.Methods
 	if len(methods) == 0 {
-		methods = usualMethods
+		methods = defaultMethods
 	}
 	return &cors{r.CORS, strings.Join(methods, ", "), strings.Join(r.CORS.Expose, ", ")}
 }
@@ -41,7 +41,7 @@ func (c *Chain) preflights(*holdfast.Route, Options) (step, error) {
 	return c.cors, nil
 }
 
-// Preflight reports whether r asks what another request may do.
+// Preflight reports whether r is a CORS preflight request.
 func Preflight(r *message.Request) bool {
 	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
 }
@@ -70,7 +70,7 @@ func (c *cors) preflight(h message.Header, origin, wanted string) {
 	}
 }
 
-// headers returns what of the wanted request headers is allowed.
+// headers returns the Access-Control-Allow-Headers value for the requested headers.
 func (c *cors) headers(wanted string) string {
 	if !slices.Contains(c.Headers, "*") {
 		return strings.Join(c.Headers, ", ")
@@ -84,8 +84,8 @@ func (c *cors) headers(wanted string) string {
 	return strings.Join(out, ", ")
 }
 
-// mark takes the place of what the replica said about other origins. What answers a preflight is marked already. It may be
-// called on nil.
+// mark replaces the replica's CORS headers with the route's. Preflight responses already have
+// theirs. It may be called on nil.
 func (c *cors) mark(r *message.Request, h message.Header) {
 	if c == nil || Preflight(r) {
 		return
@@ -104,7 +104,7 @@ func (c *cors) mark(r *message.Request, h message.Header) {
 
 func (c *cors) any() bool { return slices.Contains(c.Origins, "*") }
 
-// origin allows origin in h if it may be.
+// origin sets the Access-Control-Allow-Origin header and reports true if origin is allowed.
 func (c *cors) origin(h message.Header, origin string) bool {
 	switch {
 	case c.any() && !c.Credentials:

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Describe says in words what is done with a request on r and its answer, in order.
+// Describe returns descriptions of r's filters, in the order in which they apply.
 func Describe(r *holdfast.Route) []string {
 	var out []string
 	say := func(when bool, format string, args ...any) {

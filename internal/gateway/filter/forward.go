@@ -12,11 +12,11 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// maxForwarded bounds the body of the answer that a client gets of the server that was asked about it.
+// maxForwarded limits the body of an auth server's response that is forwarded to the client.
 const maxForwarded = 64 << 10
 
-// asked asks another server whether a request may go on.
-type asked struct {
+// forwardAuthStep asks another server whether a request may proceed.
+type forwardAuthStep struct {
 	url     string
 	via     http.RoundTripper
 	headers []string
@@ -28,7 +28,7 @@ func forwardAuth(r *holdfast.Route, opt Options) (step, error) {
 		return nil, nil
 	}
 	f := r.Auth.Forward
-	a := &asked{url: f.URL, timeout: time.Duration(f.Timeout)}
+	a := &forwardAuthStep{url: f.URL, timeout: time.Duration(f.Timeout)}
 	for _, name := range f.Headers {
 		a.headers = append(a.headers, http.CanonicalHeaderKey(name))
 	}
@@ -44,14 +44,14 @@ func forwardAuth(r *holdfast.Route, opt Options) (step, error) {
 	return a, nil
 }
 
-func (a *asked) admit(ctx context.Context, r *message.Request) *Answer {
+func (a *forwardAuthStep) admit(ctx context.Context, r *message.Request) *Answer {
 	resp, err := a.ask(ctx, r)
 	if err != nil {
 		return unavailable("whoever decides about this request does not answer")
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {
-		return passAnswer(resp)
+		return passResponse(resp)
 	}
 	DropFields(r.Header, a.headers)
 	for _, name := range a.headers {
@@ -64,18 +64,19 @@ func (a *asked) admit(ctx context.Context, r *message.Request) *Answer {
 }
 
 // waits implements slow.
-func (a *asked) waits(*message.Request) bool { return true }
+func (a *forwardAuthStep) waits(*message.Request) bool { return true }
 
-// unasked are header fields of a request that are not those of the question about it.
-var unasked = []string{
+// omittedHeaders are the request headers that are not sent to the auth server.
+var omittedHeaders = []string{
 	"Connection", "Content-Length", "Content-Encoding", "Content-Type", "Expect", "Keep-Alive", "Proxy-Authenticate",
 	"Proxy-Authorization", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Range", "If-Match",
 	"If-None-Match", "If-Modified-Since", "If-Unmodified-Since", "If-Range", "Forwarded", "X-Forwarded-Uri",
 	"X-Forwarded-Method", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-For", "X-Real-Ip",
 }
 
-// ask sends the head of r, in no other words than the client's, and says what it was about in X-Forwarded headers.
-func (a *asked) ask(ctx context.Context, r *message.Request) (*http.Response, error) {
+// ask sends r's headers to the auth server and describes the original request in X-Forwarded
+// headers.
+func (a *forwardAuthStep) ask(ctx context.Context, r *message.Request) (*http.Response, error) {
 	client := http.Client{
 		Transport: a.via, Timeout: a.timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -87,7 +88,7 @@ func (a *asked) ask(ctx context.Context, r *message.Request) (*http.Response, er
 	for name, value := range r.Header.Each {
 		req.Header.Add(name, value)
 	}
-	DropFields(message.HTTP(req.Header), unasked)
+	DropFields(message.HTTP(req.Header), omittedHeaders)
 	for name, value := range map[string]string{
 		"X-Forwarded-Method": r.Method, "X-Forwarded-Proto": r.Scheme(), "X-Forwarded-Host": r.Host,
 		"X-Forwarded-Uri": r.Target(), "X-Forwarded-For": r.Client.String(),
@@ -101,11 +102,12 @@ func (a *asked) ask(ctx context.Context, r *message.Request) (*http.Response, er
 	return resp, nil
 }
 
-// passAnswer returns the answer of whoever was asked for the client: a login page, a redirect, a refusal.
-func passAnswer(resp *http.Response) *Answer {
+// passResponse converts the auth server's response, such as a login page, redirect or denial, into
+// the client's.
+func passResponse(resp *http.Response) *Answer {
 	out := &Answer{Status: resp.StatusCode}
 	for name, value := range message.HTTP(resp.Header).Each {
-		if !slices.Contains(unasked, name) || name == "Content-Type" || name == "Content-Encoding" {
+		if !slices.Contains(omittedHeaders, name) || name == "Content-Type" || name == "Content-Encoding" {
 			out.Header.Add(name, value)
 		}
 	}

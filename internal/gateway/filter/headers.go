@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// edits are changes of a header.
+// edits is a list of header changes.
 type edits struct {
 	remove   []string
 	set, add []message.Field
@@ -27,7 +27,7 @@ func newEdits(e *holdfast.HeaderEdits) *edits {
 	return &edits{remove: e.Remove, set: fields(e.Set), add: fields(e.Add)}
 }
 
-// apply edits h. Host is not in it: see host. It may be called on nil.
+// apply edits h. Host is handled separately, by host. It may be called on nil.
 func (e *edits) apply(h message.Header) {
 	if e == nil {
 		return
@@ -45,7 +45,7 @@ func (e *edits) apply(h message.Header) {
 	}
 }
 
-// host returns what Host is set to, or what it was.
+// host returns the configured Host, or was if there is none.
 func (e *edits) host(was string) string {
 	for _, f := range e.set {
 		if f.Name == "Host" {
@@ -55,7 +55,7 @@ func (e *edits) host(was string) string {
 	return was
 }
 
-// headWriter calls final before the header of the final answer is written.
+// headWriter calls final before the final response header is written.
 type headWriter struct {
 	http.ResponseWriter
 	final func(h http.Header, status int)
@@ -83,7 +83,7 @@ func (w *headWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 // isFinal reports whether no other status follows.
 func isFinal(status int) bool { return status >= 200 || status == http.StatusSwitchingProtocols }
 
-// vary notes that the answer depends on a request header.
+// vary adds name to the response's Vary header.
 func vary(h message.Header, name string) {
 	for _, line := range h.Values("Vary") {
 		for part := range strings.SplitSeq(line, ",") {

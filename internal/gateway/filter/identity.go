@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/token"
 )
 
-// identity lets in whoever brings a good token or key.
+// identity admits requests that have a valid token or API key.
 type identity struct {
 	realm  string
 	tokens *bearer  // nil: none
@@ -21,7 +21,7 @@ type identity struct {
 	fills  []string // header fields that only the gateway sets
 }
 
-// userHeader is where a replica finds the name of an API key or of a user.
+// userHeader passes the name of the user or API key to the replica.
 const userHeader = "X-Forwarded-User"
 
 func identify(r *holdfast.Route, opt Options) (step, error) {
@@ -57,7 +57,7 @@ func (id *identity) admit(ctx context.Context, r *message.Request) *Answer {
 	case id.tokens != nil:
 		fields, err = id.tokens.check(ctx, r)
 	default:
-		err = errNothing
+		err = errNoCredentials
 	}
 	if err != nil {
 		return id.refuse(err)
@@ -68,7 +68,7 @@ func (id *identity) admit(ctx context.Context, r *message.Request) *Answer {
 	return nil
 }
 
-// waits implements slow: a token that was not seen before is verified, perhaps with keys that are yet to be fetched.
+// waits implements slow: an uncached token must be verified, which may require fetching keys.
 func (id *identity) waits(r *message.Request) bool {
 	if id.tokens == nil || id.keys != nil && id.keys.given(r) {
 		return false
@@ -77,14 +77,14 @@ func (id *identity) waits(r *message.Request) bool {
 	return err == nil && id.tokens.Known(text) == nil
 }
 
-// Why a request is refused, beside what package token says.
+// Authentication errors, in addition to those of package token.
 var (
-	errNothing = errors.New("a token or key is needed here")
-	errKey     = errors.New("the key is not known")
-	errTwice   = errors.New("there is more than one token")
+	errNoCredentials = errors.New("a token or key is needed here")
+	errKey           = errors.New("the key is not known")
+	errTwice         = errors.New("there is more than one token")
 )
 
-// refuse answers as RFC 6750 §3 says.
+// refuse returns the error response specified by RFC 6750 §3.
 func (id *identity) refuse(err error) *Answer {
 	if errors.Is(err, token.ErrUnavailable) {
 		return unavailable("tokens cannot be verified now")
@@ -94,13 +94,13 @@ func (id *identity) refuse(err error) *Answer {
 	case errors.Is(err, errTwice):
 		status = http.StatusBadRequest
 		challenge += `, error="invalid_request"`
-	case !errors.Is(err, errNothing) && !errors.Is(err, errKey):
+	case !errors.Is(err, errNoCredentials) && !errors.Is(err, errKey):
 		challenge += `, error="invalid_token", error_description="` + quotable(err.Error()) + `"`
 	}
 	return Plain(status, err.Error(), message.Field{Name: "WWW-Authenticate", Value: challenge})
 }
 
-// quotable returns text with nothing that ends a quoted string.
+// quotable removes the characters that are unsafe in a quoted string.
 func quotable(text string) string {
 	return strings.Map(func(c rune) rune {
 		if c < ' ' || c > '~' || c == '"' || c == '\\' {
@@ -110,7 +110,7 @@ func quotable(text string) string {
 	}, text)
 }
 
-// apiKeys knows the digests of keys.
+// apiKeys maps key digests to names.
 type apiKeys struct {
 	header string
 	names  map[[sha256.Size]byte]string
@@ -147,7 +147,8 @@ func parseKeys(data []byte) (map[[sha256.Size]byte]string, error) {
 
 func (k *apiKeys) given(r *message.Request) bool { return len(r.Header.Values(k.header)) > 0 }
 
-// check returns whose key the request has. The replica does not see the key.
+// check verifies the request's key and returns a header field with its name. It removes the key
+// from the request.
 func (k *apiKeys) check(r *message.Request) ([]token.Field, error) {
 	values := r.Header.Values(k.header)
 	if len(values) != 1 {

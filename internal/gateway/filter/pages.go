@@ -13,13 +13,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// page is the body of an answer.
+// page is the body of an error or maintenance response.
 type page struct {
 	kind string
 	body []byte
 }
 
-// pageTypes are media types by the end of a file's name; others are told from the content.
+// pageTypes maps file name suffixes to media types. Other types are detected from the content.
 var pageTypes = map[string]string{
 	"html": "text/html; charset=utf-8", "htm": "text/html; charset=utf-8", "json": "application/json",
 	"txt": "text/plain; charset=utf-8", "svg": "image/svg+xml", "xml": "application/xml",
@@ -41,7 +41,7 @@ func (p *page) header() message.Fields {
 	return message.Fields{{Name: "Content-Type", Value: p.kind}, {Name: "Cache-Control", Value: "no-store"}}
 }
 
-// write answers with p in the place of another body.
+// write sends p in place of the original body.
 func (p *page) write(w http.ResponseWriter, status int) {
 	h := w.Header()
 	for _, name := range []string{
@@ -54,7 +54,7 @@ func (p *page) write(w http.ResponseWriter, status int) {
 	a.Write(w)
 }
 
-// pages are the pages of a route by status; index 0 to 9 are those of whole classes.
+// pages holds a route's error pages by status. Keys 0 to 9 stand for whole status classes.
 type pages map[int]*page
 
 func errorPages(r *holdfast.Route, opt Options) (pages, error) {
@@ -86,7 +86,7 @@ func (p pages) of(status int) *page {
 	return p[status/100]
 }
 
-// pageWriter puts pages in the place of errors' bodies.
+// pageWriter replaces the bodies of error responses with error pages.
 type pageWriter struct {
 	http.ResponseWriter
 	pages    pages
@@ -120,8 +120,8 @@ func (w *pageWriter) Write(p []byte) (int, error) {
 // Unwrap lets http.ResponseController flush and hijack.
 func (w *pageWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// closed answers that the service is being worked on.
-type closed struct {
+// maintenanceStep responds with a maintenance page.
+type maintenanceStep struct {
 	page  *page
 	allow []netip.Prefix
 	after string
@@ -132,7 +132,7 @@ func maintenance(r *holdfast.Route, opt Options) (step, error) {
 	if m == nil {
 		return nil, nil
 	}
-	c := &closed{page: &page{kind: "text/plain; charset=utf-8", body: []byte("down for maintenance\n")}}
+	c := &maintenanceStep{page: &page{kind: "text/plain; charset=utf-8", body: []byte("down for maintenance\n")}}
 	var err error
 	if m.Page != nil {
 		if c.page, err = newPage(*m.Page, opt); err != nil {
@@ -148,7 +148,7 @@ func maintenance(r *holdfast.Route, opt Options) (step, error) {
 	return c, nil
 }
 
-func (c *closed) admit(_ context.Context, r *message.Request) *Answer {
+func (c *maintenanceStep) admit(_ context.Context, r *message.Request) *Answer {
 	if contains(c.allow, r.Client) {
 		return nil
 	}

@@ -38,7 +38,8 @@ func newPath(r *holdfast.Route, normal func(string) string) (*path, error) {
 	}
 }
 
-// Rewrite returns what a replica of r sees of path p; normal is Options.Normal. It is p when r's rules cannot be compiled.
+// Rewrite applies r's rewrite to path p; normal is as in Options.Normal. It returns p if the
+// rewrite does not compile.
 func Rewrite(r *holdfast.Route, p string, normal func(string) string) string {
 	rules, err := newPath(r, normal)
 	if err != nil {
@@ -47,7 +48,8 @@ func Rewrite(r *holdfast.Route, p string, normal func(string) string) string {
 	return rules.rewrite(p)
 }
 
-// rewrite returns p rewritten; it starts with "/", and has nothing in it that ends a path or its line.
+// rewrite returns the rewritten path. It starts with "/" and contains no character that would end a
+// path or the request line.
 func (p *path) rewrite(text string) string {
 	switch {
 	case p.regexp != nil:
@@ -67,7 +69,7 @@ func (p *path) rewrite(text string) string {
 	return text
 }
 
-// redirect answers with another place for the request.
+// redirect responds with a redirect.
 type redirect struct {
 	*holdfast.Redirect
 	path  *path
@@ -89,7 +91,8 @@ func (d *redirect) admit(_ context.Context, r *message.Request) *Answer {
 	return Plain(d.Code, http.StatusText(d.Code), message.Field{Name: "Location", Value: d.location(r)})
 }
 
-// location is always an absolute URL: a path that starts with "//" would name a host.
+// location always returns an absolute URL, because a path that starts with "//" would be read as a
+// host.
 func (d *redirect) location(r *message.Request) string {
 	to := d.Path
 	if to == "" {

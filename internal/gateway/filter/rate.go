@@ -14,11 +14,12 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// maxBuckets bounds how many clients a limit remembers.
+// maxBuckets limits how many clients a rate limiter tracks.
 const maxBuckets = 1 << 16
 
-// Rate is a token bucket for each client, as the generic cell rate algorithm: of a bucket it keeps only when it will be full
-// again. What other gateways let through is taken from it as well. Safe for concurrent use.
+// Rate is a per-client token bucket implemented with the generic cell rate algorithm: it stores
+// only the time at which each bucket will be full again. The usage of other gateways is deducted
+// too. Safe for concurrent use.
 type Rate struct {
 	by, header string
 	step       time.Duration // one token
@@ -27,10 +28,10 @@ type Rate struct {
 
 	mu    sync.Mutex
 	full  map[uint64]time.Time // buckets that are not full
-	taken map[uint64]int       // let through here, and not told yet
+	usage map[uint64]int       // local usage that has not been reported yet
 }
 
-// Taken is how many requests of a key's a gateway let through.
+// Usage is the number of requests that a gateway admitted for one key.
 type Taken struct {
 	Key uint64 `json:"k"` // the same at all gateways
 	N   int    `json:"n"`
@@ -47,7 +48,7 @@ func rateLimit(r *holdfast.Route, opt Options) (step, error) {
 	}
 	return &Rate{
 		by: l.By, header: l.Header, step: step, depth: step * time.Duration(max(l.Burst, 1)), now: opt.Now,
-		full: map[uint64]time.Time{}, taken: map[uint64]int{},
+		full: map[uint64]time.Time{}, usage: map[uint64]int{},
 	}, nil
 }
 
@@ -59,7 +60,8 @@ func (l *Rate) admit(_ context.Context, r *message.Request) *Answer {
 	return nil
 }
 
-// key returns whose bucket a request takes from. Of tokens of clients it is a digest, so that they are not kept.
+// key returns the key of a request's bucket. Header values are hashed so that credentials are not
+// retained.
 func (l *Rate) key(r *message.Request) uint64 {
 	switch {
 	case l.by == "route":
@@ -78,7 +80,7 @@ func (l *Rate) key(r *message.Request) uint64 {
 	return binary.BigEndian.Uint64(b[:8])
 }
 
-// take takes a token of key's bucket, and returns 0, or how long there will be none.
+// take takes a token from key's bucket and returns 0, or returns the time until one is available.
 func (l *Rate) take(key uint64, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -87,8 +89,8 @@ func (l *Rate) take(key uint64, now time.Time) time.Duration {
 		return over
 	}
 	l.putLocked(key, full, now)
-	if _, ok := l.taken[key]; ok || len(l.taken) < maxBuckets {
-		l.taken[key]++
+	if _, ok := l.usage[key]; ok || len(l.usage) < maxBuckets {
+		l.usage[key]++
 	}
 	return 0
 }
@@ -108,8 +110,8 @@ func (l *Rate) putLocked(key uint64, full, now time.Time) {
 	l.full[key] = full
 }
 
-// forgetLocked drops the buckets that are full again, and then any until a quarter of the room is free: so many strangers
-// come before it is looked through again.
+// forgetLocked drops the full buckets, then arbitrary ones until a quarter of the capacity is free.
+// That spreads the cost of the scan over many new clients.
 func (l *Rate) forgetLocked(now time.Time) {
 	for key, full := range l.full {
 		if !full.After(now) {
@@ -124,26 +126,28 @@ func (l *Rate) forgetLocked(now time.Time) {
 	}
 }
 
-// Taken returns what was let through here since it was last called, of up to most keys: the rest is told the next time.
+// Usage returns the local usage since the last call, for up to most keys. The rest is left for the
+// next call.
 func (l *Rate) Taken(most int) []Taken {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var all []Taken
-	for key, n := range l.taken {
+	for key, n := range l.usage {
 		if len(all) == most {
 			break
 		}
 		all = append(all, Taken{key, n})
-		delete(l.taken, key)
+		delete(l.usage, key)
 	}
 	return all
 }
 
-// maxDebt bounds for how long a bucket may stay empty for what other gateways let through: with a report of each four times
-// a second, what 50 gateways that are all asked for more than the limit let through between two of them.
+// maxDebt limits how long other gateways' usage can keep a bucket empty. With four reports a
+// second, it covers what 50 overloaded gateways admit between two reports.
 const maxDebt = 15 * time.Second
 
-// Take takes what another gateway let through: more than there is, if need be, so that the limit holds over time.
+// ApplyUsage deducts another gateway's usage. A bucket may go into debt, so that the limit holds
+// over time.
 func (l *Rate) Take(all []Taken) {
 	now := l.now()
 	last := now.Add(l.depth + maxDebt)

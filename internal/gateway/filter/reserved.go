@@ -12,9 +12,9 @@ func Guards(r *holdfast.Route) bool {
 	return r.Auth != nil || r.BasicAuth != nil || len(r.Allow)+len(r.Deny) > 0
 }
 
-// Reserved returns the headers with which a client could get around r's access rules by another route to the same
-// service: those that tell who the client is, and those that some frameworks read in place of the path. It returns nil
-// for a route without such rules.
+// Reserved returns the headers that would let a client bypass r's access rules through another
+// route to the same service: identity headers, and headers that some frameworks use instead of the
+// path. It returns nil for a route without access rules.
 func Reserved(r *holdfast.Route) []string {
 	if !Guards(r) {
 		return nil
@@ -34,8 +34,8 @@ func Reserved(r *holdfast.Route) []string {
 	return names
 }
 
-// IsCredential reports whether clients of r, which may be nil, send credentials in the header name. Those are verified
-// by whoever reads them, so they pass even if they are Reserved.
+// IsCredential reports whether clients of r, which may be nil, send credentials in the header name.
+// Whatever reads credentials verifies them, so they are forwarded even if they are Reserved.
 func IsCredential(r *holdfast.Route, name string) bool {
 	if sameField(name, "Authorization") || sameField(name, "Cookie") {
 		return true

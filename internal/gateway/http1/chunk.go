@@ -1,16 +1,17 @@
 package http1
 
-// Chunks finds the end of a chunked body that passes by. Its zero value is at the start of one.
+// Chunks scans a streamed chunked body to find its end. The zero value is ready to use.
 //
-// It is strict: sizes of at most 15 hexadecimal digits, CRLF everywhere, extensions of printable characters and bounded,
-// trailers like header lines and none that changes the message's framing or destination.
+// It is strict: sizes have at most 15 hexadecimal digits, all lines end in CRLF, and extensions are
+// printable and limited in length. Trailers must be valid header lines and may not affect the
+// message's framing or destination.
 type Chunks struct {
 	Data  int64 // bytes of chunk data so far
 	left  int64 // bytes of chunk data still to come, or the size being read
 	count int32 // digits of the size, bytes of extension, or bytes of trailers
 	nname int16
 	state chunkState
-	name  [17]byte // of a trailer; longer names are none that matter
+	name  [17]byte // the current trailer's name; longer names are never special
 }
 
 type chunkState uint8
@@ -35,8 +36,8 @@ const (
 	maxTrailers  = 8 << 10
 )
 
-// Scan reads p as the next part of the body and returns how much of it belongs to the body, which is all of it unless
-// done is true: then the body ends there.
+// Scan scans p as the next part of the body and returns how many bytes belong to the body. That is
+// all of p unless done is true, in which case the body ends after n bytes.
 func (c *Chunks) Scan(p []byte) (n int, done bool, err error) {
 	for n < len(p) {
 		if c.state == chunkData {
@@ -59,8 +60,8 @@ func (c *Chunks) Scan(p []byte) (n int, done bool, err error) {
 	return n, false, nil
 }
 
-// Next reads p, which is not empty, as Scan does, up to the end of the first run of chunk data, which it returns. The lines
-// of trailers are appended to trailers.
+// Next is like Scan but stops after the first run of chunk data and returns it. p must not be
+// empty. Trailer lines are appended to trailers.
 func (c *Chunks) Next(p []byte, trailers *[]byte) (data []byte, n int, done bool, err error) {
 	for n < len(p) {
 		if c.state == chunkData {

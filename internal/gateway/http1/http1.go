@@ -1,12 +1,12 @@
-// Package http1 parses HTTP/1 messages in place: no byte is copied and nothing is allocated. It is strict where RFC 9112
-// allows it to be, so that no replica can read a message otherwise than the gateway did.
+// Package http1 parses HTTP/1 messages in place, without copying or allocating. It is as strict as
+// RFC 9112 allows, so that a replica cannot interpret a message differently from the gateway.
 //
 // May import only the standard library.
 package http1
 
 import "bytes"
 
-// Error is why a message is refused, with the status that tells the client.
+// Error is a parse error, with the status to send to the client.
 type Error struct {
 	Status int
 	Text   string
@@ -14,7 +14,7 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-// What makes a message bad.
+// Parse errors.
 var (
 	errRequestLine = &Error{400, "malformed request line"}
 	errVersion     = &Error{505, "HTTP version is not supported"}
@@ -64,7 +64,7 @@ func (f *fields) forward(from, to int) error {
 	return nil
 }
 
-// nominate notes a name of a Connection header.
+// nominate records a name listed in a Connection header.
 func (f *fields) nominate(from, to int) error {
 	if f.nnom == len(f.nominated) {
 		return errTooLarge
@@ -74,7 +74,7 @@ func (f *fields) nominate(from, to int) error {
 	return nil
 }
 
-// dropNominated takes the lines that Connection names out of what is kept.
+// dropNominated stops forwarding the lines that Connection lists.
 func (f *fields) dropNominated(buf []byte) error {
 	if f.nnom == 0 {
 		return nil
@@ -108,7 +108,7 @@ func (f *fields) isNominated(buf, name []byte) bool {
 // line is one header line: buf[from:to], CRLF included.
 type line struct{ from, colon, valueFrom, valueTo, to int }
 
-// Results of nextLine that are no error.
+// Non-error results of nextLine.
 const (
 	lineField = iota
 	lineEnd   // the empty line that ends the head
@@ -155,7 +155,7 @@ func nextLine(buf []byte, at int, l *line) (int, error) {
 	return lineField, nil
 }
 
-// field names that matter to a proxy.
+// field classifies the header names that matter to a proxy.
 type field int
 
 const (
@@ -167,10 +167,10 @@ const (
 	upgrade
 	expect
 	hopByHop // dropped
-	claimed  // what a client may not claim about itself: dropped from requests
+	claimed  // client identity, set only by the gateway; dropped from requests
 )
 
-// fieldOf tells which field name is.
+// fieldOf classifies name.
 func fieldOf(name []byte) field {
 	switch len(name) {
 	case 2:
@@ -220,8 +220,8 @@ func (f field) or(g field) field {
 	return g
 }
 
-// foldedIs reports whether b is want, which is in lower case, whatever b's ASCII case. Unlike bytes.EqualFold it takes no
-// other letter for an ASCII one.
+// foldedIs reports whether b equals the lower-case string want, ignoring ASCII case. Unlike
+// bytes.EqualFold, it does not fold non-ASCII letters.
 func foldedIs(b []byte, want string) bool {
 	if len(b) != len(want) {
 		return false
@@ -316,7 +316,8 @@ func eachToken(buf []byte, from, to int, f func(from, to int) error) error {
 	return nil
 }
 
-// Complete reports whether buf may hold a whole head: an empty line ends in it, in what comes after the first old bytes.
+// Complete reports whether buf may hold a complete head, that is, whether an empty line ends after
+// its first old bytes.
 func Complete(buf []byte, old int) bool {
 	tail := buf[max(0, old-3):]
 	return bytes.Contains(tail, []byte("\n\r\n")) || bytes.Contains(tail, []byte("\n\n"))
@@ -325,14 +326,15 @@ func Complete(buf []byte, old int) bool {
 // Token reports whether c may be part of a token (RFC 9110 §5.6.2).
 func Token(c byte) bool { return tokens[c] }
 
-// Special reports whether name is of a field that a proxy must understand, or looks like one to some servers: such a field
-// has no place among trailers.
+// Special reports whether name is a field that a proxy must interpret, or that some servers would
+// confuse with one. Such fields are not allowed in trailers.
 func Special(name []byte) bool { return fieldOf(name) != other || disguised(name) }
 
 // Lower returns c in lower case, if it is an ASCII letter.
 func Lower(c byte) byte { return fold(c) }
 
-// EachLine calls emit with the name and the value of each of the header lines in text, which were found to be well-formed.
+// EachLine calls emit with the name and value of each header line in text, which must be
+// well-formed.
 func EachLine(text []byte, emit func(name, value []byte)) {
 	for len(text) > 0 {
 		end := bytes.IndexByte(text, '\n')

@@ -13,13 +13,14 @@ type Request struct {
 	Chunked bool
 	Sized   bool   // there was a Content-Length
 	Close   bool   // the client wants the connection closed after the response
-	Upgrade []byte // protocol that the client asks to change to; nil none
-	Expect  bool   // 100-continue, or something else to be dealt with before the body is read
+	Upgrade []byte // the requested upgrade protocol, or nil
+	Expect  bool   // there is an Expect header, such as 100-continue
 	Size    int    // of the head, in bytes
 
-	// Traceparent is the value of the one header of that name; nil when there is none, or are several.
+	// Traceparent is the traceparent header, or nil unless there is exactly one.
 	Traceparent []byte
-	// TakeTrace has traceparent and tracestate not forwarded; AppendTracestate has the latter. It is set before Parse.
+	// TakeTrace excludes traceparent and tracestate from the forwarded fields; AppendTracestate
+	// still returns the latter. Set it before Parse.
 	TakeTrace bool
 
 	fields
@@ -190,7 +191,7 @@ func (r *Request) field(buf []byte, l *line) error {
 	return nil
 }
 
-// trace notes what a line says of the trace that the request is part of, and reports whether it is about that.
+// trace records a trace context header and reports whether the line is one.
 func (r *Request) trace(name, value []byte, l *line) bool {
 	switch {
 	case len(name) == len("traceparent") && foldedIs(name, "traceparent"):
@@ -235,8 +236,9 @@ func (r *Request) option(buf []byte, from, to int) error {
 	return nil
 }
 
-// disguised reports whether name is, with "-" for "_", one that the gateway sets or that frames the message: servers that
-// hand headers on as CGI variables cannot tell the two apart.
+// disguised reports whether name, with "_" replaced by "-", is a field that the gateway sets or
+// that frames the message. Servers that expose headers as CGI variables cannot distinguish the two
+// spellings.
 func disguised(name []byte) bool {
 	var plain [24]byte
 	if len(name) > len(plain) || bytes.IndexByte(name, '_') < 0 {
@@ -251,12 +253,12 @@ func disguised(name []byte) bool {
 	return fieldOf(plain[:len(name)]) != other
 }
 
-// Claimed reports whether name is of a field that the gateway alone fills, since it tells who the client is, or one in
-// disguise: no rule is to see what a client says there.
+// Claimed reports whether name is a client identity field, which only the gateway may set, or a
+// disguised field. Filters must not see a client's values for these.
 func Claimed(name []byte) bool { return fieldOf(name) == claimed || disguised(name) }
 
-// protected reports whether a client may not have name dropped by naming it in Connection: the message's meaning would
-// change on the way.
+// protected reports whether name may not be dropped through Connection, because that would change
+// the message's meaning.
 func protected(name []byte) bool {
 	switch fieldOf(name) {
 	case host, contentLength, transferEncoding:
@@ -283,11 +285,12 @@ func (r *Request) finish(buf []byte) error {
 	return r.dropNominated(buf)
 }
 
-// AppendFields appends the header lines that are forwarded: all but those about the connection, the body's framing and
-// what a client may not claim.
+// AppendFields appends the forwarded header lines: all except connection, framing and client
+// identity fields.
 func (r *Request) AppendFields(to, buf []byte) []byte { return r.append(to, buf) }
 
-// Fields yields name and value of each header line of a head that Parse took, which is at the start of buf.
+// Fields yields the name and value of each header line of the parsed head, which is at the start of
+// buf.
 func (r *Request) Fields(buf []byte) func(yield func(name, value []byte) bool) {
 	return func(yield func(name, value []byte) bool) {
 		at := bytes.IndexByte(buf[2:], '\n') + 3 // an empty line may come first
@@ -302,7 +305,7 @@ func (r *Request) Fields(buf []byte) func(yield func(name, value []byte) bool) {
 	}
 }
 
-// Folded reports whether name is want, which is in lower case, whatever name's ASCII case.
+// Folded reports whether name equals the lower-case string want, ignoring ASCII case.
 func Folded(name []byte, want string) bool { return foldedIs(name, want) }
 
 func (f *fields) append(to, buf []byte) []byte {

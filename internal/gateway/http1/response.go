@@ -7,12 +7,13 @@ type Response struct {
 	Status  int
 	Reason  []byte // what follows the version in the status line: " 200 OK"
 	Minor   int
-	Length  int64 // of the body as announced; -1 when neither Content-Length nor chunked say so
+	Length  int64 // Content-Length; -1 if absent or chunked
 	Chunked bool
 	Close   bool // the connection cannot be used again
 	Upgrade bool // Connection: upgrade
 	Size    int  // of the head, in bytes
-	// DropHSTS has Strict-Transport-Security not forwarded, DropAltSvc Alt-Svc. They are set before Parse.
+	// DropHSTS and DropAltSvc exclude Strict-Transport-Security and Alt-Svc from the forwarded
+	// fields. Set them before Parse.
 	DropHSTS, DropAltSvc bool
 
 	fields
@@ -143,10 +144,11 @@ func (r *Response) finish(buf []byte) error {
 	return r.dropNominated(buf)
 }
 
-// AppendFields appends the header lines that are forwarded: all but those about the connection and the body's framing.
+// AppendFields appends the forwarded header lines: all except connection and framing fields.
 func (r *Response) AppendFields(to, buf []byte) []byte { return r.append(to, buf) }
 
-// Bodyless reports whether a response to a request with this method has no body whatever its head says (RFC 9112 §6.3).
+// Bodyless reports whether the response has no body regardless of its headers (RFC 9112 §6.3). head
+// is true if the request method was HEAD.
 func (r *Response) Bodyless(head bool) bool {
 	return head || r.Status < 200 || r.Status == 204 || r.Status == 304
 }

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Feed takes what came from the client: all whole frames at the start of p, whose length it returns. The rest is to be
-// fed again with what follows it. An error, always an *Error, ends the connection once Out is written.
+// Feed processes the complete frames at the start of p and returns their length. The caller must
+// pass the rest again, with more data. An error is always an *Error; the caller must then write Out
+// and close the connection.
 func (c *Conn) Feed(p []byte, now time.Duration) (int, error) {
 	c.now = now
 	n, err := c.preface(p)
@@ -31,7 +32,7 @@ func (c *Conn) Feed(p []byte, now time.Duration) (int, error) {
 	return n, err
 }
 
-// preface takes what of the preface is still to come, and returns its length.
+// preface consumes the remainder of the connection preface and returns its length.
 func (c *Conn) preface(p []byte) (int, error) {
 	if c.begun == len(Preface) {
 		return 0, nil
@@ -46,7 +47,7 @@ func (c *Conn) preface(p []byte) (int, error) {
 
 func (c *Conn) frame(h header, p []byte) error {
 	switch {
-	case !c.settled && (h.kind != frameSettings || h.has(flagAck)):
+	case !c.gotSettings && (h.kind != frameSettings || h.has(flagAck)):
 		return &Error{ProtocolError, "the first frame is no SETTINGS"}
 	case c.blockID != 0 && (h.kind != frameContinuation || h.stream != c.blockID):
 		return &Error{ProtocolError, "a frame within a header block"}
@@ -73,12 +74,12 @@ func (c *Conn) frame(h header, p []byte) error {
 	case frameContinuation:
 		return c.continuation(h, p)
 	}
-	return c.noise() // an extension: RFC 9113 §5.5
+	return c.chargeOverhead() // an extension: RFC 9113 §5.5
 }
 
-// noise counts a frame that serves no request.
-func (c *Conn) noise() error {
-	if !c.patience.spend(costOfNoise, c.now) {
+// chargeOverhead charges the abuse budget for a frame that serves no request.
+func (c *Conn) chargeOverhead() error {
+	if !c.budget.spend(costOfOverhead, c.now) {
 		return &Error{EnhanceYourCalm, "too many frames that serve no request"}
 	}
 	return nil
@@ -126,14 +127,15 @@ func (c *Conn) data(h header, p []byte) error {
 		return c.streamError(s, ProtocolError)
 	}
 	if len(body) == 0 && !end {
-		if err := c.noise(); err != nil {
+		if err := c.chargeOverhead(); err != nil {
 			return err
 		}
 	}
 	return c.body(s, body, int64(len(p)-len(body)), end)
 }
 
-// body passes on a part of s's body that came with padding.
+// body passes part of s's body to the handler. padding is the number of padding bytes that came
+// with it.
 func (c *Conn) body(s *Stream, p []byte, padding int64, end bool) error {
 	id := s.ID
 	if padding > 0 {
@@ -166,21 +168,21 @@ func (c *Conn) onClosed(id uint32, kind frame) error {
 		return nil
 	}
 	c.rst(id, StreamClosed)
-	return c.calm()
+	return c.chargeReset()
 }
 
-// streamError ends a stream whose client broke the rules.
+// streamError resets a stream after a protocol violation by the client.
 func (c *Conn) streamError(s *Stream, code Code) error {
 	c.rst(s.ID, code)
 	c.remove(s, byServer)
 	c.handler.Reset(s)
 	c.recycle(s)
-	return c.calm()
+	return c.chargeReset()
 }
 
-// calm counts a stream that ended before its time.
-func (c *Conn) calm() error {
-	if !c.patience.spend(costOfReset, c.now) {
+// chargeReset charges the abuse budget for a stream that was reset.
+func (c *Conn) chargeReset() error {
+	if !c.budget.spend(costOfReset, c.now) {
 		return &Error{EnhanceYourCalm, "too many streams are reset"}
 	}
 	return nil
@@ -217,7 +219,7 @@ func (c *Conn) reset(h header, p []byte) error {
 	c.remove(s, byClient)
 	c.handler.Reset(s)
 	c.recycle(s)
-	return c.calm()
+	return c.chargeReset()
 }
 
 // forget drops s.
@@ -245,8 +247,8 @@ func (c *Conn) setting(h header, p []byte) error {
 	case h.has(flagAck):
 		return nil
 	}
-	c.settled = true
-	if err := c.noise(); err != nil {
+	c.gotSettings = true
+	if err := c.chargeOverhead(); err != nil {
 		return err
 	}
 	for ; len(p) > 0; p = p[6:] {
@@ -276,7 +278,7 @@ func (c *Conn) set(id uint16, value uint32) error {
 	return nil
 }
 
-// setWindow changes what may be sent on streams: also on those that there are (RFC 9113 §6.9.2).
+// setWindow applies a new initial stream window, including to open streams (RFC 9113 §6.9.2).
 func (c *Conn) setWindow(value int64) error {
 	if value > maxWindow {
 		return &Error{FlowControl, "SETTINGS_INITIAL_WINDOW_SIZE is too large"}
@@ -307,7 +309,7 @@ func (c *Conn) pinged(h header, p []byte) error {
 		return nil
 	}
 	c.ping(flagAck, p)
-	return c.noise()
+	return c.chargeOverhead()
 }
 
 func (c *Conn) goneAway(h header) error {
@@ -317,7 +319,7 @@ func (c *Conn) goneAway(h header) error {
 	case h.length < 8:
 		return &Error{FrameSize, "GOAWAY is too short"}
 	}
-	return c.noise()
+	return c.chargeOverhead()
 }
 
 func (c *Conn) windowUpdate(h header, p []byte) error {

@@ -68,7 +68,7 @@ const (
 	settingExtendedConns = 8
 )
 
-// settings appends the server's settings and the rest of its window.
+// settings appends the server's SETTINGS and the WINDOW_UPDATE that enlarges the connection window.
 func (c *Conn) settings() {
 	all := [...]struct {
 		id    uint16

@@ -1,6 +1,6 @@
 package http2
 
-// maxPieces is how many frames a header block may come in: no client needs more for what HeadBytes allow.
+// maxPieces limits the frames per header block. No client needs more to send HeadBytes.
 const maxPieces = 32
 
 func (c *Conn) headers(h header, p []byte) error {
@@ -50,11 +50,12 @@ func (c *Conn) gather(p []byte) error {
 	return nil
 }
 
-// Reading reports whether the client is in the middle of a header block, or has not begun properly yet: what it is given
-// a time for.
-func (c *Conn) Reading() bool { return c.blockID != 0 || !c.settled }
+// Reading reports whether the client is in the middle of a header block or has not sent its
+// SETTINGS yet. The caller should apply a timeout to these states.
+func (c *Conn) Reading() bool { return c.blockID != 0 || !c.gotSettings }
 
-// headerBlock deals with a whole header block. Whatever becomes of it, it has to be decoded: the next ones build on it.
+// headerBlock handles a complete header block. It is decoded even if the stream is refused, because
+// later blocks depend on the HPACK state.
 func (c *Conn) headerBlock(id uint32, block []byte, end, self bool) error {
 	s := c.streams[id]
 	w := &c.shared.head
@@ -87,7 +88,7 @@ func (c *Conn) headerBlock(id uint32, block []byte, end, self bool) error {
 func (c *Conn) refuse(id uint32, code Code) error {
 	c.rst(id, code)
 	c.closed.add(id, byServer)
-	return c.calm()
+	return c.chargeReset()
 }
 
 // open begins the request in w.

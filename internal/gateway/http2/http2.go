@@ -1,7 +1,7 @@
-// Package http2 is the server's side of HTTP/2 connections (RFC 9113): frames, streams, flow control, and bounds for what
-// a client may ask for. It does no I/O and knows no clock: bytes and the time go in, bytes and calls of a Handler come out.
-// A request comes out as the head that it means in HTTP/1.1, so that one parser decides what any request is. In the steady
-// state nothing is allocated per request.
+// Package http2 implements the server side of HTTP/2 (RFC 9113): frames, streams, flow control and
+// limits on clients. It does no I/O and reads no clock: bytes and the time go in, bytes and Handler
+// calls come out. Requests are converted to HTTP/1.1 heads, so that one parser interprets all
+// requests. In the steady state it allocates nothing per request.
 //
 // May import only its own subpackages, gateway/http1 and the standard library.
 package http2
@@ -13,37 +13,37 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http2/hpack"
 )
 
-// Preface is what a client's side of a connection begins with (RFC 9113 §3.4).
+// Preface is the client connection preface (RFC 9113 §3.4).
 const Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-// Handler does what a Conn is asked for. Its methods may call the Conn's, but for Feed.
+// Handler receives a Conn's events. Its methods may call any method of the Conn except Feed.
 type Handler interface {
-	// Request begins a request. head is its head as HTTP/1.1 has it, valid until Request returns: with Content-Length or
-	// Transfer-Encoding when a body follows. Owner of s is the handler's to set.
+	// Request starts a request. head is in HTTP/1.1 format, has Content-Length or Transfer-Encoding
+	// if a body follows, and is valid until Request returns. The handler may set s.Owner.
 	Request(s *Stream, head []byte)
-	// TooLarge begins and ends a request whose head is too large.
+	// TooLarge is called instead of Request if the head is too large.
 	TooLarge(s *Stream)
-	// Body is the next part of s's body, valid until Body returns. Consumed gives the client room for more. When it is the
-	// last, s is Ended and End follows.
+	// Body delivers the next part of s's body, which is valid until Body returns. Call Consumed to
+	// let the client send more. For the last part, s.Ended is true and End follows.
 	Body(s *Stream, p []byte)
 	// End ends s's request. trailers are header lines, valid until End returns.
 	End(s *Stream, trailers []byte)
-	// Reset tells that s is no more, and may not be used any longer.
+	// Reset reports that s was reset. s must not be used afterwards.
 	Reset(s *Stream)
-	// Writable tells that the client takes more on s, or, when s is nil, on all streams together.
+	// Writable reports that s's send window has grown, or the connection's if s is nil.
 	Writable(s *Stream)
-	// Acked tells that the client knows that the server is Draining.
+	// Acked reports that the client has acknowledged Drain.
 	Acked()
 }
 
-// Limits bound a connection.
+// Limits are the limits of a connection.
 type Limits struct {
 	HeadBytes int  // of a request's head
-	Streams   int  // at once
-	Connect   bool // WebSockets may be asked for (RFC 8441)
+	Streams   int  // concurrent streams
+	Connect   bool // allow WebSockets (RFC 8441)
 }
 
-// Shared is what connections have in common that are used by one goroutine.
+// Shared is state shared by connections that are used from one goroutine.
 type Shared struct {
 	Limits
 	scratch hpack.Scratch
@@ -62,29 +62,29 @@ func NewShared(l Limits) *Shared {
 // Stream is one request and its response.
 type Stream struct {
 	ID    uint32
-	Owner any // the handler's
+	Owner any // for the handler's use
 
-	send   int64 // what the client takes
-	recv   int64 // what it may send
-	unsaid int64 // used of recv, and the client not told
-	length int64 // of the body that is still to come, as announced; -1 unknown
-	ended  bool  // the client's side
-	next   *Stream
+	send    int64 // send window
+	recv    int64 // receive window
+	unacked int64 // consumed but not yet returned in a WINDOW_UPDATE
+	length  int64 // declared body bytes still to come; -1 if unknown
+	ended   bool  // the client has ended its side
+	next    *Stream
 }
 
 // Ended reports whether the client has sent all of its request.
 func (s *Stream) Ended() bool { return s.ended }
 
 const (
-	maxFrame     = 16 << 10  // of payload, both ways: more is never asked for nor sent
-	StreamWindow = 256 << 10 // what a client may send on a stream before it is used
-	connWindow   = 1 << 20   // and on all streams
+	maxFrame     = 16 << 10  // payload size, in both directions; never raised
+	StreamWindow = 256 << 10 // receive window per stream
+	connWindow   = 1 << 20   // receive window per connection
 	maxWindow    = 1<<31 - 1
 )
 
 // Conn is one connection. Not safe for concurrent use.
 type Conn struct {
-	// Out is what is to be written. The user takes it off, and may take it in parts.
+	// Out is the pending output. The caller removes bytes as it writes them.
 	Out []byte
 
 	shared  *Shared
@@ -93,32 +93,32 @@ type Conn struct {
 	dec     hpack.Decoder
 	enc     hpack.Encoder
 	streams map[uint32]*Stream
-	last    uint32 // stream that the client began
+	last    uint32 // highest stream ID that the client opened
 	closed  closedStreams
 
-	send, recv, unsaid int64 // windows of the connection
-	initial            int64 // window of the client's streams
+	send, recv, unacked int64 // windows of the connection
+	initial             int64 // initial send window of streams
 
-	block     []byte // of the header block that is being read
-	blockID   uint32 // 0: none is
-	blockEnds bool   // its stream ends with it
+	block     []byte // the header block being read
+	blockID   uint32 // its stream; 0 if there is none
+	blockEnds bool   // it has END_STREAM
 	blockSelf bool   // its stream depends on itself
-	pieces    int    // of it
+	pieces    int    // its frame count
 
-	begun     int // bytes of the preface that came
-	settled   bool
-	draining  bool
-	refusing  bool // takes no new streams
-	patience  patience
-	headAt    int // where the HEADERS frame that is being written begins in Out
-	headOwner *Stream
+	begun       int // preface bytes received
+	gotSettings bool
+	draining    bool
+	refusing    bool // accepts no new streams
+	budget      abuseBudget
+	headAt      int // offset in Out of the HEADERS frame being written
+	headOwner   *Stream
 }
 
-// Start begins a connection: the server's settings are in Out.
+// Start initializes the connection and appends the server's settings to Out.
 func (c *Conn) Start(sh *Shared, h Handler, now time.Duration) {
 	*c = Conn{
 		Out: c.Out, shared: sh, handler: h, now: now, streams: map[uint32]*Stream{},
-		send: 65535, recv: connWindow, initial: 65535, patience: patience{left: patienceMax, at: now},
+		send: 65535, recv: connWindow, initial: 65535, budget: abuseBudget{left: budgetMax, at: now},
 	}
 	c.dec.Reset(hpack.DefaultTableSize)
 	c.enc.Reset()
@@ -135,7 +135,7 @@ func (c *Conn) Each(f func(*Stream)) {
 	}
 }
 
-// Code is why a stream or a connection ends (RFC 9113 §7).
+// Code is an HTTP/2 error code (RFC 9113 §7).
 type Code uint32
 
 // Codes that are used.
@@ -151,15 +151,15 @@ const (
 	Compression      Code = 9
 	EnhanceYourCalm  Code = 11
 	HTTP11Required   Code = 13
-	lastStreamOfAll       = 1<<31 - 1
-	patienceMax           = 1024
-	patiencePerSec        = 512
+	maxStreamID           = 1<<31 - 1
+	budgetMax             = 1024
+	budgetPerSec          = 512
 	costOfReset           = 4
-	costOfNoise           = 1
+	costOfOverhead        = 1
 	earnedByResponse      = 2
 )
 
-// Error is why a connection cannot go on. Its GOAWAY is in Out.
+// Error is a connection error. The GOAWAY frame has been appended to Out.
 type Error struct {
 	Code Code
 	Text string
@@ -167,25 +167,25 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("%s (HTTP/2 error %d)", e.Text, e.Code) }
 
-// patience is how much a client may do that costs more than it is good for: what it resets, and frames that are to be
-// answered and serve no request. It comes back with time, and with requests that are served to their end.
-type patience struct {
+// abuseBudget is a token bucket that limits costly client behavior: stream resets, and frames that
+// need a reply but serve no request. It refills over time and with each completed response.
+type abuseBudget struct {
 	left int64
 	at   time.Duration
 }
 
-// spend reports whether there was enough.
-func (p *patience) spend(cost int64, now time.Duration) bool {
-	if got := int64((now - p.at) * patiencePerSec / time.Second); got > 0 {
-		p.left, p.at = min(p.left+got, patienceMax), now
+// spend deducts cost and reports whether the budget covered it.
+func (p *abuseBudget) spend(cost int64, now time.Duration) bool {
+	if got := int64((now - p.at) * budgetPerSec / time.Second); got > 0 {
+		p.left, p.at = min(p.left+got, budgetMax), now
 	}
 	p.left -= cost
 	return p.left >= 0
 }
 
-func (p *patience) earn() { p.left = min(p.left+earnedByResponse, patienceMax) }
+func (p *abuseBudget) earn() { p.left = min(p.left+earnedByResponse, budgetMax) }
 
-// closedStreams are those that were closed last, with how.
+// closedStreams records the most recently closed streams and how each was closed.
 type closedStreams struct {
 	ids [32]uint32
 	how [32]closing
@@ -196,8 +196,8 @@ type closing uint8
 
 const (
 	unknown   closing = iota
-	byClient          // it ended its side or reset the stream: it may say nothing more
-	byServer          // what is still on its way is no error
+	byClient          // the client ended or reset it and may send nothing more
+	byServer          // frames still in transit are not an error
 	closedMax = uint8(len(closedStreams{}.ids))
 )
 

@@ -7,8 +7,9 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 )
 
-// headWriter makes the head that a header list means in HTTP/1.1. What RFC 9113 §8 calls malformed is bad; what else is
-// wrong with it is left to the parser of HTTP/1.1, but nothing gets past here that could make a line of its own.
+// headWriter converts a header list to an HTTP/1.1 head. It sets bad for what RFC 9113 §8 calls
+// malformed and leaves other checks to the HTTP/1.1 parser. It never lets through bytes that could
+// start a new line.
 type headWriter struct {
 	Limits
 	head   []byte
@@ -16,7 +17,7 @@ type headWriter struct {
 	parts  [pseudos][]byte // values of pseudo-header fields
 	have   [pseudos]bool
 
-	size     int   // as SETTINGS_MAX_HEADER_LIST_SIZE has it
+	size     int   // as defined for SETTINGS_MAX_HEADER_LIST_SIZE
 	length   int64 // Content-Length; -1 none
 	trailer  bool  // these are trailers
 	regular  bool  // the pseudo-header fields are over
@@ -81,8 +82,8 @@ func (w *headWriter) pseudo(name, value []byte) bool {
 	return true
 }
 
-// validPseudo reports whether value may be that of a pseudo-header field: nothing in it can end a request line or begin
-// another part of it.
+// validPseudo reports whether value is valid for a pseudo-header field. It must not be able to end
+// the request line or start another part of it.
 func validPseudo(i int, value []byte) bool {
 	for _, c := range value {
 		if c <= ' ' || c == 0x7f || i == method && !http1.Token(c) || i == scheme && !schemeByte(c) {
@@ -136,7 +137,7 @@ func (w *headWriter) header(name string, value []byte) {
 	w.head = append(append(w.head, value...), "\r\n"...)
 }
 
-// line takes a field that is no pseudo-header field. It reports whether the field may be there.
+// line adds a regular field and reports whether it is allowed.
 func (w *headWriter) line(name, value []byte) bool {
 	if w.trailer && http1.Special(name) {
 		return false
@@ -197,7 +198,8 @@ func (w *headWriter) finish(end bool) bool {
 	return true
 }
 
-// validName reports whether name may be that of a field: a token without capitals (RFC 9113 §8.2.1).
+// validName reports whether name is a valid field name: a token without upper-case letters (RFC
+// 9113 §8.2.1).
 func validName(name []byte) bool {
 	for _, c := range name {
 		if !http1.Token(c) || 'A' <= c && c <= 'Z' {
@@ -207,7 +209,7 @@ func validName(name []byte) bool {
 	return len(name) > 0
 }
 
-// validValue reports whether value may be that of a field.
+// validValue reports whether value is a valid field value.
 func validValue(value []byte) bool {
 	for _, c := range value {
 		if c == 0 || c == '\r' || c == '\n' {

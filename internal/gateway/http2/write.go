@@ -8,7 +8,7 @@ func (c *Conn) Respond(s *Stream, status int) {
 	c.Out = c.enc.Status(c.Out, status)
 }
 
-// Trailers begins what ends s's response after its body.
+// Trailers begins the trailers of s's response.
 func (c *Conn) Trailers(s *Stream) { c.beginHead(s) }
 
 func (c *Conn) beginHead(s *Stream) {
@@ -26,7 +26,8 @@ func (c *Conn) NumberField(name string, value int64) {
 	c.Out = c.enc.Append(c.Out, []byte(name), strconv.AppendInt(digits[:0], value, 10))
 }
 
-// EndHead ends the head, and the stream when end is true: s is no more then.
+// EndHead ends the head. If end is true, it also ends the stream, which must not be used
+// afterwards.
 func (c *Conn) EndHead(end bool) {
 	s := c.headOwner
 	c.headOwner = nil
@@ -42,7 +43,7 @@ func (c *Conn) EndHead(end bool) {
 	}
 }
 
-// split makes CONTINUATION frames of the head's end.
+// split moves the end of an oversized head into CONTINUATION frames.
 func (c *Conn) split(size int) {
 	start := c.headAt + headerSize
 	block := append([]byte(nil), c.Out[start:start+size]...)
@@ -64,11 +65,11 @@ func (c *Conn) split(size int) {
 // Room returns how many bytes may be written to s in one call of Data.
 func (c *Conn) Room(s *Stream) int { return int(max(min(c.send, s.send, maxFrame), 0)) }
 
-// Open reports whether the client takes anything on any stream.
+// Open reports whether the connection's send window is open.
 func (c *Conn) Open() bool { return c.send > 0 }
 
-// Data writes the next part of s's response, at most what Room says, and ends the stream when end is true: s is no more
-// then.
+// Data writes the next part of s's response, at most Room bytes. If end is true, it also ends the
+// stream, which must not be used afterwards.
 func (c *Conn) Data(s *Stream, p []byte, end bool) {
 	flags := uint8(0)
 	if end {
@@ -82,9 +83,10 @@ func (c *Conn) Data(s *Stream, p []byte, end bool) {
 	}
 }
 
-// done forgets a stream whose response is complete. A client that still sends is told that nobody needs it.
+// done frees a stream whose response is complete. If the client is still sending, the stream is
+// reset with NO_ERROR.
 func (c *Conn) done(s *Stream) {
-	c.patience.earn()
+	c.budget.earn()
 	if s.ended {
 		c.forget(s, byClient)
 		return
@@ -99,42 +101,42 @@ func (c *Conn) Abort(s *Stream, code Code) {
 	c.forget(s, byServer)
 }
 
-// Consumed tells that n bytes of s's body were used. s may be nil when it ended meanwhile.
+// Consumed reports that n bytes of s's body were consumed. s may be nil if the stream has ended.
 func (c *Conn) Consumed(s *Stream, n int64) {
 	c.used(n)
 	if s == nil || s.ended {
 		return
 	}
-	if s.unsaid += n; s.unsaid >= StreamWindow/2 {
-		c.window(s.ID, s.unsaid)
-		s.recv += s.unsaid
-		s.unsaid = 0
+	if s.unacked += n; s.unacked >= StreamWindow/2 {
+		c.window(s.ID, s.unacked)
+		s.recv += s.unacked
+		s.unacked = 0
 	}
 }
 
 // used gives back n bytes of the connection's window.
 func (c *Conn) used(n int64) {
-	if c.unsaid += n; c.unsaid >= connWindow/2 {
-		c.window(0, c.unsaid)
-		c.recv += c.unsaid
-		c.unsaid = 0
+	if c.unacked += n; c.unacked >= connWindow/2 {
+		c.window(0, c.unacked)
+		c.recv += c.unacked
+		c.unacked = 0
 	}
 }
 
 const drainPing = "drained?"
 
-// Drain tells the client to begin no more streams here. Those that are on their way are still taken: Acked tells when no
-// more can be (RFC 9113 §6.8).
+// Drain tells the client to open no more streams. Streams already in transit are still accepted;
+// Handler.Acked is called when no more can arrive (RFC 9113 §6.8).
 func (c *Conn) Drain() {
 	if c.draining {
 		return
 	}
 	c.draining = true
-	c.goAway(lastStreamOfAll, NoError, "")
+	c.goAway(maxStreamID, NoError, "")
 	c.ping(0, []byte(drainPing))
 }
 
-// Refuse takes no new streams from now on, and tells the client which was the last.
+// Refuse stops accepting streams and sends a GOAWAY with the last accepted stream ID.
 func (c *Conn) Refuse() {
 	if c.refusing {
 		return
@@ -147,8 +149,8 @@ func (c *Conn) Refuse() {
 func (c *Conn) Draining() bool { return c.draining }
 func (c *Conn) Refusing() bool { return c.refusing }
 
-// FrameOverhead is what a frame takes beside its payload.
+// FrameOverhead is the size of a frame excluding its payload.
 const FrameOverhead = headerSize
 
-// Stalled reports whether the client takes nothing of s until it says so for s.
+// Stalled reports whether s's send window is exhausted.
 func (c *Conn) Stalled(s *Stream) bool { return s.send <= 0 }

@@ -1,4 +1,5 @@
-// Package http3 serves HTTP/3 on a UDP socket: QUIC and its frames by quic-go, requests by the handler that it is given.
+// Package http3 serves HTTP/3 on a UDP socket. It uses quic-go for QUIC and framing and passes
+// requests to an http.Handler.
 //
 // May import only gateway/upstream, the standard library, quic-go and golang.org/x/time.
 package http3
@@ -23,39 +24,40 @@ import (
 )
 
 const (
-	// maxStreams is how many requests a client may have at once on a connection.
+	// maxStreams limits the concurrent requests per connection.
 	maxStreams = 128
-	// streamWindow and connWindow are what a client may send before it is read, of one request and of all. They do not grow.
+	// streamWindow and connWindow are the receive windows per request and per connection. They do
+	// not grow.
 	streamWindow = 256 << 10
 	connWindow   = 1 << 20
-	// unproven is how many handshakes a second are begun with clients that did not show that their address is theirs.
-	unproven = 1000
+	// unvalidatedRate is how many handshakes per second may start without address validation.
+	unvalidatedRate = 1000
 	// lingerFor is how long a client may take to notice that the connection is closed.
 	lingerFor = 2 * time.Second
 )
 
-// Config of Serve. Handler, TLS and Log must be set.
+// Config configures Serve. Handler, TLS and Log are required.
 type Config struct {
 	Handler http.Handler
-	TLS     *tls.Config // its protocols do not count
+	TLS     *tls.Config // NextProtos is ignored
 	Limits  upstream.Limits
-	Clients *upstream.Clients // nil: each may have any number of connections
+	Clients *upstream.Clients // nil: no per-client limit
 	Log     *slog.Logger
 }
 
-// server is what serves on one socket.
+// server serves one socket.
 type server struct {
 	http3.Server
 	handler http.Handler
 	active  atomic.Int64  // requests
-	fell    chan struct{} // active became 0
+	idle    chan struct{} // signaled when active reaches 0
 }
 
-// Serve serves HTTP/3 on conn until ctx ends; then it takes no more connections, tells clients to begin no more requests
-// (GOAWAY), and gives those in flight up to grace to finish, as std.Server.Serve does. It closes conn.
+// Serve serves HTTP/3 on conn until ctx is done. It then stops accepting, sends GOAWAY, and gives
+// in-flight requests up to grace to finish, as nethttp.Server.Serve does. It closes conn.
 func Serve(ctx context.Context, conn *net.UDPConn, grace time.Duration, cfg Config) error {
 	limits := cfg.Limits.WithDefaults()
-	tr := &quic.Transport{Conn: conn, ConnectionIDLength: 8, VerifySourceAddress: verify(rate.NewLimiter(unproven, unproven))}
+	tr := &quic.Transport{Conn: conn, ConnectionIDLength: 8, VerifySourceAddress: verify(rate.NewLimiter(unvalidatedRate, unvalidatedRate))}
 	tr.StatelessResetKey = new(quic.StatelessResetKey)
 	_, _ = rand.Read(tr.StatelessResetKey[:]) // it never fails
 	defer conn.Close()
@@ -64,17 +66,17 @@ func Serve(ctx context.Context, conn *net.UDPConn, grace time.Duration, cfg Conf
 	if err != nil {
 		return fmt.Errorf("serve http3 at %s: %w", conn.LocalAddr(), err)
 	}
-	s := &server{handler: cfg.Handler, fell: make(chan struct{}, 1)}
+	s := &server{handler: cfg.Handler, idle: make(chan struct{}, 1)}
 	s.Server = http3.Server{
 		Handler: s, MaxHeaderBytes: limits.HeadBytes, IdleTimeout: limits.Idle, Logger: cfg.Log,
 	}
 	done := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(done)
-		l.Close() // those who come get no answer, and take TCP
+		l.Close() // new clients get no response and fall back to TCP
 		s.drain(upstream.Grace(ctx, grace))
 	})
-	if err := s.ServeListener(bounded{l, cfg.Clients}); ctx.Err() == nil {
+	if err := s.ServeListener(limitListener{l, cfg.Clients}); ctx.Err() == nil {
 		stop()
 		s.Close()
 		return fmt.Errorf("serve http3 at %s: %w", conn.LocalAddr(), err)
@@ -83,14 +85,14 @@ func Serve(ctx context.Context, conn *net.UDPConn, grace time.Duration, cfg Conf
 	return nil
 }
 
-// bounded is a listener that closes at once the connections of those who have as many as they may.
-type bounded struct {
+// limitListener is a listener that immediately closes connections from clients over their limit.
+type limitListener struct {
 	*quic.Listener
 	clients *upstream.Clients
 }
 
 // Accept implements http3.QUICListener.
-func (b bounded) Accept(ctx context.Context) (*quic.Conn, error) {
+func (b limitListener) Accept(ctx context.Context) (*quic.Conn, error) {
 	for {
 		c, err := b.Listener.Accept(ctx)
 		if err != nil {
@@ -113,12 +115,13 @@ func addrOf(a net.Addr) netip.Addr {
 	return udp.AddrPort().Addr()
 }
 
-// verify has clients prove their address while more come than rate allows, so that nobody has the gateway write to others.
+// verify requires address validation while handshakes exceed the allowed rate. This prevents
+// reflection attacks.
 func verify(allowed *rate.Limiter) func(net.Addr) bool {
 	return func(net.Addr) bool { return !allowed.Allow() }
 }
 
-// transport bounds what a connection may ask for. Early data is not taken: anybody could send it again.
+// transport returns the QUIC limits. 0-RTT is disabled because early data can be replayed.
 func transport(l upstream.Limits) *quic.Config {
 	return &quic.Config{
 		HandshakeIdleTimeout: l.Head, MaxIdleTimeout: l.Idle, MaxIncomingStreams: maxStreams, MaxIncomingUniStreams: 8,
@@ -132,26 +135,29 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		if s.active.Add(-1) == 0 {
 			select {
-			case s.fell <- struct{}{}:
+			case s.idle <- struct{}{}:
 			default:
 			}
 		}
 	}()
-	// Package std's proxy cuts a broken answer off only for whom it takes to be net/http's server, by this key.
+	// httputil.ReverseProxy aborts a broken response only if this key shows that it runs under a
+	// net/http server.
 	s.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), http.ServerContextKey, std)))
 }
 
 var std = &http.Server{}
 
-// drain ends all connections: each when its client leaves, all when no request was in flight for a moment or grace is over.
+// drain waits for clients to disconnect. It closes the remaining connections once no request has
+// been in flight for lingerFor, or after grace.
 func (s *server) drain(grace time.Duration) {
 	ctx, cut := context.WithTimeout(context.Background(), grace)
 	defer cut()
 	go s.whenIdle(ctx, cut)
-	_ = s.Shutdown(ctx) // its error is that clients were cut off
+	_ = s.Shutdown(ctx) // an error only means that clients were cut off
 }
 
-// whenIdle calls f when no request was in flight for a moment, unless ctx ends before.
+// whenIdle calls f if no request is in flight after a wait of lingerFor. It repeats until then, or
+// until ctx is done.
 func (s *server) whenIdle(ctx context.Context, f func()) {
 	for {
 		select {
@@ -164,7 +170,7 @@ func (s *server) whenIdle(ctx context.Context, f func()) {
 			return
 		}
 		select {
-		case <-s.fell:
+		case <-s.idle:
 		case <-ctx.Done():
 			return
 		}

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// HTTP is a Header of package net/http.
+// HTTP adapts an http.Header to Header.
 type HTTP http.Header
 
 // Get implements Header.
@@ -43,13 +43,13 @@ func (h HTTP) Each(yield func(name, value string) bool) {
 	}
 }
 
-// Fields is a Header as a list, in the order in which it is sent.
+// Fields is a Header stored as a list, in wire order.
 type Fields []Field
 
-// Field is one line of a head.
+// Field is one header line.
 type Field struct{ Name, Value string }
 
-// is reports whether two names, which are tokens, are the same.
+// is reports whether two header names are equal, ignoring case.
 func is(name, want string) bool { return len(name) == len(want) && strings.EqualFold(name, want) }
 
 // Get implements Header.
@@ -72,7 +72,7 @@ func (f *Fields) Values(name string) (values []string) {
 	return values
 }
 
-// Set implements Header. The field stays where it is, or comes last.
+// Set implements Header. An existing field keeps its position; a new one is appended.
 func (f *Fields) Set(name, value string) {
 	for i := range *f {
 		if is((*f)[i].Name, name) {
@@ -123,7 +123,7 @@ func (f *Fields) Append(to []byte) []byte {
 	return to
 }
 
-// clean returns value with a space in the place of each byte that no field value has (RFC 9110 §5.5).
+// clean replaces each byte that is invalid in a field value (RFC 9110 §5.5) with a space.
 func clean(value string) string {
 	for i := range len(value) {
 		if !inValue(value[i]) {

@@ -1,5 +1,5 @@
-// Package message is what routes, their rules and sessions see of a request, and what they change of it and of its answer,
-// on whichever data path they come.
+// Package message defines the request and header types that routes, filters and sessions use,
+// independently of the data path.
 //
 // May import only the standard library.
 package message
@@ -11,28 +11,28 @@ import (
 	"strings"
 )
 
-// Request is a request as the client sent it. What it says stays valid for as long as anybody keeps it.
+// Request is a client's request. Its strings stay valid for as long as it is referenced.
 type Request struct {
 	Method string
 	Host   string
-	Path   string // without the query; as sent until it is routed, then in the form that was matched
+	Path   string // without the query; as sent before routing, normalized after
 	Query  string // as sent; "": none
 	Client netip.Addr
 	Secure bool  // it came over TLS
-	Length int64 // of the body; -1: not told
+	Length int64 // of the body; -1 if unknown
 	Header Header
-	Claim  string // that names its session, of the token that its route has verified; "": none
+	Claim  string // the session claim of the verified token, or ""
 }
 
-// Header has the fields of a head, but for Host and those about the connection. Names are found in any case.
+// Header holds header fields, except Host and connection-specific ones. Names are case-insensitive.
 type Header interface {
 	// Get returns the first value of a field, or "".
 	Get(name string) string
 	// Values returns all values of a field.
 	Values(name string) []string
-	// Set gives a field one value. What could end its line becomes a space.
+	// Set replaces a field's values. Control characters in value become spaces.
 	Set(name, value string)
-	// Add gives a field one value more, as Set does.
+	// Add adds a value to a field, sanitized as in Set.
 	Add(name, value string)
 	Del(name string)
 	// DelFunc removes all fields whose name drop returns true for.
@@ -41,7 +41,7 @@ type Header interface {
 	Each(yield func(name, value string) bool)
 }
 
-// Of returns what r says. Changes of the header are changes of r's.
+// Of returns a Request for r. The two share their header.
 func Of(r *http.Request) *Request {
 	client, _ := netip.ParseAddrPort(r.RemoteAddr)
 	return &Request{
@@ -58,7 +58,7 @@ func (r *Request) Target() string {
 	return r.Path + "?" + r.Query
 }
 
-// Scheme of the URL that was asked for.
+// Scheme returns the request's URL scheme.
 func (r *Request) Scheme() string {
 	if r.Secure {
 		return "https"
@@ -90,7 +90,7 @@ func (r *Request) Cookie(name string) string {
 
 func notInCookie(c rune) bool { return c < ' ' || c >= 0x7f || c == '"' || c == '\\' }
 
-// QueryValues returns the values of a parameter of the query, as url.ParseQuery has them.
+// QueryValues returns the values of a query parameter, parsed as by url.ParseQuery.
 func (r *Request) QueryValues(name string) (values []string) {
 	for rest := r.Query; rest != ""; {
 		var pair string

@@ -8,19 +8,19 @@ import (
 	"sync/atomic"
 )
 
-// replayBody is a request's body that keeps what was read of it, up to a bound, so that it can be sent again. Each try
-// reads it through a reader of its own.
+// replayBody is a request body that buffers what was read, up to a limit, so that the request can
+// be retried. Each attempt has its own reader.
 type replayBody struct {
 	from  io.Reader
 	limit int
 
-	over  atomic.Bool  // more was read than is kept
-	total atomic.Int64 // read
+	over  atomic.Bool  // more was read than the limit
+	total atomic.Int64 // bytes read
 
-	mu   sync.Mutex // held while the client is waited for
+	mu   sync.Mutex // held while reading from the client
 	kept []byte
 	err  error
-	turn *tryBody // who may read
+	turn *tryBody // the only reader allowed to read
 }
 
 // newReplayBody returns nil when r has no body.
@@ -37,7 +37,8 @@ func newReplayBody(r *http.Request, from io.Reader, limit int) *replayBody {
 // replays reports whether it is worth keeping the body of a request with this method.
 func replays(method string) bool { return method != http.MethodPost && method != http.MethodPatch }
 
-// try returns a reader of the whole body. Earlier ones fail from now on: a transport may still be reading one.
+// try returns a reader of the whole body. Earlier readers fail from now on, since a transport may
+// still be using one.
 func (b *replayBody) try(onProgress func()) *tryBody {
 	t := &tryBody{body: b, onProgress: onProgress}
 	b.mu.Lock()
@@ -46,12 +47,12 @@ func (b *replayBody) try(onProgress func()) *tryBody {
 	return t
 }
 
-// replayable reports whether all that was read of the body is kept. A nil body is.
+// replayable reports whether everything read so far is buffered. It is true for a nil body.
 func (b *replayBody) replayable() bool {
 	return b == nil || !b.over.Load()
 }
 
-// size returns how much was read of the body. A nil body has none.
+// size returns the number of bytes read; 0 for a nil body.
 func (b *replayBody) size() int64 {
 	if b == nil {
 		return 0
@@ -59,7 +60,7 @@ func (b *replayBody) size() int64 {
 	return b.total.Load()
 }
 
-// failed returns why the client's body could not be read to its end, or nil.
+// failed returns the error from reading the client's body, or nil.
 func (b *replayBody) failed() error {
 	if b == nil {
 		return nil
@@ -85,7 +86,7 @@ func (b *replayBody) keep(p []byte) {
 
 var errOldTry = errors.New("the request is sent again")
 
-// tryBody is the body as one try sends it.
+// tryBody is one attempt's reader of a replayBody.
 type tryBody struct {
 	body       *replayBody
 	onProgress func()
@@ -104,7 +105,7 @@ func (t *tryBody) Read(p []byte) (int, error) {
 		t.at += int64(n)
 		return n, nil
 	case t.at < b.total.Load():
-		return 0, errOldTry // went over the bound while an earlier try was being given up
+		return 0, errOldTry // the limit was exceeded while an earlier attempt was being abandoned
 	case b.err != nil:
 		return 0, b.err
 	}
@@ -118,5 +119,5 @@ func (t *tryBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close ends the try. The server closes the client's body when the handler returns.
+// Close does nothing. The server closes the client's body when the handler returns.
 func (t *tryBody) Close() error { return nil }

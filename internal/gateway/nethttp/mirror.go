@@ -14,35 +14,35 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Bounds of a copy.
+// Limits for mirrored requests.
 const (
-	mirrorBody   = 64 << 10 // a request with a longer body is not copied
-	mirrorAnswer = 1 << 20  // read of an answer, so that its connection can be used again
-	mirrorTime   = 10 * time.Second
+	mirrorBody     = 64 << 10 // requests with larger bodies are not mirrored
+	mirrorResponse = 1 << 20  // response bytes read so that the connection can be reused
+	mirrorTime     = 10 * time.Second
 )
 
-// MirrorHeader tells a replica that the request is a copy: whatever it answers is dropped. Its value is the service that
-// answers the client.
+// MirrorHeader marks a mirrored request, whose response is discarded. Its value is the service that
+// responds to the client.
 const MirrorHeader = "X-Holdfast-Mirror"
 
-// copied is the copy of a request for the service that mirrors its route. It is sent when the whole request has been:
-// the real one waits for nothing. A nil copied does nothing.
-type copied struct {
+// mirrorRequest is the copy of a request for its route's mirror service. It is sent after the whole
+// original has been read, so it never delays the original. A nil *mirrorRequest does nothing.
+type mirrorRequest struct {
 	srv   *Server
-	key   string // of the backend that gets it
-	from  string // the service that answers the client
+	key   string // of the mirror's backend
+	from  string // the service that responds to the client
 	count *upstream.Mirror
 
 	mu     sync.Mutex
-	req    *http.Request // as a replica gets it
+	req    *http.Request // as sent to the replica
 	body   []byte
 	length int64 // of the whole body; -1 while it is not known
-	over   bool  // sent, or given up
+	over   bool  // sent or abandoned
 }
 
-// copyOf returns the copy to make of r, or nil: its route has no mirror, this one is not of the share, it is too long or
-// there are too many.
-func (s *Server) copyOf(x *exchange, r *http.Request) *copied {
+// newMirrorRequest starts mirroring r. It returns nil if the route has no mirror, r is not sampled,
+// or too many mirrored requests are in flight. A request with too large a body is abandoned.
+func (s *Server) newMirrorRequest(x *exchange, r *http.Request) *mirrorRequest {
 	spec := x.route.Spec
 	if spec == nil || spec.Mirror == nil || rand.IntN(100) >= spec.Mirror.Percent || r.Header.Get("Upgrade") != "" {
 		return nil
@@ -52,7 +52,7 @@ func (s *Server) copyOf(x *exchange, r *http.Request) *copied {
 		return nil
 	}
 	be := x.route.Backend
-	c := &copied{
+	c := &mirrorRequest{
 		srv: s, key: route.InnerKey(be.App, spec.Mirror.Service, spec.Mirror.Port), from: be.Service, count: count, length: r.ContentLength,
 	}
 	if c.length > mirrorBody {
@@ -61,8 +61,8 @@ func (s *Server) copyOf(x *exchange, r *http.Request) *copied {
 	return c
 }
 
-// head takes the head of the request as a replica gets it.
-func (c *copied) head(r *http.Request) {
+// head records the request head as it is sent to the replica.
+func (c *mirrorRequest) head(r *http.Request) {
 	if c == nil {
 		return
 	}
@@ -79,7 +79,7 @@ func (c *copied) head(r *http.Request) {
 }
 
 // tee returns a reader of body that copies what is read.
-func (c *copied) tee(body io.Reader) io.Reader {
+func (c *mirrorRequest) tee(body io.Reader) io.Reader {
 	if c == nil {
 		return body
 	}
@@ -87,7 +87,7 @@ func (c *copied) tee(body io.Reader) io.Reader {
 }
 
 type teeReader struct {
-	copy *copied
+	copy *mirrorRequest
 	from io.Reader
 }
 
@@ -97,8 +97,8 @@ func (t teeReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// read takes the next part of the body.
-func (c *copied) read(p []byte, err error) {
+// read records the next part of the body.
+func (c *mirrorRequest) read(p []byte, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.over {
@@ -115,8 +115,8 @@ func (c *copied) read(p []byte, err error) {
 	c.sendLocked()
 }
 
-// sendLocked sends the copy once all of it is there.
-func (c *copied) sendLocked() {
+// sendLocked sends the copy once it is complete.
+func (c *mirrorRequest) sendLocked() {
 	if c.req == nil || int64(len(c.body)) != c.length {
 		return
 	}
@@ -129,8 +129,8 @@ func (c *copied) sendLocked() {
 	go func() { c.count.End(c.srv.mirror(c.key, c.req)) }()
 }
 
-// end gives the copy up if it was not sent: its request has ended.
-func (c *copied) end() {
+// end abandons the copy unless it was sent. It is called when the original request ends.
+func (c *mirrorRequest) end() {
 	if c == nil {
 		return
 	}
@@ -139,14 +139,14 @@ func (c *copied) end() {
 	c.endLocked()
 }
 
-func (c *copied) endLocked() {
+func (c *mirrorRequest) endLocked() {
 	if !c.over {
 		c.over, c.body = true, nil
 		c.count.End(false)
 	}
 }
 
-// mirror sends r to a replica that is ready now, if there is one, and reports whether it answered.
+// mirror sends r to a replica that is ready now, if there is one, and reports whether it responded.
 func (s *Server) mirror(key string, r *http.Request) bool {
 	be := s.cfg.Set.View().Named(key)
 	if be == nil {
@@ -158,7 +158,7 @@ func (s *Server) mirror(key string, r *http.Request) bool {
 	}
 	ctx, cancel := context.WithTimeout(ep.Replica.Gone(), mirrorTime)
 	defer cancel()
-	resp, err := s.ask(ep, r.WithContext(ctx))
+	resp, err := s.send(ep, r.WithContext(ctx))
 	if err != nil {
 		if errors.As(err, new(dialError)) {
 			ep.Refused(s.cfg.Set.Now())
@@ -166,6 +166,6 @@ func (s *Server) mirror(key string, r *http.Request) bool {
 		return false
 	}
 	defer resp.Body.Close()
-	_, err = io.CopyN(io.Discard, resp.Body, mirrorAnswer)
+	_, err = io.CopyN(io.Discard, resp.Body, mirrorResponse)
 	return err == nil || errors.Is(err, io.EOF)
 }

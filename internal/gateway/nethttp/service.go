@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Service returns a transport to the replicas of the backend with this key, in whichever table is the newest then. What
-// it sends counts as in flight, is held while no replica is ready and tried on another that refuses to connect.
+// Service returns a transport to the backend with the given key, looked up in the current table for
+// each request. Requests count as in flight, are held while no replica is ready, and are retried if
+// a replica refuses the connection.
 func (s *Server) Service(key string) http.RoundTripper { return service{s, key} }
 
 type service struct {
@@ -30,7 +31,7 @@ func (t service) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err != nil {
 			return nil, fmt.Errorf("reach %s: %w", t.key, err)
 		}
-		resp, err := t.ask(ep, r)
+		resp, err := t.send(ep, r)
 		if err == nil {
 			return resp, nil
 		}
@@ -43,8 +44,9 @@ func (t service) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// ask sends r to ep, which was picked for it, and counts it as in flight until the answer's body is closed.
-func (s *Server) ask(ep *upstream.Endpoint, r *http.Request) (*http.Response, error) {
+// send sends r to ep, which was picked for it. The request counts as in flight until the response
+// body is closed.
+func (s *Server) send(ep *upstream.Endpoint, r *http.Request) (*http.Response, error) {
 	began := s.cfg.Set.Now()
 	resp, err := s.pool(ep).of(r, ep.HTTP2).RoundTrip(r)
 	if err != nil {

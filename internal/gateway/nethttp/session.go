@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// seatFor finds out which session x is of. It reports false when it answered itself.
-func (s *Server) seatFor(x *exchange, w http.ResponseWriter) bool {
+// resolveSession determines x's session. It reports false if it has sent an error response.
+func (s *Server) resolveSession(x *exchange, w http.ResponseWriter) bool {
 	if x.route.Sessions == nil {
 		return true
 	}
@@ -20,7 +20,7 @@ func (s *Server) seatFor(x *exchange, w http.ResponseWriter) bool {
 		write(w, upstream.Failure(x.route.Backend.App+"/"+x.route.Backend.Service, x.err))
 		return false
 	}
-	session, made, err := x.affinity.Name(x.asked)
+	session, made, err := x.affinity.Name(x.request)
 	if err != nil {
 		write(w, upstream.Answer{Status: http.StatusBadRequest, Text: err.Error()})
 		return false
@@ -31,44 +31,44 @@ func (s *Server) seatFor(x *exchange, w http.ResponseWriter) bool {
 	return true
 }
 
-// pick returns the endpoint that answers x: any, or its session's.
+// pick returns the endpoint for x: its session's, or any.
 func (x *exchange) pick(r *http.Request, deadline time.Duration) (*upstream.Endpoint, error) {
-	want := upstream.Want{Client: x.asked.Client, Deadline: deadline, Avoid: x.last}
+	want := upstream.Want{Client: x.request.Client, Deadline: deadline, Avoid: x.last}
 	if x.affinity == nil {
 		return x.backend.Wait(r.Context(), want)
 	}
-	x.seat.Leave()
-	x.seat = nil
-	seat, err := x.affinity.Acquire(r.Context(), affinity.Request{Session: x.session, Backends: x.view.Answering(x.route, x.backend), Want: want})
+	x.assignment.Leave()
+	x.assignment = nil
+	assignment, err := x.affinity.Acquire(r.Context(), affinity.Request{Session: x.session, Backends: x.view.Answering(x.route, x.backend), Want: want})
 	if err != nil {
 		return nil, err
 	}
-	x.seat = seat
+	x.assignment = assignment
 	h := message.HTTP(r.Header)
-	if x.affinity.Outgoing(h, x.asked, x.session); x.affinity.Owned(x.session) {
-		h.Set(affinity.EpochHeader, strconv.FormatInt(seat.Epoch, 10))
+	if x.affinity.Outgoing(h, x.request, x.session); x.affinity.Owned(x.session) {
+		h.Set(affinity.EpochHeader, strconv.FormatInt(assignment.Epoch, 10))
 	}
-	return seat.Endpoint, nil
+	return assignment.Endpoint, nil
 }
 
-// misdirected reports whether a replica refused x because it does not own the session (421, RFC 9110), and x may be sent
-// to the one that does.
+// misdirected reports whether a replica rejected x because it does not own the session (421, RFC
+// 9110) and x can be resent to the owner.
 func (x *exchange) misdirected(resp *http.Response) bool {
 	if x.session == "" || resp.StatusCode != http.StatusMisdirectedRequest || !x.body.replayable() {
 		return false
 	}
-	x.seat.Mistaken()
+	x.assignment.Mistaken()
 	x.tries++
 	return x.tries <= maxMisdirected
 }
 
-// maxMisdirected is how often a request is sent on to another owner.
+// maxMisdirected limits how often a request is resent after a 421 response.
 const maxMisdirected = 3
 
-// answer makes the client's answer of a replica's.
-func (x *exchange) answer(resp *http.Response) error {
+// editResponse applies session affinity to the headers of a replica's response.
+func (x *exchange) editResponse(resp *http.Response) error {
 	if x.affinity == nil {
 		return nil
 	}
-	return x.affinity.Answer(message.HTTP(resp.Header), x.asked, x.last.Replica.ID)
+	return x.affinity.Answer(message.HTTP(resp.Header), x.request, x.last.Replica.ID)
 }

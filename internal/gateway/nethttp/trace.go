@@ -9,13 +9,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 )
 
-// Names of the headers of a trace (https://www.w3.org/TR/trace-context/).
+// Trace context header names (https://www.w3.org/TR/trace-context/).
 const (
 	traceparent = "Traceparent"
 	tracestate  = "Tracestate"
 )
 
-// parentOf returns the value of the one traceparent header; nil when there is none, or are several.
+// parentOf returns the traceparent header, or nil unless there is exactly one.
 func parentOf(r *http.Request) []byte {
 	if v := r.Header[traceparent]; len(v) == 1 {
 		return []byte(v[0])
@@ -23,14 +23,14 @@ func parentOf(r *http.Request) []byte {
 	return nil
 }
 
-// traced is how an exchange is part of a trace.
+// traced is an exchange's trace state.
 type traced struct {
 	trace.Context
-	state bool        // the client's tracestate goes along
+	state bool        // forward the client's tracestate
 	span  *trace.Span // nil: not recorded
 }
 
-// trace makes x, whose request is r, part of a trace, if there is a tracer.
+// trace joins x, whose request is r, to a trace if there is a tracer.
 func (h handler) trace(x *exchange, r *http.Request) {
 	if h.cfg.Tracer == nil {
 		return
@@ -46,7 +46,7 @@ func (h handler) trace(x *exchange, r *http.Request) {
 	s.App, s.Service, s.Route, s.Template = x.route.Backend.App, x.route.Backend.Service, x.route.String(), x.route.Template()
 }
 
-// protocol is the version of HTTP that r came in.
+// protocol returns r's HTTP version.
 func protocol(r *http.Request) string {
 	if r.ProtoMajor == 1 {
 		return "1." + strconv.Itoa(r.ProtoMinor)
@@ -54,8 +54,8 @@ func protocol(r *http.Request) string {
 	return strconv.Itoa(r.ProtoMajor)
 }
 
-// pass tells a replica of the trace.
-func (t *traced) pass(to http.Header) {
+// inject sets the trace headers of a request to a replica.
+func (t *traced) inject(to http.Header) {
 	if !t.Valid() {
 		return
 	}
@@ -65,7 +65,7 @@ func (t *traced) pass(to http.Header) {
 	}
 }
 
-// endSpan has x's span exported, if there is one.
+// endSpan ends x's span, if any, and queues it for export.
 func (h handler) endSpan(x *exchange, rec *recorder, in int64, took time.Duration) {
 	s := x.span
 	if s == nil {
@@ -81,7 +81,8 @@ func (h handler) endSpan(x *exchange, rec *recorder, in int64, took time.Duratio
 	h.cfg.Tracer.End(s)
 }
 
-// traceID returns the ID of x's trace, for the access log: the one the client named when there is no tracer.
+// traceID returns x's trace ID for the access log. Without a tracer, that is the ID that the client
+// sent.
 func (x *exchange) traceID(r *http.Request) string {
 	if x.Valid() {
 		return x.Trace.String()

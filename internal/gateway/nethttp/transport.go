@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// roundTripper sends a request to a replica of its backend: it waits for one, and tries another where that is safe.
+// roundTripper sends a request to a replica of its backend. It waits for a replica and retries on
+// another if that is safe.
 type roundTripper struct{ *Server }
 
 func (t roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -56,14 +57,15 @@ func (t roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 		if r.Context().Err() != nil {
 			return nil, context.Cause(r.Context())
 		}
-		if !t.again(r, x, ep, err) {
+		if !t.shouldRetry(r, x, ep, err) {
 			return nil, err
 		}
 		x.fallBack()
 	}
 }
 
-// fallBack has the rest of the route's replicas answer what the canary could not, and reports whether it had been asked.
+// fallBack switches x from the canary to the route's stable backend. It reports whether x was on
+// the canary.
 func (x *exchange) fallBack() bool {
 	stable := x.view.Backend(x.route)
 	was := x.backend
@@ -71,8 +73,8 @@ func (x *exchange) fallBack() bool {
 	return was != stable
 }
 
-// again reports whether the request may be tried again after err.
-func (t roundTripper) again(r *http.Request, x *exchange, ep *upstream.Endpoint, err error) bool {
+// shouldRetry records the failure err and reports whether the request may be retried.
+func (t roundTripper) shouldRetry(r *http.Request, x *exchange, ep *upstream.Endpoint, err error) bool {
 	sent := !errors.As(err, new(dialError))
 	if sent {
 		x.tries++
@@ -90,14 +92,14 @@ func (t roundTripper) again(r *http.Request, x *exchange, ep *upstream.Endpoint,
 	return a.May() && (!sent || x.backend.Spend())
 }
 
-// lastWords is how long the rest of a response may be read after its replica is gone.
-const lastWords = 2 * time.Second
+// goneGrace is how long the rest of a response may be read after its replica is gone.
+const goneGrace = 2 * time.Second
 
 // try sends the request to ep. The response's body releases ep when it is closed.
 func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(r.Context())
 	stop := context.AfterFunc(ep.Replica.Gone(), func() { cancel(upstream.ErrGone) })
-	unseat := x.seat.AfterTaken(func() { cancel(affinity.ErrMoved) })
+	stopTakeover := x.assignment.AfterTaken(func() { cancel(affinity.ErrMoved) })
 	limit := x.route.Timeout(t.cfg.Limits.Response)
 	slow := time.AfterFunc(limit, func() { cancel(upstream.ErrSlow) })
 	out := r.WithContext(ctx)
@@ -108,24 +110,24 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 	slow.Stop()
 	if err != nil {
 		stop()
-		unseat()
+		stopTakeover()
 		if cause := context.Cause(ctx); cause != nil && r.Context().Err() == nil {
 			err = cause
 		}
 		cancel(nil)
 		return nil, explain(err)
 	}
-	// What the replica said before it closed is here, most likely: it gets a moment to be passed on.
+	// The replica's last data has probably arrived already. Allow time to forward it.
 	stop()
 	stop = context.AfterFunc(ep.Replica.Gone(), func() {
-		time.AfterFunc(lastWords, func() { cancel(upstream.ErrGone) })
+		time.AfterFunc(goneGrace, func() { cancel(upstream.ErrGone) })
 	})
-	// From an upgrade on the context does not reach the connection: it is closed by hand.
+	// After an upgrade the context no longer affects the connection, so close it explicitly.
 	flight, end := context.WithCancel(ep.Replica.Gone())
-	x.seat.AfterTaken(end)
+	x.assignment.AfterTaken(end)
 	resp.Body = guard(resp.Body, func() {
 		stop()
-		unseat()
+		stopTakeover()
 		end()
 		cancel(nil)
 		ep.Done()
@@ -137,7 +139,7 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 	return resp, nil
 }
 
-// explain says in the gateway's words what a transport's error means.
+// explain maps a transport error to one of the gateway's errors.
 func explain(err error) error {
 	switch {
 	case errors.As(err, new(dialError)), errors.Is(err, upstream.ErrSlow), errors.Is(err, upstream.ErrGone),
@@ -149,7 +151,7 @@ func explain(err error) error {
 	return fmt.Errorf("%w: %w", upstream.ErrBroken, err)
 }
 
-// dialError is a connection that could not be made: nothing was sent.
+// dialError is a failure to connect. Nothing was sent.
 type dialError struct{ err error }
 
 func (e dialError) Error() string { return "connect to the replica: " + e.err.Error() }
@@ -157,12 +159,12 @@ func (e dialError) Unwrap() error { return e.err }
 
 // pool holds the idle connections to one endpoint.
 type pool struct {
-	safe   *http.Transport // for methods that may be repeated
-	unsafe *http.Transport // keeps connections for a moment only: a replica closes idle ones when it likes
+	safe   *http.Transport // for idempotent methods
+	unsafe *http.Transport // short idle timeout, since replicas may close idle connections at any time
 	http2  *http.Transport // in clear text, with prior knowledge
 }
 
-// unsafeIdle is how long a connection may have been idle to carry a request that must not be repeated.
+// unsafeIdle is the maximum idle time of a connection reused for a non-idempotent request.
 const unsafeIdle = time.Second
 
 func (s *Server) pool(ep *upstream.Endpoint) *pool {
@@ -189,7 +191,8 @@ func (s *Server) pool(ep *upstream.Endpoint) *pool {
 	return p.(*pool)
 }
 
-// closeIdle closes the idle connections to ep if its replica is leaving: one became idle just now.
+// closeIdle closes the idle connections to ep if its replica is draining. Call it when one has just
+// become idle.
 func (s *Server) closeIdle(ep *upstream.Endpoint) {
 	if ep.Replica.Leaving().Err() == nil {
 		return
@@ -210,7 +213,7 @@ func newTransport(dial func(context.Context, string, string) (net.Conn, error), 
 	}
 }
 
-// of returns what r takes; http2 tells that the replica speaks nothing else.
+// of returns the transport for r. http2 is true if the replica accepts only HTTP/2.
 func (p *pool) of(r *http.Request, http2 bool) *http.Transport {
 	switch {
 	case http2 || r.ProtoMajor >= 2 && upstream.GRPC(r.Header.Get("Content-Type")):
@@ -227,8 +230,8 @@ func (p *pool) close() {
 	p.http2.CloseIdleConnections()
 }
 
-// guard makes closing body call release once. It keeps body writable when it is: that is how an upgraded connection
-// comes.
+// guard wraps body so that closing it calls release once. A writable body, which is an upgraded
+// connection, stays writable.
 func guard(body io.ReadCloser, release func()) io.ReadCloser {
 	g := &guarded{ReadCloser: body, release: release}
 	if rw, ok := body.(io.ReadWriteCloser); ok {
@@ -256,7 +259,7 @@ type guardedConn struct {
 	io.Writer
 }
 
-// CloseWrite passes a half-close on where the connection can do it.
+// CloseWrite forwards a half-close if the connection supports it.
 func (g *guardedConn) CloseWrite() error {
 	if c, ok := g.ReadCloser.(interface{ CloseWrite() error }); ok {
 		return c.CloseWrite()

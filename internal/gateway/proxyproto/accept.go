@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Proxies are the prefixes of those whose connections begin with a header.
+// Proxies are the address prefixes of trusted proxies, whose connections start with a header.
 type Proxies []netip.Prefix
 
 // Has reports whether a connection from addr begins with a header.
@@ -30,7 +30,7 @@ func (p Proxies) Has(addr netip.Addr) bool {
 	return false
 }
 
-// Read waits, no longer than within, for the header that c begins with, and takes that and no more off c.
+// Read reads the header at the start of c, waiting at most within. It consumes only the header.
 func Read(c *net.TCPConn, within time.Duration) (Header, error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -69,26 +69,28 @@ func Read(c *net.TCPConn, within time.Duration) (Header, error) {
 	return h, c.SetReadDeadline(time.Time{})
 }
 
-// Clients bounds the connections of each client.
+// Clients limits the connections per client.
 type Clients interface {
-	// Enter reports whether client may have one more. One that may must Leave.
+	// Enter reports whether client may open another connection. A successful Enter must be paired
+	// with Leave.
 	Enter(client netip.Addr) bool
 	Leave(client netip.Addr)
 }
 
-// errTooMany is what a connection fails with whose client has as many as it may.
+// errTooMany is the error of a connection whose client is over its limit.
 var errTooMany = errors.New("the client has too many connections")
 
-// Listener is a listener of TCP whose connections are from whom their headers say. A header is read with the first use of its
-// connection, which fails when there is none, and when its client has too many connections.
+// Listener is a TCP listener whose connections report the client address from their PROXY header.
+// The header is read on a connection's first use. That use fails if the header is missing or the
+// client has too many connections.
 type Listener struct {
 	net.Listener
 	Proxies Proxies
 	Clients Clients
-	Within  time.Duration // to send the header
+	Within  time.Duration // timeout for reading the header
 }
 
-// Accept returns the next connection. One whose client has too many is reset.
+// Accept returns the next connection. Connections from clients over their limit are reset.
 func (l Listener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -124,7 +126,7 @@ type accepted struct {
 
 func (a *accepted) client() netip.Addr { return a.from.(*net.TCPAddr).AddrPort().Addr() }
 
-// begin reads the header, if there is to be one.
+// begin reads the header, if one is expected.
 func (a *accepted) begin() {
 	if !a.proxied {
 		return
@@ -143,7 +145,7 @@ func (a *accepted) begin() {
 	}
 }
 
-// enter counts the connection as one of its client's, or resets it.
+// enter counts the connection against its client's limit, or resets it.
 func (a *accepted) enter() bool {
 	if a.clients.Enter(a.client()) {
 		a.entered.Store(true)

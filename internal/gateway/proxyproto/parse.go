@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Parse reads the header, of either version, that data begins with, and returns its length. 0 and no error ask for more
-// data; ErrNone and ErrMalformed are final.
+// Parse parses the version 1 or 2 header at the start of data and returns its length. A length of 0
+// with no error means that more data is needed. ErrNone and ErrMalformed are final.
 func Parse(data []byte) (h Header, n int, err error) {
 	switch {
 	case startsLike(data, signature):
@@ -21,7 +21,7 @@ func Parse(data []byte) (h Header, n int, err error) {
 	return Header{}, 0, ErrNone
 }
 
-// startsLike reports whether data may begin with start, as far as it goes.
+// startsLike reports whether data and start agree over their common length.
 func startsLike(data []byte, start string) bool {
 	n := min(len(data), len(start))
 	return string(data[:n]) == start[:n]
@@ -82,7 +82,7 @@ func parseBinary(data []byte) (h Header, n int, err error) {
 			size = sizeTCP4
 		case overTCP6:
 			size = sizeTCP6
-		default: // of another transport, or unspecified: skipped, whatever it is
+		default: // other or unspecified transport: skip the header
 			return h, n, nil
 		}
 	}
@@ -91,7 +91,7 @@ func parseBinary(data []byte) (h Header, n int, err error) {
 	}
 	if size > 0 {
 		h = addresses(body, (size-4)/2)
-		if !soundExtras(data[:n], fixed+size) {
+		if !validTLVs(data[:n], fixed+size) {
 			return Header{}, 0, ErrMalformed
 		}
 	}
@@ -100,7 +100,7 @@ func parseBinary(data []byte) (h Header, n int, err error) {
 
 // addresses reads two addresses of length bytes and two ports.
 func addresses(body []byte, length int) Header {
-	from, _ := netip.AddrFromSlice(body[:length]) // length is one of an address
+	from, _ := netip.AddrFromSlice(body[:length]) // length is 4 or 16
 	to, _ := netip.AddrFromSlice(body[length : 2*length])
 	ports := body[2*length:]
 	return Header{
@@ -111,9 +111,9 @@ func addresses(body []byte, length int) Header {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// soundExtras reports whether what follows the addresses is a row of type, length and value each, and the header's
-// checksum, if it has one (§2.2.3), is right.
-func soundExtras(header []byte, at int) bool {
+// validTLVs reports whether the addresses are followed by well-formed TLVs and the checksum, if
+// present (§2.2.3), is correct.
+func validTLVs(header []byte, at int) bool {
 	const typeCRC32C = 3
 	for at < len(header) {
 		if len(header)-at < 3 {
@@ -134,7 +134,7 @@ func soundExtras(header []byte, at int) bool {
 	return true
 }
 
-// checksum is header's with the four bytes at at, its own place, as zeros.
+// checksum computes header's checksum with the four bytes at offset at taken as zero.
 func checksum(header []byte, at int) uint32 {
 	sum := crc32.Update(0, castagnoli, header[:at])
 	sum = crc32.Update(sum, castagnoli, make([]byte, 4))

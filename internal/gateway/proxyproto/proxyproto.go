@@ -1,5 +1,6 @@
 // Package proxyproto reads and writes the headers of HAProxy's PROXY protocol, versions 1 and 2
-// (https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt): what a proxy says first on a connection, of whom it is.
+// (https://www.haproxy.org/download/2.9/doc/proxy-protocol.txt). A proxy sends the header at the
+// start of a connection to pass on the client's address.
 //
 // May import only the standard library and golang.org/x/sys.
 package proxyproto
@@ -11,7 +12,7 @@ import (
 	"strconv"
 )
 
-// Version of the protocol, as a Compose file names it.
+// Version is a protocol version, as written in a Compose file.
 type Version string
 
 // Versions. None sends no header.
@@ -21,8 +22,8 @@ const (
 	V2   Version = "v2" // binary
 )
 
-// Header says from whom and to where a connection was before it came through a proxy. One without a valid From is of a
-// connection of the proxy's own, or of one that is not TCP: its addresses are what they are.
+// Header holds a connection's original source and destination. From is invalid for a proxy's own
+// connection or a non-TCP one; the socket's addresses apply then.
 type Header struct{ From, To netip.AddrPort }
 
 // MaxSize is the length of the longest header that Parse takes.
@@ -44,13 +45,13 @@ const (
 	commandProxy = 0x21
 	overTCP4     = 0x11 // family and transport
 	overTCP6     = 0x21
-	overUDP      = 1 // more than over TCP
+	overUDP      = 1 // added to the TCP values
 	sizeTCP4     = 12
 	sizeTCP6     = 36
 )
 
-// Append appends the header of a connection that came from from to to. Addresses of two families are written as IPv6.
-// Without a valid from it is one of the proxy's own.
+// Append appends the header for a connection with the given addresses. Mixed address families are
+// written as IPv6. An invalid from marks the connection as the proxy's own.
 func Append(dst []byte, v Version, from, to netip.AddrPort) []byte {
 	from, to = unmap(from), unmap(to)
 	switch v {
@@ -62,7 +63,7 @@ func Append(dst []byte, v Version, from, to netip.AddrPort) []byte {
 	return dst
 }
 
-// AppendDatagram appends the header, of version 2, that a datagram begins with which came from from to to.
+// AppendDatagram appends the version 2 header for a datagram with the given addresses.
 func AppendDatagram(dst []byte, from, to netip.AddrPort) []byte {
 	return appendBinary(dst, unmap(from), unmap(to), overUDP)
 }

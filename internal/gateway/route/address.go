@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// address returns where r is reached from the gateway's node; the zero Addr when it cannot be.
+// address returns the address at which the gateway's node reaches r, or the zero Addr if it cannot.
 func (b *builder) address(r replica) netip.Addr {
 	switch mode := r.spec.NetworkMode; {
 	case mode == "host":
@@ -34,7 +34,7 @@ func (b *builder) nodeAddress(id string) netip.Addr {
 	return node.Address
 }
 
-// ownAddress returns r's address on its first network: that of the highest priority, in the order of the spec.
+// ownAddress returns r's address on its highest-priority network. Ties go to the first in the spec.
 func ownAddress(r replica) netip.Addr {
 	networks := slices.Clone(r.spec.Networks)
 	slices.SortStableFunc(networks, func(a, b holdfast.Attachment) int { return cmp.Compare(b.Priority, a.Priority) })
@@ -49,8 +49,8 @@ func ownAddress(r replica) netip.Addr {
 	return netip.Addr{}
 }
 
-// sharedAddress returns the address of the replica of service whose network namespace r shares: on the same node, that
-// of the same slot before any other.
+// sharedAddress returns the address of the replica of service whose network namespace r shares.
+// That replica is on the same node; one in the same slot is preferred.
 func (b *builder) sharedAddress(r replica, service string) netip.Addr {
 	var found netip.Addr
 	for _, other := range b.byID[r.App+"/"+service] {

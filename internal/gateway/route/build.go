@@ -14,18 +14,18 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Build makes the table of the gateway on node self.
+// Build builds the routing table for the gateway on node self.
 //
-// A route or published port exists while the wanted release of its service has it, or a ready replica of another
-// release does, so that neither a rollout nor its rollback takes one away too early. Each replica is reached on the port
-// that its own release names for the route. Of two services that want the same route or port the first by name has it;
-// the other is a Problem.
+// A route or published port exists while the service's desired release has it, or while a ready
+// replica of another release does. So neither a rollout nor a rollback removes one too early. Each
+// replica is reached on the port that its own release specifies for the route. If two services
+// claim the same route or port, the first by name wins and the other gets a Problem.
 func Build(snap *store.Snapshot, self string) *Table {
 	b := builder{
 		snap:   snap,
 		self:   self,
 		byID:   map[string][]replica{},
-		held:   map[string]*Backend{},
+		owners: map[string]*Backend{},
 		byName: map[*holdfast.Spec]map[string]uint16{},
 		inners: map[string]bool{},
 		table: &Table{
@@ -46,13 +46,13 @@ type builder struct {
 	snap   *store.Snapshot
 	self   string
 	byID   map[string][]replica // by app/service, sorted by ID
-	held   map[string]*Backend  // who has a route, by its name
+	owners map[string]*Backend  // the backend of each route, by route name
 	byName map[*holdfast.Spec]map[string]uint16
-	inners map[string]bool // keys of backends that routes ask for beside their own
+	inners map[string]bool // keys of the inner backends added so far
 	table  *Table
 }
 
-// replica is a replica with what is needed to reach it.
+// replica is a replica with the data needed to reach it.
 type replica struct {
 	*holdfast.Replica
 	phase Phase
@@ -71,7 +71,7 @@ func (b *builder) replicas() {
 	}
 }
 
-// phase is phaseOf, but for replicas of dead nodes: they are as good as ended, until the node is alive again.
+// phase is like phaseOf, but treats replicas on dead nodes as Ended until the node recovers.
 func (b *builder) phase(rep *holdfast.Replica, status *holdfast.Status) Phase {
 	if b.snap.Standing(rep.Node).Dead() {
 		return Ended
@@ -126,7 +126,8 @@ func (b *builder) service(svc *holdfast.Service) {
 	protect(routes, specs)
 }
 
-// specs returns the wanted release's spec first, then those of other releases that have a ready replica, newest first.
+// specs returns the desired release's spec, then those of other releases that have a ready replica,
+// newest first.
 func (b *builder) specs(svc *holdfast.Service, replicas []replica) []*holdfast.Spec {
 	var numbers []int
 	for _, r := range replicas {
@@ -153,8 +154,8 @@ func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast
 		b.problem(svc, "route "+nameOf(spec), err.Error())
 		return
 	}
-	if by := b.held[r.name]; by != nil {
-		b.taken(svc, "route "+r.name, by)
+	if by := b.owners[r.name]; by != nil {
+		b.conflict(svc, "route "+r.name, by)
 		return
 	}
 	r.Backend = b.backend(svc, "route "+r.name, replicas, func(s *holdfast.Spec) uint16 { return b.routePorts(s)[r.name] })
@@ -169,16 +170,17 @@ func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast
 	for _, other := range spec.Others() {
 		b.inner(svc, other.Service, other.Port)
 	}
-	b.held[r.name] = r.Backend
+	b.owners[r.name] = r.Backend
 	b.table.Routes = append(b.table.Routes, r)
 }
 
-// InnerKey is the key of the backend that reaches a service from routes of its app: at port, whatever its release.
+// InnerKey returns the key of the backend through which an app's routes reach one of its services,
+// for auth or mirroring. The backend uses port for every release.
 func InnerKey(app, service string, port uint16) string {
 	return fmt.Sprintf("%s/%s inner %d", app, service, port)
 }
 
-// inner adds the backend that routes of svc reach another service by.
+// inner adds the backend through which svc's routes reach another service.
 func (b *builder) inner(svc *holdfast.Service, name string, port uint16) {
 	other, ok := b.snap.Services.Get(store.ServiceKey(svc.App, name))
 	if !ok {
@@ -194,7 +196,7 @@ func (b *builder) inner(svc *holdfast.Service, name string, port uint16) {
 	b.backend(other, what, b.byID[svc.App+"/"+name], func(*holdfast.Spec) uint16 { return port })
 }
 
-// routePorts returns the ports of spec's routes by the routes' names.
+// routePorts returns the ports of spec's routes by route name.
 func (b *builder) routePorts(spec *holdfast.Spec) map[string]uint16 {
 	ports, ok := b.byName[spec]
 	if !ok {
@@ -215,7 +217,7 @@ func (b *builder) port(svc *holdfast.Service, spec *holdfast.Spec, p holdfast.Po
 	}
 	for _, other := range b.table.Ports {
 		if other.Listen == listen {
-			b.taken(svc, "port "+listen.String(), other.Backend)
+			b.conflict(svc, "port "+listen.String(), other.Backend)
 			return
 		}
 	}
@@ -233,7 +235,8 @@ func (b *builder) port(svc *holdfast.Service, spec *holdfast.Spec, p holdfast.Po
 	b.table.Ports = append(b.table.Ports, port)
 }
 
-// speaksHTTP reports whether what comes in on p is HTTP: it says so, or a route of the service goes to the same port.
+// speaksHTTP reports whether p carries HTTP: either it declares so, or one of the service's routes
+// has the same target port.
 func speaksHTTP(spec *holdfast.Spec, p holdfast.Port) bool {
 	if protocolOf(p) != "tcp" {
 		return false
@@ -247,7 +250,7 @@ func speaksHTTP(spec *holdfast.Spec, p holdfast.Port) bool {
 	return slices.ContainsFunc(spec.Routes, func(r holdfast.Route) bool { return r.Port == p.Target })
 }
 
-// speaksHTTP2 reports whether spec says of the port target that it takes HTTP/2 in clear text and nothing else.
+// speaksHTTP2 reports whether spec declares that the port target accepts only cleartext HTTP/2.
 func speaksHTTP2(spec *holdfast.Spec, target uint16) bool {
 	return slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool {
 		return p.Target == target && (strings.EqualFold(p.AppProtocol, "h2c") || strings.EqualFold(p.AppProtocol, "grpc"))
@@ -280,8 +283,9 @@ func publishedPort(spec *holdfast.Spec, want Listen) uint16 {
 	return 0
 }
 
-// taken records that svc does not get what, unless it has it itself through another release.
-func (b *builder) taken(svc *holdfast.Service, what string, by *Backend) {
+// conflict records that svc cannot have a route or port, unless svc holds it through another
+// release.
+func (b *builder) conflict(svc *holdfast.Service, what string, by *Backend) {
 	if by.App == svc.App && by.Service == svc.Name {
 		return
 	}
@@ -323,9 +327,10 @@ func (b *builder) backend(svc *holdfast.Service, what string, replicas []replica
 	return be
 }
 
-// limit returns how many requests a replica of a service that scales gets at a time: as many as it says, else, while more
-// replicas are on their way or may be, twice what each is to have in flight. What is sent to a replica stays there, so
-// that the new ones could not help with it. Nor could they where requests belong to the replica that has their session.
+// limit returns the concurrency limit per replica of an autoscaled service, or 0 for none. An
+// explicit limit wins. Otherwise, while more replicas are starting or could be added, the limit is
+// twice the in-flight target: excess requests then wait in the gateway, where new replicas can take
+// them. This does not help if sessions bind requests to a replica.
 func limit(svc *holdfast.Service, spec *holdfast.Spec, replicas []replica) int {
 	s := spec.Scale
 	bound := spec.Sessions != nil && (spec.Sessions.Mode == holdfast.OwnedSessions || spec.Sessions.Mode == holdfast.StickySessions)
@@ -379,7 +384,7 @@ func (b *builder) idle(svc *holdfast.Service) string {
 	case svc.Scale != nil && *svc.Scale == 0:
 		return "the service is scaled to 0"
 	case spec != nil && spec.Scale != nil:
-		return "" // what waits brings up the first one
+		return "" // a waiting request starts the first replica
 	case svc.Scale == nil && spec != nil && spec.Mode == holdfast.Replicated && spec.Replicas == 0:
 		return "the service has 0 replicas"
 	}

@@ -12,15 +12,15 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// Canary is a release that serves a part of a route's clients.
+// Canary is a release that serves a fraction of a route's clients.
 type Canary struct {
 	Release int
 	Backend *Backend
 	holdfast.Canary
 }
 
-// split gives r a Canary while one runs that has a ready replica, as the stable release has: the endpoints of r's backend
-// are divided.
+// split divides r's endpoints between the stable backend and a Canary. It does so only during a
+// canary rollout in which both releases have a ready replica.
 func (b *builder) split(svc *holdfast.Service, r *Route) {
 	c := svc.Rollout.Canary
 	if c == nil || svc.Rollout.Phase != holdfast.Rolling {
@@ -41,8 +41,9 @@ func (b *builder) split(svc *holdfast.Service, r *Route) {
 
 const never = "never"
 
-// Takes reports whether r is the canary's: by its header or cookie, else by the client's address, so that one client sees one
-// release. A nil Canary takes none.
+// Selects reports whether r goes to the canary. The header or cookie decides if present, and
+// otherwise the client's address, so that one client sees one release. A nil Canary selects
+// nothing.
 func (c *Canary) Takes(r *message.Request) bool {
 	if c == nil {
 		return false
@@ -60,14 +61,14 @@ func (c *Canary) Takes(r *message.Request) bool {
 	return share(r.Client, c.Release) < c.Percent
 }
 
-// share returns a number below 100 for client: evenly spread, another for another release, so that not always the same
-// clients come first. Of IPv6 the /64 counts.
+// share hashes client to a uniformly distributed number below 100. The hash includes the release,
+// so different clients go first in each rollout. IPv6 clients are grouped by /64.
 func share(client netip.Addr, release int) int {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d %s", release, holdfast.Subscriber(client))
 	sum := h.Sum64()
 	sum ^= sum >> 33
-	sum *= 0xff51afd7ed558ccd // mixed once more: of short texts the sum's bits are not even
+	sum *= 0xff51afd7ed558ccd // FNV mixes short inputs poorly
 	sum ^= sum >> 33
 	return int(sum % 100)
 }

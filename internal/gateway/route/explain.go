@@ -11,16 +11,16 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// Explanation says which route takes a request, and why no other does.
+// Explanation describes which route matches a request and why the others do not.
 type Explanation struct {
 	Host       string      `json:"host"`              // as matched
 	Path       string      `json:"path"`              // as matched
 	Route      *Route      `json:"-"`                 // nil: 404, or 400 if Refused
-	Refused    string      `json:"refused,omitempty"` // why the path is not accepted
+	Refused    string      `json:"refused,omitempty"` // why the path was rejected
 	Taken      string      `json:"route,omitempty"`
 	Forwarded  string      `json:"forwarded,omitempty"` // the path the replica sees
-	Steps      []string    `json:"steps,omitempty"`     // what is done on the way
-	Candidates []Candidate `json:"candidates"`          // every route that was considered, in the order they are tried
+	Steps      []string    `json:"steps,omitempty"`     // the filters that apply
+	Candidates []Candidate `json:"candidates"`          // in match order
 
 	req *message.Request
 }
@@ -32,7 +32,8 @@ type Candidate struct {
 	Why     string `json:"why"`
 }
 
-// Explain says what Resolve does with a request and why. Routes of other hosts are left out unless none matches.
+// Explain reports what Resolve does with a request and why. Routes of other hosts are listed only
+// if no route matches.
 func (t *Table) Explain(host, path string, req *message.Request) Explanation {
 	if req == nil {
 		req = &message.Request{Method: http.MethodGet, Header: message.HTTP{}}
@@ -103,7 +104,7 @@ func hostMatches(pattern, host string) bool {
 func why(e Explanation, r *Route) string {
 	switch {
 	case r == e.Route:
-		return "taken: " + taken(r)
+		return "taken: " + matchReason(r)
 	case !hostMatches(r.Host, e.Host):
 		return fmt.Sprintf("host %q is not %q", e.Host, r.Host)
 	case r.pattern != nil && !r.hasPath(e.Path):
@@ -112,8 +113,8 @@ func why(e Explanation, r *Route) string {
 		return fmt.Sprintf("path %q is not %q", e.Path, r.Path)
 	case !r.hasPath(e.Path):
 		return fmt.Sprintf("path %q is not below %q", e.Path, r.Path)
-	case !r.takes(e.req):
-		return r.refuses(e.req)
+	case !r.matches(e.req):
+		return r.mismatch(e.req)
 	case hostRank(r.Host) > hostRank(e.Route.Host):
 		return "its host is less exact"
 	case r.kind() > e.Route.kind():
@@ -124,7 +125,7 @@ func why(e Explanation, r *Route) string {
 	return "it asks for less"
 }
 
-func taken(r *Route) string {
+func matchReason(r *Route) string {
 	text := "the most exact host, then "
 	switch {
 	case r.pattern != nil:
@@ -134,13 +135,14 @@ func taken(r *Route) string {
 	default:
 		text += "the longest path"
 	}
-	if r.asks.any() {
+	if r.matchers.any() {
 		text += ", and all else that it asks for"
 	}
 	return text
 }
 
-// String prints the explanation, one line each: the request, the route and its replicas, the routes passed over.
+// String formats the explanation line by line: the request, the route, its replicas, and the routes
+// considered.
 func (e Explanation) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "request    %s%s\n", e.Host, e.Path)

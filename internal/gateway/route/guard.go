@@ -13,17 +13,19 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// guard is a route that restricts who may use it, with its path as a lenient router matches it: decoded, in any case,
-// with or without a trailing slash. Express and ASP.NET do so by default.
+// guard is a route with access rules, together with its path as a lenient router would match it:
+// decoded, case-insensitive and ignoring a trailing slash. Express and ASP.NET match this way by
+// default.
 type guard struct {
 	route   *Route
 	path    string
-	pattern *regexp.Regexp // in place of path
-	// rewritten is set when path is what the route's replicas get, and not what its clients send.
+	pattern *regexp.Regexp // replaces path if set
+	// rewritten is set if path is the path that replicas receive rather than the one that clients
+	// send.
 	rewritten bool
 }
 
-// guards are guards of one service, by their routes' Host.
+// guards holds one service's guards by route Host.
 type guards map[string][]guard
 
 // of returns the guards whose hosts match req.
@@ -33,7 +35,8 @@ func (all guards) of(req *message.Request) [3][]guard {
 	return [...][]guard{all[host], all["*."+domain], all[""]}
 }
 
-// protect keeps the routes of one service, whose releases are specs, from being a way around each other's access rules.
+// protect prevents the routes of one service from bypassing each other's access rules. specs are
+// the service's releases.
 func protect(routes []*Route, specs []*holdfast.Spec) {
 	var reserved []string
 	for _, spec := range specs {
@@ -72,19 +75,19 @@ func protect(routes []*Route, specs []*holdfast.Spec) {
 	}
 }
 
-// accessRules returns a text that is equal for routes that admit the same clients.
+// accessRules returns a string that is equal for routes that admit the same clients.
 func accessRules(r *holdfast.Route) string {
 	text, _ := json.Marshal([]any{r.Auth, r.BasicAuth, r.Allow, r.Deny}) // they were read from JSON
 	return string(text)
 }
 
-// lenient returns a path in normal form decoded, in lower case and without trailing slashes.
+// lenient decodes a normalized path, converts it to lower case and removes trailing slashes.
 func lenient(path string) string {
 	decoded, _ := url.PathUnescape(path) // the normal form has no malformed encoding
 	return strings.TrimRight(strings.ToLower(decoded), "/")
 }
 
-// covers reports whether g takes a path that lenient returned.
+// covers reports whether g matches a path returned by lenient.
 func (g guard) covers(path string) bool {
 	switch {
 	case g.pattern != nil:
@@ -95,7 +98,8 @@ func (g guard) covers(path string) bool {
 	return hasPrefix(path, g.path)
 }
 
-// checkGuards returns an error if a lenient router would give path to a guarded route of r's service that goes before r.
+// checkGuards returns an error if a lenient router would match path to a guarded route of r's
+// service that takes precedence over r.
 func (r *Route) checkGuards(path string, req *message.Request) error {
 	if len(r.guards) == 0 {
 		return nil
@@ -103,7 +107,7 @@ func (r *Route) checkGuards(path string, req *message.Request) error {
 	path = lenient(path)
 	for _, guards := range r.guards.of(req) {
 		for _, g := range guards {
-			if goesBefore(g.route, r) && g.covers(path) && g.route.takes(req) && !r.spellsOut(g) {
+			if goesBefore(g.route, r) && g.covers(path) && g.route.matches(req) && !r.spellsOut(g) {
 				return errAmbiguous
 			}
 		}
@@ -111,12 +115,13 @@ func (r *Route) checkGuards(path string, req *message.Request) error {
 	return nil
 }
 
-// goesBefore reports whether a is tried before b for a request that has the hosts of both.
+// goesBefore reports whether a is tried before b for a request that matches both hosts.
 func goesBefore(a, b *Route) bool {
 	return cmp.Or(cmp.Compare(hostRank(a.Host), hostRank(b.Host)), cmp.Compare(a.Index, b.Index)) < 0
 }
 
-// spellsOut reports whether r names another spelling of g's path, as "/a/" beside "/a": the service tells them apart then.
+// spellsOut reports whether r's path is another spelling of g's, such as "/a/" and "/a". The
+// service is then assumed to distinguish them.
 func (r *Route) spellsOut(g guard) bool {
 	return r.pattern == nil && r.kind() == g.route.kind() && r.Path != g.route.Path && lenient(r.Path) == g.path
 }

@@ -6,10 +6,10 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// paths are the routes of one host: lists of those with the same path, in the order in which they are tried.
+// paths indexes the routes of one host. Routes with the same path are listed in match order.
 type paths struct {
 	prefix   map[string][]*Route
-	depth    int // most segments that a path in prefix has
+	depth    int // largest number of segments in a key of prefix
 	exact    map[string][]*Route
 	patterns []*Route
 }
@@ -33,9 +33,9 @@ func segments(path string) int {
 	return strings.Count(path, "/")
 }
 
-// find returns the first route that takes path and, when req is given, the rest of the request. Its cost depends on the
-// depth of the host's deepest route and how many expressions it has, not on how many routes there are nor, without
-// expressions, on the length of path.
+// find returns the first route that matches path and, if it is not nil, req. The cost depends on
+// the depth of the host's deepest route and its number of regular expressions. It does not depend
+// on the number of routes or, without regular expressions, on the length of path.
 func (p *paths) find(path string, req *message.Request) *Route {
 	if p == nil {
 		return nil
@@ -46,7 +46,7 @@ func (p *paths) find(path string, req *message.Request) *Route {
 		}
 	}
 	for _, r := range p.patterns {
-		if r.pattern.MatchString(path) && r.takes(req) {
+		if r.pattern.MatchString(path) && r.matches(req) {
 			return r
 		}
 	}
@@ -63,7 +63,7 @@ func (p *paths) find(path string, req *message.Request) *Route {
 
 func first(list []*Route, req *message.Request) *Route {
 	for _, r := range list {
-		if r.takes(req) {
+		if r.matches(req) {
 			return r
 		}
 	}
@@ -84,14 +84,16 @@ func cut(path string, n int) string {
 	return path
 }
 
-// Match returns the route that takes a request for host (of its Host header; port and case do not matter) and path (as
-// sent, without the query), or nil, as if it had all else that routes ask for: when that is more, the route is Whole and
-// Resolve decides. Match allocates only when host or path are not in normal form.
+// Match returns the route for host and path, or nil. host is the Host header; its port and case are
+// ignored. path is as sent, without the query. Match assumes that all other matchers succeed; a
+// route that has any sets NeedsRequest, and the caller must then use Resolve. Match allocates only
+// if host or path is not normalized.
 func (t *Table) Match(host, path string) *Route { return t.Select(host, path, nil) }
 
-// Select is Match for a request that is there in full. An exact host goes before a wildcard and that before any host;
-// within one, an exact path, then expressions, then the longest prefix; within one, the route that asks for more. A host
-// none of whose routes takes the request leaves it to the next.
+// Select is like Match but also applies the matchers to req. An exact host takes precedence over a
+// wildcard, and a wildcard over any host. Within a host, the order is exact path, regular
+// expressions, longest prefix. Within a path, the route with more matchers comes first. If no route
+// of a host matches, the next less specific host is tried.
 func (t *Table) Select(host, path string, req *message.Request) *Route {
 	host, path = Host(host), Path(path)
 	if r := t.exact[host].find(path, req); r != nil {
@@ -105,7 +107,8 @@ func (t *Table) Select(host, path string, req *message.Request) *Route {
 	return t.any.find(path, req)
 }
 
-// RequiresTLS reports whether a route with TLS matches host, of a Host header. Such a host is never served in clear text.
+// RequiresTLS reports whether a route with TLS matches the Host header host. Such a host is never
+// served in cleartext.
 func (t *Table) RequiresTLS(host string) bool {
 	if len(t.secure) == 0 {
 		return false
@@ -115,7 +118,7 @@ func (t *Table) RequiresTLS(host string) bool {
 	return t.secure[host] || i > 0 && t.secure[host[i:]] || t.secure[""]
 }
 
-// index fills the maps that Select and RequiresTLS read from Routes, which are in the order in which they are tried.
+// index builds the maps used by Select and RequiresTLS. Routes must be in match order.
 func (t *Table) index() {
 	for _, r := range t.Routes {
 		t.hostPaths(r.Host).add(r)

@@ -2,8 +2,8 @@ package route
 
 import "strings"
 
-// Host returns the host of a Host header or authority as the table knows it: without port and trailing dot, in lower
-// case. It does not allocate when host is in lower case already.
+// Host normalizes a Host header or authority: no port, no trailing dot, lower case. It does not
+// allocate if host is already lower case.
 func Host(host string) string {
 	if strings.HasPrefix(host, "[") {
 		if end := strings.IndexByte(host, ']'); end > 0 {
@@ -11,7 +11,7 @@ func Host(host string) string {
 		}
 		return lower(host)
 	}
-	if i := strings.IndexByte(host, ':'); i >= 0 { // the first, as nginx reads it
+	if i := strings.IndexByte(host, ':'); i >= 0 { // the first colon, as in nginx
 		host = host[:i]
 	}
 	return lower(strings.TrimSuffix(host, "."))
@@ -39,7 +39,8 @@ func Path(path string) string {
 	return path
 }
 
-// Plain reports whether path is in normal form and has nothing that servers decode, merge or cut off.
+// Plain reports whether path is normalized and contains nothing that servers decode, merge or
+// strip.
 func Plain(path string) bool {
 	if path == "" || path[0] != '/' {
 		return false
@@ -62,7 +63,8 @@ var inPath = func() (t [256]bool) {
 
 func normalEscapes(path string) string { return recode(path, isUnreserved) }
 
-// recode decodes the encoded bytes that decode selects, and encodes those that need it.
+// recode decodes the percent-encoded bytes selected by decode and encodes the bytes that require
+// it.
 func recode(path string, decode func(byte) bool) string {
 	const hex = "0123456789ABCDEF"
 	out := make([]byte, 0, 256)
@@ -139,8 +141,8 @@ func removeDots(path string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// StripPath returns path, which is in normal form and matched r, without the route's prefix and starting with "/" when
-// the route strips; otherwise path unchanged.
+// StripPath removes the route's prefix from path if the route strips it. path must be normalized
+// and match r. The result starts with "/".
 func (r *Route) StripPath(path string) string {
 	if !r.Strip || r.Path == "/" {
 		return path
@@ -151,7 +153,7 @@ func (r *Route) StripPath(path string) string {
 	return path
 }
 
-// hasPrefix reports whether path is prefix or below it: whole segments.
+// hasPrefix reports whether path equals prefix or is below it, comparing whole segments.
 func hasPrefix(path, prefix string) bool {
 	if prefix == "/" {
 		return true

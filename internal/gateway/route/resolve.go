@@ -45,12 +45,12 @@ func (t *Table) Resolve(req *message.Request) (*Route, error) {
 // DropReserved removes the headers that clients may not send to r's service.
 func (r *Route) DropReserved(h message.Header) { filter.DropFields(h, r.reserved) }
 
-// checkReadings returns an error unless every reading of req's path belongs to r.
+// checkReadings returns an error unless every interpretation of req's path matches r.
 func (t *Table) checkReadings(r *Route, req *message.Request) error {
 	if Plain(req.Path) {
 		return r.checkGuards(req.Path, req)
 	}
-	own := strings.TrimSuffix(r.Path, "/") // what the route spells out is meant as it is spelled
+	own := strings.TrimSuffix(r.Path, "/") // the route's own prefix is taken literally
 	all, err := readings(req.Path[len(own):])
 	if err != nil {
 		return err
@@ -66,7 +66,8 @@ func (t *Table) checkReadings(r *Route, req *message.Request) error {
 	return nil
 }
 
-// serverSteps are what servers do to a path in normal form before they look it up. Each server takes some of them.
+// serverSteps are transformations that servers apply to a normalized path before routing it. Each
+// server applies some subset.
 var serverSteps = []func(string) string{
 	dropParameters, // servlet containers, before decoding
 	func(p string) string { return recode(p, func(c byte) bool { return c != '/' && inPath[c] }) },
@@ -76,11 +77,12 @@ var serverSteps = []func(string) string{
 	mergeSlashes,   // nginx, Apache
 }
 
-// maxReadingBytes bounds the work that one request causes.
+// maxReadingBytes limits the work spent on one request.
 const maxReadingBytes = 128 << 10
 
-// readings returns path and what each subset of serverSteps makes of it. A dot segment in any of them is an error, even
-// where the route stays the same: it could leave the prefix that a rewrite puts before the path.
+// readings returns path and the result of applying each subset of serverSteps to it. A dot segment
+// in any result is an error even if the route stays the same, because it could escape a prefix
+// added by a rewrite.
 func readings(path string) ([]string, error) {
 	all := []string{path}
 	for _, step := range serverSteps {

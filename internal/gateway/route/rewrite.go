@@ -11,7 +11,7 @@ import (
 
 var errGuarded = errors.New("ambiguous path: the server would get a path that another route guards")
 
-// rewrites reports whether r's replicas may get another path than the client sent.
+// rewrites reports whether r's replicas may receive a different path than the client sent.
 func (r *Route) rewrites() bool {
 	return r.Spec.Redirect == nil && (r.Strip && r.Path != "/" || r.Spec.Rewrite != nil)
 }
@@ -30,8 +30,8 @@ func (r *Route) forwarded(path string) string {
 	return filter.Rewrite(r.Spec, path, Path)
 }
 
-// targetOf returns the part of the server's paths that r's settings name, as lenient returns it: the whole segments with which
-// the paths that r forwards are meant to begin.
+// targetOf returns the prefix, in whole segments, that r's forwarded paths are meant to start with.
+// It is in the form returned by lenient.
 func targetOf(r *Route) string {
 	target := r.Path
 	switch {
@@ -46,10 +46,10 @@ func targetOf(r *Route) string {
 	return lenient(Path(target))
 }
 
-// checkForwarded returns an error if a server could read the path that r forwards for req as one with a dot segment, or as one
-// that a route with other access rules guards.
+// checkForwarded returns an error if a server could interpret the path that r forwards for req as
+// containing a dot segment, or as a path guarded by a route with different access rules.
 func (t *Table) checkForwarded(r *Route, req *message.Request) error {
-	if len(r.serverGuards) == 0 && !r.rewritesByRegexp() { // which can make "/img/../x" of "/img-../x"
+	if len(r.serverGuards) == 0 && !r.rewritesByRegexp() { // a regexp can turn "/img-../x" into "/img/../x"
 		return nil
 	}
 	all := []string{r.forwarded(req.Path)}
@@ -63,7 +63,7 @@ func (t *Table) checkForwarded(r *Route, req *message.Request) error {
 		folded := lenient(path)
 		for _, guards := range r.serverGuards.of(req) {
 			for _, g := range guards {
-				if g.applies(r) && g.covers(folded) && g.route.takes(req) && !r.names(g, folded) && !t.exempts(r, g, path, req) {
+				if g.applies(r) && g.covers(folded) && g.route.matches(req) && !r.names(g, folded) && !t.exempts(r, g, path, req) {
 					return errGuarded
 				}
 			}
@@ -72,13 +72,14 @@ func (t *Table) checkForwarded(r *Route, req *message.Request) error {
 	return nil
 }
 
-// applies reports whether g, a guard of the server's paths, restricts what r forwards. Where neither rewrites, matching has decided.
+// applies reports whether the server-side guard g restricts what r forwards. If neither route
+// rewrites, route matching has already decided.
 func (g guard) applies(r *Route) bool {
 	return (g.rewritten || r.rewrites()) && r.Spec.Redirect == nil && g.route.Spec.Port == r.Spec.Port && g.route.rules != r.rules
 }
 
-// names reports whether r's settings explicitly lead to path, which g covers. The server's root counts only for a route that
-// authenticates its clients: every route with strip leads there.
+// names reports whether r's settings explicitly target path, which g covers. The server's root
+// counts as explicit only if r authenticates its clients, because every stripping route targets it.
 func (r *Route) names(g guard, path string) bool {
 	switch {
 	case r.target == "" && r.rewrites() && r.Spec.Auth == nil && r.Spec.BasicAuth == nil:
@@ -89,8 +90,9 @@ func (r *Route) names(g guard, path string) bool {
 	return g.covers(r.target) && hasPrefix(path, r.target)
 }
 
-// exempts reports whether a request for path itself would take a route of r's service that is an exception to g, as an open
-// "/admin/login" is to "/admin". If that route has access rules, it has a guard of its own.
+// exempts reports whether a direct request for path would match a route of r's service that is an
+// exception to g, as an open "/admin/login" is to "/admin". If that route has access rules, it has
+// its own guard.
 func (t *Table) exempts(r *Route, g guard, path string, req *message.Request) bool {
 	direct := t.Select(req.Host, path, req)
 	switch {

@@ -4,7 +4,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// files returns where r's files are when r is static and of this node.
+// files returns r's files if r is a static replica on this node, or nil.
 func (b *builder) files(r replica) *Files {
 	if r.spec == nil || r.spec.Static == nil || r.Node != b.self {
 		return nil
@@ -12,8 +12,9 @@ func (b *builder) files(r replica) *Files {
 	return &Files{Image: r.spec.Image, Spec: *r.spec.Static}
 }
 
-// static returns the endpoint of svc's files on this node: of those that are ready the wanted release's, else the newest.
-// There is one only, so that the files of a page are of one release while another takes its place.
+// static returns the endpoint for svc's static files on this node. It picks the ready replica of
+// the desired release, or else the newest. There is only one endpoint, so that during a rollout all
+// files of a page come from the same release.
 func (b *builder) static(svc *holdfast.Service, replicas []replica, port func(*holdfast.Spec) uint16) (Endpoint, bool) {
 	var best Endpoint
 	for _, r := range replicas {

@@ -1,7 +1,9 @@
-// Package route owns the gateway's routing table: which service, release and replica may answer a request, a connection
-// or a datagram. A Table is one immutable value made from a snapshot of the store; all functions are pure.
+// Package route builds the gateway's routing table, which maps requests, connections and datagrams
+// to services, releases and replicas. A Table is an immutable value built from a store snapshot;
+// all functions are pure.
 //
-// May import only holdfast (the root), gateway/{filter,message,proxyproto,static}, store and the standard library.
+// May import only holdfast (the root), gateway/{filter,message,proxyproto,static}, store and the
+// standard library.
 package route
 
 import (
@@ -16,60 +18,64 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/static"
 )
 
-// Table says where traffic may go, at one revision of the store. It never changes.
+// Table is the routing table at one store revision. It is immutable.
 type Table struct {
 	Revision int64
 	Backends []*Backend // sorted by Key
-	Routes   []*Route   // sorted by host, then as they are tried
+	Routes   []*Route   // sorted by host, then in match order
 	Ports    []*Port    // sorted by protocol, number, address
-	Replicas []Replica  // every replica that has not ended, and those that ended and are still recorded; sorted by ID
-	Problems []Problem  // what was asked for and could not be had
+	Replicas []Replica  // all replicas in the store, including stopped ones; sorted by ID
+	Problems []Problem  // routes and ports that cannot be served
 
 	exact    map[string]*paths // by host
-	wildcard map[string]*paths // by what follows the first label, with its dot
+	wildcard map[string]*paths // by the host without its first label, starting with the dot
 	any      *paths
-	secure   map[string]bool // hosts of routes with TLS; of a wildcard what follows the "*"
+	secure   map[string]bool // hosts of TLS routes; wildcards without the "*"
 }
 
-// Backend is what answers one route or port: replicas of one service.
+// Backend is the set of a service's replicas that serve one route or port.
 type Backend struct {
-	Key       string // unique in the cluster, the same in every table
+	Key       string // unique in the cluster and stable across tables
 	Index     int    // in Table.Backends
 	App       string
 	Service   string
-	Endpoints []Endpoint // ready ones, the nearest first, then sorted by replica
-	// Idle says why there is no point in waiting for an endpoint (the service is scaled to zero); "" when there is.
+	Endpoints []Endpoint // ready only; sorted by distance, then by replica
+	// Idle is the reason why no endpoint is expected, such as the service being scaled to zero. It
+	// is "" if waiting makes sense.
 	Idle string
 	// Static is set when some of Endpoints are files.
 	Static bool
-	// Limit is how many requests and connections a replica gets at a time from this gateway; 0: no limit.
+	// Limit is the number of concurrent requests and connections per replica from this gateway; 0
+	// means no limit.
 	Limit int
-	// Latency is how long replicas are to take at most until they begin to answer, where the service scales by that; else 0.
+	// Latency is the autoscaling target for the time to first byte, or 0.
 	Latency time.Duration
-	// HoldFor is how long at most something waits for an endpoint; 0: as the gateway is told.
+	// HoldFor is the maximum wait for an endpoint; 0 means the gateway's default.
 	HoldFor time.Duration
-	// Sessions says which replica a session's datagrams go to; nil: those of a flow go to any.
+	// Sessions configures session affinity for datagrams. If nil, a flow goes to any replica.
 	Sessions *holdfast.Sessions
-	// ClientConns is how many connections and flows one client may have to the service's ports that are not HTTP; 0: no bound.
+	// ClientConns limits one client's connections and flows to the service's non-HTTP ports; 0
+	// means no limit.
 	ClientConns int
-	// RetryPercent is how many of 100 requests may be sent again; 0 is the default.
+	// RetryPercent is the retry budget as a percentage of requests; 0 means the default.
 	RetryPercent int
 }
 
-// Owner is the service's name with its app's.
+// Owner returns the service's name as app/service.
 func (b *Backend) Owner() string { return b.App + "/" + b.Service }
 
-// Endpoint is a port of a replica that is ready for traffic, or the files of one.
+// Endpoint is a port of a ready replica, or a static replica's files.
 type Endpoint struct {
 	Replica string
 	Release int
 	Addr    netip.AddrPort
 	Distance
-	// Site has the files of a static replica; nil for all others. Build leaves it to the gateway, which opens them.
+	// Site holds a static replica's files and is nil otherwise. Build does not set it; the gateway
+	// does.
 	Site *static.Site
-	// ProxyProtocol is what relayed TCP connections begin with.
+	// ProxyProtocol is the header version sent at the start of relayed TCP connections.
 	ProxyProtocol proxyproto.Version
-	// HTTP2 is set when the replica speaks nothing else there.
+	// HTTP2 is set if the port accepts only HTTP/2.
 	HTTP2 bool
 }
 
@@ -79,37 +85,38 @@ type Distance int
 // Distances.
 const (
 	SameNode  Distance = iota
-	SameZone           // the nodes' label "zone" is the same
-	Elsewhere          // or there are no such labels
-	Doubtful           // its node is silent: for when there is no other
+	SameZone           // the nodes have the same "zone" label
+	Elsewhere          // another zone, or no zone labels
+	Doubtful           // its node is missing heartbeats; used as a last resort
 )
 
 // Route sends HTTP requests to a backend.
 type Route struct {
 	Index   int    // in Table.Routes
 	Host    string // "" any; "*.example.com" one label; lower case
-	Path    string // starts with "/", ends with none but for "/" itself; an exact one is as it was given
+	Path    string // starts with "/"; no trailing "/" unless it is "/" or Exact
 	Exact   bool   // Path is the whole path
-	Strip   bool   // Path is cut off before the request is forwarded
+	Strip   bool   // Path is removed before the request is forwarded
 	Backend *Backend
-	// Canary is set while another release serves a part of the clients; Backend then is the others'.
+	// Canary is set while a canary release serves some clients. Backend then serves the rest.
 	Canary *Canary
-	// Spec is what the service says of the route; nil for that of a published port.
+	// Spec is the route's configuration; nil for the route of a published port.
 	Spec *holdfast.Route
-	// Filter is what is done on the way; nil is nothing. Build leaves it to the gateway, which keeps what it counts.
+	// Filter is the route's filter chain, or nil. Build does not set it; the gateway does, so that
+	// its counters outlive the table.
 	Filter *filter.Chain
-	// Sessions says which replicas a client's requests go to; nil: to any.
+	// Sessions configures session affinity. If nil, requests go to any replica.
 	Sessions *holdfast.Sessions
-	// Whole is set when more of a request matters than its host and path: what the route asks for, its filter, its sessions,
-	// its canary, or the access rules of its service's other routes.
+	// NeedsRequest is set if routing needs more of a request than its host and path: for matchers,
+	// filters, sessions, a canary, or the access rules of the service's other routes.
 	Whole bool
-	// Std is set when the loops leave the route to package std: it compresses, replaces bodies, has a mirror, or a replica that
-	// speaks HTTP/2 alone.
+	// Std is set if the event loops delegate the route to package nethttp, because it compresses,
+	// replaces bodies, has a mirror, or has an HTTP/2-only replica.
 	Std bool
 
-	name    string
-	pattern *regexp.Regexp // in place of Path
-	asks    asks
+	name     string
+	pattern  *regexp.Regexp // replaces Path if set
+	matchers matchers
 
 	guards       guards   // of its service, by the paths that clients send
 	serverGuards guards   // the same, by the paths that replicas get; nil if neither this route nor a guarded one rewrites
@@ -118,18 +125,20 @@ type Route struct {
 	reserved     []string // headers that clients may not send
 }
 
-// String returns the route as `holdfast route ls` prints it: host and path, then what else it asks for.
+// String returns the route as `holdfast route ls` prints it: host, path and matchers.
 func (r *Route) String() string { return r.name }
 
-// Timeout returns how long a replica may take to begin its answer: the route's own bound, or otherwise.
-func (r *Route) Timeout(otherwise time.Duration) time.Duration {
+// Timeout returns how long a replica may take to start its response: the route's timeout, or
+// fallback.
+func (r *Route) Timeout(fallback time.Duration) time.Duration {
 	if r == nil || r.Spec == nil || r.Spec.Timeout <= 0 {
-		return otherwise
+		return fallback
 	}
 	return time.Duration(r.Spec.Timeout)
 }
 
-// Attempts returns how often a request is sent at most; 0 is the default. It may be called on nil, as Timeout may.
+// Attempts returns the maximum number of attempts per request; 0 means the default. Like Timeout,
+// it may be called on nil.
 func (r *Route) Attempts() int {
 	if r == nil || r.Spec == nil || r.Spec.Retries == nil {
 		return 0
@@ -137,7 +146,7 @@ func (r *Route) Attempts() int {
 	return r.Spec.Retries.Attempts
 }
 
-// AccessLog returns which of the route's requests are logged; nil: as the gateway is told.
+// AccessLog returns the route's access log settings, or nil to use the gateway's.
 func (r *Route) AccessLog() *holdfast.AccessLog {
 	if r == nil || r.Spec == nil {
 		return nil
@@ -145,7 +154,7 @@ func (r *Route) AccessLog() *holdfast.AccessLog {
 	return r.Spec.AccessLog
 }
 
-// Template returns the path that the route takes as its service gives it: the name of what is asked for, in traces.
+// Template returns the route's path pattern, which names its requests in traces.
 func (r *Route) Template() string {
 	if r.Spec != nil && r.Spec.Regexp != "" {
 		return r.Spec.Regexp
@@ -156,27 +165,27 @@ func (r *Route) Template() string {
 // Port is a port that the gateway opens on its node.
 type Port struct {
 	Listen  Listen
-	Both    bool // Listen is any address of IPv4: any of IPv6 too
+	Both    bool // Listen is the IPv4 wildcard; also listen on the IPv6 wildcard
 	Backend *Backend
-	// HTTP is set when the port's traffic is HTTP: requests are then balanced one by one, held and retried. Its Route
-	// is not in Table.Routes: it takes every host and path.
+	// HTTP is set if the port carries HTTP. Requests are then balanced, held and retried
+	// individually. This Route matches every host and path and is not in Table.Routes.
 	HTTP *Route
 }
 
-// Listen names where a port listens.
+// Listen is a listening address.
 type Listen struct {
 	Protocol string // tcp, udp
 	Addr     netip.AddrPort
 }
 
-// Meets reports whether a node cannot have l and m both.
+// Conflicts reports whether l and m cannot both be bound on one node.
 func (l Listen) Meets(m Listen) bool {
 	a, b := l.Addr.Addr(), m.Addr.Addr()
 	any := !a.IsValid() || !b.IsValid() || a.IsUnspecified() || b.IsUnspecified()
 	return l.Protocol == m.Protocol && l.Addr.Port() == m.Addr.Port() && (any || a.Unmap() == b.Unmap())
 }
 
-// Publisher returns whose port is in the way of a listener at l; nil when none is.
+// Publisher returns the backend whose published port conflicts with l, or nil.
 func (t *Table) Publisher(l Listen) *Backend {
 	for _, p := range t.Ports {
 		if p.Listen.Meets(l) {
@@ -188,14 +197,15 @@ func (t *Table) Publisher(l Listen) *Backend {
 
 func (l Listen) String() string { return l.Protocol + " " + l.Addr.String() }
 
-// Phase of a replica as the gateway sees it. A replica only moves forward but for Ready and Waiting.
+// Phase is a replica's state as the gateway sees it. It only moves forward, except between Ready
+// and Waiting.
 type Phase int
 
 // Phases.
 const (
-	Waiting  Phase = iota // not ready, or not any more
+	Waiting  Phase = iota // not ready yet, or no longer ready
 	Ready                 // gets traffic
-	Draining              // gets no new traffic; its end was asked for
+	Draining              // asked to stop; gets no new traffic
 	Ended                 // its processes are gone
 )
 
@@ -207,10 +217,10 @@ type Replica struct {
 	Release int
 	Phase   Phase
 	Closed  bool   // gets no new owned sessions
-	Files   *Files // of a static replica of this gateway's node; nil for all others
+	Files   *Files // set for a static replica on this gateway's node
 }
 
-// Files say where a static replica's files are and how they are served.
+// Files describes where a static replica's files are and how they are served.
 type Files struct {
 	Image string // reference, with its digest
 	Spec  holdfast.Static

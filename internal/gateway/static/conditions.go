@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// precondition evaluates r's conditions in the order of RFC 9110 §13.2.2: 304, 412, or 0 when the request goes on.
+// precondition evaluates r's conditions in the order of RFC 9110 §13.2.2. It returns 304, 412, or 0
+// to proceed.
 func (f *File) precondition(r *Request) int {
 	switch {
 	case r.IfMatch != "":
@@ -31,7 +32,8 @@ func (f *File) precondition(r *Request) int {
 	return 0
 }
 
-// listed reports whether one of the entity tags in list, or "*", is f's; weak ones count where weak is set.
+// listed reports whether list is "*" or contains f's entity tag. Weak tags match only if weak is
+// set.
 func (f *File) listed(list string, weak bool) bool {
 	if strings.TrimSpace(list) == "*" {
 		return true
@@ -54,7 +56,8 @@ func (f *File) listed(list string, weak bool) bool {
 	}
 }
 
-// sameAs reports whether If-Range lets a range of f be sent: it names f's tag, or the very time of its change.
+// sameAs reports whether If-Range permits a range of f: it is empty, f's entity tag, or f's exact
+// modification time.
 func (f *File) sameAs(ifRange string) bool {
 	if ifRange == "" || ifRange == f.etag {
 		return true
@@ -68,7 +71,8 @@ func httpTime(text string) (time.Time, bool) {
 	return t, err == nil
 }
 
-// accepted returns the coding of f that the client likes best, of those that are there; f itself when it likes none.
+// accepted returns the available encoding of f that the client prefers, or f itself if it accepts
+// none.
 func (f *File) accepted(accept string) *File {
 	if accept == "" || !f.varies {
 		return f
@@ -85,7 +89,8 @@ func (f *File) accepted(accept string) *File {
 	return best
 }
 
-// quality returns how much an Accept-Encoding header likes a coding, in thousandths (RFC 9110 §12.5.3).
+// quality returns the weight of coding in an Accept-Encoding header, in thousandths (RFC 9110
+// §12.5.3).
 func quality(accept, coding string) int {
 	other := 0
 	for item := range strings.SplitSeq(accept, ",") {
@@ -101,7 +106,7 @@ func quality(accept, coding string) int {
 	return other
 }
 
-// weight reads ";q=0.5" as 500; nothing is 1000, nonsense 0.
+// weight parses "q=0.5" as 500. An empty value is 1000 and an invalid one is 0.
 func weight(params string) int {
 	params = strings.TrimSpace(params)
 	if params == "" {

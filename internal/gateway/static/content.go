@@ -18,16 +18,17 @@ import (
 // InMemory is the size up to which a file's content is kept in memory; larger ones are sent from the page cache.
 const InMemory = 64 << 10
 
-// Content is what a file holds: Bytes of a small one, an open File of a large one.
+// Content is a file's content: Bytes for a small file, an open File for a large one.
 type Content struct {
 	Bytes []byte
 	File  *os.File
 	FD    int // of File
-	// Warm is until when all of File counts as in memory, by the clock of those who send it.
+	// Warm is the time until which all of File is assumed to be in the page cache, on the sender's
+	// clock.
 	Warm atomic.Int64
 
 	file *File
-	at   int // in the cache
+	at   int // index in the cache
 }
 
 // Content returns f's content, or nil when Load must be called first. It does not block.
@@ -39,7 +40,7 @@ func (f *File) Content() *Content {
 	return c
 }
 
-// Load returns f's content and keeps it. It reads from the disk.
+// Load returns f's content and caches it. It may read from disk.
 func (f *File) Load() (*Content, error) {
 	if c := f.Content(); c != nil {
 		return c, nil
@@ -59,7 +60,7 @@ func (f *File) Load() (*Content, error) {
 	return f.site.cache.put(f, c), nil
 }
 
-// open opens f beneath the site's folder: no link is followed, be it in the middle of the path.
+// open opens f beneath the site's directory without following symbolic links in any path component.
 func (f *File) open() (*os.File, error) {
 	fd, err := openat.Open(int(f.site.dir.Fd()), f.name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK,
 		unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS|unix.RESOLVE_NO_MAGICLINKS|unix.RESOLVE_NO_XDEV)
@@ -78,7 +79,7 @@ func (f *File) open() (*os.File, error) {
 	return file, nil
 }
 
-// Body returns what reads the answer's body. It reads from the disk.
+// Body returns a reader of the response body. It may read from disk.
 func (a *Answer) Body() (io.ReadCloser, error) {
 	switch {
 	case a.Head:
@@ -104,7 +105,7 @@ func (a *Answer) Body() (io.ReadCloser, error) {
 	return io.NopCloser(io.MultiReader(parts...)), nil
 }
 
-// Cache bounds what all sites of a gateway keep: bytes in memory and open files. Safe for concurrent use.
+// Cache limits the memory and open files used by all sites of a gateway. Safe for concurrent use.
 type Cache struct {
 	maxBytes int64
 	maxFiles int
@@ -125,7 +126,7 @@ const (
 // NewCache returns an empty cache.
 func NewCache() *Cache { return &Cache{maxBytes: cacheBytes, maxFiles: cacheFiles} }
 
-// put keeps c as the content of f, unless there is one already, and returns what there is.
+// put caches c as f's content unless f already has some, and returns the cached content.
 func (k *Cache) put(f *File, c *Content) *Content {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -151,7 +152,7 @@ func (k *Cache) countLocked(c *Content, by int) {
 	}
 }
 
-// makeRoomLocked lets go of content that was not used since the hand was there last, until c fits.
+// makeRoomLocked evicts content with the clock algorithm until c fits.
 func (k *Cache) makeRoomLocked(c *Content) {
 	for len(k.kept) > 0 && (k.bytes+int64(len(c.Bytes)) > k.maxBytes || c.File != nil && k.files >= k.maxFiles) {
 		if k.hand >= len(k.kept) {
@@ -166,7 +167,7 @@ func (k *Cache) makeRoomLocked(c *Content) {
 	}
 }
 
-// removeLocked forgets c. An open file is closed when nobody sends from it any more.
+// removeLocked evicts c. An open file is closed once it is no longer referenced.
 func (k *Cache) removeLocked(c *Content) {
 	last := k.kept[len(k.kept)-1]
 	k.kept[c.at], last.at = last, c.at

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Codings that files may be there in, in the order in which they are liked best.
+// Content codings of precompressed files, in order of preference.
 const (
 	brotli = iota
 	zstd
@@ -25,20 +25,20 @@ var (
 	codingNames = [codings]string{"br", "zstd", "gzip"}
 )
 
-// File is one file of a site, or one coding of it.
+// File is one file of a site, or one encoding of it.
 type File struct {
 	Size int64
 
 	site     *Site
-	name     string // from the folder
+	name     string // relative to the site's directory
 	modified time.Time
 	etag     string // with its quotes
 	fields   []Field
 	coded    [codings]*File
 	varies   bool
 	content  atomic.Pointer[Content]
-	used     atomic.Bool // since the cache looked last
-	head     []byte      // of a whole answer over HTTP/1.1, up to what is not of the file
+	used     atomic.Bool // reference bit for the cache's clock algorithm
+	head     []byte      // HTTP/1.1 head of a 200 response, with only the file's own fields
 }
 
 // Field is a header field.
@@ -56,7 +56,7 @@ func newFile(s *Site, f *holdfast.SiteFile, rules rules) *File {
 	return out
 }
 
-// as returns f as a coding of whole: with its type and what clients may keep of it.
+// as returns f as an encoding of whole, with whole's content type and caching headers.
 func (f *File) as(whole *File, coding string) *File {
 	out := &File{site: f.site, name: f.name, Size: f.Size, modified: whole.modified, etag: f.etag, varies: true}
 	for _, field := range whole.fields {
@@ -80,10 +80,10 @@ func (f *File) codings() []*File {
 	return out
 }
 
-// finish makes the head of f, once all its fields are known.
+// finish builds f's head once all its fields are known.
 func (f *File) finish() {
 	if f.head != nil {
-		return // a directory's index is there by two names
+		return // an index file is listed under two names
 	}
 	if f.varies {
 		f.fields = append(f.fields, Field{"Vary", "Accept-Encoding"})
@@ -106,7 +106,7 @@ func appendField(to []byte, f Field) []byte {
 	return append(to, "\r\n"...)
 }
 
-// contentType tells a file's type by its name. Text is UTF-8.
+// contentType returns a file's media type from its name. Text is assumed to be UTF-8.
 func contentType(name string) string {
 	ext := strings.ToLower(path.Ext(name))
 	if t, ok := types[ext]; ok {
@@ -118,7 +118,7 @@ func contentType(name string) string {
 	return "application/octet-stream"
 }
 
-// types are those that must not depend on what is installed on the node.
+// types lists the media types that must not depend on the node's MIME database.
 var types = map[string]string{
 	".html": "text/html; charset=utf-8", ".htm": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8",
 	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8", ".txt": "text/plain; charset=utf-8",

@@ -7,15 +7,15 @@ import (
 	"strings"
 )
 
-// maxRanges is how many ranges one request may ask for; more, or more bytes than the file has, get the whole file (RFC
-// 9110 §14.2 lets a server do so, §17.15 tells why).
+// maxRanges limits the ranges per request. A request for more ranges, or for more bytes than the
+// file has, gets the whole file (allowed by RFC 9110 §14.2; see §17.15 for the reason).
 const maxRanges = 16
 
-// span is a range of bytes, the end not included.
+// span is a half-open byte range.
 type span struct{ from, to int64 }
 
-// partly answers a Range header; false when the whole file is to be sent.
-func (f *File) partly(r *Request) (Answer, bool) {
+// rangeResponse responds to a Range header. It reports false if the whole file should be sent.
+func (f *File) rangeResponse(r *Request) (Answer, bool) {
 	spans, valid := parseRanges(r.Range, f.Size)
 	if !valid {
 		return Answer{}, false
@@ -43,7 +43,7 @@ func (f *File) contentRange(s span) string {
 	return fmt.Sprintf("bytes %d-%d/%d", s.from, s.to-1, f.Size)
 }
 
-// multipart is an answer of several ranges (RFC 9110 §14.6).
+// multipart returns a response with several ranges (RFC 9110 §14.6).
 func (f *File) multipart(spans []span) Answer {
 	boundary, kind := rand.Text(), ""
 	for _, field := range f.fields {
@@ -63,7 +63,8 @@ func (f *File) multipart(spans []span) Answer {
 	return a
 }
 
-// parseRanges returns those of the ranges that a file of the given size has; not valid when the header is to be ignored.
+// parseRanges returns the ranges that are satisfiable for a file of the given size. valid is false
+// if the header must be ignored.
 func parseRanges(header string, size int64) (spans []span, valid bool) {
 	unit, list, ok := strings.Cut(header, "=")
 	if !ok || !strings.EqualFold(strings.TrimSpace(unit), "bytes") {
@@ -89,7 +90,7 @@ func parseRanges(header string, size int64) (spans []span, valid bool) {
 	return spans, n > 0
 }
 
-// parseRange reads "from-to", "from-" or "-last"; a range that the file does not have is empty.
+// parseRange parses "from-to", "from-" or "-last". An unsatisfiable range is empty.
 func parseRange(item string, size int64) (span, bool) {
 	first, last, ok := strings.Cut(item, "-")
 	if !ok {
@@ -116,7 +117,7 @@ func parseRange(item string, size int64) (span, bool) {
 	return span{from, min(to, size-1) + 1}, true
 }
 
-// number reads digits; what is too large for an offset is as large as can be.
+// number parses decimal digits, saturating on overflow.
 func number(text string) (int64, bool) {
 	if text == "" {
 		return 0, false

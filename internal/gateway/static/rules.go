@@ -9,12 +9,12 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// rules say what clients may keep, the first that matches first.
+// rules are Cache-Control rules. The first match wins.
 type rules []rule
 
 type rule struct{ glob, value string }
 
-// newRules returns the rules. ErrInvalid for a pattern that is none.
+// newRules compiles list. It returns ErrInvalid for an invalid pattern.
 func newRules(list []holdfast.SiteCache) (rules, error) {
 	var out rules
 	for _, c := range list {

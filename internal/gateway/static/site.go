@@ -1,10 +1,11 @@
-// Package static answers requests for the files of a static site: which file a path names, what a client may keep, what it
-// has already, which parts it wants. Deciding is pure and is done in memory; the files' content is read by Load alone.
+// Package static serves the files of static sites: path lookup, caching headers, conditional
+// requests and ranges. Computing a response is pure and needs no I/O; only Load reads file content.
 //
-// A site is the list of files that its image carries, so a path can name nothing else; each is opened beneath the site's
-// folder, never through a symbolic link.
+// A site is the list of files in its image, so a path cannot refer to anything else. Files are
+// opened beneath the site's directory and never through a symbolic link.
 //
-// May import only holdfast (the root), openat, the standard library and golang.org/x/sys.
+// May import only holdfast (the root), the openat helper in sys, the standard library and
+// golang.org/x/sys.
 package static
 
 import (
@@ -24,14 +25,14 @@ import (
 type Site struct {
 	dir      *os.File
 	cache    *Cache
-	files    map[string]*File // by path as it is asked for, decoded; directories end with "/"
+	files    map[string]*File // by decoded request path; directories end with "/"
 	dirs     map[string]bool  // directories that have an index, without their "/"
 	fallback *File
 	notFound *File
 }
 
-// Open opens the site that the image of a release was unpacked to at dir. ErrNotFound when a file that spec names is not
-// among its files. Content is kept in cache.
+// Open opens the site that was unpacked to dir. It returns ErrNotFound if spec names a file that
+// the site lacks. Content is cached in cache.
 func Open(dir string, spec holdfast.Static, cache *Cache) (*Site, error) {
 	data, err := os.ReadFile(filepath.Join(dir, holdfast.SiteManifest))
 	if err != nil {
@@ -53,7 +54,7 @@ func Open(dir string, spec holdfast.Static, cache *Cache) (*Site, error) {
 	return s, nil
 }
 
-// Close frees what the site holds. Files that are being sent stay open until they are.
+// Close releases the site's resources. Files that are being sent stay open until they finish.
 func (s *Site) Close() {
 	for _, f := range s.files {
 		for _, g := range append([]*File{f}, f.codings()...) {
@@ -89,7 +90,7 @@ func (s *Site) fill(list []holdfast.SiteFile, spec holdfast.Static) error {
 	return nil
 }
 
-// pairCodings makes x.br, x.zst and x.gz codings of x, where there is an x.
+// pairCodings registers x.br, x.zst and x.gz as encodings of x, if x exists.
 func (s *Site) pairCodings() {
 	for name, f := range s.files {
 		for c, suffix := range suffixes {
@@ -100,7 +101,7 @@ func (s *Site) pairCodings() {
 	}
 }
 
-// index gives each directory the first of the names that it has.
+// index maps each directory to the first of names that it contains.
 func (s *Site) index(names []string) {
 	dirs := map[string]bool{}
 	for name := range s.files {
@@ -128,7 +129,8 @@ func (s *Site) named(name string) (*File, error) {
 	return f, nil
 }
 
-// Hidden reports whether a path has a segment that starts with a dot, which is not served; .well-known is (RFC 8615).
+// Hidden reports whether a path has a segment that starts with a dot. Such paths are not served,
+// except .well-known (RFC 8615).
 func Hidden(name string) bool {
 	for segment := range strings.SplitSeq(name, "/") {
 		if strings.HasPrefix(segment, ".") && segment != ".well-known" {

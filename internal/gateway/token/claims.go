@@ -30,8 +30,9 @@ func registered(payload map[string]any) (*jwt.Claims, error) {
 	return &claims, nil
 }
 
-// text returns the claim called name as a header's value: a string, number or boolean, or a list of those with commas
-// between. A claim that cannot be one is an error: whoever relies on it must not take its absence for an answer.
+// text returns the named claim as a header value: a string, number or boolean, or a comma-separated
+// list of those. Any other claim is an error, so that a service cannot mistake it for an absent
+// claim.
 func text(payload map[string]any, name string) (string, bool, error) {
 	v, ok := find(payload, name)
 	if !ok || v == nil {
@@ -55,7 +56,7 @@ func text(payload map[string]any, name string) (string, bool, error) {
 	return strings.Join(parts, ","), true, nil
 }
 
-// find returns the claim called name, or the one that name leads to by dots.
+// find returns the named claim. A dotted name may refer to a nested claim.
 func find(claims map[string]any, name string) (any, bool) {
 	if v, ok := claims[name]; ok {
 		return v, true

@@ -17,21 +17,22 @@ import (
 )
 
 const (
-	// refreshAfter is how long keys are good before they are asked for again, while the old ones go on being used.
+	// refreshAfter is the age at which keys are refreshed. The old keys stay in use meanwhile.
 	refreshAfter = 10 * time.Minute
-	// askAgain is how long the issuer is left alone after it was asked, whatever came of it: strangers with made-up keys
-	// must not make it be asked for each.
-	askAgain = 10 * time.Second
-	// askFirst is askAgain while there are no keys at all.
-	askFirst = time.Second
-	// fetchFor bounds a fetch.
-	fetchFor = 5 * time.Second
+	// minFetchInterval is the minimum time between fetches, successful or not. It keeps tokens with
+	// made-up key IDs from causing a fetch each.
+	minFetchInterval = 10 * time.Second
+	// initialFetchInterval replaces minFetchInterval while there are no keys.
+	initialFetchInterval = time.Second
+	// fetchTimeout limits the duration of a fetch.
+	fetchTimeout = 5 * time.Second
 	// maxSet bounds the size of a key set in bytes.
 	maxSet = 512 << 10
 )
 
-// Remote are keys that an issuer publishes. They are fetched when first needed, again when they are old or a token names
-// one that is not among them, and kept while the issuer is away. Safe for concurrent use.
+// Remote is the key set that an issuer publishes. It is fetched on first use, when it is old, and
+// when a token names an unknown key. It is kept while the issuer is unreachable. Safe for
+// concurrent use.
 type Remote struct {
 	issuer, url string
 	client      *http.Client
@@ -41,9 +42,9 @@ type Remote struct {
 	keys       atomic.Pointer[fetched]
 	generation atomic.Uint64
 
-	mu      sync.Mutex
-	asked   time.Time
-	fetches *fetch // that is going on; nil none
+	mu        sync.Mutex
+	lastFetch time.Time
+	fetches   *fetch // the fetch in progress, or nil
 }
 
 // fetched are keys and when they were fetched.
@@ -54,19 +55,19 @@ type fetched struct {
 	generation uint64
 }
 
-// fetch is one that is going on.
+// fetch is a fetch in progress.
 type fetch struct {
 	done chan struct{}
-	err  error // when done
+	err  error // set before done is closed
 }
 
-// NewRemote returns the keys at url, or when that is "" where issuer's OpenID configuration says (OpenID Connect
-// Discovery 1.0 §4).
+// NewRemote returns the key set at url. If url is "", it is discovered from issuer's OpenID
+// configuration (OpenID Connect Discovery 1.0 §4).
 func NewRemote(issuer, url string, client *http.Client, log *slog.Logger, now func() time.Time) *Remote {
 	return &Remote{issuer: issuer, url: url, client: client, log: log, now: now}
 }
 
-// Generation is Keys'. It has old keys fetched anew, without waiting for that.
+// Generation implements Keys. It starts a background refresh if the keys are old.
 func (r *Remote) Generation() uint64 {
 	if have := r.keys.Load(); have != nil && r.now().Sub(have.at) > refreshAfter {
 		r.start()
@@ -74,7 +75,7 @@ func (r *Remote) Generation() uint64 {
 	return r.generation.Load()
 }
 
-// Find is Keys'.
+// Find implements Keys.
 func (r *Remote) Find(ctx context.Context, id string) ([]jose.JSONWebKey, uint64, error) {
 	r.Generation()
 	if have := r.keys.Load(); have != nil {
@@ -93,13 +94,13 @@ func (r *Remote) Find(ctx context.Context, id string) ([]jose.JSONWebKey, uint64
 	return nil, 0, fmt.Errorf("%w: the issuer has no key of its name", ErrInvalid)
 }
 
-var errAskedJustNow = errors.New("the issuer was asked a moment ago, in vain")
+var errTooSoon = errors.New("the issuer was asked a moment ago, in vain")
 
-// wait fetches the keys, or waits for whoever does, unless the issuer was asked just now.
+// wait starts or joins a fetch and waits for it. It fails if the last fetch was too recent.
 func (r *Remote) wait(ctx context.Context) error {
 	f := r.start()
 	if f == nil {
-		return errAskedJustNow
+		return errTooSoon
 	}
 	select {
 	case <-f.done:
@@ -109,21 +110,22 @@ func (r *Remote) wait(ctx context.Context) error {
 	}
 }
 
-// start begins a fetch, or returns the one that is going on; nil when the issuer was asked just now.
+// start starts a fetch or returns the one in progress. It returns nil if the last fetch was too
+// recent.
 func (r *Remote) start() *fetch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.fetches != nil {
 		return r.fetches
 	}
-	now, pause := r.now(), askAgain
+	now, pause := r.now(), minFetchInterval
 	if r.keys.Load() == nil {
-		pause = askFirst
+		pause = initialFetchInterval
 	}
-	if !r.asked.IsZero() && now.Sub(r.asked) < pause {
+	if !r.lastFetch.IsZero() && now.Sub(r.lastFetch) < pause {
 		return nil
 	}
-	r.asked = now
+	r.lastFetch = now
 	f := &fetch{done: make(chan struct{})}
 	r.fetches = f
 	go r.run(f)
@@ -131,11 +133,11 @@ func (r *Remote) start() *fetch {
 }
 
 func (r *Remote) run(f *fetch) {
-	ctx, cancel := context.WithTimeout(context.Background(), fetchFor)
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
 	defer cancel()
 	text, err := r.get(ctx)
 	if err == nil {
-		err = r.take(text)
+		err = r.install(text)
 	}
 	if err != nil {
 		r.log.Warn("fetch keys", "issuer", r.issuer, "err", err)
@@ -147,8 +149,8 @@ func (r *Remote) run(f *fetch) {
 	close(f.done)
 }
 
-// take makes the set in text the keys. Another set is another generation.
-func (r *Remote) take(text []byte) error {
+// install parses and installs the key set in text. A changed set gets a new generation.
+func (r *Remote) install(text []byte) error {
 	keys, err := parseSet(text)
 	if err != nil {
 		return err

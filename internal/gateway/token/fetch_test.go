@@ -174,7 +174,7 @@ func TestWithoutKeysNothingIsSaid(t *testing.T) {
 			t.Errorf("the issuer was asked %d times at once", n)
 		}
 		p.leave(false)
-		time.Sleep(askFirst)
+		time.Sleep(initialFetchInterval)
 		verify(t, v, token, nil)
 	})
 }

@@ -15,16 +15,18 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// Keys are an issuer's.
+// Keys is an issuer's key set.
 type Keys interface {
-	// Find returns the keys called id, or all when it is "" or no key has a name, and their generation. Errors are
-	// ErrInvalid, when there is no such key, and ErrUnavailable.
+	// Find returns the keys that match id, and their generation. An empty id matches all keys, and
+	// a key without an ID matches any id. It returns ErrInvalid if there is no such key, or
+	// ErrUnavailable.
 	Find(ctx context.Context, id string) ([]jose.JSONWebKey, uint64, error)
-	// Generation changes with the keys: what was verified with others is to be verified again.
+	// Generation changes whenever the keys do. Tokens verified under another generation must be
+	// verified again.
 	Generation() uint64
 }
 
-// Algorithms are those with a key that anybody may know, SecretAlgorithms those with one that both sides keep.
+// Algorithms are the public-key algorithms, and SecretAlgorithms the shared-secret ones.
 var (
 	Algorithms = []string{
 		"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",
@@ -32,16 +34,16 @@ var (
 	SecretAlgorithms = []string{"HS256", "HS384", "HS512"}
 )
 
-// minSecret is the least length of a secret: of what HS256 signs with (RFC 7518 §3.2).
+// minSecret is the minimum secret length, that of an HS256 key (RFC 7518 §3.2).
 const minSecret = 32
 
-// minRSA is the least size of an RSA key in bytes (RFC 7518 §3.3).
+// minRSA is the minimum RSA key size in bytes (RFC 7518 §3.3).
 const minRSA = 2048 / 8
 
 // static are keys that do not change.
 type static []jose.JSONWebKey
 
-// Secret returns the key that an issuer shares with us, without the blanks around it.
+// Secret returns a key set for a shared secret. Surrounding white space is trimmed.
 func Secret(data []byte) (Keys, error) {
 	data = bytes.TrimSpace(data)
 	if len(data) < minSecret {
@@ -59,8 +61,8 @@ func ParseSet(data []byte) (Keys, error) {
 // maxKeys bounds the size of a set.
 const maxKeys = 100
 
-// parseSet returns the usable keys of a set: it passes over those for encryption and those of unknown kinds, as RFC 7517
-// asks for, and those that are secret or weak.
+// parseSet returns the usable keys of a set. It skips encryption keys and unknown key types, as RFC
+// 7517 recommends, and private or weak keys.
 func parseSet(data []byte) ([]jose.JSONWebKey, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -92,7 +94,8 @@ func usable(key *jose.JSONWebKey) bool {
 	return !isRSA || k.Size() >= minRSA
 }
 
-// fits reports whether key is one for alg: of its kind, and for no other algorithm by its own word.
+// fits reports whether key can be used with alg: it has the right type and is not restricted to
+// another algorithm.
 func fits(key *jose.JSONWebKey, alg string) bool {
 	if key.Algorithm != "" && key.Algorithm != alg {
 		return false
@@ -119,7 +122,7 @@ func (s static) Find(_ context.Context, id string) ([]jose.JSONWebKey, uint64, e
 
 func (static) Generation() uint64 { return 0 }
 
-// named returns the keys called id. Keys without a name have any.
+// named returns the keys that match id. Keys without an ID match any.
 func named(keys []jose.JSONWebKey, id string) []jose.JSONWebKey {
 	if id == "" {
 		return keys

@@ -1,10 +1,9 @@
-// Package token verifies the JSON Web Tokens (RFC 7519) that clients bring: whether an issuer signed them with a key of
-// its own, whether they are for us and good now, and what they say. Keys are fetched, kept and rotated here; tokens that
-// were found good are remembered until they expire.
+// Package token verifies clients' JSON Web Tokens (RFC 7519): their signature, issuer, audience and
+// validity period. It fetches, caches and rotates keys, and caches valid tokens until they expire.
 //
-//	Verify ─► remembered? ─► parse ─► keys (static | fetched) ─► signature ─► claims ─► remember
+//	Verify ─► cached? ─► parse ─► keys (static | fetched) ─► signature ─► claims ─► cache
 //
-// May import only gateway/recent, the standard library and go-jose.
+// May import only gateway/cache, the standard library and go-jose.
 package token
 
 import (
@@ -21,28 +20,29 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/cache"
 )
 
-// Config of a Verifier. Issuer, Keys and Algorithms must be set.
+// Config configures a Verifier. Issuer, Keys and Algorithms are required.
 type Config struct {
 	Issuer     string
-	Audience   []string // a token is for one of them; none: for anybody
-	Algorithms []string // of the signature; what a token says of itself is not trusted
+	Audience   []string // a token must match one; empty accepts any
+	Algorithms []string // allowed signature algorithms; the token's own header is not trusted
 	Leeway     time.Duration
 	Claims     []Claim
-	Session    string // claim that names its bearer's session; "": none
+	Session    string // claim that identifies the session, or ""
 	Keys       Keys
 	Now        func() time.Time // time.Now
 }
 
-// Claim has what a token says in Name passed on as a header field. Name may lead into objects: "realm_access.roles".
+// Claim maps the token claim Name to a request header. Name may refer to a nested claim, as in
+// "realm_access.roles".
 type Claim struct{ Name, Header string }
 
-// Field is a header field that a token fills.
+// Field is a header field set from a token.
 type Field struct{ Name, Value string }
 
-// Identity is what a good token says.
+// Identity is the content of a valid token.
 type Identity struct {
-	Fields  []Field // of the claims that it has, in the order of Config.Claims
-	Session string  // what it says in Config.Session; "": nothing
+	Fields  []Field // for the claims that are present, in the order of Config.Claims
+	Session string  // value of the Config.Session claim, or ""
 	expires time.Time
 	keys    uint64 // generation of the keys it was verified with
 }
@@ -55,7 +55,7 @@ func (id *Identity) size() int {
 	return n
 }
 
-// Why a token is not taken. Unavailable says nothing of the token: its keys could not be had.
+// Verification errors. ErrUnavailable says nothing about the token: the keys could not be fetched.
 var (
 	ErrInvalid     = errors.New("the token is not valid")
 	ErrUnavailable = errors.New("the issuer's keys cannot be had")
@@ -64,18 +64,18 @@ var (
 const (
 	// maxSize bounds the length of a token.
 	maxSize = 8 << 10
-	// knownBytes bounds what is remembered of good ones.
-	knownBytes = 16 << 20
+	// cacheBytes limits the cache of valid tokens.
+	cacheBytes = 16 << 20
 )
 
-// Verifier says which tokens are good. Safe for concurrent use.
+// Verifier verifies tokens. Safe for concurrent use.
 type Verifier struct {
 	cfg   Config
 	algs  []jose.SignatureAlgorithm
 	known *cache.Cache[*Identity]
 }
 
-// New returns a Verifier. Algorithms that it does not know, "none" among them, are an error.
+// New returns a Verifier. Unknown algorithms, including "none", are an error.
 func New(cfg Config) (*Verifier, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -83,7 +83,7 @@ func New(cfg Config) (*Verifier, error) {
 	if cfg.Issuer == "" || cfg.Keys == nil || len(cfg.Algorithms) == 0 {
 		return nil, errors.New("a verifier of tokens needs an issuer, keys and algorithms")
 	}
-	v := &Verifier{cfg: cfg, known: cache.New[*Identity](knownBytes)}
+	v := &Verifier{cfg: cfg, known: cache.New[*Identity](cacheBytes)}
 	for _, name := range cfg.Algorithms {
 		if !slices.Contains(Algorithms, name) && !slices.Contains(SecretAlgorithms, name) {
 			return nil, fmt.Errorf("%q is no algorithm to sign tokens with", name)
@@ -93,7 +93,8 @@ func New(cfg Config) (*Verifier, error) {
 	return v, nil
 }
 
-// Known returns what token says if it was found good before and still is. It allocates nothing and never waits.
+// Known returns token's identity if it is cached and still valid, or nil. It never allocates or
+// blocks.
 func (v *Verifier) Known(token string) *Identity {
 	id, ok := v.known.Get(token)
 	if !ok || !v.cfg.Now().Before(id.expires) || id.keys != v.cfg.Keys.Generation() {
@@ -102,8 +103,8 @@ func (v *Verifier) Known(token string) *Identity {
 	return id
 }
 
-// Verify returns what token says. Errors are ErrInvalid, with what is wrong, or ErrUnavailable. It may wait for keys until
-// ctx ends.
+// Verify returns token's identity. Errors wrap ErrInvalid or ErrUnavailable. It may wait for keys
+// until ctx is done.
 func (v *Verifier) Verify(ctx context.Context, token string) (*Identity, error) {
 	if id := v.Known(token); id != nil {
 		return id, nil
@@ -136,11 +137,10 @@ func (v *Verifier) Verify(ctx context.Context, token string) (*Identity, error) 
 	return id, nil
 }
 
-// maxTries bounds how many keys a token without a key's name is tried with.
+// maxTries limits how many keys are tried for a token without a key ID.
 const maxTries = 8
 
-// open verifies the signature with whichever of keys fits, and returns the claims. A key verifies only what it is made
-// for: its own kind of algorithm, and its own algorithm where it names one.
+// open verifies the signature and returns the claims. It tries only the keys that fit alg.
 func open(signed *jwt.JSONWebToken, keys []jose.JSONWebKey, alg string) (map[string]any, error) {
 	tries := 0
 	for i := range keys {
@@ -161,7 +161,7 @@ func open(signed *jwt.JSONWebToken, keys []jose.JSONWebKey, alg string) (map[str
 	return nil, fmt.Errorf("%w: its signature is wrong", ErrInvalid)
 }
 
-// read checks what a token whose signature is right says.
+// read validates the claims of a token whose signature has been verified.
 func (v *Verifier) read(payload map[string]any) (*Identity, error) {
 	claims, err := registered(payload)
 	if err != nil {

@@ -324,7 +324,7 @@ func BenchmarkVerify(b *testing.B) {
 		v := verifier(b, nil)
 		b.Run(name+"/first", func(b *testing.B) {
 			for b.Loop() {
-				v.known = cache.New[*Identity](knownBytes)
+				v.known = cache.New[*Identity](cacheBytes)
 				if _, err := v.Verify(b.Context(), token); err != nil {
 					b.Fatal(err)
 				}

@@ -10,9 +10,9 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
 )
 
-// attributes are those of OpenTelemetry's semantic conventions of HTTP servers
-// (https://opentelemetry.io/docs/specs/semconv/http/http-spans/), and where the request went here. The query is not among
-// them: it may hold secrets.
+// attributes returns the attributes of OpenTelemetry's semantic conventions for HTTP servers
+// (https://opentelemetry.io/docs/specs/semconv/http/http-spans/), plus the request's route and
+// replica. The query is omitted because it may hold secrets.
 func attributes(s *Span) []attribute.KeyValue {
 	path, _, _ := bytes.Cut(s.Path, []byte("?"))
 	all := make([]attribute.KeyValue, 0, 24)
@@ -27,7 +27,7 @@ func attributes(s *Span) []attribute.KeyValue {
 	if len(s.Agent) > 0 {
 		all = append(all, semconv.UserAgentOriginal(text(s.Agent)))
 	}
-	all = appendAnswer(all, s)
+	all = appendResponse(all, s)
 	all = append(all, attribute.String("holdfast.app", s.App), attribute.String("holdfast.service", s.Service),
 		attribute.String("holdfast.route", s.Route), attribute.Int("holdfast.tries", s.Tries))
 	if s.Replica != "" {
@@ -36,7 +36,7 @@ func attributes(s *Span) []attribute.KeyValue {
 	return all
 }
 
-// appendServer appends what a Host header names.
+// appendServer appends the server address and port from a Host header.
 func appendServer(all []attribute.KeyValue, host string) []attribute.KeyValue {
 	if host == "" {
 		return all
@@ -50,7 +50,7 @@ func appendServer(all []attribute.KeyValue, host string) []attribute.KeyValue {
 	return append(all, semconv.ServerAddress(strings.Trim(host, "[]")))
 }
 
-func appendAnswer(all []attribute.KeyValue, s *Span) []attribute.KeyValue {
+func appendResponse(all []attribute.KeyValue, s *Span) []attribute.KeyValue {
 	all = append(all, semconv.HTTPRequestBodySize(int(s.In)), semconv.HTTPResponseBodySize(int(s.Out)))
 	switch {
 	case s.Status == 0: // the client was gone
@@ -61,7 +61,7 @@ func appendAnswer(all []attribute.KeyValue, s *Span) []attribute.KeyValue {
 	return append(all, semconv.HTTPResponseStatusCode(s.Status))
 }
 
-// text is b as the string that an attribute may be.
+// text converts b to valid UTF-8, as attributes require.
 func text(b []byte) string {
 	if utf8.Valid(b) {
 		return string(b)

@@ -5,16 +5,16 @@ import (
 	"math/rand/v2"
 )
 
-// ID of a trace; of zeros alone it is none.
+// ID is a trace ID. The zero value is invalid.
 type ID [16]byte
 
-// SpanID of a span; of zeros alone it is none.
+// SpanID is a span ID. The zero value is invalid.
 type SpanID [8]byte
 
 func (id ID) String() string { return hex.EncodeToString(id[:]) }
 
-// Context is what a traceparent header says (https://www.w3.org/TR/trace-context/): which trace a request is part of, and
-// which span is its parent.
+// Context is the content of a traceparent header (https://www.w3.org/TR/trace-context/): a
+// request's trace and parent span.
 type Context struct {
 	Trace ID
 	Span  SpanID
@@ -24,21 +24,22 @@ type Context struct {
 // Flags.
 const (
 	Sampled    = 1 << 0 // the caller may have recorded its span
-	RandomID   = 1 << 1 // of the trace, most of it (level 2)
+	RandomID   = 1 << 1 // most of the trace ID is random (level 2)
 	knownFlags = Sampled | RandomID
 )
 
 // Valid reports whether c names a trace.
 func (c Context) Valid() bool { return c.Trace != ID{} && c.Span != SpanID{} }
 
-// Sampled reports whether whoever is told of c is to record its span.
+// Sampled reports whether the receiver of c should record its span.
 func (c Context) Sampled() bool { return c.Flags&Sampled != 0 }
 
 // headerSize is the length of a traceparent of version 00: 00-<32 digits>-<16 digits>-<2 digits>.
 const headerSize = 2 + 1 + 32 + 1 + 16 + 1 + 2
 
-// Parse reads the value of a traceparent header. Of a version newer than 00 it takes what 00 has, as the standard asks for. It
-// reports false for what is none: the trace then begins anew, and its tracestate is void.
+// Parse parses a traceparent header. For versions above 00 it reads the fields of version 00, as
+// the standard requires. It reports false for an invalid header; the caller must then start a new
+// trace and drop tracestate.
 func Parse(value []byte) (c Context, ok bool) {
 	if len(value) < headerSize || value[2] != '-' || value[35] != '-' || value[52] != '-' {
 		return Context{}, false
@@ -57,7 +58,7 @@ func Parse(value []byte) (c Context, ok bool) {
 	return c, true
 }
 
-// IDOf returns the ID of the trace that a traceparent header names; "" when it is none.
+// IDOf returns the trace ID in a traceparent header, or "" if the header is invalid.
 func IDOf(header []byte) string {
 	if c, ok := Parse(header); ok {
 		return c.Trace.String()
@@ -88,7 +89,7 @@ func digit(c byte) (byte, bool) {
 	return 0, false
 }
 
-// Append appends the value of c's header, of version 00.
+// Append appends c as a version 00 traceparent value.
 func (c Context) Append(to []byte) []byte {
 	to = append(to, "00-"...)
 	to = hex.AppendEncode(to, c.Trace[:])

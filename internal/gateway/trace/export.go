@@ -15,25 +15,25 @@ import (
 )
 
 const (
-	batchSize = 512
-	batchTime = time.Second // a span waits for others at most
-	lastWords = 2 * time.Second
-	// complainEvery is how often a receiver that takes nothing may fill the log.
-	complainEvery = time.Minute
+	batchSize    = 512
+	batchTime    = time.Second // maximum wait for a batch to fill
+	flushTimeout = 2 * time.Second
+	// warnInterval limits how often export errors are logged.
+	warnInterval = time.Minute
 )
 
-// retry is how a batch is sent again to a receiver that asks for it.
+// retry is the policy for resending a batch after a retryable error.
 var retry = otlptracehttp.RetryConfig{
 	Enabled: true, InitialInterval: time.Second, MaxInterval: 5 * time.Second, MaxElapsedTime: 15 * time.Second,
 }
 
-// Run exports spans until ctx ends, and then, within 2 s, those that wait. A receiver that does not answer stops nothing
-// else: what it does not take is counted as dropped.
+// Run exports spans until ctx is done, then flushes the queue for up to 2 s. An unresponsive
+// receiver blocks nothing else; spans that it does not accept are counted as dropped.
 func (t *Tracer) Run(ctx context.Context) {
 	x := newExporter(t)
 	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(lastWords, cancel) })()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(flushTimeout, cancel) })()
 	for ctx.Err() == nil {
 		x.gather(ctx)
 		x.send(sending)
@@ -45,19 +45,19 @@ func (t *Tracer) Run(ctx context.Context) {
 	_ = t.exporter.Shutdown(sending) // nothing is left in it
 }
 
-// exporter makes spans of records. It belongs to Run.
+// exporter converts records to SDK spans. Only Run uses it.
 type exporter struct {
 	*Tracer
-	tracer     api.Tracer
-	next       Context // of the span that is being made
-	batch      []sdk.ReadOnlySpan
-	complained time.Time
+	tracer      api.Tracer
+	next        Context // IDs for the span being created
+	batch       []sdk.ReadOnlySpan
+	lastWarning time.Time
 }
 
 func newExporter(t *Tracer) *exporter {
 	x := &exporter{Tracer: t}
 	x.tracer = sdk.NewTracerProvider(
-		sdk.WithSampler(sdk.AlwaysSample()), sdk.WithIDGenerator((*given)(x)), sdk.WithSpanProcessor((*gathered)(x)), sdk.WithResource(t.resource()),
+		sdk.WithSampler(sdk.AlwaysSample()), sdk.WithIDGenerator((*idGenerator)(x)), sdk.WithSpanProcessor((*batchProcessor)(x)), sdk.WithResource(t.resource()),
 	).Tracer("github.com/holdfast/holdfast/internal/gateway")
 	return x
 }
@@ -73,7 +73,8 @@ func (t *Tracer) resource() *resource.Resource {
 	return r
 }
 
-// gather makes spans until there is a batch, a while has passed since the first of it, or ctx ends.
+// gather collects spans until the batch is full, batchTime has passed since its first span, or ctx
+// is done.
 func (x *exporter) gather(ctx context.Context) {
 	var late <-chan time.Time
 	for len(x.batch) < batchSize {
@@ -105,8 +106,8 @@ func (x *exporter) send(ctx context.Context) {
 		return
 	}
 	x.dropped.Add(n)
-	if now := time.Now(); !errors.Is(err, context.Canceled) && now.Sub(x.complained) >= complainEvery {
-		x.complained = now
+	if now := time.Now(); !errors.Is(err, context.Canceled) && now.Sub(x.lastWarning) >= warnInterval {
+		x.lastWarning = now
 		x.cfg.Log.Warn("export traces", "endpoint", x.cfg.Endpoint, "err", err)
 	}
 }
@@ -129,39 +130,41 @@ func (x *exporter) add(s *Span) {
 	x.release(s)
 }
 
-// given generates the IDs that the data path has chosen.
-type given exporter
+// idGenerator returns the IDs that the data path chose.
+type idGenerator exporter
 
 // NewIDs implements sdk.IDGenerator.
-func (g *given) NewIDs(context.Context) (api.TraceID, api.SpanID) {
+func (g *idGenerator) NewIDs(context.Context) (api.TraceID, api.SpanID) {
 	return api.TraceID(g.next.Trace), api.SpanID(g.next.Span)
 }
 
 // NewSpanID implements sdk.IDGenerator.
-func (g *given) NewSpanID(context.Context, api.TraceID) api.SpanID { return api.SpanID(g.next.Span) }
+func (g *idGenerator) NewSpanID(context.Context, api.TraceID) api.SpanID {
+	return api.SpanID(g.next.Span)
+}
 
-// gathered is the processor that puts what was made into the batch.
-type gathered exporter
+// batchProcessor adds finished spans to the batch.
+type batchProcessor exporter
 
 // OnStart implements sdk.SpanProcessor.
-func (g *gathered) OnStart(context.Context, sdk.ReadWriteSpan) {}
+func (g *batchProcessor) OnStart(context.Context, sdk.ReadWriteSpan) {}
 
 // OnEnd implements sdk.SpanProcessor.
-func (g *gathered) OnEnd(s sdk.ReadOnlySpan) { g.batch = append(g.batch, s) }
+func (g *batchProcessor) OnEnd(s sdk.ReadOnlySpan) { g.batch = append(g.batch, s) }
 
 // Shutdown implements sdk.SpanProcessor.
-func (g *gathered) Shutdown(context.Context) error { return nil }
+func (g *batchProcessor) Shutdown(context.Context) error { return nil }
 
 // ForceFlush implements sdk.SpanProcessor.
-func (g *gathered) ForceFlush(context.Context) error { return nil }
+func (g *batchProcessor) ForceFlush(context.Context) error { return nil }
 
-// methods are those that have a name of their own in spans (RFC 9110, RFC 5789, QUERY).
+// methods are the HTTP methods that may appear in span names (RFC 9110, RFC 5789, QUERY).
 var methods = map[string]bool{
 	"GET": true, "HEAD": true, "POST": true, "PUT": true, "DELETE": true, "CONNECT": true, "OPTIONS": true, "TRACE": true, "PATCH": true,
 	"QUERY": true,
 }
 
-// method is that of a span's name: what a client makes up has none there.
+// method returns the method for a span's name, or "HTTP" for an unknown one.
 func method(s *Span) string {
 	if methods[string(s.Method)] {
 		return string(s.Method)

@@ -1,5 +1,6 @@
-// Package trace has requests be parts of distributed traces: it reads and writes the W3C's trace context, and exports a span
-// of each sampled request by OTLP. The data paths only fill a record that is there already; a goroutine makes spans of them.
+// Package trace adds requests to distributed traces. It reads and writes W3C trace context and
+// exports a span for each sampled request over OTLP. The data paths only fill in preallocated
+// records; a goroutine converts them to spans.
 //
 // May import only the standard library and OpenTelemetry's SDK.
 package trace
@@ -19,31 +20,32 @@ import (
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 )
 
-// Config of a Tracer. Endpoint and Log must be set.
+// Config configures a Tracer. Endpoint and Log are required.
 type Config struct {
-	// Endpoint is the URL of an OTLP/HTTP receiver. One without a path gets the standard's, /v1/traces.
+	// Endpoint is the URL of an OTLP/HTTP receiver. The default path is /v1/traces.
 	Endpoint string
-	// Sample is the share, 0 to 1, of the traces that begin here that are recorded. Of others whoever began them decides.
+	// Sample is the fraction (0 to 1) of new traces that are recorded. For existing traces, the
+	// caller's sampling decision applies.
 	Sample float64
-	// Instance names this gateway among others.
+	// Instance identifies this gateway.
 	Instance string
 	Queue    int // spans that may wait to be exported; 2048
 	Log      *slog.Logger
 }
 
-// Span is the record of a request, from its head to the last byte of its answer. It belongs to the request from Begin to End
-// or Drop.
+// Span is the record of a request, from its head to the last byte of its response. The request owns
+// it from Begin until End or Drop.
 type Span struct {
 	Context
-	Parent SpanID // none: the trace begins here
+	Parent SpanID // zero for a root span
 
-	Method, Path, Host, Agent []byte // as sent, cut at 1 KiB: Note
+	Method, Path, Host, Agent []byte // as sent, truncated to 1 KiB; set by Note
 	Client                    netip.AddrPort
 	Scheme                    string
 	Protocol                  string // version of HTTP: "1.1", "2"
-	App, Service, Route       string // Route as `holdfast route ls` has it
-	Template                  string // path that the route takes
-	Replica                   string // "": none answered
+	App, Service, Route       string // Route as `holdfast route ls` prints it
+	Template                  string // the route's path pattern
+	Replica                   string // "" if no replica was tried
 	Release                   int
 	Start                     time.Time
 	Took                      time.Duration
@@ -53,10 +55,10 @@ type Span struct {
 	Error                     string
 }
 
-// maxText is how much of a text of a client's a span has.
+// maxText limits the length of client-supplied text in a span.
 const maxText = 1 << 10
 
-// Note sets what the request says of itself. It copies.
+// Note copies the request's method, path, host and user agent into s.
 func (s *Span) Note(method, path, host, agent []byte) {
 	for _, text := range [...]struct {
 		to   *[]byte
@@ -66,18 +68,19 @@ func (s *Span) Note(method, path, host, agent []byte) {
 	}
 }
 
-// Tracer makes and exports spans. A nil Tracer has requests pass as they are. Safe for concurrent use.
+// Tracer creates and exports spans. With a nil Tracer, requests are not traced. Safe for concurrent
+// use.
 type Tracer struct {
 	cfg      Config
 	exporter sdk.SpanExporter
 	free     chan *Span
-	full     chan *Span // as long as free: a span that there is always fits
+	full     chan *Span // same capacity as free, so sends never block
 	dropped  atomic.Uint64
 	exported atomic.Uint64
 }
 
-// New returns a Tracer that exports once Run runs. It connects to nothing yet. What the environment says of OTLP otherwise
-// (OTEL_EXPORTER_OTLP_HEADERS, …_TIMEOUT, …_CERTIFICATE) holds.
+// New returns a Tracer that exports spans once Run is called. It does not connect yet. The other
+// OTLP environment variables (OTEL_EXPORTER_OTLP_HEADERS, …_TIMEOUT, …_CERTIFICATE) apply.
 func New(cfg Config) (*Tracer, error) {
 	endpoint, err := endpointOf(cfg.Endpoint)
 	if err != nil {
@@ -113,15 +116,16 @@ func endpointOf(text string) (string, error) {
 	return u.String(), nil
 }
 
-// CheckEndpoint reports why text can be no Config.Endpoint.
+// CheckEndpoint returns an error if text is not a valid Config.Endpoint.
 func CheckEndpoint(text string) error {
 	_, err := endpointOf(text)
 	return err
 }
 
-// Begin makes a request that came with the traceparent header parent (nil: none, or several) part of its trace, or begins
-// one. next is what is passed on; known reports whether parent was a header, so that its tracestate is passed on too. The
-// span is nil when it is not to be recorded; else exactly one of End and Drop must be called with it.
+// Begin joins a request to the trace in its traceparent header, parent, or starts a new trace.
+// parent is nil unless there is exactly one such header. next is the context to forward. known
+// reports whether parent was valid, in which case tracestate is forwarded too. span is nil if the
+// request is not recorded; otherwise the caller must pass it to exactly one of End and Drop.
 func (t *Tracer) Begin(parent []byte) (next Context, known bool, span *Span) {
 	from, known := Parse(parent)
 	if next = from; !known {
@@ -143,10 +147,10 @@ func (t *Tracer) Begin(parent []byte) (next Context, known bool, span *Span) {
 	return next, known, span
 }
 
-// End has span exported.
+// End queues span for export.
 func (t *Tracer) End(span *Span) { t.full <- span }
 
-// Drop gives up a span whose request was none. It may be called with nil.
+// Drop releases a span without exporting it. It may be called with nil.
 func (t *Tracer) Drop(span *Span) {
 	if span != nil {
 		t.release(span)
@@ -158,8 +162,8 @@ func (t *Tracer) release(s *Span) {
 	t.free <- s
 }
 
-// Exported returns how many spans the receiver has taken, and how many it has not got: too many waited, or it refused them or
-// could not be reached.
+// Exported returns how many spans the receiver accepted and how many were dropped because the queue
+// was full or the export failed.
 func (t *Tracer) Exported() (exported, dropped uint64) {
 	if t == nil {
 		return 0, 0

@@ -12,58 +12,59 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/route"
 )
 
-// Backend is the live state of a route.Backend: its endpoints and who waits for one.
+// Backend is the live state of a route.Backend: its endpoints and its queue of waiters.
 type Backend struct {
 	set       *Set
 	key       string
 	desc      atomic.Pointer[route.Backend]
 	endpoints atomic.Pointer[[]*Endpoint]
 	removed   atomic.Bool
-	clients   atomic.Pointer[Clients] // of the service; nil: it names no bound
+	clients   atomic.Pointer[Clients] // the service's per-client limit; nil if it has none
 	budget    budget
 
-	Retried  atomic.Uint64 // requests sent again
+	Retried  atomic.Uint64 // requests retried
 	Held     atomic.Uint64 // requests that waited for an endpoint
-	Refused  atomic.Uint64 // requests that waited in vain, or were not let wait
+	Refused  atomic.Uint64 // requests that timed out waiting or could not be queued
 	NoBudget atomic.Uint64 // requests that failed because the retry budget was used up
-	Crowded  atomic.Uint64 // connections and flows of clients that had as many to the service as they may
+	Crowded  atomic.Uint64 // connections and flows refused by the service's per-client limit
 
-	Mirror Mirror // of the requests that Backend answers
+	Mirror Mirror // counts mirrored copies of this backend's requests
 
-	waiting atomic.Int64 // in queue
+	waiting atomic.Int64 // length of queue
 
-	mu    sync.Mutex
-	queue queue // for an endpoint
-	aside queue // of those that wait for something else, in no order
+	mu      sync.Mutex
+	queue   queue // waiting for an endpoint
+	pending queue // waiting for something else; see AddPending
 }
 
-// Desc returns what the table says of the backend.
+// Desc returns the backend's entry in the routing table.
 func (b *Backend) Desc() *route.Backend { return b.desc.Load() }
 
-// HoldFor returns how long at most something waits for an endpoint: as the service says, or otherwise.
-func (b *Backend) HoldFor(otherwise time.Duration) time.Duration {
-	return cmp.Or(b.Desc().HoldFor, otherwise)
+// HoldFor returns the service's hold timeout, or fallback if it sets none.
+func (b *Backend) HoldFor(fallback time.Duration) time.Duration {
+	return cmp.Or(b.Desc().HoldFor, fallback)
 }
 
-// Enter counts a connection or flow of client's to the service, until it leaves among. It reports false when the client has as many
-// as the service lets it.
-func (b *Backend) Enter(client netip.Addr) (among *Clients, ok bool) {
-	among = b.clients.Load()
-	if ok = among.Enter(client); !ok {
+// Enter counts a client's connection or flow against the service's limit, until Leave is called on
+// the returned Clients. It reports false if the client has reached the limit.
+func (b *Backend) Enter(client netip.Addr) (clients *Clients, ok bool) {
+	clients = b.clients.Load()
+	if ok = clients.Enter(client); !ok {
 		b.Crowded.Add(1)
 	}
-	return among, ok
+	return clients, ok
 }
 
-// Resume is Enter for one that a former gateway has let in.
-func (b *Backend) Resume(client netip.Addr) (among *Clients) {
-	among = b.clients.Load()
-	among.Resume(client)
-	return among
+// Resume is like Enter for a connection that the previous gateway admitted. It ignores the limit.
+func (b *Backend) Resume(client netip.Addr) (clients *Clients) {
+	clients = b.clients.Load()
+	clients.Resume(client)
+	return clients
 }
 
-// Pick chooses the less loaded of two random usable endpoints, one of them of the nearest ones, and counts one more in flight to it, until Done. It
-// avoids avoid, unless there is no other. It returns nil when no endpoint is usable now. random is a random number.
+// Pick chooses the less loaded of two random usable endpoints, one of which is among the nearest.
+// It increments the endpoint's in-flight count until Done is called. It returns avoid only if there
+// is no alternative, and nil if no endpoint is usable. random must be a random number.
 func (b *Backend) Pick(random uint64, now time.Duration, avoid *Endpoint) *Endpoint {
 	list := b.endpoints.Load()
 	if list == nil {
@@ -101,40 +102,42 @@ func choose(list []*Endpoint, random uint64, now time.Duration, avoid *Endpoint)
 	return chooseAny(list, random, now, avoid)
 }
 
-// nearest returns how many of list, which is sorted by distance, are as near as the first.
+// nearest returns how many endpoints in list, which is sorted by distance, are as near as the
+// first.
 func nearest(list []*Endpoint) uint64 {
-	near := list[0].far.Load()
-	if list[len(list)-1].far.Load() == near {
+	near := list[0].weight.Load()
+	if list[len(list)-1].weight.Load() == near {
 		return uint64(len(list))
 	}
-	return uint64(max(1, sort.Search(len(list), func(i int) bool { return list[i].far.Load() > near })))
+	return uint64(max(1, sort.Search(len(list), func(i int) bool { return list[i].weight.Load() > near })))
 }
 
-// chooseAny returns the best of all usable endpoints: for when some are not, which is rare.
+// chooseAny returns the best of all usable endpoints. It is the slow path for the rare case that
+// some are unusable.
 func chooseAny(list []*Endpoint, random uint64, now time.Duration, avoid *Endpoint) *Endpoint {
-	var best, bestSound *Endpoint
-	usable, sound := 0, 0
+	var best, bestHealthy *Endpoint
+	usable, healthy := 0, 0
 	for i := range list {
 		e := list[(uint64(i)+random%uint64(len(list)))%uint64(len(list))]
 		if !e.usable(now) {
 			continue
 		}
 		usable++
-		well := !e.Outlier(now)
-		if well {
-			sound++
+		ok := !e.Outlier(now)
+		if ok {
+			healthy++
 		}
 		if e == avoid {
 			continue
 		}
 		best = betterOf(best, e, now)
-		if well {
-			bestSound = betterOf(bestSound, e, now)
+		if ok {
+			bestHealthy = betterOf(bestHealthy, e, now)
 		}
 	}
 	switch {
-	case bestSound != nil && 2*sound >= usable:
-		return bestSound
+	case bestHealthy != nil && 2*healthy >= usable:
+		return bestHealthy
 	case best != nil:
 		return best
 	case avoid != nil && avoid.usable(now) && slices.Contains(list, avoid):
@@ -143,7 +146,7 @@ func chooseAny(list []*Endpoint, random uint64, now time.Duration, avoid *Endpoi
 	return nil
 }
 
-// betterOf is better where a may be nil.
+// betterOf is like better but accepts a nil a.
 func betterOf(a, b *Endpoint, now time.Duration) *Endpoint {
 	if a == nil {
 		return b
@@ -164,21 +167,23 @@ func (b *Backend) anyUsable(now time.Duration) bool {
 	return false
 }
 
-// Removed reports whether no table has the backend any more: waiting is in vain.
+// Removed reports whether the backend was removed from the table, so that waiting for it is
+// pointless.
 func (b *Backend) Removed() bool { return b.removed.Load() }
 
-// Found is what PickReplica found.
+// PickResult is the outcome of PickReplica.
 type Found int
 
-// What can be found of a replica.
+// Outcomes of PickReplica.
 const (
-	Absent  Found = iota // it is none of the backend's that are ready
+	Absent  Found = iota // not a ready replica of this backend
 	Refuses              // it refuses connections or is unreachable
-	Full                 // it has as much in flight as it may
+	Full                 // it has reached its in-flight limit
 	Usable               // it was picked
 )
 
-// PickReplica is Pick of one replica. The endpoint is not nil when it is Usable.
+// PickReplica is like Pick for one specific replica. The endpoint is non-nil if the result is
+// Usable.
 func (b *Backend) PickReplica(id string, now time.Duration) (*Endpoint, Found) {
 	list := b.endpoints.Load()
 	if list == nil {
@@ -201,7 +206,7 @@ func (b *Backend) PickReplica(id string, now time.Duration) (*Endpoint, Found) {
 	return nil, Absent
 }
 
-// Now is the Set's.
+// Now returns Set.Now.
 func (b *Backend) Now() time.Duration { return b.set.Now() }
 
 // Usable yields the replicas that may be picked now.

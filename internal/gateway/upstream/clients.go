@@ -11,24 +11,25 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 )
 
-// DefaultClientConns is how many connections of one client may be open: far more than people behind one address of a
-// carrier have, and a hundredth of the files that the gateway may open.
+// DefaultClientConns is the default limit of open connections per client. It is far more than the
+// users behind one carrier NAT address need, and one hundredth of the gateway's descriptor limit.
 const DefaultClientConns = 10000
 
-// Clients bounds how many connections and flows each client has open, over all listeners or over those of a service. A client is an address;
-// of IPv6 the /64 (holdfast.Subscriber). A nil Clients lets everybody in. Safe for concurrent use.
+// Clients limits the open connections and flows per client, over all listeners or over those of one
+// service. A client is an IPv4 address or an IPv6 /64 (holdfast.Subscriber). A nil *Clients has no
+// limit. Safe for concurrent use.
 type Clients struct {
-	most    atomic.Int32
-	proxies proxyproto.Proxies
-	tell    func(client netip.Addr)
-	now     func() time.Time
-	refused atomic.Uint64
-	told    atomic.Int64 // when tell was last called, in Unix nanoseconds
-	seed    maphash.Seed
-	shards  [64]clientShard
+	limit      atomic.Int32
+	proxies    proxyproto.Proxies
+	onTooMany  func(client netip.Addr)
+	now        func() time.Time
+	refused    atomic.Uint64
+	lastReport atomic.Int64 // when onTooMany was last called, in Unix nanoseconds
+	seed       maphash.Seed
+	shards     [64]clientShard
 }
 
-// clientShard is a part of all clients, so that event loops seldom wait for each other.
+// clientShard holds a subset of the clients, which reduces lock contention between event loops.
 type clientShard struct {
 	mu   sync.Mutex
 	open map[clientKey]int32
@@ -37,44 +38,45 @@ type clientShard struct {
 
 type clientKey [16]byte
 
-// newClients returns Clients with opt's bound, or nil when there is none.
+// newClients returns Clients with opt's limit, or nil if there is no limit.
 func newClients(opt *Options) *Clients {
 	if opt.ClientConns < 0 {
 		return nil
 	}
-	c := &Clients{proxies: opt.Proxies, tell: opt.OnTooMany, now: opt.Now, seed: maphash.MakeSeed()}
-	c.bound(opt.ClientConns)
+	c := &Clients{proxies: opt.Proxies, onTooMany: opt.OnTooMany, now: opt.Now, seed: maphash.MakeSeed()}
+	c.setLimit(opt.ClientConns)
 	for i := range c.shards {
 		c.shards[i].open = map[clientKey]int32{}
 	}
 	return c
 }
 
-func (c *Clients) bound(most int) { c.most.Store(int32(min(most, 1<<30))) }
+func (c *Clients) setLimit(limit int) { c.limit.Store(int32(min(limit, 1<<30))) }
 
-// Enter counts a connection of client's, whom a trusted proxy may have named. It reports false, and counts a refusal, when
-// the client has as many as it may: the connection is to be closed at once. Connections of the proxies' own are not counted.
-// Every connection that entered must Leave.
+// Enter counts a connection from client, whose address may come from a trusted proxy. If the client
+// has reached its limit, Enter counts a refusal and reports false; the caller must close the
+// connection. The proxies' own addresses are exempt. Every successful Enter must be paired with
+// Leave.
 func (c *Clients) Enter(client netip.Addr) bool {
 	if c.exempt(client) {
 		return true
 	}
-	if c.add(client, c.most.Load()) {
+	if c.add(client, c.limit.Load()) {
 		return true
 	}
 	c.refused.Add(1)
-	c.complain(client)
+	c.report(client)
 	return false
 }
 
-// Resume counts a connection that a former gateway has let in, whatever the bound.
+// Resume counts a connection that the previous gateway admitted. It ignores the limit.
 func (c *Clients) Resume(client netip.Addr) {
 	if !c.exempt(client) {
 		c.add(client, 1<<31-1)
 	}
 }
 
-// Leave ends a connection that entered.
+// Leave releases a connection counted by Enter or Resume.
 func (c *Clients) Leave(client netip.Addr) {
 	if c.exempt(client) {
 		return
@@ -89,7 +91,7 @@ func (c *Clients) Leave(client netip.Addr) {
 	s.open[key]--
 }
 
-// Refused returns how many connections were over the bound.
+// Refused returns how many connections exceeded the limit.
 func (c *Clients) Refused() uint64 {
 	if c == nil {
 		return 0
@@ -101,12 +103,12 @@ func (c *Clients) exempt(client netip.Addr) bool {
 	return c == nil || !client.IsValid() || c.proxies.Has(client)
 }
 
-func (c *Clients) add(client netip.Addr, most int32) bool {
+func (c *Clients) add(client netip.Addr, limit int32) bool {
 	key, s := c.of(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := s.open[key]
-	if n >= most {
+	if n >= limit {
 		return false
 	}
 	s.open[key] = n + 1
@@ -118,15 +120,15 @@ func (c *Clients) of(client netip.Addr) (clientKey, *clientShard) {
 	return key, &c.shards[maphash.Bytes(c.seed, key[:])%uint64(len(c.shards))]
 }
 
-// complainEvery is how often one who has too many connections is told of.
-const complainEvery = time.Minute
+// reportInterval is the minimum time between calls to Options.OnTooMany.
+const reportInterval = time.Minute
 
-func (c *Clients) complain(client netip.Addr) {
-	if c.tell == nil {
+func (c *Clients) report(client netip.Addr) {
+	if c.onTooMany == nil {
 		return
 	}
-	now, last := c.now().UnixNano(), c.told.Load()
-	if (last == 0 || now-last >= int64(complainEvery)) && c.told.CompareAndSwap(last, now) {
-		c.tell(client)
+	now, last := c.now().UnixNano(), c.lastReport.Load()
+	if (last == 0 || now-last >= int64(reportInterval)) && c.lastReport.CompareAndSwap(last, now) {
+		c.onTooMany(client)
 	}
 }

@@ -17,32 +17,33 @@ type Endpoint struct {
 	Service string
 	Release int
 	Addr    netip.AddrPort
-	Site    *static.Site // of a static replica: nothing is at Addr
+	Site    *static.Site // set for a static replica; Addr is then unused
 	Replica *Replica
 	Traffic Traffic
-	// ProxyProtocol is what relayed TCP connections begin with.
+	// ProxyProtocol is the header version sent at the start of relayed TCP connections.
 	ProxyProtocol proxyproto.Version
-	HTTP2         bool // is all that the replica speaks there
+	HTTP2         bool // the port accepts only HTTP/2
 
 	set      *Set
-	far      atomic.Int64 // what one request counts when it is compared with one to a nearer endpoint
+	weight   atomic.Int64 // load multiplier for the endpoint's distance
 	inFlight atomic.Int64
-	limit    atomic.Int64               // of inFlight; 0: none
-	backends atomic.Pointer[[]*Backend] // that have a limit: who may be waiting for this endpoint
-	target   atomic.Int64               // latency that the service scales by, in ns; 0: none
+	limit    atomic.Int64               // maximum inFlight; 0: none
+	backends atomic.Pointer[[]*Backend] // backends with a limit, which may have waiters for this endpoint
+	target   atomic.Int64               // the service's autoscaling latency target, in ns; 0: none
 	latency  atomic.Int64               // EWMA of the time to the first response byte, in ns; 0 unknown
-	measured atomic.Int64               // when latency was last fed, since the Set's start
+	measured atomic.Int64               // when latency was last updated, since the Set's start
 	failures atomic.Int32               // connections refused in a row
 	ejected  atomic.Int64               // no picks until then, since the Set's start
-	born     time.Duration              // since the Set's start
-	record   record
+	created  time.Duration              // since the Set's start
+	outlier  outlierState
 
 	probing     atomic.Bool // see Unanswered
 	unreachable atomic.Bool // the last probe got no answer
 }
 
-// farness makes a near endpoint get more than a far one, but not all: its load counts as much less.
-func farness(d route.Distance) int64 {
+// distanceWeight returns the load multiplier for d. A near endpoint gets more traffic than a far
+// one, but not all of it.
+func distanceWeight(d route.Distance) int64 {
 	switch d {
 	case route.SameNode:
 		return 1
@@ -54,11 +55,13 @@ func farness(d route.Distance) int64 {
 	return 1 << 20 // Doubtful
 }
 
-// Near reports whether the replica is on this node, whose rules show it the clients of what is relayed (epoll.Connect).
-func (e *Endpoint) Near() bool { return e.far.Load() == farness(route.SameNode) }
+// Near reports whether the replica is on this node, where network rules let it see the client's
+// address on relayed traffic (epoll.Connect).
+func (e *Endpoint) Near() bool { return e.weight.Load() == distanceWeight(route.SameNode) }
 
-// acquire counts one more in flight, unless the replica is not to get anything new. The order is what makes a drain
-// safe: counted first, then looked; whoever unroutes looks at the count after.
+// acquire increments the in-flight count, unless the replica is not ready or the endpoint is full.
+// The order makes draining safe: acquire increments and then checks ready, while a drain clears
+// ready and then reads the count.
 func (e *Endpoint) acquire() bool {
 	e.Replica.inFlight.Add(1)
 	if !e.Replica.ready.Load() {
@@ -73,7 +76,8 @@ func (e *Endpoint) acquire() bool {
 	return true
 }
 
-// Done ends what a Pick began. Call it exactly once, when nothing more is expected from the replica.
+// Done releases an endpoint returned by Pick. Call it exactly once, when nothing more is expected
+// from the replica.
 func (e *Endpoint) Done() {
 	e.inFlight.Add(-1)
 	e.Replica.release()
@@ -84,13 +88,13 @@ func (e *Endpoint) Done() {
 	}
 }
 
-// full reports whether the endpoint has as much in flight as it may.
+// full reports whether the endpoint has reached its in-flight limit.
 func (e *Endpoint) full() bool {
 	limit := e.limit.Load()
 	return limit > 0 && e.inFlight.Load() >= limit
 }
 
-// Answered feeds the time that the endpoint took to its first response byte, and ends its ejection.
+// Responded records the time to the first response byte and ends any ejection.
 func (e *Endpoint) Answered(took, now time.Duration) {
 	if target := time.Duration(e.target.Load()); target > 0 {
 		e.Traffic.answers.Add(1)
@@ -108,7 +112,7 @@ func (e *Endpoint) Answered(took, now time.Duration) {
 	e.Connected()
 }
 
-// Connected tells that the endpoint took a connection.
+// Connected records that the endpoint accepted a connection.
 func (e *Endpoint) Connected() {
 	if e.failures.Load() != 0 {
 		e.failures.Store(0)
@@ -116,11 +120,11 @@ func (e *Endpoint) Connected() {
 	}
 }
 
-// staleAfter is how long a measured latency counts.
+// staleAfter is how long a latency measurement stays valid.
 const staleAfter = time.Second
 
-// Refused tells that the endpoint did not take a connection: nobody picks it for a moment, which doubles each time from
-// 50 ms to 2 s.
+// Refused records that the endpoint refused a connection and ejects it briefly. The ejection
+// doubles with each failure, from 50 ms to 2 s.
 func (e *Endpoint) Refused(now time.Duration) {
 	n := e.failures.Add(1)
 	pause := min(50*time.Millisecond<<min(n-1, 6), 2*time.Second)
@@ -136,9 +140,10 @@ func (e *Endpoint) isEjected(now time.Duration) bool {
 	return e.ejected.Load() > int64(now) || e.unreachable.Load()
 }
 
-// better returns whichever of a and b is to get the next request: the one with less in flight, weighed by distance, and by
-// latency when both were measured lately and one is twice as slow. A tie is tossed: the quicker wins more often, by as much as
-// it is quicker, so that the other is measured too. toss is a random number.
+// better returns the endpoint that should get the next request: the one with the lower load. Load
+// is also weighted by latency if both have recent measurements and one is more than twice as slow.
+// Ties are broken randomly in inverse proportion to latency, so that the slower endpoint is still
+// measured. toss is a random number.
 func better(a, b *Endpoint, now time.Duration, toss uint16) *Endpoint {
 	loadA, loadB := a.load(now), b.load(now)
 	la, lb := a.fresh(now), b.fresh(now)
@@ -159,9 +164,9 @@ func better(a, b *Endpoint, now time.Duration, toss uint16) *Endpoint {
 	return b
 }
 
-// load is what the endpoint has to do, weighed by distance and by how new it is.
+// load returns the in-flight count weighted by distance and slow start.
 func (e *Endpoint) load(now time.Duration) int64 {
-	return times(times(e.inFlight.Load()+1, e.far.Load()), e.slowness(now))
+	return times(times(e.inFlight.Load()+1, e.weight.Load()), e.slowness(now))
 }
 
 func times(a, b int64) int64 {

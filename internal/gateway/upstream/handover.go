@@ -7,13 +7,14 @@ import (
 	"time"
 )
 
-// ErrHandedOver is the cause of a context that ends because the next gateway has taken over.
+// ErrHandedOver is the cause of a context canceled because a successor gateway has taken over.
 var ErrHandedOver = errors.New("the next gateway has taken over")
 
-// handedOverGrace is how long what cannot be handed over may go on in the gateway that was replaced.
+// handedOverGrace is how long traffic that cannot be handed over may continue in the old gateway.
 const handedOverGrace = 10 * time.Minute
 
-// Grace returns how long what is in flight may go on after ctx ended: grace, or longer when nobody waits for it.
+// Grace returns how long in-flight traffic may continue after ctx is done. It is grace, or longer
+// after a handover, when nothing waits for the old gateway.
 func Grace(ctx context.Context, grace time.Duration) time.Duration {
 	if errors.Is(context.Cause(ctx), ErrHandedOver) {
 		return max(grace, handedOverGrace)
@@ -21,8 +22,8 @@ func Grace(ctx context.Context, grace time.Duration) time.Duration {
 	return grace
 }
 
-// Resume counts one more in flight to an endpoint, ready or not: a connection to it that was in flight elsewhere. It
-// returns nil when the replica is gone.
+// Resume increments an endpoint's in-flight count for a connection inherited from the previous
+// gateway, whether or not the replica is ready. It returns nil if the replica is gone.
 func (s *Set) Resume(replica string, addr netip.AddrPort) *Endpoint {
 	s.mu.Lock()
 	ep := s.endpoints[endpointKey{replica: replica, addr: addr}]

@@ -10,25 +10,26 @@ import (
 	"time"
 )
 
-// Waiter is one request, connection or flow that waits for an endpoint. One that comes back, woken in vain, keeps its turn.
+// Waiter is a request, connection or flow that waits for an endpoint. A waiter that is woken and
+// queued again keeps its turn.
 type Waiter struct {
 	Wake   func()     // called once, when an endpoint may be usable; must not block
-	Client netip.Addr // whose it is: clients take turns, however many of theirs wait
-	Bytes  int64      // what it keeps in memory meanwhile
-	Flow   bool       // of UDP
+	Client netip.Addr // queueing is fair between clients, however many waiters each has
+	Bytes  int64      // memory that it uses while waiting
+	Flow   bool       // it is a UDP flow
 
-	queued bool
-	turn   uint64 // 0: it has none yet
-	ousted bool   // one of a client that had less took its place
+	queued  bool
+	turn    uint64 // 0 until assigned
+	evicted bool   // displaced by a client with fewer waiters
 }
 
-// queue holds waiters in the order of their turns. A client's next waiter gets the turn after its last one's, or after the
-// one that is being served if that is later, so that each client gets its share (start-time fair queueing with requests of
-// equal weight: Goyal, Vin and Cheng, 1996). The zero queue is empty.
+// queue orders waiters by turn. A new waiter's turn follows its client's previous turn or the turn
+// being served, whichever is later, so each client gets a fair share. This is start-time fair
+// queueing with equal weights (Goyal, Vin and Cheng, 1996). The zero queue is empty.
 type queue struct {
 	waiters []*Waiter
 	serving uint64                // the turn that was woken last
-	last    map[netip.Addr]uint64 // turns of clients' newest waiters
+	last    map[netip.Addr]uint64 // turn of each client's newest waiter
 }
 
 // maxClients is how many clients an empty queue remembers.
@@ -55,7 +56,7 @@ func (q *queue) add(w *Waiter) {
 	q.last[w.Client] = max(q.last[w.Client], turn)
 }
 
-// next takes the waiter out whose turn it is; nil when there is none.
+// next removes and returns the first waiter, or nil.
 func (q *queue) next() *Waiter {
 	if len(q.waiters) == 0 {
 		return nil
@@ -66,22 +67,23 @@ func (q *queue) next() *Waiter {
 	return w
 }
 
-// all takes all waiters out. Those that come back keep their turns, so that it is nobody's turn meanwhile.
+// all removes and returns all waiters. It does not advance serving, because waiters that return
+// keep their turns.
 func (q *queue) all() []*Waiter {
 	all := q.waiters
 	q.waiters = nil
 	return all
 }
 
-// oust takes the waiter with the last turn out, if w's comes before it.
-func (q *queue) oust(w *Waiter) *Waiter {
+// evict removes and returns the last waiter if w's turn is earlier. Otherwise it returns nil.
+func (q *queue) evict(w *Waiter) *Waiter {
 	i := len(q.waiters) - 1
 	if i < 0 || q.turnOf(w) >= q.waiters[i].turn {
 		return nil
 	}
 	last := q.waiters[i]
 	q.waiters = slices.Delete(q.waiters, i, i+1)
-	last.ousted = true
+	last.evicted = true
 	return last
 }
 
@@ -89,16 +91,19 @@ func (q *queue) remove(w *Waiter) {
 	q.waiters = slices.DeleteFunc(q.waiters, func(o *Waiter) bool { return o == w })
 }
 
-// Why a request cannot wait, or waited in vain.
+// Errors for a request that cannot wait or timed out waiting.
 var (
 	ErrHoldFull    = errors.New("too many requests are waiting")
 	ErrHoldTimeout = errors.New("no replica became ready in time")
 	ErrIdle        = errors.New("the service has no replicas")
 )
 
-// Hold queues w until an endpoint may be usable. When one is usable already, w is not queued and queued is false without
-// an error. ErrHoldFull when the bounds are reached: then a client that has less waiting than others takes the place of one
-// of theirs, which is woken to be told so. ErrIdle when nothing is worth waiting for.
+// Hold queues w until an endpoint may be usable. If one is already usable, it returns false and no
+// error.
+//
+// It returns ErrHoldFull if a limit is reached. In a full queue, a client with fewer waiters
+// displaces another client's waiter, which is woken and gets ErrHoldFull from its next Hold. It
+// returns ErrIdle if no replica is expected.
 func (b *Backend) Hold(w *Waiter, now time.Duration) (queued bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -111,7 +116,7 @@ func (b *Backend) Hold(w *Waiter, now time.Duration) (queued bool, err error) {
 	if idle := b.Desc().Idle; idle != "" {
 		return false, fmt.Errorf("%w: %s", ErrIdle, idle)
 	}
-	if w.ousted {
+	if w.evicted {
 		return false, ErrHoldFull
 	}
 	if !b.fit(&b.queue, w) {
@@ -125,10 +130,11 @@ func (b *Backend) Hold(w *Waiter, now time.Duration) (queued bool, err error) {
 	return true, nil
 }
 
-// fit makes room for w in q, and reports whether there is any: perhaps by having somebody of a client that has more of it go.
+// fit reserves space for w in q and reports whether it succeeded. It may evict a waiter of a client
+// that has more.
 func (b *Backend) fit(q *queue, w *Waiter) bool {
 	if len(q.waiters) >= b.set.opt.HoldMax {
-		last := q.oust(w)
+		last := q.evict(w)
 		if last == nil {
 			return false
 		}
@@ -143,11 +149,11 @@ func (b *Backend) fit(q *queue, w *Waiter) bool {
 	return true
 }
 
-// flowShare is the part of what all that waits may hold that flows of UDP may: anybody can begin many, from addresses that are not
-// theirs.
+// flowShare divides HoldBytes to give the limit for UDP flows, which are cheap to create from
+// spoofed addresses.
 const flowShare = 4
 
-// hold counts what w holds, times sign, and reports whether all is within its bounds then.
+// hold adds w's memory, times sign, to the totals and reports whether they are within their limits.
 func (s *Set) hold(w *Waiter, sign int64) bool {
 	n := sign * max(w.Bytes, heldFloor)
 	fits := s.held.Add(n) <= s.opt.HoldBytes
@@ -157,25 +163,26 @@ func (s *Set) hold(w *Waiter, sign int64) bool {
 	return fits
 }
 
-// Aside notes that w waits for something else than an endpoint, until Back: a decision, or the owner of its session. Bounds
-// are Hold's, and so is ErrHoldFull. Wake is called when w is to wait no longer, since another client has its place.
+// AddPending records that w is waiting for something other than an endpoint, such as an auth
+// decision or its session's owner, until RemovePending. It has the same limits as Hold and may
+// return ErrHoldFull. Wake is called if another client displaces w.
 func (b *Backend) Aside(w *Waiter) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.fit(&b.aside, w) {
+	if !b.fit(&b.pending, w) {
 		return ErrHoldFull
 	}
-	b.aside.add(w)
+	b.pending.add(w)
 	return nil
 }
 
-// Back ends what Aside began.
+// RemovePending undoes AddPending.
 func (b *Backend) Back(w *Waiter) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if w.queued {
-		b.aside.remove(w)
-		b.aside.serving = max(b.aside.serving, w.turn)
+		b.pending.remove(w)
+		b.pending.serving = max(b.pending.serving, w.turn)
 		b.drop(w)
 	}
 }
@@ -193,20 +200,20 @@ func (b *Backend) Unhold(w *Waiter) bool {
 	return true
 }
 
-// drop frees what fit gave w.
+// drop releases the space that fit reserved for w.
 func (b *Backend) drop(w *Waiter) {
 	w.queued = false
 	b.set.hold(w, -1)
 }
 
-// Waiting returns how many wait now.
+// Waiting returns the number of queued waiters.
 func (b *Backend) Waiting() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.queue.waiters)
 }
 
-// wakeAll wakes every waiter, in turn, if an endpoint is usable or waiting became pointless.
+// wakeAll wakes all waiters in order if an endpoint is usable or none is expected any more.
 func (b *Backend) wakeAll() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -223,7 +230,7 @@ func (b *Backend) wakeAll() {
 	}
 }
 
-// wakeFirst wakes whose turn it is: something that it waited for may be free.
+// wakeFirst wakes the first waiter because capacity may have been freed.
 func (b *Backend) wakeFirst() {
 	if b.waiting.Load() == 0 {
 		return
@@ -237,12 +244,12 @@ func (b *Backend) wakeFirst() {
 	}
 }
 
-// Want is what is asked of Wait.
+// Want holds the parameters of Wait.
 type Want struct {
-	Client   netip.Addr    // whose request it is
-	Deadline time.Duration // until when it may wait, since the Set's start
-	Avoid    *Endpoint     // as Pick has it
-	Flow     bool          // it is a flow of UDP
+	Client   netip.Addr    // for fair queueing
+	Deadline time.Duration // since the Set's start
+	Avoid    *Endpoint     // as for Pick
+	Flow     bool          // it is a UDP flow
 }
 
 // Wait picks an endpoint, holding the caller until one is usable. Errors are ErrHoldFull, ErrHoldTimeout, ErrIdle or the context's cause.

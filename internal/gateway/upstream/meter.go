@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Meter turns what a Set knows into Loads, for one reader. Sample it several times between two Reports: what is in flight
-// is their average.
+// Meter computes holdfast.Load values from a Set, for one reader. Call Sample several times between
+// Reports; the reported in-flight count is the average of the samples.
 type Meter struct {
 	set     *Set
 	since   time.Duration
@@ -16,22 +16,22 @@ type Meter struct {
 	meters  map[string]*meter // by app/service
 }
 
-// meter is one service's.
+// meter holds the measurements of one service.
 type meter struct {
 	app, service string
 	inFlight     float64            // sum of the samples
-	now, waiting int                // of the newest sample
+	now, waiting int                // in the latest sample
 	before       int                // in flight at the last report
-	counts       Counts             // until the last report
-	replicas     map[string]float64 // in flight to each, of the newest sample
+	counts       Counts             // at the last report
+	replicas     map[string]float64 // in flight per replica, in the latest sample
 }
 
-// NewMeter returns a Meter that begins now.
+// NewMeter returns a Meter whose first interval starts now.
 func NewMeter(set *Set) *Meter {
 	return &Meter{set: set, since: set.Now(), meters: map[string]*meter{}}
 }
 
-// Sample notes what is in flight to, and what waits for, the services that want returns true for.
+// Sample records the in-flight and waiting counts of the services for which want returns true.
 func (m *Meter) Sample(want func(app, service string) bool) {
 	for _, s := range m.meters {
 		s.now, s.waiting = 0, 0
@@ -71,8 +71,8 @@ func (m *Meter) of(app, service string) *meter {
 	return s
 }
 
-// Report returns what was measured since the last one, of each service that was sampled. Services that are no more are
-// left out from the second report on.
+// Report returns the load of each sampled service since the last report. Removed services are
+// omitted from the second report on.
 func (m *Meter) Report() []holdfast.Load {
 	now := m.set.Now()
 	seconds := max((now - m.since).Seconds(), 1e-3)
@@ -91,7 +91,7 @@ func (m *Meter) Report() []holdfast.Load {
 	return out
 }
 
-// count adds up what all endpoints of each service have counted.
+// count sums the endpoints' counters per service.
 func (m *Meter) count() map[string]Counts {
 	out := map[string]Counts{}
 	m.set.mu.Lock()
@@ -116,8 +116,8 @@ func (c Counts) plus(o Counts) Counts {
 	return c
 }
 
-// load is what came between the last report and c. A replica that went took its counts with it: then nothing is told of
-// requests, for once.
+// load returns the load between the last report and c. A removed replica takes its counters with
+// it; if the total fell, this report omits request counts.
 func (s *meter) load(c Counts, seconds float64, samples int) holdfast.Load {
 	l := holdfast.Load{
 		App: s.app, Service: s.service, Seconds: seconds, InFlight: s.inFlight / float64(max(samples, 1)),
@@ -128,7 +128,7 @@ func (s *meter) load(c Counts, seconds float64, samples int) holdfast.Load {
 		return l
 	}
 	answered := int64(c.Requests() - s.counts.Requests())
-	l.Requests = uint64(max(answered+int64(s.now-s.before), 0)) // those that came
+	l.Requests = uint64(max(answered+int64(s.now-s.before), 0)) // arrivals
 	if c.Answers >= s.counts.Answers && c.Slow >= s.counts.Slow {
 		l.Answers, l.Slow = c.Answers-s.counts.Answers, c.Slow-s.counts.Slow
 	}

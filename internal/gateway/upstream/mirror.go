@@ -2,16 +2,17 @@ package upstream
 
 import "sync/atomic"
 
-// MirrorMax is how many copies of a backend's requests are in flight at a time.
+// MirrorMax limits the concurrent mirrored requests per backend.
 const MirrorMax = 64
 
-// Mirror counts copies of a backend's requests. Safe for concurrent use.
+// Mirror counts a backend's mirrored requests. Safe for concurrent use.
 type Mirror struct {
 	inFlight     atomic.Int64
 	done, missed atomic.Uint64
 }
 
-// Begin reports whether one more copy may be made. If so, End must follow; if not, it counts as missed.
+// Begin reports whether another request may be mirrored. If so, the caller must call End. If not,
+// the request counts as missed.
 func (m *Mirror) Begin() bool {
 	if m.inFlight.Add(1) > MirrorMax {
 		m.End(false)
@@ -20,7 +21,7 @@ func (m *Mirror) Begin() bool {
 	return true
 }
 
-// End ends a copy: it was answered, or missed.
+// End records whether a mirrored request got a response or was missed.
 func (m *Mirror) End(answered bool) {
 	m.inFlight.Add(-1)
 	if answered {
@@ -30,5 +31,5 @@ func (m *Mirror) End(answered bool) {
 	}
 }
 
-// Counts returns how many copies were answered, and how many were missed.
+// Counts returns how many mirrored requests got a response and how many were missed.
 func (m *Mirror) Counts() (done, missed uint64) { return m.done.Load(), m.missed.Load() }

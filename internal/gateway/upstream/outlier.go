@@ -5,26 +5,28 @@ import (
 	"time"
 )
 
-// An endpoint that answers several requests in a row badly is an outlier: others are preferred for a moment, which grows
-// while it does not get better. It is a preference only: when fewer than half of a backend's endpoints are sound, all that
-// are ready are used, for then it is more likely the requests that are bad (Envoy's panic threshold).
+// An endpoint that fails several consecutive requests is an outlier. Other endpoints are preferred
+// for a period that grows while the failures continue. This is only a preference: if fewer than
+// half of a backend's endpoints are healthy, all ready ones are used, because the requests are then
+// the likelier cause (Envoy's panic threshold).
 const (
-	outlierAfter   = 5 // bad answers in a row
+	outlierAfter   = 5 // consecutive failures
 	outlierFirst   = time.Second
 	outlierLongest = 30 * time.Second
 )
 
-// record is how an endpoint answered lately.
-type record struct {
-	bad   atomic.Int32 // answers in a row
-	times atomic.Int32 // it was found an outlier, without getting better between
+// outlierState tracks an endpoint's recent failures.
+type outlierState struct {
+	bad   atomic.Int32 // consecutive failures
+	times atomic.Int32 // times it became an outlier without recovering
 	until atomic.Int64 // an outlier until then, since the Set's start
 }
 
-// Judge tells whether the endpoint answered a request well: whole, and with a status below 500.
-func (e *Endpoint) Judge(well bool, now time.Duration) {
-	r := &e.record
-	if well {
+// RecordResult records whether a request succeeded, meaning a complete response with a status below
+// 500.
+func (e *Endpoint) Judge(ok bool, now time.Duration) {
+	r := &e.outlier
+	if ok {
 		if r.bad.Load() != 0 {
 			r.bad.Store(0)
 		}
@@ -40,19 +42,20 @@ func (e *Endpoint) Judge(well bool, now time.Duration) {
 	r.until.Store(int64(now + min(outlierFirst<<min(r.times.Add(1)-1, 5), outlierLongest)))
 }
 
-// Outlier reports whether others are preferred to the endpoint now because of how it answered.
-func (e *Endpoint) Outlier(now time.Duration) bool { return int64(now) < e.record.until.Load() }
+// Outlier reports whether other endpoints are currently preferred because of this one's failures.
+func (e *Endpoint) Outlier(now time.Duration) bool { return int64(now) < e.outlier.until.Load() }
 
-// A replica that is new among others gets a fourth of its share at first, and all of it after slowStart: caches are cold
-// and code is not compiled yet. Where all are new, all are equal.
+// Slow start: a new replica initially gets a quarter of its share, rising to the full share after
+// slowStart, because its caches are cold and its code is not yet compiled. If all replicas are new,
+// their shares are equal.
 const (
 	slowStart  = 2 * time.Second
 	slowFactor = 4
 )
 
-// slowness is what an endpoint's load is multiplied by, in hundredths.
+// slowness returns the slow start multiplier for the endpoint's load, in hundredths.
 func (e *Endpoint) slowness(now time.Duration) int64 {
-	age := now - e.born
+	age := now - e.created
 	if age >= slowStart {
 		return 100
 	}

@@ -6,21 +6,22 @@ import (
 	"sync/atomic"
 )
 
-// Attempt tells how a try to have a request answered failed.
+// Attempt describes a failed attempt to forward a request.
 type Attempt struct {
 	Sent       bool // some of the request may have reached the replica
-	Answered   bool // some of the response reached the client, or made no sense
+	Answered   bool // some of the response reached the client, or the response was invalid
 	Idempotent bool // the method may be repeated (RFC 9110 §9.2.2)
-	Replayable bool // the body is empty, or all that was sent of it is still here
-	Tries      int  // that sent something, this one included
-	Max        int  // how often it is sent at most; 0 is four times
+	Replayable bool // the body is empty, or everything sent so far is still buffered
+	Tries      int  // attempts that sent data, including this one
+	Max        int  // maximum number of attempts; 0 means maxTries
 }
 
-// maxTries is how often a request is sent at most.
+// maxTries is the default maximum number of attempts.
 const maxTries = 4
 
-// May reports whether the request may be tried again: always when nothing was sent; otherwise when nothing was passed on, the
-// method may be repeated and the body is at hand, up to Max times. The latter uses the backend's Budget.
+// CanRetry reports whether the request may be retried. It always may if nothing was sent. Otherwise
+// nothing may have been forwarded to the client, and the request must be idempotent, replayable and
+// under Max attempts. Such retries use the backend's retry budget.
 func (a Attempt) May() bool {
 	switch {
 	case a.Answered:
@@ -40,8 +41,9 @@ func Idempotent(method string) bool {
 	return false
 }
 
-// budget keeps retries from doubling the load of a backend that is in trouble: each request earns a fifth of a retry, or
-// what the route says, and up to 500 are saved for when a replica with many requests in flight dies.
+// budget keeps retries from doubling the load on a failing backend. Each request earns a fifth of a
+// retry, unless the route sets another rate. Up to 500 retries accumulate, for when a replica dies
+// with many requests in flight.
 type budget struct{ tokens atomic.Int64 }
 
 const (
@@ -50,7 +52,7 @@ const (
 	retryEarned = 20
 )
 
-// Earn counts one request.
+// Earn credits the retry budget for one request.
 func (b *Backend) Earn() {
 	if b.budget.tokens.Load() < budgetFull {
 		b.budget.tokens.Add(int64(cmp.Or(b.Desc().RetryPercent, retryEarned)))
@@ -68,7 +70,7 @@ func (b *Backend) Spend() bool {
 	return false
 }
 
-// GRPC reports whether a request with this Content-Type is one of gRPC, whose servers speak HTTP/2 alone.
+// GRPC reports whether contentType is that of a gRPC request. gRPC servers require HTTP/2.
 func GRPC(contentType string) bool {
 	rest, ok := strings.CutPrefix(contentType, "application/grpc")
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')

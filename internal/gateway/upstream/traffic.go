@@ -10,19 +10,19 @@ import (
 // Bounds are the upper bounds of a Traffic's latency buckets.
 var Bounds = holdfast.LatencyBounds
 
-// Traffic is what was measured of a route or an endpoint. Safe for concurrent use.
+// Traffic holds the counters of a route or an endpoint. Safe for concurrent use.
 type Traffic struct {
-	begun   atomic.Uint64    // requests; those of a route
+	begun   atomic.Uint64    // requests started; routes only
 	classes [6]atomic.Uint64 // requests by first digit of the status; [0] none was sent
 	buckets [len(Bounds) + 1]atomic.Uint64
 	nanos   atomic.Uint64
-	answers atomic.Uint64 // begun by an endpoint whose service scales by latency
-	slow    atomic.Uint64 // of them, that took longer than the service's target
+	answers atomic.Uint64 // responses measured against a latency target
+	slow    atomic.Uint64 // those that exceeded the target
 	in      atomic.Uint64 // body bytes from clients
 	out     atomic.Uint64 // body bytes to clients
 }
 
-// Begin notes that a request has begun, which Count must end.
+// Begin records the start of a request. Count must follow.
 func (t *Traffic) Begin() {
 	if t != nil {
 		t.begun.Add(1)
@@ -35,8 +35,8 @@ func (t *Traffic) InFlight() int {
 	return int(max(int64(t.begun.Load()-done), 0))
 }
 
-// Count adds one request that was answered with status (0: the client was gone) and took took from its head to the last
-// byte of its response, with in and out bytes of body.
+// Count records a finished request. status is 0 if the client disconnected. took is the time from
+// the request head to the last response byte. in and out are body bytes.
 func (t *Traffic) Count(status int, took time.Duration, in, out int64) {
 	if t == nil {
 		return
@@ -52,7 +52,7 @@ func (t *Traffic) Count(status int, took time.Duration, in, out int64) {
 	}
 }
 
-// Bytes adds what a relayed connection or datagram carried.
+// Bytes adds the bytes of a relayed connection or datagram.
 func (t *Traffic) Bytes(in, out int64) {
 	t.in.Add(uint64(in))
 	t.out.Add(uint64(out))
@@ -68,13 +68,14 @@ func bucket(took time.Duration) int {
 	return len(Bounds)
 }
 
-// Counts is a Traffic at one moment.
+// Counts is a snapshot of a Traffic.
 type Counts struct {
 	Classes [6]uint64
 	Buckets [len(Bounds) + 1]uint64 // not cumulative
 	Sum     time.Duration
 	In, Out uint64
-	// Answers are those whose beginning was measured against the target latency of their service, Slow those that took longer.
+	// Answers counts the responses whose first byte was measured against the service's latency
+	// target. Slow counts those that exceeded it.
 	Answers, Slow uint64
 }
 

@@ -1,8 +1,9 @@
-// Package upstream owns what the gateway knows of replicas while it runs: which may be picked, what is in flight to each,
-// how quick it is, which refuse connections, who waits for one to become ready, and what was measured. The data paths
-// share it; all of it survives a change of the routing table.
+// Package upstream holds the gateway's live state of replicas: readiness, in-flight counts,
+// latency, ejections, queues of waiting requests, and traffic counters. All data paths share this
+// state, and it survives changes of the routing table.
 //
-// May import only holdfast (the root), pause, gateway/{proxyproto,route,static} and the standard library.
+// May import only holdfast (the root), the wait helpers in sys, gateway/{proxyproto,route,static}
+// and the standard library.
 package upstream
 
 import (
@@ -19,24 +20,25 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/route"
 )
 
-// Options bound a Set. Zero fields take their defaults.
+// Options configures a Set. Zero fields take their defaults.
 type Options struct {
 	HoldMax   int              // requests held per backend; 1024
-	HoldBytes int64            // bytes held in all; 64 MiB
+	HoldBytes int64            // total bytes held; 64 MiB
 	Now       func() time.Time // time.Now
-	// ClientConns is how many connections of one client's address may be open; 10,000. Below 0 there is no bound.
+	// ClientConns limits the open connections per client address. The default is 10,000; a negative
+	// value means no limit.
 	ClientConns int
-	// Proxies are those whose connections say whom they speak for: their own are not counted.
+	// Proxies are the trusted proxies. Their own addresses are exempt from ClientConns.
 	Proxies proxyproto.Proxies
 	// OnTooMany, when not nil, is called with a client whose connection was refused, at most once a minute. It must not block.
 	OnTooMany func(client netip.Addr)
-	// OnHold, when not nil, is called when something begins to wait for a replica. It must not block.
+	// OnHold, if not nil, is called when a request starts waiting for a replica. It must not block.
 	OnHold func()
 	// Reachable probes an endpoint for Endpoint.Unanswered. The default makes a TCP connection.
 	Reachable func(context.Context, netip.AddrPort) bool
 }
 
-// heldFloor is what a held request counts at least: its connection's buffers.
+// heldFloor is the minimum charged per held request, to cover its connection's buffers.
 const heldFloor = 16 << 10
 
 // Set holds the live state of all backends. Safe for concurrent use.
@@ -46,13 +48,13 @@ type Set struct {
 	clients *Clients
 	view    atomic.Pointer[View]
 	held    atomic.Int64 // bytes
-	flows   atomic.Int64 // of them, those of UDP
+	flows   atomic.Int64 // the part of held used by UDP flows
 
 	mu        sync.Mutex
 	backends  map[string]*Backend
 	endpoints map[endpointKey]*Endpoint
 	replicas  map[string]*Replica
-	services  map[string]*Clients // those that bound their clients, as App/Service
+	services  map[string]*Clients // by app/service, for services with a per-client limit
 	watchers  map[*func()]struct{}
 }
 
@@ -61,7 +63,8 @@ type endpointKey struct {
 	addr    netip.AddrPort
 }
 
-// View is a table with the live state of what it names. It never changes; the state does.
+// View pairs a routing table with the live state of its backends and routes. The View is immutable;
+// the state that it points to is not.
 type View struct {
 	Table    *route.Table
 	Backends []*Backend // by route.Backend.Index
@@ -69,10 +72,10 @@ type View struct {
 	routes   map[string]*Traffic
 }
 
-// Backend returns the live state of the backend that answers r.
+// Backend returns the live state of r's backend.
 func (v *View) Backend(r *route.Route) *Backend { return v.Backends[r.Backend.Index] }
 
-// Answering returns the backends that may answer r, first before the others.
+// Candidates returns the backends that may serve r, starting with first.
 func (v *View) Answering(r *route.Route, first *Backend) []*Backend {
 	list := []*Backend{first}
 	if c := r.Canary; c != nil {
@@ -94,7 +97,7 @@ func (v *View) Named(key string) *Backend {
 	return v.Backends[i]
 }
 
-// Traffic returns what was measured of r; nil for the route of a published port.
+// Traffic returns r's counters, or nil for the route of a published port.
 func (v *View) Traffic(r *route.Route) *Traffic {
 	if r.Index < 0 {
 		return nil
@@ -127,13 +130,13 @@ func New(opt Options) *Set {
 	return s
 }
 
-// Clients bounds the connections of each client; nil when there is no bound.
+// Clients returns the global per-client limiter, or nil if there is no limit.
 func (s *Set) Clients() *Clients { return s.clients }
 
 // View returns the newest view.
 func (s *Set) View() *View { return s.view.Load() }
 
-// Now is the time since the Set was made: what Pick and Eject go by.
+// Now returns the time since the Set was created. Pick and ejections use this clock.
 func (s *Set) Now() time.Duration { return s.opt.Now().Sub(s.start) }
 
 // Watch calls f after every Apply until stop is called, on the goroutine that applies. f must neither block nor call the
@@ -149,8 +152,9 @@ func (s *Set) Watch(f func()) (stop func()) {
 	}
 }
 
-// Apply makes t the table. From its return on, no new request goes to a replica that is not Ready in t, what is idle to
-// a replica that left is being closed, and what is in flight to one that ended or is gone is being severed.
+// Apply installs t. After it returns, no new request goes to a replica that is not Ready in t. Idle
+// connections to draining replicas are closed, and traffic to stopped or removed replicas is
+// aborted, asynchronously.
 func (s *Set) Apply(t *route.Table) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,7 +187,7 @@ func (v *View) measure(old *View, t *route.Table) {
 	}
 }
 
-// limit tells each endpoint how much it may have in flight, and which backends wait for it.
+// limit sets each endpoint's in-flight limit and the backends that may wait for it.
 func (s *Set) limit(v *View) {
 	limited := map[*Endpoint][]*Backend{}
 	for i, desc := range v.Table.Backends {
@@ -211,7 +215,7 @@ func (s *Set) applyReplicas(t *route.Table) {
 	for _, r := range t.Replicas {
 		seen[r.ID] = true
 		rep := s.replicas[r.ID]
-		if rep == nil || rep.gone.Err() != nil && r.Phase != route.Ended { // new, or back with its node
+		if rep == nil || rep.gone.Err() != nil && r.Phase != route.Ended { // new, or its node has recovered
 			rep = newReplica(r)
 			s.replicas[r.ID] = rep
 		}
@@ -243,7 +247,8 @@ func (s *Set) applyBackend(b *route.Backend) *Backend {
 	return live
 }
 
-// clientsOf returns the clients of b's service, over all its backends; nil when it names no bound.
+// clientsOf returns the per-client limiter shared by all backends of b's service, or nil if it has
+// no limit.
 func (s *Set) clientsOf(b *route.Backend) *Clients {
 	if b.ClientConns == 0 {
 		return nil
@@ -256,7 +261,7 @@ func (s *Set) clientsOf(b *route.Backend) *Clients {
 		c = newClients(&opt)
 		s.services[key] = c
 	}
-	c.bound(b.ClientConns)
+	c.setLimit(b.ClientConns)
 	return c
 }
 
@@ -266,11 +271,11 @@ func (s *Set) endpoint(b *route.Backend, e route.Endpoint) *Endpoint {
 	if ep == nil || ep.Replica != s.replicas[e.Replica] {
 		ep = &Endpoint{
 			App: b.App, Service: b.Service, Release: e.Release, Addr: e.Addr, Site: e.Site, Replica: s.replicas[e.Replica],
-			ProxyProtocol: e.ProxyProtocol, HTTP2: e.HTTP2, set: s, born: s.Now(),
+			ProxyProtocol: e.ProxyProtocol, HTTP2: e.HTTP2, set: s, created: s.Now(),
 		}
 		s.endpoints[key] = ep
 	}
-	ep.far.Store(farness(e.Distance))
+	ep.weight.Store(distanceWeight(e.Distance))
 	ep.target.Store(int64(b.Latency))
 	return ep
 }
@@ -335,7 +340,7 @@ func (s *Set) Endpoints() []*Endpoint {
 	return all
 }
 
-// wake wakes everyone who waits for an endpoint: one may be usable again.
+// wake wakes all waiters because an endpoint may be usable again.
 func (s *Set) wake() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -354,7 +359,7 @@ type Replica struct {
 	inFlight atomic.Int64
 	ready    atomic.Bool
 	closed   atomic.Bool
-	leaving  context.Context // done when nothing new goes to it, for ever
+	leaving  context.Context // done once it permanently stops getting new traffic
 	leave    context.CancelFunc
 	gone     context.Context // done when its processes are gone
 	sever    context.CancelCauseFunc
@@ -385,23 +390,25 @@ func (r *Replica) enter(p route.Phase) {
 	}
 }
 
-// InFlight returns how many requests, connections and datagram flows the replica is working on. After Leaving is done
-// it only falls.
+// InFlight returns how many requests, connections and UDP flows the replica is serving. After
+// Leaving is done, the count only decreases.
 func (r *Replica) InFlight() int { return int(r.inFlight.Load()) }
 
-// Ready reports whether the replica may get something new.
+// Ready reports whether the replica may get new traffic.
 func (r *Replica) Ready() bool { return r.ready.Load() }
 
-// Closed reports whether the replica is to own no more sessions, unless there is no other.
+// Closed reports whether the replica should get new sessions only if there is no other.
 func (r *Replica) Closed() bool { return r.closed.Load() }
 
-// Leaving is done as soon as the replica is draining: it gets nothing new, and idle connections to it are to be closed.
+// Leaving is done once the replica is draining. It gets no new traffic, and idle connections to it
+// must be closed.
 func (r *Replica) Leaving() context.Context { return r.leaving }
 
-// Gone is done when the replica's processes are gone: what is in flight to it has failed.
+// Gone is done when the replica's processes have exited. In-flight traffic to it has failed.
 func (r *Replica) Gone() context.Context { return r.gone }
 
-// OnFall calls f with the new number whenever less is in flight while the replica is leaving. f must not block.
+// OnDecrease calls f with the new in-flight count whenever it decreases while the replica is
+// draining. f must not block.
 func (r *Replica) OnFall(f func(inFlight int)) { r.changed.Store(&f) }
 
 func (r *Replica) release() {

@@ -261,7 +261,7 @@ func TestClientsTakeTurns(t *testing.T) {
 	hold := func(client byte, name string) error {
 		var w *Waiter
 		w = &Waiter{Client: netip.AddrFrom4([4]byte{192, 0, 2, client}), Wake: func() {
-			if order = append(order, name); w.ousted {
+			if order = append(order, name); w.evicted {
 				refused = append(refused, name)
 			}
 		}}

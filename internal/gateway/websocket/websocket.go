@@ -1,5 +1,5 @@
-// Package websocket reads the frames of WebSocket connections (RFC 6455, 5.2) as far as a relay needs it: where a message
-// ends, and what a close frame says.
+// Package websocket scans WebSocket frames (RFC 6455, 5.2) as far as a relay needs to: it finds
+// message boundaries and close codes.
 //
 // May import only the standard library.
 package websocket
@@ -9,7 +9,7 @@ import (
 	"errors"
 )
 
-// Close codes (RFC 6455, 7.4.1, and the registry that it makes).
+// Close codes (RFC 6455, 7.4.1, and its IANA registry).
 const (
 	GoingAway      = 1001
 	ServiceRestart = 1012
@@ -22,24 +22,24 @@ const (
 	controlMask = 8
 )
 
-// ErrFrame is what is no frame.
+// ErrFrame is returned for an invalid frame.
 var ErrFrame = errors.New("not a WebSocket frame")
 
-// Scanner follows the frames of one direction. The zero Scanner is at the begin of the first.
+// Scanner tracks the frames in one direction. The zero Scanner is at the start of the first frame.
 type Scanner struct {
 	header  [maxHeader]byte
 	have    int    // bytes of the header
 	left    uint64 // of the payload
 	message bool   // within a message of several frames
-	closing []byte // payload of a close frame, while it comes
+	closing []byte // payload of the close frame being read
 }
 
-// Between reports whether all that was scanned were whole messages.
+// Between reports whether the scanner is at a message boundary.
 func (s *Scanner) Between() bool { return s.have == 0 && !s.message }
 
-// Scan reads the next bytes. It returns how many of them end with the last whole frame that ends in them, and how many end
-// with the last after which Between held; 0 for none. It stops behind a close frame, and returns its code: 1005 when it
-// has none.
+// Scan scans the next bytes. frames is the offset in p after the last complete frame, and messages
+// the offset after the last message boundary; each is 0 if there is none. Scan stops after a close
+// frame and returns its code, or 1005 if it has none.
 func (s *Scanner) Scan(p []byte) (frames, messages, code int, err error) {
 	for at := 0; at < len(p); {
 		if s.left == 0 && !s.complete() {
@@ -74,7 +74,7 @@ func (s *Scanner) Scan(p []byte) (frames, messages, code int, err error) {
 	return frames, messages, 0, nil
 }
 
-// size is how long the header is, as far as is known.
+// size returns the header's length, as far as it is known.
 func (s *Scanner) size() int {
 	n := 2
 	if s.have < 2 {
@@ -96,7 +96,7 @@ func (s *Scanner) complete() bool { return s.have >= 2 && s.have == s.size() }
 
 func (s *Scanner) opcode() byte { return s.header[0] & 0xf }
 
-// begin takes in a header that is complete.
+// begin processes a complete header.
 func (s *Scanner) begin() error {
 	switch n := s.header[1] & 0x7f; n {
 	case 126:
@@ -110,7 +110,7 @@ func (s *Scanner) begin() error {
 	switch {
 	case s.left>>63 != 0, control && (!whole || s.left > maxControl):
 		return ErrFrame
-	case !control && s.message != (s.opcode() == 0): // a continuation continues, and nothing else does
+	case !control && s.message != (s.opcode() == 0): // exactly the frames within a message are continuations
 		return ErrFrame
 	case s.opcode() == opClose:
 		s.closing = []byte{}
@@ -118,7 +118,7 @@ func (s *Scanner) begin() error {
 	return nil
 }
 
-// end takes in that a frame is over, and returns its code if it was a close frame.
+// end finishes a frame and returns its code if it was a close frame.
 func (s *Scanner) end() (code int) {
 	if s.opcode()&controlMask == 0 {
 		s.message = s.header[0]&0x80 == 0
@@ -138,7 +138,8 @@ func (s *Scanner) end() (code int) {
 	return code
 }
 
-// Close returns a close frame; masked with a key of zeros as a client's must be, in form at least.
+// Close returns a close frame. If masked is true, it is masked as a client's must be, but with a
+// zero key.
 func Close(code int, reason string, masked bool) []byte {
 	reason = reason[:min(len(reason), maxControl-2)]
 	frame := []byte{0x80 | opClose, byte(2 + len(reason))}

@@ -3,10 +3,10 @@ package hpack
 // Decoder decodes the header blocks of one connection. Its zero value is not ready: use Reset.
 type Decoder struct {
 	table   table
-	allowed int // the most that the other side may make the table's size
+	allowed int // maximum table size that the encoder may set
 }
 
-// Scratch is where decoders put what they decode: one may serve many decoders, in turns.
+// Scratch holds decoding buffers. Decoders that do not run concurrently can share one.
 type Scratch struct{ name, value []byte }
 
 // Reset makes d the decoder of a new connection whose dynamic table may have up to size bytes.
@@ -15,12 +15,12 @@ func (d *Decoder) Reset(size int) {
 	d.table = table{limit: min(size, DefaultTableSize)}
 }
 
-// stringLimit bounds what is kept of a decoded name or value. Longer ones are cut: whoever asks for less than that in all
-// sees that there is too much.
+// stringLimit is the length at which decoded names and values are truncated. A caller with a
+// smaller total limit still sees that its limit was exceeded.
 const stringLimit = 64 << 10
 
-// Decode calls emit with each field of block, which must be whole. What emit gets is valid only until it returns. An
-// error means that the connection cannot go on.
+// Decode calls emit with each field of block, which must be complete. The arguments are valid only
+// until emit returns. An error is fatal to the connection.
 func (d *Decoder) Decode(block []byte, s *Scratch, emit func(name, value []byte)) error {
 	first := true
 	for len(block) > 0 {
@@ -118,7 +118,7 @@ func (d *Decoder) literal(p []byte, prefix uint, index bool, s *Scratch, emit fu
 	return p, nil
 }
 
-// readString reads a string literal (RFC 7541 §5.2). into is where it is decoded to, if it is encoded.
+// readString reads a string literal (RFC 7541 §5.2). A Huffman-encoded string is decoded into into.
 func readString(p []byte, into *[]byte) (s, rest []byte, err error) {
 	if len(p) == 0 {
 		return nil, nil, errTruncated

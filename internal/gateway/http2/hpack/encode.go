@@ -11,7 +11,7 @@ type Encoder struct {
 // Reset makes e the encoder of a new connection.
 func (e *Encoder) Reset() { *e = Encoder{table: table{limit: DefaultTableSize}} }
 
-// Resize is told what the other side allows for the table. More than DefaultTableSize is not used.
+// Resize sets the table size that the decoder allows, capped at DefaultTableSize.
 func (e *Encoder) Resize(size uint32) {
 	n := int(min(size, DefaultTableSize))
 	if n == e.table.limit {
@@ -22,8 +22,8 @@ func (e *Encoder) Resize(size uint32) {
 	e.resized = true
 }
 
-// Begin begins a header block. It says so when the table was resized: to nothing first, which is as small as it may have
-// been in between, and which golang.org/x/net wants where two updates follow each other.
+// Begin starts a header block. After a resize it emits two size updates, the first to 0. That
+// covers any smaller size in between, and golang.org/x/net requires it for consecutive updates.
 func (e *Encoder) Begin(to []byte) []byte {
 	if !e.resized {
 		return to
@@ -43,17 +43,18 @@ func (e *Encoder) Status(to []byte, status int) []byte {
 	return append(append(to, 0x08, 3), digits[:]...)
 }
 
-// most is how long a field's value may be to be remembered: what is longer pushes too much out.
-const most = 512
+// maxIndexedValue is the longest value that is added to the table. Longer ones would evict too
+// much.
+const maxIndexedValue = 512
 
-// Append appends a field. name must be in lower case. Values that differ from response to response are not remembered,
-// secrets never.
+// Append appends a field. name must be in lower case. Values that change with each response are not
+// indexed, and secrets are marked as never indexed.
 func (e *Encoder) Append(to, name, value []byte) []byte {
 	i := uint32(staticNames[string(name)])
 	switch {
-	case secret(i) || len(value) > most:
+	case secret(i) || len(value) > maxIndexedValue:
 		return appendLiteral(to, 0x10, 4, i, name, value)
-	case passing(i) || e.table.limit == 0:
+	case volatile(i) || e.table.limit == 0:
 		return appendLiteral(to, 0, 4, i, name, value)
 	}
 	if i != 0 && len(static[i].value) > 0 && string(value) == static[i].value {
@@ -68,12 +69,12 @@ func (e *Encoder) Append(to, name, value []byte) []byte {
 	return to
 }
 
-// secret reports whether the static table's name i is of a field whose value must not be kept where guesses could be
-// compared with it (RFC 7541 §7.1).
+// secret reports whether static table entry i names a sensitive field, whose value could be guessed
+// by probing the table (RFC 7541 §7.1).
 func secret(i uint32) bool { return i == 55 || i == 23 || i == 32 }
 
-// passing reports whether the values of the static table's name i are rarely the same twice.
-func passing(i uint32) bool {
+// volatile reports whether static table entry i names a field whose values rarely repeat.
+func volatile(i uint32) bool {
 	switch i {
 	case 21, 28, 30, 34, 36, 44, 46: // age, content-length, content-range, etag, expires, last-modified, location
 		return true
@@ -90,7 +91,8 @@ func appendLiteral(to []byte, flags byte, prefix uint, i uint32, name, value []b
 	return appendString(to, value, flags == 0x40)
 }
 
-// appendString appends a string literal, encoded where that is worth its time: what is remembered is encoded once.
+// appendString appends a string literal. If shorten is set, it uses Huffman coding when that is
+// shorter. This is worth the time for indexed fields, which are encoded only once.
 func appendString(to, s []byte, shorten bool) []byte {
 	if shorten {
 		if n := encodedLen(s); n < len(s) {
@@ -100,7 +102,7 @@ func appendString(to, s []byte, shorten bool) []byte {
 	return append(appendInt(to, 0, 7, uint32(len(s))), s...)
 }
 
-// hashOf tells fields apart quickly. Those with the same hash are compared.
+// hashOf returns a quick hash of a field. Fields with equal hashes must still be compared.
 func hashOf(name, value []byte) uint32 {
 	const prime = 16777619
 	h := uint32(2166136261) ^ uint32(len(name))
@@ -117,7 +119,7 @@ func hashOf(name, value []byte) uint32 {
 	return h
 }
 
-// Equal reports whether two tables hold the same: for tests of both sides.
+// Equal reports whether e's and d's tables have the same contents. It is for tests.
 func (e *Encoder) Equal(d *Decoder) bool {
 	if e.table.len() != d.table.len() || e.table.size != d.table.size {
 		return false

@@ -1,15 +1,16 @@
-// Package hpack is header compression for HTTP/2 (RFC 7541): a decoder and an encoder, each with its dynamic table. In the
-// steady state neither allocates; what they remember is bounded by the tables' sizes.
+// Package hpack implements HTTP/2 header compression (RFC 7541): a decoder and an encoder, each
+// with its dynamic table. In the steady state neither allocates, and the table sizes limit their
+// memory.
 //
 // May import only the standard library.
 package hpack
 
 import "errors"
 
-// DefaultTableSize is the size of a dynamic table until its user says otherwise (RFC 9113 §6.5.2).
+// DefaultTableSize is the initial size of a dynamic table (RFC 9113 §6.5.2).
 const DefaultTableSize = 4096
 
-// What makes a header block malformed. All are errors of the connection: the tables of both sides differ from then on.
+// Decoding errors. All are connection errors, because the two sides' tables have diverged.
 var (
 	errTruncated  = errors.New("header block ends within a field")
 	errInteger    = errors.New("integer in a header block is too large")

@@ -1,7 +1,7 @@
 package hpack
 
-// codeLengths are the lengths in bits of the codes of all bytes (RFC 7541, appendix B). The code is canonical: shorter
-// codes come first, and of the same length those of smaller bytes, so that the lengths say it all.
+// codeLengths are the code lengths in bits for each byte (RFC 7541, appendix B). The code is
+// canonical, ordered by length and then by byte value, so the lengths determine it.
 var codeLengths = [256]uint8{
 	13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
 	28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
@@ -22,8 +22,8 @@ var codeLengths = [256]uint8{
 }
 
 const (
-	shortCode = 8  // bits that are looked up at once: those of nearly all bytes that headers have
-	longCode  = 30 // bits of the longest code, which the end of string has as well
+	shortCode = 8  // bits per table lookup; covers nearly all bytes in headers
+	longCode  = 30 // length of the longest code, including EOS
 )
 
 // codes is the Huffman code.
@@ -55,7 +55,7 @@ func makeCodes() (c code) {
 	return c
 }
 
-// addShort enters a code into the table of all that begins with it.
+// addShort enters a code in every lookup table slot that starts with it.
 func (c *code) addShort(b uint8, n int, bits uint32) {
 	if n > shortCode {
 		return

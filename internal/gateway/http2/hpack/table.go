@@ -2,7 +2,7 @@ package hpack
 
 import "bytes"
 
-// fieldOverhead is what an entry of a table costs beside its text (RFC 7541 §4.1).
+// fieldOverhead is the size of a table entry excluding its name and value (RFC 7541 §4.1).
 const fieldOverhead = 32
 
 // entry is a field in a table's text.
@@ -13,12 +13,12 @@ type entry struct {
 
 func (e *entry) size() int { return int(e.name+e.value) + fieldOverhead }
 
-// table is a dynamic table. Entries are in a row, oldest first; both the row and the text of all of them are moved to the
-// front when there is no room behind, so that neither grows beyond twice what the table may hold.
+// table is a dynamic table. Entries are stored oldest first. The entries and their text are
+// compacted when they run out of capacity, so neither grows beyond twice the table's limit.
 type table struct {
 	text    []byte
 	entries []entry
-	gone    int // of entries: evicted
+	gone    int // evicted entries at the front of entries
 	size    int
 	limit   int
 }
@@ -31,7 +31,7 @@ func (t *table) at(i int) *entry { return &t.entries[len(t.entries)-i] }
 func (t *table) name(e *entry) []byte  { return t.text[e.at : e.at+e.name] }
 func (t *table) value(e *entry) []byte { return t.text[e.at+e.name : e.at+e.name+e.value] }
 
-// resize makes limit the most that the table holds.
+// resize sets the table's size limit.
 func (t *table) resize(limit int) {
 	t.limit = limit
 	t.evict(0)
@@ -48,7 +48,8 @@ func (t *table) evict(size int) {
 	}
 }
 
-// add adds a field, which may not be in the table's own text. One that is larger than the table empties it.
+// add adds a field, which must not alias the table's text. A field larger than the table empties
+// it.
 func (t *table) add(name, value []byte, hash uint32) {
 	e := entry{name: uint32(len(name)), value: uint32(len(value)), hash: hash}
 	t.evict(e.size())

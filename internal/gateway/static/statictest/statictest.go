@@ -17,10 +17,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Modified is the time of all files.
+// Modified is the modification time of all files.
 var Modified = time.Date(2026, 11, 5, 10, 20, 30, 0, time.UTC)
 
-// Write makes dir what a site's image is unpacked to. files are contents by path.
+// Write creates an unpacked site image in dir. files maps paths to contents.
 func Write(t testing.TB, dir string, files map[string]string) {
 	t.Helper()
 	var list holdfast.Site

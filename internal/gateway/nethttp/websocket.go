@@ -14,22 +14,23 @@ import (
 )
 
 const (
-	socketBuffer = 32 << 10
-	socketKeeps  = 64 << 10               // of a message, for the case that its replica goes
-	partingTime  = time.Second            // for a replica to close a WebSocket that is to go elsewhere, at least
-	healthLook   = 200 * time.Millisecond // between two looks at whether a replica is well
+	socketBuffer   = 32 << 10
+	maxPending     = 64 << 10               // bytes of a message kept for resending to the next owner
+	closeTimeout   = time.Second            // minimum time for a replica to close a WebSocket that is moving
+	healthInterval = 200 * time.Millisecond // interval between readiness checks
 )
 
 var errResume = errors.New("the session's next owner does not take the WebSocket")
 
-// socket is the replicas' end of a WebSocket of an owned session: to its reader and its writer, one each, it is one
-// connection, whichever replica owns the session. What a client sent goes to the next owner from the message on that was
-// not sent in full; what a replica sent reaches the client in whole messages. Where a session's sockets do not resume, the
-// client is told to come again (close code 1012, Service Restart).
+// socket is the replica side of a WebSocket with an owned session. To its one reader and one writer
+// it is a single connection, even when the session changes owner. The next owner receives the
+// client's data starting with the first message that was not sent completely. The client receives
+// only whole messages. If the session's sockets do not resume, the client is told to reconnect
+// (close code 1012, Service Restart).
 type socket struct {
 	srv    *Server
 	req    *http.Request // the handshake
-	x      *exchange     // the socket's own: it has the seat
+	x      *exchange     // a private copy
 	ctx    context.Context
 	cancel context.CancelFunc
 	resume bool
@@ -38,33 +39,33 @@ type socket struct {
 	from  io.ReadWriteCloser
 	scan  websocket.Scanner
 	buf   []byte // from the replica
-	ready int    // bytes at buf's begin that may be passed on
-	split bool   // a frame, or a message, was passed on in part
-	over  error  // after ready
+	ready int    // bytes at the start of buf that can be forwarded
+	split bool   // part of a frame or message has been forwarded
+	over  error  // returned after the ready bytes
 
-	mu      sync.Mutex
-	changed *sync.Cond
-	to      io.ReadWriteCloser // where the writer writes; nil while the session has no owner
-	sent    websocket.Scanner
-	pending []byte // what the client sent of a message that was not sent in full
-	lost    bool   // more than is kept
-	seat    *affinity.Seat
-	closed  bool
+	mu         sync.Mutex
+	changed    *sync.Cond
+	to         io.ReadWriteCloser // the writer's target; nil while the session has no owner
+	sent       websocket.Scanner
+	pending    []byte // the client's incompletely sent message
+	lost       bool   // that message exceeded maxPending
+	assignment *affinity.Seat
+	closed     bool
 }
 
-// newSocket returns the socket that begins with up, a connection to x's seat.
+// newSocket returns a socket whose first connection is up, to x's assigned replica.
 func (s *Server) newSocket(r *http.Request, x *exchange, up io.ReadWriteCloser) *socket {
-	own, seat := *x, x.seat
-	x.seat, own.seat = nil, nil
-	k := &socket{srv: s, req: r, x: &own, seat: seat, resume: x.affinity.Resumes(), buf: make([]byte, 0, socketBuffer)}
+	own, assignment := *x, x.assignment
+	x.assignment, own.assignment = nil, nil
+	k := &socket{srv: s, req: r, x: &own, assignment: assignment, resume: x.affinity.Resumes(), buf: make([]byte, 0, socketBuffer)}
 	k.ctx, k.cancel = context.WithCancel(r.Context())
 	k.changed = sync.NewCond(&k.mu)
-	k.attach(seat, up)
+	k.attach(assignment, up)
 	return k
 }
 
-// attach makes up, a connection to seat's replica, the replica's end.
-func (k *socket) attach(seat *affinity.Seat, up io.ReadWriteCloser) {
+// attach makes up, a connection to the assigned replica, the current connection.
+func (k *socket) attach(assignment *affinity.Seat, up io.ReadWriteCloser) {
 	k.from, k.scan, k.buf = up, websocket.Scanner{}, k.buf[:0]
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -73,17 +74,17 @@ func (k *socket) attach(seat *affinity.Seat, up io.ReadWriteCloser) {
 		return
 	}
 	if len(k.pending) > 0 {
-		up.Write(k.pending) //nolint:errcheck // the reader is told too
+		up.Write(k.pending) //nolint:errcheck // the reader sees the error too
 	}
 	k.to = up
 	k.changed.Broadcast()
-	go k.attend(seat, up)
+	go k.monitor(assignment, up)
 }
 
-// attend ends up when its replica is to end, is not well, or has no more to do with the session.
-func (k *socket) attend(seat *affinity.Seat, up io.ReadWriteCloser) {
-	rep := seat.Replica
-	tick := time.NewTicker(healthLook)
+// monitor ends up when its replica drains, becomes unready, or loses the session.
+func (k *socket) monitor(assignment *affinity.Seat, up io.ReadWriteCloser) {
+	rep := assignment.Replica
+	tick := time.NewTicker(healthInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -93,10 +94,10 @@ func (k *socket) attend(seat *affinity.Seat, up io.ReadWriteCloser) {
 			up.Close()
 			return
 		case <-rep.Leaving().Done():
-			k.part(up)
+			k.detach(up)
 			return
-		case <-seat.Lost().Done():
-			k.part(up)
+		case <-assignment.Lost().Done():
+			k.detach(up)
 			return
 		case <-tick.C:
 			if !k.uses(up) {
@@ -116,16 +117,16 @@ func (k *socket) uses(up io.ReadWriteCloser) bool {
 	return k.to == up
 }
 
-// part tells a replica that the client goes to another, and gives it time to say its last.
-func (k *socket) part(up io.ReadWriteCloser) {
-	late := time.AfterFunc(max(partingTime, time.Duration(k.x.route.Sessions.HandOver)), func() { up.Close() })
+// detach tells a replica that the client is moving and gives it time to send its last messages.
+func (k *socket) detach(up io.ReadWriteCloser) {
+	late := time.AfterFunc(max(closeTimeout, time.Duration(k.x.route.Sessions.HandOver)), func() { up.Close() })
 	context.AfterFunc(k.ctx, func() { late.Stop() })
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.to == up {
 		k.to = nil
 		if k.sent.Between() {
-			up.Write(websocket.Close(websocket.GoingAway, "the session moves", true)) //nolint:errcheck // the reader is told too
+			up.Write(websocket.Close(websocket.GoingAway, "the session moves", true)) //nolint:errcheck // the reader sees the error too
 		}
 	}
 }
@@ -146,9 +147,9 @@ func (k *socket) Read(p []byte) (int, error) {
 	}
 }
 
-// fill reads more from the replica, or goes to the next.
+// fill reads more from the replica, or moves to the next owner.
 func (k *socket) fill() {
-	if len(k.buf) == cap(k.buf) { // a long frame: it is passed on as it comes
+	if len(k.buf) == cap(k.buf) { // a frame larger than buf is streamed
 		k.ready, k.split = len(k.buf), true
 		return
 	}
@@ -160,7 +161,7 @@ func (k *socket) fill() {
 	case bad != nil:
 		k.end(bad)
 	case code != 0 && k.resume && (code == websocket.GoingAway || code == websocket.ServiceRestart):
-		k.buf = k.buf[:0] // a replica that goes sends nothing of worth beside its close frame
+		k.buf = k.buf[:0] // a departing replica sends nothing useful with its close frame
 		k.move()
 	case code != 0:
 		k.buf = k.buf[:at+frames]
@@ -174,7 +175,7 @@ func (k *socket) fill() {
 	}
 }
 
-// move goes to the session's next owner, or has the client come again.
+// move switches to the session's next owner, or tells the client to reconnect.
 func (k *socket) move() {
 	k.mu.Lock()
 	k.to = nil
@@ -186,17 +187,17 @@ func (k *socket) move() {
 		k.end(io.EOF)
 		return
 	}
-	seat, up, err := k.next()
+	assignment, up, err := k.next()
 	if err != nil {
 		k.end(err)
 		return
 	}
-	k.attach(seat, up)
+	k.attach(assignment, up)
 	k.buf = append(k.buf, kept...)
 	k.ready = len(kept)
 }
 
-// end tells the client to come again, if it can be told between two frames, and then is over.
+// end ends the socket. If the client is between frames, it is told to reconnect.
 func (k *socket) end(err error) {
 	k.over = err
 	if !k.split {
@@ -207,7 +208,7 @@ func (k *socket) end(err error) {
 
 // next connects to the session's next owner.
 func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
-	k.sit(nil)
+	k.setAssignment(nil)
 	set := k.srv.cfg.Set
 	deadline := set.Now() + k.x.backend.HoldFor(k.srv.cfg.Limits.HoldFor)
 	for {
@@ -216,21 +217,21 @@ func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		seat := k.x.seat
-		k.x.seat = nil
-		k.sit(seat)
+		assignment := k.x.assignment
+		k.x.assignment = nil
+		k.setAssignment(assignment)
 		k.x.affinity.Resuming(message.HTTP(r.Header))
 		resp, err := roundTripper{k.srv}.try(r, k.x, ep)
 		if err == nil {
 			up, ok := resp.Body.(io.ReadWriteCloser)
 			if resp.StatusCode == http.StatusSwitchingProtocols && ok {
-				return seat, up, nil
+				return assignment, up, nil
 			}
 			resp.Body.Close()
 			if resp.StatusCode != http.StatusMisdirectedRequest {
 				return nil, nil, errResume
 			}
-			seat.Mistaken()
+			assignment.Mistaken()
 		} else {
 			ep.Done()
 			if errors.As(err, new(dialError)) {
@@ -240,22 +241,22 @@ func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
 		if k.ctx.Err() != nil || set.Now() >= deadline {
 			return nil, nil, errResume
 		}
-		k.sit(nil)
+		k.setAssignment(nil)
 	}
 }
 
-// sit leaves the seat that the socket has for another.
-func (k *socket) sit(seat *affinity.Seat) {
+// setAssignment replaces the socket's assignment and releases the old one.
+func (k *socket) setAssignment(assignment *affinity.Seat) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.seat.Leave()
-	if k.seat = seat; k.closed {
-		k.seat.Leave()
-		k.seat = nil
+	k.assignment.Leave()
+	if k.assignment = assignment; k.closed {
+		k.assignment.Leave()
+		k.assignment = nil
 	}
 }
 
-// Write sends what the client sent to the session's owner, as soon as there is one.
+// Write sends the client's data to the session's owner, waiting until there is one.
 func (k *socket) Write(p []byte) (int, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -271,28 +272,28 @@ func (k *socket) Write(p []byte) (int, error) {
 	}
 	k.pending = append(k.pending, p...)
 	if _, err := k.to.Write(p); err != nil {
-		k.to = nil // the reader finds out too; the next owner gets what is pending
-		k.lost = k.lost || len(k.pending) > socketKeeps
+		k.to = nil // the reader fails too; the next owner gets the pending data
+		k.lost = k.lost || len(k.pending) > maxPending
 		return len(p), nil
 	}
 	if messages > 0 {
 		k.pending = k.pending[:copy(k.pending, p[messages:])]
 		k.lost = false
 	}
-	if len(k.pending) > socketKeeps {
+	if len(k.pending) > maxPending {
 		k.pending, k.lost = k.pending[:0], true
 	}
 	return len(p), nil
 }
 
-// Close ends the client's part.
+// Close closes the socket and releases its assignment.
 func (k *socket) Close() error {
 	k.cancel()
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
-	k.seat.Leave()
-	k.seat = nil
+	k.assignment.Leave()
+	k.assignment = nil
 	if k.to != nil {
 		k.to.Close()
 	}

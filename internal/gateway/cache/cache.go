@@ -1,5 +1,5 @@
-// Package cache remembers what was made out of texts that clients send again and again, such as tokens: that of the texts
-// that were asked for lately, within a bound in bytes.
+// Package cache is a size-limited cache of values derived from strings that clients send
+// repeatedly, such as tokens. It keeps the recently used entries.
 //
 // May import only the standard library.
 package cache
@@ -12,18 +12,19 @@ import (
 
 const (
 	shards = 16
-	// entryBytes is what an entry takes beside its text and what is said of its value's size.
+	// entryBytes is the overhead of an entry, excluding its key and its value's declared size.
 	entryBytes = 256
 )
 
-// Cache remembers values by texts. Safe for concurrent use.
+// Cache maps strings to values. Safe for concurrent use.
 type Cache[V any] struct {
 	seed  maphash.Seed
-	bytes int // of half a shard
+	bytes int // capacity of half a shard
 	parts [shards]shard[V]
 }
 
-// shard has two halves: what is new or asked for goes to young; when that is full it takes old's place.
+// shard has two generations. New and accessed entries go to young. When young is full, it replaces
+// old.
 type shard[V any] struct {
 	mu         sync.Mutex
 	young, old map[string]entry[V]
@@ -35,12 +36,12 @@ type entry[V any] struct {
 	size  int
 }
 
-// New returns a Cache of up to so many bytes.
+// New returns a Cache that holds up to the given number of bytes.
 func New[V any](bytes int) *Cache[V] {
 	return &Cache[V]{seed: maphash.MakeSeed(), bytes: bytes / shards / 2}
 }
 
-// Get returns the value of text, if it is remembered.
+// Get returns the cached value for text.
 func (c *Cache[V]) Get(text string) (V, bool) {
 	s := c.of(text)
 	s.mu.Lock()
@@ -55,7 +56,7 @@ func (c *Cache[V]) Get(text string) (V, bool) {
 	return e.value, ok
 }
 
-// Put remembers value, which takes size bytes.
+// Put caches value, which takes size bytes.
 func (c *Cache[V]) Put(text string, value V, size int) {
 	s := c.of(text)
 	s.mu.Lock()
@@ -69,6 +70,6 @@ func (s *shard[V]) add(text string, e entry[V], most int) {
 	if s.young == nil || s.bytes+e.size > most {
 		s.young, s.old, s.bytes = map[string]entry[V]{}, s.young, 0
 	}
-	s.young[strings.Clone(text)] = e // not all of the head that it came in
+	s.young[strings.Clone(text)] = e // do not retain the request head
 	s.bytes += e.size
 }

@@ -10,11 +10,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
-// A connection from a proxy begins with a header that says whom it is of. The loop looks at it until it is whole and then
-// takes it off alone: what reads next, TLS, HTTP or a relay, finds what it would without a proxy.
+// A connection from a trusted proxy starts with a PROXY protocol header. The loop peeks until the
+// header is complete and then consumes only the header. The next reader (TLS, HTTP or a relay) sees
+// the same input as without a proxy.
 
-// readIntroduction takes the header off c, if it is whole, and goes on as with any client.
-func (l *loop) readIntroduction(c *conn) {
+// readProxyHeader consumes c's PROXY header if it is complete, then treats c like any other client.
+func (l *loop) readProxyHeader(c *conn) {
 	n, errno := epoll.Peek(c.fd, l.frontBuf[:proxyproto.MaxSize])
 	for errno == unix.EINTR {
 		n, errno = epoll.Peek(c.fd, l.frontBuf[:proxyproto.MaxSize])
@@ -30,17 +31,17 @@ func (l *loop) readIntroduction(c *conn) {
 	h, size, err := proxyproto.Parse(l.frontBuf[:n])
 	switch {
 	case err != nil:
-		l.complain(c, err)
+		l.warnProxy(c, err)
 		l.reset(c)
 	case size == 0 && c.hup:
 		l.closeFront(c)
-	case size == 0: // more makes a new event
+	case size == 0: // incomplete; more data triggers a new event
 	default:
-		l.introduced(c, h, size)
+		l.acceptProxied(c, h, size)
 	}
 }
 
-func (l *loop) introduced(c *conn, h proxyproto.Header, size int) {
+func (l *loop) acceptProxied(c *conn, h proxyproto.Header, size int) {
 	if n, errno := epoll.Recv(c.fd, l.frontBuf[:size]); errno != 0 || n != size {
 		l.closeFront(c)
 		return
@@ -53,7 +54,7 @@ func (l *loop) introduced(c *conn, h proxyproto.Header, size int) {
 		return
 	}
 	gen := c.gen
-	l.welcome(c)
+	l.startConn(c)
 	switch {
 	case c.gen != gen:
 	case c.phase == hello:
@@ -63,18 +64,18 @@ func (l *loop) introduced(c *conn, h proxyproto.Header, size int) {
 	}
 }
 
-// complainEvery is how often proxies that say nothing right may fill the log.
-const complainEvery = time.Minute
+// warnInterval limits how often invalid PROXY headers are logged.
+const warnInterval = time.Minute
 
-func (l *loop) complain(c *conn, err error) {
-	if l.complained != 0 && l.now-l.complained < complainEvery {
+func (l *loop) warnProxy(c *conn, err error) {
+	if l.lastProxyWarning != 0 && l.now-l.lastProxyWarning < warnInterval {
 		return
 	}
-	l.complained = l.now
+	l.lastProxyWarning = l.now
 	l.srv.cfg.Log.Warn("refused a connection from a proxy", "proxy", c.client, "err", err)
 }
 
-// localOf returns the address of our end of a connection, or the zero value when it is gone.
+// localOf returns the local address of a connection, or the zero value on error.
 func localOf(fd int32) netip.AddrPort {
 	sa, err := unix.Getsockname(int(fd))
 	if err != nil {

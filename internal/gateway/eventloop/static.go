@@ -12,9 +12,9 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// beginSite answers the request in l.req, which has no body, from a static site. It reports false when the backend has
-// none that is ready: the request then takes the way of all others.
-func (l *loop) beginSite(x *exchange, data []byte) bool {
+// beginStatic serves the bodyless request in l.req from a static site. It reports false if the
+// backend has no ready site; the request then takes the normal path.
+func (l *loop) beginStatic(x *exchange, data []byte) bool {
 	ep := x.backend.Pick(l.rand(), l.now, nil)
 	if ep == nil {
 		return false
@@ -25,13 +25,13 @@ func (l *loop) beginSite(x *exchange, data []byte) bool {
 	}
 	c, req := x.front, &l.req
 	x.ep, x.last = ep, ep
-	x.sentAll, x.lastly = true, req.Close
+	x.sentAll, x.closeAfter = true, req.Close
 	path := text(req.Path)
 	if x.route.Strip {
 		path = x.route.StripPath(string(req.Path))
 	}
-	l.askSite(req, path, data)
-	a := ep.Site.Answer(&l.ask)
+	l.setStaticRequest(req, path, data)
+	a := ep.Site.Answer(&l.staticReq)
 	x.view.Traffic(x.route).Begin()
 	l.consume(c, data, req.Size)
 	c.phase = waiting
@@ -39,23 +39,24 @@ func (l *loop) beginSite(x *exchange, data []byte) bool {
 	return true
 }
 
-// serveHeld answers a request that waited for its static site from the head that was to be sent to a replica.
+// serveHeld serves a request that waited for its static site. It parses the head that was built for
+// a replica.
 func (l *loop) serveHeld(x *exchange) {
 	ok, err := l.req.Parse(x.buf, len(x.buf)+1)
 	if !ok || err != nil {
 		l.fail(x, upstream.ErrBadResponse)
 		return
 	}
-	l.askSite(&l.req, text(l.req.Path), x.buf)
-	a := x.ep.Site.Answer(&l.ask)
+	l.setStaticRequest(&l.req, text(l.req.Path), x.buf)
+	a := x.ep.Site.Answer(&l.staticReq)
 	l.serve(x, &a)
 }
 
-// askSite makes l.ask the request for path whose head is at the start of data.
-func (l *loop) askSite(req *http1.Request, path string, data []byte) {
-	l.ask = static.Request{Method: text(req.Method), Path: path}
+// setStaticRequest fills l.staticReq from the request for path, whose head is at the start of data.
+func (l *loop) setStaticRequest(req *http1.Request, path string, data []byte) {
+	l.staticReq = static.Request{Method: text(req.Method), Path: path}
 	if n := len(req.Path) + 1; n < len(req.Target) {
-		l.ask.Query = text(req.Target[n:])
+		l.staticReq.Query = text(req.Target[n:])
 	}
 	for name, value := range req.Fields(data) {
 		if to := l.condition(name); to != nil {
@@ -68,28 +69,29 @@ func (l *loop) askSite(req *http1.Request, path string, data []byte) {
 	}
 }
 
-// condition returns where the field of that name belongs in l.ask; nil when it does not count.
+// condition returns the field of l.staticReq that stores the named header, or nil if the header is
+// irrelevant.
 func (l *loop) condition(name []byte) *string {
 	switch {
 	case http1.Folded(name, "range"):
-		return &l.ask.Range
+		return &l.staticReq.Range
 	case http1.Folded(name, "if-range"):
-		return &l.ask.IfRange
+		return &l.staticReq.IfRange
 	case http1.Folded(name, "if-match"):
-		return &l.ask.IfMatch
+		return &l.staticReq.IfMatch
 	case http1.Folded(name, "if-none-match"):
-		return &l.ask.IfNoneMatch
+		return &l.staticReq.IfNoneMatch
 	case http1.Folded(name, "accept-encoding"):
-		return &l.ask.AcceptEncoding
+		return &l.staticReq.AcceptEncoding
 	case http1.Folded(name, "if-modified-since"):
-		return &l.ask.IfModifiedSince
+		return &l.staticReq.IfModifiedSince
 	case http1.Folded(name, "if-unmodified-since"):
-		return &l.ask.IfUnmodifiedSince
+		return &l.staticReq.IfUnmodifiedSince
 	}
 	return nil
 }
 
-// serve gives the client an answer. What is small and in memory is written at once.
+// serve sends a static response. A small, cached body is written immediately.
 func (l *loop) serve(x *exchange, a *static.Answer) {
 	x.status = int32(a.Status)
 	if a.File == nil || a.Head || a.Length == 0 {
@@ -122,12 +124,12 @@ func (l *loop) serveText(x *exchange, a *static.Answer) {
 	l.served(x, l.siteHead(x, a, len(body) > 0), body)
 }
 
-// siteHead returns the head of an answer, in l.head, or gives it to a client of HTTP/2 and returns nothing. body tells
-// whether one follows.
+// siteHead builds the response head in l.head and returns it. For HTTP/2 it sends the head and
+// returns nil. body reports whether a body follows.
 func (l *loop) siteHead(x *exchange, a *static.Answer, body bool) []byte {
 	head := a.AppendHead(l.head[:0], http.StatusText(a.Status))
-	if x.visit != nil {
-		head = l.dressLines(x, head)
+	if x.reqCtx != nil {
+		head = l.editHead(x, head)
 	}
 	head = append(head, "Date: "...)
 	head = append(append(head, l.date.at(l.now)...), crlf...)
@@ -138,8 +140,8 @@ func (l *loop) siteHead(x *exchange, a *static.Answer, body bool) []byte {
 		l.streamHead(x.front, a.Status, head, !body)
 		return nil
 	}
-	if x.lastly || x.front.site.closing || !x.sentAll {
-		x.lastly = true
+	if x.closeAfter || x.front.site.closing || !x.sentAll {
+		x.closeAfter = true
 		head = append(head, "Connection: close\r\n"...)
 	}
 	head = append(head, crlf...)
@@ -147,7 +149,7 @@ func (l *loop) siteHead(x *exchange, a *static.Answer, body bool) []byte {
 	return head
 }
 
-// served writes an answer that is all here.
+// served writes a response that is completely in memory.
 func (l *loop) served(x *exchange, head, body []byte) {
 	c := x.front
 	var ok bool
@@ -170,10 +172,10 @@ func (l *loop) served(x *exchange, head, body []byte) {
 	l.complete(x)
 }
 
-// load has a file's content read by another goroutine: the disk may take its time, the loop may not.
+// load reads a file's content in another goroutine, because the loop must not block on the disk.
 func (l *loop) load(x *exchange, a *static.Answer) {
 	id, answer := x.id, *a
-	l.due(x.front, l.srv.cfg.Limits.Response)
+	l.setTimeout(x.front, l.srv.cfg.Limits.Response)
 	go func() {
 		_, err := answer.File.Load()
 		l.post(func() { l.loaded(x, id, &answer, err) })
@@ -194,7 +196,7 @@ func (l *loop) loaded(x *exchange, id uint64, a *static.Answer, err error) {
 	l.frontResume(c, gen)
 }
 
-// date is the value of Date, made once a second.
+// date caches the Date header value for one second.
 type date struct {
 	until time.Duration
 	text  []byte
@@ -209,39 +211,39 @@ func (d *date) at(now time.Duration) []byte {
 	return d.text
 }
 
-// serving is a body that is being sent from a file, or in parts.
-type serving struct {
-	content *static.Content
-	parts   []static.Part
-	told    bool  // the text of the first part was written
-	warming bool  // what comes next is being read from the disk
-	checked int64 // of the first part's file: in memory up to there
-	whole   [1]static.Part
+// fileBody is a response body that is being sent from a file, or in parts.
+type fileBody struct {
+	content  *static.Content
+	parts    []static.Part
+	textSent bool  // the first part's text has been written
+	warming  bool  // the next range is being read from disk
+	checked  int64 // the first part is known to be in the page cache up to this offset
+	whole    [1]static.Part
 }
 
-func (l *loop) newServing() *serving {
-	if n := len(l.servings); n > 0 {
-		s := l.servings[n-1]
-		l.servings = l.servings[:n-1]
+func (l *loop) newFileBody() *fileBody {
+	if n := len(l.freeFiles); n > 0 {
+		s := l.freeFiles[n-1]
+		l.freeFiles = l.freeFiles[:n-1]
 		return s
 	}
-	return &serving{}
+	return &fileBody{}
 }
 
-func (l *loop) putServing(s *serving) {
-	*s = serving{}
-	l.servings = append(l.servings, s)
+func (l *loop) putFileBody(s *fileBody) {
+	*s = fileBody{}
+	l.freeFiles = append(l.freeFiles, s)
 }
 
-// startStream sends the head of an answer, and then its body as the client takes it.
+// startStream sends the response head, then the body as the client accepts it.
 func (l *loop) startStream(x *exchange, a *static.Answer, content *static.Content) {
-	s := l.newServing()
+	s := l.newFileBody()
 	s.content, s.parts = content, a.Parts
 	if a.Whole() {
 		s.whole[0] = static.Part{To: a.Length}
 		s.parts = s.whole[:]
 	}
-	x.serving = s
+	x.file = s
 	if head := l.siteHead(x, a, true); len(head) > 0 && !l.writeMore(x.front, head) {
 		l.abort(x.front)
 		return
@@ -249,7 +251,7 @@ func (l *loop) startStream(x *exchange, a *static.Answer, content *static.Conten
 	l.stream(x)
 }
 
-// writeMore is write for what more follows.
+// writeMore is like write but hints that more data follows.
 func (l *loop) writeMore(c *conn, p []byte) bool {
 	if c.tls != nil || c.blocked() {
 		return l.write(c, p)
@@ -264,13 +266,14 @@ func (l *loop) writeMore(c *conn, p []byte) bool {
 	return n == len(p) || l.write(c, p[n:])
 }
 
-// sendTurn is how much of a file is sent before the others have their turn, in one call if the socket takes it.
+// sendTurn is how much of a file is sent before yielding to other connections. It takes one system
+// call if the socket has room.
 const sendTurn = 2 << 20
 
-// stream sends what the client takes of x's body. It goes on when the client can take more, after the others' turn, or
-// when what is not in memory was read.
+// stream sends as much of x's body as the client accepts. It is called again when the client
+// becomes writable, after yielding, or when a disk read completes.
 func (l *loop) stream(x *exchange) {
-	c, s := x.front, x.serving
+	c, s := x.front, x.file
 	for turn := 0; !c.blocked() && !s.warming; {
 		if len(s.parts) == 0 {
 			if c.stream != nil {
@@ -281,15 +284,15 @@ func (l *loop) stream(x *exchange) {
 		}
 		p := &s.parts[0]
 		switch {
-		case !s.told && p.Text != "":
-			s.told = true
+		case !s.textSent && p.Text != "":
+			s.textSent = true
 			x.out += int64(len(p.Text))
 			if !l.writeBody(c, []byte(p.Text)) {
 				l.abort(c)
 				return
 			}
 		case p.From == p.To:
-			s.parts, s.told, s.checked = s.parts[1:], false, 0
+			s.parts, s.textSent, s.checked = s.parts[1:], false, 0
 		case turn >= sendTurn:
 			l.later(c)
 			return
@@ -302,13 +305,13 @@ func (l *loop) stream(x *exchange) {
 		}
 	}
 	if !s.warming {
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 	}
 }
 
-// sendPart sends some of p. It reports false when the exchange goes on later, or is over.
+// sendPart sends some of p. It reports false if the exchange is suspended or has ended.
 func (l *loop) sendPart(x *exchange, p *static.Part) (int, bool) {
-	c, s := x.front, x.serving
+	c, s := x.front, x.file
 	n := int(min(p.To-p.From, sendTurn))
 	switch {
 	case s.content.File == nil:
@@ -325,25 +328,25 @@ func (l *loop) sendPart(x *exchange, p *static.Part) (int, bool) {
 	switch {
 	case errno == unix.EAGAIN:
 		l.arm(c)
-		l.due(c, l.srv.cfg.Limits.Stall)
+		l.setTimeout(c, l.srv.cfg.Limits.Stall)
 		return 0, false
 	case errno == unix.EINTR:
 		return 0, true
-	case errno != 0 || sent == 0: // broken, or the file is shorter than it was
+	case errno != 0 || sent == 0: // broken connection, or the file was truncated
 		l.abort(c)
 		return 0, false
 	}
 	p.From += int64(sent)
 	x.out += int64(sent)
-	return sent, true // fewer than n bytes do not mean that the socket is full: it need not become writable again
+	return sent, true // a short write does not imply a full socket, so EPOLLOUT may never come
 }
 
-// stayWarm is for how long a file that was found in memory is taken to stay there.
+// stayWarm is how long a file found in the page cache is assumed to stay there.
 const stayWarm = time.Second
 
-// inMemory reports whether n bytes of a body from the offset on can be sent without the disk. It looks once at each, unless
-// all of the file was there a moment ago.
-func (l *loop) inMemory(s *serving, from int64, n int) bool {
+// inMemory reports whether n bytes of a body starting at offset from are in the page cache. It
+// checks each range once, and not at all if the whole file was cached recently.
+func (l *loop) inMemory(s *fileBody, from int64, n int) bool {
 	end := from + int64(n)
 	if end <= s.checked || l.now < time.Duration(s.content.Warm.Load()) {
 		return true
@@ -357,7 +360,7 @@ func (l *loop) inMemory(s *serving, from int64, n int) bool {
 	return true
 }
 
-// sendCopy sends data, the next of p. None is what a file gives that is shorter than it was.
+// sendCopy sends data, the next bytes of p. Empty data means that the file was truncated.
 func (l *loop) sendCopy(x *exchange, p *static.Part, data []byte) (int, bool) {
 	if len(data) == 0 || !l.writeBody(x.front, data) {
 		l.abort(x.front)
@@ -368,7 +371,7 @@ func (l *loop) sendCopy(x *exchange, p *static.Part, data []byte) (int, bool) {
 	return len(data), true
 }
 
-// writeBody writes a part of a body that more or the end follows.
+// writeBody writes part of a body without ending it.
 func (l *loop) writeBody(c *conn, p []byte) bool {
 	if c.stream == nil {
 		return l.write(c, p)
@@ -377,22 +380,23 @@ func (l *loop) writeBody(c *conn, p []byte) bool {
 	return true
 }
 
-// warmUp is how much of a file that is not in memory is read at once.
+// warmUp is how much of an uncached file is prefetched at a time.
 const warmUp = 4 << 20
 
-// warm has the next part of a file read by another goroutine, so that sending it does not wait for the disk.
+// warm prefetches the next part of a file in another goroutine, so that sending it does not block
+// on the disk.
 func (l *loop) warm(x *exchange, from, to int64) {
-	id, content := x.id, x.serving.content
-	x.serving.warming = true
-	l.due(x.front, l.srv.cfg.Limits.Response)
+	id, content := x.id, x.file.content
+	x.file.warming = true
+	l.setTimeout(x.front, l.srv.cfg.Limits.Response)
 	go func() {
 		readThrough(content.File, from, min(to, from+warmUp))
 		l.post(func() {
-			if x.id != id || x.serving == nil {
+			if x.id != id || x.file == nil {
 				return
 			}
 			c, gen := x.front, x.front.gen
-			x.serving.warming, x.serving.checked = false, min(to, from+warmUp)
+			x.file.warming, x.file.checked = false, min(to, from+warmUp)
 			l.stream(x)
 			l.frontResume(c, gen)
 		})

@@ -15,8 +15,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// vault keeps values in the cluster's store, sealed. Values sealed with another key are not there for it.
-type vault struct {
+// certStore keeps encrypted values in the cluster's store. Values encrypted with another key are
+// invisible to it.
+type certStore struct {
 	state State
 	key   *sealer
 	now   func() time.Time
@@ -25,18 +26,18 @@ type vault struct {
 	locks map[string]lock
 }
 
-var _ certmagic.Storage = (*vault)(nil)
+var _ certmagic.Storage = (*certStore)(nil)
 
-func newVault(state State, keyFile string, now func() time.Time) (*vault, error) {
+func newCertStore(state State, keyFile string, now func() time.Time) (*certStore, error) {
 	key, err := openKey(keyFile)
 	if err != nil {
 		return nil, err
 	}
-	return &vault{state: state, key: key, now: now, locks: map[string]lock{}}, nil
+	return &certStore{state: state, key: key, now: now, locks: map[string]lock{}}, nil
 }
 
 // Store implements certmagic.Storage.
-func (v *vault) Store(ctx context.Context, name string, value []byte) error {
+func (v *certStore) Store(ctx context.Context, name string, value []byte) error {
 	sealed := v.sealed(name, value)
 	return v.state.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
 		tx.Put(sealed)
@@ -44,12 +45,12 @@ func (v *vault) Store(ctx context.Context, name string, value []byte) error {
 	})
 }
 
-func (v *vault) sealed(name string, value []byte) *holdfast.Sealed {
+func (v *certStore) sealed(name string, value []byte) *holdfast.Sealed {
 	return &holdfast.Sealed{Key: v.key.id, Name: name, Modified: v.now(), Data: v.key.seal(name, value)}
 }
 
-// first stores value unless there is one already, and returns the one that is there then.
-func (v *vault) first(ctx context.Context, name string, value []byte) ([]byte, error) {
+// loadOrStore stores value unless name exists, and returns the stored value.
+func (v *certStore) loadOrStore(ctx context.Context, name string, value []byte) ([]byte, error) {
 	sealed := v.sealed(name, value)
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if _, there := snap.Sealed.Get(store.SealedKey(v.key.id, name)); !there {
@@ -63,7 +64,7 @@ func (v *vault) first(ctx context.Context, name string, value []byte) ([]byte, e
 	return v.Load(ctx, name)
 }
 
-func (v *vault) get(name string) (*holdfast.Sealed, error) {
+func (v *certStore) get(name string) (*holdfast.Sealed, error) {
 	s, ok := v.state.Snapshot().Sealed.Get(store.SealedKey(v.key.id, name))
 	if !ok {
 		return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
@@ -72,7 +73,7 @@ func (v *vault) get(name string) (*holdfast.Sealed, error) {
 }
 
 // Load implements certmagic.Storage.
-func (v *vault) Load(_ context.Context, name string) ([]byte, error) {
+func (v *certStore) Load(_ context.Context, name string) ([]byte, error) {
 	s, err := v.get(name)
 	if err != nil {
 		return nil, err
@@ -81,7 +82,7 @@ func (v *vault) Load(_ context.Context, name string) ([]byte, error) {
 }
 
 // Delete implements certmagic.Storage.
-func (v *vault) Delete(ctx context.Context, name string) error {
+func (v *certStore) Delete(ctx context.Context, name string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		tx.Delete(&holdfast.Sealed{Key: v.key.id, Name: name})
 		for _, s := range snap.Sealed.All(store.SealedKey(v.key.id, name) + "/") {
@@ -92,13 +93,13 @@ func (v *vault) Delete(ctx context.Context, name string) error {
 }
 
 // Exists implements certmagic.Storage.
-func (v *vault) Exists(ctx context.Context, name string) bool {
+func (v *certStore) Exists(ctx context.Context, name string) bool {
 	_, err := v.Stat(ctx, name)
 	return err == nil
 }
 
 // List implements certmagic.Storage.
-func (v *vault) List(_ context.Context, path string, recursive bool) ([]string, error) {
+func (v *certStore) List(_ context.Context, path string, recursive bool) ([]string, error) {
 	prefix := strings.Trim(path, "/") + "/"
 	if prefix == "/" {
 		prefix = ""
@@ -120,7 +121,7 @@ func (v *vault) List(_ context.Context, path string, recursive bool) ([]string, 
 }
 
 // Stat implements certmagic.Storage.
-func (v *vault) Stat(_ context.Context, name string) (certmagic.KeyInfo, error) {
+func (v *certStore) Stat(_ context.Context, name string) (certmagic.KeyInfo, error) {
 	if s, err := v.get(name); err == nil {
 		return certmagic.KeyInfo{Key: name, Modified: s.Modified, Size: int64(len(s.Data)), IsTerminal: true}, nil
 	}
@@ -133,19 +134,19 @@ func (v *vault) Stat(_ context.Context, name string) (certmagic.KeyInfo, error) 
 // lockTTL is how long a lock outlives the gateway that held it.
 const lockTTL = 30 * time.Second
 
-// Office is the prefix of the offices that the package's locks are.
+// ElectionPrefix is the prefix of the elections that implement this package's locks.
 const Office = "certificates/"
 
 type lock struct {
-	office *store.Leadership
-	end    context.CancelFunc
+	election *store.Leadership
+	end      context.CancelFunc
 }
 
 // Lock implements certmagic.Locker: one gateway of the cluster at a time obtains a certificate.
-func (v *vault) Lock(ctx context.Context, name string) error {
+func (v *certStore) Lock(ctx context.Context, name string) error {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
-	office, err := v.state.Campaign(life, Office+name, rand.Text(), lockTTL)
+	election, err := v.state.Campaign(life, Office+name, rand.Text(), lockTTL)
 	if !stop() || err != nil {
 		end()
 		if ctx.Err() != nil {
@@ -155,12 +156,12 @@ func (v *vault) Lock(ctx context.Context, name string) error {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.locks[name] = lock{office, end}
+	v.locks[name] = lock{election, end}
 	return nil
 }
 
 // Unlock implements certmagic.Locker.
-func (v *vault) Unlock(ctx context.Context, name string) error {
+func (v *certStore) Unlock(ctx context.Context, name string) error {
 	v.mu.Lock()
 	held, ok := v.locks[name]
 	delete(v.locks, name)
@@ -169,5 +170,5 @@ func (v *vault) Unlock(ctx context.Context, name string) error {
 		return fmt.Errorf("unlock %s: it is not locked", name)
 	}
 	defer held.end()
-	return held.office.Resign(context.WithoutCancel(ctx))
+	return held.election.Resign(context.WithoutCancel(ctx))
 }

@@ -17,49 +17,49 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// visit is what an exchange has of whose request more matters than host and path: its route asks for more, has a filter,
-// sessions or a canary, or its path is not route.Plain.
-// The head is copied once, so that whatever must wait (a password, a token's keys, the owner of a
-// session) can be left to a goroutine, which mails the loop what came of it:
+// requestContext is the extra state of an exchange that needs more of the request than its host
+// and path: the route has matchers, filters, sessions or a canary, or the path is not route.Plain.
+// The head is copied once, so that blocking work (checking a password, fetching a token's keys,
+// finding a session's owner) can run in a goroutine, which posts its result to the loop:
 //
-//	begin ─► beginVisit ─► filter ─┬───────────────► enter ─► dispatch ─► pick ─┬─────────► sendTo
-//	                               └─► goroutine ──► turnAway                   └─► seek ──► seated
-type visit struct {
+//	begin ─► beginWithContext ─► filter ─┬─► enter ─► dispatch ─► pick ─┬─► sendTo
+//	                                     └─► goroutine ─► reject        └─► lookupOwner ─► assigned
+type requestContext struct {
 	message.Request
-	fields   message.Fields // Header
-	trace    []byte         // lines that tell the replica of the trace
-	affinity *affinity.Affinity
-	session  string                  // "": none
-	made     string                  // the cookie with the session's new name, for the client; "": none
-	seat     *affinity.Seat          // of this try
-	end      context.CancelCauseFunc // of what goes on in a goroutine; nil: nothing does
-	shared   bool                    // a goroutine has or had it
-	mistaken int                     // replicas that said they do not own the session
+	fields      message.Fields // backs Header
+	trace       []byte         // trace header lines for the replica
+	affinity    *affinity.Affinity
+	session     string                  // "": none
+	newCookie   string                  // Set-Cookie value for a new session, or ""
+	assignment  *affinity.Seat          // for this attempt
+	end         context.CancelCauseFunc // cancels the running goroutine; nil if there is none
+	shared      bool                    // has been passed to a goroutine
+	misdirected int                     // number of 421 responses
 
-	// In the exchange's buf: the line with the session's epoch, and what comes after the head.
+	// Offsets in the exchange's buf of the session epoch header and of the end of the head.
 	epochAt, headEnd int
 
-	next *visit // free one
+	next *requestContext // free list
 }
 
-// maxMistaken is how often a request is sent on to another owner.
-const maxMistaken = 3
+// maxMisdirected limits how often a request is resent after a 421 response.
+const maxMisdirected = 3
 
-// visitOf returns a copy of the request in l.req, whose head is at the start of data.
-func (l *loop) visitOf(c *conn, data []byte) *visit {
-	v := l.visits
+// newRequestContext copies the request in l.req, whose head is at the start of data.
+func (l *loop) newRequestContext(c *conn, data []byte) *requestContext {
+	v := l.freeContexts
 	if v == nil {
-		v = &visit{}
+		v = &requestContext{}
 	} else {
-		l.visits = v.next
+		l.freeContexts = v.next
 	}
 	req := &l.req
 	head := string(data[:req.Size])
-	part := func(p []byte) string { // the copy of a part of data: it ends where data does
+	part := func(p []byte) string { // maps a subslice of data to its copy in head
 		at := cap(data) - cap(p)
 		return head[at : at+len(p)]
 	}
-	*v = visit{fields: v.fields[:0], trace: v.trace[:0]}
+	*v = requestContext{fields: v.fields[:0], trace: v.trace[:0]}
 	req.Each(data, func(name, value []byte) {
 		if !http1.Folded(name, "host") {
 			v.fields = append(v.fields, message.Field{Name: part(name), Value: part(value)})
@@ -84,33 +84,33 @@ func (l *loop) visitOf(c *conn, data []byte) *visit {
 	return v
 }
 
-// freeVisit takes a visit back that no goroutine knows.
-func (l *loop) freeVisit(v *visit) {
+// freeRequestContext returns v to the free list, unless a goroutine may still refer to it.
+func (l *loop) freeRequestContext(v *requestContext) {
 	if v != nil && !v.shared {
-		v.next, l.visits = l.visits, v
+		v.next, l.freeContexts = l.freeContexts, v
 	}
 }
 
-// dropVisit ends v's part in its session, and what goes on for it.
-func (l *loop) dropVisit(v *visit) {
-	v.seat.Leave()
+// dropRequestContext releases v's session assignment and cancels its goroutine.
+func (l *loop) dropRequestContext(v *requestContext) {
+	v.assignment.Leave()
 	if v.end != nil {
 		v.end(nil)
 	}
-	l.freeVisit(v)
+	l.freeRequestContext(v)
 }
 
-// stays reports whether the loops serve a request of r, which is in l.req.
-func (l *loop) stays(r *route.Route) bool {
+// supports reports whether the loops can serve the request in l.req on route r.
+func (l *loop) supports(r *route.Route) bool {
 	if r.Sessions != nil && r.Sessions.Mode == holdfast.OwnedSessions && l.req.Upgrade != nil {
 		return false // a WebSocket may outlive its session's owner
 	}
 	return !r.Std
 }
 
-// beginVisit begins x, which has a visit. The head in l.req is at the start of data.
-func (l *loop) beginVisit(x *exchange, data []byte, t traced) {
-	c, v, r := x.front, x.visit, x.route
+// beginWithContext starts x, which has a requestContext. The head in l.req is at the start of data.
+func (l *loop) beginWithContext(x *exchange, data []byte, t traced) {
+	c, v, r := x.front, x.reqCtx, x.route
 	x.describe(&l.req)
 	v.trace = t.append(v.trace, &l.req, data)
 	x.view.Traffic(r).Begin()
@@ -134,12 +134,13 @@ func (l *loop) beginVisit(x *exchange, data []byte, t traced) {
 	l.admitted(x, a)
 }
 
-// elsewhere has work, which may take its time, done by a goroutine while x waits, and then the loop go on with what it
-// returned; gone is called when x is over by then. ctx ends with x, or when x is to wait no longer, as its cause says.
-func elsewhere[T any](l *loop, x *exchange, work func(ctx context.Context) T, resume func(ctx context.Context, done T), gone func(done T)) {
-	id, v, b := x.id, x.visit, x.backend
+// offload runs work, which may block, in a goroutine while x waits. It then calls resume on the
+// loop with the result, or gone if x has ended by then. ctx is canceled when x ends or must stop
+// waiting; its cause says which.
+func offload[T any](l *loop, x *exchange, work func(ctx context.Context) T, resume func(ctx context.Context, done T), gone func(done T)) {
+	id, v, b := x.id, x.reqCtx, x.backend
 	ctx, end := context.WithCancelCause(context.Background())
-	aside := &upstream.Waiter{Client: x.front.client.Addr(), Bytes: x.mayHold(), Wake: func() { end(upstream.ErrHoldFull) }}
+	aside := &upstream.Waiter{Client: x.front.client.Addr(), Bytes: x.maxHeldBytes(), Wake: func() { end(upstream.ErrHoldFull) }}
 	if err := b.Aside(aside); err != nil {
 		end(err)
 		b.Refused.Add(1)
@@ -165,10 +166,10 @@ func elsewhere[T any](l *loop, x *exchange, work func(ctx context.Context) T, re
 	}()
 }
 
-// admit takes x through the rest of its route's filter, which may take its time.
+// admit runs the remaining steps of x's filter chain, which may block.
 func (l *loop) admit(x *exchange, rest int) {
-	v, chain := x.visit, x.route.Filter
-	elsewhere(l, x, func(ctx context.Context) *filter.Answer {
+	v, chain := x.reqCtx, x.route.Filter
+	offload(l, x, func(ctx context.Context) *filter.Answer {
 		return chain.Admit(ctx, &v.Request, rest)
 	}, func(ctx context.Context, a *filter.Answer) {
 		if err := context.Cause(ctx); errors.Is(err, upstream.ErrHoldFull) {
@@ -182,36 +183,36 @@ func (l *loop) admit(x *exchange, rest int) {
 
 func (l *loop) admitted(x *exchange, a *filter.Answer) {
 	if a != nil {
-		l.turnAway(x, a)
+		l.reject(x, a)
 		return
 	}
 	l.enter(x)
 }
 
-// enter sends x, which its filter let pass, on to a replica.
+// enter dispatches x after its filters have admitted it.
 func (l *loop) enter(x *exchange) {
-	v, r := x.visit, x.route
+	v, r := x.reqCtx, x.route
 	if r.Sessions != nil {
 		if v.affinity = l.srv.cfg.Affinity(r.Backend.App, r.Backend.Service); v.affinity == nil {
 			l.fail(x, upstream.ErrSessions)
 			return
 		}
 		var err error
-		if v.session, v.made, err = v.affinity.Name(&v.Request); err != nil {
-			l.turnAway(x, filter.Plain(http.StatusBadRequest, err.Error()))
+		if v.session, v.newCookie, err = v.affinity.Name(&v.Request); err != nil {
+			l.reject(x, filter.Plain(http.StatusBadRequest, err.Error()))
 			return
 		}
-		x.keep = x.keep || v.session != "" // who does not own the session has done nothing
+		x.keep = x.keep || v.session != "" // safe to resend: a replica that does not own the session does nothing
 	}
 	x.backend.Earn()
-	l.appendVisit(x)
+	l.appendContextHead(x)
 	if l.takeBody(x) {
 		l.dispatch(x)
 	}
 }
 
-// turnAway gives x's client an answer of the filter's.
-func (l *loop) turnAway(x *exchange, a *filter.Answer) {
+// reject sends x's client a response from a filter.
+func (l *loop) reject(x *exchange, a *filter.Answer) {
 	if x.buf = x.buf[:0]; !l.takeBody(x) {
 		return
 	}
@@ -219,7 +220,7 @@ func (l *loop) turnAway(x *exchange, a *filter.Answer) {
 	l.end(x, a)
 }
 
-// takeBody moves what came of x's body with its head to what is sent. It reports false when x is over.
+// takeBody moves body bytes that arrived with the head to x.buf. It reports false if x has ended.
 func (l *loop) takeBody(x *exchange) bool {
 	c := x.front
 	if c.stream != nil || len(c.in) == 0 || x.sentAll {
@@ -238,7 +239,7 @@ func (l *loop) takeBody(x *exchange) bool {
 	return !l.tooLong(x)
 }
 
-// tooLong ends x if its body is longer than its route takes.
+// tooLong ends x and reports true if its body exceeds the route's limit.
 func (l *loop) tooLong(x *exchange) bool {
 	if x.maxBody == 0 || x.body() <= x.maxBody {
 		return false
@@ -253,9 +254,9 @@ func (l *loop) tooLong(x *exchange) bool {
 	return true
 }
 
-// appendVisit appends x's head as the replica gets it.
-func (l *loop) appendVisit(x *exchange) {
-	v, out, host := x.visit, l.fields[:0], x.visit.Host
+// appendContextHead builds the request head for the replica from x's requestContext.
+func (l *loop) appendContextHead(x *exchange) {
+	v, out, host := x.reqCtx, l.fields[:0], x.reqCtx.Host
 	for _, f := range v.fields {
 		if !http1.Special(viewOf(f.Name)) {
 			out = append(out, f)
@@ -280,85 +281,87 @@ func (l *loop) appendVisit(x *exchange) {
 	l.fields = out[:0]
 }
 
-// viewOf views s as bytes without a copy, to be read.
+// viewOf converts s to a read-only byte slice without copying.
 func viewOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
 
-// pick chooses the replica that x goes to: its session's or any. later is true when that is looked for elsewhere.
+// pick chooses x's replica: its session's, or any. later is true if the lookup continues in a
+// goroutine.
 func (l *loop) pick(x *exchange) (ep *upstream.Endpoint, later bool) {
-	v := x.visit
+	v := x.reqCtx
 	if v == nil || v.affinity == nil {
 		return x.backend.Pick(l.rand(), l.now, x.avoid), false
 	}
-	v.seat.Leave()
-	v.seat = nil
+	v.assignment.Leave()
+	v.assignment = nil
 	r := affinity.Request{
 		Session: v.session, Backends: x.view.Answering(x.route, x.backend),
 		Want: upstream.Want{Client: v.Client, Deadline: x.since + x.backend.HoldFor(l.srv.cfg.Limits.HoldFor), Avoid: x.avoid},
 	}
-	if seat := v.affinity.Known(r); seat != nil {
-		l.sit(x, seat)
-		return seat.Endpoint, false
+	if assignment := v.affinity.Known(r); assignment != nil {
+		l.bind(x, assignment)
+		return assignment.Endpoint, false
 	}
 	if v.affinity.Owned(v.session) {
-		l.seek(x, r)
+		l.lookupOwner(x, r)
 		return nil, true
 	}
 	return x.backend.Pick(l.rand(), l.now, x.avoid), false
 }
 
-// found is what came of the search for a session's owner.
-type found struct {
-	seat *affinity.Seat
-	err  error
+// lookupResult is the result of looking up a session's owner.
+type lookupResult struct {
+	assignment *affinity.Seat
+	err        error
 }
 
-// seek looks for the owner of x's session, or makes a replica its owner.
-func (l *loop) seek(x *exchange, r affinity.Request) {
-	a := x.visit.affinity
-	elsewhere(l, x, func(ctx context.Context) found {
-		seat, err := a.Acquire(ctx, r)
-		return found{seat, err}
-	}, func(_ context.Context, f found) { l.seated(x, f.seat, f.err) }, func(f found) { giveUp(f.seat) })
+// lookupOwner finds or assigns the owner of x's session.
+func (l *loop) lookupOwner(x *exchange, r affinity.Request) {
+	a := x.reqCtx.affinity
+	offload(l, x, func(ctx context.Context) lookupResult {
+		assignment, err := a.Acquire(ctx, r)
+		return lookupResult{assignment, err}
+	}, func(_ context.Context, f lookupResult) { l.assigned(x, f.assignment, f.err) }, func(f lookupResult) { releaseAssignment(f.assignment) })
 }
 
-// giveUp frees a seat that nobody wants any more.
-func giveUp(s *affinity.Seat) {
+// releaseAssignment releases an assignment that will not be used.
+func releaseAssignment(s *affinity.Seat) {
 	if s != nil {
 		s.Done()
 		s.Leave()
 	}
 }
 
-func (l *loop) seated(x *exchange, seat *affinity.Seat, err error) {
+func (l *loop) assigned(x *exchange, assignment *affinity.Seat, err error) {
 	switch {
 	case err != nil && !x.fallBack():
 		l.fail(x, err)
 		return
-	case err == nil && seat.Taken(): // while the loop was at something else
-		giveUp(seat)
+	case err == nil && assignment.Taken(): // taken over while the result was queued
+		releaseAssignment(assignment)
 	case err == nil:
-		l.sit(x, seat)
-		if l.sendTo(x, seat.Endpoint) {
+		l.bind(x, assignment)
+		if l.sendTo(x, assignment.Endpoint) {
 			return
 		}
 	}
 	l.dispatch(x)
 }
 
-// sit notes x's seat, and tells the replica since when it owns the session.
-func (l *loop) sit(x *exchange, seat *affinity.Seat) {
-	v := x.visit
-	if v.seat = seat; !v.affinity.Owned(v.session) {
+// bind records x's assignment and, for an owned session, sets the epoch header for the replica.
+func (l *loop) bind(x *exchange, assignment *affinity.Seat) {
+	v := x.reqCtx
+	if v.assignment = assignment; !v.affinity.Owned(v.session) {
 		return
 	}
 	var line [48]byte
 	text := append(append(line[:0], affinity.EpochHeader...), ": "...)
-	text = append(strconv.AppendInt(text, seat.Epoch, 10), "\r\n\r\n"...)
+	text = append(strconv.AppendInt(text, assignment.Epoch, 10), "\r\n\r\n"...)
 	x.buf = slices.Replace(x.buf, v.epochAt, v.headEnd, text...)
 	v.headEnd = v.epochAt + len(text)
 }
 
-// fallBack has the rest of the route's replicas answer what the canary could not, and reports whether it had been asked.
+// fallBack switches x from the canary to the route's stable backend. It reports whether x was on
+// the canary.
 func (x *exchange) fallBack() bool {
 	if x.route == nil {
 		return false
@@ -368,16 +371,17 @@ func (x *exchange) fallBack() bool {
 	return x.backend != was
 }
 
-// misdirected sends x on when its replica says that it does not own the session (421, RFC 9110). It reports whether it did.
+// misdirected resends x if its replica responds that it does not own the session (421, RFC 9110).
+// It reports whether it did.
 func (l *loop) misdirected(b *conn) bool {
 	x, c := b.x, b.peer
-	v := x.visit
-	if l.resp.Status != http.StatusMisdirectedRequest || v == nil || v.session == "" || !x.keep || v.mistaken == maxMistaken {
+	v := x.reqCtx
+	if l.resp.Status != http.StatusMisdirectedRequest || v == nil || v.session == "" || !x.keep || v.misdirected == maxMisdirected {
 		return false
 	}
-	v.mistaken++
+	v.misdirected++
 	x.tries++
-	v.seat.Mistaken()
+	v.assignment.Mistaken()
 	ep := x.ep
 	l.close(b)
 	x.back, c.peer, x.ep = nil, nil, nil
@@ -386,7 +390,8 @@ func (l *loop) misdirected(b *conn) bool {
 	return true
 }
 
-// Sever ends what is in flight at former owners of sessions that were taken over. It may be called from anywhere.
+// Sever aborts in-flight traffic to the previous owners of sessions that were taken over. Safe for
+// concurrent use.
 func (s *Server) Sever() {
 	for _, l := range s.loops {
 		l.post(l.sever)
@@ -398,10 +403,10 @@ func (l *loop) sever() {
 		switch {
 		case b == nil || b.front:
 		case b.flow != nil:
-			if b.flow.seat.Taken() {
+			if b.flow.assignment.Taken() {
 				l.endFlow(b)
 			}
-		case b.peer != nil && b.x != nil && b.x.visit != nil && b.x.visit.seat.Taken():
+		case b.peer != nil && b.x != nil && b.x.reqCtx != nil && b.x.reqCtx.assignment.Taken():
 			c, gen := b.peer, b.peer.gen
 			l.backFailed(b, affinity.ErrMoved)
 			l.frontResume(c, gen)
@@ -409,56 +414,58 @@ func (l *loop) sever() {
 	}
 }
 
-// edit puts what of the head in l.resp, which is at the start of data, is passed on to x's client into l.fields.
+// edit fills l.fields with the response headers for x's client. The head is in l.resp and at the
+// start of data.
 func (l *loop) edit(x *exchange, data []byte) error {
 	l.fields = l.fields[:0]
 	l.resp.Each(data, func(name, value []byte) {
 		l.fields = append(l.fields, message.Field{Name: text(name), Value: text(value)})
 	})
-	if v := x.visit; v.affinity != nil {
+	if v := x.reqCtx; v.affinity != nil {
 		if err := v.affinity.Answer(&l.fields, &v.Request, x.ep.Replica.ID); err != nil {
 			return err
 		}
 	}
-	x.dress(&l.fields)
+	x.editHeader(&l.fields)
 	return nil
 }
 
-// dress has the rules of x's route change the header of its answer, whoever gives it.
-func (x *exchange) dress(h *message.Fields) {
-	v := x.visit
+// editHeader applies the route's header rules to a response, whether it comes from a replica or
+// from the gateway.
+func (x *exchange) editHeader(h *message.Fields) {
+	v := x.reqCtx
 	if v == nil {
 		return
 	}
-	if v.made != "" {
-		h.Add("Set-Cookie", v.made)
+	if v.newCookie != "" {
+		h.Add("Set-Cookie", v.newCookie)
 	}
 	if x.route.Filter != nil {
 		x.route.Filter.Finish(&v.Request, h)
 	}
 }
 
-// dressLines is dress for a head that is written already.
-func (l *loop) dressLines(x *exchange, head []byte) []byte {
+// editHead is like editHeader for a serialized head.
+func (l *loop) editHead(x *exchange, head []byte) []byte {
 	at := slices.Index(head, '\n') + 1
 	l.fields = l.fields[:0]
 	http1.EachLine([]byte(string(head[at:])), func(name, value []byte) {
 		l.fields = append(l.fields, message.Field{Name: text(name), Value: text(value)})
 	})
-	x.dress(&l.fields)
+	x.editHeader(&l.fields)
 	return l.fields.Append(head[:at])
 }
 
-// end gives x's client an answer of the gateway's own, and forgets x.
+// end sends x's client a response generated by the gateway and frees x.
 func (l *loop) end(x *exchange, a *filter.Answer) {
-	x.dress(&a.Header)
+	x.editHeader(&a.Header)
 	for _, f := range []message.Field{{Name: "Strict-Transport-Security", Value: x.hsts}, {Name: "Alt-Svc", Value: x.altSvc}} {
 		if f.Value != "" {
 			a.Header.Set(f.Name, f.Value)
 		}
 	}
-	c, again, head := x.front, x.sentAll && !x.lastly && !a.Close, x.head
+	c, again, head := x.front, x.sentAll && !x.closeAfter && !a.Close, x.head
 	l.finish(x)
 	l.drop(x)
-	l.answer(c, a, head, again)
+	l.reply(c, a, head, again)
 }

@@ -1,7 +1,8 @@
-// Package nethttp is the gateway's HTTP data path on the standard library: net/http in front, httputil.ReverseProxy behind.
-// It speaks all of HTTP/1.1 and serves what the loops do not.
+// Package nethttp is the gateway's HTTP data path built on net/http and httputil.ReverseProxy. It
+// supports all of HTTP/1.1 and serves the requests that the event loops do not.
 //
-// May import only gateway/{access,affinity,filter,http1,message,proxyproto,route,trace,upstream} and the standard library.
+// May import only gateway/{access,affinity,filter,http1,message,proxyproto,route,trace,upstream}
+// and the standard library.
 package nethttp
 
 import (
@@ -31,17 +32,18 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
 	Set    *upstream.Set
 	Limits upstream.Limits
 	Access *access.Log // nil: none
 	Secure Secure      // nil: no HTTPS
-	// Tracer records spans; nil: what clients say of traces is passed on as it is.
+	// Tracer records spans. If nil, trace headers are forwarded unchanged.
 	Tracer *trace.Tracer
-	// Affinity returns what a service's sessions are kept by, or nil. It is asked only for routes with sessions.
+	// Affinity returns a service's session affinity, or nil. It is called only for routes with
+	// sessions.
 	Affinity func(app, service string) *affinity.Affinity
-	// Proxies are those whose connections say whom they speak for.
+	// Proxies are the trusted proxies, whose connections start with a PROXY protocol header.
 	Proxies proxyproto.Proxies
 	Log     *slog.Logger
 }
@@ -53,13 +55,14 @@ type Server struct {
 	pools sync.Map // *upstream.Endpoint → *pool
 }
 
-// Site says which route takes what comes in on one listener: all requests when Port is given, else as the table says.
+// Site describes how one listener's requests are routed. If Port is set, all go to that published
+// port's route. Otherwise the routing table decides.
 type Site struct {
 	Port *route.Listen
 	TLS  *tls.Config // nil: clear text
 }
 
-// Scheme of the site's URLs.
+// Scheme returns the site's URL scheme.
 func (s Site) Scheme() string {
 	if s.TLS != nil {
 		return "https"
@@ -92,7 +95,8 @@ func (s Site) Resolve(v *upstream.View, req *message.Request) (*route.Route, err
 	return r, nil
 }
 
-// Unrouted returns the answer to a request for host for which Resolve returned no route, and err.
+// Unrouted returns the response for a request to host for which Resolve returned no route. err is
+// Resolve's error.
 func Unrouted(host string, err error) *filter.Answer {
 	if err != nil {
 		return filter.Plain(http.StatusBadRequest, err.Error())
@@ -108,7 +112,7 @@ func New(cfg Config) *Server {
 		Rewrite:   rewrite,
 		Transport: roundTripper{s},
 		ModifyResponse: func(resp *http.Response) error {
-			return exchangeOf(resp.Request.Context()).answer(resp)
+			return exchangeOf(resp.Request.Context()).editResponse(resp)
 		},
 		ErrorHandler: s.fail,
 		ErrorLog:     slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
@@ -117,11 +121,11 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// Handler returns what serves the requests of site that others have read.
+// Handler returns a handler for requests to site that another server has read.
 func (s *Server) Handler(site Site) http.Handler { return handler{s, site} }
 
-// Serve serves connections of l until ctx ends; then it takes no more, and gives those it has up to grace to finish
-// what they are at. It closes l. Connections to a site with TLS are *tls.Conn, or as those.
+// Serve serves l until ctx is done. It then stops accepting and gives open connections up to grace
+// to finish. It closes l. Connections to a TLS site must be, or behave like, a *tls.Conn.
 func (s *Server) Serve(ctx context.Context, l net.Listener, site Site, grace time.Duration) error {
 	srv := &http.Server{
 		Handler:           handler{s, site},
@@ -132,7 +136,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener, site Site, grace tim
 		HTTP2:             http2(s.cfg.Limits),
 	}
 	if site.TLS != nil {
-		srv.TLSConfig = site.TLS.Clone() // the server writes into it
+		srv.TLSConfig = site.TLS.Clone() // the server modifies it
 	}
 	done := make(chan error, 1)
 	stop := context.AfterFunc(ctx, func() {
@@ -169,7 +173,7 @@ func (s *Server) Listen(network, addr string, site Site) (*Listener, error) {
 	return s.On(l, site), nil
 }
 
-// On returns l as a listener of the server's.
+// On wraps l in a Listener of the server.
 func (s *Server) On(l net.Listener, site Site) *Listener {
 	return &Listener{Listener: l, srv: s, site: site, unbound: make(chan struct{})}
 }
@@ -180,10 +184,11 @@ func (l *Listener) Close() error {
 	return l.Listener.Close()
 }
 
-// Unbound is closed when the address is let go of: soon after the end of Serve's context.
+// Unbound returns a channel that is closed when the address is released, soon after Serve's context
+// is done.
 func (l *Listener) Unbound() <-chan struct{} { return l.unbound }
 
-// Secure makes l one of HTTPS. It must be called before Serve.
+// Secure enables TLS on l. It must be called before Serve.
 func (l *Listener) Secure(config *tls.Config) { l.site.TLS = config }
 
 // Serve is Server.Serve.
@@ -197,23 +202,23 @@ func (l *Listener) Serve(ctx context.Context, grace time.Duration) error {
 	return l.srv.Serve(ctx, under, l.site, grace)
 }
 
-// exchange is one request on its way.
+// exchange is one in-flight request.
 type exchange struct {
 	start   time.Time
 	view    *upstream.View
 	route   *route.Route
 	backend *upstream.Backend
 	rec     *recorder
-	body    *replayBody // nil: no body
-	copy    *copied     // nil: the request is not mirrored
+	body    *replayBody    // nil: no body
+	copy    *mirrorRequest // nil: the request is not mirrored
 	last    *upstream.Endpoint
 	tries   int
 	err     error
-	asked   *message.Request // by the client, after the route's filters
+	request *message.Request // the client's request, after the route's filters
 
-	affinity *affinity.Affinity // nil: any replica may answer
-	session  string             // "": none
-	seat     *affinity.Seat     // of this try
+	affinity   *affinity.Affinity // nil: any replica may serve it
+	session    string             // "": none
+	assignment *affinity.Seat     // for this attempt
 
 	traced
 }
@@ -234,26 +239,26 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	dropNominated(r.Header)
-	x := &exchange{start: time.Now(), view: h.cfg.Set.View(), asked: message.Of(r)}
+	x := &exchange{start: time.Now(), view: h.cfg.Set.View(), request: message.Of(r)}
 	rec := &recorder{ResponseWriter: w, control: http.NewResponseController(w), stall: h.cfg.Limits.Stall, streams: r.ProtoMajor >= 2}
 	defer h.finish(x, rec, r)
-	defer func() { x.seat.Leave() }()
-	path := x.asked.Path
+	defer func() { x.assignment.Leave() }()
+	path := x.request.Path
 	if r.Method == http.MethodConnect || !strings.HasPrefix(path, "/") {
 		write(rec, upstream.Answer{Status: http.StatusNotImplemented, Text: "this is no forward proxy"})
 		return
 	}
-	if h.secured(x.view, rec, r) {
+	if h.enforceTLS(x.view, rec, r) {
 		return
 	}
-	if x.route, x.err = h.site.Resolve(x.view, x.asked); x.route == nil {
+	if x.route, x.err = h.site.Resolve(x.view, x.request); x.route == nil {
 		Unrouted(r.Host, x.err).Write(rec)
 		return
 	}
 	x.view.Traffic(x.route).Begin()
 	h.trace(x, r)
 	x.rec, x.backend = rec, x.view.Backend(x.route)
-	if c := x.route.Canary; c != nil && c.Takes(x.asked) {
+	if c := x.route.Canary; c != nil && c.Takes(x.request) {
 		x.backend = x.view.Backends[c.Backend.Index]
 	}
 	r = r.WithContext(context.WithValue(r.Context(), exchangeKey{}, x))
@@ -261,7 +266,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.forward(rec, r)
 		return
 	}
-	x.route.Filter.Serve(rec, r, x.asked, http.HandlerFunc(h.forward))
+	x.route.Filter.Serve(rec, r, x.request, http.HandlerFunc(h.forward))
 }
 
 // dropNominated removes the headers that Connection names, and their names from Connection. ReverseProxy would do it only
@@ -282,21 +287,22 @@ func dropNominated(h http.Header) {
 	}
 }
 
-// forward has a replica answer r, whose context has its exchange.
+// forward proxies r to a replica. r's context holds its exchange.
 func (s *Server) forward(w http.ResponseWriter, r *http.Request) {
 	x := exchangeOf(r.Context())
-	_ = x.rec.control.EnableFullDuplex() // a replica may answer while it is being sent to
+	_ = x.rec.control.EnableFullDuplex() // a replica may respond before the request body ends
 	x.backend.Earn()
-	if !s.seatFor(x, w) {
+	if !s.resolveSession(x, w) {
 		return
 	}
-	x.copy = s.copyOf(x, r)
+	x.copy = s.newMirrorRequest(x, r)
 	defer x.copy.end()
 	x.body = newReplayBody(r, x.copy.tee(stallReader{x.rec, r.Body}), s.cfg.Limits.ReplayBytes)
 	s.proxy.ServeHTTP(w, r)
 }
 
-// finish counts the request. It runs also when the proxy panics with http.ErrAbortHandler.
+// finish records the request's statistics. It also runs when the proxy panics with
+// http.ErrAbortHandler.
 func (h handler) finish(x *exchange, rec *recorder, r *http.Request) {
 	took := time.Since(x.start)
 	in := x.body.size()
@@ -328,10 +334,11 @@ func (h handler) finish(x *exchange, rec *recorder, r *http.Request) {
 	h.cfg.Access.Write(&e)
 }
 
-// rewrite makes the replica's request of the client's. The proxy removed hop-by-hop headers.
+// rewrite builds the replica's request from the client's. The proxy has already removed hop-by-hop
+// headers.
 func rewrite(p *httputil.ProxyRequest) {
 	x := exchangeOf(p.In.Context())
-	path := x.route.StripPath(x.asked.Path)
+	path := x.route.StripPath(x.request.Path)
 	if x.route.Filter != nil {
 		path = x.route.Filter.Path(path)
 	}
@@ -341,7 +348,7 @@ func rewrite(p *httputil.ProxyRequest) {
 	}
 	p.Out.URL.RawQuery = p.In.URL.RawQuery
 	p.Out.Host = p.In.Host
-	if isHTTP(p.Out.Header.Get("Upgrade")) { // more requests would go past the gateway's rules
+	if isHTTP(p.Out.Header.Get("Upgrade")) { // later requests would bypass the gateway's rules
 		p.Out.Header.Del("Upgrade")
 		p.Out.Header.Del("Connection")
 	}
@@ -354,13 +361,14 @@ func rewrite(p *httputil.ProxyRequest) {
 	if _, ok := p.In.Header["User-Agent"]; !ok {
 		p.Out.Header["User-Agent"] = nil // or the transport adds its own
 	}
-	x.pass(p.Out.Header)
+	x.inject(p.Out.Header)
 	if x.route.Filter != nil {
 		p.Out.Host = x.route.Filter.Outgoing(message.HTTP(p.Out.Header), p.Out.Host)
 	}
 }
 
-// isHTTP reports whether one of the protocols that a client offers to change to is another form of HTTP, or may carry one.
+// isHTTP reports whether an Upgrade header offers a protocol that is a form of HTTP or can carry
+// one.
 func isHTTP(upgrade string) bool {
 	for protocol := range strings.SplitSeq(upgrade, ",") {
 		name, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(protocol)), "/")
@@ -391,7 +399,7 @@ func Forwarded(client, host, proto string) string {
 	return "for=" + node + ";host=" + strconv.Quote(host) + ";proto=" + proto
 }
 
-// fail answers a request that no replica answered.
+// fail sends an error response for a request that no replica served.
 func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	x := exchangeOf(r.Context())
 	x.err = err
@@ -408,7 +416,7 @@ func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 
 func write(w http.ResponseWriter, a upstream.Answer) { Own(a).Write(w) }
 
-// Own returns an answer of the gateway's own as it is given.
+// FilterResponse converts a response generated by the gateway to a filter.Response.
 func Own(a upstream.Answer) *filter.Answer {
 	out := filter.Plain(a.Status, a.Text)
 	if a.RetryAfter > 0 {
@@ -417,19 +425,20 @@ func Own(a upstream.Answer) *filter.Answer {
 	return out
 }
 
-// recorder notes what was answered, and gives the client stall for each step.
+// recorder records a response's status and size, and applies the stall timeout to each write.
 type recorder struct {
 	http.ResponseWriter
 	control *http.ResponseController
 	stall   time.Duration
 	streams bool   // HTTP/2 and 3
-	hsts    string // told to the client
-	altSvc  string // as hsts
+	hsts    string // Strict-Transport-Security value, or ""
+	altSvc  string // Alt-Svc value, or ""
 	status  int
 	out     int64
 }
 
-// WriteHeader passes status on, but for a replica's 100 (Continue): the server sends one itself when the body is read.
+// WriteHeader forwards status, except a replica's 100 Continue. The server sends its own when the
+// body is read.
 func (r *recorder) WriteHeader(status int) {
 	if status == http.StatusContinue {
 		return
@@ -450,9 +459,9 @@ func (r *recorder) Write(p []byte) (int, error) {
 	if r.status == 0 {
 		r.status = http.StatusOK
 	}
-	r.hurry()
+	r.setDeadline()
 	n, err := r.ResponseWriter.Write(p)
-	r.relax()
+	r.clearDeadline()
 	r.out += int64(n)
 	return n, err
 }
@@ -460,7 +469,7 @@ func (r *recorder) Write(p []byte) (int, error) {
 // Unwrap lets http.ResponseController flush and hijack.
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
-// stallReader reads the client's body, and gives it stall for each step.
+// stallReader reads the client's body and applies the stall timeout to each read.
 type stallReader struct {
 	rec  *recorder
 	body io.Reader

@@ -12,14 +12,15 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// asks is what a route asks for beside host and path.
-type asks struct {
+// matchers are a route's match conditions other than host and path.
+type matchers struct {
 	methods        []string
 	headers, query []condition
-	cors           bool // preflights are taken for the request that they announce
+	cors           bool // match a CORS preflight as the request that it announces
 }
 
-// condition asks for a value; with neither a value nor a pattern any will do.
+// condition matches a header or query parameter. With neither a value nor a pattern, any value
+// matches.
 type condition struct {
 	holdfast.RouteCondition
 	pattern *regexp.Regexp
@@ -37,10 +38,10 @@ func (c condition) holds(values []string) bool {
 	})
 }
 
-// maxPattern bounds the length of an expression.
+// maxPattern is the maximum length of a regular expression.
 const maxPattern = 1024
 
-// compileWhole compiles an expression that must match all of a text.
+// compileWhole compiles a regular expression anchored at both ends.
 func compileWhole(text string) (*regexp.Regexp, error) {
 	if len(text) > maxPattern {
 		return nil, fmt.Errorf("the regular expression has %d bytes: at most %d", len(text), maxPattern)
@@ -48,7 +49,7 @@ func compileWhole(text string) (*regexp.Regexp, error) {
 	return regexp.Compile(`^(?:` + text + `)$`)
 }
 
-// newRoute makes a route of a service's, without its backend.
+// newRoute creates a Route from spec, without its backend.
 func newRoute(spec *holdfast.Route) (*Route, error) {
 	r := &Route{
 		Host: strings.ToLower(spec.Host), Path: pathOf(spec), Exact: spec.Exact, Strip: spec.Strip, Spec: spec, name: nameOf(spec),
@@ -59,14 +60,14 @@ func newRoute(spec *holdfast.Route) (*Route, error) {
 			return nil, err
 		}
 	}
-	r.asks.methods, r.asks.cors = spec.Methods, spec.CORS != nil
-	if r.asks.headers, err = conditions(spec.Headers); err != nil {
+	r.matchers.methods, r.matchers.cors = spec.Methods, spec.CORS != nil
+	if r.matchers.headers, err = conditions(spec.Headers); err != nil {
 		return nil, err
 	}
-	if r.asks.query, err = conditions(spec.Query); err != nil {
+	if r.matchers.query, err = conditions(spec.Query); err != nil {
 		return nil, err
 	}
-	r.Whole = r.asks.any() || filter.Needed(spec)
+	r.Whole = r.matchers.any() || filter.Needed(spec)
 	r.Std = filter.ChangesBodies(spec) || spec.Mirror != nil
 	return r, nil
 }
@@ -96,7 +97,7 @@ func pathOf(spec *holdfast.Route) string {
 	return "/" + strings.Trim(Path(spec.PathPrefix), "/")
 }
 
-// nameOf returns spec's name, with a whole path in normal form.
+// nameOf returns spec's name, with an exact path normalized.
 func nameOf(spec *holdfast.Route) string {
 	if !spec.Exact {
 		return spec.Name()
@@ -106,16 +107,17 @@ func nameOf(spec *holdfast.Route) string {
 	return normal.Name()
 }
 
-func (a *asks) any() bool { return len(a.methods)+len(a.headers)+len(a.query) > 0 }
+func (a *matchers) any() bool { return len(a.methods)+len(a.headers)+len(a.query) > 0 }
 
-// takes reports whether r takes a request whose host and path it takes. Without a request it does.
-func (r *Route) takes(req *message.Request) bool {
-	return req == nil || !r.asks.any() || r.refuses(req) == ""
+// matches reports whether req satisfies r's matchers. It does not check host and path. A nil req
+// always matches.
+func (r *Route) matches(req *message.Request) bool {
+	return req == nil || !r.matchers.any() || r.mismatch(req) == ""
 }
 
-// refuses says why r does not take a request, or "".
-func (r *Route) refuses(req *message.Request) string {
-	a, method := &r.asks, req.Method
+// mismatch returns the reason why req does not satisfy r's matchers, or "".
+func (r *Route) mismatch(req *message.Request) string {
+	a, method := &r.matchers, req.Method
 	preflight := a.cors && filter.Preflight(req)
 	if preflight {
 		method = req.Header.Get("Access-Control-Request-Method")
@@ -136,15 +138,15 @@ func (r *Route) refuses(req *message.Request) string {
 	return ""
 }
 
-// before orders the routes of one host as they are tried.
+// before compares two routes of one host by match precedence.
 func before(a, b *Route) int {
 	return cmp.Or(
 		cmp.Compare(a.kind(), b.kind()),
 		-cmp.Compare(len(a.pathText()), len(b.pathText())),
 		cmp.Compare(a.pathText(), b.pathText()),
-		-cmp.Compare(min(len(a.asks.methods), 1), min(len(b.asks.methods), 1)),
-		-cmp.Compare(len(a.asks.headers), len(b.asks.headers)),
-		-cmp.Compare(len(a.asks.query), len(b.asks.query)),
+		-cmp.Compare(min(len(a.matchers.methods), 1), min(len(b.matchers.methods), 1)),
+		-cmp.Compare(len(a.matchers.headers), len(b.matchers.headers)),
+		-cmp.Compare(len(a.matchers.query), len(b.matchers.query)),
 		cmp.Compare(a.name, b.name),
 	)
 }
@@ -166,7 +168,7 @@ func (r *Route) pathText() string {
 	return r.Path
 }
 
-// hasPath reports whether r takes path.
+// hasPath reports whether r matches path.
 func (r *Route) hasPath(path string) bool {
 	switch {
 	case r.pattern != nil:

@@ -11,15 +11,16 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// A gateway that is replaced leaves its listening sockets, its clients and its relays to the next, and ends when what
-// cannot be moved (requests in flight, TLS) has ended. Until then it tells the next what is in flight in it, which
-// confirms drains for both.
+// In a handover, the old gateway passes its listening sockets, client connections and relays to its
+// successor. It exits once the traffic that cannot be moved (in-flight requests, TLS connections)
+// has finished. Until then it reports its in-flight counts to the successor, which confirms drains
+// for both.
 
-// reportEvery is how often a gateway that was replaced looks at what is in flight.
+// reportEvery is how often a replaced gateway checks its in-flight counts.
 const reportEvery = 50 * time.Millisecond
 
-// heir is the next gateway, as the one that is replaced sees it.
-type heir struct {
+// successor is the old gateway's connection to the new one.
+type successor struct {
 	conn *handover.Conn
 	log  func(error)
 
@@ -28,8 +29,9 @@ type heir struct {
 	more  chan struct{}
 }
 
-// HandOver has the gateway at the other side of conn take over: Run returns when nothing is left here. An error means that
-// the other one went away before it was ready: then nothing has changed.
+// HandOver transfers traffic to the gateway at the other end of conn. Run returns once no traffic
+// is left here. An error means that the new gateway went away before it was ready; nothing has
+// changed in that case.
 func (g *Gateway) HandOver(conn *handover.Conn) error {
 	defer conn.Close()
 	err := conn.Offer(func(send func(name string, files []int)) {
@@ -41,25 +43,25 @@ func (g *Gateway) HandOver(conn *handover.Conn) error {
 	if err != nil {
 		return err
 	}
-	h := &heir{conn: conn, more: make(chan struct{}, 1), log: func(err error) {
+	h := &successor{conn: conn, more: make(chan struct{}, 1), log: func(err error) {
 		g.cfg.Log.Warn("leave to the next gateway", "err", err)
 	}}
-	g.loops.Bequeath(h.take)
+	g.loops.Bequeath(h.enqueue)
 	g.end(upstream.ErrHandedOver)
 	h.run(g)
 	return nil
 }
 
-// take queues b. It is called by loops.
-func (h *heir) take(b eventloop.Bequest) {
+// enqueue queues b for sending. The event loops call it.
+func (h *successor) enqueue(b eventloop.Bequest) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.queue = append(h.queue, b)
-	poke(h.more)
+	notify(h.more)
 }
 
-// run sends what is left and what is in flight, until g has ended.
-func (h *heir) run(g *Gateway) {
+// run sends queued connections and in-flight counts until g has stopped.
+func (h *successor) run(g *Gateway) {
 	ticker := time.NewTicker(reportEvery)
 	defer ticker.Stop()
 	var said handover.Message
@@ -69,7 +71,7 @@ func (h *heir) run(g *Gateway) {
 			said = now
 			if err := h.conn.Send(now); err != nil && !ended {
 				h.log(err)
-				ended = true // nobody listens: what is left goes on here
+				ended = true // the successor is gone; the remaining traffic continues here
 			}
 		}
 		select {
@@ -82,8 +84,9 @@ func (h *heir) run(g *Gateway) {
 	}
 }
 
-// flush sends all that is queued. What cannot be sent is lost: the next gateway died.
-func (h *heir) flush() {
+// flush sends all queued connections. A send fails only if the successor died, and the connection
+// is then lost.
+func (h *successor) flush() {
 	h.mu.Lock()
 	queue := h.queue
 	h.queue = nil
@@ -94,14 +97,14 @@ func (h *heir) flush() {
 		}
 		handover.CloseAll(b.Files)
 		if b.Done != nil {
-			b.Done() // the next one counts it by now, or will before it hears the new counts
+			b.Done() // the successor counts it before it receives the new counts
 		}
 	}
 }
 
 func (g *Gateway) counts() handover.Message {
 	m := handover.Message{Kind: handover.Counts, Revision: g.set.View().Table.Revision, InFlight: map[string]int{}}
-	for _, ep := range g.set.Endpoints() { // after the revision was read
+	for _, ep := range g.set.Endpoints() { // must follow the read of the revision
 		if n := ep.Replica.InFlight(); n > 0 {
 			m.InFlight[ep.Replica.ID] = n
 		}
@@ -109,7 +112,7 @@ func (g *Gateway) counts() handover.Message {
 	return m
 }
 
-// each calls f with the sockets of all listeners of the loops.
+// each calls f with the sockets of every event loop listener.
 func (p *ports) each(f func(name string, files []int)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +121,7 @@ func (p *ports) each(f func(name string, files []int)) {
 			l.Each(f)
 		}
 	}
-	for _, front := range p.fronts {
+	for _, front := range p.entrypoints {
 		offer(front.bound)
 	}
 	for _, s := range p.open {
@@ -126,7 +129,8 @@ func (p *ports) each(f func(name string, files []int)) {
 	}
 }
 
-// inherit tells the former gateway that this one accepts, and takes what it leaves until it has ended.
+// inherit tells the previous gateway that this one is accepting, then adopts its connections until
+// it exits.
 func (g *Gateway) inherit(ctx context.Context) {
 	estate := g.cfg.Inherited
 	if estate == nil {
@@ -142,7 +146,7 @@ func (g *Gateway) inherit(ctx context.Context) {
 	for {
 		m, files, err := estate.Receive()
 		if err != nil {
-			return // it has ended
+			return // the previous gateway has exited
 		}
 		g.adopt(m, files)
 	}

@@ -10,23 +10,24 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// Secure is what a Server needs to know of HTTPS.
+// Secure is the gateway's HTTPS state as a Server uses it.
 type Secure interface {
-	// Challenge answers a request of a certificate authority, and reports whether it was one.
+	// Challenge serves an ACME challenge and reports whether r was one.
 	Challenge(w http.ResponseWriter, r *http.Request) bool
 	// Port returns the port at which host (as in a Host header) is served over HTTPS; 0 when it is not.
 	Port(host string) int
 	// HSTS returns the Strict-Transport-Security header of host; "" for none.
 	HSTS(host string) string
-	// AltSvc returns the Alt-Svc header that tells where HTTP/3 is spoken; "" for nowhere.
+	// AltSvc returns the Alt-Svc header that advertises HTTP/3; "" for none.
 	AltSvc() string
 }
 
-// challengePath is where a certificate authority asks, in clear text, whether a host is ours (RFC 8555 §8.3).
+// challengePath is the path prefix of ACME HTTP-01 challenges (RFC 8555 §8.3).
 const challengePath = "/.well-known/acme-challenge/"
 
-// Clear reports whether a request that came to site in clear text is to be served by package std because HTTPS has to do
-// with it. v must be the view that routes the request otherwise.
+// HandlesCleartext reports whether this package must serve a cleartext request to site, because its
+// host requires TLS or it is an ACME challenge. v must be the view that would otherwise route the
+// request.
 func (s *Server) Clear(v *upstream.View, site Site, host, path string) bool {
 	if site.Port != nil || site.TLS != nil {
 		return false
@@ -50,14 +51,16 @@ func (s *Server) AltSvc(site Site) string {
 	return s.cfg.Secure.AltSvc()
 }
 
-// noHTTPS answers a request in clear text for a host that requires TLS while it cannot be served over HTTPS.
+// noHTTPS is the response to a cleartext request for a host that requires TLS while HTTPS is
+// unavailable.
 var noHTTPS = upstream.Answer{
 	Status: http.StatusServiceUnavailable, RetryAfter: 5,
 	Text: "this host requires HTTPS, which is not available: its certificate is not ready, the HTTPS port is taken, or the agent has no --https address",
 }
 
-// secured answers what comes in clear text for a host of HTTPS, and reports whether it did.
-func (h handler) secured(v *upstream.View, rec *recorder, r *http.Request) bool {
+// enforceTLS serves ACME challenges and cleartext requests for HTTPS hosts. It reports whether it
+// responded.
+func (h handler) enforceTLS(v *upstream.View, rec *recorder, r *http.Request) bool {
 	switch {
 	case h.site.Port != nil:
 		return false
@@ -82,7 +85,7 @@ func (h handler) secured(v *upstream.View, rec *recorder, r *http.Request) bool 
 	return true
 }
 
-// authority returns host with the port of HTTPS.
+// authority returns host with the HTTPS port.
 func authority(host string, port int) string {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
@@ -97,25 +100,26 @@ func authority(host string, port int) string {
 	return host
 }
 
-// http2 bounds what a connection of HTTP/2 may ask for, and finds those whose other side is gone.
+// http2 returns the limits for HTTP/2 connections and the ping settings that detect dead clients.
 func http2(l upstream.Limits) *http.HTTP2Config {
 	return &http.HTTP2Config{
 		MaxConcurrentStreams: 256, SendPingTimeout: 30 * time.Second, PingTimeout: 15 * time.Second, WriteByteTimeout: l.Stall,
 	}
 }
 
-// FlushError gives the client time to take what was written.
+// FlushError flushes the response, subject to the stall timeout.
 func (r *recorder) FlushError() error {
-	r.hurry()
+	r.setDeadline()
 	err := r.control.Flush()
-	r.relax()
+	r.clearDeadline()
 	return err
 }
 
-func (r *recorder) hurry() { _ = r.control.SetWriteDeadline(time.Now().Add(r.stall)) } // a hijacked connection has none
+func (r *recorder) setDeadline() { _ = r.control.SetWriteDeadline(time.Now().Add(r.stall)) } // a hijacked connection has none
 
-// relax lets a stream of HTTP/2 or 3 be silent: its deadlines pass without anybody writing, those of HTTP/1 do not.
-func (r *recorder) relax() {
+// clearDeadline lets an HTTP/2 or HTTP/3 stream stay idle. Unlike in HTTP/1, its write deadline
+// fires even if no write is in progress.
+func (r *recorder) clearDeadline() {
 	if r.streams {
 		_ = r.control.SetWriteDeadline(time.Time{})
 	}

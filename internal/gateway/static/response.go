@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// Request is what of a request an answer depends on. Its strings are only read while Answer runs.
+// Request holds the parts of a request that determine the response. Its strings are read only while
+// Site.Respond runs.
 type Request struct {
-	Method, Path, Query string // Path as sent: encoded
+	Method, Path, Query string // Path is percent-encoded, as sent
 	AcceptEncoding      string
 	IfMatch             string
 	IfNoneMatch         string
@@ -19,20 +20,20 @@ type Request struct {
 	Range               string
 }
 
-// Answer is what a request is answered with. Its body is Text, or Parts of File, one after the other.
+// Response is the response to a Request. Its body is Text, or the concatenated Parts of File.
 type Answer struct {
 	Status int
 	File   *File // nil: Text
 	Text   string
-	Length int64  // of the body; of HEAD's answer what a GET's would have
-	Parts  []Part // of the body; none for HEAD, 304 and the whole of File
+	Length int64  // of the body; for HEAD, the length that GET would have
+	Parts  []Part // empty for HEAD, 304 and the whole file
 	Head   bool   // the method was HEAD
 
 	more  []Field
 	whole bool
 }
 
-// Part is a part of a body: Text, then From to To of the file.
+// Part is a part of a body: Text, followed by bytes From to To of the file.
 type Part struct {
 	Text     string
 	From, To int64
@@ -41,7 +42,7 @@ type Part struct {
 // Whole reports whether the body is all of File.
 func (a *Answer) Whole() bool { return a.whole && !a.Head }
 
-// Answer decides what r is answered with (RFC 9110 §13 and §14).
+// Respond computes the response to r (RFC 9110 §13 and §14).
 func (s *Site) Answer(r *Request) Answer {
 	if r.Method != "GET" && r.Method != "HEAD" {
 		return text(r, 405, "this site has files: GET and HEAD are for them", Field{"Allow", "GET, HEAD"})
@@ -64,15 +65,15 @@ func (s *Site) Answer(r *Request) Answer {
 		return text(r, 412, "the file is another by now")
 	}
 	if r.Range != "" && r.Method == "GET" && f.sameAs(r.IfRange) {
-		if a, ok := f.partly(r); ok {
+		if a, ok := f.rangeResponse(r); ok {
 			return a
 		}
 	}
 	return f.all(r, 200)
 }
 
-// find returns the file that a path names; 301 for a directory that is named without its slash, 404 with the page for what
-// is not there, if the site has one.
+// find returns the file and status for a path. The status is 301 for a directory without a trailing
+// slash. For a missing file it is 404, with the site's not-found page if there is one.
 func (s *Site) find(name string) (*File, int) {
 	if f := s.files[name]; f != nil {
 		return f, 200
@@ -90,7 +91,7 @@ func (s *Site) find(name string) (*File, int) {
 	return s.notFound, 404
 }
 
-// decode returns the path that an encoded one means; false when it means none.
+// decode decodes and cleans a path. It reports false if the path is invalid.
 func decode(name string) (string, bool) {
 	plain, err := url.PathUnescape(name)
 	if err != nil || strings.IndexByte(plain, 0) >= 0 || !strings.HasPrefix(plain, "/") {
@@ -103,7 +104,8 @@ func decode(name string) (string, bool) {
 	return clean, true
 }
 
-// toDirectory sends the client to the same path with a slash. What it names is relative: a prefix may have been cut off.
+// toDirectory redirects to the same path with a trailing slash. The location is relative because a
+// prefix may have been stripped.
 func (s *Site) toDirectory(r *Request) Answer {
 	to := "./" + strings.Clone(r.Path[strings.LastIndexByte(r.Path, '/')+1:]) + "/"
 	if r.Query != "" {
@@ -122,7 +124,7 @@ func (f *File) all(r *Request, status int) Answer {
 	return Answer{Status: status, File: f, Length: f.Size, Head: r.Method == "HEAD", whole: true}
 }
 
-// Fields yields the header fields of the answer, Content-Length last where there is a body or would be one.
+// Fields yields the response's header fields. Content-Length comes last and is omitted for 304.
 func (a *Answer) Fields(yield func(Field) bool) {
 	var own []Field
 	if a.File != nil {
@@ -159,12 +161,14 @@ func (a *Answer) replaces(name string) bool {
 	return false
 }
 
-// validator reports whether a field tells one content from another: the page of a 404 is not what was asked for.
+// validator reports whether a field describes the requested resource. Such fields are omitted from
+// a 404 page.
 func validator(name string) bool {
 	return name == "Etag" || name == "Last-Modified" || name == "Cache-Control" || name == "Accept-Ranges"
 }
 
-// AppendHead appends the head of the answer over HTTP/1.1 but for its end. reason is the status' usual one.
+// AppendHead appends the HTTP/1.1 response head, without the final empty line. reason is the status
+// text.
 func (a *Answer) AppendHead(to []byte, reason string) []byte {
 	if a.whole && a.Status == 200 {
 		return append(to, a.File.head...)

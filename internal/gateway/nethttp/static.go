@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// serveSite answers from the files of a static replica. The response's body releases ep when it is closed.
+// serveSite responds from the files of a static replica. Closing the response body releases ep.
 func (t roundTripper) serveSite(r *http.Request, ep *upstream.Endpoint) (*http.Response, error) {
 	a := ep.Site.Answer(siteRequest(r))
 	body, err := a.Body()

@@ -19,30 +19,30 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// TLS is how a Gateway serves the routes over HTTPS.
+// TLS configures HTTPS for routes.
 type TLS struct {
-	Listen  []string // addresses; none: no HTTPS
-	HTTP3   bool     // at the same addresses over UDP
-	KeyFile string   // seals what the gateways store; see cert.Config
+	Listen  []string // addresses; empty disables HTTPS
+	HTTP3   bool     // also serve HTTP/3 on the same addresses
+	KeyFile string   // key that encrypts stored certificates; see cert.Config
 	ACME    cert.ACME
 }
 
-// secure is the gateway's HTTPS. A nil one does nothing.
-type secure struct {
+// httpsState is the gateway's HTTPS state. A nil *httpsState means that HTTPS is off.
+type httpsState struct {
 	certs  *cert.Manager
 	config *tls.Config
 	port   int
 
-	open   atomic.Bool // is listened for
-	http3  atomic.Bool // is served
-	altSvc string      // says so
+	open   atomic.Bool // an HTTPS listener is open
+	http3  atomic.Bool // HTTP/3 is being served
+	altSvc string      // Alt-Svc value that advertises HTTP/3
 
-	hosts atomic.Pointer[map[string]time.Duration] // hosts with TLS and their HSTS
+	hosts atomic.Pointer[map[string]time.Duration] // HSTS max-age of each TLS host
 }
 
-var _ nethttp.Secure = (*secure)(nil)
+var _ nethttp.Secure = (*httpsState)(nil)
 
-// openCertificates makes what secures the routes.
+// openCertificates creates the certificate manager and the TLS configuration.
 func (g *Gateway) openCertificates() error {
 	at, err := net.ResolveTCPAddr("tcp", g.cfg.TLS.Listen[0])
 	if err != nil {
@@ -60,18 +60,19 @@ func (g *Gateway) openCertificates() error {
 		return fmt.Errorf("open certificates: %w", err)
 	}
 	g.tls.port, g.tls.altSvc = at.Port, altSvcOf(at.Port)
-	g.tls.config = g.tls.certs.TLS() // one, so that a session that began at one listener or loop is known at all
+	g.tls.config = g.tls.certs.TLS() // shared, so that TLS sessions resume on any listener or loop
 	return nil
 }
 
-// opened tells s whether HTTPS is listened for.
-func (s *secure) opened(yes bool) {
+// setOpen records whether an HTTPS listener is open.
+func (s *httpsState) setOpen(yes bool) {
 	if s != nil {
 		s.open.Store(yes)
 	}
 }
 
-// LocalRoot returns the certificate, in PEM, of the cluster's own authority. The first call in a cluster makes it.
+// LocalRoot returns the PEM root certificate of the cluster's local CA. The first call in a cluster
+// creates it.
 func (g *Gateway) LocalRoot(ctx context.Context) ([]byte, error) {
 	if g.tls == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "this gateway serves no HTTPS")
@@ -79,25 +80,25 @@ func (g *Gateway) LocalRoot(ctx context.Context) ([]byte, error) {
 	return g.tls.certs.LocalRoot(ctx)
 }
 
-func (s *secure) close() {
+func (s *httpsState) close() {
 	if s != nil && s.certs != nil {
 		s.certs.Close()
 	}
 }
 
-// apply makes the hosts of snap's routes those that have certificates.
-func (s *secure) apply(snap *store.Snapshot) {
+// apply passes the TLS hosts of snap's routes to the certificate manager.
+func (s *httpsState) apply(snap *store.Snapshot) {
 	if s == nil {
 		return
 	}
-	wants, hosts := wanted(snap)
+	wants, hosts := desiredCerts(snap)
 	s.certs.Apply(wants)
 	s.hosts.Store(&hosts)
 }
 
-// wanted returns what the wanted releases of all services say of TLS, in the order of apps, services and routes: of a
-// host that several have, the first that names a certificate counts.
-func wanted(snap *store.Snapshot) (wants []cert.Want, hosts map[string]time.Duration) {
+// desiredCerts collects the TLS settings of every service's desired release, ordered by app,
+// service and route. If several routes share a host, the first with TLS wins.
+func desiredCerts(snap *store.Snapshot) (wants []cert.Want, hosts map[string]time.Duration) {
 	hosts = map[string]time.Duration{}
 	for _, svc := range snap.Services.All("") {
 		rel, ok := snap.ReleaseOf(svc)
@@ -121,8 +122,9 @@ func wanted(snap *store.Snapshot) (wants []cert.Want, hosts map[string]time.Dura
 	return wants, hosts
 }
 
-// Port implements nethttp.Secure. It returns 0 until the host has its certificate, and while another program has the port.
-func (s *secure) Port(host string) int {
+// Port implements nethttp.Secure. It returns 0 until the host has a certificate, and while another
+// program holds the port.
+func (s *httpsState) Port(host string) int {
 	if hosts := s.hosts.Load(); !s.open.Load() || hosts == nil || len(*hosts) == 0 || !s.certs.Ready(route.Host(host)) {
 		return 0
 	}
@@ -130,7 +132,7 @@ func (s *secure) Port(host string) int {
 }
 
 // HSTS implements nethttp.Secure.
-func (s *secure) HSTS(host string) string {
+func (s *httpsState) HSTS(host string) string {
 	hosts := s.hosts.Load()
 	if hosts == nil {
 		return ""
@@ -157,6 +159,6 @@ func wildcardOf(host string) string {
 }
 
 // Challenge implements nethttp.Secure.
-func (s *secure) Challenge(w http.ResponseWriter, r *http.Request) bool {
+func (s *httpsState) Challenge(w http.ResponseWriter, r *http.Request) bool {
 	return s.certs.Challenge(w, r)
 }

@@ -2,13 +2,14 @@ package gateway
 
 import "sync"
 
-// bell tells its listeners that something happened; what happens again before one has looked is told once.
-type bell struct {
+// notifier wakes its listeners when an event occurs. Events that a listener has not yet received
+// are coalesced into one.
+type notifier struct {
 	mu        sync.Mutex
 	listeners map[chan struct{}]struct{}
 }
 
-func (b *bell) listen() (rung <-chan struct{}, stop func()) {
+func (b *notifier) listen() (notified <-chan struct{}, stop func()) {
 	c := make(chan struct{}, 1)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -23,11 +24,11 @@ func (b *bell) listen() (rung <-chan struct{}, stop func()) {
 	}
 }
 
-// poke never blocks.
-func (b *bell) poke() {
+// notify wakes all listeners. It never blocks.
+func (b *notifier) notify() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for c := range b.listeners {
-		poke(c)
+		notify(c)
 	}
 }

@@ -91,12 +91,12 @@ func TestRoutesAddresses(t *testing.T) {
 			tx.Put(&holdfast.Service{App: "shop", Name: "proxy", Release: 1, Last: 1})
 		})
 		r.eventually("it is open, and the routes' is reported", func() bool {
-			open, told := false, false
+			open, lastErr := false, false
 			for _, p := range r.gw.Ports() {
 				open = open || p.Service == "shop/proxy" && p.Error == ""
-				told = told || p.Routes == HTTP && strings.Contains(p.Error, "is published by shop/proxy")
+				lastErr = lastErr || p.Routes == HTTP && strings.Contains(p.Error, "is published by shop/proxy")
 			}
-			return open && told
+			return open && lastErr
 		})
 
 		// Without routes nothing is held.

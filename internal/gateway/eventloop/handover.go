@@ -9,20 +9,21 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// Bequest is a connection, or the pair of a relay, on its way to the gateway that takes this one's place.
+// ConnState is a connection, or a relay's pair of connections, being handed over to the successor
+// gateway.
 type Bequest struct {
 	handover.Message
 	Files []int
-	// Done is called when the next gateway counts it; nil: nobody counts.
+	// Done, if not nil, is called once the successor counts the connection as in flight.
 	Done func()
 }
 
-// Bequeath has the server's listeners, when Serve's context ends, leave to heir what can be left: clients between two
-// requests, at once and whenever a request is answered, and relays. Secured connections stay until they end. heir must not
-// block.
-func (s *Server) Bequeath(heir func(Bequest)) { s.heir.Store(&heir) }
+// Handover makes the listeners pass their connections to successor when Serve's context is done.
+// Relays and idle clients are passed immediately, and busy clients after their current response.
+// TLS connections stay until they close. successor must not block.
+func (s *Server) Bequeath(successor func(Bequest)) { s.successor.Store(&successor) }
 
-// Each calls f with the name and the sockets of a listener, which stay the listener's.
+// Each calls f with the listener's name and sockets. The listener keeps ownership of the sockets.
 func (ln *Listener) Each(f func(name string, files []int)) {
 	files := make([]int, len(ln.fds))
 	for i, fd := range ln.fds {
@@ -31,47 +32,47 @@ func (ln *Listener) Each(f func(name string, files []int)) {
 	f(ln.name, files)
 }
 
-// bequeathSite stops accepting on s, whose socket lives on in the next gateway with all who wait there, and leaves its
-// connections.
-func (l *loop) bequeathSite(s *site) {
+// handOverSite stops accepting on s and hands over its connections. The listening socket and its
+// accept queue live on in the successor.
+func (l *loop) handOverSite(s *site) {
 	if l.sites[s.fd] != s {
 		return
 	}
-	l.sendReplies() // while s' socket is there
+	l.sendReplies() // before the socket is closed
 	l.forgetSite(s)
-	s.heir = *l.srv.heir.Load()
+	s.successor = *l.srv.successor.Load()
 	l.eachOf(s, func(c *conn) {
 		switch {
 		case c.flow != nil:
-			l.bequeathFlow(c)
+			l.handOverFlow(c)
 		case c.phase == readHead && !c.blocked() && len(c.in) <= handover.MaxBuffered:
-			l.bequeath(c, c.in)
+			l.handOverConn(c, c.in)
 		case c.phase == relaying:
-			l.bequeathRelay(c)
+			l.handOverRelay(c)
 		case c.mux != nil:
 			l.drainMux(c.mux)
 		}
 	})
 	if s.flows != nil {
-		s.heir(Bequest{Message: handover.Message{Kind: handover.Flows, Name: s.name, Socket: s.socket}})
+		s.successor(Bequest{Message: handover.Message{Kind: handover.Flows, Name: s.name, Socket: s.socket}})
 	}
 	l.siteDone(s)
 }
 
-// bequeath leaves a client's connection, of which data was read and not used.
-func (l *loop) bequeath(c *conn, data []byte) {
+// handOverConn hands over a client connection. data is input that was read but not consumed.
+func (l *loop) handOverConn(c *conn, data []byte) {
 	s := c.site
 	b := Bequest{
 		Message: handover.Message{Kind: handover.Client, Name: s.name, Client: c.client, In: slices.Clone(data)},
 		Files:   []int{int(c.fd)},
 	}
 	l.unwatch(c)
-	s.heir(b)
-	l.left(s) // the last one ends Serve, and whoever sends b with it
+	s.successor(b)
+	l.connClosed(s) // last, because it may end Serve and the goroutine that sends b
 }
 
-// bequeathRelay leaves both connections of a relay, unless too much of it is here.
-func (l *loop) bequeathRelay(c *conn) {
+// handOverRelay hands over both connections of a relay, unless too much data is buffered.
+func (l *loop) handOverRelay(c *conn) {
 	b, x, s := c.peer, c.x, c.site
 	if x.orphan || !l.emptyPipe(c) || !l.emptyPipe(b) || len(c.out)+len(b.out) > handover.MaxBuffered {
 		return
@@ -79,21 +80,21 @@ func (l *loop) bequeathRelay(c *conn) {
 	ep := x.ep
 	q := Bequest{
 		Message: handover.Message{
-			Kind: handover.Relay, Name: s.name, Client: c.client, Replica: ep.Replica.ID, Addr: ep.Addr, Bare: x.bare,
+			Kind: handover.Relay, Name: s.name, Client: c.client, Replica: ep.Replica.ID, Addr: ep.Addr, Bare: x.tcp,
 			Out: slices.Clone(c.out[c.outAt:]), ReplicaOut: slices.Clone(b.out[b.outAt:]), ClientEnded: c.eof, ReplicaEnded: b.eof,
 		},
 		Files: []int{int(c.fd), int(b.fd)}, Done: ep.Done,
 	}
-	x.back, x.ep = nil, nil // neither closed nor done: they go on
+	x.back, x.ep = nil, nil // keep finish from closing or releasing them
 	l.finish(x)
 	l.drop(x)
 	l.unwatch(b)
 	l.unwatch(c)
-	s.heir(q)
-	l.left(s)
+	s.successor(q)
+	l.connClosed(s)
 }
 
-// emptyPipe moves what is in c's pipe behind what is to be written to c. It reports false when that is too much.
+// emptyPipe appends the contents of c's pipe to c.out. It reports false if there is too much.
 func (l *loop) emptyPipe(c *conn) bool {
 	p := c.pipe
 	if p == nil || p.size == 0 {
@@ -111,20 +112,20 @@ func (l *loop) emptyPipe(c *conn) bool {
 	return err == nil && p.size == 0
 }
 
-// unwatch forgets c and leaves its file open for another process.
+// unwatch removes c from the loop and leaves its descriptor open for another process.
 func (l *loop) unwatch(c *conn) {
 	_ = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_DEL, int(c.fd), nil)
 	l.release(c)
 }
 
-// Adopt goes on with what a former gateway left. ep, for a relay or flow, counts it already. It waits for a listener that is about
-// to be served.
+// Adopt resumes a connection from the previous gateway. For a relay or flow, ep must already count
+// it as in flight. If the listener is not being served yet, Adopt waits for it.
 func (s *Server) Adopt(b Bequest, ep *upstream.Endpoint) {
 	l := s.loops[int(s.adopted.Add(1))%len(s.loops)]
 	if ln, ok := s.listeners.Load(b.Name); ok {
 		ln := ln.(*Listener)
 		<-ln.served
-		if ln.udp { // a client's datagrams come in where they did
+		if ln.udp { // a client's datagrams keep arriving on the same socket
 			l = ln.loop(b.Socket)
 		}
 	}
@@ -132,14 +133,14 @@ func (s *Server) Adopt(b Bequest, ep *upstream.Endpoint) {
 		at := l.siteFor(b)
 		switch {
 		case at != nil && b.Kind == handover.Flows:
-			l.hear(at)
+			l.startReading(at)
 		case at != nil && b.Kind == handover.Flow && ep != nil && len(b.Files) == 1:
 			l.adoptFlow(b, at, ep)
 		case at != nil && ep == nil && len(b.Files) == 1:
 			l.adoptClient(b, at)
 		case at != nil && ep != nil && len(b.Files) == 2:
 			l.adoptRelay(b, at, ep)
-		default: // a port that is not open any more
+		default: // the port is no longer open
 			handover.CloseAll(b.Files)
 			if ep != nil {
 				ep.Done()
@@ -166,7 +167,7 @@ func (l *loop) adoptClient(b Bequest, at *site) {
 	at.conns++
 	l.resumed(c)
 	l.keep(c, b.In)
-	l.due(c, l.srv.cfg.Limits.Idle)
+	l.setTimeout(c, l.srv.cfg.Limits.Idle)
 	l.frontRead(c)
 }
 
@@ -181,7 +182,7 @@ func (l *loop) adoptRelay(b Bequest, at *site, ep *upstream.Endpoint) {
 	at.conns++
 	l.resumed(c)
 	x := l.newExchange(c)
-	x.view, x.ep, x.last, x.bare, x.started, x.status = l.srv.cfg.Set.View(), ep, ep, b.Bare, true, 101
+	x.view, x.ep, x.last, x.tcp, x.started, x.status = l.srv.cfg.Set.View(), ep, ep, b.Bare, true, 101
 	back := l.open(int32(b.Files[1]), readEvents)
 	if back == nil {
 		l.abort(c)
@@ -196,7 +197,7 @@ func (l *loop) adoptRelay(b Bequest, at *site, ep *upstream.Endpoint) {
 	l.startRelay(x, b.Out, nil)
 }
 
-// resumed counts a client's connection or flow that a former gateway has let in.
+// resumed counts a client connection or flow that the previous gateway admitted.
 func (l *loop) resumed(c *conn) {
 	l.srv.clients.Resume(c.client.Addr())
 	c.counted = true
@@ -204,6 +205,6 @@ func (l *loop) resumed(c *conn) {
 		return
 	}
 	if backend := c.site.backend(); backend != nil {
-		c.among = backend.Resume(c.client.Addr())
+		c.serviceClients = backend.Resume(c.client.Addr())
 	}
 }
