@@ -8,10 +8,11 @@ import (
 	"strings"
 )
 
-// LineageLabel is on anonymous volumes that outlive their replica: see Replica.Lineage.
+// LineageLabel marks anonymous volumes that outlive their replica. See Replica.Lineage.
 const LineageLabel = "holdfast.lineage"
 
-// AnonymousVolumes returns where replicas have volumes without a name: those of the file, and those of the image that nothing covers.
+// AnonymousVolumes returns the mount targets of the service's anonymous volumes: those in the
+// Compose file, and the image's volumes that no other mount covers.
 func (s *Spec) AnonymousVolumes() (targets []string) {
 	for _, m := range s.Mounts {
 		if m.Type == "volume" && m.Source == "" {
@@ -26,19 +27,19 @@ func (s *Spec) AnonymousVolumes() (targets []string) {
 	return targets
 }
 
-// Inherits reports whether a replica takes over the anonymous volumes of the one before it in its slot, which has to end first. Those of
-// other services, whose replicas overlap, go with their replica.
+// Inherits reports whether a replica inherits the anonymous volumes of its predecessor in the slot,
+// which must stop first. Otherwise anonymous volumes are removed with their replica.
 func (s *Spec) Inherits() bool {
 	return s.Kind == Stateful && s.Mode != Job && s.Update.Canary == nil && len(s.AnonymousVolumes()) > 0
 }
 
-// AnonymousName names the anonymous volume that is made for a replica at target.
+// AnonymousName returns the name of the anonymous volume created for a replica at target.
 func AnonymousName(replica, target string) string {
 	sum := sha256.Sum256([]byte(target))
 	return replica + "." + hex.EncodeToString(sum[:6])
 }
 
-// InheritedVolume names the anonymous volume of r's lineage at target.
+// InheritedVolume returns the name of the anonymous volume of r's lineage at target.
 func (r *Replica) InheritedVolume(target string) string {
 	return r.App + "_" + AnonymousName(strings.TrimPrefix(r.Lineage, r.App+"-"), path.Clean(target))
 }

@@ -2,30 +2,30 @@ package holdfast
 
 import "time"
 
-// AuditEntry is one thing that somebody changed, tried to change, or did inside an app. It holds names alone: no secrets
-// and nothing of a request's body.
+// AuditEntry records a change, an attempted change, or access to an app's containers. It contains
+// only names, never secrets or request bodies.
 type AuditEntry struct {
 	ID        string    `json:"id"` // sorts by time
 	Time      time.Time `json:"time"`
-	Who       string    `json:"who"` // "user ada"; "uid 0" at the socket of a node
+	Who       string    `json:"who"` // "user ada", or "uid 0" on a node's Unix socket
 	Role      Role      `json:"role,omitempty"`
 	From      string    `json:"from"` // address, or "socket"
-	Node      string    `json:"node"` // ID of the node that was asked
+	Node      string    `json:"node"` // ID of the node that received the request
 	Operation string    `json:"operation"`
 	App       string    `json:"app,omitempty"`
 	Service   string    `json:"service,omitempty"`
-	Object    string    `json:"object,omitempty"` // replica, node, volume, image or user that it is about
+	Object    string    `json:"object,omitempty"` // the affected replica, node, volume, image or user
 	Outcome   Outcome   `json:"outcome"`
-	Detail    string    `json:"detail,omitempty"` // what was decided, or the kind of error
+	Detail    string    `json:"detail,omitempty"` // the resulting actions, or the kind of error
 }
 
-// Outcome says how something that is audited went.
+// Outcome is the result of an audited operation.
 type Outcome string
 
 // Outcomes.
 const (
 	OutcomeDone    Outcome = "done"
-	OutcomeBegun   Outcome = "begun"   // a connection into a replica: it is open
-	OutcomeFailed  Outcome = "failed"  // nothing, or not all of it, was done
-	OutcomeRefused Outcome = "refused" // the caller may not do that
+	OutcomeBegun   Outcome = "begun"   // a connection into a replica was opened
+	OutcomeFailed  Outcome = "failed"  // not done, or only partly done
+	OutcomeRefused Outcome = "refused" // the caller lacks permission
 )

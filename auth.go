@@ -1,46 +1,51 @@
 package holdfast
 
-// Auth asks clients of a route who they are. Of JWT and APIKeys either will do; Forward stands alone.
+// Auth authenticates the clients of a route. If both JWT and APIKeys are set, either is accepted.
+// Forward cannot be combined with them.
 type Auth struct {
 	JWT     *JWTAuth     `json:"jwt,omitempty"`
 	APIKeys *APIKeyAuth  `json:"apiKeys,omitempty"`
 	Forward *ForwardAuth `json:"forward,omitempty"`
 }
 
-// JWTAuth asks for a JSON Web Token (RFC 7519) that Issuer signed. One of URL, KeySet, Secret and Discover says with what.
+// JWTAuth requires a JSON Web Token (RFC 7519) signed by Issuer. One of URL, KeySet, Secret and
+// Discover supplies the verification key.
 type JWTAuth struct {
 	Issuer     string   `json:"issuer"`
-	Audience   []string `json:"audience,omitempty"` // a token is for one of them; none: for anybody
+	Audience   []string `json:"audience,omitempty"` // a token must name one of these; empty accepts any
 	Algorithms []string `json:"algorithms"`
-	Leeway     Duration `json:"leeway,omitempty"`  // between the issuer's clock and ours
-	URL        string   `json:"url,omitempty"`     // of a JSON Web Key Set; its host is Service where that is set
-	Service    string   `json:"service,omitempty"` // another of the app's, whose replicas answer for URL at Port
+	Leeway     Duration `json:"leeway,omitempty"`  // allowed clock skew
+	URL        string   `json:"url,omitempty"`     // of a JSON Web Key Set; its host is Service, if set
+	Service    string   `json:"service,omitempty"` // a service of the same app that serves URL on Port
 	Port       uint16   `json:"port,omitempty"`
-	Discover   bool     `json:"discover,omitempty"` // the issuer's OpenID configuration names that URL
+	Discover   bool     `json:"discover,omitempty"` // read URL from the issuer's OpenID configuration
 	KeySet     *FileRef `json:"keySet,omitempty"`
 	Secret     *FileRef `json:"secret,omitempty"` // shared with the issuer
-	// Where the token is; with none of them it is the bearer's of Authorization.
+	// Header, Cookie and Query locate the token. The default is the Authorization header's bearer
+	// token.
 	Header string `json:"header,omitempty"`
 	Cookie string `json:"cookie,omitempty"`
 	Query  string `json:"query,omitempty"`
-	// Claims fill header fields of the request; what the client sent in those is dropped.
+	// Claims are copied into request headers, replacing any values that the client sent.
 	Claims []ClaimHeader `json:"claims,omitempty"` // sorted by claim
 }
 
-// ClaimHeader has a claim of a token passed on in a header field. Dots lead into objects.
+// ClaimHeader copies a token claim into a request header. Dots in Claim select nested fields.
 type ClaimHeader struct {
 	Claim  string `json:"claim"`
 	Header string `json:"header"`
 }
 
-// APIKeyAuth asks for a key in Header. Keys has a line "name:{SHA256}<hex digest of the key>" for each.
+// APIKeyAuth requires an API key in Header. Keys has one line per key: "name:{SHA256}<hex digest of
+// the key>".
 type APIKeyAuth struct {
 	Keys   FileRef `json:"keys"`
 	Header string  `json:"header"`
 }
 
-// ForwardAuth asks another server about each request: URL, or Path at Port of Service in the same app. What it answers
-// with a status of 2xx goes on, with the header fields named in Headers taken over; any other answer is the client's.
+// ForwardAuth delegates each request's authentication to URL, or to Path on Port of Service in the
+// same app. After a 2xx response the request proceeds, with the headers listed in Headers copied
+// from that response. Any other response is returned to the client.
 type ForwardAuth struct {
 	URL     string   `json:"url,omitempty"`
 	Service string   `json:"service,omitempty"`
@@ -50,7 +55,7 @@ type ForwardAuth struct {
 	Timeout Duration `json:"timeout"`
 }
 
-// files returns the Files that gateways need for it. A nil Auth needs none.
+// files returns the Files that gateways need for a, which may be nil.
 func (a *Auth) files() []FileRef {
 	var out []FileRef
 	if a == nil {

@@ -1,8 +1,9 @@
-// Package holdfast holds the nouns of the system and its kinds of error.
+// Package holdfast defines Holdfast's domain types and error kinds.
 //
-// An App is a Compose project. Each Service in it is one server, stateless or stateful. A Release is an immutable
-// version of a service; a Replica is one running, one-shot instance of a release in a slot on a Node. What a replica is
-// meant to do (Replica) is written by the control loop only; what it really does (Status) by its node's agent only.
+// An App is a Compose project. Each of its Services is a stateless or stateful server. A Release is
+// an immutable version of a service. A Replica is one instance of a release, in a slot on a Node;
+// it is replaced, never restarted. Only the control loop writes a replica's desired state
+// (Replica), and only its node's agent writes the observed state (Status).
 //
-// The package imports only the standard library; every other package of the module may import it.
+// The package imports only the standard library. Every other package in the module may import it.
 package holdfast

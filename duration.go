@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Duration is a time.Duration that reads and writes as text ("1m30s") in JSON, as Compose files write it.
+// Duration is a time.Duration that is encoded as text ("1m30s") in JSON, as in Compose files.
 type Duration time.Duration
 
-// Std returns d as the standard library's type.
+// Std returns d as a time.Duration.
 func (d Duration) Std() time.Duration { return time.Duration(d) }
 
 func (d Duration) String() string { return time.Duration(d).String() }

@@ -5,24 +5,27 @@ import (
 	"fmt"
 )
 
-// Kinds of error. They survive the wire: the API maps each to one HTTP status, and the client maps it back, so
-// errors.Is works on both sides.
+// Error kinds. The API maps each to an HTTP status and the client maps it back, so errors.Is works
+// on both sides.
 var (
-	// ErrInvalid: the caller's input is wrong; retrying without a change is useless.
+	// ErrInvalid means that the input is wrong. Retrying it unchanged will fail again.
 	ErrInvalid = errors.New("invalid")
-	// ErrNotFound: the named thing does not exist.
+	// ErrNotFound means that the named object does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrConflict: the thing changed since it was read, or exists already; read again and retry.
+	// ErrConflict means that the object already exists, or changed since it was read. Read it again
+	// and retry.
 	ErrConflict = errors.New("conflict")
-	// ErrUnavailable: something this call needs is not there right now; retrying later may succeed.
+	// ErrUnavailable means that a dependency is temporarily unavailable. A later retry may succeed.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrForbidden: the caller is known, and may not do this; the text says who may.
+	// ErrForbidden means that the caller is authenticated but lacks permission. The message says
+	// who has it.
 	ErrForbidden = errors.New("forbidden")
-	// ErrUnsupported: understood, and not done by this version or on this machine; the text says which and why.
+	// ErrUnsupported means that this version or this machine does not support a valid request. The
+	// message says why.
 	ErrUnsupported = errors.New("unsupported")
 )
 
-// Errorf formats an error of the given kind. The kind's own word does not show in the text.
+// Errorf formats an error of the given kind. The kind's text is not added to the message.
 func Errorf(kind error, format string, args ...any) error {
 	return &kindError{kind: kind, err: fmt.Errorf(format, args...)}
 }
@@ -37,7 +40,7 @@ func (e *kindError) Unwrap() []error { return []error{e.kind, e.err} }
 
 var kinds = []error{ErrInvalid, ErrNotFound, ErrConflict, ErrUnavailable, ErrForbidden, ErrUnsupported}
 
-// KindOf returns which of the kinds above err is, or nil.
+// KindOf returns the kind of err, or nil if it has none.
 func KindOf(err error) error {
 	for _, kind := range kinds {
 		if errors.Is(err, kind) {
@@ -47,13 +50,13 @@ func KindOf(err error) error {
 	return nil
 }
 
-// Failure is an error as one of our processes tells another. Nil is none.
+// WireError is an error serialized for another Holdfast process. A nil *WireError means no error.
 type Failure struct {
 	Kind string `json:"kind,omitempty"`
 	Text string `json:"text"`
 }
 
-// FailureOf returns err as it is sent.
+// NewWireError serializes err. It returns nil if err is nil.
 func FailureOf(err error) *Failure {
 	if err == nil {
 		return nil
@@ -65,7 +68,7 @@ func FailureOf(err error) *Failure {
 	return f
 }
 
-// Err returns the error that f was made of, with its kind and text.
+// Err returns an error with the kind and message of the original, or nil if f is nil.
 func (f *Failure) Err() error {
 	if f == nil {
 		return nil

@@ -2,7 +2,7 @@ package holdfast
 
 import "time"
 
-// Event is something a user cares about. Events are written in the transaction that they tell of.
+// Event is a user-visible change. It is written in the same transaction as the change.
 type Event struct {
 	ID      string    `json:"id"` // sorts by time
 	Time    time.Time `json:"time"`
@@ -18,7 +18,7 @@ type Event struct {
 // EventType is "<noun>.<past participle>".
 type EventType string
 
-// Types of event.
+// Event types.
 const (
 	AppDeployed       EventType = "app.deployed"
 	AppRemoved        EventType = "app.removed"
@@ -31,8 +31,8 @@ const (
 	RolloutFailed     EventType = "rollout.failed"
 	RolloutRolledBack EventType = "rollout.rolled-back"
 	ServiceScaled     EventType = "service.scaled"
-	ServiceShort      EventType = "service.short"      // there is no room for replicas that its load asks for
-	ServiceUnmeasured EventType = "service.unmeasured" // what its load is to be read from does not tell it
+	ServiceShort      EventType = "service.short"      // no capacity for the replicas that the autoscaler wants
+	ServiceUnmeasured EventType = "service.unmeasured" // an autoscaling metric is unavailable
 	ServiceRemoved    EventType = "service.removed"
 	ServiceBackedOff  EventType = "service.backed-off"
 	ReplicaCreated    EventType = "replica.created"
@@ -41,23 +41,23 @@ const (
 	ReplicaStopping   EventType = "replica.stopping"
 	ReplicaStopped    EventType = "replica.stopped"
 	ReplicaFailed     EventType = "replica.failed"
-	ReplicaExposed    EventType = "replica.exposed" // root in it is root on the node, though its service does not say so
+	ReplicaExposed    EventType = "replica.exposed" // root in the container is root on the node, though the spec did not ask for that
 	NodeJoined        EventType = "node.joined"
 	NodeSuspected     EventType = "node.suspected"
 	NodeLost          EventType = "node.lost"
 	NodeReturned      EventType = "node.returned"
 	NodeChanged       EventType = "node.changed"
 	NodeRoleChanged   EventType = "node.role-changed"
-	ImagesRemoved     EventType = "images.removed" // by themselves
+	ImagesRemoved     EventType = "images.removed" // by garbage collection
 	IdentityAdmitted  EventType = "identity.admitted"
 	IdentityChanged   EventType = "identity.changed"
 	CARotation        EventType = "ca.rotation"
 	IdentityRemoved   EventType = "identity.removed"
 	TokenMade         EventType = "token.made"
 	JobFired          EventType = "job.fired"
-	SessionsLost      EventType = "sessions.lost"      // a key space lost its quorum for good, and restarted from one replica or empty
-	SessionsSetAside  EventType = "sessions.set-aside" // a node keeps an old replica that may have the only copy of some sessions
-	SnapshotFailed    EventType = "snapshot.failed"    // none was taken, or not copied
+	SessionsLost      EventType = "sessions.lost"      // a keyspace permanently lost quorum and restarted from one replica, or empty
+	SessionsSetAside  EventType = "sessions.set-aside" // a node retains an old replica that may have the only copy of some sessions
+	SnapshotFailed    EventType = "snapshot.failed"    // taking or copying a snapshot failed
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeSetAside    EventType = "volume.set-aside"
 )

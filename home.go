@@ -2,22 +2,24 @@ package holdfast
 
 import "time"
 
-// Home is where a volume lives: the node whose data of it counts. That of a named volume stays when the volume's app goes, as the
-// data does.
+// VolumeBinding binds a volume to the node that has its authoritative data. Like the data, a named
+// volume's binding outlives the app.
 type Home struct {
 	Volume string    `json:"volume"` // name
 	Node   string    `json:"node"`   // ID
 	Since  time.Time `json:"since"`
-	// PerNode marks a volume of a global service. Each node has its own volume of that name, with its own Home.
+	// PerNode marks a volume of a global service. Each node has its own volume of that name, with
+	// its own binding.
 	PerNode bool `json:"perNode,omitempty"`
 	// Lineage is set for an inherited anonymous volume: see Replica.Lineage.
 	Lineage string `json:"lineage,omitempty"`
-	// Epoch rises whenever people have the volume begin anew on another node. What a node has of an earlier epoch is not
-	// the volume any more; it is set aside as a snapshot.
+	// Epoch increases each time an operator recovers the volume on another node. Data from an
+	// earlier epoch is stale, and its node sets it aside as a snapshot.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// Snapshot is the one of Node's that the volume begins with in Epoch; "" is an empty volume.
+	// Snapshot is the snapshot on Node that the volume starts from in Epoch. If it is "", the
+	// volume starts empty.
 	Snapshot string `json:"snapshot,omitempty"`
-	Lost     string `json:"lost,omitempty"` // one line: what the volume does not have since then
+	Lost     string `json:"lost,omitempty"` // one line describing the data lost in the recovery
 	// ID is the identity of the volume's data, which Node reports once it has created the volume in Epoch. From then on the
 	// volume is never created implicitly.
 	ID string `json:"id,omitempty"`
@@ -34,29 +36,32 @@ func (h *Home) Remedy() string {
 	return "mount its disk, or see holdfast volume recover " + h.Volume + " --dry-run"
 }
 
-// Backup is the newest snapshot that a node keeps of a volume by the volume's policy. The node alone writes it.
+// Backup describes the newest scheduled snapshot of a volume that a node stores. Only that node
+// writes it.
 type Backup struct {
 	Volume   string    `json:"volume"`
-	Node     string    `json:"node"`           // that keeps it
-	From     string    `json:"from,omitempty"` // that it was taken on: Node, or for a copy another
+	Node     string    `json:"node"`           // the node that stores the snapshot
+	From     string    `json:"from,omitempty"` // the node that took it; differs from Node for a copy
 	Snapshot string    `json:"snapshot,omitempty"`
 	Taken    time.Time `json:"taken,omitzero"` // by From's clock
 	Bytes    int64     `json:"bytes,omitempty"`
-	Failed   string    `json:"failed,omitempty"` // one line: why there is no newer one
-	// VolumeID is the identity of the volume that the snapshot was taken of: see Home.ID.
+	Failed   string    `json:"failed,omitempty"` // one line: why the latest attempt failed
+	// VolumeID identifies the volume that the snapshot was taken of. See VolumeBinding.ID.
 	VolumeID string `json:"volumeId,omitempty"`
 }
 
-// Copy reports whether b is another node's snapshot.
+// Copy reports whether b is a copy of another node's snapshot.
 func (b *Backup) Copy() bool { return b.From != b.Node }
 
-// SnapshotPolicy has snapshots taken of a volume, each Every or when Cron says, and copied to other nodes.
+// SnapshotPolicy schedules snapshots of a volume, by interval (Every) or by Cron, and their
+// replication to other nodes.
 type SnapshotPolicy struct {
 	Every    Duration `json:"every,omitempty"`
 	Cron     string   `json:"cron,omitempty"`
 	Timezone string   `json:"timezone,omitempty"` // of Cron; "" is UTC
-	Keep     int      `json:"keep"`               // how many of them each node keeps
-	Copies   int      `json:"copies,omitempty"`   // how many other nodes keep them
-	// MaxPause bounds how long a snapshot freezes the volume's users; 0 is 10 s.
+	Keep     int      `json:"keep"`               // snapshots retained on each node
+	Copies   int      `json:"copies,omitempty"`   // number of other nodes that store copies
+	// MaxPause limits how long a snapshot freezes the containers that use the volume. Zero means 10
+	// s.
 	MaxPause Duration `json:"maxPause,omitempty"`
 }

@@ -1,21 +1,24 @@
 package holdfast
 
-// ImageSource says how to make an image that no registry has. Exactly one of its pointers, or Tar, is set.
+// ImageSource describes how to build an image that is not in a registry. Exactly one of the pointer
+// fields, or Tar, is set.
 type ImageSource struct {
-	// Ref is the repository it is stored under, without a tag: "holdfast.local/<app>/<service>" or what the file's
-	// image key says. The builder adds a tag made of all the inputs' digest, so equal inputs are built once.
+	// Ref is the repository to store the image under, without a tag: the Compose file's image key,
+	// or "holdfast.local/<app>/<service>". The builder tags it with a digest of all inputs, so
+	// identical inputs are built once.
 	Ref string `json:"ref"`
-	// Name is what people call it: what the file's image key says, or Ref. The image that was built last has it as well.
+	// Name is the user-facing name: the Compose file's image key, or Ref. The most recent build is
+	// also tagged with it.
 	Name   string        `json:"name"`
 	Debian *DebianSource `json:"debian,omitempty"`
 	Go     *GoSource     `json:"go,omitempty"`
 	Node   *NodeSource   `json:"node,omitempty"`
 	Build  *BuildSource  `json:"build,omitempty"`
 	Site   *SiteSource   `json:"site,omitempty"`
-	Tar    string        `json:"tar,omitempty"` // path: docker save, OCI layout or rootfs tar (by content)
+	Tar    string        `json:"tar,omitempty"` // path of a docker save, OCI layout or rootfs archive; the format is detected
 }
 
-// Names are those that the image gets beside the one that it is stored under.
+// Names returns the image's additional names, besides the one that it is stored under.
 func (s *ImageSource) Names() []string {
 	names := []string{s.Name}
 	if s.Build != nil {
@@ -24,17 +27,17 @@ func (s *ImageSource) Names() []string {
 	return names
 }
 
-// DebianSource makes a minimal image from Debian packages with mmdebstrap, with no registry.
+// DebianSource builds a minimal image from Debian packages with mmdebstrap. It needs no registry.
 type DebianSource struct {
 	Packages []string          `json:"packages"`
 	Suite    string            `json:"suite,omitempty"`   // default: the host's, else stable
 	Variant  string            `json:"variant,omitempty"` // extract (default: small, no maintainer scripts), apt, minbase, …
 	Run      []string          `json:"run,omitempty"`     // shell commands run in the root file system at the end
-	Copy     map[string]string `json:"copy,omitempty"`    // absolute path in the image → absolute path here
+	Copy     map[string]string `json:"copy,omitempty"`    // absolute path in the image → absolute local path
 	Users    map[string]int    `json:"users,omitempty"`   // extra users: name → uid (and gid)
 }
 
-// GoSource makes an image of one static binary from a Go main package.
+// GoSource builds an image with one static binary from a Go main package.
 type GoSource struct {
 	Dir     string   `json:"dir"`     // absolute: where `go build` runs
 	Package string   `json:"package"` // "./cmd/api"
@@ -42,11 +45,11 @@ type GoSource struct {
 	Env     []string `json:"env,omitempty"`
 }
 
-// NodeSource makes an image of a Node.js program: its folder, the packages that its package-lock.json names, and Debian's
-// Node.js, with no registry of images.
+// NodeSource builds an image from a Node.js project directory, the packages in its
+// package-lock.json, and Debian's Node.js. It needs no image registry.
 type NodeSource struct {
-	Dir   string `json:"dir"`             // absolute: with package.json and package-lock.json
-	Suite string `json:"suite,omitempty"` // of Debian, which decides the version of Node.js; default: the host's, else stable
+	Dir   string `json:"dir"`             // absolute; contains package.json and package-lock.json
+	Suite string `json:"suite,omitempty"` // Debian suite, which sets the Node.js version; default: the host's, else stable
 }
 
 // BuildSource is Compose's build section, resolved, for buildah, buildctl or docker.

@@ -11,11 +11,11 @@ import (
 // report all use this definition. It excludes shared storage and the paths that every machine has.
 type LocalData struct {
 	Volumes   []string   // cluster-wide names of named volumes on a local disk
-	Paths     []HostPath // bind mount sources, each once; Nodes is not set
+	Paths     []HostPath // distinct bind mount sources; Nodes is not set
 	Anonymous []string   // targets of the anonymous volumes that a replica inherits from its predecessor
 }
 
-// Empty reports whether a replica finds everything that it mounts on any node.
+// Empty reports whether there is no node-local data, so that the mounts work on any node.
 func (d LocalData) Empty() bool { return len(d.Volumes)+len(d.Paths)+len(d.Anonymous) == 0 }
 
 // OnOneNode reports whether some of d, the local data of a release of s, exists on one node only.
@@ -42,7 +42,8 @@ const (
 	PathPresent PathState = "present" // anything else
 )
 
-// PathSurvey holds the state of host paths by node ID, then by path. A node that did not answer has no entry.
+// PathSurvey holds the state of host paths by node ID, then by path. A node that did not respond
+// has no entry.
 type PathSurvey map[string]map[string]PathState
 
 // LocalData returns the node-local files that replicas of s mount. volumes are the app's, as in App.Volumes.
@@ -79,8 +80,8 @@ func (d *LocalData) addPath(source string, writable bool) {
 	}
 }
 
-// IsSystemPath reports whether a clean, absolute path belongs to the operating system. A service that mounts one wants that of
-// whichever node it runs on.
+// IsSystemPath reports whether a clean, absolute path belongs to the operating system. Mounting
+// such a path does not tie a service to a node.
 func IsSystemPath(source string) bool {
 	within := func(dir string) bool { return source == dir || strings.HasPrefix(source, dir+"/") }
 	return slices.Contains(systemFiles, source) || slices.ContainsFunc(systemTrees, within) && !within("/run/media")

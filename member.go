@@ -2,47 +2,49 @@ package holdfast
 
 import "time"
 
-// Token lets one stranger in, once: a node, or a person with a client certificate. Its secret is known to who was
-// given it.
+// Token is a single-use join token for a node or a user. Only the hash of its secret is stored.
 type Token struct {
 	ID      string    `json:"id"`
 	Hash    []byte    `json:"hash"`           // SHA-256 of the secret
-	Role    Role      `json:"role,omitempty"` // of the joiner
-	Apps    []string  `json:"apps,omitempty"` // that a person may touch; none: all
+	Role    Role      `json:"role,omitempty"` // granted to the joining node or user
+	Apps    []string  `json:"apps,omitempty"` // apps that the user may access; empty means all
 	Made    time.Time `json:"made"`
-	By      string    `json:"by"` // who asked for it
+	By      string    `json:"by"` // who created it
 	Expires time.Time `json:"expires"`
 	Used    time.Time `json:"used,omitzero"`
 	UsedBy  string    `json:"usedBy,omitempty"`
 }
 
-// Admission is who holds a certificate of the cluster. The certificates of those without one, or removed, are refused.
+// Principal is a node or user that holds a cluster certificate. A certificate is rejected if its
+// Principal is missing or removed.
 type Admission struct {
 	Identity string    `json:"identity"` // node/ID or user/NAME
-	Name     string    `json:"name"`     // for people
+	Name     string    `json:"name"`     // display name
 	Role     Role      `json:"role,omitempty"`
-	Apps     []string  `json:"apps,omitempty"` // that a user may see and touch; none: all
+	Apps     []string  `json:"apps,omitempty"` // apps that the user may access; empty means all
 	Since    time.Time `json:"since"`
-	Token    string    `json:"token,omitempty"` // the ID of the one that let it in
+	Token    string    `json:"token,omitempty"` // ID of the join token used
 	Removed  time.Time `json:"removed,omitzero"`
 	By       string    `json:"by,omitempty"` // who removed it
 
-	KeyDigest string `json:"keyDigest,omitempty"` // of the key that the certificate must be for
+	KeyDigest string `json:"keyDigest,omitempty"` // digest of the key that the certificate must have
 
-	// Of users alone: for how long a certificate is good, until when the newest is, and whether they may not have it renewed.
+	// For users only: Life is the certificate lifetime, Until is when the newest certificate
+	// expires, and Once forbids renewal.
 	Life  Duration  `json:"life,omitempty"`
 	Until time.Time `json:"until,omitzero"`
 	Once  bool      `json:"once,omitempty"`
 }
 
-// Roles of users. Each may do what those after it may.
+// User roles. Each includes the permissions of those after it.
 const (
-	RoleAdmin    Role = "admin"    // may do everything
-	RoleDeployer Role = "deployer" // may change apps, and go inside them
-	RoleViewer   Role = "viewer"   // may look, and sees no secrets
+	RoleAdmin    Role = "admin"    // full access
+	RoleDeployer Role = "deployer" // may change apps and access their containers
+	RoleViewer   Role = "viewer"   // read-only, without secrets
 )
 
-// Covers reports whether a user with role r may do what needs role need. What is no role of users covers nothing.
+// Covers reports whether role r includes the permissions of role need. It returns false unless both
+// are user roles.
 func (r Role) Covers(need Role) bool {
 	order := map[Role]int{RoleViewer: 1, RoleDeployer: 2, RoleAdmin: 3}
 	return order[r] > 0 && order[need] > 0 && order[r] >= order[need]
@@ -51,10 +53,10 @@ func (r Role) Covers(need Role) bool {
 // Rotation is a replacement of the cluster's certificate authority (CA) that is in progress. It holds no private key.
 type Rotation struct {
 	Phase  RotationPhase `json:"phase"`
-	Old    string        `json:"old"`            // certificate of the CA, PEM
-	New    string        `json:"new"`            // of its successor
+	Old    string        `json:"old"`            // current CA certificate, PEM
+	New    string        `json:"new"`            // new CA certificate, PEM
 	Origin string        `json:"origin"`         // ID of the member that made the new key
-	Done   []string      `json:"done,omitempty"` // IDs of the nodes that run in this phase
+	Done   []string      `json:"done,omitempty"` // IDs of the nodes that have completed this phase
 }
 
 // RotationPhase is a step of a Rotation. Every node completes one before any node begins the next.
@@ -64,5 +66,5 @@ type RotationPhase string
 const (
 	RotationTrust  RotationPhase = "trust"  // both CAs are trusted; the old one signs and encrypts
 	RotationSwitch RotationPhase = "switch" // the new one signs and encrypts; nodes renew their certificates
-	RotationRetire RotationPhase = "retire" // the state is encrypted anew, and the old CA is deleted
+	RotationRetire RotationPhase = "retire" // the state is re-encrypted and the old CA is deleted
 )

@@ -5,18 +5,19 @@ import (
 	"time"
 )
 
-// Desired is what a replica is meant to do. It only moves from Run to Stop.
+// Desired is a replica's desired state. It only changes from Run to Stop.
 type Desired string
 
-// What a replica can be meant to do.
+// Desired states.
 const (
 	Run  Desired = "run"
 	Stop Desired = "stop"
 )
 
-// Replica is one one-shot instance of a release, as the control loop wants it. It is replaced, never restarted.
+// Replica is the desired state of one instance of a release. A replica is replaced, never
+// restarted.
 type Replica struct {
-	ID        string                `json:"id"` // unique for ever: "<app>-<service>-<slot>-<random>"
+	ID        string                `json:"id"` // never reused: "<app>-<service>-<slot>-<random>"
 	App       string                `json:"app"`
 	Service   string                `json:"service"`
 	Release   int                   `json:"release"`
@@ -25,38 +26,38 @@ type Replica struct {
 	Desired   Desired               `json:"desired"`
 	Addresses map[string]netip.Addr `json:"addresses,omitempty"` // by network key
 	Reason    string                `json:"reason"`              // why it was created
-	Placed    string                `json:"placed,omitempty"`    // why it was put on Node
+	Placed    string                `json:"placed,omitempty"`    // why it was placed on Node
 	Created   time.Time             `json:"created"`
-	Replaces  string                `json:"replaces,omitempty"` // replica of the same slot that it takes over from once it is ready
-	Restarts  int                   `json:"restarts,omitempty"` // replicas of its release in its slot, itself included, that were replaced as they ended or failed
-	Stops     int                   `json:"stops,omitempty"`    // how often its service had been stopped when it was made
-	StopWhy   string                `json:"stopWhy,omitempty"`  // why it is to stop
+	Replaces  string                `json:"replaces,omitempty"` // the replica in the same slot that this one replaces once it is ready
+	Restarts  int                   `json:"restarts,omitempty"` // times a replica of this release in this slot was replaced after exiting or failing
+	Stops     int                   `json:"stops,omitempty"`    // Service.Stops at the time it was created
+	StopWhy   string                `json:"stopWhy,omitempty"`  // why Desired is Stop
 	StopSince time.Time             `json:"stopSince,omitzero"`
-	Kill      bool                  `json:"kill,omitempty"`      // stop at once: no drain, no grace
-	Grace     *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil: as its release says
-	Closed    bool                  `json:"closed,omitempty"`    // gets no new owned sessions: they were drained
-	Successor int                   `json:"successor,omitempty"` // release that takes its slot once it has stopped; 0: not for an update
-	// Lineage names the anonymous volumes that it inherits and leaves behind: it is the ID of the first replica that had them.
-	// "": they go with this one.
+	Kill      bool                  `json:"kill,omitempty"`      // stop immediately, without drain or grace period
+	Grace     *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil uses the release's
+	Closed    bool                  `json:"closed,omitempty"`    // its owned sessions were drained, and it gets no new ones
+	Successor int                   `json:"successor,omitempty"` // release that takes the slot once it has stopped; 0 if not stopped for an update
+	// Lineage identifies the anonymous volumes that the replica inherits and passes on. It is the
+	// ID of the first replica that had them. If it is "", the volumes are removed with the replica.
 	Lineage string `json:"lineage,omitempty"`
 	// Pinned marks a stateful replica that no other node can take over. It is not fenced, and it keeps its slot while its node is
 	// dead, until the node is removed from the cluster.
 	Pinned bool `json:"pinned,omitempty"`
 }
 
-// State of a replica as its node sees it. States only move forward, in the order of the constants.
+// State is a replica's observed state. States only move forward, in the order of the constants.
 type State string
 
 // States of a replica.
 const (
-	Assigned  State = "assigned"  // the node knows of it
+	Assigned  State = "assigned"  // the node has seen the assignment
 	Preparing State = "preparing" // image, volumes, network
-	Starting  State = "starting"  // container being started, or not ready yet
-	Running   State = "running"   // was ready once; Status.Ready says whether it is now
-	Draining  State = "draining"  // unrouted; requests in flight are finishing
+	Starting  State = "starting"  // the container is starting, or is not ready yet
+	Running   State = "running"   // has become ready; Status.Ready has the current readiness
+	Draining  State = "draining"  // removed from routing; in-flight requests are finishing
 	Stopping  State = "stopping"  // stop signal sent
-	Stopped   State = "stopped"   // ended as asked, or by itself with exit code 0
-	Failed    State = "failed"    // ended otherwise; Status.Reason says how
+	Stopped   State = "stopped"   // stopped on request, or exited with code 0
+	Failed    State = "failed"    // any other termination; see Status.Reason
 )
 
 // Unknown is the state that the API shows for a pinned replica while its node is dead. It is never stored.
@@ -66,43 +67,45 @@ var stateOrder = map[State]int{
 	"": 0, Assigned: 1, Preparing: 2, Starting: 3, Running: 4, Draining: 5, Stopping: 6, Stopped: 7, Failed: 7,
 }
 
-// Before reports whether s may still move on to next.
+// Before reports whether s precedes next, so that the transition is allowed.
 func (s State) Before(next State) bool { return stateOrder[s] < stateOrder[next] }
 
-// Ended reports whether the replica's processes are gone for good.
+// Ended reports whether s is a terminal state.
 func (s State) Ended() bool { return s == Stopped || s == Failed }
 
-// Fault says whose a failure is.
+// Fault classifies the cause of a failure.
 type Fault string
 
-// PlatformFault is a failure of what is around the program, before it was started or while it was: it says nothing of the release.
+// PlatformFault is an infrastructure failure before or during the program's start. It does not
+// count against the release.
 const PlatformFault Fault = "platform"
 
-// Status is what a replica really does, as its node's agent reports it.
+// Status is a replica's observed state, as reported by its node's agent.
 type Status struct {
 	ID       string    `json:"id"` // replica
 	Node     string    `json:"node"`
 	State    State     `json:"state"`
-	Ready    bool      `json:"ready"`            // it is to be served
+	Ready    bool      `json:"ready"`            // should receive traffic
 	Reason   string    `json:"reason,omitempty"` // one line
-	Since    time.Time `json:"since"`            // of State; while preparing, the end of the last pre_start hook
-	Started  time.Time `json:"started,omitzero"` // first instruction
-	ReadyAt  time.Time `json:"readyAt,omitzero"` // first time ready
+	Since    time.Time `json:"since"`            // when State was entered; while preparing, when the last pre_start hook finished
+	Started  time.Time `json:"started,omitzero"` // when the process started
+	ReadyAt  time.Time `json:"readyAt,omitzero"` // when it first became ready
 	Finished time.Time `json:"finished,omitzero"`
-	ExitCode int       `json:"exitCode,omitempty"` // 128+signal when killed by one
+	ExitCode int       `json:"exitCode,omitempty"` // 128+signal if killed by a signal
 	OOM      bool      `json:"oom,omitempty"`
 	PID      int       `json:"pid,omitempty"`   // on its node
-	Fault    Fault     `json:"fault,omitempty"` // of one that failed; "": the program's, or of what its service names
-	// Unhealthy: its health check fails. It may still be starting; or it is served all the same, as the check has not succeeded once, or
-	// the service is stateful.
+	Fault    Fault     `json:"fault,omitempty"` // set on failure; "" blames the program or its configuration
+	// Unhealthy means that the health check is failing. The replica may still be starting. It may
+	// also receive traffic anyway, if the check has never passed or the service is stateful.
 	Unhealthy bool `json:"unhealthy,omitempty"`
-	Hook      bool `json:"hook,omitempty"` // while preparing: a pre_start hook runs, which takes as long as it needs
+	Hook      bool `json:"hook,omitempty"` // a pre_start hook is running, with no time limit
 }
 
-// Drain is one gateway's confirmation that a replica is no longer routed to, and what is still in flight to it.
+// Drain is a gateway's confirmation that it no longer routes to a replica, with the number of
+// requests still in flight.
 type Drain struct {
 	Replica  string    `json:"replica"`
-	Node     string    `json:"node"` // the gateway's
+	Node     string    `json:"node"` // the gateway's node
 	InFlight int       `json:"inFlight"`
 	Changed  time.Time `json:"changed"`
 }

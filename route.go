@@ -5,47 +5,47 @@ import (
 	"time"
 )
 
-// Route sends HTTP requests to a port of the service, and says what the gateway does with them on the way. A request
-// matches when all that is set of Host, its path, Methods, Headers and Query does.
+// Route sends HTTP requests to a port of the service and configures how the gateway processes them.
+// A request must match each of Host, the path, Methods, Headers and Query that is set.
 type Route struct {
-	Host       string           `json:"host,omitempty"`   // "" any; "*.example.com" one label
+	Host       string           `json:"host,omitempty"`   // "" matches any host; the * in "*.example.com" matches one label
 	PathPrefix string           `json:"path,omitempty"`   // "" is "/"; matches whole segments
-	Exact      bool             `json:"exact,omitempty"`  // PathPrefix is the whole path
-	Regexp     string           `json:"regexp,omitempty"` // RE2 of the whole path, in place of PathPrefix
+	Exact      bool             `json:"exact,omitempty"`  // PathPrefix must match the whole path
+	Regexp     string           `json:"regexp,omitempty"` // RE2, matched against the whole path instead of PathPrefix
 	Methods    []string         `json:"methods,omitempty"`
 	Headers    []RouteCondition `json:"headers,omitempty"` // sorted by name
 	Query      []RouteCondition `json:"query,omitempty"`   // sorted by name
 	Port       uint16           `json:"port"`              // container port
 
-	// What the replica sees, and where else a client is sent.
-	Strip           bool         `json:"strip,omitempty"` // PathPrefix is cut off
+	// Rewrites and redirects.
+	Strip           bool         `json:"strip,omitempty"` // remove PathPrefix from the path
 	Rewrite         *PathRewrite `json:"rewrite,omitempty"`
-	Redirect        *Redirect    `json:"redirect,omitempty"` // the answer: no replica is asked
+	Redirect        *Redirect    `json:"redirect,omitempty"` // sent by the gateway, without contacting a replica
 	RequestHeaders  *HeaderEdits `json:"requestHeaders,omitempty"`
 	ResponseHeaders *HeaderEdits `json:"responseHeaders,omitempty"`
 
-	// Who may ask, and for how much.
-	Allow        []string      `json:"allow,omitempty"` // addresses and prefixes of clients; none: all
-	Deny         []string      `json:"deny,omitempty"`  // goes before Allow
+	// Access control and limits.
+	Allow        []string      `json:"allow,omitempty"` // client addresses and prefixes; empty allows all
+	Deny         []string      `json:"deny,omitempty"`  // takes precedence over Allow
 	RateLimit    *RateLimit    `json:"rateLimit,omitempty"`
 	BasicAuth    *BasicAuth    `json:"basicAuth,omitempty"`
 	Auth         *Auth         `json:"auth,omitempty"`
 	CORS         *CORS         `json:"cors,omitempty"`
 	MaxBodyBytes int64         `json:"maxBodyBytes,omitempty"`
-	Timeout      Duration      `json:"timeout,omitempty"` // for a replica to begin its answer; 0 is the gateway's
+	Timeout      Duration      `json:"timeout,omitempty"` // for a replica to start its response; 0 uses the gateway's default
 	Retries      *RouteRetries `json:"retries,omitempty"`
 
-	// How it is answered.
+	// Response handling.
 	Compress    *Compress    `json:"compress,omitempty"`
 	ErrorPages  []ErrorPage  `json:"errorPages,omitempty"` // sorted by status
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
-	TLS         *TLS         `json:"tls,omitempty"` // of Host; nil: clear text only
+	TLS         *TLS         `json:"tls,omitempty"` // for Host; nil serves plain HTTP only
 	Mirror      *Mirror      `json:"mirror,omitempty"`
-	AccessLog   *AccessLog   `json:"accessLog,omitempty"` // nil: as the gateway is told
+	AccessLog   *AccessLog   `json:"accessLog,omitempty"` // nil uses the gateway's setting
 }
 
-// Subscriber returns the address that stands for the client at addr: of IPv6 its /64, since whoever has one address of it
-// has them all.
+// Subscriber returns the address that identifies the client at addr. For IPv6 that is the /64
+// prefix, because one client usually controls all of it.
 func Subscriber(addr netip.Addr) netip.Addr {
 	if addr = addr.Unmap().WithZone(""); addr.Is6() {
 		return netip.PrefixFrom(addr, 64).Masked().Addr()
@@ -53,28 +53,29 @@ func Subscriber(addr netip.Addr) netip.Addr {
 	return addr
 }
 
-// RouteCondition asks for a header or query parameter. With neither Value nor Regexp it must only be there.
+// RouteCondition matches a header or query parameter. Without Value or Regexp, it only has to be
+// present.
 type RouteCondition struct {
 	Name   string `json:"name"`
 	Value  string `json:"value,omitempty"`
-	Regexp string `json:"regexp,omitempty"` // RE2 of the whole value
+	Regexp string `json:"regexp,omitempty"` // RE2, matched against the whole value
 }
 
-// PathRewrite changes the path that a replica sees. Prefix takes the place of the route's path; else Regexp (RE2) is
-// replaced by To wherever it matches, where $1 or ${name} is what a group matched.
+// PathRewrite changes the path that a replica sees. Prefix replaces the route's path. Otherwise, To
+// replaces every match of Regexp (RE2), with $1 or ${name} expanded to the capture group.
 type PathRewrite struct {
 	Prefix string `json:"prefix,omitempty"`
 	Regexp string `json:"regexp,omitempty"`
 	To     string `json:"to,omitempty"`
 }
 
-// Redirect sends the client elsewhere. What is "" stays as it was in the request; the path then is the one that the
-// replica would have seen. The query stays.
+// Redirect responds with an HTTP redirect. Empty fields keep the request's values; an empty Path
+// keeps the path after any rewrite. The query is preserved.
 type Redirect struct {
 	Code   int    `json:"code"`             // 301, 302, 303, 307, 308
 	Scheme string `json:"scheme,omitempty"` // http, https
 	Host   string `json:"host,omitempty"`
-	Port   uint16 `json:"port,omitempty"` // 0: the scheme's own if Scheme or Host is set
+	Port   uint16 `json:"port,omitempty"` // 0 is the scheme's default port, if Scheme or Host is set
 	Path   string `json:"path,omitempty"`
 }
 
@@ -85,14 +86,14 @@ type HeaderEdits struct {
 	Add    map[string]string `json:"add,omitempty"`
 }
 
-// RateLimit is a token bucket of Burst requests that fills with Requests in each Per, for all gateways together: they tell
-// each other what they let through, so that it holds over time.
+// RateLimit is a token bucket that holds Burst tokens and gains Requests tokens every Per. Gateways
+// exchange their usage, so the limit holds cluster-wide over time.
 type RateLimit struct {
 	Requests int      `json:"requests"`
 	Per      Duration `json:"per"`
 	Burst    int      `json:"burst"`
-	// By says who has a bucket: "client" (an address; of IPv6 the /64), "route" (one for all), "header" (each value of
-	// Header; clients that do not send it go by address).
+	// By selects the bucket: "client" (per address, or per /64 for IPv6), "route" (one for all
+	// clients) or "header" (per value of Header, or per address if the header is absent).
 	By     string `json:"by"`
 	Header string `json:"header,omitempty"`
 }
@@ -100,8 +101,8 @@ type RateLimit struct {
 // MaxRateFill is how long an empty bucket of a RateLimit may take to fill.
 const MaxRateFill = 365 * 24 * time.Hour
 
-// Step is how long one request takes to come back to the bucket. It reports false when the whole bucket takes longer than
-// MaxRateFill, or is none.
+// Step returns the time needed to refill one token. It reports false if the rate is not positive,
+// or if the whole bucket takes longer than MaxRateFill to fill.
 func (l *RateLimit) Step() (time.Duration, bool) {
 	if l.Requests <= 0 || l.Per <= 0 {
 		return 0, false
@@ -110,74 +111,76 @@ func (l *RateLimit) Step() (time.Duration, bool) {
 	return step, step <= MaxRateFill/time.Duration(max(l.Burst, 1))
 }
 
-// BasicAuth asks for a user and password (RFC 7617). Users has a line "name:hash" for each, where the hash is bcrypt's, or
-// "{SHA256}" and the hex digest of a password that is long and random.
+// BasicAuth requires a user name and password (RFC 7617). Users has one "name:hash" line per user.
+// The hash is bcrypt, or, for a long random password, "{SHA256}" followed by its hex digest.
 type BasicAuth struct {
 	Realm string  `json:"realm"`
 	Users FileRef `json:"users"`
 }
 
-// GatewayFile begins the names of Files that gateways may read: pages, users and their hashes, certificates and
-// keys of routes. Compose's names of secrets and configs have no colon.
+// GatewayFile is the name prefix of the Files that gateways may read: the pages, credentials,
+// certificates and keys of routes. It cannot clash with Compose secrets and configs, whose names
+// have no colon.
 const GatewayFile = "gateway:"
 
-// CORS answers preflight requests and lets pages of other origins read answers (the Fetch standard, §3.2).
+// CORS configures preflight responses and cross-origin access (the Fetch standard, §3.2).
 type CORS struct {
 	Origins     []string `json:"origins"`           // "https://a.example", "https://*.example", "*"
-	Methods     []string `json:"methods,omitempty"` // none: the usual ones
-	Headers     []string `json:"headers,omitempty"` // request headers; "*" any
+	Methods     []string `json:"methods,omitempty"` // empty allows the common methods
+	Headers     []string `json:"headers,omitempty"` // request headers; "*" allows any
 	Expose      []string `json:"expose,omitempty"`  // response headers
 	Credentials bool     `json:"credentials,omitempty"`
 	MaxAge      Duration `json:"maxAge,omitempty"`
 }
 
-// RouteRetries bounds how often a request is sent.
+// RouteRetries limits the retries of a route's requests.
 type RouteRetries struct {
-	Attempts int `json:"attempts,omitempty"` // 1: never again; 0 is the default
-	Percent  int `json:"percent,omitempty"`  // of the route's requests that may be sent again; 0 is the default
+	Attempts int `json:"attempts,omitempty"` // 1 disables retries; 0 is the default
+	Percent  int `json:"percent,omitempty"`  // retry budget, as a share of the route's requests; 0 is the default
 }
 
-// Compress has the gateway compress answers that are not yet.
+// Compress makes the gateway compress responses that are not already compressed.
 type Compress struct {
-	Encodings []string `json:"encodings"` // of zstd, br, gzip; the first that the client likes best
+	Encodings []string `json:"encodings"` // any of zstd, br, gzip; order breaks ties in the client's preference
 	MinBytes  int64    `json:"minBytes"`
-	Types     []string `json:"types"` // media types; "text/*" all of text
+	Types     []string `json:"types"` // media types; "text/*" matches all text
 }
 
-// ErrorPage takes the place of the body of answers with Status.
+// ErrorPage replaces the body of responses that match Status.
 type ErrorPage struct {
 	Status string  `json:"status"` // "404", "5xx"
 	Page   FileRef `json:"page"`
 }
 
-// Maintenance answers 503 with Page to all but the clients of Allow.
+// Maintenance responds with 503 and Page to all clients except those in Allow.
 type Maintenance struct {
 	Page       *FileRef `json:"page,omitempty"`
 	Allow      []string `json:"allow,omitempty"` // addresses and prefixes
 	RetryAfter Duration `json:"retryAfter,omitempty"`
 }
 
-// RouteTarget is another service of the app that a route has to do with.
+// RouteTarget is another service of the same app that a route refers to.
 type RouteTarget struct {
 	Service string
-	Port    uint16 // of its container
+	Port    uint16 // container port
 }
 
-// Mirror has another service of the app get copies of Percent of 100 requests. What it answers is dropped.
+// Mirror copies Percent percent of requests to another service of the app. Its responses are
+// discarded.
 type Mirror struct {
 	Service string `json:"service"`
-	Port    uint16 `json:"port"` // of its container
+	Port    uint16 `json:"port"` // container port
 	Percent int    `json:"percent"`
 }
 
-// AccessLog says which requests of a route are logged: none when it is Off; else a share Sample, above 0 and up to 1, and all
-// that failed.
+// AccessLog selects the requests of a route to log. Unless Off is set, all failed requests are
+// logged, plus the fraction Sample, in (0, 1], of the rest.
 type AccessLog struct {
 	Off    bool    `json:"off,omitempty"`
 	Sample float64 `json:"sample,omitempty"`
 }
 
-// Others returns the services that the route has to do with beside its own.
+// Others returns the other services that the route refers to.
 func (r *Route) Others() []RouteTarget {
 	var out []RouteTarget
 	if r.Auth != nil && r.Auth.Forward != nil && r.Auth.Forward.Service != "" {

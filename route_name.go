@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// Name tells a route from all others: equal names, equal requests. It is what `holdfast route ls` prints.
+// Name returns the route's identity, as printed by `holdfast route ls`. Routes with the same name
+// match the same requests.
 func (r *Route) Name() string {
 	var b strings.Builder
 	b.WriteString(cmp.Or(strings.ToLower(r.Host), "*"))

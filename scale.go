@@ -1,66 +1,72 @@
 package holdfast
 
-// Scale says how many replicas a service has by its load: never fewer than Min nor more than Max, between them as many as
-// the largest wish of its Signals.
+// Scale configures autoscaling. The replica count is the largest that any of Signals calls for,
+// clamped to Min and Max.
 type Scale struct {
-	Min int `json:"min"` // 0: none while nobody asks
+	Min int `json:"min"` // 0 enables scale to zero
 	Max int `json:"max"`
-	// Signals are what the load is measured by, sorted by Kind; never empty.
+	// Signals are the load metrics, sorted by Kind. There is at least one.
 	Signals []Signal `json:"signals"`
-	// Limit is how many requests and connections a gateway sends one replica at a time; the others wait until it has
-	// answered one, or another replica is ready. 0: as many as come, but while there may be more replicas for them no more
-	// than twice the target in flight; where they belong to one replica's sessions as many as come.
+	// Limit is the maximum number of concurrent requests and connections from one gateway to one
+	// replica. Others queue until one finishes or another replica is ready. Zero means no limit,
+	// except that while the service can still scale up, traffic that is not bound to a replica by a
+	// session is limited to twice the in-flight target.
 	Limit int `json:"limit,omitempty"`
-	// Use is the share of a signal's target that replicas are to be used to on average; what is left takes what comes
-	// between two looks.
+	// Use is the target utilization, as a fraction of a signal's target. The remainder is headroom
+	// for load that arrives between evaluations.
 	Use float64 `json:"use"`
-	// Window is what load is averaged over; what rises above the target within Burst is answered at once.
+	// Window is the period over which load is averaged. Load that exceeds the target over the
+	// shorter Burst period scales up immediately.
 	Window Duration `json:"window"`
 	Burst  Duration `json:"burst"`
-	// Down is for how long fewer replicas must have been enough until some are taken away.
+	// Down is the stabilization period: how long fewer replicas must suffice before scaling down.
 	Down Duration `json:"down"`
-	// Idle is for how long nothing must have been asked until the last replica is taken away, where Min is 0.
+	// Idle is how long the service must have no traffic before it scales to zero, if Min is 0.
 	Idle Duration `json:"idle"`
-	// Hold is for how long at most clients wait for a replica; 0: as the gateways are told.
+	// Hold is the longest that clients wait for a replica. Zero uses the gateway's setting.
 	Hold Duration `json:"hold,omitempty"`
-	// UpRate and DownRate bound one step: at most UpRate times as many replicas, at least 1/DownRate as many.
+	// UpRate and DownRate limit one scaling step to at most UpRate times, and at least 1/DownRate
+	// of, the current count.
 	UpRate   float64 `json:"upRate"`
 	DownRate float64 `json:"downRate"`
-	// Tolerance is by how much the load may differ from what the replicas are for before their number is changed.
+	// Tolerance is the relative difference between load and capacity within which the count does
+	// not change.
 	Tolerance float64         `json:"tolerance"`
 	Schedules []ScaleSchedule `json:"schedules,omitempty"`
-	// Webhook, when not "", is sent a POST when there is no room for wanted replicas.
+	// Webhook, if set, receives a POST when the cluster has no capacity for the desired replicas.
 	Webhook string `json:"webhook,omitempty"`
 }
 
 // SignalKind is what a Signal measures.
 type SignalKind string
 
-// Kinds of signal. Each is a sum over the service's replicas, of which each is to take Target. Of Latency it is the requests
-// a second; how many of them one replica answers within Target is found out.
+// Signal kinds. Each is summed over the service's replicas, and Target is the share of one replica.
+// Latency scales on the request rate instead, and learns the rate that one replica can serve within
+// Target.
 const (
-	InFlight    SignalKind = "in_flight"   // requests, those that wait at a gateway included
-	Rate        SignalKind = "rate"        // requests a second
-	Latency     SignalKind = "latency"     // seconds in which replicas are to begin 95 % of their answers
-	CPU         SignalKind = "cpu"         // share of what is reserved, else of the limit, else of one core
-	Memory      SignalKind = "memory"      // share of the limit, else of what is reserved
-	Connections SignalKind = "connections" // open TCP connections and WebSockets, and flows of UDP
-	Live        SignalKind = "sessions"    // sessions that are alive; of shared ones, keys in the session store
-	External    SignalKind = "external"    // what URL answers
+	InFlight    SignalKind = "in_flight"   // concurrent requests, including those queued at a gateway
+	Rate        SignalKind = "rate"        // requests per second
+	Latency     SignalKind = "latency"     // 95th percentile of the time to start a response, in seconds
+	CPU         SignalKind = "cpu"         // fraction of the reservation, else of the limit, else of one core
+	Memory      SignalKind = "memory"      // fraction of the limit, else of the reservation
+	Connections SignalKind = "connections" // open TCP connections, WebSockets and UDP flows
+	Live        SignalKind = "sessions"    // live sessions; for shared sessions, keys in the session store
+	External    SignalKind = "external"    // a value read from URL
 )
 
 // Signal is one measure of load.
 type Signal struct {
 	Kind   SignalKind `json:"kind"`
-	Target float64    `json:"target"` // for one replica
-	// URL answers a GET with a number (External), or, with Query, is a Prometheus server.
+	Target float64    `json:"target"` // per replica
+	// URL returns the value of an External signal on GET. If Query is set, URL is a Prometheus
+	// server.
 	URL   string `json:"url,omitempty"`
 	Query string `json:"query,omitempty"`
 }
 
-// ScaleSchedule puts other bounds in the place of Min and Max for a time.
+// ScaleSchedule overrides Min and Max during a recurring period.
 type ScaleSchedule struct {
-	Cron     string   `json:"cron"` // its beginning: five fields
+	Cron     string   `json:"cron"` // start of the period; five fields
 	Timezone string   `json:"timezone,omitempty"`
 	For      Duration `json:"for"`
 	Min      *int     `json:"min,omitempty"`

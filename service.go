@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// Service is what is wanted of one service now. Its Spec is that of release Release.
+// Service is the desired state of a service. Its Spec is stored in the release numbered Release.
 type Service struct {
 	App      string `json:"app"`
 	Name     string `json:"name"`
-	Release  int    `json:"release"`           // wanted
-	Stable   int    `json:"stable,omitempty"`  // last release whose rollout completed; where a rollback goes
-	Last     int    `json:"last"`              // highest release number ever given
-	Scale    *int   `json:"scale,omitempty"`   // replicas set by `scale`; nil: the load's or the release's
-	Auto     Auto   `json:"auto,omitzero"`     // for a release with a Scale
+	Release  int    `json:"release"`           // desired release
+	Stable   int    `json:"stable,omitempty"`  // last release whose rollout completed; the rollback target
+	Last     int    `json:"last"`              // highest release number assigned so far
+	Scale    *int   `json:"scale,omitempty"`   // replica count set by `scale`; nil defers to the autoscaler or the release
+	Auto     Auto   `json:"auto,omitzero"`     // used if the release has a Scale
 	Stopped  bool   `json:"stopped,omitempty"` // has no replicas until `start` or the next deployment
-	Stops    int    `json:"stops,omitempty"`   // how often it was stopped
-	Paused   bool   `json:"paused,omitempty"`  // the rollout waits
+	Stops    int    `json:"stops,omitempty"`   // number of times it has been stopped
+	Paused   bool   `json:"paused,omitempty"`  // the rollout is paused
 	Removing bool   `json:"removing,omitempty"`
-	Renewed  int    `json:"renewed,omitempty"` // release that inherits no anonymous volumes from those before it
-	// Grace is for replicas that end because of the last stop, removal or rollout: see Replica.Grace.
+	Renewed  int    `json:"renewed,omitempty"` // release that does not inherit anonymous volumes from earlier ones
+	// Grace applies to replicas stopped by the latest stop, removal or rollout. See Replica.Grace.
 	Grace *Duration `json:"grace,omitempty"`
 	// HostPaths says which nodes have the bind mount sources of its releases, as of the last deployment. Sorted by path.
 	HostPaths []HostPath `json:"hostPaths,omitempty"`
@@ -30,20 +30,23 @@ type Service struct {
 	Run     JobRun                `json:"run"`            // for Job
 }
 
-// Auto is what the autoscaler last decided.
+// AutoscaleStatus is the autoscaler's latest decision.
 type Auto struct {
 	Replicas int       `json:"replicas"`
 	Reason   string    `json:"reason"` // one line
 	Changed  time.Time `json:"changed,omitzero"`
-	// Pace is how many requests a second one replica was found to answer within the target latency; 0: not known.
+	// Pace is the measured requests per second that one replica serves within the target latency,
+	// or 0 if unknown.
 	Pace float64 `json:"pace,omitempty"`
-	// Spare are the replicas that cost least to lose, the cheapest first, as of a decision for fewer.
+	// Spare lists the replicas that are cheapest to stop, cheapest first, as of a decision to scale
+	// down.
 	Spare []string `json:"spare,omitempty"`
 }
 
-// Wanted returns how many replicas of a replicated service there are to be, where spec is the wanted release's: none while it is
-// stopped; else what people set goes first, then what the load asked for, then what spec begins with. A release that is being
-// rolled out has one at least, whatever the load: else it would count as stable without ever having run.
+// DesiredReplicas returns the replica count of a replicated service whose desired release has the
+// given spec. A stopped service has none. Otherwise a manual count takes precedence, then the
+// autoscaler's, then the spec's. An autoscaled service has at least one during a rollout, so that a
+// release cannot become stable without having run.
 func (s *Service) Wanted(spec *Spec) int {
 	switch {
 	case s.Stopped:
@@ -61,7 +64,7 @@ func (s *Service) Wanted(spec *Spec) int {
 	return s.Auto.Replicas
 }
 
-// Phase of a rollout.
+// Phase is the phase of a rollout.
 type Phase string
 
 // Phases. A rollout goes Rolling → Monitoring → Done, or through RollingBack to RolledBack, or to Halted.
@@ -74,42 +77,44 @@ const (
 	Halted      Phase = "halted" // failed with failure_action pause
 )
 
-// Rollout is the way from one release to another.
+// Rollout is the transition from one release to another.
 type Rollout struct {
 	From    int       `json:"from,omitempty"` // 0: first deploy
 	To      int       `json:"to,omitempty"`
 	Phase   Phase     `json:"phase,omitempty"`
-	Reason  string    `json:"reason,omitempty"` // one line: why it failed or is where it is
+	Reason  string    `json:"reason,omitempty"` // one line explaining the phase or the failure
 	Started time.Time `json:"started,omitzero"`
 	Changed time.Time `json:"changed,omitzero"`
 	Failed  int       `json:"failed,omitempty"` // replicas of To that failed
-	// Canary is set while To serves a part of the clients only, until it is promoted or rolled back.
+	// Canary is set while To serves only some clients, until it is promoted or rolled back.
 	Canary *Canary `json:"canary,omitempty"`
 }
 
-// Canary says which clients a new release serves first: those that send Header or Cookie with another value than "never",
-// and of those that send neither Percent of 100 by their address, the same ones each time.
+// Canary selects the clients that a new release serves first. A client that sends Header or Cookie
+// is selected unless the value is "never". Of the others, a stable Percent percent are selected by
+// address.
 type Canary struct {
 	Percent int    `json:"percent,omitempty"`
 	Header  string `json:"header,omitempty"`
 	Cookie  string `json:"cookie,omitempty"`
 }
 
-// Backoff delays replacements of a service whose replicas keep failing, and says why it waits.
+// Backoff delays the replacement of replicas that keep failing, and records why a service is
+// waiting.
 type Backoff struct {
-	Failures int       `json:"failures,omitempty"` // in a row
+	Failures int       `json:"failures,omitempty"` // consecutive
 	Until    time.Time `json:"until,omitzero"`
 	Reason   string    `json:"reason,omitempty"`
-	Since    time.Time `json:"since,omitzero"`   // since when it waits or fails
-	Lost     bool      `json:"lost,omitempty"`   // what it waits for does not come by itself
-	NoRoom   bool      `json:"noRoom,omitempty"` // it waits for a node with room
+	Since    time.Time `json:"since,omitzero"`   // when the waiting or the failures began
+	Lost     bool      `json:"lost,omitempty"`   // the wait will not end without intervention
+	NoRoom   bool      `json:"noRoom,omitempty"` // waiting for a node with capacity
 }
 
 // JobRun is the state of a job's triggers.
 type JobRun struct {
-	Requested int       `json:"requested,omitempty"` // runs asked for by hand since the start
-	Started   int       `json:"started,omitempty"`   // runs started by hand
-	LastFire  time.Time `json:"lastFire,omitzero"`   // last cron fire handled
+	Requested int       `json:"requested,omitempty"` // total manual runs requested
+	Started   int       `json:"started,omitempty"`   // total manual runs started
+	LastFire  time.Time `json:"lastFire,omitzero"`   // last cron time handled
 }
 
 // Release is an immutable version of a service.

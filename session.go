@@ -2,83 +2,94 @@ package holdfast
 
 import "time"
 
-// SessionMode says how a service's sessions are kept.
+// SessionMode selects how a service's sessions are stored and routed.
 type SessionMode string
 
-// Ways to keep sessions.
+// Session modes.
 const (
-	// SharedSessions are kept in the session store, by the service itself: any replica may answer any request.
+	// SharedSessions are stored by the service in the session store. Any replica can serve any
+	// request.
 	SharedSessions SessionMode = "shared"
-	// OwnedSessions have one replica each that answers all requests of it, and keeps what it knows in the session store.
+	// OwnedSessions each have one owner replica, which serves all of the session's requests and
+	// saves its state in the session store.
 	OwnedSessions SessionMode = "owned"
-	// StickySessions go to one replica as long as it is there. What it knows is lost with it.
+	// StickySessions are routed to the same replica for as long as it exists. Their state is lost
+	// with it.
 	StickySessions SessionMode = "sticky"
-	// SealedSessions travel with the client, in a cookie that gateways encrypt for the service.
+	// SealedSessions are stored on the client, in a cookie that gateways encrypt for the service.
 	SealedSessions SessionMode = "sealed"
 )
 
-// Sessions says how a service's sessions are kept.
+// Sessions configures a service's sessions.
 type Sessions struct {
 	Mode SessionMode `json:"mode"`
-	// Env are the names of the variables that tell the service's processes the store's URL, redis://…; SharedSessions have one at
-	// least.
+	// Env names the environment variables that receive the store's redis:// URL. SharedSessions
+	// have at least one.
 	Env []string `json:"env,omitempty"`
-	// Store is the URL of a Redis or Valkey of the user's, in place of the session store; "" is the session store.
+	// Store is the URL of an external Redis or Valkey. If it is "", the built-in session store is
+	// used.
 	Store    string `json:"store,omitempty"`
-	MaxBytes int64  `json:"maxBytes,omitempty"` // of all keys and values, and what they cost; 0: no limit
+	MaxBytes int64  `json:"maxBytes,omitempty"` // for all keys and values, including overhead; 0: no limit
 	MaxKeys  int64  `json:"maxKeys,omitempty"`
 	MaxKey   int64  `json:"maxKey,omitempty"`   // bytes of a key; 0: 65,535
 	MaxValue int64  `json:"maxValue,omitempty"` // bytes of a string; 0: 64 MiB
-	// InMemory acknowledges a write when most of the nodes that keep it have it in memory; false: on disk.
+	// InMemory acknowledges a write once a majority of the keyspace's replicas have it in memory,
+	// instead of on disk.
 	InMemory bool `json:"inMemory,omitempty"`
-	StaleOK  bool `json:"staleOK,omitempty"` // reads need not see what other nodes have acknowledged just now
+	StaleOK  bool `json:"staleOK,omitempty"` // reads may miss writes just acknowledged by other nodes
 
-	// By is where a request names its session; OwnedSessions and StickySessions. SealedSessions travel in its Cookie.
+	// By locates the session ID in a request, for OwnedSessions and StickySessions. SealedSessions
+	// use its Cookie.
 	By SessionName `json:"by,omitzero"`
-	// TTL is for how long a session is kept that nobody uses; OwnedSessions and SealedSessions.
+	// TTL is the idle timeout of OwnedSessions and SealedSessions.
 	TTL Duration `json:"ttl,omitempty"`
-	// HandOver is for how long an owner that is to end may take to save its sessions and release them, before another
-	// replica takes them over; 0: it saves before it answers. OwnedSessions.
+	// HandOver is how long a stopping owner has to save and release its sessions before another
+	// replica takes them over. Zero means that the owner saves before each response. It applies to
+	// OwnedSessions.
 	HandOver Duration `json:"handOver,omitempty"`
-	// Resume keeps clients' WebSockets open while their session changes its owner. OwnedSessions.
+	// Resume keeps clients' WebSockets open when their session changes owner. It applies to
+	// OwnedSessions.
 	Resume bool `json:"resume,omitempty"`
 }
 
-// InStore reports whether the session store of Holdfast's own keeps something for the service.
+// InStore reports whether the service uses the built-in session store.
 func (s *Sessions) InStore() bool {
 	return s != nil && s.Store == "" && (s.Mode == SharedSessions || s.Mode == OwnedSessions)
 }
 
-// NeedSecret reports whether the service, or gateways for it, need a secret of its own: that of its SessionSpace.
+// NeedSecret reports whether the service, or gateways acting for it, need the password of its
+// Keyspace.
 func (s *Sessions) NeedSecret() bool {
 	return s.InStore() || s != nil && (s.Mode == OwnedSessions || s.Mode == SealedSessions)
 }
 
-// SessionName is where a request, or a datagram, names its session. One field is set, two with MadeHere.
+// SessionName locates the session ID in a request or datagram. Exactly one field is set, except
+// that MadeHere accompanies Cookie.
 type SessionName struct {
 	Cookie   string `json:"cookie,omitempty"`
-	MadeHere bool   `json:"madeHere,omitempty"` // who has no Cookie gets one, with a random name
+	MadeHere bool   `json:"madeHere,omitempty"` // the gateway gives clients without Cookie a random session ID
 	Header   string `json:"header,omitempty"`
-	Query    string `json:"query,omitempty"`   // parameter
-	Segment  int    `json:"segment,omitempty"` // of the path, from 1
-	Claim    string `json:"claim,omitempty"`   // of the token that the route has checked
-	Client   bool   `json:"client,omitempty"`  // its address
+	Query    string `json:"query,omitempty"`   // query parameter
+	Segment  int    `json:"segment,omitempty"` // path segment, from 1
+	Claim    string `json:"claim,omitempty"`   // claim of the token that the route verified
+	Client   bool   `json:"client,omitempty"`  // client address
 
-	// Of datagrams, to published ports of UDP.
-	Flow  bool          `json:"flow,omitempty"` // their sender's address and port
-	Token DatagramToken `json:"token,omitzero"` // some of their bytes
+	// For datagrams to published UDP ports.
+	Flow  bool          `json:"flow,omitempty"` // source address and port
+	Token DatagramToken `json:"token,omitzero"` // a byte range of the payload
 }
 
-// DatagramToken is where a datagram has the bytes that name its session. A shorter one names none.
+// DatagramToken is the byte range of a datagram that holds its session ID. A datagram that is too
+// short has no session.
 type DatagramToken struct {
-	At    int `json:"at,omitempty"` // before them
-	Bytes int `json:"bytes"`        // 0: there is no such place
+	At    int `json:"at,omitempty"` // offset
+	Bytes int `json:"bytes"`        // length; 0 means no token
 }
 
-// OfDatagrams reports whether datagrams have sessions, and requests none.
+// OfDatagrams reports whether sessions apply to datagrams instead of requests.
 func (n *SessionName) OfDatagrams() bool { return n.Flow || n.Token.Bytes > 0 }
 
-// In returns the token of a datagram; nil when it has none.
+// In returns the token in datagram, or nil if it has none.
 func (t *DatagramToken) In(datagram []byte) []byte {
 	if t.Bytes == 0 || len(datagram) < t.At+t.Bytes {
 		return nil
@@ -86,32 +97,37 @@ func (t *DatagramToken) In(datagram []byte) []byte {
 	return datagram[t.At:][:t.Bytes]
 }
 
-// SessionSpace is where the session store keeps what one service stores: a key space of its own with a password of its
-// own, which is also what its sessions are sealed with and its replicas known by. It is there from the first deployment of the service with sessions until the service is removed.
+// Keyspace is one service's namespace in the session store. Its password is also used to encrypt
+// sealed sessions and to authenticate the service's replicas. It exists from the service's first
+// deployment with sessions until the service is removed.
 type SessionSpace struct {
 	App      string    `json:"app"`
 	Service  string    `json:"service"`
-	ID       string    `json:"id"` // of this key space and no later one of the service; names its files
+	ID       string    `json:"id"` // differs from any later keyspace of the service; names its files
 	Password string    `json:"password"`
-	InMemory bool      `json:"inMemory,omitempty"` // as Sessions had it when it was made
+	InMemory bool      `json:"inMemory,omitempty"` // Sessions.InMemory at creation
 	Created  time.Time `json:"created"`
 }
 
-// SessionSeats says which replicas keep a SessionSpace. A node whose replica has lost its log, in memory or on disk, takes a new
-// seat. The session stores write it.
+// Incarnations records the Raft replicas of a Keyspace. An incarnation is a replica's Raft ID. A
+// node whose replica has lost its log, in memory or on disk, takes a new one. The session stores
+// write this record.
 type SessionSeats struct {
 	App     string            `json:"app"`
 	Service string            `json:"service"`
-	Space   string            `json:"space"`            // its ID
-	Begun   int               `json:"begun,omitempty"`  // how often it was begun: each time but the first because what was kept was lost
-	Seats   map[string]uint64 `json:"seats,omitempty"`  // by node, the Raft ID of its replica
-	Voters  []uint64          `json:"voters,omitempty"` // the replicas that may have a vote
+	Space   string            `json:"space"`            // keyspace ID
+	Begun   int               `json:"begun,omitempty"`  // times the group was bootstrapped; each after the first follows a loss of data
+	Seats   map[string]uint64 `json:"seats,omitempty"`  // Raft ID of each node's replica
+	Voters  []uint64          `json:"voters,omitempty"` // replicas that may be voters
 
-	// Founder is the replica that began this generation. It tells apart generations that have the same Begun after a restore.
+	// Founder is the replica that bootstrapped this generation. It distinguishes generations that
+	// have the same number after a restore.
 	Founder uint64 `json:"founder,omitempty"`
-	// Sealed says that this generation has lost its quorum for good: its replicas stop, and record in Logs where their logs end.
+	// Sealed means that this generation has permanently lost quorum. Its replicas stop and record
+	// their last log positions in Logs.
 	Sealed bool `json:"sealed,omitempty"`
-	// Logs is by replica. The most advanced one founds the next generation, in which Logs lists the replicas that it supersedes.
+	// Logs is keyed by replica. The most advanced replica bootstraps the next generation, in which
+	// Logs lists the superseded replicas.
 	Logs map[uint64]LogPosition `json:"logs,omitempty"`
 }
 
@@ -121,19 +137,19 @@ type LogPosition struct {
 	Index uint64 `json:"index"`
 }
 
-// URL returns where the service keeps its sessions, for a session store that answers at addr, HOST:PORT.
+// URL returns the keyspace's Redis URL for a session store listening on addr (HOST:PORT).
 func (s *SessionSpace) URL(addr string) string {
 	return "redis://default:" + s.Password + "@" + addr + "/0"
 }
 
-// SessionPort is where the session store answers on each node, at the address that replicas have for their node, and
-// OwnedPort is where a node's gateway answers replicas about the sessions they own.
+// SessionPort is the session store's port on each node, at the address where replicas reach their
+// node. OwnedPort is the port of the gateway's session ownership API for replicas.
 const (
 	SessionPort = 7379
 	OwnedPort   = 7380
 )
 
-// SessionStatus is a key space as one of the nodes that keep it knows it.
+// SessionStatus is the status of a keyspace, as seen by one of the nodes that replicate it.
 type SessionStatus struct {
 	App     string   `json:"app"`
 	Service string   `json:"service"`

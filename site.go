@@ -2,31 +2,31 @@ package holdfast
 
 import "time"
 
-// Static has a service be a folder of files that the gateways serve: its image holds the files, a replica is the node's
-// copy of them, and there is no container.
+// Static makes a service a static site served by the gateways. Its image holds the files, and a
+// replica is a node's copy of them. There is no container.
 type Static struct {
-	Index         []string    `json:"index"`              // names of the file that stands for its directory
-	Cache         []SiteCache `json:"cache,omitempty"`    // the first whose Glob matches counts
-	Fallback      string      `json:"fallback,omitempty"` // file that answers 200 where there is none; "" is NotFound
-	NotFound      string      `json:"notFound,omitempty"` // file that is the body of a 404; "" is a line of text
-	Precompressed bool        `json:"precompressed"`      // x.br, x.zst and x.gz are x, compressed
+	Index         []string    `json:"index"`              // names of directory index files
+	Cache         []SiteCache `json:"cache,omitempty"`    // the first matching Glob applies
+	Fallback      string      `json:"fallback,omitempty"` // file served with 200 for missing paths; if "", NotFound applies
+	NotFound      string      `json:"notFound,omitempty"` // file served as the body of a 404; if "", a line of text
+	Precompressed bool        `json:"precompressed"`      // serve x.br, x.zst and x.gz as encodings of x
 }
 
-// SiteCache says how long clients may keep files without asking again.
+// SiteCache sets how long clients may cache files without revalidating.
 type SiteCache struct {
-	Glob      string   `json:"glob"` // of the path from the site's root, or, without a slash, of the name; ** is any depth
+	Glob      string   `json:"glob"` // matches the path from the site root, or the base name if it has no slash; ** is any depth
 	MaxAge    Duration `json:"maxAge,omitempty"`
-	Immutable bool     `json:"immutable,omitempty"` // never asked for again; MaxAge is a year if not given
+	Immutable bool     `json:"immutable,omitempty"` // never revalidated; MaxAge defaults to a year
 }
 
-// SiteSource is a folder to make a site's image of.
+// SiteSource builds a static site's image from a directory.
 type SiteSource struct {
 	Dir string `json:"dir"` // absolute
 }
 
-// Where the image of a site has what.
+// Paths in the image of a static site.
 const (
-	SiteFiles    = "files"     // the folder
+	SiteFiles    = "files"     // directory with the site's files
 	SiteManifest = "site.json" // a Site
 )
 
@@ -37,7 +37,7 @@ type Site struct {
 
 // SiteFile is one file of a Site.
 type SiteFile struct {
-	Path     string    `json:"path"` // from the folder, with slashes, clean
+	Path     string    `json:"path"` // clean, slash-separated, relative to SiteFiles
 	Size     int64     `json:"size"`
 	Digest   string    `json:"digest"`   // SHA-256 of the content, in hex
 	Modified time.Time `json:"modified"` // whole seconds

@@ -2,47 +2,49 @@ package holdfast
 
 import "net/netip"
 
-// Kind says whether a service keeps its clients' context between requests.
+// Kind says whether a service is stateless or keeps state between requests.
 type Kind string
 
-// The two kinds of server.
+// Service kinds.
 const (
 	Stateless Kind = "stateless"
 	Stateful  Kind = "stateful"
 )
 
-// Mode says how many replicas a service has and whether they are meant to end.
+// Mode determines how many replicas a service has and whether they run to completion.
 type Mode string
 
 // Modes of a service.
 const (
-	Replicated Mode = "replicated" // Spec.Replicas of it, kept running
-	Global     Mode = "global"     // one per node, kept running
-	Job        Mode = "job"        // runs to its end when triggered; see Spec.Triggers
+	Replicated Mode = "replicated" // Spec.Replicas long-running replicas
+	Global     Mode = "global"     // one long-running replica per node
+	Job        Mode = "job"        // runs to completion when triggered; see Spec.Triggers
 )
 
-// Spec is one service of an app, fully resolved: everything that a node needs to run it, and nothing that depends on a
-// node. A Release keeps a Spec unchanged for ever. The zero value of each field means "not asked for"; defaults are
-// filled in when the Compose file is loaded, so that `holdfast config --explain` shows them.
+// Spec is the fully resolved configuration of a service: everything that a node needs to run it,
+// and nothing specific to a node. The Spec of a Release never changes. A zero field means "not
+// set". Defaults are filled in when the Compose file is loaded, so that `holdfast config --explain`
+// shows them.
 type Spec struct {
 	Name       string `json:"name"`
 	Kind       Kind   `json:"kind"`
 	KindReason string `json:"kindReason"` // why: "declared", "mounts volume data", …
 	Mode       Mode   `json:"mode"`
 	Replicas   int    `json:"replicas"`        // for Replicated
-	Scale      *Scale `json:"scale,omitempty"` // for Replicated; nil: Replicas, whatever the load
+	Scale      *Scale `json:"scale,omitempty"` // for Replicated; nil disables autoscaling
 
 	Image      string   `json:"image"`                // reference; pinned to a digest at deploy
-	Static     *Static  `json:"static,omitempty"`     // nil: the image is a container's
+	Static     *Static  `json:"static,omitempty"`     // nil for a container service
 	PullPolicy string   `json:"pullPolicy,omitempty"` // always, missing, never, daily, weekly, every_<duration>
-	Runtime    string   `json:"runtime,omitempty"`    // "" is our own; runc, crun
+	Runtime    string   `json:"runtime,omitempty"`    // "" (native), runc or crun
 	Isolation  string   `json:"isolation,omitempty"`  // "" or "container"
 	Process    Process  `json:"process"`
 	Security   Security `json:"security"`
 
 	Resources Resources `json:"resources"`
 	Mounts    []Mount   `json:"mounts,omitempty"`
-	// ImageVolumes are where the image asks for a volume. They follow from Image, and are no part of a release's digest.
+	// ImageVolumes are the image's VOLUME paths. They derive from Image and are excluded from a
+	// release's digest.
 	ImageVolumes []string     `json:"imageVolumes,omitempty"`
 	Files        []FileMount  `json:"files,omitempty"` // secrets and configs
 	Networks     []Attachment `json:"networks,omitempty"`
@@ -50,19 +52,21 @@ type Spec struct {
 	ExtraHosts   []string     `json:"extraHosts,omitempty"`  // "name=ip"
 	DNS          DNS          `json:"dns"`
 	Hostname     string       `json:"hostname,omitempty"`
-	// ContainerName is what people call the one replica. It is among the aliases, and by those alone a part of a release's digest.
+	// ContainerName is the user-facing name of the only replica. It is also a network alias, and
+	// affects a release's digest only as such.
 	ContainerName string `json:"containerName,omitempty"`
 	Domainname    string `json:"domainname,omitempty"`
 	EndpointMode  string `json:"endpointMode,omitempty"` // vip (default) or dnsrr
 	Ports         []Port `json:"ports,omitempty"`
-	// ClientConnections is how many connections and flows a client may have, at each gateway, to the service's published ports that
-	// are not HTTP; 0: no bound.
+	// ClientConnections limits each client's connections and flows, per gateway, to the service's
+	// published non-HTTP ports. Zero means no limit.
 	ClientConnections int `json:"clientConnections,omitempty"`
-	// ProxyProtocol is the version, v1 or v2, of the header that the gateway begins relayed TCP connections with; "": none.
+	// ProxyProtocol is the version of the PROXY header that the gateway sends on relayed TCP
+	// connections: v1, v2, or "" for none.
 	ProxyProtocol string            `json:"proxyProtocol,omitempty"`
 	Expose        []string          `json:"expose,omitempty"`
 	Routes        []Route           `json:"routes,omitempty"`
-	Sessions      *Sessions         `json:"sessions,omitempty"` // nil: none are kept for it
+	Sessions      *Sessions         `json:"sessions,omitempty"` // nil if the service has no managed sessions
 	Health        Health            `json:"health"`
 	Hooks         Hooks             `json:"hooks"`
 	DependsOn     []Dependency      `json:"dependsOn,omitempty"` // sorted by service
@@ -72,14 +76,14 @@ type Spec struct {
 	Placement     Placement         `json:"placement"`
 	Logging       Logging           `json:"logging"`
 	Triggers      []Trigger         `json:"triggers,omitempty"` // for Job
-	OneOff        *OneOff           `json:"oneOff,omitempty"`   // for Job; nil: the Compose file has it
+	OneOff        *OneOff           `json:"oneOff,omitempty"`   // for Job; nil if the Compose file defines the service
 	Labels        map[string]string `json:"labels,omitempty"`   // of the container
 	DeployLabels  map[string]string `json:"deployLabels,omitempty"`
 	Annotations   map[string]string `json:"annotations,omitempty"`
 }
 
-// Process is what runs in the container. Nil Entrypoint and Command mean the image's; empty ones are empty. An
-// Entrypoint of its own drops the image's command, as in Docker.
+// Process is the container's main process. A nil Entrypoint or Command uses the image's, and an
+// empty one clears it. As in Docker, setting Entrypoint discards the image's command.
 type Process struct {
 	Entrypoint  []string `json:"entrypoint"`
 	Command     []string `json:"command"`
@@ -96,15 +100,16 @@ type Process struct {
 	OOMScoreAdj int      `json:"oomScoreAdj,omitempty"`
 }
 
-// Security is what the container may do. The zero value is Docker's default, capabilities, seccomp and AppArmor profiles and masked
-// paths, in an own user namespace where the kernel allows.
+// Security holds a container's privileges. The zero value gives Docker's default capabilities,
+// seccomp and AppArmor profiles and masked paths, in a private user namespace if the kernel allows
+// it.
 type Security struct {
 	Privileged       bool              `json:"privileged,omitempty"`
 	CapAdd           []string          `json:"capAdd,omitempty"`
 	CapDrop          []string          `json:"capDrop,omitempty"`
-	NoNewPrivileges  bool              `json:"noNewPrivileges,omitempty"` // set-user-ID programs give nothing
+	NoNewPrivileges  bool              `json:"noNewPrivileges,omitempty"` // set-user-ID programs gain no privileges
 	Seccomp          string            `json:"seccomp,omitempty"`         // "", unconfined, or a profile's JSON
-	AppArmor         string            `json:"appArmor,omitempty"`        // "", unconfined, or a profile that the node has
+	AppArmor         string            `json:"appArmor,omitempty"`        // "", unconfined, or a profile loaded on the node
 	UnmaskPaths      bool              `json:"unmaskPaths,omitempty"`     // security_opt systempaths=unconfined
 	ReadOnly         bool              `json:"readOnly,omitempty"`
 	UserNS           string            `json:"userns,omitempty"` // "" or host
@@ -133,7 +138,8 @@ type Device struct {
 	Permissions string `json:"permissions"` // of r, w, m
 }
 
-// Resources are limits (enforced) and reservations (counted when placing). 0 is none.
+// Resources holds limits, which are enforced, and reservations, which are used for placement. Zero
+// means none.
 type Resources struct {
 	CPUs             float64 `json:"cpus,omitempty"` // cores
 	CPUShares        int64   `json:"cpuShares,omitempty"`
@@ -166,16 +172,16 @@ type Mount struct {
 	ReadOnly    bool   `json:"readOnly,omitempty"`
 	Propagation string `json:"propagation,omitempty"` // bind
 	Recursive   bool   `json:"recursive,omitempty"`   // bind: include submounts
-	WriteBelow  bool   `json:"writeBelow,omitempty"`  // bind, read-only: submounts are not
-	CreateHost  bool   `json:"createHost,omitempty"`  // bind: make a missing source
+	WriteBelow  bool   `json:"writeBelow,omitempty"`  // bind, read-only: submounts stay writable
+	CreateHost  bool   `json:"createHost,omitempty"`  // bind: create a missing source
 	Shared      bool   `json:"shared,omitempty"`      // bind: the source is the same storage on every node
-	NoCopy      bool   `json:"noCopy,omitempty"`      // volume: do not fill an empty one from the image
+	NoCopy      bool   `json:"noCopy,omitempty"`      // volume: do not populate an empty volume from the image
 	Subpath     string `json:"subpath,omitempty"`     // volume, image
 	SizeBytes   int64  `json:"sizeBytes,omitempty"`   // tmpfs
 	FileMode    uint32 `json:"fileMode,omitempty"`    // tmpfs
 	UID         int    `json:"uid,omitempty"`         // tmpfs
 	GID         int    `json:"gid,omitempty"`         // tmpfs
-	Exec        bool   `json:"exec,omitempty"`        // tmpfs: programs in it may be run
+	Exec        bool   `json:"exec,omitempty"`        // tmpfs: allow executing programs
 }
 
 // FileMount puts a File at a path in the container.
@@ -189,7 +195,7 @@ type FileMount struct {
 	Mode   uint32 `json:"mode"` // permission bits
 }
 
-// Attachment puts a service on a network.
+// Attachment connects a service to a network.
 type Attachment struct {
 	Network  string     `json:"network"` // key in App.Networks
 	Aliases  []string   `json:"aliases,omitempty"`
@@ -197,7 +203,7 @@ type Attachment struct {
 	Priority int        `json:"priority,omitempty"`
 }
 
-// DNS is the resolver configuration of a container beside the built-in server.
+// DNS is a container's resolver configuration, in addition to the built-in server.
 type DNS struct {
 	Servers []string `json:"servers,omitempty"`
 	Search  []string `json:"search,omitempty"`
@@ -209,36 +215,37 @@ type Port struct {
 	Name      string `json:"name,omitempty"`
 	Target    uint16 `json:"target"`
 	Published uint16 `json:"published"`       // 0: chosen at deploy
-	First     uint16 `json:"first,omitempty"` // of the ports that Published is chosen from; 0: of any that are left for it
+	First     uint16 `json:"first,omitempty"` // First to Last is the range to choose Published from; 0: the default range
 	Last      uint16 `json:"last,omitempty"`
 	HostIP    string `json:"hostIP,omitempty"`
 	Protocol  string `json:"protocol"` // tcp, udp
 	Mode      string `json:"mode"`     // ingress: through the gateway; host: kernel DNAT on the replica's node
-	// AppProtocol is Compose's app_protocol: "http" makes the gateway balance, hold and retry single requests on an
-	// ingress port; "" does so when a Route goes to Target; anything else is relayed as bytes.
+	// AppProtocol is Compose's app_protocol. With "http", the gateway balances, queues and retries
+	// individual requests on an ingress port. "" means the same if a Route points at Target.
+	// Anything else is relayed as bytes.
 	AppProtocol string `json:"appProtocol,omitempty"`
 }
 
-// Health is how a service is judged.
+// Health holds a service's health checks.
 type Health struct {
-	Readiness *Probe `json:"readiness,omitempty"` // may it get requests; also gates rollouts
-	Liveness  *Probe `json:"liveness,omitempty"`  // is it to be replaced; Compose's healthcheck is both
-	Disabled  bool   `json:"disabled,omitempty"`  // nor is the image's own health check used
+	Readiness *Probe `json:"readiness,omitempty"` // gates traffic and rollouts
+	Liveness  *Probe `json:"liveness,omitempty"`  // triggers replacement; Compose's healthcheck sets both probes
+	Disabled  bool   `json:"disabled,omitempty"`  // also disables the image's health check
 }
 
-// Probe is one way to ask a replica how it is. Exactly one of HTTP, TCP and Exec is set.
+// Probe is a health check. Exactly one of HTTP, TCP and Exec is set.
 type Probe struct {
 	HTTP          *HTTPProbe `json:"http,omitempty"`
 	TCP           uint16     `json:"tcp,omitempty"`  // port
 	Exec          []string   `json:"exec,omitempty"` // argv; exit 0 is healthy
 	Interval      Duration   `json:"interval"`
 	Timeout       Duration   `json:"timeout"`
-	Retries       int        `json:"retries"`     // failures in a row until unhealthy
-	StartPeriod   Duration   `json:"startPeriod"` // failures in it do not count
+	Retries       int        `json:"retries"`     // consecutive failures until unhealthy
+	StartPeriod   Duration   `json:"startPeriod"` // failures during this period do not count
 	StartInterval Duration   `json:"startInterval"`
 }
 
-// HTTPProbe is healthy when a GET answers 200 to 399.
+// HTTPProbe passes if a GET returns a status from 200 to 399.
 type HTTPProbe struct {
 	Port uint16 `json:"port"`
 	Path string `json:"path"`
@@ -271,8 +278,8 @@ type Dependency struct {
 	Optional  bool   `json:"optional,omitempty"`
 }
 
-// Restart says what happens after a replica ended. The back-off between replacements doubles from Delay to MaxDelay
-// while replicas keep failing young, and is reset by one that stays up for Window.
+// Restart is the policy for replacing replicas that exit. The backoff doubles from Delay to
+// MaxDelay while replicas keep failing. It resets once a replica stays up for Window.
 type Restart struct {
 	Condition   string   `json:"condition"` // any, on-failure, none
 	Delay       Duration `json:"delay"`
@@ -281,7 +288,7 @@ type Restart struct {
 	Window      Duration `json:"window"`
 }
 
-// Update says how replicas of one release give way to those of the next, or, as Spec.Rollback, back.
+// Update configures a rolling update or, as Spec.Rollback, a rollback.
 type Update struct {
 	Order           string   `json:"order"`       // start-first, stop-first
 	Parallelism     int      `json:"parallelism"` // 0 all at once
@@ -290,19 +297,19 @@ type Update struct {
 	FailureAction   string   `json:"failureAction"`    // rollback (default), pause, continue
 	MaxFailureRatio float64  `json:"maxFailureRatio"`  // of replicas, 0 to 1
 	Deadline        Duration `json:"deadline"`         // a new replica not ready by then has failed
-	Canary          *Canary  `json:"canary,omitempty"` // a new release waits with a part of the clients; nil: it does not
+	Canary          *Canary  `json:"canary,omitempty"` // if set, a new release serves only some clients until it is promoted
 }
 
-// Placement narrows where replicas may run.
+// Placement restricts where replicas may run.
 type Placement struct {
 	Constraints []string `json:"constraints,omitempty"` // "node.labels.disk == ssd"
 	Spread      []string `json:"spread,omitempty"`      // node labels to spread over, in order
 	MaxPerNode  int      `json:"maxPerNode,omitempty"`
 }
 
-// Logging bounds what is kept of a replica's output.
+// Logging limits how much of a replica's output is retained.
 type Logging struct {
-	Driver   string `json:"driver,omitempty"` // "", json-file, local: kept; none: not kept
+	Driver   string `json:"driver,omitempty"` // "", json-file and local retain output; none discards it
 	MaxBytes int64  `json:"maxBytes,omitempty"`
 	MaxFiles int    `json:"maxFiles,omitempty"`
 }
@@ -315,15 +322,16 @@ type Trigger struct {
 	MissedFires string `json:"missedFires,omitempty"` // one, skip
 }
 
-// OneOff is a job that `holdfast run` made of a service, to run one command in what that service's replicas have.
+// OneOff marks a job created by `holdfast run`, which runs one command with the configuration of a
+// service.
 type OneOff struct {
-	Of     string `json:"of"`               // the service
-	Hold   bool   `json:"hold,omitempty"`   // the command waits for an exec without one, which gives it its streams
-	Remove bool   `json:"remove,omitempty"` // forgotten some time after its end
+	Of     string `json:"of"`               // the service that it was created from
+	Hold   bool   `json:"hold,omitempty"`   // the command waits for an exec with no command, which attaches its streams
+	Remove bool   `json:"remove,omitempty"` // deleted some time after it finishes
 }
 
-// ImageRefs points at the reference of each image that the service needs: its own, those of its pre-start hooks and of
-// its image mounts.
+// ImageRefs returns pointers to all image references in the spec: the service's own, and those of
+// its pre-start hooks and image mounts.
 func (s *Spec) ImageRefs() []*string {
 	refs := []*string{&s.Image}
 	for i := range s.Hooks.PreStart {

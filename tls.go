@@ -5,31 +5,32 @@ import "time"
 // CertSource says where the certificate of a route's host comes from.
 type CertSource string
 
-// Sources of certificates. A route whose host has none is served in clear text only.
+// Certificate sources. A route without one is served over plain HTTP only.
 const (
 	CertAuto  CertSource = "auto"  // an ACME certificate authority, such as Let's Encrypt
-	CertLocal CertSource = "local" // the cluster's own authority, for development
-	CertFiles CertSource = "files" // a certificate and key of the app's secrets
+	CertLocal CertSource = "local" // the cluster's own CA, for development
+	CertFiles CertSource = "files" // a certificate and key from the app's secrets
 )
 
-// TLS is how a route's host is served over HTTPS. Clients of it that come in clear text are sent there.
+// TLS configures HTTPS for a route's host. Plain HTTP requests are redirected to HTTPS.
 type TLS struct {
 	From CertSource `json:"from"`
 	Cert FileRef    `json:"cert,omitzero"`  // for CertFiles: PEM, the leaf first
 	Key  FileRef    `json:"key,omitzero"`   // for CertFiles: PEM
-	HSTS Duration   `json:"hsts,omitempty"` // how long clients are told to use HTTPS only; 0 says nothing
+	HSTS Duration   `json:"hsts,omitempty"` // Strict-Transport-Security max-age; 0 omits the header
 }
 
-// FileRef names a File of the route's app that gateways read. Its Name starts with GatewayFilePrefix.
+// FileRef refers to a File of the route's app that gateways read. Its Name starts with GatewayFile.
 type FileRef struct {
 	Name   string `json:"name"`
 	Digest string `json:"digest"`
 }
 
-// Sealed is a value that the gateways of the cluster share and others must not read: certificates' keys, accounts.
+// Sealed is an encrypted value that only the cluster's gateways can read, such as a certificate key
+// or an ACME account.
 type Sealed struct {
-	Key      string    `json:"key"`  // name of the key that seals it
+	Key      string    `json:"key"`  // name of the encryption key
 	Name     string    `json:"name"` // path-like
 	Modified time.Time `json:"modified"`
-	Data     []byte    `json:"data"` // encrypted and authenticated, Name included
+	Data     []byte    `json:"data"` // encrypted; the authentication also covers Name
 }

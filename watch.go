@@ -1,12 +1,13 @@
 package holdfast
 
-// WatchRule says what `holdfast watch` does for a service when files of the user's change: an item of Compose's develop.watch.
+// WatchRule is an item of Compose's develop.watch. It tells `holdfast watch` what to do for a
+// service when local files change.
 type WatchRule struct {
-	Path        string   `json:"path"`              // absolute: a file, or a directory with all that is in it
+	Path        string   `json:"path"`              // absolute; a file or a directory tree
 	Action      string   `json:"action"`            // sync, rebuild, restart, sync+restart, sync+exec
-	Target      string   `json:"target,omitempty"`  // of sync: where Path is in the container
-	Include     []string `json:"include,omitempty"` // patterns of what counts in Path, as in a .dockerignore; none: all
-	Ignore      []string `json:"ignore,omitempty"`  // patterns of what does not
+	Target      string   `json:"target,omitempty"`  // for sync: the location of Path in the container
+	Include     []string `json:"include,omitempty"` // .dockerignore-style patterns to watch in Path; empty means all
+	Ignore      []string `json:"ignore,omitempty"`  // patterns to exclude
 	InitialSync bool     `json:"initialSync,omitempty"`
-	Exec        *Hook    `json:"exec,omitempty"` // of sync+exec
+	Exec        *Hook    `json:"exec,omitempty"` // for sync+exec
 }

@@ -1,6 +1,7 @@
-// Package control is the leader's loop: it watches the state, plans and applies. Everything it knows is in the store, so
-// it may die at any point; another, or its own next life, goes on from there. May import the root package, pause, store, plan and
-// scale.
+// Package control runs the leader's reconcile loop: it watches the state, plans, and applies the
+// actions. All of its state is in the store, so it may crash at any point and the next leader
+// continues from there. It may import the root package, internal/store, internal/plan with its
+// subpackages, and the helpers in internal/sys.
 package control
 
 import (
@@ -18,39 +19,40 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// office is what the leader of the cluster holds.
-const office = "control"
+// electionKey names the leader election.
+const electionKey = "control"
 
-// chunk is about how many keys one transaction writes, so that nodes can begin with the first of many replicas while the
-// others are still being written.
+// chunk is the approximate number of keys per transaction. It lets nodes start the first of many
+// replicas while the rest are still being written.
 const chunk = 256
 
-// Config is what Run needs.
+// Config configures Run.
 type Config struct {
 	Store *store.Store
-	// Holder is this process's name in the cluster, for people to see.
+	// Holder is this process's display name in the election.
 	Holder string
-	// Loads is what services with a Scale are scaled by. Default: none is scaled.
+	// Loads supplies the metrics for autoscaling. If it is nil, autoscaling is off.
 	Loads Loads
-	// Reasons, when not nil, gets why those have the replicas that they have.
+	// Reasons, if not nil, receives the autoscaler's current reason for each service.
 	Reasons *Reasons
-	// Leads reports whether this process should lead now, and returns a channel that is closed when that may have
-	// changed. Default: whoever takes the office first leads, for as long as its lease lives.
+	// Leads reports whether this process should lead now, and returns a channel that is closed when
+	// that may have changed. By default, the first process to win the election leads until its
+	// lease expires.
 	Leads func() (leads bool, changed <-chan struct{})
-	// Log gets each action and each trouble. Default: none.
+	// Log receives each action and error. Default: none.
 	Log *slog.Logger
-	// Now is the time that decisions are made at. Default: time.Now.
+	// Now is the clock for decisions. Default: time.Now.
 	Now func() time.Time
-	// Seed makes the IDs of replicas repeatable. 0: random ones.
+	// Seed makes replica IDs reproducible. Zero means random.
 	Seed uint64
-	// TTL is how long after this process died another may lead. Default: 5 s.
+	// TTL is how long after this process dies another may lead. Default: 5 s.
 	TTL time.Duration
-	// Resync is after how long without any change the state is planned anyway. Default: 1 min.
+	// Resync is the longest time between plans when nothing changes. Default: 1 min.
 	Resync time.Duration
 }
 
-// Run waits until this process leads the cluster, and then keeps the cluster as it is wanted, until ctx ends; then it
-// gives the lead back and returns nil. It returns an error only when the Config is wrong.
+// Run waits to become the leader and then reconciles the cluster until ctx is done. It then resigns
+// and returns nil. It returns an error only if cfg is invalid.
 func Run(ctx context.Context, cfg Config) error {
 	if cfg.Store == nil {
 		return errors.New("control: no store")
@@ -65,7 +67,7 @@ func Run(ctx context.Context, cfg Config) error {
 	for ctx.Err() == nil {
 		if err := c.term(ctx); err != nil && ctx.Err() == nil {
 			c.Log.Warn("lead the cluster", slog.Any("err", err))
-			c.rest(ctx)
+			c.backoff(ctx)
 		}
 	}
 	return nil
@@ -75,18 +77,18 @@ type controller struct {
 	Config
 	random  *rand.Rand
 	planner plan.Planner
-	delay   time.Duration // before the next try after an error
+	delay   time.Duration // current backoff after errors
 }
 
-// term waits for the office and leads for as long as it is held.
+// term waits to become the leader, and leads until leadership is lost.
 func (c *controller) term(ctx context.Context) error {
-	l, changed, err := c.office(ctx)
+	l, changed, err := c.campaign(ctx)
 	if err != nil {
 		return err
 	}
 	c.Log.Info("leads the cluster")
 	defer c.resign(ctx, l)
-	defer func() { c.planner = plan.Planner{} }() // which holds on to all that changes after its last plan
+	defer func() { c.planner = plan.Planner{} }() // an idle Planner retains all later changes
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go c.follow(ctx, changed, cancel)
@@ -109,16 +111,16 @@ func (c *controller) term(ctx context.Context) error {
 	return c.lead(ctx, l)
 }
 
-// office waits until it is this process's and takes it.
-func (c *controller) office(ctx context.Context) (*store.Leadership, <-chan struct{}, error) {
+// campaign blocks until this process is the leader.
+func (c *controller) campaign(ctx context.Context) (*store.Leadership, <-chan struct{}, error) {
 	if c.Leads == nil {
-		l, err := c.Store.Campaign(ctx, office, c.Holder, c.TTL)
+		l, err := c.Store.Campaign(ctx, electionKey, c.Holder, c.TTL)
 		return l, nil, err
 	}
 	for {
 		leads, changed := c.Leads()
 		if leads {
-			l, err := c.Store.Claim(ctx, office, c.Holder)
+			l, err := c.Store.Claim(ctx, electionKey, c.Holder)
 			return l, changed, err
 		}
 		select {
@@ -129,7 +131,8 @@ func (c *controller) office(ctx context.Context) (*store.Leadership, <-chan stru
 	}
 }
 
-// follow ends the term when Leads says that another should lead. Until then another's claim ends it, too.
+// follow ends the term when Leads reports that another process should lead. Another process's claim
+// also ends it.
 func (c *controller) follow(ctx context.Context, changed <-chan struct{}, end context.CancelCauseFunc) {
 	for changed != nil {
 		select {
@@ -151,11 +154,11 @@ func (c *controller) resign(ctx context.Context, l *store.Leadership) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	if err := l.Resign(ctx); err != nil {
-		c.Log.Warn("resign", slog.Any("err", err)) // it runs out by itself
+		c.Log.Warn("resign", slog.Any("err", err)) // the leadership expires anyway
 	}
 }
 
-// lead plans and applies until the office is lost or ctx ends.
+// lead plans and applies until leadership is lost or ctx is done.
 func (c *controller) lead(ctx context.Context, l *store.Leadership) error {
 	for {
 		seen, next, err := c.step(ctx, l)
@@ -166,7 +169,7 @@ func (c *controller) lead(ctx context.Context, l *store.Leadership) error {
 			return err
 		case err != nil:
 			c.Log.Warn("apply the plan", slog.Any("err", err))
-			c.rest(ctx)
+			c.backoff(ctx)
 			continue
 		}
 		c.delay = 0
@@ -176,8 +179,8 @@ func (c *controller) lead(ctx context.Context, l *store.Leadership) error {
 	}
 }
 
-// step plans on the newest state and applies what one transaction takes. It returns the revision that the plan has seen
-// and when to plan again at the latest.
+// step plans on the latest state and applies as many actions as fit in one transaction. It returns
+// the revision that it planned on and the deadline for the next plan.
 func (c *controller) step(ctx context.Context, l *store.Leadership) (seen int64, next time.Time, err error) {
 	var applied []plan.Action
 	err = c.Store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -201,7 +204,7 @@ func (c *controller) step(ctx context.Context, l *store.Leadership) (seen int64,
 	return seen, next, nil
 }
 
-// first returns as many actions as one transaction takes, at least one.
+// first returns as many actions as fit in one transaction, and at least one.
 func first(actions []plan.Action) []plan.Action {
 	size := 0
 	for i, a := range actions {
@@ -220,7 +223,7 @@ func (c *controller) log(a plan.Action) {
 	c.Log.Log(context.Background(), level, a.Text, slog.String("why", a.Reason))
 }
 
-// wait returns when the state has changed since revision seen, when next has come, or after Resync.
+// wait blocks until the state changes after revision seen, next arrives, or Resync elapses.
 func (c *controller) wait(ctx context.Context, seen int64, next time.Time) error {
 	d := c.Resync
 	if !next.IsZero() {
@@ -240,8 +243,8 @@ func (c *controller) wait(ctx context.Context, seen int64, next time.Time) error
 	return nil
 }
 
-// rest waits a little longer after each error in a row.
-func (c *controller) rest(ctx context.Context) {
+// backoff sleeps, longer after each consecutive error.
+func (c *controller) backoff(ctx context.Context) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	c.delay = min(max(2*c.delay, shortest), longest)
 	t := time.NewTimer(c.delay)

@@ -10,5 +10,5 @@ import (
 func Ask(ctx context.Context, s *store.Store, app, url, query string) (float64, error) {
 	client := clientOf(s, app)
 	defer client.CloseIdleConnections()
-	return ask(ctx, client, outsideKey{app, url, query})
+	return fetch(ctx, client, metricKey{app, url, query})
 }

@@ -6,14 +6,15 @@ import (
 	"sync"
 )
 
-// Reasons are why services have as many replicas as they have by their load, as this process finds now. It has none while it does
-// not lead. The zero Reasons are ready for use, by several goroutines.
+// Reasons holds the autoscaler's current reason for each service's replica count. It is empty
+// unless this process is the leader. The zero value is ready to use, and it is safe for concurrent
+// use.
 type Reasons struct {
 	mu sync.Mutex
 	of map[string]string // by app/service
 }
 
-// All yields the reason of each service, by app/service, in no order.
+// All yields each service's reason, keyed by app/service, in unspecified order.
 func (r *Reasons) All() iter.Seq2[string, string] {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -16,50 +16,52 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Loads tells what services are asked for.
+// Loads is the source of the nodes' load reports.
 type Loads interface {
-	// WatchLoad yields what a node measured, about twice a second and at once when something waits there, until ctx ends
-	// or yield returns false. It returns why it could not go on.
+	// WatchLoad yields a node's measurements about twice per second, and immediately when requests
+	// queue there, until ctx is done or yield returns false. It returns the error that ended the
+	// watch.
 	WatchLoad(ctx context.Context, node string, yield func([]holdfast.Load) bool) error
 }
 
-// scaler gives services with a Scale as many replicas as their load asks for, while this process leads the cluster. What
-// it measured is its own: a new leader begins anew, and takes nothing away until it has measured for long enough.
+// scaler runs the autoscaler while this process is the leader. Its measurements are only in memory,
+// so a new leader does not scale down until it has measured for long enough.
 type scaler struct {
 	store    *store.Store
 	loads    Loads
 	reasons  *Reasons
 	log      *slog.Logger
 	now      func() time.Time
-	outside  outside
+	external externalMetrics
 	services map[string]*scaled // by app/service
 }
 
-// scaled is what the scaler knows of one service.
+// scaled is the scaler's state for one service.
 type scaled struct {
 	app, service string
 	policy       *holdfast.Scale
 	spec         *holdfast.Spec
-	current      int // replicas there are to be
+	current      int // desired replicas
 	ready        int
 	history      *autoscale.History
-	nodes        map[string]told
-	short        alarm // there are too few for want of room
-	unmeasured   alarm // a signal is not known
+	nodes        map[string]loadReport
+	short        alarm // too few replicas for lack of capacity
+	unmeasured   alarm // a signal is unavailable
 }
 
-// told is what one node last told of a service.
-type told struct {
+// loadReport is one node's latest report on a service.
+type loadReport struct {
 	at    time.Time
 	load  holdfast.Load
 	rates rates
 }
 
-// rates are what a node counted, a second.
+// rates are a node's counters, per second.
 type rates struct{ requests, answers, slow float64 }
 
-// next returns the rates after r, of what a node told now. It tells at once when something waits: what it counted in less than a
-// tick is filled up to one with what was before, or a few requests that came together would count as thousands a second.
+// next returns the rates that follow r, given a new report. A node reports early when requests
+// queue, so an interval shorter than a tick is padded with the previous rates. Otherwise a few
+// simultaneous requests would count as thousands per second.
 func (r rates) next(l *holdfast.Load) rates {
 	if l.Seconds <= 0 {
 		return rates{}
@@ -69,10 +71,10 @@ func (r rates) next(l *holdfast.Load) rates {
 	return rates{rate(l.Requests, r.requests), rate(l.Answers, r.answers), rate(l.Slow, r.slow)}
 }
 
-// staleAfter is when what a node told counts no more.
+// staleAfter is the age at which a node's report is ignored.
 const staleAfter = 3 * time.Second
 
-// nodeLoads is what one node told.
+// nodeLoads is one batch of reports from a node.
 type nodeLoads struct {
 	node  string
 	loads []holdfast.Load
@@ -84,8 +86,8 @@ func (s *scaler) run(ctx context.Context, l *store.Leadership) {
 	go s.listen(ctx, batches)
 	tick := time.NewTicker(autoscale.Tick)
 	defer tick.Stop()
-	s.outside.store = s.store
-	defer s.outside.close()
+	s.external.store = s.store
+	defer s.external.close()
 	defer s.reasons.forget(func(string) bool { return true })
 	for {
 		var urgent []*scaled
@@ -93,14 +95,14 @@ func (s *scaler) run(ctx context.Context, l *store.Leadership) {
 		case <-ctx.Done():
 			return
 		case b := <-batches:
-			if urgent = s.take(b); len(urgent) == 0 {
+			if urgent = s.record(b); len(urgent) == 0 {
 				continue
 			}
-			s.look(s.store.Snapshot())
+			s.sync(s.store.Snapshot())
 		case <-tick.C:
 			snap := s.store.Snapshot()
-			s.look(snap)
-			s.tell(ctx, l, snap)
+			s.sync(snap)
+			s.alert(ctx, l, snap)
 			for _, t := range s.services {
 				urgent = append(urgent, t)
 			}
@@ -111,15 +113,15 @@ func (s *scaler) run(ctx context.Context, l *store.Leadership) {
 	}
 }
 
-// take notes what a node told, and returns the services for which something waits.
-func (s *scaler) take(b nodeLoads) (urgent []*scaled) {
+// record stores a node's reports and returns the services that have queued requests.
+func (s *scaler) record(b nodeLoads) (urgent []*scaled) {
 	now := s.now()
 	for _, load := range b.loads {
 		t := s.services[store.ServiceKey(load.App, load.Service)]
 		if t == nil {
 			continue
 		}
-		t.nodes[b.node] = told{now, load, t.nodes[b.node].rates.next(&load)}
+		t.nodes[b.node] = loadReport{now, load, t.nodes[b.node].rates.next(&load)}
 		if load.Waiting > 0 {
 			urgent = append(urgent, t)
 		}
@@ -127,8 +129,8 @@ func (s *scaler) take(b nodeLoads) (urgent []*scaled) {
 	return urgent
 }
 
-// look brings what is known in line with the state.
-func (s *scaler) look(snap *store.Snapshot) {
+// sync updates the set of autoscaled services from snap.
+func (s *scaler) sync(snap *store.Snapshot) {
 	seen := make(map[string]bool, len(s.services))
 	for key, svc := range snap.Services.All("") {
 		rel, ok := snap.ReleaseOf(svc)
@@ -150,13 +152,13 @@ func (s *scaler) look(snap *store.Snapshot) {
 	}
 	s.reasons.forget(func(service string) bool { return !seen[service] })
 	s.countReady(snap)
-	s.outside.follow(s.services)
+	s.external.follow(s.services)
 }
 
-// start begins to measure a service; what its nodes told before counts on.
+// start begins tracking a service under a new policy. It keeps the node reports from old.
 func (s *scaler) start(svc *holdfast.Service, old *scaled, spec *holdfast.Spec) *scaled {
 	t := &scaled{
-		app: svc.App, service: svc.Name, policy: spec.Scale, history: autoscale.NewHistory(spec.Scale), nodes: map[string]told{},
+		app: svc.App, service: svc.Name, policy: spec.Scale, history: autoscale.NewHistory(spec.Scale), nodes: map[string]loadReport{},
 	}
 	t.history.Resume(&svc.Auto)
 	if old != nil {
@@ -181,22 +183,22 @@ func (s *scaler) countReady(snap *store.Snapshot) {
 	}
 }
 
-// change is what is to be written for one service.
+// change is a scaling decision to be written.
 type change struct {
 	of *scaled
 	to autoscale.Decision
 }
 
-// decide decides for services and writes what changes.
+// decide evaluates services and writes the changed replica counts.
 func (s *scaler) decide(ctx context.Context, l *store.Leadership, services []*scaled) error {
 	now := s.now()
 	var changes []change
 	for _, t := range services {
-		t.history.Observe(t.policy, now, t.sample(now, s.outside.value))
+		t.history.Observe(t.policy, now, t.sample(now, s.external.value))
 		d := autoscale.Decide(t.policy, t.history, now, t.current)
 		t.history.Note(now, d)
 		why := d.Reason
-		if err := s.outside.trouble(t); err != nil {
+		if err := s.external.lastError(t); err != nil {
 			why += "; " + err.Error()
 		}
 		s.reasons.set(store.ServiceKey(t.app, t.service), why)
@@ -245,7 +247,7 @@ func (s *scaler) write(ctx context.Context, l *store.Leadership, now time.Time, 
 	return nil
 }
 
-// listen follows the loads of all nodes until ctx ends.
+// listen watches the loads of all nodes until ctx is done.
 func (s *scaler) listen(ctx context.Context, batches chan<- nodeLoads) {
 	watched := map[string]context.CancelFunc{}
 	for snap := s.store.Snapshot(); ; {
@@ -269,7 +271,7 @@ func (s *scaler) listen(ctx context.Context, batches chan<- nodeLoads) {
 	}
 }
 
-// follow passes on what one node tells, and asks again when that ends.
+// follow forwards one node's reports, and reconnects when the watch ends.
 func (s *scaler) follow(ctx context.Context, node string, batches chan<- nodeLoads) {
 	for ctx.Err() == nil {
 		err := s.loads.WatchLoad(ctx, node, func(loads []holdfast.Load) bool {
@@ -285,7 +287,7 @@ func (s *scaler) follow(ctx context.Context, node string, batches chan<- nodeLoa
 	}
 }
 
-// sample adds up what the nodes told lately. outside gives the value of an external signal.
+// sample aggregates the nodes' recent reports. outside returns the value of an external signal.
 func (t *scaled) sample(now time.Time, outside func(app string, s *holdfast.Signal) float64) autoscale.Sample {
 	sum := t.sum(now)
 	out := autoscale.Sample{
@@ -319,7 +321,8 @@ func (t *scaled) sample(now time.Time, outside func(app string, s *holdfast.Sign
 	return out
 }
 
-// memory returns bytes as a share of what one replica may have; unknown when it has no bound.
+// memory returns bytes as a fraction of one replica's limit or reservation, or -1 if it has
+// neither.
 func (t *scaled) memory(bytes float64) float64 {
 	each := cmp.Or(t.spec.Resources.MemoryBytes, t.spec.Resources.ReservedMemBytes)
 	if each == 0 {
@@ -328,7 +331,8 @@ func (t *scaled) memory(bytes float64) float64 {
 	return bytes / float64(each)
 }
 
-// sessions returns how many sessions are alive, by their owners: what the nodes tell is the same, of moments that differ.
+// sessions returns the live sessions by owner. Every node reports the same cluster-wide counts, so
+// it uses the newest report.
 func (t *scaled) sessions() map[string]float64 {
 	all, newest := map[string]float64(nil), time.Time{}
 	for _, told := range t.nodes {
@@ -339,7 +343,8 @@ func (t *scaled) sessions() map[string]float64 {
 	return all
 }
 
-// spare returns the service's replicas, the one with the fewest sessions and then with least in flight first.
+// spare returns the service's replicas, sorted by fewest sessions and then fewest requests in
+// flight.
 func (t *scaled) spare() []string {
 	load, sessions := map[string]float64{}, t.sessions()
 	for id := range sessions {
@@ -359,13 +364,14 @@ func (t *scaled) spare() []string {
 	return ids
 }
 
-// total is what all nodes told together.
+// total is the sum of all nodes' reports.
 type total struct {
-	holdfast.Load // but for its counts
+	holdfast.Load // without its counters
 	rates
 }
 
-// sum adds up the nodes' loads. Each has counted for a time of its own.
+// sum adds up the nodes' loads. It sums rates instead of counters, since each node has its own
+// interval.
 func (t *scaled) sum(now time.Time) total {
 	var sum total
 	for node, told := range t.nodes {

@@ -41,7 +41,7 @@ func BenchmarkScaler(b *testing.B) {
 	}); err != nil {
 		b.Fatal(err)
 	}
-	l, err := st.Campaign(ctx, office, "a", time.Minute)
+	l, err := st.Campaign(ctx, electionKey, "a", time.Minute)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func BenchmarkScaler(b *testing.B) {
 	s := &scaler{
 		store: st, reasons: &Reasons{}, log: slog.New(slog.DiscardHandler), now: func() time.Time { return now }, services: map[string]*scaled{},
 	}
-	s.look(st.Snapshot())
+	s.sync(st.Snapshot())
 	before := cpuTime(b)
 	for i := 0; b.Loop(); i++ {
 		for range 2 {
@@ -71,10 +71,10 @@ func tick(b *testing.B, ctx context.Context, s *scaler, l *store.Leadership, gro
 		}
 		told.loads = append(told.loads, load)
 	}
-	s.take(told)
+	s.record(told)
 	snap := s.store.Snapshot()
-	s.look(snap)
-	s.tell(ctx, l, snap)
+	s.sync(snap)
+	s.alert(ctx, l, snap)
 	all := make([]*scaled, 0, len(s.services))
 	for _, t := range s.services {
 		all = append(all, t)

@@ -15,8 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Witness is what a member hears of the nodes: it acknowledges their beats, and writes into the store who is silent.
-// Whether that makes a node suspect or dead is for the plan to say. Safe for concurrent use.
+// Witness acknowledges the nodes' heartbeats on a member and writes the member's liveness report.
+// The planner decides whether a node is suspect or dead. It is safe for concurrent use.
 type Witness struct {
 	store *store.Store
 	node  string
@@ -24,24 +24,24 @@ type Witness struct {
 	log   *slog.Logger
 
 	mu     sync.Mutex
-	ear    *liveness.Witness
-	opened bool // its record is its own: no write of an earlier life can come behind it
+	state  *liveness.Witness
+	opened bool // the report was rewritten, so no write from a previous run can still commit
 }
 
 // NewWitness returns the witness of member node. now is the machine's monotonic clock, suspended time included.
 func NewWitness(s *store.Store, node string, now func() time.Duration, log *slog.Logger) *Witness {
-	return &Witness{store: s, node: node, now: now, log: log, ear: liveness.NewWitness(node, now())}
+	return &Witness{store: s, node: node, now: now, log: log, state: liveness.NewWitness(node, now())}
 }
 
-// Hear takes a beat, and reports whether to acknowledge it. Nothing is acknowledged before Run has taken over the votes
-// of this member's earlier life.
+// Receive handles a heartbeat and reports whether to acknowledge it. It acknowledges nothing until
+// Run has restored the votes from this member's previous run.
 func (w *Witness) Hear(b liveness.Beat) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.opened && w.ear.Hear(w.now(), b)
+	return w.opened && w.state.Hear(w.now(), b)
 }
 
-// Serve takes the beats that node sends over conn, until it ends.
+// Serve handles the heartbeats that node sends over conn, until conn fails.
 func (w *Witness) Serve(node string, conn io.ReadWriter) error {
 	var beat [liveness.BeatSize]byte
 	for {
@@ -58,7 +58,7 @@ func (w *Witness) Serve(node string, conn io.ReadWriter) error {
 	}
 }
 
-// Run keeps the member's record as it hears the nodes, until ctx ends.
+// Run keeps the member's liveness report up to date until ctx is done.
 func (w *Witness) Run(ctx context.Context) error {
 	tick := time.NewTicker(liveness.BeatEvery(liveness.DefaultLease))
 	defer tick.Stop()
@@ -74,13 +74,13 @@ func (w *Witness) Run(ctx context.Context) error {
 	}
 }
 
-// report writes the record, when it changed and, once, whether or not.
+// report writes the liveness report if it changed. The first call always writes it.
 func (w *Witness) report(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, liveness.DefaultLease)
 	defer cancel()
 	err := w.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		was, known := snap.Witnesses.Get(w.node)
-		record := w.hearing(snap, was)
+		record := w.currentReport(snap, was)
 		if w.isOpen() && known && maps.Equal(was.Silent, record.Silent) {
 			return nil
 		}
@@ -101,8 +101,8 @@ func (w *Witness) isOpen() bool {
 	return w.opened
 }
 
-// hearing is what the record is to say now; votes that are due bind from here on.
-func (w *Witness) hearing(snap *store.Snapshot, was *holdfast.Witness) *holdfast.Witness {
+// currentReport returns the current liveness report. Votes that are due become binding.
+func (w *Witness) currentReport(snap *store.Snapshot, was *holdfast.Witness) *holdfast.Witness {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var nodes []*holdfast.Node
@@ -110,9 +110,9 @@ func (w *Witness) hearing(snap *store.Snapshot, was *holdfast.Witness) *holdfast
 		nodes = append(nodes, n)
 	}
 	now := w.now()
-	w.ear.Nodes(now, nodes, snap.Standing)
+	w.state.Nodes(now, nodes, snap.Standing)
 	if !w.opened && was != nil {
-		w.ear.Restore(was)
+		w.state.Restore(was)
 	}
-	return w.ear.Report(now)
+	return w.state.Report(now)
 }

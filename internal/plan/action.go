@@ -1,8 +1,10 @@
-// Package plan decides. Its functions are pure: from a snapshot, a request and the time to a list of actions, with no
-// I/O, no clock and no random of their own. Plan is what the leader does by itself; Deploy, Down, Scale and their like
-// are what a user asks for. The CLI prints the same actions that the store is then changed by.
+// Package plan contains the scheduling and reconciliation logic. Its functions are pure: they turn
+// a snapshot, a request and the time into a list of actions, without I/O, a clock or their own
+// randomness. Plan computes the leader's next actions. Deploy, Down, Scale and similar functions
+// handle user requests. The CLI prints the same actions that are applied to the store.
 //
-// May import the root package, store (for its snapshot and transaction), network/ipam and libraries.
+// It may import the root package, its own subpackages, internal/store (for snapshots and
+// transactions), internal/network/ipam and libraries.
 package plan
 
 import (
@@ -12,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Action is one decision: what is written, what is done in words, and why.
+// Action is one decision: the writes that carry it out, a description and a reason.
 type Action struct {
 	App     string `json:"app"`
 	Service string `json:"service,omitempty"`
@@ -20,31 +22,31 @@ type Action struct {
 	Release int    `json:"release,omitempty"`
 	Text    string `json:"text"`             // "create replica shop-web-1-k3x9q of release 2 on node a"
 	Reason  string `json:"reason,omitempty"` // why, one line
-	Quiet   bool   `json:"quiet,omitempty"`  // bookkeeping that a user need not see
-	Note    bool   `json:"note,omitempty"`   // changes nothing
+	Quiet   bool   `json:"quiet,omitempty"`  // bookkeeping, hidden from users
+	Note    bool   `json:"note,omitempty"`   // informational; writes nothing
 
-	puts    []any
-	deletes []any
-	depends []any
-	event   holdfast.EventType
-	allots  bool // chooses subnets, addresses or ports that no other may choose
-	uses    bool // must not overlap with an action that allots
+	puts      []any
+	deletes   []any
+	depends   []any
+	event     holdfast.EventType
+	allocates bool // allocates subnets, addresses or ports
+	uses      bool // must not be concurrent with an action that allocates
 }
 
-// allotment is what transactions serialize on that give out what the whole cluster shares.
-const allotment = "allotment"
+// allocationKey serializes the transactions that allocate cluster-wide resources.
+const allocationKey = "allotment"
 
-// Apply writes the action into tx. Actions of one plan are applied in their order: each holds the whole of what it
-// writes, with the changes of those before it.
+// Apply writes the action into tx. The actions of a plan must be applied in order, because each
+// writes whole records that include the changes of earlier ones.
 func (a Action) Apply(tx *store.Tx) {
 	for _, v := range a.depends {
 		tx.Depend(v)
 	}
 	if a.uses {
-		tx.DependOn(allotment)
+		tx.DependOn(allocationKey)
 	}
-	if a.allots {
-		tx.Serialize(allotment)
+	if a.allocates {
+		tx.Serialize(allocationKey)
 	}
 	for _, v := range a.puts {
 		tx.Put(v)
@@ -104,8 +106,8 @@ func Apply(tx *store.Tx, actions []Action) {
 	}
 }
 
-// about is an action on a whole service, which is written as it is now.
-func about(s *holdfast.Service, event holdfast.EventType, reason, format string, args ...any) Action {
+// serviceAction returns an action that writes a copy of s.
+func serviceAction(s *holdfast.Service, event holdfast.EventType, reason, format string, args ...any) Action {
 	written := *s
 	return Action{
 		App: s.App, Service: s.Name, Release: s.Release, Reason: reason, Text: fmt.Sprintf(format, args...),

@@ -10,19 +10,19 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// addresses counts the uses of addresses, and knows which was given last in each subnet.
+// addresses holds reference counts of addresses and the latest allocation in each subnet.
 type addresses struct{ blocks map[netip.Prefix]*block }
 
-// block is the addresses of one stand-in for a subnet.
+// block holds the addresses of one fixed-size prefix. See blockOf.
 type block struct {
 	used   [1 << (32 - ipam.SubnetBits)]int16
 	last   netip.Addr
-	newest time.Time // when last was given
+	newest time.Time // when last was allocated
 }
 
 func newAddresses() *addresses { return &addresses{blocks: make(map[netip.Prefix]*block)} }
 
-// at returns the block of an IPv4 address, and where in it that is. Of others none is ever in use.
+// at returns the block of an IPv4 address and its index there. Other addresses are never in use.
 func (a *addresses) at(addr netip.Addr) (b *block, i int) {
 	if !addr.Is4() {
 		return new(block), 0
@@ -41,23 +41,23 @@ func (a *addresses) taken(addr netip.Addr) bool {
 	return b.used[i] > 0
 }
 
-// take counts so many more uses.
+// take adds by to the reference count of addr.
 func (a *addresses) take(addr netip.Addr, by int) {
 	b, i := a.at(addr)
 	b.used[i] += int16(by)
 }
 
-// usedAddresses returns those of services, of replicas that have not ended, and those that specs ask for.
+// usedAddresses returns the addresses of services and live replicas, and static addresses in specs.
 func usedAddresses(snap *store.Snapshot) *addresses {
 	a := reservedAddresses(snap)
 	for id, r := range snap.Replicas.All("") {
 		st, reported := snap.Statuses.Get(id)
-		a.note(r, reported && st.State.Ended(), 1)
+		a.countReplica(r, reported && st.State.Ended(), 1)
 	}
 	return a
 }
 
-// reservedAddresses returns those that are in use whatever replicas there are.
+// reservedAddresses returns the addresses that are in use regardless of replicas.
 func reservedAddresses(snap *store.Snapshot) *addresses {
 	a := newAddresses()
 	for _, s := range snap.Services.All("") {
@@ -66,7 +66,7 @@ func reservedAddresses(snap *store.Snapshot) *addresses {
 	return a
 }
 
-// reserve counts what a service has whatever replicas of it there are.
+// reserve counts a service's VIPs and static addresses.
 func (a *addresses) reserve(snap *store.Snapshot, s *holdfast.Service, by int) {
 	for _, vip := range s.VIPs {
 		a.take(vip, by)
@@ -82,8 +82,8 @@ func (a *addresses) reserve(snap *store.Snapshot, s *holdfast.Service, by int) {
 	}
 }
 
-// note counts what a replica was given; one that its node reported as ended has it no more.
-func (a *addresses) note(r *holdfast.Replica, ended bool, by int) {
+// countReplica counts a replica's addresses, unless its node reported that it has ended.
+func (a *addresses) countReplica(r *holdfast.Replica, ended bool, by int) {
 	for _, addr := range r.Addresses {
 		b, i := a.at(addr)
 		if !ended {
@@ -95,7 +95,7 @@ func (a *addresses) note(r *holdfast.Replica, ended bool, by int) {
 	}
 }
 
-// blockOf is a stand-in for the subnet of an address: subnets are of this size or of the user's choice.
+// blockOf approximates the subnet of addr. Subnets have this size unless the user chose another.
 func blockOf(addr netip.Addr) netip.Prefix {
 	p, err := addr.Prefix(ipam.SubnetBits)
 	if err != nil {
@@ -104,8 +104,9 @@ func blockOf(addr netip.Addr) netip.Prefix {
 	return p
 }
 
-// allot chooses the address of a replica of spec on each network. They are in use once the replica is noted.
-func (a *addresses) allot(app *holdfast.App, spec *holdfast.Spec) (map[string]netip.Addr, error) {
+// allocate chooses an address on each network for a replica of spec. The addresses are not reserved
+// until countReplica is called.
+func (a *addresses) allocate(app *holdfast.App, spec *holdfast.Spec) (map[string]netip.Addr, error) {
 	if spec.NetworkMode != "" || len(spec.Networks) == 0 {
 		return nil, nil
 	}

@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Promote returns what lets the rollout of a canary go on to all replicas. ErrConflict when none waits for that.
+// Promote returns the actions that extend a canary rollout to all replicas. It returns ErrConflict
+// if there is no canary.
 func Promote(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
 	s, _, err := find(snap, app, service)
 	if err != nil {
@@ -18,30 +19,31 @@ func Promote(snap *store.Snapshot, app, service string, now time.Time) ([]Action
 	}
 	on := *s
 	on.Rollout.Canary, on.Rollout.Changed, on.Paused = nil, now, false
-	return []Action{about(&on, holdfast.RolloutPromoted, "asked for", "promote release %d of service %s from canary to all", s.Release, service)}, nil
+	return []Action{serviceAction(&on, holdfast.RolloutPromoted, "asked for", "promote release %d of service %s from canary to all", s.Release, service)}, nil
 }
 
-// tryFirst makes the rollout that s has begun one of a canary, when spec says so and there is a release that serves the
-// other clients meanwhile.
-func tryFirst(s *holdfast.Service, spec *holdfast.Spec) {
+// startCanary makes the new rollout of s a canary, if spec asks for one and a stable release can
+// serve the other clients.
+func startCanary(s *holdfast.Service, spec *holdfast.Spec) {
 	if spec.Update.Canary != nil && spec.Mode == holdfast.Replicated && s.Stable != 0 && s.Stable != s.Release {
 		s.Rollout.Canary = spec.Update.Canary
 	}
 }
 
-// canary reports whether the rollout waits with a part of the clients. Its replicas run beside the stable release's, which
-// keeps all of its own.
-func (w *work) canary() bool {
+// canary reports whether the rollout is in its canary stage. Canary replicas run in addition to all
+// those of the stable release.
+func (w *serviceReconciler) canary() bool {
 	return w.svc.Rollout.Canary != nil && w.svc.Rollout.Phase == holdfast.Rolling && w.fallback(w.svc.Release) != 0
 }
 
-// canarySlots is how many slots get a replica of the canary: its share of them, and one at least.
-func (w *work) canarySlots() int {
+// canarySlots returns how many slots get a canary replica: the canary's percentage, and at least
+// one.
+func (w *serviceReconciler) canarySlots() int {
 	return max(1, (len(w.slots)*w.svc.Rollout.Canary.Percent+99)/100)
 }
 
 // canaryFull reports whether the canary has all of its slots.
-func (w *work) canaryFull() bool {
+func (w *serviceReconciler) canaryFull() bool {
 	n := 0
 	for _, s := range w.slots {
 		if len(s.news) > 0 || s.held != nil {

@@ -10,10 +10,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// validName is what apps and services may be called: names become parts of replica IDs, host names and paths.
+// validName matches app and service names, which become parts of replica IDs, host names and paths.
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9_.-]{0,62}$`)
 
-// check returns why d cannot be deployed whatever else there is.
+// check validates d before anything is allocated for it.
 func check(snap *store.Snapshot, d *holdfast.Deployment) error {
 	if !validName.MatchString(d.Name) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "app name %q: want lower-case letters, digits, '-', '_' and '.', at most 63", d.Name)
@@ -124,11 +124,11 @@ func hasFile(snap *store.Snapshot, d *holdfast.Deployment, name, digest string) 
 	return there
 }
 
-// checkCycles refuses services that wait for each other.
+// checkCycles rejects dependency cycles.
 func checkCycles(specs []holdfast.Spec) error {
 	deps := make(map[string][]string)
 	for i := range specs {
-		deps[specs[i].Name] = needs(&specs[i])
+		deps[specs[i].Name] = dependencies(&specs[i])
 	}
 	const visiting, done = 1, 2
 	state := make(map[string]int)
@@ -158,8 +158,8 @@ func checkCycles(specs []holdfast.Spec) error {
 	return nil
 }
 
-// needs returns the services that must be there before spec's.
-func needs(spec *holdfast.Spec) []string {
+// dependencies returns the services that must start before spec's.
+func dependencies(spec *holdfast.Spec) []string {
 	var out []string
 	for _, dep := range spec.DependsOn {
 		out = append(out, dep.Service)

@@ -10,12 +10,13 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// create makes a replica of release in slot s, and reports false when there is no place for it.
-func (w *work) create(s *slot, release int, why string) bool {
+// create creates a replica of release in slot s. It reports false if the replica cannot be placed
+// now.
+func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 	rel := w.release(&w.svc, release)
 	before := w.predecessor(rel, s)
 	if before != nil && !before.ended() {
-		w.blocked = obstacle{why: "waits for " + before.ID + " to stop, whose volumes it takes over"}
+		w.blocked = obstacle{reason: "waits for " + before.ID + " to stop, whose volumes it takes over"}
 		return false
 	}
 	if w.awaitsFormerWriter(rel) {
@@ -23,16 +24,16 @@ func (w *work) create(s *slot, release int, why string) bool {
 	}
 	choice := w.place(rel, s)
 	if choice.Node == "" {
-		w.noRoom(choice.Reason)
+		w.noCapacity(choice.Reason)
 		return false
 	}
 	app, _ := w.snap.Apps.Get(w.svc.App)
-	addrs, err := w.seen().addresses.allot(app, &rel.Spec)
+	addrs, err := w.clusterView().addresses.allocate(app, &rel.Spec)
 	if err != nil {
-		w.noRoom(err.Error())
+		w.noCapacity(err.Error())
 		return false
 	}
-	r := w.see(w.snap, &holdfast.Replica{
+	r := w.observe(w.snap, &holdfast.Replica{
 		ID: w.newID(s.number), App: w.svc.App, Service: w.svc.Name, Release: release, Slot: s.number, Node: choice.Node,
 		Desired: holdfast.Run, Addresses: addrs, Reason: why, Created: w.now, Stops: w.svc.Stops,
 	})
@@ -50,7 +51,7 @@ func (w *work) create(s *slot, release int, why string) bool {
 	w.ownByNode()[r.Node]++
 	w.view.count(r, rel, 1)
 	w.created = append(w.created, created{r, rel})
-	w.lives(r, rel)
+	w.recordVolumeUse(r, rel)
 	if release == w.svc.Release {
 		s.news = append(s.news, r)
 	} else {
@@ -66,22 +67,23 @@ func (w *work) create(s *slot, release int, why string) bool {
 	return true
 }
 
-// roomLimit is how long a service waits for room before it is said that none comes by itself.
-const roomLimit = 30 * time.Second
+// capacityTimeout is how long a service waits for capacity before it is reported as needing
+// intervention.
+const capacityTimeout = 30 * time.Second
 
-// noRoom notes that there is no place for a replica now.
-func (w *work) noRoom(why string) {
+// noCapacity records that a replica cannot be placed now.
+func (w *serviceReconciler) noCapacity(why string) {
 	since := w.now
 	if b := &w.svc.Backoff; b.Reason == why && !b.Since.IsZero() {
 		since = b.Since
 	}
-	w.blocked = obstacle{why: why, lost: w.due(since.Add(roomLimit)), room: true}
+	w.blocked = obstacle{reason: why, permanent: w.due(since.Add(capacityTimeout)), noCapacity: true}
 }
 
 const idLetters = "23456789abcdefghjkmnpqrstvwxyz"
 
-// newID returns an ID that no replica has.
-func (w *work) newID(slot int) string {
+// newID returns an unused replica ID.
+func (w *serviceReconciler) newID(slot int) string {
 	for {
 		var tail [6]byte
 		for i := range tail {
@@ -94,21 +96,21 @@ func (w *work) newID(slot int) string {
 	}
 }
 
-// view is what placing replicas needs to know of the whole cluster.
+// view is the cluster-wide state needed for placement.
 type view struct {
 	addresses *addresses
-	all       []place.Node // as the index has them, by ID
+	all       []place.Node // shared with the index; sorted by ID
 	nodes     *place.Index
 }
 
-// created is a replica that a plan has made.
+// created is a replica created by this plan.
 type created struct {
 	*replica
 	release *holdfast.Release
 }
 
-// seen returns the view, made on the first call.
-func (p *planner) seen() *view {
+// clusterView returns the view, building it on first use.
+func (p *planner) clusterView() *view {
 	if p.view != nil {
 		return p.view
 	}
@@ -118,29 +120,30 @@ func (p *planner) seen() *view {
 	}
 	v.nodes = place.NewIndex(v.all)
 	for _, r := range p.snap.Replicas.All("") {
-		v.count(p.see(p.snap, r), p.releaseOf(r.App, r.Service, r.Release), 1)
+		v.count(p.observe(p.snap, r), p.releaseOf(r.App, r.Service, r.Release), 1)
 	}
 	p.view = v
 	return v
 }
 
-// candidate is n as placements see it, without what is on it.
+// candidate returns n as a placement candidate, without its current usage.
 func (p *planner) candidate(n *holdfast.Node) place.Node {
-	st := p.standing(n.ID)
+	st := p.nodeStatus(n.ID)
 	return place.Node{Node: n, Standing: st, Only: p.snap.Nodes.Len() == 1, Calm: !st.Calm.After(p.now)}
 }
 
-// count adds what a replica of rel holds; nil is a release that is gone. It takes it away when by is below 0.
+// count adds the resources of a replica of rel, or subtracts them if by is negative. rel is nil if
+// the release was deleted.
 func (v *view) count(r *replica, rel *holdfast.Release, by int) {
-	v.addresses.note(r.Replica, r.reportedEnd, by)
+	v.addresses.countReplica(r.Replica, r.reportedEnd, by)
 	if rel != nil && !r.ended() {
 		v.nodes.Add(r.Node, &rel.Spec, by)
 	}
 }
 
-// place chooses a node for a replica of rel in slot s. What the slot's present replicas hold does not count: the new one
-// takes over from them.
-func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
+// place chooses a node for a replica of rel in slot s. It ignores the resources of the slot's
+// current replicas, which the new one replaces.
+func (w *serviceReconciler) place(rel *holdfast.Release, s *slot) place.Choice {
 	want, waits := w.want(rel, s)
 	if waits != "" {
 		return place.Choice{Reason: waits}
@@ -150,7 +153,7 @@ func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
 	}
 	search := w.searches[rel.Number]
 	if search == nil {
-		search = w.seen().nodes.Search(&rel.Spec, w.ownByNode(), w.failuresByNode())
+		search = w.clusterView().nodes.Search(&rel.Spec, w.ownByNode(), w.failuresByNode())
 		w.searches[rel.Number] = search
 	}
 	choice := search.Choose(want, w.freed(s))
@@ -160,8 +163,8 @@ func (w *work) place(rel *holdfast.Release, s *slot) place.Choice {
 	return choice
 }
 
-// freed is what the replicas in slot s hold.
-func (w *work) freed(s *slot) []place.Freed {
+// freed returns the resources held by the replicas in slot s.
+func (w *serviceReconciler) freed(s *slot) []place.Freed {
 	var out []place.Freed
 	for _, list := range [][]*replica{s.olds, s.news, s.stopping} {
 		for _, r := range list {
@@ -175,10 +178,10 @@ func (w *work) freed(s *slot) []place.Freed {
 	return out
 }
 
-// candidates returns all nodes as the placement in slot s is to see them.
-func (w *work) candidates(s *slot) []place.Node {
+// candidates returns all nodes as placement candidates for slot s.
+func (w *serviceReconciler) candidates(s *slot) []place.Node {
 	own, failures := w.ownByNode(), w.failuresByNode()
-	out := slices.Clone(w.seen().all)
+	out := slices.Clone(w.clusterView().all)
 	at := make(map[string]*place.Node, len(out))
 	for i := range out {
 		n := &out[i]
@@ -192,8 +195,9 @@ func (w *work) candidates(s *slot) []place.Node {
 	return out
 }
 
-// ownByNode counts the service's replicas that have not ended, on nodes that are there. Who adds one counts it.
-func (w *work) ownByNode() map[string]int {
+// ownByNode counts the service's replicas that have not ended, by node. A caller that adds a
+// replica must update the map.
+func (w *serviceReconciler) ownByNode() map[string]int {
 	if w.own == nil {
 		w.own = make(map[string]int)
 		for _, r := range w.all {
@@ -205,10 +209,11 @@ func (w *work) ownByNode() map[string]int {
 	return w.own
 }
 
-// failuresByNode counts the service's replicas that failed lately, where there is a choice of nodes.
-func (w *work) failuresByNode() map[string]int {
+// failuresByNode counts the service's recently failed replicas by node. It returns nil in a
+// single-node cluster.
+func (w *serviceReconciler) failuresByNode() map[string]int {
 	const lately = 5 * time.Minute
-	if w.failures != nil || len(w.seen().all) < 2 {
+	if w.failures != nil || len(w.clusterView().all) < 2 {
 		return w.failures
 	}
 	w.failures = make(map[string]int)
@@ -220,9 +225,9 @@ func (w *work) failuresByNode() map[string]int {
 	return w.failures
 }
 
-// nodeOf returns the node of the running replica of another service in the same slot, or of any, among the nodes that
-// want allows; "" when there is none.
-func (w *work) nodeOf(service string, s *slot, want *place.Want) string {
+// nodeOf returns a node allowed by want that runs a replica of service, preferring the replica in
+// the same slot. It returns "" if there is none.
+func (w *serviceReconciler) nodeOf(service string, s *slot, want *place.Want) string {
 	node := ""
 	for _, r := range w.replicas[store.ServiceKey(w.svc.App, service)] {
 		fits := r.alive() && r.st.State == holdfast.Running && want.Allows(r.Node)

@@ -13,12 +13,13 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Deploy returns what makes the app as d wants it: a new release of each service whose spec changed and of no other, and
-// the subnets, service addresses and ports that were left open. Services that d no longer names are noted, or removed
-// when d says so. A service that failed for good and is deployed again, unchanged, is tried again.
+// Deploy returns the actions that bring the app to the state in d. It creates a release for each
+// service whose spec changed, and allocates the subnets, service addresses and ports that d leaves
+// open. Orphaned services are reported, or removed if d asks for that. Redeploying a permanently
+// failed service unchanged retries it.
 //
-// Errors are of kind ErrInvalid (d contradicts itself), ErrConflict (with another app) or ErrNotFound (something
-// external).
+// Errors are of kind ErrInvalid (d is inconsistent), ErrConflict (with another app) or ErrNotFound
+// (an external resource is missing).
 func Deploy(snap *store.Snapshot, d holdfast.Deployment, now time.Time) ([]Action, error) {
 	if err := check(snap, &d); err != nil {
 		return nil, fmt.Errorf("deploy %s: %w", d.Name, err)
@@ -37,7 +38,7 @@ type deployer struct {
 	snap *store.Snapshot
 	d    *holdfast.Deployment
 	now  time.Time
-	old  *holdfast.App // as deployed before; never nil
+	old  *holdfast.App // as previously deployed; never nil
 
 	app       *holdfast.App
 	claims    []any // new owner records, written with the app
@@ -73,7 +74,7 @@ func (dp *deployer) run() error {
 		}
 	}
 	dp.noteSharedHosts()
-	dp.spaces()
+	dp.keyspaces()
 	dp.orphans()
 	dp.files()
 	dp.finish()
@@ -91,7 +92,7 @@ func (dp *deployer) keepShared() {
 	}
 	for _, s := range dp.snap.Services.All(dp.d.Name + "/") {
 		rel, ok := dp.snap.ReleaseOf(s)
-		if !ok || s.Removing || dp.names(s.Name) && !dp.d.NoRecreate || dp.d.RemoveOrphans && dp.d.Orphan(s.Name) && rel.Spec.OneOff == nil {
+		if !ok || s.Removing || dp.includes(s.Name) && !dp.d.NoRecreate || dp.d.RemoveOrphans && dp.d.Orphan(s.Name) && rel.Spec.OneOff == nil {
 			continue
 		}
 		for _, at := range rel.Spec.Networks {
@@ -108,12 +109,12 @@ func (dp *deployer) keepShared() {
 	dp.d.Networks, dp.d.Volumes = networks, volumes
 }
 
-// names reports whether the deployment has a service of this name.
-func (dp *deployer) names(service string) bool {
+// includes reports whether the deployment has a service of this name.
+func (dp *deployer) includes(service string) bool {
 	return slices.ContainsFunc(dp.d.Services, func(s holdfast.Spec) bool { return s.Name == service })
 }
 
-// inOrder sorts services so that each comes after those it depends on; check has refused cycles.
+// inOrder sorts services so that each follows its dependencies. check has already rejected cycles.
 func inOrder(specs []holdfast.Spec) []*holdfast.Spec {
 	byName := make(map[string]*holdfast.Spec, len(specs))
 	for i := range specs {
@@ -139,7 +140,7 @@ func inOrder(specs []holdfast.Spec) []*holdfast.Spec {
 	return out
 }
 
-// service decides on one service.
+// service plans one service.
 func (dp *deployer) service(spec *holdfast.Spec) error {
 	was, existed := dp.snap.Services.Get(store.ServiceKey(dp.d.Name, spec.Name))
 	svc := holdfast.Service{App: dp.d.Name, Name: spec.Name}
@@ -152,7 +153,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	if dp.d.NoRecreate && current != nil && !svc.Removing {
 		same := current.Spec
 		same.Replicas, same.Scale = spec.Replicas, spec.Scale
-		spec, digest = &same, current.Digest // which is of the spec before its open ports were chosen
+		spec, digest = &same, current.Digest // the digest predates port allocation
 	}
 	if err := dp.checkOrphanWriters(spec, current); err != nil {
 		return err
@@ -172,7 +173,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	why := dp.whyNewRelease(&svc, spec, current, digest)
 	switch {
 	case current != nil && svc.Removing:
-		dp.comeBack(&svc)
+		dp.revive(&svc)
 		fallthrough
 	case why != "":
 		dp.release(&svc, &resolved, digest, cmp.Or(why, "was being removed"), current)
@@ -184,7 +185,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	return nil
 }
 
-// whyNewRelease returns why the service needs one, or "".
+// whyNewRelease returns why the service needs a new release, or "".
 func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, current *holdfast.Release, digest string) string {
 	switch {
 	case current == nil:
@@ -196,7 +197,7 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 		return "changed"
 	case dp.d.ForceRecreate:
 		return "a new release was asked for"
-	case !dp.d.NoRecreate && slices.ContainsFunc(spec.Mounts, isBind) && spec.Mode != holdfast.Job && runToEnd(dp.snap, s):
+	case !dp.d.NoRecreate && slices.ContainsFunc(spec.Mounts, isBind) && spec.Mode != holdfast.Job && ranToCompletion(dp.snap, s):
 		return "it has completed, and what it mounts may have changed"
 	}
 	for _, at := range spec.Networks {
@@ -218,7 +219,8 @@ func sameNetwork(a, b holdfast.Network) bool {
 	return a.Name == b.Name && a.Internal == b.Internal && a.Subnet == b.Subnet
 }
 
-// difference names the first field of Spec in which a and b differ. Ports are left out: those of a are chosen ones.
+// difference returns the name of the first Spec field in which a and b differ. It ignores ports,
+// because those of a have already been allocated.
 func difference(a, b *holdfast.Spec) string {
 	va, vb := reflect.ValueOf(a).Elem(), reflect.ValueOf(b).Elem()
 	for i := range va.NumField() {
@@ -234,16 +236,16 @@ func difference(a, b *holdfast.Spec) string {
 	return ""
 }
 
-// release gives the service a new release, or the stable one again when that is what is wanted.
+// release creates a release for the service, or returns to the stable release if that matches spec.
 func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, why string, current *holdfast.Release) {
 	dp.released[s.Name] = true
 	s.Stopped = dp.d.NoStart
-	if current == nil || scaling(&current.Spec, spec) {
+	if current == nil || scalingChanged(&current.Spec, spec) {
 		s.Scale = nil
 	}
 	if stable, ok := dp.stable(s); ok && stable.Digest == digest && s.Stable != s.Release && !dp.d.ForceRecreate {
-		aim(s, s.Stable, dp.now, "deployed again")
-		a := about(s, holdfast.RolloutStarted, why, "go back to release %d of service %s", s.Release, s.Name)
+		startRollout(s, s.Stable, dp.now, "deployed again")
+		a := serviceAction(s, holdfast.RolloutStarted, why, "go back to release %d of service %s", s.Release, s.Name)
 		a.puts = append(a.puts, scaledAs(stable, spec))
 		dp.add(a)
 		return
@@ -251,9 +253,9 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	r := &holdfast.Release{
 		App: s.App, Service: s.Name, Number: s.Last + 1, Digest: digest, Spec: *spec, Created: dp.now, Note: "deployed: " + why,
 	}
-	watched := settleFor(s, current)
+	watched := promoteMonitored(s, current)
 	newRelease(dp.snap, s, r, dp.now)
-	tryFirst(s, spec)
+	startCanary(s, spec)
 	dp.anonymousVolumes(s, spec, current)
 	if spec.Mode == holdfast.Job {
 		s.Run.LastFire = dp.now
@@ -261,7 +263,7 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	if spec.Mode == holdfast.Job && (spec.OneOff != nil || dp.awaited(spec.Name)) {
 		s.Run.Requested++
 	}
-	a := about(s, holdfast.ReleaseCreated, why, "create release %d of service %s (image %s)", r.Number, s.Name, spec.Image)
+	a := serviceAction(s, holdfast.ReleaseCreated, why, "create release %d of service %s (image %s)", r.Number, s.Name, spec.Image)
 	a.puts = append(a.puts, r)
 	if watched != nil {
 		a.puts = append(a.puts, watched)
@@ -269,9 +271,10 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	dp.add(a)
 }
 
-// settleFor takes the current release for stable, and returns it so, when it is overtaken while it is watched and nothing
-// before it was stable: one whose replicas were all ready is better to go back to than none.
-func settleFor(s *holdfast.Service, current *holdfast.Release) *holdfast.Release {
+// promoteMonitored marks the current release stable and returns the updated record, if it is
+// superseded during monitoring and no earlier release was stable. A release whose replicas all
+// became ready is a better rollback target than none.
+func promoteMonitored(s *holdfast.Service, current *holdfast.Release) *holdfast.Release {
 	if current == nil || s.Stable != 0 || s.Rollout.Phase != holdfast.Monitoring || s.Rollout.To != current.Number {
 		return nil
 	}
@@ -297,21 +300,21 @@ func (dp *deployer) awaited(job string) bool {
 	return false
 }
 
-// newRelease makes r the service's wanted release.
+// newRelease makes r the service's desired release.
 func newRelease(snap *store.Snapshot, s *holdfast.Service, r *holdfast.Release, now time.Time) {
 	if rejected(snap, s, s.Stable) && s.Release < s.Stable { // a manual rollback is still under way
 		s.Stable = s.Release
 	}
 	r.Previous = s.Stable
-	if runToEnd(snap, s) {
-		s.Stable = 0 // to go back would be to run it again
+	if ranToCompletion(snap, s) {
+		s.Stable = 0 // a rollback would run it again
 	}
 	s.Last = r.Number
-	aim(s, r.Number, now, "")
+	startRollout(s, r.Number, now, "")
 }
 
-// aim starts a rollout to release.
-func aim(s *holdfast.Service, release int, now time.Time, reason string) {
+// startRollout starts a rollout to release.
+func startRollout(s *holdfast.Service, release int, now time.Time, reason string) {
 	s.Release = release
 	s.Rollout = holdfast.Rollout{
 		From: s.Stable, To: release, Phase: holdfast.Rolling, Reason: reason, Started: now, Changed: now,
@@ -320,17 +323,17 @@ func aim(s *holdfast.Service, release int, now time.Time, reason string) {
 	s.Paused = false
 }
 
-// comeBack makes a service that was being removed a new one that continues its numbers.
-func (dp *deployer) comeBack(s *holdfast.Service) {
+// revive cancels a service's removal. It counts as a new service, but its release numbers continue.
+func (dp *deployer) revive(s *holdfast.Service) {
 	s.Removing, s.Stable = false, 0
 }
 
-// scaling reports whether a and b differ in how many replicas they want.
-func scaling(a, b *holdfast.Spec) bool {
+// scalingChanged reports whether a and b differ in replica count or autoscaling policy.
+func scalingChanged(a, b *holdfast.Spec) bool {
 	return a.Replicas != b.Replicas || !reflect.DeepEqual(a.Scale, b.Scale)
 }
 
-// scaledAs returns r with as many replicas as spec wants.
+// scaledAs returns a copy of r with the replica count and autoscaling policy of spec.
 func scaledAs(r *holdfast.Release, spec *holdfast.Spec) *holdfast.Release {
 	scaled := *r
 	scaled.Spec.Replicas, scaled.Spec.Scale = spec.Replicas, spec.Scale
@@ -338,13 +341,13 @@ func scaledAs(r *holdfast.Release, spec *holdfast.Spec) *holdfast.Release {
 }
 
 func (dp *deployer) retry(s *holdfast.Service, current *holdfast.Release) {
-	aim(s, current.Number, dp.now, "")
-	a := about(s, holdfast.RolloutStarted, "deployed again", "try release %d of service %s again", s.Release, s.Name)
-	a.puts = append(a.puts, letGo(dp.snap, s, dp.now)...)
+	startRollout(s, current.Number, dp.now, "")
+	a := serviceAction(s, holdfast.RolloutStarted, "deployed again", "try release %d of service %s again", s.Release, s.Name)
+	a.puts = append(a.puts, retireFailed(dp.snap, s, dp.now)...)
 	dp.add(a)
 }
 
-// replicasOf returns the replicas of the service that are meant to run, with what their nodes say of them.
+// replicasOf returns the service's replicas whose desired state is Run, with their statuses.
 func replicasOf(snap *store.Snapshot, s *holdfast.Service) []*replica {
 	var out []*replica
 	for id, r := range snap.Replicas.All(s.App + "-" + s.Name + "-") {
@@ -360,8 +363,9 @@ func replicasOf(snap *store.Snapshot, s *holdfast.Service) []*replica {
 	return out
 }
 
-// runToEnd reports whether all replicas of the service's stable release have completed, and are not to run again.
-func runToEnd(snap *store.Snapshot, s *holdfast.Service) bool {
+// ranToCompletion reports whether all replicas of the service's stable release have completed and
+// will not be restarted.
+func ranToCompletion(snap *store.Snapshot, s *holdfast.Service) bool {
 	rel, ok := snap.Releases.Get(store.ReleaseKey(s.App, s.Name, s.Stable))
 	all := replicasOf(snap, s)
 	if !ok || rel.Spec.Restart.Condition == "any" || len(all) == 0 {
@@ -375,8 +379,9 @@ func runToEnd(snap *store.Snapshot, s *holdfast.Service) bool {
 	return true
 }
 
-// letGo returns the replicas that failed and were kept so, as no longer meant to run: others take their places.
-func letGo(snap *store.Snapshot, s *holdfast.Service, now time.Time) []any {
+// retireFailed returns the service's failed replicas with their desired state set to Stop, so that
+// they are replaced.
+func retireFailed(snap *store.Snapshot, s *holdfast.Service, now time.Time) []any {
 	var out []any
 	for _, r := range replicasOf(snap, s) {
 		if r.st.State == holdfast.Failed {
@@ -388,36 +393,37 @@ func letGo(snap *store.Snapshot, s *holdfast.Service, now time.Time) []any {
 	return out
 }
 
-// keep leaves the service's release as it is, and its count, or how it scales, as the file has it.
+// keep keeps the service's current release, and applies the replica count or autoscaling policy
+// from the Compose file.
 func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current *holdfast.Release) {
-	if spec.Mode == holdfast.Replicated && scaling(spec, &current.Spec) {
+	if spec.Mode == holdfast.Replicated && scalingChanged(spec, &current.Spec) {
 		s.Scale = nil
 		text := fmt.Sprintf("scale service %s from %d to %d", s.Name, was.Wanted(&current.Spec), s.Wanted(spec))
 		if spec.Scale != nil {
 			text = fmt.Sprintf("scale service %s by its load, between %d and %d", s.Name, spec.Scale.Min, spec.Scale.Max)
 		}
-		a := about(s, holdfast.ServiceScaled, "changed in the file", "%s", text)
+		a := serviceAction(s, holdfast.ServiceScaled, "changed in the file", "%s", text)
 		a.puts = append(a.puts, scaledAs(current, spec))
 		dp.add(a)
 		return
 	}
 	if was.Stopped && !s.Stopped {
-		dp.add(about(s, holdfast.ServiceScaled, "deployed again", "start service %s", s.Name))
+		dp.add(serviceAction(s, holdfast.ServiceScaled, "deployed again", "start service %s", s.Name))
 		return
 	}
 	if !maps.Equal(was.VIPs, s.VIPs) {
-		dp.add(about(s, "", "networks changed", "give service %s its addresses", s.Name))
+		dp.add(serviceAction(s, "", "networks changed", "give service %s its addresses", s.Name))
 	}
 	if !reflect.DeepEqual(was.HostPaths, s.HostPaths) {
-		dp.add(about(s, "", "other nodes have its bind mount sources", "change where service %s may run", s.Name))
+		dp.add(serviceAction(s, "", "other nodes have its bind mount sources", "change where service %s may run", s.Name))
 	}
 }
 
-// orphans notes or removes the services that the deployment no longer names.
+// orphans reports or removes the services that are no longer in the Compose file.
 func (dp *deployer) orphans() {
 	for _, was := range dp.snap.Services.All(dp.d.Name + "/") {
 		if rel, ok := dp.snap.ReleaseOf(was); ok && rel.Spec.OneOff != nil {
-			continue // no file names it
+			continue // never in a Compose file
 		}
 		if was.Removing || !dp.d.Orphan(was.Name) {
 			continue
@@ -431,11 +437,11 @@ func (dp *deployer) orphans() {
 		}
 		s := *was
 		s.Removing, s.Grace = true, nil
-		dp.add(about(&s, holdfast.ServiceRemoved, "the file no longer names it", "remove service %s", s.Name))
+		dp.add(serviceAction(&s, holdfast.ServiceRemoved, "the file no longer names it", "remove service %s", s.Name))
 	}
 }
 
-// files stores the content of secrets and configs that is not there yet.
+// files stores secret and config contents that are not stored yet.
 func (dp *deployer) files() {
 	for i := range dp.d.Files {
 		f := &dp.d.Files[i]
@@ -447,7 +453,7 @@ func (dp *deployer) files() {
 	}
 }
 
-// finish writes the app, when anything changed.
+// finish writes the app record if anything changed.
 func (dp *deployer) finish() {
 	same := dp.old.Name != "" && !dp.old.Removing && sameMap(dp.old.Networks, dp.app.Networks) &&
 		sameMap(dp.old.Volumes, dp.app.Volumes)
@@ -458,7 +464,7 @@ func (dp *deployer) finish() {
 	if dp.old.Name == "" {
 		reason = "new app"
 	}
-	a := Action{App: dp.app.Name, Text: text, Reason: reason, puts: append([]any{dp.app}, dp.claims...), event: holdfast.AppDeployed, allots: true}
+	a := Action{App: dp.app.Name, Text: text, Reason: reason, puts: append([]any{dp.app}, dp.claims...), event: holdfast.AppDeployed, allocates: true}
 	dp.actions = append([]Action{a}, dp.actions...)
 }
 

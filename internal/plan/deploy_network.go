@@ -47,7 +47,7 @@ func (dp *deployer) networks() (map[string]holdfast.Network, error) {
 				return nil, holdfast.Errorf(holdfast.ErrConflict, "network %s: subnet %s overlaps %s of another network", key, n.Subnet, u)
 			}
 		}
-		if err := dp.besideRoutes(n); err != nil && dp.old.Networks[key].Subnet != n.Subnet {
+		if err := dp.checkHostRoutes(n); err != nil && dp.old.Networks[key].Subnet != n.Subnet {
 			return nil, fmt.Errorf("network %s: %w", key, err)
 		}
 		used = append(used, n.Subnet)
@@ -64,10 +64,11 @@ func (dp *deployer) networks() (map[string]holdfast.Network, error) {
 	return out, nil
 }
 
-// besideRoutes refuses a subnet of which a node reaches a part elsewhere: it would be cut off from there. Docker's bridge counts without
-// containers, too, as the rules that come with it rewrite who sends. A route as wide as a VPN's to all private addresses says little of who is
-// there, and gives way.
-func (dp *deployer) besideRoutes(n holdfast.Network) error {
+// checkHostRoutes rejects a subnet that overlaps a node's host route, because the node would lose
+// access to that destination. Docker's bridge counts even without containers, since its rules
+// rewrite source addresses. Very wide routes, such as a VPN's to all private addresses, are
+// ignored.
+func (dp *deployer) checkHostRoutes(n holdfast.Network) error {
 	if n.Subnet.Overlaps(ipam.Nodes) {
 		return holdfast.Errorf(holdfast.ErrConflict, "subnet %s overlaps %s, which is reserved for nodes: choose another subnet", n.Subnet, ipam.Nodes)
 	}
@@ -82,7 +83,8 @@ func (dp *deployer) besideRoutes(n holdfast.Network) error {
 	return nil
 }
 
-// network resolves one network of the deployment; its subnet stays open when it is to be allotted.
+// network resolves one network of the deployment. Its subnet stays unset if it still has to be
+// allocated.
 func (dp *deployer) network(key string, others map[string]holdfast.Network) (holdfast.Network, error) {
 	n := dp.d.Networks[key]
 	owner, taken := others[n.Name]
@@ -115,7 +117,8 @@ func otherNetworks(snap *store.Snapshot, app string) map[string]holdfast.Network
 	return out
 }
 
-// serviceAddresses returns the service's address on each of its networks: those it has, where they still fit.
+// serviceAddresses returns the service's VIP on each of its networks, keeping existing ones that
+// are still in the subnet.
 func (dp *deployer) serviceAddresses(s *holdfast.Service, spec *holdfast.Spec) (map[string]netip.Addr, error) {
 	if spec.EndpointMode == "dnsrr" || spec.Mode == holdfast.Job || spec.NetworkMode != "" {
 		return nil, nil
@@ -137,7 +140,7 @@ func (dp *deployer) serviceAddresses(s *holdfast.Service, spec *holdfast.Spec) (
 	return out, nil
 }
 
-// volumes refuses a volume that exists with other options, here or in another app.
+// volumes rejects a volume that already exists with different options, in this app or another.
 func (dp *deployer) volumes() error {
 	for _, a := range dp.snap.Apps.All("") {
 		for _, was := range a.Volumes {
@@ -155,7 +158,7 @@ func (dp *deployer) volumes() error {
 	return nil
 }
 
-// sameMap reports whether a and b read the same once stored.
+// sameMap reports whether a and b have the same JSON encoding.
 func sameMap[T any](a, b map[string]T) bool {
 	if len(a) == 0 && len(b) == 0 {
 		return true

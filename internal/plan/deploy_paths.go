@@ -19,7 +19,8 @@ type locator struct {
 	eligible []string          // nodes that meet the service's constraints, dead and drained ones included
 }
 
-// locatePaths fills dp.hostPaths for every service of the app. Services with the least choice go first, since the others follow them.
+// locatePaths fills dp.hostPaths for every service of the app. The most constrained services go
+// first, since the others follow them.
 func (dp *deployer) locatePaths() error {
 	dp.hostPaths = make(map[string][]holdfast.HostPath)
 	for _, s := range dp.snap.Services.All(dp.d.Name + "/") {
@@ -119,7 +120,7 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 	}
 	present, empty := l.having(p.Path, l.eligible, holdfast.PathPresent), l.having(p.Path, l.eligible, holdfast.PathEmpty)
 	silent := l.having(p.Path, l.eligible, "")
-	if !p.Writable { // what a silent node had before, it still has
+	if !p.Writable { // assume that an unresponsive node still has the path
 		present = append(present, intersect(silent, before.Nodes)...)
 	}
 	elsewhere := l.having(p.Path, sortedKeys(l.d.Paths), holdfast.PathPresent)
@@ -166,7 +167,8 @@ func (l *locator) stays(p holdfast.HostPath) (bool, error) {
 		"stop the service, copy the data to the new node, rename the original, and deploy again", p.Path, l.snap.NodeName(home))
 }
 
-// waitsFor reports whether the service only reads p and is to wait for nodes, which had its content and were all removed.
+// waitsFor reports whether the service only reads p and must wait for nodes, which had its content
+// and have all been removed.
 func (l *locator) waitsFor(p holdfast.HostPath, nodes []string) bool {
 	return !p.Writable && len(l.spec.Placement.Constraints) == 0 && len(nodes) > 0 &&
 		!slices.ContainsFunc(nodes, func(id string) bool { return !gone(l.snap, id) })
@@ -186,7 +188,8 @@ func (l *locator) writersOf(matches func(path string) bool) []string {
 	return slices.Compact(nodes)
 }
 
-// having returns those of nodes on which path is in the given state; the state "" selects the ones that did not answer.
+// having returns the nodes on which path is in the given state. The state "" selects nodes that did
+// not respond.
 func (l *locator) having(path string, nodes []string, state holdfast.PathState) []string {
 	return slices.DeleteFunc(slices.Clone(nodes), func(id string) bool { return l.d.Paths[id][path] != state })
 }

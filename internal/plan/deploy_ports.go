@@ -7,10 +7,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Published ports that a file leaves open, without a range, are chosen from this one.
+// The default range for published ports that the Compose file leaves unspecified.
 const firstOpenPort, lastOpenPort = 30000, 32767
 
-// portTable knows which service publishes which port.
+// portTable maps published ports to their services.
 type portTable map[portKey][]publisher
 
 type portKey struct {
@@ -23,7 +23,8 @@ type publisher struct {
 	port         holdfast.Port
 }
 
-// publishedPorts returns the ports of all services but those that d replaces, and those that d asks for.
+// publishedPorts returns the ports that d requests, and those of all services that d does not
+// replace.
 func publishedPorts(snap *store.Snapshot, d *holdfast.Deployment) portTable {
 	table := make(portTable)
 	named := make(map[string]bool, len(d.Services))
@@ -55,8 +56,8 @@ func (t portTable) add(p publisher) {
 	t[key] = append(t[key], p)
 }
 
-// resolve returns spec's ports with the open ones chosen, those of the release before first; or ErrConflict when
-// another service publishes one of them.
+// resolve returns spec's ports with the unspecified ones allocated, preferring those of the current
+// release. It returns ErrConflict if another service publishes one of them.
 func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Release) ([]holdfast.Port, error) {
 	out := make([]holdfast.Port, len(spec.Ports))
 	for i, p := range spec.Ports {
@@ -81,7 +82,8 @@ func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Re
 	return out, nil
 }
 
-// clash reports whether two services cannot both publish their port. Ports on nodes alone are left to the placement.
+// clash reports whether two services cannot both publish their port. Conflicts between host-mode
+// ports are left to placement.
 func clash(a, b holdfast.Port) bool {
 	if a.HostIP != "" && b.HostIP != "" && a.HostIP != b.HostIP {
 		return false

@@ -8,8 +8,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// checkRoutes refuses a deployment that wants a route which another service has, or two of its own want: which of them
-// got the requests would be chance.
+// checkRoutes rejects a deployment in which two services, in any app, would have the same route.
+// Routing between them would be arbitrary.
 func checkRoutes(snap *store.Snapshot, d *holdfast.Deployment) error {
 	by := routesOfOthers(snap, d)
 	for i := range d.Services {
@@ -27,7 +27,7 @@ func checkRoutes(snap *store.Snapshot, d *holdfast.Deployment) error {
 	return nil
 }
 
-// routesOfOthers returns who has which route, by its name, of the services that d does not replace.
+// routesOfOthers maps route names to service keys, for the services that d does not replace.
 func routesOfOthers(snap *store.Snapshot, d *holdfast.Deployment) map[string]string {
 	named := make(map[string]bool, len(d.Services))
 	for i := range d.Services {
@@ -47,8 +47,8 @@ func routesOfOthers(snap *store.Snapshot, d *holdfast.Deployment) map[string]str
 	return by
 }
 
-// noteSharedHosts names the routes of other apps on the hosts that the deployment routes. The more specific route gets a request,
-// without the authentication of the other.
+// noteSharedHosts warns about other apps' routes on the deployment's hosts. A request goes to the
+// more specific route and bypasses the other's authentication.
 func (dp *deployer) noteSharedHosts() {
 	hosts := map[string]bool{}
 	for _, spec := range dp.d.Services {

@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// spaces makes a key space for each service that keeps sessions and has none yet.
-func (dp *deployer) spaces() {
+// keyspaces creates a keyspace for each service that needs one and has none.
+func (dp *deployer) keyspaces() {
 	hosts := dp.snap.SessionHosts()
 	for i := range dp.d.Services {
 		spec := &dp.d.Services[i]

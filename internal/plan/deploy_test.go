@@ -84,7 +84,7 @@ func TestDeployRefuses(t *testing.T) {
 			d.Services[0].DependsOn = []holdfast.Dependency{{Service: "web", Condition: "maybe"}}
 		}, holdfast.ErrInvalid, `unknown condition "maybe"`},
 		{"cycle", func(d *holdfast.Deployment) {
-			d.Services = append(d.Services, spec("api", needs("db")), spec("db", needs("api")))
+			d.Services = append(d.Services, spec("api", dependencies("db")), spec("db", dependencies("api")))
 		}, holdfast.ErrInvalid, "api → db → api"},
 		{"network of nobody", func(d *holdfast.Deployment) { d.Services[0].NetworkMode = "service:x" }, holdfast.ErrInvalid, "shares the network of service x"},
 		{"constraint", func(d *holdfast.Deployment) { d.Services[0].Placement.Constraints = []string{"node.colour == red"} }, holdfast.ErrInvalid, `no such key "node.colour"`},
@@ -139,7 +139,7 @@ func TestDeployRefuses(t *testing.T) {
 	}
 }
 
-func needs(service string) func(*holdfast.Spec) {
+func dependencies(service string) func(*holdfast.Spec) {
 	return func(s *holdfast.Spec) { s.DependsOn = []holdfast.Dependency{{Service: service, Condition: "started"}} }
 }
 

@@ -8,8 +8,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Digest returns "sha256:<hex>" of spec. Equal specs have equal digests; KindReason, which only explains, and Replicas and
-// Scale, which are scaling and no change of what runs, do not count, nor does what follows from the image or the aliases.
+// Digest returns "sha256:<hex>" of spec. Equal specs have equal digests. It excludes fields that do
+// not change what runs: KindReason, Replicas, Scale, and those derived from the image or the
+// aliases.
 func Digest(spec holdfast.Spec) string {
 	spec.KindReason, spec.Replicas, spec.Scale, spec.ImageVolumes, spec.ContainerName = "", 0, nil, nil, ""
 	data, err := json.Marshal(spec) // struct fields in order, map keys sorted

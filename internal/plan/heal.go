@@ -17,21 +17,22 @@ const (
 	defaultWindow   = 10 * time.Second
 	defaultDelay    = 100 * time.Millisecond
 	defaultMaxDelay = 30 * time.Second
-	// prepareLimit bounds how long a replica may wait for its image, volumes and network, and again after a pre_start hook.
+	// prepareLimit is how long a replica may wait for its image, volumes and network. It restarts
+	// after each pre_start hook.
 	prepareLimit = 15 * time.Minute
 )
 
-// account notes each replica that ended by itself, or that will never start, once.
-func (w *work) account() {
+// handleFailures processes, once each, the replicas that exited on their own or will never start.
+func (w *serviceReconciler) handleFailures() {
 	for _, r := range w.all {
 		switch {
 		case r.Desired != holdfast.Run, r.unreachable():
 		case r.ended() && w.keepsEnded(r):
 		case r.ended() && r.Release != w.svc.Release && r.st.Finished.Before(w.svc.Rollout.Started):
-			w.retire(r, "replaced by release "+strconv.Itoa(w.svc.Release), true) // it was kept until now
+			w.retire(r, "replaced by release "+strconv.Itoa(w.svc.Release), true) // it was retained until now
 		case r.ended(), r.st.State == holdfast.Draining, r.st.State == holdfast.Stopping:
-			w.failed(r) // also when its node is ending it by itself: its successor need not wait for that
-		case w.cutOff(r):
+			w.failed(r) // includes one that its node is still stopping: the replacement need not wait
+		case w.lostSharedNetwork(r):
 			w.stopFailed(r, "the replica whose network it shared is gone")
 		default:
 			w.stopHung(r)
@@ -39,8 +40,8 @@ func (w *work) account() {
 	}
 }
 
-// keepsEnded reports whether r, which ended by itself, is not to be replaced.
-func (w *work) keepsEnded(r *replica) bool {
+// keepsEnded reports whether the restart policy leaves r, which exited on its own, unreplaced.
+func (w *serviceReconciler) keepsEnded(r *replica) bool {
 	if r.Release != w.svc.Release || r.lost() && !r.completed() || r.neverRan() {
 		return false
 	}
@@ -54,21 +55,21 @@ func (w *work) keepsEnded(r *replica) bool {
 	return restart.MaxAttempts > 0 && w.svc.Backoff.Failures >= restart.MaxAttempts*w.width()
 }
 
-// width is how many replicas the service is to have, at least 1.
-func (w *work) width() int {
+// width returns the service's desired replica count, and at least 1.
+func (w *serviceReconciler) width() int {
 	if w.target.Spec.Mode == holdfast.Global {
 		return max(1, w.snap.Nodes.Len())
 	}
 	return max(1, w.svc.Wanted(&w.target.Spec))
 }
 
-// failed makes room for the successor of r and counts the failure.
-func (w *work) failed(r *replica) {
-	why, verb := ending(r.st), "failed"
+// failed frees the slot of r for a replacement and counts the failure.
+func (w *serviceReconciler) failed(r *replica) {
+	why, verb := exitReason(r.st), "failed"
 	if r.st.State == holdfast.Stopped {
 		verb = "ended"
 	}
-	var event holdfast.EventType // its node has recorded one
+	var event holdfast.EventType // the node has already recorded an event
 	if r.lost() {
 		event = holdfast.ReplicaFailed
 	}
@@ -78,25 +79,25 @@ func (w *work) failed(r *replica) {
 	a := w.replicaAction(r, event, why, "replica %s of release %d %s", r.ID, r.Release, verb)
 	w.withService(&a)
 	w.add(a)
-	w.tellBackoff()
+	w.reportBackoff()
 }
 
-// tellBackoff records that the service's replacements wait from now on, or longer than before.
-func (w *work) tellBackoff() {
+// reportBackoff records an event when the service's backoff starts or grows.
+func (w *serviceReconciler) reportBackoff() {
 	b := w.svc.Backoff
 	if b.Until.After(w.now) && (b.Failures-1)%w.width() == 0 {
-		w.add(about(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name))
+		w.add(serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name))
 	}
 }
 
-// withService makes a write the service as it is now, too.
-func (w *work) withService(a *Action) {
+// withService adds a write of the current service record to a.
+func (w *serviceReconciler) withService(a *Action) {
 	svc := w.svc
 	a.puts = append(a.puts, &svc)
 }
 
 // stopHung stops a replica that should have been ready by now.
-func (w *work) stopHung(r *replica) {
+func (w *serviceReconciler) stopHung(r *replica) {
 	var since time.Time
 	var limit time.Duration
 	switch r.st.State {
@@ -111,14 +112,14 @@ func (w *work) stopHung(r *replica) {
 			since = r.st.Since
 		}
 		if w.waitsForVolume(r) {
-			if w.due(since.Add(limit)) { // replaced, so that it is not overdue when the volume returns
+			if w.due(since.Add(limit)) { // replace it, so that it is not overdue when the volume returns
 				w.stopFailed(r, w.late)
 			}
 			return
 		}
 	}
-	if r.Pinned && r.standing.Since.After(since) { // its node could not report before
-		since = r.standing.Since
+	if r.Pinned && r.nodeStatus.Since.After(since) { // its node could not report earlier
+		since = r.nodeStatus.Since
 	}
 	if limit == 0 || since.IsZero() || !w.due(since.Add(limit)) {
 		return
@@ -129,7 +130,7 @@ func (w *work) stopHung(r *replica) {
 		why += ": " + r.st.Reason
 	}
 	if r.st.State == holdfast.Starting && !w.dispensable(r) {
-		if w.late = why; told { // what the health check says changes
+		if w.late = why; told { // keep the recorded reason, as the health check's output varies
 			w.late = w.svc.Backoff.Reason
 		}
 		return
@@ -138,8 +139,8 @@ func (w *work) stopHung(r *replica) {
 	w.stopFailed(r, why)
 }
 
-// stopFailed makes room for the successor of r, which runs and is of no use.
-func (w *work) stopFailed(r *replica, why string) {
+// stopFailed stops r, which is running but unusable, so that it is replaced.
+func (w *serviceReconciler) stopFailed(r *replica, why string) {
 	w.end(r, why, 0)
 	r.Restarts++
 	a := w.replicaAction(r, "", why, "stop replica %s of release %d", r.ID, r.Release)
@@ -147,13 +148,14 @@ func (w *work) stopFailed(r *replica, why string) {
 	w.add(a)
 }
 
-// cutOff reports whether r runs in the network of a replica that is gone, while there is another one whose network it could share.
-func (w *work) cutOff(r *replica) bool {
+// lostSharedNetwork reports whether r shares the network namespace of a replica that is gone, while
+// another one is available.
+func (w *serviceReconciler) lostSharedNetwork(r *replica) bool {
 	other, ok := strings.CutPrefix(w.target.Spec.NetworkMode, "service:")
 	if !ok || r.st.Started.IsZero() {
 		return false
 	}
-	var owners, own []*replica // own: in its slot, which its node prefers
+	var owners, own []*replica // own: those in r's slot, which its node prefers
 	for _, o := range w.replicas[store.ServiceKey(w.svc.App, other)] {
 		if o.Node == r.Node && !o.ended() && !o.st.Started.IsZero() {
 			owners = append(owners, o)
@@ -169,16 +171,18 @@ func (w *work) cutOff(r *replica) bool {
 	return slices.ContainsFunc(owners, (*replica).ready) && !slices.ContainsFunc(owners, former)
 }
 
-// dispensable reports whether something else does in the place of r, which is starting. Else it is left to go on, as under Docker: it may
-// be a database that is being filled or reads its log, which would begin anew each time and never come to an end.
-func (w *work) dispensable(r *replica) bool {
+// dispensable reports whether a stable release or another replica can stand in for r, which is
+// still starting. If not, r keeps running, as under Docker. It may be a database that is
+// initializing or replaying its log, and would never finish if restarted.
+func (w *serviceReconciler) dispensable(r *replica) bool {
 	return w.fallback(r.Release) != 0 || w.target.Spec.Kind != holdfast.Stateful && slices.ContainsFunc(w.all, (*replica).ready)
 }
 
-// countFailure keeps the count of failures, in the back-off and in the rollout. A replica that was ready and then was
-// killed from outside, or whose node went away, is no failure of the program; but one that is killed again within the window,
-// or while its release is watched, is, as some programs kill themselves. What the platform failed at counts for the back-off alone.
-func (w *work) countFailure(r *replica, why string) {
+// countFailure counts a failure towards the backoff and the rollout. Losing the node does not
+// count. Neither does an external kill of a ready replica, unless it repeats within the restart
+// window or monitor period, since some programs kill themselves. Platform faults count only towards
+// the backoff.
+func (w *serviceReconciler) countFailure(r *replica, why string) {
 	within := max(w.window(), w.policy.Monitor.Std())
 	again := func(o *replica) bool {
 		return o.Slot == r.Slot && o.st.Finished.Before(r.st.Finished) && r.st.Finished.Sub(o.st.Finished) < within && killedFromOutside(o.st)
@@ -191,7 +195,7 @@ func (w *work) countFailure(r *replica, why string) {
 		up = cmp.Or(r.st.Finished, w.now).Sub(r.st.ReadyAt)
 	}
 	ro := &w.svc.Rollout
-	if rolls(ro) && r.Release == ro.To && r.st.Fault == "" && up < w.policy.Monitor.Std() {
+	if inProgress(ro) && r.Release == ro.To && r.st.Fault == "" && up < w.policy.Monitor.Std() {
 		ro.Failed++
 		ro.Reason = why
 	}
@@ -222,18 +226,18 @@ func killedFromOutside(st *holdfast.Status) bool {
 	return st.ExitCode == 128+9 && !st.OOM && !st.ReadyAt.IsZero() && byItself
 }
 
-// rolls reports whether failures still decide the rollout.
-func rolls(ro *holdfast.Rollout) bool {
+// inProgress reports whether the rollout is in a phase that failures can still abort.
+func inProgress(ro *holdfast.Rollout) bool {
 	return ro.Phase == holdfast.Rolling || ro.Phase == holdfast.Monitoring
 }
 
-func (w *work) window() time.Duration {
+func (w *serviceReconciler) window() time.Duration {
 	return cmp.Or(w.target.Spec.Restart.Window.Std(), defaultWindow)
 }
 
-// delay is the back-off after so many failures in a row. The first failure of each of the service's replicas is free;
-// then it doubles with every round.
-func (w *work) delay(failures int) time.Duration {
+// delay returns the backoff after the given number of consecutive failures. The first round, one
+// failure per replica, has no delay. The delay doubles with each later round.
+func (w *serviceReconciler) delay(failures int) time.Duration {
 	restart := w.target.Spec.Restart
 	limit := max(cmp.Or(restart.MaxDelay.Std(), defaultMaxDelay), restart.Delay.Std())
 	round := (failures - 1) / w.width()
@@ -249,8 +253,8 @@ func (w *work) delay(failures int) time.Duration {
 	return min(delay, limit)
 }
 
-// ending says in one line how a replica ended.
-func ending(st *holdfast.Status) string {
+// exitReason describes in one line how a replica ended.
+func exitReason(st *holdfast.Status) string {
 	how := fmt.Sprintf("exited with code %d", st.ExitCode)
 	switch {
 	case st.OOM:
@@ -263,17 +267,18 @@ func ending(st *holdfast.Status) string {
 	return how
 }
 
-// judge ends the rollout when too many of the new release's replicas failed: back to the stable release, or halted.
-func (w *work) judge() {
+// checkFailureRatio rolls back or halts the rollout if too many replicas of the new release have
+// failed.
+func (w *serviceReconciler) checkFailureRatio() {
 	ro := &w.svc.Rollout
-	if ro.To != w.svc.Release || !rolls(ro) || w.svc.Paused || w.fallback(ro.To) == 0 {
+	if ro.To != w.svc.Release || !inProgress(ro) || w.svc.Paused || w.fallback(ro.To) == 0 {
 		return
 	}
 	failed, why := ro.Failed, ro.Reason
 	for _, r := range w.all {
 		if r.Desired == holdfast.Run && r.Release == ro.To && r.st.State == holdfast.Failed && r.st.Fault == "" && !r.lost() {
 			failed++
-			why = ending(r.st)
+			why = exitReason(r.st)
 		}
 	}
 	if failed == 0 || float64(failed) <= math.Floor(w.policy.MaxFailureRatio*float64(w.width())) {
@@ -289,21 +294,21 @@ func (w *work) judge() {
 	}
 }
 
-// loopsAfter is how long replicas may fail, and be started again, before that is taken for a loop. What they need may be starting
-// beside them.
-const loopsAfter = 5 * time.Second
+// crashLoopAfter is how long replicas may keep failing before that counts as a crash loop. Until
+// then, their dependencies may still be starting.
+const crashLoopAfter = 5 * time.Second
 
-// giveUp halts a service whose replicas failed and are not started again.
-func (w *work) giveUp() {
+// giveUp halts a service whose replicas failed and will not be restarted.
+func (w *serviceReconciler) giveUp() {
 	if w.svc.Rollout.Phase == holdfast.Halted || w.svc.Paused {
 		return
 	}
 	if r := w.gaveUp(); r != nil && !slices.ContainsFunc(w.slots, func(s *slot) bool { return s.held == nil && !s.satisfied() }) {
-		w.halt(ending(r.st))
+		w.halt(exitReason(r.st))
 	}
 }
 
-func (w *work) rollBack(reason string) {
+func (w *serviceReconciler) rollBack(reason string) {
 	failed := *w.target
 	failed.Outcome = holdfast.RolledBack
 	svc := &w.svc
@@ -312,34 +317,35 @@ func (w *work) rollBack(reason string) {
 		Failed: svc.Rollout.Failed,
 	}
 	svc.Release, svc.Backoff = svc.Stable, holdfast.Backoff{}
-	a := about(svc, holdfast.RolloutFailed, reason, "roll service %s back from release %d to %d", svc.Name, failed.Number, svc.Stable)
+	a := serviceAction(svc, holdfast.RolloutFailed, reason, "roll service %s back from release %d to %d", svc.Name, failed.Number, svc.Stable)
 	a.puts = append(a.puts, &failed)
 	w.add(a)
-	w.aim()
+	w.loadTarget()
 }
 
-func (w *work) halt(reason string) {
+func (w *serviceReconciler) halt(reason string) {
 	failed := *w.target
 	if failed.Outcome != holdfast.Done {
 		failed.Outcome = holdfast.Halted
 	}
 	w.svc.Rollout.Phase, w.svc.Rollout.Reason, w.svc.Rollout.Changed = holdfast.Halted, reason, w.now
-	a := about(&w.svc, holdfast.RolloutFailed, reason, "halt the rollout of release %d of service %s", w.svc.Release, w.svc.Name)
+	a := serviceAction(&w.svc, holdfast.RolloutFailed, reason, "halt the rollout of release %d of service %s", w.svc.Release, w.svc.Name)
 	a.puts = append(a.puts, &failed)
 	w.add(a)
 }
 
-// recover forgets the failures once all replicas have stayed up, and keeps the reason why the service waits.
-func (w *work) recover() {
+// updateBackoff resets the backoff once all replicas have stayed up, and records why the service is
+// waiting.
+func (w *serviceReconciler) updateBackoff() {
 	b := &w.svc.Backoff
 	was := *b
-	b.Lost, b.NoRoom = b.Failures > w.width() && b.Until.Sub(b.Since) >= loopsAfter, w.blocked.room
+	b.Lost, b.NoRoom = b.Failures > w.width() && b.Until.Sub(b.Since) >= crashLoopAfter, w.blocked.noCapacity
 	switch {
-	case w.blocked.why != "":
-		if b.Failures == 0 && b.Reason != w.blocked.why {
+	case w.blocked.reason != "":
+		if b.Failures == 0 && b.Reason != w.blocked.reason {
 			b.Since = w.now
 		}
-		b.Reason, b.Lost = w.blocked.why, b.Lost || w.blocked.lost
+		b.Reason, b.Lost = w.blocked.reason, b.Lost || w.blocked.permanent
 	case w.late != "":
 		b.Reason, b.Lost = w.late, true
 	case b.Failures == 0:
@@ -348,21 +354,21 @@ func (w *work) recover() {
 		*b = holdfast.Backoff{}
 	case w.gaveUp() != nil:
 		b.Until = time.Time{}
-		b.Reason = fmt.Sprintf("gave up after %d failures, the last: %s", b.Failures+1, ending(w.gaveUp().st))
+		b.Reason = fmt.Sprintf("gave up after %d failures, the last: %s", b.Failures+1, exitReason(w.gaveUp().st))
 	}
 	if *b == was {
 		return
 	}
-	a := about(&w.svc, "", b.Reason, "service %s is no longer held back", w.svc.Name)
+	a := serviceAction(&w.svc, "", b.Reason, "service %s is no longer held back", w.svc.Name)
 	a.Quiet = true
 	if b.Reason != "" && b.Reason != was.Reason {
-		a = about(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name)
+		a = serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name)
 	}
 	w.add(a)
 }
 
-// gaveUp returns a replica that failed and is not replaced any more.
-func (w *work) gaveUp() *replica {
+// gaveUp returns a failed replica that will not be replaced, or nil.
+func (w *serviceReconciler) gaveUp() *replica {
 	for _, s := range w.slots {
 		if s.held != nil && s.held.st.State == holdfast.Failed {
 			return s.held
@@ -371,7 +377,7 @@ func (w *work) gaveUp() *replica {
 	return nil
 }
 
-func (w *work) allSatisfied() bool {
+func (w *serviceReconciler) allSatisfied() bool {
 	for _, s := range w.slots {
 		if !s.satisfied() {
 			return false

@@ -7,9 +7,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// predecessor returns the replica whose anonymous volumes the next of rel in slot s takes over, on that one's node; nil when it begins with
-// new ones. Only `up -V` and `down` give them up.
-func (w *work) predecessor(rel *holdfast.Release, s *slot) *replica {
+// predecessor returns the replica whose anonymous volumes, and therefore node, the next replica of
+// rel in slot s inherits. It returns nil if that replica starts with new volumes. Only `up -V` and
+// `down` discard them.
+func (w *serviceReconciler) predecessor(rel *holdfast.Release, s *slot) *replica {
 	if !rel.Spec.Inherits() {
 		return nil
 	}
@@ -25,7 +26,8 @@ func (w *work) predecessor(rel *holdfast.Release, s *slot) *replica {
 	return nil
 }
 
-// anonymousVolumes renews those of a new release when that is asked for, and tells of those that will not last, once.
+// anonymousVolumes renews a new release's anonymous volumes if requested, and warns once about
+// those that will not persist.
 func (dp *deployer) anonymousVolumes(s *holdfast.Service, spec *holdfast.Spec, current *holdfast.Release) {
 	if dp.d.RenewVolumes {
 		s.Renewed = s.Release

@@ -12,10 +12,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// missedAfter is how late a fire may be handled and still count as on time.
+// missedAfter is how late a scheduled run may start before it counts as missed.
 const missedAfter = time.Minute
 
-// ParseTrigger returns when t fires. Its times are UTC unless it names a timezone.
+// ParseTrigger returns the schedule of t. Times are in UTC unless t names a time zone.
 func ParseTrigger(t holdfast.Trigger) (cron.Schedule, error) {
 	zone := t.Timezone
 	if zone == "" {
@@ -34,10 +34,10 @@ func ParseTrigger(t holdfast.Trigger) (cron.Schedule, error) {
 	return s, nil
 }
 
-// job plans a service that runs to its end when triggered. Each run is a replica.
-func (w *work) job() {
+// job plans a service that runs to completion when triggered. Each run is a replica.
+func (w *serviceReconciler) job() {
 	w.settleRelease()
-	if w.over() {
+	if w.removeExpired() {
 		return
 	}
 	if w.svc.Stopped {
@@ -53,16 +53,16 @@ func (w *work) job() {
 	for _, t := range w.target.Spec.Triggers {
 		w.fire(t)
 	}
-	if why := w.blocked.why; w.svc.Backoff.Reason != why {
+	if why := w.blocked.reason; w.svc.Backoff.Reason != why {
 		w.svc.Backoff.Reason = why
-		a := about(&w.svc, "", why, "job %s waits", w.svc.Name)
+		a := serviceAction(&w.svc, "", why, "job %s waits", w.svc.Name)
 		a.Quiet = why == ""
 		w.add(a)
 	}
 }
 
-// settleRelease makes a new release the stable one: a job has nothing to roll.
-func (w *work) settleRelease() {
+// settleRelease marks a new release stable immediately, because a job has no replicas to update.
+func (w *serviceReconciler) settleRelease() {
 	if w.svc.Rollout.Phase != holdfast.Rolling {
 		return
 	}
@@ -70,32 +70,33 @@ func (w *work) settleRelease() {
 	w.svc.Stable = w.svc.Release
 	release := *w.target
 	release.Outcome = holdfast.Done
-	a := about(&w.svc, "", "the next run uses it", "release %d of job %s is in force", release.Number, w.svc.Name)
+	a := serviceAction(&w.svc, "", "the next run uses it", "release %d of job %s is in force", release.Number, w.svc.Name)
 	a.puts, a.Quiet = append(a.puts, &release), true
 	w.add(a)
 }
 
-// keptOneOff is how long a one-off run can be asked about after its end.
+// keptOneOff is how long a finished one-off run is retained.
 const keptOneOff = time.Minute
 
-// over removes a one-off run that ended a while ago and is to go by itself.
-func (w *work) over() bool {
+// removeExpired removes an auto-remove one-off job keptOneOff after it finished, and reports
+// whether it did.
+func (w *serviceReconciler) removeExpired() bool {
 	once := w.target.Spec.OneOff
 	if once == nil || !once.Remove || len(w.all) == 0 || w.active() || !w.due(w.all[len(w.all)-1].st.Finished.Add(keptOneOff)) {
 		return false
 	}
 	w.svc.Removing = true
-	w.add(about(&w.svc, holdfast.ServiceRemoved, "it has ended", "remove service %s", w.svc.Name))
+	w.add(serviceAction(&w.svc, holdfast.ServiceRemoved, "it has ended", "remove service %s", w.svc.Name))
 	return true
 }
 
-// active reports whether a run has not ended.
-func (w *work) active() bool {
+// active reports whether a run is in progress.
+func (w *serviceReconciler) active() bool {
 	return slices.ContainsFunc(w.all, func(r *replica) bool { return !r.ended() })
 }
 
-// retry starts a failed run again, after the back-off, as often as the restart policy says.
-func (w *work) retry() {
+// retry restarts a failed run after the backoff, as often as the restart policy allows.
+func (w *serviceReconciler) retry() {
 	restart := w.target.Spec.Restart
 	for _, r := range slices.Clone(w.all) {
 		if r.Desired != holdfast.Run || r.st.State != holdfast.Failed {
@@ -106,7 +107,7 @@ func (w *work) retry() {
 		if spent || r.Release != w.svc.Release || !w.due(r.st.Finished.Add(w.delay(failures))) {
 			continue
 		}
-		why := ending(r.st)
+		why := exitReason(r.st)
 		if !w.run(r.Slot, fmt.Sprintf("attempt %d, after %s: %s", failures+1, r.ID, why)) {
 			return
 		}
@@ -118,8 +119,8 @@ func (w *work) retry() {
 	}
 }
 
-// requested starts the runs asked for by hand, one after the other.
-func (w *work) requested() {
+// requested starts manually requested runs, one at a time.
+func (w *serviceReconciler) requested() {
 	if w.svc.Run.Requested <= w.svc.Run.Started || w.active() {
 		return
 	}
@@ -129,11 +130,11 @@ func (w *work) requested() {
 	}
 }
 
-// fire handles a fire of t that has come.
-func (w *work) fire(t holdfast.Trigger) {
+// fire starts or skips a run if t is due.
+func (w *serviceReconciler) fire(t holdfast.Trigger) {
 	schedule, err := ParseTrigger(t)
 	if err != nil {
-		w.blocked = obstacle{why: err.Error(), lost: true}
+		w.blocked = obstacle{reason: err.Error(), permanent: true}
 		return
 	}
 	first := schedule.Next(w.svc.Run.LastFire)
@@ -159,17 +160,17 @@ func (w *work) fire(t holdfast.Trigger) {
 	w.wake(schedule.Next(w.now))
 }
 
-func (w *work) skip(at time.Time, why string) {
+func (w *serviceReconciler) skip(at time.Time, why string) {
 	w.svc.Run.LastFire = at
-	w.add(about(&w.svc, holdfast.JobFired, why, "skip the run of job %s at %s", w.svc.Name, at.UTC().Format(time.RFC3339)))
+	w.add(serviceAction(&w.svc, holdfast.JobFired, why, "skip the run of job %s at %s", w.svc.Name, at.UTC().Format(time.RFC3339)))
 }
 
-func (w *work) fired(why string) {
-	w.add(about(&w.svc, holdfast.JobFired, why, "run job %s", w.svc.Name))
+func (w *serviceReconciler) fired(why string) {
+	w.add(serviceAction(&w.svc, holdfast.JobFired, why, "run job %s", w.svc.Name))
 }
 
-// startRun starts a run in the lowest slot that is free, and closes the runs before it.
-func (w *work) startRun(why string) bool {
+// startRun starts a run in the lowest free slot and retires the finished runs.
+func (w *serviceReconciler) startRun(why string) bool {
 	slot := 1
 	for slices.ContainsFunc(w.all, func(r *replica) bool { return !r.ended() && r.Slot == slot }) {
 		slot++
@@ -185,15 +186,15 @@ func (w *work) startRun(why string) bool {
 	return true
 }
 
-// run creates the replica of one run, when the job's dependencies hold.
-func (w *work) run(slotNumber int, why string) bool {
-	if w.lacks(w.target.Spec.DependsOn) {
+// run creates the replica for one run, if the job's dependencies are met.
+func (w *serviceReconciler) run(slotNumber int, why string) bool {
+	if w.blockedOn(w.target.Spec.DependsOn) {
 		return false
 	}
 	return w.create(&slot{number: slotNumber}, w.svc.Release, why)
 }
 
-// lastFire returns the newest fire up to now, given that first is one.
+// lastFire returns the latest scheduled time up to now. first must be a scheduled time.
 func lastFire(schedule cron.Schedule, first, now time.Time) time.Time {
 	const day = 24 * time.Hour
 	for _, back := range []time.Duration{time.Minute, time.Hour, day, 31 * day, 366 * day} {

@@ -7,39 +7,41 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 )
 
-// judgeNodes gives each node the liveness that the members' reports make, before anything is decided about replicas.
+// judgeNodes updates each node's liveness from the members' reports. It runs before any decision
+// about replicas.
 func (p *planner) judgeNodes() {
 	members := p.members()
 	for id, n := range p.snap.Nodes.All("") {
-		was := p.standing(id)
+		was := p.nodeStatus(id)
 		a, removed := p.removal(id)
 		if removed && was.Dead() {
-			continue // nobody hears it any more, and it does not come back
+			continue // its heartbeats are rejected, so it cannot come back
 		}
 		next, changed := liveness.Judge(liveness.Case{Node: n, Standing: was, Members: members, Report: p.report}, p.now)
-		if removed && !next.Dead() && p.letGo(a) {
+		if removed && !next.Dead() && p.removalTimedOut(a) {
 			next.Liveness, next.Since, next.Why, changed = holdfast.Dead, p.now, "removed from the cluster", true
 		}
 		if !changed {
 			continue
 		}
-		p.standings[id], p.unsettled = &next, true
-		p.add(p.judged(n, was, &next))
+		p.nodeStatuses[id], p.unsettled = &next, true
+		p.add(p.statusAction(n, was, &next))
 	}
 }
 
-// removal returns the admission of a node that people took out of the cluster.
+// removal returns a node's principal and whether the node was removed from the cluster.
 func (p *planner) removal(node string) (a *holdfast.Admission, removed bool) {
 	a, ok := p.snap.Admissions.Get("node/" + node)
 	return a, ok && !a.Removed.IsZero()
 }
 
-// letGoAfter is how long the witnesses of a removed node have to find it dead, and its agent to end its replicas. Of two witnesses
-// that are one the node itself they never do; then the word of those who removed it counts.
-const letGoAfter = time.Minute
+// removalTimeout is how long a removed node's witnesses have to vote it dead, and its agent to stop
+// its replicas. After that, the removal alone makes it dead. A node that is one of its own two
+// witnesses can never be voted dead.
+const removalTimeout = time.Minute
 
-func (p *planner) letGo(a *holdfast.Admission) bool {
-	at := a.Removed.Add(letGoAfter)
+func (p *planner) removalTimedOut(a *holdfast.Admission) bool {
+	at := a.Removed.Add(removalTimeout)
 	if at.After(p.now) {
 		p.nodesDue = earliest(p.nodesDue, at)
 		return false
@@ -47,7 +49,7 @@ func (p *planner) letGo(a *holdfast.Admission) bool {
 	return true
 }
 
-// members returns the nodes that hold the cluster's state: those that are known to, or else the only one.
+// members returns the nodes with the member role, or else the cluster's only node.
 func (p *planner) members() []string {
 	var out []string
 	for id, st := range p.snap.Standings.All("") {
@@ -63,9 +65,9 @@ func (p *planner) members() []string {
 	return out
 }
 
-// report returns what a member says of silent nodes. The dead say nothing.
+// report returns a member's liveness report, or nil if the member is dead.
 func (p *planner) report(member string) *holdfast.Witness {
-	if p.standing(member).Dead() {
+	if p.nodeStatus(member).Dead() {
 		return nil
 	}
 	if r, ok := p.snap.Witnesses.Get(member); ok {
@@ -74,8 +76,8 @@ func (p *planner) report(member string) *holdfast.Witness {
 	return &holdfast.Witness{Node: member}
 }
 
-// judged is the action that gives n its standing.
-func (p *planner) judged(n *holdfast.Node, was, next *holdfast.Standing) Action {
+// statusAction returns the action that writes the new status of n.
+func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.Standing) Action {
 	a := Action{
 		Text: "node " + n.Name + " renews its lease anew", Reason: "its witnesses changed", Quiet: true,
 		puts: []any{next}, depends: []any{&holdfast.Node{ID: n.ID}},
@@ -95,21 +97,21 @@ func (p *planner) judged(n *holdfast.Node, was, next *holdfast.Standing) Action 
 	return a
 }
 
-// standing returns what the cluster holds of a node, as this plan has it.
-func (p *planner) standing(node string) *holdfast.Standing {
-	if st, ok := p.standings[node]; ok {
+// nodeStatus returns a node's status, including this plan's changes.
+func (p *planner) nodeStatus(node string) *holdfast.Standing {
+	if st, ok := p.nodeStatuses[node]; ok {
 		return st
 	}
 	st := p.snap.Standing(node)
-	p.standings[node] = st
+	p.nodeStatuses[node] = st
 	return st
 }
 
-// calmAt returns when nodes are to be looked at again though nothing changes: when the next that fell may be used, or one that was
-// removed is let go; the zero time for never.
-func (p *planner) calmAt() (at time.Time) {
+// nextNodeCheck returns the earliest time at which a cooldown or removal timeout expires, or the
+// zero time if there is none.
+func (p *planner) nextNodeCheck() (at time.Time) {
 	at = p.nodesDue
-	for _, st := range p.standings {
+	for _, st := range p.nodeStatuses {
 		if st.Calm.After(p.now) {
 			at = earliest(at, st.Calm)
 		}

@@ -57,8 +57,8 @@ func intersect(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(id string) bool { return !slices.Contains(b, id) })
 }
 
-// want returns what is to be placed in slot s, or what that waits for.
-func (w *work) want(rel *holdfast.Release, s *slot) (want place.Want, waits string) {
+// want returns the placement request for slot s, or the reason that placement must wait.
+func (w *serviceReconciler) want(rel *holdfast.Release, s *slot) (want place.Want, waits string) {
 	want.Spec = &rel.Spec
 	if s.pin != "" {
 		want.Pin, want.PinReason = s.pin, "the node of slot "+fmt.Sprint(s.number)
@@ -81,27 +81,29 @@ func (w *work) want(rel *holdfast.Release, s *slot) (want place.Want, waits stri
 }
 
 // hasDataOn reports whether a replica of another service runs on node and has its local data there.
-func (w *work) hasDataOn(service, node string) bool {
+func (w *serviceReconciler) hasDataOn(service, node string) bool {
 	return slices.ContainsFunc(w.replicas[store.ServiceKey(w.svc.App, service)], func(r *replica) bool {
 		return r.Node == node && r.Desired == holdfast.Run && NeedsNode(w.snap, r.Replica)
 	})
 }
 
-// evicted reports whether r, a replica of the target in slot s, is to leave its node because that is drained.
-func (w *work) evicted(r *replica, s *slot) bool {
-	if !r.standing.Drained || w.target.Spec.Mode == holdfast.Global {
-		return r.standing.Drained
+// evicted reports whether r, a replica of the target in slot s, must leave its node because the
+// node is drained.
+func (w *serviceReconciler) evicted(r *replica, s *slot) bool {
+	if !r.nodeStatus.Drained || w.target.Spec.Mode == holdfast.Global {
+		return r.nodeStatus.Drained
 	}
 	want, _ := w.want(w.target, s)
 	return !want.Stays || want.Pin != r.Node
 }
 
 // wantData restricts want to the nodes that have the replica's local data. It returns why there is none, or "".
-func (w *work) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits string) {
+func (w *serviceReconciler) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits string) {
 	var need requirement
 	local := w.require(&need, &w.svc, &rel.Spec)
 	if before := w.predecessor(rel, s); before != nil {
-		// They are given up only if their node was removed and an operator has recovered the other data elsewhere.
+		// Anonymous volumes are abandoned only if their node was removed and an operator has
+		// recovered the other data elsewhere.
 		recovered := (len(local.Volumes) > 0 || slices.ContainsFunc(local.Paths, writable)) && !slices.Contains(need.nodes, before.Node)
 		if !recovered || !gone(w.snap, before.Node) {
 			need.add("its anonymous volumes", before.Node)
@@ -126,10 +128,10 @@ func (w *work) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits
 }
 
 // require adds the named volumes and host paths of spec, a release of svc, to need.
-func (w *work) require(need *requirement, svc *holdfast.Service, spec *holdfast.Spec) holdfast.LocalData {
+func (w *serviceReconciler) require(need *requirement, svc *holdfast.Service, spec *holdfast.Spec) holdfast.LocalData {
 	local := localData(w.snap, svc.App, spec)
 	for _, volume := range local.Volumes {
-		if home := w.homeOf(volume); home != "" {
+		if home := w.boundNode(volume); home != "" {
 			need.add("volume "+volume, home)
 		}
 	}
@@ -148,8 +150,8 @@ func (w *work) require(need *requirement, svc *holdfast.Service, spec *holdfast.
 
 // requireForPeers adds, where possible, the needs of the services that must follow this replica to its node: those that share its
 // network, or a volume that it is about to create.
-func (w *work) requireForPeers(need *requirement, local holdfast.LocalData) {
-	created := slices.DeleteFunc(slices.Clone(local.Volumes), func(volume string) bool { return w.homeOf(volume) != "" })
+func (w *serviceReconciler) requireForPeers(need *requirement, local holdfast.LocalData) {
+	created := slices.DeleteFunc(slices.Clone(local.Volumes), func(volume string) bool { return w.boundNode(volume) != "" })
 	for _, peer := range w.snap.Services.All(w.svc.App + "/") {
 		rel := w.release(peer, peer.Release)
 		if rel == nil || peer.Name == w.svc.Name || rel.Spec.Mode == holdfast.Global || len(created) == 0 && rel.Spec.NetworkMode == "" {
@@ -164,8 +166,8 @@ func (w *work) requireForPeers(need *requirement, local holdfast.LocalData) {
 }
 
 // remedy says what an operator can do if the node that has local never returns. It starts with "; ", or is "" unless the node is dead.
-func (w *work) remedy(local holdfast.LocalData, node string) string {
-	if at := w.at(node); at.node != nil && !at.standing.Dead() {
+func (w *serviceReconciler) remedy(local holdfast.LocalData, node string) string {
+	if at := w.at(node); at.node != nil && !at.status.Dead() {
 		return ""
 	}
 	ifLost := "; "
@@ -189,7 +191,7 @@ func (w *work) remedy(local holdfast.LocalData, node string) string {
 }
 
 // pinned reports whether the planner would never, by itself, start the successor of a stateful replica of spec on another node.
-func (w *work) pinned(spec *holdfast.Spec) bool {
+func (w *serviceReconciler) pinned(spec *holdfast.Spec) bool {
 	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
 		return false
 	}
@@ -218,7 +220,7 @@ func NewestCopy(snap *store.Snapshot, volume string) *holdfast.Backup {
 }
 
 // awaitUnreachable records that the service waits for the dead node of a pinned replica.
-func (w *work) awaitUnreachable() {
+func (w *serviceReconciler) awaitUnreachable() {
 	for _, s := range w.slots {
 		all := slices.Concat(s.news, s.olds, s.stopping)
 		i := slices.IndexFunc(all, (*replica).unreachable)
@@ -226,9 +228,9 @@ func (w *work) awaitUnreachable() {
 			continue
 		}
 		if choice := w.place(w.target, s); choice.Node == "" {
-			w.noRoom(choice.Reason)
+			w.noCapacity(choice.Reason)
 		} else {
-			w.noRoom(all[i].mayStillRun())
+			w.noCapacity(all[i].mayStillRun())
 		}
 		return
 	}

@@ -38,8 +38,9 @@ func OwnerOf(snap *store.Snapshot, volume string) string {
 	return NamedAfter(snap, volume)
 }
 
-// claimVolumes returns the records that make the app the owner of its volumes that have none. ErrConflict when the default name
-// of one is that of another app's volume: the two would share data without either file saying so.
+// claimVolumes returns the records that make the app the owner of its unowned volumes. It returns
+// ErrConflict if a volume's default name belongs to another app, because the two would share data
+// without either Compose file saying so.
 func (dp *deployer) claimVolumes() ([]any, error) {
 	var records []any
 	app := dp.d.Name
@@ -61,9 +62,10 @@ func (dp *deployer) claimVolumes() ([]any, error) {
 	return records, nil
 }
 
-// Disown returns what forgets the owner of a removed volume; nothing while an app declares it.
+// Disown returns the actions that delete the owner record of a removed volume. It returns none
+// while an app declares the volume.
 func Disown(snap *store.Snapshot, volume string) []Action {
-	if strings.HasSuffix(volume, "*") { // no volume's name
+	if strings.HasSuffix(volume, "*") { // not a volume name
 		return nil
 	}
 	for _, app := range snap.Apps.All("") {
@@ -90,7 +92,8 @@ func PortOf(address string) uint16 {
 	return uint16(n)
 }
 
-// checkRoutePorts refuses that one app publishes a port on which gateways serve the routes of another, whichever comes first.
+// checkRoutePorts prevents one app from publishing a port on which gateways serve another app's
+// routes, whichever is deployed first.
 func checkRoutePorts(snap *store.Snapshot, app string, spec *holdfast.Spec) error {
 	if len(spec.Ports)+len(spec.Routes) == 0 {
 		return nil

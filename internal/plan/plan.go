@@ -8,52 +8,53 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Plan returns what is to be done now so that snap becomes what is wanted, and when to plan again even if nothing
-// changes until then; the zero time when never. Equal arguments and an equally seeded random, which is used for the IDs
-// of new replicas only, give equal actions. When nothing is to be done it returns none.
+// Plan returns the actions that move snap towards the desired state, or none if it is there. next
+// is when to plan again if nothing changes, or the zero time for never. The result is deterministic
+// for equal arguments and an equally seeded random, which is used only for new replica IDs.
 //
-// Of each service Plan never has more replicas meant to run than wanted plus, while a start-first update runs, its
-// parallelism; and an update never takes a ready replica away that it may not (see Update).
+// A service never has more replicas with desired state Run than its desired count, plus its
+// parallelism during a start-first update. An update never stops more ready replicas than its
+// policy allows (see holdfast.Update).
 func Plan(snap *store.Snapshot, now time.Time, random *rand.Rand) (actions []Action, next time.Time) {
 	return new(Planner).Plan(snap, now, random)
 }
 
-// planner carries one call of Plan.
+// planner holds the state of one call of Plan.
 type planner struct {
 	snap   *store.Snapshot
 	now    time.Time
 	random *rand.Rand
 
-	all       []*replica                    // of the snapshot, or of the apps that are planned, in ID order
-	replicas  map[string][]*replica         // by service key, in ID order
-	standings map[string]*holdfast.Standing // by node, as this plan has them
-	known     map[string]known              // nodes that have replicas
-	releases  map[releaseID]*holdfast.Release
-	domains   map[string]map[string]bool   // see openDomains
-	homes     map[string]*holdfast.Replica // who has a local volume, by the volume's name; made when first needed
-	view      *view                        // of nodes and addresses; made when first needed
-	created   []created
-	waits     map[string]bool // apps that what others do may let go on
-	unsettled bool            // something is to be done that is of no app
-	actions   []Action
-	next      time.Time
-	nodesDue  time.Time // when nodes are to be judged again
-	whole     bool      // all is looked at
-	leveled   int       // services that moved to an empty node
-	fewest    *int      // replicas that a node has; nil: not counted
+	all          []*replica                    // of the apps being planned, in ID order
+	replicas     map[string][]*replica         // by service key, in ID order
+	nodeStatuses map[string]*holdfast.Standing // by node, including this plan's changes
+	nodeInfos    map[string]nodeInfo           // nodes that have replicas
+	releases     map[releaseID]*holdfast.Release
+	domains      map[string]map[string]bool   // see openDomains
+	volumeUser   map[string]*holdfast.Replica // newest replica that mounts each local volume, by name; built lazily
+	view         *view                        // built lazily
+	created      []created
+	waits        map[string]bool // blocked apps, which changes to other apps may unblock
+	unsettled    bool            // there are actions that belong to no app
+	actions      []Action
+	next         time.Time
+	nodesDue     time.Time // when to judge nodes again
+	fullPass     bool      // this is a full pass over all apps
+	rebalanced   int       // services rebalanced so far
+	fewest       *int      // lowest replica count of any node; nil until computed
 }
 
-// replica is a replica with what its node says of it, and what this plan has decided already. What the snapshot holds
-// is never changed, only replaced.
+// replica is a replica with its status and this plan's changes. Records from the snapshot are
+// replaced, never modified.
 type replica struct {
 	*holdfast.Replica
-	st       *holdfast.Status   // never nil; empty when its node has not reported
-	node     *holdfast.Node     // nil when it is gone
-	standing *holdfast.Standing // of node
-	removed  bool               // its node is, from the cluster
+	st         *holdfast.Status   // never nil; empty when its node has not reported
+	node       *holdfast.Node     // nil if the node was deleted
+	nodeStatus *holdfast.Standing // of node
+	removed    bool               // its node was removed from the cluster
 
-	reported    bool // by its node
-	reportedEnd bool // its node said that it has ended, unlike one that went away with its node
+	reported    bool // its node has written a status
+	reportedEnd bool // its node reported a terminal state, as opposed to being lost
 }
 
 var notReported holdfast.Status
@@ -61,18 +62,19 @@ var notReported holdfast.Status
 func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner {
 	return &planner{
 		snap: snap, now: now, random: random, replicas: make(map[string][]*replica),
-		standings: make(map[string]*holdfast.Standing), known: make(map[string]known),
+		nodeStatuses: make(map[string]*holdfast.Standing), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
 	}
 }
 
-// group sees all replicas, by service.
+// group loads all replicas and groups them by service.
 func (p *planner) group() {
 	p.all = make([]*replica, 0, p.snap.Replicas.Len())
 	p.groupApp("", "")
 }
 
-// groupApp sees the replicas of an app, whose IDs begin with prefix; "" is all. Those of one service are mostly beside each other.
+// groupApp loads the replicas of app whose IDs start with prefix; "" selects all. A service's
+// replicas are usually adjacent in ID order.
 func (p *planner) groupApp(app, prefix string) {
 	first := len(p.all)
 	flush := func() {
@@ -89,19 +91,19 @@ func (p *planner) groupApp(app, prefix string) {
 		if first < len(p.all) && (p.all[first].Service != r.Service || p.all[first].App != r.App) {
 			flush()
 		}
-		p.all = append(p.all, p.see(p.snap, r))
+		p.all = append(p.all, p.observe(p.snap, r))
 	}
 	flush()
 }
 
-// see returns r as it is in snap, whose nodes are those of this plan.
-func (p *planner) see(snap *store.Snapshot, r *holdfast.Replica) *replica {
+// observe combines r with its status in snap and this plan's view of its node.
+func (p *planner) observe(snap *store.Snapshot, r *holdfast.Replica) *replica {
 	seen := &replica{Replica: r, st: &notReported}
 	if st, ok := snap.Statuses.Get(r.ID); ok {
 		seen.st, seen.reported, seen.reportedEnd = st, true, st.State.Ended()
 	}
 	at := p.at(r.Node)
-	seen.node, seen.standing, seen.removed = at.node, at.standing, at.removed
+	seen.node, seen.nodeStatus, seen.removed = at.node, at.status, at.removed
 	if seen.unreachable() {
 		last := *seen.st
 		last.Ready = false
@@ -118,44 +120,46 @@ func (p *planner) see(snap *store.Snapshot, r *holdfast.Replica) *replica {
 	return seen
 }
 
-// known is a node as replicas on it see it.
-type known struct {
-	node     *holdfast.Node // nil when it is gone
-	standing *holdfast.Standing
-	removed  bool
+// nodeInfo caches the lookups for a node that has replicas.
+type nodeInfo struct {
+	node    *holdfast.Node // nil if the node was deleted
+	status  *holdfast.Standing
+	removed bool
 }
 
-func (p *planner) at(node string) known {
-	k, ok := p.known[node]
+func (p *planner) at(node string) nodeInfo {
+	k, ok := p.nodeInfos[node]
 	if !ok {
 		k.node, _ = p.snap.Nodes.Get(node)
-		k.standing, k.removed = p.standing(node), p.snap.Removed(node)
-		p.known[node] = k
+		k.status, k.removed = p.nodeStatus(node), p.snap.Removed(node)
+		p.nodeInfos[node] = k
 	}
 	return k
 }
 
-// lost reports whether r's node went away with it.
-func (r *replica) lost() bool { return r.node == nil || r.standing.Dead() && (!r.Pinned || r.removed) }
+// lost reports whether r was lost with its node.
+func (r *replica) lost() bool {
+	return r.node == nil || r.nodeStatus.Dead() && (!r.Pinned || r.removed)
+}
 
 // unreachable reports whether r may still run although its node is dead: it is pinned, so nothing fences it.
-func (r *replica) unreachable() bool { return r.standing.Dead() && !r.lost() && !r.ended() }
+func (r *replica) unreachable() bool { return r.nodeStatus.Dead() && !r.lost() && !r.ended() }
 
 func (r *replica) ended() bool { return r.st.State.Ended() }
 
-// alive reports whether r is meant to run and has not ended.
+// alive reports whether r has desired state Run and has not ended.
 func (r *replica) alive() bool { return r.Desired == holdfast.Run && !r.ended() }
 
 func (r *replica) ready() bool { return r.alive() && r.st.Ready }
 
-// wake makes the next plan happen at t at the latest.
+// wake schedules the next plan for no later than t.
 func (p *planner) wake(t time.Time) {
 	if t.After(p.now) && (p.next.IsZero() || t.Before(p.next)) {
 		p.next = t
 	}
 }
 
-// due reports whether t has come; when it has not, the planner wakes up at t.
+// due reports whether t has passed. If not, it schedules the next plan for t.
 func (p *planner) due(t time.Time) bool {
 	if t.After(p.now) {
 		p.wake(t)
@@ -175,7 +179,7 @@ type releaseID struct {
 	number       int
 }
 
-// releaseOf returns nil for a release that is gone.
+// releaseOf returns a release, or nil if it was deleted.
 func (p *planner) releaseOf(app, service string, number int) *holdfast.Release {
 	id := releaseID{app, service, number}
 	r, known := p.releases[id]

@@ -11,44 +11,46 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// wholeEvery is how often a Planner looks at all of the state, whatever has changed.
-const wholeEvery = time.Minute
+// fullPassInterval is how often a Planner examines the whole state, regardless of changes.
+const fullPassInterval = time.Minute
 
-// Planner makes one plan after the other, each of a later state. It comes to what Plan does, Levelling apart, and looks at what changed since
-// the plan before alone: at the apps that it is of, at those that were not at rest then, and at those whose time has come. When
-// something changes about nodes it looks at all. The zero value is ready. One that makes no more plans is to be let go: all that
-// changes later stays in memory for it.
+// Planner plans incrementally over successive snapshots. It gives the same result as Plan, except
+// for Rebalance moves. It examines only the apps that changed since the previous plan, had pending
+// work then, or have a deadline due. Any change to nodes causes a full pass.
+//
+// The zero value is ready to use. Discard a Planner that is no longer used, because it retains all
+// later changes in memory.
 type Planner struct {
-	last    *store.Snapshot
-	view    *view // of last, and domains of its nodes; nil: they are looked at when needed
-	domains map[string]map[string]bool
-	whole   time.Time            // when all was looked at; zero: it is to be
-	due     map[string]time.Time // when to look at an app again though nothing changes
-	calm    time.Time            // see calmAt
-	busy    map[string]bool      // apps that were not at rest
+	last         *store.Snapshot
+	view         *view // view and domains cache data from last; nil until needed
+	domains      map[string]map[string]bool
+	lastFullPass time.Time            // time of the last full pass; zero forces one
+	due          map[string]time.Time // next deadline of each app
+	nodeDeadline time.Time            // see nextNodeCheck
+	busy         map[string]bool      // apps with pending work
 }
 
-// Plan is the function Plan, for snapshots of one store.
+// Plan is like the function Plan. All snapshots must come from the same store.
 func (m *Planner) Plan(snap *store.Snapshot, now time.Time, random *rand.Rand) (actions []Action, next time.Time) {
 	p := newPlanner(snap, now, random)
 	changes := m.follow(p)
-	if m.whole.IsZero() || now.Sub(m.whole) >= wholeEvery {
+	if m.lastFullPass.IsZero() || now.Sub(m.lastFullPass) >= fullPassInterval {
 		m.planAll(p)
 	} else {
 		m.planChanged(p, changes)
 	}
-	m.rest(p)
-	return p.actions, earliest(p.next, m.calm)
+	m.finish(p)
+	return p.actions, earliest(p.next, m.nodeDeadline)
 }
 
-// changes are what is to be looked at, by what it is of.
+// changes lists what changed since the previous plan.
 type changes struct {
 	replicas map[string]bool
 	apps     map[string]bool
 	files    bool
 }
 
-// follow brings what is remembered up to date, as far as it still holds.
+// follow updates the cached state from the changes since the last plan, or invalidates it.
 func (m *Planner) follow(p *planner) changes {
 	c := changes{replicas: make(map[string]bool), apps: make(map[string]bool)}
 	if m.last == nil {
@@ -72,15 +74,15 @@ func (m *Planner) follow(p *planner) changes {
 		case store.Replicas, store.Statuses:
 			c.replicas[change.Key] = true
 		case store.Drains:
-			c.replicas[app] = true // whose ID stands where an app's name does
+			c.replicas[app] = true // a drain's key starts with the replica ID
 		case store.Homes:
 			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
 		case store.Files:
 			c.files = true
 		}
 	}
-	if calm := !m.calm.IsZero() && !m.calm.After(p.now); !ok || calm {
-		m.forget()
+	if calm := !m.nodeDeadline.IsZero() && !m.nodeDeadline.After(p.now); !ok || calm {
+		m.invalidate()
 		return c
 	}
 	if m.domains != nil {
@@ -102,7 +104,7 @@ func (m *Planner) follow(p *planner) changes {
 	return c
 }
 
-// isHeartbeat reports whether a node's record differs by nothing but when the node wrote it.
+// isHeartbeat reports whether only the Seen time of a node's record changed.
 func isHeartbeat(old, now *store.Snapshot, node string) bool {
 	was, there := old.Nodes.Get(node)
 	is, still := now.Nodes.Get(node)
@@ -114,15 +116,16 @@ func isHeartbeat(old, now *store.Snapshot, node string) bool {
 	return reflect.DeepEqual(&same, is)
 }
 
-// forget has the next plan look at all.
-func (m *Planner) forget() { m.view, m.domains, m.whole = nil, nil, time.Time{} }
+// invalidate forces the next plan to be a full pass.
+func (m *Planner) invalidate() { m.view, m.domains, m.lastFullPass = nil, nil, time.Time{} }
 
-// recount adds what replicas and services hold in snap to the view, or takes it away.
+// recount adds the resources that replicas and services hold in snap to the view, or subtracts
+// them.
 func (m *Planner) recount(p *planner, snap *store.Snapshot, replicas, services map[string]bool, by int) {
 	for id := range replicas {
 		if r, there := snap.Replicas.Get(id); there {
 			rel, _ := snap.ReleaseOfReplica(r)
-			m.view.count(p.see(snap, r), rel, by)
+			m.view.count(p.observe(snap, r), rel, by)
 		}
 	}
 	for key := range services {
@@ -133,7 +136,7 @@ func (m *Planner) recount(p *planner, snap *store.Snapshot, replicas, services m
 }
 
 func (m *Planner) planAll(p *planner) {
-	m.whole, m.due, p.whole = p.now, make(map[string]time.Time), true
+	m.lastFullPass, m.due, p.fullPass = p.now, make(map[string]time.Time), true
 	p.judgeNodes()
 	p.group()
 	app := ""
@@ -146,10 +149,10 @@ func (m *Planner) planAll(p *planner) {
 	}
 	m.endApp(p, app)
 	p.reap()
-	m.calm = p.calmAt()
+	m.nodeDeadline = p.nextNodeCheck()
 }
 
-// planChanged plans the apps that something changed of, that are not at rest, or whose time has come.
+// planChanged plans the apps that changed, have pending work, or have a deadline due.
 func (m *Planner) planChanged(p *planner, c changes) {
 	for app, at := range m.due {
 		if !at.After(p.now) {
@@ -157,7 +160,7 @@ func (m *Planner) planChanged(p *planner, c changes) {
 		}
 	}
 	maps.Copy(c.apps, m.busy)
-	// In the order of services' keys, as Plan has it.
+	// Use service key order, as a full pass does.
 	apps := slices.SortedFunc(maps.Keys(c.apps), func(a, b string) int { return strings.Compare(a+"/", b+"/") })
 	for _, app := range apps {
 		p.groupApp(app, app+"-")
@@ -171,7 +174,7 @@ func (m *Planner) planChanged(p *planner, c changes) {
 	p.reapChanged(apps, c)
 }
 
-// endApp notes when to look at an app again.
+// endApp records an app's next deadline.
 func (m *Planner) endApp(p *planner, app string) {
 	delete(m.due, app)
 	if !p.next.IsZero() {
@@ -179,8 +182,9 @@ func (m *Planner) endApp(p *planner, app string) {
 	}
 }
 
-// rest ends a plan: what it made is not there yet, and whoever has something to do is looked at again.
-func (m *Planner) rest(p *planner) {
+// finish ends a plan. It removes the new replicas from the view, since they are not committed yet,
+// and marks apps with actions for the next plan.
+func (m *Planner) finish(p *planner) {
 	m.last, m.view, m.busy, m.domains = p.snap, p.view, p.waits, p.domains
 	for _, a := range p.actions {
 		m.busy[a.App] = true
@@ -188,15 +192,15 @@ func (m *Planner) rest(p *planner) {
 	for _, c := range p.created {
 		m.view.count(c.replica, c.release, -1)
 	}
-	if p.unsettled { // what was decided about nodes is not there yet either
-		m.forget()
+	if p.unsettled { // the decisions about nodes are not committed yet either
+		m.invalidate()
 	}
 	for _, at := range m.due {
 		p.next = earliest(p.next, at)
 	}
 }
 
-// earliest returns the earlier of two times; the zero time is never.
+// earliest returns the earlier of two times. The zero time means never.
 func earliest(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

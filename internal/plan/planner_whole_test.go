@@ -33,7 +33,7 @@ func TestAHeartbeatChangesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		actions, _ := m.Plan(s.Snapshot(), now, rand.New(rand.NewPCG(1, 1)))
-		whole := m.whole.Equal(now)
+		whole := m.lastFullPass.Equal(now)
 		if err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error { Apply(tx, actions); return nil }); err != nil {
 			t.Fatal(err)
 		}

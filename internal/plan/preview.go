@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Preview returns the actions that a request decided on, followed by those that the leader would take at once if they
-// were applied: which replicas start and stop first, and where. What comes after that depends on how the replicas fare.
+// Preview returns the actions of a request, followed by those that the leader would take
+// immediately afterwards: which replicas start and stop first, and where. Later actions depend on
+// how the replicas behave.
 func Preview(snap *store.Snapshot, request []Action, now time.Time, random *rand.Rand) ([]Action, error) {
 	if !Changes(request) {
 		return request, nil
@@ -32,7 +33,8 @@ func Preview(snap *store.Snapshot, request []Action, now time.Time, random *rand
 	return out, nil
 }
 
-// Disrupted returns the keys of the services that go on, but of which actions end replicas, at once or in a rollout; sorted.
+// Disrupted returns the sorted keys of the services whose replicas the actions stop, immediately or
+// in a rollout. It omits services that are being removed.
 func Disrupted(actions []Action) []string {
 	ends, goes := map[string]bool{}, map[string]bool{}
 	for _, a := range actions {
@@ -42,7 +44,7 @@ func Disrupted(actions []Action) []string {
 			case *holdfast.Replica:
 				ends[key] = ends[key] || v.Desired == holdfast.Stop
 			case *holdfast.Service:
-				ends[key], goes[key] = ends[key] || rolls(&v.Rollout), v.Removing
+				ends[key], goes[key] = ends[key] || inProgress(&v.Rollout), v.Removing
 			}
 		}
 	}

@@ -11,19 +11,19 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// What is kept for people to look at.
+// History retention limits.
 const (
-	keptReplicas = 3 // ended ones per slot
+	keptReplicas = 3 // ended replicas per slot
 	keptRuns     = 10
 	keptReleases = 10
 	keptEvents   = 2000
-	eventSlack   = 200 // trimmed in one go, not one by one
+	eventSlack   = 200 // allows trimming in batches
 	keptAudit    = 10_000
 	auditSlack   = 500
 	auditAge     = 180 * 24 * time.Hour
 )
 
-// reap forgets what nobody needs any more.
+// reap garbage-collects records that are no longer needed.
 func (p *planner) reap() {
 	p.reapServices("")
 	p.reapStrays(p.strayReports())
@@ -31,15 +31,17 @@ func (p *planner) reap() {
 	p.reapApps("")
 	p.reapEvents()
 	p.reapAudit()
-	p.reapFixedHomes()
+	p.reapFixedBindings()
 	p.reapVolumes()
 	p.reapNodes()
 }
 
-// keptNodes is how long the record of a node that was removed stays: by it those who hold the state find its seat.
+// keptNodes is how long a removed node's record is retained. The members need it to find the node's
+// etcd membership.
 const keptNodes = 10 * time.Minute
 
-// reapNodes forgets nodes that were removed, unless a volume lives there. Their admissions stay, by which they are refused.
+// reapNodes deletes the records of removed nodes that have no volume bindings. Their principals
+// remain, so that they are still rejected.
 func (p *planner) reapNodes() {
 	homes := make(map[string]bool)
 	for _, h := range p.snap.Homes.All("") {
@@ -48,14 +50,14 @@ func (p *planner) reapNodes() {
 	var old []any
 	for id := range p.snap.Nodes.All("") {
 		_, removed := p.removal(id)
-		if st := p.standing(id); removed && st.Dead() && p.now.Sub(st.Since) > keptNodes && !homes[id] {
+		if st := p.nodeStatus(id); removed && st.Dead() && p.now.Sub(st.Since) > keptNodes && !homes[id] {
 			old = append(old, &holdfast.Node{ID: id}, &holdfast.Standing{Node: id}, &holdfast.Witness{Node: id})
 		}
 	}
-	p.forget(old, "records of nodes", "they were removed")
+	p.deleteRecords(old, "records of nodes", "they were removed")
 }
 
-// reapChanged is reap for some apps, and for replicas that something changed of.
+// reapChanged is reap restricted to apps and to the replicas that changed.
 func (p *planner) reapChanged(apps []string, c changes) {
 	for _, app := range apps {
 		p.reapServices(app + "/")
@@ -75,10 +77,10 @@ func (p *planner) reapChanged(apps []string, c changes) {
 	}
 	p.reapEvents()
 	p.reapAudit()
-	p.reapFixedHomes()
+	p.reapFixedBindings()
 }
 
-// reapServices forgets what is old of services whose key begins with prefix.
+// reapServices deletes old replicas and releases of the services whose keys start with prefix.
 func (p *planner) reapServices(prefix string) {
 	for key, s := range p.snap.Services.All(prefix) {
 		if app, ok := p.snap.Apps.Get(s.App); !ok || app.Removing || s.Removing {
@@ -148,7 +150,7 @@ func (p *planner) isGone(replica string) bool {
 	return !there
 }
 
-// strayReports returns the reports on replicas that are gone.
+// strayReports returns the statuses of deleted replicas.
 func (p *planner) strayReports() (strays []any) {
 	reported := 0
 	for _, r := range p.all {
@@ -167,7 +169,8 @@ func (p *planner) strayReports() (strays []any) {
 	return strays
 }
 
-// reapStrays forgets replicas of services that are gone, and reports and confirmations of replicas that are gone.
+// reapStrays deletes the replicas of deleted services, and the statuses and drain confirmations of
+// deleted replicas.
 func (p *planner) reapStrays(reports []any) {
 	var strays []any
 	for key, all := range p.replicas {
@@ -184,18 +187,18 @@ func (p *planner) reapStrays(reports []any) {
 			strays = append(strays, d)
 		}
 	}
-	p.forget(strays, "records", "their replicas are gone")
+	p.deleteRecords(strays, "records", "their replicas are gone")
 }
 
-// forget deletes records that are of no app.
-func (p *planner) forget(old []any, what, why string) {
+// deleteRecords deletes records that belong to no app.
+func (p *planner) deleteRecords(old []any, what, why string) {
 	if len(old) > 0 {
 		p.unsettled = true
 		p.add(Action{Text: fmt.Sprintf("forget %d %s", len(old), what), Reason: why, Quiet: true, deletes: old})
 	}
 }
 
-// reapFiles forgets contents that no release mounts.
+// reapFiles deletes file contents that no release uses.
 func (p *planner) reapFiles() {
 	if p.snap.Files.Len() == 0 {
 		return
@@ -222,7 +225,8 @@ func (p *planner) reapFiles() {
 	}
 }
 
-// reapApps forgets apps, of those whose name begins with prefix, that were to be removed and have no service left.
+// reapApps deletes the apps whose names start with prefix, that are being removed and have no
+// services left.
 func (p *planner) reapApps(prefix string) {
 	for _, app := range p.snap.Apps.All(prefix) {
 		if !app.Removing || hasAny(p.snap.Services.All(app.Name+"/")) {
@@ -250,7 +254,7 @@ func (p *planner) reapEvents() {
 	p.add(Action{Text: fmt.Sprintf("forget %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 }
 
-// reapAudit forgets the oldest of too many entries, and those that are too old.
+// reapAudit trims the audit log by count and by age.
 func (p *planner) reapAudit() {
 	most := p.snap.Audit.Len()
 	if most > keptAudit+auditSlack {

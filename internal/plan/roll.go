@@ -9,9 +9,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// roll moves the slots towards the target: it stops what has been replaced, fills empty slots and updates as many of the
-// others as the policy allows at a time.
-func (w *work) roll() {
+// roll moves the slots towards the target release. It stops replaced replicas, fills empty slots,
+// and updates as many other slots as the policy allows.
+func (w *serviceReconciler) roll() {
 	w.blocked = obstacle{}
 	w.stopReplaced()
 	w.limit = w.policy.Parallelism
@@ -25,12 +25,12 @@ func (w *work) roll() {
 }
 
 // mayUpdate reports whether replicas of another release may be replaced now.
-func (w *work) mayUpdate() bool {
+func (w *serviceReconciler) mayUpdate() bool {
 	return !w.svc.Paused && (w.svc.Rollout.Phase != holdfast.Halted || w.fallback(w.svc.Release) == 0)
 }
 
 // stopReplaced stops the old replicas of slots whose new one is ready.
-func (w *work) stopReplaced() {
+func (w *serviceReconciler) stopReplaced() {
 	if w.canary() {
 		return
 	}
@@ -45,7 +45,7 @@ func (w *work) stopReplaced() {
 	}
 }
 
-func (w *work) replacedWhy(r *replica) string {
+func (w *serviceReconciler) replacedWhy(r *replica) string {
 	switch {
 	case r.Release == w.svc.Release && w.moved[r.ID]:
 		return "moved to a node with fewer replicas"
@@ -58,7 +58,7 @@ func (w *work) replacedWhy(r *replica) string {
 }
 
 // countBusy counts the slots that the update is working on, and those with no ready replica.
-func (w *work) countBusy() {
+func (w *serviceReconciler) countBusy() {
 	w.busy, w.down = 0, 0
 	pending := slices.ContainsFunc(w.slots, func(s *slot) bool { return len(s.olds) > 0 })
 	for _, s := range w.slots {
@@ -82,9 +82,9 @@ func (s *slot) successorDue() bool {
 }
 
 // fill creates a replica in each empty slot.
-func (w *work) fill() {
+func (w *serviceReconciler) fill() {
 	for _, s := range w.slots {
-		stable := w.canary() && len(s.news) > 0 && len(s.olds) == 0 // beside the canary's, one of the stable release
+		stable := w.canary() && len(s.news) > 0 && len(s.olds) == 0 // the slot needs a stable replica next to its canary
 		if !s.empty() && !stable || w.policy.Order == stopFirst && len(s.stopping) > 0 || !w.due(w.svc.Backoff.Until) {
 			continue
 		}
@@ -106,9 +106,10 @@ func (w *work) fill() {
 	}
 }
 
-// releaseFor returns which release an empty slot gets, and whether that counts as a step of the update: while the new
-// release is unproven, a slot that it has not reached yet is healed with the stable one; once it is halted, any is.
-func (w *work) releaseFor(s *slot) (release int, counts bool) {
+// releaseFor returns the release for an empty slot, and whether filling it counts as a step of the
+// update. During a rollout, a slot that the update has not reached may get the stable release.
+// After a halt, every slot does.
+func (w *serviceReconciler) releaseFor(s *slot) (release int, counts bool) {
 	target := w.svc.Release
 	if stable := w.fallback(target); stable != 0 && w.svc.Rollout.Phase == holdfast.Halted {
 		return stable, false
@@ -123,15 +124,15 @@ func (w *work) releaseFor(s *slot) (release int, counts bool) {
 	return w.svc.Stable, false
 }
 
-// fallback returns the stable release when it is another than release and there; else 0.
-func (w *work) fallback(release int) int {
+// fallback returns the stable release if it exists and differs from release, or else 0.
+func (w *serviceReconciler) fallback(release int) int {
 	if w.svc.Stable == release || w.release(&w.svc, w.svc.Stable) == nil {
 		return 0
 	}
 	return w.svc.Stable
 }
 
-func (w *work) emptyWhy(s *slot, release int) string {
+func (w *serviceReconciler) emptyWhy(s *slot, release int) string {
 	switch {
 	case s.latest == nil || s.latest.StopWhy == scaledDown || s.latest.StopWhy == stopAsked:
 		if !slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release }) {
@@ -144,9 +145,9 @@ func (w *work) emptyWhy(s *slot, release int) string {
 	return fmt.Sprintf("replaces %s: %s", s.latest.ID, s.latest.StopWhy)
 }
 
-// update starts replacing the replicas of slots that the target has not reached. Slots with nothing ready come first:
-// they cost nothing.
-func (w *work) update() {
+// update starts replacing the replicas of slots that are not on the target release. Slots without a
+// ready replica go first, since that costs no availability.
+func (w *serviceReconciler) update() {
 	var todo []*slot
 	for _, s := range w.slots {
 		if len(s.olds) > 0 && len(s.news) == 0 && s.held == nil && (w.mayUpdate() || s.olds[0].Release == w.svc.Release) {
@@ -178,7 +179,7 @@ func readiness(s *slot) int {
 }
 
 // updateSlot reports whether the update may go on to the next slot.
-func (w *work) updateSlot(s *slot) bool {
+func (w *serviceReconciler) updateSlot(s *slot) bool {
 	old := s.olds[0]
 	why := w.replacedWhy(old)
 	if w.policy.Order != stopFirst {
@@ -189,7 +190,7 @@ func (w *work) updateSlot(s *slot) bool {
 		return true
 	}
 	if choice := w.place(w.target, s); choice.Node == "" {
-		w.noRoom(choice.Reason)
+		w.noCapacity(choice.Reason)
 		return false
 	}
 	if s.ready() {
@@ -201,8 +202,9 @@ func (w *work) updateSlot(s *slot) bool {
 	return true
 }
 
-// progress moves the rollout's phase on. While the service is stopped, nothing shows whether its release is any good.
-func (w *work) progress() {
+// progress advances the rollout's phase. A stopped service makes no progress, because nothing tests
+// its release.
+func (w *serviceReconciler) progress() {
 	ro := &w.svc.Rollout
 	if ro.To != w.svc.Release || w.svc.Paused || w.svc.Stopped || !w.allSatisfied() {
 		return
@@ -210,14 +212,14 @@ func (w *work) progress() {
 	switch {
 	case ro.Phase == holdfast.RollingBack:
 		w.enter(holdfast.RolledBack)
-		a := about(&w.svc, holdfast.RolloutRolledBack, ro.Reason, "service %s is back at release %d", w.svc.Name, ro.To)
+		a := serviceAction(&w.svc, holdfast.RolloutRolledBack, ro.Reason, "service %s is back at release %d", w.svc.Name, ro.To)
 		if release := *w.target; release.Outcome != holdfast.Done { // a manual rollback from it has failed
 			release.Outcome = holdfast.Done
 			a.puts = append(a.puts, &release)
 		}
 		w.add(a)
 	case ro.Phase == holdfast.Rolling, ro.Phase == holdfast.Halted && w.fallback(ro.To) == 0:
-		if ro.Phase == holdfast.Halted { // its failures have been judged
+		if ro.Phase == holdfast.Halted { // its failures have already been handled
 			ro.Failed, ro.Reason = 0, ""
 		}
 		w.enter(holdfast.Monitoring)
@@ -225,7 +227,7 @@ func (w *work) progress() {
 			w.done()
 			return
 		}
-		a := about(&w.svc, "", "all replicas are ready", "watch release %d of service %s for %v", ro.To, w.svc.Name, w.policy.Monitor)
+		a := serviceAction(&w.svc, "", "all replicas are ready", "watch release %d of service %s for %v", ro.To, w.svc.Name, w.policy.Monitor)
 		a.Quiet = true
 		w.add(a)
 	case ro.Phase == holdfast.Monitoring && w.monitored():
@@ -233,21 +235,21 @@ func (w *work) progress() {
 	}
 }
 
-func (w *work) enter(phase holdfast.Phase) {
+func (w *serviceReconciler) enter(phase holdfast.Phase) {
 	w.svc.Rollout.Phase, w.svc.Rollout.Changed = phase, w.now
 }
 
-// How long a first release without a health check is watched before it counts as up. There is none to go back to, so this is for
-// programs that end because of a setting that they miss, which most have found out by then: the sooner when they are asked for a
-// connection first.
+// Monitor periods for a first release without a health check. There is nothing to roll back to, so
+// these only catch programs that exit at startup, for example over a missing setting. The period is
+// shorter if the replica has already accepted a connection.
 const (
 	watchRunning   = 3 * time.Second
 	watchListening = time.Second
 )
 
-// monitored reports whether the newest replica has been ready for as long as the policy watches it; of a first release, whether
-// the oldest one has shown that the program stays.
-func (w *work) monitored() bool {
+// monitored reports whether the newest replica has been ready for the policy's monitor period. For
+// a first release, it is enough that the oldest has stayed up for firstWatch.
+func (w *serviceReconciler) monitored() bool {
 	var oldest, newest time.Time
 	for _, s := range w.slots {
 		for _, r := range s.news {
@@ -268,7 +270,7 @@ func (w *work) monitored() bool {
 	return oldest.IsZero() || w.due(oldest.Add(min(w.firstWatch(), w.policy.Monitor.Std())))
 }
 
-func (w *work) firstWatch() time.Duration {
+func (w *serviceReconciler) firstWatch() time.Duration {
 	switch spec := &w.target.Spec; {
 	case spec.Health.Readiness != nil || spec.Health.Liveness != nil || spec.Static != nil:
 		return 0
@@ -278,18 +280,18 @@ func (w *work) firstWatch() time.Duration {
 	return watchRunning
 }
 
-func (w *work) done() {
+func (w *serviceReconciler) done() {
 	ro := &w.svc.Rollout
 	took := w.now.Sub(ro.Started).Round(time.Millisecond)
 	w.enter(holdfast.Done)
 	ro.Reason = ""
 	w.svc.Stable = ro.To
 	if a := &w.svc.Auto; a.Replicas == 0 && !a.Changed.IsZero() {
-		a.Replicas = 1 // clients may have come to it meanwhile: the scaler takes it away when nobody asks
+		a.Replicas = 1 // clients may have arrived meanwhile; the autoscaler removes it once idle
 	}
 	release := *w.target
 	release.Outcome = holdfast.Done
-	a := about(&w.svc, holdfast.RolloutDone, fmt.Sprintf("all replicas are ready after %v", took), "release %d of service %s is stable", ro.To, w.svc.Name)
+	a := serviceAction(&w.svc, holdfast.RolloutDone, fmt.Sprintf("all replicas are ready after %v", took), "release %d of service %s is stable", ro.To, w.svc.Name)
 	a.puts = append(a.puts, &release)
 	w.add(a)
 }

@@ -11,73 +11,73 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// work is the planning of one service.
-type work struct {
+// serviceReconciler plans one service.
+type serviceReconciler struct {
 	*planner
-	svc    holdfast.Service  // as this plan has it
+	svc    holdfast.Service  // including this plan's changes
 	target *holdfast.Release // svc.Release
 	all    []*replica        // of the service, oldest first
 	slots  []*slot
-	policy holdfast.Update // of the rollout that runs
+	policy holdfast.Update // of the current rollout
 
-	own, failures map[string]int        // replicas, and recent failures, by node; made when first needed
-	searches      map[int]*place.Search // for a node for a replica, by release
+	own, failures map[string]int        // replicas and recent failures by node; built lazily
+	searches      map[int]*place.Search // placement searches by release
 	made          map[string]bool       // IDs of new replicas
 
-	moved       map[string]bool // replicas that another one is about to take over from
+	moved       map[string]bool // replicas that are being replaced by one on another node
 	blocked     obstacle        // why a replica cannot be created now
-	late        string          // why a replica that is left to start ought to be ready by now
-	limit, busy int             // slots that may be, and are, worked on by the update
+	late        string          // why a replica that is allowed to keep starting is overdue
+	limit, busy int             // slots that the update may work on, and is working on
 	down        int             // slots with no ready replica
 }
 
 // service plans one service.
 func (p *planner) service(s *holdfast.Service) {
-	w := p.work(s)
+	w := p.reconcilerFor(s)
 	w.plan()
-	w.settleHomes()
-	if w.blocked.why != "" {
+	w.bindVolumes()
+	if w.blocked.reason != "" {
 		p.waits[s.App] = true
 	}
 }
 
-func (p *planner) work(s *holdfast.Service) *work {
-	return &work{
+func (p *planner) reconcilerFor(s *holdfast.Service) *serviceReconciler {
+	return &serviceReconciler{
 		planner: p, svc: *s, all: p.replicas[store.ServiceKey(s.App, s.Name)], searches: make(map[int]*place.Search),
 		made: make(map[string]bool),
 	}
 }
 
-// plan does the planning.
-func (w *work) plan() {
+// plan runs the reconciliation steps in order.
+func (w *serviceReconciler) plan() {
 	slices.SortStableFunc(w.all, byAge)
 	app, ok := w.snap.Apps.Get(w.svc.App)
 	if w.svc.Removing || !ok || app.Removing {
 		w.remove()
 		return
 	}
-	if !w.aim() {
+	if !w.loadTarget() {
 		return
 	}
 	if w.target.Spec.Mode == holdfast.Job {
 		w.job()
 		return
 	}
-	if w.svc.Stopped && w.needed() {
+	if w.svc.Stopped && w.awaitsDependents() {
 		return
 	}
-	w.account()
-	w.judge()
+	w.handleFailures()
+	w.checkFailureRatio()
 	w.fillSlots()
 	w.surplus()
 	w.giveUp()
 	w.roll()
 	w.progress()
-	w.recover()
+	w.updateBackoff()
 	w.spread()
 }
 
-// byAge sorts the oldest first; of two made at the same time, the one that was stopped first.
+// byAge sorts oldest first. Ties go to the replica that was stopped first.
 func byAge(a, b *replica) int {
 	if c := a.Created.Compare(b.Created); c != 0 {
 		return c
@@ -91,8 +91,9 @@ func byAge(a, b *replica) int {
 	return a.StopSince.Compare(b.StopSince)
 }
 
-// aim looks up the wanted release and the policy by which it is reached.
-func (w *work) aim() bool {
+// loadTarget looks up the desired release and its update policy. It reports false if the release is
+// missing.
+func (w *serviceReconciler) loadTarget() bool {
 	w.target = w.release(&w.svc, w.svc.Release)
 	if w.target == nil {
 		return false
@@ -112,22 +113,23 @@ func (w *work) aim() bool {
 
 const stopFirst = "stop-first"
 
-// exclusive reports whether two replicas in one slot would fight over something that only one can have.
+// exclusive reports whether two replicas in one slot would conflict over a resource.
 func exclusive(spec *holdfast.Spec) bool {
 	return slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Mode == "host" }) ||
 		slices.ContainsFunc(spec.Networks, func(at holdfast.Attachment) bool { return at.IPv4.IsValid() }) ||
 		spec.NetworkMode == "host" || spec.Inherits()
 }
 
-// slot is a place of the service: at most one replica of the target is meant to run in it.
+// slot is a numbered position in a service. It should have at most one running replica of the
+// target.
 type slot struct {
 	number   int
 	pin      string     // node of a global service's slot
-	news     []*replica // meant to run, of the target and on a node that may keep them
-	olds     []*replica // meant to run, others
-	stopping []*replica // not meant to run, not ended
-	held     *replica   // ended for good, of the target, not to be replaced
-	latest   *replica   // of all records
+	news     []*replica // desired Run, of the target, and allowed to stay on their node
+	olds     []*replica // other replicas with desired state Run
+	stopping []*replica // desired Stop, not yet ended
+	held     *replica   // of the target, ended, and not to be replaced
+	latest   *replica   // newest replica in any state
 }
 
 func (s *slot) ready() bool {
@@ -136,14 +138,15 @@ func (s *slot) ready() bool {
 
 func (s *slot) empty() bool { return len(s.news) == 0 && len(s.olds) == 0 && s.held == nil }
 
-// satisfied reports whether the slot has what the target wants, and nothing else that is meant to run.
+// satisfied reports whether the slot has a ready or completed replica of the target, and no old
+// ones.
 func (s *slot) satisfied() bool {
 	completed := s.held != nil && s.held.st.State == holdfast.Stopped
 	return len(s.olds) == 0 && (completed || slices.ContainsFunc(s.news, (*replica).ready))
 }
 
-// fillSlots groups the replicas by slot and adds the slots that are wanted.
-func (w *work) fillSlots() {
+// fillSlots groups the replicas by slot and adds missing slots.
+func (w *serviceReconciler) fillSlots() {
 	for _, r := range w.all {
 		if r.alive() && r.Replaces != "" {
 			if w.moved == nil {
@@ -172,7 +175,7 @@ func (w *work) fillSlots() {
 	}
 }
 
-func (w *work) put(s *slot, r *replica) {
+func (w *serviceReconciler) put(s *slot, r *replica) {
 	s.latest = r
 	switch {
 	case r.alive() && r.Release == w.svc.Release && !w.evicted(r, s) && !w.moved[r.ID]:
@@ -188,9 +191,8 @@ func (w *work) put(s *slot, r *replica) {
 	}
 }
 
-// wantReplicated keeps n slots: those in use, the worst dropped when there are too many, the lowest added when there are
-// too few.
-func (w *work) wantReplicated(n int) {
+// wantReplicated keeps exactly n slots. It drops surplus slots, or adds the lowest free numbers.
+func (w *serviceReconciler) wantReplicated(n int) {
 	known := make(map[int]*slot, len(w.slots))
 	for _, s := range w.slots {
 		known[s.number] = s
@@ -214,16 +216,17 @@ func (w *work) wantReplicated(n int) {
 	w.slots = kept
 }
 
-// Why a slot is emptied.
+// Reasons for emptying a slot.
 const (
 	scaledDown = "scaled down"
 	stopAsked  = "stop asked for"
 )
 
-// drop stops all replicas of some of the slots in use, so that n are left, which it returns. Those that are not ready go
-// first, then those whose spread domain or node has most of them, then those that the autoscaler found to cost least, then the
-// highest. Of a stateful service with data, whose slots have an identity, it is always the highest.
-func (w *work) drop(used []*slot, n int) []*slot {
+// drop stops the replicas of all but n of the used slots, and returns those n. It drops unready
+// slots first, then those in the most crowded spread domain or node, then those that the autoscaler
+// found cheapest to stop, then the highest numbers. A stateful service with persistent data always
+// drops the highest numbers, because its slots have identities.
+func (w *serviceReconciler) drop(used []*slot, n int) []*slot {
 	identity := w.target.Spec.Kind == holdfast.Stateful && w.target.Spec.Persists()
 	slices.SortStableFunc(used, func(a, b *slot) int {
 		if identity {
@@ -250,13 +253,13 @@ func (w *work) drop(used []*slot, n int) []*slot {
 	return used[:min(n, len(used))]
 }
 
-// evenly puts n slots first that are spread over domains and nodes as well as they can be; of equal ones those that are in front. Slots
-// that are ready stay before the others.
-func (w *work) evenly(used []*slot, n int) {
+// evenly moves to the front the n slots that are best spread over domains and nodes. Ready slots
+// take precedence, and ties keep their order.
+func (w *serviceReconciler) evenly(used []*slot, n int) {
 	type place struct {
 		*slot
 		unready      int
-		domain, node *int // how many of the slots put first are there
+		domain, node *int // number of slots already chosen there
 	}
 	counts := make(map[string]*int)
 	count := func(of string) *int {
@@ -290,8 +293,9 @@ func (w *work) evenly(used []*slot, n int) {
 	}
 }
 
-// spare returns the slot's place among those that cost least to lose; one that is not among them comes last.
-func (w *work) spare(s *slot) int {
+// spare returns the slot's rank in the autoscaler's Spare list. Slots that are not listed rank
+// last.
+func (w *serviceReconciler) spare(s *slot) int {
 	list := w.svc.Auto.Spare
 	for i, id := range list {
 		if slices.ContainsFunc(slices.Concat(s.news, s.olds), func(r *replica) bool { return r.ID == id }) {
@@ -301,7 +305,7 @@ func (w *work) spare(s *slot) int {
 	return len(list)
 }
 
-func (w *work) stopSlot(s *slot, why string) {
+func (w *serviceReconciler) stopSlot(s *slot, why string) {
 	for _, r := range slices.Concat(s.news, s.olds) {
 		w.stop(r, why)
 	}
@@ -310,14 +314,14 @@ func (w *work) stopSlot(s *slot, why string) {
 	}
 }
 
-// eligible reports whether the service, which is global, runs on n.
-func (w *work) eligible(n *holdfast.Node) bool {
+// eligible reports whether the global service should run on n.
+func (w *serviceReconciler) eligible(n *holdfast.Node) bool {
 	c := w.candidate(n)
 	return c.Eligible(&w.target.Spec)
 }
 
 // wantGlobal keeps one slot per node that the service may run on.
-func (w *work) wantGlobal() {
+func (w *serviceReconciler) wantGlobal() {
 	byNode := make(map[string]*slot)
 	for _, s := range w.slots {
 		if s.empty() || s.latest.unreachable() {
@@ -368,8 +372,8 @@ func (w *work) wantGlobal() {
 	slices.SortFunc(w.slots, func(a, b *slot) int { return cmp.Compare(a.number, b.number) })
 }
 
-// surplus stops what a slot has too much of: all but one replica of the target, and, of the others, all but the best.
-func (w *work) surplus() {
+// surplus stops a slot's extra replicas, keeping only the best new one and the best old one.
+func (w *serviceReconciler) surplus() {
 	for _, s := range w.slots {
 		s.news = w.keepBest(s.news)
 		s.olds = w.keepBest(s.olds)
@@ -380,7 +384,7 @@ func (w *work) surplus() {
 	}
 }
 
-func (w *work) keepBest(replicas []*replica) []*replica {
+func (w *serviceReconciler) keepBest(replicas []*replica) []*replica {
 	if len(replicas) < 2 {
 		return replicas
 	}
@@ -393,7 +397,7 @@ func (w *work) keepBest(replicas []*replica) []*replica {
 	return []*replica{best}
 }
 
-func (w *work) worth(r *replica) int {
+func (w *serviceReconciler) worth(r *replica) int {
 	worth := 0
 	if r.ready() {
 		worth += 2
@@ -404,40 +408,40 @@ func (w *work) worth(r *replica) int {
 	return worth
 }
 
-// stop makes r stop in the orderly way. Its node records the event when it begins.
-func (w *work) stop(r *replica, why string) { w.stopFor(r, why, 0) }
+// stop stops r gracefully. Its node records the event when the stop begins.
+func (w *serviceReconciler) stop(r *replica, why string) { w.stopFor(r, why, 0) }
 
-func (w *work) stopFor(r *replica, why string, successor int) {
+func (w *serviceReconciler) stopFor(r *replica, why string, successor int) {
 	w.end(r, why, successor)
 	w.add(w.replicaAction(r, "", why, "stop replica %s of release %d", r.ID, r.Release))
 }
 
-// end gives r a record that says that it is not to run.
-func (w *work) end(r *replica, why string, successor int) {
+// end sets the desired state of r to Stop.
+func (w *serviceReconciler) end(r *replica, why string, successor int) {
 	ended := *r.Replica
 	ended.Desired, ended.StopWhy, ended.StopSince, ended.Successor = holdfast.Stop, why, w.now, successor
 	ended.Grace = w.graceOf(r)
 	r.Replica = &ended
 }
 
-// graceOf is how long r has for its end when that comes of what was last asked for: what ends later, or for another reason, has the
-// time that its release gives it.
-func (w *work) graceOf(r *replica) *holdfast.Duration {
+// graceOf returns the grace period override if r stops because of the latest user request.
+// Otherwise it returns nil, and the release's grace period applies.
+func (w *serviceReconciler) graceOf(r *replica) *holdfast.Duration {
 	if w.svc.Stopped || w.svc.Removing || w.svc.Rollout.Phase == holdfast.Rolling && r.Release != w.svc.Release {
 		return w.svc.Grace
 	}
 	return nil
 }
 
-// retire notes that r, which has ended, needs no more attention.
-func (w *work) retire(r *replica, why string, quiet bool) {
+// retire sets the desired state of r, which has already ended, to Stop.
+func (w *serviceReconciler) retire(r *replica, why string, quiet bool) {
 	w.end(r, why, 0)
 	a := w.replicaAction(r, "", why, "forget that replica %s is to run", r.ID)
 	a.Quiet = quiet
 	w.add(a)
 }
 
-func (w *work) replicaAction(r *replica, event holdfast.EventType, why, format string, args ...any) Action {
+func (w *serviceReconciler) replicaAction(r *replica, event holdfast.EventType, why, format string, args ...any) Action {
 	return Action{
 		App: r.App, Service: r.Service, Replica: r.ID, Release: r.Release, Reason: why,
 		Text: fmt.Sprintf(format, args...), puts: []any{r.Replica}, event: event,
@@ -445,7 +449,7 @@ func (w *work) replicaAction(r *replica, event holdfast.EventType, why, format s
 }
 
 // latestReady returns when the newest of the slots' target replicas first became ready.
-func (w *work) latestReady() time.Time {
+func (w *serviceReconciler) latestReady() time.Time {
 	var at time.Time
 	for _, s := range w.slots {
 		for _, r := range s.news {

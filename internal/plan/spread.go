@@ -9,27 +9,28 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/place"
 )
 
-// spread moves one replica of a stateless service at rest to a node that has fewer, when one joined or came back. The
-// new replica is ready before the old one goes, and the next move waits for that.
-func (w *work) spread() {
+// spread moves one replica of a settled stateless service to a node that has fewer, for example
+// after a node joins or returns. The new replica must be ready before the old one stops and before
+// the next move.
+func (w *serviceReconciler) spread() {
 	if !w.mayMove() {
 		return
 	}
 	own, domains := w.spreadNow()
 	crowded := w.mostCrowded(own, domains)
 	if crowded == nil || !w.uneven(own, domains) {
-		w.level()
+		w.rebalance()
 		return
 	}
 	choice := w.place(w.target, crowded)
-	if choice.Node == "" || !w.betters(crowded.news[0].Node, choice.Node, own, domains) || w.sharesNetwork() {
+	if choice.Node == "" || !w.improvesSpread(crowded.news[0].Node, choice.Node, own, domains) || w.sharesNetwork() {
 		return
 	}
 	w.move(crowded, "spreads the service over nodes")
 }
 
-// move makes a replica that takes over from the one in s, on the node that its placement chooses now.
-func (w *work) move(s *slot, why string) {
+// move creates a replacement for the replica in s on the node that placement now chooses.
+func (w *serviceReconciler) move(s *slot, why string) {
 	from, was := s.news[0], w.blocked
 	if w.create(s, w.svc.Release, why) {
 		moved := s.news[len(s.news)-1]
@@ -39,21 +40,23 @@ func (w *work) move(s *slot, why string) {
 	w.blocked = was
 }
 
-// Levelling is the reason of a move for the sake of a node that is empty. A Planner makes those only when it looks at all.
+// Rebalance is the reason given for moving a replica to an underused node. A Planner makes such
+// moves only in a full pass.
 const Levelling = "its node has more than twice as many replicas"
 
-// levelAtOnce is how many services move with one look at all for the sake of a node that is empty: one that came back is not to start
-// everything at one time.
-const levelAtOnce = 4
+// maxRebalances is how many services one full pass rebalances, so that a returning node does not
+// start everything at once.
+const maxRebalances = 4
 
-// level moves one replica of a service that is spread well to a node that has less than half as many replicas of any service: one that
-// joined or came back. Services of one replica would never go there.
-func (w *work) level() {
+// rebalance moves one replica of an evenly spread service to a node with less than half as many
+// replicas in total, such as one that just joined or returned. Otherwise single-replica services
+// would never move there.
+func (w *serviceReconciler) rebalance() {
 	sessions := w.target.Spec.Sessions
-	if !w.whole || w.leveled == levelAtOnce || sessions != nil && sessions.Mode == holdfast.StickySessions {
+	if !w.fullPass || w.rebalanced == maxRebalances || sessions != nil && sessions.Mode == holdfast.StickySessions {
 		return
 	}
-	nodes, most := w.seen().nodes, 0
+	nodes, most := w.clusterView().nodes, 0
 	var from *slot
 	for _, s := range w.slots {
 		if len(s.news) != 1 || s.held != nil {
@@ -77,12 +80,12 @@ func (w *work) level() {
 	if choice.Node == "" || choice.Node == from.news[0].Node || !fuller(nodes.Replicas(choice.Node)) || w.sharesNetwork() {
 		return
 	}
-	w.leveled++
+	w.rebalanced++
 	w.move(from, Levelling)
 }
 
-// mayMove reports whether the service is at rest and a replica of it may run anywhere.
-func (w *work) mayMove() bool {
+// mayMove reports whether the service is settled and its replicas can run on any node.
+func (w *serviceReconciler) mayMove() bool {
 	spec, ro := &w.target.Spec, w.svc.Rollout.Phase
 	free := spec.Kind != holdfast.Stateful && spec.Mode == holdfast.Replicated && spec.NetworkMode == "" &&
 		w.policy.Order != stopFirst && localData(w.snap, w.svc.App, spec).Empty()
@@ -90,8 +93,9 @@ func (w *work) mayMove() bool {
 	return free && rests && w.snap.Nodes.Len() > 1 && w.svc.Backoff == holdfast.Backoff{} && w.allSatisfied()
 }
 
-// sharesNetwork reports whether replicas of others are in the network of the service's: they would lose it.
-func (w *work) sharesNetwork() bool {
+// sharesNetwork reports whether other services use this service's network namespace, which a move
+// would break.
+func (w *serviceReconciler) sharesNetwork() bool {
 	for _, other := range w.snap.Services.All(w.svc.App + "/") {
 		if rel := w.release(other, other.Release); rel != nil && rel.Spec.NetworkMode == "service:"+w.svc.Name {
 			return true
@@ -100,8 +104,9 @@ func (w *work) sharesNetwork() bool {
 	return false
 }
 
-// mostCrowded returns the slot whose node, or whose spread domain, has most of the service; nil when none has two.
-func (w *work) mostCrowded(own, domains map[string]int) *slot {
+// mostCrowded returns the slot whose spread domain or node has the most replicas of the service, or
+// nil if none has two.
+func (w *serviceReconciler) mostCrowded(own, domains map[string]int) *slot {
 	var worst *slot
 	var most [2]int
 	for _, s := range w.slots {
@@ -119,8 +124,8 @@ func (w *work) mostCrowded(own, domains map[string]int) *slot {
 	return worst
 }
 
-// uneven reports whether a move could better the spread at all: without a look at the nodes.
-func (w *work) uneven(own, domains map[string]int) bool {
+// uneven is a cheap check of whether any move could improve the spread.
+func (w *serviceReconciler) uneven(own, domains map[string]int) bool {
 	for _, n := range own {
 		if n > 1 {
 			return true
@@ -153,7 +158,7 @@ func (p *planner) openDomains(spec *holdfast.Spec) map[string]bool {
 }
 
 // spreadNow counts the service's slots by node and by spread domain.
-func (w *work) spreadNow() (own, domains map[string]int) {
+func (w *serviceReconciler) spreadNow() (own, domains map[string]int) {
 	own, domains = make(map[string]int, len(w.slots)), make(map[string]int)
 	for _, s := range w.slots {
 		if len(s.news) > 0 {
@@ -164,16 +169,16 @@ func (w *work) spreadNow() (own, domains map[string]int) {
 	return own, domains
 }
 
-func (w *work) domain(node string) string {
+func (w *serviceReconciler) domain(node string) string {
 	at := w.at(node)
 	if at.node == nil {
 		return ""
 	}
-	return place.Domain(at.node, at.standing, &w.target.Spec)
+	return place.Domain(at.node, at.status, &w.target.Spec)
 }
 
-// betters reports whether a move makes the service's spread more even, and not only otherwise uneven.
-func (w *work) betters(from, to string, own, domains map[string]int) bool {
+// improvesSpread reports whether a move makes the service's spread strictly more even.
+func (w *serviceReconciler) improvesSpread(from, to string, own, domains map[string]int) bool {
 	if gap := domains[w.domain(from)] - domains[w.domain(to)]; w.domain(from) != w.domain(to) && gap != 1 {
 		return gap > 1
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Down returns what removes an app: its services stop in the reverse order of their dependencies. ErrNotFound when there
-// is no such app. An app that is going already needs nothing.
+// Down returns the actions that remove an app. Its services stop in reverse dependency order. It
+// returns no actions if the app is already being removed, and ErrNotFound if it does not exist.
 func Down(snap *store.Snapshot, app string) ([]Action, error) {
 	a, ok := snap.Apps.Get(app)
 	if !ok {
@@ -38,29 +38,30 @@ func Down(snap *store.Snapshot, app string) ([]Action, error) {
 	for _, s := range snap.Services.All(app + "/") {
 		gone := *s
 		gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
-		actions = append(actions, about(&gone, "", "app "+app+" is taken down", "remove service %s", s.Name))
+		actions = append(actions, serviceAction(&gone, "", "app "+app+" is taken down", "remove service %s", s.Name))
 	}
 	return actions, nil
 }
 
-// Remove returns what removes services of an app and leaves its volumes. ErrNotFound when there is no such service.
+// Remove returns the actions that remove a service but keep its volumes. It returns ErrNotFound if
+// the service does not exist.
 func Remove(snap *store.Snapshot, app, service string) ([]Action, error) {
 	s, _, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
 	}
 	for _, other := range snap.Services.All(app + "/") {
-		if rel, ok := snap.ReleaseOf(other); ok && !other.Removing && slices.Contains(needs(&rel.Spec), service) {
+		if rel, ok := snap.ReleaseOf(other); ok && !other.Removing && slices.Contains(dependencies(&rel.Spec), service) {
 			return nil, holdfast.Errorf(holdfast.ErrConflict, "remove %s: service %s depends on it: remove that first", service, other.Name)
 		}
 	}
 	gone := *s
 	gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
-	return []Action{about(&gone, holdfast.ServiceRemoved, "asked for", "remove service %s", service)}, nil
+	return []Action{serviceAction(&gone, holdfast.ServiceRemoved, "asked for", "remove service %s", service)}, nil
 }
 
-// Scale returns what sets the number of replicas of services of an app, by name. ErrInvalid when a number is negative
-// or the service is not replicated.
+// Scale returns the actions that set the replica counts of an app's services, by name. It returns
+// ErrInvalid if a count is negative or a service is not replicated.
 func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, error) {
 	var actions []Action
 	for _, name := range sortedKeys(counts) {
@@ -83,8 +84,8 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 		}
 		scaled := *s
 		scaled.Scale, scaled.Stopped = &n, false
-		scaled.Auto.Spare = nil // is of another time
-		a := about(&scaled, holdfast.ServiceScaled, "asked for", "scale service %s from %d to %d", name, was, n)
+		scaled.Auto.Spare = nil // stale
+		a := serviceAction(&scaled, holdfast.ServiceScaled, "asked for", "scale service %s from %d to %d", name, was, n)
 		if was == n {
 			a.Text = fmt.Sprintf("keep service %s at %d, whatever its load", name, n)
 		}
@@ -93,8 +94,8 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 	return actions, nil
 }
 
-// Autoscale returns what gives a service as many replicas as its load asks for, by to; nothing when it has them, when people have
-// set another number, or when its release does not scale.
+// Autoscale returns the actions that apply the autoscaler's decision to. It returns none if the
+// count is unchanged, was set manually, or the release is not autoscaled.
 func Autoscale(snap *store.Snapshot, app, service string, to holdfast.Auto) ([]Action, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
@@ -109,10 +110,11 @@ func Autoscale(snap *store.Snapshot, app, service string, to holdfast.Auto) ([]A
 	if to.Replicas > was {
 		scaled.Auto.Spare = nil
 	}
-	return []Action{about(&scaled, holdfast.ServiceScaled, to.Reason, "scale service %s from %d to %d", service, was, to.Replicas)}, nil
+	return []Action{serviceAction(&scaled, holdfast.ServiceScaled, to.Reason, "scale service %s from %d to %d", service, was, to.Replicas)}, nil
 }
 
-// Short returns what tells that there is no room for replicas that a service's load asks for.
+// CapacityShortage returns an action that reports a lack of capacity for replicas that the
+// autoscaler wants.
 func Short(app, service string, missing int, why string) Action {
 	return Action{
 		App: app, Service: service, Reason: why, Text: fmt.Sprintf("no room for %d more of service %s", missing, service),
@@ -120,7 +122,7 @@ func Short(app, service string, missing int, why string) Action {
 	}
 }
 
-// Unmeasured returns what tells that a number is not known which a service is scaled by.
+// Unmeasured returns an action that reports an unavailable autoscaling metric.
 func Unmeasured(app, service, why string) Action {
 	return Action{
 		App: app, Service: service, Reason: why, Text: "the load of service " + service + " is not known: nothing is taken away",
@@ -128,7 +130,7 @@ func Unmeasured(app, service, why string) Action {
 	}
 }
 
-// ScaleByLoad returns what takes back the number of replicas that people have set.
+// ScaleByLoad returns the actions that clear a manual replica count and resume autoscaling.
 func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
 	s, rel, err := find(snap, app, service)
 	switch {
@@ -141,12 +143,14 @@ func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
 	}
 	freed := *s
 	freed.Scale = nil
-	return []Action{about(&freed, holdfast.ServiceScaled, "asked for", "scale service %s by its load, between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
+	return []Action{serviceAction(&freed, holdfast.ServiceScaled, "asked for", "scale service %s by its load, between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
 }
 
-// Rollback returns what brings a service back to release, and marks the release that it leaves as rolled back. Release 0 is the one
-// that ran before: the stable release while another is being rolled out or has failed, else the current one's predecessor; never one
-// that was rolled back. A note names each secret and config whose content changes. ErrNotFound when there is no such release.
+// Rollback returns the actions that return a service to release, and marks the release that it
+// leaves as rolled back. Release 0 selects the previous one: the stable release if another is
+// rolling out or has failed, else the current release's predecessor, but never one that was rolled
+// back. A note names each secret and config whose content changes. It returns ErrNotFound if there
+// is no such release.
 func Rollback(snap *store.Snapshot, app, service string, release int, now time.Time) ([]Action, error) {
 	s, current, err := find(snap, app, service)
 	if err != nil {
@@ -165,8 +169,8 @@ func Rollback(snap *store.Snapshot, app, service string, release int, now time.T
 		return nil, nil
 	}
 	back := *s
-	aim(&back, release, now, fmt.Sprintf("rollback to release %d asked for", release))
-	a := about(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)
+	startRollout(&back, release, now, fmt.Sprintf("rollback to release %d asked for", release))
+	a := serviceAction(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)
 	if left := *current; release < left.Number {
 		left.Outcome = holdfast.RolledBack
 		a.puts = append(a.puts, &left)
@@ -213,7 +217,7 @@ func revertedFiles(from, to *holdfast.Release) (notes []Action) {
 	return notes
 }
 
-// Pause returns what makes a rollout wait as it is. ErrConflict when none is running.
+// Pause returns the actions that pause a rollout. It returns ErrConflict if none is running.
 func Pause(snap *store.Snapshot, app, service string) ([]Action, error) {
 	s, _, err := find(snap, app, service)
 	if err != nil {
@@ -227,10 +231,11 @@ func Pause(snap *store.Snapshot, app, service string) ([]Action, error) {
 	}
 	paused := *s
 	paused.Paused = true
-	return []Action{about(&paused, holdfast.RolloutPaused, "asked for", "pause the rollout of release %d of service %s", s.Release, service)}, nil
+	return []Action{serviceAction(&paused, holdfast.RolloutPaused, "asked for", "pause the rollout of release %d of service %s", s.Release, service)}, nil
 }
 
-// Resume returns what lets a paused or halted rollout go on. ErrConflict when there is none.
+// Resume returns the actions that resume a paused or halted rollout. It returns ErrConflict if
+// there is none.
 func Resume(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
 	s, _, err := find(snap, app, service)
 	if err != nil {
@@ -246,13 +251,13 @@ func Resume(snap *store.Snapshot, app, service string, now time.Time) ([]Action,
 		on.Backoff = holdfast.Backoff{}
 	}
 	on.Rollout.Changed = now
-	a := about(&on, holdfast.RolloutResumed, "asked for", "resume the rollout of release %d of service %s", s.Release, service)
-	a.puts = append(a.puts, letGo(snap, s, now)...)
+	a := serviceAction(&on, holdfast.RolloutResumed, "asked for", "resume the rollout of release %d of service %s", s.Release, service)
+	a.puts = append(a.puts, retireFailed(snap, s, now)...)
 	return []Action{a}, nil
 }
 
-// Restart returns what replaces all replicas of a service with new ones of the same spec, as an update would: with a new
-// release.
+// Restart returns the actions that replace all replicas of a service, by rolling out a new release
+// with the same spec.
 func Restart(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
@@ -267,17 +272,18 @@ func Restart(snap *store.Snapshot, app, service string, now time.Time) ([]Action
 	svc := *s
 	svc.Stopped = false
 	newRelease(snap, &svc, &r, now)
-	a := about(&svc, holdfast.ReleaseCreated, "restart asked for", "create release %d of service %s, equal to %d", r.Number, service, rel.Number)
+	a := serviceAction(&svc, holdfast.ReleaseCreated, "restart asked for", "create release %d of service %s, equal to %d", r.Number, service, rel.Number)
 	a.puts = append(a.puts, &r)
 	return []Action{a}, nil
 }
 
-// StopService returns what ends all replicas of a service until it is started again, in the release and number that it has.
+// StopService returns the actions that stop all replicas of a service. It keeps its release and
+// replica count for the next start.
 func StopService(snap *store.Snapshot, app, service string) ([]Action, error) {
 	return setStopped(snap, app, service, true, "stop service %s")
 }
 
-// StartService returns what gives a stopped service its replicas again.
+// StartService returns the actions that start a stopped service.
 func StartService(snap *store.Snapshot, app, service string) ([]Action, error) {
 	return setStopped(snap, app, service, false, "start service %s")
 }
@@ -292,11 +298,11 @@ func setStopped(snap *store.Snapshot, app, service string, stopped bool, text st
 	if stopped {
 		changed.Stops++
 	}
-	return []Action{about(&changed, holdfast.ServiceScaled, "asked for", text, service)}, nil
+	return []Action{serviceAction(&changed, holdfast.ServiceScaled, "asked for", text, service)}, nil
 }
 
-// Within gives the replicas that end because of actions, which are a verb's, so much time from the stop signal to SIGKILL; nil: as much
-// as their releases say.
+// WithGrace sets the time from stop signal to SIGKILL for the replicas that a request's actions
+// stop. If grace is nil, each release's own setting applies.
 func Within(grace *holdfast.Duration, actions []Action) []Action {
 	if grace == nil {
 		return actions
@@ -311,8 +317,9 @@ func Within(grace *holdfast.Duration, actions []Action) []Action {
 	return actions
 }
 
-// Stop returns what ends one replica: in the orderly way, or at once when kill is true. The service replaces it.
-// ErrNotFound when there is no such replica; ErrConflict when it has ended.
+// Stop returns the actions that stop one replica, gracefully or, if kill is set, immediately. The
+// service replaces it. It returns ErrNotFound if the replica does not exist, and ErrConflict if it
+// has ended.
 func Stop(snap *store.Snapshot, id string, kill bool, now time.Time) ([]Action, error) {
 	r, ok := snap.Replicas.Get(id)
 	if !ok {
@@ -340,7 +347,7 @@ func Stop(snap *store.Snapshot, id string, kill bool, now time.Time) ([]Action, 
 	}}, nil
 }
 
-// RunJob returns what runs a job once.
+// RunJob returns the actions that run a job once.
 func RunJob(snap *store.Snapshot, app, service string) ([]Action, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
@@ -351,10 +358,10 @@ func RunJob(snap *store.Snapshot, app, service string) ([]Action, error) {
 	}
 	asked := *s
 	asked.Run.Requested++
-	return []Action{about(&asked, "", "asked for", "run job %s", service)}, nil
+	return []Action{serviceAction(&asked, "", "asked for", "run job %s", service)}, nil
 }
 
-// find returns a service and its wanted release.
+// find returns a service and its desired release.
 func find(snap *store.Snapshot, app, service string) (*holdfast.Service, *holdfast.Release, error) {
 	s, ok := snap.Services.Get(store.ServiceKey(app, service))
 	if !ok || s.Removing {

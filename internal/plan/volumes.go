@@ -10,46 +10,47 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// homeOf returns the node that a volume lives on; "" when it has not been made yet.
-func (p *planner) homeOf(volume string) string {
+// boundNode returns the node that a volume is on, or "" if it has not been created yet.
+func (p *planner) boundNode(volume string) string {
 	if h, ok := p.snap.Homes.Get(volume); ok {
 		return h.Node
 	}
-	if r := p.homesSeen()[volume]; r != nil {
+	if r := p.volumeUsers()[volume]; r != nil {
 		return r.Node
 	}
 	return ""
 }
 
-// homesSeen returns who has each local volume: the newest replica that mounts it.
-func (p *planner) homesSeen() map[string]*holdfast.Replica {
-	if p.homes == nil {
-		p.homes = make(map[string]*holdfast.Replica)
+// volumeUsers maps each local volume to the newest replica that mounts it.
+func (p *planner) volumeUsers() map[string]*holdfast.Replica {
+	if p.volumeUser == nil {
+		p.volumeUser = make(map[string]*holdfast.Replica)
 		for _, r := range p.all {
 			if rel := p.releaseOf(r.App, r.Service, r.Release); rel != nil {
-				p.lives(r, rel)
+				p.recordVolumeUse(r, rel)
 			}
 		}
 	}
-	return p.homes
+	return p.volumeUser
 }
 
-// lives notes that r, of rel, has its volumes.
-func (p *planner) lives(r *replica, rel *holdfast.Release) {
+// recordVolumeUse records that r, a replica of rel, mounts its local volumes.
+func (p *planner) recordVolumeUse(r *replica, rel *holdfast.Release) {
 	for _, volume := range localData(p.snap, r.App, &rel.Spec).Volumes {
-		if has := p.homesSeen()[volume]; has == nil || r.Created.After(has.Created) {
-			p.homes[volume] = r.Replica
+		if has := p.volumeUsers()[volume]; has == nil || r.Created.After(has.Created) {
+			p.volumeUser[volume] = r.Replica
 		}
 	}
 }
 
-// settleHomes writes down where the service's volumes live: where its newest replica that has them is.
-func (w *work) settleHomes() {
+// bindVolumes binds each unbound volume of the service to the node of the newest replica that
+// mounts it.
+func (w *serviceReconciler) bindVolumes() {
 	if w.target == nil {
 		return
 	}
-	w.settleFixedHomes()
-	if w.target.Spec.Mode == holdfast.Global { // which has a volume of its own on each node
+	w.bindFixedVolumes()
+	if w.target.Spec.Mode == holdfast.Global { // each node has its own volume
 		return
 	}
 	for _, volume := range localData(w.snap, w.svc.App, &w.target.Spec).Volumes {
@@ -61,25 +62,25 @@ func (w *work) settleHomes() {
 			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, &rel.Spec).Volumes, volume) {
 				continue
 			}
-			h := w.snap.HomeOn(volume, r.Node) // if a global service has had it there, it keeps its identity
+			h := w.snap.HomeOn(volume, r.Node) // a volume that a global service used there keeps its identity
 			h.Volume, h.Node, h.Since, h.PerNode = volume, r.Node, w.now, false
-			w.recordHome(h, r)
+			w.recordBinding(h, r)
 			break
 		}
 	}
 }
 
-func (w *work) recordHome(h holdfast.Home, r *replica) {
+func (w *serviceReconciler) recordBinding(h holdfast.Home, r *replica) {
 	w.add(Action{
 		App: w.svc.App, Service: w.svc.Name, Text: "note that volume " + h.Volume + " lives on node " + h.Node,
 		Reason: "replica " + r.ID + " is there", Quiet: true, puts: []any{&h}, depends: []any{&holdfast.Replica{ID: r.ID}},
 	})
 }
 
-// stamp is a time as reasons show it: the same at each planning.
+// stamp formats t for a reason. The time is absolute, so that the text is the same in every plan.
 func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// newestCopy returns the newest backup of a volume that a living node other than home keeps, or nil.
+// newestCopy returns the newest backup of a volume on a live node other than home, or nil.
 func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 	var newest *holdfast.Backup
 	for _, b := range snap.Backups.All(store.BackupKey(volume, "")) {
@@ -98,12 +99,13 @@ func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
 	return there && b.Snapshot != "" && !snap.Standing(b.Node).Dead() && !snap.Removed(b.Node)
 }
 
-// Recover returns what has a volume begin anew whose node is dead or reports it missing: with the newest copy
-// that node on keeps, where "" is the node whose copy is the newest, or with nothing where empty is set, which needs on.
-// What was written after the copy was taken is lost to it. ErrNotFound when there is no such volume or copy; ErrConflict
-// while the old node may still run what writes to it.
+// Recover returns the actions that recreate a volume whose node is dead or reports it missing. The
+// volume is restored from the newest copy on node on, or on any node if on is "". If empty is set,
+// it starts empty on node on. Writes made after the copy was taken are lost. It returns ErrNotFound
+// if there is no such volume or copy, and ErrConflict while the old node may still write to the
+// volume.
 func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time) ([]Action, error) {
-	was, err := homeOfVolume(snap, volume, on, now)
+	was, err := bindingOf(snap, volume, on, now)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +119,7 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	from, err := beginning(snap, was, on, empty)
+	from, err := restoreSource(snap, was, on, empty)
 	if err != nil {
 		return nil, err
 	}
@@ -138,9 +140,10 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	}}, stops...), nil
 }
 
-// homeOfVolume returns where a volume lives, also where that is not written down. on is as for perNodeHome.
-func homeOfVolume(snap *store.Snapshot, volume, on string, now time.Time) (holdfast.Home, error) {
-	if h, err := perNodeHome(snap, volume, on); err != nil {
+// bindingOf returns a volume's binding, inferring it from replicas if none is stored. on is as for
+// perNodeBinding.
+func bindingOf(snap *store.Snapshot, volume, on string, now time.Time) (holdfast.Home, error) {
+	if h, err := perNodeBinding(snap, volume, on); err != nil {
 		return holdfast.Home{}, err
 	} else if h != nil {
 		return *h, nil
@@ -150,15 +153,15 @@ func homeOfVolume(snap *store.Snapshot, volume, on string, now time.Time) (holdf
 	}
 	p := newPlanner(snap, now, nil)
 	p.group()
-	if node := p.homeOf(volume); node != "" {
+	if node := p.boundNode(volume); node != "" {
 		return holdfast.Home{Volume: volume, Node: node}, nil
 	}
 	return holdfast.Home{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s lives on no node: nothing that mounts it has run yet", volume)
 }
 
-// lostHome refuses until a volume's node is both dead and removed from the cluster. Writers of local volumes are not fenced, so only
-// an operator can say that they have stopped.
-func lostHome(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
+// checkNodeLost returns an error until a volume's node is both dead and removed from the cluster.
+// Writers of local volumes are not fenced, so only an operator can confirm that they have stopped.
+func checkNodeLost(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
 	n, there := snap.Nodes.Get(was.Node)
 	if !there {
 		return nil
@@ -182,11 +185,12 @@ func lostHome(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
 	return nil
 }
 
-// beginning returns the backup that a volume is to begin with; without a Snapshot where that is nothing.
-func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (*holdfast.Backup, error) {
+// restoreSource returns the backup to recover a volume from. Its Snapshot is "" if the volume
+// starts empty.
+func restoreSource(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (*holdfast.Backup, error) {
 	lost := was.Node
 	if confirmedMissing(snap, was) {
-		lost = "" // its own node will do, too
+		lost = "" // a copy on the volume's own node is acceptable too
 	}
 	if on == "" {
 		b := newestCopy(snap, was.Volume, lost)
@@ -217,7 +221,7 @@ func beginning(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (
 	return b, nil
 }
 
-// AppOfVolume returns the app whose volume it is, or "".
+// AppOfVolume returns the app that declares a volume as its own, or "".
 func AppOfVolume(snap *store.Snapshot, volume string) string {
 	for _, app := range snap.Apps.All("") {
 		for _, v := range app.Volumes {
@@ -229,8 +233,9 @@ func AppOfVolume(snap *store.Snapshot, volume string) string {
 	return ""
 }
 
-// reapVolumes forgets the backups that nodes kept which are gone. The home of a named volume stays until a user removes or recovers
-// the volume: its app may only be down, and would otherwise start with an empty one.
+// reapVolumes deletes the backup records of nodes that are gone. A named volume's binding remains
+// until a user removes or recovers the volume, because its app may only be down and would otherwise
+// restart with an empty one.
 func (p *planner) reapVolumes() {
 	var old []any
 	for _, b := range p.snap.Backups.All("") {
@@ -238,7 +243,7 @@ func (p *planner) reapVolumes() {
 			old = append(old, b)
 		}
 	}
-	p.forget(old, "records of volumes", "their nodes are gone")
+	p.deleteRecords(old, "records of volumes", "their nodes are gone")
 }
 
 // gone reports whether a node is no longer part of the cluster.

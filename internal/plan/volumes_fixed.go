@@ -7,11 +7,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Inherited anonymous volumes and those of global services never move to another node. They have homes so that their node notices
-// when they are missing.
+// Fixed volumes, which are inherited anonymous volumes and those of global services, never move to
+// another node. They have bindings so that their node notices when they are missing.
 
-// settleFixedHomes records the homes of such volumes for the replicas that are to run.
-func (w *work) settleFixedHomes() {
+// bindFixedVolumes records the bindings of fixed volumes for the replicas with desired state Run.
+func (w *serviceReconciler) bindFixedVolumes() {
 	if w.target.Spec.Mode != holdfast.Global && !w.target.Spec.Inherits() {
 		return
 	}
@@ -20,18 +20,18 @@ func (w *work) settleFixedHomes() {
 		if r.Desired != holdfast.Run {
 			continue
 		}
-		for _, h := range w.fixedHomes(r) {
+		for _, h := range w.fixedBindings(r) {
 			if settled[h] || w.snap.HomeOn(h.Volume, h.Node).Node == h.Node || obsolete(w.snap, &h) {
 				continue
 			}
 			settled[h] = true
 			h.Since = w.now
-			w.recordHome(h, r)
+			w.recordBinding(h, r)
 		}
 	}
 }
 
-func (w *work) fixedHomes(r *replica) (homes []holdfast.Home) {
+func (w *serviceReconciler) fixedBindings(r *replica) (homes []holdfast.Home) {
 	rel := w.release(&w.svc, r.Release)
 	if rel == nil {
 		return nil
@@ -50,7 +50,7 @@ func (w *work) fixedHomes(r *replica) (homes []holdfast.Home) {
 	return homes
 }
 
-// obsolete reports whether h is the home of such a volume, and no replica will ask for it again.
+// obsolete reports whether h binds a fixed volume that no replica will mount again.
 func obsolete(snap *store.Snapshot, h *holdfast.Home) bool {
 	switch {
 	case h.PerNode:
@@ -62,13 +62,13 @@ func obsolete(snap *store.Snapshot, h *holdfast.Home) bool {
 	return false
 }
 
-// inheritable reports whether a lineage is still that of its slot: see predecessor.
+// inheritable reports whether a lineage is still the current one of its slot. See predecessor.
 func inheritable(snap *store.Snapshot, lineage string) bool {
 	slot := lineage[:strings.LastIndex(lineage, "-")+1]
 	var newest *holdfast.Replica
 	for id, r := range snap.Replicas.All(slot) {
 		switch {
-		case r.Lineage == "" || len(id) != len(lineage): // the latter is of another service
+		case r.Lineage == "" || len(id) != len(lineage): // a different length means another service
 		case r.Lineage == lineage && r.Desired == holdfast.Run:
 			return true
 		case newest == nil || r.Created.After(newest.Created) || r.Created.Equal(newest.Created) && r.Lineage == lineage:
@@ -78,18 +78,19 @@ func inheritable(snap *store.Snapshot, lineage string) bool {
 	return newest != nil && newest.Lineage == lineage
 }
 
-func (p *planner) reapFixedHomes() {
+func (p *planner) reapFixedBindings() {
 	var old []any
 	for _, h := range p.snap.Homes.All("") {
 		if obsolete(p.snap, h) {
 			old = append(old, h)
 		}
 	}
-	p.forget(old, "records of volumes", "no replica will mount them")
+	p.deleteRecords(old, "records of volumes", "no replica will mount them")
 }
 
-// perNodeHome returns the home of a global service's volume on node on, or for "" on the node where it is missing; nil if there is none.
-func perNodeHome(snap *store.Snapshot, volume, on string) (*holdfast.Home, error) {
+// perNodeBinding returns the binding of a global service's volume on node on, or, if on is "", on
+// the node where the volume is missing. It returns nil if there is none.
+func perNodeBinding(snap *store.Snapshot, volume, on string) (*holdfast.Home, error) {
 	_, shared := snap.Homes.Get(volume)
 	var found *holdfast.Home
 	for _, h := range snap.Homes.All(volume + "/") {

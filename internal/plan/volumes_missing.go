@@ -20,7 +20,8 @@ func isMissing(snap *store.Snapshot, volume string) bool {
 	return ok && h.Missing
 }
 
-// MissingVolumes returns the homes of the volumes that r mounts and that its node reports missing.
+// MissingVolumes returns the bindings of the volumes that r mounts and that its node reports
+// missing.
 func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.Home) {
 	for _, volume := range volumesOf(snap, r) {
 		if h := snap.HomeOn(volume, r.Node); h.Missing && h.Node == r.Node {
@@ -43,9 +44,10 @@ func volumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
 	return local.Volumes
 }
 
-// waitsForVolume reports whether r cannot start because one of its volumes is missing, and makes that the reason why the service
-// waits. Another replica or release would fare no better, so this is no failure.
-func (w *work) waitsForVolume(r *replica) bool {
+// waitsForVolume reports whether r cannot start because one of its volumes is missing, and records
+// that as the reason for waiting. This does not count as a failure, since another replica or
+// release would be blocked too.
+func (w *serviceReconciler) waitsForVolume(r *replica) bool {
 	missing := MissingVolumes(w.snap, r.Replica)
 	if len(missing) == 0 {
 		return false
@@ -54,11 +56,12 @@ func (w *work) waitsForVolume(r *replica) bool {
 	return true
 }
 
-// vacate returns what must happen on a volume's node for the volume to be recovered: replicas that wait for it there are replaced.
-// ErrConflict while anything there may still write to it.
+// vacate returns the actions that prepare a volume's node for recovery, by replacing the replicas
+// that wait for the volume there. It returns ErrConflict while anything on the node may still write
+// to it.
 func vacate(snap *store.Snapshot, h holdfast.Home, now time.Time) ([]Action, error) {
 	if !confirmedMissing(snap, h) {
-		return nil, lostHome(snap, h, now)
+		return nil, checkNodeLost(snap, h, now)
 	}
 	var actions []Action
 	for id, r := range snap.Replicas.All("") {

@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// This file keeps a renamed stateful service from running twice on its data. To the planner a rename is one service that leaves
-// and one that is new. Services that one file names together may share storage.
+// This file keeps a renamed stateful service from running twice on the same data. The planner sees
+// a rename as one service removed and one added. Services that appear in the same Compose file may
+// share storage.
 
 // writes returns the volumes and host paths to which replicas of a stateful service write. volumes are the app's.
 func writes(spec *holdfast.Spec, volumes map[string]holdfast.Volume) (storage []string) {
@@ -29,8 +30,9 @@ func writes(spec *holdfast.Spec, volumes map[string]holdfast.Volume) (storage []
 	return storage
 }
 
-// checkOrphanWriters returns ErrConflict if spec would begin to write where a service writes that the file no longer names, and that
-// the deployment keeps. current is the service's release so far, or nil.
+// checkOrphanWriters returns ErrConflict if spec would start writing to storage that an orphaned
+// service, which the deployment keeps, also writes to. current is the service's current release, or
+// nil.
 func (dp *deployer) checkOrphanWriters(spec *holdfast.Spec, current *holdfast.Release) error {
 	if dp.d.RemoveOrphans {
 		return nil
@@ -51,9 +53,9 @@ func (dp *deployer) checkOrphanWriters(spec *holdfast.Spec, current *holdfast.Re
 	return nil
 }
 
-// awaitsFormerWriter reports whether a new replica of rel must wait for one of a service that is being removed and writes to
-// the same storage, and notes that.
-func (w *work) awaitsFormerWriter(rel *holdfast.Release) bool {
+// awaitsFormerWriter reports whether a new replica of rel must wait for a replica of a removed
+// service that writes to the same storage, and records the reason.
+func (w *serviceReconciler) awaitsFormerWriter(rel *holdfast.Release) bool {
 	app, _ := w.snap.Apps.Get(w.svc.App)
 	wanted := writes(&rel.Spec, app.Volumes)
 	if len(wanted) == 0 {
@@ -69,7 +71,7 @@ func (w *work) awaitsFormerWriter(rel *holdfast.Release) bool {
 				continue
 			}
 			if both := intersect(wanted, writes(&theirs.Spec, app.Volumes)); len(both) > 0 {
-				w.blocked = obstacle{why: "waits for " + r.ID + " to stop, which writes to " + both[0]}
+				w.blocked = obstacle{reason: "waits for " + r.ID + " to stop, which writes to " + both[0]}
 				return true
 			}
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Spread is how a value was spread over time: counts in buckets that are 5 % wide. The zero value is empty.
+// Histogram counts values in buckets that are 5% wide. The zero value is empty.
 type Spread struct {
 	Buckets map[int]uint64 `json:"buckets,omitempty"`
 	N       uint64         `json:"n"`
@@ -15,7 +15,7 @@ type Spread struct {
 
 const bucketWidth = 1.05
 
-// Add counts a value from 0 up.
+// Add counts a non-negative value.
 func (s *Spread) Add(v float64) {
 	if s.Buckets == nil {
 		s.Buckets = map[int]uint64{}
@@ -25,7 +25,7 @@ func (s *Spread) Add(v float64) {
 	s.Max = max(s.Max, v)
 }
 
-// Merge adds what o has counted.
+// Merge adds the counts of o.
 func (s *Spread) Merge(o *Spread) {
 	if s.Buckets == nil {
 		s.Buckets = map[int]uint64{}
@@ -37,7 +37,7 @@ func (s *Spread) Merge(o *Spread) {
 	s.Max = max(s.Max, o.Max)
 }
 
-// Quantile returns a value that share of all values does not exceed, up to 5 % too large; 0 when there is none.
+// Quantile returns the given quantile, overestimated by up to 5%, or 0 if the histogram is empty.
 func (s *Spread) Quantile(share float64) float64 {
 	lowest, highest := math.MaxInt, math.MinInt
 	for b := range s.Buckets {
@@ -52,37 +52,38 @@ func (s *Spread) Quantile(share float64) float64 {
 	return s.Max
 }
 
-// Used is how what replicas of a service used was spread, by one reading of one replica each.
+// Used is the distribution of a service's resource usage. Each value is one reading of one replica.
 type Used struct {
 	CPU    Spread `json:"cpu"`    // cores
 	Memory Spread `json:"memory"` // bytes
 }
 
-// Merge adds what o has counted.
+// Merge adds the counts of o.
 func (u *Used) Merge(o *Used) {
 	u.CPU.Merge(&o.CPU)
 	u.Memory.Merge(&o.Memory)
 }
 
-// Advice is what one replica of a service used, and what to set so that it has room and does not hold what others need.
+// Advice holds the observed usage of one replica and the recommended reservations and limits.
 type Advice struct {
 	CPU    Use `json:"cpu"`    // cores
 	Memory Use `json:"memory"` // bytes
 }
 
-// Use is what was used of one resource, what is set, and what to set. 0 is not set.
+// Use holds the observed usage, current settings and recommended settings for one resource. Zero
+// means unset.
 type Use struct {
 	P50       float64 `json:"p50"`
 	P95       float64 `json:"p95"`
 	Max       float64 `json:"max"`
 	Reserved  float64 `json:"reserved,omitempty"`
 	Limit     float64 `json:"limit,omitempty"`
-	Reserve   float64 `json:"reserve"`   // advice
-	LimitedTo float64 `json:"limitedTo"` // advice
+	Reserve   float64 `json:"reserve"`   // recommended reservation
+	LimitedTo float64 `json:"limitedTo"` // recommended limit
 }
 
-// Headroom over what was seen: to reserve is what is used nearly always; a limit that is reached slows a replica down
-// (CPU) or kills it (memory), so it is well above all that was seen.
+// Headroom over the observed usage. A reservation covers the 95th percentile. A limit is well above
+// the maximum, because reaching it throttles (CPU) or kills (memory) the replica.
 const (
 	reserveRoom     = 1.15
 	cpuLimitRoom    = 2
@@ -91,7 +92,7 @@ const (
 	leastMemory     = 16 << 20
 )
 
-// Advise returns advice for replicas with resources r that used so much.
+// Advise returns recommendations for replicas with resources r and usage u.
 func Advise(r holdfast.Resources, u *Used) Advice {
 	a := Advice{CPU: useOf(&u.CPU), Memory: useOf(&u.Memory)}
 	a.CPU.Reserved, a.CPU.Limit = r.ReservedCPUs, r.CPUs

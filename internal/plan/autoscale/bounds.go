@@ -9,10 +9,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// bounds are the fewest and the most replicas at one moment.
+// bounds are the minimum and maximum replica counts at one moment.
 type bounds struct {
 	min, max int
-	cron     string // of the schedule that they are by; "": they are the policy's own
+	cron     string // the schedule that set them; "" for the policy's own
 }
 
 func (b bounds) clamp(n int) int { return min(max(n, b.min), b.max) }
@@ -25,8 +25,8 @@ func (b bounds) why() string {
 	return text
 }
 
-// bounds returns p's bounds at now: its own, or those of the schedules that have begun and not ended. Where these leave no
-// number, the last in p goes before.
+// bounds returns p's bounds at now, as overridden by the active schedules. If schedules conflict,
+// the last one wins.
 func (h *History) bounds(p *holdfast.Scale, now time.Time) bounds {
 	b := bounds{min: p.Min, max: p.Max}
 	for i := range p.Schedules {
@@ -45,7 +45,8 @@ func (h *History) bounds(p *holdfast.Scale, now time.Time) bounds {
 	return b
 }
 
-// period is the time that a schedule runs, or will run next. To find it takes a while, so it is kept until it is over.
+// period is the current or next active period of a schedule. It is expensive to compute, so it is
+// cached until it ends.
 type period struct {
 	schedule cron.Schedule
 	length   time.Duration
@@ -55,13 +56,13 @@ type period struct {
 func newPeriod(s *holdfast.ScaleSchedule) period {
 	schedule, err := ParseCron(s.Cron, s.Timezone)
 	if err != nil {
-		return period{} // refused when the Compose file was read
+		return period{} // rejected when the Compose file was loaded
 	}
 	return period{schedule: schedule, length: time.Duration(s.For)}
 }
 
-// look finds the period that now is in or before.
-func (p *period) look(now time.Time) {
+// advance finds the period that contains or follows now.
+func (p *period) advance(now time.Time) {
 	if p.schedule == nil || now.Before(p.begin.Add(p.length)) {
 		return
 	}
@@ -72,7 +73,7 @@ func (p *period) look(now time.Time) {
 
 func (p *period) runs(now time.Time) bool { return !p.begin.IsZero() && !p.begin.After(now) }
 
-// ParseCron reads the beginning of a schedule: five fields, or @daily and its like.
+// ParseCron parses the start time of a schedule: five fields, or a descriptor such as @daily.
 func ParseCron(text, timezone string) (cron.Schedule, error) {
 	if timezone != "" {
 		text = "CRON_TZ=" + timezone + " " + text

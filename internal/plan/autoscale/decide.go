@@ -8,42 +8,43 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Decision is how many replicas a service is to have, and why.
+// Decision is a service's desired replica count and the reason for it.
 type Decision struct {
 	Replicas int
 	Reason   string // one line
-	// Wish is what the load alone asks for now, within the bounds.
+	// Recommended is the count for the current load, clamped to the bounds, before stabilization.
 	Wish int
-	// Pace is how many requests a second one replica answers within the target latency, as far as was learned; 0: not known.
+	// Pace is the learned requests per second that one replica serves within the target latency, or
+	// 0 if unknown.
 	Pace float64
-	// Burst, when not zero, is until when the service counts as being in a burst.
+	// Burst, if not zero, is when the service's burst mode ends.
 	Burst time.Time
 }
 
-// wish is what one signal asks for.
-type wish struct {
+// recommendation is the replica count that one signal calls for.
+type recommendation struct {
 	signal   *holdfast.Signal
 	replicas float64       // before rounding
-	load     float64       // below 0: not known
-	each     float64       // what one replica is to take of it
-	over     time.Duration // that the load is the mean of; 0: it is of this moment
+	load     float64       // negative if unknown
+	each     float64       // target load per replica
+	over     time.Duration // averaging period; 0 for an instantaneous value
 	burst    bool
 }
 
-// Decide returns how many replicas a service with policy p is to have at now, where current are meant to run. It changes
-// nothing: the caller notes what came of it.
+// Decide returns the desired replica count at now for a service with policy p and current desired
+// replicas. It does not modify h; the caller records the result with Note.
 func Decide(p *holdfast.Scale, h *History, now time.Time, current int) Decision {
 	bounds := h.bounds(p, now)
 	top := h.largest(p, now, current)
-	wished := steady(p, top.replicas, current)
-	switch { // replicas use something by being there: those who ask decide whether there is to be one
-	case bounds.min == 0 && h.asking:
-		wished = max(wished, 1)
+	recommended := steady(p, top.replicas, current)
+	switch { // idle replicas still use resources, so only traffic decides on scale to zero
+	case bounds.min == 0 && h.active:
+		recommended = max(recommended, 1)
 	case bounds.min == 0:
-		wished, top.burst = 0, false
+		recommended, top.burst = 0, false
 	}
-	d := Decision{Wish: bounds.clamp(wished)}
-	if pace := h.pace.most(now); !math.IsInf(pace, 1) { // not learned, or so long ago that it says nothing
+	d := Decision{Wish: bounds.clamp(recommended)}
+	if pace := h.pace.capacity(now); !math.IsInf(pace, 1) { // infinite if never learned, or learned too long ago
 		d.Pace = pace
 	}
 	if top.burst {
@@ -62,41 +63,43 @@ func Decide(p *holdfast.Scale, h *History, now time.Time, current int) Decision 
 	return d
 }
 
-// uses reports whether kind measures what replicas use. They use some without anybody asking, and the target is a share of
-// what they have, which leaves room itself.
-func uses(kind holdfast.SignalKind) bool { return kind == holdfast.CPU || kind == holdfast.Memory }
+// isResource reports whether kind measures resource usage. Replicas use resources even when idle,
+// and such a target is a fraction that already includes headroom.
+func isResource(kind holdfast.SignalKind) bool {
+	return kind == holdfast.CPU || kind == holdfast.Memory
+}
 
-// largest returns the largest wish of all signals.
-func (h *History) largest(p *holdfast.Scale, now time.Time, current int) wish {
-	top := h.wish(p, 0, now, current)
+// largest returns the largest recommendation of all signals.
+func (h *History) largest(p *holdfast.Scale, now time.Time, current int) recommendation {
+	top := h.recommend(p, 0, now, current)
 	for i := 1; i < len(p.Signals); i++ {
-		if w := h.wish(p, i, now, current); w.replicas > top.replicas {
+		if w := h.recommend(p, i, now, current); w.replicas > top.replicas {
 			top = w
 		}
 	}
 	return top
 }
 
-// wish returns what signal i asks for: so many replicas that each takes its share of the load.
-func (h *History) wish(p *holdfast.Scale, i int, now time.Time, current int) wish {
+// recommend returns the replica count at which each replica gets its target share of signal i.
+func (h *History) recommend(p *holdfast.Scale, i int, now time.Time, current int) recommendation {
 	s, loads := &p.Signals[i], &h.loads[i]
-	most := s.Target // of one replica
+	most := s.Target // per replica
 	if s.Kind == holdfast.Latency {
-		most = h.pace.most(now)
+		most = h.pace.capacity(now)
 	}
-	w := wish{signal: s, over: time.Duration(p.Window), each: most}
-	if !uses(s.Kind) {
+	w := recommendation{signal: s, over: time.Duration(p.Window), each: most}
+	if !isResource(s.Kind) {
 		w.each *= p.Use
 	}
 	if w.load = loads.mean(w.over); w.load < 0 {
-		w.replicas = float64(current) // neither more nor fewer for what is not known
+		w.replicas = float64(current) // hold steady while the signal is unknown
 		return w
 	}
 	capacity := most * float64(current)
 	if short := h.unqueued(s, loads.mean(time.Duration(p.Burst))); short > max(capacity, w.load) {
 		w.load, w.over, w.burst = short, time.Duration(p.Burst), true
 	}
-	if s.Kind == holdfast.InFlight { // the one that cannot be noise once it is twice the target
+	if s.Kind == holdfast.InFlight { // for this signal, twice the target cannot be noise
 		if peak := h.unqueued(s, max(h.newest.Values[i], h.newest.Waiting)); peak > max(2*capacity, w.load) {
 			w.load, w.over, w.burst = peak, 0, true
 		}
@@ -105,38 +108,39 @@ func (h *History) wish(p *holdfast.Scale, i int, now time.Time, current int) wis
 	return w
 }
 
-// drainWithin is how fast what has queued up is to be worked off.
+// drainWithin is the target time for draining a backlog.
 const drainWithin = 1.0 // seconds
 
-// unqueued returns how much of an overload of requests in flight is to be answered by replicas. What has queued up while
-// there were too few would else be taken for load that stays: with a second of it in the queue, for ten times as much
-// where requests take a tenth of a second. So it is what the requests that come now keep in flight, by Little's law, and
-// what works off the queue in drainWithin.
+// unqueued returns how many of the in-flight requests to provision for during an overload.
+// Otherwise the backlog would be mistaken for sustained load: with 0.1 s requests, a one-second
+// backlog looks like ten times the load. The result is the concurrency of the current arrival rate,
+// by Little's law, plus enough to drain the backlog in drainWithin.
 func (h *History) unqueued(s *holdfast.Signal, inFlight float64) float64 {
-	if s.Kind != holdfast.InFlight || h.takes == 0 || h.newest.Rate == 0 {
+	if s.Kind != holdfast.InFlight || h.requestSeconds == 0 || h.newest.Rate == 0 {
 		return inFlight
 	}
-	steady := h.newest.Rate * h.takes
+	steady := h.newest.Rate * h.requestSeconds
 	queue := max(inFlight-steady, 0)
-	return min(inFlight, steady+queue*h.takes/drainWithin)
+	return min(inFlight, steady+queue*h.requestSeconds/drainWithin)
 }
 
-// steady rounds what is wished to replicas; it stays with current while the two are as near as the tolerance.
-func steady(p *holdfast.Scale, wished float64, current int) int {
+// steady rounds a recommendation to whole replicas. It returns current if the two are within the
+// tolerance.
+func steady(p *holdfast.Scale, recommended float64, current int) int {
 	n := float64(current)
 	switch {
-	case wished <= 0:
+	case recommended <= 0:
 		return 0
-	case wished > n*(1+p.Tolerance), current == 0:
-		return int(math.Ceil(wished))
-	case wished > n:
+	case recommended > n*(1+p.Tolerance), current == 0:
+		return int(math.Ceil(recommended))
+	case recommended > n:
 		return current
 	}
-	return min(current, int(math.Ceil(wished*(1+p.Tolerance))))
+	return min(current, int(math.Ceil(recommended*(1+p.Tolerance))))
 }
 
-// lower returns how far a service may go down, and why no further.
-func (h *History) lower(p *holdfast.Scale, now time.Time, current, wished int, top wish) (int, string) {
+// lower returns the count that a service may scale down to, and the reason.
+func (h *History) lower(p *holdfast.Scale, now time.Time, current, recommended int, top recommendation) (int, string) {
 	down := time.Duration(p.Down)
 	switch {
 	case now.Before(h.burst):
@@ -144,12 +148,12 @@ func (h *History) lower(p *holdfast.Scale, now time.Time, current, wished int, t
 	case now.Sub(h.since) < down:
 		return current, fmt.Sprintf("measured for less than %s", down)
 	}
-	n := max(wished, int(h.wishes.peak(down)))
+	n := max(recommended, int(h.recommendations.peak(down)))
 	n = max(n, int(math.Ceil(float64(current)/p.DownRate)))
-	if current == 1 && n == 1 && wished == 0 {
-		n = 0 // half of one is none
+	if current == 1 && n == 1 && recommended == 0 {
+		n = 0 // DownRate alone would never reach zero
 	}
-	if idle := time.Duration(p.Idle); n == 0 && now.Sub(h.asked) < idle {
+	if idle := time.Duration(p.Idle); n == 0 && now.Sub(h.lastActive) < idle {
 		return min(1, current), fmt.Sprintf("something was asked less than %s ago", idle)
 	}
 	if n >= current {
@@ -161,12 +165,12 @@ func (h *History) lower(p *holdfast.Scale, now time.Time, current, wished int, t
 	return n, top.why()
 }
 
-// step bounds how far up one decision goes.
+// step returns the highest count that one decision may scale up to.
 func step(current int, rate float64) int {
 	return int(math.Ceil(float64(max(current, 1)) * rate))
 }
 
-func (w wish) why() string {
+func (w recommendation) why() string {
 	over := "now"
 	if w.over != 0 {
 		over = "over " + w.over.String()
@@ -183,7 +187,7 @@ func (w wish) why() string {
 	return fmt.Sprintf("%s of %s %s, %s for each", what, figure(w.load), over, figure(w.each))
 }
 
-// figure is a number as people read it: three digits, and no exponent for thousands.
+// figure formats v with three significant digits, and without an exponent for large values.
 func figure(v float64) string {
 	if v >= 100 {
 		return fmt.Sprintf("%.0f", v)

@@ -6,8 +6,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Defaults returns a policy for between lowest and most replicas by requests in flight, with everything that a Compose
-// file may leave out.
+// Defaults returns a policy that scales between lowest and most replicas on in-flight requests,
+// with default values for all optional settings.
 func Defaults(lowest, most int) holdfast.Scale {
 	return holdfast.Scale{
 		Min: lowest, Max: most,

@@ -2,8 +2,8 @@ package autoscale
 
 import "github.com/holdfast/holdfast"
 
-// Percentile returns the upper bound, in seconds, of the bucket that the given share of all counted requests does not
-// exceed; counts are by holdfast.LatencyBounds. It is below 0 when nothing was counted.
+// Percentile returns the upper bound, in seconds, of the bucket that contains the given quantile.
+// counts is a histogram over holdfast.LatencyBounds. The result is negative if it is empty.
 func Percentile(counts []uint64, share float64) float64 {
 	var all, below uint64
 	for _, n := range counts {

@@ -7,59 +7,59 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Rule decides as an autoscaler does, once each Every.
+// Rule is an autoscaling algorithm, evaluated once per Every.
 type Rule interface {
 	Every() time.Duration
-	// Replicas returns how many there are to be.
+	// Replicas returns the desired replica count.
 	Replicas(now time.Time, seen Seen) int
 }
 
-// Seen is what a Rule may know of the simulated service.
+// Seen holds the metrics of the simulated service that a Rule can observe.
 type Seen struct {
-	InFlight float64       // mean since the last look, waiting ones included
+	InFlight float64       // mean since the last evaluation, including queued requests
 	Waiting  float64       // now
-	Rate     float64       // requests a second, mean since the last look
-	Answers  float64       // a second, mean since the last look
-	Took     time.Duration // what was answered last
-	Busy     float64       // replicas' worth of work, mean since the last look
-	Current  int           // replicas meant to run
+	Rate     float64       // requests per second, mean since the last evaluation
+	Answers  float64       // responses per second, mean since the last evaluation
+	Took     time.Duration // latency of the latest response
+	Busy     float64       // replicas' worth of work, mean since the last evaluation
+	Current  int           // desired replicas
 	Ready    int
 }
 
-// World is the simulated service: each replica answers Each requests at a time, a request takes Takes, and a replica is
-// ready Start after it was wanted.
+// World describes the simulated service. Each is a replica's concurrency, Takes is the duration of
+// a request, and Start is a replica's startup time.
 type World struct {
 	Each  float64
 	Takes time.Duration
 	Start time.Duration
-	Begin time.Time // of the trace, which schedules go by; default 1970
+	Begin time.Time // start of the trace, for schedules; default 1970
 }
 
-// Moment is one line of a simulation's result, one per second.
+// Moment is the state of a simulation in one second.
 type Moment struct {
 	At       time.Duration
-	Rate     float64 // requests a second
+	Rate     float64 // requests per second
 	Replicas int     // ready
-	Needed   int     // that the load needs
+	Needed   int     // replicas that the load needs
 	Waiting  float64
 }
 
-// Result is what came of a simulation.
+// Result is the outcome of a simulation.
 type Result struct {
 	Moments []Moment
-	// Used and Needed are replica-seconds: of all that were meant to run, and of just as many as the load needed.
+	// Used and Needed are the replica-seconds provisioned and the minimum that the load required.
 	Used, Needed float64
-	// Over is for how long requests waited longer than they take.
+	// Over is the time during which the queueing delay exceeded the request duration.
 	Over time.Duration
-	// Changes is how often the number of replicas was changed, Turns how often up after down or down after up.
+	// Changes counts changes of the replica count. Turns counts reversals of direction.
 	Changes, Turns int
 }
 
-// grain is the simulation's step.
+// grain is the simulation's time step.
 const grain = 100 * time.Millisecond
 
-// Simulate runs rule on a service under trace. Requests beyond what the replicas answer wait and are answered later, as a
-// fluid: no request is lost, and none is random.
+// Simulate runs rule on a service under trace. It uses a deterministic fluid model in which excess
+// requests queue and none is dropped.
 func Simulate(w World, trace Trace, rule Rule) Result {
 	s := simulation{World: w, rule: rule, replicas: 1, ready: 1}
 	begin := w.Begin
@@ -75,13 +75,13 @@ func Simulate(w World, trace Trace, rule Rule) Result {
 type simulation struct {
 	World
 	rule     Rule
-	replicas int // meant to run
+	replicas int // desired
 	ready    int
 	starting []time.Duration // when each is ready
 	waiting  float64
 
-	looked                  time.Duration
-	inFlight, rate, answers float64 // integrals since the last look
+	evaluated               time.Duration
+	inFlight, rate, answers float64 // integrals since the last evaluation
 	direction               int
 	result                  Result
 }
@@ -95,29 +95,29 @@ func (s *simulation) step(begin time.Time, at time.Duration, rate float64) {
 	s.inFlight += (busy + s.waiting) * dt
 	s.rate += rate * dt
 	s.answers += busy / s.Takes.Seconds() * dt
-	if since := at - s.looked; since >= s.rule.Every() || s.ready == 0 && s.waiting > 0 && since >= grain {
-		s.look(begin.Add(at), at, since.Seconds())
+	if since := at - s.evaluated; since >= s.rule.Every() || s.ready == 0 && s.waiting > 0 && since >= grain {
+		s.evaluate(begin.Add(at), at, since.Seconds())
 	}
 	s.count(at, rate)
 }
 
-// flow moves requests through the replicas for one grain and returns how many are being answered.
+// flow advances the requests by one grain and returns how many are being served.
 func (s *simulation) flow(rate float64) float64 {
 	dt := grain.Seconds()
-	capacity := float64(s.ready) * s.Each / s.Takes.Seconds() // requests a second
+	capacity := float64(s.ready) * s.Each / s.Takes.Seconds() // requests per second
 	s.waiting += rate * dt
 	done := min(s.waiting, capacity*dt)
 	s.waiting -= done
 	return done / dt * s.Takes.Seconds()
 }
 
-func (s *simulation) look(now time.Time, at time.Duration, seconds float64) {
+func (s *simulation) evaluate(now time.Time, at time.Duration, seconds float64) {
 	queued := s.waiting / max(float64(s.ready)*s.Each, 1) * s.Takes.Seconds()
 	n := s.rule.Replicas(now, Seen{
 		InFlight: s.inFlight / seconds, Waiting: s.waiting, Rate: s.rate / seconds, Answers: s.answers / seconds, Busy: s.answers / seconds * s.Takes.Seconds() / s.Each,
 		Took: s.Takes + time.Duration(queued*float64(time.Second)), Current: s.replicas, Ready: s.ready,
 	})
-	s.looked, s.inFlight, s.rate, s.answers = at, 0, 0, 0
+	s.evaluated, s.inFlight, s.rate, s.answers = at, 0, 0, 0
 	s.turn(n - s.replicas)
 	for ; s.replicas < n; s.replicas++ {
 		s.starting = append(s.starting, at+s.Start)
@@ -160,19 +160,19 @@ func (s *simulation) count(at time.Duration, rate float64) {
 	}
 }
 
-// Policy is the Rule that Holdfast itself goes by.
+// Policy is the Rule that Holdfast uses.
 type Policy struct {
 	scale   *holdfast.Scale
 	history *History
 }
 
-// Simulated reports whether a Policy sees signals of a kind. A replica that answers as many requests as it can is taken to use all
-// of its CPU.
+// Simulated reports whether the simulation provides signals of a kind. A replica at full
+// concurrency is assumed to use all of its CPU.
 func Simulated(kind holdfast.SignalKind) bool {
 	return kind != holdfast.Memory && kind != holdfast.Live && kind != holdfast.External
 }
 
-// NewPolicy returns p as a Rule. Signals that are not Simulated show nothing.
+// NewPolicy returns p as a Rule. Signals that are not Simulated read as zero.
 func NewPolicy(p *holdfast.Scale) *Policy { return &Policy{scale: p, history: NewHistory(p)} }
 
 // Every implements Rule.

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Trace is a load over time: requests a second, each value until the next point's time.
+// Trace is a request rate over time, in requests per second. Each rate holds until the next point.
 type Trace []Point
 
 // Point is where a trace changes.
@@ -39,11 +39,11 @@ func (t Trace) At(d time.Duration) float64 {
 	return t[i-1].Rate
 }
 
-// maxTrace bounds what a trace may hold: a year of seconds would be more than a person can look at.
+// maxTrace is the maximum number of points in a trace.
 const maxTrace = 10_000_000
 
-// ReadTrace reads lines "seconds,requests a second" with rising seconds; empty lines, lines that begin with # and a first
-// line of names are passed over. name is what errors call the input.
+// ReadTrace parses lines of the form "seconds,requests per second", in increasing time order. It
+// skips empty lines, # comments and a header line. name identifies the input in errors.
 func ReadTrace(name string, r io.Reader) (Trace, error) {
 	var t Trace
 	lines := bufio.NewScanner(r)
@@ -74,7 +74,7 @@ func ReadTrace(name string, r io.Reader) (Trace, error) {
 	return t, nil
 }
 
-// readPoint reads one line; the text of an error or "".
+// readPoint parses one line. It returns an error message, or "".
 func readPoint(text string) (Point, string) {
 	first, second, ok := strings.Cut(text, ",")
 	if !ok {
@@ -91,7 +91,7 @@ func readPoint(text string) (Point, string) {
 	return Point{At: time.Duration(at * float64(time.Second)), Rate: rate}, ""
 }
 
-// Sine is a load that goes between low and high once each period, for length.
+// Sine returns a trace of the given length that oscillates between low and high once per period.
 func Sine(low, high float64, period, length time.Duration) Trace {
 	var t Trace
 	for at := time.Duration(0); at <= length; at += time.Second {
@@ -101,8 +101,8 @@ func Sine(low, high float64, period, length time.Duration) Trace {
 	return t
 }
 
-// Spikes is a load of base with noise of a tenth, that jumps to between half of and all of high every few minutes for up
-// to two, for length. Equal seeds give equal traces.
+// Spikes returns a trace of the given length at rate base with 10% noise. Every few minutes it
+// jumps to between high/2 and high for up to two minutes. Equal seeds give equal traces.
 func Spikes(base, high float64, length time.Duration, seed uint64) Trace {
 	random := rand.New(rand.NewPCG(seed, 0))
 	var t Trace

@@ -2,15 +2,16 @@ package autoscale
 
 import "time"
 
-// Tick is how often load is looked at, and the width of a window's buckets.
+// Tick is the evaluation interval and the width of a window's buckets.
 const Tick = 500 * time.Millisecond
 
-// window is a ring of one value per tick; one below 0 is not known. What was measured several times in one tick is averaged.
+// window is a ring buffer with one value per tick. Negative values are unknown. Samples within one
+// tick are averaged.
 type window struct {
 	values []float64 // by tick modulo len
 	last   int64     // newest tick that has a value
 	first  int64     // oldest tick that has, or has had, a value
-	parts  int       // of the newest
+	parts  int       // samples in the newest tick
 }
 
 func newWindow(d time.Duration) window {
@@ -19,8 +20,8 @@ func newWindow(d time.Duration) window {
 
 func tickOf(t time.Time) int64 { return t.UnixNano() / int64(Tick) }
 
-// add notes v at t. Ticks that were left out repeat the value before them: a look that came late saw the same load. Times
-// that go back count as the newest.
+// add records v at t. Skipped ticks repeat the previous value. A time in the past counts as the
+// newest tick.
 func (w *window) add(t time.Time, v float64) {
 	tick := tickOf(t)
 	switch {
@@ -45,7 +46,7 @@ func (w *window) add(t time.Time, v float64) {
 
 func (w *window) at(tick int64) *float64 { return &w.values[tick%int64(len(w.values))] }
 
-// span returns the ticks of the last d that have values: the number of them, at most the window's length.
+// span returns how many ticks of the last d have values, at most the window's length.
 func (w *window) span(d time.Duration) int {
 	if w.last < 0 {
 		return 0
@@ -54,7 +55,7 @@ func (w *window) span(d time.Duration) int {
 	return int(max(n, 1))
 }
 
-// latest returns the values of the last d, in two pieces, or as much of it as there is.
+// latest returns the available values of the last d, as two slices of the ring.
 func (w *window) latest(d time.Duration) (newer, older []float64) {
 	n := w.span(d)
 	if n == 0 {
@@ -67,7 +68,8 @@ func (w *window) latest(d time.Duration) (newer, older []float64) {
 	return w.values[:end], w.values[len(w.values)-(n-end):]
 }
 
-// mean returns the average of what is known of the last d; below 0 when nothing is.
+// mean returns the average of the known values of the last d, or a negative number if there are
+// none.
 func (w *window) mean(d time.Duration) float64 {
 	var sum, known float64
 	newer, older := w.latest(d)

@@ -1,5 +1,6 @@
-// Package backup decides which node is to take, keep and forget which snapshots of volumes, as the volumes' policies say.
-// It is pure. May import the root package, store (for its snapshot), plan, plan/place and the standard library.
+// Package backup decides which nodes take, store and delete volume snapshots, according to the
+// volumes' policies. It is pure. It may import the root package, internal/store (for snapshots of
+// the state), internal/plan, internal/plan/place and the standard library.
 package backup
 
 import (
@@ -14,14 +15,14 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Duty is a volume of which snapshots are to be taken.
+// Job is a volume with a snapshot policy.
 type Duty struct {
 	App    string
 	Volume holdfast.Volume
-	Home   holdfast.Home // the zero one: it lives nowhere yet
+	Home   holdfast.Home // zero if the volume is not bound to a node yet
 }
 
-// Duties returns all volumes with a policy, by name.
+// Jobs returns all volumes with a snapshot policy, sorted by name.
 func Duties(snap *store.Snapshot) []Duty {
 	var out []Duty
 	for _, app := range snap.Apps.All("") {
@@ -40,14 +41,14 @@ func Duties(snap *store.Snapshot) []Duty {
 	return out
 }
 
-// Next returns when the snapshot after the one of the time last is to be taken; the zero time when never.
+// Next returns when the next snapshot is due after one taken at last, or the zero time for never.
 func Next(p *holdfast.SnapshotPolicy, last time.Time) time.Time {
 	if p.Every > 0 {
 		return last.Add(p.Every.Std())
 	}
 	s, err := plan.ParseTrigger(holdfast.Trigger{Cron: p.Cron, Timezone: p.Timezone})
 	if err != nil {
-		return time.Time{} // refused when the file was loaded
+		return time.Time{} // rejected when the Compose file was loaded
 	}
 	return s.Next(last)
 }
@@ -64,7 +65,7 @@ func FirstDue(snap *store.Snapshot, created time.Time, users []string, now time.
 	})
 }
 
-// Why is the note that a snapshot by policy p carries.
+// Reason returns the note attached to snapshots taken under policy p.
 func Why(p *holdfast.SnapshotPolicy) string {
 	if p.Every > 0 {
 		return "every " + p.Every.String()
@@ -72,14 +73,14 @@ func Why(p *holdfast.SnapshotPolicy) string {
 	return cmp.Or("at "+p.Cron+" "+p.Timezone, p.Cron)
 }
 
-// Holders returns the nodes that are to keep copies of d's snapshots: those that have some already, then those of another
-// zone than the volume's home, then as chance has it for this volume, always the same. Nodes that are dead or drained
-// keep none.
+// Holders returns the nodes that should store copies of d's snapshots. It prefers nodes that
+// already have one, then nodes outside the volume's zone, and breaks ties by a stable hash. It
+// excludes dead and drained nodes.
 func Holders(snap *store.Snapshot, d Duty) []string {
 	type candidate struct {
 		node     string
 		none     bool // has no copy yet
-		near     bool // is in the home's zone
+		near     bool // in the same zone as the volume
 		shuffled [sha256.Size]byte
 	}
 	zone := func(node string) string {
@@ -113,8 +114,8 @@ func Holders(snap *store.Snapshot, d Duty) []string {
 	return out
 }
 
-// Keeps reports whether node is to keep snapshots of d: it is the volume's home or holds copies; or it has a copy as new
-// as, or newer than, any that those who are to keep one have yet.
+// Keeps reports whether node should keep snapshots of d. That is the case for the volume's node,
+// for its Holders, and for a node whose copy is newer than that of every holder.
 func Keeps(snap *store.Snapshot, d Duty, node string) bool {
 	holders := Holders(snap, d)
 	if node == d.Home.Node || d.Home.Node == "" || slices.Contains(holders, node) {
@@ -130,8 +131,8 @@ func Keeps(snap *store.Snapshot, d Duty, node string) bool {
 	})
 }
 
-// Credible reports whether a node may say of itself that it has the snapshot in b: one that was to keep none would be taken for a
-// holder by its word alone, and be sent the volume.
+// MayReport reports whether a node may claim to have the snapshot in b. Without this check, any
+// node could make itself a holder and be sent the volume.
 func Credible(snap *store.Snapshot, b *holdfast.Backup) bool {
 	if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); b.Snapshot == "" || ok && was.Snapshot == b.Snapshot {
 		return true
@@ -141,7 +142,7 @@ func Credible(snap *store.Snapshot, b *holdfast.Backup) bool {
 		case d.Volume.Name != b.Volume:
 		case d.Home.Node != "":
 			return Keeps(snap, d, b.Node)
-		default: // it is on each node that uses it
+		default: // the volume is on every node that uses it
 			for _, r := range snap.Replicas.All("") {
 				if r.App == d.App && r.Node == b.Node {
 					return true

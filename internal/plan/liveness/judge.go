@@ -9,23 +9,23 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Case is what is known of one node when its standing is judged.
+// Case is the input to Judge for one node.
 type Case struct {
 	Node     *holdfast.Node
 	Standing *holdfast.Standing
-	// Members are the nodes that hold the cluster's state now; only the node itself in a cluster of one.
+	// Members are the current etcd members. In a single-node cluster, that is the node itself.
 	Members []string
-	// Report returns what a member last wrote; nil when it wrote nothing or is dead itself.
+	// Report returns a member's latest liveness report, or nil if it has none or is dead.
 	Report func(member string) *holdfast.Witness
 }
 
-// Judge returns the node's standing as it has to be now, and whether that is another than before.
+// Judge returns the node's new status, and whether it changed.
 func Judge(c Case, now time.Time) (next holdfast.Standing, changed bool) {
 	next = *c.Standing
 	j := &judge{Case: c, now: now, next: &next}
 	j.confirm()
 	j.liveness()
-	j.appoint()
+	j.updateWitnesses()
 	return next, j.changed
 }
 
@@ -36,23 +36,23 @@ type judge struct {
 	changed bool
 }
 
-// confirmed reports whether the node renews its lease by the epoch of its standing.
+// confirmed reports whether the node renews its lease in the epoch of its status.
 func (j *judge) confirmed() bool { return j.Node.Epoch == j.next.Epoch }
 
-// confirm lets the witnesses of the former epoch go once the node has left it.
+// confirm drops the witnesses of former epochs once the node has confirmed the current one.
 func (j *judge) confirm() {
 	if j.confirmed() && len(j.next.Former) > 0 {
 		j.next.Former, j.changed = nil, true
 	}
 }
 
-// tally is how a group of witnesses takes the node.
+// tally counts the reports of a group of witnesses on one node.
 type tally struct {
 	size  int
-	hear  []string // it, or it again
-	miss  []string // it, without a vote
+	hear  []string // receive its heartbeats, possibly after a vote
+	miss  []string // miss its heartbeats
 	voted []string
-	void  bool // a vote keeps one of them from granting the lease
+	void  bool // a vote prevents one of them from granting the lease
 }
 
 func (j *judge) count(group []string) tally {
@@ -60,7 +60,7 @@ func (j *judge) count(group []string) tally {
 	for _, w := range group {
 		report := j.Report(w)
 		if w == j.Node.ID {
-			report = &holdfast.Witness{Node: w} // of itself it says nothing
+			report = &holdfast.Witness{Node: w} // a node does not report on itself
 		}
 		if report == nil {
 			continue
@@ -87,7 +87,7 @@ func (j *judge) liveness() {
 	}
 	group := j.next.Witnesses
 	if j.next.Liveness == holdfast.Dead {
-		group = j.Members // those who lost it may be no members any more
+		group = j.Members // the witnesses that voted may no longer be members
 	}
 	t := j.count(group)
 	switch {
@@ -101,7 +101,8 @@ func (j *judge) liveness() {
 	}
 }
 
-// lost reports whether no lease can be left: neither of the present epoch nor of those that the node may still be in.
+// lost reports whether the node's lease must have expired, in the current epoch and in all that it
+// may still be in.
 func (j *judge) lost(t tally) bool {
 	if len(t.voted) < votes(t.size) {
 		return false
@@ -114,15 +115,16 @@ func (j *judge) lost(t tally) bool {
 	return true
 }
 
-// heard makes a node that most witnesses hear alive. The votes of those who lost it are made void by a new epoch.
+// heard marks a node alive because a majority of witnesses receive its heartbeats. A new epoch
+// voids any votes against it.
 func (j *judge) heard(t tally) {
 	if t.void || j.next.Liveness == holdfast.Dead {
-		j.begin()
+		j.beginEpoch()
 	}
 	if j.next.Liveness == holdfast.Suspect || j.next.Liveness == holdfast.Dead {
 		was := j.now.Sub(j.next.Since).Round(time.Millisecond)
 		why := fmt.Sprintf("heard again after %v", was)
-		j.fell()
+		j.recordFlap()
 		j.enter(holdfast.Alive, why)
 	}
 }
@@ -131,53 +133,54 @@ func (j *judge) enter(l holdfast.Liveness, why string) {
 	j.next.Liveness, j.next.Since, j.next.Why, j.changed = l, j.now, why, true
 }
 
-// Calming times.
+// Cooldown periods for flap damping.
 const (
-	firstCalm   = 5 * time.Second
-	longestCalm = 5 * time.Minute
-	// forgetFalls is after how many calming times a fall is forgotten.
-	forgetFalls = 10
+	minCooldown = 5 * time.Second
+	maxCooldown = 5 * time.Minute
+	// flapMemory is the number of cooldown periods after which the flap count resets.
+	flapMemory = 10
 )
 
-// fell counts a fall: the more of them in a row, the longer the node has to stay up before it gets new replicas.
-func (j *judge) fell() {
-	if last := Calming(j.next.Falls); j.next.Since.Sub(j.next.Calm) > forgetFalls*last {
+// recordFlap counts a flap. Each consecutive flap lengthens the cooldown.
+func (j *judge) recordFlap() {
+	if last := Calming(j.next.Falls); j.next.Since.Sub(j.next.Calm) > flapMemory*last {
 		j.next.Falls = 0
 	}
 	j.next.Falls++
 	j.next.Calm = j.now.Add(Calming(j.next.Falls))
 }
 
-// Calming is how long a node that fell so many times in a row gets no new replicas.
-func Calming(falls int) time.Duration {
-	calm := firstCalm
-	for range falls - 1 {
-		if calm *= 2; calm >= longestCalm {
-			return longestCalm
+// Cooldown returns how long a node gets no new replicas after the given number of consecutive
+// flaps.
+func Calming(flaps int) time.Duration {
+	calm := minCooldown
+	for range flaps - 1 {
+		if calm *= 2; calm >= maxCooldown {
+			return maxCooldown
 		}
 	}
 	return calm
 }
 
-// appoint gives the node the present members for witnesses.
-func (j *judge) appoint() {
+// updateWitnesses makes the current members the node's witnesses.
+func (j *judge) updateWitnesses() {
 	want := sorted(j.Members)
 	if j.next.Liveness == holdfast.Dead || slices.Equal(want, j.next.Witnesses) || len(want) == 0 {
 		return
 	}
-	j.begin()
+	j.beginEpoch()
 }
 
-// begin starts an epoch by the present members. As long as the node does not show it, a verdict takes those of all
-// epochs since the last that it showed.
-func (j *judge) begin() {
+// beginEpoch starts an epoch with the current members as witnesses. Until the node confirms it, a
+// verdict also needs the witnesses of every epoch since the last confirmed one.
+func (j *judge) beginEpoch() {
 	s := j.next
 	known := s.Witnesses
 	if len(known) == 0 {
-		known = []string{j.Node.ID} // until it has an epoch its lease is endless: it grants it itself
+		known = []string{j.Node.ID} // before its first epoch, the node grants itself an unlimited lease
 	}
 	switch {
-	case s.Liveness == holdfast.Dead: // of no former epoch is there a lease any more
+	case s.Liveness == holdfast.Dead: // all leases of former epochs have expired
 		s.Former = nil
 	case j.confirmed():
 		s.Former = [][]string{known}

@@ -5,32 +5,34 @@ import (
 	"time"
 )
 
-// Lease is a node's side: its right to run what must not run twice. Not safe for concurrent use.
+// Lease is the node's side of the protocol. It tracks until when the node may run fenced replicas.
+// It is not safe for concurrent use.
 type Lease struct {
 	node      string
 	length    time.Duration
 	epoch     uint64
 	witnesses []string
-	former    [][]string // as long as the node may renew by them, too
+	former    [][]string // witnesses of former epochs that may still renew the lease
 	seq       uint64
-	sent      map[uint64]sending
+	sent      map[uint64]sentHeartbeat
 	until     map[string]time.Duration // end of the lease that each witness granted
 }
 
-type sending struct{ at, lease time.Duration }
+type sentHeartbeat struct{ at, lease time.Duration }
 
-// keptSendings is how many beats an acknowledgement may be late by.
-const keptSendings = 64
+// keptHeartbeats is how many heartbeats late an acknowledgement may be.
+const keptHeartbeats = 64
 
-// NewLease returns the lease of a node, which has none yet.
+// NewLease returns a node's lease, which has not been granted yet.
 func NewLease(node string, length time.Duration) *Lease {
 	return &Lease{
 		node: node, length: min(length, LongestLease),
-		sent: make(map[uint64]sending), until: make(map[string]time.Duration),
+		sent: make(map[uint64]sentHeartbeat), until: make(map[string]time.Duration),
 	}
 }
 
-// Follow takes over what the node's Standing says. It reports whether that is news, and then the next beat is due now.
+// Follow adopts the epoch and witnesses from the node's status. It reports whether they changed, in
+// which case a heartbeat is due immediately.
 func (l *Lease) Follow(epoch uint64, witnesses []string, former [][]string) bool {
 	if epoch < l.epoch || epoch == l.epoch && l.witnesses != nil {
 		return false
@@ -39,56 +41,57 @@ func (l *Lease) Follow(epoch uint64, witnesses []string, former [][]string) bool
 	return true
 }
 
-// Settle gives the witnesses of the former epoch up, once those of this one grant a lease that lasts beyond now. Only
-// then may the node's record show the epoch. It reports whether that is so.
+// Settle drops the witnesses of former epochs once the current ones have granted a lease beyond
+// now, and reports whether they have. Only then may the node's record show the new epoch.
 func (l *Lease) Settle(now time.Duration) bool {
-	if until, endless := l.by(l.witnesses); !endless && until <= now {
+	if until, endless := l.grantedBy(l.witnesses); !endless && until <= now {
 		return false
 	}
 	l.former = nil
 	return true
 }
 
-// Epoch is the epoch that the node renews by.
+// Epoch returns the epoch in which the node renews its lease.
 func (l *Lease) Epoch() uint64 { return l.epoch }
 
-// Witnesses are those who are to get each beat.
+// Witnesses returns the members that must be sent each heartbeat.
 func (l *Lease) Witnesses() []string { return l.witnesses }
 
-// Stretch changes the length that later beats ask for: longer before the agent is away for a known while. The node's
-// record in the store must say so before.
+// SetLength changes the lease length that later heartbeats request, for example before a planned
+// agent restart. The node's record in the store must show the new length first.
 func (l *Lease) Stretch(length time.Duration) { l.length = min(length, LongestLease) }
 
-// Length is what beats ask for.
+// Length returns the lease length that heartbeats request.
 func (l *Lease) Length() time.Duration { return l.length }
 
-// Beat returns the next beat, which is sent at now or later.
+// NextHeartbeat returns the next heartbeat, which must not be sent before now.
 func (l *Lease) Beat(now time.Duration) Beat {
 	l.seq++
-	l.sent[l.seq] = sending{now, l.length}
-	delete(l.sent, l.seq-keptSendings)
+	l.sent[l.seq] = sentHeartbeat{now, l.length}
+	delete(l.sent, l.seq-keptHeartbeats)
 	return Beat{Node: l.node, Epoch: l.epoch, Seq: l.seq, Lease: l.length}
 }
 
-// Acked notes that witness acknowledged the beat of that number.
+// Acked records that witness acknowledged heartbeat seq.
 func (l *Lease) Acked(witness string, seq uint64) {
 	if s, ok := l.sent[seq]; ok {
 		l.until[witness] = max(l.until[witness], s.at+s.lease)
 	}
 }
 
-// Until returns when the lease ends. It is endless, and until has no meaning, when the node cannot be voted dead.
+// Until returns when the lease expires. If the node cannot be voted dead, endless is true and until
+// is meaningless.
 func (l *Lease) Until() (until time.Duration, endless bool) {
-	until, endless = l.by(l.witnesses)
+	until, endless = l.grantedBy(l.witnesses)
 	for _, group := range l.former {
-		end, ever := l.by(group)
+		end, ever := l.grantedBy(group)
 		until, endless = max(until, end), endless || ever
 	}
 	return until, endless
 }
 
-// by returns the end of the lease that a group of witnesses grants.
-func (l *Lease) by(group []string) (until time.Duration, endless bool) {
+// grantedBy returns the expiry of the lease that a group of witnesses grants.
+func (l *Lease) grantedBy(group []string) (until time.Duration, endless bool) {
 	need := acks(len(group))
 	var granted []time.Duration
 	for _, w := range group {

@@ -7,30 +7,32 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Witness is a member's side: what it hears of the nodes. Not safe for concurrent use.
+// Witness is the member's side of the protocol. It tracks the nodes' heartbeats. It is not safe for
+// concurrent use.
 type Witness struct {
 	self  string
-	nodes map[string]*hearing
-	awake time.Duration // when it last did something
+	nodes map[string]*nodeState
+	awake time.Duration // time of the last call
 }
 
-// hearing is what a witness knows of one node.
-type hearing struct {
-	epoch uint64        // the highest in the store or in a beat
-	lease time.Duration // the node's, as far as known
-	acked time.Duration // the last beat that was acknowledged, or when the witness began to listen
-	lapse time.Duration // until then the node may have a lease by that
-	heard time.Duration // the last beat, acknowledged or not; 0: none
-	voted bool
-	vote  uint64 // beats of this epoch and before are refused
+// nodeState is what a witness knows about one node.
+type nodeState struct {
+	epoch  uint64        // the highest seen in the store or in a heartbeat
+	lease  time.Duration // the node's last known lease length
+	acked  time.Duration // last acknowledged heartbeat, or when the witness started listening
+	expiry time.Duration // the node may hold a lease until then
+	heard  time.Duration // last heartbeat, acknowledged or not; 0 if none
+	voted  bool
+	vote   uint64 // heartbeats of this epoch and earlier ones are rejected
 }
 
-// NewWitness returns the witness of a member that begins to listen at now: silence before that counts for nothing.
+// NewWitness returns the witness for a member that starts listening at now. Heartbeats missed
+// before then do not count.
 func NewWitness(self string, now time.Duration) *Witness {
-	return &Witness{self: self, nodes: make(map[string]*hearing), awake: now}
+	return &Witness{self: self, nodes: make(map[string]*nodeState), awake: now}
 }
 
-// Nodes takes over the nodes that there are, and their epochs. A vote of an epoch that is over is void.
+// Nodes updates the set of nodes and their epochs. Votes from past epochs are dropped.
 func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func(id string) *holdfast.Standing) {
 	w.wake(now)
 	known := make(map[string]bool, len(nodes))
@@ -38,20 +40,21 @@ func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func
 		known[n.ID] = true
 		h := w.nodes[n.ID]
 		if h == nil {
-			h = &hearing{lease: DefaultLease}
+			h = &nodeState{lease: DefaultLease}
 			h.listen(now)
 			w.nodes[n.ID] = h
 		}
 		if lease := n.Lease.Std(); lease > h.lease {
 			h.lease = min(lease, LongestLease)
-			h.lapse = max(h.lapse, h.acked+DeadAfter(h.lease))
+			h.expiry = max(h.expiry, h.acked+DeadAfter(h.lease))
 		}
-		h.reach(now, standing(n.ID).Epoch)
+		h.advanceEpoch(now, standing(n.ID).Epoch)
 	}
-	maps.DeleteFunc(w.nodes, func(id string, _ *hearing) bool { return !known[id] })
+	maps.DeleteFunc(w.nodes, func(id string, _ *nodeState) bool { return !known[id] })
 }
 
-// Restore takes over the votes that this member wrote in an earlier life. It comes after the first Nodes.
+// Restore reloads the votes that this member wrote before it restarted. Call it after the first
+// call of Nodes.
 func (w *Witness) Restore(record *holdfast.Witness) {
 	for id, s := range record.Silent {
 		if h := w.nodes[id]; h != nil && s.Liveness == holdfast.Dead && s.Epoch >= h.epoch {
@@ -60,12 +63,12 @@ func (w *Witness) Restore(record *holdfast.Witness) {
 	}
 }
 
-func (h *hearing) listen(now time.Duration) {
-	h.acked, h.lapse = now, max(h.lapse, now+DeadAfter(h.lease))
+func (h *nodeState) listen(now time.Duration) {
+	h.acked, h.expiry = now, max(h.expiry, now+DeadAfter(h.lease))
 }
 
-// reach notes that the node's epoch is at least epoch.
-func (h *hearing) reach(now time.Duration, epoch uint64) {
+// advanceEpoch records that the node's epoch is at least epoch.
+func (h *nodeState) advanceEpoch(now time.Duration, epoch uint64) {
 	if epoch <= h.epoch {
 		return
 	}
@@ -76,7 +79,7 @@ func (h *hearing) reach(now time.Duration, epoch uint64) {
 	}
 }
 
-// Hear takes a beat that came at now, and reports whether to acknowledge it.
+// Receive handles a heartbeat that arrived at now, and reports whether to acknowledge it.
 func (w *Witness) Hear(now time.Duration, b Beat) bool {
 	w.wake(now)
 	h := w.nodes[b.Node]
@@ -87,14 +90,14 @@ func (w *Witness) Hear(now time.Duration, b Beat) bool {
 	if h.voted && b.Epoch <= h.vote || b.Epoch < h.epoch {
 		return false
 	}
-	h.reach(now, b.Epoch)
+	h.advanceEpoch(now, b.Epoch)
 	h.lease = min(b.Lease, LongestLease)
 	h.listen(now)
 	return true
 }
 
-// wake forgives all nodes a silence in which the witness itself slept: the machine was suspended or overloaded, and
-// what came meanwhile has not been read yet.
+// wake extends all deadlines by any time that the witness itself was stalled, for example by
+// suspension or overload. Heartbeats that arrived meanwhile have not been read yet.
 func (w *Witness) wake(now time.Duration) {
 	slept := now - w.awake
 	w.awake = max(w.awake, now)
@@ -102,12 +105,13 @@ func (w *Witness) wake(now time.Duration) {
 		return
 	}
 	for _, h := range w.nodes {
-		h.acked, h.lapse = h.acked+slept, h.lapse+slept
+		h.acked, h.expiry = h.acked+slept, h.expiry+slept
 	}
 }
 
-// Report returns what the member's record is to say, and casts the votes that are due: they bind from now on, even if
-// the record cannot be written. It is to be called at least every BeatEvery, and the record written when it changed.
+// Report casts the votes that are due and returns the member's liveness report. The votes are
+// binding from now on, even if the report cannot be written. Call it at least once per
+// HeartbeatInterval, and write the report when it changes.
 func (w *Witness) Report(now time.Duration) *holdfast.Witness {
 	w.wake(now)
 	silent := make(map[string]holdfast.Silence)
@@ -115,7 +119,7 @@ func (w *Witness) Report(now time.Duration) *holdfast.Witness {
 		if id == w.self {
 			continue
 		}
-		if !h.voted && now > h.lapse {
+		if !h.voted && now > h.expiry {
 			h.voted, h.vote = true, h.epoch
 		}
 		switch {

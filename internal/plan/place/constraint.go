@@ -11,9 +11,9 @@ import (
 
 const labelPrefix = "node.labels."
 
-// Check returns an error of kind ErrInvalid when a constraint cannot be understood. Understood are node.id,
-// node.hostname, node.name, node.role, node.platform.os, node.platform.arch and node.labels.<label>, compared with == or
-// !=.
+// Check returns an error of kind ErrInvalid if a constraint is malformed. A constraint compares
+// node.id, node.hostname, node.name, node.role, node.platform.os, node.platform.arch or
+// node.labels.<label> with == or !=.
 func Check(constraints []string) error {
 	for _, c := range constraints {
 		key, _, _, ok := split(c)
@@ -58,7 +58,7 @@ func split(constraint string) (key, value string, equal, ok bool) {
 }
 
 func meets(n *holdfast.Node, st *holdfast.Standing, key, value string) bool {
-	if key == "node.role" { // every node works, and members manage too
+	if key == "node.role" { // in Swarm's terms, every node is a worker and members are also managers
 		return value == "manager" && st.Role != holdfast.RoleAgent || value == "worker"
 	}
 	have, _ := attribute(n, st, key)
@@ -75,7 +75,7 @@ func attribute(n *holdfast.Node, st *holdfast.Standing, key string) (value strin
 		return "", true
 	case "node.platform.os":
 		return "linux", true
-	case "node.platform.arch": // an agent of an earlier version does not say
+	case "node.platform.arch": // older agents do not report it
 		return cmp.Or(n.Arch, runtime.GOARCH), true
 	}
 	label, ok := strings.CutPrefix(key, labelPrefix)

@@ -9,36 +9,35 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Index holds the nodes of a cluster sorted as placements look at them, and keeps that up to date. It is for one
-// goroutine.
+// Index keeps a cluster's nodes sorted in placement order. It is not safe for concurrent use.
 type Index struct {
-	nodes map[string]*Node
-	pools map[string]*pool
-	homes map[string][]*group // the groups that a node is in, by its ID
-	log   []entry             // how nodes stood before they got a replica, since there are pools
+	nodes    map[string]*Node
+	pools    map[string]*pool
+	groupsOf map[string][]*group // the groups that each node is in, by node ID
+	log      []entry             // each node's entry before it changed; recorded once a pool exists
 }
 
-// pool is the nodes that some constraints allow and that may be used at all, by failure domain.
+// pool holds the schedulable nodes that meet one set of constraints, grouped by failure domain.
 type pool struct {
 	spread []string
 	groups []*group
 }
 
-// group is the nodes of a pool that are alike for what is weighed before a node's own counts: those of the same failure
-// domains that are, or are not, used last.
+// group holds the nodes of a pool that tie on the criteria ranked above per-node counts: they have
+// the same failure domains and the same isLast.
 type group struct {
 	last    bool
 	domains []string // one for each spread label
 	order   *btree.BTreeG[entry]
 }
 
-// entry is a node in the order of one group: the best for a service comes first.
+// entry is a node's sort key within a group. The best node for a service sorts first.
 type entry struct {
 	failures, own, load, replicas int32
 	node                          *Node
 }
 
-// entryOf is how n stands with so many failures and replicas of the service.
+// entryOf returns the entry of n, given the service's failures and replicas on it.
 func entryOf(n *Node, failures, own int) entry {
 	return entry{int32(failures), int32(own), int32(n.load()), int32(n.Replicas), n}
 }
@@ -57,11 +56,11 @@ func (a entry) compare(b entry) int {
 	return strings.Compare(a.node.ID, b.node.ID)
 }
 
-// NewIndex returns the index of nodes, which are its own from then on. Their Own and Failures are not looked at: a Search
-// knows those.
+// NewIndex returns an index that takes ownership of nodes. It ignores their Own and Failures, which
+// a Search tracks.
 func NewIndex(nodes []Node) *Index {
 	x := &Index{
-		nodes: make(map[string]*Node, len(nodes)), pools: make(map[string]*pool), homes: make(map[string][]*group, len(nodes)),
+		nodes: make(map[string]*Node, len(nodes)), pools: make(map[string]*pool), groupsOf: make(map[string][]*group, len(nodes)),
 	}
 	for i := range nodes {
 		x.nodes[nodes[i].ID] = &nodes[i]
@@ -69,7 +68,8 @@ func NewIndex(nodes []Node) *Index {
 	return x
 }
 
-// Add counts so many more replicas of spec on a node; fewer, when by is below 0. A node that is not there is no error.
+// Add counts by more replicas of spec on a node, or fewer if by is negative. It ignores unknown
+// nodes.
 func (x *Index) Add(node string, spec *holdfast.Spec, by int) {
 	n := x.nodes[node]
 	if n == nil {
@@ -83,13 +83,13 @@ func (x *Index) Add(node string, spec *holdfast.Spec, by int) {
 	}
 	x.log = append(x.log, was)
 	now := entryOf(n, 0, 0)
-	for _, g := range x.homes[node] {
+	for _, g := range x.groupsOf[node] {
 		g.order.Delete(was)
 		g.order.Set(now)
 	}
 }
 
-// Replicas is how many there are on a node; 0 when it is not there.
+// Replicas returns the number of replicas on a node, or 0 if the node is unknown.
 func (x *Index) Replicas(node string) int {
 	if n := x.nodes[node]; n != nil {
 		return n.Replicas
@@ -97,21 +97,21 @@ func (x *Index) Replicas(node string) int {
 	return 0
 }
 
-// Fewest is how many replicas the node has that has the fewest of those that may be used, and not last.
+// Fewest returns the lowest replica count of any schedulable node that is not a last resort.
 func (x *Index) Fewest() int {
 	fewest := math.MaxInt32
 	for _, n := range x.nodes {
-		if !n.isLast() && n.closed(false) == "" {
+		if !n.isLast() && n.unschedulable(false) == "" {
 			fewest = min(fewest, n.Replicas)
 		}
 	}
 	return fewest
 }
 
-// Settle ends all Searches.
+// Settle invalidates all Searches.
 func (x *Index) Settle() { x.log = nil }
 
-// poolOf returns the nodes that spec allows; it is made on the first call for the like of spec.
+// poolOf returns the nodes that spec allows. Pools are cached by constraints and spread labels.
 func (x *Index) poolOf(spec *holdfast.Spec) *pool {
 	spread := spreadOver(spec)
 	key := strings.Join(spread, "\x00") + "\x01" + strings.Join(spec.Placement.Constraints, "\x00")
@@ -121,18 +121,18 @@ func (x *Index) poolOf(spec *holdfast.Spec) *pool {
 	p := &pool{spread: spread}
 	groups := make(map[string]*group)
 	for id, n := range x.nodes {
-		if n.closed(false) != "" || !n.Allowed(spec) {
+		if n.unschedulable(false) != "" || !n.Allowed(spec) {
 			continue
 		}
 		g := p.group(groups, n)
 		g.order.Set(entryOf(n, 0, 0))
-		x.homes[id] = append(x.homes[id], g)
+		x.groupsOf[id] = append(x.groupsOf[id], g)
 	}
 	x.pools[key] = p
 	return p
 }
 
-// group returns the group of n, of those that are there by their names.
+// group returns the group of n from groups, creating it if necessary.
 func (p *pool) group(groups map[string]*group, n *Node) *group {
 	var name strings.Builder
 	domains := make([]string, len(p.spread))
@@ -152,7 +152,7 @@ func (p *pool) group(groups map[string]*group, n *Node) *group {
 	return g
 }
 
-// newOrder has small nodes: each Search writes into a copy of its own.
+// newOrder returns a B-tree with small nodes, because each Search modifies a copy-on-write clone.
 func newOrder() *btree.BTreeG[entry] {
 	return btree.NewBTreeGOptions(func(a, b entry) bool { return a.compare(b) < 0 }, btree.Options{NoLocks: true, Degree: 8})
 }

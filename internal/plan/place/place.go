@@ -1,7 +1,8 @@
-// Package place chooses the node for a replica and says why. It is pure and imports only the root package and a library
-// for sorted sets.
+// Package place chooses the node for a replica and explains the choice. It is pure and imports only
+// the root package and a B-tree library.
 //
-// Choose and Explain look at every node. Index and Search come to the same choice and look at few of them.
+// Choose and Explain examine every node. Index and Search make the same choice but examine only a
+// few.
 package place
 
 import (
@@ -13,15 +14,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Node is a node as the placement of one service sees it.
+// Node is a candidate node for one service.
 type Node struct {
 	*holdfast.Node
 	Standing *holdfast.Standing
-	Only     bool    // there is no other in the cluster: constraints and reservations are hints, as under Docker Compose
-	Calm     bool    // has not fallen lately
+	Only     bool    // the cluster's only node: constraints and reservations are hints, as in Docker Compose
+	Calm     bool    // not in a cooldown after flapping
 	CPUs     float64 // reserved by replicas on it
 	MemBytes int64   // reserved by replicas on it
-	// Limits are those of replicas on it that reserve nothing: the most that they may take.
+	// LimitCPUs and LimitMemBytes sum the limits of the replicas on it that have no reservation.
 	LimitCPUs     float64
 	LimitMemBytes int64
 	Replicas      int // of any service
@@ -30,16 +31,16 @@ type Node struct {
 	Ports         map[holdfast.Port]int
 }
 
-// Want is what is to be placed.
+// Want is a placement request.
 type Want struct {
 	Spec *holdfast.Spec
-	// Pin, when not "", is the only node that will do, and PinReason says why.
+	// Pin, if set, is the only acceptable node. PinReason says why.
 	Pin       string
 	PinReason string
-	Instead   string // what people may do while Pin is away; "" or it starts with "; "
-	// Stays lets a drained Pin take the replica, which can run nowhere else.
+	Instead   string // advice for when Pin is unavailable; "" or starts with "; "
+	// Stays allows Pin even if it is drained, because the replica can run nowhere else.
 	Stays bool
-	// Among, when not empty and Pin is "", are the only nodes that will do; PinReason says why.
+	// Among, if not empty and Pin is "", lists the acceptable nodes. PinReason says why.
 	Among []string
 }
 
@@ -51,17 +52,17 @@ func (w *Want) Allows(node string) bool {
 	return len(w.Among) == 0 || slices.Contains(w.Among, node)
 }
 
-// Choice is the outcome: the node, or "" when none fits, and why in one line.
+// Choice is the chosen node, or "" if none fits, with a one-line reason.
 type Choice struct {
 	Node   string
 	Reason string
 }
 
-// Choose returns the best of nodes for want. Nodes that may not be used are left out; of the others it prefers those
-// that have not fallen lately and have memory left, then those with the fewest replicas of the service in the same spread domain
-// (Placement.Spread, in order, or the label zone), then the fewest recent failures of it, then the fewest replicas of it,
-// then those with the least reserved, then the fewest replicas at all. Equal ones are told apart by ID, so that the
-// choice is always the same.
+// Choose returns the best of nodes for want. It filters out unusable nodes and ranks the rest by,
+// in order: no recent flap or memory pressure; fewest replicas of the service in the same spread
+// domain (Placement.Spread, or the label zone); fewest recent failures of the service; fewest
+// replicas of the service; least reserved; fewest replicas in total. Ties are broken by ID, so the
+// choice is deterministic.
 func Choose(nodes []Node, want Want) Choice {
 	if why := waitsForPin(nodes, want); why != "" {
 		return Choice{Reason: why}
@@ -80,11 +81,11 @@ func chosen(best Verdict, want Want) Choice {
 	return Choice{Node: best.Node, Reason: best.String()}
 }
 
-// waitsForPin says plainly that the only node that will do is away, or returns "".
+// waitsForPin returns a reason if the pinned node is unavailable, or else "".
 func waitsForPin(nodes []Node, want Want) string {
 	for i := range nodes {
 		if n := &nodes[i]; n.ID == want.Pin {
-			if why := n.away(want.PinReason); why != "" {
+			if why := n.unavailable(want.PinReason); why != "" {
 				return why + want.Instead
 			}
 		}
@@ -92,7 +93,7 @@ func waitsForPin(nodes []Node, want Want) string {
 	return ""
 }
 
-func (n *Node) away(pinned string) string {
+func (n *Node) unavailable(pinned string) string {
 	if n.Standing.Liveness == "" || n.Standing.Liveness == holdfast.Alive {
 		return ""
 	}
@@ -113,24 +114,26 @@ func (n *Node) Allowed(spec *holdfast.Spec) bool {
 type filter struct {
 	refuses func(*Node, *Want) bool
 	why     func(*Node, *Want) string
-	// hint reports whether it keeps the replica from other nodes only, where n is the only one; nil: never.
+	// hint reports whether the filter is advisory when n is the only node; nil means never.
 	hint func(n *Node, w *Want) bool
 }
 
 func (f *filter) isHint(n *Node, w *Want) bool { return n.Only && f.hint != nil && f.hint(n, w) }
 
-// starts reports whether w is to run whatever is free: of a service that is scaled by load, only the first replica is.
-func starts(n *Node, w *Want) bool { return w.Spec.Scale == nil || n.Own == 0 }
+// mustStart reports whether w should run regardless of free capacity. For an autoscaled service,
+// only the first replica should.
+func mustStart(n *Node, w *Want) bool { return w.Spec.Scale == nil || n.Own == 0 }
 
-// filters are all of them, the weightiest first. Those before the constraints hold for the node whatever is placed.
+// filters lists all filters, most significant first. Those before the constraints do not depend on
+// the spec.
 var filters = []filter{
 	{
 		refuses: func(n *Node, w *Want) bool { return !w.Allows(n.ID) },
 		why:     func(_ *Node, w *Want) string { return "not " + w.PinReason },
 	},
 	{
-		refuses: func(n *Node, w *Want) bool { return n.closed(w.Stays) != "" },
-		why:     func(n *Node, w *Want) string { return n.closed(w.Stays) },
+		refuses: func(n *Node, w *Want) bool { return n.unschedulable(w.Stays) != "" },
+		why:     func(n *Node, w *Want) string { return n.unschedulable(w.Stays) },
 	},
 	{
 		refuses: func(n *Node, w *Want) bool { return unmet(n.Node, n.Standing, w.Spec.Placement.Constraints) != "" },
@@ -154,7 +157,7 @@ var filters = []filter{
 		why: func(n *Node, w *Want) string {
 			return fmt.Sprintf("has %.2g of %.2g CPUs to reserve", max(n.freeCPUs(), 0), w.Spec.Resources.ReservedCPUs)
 		},
-		hint: starts,
+		hint: mustStart,
 	},
 	{
 		refuses: func(n *Node, w *Want) bool {
@@ -163,7 +166,7 @@ var filters = []filter{
 		why: func(n *Node, w *Want) string {
 			return fmt.Sprintf("has %d of %d MiB memory to reserve", max(n.freeMem(), 0)>>20, w.Spec.Resources.ReservedMemBytes>>20)
 		},
-		hint: starts,
+		hint: mustStart,
 	},
 	{
 		refuses: func(n *Node, w *Want) bool { return n.taken(w.Spec.Ports) != nil },
@@ -184,8 +187,8 @@ func fits(n *Node, want *Want) bool {
 	return true
 }
 
-// refusals returns all reasons why n cannot take want, and those that would count if there were other nodes. When another
-// node is the only one that will do, there is no need for more of them.
+// refusals returns all reasons why n cannot take want, and those that are waived because n is the
+// only node. For a node that Pin or Among excludes, that is the only reason given.
 func refusals(n *Node, want *Want) (refused, despite []string) {
 	for _, f := range filters {
 		switch {
@@ -202,8 +205,8 @@ func refusals(n *Node, want *Want) (refused, despite []string) {
 	return refused, despite
 }
 
-// closed returns why n gets no replicas, whatever they are, or "". stays is Want.Stays.
-func (n *Node) closed(stays bool) string {
+// unschedulable returns why n accepts no replicas at all, or "". stays is Want.Stays.
+func (n *Node) unschedulable(stays bool) string {
 	switch {
 	case n.Standing.Liveness == holdfast.Dead, n.Standing.Liveness == holdfast.Suspect:
 		return "is " + string(n.Standing.Liveness)
@@ -218,7 +221,7 @@ func (n *Node) closed(stays bool) string {
 func (n *Node) freeCPUs() float64 { return n.Node.CPUs - n.CPUs }
 func (n *Node) freeMem() int64    { return n.Node.MemBytes - n.MemBytes }
 
-// taken returns the first of ports on the node itself that another replica has, or nil.
+// taken returns the first host-mode port in ports that is already in use on n, or nil.
 func (n *Node) taken(ports []holdfast.Port) *holdfast.Port {
 	for i := range ports {
 		if ports[i].Mode == "host" && n.Ports[HostPort(ports[i])] > 0 {
@@ -228,12 +231,13 @@ func (n *Node) taken(ports []holdfast.Port) *holdfast.Port {
 	return nil
 }
 
-// HostPort is what identifies a port on a node.
+// HostPort returns the fields of p that identify a port on a node.
 func HostPort(p holdfast.Port) holdfast.Port {
 	return holdfast.Port{Published: p.Published, HostIP: p.HostIP, Protocol: p.Protocol}
 }
 
-// load is the larger share of what is reserved, or may be taken where nothing is, in hundredths.
+// load returns the higher of n's CPU and memory allocation, in percent. Limits count for replicas
+// without reservations.
 func (n *Node) load() int {
 	var share float64
 	if n.Node.CPUs > 0 {
@@ -245,12 +249,12 @@ func (n *Node) load() int {
 	return int(share*100 + 1e-6)
 }
 
-// isLast reports whether n gets replicas only where no other node can take them.
+// isLast reports whether n is a last resort, used only if no other node fits.
 func (n *Node) isLast() bool { return !n.Calm || n.MemShort }
 
-// reserve adds what so many replicas of spec hold.
+// reserve adds the resources of by replicas of spec.
 func (n *Node) reserve(spec *holdfast.Spec, by int) {
-	const exact = 1e9 // so that what is taken away again leaves nothing
+	const exact = 1e9 // round, so that subtracting again leaves exactly zero
 	more := func(cpus *float64, by float64) { *cpus = math.Round((*cpus+by)*exact) / exact }
 	res := &spec.Resources
 	more(&n.CPUs, float64(by)*res.ReservedCPUs)
@@ -274,8 +278,7 @@ func (n *Node) reserve(spec *holdfast.Spec, by int) {
 	}
 }
 
-// Domain is the failure domain of n that a service's replicas are spread over first: by the labels of its spec, or else
-// by the label zone.
+// Domain returns the failure domain of n for spec, from its spread labels or else the label zone.
 func Domain(n *holdfast.Node, st *holdfast.Standing, spec *holdfast.Spec) string {
 	parts := make([]string, 0, 1)
 	for _, label := range spreadOver(spec) {
@@ -293,13 +296,13 @@ func spreadOver(spec *holdfast.Spec) []string {
 
 var defaultSpread = []string{labelPrefix + "zone"}
 
-// domain is the value of a spread label, with the label: "zone=a".
+// domain returns a spread label with its value, such as "zone=a".
 func domain(n *Node, label string) string {
 	label = strings.TrimPrefix(label, labelPrefix)
 	return label + "=" + n.Standing.Label(n.Node, label)
 }
 
-// noneFits counts the first reasons for which nodes were refused.
+// noneFits summarizes the first rejection reason of each node.
 func noneFits(verdicts []Verdict) string {
 	if len(verdicts) == 0 {
 		return "there is no node"

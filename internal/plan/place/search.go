@@ -10,42 +10,43 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Search places the replicas of one release, one after the other. It comes to the choice that Choose makes of all nodes,
-// and looks at few of them: those of the best failure domains, in their order, until one fits.
+// Search places the replicas of one release in sequence. It makes the same choice as Choose, but
+// examines only the nodes of the best failure domains, in order, until one fits.
 type Search struct {
 	index    *Index
 	spec     *holdfast.Spec
-	own      map[string]int // the caller's
-	failures map[string]int // the caller's
-	seen     int            // how much of the index's log is in here
+	own      map[string]int // owned by the caller
+	failures map[string]int // owned by the caller
+	seen     int            // entries of the index's log already applied
 
 	tally  map[string]*int // replicas of the service by domain
-	marked map[string]mark // nodes whose order here is not the index's
+	marked map[string]mark // nodes whose order here differs from the index's
 	ranks  []*rank
 	at     map[*group]*rank
 }
 
-// rank is a group as the service sees it.
+// rank is a group ordered for one service.
 type rank struct {
 	*group
 	counts []*int // replicas of the service in each of the group's domains
 	order  *btree.BTreeG[entry]
 }
 
-// mark is a node with replicas or failures of the service, as it stands here.
+// mark is the current entry of a node that has replicas or failures of the service.
 type mark struct {
 	entry
-	in *rank // nil: it may not be used
+	in *rank // nil if the node is not usable
 }
 
-// Freed is what a replica holds that the one to be placed takes over from: it does not count.
+// Freed describes the resources of a replica that is being replaced. Placement treats them as free.
 type Freed struct {
 	Node string
-	Spec *holdfast.Spec // nil: of a release that is gone
+	Spec *holdfast.Spec // nil if the release was deleted
 }
 
-// Search begins to place replicas of spec. own and failures are how many replicas of the service, and recent failures of
-// it, are on each node; they stay the caller's, who counts in own each replica that it adds to the index.
+// Search starts placing replicas of spec. own and failures count the service's replicas and recent
+// failures by node. The caller keeps them, and must count in own each replica that it adds to the
+// index.
 func (x *Index) Search(spec *holdfast.Spec, own, failures map[string]int) *Search {
 	s := &Search{
 		index: x, spec: spec, own: own, failures: failures,
@@ -61,10 +62,10 @@ func (x *Index) Search(spec *holdfast.Spec, own, failures map[string]int) *Searc
 		s.ranks, s.at[g] = append(s.ranks, r), r
 	}
 	for id := range own {
-		s.note(id, entry{})
+		s.reorder(id, entry{})
 	}
 	for id := range failures {
-		s.note(id, entry{})
+		s.reorder(id, entry{})
 	}
 	return s
 }
@@ -78,9 +79,9 @@ func (s *Search) count(domain string) *int {
 	return c
 }
 
-// note gives a node the order that its counts ask for now. Where it is not marked yet it stands as was, if that is of a
-// node, or as the index has it.
-func (s *Search) note(id string, was entry) {
+// reorder repositions a node for its current counts. If the node is not marked yet, its old entry
+// is was, or the index's entry if was is zero.
+func (s *Search) reorder(id string, was entry) {
 	n := s.index.nodes[id]
 	if n == nil {
 		return
@@ -103,9 +104,9 @@ func (s *Search) note(id string, was entry) {
 	s.marked[id] = mark{now, m.in}
 }
 
-// rankOf returns where n is, or nil.
+// rankOf returns the rank that contains n, or nil.
 func (s *Search) rankOf(n *Node) *rank {
-	for _, g := range s.index.homes[n.ID] {
+	for _, g := range s.index.groupsOf[n.ID] {
 		if r := s.at[g]; r != nil {
 			return r
 		}
@@ -113,11 +114,11 @@ func (s *Search) rankOf(n *Node) *rank {
 	return nil
 }
 
-// Choose returns the best node for want, which is of the Search's spec. What freed holds does not count. When it returns
-// none, the reason is for Choose to tell.
+// Choose returns the best node for want, which must have the Search's spec. The resources in freed
+// count as free. If no node fits, it gives no reason; call the function Choose for one.
 func (s *Search) Choose(want Want, freed []Freed) Choice {
 	for _, was := range s.index.log[s.seen:] {
-		s.note(was.node.ID, was)
+		s.reorder(was.node.ID, was)
 	}
 	s.seen = len(s.index.log)
 	apart := s.setApart(freed)
@@ -138,7 +139,8 @@ func (s *Search) Choose(want Want, freed []Freed) Choice {
 	return chosen(Verdict{Node: best.node.ID, Despite: despite, Score: s.score(best)}, want)
 }
 
-// setApart returns the nodes of freed, as they are without it, and takes it from the counts of their domains.
+// setApart returns copies of the nodes in freed with those resources released, and subtracts the
+// replicas from their domains' counts.
 func (s *Search) setApart(freed []Freed) map[string]*Node {
 	if len(freed) == 0 {
 		return nil
@@ -151,7 +153,7 @@ func (s *Search) setApart(freed []Freed) map[string]*Node {
 			if shared == nil {
 				continue
 			}
-			n = s.whole(shared)
+			n = s.withCounts(shared)
 			apart[f.Node] = n
 		}
 		n.Without(f.Spec)
@@ -174,14 +176,14 @@ func (s *Search) shift(n *Node, by int) {
 	}
 }
 
-// whole is a copy of n with the service's counts.
-func (s *Search) whole(n *Node) *Node {
+// withCounts returns a copy of n with the service's counts.
+func (s *Search) withCounts(n *Node) *Node {
 	c := *n
 	c.Own, c.Failures = s.own[n.ID], s.failures[n.ID]
 	return &c
 }
 
-// Without takes a replica of the service from what n counts. spec is what it holds there, or nil.
+// Without subtracts one replica of the service from n. spec gives its resources, and may be nil.
 func (n *Node) Without(spec *holdfast.Spec) {
 	n.Own--
 	if spec == nil {
@@ -198,16 +200,16 @@ func (s *Search) pinned(want Want, apart map[string]*Node) Choice {
 		if shared == nil {
 			return Choice{}
 		}
-		n = s.whole(shared)
+		n = s.withCounts(shared)
 	}
-	if n.away(want.PinReason) != "" || !fits(n, &want) {
+	if n.unavailable(want.PinReason) != "" || !fits(n, &want) {
 		return Choice{}
 	}
 	_, despite := refusals(n, &want)
 	return chosen(Verdict{Node: n.ID, Despite: despite}, want)
 }
 
-// candidate is a node with all that it is compared by.
+// candidate is a node with its complete sort key.
 type candidate struct {
 	entry
 	last   bool
@@ -234,8 +236,8 @@ func (s *Search) score(c candidate) Score {
 	return out
 }
 
-// bestOf returns the best node that fits and is not set apart; its node is nil when there is none. Groups that are equal
-// compete, and worse ones are looked at when none of the better has a node that fits.
+// bestOf returns the best node that fits and is not in apart, or a candidate with a nil node. It
+// compares equally ranked groups with each other, and tries worse groups only if no node fits.
 func (s *Search) bestOf(want *Want, apart map[string]*Node) (best candidate) {
 	var level *rank
 	for {
@@ -258,7 +260,7 @@ func (s *Search) bestOf(want *Want, apart map[string]*Node) (best candidate) {
 	}
 }
 
-// nextLevel returns one of the best groups that are worse than after, or of all when that is nil.
+// nextLevel returns one of the best groups that rank below after, or of all groups if after is nil.
 func (s *Search) nextLevel(after *rank) (next *rank) {
 	for _, r := range s.ranks {
 		if (after == nil || r.compare(after) > 0) && (next == nil || r.compare(next) < 0) {
@@ -280,7 +282,7 @@ func (r *rank) now() []int {
 	return out
 }
 
-// first returns the best node of the group that fits and is not set apart.
+// first returns the group's best node that fits and is not in apart.
 func (r *rank) first(want *Want, apart map[string]*Node) (found entry, ok bool) {
 	r.order.Scan(func(e entry) bool {
 		if apart[e.node.ID] != nil {

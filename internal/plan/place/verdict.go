@@ -9,15 +9,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Verdict is what the choice makes of one node.
+// Verdict is the placement evaluation of one node.
 type Verdict struct {
 	Node    string   `json:"node"`              // ID
-	Refused []string `json:"refused,omitempty"` // all reasons why it cannot take the replica; none: it can
-	Despite []string `json:"despite,omitempty"` // what would be reasons too if it were not the only node
+	Refused []string `json:"refused,omitempty"` // all reasons why it cannot take the replica; empty if it can
+	Despite []string `json:"despite,omitempty"` // reasons that are waived because it is the only node
 	Score   Score    `json:"score"`
 }
 
-// String says why the node cannot take the replica, or despite what it can, or else its score in words.
+// String describes the rejection reasons, or else the waived reasons, or else the score.
 func (v Verdict) String() string {
 	if len(v.Refused) > 0 {
 		return "no: " + strings.Join(v.Refused, "; ")
@@ -28,14 +28,14 @@ func (v Verdict) String() string {
 	return v.Score.String()
 }
 
-// Score is what nodes that fit are compared by, in the order of the fields; less is better.
+// Score ranks the nodes that fit. Fields are compared in order, and lower is better.
 type Score struct {
-	Fell     bool    `json:"fell,omitempty"`  // fell lately and has not been calm for long enough
-	Short    bool    `json:"short,omitempty"` // has little memory left, whatever is reserved
+	Fell     bool    `json:"fell,omitempty"`  // in a cooldown after flapping
+	Short    bool    `json:"short,omitempty"` // under memory pressure, regardless of reservations
 	Domains  []Count `json:"domains"`
-	Failures int     `json:"failures,omitempty"` // recent ones of the service
+	Failures int     `json:"failures,omitempty"` // recent failures of the service
 	Own      int     `json:"own"`                // replicas of the service
-	Load     int     `json:"load"`               // the larger share of its CPUs and memory that is reserved, or may be taken where nothing is, in hundredths
+	Load     int     `json:"load"`               // the higher of CPU and memory allocation, in percent; limits count where there is no reservation
 	Replicas int     `json:"replicas"`           // of any service
 }
 
@@ -45,8 +45,8 @@ type Count struct {
 	Own    int    `json:"own"`
 }
 
-// Explain returns what the choice makes of each node: those that fit, best first, then the others by ID. The first of
-// those that fit is the one that Choose takes.
+// Explain returns a verdict for each node: those that fit, best first, then the others by ID.
+// Choose picks the first that fits.
 func Explain(nodes []Node, want Want) []Verdict {
 	counts := countDomains(nodes, spreadOver(want.Spec))
 	out := make([]Verdict, len(nodes))
@@ -105,7 +105,7 @@ func FalseFirst(a, b bool) int {
 	return 1
 }
 
-// String says the parts in words, the weightiest first. Domains without a name are not worth a word.
+// String describes the score, most significant part first. It omits unnamed domains.
 func (s Score) String() string {
 	var b strings.Builder
 	if s.Fell {

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// credentialsMark orders the start of a rotation and whatever hands out credentials.
+// credentialsMark serializes the start of a rotation with transactions that issue credentials.
 const credentialsMark = "credentials"
 
 // Exclude returns ErrConflict during a rotation, and orders tx with the start of one. It is for transactions that issue
@@ -24,8 +24,9 @@ func Exclude(snap *store.Snapshot, tx *store.Tx) error {
 	return nil
 }
 
-// Running reports whether a rotation is in progress and can be completed. One whose origin stopped being a member in the first
-// phase may have lost its key, and is begun again.
+// Running reports whether a rotation is in progress and can be completed. If its origin stopped
+// being a member during the first phase, the new key may be lost, and the rotation must be
+// restarted.
 func Running(snap *store.Snapshot) bool {
 	r := snap.Rotation()
 	return r != nil && (r.Phase != holdfast.RotationTrust || isMember(snap, r.Origin))

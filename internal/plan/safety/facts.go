@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// facts are what the predictions for one service are made from.
+// facts are the inputs to the predictions for one service.
 type facts struct {
 	spec   *holdfast.Spec
 	down   string          // see Report.Down
@@ -26,7 +26,7 @@ type facts struct {
 	pinned bool            // no other node can take a replica over
 
 	onlyCopy []string           // local data that no other node has
-	copies   []*holdfast.Backup // of each other local volume, the newest
+	copies   []*holdfast.Backup // the newest backup of each remaining local volume
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
@@ -120,7 +120,7 @@ func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
 	f.onlyCopy = append(f.onlyCopy, local.Anonymous...)
 }
 
-// gatherMissing looks at the replicas that are to run, or at all if the service is down.
+// gatherMissing checks the replicas with desired state Run, or all replicas if the service is down.
 func (f *facts) gatherMissing(snap *store.Snapshot, svc *holdfast.Service) {
 	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
 		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run && f.ready > 0 {

@@ -1,7 +1,9 @@
-// Package safety predicts what each kind of fault would do to a service, from the cluster's current state. It is pure.
-// TestSafetyPredictsEachFault in test/e2e causes the faults and compares.
+// Package safety predicts what each kind of fault would do to a service, from the cluster's current
+// state. It is pure. TestSafetyPredictsEachFault in test/e2e injects the faults and checks the
+// predictions.
 //
-// May import the root package, plan, plan/live, plan/place and store (for its snapshot).
+// It may import the root package, internal/plan with liveness and place, and internal/store (for
+// snapshots).
 package safety
 
 import (
@@ -33,21 +35,21 @@ type Outcome struct {
 	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
 	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
 	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
-	Lost     string `json:"lost"`         // what is lost, in words; "nothing"
-	Until    string `json:"until"`        // for how long clients wait, in words
-	Do       string `json:"do,omitempty"` // what would make it safe
+	Lost     string `json:"lost"`         // description of what is lost, or "nothing"
+	Until    string `json:"until"`        // description of how long clients wait
+	Do       string `json:"do,omitempty"` // advice for making it safe
 }
 
-// Report is what one service survives.
+// Report holds the predicted outcome of each fault for one service.
 type Report struct {
 	App      string        `json:"app"`
 	Service  string        `json:"service"`
 	Kind     holdfast.Kind `json:"kind"`
-	Down     string        `json:"down,omitempty"` // why it serves nobody now; "" if it does
+	Down     string        `json:"down,omitempty"` // why the service is down now; "" if it is up
 	Outcomes []Outcome     `json:"outcomes"`
 }
 
-// Of reports on a service; nil when it has no release, is a job, or is being removed.
+// Of returns the report for a service, or nil if it has no release, is a job, or is being removed.
 func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	rel, ok := snap.ReleaseOf(svc)
 	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
@@ -74,7 +76,7 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	return r
 }
 
-// loses adds to what is lost. Of several pieces of advice, the first stands.
+// loses records a data loss. The first advice given is kept.
 func (o *Outcome) loses(what, advice string) {
 	if o.DataLoss {
 		what = o.Lost + "; " + what
@@ -91,7 +93,7 @@ const (
 	useDisk  = "keep sessions on disk: durability: fsync"
 )
 
-// killed adds what is lost with the process of a replica.
+// killed records what is lost when a replica's process dies.
 func (f *facts) killed(o *Outcome) {
 	switch s := f.spec.Sessions; {
 	case f.sticky():
@@ -220,7 +222,7 @@ func (f *facts) quorumLost(o *Outcome) {
 	default:
 		o.Until = "not at all while a replica survives; none is replaced"
 	}
-	if f.sticky() && !f.fenced { // the nodes that are gone had some
+	if f.sticky() && !f.fenced { // some sticky sessions were on the lost nodes
 		f.killed(o)
 	}
 	if f.sessionsInMemory {

@@ -12,55 +12,56 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Whereabouts says where the replicas of a service are, and why there.
+// PlacementReport explains where the replicas of a service are placed and why.
 type Whereabouts struct {
 	App     string        `json:"app"`
 	Service string        `json:"service"`
 	Mode    holdfast.Mode `json:"mode"`
-	Note    string        `json:"note,omitempty"` // what holds for the service as a whole: why it has, or gets, no replicas
+	Note    string        `json:"note,omitempty"` // why the service as a whole has or gets no replicas
 	Slots   []Whereabout  `json:"slots"`
 	// Unused are the nodes that have no replica of a global service, and why.
 	Unused []place.Verdict `json:"unused,omitempty"`
 }
 
-// Whereabout is one slot of a service.
+// SlotPlacement explains the placement of one slot.
 type Whereabout struct {
 	Slot    int            `json:"slot"`
-	Replica string         `json:"replica,omitempty"` // empty: there is none
+	Replica string         `json:"replica,omitempty"` // "" if there is none
 	Release int            `json:"release,omitempty"` // of Replica
 	Node    string         `json:"node,omitempty"`    // ID
 	State   holdfast.State `json:"state,omitempty"`
-	// Placed is why it was put on Node, as it was decided then.
+	// Placed is the reason recorded when the replica was placed on Node.
 	Placed string `json:"placed,omitempty"`
-	// Waits is why there is no replica, or why it is to go.
+	// Waits is why the slot has no replica, or why its replica is stopping.
 	Waits string `json:"waits,omitempty"`
-	// Nodes is what the choice would make of each node if the slot were placed now: best first.
+	// Nodes ranks each node, best first, as if the slot were placed now.
 	Nodes []place.Verdict `json:"nodes,omitempty"`
 }
 
-// Why returns where the replicas of a service are and why, at the time now. ErrNotFound when there is no such service.
+// ExplainPlacement reports where the replicas of a service are and why, at time now. It returns
+// ErrNotFound if the service does not exist.
 func Why(snap *store.Snapshot, app, service string, now time.Time) (*Whereabouts, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
 	}
-	// The planning is a real one; what it decided is thrown away.
+	// Run a real plan and discard its actions.
 	p := newPlanner(snap, now, rand.New(rand.NewPCG(0, 0)))
 	p.judgeNodes()
 	p.group()
-	w := p.work(s)
+	w := p.reconcilerFor(s)
 	there := slices.Clone(w.all)
 	w.plan()
 	out := &Whereabouts{App: app, Service: service, Mode: rel.Spec.Mode, Note: w.note(), Slots: []Whereabout{}}
 	told := make(map[string]bool)
 	for _, slot := range w.slots {
-		for _, at := range w.whereabouts(slot, there) {
+		for _, at := range w.slotPlacements(slot, there) {
 			out.Slots, told[at.Replica] = append(out.Slots, at), true
 		}
 	}
-	for _, r := range there { // runs of a job, and what is too much
+	for _, r := range there { // job runs and surplus replicas
 		if !r.ended() && !told[r.ID] {
-			out.Slots = append(out.Slots, whereabout(r))
+			out.Slots = append(out.Slots, slotPlacement(r))
 		}
 	}
 	if rel.Spec.Mode == holdfast.Global {
@@ -69,15 +70,15 @@ func Why(snap *store.Snapshot, app, service string, now time.Time) (*Whereabouts
 	return out, nil
 }
 
-// note says what is so of the service as a whole.
-func (w *work) note() string {
+// note describes the state of the service as a whole.
+func (w *serviceReconciler) note() string {
 	switch app, ok := w.snap.Apps.Get(w.svc.App); {
 	case w.svc.Removing || !ok || app.Removing:
 		return "it is being removed"
 	case w.target == nil:
 		return fmt.Sprintf("its release %d is gone", w.svc.Release)
 	case w.target.Spec.Mode == holdfast.Job:
-		return cmp.Or(w.blocked.why, "a job is placed when it is triggered")
+		return cmp.Or(w.blocked.reason, "a job is placed when it is triggered")
 	case w.target.Spec.Mode == holdfast.Replicated && w.svc.Wanted(&w.target.Spec) == 0:
 		return "no replica is wanted"
 	case w.svc.Backoff.Until.After(w.now):
@@ -86,18 +87,18 @@ func (w *work) note() string {
 	return w.svc.Backoff.Reason
 }
 
-func whereabout(r *replica) Whereabout {
+func slotPlacement(r *replica) Whereabout {
 	return Whereabout{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, Waits: r.StopWhy}
 }
 
-// whereabouts tells of the replicas of a slot that were there before the planning, or why there is none.
-func (w *work) whereabouts(s *slot, there []*replica) []Whereabout {
+// slotPlacements describes the replicas that a slot had before planning, or why it has none.
+func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []Whereabout {
 	verdicts, waits := w.verdicts(s)
 	var out []Whereabout
 	for _, list := range [][]*replica{s.news, s.olds, s.stopping} {
 		for _, r := range list {
 			if slices.Contains(there, r) {
-				out = append(out, whereabout(r))
+				out = append(out, slotPlacement(r))
 			}
 		}
 	}
@@ -110,8 +111,8 @@ func (w *work) whereabouts(s *slot, there []*replica) []Whereabout {
 	return out
 }
 
-// waitsIn says why an empty slot has no replica, or "" when it is the placement that says it.
-func (w *work) waitsIn(s *slot) string {
+// waitsIn returns why an empty slot has no replica, or "" if placement has the reason.
+func (w *serviceReconciler) waitsIn(s *slot) string {
 	switch {
 	case len(s.news) > 0:
 		return "about to be created on node " + s.news[0].Node
@@ -120,15 +121,15 @@ func (w *work) waitsIn(s *slot) string {
 	case s.held != nil && s.held.st.State == holdfast.Stopped:
 		return "it has completed"
 	case s.held != nil:
-		return "it is not started again: " + ending(s.held.st)
+		return "it is not started again: " + exitReason(s.held.st)
 	case w.svc.Backoff.Until.After(w.now):
 		return w.svc.Backoff.Reason
 	}
-	return w.blocked.why
+	return w.blocked.reason
 }
 
-// verdicts says what the choice makes of the nodes for slot s, and what comes of it in a line.
-func (w *work) verdicts(s *slot) ([]place.Verdict, string) {
+// verdicts returns the placement verdict on each node for slot s, and a one-line summary.
+func (w *serviceReconciler) verdicts(s *slot) ([]place.Verdict, string) {
 	want, waits := w.want(w.target, s)
 	if waits != "" {
 		return nil, waits
@@ -137,8 +138,8 @@ func (w *work) verdicts(s *slot) ([]place.Verdict, string) {
 	return place.Explain(nodes, want), place.Choose(nodes, want).Reason
 }
 
-// unused are the nodes that have no slot of a global service.
-func (w *work) unused() []place.Verdict {
+// unused returns the verdicts on the nodes that have no slot of a global service.
+func (w *serviceReconciler) unused() []place.Verdict {
 	has := make(map[string]bool)
 	for _, s := range w.slots {
 		has[s.pin] = true

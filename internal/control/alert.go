@@ -16,20 +16,20 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// For how long there must have been too few replicas, or must a signal not have been known, until people are told.
+// How long a capacity shortage or an unavailable signal must last before an alert is raised.
 const (
 	shortAfter      = 2 * time.Second
 	unmeasuredAfter = 10 * time.Second
 )
 
-// alarm is what people are told of once it has lasted, and again when it was over and came back.
+// alarm fires once when a condition has lasted long enough. It resets when the condition clears.
 type alarm struct {
 	since time.Time
-	told  bool
+	fired bool
 }
 
-// rings reports whether to tell now. on says whether it is so.
-func (a *alarm) rings(now time.Time, on bool, after time.Duration) bool {
+// firing reports whether to raise the alert now. on is the current condition.
+func (a *alarm) firing(now time.Time, on bool, after time.Duration) bool {
 	if !on {
 		*a = alarm{}
 		return false
@@ -37,14 +37,14 @@ func (a *alarm) rings(now time.Time, on bool, after time.Duration) bool {
 	if a.since.IsZero() {
 		a.since = now
 	}
-	if a.told || now.Sub(a.since) < after {
+	if a.fired || now.Sub(a.since) < after {
 		return false
 	}
-	a.told = true
+	a.fired = true
 	return true
 }
 
-// shortage is what a webhook is sent.
+// shortage is the webhook's request body.
 type shortage struct {
 	App     string `json:"app"`
 	Service string `json:"service"`
@@ -53,8 +53,8 @@ type shortage struct {
 	Reason  string `json:"reason"`
 }
 
-// tell tells of services that have wanted more replicas than there is room for, and of those whose load is not known.
-func (s *scaler) tell(ctx context.Context, l *store.Leadership, snap *store.Snapshot) {
+// alert raises alerts for services that lack capacity or whose load is unknown.
+func (s *scaler) alert(ctx context.Context, l *store.Leadership, snap *store.Snapshot) {
 	now := s.now()
 	for key, t := range s.services {
 		svc, ok := snap.Services.Get(key)
@@ -62,20 +62,20 @@ func (s *scaler) tell(ctx context.Context, l *store.Leadership, snap *store.Snap
 			continue
 		}
 		why := svc.Backoff.Reason
-		if t.short.rings(now, t.ready < t.current && svc.Backoff.NoRoom, shortAfter) {
-			t.short.told = s.note(ctx, l, plan.Short(t.app, t.service, t.current-t.ready, why))
-			if t.short.told && t.policy.Webhook != "" {
+		if t.short.firing(now, t.ready < t.current && svc.Backoff.NoRoom, shortAfter) {
+			t.short.fired = s.recordEvent(ctx, l, plan.Short(t.app, t.service, t.current-t.ready, why))
+			if t.short.fired && t.policy.Webhook != "" {
 				go s.callWebhook(ctx, clientOf(s.store, t.app), t.policy.Webhook, shortage{t.app, t.service, t.current, t.ready, why})
 			}
 		}
-		if err := s.outside.trouble(t); t.unmeasured.rings(now, err != nil, unmeasuredAfter) {
-			t.unmeasured.told = s.note(ctx, l, plan.Unmeasured(t.app, t.service, err.Error()))
+		if err := s.external.lastError(t); t.unmeasured.firing(now, err != nil, unmeasuredAfter) {
+			t.unmeasured.fired = s.recordEvent(ctx, l, plan.Unmeasured(t.app, t.service, err.Error()))
 		}
 	}
 }
 
-// note writes an event, and reports whether that worked.
-func (s *scaler) note(ctx context.Context, l *store.Leadership, a plan.Action) bool {
+// recordEvent writes an event and reports whether it succeeded.
+func (s *scaler) recordEvent(ctx context.Context, l *store.Leadership, a plan.Action) bool {
 	err := s.store.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
 		l.Fence(tx)
 		plan.Apply(tx, []plan.Action{a})
@@ -89,7 +89,7 @@ func (s *scaler) note(ctx context.Context, l *store.Leadership, a plan.Action) b
 	return true
 }
 
-// callWebhook posts what is short, three times at most.
+// callWebhook posts a shortage, with up to three attempts.
 func (s *scaler) callWebhook(ctx context.Context, client *http.Client, to string, what shortage) {
 	defer client.CloseIdleConnections()
 	var err error
@@ -104,9 +104,10 @@ func (s *scaler) callWebhook(ctx context.Context, client *http.Client, to string
 	s.log.Warn("call webhook", slog.String("service", store.ServiceKey(what.App, what.Service)), slog.Any("err", err))
 }
 
-// post sends what to a webhook. Its errors name the host alone: the rest of such an address is a secret.
+// post sends what to a webhook. Errors include only the host, because the rest of a webhook URL is
+// a secret.
 func post(ctx context.Context, client *http.Client, to string, what shortage) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	body, err := json.Marshal(what)
 	if err != nil {
@@ -116,7 +117,7 @@ func post(ctx context.Context, client *http.Client, to string, what shortage) er
 	if err != nil {
 		return errors.New("the url is none")
 	}
-	req.Close = true // there is nothing more to say
+	req.Close = true // no further requests follow
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := client.Do(req)
 	if address := (*url.Error)(nil); errors.As(err, &address) {

@@ -21,94 +21,95 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// outside asks web servers and Prometheus for the values of external signals. Without any it asks nobody yet.
-type outside struct {
+// externalMetrics polls HTTP endpoints and Prometheus for the values of external signals.
+type externalMetrics struct {
 	store *store.Store
 
 	mu      sync.Mutex
-	answers map[outsideKey]answer
-	askers  map[outsideKey]context.CancelFunc
+	results map[metricKey]pollResult
+	pollers map[metricKey]context.CancelFunc
 }
 
-// answer is what a source told last, or why it did not.
-type answer struct {
+// pollResult is the latest value or error from a source.
+type pollResult struct {
 	value float64
 	err   error
 }
 
-// outsideKey is what tells one external signal from others.
-type outsideKey struct{ app, url, query string }
+// metricKey identifies an external signal.
+type metricKey struct{ app, url, query string }
 
 const (
-	askEvery   = time.Second
-	askTimeout = 2 * time.Second
+	pollInterval   = time.Second
+	requestTimeout = 2 * time.Second
 )
 
-// value returns what s, of a service of app, last answered; below 0 when it did not.
-func (o *outside) value(app string, s *holdfast.Signal) float64 {
+// value returns the latest value of app's signal s, or a negative number if there is none.
+func (o *externalMetrics) value(app string, s *holdfast.Signal) float64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if a, ok := o.answers[outsideKey{app, s.URL, s.Query}]; ok && a.err == nil {
+	if a, ok := o.results[metricKey{app, s.URL, s.Query}]; ok && a.err == nil {
 		return a.value
 	}
 	return -1
 }
 
-// trouble returns why a signal of t is not known; nil when all are, or were not asked for yet.
-func (o *outside) trouble(t *scaled) error {
+// lastError returns the error of one of t's signals, or nil if all succeeded or have not been
+// polled yet.
+func (o *externalMetrics) lastError(t *scaled) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for i := range t.policy.Signals {
 		s := &t.policy.Signals[i]
-		if err := o.answers[outsideKey{t.app, s.URL, s.Query}].err; s.Kind == holdfast.External && err != nil {
+		if err := o.results[metricKey{t.app, s.URL, s.Query}].err; s.Kind == holdfast.External && err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// follow begins to ask for the external signals of services, and ends those that are no more.
-func (o *outside) follow(services map[string]*scaled) {
-	wanted := map[outsideKey]bool{}
+// follow starts polling the external signals of services, and stops polling all others.
+func (o *externalMetrics) follow(services map[string]*scaled) {
+	wanted := map[metricKey]bool{}
 	for _, t := range services {
 		for _, s := range t.policy.Signals {
 			if s.Kind == holdfast.External {
-				wanted[outsideKey{t.app, s.URL, s.Query}] = true
+				wanted[metricKey{t.app, s.URL, s.Query}] = true
 			}
 		}
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for key := range wanted {
-		if o.askers[key] != nil {
+		if o.pollers[key] != nil {
 			continue
 		}
-		if o.askers == nil {
-			o.askers, o.answers = map[outsideKey]context.CancelFunc{}, map[outsideKey]answer{}
+		if o.pollers == nil {
+			o.pollers, o.results = map[metricKey]context.CancelFunc{}, map[metricKey]pollResult{}
 		}
 		ctx, cancel := context.WithCancel(context.Background())
-		o.askers[key] = cancel
-		go o.keepAsking(ctx, key)
+		o.pollers[key] = cancel
+		go o.poll(ctx, key)
 	}
-	for key, cancel := range o.askers {
+	for key, cancel := range o.pollers {
 		if !wanted[key] {
 			cancel()
-			delete(o.askers, key)
-			delete(o.answers, key)
+			delete(o.pollers, key)
+			delete(o.results, key)
 		}
 	}
 }
 
-func (o *outside) close() { o.follow(nil) }
+func (o *externalMetrics) close() { o.follow(nil) }
 
-func (o *outside) keepAsking(ctx context.Context, key outsideKey) {
-	tick := time.NewTicker(askEvery)
+func (o *externalMetrics) poll(ctx context.Context, key metricKey) {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	client := clientOf(o.store, key.app)
 	defer client.CloseIdleConnections()
 	for ctx.Err() == nil {
-		v, err := ask(ctx, client, key)
-		o.set(ctx, key, answer{v, err})
+		v, err := fetch(ctx, client, key)
+		o.set(ctx, key, pollResult{v, err})
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -116,16 +117,16 @@ func (o *outside) keepAsking(ctx context.Context, key outsideKey) {
 	}
 }
 
-func (o *outside) set(ctx context.Context, key outsideKey, a answer) {
+func (o *externalMetrics) set(ctx context.Context, key metricKey, a pollResult) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if ctx.Err() == nil {
-		o.answers[key] = a
+		o.results[key] = a
 	}
 }
 
-// clientOf returns a client that reaches app's services by their names, as they reach each other, and all else as this
-// machine does.
+// clientOf returns an HTTP client that resolves the names of app's services to their replicas. It
+// dials other hosts normally.
 func clientOf(s *store.Store, app string) *http.Client {
 	var dialer net.Dialer
 	transport := &http.Transport{
@@ -154,7 +155,8 @@ func clientOf(s *store.Store, app string) *http.Client {
 	return &http.Client{Transport: transport, CheckRedirect: checkRedirect}
 }
 
-// checkRedirect keeps a server from sending the agent to a clear-text address elsewhere, such as a loopback port of the node.
+// checkRedirect keeps a server from redirecting the agent to another plain HTTP address, such as a
+// loopback port on the node.
 func checkRedirect(r *http.Request, via []*http.Request) error {
 	first := via[0].URL
 	if len(via) >= 10 || r.URL.Scheme != "https" && (first.Scheme == "https" || r.URL.Host != first.Host) {
@@ -163,7 +165,7 @@ func checkRedirect(r *http.Request, via []*http.Request) error {
 	return nil
 }
 
-// replicaOf returns where the first ready replica of a service is reached.
+// replicaOf returns the address of the first ready replica of a service.
 func replicaOf(snap *store.Snapshot, app, service string) (netip.Addr, bool) {
 	for id, st := range snap.Statuses.All("") {
 		r, ok := snap.Replicas.Get(id)
@@ -173,7 +175,7 @@ func replicaOf(snap *store.Snapshot, app, service string) (netip.Addr, bool) {
 		for _, network := range slices.Sorted(maps.Keys(r.Addresses)) {
 			return r.Addresses[network], true
 		}
-		if node, ok := snap.Nodes.Get(r.Node); ok && node.Address.IsValid() { // it shares the machine's network
+		if node, ok := snap.Nodes.Get(r.Node); ok && node.Address.IsValid() { // host networking
 			return node.Address, true
 		}
 		return netip.AddrFrom4([4]byte{127, 0, 0, 1}), true
@@ -181,9 +183,10 @@ func replicaOf(snap *store.Snapshot, app, service string) (netip.Addr, bool) {
 	return netip.Addr{}, false
 }
 
-// ask reads one value. Errors name the server and no more of the address: there may be a secret in it.
-func ask(ctx context.Context, client *http.Client, key outsideKey) (value float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// fetch reads one value. Errors include only the host, because the rest of the URL may contain a
+// secret.
+func fetch(ctx context.Context, client *http.Client, key metricKey) (value float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	target := key.url
 	if key.query != "" {
@@ -226,8 +229,8 @@ func plainValue(text string) (float64, error) {
 	return v, nil
 }
 
-// promValue reads the answer of an instant query (Prometheus' HTTP API, /api/v1/query): a scalar, or the sum of a vector;
-// an empty vector is 0.
+// promValue parses the response to an instant query (Prometheus HTTP API, /api/v1/query). It
+// returns a scalar or the sum of a vector, which is 0 if the vector is empty.
 func promValue(body []byte) (float64, error) {
 	var a struct {
 		Status string
