@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 )
 
-// town is a cluster with one listener on loopback.
-type town struct {
+// testCluster is a cluster with one listener on loopback.
+type testCluster struct {
 	*cluster.Listener
 	authority *cluster.Authority
 	addr      string
@@ -29,13 +29,13 @@ type town struct {
 	now     func() time.Time
 }
 
-func found(t *testing.T, name string) *town {
+func found(t *testing.T, name string) *testCluster {
 	t.Helper()
 	a, err := cluster.NewAuthority(name, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &town{authority: a, removed: map[string]bool{}, tokens: map[string]*holdfast.Token{}, now: time.Now}
+	c := &testCluster{authority: a, removed: map[string]bool{}, tokens: map[string]*holdfast.Token{}, now: time.Now}
 	c.Listener = &cluster.Listener{
 		Credentials: c.holder(t, cluster.Identity{Cluster: name, Kind: cluster.NodeKind, ID: "first"}),
 		Admit: func(id cluster.Identity) error {
@@ -49,7 +49,7 @@ func found(t *testing.T, name string) *town {
 		Streams: map[string]func(context.Context, *cluster.Conn){
 			"echo": func(_ context.Context, conn *cluster.Conn) {
 				fmt.Fprintf(conn, "hello %s\n", conn.Peer.ID)
-				io.Copy(conn, conn) //nolint:errcheck // the peer's end is the end
+				io.Copy(conn, conn) //nolint:errcheck // ends when the peer closes
 			},
 		},
 		HTTP: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -76,7 +76,7 @@ func found(t *testing.T, name string) *town {
 	return c
 }
 
-func (c *town) holder(t testing.TB, id cluster.Identity) *cluster.Credentials {
+func (c *testCluster) holder(t testing.TB, id cluster.Identity) *cluster.Credentials {
 	t.Helper()
 	held, err := c.authority.Issue(cluster.Grant{Identity: id, Member: id.ID == "first", Now: time.Now()})
 	if err != nil {
@@ -85,7 +85,7 @@ func (c *town) holder(t testing.TB, id cluster.Identity) *cluster.Credentials {
 	return held
 }
 
-func (c *town) node(t testing.TB, id string) *cluster.Dialer {
+func (c *testCluster) node(t testing.TB, id string) *cluster.Dialer {
 	t.Helper()
 	return &cluster.Dialer{
 		Credentials: c.holder(t, cluster.Identity{Cluster: c.Credentials.Identity().Cluster, Kind: cluster.NodeKind, ID: id}),
@@ -94,7 +94,7 @@ func (c *town) node(t testing.TB, id string) *cluster.Dialer {
 }
 
 // Join implements cluster.Registrar.
-func (c *town) Join(_ context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
+func (c *testCluster) Join(_ context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	token, err := cluster.ParseToken(req.Token)
@@ -114,7 +114,7 @@ func (c *town) Join(_ context.Context, req cluster.JoinRequest) (cluster.JoinAns
 }
 
 // Readmit implements cluster.Registrar.
-func (c *town) Readmit(_ context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
+func (c *testCluster) Readmit(_ context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
 	id, err := c.authority.Holder(req)
 	if err != nil {
 		return cluster.ReadmitAnswer{}, err
@@ -126,7 +126,7 @@ func (c *town) Readmit(_ context.Context, req cluster.ReadmitRequest) (cluster.R
 	return cluster.ReadmitAnswer{Certificate: cert}, err
 }
 
-func (c *town) token() cluster.Token {
+func (c *testCluster) token() cluster.Token {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	token := cluster.NewToken(c.authority.Fingerprint())
@@ -144,7 +144,7 @@ func greeting(t *testing.T, conn net.Conn) string {
 	return string(line[:n])
 }
 
-func TestPeersKnowEachOther(t *testing.T) {
+func TestMutualAuthentication(t *testing.T) {
 	c := found(t, "c1")
 	d := c.node(t, "n2")
 	conn, err := d.Dial(t.Context(), "first", "echo")
@@ -170,7 +170,7 @@ func TestPeersKnowEachOther(t *testing.T) {
 	}
 }
 
-func TestARemovedNodeIsHungUpOnAndRefused(t *testing.T) {
+func TestRemovedNodeIsDisconnectedAndRefused(t *testing.T) {
 	c := found(t, "c1")
 	d := c.node(t, "n2")
 	conn, err := d.Dial(t.Context(), "first", "echo")
@@ -186,7 +186,7 @@ func TestARemovedNodeIsHungUpOnAndRefused(t *testing.T) {
 	if _, err := conn.Read(make([]byte, 1)); err == nil {
 		t.Error("its connection goes on")
 	}
-	// TLS 1.3 tells a client that its certificate was refused with the first answer only.
+	// In TLS 1.3 a client learns that its certificate was refused only on the first read.
 	if conn, err := d.Dial(t.Context(), "first", "echo"); err == nil {
 		defer conn.Close()
 		if _, err := conn.Read(make([]byte, 1)); err == nil {
@@ -195,7 +195,7 @@ func TestARemovedNodeIsHungUpOnAndRefused(t *testing.T) {
 	}
 }
 
-func TestStrangersMayAskToJoinOnly(t *testing.T) {
+func TestAnonymousClientsCanOnlyJoin(t *testing.T) {
 	c, other := found(t, "c1"), found(t, "c2")
 	foreign := other.node(t, "n2")
 	foreign.Address = func(string) (string, error) { return c.addr, nil }
@@ -265,7 +265,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-func TestCredentialsSurviveAndRenew(t *testing.T) {
+func TestCredentialsSaveAndRenew(t *testing.T) {
 	c := found(t, "c1")
 	id := cluster.Identity{Cluster: "c1", Kind: cluster.NodeKind, ID: "n2"}
 	dir := t.TempDir()
@@ -301,10 +301,11 @@ func TestCredentialsSurviveAndRenew(t *testing.T) {
 	}
 }
 
-// TestReadmit: a node that was off for longer than its certificate is good comes back with its key, unless it was removed.
+// A node whose certificate expired while it was off is readmitted by its key, unless it was
+// removed.
 func TestReadmit(t *testing.T) {
 	c, elsewhere := found(t, "c1"), found(t, "c2")
-	expired := func(of *town, id string) *cluster.Credentials {
+	expired := func(of *testCluster, id string) *cluster.Credentials {
 		t.Helper()
 		held, err := of.authority.Issue(cluster.Grant{
 			Identity: cluster.Identity{Cluster: of.Credentials.Identity().Cluster, Kind: cluster.NodeKind, ID: id}, Now: time.Now().Add(-31 * 24 * time.Hour),
@@ -377,7 +378,7 @@ func FuzzParseToken(f *testing.F) {
 	})
 }
 
-// FuzzListener sends what a stranger might; the listener must go on.
+// FuzzListener sends arbitrary bytes. The listener must keep serving.
 func FuzzListener(f *testing.F) {
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Add([]byte{0x16, 3, 1, 0, 5, 1, 0, 0, 1, 0})

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 )
 
-func (c *town) user(t testing.TB, name string) *cluster.Context {
+func (c *testCluster) user(t testing.TB, name string) *cluster.Context {
 	t.Helper()
 	creds := c.holder(t, cluster.Identity{Cluster: c.Credentials.Identity().Cluster, Kind: cluster.UserKind, ID: name})
 	pass, err := cluster.NewContext(creds, map[string]string{"first": c.addr})
@@ -25,7 +25,7 @@ func (c *town) user(t testing.TB, name string) *cluster.Context {
 	return pass
 }
 
-func TestContextSurvives(t *testing.T) {
+func TestContextRoundTrip(t *testing.T) {
 	c := found(t, "c1")
 	pass := c.user(t, "ada")
 	again, err := cluster.ParseContext(pass.Encode())
@@ -146,13 +146,14 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-// FuzzParseContext: whatever a file holds, reading it ends in a context that is whole, or in ErrInvalid that tells no key.
+// FuzzParseContext checks that any input yields a valid context, or an ErrInvalid that does not
+// leak the key.
 func FuzzParseContext(f *testing.F) {
 	a, err := cluster.NewAuthority("c1", time.Now())
 	if err != nil {
 		f.Fatal(err)
 	}
-	c := &town{authority: a}
+	c := &testCluster{authority: a}
 	creds := c.holder(f, cluster.Identity{Cluster: "c1", Kind: cluster.UserKind, ID: "ada"})
 	pass, err := cluster.NewContext(creds, map[string]string{"first": "10.0.0.1:7443"})
 	if err != nil {

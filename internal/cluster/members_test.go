@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 )
 
-func TestNextSeat(t *testing.T) {
+func TestNextMemberChange(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	leader := cluster.Seat{Node: "a", Known: true, Wanted: true, Voter: true, Leads: true, Zone: "z1"}
 	voter := func(node string) cluster.Seat {

@@ -182,7 +182,7 @@ func reader(ctx context.Context, pipe redis.Pipeliner, kind, key string) (items 
 		c := pipe.ZRangeWithScores(ctx, key, 0, -1)
 		return func() (out [][]byte) {
 			for _, z := range c.Val() {
-				out = append(out, []byte(z.Member.(string)), strconv.AppendFloat(nil, z.Score, 'g', -1, 64)) //nolint:forcetypeassert // go-redis says so
+				out = append(out, []byte(z.Member.(string)), strconv.AppendFloat(nil, z.Score, 'g', -1, 64)) //nolint:forcetypeassert // guaranteed by go-redis
 			}
 			return out
 		}, nil
@@ -191,7 +191,7 @@ func reader(ctx context.Context, pipe redis.Pipeliner, kind, key string) (items 
 		return func() (out [][]byte) {
 			entries, _ := c.Slice()
 			for _, e := range entries {
-				entry := e.([]any) //nolint:forcetypeassert // an ID and texts, as XRANGE says
+				entry := e.([]any) //nolint:forcetypeassert // XRANGE returns an ID and a list of strings
 				texts := entry[1].([]any)
 				out = append(out, []byte(entry[0].(string)), strconv.AppendInt(nil, int64(len(texts)), 10))
 				for _, text := range texts {

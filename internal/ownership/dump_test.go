@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 )
 
-// What a service keeps in one store is in the other after an export and an import, with the time that it has left.
+// Export and import copy all of a service's data with its remaining TTLs.
 func TestDump(t *testing.T) {
 	for _, way := range []string{"to redis", "to the session store"} {
 		t.Run(way, func(t *testing.T) {
@@ -112,7 +112,7 @@ func fill(t *testing.T, url string, db int) {
 	}
 }
 
-// shape tells what fill wrote, as it is.
+// shape describes the current values of the keys that fill wrote.
 func shape(t *testing.T, url string, db int) string {
 	t.Helper()
 	c, ctx := client(t, url, db), t.Context()
@@ -125,7 +125,7 @@ func shape(t *testing.T, url string, db int) string {
 		c.Do(ctx, "XRANGE", "x", "-", "+").Val(), c.TTL(ctx, "h").Val())
 }
 
-func TestNotADump(t *testing.T) {
+func TestInvalidDump(t *testing.T) {
 	b := open(t, serve(t))
 	const head = `{"kind":"holdfast sessions","version":1}` + "\n"
 	for name, c := range map[string]struct{ text, want string }{
@@ -149,7 +149,7 @@ func TestNotADump(t *testing.T) {
 	}
 }
 
-// No dump, however made, does more than fail.
+// A malformed dump may only cause an error.
 func FuzzDump(f *testing.F) {
 	f.Add([]byte(`{"kind":"holdfast sessions","version":1}` + "\n" + `{"key":"YQ==","type":"stream","items":["NS0x","Mg==","YQ==","Yg=="]}` + "\n" + `{"end":true,"count":1}`))
 	f.Add([]byte(`{"kind":"holdfast sessions","version":1}{"session":"a","state":"YQ=="}{"end":true,"count":1}`))

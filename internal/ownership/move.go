@@ -112,7 +112,7 @@ func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit
 	pipe := b.client.Pipeline()
 	known, sizes := make([]*redis.SliceCmd, len(names)), make([]*redis.IntCmd, len(names))
 	for i, z := range names {
-		key := sessionKey(z.Member.(string)) //nolint:forcetypeassert // go-redis says so
+		key := sessionKey(z.Member.(string)) //nolint:forcetypeassert // guaranteed by go-redis
 		known[i], sizes[i] = pipe.HMGet(ctx, key, "owner", "epoch"), pipe.HStrLen(ctx, key, "state")
 	}
 	if _, err := pipe.Exec(ctx); err != nil && len(names) > 0 {

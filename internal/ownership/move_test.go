@@ -55,7 +55,7 @@ func TestMove(t *testing.T) {
 	})
 }
 
-// Who saves later than it answers is asked to save first; who does not listen is waited for in vain.
+// Move asks the owner to save first, and times out if the owner does not respond.
 func TestMoveAsksTheOwner(t *testing.T) {
 	stores(t, func(t *testing.T, of *ownership.Book) {
 		b, began := book{t, of}, make(chan struct{})
@@ -104,7 +104,7 @@ func TestSessionsInPages(t *testing.T) {
 			from = s.Dies
 		}
 		if len(want) == before {
-			from = from.Add(time.Millisecond) // all of a page die in the same millisecond
+			from = from.Add(time.Millisecond) // a page includes all sessions of its last millisecond
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The store is where its URL says, whatever its host is called.
+// Open uses the URL's host unchanged, whatever its name.
 func TestOpen(t *testing.T) {
 	for url, want := range map[string]string{
 		"redis://valkey:6379/1":       "valkey:6379",

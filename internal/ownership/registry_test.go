@@ -144,7 +144,8 @@ func TestOneOwnerAtATime(t *testing.T) {
 	})
 }
 
-// A full store refuses new sessions, and what takes more of it. Those that it has are saved, taken over, moved and released.
+// A full store refuses new sessions and growth. Existing sessions can still be saved, taken over,
+// moved and released.
 func TestAFullStore(t *testing.T) {
 	for _, limits := range []keyspace.Limits{{Keys: 8}, {Bytes: 4000}} {
 		t.Run(fmt.Sprintf("%+v", limits), func(t *testing.T) {
@@ -203,8 +204,8 @@ func whenFull(t *testing.T, of *ownership.Book, full func()) {
 	}
 }
 
-// What was claimed for one request lives short, until it is used again or saved.
-func TestTrial(t *testing.T) {
+// A session claimed for one request has a short TTL until it is used again or saved.
+func TestInitialTTL(t *testing.T) {
 	stores(t, func(t *testing.T, of *ownership.Book) {
 		b := book{t, of}
 		lives := func(name string, long bool) {
@@ -270,7 +271,7 @@ func TestLists(t *testing.T) {
 	})
 }
 
-func TestWatchTellsEachChange(t *testing.T) {
+func TestWatchReportsEachChange(t *testing.T) {
 	stores(t, func(t *testing.T, of *ownership.Book) {
 		b, began, changes := book{t, of}, make(chan struct{}), make(chan ownership.Change, 10)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -299,7 +300,7 @@ func TestWatchTellsEachChange(t *testing.T) {
 	})
 }
 
-// endpoint answers replicas of one service, whose secret is "secret".
+// endpoint serves the replicas of one service, whose secret is "secret".
 func endpoint(b *ownership.Book, ending <-chan struct{}) http.Handler {
 	return ownership.Endpoint(func(token string) (ownership.Holder, bool) {
 		id, _, err := ownership.SplitToken(token)
@@ -398,8 +399,7 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// Whatever is sent to the endpoint by one that does not own a session, it stays as its owner saved it, and it is the sender
-// who is told to be wrong.
+// No request from a non-owner may change a session, and failures must be reported as client errors.
 func FuzzEndpoint(f *testing.F) {
 	b := open(f, serve(f))
 	c, err := b.Claim(f.Context(), "a", "r.1", 0)
@@ -420,7 +420,7 @@ func FuzzEndpoint(f *testing.F) {
 	f.Fuzz(func(t *testing.T, method, path, token, epoch, body string) {
 		r, err := http.NewRequestWithContext(t.Context(), method, "http://node"+path, strings.NewReader(body))
 		if err != nil || token == ownership.Token("secret", "r.1") || strings.Contains(r.URL.Path, "watch") {
-			return // no request; the owner's; one that does not end
+			return // skip invalid requests, the owner's, and those that never end
 		}
 		r.Header.Set("Authorization", "Bearer "+token)
 		r.Header.Set("Holdfast-Epoch", epoch)
@@ -446,7 +446,7 @@ func TestEpochsGrowAfterDataLoss(t *testing.T) {
 			ctx, b, client := t.Context(), book{t, open(t, url)}, goredis.NewClient(opt)
 			defer client.Close()
 			last := b.claims("lobby", "a", 0, "a").Epoch
-			for _, counter := range []int64{0, last, last + time.Hour.Microseconds()} { // lost, of a backup, ahead of the clock
+			for _, counter := range []int64{0, last, last + time.Hour.Microseconds()} { // counter lost, restored from a backup, or ahead of the clock
 				b.want("flush", client.FlushAll(ctx).Err(), nil)
 				if counter != 0 {
 					b.want("set the counter", client.Set(ctx, "holdfast:epoch", counter, 0).Err(), nil)

@@ -244,7 +244,7 @@ func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
 		for _, outcome := range []error{nil, io.ErrShortWrite} {
 			ctx, cancel := context.WithTimeout(t.Context(), 210*time.Minute)
 			var reported error
-			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err }) //nolint:errcheck // ctx's
+			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err }) //nolint:errcheck // returns only the error of ctx
 			cancel()
 			names, err := fs.Glob(os.DirFS(s.Dir), "*")
 			check(t, err)

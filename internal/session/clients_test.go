@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/test/npmtest"
 )
 
-// Programs that use the client libraries of other languages, with what their session middlewares ask for. Each prints what
-// it was answered; it takes host, port and password.
+// Programs that run the commands of common session middlewares through other languages' client
+// libraries. Each takes host, port and password, and prints its replies.
 const pythonSession = `
 import sys, redis
 from redis.lock import Lock
@@ -76,8 +76,8 @@ var_dump($_SESSION);
 session_destroy();
 `
 
-// modules returns the folder of the Node.js packages that testdata/node names: from the network the first time, then from a
-// cache that the lock's digest names.
+// modules returns the directory of the Node.js packages listed in testdata/node. They are
+// downloaded once and cached by the lock file's digest.
 func modules(t *testing.T) string {
 	t.Helper()
 	lock, err := os.ReadFile("testdata/node/package-lock.json")
@@ -118,10 +118,10 @@ func modules(t *testing.T) string {
 	return installed
 }
 
-// user is a program that uses the store at an address, and what it says.
+// user runs a client against the store at an address and returns its output.
 type user func(t *testing.T, addr, password string) (said string, err error)
 
-// program is a user that is a command, which host, port and password follow.
+// program returns a user that runs a command with host, port and password appended.
 func program(name string, args ...string) user {
 	return func(t *testing.T, addr, password string) (string, error) {
 		path, err := exec.LookPath(name)
@@ -141,7 +141,7 @@ func program(name string, args ...string) user {
 	}
 }
 
-// The stock client libraries are answered as Redis answers them.
+// Standard client libraries get the same replies as from Redis.
 func TestClientLibraries(t *testing.T) {
 	for name, use := range map[string]user{
 		"redis-py":                     program("/usr/bin/python3", "-c", pythonSession),
@@ -189,8 +189,8 @@ func goEarly(t *testing.T, addr, password string) (string, error) {
 	return client.Set(t.Context(), "k", "v", 0).Result()
 }
 
-// A client that comes before its service is open, with its password or its hello, waits and hears of no error.
-func TestClientsThatComeEarly(t *testing.T) {
+// A client that sends AUTH or HELLO before its service is open waits and gets no error.
+func TestClientsWaitForServiceToOpen(t *testing.T) {
 	for name, use := range map[string]user{
 		"redis-py":   program("/usr/bin/python3", "-c", pythonEarly),
 		"node-redis": program("node", "-e", nodeEarly),
@@ -216,7 +216,8 @@ func TestClientsThatComeEarly(t *testing.T) {
 	}
 }
 
-// expecting returns a server, and its address, that expects clients with the password "secret" and tells came of them.
+// expecting returns a server that expects clients with the password "secret", and its address. It
+// reports their arrival through came.
 func expecting(t *testing.T, came chan<- struct{}) (*Server, string) {
 	log := slog.New(slog.NewTextHandler(writer(func() {
 		select {
@@ -241,8 +242,9 @@ type writer func()
 
 func (w writer) Write(p []byte) (int, error) { w(); return len(p), nil }
 
-// One that has waited for long is told to try again, which it may over the same connection. Others' passwords are wrong at once.
-func TestAServiceThatDoesNotOpen(t *testing.T) {
+// After a timeout the client is told to retry, which works on the same connection. Unknown
+// passwords fail immediately.
+func TestServiceOpenTimeout(t *testing.T) {
 	s, addr := expecting(t, nil)
 	early, stranger := dial(t, addr, ""), dial(t, addr, "")
 	early.send("HELLO", "3", "AUTH", "default", "secret")

@@ -12,7 +12,8 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 )
 
-// goSession is what programs do with go-redis: sessions, pipelines, transactions, scripts by their digests, locks, scans, messages.
+// goSession exercises typical go-redis usage: sessions, pipelines, transactions, EVALSHA, locks,
+// scans and pub/sub.
 func goSession(t *testing.T, addr, password string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Clients are left to another server in the midst of what they do, and go on there.
-func TestClientsGoOnAtTheNextServer(t *testing.T) {
+// Clients are handed over in mid-operation and continue on the new server.
+func TestHandoverKeepsClients(t *testing.T) {
 	var servers [2]*Server
 	for i := range servers {
 		s, err := New(Config{Loops: 2 - i})
@@ -61,7 +61,7 @@ func TestClientsGoOnAtTheNextServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	large.reply()
-	third.expect("[]", "PUBSUB", "CHANNELS", "other") // and what the others sent was read
+	third.expect("[]", "PUBSUB", "CHANNELS", "other") // by now the other clients' input has been read
 
 	end()
 	var mu sync.Mutex

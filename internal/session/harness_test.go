@@ -213,7 +213,7 @@ func (w *wire) Send(node uint64, messages []*raftpb.Message) {
 	g.Step(all)
 }
 
-// join returns what connects node id to the group of voters.
+// join returns the connect function that adds node id to the group of voters.
 func (w *wire) join(t testing.TB, id uint64, dir string, voters ...uint64) func(*keyspace.Space) (Log, error) {
 	return w.joinAt(t, time.Now, id, dir, voters...)
 }

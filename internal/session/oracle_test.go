@@ -237,13 +237,13 @@ func normal(args []string, reply string) string {
 	return strings.Join(words, " ")
 }
 
-// Whatever a client sends, the reply is Redis'. A failure prints the seed and what led to it.
-func TestRepliesAreThoseOfRedis(t *testing.T) {
+// Replies to random commands match those of Redis. A failure prints the seed and the commands.
+func TestRepliesMatchRedis(t *testing.T) {
 	compareAll(t, serve(t, nil))
 }
 
-// So they are when each change goes to the disk first, and on a node that does not lead.
-func TestRepliesOfReplicatedSessionsAreThoseOfRedis(t *testing.T) {
+// Replies also match with a log on disk, and on a follower.
+func TestReplicatedRepliesMatchRedis(t *testing.T) {
 	t.Run("disk", func(t *testing.T) {
 		w := &wire{groups: map[uint64]*raftgroup.Group{}}
 		compareAll(t, serveOn(t, w.join(t, 1, t.TempDir(), 1), nil))
@@ -412,8 +412,8 @@ b"}`, "0"},
 	{`return redis.pcall('incr', 'h')`, "0"},
 }
 
-// The last IDs that a stream can have end it as they do on Redis.
-func TestStreamsEndAsOnRedis(t *testing.T) {
+// Streams behave as on Redis at the highest possible IDs.
+func TestMaxStreamIDMatchesRedis(t *testing.T) {
 	ours, theirs := dial(t, serve(t, nil), "secret"), dial(t, redis(t), "")
 	for _, line := range []string{
 		"XADD s 1-18446744073709551615 f v", "XADD s 1-* f v", "XADD s 2-* f v",
@@ -427,14 +427,14 @@ func TestStreamsEndAsOnRedis(t *testing.T) {
 	}
 }
 
-func TestScriptsDoWhatTheyDoOnRedis(t *testing.T) {
+func TestScriptsMatchRedis(t *testing.T) {
 	w := &wire{groups: map[uint64]*raftgroup.Group{}}
 	for _, ours := range []string{serve(t, nil), serveOn(t, w.join(t, 1, t.TempDir(), 1), nil)} {
 		a, b := dial(t, ours, "secret"), dial(t, redis(t), "")
 		for _, s := range scripts {
 			args := append([]string{"EVAL"}, s...)
 			x, y := a.do(args...), b.do(args...)
-			if i := strings.Index(y, " script: "); i >= 0 { // where it happened is told in the interpreter's words
+			if i := strings.Index(y, " script: "); i >= 0 { // the position is formatted differently by each interpreter
 				y = y[:i]
 				x = x[:min(len(x), i)]
 			}

@@ -20,7 +20,7 @@ func both(t *testing.T, f func(t *testing.T, addr string)) {
 	})
 }
 
-func TestNobodyWithoutThePasswordOfTheService(t *testing.T) {
+func TestAuthRequired(t *testing.T) {
 	s, err := New(Config{Loops: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +120,7 @@ func TestTransactionsWatch(t *testing.T) {
 	})
 }
 
-func TestMessages(t *testing.T) {
+func TestPubSub(t *testing.T) {
 	both(t, func(t *testing.T, addr string) {
 		for _, version := range []string{"2", "3"} {
 			sub, pub := dial(t, addr, "secret"), dial(t, addr, "secret")
@@ -162,7 +162,7 @@ func TestXReadWaits(t *testing.T) {
 		reader.expect("null", "XREAD", "BLOCK", "1", "STREAMS", "s", "$")
 		reader.send("XREAD", "BLOCK", "0", "STREAMS", "s", "t", "0", "0")
 		reader.send("PING")
-		for i := range 3 { // of which the first is what it waits for, whenever it comes to wait
+		for i := range 3 { // the first one satisfies the XREAD, whenever it starts to block
 			writer.expect(fmt.Sprintf("%q", fmt.Sprint(i+1, "-0")), "XADD", "t", fmt.Sprint(i+1, "-0"), "f", "v")
 		}
 		if got := reader.reply(); !strings.HasPrefix(got, `[["t" [["1-0" ["f" "v"]]`) {
@@ -174,8 +174,8 @@ func TestXReadWaits(t *testing.T) {
 	})
 }
 
-// A client that goes away while its XREAD waits is forgotten.
-func TestWhoWaitsMayGo(t *testing.T) {
+// A client that disconnects during a blocking XREAD is cleaned up.
+func TestBlockedClientDisconnects(t *testing.T) {
 	both(t, func(t *testing.T, addr string) {
 		c := dial(t, addr, "secret")
 		until := func(blocked string) {
@@ -194,13 +194,14 @@ func TestWhoWaitsMayGo(t *testing.T) {
 	})
 }
 
-// stale is the log of a node that has to ask before each read.
+// stale is a Log that is never fresh, so each read needs a Read call.
 type stale struct{ Log }
 
 func (stale) Fresh() bool { return false }
 
-// An XREAD that waits has its reply before the commands that came with it, also when all of them had to wait until the node was fresh.
-func TestNothingPassesXRead(t *testing.T) {
+// A blocking XREAD is replied to before the commands pipelined after it, even if all of them waited
+// for Log.Read.
+func TestBlockingXReadKeepsReplyOrder(t *testing.T) {
 	w := &wire{groups: map[uint64]*raftgroup.Group{}}
 	c := dial(t, serveOn(t, func(space *keyspace.Space) (Log, error) {
 		log, err := w.join(t, 1, "", 1)(space)
@@ -218,7 +219,7 @@ func TestNothingPassesXRead(t *testing.T) {
 	}
 }
 
-// Commands that come in any pieces, and more replies than a socket takes, are answered in order.
+// Replies stay in order when commands arrive in pieces and the replies exceed the socket buffer.
 func TestPipelines(t *testing.T) {
 	both(t, func(t *testing.T, addr string) {
 		c := dial(t, addr, "secret")
@@ -251,8 +252,8 @@ func TestAFullServiceRefuses(t *testing.T) {
 	c.expect(`"v"`, "GET", "k0")
 }
 
-// A write is on two of three nodes when it is acknowledged, and when a key expires is the leader's to say, also on nodes whose clocks
-// are wrong.
+// An acknowledged write is on two of three nodes, and the leader's clock decides expiry even on
+// nodes with wrong clocks.
 func TestThreeNodes(t *testing.T) {
 	w := &wire{groups: map[uint64]*raftgroup.Group{}}
 	var all []*client
@@ -272,13 +273,13 @@ func TestThreeNodes(t *testing.T) {
 		}
 		all = append(all, dial(t, at.String(), "secret"))
 	}
-	for all[0].do("SET", "k", "v", "EX", "36000") != "OK" { // no leader yet; it lives on when another leads, whose clock is 4 h ahead
+	for all[0].do("SET", "k", "v", "EX", "36000") != "OK" { // no leader yet; the TTL outlasts a leader whose clock is 4 h ahead
 	}
 	for i, c := range all {
 		c.expect(`"v"`, "GET", "k")
 		c.expect(":1", "WAIT", "1", "1000")
 		ttl := ""
-		for range 10 { // another may lead in between
+		for range 10 { // the leader may change meanwhile
 			c.do("SET", "short", "v", "EX", "36000")
 			if ttl = c.do("TTL", "short"); len(ttl) == 6 && ttl > ":35000" && ttl <= ":36000" {
 				break
@@ -294,8 +295,8 @@ func TestThreeNodes(t *testing.T) {
 	}
 }
 
-// A service keeps all that was acknowledged when its limits are lowered, also when its log is read again.
-func TestLowerLimitsTakeNothingAway(t *testing.T) {
+// Lowering a service's limits loses no acknowledged writes, even when its log is replayed.
+func TestLoweringLimitsKeepsData(t *testing.T) {
 	dir := t.TempDir()
 	for _, limit := range []int64{0, 10, 5} {
 		limits := keyspace.Limits{Keys: limit}

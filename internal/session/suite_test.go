@@ -17,11 +17,11 @@ import (
 
 var suiteDir = flag.String("suite", "", "folder of Redis' sources, prepared by scripts/redis-suite")
 
-// suiteUnits are the units of Redis' own tests of what a client of the store may ask for.
+// suiteUnits are the units of Redis's test suite that cover the store's commands.
 var suiteUnits = strings.Fields(`protocol keyspace scan type/string type/incr type/list type/list-2 type/list-3 type/set type/zset type/hash
 	type/stream expire multi quit pubsub scripting`)
 
-// Redis' own tests pass but for those that testdata/redis-suite.txt lists, with what they need that is not there.
+// Redis's own tests pass, except those listed with a reason in testdata/redis-suite.txt.
 func TestRedisSuite(t *testing.T) {
 	if *suiteDir == "" {
 		t.Skip("Redis' own tests are in its sources, which make redis-suite gets")
@@ -72,7 +72,8 @@ func runUnit(t *testing.T, unit, at string) (passed int, failed []string) {
 	return passed, failed
 }
 
-// authenticated returns an address that leads to addr, with the password said: the suite says none.
+// authenticated returns the address of a proxy to addr that sends the password, which the suite
+// does not.
 func authenticated(t *testing.T, addr string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -107,7 +108,7 @@ func introduce(c net.Conn, addr string) {
 		return
 	}
 	go func() {
-		io.Copy(up, c) //nolint:errcheck // the other direction hears of it
+		io.Copy(up, c) //nolint:errcheck // the other direction sees the error
 		up.(*net.TCPConn).CloseWrite()
 	}()
 	io.Copy(c, in) //nolint:errcheck // as above

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// viewOf is what a node sees that holds no state; short stands for what is shortened.
+// viewOf returns a worker's view. Redacted values are replaced by short.
 func viewOf(node string, kv store.KV) store.NodeView {
 	return store.NodeView{
 		KV: kv, Node: node, Gateway: func(string) bool { return false }, SharedFile: func(string) bool { return false },
@@ -20,9 +20,9 @@ func viewOf(node string, kv store.KV) store.NodeView {
 	}
 }
 
-// TestANodeSeesSecretsOfItsOwnAppsAlone: from the moment that a replica is assigned to it, in the same change, until the last one
+// A worker sees an app's secrets from the change that assigns it a replica until its last replica
 // is gone.
-func TestANodeSeesSecretsOfItsOwnAppsAlone(t *testing.T) {
+func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 	ctx, kv := t.Context(), mem.New()
 	s, err := store.Open(ctx, kv)
 	if err != nil {
@@ -102,9 +102,8 @@ func TestANodeSeesSecretsOfItsOwnAppsAlone(t *testing.T) {
 	want("after it", next(), "releases/bank/db/00000004", short)
 }
 
-// TestANodeAddsToTheAuditLogAlone: a node that holds no state records what was asked of it, and can neither read, change nor
-// remove what is there.
-func TestANodeAddsToTheAuditLogAlone(t *testing.T) {
+// A worker can append to the audit log, but cannot read, change or delete entries.
+func TestWorkerCanOnlyAppendToAuditLog(t *testing.T) {
 	old := &holdfast.AuditEntry{ID: "1", Node: "n2", Who: "user eve"}
 	v := viewOf("n2", mem.New())
 	commit := func(op store.Op) error { _, err := v.Commit(t.Context(), nil, []store.Op{op}); return err }

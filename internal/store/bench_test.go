@@ -37,7 +37,7 @@ func writeStatus(b *testing.B, s *store.Store, id string) {
 	}
 }
 
-// BenchmarkUpdate is one status after the other, each on disk before the next.
+// BenchmarkUpdate measures sequential, durable status writes.
 func BenchmarkUpdate(b *testing.B) {
 	s := onDisk(b)
 	for b.Loop() {
@@ -45,7 +45,7 @@ func BenchmarkUpdate(b *testing.B) {
 	}
 }
 
-// BenchmarkUpdateParallel is 64 writers, each of its own status.
+// BenchmarkUpdateParallel measures 64 writers, each with its own status.
 func BenchmarkUpdateParallel(b *testing.B) {
 	s := onDisk(b)
 	var writers atomic.Int32
@@ -58,7 +58,7 @@ func BenchmarkUpdateParallel(b *testing.B) {
 	})
 }
 
-// BenchmarkSnapshot is one change of a state with 100 000 replicas until the snapshot that shows it is there.
+// BenchmarkSnapshot measures the time from a change to its snapshot, with 100,000 replicas.
 func BenchmarkSnapshot(b *testing.B) {
 	kv := mem.New()
 	for i := range 100 {

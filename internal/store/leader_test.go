@@ -20,7 +20,7 @@ func write(s *store.Store, l *store.Leadership, app string) error {
 	})
 }
 
-// One holds the office at a time, and the one who lost it can write no more, even before it knows.
+// There is one leader at a time, and a former leader cannot write even before it notices the loss.
 func TestOneLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -80,8 +80,8 @@ func TestOneLeader(t *testing.T) {
 	})
 }
 
-// A process that was killed leads again as soon as it is back: it need not wait for its own lease to run out.
-func TestLeadAgainAtOnce(t *testing.T) {
+// A killed leader regains leadership on restart without waiting for its old lease to expire.
+func TestRestartedLeaderResumesImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

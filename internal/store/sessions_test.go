@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-func TestAWorkerWritesSeatsOnlyWhileItHasOne(t *testing.T) {
+func TestWorkerWritesIncarnationsOnlyWhileItHasOne(t *testing.T) {
 	snap := store.NewSnapshot(1, &holdfast.SessionSeats{App: "shop", Service: "cart", Seats: map[string]uint64{"demoted": 1}})
 	for node, allowed := range map[string]bool{"demoted": true, "worker": false} {
 		value, err := json.Marshal(holdfast.SessionSeats{App: "shop", Service: "cart", Seats: map[string]uint64{node: 2}})

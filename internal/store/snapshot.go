@@ -21,7 +21,7 @@ type Snapshot struct {
 	Statuses   Table[holdfast.Status]     // key: replica id
 	Drains     Table[holdfast.Drain]      // key: replica id/node id
 	Nodes      Table[holdfast.Node]       // key: id
-	Standings  Table[holdfast.Standing]   // key: node id; see Snapshot.Standing
+	Standings  Table[holdfast.Standing]   // key: node id; see Snapshot.NodeStatus
 	Witnesses  Table[holdfast.Witness]    // key: node id of the member
 	Files      Table[holdfast.File]       // key: app/name/number; see File
 	Events     Table[holdfast.Event]      // key: id; the latest few thousand
@@ -74,7 +74,7 @@ func NewSnapshot(revision int64, records ...any) *Snapshot {
 	return st.snapshot()
 }
 
-// Standing returns the cluster's view of a node, or a default if there is no record yet. Callers
+// NodeStatus returns the cluster's view of a node, or a default if there is no record yet. Callers
 // must not modify it.
 func (s *Snapshot) Standing(node string) *holdfast.Standing {
 	if st, ok := s.Standings.Get(node); ok {
@@ -200,7 +200,7 @@ func (s *Snapshot) SessionHosts() []string {
 	return members[:min(len(members), sessionHosts)]
 }
 
-// HomeOn returns the binding that applies to volume on node. It prefers a binding to that node,
+// BindingOn returns the binding that applies to volume on node. It prefers a binding to that node,
 // then the cluster-wide binding to another node, then the zero value.
 func (s *Snapshot) HomeOn(volume, node string) holdfast.Home {
 	var home holdfast.Home

@@ -46,7 +46,7 @@ func keys[T any](table store.Table[T], prefix string) string {
 	return strings.Join(out, " ")
 }
 
-func TestEveryNounIsKept(t *testing.T) {
+func TestEveryRecordTypeIsStored(t *testing.T) {
 	kv := mem.New()
 	s := open(t, kv)
 	update(t, s, &holdfast.App{Name: "shop"}, &holdfast.Service{App: "shop", Name: "web"},
@@ -204,8 +204,8 @@ func TestEventsSortByTime(t *testing.T) {
 	})
 }
 
-// A store whose watch breaks off reads everything again, and misses nothing.
-func TestWatchBreaksOff(t *testing.T) {
+// A store whose watch breaks reloads the state and misses nothing.
+func TestBrokenWatchReloads(t *testing.T) {
 	kv := &fragile{KV: mem.New()}
 	s, other := open(t, kv), open(t, kv.KV)
 	for i := range 20 {
@@ -227,7 +227,7 @@ func TestWatchBreaksOff(t *testing.T) {
 	}
 }
 
-// fragile breaks watches off on demand.
+// fragile breaks watches on demand.
 type fragile struct {
 	store.KV
 	mu    sync.Mutex

@@ -85,7 +85,7 @@ func TestSwappedEntriesNeitherBlockNorRedirectACopy(t *testing.T) {
 	}
 }
 
-func TestAPlantedLinkIsNotTakenForAnInterruptedFill(t *testing.T) {
+func TestPlantedSymlinkIsNotTreatedAsStagedContent(t *testing.T) {
 	s, data := newVolume(t)
 	outside := t.TempDir()
 	write(t, outside+"/shadow", "of the node")

@@ -54,8 +54,8 @@ func TestDriverOptions(t *testing.T) {
 	}
 }
 
-// What is mounted in a volume by others survives its removal.
-func TestServerOfAShare(t *testing.T) {
+// Removing a volume does not touch file systems that others mounted in it.
+func TestShareServer(t *testing.T) {
 	for _, tt := range []struct{ fsType, device, o, want string }{
 		{"cifs", "//192.0.2.7/films", "username=ann", "username=ann,addr=192.0.2.7"},
 		{"cifs", "//nas/films", "username=ann,addr=192.0.2.7", "username=ann,addr=192.0.2.7"},
@@ -134,7 +134,7 @@ func TestBindSource(t *testing.T) {
 	must(t, BindSource(filepath.Join(dir, "file"), "/file", false))
 }
 
-// What is surely a file or a socket does not become a directory.
+// A path that looks like a file or socket is not created as a directory.
 func TestBindSourceIsNoDirectory(t *testing.T) {
 	dir := t.TempDir()
 	for source, target := range map[string]string{

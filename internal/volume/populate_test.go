@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// image makes a root file system with all kinds of things at /var/lib/db.
+// image creates a root file system with all kinds of files at /var/lib/db.
 func image(t *testing.T) string {
 	t.Helper()
 	root := t.TempDir()
@@ -79,7 +79,7 @@ func checkFilled(t *testing.T, dir string) {
 	}
 }
 
-func TestFill(t *testing.T) {
+func TestPopulate(t *testing.T) {
 	s := open(t)
 	root := image(t)
 	for i, target := range []string{"/var/lib/db", "var/lib/db/", "/lib/db", "/../../var/lib/db"} {
@@ -108,7 +108,7 @@ func TestFill(t *testing.T) {
 	must(t, err)
 	checkFilled(t, path)
 
-	// Only once, not under a user's hands, and only a directory.
+	// A volume is populated only once, only while unused, and only from a directory.
 	must(t, os.Remove(filepath.Join(path, "link")))
 	_, err = s.Ensure(ctx, holdfast.Volume{Name: "tmpfs", DriverOpts: map[string]string{"type": "tmpfs", "device": "tmpfs"}}, FromDir(root, "/var/lib/db"))
 	must(t, err)
@@ -129,7 +129,7 @@ func TestFill(t *testing.T) {
 	}
 }
 
-func TestFillCannotLeaveTheImage(t *testing.T) {
+func TestPopulateCannotEscapeImage(t *testing.T) {
 	s := open(t)
 	outside := t.TempDir()
 	write(t, filepath.Join(outside, "secret"), "x")
@@ -145,7 +145,7 @@ func TestFillCannotLeaveTheImage(t *testing.T) {
 	}
 }
 
-func TestDiskFullDuringFill(t *testing.T) {
+func TestDiskFullDuringPopulate(t *testing.T) {
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"))
 	t.Cleanup(func() { unmountAll(t, dir) })
@@ -174,7 +174,8 @@ func TestDiskFullDuringFill(t *testing.T) {
 
 const crashEnv = "HOLDFAST_TEST_CRASH"
 
-// TestCrashChild is the process that the crash tests kill: it stops in the middle of its work and says so.
+// TestCrashChild is the child process of the crash tests. It reports when it is midway, and waits
+// to be killed.
 func TestCrashChild(t *testing.T) {
 	dir := os.Getenv(crashEnv)
 	if dir == "" {
@@ -190,7 +191,7 @@ func TestCrashChild(t *testing.T) {
 	t.Fatal(err)
 }
 
-func TestCrashDuringFill(t *testing.T) {
+func TestCrashDuringPopulate(t *testing.T) {
 	s := open(t)
 	cmd := exec.Command("/proc/self/exe", "-test.run=^TestCrashChild$")
 	cmd.Env = append(os.Environ(), crashEnv+"="+s.dir)
@@ -213,8 +214,8 @@ func TestCrashDuringFill(t *testing.T) {
 	checkFilled(t, path)
 }
 
-// A crash between the entries' moves is completed, also by a replica that wants no filling.
-func TestCrashAfterFill(t *testing.T) {
+// A crash while the entries are moved is repaired, even by a replica that does not populate.
+func TestCrashAfterPopulate(t *testing.T) {
 	s := open(t)
 	path, err := s.Ensure(ctx, holdfast.Volume{Name: "v"}, nil)
 	must(t, err)
@@ -227,7 +228,7 @@ func TestCrashAfterFill(t *testing.T) {
 	checkFilled(t, path)
 }
 
-// Two replicas start at once on one volume: it is filled once, and both see it full.
+// Two replicas start at once on one volume. It is populated once, and both see the content.
 func TestConcurrentAcquire(t *testing.T) {
 	s := open(t)
 	root := image(t)

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// listing is every path below dir with what it holds, links and owners included, sorted.
+// listing returns all paths below dir, sorted, with their content, links and owners.
 func listing(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
@@ -71,7 +71,8 @@ func newVolume(t *testing.T) (s *Store, data string) {
 	return s, data
 }
 
-// What writers do until they stand still is in the snapshot, in whichever pass it was copied; what they do later is not.
+// A snapshot includes all writes before the freeze, in whichever pass they were copied, and none
+// after it.
 func TestSnapshotOfAVolumeInUse(t *testing.T) {
 	s, data := newVolume(t)
 	if _, err := s.Acquire(t.Context(), holdfast.Volume{Name: "data"}, "app-db-1", nil); err != nil {
@@ -83,7 +84,7 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 	var want string
 	resumed := false
 	pause := func(context.Context, []string) (func(context.Context) error, error) {
-		write(t, data+"/db/table", "two") // as long, and perhaps in the same tick of the clock, as what was copied
+		write(t, data+"/db/table", "two") // same length, and perhaps the same timestamp, as the copied content
 		write(t, data+"/db/new/file", "new")
 		must(t, os.RemoveAll(data+"/pipe"))
 		must(t, os.RemoveAll(data+"/link"))
@@ -166,8 +167,8 @@ func TestExportedVolumeCanBeImported(t *testing.T) {
 	}
 }
 
-// A sparse file, as databases and disk images are, takes no more room in a snapshot, nor after an export and import.
-func TestHolesStay(t *testing.T) {
+// A sparse file stays sparse in a snapshot and through export and import.
+func TestSparseFilesStaySparse(t *testing.T) {
 	s, data := newVolume(t)
 	f, err := os.Create(filepath.Join(data, "disk"))
 	must(t, err)
@@ -191,8 +192,8 @@ func TestHolesStay(t *testing.T) {
 	}
 }
 
-// A crash in the middle leaves no half snapshot: what was being made is cleared away.
-func TestHalfASnapshotNeverShows(t *testing.T) {
+// A crash leaves no partial snapshot.
+func TestPartialSnapshotIsNeverVisible(t *testing.T) {
 	s, data := newVolume(t)
 	crash := errors.New("power cut")
 	err := s.addSnapshot(&Snapshot{Volume: "data"}, func(dir string) error {
@@ -217,7 +218,7 @@ func TestHalfASnapshotNeverShows(t *testing.T) {
 	}
 }
 
-// FuzzUnpack feeds tars of strangers: nothing of them may land outside of the directory.
+// FuzzUnpack checks that no tar can write outside the directory.
 func FuzzUnpack(f *testing.F) {
 	s, err := Open(f.TempDir(), nil)
 	if err != nil {

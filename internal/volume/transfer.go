@@ -74,7 +74,7 @@ func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io
 func sameFile(other, path string, st *unix.Stat_t) (bool, error) {
 	var was unix.Stat_t
 	if err := unix.Lstat(other, &was); err != nil {
-		return false, nil //nolint:nilerr // what is not there is not the same
+		return false, nil //nolint:nilerr // a missing file counts as different
 	}
 	if was.Mode != st.Mode || was.Uid != st.Uid || was.Gid != st.Gid || was.Size != st.Size || was.Mtim != st.Mtim {
 		return false, nil

@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// carry sends a snapshot from one store to another.
-func carry(t *testing.T, from, to *Store, snap Snapshot, base time.Time) (Snapshot, int) {
+// transfer sends a snapshot from one store to another.
+func transfer(t *testing.T, from, to *Store, snap Snapshot, base time.Time) (Snapshot, int) {
 	t.Helper()
 	var wire bytes.Buffer
 	must(t, from.Send(t.Context(), snap.Volume, snap.ID, base, &wire))
@@ -28,16 +28,16 @@ func carry(t *testing.T, from, to *Store, snap Snapshot, base time.Time) (Snapsh
 	return got, size
 }
 
-// The second snapshot that a node is sent costs what has changed, and losing the first does not hurt it.
-func TestASnapshotIsCarriedToAnotherNode(t *testing.T) {
+// The second transfer sends only changes, and the result survives removal of the first snapshot.
+func TestSnapshotTransfer(t *testing.T) {
 	here, data := newVolume(t)
 	write(t, data+"/large", string(bytes.Repeat([]byte("x"), 1<<20)))
 	there := open(t)
 	first, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
-	copied, whole := carry(t, here, there, first, time.Time{})
+	copied, whole := transfer(t, here, there, first, time.Time{})
 	write(t, data+"/db/table", "two")
-	must(t, os.Chmod(data+"/db/log", 0o640)) // its content is as it was, it is not
+	must(t, os.Chmod(data+"/db/log", 0o640)) // same content, different mode
 	second, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	var wire bytes.Buffer
@@ -68,14 +68,14 @@ type errReader struct{}
 
 func (errReader) Read([]byte) (int, error) { return 0, unix.ECONNRESET }
 
-// A volume begins anew once, on the node that is its home by then; what was there is kept.
-func TestAVolumeBeginsAnew(t *testing.T) {
+// A volume is recovered once, on the node that it is now bound to. The old data is kept.
+func TestRecoverVolume(t *testing.T) {
 	here, data := newVolume(t)
 	want := listing(t, data)
 	snap, err := here.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)
 	there := open(t)
-	copied, _ := carry(t, here, there, snap, time.Time{})
+	copied, _ := transfer(t, here, there, snap, time.Time{})
 	stale, err := there.Ensure(t.Context(), holdfast.Volume{Name: "data"}, nil)
 	must(t, err)
 	write(t, stale+"/old", "old")
@@ -86,7 +86,7 @@ func TestAVolumeBeginsAnew(t *testing.T) {
 	if err := there.Recover(t.Context(), v, "none"); !errors.Is(err, holdfast.ErrNotFound) || listing(t, stale) != was {
 		t.Fatalf("recovered from nothing: %v", err)
 	}
-	for range 2 { // the second time nothing is to be done
+	for range 2 { // the second call is a no-op
 		must(t, there.Recover(t.Context(), v, copied.ID))
 		if got := listing(t, there.data("data")); got != want {
 			t.Fatalf("it begins with\n%swant\n%s", got, want)
@@ -119,8 +119,8 @@ func TestAVolumeBeginsAnew(t *testing.T) {
 	}
 }
 
-// A crash between the steps of beginning anew loses nothing: the next try does the rest.
-func TestAVolumeBeginsAnewAfterACrash(t *testing.T) {
+// A crash between the steps of Recover loses nothing, and the next call completes it.
+func TestRecoverVolumeAfterCrash(t *testing.T) {
 	s, data := newVolume(t)
 	snap, err := s.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)

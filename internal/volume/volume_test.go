@@ -24,7 +24,7 @@ func open(t *testing.T) *Store {
 	return s
 }
 
-// unmountAll lets the test's directory be removed whatever went wrong.
+// unmountAll unmounts everything, so that the test's directory can be removed after a failure.
 func unmountAll(t *testing.T, dir string) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	must(t, err)
@@ -62,7 +62,7 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-func TestLifeOfAVolume(t *testing.T) {
+func TestVolumeLifecycle(t *testing.T) {
 	s := open(t)
 	v := holdfast.Volume{Name: "app_data", Labels: map[string]string{"a": "b"}}
 	path, err := s.Acquire(ctx, v, "app-db-1-x", nil)
@@ -142,7 +142,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-func TestAnonymousVolumesGoWithTheirReplica(t *testing.T) {
+func TestAnonymousVolumesAreRemovedWithReplica(t *testing.T) {
 	s := open(t)
 	a, err := s.AcquireAnonymous(ctx, "r1", "/data", nil)
 	must(t, err)
@@ -178,7 +178,7 @@ func TestSize(t *testing.T) {
 	}
 }
 
-// A disk that is full when a volume is made leaves nothing that looks like one.
+// A full disk during creation leaves no partial volume.
 func TestDiskFullDuringCreate(t *testing.T) {
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "nr_inodes=6"))
@@ -208,7 +208,7 @@ func TestCrashDuringCreateAndRemove(t *testing.T) {
 	t.Cleanup(func() { unmountAll(t, stuck) })
 	next, err := Open(s.dir, nil)
 	must(t, err)
-	_, err = next.Ensure(ctx, holdfast.Volume{Name: "new"}, nil) // nobody waits for what is cleared away
+	_, err = next.Ensure(ctx, holdfast.Volume{Name: "new"}, nil) // does not wait for the cleanup
 	must(t, err)
 	next.Clear()
 	var left []string
@@ -221,7 +221,7 @@ func TestCrashDuringCreateAndRemove(t *testing.T) {
 	}
 }
 
-// A volume that cannot be read stays as it is, and keeps nobody from the others.
+// An unreadable volume is left alone and does not affect the others.
 func TestOneDamagedVolume(t *testing.T) {
 	s := open(t)
 	for _, name := range []string{"bad", "good"} {

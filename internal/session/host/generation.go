@@ -18,9 +18,9 @@ import (
 // Voters that are merely down keep their incarnation and are waited for. The next generation is
 // bootstrapped in three steps, each a commit to the cluster state:
 //
-//	1. A replica that sees the loss seals the generation.
-//	2. Each replica stops, even after a restart, and records where its log ends.
-//	3. The replica with the most advanced log (by term, then index) bootstraps the next generation.
+//  1. A replica that sees the loss seals the generation.
+//  2. Each replica stops, even after a restart, and records where its log ends.
+//  3. The replica with the most advanced log (by term, then index) bootstraps the next generation.
 
 // defaultQuorumWait is how long a group must lack a quorum before a replica acts, unless that
 // replica is the only survivor.

@@ -156,7 +156,7 @@ func (h *Host) Run(ctx context.Context) error {
 		h.server.Adopt(h.cfg.Inherited.Clients)
 		h.cfg.Inherited.Clients = nil
 		waiting, cancel := context.WithTimeout(ctx, reconcileEvery)
-		h.cfg.State.Wait(waiting, snap.Revision) //nolint:errcheck // a timeout is a reason to review, too
+		h.cfg.State.Wait(waiting, snap.Revision) //nolint:errcheck // a timeout also triggers a reconcile
 		cancel()
 		if ctx.Err() != nil {
 			return h.shutdown()

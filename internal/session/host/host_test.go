@@ -30,8 +30,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// town is some nodes' hosts in this process.
-type town struct {
+// testCluster runs the hosts of several nodes in this process.
+type testCluster struct {
 	t     *testing.T
 	state *store.Store
 	dir   string
@@ -40,18 +40,18 @@ type town struct {
 	hosts map[string]*Host
 	addrs map[string]string
 	ends  map[string]func()
-	conns map[string][]net.Conn // to each node, which end with it
+	conns map[string][]net.Conn // connections to each node; closed when it stops
 	apart []string              // two nodes that do not reach each other
 
-	patience map[string]time.Duration // of the nodes that do not have the default
+	quorumWait map[string]time.Duration // per-node overrides
 }
 
-func newTown(t *testing.T) *town {
+func newTestCluster(t *testing.T) *testCluster {
 	state, err := store.Open(t.Context(), mem.New())
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &town{t: t, state: state, dir: t.TempDir(), hosts: map[string]*Host{}, addrs: map[string]string{}, ends: map[string]func(){}, conns: map[string][]net.Conn{}}
+	v := &testCluster{t: t, state: state, dir: t.TempDir(), hosts: map[string]*Host{}, addrs: map[string]string{}, ends: map[string]func(){}, conns: map[string][]net.Conn{}}
 	t.Cleanup(func() {
 		for id := range v.ends {
 			v.stop(id)
@@ -60,7 +60,7 @@ func newTown(t *testing.T) *town {
 	return v
 }
 
-func (v *town) put(nouns ...any) {
+func (v *testCluster) put(nouns ...any) {
 	v.t.Helper()
 	err := v.state.Update(v.t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 		for _, noun := range nouns {
@@ -74,7 +74,7 @@ func (v *town) put(nouns ...any) {
 }
 
 // dial connects to another host within the process.
-func (v *town) dial(from, node, stream string) (net.Conn, error) {
+func (v *testCluster) dial(from, node, stream string) (net.Conn, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	h := v.hosts[node]
@@ -86,7 +86,7 @@ func (v *town) dial(from, node, stream string) (net.Conn, error) {
 	go func() {
 		defer there.Close()
 		if stream == PeerStream {
-			h.ServePeer(there) //nolint:errcheck // it ends when the test has it
+			h.ServePeer(there) //nolint:errcheck // ends when the test closes it
 		} else {
 			h.ServeClient(there) //nolint:errcheck // as above
 		}
@@ -95,10 +95,10 @@ func (v *town) dial(from, node, stream string) (net.Conn, error) {
 }
 
 // start starts the host of a node, which may have run before.
-func (v *town) start(id string) { v.inherit(id, Estate{}) }
+func (v *testCluster) start(id string) { v.inherit(id, Estate{}) }
 
-// inherit is start after a host that left something.
-func (v *town) inherit(id string, estate Estate) {
+// inherit is like start, with state handed over by the previous host.
+func (v *testCluster) inherit(id string, estate Estate) {
 	v.t.Helper()
 	if v.addrs[id] == "" {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -116,7 +116,7 @@ func (v *town) inherit(id string, estate Estate) {
 	if err != nil {
 		v.t.Fatal(err)
 	}
-	if patience, ok := v.patience[id]; ok {
+	if patience, ok := v.quorumWait[id]; ok {
 		h.quorumWait = patience
 	}
 	ctx, cancel := context.WithCancel(v.t.Context())
@@ -133,7 +133,7 @@ func (v *town) inherit(id string, estate Estate) {
 	v.mu.Unlock()
 }
 
-func (v *town) stop(id string) {
+func (v *testCluster) stop(id string) {
 	v.mu.Lock()
 	end := v.ends[id]
 	delete(v.hosts, id)
@@ -149,8 +149,8 @@ func (v *town) stop(id string) {
 	}
 }
 
-// replace ends a node's host as an upgrade does: the next takes its sockets and its clients.
-func (v *town) replace(id string) {
+// replace replaces a node's host as an upgrade does, handing over sockets and clients.
+func (v *testCluster) replace(id string) {
 	v.t.Helper()
 	var estate Estate
 	var mu sync.Mutex
@@ -171,13 +171,13 @@ func (v *town) replace(id string) {
 }
 
 // do sends one command to a node's host, over a connection of its own, and returns the first line of the reply.
-func (v *town) do(id, password string, line ...string) (string, error) {
+func (v *testCluster) do(id, password string, line ...string) (string, error) {
 	conn, err := net.Dial("tcp", v.addrs[id])
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(20 * time.Second)) //nolint:errcheck // the read tells
+	conn.SetDeadline(time.Now().Add(20 * time.Second)) //nolint:errcheck // the read reports it
 	out := resp.AppendArray(fmt.Appendf(nil, "AUTH %s\r\n", password), len(line))
 	for _, word := range line {
 		out = resp.AppendBulk(out, word)
@@ -195,7 +195,7 @@ func (v *town) do(id, password string, line ...string) (string, error) {
 	return string(all), nil
 }
 
-func (v *town) eventually(what string, try func() error) {
+func (v *testCluster) eventually(what string, try func() error) {
 	v.t.Helper()
 	var err error
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
@@ -206,8 +206,8 @@ func (v *town) eventually(what string, try func() error) {
 	v.t.Fatalf("not within a minute: %s: %v", what, err)
 }
 
-// expect repeats a command until it is answered so: it must be one that may be done twice.
-func (v *town) expect(id string, want string, line ...string) {
+// expect repeats a command until it gets the wanted reply. The command must be idempotent.
+func (v *testCluster) expect(id string, want string, line ...string) {
 	v.t.Helper()
 	v.eventually(fmt.Sprint(line, " on ", id), func() error {
 		got, err := v.do(id, "secret", line...)
@@ -218,7 +218,7 @@ func (v *town) expect(id string, want string, line ...string) {
 	})
 }
 
-func (v *town) voters(on string, want int) {
+func (v *testCluster) voters(on string, want int) {
 	v.t.Helper()
 	v.eventually(fmt.Sprint(want, " voters"), func() error {
 		v.mu.Lock()
@@ -238,19 +238,19 @@ func memberNode(id string) []any {
 	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: holdfast.RoleMember}}
 }
 
-// cut keeps two nodes from each other, and mends the cut before.
-func (v *town) cut(a, b string) {
+// cut partitions two nodes from each other, and heals the previous partition.
+func (v *testCluster) cut(a, b string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.apart = []string{a, b}
-	for _, c := range slices.Concat(v.conns[a], v.conns[b]) { // the others call again
+	for _, c := range slices.Concat(v.conns[a], v.conns[b]) { // the others reconnect
 		c.Close()
 	}
 }
 
-// Whoever leads, two of the three cuts are between it and a follower.
-func TestACutBetweenTwoNodesStopsNoClient(t *testing.T) {
-	v := newTown(t)
+// Whichever node leads, two of the three partitions separate it from a follower.
+func TestPartialPartitionBlocksNoClient(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(cart)
 	all := []string{"n1", "n2", "n3"}
 	for _, id := range all {
@@ -266,13 +266,14 @@ func TestACutBetweenTwoNodesStopsNoClient(t *testing.T) {
 	}
 }
 
-// A host is replaced while clients come, go and write: none is refused, none loses its connection, each write is done once.
-func TestTheNextHostTakesOver(t *testing.T) {
-	v := newTown(t)
+// A host is replaced while clients connect, disconnect and write. No client is refused or
+// disconnected, and each write is applied once.
+func TestHostHandover(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(append(memberNode("n1"), cart)...)
 	v.start("n1")
 	v.expect("n1", ":0\r\n", "EXISTS", "a")
-	for _, id := range []string{"n2", "n3"} { // of three nodes one at least leads at the first round, and one at least does not
+	for _, id := range []string{"n2", "n3"} { // in the first round at least one of three nodes leads, and at least one does not
 		v.put(memberNode(id)...)
 		v.start(id)
 	}
@@ -326,17 +327,19 @@ func TestTheNextHostTakesOver(t *testing.T) {
 	v.expect("n2", fmt.Sprintf("$%d\r\n%s\r\n", len(n), n), "GET", "n")
 }
 
-// A full disk fails a snapshot while the preallocated log still takes writes, or fails the log and ends the replica. Either way the
-// replica goes on by itself when there is space again, and has all that it acknowledged after a restart.
+// A full disk either fails a snapshot while the preallocated log still accepts writes, or fails the
+// log and stops the replica. In both cases the replica resumes once there is space, and keeps all
+// acknowledged writes after a restart.
 func TestAReplicaComesBackAfterItsDiskWasFull(t *testing.T) {
 	// Writes are 0.5 MiB each. A segment has 32 MiB and is prepared 16 MiB ahead; a snapshot is due after 64 MiB.
 	t.Run("log", func(t *testing.T) { fillDisk(t, 1, 50) })
 	t.Run("snapshot", func(t *testing.T) { fillDisk(t, 127, 150) })
 }
 
-// fillDisk fills the disk after so many writes, and writes until one fails, which must not be before the least.
+// fillDisk fills the disk after the given number of writes, and keeps writing until one fails. That
+// must not happen before the given minimum.
 func fillDisk(t *testing.T, after, least int) {
-	v := newTown(t)
+	v := newTestCluster(t)
 	disk := filepath.Join(v.dir, "n1")
 	if err := os.MkdirAll(disk, 0o700); err != nil {
 		t.Fatal(err)
@@ -378,8 +381,8 @@ func fillDisk(t *testing.T, after, least int) {
 	v.expect("n1", ":3\r\n", "EXISTS", "a", "b", fmt.Sprint("k", acked-1))
 }
 
-// A node whose connection says nothing any more is reached by another one.
-func TestASilentPeerIsCalledAgain(t *testing.T) {
+// A silent connection to a peer is replaced.
+func TestSilentPeerIsRedialed(t *testing.T) {
 	calls := make(chan net.Conn)
 	l := newLink("n1", func(context.Context, string, string) (net.Conn, error) {
 		here, there := net.Pipe()
@@ -415,9 +418,9 @@ func TestASilentPeerIsCalledAgain(t *testing.T) {
 	}
 }
 
-// One node keeps the sessions, two more come to keep them too, a fourth only asks; then the first is lost.
-func TestNodesComeAndOneIsLost(t *testing.T) {
-	v := newTown(t)
+// One node stores the sessions, two more join it, and a fourth only relays. Then the first is lost.
+func TestNodesJoinAndOneFails(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(append(memberNode("n1"), cart)...)
 	v.start("n1")
 	v.expect("n1", "+OK\r\n", "SET", "a", "one")
@@ -443,10 +446,10 @@ func TestNodesComeAndOneIsLost(t *testing.T) {
 	v.expect("n1", "$1\r\n1\r\n", "GET", "n")
 }
 
-// Three nodes keep sessions in memory. Each of them may be started again, also two at once; when all are, all is lost, which
-// an event tells, and goes on empty.
+// Three nodes store sessions in memory. One or two may restart at once. If all restart, an event
+// reports the loss and the keyspace continues empty.
 func TestSessionsInMemory(t *testing.T) {
-	v := newTown(t)
+	v := newTestCluster(t)
 	inMemory := *cart
 	inMemory.InMemory = true
 	nodes := []string{"n1", "n2", "n3"}
@@ -485,7 +488,7 @@ func TestSessionsInMemory(t *testing.T) {
 		v.expect(id, "+OK\r\n", "SET", "last", id)
 	}
 	events(0)
-	v.expect("n2", "$2\r\nn3\r\n", "GET", "last") // which n2 then has
+	v.expect("n2", "$2\r\nn3\r\n", "GET", "last") // n2 now has the write
 	restart("n1", "n3")
 	v.expect("n3", "$2\r\nn3\r\n", "GET", "last")
 	v.expect("n3", "+OK\r\n", "SET", "last", "none")
@@ -501,9 +504,9 @@ func TestSessionsInMemory(t *testing.T) {
 	}
 }
 
-// What was acknowledged is there after a restart; with the service its sessions go.
-func TestANodeAloneComesBackAndForgets(t *testing.T) {
-	v := newTown(t)
+// Acknowledged writes survive a restart. Deleting the service deletes its sessions.
+func TestSingleNodeRestartAndServiceRemoval(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(&holdfast.Node{ID: "n1", Name: "n1"}, cart)
 	v.start("n1")
 	v.expect("n1", "+OK\r\n", "SET", "a", "one")
@@ -530,7 +533,7 @@ func TestANodeAloneComesBackAndForgets(t *testing.T) {
 	v.expect("n1", "$-1\r\n", "GET", "a")
 }
 
-func TestHeir(t *testing.T) {
+func TestRebalanceTarget(t *testing.T) {
 	for _, tc := range []struct {
 		a, b, c int
 		want    string
@@ -547,9 +550,10 @@ func TestHeir(t *testing.T) {
 	}
 }
 
-// Who founds all key spaces does not lead them all. One that is drained, or yields, leads none.
-func TestLeadersAreSpread(t *testing.T) {
-	v := newTown(t)
+// The node that bootstraps all keyspaces does not keep leading them all. A node that is drained or
+// yields leads none.
+func TestLeadersAreBalanced(t *testing.T) {
+	v := newTestCluster(t)
 	for i := range 3 {
 		s := *cart
 		s.Service, s.ID, s.Password = fmt.Sprint("cart", i), fmt.Sprint("c0ffee", i), fmt.Sprint("secret", i)
@@ -576,7 +580,7 @@ func TestLeadersAreSpread(t *testing.T) {
 	v.eventually("a leader on each node", func() error { return leads(map[string]int{"n1": 1, "n2": 1, "n3": 1}) })
 	v.put(&holdfast.Standing{Node: "n1", Role: holdfast.RoleMember, Drained: true})
 	v.eventually("none on n1", func() error {
-		v.hosts["n3"].Yield() // it gets one back before long
+		v.hosts["n3"].Yield() // it soon regains one
 		return leads(map[string]int{"n2": 3})
 	})
 }
@@ -597,7 +601,7 @@ func TestNextChange(t *testing.T) {
 	}
 	replica := func(node string) uint64 {
 		if node == "e" {
-			return replicaOf(node) + 1 // the one that it has had has forgotten everything
+			return replicaOf(node) + 1 // its previous incarnation has lost its state
 		}
 		return replicaOf(node)
 	}

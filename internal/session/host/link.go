@@ -259,7 +259,7 @@ func (l *link) serve(ctx context.Context, p *peer) {
 		if err := l.stream(ctx, p); ctx.Err() == nil {
 			l.log.Debug("other node's session store", "node", p.node, "err", err)
 		}
-		pause.For(ctx, redialDelay) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, redialDelay) //nolint:errcheck // the loop checks ctx
 	}
 }
 
@@ -267,7 +267,7 @@ func (l *link) serve(ctx context.Context, p *peer) {
 func readHeartbeats(conn net.Conn, up func()) error {
 	beats := make([]byte, 64)
 	for timeout := stallTimeout; ; timeout = heartbeatTimeout {
-		conn.SetReadDeadline(time.Now().Add(timeout)) //nolint:errcheck // the read tells
+		conn.SetReadDeadline(time.Now().Add(timeout)) //nolint:errcheck // the read reports it
 		if _, err := conn.Read(beats); err != nil {
 			return fmt.Errorf("wait for a beat: %w", err)
 		}
@@ -346,7 +346,7 @@ func (h *Host) ServePeer(conn net.Conn) error {
 		}
 		h.link.deliver(id, messages)
 		if large {
-			deadlineConn{conn}.Write([]byte{snapshotAck}) //nolint:errcheck // the next read tells
+			deadlineConn{conn}.Write([]byte{snapshotAck}) //nolint:errcheck // the next read reports it
 		}
 		if cap(frame) <= 1<<20 {
 			buf = frame[:0]
@@ -374,7 +374,7 @@ func sendHeartbeats(ctx context.Context, conn net.Conn) {
 	ticker := time.NewTicker(heartbeatEvery)
 	defer ticker.Stop()
 	for {
-		conn.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write tells
+		conn.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write reports it
 		if _, err := conn.Write([]byte{heartbeatByte}); err != nil {
 			conn.Close()
 			return

@@ -124,7 +124,7 @@ func (h *Host) relay(ctx context.Context, client net.Conn) {
 	defer client.Close()
 	there, err := h.reach(ctx)
 	if err != nil {
-		io.WriteString(client, "-TRYAGAIN no node of the session store can be reached\r\n") //nolint:errcheck // it is gone
+		io.WriteString(client, "-TRYAGAIN no node of the session store can be reached\r\n") //nolint:errcheck // best effort
 		h.cfg.Log.Debug("relay a client of the session store", "err", err)
 		return
 	}
@@ -169,7 +169,7 @@ func Join(a, b net.Conn) {
 	var both sync.WaitGroup
 	for _, way := range [][2]net.Conn{{a, b}, {b, a}} {
 		both.Go(func() {
-			io.Copy(way[0], way[1]) //nolint:errcheck // either end is gone
+			io.Copy(way[0], way[1]) //nolint:errcheck // any error closes both sides
 			a.Close()
 			b.Close()
 		})

@@ -22,9 +22,9 @@ import (
 )
 
 // withCart starts members that all have the key "a". The test runs in parallel with others.
-func withCart(t *testing.T, ids ...string) *town {
+func withCart(t *testing.T, ids ...string) *testCluster {
 	t.Parallel()
-	v := newTown(t)
+	v := newTestCluster(t)
 	v.put(cart)
 	v.join(ids...)
 	v.expect(ids[0], "+OK\r\n", "SET", "a", "one")
@@ -32,22 +32,24 @@ func withCart(t *testing.T, ids ...string) *town {
 	return v
 }
 
-func (v *town) join(ids ...string) {
+func (v *testCluster) join(ids ...string) {
 	for _, id := range ids {
 		v.put(memberNode(id)...)
 		v.start(id)
 	}
 }
 
-func (v *town) demote(id string) { v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent}) }
+func (v *testCluster) demote(id string) {
+	v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent})
+}
 
-func (v *town) files(id, pattern string) []string {
+func (v *testCluster) files(id, pattern string) []string {
 	all, _ := filepath.Glob(filepath.Join(v.dir, id, cart.ID, pattern))
 	return all
 }
 
 // settled waits until these nodes are the voters, no other running node has files, and every running node reads "a" and writes.
-func (v *town) settled(ids ...string) {
+func (v *testCluster) settled(ids ...string) {
 	v.t.Helper()
 	for _, id := range ids {
 		v.voters(id, len(ids))
@@ -71,14 +73,14 @@ func (v *town) settled(ids ...string) {
 }
 
 // orphans checks how many directories the nodes have set aside.
-func (v *town) orphans(want int) {
+func (v *testCluster) orphans(want int) {
 	v.t.Helper()
 	if got := v.files("*", "*"+orphan); len(got) != want {
 		v.t.Errorf("set aside %v, want %d", got, want)
 	}
 }
 
-func (v *town) losses(want ...string) {
+func (v *testCluster) losses(want ...string) {
 	v.t.Helper()
 	var got []string
 	for _, e := range v.state.Snapshot().Events.All("") {
@@ -92,7 +94,7 @@ func (v *town) losses(want ...string) {
 }
 
 // damage stops a node, applies harm to the files that match, and starts it again.
-func (v *town) damage(id, pattern string, harm func(string) error) {
+func (v *testCluster) damage(id, pattern string, harm func(string) error) {
 	v.t.Helper()
 	v.stop(id)
 	if err := harm(v.files(id, pattern)[0]); err != nil {
@@ -128,8 +130,8 @@ func TestAMemberIsReplacedWhileItIsOff(t *testing.T) {
 	v.losses()
 }
 
-func TestADeadMemberDoesNotBlockFounding(t *testing.T) {
-	v := newTown(t)
+func TestDeadMemberDoesNotBlockBootstrap(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(append(memberNode("n1"), cart)...)
 	v.join("n2")
 	v.expect("n2", "+OK\r\n", "SET", "a", "one")
@@ -197,8 +199,8 @@ func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
 	v.losses(lostTail)
 }
 
-// revoke takes the seats of nodes, as their removal does.
-func (v *town) revoke(ids ...string) {
+// revoke revokes the incarnations of nodes, as removing them does.
+func (v *testCluster) revoke(ids ...string) {
 	v.t.Helper()
 	err := v.state.Update(v.t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 		tx.RevokeSessionReplicas(func(node string) bool { return slices.Contains(ids, node) })
@@ -223,8 +225,9 @@ func (d *direct) Send(to uint64, messages []*raftpb.Message) {
 	}
 }
 
-// fourVoters leaves the files and seats of a group that is replacing a member. All but n1 have the key "a".
-func (v *town) fourVoters() {
+// fourVoters creates the files and incarnations of a group that is replacing a member. All but n1
+// have the key "a".
+func (v *testCluster) fourVoters() {
 	all := []string{"n1", "n2", "n3", "n4"}
 	incarnations := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
 	for _, id := range all {
@@ -255,12 +258,12 @@ func (v *town) fourVoters() {
 	})
 }
 
-func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
+func TestMostAdvancedSurvivorBootstrapsNextGeneration(t *testing.T) {
 	t.Parallel()
-	v := newTown(t)
+	v := newTestCluster(t)
 	v.fourVoters()
 	v.revoke("n3", "n4")
-	v.patience = map[string]time.Duration{"n1": 0, "n2": time.Hour} // the one that is behind acts first
+	v.quorumWait = map[string]time.Duration{"n1": 0, "n2": time.Hour} // the one that is behind acts first
 	v.start("n1")
 	v.start("n2")
 	v.expect("n1", "+OK\r\n", "SET", "b", "two")
@@ -272,7 +275,7 @@ func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
 	v.losses(lostTail)
 }
 
-func TestAReplicaIsSetAsideAfterItsGroupRestartedEmpty(t *testing.T) {
+func TestReplicaIsOrphanedAfterGroupRestartsEmpty(t *testing.T) {
 	for _, role := range []holdfast.Role{holdfast.RoleMember, holdfast.RoleAgent} {
 		t.Run(string(role), func(t *testing.T) {
 			v := withCart(t, "n1")
@@ -320,7 +323,7 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 }
 
 func TestOnlyTheNewestOrphansAreKept(t *testing.T) {
-	v := newTown(t)
+	v := newTestCluster(t)
 	h := &Host{cfg: Config{Node: "n1", State: v.state, Dir: filepath.Join(v.dir, "n1"), Log: slog.New(slog.DiscardHandler)}}
 	var want []string
 	for i := range maxOrphans + 2 {

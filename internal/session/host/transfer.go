@@ -52,7 +52,7 @@ func (c transport) SendSnapshot(ctx context.Context, replica uint64, m *raftpb.M
 		return err
 	}
 	out := bufio.NewWriterSize(deadlineConn{conn}, chunkSize)
-	out.Write(head) //nolint:errcheck // Flush tells
+	out.Write(head) //nolint:errcheck // Flush reports it
 	if err := save(chunkWriter{out}); err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (p chunkWriter) Write(data []byte) (int, error) {
 	if len(data) == 0 {
 		return 0, nil
 	}
-	p.Writer.Write(binary.BigEndian.AppendUint32(nil, uint32(len(data)))) //nolint:errcheck // the next tells
+	p.Writer.Write(binary.BigEndian.AppendUint32(nil, uint32(len(data)))) //nolint:errcheck // the next write reports it
 	return p.Writer.Write(data)
 }
 
@@ -80,7 +80,7 @@ type deadlineConn struct{ net.Conn }
 
 func (p deadlineConn) Write(data []byte) (n int, err error) {
 	for some := range slices.Chunk(data, chunkSize) {
-		p.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write tells
+		p.SetWriteDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the write reports it
 		done, err := p.Conn.Write(some)
 		if n += done; err != nil {
 			return n, fmt.Errorf("send: %w", err)
@@ -92,7 +92,7 @@ func (p deadlineConn) Write(data []byte) (n int, err error) {
 // awaitAck waits for the receiver to acknowledge a snapshot.
 func awaitAck(conn net.Conn) error {
 	for beats := make([]byte, 64); ; {
-		conn.SetReadDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the read tells
+		conn.SetReadDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the read reports it
 		n, err := conn.Read(beats)
 		if err != nil {
 			return fmt.Errorf("wait until it has arrived: %w", err)

@@ -13,8 +13,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A snapshot arrives whole or not at all, however large its parts are.
-func TestSnapshotsAreCarriedWhole(t *testing.T) {
+// A snapshot arrives completely or not at all, whatever the size of its chunks.
+func TestSnapshotTransferIsAtomic(t *testing.T) {
 	const route = "c0ffee"
 	to := replicaOf("n2")
 	pieces := [][]byte{bytes.Repeat([]byte("a"), 10), nil, bytes.Repeat([]byte("b"), 3*chunkSize+1), []byte("c")}
@@ -45,7 +45,7 @@ func TestSnapshotsAreCarriedWhole(t *testing.T) {
 						data, err = receive(in)
 					}
 					there <- got{data, err}
-					other.Write([]byte{snapshotAck}) //nolint:errcheck // the sender tells
+					other.Write([]byte{snapshotAck}) //nolint:errcheck // the sender reports it
 				}()
 				return here, nil
 			}, slog.New(slog.DiscardHandler))

@@ -8,14 +8,16 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// A batch is the commands that one node hands in together: an entry of the replicated log.
+// A batch is a group of commands from one node, and one entry of the replicated log. Its layout by
+// byte offset is:
 //
-//	0   leader time, ms since 1970; the leader fills it in
-//	8   origin: the node's process
-//	16  sequence of the batch among those of its origin, from 1
-//	24  the commands: protocol, database, number of arguments, arguments, each with its length before it
+//	0   leader time in Unix ms, filled in by the leader
+//	8   origin: the ID of the submitting process
+//	16  sequence number within the origin, from 1
+//	24  commands: protocol, database, argument count, length-prefixed arguments
 //
-// An origin's batches are applied in order, each once: whoever is not sure that a batch arrived hands it in again.
+// An origin's batches are applied in order and exactly once, so a batch that may have been lost can
+// be resubmitted.
 const batchHead = 24
 
 // AppendBatch begins a batch.
@@ -68,8 +70,8 @@ func (c *Call) decode(in []byte) ([]byte, error) {
 	return in, nil
 }
 
-// Decode is the reverse of AppendCommand: it reads the first command of in into c and returns the rest. The input must be
-// of this process; nil is returned for what is damaged.
+// Decode reads the first command written by AppendCommand into c and returns the rest of in. It
+// returns nil for damaged input, so use it only on data from this process.
 func (c *Call) Decode(in []byte) []byte {
 	rest, _ := c.decode(in)
 	return rest
@@ -78,14 +80,14 @@ func (c *Call) Decode(in []byte) []byte {
 // Outcome of applying a batch.
 type Outcome int
 
-// A batch was applied, or had been before, or another of its origin is missing before it.
+// A batch was applied, was a duplicate, or arrived before its predecessor.
 const (
 	Applied Outcome = iota
 	Repeated
 	Early
 )
 
-// origins holds, of each origin that was heard of lately, its last batch.
+// origins holds the last batch of each recently active origin.
 type origins map[uint64]lastBatch
 
 type lastBatch struct {
@@ -93,7 +95,7 @@ type lastBatch struct {
 	at       int64 // leader time
 }
 
-// Origins that are remembered; the one that was silent for longest is forgotten first.
+// maxOrigins limits the tracked origins. The least recently active one is evicted first.
 const maxOrigins = 1024
 
 func (s *Space) admit(origin, sequence uint64, now int64) Outcome {
@@ -130,7 +132,8 @@ func (o origins) oldest() uint64 {
 	})
 }
 
-// Apply executes the commands of a batch. reply, unless nil, is called with the reply to each, which it must copy.
+// Apply executes the commands of a batch. If reply is not nil, it is called with each command's
+// reply and must copy it.
 func (s *Space) Apply(batch []byte, reply func([]byte)) (Outcome, error) {
 	if len(batch) < batchHead {
 		return 0, errBatch
@@ -159,7 +162,7 @@ func (s *Space) Apply(batch []byte, reply func([]byte)) (Outcome, error) {
 	return Applied, nil
 }
 
-// dispatch executes a command that came from elsewhere: even one that is wrong has a reply.
+// dispatch validates and executes a decoded command. An invalid command gets an error reply.
 func (s *Space) dispatch(c *Call) {
 	cmd := Lookup(c.Args[0])
 	switch {
@@ -173,14 +176,14 @@ func (s *Space) dispatch(c *Call) {
 	}
 }
 
-// Watch is a key that a transaction depends on, as it was when the client looked.
+// Watch is a key that a transaction depends on, with its version at the time of WATCH.
 type Watch struct {
 	DB      int
 	Key     []byte
 	Version uint32
 }
 
-// Version is the version of a key now, 0 when it is not there.
+// Version returns a key's current version, or 0 if it does not exist.
 func (s *Space) Version(db int, key []byte, now int64) uint32 {
 	p := s.find(s.db(db, false), key)
 	if p.rec == nil || expired(p.rec, now) {
@@ -194,8 +197,8 @@ var execCommands = []Command{
 	{Name: "HOLDFAST.SAY", Arity: 2, Internal: true, run: func(c *Call) { c.Out = append(c.Out, c.Args[1]...) }},
 }
 
-// Transaction returns the arguments of the command that executes a queue, which AppendCommand has written, if the watched
-// keys are as they were.
+// Transaction returns the command that executes queue if the watched keys are unchanged. queue
+// holds the output of AppendCommand.
 func Transaction(watched []Watch, queue []byte) [][]byte {
 	var w []byte
 	for _, k := range watched {
@@ -207,7 +210,7 @@ func Transaction(watched []Watch, queue []byte) [][]byte {
 	return [][]byte{[]byte("HOLDFAST.EXEC"), w, queue}
 }
 
-// Say returns the arguments of a command whose reply is reply.
+// Echo returns a command that replies with the given encoded reply.
 func Say(reply []byte) [][]byte { return [][]byte{[]byte("HOLDFAST.SAY"), reply} }
 
 func (c *Call) exec() {
@@ -262,7 +265,7 @@ func Number(batch []byte, origin, sequence uint64) {
 	binary.LittleEndian.PutUint64(batch[16:], sequence)
 }
 
-// IsNumbered reports whether a batch is of the origin and has the sequence.
+// IsNumbered reports whether a batch has this origin and sequence.
 func IsNumbered(batch []byte, origin, sequence uint64) bool {
 	return len(batch) >= batchHead && binary.LittleEndian.Uint64(batch[8:]) == origin &&
 		binary.LittleEndian.Uint64(batch[16:]) == sequence

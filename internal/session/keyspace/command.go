@@ -8,25 +8,25 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// Command is one that the key space knows.
+// Command describes a keyspace command.
 type Command struct {
-	Name  string // in capitals
-	Arity int    // arguments with the name; -n is at least n
+	Name  string // upper case
+	Arity int    // argument count including the name; -n means at least n
 	Write bool   // it may change the state
 	First int    // the first argument that is a key; 0: none
 	Last  int    // the last one; negative counts from the end
-	Step  int    // from key to key
+	Step  int    // distance between keys
 
 	Internal bool // not for clients
 
-	grows  bool // it may need memory, and is refused when the space is full
-	script bool // it runs scripts, and is not for them
+	grows  bool // may need memory, so it is refused when the keyspace is full
+	script bool // a scripting command; not allowed inside scripts
 	run    func(*Call)
 }
 
-// Call is a command as it is executed.
+// Call is one execution of a command.
 type Call struct {
-	Args  [][]byte // the name and the arguments; not kept
+	Args  [][]byte // name and arguments; not retained
 	DB    int
 	Now   int64        // leader time, ms since 1970
 	Proto resp.Version // of the reply
@@ -36,12 +36,12 @@ type Call struct {
 	cmd *Command
 	db  *db
 
-	goesOn  bool // it is of a script that has changed something: that is not left half done
-	refused bool // the space is full
-	wrote   bool // this script has had a command that may have changed something
+	ignoreLimits bool // called by a script that has already written, which must not stop halfway
+	refused      bool // the keyspace is full
+	wrote        bool // this script has run a write command
 }
 
-// Lookup returns the command that name, in whatever case, names, or nil.
+// Lookup returns the command with this case-insensitive name, or nil.
 func Lookup(name []byte) *Command {
 	var upper [24]byte
 	if len(name) > len(upper) {
@@ -56,7 +56,7 @@ func Lookup(name []byte) *Command {
 	return commands[string(upper[:len(name)])]
 }
 
-// Takes reports whether n arguments, the name among them, are as many as the command wants.
+// Takes reports whether n arguments, including the name, match the command's arity.
 func (c *Command) Takes(n int) bool { return n == c.Arity || c.Arity < 0 && n >= -c.Arity }
 
 // Commands calls yield for each command, in no order.
@@ -84,7 +84,7 @@ func (c *Command) Keys(args [][]byte, f func(key []byte)) {
 
 var commands = map[string]*Command{}
 
-// table is all commands; the files of the kinds of value have a part each.
+// Build the command table from the per-type lists.
 var _ = func() int {
 	for _, part := range [][]Command{
 		stringCommands, counterCommands, keyCommands, expiryCommands, hashCommands, setCommands, zsetCommands, zrangeCommands,
@@ -101,7 +101,7 @@ var _ = func() int {
 	return 0
 }()
 
-// Errors that several commands have.
+// Error replies shared by several commands.
 const (
 	errSyntax    = "ERR syntax error"
 	errWrongType = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -125,7 +125,7 @@ func (c *Call) flag(yes bool) {
 	}
 }
 
-// get finds a key for reading: what has expired is not there.
+// get looks up a key for reading. An expired key counts as missing.
 func (c *Call) get(key []byte) record {
 	p := c.s.find(c.db, key)
 	if p.rec == nil || expired(p.rec, c.Now) {
@@ -134,7 +134,7 @@ func (c *Call) get(key []byte) record {
 	return p.rec
 }
 
-// find finds a key for reading or, in a command that writes, for a change.
+// find looks up a key for reading, or for modification in a write command.
 func (c *Call) find(key []byte) place {
 	if c.cmd.Write {
 		return c.s.edit(c.db, key, c.Now)
@@ -146,8 +146,8 @@ func (c *Call) find(key []byte) place {
 	return p
 }
 
-// kinded is find, and an error when there is something of another kind.
-func (c *Call) kinded(key []byte, k kind) (place, bool) {
+// findKind is like find, but fails the command if the key has another type.
+func (c *Call) findKind(key []byte, k kind) (place, bool) {
 	p := c.find(key)
 	if p.rec != nil && p.rec.kind() != k {
 		c.fail(errWrongType)
@@ -156,10 +156,11 @@ func (c *Call) kinded(key []byte, k kind) (place, bool) {
 	return p, true
 }
 
-// objectAt finds the T at key; the T is nil when there is none, the last result false when there is something else.
+// objectAt returns the T at key, or nil if the key does not exist. It reports false if the key has
+// another type.
 func objectAt[T object](c *Call, key []byte, k kind) (T, place, bool) {
 	var zero T
-	p, ok := c.kinded(key, k)
+	p, ok := c.findKind(key, k)
 	if !ok || p.rec == nil {
 		return zero, p, ok
 	}
@@ -181,8 +182,8 @@ func (c *Call) create(p *place, key []byte, o object) bool {
 	return true
 }
 
-// changed accounts for a change of the object at p, which weighed so much before, and removes it when it is empty. It
-// publishes the event that the change is, and the removal.
+// changed records a change to the object at p, whose previous weight is before, and removes the
+// object if it is empty. It publishes keyspace events for the change and the removal.
 func (c *Call) changed(p place, key []byte, o object, before int64, class events, event string) {
 	c.s.heap.bytes += o.weight() - before
 	if o, ok := o.(interface{ settle() }); ok {
@@ -223,7 +224,7 @@ func (c *Call) setString(p *place, key, value []byte) bool {
 	return true
 }
 
-// parseInt reads what Redis takes for an integer.
+// parseInt parses an integer by Redis's rules.
 func parseInt(b []byte) (int64, bool) {
 	if len(b) == 0 || len(b) > 20 || len(b) > 1 && (b[0] == '0' || b[0] == '-' && b[1] == '0') || b[0] == '+' {
 		return 0, false
@@ -246,7 +247,7 @@ func parseInt(b []byte) (int64, bool) {
 	return int64(n), n <= math.MaxInt64
 }
 
-// number parses an argument, and fails the command when it is no integer.
+// number parses argument i as an integer, or fails the command.
 func (c *Call) number(i int) (int64, bool) {
 	n, ok := parseInt(c.Args[i])
 	if !ok {
@@ -255,7 +256,7 @@ func (c *Call) number(i int) (int64, bool) {
 	return n, ok
 }
 
-// parseFloat reads what Redis takes for a floating point number.
+// parseFloat parses a floating-point number by Redis's rules.
 func parseFloat(b []byte) (float64, bool) {
 	if len(b) == 0 || bytes.ContainsAny(b, "_ ") {
 		return 0, false
@@ -264,7 +265,7 @@ func parseFloat(b []byte) (float64, bool) {
 	return f, err == nil && !math.IsNaN(f)
 }
 
-// is reports whether an argument is the word, which is in capitals.
+// is reports whether arg equals the upper-case word, ignoring case.
 func is(arg []byte, word string) bool {
 	if len(arg) != len(word) {
 		return false

@@ -29,7 +29,7 @@ var counterCommands = []Command{
 
 func (c *Call) add(by int64) {
 	key := c.Args[1]
-	p, ok := c.kinded(key, stringKind)
+	p, ok := c.findKind(key, stringKind)
 	if !ok {
 		return
 	}
@@ -53,7 +53,7 @@ func (c *Call) add(by int64) {
 
 func (c *Call) addFloat() {
 	key := c.Args[1]
-	p, ok := c.kinded(key, stringKind)
+	p, ok := c.findKind(key, stringKind)
 	if !ok {
 		return
 	}

@@ -14,7 +14,7 @@ var expiryCommands = []Command{
 	{Name: "PEXPIRETIME", Arity: 2, First: 1, run: func(c *Call) { c.ttl(1, true) }},
 }
 
-// condition of EXPIRE and its like.
+// condition holds the options of the EXPIRE commands.
 type condition struct{ nx, xx, gt, lt bool }
 
 func (c *Call) condition() (o condition, ok bool) {
@@ -76,7 +76,7 @@ func (c *Call) expire(unit int64, absolute bool) {
 	c.int(1)
 }
 
-// expireAt sets when the record at p expires, which may be at once.
+// expireAt sets the expiry of the record at p. A time in the past deletes it.
 func (c *Call) expireAt(p place, key []byte, at int64) {
 	if at <= c.Now {
 		c.s.remove(c.db, p)
@@ -100,7 +100,7 @@ func (c *Call) persist() {
 	c.int(1)
 }
 
-// ttl tells how long a key has, or until when.
+// ttl replies with a key's remaining lifetime or its expiry time.
 func (c *Call) ttl(unit int64, absolute bool) {
 	r := c.get(c.Args[1])
 	switch {
@@ -115,8 +115,9 @@ func (c *Call) ttl(unit int64, absolute bool) {
 	}
 }
 
-// Due calls yield for shards that may hold records that expired by now, from shard from of all databases on, and returns
-// where it ended. It changes nothing: the leader has each swept by a command.
+// Due calls yield for each shard that may hold expired records. from is a shard index across all
+// databases, and Due returns the index at which to resume. It changes nothing: the leader sweeps
+// each shard with a replicated command.
 func (s *Space) Due(now int64, from int, yield func(db, shard int) bool) int {
 	for range Databases * shards {
 		number, shard := from/shards, from%shards
@@ -138,7 +139,7 @@ func (s *Space) Due(now int64, from int, yield func(db, shard int) bool) int {
 	return from
 }
 
-// sweep deletes what has expired by now in a shard and returns how many that were.
+// sweep deletes a shard's expired records and returns their number.
 func (s *Space) sweep(number, shard int, now int64) int {
 	d := s.dbs[number]
 	if d == nil {
@@ -158,7 +159,7 @@ func (s *Space) sweep(number, shard int, now int64) int {
 			}
 			s.expire(d, place{t: t, shard: shard, i: uint32(i), rec: r})
 			n++
-			continue // another may have moved here
+			continue // another record may have moved into this slot
 		}
 		if at := r.expiry(); at != 0 {
 			next = min(next, at)

@@ -62,9 +62,9 @@ func (h *hash) del(field []byte) bool {
 	return true
 }
 
-// length answers how many members there are.
+// length replies with the number of members.
 func (c *Call) length(k kind) {
-	p, ok := c.kinded(c.Args[1], k)
+	p, ok := c.findKind(c.Args[1], k)
 	switch {
 	case !ok:
 	case p.rec == nil:
@@ -222,7 +222,7 @@ func (c *Call) hstrlen() {
 	c.int(0)
 }
 
-// current is the text of a field that is to be added to; "0" when it is not there.
+// current returns the value of a field to increment, or "0" if it does not exist.
 func (h *hash) current(name []byte) []byte {
 	if h != nil {
 		if i := h.find(name); i >= 0 {

@@ -57,7 +57,7 @@ func (c *Call) delEx() {
 }
 
 func (c *Call) delIf(value []byte, equal bool) {
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	switch {
 	case !ok:
 	case p.rec == nil || bytes.Equal(p.rec.str(), value) != equal:
@@ -112,7 +112,7 @@ func (c *Call) rename(onlyNew bool) {
 	}
 }
 
-// move gives what is at from the name to, which is found at target.
+// move renames from to to. target is the result of looking up to.
 func (c *Call) move(from, to []byte, target place) {
 	if target.rec != nil {
 		c.s.remove(c.db, target)
@@ -124,7 +124,7 @@ func (c *Call) move(from, to []byte, target place) {
 	if k == stringKind {
 		copy(r.str(), old.str())
 	} else {
-		old[18] = byte(stringKind) // the object is the new record's now
+		old[18] = byte(stringKind) // the new record now owns the object
 	}
 	c.s.setExpiry(target, expiry)
 	c.s.remove(c.db, c.s.find(c.db, from))
@@ -140,7 +140,7 @@ func (c *Call) dbSize() {
 	c.int(int64(c.db.keys))
 }
 
-// flushMode checks the ASYNC or SYNC of FLUSHDB and FLUSHALL, which are one here.
+// flushMode validates the ASYNC or SYNC option of FLUSHDB and FLUSHALL. Both behave the same.
 func (c *Call) flushMode() bool {
 	ok := len(c.Args) == 1 || len(c.Args) == 2 && (is(c.Args[1], "ASYNC") || is(c.Args[1], "SYNC"))
 	if !ok {
@@ -165,8 +165,8 @@ func (c *Call) flushAll() {
 	}
 }
 
-// publish has every node deliver a message to its subscribers. The reply is how many this
-// node has.
+// publish runs on every replica and delivers a message to that node's subscribers. The reply counts
+// only this node's.
 func (c *Call) publish() {
 	n := 0
 	if c.s.hooks.Publish != nil {
@@ -175,7 +175,7 @@ func (c *Call) publish() {
 	c.int(int64(n))
 }
 
-// sweep deletes what has expired in one shard; the leader asks for it.
+// sweep deletes the expired records of one shard. The leader submits this command.
 func (c *Call) sweep() {
 	shard, err := strconv.Atoi(string(c.Args[2]))
 	number, err2 := strconv.Atoi(string(c.Args[1]))

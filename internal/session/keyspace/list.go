@@ -21,7 +21,8 @@ var listCommands = []Command{
 	{Name: "LSET", Arity: 4, First: 1, Write: true, grows: true, run: (*Call).lset},
 }
 
-// list holds its first half, if it was pushed to the front, in reverse: both ends grow in constant time.
+// list is a deque of two slices. front is stored in reverse, so both ends grow in amortized
+// constant time.
 type list struct {
 	front []string // the first element last
 	back  []string
@@ -48,7 +49,8 @@ func (l *list) push(s string, front bool) {
 	}
 }
 
-// pop takes from an end of a list that is not empty. When one half is used up the other gives half of it.
+// pop removes an element from one end of a non-empty list. If that end's slice is empty, it takes
+// half of the other.
 func (l *list) pop(front bool) string {
 	near, far := &l.back, &l.front
 	if front {
@@ -68,7 +70,7 @@ func (l *list) pop(front bool) string {
 	return s
 }
 
-// reset makes l hold what items are.
+// reset replaces the contents of l with items.
 func (l *list) reset(items []string) {
 	*l = list{back: items}
 	for _, s := range items {
@@ -186,7 +188,7 @@ func (c *Call) lindex() {
 	c.null()
 }
 
-// listSpan finds the list and the part of it that two arguments mean.
+// listSpan returns the list and the range given by arguments 2 and 3.
 func (c *Call) listSpan() (l *list, p place, from, to int, ok bool) {
 	a, ok := c.number(2)
 	if !ok {

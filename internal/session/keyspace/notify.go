@@ -2,7 +2,7 @@ package keyspace
 
 import "strconv"
 
-// events is a set of kinds of keyspace events, as notify-keyspace-events names them by letters.
+// events is a set of keyspace event classes. The letters are those of notify-keyspace-events.
 type events uint16
 
 const (
@@ -70,7 +70,7 @@ func (c *Call) setEvents() {
 	c.ok()
 }
 
-// notify publishes an event, if somebody asked for its class.
+// notify publishes an event if its class is enabled.
 func (s *Space) notify(db int, class events, event string, key []byte) {
 	if s.events&class == 0 || s.hooks.Publish == nil {
 		return

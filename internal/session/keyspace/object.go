@@ -2,19 +2,19 @@ package keyspace
 
 import "unsafe"
 
-// objects holds the values that are not strings, by number. The records hold the numbers, so that they stay free of
+// objects holds the non-string values by index. Records store the index, so they contain no
 // pointers.
 type objects struct {
 	all   []object
 	idle  []int
-	bytes int64 // of all objects, about
+	bytes int64 // approximate total size
 }
 
 // object is a value that is not a string.
 type object interface {
 	kind() kind
 	len() int
-	weight() int64          // bytes, about
+	weight() int64          // approximate size in bytes
 	save(out []byte) []byte // appends what load reads
 }
 
@@ -35,14 +35,16 @@ func (o *objects) remove(i int) {
 	o.idle = append(o.idle, i)
 }
 
-// dict is a map from strings that keeps an order: what hashes, sets and sorted sets have in common. Small ones are a list
-// that is searched, large ones have an index. Between commands a small one has none, whatever it was before (see settle): the order that
-// members are removed in depends on it, and must be that of a replica that has read the members from a snapshot.
+// dict is an ordered map with string keys, shared by hashes, sets and sorted sets. A small dict is
+// searched linearly, and a large one has an index.
+//
+// Between commands a small dict never has an index (see settle). The order after a removal depends
+// on whether there is one, and it must match on a replica that loaded the dict from a snapshot.
 type dict[V any] struct {
 	keys   []string
 	values []V
 	index  map[string]int32
-	bytes  int64 // of the keys, and about what holding them takes
+	bytes  int64 // size of the keys plus estimated overhead
 }
 
 const (
@@ -86,7 +88,8 @@ func (m *dict[V]) put(key []byte, value V) bool {
 	return true
 }
 
-// cut removes the i-th. A small dict keeps its order, a large one fills the gap with the last.
+// cut removes the entry at i. A small dict keeps its order; a large one moves the last entry into
+// the gap.
 func (m *dict[V]) cut(i int) {
 	last := len(m.keys) - 1
 	m.bytes -= int64(len(m.keys[i])) + perMember
@@ -105,7 +108,7 @@ func (m *dict[V]) cut(i int) {
 	m.keys, m.values = m.keys[:last], m.values[:last]
 }
 
-// settle takes the index from one that has become small.
+// settle drops the index if the dict has become small.
 func (m *dict[V]) settle() {
 	if len(m.keys) <= indexFrom {
 		m.index = nil
@@ -114,5 +117,5 @@ func (m *dict[V]) settle() {
 
 func (m *dict[V]) len() int { return len(m.keys) }
 
-// bytesOf is s as bytes that must not be changed.
+// bytesOf returns s as a byte slice without copying. The result must not be modified.
 func bytesOf(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }

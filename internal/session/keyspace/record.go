@@ -5,12 +5,15 @@ import (
 	"math/bits"
 )
 
-// A record is a key with its value, in one slot of the slab:
+// A record is a key and its value in one slab slot. Its layout by byte offset is:
 //
-//	0  expiry, ms since 1970; 0 never       16  length of the key
-//	8  version, of its last change          18  kind
-//	12 length of the string, or the number  19  class of the slot
-//	   of the object                        20  key, then the string
+//	0   expiry in Unix ms; 0 for none
+//	8   version of the last change
+//	12  string length, or object index
+//	16  key length
+//	18  kind
+//	19  size class of the slot
+//	20  key, then the string
 type record []byte
 
 const recordHead = 20
@@ -28,7 +31,7 @@ const (
 	streamKind
 )
 
-// names as TYPE gives them.
+// kindNames are the names that TYPE returns.
 var kindNames = [...]string{"none", "string", "hash", "list", "set", "zset", "stream"}
 
 func le32(p []byte) uint32     { return binary.LittleEndian.Uint32(p) }

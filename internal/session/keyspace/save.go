@@ -39,7 +39,7 @@ func (l *loader) take(n uint64) []byte {
 	return b
 }
 
-// count reads how many parts follow; each takes a byte at least.
+// count reads an element count. Each element takes at least one byte.
 func (l *loader) count() int {
 	n := l.uint()
 	if n > uint64(len(l.in)) {

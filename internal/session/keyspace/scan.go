@@ -15,7 +15,7 @@ var scanCommands = []Command{
 	{Name: "ZSCAN", Arity: -3, First: 1, run: func(c *Call) { c.scanObject(zsetKind) }},
 }
 
-// filter is what a SCAN asks for.
+// filter holds the options of SCAN.
 type filter struct {
 	match    []byte
 	count    int64
@@ -58,8 +58,8 @@ func (c *Call) filter(from int) (f filter, cursor uint64, ok bool) {
 	return f, cursor, true
 }
 
-// scan walks the keys in the order of their hashes. The cursor is where in that order the walk is, so that keys which are
-// there from its begin to its end are returned once, whatever happens to the tables meanwhile.
+// scan iterates over keys in hash order. The cursor is a position in that order, so a key that
+// exists throughout the scan is returned exactly once, even if the tables are resized.
 func (c *Call) scan() {
 	f, cursor, ok := c.filter(2)
 	if !ok {
@@ -84,8 +84,8 @@ func (c *Call) scan() {
 	}
 }
 
-// walk calls f for records from cursor on until what it returns adds up to count, about, and returns the next cursor, 0 at
-// the end.
+// walk calls f for records from cursor on, until f's results add up to about count. It returns the
+// next cursor, or 0 at the end.
 func (s *Space) walk(d *db, cursor uint64, count int64, f func(ref, record) int64) uint64 {
 	hash := cursor & (1<<32 - 1)
 	for shard := cursor >> 32; shard < shards; shard, hash = shard+1, 0 {
@@ -97,7 +97,7 @@ func (s *Space) walk(d *db, cursor uint64, count int64, f func(ref, record) int6
 		for i := t.home(uint32(hash)); int(i) < len(t.slots); i++ {
 			sl := t.slots[i]
 			if sl.ref == 0 && uint64(i)+1 >= uint64(t.homes) || sl.ref == 0 && end < 1<<32 {
-				break // what is displaced lies before an empty slot
+				break // a probe sequence ends at an empty slot
 			}
 			if sl.ref != 0 && uint64(sl.hash) >= hash && uint64(sl.hash) < end {
 				count -= f(sl.ref, record(s.slab.at(sl.ref)))
@@ -153,14 +153,14 @@ func (c *Call) randomKey() {
 	c.bulk(key)
 }
 
-// scanObject returns all that an object holds at once, as Redis does for small ones: what is asked for in one command
-// cannot change meanwhile.
+// scanObject returns all members in one reply, as Redis does for small objects. They cannot change
+// within one command.
 func (c *Call) scanObject(k kind) {
 	f, _, ok := c.filter(3)
 	if !ok {
 		return
 	}
-	p, ok := c.kinded(c.Args[1], k)
+	p, ok := c.findKind(c.Args[1], k)
 	if !ok {
 		return
 	}
@@ -190,9 +190,10 @@ type scannable interface {
 	each(f func(key string, value []byte), values bool)
 }
 
-// glob reports whether text matches a pattern of Redis' kind: * ? [a-z] [^a] and \ before a letter that is meant.
+// glob reports whether text matches a Redis glob pattern. It supports *, ?, [a-z], [^a] and \
+// escapes.
 func glob(pattern, text []byte) bool {
-	star, mark := -1, 0 // where to go on after the last *, with one more byte of text under it
+	star, mark := -1, 0 // backtracking point: positions in pattern and text after the last *
 	i, j := 0, 0
 	for j < len(text) {
 		if i < len(pattern) && pattern[i] == '*' {
@@ -216,7 +217,7 @@ func glob(pattern, text []byte) bool {
 	return i == len(pattern)
 }
 
-// globOne matches one byte with what pattern begins with, and returns how long that is.
+// globOne matches c against the first element of pattern, and returns that element's length.
 func globOne(pattern []byte, c byte) (int, bool) {
 	switch {
 	case len(pattern) == 0:
@@ -254,5 +255,5 @@ func globClass(pattern []byte, c byte) (int, bool) {
 	return min(i+1, len(pattern)), found != not
 }
 
-// Glob reports whether text matches a pattern as KEYS has it.
+// Glob reports whether text matches pattern, with the syntax of KEYS.
 func Glob(pattern, text string) bool { return glob(bytesOf(pattern), bytesOf(text)) }

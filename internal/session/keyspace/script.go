@@ -2,7 +2,7 @@ package keyspace
 
 import (
 	"bytes"
-	"crypto/sha1" //nolint:gosec // the protocol names scripts by it
+	"crypto/sha1" //nolint:gosec // the protocol identifies scripts by SHA-1
 	"encoding/hex"
 	"errors"
 	"math"
@@ -13,8 +13,9 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// Scripts run on each node as part of the command that names them. What they can reach is the key space and their
-// arguments; they have no clock, no random numbers and a number of instructions that is counted, so they do the same on all.
+// Scripts run on every replica as part of their command, so they must be deterministic. They can
+// access only the keyspace and their arguments, have no clock or random numbers, and have a step
+// limit.
 
 var scriptCommands = []Command{
 	{Name: "EVAL", Arity: -3, Write: true, script: true, run: func(c *Call) { c.eval(string(c.Args[1]), true) }},
@@ -28,16 +29,16 @@ var scriptCommands = []Command{
 const (
 	maxSteps   = 5_000_000
 	maxScripts = 500
-	maxScript  = 1 << 20  // bytes of one
-	maxKept    = 16 << 20 // of all that are remembered
+	maxScript  = 1 << 20  // bytes per script
+	maxCached  = 16 << 20 // bytes of all cached scripts
 	maxReply   = 64 << 20 // bytes
-	perElement = 16       // bytes that each of a list counts for
+	perElement = 16       // bytes charged per array element of a reply
 )
 
-// scripts are those that EVALSHA may name, by the hash in hexadecimal digits.
+// scripts is the script cache for EVALSHA, keyed by hex SHA-1.
 type scripts struct {
 	text     map[string]string
-	programs map[string]*lua.Program // of some of them
+	programs map[string]*lua.Program // the scripts compiled so far
 }
 
 func scriptHash(text string) string {
@@ -45,7 +46,8 @@ func scriptHash(text string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// keep remembers a script. When there are too many, or they are too long in all, all are forgotten: clients load theirs again.
+// keep caches a script. If the cache is over its count or size limit, it is cleared, and clients
+// reload their scripts.
 func (s *scripts) keep(text string) string {
 	hash := scriptHash(text)
 	if s.text[hash] != "" {
@@ -55,7 +57,7 @@ func (s *scripts) keep(text string) string {
 	for _, other := range s.text {
 		size += len(other)
 	}
-	if s.text == nil || len(s.text) >= maxScripts || size > maxKept {
+	if s.text == nil || len(s.text) >= maxScripts || size > maxCached {
 		*s = scripts{text: map[string]string{}, programs: map[string]*lua.Program{}}
 	}
 	s.text[hash] = text
@@ -174,7 +176,7 @@ func scriptError(err error, hash string) string {
 	return "ERR " + err.Error() + " script: " + hash
 }
 
-// redis is what scripts reach the key space by.
+// redis returns the table that scripts use to access the keyspace.
 func (c *Call) redis() *lua.Table {
 	t := lua.NewTable()
 	t.Set("call", lua.NewFunction("call", func(l *lua.Call) []lua.Value { return c.luaCall(l, true) }))
@@ -227,7 +229,7 @@ func (c *Call) luaCall(l *lua.Call, raise bool) []lua.Value {
 	return []lua.Value{v}
 }
 
-// formatArgument writes a number with all that it has, where tostring rounds.
+// formatArgument formats a number at full precision, unlike tostring.
 func formatArgument(n float64) []byte {
 	if n == math.Trunc(n) && math.Abs(n) < 1e17 {
 		return strconv.AppendInt(nil, int64(n), 10)
@@ -246,13 +248,13 @@ func (c *Call) subcall(sub *Call) {
 	case cmd.script:
 		sub.fail("ERR This Redis command is not allowed from script")
 	default:
-		sub.goesOn = c.wrote
+		sub.ignoreLimits = c.wrote
 		c.s.dispatch(sub)
 		c.wrote = c.wrote || cmd.Write && !sub.refused
 	}
 }
 
-// luaValue turns a reply into what scripts see of it, and returns the rest of in.
+// luaValue converts a RESP reply to a Lua value, and returns the rest of in.
 func luaValue(in []byte) (lua.Value, []byte) {
 	line, rest, _ := bytes.Cut(in, []byte("\r\n"))
 	if len(line) == 0 {
@@ -283,7 +285,8 @@ func luaValue(in []byte) (lua.Value, []byte) {
 	return lua.NewTable(list...), rest
 }
 
-// luaReply answers with what a script returned. That may be far longer than what the script made: a table can hold itself.
+// luaReply replies with a script's return value. The reply is size-limited, because a table can
+// contain itself and so expand to far more than the script allocated.
 func (c *Call) luaReply(v lua.Value) {
 	before, r := len(c.Out), scriptReply{c, maxReply}
 	if r.value(v, 0); r.left < 0 {
@@ -292,10 +295,10 @@ func (c *Call) luaReply(v lua.Value) {
 	}
 }
 
-// scriptReply is a reply as it is written.
+// scriptReply writes a size-limited reply.
 type scriptReply struct {
 	*Call
-	left int // bytes that it may still have; below 0: it is too long
+	left int // remaining bytes; negative if the limit is exceeded
 }
 
 func (r *scriptReply) takes(n int) bool {

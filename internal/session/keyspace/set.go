@@ -105,7 +105,8 @@ func (c *Call) smismember() {
 	}
 }
 
-// spop takes members as the space's history has it: at random to those who ask, alike on all nodes.
+// spop removes pseudo-random members. The choice derives from the keyspace's seed and version, so
+// it is the same on all replicas.
 func (c *Call) spop() {
 	count := int64(1)
 	if len(c.Args) > 3 {
@@ -144,7 +145,7 @@ func (c *Call) spop() {
 	}
 }
 
-// What a member must be to be in a combination of sets.
+// Membership predicates for SINTER, SUNION and SDIFF.
 func inAll(in, of int, _ bool) bool      { return in == of }
 func inAny(in, _ int, _ bool) bool       { return in > 0 }
 func inFirst(in, _ int, first bool) bool { return first && in == 1 }

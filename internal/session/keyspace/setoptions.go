@@ -13,7 +13,7 @@ type options struct {
 	expiry            int64 // ms since 1970; 0: none
 }
 
-// expiryOption parses an option that says when; the argument after it is a number.
+// expiryOption parses EX, PX, EXAT or PXAT at argument i, and the number after it.
 func (c *Call) expiryOption(i int) (at int64, taken, ok bool) {
 	var unit int64
 	var absolute bool
@@ -47,7 +47,7 @@ func (c *Call) expiryOption(i int) (at int64, taken, ok bool) {
 
 func (c *Call) name() string { return strings.ToLower(c.cmd.Name) }
 
-// deadline returns when n units from now, or since 1970, is. It fails where that does not fit.
+// deadline converts n units, relative to now or absolute, to Unix ms. It reports false on overflow.
 func (c *Call) deadline(n, unit int64, absolute bool) (int64, bool) {
 	if n > math.MaxInt64/unit || n < math.MinInt64/unit {
 		return 0, false

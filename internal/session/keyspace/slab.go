@@ -5,56 +5,57 @@ import (
 	"sync"
 )
 
-// ref is the address of a slot of a slab, in units of 16 bytes: the number of its chunk and the place in it. 0 is none.
+// ref is the address of a slab slot: a chunk number and an offset in 16-byte units. 0 is nil.
 type ref uint32
 
 const (
 	unit      = 16
 	perChunk  = 1 << 16          // units
-	chunkSize = perChunk * unit  // what a chunk holds at most, but for one that is a single slot
-	largest   = chunkSize / 4    // of the slots that share a chunk
-	smallest  = 32               // of all slots
+	chunkSize = perChunk * unit  // maximum, except for a chunk that is a single slot
+	largest   = chunkSize / 4    // largest slot that shares a chunk
+	smallest  = 32               // smallest slot
 	single    = ^uint8(0)        // the class of slots with a chunk of their own
 	classes   = 4 + 8*(18-6) + 1 // up to largest
-	first     = 64 << 10         // bytes of a class' first chunk; each next one is twice as large
+	first     = 64 << 10         // size of a class's first chunk; later ones double
 )
 
-// slab is memory for records. It consists of few large pieces without pointers, so that a million records are nothing to
-// the garbage collector, and hands out slots in classes of size an eighth of a power of two apart.
+// slab allocates memory for records. It uses a few large pointer-free chunks, so millions of
+// records cost the garbage collector nothing. Size classes are an eighth of a power of two apart.
 type slab struct {
-	chunks [][]byte // chunk 0 is never used
-	idle   []uint16 // numbers of chunks that were given back
-	class  [classes]class
-	used   int64 // bytes of the slots that are handed out
-	held   int64 // bytes of all chunks
-	ahead  *ahead
+	chunks     [][]byte // chunk 0 is never used
+	idle       []uint16 // numbers of freed chunks
+	class      [classes]class
+	used       int64 // bytes of allocated slots
+	held       int64 // bytes of all chunks
+	prefaulter *prefaulter
 }
 
-// ahead makes chunks ready while others are filled: to touch new memory is most of the work of filling it.
-type ahead struct {
+// prefaulter touches new chunks in the background, because page faults are most of the cost of
+// filling them.
+type prefaulter struct {
 	begin sync.Once
 	ready chan []byte
 	end   chan struct{}
 }
 
 const (
-	mostAhead = 2    // chunks
-	page      = 4096 // or larger
+	maxPrefaulted = 2    // chunks
+	page          = 4096 // or larger
 )
 
-// Hurry has new memory made ready by another goroutine until stop is called, for whoever fills s as fast as can be. The lock is
-// needed.
+// Prefault prepares new memory on another goroutine until stop is called, to speed up bulk loads.
+// The caller must hold the lock.
 func (s *Space) Hurry() (stop func()) {
-	a := &ahead{ready: make(chan []byte, mostAhead), end: make(chan struct{})}
-	s.slab.ahead = a
+	a := &prefaulter{ready: make(chan []byte, maxPrefaulted), end: make(chan struct{})}
+	s.slab.prefaulter = a
 	return func() {
-		s.slab.ahead = nil
+		s.slab.prefaulter = nil
 		close(a.end)
 	}
 }
 
-// take returns a chunk of full size: one that is ready, or else a new one.
-func (a *ahead) take() []byte {
+// take returns a full-size chunk, prefaulted if one is ready.
+func (a *prefaulter) take() []byte {
 	a.begin.Do(func() { go a.run() })
 	select {
 	case chunk := <-a.ready:
@@ -64,7 +65,7 @@ func (a *ahead) take() []byte {
 	}
 }
 
-func (a *ahead) run() {
+func (a *prefaulter) run() {
 	for {
 		chunk := make([]byte, chunkSize)
 		for i := 0; i < len(chunk); i += page {
@@ -79,10 +80,10 @@ func (a *ahead) run() {
 }
 
 type class struct {
-	free  ref // the first of those given back; each holds the next
-	bump  ref // the next that was never handed out
-	end   ref // where the chunk of bump ends
-	grown int // chunks it has had
+	free  ref // head of the free list
+	bump  ref // next never-used slot
+	end   ref // end of bump's chunk
+	grown int // chunks allocated so far
 }
 
 // classOf returns the class for n bytes and the size of its slots.
@@ -100,7 +101,8 @@ func classOf(n int) (uint8, int) {
 	return uint8(2 + (log-6)*8 + eighth), 1<<log + eighth*step
 }
 
-// alloc returns a slot for n bytes, its class, and false when addresses have run out.
+// alloc returns a slot for n bytes and its class. It reports false if the address space is
+// exhausted.
 func (s *slab) alloc(n int) (ref, uint8, bool) {
 	k, size := classOf(n)
 	if k == single {
@@ -148,8 +150,8 @@ func (s *slab) chunk(size int) (ref, bool) {
 		return 0, false
 	}
 	var chunk []byte
-	if s.ahead != nil && size > chunkSize/2 && size <= chunkSize {
-		chunk = s.ahead.take()[:size:size]
+	if s.prefaulter != nil && size > chunkSize/2 && size <= chunkSize {
+		chunk = s.prefaulter.take()[:size:size]
 	} else {
 		chunk = make([]byte, size)
 	}
@@ -157,7 +159,7 @@ func (s *slab) chunk(size int) (ref, bool) {
 	return ref(len(s.chunks)-1) * perChunk, true
 }
 
-// release gives back a slot of class k.
+// release frees a slot of class k.
 func (s *slab) release(at ref, k uint8) {
 	if k == single {
 		size := int64(len(s.chunks[at/perChunk]))
@@ -172,7 +174,7 @@ func (s *slab) release(at ref, k uint8) {
 	s.used -= int64(sizeOf(k))
 }
 
-// sizeOf is how large the slots of class k are.
+// sizeOf returns the slot size of class k.
 func sizeOf(k uint8) int {
 	if k <= 2 {
 		return (int(k) + 2) * unit

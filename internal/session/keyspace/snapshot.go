@@ -9,34 +9,35 @@ import (
 	"slices"
 )
 
-// Snapshot writes a space as it was when the snapshot began, while the space goes on: a part after another, and a record
-// that is about to change first of all. So nothing waits for longer than a part takes, or one value that is larger.
+// Snapshot writes a point-in-time copy of a keyspace while commands continue. It is written in
+// parts, and a record that is about to change is copied first. Commands therefore wait at most for
+// one part or one large value.
 //
-//	SnapshotMagic, then frames: length u32, then the head or records, until one of no length; then a frame with what versions
-//	that know nothing of it do without
+// The format is SnapshotMagic followed by frames, each with a u32 length: the head, the records, an
+// empty frame, and a tail that older versions ignore.
 type Snapshot struct {
 	space   *Space
 	head    []byte
 	tail    []byte
-	kept    marks    // what is written, or newer than the snapshot
-	early   [][]byte // records that changed before their turn, in frames
+	kept    marks    // records already written, or newer than the snapshot
+	early   [][]byte // frames of records copied before they changed
 	db      int
 	cursor  uint64 // of walk
 	aborted bool
 }
 
-// ErrAborted says that the space was emptied or replaced while its snapshot was taken: begin another.
+// ErrAborted means that the keyspace was flushed or replaced during a snapshot. Start a new one.
 var ErrAborted = errors.New("snapshot was overtaken by a flush")
 
 // SnapshotMagic begins every snapshot and names its version.
 const SnapshotMagic = "holdfast sessions 2\n"
 
 const (
-	partSize  = 64 << 10 // bytes of a frame, about
+	partSize  = 64 << 10 // approximate frame size
 	frameHead = 4
 )
 
-// marks has a bit for each place of a slab, by chunk.
+// marks is a bitmap of slab slots, by chunk.
 type marks []*[perChunk / 64]uint64
 
 // set reports whether the bit was clear.
@@ -55,7 +56,7 @@ func (m *marks) set(at ref) bool {
 	return before != bits[i/64]
 }
 
-// Snapshot begins a snapshot. There can be one at a time. The lock is needed.
+// Snapshot starts a snapshot. Only one can be in progress. The caller must hold the lock.
 func (s *Space) Snapshot() (*Snapshot, error) {
 	if s.snap != nil {
 		return nil, errors.New("a snapshot is being taken already")
@@ -89,13 +90,13 @@ func (s *Space) saveHead() []byte {
 	return out
 }
 
-// tailLayout begins what comes after the records; there has been no other since it has the limits.
+// tailLayout is the version of the tail frame, unchanged since the limits were added to it.
 const tailLayout = 2
 
 func (s *Space) saveTail() []byte {
 	var b saver
 	b.uint(tailLayout)
-	if s.stated {
+	if s.limitsSet {
 		for _, n := range []uint64{uint64(s.limits.Keys), uint64(s.limits.Bytes), uint64(s.limits.Key), uint64(s.limits.Value)} {
 			b.uint(n)
 		}
@@ -105,7 +106,7 @@ func (s *Space) saveTail() []byte {
 
 func (n *Snapshot) abort() { n.aborted, n.early = true, nil }
 
-// before writes the record at at, which is about to change, unless that is done.
+// before copies the record at at, which is about to change, unless it was already written.
 func (n *Snapshot) before(d *db, at ref) {
 	if n.aborted || !n.kept.set(at) {
 		return
@@ -118,8 +119,8 @@ func (n *Snapshot) before(d *db, at ref) {
 	n.early[last] = n.space.saveRecord(n.early[last], d, n.space.slab.at(at))
 }
 
-// Next appends the next part to out. It takes the lock itself, for about as long as copying a part needs. After the last
-// part it returns io.EOF, and the snapshot is over.
+// Next appends the next part to out. It holds the lock while it copies the part. It returns io.EOF
+// with the last part, which ends the snapshot.
 func (n *Snapshot) Next(out []byte) ([]byte, error) {
 	s := n.space
 	s.Lock()
@@ -148,7 +149,7 @@ func (n *Snapshot) Next(out []byte) ([]byte, error) {
 		return framed(out, from+frameHead), io.EOF
 	}
 	if out = n.walk(out); len(out) == from+frameHead {
-		return out[:from], nil // all that it met was written early
+		return out[:from], nil // all of these records were already written
 	}
 	return framed(out, from), nil
 }
@@ -177,7 +178,7 @@ func (n *Snapshot) walk(out []byte) []byte {
 	return out
 }
 
-// Abandon ends a snapshot that is not wanted any more.
+// Abandon cancels a snapshot.
 func (n *Snapshot) Abandon() {
 	n.space.Lock()
 	defer n.space.Unlock()
@@ -200,13 +201,14 @@ func (s *Space) saveRecord(out []byte, d *db, r record) []byte {
 	return append(out, body...)
 }
 
-// Load reads a snapshot into s, whatever s held before, and from from to the snapshot's end. On an error s must not be used.
+// Load replaces the contents of s with a snapshot, reading from up to the snapshot's end. After an
+// error s must not be used.
 func (s *Space) Load(from io.Reader) error {
 	if s.snap != nil {
 		s.snap.abort()
 	}
-	s.dbs, s.slab, s.heap, s.keys, s.snap, s.origins = [Databases]*db{}, slab{ahead: s.slab.ahead}, objects{}, 0, nil, nil
-	s.stated = false
+	s.dbs, s.slab, s.heap, s.keys, s.snap, s.origins = [Databases]*db{}, slab{prefaulter: s.slab.prefaulter}, objects{}, 0, nil, nil
+	s.limitsSet = false
 	if err := s.load(from); err != nil {
 		return fmt.Errorf("load snapshot: %w", err)
 	}
@@ -243,13 +245,13 @@ func noEOF(err error) error {
 	return err
 }
 
-// readFrame appends what the next frame holds to buf. io.EOF: there is none.
+// readFrame appends the next frame's payload to buf. It returns io.EOF if there is none.
 func readFrame(in io.Reader, buf []byte) ([]byte, error) {
 	var head [frameHead]byte
 	if _, err := io.ReadFull(in, head[:]); err != nil {
 		return buf, err
 	}
-	const step = 1 << 20 // what is not there need not be made room for
+	const step = 1 << 20 // grow as data arrives, in case the length is wrong
 	for n := int(le32(head[:])); n > 0; {
 		part, at := min(n, step), len(buf)
 		buf = slices.Grow(buf, part)[:at+part]
@@ -307,7 +309,7 @@ func (s *Space) loadTail(from io.Reader) error {
 	l := &loader{in: tail}
 	if l.uint(); len(l.in) > 0 {
 		limits := Limits{int64(l.uint()), int64(l.uint()), int(l.uint()), int(l.uint())}
-		s.limits, s.stated = limits.WithDefaults(), true
+		s.limits, s.limitsSet = limits.WithDefaults(), true
 	}
 	if l.bad {
 		return errDamaged
@@ -345,14 +347,14 @@ func (s *Space) loadRecord(l *loader) error {
 	return nil
 }
 
-// Begin is Snapshot for those who do not hold the lock.
+// Begin is like Snapshot but takes the lock itself.
 func (s *Space) Begin() (*Snapshot, error) {
 	s.Lock()
 	defer s.Unlock()
 	return s.Snapshot()
 }
 
-// Save writes what is left of the snapshot to w, which ends it, also when w fails.
+// Save writes the rest of the snapshot to w. It ends the snapshot even if w fails.
 func (n *Snapshot) Save(w io.Writer) error {
 	defer n.Abandon()
 	var part []byte

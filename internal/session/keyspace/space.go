@@ -1,6 +1,7 @@
-// Package keyspace is the session store's state machine: the key space of one service, with Redis' commands on it. What
-// a command does depends on nothing but the state, the command and the leader's time, so that every node that applies the
-// same commands in the same order has the same state. It knows neither clocks nor networks nor disks.
+// Package keyspace is the session store's state machine: one service's keyspace and the Redis
+// commands on it. A command's effect depends only on the state, the command and the leader's time,
+// so replicas that apply the same commands in order have the same state. The package uses no clock,
+// network or disk.
 //
 // May import only session/{resp,lua}, the standard library and data structures.
 package keyspace
@@ -12,11 +13,12 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
-// Databases of a key space, as SELECT numbers them.
+// Databases is the number of databases that SELECT can choose from.
 const Databases = 16
 
-// Limits of a key space. A zero field means no limit, but for the sizes, which have defaults. A command that they refuse is refused
-// wherever it is applied, so they are changed by a command too: see SayLimits.
+// Limits bounds a keyspace. Zero means unlimited for Keys and Bytes, and the default for Key and
+// Value. All replicas must refuse the same commands, so limits are changed by a command too; see
+// LimitsCommand.
 type Limits struct {
 	Keys  int64 // in all databases
 	Bytes int64 // of keys and values
@@ -24,31 +26,34 @@ type Limits struct {
 	Value int   // bytes of a string; 64 MiB
 }
 
-// Hooks tell of what a key space did. They are called with the space locked and must not call it; any may be nil.
+// Hooks are callbacks for keyspace activity. They run with the Space locked and must not call it.
+// Any may be nil.
 type Hooks struct {
-	// Publish delivers a message to this node's subscribers and returns how many those are; sharded as SPUBLISH means it.
+	// Publish delivers a message to this node's subscribers and returns their number. sharded is
+	// set for SPUBLISH.
 	Publish func(channel, message []byte, sharded bool) int
-	Ready   func(db int, key []byte)           // a list or stream grew: who waits for it may try again
-	Full    func(keys, bytes int64, full bool) // more than nine tenths of a limit are in use, or (full) a write was refused
+	Ready   func(db int, key []byte)           // a list or stream grew; blocked clients may retry
+	Full    func(keys, bytes int64, full bool) // over 90% of a limit is used, or (full) a write was refused
 }
 
-// Space is the key space of one service. Its methods whose doc does not say otherwise need the lock held.
+// Space is the keyspace of one service. Callers must hold its lock unless a method's doc says
+// otherwise.
 type Space struct {
 	sync.Mutex
-	hooks  Hooks
-	limits Limits
-	stated bool // the limits are a command's
-	seed   uint64
-	dbs    [Databases]*db
-	slab   slab
-	heap   objects
-	keys   int64
-	reads  int64 // commands so far
-	writes int64
-	clock  int64  // leader time of the last change, ms since 1970
-	change uint32 // version of the last change
-	events events // which keyspace events are published
-	warned bool
+	hooks     Hooks
+	limits    Limits
+	limitsSet bool // the limits were set by a command
+	seed      uint64
+	dbs       [Databases]*db
+	slab      slab
+	heap      objects
+	keys      int64
+	reads     int64 // commands so far
+	writes    int64
+	clock     int64  // leader time of the last change, ms since 1970
+	change    uint32 // version of the last change
+	events    events // which keyspace events are published
+	warned    bool
 
 	snap    *Snapshot
 	origins origins
@@ -61,15 +66,15 @@ const (
 	shardBits = 10
 )
 
-// db is one database. Its records are spread over shards by the first bits of their hash: each grows by itself, is
-// written into a snapshot by itself, and knows when its next record expires.
+// db is one database. Records are sharded by the top bits of their hash. Each shard grows and is
+// snapshotted independently, and tracks its next expiry.
 type db struct {
 	number int
 	keys   int
 	shards [shards]table
 }
 
-// New returns an empty key space. The seed of its hashes must be the same on all nodes.
+// New returns an empty keyspace. The hash seed must be the same on all replicas.
 func New(seed uint64, limits Limits, hooks Hooks) *Space {
 	return &Space{seed: seed, hooks: hooks, limits: limits.WithDefaults()}
 }
@@ -85,10 +90,11 @@ func (l Limits) WithDefaults() Limits {
 	return l
 }
 
-// Limits returns the limits that count now, and whether a command has said them: until then they are those that New was given.
-func (s *Space) Limits() (l Limits, stated bool) { return s.limits, s.stated }
+// Limits returns the current limits, and whether a command has set them. Until then they are those
+// passed to New.
+func (s *Space) Limits() (l Limits, stated bool) { return s.limits, s.limitsSet }
 
-// SayLimits returns the arguments of the command that changes the limits. What is there already stays.
+// LimitsCommand returns the command that changes the limits. Existing data is kept.
 func SayLimits(l Limits) [][]byte {
 	args := [][]byte{[]byte("HOLDFAST.LIMITS")}
 	for _, n := range []int64{l.Keys, l.Bytes, int64(l.Key), int64(l.Value)} {
@@ -105,18 +111,18 @@ func (c *Call) setLimits() {
 			return
 		}
 	}
-	c.s.limits, c.s.stated = Limits{n[0], n[1], int(n[2]), int(n[3])}.WithDefaults(), true
+	c.s.limits, c.s.limitsSet = Limits{n[0], n[1], int(n[2]), int(n[3])}.WithDefaults(), true
 	c.ok()
 }
 
-// Usage is what a Space holds.
+// Usage holds a Space's size and command counts.
 type Usage struct {
 	Keys  int64
 	Bytes int64 // of keys and values as they are stored
 	Held  int64 // bytes of memory reserved for them
 
-	Reads  int64 // commands so far that changed nothing
-	Writes int64 // and those that may have
+	Reads  int64 // read commands so far
+	Writes int64 // write commands so far
 }
 
 // Usage returns what s holds.
@@ -129,7 +135,7 @@ func (s *Space) Usage() Usage {
 // Clock is the leader time of the last change.
 func (s *Space) Clock() int64 { return s.clock }
 
-// db returns database number, made if it must be written to, or nil.
+// db returns a database. A missing one is created if write is set, and is nil otherwise.
 func (s *Space) db(number int, write bool) *db {
 	if s.dbs[number] == nil && write {
 		d := &db{number: number}
@@ -147,7 +153,7 @@ type place struct {
 	shard int
 	hash  uint32
 	i     uint32
-	rec   record // nil: it is not there
+	rec   record // nil if the key does not exist
 }
 
 func (s *Space) find(d *db, key []byte) place {
@@ -176,7 +182,8 @@ func (s *Space) find(d *db, key []byte) place {
 	return p
 }
 
-// edit is find for a change: a snapshot that has yet to write the record does so first, and what is expired is gone.
+// edit is find for a modification. It lets a running snapshot copy the record first, and deletes
+// the record if it has expired.
 func (s *Space) edit(d *db, key []byte, now int64) place {
 	p := s.find(d, key)
 	if s.snap != nil && p.rec != nil {
@@ -194,8 +201,9 @@ func expired(r record, now int64) bool {
 	return at != 0 && at <= now
 }
 
-// write makes the record of key hold a value of n bytes of kind k, or the object n, and returns it; expiry stays as it is.
-// The value's bytes are for the caller to fill in. nil: there is no memory left that could be addressed.
+// write sizes key's record for a string of n bytes, or points it at object n, and returns it. The
+// expiry is kept. The caller copies in the string. write returns nil if the address space is
+// exhausted.
 func (s *Space) write(d *db, p *place, key []byte, k kind, n int) record {
 	size := recordHead + len(key)
 	if k == stringKind {
@@ -248,7 +256,7 @@ func (s *Space) touch(r record) {
 	put32(r[8:], s.change)
 }
 
-// drop lets go of the object that r holds.
+// drop frees the object that r holds, if r's kind is changing.
 func (s *Space) drop(r record, changesKind bool) {
 	if changesKind && r.kind() > stringKind {
 		s.heap.remove(r.size())
@@ -262,7 +270,7 @@ func (s *Space) setExpiry(p place, ms int64) {
 	}
 }
 
-// remove deletes the record at p, which is there.
+// remove deletes the existing record at p.
 func (s *Space) remove(d *db, p place) {
 	s.drop(p.rec, true)
 	at, class := p.t.slots[p.i].ref, p.rec.class()
@@ -278,7 +286,7 @@ func (s *Space) expire(d *db, p place) {
 	s.remove(d, p)
 }
 
-// flush empties database number. Where it is the only one that holds anything it takes no time.
+// flush empties a database. It takes constant time if no other database has keys.
 func (s *Space) flush(number int) {
 	d := s.dbs[number]
 	if d == nil {
@@ -306,7 +314,8 @@ func (s *Space) flush(number int) {
 	}
 }
 
-// Execute runs one command and appends its reply to c.Out. The leader's time never goes back: what a write has found expired stays it.
+// Execute runs one command and appends its reply to c.Out. Time never goes backwards, so a key that
+// a write found expired stays expired.
 func (s *Space) Execute(cmd *Command, c *Call) {
 	c.s, c.cmd = s, cmd
 	c.Now = max(s.clock, c.Now)
@@ -315,7 +324,7 @@ func (s *Space) Execute(cmd *Command, c *Call) {
 	} else {
 		s.writes++
 		s.clock = c.Now
-		if c.refused = cmd.grows && !c.goesOn && !s.room(c); c.refused {
+		if c.refused = cmd.grows && !c.ignoreLimits && !s.room(c); c.refused {
 			c.Out = resp.AppendError(c.Out, "OOM command not allowed when used memory > 'maxmemory'.")
 			return
 		}
@@ -324,7 +333,8 @@ func (s *Space) Execute(cmd *Command, c *Call) {
 	cmd.run(c)
 }
 
-// room reports whether the limits let a command grow the space, and warns well before they do not.
+// room reports whether the limits allow a command to grow the keyspace. It calls Hooks.Full when a
+// limit is near.
 func (s *Space) room(c *Call) bool {
 	l := &s.limits
 	if l.Keys == 0 && l.Bytes == 0 {
@@ -342,7 +352,7 @@ func (s *Space) room(c *Call) bool {
 	return !full
 }
 
-// adds reports whether a key that the command names is not there.
+// adds reports whether the command names a key that does not exist.
 func (c *Call) adds() bool {
 	adds, d := false, c.s.db(c.DB, false)
 	c.cmd.Keys(c.Args, func(key []byte) {
@@ -352,7 +362,7 @@ func (c *Call) adds() bool {
 	return adds
 }
 
-// Size returns how many keys a database has, and how many of them expire. It looks at all of them.
+// Size returns the number of keys in a database, and how many have an expiry. It scans all keys.
 func (s *Space) Size(number int) (keys, expiring int) {
 	d := s.dbs[number]
 	if d == nil {

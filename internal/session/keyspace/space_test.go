@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// do executes a command at a time and returns the reply.
+// do executes a command at the given time and returns the reply.
 func do(s *Space, now int64, line string) string {
 	c := &Call{Now: now, Proto: 2}
 	for _, a := range strings.Fields(line) {
@@ -22,7 +22,7 @@ func do(s *Space, now int64, line string) string {
 	return strings.ReplaceAll(strings.TrimSpace(string(c.Out)), "\r\n", " ")
 }
 
-func TestExpiryIsByTheTimeThatCommandsBring(t *testing.T) {
+func TestExpiryUsesCommandTime(t *testing.T) {
 	var published []string
 	s := New(1, Limits{}, Hooks{Publish: func(channel, message []byte, _ bool) int {
 		published = append(published, string(channel)+" "+string(message))
@@ -57,7 +57,7 @@ func TestExpiryIsByTheTimeThatCommandsBring(t *testing.T) {
 	}
 }
 
-func TestSweepRemovesWhatExpired(t *testing.T) {
+func TestSweepRemovesExpiredKeys(t *testing.T) {
 	s := New(2, Limits{}, Hooks{})
 	for i := range 5000 {
 		do(s, 1, fmt.Sprintf("SET key%d v PX %d", i, 100+i%7*100))
@@ -84,8 +84,8 @@ func TestSweepRemovesWhatExpired(t *testing.T) {
 	}
 }
 
-// A key that is there all the time is returned, though others come and go and tables grow under the cursor.
-func TestScanReturnsWhatStays(t *testing.T) {
+// SCAN returns every key that exists throughout, while other keys change and tables grow.
+func TestScanReturnsStableKeys(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	s := New(3, Limits{}, Hooks{})
 	for i := range 3000 {
@@ -119,7 +119,7 @@ func TestScanReturnsWhatStays(t *testing.T) {
 	}
 }
 
-// fingerprint is all that a space holds.
+// fingerprint summarizes a keyspace's entire contents.
 func fingerprint(t *testing.T, s *Space) []byte {
 	t.Helper()
 	out, err := snapshot(s, func() {})
@@ -161,8 +161,8 @@ func fillSpace(s *Space, n int) {
 	}
 }
 
-// A snapshot is the state at its begin, whatever happens while it is taken; loaded, it is that state.
-func TestSnapshotIsOfItsBegin(t *testing.T) {
+// A snapshot holds the state at its start, despite concurrent changes.
+func TestSnapshotIsPointInTime(t *testing.T) {
 	s := New(4, Limits{}, Hooks{})
 	fillSpace(s, 600)
 	want := New(0, Limits{}, Hooks{})
@@ -210,7 +210,7 @@ func TestSnapshotIsOfItsBegin(t *testing.T) {
 	}
 }
 
-func TestFlushEndsASnapshot(t *testing.T) {
+func TestFlushAbortsSnapshot(t *testing.T) {
 	s := New(4, Limits{}, Hooks{})
 	fillSpace(s, 10)
 	if _, err := snapshot(s, func() { do(s, 1, "FLUSHALL") }); !errors.Is(err, ErrAborted) {
@@ -224,7 +224,7 @@ func TestFlushEndsASnapshot(t *testing.T) {
 	}
 }
 
-// A damaged snapshot is refused, and takes no more memory than it has.
+// A damaged snapshot is refused, without allocating more than its size.
 func FuzzLoad(f *testing.F) {
 	s := New(4, Limits{}, Hooks{})
 	fillSpace(s, 3)
@@ -330,8 +330,9 @@ func TestAFullSpaceRefusesAndNeverEvicts(t *testing.T) {
 	}
 }
 
-// Limits are of the state: all replicas refuse the same commands, whichever limits they were begun with.
-func TestLimitsAreOfTheState(t *testing.T) {
+// Limits are replicated state: all replicas refuse the same commands, whatever their initial
+// limits.
+func TestLimitsAreReplicated(t *testing.T) {
 	said := New(6, Limits{}, Hooks{})
 	batch := AppendCommand(AppendBatch(nil, 1, 1), 0, 2, SayLimits(Limits{Keys: 3}))
 	if _, err := said.Apply(batch, nil); err != nil {
@@ -353,7 +354,7 @@ func TestLimitsAreOfTheState(t *testing.T) {
 	}
 }
 
-// What is taken from a set does not depend on whether the replica has had it all the time or from a snapshot.
+// SPOP gives the same result on a replica that loaded the set from a snapshot.
 func TestSnapshotsKeepTheOrder(t *testing.T) {
 	s := New(1, Limits{}, Hooks{})
 	for i := range 30 {
@@ -377,8 +378,9 @@ func TestSnapshotsKeepTheOrder(t *testing.T) {
 	}
 }
 
-// A space that has all the keys that it may takes changes of those, and has scripts go on that have changed something.
-func TestAFullSpaceTakesChanges(t *testing.T) {
+// A keyspace at its key limit accepts changes to existing keys, and lets scripts that have already
+// written continue.
+func TestFullKeyspaceAcceptsUpdates(t *testing.T) {
 	s := New(6, Limits{Keys: 2}, Hooks{})
 	const full = "-OOM command not allowed when used memory > 'maxmemory'."
 	for _, step := range []struct{ line, want string }{
@@ -398,7 +400,7 @@ func TestAFullSpaceTakesChanges(t *testing.T) {
 	}
 }
 
-// The slab's classes hold what they say, with little waste, and what is given back is used again.
+// Size classes fit their requests with little waste, and freed slots are reused.
 func TestSlab(t *testing.T) {
 	for n := 1; n <= largest; n += 1 + n/64 {
 		k, size := classOf(n)
@@ -431,7 +433,7 @@ func TestSlab(t *testing.T) {
 	}
 }
 
-// What a script returns may be longer than all memory, though what it made is small.
+// A small script value can expand to a reply larger than memory.
 func TestRepliesOfScriptsAreBounded(t *testing.T) {
 	const tooLong = "-ERR the script's reply is too long\r\n"
 	s := New(1, Limits{}, Hooks{})

@@ -38,7 +38,7 @@ func (a id) append(out []byte) []byte {
 	return strconv.AppendUint(append(strconv.AppendUint(out, a.ms, 10), '-'), a.seq, 10)
 }
 
-// parseID reads an ID; one without a sequence has seq.
+// parseID parses an ID. seq is the default for a missing sequence number.
 func parseID(b []byte, seq uint64) (id, bool) {
 	ms, rest, full := bytes.Cut(b, []byte("-"))
 	a := id{seq: seq}
@@ -88,7 +88,7 @@ func (s *stream) trim(n int) {
 	s.entries = s.entries[n:]
 }
 
-// newID chooses the ID of an entry that arg asks for.
+// newID returns the ID for a new entry, given XADD's ID argument.
 func (c *Call) newID(s *stream, arg []byte) (id, bool) {
 	const small = "ERR The ID specified in XADD is equal or smaller than the target stream top item"
 	ms, seq, _ := bytes.Cut(arg, []byte("-"))
@@ -111,7 +111,7 @@ func (c *Call) newID(s *stream, arg []byte) (id, bool) {
 			c.fail(small)
 			return id{}, false
 		case n == s.last.ms && s.last.seq == math.MaxUint64:
-			c.fail("ERR Elements are too large to be stored") // Redis' words
+			c.fail("ERR Elements are too large to be stored") // same message as Redis
 			return id{}, false
 		case n == s.last.ms && (s.last != id{} || s.len() > 0):
 			return s.last.next(), true
@@ -175,7 +175,7 @@ func (c *Call) xadd() {
 	c.bulk(a.append(nil))
 }
 
-// streamChanged is changed for a stream, which stays when it is empty: it remembers its last ID.
+// streamChanged is like changed, but keeps an empty stream, which must retain its last ID.
 func (c *Call) streamChanged(p place, key []byte, s *stream, before int64, event string) {
 	c.s.heap.bytes += s.weight() - before
 	c.s.touch(p.rec)
@@ -191,7 +191,7 @@ func (c *Call) entry(e *entry) {
 	}
 }
 
-// rangeID parses an end of XRANGE.
+// rangeID parses one bound of XRANGE.
 func (c *Call) rangeID(b []byte, low bool) (id, bool) {
 	seq := uint64(math.MaxUint64)
 	if low {

@@ -75,7 +75,7 @@ func (c *Call) old(r record) {
 	}
 }
 
-// storeString is what SET does once it is sure.
+// storeString performs a SET whose conditions have been checked.
 func (c *Call) storeString(p place, key, value []byte, expiry int64, keep bool) bool {
 	if !c.setString(&p, key, value) {
 		return false
@@ -116,7 +116,7 @@ func (c *Call) setNX() {
 }
 
 func (c *Call) getSet() {
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	if !ok || !c.fits(c.Args[1], len(c.Args[2])) {
 		return
 	}
@@ -125,7 +125,7 @@ func (c *Call) getSet() {
 }
 
 func (c *Call) getDel() {
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	if !ok {
 		return
 	}
@@ -151,7 +151,7 @@ func (c *Call) getEx() {
 		}
 		expiry = at
 	}
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	if !ok {
 		return
 	}
@@ -169,7 +169,7 @@ func (c *Call) getEx() {
 
 func (c *Call) appendString() {
 	key, more := c.Args[1], c.Args[2]
-	p, ok := c.kinded(key, stringKind)
+	p, ok := c.findKind(key, stringKind)
 	if !ok {
 		return
 	}
@@ -185,14 +185,14 @@ func (c *Call) appendString() {
 		c.fail("OOM out of addresses")
 		return
 	}
-	copy(r.str(), old) // still there: nothing has taken the slot that was given back
+	copy(r.str(), old) // old is still intact: its freed slot has not been reused
 	copy(r.str()[len(old):], more)
 	c.s.notify(c.DB, onString, "append", key)
 	c.int(int64(r.size()))
 }
 
 func (c *Call) strlen() {
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	switch {
 	case !ok:
 	case p.rec == nil:
@@ -202,7 +202,8 @@ func (c *Call) strlen() {
 	}
 }
 
-// span turns two indexes, of which negative ones count from the end, into a part of n.
+// span converts inclusive indexes, where negative ones count from the end, to a half-open range
+// within n.
 func span(from, to int64, n int) (int, int) {
 	if from < 0 {
 		from = max(from+int64(n), 0)
@@ -226,14 +227,14 @@ func (c *Call) getRange() {
 	if !ok {
 		return
 	}
-	p, ok := c.kinded(c.Args[1], stringKind)
+	p, ok := c.findKind(c.Args[1], stringKind)
 	switch {
 	case !ok:
 	case p.rec == nil:
 		c.bulk(nil)
 	default:
 		if n := int64(p.rec.size()); to < -n && (from >= 0 || from <= to) {
-			to = -n // of strings, not of lists, the first byte is never before the end
+			to = -n // for strings, unlike lists, the end is clamped to the first byte
 		}
 		i, j := span(from, to, p.rec.size())
 		c.bulk(p.rec.str()[i:j])
@@ -250,7 +251,7 @@ func (c *Call) setRange() {
 		return
 	}
 	key, part := c.Args[1], c.Args[3]
-	p, ok := c.kinded(key, stringKind)
+	p, ok := c.findKind(key, stringKind)
 	if !ok {
 		return
 	}

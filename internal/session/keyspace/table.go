@@ -1,17 +1,17 @@
 package keyspace
 
-// slot of a table: which record, and enough of its key's hash to pass over most others.
+// slot points to a record. It holds enough of the key's hash to skip most key comparisons.
 type slot struct {
 	hash uint32
 	ref  ref
 }
 
-// table finds the records of one shard: open addressing, linear probing. The home of a record grows with its hash and
-// probing never wraps around, so that a walk over the table is a walk in the order of hashes: SCAN needs no other state
-// than a hash.
+// table is one shard's hash table, with open addressing and linear probing. A record's home slot
+// increases with its hash and probing never wraps around. Walking the table therefore follows hash
+// order, so a SCAN cursor is just a hash.
 type table struct {
 	slots []slot
-	homes uint32 // slots that are the home of a hash; some more follow them for what is displaced
+	homes uint32 // number of home slots; overflow slots follow
 	n     int    // records
 	next  int64  // no record expires before it
 }
@@ -29,7 +29,7 @@ func (t *table) boundary(i uint32) uint64 {
 	return (uint64(i)<<32 + uint64(t.homes) - 1) / uint64(t.homes)
 }
 
-// insert adds a record that is not there. It reports whether the table had to grow.
+// insert adds a new record, growing the table if needed.
 func (t *table) insert(hash uint32, at ref) {
 	for t.n >= int(t.homes)*7/8 || !t.place(slot{hash, at}) {
 		t.grow()
@@ -66,7 +66,7 @@ func (t *table) placeAll(slots []slot) bool {
 	return true
 }
 
-// remove empties slot i, and moves back what it had displaced.
+// remove empties slot i and shifts displaced records back.
 func (t *table) remove(i uint32) {
 	t.n--
 	for j := i + 1; int(j) < len(t.slots) && t.slots[j].ref != 0; j++ {

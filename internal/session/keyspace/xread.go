@@ -9,7 +9,7 @@ type Reading struct {
 	Keys  int   // index of the first key among the arguments; as many IDs follow the keys
 }
 
-// ParseRead parses the options of XREAD; the error is empty when they are right.
+// ParseRead parses the options of XREAD. fault is the error reply, or "" if they are valid.
 func ParseRead(args [][]byte) (r Reading, fault string) {
 	r = Reading{Block: -1}
 	for i := 1; i < len(args); i++ {
@@ -45,7 +45,7 @@ func ParseRead(args [][]byte) (r Reading, fault string) {
 	return r, errSyntax
 }
 
-// xread answers what there is; waiting is the server's.
+// xread replies with the available entries. Blocking is handled by the server.
 func (c *Call) xread() {
 	r, fault := ParseRead(c.Args)
 	if fault != "" {
@@ -104,7 +104,7 @@ func (c *Call) xread() {
 	}
 }
 
-// LastID is the ID that $ means for a stream now.
+// LastID returns the ID that $ currently means for a stream.
 func (s *Space) LastID(db int, key []byte, now int64) []byte {
 	p := s.find(s.db(db, false), key)
 	if p.rec == nil || expired(p.rec, now) || p.rec.kind() != streamKind {

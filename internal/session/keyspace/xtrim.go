@@ -13,7 +13,7 @@ type trimming struct {
 	noMake bool
 }
 
-// cut is how many entries of s are to go.
+// cut returns the number of entries to trim from s.
 func (t trimming) cut(s *stream) int {
 	switch {
 	case !t.on:

@@ -17,7 +17,7 @@ var zrangeCommands = []Command{
 	{Name: "ZREMRANGEBYSCORE", Arity: 4, First: 1, Write: true, run: func(c *Call) { c.zremRange(byScore) }},
 }
 
-// order by which a window is bounded.
+// by is the ordering that a range's bounds refer to.
 type by uint8
 
 const (
@@ -26,10 +26,10 @@ const (
 	byLex
 )
 
-// window is a part of a sorted set.
+// window describes a range query on a sorted set.
 type window struct {
 	by             by
-	reverse, fixed bool // fixed: the command's name says by what and in which direction
+	reverse, fixed bool // fixed: the command name determines by and reverse
 	scores         bool
 	offset, count  int64 // of LIMIT; count -1: all
 	limited        bool
@@ -69,10 +69,10 @@ func (c *Call) window(w window) (window, bool) {
 	return w, true
 }
 
-// edge of a window by score.
+// edge is a score bound.
 type edge struct {
 	score float64
-	open  bool // the score itself is outside
+	open  bool // exclusive
 }
 
 func parseEdge(b []byte) (e edge, ok bool) {
@@ -101,7 +101,8 @@ func (z *zset) scoreSpan(lo, hi edge) (int, int) {
 	return from, max(from, to)
 }
 
-// lexSpan returns the ranks of the members from lo to hi, which are as of ZRANGEBYLEX; all scores are the same.
+// lexSpan returns the rank range for the ZRANGEBYLEX bounds lo and hi. It assumes that all scores
+// are equal.
 func (z *zset) lexSpan(lo, hi []byte) (int, int, bool) {
 	score := 0.0
 	if first, ok := z.order.Min(); ok {

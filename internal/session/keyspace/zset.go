@@ -23,7 +23,7 @@ var zsetCommands = []Command{
 	{Name: "ZPOPMAX", Arity: -2, First: 1, Write: true, run: func(c *Call) { c.zpop(true) }},
 }
 
-// zset is a sorted set: its members with their scores, and the same in order.
+// zset is a sorted set: a dict of scores and a B-tree for the order.
 type zset struct {
 	dict[float64]
 	order *btree.BTreeG[scored]
@@ -80,7 +80,7 @@ func (z *zset) del(member []byte) bool {
 	return true
 }
 
-// rank is how many are before s.
+// rank returns the number of members before s.
 func (z *zset) rank(s scored) int {
 	lo, hi := 0, z.order.Len()
 	for lo < hi {
@@ -97,7 +97,8 @@ func (z *zset) rank(s scored) int {
 // addOptions of ZADD.
 type addOptions struct{ nx, xx, gt, lt, ch, incr bool }
 
-// takes applies the options to a member that has the score old, or (there = false) none yet.
+// takes reports whether the options allow setting score. old is the member's current score, if
+// there is set.
 func (o addOptions) takes(there bool, old, score float64) bool {
 	if !there {
 		return !o.xx
@@ -168,7 +169,7 @@ func (c *Call) zincrby() {
 	c.zput(c.Args[1], c.Args[2:], []float64{by}, addOptions{incr: true})
 }
 
-// zput adds pairs, of which every second is the member, with their scores.
+// zput adds members with their scores. pairs alternates score and member arguments.
 func (c *Call) zput(key []byte, pairs [][]byte, scores []float64, o addOptions) {
 	z, p, ok := objectAt[*zset](c, key, zsetKind)
 	if !ok {
@@ -330,7 +331,8 @@ func (c *Call) zpop(highest bool) {
 	c.scoredList(taken, true, len(c.Args) == 3)
 }
 
-// scoredList answers members, with their scores if wanted; RESP3 has each pair in an array of its own.
+// scoredList replies with members and optionally their scores. If nested is set, RESP3 has one
+// array per pair.
 func (c *Call) scoredList(list []scored, scores, nested bool) {
 	switch {
 	case !scores || c.Proto >= 3 && nested:

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// library returns a table of functions, which no script changes: see Table.base.
+// library returns a read-only table of functions. See Table.base.
 func library(all map[string]func(*Call) []Value, order string) *Table {
 	t := &Table{}
 	for name := range strings.FieldsSeq(order) {
@@ -16,12 +16,12 @@ func library(all map[string]func(*Call) []Value, order string) *Table {
 
 var baseLibrary = func() *Table {
 	t := library(map[string]func(*Call) []Value{
-		"assert": assert, "error": raise, "getmetatable": getMeta, "ipairs": ipairs, "next": next, "pairs": pairs, "pcall": protected,
-		"rawequal": func(c *Call) []Value { c.look(c.Arg(0)); return []Value{c.Arg(0) == c.Arg(1)} },
-		"rawget":   func(c *Call) []Value { c.look(c.Arg(1)); return []Value{c.Table(0).Get(c.Arg(1))} },
-		"rawset":   rawSet, "select": choose, "setmetatable": setMeta, "tonumber": toNumber,
+		"assert": assert, "error": raise, "getmetatable": getMeta, "ipairs": ipairs, "next": next, "pairs": pairs, "pcall": pcall,
+		"rawequal": func(c *Call) []Value { c.chargeRead(c.Arg(0)); return []Value{c.Arg(0) == c.Arg(1)} },
+		"rawget":   func(c *Call) []Value { c.chargeRead(c.Arg(1)); return []Value{c.Table(0).Get(c.Arg(1))} },
+		"rawset":   rawSet, "select": luaSelect, "setmetatable": setMeta, "tonumber": toNumber,
 		"tostring": func(c *Call) []Value { return []Value{c.text(c.any(0))} },
-		"type":     kind, "unpack": unpack, "xpcall": protectedBy,
+		"type":     kind, "unpack": unpack, "xpcall": xpcall,
 	}, "assert error getmetatable ipairs next pairs pcall rawequal rawget rawset select setmetatable tonumber tostring type unpack xpcall")
 	t.Set("_VERSION", "Lua 5.1")
 	return t
@@ -83,7 +83,7 @@ var (
 )
 
 func next(c *Call) []Value {
-	c.look(c.Arg(1))
+	c.chargeRead(c.Arg(1))
 	key, value, ok := c.Table(0).next(c.Arg(1))
 	if !ok {
 		c.Fail("invalid key to 'next'")
@@ -97,11 +97,11 @@ func next(c *Call) []Value {
 func pairs(c *Call) []Value  { return []Value{nextFunction, c.Table(0), nil} }
 func ipairs(c *Call) []Value { return []Value{stepFunction, c.Table(0), 0.0} }
 
-// protected is pcall.
-func protected(c *Call) (out []Value) {
+// pcall is pcall.
+func pcall(c *Call) (out []Value) {
 	f := c.any(0)
 	return c.guard(func() []Value { return c.apply(f, c.Args[1:], 0, "a %s value") }, func(v Value) Value {
-		if t, ok := v.(*Table); ok { // Redis' has the text of an error of its own alone
+		if t, ok := v.(*Table); ok { // Redis returns only the text of its own errors
 			if text, ok := t.Get("err").(string); ok {
 				return text
 			}
@@ -110,14 +110,14 @@ func protected(c *Call) (out []Value) {
 	})
 }
 
-// protectedBy is xpcall.
-func protectedBy(c *Call) []Value {
+// xpcall is xpcall.
+func xpcall(c *Call) []Value {
 	return c.guard(func() []Value { return c.apply(c.Arg(0), nil, 0, "a %s value") }, func(v Value) Value {
 		return at(c.apply(c.Arg(1), []Value{v}, 0, "a %s value"), 0)
 	})
 }
 
-// guard returns what f does, or what handle makes of its error.
+// guard returns the results of f, or its error as transformed by handle.
 func (c *Call) guard(f func() []Value, handle func(Value) Value) []Value {
 	var out []Value
 	switch err := c.try(func() { out = f() }).(type) {
@@ -137,7 +137,7 @@ func rawSet(c *Call) []Value {
 	return []Value{t}
 }
 
-func choose(c *Call) []Value {
+func luaSelect(c *Call) []Value {
 	if c.Arg(0) == "#" {
 		return []Value{float64(len(c.Args) - 1)}
 	}
@@ -186,9 +186,9 @@ func toNumber(c *Call) []Value {
 	return []Value{n}
 }
 
-// text is what tostring says.
+// text implements tostring.
 func (r *Run) text(v Value) string {
-	if f := r.event(v, "__tostring"); f != nil {
+	if f := r.metamethod(v, "__tostring"); f != nil {
 		text, ok := stringOf(at(r.apply(f, []Value{v}, 0, "a %s value"), 0))
 		if !ok {
 			r.Raise("'tostring' must return a string to 'print'")
@@ -207,7 +207,7 @@ func (r *Run) text(v Value) string {
 		return r.nameOf("table", &v.id)
 	case *Function:
 		if v.run != nil {
-			return "function: builtin: " + v.name // it is of all runs
+			return "function: builtin: " + v.name // shared by all runs, so it has no ID
 		}
 		return r.nameOf("function", &v.id)
 	}

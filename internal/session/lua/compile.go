@@ -9,64 +9,64 @@ import (
 	"github.com/yuin/gopher-lua/parse"
 )
 
-// Program is a script that is ready to run, as often as it is to and in several runs at once.
+// Program is a compiled script. It can be run repeatedly and concurrently.
 type Program struct{ main *body }
 
-// body is what a function of a script does.
+// body is a compiled Lua function.
 type body struct {
-	params int
-	more   bool // it takes others: ...
-	slots  int  // of its variables
-	caught []bool
-	block  block
+	params   int
+	variadic bool // has a ... parameter
+	slots    int  // number of local variables
+	captured []bool
+	block    block
 }
 
 // frame is one call of a body.
 type frame struct {
 	*Run
-	vars []Value // a *cell for one that inner functions have, too
-	up   []*cell
-	more []Value
-	out  []Value
+	vars    []Value // captured variables hold a *cell
+	up      []*cell
+	varargs []Value
+	out     []Value
 }
 
-// cell is a variable that several functions have.
+// cell is a variable shared with closures.
 type cell struct{ v Value }
 
 type (
 	expr  func(f *frame) Value
 	many  func(f *frame) []Value
-	block []func(f *frame) way
+	block []func(f *frame) flow
 )
 
-// way is how it goes on after a statement.
-type way int
+// flow is the control flow after a statement.
+type flow int
 
 const (
-	on way = iota
-	broken
-	returned
+	flowNext flow = iota
+	flowBreak
+	flowReturn
 )
 
-func (b block) run(f *frame) way {
+func (b block) run(f *frame) flow {
 	for _, s := range b {
 		f.use(1)
-		if w := s(f); w != on {
+		if w := s(f); w != flowNext {
 			return w
 		}
 	}
-	return on
+	return flowNext
 }
 
 func (b *body) call(r *Run, fn *Function, args []Value) []Value {
 	f := &frame{Run: r, vars: make([]Value, b.slots), up: fn.up}
 	r.use(b.slots / 4)
 	copy(f.vars[:b.params], args)
-	if b.more && len(args) > b.params {
-		f.more = args[b.params:]
+	if b.variadic && len(args) > b.params {
+		f.varargs = args[b.params:]
 	}
 	for i := range b.params {
-		if b.caught[i] {
+		if b.captured[i] {
 			f.vars[i] = &cell{f.vars[i]}
 		}
 	}
@@ -76,30 +76,30 @@ func (b *body) call(r *Run, fn *Function, args []Value) []Value {
 
 // scope is a function that is being compiled.
 type scope struct {
-	around *scope
-	names  []*local // in sight, the innermost last
+	parent *scope
+	names  []*local // visible variables, innermost last
 	body   *body
 	up     []upvalue
-	depth  int // of what is within what
+	depth  int // nesting depth
 }
 
 type local struct {
-	name   string
-	slot   int
-	caught *[]bool // by slot: an inner function has it, too
+	name     string
+	slot     int
+	captured *[]bool // by slot: whether a closure captures the variable
 }
 
-// upvalue is a variable of a function around: one of the next one's own, or of its upvalues.
+// upvalue is a captured variable: a local or an upvalue of the enclosing function.
 type upvalue struct {
 	name string
 	own  bool
 	from int
 }
 
-// maxNested is how deep a text may be nested.
+// maxNested limits syntactic nesting.
 const maxNested = 200
 
-// errSyntax is a text that does not compile, with the line.
+// errSyntax is a compile error and its line.
 type errSyntax struct {
 	line int
 	text string
@@ -107,7 +107,7 @@ type errSyntax struct {
 
 func (e errSyntax) Error() string { return fmt.Sprintf("user_script:%d: %s", e.line, e.text) }
 
-// Compile makes a Program of a text.
+// Compile compiles a script.
 func Compile(text string) (p *Program, err error) {
 	chunk, err := parse.Parse(strings.NewReader(text), "user_script")
 	if err != nil {
@@ -126,23 +126,23 @@ func Compile(text string) (p *Program, err error) {
 			p, err = nil, bad
 		}
 	}()
-	main := &scope{body: &body{more: true}, up: []upvalue{{name: globals}}}
+	main := &scope{body: &body{variadic: true}, up: []upvalue{{name: globals}}}
 	main.body.block = main.block(chunk)
 	return &Program{main.body}, nil
 }
 
-// globals is the name of the variable that has them: none that a script could write.
+// globals names the upvalue that holds the globals table. It is not a valid Lua identifier.
 const globals = "(globals)"
 
 func (s *scope) declare(name string) *local {
-	v := &local{name: name, slot: s.body.slots, caught: &s.body.caught}
+	v := &local{name: name, slot: s.body.slots, captured: &s.body.captured}
 	s.body.slots++
-	s.body.caught = append(s.body.caught, false)
+	s.body.captured = append(s.body.captured, false)
 	s.names = append(s.names, v)
 	return v
 }
 
-// within compiles a block that has variables of its own.
+// within runs compile in a new block scope.
 func (s *scope) within(line int, compile func()) {
 	if s.depth++; s.depth > maxNested {
 		panic(errSyntax{line, "chunk has too many syntax levels"})
@@ -163,22 +163,22 @@ func (s *scope) local(name string) *local {
 	return nil
 }
 
-// upvalue returns the place of a variable of a function around, or -1.
+// upvalue returns the upvalue index of an enclosing function's variable, or -1.
 func (s *scope) upvalue(name string) int {
 	for i, u := range s.up {
 		if u.name == name {
 			return i
 		}
 	}
-	if s.around == nil {
+	if s.parent == nil {
 		return -1
 	}
-	if v := s.around.local(name); v != nil {
-		(*v.caught)[v.slot] = true
+	if v := s.parent.local(name); v != nil {
+		(*v.captured)[v.slot] = true
 		s.up = append(s.up, upvalue{name, true, v.slot})
 		return len(s.up) - 1
 	}
-	i := s.around.upvalue(name)
+	i := s.parent.upvalue(name)
 	if i < 0 {
 		return -1
 	}
@@ -186,13 +186,13 @@ func (s *scope) upvalue(name string) int {
 	return len(s.up) - 1
 }
 
-// function compiles a function, which has the variables of s.
+// function compiles a closure over the variables of s.
 func (s *scope) function(e *ast.FunctionExpr, self bool) expr {
 	params := e.ParList.Names
 	if self {
 		params = append([]string{"self"}, params...)
 	}
-	inner := &scope{around: s, body: &body{params: len(params), more: e.ParList.HasVargs}, depth: s.depth}
+	inner := &scope{parent: s, body: &body{params: len(params), variadic: e.ParList.HasVargs}, depth: s.depth}
 	for _, name := range params {
 		inner.declare(name)
 	}
@@ -211,10 +211,10 @@ func (s *scope) function(e *ast.FunctionExpr, self bool) expr {
 	}
 }
 
-// set returns what gives a new variable its first value.
+// set returns a function that initializes the variable.
 func (v *local) set() func(f *frame, value Value) {
 	return func(f *frame, value Value) {
-		if (*v.caught)[v.slot] {
+		if (*v.captured)[v.slot] {
 			f.vars[v.slot] = &cell{value}
 		} else {
 			f.vars[v.slot] = value

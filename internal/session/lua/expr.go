@@ -13,7 +13,7 @@ func (s *scope) expr(e ast.Expr) (out expr) {
 	return out
 }
 
-// one compiles what has one value.
+// one compiles a single-valued expression.
 func (s *scope) one(e ast.Expr) expr {
 	switch e := e.(type) {
 	case *ast.NilExpr:
@@ -82,7 +82,7 @@ func (s *scope) operation(e ast.Expr) expr {
 func (s *scope) variable(e *ast.IdentExpr) expr {
 	if v := s.local(e.Value); v != nil {
 		return func(f *frame) Value {
-			if (*v.caught)[v.slot] {
+			if (*v.captured)[v.slot] {
 				return f.vars[v.slot].(*cell).v
 			}
 			return f.vars[v.slot]
@@ -92,10 +92,11 @@ func (s *scope) variable(e *ast.IdentExpr) expr {
 		return func(f *frame) Value { return f.up[i].v }
 	}
 	i, name := s.upvalue(globals), Value(e.Value)
-	return func(f *frame) Value { f.look(name); return f.up[i].v.(*Table).Get(name) }
+	return func(f *frame) Value { f.chargeRead(name); return f.up[i].v.(*Table).Get(name) }
 }
 
-// describe names what an expression is, for errors: a format that takes its type.
+// describe returns a description of e for error messages, as a format string that takes the value's
+// type.
 func (s *scope) describe(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.IdentExpr:
@@ -194,10 +195,10 @@ func hasMany(e ast.Expr) bool {
 func (s *scope) many(e ast.Expr) many {
 	call, is := e.(*ast.FuncCallExpr)
 	if !is {
-		if !s.body.more {
+		if !s.body.variadic {
 			panic(errSyntax{e.Line(), "cannot use '...' outside a vararg function near '...'"})
 		}
-		return func(f *frame) []Value { return f.more }
+		return func(f *frame) []Value { return f.varargs }
 	}
 	args := s.list(call.Args)
 	if call.Receiver != nil {
@@ -227,12 +228,13 @@ func (s *scope) relation(e *ast.RelationalOpExpr) expr {
 	case ">":
 		return func(f *frame) Value { x, y := a(f), b(f); return f.less(y, x, line) }
 	case "<=":
-		return func(f *frame) Value { return f.atMost(a(f), b(f), line) }
+		return func(f *frame) Value { return f.lessEqual(a(f), b(f), line) }
 	}
-	return func(f *frame) Value { x, y := a(f), b(f); return f.atMost(y, x, line) }
+	return func(f *frame) Value { x, y := a(f), b(f); return f.lessEqual(y, x, line) }
 }
 
-// concat takes a..b..c as one: it is nested as deep as it is long.
+// concat compiles a chain a..b..c as one operation, because its syntax tree is as deep as it is
+// long.
 func (s *scope) concat(e *ast.StringConcatOpExpr) expr {
 	var parts []expr
 	var what []string
@@ -255,7 +257,7 @@ func (s *scope) concat(e *ast.StringConcatOpExpr) expr {
 	}
 }
 
-// operator is an arithmetic one, and the name of what takes its place for tables.
+// operator is an arithmetic operator and the name of its metamethod.
 type operator struct {
 	event string
 	of    func(a, b float64) float64

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// format is string.format: C's printf, without what is of C alone.
+// format implements string.format, a subset of C's printf.
 func format(c *Call) []Value {
 	text, arg := c.String(0), 0
 	c.Touch(len(text))
@@ -35,10 +35,10 @@ func format(c *Call) []Value {
 
 var flags = regexp.MustCompile(`^[-+ #0]{0,5}[0-9]{0,2}(\.[0-9]{0,2})?`)
 
-// verbSteps is how many steps take as long as an argument's text.
+// verbSteps is the cost in steps of formatting one argument.
 const verbSteps = 100
 
-// verb writes one argument. flags are C's, which are Go's.
+// verb formats one argument. C's flags have the same meaning in Go.
 func (c *Call) verb(out *strings.Builder, flags string, verb byte, arg int) {
 	c.use(verbSteps)
 	switch verb {
@@ -52,7 +52,7 @@ func (c *Call) verb(out *strings.Builder, flags string, verb byte, arg int) {
 		fmt.Fprintf(out, "%"+flags+string(verb), uint64(toInt(c.Number(arg))))
 	case 'e', 'E', 'f', 'g', 'G':
 		if verb == 'g' && !strings.Contains(flags, ".") || verb == 'G' && !strings.Contains(flags, ".") {
-			flags += ".6" // Go's is as long as it must be
+			flags += ".6" // C's default precision; Go's is the shortest exact form
 		}
 		if n := c.Number(arg); math.IsInf(n, 0) || math.IsNaN(n) {
 			padded(out, flags, formatNumber(n))
@@ -78,7 +78,7 @@ func (c *Call) verb(out *strings.Builder, flags string, verb byte, arg int) {
 
 var quoted = strings.NewReplacer("\n", "\\\n", "\r", `\r`, "\x00", `\000`)
 
-// padded writes a string by bytes: Go would count characters.
+// padded applies width and precision in bytes. Go's fmt would count runes.
 func padded(out *strings.Builder, flags, text string) {
 	left := strings.HasPrefix(flags, "-")
 	width, precision, cut := strings.Cut(strings.TrimLeft(flags, "-+ #0"), ".")

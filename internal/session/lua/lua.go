@@ -1,8 +1,11 @@
-// Package lua runs the session store's scripts: Lua 5.1 with its functions for strings, tables and numbers, and nothing that reaches
-// further. What a script does depends on its text and on what it is given alone, so it does the same on each node. What it may cost is
-// bounded, time and memory alike: everything that it does takes a step, and so do each few bytes that it makes or looks at.
+// Package lua runs the session store's scripts. It implements Lua 5.1 with the string, table and
+// math libraries, and no access to the outside. A script's behaviour depends only on its source and
+// inputs, so it is the same on every replica.
 //
-//	Compile ─► Program, a function of Go for each part of the text ─► Run
+// One step budget limits both time and memory. Every operation costs a step, as do every few bytes
+// allocated or read.
+//
+//	Compile ─► Program, one Go closure per syntax node ─► Run
 //
 // May import only the standard library and gopher-lua's parser.
 package lua
@@ -16,21 +19,22 @@ import (
 // Value is nil, a bool, a float64, a string, a *Table or a *Function.
 type Value any
 
-// Function is one of a script's, or of Go.
+// Function is a Lua function or a Go function.
 type Function struct {
 	name string
-	run  func(c *Call) []Value // of Go
-	body *body                 // of a script
-	up   []*cell               // variables of the functions around it
+	run  func(c *Call) []Value // for a Go function
+	body *body                 // for a Lua function
+	up   []*cell               // upvalues
 	id   int                   // see Run.nameOf
 }
 
-// NewFunction returns a function of Go. What it returns is the script's then.
+// NewFunction wraps a Go function. The script takes ownership of its results.
 func NewFunction(name string, run func(c *Call) []Value) *Function {
 	return &Function{name: name, run: run}
 }
 
-// Error is what a script raised and did not catch: a string with where it was, or any other value.
+// Error is a value that a script raised and did not catch. It is often a string with the source
+// position.
 type Error struct{ Value Value }
 
 func (e *Error) Error() string {
@@ -40,30 +44,30 @@ func (e *Error) Error() string {
 	return "(error object is a " + typeOf(e.Value) + " value)"
 }
 
-// ErrSteps is a script that has taken all its steps. None can catch it.
+// ErrSteps means that a script exhausted its step budget. Scripts cannot catch it.
 var ErrSteps = errors.New("script took too many steps, or too much memory")
 
-// Run is a program that runs.
+// Run is one execution of a Program.
 type Run struct {
-	steps   int // that are left
+	steps   int // remaining budget
 	lines   []int
-	strings *Table // what strings have as fields
+	strings *Table // the __index table of strings
 	ids     int
 }
 
 const (
-	bytesPerStep = 32  // that are made or looked at
-	maxDepth     = 200 // calls within calls
+	bytesPerStep = 32  // bytes allocated or read
+	maxDepth     = 200 // call depth
 )
 
-// Global is a variable that a program finds.
+// Global is a global variable passed to a program.
 type Global struct {
 	Name  string
 	Value Value
 }
 
-// Run runs p with globals beside those of the language, and returns what it returns. It may take so many steps. Errors are *Error
-// and ErrSteps.
+// Run runs p with a budget of steps and with globals added to the standard ones, and returns the
+// script's results. Errors are *Error or ErrSteps.
 func (p *Program) Run(steps int, globals ...Global) (out []Value, err error) {
 	r := &Run{steps: steps, strings: &Table{base: stringLibrary}}
 	all := &Table{base: baseLibrary}
@@ -78,7 +82,7 @@ func (p *Program) Run(steps int, globals ...Global) (out []Value, err error) {
 	return out, err
 }
 
-// try returns what f raised.
+// try calls f and returns the error that it raised, if any.
 func (r *Run) try(f func()) (err error) {
 	depth := len(r.lines)
 	defer func() {
@@ -100,27 +104,27 @@ func (r *Run) try(f func()) (err error) {
 	return nil
 }
 
-// use takes steps.
+// use deducts steps from the budget.
 func (r *Run) use(steps int) {
 	if r.steps -= steps; r.steps < 0 {
 		panic(ErrSteps)
 	}
 }
 
-// Touch takes the steps that it costs to make or look at n bytes. It is to be called before.
+// Touch deducts the cost of allocating or reading n bytes. Call it before doing so.
 func (r *Run) Touch(n int) { r.use(n/bytesPerStep + 1) }
 
-// look takes the steps that it costs to hash, compare or read a string; other values cost none.
-func (r *Run) look(v Value) {
+// chargeRead deducts the cost of hashing, comparing or reading a string. Other values are free.
+func (r *Run) chargeRead(v Value) {
 	if text, ok := v.(string); ok {
 		r.use(len(text) / bytesPerStep)
 	}
 }
 
-// Raise ends the call with an error that is v.
+// Raise raises v as a Lua error.
 func (r *Run) Raise(v Value) { panic(&Error{v}) }
 
-// fail raises text with the line where it happened: that of the innermost call, or of one around it.
+// fail raises text with the line of the call at level, where 1 is the innermost.
 func (r *Run) fail(level int, text string) {
 	line := 0
 	if at := len(r.lines) - level; at >= 0 && at < len(r.lines) {
@@ -129,17 +133,17 @@ func (r *Run) fail(level int, text string) {
 	r.failAt(line, "%s", text)
 }
 
-// failAt raises an error that tells a line; 0: a function of Go did it.
+// failAt raises an error with a line number. line is 0 for a Go function.
 func (r *Run) failAt(line int, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	r.look(text)
+	r.chargeRead(text)
 	if line > 0 {
 		text = "user_script:" + strconv.Itoa(line) + ": " + text
 	}
 	r.Raise(text)
 }
 
-// call calls f from a line; 0: a function of Go does.
+// call calls f. line is the caller's line, or 0 for a Go caller.
 func (r *Run) call(f *Function, args []Value, line int) []Value {
 	if r.use(2); len(r.lines) >= maxDepth {
 		r.failAt(line, "stack overflow")
@@ -155,7 +159,8 @@ func (r *Run) call(f *Function, args []Value, line int) []Value {
 	return out
 }
 
-// nameOf returns what tostring says of a table or function: a number in its place, as addresses differ from node to node.
+// nameOf returns the tostring form of a table or function. It uses a counter, because addresses
+// differ between replicas.
 func (r *Run) nameOf(kind string, id *int) string {
 	if *id == 0 {
 		r.ids++
@@ -164,17 +169,17 @@ func (r *Run) nameOf(kind string, id *int) string {
 	return fmt.Sprintf("%s: 0x%08x", kind, *id)
 }
 
-// Call is a call of a function of Go.
+// Call is a call of a Go function.
 type Call struct {
 	*Run
 	Args []Value
 	name string
 }
 
-// Arg returns the i-th argument, from 0; nil when there is none.
+// Arg returns argument i, counting from 0, or nil if it is missing.
 func (c *Call) Arg(i int) Value { return at(c.Args, i) }
 
-// Fail raises an error that tells the line of the call.
+// Fail raises an error with the line of the call.
 func (c *Call) Fail(format string, args ...any) { c.fail(1, fmt.Sprintf(format, args...)) }
 
 func (c *Call) bad(i int, format string, args ...any) {
@@ -185,7 +190,7 @@ func (c *Call) bad(i int, format string, args ...any) {
 	c.Fail("bad argument #%d to '%s' (%s)", i+1, name, fmt.Sprintf(format, args...))
 }
 
-// any returns the i-th argument, which may be nil and must be there.
+// any returns argument i, which must be present but may be nil.
 func (c *Call) any(i int) Value {
 	if i >= len(c.Args) {
 		c.bad(i, "value expected")
@@ -219,7 +224,7 @@ func (c *Call) Number(i int) float64 {
 	return n
 }
 
-// Int returns the i-th argument without what is behind the point; otherwise when it is nil.
+// Int returns argument i truncated to an integer, or otherwise if it is nil.
 func (c *Call) Int(i, otherwise int) int {
 	if c.Arg(i) == nil {
 		return otherwise

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// run returns what a script returns, as tostring has it.
+// run returns a script's results as formatted by tostring.
 func run(text string, steps int) (string, error) {
 	p, err := Compile(text)
 	if err != nil {
@@ -21,7 +21,7 @@ func run(text string, steps int) (string, error) {
 	return strings.Join(parts, " "), err
 }
 
-// What scripts do that may also be said to Redis is in package session's tests, beside a real one.
+// Behaviour shared with Redis is tested against a real Redis in package session.
 func TestScripts(t *testing.T) {
 	for text, want := range map[string]string{
 		`return tostring({}), tostring({}), tostring(tostring), tostring(function() end)`:                  "table: 0x00000001 table: 0x00000002 function: builtin: tostring function: 0x00000003",
@@ -56,7 +56,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// A script that would take forever, or all memory, ends. It cannot keep going by catching that.
+// A script that would use unbounded time or memory is stopped, and cannot catch that.
 func TestScriptsAreBounded(t *testing.T) {
 	const steps = 5_000_000
 	for _, text := range []string{
@@ -93,7 +93,7 @@ func TestScriptsAreBounded(t *testing.T) {
 	}
 }
 
-// Whatever is said to be a script does no harm, and the same each time.
+// Any input is safe to run and gives the same result each time.
 func FuzzScript(f *testing.F) {
 	f.Add(`local t = {1, x = 2} for k, v in pairs(t) do t[k] = tostring(v):rep(3) end return t[1], #t, unpack(t)`)
 	f.Add(`return ('a=b'):gsub('(%w)=(%w)', '%2%1'), string.format('%5.1f|%q', 1.25, 'x')`)

@@ -10,8 +10,8 @@ func numbers(of func(a, b float64) float64) func(*Call) []Value {
 	return func(c *Call) []Value { return []Value{of(c.Number(0), c.Number(1))} }
 }
 
-// most returns the one of its arguments that comes before all others.
-func most(before func(a, b float64) bool) func(*Call) []Value {
+// extreme returns a function that selects the argument that sorts first by before.
+func extreme(before func(a, b float64) bool) func(*Call) []Value {
 	return func(c *Call) []Value {
 		out := c.Number(0)
 		for i := 1; i < len(c.Args); i++ {
@@ -23,7 +23,7 @@ func most(before func(a, b float64) bool) func(*Call) []Value {
 	}
 }
 
-// mathLibrary has no random numbers: a script does the same on all nodes.
+// mathLibrary omits random numbers, because scripts must be deterministic.
 var mathLibrary = func() *Table {
 	t := library(map[string]func(*Call) []Value{
 		"abs": number(math.Abs), "acos": number(math.Acos), "asin": number(math.Asin), "atan": number(math.Atan), "atan2": numbers(math.Atan2),
@@ -31,8 +31,8 @@ var mathLibrary = func() *Table {
 		"deg": number(func(n float64) float64 { return n / (math.Pi / 180) }), "rad": number(func(n float64) float64 { return n * (math.Pi / 180) }),
 		"fmod": numbers(math.Mod), "pow": numbers(math.Pow), "log": number(math.Log), "log10": number(math.Log10),
 		"sin": number(math.Sin), "sinh": number(math.Sinh), "sqrt": number(math.Sqrt), "tan": number(math.Tan), "tanh": number(math.Tanh),
-		"max":   most(func(a, b float64) bool { return a > b }),
-		"min":   most(func(a, b float64) bool { return a < b }),
+		"max":   extreme(func(a, b float64) bool { return a > b }),
+		"min":   extreme(func(a, b float64) bool { return a < b }),
 		"ldexp": func(c *Call) []Value { return []Value{math.Ldexp(c.Number(0), c.Int(1, 0))} },
 		"frexp": func(c *Call) []Value { m, e := math.Frexp(c.Number(0)); return []Value{m, float64(e)} },
 		"modf":  func(c *Call) []Value { i, f := math.Modf(c.Number(0)); return []Value{i, f} },

@@ -5,20 +5,20 @@ import (
 	"strings"
 )
 
-// apply calls what should be a function; what describes it.
+// apply calls fn or its __call metamethod. what describes fn for error messages.
 func (r *Run) apply(fn Value, args []Value, line int, what string) []Value {
 	if f, ok := fn.(*Function); ok {
 		return r.call(f, args, line)
 	}
-	if f, ok := r.event(fn, "__call").(*Function); ok {
+	if f, ok := r.metamethod(fn, "__call").(*Function); ok {
 		return r.call(f, append([]Value{fn}, args...), line)
 	}
 	r.failAt(line, "attempt to call "+what, typeOf(fn))
 	return nil
 }
 
-// event returns what a table's metatable has for an event.
-func (r *Run) event(v Value, name string) Value {
+// metamethod returns v's metamethod with this name, or nil.
+func (r *Run) metamethod(v Value, name string) Value {
 	switch v := v.(type) {
 	case *Table:
 		if v.meta != nil {
@@ -32,20 +32,20 @@ func (r *Run) event(v Value, name string) Value {
 	return nil
 }
 
-// maxIndirect is how many tables may stand behind one another.
+// maxIndirect limits the length of __index and __newindex chains.
 const maxIndirect = 100
 
 func (r *Run) field(object, key Value, line int, what string) Value {
 	for range maxIndirect {
 		r.use(1)
-		r.look(key)
+		r.chargeRead(key)
 		t, is := object.(*Table)
 		if is {
 			if v := t.Get(key); v != nil || t.meta == nil {
 				return v
 			}
 		}
-		next := r.event(object, "__index")
+		next := r.metamethod(object, "__index")
 		switch next := next.(type) {
 		case nil:
 			if is {
@@ -64,13 +64,13 @@ func (r *Run) field(object, key Value, line int, what string) Value {
 func (r *Run) setField(object, key, value Value, line int, what string) {
 	for range maxIndirect {
 		r.use(2)
-		r.look(key)
+		r.chargeRead(key)
 		t, is := object.(*Table)
 		if is && (t.meta == nil || t.Get(key) != nil) {
 			r.setRaw(t, key, value, line)
 			return
 		}
-		next := r.event(object, "__newindex")
+		next := r.metamethod(object, "__newindex")
 		switch next := next.(type) {
 		case nil:
 			if !is {
@@ -91,15 +91,15 @@ func (r *Run) setRaw(t *Table, key, value Value, line int) {
 	if n, is := key.(float64); key == nil || is && math.IsNaN(n) {
 		r.failAt(line, "table index is %s", map[bool]string{true: "NaN", false: "nil"}[is])
 	}
-	r.look(key)
+	r.chargeRead(key)
 	t.Set(key, value)
 }
 
-// binary calls what either of two values has for an event, and reports whether one has.
+// binary calls the metamethod of a or b for event, and reports whether either has one.
 func (r *Run) binary(event string, a, b Value, line int) (Value, bool) {
-	f := r.event(a, event)
+	f := r.metamethod(a, event)
 	if f == nil {
-		f = r.event(b, event)
+		f = r.metamethod(b, event)
 	}
 	if f == nil {
 		return nil, false
@@ -137,7 +137,7 @@ func (r *Run) length(v Value, line int, what string) Value {
 
 func (r *Run) equal(a, b Value) bool {
 	r.use(1)
-	r.look(a)
+	r.chargeRead(a)
 	if a == b {
 		return true
 	}
@@ -146,11 +146,12 @@ func (r *Run) equal(a, b Value) bool {
 	if !ok1 || !ok2 {
 		return false
 	}
-	f := r.event(x, "__eq")
-	return f != nil && f == r.event(y, "__eq") && truth(at(r.apply(f, []Value{a, b}, 0, "a %s value"), 0))
+	f := r.metamethod(x, "__eq")
+	return f != nil && f == r.metamethod(y, "__eq") && truth(at(r.apply(f, []Value{a, b}, 0, "a %s value"), 0))
 }
 
-// compare compares numbers or strings; ok is false for all else. NaN is neither less nor equal.
+// compare compares two numbers or two strings. ok is false for other values. NaN is neither less
+// nor equal.
 func (r *Run) compare(a, b Value) (less, equal, ok bool) {
 	r.use(1)
 	switch x := a.(type) {
@@ -177,7 +178,7 @@ func (r *Run) less(a, b Value, line int) bool {
 	return false
 }
 
-func (r *Run) atMost(a, b Value, line int) bool {
+func (r *Run) lessEqual(a, b Value, line int) bool {
 	less, equal, ok := r.compare(a, b)
 	if ok {
 		return less || equal
@@ -200,7 +201,8 @@ func (r *Run) incomparable(a, b Value, line int) {
 	r.failAt(line, "attempt to compare %s with %s", x, y)
 }
 
-// concat joins values from the right, as a..b..c does: all strings and numbers in a row at once.
+// concat concatenates values from right to left, as a..b..c does. Adjacent strings and numbers are
+// joined in one step.
 func (r *Run) concat(values []Value, what []string, line int) Value {
 	r.use(len(values))
 	for len(values) > 1 {
@@ -231,7 +233,7 @@ func (r *Run) concat(values []Value, what []string, line int) Value {
 	return values[0]
 }
 
-// join joins strings and numbers, which have size bytes.
+// join concatenates strings and numbers whose total length is size.
 func (r *Run) join(values []Value, size int) string {
 	r.Touch(size)
 	var b strings.Builder

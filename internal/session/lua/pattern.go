@@ -2,7 +2,7 @@ package lua
 
 import "bytes"
 
-// pattern is what string.find and its like look for: items, each with how often it may come.
+// pattern is a parsed Lua pattern: a sequence of items with quantifiers.
 type pattern struct {
 	items    []item
 	anchored bool // ^
@@ -20,20 +20,20 @@ type item struct {
 type itemKind int
 
 const (
-	oneOf     itemKind = iota
-	opens              // (
-	closes             // )
-	place              // ()
-	balanced           // %bxy
-	border             // %f[set]
-	again              // %1
-	atTheEnd           // $
-	maxCaught = 32
-	// maxItems bounds how deep a match goes within itself: Go ends the process when a stack is full.
+	oneOf       itemKind = iota
+	opens                // (
+	closes               // )
+	position             // ()
+	balanced             // %bxy
+	frontier             // %f[set]
+	backref              // %1
+	endAnchor            // $
+	maxCaptures = 32
+	// maxItems limits the matcher's recursion depth, because a Go stack overflow is fatal.
 	maxItems = 10_000
 )
 
-// set is some of the bytes.
+// set is a set of bytes.
 type set [4]uint64
 
 func (s *set) add(b byte)      { s[b/64] |= 1 << (b % 64) }
@@ -49,7 +49,7 @@ func (s *set) addAll(has func(b byte) bool) {
 
 func within(b, from, to byte) bool { return from <= b && b <= to }
 
-// class returns whether a byte is of the class that a letter names behind %; nil: the letter stands for itself.
+// class returns the predicate for the character class %letter, or nil if the letter is a literal.
 func class(letter byte) func(b byte) bool {
 	isLower := func(b byte) bool { return within(b, 'a', 'z') }
 	isUpper := func(b byte) bool { return within(b, 'A', 'Z') }
@@ -101,13 +101,13 @@ func (c *Call) patternOf(text string) *pattern {
 		it := item{}
 		switch {
 		case text[i] == '(':
-			if p.captures == maxCaught {
+			if p.captures == maxCaptures {
 				c.Fail("too many captures")
 			}
 			it.kind, it.n = opens, p.captures
 			p.captures++
 			if i++; i < len(text) && text[i] == ')' {
-				it.kind = place
+				it.kind = position
 				i++
 			} else {
 				open = append(open, it.n)
@@ -120,7 +120,7 @@ func (c *Call) patternOf(text string) *pattern {
 			open = open[:len(open)-1]
 			i++
 		case text[i] == '$' && i == len(text)-1:
-			it.kind = atTheEnd
+			it.kind = endAnchor
 			i++
 		default:
 			i = c.single(text, i, &it, p.captures, open)
@@ -136,7 +136,8 @@ func (c *Call) patternOf(text string) *pattern {
 	return p
 }
 
-// single reads an item of one byte, with how often it may come, or one that begins with %. It returns where it ends.
+// single parses a single-byte item with its quantifier, or an item that starts with %. It returns
+// the end offset.
 func (c *Call) single(text string, i int, it *item, captures int, open []int) int {
 	if text[i] == '%' && i+1 < len(text) {
 		switch next := text[i+1]; {
@@ -150,7 +151,7 @@ func (c *Call) single(text string, i int, it *item, captures int, open []int) in
 			if i+2 >= len(text) || text[i+2] != '[' {
 				c.Fail("missing '[' after '%%f' in pattern")
 			}
-			it.kind = border
+			it.kind = frontier
 			it.set, i = c.setOf(text, i+2)
 			return i
 		case within(next, '0', '9'):
@@ -158,7 +159,7 @@ func (c *Call) single(text string, i int, it *item, captures int, open []int) in
 			if n < 0 || n >= captures || bytes.IndexByte(asBytes(open), byte(n)) >= 0 {
 				c.Fail("invalid capture index")
 			}
-			it.kind, it.n = again, n
+			it.kind, it.n = backref, n
 			return i + 2
 		}
 	}
@@ -177,7 +178,7 @@ func asBytes(all []int) []byte {
 	return out
 }
 
-// setOf reads which bytes may stand in a place, and returns where that ends.
+// setOf parses a literal, a class or a bracketed set, and returns the end offset.
 func (c *Call) setOf(text string, i int) (*set, int) {
 	s := &set{}
 	switch text[i] {
@@ -238,16 +239,16 @@ func (c *Call) escaped(s *set, text string, i int) int {
 type matcher struct {
 	*Call
 	*pattern
-	text   string
-	caught [maxCaught][2]int // from, to; to is isPlace for one of (), unset for one that is open
+	text  string
+	spans [maxCaptures][2]int // start and end; the end is isPosition for (), and unset while open
 }
 
 const (
-	unset   = -1
-	isPlace = -2
+	unset      = -1
+	isPosition = -2
 )
 
-// find returns where the pattern is found first, from at on; -1: nowhere.
+// find returns the first match at or after at, or -1.
 func (m *matcher) find(at int) (from, to int) {
 	for ; at <= len(m.text); at++ {
 		if to := m.match(m.items, at); to >= 0 {
@@ -260,27 +261,27 @@ func (m *matcher) find(at int) (from, to int) {
 	return -1, -1
 }
 
-// match returns where items end that begin at at, or -1.
+// match matches items at offset at and returns the end offset, or -1.
 func (m *matcher) match(items []item, at int) int {
 	for ; len(items) > 0; items = items[1:] {
 		m.use(1)
 		it := &items[0]
 		switch it.kind {
-		case opens, closes, place:
-			return m.catch(it, items[1:], at)
+		case opens, closes, position:
+			return m.markCapture(it, items[1:], at)
 		case balanced:
 			at = m.balance(it, at)
-		case border:
-			at = m.onBorder(it, at)
-		case again:
+		case frontier:
+			at = m.onFrontier(it, at)
+		case backref:
 			at = m.repeated(it, at)
-		case atTheEnd:
+		case endAnchor:
 			if at != len(m.text) {
 				return -1
 			}
 		case oneOf:
 			if it.times != 0 {
-				return m.some(it, items[1:], at)
+				return m.quantified(it, items[1:], at)
 			}
 			if at >= len(m.text) || !it.set.has(m.text[at]) {
 				return -1
@@ -294,26 +295,27 @@ func (m *matcher) match(items []item, at int) int {
 	return at
 }
 
-// catch notes where a capture begins or ends, unless the rest does not match.
-func (m *matcher) catch(it *item, rest []item, at int) int {
-	was := m.caught[it.n]
+// markCapture records the start or end of a capture, and undoes that if the rest does not match.
+func (m *matcher) markCapture(it *item, rest []item, at int) int {
+	was := m.spans[it.n]
 	switch it.kind {
 	case opens:
-		m.caught[it.n] = [2]int{at, unset}
-	case place:
-		m.caught[it.n] = [2]int{at, isPlace}
+		m.spans[it.n] = [2]int{at, unset}
+	case position:
+		m.spans[it.n] = [2]int{at, isPosition}
 	default:
-		m.caught[it.n][1] = at
+		m.spans[it.n][1] = at
 	}
 	to := m.match(rest, at)
 	if to < 0 {
-		m.caught[it.n] = was
+		m.spans[it.n] = was
 	}
 	return to
 }
 
-// some matches an item as often as it may come, and the rest: as often as can be, or with - as seldom.
-func (m *matcher) some(it *item, rest []item, at int) int {
+// quantified matches a quantified item and then the rest. It is greedy, except for the -
+// quantifier.
+func (m *matcher) quantified(it *item, rest []item, at int) int {
 	least, most := 0, len(m.text)-at
 	switch it.times {
 	case '+':
@@ -361,7 +363,7 @@ func (m *matcher) balance(it *item, at int) int {
 	return -1
 }
 
-func (m *matcher) onBorder(it *item, at int) int {
+func (m *matcher) onFrontier(it *item, at int) int {
 	var before, behind byte
 	if at > 0 {
 		before = m.text[at-1]
@@ -376,7 +378,7 @@ func (m *matcher) onBorder(it *item, at int) int {
 }
 
 func (m *matcher) repeated(it *item, at int) int {
-	c := m.caught[it.n]
+	c := m.spans[it.n]
 	if c[1] < 0 {
 		return -1
 	}
@@ -388,7 +390,7 @@ func (m *matcher) repeated(it *item, at int) int {
 	return at + len(same)
 }
 
-// values returns what was caught; all that matched, from from to to, when the pattern catches nothing.
+// values returns the captures, or the whole match if the pattern has none.
 func (m *matcher) values(from, to int) []Value {
 	if m.captures == 0 {
 		return []Value{m.text[from:to]}
@@ -401,8 +403,8 @@ func (m *matcher) values(from, to int) []Value {
 }
 
 func (m *matcher) capture(i int) Value {
-	c := m.caught[i]
-	if c[1] == isPlace {
+	c := m.spans[i]
+	if c[1] == isPosition {
 		return float64(c[0] + 1)
 	}
 	return m.text[c[0]:c[1]]

@@ -12,7 +12,7 @@ func (s *scope) block(stmts []ast.Stmt) block {
 	return b
 }
 
-// inner is a block with variables of its own, of which the first have these names.
+// inner compiles a block in a new scope that first declares names.
 func (s *scope) inner(line int, stmts []ast.Stmt, names ...string) (b block, set func(*frame, []Value)) {
 	s.within(line, func() {
 		set = s.declareAll(names)
@@ -21,7 +21,7 @@ func (s *scope) inner(line int, stmts []ast.Stmt, names ...string) (b block, set
 	return b, set
 }
 
-// declareAll declares variables, and returns what gives them their first values.
+// declareAll declares variables and returns a function that initializes them.
 func (s *scope) declareAll(names []string) func(*frame, []Value) {
 	var sets []func(*frame, Value)
 	for _, name := range names {
@@ -41,7 +41,7 @@ func at(values []Value, i int) Value {
 	return nil
 }
 
-func (s *scope) stmt(stmt ast.Stmt) func(*frame) way {
+func (s *scope) stmt(stmt ast.Stmt) func(*frame) flow {
 	switch stmt := stmt.(type) {
 	case *ast.AssignStmt:
 		return s.assign(stmt.Lhs, s.list(stmt.Rhs))
@@ -49,16 +49,16 @@ func (s *scope) stmt(stmt ast.Stmt) func(*frame) way {
 		return s.locals(stmt)
 	case *ast.FuncCallStmt:
 		call := s.many(stmt.Expr)
-		return func(f *frame) way { call(f); return on }
+		return func(f *frame) flow { call(f); return flowNext }
 	case *ast.DoBlockStmt:
 		b, _ := s.inner(stmt.Line(), stmt.Stmts)
 		return b.run
 	case *ast.WhileStmt:
 		cond := s.expr(stmt.Condition)
 		b, _ := s.inner(stmt.Line(), stmt.Stmts)
-		return loop(func(f *frame) (bool, way) {
+		return loop(func(f *frame) (bool, flow) {
 			if !truth(cond(f)) {
-				return false, on
+				return false, flowNext
 			}
 			return true, b.run(f)
 		})
@@ -67,52 +67,52 @@ func (s *scope) stmt(stmt ast.Stmt) func(*frame) way {
 	case *ast.IfStmt:
 		return s.branch(stmt)
 	case *ast.NumberForStmt:
-		return s.count(stmt)
+		return s.numericFor(stmt)
 	case *ast.GenericForStmt:
-		return s.each(stmt)
+		return s.genericFor(stmt)
 	case *ast.FuncDefStmt:
 		return s.define(stmt)
 	case *ast.ReturnStmt:
 		values := s.list(stmt.Exprs)
-		return func(f *frame) way { f.out = values(f); return returned }
+		return func(f *frame) flow { f.out = values(f); return flowReturn }
 	case *ast.BreakStmt:
-		return func(*frame) way { return broken }
+		return func(*frame) flow { return flowBreak }
 	}
 	panic(errSyntax{stmt.Line(), "goto is not of this version of Lua"})
 }
 
-// loop repeats a step until it says that it is over, or leaves the loop.
-func loop(step func(*frame) (goOn bool, w way)) func(*frame) way {
-	return func(f *frame) way {
+// loop repeats step until it reports false, breaks or returns.
+func loop(step func(*frame) (goOn bool, w flow)) func(*frame) flow {
+	return func(f *frame) flow {
 		for {
 			f.use(1)
 			switch goOn, w := step(f); {
-			case w == returned:
-				return returned
-			case w == broken || !goOn:
-				return on
+			case w == flowReturn:
+				return flowReturn
+			case w == flowBreak || !goOn:
+				return flowNext
 			}
 		}
 	}
 }
 
-func (s *scope) repeat(stmt *ast.RepeatStmt) func(*frame) way {
+func (s *scope) repeat(stmt *ast.RepeatStmt) func(*frame) flow {
 	var b block
 	var cond expr
 	s.within(stmt.Line(), func() {
 		b = s.block(stmt.Stmts)
 		cond = s.expr(stmt.Condition) // sees the block's variables
 	})
-	return loop(func(f *frame) (bool, way) {
-		if w := b.run(f); w != on {
+	return loop(func(f *frame) (bool, flow) {
+		if w := b.run(f); w != flowNext {
 			return false, w
 		}
-		return !truth(cond(f)), on
+		return !truth(cond(f)), flowNext
 	})
 }
 
 // branch is an if with all its elseifs.
-func (s *scope) branch(stmt *ast.IfStmt) func(*frame) way {
+func (s *scope) branch(stmt *ast.IfStmt) func(*frame) flow {
 	var conds []expr
 	var then []block
 	for {
@@ -129,7 +129,7 @@ func (s *scope) branch(stmt *ast.IfStmt) func(*frame) way {
 		stmt = next
 	}
 	otherwise, _ := s.inner(stmt.Line(), stmt.Else)
-	return func(f *frame) way {
+	return func(f *frame) flow {
 		for i, cond := range conds {
 			if truth(cond(f)) {
 				return then[i].run(f)
@@ -139,13 +139,13 @@ func (s *scope) branch(stmt *ast.IfStmt) func(*frame) way {
 	}
 }
 
-func (s *scope) count(stmt *ast.NumberForStmt) func(*frame) way {
+func (s *scope) numericFor(stmt *ast.NumberForStmt) func(*frame) flow {
 	from, to, by := s.expr(stmt.Init), s.expr(stmt.Limit), expr(func(*frame) Value { return 1.0 })
 	if stmt.Step != nil {
 		by = s.expr(stmt.Step)
 	}
 	b, set := s.inner(stmt.Line(), stmt.Stmts, stmt.Name)
-	return func(f *frame) way {
+	return func(f *frame) flow {
 		var n [3]float64
 		for i, part := range []expr{from, to, by} {
 			var ok bool
@@ -154,9 +154,9 @@ func (s *scope) count(stmt *ast.NumberForStmt) func(*frame) way {
 			}
 		}
 		i, last, step := n[0], n[1], n[2]
-		return loop(func(f *frame) (bool, way) {
+		return loop(func(f *frame) (bool, flow) {
 			if step > 0 && i > last || step <= 0 && i < last || i != i {
-				return false, on
+				return false, flowNext
 			}
 			set(f, []Value{i})
 			i += step
@@ -165,16 +165,16 @@ func (s *scope) count(stmt *ast.NumberForStmt) func(*frame) way {
 	}
 }
 
-func (s *scope) each(stmt *ast.GenericForStmt) func(*frame) way {
+func (s *scope) genericFor(stmt *ast.GenericForStmt) func(*frame) flow {
 	values := s.list(stmt.Exprs)
 	b, set := s.inner(stmt.Line(), stmt.Stmts, stmt.Names...)
-	return func(f *frame) way {
+	return func(f *frame) flow {
 		over := values(f)
 		next, state, last := at(over, 0), at(over, 1), at(over, 2)
-		return loop(func(f *frame) (bool, way) {
+		return loop(func(f *frame) (bool, flow) {
 			got := f.apply(next, []Value{state, last}, stmt.Line(), "a %s value")
 			if len(got) == 0 || got[0] == nil {
-				return false, on
+				return false, flowNext
 			}
 			last = got[0]
 			set(f, got)
@@ -183,29 +183,29 @@ func (s *scope) each(stmt *ast.GenericForStmt) func(*frame) way {
 	}
 }
 
-// locals declares variables. A function sees the one that it is the value of.
-func (s *scope) locals(stmt *ast.LocalAssignStmt) func(*frame) way {
+// locals compiles a local declaration. A local function can refer to itself.
+func (s *scope) locals(stmt *ast.LocalAssignStmt) func(*frame) flow {
 	if len(stmt.Names) == 1 && len(stmt.Exprs) == 1 {
 		if fn, is := stmt.Exprs[0].(*ast.FunctionExpr); is {
 			v := s.declare(stmt.Names[0])
 			set, value, change := v.set(), s.function(fn, false), s.change(&ast.IdentExpr{Value: v.name})
-			return func(f *frame) way {
+			return func(f *frame) flow {
 				set(f, nil)
 				change(f)(value(f))
-				return on
+				return flowNext
 			}
 		}
 		value := s.expr(stmt.Exprs[0])
 		set := s.declare(stmt.Names[0]).set()
-		return func(f *frame) way { set(f, value(f)); return on }
+		return func(f *frame) flow { set(f, value(f)); return flowNext }
 	}
 	values := s.list(stmt.Exprs)
 	set := s.declareAll(stmt.Names)
-	return func(f *frame) way { set(f, values(f)); return on }
+	return func(f *frame) flow { set(f, values(f)); return flowNext }
 }
 
 // define is function a.b:c() … end.
-func (s *scope) define(stmt *ast.FuncDefStmt) func(*frame) way {
+func (s *scope) define(stmt *ast.FuncDefStmt) func(*frame) flow {
 	to := stmt.Name.Func
 	if to == nil {
 		key := &ast.StringExpr{Value: stmt.Name.Method}
@@ -217,40 +217,41 @@ func (s *scope) define(stmt *ast.FuncDefStmt) func(*frame) way {
 	return s.assign([]ast.Expr{to}, func(f *frame) []Value { return []Value{value(f)} })
 }
 
-func (s *scope) assign(to []ast.Expr, values many) func(*frame) way {
+func (s *scope) assign(to []ast.Expr, values many) func(*frame) flow {
 	if len(to) == 1 {
 		change := s.change(to[0])
-		return func(f *frame) way {
+		return func(f *frame) flow {
 			set := change(f)
 			set(at(values(f), 0))
-			return on
+			return flowNext
 		}
 	}
 	var changes []func(*frame) func(Value)
 	for _, e := range to {
 		changes = append(changes, s.change(e))
 	}
-	return func(f *frame) way {
+	return func(f *frame) flow {
 		sets := make([]func(Value), len(changes))
-		for i, change := range changes { // what they change is looked up before anything does
+		for i, change := range changes { // evaluate all targets before assigning any
 			sets[i] = change(f)
 		}
 		all := values(f)
 		for i := len(sets) - 1; i >= 0; i-- {
 			sets[i](at(all, i))
 		}
-		return on
+		return flowNext
 	}
 }
 
-// change returns what looks up the place that an expression names, and returns what gives it another value.
+// change compiles an assignment target. The result evaluates the target and returns a setter for
+// it.
 func (s *scope) change(e ast.Expr) func(*frame) func(Value) {
 	switch e := e.(type) {
 	case *ast.IdentExpr:
 		if v := s.local(e.Value); v != nil {
 			return func(f *frame) func(Value) {
 				return func(value Value) {
-					if (*v.caught)[v.slot] {
+					if (*v.captured)[v.slot] {
 						f.vars[v.slot].(*cell).v = value
 					} else {
 						f.vars[v.slot] = value
@@ -265,7 +266,7 @@ func (s *scope) change(e ast.Expr) func(*frame) func(Value) {
 		return func(f *frame) func(Value) {
 			return func(value Value) {
 				f.use(1)
-				f.look(e.Value)
+				f.chargeRead(e.Value)
 				f.up[i].v.(*Table).Set(e.Value, value)
 			}
 		}

@@ -5,17 +5,17 @@ import (
 )
 
 var stringLibrary = library(map[string]func(*Call) []Value{
-	"byte": bytesOf, "char": charsOf, "find": func(c *Call) []Value { return search(c, true) }, "format": format, "gmatch": eachMatch, "gsub": replace,
+	"byte": bytesOf, "char": charsOf, "find": func(c *Call) []Value { return search(c, true) }, "format": format, "gmatch": gmatch, "gsub": gsub,
 	"len":     func(c *Call) []Value { return []Value{float64(len(c.String(0)))} },
 	"lower":   mapped(lower),
 	"match":   func(c *Call) []Value { return search(c, false) },
 	"rep":     repeat,
 	"reverse": mapped(reversed),
-	"sub":     part,
+	"sub":     substring,
 	"upper":   mapped(upper),
 }, "byte char find format gmatch gsub len lower match rep reverse sub upper")
 
-// mapped is a function that makes another string of a string.
+// mapped adapts a string transformation to a Lua function.
 func mapped(of func(string) string) func(*Call) []Value {
 	return func(c *Call) []Value {
 		text := c.String(0)
@@ -24,12 +24,12 @@ func mapped(of func(string) string) func(*Call) []Value {
 	}
 }
 
-// lower and upper change the letters of ASCII alone: a string is bytes.
+// lower and upper change only ASCII letters, because Lua strings are bytes.
 
 func lower(text string) string { return flipped(text, 'A', 'Z') }
 func upper(text string) string { return flipped(text, 'a', 'z') }
 
-// flipped has the letters from first to last in the other case.
+// flipped swaps the case of the letters from first to last.
 func flipped(text string, first, last byte) string {
 	out := []byte(text)
 	for i, b := range out {
@@ -48,7 +48,7 @@ func reversed(text string) string {
 	return string(out)
 }
 
-// from returns a place in a text, from 0, of one that counts from 1, or from the end below 0.
+// from converts a Lua index (1-based, or negative from the end) to an offset.
 func from(at, length int) int {
 	if at < 0 {
 		at += length + 1
@@ -56,7 +56,7 @@ func from(at, length int) int {
 	return max(at, 1) - 1
 }
 
-// span returns what a string's part from and to are, as sub and byte are told.
+// span converts the index arguments of sub and byte to a half-open range.
 func (c *Call) span(text string, first, last int) (int, int) {
 	if last < 0 {
 		last = max(last, -len(text)-1) + len(text) + 1
@@ -65,7 +65,7 @@ func (c *Call) span(text string, first, last int) (int, int) {
 	return min(begin, len(text)), max(end, min(begin, len(text)))
 }
 
-func part(c *Call) []Value {
+func substring(c *Call) []Value {
 	text := c.String(0)
 	i, j := c.span(text, toInt(c.Number(1)), c.Int(2, -1))
 	return []Value{text[i:j]}
@@ -110,7 +110,7 @@ func repeat(c *Call) []Value {
 	return []Value{strings.Repeat(text, n)}
 }
 
-// search is find, which tells where, and match, which tells what.
+// search implements string.find if where is set, and string.match otherwise.
 func search(c *Call, where bool) []Value {
 	text, pattern := c.String(0), c.String(1)
 	at := min(from(max(c.Int(2, 1), -len(text)-1), len(text)), len(text))
@@ -137,9 +137,9 @@ func search(c *Call, where bool) []Value {
 	return out
 }
 
-func eachMatch(c *Call) []Value {
+func gmatch(c *Call) []Value {
 	m := &matcher{pattern: c.patternOf(c.String(1)), text: c.String(0)}
-	if m.anchored { // ^ is itself here
+	if m.anchored { // ^ is a literal in gmatch
 		m.anchored = false
 		m.items = append([]item{{set: func() *set { s := &set{}; s.add('^'); return s }()}}, m.items...)
 	}
@@ -158,7 +158,7 @@ func eachMatch(c *Call) []Value {
 	})}
 }
 
-func replace(c *Call) []Value {
+func gsub(c *Call) []Value {
 	text, most := c.String(0), c.Int(3, len(c.String(0))+1)
 	m := &matcher{Call: c, pattern: c.patternOf(c.String(1)), text: text}
 	by := c.Arg(2)
@@ -193,7 +193,7 @@ func replace(c *Call) []Value {
 	return []Value{out.String(), float64(n)}
 }
 
-// replacement returns what takes the place of what matched.
+// replacement returns the replacement text for a match.
 func (m *matcher) replacement(by Value, from, to int) string {
 	var v Value
 	switch by := by.(type) {
@@ -215,7 +215,7 @@ func (m *matcher) replacement(by Value, from, to int) string {
 	return text
 }
 
-// fill puts captures in the places of %0 to %9.
+// fill substitutes captures for %0 to %9.
 func (m *matcher) fill(text string, from, to int) string {
 	if !strings.Contains(text, "%") {
 		return text

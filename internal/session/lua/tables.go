@@ -34,7 +34,7 @@ func joined(c *Call) []Value {
 	return []Value{c.join(parts, size)}
 }
 
-// insert and remove move what is behind; a list that is long costs steps.
+// insert and remove shift the later elements, which costs steps in a long list.
 
 func insert(c *Call) []Value {
 	t := c.Table(0)
@@ -84,7 +84,7 @@ func largestKey(c *Call) []Value {
 	return []Value{n}
 }
 
-// sorted sorts in the one way in which equal values keep their order, so that it does not matter how it is done.
+// sorted implements table.sort. It is stable, so the result does not depend on the algorithm.
 func sorted(c *Call) []Value {
 	t := c.Table(0)
 	if slices.Contains(t.list, nil) {

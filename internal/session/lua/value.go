@@ -25,7 +25,7 @@ func typeOf(v Value) string {
 
 func truth(v Value) bool { return v != nil && v != false }
 
-// stringOf returns a string, or a number as one.
+// stringOf converts a string or number to a string.
 func stringOf(v Value) (string, bool) {
 	switch v := v.(type) {
 	case string:
@@ -49,18 +49,18 @@ func formatNumber(n float64) string {
 	case math.IsInf(n, -1):
 		return "-inf"
 	case math.IsNaN(n):
-		return "nan" // C tells its sign, which machines set as they like
+		return "nan" // C prints the sign, which differs between machines
 	}
 	return strconv.FormatFloat(n, 'g', 14, 64)
 }
 
-// numberOf returns a number, or a string that is one.
+// numberOf converts a number or numeric string to a number.
 func (r *Run) numberOf(v Value) (float64, bool) {
 	switch v := v.(type) {
 	case float64:
 		return v, true
 	case string:
-		r.look(v)
+		r.chargeRead(v)
 		return parseNumber(v)
 	}
 	return 0, false
@@ -78,13 +78,13 @@ func parseNumber(text string) (float64, bool) {
 		return float64(n), err == nil
 	}
 	if text == "" || strings.Trim(text, "0123456789.eE+-") != "" {
-		return 0, false // ParseFloat reads more than Lua does
+		return 0, false // ParseFloat accepts more than Lua does
 	}
 	n, err := strconv.ParseFloat(text, 64)
 	return n, err == nil || math.IsInf(n, 0)
 }
 
-// toInt cuts off what is behind the point. What is no int is 0 or the nearest one, alike on all machines.
+// toInt truncates n. NaN becomes 0 and out-of-range values saturate, so all machines agree.
 func toInt(n float64) int {
 	switch {
 	case math.IsNaN(n):
@@ -97,22 +97,22 @@ func toInt(n float64) int {
 	return int(n)
 }
 
-// Table is Lua's: what has the keys 1, 2, 3 … is a list, all else in the order in which it came.
+// Table is a Lua table. Keys 1, 2, 3 … are stored in a list, and all others in insertion order.
 type Table struct {
 	list    []Value // the last is not nil
 	entries []entry
-	places  map[Value]int // in entries; nil while they are few
+	places  map[Value]int // indexes into entries; nil for small tables
 	removed int           // entries that have no value
 	meta    *Table
-	// base has what is read where nothing was written; see own. It never changes.
+	// base is a read-only table that supplies the keys that were never set. See own.
 	base *Table
 	id   int
 }
 
-type entry struct{ key, value Value } // a value of nil: it was removed
+type entry struct{ key, value Value } // a nil value marks a removed entry
 
-// few entries are searched one after the other.
-const few = 8
+// maxLinear is the number of entries up to which a table is searched linearly.
+const maxLinear = 8
 
 // NewTable returns a table with a list.
 func NewTable(list ...Value) *Table {
@@ -127,10 +127,10 @@ func (t *Table) trim() {
 	}
 }
 
-// Len is how long the list is.
+// Len returns the length of the list part.
 func (t *Table) Len() int { return len(t.list) }
 
-// index returns a key's place in the list, from 0; false when it can have none.
+// index returns a key's 0-based list index, or false if the key is not a positive integer in range.
 func index(key Value) (int, bool) {
 	n, ok := key.(float64)
 	i := int(n)
@@ -152,7 +152,7 @@ func (t *Table) find(key Value) int {
 	return -1
 }
 
-// Get returns what a key has; nil: nothing.
+// Get returns the value for key, or nil.
 func (t *Table) Get(key Value) Value {
 	if i, ok := index(key); ok && i < len(t.list) {
 		return t.list[i]
@@ -166,7 +166,7 @@ func (t *Table) Get(key Value) Value {
 	return nil
 }
 
-// Set gives a key, which is not nil and a number, a value; nil takes the one that it has.
+// Set sets the value for key, which must not be nil or NaN. A nil value deletes the key.
 func (t *Table) Set(key, value Value) {
 	if i, ok := index(key); ok && i <= len(t.list) {
 		t.setListed(i, value)
@@ -195,7 +195,7 @@ func (t *Table) change(i int, value Value) {
 	e.value = value
 }
 
-// setListed sets the i-th of the list, from 0, or the one behind it.
+// setListed sets the list element at the 0-based index i, which may be one past the end.
 func (t *Table) setListed(i int, value Value) {
 	switch {
 	case i < len(t.list):
@@ -203,7 +203,7 @@ func (t *Table) setListed(i int, value Value) {
 		t.trim()
 	case value != nil:
 		t.list = append(t.list, value)
-		for len(t.entries) > t.removed { // what came before those in front of it
+		for len(t.entries) > t.removed { // move following keys that were set earlier into the list
 			at := t.find(float64(len(t.list) + 1))
 			if at < 0 || t.entries[at].value == nil {
 				break
@@ -214,16 +214,17 @@ func (t *Table) setListed(i int, value Value) {
 	}
 }
 
-// add appends an entry. Those that were removed keep their places until they are many: who lists a table may remove from it.
+// add appends an entry. Removed entries stay until there are many, so that a script can remove keys
+// while iterating.
 func (t *Table) add(key, value Value) {
-	if t.removed > few && t.removed > len(t.entries)/2 {
+	if t.removed > maxLinear && t.removed > len(t.entries)/2 {
 		t.sweep()
 	}
 	t.entries = append(t.entries, entry{key, value})
 	switch n := len(t.entries); {
 	case t.places != nil:
 		t.places[key] = n - 1
-	case n > few:
+	case n > maxLinear:
 		t.mark()
 	}
 }
@@ -231,7 +232,7 @@ func (t *Table) add(key, value Value) {
 func (t *Table) sweep() {
 	t.entries = slices.DeleteFunc(t.entries, func(e entry) bool { return e.value == nil })
 	t.places, t.removed = nil, 0
-	if len(t.entries) > few {
+	if len(t.entries) > maxLinear {
 		t.mark()
 	}
 }
@@ -243,7 +244,7 @@ func (t *Table) mark() {
 	}
 }
 
-// own makes what t has of its base its own, for those who list or remove it.
+// own copies the entries of t's base into t, before iteration or removal.
 func (t *Table) own() {
 	base := t.base
 	if base == nil {
@@ -257,7 +258,8 @@ func (t *Table) own() {
 	}
 }
 
-// next returns what comes after a key, nil for the first. It reports false for a key that is not there.
+// next returns the entry after key, or the first entry if key is nil. It reports false for an
+// unknown key.
 func (t *Table) next(key Value) (Value, Value, bool) {
 	t.own()
 	from := 0 // of the entries
@@ -267,7 +269,7 @@ func (t *Table) next(key Value) (Value, Value, bool) {
 				return float64(i + 1), t.list[i], true
 			}
 		}
-	} else if from = t.find(key) + 1; from == 0 && !ok { // one that may have been of the list was: it was removed since
+	} else if from = t.find(key) + 1; from == 0 && !ok { // a missing integer key is assumed to have been removed from the list
 		return nil, nil, false
 	}
 	for _, e := range t.entries[from:] {

@@ -57,7 +57,8 @@ func eachFault(t *testing.T, scenario func(*testing.T, Config)) {
 	t.Logf("%d operations: %s", len(ops), strings.Join(ops, ", "))
 }
 
-// A replica is founded, changes segments, takes snapshots, drops its log and restarts, while one file operation fails.
+// A replica bootstraps, rotates segments, takes snapshots, drops its log and restarts, while one
+// file operation fails.
 func TestNoDiskFaultLosesAnAcknowledgedWrite(t *testing.T) {
 	eachFault(t, func(t *testing.T, cfg Config) {
 		cfg.Voters = []uint64{1}

@@ -117,7 +117,7 @@ func do(g *Group, line ...string) (string, error) {
 	}
 }
 
-// must is do, again and again while there is no leader.
+// must is like do, but retries while there is no leader.
 func must(t *testing.T, g *Group, line ...string) string {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; {
@@ -150,12 +150,12 @@ func get(t *testing.T, g *Group, space *keyspace.Space, key string) string {
 	return string(c.Out)
 }
 
-func TestOneNodeComesBackWithAllItAcknowledged(t *testing.T) {
+func TestRestartKeepsAcknowledgedWrites(t *testing.T) {
 	c := newCluster(t, t.TempDir(), 1)
 	n := 0
 	for round := range 3 {
 		g := c.groups[1]
-		for range 400 { // more than a cut's worth
+		for range 400 { // enough to trigger compaction
 			n++
 			if got := must(t, g, "INCR", "n"); got != fmt.Sprintf(":%d\r\n", n) {
 				t.Fatalf("round %d: %q, want %d", round, got, n)
@@ -224,7 +224,7 @@ func (c *cluster) leader(t *testing.T) uint64 {
 	return at
 }
 
-// Three nodes: any answers, one may die, one that was away long enough is sent the whole state.
+// With three nodes, any can serve, one may die, and one that was down long enough gets a snapshot.
 func TestThreeNodes(t *testing.T) {
 	for _, durable := range []bool{true, false} {
 		t.Run(fmt.Sprint("durable=", durable), func(t *testing.T) {
@@ -247,11 +247,11 @@ func TestThreeNodes(t *testing.T) {
 			if next == old {
 				t.Fatal("a dead node leads")
 			}
-			for i := range 1500 { // until the log is cut
+			for i := range 1500 { // until the log is compacted
 				must(t, c.groups[next], "SET", fmt.Sprint("k", i), "some value that is long enough to fill the log soon")
 			}
 			if !durable {
-				return // a node that has forgotten its log does not come back under its number
+				return // a node that lost its log must not return with the same ID
 			}
 			g := c.start(t, old, []uint64{1, 2, 3})
 			if got := get(t, g, c.spaces[old], "k1499"); got[0] != '$' || got[1] == '-' {
@@ -261,7 +261,8 @@ func TestThreeNodes(t *testing.T) {
 	}
 }
 
-// handOff has another replica lead. It asks until that is so: one that does not know yet that it is a voter heeds nobody.
+// handOff transfers leadership. It retries, because a replica that does not yet know it is a voter
+// ignores the request.
 func (c *cluster) handOff(t *testing.T, to uint64) {
 	t.Helper()
 	waitFor(t, "the hand-off", func() bool {
@@ -273,10 +274,10 @@ func (c *cluster) handOff(t *testing.T, to uint64) {
 	})
 }
 
-// Leadership is handed over while a client writes. -v shows how long that holds it up.
+// Leadership is transferred while a client writes. -v shows the resulting delay.
 func TestHandOff(t *testing.T) {
 	c := newCluster(t, "", 1, 2, 3)
-	must(t, c.groups[1], "SET", "n", "0") // the first election is none that was planned
+	must(t, c.groups[1], "SET", "n", "0") // wait out the initial election
 	var gap, longest atomic.Int64
 	writes, end := 0, make(chan struct{})
 	written := make(chan struct{})
@@ -346,8 +347,8 @@ func TestMembersChange(t *testing.T) {
 	must(t, c.groups[2], "SET", "a", "c")
 }
 
-// Messages are brought to a node: those for the replica that was there before are not its successor's.
-func TestWhatIsForAFormerReplicaIsIgnored(t *testing.T) {
+// Messages for a node's previous incarnation must not reach its successor.
+func TestMessagesForOldIncarnationAreIgnored(t *testing.T) {
 	c := newCluster(t, "", 1)
 	fresh := c.start(t, 2, nil)
 	fresh.Step([]*raftpb.Message{{
@@ -360,7 +361,7 @@ func TestWhatIsForAFormerReplicaIsIgnored(t *testing.T) {
 	}
 }
 
-func TestASealedReplicaAppliesWhatItDidNotKnowToBeCommitted(t *testing.T) {
+func TestSealedReplicaAppliesUncommittedEntries(t *testing.T) {
 	c := newCluster(t, "", 1)
 	space := keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{})
 	g, err := Start(Config{ID: 2, Voters: []uint64{2, 3}, Space: space, Transport: c, Tick: time.Hour})
@@ -378,7 +379,7 @@ func TestASealedReplicaAppliesWhatItDidNotKnowToBeCommitted(t *testing.T) {
 	}
 	appendEntry(2)
 	for deadline := time.Now().Add(time.Minute); g.Leader() == 0 && time.Now().Before(deadline); {
-		time.Sleep(time.Millisecond) // the poll of a condition
+		time.Sleep(time.Millisecond) // polling
 	}
 	for range 2 {
 		if term, index, err := g.Seal(); term != 2 || index != 2 || err != nil {
@@ -416,7 +417,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 	for range 40 {
 		must(t, g, "SET", "a", strings.Repeat("x", size))
 		for cutting := make(chan bool, 1); g.post(func() { cutting <- g.compacting }) && <-cutting; {
-			time.Sleep(time.Millisecond) // the poll of a condition
+			time.Sleep(time.Millisecond) // polling
 		}
 	}
 	if err := g.Close(); err != nil {

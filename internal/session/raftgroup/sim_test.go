@@ -18,8 +18,9 @@ import (
 	"github.com/holdfast/holdfast/test/history"
 )
 
-// simulation runs the cores of three nodes in one goroutine: what is sent is lost, repeated and reordered, disks are slow,
-// nodes crash and come back with what was written, clocks differ. The same seed does the same.
+// simulation runs the cores of three nodes in one goroutine. Messages are lost, duplicated and
+// reordered, disks are slow, nodes crash and restart from disk, and clocks differ. It is
+// deterministic for a seed.
 type simulation struct {
 	t       *testing.T
 	random  *rand.Rand
@@ -30,21 +31,21 @@ type simulation struct {
 	clients []simClient
 	cut     map[[2]int]bool // from node to node
 	calm    bool
-	forgets bool // nodes have no disks: one that crashed comes back as another replica
+	forgets bool // nodes have no disks, and restart as a new incarnation
 }
 
 type simNode struct {
-	id    uint64 // 1 to 3, and ten more each time that it has forgotten
+	id    uint64 // 1 to 3, plus ten for each new incarnation
 	core  *core
 	space *keyspace.Space
 	skew  int64
 	down  int // steps until it comes back
-	// What is on its disk.
+	// The contents of its disk.
 	meta *raftpb.SnapshotMetadata
 	data []byte
 	log  []simRecord
 	kept persistedState
-	safe int // of log: what a crash leaves
+	safe int // the prefix of log that survives a crash
 }
 
 type simRecord struct {
@@ -52,7 +53,7 @@ type simRecord struct {
 	data []byte
 }
 
-// simClient does one thing after another.
+// simClient runs one operation at a time.
 type simClient struct {
 	busy bool
 	node int
@@ -74,7 +75,7 @@ func newSimulation(t *testing.T, seed uint64, nodes, clients int) *simulation {
 // place is the index of a replica's node.
 func place(id uint64) int { return int(id%10) - 1 }
 
-// nothing is an empty space.
+// nothing is an empty keyspace.
 func nothing(t *testing.T) []byte {
 	return saved(t, keyspace.New(9, keyspace.Limits{}, keyspace.Hooks{}))
 }
@@ -112,7 +113,7 @@ func (s *simulation) start(n *simNode) {
 	}
 }
 
-// keep is what a disk does with a message, or with the first parts of it.
+// keep writes a message, or a prefix of it, to the simulated disk.
 func (n *simNode) keep(m *raftpb.Message, parts int) {
 	due := n.kept.needsSync(m)
 	if snap := m.GetSnapshot(); !raft.IsEmptySnap(snap) && parts > 0 {
@@ -161,7 +162,7 @@ func (s *simulation) run(steps int) {
 				n.core.tick()
 			}
 			if s.forgets && s.step%20 == 0 && n.core.leads() {
-				s.steer(n)
+				s.reconfigure(n)
 			}
 			s.work(n)
 		}
@@ -227,7 +228,7 @@ func (s *simulation) deliver() {
 	}
 }
 
-// disturb crashes nodes, cuts and mends links, and hands leadership over.
+// disturb crashes nodes, breaks and heals links, and transfers leadership.
 func (s *simulation) disturb() {
 	if s.calm {
 		clear(s.cut)
@@ -252,7 +253,7 @@ func (s *simulation) disturb() {
 	}
 }
 
-// crash ends a node. Of what it was about to write the disk may have the beginning.
+// crash stops a node. A prefix of its pending writes may reach the disk.
 func (s *simulation) crash(n *simNode) {
 	if s.forgets {
 		n.id, n.meta, n.data, n.log = n.id+10, nil, nothing(s.t), nil
@@ -265,12 +266,12 @@ func (s *simulation) crash(n *simNode) {
 	n.core, n.down = nil, s.random.IntN(400)
 	for i := range s.clients {
 		if c := &s.clients[i]; c.busy && c.node == place(n.id) {
-			c.busy = false // it will never know
+			c.busy = false // the outcome stays unknown
 		}
 	}
 }
 
-// whole reports whether all nodes are voters, as the one that leads knows: then any of them may be lost.
+// whole reports whether the leader sees all nodes as voters, so that any one may be lost.
 func (s *simulation) whole() bool {
 	for _, n := range s.nodes {
 		if n.core == nil || !n.core.leads() {
@@ -287,8 +288,8 @@ func (s *simulation) whole() bool {
 	return false
 }
 
-// steer has the node that leads take the votes of those who forgot, and others join.
-func (s *simulation) steer(n *simNode) {
+// reconfigure makes the leader remove old incarnations and add new ones.
+func (s *simulation) reconfigure(n *simNode) {
 	change := func(kind raftpb.ConfChangeType, id uint64) {
 		_ = n.core.rn.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{{Type: kind.Enum(), NodeId: new(id)}}})
 	}
@@ -311,7 +312,7 @@ func (s *simulation) steer(n *simNode) {
 	}
 }
 
-// operate has clients begin something.
+// operate starts client operations.
 func (s *simulation) operate() {
 	for i := range s.clients {
 		c := &s.clients[i]
@@ -361,7 +362,7 @@ func (s *simulation) begin(n *simNode, client, number int, o history.Op) {
 	})
 }
 
-// content is what a reply says: "" for null.
+// content returns a reply's value, or "" for null.
 func content(reply string) string {
 	head, rest, _ := strings.Cut(reply, "\r\n")
 	if value, bulk := strings.CutSuffix(rest, "\r\n"); bulk {
@@ -378,26 +379,26 @@ func args(all ...string) [][]byte {
 	return out
 }
 
-// What clients saw of a group under faults could have been seen of one machine; nothing acknowledged is lost, nothing is
-// done twice; in the end all replicas are alike.
+// Client histories under faults are linearizable: no acknowledged write is lost or applied twice,
+// and all replicas converge.
 func TestHistoriesAreLinearizable(t *testing.T) { simulate(t, 3, false) }
 
-// The same of a group of one: what it acknowledged before a crash is seen by the first who reads afterwards.
+// In a single-replica group, the first read after a crash sees all acknowledged writes.
 func TestHistoriesOfOneAreLinearizable(t *testing.T) { simulate(t, 1, false) }
 
-// In memory a node that crashes forgets how it voted and what it acknowledged. It comes back as another replica, which may
-// not vote before it has everything; the test is that nothing is lost nevertheless.
+// An in-memory node that crashes forgets its votes and acknowledgements. It returns as a new
+// incarnation, which cannot vote until it has caught up. No write may be lost.
 func TestHistoriesInMemoryAreLinearizable(t *testing.T) { simulate(t, 3, true) }
 
-// A client that hears nobody's answer is told whether it may try again: yes, if no leader had the command, which is then never
-// executed; else it may yet be.
-func TestAClientIsToldWhetherToTryAgain(t *testing.T) {
+// A client whose command times out may retry only if no leader had the command, which is then never
+// executed. Otherwise the outcome is unknown.
+func TestTimeoutErrorShowsWhetherRetryIsSafe(t *testing.T) {
 	s := newSimulation(t, 1, 3, 0)
 	s.calm = true
 	set := func(n *simNode, key string) (answer error) {
 		batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, args("SET", key, "1"))
 		n.core.submit(batch, func(_ [][]byte, err error) { answer = err })
-		for range timeoutTicks + 1 { // which nobody else hears
+		for range timeoutTicks + 1 { // no messages are delivered
 			n.core.tick()
 			s.work(n)
 			s.wire = nil

@@ -52,8 +52,8 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// A command that comes in pieces is the same command, and Need never asks for more than it has.
-func TestPiecesAddUp(t *testing.T) {
+// A command parses the same when it arrives in pieces, and Need never exceeds its length.
+func TestPartialInput(t *testing.T) {
 	whole := []byte("*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$12\r\nhello\r\nworld\r\n")
 	limits := Limits{}.WithDefaults()
 	var p Parser
@@ -87,7 +87,8 @@ func TestErrorsAreOneLine(t *testing.T) {
 	}
 }
 
-// Whatever comes, the parser neither panics nor takes more than there is, and what it took parses alike a second time.
+// The parser never panics or consumes more than its input, and the consumed bytes parse the same
+// again.
 func FuzzNext(f *testing.F) {
 	f.Add([]byte("*2\r\n$3\r\nGET\r\n$1\r\na\r\n"))
 	f.Add([]byte("set \"a\\x\" 'b'\r\n"))

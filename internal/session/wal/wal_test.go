@@ -63,7 +63,7 @@ func check(t *testing.T, all [][]byte, from, to int) {
 	}
 }
 
-func TestRecordsComeBack(t *testing.T) {
+func TestReopenReturnsRecords(t *testing.T) {
 	dir := t.TempDir()
 	l, all := open(t, dir)
 	check(t, all, 0, 0)
@@ -86,7 +86,7 @@ func TestRecordsComeBack(t *testing.T) {
 	check(t, all, first, 300)
 }
 
-// A write that a crash cut short, at any byte, loses nothing that was synced, and the log goes on after it.
+// A write torn at any byte loses no synced record, and the log stays usable.
 func TestTornTails(t *testing.T) {
 	dir := t.TempDir()
 	l, _ := open(t, dir)
@@ -103,7 +103,7 @@ func TestTornTails(t *testing.T) {
 	for cut := 0; cut < len(tail); cut += 1 + random.IntN(5) {
 		torn := bytes.Clone(whole)
 		copy(torn[synced:], tail[:cut])
-		if cut%2 == 0 { // the disk may have written the end and not the begin
+		if cut%2 == 0 { // the disk may have written the end but not the start
 			copy(torn[synced:], make([]byte, cut))
 			copy(torn[synced+int64(cut):], tail[cut:])
 		}
@@ -121,7 +121,7 @@ func TestTornTails(t *testing.T) {
 	}
 }
 
-// A bit that flipped in what was synced is never taken for a torn tail.
+// A flipped bit in synced data is never mistaken for a torn tail.
 func TestCorruptionIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	l, _ := open(t, dir)
@@ -136,7 +136,7 @@ func TestCorruptionIsRefused(t *testing.T) {
 		}
 		end := int64(len(data))
 		if name == names[len(names)-1] {
-			end = l.at - padded(300) // the last record has none after it to vouch for it
+			end = l.at - padded(300) // no later record proves that the last one was synced
 		}
 		at := random.Int64N(max(end, 1))
 		damaged := bytes.Clone(data)
@@ -145,7 +145,7 @@ func TestCorruptionIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, all, err := tryOpen(dir); err == nil {
-			check(t, all, 0, 200) // it was a byte that nobody reads
+			check(t, all, 0, 200) // the byte is unused
 		} else if !errors.Is(err, ErrCorrupt) {
 			t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func TestCorruptionIsRefused(t *testing.T) {
 	}
 }
 
-// A process that is killed while it writes loses nothing that it said was synced.
+// A process that is killed while writing loses no synced record.
 func TestKilledWriters(t *testing.T) {
 	if dir := os.Getenv("WAL_WRITER"); dir != "" {
 		write(t, dir)
@@ -228,7 +228,7 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// What ends with zeros, as the rest of its segment does, is as good as anything else.
+// A record that ends in zeros, like the unused rest of its segment, is read correctly.
 func TestRecordsOfZeros(t *testing.T) {
 	dir := t.TempDir()
 	want := [][]byte{bytes.Repeat([]byte{255}, zeroBlock-100), make([]byte, 3*zeroBlock), make([]byte, 1)}

@@ -154,9 +154,9 @@ func TestTornLogTail(t *testing.T) {
 	expectKeys(t, dir, keys)
 }
 
-// recordAt returns where the record of etcd's log that pos is in begins behind its frame, and its size without padding. A
-// frame is eight bytes: 56 bits of size and, if the highest bit is set, the size of the padding in the three lowest of the
-// last byte.
+// recordAt returns the offset and unpadded size of the WAL record that contains pos. The offset is
+// after the 8-byte frame. A frame has 56 bits of size; if its top bit is set, the low three bits of
+// its last byte hold the padding.
 func recordAt(data []byte, pos int) (at, size int) {
 	for at = 8; ; {
 		frame := binary.LittleEndian.Uint64(data[at-8:])

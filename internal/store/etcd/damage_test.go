@@ -15,9 +15,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// A log that is damaged in the middle is never cut off there: the member does not start, and says which file it is. One whose
-// end was torn by a power cut is.
-func TestADamagedLogIsNotCutOff(t *testing.T) {
+// A log damaged in the middle is never truncated: the member refuses to start and names the file. A
+// torn tail is truncated.
+func TestDamagedLogIsNotTruncated(t *testing.T) {
 	dir := t.TempDir()
 	kv := start(t, dir)
 	for i := range 50 {

@@ -1,6 +1,6 @@
 package etcd
 
-// Record is what a log is read by.
+// Record exposes the WAL record parser.
 var Record = record
 
 // WithQuota returns cfg with another limit on the database's size.

@@ -163,7 +163,7 @@ func probeTLS(ctx context.Context, trust *tls.Config, url string) error {
 		return err
 	}
 	defer conn.Close()
-	conn.SetReadDeadline(time.Now().Add(probeWait)) //nolint:errcheck // the read tells
+	conn.SetReadDeadline(time.Now().Add(probeWait)) //nolint:errcheck // the read reports it
 	if _, err = conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}

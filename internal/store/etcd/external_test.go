@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/storetest"
 )
 
-// roomy is an etcd with limits as they are asked for.
+// roomy is an etcd with the required limits.
 var roomy = etcdtest.Config{MaxOps: 10_000, MaxBytes: 8 << 20}
 
 func dial(t *testing.T, s *etcdtest.Server) *etcd.Client {
@@ -31,8 +31,8 @@ func dial(t *testing.T, s *etcdtest.Server) *etcd.Client {
 	return c
 }
 
-func TestContractOfAnExternalOne(t *testing.T) {
-	var one sync.Mutex // at a time starts: they write much
+func TestExternalContract(t *testing.T) {
+	var one sync.Mutex // start one at a time: startup writes a lot
 	storetest.Run(t, func(t *testing.T) store.KV {
 		one.Lock()
 		defer one.Unlock()
@@ -57,12 +57,12 @@ func startOld(t *testing.T) string {
 	}
 	s := grpc.NewServer()
 	pb.RegisterMaintenanceServer(s, old{})
-	go s.Serve(l) //nolint:errcheck // Stop ends it
+	go s.Serve(l) //nolint:errcheck // ends on Stop
 	t.Cleanup(s.Stop)
 	return "http://" + l.Addr().String()
 }
 
-// unused is an address where nobody listens.
+// unused is an address with no listener.
 func unused(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -73,7 +73,7 @@ func unused(t *testing.T) string {
 	return "http://" + l.Addr().String()
 }
 
-func TestWhatAnExternalOneMustBe(t *testing.T) {
+func TestExternalRequirements(t *testing.T) {
 	local := net.IPv4(127, 0, 0, 1)
 	good, other := etcdtest.Certify(t, local), etcdtest.Certify(t, local)
 	secured := roomy
@@ -116,7 +116,7 @@ func TestWhatAnExternalOneMustBe(t *testing.T) {
 	}
 }
 
-func TestAnExternalOneStops(t *testing.T) {
+func TestExternalOutage(t *testing.T) {
 	s := etcdtest.Start(t, roomy)
 	c := dial(t, s)
 	defer c.Close()

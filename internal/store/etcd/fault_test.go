@@ -14,7 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Where etcd would end the process, one goroutine ends; the engine says why and refuses everything.
+// On a fatal etcd error only one goroutine exits. The engine reports the cause and refuses all
+// requests.
 func TestFatalErrorStopsTheEngine(t *testing.T) {
 	var logged bytes.Buffer
 	e, err := Start(t.Context(), Config{Dir: t.TempDir(), Log: slog.New(slog.NewTextHandler(&logged, nil))})
@@ -50,11 +51,11 @@ func TestFatalErrorStopsTheEngine(t *testing.T) {
 	if !strings.Contains(logged.String(), "failed to save") {
 		t.Errorf("the log says %q", &logged)
 	}
-	e.server.HardStop() // which Close dares not: a real fault leaves locks behind
+	e.server.HardStop() // Close skips this, because a real fault leaves locks held
 }
 
-// etcd says of a member that is away that it is, with every message to it.
-func TestWhatEtcdRepeatsIsLoggedTwice(t *testing.T) {
+// etcd logs a warning for every message to an unreachable member.
+func TestRepeatedLogsAreSampled(t *testing.T) {
 	var logged bytes.Buffer
 	log := newFault(slog.New(slog.NewTextHandler(&logged, nil))).logger()
 	for range 50 {

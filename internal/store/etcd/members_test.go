@@ -14,20 +14,20 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// seat is where a member listens, before and after it runs.
-type seat struct {
+// peerPort is a member's listener, which exists before and after the member runs.
+type peerPort struct {
 	name, dir, url string
 	handler        atomic.Pointer[http.Handler]
 	engine         *etcd.Engine
 }
 
-func newSeat(t *testing.T, name string) *seat {
+func newSeat(t *testing.T, name string) *peerPort {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &seat{name: name, dir: t.TempDir(), url: "http://" + l.Addr().String()}
+	s := &peerPort{name: name, dir: t.TempDir(), url: "http://" + l.Addr().String()}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if h := s.handler.Load(); h != nil {
 			(*h).ServeHTTP(w, r)
@@ -40,7 +40,7 @@ func newSeat(t *testing.T, name string) *seat {
 	return s
 }
 
-func (s *seat) start(t *testing.T, join map[string]string) {
+func (s *peerPort) start(t *testing.T, join map[string]string) {
 	t.Helper()
 	var err error
 	s.engine, err = etcd.Start(t.Context(), etcd.Config{
@@ -53,7 +53,8 @@ func (s *seat) start(t *testing.T, join map[string]string) {
 	t.Cleanup(func() { s.engine.Close() })
 }
 
-// eventually asks until the answer is nil; etcd wants members to be known well for some seconds before each change.
+// eventually retries until the result is nil. etcd requires members to be healthy for some seconds
+// before each membership change.
 func eventually(t *testing.T, what string, ask func() error) {
 	t.Helper()
 	deadline := time.Now().Add(2 * time.Minute)
@@ -69,7 +70,7 @@ func eventually(t *testing.T, what string, ask func() error) {
 	}
 }
 
-func (s *seat) put(t *testing.T, key string) {
+func (s *peerPort) put(t *testing.T, key string) {
 	t.Helper()
 	eventually(t, "commit "+key, func() error {
 		_, err := s.engine.Commit(t.Context(), nil, []store.Op{{Key: key, Value: []byte(key)}})
@@ -77,7 +78,7 @@ func (s *seat) put(t *testing.T, key string) {
 	})
 }
 
-func (s *seat) count(t *testing.T) (n int) {
+func (s *peerPort) count(t *testing.T) (n int) {
 	t.Helper()
 	eventually(t, "read", func() error {
 		entries, _, err := s.engine.Range(t.Context(), "k")
@@ -87,7 +88,7 @@ func (s *seat) count(t *testing.T) (n int) {
 	return n
 }
 
-func leaderOf(seats []*seat) *seat {
+func leaderOf(seats []*peerPort) *peerPort {
 	for _, s := range seats {
 		if leads, _ := s.engine.Leads(); leads {
 			return s
@@ -96,9 +97,10 @@ func leaderOf(seats []*seat) *seat {
 	return nil
 }
 
-// One member becomes three while it serves, the leader is lost, and a member is removed: what was acknowledged stays.
+// Acknowledged writes survive growing from one member to three, losing the leader, and removing a
+// member.
 func TestOneBecomesThreeAndLosesItsLeader(t *testing.T) {
-	seats := []*seat{newSeat(t, "a"), newSeat(t, "b"), newSeat(t, "c")}
+	seats := []*peerPort{newSeat(t, "a"), newSeat(t, "b"), newSeat(t, "c")}
 	first := seats[0]
 	first.start(t, nil)
 	first.put(t, "k0")
@@ -122,7 +124,7 @@ func TestOneBecomesThreeAndLosesItsLeader(t *testing.T) {
 	if err := lost.engine.Close(); err != nil {
 		t.Fatal(err)
 	}
-	var left []*seat
+	var left []*peerPort
 	for _, s := range seats {
 		if s != lost {
 			left = append(left, s)
@@ -138,7 +140,7 @@ func TestOneBecomesThreeAndLosesItsLeader(t *testing.T) {
 	if n := left[1].count(t); n != 4 {
 		t.Errorf("%d keys after the leader was lost", n)
 	}
-	lost.start(t, nil) // its files say whom it belongs to
+	lost.start(t, nil) // its data files hold the membership
 	if n := lost.count(t); n != 4 {
 		t.Errorf("the former leader has %d keys", n)
 	}

@@ -76,7 +76,7 @@ func (e *Engine) followTerms() {
 		e.spawn(func() {
 			// This read completes after the new leader's first entry, which follows all surviving
 			// entries of earlier terms.
-			e.client.Get(e.closing, "\x00") //nolint:errcheck // without an answer nothing more is to be known either
+			e.client.Get(e.closing, "\x00") //nolint:errcheck // the term is settled either way
 			former.settle(errLeaderLost)
 		})
 	}

@@ -45,7 +45,7 @@ func TestContract(t *testing.T) {
 	})
 }
 
-func TestFollowsAcrossRestartsOfTheOtherSide(t *testing.T) {
+func TestFollowsAcrossServerRestarts(t *testing.T) {
 	path, kv := socket(t), mem.New()
 	stop := serve(t, path, kv, remote.Access{})
 	s, err := store.Open(t.Context(), remote.Dial(remote.Unix(path)))
@@ -107,8 +107,8 @@ func TestAccessIsLimited(t *testing.T) {
 	}
 }
 
-// What is shortened keeps its revision: the client changes it as if it saw it whole.
-func TestValuesAreShortened(t *testing.T) {
+// A redacted value keeps its revision, so the client can still update it.
+func TestValuesAreRedacted(t *testing.T) {
 	path, kv := socket(t), mem.New()
 	revision, err := kv.Commit(t.Context(), nil, []store.Op{{Key: "a", Value: []byte("open secret")}, {Key: "b", Value: []byte("gone")}})
 	if err != nil {
@@ -138,7 +138,7 @@ func TestValuesAreShortened(t *testing.T) {
 	}
 }
 
-// FuzzServe sends what a stranger might; the server must neither crash nor hang.
+// FuzzServe sends arbitrary bytes. The server must not crash or hang.
 func FuzzServe(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))

@@ -181,7 +181,7 @@ func (s *session) grant(ctx context.Context, req request) {
 func (s *session) untilHangUp(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		s.conn.Read(make([]byte, 1)) //nolint:errcheck // any end is the end
+		s.conn.Read(make([]byte, 1)) //nolint:errcheck // any result means a disconnect
 		cancel(errors.New("the client hung up"))
 	}()
 	return ctx, func() { cancel(nil) }
