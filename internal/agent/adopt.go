@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// adopt takes over the containers and sandboxes of an earlier agent on this node, ends replicas whose container is
-// gone, and removes what belongs to no replica.
+// adopt takes over the containers and sandboxes of a previous agent on this node. It ends replicas
+// whose container is gone, and removes orphans.
 func (a *Agent) adopt(ctx context.Context) error {
 	found, err := a.runtime.List(ctx)
 	if err != nil {
@@ -37,7 +37,7 @@ func (a *Agent) adopt(ctx context.Context) error {
 		default:
 			containers[status.ID] = status
 		}
-		if status.Phase == container.Paused { // for a snapshot that the earlier agent did not end
+		if status.Phase == container.Paused { // left paused by an unfinished snapshot
 			if err := a.runtime.Resume(ctx, status.ID); err != nil {
 				a.log.Error("let a replica go on", "replica", status.ID, "err", err)
 			}
@@ -52,13 +52,14 @@ func (a *Agent) adopt(ctx context.Context) error {
 		}
 	}
 	a.reports.flush(ctx)
-	if err := errors.Join(a.sites.sweep(snap, a.node.ID), a.sweepFiles(snap)); err != nil { // they take space, and no more
+	if err := errors.Join(a.sites.sweep(snap, a.node.ID), a.sweepFiles(snap)); err != nil { // leftovers only waste space
 		a.log.Warn("remove what replicas left", "err", err)
 	}
 	return nil
 }
 
-// wanted reports whether a container is a replica's, or the hook's of one that is still being prepared.
+// wanted reports whether a container belongs to a replica, or is the hook of a replica that is
+// still preparing.
 func wanted(snap *store.Snapshot, id string) bool {
 	replica := ownerOf(id)
 	if status, ok := snap.Statuses.Get(replica); ok && replica != id && holdfast.Preparing.Before(status.State) {
@@ -68,7 +69,8 @@ func wanted(snap *store.Snapshot, id string) bool {
 	return ok
 }
 
-// adoptResources takes over what parked sandboxes and containers hold, and frees what nobody does.
+// adoptResources takes over the networks and volumes of prewarmed sandboxes and containers, and
+// releases the rest.
 func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, containers map[string]container.Status) error {
 	var replicas []string
 	sandboxes := map[string]string{}
@@ -92,7 +94,7 @@ func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, 
 		return unusable
 	})
 	a.pool.adopt(parked)
-	if err := a.volumes.Adopt(ctx, replicas); err != nil { // one bad volume does not stop a node
+	if err := a.volumes.Adopt(ctx, replicas); err != nil { // one bad volume must not stop the node
 		a.log.Error("release the volumes of replicas that are no more", "err", err)
 	}
 	return nil
@@ -115,7 +117,7 @@ func (a *Agent) adoptReplica(ctx context.Context, snap *store.Snapshot, id strin
 		a.log.Error("adopt replica", "replica", id, "err", err)
 		return
 	}
-	t.heed(&replica)
+	t.applyDesired(&replica)
 	switch begun := running || holdfast.Preparing.Before(status.State); {
 	case begun && t.spec.Static != nil:
 		t.status = *status
@@ -128,7 +130,7 @@ func (a *Agent) adoptReplica(ctx context.Context, snap *store.Snapshot, id strin
 	}
 }
 
-// sweepFiles removes the files and logs of replicas that are no more.
+// sweepFiles removes the files and logs of deleted replicas.
 func (a *Agent) sweepFiles(snap *store.Snapshot) error {
 	var errs []error
 	for _, dir := range []string{filepath.Join(a.runDir, "files"), filepath.Join(a.dataDir, "logs")} {
@@ -152,7 +154,7 @@ func (a *Agent) removeLog(replica string) {
 	}
 }
 
-// heartbeatEvery is how often a node shows that it is alive.
+// heartbeatEvery is how often a node refreshes its record in the store.
 const heartbeatEvery = 30 * time.Second
 
 func (a *Agent) registerNode(ctx context.Context) error {
@@ -193,7 +195,8 @@ func (a *Agent) retryRegistration(ctx context.Context, err error) error {
 	return err
 }
 
-// nameIsFree returns ErrConflict when another node has the name: commands could mean either.
+// nameIsFree returns ErrConflict if another node has the same name, which would make commands
+// ambiguous.
 func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
 	for id, other := range snap.Nodes.All("") {
 		if id != node.ID && other.Name == node.Name && !snap.Removed(id) {
@@ -203,8 +206,8 @@ func nameIsFree(snap *store.Snapshot, node holdfast.Node) error {
 	return nil
 }
 
-// heartbeat shows that the node is alive, and at once where its routes lead when they change: what a deployment was refused for may just
-// have been removed.
+// heartbeat refreshes the node's record periodically. It also does so as soon as the host's routes
+// change, because a user may just have removed a route that blocked a deployment.
 func (a *Agent) heartbeat(ctx context.Context) error {
 	var ranges []netip.Prefix
 	for last := a.now(); pause.For(ctx, time.Second) == nil; {
@@ -214,7 +217,7 @@ func (a *Agent) heartbeat(ctx context.Context) error {
 		}
 		last, ranges = a.now(), found
 		if err == nil {
-			err = a.beat(ctx, ranges)
+			err = a.refreshNode(ctx, ranges)
 		}
 		if err != nil && ctx.Err() == nil {
 			a.log.Warn("write heartbeat", "err", err)
@@ -223,21 +226,22 @@ func (a *Agent) heartbeat(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-func (a *Agent) beat(ctx context.Context, ranges []netip.Prefix) error {
+func (a *Agent) refreshNode(ctx context.Context, ranges []netip.Prefix) error {
 	return a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		node, ok := snap.Nodes.Get(a.node.ID)
 		if !ok {
 			return holdfast.Errorf(holdfast.ErrNotFound, "node %s is not in the store", a.node.ID)
 		}
 		seen := *node
-		seen.Seen, seen.Ranges, seen.MemShort = a.now(), ranges, a.isShort(node)
+		seen.Seen, seen.Ranges, seen.MemShort = a.now(), ranges, a.memoryPressure(node)
 		tx.Put(&seen)
 		return nil
 	})
 }
 
-// isShort reports whether less than a tenth of the node's memory is left. Once that is so it takes a seventh to say otherwise.
-func (a *Agent) isShort(node *holdfast.Node) bool {
+// memoryPressure reports whether less than a tenth of the node's memory is available. Once set, it
+// clears only when a seventh is.
+func (a *Agent) memoryPressure(node *holdfast.Node) bool {
 	if a.memory == nil {
 		return false
 	}
@@ -252,8 +256,8 @@ func (a *Agent) isShort(node *holdfast.Node) bool {
 	return left < node.MemBytes/10
 }
 
-// runningReplica returns a running replica of a service on this node, for network_mode service:…: the one in the slot, if it
-// is here.
+// runningReplica returns a running replica of a service on this node, for network_mode
+// service:NAME. It prefers the one in slot.
 func (a *Agent) runningReplica(app, service string, slot int) (*holdfast.Replica, error) {
 	snap := a.store.Snapshot()
 	var found *holdfast.Replica

@@ -1,10 +1,11 @@
-// Package agent is a node's loop: it runs the replicas that the store assigns to its node and reports what they do.
+// Package agent runs the replicas that the store assigns to a node, and reports their status.
 //
-// Each replica is a task: an ordered list of steps from assigned to running container, and back. Containers live in
-// the runtime's own process, so the agent may be killed and started again at any time: it adopts what runs.
+// Each replica is a task: a sequence of steps from assignment to a running container, and then to
+// cleanup. Containers belong to the runtime's own process, so the agent can be killed and restarted
+// at any time. It then adopts the running containers.
 //
-// May import the root package, pause and the floor below (store, container, network, volume); images come through the interface
-// that it declares.
+// It may import the root package and the lower layers (store, container, network, volume, sys). It
+// gets images through its own Images interface.
 package agent
 
 import (
@@ -29,14 +30,14 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// State is what the agent needs of the store.
+// State is the part of the store that the agent uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Images gives images that are on this node, pulling what is not.
+// Images provides local images, pulling them if necessary.
 type Images interface {
 	Ensure(ctx context.Context, ref, pullPolicy string) (Image, error)
 }
@@ -47,7 +48,7 @@ type Image struct {
 	Rootfs container.Rootfs
 }
 
-// Network is what the agent needs of the node's network.
+// Network is the part of the node's network that the agent uses.
 type Network interface {
 	Prepare(ctx context.Context, sandbox, netns string) error
 	Connect(ctx context.Context, e network.Endpoint) error
@@ -57,7 +58,7 @@ type Network interface {
 	Ranges() ([]netip.Prefix, error)
 }
 
-// Volumes gives directories of this node to mount; volume.Store is one.
+// Volumes provides local directories to mount. volume.Store implements it.
 type Volumes interface {
 	Acquire(ctx context.Context, v holdfast.Volume, replica string, fill volume.Fill) (path string, err error)
 	AcquireAnonymous(ctx context.Context, replica, target string, fill volume.Fill) (path string, err error)
@@ -67,38 +68,43 @@ type Volumes interface {
 	Adopt(ctx context.Context, live []string) error
 }
 
-// Lease is the node's right to run stateful replicas.
+// Lease is the node's permission to run fenced replicas.
 type Lease interface {
-	// Wait returns when the node has it, or ctx's error.
+	// Wait blocks until the node holds the lease, or returns ctx's error.
 	Wait(ctx context.Context) error
 }
 
-// Config of an Agent. All fields but Lease, Names, Unrouted and MemoryLeft are needed.
+// Config configures an Agent. Fields are required unless their comment describes a nil value.
 type Config struct {
-	Node    holdfast.Node // as it is to be registered
+	Node    holdfast.Node // the record to register
 	Store   State
 	Runtime container.Runtime
 	Images  Images
 	Network Network
 	Volumes Volumes
-	DataDir string // logs are kept under it
-	RunDir  string // short-lived files are kept under it
-	Sites   string // the folder that static sites are unpacked to, for the node's gateway to read
-	// Lease is waited for before a stateful replica starts. Nil: there is always one, as in a cluster of one.
+	DataDir string // for logs
+	RunDir  string // for runtime files
+	Sites   string // where static sites are unpacked for the node's gateway
+	// Lease must be held before a fenced replica starts. Nil means always held, as in a single-node
+	// cluster.
 	Lease Lease
-	// Names returns when this node's containers resolve the names of the state at revision, or ctx's error. Each container
-	// waits for it. Nil: they do at once.
+	// Names blocks until this node's DNS server has caught up with revision, or returns ctx's
+	// error. Each container waits for it before starting. Nil means no wait.
 	Names func(ctx context.Context, revision int64) error
-	// Unrouted returns when AwaitUnrouted has on another node, or that cannot be asked. Nil: there are no others.
+	// Unrouted calls AwaitUnrouted on another node, and returns when that does or the node is
+	// unreachable. Nil means that there are no other nodes.
 	Unrouted func(ctx context.Context, node, replica string)
-	// Freezer is what freezes replicas for snapshots; probes that fail because of it do not count. Nil: nothing does.
+	// Freezer freezes replicas for snapshots. Probe failures that it causes are ignored. Nil means
+	// that replicas are never frozen.
 	Freezer *Freezer
-	// AppArmor gives containers their profile. Nil: they have none unless their service names one.
+	// AppArmor provides the default profile. If it is nil, containers have a profile only if their
+	// service names one.
 	AppArmor *apparmor.Node
-	// MemoryLeft is how much of the machine's memory programs can still get, in bytes. Nil: there is always enough.
+	// MemoryAvailable returns the machine's available memory in bytes. Nil disables the detection
+	// of memory pressure.
 	MemoryLeft func() (int64, error)
-	PoolMin    int // sandboxes parked at rest
-	PoolMax    int // sandboxes parked while starts come fast
+	PoolMin    int // prewarmed sandboxes when idle
+	PoolMax    int // prewarmed sandboxes during a burst of starts
 	Now        func() time.Time
 	Log        *slog.Logger
 }
@@ -129,7 +135,7 @@ type Agent struct {
 
 	mu      sync.Mutex
 	tasks   map[string]*task // by container ID, pre-start hooks included
-	leaving bool             // the machine goes down: no replica starts
+	leaving bool             // the machine is shutting down, so no replica starts
 	work    sync.WaitGroup
 }
 
@@ -149,19 +155,20 @@ func New(cfg Config) *Agent {
 	}
 }
 
-// Adopted is closed once the store tells of every replica of this node what became of it since an earlier agent ended.
-// Until then it may call replicas ready that a reboot has ended.
+// Adopted is closed once the statuses of this node's replicas reflect what happened since the
+// previous agent exited. Until then, the store may show replicas as ready that a reboot has killed.
 func (a *Agent) Adopted() <-chan struct{} { return a.adopted }
 
-// Run adopts what runs on the node and follows the store until ctx ends; containers go on. It returns ctx's cause,
-// or the first error that it cannot live with.
+// Run adopts the node's containers and follows the store until ctx is done. Containers keep running
+// afterwards. It returns ctx's cause or the first fatal error.
 func (a *Agent) Run(ctx context.Context) error {
 	err := a.registerNode(ctx)
-	// The member that this node follows may be leaving just now, or the members electing a leader.
+	// This node's member may be leaving, or a leader election may be in progress.
 	for try := 0; try < 10 && errors.Is(err, holdfast.ErrUnavailable) && pause.For(ctx, 300*time.Millisecond) == nil; try++ {
 		err = a.registerNode(ctx)
 	}
-	// A known node goes on while the store refuses writes, as on a full disk: its containers need their agent.
+	// A known node continues even if the store refuses writes, for example on a full disk, because
+	// its containers need an agent.
 	unregistered := err
 	if _, known := a.store.Snapshot().Nodes.Get(a.node.ID); err != nil && (!known || !errors.Is(err, holdfast.ErrUnavailable)) {
 		return fmt.Errorf("register node: %w", err)
@@ -183,7 +190,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	return err
 }
 
-// follow brings tasks in line with each snapshot.
+// follow reconciles the tasks with each snapshot.
 func (a *Agent) follow(ctx context.Context) error {
 	snap := a.store.Snapshot()
 	for {
@@ -196,7 +203,7 @@ func (a *Agent) follow(ctx context.Context) error {
 	}
 }
 
-// reconcile starts a task for each new replica of this node, and tells running ones what has changed for them.
+// reconcile starts a task for each new replica of this node, and passes changes to running tasks.
 func (a *Agent) reconcile(ctx context.Context, snap *store.Snapshot) {
 	for id, replica := range snap.Replicas.All("") {
 		if replica.Node != a.node.ID {
@@ -209,7 +216,7 @@ func (a *Agent) reconcile(ctx context.Context, snap *store.Snapshot) {
 		if t == nil {
 			continue
 		}
-		t.heed(replica)
+		t.applyDesired(replica)
 		if replica.Desired == holdfast.Stop && drained(snap, id) {
 			t.confirmDrained()
 		}
@@ -217,7 +224,8 @@ func (a *Agent) reconcile(ctx context.Context, snap *store.Snapshot) {
 	a.killOrphans(snap)
 }
 
-// startTask starts a replica that is new here; nil when there is nothing to do for it.
+// startTask starts a task for a new replica. It returns nil if the replica has ended or cannot be
+// started.
 func (a *Agent) startTask(ctx context.Context, snap *store.Snapshot, replica holdfast.Replica) *task {
 	if status, ok := snap.Statuses.Get(replica.ID); ok && status.State.Ended() {
 		return nil
@@ -227,7 +235,7 @@ func (a *Agent) startTask(ctx context.Context, snap *store.Snapshot, replica hol
 		a.log.Error("start replica", "replica", replica.ID, "err", err)
 		return nil
 	}
-	t.heed(&replica)
+	t.applyDesired(&replica)
 	a.launch(ctx, t, t.life())
 	return t
 }
@@ -244,7 +252,8 @@ func (a *Agent) newTaskFor(snap *store.Snapshot, replica holdfast.Replica) (*tas
 	return newTask(a, replica, *app, release.Spec), nil
 }
 
-// launch registers t and runs its life in a goroutine; t is forgotten when its record is reaped.
+// launch registers t and runs life in a goroutine. t is unregistered when its replica's record is
+// deleted.
 func (a *Agent) launch(ctx context.Context, t *task, life func(context.Context)) {
 	a.mu.Lock()
 	if a.leaving {
@@ -261,7 +270,7 @@ func (a *Agent) launch(ctx context.Context, t *task, life func(context.Context))
 	}()
 }
 
-// register makes a container's exit reach t, until it is forgotten.
+// register routes a container's exit to t until forget is called.
 func (a *Agent) register(t *task) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -280,7 +289,7 @@ func (a *Agent) task(id string) *task {
 	return a.tasks[id]
 }
 
-// killOrphans stops tasks whose record is gone, and forgets those that ended.
+// killOrphans kills the tasks of deleted replicas, and unregisters them once they have ended.
 func (a *Agent) killOrphans(snap *store.Snapshot) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -293,11 +302,11 @@ func (a *Agent) killOrphans(snap *store.Snapshot) {
 			a.removeLog(id)
 			continue
 		}
-		t.askStop("its record was removed", nil, true)
+		t.requestStop("its record was removed", nil, true)
 	}
 }
 
-// watchContainers hands each container's end to its task.
+// watchContainers delivers each container's exit to its task.
 func (a *Agent) watchContainers(ctx context.Context) error {
 	for ctx.Err() == nil {
 		statuses, err := a.runtime.Watch(ctx)
@@ -322,12 +331,12 @@ func (a *Agent) deliver(status container.Status) {
 	}
 	select {
 	case t.exited <- status:
-	default: // told already
+	default: // already delivered
 	}
 }
 
-// drained reports whether every gateway has confirmed that nothing is in flight to the replica. Those of nodes that are dead
-// or were removed are not waited for: nothing comes from there.
+// drained reports whether every gateway has confirmed that nothing is in flight to the replica. It
+// ignores the gateways of dead and removed nodes.
 func drained(snap *store.Snapshot, replica string) bool {
 	for id, node := range snap.Nodes.All("") {
 		if !node.Gateway || snap.Standing(id).Dead() || snap.Removed(id) {

@@ -9,13 +9,13 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// capabilities returns the capabilities that s leaves, in the order of allCapabilities.
+// capabilities returns the capabilities that s grants, in the order of allCapabilities.
 func capabilities(s holdfast.Security) ([]string, error) {
 	if s.Privileged {
 		return slices.Clone(allCapabilities), nil
 	}
 	base := container.DefaultCapabilities
-	switch { // as Docker does: all can be had but some, or none but some
+	switch { // as in Docker, ALL sets the base to which the other names apply
 	case slices.ContainsFunc(s.CapAdd, isAll):
 		base = allCapabilities
 	case slices.ContainsFunc(s.CapDrop, isAll):
@@ -59,7 +59,7 @@ func change(set map[string]bool, names []string, keep bool) error {
 	return nil
 }
 
-// allCapabilities in the order of capabilities(7)'s numbers.
+// allCapabilities is ordered by capability number.
 var allCapabilities = []string{
 	"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_DAC_READ_SEARCH", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_SETGID",
 	"CAP_SETUID", "CAP_SETPCAP", "CAP_LINUX_IMMUTABLE", "CAP_NET_BIND_SERVICE", "CAP_NET_BROADCAST", "CAP_NET_ADMIN",
@@ -70,8 +70,8 @@ var allCapabilities = []string{
 	"CAP_AUDIT_READ", "CAP_PERFMON", "CAP_BPF", "CAP_CHECKPOINT_RESTORE",
 }
 
-// nodeCapability returns one of caps that the kernel looks for in the node's own user namespace alone, or "". Containers have CAP_MKNOD by
-// default: so it does not count.
+// nodeCapability returns one of caps that works only in the host's user namespace, or "". It
+// ignores CAP_MKNOD, which containers have by default.
 func nodeCapability(caps []string) string {
 	for _, c := range caps {
 		switch c {

@@ -15,14 +15,15 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// defaultDeviceRules lets a container use the devices that every container has: null, zero, full, random, urandom,
-// tty, console, ptmx and pts; and make, but not use, any other node.
+// defaultDeviceRules allows the standard devices: null, zero, full, random, urandom, tty, console,
+// ptmx and pts. Other device nodes may be created but not used.
 var defaultDeviceRules = []string{
 	"c *:* m", "b *:* m", "c 1:3 rwm", "c 1:5 rwm", "c 1:7 rwm", "c 1:8 rwm", "c 1:9 rwm", "c 5:0 rwm", "c 5:1 rwm",
 	"c 5:2 rwm", "c 136:* rwm",
 }
 
-// addDevices gives the container the devices that s names, and to a privileged one all that the node has now.
+// addDevices adds the devices that s names. A privileged container gets all of the node's current
+// devices.
 func addDevices(oci *specs.Spec, s holdfast.Security) error {
 	rules := []specs.LinuxDeviceCgroup{{Allow: false, Access: "rwm"}}
 	for _, text := range slices.Concat(defaultDeviceRules, s.DeviceCgroupRule) {
@@ -36,7 +37,7 @@ func addDevices(oci *specs.Spec, s holdfast.Security) error {
 	if s.Privileged {
 		wanted = append(slices.Clip(wanted), holdfast.Device{Source: "/dev", Target: "/dev"})
 	}
-	taken := map[string]bool{"/dev/ptmx": true, "/dev/console": true} // of the container's own terminals
+	taken := map[string]bool{"/dev/ptmx": true, "/dev/console": true} // the container has its own
 	for _, w := range wanted {
 		found, err := nodeDevices(w)
 		if err != nil {
@@ -58,9 +59,10 @@ func addDevices(oci *specs.Spec, s holdfast.Security) error {
 	return nil
 }
 
-// nodeDevices returns the device that d names, or all below it when that is a directory, with the owners and modes that they have on the node.
+// nodeDevices returns the device that d names, or all devices under it if it is a directory, with
+// their owners and modes on the node.
 func nodeDevices(d holdfast.Device) (found []specs.LinuxDevice, err error) {
-	source, err := filepath.EvalSymlinks(d.Source) // as those of /dev/serial/by-id
+	source, err := filepath.EvalSymlinks(d.Source) // for example in /dev/serial/by-id
 	if err != nil {
 		return nil, err
 	}

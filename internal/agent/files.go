@@ -14,8 +14,9 @@ import (
 	"github.com/holdfast/holdfast/internal/network"
 )
 
-// writeFiles puts the container's hosts, resolv.conf and hostname, and the secrets and configs it mounts, under the
-// run directory (memory on every sane machine; readable by root alone) and adds their mounts.
+// writeFiles writes the container's hosts, resolv.conf, hostname, secrets and configs, and adds
+// their mounts. They go in the run directory, which is normally a tmpfs and is readable only by
+// root.
 func (t *task) writeFiles(context.Context) error {
 	dir := t.agent.filesDir(t.replica.ID)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -46,7 +47,7 @@ func (t *task) writeFiles(context.Context) error {
 	return nil
 }
 
-// file is one file that is bind-mounted read-only into a container.
+// file is a file that is bind-mounted into a container.
 type file struct {
 	target   string
 	data     []byte
@@ -55,7 +56,8 @@ type file struct {
 	writable bool
 }
 
-// networkFiles are what the container's resolver reads. On the host's network it reads the host's.
+// networkFiles returns the container's hostname, hosts and resolv.conf files. With host networking,
+// they are based on the host's.
 func (t *task) networkFiles() ([]file, error) {
 	name, err := network.HostnameFile(t.host.name)
 	if err != nil {
@@ -85,7 +87,7 @@ func (t *task) networkFiles() ([]file, error) {
 	}, nil
 }
 
-// searchList is the node's own.
+// searchList returns the node's DNS search list.
 func (a *Agent) searchList() []string {
 	text, err := os.ReadFile("/etc/resolv.conf")
 	if err != nil {
@@ -94,7 +96,8 @@ func (a *Agent) searchList() []string {
 	return network.SearchOf(text)
 }
 
-// mountFile writes f for its container's ids, as the node sees them: the run directory's file system may have no id-mapped mounts.
+// mountFile writes f and adds its mount. It shifts the owner into the container's ID range, because
+// the run directory's file system may not support ID-mapped mounts.
 func (t *task) mountFile(dir string, f file) error {
 	path := filepath.Join(dir, fmt.Sprintf("%d-%s", len(t.oci.Mounts), filepath.Base(f.target)))
 	if err := os.WriteFile(path, f.data, 0o600); err != nil {
@@ -117,7 +120,7 @@ func (t *task) mountFile(dir string, f file) error {
 	return nil
 }
 
-// file returns the content that a release names.
+// file returns the content of a secret or config.
 func (a *Agent) file(app string, m holdfast.FileMount) ([]byte, error) {
 	f, ok := a.store.Snapshot().File(app, m.Name, m.Digest)
 	if !ok {

@@ -10,28 +10,30 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Pauser freezes and resumes containers; container.Runtime is one.
+// Pauser freezes and resumes containers. container.Runtime implements it.
 type Pauser interface {
 	Pause(ctx context.Context, id string) error
 	Resume(ctx context.Context, id string) error
 }
 
-// Freezer freezes replicas for volume snapshots, and tells their probes about it. The zero value is ready; safe for concurrent use.
+// Freezer freezes replicas for volume snapshots, and lets their probes know. The zero value is
+// ready to use, and it is safe for concurrent use.
 type Freezer struct {
-	changing sync.Mutex // orders calls of the runtime
+	changing sync.Mutex // serializes calls to the runtime
 
 	mu     sync.Mutex
 	frozen map[string]*freeze // by replica
 }
 
-// freeze is a replica's current or latest one.
+// freeze describes a replica's current or latest freeze.
 type freeze struct {
 	holders      int
 	begun, ended time.Time
 }
 
-// Freeze pauses those of the replicas that run. A replica that several callers have frozen continues when all have called resume.
-// Resume returns ErrUnavailable if one of the others has started meanwhile: it may have written to the volume.
+// Freeze pauses those of replicas that are running. A replica frozen by several callers continues
+// once all have called resume. resume returns ErrUnavailable if one of the other replicas started
+// meanwhile, because it may have written to the volume.
 func (f *Freezer) Freeze(ctx context.Context, runtime Pauser, replicas []string) (resume func(context.Context) error, err error) {
 	var held, idle []string
 	release := func(ctx context.Context) (err error) {
@@ -41,7 +43,7 @@ func (f *Freezer) Freeze(ctx context.Context, runtime Pauser, replicas []string)
 		return err
 	}
 	for _, id := range replicas {
-		held = append(held, id) // also after an error, which may leave it paused
+		held = append(held, id) // even after an error, which may leave it paused
 		if err := f.hold(ctx, runtime, id); notRunning(err) {
 			idle = append(idle, id)
 		} else if err != nil {
@@ -98,8 +100,9 @@ func (f *Freezer) release(ctx context.Context, runtime Pauser, id string) (err e
 	return nil
 }
 
-// excuses reports whether a freeze explains the failure of a probe that began at asked: the replica is frozen, or was for more than
-// a quarter of the time since. Shorter freezes do not, or frequent snapshots would hide a server that hangs.
+// excuses reports whether a freeze explains the failure of a probe that started at asked: the
+// replica is frozen, or was for more than a quarter of the time since. Shorter freezes do not
+// count, or frequent snapshots would hide a hung server.
 func (f *Freezer) excuses(id string, asked time.Time) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -15,97 +15,103 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// startProbes runs the probes of the replica's service. A service that clients reach by TCP and that names no probe is ready when
-// one of its ports takes a connection: a server that is still opening its socket would fail requests. Without a port, too, it is
-// ready at once.
+// startProbes starts the replica's probes. Without a probe, a service with TCP ports is ready once
+// one of them accepts a connection, since requests would fail before that. A service with neither
+// is ready immediately.
 func (t *task) startProbes(ctx context.Context, verdicts chan<- verdict) {
 	readiness, liveness := t.spec.Health.Readiness, t.spec.Health.Liveness
 	ports := declaredPorts(&t.spec)
 	switch {
-	case isCheck(t.spec.Health):
-		t.startProbe(ctx, *readiness, t.askCheck(*readiness), verdicts, false, true)
+	case isHealthcheck(t.spec.Health):
+		t.startProbe(ctx, *readiness, t.healthcheckProbe(*readiness), verdicts, false, true)
 	case readiness == nil && liveness != nil:
-		t.startProbe(ctx, *liveness, t.ask(*liveness), verdicts, false, true)
+		t.startProbe(ctx, *liveness, t.probeFunc(*liveness), verdicts, false, true)
 	case readiness == nil && len(ports) == 0:
 		t.setReady(true, "")
 	case readiness == nil:
-		t.startProbe(ctx, holdfast.Probe{StartPeriod: holdfast.Duration(time.Hour)}, t.askDeclared(ports), verdicts, false)
+		t.startProbe(ctx, holdfast.Probe{StartPeriod: holdfast.Duration(time.Hour)}, t.declaredPortsProbe(ports), verdicts, false)
 	default:
-		t.startProbe(ctx, *readiness, t.ask(*readiness), verdicts, false)
+		t.startProbe(ctx, *readiness, t.probeFunc(*readiness), verdicts, false)
 		if liveness != nil {
-			t.startProbe(ctx, *liveness, t.ask(*liveness), verdicts, true)
+			t.startProbe(ctx, *liveness, t.probeFunc(*liveness), verdicts, true)
 		}
 	}
 }
 
-// isCheck reports whether h is Compose's healthcheck or an image's: one command that is both readiness and liveness.
-func isCheck(h holdfast.Health) bool {
+// isHealthcheck reports whether h is a Compose or image health check: one command used for both
+// readiness and liveness.
+func isHealthcheck(h holdfast.Health) bool {
 	return h.Readiness != nil && len(h.Readiness.Exec) > 0 && reflect.DeepEqual(h.Readiness, h.Liveness)
 }
 
 func (t *task) startProbe(ctx context.Context, probe holdfast.Probe, ask func(context.Context) error, verdicts chan<- verdict, liveness ...bool) {
-	p := &prober{probe: withDefaults(probe), liveness: liveness, verdicts: verdicts, ask: ask}
+	p := &prober{probe: withDefaults(probe), liveness: liveness, verdicts: verdicts, check: ask}
 	if f := t.agent.freezer; f != nil {
 		p.excused = func(asked time.Time) bool { return f.excuses(t.replica.ID, asked) }
 	}
 	go p.run(ctx)
 }
 
-func (t *task) ask(probe holdfast.Probe) func(context.Context) error {
+func (t *task) probeFunc(probe holdfast.Probe) func(context.Context) error {
 	switch {
 	case probe.HTTP != nil:
-		return askHTTP(t.address(), *probe.HTTP)
+		return httpProbe(t.address(), *probe.HTTP)
 	case probe.TCP != 0:
-		return askTCP(t.address(), probe.TCP)
+		return tcpProbe(t.address(), probe.TCP)
 	default:
-		return askExec(t.agent.runtime, t.replica.ID, probe.Exec)
+		return execProbe(t.agent.runtime, t.replica.ID, probe.Exec)
 	}
 }
 
 const (
-	// firstLook is when Docker would ask a health check for the first time.
-	firstLook = 30 * time.Second
-	// silentPorts is how long a service without a health check may leave its ports closed until it is taken for one that does not
-	// use them; longer while another replica serves.
-	silentPorts, silentBeside = 10 * time.Second, 45 * time.Second
+	// dockerFirstCheck is when Docker would first run a health check.
+	dockerFirstCheck = 30 * time.Second
+	// portTimeout is how long a service without a health check may keep its ports closed before it
+	// is assumed not to use them. portTimeoutWithPeer applies while another replica is serving.
+	portTimeout, portTimeoutWithPeer = 10 * time.Second, 45 * time.Second
 )
 
-// askCheck asks a health check from the start on, and not only after an interval as Docker does. What answers that early may be a
-// server that the entrypoint runs for itself alone, to fill a database: so until firstLook, and for as long as that is to be seen,
-// one of the ports has to take a connection as well. A check that fails from then on though the ports are open, and that has not succeeded in any replica of the
-// service, is taken for one that cannot work: the error is a faulty. But a server may just be slow: unless the check's program is
-// missing, that waits for the start period, and for all retries but the one with which a rollout would give up.
-func (t *task) askCheck(probe holdfast.Probe) func(context.Context) error {
-	check, ports, started, pid, failures := t.ask(probe), t.openPorts(), t.status.Started, t.status.PID, 0
-	if !t.address().IsValid() { // its network is another's, or none
+// healthcheckProbe runs a health check from the start, instead of after one interval as Docker
+// does. An early success may come from a temporary server that the entrypoint runs to initialize a
+// database. So until dockerFirstCheck, and while such a server is detected, one of the ports must
+// also accept a connection.
+//
+// After that, a check that fails although the ports are open, and has never passed in any replica
+// of the service, is considered broken and returns a brokenCheck. The server may just be slow, so
+// unless the check's program is missing, that verdict waits for the start period and all but the
+// last retry, at which a rollout would give up.
+func (t *task) healthcheckProbe(probe holdfast.Probe) func(context.Context) error {
+	check, ports, started, pid, failures := t.probeFunc(probe), t.openPorts(), t.status.Started, t.status.PID, 0
+	if !t.address().IsValid() { // it shares another network or has none
 		ports = nil
 	}
-	worked := wasHealthy(&t.replica, &t.status) // under an earlier agent
+	worked := wasHealthy(&t.replica, &t.status) // under a previous agent
 	patience := probe.StartPeriod.Std() + time.Duration(max(probe.Retries-1, 0))*probe.Interval.Std()
 	return func(ctx context.Context) error {
 		age := t.agent.now().Sub(started)
-		early := age < firstLook
-		closed := askPorts(ctx, t.address(), ports)
-		if closed != nil && (early || isFilling(pid)) {
+		early := age < dockerFirstCheck
+		closed := dialAny(ctx, t.address(), ports)
+		if closed != nil && (early || isInitializing(pid)) {
 			return closed
 		}
 		err := check(ctx)
-		if err == nil || early || closed != nil || worked || t.beside(wasHealthy) {
+		if err == nil || early || closed != nil || worked || t.anyPeer(wasHealthy) {
 			failures = 0
 			return err
 		}
 		if failures++; failures < max(probe.Retries, 1) || age < patience && !noProgram.MatchString(err.Error()) {
 			return err
 		}
-		return faulty{err}
+		return brokenCheck{err}
 	}
 }
 
-// noProgram matches what a shell or the runtime says of a program that is not there. Exit codes do not tell: "curl … || exit 1".
+// noProgram matches the message of a shell or the runtime about a missing program. Exit codes are
+// unreliable, as in "curl … || exit 1".
 var noProgram = regexp.MustCompile(`: (command )?not found$|^run .*(not found|no such file)`)
 
-// faulty is a failure of a health check that says nothing of the replica.
-type faulty struct{ error }
+// brokenCheck is a health check failure that says nothing about the replica's health.
+type brokenCheck struct{ error }
 
 func wasHealthy(_ *holdfast.Replica, st *holdfast.Status) bool {
 	return !st.ReadyAt.IsZero() && !st.Unhealthy
@@ -115,8 +121,8 @@ func serves(r *holdfast.Replica, st *holdfast.Status) bool {
 	return r.Desired == holdfast.Run && st.State == holdfast.Running && st.Ready
 }
 
-// beside reports whether is holds for another replica of the service.
-func (t *task) beside(is func(*holdfast.Replica, *holdfast.Status) bool) bool {
+// anyPeer reports whether is holds for another replica of the service.
+func (t *task) anyPeer(is func(*holdfast.Replica, *holdfast.Status) bool) bool {
 	snap := t.agent.store.Snapshot()
 	for id, r := range snap.Replicas.All("") {
 		if id == t.replica.ID || r.App != t.replica.App || r.Service != t.replica.Service {
@@ -129,17 +135,18 @@ func (t *task) beside(is func(*holdfast.Replica, *holdfast.Status) bool) bool {
 	return false
 }
 
-// askDeclared is satisfied by any of the ports, and after a while also by none.
-func (t *task) askDeclared(ports []uint16) func(context.Context) error {
+// declaredPortsProbe passes if any of the ports accepts a connection. It also passes if none has
+// done so within the timeout.
+func (t *task) declaredPortsProbe(ports []uint16) func(context.Context) error {
 	started, used := t.status.Started, false
 	return func(ctx context.Context) error {
-		err := askPorts(ctx, t.address(), ports)
+		err := dialAny(ctx, t.address(), ports)
 		if err == nil {
 			used = true
 		}
-		patience := silentPorts
-		if !used && t.beside(serves) {
-			patience = silentBeside
+		patience := portTimeout
+		if !used && t.anyPeer(serves) {
+			patience = portTimeoutWithPeer
 		}
 		if used || t.agent.now().Sub(started) < patience {
 			return err
@@ -148,10 +155,10 @@ func (t *task) askDeclared(ports []uint16) func(context.Context) error {
 	}
 }
 
-// askPorts is nil when one of the ports takes a connection, or there is none.
-func askPorts(ctx context.Context, addr netip.Addr, ports []uint16) (err error) {
+// dialAny returns nil if one of the ports accepts a connection, or if there are none.
+func dialAny(ctx context.Context, addr netip.Addr, ports []uint16) (err error) {
 	for _, port := range ports {
-		if err = askTCP(addr, port)(ctx); err == nil {
+		if err = tcpProbe(addr, port)(ctx); err == nil {
 			return nil
 		}
 	}
@@ -173,7 +180,7 @@ func withDefaults(p holdfast.Probe) holdfast.Probe {
 	return p
 }
 
-// declaredPorts are those that clients reach by TCP.
+// declaredPorts returns the TCP ports that clients connect to.
 func declaredPorts(spec *holdfast.Spec) []uint16 {
 	var ports []uint16
 	for _, r := range spec.Routes {
@@ -188,7 +195,7 @@ func declaredPorts(spec *holdfast.Spec) []uint16 {
 	return slices.Compact(ports)
 }
 
-// openPorts are those that the service is to have open by its file or its image.
+// openPorts returns the TCP ports declared by the service or exposed by its image.
 func (t *task) openPorts() []uint16 {
 	ports := declaredPorts(&t.spec)
 	for exposed := range t.config.ExposedPorts {
@@ -213,7 +220,7 @@ func (t *task) startingReason() string {
 	return ""
 }
 
-// primaryAddress is the address on the network of the highest priority, the first by name among equals.
+// primaryAddress returns the address on the first network in byPriority order.
 func primaryAddress(spec *holdfast.Spec, addresses map[string]netip.Addr) netip.Addr {
 	for _, a := range byPriority(spec.Networks) {
 		if addr := addresses[a.Network]; addr.IsValid() {
@@ -223,7 +230,7 @@ func primaryAddress(spec *holdfast.Spec, addresses map[string]netip.Addr) netip.
 	return netip.Addr{}
 }
 
-// byPriority returns the attachments, those of the highest priority first, by name among equals.
+// byPriority returns the attachments sorted by descending priority, then by name.
 func byPriority(all []holdfast.Attachment) []holdfast.Attachment {
 	return slices.SortedFunc(slices.Values(all), func(x, y holdfast.Attachment) int {
 		return cmp.Or(cmp.Compare(y.Priority, x.Priority), cmp.Compare(x.Network, y.Network))

@@ -12,12 +12,14 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// hookMark separates a replica's ID from the number of its pre-start hook; it is in no replica's ID.
+// hookMark separates the replica ID from the hook number in a pre-start hook's container ID. No
+// replica ID contains it.
 const hookMark = ".pre"
 
 func hookID(replica string, n int) string { return replica + hookMark + strconv.Itoa(n) }
 
-// owner is the replica that a task works for: itself, or for a pre-start hook the one that it prepares.
+// owner returns the ID of the task's replica. For a pre-start hook, that is the replica being
+// prepared.
 func (t *task) owner() string { return ownerOf(t.replica.ID) }
 
 func ownerOf(id string) string {
@@ -25,21 +27,21 @@ func ownerOf(id string) string {
 	return replica
 }
 
-// preStart is how far a replica's pre_start hooks are.
+// preStart tracks the progress of a replica's pre_start hooks.
 type preStart struct {
-	next    int   // those before it are done
-	running *task // of hook next, while its container exists
+	next    int   // index of the first unfinished hook
+	running *task // the task of that hook, while its container exists
 }
 
-// runPreStart runs the pre_start hooks as containers of their own, one after the other, with the service's volumes.
-// A hook that is not per replica runs before the first replica of a release only.
+// runPreStart runs the pre_start hooks in sequence, each in its own container with the service's
+// volumes. A hook that is not PerReplica runs only before the first replica of a release.
 func (t *task) runPreStart(ctx context.Context) error {
 	for hooks := t.spec.Hooks.PreStart; t.hooks.next < len(hooks); {
 		if !hooks[t.hooks.next].PerReplica && !t.agent.firstOfRelease(t.replica) {
 			t.hooks.next++
 			continue
 		}
-		if err := t.beginHook().persist(ctx, allSteps, allSteps, func(why string) {
+		if err := t.beginHook().retrySteps(ctx, allSteps, allSteps, func(why string) {
 			t.report(holdfast.Preparing, "pre_start hook "+t.hookName()+": "+why)
 		}); err != nil {
 			return t.endHook(err)
@@ -51,7 +53,8 @@ func (t *task) runPreStart(ctx context.Context) error {
 	return nil
 }
 
-// beginHook makes the task of the next hook, whose sandbox shares nothing with the replica's but volumes and network table.
+// beginHook creates the task for the next hook. Its sandbox shares only volumes and the network
+// table with the replica's.
 func (t *task) beginHook() *task {
 	replica := t.replica
 	replica.ID = hookID(replica.ID, t.hooks.next)
@@ -60,7 +63,8 @@ func (t *task) beginHook() *task {
 	return t.hooks.running
 }
 
-// adoptHook takes over a hook that an earlier agent started for the replica, and reports whether there is one.
+// adoptHook takes over a hook that a previous agent started for the replica, and reports whether
+// there is one.
 func (t *task) adoptHook(containers map[string]container.Status) bool {
 	for n := range slices.Backward(t.spec.Hooks.PreStart) {
 		if found, ok := containers[hookID(t.replica.ID, n)]; ok {
@@ -73,8 +77,8 @@ func (t *task) adoptHook(containers map[string]container.Status) bool {
 	return false
 }
 
-// awaitHook waits for the end of the hook that runs, if one does. It is killed when the replica is to stop, and goes on when the agent
-// ends: a migration is not to be left half done for that.
+// awaitHook waits for the running hook, if any. The hook is killed if the replica is stopped. It
+// keeps running if the agent exits, so that a migration is not left half done.
 func (t *task) awaitHook(ctx context.Context) (err error) {
 	if t.hooks.running == nil {
 		return nil
@@ -96,7 +100,7 @@ func (t *task) awaitHook(ctx context.Context) (err error) {
 	return t.endHook(err)
 }
 
-// endHook removes the hook's container, and returns err with the hook's name.
+// endHook removes the hook's container and returns err prefixed with the hook's name.
 func (t *task) endHook(err error) error {
 	t.hooks.running.cleanup()
 	t.agent.forget(t.hooks.running.replica.ID)
@@ -129,7 +133,7 @@ func hookSpec(spec holdfast.Spec, hook holdfast.Hook) holdfast.Spec {
 	return spec
 }
 
-// runPostStart runs the post_start hooks inside the started container; one that fails fails the replica.
+// runPostStart runs the post_start hooks in the started container. A failed hook fails the replica.
 func (t *task) runPostStart(ctx context.Context) error {
 	for i, hook := range t.spec.Hooks.PostStart {
 		if err := t.runHook(ctx, hook); err != nil {
@@ -139,7 +143,8 @@ func (t *task) runPostStart(ctx context.Context) error {
 	return nil
 }
 
-// runPreStop runs the pre_stop hooks within the stop grace; the container is stopped whatever they say.
+// runPreStop runs the pre_stop hooks within the stop grace period. The container is stopped even if
+// they fail.
 func (t *task) runPreStop(ctx context.Context) {
 	if len(t.spec.Hooks.PreStop) == 0 {
 		return

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// ensureLink sees to it that this node has an address of its own in the cluster's network. Two nodes that join at one
-// time may choose the same: the one of the higher ID then takes another.
+// ensureLink gives this node a unique address in the cluster network. If two joining nodes choose
+// the same one, the node with the higher ID takes another.
 func (a *Agent) ensureLink(ctx context.Context, snap *store.Snapshot) error {
 	if node, ok := snap.Nodes.Get(a.node.ID); !ok || hasOwnAddress(snap, node) {
 		return nil
@@ -52,7 +52,7 @@ func hasOwnAddress(snap *store.Snapshot, node *holdfast.Node) bool {
 	return true
 }
 
-// addNodes adds the nodes that can be reached and belong to the cluster, unless this one is alone.
+// addNodes adds the cluster's nodes that have addresses and were not removed.
 func (b *tableBuilder) addNodes() {
 	for id, n := range b.snap.Nodes.All("") {
 		node := network.Node{ID: id, Address: n.Address, Link: n.Link}
@@ -67,18 +67,19 @@ func (b *tableBuilder) addNodes() {
 			}
 		}
 	}
-	if b.table.This.ID == "" { // it has no address in the cluster's network yet
+	if b.table.This.ID == "" { // this node has no address in the cluster network yet
 		b.table.Others = nil
 	}
 }
 
-// distance puts replicas of this node first, then those of its zone, and those of silent nodes last.
-func (b *tableBuilder) distance(node string, standing *holdfast.Standing) network.Distance {
+// distance ranks replicas on this node first, then those in its zone, and those on suspect nodes
+// last.
+func (b *tableBuilder) distance(node string, nodeStatus *holdfast.Standing) network.Distance {
 	zone := b.zone(node)
 	switch {
 	case node == b.node:
 		return network.SameNode
-	case standing.Liveness == holdfast.Suspect:
+	case nodeStatus.Liveness == holdfast.Suspect:
 		return network.Doubtful
 	case zone != "" && zone == b.zone(b.node):
 		return network.SameZone

@@ -16,20 +16,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// listener is a socket that takes connections.
+// listener is a listening socket.
 type listener struct {
-	private bool // only programs of the same container reach it
-	backlog int  // connections that wait for the program to accept them; 0 for a UNIX socket
+	private bool // reachable only from the same container
+	backlog int  // connections waiting to be accepted; 0 for a Unix socket
 }
 
-// listeners are those in the network of process pid; none when it has ended.
+// listeners yields the listening sockets in the network namespace of process pid, or none if it has
+// exited.
 func listeners(pid int) iter.Seq[listener] {
 	return func(yield func(listener) bool) {
 		for _, family := range []string{"tcp", "tcp6", "unix"} {
 			for fields := range socketTable(pid, family) {
 				l, listens := parseListener(family, fields)
 				if !listens && family != "unix" {
-					break // those that listen come first
+					break // listening sockets come first
 				}
 				if listens && !yield(l) {
 					return
@@ -39,8 +40,9 @@ func listeners(pid int) iter.Seq[listener] {
 	}
 }
 
-// parseListener reads a line of the kernel's table of a family's sockets. In those of TCP it is a number, the own address and the
-// other's in hexadecimal, the state, the queues to send and to receive; of UNIX sockets, an address, a count, the protocol, flags and the type.
+// parseListener parses a line of /proc/net/FAMILY. TCP lines start with an index, the local and
+// remote addresses in hex, the state, and the send and receive queues. Unix lines start with an
+// address, a reference count, the protocol, flags and the type.
 func parseListener(family string, fields []string) (l listener, listens bool) {
 	const tcpListen, accepts, stream = "0A", "00010000", "0001" // include/net/tcp_states.h, include/uapi/linux/net.h
 	switch {
@@ -56,7 +58,7 @@ func parseListener(family string, fields []string) (l listener, listens bool) {
 	return listener{private: loopback, backlog: int(waiting)}, fields[3] == tcpListen
 }
 
-// socketTable returns the lines of /proc/PID/net/FAMILY, split at spaces, but its heading.
+// socketTable yields the fields of each line of /proc/PID/net/FAMILY after the header.
 func socketTable(pid int, family string) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		f, err := os.Open(fmt.Sprintf("/proc/%d/net/%s", pid, family))
@@ -71,7 +73,8 @@ func socketTable(pid int, family string) iter.Seq[[]string] {
 	}
 }
 
-// backlog returns how many connections wait for a program in the network of process pid to accept them.
+// backlog returns how many connections are waiting to be accepted in the network namespace of
+// process pid.
 func backlog(pid int) (waiting int) {
 	for l := range listeners(pid) {
 		waiting += l.backlog
@@ -79,8 +82,9 @@ func backlog(pid int) (waiting int) {
 	return waiting
 }
 
-// unanswered returns how many connections to the programs in the network of process pid were made within the given time, and have not
-// got a byte yet. Older ones are taken for those that never do, as a sender of logs. It is 0 where the kernel does not tell.
+// unanswered counts the inbound connections in the network namespace of process pid that are newer
+// than within and have been sent no data yet. Older ones are assumed to be one-way, like a log
+// stream. It returns 0 if the kernel does not provide the data.
 func unanswered(pid int, within time.Duration) (waiting int) {
 	sockets, serves := tcpSockets(pid), map[uint16]bool{}
 	for _, s := range sockets {
@@ -89,7 +93,7 @@ func unanswered(pid int, within time.Duration) (waiting int) {
 		}
 	}
 	for _, s := range sockets {
-		if s.InetDiagMsg.State == netlink.TCP_SYN_RECV { // from another node it takes a round trip more
+		if s.InetDiagMsg.State == netlink.TCP_SYN_RECV { // the handshake with another node takes one more round trip
 			waiting++
 		}
 		if s.InetDiagMsg.State != netlink.TCP_ESTABLISHED || !serves[s.InetDiagMsg.ID.SourcePort] || s.TCPInfo == nil {
@@ -102,7 +106,8 @@ func unanswered(pid int, within time.Duration) (waiting int) {
 	return waiting
 }
 
-// tcpSockets are those in the network of process pid, with what sock_diag(7) has counted of each; none when it has ended.
+// tcpSockets returns the TCP sockets in the network namespace of process pid with their
+// sock_diag(7) counters, or none if it has exited.
 func tcpSockets(pid int) []*netlink.InetDiagTCPInfoResp {
 	ns, err := netns.GetFromPid(pid)
 	if err != nil {
@@ -114,14 +119,15 @@ func tcpSockets(pid int) []*netlink.InetDiagTCPInfoResp {
 		return nil
 	}
 	defer diag.Close()
-	v4, _ := diag.SocketDiagTCPInfo(unix.AF_INET) // a part of them is better than none
+	v4, _ := diag.SocketDiagTCPInfo(unix.AF_INET) // partial results are still useful
 	v6, _ := diag.SocketDiagTCPInfo(unix.AF_INET6)
 	return append(v4, v6...)
 }
 
-// isFilling reports whether a container whose first process is pid still runs its entrypoint, and that a server for itself alone: so do
-// those of databases, to fill them before the server that is meant for clients takes its place.
-func isFilling(pid int) bool {
+// isInitializing reports whether the container with first process pid is still in its entrypoint
+// script and has only private listeners. Database images run such a temporary server for
+// initialization before they start the real one.
+func isInitializing(pid int) bool {
 	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
 	if err != nil || !slices.Contains([]string{"sh", "bash", "dash", "ash", "busybox"}, filepath.Base(program)) {
 		return false

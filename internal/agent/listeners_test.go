@@ -125,7 +125,7 @@ func TestIsFilling(t *testing.T) {
 		defer in.Close()
 		check := func(when string, want bool) {
 			t.Helper()
-			if got := isFilling(entrypoint.Process.Pid); got != want {
+			if got := isInitializing(entrypoint.Process.Pid); got != want {
 				t.Errorf("%s: %v, want %v", when, got, want)
 			}
 		}
@@ -146,7 +146,7 @@ func TestIsFilling(t *testing.T) {
 			defer listener.Close()
 			check("listening on "+l.network+" "+l.address, l.want)
 		}
-		if isFilling(unix.Gettid()) {
+		if isInitializing(unix.Gettid()) {
 			t.Error("a program that is no shell has taken the entrypoint's place")
 		}
 		return nil

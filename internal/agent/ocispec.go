@@ -68,7 +68,7 @@ func setProcess(oci *specs.Spec, spec *holdfast.Spec, image v1.Config, hostname 
 	return nil
 }
 
-// argv is the command line: an entrypoint of the service's drops the image's command.
+// argv returns the command line. Setting the service's entrypoint discards the image's command.
 func argv(p holdfast.Process, image v1.Config) []string {
 	entrypoint, command := image.Entrypoint, image.Cmd
 	if p.Entrypoint != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// pool keeps sandboxes parked, their network prepared, so that a start finds one ready. It holds more while starts
-// come fast and fewer when they are rare.
+// pool keeps prewarmed sandboxes with prepared networks, so that a start finds one ready. It grows
+// and shrinks with the rate of starts.
 type pool struct {
 	runtime container.Runtime
 	network Network
@@ -20,31 +20,31 @@ type pool struct {
 	min     int
 	max     int
 
-	mu     sync.Mutex
-	parked []container.Sandbox
-	taken  []time.Time // recent takes, oldest first
-	wake   chan struct{}
+	mu    sync.Mutex
+	warm  []container.Sandbox
+	taken []time.Time // recent takes, oldest first
+	wake  chan struct{}
 }
 
 func newPool(runtime container.Runtime, network Network, log *slog.Logger, minimum, maximum int) *pool {
 	return &pool{runtime: runtime, network: network, log: log, min: minimum, max: maximum, wake: make(chan struct{}, 1)}
 }
 
-// adopt takes over sandboxes that an earlier agent parked.
+// adopt adds existing sandboxes to the pool.
 func (p *pool) adopt(sandboxes []container.Sandbox) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parked = append(p.parked, sandboxes...)
+	p.warm = append(p.warm, sandboxes...)
 }
 
-// take returns a sandbox with opt whose network, if it has one of its own, is prepared.
+// take returns a sandbox with opt. If the sandbox has its own network, that is prepared.
 func (p *pool) take(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
 	if opt == (container.ParkOptions{}) {
 		if sandbox, ok := p.pop(); ok {
 			return sandbox, nil
 		}
 	}
-	return p.park(ctx, opt)
+	return p.prewarm(ctx, opt)
 }
 
 func (p *pool) pop() (container.Sandbox, bool) {
@@ -52,15 +52,15 @@ func (p *pool) pop() (container.Sandbox, bool) {
 	defer p.mu.Unlock()
 	defer p.signal()
 	p.taken = append(p.taken, time.Now())
-	if len(p.parked) == 0 {
+	if len(p.warm) == 0 {
 		return container.Sandbox{}, false
 	}
-	sandbox := p.parked[0]
-	p.parked = p.parked[1:]
+	sandbox := p.warm[0]
+	p.warm = p.warm[1:]
 	return sandbox, true
 }
 
-func (p *pool) park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
+func (p *pool) prewarm(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
 	sandbox, err := p.runtime.Park(ctx, opt)
 	if err != nil {
 		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
@@ -102,11 +102,11 @@ func (p *pool) run(ctx context.Context) error {
 			if spare, ok := p.spare(); ok {
 				p.discard(spare.ID)
 			} else {
-				p.rest(ctx)
+				p.idle(ctx)
 			}
 			continue
 		}
-		sandbox, err := p.park(ctx, container.ParkOptions{})
+		sandbox, err := p.prewarm(ctx, container.ParkOptions{})
 		if err != nil {
 			if ctx.Err() != nil {
 				break
@@ -125,14 +125,14 @@ func (p *pool) run(ctx context.Context) error {
 // demandWindow is how far back takes count towards the size of the pool.
 const demandWindow = 10 * time.Second
 
-// wants reports whether one more sandbox should be parked.
+// wants reports whether the pool needs another sandbox.
 func (p *pool) wants() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.parked) < p.sizeLocked()
+	return len(p.warm) < p.sizeLocked()
 }
 
-// sizeLocked is how many sandboxes should be parked now.
+// sizeLocked returns the pool's current target size.
 func (p *pool) sizeLocked() int {
 	for len(p.taken) > 0 && time.Since(p.taken[0]) > demandWindow {
 		p.taken = p.taken[1:]
@@ -140,23 +140,23 @@ func (p *pool) sizeLocked() int {
 	return min(max(p.min, len(p.taken)), p.max)
 }
 
-// spare takes a sandbox out that is no longer expected to be needed, once starts have become rare.
+// spare removes and returns a surplus sandbox, if there were no recent starts.
 func (p *pool) spare() (container.Sandbox, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	last := len(p.parked) - 1
-	if len(p.parked) <= p.sizeLocked() || len(p.taken) > 0 {
+	last := len(p.warm) - 1
+	if len(p.warm) <= p.sizeLocked() || len(p.taken) > 0 {
 		return container.Sandbox{}, false
 	}
-	spare := p.parked[last]
-	p.parked = p.parked[:last]
+	spare := p.warm[last]
+	p.warm = p.warm[:last]
 	return spare, true
 }
 
-// rest waits until something was taken, or until what was taken counts no more.
-func (p *pool) rest(ctx context.Context) {
+// idle waits until a sandbox is taken or the demand window has passed.
+func (p *pool) idle(ctx context.Context) {
 	p.mu.Lock()
-	many := len(p.parked) > p.min
+	many := len(p.warm) > p.min
 	p.mu.Unlock()
 	var over <-chan time.Time
 	if many {

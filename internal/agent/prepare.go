@@ -23,7 +23,7 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// cleanupTimeout bounds what is done for a replica that has ended.
+// cleanupTimeout limits the cleanup after a replica ends.
 const cleanupTimeout = 30 * time.Second
 
 func (t *task) getImage(ctx context.Context) error {
@@ -51,7 +51,7 @@ func (t *task) prepareConfig(ctx context.Context) (err error) {
 	return nil
 }
 
-// profile is the AppArmor profile that the replica runs under; "" is none.
+// profile returns the replica's AppArmor profile, or "" for none.
 func (t *task) profile(ctx context.Context) string {
 	s := t.spec.Security
 	switch {
@@ -63,8 +63,8 @@ func (t *task) profile(ctx context.Context) string {
 	return t.agent.apparmor.Confine(ctx)
 }
 
-// sessionEnv tells the replica where its service keeps sessions, with the password that lets it, and how it asks about
-// those that it owns.
+// sessionEnv returns the environment variables with the session store's URL and password and, for
+// owned sessions, the ownership API's URL and token.
 func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
 	if s == nil || len(s.Env) == 0 && s.Mode != holdfast.OwnedSessions {
 		return nil, nil
@@ -91,20 +91,20 @@ func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
 	return env, nil
 }
 
-// identity is who a container is on its network.
+// identity is a container's name, addresses and resolver configuration.
 type identity struct {
 	name  string
 	addrs []netip.Addr
-	netOf string // the replica whose network it shares; "": it has its own, or the node's
+	netOf string // the replica whose network it shares; "" for its own or the host's
 	dns   holdfast.DNS
-	extra []string // hosts
-	// own are lines of /etc/hosts by which the names of its service lead to itself, not to the service's address: servers listen on
-	// them, and health checks ask them.
+	extra []string // extra hosts
+	// own holds the /etc/hosts lines that resolve the service's names to this replica instead of
+	// the VIP. Servers bind to those names, and health checks connect to them.
 	own string
 }
 
-// identify finds out who the replica is: on the node's network it has the node's name, and on another replica's all that
-// is that one's, as with Docker.
+// identify returns the replica's network identity. As in Docker, it takes the node's host name with
+// host networking, and another replica's identity if it shares that replica's network.
 func (t *task) identify() (identity, error) {
 	of, spec := &t.replica, &t.spec
 	id := identity{dns: t.spec.DNS, extra: t.spec.ExtraHosts}
@@ -133,7 +133,7 @@ func (t *task) identify() (identity, error) {
 	for _, a := range byPriority(spec.Networks) {
 		if addr := of.Addresses[a.Network]; addr.IsValid() {
 			id.addrs = append(id.addrs, addr)
-			if spec.EndpointMode != "dnsrr" { // there they name all replicas, which find each other so
+			if spec.EndpointMode != "dnsrr" { // with dnsrr, replicas use these names to discover each other
 				id.own += fmt.Sprintf("%s\t%s\n", addr, strings.Join(append([]string{of.Service}, a.Aliases...), " "))
 			}
 		}
@@ -148,7 +148,7 @@ func hostnameOf(spec *holdfast.Spec, r *holdfast.Replica) string {
 	return fmt.Sprintf("%s-%d", r.Service, r.Slot)
 }
 
-// prepareVolumes makes sure that what is to be mounted is there, and adds the mounts.
+// prepareVolumes prepares the mount sources and adds the mounts.
 func (t *task) prepareVolumes(ctx context.Context) error {
 	for _, m := range t.spec.Mounts {
 		mount, err := t.mount(ctx, m)
@@ -240,7 +240,7 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 	labels := map[string]string{holdfast.AppLabel: t.app.Name, holdfast.VolumeLabel: m.Source}
 	maps.Copy(labels, v.Labels)
 	v.Labels = labels
-	if err := t.beginAnew(ctx, v); err != nil {
+	if err := t.recoverVolume(ctx, v); err != nil {
 		return specs.Mount{}, err
 	}
 	path, err := t.agent.volumes.Acquire(ctx, v, t.replica.ID, fill)
@@ -250,7 +250,8 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 	return t.bind(path, m), err
 }
 
-// anonymousVolume returns the path of the replica's own, or of its lineage's.
+// anonymousVolume returns the path of the anonymous volume at target, which belongs to the replica
+// or to its lineage.
 func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.Fill) (string, error) {
 	r := &t.replica
 	if r.Lineage == "" {
@@ -260,18 +261,18 @@ func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.F
 		Name:   r.InheritedVolume(target),
 		Labels: map[string]string{holdfast.AppLabel: r.App, holdfast.LineageLabel: r.Lineage},
 	}
-	if err := t.beginAnew(ctx, v); err != nil {
+	if err := t.recoverVolume(ctx, v); err != nil {
 		return "", err
 	}
 	return t.agent.volumes.Acquire(ctx, v, r.ID, fill)
 }
 
-// beginAnew makes v what people said it is to begin with when its home became another node. A volume that lives elsewhere
-// is refused: what is here of it is not the truth.
-func (t *task) beginAnew(ctx context.Context, v holdfast.Volume) error {
+// recoverVolume restores v from the chosen snapshot if an operator recovered it onto this node. It
+// rejects a volume that is bound to another node, because any local data is stale.
+func (t *task) recoverVolume(ctx context.Context, v holdfast.Volume) error {
 	home := t.agent.store.Snapshot().HomeOn(v.Name, t.agent.node.ID)
 	switch {
-	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // which has a volume of its own on each node
+	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // a global service has its own volume on each node
 		return nil
 	case home.Node != t.agent.node.ID:
 		return holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s", v.Name, t.agent.store.Snapshot().NodeName(home.Node))
@@ -281,7 +282,8 @@ func (t *task) beginAnew(ctx context.Context, v holdfast.Volume) error {
 	return t.agent.volumes.Recover(ctx, v, home.Snapshot)
 }
 
-// imageMount shows the files of another image, read-only: a copy that goes with the replica.
+// imageMount mounts a read-only copy of another image's files. The copy is removed with the
+// replica.
 func (t *task) imageMount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
 	other, err := t.agent.images.Ensure(ctx, m.Source, "")
 	if err != nil {
@@ -293,8 +295,8 @@ func (t *task) imageMount(ctx context.Context, m holdfast.Mount) (specs.Mount, e
 	return t.bind(path, m), err
 }
 
-// bind mounts a path of the node. Ownership in it is the container's own ("idmap"), so root in the container is
-// root in the volume also where the container has a user namespace.
+// bind mounts a host path. The mount is ID-mapped, so that root in the container is root in the
+// volume even with a user namespace.
 func (t *task) bind(source string, m holdfast.Mount) specs.Mount {
 	options := []string{"rbind"}
 	if m.Type == "bind" && !m.Recursive {
@@ -304,21 +306,21 @@ func (t *task) bind(source string, m holdfast.Mount) specs.Mount {
 	case m.ReadOnly && m.WriteBelow:
 		options = append(options, "ro")
 	case m.ReadOnly:
-		options = append(options, "rro") // what is mounted below the source, too
+		options = append(options, "rro") // includes submounts
 	}
 	propagation := m.Propagation
 	if propagation == "" {
 		propagation = "rprivate"
 	}
 	options = append(options, propagation)
-	if m.Type != "bind" || !m.ReadOnly { // what is only read is shown as well as it can be: see unmapped
+	if m.Type != "bind" || !m.ReadOnly { // read-only binds are mapped on a best-effort basis; see unmapped
 		options = append(options, "idmap")
 	}
 	return specs.Mount{Destination: m.Target, Type: "bind", Source: source, Options: options}
 }
 
-// takeSandbox takes one with a user namespace of its own, unless the service says otherwise, or has a capability or mounts what can only
-// be used without.
+// takeSandbox takes a sandbox with its own user namespace, unless the service opts out or has a
+// capability or mount that needs the host's.
 func (t *task) takeSandbox(ctx context.Context) (err error) {
 	opt := t.parkOptions()
 	caps, mounts, err := t.inSandbox()
@@ -329,7 +331,7 @@ func (t *task) takeSandbox(ctx context.Context) (err error) {
 		opt.HostUserNS = true
 		t.exposed = "in one " + c + " would permit nothing"
 	}
-	if t.sandbox, err = t.agent.pool.take(ctx, opt); err != nil || opt.NetOf != "" { // whose user namespace it shares, too
+	if t.sandbox, err = t.agent.pool.take(ctx, opt); err != nil || opt.NetOf != "" { // it shares that replica's user namespace too
 		return err
 	}
 	source, err := t.unmapped(mounts)
@@ -343,7 +345,8 @@ func (t *task) takeSandbox(ctx context.Context) (err error) {
 	return err
 }
 
-// inSandbox returns the capabilities and mounts of the replica, and of those that will share its network and so its user namespace.
+// inSandbox returns the capabilities and mounts of the replica, and of those that will share its
+// network and therefore its user namespace.
 func (t *task) inSandbox() (caps []string, mounts []specs.Mount, err error) {
 	caps, mounts = slices.Clone(t.oci.Process.Capabilities.Bounding), slices.Clone(t.oci.Mounts)
 	snap := t.agent.store.Snapshot()
@@ -366,9 +369,10 @@ func (t *task) inSandbox() (caps []string, mounts []specs.Mount, err error) {
 	return caps, mounts, nil
 }
 
-// unmapped returns a source of mounts whose ids cannot be mapped for the sandbox's user namespace though they have to be, or "". They
-// have to where the container reads only, too, or it would read what is for everybody alone; but not below a mount that it reads, as of
-// the node's /, nor in the kernel's own file systems.
+// unmapped returns the source of a mount that needs ID mapping for the sandbox's user namespace but
+// does not support it, or "". Read-only mounts need it too, or the container could read only
+// world-readable files. Exceptions are the submounts of a read-only mount, such as the host's /,
+// and kernel file systems.
 func (t *task) unmapped(mounts []specs.Mount) (string, error) {
 	userNS := t.sandbox.UserNS()
 	if userNS == "" {
@@ -376,7 +380,7 @@ func (t *task) unmapped(mounts []specs.Mount) (string, error) {
 	}
 	for _, m := range mounts {
 		writes := slices.Contains(m.Options, "idmap")
-		if !writes && (m.Type != "bind" || slices.Contains(m.Options, container.NoIDMap) || ofKernel(m.Source)) {
+		if !writes && (m.Type != "bind" || slices.Contains(m.Options, container.NoIDMap) || isKernelFS(m.Source)) {
 			continue
 		}
 		if ok, err := volume.MapsIDs(m.Source, writes && slices.Contains(m.Options, "rbind"), userNS); err != nil || !ok {
@@ -386,8 +390,8 @@ func (t *task) unmapped(mounts []specs.Mount) (string, error) {
 	return "", nil
 }
 
-// ofKernel reports whether path shows what the kernel itself holds.
-func ofKernel(path string) bool {
+// isKernelFS reports whether path is in a kernel pseudo file system.
+func isKernelFS(path string) bool {
 	below := func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
 	return below("/proc") || below("/sys") || below("/dev") && !below("/dev/shm")
 }
@@ -403,7 +407,8 @@ func (t *task) parkOptions() container.ParkOptions {
 	}
 }
 
-// waitPeers waits until the replica finds and reaches what was there before it: the database that it has waited for, too.
+// waitPeers waits until this node's rules and DNS are up to date, so that the replica can resolve
+// and reach existing services, including its dependencies.
 func (t *task) waitPeers(ctx context.Context) error {
 	if mode := t.spec.NetworkMode; mode == "host" || mode == "none" {
 		return nil
@@ -421,7 +426,7 @@ func (t *task) connectNetwork(ctx context.Context) error {
 		return nil
 	}
 	err := t.agent.network.Connect(ctx, t.endpoint())
-	if errors.Is(err, holdfast.ErrNotFound) { // another sandbox may do
+	if errors.Is(err, holdfast.ErrNotFound) { // retry with another sandbox
 		return holdfast.Errorf(holdfast.ErrUnavailable, "%v", err)
 	}
 	return err
@@ -437,7 +442,7 @@ func (t *task) endpoint() network.Endpoint {
 		n := t.app.Networks[a.Network]
 		e.Attachments = append(e.Attachments, network.Attachment{Network: n.Name, Subnet: n.Subnet, Addr: addr})
 	}
-	// The way out of the cluster must not start on an internal network.
+	// The first attachment is the source of egress traffic, so internal networks go last.
 	internal := func(x network.Attachment) bool {
 		return slices.ContainsFunc(t.spec.Networks, func(a holdfast.Attachment) bool {
 			n := t.app.Networks[a.Network]
@@ -455,7 +460,7 @@ func boolRank(b bool) int {
 	return 0
 }
 
-// containerSpec is what the runtime gets; the OCI config is shared.
+// containerSpec returns the spec for the runtime. The OCI config is not copied.
 func (t *task) containerSpec() container.Spec {
 	return container.Spec{
 		ID: t.replica.ID, Sandbox: t.sandbox.ID, OCI: t.oci, Rootfs: t.image.Rootfs,
@@ -465,8 +470,8 @@ func (t *task) containerSpec() container.Spec {
 	}
 }
 
-// userOf is whom a service's program runs as: user[:group], of which the image's user fills in what is empty. With a variable that
-// is not set, "${UID}:${GID}" is ":".
+// userOf returns the user[:group] to run as. The image's user fills in an empty user, since
+// "${UID}:${GID}" expands to ":" if the variables are unset.
 func userOf(own, image string) string {
 	user, group, _ := strings.Cut(own, ":")
 	switch {
@@ -496,14 +501,15 @@ func (t *task) waitLease(ctx context.Context) error {
 	if err := t.agent.lease.Wait(ctx); err != nil {
 		return err
 	}
-	// A node that was taken for dead has its lease back by a state in which the slot is another's, maybe before this task is told.
-	if leaves(t.agent.store.Snapshot(), t.owner()) {
+	// A node that was declared dead regains its lease in a state where the slot has been
+	// reassigned, possibly before this task is notified.
+	if isLeaving(t.agent.store.Snapshot(), t.owner()) {
 		<-ctx.Done()
 	}
 	return ctx.Err()
 }
 
-// labelStopSignal keeps the image's stop signal for an agent that adopts the container.
+// labelStopSignal stores the image's stop signal for an agent that adopts the container.
 const labelStopSignal = "holdfast.stop-signal"
 
 func (t *task) logFile() container.Log {
@@ -520,9 +526,9 @@ func (t *task) startContainer(ctx context.Context) error {
 	}
 	status, err := t.agent.runtime.Start(ctx, t.containerSpec())
 	switch {
-	case errors.Is(err, holdfast.ErrNotFound): // the sandbox went with its supervisor
+	case errors.Is(err, holdfast.ErrNotFound): // the sandbox was lost with its supervisor
 		return holdfast.Errorf(holdfast.ErrUnavailable, "%v", err)
-	case errors.Is(err, holdfast.ErrUnavailable): // what became of it is not known
+	case errors.Is(err, holdfast.ErrUnavailable): // the container may have started
 		t.started = true
 		return err
 	case err != nil:
@@ -533,8 +539,8 @@ func (t *task) startContainer(ctx context.Context) error {
 	return nil
 }
 
-// cleanup frees all that the replica held on this node but its log. What fails is logged: the next agent's start
-// sweeps what belongs to no replica.
+// cleanup frees everything that the replica held on this node except its log. Errors are only
+// logged, because the next agent removes orphans when it starts.
 func (t *task) cleanup() {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()

@@ -17,50 +17,51 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// verdict is what a probe says after its threshold of successes or failures in a row.
+// verdict is a probe's result after its threshold of consecutive successes or failures.
 type verdict struct {
-	liveness bool // of the liveness probe; else of readiness
+	liveness bool // from the liveness probe, not the readiness probe
 	healthy  bool
-	early    bool   // no verdict yet: what the probe answers until then
-	faulty   bool   // early, and none will come: see askCheck
-	detail   string // why not
+	early    bool   // a provisional failure, before the first verdict
+	broken   bool   // early, and the check is broken; see healthcheckProbe
+	detail   string // the failure message
 }
 
-// prober asks one replica one probe again and again.
+// prober runs one probe against one replica repeatedly.
 type prober struct {
 	probe    holdfast.Probe
-	liveness []bool // which of the verdicts it gives
-	ask      func(ctx context.Context) error
+	liveness []bool // the kinds of verdict to send
+	check    func(ctx context.Context) error
 	verdicts chan<- verdict
-	// excused, if set, reports whether the failure of a probe that began at asked is to be ignored.
+	// excused, if set, reports whether to ignore the failure of a probe that started at asked.
 	excused func(asked time.Time) bool
 }
 
-// firstAsk is the wait before the first ask; the waits grow by half up to the start interval, so that a server is found
-// ready within milliseconds, or a third of the time that it takes.
-const firstAsk = time.Millisecond
+// firstProbeDelay is the delay before the first attempt. Delays grow by half up to the start
+// interval, so readiness is detected within milliseconds, or a third of the startup time.
+const firstProbeDelay = time.Millisecond
 
-// run asks until ctx ends. It reports each change of verdict: the first success at once, and failures when Retries of
-// them were counted in a row. One failure counts per Interval, the first not before one has passed, and none of those
-// within StartPeriod before a first success: a server that is asked every millisecond of its start is not unhealthy yet.
+// run probes until ctx is done and reports each change of verdict. A success counts immediately, a
+// failure after Retries consecutive ones. At most one failure counts per Interval, starting one
+// Interval in, so that rapid probing during startup does not make a server unhealthy. Failures
+// within StartPeriod do not count until the first success.
 func (p *prober) run(ctx context.Context) {
 	begun := time.Now()
 	counted, grace := begun, begun.Add(p.probe.StartPeriod.Std())
-	failures, worked, sick := 0, false, false // sick: that was the last verdict
-	var said verdict                          // the last early one
-	wait := firstAsk
+	failures, worked, sick := 0, false, false // sick: the last verdict was unhealthy
+	var said verdict                          // the last early verdict
+	wait := firstProbeDelay
 	for pause.For(ctx, wait) == nil {
 		asked := time.Now()
-		err := p.askOnce(ctx)
+		err := p.checkOnce(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil && p.excused != nil && p.excused(asked) {
-			wait = p.nextWait(wait, worked || sick || said.faulty)
+			wait = p.nextWait(wait, worked || sick || said.broken)
 			continue
 		}
 		now := time.Now()
-		if early := earlyVerdict(err); early.early && !worked && early != said && (early.faulty || now.Sub(begun) >= firstWord) {
+		if early := earlyVerdict(err); early.early && !worked && early != said && (early.broken || now.Sub(begun) >= earlyReportAfter) {
 			said = early
 			p.send(ctx, early)
 		}
@@ -69,7 +70,7 @@ func (p *prober) run(ctx context.Context) {
 			failures, counted = 0, now
 			if !worked || sick {
 				worked, sick = true, false
-				p.tell(ctx, verdict{healthy: true})
+				p.report(ctx, verdict{healthy: true})
 			}
 		case !worked && now.Before(grace):
 			counted = now
@@ -77,10 +78,10 @@ func (p *prober) run(ctx context.Context) {
 			failures, counted = failures+1, now
 			if failures >= max(p.probe.Retries, 1) && !sick {
 				sick = true
-				p.tell(ctx, verdict{detail: err.Error()})
+				p.report(ctx, verdict{detail: err.Error()})
 			}
 		}
-		wait = p.nextWait(wait, worked || sick || said.faulty)
+		wait = p.nextWait(wait, worked || sick || said.broken)
 	}
 }
 
@@ -95,21 +96,21 @@ func (p *prober) nextWait(last time.Duration, known bool) time.Duration {
 	return min(last+last/2, limit)
 }
 
-func (p *prober) askOnce(ctx context.Context) error {
+func (p *prober) checkOnce(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.probe.Timeout.Std())
 	defer cancel()
-	err := p.ask(ctx)
+	err := p.check(ctx)
 	if err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
 	late := fmt.Errorf("no answer within %s", p.probe.Timeout)
-	if errors.As(err, new(faulty)) {
-		return faulty{late}
+	if errors.As(err, new(brokenCheck)) {
+		return brokenCheck{late}
 	}
 	return late
 }
 
-func (p *prober) tell(ctx context.Context, v verdict) {
+func (p *prober) report(ctx context.Context, v verdict) {
 	for _, v.liveness = range p.liveness {
 		p.send(ctx, v)
 	}
@@ -122,18 +123,18 @@ func (p *prober) send(ctx context.Context, v verdict) {
 	}
 }
 
-// firstWord is when failures are told that count for nothing yet: most servers are up before.
-const firstWord = time.Second
+// earlyReportAfter is when provisional failures start being reported. Most servers are up by then.
+const earlyReportAfter = time.Second
 
-// earlyVerdict is what err says before there is a verdict; the zero value when nothing.
+// earlyVerdict returns the provisional verdict for err, or the zero value if err is nil.
 func earlyVerdict(err error) verdict {
 	if err == nil {
 		return verdict{}
 	}
-	return verdict{early: true, faulty: errors.As(err, new(faulty)), detail: err.Error()}
+	return verdict{early: true, broken: errors.As(err, new(brokenCheck)), detail: err.Error()}
 }
 
-func askTCP(addr netip.Addr, port uint16) func(context.Context) error {
+func tcpProbe(addr netip.Addr, port uint16) func(context.Context) error {
 	target := netip.AddrPortFrom(addr, port).String()
 	return func(ctx context.Context) error {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", target)
@@ -153,7 +154,7 @@ func cause(err error) error {
 	return err
 }
 
-func askHTTP(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) error {
+func httpProbe(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) error {
 	transport := &http.Transport{DisableKeepAlives: true, Proxy: nil}
 	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	path := "/" + strings.TrimPrefix(probe.Path, "/")
@@ -180,7 +181,7 @@ func askHTTP(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) er
 	}
 }
 
-func askExec(runtime container.Runtime, id string, args []string) func(context.Context) error {
+func execProbe(runtime container.Runtime, id string, args []string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		code, output, err := runIn(ctx, runtime, id, container.ExecSpec{Args: args})
 		if err != nil {
@@ -193,7 +194,8 @@ func askExec(runtime container.Runtime, id string, args []string) func(context.C
 	}
 }
 
-// runIn runs a command in a container to its end, or kills it when ctx ends, and returns the end of its output.
+// runIn runs a command in a container and returns its exit code and the tail of its output. The
+// command is killed when ctx is done.
 func runIn(ctx context.Context, runtime container.Runtime, id string, spec container.ExecSpec) (code int, output string, err error) {
 	exec, err := runtime.Exec(ctx, id, spec)
 	if err != nil {

@@ -30,7 +30,7 @@ func (a *Agent) Exec(ctx context.Context, replica string, spec container.ExecSpe
 	return held{p, func() { _ = a.runtime.Signal(context.WithoutCancel(ctx), replica, syscall.SIGTERM) }}, nil
 }
 
-// held is the program that a replica was held for: the replica ends with it.
+// held is the command that a held one-off replica waited for. Closing it stops the replica.
 type held struct {
 	container.Exec
 	end func()
@@ -58,7 +58,7 @@ func (a *Agent) Signal(ctx context.Context, replica string, sig syscall.Signal) 
 	return a.runtime.Signal(ctx, replica, sig)
 }
 
-// Stats reads the replica's use of resources now.
+// Stats returns the replica's current resource usage.
 func (a *Agent) Stats(ctx context.Context, replica string) (container.Stats, error) {
 	if _, err := a.live(replica); err != nil {
 		return container.Stats{}, err
@@ -83,8 +83,8 @@ func (a *Agent) Dial(ctx context.Context, replica string, port uint16) (net.Conn
 	return conn, nil
 }
 
-// Logs yields what the replica wrote, also after it ended for as long as its record is kept; with follow it goes on
-// until the replica ended.
+// Logs yields the replica's output, which is available for as long as its record exists. With
+// follow, it continues until the replica ends.
 func (a *Agent) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
 	opt := logs.Options{Since: since, Tail: tail}
 	return func(yield func(logs.Entry, error) bool) {
@@ -107,8 +107,8 @@ func (a *Agent) Logs(ctx context.Context, replica string, since time.Time, tail 
 	}
 }
 
-// endOf returns what is closed when the replica's task is done; nil when it has ended. A replica whose record is new gets
-// its task at any moment: that is waited for.
+// endOf returns a channel that is closed when the replica's task is done, or nil if the replica has
+// ended. For a new replica, it waits until the task exists.
 func (a *Agent) endOf(ctx context.Context, replica string) (<-chan struct{}, error) {
 	for {
 		snap := a.store.Snapshot()
@@ -125,8 +125,8 @@ func (a *Agent) endOf(ctx context.Context, replica string) (<-chan struct{}, err
 	}
 }
 
-// Freed waits until a replica that has ended let go of all that it held on this node: that takes a moment longer than its
-// end. One that has not ended is not waited for.
+// Freed waits until an ended replica has released its resources on this node, which happens shortly
+// after it ends. It returns immediately if the replica has not ended.
 func (a *Agent) Freed(ctx context.Context, replica string) error {
 	snap := a.store.Snapshot()
 	if _, wanted := snap.Replicas.Get(replica); wanted {
@@ -169,7 +169,7 @@ func (a *Agent) live(replica string) (*task, error) {
 	return t, nil
 }
 
-// process returns the node's PID of the replica's first process and the host id of its id 0.
+// process returns the host PID of the replica's first process and the host UID of its root user.
 func (a *Agent) process(ctx context.Context, replica string) (pid int, uids uint32, err error) {
 	if _, err := a.live(replica); err != nil {
 		return 0, 0, err
@@ -186,7 +186,7 @@ func (a *Agent) process(ctx context.Context, replica string) (pid int, uids uint
 	return 0, 0, holdfast.Errorf(holdfast.ErrNotFound, "replica %s has no running container", replica)
 }
 
-// CopyFrom writes path (a file, or a directory with all in it) of the replica as a tar to w.
+// CopyFrom writes the file or directory tree at path in the replica to w as a tar archive.
 func (a *Agent) CopyFrom(ctx context.Context, replica, path string, w io.Writer) error {
 	root, err := a.root(ctx, replica)
 	if err != nil {

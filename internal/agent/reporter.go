@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// reporter writes statuses to the store: the latest of each replica, as many as there are in one commit, so that a
-// slow disk makes larger commits and not a queue.
+// reporter writes statuses to the store. It batches the latest status of each replica into one
+// commit, so that a slow disk causes larger commits instead of a queue.
 type reporter struct {
 	store State
 	log   *slog.Logger
@@ -23,7 +23,7 @@ type reporter struct {
 	backoff time.Duration
 }
 
-// report is a status to write and the event that tells of it, if one does.
+// report is a pending status and its events.
 type report struct {
 	status holdfast.Status
 	events []holdfast.Event
@@ -33,7 +33,8 @@ func newReporter(s State, log *slog.Logger) *reporter {
 	return &reporter{store: s, log: log, latest: map[string]report{}, wake: make(chan struct{}, 1)}
 }
 
-// put takes a status for writing soon; a later one of the same replica replaces it, its events are kept.
+// put queues a status. A later status of the same replica replaces it, but the events of both are
+// kept.
 func (r *reporter) put(status holdfast.Status, events ...holdfast.Event) {
 	r.mu.Lock()
 	r.latest[status.ID] = report{status, append(r.latest[status.ID].events, events...)}
@@ -48,7 +49,7 @@ func (r *reporter) signal() {
 	}
 }
 
-// run writes until ctx ends, and then once more what is left.
+// run writes statuses until ctx is done, and then flushes once more.
 func (r *reporter) run(ctx context.Context) error {
 	for {
 		select {
@@ -76,7 +77,7 @@ func (r *reporter) retryLater(ctx context.Context) {
 	r.signal()
 }
 
-// flush writes all that is waiting; false when it must be tried again.
+// flush writes all pending statuses. It reports false if it must be retried.
 func (r *reporter) flush(ctx context.Context) bool {
 	r.mu.Lock()
 	batch := r.latest
@@ -88,7 +89,7 @@ func (r *reporter) flush(ctx context.Context) bool {
 	if err := r.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for id, rep := range batch {
 			if _, wanted := snap.Replicas.Get(id); !wanted {
-				continue // its record was reaped: nobody is interested any more
+				continue // the replica was deleted
 			}
 			tx.Put(&rep.status)
 			for _, e := range rep.events {
@@ -98,15 +99,15 @@ func (r *reporter) flush(ctx context.Context) bool {
 		return nil
 	}); err != nil {
 		r.log.Warn("write statuses", "count", len(batch), "err", fmt.Errorf("commit: %w", err))
-		r.keep(batch)
+		r.requeue(batch)
 		return false
 	}
 	r.backoff = 0
 	return true
 }
 
-// keep puts a batch that was not written back, under what came since.
-func (r *reporter) keep(batch map[string]report) {
+// requeue puts back a batch that was not written, without overwriting newer statuses.
+func (r *reporter) requeue(batch map[string]report) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, old := range batch {

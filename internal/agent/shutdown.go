@@ -10,9 +10,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// ShutDown ends all replicas of the node, as its machine goes down: each after those that depend on it, drained, by its own signal and
-// within its own grace. They are still wanted: other nodes take them over, or this one when it is back. Run must be running; it starts
-// nothing more. ShutDown returns when all have ended, or ctx has.
+// ShutDown stops all of the node's replicas because the machine is shutting down. Each is drained
+// and stopped after its dependents, with its own signal and grace period. Their desired state stays
+// Run, so they are replaced on other nodes, or on this one when it returns. Run must be running,
+// and starts no more replicas. ShutDown returns when all have ended or ctx is done.
 func (a *Agent) ShutDown(ctx context.Context) {
 	a.mu.Lock()
 	a.leaving = true
@@ -23,7 +24,7 @@ func (a *Agent) ShutDown(ctx context.Context) {
 		}
 	}
 	a.mu.Unlock()
-	a.tellLeaving(ctx)
+	a.markLeaving(ctx)
 	var ending sync.WaitGroup
 	for _, t := range all {
 		ending.Go(func() {
@@ -39,8 +40,8 @@ func (a *Agent) ShutDown(ctx context.Context) {
 	ending.Wait()
 }
 
-// tellLeaving keeps new replicas away, until the node is registered again.
-func (a *Agent) tellLeaving(ctx context.Context) {
+// markLeaving makes the node unschedulable until it registers again.
+func (a *Agent) markLeaving(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // the members may be down already
 	defer cancel()
 	err := a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -62,10 +63,10 @@ func (t *task) dependsOn(other *task) bool {
 	})
 }
 
-// leave asks the task to stop because its machine does.
+// leave stops the task because the machine is shutting down.
 func (t *task) leave() {
 	t.stopOnce.Do(func() {
-		t.stopWhy, t.interrupted = "its machine was shut down", true
+		t.stopReason, t.interrupted = "its machine was shut down", true
 		close(t.stop)
 	})
 }

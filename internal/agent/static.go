@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// runStatic takes a static replica through its life: its files are unpacked where the node's gateway reads them, and stay
-// until it stops and nothing of it is being sent. There is no container.
+// runStatic runs the lifecycle of a static site replica, which has no container. Its files are
+// unpacked for the node's gateway, and remain until the replica is stopped and drained.
 func (t *task) runStatic(ctx context.Context) {
 	if t.status.State == "" {
 		t.report(holdfast.Preparing, "")
@@ -42,11 +42,11 @@ func (t *task) runStatic(ctx context.Context) {
 	}
 	t.status.Ready = false
 	if t.agent.routed(&t.spec) && !closed(t.kill) {
-		t.report(holdfast.Draining, t.stopWhy)
+		t.report(holdfast.Draining, t.stopReason)
 		t.waitDrained(ctx)
 	}
 	if ctx.Err() == nil {
-		t.endStatic(holdfast.Stopped, t.stopWhy)
+		t.endStatic(holdfast.Stopped, t.stopReason)
 	}
 }
 
@@ -58,7 +58,7 @@ func (t *task) endStatic(state holdfast.State, reason string) {
 	}
 }
 
-// unpackSite makes sure that the site's files are on this node; a stop that comes meanwhile ends it.
+// unpackSite ensures that the site's files are on this node. A stop request cancels it.
 func (t *task) unpackSite(ctx context.Context) error {
 	ctx, cancel := until(ctx, t.stop)
 	defer cancel()
@@ -74,7 +74,7 @@ func (t *task) unpackSite(ctx context.Context) error {
 		return volume.FromImage(image.Rootfs.EROFS, image.Rootfs.Dirs, "/")(ctx, dir)
 	})
 	if err != nil && closed(t.stop) {
-		return nil // the caller sees that it is to stop
+		return nil // the caller handles the stop
 	}
 	return err
 }
@@ -90,8 +90,8 @@ func siteDigest(image string) string {
 	return digest
 }
 
-// sites are the folders that static sites are unpacked to, by the digest of the image. A folder is there whole or not at
-// all, and as long as a replica uses it.
+// sites manages the directories of unpacked static sites, by image digest. A directory is created
+// atomically and exists as long as a replica uses it.
 type sites struct {
 	dir string
 
@@ -104,7 +104,7 @@ type siteUsers struct {
 	replicas  []string
 }
 
-// acquire makes the site's folder, unless it is there, by fill, and notes that replica uses it.
+// acquire records that replica uses the site, and creates its directory with fill if necessary.
 func (s *sites) acquire(ctx context.Context, digest, replica string, fill volume.Fill) error {
 	s.mu.Lock()
 	if s.users == nil {
@@ -128,7 +128,7 @@ func (s *sites) acquire(ctx context.Context, digest, replica string, fill volume
 	return s.unpack(ctx, final, fill)
 }
 
-// unfinished is how the names of folders end that are not whole, or not needed any more.
+// unfinished is the suffix of directories that are being created or deleted.
 const unfinished = ".partial"
 
 func (s *sites) unpack(ctx context.Context, final string, fill volume.Fill) error {
@@ -156,8 +156,8 @@ func (s *sites) unpack(ctx context.Context, final string, fill volume.Fill) erro
 	return os.Rename(partial, final)
 }
 
-// Readable lets every user read the directories and files in dir, itself included, whatever their image says: the gateway is not root.
-// Who gets there at all is for the directories above to say.
+// MakeReadable makes dir and everything in it world-readable, regardless of the image's modes,
+// because the gateway does not run as root. The parent directories control access.
 func Readable(dir string) error {
 	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || !e.IsDir() && !e.Type().IsRegular() {
@@ -178,7 +178,8 @@ func Readable(dir string) error {
 	})
 }
 
-// release notes that replica does not use the site any more; the last one's folder is removed. It may be called again.
+// release records that replica no longer uses the site, and removes the directory after the last
+// user. It is idempotent.
 func (s *sites) release(digest, replica string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -204,7 +205,7 @@ func (s *sites) remove(name string) error {
 	return os.RemoveAll(gone)
 }
 
-// sweep removes the folders that no replica of this node will use.
+// sweep removes the directories that no replica on this node will use.
 func (s *sites) sweep(snap *store.Snapshot, node string) error {
 	entries, err := os.ReadDir(s.dir)
 	if os.IsNotExist(err) {
@@ -232,7 +233,7 @@ func (s *sites) sweep(snap *store.Snapshot, node string) error {
 	return nil
 }
 
-// life is how a new replica is taken through its life.
+// life returns the function that runs a new replica's lifecycle.
 func (t *task) life() func(context.Context) {
 	if t.spec.Static != nil {
 		return t.runStatic

@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// replaceUnhealthy ends a container whose liveness probe failed: unrouted first, then signal, grace, kill.
+// replaceUnhealthy stops a container whose liveness probe failed. It unroutes it, sends the stop
+// signal, and kills it after the grace period.
 func (t *task) replaceUnhealthy(ctx context.Context, detail string) {
 	reason := "unhealthy: " + detail
 	t.status.Ready = false
@@ -25,22 +26,23 @@ func (t *task) replaceUnhealthy(ctx context.Context, detail string) {
 	t.finish(holdfast.Failed, reason)
 }
 
-// shutDown is the order of DESIGN §6: unroute, confirm, drain, pre-stop hooks, signal, grace, kill.
+// shutDown stops the replica gracefully: unroute, wait for confirmation, drain, pre-stop hooks,
+// stop signal, grace period, SIGKILL.
 func (t *task) shutDown(ctx context.Context) {
 	t.status.Ready = false
 	if t.agent.routed(&t.spec) && !closed(t.kill) && t.drains() {
-		t.report(holdfast.Draining, t.stopWhy)
+		t.report(holdfast.Draining, t.stopReason)
 		if found, ended := t.waitDrained(ctx); ended {
 			t.ended(found)
 			return
 		}
 	}
 	if ctx.Err() != nil {
-		return // the next agent goes on with it
+		return // the next agent finishes the stop
 	}
-	t.report(holdfast.Stopping, t.stopWhy)
+	t.report(holdfast.Stopping, t.stopReason)
 	if !closed(t.kill) {
-		t.letGo(ctx)
+		t.drainConns(ctx)
 		t.runPreStop(ctx)
 	}
 	found, ok := t.terminate(ctx)
@@ -48,20 +50,22 @@ func (t *task) shutDown(ctx context.Context) {
 		return
 	}
 	t.fillExit(found)
-	t.finish(holdfast.Stopped, t.stopWhy)
+	t.finish(holdfast.Stopped, t.stopReason)
 }
 
-// drains reports whether it helps clients to be waited for: requests end by themselves, and who comes back finds another replica.
-// A connection to the only one would but put off what its client cannot be spared: a database's may last for days.
+// drains reports whether draining benefits clients: requests finish by themselves, or a
+// reconnecting client finds another replica. Draining plain connections to the only replica just
+// delays the disconnect, and a database's may last for days.
 func (t *task) drains() bool {
 	if s := t.spec.Sessions; s != nil && s.HandOver > 0 {
 		return true
 	}
 	http := len(t.spec.Routes) > 0 || slices.ContainsFunc(t.spec.Ports, func(p holdfast.Port) bool { return p.AppProtocol == "http" })
-	return http || t.beside(serves)
+	return http || t.anyPeer(serves)
 }
 
-// waitDrained waits until every gateway has confirmed that nothing is in flight, and no session to be saved, or the time for that is over.
+// waitDrained waits until every gateway has confirmed that no requests are in flight and no
+// sessions need saving, or until the drain time is over.
 func (t *task) waitDrained(ctx context.Context) (found container.Status, ended bool) {
 	deadline := time.NewTimer(t.drainTime())
 	defer deadline.Stop()
@@ -77,7 +81,8 @@ func (t *task) waitDrained(ctx context.Context) (found container.Status, ended b
 	return container.Status{}, false
 }
 
-// terminate sends the stop signal and, when the grace is over or on kill, SIGKILL; false when ctx ended first.
+// terminate sends the stop signal, then SIGKILL after the grace period or on a kill request. It
+// reports false if ctx is done first.
 func (t *task) terminate(ctx context.Context) (container.Status, bool) {
 	grace := time.NewTimer(t.stopGrace())
 	defer grace.Stop()
@@ -85,7 +90,7 @@ func (t *task) terminate(ctx context.Context) (container.Status, bool) {
 		var again <-chan time.Time
 		if !closed(t.kill) {
 			err := t.agent.runtime.Signal(ctx, t.replica.ID, t.stopSignal())
-			if errors.Is(err, holdfast.ErrUnavailable) { // the supervisor may be away, or be replaced just then
+			if errors.Is(err, holdfast.ErrUnavailable) { // the supervisor may be down or upgrading
 				again = time.After(wait)
 			}
 			if err != nil {
@@ -106,7 +111,8 @@ func (t *task) terminate(ctx context.Context) (container.Status, bool) {
 	}
 }
 
-// stopGrace is how long the replica has from its stop signal to SIGKILL, and for what comes before.
+// stopGrace returns the time from stop signal to SIGKILL. It also limits each step before the
+// signal.
 func (t *task) stopGrace() time.Duration {
 	if closed(t.stop) && t.grace != nil {
 		return t.grace.Std()
@@ -114,24 +120,26 @@ func (t *task) stopGrace() time.Duration {
 	return t.spec.Process.StopGrace.Std()
 }
 
-// aloneDrain is half of how long gateways hold what comes while nobody serves: the next replica has the other half to begin.
-const aloneDrain = 5 * time.Second
+// soleReplicaDrain is half the time that gateways queue requests while no replica is ready. The
+// next replica has the other half to start.
+const soleReplicaDrain = 5 * time.Second
 
-// drainTime is how long the replica may take to answer what it has begun, and to save its sessions and release them. A WebSocket or a
-// stream of events to the only one would last for all of the grace, and everybody else would wait: its server ends those at the signal.
+// drainTime returns how long the replica has to finish its requests and to save and release its
+// sessions. A service's only replica gets less, because one WebSocket or event stream would use the
+// whole grace period while all other clients wait. The server closes those on the stop signal.
 func (t *task) drainTime() time.Duration {
 	grace, sessions := t.stopGrace(), t.spec.Sessions
 	switch {
 	case sessions != nil && (!closed(t.stop) || t.grace == nil):
 		return max(grace, sessions.HandOver.Std())
-	case sessions == nil && !t.beside(serves):
-		return min(grace, aloneDrain)
+	case sessions == nil && !t.anyPeer(serves):
+		return min(grace, soleReplicaDrain)
 	}
 	return grace
 }
 
-// killed sends SIGKILL, again and again, until the container ended; false when ctx ended first. The supervisor may be away, or
-// be replaced just then.
+// killed sends SIGKILL until the container exits, since the supervisor may be down or upgrading. It
+// reports false if ctx is done first.
 func (t *task) killed(ctx context.Context) (container.Status, bool) {
 	for wait := firstRetry; ; wait = min(2*wait, lastRetry) {
 		switch err := t.agent.runtime.Kill(ctx, t.replica.ID); {
@@ -158,15 +166,15 @@ func (t *task) stopSignal() syscall.Signal {
 	return signalNamed(name, syscall.SIGTERM)
 }
 
-// ended reports a container that ended by itself.
+// ended reports a container that exited on its own.
 func (t *task) ended(found container.Status) { t.finish(t.outcome(found)) }
 
-// outcome is what became of a replica whose container ended by itself.
+// outcome returns the final state and reason for a container that exited on its own.
 func (t *task) outcome(found container.Status) (holdfast.State, string) {
 	t.fillExit(found)
 	switch {
 	case closed(t.stop):
-		return holdfast.Stopped, t.stopWhy
+		return holdfast.Stopped, t.stopReason
 	case found.ExitCode == 0:
 		return holdfast.Stopped, exitReason(found)
 	default:
@@ -174,11 +182,11 @@ func (t *task) outcome(found container.Status) (holdfast.State, string) {
 	}
 }
 
-// lost is what became of a replica whose container is gone without a trace.
+// lost returns the final state and reason for a replica whose container has disappeared.
 func (t *task) lost() (holdfast.State, string) {
 	t.status.Ready, t.status.Finished, t.status.Fault = false, t.agent.now(), holdfast.PlatformFault
 	if closed(t.stop) {
-		return holdfast.Stopped, t.stopWhy
+		return holdfast.Stopped, t.stopReason
 	}
 	return holdfast.Failed, "its container is gone: the node was restarted"
 }
@@ -204,7 +212,7 @@ func exitReason(found container.Status) string {
 	}
 }
 
-// finish reports the end before it cleans up, so that a replacement does not wait for that.
+// finish reports the final state before cleaning up, so that the replacement is not delayed.
 func (t *task) finish(state holdfast.State, reason string) {
 	t.report(state, reason)
 	t.cleanup()

@@ -15,15 +15,15 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// followNetwork brings the node's network in line with each snapshot. It has a loop of its own: a replica that is to start
-// does not wait until the kernel has taken the table in that its predecessor is no longer in.
+// followNetwork reconciles the node's network with each snapshot. It is a separate loop, so that
+// starting a replica does not wait for the kernel to drop its predecessor from the table.
 func (a *Agent) followNetwork(ctx context.Context) error {
 	snap := a.store.Snapshot()
 	var applied tableState
-	var retry time.Duration // after a failure; a change of the state does not wait for it
+	var retry time.Duration // backoff after a failure; a state change retries immediately
 	for {
 		err := errors.Join(a.ensureLink(ctx, snap), applied.apply(ctx, a, snap))
-		a.applied.reach(snap.Revision) // or tried to: who waits is not to wait for a port that another program has
+		a.applied.reach(snap.Revision) // even on failure, so that a port conflict does not block waiters
 		if err == nil {
 			retry = 0
 		} else if ctx.Err() == nil {
@@ -36,11 +36,11 @@ func (a *Agent) followNetwork(ctx context.Context) error {
 	}
 }
 
-// progress is how far something follows the state, for those who wait for it.
+// progress tracks the last revision that a loop has processed, for goroutines that wait on it.
 type progress struct {
 	mu       sync.Mutex
 	revision int64
-	moved    chan struct{} // closed when revision has risen
+	moved    chan struct{} // closed when revision changes
 }
 
 func (p *progress) reach(revision int64) {
@@ -51,7 +51,7 @@ func (p *progress) reach(revision int64) {
 	p.moved = make(chan struct{})
 }
 
-// await returns when revision was reached, or ctx has ended.
+// await blocks until revision is reached or ctx is done.
 func (p *progress) await(ctx context.Context, revision int64) {
 	for {
 		p.mu.Lock()
@@ -68,7 +68,8 @@ func (p *progress) await(ctx context.Context, revision int64) {
 	}
 }
 
-// nextSnapshot returns the first snapshot after snap, or the same again when retry is over; 0 is never.
+// nextSnapshot returns the first snapshot after snap, or snap itself once retry has elapsed. A
+// retry of 0 means no timeout.
 func (a *Agent) nextSnapshot(ctx context.Context, snap *store.Snapshot, retry time.Duration) (*store.Snapshot, error) {
 	wait := ctx
 	if retry > 0 {
@@ -83,7 +84,7 @@ func (a *Agent) nextSnapshot(ctx context.Context, snap *store.Snapshot, retry ti
 	return next, err
 }
 
-// tableState remembers the table that was applied last, so that changes that do not touch it cost nothing.
+// tableState caches the last applied table, to skip changes that do not affect it.
 type tableState struct{ last *network.Table }
 
 func (s *tableState) apply(ctx context.Context, a *Agent, snap *store.Snapshot) error {
@@ -99,12 +100,12 @@ func (s *tableState) apply(ctx context.Context, a *Agent, snap *store.Snapshot) 
 	return nil
 }
 
-// NetworkTable is the wanted state of the network of one node.
+// NetworkTable returns the desired network state for one node.
 func NetworkTable(snap *store.Snapshot, node string) network.Table {
 	var t network.Table
 	b := tableBuilder{snap: snap, node: node, table: &t, served: map[string]bool{}, unchecked: map[string][]int{}}
 	b.addNodes()
-	if snap.NeedsEncryption() { // also on a node that joined later, or was restarted with another --network
+	if snap.NeedsEncryption() { // even if the node joined later or was restarted with another --network
 		t.This.Link.Mode = string(network.WireGuard)
 	}
 	for _, app := range snap.Apps.All("") {
@@ -126,12 +127,13 @@ type tableBuilder struct {
 	snap   *store.Snapshot
 	node   string
 	table  *network.Table
-	served map[string]bool // services with a replica that is to run on and was ready once, or that is done
-	// unchecked are the places in table.Endpoints, by service, of replicas that run and whose healthcheck has not succeeded yet.
+	served map[string]bool // services with a current replica that has been ready, or has finished
+	// unchecked holds, by service, the indexes in table.Endpoints of running replicas whose health
+	// check has not passed yet.
 	unchecked map[string][]int
 }
 
-// addNetwork adds a network once: an external one is named by several apps.
+// addNetwork adds a network unless it is already present, as several apps can name an external one.
 func (b *tableBuilder) addNetwork(n holdfast.Network) {
 	if !n.Subnet.IsValid() {
 		return
@@ -176,7 +178,7 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 	for key, addr := range r.Addresses {
 		peer.Addrs[app.Networks[key].Name] = addr
 	}
-	standing := b.snap.Standing(r.Node)
+	nodeStatus := b.snap.Standing(r.Node)
 	if reported {
 		peer.Ready = status.State == holdfast.Running && status.Ready && r.Desired == holdfast.Run
 		peer.Leaving = r.Desired == holdfast.Stop || !status.State.Before(holdfast.Draining)
@@ -184,21 +186,21 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 			b.served[store.ServiceKey(r.App, r.Service)] = true
 		}
 	}
-	if standing.Dead() && !peer.Local { // no name leads there; its address stays, for it may be alive
+	if nodeStatus.Dead() && !peer.Local { // remove it from DNS but keep its address, since it may still be alive
 		peer.Ready, peer.Leaving = false, true
 	}
-	if reported && status.State == holdfast.Starting && !peer.Leaving && isCheck(spec.Health) {
+	if reported && status.State == holdfast.Starting && !peer.Leaving && isHealthcheck(spec.Health) {
 		key := store.ServiceKey(r.App, r.Service)
 		b.unchecked[key] = append(b.unchecked[key], len(b.table.Endpoints))
 	}
-	peer.Distance = b.distance(r.Node, standing)
+	peer.Distance = b.distance(r.Node, nodeStatus)
 	b.table.Endpoints = append(b.table.Endpoints, peer)
 	if peer.Local && peer.Ready {
 		b.addHostPorts(spec, r)
 	}
 }
 
-// givenUp reports whether a replica that failed is not replaced any more: that halts its service.
+// givenUp reports whether a failed replica will not be replaced, which halts its service.
 func (b *tableBuilder) givenUp(r *holdfast.Replica) bool {
 	s, ok := b.snap.Services.Get(store.ServiceKey(r.App, r.Service))
 	return ok && s.Rollout.Phase == holdfast.Halted && s.Release == r.Release
@@ -248,7 +250,7 @@ func (b *tableBuilder) addService(s *holdfast.Service) {
 	}
 	service := network.Service{App: s.App, Name: s.Name, Awaited: b.awaited(s, spec)}
 	if key := store.ServiceKey(s.App, s.Name); s.Stable == 0 && !b.served[key] {
-		for _, i := range b.unchecked[key] { // there are no better ones, and they may get healthy only once others have reached them
+		for _, i := range b.unchecked[key] { // there are no healthy ones, and these may need traffic to become healthy
 			b.table.Endpoints[i].Ready = true
 		}
 	}
@@ -262,9 +264,9 @@ func (b *tableBuilder) addService(s *holdfast.Service) {
 	b.table.Services = append(b.table.Services, service)
 }
 
-// awaited reports whether a service that has served will do so again by itself, once the next replica is ready: one that is updated
-// stop-first, is restarted or has lost its only replica. One that keeps failing or lacks what does not come by itself is not waited for, nor
-// one that runs on and is not ready any more.
+// awaited reports whether a service that has been up is only waiting for its next replica, as
+// during a stop-first update, a restart, or the loss of its only replica. It is false if the
+// service keeps failing, needs intervention, or has a running replica that is no longer ready.
 func (b *tableBuilder) awaited(s *holdfast.Service, spec *holdfast.Spec) bool {
 	if s.Stable == 0 || s.Removing || s.Backoff.Failures > 1 || s.Backoff.Lost || spec.Mode == holdfast.Replicated && s.Wanted(spec) == 0 {
 		return false

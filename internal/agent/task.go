@@ -18,8 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// task takes one replica from assigned to ended. Its goroutine runs the steps in order and is the only one to change
-// its status; the agent's loop tells it of changes through channels.
+// task runs one replica from assignment to termination. Its goroutine runs the steps in order and
+// is the only writer of its status. The agent's loop notifies it through channels.
 type task struct {
 	agent   *Agent
 	log     *slog.Logger
@@ -27,13 +27,13 @@ type task struct {
 	app     holdfast.App
 	spec    holdfast.Spec
 
-	stop     chan struct{} // closed when the replica is to stop
-	kill     chan struct{} // closed when it is to stop without drain and grace
-	stopOnce sync.Once
-	killOnce sync.Once
-	stopWhy  string             // once stop is closed, as is grace
-	grace    *holdfast.Duration // from stop signal to SIGKILL; nil: as the service says
-	// interrupted is whether the replica is wanted still, though it stops.
+	stop       chan struct{} // closed to request a stop
+	kill       chan struct{} // closed to request a stop without drain or grace period
+	stopOnce   sync.Once
+	killOnce   sync.Once
+	stopReason string             // valid once stop is closed, like grace
+	grace      *holdfast.Duration // from stop signal to SIGKILL; nil uses the service's
+	// interrupted means that the replica is stopping although its desired state is Run.
 	interrupted bool
 	drained     chan struct{} // closed when every gateway has confirmed
 	drainSet    sync.Once
@@ -49,8 +49,8 @@ type task struct {
 	sandbox container.Sandbox
 	oci     *specs.Spec
 	hooks   preStart
-	exposed string // why the replica has no user namespace of its own though it was not told so
-	started bool   // the container exists, or may
+	exposed string // why the replica unexpectedly has no private user namespace
+	started bool   // the container exists, or may exist
 }
 
 func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast.Spec) *task {
@@ -62,17 +62,18 @@ func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast
 	}
 }
 
-// heed asks the task to stop when the replica's record says so.
-func (t *task) heed(r *holdfast.Replica) {
+// applyDesired requests a stop if the replica's desired state is Stop.
+func (t *task) applyDesired(r *holdfast.Replica) {
 	if r.Desired == holdfast.Stop {
-		t.askStop(r.StopWhy, r.Grace, r.Kill)
+		t.requestStop(r.StopWhy, r.Grace, r.Kill)
 	}
 }
 
-// askStop asks the task to stop; with kill at once. It may be called again, also to turn a stop into a kill.
-func (t *task) askStop(why string, grace *holdfast.Duration, kill bool) {
+// requestStop asks the task to stop, immediately if kill is set. It may be called again, for
+// example to escalate a stop to a kill.
+func (t *task) requestStop(why string, grace *holdfast.Duration, kill bool) {
 	t.stopOnce.Do(func() {
-		t.stopWhy, t.grace = why, grace
+		t.stopReason, t.grace = why, grace
 		close(t.stop)
 	})
 	if kill {
@@ -82,13 +83,13 @@ func (t *task) askStop(why string, grace *holdfast.Duration, kill bool) {
 
 func (t *task) confirmDrained() { t.drainSet.Do(func() { close(t.drained) }) }
 
-// step is one step on the way up. Each is undone by cleanup, whatever was reached.
+// step is one step of starting a replica. cleanup undoes any number of completed steps.
 type step struct {
 	what string
 	do   func(*task, context.Context) error
 }
 
-// prepareSteps lead from nothing to a sandbox that waits for its network and its container.
+// prepareSteps produce a sandbox that is ready for its addresses and its container.
 var prepareSteps = []step{
 	{"get image", (*task).getImage},
 	{"prepare container", (*task).prepareConfig},
@@ -98,7 +99,7 @@ var prepareSteps = []step{
 	{"wait for names", (*task).waitPeers},
 }
 
-// startSteps come after the pre-start hooks, which have the replica's addresses until then.
+// startSteps run after the pre-start hooks, which use the replica's addresses until then.
 var startSteps = []step{
 	{"connect network", (*task).connectNetwork},
 	{"wait for the node's lease", (*task).waitLease},
@@ -116,13 +117,14 @@ func (t *task) runSteps(ctx context.Context, steps ...step) error {
 	return nil
 }
 
-// persist runs the steps until they succeed. What fails because of the node, or for now, says nothing of the service: it is told,
-// undone, and done again from the first of all steps on, ever more slowly. Plan ends that when it takes too long. A container that
-// may have run is not started again: a replica is replaced.
-func (t *task) persist(ctx context.Context, steps, again []step, tell func(why string)) error {
+// retrySteps runs steps until they succeed. A transient or node-level error is not the service's
+// fault, so it is reported through tell, cleaned up, and retried with backoff, using again as the
+// steps. The planner stops the replica if this takes too long. A container that may have started is
+// never retried, because replicas are replaced, not restarted.
+func (t *task) retrySteps(ctx context.Context, steps, again []step, tell func(why string)) error {
 	for wait := firstRetry; ; wait = min(2*wait, lastRetry) {
 		err := t.runSteps(ctx, steps...)
-		if err == nil || ctx.Err() != nil || t.started || !passes(err) {
+		if err == nil || ctx.Err() != nil || t.started || !isTransient(err) {
 			return err
 		}
 		t.log.Warn("prepare replica", "err", err, "again", wait)
@@ -138,19 +140,19 @@ func (t *task) persist(ctx context.Context, steps, again []step, tell func(why s
 
 const firstRetry, lastRetry = 100 * time.Millisecond, 10 * time.Second
 
-// passes reports whether what failed may succeed later, though nobody changes the service or the node.
-func passes(err error) bool {
+// isTransient reports whether err may clear without any change to the service or the node.
+func isTransient(err error) bool {
 	kind := holdfast.KindOf(err)
 	return kind == nil || kind == holdfast.ErrUnavailable
 }
 
-// run takes a new replica through its life.
+// run runs the lifecycle of a new replica.
 func (t *task) run(ctx context.Context) {
 	t.report(holdfast.Preparing, "")
 	if err := t.bringUp(ctx); err != nil {
 		if ctx.Err() != nil {
 			t.cleanup()
-			return // the next agent starts it anew
+			return // the next agent starts it again
 		}
 		t.endEarly(ctx, err)
 		return
@@ -159,8 +161,9 @@ func (t *task) run(ctx context.Context) {
 	t.supervise(ctx)
 }
 
-// adopt takes over a container that an earlier agent started; found is the zero Status when it is gone. It reports what
-// has changed since, and returns the rest of the replica's life.
+// adopt takes over a container that a previous agent started. found is the zero Status if the
+// container is gone. It reports any status change and returns the function that runs the rest of
+// the lifecycle.
 func (t *task) adopt(last holdfast.Status, found container.Status) (life func(context.Context)) {
 	t.status = last
 	t.sandbox, t.started = found.Sandbox, found.ID != ""
@@ -181,27 +184,27 @@ func (t *task) adopt(last holdfast.Status, found container.Status) (life func(co
 
 func (t *task) cleanupOnly(context.Context) { t.cleanup() }
 
-// bringUp runs the start steps; a stop that comes meanwhile cancels them.
+// bringUp runs the start steps. A stop request cancels them.
 func (t *task) bringUp(ctx context.Context) error {
 	ctx, cancel := until(ctx, t.stop)
 	defer cancel()
 	tell := func(why string) { t.report(holdfast.Preparing, why) }
-	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).awaitHook}); err != nil { // one that was adopted
+	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).awaitHook}); err != nil { // a hook adopted from a previous agent
 		return err
 	}
-	if err := t.persist(ctx, prepareSteps, prepareSteps, tell); err != nil {
+	if err := t.retrySteps(ctx, prepareSteps, prepareSteps, tell); err != nil {
 		return err
 	}
 	if err := t.runSteps(ctx, step{"run pre_start hook", (*task).runPreStart}); err != nil {
 		return err
 	}
-	if err := t.persist(ctx, startSteps, allSteps, tell); err != nil {
+	if err := t.retrySteps(ctx, startSteps, allSteps, tell); err != nil {
 		return err
 	}
 	return t.runSteps(ctx, step{"run post_start hook", (*task).runPostStart})
 }
 
-// endEarly reports a replica that never ran, or was stopped on its way up.
+// endEarly reports a replica that failed to start or was stopped while starting.
 func (t *task) endEarly(ctx context.Context, err error) {
 	defer t.cleanup()
 	if t.started {
@@ -212,7 +215,7 @@ func (t *task) endEarly(ctx context.Context, err error) {
 	t.status.Finished = t.agent.now()
 	select {
 	case <-t.stop:
-		t.report(holdfast.Stopped, t.stopWhy)
+		t.report(holdfast.Stopped, t.stopReason)
 	default:
 		if errors.Is(err, holdfast.ErrUnavailable) {
 			t.status.Fault = holdfast.PlatformFault
@@ -221,7 +224,7 @@ func (t *task) endEarly(ctx context.Context, err error) {
 	}
 }
 
-// supervise follows a running container to its end.
+// supervise monitors a running container until it ends.
 func (t *task) supervise(ctx context.Context) {
 	probing, stopProbes := context.WithCancel(ctx)
 	defer stopProbes()
@@ -230,7 +233,7 @@ func (t *task) supervise(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			return // the container goes on; the next agent adopts it
+			return // the container keeps running and the next agent adopts it
 		case found := <-t.exited:
 			t.ended(found)
 			return
@@ -239,7 +242,7 @@ func (t *task) supervise(ctx context.Context) {
 			t.shutDown(ctx)
 			return
 		case v := <-verdicts:
-			if !t.judge(v) {
+			if !t.handleVerdict(v) {
 				stopProbes()
 				t.replaceUnhealthy(ctx, v.detail)
 				return
@@ -248,12 +251,13 @@ func (t *task) supervise(ctx context.Context) {
 	}
 }
 
-// judge takes a probe's verdict in; false when the replica has to go. One whose health check has not succeeded yet may be a database
-// that is being filled, and would be left half full: whether something can do in its place, plan knows. Nor is a database ended that
-// has too much to do to answer, or replays its log: it would begin again at once, with more to replay.
-func (t *task) judge(v verdict) bool {
+// handleVerdict applies a probe's verdict, and reports false if the replica must be replaced. It
+// keeps a replica whose health check has never passed, which may be an initializing database; the
+// planner decides on those. It also keeps a stateful replica that fails its health check, because
+// restarting a database that is overloaded or replaying its log makes things worse.
+func (t *task) handleVerdict(v verdict) bool {
 	starting := t.status.State == holdfast.Starting
-	marked := v.faulty || !v.healthy && !v.early && !starting && t.spec.Kind == holdfast.Stateful && isCheck(t.spec.Health)
+	marked := v.broken || !v.healthy && !v.early && !starting && t.spec.Kind == holdfast.Stateful && isHealthcheck(t.spec.Health)
 	switch {
 	case marked && (starting || !t.status.Unhealthy):
 		t.status.Unhealthy, t.status.Ready = true, false
@@ -264,8 +268,8 @@ func (t *task) judge(v verdict) bool {
 		if starting {
 			t.setReady(false, v.detail)
 		}
-	case !v.healthy && t.status.Unhealthy: // as is known
-	case !v.healthy && v.liveness && starting && isCheck(t.spec.Health):
+	case !v.healthy && t.status.Unhealthy: // already known
+	case !v.healthy && v.liveness && starting && isHealthcheck(t.spec.Health):
 		t.status.Unhealthy = true
 		t.setReady(false, "unhealthy: "+v.detail)
 	case v.liveness:
@@ -348,7 +352,8 @@ func (t *task) event(kind holdfast.EventType, message string) holdfast.Event {
 	return holdfast.Event{Type: kind, App: r.App, Service: r.Service, Release: r.Release, Replica: r.ID, Node: r.Node, Message: message}
 }
 
-// address is where probes reach the replica from this node; invalid when nowhere.
+// address returns the address at which this node's probes reach the replica, or an invalid one if
+// there is none.
 func (t *task) address() netip.Addr {
 	if t.spec.NetworkMode == "host" {
 		return netip.AddrFrom4([4]byte{127, 0, 0, 1})

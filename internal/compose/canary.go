@@ -4,7 +4,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// readCanary reads which clients a new release serves first: a percentage, or a mapping.
+// readCanary reads x-holdfast.canary, which is a percentage or a mapping.
 func (e *entry) readCanary(r *reader) *holdfast.Canary {
 	v, ok := r.get("canary")
 	if !ok {
@@ -22,7 +22,7 @@ func (e *entry) readCanary(r *reader) *holdfast.Canary {
 	return c
 }
 
-// canary has updates wait with a part of the clients, once it is known how the service is updated.
+// canary adds the canary settings to the update policy, once that is known.
 func (e *entry) canary() {
 	if e.x == nil || e.x.Canary == nil {
 		return

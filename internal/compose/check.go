@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// checkNames checks what the merged project names its services and jobs.
+// checkNames checks the names of the merged project's services and jobs.
 func (l *loading) checkNames() {
 	for name := range l.project.AllJobs() {
 		_, on := l.project.Services[name]
@@ -38,8 +38,8 @@ func (l *loading) checkNames() {
 	}
 }
 
-// checkTogether checks what entries say of each other, before they are converted.
-func (l *loading) checkTogether(all []*entry) {
+// checkReferences checks the references between entries, before they are converted.
+func (l *loading) checkReferences(all []*entry) {
 	by := map[string]*entry{}
 	for _, e := range all {
 		by[e.name] = e
@@ -61,7 +61,7 @@ func (e *entry) checkDependency(name string, dep types.ServiceDependency, other 
 	if !e.sets(where...) {
 		i := slices.IndexFunc(e.c.Links, func(text string) bool { return named(text, name) })
 		if i < 0 {
-			return // implied by a key that is checked by itself
+			return // implied by a key that is checked separately
 		}
 		where = at("links", i)
 	}
@@ -94,12 +94,12 @@ func (e *entry) hasHealth() bool {
 	return ok
 }
 
-// links gives services the names that others link to them by.
+// links records the aliases that the entry's links give to other services.
 func (e *entry) links() {
 	for i, text := range e.c.Links {
 		name, alias, _ := strings.Cut(text, ":")
 		if _, ok := e.project.Services[name]; !ok {
-			continue // checkDependency complains
+			continue // checkDependency reports it
 		}
 		if alias == "" || alias == name {
 			continue
@@ -112,10 +112,10 @@ func (e *entry) links() {
 	}
 }
 
-// link is a name that a service is to be known by.
+// link is an alias for a service.
 type link struct{ service, alias string }
 
-// cycles returns the circles of depends_on, each once, from its first name on.
+// cycles returns each depends_on cycle once.
 func cycles(all []*entry) [][]string {
 	deps := map[string][]string{}
 	for _, e := range all {
@@ -166,7 +166,7 @@ func (l *loading) checkConverted(all []*entry) {
 	l.checkRoutes(all)
 }
 
-// checkScale checks what cannot be had more than once.
+// checkScale checks settings that conflict with having several replicas.
 func (e *entry) checkScale() {
 	key := at("deploy", "replicas")
 	if e.sets("scale") {

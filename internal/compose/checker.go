@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// checker walks the YAML of one document along the schema, so that each mistake is known by its line.
+// checker validates one YAML document against the schema, so that each error has a line number.
 type checker struct {
 	l    *loading
 	doc  *document
@@ -26,20 +26,21 @@ type visit struct {
 	where string
 }
 
-// cut is a node that is to be left out of what is merged, for it is wrong.
+// cut is an invalid node to remove before merging.
 type cut struct {
 	parent *yaml.Node
 	node   *yaml.Node
 }
 
-// report records a mistake at a line of the document.
+// report records an error at a line of the document.
 func (c *checker) report(line int, at keyPath, format string, args ...any) {
 	c.l.fileProblem(c.doc, line, at, holdfast.ErrInvalid, fmt.Sprintf(format, args...))
 	c.l.cutPaths = append(c.l.cutPaths, at.String())
 }
 
-// node checks one node against a shape and reports whether it fits. pat is the path as Keys writes it.
-func (c *checker) node(n *yaml.Node, s shape, at keyPath, pat string) bool {
+// node checks one node against a schema and reports whether it is valid. pat is the path in the
+// notation of Keys.
+func (c *checker) node(n *yaml.Node, s schemaNode, at keyPath, pat string) bool {
 	n = deref(n)
 	if n == nil || n.Tag == "!reset" {
 		return true
@@ -54,7 +55,7 @@ func (c *checker) node(n *yaml.Node, s shape, at keyPath, pat string) bool {
 	s = choose(n, s)
 	if types := s.types(); !fits(n, types) {
 		if n.Tag == "!!null" && (c.doc.role == extendedFile || c.l.elsewhere(at, c.doc)) {
-			return true // a key without a value leaves that of another file alone; compose-go asks whether there is one
+			return true // an empty key keeps another file's value; compose-go checks that there is one
 		}
 		c.report(n.Line, at, "must be %s, not %s", article(types), describe(n))
 		return false
@@ -68,10 +69,10 @@ func (c *checker) node(n *yaml.Node, s shape, at keyPath, pat string) bool {
 	return c.scalar(n, value, s, at, pat)
 }
 
-// maxVisits bounds the walk: aliases of aliases make small files endless.
+// maxVisits limits the walk, because nested aliases can make a small file expand exponentially.
 const maxVisits = 200_000
 
-// enter reports whether a node is still to be checked at a path.
+// enter marks a node as visited at a path, and reports whether it still needs checking.
 func (c *checker) enter(n *yaml.Node, at keyPath) bool {
 	v := visit{n, at.String()}
 	if c.seen[v] || len(at) > 64 || len(c.seen) > maxVisits {
@@ -85,12 +86,12 @@ func (c *checker) enter(n *yaml.Node, at keyPath) bool {
 	return true
 }
 
-// choose returns the alternative of s that a node is meant to be: the one of its type.
-func choose(n *yaml.Node, s shape) shape {
+// choose returns the alternative of s that matches the node's type.
+func choose(n *yaml.Node, s schemaNode) schemaNode {
 	s = s.def()
 	for range 8 {
 		alts := append(s.sub("oneOf"), s.sub("anyOf")...)
-		i := slices.IndexFunc(alts, func(alt shape) bool { return fits(n, alt.types()) })
+		i := slices.IndexFunc(alts, func(alt schemaNode) bool { return fits(n, alt.types()) })
 		if len(s.properties()) > 0 || i < 0 {
 			break
 		}
@@ -155,7 +156,7 @@ func article(types []string) string {
 	better := slices.ContainsFunc(types, func(t string) bool { return t == "integer" || t == "number" || t == "boolean" })
 	for _, t := range types {
 		if t == "string" && better {
-			continue // text is taken where a number is meant, for variables are text
+			continue // strings are accepted for numbers only because variables expand to strings
 		}
 		if w := words[t]; w != "" && !slices.Contains(out, w) {
 			out = append(out, w)
@@ -178,7 +179,7 @@ func describe(n *yaml.Node) string {
 	return n.Value
 }
 
-func (c *checker) mapping(n *yaml.Node, s shape, at keyPath, pat string) bool {
+func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bool {
 	props := s.properties()
 	keyed, pattern := s.keyed()
 	lines := map[string]int{}
@@ -221,8 +222,8 @@ func (c *checker) mapping(n *yaml.Node, s shape, at keyPath, pat string) bool {
 	return c.required(n, s, at, pat)
 }
 
-// merged checks what a merge key brings in.
-func (c *checker) merged(value *yaml.Node, s shape, at keyPath, pat string) {
+// merged checks the values that a YAML merge key (<<) includes.
+func (c *checker) merged(value *yaml.Node, s schemaNode, at keyPath, pat string) {
 	value = deref(value)
 	if value == nil {
 		return
@@ -238,7 +239,7 @@ func (c *checker) merged(value *yaml.Node, s shape, at keyPath, pat string) {
 	}
 }
 
-// extension interpolates what is in an extension, so that bad variables are found.
+// extension interpolates the values in an extension, to find invalid variables.
 func (c *checker) extension(n *yaml.Node, at keyPath) {
 	n = deref(n)
 	if n == nil || !c.enter(n, at) {
@@ -258,9 +259,9 @@ func (c *checker) extension(n *yaml.Node, at keyPath) {
 	}
 }
 
-// required checks that keys without which nothing can be done are there; other files may bring them along, so only
-// list items and what is nowhere else is asked.
-func (c *checker) required(n *yaml.Node, s shape, at keyPath, pat string) bool {
+// required checks that required keys are present. A key counts as present if any other file
+// supplies it.
+func (c *checker) required(n *yaml.Node, s schemaNode, at keyPath, pat string) bool {
 	if len(at) == 3 && at[0] == "jobs" && at[2] == "triggers" &&
 		!c.l.elsewhere(at.at("manual"), nil) && !c.l.elsewhere(at.at("schedule"), nil) {
 		c.report(n.Line, at, "needs schedule, or manual: true for a job that is only run by hand")
@@ -280,7 +281,8 @@ func (c *checker) required(n *yaml.Node, s shape, at keyPath, pat string) bool {
 	return true
 }
 
-// mountSource checks what compose-go would stop at: a bind mount without a source, a mount without a target.
+// mountSource reports mounts that would abort compose-go: those without a target or a required
+// source.
 func (c *checker) mountSource(n *yaml.Node, at keyPath) bool {
 	kind, _, _ := step(n, "type", "")
 	source, _, _ := step(n, "source", "")
@@ -296,7 +298,7 @@ func (c *checker) mountSource(n *yaml.Node, at keyPath) bool {
 	return true
 }
 
-// elsewhere reports whether any document but one, or what it extends, has the path.
+// elsewhere reports whether any document other than but, or one that it extends, has the path.
 func (l *loading) elsewhere(p keyPath, but *document) bool {
 	for _, doc := range l.files.docs {
 		if doc != but && l.files.descend(doc, p, "", 0).depth == len(p) {
@@ -306,7 +308,7 @@ func (l *loading) elsewhere(p keyPath, but *document) bool {
 	return false
 }
 
-func (c *checker) list(n *yaml.Node, s shape, at keyPath, pat string) bool {
+func (c *checker) list(n *yaml.Node, s schemaNode, at keyPath, pat string) bool {
 	items, _ := s["items"].(map[string]any)
 	for i, item := range n.Content {
 		if items != nil && !c.node(item, items, at.at(i), join(pat, "[]")) {
@@ -316,7 +318,7 @@ func (c *checker) list(n *yaml.Node, s shape, at keyPath, pat string) bool {
 	return true
 }
 
-// forms say what keys with a pattern want.
+// forms describes the expected format of keys that have a pattern.
 var forms = map[string]string{
 	"pull_policy":    ": use always, missing, never, build, refresh, daily, weekly or every_<duration>",
 	"container_name": ": letters, digits, _, . and -, a letter or digit first",
@@ -324,7 +326,7 @@ var forms = map[string]string{
 
 func join(pat, part string) string { return strings.TrimPrefix(pat+"."+part, ".") }
 
-func (c *checker) scalar(n *yaml.Node, value string, s shape, at keyPath, pat string) bool {
+func (c *checker) scalar(n *yaml.Node, value string, s schemaNode, at keyPath, pat string) bool {
 	if n.Tag == "!!null" {
 		return true
 	}

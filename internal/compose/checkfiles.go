@@ -9,8 +9,9 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// checkFiles checks each file by itself against the schema, so that every mistake has its line. What is wrong is cut
-// out of the main files, for the rest of them to be merged and checked as well.
+// checkFiles validates each file separately against the schema, so that every error has a line
+// number. Invalid nodes are removed from the main files, so that the rest can still be merged and
+// checked.
 func (l *loading) checkFiles() {
 	quietly(func(w string) { l.unset(w) }, func() {
 		for _, doc := range l.files.docs {
@@ -27,16 +28,17 @@ func (l *loading) checkFiles() {
 	}
 }
 
-// checkDocument checks one document; of one that is only extended from, only the services named.
+// checkDocument checks one document. In a file that is only extended, it checks only the named
+// services.
 func (l *loading) checkDocument(doc *document, only []string) {
 	c := &checker{l: l, doc: doc, seen: map[visit]bool{}}
 	l.checking = c
 	defer func() { l.checking = nil }()
 	if doc.role != extendedFile {
-		if !c.node(doc.root, composeShape(), nil, "") {
+		if !c.node(doc.root, composeSchema(), nil, "") {
 			l.broken = true
 		}
-		c.notable()
+		c.checkTopLevel()
 		if version, line, _ := step(doc.root, "version", ""); version != nil {
 			l.notes = append(l.notes, Note{File: doc.name, Line: line, Path: "version", Message: keyTree().next["version"].key.Note})
 		}
@@ -48,9 +50,9 @@ func (l *loading) checkDocument(doc *document, only []string) {
 				continue
 			}
 			if n, _, _ := step(entries, service, ""); n != nil {
-				defs := composeShape()["$defs"].(map[string]any)
+				defs := composeSchema()["$defs"].(map[string]any)
 				kind := strings.TrimSuffix(section, "s")
-				c.node(n, shape(defs[kind].(map[string]any)), keyPath{section, service}, section+".*")
+				c.node(n, schemaNode(defs[kind].(map[string]any)), keyPath{section, service}, section+".*")
 			}
 		}
 	}
@@ -61,8 +63,9 @@ func (l *loading) checkDocument(doc *document, only []string) {
 	}
 }
 
-// notable complains of what the schema allows and compose-go objects to one at a time.
-func (c *checker) notable() {
+// checkTopLevel reports errors that the schema allows and that compose-go would report only one at
+// a time.
+func (c *checker) checkTopLevel() {
 	for _, o := range []struct {
 		section string
 		keys    []string
@@ -87,7 +90,7 @@ func (c *checker) each(section string, f func(name string, n *yaml.Node)) {
 	}
 }
 
-// fileObject checks that a secret or config says where its content comes from, once.
+// fileObject checks that a secret or config has exactly one source of content.
 func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) {
 	at := keyPath{section, name}
 	if c.l.cut(at) {
@@ -113,7 +116,7 @@ func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) 
 	}
 }
 
-// external checks that nothing is said of what belongs to another app.
+// external rejects settings on an external resource.
 func (c *checker) external(section, name string, n *yaml.Node, keys ...string) {
 	x, _, _ := step(n, "external", "")
 	if x == nil || x.Value == "false" {
@@ -127,7 +130,7 @@ func (c *checker) external(section, name string, n *yaml.Node, keys ...string) {
 	}
 }
 
-// extendedServices returns "services.<name>" of what is extended in a document, by any other.
+// extendedServices returns "services.<name>" for each service in doc that any document extends.
 func (l *loading) extendedServices(doc *document) []string {
 	var out []string
 	all := slices.Clone(l.files.docs)
@@ -157,7 +160,7 @@ func (l *loading) extendedServices(doc *document) []string {
 	return slices.Compact(out)
 }
 
-// unset turns compose-go's warning of a variable that is not set into a note with the line being checked.
+// unset turns compose-go's warning about an unset variable into a note at the current line.
 func (l *loading) unset(warning string) {
 	if l.checking == nil || !strings.Contains(warning, "variable is not set") {
 		return
@@ -172,7 +175,7 @@ func (l *loading) unset(warning string) {
 	})
 }
 
-// repair writes the main files without what was found wrong in them.
+// repair re-encodes the main files without their invalid nodes.
 func (l *loading) repair() {
 	gone := map[*yaml.Node]bool{}
 	for _, c := range l.cuts {
@@ -200,7 +203,7 @@ func (l *loading) repair() {
 	}
 }
 
-// prune takes nodes out of a tree.
+// prune removes nodes from a tree.
 func prune(n *yaml.Node, gone map[*yaml.Node]bool, depth int) {
 	if depth > 64 {
 		return
@@ -228,7 +231,7 @@ func prune(n *yaml.Node, gone map[*yaml.Node]bool, depth int) {
 	}
 }
 
-// cut reports whether something at p, below it or above it was cut out of the files.
+// cut reports whether a node at, below or above p was removed as invalid.
 func (l *loading) cut(p keyPath) bool {
 	text := p.String()
 	for _, c := range l.cutPaths {
@@ -245,7 +248,7 @@ func within(path, outer string) bool {
 	return ok && (rest == "" || rest[0] == '.' || rest[0] == '[')
 }
 
-// cutKey leaves a key out of what is merged.
+// cutKey removes a key before merging.
 func (c *checker) cutKey(mapping *yaml.Node, key string) {
 	for i := 0; i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {

@@ -22,7 +22,7 @@ func (l *loading) convert() *Project {
 		out.Files = append(out.Files, f.Filename)
 	}
 	all, rules := l.entries(), l.rulesAt(nil)
-	l.checkTogether(all)
+	l.checkReferences(all)
 	files := map[string]holdfast.File{}
 	for _, e := range all {
 		e.convert(files)
@@ -46,7 +46,7 @@ func (l *loading) convert() *Project {
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
 	}
-	if len(l.problems) == 0 { // the parts were checked where their lines are known; this is what the server runs
+	if len(l.problems) == 0 { // the parts were checked with line numbers; this is the server's full check
 		validate.Deployment(rules, &out.Deployment)
 	}
 	return out
@@ -55,7 +55,7 @@ func (l *loading) convert() *Project {
 // convert fills in the entry's Spec. Content of secrets and configs is added to files by name and digest.
 func (e *entry) convert(files map[string]holdfast.File) {
 	if e.c.Provider != nil {
-		return // refused by key
+		return // rejected by the key table
 	}
 	e.resolveEnvironment()
 	e.spec.Name = e.name
@@ -110,7 +110,7 @@ func (e *entry) dependencies() {
 	for _, name := range sortedKeys(e.c.DependsOn) {
 		dep := e.c.DependsOn[name]
 		if !e.active(name) {
-			continue // checkTogether complained unless it is optional
+			continue // checkReferences has reported it, unless it is optional
 		}
 		condition, ok := conditions[dep.Condition]
 		if !ok {
@@ -128,7 +128,7 @@ var conditions = map[string]string{
 	"": "started", "service_started": "started", "service_healthy": "healthy", "service_completed_successfully": "completed",
 }
 
-// active reports whether a service or job takes part.
+// active reports whether a service or job is part of this deployment.
 func (l *loading) active(name string) bool {
 	if _, ok := l.project.Services[name]; ok {
 		return true

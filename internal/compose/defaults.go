@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// What is filled in where a file says nothing.
+// Defaults for settings that a Compose file omits.
 const (
 	defaultStopGrace      = holdfast.Duration(10 * time.Second)
 	defaultPIDs           = 4096
@@ -37,7 +37,7 @@ const (
 	defaultForwardTimeout   = holdfast.Duration(5 * time.Second)
 	defaultRatePer          = holdfast.Duration(time.Second)
 	defaultCompressMin      = 1 << 10
-	hostGateway             = "169.254.1.1" // the node, as every container sees it
+	hostGateway             = "169.254.1.1" // the node's address in every container
 	defaultNetwork          = "default"
 	localRepository         = "holdfast.local/"
 	secretDir, configDir    = "/run/secrets/", "/"
@@ -54,7 +54,7 @@ var defaultCompressTypes = []string{
 type Default struct {
 	Key   string // of the Compose file
 	Value string
-	Why   string // where it differs from what Docker does, or needs a word
+	Why   string // an explanation, such as a difference from Docker
 }
 
 // Defaults are all values that Load fills in, in the order of the documentation.
@@ -116,7 +116,7 @@ var Defaults = []Default{
 	{"jobs.*.triggers.schedule[].missed_fires", "skip", ""},
 }
 
-// short renders a duration without its zeros: 1m and not 1m0s.
+// short formats a duration without trailing zero seconds: 1m instead of 1m0s.
 func short(d holdfast.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// mode settles how many replicas there are.
+// mode sets the service's mode and replica count.
 func (e *entry) mode() {
 	if e.job {
 		e.spec.Mode = holdfast.Job
@@ -58,7 +58,7 @@ func (e *entry) replicas(d *types.DeployConfig) {
 // several reports whether more than one replica may run.
 func (e *entry) several() bool { return validate.Several(&e.spec) }
 
-// restart settles what happens after a replica ended: deploy.restart_policy, else restart, else the default.
+// restart sets the restart policy from deploy.restart_policy, else restart, else the default.
 func (e *entry) restart() {
 	r := &e.spec.Restart
 	set := e.restartKey()
@@ -67,17 +67,17 @@ func (e *entry) restart() {
 	}
 	switch {
 	case set:
-	case e.oneShot && !e.job && r.MaxAttempts == 0: // a migration that failed half way is not begun again unasked
+	case e.oneShot && !e.job && r.MaxAttempts == 0: // do not rerun a half-finished migration by default
 		fill(e, "restart.condition", &r.Condition, "none", false)
 	case e.job, e.oneShot:
 		fill(e, "restart.condition", &r.Condition, "on-failure", false)
 		fill(e, "restart.maxAttempts", &r.MaxAttempts, defaultOneShotRetries, r.MaxAttempts != 0)
-	case e.serves():
+	case e.isServer():
 		fill(e, "restart.condition", &r.Condition, "any", false)
-	default: // it may be meant to end, as migrations are
+	default: // it may be meant to exit, like a migration
 		fill(e, "restart.condition", &r.Condition, "on-failure", false)
 	}
-	if e.oneShot && r.Condition == "any" { // often by an anchor that all services share
+	if e.oneShot && r.Condition == "any" { // often inherited from a shared YAML anchor
 		r.Condition = "on-failure"
 		e.remark(at(), "others wait for it to complete: so it is started again when it fails, and not whenever it ends")
 	}
@@ -86,9 +86,9 @@ func (e *entry) restart() {
 	fill(e, "restart.window", &r.Window, defaultRestartWindow, e.sets("deploy", "restart_policy", "window"))
 }
 
-// serves reports whether the file says that the service is a server, which is not meant to end.
-func (e *entry) serves() bool {
-	database := e.databaseName() != "" && (len(e.c.Command) == 0 || len(e.c.Volumes) > 0) // or it is a client: image: postgres, command: psql
+// isServer reports whether the Compose file shows the service to be a long-running server.
+func (e *entry) isServer() bool {
+	database := e.databaseName() != "" && (len(e.c.Command) == 0 || len(e.c.Volumes) > 0) // otherwise it is a client, as in image: postgres, command: psql
 	return e.spec.Static != nil || database || len(e.c.Ports)+len(e.c.Expose)+len(e.spec.Routes) > 0 || e.spec.Health != (holdfast.Health{})
 }
 
@@ -140,11 +140,11 @@ func (e *entry) restartPolicy(p *types.RestartPolicy) bool {
 	return true
 }
 
-// updates settles how one release gives way to another, and back.
+// updates sets the update and rollback policies.
 func (e *entry) updates() {
 	d := cmp.Or(e.c.Deploy, &types.DeployConfig{})
 	order := "start-first"
-	if single := e.c.ContainerName != "" && !e.serves(); single || e.stopFirst() != "" { // single: as a scheduler, of which there must be one
+	if single := e.c.ContainerName != "" && !e.isServer(); single || e.stopFirst() != "" { // single: a singleton, such as a scheduler
 		order = "stop-first"
 	}
 	e.spec.Update = e.update("update_config", d.UpdateConfig, holdfast.Update{
@@ -156,7 +156,7 @@ func (e *entry) updates() {
 	e.spec.Rollback = e.update("rollback_config", d.RollbackConfig, back)
 }
 
-// stopFirst says why an old replica must be gone before its successor starts, or "".
+// stopFirst returns why an old replica must stop before its successor starts, or "".
 func (e *entry) stopFirst() string { return validate.StopFirst(&e.spec, e.dataMount() != "") }
 
 // update reads update_config or rollback_config over its defaults.

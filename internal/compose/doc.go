@@ -1,11 +1,14 @@
-// Package compose reads Compose files and turns them into what the cluster is asked for: a holdfast.Deployment and
-// the sources of the images that no registry has.
+// Package compose loads Compose files into a holdfast.Deployment and the build sources of the
+// images that are not in a registry.
 //
-// compose-go does what the Compose Specification says about interpolation, merging, extends, include, profiles and
-// env files. This package adds what a user of several machines needs: every key is honoured, noted as having nothing
-// to do here, or refused with its file and line (Keys is the one table of that); all mistakes of a file are
-// reported, not the first one; all defaults are filled in (Defaults is the one table of that); the kind of each
-// service is declared or inferred with the reason.
+// compose-go implements the Compose Specification's interpolation, merging, extends, include,
+// profiles and env files. This package adds the following:
 //
-// May import the root package, validate, scale and libraries, nothing else of the module.
+//   - Every key is honoured, noted as having no effect, or refused with its file and line. See Keys.
+//   - All errors in a file are reported, not just the first.
+//   - All defaults are filled in. See Defaults.
+//   - Each service's kind is declared, or inferred with a reason.
+//
+// Within the module, it may import only the root package, internal/validate and
+// internal/plan/autoscale.
 package compose

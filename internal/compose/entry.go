@@ -10,16 +10,16 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// entry is one service or job on its way to a Spec.
+// entry is a service or job that is being converted to a Spec.
 type entry struct {
 	*loading
 	at       keyPath // "services", "web"
 	name     string
 	job      bool
 	triggers *types.TriggerConfig
-	c        types.ServiceConfig // a job's container in a service's clothes
+	c        types.ServiceConfig // jobs are converted to this type too
 	x        *extension
-	auth     *holdfast.Auth // of routes that have none of their own
+	auth     *holdfast.Auth // default for routes without their own
 	spec     holdfast.Spec
 	source   *holdfast.ImageSource
 
@@ -51,29 +51,29 @@ func jobEntry(l *loading, name string, j types.JobConfig) *entry {
 	}
 }
 
-// bad records a mistake in the entry; at is below it.
+// bad records an ErrInvalid problem. at is relative to the entry.
 func (e *entry) bad(at []any, format string, args ...any) {
-	e.mistake(holdfast.ErrInvalid, at, "", fmt.Sprintf(format, args...))
+	e.report(holdfast.ErrInvalid, at, "", fmt.Sprintf(format, args...))
 }
 
-// badItem is bad with the text of the list item that is meant.
+// badItem is like bad, with the text of the offending list item as a hint for finding its line.
 func (e *entry) badItem(at []any, hint, format string, args ...any) {
-	e.mistake(holdfast.ErrInvalid, at, hint, fmt.Sprintf(format, args...))
+	e.report(holdfast.ErrInvalid, at, hint, fmt.Sprintf(format, args...))
 }
 
-// cannot records something in the entry that is not done.
+// cannot records an ErrUnsupported problem. at is relative to the entry.
 func (e *entry) cannot(at []any, format string, args ...any) {
-	e.mistake(holdfast.ErrUnsupported, at, "", fmt.Sprintf(format, args...))
+	e.report(holdfast.ErrUnsupported, at, "", fmt.Sprintf(format, args...))
 }
 
-func (e *entry) mistake(kind error, at []any, hint, reason string) {
+func (e *entry) report(kind error, at []any, hint, reason string) {
 	where := e.at.at(at...)
 	if !e.cut(where) {
 		e.problem(kind, where, hint, reason)
 	}
 }
 
-// remark notes something about the entry.
+// remark records a note about the entry.
 func (e *entry) remark(at []any, format string, args ...any) {
 	e.note(e.at.at(at...), "", format, args...)
 }

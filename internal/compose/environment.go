@@ -40,8 +40,8 @@ func (e *entry) resolveEnvironment() {
 	e.c = resolved.Services[e.name]
 }
 
-// registerRaw teaches compose-go the env_file format raw, which it leaves to its users: NAME=value as it is, without
-// quotes and variables.
+// registerRaw registers the env_file format raw, which compose-go leaves to its callers. Lines are
+// literal NAME=value, without quoting or interpolation.
 var registerRaw = sync.OnceFunc(func() {
 	dotenv.RegisterFormat("raw", func(r io.Reader, name string, vars map[string]string, lookup func(string) (string, bool)) error {
 		data, err := io.ReadAll(r)
@@ -71,7 +71,7 @@ var registerRaw = sync.OnceFunc(func() {
 	})
 })
 
-// checkEnvFiles looks whether the files that c names can be read.
+// checkEnvFiles reports whether the env and label files that c names are readable.
 func (e *entry) checkEnvFiles(below []any, c *types.ContainerSpec) bool {
 	ok := true
 	for i, f := range c.EnvFiles {
@@ -108,7 +108,8 @@ func (e *entry) readable(where []any, name, what string) bool {
 	return false
 }
 
-// envList renders variables as "NAME=value", sorted; those without a value anywhere are left out, as Compose does.
+// envList returns variables as sorted "NAME=value" strings. Like Compose, it omits those without a
+// value.
 func envList(vars types.MappingWithEquals) []string {
 	var out []string
 	for _, name := range sortedKeys(vars) {

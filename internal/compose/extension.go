@@ -26,11 +26,11 @@ type extension struct {
 	Sessions  *holdfast.Sessions
 }
 
-// laterKeys are the keys of x-holdfast that later versions will fill.
+// laterKeys are x-holdfast keys reserved for later versions.
 var laterKeys = []string{"database", "fleet"}
 
-// extension reads the entry's x-holdfast section; routes and auth are read by e.routes, once ports
-// are known, and scale by e.scale, once the mode is.
+// extension reads the entry's x-holdfast section. route and auth are read later by e.routes, which
+// needs the ports, and scale by e.scale, which needs the mode.
 func (e *entry) extension() *extension {
 	x := &extension{}
 	v, ok := e.c.Extensions["x-holdfast"]
@@ -55,7 +55,7 @@ func (e *entry) extension() *extension {
 	e.readHealth(r, x)
 	x.Go, x.Node, x.Debian = e.readGo(r), e.readNode(r), e.readDebian(r)
 	if tar := r.text("tar"); tar != "" {
-		x.Tar = e.pathHere(r.at("tar"), tar)
+		x.Tar = e.localPath(r.at("tar"), tar)
 		if !isFile(x.Tar) {
 			e.bad(r.at("tar"), "image archive does not exist: %s", displayName(x.Tar))
 		}
@@ -77,8 +77,8 @@ func (e *entry) extension() *extension {
 	return x
 }
 
-// pathHere makes a path absolute that is relative to the project directory, or to that of the included file.
-func (e *entry) pathHere(where []any, name string) string {
+// localPath resolves a path relative to the project directory, or to that of the included file.
+func (e *entry) localPath(where []any, name string) string {
 	dir := e.dir
 	if doc := e.files.docOf(e.at.at(where...)); doc != nil {
 		dir = doc.dir
@@ -149,7 +149,7 @@ func (e *entry) httpProbe(where []any, v any) *holdfast.HTTPProbe {
 	return p
 }
 
-// execProbe reads a command: a string is run by the shell, a list as it is.
+// execProbe reads a command. A string is run by the shell, and a list is run directly.
 func (e *entry) execProbe(r *reader, v any) []string {
 	if text, ok := v.(string); ok && strings.TrimSpace(text) != "" {
 		return []string{"/bin/sh", "-c", text}
@@ -168,11 +168,11 @@ func (e *entry) readGo(r *reader) *holdfast.GoSource {
 	}
 	g := &holdfast.GoSource{}
 	if text, ok := v.(string); ok {
-		g.Package, g.Dir = text, e.pathHere(r.at("go"), ".")
+		g.Package, g.Dir = text, e.localPath(r.at("go"), ".")
 	} else {
 		o := e.read(r.at("go"), v)
 		g.Package = o.text("package")
-		g.Dir = e.pathHere(r.at("go"), cmp.Or(o.text("dir"), "."))
+		g.Dir = e.localPath(r.at("go"), cmp.Or(o.text("dir"), "."))
 		g.Flags, g.Env = o.texts("flags"), o.texts("env")
 		for i, v := range g.Env {
 			if name, _, ok := strings.Cut(v, "="); !ok || validate.EnvProblem(name) != "" {
@@ -214,8 +214,9 @@ func (e *entry) readNode(r *reader) *holdfast.NodeSource {
 	return n
 }
 
-// readDir reads a key that is a folder, or a mapping with dir and what keys reads of it. where names the folder; dir is ""
-// when there is none, which was complained of.
+// readDir reads a key whose value is a directory, or a mapping with dir and the further keys that
+// keys reads. where is the location of the directory's value. dir is "" if it is missing, which has
+// been reported.
 func (e *entry) readDir(r *reader, key, with string, keys func(o *reader)) (dir string, where []any) {
 	where = r.at(key)
 	if _, short := r.m[key].(string); short {
@@ -233,10 +234,10 @@ func (e *entry) readDir(r *reader, key, with string, keys func(o *reader)) (dir 
 	if dir == "" {
 		return "", where
 	}
-	return e.pathHere(where, dir), where
+	return e.localPath(where, dir), where
 }
 
-// readSuite reads a suite of Debian.
+// readSuite reads a Debian suite name.
 func (e *entry) readSuite(o *reader) string {
 	suite := o.text("suite")
 	if suite != "" && !debianSuite.MatchString(suite) {
@@ -276,7 +277,7 @@ func (e *entry) readDebian(r *reader) *holdfast.DebianSource {
 	return d
 }
 
-// debianCopy reads a mapping from a path in the image to one here.
+// debianCopy reads a mapping from paths in the image to local paths.
 func (e *entry) debianCopy(o *reader) map[string]string {
 	v, ok := o.get("copy")
 	if !ok {
@@ -293,7 +294,7 @@ func (e *entry) debianCopy(o *reader) map[string]string {
 		if source == "" {
 			continue
 		}
-		abs := e.pathHere(r.at(target), source)
+		abs := e.localPath(r.at(target), source)
 		if !isFile(abs) && !isDir(abs) {
 			e.bad(r.at(target), "file to copy does not exist: %s", displayName(abs))
 		}

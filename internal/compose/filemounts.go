@@ -54,7 +54,7 @@ func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref
 	if ref.Mode != nil {
 		m.Mode = uint32(*ref.Mode)
 	} else if info, err := os.Stat(object.File); err == nil {
-		m.Mode |= uint32(info.Mode()) & 0o111 // a script stays one
+		m.Mode |= uint32(info.Mode()) & 0o111 // keep scripts executable
 	}
 	e.spec.Files = append(e.spec.Files, m)
 }
@@ -86,7 +86,7 @@ func (l *loading) fileNames(secret bool) []string {
 	return sortedKeys(l.project.Configs)
 }
 
-// content reads what a secret or config holds.
+// content reads the content of a secret or config.
 func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]byte, bool) {
 	what := "config"
 	if secret {
@@ -95,7 +95,7 @@ func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]
 	data, key, err := l.contentBytes(o)
 	switch {
 	case bool(o.External):
-		return nil, false // refused by key
+		return nil, false // rejected by the key table
 	case err != nil:
 		l.invalid(in.at(key), "", "%s: %s", what, err)
 		return nil, false

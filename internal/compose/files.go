@@ -19,10 +19,10 @@ import (
 type document struct {
 	name string     // of the file, as shown to the user
 	file string     // absolute; "-" for standard input
-	dir  string     // what relative paths in it are relative to
+	dir  string     // base for its relative paths
 	root *yaml.Node // a mapping
 	env  map[string]string
-	// chain are the files that led here by include, the main one first.
+	// chain lists the files that included this one, starting with the main file.
 	chain []string
 	// role says why it was read.
 	role role
@@ -36,9 +36,9 @@ const (
 	extendedFile
 )
 
-// files are all documents that one Load reads, so that a key can be found again.
+// files holds all documents that one Load reads, for locating keys.
 type files struct {
-	docs     []*document            // main and included ones, the one that wins in a merge first
+	docs     []*document            // main and included documents, highest precedence first
 	extended map[string][]*document // by absolute name
 }
 
@@ -48,7 +48,7 @@ type position struct {
 	line int
 }
 
-// maxFile bounds what is read of a Compose file: nobody writes 16 MiB of YAML, and /dev/zero has more.
+// maxFile limits the size of a Compose file, so that inputs such as /dev/zero terminate.
 const maxFile = 16 << 20
 
 // readSource reads a Compose file, or standard input for "-".
@@ -119,7 +119,7 @@ func (l *loading) parse(name, file, dir string, data []byte, as role, env map[st
 			l.broken = true
 			return docs
 		}
-		if line := circle(root, map[*yaml.Node]int{}); line > 0 {
+		if line := aliasCycle(root, map[*yaml.Node]int{}); line > 0 {
 			l.problems = append(l.problems, Problem{
 				File: name, Line: line, Kind: holdfast.ErrInvalid, Reason: "not valid YAML here: an alias stands for what it is in",
 			})
@@ -130,9 +130,9 @@ func (l *loading) parse(name, file, dir string, data []byte, as role, env map[st
 	}
 }
 
-// circle returns the line of an alias that stands for a node which contains it, or 0. state is 1 for nodes that are
-// being looked into and 2 for those that are done.
-func circle(n *yaml.Node, state map[*yaml.Node]int) int {
+// aliasCycle returns the line of an alias that refers to its own ancestor, or 0. state is 1 for
+// nodes being visited and 2 for finished ones.
+func aliasCycle(n *yaml.Node, state map[*yaml.Node]int) int {
 	if n == nil || state[n] == 2 {
 		return 0
 	}
@@ -144,7 +144,7 @@ func circle(n *yaml.Node, state map[*yaml.Node]int) int {
 		return n.Line
 	}
 	for _, child := range slices.Concat(n.Content, []*yaml.Node{n.Alias}) {
-		if line := circle(child, state); line > 0 {
+		if line := aliasCycle(child, state); line > 0 {
 			return line
 		}
 	}
@@ -152,7 +152,7 @@ func circle(n *yaml.Node, state map[*yaml.Node]int) int {
 	return 0
 }
 
-// decodeNode is dec.Decode with the library's panics on hostile input made errors.
+// decodeNode is dec.Decode, with the library's panics on malicious input converted to errors.
 func decodeNode(dec *yaml.Decoder, node *yaml.Node) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -164,7 +164,8 @@ func decodeNode(dec *yaml.Decoder, node *yaml.Node) (err error) {
 
 var yamlLine = regexp.MustCompile(`(?: at)?(?: <unknown position>:)? ?line (\d+)(?:, column \d+)?:? ?`)
 
-// yamlError takes the line out of an error of the YAML library: the last that it names, where it could not go on.
+// yamlError splits a YAML library error into a line and a message. It uses the last line mentioned,
+// where parsing stopped.
 func yamlError(err error) (int, string) {
 	text := strings.TrimPrefix(err.Error(), "yaml: ")
 	text = strings.TrimPrefix(text, "construct errors: ")

@@ -12,8 +12,8 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// follow parses what the documents include and extend, and what those do in turn. Included documents are found
-// after the ones that include them.
+// follow recursively parses the files that the documents include and extend. Included documents are
+// listed after those that include them.
 func (l *loading) follow() {
 	seen := map[string]bool{}
 	for i := 0; i < len(l.files.docs) && i < 1000; i++ {
@@ -35,7 +35,7 @@ func arrows(files []string) string {
 	return strings.Join(names, " → ")
 }
 
-// extendsCycles complains of services of doc that extend themselves in the end, once for each circle.
+// extendsCycles reports each cycle of extends among the services of doc once.
 func (l *loading) extendsCycles(doc *document) {
 	told := map[*yaml.Node]bool{}
 	for _, section := range []string{"services", "jobs"} {

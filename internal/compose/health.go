@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// health turns healthcheck into both probes, and x-holdfast's health into the ones that it names.
+// health sets both probes from healthcheck, and then overrides them from x-holdfast.health.
 func (e *entry) health() {
 	if h := e.c.HealthCheck; h != nil {
 		if p := e.healthcheck(h); p != nil {
@@ -31,8 +31,8 @@ func clonePtr[T any](p *T) *T {
 	return &v
 }
 
-// healthcheck reads the section. Without a test it adjusts the image's own check, which fills in what is left at zero; with one the
-// defaults do.
+// healthcheck reads the healthcheck section. Without a test, it adjusts the image's check, which
+// supplies the fields left at zero. With a test, the defaults supply them.
 func (e *entry) healthcheck(h *types.HealthCheckConfig) *holdfast.Probe {
 	if h.Disable || len(h.Test) > 0 && h.Test[0] == "NONE" {
 		return nil
@@ -68,15 +68,15 @@ func (e *entry) healthTest(test types.HealthCheckTest) []string {
 	case test[0] == "CMD":
 		return test[1:]
 	case test[0] == "CMD-SHELL":
-		return append([]string{"/bin/sh", "-c"}, test[1:]...) // more than one string is the shell's $0 and so on, as with Docker
+		return append([]string{"/bin/sh", "-c"}, test[1:]...) // as in Docker, further strings become the shell's $0, $1 and so on
 	}
 	e.bad(at("healthcheck", "test"), "must start with CMD, CMD-SHELL or NONE, not %q", test[0])
 	return nil
 }
 
-// ImageHealth is the health of a service that names none and whose image brings a check along: as a healthcheck of the
-// file's would be, with its defaults for what p leaves open. test is the image's, and shell runs a CMD-SHELL; nil is
-// /bin/sh -c. A test that is empty or NONE gives the zero value.
+// ImageHealth returns the health checks for a service that defines none, from its image's
+// HEALTHCHECK. Unset fields of p get the healthcheck defaults. test is the image's test. shell runs
+// a CMD-SHELL test, and defaults to /bin/sh -c. An empty or NONE test gives the zero value.
 func ImageHealth(test, shell []string, p holdfast.Probe) holdfast.Health {
 	switch {
 	case len(test) > 1 && test[0] == "CMD":

@@ -13,8 +13,8 @@ func (e *entry) hooks() {
 	e.spec.Hooks.PreStop = e.serviceHooks(e.c.PreStop)
 }
 
-// preStart turns an init container into a Hook. compose-go has completed it with the service's own settings, which is
-// what a Hook runs with anyway; only what the hook itself may set is taken from it.
+// preStart turns an init container into a Hook. compose-go has merged in the service's settings,
+// which a Hook inherits anyway, so only the fields that a hook may set are copied.
 func (e *entry) preStart(i int, h types.PreStartHook) holdfast.Hook {
 	out := holdfast.Hook{
 		User: h.User, Privileged: h.Privileged, WorkingDir: h.WorkingDir, Env: envList(h.Environment), PerReplica: h.PerReplica,

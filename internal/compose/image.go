@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// image settles what the service runs: an image of a registry, or a source that makes one.
+// image sets the service's image: a registry reference, or a source to build.
 func (e *entry) image() {
 	e.source = e.imageSource()
 	e.spec.Image = e.c.Image
@@ -36,7 +36,7 @@ func (e *entry) image() {
 	e.runtime()
 }
 
-// imageSource returns how the image is made, or nil when a registry has it.
+// imageSource returns how to build the image, or nil if it comes from a registry.
 func (e *entry) imageSource() *holdfast.ImageSource {
 	var out []*holdfast.ImageSource
 	var keys []string
@@ -70,9 +70,10 @@ func (e *entry) imageSource() *holdfast.ImageSource {
 	return out[0]
 }
 
-// pulled reports whether a service that has build as well takes the image of its registry: where pull_policy asks for that, and
-// where there is nothing to build from, as with a Compose file that was copied out of its repository. Compose tries the
-// registry first in any case; here what was changed is deployed.
+// pulled reports whether a service with both image and build uses the registry's image. It does if
+// pull_policy asks for that, or if the build context is missing, as when the Compose file was
+// copied out of its repository. Docker Compose always tries the registry first; Holdfast builds by
+// default, so that local changes are deployed.
 func (e *entry) pulled() bool {
 	if !strings.Contains(e.c.Image, "/") {
 		return false
@@ -88,7 +89,8 @@ func (e *entry) pulled() bool {
 	return e.c.PullPolicy != "" && e.c.PullPolicy != "build" && e.c.PullPolicy != "never"
 }
 
-// repository is the name that a made image is stored under: the image key's, without tag, or one of our own.
+// repository returns the repository for a built image: that of the image key, or else a local
+// default.
 func (e *entry) repository() string {
 	if ref, err := reference.ParseNormalizedNamed(e.c.Image); err == nil {
 		return reference.FamiliarName(ref)
@@ -128,7 +130,7 @@ func (e *entry) pullPolicy() {
 	e.spec.PullPolicy = p
 }
 
-// platform accepts the platform that images run on here.
+// platform rejects any platform other than the nodes'.
 func (e *entry) platform() {
 	p := strings.TrimPrefix(e.c.Platform, "linux/")
 	if p == "" || p == "linux" {

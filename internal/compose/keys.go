@@ -5,23 +5,23 @@ import (
 	"sync"
 )
 
-// State says what is done with a key.
+// State is the level of support for a key.
 type State string
 
 // States of a key.
 const (
-	Honoured State = "honoured" // does what Compose says
-	Noted    State = "noted"    // accepted with a note: there is nothing to do for it here
+	Honoured State = "honoured" // behaves as the Compose Specification says
+	Noted    State = "noted"    // accepted with a note, but has no effect
 	Refused  State = "refused"  // an error that names the key, its file and line
 )
 
-// Key is one row of the table of all keys of the Compose Specification. A path that ends in .* stands for the mapping
-// and for the names that a user chooses in it; a noted or refused key stands for all that is below it.
+// Key is one row in the table of Compose Specification keys. A path ending in .* covers a mapping
+// and its user-defined names. A noted or refused key covers everything below it.
 type Key struct {
 	Path  string // as compose-go's schema.AttributePaths writes it
 	State State
-	Note  string // what differs, or for a refused key why, and what to do
-	// unless is a value that asks for nothing, so that the key is neither noted nor refused.
+	Note  string // differences from Compose or, for a refused key, the reason and a remedy
+	// unless is a no-op value, for which the key is neither noted nor refused.
 	unless any
 }
 
@@ -228,7 +228,7 @@ var configKeys = []Key{
 	{Path: "template_driver", State: Refused, Note: "contents are not templates: fill them in before"},
 }
 
-// row is a node of the table as a tree.
+// row is a node in the tree form of the key table.
 type row struct {
 	key  *Key
 	next map[string]*row
@@ -268,7 +268,7 @@ func (r *row) child(part string) *row {
 	return r.next["*"]
 }
 
-// free reports whether users choose the names below r.
+// free reports whether the names below r are user-defined.
 func (r *row) free() bool {
 	named := r.next["*"]
 	return named != nil && (named.key == nil || named.key.State == Honoured)

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// databases are names of images and Debian packages whose servers keep data. A name matches alone or with a version
-// or part after a dash: postgresql-15, redis-server.
+// databases lists the images and Debian packages of known stateful servers. A name also matches
+// with a dash and a suffix: postgresql-15, redis-server.
 var databases = []string{
 	"cassandra", "clickhouse", "clickhouse-server", "cockroach", "couchbase", "couchdb", "elasticsearch", "etcd",
 	"eventstore", "influxdb", "kafka", "keydb", "mariadb", "memcached", "minio", "mongo", "mongodb", "mssql", "mysql", "nats",
@@ -20,7 +20,7 @@ var databases = []string{
 	"scylla", "surrealdb", "timescaledb", "typesense", "valkey", "victoria-metrics", "zookeeper",
 }
 
-// kind settles whether the service keeps its clients' context, and says why.
+// kind sets the service's kind, declared or inferred, and the reason.
 func (e *entry) kind() {
 	s := &e.spec
 	switch {
@@ -56,7 +56,7 @@ func (e *entry) inferKind() (holdfast.Kind, string) {
 	return holdfast.Stateless, "keeps nothing: no volume, no writable directory of the node, no known database"
 }
 
-// databaseName returns which known database the service's image or packages are, or "".
+// databaseName returns the known database that the service's image or packages match, or "".
 func (e *entry) databaseName() string {
 	var names []string
 	if e.source != nil && e.source.Debian != nil {
@@ -74,7 +74,7 @@ func (e *entry) databaseName() string {
 	return ""
 }
 
-// clientPackage reports whether a package only talks to a database, or is something beside one.
+// clientPackage reports whether name is a database client or tool instead of a server.
 func clientPackage(name string) bool {
 	for _, part := range []string{"client", "exporter", "tools", "admin", "express", "backup", "commander", "proxy", "sentinel-exporter", "insight"} {
 		if strings.Contains(name, part) {
@@ -94,7 +94,7 @@ func imageName(image string) string {
 	return name[strings.LastIndexByte(name, '/')+1:]
 }
 
-// dataMount says which mount keeps data that outlives a replica, or "".
+// dataMount describes the first mount with persistent data, or returns "".
 func (e *entry) dataMount() string {
 	i := slices.IndexFunc(e.spec.Mounts, keepsData)
 	if i < 0 {
@@ -107,7 +107,8 @@ func (e *entry) dataMount() string {
 	return "writes to the node's directory " + m.Source + " at " + m.Target
 }
 
-// sharesData says by what the file shows that two replicas may write their data at a time, or "".
+// sharesData returns evidence from the Compose file that two replicas may write the data
+// concurrently, or "".
 func (e *entry) sharesData() string {
 	if d := e.c.Deploy; d != nil && d.UpdateConfig != nil && d.UpdateConfig.Order == "start-first" {
 		return "shares its data: update_config.order is start-first"
@@ -120,12 +121,13 @@ func (e *entry) sharesData() string {
 	return ""
 }
 
-// sameProgram reports whether other runs the same image. Others prove nothing: a backup may write to a database's volume.
+// sameProgram reports whether other runs the same image. A different image is no evidence, since a
+// backup tool may write to a database's volume.
 func (e *entry) sameProgram(other *types.ServiceConfig) bool {
 	return e.c.Image != "" && e.c.Image == other.Image || e.c.Build != nil && reflect.DeepEqual(e.c.Build, other.Build)
 }
 
-// awaited reports whether a service is to complete before others start.
+// awaited reports whether other services wait for a service to complete.
 func (l *loading) awaited(name string) bool {
 	for _, s := range l.project.Services {
 		if s.DependsOn[name].Condition == types.ServiceConditionCompletedSuccessfully {
@@ -135,7 +137,7 @@ func (l *loading) awaited(name string) bool {
 	return false
 }
 
-// writesAll reports whether other may write wherever e keeps data.
+// writesAll reports whether other has write access to all of e's data mounts.
 func (e *entry) writesAll(other *types.ServiceConfig) bool {
 	return !slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool {
 		return keepsData(m) && (m.Subpath != "" || !slices.ContainsFunc(other.Volumes, func(v types.ServiceVolumeConfig) bool {
@@ -144,12 +146,13 @@ func (e *entry) writesAll(other *types.ServiceConfig) bool {
 	})
 }
 
-// keepsData reports whether a replica may write to m what outlives it.
+// keepsData reports whether m is writable storage that outlives a replica.
 func keepsData(m holdfast.Mount) bool {
 	return !m.ReadOnly && m.Source != "" && (m.Type == "volume" || m.Type == "bind" && isData(m.Source))
 }
 
-// isData reports whether what is bind-mounted may be a data directory: not a file or socket, and not the node's own.
+// isData reports whether a bind mount source may be a data directory, as opposed to a file, a
+// socket or a system path.
 func isData(source string) bool {
 	if holdfast.IsSystemPath(source) || strings.HasPrefix(source, "/etc/") {
 		return false
@@ -158,7 +161,7 @@ func isData(source string) bool {
 	return err != nil || info.IsDir()
 }
 
-// cannotShare reports a database of several replicas on one volume: its data would be destroyed.
+// cannotShare rejects a database with several replicas on one volume, which would corrupt its data.
 func (e *entry) cannotShare() {
 	if !e.several() || e.databaseName() == "" {
 		return

@@ -9,28 +9,31 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Options say what to load.
+// Options configures Load.
 type Options struct {
-	// Files are the Compose files, merged in order; "-" is Stdin. None: COMPOSE_FILE of Env, or compose.yaml (with
-	// compose.override.yaml) in ProjectDir, the current directory or the nearest parent that has one.
+	// Files are the Compose files, merged in order; "-" is Stdin. The default is COMPOSE_FILE from
+	// Env, or else compose.yaml (with compose.override.yaml) in ProjectDir, the current directory
+	// or the nearest parent that has one.
 	Files []string
-	// ProjectName is the app's name. "": COMPOSE_PROJECT_NAME of Env, the files' name key, or the directory's name.
+	// ProjectName is the app's name. The default is COMPOSE_PROJECT_NAME from Env, the files' name
+	// key, or the directory's name.
 	ProjectName string
-	// ProjectDir is what relative paths are relative to. "": the directory of the first file.
+	// ProjectDir is the base for relative paths. The default is the directory of the first file.
 	ProjectDir string
 	// EnvFiles replace the .env file of the project directory.
 	EnvFiles []string
-	// Profiles to activate. None: COMPOSE_PROFILES of Env.
+	// Profiles lists the profiles to activate. The default is COMPOSE_PROFILES from Env.
 	Profiles []string
-	// Services, when not empty, narrows the app to these services and jobs and what they depend on.
+	// Services, if not empty, restricts the app to these services and jobs and their dependencies.
 	Services []string
-	// Override is a Compose document that is merged last: what the command line says of services.
+	// Override is a Compose document with settings from the command line. It is merged last.
 	Override []byte
 	// Env is the environment for interpolation, "NAME=value"; usually os.Environ().
 	Env []string
-	// Stdin is read for the file "-". nil: the process's.
+	// Stdin is read for the file "-". The default is os.Stdin.
 	Stdin io.Reader
-	// Platform is what images run on. "": "linux/" and this program's architecture.
+	// Platform is the target platform of images. The default is "linux/" and this program's
+	// architecture.
 	Platform string
 }
 
@@ -39,18 +42,18 @@ type Project struct {
 	Name       string
 	Dir        string                          // absolute project directory
 	Files      []string                        // absolute Compose files that were merged, in order
-	Deployment holdfast.Deployment             // what to send; images are not pinned yet
-	Sources    map[string]holdfast.ImageSource // by service: how to make images that no registry has
+	Deployment holdfast.Deployment             // images are not pinned to digests yet
+	Sources    map[string]holdfast.ImageSource // by service, for images that must be built
 	Watch      map[string][]holdfast.WatchRule // by service
-	Notes      []Note                          // sorted by place
+	Notes      []Note                          // sorted by location
 
 	loaded    *loading
-	defaulted map[string][]string // by service: paths in the Spec that the file does not set
+	defaulted map[string][]string // by service: paths in the Spec that were set by defaults
 }
 
-// Load reads Compose files. The result depends on nothing but the options and the files that they name, and is the
-// same each time. An error of the files' content is Problems, which holds all that is wrong; other errors are about
-// reading files.
+// Load reads Compose files. The result is deterministic and depends only on the options and the
+// files that they name. Errors in the files' content are returned together as Problems. Other
+// errors concern reading the files.
 func Load(ctx context.Context, opt Options) (*Project, error) {
 	if opt.Platform == "" {
 		opt.Platform = "linux/" + runtime.GOARCH
@@ -90,17 +93,17 @@ type loading struct {
 	files    *files
 	problems Problems
 	notes    []Note
-	// broken: the files cannot be merged at all.
+	// broken means that the files cannot be merged.
 	broken bool
-	// cutPaths had mistakes that were cut out before merging, so what the merged model lacks there is not to be
-	// complained of.
+	// cutPaths are the invalid paths removed before merging. Their absence from the merged model is
+	// not reported again.
 	cutPaths []string
 	cuts     []cut
 	checking *checker // set while a document is checked
-	// model is the merged files in compose-go's canonical form, before its normalisation: what the user wrote.
+	// model is the merged files in compose-go's canonical form, before normalization adds defaults.
 	model   map[string]any
-	refused Problems       // by keys, of all services
-	remarks []remark       // of keys, of all services
+	refused Problems       // refused keys, including those of inactive services
+	remarks []remark       // noted keys, including those of inactive services
 	project *types.Project // nil when merging failed
 }
 

@@ -8,8 +8,8 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// find returns where path was written: in the file that won the merge, or as near to it as there is something. hint,
-// when not "", is text that the list item has: merging may have given it another index.
+// find returns the position of p, or of its closest ancestor, in the file that won the merge. hint,
+// if set, is text of the list item, whose index may have changed in the merge.
 func (f *files) find(p keyPath, hint string) position {
 	var best match
 	for _, doc := range f.docs {
@@ -20,7 +20,7 @@ func (f *files) find(p keyPath, hint string) position {
 	return best.pos
 }
 
-// docOf returns the document that keyPath was written in.
+// docOf returns the document that defines p.
 func (f *files) docOf(p keyPath) *document {
 	var best match
 	for _, doc := range f.docs {
@@ -31,7 +31,7 @@ func (f *files) docOf(p keyPath) *document {
 	return best.doc
 }
 
-// match is how far a document has a path.
+// match is the longest prefix of a path that a document contains.
 type match struct {
 	depth int
 	sure  bool // a list item was found by its text
@@ -120,7 +120,7 @@ func absIn(dir, file string) string {
 	return filepath.Join(dir, file)
 }
 
-// step returns the child of node that part names and the line where it is written.
+// step returns the child of node named by part, and its line.
 func step(node *yaml.Node, part, hint string) (child *yaml.Node, line int, sure bool) {
 	node = deref(node)
 	if node == nil {
@@ -135,7 +135,8 @@ func step(node *yaml.Node, part, hint string) (child *yaml.Node, line int, sure 
 	return nil, 0, false
 }
 
-// mapStep looks a key up in a mapping, and then in what is merged into it. merged holds the mappings looked at.
+// mapStep looks up a key in a mapping, and then in the mappings merged into it. merged holds those
+// already visited.
 func mapStep(node *yaml.Node, key string, merged map[*yaml.Node]bool) (*yaml.Node, int, bool) {
 	for i := 0; i+1 < len(node.Content); i += 2 {
 		if node.Content[i].Value == key {

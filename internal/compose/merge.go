@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// merge lets compose-go read the files into one model, l.model, and one project, l.project. What it objects to becomes
-// a problem with a place.
+// merge has compose-go merge the files into l.model and l.project. Its errors become problems with
+// a location.
 func (l *loading) merge(ctx context.Context) {
 	var err error
 	quietly(func(w string) { l.warn(w) }, func() { err = l.mergeWith(ctx, l.options) })
@@ -26,7 +26,7 @@ func (l *loading) merge(ctx context.Context) {
 	}
 }
 
-// options are what compose-go is to do with the files, and what is left to us.
+// options configures compose-go's loader, and skips the steps that this package does itself.
 func (l *loading) options(o *loader.Options) {
 	o.SetProjectName(l.projectName())
 	o.ResolvePaths = true
@@ -37,7 +37,8 @@ func (l *loading) options(o *loader.Options) {
 	o.Profiles = l.profiles
 }
 
-// projectName settles the app's name as far as the options and the environment do.
+// projectName returns the app's name from the options or the environment, or else the directory's
+// name and false.
 func (l *loading) projectName() (string, bool) {
 	if l.opt.ProjectName != "" {
 		return l.opt.ProjectName, true
@@ -52,7 +53,7 @@ func baseName(dir string) string { return dir[strings.LastIndexByte(dir, '/')+1:
 
 func (l *loading) mergeWith(ctx context.Context, options func(*loader.Options)) (err error) {
 	defer func() {
-		// compose-go asserts types where its schema should have said no
+		// compose-go's type assertions can panic on input that its schema allows
 		if r := recover(); r != nil {
 			err = fmt.Errorf("the files cannot be merged: %v", r)
 		}
@@ -96,7 +97,8 @@ func clone(v any) any {
 	return v
 }
 
-// warn turns a warning of compose-go's into a note, but for those that the check of the files notes with their line.
+// warn turns a compose-go warning into a note, except for those that checkFiles already notes with
+// a line number.
 func (l *loading) warn(text string) {
 	if strings.Contains(text, "variable is not set") || strings.Contains(text, "`version` is obsolete") {
 		return
@@ -112,7 +114,7 @@ var (
 	decodeError      = regexp.MustCompile(`'((?:services|jobs|networks|volumes|configs|secrets)[.\[][^']*)'`)
 )
 
-// mergeProblem gives an error of compose-go's the place that its text names.
+// mergeProblem records a compose-go error at the path named in its message.
 func (l *loading) mergeProblem(err error) {
 	var joined interface{ Unwrap() []error }
 	if errors.As(err, &joined) && len(joined.Unwrap()) > 1 && strings.Contains(err.Error(), "interpolat") {

@@ -12,8 +12,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-// Model renders the merged files in Compose's own form, as JSON or YAML, so that they can be loaded again. It has the values of
-// variables and of env_file in it.
+// Model renders the merged files as a loadable Compose file, in JSON or YAML. It includes the
+// values of variables and env files.
 func (p *Project) Model(asJSON bool) ([]byte, error) {
 	var full *types.Project
 	var err error
@@ -31,10 +31,10 @@ func (p *Project) Model(asJSON bool) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("render app %s: %w", p.Name, err)
 	}
-	return bytes.ReplaceAll(text, []byte("$"), []byte("$$")), nil // nothing of it is to be interpolated again
+	return bytes.ReplaceAll(text, []byte("$"), []byte("$$")), nil // escape, so that it is not interpolated again
 }
 
-// Profiles lists those that services and jobs of the files are in.
+// Profiles lists the profiles that the files' services and jobs use.
 func (p *Project) Profiles() []string {
 	names := map[string]bool{}
 	for _, s := range p.loaded.project.AllServices() {
@@ -50,7 +50,7 @@ func (p *Project) Profiles() []string {
 	return sortedKeys(names)
 }
 
-// Environment lists what variables of the files are looked up in, as NAME=value.
+// Environment lists the interpolation environment as NAME=value.
 func (p *Project) Environment() []string {
 	var out []string
 	for _, name := range sortedKeys(p.loaded.env) {
@@ -59,7 +59,7 @@ func (p *Project) Environment() []string {
 	return out
 }
 
-// Variable is one that the files use.
+// Variable is a variable that the files refer to.
 type Variable struct {
 	Name      string
 	Required  bool   // ${NAME:?…}
@@ -67,7 +67,7 @@ type Variable struct {
 	Alternate string // ${NAME:+alternate}
 }
 
-// Variables lists those that the files use, sorted by name.
+// Variables lists the variables that the files refer to, sorted by name.
 func (p *Project) Variables(ctx context.Context) ([]Variable, error) {
 	var model map[string]any
 	var err error

@@ -47,7 +47,7 @@ func (e *entry) mount(where []any, v types.ServiceVolumeConfig) holdfast.Mount {
 		key, kind string
 		set       bool
 	}{
-		{"bind", "bind", v.Bind != nil && v.Bind.SELinux == ""}, // z and Z may stand behind a volume too
+		{"bind", "bind", v.Bind != nil && v.Bind.SELinux == ""}, // z and Z are allowed on volumes too
 		{"volume", "volume", v.Volume != nil},
 		{"tmpfs", "tmpfs", v.Tmpfs != nil}, {"image", "image", v.Image != nil},
 	} {
@@ -143,14 +143,14 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 		name, value, _ := strings.Cut(opt, "=")
 		var err error
 		switch name {
-		case "", "rw", "nosuid", "nodev", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // as every tmpfs is, or of no account
+		case "", "rw", "nosuid", "nodev", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // the default, or irrelevant
 		case "suid", "dev", "mpol", "huge":
 			e.note(e.at.at(where...), text, "tmpfs option %s changes nothing here", opt)
 		case "ro":
 			m.ReadOnly = true
 		case "size":
 			if strings.HasSuffix(value, "%") {
-				e.mistake(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: give it as in 64m")
+				e.report(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: give it as in 64m")
 			} else if m.SizeBytes, err = units.RAMInBytes(value); err != nil {
 				e.badItem(where, text, "size %q is not a size such as 64m", value)
 				m.SizeBytes = 0
@@ -174,17 +174,17 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 				m.GID = int(id)
 			}
 		default:
-			e.mistake(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not done: size, mode, uid, gid, exec and ro are", opt))
+			e.report(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not done: size, mode, uid, gid, exec and ro are", opt))
 		}
 	}
 	return m
 }
 
-// mountsFrom copies the mounts of another service that keep data.
+// mountsFrom implements volumes_from by copying another service's persistent mounts.
 func (e *entry) mountsFrom(where []any, from string) {
 	name, mode, _ := strings.Cut(from, ":")
 	if name == "container" {
-		e.mistake(holdfast.ErrUnsupported, where, from, "mounts of a container outside the app cannot be taken: name a service")
+		e.report(holdfast.ErrUnsupported, where, from, "mounts of a container outside the app cannot be taken: name a service")
 		return
 	}
 	if mode != "" && mode != "ro" && mode != "rw" {

@@ -54,11 +54,12 @@ func (e *entry) networkMode() {
 	e.spec.NetworkMode = mode
 }
 
-// ownMode returns a network mode with a container of the project named by its service.
+// ownMode rewrites a network mode container:NAME to service:NAME if the container belongs to the
+// project.
 func ownMode(project *types.Project, mode string) string {
 	if container, ok := strings.CutPrefix(mode, "container:"); ok {
 		for name, service := range project.Services {
-			if container == service.ContainerName || container == project.Name+"-"+name+"-1" { // what Compose calls it
+			if container == service.ContainerName || container == project.Name+"-"+name+"-1" { // Docker Compose's container name
 				return "service:" + name
 			}
 		}
@@ -105,7 +106,7 @@ func (e *entry) fixedAddress(key, text string, n types.NetworkConfig) netip.Addr
 	case !a.Is4():
 		e.bad(where, "%q is not an IPv4 address", text)
 	case bool(n.External):
-		// the other app's file has the subnet; checked at deploy
+		// the subnet is in the other app, and is checked at deploy
 	case firstSubnet(n) == "":
 		e.bad(where, "network %s has no subnet: give it one under ipam.config", key)
 	case err == nil && !subnet.Contains(a):
@@ -136,7 +137,7 @@ func (e *entry) containerName() {
 		return
 	}
 	e.spec.ContainerName = name
-	if validate.Hostname(name) { // or package validate reports it
+	if validate.Hostname(name) { // otherwise package validate reports it
 		e.addAlias(name)
 	}
 }
@@ -168,7 +169,7 @@ func (e *entry) dns() {
 	e.spec.DNS = holdfast.DNS{Servers: c.DNS, Search: c.DNSSearch, Options: c.DNSOpts}
 }
 
-// networks are those that entries are attached to.
+// networks returns the networks that entries are attached to.
 func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 	used := map[string]bool{}
 	for _, e := range all {
@@ -180,7 +181,7 @@ func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 	for _, key := range sortedKeys(l.project.Networks) {
 		if !used[key] {
 			uses := func(s types.ServiceConfig) bool { _, ok := s.Networks[key]; return ok }
-			if key != defaultNetwork && !l.left(uses) {
+			if key != defaultNetwork && !l.anyDisabled(uses) {
 				l.note(keyPath{"networks", key}, "", "no service uses it, so it is not made")
 			}
 			continue
@@ -192,7 +193,8 @@ func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 	return out
 }
 
-// closingOptions are options of Docker's bridge that can shut something off, with the value that does not.
+// closingOptions maps the Docker bridge options that can restrict traffic to their unrestricted
+// value.
 var closingOptions = map[string]string{
 	"com.docker.network.bridge.enable_icc":           "true",
 	"com.docker.network.bridge.enable_ip_masquerade": "true",
@@ -200,7 +202,7 @@ var closingOptions = map[string]string{
 	"com.docker.network.bridge.gateway_mode_ipv4":    "nat",
 }
 
-// harmlessOptions are driver options that ask for no protection.
+// harmlessOptions are driver options that are safe to ignore.
 var harmlessOptions = []string{
 	"com.docker.network.bridge.name", "com.docker.network.bridge.default_bridge", "com.docker.network.bridge.gateway_mode_ipv6",
 	"com.docker.network.bridge.trusted_host_interfaces", "com.docker.network.container_iface_prefix", "com.docker.network.driver.mtu",

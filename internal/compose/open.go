@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// open finds and reads the files, settles the environment and parses the YAML.
+// open finds and reads the files, sets up the environment and parses the YAML.
 func (l *loading) open() error {
 	if err := checkAppName(l.opt.ProjectName, ""); err != nil {
 		return err
@@ -64,13 +64,13 @@ func (l *loading) cliOptions() (*cli.ProjectOptions, error) {
 		cli.WithDotEnv,
 		cli.WithConfigFileEnv,
 		cli.WithDefaultConfigPath,
-		// again: only now is the project directory known, when it comes from the files
+		// again, since the project directory may only now be known from the files
 		cli.WithEnvFiles(l.opt.EnvFiles...),
 		cli.WithDotEnv,
 	)
 }
 
-// plainError is err's text with the library's own words taken off.
+// plainError returns err's text without compose-go's "failed to" prefix.
 func plainError(err error) string {
 	return strings.TrimPrefix(err.Error(), "failed to ")
 }
@@ -134,7 +134,7 @@ func (l *loading) fileProblem(doc *document, line int, at keyPath, kind error, r
 	l.problems = append(l.problems, Problem{File: doc.name, Line: line, Path: at.String(), Reason: reason, Kind: kind})
 }
 
-// missing says why a file that another one names cannot be read.
+// missing describes why a referenced file cannot be read.
 func missing(what, abs string, err error) string {
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Sprintf("%s does not exist: %s", what, displayName(abs))
@@ -147,14 +147,15 @@ func remote(name string) bool {
 	return strings.Contains(name, "://") || strings.HasPrefix(name, "git@")
 }
 
-// substitute interpolates text, or returns it as it is when that fails: that is reported where the scalar is checked.
+// substitute interpolates text. On failure it returns text unchanged; the checker reports the
+// error.
 func substitute(text string, env map[string]string) string {
 	out := text
 	quietly(func(string) {}, func() { out = expand(text, env) })
 	return out
 }
 
-// expand is substitute inside of quietly.
+// expand is substitute for callers that are already inside quietly.
 func expand(text string, env map[string]string) string {
 	if s, err := template.Substitute(text, mapping(env)); err == nil {
 		return s

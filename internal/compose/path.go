@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// keyPath is where something is in a Compose file: keys, and decimal indices of list items.
+// keyPath is a location in a Compose file: a sequence of keys and decimal list indexes.
 type keyPath []string
 
-// at returns the path below p.
+// at returns p extended by parts.
 func (p keyPath) at(parts ...any) keyPath {
 	out := append(keyPath(nil), p...)
 	for _, part := range parts {

@@ -43,7 +43,8 @@ func (e *entry) ports() {
 	})
 }
 
-// bothFamilies reports whether a port is published already, for IPv4 or IPv6 alone: 0.0.0.0:80:80 and [::]:80:80 are one.
+// bothFamilies merges p into an existing port that differs only in its overlapping host address, as
+// 0.0.0.0:80:80 and [::]:80:80 do. It reports whether it did.
 func (e *entry) bothFamilies(p holdfast.Port) bool {
 	for i := range e.spec.Ports {
 		other := &e.spec.Ports[i]
@@ -76,7 +77,7 @@ func (e *entry) port(where []any, hint string, p types.ServicePortConfig) (holdf
 	return out, len(e.problems) == before
 }
 
-// publish reads the port that p is published on, or from which ones that is chosen.
+// publish parses p's published port or port range.
 func publish(p *holdfast.Port, text string) error {
 	if text == "" {
 		return nil
@@ -95,7 +96,7 @@ func publish(p *holdfast.Port, text string) error {
 	return err
 }
 
-// onlyPort returns the one TCP port that the service listens on, as far as the file says.
+// onlyPort returns the service's TCP port, if the Compose file declares exactly one.
 func (e *entry) onlyPort() (uint16, bool) {
 	ports := map[uint16]bool{}
 	for _, p := range e.spec.Ports {
@@ -117,7 +118,7 @@ func (e *entry) onlyPort() (uint16, bool) {
 	return 0, false
 }
 
-// checkUnguardedPorts warns of published ports that lead to the same container port as a route with access rules.
+// checkUnguardedPorts warns about published ports that bypass a route's access rules.
 func (e *entry) checkUnguardedPorts() {
 	for _, p := range e.spec.Ports {
 		i := slices.IndexFunc(e.spec.Routes, func(r holdfast.Route) bool {

@@ -9,11 +9,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Problem is one mistake in a Compose file, or one thing in it that this version does not do.
+// Problem is an error in a Compose file, or a feature that this version does not support.
 type Problem struct {
-	File   string // as the user named it; "" when it is in no file
+	File   string // as the user named it; "" if there is none
 	Line   int    // from 1; 0 when not known
-	Path   string // "services.web.ports[0]"; "" when it is in no key
+	Path   string // "services.web.ports[0]"; "" if there is none
 	Reason string // what is wrong and what to do
 	Kind   error  // holdfast.ErrInvalid or holdfast.ErrUnsupported
 }
@@ -23,8 +23,8 @@ func (p Problem) Error() string { return place(p.File, p.Line, p.Path) + p.Reaso
 // Unwrap returns the problem's kind.
 func (p Problem) Unwrap() error { return p.Kind }
 
-// Problems are all that is wrong with the files of one Load, sorted by file and line. It is the error that Load returns
-// for bad input; errors.Is finds the kinds of all of them.
+// Problems lists all errors in the files of one Load, sorted by file and line. Load returns it for
+// invalid input. errors.Is matches the kind of any of them.
 type Problems []Problem
 
 func (p Problems) Error() string {
@@ -44,7 +44,7 @@ func (p Problems) Unwrap() []error {
 	return errs
 }
 
-// Note is something that was honoured with a remark: an inferred kind, a key that has nothing to do here.
+// Note is a non-fatal remark, such as an inferred kind or a key that has no effect.
 type Note struct {
 	File    string `json:"file,omitempty"`
 	Line    int    `json:"line,omitempty"`
@@ -54,7 +54,7 @@ type Note struct {
 
 func (n Note) String() string { return place(n.File, n.Line, n.Path) + n.Message }
 
-// place renders where something is, ending in ": ", or "" when nothing is known.
+// place formats a location, ending in ": ". It returns "" if the location is unknown.
 func place(file string, line int, path string) string {
 	var b strings.Builder
 	if file != "" {
@@ -70,10 +70,10 @@ func place(file string, line int, path string) string {
 	return b.String()
 }
 
-// maxProblems bounds what one Load reports.
+// maxProblems limits how many problems one Load reports.
 const maxProblems = 200
 
-// limited returns the first of the problems, and how many more there are.
+// limited returns the first maxProblems problems, followed by a count of the rest.
 func (p Problems) limited() Problems {
 	if len(p) <= maxProblems {
 		return p
@@ -94,8 +94,8 @@ func (p Problems) sorted() Problems {
 	})
 }
 
-// sortNotes returns the notes in the order of file, line and path. What is said of many keys of a file's services, or of its
-// networks and so on, is said of the first.
+// sortNotes sorts the notes by file, line and path. Identical notes on several keys in one section
+// of a file are collapsed into the first.
 func sortNotes(notes []Note) []Note {
 	slices.SortFunc(notes, func(a, b Note) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line),
@@ -120,12 +120,12 @@ func sortNotes(notes []Note) []Note {
 	return out
 }
 
-// invalid records a mistake at keyPath. hint, when not "", is text of the list item that is meant.
+// invalid records an ErrInvalid problem. hint, if set, is text of the offending list item.
 func (l *loading) invalid(at keyPath, hint, format string, args ...any) {
 	l.problem(holdfast.ErrInvalid, at, hint, fmt.Sprintf(format, args...))
 }
 
-// unsupported records something at keyPath that is not done.
+// unsupported records an ErrUnsupported problem.
 func (l *loading) unsupported(at keyPath, hint, format string, args ...any) {
 	l.problem(holdfast.ErrUnsupported, at, hint, fmt.Sprintf(format, args...))
 }

@@ -8,11 +8,12 @@ import (
 	"github.com/sirupsen/logrus"
 )
 
-// compose-go tells its warnings to logrus's global logger. While it runs they are taken from there; quietMu makes one
-// Load wait for another, which is the price of that global.
+// compose-go logs its warnings to the global logrus logger. quietMu serializes the calls that
+// capture them.
 var quietMu sync.Mutex
 
-// quietly runs f and hands each warning of compose-go to warn instead of standard error. It must not be nested.
+// quietly runs f and passes compose-go's warnings to warn instead of standard error. Calls must not
+// be nested.
 func quietly(warn func(string), f func()) {
 	quietMu.Lock()
 	defer quietMu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// resolved is what `holdfast config --explain` shows: the whole app as it will be asked for, without any content of secrets and
-// configs.
+// resolved is the output of `holdfast config --explain`: the app as it will be deployed, without
+// the content of secrets and configs.
 type resolved struct {
 	Name     string                      `json:"name"`
 	Services map[string]resolvedService  `json:"services"`
@@ -52,7 +52,7 @@ func resolve(p *Project) resolved {
 	return out
 }
 
-// ResolvedJSON renders the loaded app as JSON. Content of secrets and configs is not in it.
+// ResolvedJSON renders the loaded app as JSON, without the content of secrets and configs.
 func ResolvedJSON(p *Project) ([]byte, error) {
 	out, err := json.MarshalIndent(resolve(p), "", "  ")
 	if err != nil {
@@ -61,8 +61,8 @@ func ResolvedJSON(p *Project) ([]byte, error) {
 	return append(out, '\n'), nil
 }
 
-// Resolved renders the loaded app as YAML, with comments that say which values are defaults and why each service is of
-// its kind. Content of secrets and configs is not in it.
+// Resolved renders the loaded app as YAML, without the content of secrets and configs. Comments
+// mark the defaults and explain each service's kind.
 func Resolved(p *Project) ([]byte, error) {
 	r := resolve(p)
 	r.Notes = nil
@@ -104,7 +104,7 @@ func (p *Project) comment(name string, service *yaml.Node) {
 		drop(service, "kindReason")
 	}
 	if health, _, _ := step(service, "health", ""); health != nil {
-		ownCheck(health)
+		trimImageCheck(health)
 		if len(health.Content) == 0 {
 			drop(service, "health")
 		}
@@ -125,8 +125,8 @@ func (p *Project) comment(name string, service *yaml.Node) {
 	}
 }
 
-// ownCheck leaves of probes that adjust the image's own check what they adjust.
-func ownCheck(health *yaml.Node) {
+// trimImageCheck removes the unset fields from probes that only adjust the image's health check.
+func trimImageCheck(health *yaml.Node) {
 	for _, name := range []string{"readiness", "liveness"} {
 		probe, _, _ := step(health, name, "")
 		if probe == nil || slices.ContainsFunc([]string{"exec", "http", "tcp"}, func(kind string) bool { n, _, _ := step(probe, kind, ""); return n != nil }) {
@@ -143,7 +143,8 @@ func ownCheck(health *yaml.Node) {
 	dropEmpty(health)
 }
 
-// defaultPaths are the places in a Spec of a default: a health check's are in both probes.
+// defaultPaths returns the Spec paths that a default applies to. Health check defaults apply to
+// both probes.
 func defaultPaths(path string) []string {
 	rest, ok := strings.CutPrefix(path, "health.")
 	if !ok {
@@ -202,7 +203,7 @@ func jsonNode(dec *json.Decoder) (*yaml.Node, error) {
 	return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!null", Value: "null"}, nil
 }
 
-// dropEmpty takes out mappings without keys, and nulls.
+// dropEmpty removes empty mappings and nulls.
 func dropEmpty(n *yaml.Node) {
 	if n.Kind == yaml.SequenceNode {
 		for _, item := range n.Content {

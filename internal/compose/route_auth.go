@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// auth reads who may ask on the route: its own auth, or else the service's, unless the route asks for a password. Own
-// is "auth: off".
+// auth sets the route's authentication: its own auth key, which may be "off", or else the service's
+// unless the route has basic_auth.
 func (r *routeReader) auth(out *holdfast.Route, service *holdfast.Auth) {
 	v, own := r.get("auth")
 	switch off := v == "off" || v == false; {
@@ -26,7 +26,7 @@ func (r *routeReader) auth(out *holdfast.Route, service *holdfast.Auth) {
 	}
 }
 
-// serviceAuth reads x-holdfast's auth, which is that of the service's routes.
+// serviceAuth reads x-holdfast.auth, the default for the service's routes.
 func (e *entry) serviceAuth(x map[string]any, files map[string]holdfast.File) *holdfast.Auth {
 	v, ok := x["auth"]
 	if !ok {
@@ -84,7 +84,7 @@ func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
 	}
 }
 
-// tokenKeys reads what tokens are verified with.
+// tokenKeys reads the source of the token verification keys.
 func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 	set, isSet := r.get("jwks")
 	_, isSecret := r.m["secret"]
@@ -102,7 +102,7 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 		j.Discover = true
 	case isText && strings.Contains(text, "://"):
 		j.URL = text
-		r.inside(j)
+		r.resolveKeyService(j)
 	case isText:
 		j.KeySet = r.file(r.reader, "jwks", false, validate.KeySetProblem)
 	default:
@@ -110,8 +110,9 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 	}
 }
 
-// inside has a key set be fetched from the replicas of another service of the app, if its URL's host is the name of one.
-func (r *routeReader) inside(j *holdfast.JWTAuth) {
+// resolveKeyService makes gateways fetch the key set from another service of the app, if the URL's
+// host names one.
+func (r *routeReader) resolveKeyService(j *holdfast.JWTAuth) {
 	u, err := url.Parse(j.URL)
 	if err != nil || u.Scheme != "http" || u.User != nil {
 		return
@@ -122,7 +123,7 @@ func (r *routeReader) inside(j *holdfast.JWTAuth) {
 	}
 	port := r.e.portOf(service)
 	if u.Port() != "" {
-		n, _ := strconv.ParseUint(u.Port(), 10, 16) // too large a number is no port
+		n, _ := strconv.ParseUint(u.Port(), 10, 16) // a number that is too large is not a port
 		port = uint16(n)
 	}
 	switch {
@@ -134,7 +135,7 @@ func (r *routeReader) inside(j *holdfast.JWTAuth) {
 	j.Service, j.Port = service, port
 }
 
-// inlineKeys makes a file of a key set that stands in the Compose file.
+// inlineKeys stores a key set written inline in the Compose file as a gateway file.
 func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
 	data, err := json.Marshal(v)
 	problem := "is no key set"
@@ -148,7 +149,7 @@ func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
 	return r.addFile("jwks-"+r.e.name, data, false)
 }
 
-// addFile has gateways get data under a name of their own.
+// addFile adds data as a File that gateways may read.
 func (r *routeReader) addFile(name string, data []byte, secret bool) *holdfast.FileRef {
 	sum := sha256.Sum256(data)
 	file := holdfast.File{
@@ -199,7 +200,7 @@ func (r *routeReader) forward() *holdfast.ForwardAuth {
 	return f
 }
 
-// target reads another service of the app and its port.
+// target reads a reference to another service of the app and its port.
 func (r *reader) target() (service string, port uint16) {
 	service = r.text("service")
 	n, given := r.number("port", 1, 65535)
@@ -222,7 +223,7 @@ func (r *reader) target() (service string, port uint16) {
 	return service, port
 }
 
-// portOf returns the one TCP port that another service names, or 0.
+// portOf returns another service's only TCP port, or 0.
 func (e *entry) portOf(service string) uint16 {
 	other := &entry{loading: e.loading, at: keyPath{"services", service}, name: service, c: e.project.Services[service]}
 	for _, p := range other.c.Ports {

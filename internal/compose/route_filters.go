@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// change reads what a route does to requests and answers.
-func (r *routeReader) change(out *holdfast.Route) {
+// transforms reads a route's rewrite, redirect and header edits.
+func (r *routeReader) transforms(out *holdfast.Route) {
 	out.Rewrite = r.rewrite()
 	out.Redirect = r.redirect()
 	out.RequestHeaders = r.edits("request_headers")
@@ -70,8 +70,8 @@ func (r *reader) fields(key string) map[string]string {
 	return out
 }
 
-// protect reads who may ask, and for how much.
-func (r *routeReader) protect(out *holdfast.Route) {
+// limits reads a route's access control and limits.
+func (r *routeReader) limits(out *holdfast.Route) {
 	out.Allow, out.Deny = r.prefixes("allow"), r.prefixes("deny")
 	out.RateLimit = r.rateLimit()
 	out.BasicAuth = r.basicAuth()

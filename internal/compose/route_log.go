@@ -4,7 +4,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// accessLog reads whether the route's requests are logged; one that does not say follows the gateway.
+// accessLog reads the route's access_log. Without it, the gateway's setting applies.
 func (r *routeReader) accessLog(out *holdfast.Route) {
 	v, ok := r.get("access_log")
 	if !ok {

@@ -5,7 +5,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// mirror reads which other service gets copies of the route's requests, and of how many.
+// mirror reads the route's mirror target and percentage.
 func (r *routeReader) mirror(out *holdfast.Route) {
 	v, ok := r.get("mirror")
 	if !ok {
@@ -22,7 +22,7 @@ func (r *routeReader) mirror(out *holdfast.Route) {
 	out.Mirror = m
 }
 
-// isStatic reports whether another service is a folder of files.
+// isStatic reports whether another service is a static site.
 func (e *entry) isStatic(service string) bool {
 	x, _ := e.project.Services[service].Extensions["x-holdfast"].(map[string]any)
 	_, ok := x["static"]

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// routes reads x-holdfast's route: "host/path", a mapping, or a list of them. Contents that routes need are added to files.
+// routes reads x-holdfast.route: "host/path", a mapping, or a list of those. It adds the files that
+// routes need to files.
 func (e *entry) routes(files map[string]holdfast.File) {
 	x, _ := e.c.Extensions["x-holdfast"].(map[string]any)
 	e.auth = e.serviceAuth(x, files)
@@ -77,7 +78,7 @@ type routeReader struct {
 	files map[string]holdfast.File
 }
 
-// laterRouteKeys are keys of a route that later versions will fill.
+// laterRouteKeys are route keys reserved for later versions.
 var laterRouteKeys = []string{"split"}
 
 func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
@@ -85,10 +86,10 @@ func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
 	port, _ := r.number("port", 1, 65535)
 	out.Port = uint16(port)
 	r.match(out)
-	r.change(out)
-	r.protect(out)
+	r.transforms(out)
+	r.limits(out)
 	r.auth(out, e.auth)
-	r.answers(out)
+	r.responses(out)
 	r.tls(out)
 	r.mirror(out)
 	r.accessLog(out)
@@ -100,7 +101,7 @@ func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
 	r.done()
 }
 
-// match reads what a request must have.
+// match reads a route's match conditions.
 func (r *routeReader) match(out *holdfast.Route) {
 	out.Exact = r.flag("exact")
 	out.Regexp = r.text("regexp")
@@ -175,7 +176,7 @@ func (e *entry) checkRoute(where []any, r *holdfast.Route) {
 	r.Port = port
 }
 
-// routeName tells a route from those that take other requests.
+// routeName identifies a route by its match conditions.
 func routeName(r holdfast.Route) string {
 	name := cmp.Or(r.Host, "any host") + cmp.Or(r.PathPrefix, r.Regexp, "/")
 	switch {

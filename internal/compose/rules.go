@@ -6,17 +6,17 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// Helpers for messages, shared with the rules.
+// Message helpers shared with package validate.
 var (
 	didYouMean = validate.DidYouMean
 	orList     = validate.OrList
 )
 
-// rules returns the place below the entry at which package validate reports.
+// rules returns a validate.At for a location relative to the entry.
 func (e *entry) rules(where ...any) validate.At { return e.rulesAt(e.at.at(where...)) }
 
-// rulesAt returns a place at which package validate reports. A value that could not be read has been replaced, so nothing more is
-// reported of it.
+// rulesAt returns a validate.At for base. It suppresses problems at paths that already have one,
+// since their values are placeholders.
 func (l *loading) rulesAt(base keyPath) validate.At {
 	known := l.problems
 	return validate.At{Report: func(p validate.Problem) {

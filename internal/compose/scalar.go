@@ -12,7 +12,8 @@ import (
 	"github.com/docker/go-units"
 )
 
-// containerKey takes the part of a pattern that names a container off: "services.*.mem_limit" is "mem_limit".
+// containerKey strips the container prefix from a pattern: "services.*.mem_limit" becomes
+// "mem_limit".
 func containerKey(pat string) (string, bool) {
 	for _, prefix := range []string{"services.*.pre_start.[].", "services.*.", "jobs.*."} {
 		if rest, ok := strings.CutPrefix(pat, prefix); ok {
@@ -22,8 +23,8 @@ func containerKey(pat string) (string, bool) {
 	return pat, false
 }
 
-// scalarProblem says what is wrong with a value that has the right type and may still not be read, or "". The schema
-// leaves these to the decoder, which knows no lines.
+// scalarProblem returns why a value of the right type cannot be parsed, or "". The schema leaves
+// these errors to the decoder, which has no line numbers.
 func scalarProblem(pat, value string, isText bool, kinds []string) string {
 	key, container := containerKey(pat)
 	if !container {
@@ -116,7 +117,7 @@ func sizeProblem(text string) string {
 	return ""
 }
 
-// maxPortRange bounds how many ports one item may stand for.
+// maxPortRange limits the size of a port range in one item.
 const maxPortRange = 1000
 
 var portRange = regexp.MustCompile(`(\d+)-(\d+)`)
@@ -143,7 +144,7 @@ func volumeProblem(text string) string {
 	case v.Target == "":
 		return fmt.Sprintf("%q has no target: write [source:]/target[:ro]", text)
 	}
-	// ParseVolume passes options over that it does not know
+	// ParseVolume ignores unknown options.
 	if parts := strings.Split(text, ":"); len(parts) == 3 {
 		for opt := range strings.SplitSeq(parts[2], ",") {
 			if !slices.Contains(mountOptions, opt) {
@@ -156,5 +157,5 @@ func volumeProblem(text string) string {
 
 var mountOptions = []string{
 	"ro", "rw", "nocopy", "z", "Z", "cached", "delegated", "consistent", "private", "rprivate", "shared", "rshared", "slave", "rslave",
-	"bind", "rbind", "copy", "dev", "exec", "suid", "U", // Docker Compose passes these over
+	"bind", "rbind", "copy", "dev", "exec", "suid", "U", // Docker Compose ignores these
 }

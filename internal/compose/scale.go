@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// scale reads x-holdfast's scale: how many replicas the service has by its load.
+// scale reads the autoscaling policy in x-holdfast.scale.
 func (e *entry) scale() {
 	x, _ := e.c.Extensions["x-holdfast"].(map[string]any)
 	v, ok := x["scale"]
@@ -35,7 +35,7 @@ func (e *entry) scale() {
 	r.schedules(&out)
 	out.Limit, _ = r.number("limit", 1, validate.MaxCount)
 	if out.Limit > 0 && !slices.ContainsFunc(out.Signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.InFlight }) {
-		// What is kept back at the gateways shows in no other signal.
+		// Requests queued at the gateways show up in no other signal.
 		out.Signals = append(out.Signals, holdfast.Signal{Kind: holdfast.InFlight, Target: float64(out.Limit)})
 	}
 	slices.SortStableFunc(out.Signals, func(a, b holdfast.Signal) int { return cmp.Compare(a.Kind, b.Kind) })
@@ -44,7 +44,7 @@ func (e *entry) scale() {
 	e.spec.Scale = &out
 }
 
-// signalKey is how the target of a signal is written.
+// signalKey pairs a signal kind with the parser for its target.
 type signalKey struct {
 	kind holdfast.SignalKind
 	read func(r *reader, key string) float64
@@ -60,7 +60,7 @@ var signalKeys = []signalKey{
 	{holdfast.Live, (*reader).quantity},
 }
 
-// signals reads the targets, each for one replica.
+// signals reads the per-replica targets.
 func (r *reader) signals(out *holdfast.Scale) {
 	v, ok := r.get("target")
 	if !ok {
@@ -103,7 +103,7 @@ func (r *reader) external(v any) []holdfast.Signal {
 	return out
 }
 
-// pace reads how quickly, and after how long, replicas are added and taken away.
+// pace reads the scaling windows and rates.
 func (r *reader) pace(out *holdfast.Scale) {
 	if _, given := r.get("use"); given {
 		out.Use = r.share("use")
@@ -142,7 +142,7 @@ func (r *reader) schedules(out *holdfast.Scale) {
 	}
 }
 
-// schedule reads other bounds for a time.
+// schedule reads one scheduled override of the bounds.
 func (r *reader) schedule() holdfast.ScaleSchedule {
 	s := holdfast.ScaleSchedule{Cron: r.text("cron"), Timezone: r.text("timezone"), For: r.duration("for", 0, false)}
 	if n, given := r.number("min", 0, validate.MaxReplicas); given {
@@ -190,7 +190,7 @@ func (r *reader) seconds(key string) float64 {
 	return max(r.duration(key, 0, false).Std().Seconds(), 1e-6)
 }
 
-// httpURL reads the address of a web server; "" when there is none.
+// httpURL reads an HTTP URL, or returns "" if the key is absent.
 func (r *reader) httpURL(key string) string {
 	text := r.text(key)
 	validate.HTTPURL(r.e.rules(r.at(key)...), text)

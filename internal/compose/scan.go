@@ -14,8 +14,8 @@ type remark struct {
 	text string
 }
 
-// scanKeys looks for keys of the merged model that are refused or noted. What concerns services that take no part is
-// sorted out later, once that is known.
+// scanKeys collects the refused and noted keys in the merged model. Those of inactive services are
+// filtered out later.
 func (l *loading) scanKeys() { l.scan(l.model, nil, keyTree()) }
 
 func (l *loading) scan(v any, at keyPath, r *row) {
@@ -39,7 +39,7 @@ func (l *loading) scanKey(v any, at keyPath, r *row) {
 	}
 	next := r.child(name)
 	if next == nil {
-		// the checker of the files, or compose-go, has complained of a key that the schema does not have
+		// the checker or compose-go has already reported the unknown key
 		return
 	}
 	if k := next.key; k != nil && k.State != Honoured {
@@ -68,7 +68,7 @@ func (l *loading) found(at keyPath, k *Key) {
 	})
 }
 
-// scanExtension complains of an x-holdfast where it does nothing, and of what looks like one.
+// scanExtension reports a misplaced or misspelled x-holdfast key.
 func (l *loading) scanExtension(at keyPath, name string) {
 	meant := len(at) == 3 && (at[0] == "services" || at[0] == "jobs" || at[0] == "volumes") ||
 		len(at) == 5 && (at[0] == "services" || at[0] == "jobs") && at[2] == "volumes"

@@ -10,44 +10,44 @@ import (
 	"github.com/compose-spec/compose-go/v2/schema"
 )
 
-// shape is a node of the JSON schema that compose-go embeds.
-type shape map[string]any
+// schemaNode is a node of the JSON schema that compose-go embeds.
+type schemaNode map[string]any
 
-// composeShape parses that schema once.
-var composeShape = sync.OnceValue(func() shape {
-	var root shape
+// composeSchema parses that schema once.
+var composeSchema = sync.OnceValue(func() schemaNode {
+	var root schemaNode
 	if err := json.Unmarshal([]byte(schema.Schema), &root); err != nil {
 		panic("compose: the embedded schema is not JSON: " + err.Error())
 	}
 	return root
 })
 
-// def follows a shape's $ref.
-func (s shape) def() shape {
+// def resolves a node's $ref.
+func (s schemaNode) def() schemaNode {
 	ref, ok := s["$ref"].(string)
 	if !ok {
 		return s
 	}
-	defs, _ := composeShape()["$defs"].(map[string]any)
+	defs, _ := composeSchema()["$defs"].(map[string]any)
 	d, _ := defs[strings.TrimPrefix(ref, "#/$defs/")].(map[string]any)
-	return shape(d).def()
+	return schemaNode(d).def()
 }
 
-// sub returns the shapes under a keyword that has a list of them.
-func (s shape) sub(keyword string) []shape {
+// sub returns the subschemas listed under a keyword.
+func (s schemaNode) sub(keyword string) []schemaNode {
 	list, _ := s[keyword].([]any)
-	var out []shape
+	var out []schemaNode
 	for _, v := range list {
 		if m, ok := v.(map[string]any); ok {
-			out = append(out, shape(m).def())
+			out = append(out, schemaNode(m).def())
 		}
 	}
 	return out
 }
 
-// properties gathers the keys of s and of all that it is made of.
-func (s shape) properties() map[string]shape {
-	out := map[string]shape{}
+// properties returns the properties of s, including those from allOf.
+func (s schemaNode) properties() map[string]schemaNode {
+	out := map[string]schemaNode{}
 	for _, part := range s.sub("allOf") {
 		for k, v := range part.properties() {
 			out[k] = v
@@ -62,8 +62,8 @@ func (s shape) properties() map[string]shape {
 	return out
 }
 
-// keyed returns the shape of keys that users choose, and the pattern that they match.
-func (s shape) keyed() (shape, *regexp.Regexp) {
+// keyed returns the schema for user-defined keys, and the pattern that they must match.
+func (s schemaNode) keyed() (schemaNode, *regexp.Regexp) {
 	patterns, _ := s["patternProperties"].(map[string]any)
 	for pattern, v := range patterns {
 		if m, ok := v.(map[string]any); ok && pattern != "^x-" {
@@ -76,13 +76,13 @@ func (s shape) keyed() (shape, *regexp.Regexp) {
 	return nil, nil
 }
 
-// closed reports whether keys that s does not name are mistakes.
-func (s shape) closed() bool {
+// closed reports whether s forbids additional keys.
+func (s schemaNode) closed() bool {
 	return s["additionalProperties"] == false || s["unevaluatedProperties"] == false
 }
 
 // types are the JSON types that s allows; none means all.
-func (s shape) types() []string {
+func (s schemaNode) types() []string {
 	switch t := s["type"].(type) {
 	case string:
 		return []string{t}

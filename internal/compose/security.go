@@ -31,7 +31,7 @@ func (e *entry) security() {
 	}
 }
 
-// capabilities checks the names and writes them as Docker does: upper case, without CAP_.
+// capabilities checks the names and normalizes them as Docker does: upper case, without CAP_.
 func (e *entry) capabilities(key string, names []string) []string {
 	var out []string
 	for i, name := range names {
@@ -92,11 +92,11 @@ func (e *entry) securityOpt(where []any, opt string) {
 		s.Seccomp = e.seccompProfile(where, opt, value)
 	case opt == "systempaths=unconfined" || opt == "systempaths:unconfined":
 		s.UnmaskPaths = true
-	case name == "apparmor" && (value == "docker-default" || value == "holdfast-default"): // ours, which is as good
+	case name == "apparmor" && (value == "docker-default" || value == "holdfast-default"): // use the default profile, which is equivalent
 	case name == "apparmor" && value != "":
 		s.AppArmor = value
 	case name == "label" && !slices.Contains([]string{"disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t"}, value):
-		e.mistake(holdfast.ErrUnsupported, where, opt, "containers get no SELinux label, so this one would not confine it: use apparmor=<profile>, or remove it")
+		e.report(holdfast.ErrUnsupported, where, opt, "containers get no SELinux label, so this one would not confine it: use apparmor=<profile>, or remove it")
 	case name == "label":
 		e.remark(where, "no SELinux label is ever put on a container")
 	default:

@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// selectServices narrows the project to the services asked for and what they depend on, and settles what of the
-// model's refused keys concerns the rest.
+// selectServices restricts the project to the requested services and their dependencies, and
+// reports the refused and noted keys that apply to them.
 func (l *loading) selectServices() {
 	if len(l.opt.Services) > 0 {
 		l.narrow()
@@ -25,7 +25,7 @@ func (l *loading) selectServices() {
 	}
 }
 
-// concerns reports whether a path is not inside a service or job that is left out.
+// concerns reports whether a path is outside all inactive services and jobs.
 func (l *loading) concerns(path string) bool {
 	inside := func(section, name string) bool { return within(path, section+"."+name) }
 	for name := range l.project.DisabledServices {
@@ -41,7 +41,8 @@ func (l *loading) concerns(path string) bool {
 	return true
 }
 
-// narrow keeps the services and jobs that were asked for, whatever their profiles, and what they depend on.
+// narrow keeps the requested services and jobs, regardless of their profiles, and their
+// dependencies.
 func (l *loading) narrow() {
 	services, jobs := l.project.AllServices(), l.project.AllJobs()
 	keep := map[string]bool{}
@@ -97,8 +98,8 @@ func (l *loading) keep(services types.Services, jobs types.Jobs, keep map[string
 	l.project = &p
 }
 
-// left reports whether a service that is not deployed this time, as another was named or a profile is off, is one that is asked for.
-func (l *loading) left(is func(types.ServiceConfig) bool) bool {
+// anyDisabled reports whether is holds for a service that is excluded by selection or by profile.
+func (l *loading) anyDisabled(is func(types.ServiceConfig) bool) bool {
 	for _, s := range l.project.DisabledServices {
 		if is(s) {
 			return true

@@ -13,7 +13,8 @@ const (
 	defaultSessionTTL = holdfast.Duration(24 * time.Hour)
 )
 
-// sessionKeys are the keys of sessions that each mode takes, beside mode. Owned ones take all that there are.
+// sessionKeys lists the keys that each session mode accepts besides mode. Owned sessions accept all
+// of them.
 var sessionKeys = map[holdfast.SessionMode][]string{
 	holdfast.SharedSessions: {"env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
 	holdfast.OwnedSessions:  {"by", "ttl", "hand_over", "resume", "env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
@@ -21,7 +22,7 @@ var sessionKeys = map[holdfast.SessionMode][]string{
 	holdfast.SealedSessions: {"ttl"},
 }
 
-// readSessions reads sessions: a mode, or a mapping with more about it.
+// readSessions reads x-holdfast.sessions, which is a mode or a mapping.
 func (e *entry) readSessions(r *reader) *holdfast.Sessions {
 	v, ok := r.get("sessions")
 	if !ok {
@@ -46,15 +47,15 @@ func (e *entry) readSessions(r *reader) *holdfast.Sessions {
 		}
 	}
 	if slices.Contains(keys, "store") {
-		e.sessionStoring(o, s)
+		e.sessionStorage(o, s)
 	}
-	e.sessionOwning(o, s, keys)
+	e.sessionOwnership(o, s, keys)
 	o.done()
 	return s
 }
 
-// sessionStoring reads what is said of the store.
-func (e *entry) sessionStoring(o *reader, s *holdfast.Sessions) {
+// sessionStorage reads the session store settings.
+func (e *entry) sessionStorage(o *reader, s *holdfast.Sessions) {
 	s.Env = e.sessionEnv(o)
 	if len(s.Env) == 0 && s.Mode == holdfast.SharedSessions {
 		s.Env = []string{defaultSessionEnv}
@@ -77,8 +78,9 @@ func (e *entry) sessionStoring(o *reader, s *holdfast.Sessions) {
 	}
 }
 
-// sessionOwning reads what is said of sessions' names, owners and lives; keys are those that their mode takes.
-func (e *entry) sessionOwning(o *reader, s *holdfast.Sessions, keys []string) {
+// sessionOwnership reads the settings for session IDs, TTL and handover. keys are those that the
+// mode accepts.
+func (e *entry) sessionOwnership(o *reader, s *holdfast.Sessions, keys []string) {
 	if slices.Contains(keys, "by") {
 		s.By = e.sessionName(o)
 	}
@@ -96,7 +98,7 @@ func (e *entry) sessionOwning(o *reader, s *holdfast.Sessions, keys []string) {
 	}
 }
 
-// cookie returns the name of a cookie of the service's own: others may be on its host.
+// cookie returns a cookie name unique to the service, since services may share a host.
 func (e *entry) cookie(kind string) string { return kind + "." + e.project.Name + "." + e.name }
 
 // sessionName reads by: client, or a mapping with one key.
@@ -124,7 +126,7 @@ func (e *entry) sessionName(o *reader) (name holdfast.SessionName) {
 	return name
 }
 
-// datagramToken reads token: where a datagram names its session.
+// datagramToken reads token, the position of the session ID in a datagram.
 func (e *entry) datagramToken(by *reader) (token holdfast.DatagramToken) {
 	v, given := by.get("token")
 	if !given {
@@ -134,7 +136,7 @@ func (e *entry) datagramToken(by *reader) (token holdfast.DatagramToken) {
 	token.At, _ = r.number("at", 0, validate.MaxTokenAt)
 	if token.Bytes, given = r.number("bytes", 1, validate.MaxTokenBytes); !given {
 		e.bad(by.at("token"), "say how many bytes of a datagram name its session: {at: 0, bytes: 8}")
-		token.Bytes = 1 // said to be there all the same
+		token.Bytes = 1 // keep the token set, to avoid a second error
 	}
 	r.done()
 	return token
@@ -153,7 +155,7 @@ func (e *entry) sessionEnv(o *reader) []string {
 	return slices.Compact(names)
 }
 
-// sessions settles what the service's sessions make of it.
+// sessions sets the spec's session configuration.
 func (e *entry) sessions() {
 	s := e.x.Sessions
 	if s == nil {

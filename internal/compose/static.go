@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// staticSection is x-holdfast's static: a folder that the gateways serve.
+// staticSection is x-holdfast.static, a directory that the gateways serve.
 type staticSection struct {
 	holdfast.Static
 	Dir string
@@ -54,7 +54,7 @@ func (e *entry) siteFile(o *reader, s *staticSection, key string) string {
 		return ""
 	}
 	clean := strings.TrimPrefix(path.Clean("/"+name), "/")
-	if dir, ok := o.m["dir"].(string); ok && !isFile(path.Join(e.pathHere(o.at("dir"), dir), clean)) {
+	if dir, ok := o.m["dir"].(string); ok && !isFile(path.Join(e.localPath(o.at("dir"), dir), clean)) {
 		e.bad(o.at(key), "the site has no file %s", clean)
 	}
 	return clean
@@ -77,10 +77,11 @@ func (e *entry) siteCache(c *reader, glob string) holdfast.SiteCache {
 	return rule
 }
 
-// staticPort stands for the port of a static site's routes, which nothing listens on.
+// staticPort is a placeholder port for a static site's routes. Nothing listens on it.
 const staticPort = 80
 
-// staticAllows are the keys of a service that a static site can have; deploy's are below.
+// staticAllows lists the service keys that a static site may have. staticDeployAllows lists those
+// under deploy.
 var staticAllows = []string{
 	"x-holdfast", "image", "pull_policy", "ports", "depends_on", "profiles", "extends", "labels", "annotations", "deploy",
 	"stop_grace_period", "platform",
@@ -88,7 +89,7 @@ var staticAllows = []string{
 
 var staticDeployAllows = []string{"mode", "labels", "update_config", "rollback_config", "placement"}
 
-// convertStatic fills in the Spec of a static site. There is no container: what is said of one is a mistake.
+// convertStatic fills in the Spec of a static site. It rejects container settings.
 func (e *entry) convertStatic(files map[string]holdfast.File) {
 	e.refuseContainerKeys()
 	if e.job {

@@ -10,11 +10,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// traefikLabel is a label in lower case, as Traefik reads it.
+// Patterns for Traefik labels, which are matched in lower case.
 var (
 	traefikLabel = regexp.MustCompile(`^traefik\.http\.(routers|services|middlewares)\.([^.]+)\.(.+)$`)
-	traefikOther = regexp.MustCompile(`^traefik\.(tcp|udp|frontend|port)\b`) // of Traefik 1 the last two
-	// traefikHTTPS are the usual names of the public entry point with TLS.
+	traefikOther = regexp.MustCompile(`^traefik\.(tcp|udp|frontend|port)\b`) // the last two are from Traefik 1
+	// traefikHTTPS matches the usual names of the public TLS entry point.
 	traefikHTTPS = regexp.MustCompile(`^(https|(web[-_]?)?secured?)$`)
 	// traefikMatcher is one part of a rule: a name and values between backticks.
 	traefikMatcher = regexp.MustCompile("^(Host|PathPrefix|Path|Method|Header|Headers|Query)\\( *(`[^`]*`(?: *, *`[^`]*`)*) *\\)$")
@@ -22,24 +22,25 @@ var (
 
 const traefikUnread = "is not read: write what it says as a key of x-holdfast.route, or under ports"
 
-// traefikRouter is what labels say of one router.
+// traefikRouter holds the labels of one router.
 type traefikRouter struct {
 	rule        string // label of its rule
 	tls         bool
 	service     string
 	middlewares []string
-	restricted  string // a label that may keep clients out, and is not read
+	restricted  string // an unsupported label that may restrict access
 }
 
-// traefikLabels is what the labels of a service say to Traefik.
+// traefikLabels holds a service's parsed Traefik labels.
 type traefikLabels struct {
 	routers map[string]traefikRouter
-	ports   map[string]string // by service of Traefik's
+	ports   map[string]string // by Traefik service
 	https   bool              // the replica speaks HTTPS
 }
 
-// traefik reads labels that Traefik takes routes from, when x-holdfast names no route. What is not read gives no route, only a
-// note; after a middleware, which may keep clients out, the service gets none: another route could let them in.
+// traefik derives routes from Traefik labels, if x-holdfast has no route. An unsupported label
+// produces a note instead of a route. If a middleware may restrict access, the service gets no
+// routes at all, since another route could bypass it.
 func (e *entry) traefik() {
 	if _, own := e.extensionValue("route"); own || e.job || e.c.Labels["traefik.enable"] == "false" {
 		return
@@ -51,7 +52,7 @@ func (e *entry) traefik() {
 			e.remark(at("labels", r.restricted), "may keep clients out and is not read, so labels give this service no route: write x-holdfast.route")
 			return
 		}
-		if others := slices.DeleteFunc(slices.Clone(r.middlewares), e.sendsToHTTPS); len(others) > 0 && r.rule != "" {
+		if others := slices.DeleteFunc(slices.Clone(r.middlewares), e.redirectsToHTTPS); len(others) > 0 && r.rule != "" {
 			e.remark(at("labels", r.rule), "middlewares are not read (%s), so labels give this service no route: write x-holdfast.route", strings.Join(others, ", "))
 			return
 		}
@@ -65,7 +66,7 @@ func (e *entry) traefik() {
 			e.remark(where, "gives no route: that needs a network of the service's own")
 		case t.https:
 			e.remark(where, "gives no route: the gateway speaks HTTP to replicas, not HTTPS")
-		case len(r.middlewares) == 0 || r.tls: // else it sends clients to HTTPS, as tls does by itself
+		case len(r.middlewares) == 0 || r.tls: // otherwise it only redirects to HTTPS, which a TLS route does anyway
 			e.traefikRoutes(where, e.c.Labels[r.rule], t.port(r), r.tls)
 		}
 	}
@@ -111,7 +112,7 @@ func (e *entry) traefikLabels() traefikLabels {
 			t.https = value != "http"
 		default:
 			r.tls = r.tls || strings.HasPrefix(m[3], "tls.")
-			if m[1] != "middlewares" { // those are told of where they are used
+			if m[1] != "middlewares" { // middlewares are reported where they are used
 				e.remark(at("labels", label), traefikUnread)
 			}
 		}
@@ -122,8 +123,9 @@ func (e *entry) traefikLabels() traefikLabels {
 	return t
 }
 
-// sendsToHTTPS reports whether a middleware, which any service's labels may define, does nothing else.
-func (e *entry) sendsToHTTPS(middleware string) bool {
+// redirectsToHTTPS reports whether a middleware, defined in any service's labels, is a redirect to
+// HTTPS.
+func (e *entry) redirectsToHTTPS(middleware string) bool {
 	for _, s := range e.project.Services {
 		for label, value := range s.Labels {
 			if strings.EqualFold(label, "traefik.http.middlewares."+middleware+".redirectscheme.scheme") {
@@ -134,7 +136,7 @@ func (e *entry) sendsToHTTPS(middleware string) bool {
 	return false
 }
 
-// port is the port of the router's service: the one it names, or the only one. 0 when labels say none.
+// port returns the port of the router's named or only service, or 0 if the labels give none.
 func (t traefikLabels) port(r traefikRouter) uint16 {
 	text, ok := t.ports[r.service]
 	if !ok && len(t.ports) == 1 {
@@ -145,7 +147,7 @@ func (t traefikLabels) port(r traefikRouter) uint16 {
 	return uint16(port)
 }
 
-// traefikRoutes adds the routes that a rule means: one for each of its alternatives, and of those for each host and path.
+// traefikRoutes adds the routes for a rule: one for each host and path in each alternative.
 func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 	var routes []holdfast.Route
 	for alternative := range strings.SplitSeq(rule, "||") {
@@ -171,7 +173,7 @@ func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 		}
 		same := func(other holdfast.Route) bool { return routeName(other) == routeName(r) }
 		if i := slices.IndexFunc(e.spec.Routes, same); i >= 0 {
-			if r.TLS != nil { // the other is for clients in clear text, who are sent to HTTPS
+			if r.TLS != nil { // the existing route is plain HTTP, which redirects to HTTPS
 				e.spec.Routes[i] = r
 			}
 			continue
@@ -181,7 +183,7 @@ func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 	}
 }
 
-// traefikAlternative returns the routes that matchers with && between them mean.
+// traefikAlternative returns the routes for a list of matchers joined by &&.
 func traefikAlternative(text string) ([]holdfast.Route, bool) {
 	routes := []holdfast.Route{{}}
 	seen := map[string]bool{}
@@ -231,7 +233,7 @@ func traefikAlternative(text string) ([]holdfast.Route, bool) {
 	return routes, true
 }
 
-// withCondition returns list, which stays as it is, with one more condition, sorted by name.
+// withCondition returns a copy of list with one more condition, sorted by name.
 func withCondition(list []holdfast.RouteCondition, name, value string) []holdfast.RouteCondition {
 	out := append(slices.Clone(list), holdfast.RouteCondition{Name: name, Value: value})
 	slices.SortStableFunc(out, func(a, b holdfast.RouteCondition) int { return strings.Compare(a.Name, b.Name) })

@@ -8,10 +8,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// uncloudPort is an item of x-ports that is a route: a host, the container's port, and how clients come.
+// uncloudPort matches an x-ports item that is a route: a host, the container port and the scheme.
 var uncloudPort = regexp.MustCompile(`^(?:([^:/@]+):)?(\d+)/(https?)$`)
 
-// uncloud reads Uncloud's x-ports where x-holdfast names no route, and refuses what else a service says to Uncloud.
+// uncloud reads Uncloud's x-ports if x-holdfast has no route, and rejects Uncloud's other
+// extensions.
 func (e *entry) uncloud() {
 	for _, key := range []string{"x-caddy", "x-machines"} {
 		if _, ok := e.c.Extensions[key]; !ok {

@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// volumes are those that entries mount.
+// volumes returns the volumes that entries mount.
 func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 	used := map[string]bool{}
 	for _, e := range all {
@@ -22,7 +22,7 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 	for _, key := range sortedKeys(l.project.Volumes) {
 		if !used[key] {
 			mounts := func(v types.ServiceVolumeConfig) bool { return v.Type == "volume" && v.Source == key }
-			if !l.left(func(s types.ServiceConfig) bool { return slices.ContainsFunc(s.Volumes, mounts) }) {
+			if !l.anyDisabled(func(s types.ServiceConfig) bool { return slices.ContainsFunc(s.Volumes, mounts) }) {
 				l.note(keyPath{"volumes", key}, "", "no service mounts it, so it is not made")
 			}
 			continue
@@ -45,7 +45,7 @@ func (l *loading) volumeOf(key string, v types.VolumeConfig) holdfast.Volume {
 // defaultKeep is how many scheduled snapshots each node keeps.
 const defaultKeep = 7
 
-// snapshotPolicy reads what a volume's x-holdfast says of its snapshots.
+// snapshotPolicy reads a volume's x-holdfast.snapshots.
 func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.SnapshotPolicy {
 	section, ok := v.Extensions["x-holdfast"]
 	if !ok {

@@ -5,7 +5,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// watches reads develop.watch. What an action needs of its service is asked when files are watched: to `up` it is all the same.
+// watches reads develop.watch. Whether the service supports an action is checked only when
+// watching, since it does not affect `up`.
 func (e *entry) watches() []holdfast.WatchRule {
 	if e.c.Develop == nil {
 		return nil

@@ -9,7 +9,7 @@ import (
 	"github.com/xhit/go-str2duration/v2"
 )
 
-// reader takes the values out of a mapping of x-holdfast, and complains of what it does not know.
+// reader reads the values of an x-holdfast mapping and reports unknown keys.
 type reader struct {
 	e     *entry
 	where []any
@@ -66,7 +66,8 @@ func (r *reader) flag(key string) bool {
 	return false
 }
 
-// number reads a whole number between low and high; text of digits is one too, since variables are text.
+// number reads an integer between low and high. It accepts a string of digits, since variables
+// expand to strings.
 func (r *reader) number(key string, low, high int) (int, bool) {
 	v, ok := r.get(key)
 	if !ok {
@@ -123,7 +124,7 @@ func (r *reader) texts(key string) []string {
 	return out
 }
 
-// done complains of keys that nothing asked for.
+// done reports the keys that were never read.
 func (r *reader) done() {
 	for _, key := range sortedKeys(r.m) {
 		if !slices.Contains(r.known, key) {

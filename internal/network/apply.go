@@ -6,20 +6,24 @@ import (
 	"fmt"
 )
 
-// Apply makes the node's rules and routes as t says. It is level-triggered: t is everything, only what differs is
-// written, and nothing that stays flickers. When it returns, new flows go where t says; UDP flows to a replica that is
-// no longer ready are cut from it, and so are all flows to an address that is gone. TCP connections to
-// replicas of a node that is newly dead or removed are reset. What contradicts the rest of t is
-// left out, so that one app's mistake is not another's, and named in an error of ErrInvalid or ErrUnsupported; so is a
-// host port that another program on the node has, in one of ErrConflict. With any other error not all of t is done:
-// call it again.
+// Apply brings the node's rules and routes to the state in t. It is level-triggered: t is the
+// complete state, and only differences are written, without disturbing the rest.
+//
+// When it returns, new flows follow t. It deletes the conntrack entries of UDP flows to replicas
+// that are no longer ready, and of all flows to removed addresses. It resets TCP connections to
+// replicas on newly dead or removed nodes.
+//
+// Inconsistent entries are skipped, so that one app's mistake does not affect another, and reported
+// in an error of kind ErrInvalid or ErrUnsupported. A host port that another program uses is
+// skipped and reported as ErrConflict. After any other error, t is only partly applied and Apply
+// must be called again.
 func (n *Network) Apply(ctx context.Context, t Table) error {
 	n.applyMu.Lock()
 	defer n.applyMu.Unlock()
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
 	}
-	t, wrong := sound(t)
+	t, wrong := sanitize(t)
 	free, taken, conflict := n.ports.hold(ctx, t.HostPorts)
 	t.HostPorts = free
 	n.taken.Store(&taken)
@@ -30,7 +34,7 @@ func (n *Network) Apply(ctx context.Context, t Table) error {
 	return nil
 }
 
-// Taken returns the host ports of the last Apply that other programs on the node have.
+// Taken returns the host ports that the last Apply found in use by other programs.
 func (n *Network) Taken() []HostPort {
 	if taken := n.taken.Load(); taken != nil {
 		return *taken
@@ -41,14 +45,15 @@ func (n *Network) Taken() []HostPort {
 func (n *Network) apply(ctx context.Context, t Table) error {
 	flows := newFlowRules(t)
 	if len(t.Others) > 0 && n.last != nil && flows.adds(*n.last) {
-		// A replica that is ready when it is first heard of needs its route before a rule leads there. Tunnels need their rules first, so
-		// what fails now is done again below.
+		// A replica that first appears as ready needs its route before a rule sends traffic to it.
+		// Tunnels need their rules first, so failures here are retried below.
 		_ = n.applyRoutes(t)
 	}
 	if err := n.rules.apply(desired(t)); err != nil {
 		return err
 	}
-	// After the rules, so that whoever reconnects is led elsewhere. A kernel that cannot do it must not hold up the rest.
+	// This follows the rules, so that clients reconnect to another replica. Lack of kernel support
+	// must not block the rest.
 	if err := n.resetLost(lostAddrs(n.reset, t)); err != nil {
 		n.cfg.Log.Error("reset connections to a dead node", "err", err)
 	}
@@ -70,14 +75,14 @@ func (n *Network) apply(ctx context.Context, t Table) error {
 
 func (n *Network) applyFlows(want flowRules) error {
 	last := n.last
-	if last == nil { // first of this process, or the one before failed
+	if last == nil { // first call in this process, or the previous one failed
 		last = &flowRules{}
 	} else if !want.takesAway(*last) {
 		n.last = &want
 		return nil
 	}
 	n.last = nil
-	if err := n.cut(want, *last); err != nil {
+	if err := n.deleteStaleFlows(want, *last); err != nil {
 		return err
 	}
 	n.last = &want

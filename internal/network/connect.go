@@ -15,8 +15,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Connect gives a prepared sandbox its addresses and routes them to it; from then on what it sends from any other
-// address is dropped. ErrNotFound when it was not prepared. It may be called again, also with other addresses.
+// Connect assigns addresses to a prepared sandbox and routes them to it. Packets that it sends from
+// other addresses are dropped. It returns ErrNotFound if the sandbox was not prepared. It may be
+// called again, with the same or different addresses.
 func (n *Network) Connect(ctx context.Context, e Endpoint) error {
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
@@ -67,8 +68,8 @@ func (s *sandbox) reopenLocked(netnsPath string) error {
 	return s.openInner(ns)
 }
 
-// attachLocked adds an address, a route so that what goes to its network comes from it, and the way to it on the
-// node, which it takes over from a replica that had the address before.
+// attachLocked adds an address, a route that makes it the source for its subnet, and the node's
+// route to it. That route replaces any to a previous owner of the address.
 func (n *Network) attachLocked(s *sandbox, a Attachment) error {
 	if err := s.inner.AddrReplace(s.link(), &netlink.Addr{IPNet: hostNet(a.Addr)}); err != nil {
 		return fmt.Errorf("add address %s: %w", a.Addr, err)
@@ -93,7 +94,7 @@ func (n *Network) attachLocked(s *sandbox, a Attachment) error {
 	return nil
 }
 
-// detachLocked undoes attachLocked; the route to its network goes with the address, by the kernel.
+// detachLocked undoes attachLocked. The kernel removes the subnet route along with the address.
 func (n *Network) detachLocked(s *sandbox, addr netip.Addr) error {
 	err := s.inner.AddrDel(s.link(), &netlink.Addr{IPNet: hostNet(addr)})
 	if err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
@@ -115,8 +116,9 @@ func hostRoute(s *sandbox, addr netip.Addr) *netlink.Route {
 	return &netlink.Route{LinkIndex: s.host, Dst: hostNet(addr), Src: Gateway.AsSlice(), Scope: netlink.SCOPE_LINK}
 }
 
-// Release takes a sandbox's addresses from it and forgets it. Its veth goes with its namespace, or soon after, when
-// something keeps that alive. Releasing what is not there is no error.
+// Release removes a sandbox's addresses and stops tracking it. Its veth is deleted with its
+// namespace, or shortly afterwards if the namespace lingers. Releasing an unknown sandbox is not an
+// error.
 func (n *Network) Release(ctx context.Context, sandboxID string) error {
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
@@ -149,9 +151,9 @@ func (n *Network) release(s *sandbox) error {
 	return errors.Join(errs...)
 }
 
-// Adopt tells which sandboxes live after an agent's restart: the paths of their network namespaces by ID.
-// The veths of all others are released. Links of
-// live ones go on untouched. It returns the IDs of live ones that have no veth here.
+// Adopt restores the state after an agent restart. live maps the IDs of live sandboxes to their
+// network namespace paths. Their links are left untouched, and all other veths are released. It
+// returns the IDs of live sandboxes that have no veth.
 func (n *Network) Adopt(ctx context.Context, live map[string]string) (missing []string, err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, context.Cause(ctx)
@@ -186,8 +188,8 @@ func (n *Network) Adopt(ctx context.Context, live map[string]string) (missing []
 	return missing, nil
 }
 
-// reapAfter is how long the kernel gets to delete a released veth with its namespace, which costs nobody anything,
-// before reapLoop deletes it, which holds the kernel's network lock for tens of milliseconds.
+// reapAfter is how long reapLoop waits for a released veth to disappear with its namespace.
+// Deleting it explicitly holds the kernel's network lock for tens of milliseconds.
 const reapAfter = 5 * time.Second
 
 type released struct {
@@ -213,7 +215,7 @@ func (n *Network) reapLoop() {
 	}
 }
 
-// deleteLink deletes a veth that nobody prepared again in the meantime.
+// deleteLink deletes a veth, unless it has been prepared again.
 func (n *Network) deleteLink(name string) {
 	n.mu.Lock()
 	for _, s := range n.sandboxes {

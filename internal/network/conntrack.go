@@ -14,15 +14,16 @@ import (
 type flow struct {
 	protocol byte
 	client   netip.AddrPort
-	asked    netip.AddrPort // where the client sends to
-	server   netip.AddrPort // who answers
-	over     bool           // a connection that both ends have closed
+	origDst  netip.AddrPort // original destination
+	server   netip.AddrPort // destination after NAT
+	closed   bool           // closed by both ends
 }
 
 const conntrack = unix.NFNL_SUBSYS_CTNETLINK << 8
 
-// eachFlow yields each flow with its netlink message. A busy node has some 100,000, and the next table waits until all were
-// looked at: so they are read where they lie. The library's own decoding takes a second for half as many.
+// eachFlow yields each flow with its netlink message. It parses in place, because a busy node has
+// about 100,000 flows and the next table waits for the scan. The library's decoder takes a second
+// for half as many.
 func eachFlow(yield func(f flow, entry []byte) bool) error {
 	list := nl.NewNetlinkRequest(conntrack|nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP)
 	list.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
@@ -31,7 +32,7 @@ func eachFlow(yield func(f flow, entry []byte) bool) error {
 	})
 }
 
-// deleteFlows has conntrack forget the flows that are stale.
+// deleteFlows deletes the conntrack entries for which stale returns true.
 func deleteFlows(stale func(flow) bool) error {
 	conn, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {
@@ -56,15 +57,15 @@ func deleteFlows(stale func(flow) bool) error {
 func parseFlow(attrs []byte) flow {
 	there, back := attribute(attrs, nl.CTA_TUPLE_ORIG), attribute(attrs, nl.CTA_TUPLE_REPLY)
 	f := flow{
-		client: endOf(there, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
-		asked:  endOf(there, nl.CTA_IP_V4_DST, nl.CTA_PROTO_DST_PORT),
-		server: endOf(back, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
+		client:  endOf(there, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
+		origDst: endOf(there, nl.CTA_IP_V4_DST, nl.CTA_PROTO_DST_PORT),
+		server:  endOf(back, nl.CTA_IP_V4_SRC, nl.CTA_PROTO_SRC_PORT),
 	}
 	if protocol := attribute(there, nl.CTA_TUPLE_PROTO, nl.CTA_PROTO_NUM); len(protocol) == 1 {
 		f.protocol = protocol[0]
 	}
 	state := attribute(attrs, nl.CTA_PROTOINFO, nl.CTA_PROTOINFO_TCP, nl.CTA_PROTOINFO_TCP_STATE)
-	f.over = len(state) == 1 && state[0] == nl.TCP_CONNTRACK_TIME_WAIT
+	f.closed = len(state) == 1 && state[0] == nl.TCP_CONNTRACK_TIME_WAIT
 	return f
 }
 
@@ -76,7 +77,7 @@ func endOf(tuple []byte, addrType, portType uint16) netip.AddrPort {
 	return netip.AddrPortFrom(addr, binary.BigEndian.Uint16(port[:]))
 }
 
-// attribute returns the value that a path of types leads to in nested netlink attributes; nil when there is none.
+// attribute returns the value at a path of types in nested netlink attributes, or nil.
 func attribute(attrs []byte, path ...uint16) []byte {
 	for len(path) > 0 {
 		if len(attrs) < unix.NLA_HDRLEN {

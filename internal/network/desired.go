@@ -14,8 +14,9 @@ import (
 	"github.com/holdfast/holdfast/internal/network/ipam"
 )
 
-// contents are the elements of all sets: set name → key → value. Keys and values are as the kernel has them; the value
-// of a plain set's element is "", that of a verdict map the chain's name, and that of an interval its end.
+// contents holds the elements of all sets: set name → key → value, in the kernel's encoding. The
+// value is "" in a plain set, the chain name in a verdict map, and the end of the range in an
+// interval set.
 type contents map[string]map[string]string
 
 func (c contents) put(set, key, value string) {
@@ -25,7 +26,7 @@ func (c contents) put(set, key, value string) {
 	c[set][key] = value
 }
 
-// desired returns what the sets must hold for t, which is sound.
+// desired returns the set contents for t, which must be sanitized.
 func desired(t Table) contents {
 	c := contents{}
 	for _, n := range t.Networks {
@@ -39,7 +40,7 @@ func desired(t Table) contents {
 	c.nodes(t)
 	for _, p := range t.Endpoints {
 		if !p.Local {
-			continue // the other node's to turn round
+			continue // its own node handles hairpin traffic
 		}
 		for _, a := range p.Addrs {
 			c.put(setSelf, bytesOf(a)+bytesOf(a), "")
@@ -62,8 +63,8 @@ func desired(t Table) contents {
 	return c
 }
 
-// nodes lets other nodes in: each by its own link, or out of the tunnel from its machine. WireGuard proves who sends by
-// itself.
+// nodes admits traffic from other nodes, either from their MAC address or through the tunnel from
+// their host address. WireGuard authenticates senders itself.
 func (c contents) nodes(t Table) {
 	if len(t.Others) == 0 {
 		return
@@ -91,14 +92,14 @@ func (c contents) nodes(t Table) {
 	}
 }
 
-// origin lets packets of a in that come from mac, if that is one.
+// origin admits packets with source a from mac, if mac is valid.
 func (c contents) origin(mac string, a netip.Addr) {
 	if len(mac) == 6 {
 		c.put(setOrigins, mac+"\x00\x00"+bytesOf(a), "")
 	}
 }
 
-// balance sends the flows of one key to targets; none of them when there is none.
+// balance distributes the flows of one key over targets. It does nothing if there are none.
 func (c contents) balance(b balancer, key string, targets []string) {
 	if len(targets) == 0 {
 		return
@@ -124,8 +125,8 @@ func (c contents) publish(h HostPort) {
 	c.balance(addrPorts, bytesOf(h.HostIP)+key, targets)
 }
 
-// backendsOf returns, for each service address, the addresses of its ready replicas on that network, sorted. All of them
-// get flows, however far: a flow stays where it first went.
+// backendsOf returns, for each VIP, the sorted addresses of its ready replicas on that network.
+// Distance is ignored, because a flow stays with its first backend.
 func backendsOf(t Table) map[netip.Addr][]netip.Addr {
 	ready := readyPeers(t)
 	out := map[netip.Addr][]netip.Addr{}
@@ -147,7 +148,8 @@ func backendsOf(t Table) map[netip.Addr][]netip.Addr {
 	return out
 }
 
-// readyPeers returns each service's ready replicas, the nearest first; doubtful ones only where there are no others.
+// readyPeers returns each service's ready replicas, nearest first. It includes those on suspect
+// nodes only if there are no others.
 func readyPeers(t Table) map[serviceKey][]Peer {
 	ready := map[serviceKey][]Peer{}
 	for _, p := range t.Endpoints {
@@ -178,10 +180,10 @@ func bytesOf(a netip.Addr) string {
 	return string(b[:])
 }
 
-// number is in the machine's byte order, as numgen gives it.
+// number encodes n in host byte order, as numgen does.
 func number(n uint32) string { return string(binary.NativeEndian.AppendUint32(nil, n)) }
 
-// port fills 4 bytes, as every field of a key does.
+// port encodes p padded to 4 bytes, like every field of a key.
 func port(p uint16) string { return string(binary.BigEndian.AppendUint16(nil, p)) + "\x00\x00" }
 
 func protocol(name string) string {
@@ -199,12 +201,12 @@ func bounds(p netip.Prefix) (first, last string) {
 	return string(b[:]), string(binary.BigEndian.AppendUint32(nil, end))
 }
 
-// next returns the address after a; all zeroes after the last one of all.
+// next returns the address after a, wrapping around to all zeroes.
 func next(a string) string {
 	return string(binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32([]byte(a))+1))
 }
 
-// change is what turns one contents into another.
+// change is one element to add or delete.
 type change struct {
 	set      string
 	key, val string

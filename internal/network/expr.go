@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The words that rules are made of. A key of several fields is loaded into consecutive 32-bit registers; firstReg is
-// the name of the first of them that every instruction takes.
+// This file has the building blocks of rules. A key with several fields is loaded into consecutive
+// 32-bit registers. firstReg is the name for the first one that all instructions accept.
 const firstReg = unix.NFT_REG_1
 
 // reg returns the register of field i of a key of 4-byte fields.
@@ -38,7 +38,7 @@ func dport(r uint32) expr.Any {
 
 func l4proto(r uint32) expr.Any { return &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: r} }
 
-// oneOf is a random number below n, of the machine's byte order.
+// oneOf loads a random number below n, in host byte order.
 func oneOf(n int) load {
 	return func(r uint32) expr.Any {
 		return &expr.Numgen{Register: r, Modulus: uint32(n), Type: unix.NFT_NG_RANDOM}
@@ -63,13 +63,13 @@ func notIn(set string, fields ...load) []expr.Any {
 	return append(key(fields...), &expr.Lookup{SourceRegister: firstReg, SetName: set, Invert: true})
 }
 
-// verdictOf ends the rule with what the map says of the key, if anything.
+// verdictOf applies the map's verdict for the key, if it has one.
 func verdictOf(set string, fields ...load) []expr.Any {
 	return append(key(fields...), &expr.Lookup{SourceRegister: firstReg, SetName: set, DestRegister: unix.NFT_REG_VERDICT, IsDestRegSet: true})
 }
 
-// notFrom matches when the sender's MAC and address, together, are not in the set. A MAC takes two registers. What
-// comes in by a link without MACs does not match.
+// notFrom matches when the pair of source MAC and source address is not in the set. A MAC takes two
+// registers. Packets from links without MAC addresses do not match.
 func notFrom(set string) []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: firstReg, Base: expr.PayloadBaseLLHeader, Offset: 6, Len: 6},
@@ -106,7 +106,7 @@ func isLocal() []expr.Any {
 		binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL))
 }
 
-// isSpoofed matches a source address that is not routed to the interface the packet came in by.
+// isSpoofed matches packets that fail the reverse path check.
 func isSpoofed() []expr.Any {
 	return eq(func(r uint32) expr.Any {
 		return &expr.Fib{Register: r, ResultOIF: true, FlagSADDR: true, FlagIIF: true}
@@ -118,8 +118,8 @@ func isProto(proto byte) []expr.Any { return eq(l4proto, []byte{proto}) }
 
 func isPort(port uint16) []expr.Any { return eq(dport, binaryutil.BigEndian.PutUint16(port)) }
 
-// isPortUnreachable matches the ICMP message about a UDP packet to port, which it holds after its own header and that
-// packet's IP header.
+// isPortUnreachable matches an ICMP port unreachable message about a UDP packet to port. The UDP
+// header follows the ICMP header and the original IP header.
 func isPortUnreachable(port uint16) []expr.Any {
 	at := func(offset uint32) load {
 		return func(r uint32) expr.Any {
@@ -130,7 +130,7 @@ func isPortUnreachable(port uint16) []expr.Any {
 	return slices.Concat(isProto(unix.IPPROTO_ICMP), eq(at(0), typeAndCode), eq(at(8+20+2), portIn))
 }
 
-// ctHas matches when the connection's word k has one of bits.
+// ctHas matches when conntrack field k has any of bits set.
 func ctHas(k expr.CtKey, bits uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Register: firstReg, Key: k},
@@ -154,18 +154,18 @@ func jump(chain string) []expr.Any {
 	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}}
 }
 
-// refuse answers "administratively prohibited", so that clients fail at once.
+// refuse rejects with ICMP "administratively prohibited", so that clients fail immediately.
 func refuse() []expr.Any {
 	return []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: 13}}
 }
 
 func masquerade() []expr.Any { return []expr.Any{&expr.Masq{}} }
 
-// priority of a packet is where the gateway says for which client it sends: an IPv4 address.
+// priority loads the packet's priority, in which the gateway passes the client's IPv4 address.
 func priority(r uint32) expr.Any { return &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: r} }
 
-// isForClient matches what the gateway sends for a client. Other priorities are below 8, of which all but the first byte are 0 on the
-// machines that there are.
+// isForClient matches packets that the gateway sends on behalf of a client. Ordinary priorities are
+// below 8, so on little-endian machines only their first byte is non-zero.
 func isForClient() []expr.Any {
 	return append(isAddr(saddr, Gateway),
 		priority(firstReg),
@@ -194,7 +194,7 @@ func dnatToAddr(to netip.AddrPort) []expr.Any {
 	}
 }
 
-// dnatTo redirects the flow to what the map has for the key: an address, or an address and a port.
+// dnatTo redirects the flow to the map's value for the key: an address, or an address and a port.
 func dnatTo(set string, withPort bool, fields ...load) []expr.Any {
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg(0)}
 	if withPort {

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Files that a container finds in its /etc. All are pure; names that could not stand in such a file are ErrInvalid.
+// This file generates a container's /etc files. The functions are pure, and return ErrInvalid for
+// names that the file format cannot hold.
 
 // HostnameFile returns /etc/hostname.
 func HostnameFile(hostname string) ([]byte, error) {
@@ -20,7 +21,7 @@ func HostnameFile(hostname string) ([]byte, error) {
 	return []byte(hostname + "\n"), nil
 }
 
-// OwnHosts is the beginning of the /etc/hosts of a container that is on no network of the node's own.
+// DefaultHosts is the start of /etc/hosts for a container that does not use host networking.
 const OwnHosts = "127.0.0.1\tlocalhost\n" +
 	"::1\tlocalhost ip6-localhost ip6-loopback\n" +
 	"fe00::\tip6-localnet\n" +
@@ -28,12 +29,12 @@ const OwnHosts = "127.0.0.1\tlocalhost\n" +
 	"ff02::1\tip6-allnodes\n" +
 	"ff02::2\tip6-allrouters\n"
 
-// loopName is where a container without an address, whose name is in no file, finds itself, as Debian has it.
+// loopName is the address for the host name of a container without addresses, as in Debian.
 var loopName = netip.AddrFrom4([4]byte{127, 0, 1, 1})
 
-// HostsFile returns /etc/hosts: first, extra ("name=address", where the address may be host-gateway), and the
-// container's own name for each of its addresses, or for one of loopback when it has none and first has no such name.
-// Domainname may be "".
+// HostsFile returns /etc/hosts. It consists of first, then extra ("name=address", where the address
+// may be host-gateway), then the container's name for each of addrs. If addrs is empty and first
+// lacks the name, it uses a loopback address. domainname may be "".
 func HostsFile(first, hostname, domainname string, addrs []netip.Addr, extra []string) ([]byte, error) {
 	var b strings.Builder
 	b.WriteString(first)
@@ -94,10 +95,10 @@ func extraHost(e string) (name string, addr netip.Addr, err error) {
 	return name, addr, nil
 }
 
-// ResolvConfFile returns /etc/resolv.conf: the node's DNS server, which asks d.Servers for what is not the cluster's
-// (Peer.Resolvers). The search list is d.Search or else hostSearch; "." alone is none. Options are d.Options and,
-// unless they say otherwise, ndots:0, so that a service's name is asked for as it is, and attempts:5, to outwait an
-// agent's restart.
+// ResolvConfFile returns an /etc/resolv.conf that points at the node's DNS server, which forwards
+// external names to d.Servers (see Peer.Resolvers). The search list is d.Search, or else
+// hostSearch; a lone "." means none. Unless d.Options overrides them, it adds ndots:0, so that
+// service names are tried unqualified first, and attempts:5, to outlast an agent restart.
 func ResolvConfFile(d holdfast.DNS, hostSearch []string) ([]byte, error) {
 	search := d.Search
 	if len(search) == 0 {
@@ -136,7 +137,7 @@ func SearchOf(resolvConf []byte) []string {
 	return search
 }
 
-// checkWord refuses what would end a field or a line, or be a comment.
+// checkWord rejects empty words and those with whitespace, control characters or '#'.
 func checkWord(what, word string) error {
 	bad := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) || r == '#' }
 	if word == "" || strings.ContainsFunc(word, bad) {

@@ -6,18 +6,19 @@ import (
 	"strings"
 )
 
-// passFirewalls lets replicas' packets through what else judges them on this node.
+// passFirewalls allows replica traffic through the node's other firewalls.
 func (n *Network) passFirewalls() error {
-	if err := tellFirewalld(n.cfg.firewalld, n.cfg.Prefix); err != nil {
+	if err := configureFirewalld(n.cfg.firewalld, n.cfg.Prefix); err != nil {
 		n.cfg.Log.Warn("firewalld may refuse what replicas send", "err", err)
 	}
-	return letThrough(n.cfg.Prefix)
+	return allowInIptables(n.cfg.Prefix)
 }
 
-// letThrough lets replicas' packets through a node's iptables firewall, as Docker, ufw and the images of some clouds set
-// one up: every table must accept a packet, ours alone cannot. Our own rules still judge each packet. Without iptables,
-// or where its chain has nothing but an accepting policy, it changes nothing.
-func letThrough(prefix string) error {
+// allowInIptables allows replica traffic through an iptables firewall, as set up by Docker, ufw and
+// some cloud images. Every table must accept a packet, so ours is not enough; our rules still
+// filter each packet. It changes nothing if iptables is missing, or if a chain has only an ACCEPT
+// policy.
+func allowInIptables(prefix string) error {
 	iptables, err := exec.LookPath("iptables")
 	if err != nil {
 		return nil
@@ -26,10 +27,10 @@ func letThrough(prefix string) error {
 		out, err := exec.Command(iptables, append([]string{"-w", "5"}, args...)...).CombinedOutput()
 		return string(out), err
 	}
-	for _, rule := range throughRules(prefix) {
+	for _, rule := range iptablesRules(prefix) {
 		rules, err := run("-S", rule[0])
 		if err != nil || rules == "-P "+rule[0]+" ACCEPT\n" {
-			continue // no such firewall in this kernel, or one that lets everything through
+			continue // no iptables in this kernel, or the chain accepts everything
 		}
 		if _, err := run(append([]string{"-C"}, rule...)...); err == nil {
 			continue
@@ -41,11 +42,11 @@ func letThrough(prefix string) error {
 	return nil
 }
 
-// throughRules are what letThrough adds, each begins with its chain.
-func throughRules(prefix string) [][]string {
+// iptablesRules returns the rules that allowInIptables adds. Each starts with its chain.
+func iptablesRules(prefix string) [][]string {
 	return [][]string{
 		{"FORWARD", "-i", prefix + "+", "-j", "ACCEPT"},
 		{"FORWARD", "-o", prefix + "+", "-j", "ACCEPT"},
-		{"INPUT", "-i", prefix + "+", "-j", "ACCEPT"}, // names, sessions, and what the node serves
+		{"INPUT", "-i", prefix + "+", "-j", "ACCEPT"}, // DNS, sessions and the node's own services
 	}
 }

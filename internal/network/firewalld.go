@@ -17,12 +17,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// firewalldDir has what an administrator tells firewalld.
+// firewalldDir is firewalld's configuration directory.
 const firewalldDir = "/etc/firewalld"
 
-// firewalldFiles make a zone of replicas' links, from and to which firewalld lets everything pass, as our own rules judge it. It refuses
-// what comes from links that it does not know, and what other nodes send to replicas. Files outlive its restarts; a zone cannot be made
-// without them.
+// firewalldFiles defines a zone for the replicas' links that accepts all traffic, since our own
+// rules filter it. Otherwise firewalld rejects traffic from unknown links, and from other nodes to
+// replicas. A zone can only be defined in files, which also survive firewalld restarts.
 func firewalldFiles(prefix string) map[string]string {
 	const head = `<?xml version="1.0" encoding="utf-8"?>` + "\n"
 	return map[string]string{
@@ -39,8 +39,9 @@ func firewalldFiles(prefix string) map[string]string {
 	}
 }
 
-// tellFirewalld gives a firewalld that runs on this node its files, in dir, if it has them not.
-func tellFirewalld(dir, prefix string) error {
+// configureFirewalld installs firewalldFiles in dir, if firewalld is running and does not have them
+// yet.
+func configureFirewalld(dir, prefix string) error {
 	conn, err := (&ruleset{}).dial()
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func tellFirewalld(dir, prefix string) error {
 	}
 	err = reloadFirewalld()
 	if err != nil {
-		for _, file := range news { // else nobody would try again
+		for _, file := range news { // so that the next call retries
 			os.Remove(file) //nolint:errcheck // it was written just now
 		}
 	}
@@ -88,8 +89,8 @@ func reloadFirewalld() error {
 	return nil
 }
 
-// LeaveFirewalld takes back what firewalld was told of replicas. Remove does not: each reload costs its users what they told it for
-// the time being.
+// LeaveFirewalld removes Holdfast's firewalld configuration. Remove does not, because each reload
+// discards the user's runtime configuration.
 func LeaveFirewalld() error { return leaveFirewalld(firewalldDir) }
 
 func leaveFirewalld(dir string) error {

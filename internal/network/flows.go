@@ -11,15 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A flow, once NATed, goes where it first went until conntrack forgets it; for UDP that can be never, while the client
-// keeps sending. So what a new table takes away is cut from conntrack: the next packet is then NATed anew.
+// A NATed flow keeps its backend until its conntrack entry expires, which for UDP never happens
+// while the client keeps sending. Entries that a new table invalidates are therefore deleted, so
+// that the next packet is NATed again.
 
-// flowRules tell which flows a table wants. They share nothing with it.
+// flowRules describes the flows that a table allows. It shares no memory with the table.
 type flowRules struct {
 	subnets []netip.Prefix                      // of all networks
 	known   map[netip.Addr]bool                 // replicas and service addresses
 	vips    map[netip.Addr][]netip.Addr         // ready replicas by service address
-	udp     map[netip.AddrPort][]netip.AddrPort // targets by published UDP port; address invalid: any of the node
+	udp     map[netip.AddrPort][]netip.AddrPort // targets by published UDP port; an invalid address means any local one
 	local   map[netip.Addr]bool                 // addresses of the node
 }
 
@@ -50,13 +51,13 @@ func udpPorts(t Table) map[netip.AddrPort][]netip.AddrPort {
 	return out
 }
 
-// stale reports whether flow f is to be cut. One that is over never is: the next connection from its port takes its place, perhaps
-// between this look and the cut, which would then hit that one.
+// stale reports whether to delete the entry of f. Closed flows are never stale, because a new
+// connection from the same port could replace the entry between the scan and the deletion.
 func (r flowRules) stale(f flow) bool {
-	if f.over {
+	if f.closed {
 		return false
 	}
-	src, dst, server := f.client.Addr(), f.asked.Addr(), f.server.Addr()
+	src, dst, server := f.client.Addr(), f.origDst.Addr(), f.server.Addr()
 	if r.gone(src) || r.gone(dst) || r.gone(server) {
 		return true
 	}
@@ -69,14 +70,14 @@ func (r flowRules) stale(f flow) bool {
 	if !r.local[dst] {
 		return false
 	}
-	targets, ok := r.udp[f.asked]
+	targets, ok := r.udp[f.origDst]
 	if !ok {
-		targets, ok = r.udp[netip.AddrPortFrom(netip.Addr{}, f.asked.Port())]
+		targets, ok = r.udp[netip.AddrPortFrom(netip.Addr{}, f.origDst.Port())]
 	}
 	return ok && !slices.Contains(targets, f.server)
 }
 
-// gone reports whether a is an address of our networks that nobody has.
+// gone reports whether a is an unassigned address in one of our networks.
 func (r flowRules) gone(a netip.Addr) bool {
 	return !r.known[a] && slices.ContainsFunc(r.subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 }
@@ -86,7 +87,8 @@ func addrOf(ip net.IP) netip.Addr {
 	return a.Unmap()
 }
 
-// takesAway reports whether r ends flows that last had. Looking at all flows costs time, so it is done only then.
+// takesAway reports whether r invalidates flows that last allowed. The expensive conntrack scan
+// runs only then.
 func (r flowRules) takesAway(last flowRules) bool {
 	for a := range last.known {
 		if !r.known[a] {
@@ -102,12 +104,13 @@ func (r flowRules) takesAway(last flowRules) bool {
 	return !maps.EqualFunc(last.udp, r.udp, slices.Equal)
 }
 
-// adds reports whether r lets flows go where last did not.
+// adds reports whether r allows flows that last did not.
 func (r flowRules) adds(last flowRules) bool { return last.takesAway(r) }
 
-// cut ends the flows that r does not want, those of networks that only last had too.
-func (n *Network) cut(r, last flowRules) error {
-	addrs, err := whole(func() ([]netlink.Addr, error) { return n.nl.AddrList(nil, netlink.FAMILY_V4) })
+// deleteStaleFlows deletes the flows that r does not allow, including those of networks that only
+// last had.
+func (n *Network) deleteStaleFlows(r, last flowRules) error {
+	addrs, err := dump(func() ([]netlink.Addr, error) { return n.nl.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return fmt.Errorf("list the node's addresses: %w", err)
 	}

@@ -13,13 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// changed reports whether anything was committed since r knew what the kernel has, by anyone and to any table.
+// changed reports whether any process has committed to any table since r was last in sync.
 func (r *ruleset) changed() (bool, error) {
 	gen, err := generation()
 	return err == nil && (!r.known || r.gen != gen), err
 }
 
-// refresh makes r what the kernel has. It reads all only when anything was committed since r knew it.
+// refresh syncs r with the kernel. It rereads the table only if the generation changed.
 func (r *ruleset) refresh() error {
 	gen, err := generation()
 	if err != nil {
@@ -63,7 +63,8 @@ func (r *ruleset) read(conn *nftables.Conn) error {
 	return nil
 }
 
-// readChains finds the balancers' chains and tells whether every chain has as many rules as we gave it.
+// readChains finds the balancers' chains and reports whether every chain has the expected number of
+// rules.
 func (r *ruleset) readChains(conn *nftables.Conn) (intact bool, err error) {
 	all, err := conn.ListChainsOfTableFamily(nftables.TableFamilyIPv4)
 	if err != nil {
@@ -103,7 +104,7 @@ func (r *ruleset) countRules() (map[string]int, error) {
 	if err != nil {
 		return nil, err
 	}
-	rules, err := ask(unix.NFT_MSG_GETRULE, netlink.Request|netlink.Dump, filter)
+	rules, err := nftRequest(unix.NFT_MSG_GETRULE, netlink.Request|netlink.Dump, filter)
 	if err != nil {
 		return nil, fmt.Errorf("count rules: %w", err)
 	}
@@ -129,7 +130,7 @@ func (r *ruleset) countRules() (map[string]int, error) {
 	return count, nil
 }
 
-// Probe reports whether this process may make rules on this kernel. It makes none.
+// Probe returns an error unless this process can use nftables on this kernel. It changes nothing.
 func Probe() error {
 	if _, err := generation(); err != nil {
 		return fmt.Errorf("ask nftables: %w", err)
@@ -139,7 +140,7 @@ func Probe() error {
 
 // generation asks the kernel for the number of its last commit.
 func generation() (uint32, error) {
-	replies, err := ask(unix.NFT_MSG_GETGEN, netlink.Request, nil)
+	replies, err := nftRequest(unix.NFT_MSG_GETGEN, netlink.Request, nil)
 	if err != nil {
 		return 0, fmt.Errorf("read nft generation: %w", err)
 	}
@@ -157,8 +158,8 @@ func generation() (uint32, error) {
 	return 0, fmt.Errorf("read nft generation: %w", os.ErrNotExist)
 }
 
-// ask sends one question about IPv4 to nftables.
-func ask(question uint16, flags netlink.HeaderFlags, attrs []byte) ([]netlink.Message, error) {
+// nftRequest sends one IPv4 request to nftables.
+func nftRequest(question uint16, flags netlink.HeaderFlags, attrs []byte) ([]netlink.Message, error) {
 	conn, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {
 		return nil, fmt.Errorf("open netfilter: %w", err)
@@ -220,7 +221,7 @@ func (r *ruleset) readIntervals(set string, got []nftables.SetElement) error {
 	return nil
 }
 
-// chainOf returns the chain that a verdict leads to.
+// chainOf returns the target chain of a verdict.
 func chainOf(verdict []byte) (string, error) {
 	attrs, err := netlink.NewAttributeDecoder(verdict)
 	if err != nil {

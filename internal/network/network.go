@@ -22,25 +22,25 @@ import (
 // node itself sends to replicas.
 var Gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
 
-// NamePort is where a DNS server with the Zone of the node's Table is to listen at Gateway, UDP and TCP. Replicas ask port
-// 53, which other servers of the node may have.
+// DNSPort is the UDP and TCP port at Gateway on which the node's DNS server must listen. Replicas
+// query port 53, which is redirected because other servers on the node may use it.
 const NamePort = 7353
 
-// Config of a node's network. The zero value is a good one.
+// Config configures a node's network. The zero value is valid.
 type Config struct {
 	Table   string       // name of the nft table; default "holdfast"
 	Prefix  string       // of the veths' names on the node, at most 4 bytes; default "hfv-"
-	MTU     int          // of replicas' links; default that of the default route's, else 1500
+	MTU     int          // of replicas' links; default: that of the default route, else 1500
 	Log     *slog.Logger // default slog.Default()
 	KeyFile string       // holds WireGuard's private key; see PublicKey
 	Tunnel  string       // name of WireGuard's link; default "hf-wg"
-	// StartTunnel starts a process that runs wireguard.Serve and outlives this one, for kernels without WireGuard. Nil:
-	// there is none.
+	// StartTunnel, if set, starts a process that runs wireguard.Serve and outlives this one. It is
+	// for kernels without WireGuard.
 	StartTunnel func(link string, mtu int) error
 
-	reapAfter time.Duration // default reapAfter
-	keepEvery time.Duration // default 1 s
-	firewalld string        // default firewalldDir
+	reapAfter   time.Duration // default reapAfter
+	resyncEvery time.Duration // default 1 s
+	firewalld   string        // default firewalldDir
 }
 
 const (
@@ -57,29 +57,30 @@ type Network struct {
 	mu        sync.Mutex // guards sandboxes
 	sandboxes map[string]*sandbox
 
-	taken atomic.Pointer[[]HostPort] // by others, when Apply was last called
+	taken atomic.Pointer[[]HostPort] // host ports used by other programs at the last Apply
 
 	applyMu sync.Mutex // one Apply at a time; guards the rest
 	rules   ruleset
 	ports   portHolder
 	tunnels tunnels
-	table   *Table     // applied last, or tried
+	table   *Table     // last applied or attempted
 	reset   Table      // the last one for which connections to lost nodes were reset
-	last    *flowRules // of the table applied last; nil when flows were not looked at
+	last    *flowRules // of the last applied table; nil if flows have not been scanned
 
-	reap   chan released // veths to delete when their sandbox's end did not
+	reap   chan released // veths to delete if they outlive their sandbox
 	closed chan struct{}
 	wg     sync.WaitGroup
 }
 
-// Open prepares this node: IPv4 forwarding on, Gateway on lo, the nft table there (as it is,
-// when an agent before this one left it), existing veths found again. It changes nothing that is not Holdfast's.
+// Open prepares this node. It enables IPv4 forwarding, adds Gateway to lo, creates the nftables
+// table unless a previous agent left one, and finds existing veths. It leaves other programs' rules
+// and links alone.
 func Open(cfg Config) (*Network, error) {
 	cfg.Table = cmp.Or(cfg.Table, defaultTable)
 	cfg.Prefix = cmp.Or(cfg.Prefix, defaultPrefix)
 	cfg.Tunnel = cmp.Or(cfg.Tunnel, defaultTunnel)
 	cfg.reapAfter = cmp.Or(cfg.reapAfter, reapAfter)
-	cfg.keepEvery = cmp.Or(cfg.keepEvery, time.Second)
+	cfg.resyncEvery = cmp.Or(cfg.resyncEvery, time.Second)
 	cfg.firewalld = cmp.Or(cfg.firewalld, firewalldDir)
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
@@ -94,7 +95,7 @@ func Open(cfg Config) (*Network, error) {
 		return nil, fmt.Errorf("open network: %w", err)
 	}
 	n.wg.Go(n.reapLoop)
-	n.wg.Go(n.keep)
+	n.wg.Go(n.resync)
 	return n, nil
 }
 
@@ -110,7 +111,8 @@ func (n *Network) open() error {
 	return n.rules.ensure()
 }
 
-// Close lets go of the kernel; it changes nothing there, replicas go on.
+// Close releases the Network's handles. It leaves the kernel's state unchanged, so replicas keep
+// running.
 func (n *Network) Close() error {
 	close(n.closed)
 	n.wg.Wait()
@@ -151,7 +153,8 @@ func (n *Network) prepareNode() error {
 	return n.passFirewalls()
 }
 
-// defaultMTU returns that of the default route's link, so that what a replica sends is not fragmented.
+// defaultMTU returns the MTU of the default route's link, so that replica traffic is not
+// fragmented.
 func (n *Network) defaultMTU() int {
 	routes, err := n.nl.RouteGet(net.IPv4(192, 0, 2, 1))
 	if err != nil || len(routes) == 0 {
@@ -164,7 +167,8 @@ func (n *Network) defaultMTU() int {
 	return link.Attrs().MTU
 }
 
-// setSysctl writes value unless it is there already, so that a read-only /proc/sys set up by an admin does.
+// setSysctl writes value unless it is already set, so that a preconfigured read-only /proc/sys
+// works.
 func setSysctl(key, value string) error {
 	path := "/proc/sys/" + key
 	if old, err := os.ReadFile(path); err == nil && string(old) == value+"\n" {
@@ -176,15 +180,15 @@ func setSysctl(key, value string) error {
 	return nil
 }
 
-// socketBuffer is what gateways ask for at their sockets of UDP, on which many clients' datagrams wait. They are not root, which may have
-// more than the node's limit, 208 KiB on most.
+// socketBuffer is the buffer size that gateways request for UDP sockets shared by many clients.
+// Gateways are not root, so they cannot exceed the node's limit, which is usually 208 KiB.
 const socketBuffer = 4 << 20
 
-// raiseSysctl makes a number at least as large as least. Where that cannot be, things are slower and no worse.
+// raiseSysctl raises a numeric sysctl to least. Failure only affects performance, and is ignored.
 func raiseSysctl(key string, least int) {
 	old, err := os.ReadFile("/proc/sys/" + key)
 	if err != nil {
-		return // another network namespace than the machine's
+		return // not in the host's network namespace
 	}
 	if now, err := strconv.Atoi(strings.TrimSpace(string(old))); err == nil && now < least {
 		_ = setSysctl(key, strconv.Itoa(least))

@@ -141,7 +141,7 @@ func TestFirewalldIsTold(t *testing.T) {
 		}
 		return list
 	}
-	must(t, tellFirewalld(dir, "hfv-"))
+	must(t, configureFirewalld(dir, "hfv-"))
 	if left := files(); left != nil || told() != "" {
 		t.Errorf("without firewalld there are %v, and it was told %q", left, told())
 	}
@@ -151,12 +151,12 @@ func TestFirewalldIsTold(t *testing.T) {
 	}
 	must(t, os.Rename(filepath.Join(dir, "firewall-cmd"), filepath.Join(dir, "works")))
 	must(t, os.WriteFile(filepath.Join(dir, "firewall-cmd"), []byte("#!/bin/sh\nexit 1\n"), 0o755))
-	if err := tellFirewalld(dir, "hfv-"); err == nil || files() != nil {
+	if err := configureFirewalld(dir, "hfv-"); err == nil || files() != nil {
 		t.Errorf("a reload that fails: %v, and there are %v, so that nobody tries again", err, files())
 	}
 	must(t, os.Rename(filepath.Join(dir, "works"), filepath.Join(dir, "firewall-cmd")))
 	for range 2 { // it starts, and is reloaded
-		must(t, tellFirewalld(dir, "hfv-"))
+		must(t, configureFirewalld(dir, "hfv-"))
 	}
 	if len(files()) != 2 || told() != "--reload\n" {
 		t.Errorf("there are %v, and firewalld was told %q", files(), told())

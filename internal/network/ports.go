@@ -12,8 +12,9 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// portHolder keeps published ports from the node's own programs, and theirs from us. The kernel redirects a published
-// port before any socket sees it: without a socket of ours a program could listen on it and wonder, or be cut off by it.
+// portHolder reserves published ports by binding them, which also detects conflicts with the node's
+// programs. The kernel redirects a published port before any socket sees it, so a program listening
+// there would silently get no traffic.
 type portHolder struct {
 	held map[portKey]io.Closer
 }
@@ -24,8 +25,8 @@ type portKey struct {
 	protocol string
 }
 
-// hold makes the held ports those of ports and returns the ones that may be published, and those that may not. The error, of ErrConflict,
-// names these.
+// hold reserves exactly ports. It returns those that can be published and those that cannot, with
+// an ErrConflict that names the latter.
 func (h *portHolder) hold(ctx context.Context, ports []HostPort) (free, taken []HostPort, err error) {
 	want := map[portKey]bool{}
 	for _, p := range ports {
@@ -61,7 +62,7 @@ func (h *portHolder) take(ctx context.Context, k portKey) error {
 		return holdfast.Errorf(holdfast.ErrConflict, "host port %s:%d/%s is in use by another program on this node", ip, k.port, k.protocol)
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return nil // an address that the node may get later; nobody else can have its port either
+		return nil // the node may get the address later; no other program can bind it either
 	}
 	if err != nil {
 		return fmt.Errorf("hold host port %s:%d/%s: %w", ip, k.port, k.protocol, err)

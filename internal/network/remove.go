@@ -13,17 +13,18 @@ import (
 	"github.com/holdfast/holdfast/internal/network/ipam"
 )
 
-// Remove takes all that n made from this node: the nft table, links, routes, addresses and the rules in a firewall. It leaves
-// ip_forward on. What is not there is no error. Only Close may follow.
+// Remove deletes everything that n created on this node: the nftables table, links, routes,
+// addresses and iptables rules. It leaves ip_forward on, and ignores what is already gone. Only
+// Close may be called afterwards.
 func (n *Network) Remove() error {
 	n.applyMu.Lock()
 	defer n.applyMu.Unlock()
-	n.table = nil // or keep would bring it back
+	n.table = nil // or resync would restore it
 	err := errors.Join(removeTable(n.cfg.Table), removeLinks(n.cfg), removeRoutes(), removeAddresses())
 	if err != nil {
 		return fmt.Errorf("remove network: %w", err)
 	}
-	closeThrough(n.cfg.Prefix)
+	removeIptablesRules(n.cfg.Prefix)
 	return nil
 }
 
@@ -95,13 +96,13 @@ func removeAddresses() error {
 	return nil
 }
 
-// closeThrough undoes letThrough.
-func closeThrough(prefix string) {
+// removeIptablesRules undoes allowInIptables.
+func removeIptablesRules(prefix string) {
 	iptables, err := exec.LookPath("iptables")
 	if err != nil {
 		return
 	}
-	for _, rule := range throughRules(prefix) {
+	for _, rule := range iptablesRules(prefix) {
 		_ = exec.Command(iptables, append([]string{"-w", "5", "-D"}, rule...)...).Run() // fails when it is not there
 	}
 }

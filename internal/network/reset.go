@@ -43,8 +43,9 @@ func lostAddrs(before, now Table) map[netip.Addr]bool {
 	return lost
 }
 
-// resetLost aborts the TCP connections between local replicas and the addresses in lost. It must run before their flows
-// are cut: only conntrack knows which replica a connection to a service's address leads to.
+// resetLost aborts the TCP connections between local replicas and the addresses in lost. It must
+// run before their flows are deleted, because only conntrack knows the backend of a connection to a
+// VIP.
 func (n *Network) resetLost(lost map[netip.Addr]bool) error {
 	if len(lost) == 0 {
 		return nil
@@ -52,9 +53,9 @@ func (n *Network) resetLost(lost map[netip.Addr]bool) error {
 	broken, local := map[connection]bool{}, map[netip.Addr]bool{}
 	err := eachFlow(func(f flow, _ []byte) bool {
 		switch {
-		case f.protocol != unix.IPPROTO_TCP || f.over:
+		case f.protocol != unix.IPPROTO_TCP || f.closed:
 		case lost[f.server.Addr()]:
-			broken[connection{f.client, f.asked}], local[f.client.Addr()] = true, true
+			broken[connection{f.client, f.origDst}], local[f.client.Addr()] = true, true
 		case lost[f.client.Addr()]:
 			broken[connection{f.server, f.client}], local[f.server.Addr()] = true, true
 		}

@@ -16,27 +16,28 @@ import (
 // routeProtocol marks the routes that applyRoutes owns.
 const routeProtocol = 104
 
-// unreachable is the metric of routes that hold only where no other does.
+// unreachableMetric is the metric of the unreachable routes, which apply only if no other route
+// does.
 const unreachableMetric = 1000
 
-// route is one route of ours, as it is compared.
+// route is a comparable form of one of our routes.
 type route struct {
 	to   netip.Prefix
-	link int        // 0: nowhere
-	via  netip.Addr // invalid: straight to the neighbour
+	link int        // 0: unreachable
+	via  netip.Addr // invalid: directly connected
 	src  netip.Addr
 	mtu  int
 }
 
-// applyRoutes makes the replicas and addresses of other nodes reachable, and addresses of our networks that no replica
-// has unreachable, so that what is sent to a replica that is gone fails at once and does not leave by the default route.
-// What is wanted is added before what is not is removed.
+// applyRoutes adds routes to other nodes and their replicas. It makes unassigned addresses in our
+// networks unreachable, so that traffic to a removed replica fails immediately instead of taking
+// the default route. New routes are added before old ones are removed.
 func (n *Network) applyRoutes(t Table) error {
 	want, err := n.wantedRoutes(t)
 	if err != nil {
 		return err
 	}
-	there, err := whole(func() ([]netlink.Route, error) {
+	there, err := dump(func() ([]netlink.Route, error) {
 		return n.nl.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Protocol: routeProtocol}, netlink.RT_FILTER_PROTOCOL)
 	})
 	if err != nil {
@@ -88,7 +89,7 @@ func (n *Network) wantedRoutes(t Table) (map[route]bool, error) {
 		}
 	}
 	for _, o := range t.Others {
-		r, err := n.way(t.This, o)
+		r, err := n.routeTo(t.This, o)
 		if err != nil {
 			return nil, fmt.Errorf("find the way to node %s: %w", o.ID, err)
 		}
@@ -102,15 +103,16 @@ func (n *Network) wantedRoutes(t Table) (map[route]bool, error) {
 	return want, nil
 }
 
-// way returns what all routes to node o have in common. A node that cannot be reached now has routes to nowhere.
-func (n *Network) way(this, o Node) (route, error) {
+// routeTo returns the template for all routes to node o. A node that cannot be reached now gets
+// unreachable routes.
+func (n *Network) routeTo(this, o Node) (route, error) {
 	path := Between(this.Link, o.Link)
 	r := route{src: this.Link.Addr, mtu: pathMTU(this.Link, o.Link, path)}
 	switch path {
 	case VXLAN:
 		r.link, r.via = n.tunnels.vxlan, o.Link.Addr
 	case WireGuard:
-		if o.Link.Key == "" { // it has not said yet
+		if o.Link.Key == "" { // it has not published its key yet
 			return route{}, nil
 		}
 		r.link = n.tunnels.wireguard
@@ -155,8 +157,8 @@ func routeOf(k netlink.Route) route {
 	return r
 }
 
-// whole lists what the kernel has, again while a change interrupts the list.
-func whole[T any](list func() ([]T, error)) (all []T, err error) {
+// dump calls list, and retries while a concurrent change interrupts the netlink dump.
+func dump[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 100 {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
@@ -165,10 +167,10 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
-// applyAddress gives lo the node's address in the network, and takes an earlier one away.
+// applyAddress assigns the node's cluster address to lo and removes any previous one.
 func (n *Network) applyAddress(own netip.Addr) error {
 	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo", Index: n.lo}}
-	there, err := whole(func() ([]netlink.Addr, error) { return n.nl.AddrList(lo, netlink.FAMILY_V4) })
+	there, err := dump(func() ([]netlink.Addr, error) { return n.nl.AddrList(lo, netlink.FAMILY_V4) })
 	if err != nil {
 		return fmt.Errorf("list addresses of lo: %w", err)
 	}
@@ -188,10 +190,10 @@ func (n *Network) applyAddress(own netip.Addr) error {
 	return nil
 }
 
-// Ranges returns where this node's own routes lead, those of policy routing too, the default route and Holdfast's aside: whatever is
-// there is lost to the node once a network of an app has the same addresses.
+// Ranges returns the destinations of the host's routes in all tables, except default routes and
+// Holdfast's own. An app network that overlapped one would make it unreachable from the node.
 func (n *Network) Ranges() ([]netip.Prefix, error) {
-	routes, err := whole(func() ([]netlink.Route, error) { // of all tables
+	routes, err := dump(func() ([]netlink.Route, error) { // of all tables
 		return n.nl.RouteListFiltered(netlink.FAMILY_V4, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 	})
 	if err != nil {

@@ -11,24 +11,24 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// schema names the shape of the table. A table of another shape is replaced, elements and all, in one transaction:
-// raise the number with every change of chains, rules or sets.
+// schema is the version of the table's layout. A table with another version is replaced entirely,
+// in one transaction. Increment it with every change to chains, rules or sets.
 const schema = "schema_8"
 
 // Names of sets.
 const (
 	setSubnets = "subnets" // of all networks
 	setOpen    = "open"    // of networks that are not internal
-	setPeers   = "peers"   // subnet . subnet of each network: who may talk
+	setPeers   = "peers"   // subnet . subnet of each network: the pairs that may communicate
 	setAwaited = "awaited" // addresses of services that will have a ready replica soon
-	setSelf    = "self"    // address . address of each local replica: flows that come back to their sender
+	setSelf    = "self"    // address . address of each local replica: hairpin flows
 	setNodes   = "nodes"   // other nodes' addresses in the cluster's network
-	setTunnels = "tunnels" // protocol . port that other nodes send packets of replicas to
-	setHosts   = "hosts"   // other nodes' addresses on the machines' network, of those that send there
-	setOrigins = "origins" // MAC . address: from which node's link packets of a replica come
+	setTunnels = "tunnels" // protocol . port of the tunnels between nodes
+	setHosts   = "hosts"   // underlay addresses of the nodes that use those tunnels
+	setOrigins = "origins" // MAC . address: the node link that each replica's packets must come from
 )
 
-// sets of the table, without those of the balancers.
+// plainSets are the table's sets, except those of the balancers.
 var plainSets = []nftables.Set{
 	{Name: setSubnets, KeyType: nftables.TypeIPAddr, Interval: true},
 	{Name: setOpen, KeyType: nftables.TypeIPAddr, Interval: true},
@@ -41,9 +41,10 @@ var plainSets = []nftables.Set{
 	{Name: setOrigins, KeyType: concat(nftables.TypeEtherAddr, nftables.TypeIPAddr), Concatenation: true},
 }
 
-// balancer spreads flows over targets. A flow's key is looked up in the map Name, which leads to the chain for as many
-// targets as the key has; that chain draws a number and takes the target from the map Name_to. So a change of targets
-// is a change of elements, and rules are added only for a number of targets that was never seen before.
+// balancer distributes flows over targets. The verdict map <name> sends a flow's key to the chain
+// for that key's number of targets. The chain draws a random index and looks the target up in the
+// map <name>_to. Changing targets therefore changes only elements, and rules are added only for a
+// new number of targets.
 type balancer struct {
 	name     string
 	keys     []nftables.SetDatatype
@@ -76,8 +77,8 @@ func (b balancer) sets() []nftables.Set {
 	}
 }
 
-// rules are those of the chain for n targets. The second one serves the packet that found this chain just before a
-// change took its target away: target 0 is there as long as any is.
+// rules returns the rules of the chain for n targets. The second rule catches a packet that entered
+// the chain just before its target was removed, since target 0 exists as long as any does.
 func (b balancer) rules(n int) [][]expr.Any {
 	return [][]expr.Any{
 		dnatTo(b.targets(), b.withPort, append(slices.Clone(b.fields), oneOf(n))...),
@@ -103,7 +104,7 @@ func allSets() []nftables.Set {
 // chain is one static chain and its rules.
 type chain struct {
 	name     string
-	kind     nftables.ChainType // "" for one that is jumped to
+	kind     nftables.ChainType // "" for a regular chain
 	hook     *nftables.ChainHook
 	priority int32
 	rules    [][]expr.Any
@@ -111,7 +112,7 @@ type chain struct {
 
 func rule(parts ...[]expr.Any) []expr.Any { return slices.Concat(parts...) }
 
-// staticChains are all chains but the balancers'. Prefix is that of the veths' names.
+// staticChains returns all chains except the balancers'. prefix is the veths' name prefix.
 func staticChains(prefix string) []chain {
 	fromReplica, toReplica := eq(iifname, []byte(prefix)), eq(oifname, []byte(prefix))
 	notFromReplica, toElsewhere := neq(iifname, []byte(prefix)), neq(oifname, []byte(prefix))
@@ -122,13 +123,13 @@ func staticChains(prefix string) []chain {
 			rule(fromReplica, isSpoofed(), drop()),
 			rule(fromReplica, isLoopback(daddr), drop()),
 			rule(isLocal(), in(setTunnels, l4proto, dport), notIn(setHosts, saddr), drop()),
-			rule(notFromReplica, notLo, in(setSubnets, saddr), isSpoofed(), drop()), // not the way back to it
+			rule(notFromReplica, notLo, in(setSubnets, saddr), isSpoofed(), drop()), // reverse path check
 			rule(notFromReplica, notLo, in(setSubnets, saddr), notFrom(setOrigins), drop()),
 		}},
 		{name: "dstnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPrerouting, priority: -100, rules: [][]expr.Any{
 			rule(fromReplica, isAddr(daddr, Gateway), isPort(53), dnatToAddr(netip.AddrPortFrom(Gateway, NamePort))),
 			rule(in(setPeers, saddr, daddr), verdictOf(vips.name, daddr)),
-			rule(in(setPeers, saddr, daddr), in(setAwaited, daddr), drop()), // the client's kernel asks again
+			rule(in(setPeers, saddr, daddr), in(setAwaited, daddr), drop()), // the client retransmits
 			rule(isLocal(), jump("published")),
 		}},
 		{name: "output", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookOutput, priority: -100, rules: [][]expr.Any{
@@ -147,7 +148,7 @@ func staticChains(prefix string) []chain {
 			rule(isInvalid(), drop()),
 			rule(in(setPeers, saddr, daddr), accept()),
 			rule(toReplica, in(setNodes, saddr), accept()),
-			rule(isRedirected(), accept()), // to a published port, as service addresses are for peers only
+			rule(isRedirected(), accept()), // a published port, since VIPs are only for peers
 			rule(toReplica, refuse()),
 			rule(in(setOpen, saddr), accept()),
 			rule(refuse()),
@@ -166,13 +167,14 @@ func staticChains(prefix string) []chain {
 			rule(refuse()),
 		}},
 		{name: "reply", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookOutput, priority: 0, rules: [][]expr.Any{
-			// While the DNS server starts anew nobody listens: silence, which resolvers outwait, and not "port unreachable".
+			// Drop "port unreachable" while the DNS server restarts, so that resolvers retry
+			// instead of failing.
 			rule(toReplica, isAddr(saddr, Gateway), isPortUnreachable(NamePort), drop()),
 		}},
 		{name: "srcnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPostrouting, priority: 100, rules: [][]expr.Any{
 			rule(toReplica, isLoopback(saddr), snatTo(Gateway)),
 			rule(toReplica, in(setSelf, saddr, daddr), snatTo(Gateway)),
-			rule(toReplica, isForClient(), notIn(setSubnets, priority), snatToClient()), // nor does a replica see itself as its client
+			rule(toReplica, isForClient(), notIn(setSubnets, priority), snatToClient()), // a replica must not see itself as the client
 			rule(toElsewhere, in(setOpen, saddr), notIn(setSubnets, daddr), masquerade()),
 		}},
 	}

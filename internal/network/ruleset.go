@@ -13,20 +13,22 @@ import (
 	"github.com/mdlayher/netlink"
 )
 
-// ruleset is the nft table: it knows what the kernel has and writes what it should have. Not safe for concurrent use.
+// ruleset caches the kernel's nftables table and writes changes to it. It is not safe for
+// concurrent use.
 type ruleset struct {
 	table  string
 	prefix string // of the veths' names
 
-	known  bool            // the rest is what the kernel has, if its generation is still gen
-	gen    uint32          // of the kernel's rules: every commit, by anyone, raises it
-	intact bool            // the table is there, of our schema, with all its rules
-	exists bool            // a table of that name is there
+	known  bool            // the fields below match the kernel, if its generation is still gen
+	gen    uint32          // nftables generation; every commit by any process increments it
+	intact bool            // the table exists with our schema and all its rules
+	exists bool            // a table of that name exists
 	have   contents        // of its sets
 	chains map[string]bool // of balancers
 }
 
-// ensure makes the table, empty, unless one is there: whatever a former agent wrote stays until the first apply.
+// ensure creates an empty table if there is none. A previous agent's table stays unchanged until
+// the first apply.
 func (r *ruleset) ensure() error {
 	if err := r.refresh(); err != nil {
 		return err
@@ -37,8 +39,8 @@ func (r *ruleset) ensure() error {
 	return r.apply(contents{})
 }
 
-// apply makes the sets hold want, in one transaction, and builds the table first, in the same transaction, where it is
-// missing or not as it should be.
+// apply sets the contents to want in one transaction. The same transaction rebuilds the table if it
+// is missing or damaged.
 func (r *ruleset) apply(want contents) error {
 	if err := r.refresh(); err != nil {
 		return err
@@ -64,12 +66,12 @@ func (r *ruleset) apply(want contents) error {
 	if err != nil {
 		return err
 	}
-	// Someone else's commit between ours and here may have been to our table; it is found at the next full read.
+	// Another process may have changed our table since our commit. The next full read detects that.
 	*r = ruleset{table: r.table, prefix: r.prefix, known: true, gen: gen, intact: true, exists: true, have: want, chains: chains}
 	return nil
 }
 
-// write queues the transaction and returns the balancers' chains that there are after it.
+// write queues the transaction and returns the balancer chains that exist after it.
 func (r *ruleset) write(conn *nftables.Conn, want contents, del, add []change) map[string]bool {
 	table := &nftables.Table{Name: r.table, Family: nftables.TableFamilyIPv4}
 	sets := map[string]*nftables.Set{}
@@ -99,7 +101,7 @@ func (r *ruleset) write(conn *nftables.Conn, want contents, del, add []change) m
 	return chains
 }
 
-// build queues the making of the empty table, in place of one of another shape.
+// build queues the creation of an empty table, replacing any existing one.
 func (r *ruleset) build(conn *nftables.Conn, table *nftables.Table, sets map[string]*nftables.Set) {
 	if r.exists {
 		conn.DelTable(table)
@@ -151,7 +153,8 @@ func inChunks(changes []change, f func(set string, es []nftables.SetElement)) {
 	}
 }
 
-// elements is the kernel's form of one element of contents: two for an interval of a single field.
+// elements converts one element of contents to the kernel's form. A single-field interval takes two
+// elements.
 func elements(c change) []nftables.SetElement {
 	e := nftables.SetElement{Key: []byte(c.key)}
 	switch {

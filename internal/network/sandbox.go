@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sandbox is what the node knows of one veth. Everything in it but netns can be read back from the kernel.
+// sandbox is the state of one veth. Everything except netns can be read back from the kernel.
 type sandbox struct {
 	name string // of the veth's end on the node
 	host int    // its index
@@ -44,8 +44,9 @@ func (s *sandbox) closeLocked() {
 	}
 }
 
-// Prepare makes sandboxID's link: a veth with eth0 in the namespace at netnsPath, lo up and a default route through
-// Gateway, and no address yet. It is done ahead of Connect, for parked sandboxes. It may be called again.
+// Prepare creates the link for sandboxID: a veth with eth0 in the namespace at netnsPath, lo up,
+// and a default route through Gateway, but no address. It runs ahead of Connect, for prewarmed
+// sandboxes. It is idempotent.
 func (n *Network) Prepare(ctx context.Context, sandboxID, netnsPath string) error {
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
@@ -89,8 +90,9 @@ func (n *Network) prepare(ctx context.Context, sandboxID, netnsPath string) (*sa
 	return s, nil
 }
 
-// awaitCarrier returns when the node's end can send. The kernel lets it do so some time after the other end came up, and
-// silently drops what is sent before; asking for the link's state makes newer kernels do it at once.
+// awaitCarrier waits until the host end can send. The kernel enables it some time after the peer
+// comes up, and silently drops packets until then. On newer kernels, querying the link state
+// enables it immediately.
 func (n *Network) awaitCarrier(ctx context.Context, s *sandbox) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Second, errors.New("the link does not come up"))
 	defer cancel()
@@ -110,13 +112,15 @@ func (n *Network) awaitCarrier(ctx context.Context, s *sandbox) error {
 	}
 }
 
-// linkName is the node's end of sandboxID's veth. It follows from the ID, so that nothing need be remembered.
+// linkName returns the name of the host end of sandboxID's veth. It is derived from the ID, so it
+// need not be stored.
 func (n *Network) linkName(sandboxID string) string {
 	sum := sha256.Sum256([]byte(sandboxID))
 	return n.cfg.Prefix + hex.EncodeToString(sum[:])[:15-len(n.cfg.Prefix)]
 }
 
-// ensureVeth makes the veth straight into ns; two messages where creating, moving and raising it would be five.
+// ensureVeth creates the veth with its peer directly in ns. That takes two netlink messages,
+// instead of five to create, move and enable it.
 func (n *Network) ensureVeth(name string, ns netns.NsHandle) (*sandbox, error) {
 	hostMAC, peerMAC := macs(name)
 	veth := &netlink.Veth{
@@ -139,9 +143,9 @@ func (n *Network) ensureVeth(name string, ns netns.NsHandle) (*sandbox, error) {
 	return &sandbox{name: name, host: link.Attrs().Index}, nil
 }
 
-// hardenVeth closes IPv6 on the node's end, which would be a way round every rule, lets connections to published
-// ports of 127.0.0.1 leave by it (the rules keep replicas from the node's 127.0.0.1), and leaves the check of source
-// addresses to the rules.
+// hardenVeth configures the host end. It disables IPv6, which would bypass all rules. It sets
+// route_localnet for ports published on 127.0.0.1; the rules keep replicas from the node's
+// loopback. It leaves source address checks to the rules.
 func hardenVeth(name string) error {
 	return errors.Join(
 		setOptionalSysctl("net/ipv6/conf/"+name+"/disable_ipv6", "1"),
@@ -150,8 +154,8 @@ func hardenVeth(name string) error {
 	)
 }
 
-// macs returns fixed, locally administered addresses of a veth's ends: both sides can then have permanent neighbour
-// entries, and nobody waits for ARP nor fills the node's neighbour table.
+// macs returns fixed, locally administered addresses for a veth's ends. They allow permanent
+// neighbour entries, which avoid ARP delays and neighbour table overflow.
 func macs(name string) (host, peer net.HardwareAddr) {
 	sum := sha256.Sum256([]byte(name))
 	host, peer = net.HardwareAddr(sum[:6]), net.HardwareAddr(sum[6:12])
@@ -175,7 +179,7 @@ func (s *sandbox) openInner(ns netns.NsHandle) error {
 
 func (s *sandbox) setUpInner(ns netns.NsHandle) error {
 	if err := inNamespace(ns, func() error {
-		// As Docker has it: a program that is not root may listen on port 80 of its own namespace.
+		// As in Docker, non-root programs may listen on privileged ports in their own namespace.
 		return setSysctl("net/ipv4/ip_unprivileged_port_start", "0")
 	}); err != nil {
 		return err
@@ -209,7 +213,7 @@ func neighbour(link int, addr netip.Addr, mac net.HardwareAddr) *netlink.Neigh {
 	return &netlink.Neigh{LinkIndex: link, State: netlink.NUD_PERMANENT, IP: addr.AsSlice(), HardwareAddr: mac}
 }
 
-// inNamespace runs f on a thread that is in ns for as long.
+// inNamespace runs f on a thread that has entered ns.
 func inNamespace(ns netns.NsHandle, f func() error) error {
 	result := make(chan error, 1)
 	go func() {
@@ -233,9 +237,9 @@ func inNamespace(ns netns.NsHandle, f func() error) error {
 	return <-result
 }
 
-// findSandboxes reads back the veths of an agent before this one, and what is routed to them.
+// findSandboxes discovers a previous agent's veths and the addresses routed to them.
 func (n *Network) findSandboxes() error {
-	links, err := whole(n.nl.LinkList)
+	links, err := dump(n.nl.LinkList)
 	if err != nil {
 		return fmt.Errorf("list links: %w", err)
 	}
@@ -247,7 +251,7 @@ func (n *Network) findSandboxes() error {
 			n.sandboxes[foundKey(name)] = s
 		}
 	}
-	routes, err := whole(func() ([]netlink.Route, error) { return n.nl.RouteList(nil, netlink.FAMILY_V4) })
+	routes, err := dump(func() ([]netlink.Route, error) { return n.nl.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return fmt.Errorf("list routes: %w", err)
 	}
@@ -266,7 +270,7 @@ func (n *Network) findSandboxes() error {
 // foundKey is the key of a sandbox whose ID is not known yet, only its link's name.
 func foundKey(link string) string { return "\x00" + link }
 
-// sandboxLocked returns what is known of sandboxID, or nil.
+// sandboxLocked returns the state of sandboxID, or nil.
 func (n *Network) sandboxLocked(sandboxID string) *sandbox {
 	if s := n.sandboxes[sandboxID]; s != nil {
 		return s

@@ -140,7 +140,7 @@ func TestClosedConnectionsAreNotCut(t *testing.T) {
 	must(t, closed.CloseWrite())
 	want := flow{
 		protocol: syscall.IPPROTO_TCP, client: netip.MustParseAddrPort(closed.LocalAddr().String()),
-		asked: netip.MustParseAddrPort("10.208.15.254:80"), server: netip.MustParseAddrPort("10.208.0.1:80"), over: true,
+		origDst: netip.MustParseAddrPort("10.208.15.254:80"), server: netip.MustParseAddrPort("10.208.0.1:80"), closed: true,
 	}
 	for end := time.Now().Add(time.Minute); !slices.Contains(flows(), want); {
 		if time.Now().After(end) {

@@ -49,7 +49,7 @@ func abortSockets(broken map[connection]bool) error {
 				continue
 			}
 			id := socketID(s.Data[idAt:])
-			// Nobody waits on a socket that its program has closed, and older kernels refuse to abort it.
+			// No program waits on an orphaned socket, and older kernels refuse to abort it.
 			orphan := s.Data[stateAt] == unix.BPF_TCP_FIN_WAIT2 && binary.NativeEndian.Uint32(s.Data[inodeAt:]) == 0
 			if orphan || !broken[id.connection(family)] {
 				continue

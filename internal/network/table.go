@@ -6,59 +6,62 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Table is the whole wanted state of the cluster's network as one node needs it. Networks are named by their name in
-// the cluster (holdfast.Network.Name), never by an app's key.
+// Table is the complete desired state of the cluster network, from one node's point of view.
+// Networks are identified by their cluster-wide name (holdfast.Network.Name), never by an app's
+// key.
 type Table struct {
 	Networks  []Net
 	Endpoints []Peer
 	Services  []Service
 	HostPorts []HostPort
-	// Hosts are names that every replica resolves, beside host.docker.internal, which is the node's Gateway.
+	// Hosts are names that every replica resolves, in addition to host.docker.internal, which is
+	// Gateway.
 	Hosts map[string]netip.Addr
-	// This is the node itself, and Others are the cluster's other nodes; replicas of nodes that are in neither are
-	// unreachable. Both are empty on a node that is alone.
+	// This is the local node and Others are the rest. Replicas on unlisted nodes are unreachable.
+	// Both are empty without a cluster.
 	This   Node
 	Others []Node
-	// Dead are the IDs of those of Others that were declared dead.
+	// Dead lists the IDs of the nodes in Others that were declared dead.
 	Dead []string
 }
 
 // Node is a machine of the cluster.
 type Node struct {
 	ID      string
-	Address netip.Addr // on the machines' network
+	Address netip.Addr // on the underlay network
 	Link    holdfast.Link
 }
 
 // Net is a network of the cluster.
 type Net struct {
 	Name     string
-	Subnet   netip.Prefix // of no other network of the table
-	Internal bool         // no way out, and no way to the node but DNS
+	Subnet   netip.Prefix // must not overlap another network in the table
+	Internal bool         // no egress, and no access to the node except DNS
 }
 
-// Peer is a replica that has addresses, on whatever node. A replica belongs in the table from before its first
-// instruction until its processes are gone: leaving it out ends its connections.
+// Peer is a replica with addresses, on any node. It must be in the table from before it starts
+// until its processes have exited, because removing it breaks its connections.
 type Peer struct {
 	Replica  string // ID
 	App      string
 	Service  string
 	Slot     int
-	Hostname string                // "" is the ID
+	Hostname string                // defaults to the ID
 	Addrs    map[string]netip.Addr // by network name
 	Local    bool                  // on this node
-	Node     string                // ID of the node that it is on, where that is another one
+	Node     string                // ID of its node, unless Local
 	Distance Distance              // from this node
-	// Ready peers get what is sent to their service, by its address and by its name.
+	// Ready peers receive their service's traffic, by VIP and by name.
 	Ready bool
-	// Leaving peers are draining or stopping: no name resolves to them and no new flow goes to them through the
-	// service's address; their TCP connections go on.
+	// Leaving peers are draining or stopping. They are removed from DNS and get no new flows
+	// through the VIP, but their TCP connections continue.
 	Leaving bool
-	// Resolvers are asked instead of the node's own for names outside the cluster.
+	// Resolvers replace the node's own for names outside the cluster.
 	Resolvers []netip.AddrPort
 }
 
-// Distance says how far a peer is. A name resolves to the nearest first, and to doubtful ones where there are no others.
+// Distance ranks peers. DNS responses list the nearest first, and include suspect ones only if
+// there are no others.
 type Distance int
 
 // Distances.
@@ -66,16 +69,16 @@ const (
 	SameNode Distance = iota
 	SameZone
 	Elsewhere
-	Doubtful // on a node that is silent
+	Doubtful // on a node that is missing heartbeats
 )
 
-// Service is what replicas reach by one name.
+// Service is a set of replicas that share a name.
 type Service struct {
 	App      string
 	Name     string
 	Networks []ServiceNet
-	// Awaited services have a replica that is on its way: while none is ready, new flows to their addresses wait for it, and are not
-	// refused.
+	// Awaited means that a replica is on its way. While none is ready, new flows to the service's
+	// VIPs wait instead of being refused.
 	Awaited bool
 }
 
@@ -86,24 +89,24 @@ type ServiceNet struct {
 	Aliases []string
 }
 
-// HostPort publishes a port on the node by DNAT, from outside, from the node itself and from replicas.
+// HostPort publishes a port on the node by DNAT, to external clients, the node itself and replicas.
 type HostPort struct {
-	HostIP   netip.Addr // invalid, 0.0.0.0 or ::: every IPv4 address of the node, 127.0.0.1 too
+	HostIP   netip.Addr // invalid or unspecified: every IPv4 address of the node, including 127.0.0.1
 	Port     uint16
 	Protocol string           // tcp, udp
-	To       []netip.AddrPort // spread evenly; none: refused
+	To       []netip.AddrPort // balanced evenly; if empty, connections are refused
 }
 
-// Endpoint is a sandbox that becomes a replica.
+// Endpoint describes the sandbox to connect for a replica.
 type Endpoint struct {
 	Sandbox     string // ID, as given to Prepare
 	NetNS       string // path of its network namespace
-	Replica     string // ID, for the texts of errors
+	Replica     string // ID, for error messages
 	Attachments []Attachment
 }
 
-// Attachment is one address of an Endpoint. The first one is the source of what leaves the cluster: the caller puts a
-// network that is not internal there.
+// Attachment is one address of an Endpoint. The first is the source of egress traffic, so the
+// caller should put a non-internal network first.
 type Attachment struct {
 	Network string // name in the cluster
 	Subnet  netip.Prefix

@@ -13,20 +13,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The VXLAN has no multicast and learns nothing: whom the node sends to, and which machine that is, is written from the
-// table. One link serves all nodes that are reached so; it is made when the first one is and stays.
+// The VXLAN uses neither multicast nor learning. Its neighbour and forwarding entries are written
+// from the table. One link serves all VXLAN peers; it is created for the first one and then kept.
 const (
 	vxlanLink = "hf-vxlan"
 	vxlanID   = 0x4846
 	VXLANPort = 7444
 )
 
-// tunnels are the links to other nodes, by index; 0 where there is none.
+// tunnels holds the interface indexes of the tunnel links, or 0 for those that do not exist.
 type tunnels struct {
 	vxlan, wireguard int
 }
 
-// applyTunnels makes the links that t needs, and gives them the nodes they lead to.
+// applyTunnels creates the VXLAN link if t needs it, and sets its peers.
 func (n *Network) applyTunnels(t Table) error {
 	var nodes []Node
 	for _, o := range t.Others {
@@ -77,7 +77,7 @@ func sameVXLAN(a, b *netlink.Vxlan) bool {
 		bytes.Equal(a.HardwareAddr, b.HardwareAddr) && !a.Learning && a.Flags&net.FlagUp != 0
 }
 
-// hardenTunnel closes IPv6 on a link between nodes and leaves the check of source addresses to the rules.
+// hardenTunnel disables IPv6 on a link between nodes and leaves source address checks to the rules.
 func hardenTunnel(name string) error {
 	return errors.Join(
 		setOptionalSysctl("net/ipv6/conf/"+name+"/disable_ipv6", "1"),
@@ -85,7 +85,8 @@ func hardenTunnel(name string) error {
 	)
 }
 
-// neighbourEntry is a line of the link's tables: address → MAC, and MAC → machine.
+// neighbourEntry is a neighbour entry (address → MAC) or a forwarding entry (MAC → host) of the
+// link.
 type neighbourEntry struct {
 	family int
 	ip     netip.Addr
@@ -101,7 +102,7 @@ func (e neighbourEntry) kernel(link int) *netlink.Neigh {
 	return k
 }
 
-// applyNeighbours makes the tables of the VXLAN's link those of nodes.
+// applyNeighbours sets the VXLAN link's entries to those for nodes.
 func (n *Network) applyNeighbours(link int, nodes []Node) error {
 	var want, have []neighbourEntry
 	for _, o := range nodes {
@@ -117,7 +118,7 @@ func (n *Network) applyNeighbours(link int, nodes []Node) error {
 			have = append(have, neighbourEntry{family, addrOf(e.IP), string(e.HardwareAddr)})
 		}
 	}
-	for _, e := range have { // first: a MAC leads to one machine
+	for _, e := range have { // delete first, since a MAC maps to only one host
 		if slices.Contains(want, e) {
 			continue
 		}

@@ -25,13 +25,13 @@ import (
 const (
 	defaultTunnel = "hf-wg"
 	WireGuardPort = 7445
-	// awake is how often a node shows itself to each other, so that firewalls between them let the answer in; the first
-	// time at once, which shakes hands.
-	awake = 25 * time.Second
+	// keepaliveInterval is how often a node sends keepalives, so that stateful firewalls admit
+	// replies. The first is sent immediately and triggers the handshake.
+	keepaliveInterval = 25 * time.Second
 )
 
-// PublicKey returns the public half of WireGuard's key in file, which it makes if it is not there. The private half
-// never leaves this node.
+// PublicKey returns the public key for the WireGuard private key in file, which it creates if
+// necessary. The private key never leaves this node.
 func PublicKey(file string) (string, error) {
 	key, err := privateKey(file)
 	if err != nil {
@@ -66,7 +66,8 @@ func makeKey(file string) (wgtypes.Key, error) {
 	return key, nil
 }
 
-// applyWireGuard makes the link and its peers, when t has any: each may send from its own replicas' addresses alone.
+// applyWireGuard configures the link and its peers, if t has any. Each peer may send only from its
+// own and its replicas' addresses.
 func (n *Network) applyWireGuard(ctx context.Context, t Table) error {
 	peers := wireguardPeers(t)
 	if len(peers) == 0 && n.tunnels.wireguard == 0 {
@@ -83,7 +84,7 @@ func (n *Network) applyWireGuard(ctx context.Context, t Table) error {
 	return nil
 }
 
-// wireguardPeers returns the nodes that are reached by WireGuard and have said their key.
+// wireguardPeers returns the nodes that are reached by WireGuard and have published their key.
 func wireguardPeers(t Table) map[wgtypes.Key]wgtypes.PeerConfig {
 	addrs := map[string][]net.IPNet{} // by node
 	for _, p := range t.Endpoints {
@@ -99,7 +100,7 @@ func wireguardPeers(t Table) map[wgtypes.Key]wgtypes.PeerConfig {
 		if err != nil || Between(t.This.Link, o.Link) != WireGuard {
 			continue
 		}
-		keepalive := awake
+		keepalive := keepaliveInterval
 		peers[key] = wgtypes.PeerConfig{
 			PublicKey: key, Endpoint: net.UDPAddrFromAddrPort(netip.AddrPortFrom(o.Address, WireGuardPort)), ReplaceAllowedIPs: true,
 			AllowedIPs: append(addrs[o.ID], *hostNet(o.Link.Addr)), PersistentKeepaliveInterval: &keepalive,
@@ -108,7 +109,8 @@ func wireguardPeers(t Table) map[wgtypes.Key]wgtypes.PeerConfig {
 	return peers
 }
 
-// ensureWireGuard returns the index of the link: the kernel's, or where it has none a process's.
+// ensureWireGuard returns the index of the link. It uses kernel WireGuard if available, and a
+// userspace process otherwise.
 func (n *Network) ensureWireGuard(ctx context.Context, mtu int) (int, error) {
 	link, err := n.nl.LinkByName(n.cfg.Tunnel)
 	if _, none := errors.AsType[netlink.LinkNotFoundError](err); none {
@@ -162,7 +164,7 @@ func (n *Network) awaitTunnel(ctx context.Context) (netlink.Link, error) {
 	}
 }
 
-// wireguard reads what the link is configured to.
+// wireguard reads the link's configuration.
 func (n *Network) wireguard() (*wgtypes.Device, error) {
 	client, err := wgctrl.New()
 	if err != nil {
@@ -172,7 +174,7 @@ func (n *Network) wireguard() (*wgtypes.Device, error) {
 	return client.Device(n.cfg.Tunnel)
 }
 
-// configureWireGuard writes what differs: sessions with peers that stay go on.
+// configureWireGuard writes only the differences, so that sessions with unchanged peers continue.
 func (n *Network) configureWireGuard(peers map[wgtypes.Key]wgtypes.PeerConfig) error {
 	key, err := privateKey(n.cfg.KeyFile)
 	if err != nil {
@@ -196,7 +198,7 @@ func (n *Network) configureWireGuard(peers map[wgtypes.Key]wgtypes.PeerConfig) e
 			delete(peers, p.PublicKey)
 		}
 	}
-	change.Peers = slices.AppendSeq(change.Peers, maps.Values(peers)) // after those that give addresses up
+	change.Peers = slices.AppendSeq(change.Peers, maps.Values(peers)) // after the removals, which free addresses
 	if change.PrivateKey == nil && len(change.Peers) == 0 {
 		return nil
 	}

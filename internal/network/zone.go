@@ -7,17 +7,17 @@ import (
 	"github.com/holdfast/holdfast/internal/network/dns"
 )
 
-// Zone returns what the node's DNS server answers for t, but for what Apply names in an error:
+// Zone returns the DNS zone for t, without the entries that Apply rejects:
 //
-//	<service>          the service's address on the asker's networks, or with dnsrr its ready replicas
+//	<service>          the VIP on the client's networks, or with dnsrr the ready replicas
 //	<alias>            the same for all services with the alias
-//	tasks.<service>    its ready replicas
-//	<slot>.<service>   the replica in the slot, ready or not, as peers need it to become ready
-//	<replica>          one replica, by ID or host name, or as Compose calls it: <app>-<service>-<slot>
+//	tasks.<service>    the ready replicas
+//	<slot>.<service>   the replica in the slot, even if unready, since peers may need it to start
+//	<replica>          one replica, by ID, host name or Compose name (<app>-<service>-<slot>)
 //
-// Each of the first four also with ".<app>" or ".<network>" after it, and so Compose's name.
+// The first four and the Compose name also resolve with ".<app>" or ".<network>" appended.
 func Zone(t Table) dns.Zone {
-	t, _ = sound(t)
+	t, _ = sanitize(t)
 	b := zoneBuilder{ready: readyPeers(t)}
 	b.zone.Hosts = map[string]netip.Addr{"host.docker.internal": Gateway}
 	for name, addr := range t.Hosts {
@@ -27,7 +27,7 @@ func Zone(t Table) dns.Zone {
 		b.zone.Networks = append(b.zone.Networks, dns.Network{Name: n.Name, Subnet: n.Subnet, Internal: n.Internal})
 	}
 	for _, p := range t.Endpoints {
-		b.addAsker(p)
+		b.addClient(p)
 		if !p.Leaving {
 			b.addPeer(p)
 		}
@@ -47,7 +47,7 @@ type zoneBuilder struct {
 	ready map[serviceKey][]Peer
 }
 
-func (b *zoneBuilder) addAsker(p Peer) {
+func (b *zoneBuilder) addClient(p Peer) {
 	asker := dns.Asker{App: p.App, Resolvers: p.Resolvers}
 	for network, addr := range p.Addrs {
 		asker.Networks = append(asker.Networks, network)

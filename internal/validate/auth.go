@@ -39,11 +39,12 @@ func Auth(at At, a *holdfast.Auth) {
 
 var (
 	publicAlgorithms = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
-	// secretAlgorithms, and how long a secret they need in bytes (RFC 7518 §3.2).
+	// secretAlgorithms maps each HMAC algorithm to its minimum secret length in bytes (RFC 7518
+	// §3.2).
 	secretAlgorithms = map[string]int{"HS256": 32, "HS384": 48, "HS512": 64}
 )
 
-// edgeHeaders are what the gateway says of the client.
+// edgeHeaders are the headers in which the gateway describes the client.
 var edgeHeaders = []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-Ip"}
 
 func jwt(at At, j *holdfast.JWTAuth) {
@@ -66,9 +67,9 @@ func jwt(at At, j *holdfast.JWTAuth) {
 	case count(j.Discover, j.URL != "", j.KeySet != nil, j.Secret != nil) > 1:
 		at.bad("needs one source of keys: jwks, secret or the issuer's configuration")
 	case j.Discover:
-		outside(at, "issuer", j.Issuer)
+		trustedURL(at, "issuer", j.Issuer)
 	case j.URL != "" && j.Service == "":
-		outside(at, "jwks", j.URL)
+		trustedURL(at, "jwks", j.URL)
 	}
 	for i, c := range j.Claims {
 		in, header := at.Key("claims", c.Claim), http.CanonicalHeaderKey(c.Header)
@@ -94,12 +95,13 @@ func forward(at At, f *holdfast.ForwardAuth) {
 		at.bad("needs url, or service")
 	}
 	if f.URL != "" {
-		outside(at, "url", f.URL)
+		trustedURL(at, "url", f.URL)
 	}
 }
 
-// outside checks a URL that gateways fetch what they trust from: by https, or by http where no stranger is on the way.
-func outside(at At, key, text string) {
+// trustedURL checks a URL from which gateways fetch keys or decisions. It must use https, unless
+// the host is private.
+func trustedURL(at At, key, text string) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http":
@@ -109,7 +111,7 @@ func outside(at At, key, text string) {
 	}
 }
 
-// private reports whether host is of a private network.
+// private reports whether host is on a private network.
 func private(host string) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return addr.IsLoopback() || addr.IsPrivate()
@@ -160,7 +162,8 @@ func SecretProblem(data []byte, algorithms []string) string {
 	return ""
 }
 
-// KeySetProblem says what is wrong with a JSON Web Key Set, without telling what it holds; "" when nothing is.
+// KeySetProblem returns what is wrong with a JSON Web Key Set, or "". It does not reveal the
+// content.
 func KeySetProblem(data []byte) string {
 	var set struct {
 		Keys []map[string]any `json:"keys"`
@@ -176,7 +179,7 @@ func KeySetProblem(data []byte) string {
 	return ""
 }
 
-// KeysProblem is UsersProblem of API keys.
+// KeysProblem is like UsersProblem for API keys.
 func KeysProblem(data []byte) string {
 	if problem := UsersProblem(data); problem != "" {
 		return problem
@@ -189,12 +192,13 @@ func KeysProblem(data []byte) string {
 	return ""
 }
 
-// maxBcryptCost bounds what a request may cost: each step doubles the time, and 14 is about a second.
+// maxBcryptCost limits the CPU time per request. Each step doubles it, and 14 takes about a second.
 const maxBcryptCost = 14
 
 var sha256Hash = regexp.MustCompile(`^\{SHA256\}[0-9a-fA-F]{64}$`)
 
-// UsersProblem says what is wrong with lines of "name:hash", without telling what they hold; "" when nothing is.
+// UsersProblem returns what is wrong with a file of "name:hash" lines, or "". It does not reveal
+// the content.
 func UsersProblem(data []byte) string {
 	names := map[string]bool{}
 	lines := bufio.NewScanner(bytes.NewReader(data))

@@ -78,7 +78,7 @@ func security(at At, s *holdfast.Spec) {
 	}
 }
 
-// namespace accepts one of the modes a namespace can have.
+// namespace checks that mode is one of a namespace's modes.
 func namespace(at At, key, mode string, modes ...string) {
 	if mode != "" && !slices.Contains(modes, mode) {
 		if strings.HasPrefix(mode, "service:") || strings.HasPrefix(mode, "container:") {
@@ -94,7 +94,7 @@ var capabilityNames = strings.Fields(`ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE B
 	NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYS_ADMIN SYS_BOOT SYS_CHROOT
 	SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG SYSLOG WAKE_ALARM`)
 
-// namespacedSysctls are those that belong to a container and not to the whole node.
+// namespacedSysctls are the prefixes of sysctls that apply per container instead of per node.
 var namespacedSysctls = []string{
 	"net.", "fs.mqueue.", "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shm", "kernel.domainname",
 	"kernel.hostname",

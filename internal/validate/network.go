@@ -98,7 +98,7 @@ func networking(at At, s *holdfast.Spec) {
 	}
 }
 
-// subnets refuses a fixed address on a network whose subnet the cluster chooses.
+// subnets rejects a static address on a network whose subnet is allocated automatically.
 func subnets(at At, s *holdfast.Spec, networks map[string]holdfast.Network) {
 	for _, a := range s.Networks {
 		if n, ok := networks[a.Network]; ok && a.IPv4.IsValid() && !n.External && !n.Subnet.IsValid() {
@@ -112,7 +112,7 @@ func Several(s *holdfast.Spec) bool {
 	return s.Mode == holdfast.Global || s.Replicas > 1 || s.Scale != nil && s.Scale.Max > 1
 }
 
-// proxyProtocol refuses the header where no connection could carry it.
+// proxyProtocol rejects proxy_protocol if no published port could use it.
 func proxyProtocol(at At, s *holdfast.Spec) {
 	at.Key("x-holdfast", "proxy_protocol").oneOf("version", s.ProxyProtocol, "v1", "v2")
 	if s.ProxyProtocol != "v1" && s.ProxyProtocol != "v2" || s.OneOff != nil {
@@ -133,7 +133,7 @@ func proxyProtocol(at At, s *holdfast.Spec) {
 	}
 }
 
-// clientConnections refuses the bound where there is nothing that it could count.
+// clientConnections rejects client_connections if no published port could use it.
 func clientConnections(at At, s *holdfast.Spec) {
 	between(at.Key("x-holdfast", "client_connections"), s.ClientConnections, 0, MaxCount)
 	if s.ClientConnections == 0 || s.OneOff != nil {
@@ -147,10 +147,10 @@ func clientConnections(at At, s *holdfast.Spec) {
 	}
 }
 
-// isRelayed reports whether the gateway passes on bytes that come in on p, and reads no HTTP.
+// isRelayed reports whether the gateway relays p as a byte stream instead of HTTP.
 func isRelayed(s *holdfast.Spec, p holdfast.Port) bool {
 	if p.Protocol != "tcp" || p.Mode == "host" {
-		return p.Protocol == "tcp" // whoever minds the mode has said so
+		return p.Protocol == "tcp" // callers check the mode separately
 	}
 	if p.AppProtocol != "" {
 		return !strings.EqualFold(p.AppProtocol, "http")

@@ -23,7 +23,7 @@ func Route(at At, r *holdfast.Route) {
 	rateLimit(at.Key("rate_limit"), r.RateLimit)
 	cors(at.Key("cors"), r.CORS)
 	compress(at.Key("compress"), r.Compress)
-	answers(at, r)
+	responses(at, r)
 	notNegative(at.Key("max_body"), r.MaxBodyBytes)
 	at.Key("timeout").Duration(r.Timeout)
 	if r.Retries != nil {
@@ -159,13 +159,14 @@ func edits(at At, ed *holdfast.HeaderEdits, request bool) {
 	}
 }
 
-// framing are headers about the connection and the body: the gateway's own.
+// framing lists the connection and body framing headers, which the gateway controls.
 var framing = []string{
 	"Connection", "Content-Length", "Transfer-Encoding", "Upgrade", "Keep-Alive", "Proxy-Connection", "Te", "Trailer",
 	"Content-Encoding",
 }
 
-// headerName complains of a header that cannot be edited. Host can be set, in requests.
+// headerName rejects a header that cannot be edited. host allows Host, which may be set in
+// requests.
 func headerName(at At, name string, host bool) {
 	switch canonical := http.CanonicalHeaderKey(name); {
 	case !isToken(name):
@@ -259,7 +260,7 @@ func compress(at At, c *holdfast.Compress) {
 
 var errorStatus = regexp.MustCompile(`^([45]xx|[45][0-9]{2})$`)
 
-func answers(at At, r *holdfast.Route) {
+func responses(at At, r *holdfast.Route) {
 	for _, page := range r.ErrorPages {
 		if !errorStatus.MatchString(page.Status) {
 			at.Key("error_pages", page.Status).bad("the key must be a status such as 404, or 4xx or 5xx")

@@ -98,7 +98,7 @@ func schedule(at At, s holdfast.ScaleSchedule, lowest, most int) {
 	}
 }
 
-// HTTPURL checks the address of a web server, unless it is "".
+// HTTPURL checks that text is an HTTP or HTTPS URL, or "".
 func HTTPURL(at At, text string) {
 	if text == "" {
 		return

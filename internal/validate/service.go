@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Service checks s, except for its mounts, ports, routes and capabilities: a Spec has those in another order than its file, so they are
-// checked one by one.
+// Service checks s, except for its mounts, ports, routes and capabilities. Those are checked
+// individually, because a Spec orders them differently from the Compose file.
 func Service(at At, s *holdfast.Spec) {
 	x := at.Key("x-holdfast")
 	x.Key("kind").oneOf("kind", string(s.Kind), "stateless", "stateful")

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	longestSessionTTL = holdfast.Duration(400 * 24 * time.Hour) // browsers keep no cookie for longer
+	longestSessionTTL = holdfast.Duration(400 * 24 * time.Hour) // the browsers' limit for cookies
 	longestHandOver   = holdfast.Duration(10 * time.Minute)
 )
 
@@ -29,7 +29,7 @@ func sessions(at At, spec *holdfast.Spec) {
 	}
 	sessionStore(in, s)
 	sessionOwners(in, s)
-	if spec.OneOff != nil { // it has its service's sessions, and none of its routes
+	if spec.OneOff != nil { // it has its service's sessions but none of its routes
 		return
 	}
 	switch {
@@ -50,7 +50,7 @@ func sessions(at At, spec *holdfast.Spec) {
 	}
 }
 
-// datagramSessions refuses sessions that datagrams name where no datagram can.
+// datagramSessions checks sessions that are keyed by UDP datagrams.
 func datagramSessions(at At, spec *holdfast.Spec) {
 	if !slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" && p.Mode == "ingress" }) {
 		at.Key("x-holdfast", "sessions", "by").bad("datagrams name sessions at published ports of UDP and mode ingress, and there is none")

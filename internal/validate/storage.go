@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Mount checks one mount of a container that has the mounts before already.
+// Mount checks one mount of a container. before lists the mounts that precede it.
 func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
 	switch item := at.Item(m.Target); {
 	case !path.IsAbs(m.Target):

@@ -28,7 +28,8 @@ func DidYouMean(word string, known []string) string {
 	return `: did you mean "` + best + `"?`
 }
 
-// Distance is the number of letters to insert, drop, change or swap to get from a to b.
+// EditDistance returns the number of insertions, deletions, substitutions and transpositions that
+// turn a into b.
 func Distance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64
@@ -64,7 +65,7 @@ func OrList(words []string) string {
 	return strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
 }
 
-// validSignal reports whether s is a signal as Docker takes it: TERM, SIGTERM, 15, SIGRTMIN+3.
+// validSignal reports whether s is a signal in Docker's syntax: TERM, SIGTERM, 15, SIGRTMIN+3.
 func validSignal(s string) bool {
 	if n, err := strconv.Atoi(s); err == nil {
 		return n >= 1 && n <= 64

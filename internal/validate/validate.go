@@ -1,8 +1,8 @@
-// Package validate holds the rules for the values in a deployment. Package compose applies them while it reads files, and the API
-// applies them to every deployment, whoever built it. A zero value passes wherever it means the default. Rules that need the
-// cluster's state are in package plan.
+// Package validate checks the values in a deployment. Package compose applies its rules while
+// loading files, and the API server applies them to every deployment that it receives. A zero value
+// is valid wherever it means the default. Rules that need the cluster's state are in internal/plan.
 //
-// May import the root package and libraries.
+// It may import the root package and libraries.
 package validate
 
 import (
@@ -19,12 +19,12 @@ import (
 // Problem is one violated rule.
 type Problem struct {
 	Path   []any  // keys and list indexes, as in a Compose file
-	Item   string // text of the list item that is meant, or ""
+	Item   string // text of the offending list item, or ""
 	Reason string
 	Kind   error // holdfast.ErrInvalid or holdfast.ErrUnsupported
 }
 
-// At is a place in a Compose file. Rules pass what is wrong there to Report.
+// At is a location in a Compose file. Rules pass the problems there to Report.
 type At struct {
 	Report func(Problem)
 
@@ -32,13 +32,14 @@ type At struct {
 	item string
 }
 
-// Key returns a place below at.
+// Key returns the location of a child of at.
 func (at At) Key(parts ...any) At {
 	at.path = slices.Concat(at.path, parts)
 	return at
 }
 
-// Item returns at with the text of a list item, by which its line is found after files were merged.
+// Item returns at with the text of a list item, which is used to find its line after files are
+// merged.
 func (at At) Item(text string) At {
 	at.item = text
 	return at
@@ -91,8 +92,8 @@ const (
 	MaxSecretBytes = 500 << 10
 	MaxConfigBytes = 1 << 20
 	MaxSessionKeys = 1_000_000_000
-	MaxSegment     = 64   // of the path that names a session
-	MaxTokenAt     = 1400 // a datagram that fits every network is no longer
+	MaxSegment     = 64   // index of the path segment with the session ID
+	MaxTokenAt     = 1400 // the largest datagram that fits every network
 	MaxTokenBytes  = 64
 )
 
@@ -142,7 +143,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 	}
 }
 
-// section returns the top-level key under which a file has s.
+// section returns the top-level Compose key that s belongs under.
 func section(s *holdfast.Spec) string {
 	if s.Mode == holdfast.Job {
 		return "jobs"
@@ -150,7 +151,7 @@ func section(s *holdfast.Spec) string {
 	return "services"
 }
 
-// addresses refuses one fixed address for two services.
+// addresses rejects two services with the same static address.
 func addresses(at At, services []holdfast.Spec) {
 	by := map[netip.Addr]*holdfast.Spec{}
 	for i := range services {

@@ -1,9 +1,10 @@
-// Package backup keeps the snapshots of volumes on this node: it takes those that the policies of its own volumes ask
-// for, fetches those of other nodes that it is to hold copies of, and forgets the old ones. What it has of a volume that
-// began anew elsewhere it sets aside. It also reports which volumes exist on this node, and which are missing.
-// Nothing of it is remembered but on disk and in the store.
+// Package backup manages the volume snapshots on one node. It takes scheduled snapshots of local
+// volumes, fetches copies from other nodes, and deletes old ones. It sets aside the stale data of
+// volumes that were recovered elsewhere, and reports which volumes exist on this node and which are
+// missing. Its durable state is on disk and in the store.
 //
-// May import the root package, plan, plan/backup, store and volume.
+// It may import the root package, internal/plan, internal/plan/backup, internal/store and
+// internal/volume.
 package backup
 
 import (
@@ -28,64 +29,64 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// State is what a Keeper needs of the store.
+// State is the part of the store that a Manager uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Config of a Keeper. All fields are needed but Nodes.
+// Config configures a Manager. All fields except Nodes are required.
 type Config struct {
 	Node    string
 	State   State
 	Volumes *volume.Store
-	// Freezer returns how the replicas that use a volume are paused.
+	// Freezer returns a freezer for the replicas that use a volume.
 	Freezer func(volume string) volume.Freezer
-	Nodes   http.RoundTripper // to other nodes, by ID; nil on a node that is alone
+	Nodes   http.RoundTripper // to other nodes, by ID; nil without a cluster
 	Now     func() time.Time
 	Log     *slog.Logger
 }
 
-// Keeper keeps the snapshots of one node.
+// Manager manages the snapshots of one node.
 type Keeper struct {
 	Config
-	listed map[string]ownSnapshots // by volume; used by keepOwn only
+	listed map[string]ownSnapshots // by volume; used only by syncLocal
 
 	mu      sync.Mutex
-	again   map[string]time.Time // when what failed is tried again, by volume
-	sending map[string]int       // how often a snapshot, as volume@id, is being sent now
+	retryAt map[string]time.Time // next retry after a failure, by volume
+	sending map[string]int       // transfers in progress, by volume@id
 }
 
-// New returns a Keeper that does nothing until Run.
+// New returns a Manager that does nothing until Run.
 func New(cfg Config) *Keeper {
-	return &Keeper{Config: cfg, listed: map[string]ownSnapshots{}, again: map[string]time.Time{}, sending: map[string]int{}}
+	return &Keeper{Config: cfg, listed: map[string]ownSnapshots{}, retryAt: map[string]time.Time{}, sending: map[string]int{}}
 }
 
 const (
-	lookEvery   = time.Second
-	retryAfter  = time.Minute
-	writeLimit  = 10 * time.Second
-	stalledFor  = 30 * time.Second
-	baseInQuery = "base"
+	pollInterval = time.Second
+	retryAfter   = time.Minute
+	writeLimit   = 10 * time.Second
+	stalledFor   = 30 * time.Second
+	baseInQuery  = "base"
 )
 
-// Path is where a node serves its snapshots to others, on the port between nodes.
+// Path is the URL path at which a node serves its snapshots on the cluster port.
 const Path = "/snapshots"
 
-// Run keeps them until ctx ends, and returns its cause. Snapshots are taken one after the other, and fetched one after
-// the other: neither disks nor networks are to be busy with more.
+// Run manages snapshots until ctx is done, and returns its cause. It takes one snapshot and fetches
+// one copy at a time, to limit disk and network load.
 func (k *Keeper) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return k.loop(ctx, k.keepOwn) })
-	group.Go(func() error { return k.loop(ctx, k.reportHomes) })
+	group.Go(func() error { return k.loop(ctx, k.syncLocal) })
+	group.Go(func() error { return k.loop(ctx, k.reportBindings) })
 	if k.Nodes != nil {
-		group.Go(func() error { return k.loop(ctx, k.keepCopies) })
+		group.Go(func() error { return k.loop(ctx, k.syncCopies) })
 	}
 	return group.Wait()
 }
 
 func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Snapshot)) error {
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -97,8 +98,8 @@ func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Sna
 	}
 }
 
-// keepOwn sees to what lives on this node, and to what does not any more.
-func (k *Keeper) keepOwn(ctx context.Context, snap *store.Snapshot) {
+// syncLocal handles the volumes that are bound to this node, and those that no longer are.
+func (k *Keeper) syncLocal(ctx context.Context, snap *store.Snapshot) {
 	for _, h := range snap.Homes.All("") {
 		if h.Epoch > 0 && !h.PerNode && snap.HomeOn(h.Volume, k.Node).Node != k.Node {
 			k.setAside(ctx, snap, h)
@@ -109,7 +110,7 @@ func (k *Keeper) keepOwn(ctx context.Context, snap *store.Snapshot) {
 			return
 		}
 		if b := k.record(snap, d); b != nil && b.Snapshot != "" && !k.Volumes.HasSnapshot(b.Volume, b.Snapshot) {
-			k.note(ctx, d, "", nil) // people have removed it
+			k.recordSnapshot(ctx, d, "", nil) // a user removed it
 		}
 		switch {
 		case d.Home.Node == k.Node, d.Home.Node == "" && k.uses(d):
@@ -120,13 +121,13 @@ func (k *Keeper) keepOwn(ctx context.Context, snap *store.Snapshot) {
 	}
 }
 
-// uses reports whether the volume is in use here, which it may be on each node where it lives on none.
+// uses reports whether the volume is in use here. An unbound volume may be in use on every node.
 func (k *Keeper) uses(d policy.Duty) bool {
 	info, err := k.Volumes.Inspect(d.Volume.Name)
 	return err == nil && len(info.Users) > 0
 }
 
-// record is what the store has of this node's snapshots of a volume, or nil.
+// record returns this node's backup record for a volume, or nil.
 func (k *Keeper) record(snap *store.Snapshot, d policy.Duty) *holdfast.Backup {
 	b, _ := snap.Backups.Get(store.BackupKey(d.Volume.Name, k.Node))
 	return b
@@ -143,22 +144,22 @@ func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 	if err == nil {
 		own, err = k.own(info)
 	}
-	if err == nil && !k.waits(name) && k.due(snap, d, info, own.scheduled) {
+	if err == nil && !k.backingOff(name) && k.due(snap, d, info, own.scheduled) {
 		own.newest, err = k.Volumes.Schedule(ctx, name, policy.Why(d.Volume.Snapshots), k.Freezer(name))
 	}
 	if err != nil {
-		if !k.waits(name) {
+		if !k.backingOff(name) {
 			k.failed(ctx, d, fmt.Errorf("take it: %w", err))
 		}
 		return
 	}
-	if b := k.record(snap, d); own.newest.ID != "" && (b == nil || b.Snapshot != own.newest.ID || b.Failed != "" && !k.waits(name)) {
+	if b := k.record(snap, d); own.newest.ID != "" && (b == nil || b.Snapshot != own.newest.ID || b.Failed != "" && !k.backingOff(name)) {
 		k.rotate(name, info.ID, d.Volume.Snapshots.Keep, own.newest.ID)
-		k.note(ctx, d, "", &own.newest)
+		k.recordSnapshot(ctx, d, "", &own.newest)
 	}
 }
 
-// ownSnapshots sums up the snapshots that this node took of a volume.
+// ownSnapshots summarizes the snapshots that this node took of a volume.
 type ownSnapshots struct {
 	newest    volume.Snapshot // scheduled or manual; zero: none
 	scheduled time.Time       // of the newest scheduled one
@@ -212,7 +213,7 @@ func (k *Keeper) rotate(name, identity string, keep int, spare string) {
 	}
 }
 
-// drop forgets copies that other nodes are to keep, and have.
+// drop deletes local copies that other nodes now hold.
 func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
 	snap := k.State.Snapshot()
 	current, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, d.Home.Node))
@@ -225,8 +226,8 @@ func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
 	})
 }
 
-// keepCopies fetches what other nodes have taken and this one is to have, too.
-func (k *Keeper) keepCopies(ctx context.Context, snap *store.Snapshot) {
+// syncCopies fetches the snapshots that this node should hold copies of.
+func (k *Keeper) syncCopies(ctx context.Context, snap *store.Snapshot) {
 	for _, d := range policy.Duties(snap) {
 		if ctx.Err() != nil {
 			return
@@ -237,11 +238,11 @@ func (k *Keeper) keepCopies(ctx context.Context, snap *store.Snapshot) {
 	}
 }
 
-// copy fetches the newest snapshot of a volume, unless it is here.
+// copy fetches the newest snapshot of a volume, unless it is already here.
 func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
 	name, home := d.Volume.Name, d.Home.Node
 	theirs, ok := snap.Backups.Get(store.BackupKey(name, home))
-	if !ok || theirs.Snapshot == "" || theirs.Copy() || k.waits(name) {
+	if !ok || theirs.Snapshot == "" || theirs.Copy() || k.backingOff(name) {
 		return
 	}
 	if b := k.record(snap, d); b != nil && b.From == home && b.Taken.Equal(theirs.Taken) && b.Failed == "" {
@@ -252,12 +253,12 @@ func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 		newest, err = k.fetch(ctx, d, theirs, newest.Created)
 	}
 	switch {
-	case errors.Is(err, holdfast.ErrNotFound): // there is a newer one by now
+	case errors.Is(err, holdfast.ErrNotFound): // replaced by a newer one
 	case err != nil:
 		k.failed(ctx, d, fmt.Errorf("copy it from node %s: %w", snap.NodeName(home), err))
 	default:
 		k.rotate(name, newest.VolumeID, d.Volume.Snapshots.Keep, newest.ID)
-		k.note(ctx, d, home, &newest)
+		k.recordSnapshot(ctx, d, home, &newest)
 	}
 }
 
@@ -272,8 +273,8 @@ func (k *Keeper) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
 	return volume.Snapshot{}, err
 }
 
-// fetch gets a snapshot from the node that took it. base is when the one was taken of which the node may send the
-// changes alone.
+// fetch downloads a snapshot from the node that took it. base is the time of a snapshot that the
+// node may send a delta against.
 func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, base time.Time) (volume.Snapshot, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -307,21 +308,21 @@ func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, b
 	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
 }
 
-// progress calls come whenever something was read.
+// progress calls onRead after each read that returns data.
 type progress struct {
-	r    io.Reader
-	come func()
+	r      io.Reader
+	onRead func()
 }
 
 func (p progress) Read(b []byte) (int, error) {
 	n, err := p.r.Read(b)
 	if n > 0 {
-		p.come()
+		p.onRead()
 	}
 	return n, err
 }
 
-// setAside makes a snapshot of what this node has of a volume that began anew on another.
+// setAside turns the local data of a volume that was recovered on another node into a snapshot.
 func (k *Keeper) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast.Home) {
 	info, err := k.Volumes.Inspect(h.Volume)
 	if errors.Is(err, holdfast.ErrNotFound) || err == nil && (info.Epoch >= h.Epoch || len(info.Users) > 0) {
@@ -346,10 +347,10 @@ func (k *Keeper) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast
 	})
 }
 
-// note writes down which snapshot of a volume this node has; nil is none.
-func (k *Keeper) note(ctx context.Context, d policy.Duty, from string, s *volume.Snapshot) {
+// recordSnapshot records which snapshot of a volume this node has. s is nil if there is none.
+func (k *Keeper) recordSnapshot(ctx context.Context, d policy.Duty, from string, s *volume.Snapshot) {
 	k.mu.Lock()
-	delete(k.again, d.Volume.Name)
+	delete(k.retryAt, d.Volume.Name)
 	k.mu.Unlock()
 	b := holdfast.Backup{Volume: d.Volume.Name, Node: k.Node, From: cmp.Or(from, k.Node)}
 	if s != nil {
@@ -362,7 +363,7 @@ func (k *Keeper) note(ctx context.Context, d policy.Duty, from string, s *volume
 	})
 }
 
-// failed writes down that there is no newer snapshot, and why. One reason is one event, however often it is tried.
+// failed records a snapshot failure and schedules a retry. Repeated failures produce one event.
 func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
 	if ctx.Err() != nil {
 		return
@@ -375,7 +376,7 @@ func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
 		wait = max(retryAfter, min(time.Hour, policy.Next(d.Volume.Snapshots, k.Now()).Sub(k.Now())))
 	}
 	k.mu.Lock()
-	k.again[d.Volume.Name] = k.Now().Add(wait)
+	k.retryAt[d.Volume.Name] = k.Now().Add(wait)
 	k.mu.Unlock()
 	k.Log.Warn("keep a snapshot", "volume", d.Volume.Name, "err", err)
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
@@ -397,14 +398,14 @@ func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
 	})
 }
 
-// waits reports whether what failed for a volume is not to be tried again yet.
-func (k *Keeper) waits(name string) bool {
+// backingOff reports whether a volume's retry delay has not elapsed yet.
+func (k *Keeper) backingOff(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.again[name].After(k.Now())
+	return k.retryAt[name].After(k.Now())
 }
 
-// update writes, or says why not: the next look finds the same to write.
+// update commits a change. It only logs errors, because the next pass retries.
 func (k *Keeper) update(ctx context.Context, change func(*store.Snapshot, *store.Tx)) {
 	ctx, cancel := context.WithTimeout(ctx, writeLimit)
 	defer cancel()

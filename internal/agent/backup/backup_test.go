@@ -105,9 +105,9 @@ func (r *rig) volume(text string) {
 // look has both nodes look at what is to be done.
 func (r *rig) look() {
 	for _, k := range []*Keeper{r.a, r.b} {
-		k.reportHomes(r.t.Context(), r.state.Snapshot())
-		k.keepOwn(r.t.Context(), r.state.Snapshot())
-		k.keepCopies(r.t.Context(), r.state.Snapshot())
+		k.reportBindings(r.t.Context(), r.state.Snapshot())
+		k.syncLocal(r.t.Context(), r.state.Snapshot())
+		k.syncCopies(r.t.Context(), r.state.Snapshot())
 	}
 }
 

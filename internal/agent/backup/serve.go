@@ -8,7 +8,8 @@ import (
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 )
 
-// Handler sends snapshots to the nodes that are to hold copies of them, and to no other. node tells who asks.
+// Handler serves snapshots, but only to the nodes that should hold copies. node returns the ID of
+// the requesting node.
 func (k *Keeper) Handler(node func(*http.Request) string) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+Path+"/{volume}/{snapshot}", func(w http.ResponseWriter, r *http.Request) {
@@ -39,7 +40,7 @@ func (k *Keeper) send(w http.ResponseWriter, r *http.Request, node string) {
 	}
 	if err := k.Volumes.Send(r.Context(), name, id, base, w); err != nil {
 		k.Log.Warn("send a snapshot", "peer", node, "volume", name, "err", err)
-		panic(http.ErrAbortHandler) // so that what was sent does not look whole
+		panic(http.ErrAbortHandler) // so that the truncated response does not look complete
 	}
 }
 
@@ -53,7 +54,7 @@ func (k *Keeper) isHolder(name, node string) bool {
 	return false
 }
 
-// beginSending keeps a snapshot from being forgotten until end is called.
+// beginSending protects a snapshot from deletion until end is called.
 func (k *Keeper) beginSending(name, id string) (end func()) {
 	key := name + "@" + id
 	k.mu.Lock()

@@ -8,8 +8,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// answer returns the reply to query from the replica at from. It fits the transport: cut short, and marked so, when
-// the asker's UDP buffer is too small.
+// answer returns the reply to a query from the replica at from. It truncates the reply and sets TC
+// if the client's UDP buffer is too small.
 func (s *Server) answer(ctx context.Context, from netip.Addr, query *dns.Msg, tcp bool) *dns.Msg {
 	reply := s.resolve(ctx, from, query, tcp)
 	reply.Id = query.Id
@@ -23,7 +23,7 @@ func (s *Server) resolve(ctx context.Context, from netip.Addr, query *dns.Msg, t
 		return fail(query, dns.RcodeNotImplemented)
 	}
 	index := s.index.Load()
-	a := index.asker(from)
+	a := index.client(from)
 	if a == nil {
 		return fail(query, dns.RcodeRefused)
 	}
@@ -40,8 +40,8 @@ func (s *Server) resolve(ctx context.Context, from netip.Addr, query *dns.Msg, t
 	return s.forward(ctx, from, a, query, tcp)
 }
 
-// answer returns the reply to a question that the zone answers, or nil.
-func (x *index) answer(a *asker, query *dns.Msg, name string) *dns.Msg {
+// answer returns the zone's reply to a query, or nil if the name is not in the zone.
+func (x *index) answer(a *clientInfo, query *dns.Msg, name string) *dns.Msg {
 	if addr, ok := reverse(name); ok {
 		return x.answerPointer(a, query, addr)
 	}
@@ -54,7 +54,7 @@ func (x *index) answer(a *asker, query *dns.Msg, name string) *dns.Msg {
 	}
 	q := query.Question[0]
 	if q.Qtype != dns.TypeA && q.Qtype != dns.TypeANY || len(addrs) == 0 {
-		return negative(query, dns.RcodeSuccess) // the name is there; such a record is not
+		return negative(query, dns.RcodeSuccess) // NODATA: the name exists, but has no such record
 	}
 	reply := new(dns.Msg).SetReply(query)
 	reply.Authoritative, reply.RecursionAvailable = true, true
@@ -64,7 +64,7 @@ func (x *index) answer(a *asker, query *dns.Msg, name string) *dns.Msg {
 	return reply
 }
 
-func (x *index) answerPointer(a *asker, query *dns.Msg, addr netip.Addr) *dns.Msg {
+func (x *index) answerPointer(a *clientInfo, query *dns.Msg, addr netip.Addr) *dns.Msg {
 	name, ours := x.pointer(a, addr)
 	if !ours {
 		return nil
@@ -82,12 +82,12 @@ func (x *index) answerPointer(a *asker, query *dns.Msg, addr netip.Addr) *dns.Ms
 	return reply
 }
 
-// header has TTL 0: the next question gets the next truth.
+// header returns a record header with TTL 0, so that clients do not cache.
 func header(name string, rrtype uint16) dns.RR_Header {
 	return dns.RR_Header{Name: name, Rrtype: rrtype, Class: dns.ClassINET, Ttl: 0}
 }
 
-// negative says that there is no such name, or with RcodeSuccess no such record, and that this is not to be cached.
+// negative returns an uncacheable NXDOMAIN reply, or NODATA if rcode is RcodeSuccess.
 func negative(query *dns.Msg, rcode int) *dns.Msg {
 	reply := new(dns.Msg).SetRcode(query, rcode)
 	reply.Authoritative, reply.RecursionAvailable = true, true
@@ -105,10 +105,11 @@ func fail(query *dns.Msg, rcode int) *dns.Msg {
 	return reply
 }
 
-// maxUDP is the largest answer by UDP, whatever the asker says it takes: links to replicas carry it unbroken.
+// maxUDP is the largest UDP reply, regardless of the client's buffer size. It crosses replica links
+// without fragmentation.
 const maxUDP = 1400
 
-// fit cuts reply to what the asker takes and adds the EDNS record that the asker's calls for.
+// fit truncates reply to the client's buffer size, and adds an EDNS record if the query has one.
 func fit(reply, query *dns.Msg, tcp bool) {
 	size := dns.MaxMsgSize
 	edns := query.IsEdns0()

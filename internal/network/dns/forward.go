@@ -11,12 +11,13 @@ import (
 	"github.com/miekg/dns"
 )
 
-// forward asks the resolvers of a, who asks from an address, in turn until one answers. SERVFAIL when none does.
-func (s *Server) forward(ctx context.Context, from netip.Addr, a *asker, query *dns.Msg, tcp bool) *dns.Msg {
-	if !s.asking.enter(from) {
+// forward tries the resolvers of client a in order until one responds. It returns SERVFAIL if none
+// does.
+func (s *Server) forward(ctx context.Context, from netip.Addr, a *clientInfo, query *dns.Msg, tcp bool) *dns.Msg {
+	if !s.forwards.enter(from) {
 		return fail(query, dns.RcodeServerFailure)
 	}
-	defer s.asking.leave(from)
+	defer s.forwards.leave(from)
 	resolvers := a.resolvers
 	if len(resolvers) == 0 {
 		resolvers = s.upstreams()
@@ -42,7 +43,7 @@ func (s *Server) forward(ctx context.Context, from netip.Addr, a *asker, query *
 	return fail(query, dns.RcodeServerFailure)
 }
 
-// upstreams are the server's own resolvers.
+// upstreams returns the server's default resolvers.
 func (s *Server) upstreams() []netip.AddrPort {
 	if len(s.cfg.Upstreams) > 0 {
 		return s.cfg.Upstreams
@@ -54,8 +55,8 @@ func (s *Server) upstreams() []netip.AddrPort {
 	return Upstreams(file)
 }
 
-// exchange asks one resolver, by the asker's transport, and by TCP when the answer does not fit UDP though the asker
-// takes it.
+// exchange queries one resolver over the client's transport. It retries a truncated UDP reply over
+// TCP if the client can accept more.
 func (s *Server) exchange(ctx context.Context, resolver netip.AddrPort, query *dns.Msg, tcp bool) (*dns.Msg, error) {
 	ask := query.Copy()
 	ask.Id = dns.Id()
@@ -81,7 +82,7 @@ func (s *Server) roundTrip(ctx context.Context, client *dns.Client, ask *dns.Msg
 		return nil, err
 	}
 	if len(reply.Question) != 1 || !sameQuestion(reply.Question[0], ask.Question[0]) {
-		return nil, dns.ErrId // an answer to something else: forged, or late
+		return nil, dns.ErrId // a reply to another query: forged or late
 	}
 	return reply, nil
 }
@@ -90,14 +91,15 @@ func sameQuestion(a, b dns.Question) bool {
 	return a.Qtype == b.Qtype && a.Qclass == b.Qclass && strings.EqualFold(a.Name, b.Name)
 }
 
-// takesMore reports whether the asker's buffer is larger than what the truncated reply may have been cut to.
+// takesMore reports whether the client's buffer is larger than the size that reply may have been
+// truncated to.
 func takesMore(query, reply *dns.Msg) bool {
 	edns := query.IsEdns0()
 	return edns != nil && int(edns.UDPSize()) > max(dns.MinMsgSize, reply.Len())
 }
 
-// Upstreams returns the resolvers that a resolv.conf file names, in order. Lines that are not understood are left out, as the
-// C library does.
+// Upstreams returns the resolvers in a resolv.conf file, in order. Like the C library, it skips
+// malformed lines.
 func Upstreams(resolvConf []byte) []netip.AddrPort {
 	var out []netip.AddrPort
 	lines := bufio.NewScanner(bytes.NewReader(resolvConf))

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// limiter bounds what all askers, and each of them, have going on, so that no replica takes the server from the others.
+// limiter limits concurrency in total and per client, so that one replica cannot starve the others.
 type limiter struct {
 	max, maxEach int
 
@@ -19,7 +19,7 @@ func newLimiter(max, maxEach int) *limiter {
 	return &limiter{max: max, maxEach: maxEach, each: map[netip.Addr]int{}}
 }
 
-// enter reports whether a may have one more; then leave is to be called.
+// enter reports whether a may take another slot. If so, the caller must call leave.
 func (l *limiter) enter(a netip.Addr) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -40,7 +40,7 @@ func (l *limiter) leave(a netip.Addr) {
 	}
 }
 
-// limitedListener closes connections beyond the limit as they come.
+// limitedListener immediately closes connections beyond the limit.
 type limitedListener struct {
 	net.Listener
 	limit *limiter

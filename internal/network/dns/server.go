@@ -14,41 +14,43 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
 	Addr       netip.AddrPort   // where it listens, UDP and TCP
-	Sockets    Sockets          // that listen at Addr already, perhaps for another server too; default: new ones
-	Upstreams  []netip.AddrPort // resolvers for names outside the cluster, in order; Addr itself is left out; default: those of ResolvConf
-	ResolvConf string           // is read for each question, as it may change at any time; default /etc/resolv.conf
-	Timeout    time.Duration    // of one try at one resolver; default 2 s
-	MaxAsking  int              // questions to resolvers at one time, beyond which the server fails; default 1024; an eighth for one asker
+	Sockets    Sockets          // already bound to Addr, possibly shared with another server; default: new ones
+	Upstreams  []netip.AddrPort // resolvers for external names, in order; Addr is skipped; default: those in ResolvConf
+	ResolvConf string           // reread for each query, as it may change; default /etc/resolv.conf
+	Timeout    time.Duration    // per attempt and resolver; default 2 s
+	MaxAsking  int              // concurrent forwarded queries before SERVFAIL; default 1024; an eighth of it per client
 	Log        *slog.Logger     // default slog.Default()
 }
 
-// Sockets are those of a server. Two servers may have the same: each question is answered by one of them.
+// Sockets are a server's listening sockets. If two servers share them, each query goes to one of
+// the two.
 type Sockets struct {
 	UDP *net.UDPConn
 	TCP *net.TCPListener
 }
 
-// Server answers replicas. Safe for concurrent use.
+// Server is the DNS server for replicas. It is safe for concurrent use.
 type Server struct {
-	cfg     Config
-	index   atomic.Pointer[index]
-	asking  *limiter // questions to resolvers
-	servers []*dns.Server
-	ctx     context.Context // ends with Close
-	cancel  context.CancelFunc
+	cfg      Config
+	index    atomic.Pointer[index]
+	forwards *limiter // forwarded queries
+	servers  []*dns.Server
+	ctx      context.Context // ends with Close
+	cancel   context.CancelFunc
 }
 
-// TCP connections at one time, of all askers and of each. An idle one is closed after some seconds.
+// Limits on concurrent TCP connections, in total and per client. Idle connections are closed after
+// a few seconds.
 const (
 	maxConns     = 1024
 	maxConnsEach = 32
 )
 
-// Listen starts a server that answers by z. It listens when Listen returns. An error is EADDRINUSE when another server has
-// the port, perhaps of all addresses.
+// Listen starts a server for zone z, and returns once it is listening. The error is EADDRINUSE if
+// another server has the port, possibly on the wildcard address.
 func Listen(cfg Config, z Zone) (*Server, error) {
 	cfg.ResolvConf = cmp.Or(cfg.ResolvConf, "/etc/resolv.conf")
 	cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second)
@@ -80,13 +82,13 @@ func bind(addr netip.AddrPort) (s Sockets, err error) {
 }
 
 func newServer(cfg Config) *Server {
-	s := &Server{cfg: cfg, asking: newLimiter(cfg.MaxAsking, max(1, cfg.MaxAsking/8))}
+	s := &Server{cfg: cfg, forwards: newLimiter(cfg.MaxAsking, max(1, cfg.MaxAsking/8))}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.index.Store(newIndex(Zone{}))
 	return s
 }
 
-// start serves on each of servers and returns once they do.
+// start starts servers and returns once they are serving.
 func (s *Server) start(servers ...*dns.Server) {
 	s.servers = servers
 	for _, server := range servers {
@@ -102,13 +104,13 @@ func (s *Server) start(servers ...*dns.Server) {
 	}
 }
 
-// Set makes the server answer by z from now on.
+// Set replaces the server's zone.
 func (s *Server) Set(z Zone) { s.index.Store(newIndex(z)) }
 
-// Sockets returns the server's own, for another one to answer at as well.
+// Sockets returns the server's sockets, for sharing with another server.
 func (s *Server) Sockets() Sockets { return s.cfg.Sockets }
 
-// Close stops the server. Who has asked is answered, if the resolvers take no longer than one try may.
+// Close stops the server. Pending queries get up to one Timeout to finish.
 func (s *Server) Close() error {
 	defer s.cancel()
 	defer time.AfterFunc(s.cfg.Timeout, s.cancel).Stop()

@@ -1,5 +1,6 @@
-// Package dns is the DNS server of a node's replicas. It answers by who asks: a replica resolves what shares a network
-// with it, and everything else goes to resolvers outside. It imports the standard library and miekg/dns only.
+// Package dns is the DNS server for a node's replicas. Responses depend on the client: a replica
+// resolves the names on its own networks, and external names are forwarded to upstream resolvers.
+// It imports only the standard library and miekg/dns.
 package dns
 
 import (
@@ -9,7 +10,7 @@ import (
 	"strings"
 )
 
-// Zone is all that the server knows by itself. Networks are named by their name in the cluster.
+// Zone is the server's authoritative data. Networks are identified by their cluster-wide name.
 type Zone struct {
 	Networks []Network
 	Askers   []Asker
@@ -18,49 +19,50 @@ type Zone struct {
 	Hosts    map[string]netip.Addr // resolved for everyone
 }
 
-// Network is one network. Who is on internal networks only resolves nothing outside the cluster, as a resolver that
-// did would be a way out.
+// Network is a cluster network. A client that is only on internal networks cannot resolve external
+// names, since forwarding would be a form of egress.
 type Network struct {
 	Name     string
 	Subnet   netip.Prefix
 	Internal bool
 }
 
-// Asker is one replica that asks.
+// Client is a replica that sends queries.
 type Asker struct {
 	App       string
 	Addrs     []netip.Addr
 	Networks  []string
-	Resolvers []netip.AddrPort // asked instead of the server's own
+	Resolvers []netip.AddrPort // used instead of the server's default
 }
 
-// Record says what Name is on Network. Records of equal name add up, but for an asker those of its own app hide those
-// of others. A record without Addrs makes the name exist.
+// Record maps Name to addresses on Network. Records with the same name are merged, except that
+// those of the client's own app hide those of other apps. A record without Addrs only makes the
+// name exist.
 type Record struct {
 	Network string
 	App     string
-	Name    string // labels joined by dots, without a final one, any case
+	Name    string // without a trailing dot; case-insensitive
 	Addrs   []netip.Addr
-	Near    int // how many of Addrs, from the first, come first in answers; 0 is all
+	Near    int // number of leading Addrs to list first in responses; 0 means all
 }
 
-// Pointer names an address, for askers on its network.
+// Pointer is a PTR record, visible to clients on its network.
 type Pointer struct {
 	Network string
 	Addr    netip.Addr
 	Name    string
 }
 
-// index is a Zone made fast to ask. It never changes.
+// index is an immutable form of a Zone for fast lookups.
 type index struct {
 	networks []Network
-	askers   map[netip.Addr]*asker
+	clients  map[netip.Addr]*clientInfo
 	names    map[string][]Record // lower case; in the zone's order
 	pointers map[netip.Addr]Pointer
 	hosts    map[string]netip.Addr
 }
 
-type asker struct {
+type clientInfo struct {
 	app       string
 	networks  []string
 	resolvers []netip.AddrPort
@@ -70,7 +72,7 @@ type asker struct {
 func newIndex(z Zone) *index {
 	x := &index{
 		networks: z.Networks,
-		askers:   make(map[netip.Addr]*asker, len(z.Askers)),
+		clients:  make(map[netip.Addr]*clientInfo, len(z.Askers)),
 		names:    make(map[string][]Record, len(z.Records)),
 		pointers: make(map[netip.Addr]Pointer, len(z.Pointers)),
 		hosts:    make(map[string]netip.Addr, len(z.Hosts)),
@@ -81,9 +83,9 @@ func newIndex(z Zone) *index {
 	}
 	for _, a := range z.Askers {
 		open := slices.ContainsFunc(a.Networks, func(n string) bool { return !internal[n] })
-		entry := &asker{app: a.App, networks: a.Networks, resolvers: a.Resolvers, isolated: !open}
+		entry := &clientInfo{app: a.App, networks: a.Networks, resolvers: a.Resolvers, isolated: !open}
 		for _, addr := range a.Addrs {
-			x.askers[addr] = entry
+			x.clients[addr] = entry
 		}
 	}
 	for _, r := range z.Records {
@@ -99,23 +101,25 @@ func newIndex(z Zone) *index {
 	return x
 }
 
-// asker returns who asks from addr: a replica of the zone, or else, for the moment before the zone knows it, someone on
-// the network that addr is of. Nil for strangers.
-func (x *index) asker(addr netip.Addr) *asker {
-	if a := x.askers[addr]; a != nil {
+// client returns the client at addr. A replica that is not in the zone yet is treated as an
+// anonymous client on the network of its address. It returns nil for addresses outside all
+// networks.
+func (x *index) client(addr netip.Addr) *clientInfo {
+	if a := x.clients[addr]; a != nil {
 		return a
 	}
 	for _, n := range x.networks {
 		if n.Subnet.Contains(addr) {
-			return &asker{networks: []string{n.Name}, isolated: n.Internal}
+			return &clientInfo{networks: []string{n.Name}, isolated: n.Internal}
 		}
 	}
 	return nil
 }
 
-// lookup returns the addresses of name, in lower case and without a final dot, for a: near ones first, else in random
-// order. known means that the cluster has the name, though perhaps not for a; such names are never asked for outside.
-func (x *index) lookup(a *asker, name string) (addrs []netip.Addr, visible, known bool) {
+// lookup returns the addresses of name for client a, near ones first and otherwise shuffled. name
+// must be in lower case, without a trailing dot. known means that the name exists in the cluster,
+// even if it is not visible to a. Such names are never forwarded.
+func (x *index) lookup(a *clientInfo, name string) (addrs []netip.Addr, visible, known bool) {
 	if addr, ok := x.hosts[name]; ok {
 		return []netip.Addr{addr}, true, true
 	}
@@ -161,8 +165,9 @@ func appendNew(addrs, more []netip.Addr) []netip.Addr {
 	return addrs
 }
 
-// pointer returns the name of addr for a. ours means that addr is of one of our networks, whoever asks.
-func (x *index) pointer(a *asker, addr netip.Addr) (name string, ours bool) {
+// pointer returns the name of addr for client a. ours means that addr is in one of our networks,
+// regardless of the client.
+func (x *index) pointer(a *clientInfo, addr netip.Addr) (name string, ours bool) {
 	if p, ok := x.pointers[addr]; ok && slices.Contains(a.networks, p.Network) {
 		return p.Name, true
 	}

@@ -1,5 +1,5 @@
-// Package ipam chooses subnets and addresses. It is pure: who has what is the caller's to know. It imports only the
-// standard library.
+// Package ipam allocates subnets and addresses. It is pure: the caller tracks which are in use. It
+// imports only the standard library.
 package ipam
 
 import (
@@ -11,23 +11,24 @@ import (
 	"slices"
 )
 
-// Pool is where subnets come from by default, and SubnetBits the size of each: 252 networks of 4094 addresses.
+// Pool is the default range for subnets. It holds 252 networks of 4094 addresses.
 var Pool = netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 208, 0, 0}), 12)
 
-// spare is for machines whose own networks have all of Pool.
+// spare is the fallback range for hosts whose own networks cover all of Pool.
 var spare = netip.PrefixFrom(netip.AddrFrom4([4]byte{172, 16, 0, 0}), 12)
 
-// Nodes holds the nodes' own addresses, one each. It is the end of Pool, of which no subnet is allotted.
+// Nodes is the range for node addresses. It is the end of Pool, and no subnet is allocated from it.
 var Nodes = netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 223, 192, 0}), 18)
 
-// SubnetBits is the prefix length of an allotted subnet.
+// SubnetBits is the prefix length of an allocated subnet.
 const SubnetBits = 20
 
-// ErrFull means that nothing is left to allot.
+// ErrFull means that the range is exhausted.
 var ErrFull = errors.New("address space is used up")
 
-// AllotSubnet returns the lowest /SubnetBits of pool that overlaps neither Nodes nor one of used. ErrFull when there is none; another
-// error when pool is no IPv4 prefix that holds a subnet.
+// AllocateSubnet returns the lowest /SubnetBits in pool that overlaps neither Nodes nor used. It
+// returns ErrFull if there is none, and another error if pool is not an IPv4 prefix large enough
+// for a subnet.
 func AllotSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
 	if !pool.IsValid() || !pool.Addr().Is4() || pool.Bits() > SubnetBits {
 		return netip.Prefix{}, fmt.Errorf("allot subnet: %s is no IPv4 prefix of at most /%d", pool, SubnetBits)
@@ -41,14 +42,15 @@ func AllotSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
 			return candidate, nil
 		}
 		if _, end := bounds(taken.Masked()); uint64(end) > at+size {
-			at = uint64(end) + 1 - size // the end of a large used prefix; both are aligned
+			at = uint64(end) + 1 - size // skip to the end of a large used prefix; both are aligned
 		}
 	}
 	return netip.Prefix{}, fmt.Errorf("allot subnet of %s: %w", pool, ErrFull)
 }
 
-// AllotBeside is AllotSubnet of Pool, or else of another private range, that overlaps none of foreign either. Where they leave
-// nothing, as a VPN's that has all private addresses, it heeds only those that are smaller than Pool.
+// AllocateAvoiding allocates a subnet that also avoids foreign, from Pool or else from another
+// private range. If foreign covers both, as a VPN route to all private addresses does, it avoids
+// only the prefixes smaller than Pool.
 func AllotBeside(used, foreign []netip.Prefix) (netip.Prefix, error) {
 	all := slices.Concat(used, foreign)
 	for _, pool := range []netip.Prefix{Pool, spare} {
@@ -69,9 +71,10 @@ func overlapping(candidate netip.Prefix, used []netip.Prefix) (taken netip.Prefi
 	return netip.Prefix{}, true
 }
 
-// AllotAddr returns a free address of subnet for a replica: the first one from hint on, upwards and round, so that with
-// the last given address as hint an address rests before it is used again. An invalid hint, or one outside subnet, is
-// the low end. The first and last address of subnet are never given. ErrFull when all are used.
+// AllocateAddr returns a free address in subnet for a replica. It searches upwards from hint and
+// wraps around, so passing the latest allocation as hint delays reuse. If hint is invalid or
+// outside subnet, it starts at the low end. It never returns the first or last address of subnet.
+// It returns ErrFull if all are used.
 func AllotAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Addr) (netip.Addr, error) {
 	first, last, err := usable(subnet)
 	if err != nil {
@@ -91,8 +94,8 @@ func AllotAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Addr)
 	return netip.Addr{}, fmt.Errorf("allot address of %s: %w", subnet, ErrFull)
 }
 
-// AllotVIP returns the highest free address of subnet: services grow downwards, towards the replicas. ErrFull when all
-// are used.
+// AllocateVIP returns the highest free address in subnet, so that VIPs grow downwards towards the
+// replicas. It returns ErrFull if all are used.
 func AllotVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, error) {
 	first, last, err := usable(subnet)
 	if err != nil {
@@ -106,8 +109,8 @@ func AllotVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, erro
 	return netip.Addr{}, fmt.Errorf("allot service address of %s: %w", subnet, ErrFull)
 }
 
-// AllotNode returns an address of Nodes for the node id: the same one each time unless another has it. ErrFull when all
-// are used.
+// AllocateNode returns an address in Nodes for the node id. The result is stable unless another
+// node has that address. It returns ErrFull if all are used.
 func AllotNode(id string, used func(netip.Addr) bool) (netip.Addr, error) {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id))
@@ -118,7 +121,7 @@ func AllotNode(id string, used func(netip.Addr) bool) (netip.Addr, error) {
 	return AllotAddr(Nodes, used, addr(first+h.Sum32()%(last-first+1)))
 }
 
-// usable returns the lowest and highest address of subnet that may be given.
+// usable returns the lowest and highest allocatable address of subnet.
 func usable(subnet netip.Prefix) (first, last uint32, err error) {
 	if !subnet.IsValid() || !subnet.Addr().Is4() || subnet.Bits() > 30 {
 		return 0, 0, fmt.Errorf("allot address: %s is no IPv4 subnet of at least 4 addresses", subnet)

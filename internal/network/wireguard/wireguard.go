@@ -1,6 +1,6 @@
-// Package wireguard is WireGuard for kernels that have none: a process of its own that turns what is sent to a TUN link
-// into WireGuard's packets and back. It is configured through the same socket as every userspace WireGuard. It imports
-// WireGuard's own library and the standard library only.
+// Package wireguard runs userspace WireGuard on a TUN device, in its own process, for kernels
+// without WireGuard. It is configured through the standard userspace socket. Its only dependencies
+// are WireGuard's library, the standard library and the helpers in internal/sys.
 package wireguard
 
 import (
@@ -17,7 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Serve makes the link and serves it until ctx ends, the link is deleted or something breaks; the link goes with it.
+// Serve creates the link and serves it until ctx is done, the link is deleted, or an error occurs.
+// The link is removed when it returns.
 func Serve(ctx context.Context, link string, mtu int, log *slog.Logger) error {
 	t, err := tun.CreateTUN(link, mtu)
 	if err != nil {
@@ -51,7 +52,7 @@ func Serve(ctx context.Context, link string, mtu int, log *slog.Logger) error {
 	}
 }
 
-// accept lets whoever may open the socket configure dev, until the socket is closed.
+// accept serves configuration requests for dev until the socket is closed.
 func accept(ctx context.Context, socket net.Listener, dev *device.Device) {
 	for {
 		c, err := pause.Accept(ctx, socket.Accept)

@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Together checks the rules that relate the services of a deployment to each other. partial says that the app has further services.
+// CrossService checks the rules that involve several services of a deployment. partial means that
+// the app has further services.
 func Together(at At, services []holdfast.Spec, partial bool) {
 	addresses(at, services)
 	byName := map[string]*holdfast.Spec{}
@@ -26,7 +27,7 @@ func Together(at At, services []holdfast.Spec, partial bool) {
 			}
 		}
 		if s.Scale != nil {
-			scaleToZero(in.Key("x-holdfast", "scale"), s, partial || wakes(s, services))
+			scaleToZero(in.Key("x-holdfast", "scale"), s, partial || canWake(s, services))
 		}
 	}
 }
@@ -62,8 +63,9 @@ func scaleToZero(at At, s *holdfast.Spec, woken bool) {
 	}
 }
 
-// wakes reports whether something starts a replica of s when there is none: traffic through a gateway, an external signal, or a schedule.
-func wakes(s *holdfast.Spec, services []holdfast.Spec) bool {
+// canWake reports whether anything can scale s up from zero: traffic through a gateway, an external
+// signal, or a schedule.
+func canWake(s *holdfast.Spec, services []holdfast.Spec) bool {
 	if len(s.Routes) > 0 || len(s.Ports) > 0 ||
 		slices.ContainsFunc(s.Scale.Signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.External }) ||
 		slices.ContainsFunc(s.Scale.Schedules, func(s holdfast.ScaleSchedule) bool { return s.Min != nil && *s.Min > 0 }) {
@@ -72,7 +74,7 @@ func wakes(s *holdfast.Spec, services []holdfast.Spec) bool {
 	for i := range services {
 		for _, r := range services[i].Routes {
 			for _, to := range r.Others() {
-				if to.Service == s.Name && (r.Mirror == nil || r.Mirror.Service != s.Name) { // copies do not wait for a replica
+				if to.Service == s.Name && (r.Mirror == nil || r.Mirror.Service != s.Name) { // mirrored requests do not wait for a replica
 					return true
 				}
 			}
@@ -81,7 +83,8 @@ func wakes(s *holdfast.Spec, services []holdfast.Spec) bool {
 	return false
 }
 
-// Copies refuses copies of the snapshots of a volume that a global service mounts. key is the volume's name in the file.
+// Copies rejects snapshot copies for a volume that a global service mounts. key is the volume's key
+// in the Compose file.
 func Copies(at At, key string, v holdfast.Volume, services []holdfast.Spec) {
 	if v.Snapshots == nil || v.Snapshots.Copies == 0 {
 		return
@@ -94,8 +97,9 @@ func Copies(at At, key string, v holdfast.Volume, services []holdfast.Spec) {
 	}
 }
 
-// StopFirst says why an old replica of s must be gone before its successor starts, or returns "". writesData says whether s has a
-// writable mount of data: only the client can tell whether a bind mount is one.
+// StopFirst returns why an old replica of s must stop before its successor starts, or "".
+// writesData says whether s has a writable data mount, which only the client can tell for bind
+// mounts.
 func StopFirst(s *holdfast.Spec, writesData bool) string {
 	switch {
 	case s.Kind == holdfast.Stateful && writesData:

@@ -11,24 +11,27 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// stuckAfter is how long letGo waits for anything to change: a program that hangs accepts nobody, however long it is waited for.
+// stuckAfter is how long drainConns waits without progress, since a hung program never accepts its
+// connections.
 const stuckAfter = 2 * time.Second
 
-// letGo waits until the service's address leads elsewhere, and until the program has begun to answer the connections that came by it
-// before: at its signal it would reset those in its backlog, and close as idle those whose request it has not read yet.
-// For that it has as long as its grace, which begins after it.
-func (t *task) letGo(ctx context.Context) {
+// drainConns waits until the service's VIP no longer routes to the replica, and the program has
+// started responding on the connections that already arrived. On its stop signal, the program would
+// reset those in its backlog and close unread ones as idle. The wait is limited to the length of
+// the grace period, which starts afterwards.
+func (t *task) drainConns(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, t.stopGrace())
 	defer cancel()
 	ctx, forget := until(ctx, t.kill)
 	defer forget()
-	if t.ledElsewhere(ctx) && t.spec.NetworkMode == "" {
+	if t.awaitUnroutedEverywhere(ctx) && t.spec.NetworkMode == "" {
 		awaitAccepted(ctx, func() int { return backlog(t.status.PID) + unanswered(t.status.PID, stuckAfter) })
 	}
 }
 
-// ledElsewhere waits until no node leads new connections to the replica; false when its own took too long.
-func (t *task) ledElsewhere(ctx context.Context) bool {
+// awaitUnroutedEverywhere waits until no node routes new connections to the replica. It reports
+// false if this node timed out.
+func (t *task) awaitUnroutedEverywhere(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, stuckAfter)
 	defer cancel()
 	var others sync.WaitGroup
@@ -41,7 +44,7 @@ func (t *task) ledElsewhere(ctx context.Context) bool {
 	return t.agent.AwaitUnrouted(ctx, t.replica.ID)
 }
 
-// clientNodes are the other nodes that are alive and have a replica on one of r's networks.
+// clientNodes returns the other live nodes that have a replica on one of r's networks.
 func clientNodes(snap *store.Snapshot, r *holdfast.Replica) map[string]bool {
 	app, ok := snap.Apps.Get(r.App)
 	if !ok {
@@ -63,13 +66,13 @@ func clientNodes(snap *store.Snapshot, r *holdfast.Replica) map[string]bool {
 	return nodes
 }
 
-// AwaitUnrouted waits, for 2 s at most, until this node's rules lead no new connection to a replica that is to end, on whichever node
-// that runs, and reports whether they do not.
+// AwaitUnrouted waits up to 2 s until this node's rules route no new connections to a stopping
+// replica on any node. It reports whether that happened.
 func (a *Agent) AwaitUnrouted(ctx context.Context, replica string) bool {
 	ctx, cancel := context.WithTimeout(ctx, stuckAfter)
 	defer cancel()
 	snap, err := a.store.Snapshot(), error(nil)
-	for err == nil && !leaves(snap, replica) { // word of that is on its way
+	for err == nil && !isLeaving(snap, replica) { // this node has not seen the stop yet
 		snap, err = a.store.Wait(ctx, snap.Revision)
 	}
 	if err != nil {
@@ -79,7 +82,7 @@ func (a *Agent) AwaitUnrouted(ctx context.Context, replica string) bool {
 	return ctx.Err() == nil
 }
 
-// awaitAccepted waits until no connection waits for a program, for as long as they become fewer.
+// awaitAccepted waits until no connections are pending, as long as their number keeps falling.
 func awaitAccepted(ctx context.Context, waiting func() int) {
 	fewest, since := waiting(), time.Now()
 	for fewest > 0 && time.Since(since) < stuckAfter && pause.For(ctx, 5*time.Millisecond) == nil {
@@ -89,8 +92,8 @@ func awaitAccepted(ctx context.Context, waiting func() int) {
 	}
 }
 
-// leaves reports whether the state says that a replica is to be led to no more.
-func leaves(snap *store.Snapshot, id string) bool {
+// isLeaving reports whether snap says that a replica should get no new traffic.
+func isLeaving(snap *store.Snapshot, id string) bool {
 	r, ok := snap.Replicas.Get(id)
 	status, reported := snap.Statuses.Get(id)
 	return !ok || r.Desired == holdfast.Stop || reported && !status.State.Before(holdfast.Draining)

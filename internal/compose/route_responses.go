@@ -7,8 +7,8 @@ import (
 	"github.com/holdfast/holdfast/internal/validate"
 )
 
-// answers reads how a route is answered.
-func (r *routeReader) answers(out *holdfast.Route) {
+// responses reads a route's response settings.
+func (r *routeReader) responses(out *holdfast.Route) {
 	out.Compress = r.compress()
 	out.ErrorPages = r.errorPages()
 	out.Maintenance = r.maintenance()
@@ -49,7 +49,7 @@ func (r *routeReader) errorPages() []holdfast.ErrorPage {
 	var out []holdfast.ErrorPage
 	o := r.e.read(r.at("error_pages"), v)
 	for _, status := range sortedKeys(o.m) {
-		if ref := r.file(o, status, false, anything); ref != nil {
+		if ref := r.file(o, status, false, anyContent); ref != nil {
 			out = append(out, holdfast.ErrorPage{Status: status, Page: *ref})
 		}
 	}
@@ -69,7 +69,7 @@ func (r *routeReader) maintenance() *holdfast.Maintenance {
 	}
 	o := r.e.read(r.at("maintenance"), v)
 	m := &holdfast.Maintenance{Allow: o.prefixes("allow"), RetryAfter: o.duration("retry_after", 0, false)}
-	m.Page = r.file(o, "page", false, anything)
+	m.Page = r.file(o, "page", false, anyContent)
 	o.done()
 	return m
 }
@@ -93,11 +93,11 @@ func (r *routeReader) basicAuth() *holdfast.BasicAuth {
 	return b
 }
 
-// anything is a problem of no content.
-func anything([]byte) string { return "" }
+// anyContent is a content check that accepts everything.
+func anyContent([]byte) string { return "" }
 
-// file reads the name of a config or secret whose content the gateway gets, under a name of its own. problem says what is
-// wrong with that, without telling what it holds.
+// file reads the name of a config or secret and makes its content available to gateways. problem
+// checks the content, and must not reveal it.
 func (r *routeReader) file(o *reader, key string, secret bool, problem func([]byte) string) *holdfast.FileRef {
 	name := o.text(key)
 	if name == "" {

@@ -1,6 +1,10 @@
-// Package heartbeat keeps a node's lease: it sends beats to the members of the cluster and moves the fence, behind which the
-// supervisor lets no stateful replica run, with each acknowledgement that renews the lease. What a beat and a lease mean
-// is in plan/live. May import the root package, pause, plan/live, store and libraries.
+// Package heartbeat maintains a node's lease. It sends heartbeats to the cluster's members, and
+// moves the fence forward with each acknowledgement that renews the lease. The fence is the
+// deadline at which the supervisor kills fenced replicas. internal/plan/liveness describes the
+// protocol.
+//
+// It may import the root package, internal/plan/liveness, internal/store, the helpers in
+// internal/sys, and libraries.
 package heartbeat
 
 import (
@@ -20,67 +24,70 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// State is what is needed of the store.
+// State is the part of the store that a Sender uses.
 type State interface {
 	Snapshot() *store.Snapshot
 	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Fence is a time, by Config.Now, at which stateful replicas are killed; 0 for never.
+// Fence holds the deadline, on the clock of Config.Now, at which fenced replicas are killed. Zero
+// means never.
 type Fence interface {
 	Stands(ctx context.Context) (until time.Duration, err error)
 	Move(ctx context.Context, until time.Duration) error
 }
 
-// Config of a Pulse. All fields but Lease, Local, Keeps and Remember are needed.
+// Config configures a Sender. Lease, Local, Keeps and Remember are optional.
 type Config struct {
 	Node  string
 	Store State
 	// Lease is the length of the lease, up to MaxLease. Anything below liveness.DefaultLease means that.
 	Lease time.Duration
-	// Dial connects to a member for beats.
+	// Dial opens a heartbeat connection to a member.
 	Dial func(ctx context.Context, member string) (net.Conn, error)
-	// Local takes a beat when this node is a member itself; nil when it never is.
+	// Local delivers a heartbeat to this node's own witness. It is nil if the node is not a member.
 	Local func(liveness.Beat) bool
-	// Fence is where stateful replicas are killed when their time is over: the supervisor.
+	// Fence is the supervisor's fence.
 	Fence Fence
-	// Keeps reports whether the node is to keep its lease while no agent runs, as the agent ends for a reason; nil: it is not.
+	// Keeps reports whether to extend the lease over the agent's downtime, given the reason that
+	// the agent is exiting. Nil means never.
 	Keeps func(why error) bool
-	// Remember is told of each epoch before the node's record shows it, so that a next agent can beat by it before it has the
-	// state; nil: nobody wants to know.
+	// Remember, if set, is called with each epoch before the node's record shows it. This lets the
+	// next agent send heartbeats before it has the cluster state.
 	Remember func(*holdfast.Standing) error
-	// Now is the machine's monotonic clock, suspended time included: the supervisor's.
+	// Now is the machine's monotonic clock, including suspended time. It must be the supervisor's
+	// clock.
 	Now func() time.Duration
 	Log *slog.Logger
 }
 
-// Pulse is the heart of a node.
+// Sender sends a node's heartbeats and tracks its lease.
 type Pulse struct {
 	Config
 
-	fencing sync.Mutex    // one move of the fence at a time, so that it never goes back
-	fenced  time.Duration // where the fence stands; -1: not known yet
+	fencing sync.Mutex    // serializes fence updates, so that the fence never moves back
+	fenced  time.Duration // current fence; -1 if not known yet
 
 	mu       sync.Mutex
 	lease    *liveness.Lease
-	senders  map[string]sender // by member
-	followed bool              // it knows the node's standing
-	renewed  chan struct{}     // closed at the next renewal
+	conns    map[string]memberConn // by member
+	followed bool                  // the node's status has been read
+	renewed  chan struct{}         // closed at the next renewal
 
-	remembered uint64 // the epoch that Remember was last told; Run's alone
+	remembered uint64 // last epoch passed to Remember; used only by Run
 }
 
-// New returns a pulse that does not beat until Run.
+// New returns a Sender that does nothing until Run.
 func New(cfg Config) *Pulse {
 	cfg.Lease = max(cfg.Lease, liveness.DefaultLease)
 	return &Pulse{
 		Config: cfg, lease: liveness.NewLease(cfg.Node, liveness.DefaultLease),
-		senders: make(map[string]sender), renewed: make(chan struct{}), fenced: -1,
+		conns: make(map[string]memberConn), renewed: make(chan struct{}), fenced: -1,
 	}
 }
 
-// Wait returns when the node may run stateful replicas, or ctx's error.
+// Wait blocks until the node holds its lease, or returns ctx's error.
 func (p *Pulse) Wait(ctx context.Context) error {
 	for {
 		held, renewed := p.holds()
@@ -95,7 +102,8 @@ func (p *Pulse) Wait(ctx context.Context) error {
 	}
 }
 
-// Holds reports whether the node may run stateful replicas now. One that may not is cut off from most of its witnesses.
+// Holds reports whether the node holds its lease now. If not, it is cut off from a majority of its
+// witnesses.
 func (p *Pulse) Holds() bool {
 	held, _ := p.holds()
 	return held
@@ -108,7 +116,8 @@ func (p *Pulse) holds() (held bool, renewed <-chan struct{}) {
 	return p.followed && (endless || p.Now() < until), p.renewed
 }
 
-// Run beats until ctx ends. Then it asks for a lease that lasts until the next agent beats, if Keeps says so for ctx's cause.
+// Run sends heartbeats until ctx is done. If Keeps returns true for ctx's cause, it then requests a
+// lease that lasts until the next agent starts.
 func (p *Pulse) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -119,51 +128,53 @@ func (p *Pulse) Run(ctx context.Context) error {
 	snap := p.Store.Snapshot()
 	for {
 		p.follow(sending, snap, &running)
-		p.lengthen(sending, snap)
-		p.beat(sending)
+		p.adjustLength(sending, snap)
+		p.send(sending)
 		snap = p.next(ctx, snap, tick.C)
 		if snap == nil {
-			p.farewell(sending, context.Cause(ctx))
+			p.extendForRestart(sending, context.Cause(ctx))
 			return nil
 		}
 	}
 }
 
 const (
-	// LonelyLease is the length of a lease that one member alone grants, of two nodes that is the other one. It has to last over a
-	// crash or an upgrade of that member's agent: while that is away nobody decides anything, so nobody is taken for dead.
+	// SingleWitnessLease is the length of a lease granted by one other member, as in a two-node
+	// cluster. It must outlast a crash or upgrade of that member's agent, during which no node can
+	// be declared dead anyway.
 	LonelyLease = 5 * time.Second
-	// Absence is for how long an agent that ends may be away: its node keeps its lease, and its replicas run on. It is also
-	// how much later the others find out if the machine is lost meanwhile.
+	// RestartLease is how long an exiting agent may be down while its node keeps its lease and its
+	// replicas keep running. If the machine fails meanwhile, detection is delayed by as much.
 	Absence = 15 * time.Second
 	// MinLease and MaxLease bound Config.Lease.
 	MinLease = liveness.DefaultLease
 	MaxLease = 30 * time.Second
-	// farewellTime bounds how long an agent that ends waits for that lease.
-	farewellTime = time.Second
+	// shutdownTimeout limits how long an exiting agent waits for that lease.
+	shutdownTimeout = time.Second
 )
 
-// absence is Absence, extended by as much as the configured lease exceeds the default.
-func (p *Pulse) absence() time.Duration { return Absence + p.Lease - liveness.DefaultLease }
+// restartLease is RestartLease, extended by as much as the configured lease exceeds the default.
+func (p *Pulse) restartLease() time.Duration { return Absence + p.Lease - liveness.DefaultLease }
 
-// lengthen asks for a lease as long as the node's standing makes it need one. One over the absence of its agent it needs while the
-// node holds the state and is to no longer: it starts anew once it is taken out of the members, and then has no store any more to
-// ask by.
-func (p *Pulse) lengthen(ctx context.Context, snap *store.Snapshot) {
+// adjustLength requests the lease length that the node's status calls for. A member that is being
+// demoted needs the restart lease in advance, because its agent restarts once it leaves etcd and
+// can no longer write to the store by then.
+func (p *Pulse) adjustLength(ctx context.Context, snap *store.Snapshot) {
 	ctx, cancel := context.WithTimeout(ctx, liveness.BeatEvery(liveness.DefaultLease))
 	defer cancel()
 	st, length := snap.Standing(p.Node), p.Lease
 	switch {
 	case p.Local != nil && st.Role == holdfast.RoleAgent:
-		length = p.absence()
+		length = p.restartLease()
 	case len(st.Witnesses) == 1 && st.Witnesses[0] != p.Node:
 		length = max(length, LonelyLease)
 	}
-	p.ask(ctx, length)
+	p.requestLength(ctx, length)
 }
 
-// ask has later beats ask for a lease of that length, and reports whether they do.
-func (p *Pulse) ask(ctx context.Context, length time.Duration) bool {
+// requestLength makes later heartbeats request a lease of the given length, and reports whether it
+// succeeded.
+func (p *Pulse) requestLength(ctx context.Context, length time.Duration) bool {
 	p.mu.Lock()
 	asks := p.lease.Length()
 	p.mu.Unlock()
@@ -182,22 +193,22 @@ func (p *Pulse) ask(ctx context.Context, length time.Duration) bool {
 	return true
 }
 
-// farewell stretches the lease over the absence of an agent that ends because of why.
-func (p *Pulse) farewell(ctx context.Context, why error) {
+// extendForRestart extends the lease over the downtime of an agent that is exiting because of why.
+func (p *Pulse) extendForRestart(ctx context.Context, why error) {
 	if _, endless := p.until(); endless || p.Keeps == nil || !p.Keeps(why) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, farewellTime)
+	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
-	if !p.ask(ctx, p.absence()) {
+	if !p.requestLength(ctx, p.restartLease()) {
 		return
 	}
 	p.mu.Lock()
 	renewed := p.renewed
 	p.mu.Unlock()
 	begin := p.Now()
-	for p.beat(ctx); ; {
-		if until, endless := p.until(); endless || until-begin >= p.absence() {
+	for p.send(ctx); ; {
+		if until, endless := p.until(); endless || until-begin >= p.restartLease() {
 			break
 		}
 		select {
@@ -219,7 +230,8 @@ func (p *Pulse) until() (time.Duration, bool) {
 	return p.lease.Until()
 }
 
-// next returns the snapshot at the next beat, or as soon as it shows another standing of this node; nil when ctx ended.
+// next returns the snapshot at the next tick, or as soon as this node's epoch changes. It returns
+// nil when ctx is done.
 func (p *Pulse) next(ctx context.Context, snap *store.Snapshot, tick <-chan time.Time) *store.Snapshot {
 	epoch := snap.Standing(p.Node).Epoch
 	waiting, cancel := context.WithCancel(ctx)
@@ -247,13 +259,14 @@ func (p *Pulse) next(ctx context.Context, snap *store.Snapshot, tick <-chan time
 	}
 }
 
-// sender sends beats to one member.
-type sender struct {
+// memberConn queues heartbeats for one member.
+type memberConn struct {
 	queue chan liveness.Beat
 	end   context.CancelFunc
 }
 
-// follow takes over the node's standing, and has a sender for each who hears it: members, and those whose lease it may still have.
+// follow adopts the node's status, and keeps a connection to each member and to each current or
+// former witness.
 func (p *Pulse) follow(ctx context.Context, snap *store.Snapshot, running *sync.WaitGroup) {
 	st := snap.Standing(p.Node)
 	hears := map[string]bool{}
@@ -268,28 +281,28 @@ func (p *Pulse) follow(ctx context.Context, snap *store.Snapshot, running *sync.
 	defer p.mu.Unlock()
 	p.lease.Follow(st.Epoch, st.Witnesses, st.Former)
 	p.followed = true
-	for id, s := range p.senders {
+	for id, s := range p.conns {
 		if !hears[id] {
 			s.end()
-			delete(p.senders, id)
+			delete(p.conns, id)
 		}
 	}
 	for id, hear := range hears {
-		if _, there := p.senders[id]; there || !hear {
+		if _, there := p.conns[id]; there || !hear {
 			continue
 		}
 		ctx, end := context.WithCancel(ctx)
 		queue := make(chan liveness.Beat, 1)
-		p.senders[id] = sender{queue, end}
+		p.conns[id] = memberConn{queue, end}
 		running.Go(func() { p.serve(ctx, id, queue) })
 	}
 }
 
-// beat sends the next beat to all, the newest in place of one that could not be sent yet.
-func (p *Pulse) beat(ctx context.Context) {
+// send queues the next heartbeat for all members, replacing any that has not been sent yet.
+func (p *Pulse) send(ctx context.Context) {
 	p.mu.Lock()
 	b := p.lease.Beat(p.Now())
-	for _, s := range p.senders {
+	for _, s := range p.conns {
 		select {
 		case <-s.queue:
 		default:
@@ -305,7 +318,7 @@ func (p *Pulse) beat(ctx context.Context) {
 	settled := p.lease.Settle(now)
 	until, _ := p.lease.Until()
 	p.mu.Unlock()
-	if p.moveFence(ctx) && settled && b.Lease < p.absence() && until-now <= b.Lease {
+	if p.moveFence(ctx) && settled && b.Lease < p.restartLease() && until-now <= b.Lease {
 		p.confirm(ctx, b.Lease)
 	}
 }
@@ -317,7 +330,7 @@ func (p *Pulse) acked(ctx context.Context, member string, seq uint64) {
 	p.moveFence(ctx)
 }
 
-// moveFence tells the supervisor where the lease ends now, and reports whether it knows.
+// moveFence sets the supervisor's fence to the lease's expiry, and reports whether it succeeded.
 func (p *Pulse) moveFence(ctx context.Context) bool {
 	p.fencing.Lock()
 	defer p.fencing.Unlock()
@@ -329,7 +342,7 @@ func (p *Pulse) moveFence(ctx context.Context) bool {
 	switch {
 	case endless:
 		until = 0
-	case until == 0: // no lease in this life of the agent: that of an earlier one stands
+	case until == 0: // this agent has no lease yet, so keep the previous agent's
 		stands, err := p.Fence.Stands(ctx)
 		if err != nil {
 			p.Log.Warn("ask for fence", "err", err)
@@ -352,8 +365,8 @@ func (p *Pulse) moveFence(ctx context.Context) bool {
 	return true
 }
 
-// confirm shows the epoch in the node's record, and the length of its lease: its fence stands by the witnesses of this epoch alone,
-// and by no longer leases.
+// confirm writes the epoch and lease length to the node's record. This promises that the fence
+// relies only on this epoch's witnesses, and on no longer lease.
 func (p *Pulse) confirm(ctx context.Context, lease time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, liveness.BeatEvery(liveness.DefaultLease))
 	defer cancel()
@@ -377,7 +390,7 @@ func (p *Pulse) confirm(ctx context.Context, lease time.Duration) {
 	}
 }
 
-// record writes a change of the node's record, if it is one.
+// record updates the node's record if change modifies its epoch or lease.
 func (p *Pulse) record(ctx context.Context, change func(*holdfast.Node)) error {
 	changed := func(snap *store.Snapshot) *holdfast.Node {
 		n, ok := snap.Nodes.Get(p.Node)
@@ -401,18 +414,19 @@ func (p *Pulse) record(ctx context.Context, change func(*holdfast.Node)) error {
 	})
 }
 
-// serve keeps a connection to a member and sends it what comes into queue.
+// serve sends the heartbeats from queue to a member, reconnecting as needed.
 func (p *Pulse) serve(ctx context.Context, member string, queue <-chan liveness.Beat) {
 	for ctx.Err() == nil {
-		if err := p.talk(ctx, member, queue); err != nil && ctx.Err() == nil {
+		if err := p.stream(ctx, member, queue); err != nil && ctx.Err() == nil {
 			p.Log.Debug("beat", "member", member, "err", err)
 		}
 		pause.For(ctx, liveness.BeatEvery(liveness.DefaultLease)) //nolint:errcheck // the loop asks ctx
 	}
 }
 
-// talk sends beats over one connection until it fails; one that takes no beat for a lease's time has failed.
-func (p *Pulse) talk(ctx context.Context, member string, queue <-chan liveness.Beat) error {
+// stream sends heartbeats over one connection until it fails. A connection that stalls for one
+// lease length has failed.
+func (p *Pulse) stream(ctx context.Context, member string, queue <-chan liveness.Beat) error {
 	dialing, cancel := context.WithTimeout(ctx, liveness.DefaultLease)
 	conn, err := p.Dial(dialing, member)
 	cancel()
@@ -436,7 +450,7 @@ func (p *Pulse) talk(ctx context.Context, member string, queue <-chan liveness.B
 	}
 }
 
-// listen takes acknowledgements until conn fails.
+// listen reads acknowledgements until conn fails.
 func (p *Pulse) listen(ctx context.Context, member string, conn io.Reader) error {
 	var ack [liveness.AckSize]byte
 	for {

@@ -12,11 +12,11 @@ import (
 	"github.com/holdfast/holdfast/internal/network/ipam"
 )
 
-// sound returns t without what contradicts the rest of it, and an error that names all of that, or nil: of networks
-// that overlap the one of the lower name stays, an address outside its network goes, host ports of one key are one.
-// Nothing in the result is shared with t.
-func sound(t Table) (Table, error) {
-	c := cleaner{nets: map[string]Net{}}
+// sanitize returns a copy of t without its inconsistent entries, and an error that lists them. Of
+// overlapping networks, it keeps the first by name. It drops addresses outside their network, and
+// merges host ports with the same key.
+func sanitize(t Table) (Table, error) {
+	c := sanitizer{nets: map[string]Net{}}
 	c.out.Hosts = maps.Clone(t.Hosts)
 	c.out.Dead = slices.Clone(t.Dead)
 	c.others(t)
@@ -37,29 +37,29 @@ func sound(t Table) (Table, error) {
 	return c.out, errors.Join(c.errs...)
 }
 
-type cleaner struct {
+type sanitizer struct {
 	out  Table
 	nets map[string]Net
 	errs []error
 }
 
-func (c *cleaner) wrong(kind error, format string, args ...any) {
+func (c *sanitizer) reject(kind error, format string, args ...any) {
 	c.errs = append(c.errs, holdfast.Errorf(kind, format, args...))
 }
 
-func (c *cleaner) network(n Net) {
+func (c *sanitizer) network(n Net) {
 	if !n.Subnet.IsValid() || !n.Subnet.Addr().Is4() {
-		c.wrong(holdfast.ErrInvalid, "network %s: %s is no IPv4 subnet", n.Name, n.Subnet)
+		c.reject(holdfast.ErrInvalid, "network %s: %s is no IPv4 subnet", n.Name, n.Subnet)
 		return
 	}
 	n.Subnet = n.Subnet.Masked()
 	if n.Subnet.Overlaps(ipam.Nodes) {
-		c.wrong(holdfast.ErrInvalid, "network %s: %s overlaps %s, which is the nodes'", n.Name, n.Subnet, ipam.Nodes)
+		c.reject(holdfast.ErrInvalid, "network %s: %s overlaps %s, which is the nodes'", n.Name, n.Subnet, ipam.Nodes)
 		return
 	}
 	for _, other := range c.out.Networks {
 		if other.Name == n.Name || other.Subnet.Overlaps(n.Subnet) {
-			c.wrong(holdfast.ErrInvalid, "network %s of %s overlaps network %s of %s", n.Name, n.Subnet, other.Name, other.Subnet)
+			c.reject(holdfast.ErrInvalid, "network %s of %s overlaps network %s of %s", n.Name, n.Subnet, other.Name, other.Subnet)
 			return
 		}
 	}
@@ -67,8 +67,9 @@ func (c *cleaner) network(n Net) {
 	c.out.Networks = append(c.out.Networks, n)
 }
 
-// others keeps the nodes that can be told apart, and none when this one has no address of its own.
-func (c *cleaner) others(t Table) {
+// others keeps the nodes with valid, unique addresses. It keeps none if this node's address is
+// invalid.
+func (c *sanitizer) others(t Table) {
 	if len(t.Others) == 0 || !c.node(t.This) {
 		return
 	}
@@ -79,7 +80,7 @@ func (c *cleaner) others(t Table) {
 		switch {
 		case !c.node(o):
 		case seen[own]:
-			c.wrong(holdfast.ErrInvalid, "node %s: another node has its address %s", o.ID, own)
+			c.reject(holdfast.ErrInvalid, "node %s: another node has its address %s", o.ID, own)
 		default:
 			seen[own] = true
 			c.out.Others = append(c.out.Others, o)
@@ -87,23 +88,23 @@ func (c *cleaner) others(t Table) {
 	}
 }
 
-func (c *cleaner) node(o Node) (ok bool) {
+func (c *sanitizer) node(o Node) (ok bool) {
 	if !o.Address.Is4() {
-		c.wrong(holdfast.ErrUnsupported, "node %s: address %s: nodes are joined over IPv4 only", o.ID, o.Address)
+		c.reject(holdfast.ErrUnsupported, "node %s: address %s: nodes are joined over IPv4 only", o.ID, o.Address)
 		return false
 	}
 	if !ipam.Nodes.Contains(o.Link.Addr) {
-		c.wrong(holdfast.ErrInvalid, "node %s: its address %s is outside %s", o.ID, o.Link.Addr, ipam.Nodes)
+		c.reject(holdfast.ErrInvalid, "node %s: its address %s is outside %s", o.ID, o.Link.Addr, ipam.Nodes)
 		return false
 	}
 	return true
 }
 
-func (c *cleaner) peer(p Peer) {
+func (c *sanitizer) peer(p Peer) {
 	addrs := make(map[string]netip.Addr, len(p.Addrs))
 	for _, network := range slices.Sorted(maps.Keys(p.Addrs)) {
 		if err := c.checkAddr(network, p.Addrs[network]); err != nil {
-			c.wrong(holdfast.ErrInvalid, "replica %s: %w", p.Replica, err)
+			c.reject(holdfast.ErrInvalid, "replica %s: %w", p.Replica, err)
 			continue
 		}
 		addrs[network] = p.Addrs[network]
@@ -112,7 +113,7 @@ func (c *cleaner) peer(p Peer) {
 	c.out.Endpoints = append(c.out.Endpoints, p)
 }
 
-func (c *cleaner) service(s Service) {
+func (c *sanitizer) service(s Service) {
 	var networks []ServiceNet
 	for _, on := range s.Networks {
 		var err error
@@ -122,7 +123,7 @@ func (c *cleaner) service(s Service) {
 			err = fmt.Errorf("network %s is not in the table", on.Network)
 		}
 		if err != nil {
-			c.wrong(holdfast.ErrInvalid, "service %s/%s: %w", s.App, s.Name, err)
+			c.reject(holdfast.ErrInvalid, "service %s/%s: %w", s.App, s.Name, err)
 			continue
 		}
 		networks = append(networks, on)
@@ -131,7 +132,7 @@ func (c *cleaner) service(s Service) {
 	c.out.Services = append(c.out.Services, s)
 }
 
-func (c *cleaner) checkAddr(network string, addr netip.Addr) error {
+func (c *sanitizer) checkAddr(network string, addr netip.Addr) error {
 	n, ok := c.nets[network]
 	if !ok {
 		return fmt.Errorf("network %s is not in the table", network)
@@ -142,23 +143,23 @@ func (c *cleaner) checkAddr(network string, addr netip.Addr) error {
 	return nil
 }
 
-func (c *cleaner) hostPort(h HostPort) {
+func (c *sanitizer) hostPort(h HostPort) {
 	name := fmt.Sprintf("host port %d/%s", h.Port, h.Protocol)
 	if h.HostIP.IsValid() && h.HostIP.IsUnspecified() {
 		h.HostIP = netip.Addr{}
 	}
 	if h.Port == 0 || (h.Protocol != "tcp" && h.Protocol != "udp") {
-		c.wrong(holdfast.ErrInvalid, "%s: want a port and tcp or udp", name)
+		c.reject(holdfast.ErrInvalid, "%s: want a port and tcp or udp", name)
 		return
 	}
 	if h.HostIP.IsValid() && !h.HostIP.Is4() {
-		c.wrong(holdfast.ErrUnsupported, "%s on %s: only IPv4 is published", name, h.HostIP)
+		c.reject(holdfast.ErrUnsupported, "%s on %s: only IPv4 is published", name, h.HostIP)
 		return
 	}
 	var to []netip.AddrPort
 	for _, target := range h.To {
 		if !target.Addr().Is4() || target.Port() == 0 {
-			c.wrong(holdfast.ErrInvalid, "%s: %s is no IPv4 address and port", name, target)
+			c.reject(holdfast.ErrInvalid, "%s: %s is no IPv4 address and port", name, target)
 			continue
 		}
 		to = append(to, target)
@@ -173,8 +174,8 @@ func (c *cleaner) hostPort(h HostPort) {
 	c.out.HostPorts = append(c.out.HostPorts, h)
 }
 
-// Validate returns what Apply would leave out of t and why, or nil.
+// Validate returns an error that lists the entries Apply would skip, or nil.
 func (t Table) Validate() error {
-	_, err := sound(t)
+	_, err := sanitize(t)
 	return err
 }

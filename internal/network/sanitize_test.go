@@ -49,7 +49,7 @@ func TestSoundLeavesOutWhatIsWrong(t *testing.T) {
 			Services: append([]Service{}, good.Services...), HostPorts: append([]HostPort{}, good.HostPorts...),
 		}
 		c.spoil(&bad)
-		got, err := sound(bad)
+		got, err := sanitize(bad)
 		if !errors.Is(err, c.kind) || c.kind == nil && err != nil {
 			t.Errorf("%s: error %v", what, err)
 		}

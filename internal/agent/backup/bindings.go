@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// reportHomes records the identity of each volume that was created on this node, and which of them are missing.
-func (k *Keeper) reportHomes(ctx context.Context, _ *store.Snapshot) {
+// reportBindings records the identity of each volume that was created on this node, and which of
+// them are missing.
+func (k *Keeper) reportBindings(ctx context.Context, _ *store.Snapshot) {
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
 		for _, h := range snap.Homes.All("") {
 			if h.Node != k.Node {
@@ -23,7 +24,7 @@ func (k *Keeper) reportHomes(ctx context.Context, _ *store.Snapshot) {
 	})
 }
 
-// observe returns h with its identity and Missing as the disk has them.
+// observe returns h with its identity and Missing updated from the disk.
 func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
 	info, err := k.Volumes.Inspect(h.Volume)
 	switch {
@@ -32,7 +33,7 @@ func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
 		h.Missing = h.ID != "" || volume.DeviceMissing(h) || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
 	case len(info.DriverOpts) == 0:
 		h.ID, h.Missing, h.Device, h.DeviceID = info.ID, false, "", ""
-	default: // its data is elsewhere, and its own directory can be created again
+	default: // its data is elsewhere, and its own directory can be recreated
 		if path, id := info.Device(); id != "" {
 			h.Device, h.DeviceID = path, id
 		}

@@ -9,10 +9,11 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// keep brings back what others took from the node's network, until the Network is closed: firewalls that start, reload
-// or stop clear the rules of everybody, and a link ends with its process.
-func (n *Network) keep() {
-	ticker := time.NewTicker(n.cfg.keepEvery)
+// resync repairs outside changes to the node's network until the Network is closed. Firewalls flush
+// all rules when they start, reload or stop, and a userspace tunnel's link disappears with its
+// process.
+func (n *Network) resync() {
+	ticker := time.NewTicker(n.cfg.resyncEvery)
 	defer ticker.Stop()
 	for {
 		select {
@@ -26,7 +27,7 @@ func (n *Network) keep() {
 	}
 }
 
-// restore applies the last table again if a part of what it made may be gone.
+// restore reapplies the last table if part of it may have been removed.
 func (n *Network) restore() error {
 	n.applyMu.Lock()
 	defer n.applyMu.Unlock()
@@ -38,7 +39,7 @@ func (n *Network) restore() error {
 		return err
 	}
 	if changed {
-		if err := n.passFirewalls(); err != nil { // first: what it writes counts as a change as well
+		if err := n.passFirewalls(); err != nil { // first, because its writes also count as a change
 			return err
 		}
 	}

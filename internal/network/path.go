@@ -9,21 +9,22 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Path is how packets of replicas go from node to node.
+// Path is the transport for replica traffic between two nodes.
 type Path string
 
-// Paths, the plainest first.
+// Paths, simplest first.
 const (
-	Routes    Path = "routes"    // as they are, over a segment that both nodes are on
-	VXLAN     Path = "vxlan"     // in UDP, through routers
-	WireGuard Path = "wireguard" // in UDP, encrypted
+	Routes    Path = "routes"    // unencapsulated, on a shared segment
+	VXLAN     Path = "vxlan"     // encapsulated in UDP, across routers
+	WireGuard Path = "wireguard" // encapsulated in UDP and encrypted
 )
 
-// Modes are what a node may be told: one path for all, or "auto" for the plainest that works with each other node.
+// Modes lists a node's valid settings: one path for all peers, or "auto" for the simplest that
+// works with each.
 var Modes = []string{"auto", string(Routes), string(VXLAN), string(WireGuard)}
 
-// Between returns the path between nodes of links a and b. It is the same from both ends. The more careful wish of the
-// two holds: WireGuard before VXLAN before Routes.
+// PathBetween returns the path between nodes with links a and b. It is symmetric. If their modes
+// differ, WireGuard takes precedence over VXLAN, and VXLAN over Routes.
 func Between(a, b holdfast.Link) Path {
 	wish := func(p Path) bool { return a.Mode == string(p) || b.Mode == string(p) }
 	switch {
@@ -37,10 +38,10 @@ func Between(a, b holdfast.Link) Path {
 	return VXLAN
 }
 
-// Bytes that a path takes of each packet.
+// Per-packet overhead in bytes.
 const (
 	vxlanOverhead     = 50
-	wireguardOverhead = 80 // as over IPv6
+	wireguardOverhead = 80 // the IPv6 worst case
 )
 
 func (p Path) overhead() int {
@@ -53,7 +54,8 @@ func pathMTU(a, b holdfast.Link, p Path) int {
 	return min(cmp.Or(a.MTU, usual), cmp.Or(b.MTU, usual)) - p.overhead()
 }
 
-// nodeMAC returns the address of a node's end of the VXLAN, which follows from its ID: nobody asks for it.
+// nodeMAC returns the MAC address of a node's VXLAN endpoint. It is derived from the node ID, so no
+// ARP is needed.
 func nodeMAC(id string) net.HardwareAddr {
 	sum := sha256.Sum256([]byte("vxlan " + id))
 	mac := net.HardwareAddr(sum[:6])
@@ -61,8 +63,8 @@ func nodeMAC(id string) net.HardwareAddr {
 	return mac
 }
 
-// LinkOf returns what this machine knows of the link that address is on: its segment, MAC and MTU. The zero Link when no
-// interface has the address.
+// LinkOf returns the segment, MAC and MTU of the local interface that has address, or the zero Link
+// if there is none.
 func LinkOf(address netip.Addr) holdfast.Link {
 	interfaces, err := net.Interfaces()
 	if err != nil {
