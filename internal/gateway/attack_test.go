@@ -14,14 +14,15 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// TestSmuggledRequestsDoNotReachTheReplica sends messages whose end two servers may see in different places. Whatever the
-// gateway makes of one, the replica must not see a request for /smuggled.
+// TestSmuggledRequestsDoNotReachTheReplica sends messages with ambiguous framing. However the
+// gateway parses one, the replica must not see a request for /smuggled.
 func TestSmuggledRequestsDoNotReachTheReplica(t *testing.T) {
 	const inner = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	sized := fmt.Sprintf("Content-Length: %d\r\n", len(inner)+5)
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
-		// What the gateway itself takes for a second request has no route: only one that it did not see gets through.
+		// A second request that the gateway parses has no route, so only a smuggled one can get
+		// through.
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{PathPrefix: "/outer", Port: port}}})
 		seen := make(chan string, 1000)
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -58,7 +59,7 @@ func TestSmuggledRequestsDoNotReachTheReplica(t *testing.T) {
 		} {
 			c, br := r.raw("POST /outer HTTP/1.1\r\nHost: x\r\n" + head + "\r\n0\r\n\r\n" + inner)
 			first, _ := br.ReadString('\n')
-			_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // for a second answer to come
+			_ = c.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // wait for a second response
 			_, _ = io.Copy(io.Discard, br)
 			for smuggled(seen) {
 				t.Errorf("%s: the replica saw the inner request; the outer was answered %q", name, first)
@@ -184,13 +185,13 @@ func TestSlowReplicaIs504(t *testing.T) {
 	})
 }
 
-// TestOddReplicas has replicas answer in ways that servers do, and in ways that they should not.
+// TestOddReplicas checks unusual and invalid responses from replicas.
 func TestOddReplicas(t *testing.T) {
 	big := strings.Repeat("x", 300_000)
 	for _, c := range []struct {
 		name, answer string
 		status       int
-		body         string // "cut": the response is cut off, or what was there of it is kept back
+		body         string // "cut": the response is truncated or withheld
 	}{
 		{"until close", "HTTP/1.1 200 OK\r\n\r\n" + big, 200, big},
 		{"HTTP/1.0", "HTTP/1.0 200 OK\r\nContent-Type: a/b\r\n\r\nhello", 200, "hello"},
@@ -252,7 +253,8 @@ func TestOddReplicas(t *testing.T) {
 	}
 }
 
-// A service's own protocol passes as WebSocket does; what could carry requests past the gateway's rules does not.
+// A custom upgrade protocol is relayed like WebSocket. Protocols that could carry requests past the
+// gateway's rules are not.
 func TestUpgradeToOwnProtocol(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)

@@ -41,8 +41,8 @@ func tokenFor(t testing.TB, user string, lives time.Duration) string {
 	return text
 }
 
-// saw tells what a replica saw of the client.
-var saw = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+// echoIdentity responds with the client identity that the replica saw.
+var echoIdentity = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 	fmt.Fprintf(w, "user=%s name=%s underscore=%s key=%s", strings.Join(req.Header["X-User"], "|"), req.Header.Get("X-Forwarded-User"),
 		strings.Join(req.Header["X_user"], "|"), req.Header.Get("X-Api-Key"))
 })
@@ -58,7 +58,7 @@ func TestTokensAndKeys(t *testing.T) {
 			},
 			APIKeys: &holdfast.APIKeyAuth{Keys: keys, Header: "X-Api-Key"},
 		}}}})
-		r.serve(1, port, saw)
+		r.serve(1, port, echoIdentity)
 		token := tokenFor(t, "ann", time.Hour)
 		for _, c := range []struct {
 			name, line, header string
@@ -97,7 +97,7 @@ func TestTokensAndKeys(t *testing.T) {
 	})
 }
 
-func TestTokensWhileTheirIssuerIsAway(t *testing.T) {
+func TestTokensWhileIssuerIsDown(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		down := httptest.NewServer(http.NotFoundHandler())
 		down.Close()
@@ -112,7 +112,7 @@ func TestTokensWhileTheirIssuerIsAway(t *testing.T) {
 	})
 }
 
-func TestAnotherServerDecides(t *testing.T) {
+func TestForwardAuth(t *testing.T) {
 	decide := func(w http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
 		if len(body) > 0 || req.Header.Get("Content-Length") != "" || req.Header.Get("X-Forwarded-Method") != "POST" ||
@@ -156,7 +156,7 @@ func TestAnotherServerDecides(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		outside := httptest.NewServer(http.HandlerFunc(decide))
 		t.Cleanup(outside.Close)
-		r := filtered(t, engine, asks(holdfast.ForwardAuth{URL: outside.URL + "/auth"}), saw)
+		r := filtered(t, engine, asks(holdfast.ForwardAuth{URL: outside.URL + "/auth"}), echoIdentity)
 		check(t, r)
 		outside.Close()
 		if resp, body := r.ask("GET /"); resp.StatusCode != 503 || resp.Header.Get("Retry-After") == "" {
@@ -170,13 +170,14 @@ func TestAnotherServerDecides(t *testing.T) {
 		route := asks(holdfast.ForwardAuth{Service: "door", Port: port, Path: "/auth"})
 		route.Port = port
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{route}})
-		r.serve(1, port, saw)
+		r.serve(1, port, echoIdentity)
 		check(t, r)
 	})
 }
 
-// Requests that wait beside the loops are bounded as those that wait for a replica are: clients take turns.
-func TestThoseWhoWaitForADecisionAreBounded(t *testing.T) {
+// Requests that wait for an auth decision have the same limits and fair queueing as those that wait
+// for a replica.
+func TestPendingAuthIsLimited(t *testing.T) {
 	asked, decide := make(chan struct{}, 10), make(chan struct{})
 	door := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		asked <- struct{}{}
@@ -225,8 +226,9 @@ func TestThoseWhoWaitForADecisionAreBounded(t *testing.T) {
 	expect("decided", http.StatusOK)
 }
 
-// Keys that another service of the app publishes are asked of its replicas, whatever the names that the machine knows.
-func TestKeysOfAService(t *testing.T) {
+// Keys published by another service of the app are fetched from its replicas, without using the
+// machine's DNS.
+func TestKeysFetchedFromService(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -243,7 +245,7 @@ func TestKeysOfAService(t *testing.T) {
 			Issuer: "shop", Algorithms: []string{"ES256"}, URL: "http://idp/keys", Service: "idp", Port: port, Header: "Authorization",
 			Claims: []holdfast.ClaimHeader{{Claim: "sub", Header: "X-User"}},
 		}}}}})
-		r.serve(1, port, saw)
+		r.serve(1, port, echoIdentity)
 		s, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: jose.JSONWebKey{Key: key, KeyID: "1"}}, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -258,7 +260,7 @@ func TestKeysOfAService(t *testing.T) {
 	})
 }
 
-// putService adds a service of the app with one replica that is ready.
+// putService adds a service with one ready replica to the app.
 func (r *rig) putService(name string, port uint16, h http.Handler) {
 	r.t.Helper()
 	ip := nextIP()
@@ -275,15 +277,15 @@ func (r *rig) putService(name string, port uint16, h http.Handler) {
 	})
 }
 
-// TestKeysOfAnotherKind: bcrypt is too slow to be asked at each request.
-func TestKeysOfAnotherKind(t *testing.T) {
+// bcrypt hashes are rejected for API keys: bcrypt is too slow to run on every request.
+func TestBcryptAPIKeysAreRejected(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		keys := r.putFile("keys", "robot:"+bcryptOf(t, "x"))
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Auth: &holdfast.Auth{
 			APIKeys: &holdfast.APIKeyAuth{Keys: keys, Header: "X-Api-Key"},
 		}}}})
-		r.serve(1, port, saw)
+		r.serve(1, port, echoIdentity)
 		if resp, _ := r.ask("GET /", "X-Api-Key: x"); resp.StatusCode != 503 {
 			t.Errorf("got %d", resp.StatusCode)
 		}

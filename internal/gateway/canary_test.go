@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// canary makes release 2 the wanted one, with a part of the clients.
+// canary starts a canary rollout of release 2.
 func (r *rig) canary(port uint16, c *holdfast.Canary) {
 	r.deploy(2, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Host: "a.test"}}})
 	r.update(func(s *store.Snapshot, tx *store.Tx) {
@@ -46,7 +46,7 @@ func TestCanaryServesAPartOfTheClients(t *testing.T) {
 				}
 			}
 		}
-		canary.stop() // it refuses: the stable release answers
+		canary.stop() // it refuses connections, so the stable release responds
 		if resp, body := r.ask("GET /", "X-Canary: 1"); resp.StatusCode != 200 || body != "stable" {
 			t.Errorf("without the canary: %d %q", resp.StatusCode, body)
 		}
@@ -58,7 +58,7 @@ func TestCanaryServesAPartOfTheClients(t *testing.T) {
 	})
 }
 
-// TestOneClientSeesOneRelease: by its address, as long as the canary runs.
+// A client's address pins it to one release while the canary runs.
 func TestOneClientSeesOneRelease(t *testing.T) {
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Host: "a.test"}}})

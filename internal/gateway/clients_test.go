@@ -17,7 +17,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// refused reports whether a connection from a loopback address to addr, once it has said first, is closed without a word.
+// refused reports whether a connection from the loopback address from to addr is closed without a
+// response after sending first.
 func refused(t *testing.T, from, addr, first string) bool {
 	t.Helper()
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: 20 * time.Second}
@@ -32,7 +33,7 @@ func refused(t *testing.T, from, addr, first string) bool {
 	return n == 0 && err != nil && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-func TestAClientHasSoManyConnections(t *testing.T) {
+func TestClientConnectionLimit(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Hold.ClientConns, c.Proxies = 2, proxies })
 		port, published := freePort(t), freePort(t)
@@ -44,25 +45,25 @@ func TestAClientHasSoManyConnections(t *testing.T) {
 		to := func(from string) net.Conn { return dialFrom(t, from, r.addr) }
 
 		one, two := to("127.8.0.1"), to("127.8.0.1")
-		asIntroduced(t, one, plainRequest)
-		asIntroduced(t, two, rareRequest) // package std has it now
+		sendRequest(t, one, plainRequest)
+		sendRequest(t, two, rareRequest) // now delegated to package nethttp
 		for what, addr := range map[string]string{"http": r.addr, "https": r.secure, "tcp": fmt.Sprint("127.0.0.1:", published)} {
 			if !refused(t, "127.8.0.1", addr, "") {
 				t.Errorf("a third, of %s, was let in", what)
 			}
 		}
-		asIntroduced(t, to("127.8.0.2"), plainRequest) // another client
-		asIntroduced(t, one, plainRequest)             // goes on
+		sendRequest(t, to("127.8.0.2"), plainRequest) // another client
+		sendRequest(t, one, plainRequest)             // still works
 		two.Close()
 		r.eventually("one may come when one has left", func() bool {
 			return !refused(t, "127.8.0.1", r.addr, plainRequest)
 		})
 
-		// Those whom a proxy names are clients, the proxy is none.
+		// Clients behind a proxy are counted; the proxy itself is not.
 		var kept []net.Conn
 		for range 2 {
 			c := to("127.7.0.1")
-			asIntroduced(t, c, header("v2")+plainRequest)
+			sendRequest(t, c, header("v2")+plainRequest)
 			kept = append(kept, c)
 		}
 		if !refused(t, "127.7.0.1", r.addr, header("v2")) {
@@ -70,7 +71,7 @@ func TestAClientHasSoManyConnections(t *testing.T) {
 		}
 		for range 3 {
 			c := to("127.7.0.1")
-			asIntroduced(t, c, "PROXY UNKNOWN\r\n"+plainRequest)
+			sendRequest(t, c, "PROXY UNKNOWN\r\n"+plainRequest)
 			kept = append(kept, c)
 		}
 		for _, c := range kept {
@@ -82,8 +83,8 @@ func TestAClientHasSoManyConnections(t *testing.T) {
 	})
 }
 
-// Connections that end in any way leave no count behind.
-func TestConnectionsOfClientsAreCountedOff(t *testing.T) {
+// A connection is no longer counted after it ends, however it ends.
+func TestClosedConnectionsAreUncounted(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Hold.ClientConns = 1 })
 		port := freePort(t)
@@ -105,7 +106,7 @@ func TestConnectionsOfClientsAreCountedOff(t *testing.T) {
 			for _, addr := range []string{r.addr, r.secure} {
 				c := dialFrom(t, from, addr)
 				io.WriteString(c, text)
-				c.Read(make([]byte, 1)) // be it an answer or the end
+				c.Read(make([]byte, 1)) // a response or EOF
 				c.Close()
 				gone(text + " to " + addr)
 			}
@@ -113,7 +114,7 @@ func TestConnectionsOfClientsAreCountedOff(t *testing.T) {
 		for _, version := range []string{"1.1", "1.0"} {
 			c := dialFrom(t, from, r.secure)
 			secured := tls.Client(c, &tls.Config{RootCAs: r.roots, ServerName: "shop.test"})
-			asIntroduced(t, secured, "GET / HTTP/"+version+"\r\nHost: shop.test\r\n\r\n")
+			sendRequest(t, secured, "GET / HTTP/"+version+"\r\nHost: shop.test\r\n\r\n")
 			c.Close()
 			gone("TLS with HTTP/" + version)
 		}

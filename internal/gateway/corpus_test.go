@@ -29,11 +29,11 @@ import (
 
 var rewriteAttacks = flag.Bool("rewrite-attacks", false, "write what each proxy does into testdata/attacks")
 
-// attack is one case of the corpus: what is sent, and what each proxy makes of it.
+// attack is one corpus case: the input and each proxy's expected result.
 type attack struct {
 	name, source, note string
 	send               string      // over HTTP/1.1
-	answer             string      // of the replica, to a plain request
+	answer             string      // the replica's response to a plain request
 	fields             [][2]string // over HTTP/2, with the body "abc"
 	want               map[string]string
 }
@@ -126,7 +126,7 @@ func writeAttacks(t *testing.T, path string, all []*attack) {
 	}
 }
 
-// recorder is a replica that notes what it gets, and answers as the case says.
+// recorder is a replica that records its requests and responds as the case specifies.
 type recorder struct {
 	mu     sync.Mutex
 	got    []string
@@ -155,7 +155,7 @@ func (r *recorder) serve(c net.Conn) {
 		}
 		body, err := io.ReadAll(req.Body)
 		r.mu.Lock()
-		if req.URL.Path != "/end" && err == nil { // what is cut off is no request
+		if req.URL.Path != "/end" && err == nil { // a truncated request does not count
 			r.got = append(r.got, describe(req, body))
 		}
 		answer := r.answer
@@ -167,12 +167,12 @@ func (r *recorder) serve(c net.Conn) {
 			}
 			continue
 		}
-		_, _ = io.WriteString(c, answer) // and then the end
+		_, _ = io.WriteString(c, answer) // then close
 		return
 	}
 }
 
-// describe says what a replica got, but for what each proxy adds of its own.
+// describe formats a replica's request, omitting the headers that each proxy adds.
 func describe(req *http.Request, body []byte) string {
 	s := fmt.Sprintf("%s %s host=%q", req.Method, strings.Trim(strconv.QuoteToASCII(req.RequestURI), `"`), req.Host)
 	names := make([]string, 0, len(req.Header))
@@ -274,7 +274,7 @@ func startAttacked(t *testing.T, name string) *proxyUnderAttack {
 	return p
 }
 
-// run sends a to p and returns what came of it: what the client was answered, then what the replica got.
+// run sends a to p and returns the client's responses followed by the replica's requests.
 func (p *proxyUnderAttack) run(t *testing.T, a *attack) string {
 	t.Helper()
 	p.replica.reset(a.answer)
@@ -285,7 +285,7 @@ func (p *proxyUnderAttack) run(t *testing.T, a *attack) string {
 		answered = p.ask1(t, a)
 	}
 	for _, got := range p.replica.seen() {
-		// A request that is reset may have been passed on by then: what counts is that there is no other.
+		// A reset request may already have been forwarded. What matters is that no other was.
 		if a.answer == "" && !(answered == "reset" && strings.Contains(got, " /outer ")) {
 			answered += " -> " + got
 		}
@@ -306,7 +306,8 @@ func (p *proxyUnderAttack) ask1(t *testing.T, a *attack) string {
 		send = "GET /outer HTTP/1.1\r\nHost: x\r\n\r\n"
 	}
 	go func() {
-		// The last request ends the connection, so that all answers are seen. A proxy may have closed before it is sent.
+		// The last request closes the connection, so that all responses are read. A proxy may close
+		// before it is sent.
 		_, _ = io.WriteString(c, send+"GET /end HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	}()
 	br := bufio.NewReader(c)
@@ -377,9 +378,9 @@ func (p *proxyUnderAttack) ask2(t *testing.T, a *attack) string {
 	}
 }
 
-// TestAttacks sends the corpus of testdata/attacks through the gateway, nginx and HAProxy, and compares what comes of each
-// case with what is written there. Whatever the others do, the gateway's replica must get no request that the client was
-// not answered for.
+// TestAttacks sends the corpus in testdata/attacks through the gateway, nginx and HAProxy, and
+// compares each result with the recorded one. The gateway's replica must not get a request for
+// which the client got no response.
 func TestAttacks(t *testing.T) {
 	files, err := filepath.Glob("testdata/attacks/*.txt")
 	if err != nil || len(files) == 0 {

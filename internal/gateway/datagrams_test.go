@@ -22,7 +22,7 @@ var (
 	byFlow  = holdfast.SessionName{Flow: true}
 )
 
-// datagramRig is a gateway whose service names sessions by its datagrams.
+// datagramRig is a gateway whose service has sessions identified by datagrams.
 func datagramRig(t *testing.T, mode holdfast.SessionMode, by holdfast.SessionName, change func(*Config)) (r *rig, book *ownership.Book, published, target uint16) {
 	t.Helper()
 	published, target = freePort(t), freePort(t)
@@ -33,14 +33,14 @@ func datagramRig(t *testing.T, mode holdfast.SessionMode, by holdfast.SessionNam
 	return r, book, published, target
 }
 
-// serveNamed answers each datagram with the replica's name and what was asked.
+// serveNamed replies to each datagram with the replica's name and the datagram.
 func (r *rig) serveNamed(port uint16, name string) *replica {
 	r.t.Helper()
 	return r.serveDatagrams(port, func(data []byte, _ netip.AddrPort) []byte { return append([]byte(name+" "), data...) })
 }
 
-// speak returns a client of UDP.
-func speak(t *testing.T, port uint16) *net.UDPConn {
+// dialDatagrams returns a UDP client.
+func dialDatagrams(t *testing.T, port uint16) *net.UDPConn {
 	t.Helper()
 	c, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(port)})
 	if err != nil {
@@ -51,8 +51,8 @@ func speak(t *testing.T, port uint16) *net.UDPConn {
 	return c
 }
 
-// hear returns the next answer: who gave it, and to what.
-func hear(t *testing.T, c net.Conn) (who, what string) {
+// readReply returns the next reply's replica and payload.
+func readReply(t *testing.T, c net.Conn) (who, what string) {
 	t.Helper()
 	buf := make([]byte, 64<<10)
 	n, err := c.Read(buf)
@@ -63,21 +63,21 @@ func hear(t *testing.T, c net.Conn) (who, what string) {
 	return who, what
 }
 
-// say returns who answers a datagram.
-func say(t *testing.T, c net.Conn, datagram string) string {
+// sendAndRead sends a datagram and returns the replica that replies.
+func sendAndRead(t *testing.T, c net.Conn, datagram string) string {
 	t.Helper()
 	if _, err := c.Write([]byte(datagram)); err != nil {
 		t.Fatal(err)
 	}
-	who, what := hear(t, c)
+	who, what := readReply(t, c)
 	if what != datagram {
 		t.Fatalf("heard %q of %q", what, datagram)
 	}
 	return who
 }
 
-// A session's datagrams go to one replica, whichever client sends them, and to another when that one is to end, is not well or is
-// not there.
+// A session's datagrams go to one replica, whichever client sends them. They move when that replica
+// is draining, unhealthy or gone.
 func TestDatagramsOfASession(t *testing.T) {
 	for _, mode := range []holdfast.SessionMode{holdfast.OwnedSessions, holdfast.StickySessions} {
 		for name, by := range map[string]holdfast.SessionName{"token": byToken, "flow": byFlow} {
@@ -91,15 +91,15 @@ func TestDatagramsOfASession(t *testing.T) {
 				r.waitPort()
 				var clients []*net.UDPConn
 				for range map[bool]int{true: 8, false: 1}[by == byToken] {
-					clients = append(clients, speak(t, published))
+					clients = append(clients, dialDatagrams(t, published))
 				}
-				// together asks from each client, and returns who answered them all.
+				// together sends from each client and returns the one replica that replied to all.
 				together := func() string {
 					t.Helper()
-					first := say(t, clients[0], "xroom hello")
+					first := sendAndRead(t, clients[0], "xroom hello")
 					for range 3 {
 						for _, c := range clients {
-							if who := say(t, c, "xroom hello"); who != first {
+							if who := sendAndRead(t, c, "xroom hello"); who != first {
 								t.Fatalf("%s and %s answer one session", first, who)
 							}
 						}
@@ -128,18 +128,19 @@ func TestDatagramsOfASession(t *testing.T) {
 	}
 }
 
-// What one socket sends for several sessions goes to the owner of each, also where the kernel puts it together.
+// Datagrams of several sessions from one socket go to their respective owners, even if the kernel
+// coalesces them.
 func TestDatagramsOfSeveralSessions(t *testing.T) {
 	r, _, published, target := datagramRig(t, holdfast.OwnedSessions, byToken, func(c *Config) { c.Loops = 1 })
 	for i := range 3 {
 		r.serveNamed(target, fmt.Sprint("r", i))
 	}
 	r.waitPort()
-	c := speak(t, published)
+	c := dialDatagrams(t, published)
 	owner := map[string]string{}
 	for i := range 6 {
 		room := fmt.Sprintf("x%04d", i)
-		owner[room] = say(t, c, room+"-")
+		owner[room] = sendAndRead(t, c, room+"-")
 	}
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -154,12 +155,12 @@ func TestDatagramsOfSeveralSessions(t *testing.T) {
 			all.WriteString(room + "+")
 		}
 	}
-	all.WriteString("ab") // names none: any replica answers
+	all.WriteString("ab") // no session: any replica replies
 	if _, err := c.Write(all.Bytes()); err != nil {
 		t.Fatal(err)
 	}
 	for range 4*len(owner) + 1 {
-		who, what := hear(t, c)
+		who, what := readReply(t, c)
 		if what == "ab" {
 			continue
 		}
@@ -181,11 +182,11 @@ func countOf(owners map[string]string) int {
 	return len(seen)
 }
 
-// What comes while a session's owner is looked for is kept, as far as there is room, and sent in order.
+// Datagrams that arrive during the owner lookup are buffered, up to a limit, and sent in order.
 func TestDatagramsWaitForTheOwner(t *testing.T) {
 	r, _, published, target := datagramRig(t, holdfast.OwnedSessions, byToken, nil)
 	r.waitPort()
-	c := speak(t, published)
+	c := dialDatagrams(t, published)
 	for i := range 5 {
 		if _, err := fmt.Fprintf(c, "xroom%d", i); err != nil {
 			t.Fatal(err)
@@ -194,18 +195,18 @@ func TestDatagramsWaitForTheOwner(t *testing.T) {
 	r.eventually("held", func() bool { return r.gw.set.View().Backends[0].Waiting() > 0 })
 	r.serveNamed(target, "r0")
 	for i := range 5 {
-		if _, what := hear(t, c); what != fmt.Sprint("xroom", i) {
+		if _, what := readReply(t, c); what != fmt.Sprint("xroom", i) {
 			t.Errorf("%q is the %dth", what, i)
 		}
 	}
 }
 
-// A former owner's datagrams reach nobody once another owns the session.
-func TestDatagramsOfAFormerOwner(t *testing.T) {
+// A previous owner's datagrams are dropped once the session has a new owner.
+func TestPreviousOwnerDatagramsAreDropped(t *testing.T) {
 	r, book, published, target := datagramRig(t, holdfast.OwnedSessions, byToken, nil)
 	replicas := map[string]*replica{}
 	var mu sync.Mutex
-	at := map[string]netip.AddrPort{} // where each replica knows the client
+	at := map[string]netip.AddrPort{} // the client address that each replica sees
 	conns := map[string]*net.UDPConn{}
 	for i := range 2 {
 		name, ip := fmt.Sprint("r", i), nextIP()
@@ -231,8 +232,8 @@ func TestDatagramsOfAFormerOwner(t *testing.T) {
 		replicas[name] = r.add(1, ip, func() { conn.Close() })
 	}
 	r.waitPort()
-	c := speak(t, published)
-	first := say(t, c, "xroom1")
+	c := dialDatagrams(t, published)
+	first := sendAndRead(t, c, "xroom1")
 	second := map[string]string{"r0": "r1", "r1": "r0"}[first]
 	was, err := book.Look(t.Context(), "726f6f6d")
 	if err != nil {
@@ -249,13 +250,13 @@ func TestDatagramsOfAFormerOwner(t *testing.T) {
 	if _, err := conns[first].WriteToUDPAddrPort([]byte("stale word"), former); err != nil {
 		t.Fatal(err)
 	}
-	if who := say(t, c, "xroom2"); who != second {
+	if who := sendAndRead(t, c, "xroom2"); who != second {
 		t.Errorf("%s answers for %s", who, second)
 	}
 }
 
-// A service that asks for it is told whose each datagram is.
-func TestDatagramsAreIntroduced(t *testing.T) {
+// A service that enables the PROXY protocol gets a header with each datagram.
+func TestDatagramProxyHeader(t *testing.T) {
 	published, target := freePort(t), freePort(t)
 	spec := portSpec("udp", published, target)
 	spec.ProxyProtocol = "v2"
@@ -272,19 +273,19 @@ func TestDatagramsAreIntroduced(t *testing.T) {
 		return fmt.Appendf(nil, "%s>%s %s", at(0, 8), at(4, 10), h[12:])
 	})
 	r.waitPort()
-	c := speak(t, published)
+	c := dialDatagrams(t, published)
 	want := fmt.Sprintf("%s>127.0.0.1:%d", c.LocalAddr(), published)
 	for _, text := range []string{"xroom1", "", "xroom2"} {
 		if _, err := c.Write([]byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		if from, what := hear(t, c); from != want || what != text {
+		if from, what := readReply(t, c); from != want || what != text {
 			t.Errorf("heard %q from %q, want %q from %q", what, from, text, want)
 		}
 	}
 }
 
-// The next gateway has the flows, and learns whose their sessions are.
+// The successor inherits the flows and looks up their sessions' owners.
 func TestUpgradeKeepsDatagramSessions(t *testing.T) {
 	var storeAt string
 	same := func(c *Config) { c.Loops, c.SessionStore = 1, storeAt }
@@ -295,12 +296,12 @@ func TestUpgradeKeepsDatagramSessions(t *testing.T) {
 		replicas[name] = r.serveNamed(target, name)
 	}
 	r.waitPort()
-	c := speak(t, published)
-	first := say(t, c, "xroom1")
+	c := dialDatagrams(t, published)
+	first := sendAndRead(t, c, "xroom1")
 	second := map[string]string{"r0": "r1", "r1": "r0"}[first]
 	_, wait := r.replace(same)
 	wait()
-	if who := say(t, c, "xroom2"); who != first {
+	if who := sendAndRead(t, c, "xroom2"); who != first {
 		t.Errorf("answered by %s, then by %s", first, who)
 	}
 	r.eventually("the session's use is known", func() bool { n, _ := r.gw.InFlight(replicas[first].id); return n == 1 })
@@ -312,7 +313,7 @@ func TestUpgradeKeepsDatagramSessions(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.eventually("the former owner is cut off", func() bool { n, _ := r.gw.InFlight(replicas[first].id); return n == 0 })
-	if who := say(t, c, "xroom3"); who != second {
+	if who := sendAndRead(t, c, "xroom3"); who != second {
 		t.Errorf("%s answers for %s", who, second)
 	}
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// The routes' own addresses are there while a route needs them, and left to whoever else has them: a program, or a service that
-// publishes the port. Neither keeps other ports closed.
-func TestRoutesAddresses(t *testing.T) {
+// Entrypoints are open while a route needs them. They yield to another program or to a service that
+// publishes the port. Neither case keeps other ports closed.
+func TestEntrypoints(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.TLS.HTTP3 = true })
 		port, published := freePort(t), freePort(t)
@@ -69,7 +69,7 @@ func TestRoutesAddresses(t *testing.T) {
 			t.Errorf("over HTTPS: %q", body)
 		}
 
-		// Another app publishes HTTP's port: the routes keep it.
+		// Another app publishes the HTTP port: the routes keep it.
 		other := holdfast.Spec{Name: "proxy", Ports: portSpec("tcp", netip.MustParseAddrPort(r.addr).Port(), port).Ports}
 		r.update(func(_ *store.Snapshot, tx *store.Tx) {
 			tx.Put(&holdfast.Release{App: "blog", Service: "proxy", Number: 1, Spec: other})
@@ -84,7 +84,8 @@ func TestRoutesAddresses(t *testing.T) {
 			t.Errorf("the routes lost a listener: %+v", r.gw.Ports())
 		}
 
-		// A service of the routes' own app publishes it: it has it, and the routes' services are told.
+		// A service of the same app publishes it: that service gets it, and the routes' services
+		// report an error.
 		r.update(func(_ *store.Snapshot, tx *store.Tx) {
 			tx.Delete(&holdfast.Service{App: "blog", Name: "proxy"})
 			tx.Put(&holdfast.Release{App: "shop", Service: "proxy", Number: 1, Spec: other})
@@ -99,7 +100,7 @@ func TestRoutesAddresses(t *testing.T) {
 			return open && lastErr
 		})
 
-		// Without routes nothing is held.
+		// Without routes, no entrypoint is open.
 		r.deploy(2, holdfast.Spec{})
 		r.update(func(s *store.Snapshot, tx *store.Tx) {
 			tx.Delete(&holdfast.Service{App: "shop", Name: "proxy"})
@@ -119,8 +120,9 @@ func TestRoutesAddresses(t *testing.T) {
 	})
 }
 
-// A port that is published at no address in particular answers over IPv4 and IPv6; at one, there alone.
-func TestPublishedPortsOfBothFamilies(t *testing.T) {
+// A port published without an address listens on IPv4 and IPv6. With an address, it listens only
+// there.
+func TestPublishedPortsAreDualStack(t *testing.T) {
 	r, published, target := newRig(t, nil), freePort(t), freePort(t)
 	spec := portSpec("tcp", published, target)
 	spec.Ports = append(spec.Ports, portSpec("udp", published, target).Ports...)
@@ -150,7 +152,7 @@ func TestPublishedPortsOfBothFamilies(t *testing.T) {
 				t.Errorf("%s to %s: %v", network, at, err)
 				continue
 			}
-			if got := ask(t, c); got != "hello" { // of UDP none would come from another address
+			if got := ask(t, c); got != "hello" { // a UDP reply from another address would be dropped
 				t.Errorf("%s to %s: %q", network, at, got)
 			}
 			c.Close()

@@ -67,7 +67,7 @@ func TestKilledReplicasGetsAreRetried(t *testing.T) {
 		}
 		r.eventually("all in flight to the victim", func() bool { return reached.Load() == int32(cap(results)) })
 		r.serve(1, port, text("other"))
-		victim.stop() // as kill -9: connections break, new ones are refused, and nobody knows yet
+		victim.stop() // like kill -9: connections break, new ones are refused, and the store does not know yet
 		for range cap(results) {
 			if got := <-results; got != "other" {
 				t.Errorf("got %q", got)
@@ -179,8 +179,8 @@ func TestHoldingIsBounded(t *testing.T) {
 	})
 }
 
-// A service says how long its clients wait, whatever the gateway is told.
-func TestServiceSaysHowLongToHold(t *testing.T) {
+// A service's hold timeout overrides the gateway's.
+func TestServiceHoldTimeout(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newRig(t, func(c *Config) {
 			engine(c)
@@ -214,11 +214,11 @@ func TestServiceScaledToZeroIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-func TestRefusingReplicaIsPassedOver(t *testing.T) {
+func TestRefusingReplicaIsSkipped(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, httpSpec(port))
-		r.add(1, nextIP(), nil) // nobody listens there
+		r.add(1, nextIP(), nil) // nothing listens there
 		r.serve(1, port, http.HandlerFunc(echoNonce))
 		for i := range 20 {
 			if err := r.one(r.client(), fmt.Sprint(i), i%2 == 0); err != nil {
@@ -330,9 +330,9 @@ func TestClientThatGoesAwayFreesTheReplica(t *testing.T) {
 	})
 }
 
-// A client that leaves, before its answer or in the midst of it, does not take the connection to its replica with it when
-// the rest comes soon.
-func TestAConnectionOutlivesItsClient(t *testing.T) {
+// A replica connection is reused after its client disconnects before or during the response, if the
+// rest arrives soon.
+func TestReplicaConnectionIsReusedAfterClientLeaves(t *testing.T) {
 	const request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 	long := strings.Repeat("hello", 4000)
 	for name, parts := range map[string][2]string{
@@ -356,7 +356,7 @@ func TestAConnectionOutlivesItsClient(t *testing.T) {
 					io.WriteString(c, parts[1])
 				}
 			})
-			r.eventually("the next request comes the same way", func() bool { // it may be of another loop, or a second late
+			r.eventually("the next request comes the same way", func() bool { // it may use another loop, or come a second late
 				c, _ := r.raw(request)
 				first := <-asked
 				c.Close()
@@ -376,8 +376,9 @@ func TestAConnectionOutlivesItsClient(t *testing.T) {
 	}
 }
 
-// TestNewGatewayTakesOverTheDrains kills a gateway with a request in flight to a draining replica: its connections are
-// gone with it, and the next one on the node says so; a record of a replica that is no more is removed.
+// TestNewGatewayTakesOverTheDrains kills a gateway with a request in flight to a draining replica.
+// The node's next gateway must report that nothing is in flight and remove the records of deleted
+// replicas.
 func TestNewGatewayTakesOverTheDrains(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
@@ -406,8 +407,8 @@ func TestNewGatewayTakesOverTheDrains(t *testing.T) {
 	})
 }
 
-// A short answer that its replica does not end reaches nobody: the request is repeated where it may be.
-func TestAHalfAnswerIsAskedForAgain(t *testing.T) {
+// A short, truncated response is not forwarded. The request is retried if that is allowed.
+func TestTruncatedResponseIsRetried(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		t.Run(method, func(t *testing.T) {
 			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), freePort(t)

@@ -25,7 +25,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// filtered is a rig whose service has one route, and a replica that tells what it saw.
+// filtered is a rig whose service has one route and a replica that echoes the request.
 func filtered(t *testing.T, engine func(*Config), route holdfast.Route, h http.Handler) *rig {
 	t.Helper()
 	r, port := newRig(t, engine), freePort(t)
@@ -43,7 +43,7 @@ func filtered(t *testing.T, engine func(*Config), route holdfast.Route, h http.H
 	return r
 }
 
-// putFile stores content that routes name.
+// putFile stores a file for routes to refer to.
 func (r *rig) putFile(name, content string) holdfast.FileRef {
 	sum := sha256.Sum256([]byte(content))
 	f := &holdfast.File{App: "shop", Name: holdfast.GatewayFile + name, Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: []byte(content)}
@@ -51,7 +51,7 @@ func (r *rig) putFile(name, content string) holdfast.FileRef {
 	return holdfast.FileRef{Name: f.Name, Digest: f.Digest}
 }
 
-// ask sends lines of a head and returns the answer, read in full.
+// ask sends a request head and returns the complete response.
 func (r *rig) ask(line string, header ...string) (*http.Response, string) {
 	r.t.Helper()
 	head := line + " HTTP/1.1\r\nHost: a.test\r\n"
@@ -72,7 +72,7 @@ func (r *rig) ask(line string, header ...string) (*http.Response, string) {
 	return resp, string(body)
 }
 
-// TestRouteKeys has a case for each thing that a route does on the way.
+// TestRouteKeys has a case for each route filter.
 func TestRouteKeys(t *testing.T) {
 	const get = "GET /api/x?q=1"
 	for _, c := range []struct {
@@ -82,7 +82,7 @@ func TestRouteKeys(t *testing.T) {
 		header []string
 		status int
 		want   string // in the body
-		has    string // a header of the answer, "Name: value"; "-Name" for none
+		has    string // a response header, "Name: value"; "-Name" if it must be absent
 	}{
 		{"nothing", holdfast.Route{}, get, nil, 200, "GET /api/x?q=1 host=a.test", "X-Own: replica"},
 		{"strip", holdfast.Route{PathPrefix: "/api", Strip: true, Timeout: holdfast.Duration(time.Minute)}, get, nil, 200, "GET /x?q=1", ""},
@@ -163,7 +163,7 @@ func TestRateIsLimitedAcrossTables(t *testing.T) {
 		limit := &holdfast.RateLimit{Requests: 1, Per: holdfast.Duration(time.Hour), Burst: 2, By: "header", Header: "X-A"}
 		r := filtered(t, engine, holdfast.Route{RateLimit: limit}, nil)
 		for i, want := range []int{200, 200, 429} {
-			if i == 2 { // another table: what was counted stays
+			if i == 2 { // a new table keeps the counters
 				r.putFile("other", "x")
 				r.eventually("new table", func() bool { return r.gw.Table().Revision == r.store.Snapshot().Revision })
 			}
@@ -213,7 +213,7 @@ func TestBasicAuth(t *testing.T) {
 	})
 }
 
-// TestMissingFileClosesTheRoute has a route whose users are not there: nobody gets in.
+// TestMissingFileClosesTheRoute checks that a route with a missing users file rejects all requests.
 func TestMissingFileClosesTheRoute(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		ref := holdfast.FileRef{Name: "gateway:users", Digest: "sha256:0"}
@@ -224,8 +224,8 @@ func TestMissingFileClosesTheRoute(t *testing.T) {
 	})
 }
 
-// The log names a missing file once, not with each table, until it has come.
-func TestAMissingFileIsToldOnce(t *testing.T) {
+// A missing file is logged once, not for every table.
+func TestMissingFileIsLoggedOnce(t *testing.T) {
 	state, err := store.Open(t.Context(), mem.New())
 	if err != nil {
 		t.Fatal(err)
@@ -241,7 +241,7 @@ func TestAMissingFileIsToldOnce(t *testing.T) {
 	}
 }
 
-func TestPagesTakeThePlaceOfErrors(t *testing.T) {
+func TestErrorPages(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, ErrorPages: []holdfast.ErrorPage{
@@ -279,7 +279,7 @@ func TestPagesTakeThePlaceOfErrors(t *testing.T) {
 		}
 		rep.stop()
 		rep.status(holdfast.Failed, false)
-		r.update(func(s *store.Snapshot, tx *store.Tx) { // nothing to wait for: the gateway's own error
+		r.update(func(s *store.Snapshot, tx *store.Tx) { // no replica is expected, so the gateway generates the error
 			svc, _ := s.Services.Get("shop/web")
 			idle, zero := *svc, 0
 			idle.Scale = &zero
@@ -292,7 +292,7 @@ func TestPagesTakeThePlaceOfErrors(t *testing.T) {
 	})
 }
 
-func TestAnswersAreCompressed(t *testing.T) {
+func TestResponsesAreCompressed(t *testing.T) {
 	long := strings.Repeat("the same words again and again; ", 2000)
 	rules := &holdfast.Compress{Encodings: []string{"zstd", "br", "gzip"}, MinBytes: 1024, Types: []string{"text/*", "application/json"}}
 	onEach(t, func(t *testing.T, engine func(*Config)) {
@@ -381,8 +381,8 @@ func decode(coding, body string) (string, error) {
 	return string(plain), err
 }
 
-// TestCutAnswerIsNotWholeWhenCompressed has a replica die in the middle of its answer.
-func TestCutAnswerIsNotWholeWhenCompressed(t *testing.T) {
+// A compressed response must look truncated if its replica dies partway through.
+func TestCompressedResponseStaysTruncated(t *testing.T) {
 	rules := &holdfast.Compress{Encodings: []string{"gzip"}, MinBytes: 1, Types: []string{"text/plain"}}
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
@@ -396,7 +396,7 @@ func TestCutAnswerIsNotWholeWhenCompressed(t *testing.T) {
 		_, br := r.raw("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 		resp, err := http.ReadResponse(br, nil)
 		if err != nil {
-			return // cut before its head was sent: as good
+			return // aborted before the head was sent, which is fine too
 		}
 		if _, err := io.ReadAll(resp.Body); err == nil {
 			t.Error("the answer looked whole")

@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// A gRPC server is reached by a route, and by a published port that has one: calls, and streams that stay open.
+// Unary and streaming gRPC calls work through a route and through a published port that has one.
 func TestGRPC(t *testing.T) {
 	r, port, published := newRig(t, nil), freePort(t), freePort(t)
 	spec := portSpec("tcp", published, port)
@@ -66,7 +66,7 @@ func TestGRPC(t *testing.T) {
 	}
 }
 
-// Routes to a port whose app_protocol is h2c speak HTTP/2 to it, whatever their clients speak.
+// Routes to a port whose app_protocol is h2c use HTTP/2, whatever the client's protocol.
 func TestRouteToHTTP2(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)

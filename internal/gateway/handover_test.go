@@ -19,7 +19,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
-// replace has a new gateway take over from the rig's, and returns when the former one has ended.
+// replace hands the rig's gateway over to a new one. It returns the old gateway and a function that
+// waits for it to stop.
 func (r *rig) replace(change func(*Config)) (former *Gateway, wait func()) {
 	r.t.Helper()
 	ours, theirs, err := handover.Pair()
@@ -50,7 +51,7 @@ func (r *rig) replace(change func(*Config)) (former *Gateway, wait func()) {
 	}
 }
 
-// Under load, gateway after gateway takes over, and no request fails.
+// No request fails during repeated handovers under load.
 func TestUpgradeUnderLoad(t *testing.T) {
 	for _, loops := range []int{1, 4} {
 		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) {
@@ -77,8 +78,8 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	}
 }
 
-// What is open when a gateway is replaced: clients between requests, a request in flight, half a head, a WebSocket, a TCP
-// connection. All go on, the drain counts them, and the former gateway ends.
+// A handover preserves idle clients, an in-flight request, a partial head, a WebSocket and a TCP
+// connection. The drain counts them, and the old gateway stops.
 func TestUpgradeKeepsConnections(t *testing.T) {
 	r := newRig(t, nil)
 	port, published := freePort(t), freePort(t)
@@ -174,7 +175,8 @@ func TestUpgradeKeepsConnections(t *testing.T) {
 	rep.drained()
 }
 
-// Clients of UDP talk while gateway after gateway takes over: no datagram is lost, and their replica sees each at one address.
+// During repeated handovers no datagram is lost, and the replica sees each UDP client at one
+// address.
 func TestUpgradeKeepsFlows(t *testing.T) {
 	for _, loops := range []int{1, 3} {
 		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) {
@@ -237,7 +239,7 @@ func expect(t *testing.T, br *bufio.Reader, want string) {
 	}
 }
 
-// A next gateway that dies before it is ready changes nothing.
+// A successor that dies before it is ready changes nothing.
 func TestUpgradeThatFailsChangesNothing(t *testing.T) {
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))
@@ -263,8 +265,8 @@ func TestUpgradeThatFailsChangesNothing(t *testing.T) {
 	}
 }
 
-// A next gateway that dies when it has begun is followed by one that begins anew; the former one ends.
-func TestUpgradeWhoseHeirDies(t *testing.T) {
+// If the successor dies after it has started, a fresh gateway replaces it and the old one stops.
+func TestUpgradeWhenSuccessorDies(t *testing.T) {
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))
 	reached, finish := make(chan bool), make(chan bool)
@@ -286,7 +288,7 @@ func TestUpgradeWhoseHeirDies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := estate.Begin(); err != nil { // and it dies: its sockets are closed
+	if err := estate.Begin(); err != nil { // then it dies: its sockets are closed
 		t.Fatal(err)
 	}
 	estate.Close()

@@ -53,8 +53,8 @@ func (r *tlsRig) secured(c net.Conn, change func(*tls.Config)) *tls.Conn {
 	return tls.Client(c, cfg)
 }
 
-// talk asks for path on c, and returns the answer's body.
-func talk(t *testing.T, c net.Conn, br *bufio.Reader, head string) (*http.Response, string) {
+// roundTrip sends head on c and returns the response and its body.
+func roundTrip(t *testing.T, c net.Conn, br *bufio.Reader, head string) (*http.Response, string) {
 	t.Helper()
 	if _, err := io.WriteString(c, head+"\r\nHost: shop.test\r\n\r\n"); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func talk(t *testing.T, c net.Conn, br *bufio.Reader, head string) (*http.Respon
 	return resp, string(body)
 }
 
-// Records that come byte by byte, and records that hold many requests, are the same to the gateway.
+// The gateway handles records that arrive byte by byte and records that hold many requests.
 func TestRecordsAreSplitAndJoined(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
@@ -84,7 +84,7 @@ func TestRecordsAreSplitAndJoined(t *testing.T) {
 			c := r.secured(trickle{r.dialTCP()}, func(cfg *tls.Config) { cfg.MinVersion, cfg.MaxVersion = version, version })
 			br := bufio.NewReader(c)
 			for i := range 3 {
-				if resp, body := talk(t, c, br, fmt.Sprintf("GET /%d HTTP/1.1", i)); body != fmt.Sprintf("/%d 0", i) {
+				if resp, body := roundTrip(t, c, br, fmt.Sprintf("GET /%d HTTP/1.1", i)); body != fmt.Sprintf("/%d 0", i) {
 					t.Errorf("%s: %d %q", tls.VersionName(version), resp.StatusCode, body)
 				}
 			}
@@ -108,7 +108,7 @@ func TestRecordsAreSplitAndJoined(t *testing.T) {
 	})
 }
 
-// What is large takes many records, and a client that is slow to take it blocks nobody.
+// A large response takes many records, and a slow client does not block others.
 func TestLargeResponseOverTLS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
@@ -135,7 +135,8 @@ func TestLargeResponseOverTLS(t *testing.T) {
 	})
 }
 
-// The end of a connection that said "close" is told by close_notify, so that it is known from a cut.
+// A "Connection: close" response ends with close_notify, so that the client can tell it from
+// truncation.
 func TestCloseNotify(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
@@ -143,7 +144,7 @@ func TestCloseNotify(t *testing.T) {
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/cut" {
-				w.Header().Set("Content-Length", "100000") // more than is kept back until it is whole
+				w.Header().Set("Content-Length", "100000") // too large to be buffered in full
 				w.Write([]byte("part"))
 				w.(http.Flusher).Flush()
 				panic(http.ErrAbortHandler)
@@ -152,7 +153,7 @@ func TestCloseNotify(t *testing.T) {
 		}))
 		cut := errCutOff
 		if r.gw.cfg.Engine == "std" {
-			cut = nil // net/http says close_notify also then: the length tells
+			cut = nil // net/http sends close_notify anyway; the length shows the truncation
 		}
 		for path, want := range map[string]error{"/": nil, "/cut": cut} {
 			c := r.secured(eofCounts{r.dialTCP()}, nil)
@@ -166,7 +167,7 @@ func TestCloseNotify(t *testing.T) {
 
 var errCutOff = errors.New("the socket ended")
 
-// eofCounts makes an end of the socket an error, which crypto/tls forgives otherwise.
+// eofCounts turns a TCP EOF into an error, which crypto/tls would otherwise ignore.
 type eofCounts struct{ net.Conn }
 
 func (c eofCounts) Read(p []byte) (int, error) {
@@ -177,7 +178,7 @@ func (c eofCounts) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A client that has said all, and shows it by close_notify, gets its answer.
+// A client that half-closes with close_notify still gets its response.
 func TestHalfCloseOverTLS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
@@ -186,7 +187,7 @@ func TestHalfCloseOverTLS(t *testing.T) {
 		r.serve(1, port, text("hello"))
 		c := r.secured(r.dialTCP(), nil)
 		br := bufio.NewReader(c)
-		if _, body := talk(t, c, br, "GET / HTTP/1.1"); body != "hello" {
+		if _, body := roundTrip(t, c, br, "GET / HTTP/1.1"); body != "hello" {
 			t.Errorf("%q", body)
 		}
 		if err := c.CloseWrite(); err != nil {
@@ -198,8 +199,8 @@ func TestHalfCloseOverTLS(t *testing.T) {
 	})
 }
 
-// A route that compresses is package std's: what was read of the connection goes with it.
-func TestSecuredConnectionIsHandedOver(t *testing.T) {
+// A route that compresses is delegated to package nethttp, together with the input already read.
+func TestTLSConnectionIsDelegated(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
 	port := freePort(t)
 	spec := secureSpec(port, local())
@@ -218,7 +219,7 @@ func TestSecuredConnectionIsHandedOver(t *testing.T) {
 		{"GET /old HTTP/1.1", "302 "},
 		{"GET /b HTTP/1.1", "200 /b https"},
 	} {
-		resp, body := talk(t, c, br, step.head)
+		resp, body := roundTrip(t, c, br, step.head)
 		if got := fmt.Sprint(resp.StatusCode, " ", body); !strings.HasPrefix(got, step.want) {
 			t.Errorf("%s: %q, want %q", step.head, got, step.want)
 		}
@@ -228,7 +229,8 @@ func TestSecuredConnectionIsHandedOver(t *testing.T) {
 	}
 }
 
-// Clients that say nothing, half a hello or nonsense are dropped in time, and are in nobody's way.
+// Clients that send nothing, a partial ClientHello or garbage are dropped in time and block no
+// others.
 func TestBadHellos(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Loops, c.Limits.Head = 1, time.Second })
 	port := freePort(t)
@@ -254,7 +256,7 @@ func TestBadHellos(t *testing.T) {
 	}
 }
 
-// Clients that begin a handshake and leave it there hold up no other.
+// Stalled handshakes do not delay other clients.
 func TestSlowHandshakes(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Loops, c.Limits.Head = 1, time.Second })
 	port := freePort(t)
@@ -276,12 +278,12 @@ func TestSlowHandshakes(t *testing.T) {
 	}
 }
 
-// deaf never hears the other side.
+// deaf is a connection that never receives anything.
 type deaf struct{ net.Conn }
 
 func (deaf) Read([]byte) (int, error) { select {} }
 
-// A client of TLS 1.2 that wants to negotiate anew is refused; openssl is one.
+// TLS 1.2 renegotiation is refused. The client is openssl.
 func TestRenegotiationIsRefused(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
@@ -301,7 +303,7 @@ func TestRenegotiationIsRefused(t *testing.T) {
 	})
 }
 
-// A session that began on one loop goes on at any.
+// A TLS session from one loop can be resumed on any.
 func TestSessionsAreResumed(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Loops = 4 })
@@ -311,7 +313,7 @@ func TestSessionsAreResumed(t *testing.T) {
 		cache := tls.NewLRUClientSessionCache(1)
 		for i := range 8 {
 			c := r.secured(r.dialTCP(), func(cfg *tls.Config) { cfg.ClientSessionCache = cache })
-			if _, body := talk(t, c, bufio.NewReader(c), "GET / HTTP/1.1"); body != "hello" {
+			if _, body := roundTrip(t, c, bufio.NewReader(c), "GET / HTTP/1.1"); body != "hello" {
 				t.Errorf("%q", body)
 			}
 			if got := c.ConnectionState().DidResume; got != (i > 0) {

@@ -21,16 +21,16 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// rig is a gateway on a store in memory, with replicas in the test's process. Replicas have loopback addresses of their
-// own and share ports, as containers do.
+// rig is the test harness: a gateway on an in-memory store, with in-process replicas. Like
+// containers, the replicas have their own (loopback) addresses and use the same ports.
 type rig struct {
 	t     testing.TB
 	ctx   context.Context
 	store *store.Store
 	gw    *Gateway
 	log   *bytes.Buffer
-	addr  string // of the routes, open while there are any
-	end   func() // of the gateway
+	addr  string // the HTTP entrypoint; open while there are routes
+	end   func() // stops the gateway
 }
 
 func newRig(t testing.TB, change func(*Config)) *rig {
@@ -73,7 +73,7 @@ func (r *rig) run(change func(*Config)) {
 	<-r.gw.Began()
 }
 
-// restart ends the gateway and starts another on the same store.
+// restart stops the gateway and starts another on the same store.
 func (r *rig) restart(change func(*Config)) {
 	r.t.Helper()
 	r.end()
@@ -102,7 +102,7 @@ func (r *rig) update(change func(*store.Snapshot, *store.Tx)) {
 	}
 }
 
-// deploy makes release of service web of app shop the wanted one, and returns when the gateway has it.
+// deploy makes release the desired release of shop/web and waits until the gateway has applied it.
 func (r *rig) deploy(release int, spec holdfast.Spec) {
 	r.t.Helper()
 	spec.Name = "web"
@@ -125,7 +125,7 @@ type replica struct {
 	rig  *rig
 	id   string
 	ip   netip.Addr
-	stop func() // ends its server at once
+	stop func() // stops its server immediately
 }
 
 func nextIP() netip.Addr {
@@ -158,14 +158,14 @@ func (r *rig) routed(id string, want bool) {
 	})
 }
 
-// eventually waits for a condition that something else brings about.
+// eventually polls until ok returns true.
 func (r *rig) eventually(what string, ok func() bool) {
 	r.t.Helper()
 	for end := time.Now().Add(10 * time.Second); !ok(); {
 		if time.Now().After(end) {
 			r.t.Fatalf("not within 10 s: %s", what)
 		}
-		time.Sleep(time.Millisecond) // the poll of a condition, not a wait for time to pass
+		time.Sleep(time.Millisecond) // poll interval
 	}
 }
 
@@ -176,7 +176,8 @@ func (rep *replica) status(state holdfast.State, ready bool) {
 	})
 }
 
-// drain asks for the replica's end, as control and agent do, and returns when the gateway has been told.
+// drain asks the replica to stop, as the controller and agent do, and waits until the gateway has
+// seen it.
 func (rep *replica) drain() {
 	rep.rig.t.Helper()
 	rep.rig.update(func(s *store.Snapshot, tx *store.Tx) {
@@ -194,7 +195,7 @@ func (rep *replica) drained() {
 	rep.rig.eventually("drained "+rep.id, func() bool { return rep.record() == 0 })
 }
 
-// record returns what the gateway's drain record says; -1 when there is none.
+// record returns the in-flight count in the gateway's drain record, or -1 if there is none.
 func (rep *replica) record() int {
 	d, ok := rep.rig.store.Snapshot().Drains.Get(rep.id + "/n1")
 	if !ok {
@@ -203,7 +204,7 @@ func (rep *replica) record() int {
 	return d.InFlight
 }
 
-// retire is a whole shutdown in the right order.
+// retire performs a complete graceful shutdown.
 func (rep *replica) retire() {
 	rep.rig.t.Helper()
 	rep.drain()
@@ -301,7 +302,7 @@ func (r *rig) client() *http.Client {
 	}}
 }
 
-// protocols are what the rig's clients speak: HTTP/2 alone in tests of it.
+// protocols returns the protocols of the rig's clients: only HTTP/2 in HTTP/2 tests.
 func (r *rig) protocols() *http.Protocols {
 	var p http.Protocols
 	if strings.Contains(r.t.Name(), "/"+overHTTP2) {
@@ -352,7 +353,7 @@ func (r *rig) raw(data string) (net.Conn, *bufio.Reader) {
 // engines are the data paths that every test runs on.
 var engines = []string{"std", "loops"}
 
-// overHTTP2 is the loops with clients that speak HTTP/2: the name of a test on them has it.
+// overHTTP2 names the subtests that run on the event loops with HTTP/2 clients.
 const overHTTP2 = "http2"
 
 // onEach runs test on every data path.
@@ -374,13 +375,13 @@ func text(s string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, s) })
 }
 
-// InFlight returns how many requests and connections are in flight to a replica, and whether that number can only fall
-// because the gateway no longer routes to it. A replica that is not in the table has none.
+// InFlight returns how many requests and connections are in flight to a replica, and whether the
+// gateway has stopped routing to it. A replica that is not in the table has none.
 func (g *Gateway) InFlight(replica string) (n int, unrouted bool) {
 	rep := g.set.Replica(replica)
 	if rep == nil {
 		return 0, false
 	}
-	unrouted = rep.Leaving().Err() != nil // looked at before the count
+	unrouted = rep.Leaving().Err() != nil // read before the count
 	return rep.InFlight(), unrouted
 }

@@ -17,20 +17,20 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// TestConformsToHTTP2 runs h2spec, in full and strictly, in clear text and over TLS.
+// TestConformsToHTTP2 runs all of h2spec in strict mode, in cleartext and over TLS.
 func TestConformsToHTTP2(t *testing.T) {
 	r, port := newTLSRig(t, func(*Config) {}), freePort(t)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
 		{Port: port}, {Host: "localhost", Port: port, TLS: &holdfast.TLS{From: holdfast.CertLocal}},
 	}})
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		if _, err := io.Copy(io.Discard, req.Body); err == nil { // an answer before would end the stream that is to be reset
+		if _, err := io.Copy(io.Discard, req.Body); err == nil { // an earlier response would end the stream that is to be reset
 			io.WriteString(w, "hello")
 		}
 	}))
 	for name, addr := range map[string]string{"clear text": r.addr, "TLS": r.secure} {
 		t.Run(name, func(t *testing.T) {
-			host, port, _ := net.SplitHostPort(addr) // in clear text another name than localhost's, which is led to TLS
+			host, port, _ := net.SplitHostPort(addr) // in cleartext, avoid localhost, which redirects to HTTPS
 			if name == "TLS" {
 				host = "localhost"
 			}
@@ -52,12 +52,12 @@ func TestConformsToHTTP2(t *testing.T) {
 	}
 }
 
-// report tells of the tests that failed or were not run.
+// report reports the tests that failed or were not run.
 func report(t *testing.T, group *spec.TestGroup, secure bool) {
 	for _, test := range group.Tests {
 		switch {
 		case !secure && test.Desc == "Sends invalid connection preface":
-			// In clear text the port speaks HTTP/1.1 too, which has this be answered: 400.
+			// In cleartext the port also serves HTTP/1.1, so this gets a 400.
 		case test.Result == nil || test.Result.Skipped:
 			t.Errorf("%s: %s: not run", group.Name, test.Desc)
 		case test.Result.Failed:

@@ -16,7 +16,7 @@ import (
 	"github.com/quic-go/quic-go/http3"
 )
 
-// newQUICRig is a rig whose gateway serves HTTP/3 with routes of secureSpec, when that has begun.
+// newQUICRig returns a rig whose gateway is serving the routes of secureSpec over HTTP/3.
 func newQUICRig(t *testing.T, change func(*Config)) (r *tlsRig, port uint16) {
 	t.Helper()
 	r, port = newTLSRig(t, func(c *Config) {
@@ -28,7 +28,7 @@ func newQUICRig(t *testing.T, change func(*Config)) (r *tlsRig, port uint16) {
 	return r, port
 }
 
-// http3 returns a client that finds every host at the gateway, and speaks HTTP/3.
+// http3 returns an HTTP/3 client that connects to the gateway for every host.
 func (r *tlsRig) http3() *http.Client {
 	tr := &http3.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: r.roots},
@@ -51,7 +51,7 @@ func TestHTTP3(t *testing.T) {
 		fmt.Fprint(w, req.Proto, " ", req.Host, " ", req.URL, " ", req.Header.Get("X-Forwarded-Proto"), " ", len(body))
 	}))
 	c := r.http3()
-	for _, size := range []int{0, 1, 3 << 20} { // the last is more than a client may send ahead
+	for _, size := range []int{0, 1, 3 << 20} { // the last exceeds the receive window
 		resp, err := c.Post("https://shop.test/a%20b?c=d", "", strings.NewReader(strings.Repeat("x", size)))
 		if err != nil {
 			t.Fatal(err)
@@ -71,7 +71,7 @@ func TestHTTP3(t *testing.T) {
 	}
 }
 
-// Every way to be answered over TLS tells of HTTP/3, and only of this gateway's.
+// Every response over TLS advertises this gateway's HTTP/3, and no other.
 func TestAltSvc(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newQUICRig(t, engine)
@@ -92,7 +92,8 @@ func TestAltSvc(t *testing.T) {
 	})
 }
 
-// A request over HTTP/3 waits for a replica, and goes on at one that leaves, which is drained when it is answered.
+// An HTTP/3 request waits for a replica and continues on a draining one, which is drained once it
+// responds.
 func TestHTTP3HoldsAndDrains(t *testing.T) {
 	r, port := newQUICRig(t, func(*Config) {})
 	c := r.http3()
@@ -122,8 +123,8 @@ func TestHTTP3HoldsAndDrains(t *testing.T) {
 	old.drained()
 }
 
-// A client that leaves in the middle frees its replica; a replica that breaks off resets the stream alone.
-func TestHTTP3BrokenOff(t *testing.T) {
+// A client that disconnects releases its replica. A replica that aborts resets only the stream.
+func TestHTTP3Abort(t *testing.T) {
 	r, port := newQUICRig(t, func(*Config) {})
 	left := make(chan bool, 1)
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -154,12 +155,12 @@ func TestHTTP3BrokenOff(t *testing.T) {
 	<-left
 }
 
-// A gateway that ends lets what is in flight over HTTP/3 finish, and takes no more.
-func TestHTTP3GatewayEnds(t *testing.T) {
+// On shutdown, in-flight HTTP/3 requests finish and no new ones are accepted.
+func TestHTTP3Shutdown(t *testing.T) {
 	r, port := newQUICRig(t, func(c *Config) { c.Grace = time.Minute })
 	reached, finish := make(chan bool), make(chan bool)
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		if req.URL.Path == "/none" { // before the gateway has begun to end
+		if req.URL.Path == "/none" { // before shutdown has started
 			return
 		}
 		reached <- true
@@ -190,7 +191,8 @@ func TestHTTP3GatewayEnds(t *testing.T) {
 	r.end = func() {}
 }
 
-// The gateway that replaces another serves HTTP/3 when the other's requests over it are answered, and tells of none before.
+// A successor serves and advertises HTTP/3 only after the old gateway's HTTP/3 requests have
+// finished.
 func TestUpgradeOverHTTP3(t *testing.T) {
 	var secured TLS
 	r, port := newQUICRig(t, func(c *Config) { secured = c.TLS })

@@ -145,7 +145,7 @@ func TestResponseStreamsAsItComes(t *testing.T) {
 	})
 }
 
-func TestHeadAndBodylessAnswers(t *testing.T) {
+func TestHeadAndBodylessResponses(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, httpSpec(port))
@@ -164,7 +164,7 @@ func TestHeadAndBodylessAnswers(t *testing.T) {
 			}
 		}))
 		c := r.client()
-		for range 3 { // on one connection: a wrong length would show in the next answer
+		for range 3 { // on one connection: a wrong length would corrupt the next response
 			resp, err := c.Head("http://" + r.addr + "/")
 			if err != nil {
 				t.Fatal(err)
@@ -255,8 +255,8 @@ func TestHTTP10(t *testing.T) {
 	})
 }
 
-// TestAnswerBeforeTheBodyIsSent has a replica refuse an upload without reading it.
-func TestAnswerBeforeTheBodyIsSent(t *testing.T) {
+// TestResponseBeforeTheBodyIsSent has a replica refuse an upload without reading it.
+func TestResponseBeforeTheBodyIsSent(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, httpSpec(port))
@@ -280,9 +280,9 @@ func TestAnswerBeforeTheBodyIsSent(t *testing.T) {
 			}
 			resp, err = r.client().Post("http://"+r.addr+"/", "", bytes.NewReader(make([]byte, size)))
 			if err != nil {
-				continue // a client may fail on writing before it looks for an answer
+				continue // a client may fail to write before it reads the response
 			}
-			// net/http's Transport may take the failure to write for more important than the answer.
+			// net/http's Transport may report the write error instead of the response.
 			if std := r.gw.cfg.Engine == "std"; resp.StatusCode != 413 && !(std && resp.StatusCode == 502) {
 				t.Errorf("%d bytes at once: got %d", size, resp.StatusCode)
 			}

@@ -50,7 +50,8 @@ func newTLSRig(t *testing.T, engine func(*Config)) *tlsRig {
 	return &tlsRig{rig: r, secure: secure, roots: roots, root: root}
 }
 
-// https returns a client that finds every host at the gateway, speaks proto ("h2", "http/1.1") and follows no redirect.
+// https returns a client that connects to the gateway for every host, uses proto ("h2", "http/1.1")
+// and follows no redirects.
 func (r *tlsRig) https(proto string) *http.Client {
 	c := r.client()
 	tr := c.Transport.(*http.Transport)
@@ -139,7 +140,8 @@ func TestClearTextGoesToHTTPS(t *testing.T) {
 	})
 }
 
-// A release whose secret has another certificate is served with it on the same listener; connections stay.
+// A release with a new certificate is served on the same listener, and existing connections stay
+// open.
 func TestCertificateOfFilesIsRenewed(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
 	port := freePort(t)
@@ -254,8 +256,8 @@ func TestWebSocketOverTLS(t *testing.T) {
 	}
 }
 
-// A request over HTTP/2 waits for a replica, and a replica that leaves finishes the one it has while the next goes to
-// another, all on one connection.
+// On one HTTP/2 connection, a request waits for a replica, a draining replica finishes its request,
+// and the next request goes to another.
 func TestHTTP2HoldsAndDrains(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
 	port := freePort(t)
@@ -290,7 +292,7 @@ func TestHTTP2HoldsAndDrains(t *testing.T) {
 	old.drained()
 }
 
-// held is how many requests wait.
+// held returns the number of waiting requests.
 func held(r *rig) int {
 	n := 0
 	for _, b := range r.gw.set.View().Backends {
@@ -299,8 +301,8 @@ func held(r *rig) int {
 	return n
 }
 
-// A gateway that ends lets what is in flight over HTTP/2 finish, and tells clients to go elsewhere for more.
-func TestHTTP2GatewayEnds(t *testing.T) {
+// On shutdown, in-flight HTTP/2 requests finish and clients get a GOAWAY.
+func TestHTTP2Shutdown(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Grace = 10 * time.Second })
 	port := freePort(t)
 	r.deploy(1, secureSpec(port, local()))

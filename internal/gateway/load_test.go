@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// load sends GETs, and POSTs now and then, from n clients until stop, counts those answered with 200, and returns what
-// went wrong.
+// load sends GETs and occasional POSTs from n clients until stop is closed. It counts 200 responses
+// in ok. The returned function lists the failures.
 func (r *rig) load(n int, stop <-chan struct{}, ok *atomic.Int64) func() []string {
 	return r.loadWith(n, stop, ok, r.one)
 }
@@ -67,7 +67,7 @@ func (r *rig) one(c *http.Client, nonce string, post bool) error {
 	return nil
 }
 
-// echoNonce answers with the request's nonce, after up to a few milliseconds.
+// echoNonce responds with the request's nonce after up to a few milliseconds.
 func echoNonce(w http.ResponseWriter, req *http.Request) {
 	io.Copy(io.Discard, req.Body)
 	time.Sleep(time.Duration(rand.IntN(3)) * time.Millisecond) // the server's work

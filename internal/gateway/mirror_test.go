@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
-// mirrored is a rig whose route copies all requests to a service that h answers for.
+// mirrored is a rig whose route mirrors all requests to a service served by h.
 func mirrored(t *testing.T, engine func(*Config), h http.Handler) *rig {
 	port := freePort(t)
 	r := newRig(t, engine)
@@ -63,7 +63,7 @@ func TestMirrorGetsCopies(t *testing.T) {
 	})
 }
 
-// TestLongBodiesAreNotMirrored: neither with a length nor in chunks.
+// This holds both with Content-Length and with chunked encoding.
 func TestLongBodiesAreNotMirrored(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := mirrored(t, engine, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a long body was copied") }))
@@ -83,7 +83,7 @@ func TestLongBodiesAreNotMirrored(t *testing.T) {
 	})
 }
 
-// TestMirrorThatHangs: clients are answered all the same, and no more than the bound wait for it.
+// Clients still get responses, and the number of pending mirrored requests is limited.
 func TestMirrorThatHangs(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		hang := make(chan struct{})
@@ -105,7 +105,7 @@ func TestMirrorThatHangs(t *testing.T) {
 	})
 }
 
-// TestMirrorThatIsGone: its route is answered as if it had none.
+// The route works as if it had no mirror.
 func TestMirrorThatIsGone(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)

@@ -68,7 +68,7 @@ func (r *rig) allocations(port uint16, text string) float64 {
 	return float64(after.Mallocs-before.Mallocs) / n
 }
 
-func TestMetricsTellRouteReleaseAndReplica(t *testing.T) {
+func TestMetricLabels(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		registry := prometheus.NewRegistry()
 		r, port := newRig(t, func(c *Config) { engine(c); c.Metrics = registry }), freePort(t)
@@ -183,7 +183,7 @@ func TestRouteLoads(t *testing.T) {
 	})
 }
 
-// What a route says of the log goes before what the gateway is told.
+// A route's access log settings override the gateway's.
 func TestAccessLogOfARoute(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		for _, sample := range []float64{-1, 1} {

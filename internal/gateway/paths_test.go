@@ -85,9 +85,10 @@ func getVerbatim(t testing.TB, addr, target string) (*http.Response, string) {
 	return resp, read(t, resp, err)
 }
 
-// FuzzPathsAgainstRealServers compares the gateway's reading of a path with nginx's and Apache's, on both data paths.
-// Each file holds the name of the route that may serve it, and each route but the first names itself in the response.
-// The routes that alias the server's root may serve any file but the guarded one.
+// FuzzPathsAgainstRealServers compares the gateway's interpretation of a path with nginx's and
+// Apache's, on both data paths. Each file holds the name of the route that may serve it, and each
+// route but the first adds its name to the response. The routes that alias the server's root may
+// serve any file but the guarded one.
 func FuzzPathsAgainstRealServers(f *testing.F) {
 	files := map[string]string{"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
 		"/a/private/x": "private"}
@@ -156,7 +157,8 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 	})
 }
 
-// The replica and the forward auth server see the path that was matched, whatever the client speaks.
+// The replica and the forward auth server see the path that was matched, whatever the client's
+// protocol.
 func TestTheMatchedPathIsForwarded(t *testing.T) {
 	auth := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		w.WriteHeader(http.StatusUnauthorized)

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// TestCurlInAllItsWays has curl ask in all the ways it has. A browser asks in test/e2e.
-func TestCurlInAllItsWays(t *testing.T) {
+// TestCurlModes runs curl in each of its modes. Browsers are tested in test/e2e.
+func TestCurlModes(t *testing.T) {
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))
 	content := bytes.Repeat([]byte("0123456789"), 50_000)
@@ -34,7 +34,7 @@ func TestCurlInAllItsWays(t *testing.T) {
 	for _, c := range []struct{ args, want string }{
 		{"", string(content) + " 1.1 200"},
 		{"--http2-prior-knowledge", string(content) + " 2 200"},
-		{"--http2", string(content) + " 1.1 200"}, // Upgrade: h2c is not taken
+		{"--http2", string(content) + " 1.1 200"}, // Upgrade: h2c is ignored
 		{"--http1.0", string(content) + " 1 200"},
 		{"-r 10-14", "01234 1.1 206"},
 		{"--http2-prior-knowledge -r 499995-", "56789 2 206"},
@@ -56,7 +56,7 @@ func TestCurlInAllItsWays(t *testing.T) {
 	}
 }
 
-// TestLoadPrograms has wrk and h2load ask for a second: no request fails.
+// TestLoadPrograms runs wrk and h2load for a second. No request may fail.
 func TestLoadPrograms(t *testing.T) {
 	r, port := newRig(t, nil), freePort(t)
 	r.deploy(1, httpSpec(port))

@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 )
 
-// proxies are those of the tests: loopback addresses that no client of theirs has.
+// proxies are the tests' trusted proxies: loopback addresses that no test client uses.
 var proxies = []netip.Prefix{netip.MustParsePrefix("127.7.0.0/16")}
 
 var theClient = netip.MustParseAddrPort("203.0.113.9:4711")
@@ -36,8 +36,8 @@ func dialFrom(t *testing.T, from, addr string) net.Conn {
 	return c
 }
 
-// asIntroduced asks for / on c and returns what came back.
-func asIntroduced(t *testing.T, c io.ReadWriter, request string) string {
+// sendRequest sends request on c and returns the response.
+func sendRequest(t *testing.T, c io.ReadWriter, request string) string {
 	t.Helper()
 	if _, err := io.WriteString(c, request); err != nil {
 		t.Fatal(err)
@@ -56,10 +56,10 @@ func header(v proxyproto.Version) string {
 
 const (
 	plainRequest = "GET / HTTP/1.1\r\nHost: plain.test\r\n\r\n"
-	rareRequest  = "GET / HTTP/1.1\r\nHost: plain.test\r\nExpect: 100-continue\r\n\r\n" // for package std
+	rareRequest  = "GET / HTTP/1.1\r\nHost: plain.test\r\nExpect: 100-continue\r\n\r\n" // delegated to package nethttp
 )
 
-func TestProxiesSayWhomTheySpeakFor(t *testing.T) {
+func TestProxyHeaderSetsClientAddress(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Proxies = proxies })
 		port := freePort(t)
@@ -68,30 +68,30 @@ func TestProxiesSayWhomTheySpeakFor(t *testing.T) {
 		for _, request := range []string{plainRequest, rareRequest} {
 			for _, v := range []proxyproto.Version{proxyproto.V1, proxyproto.V2} {
 				c := dialFrom(t, "127.7.0.1", r.addr)
-				if got := asIntroduced(t, c, header(v)+request); got != "203.0.113.9" {
+				if got := sendRequest(t, c, header(v)+request); got != "203.0.113.9" {
 					t.Errorf("%s, %.40q: the client is %q", v, request, got)
 				}
 			}
 		}
 		c := dialFrom(t, "127.7.0.1", r.addr)
-		if got := asIntroduced(t, c, "PROXY UNKNOWN\r\n"+plainRequest); got != "127.7.0.1" {
+		if got := sendRequest(t, c, "PROXY UNKNOWN\r\n"+plainRequest); got != "127.7.0.1" {
 			t.Errorf("a proxy's own: %q", got)
 		}
-		if got := asIntroduced(t, dialFrom(t, "127.8.0.1", r.addr), plainRequest); got != "127.8.0.1" {
+		if got := sendRequest(t, dialFrom(t, "127.8.0.1", r.addr), plainRequest); got != "127.8.0.1" {
 			t.Errorf("no proxy: %q", got)
 		}
 		for _, request := range []string{"GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n", "GET / HTTP/1.0\r\nHost: shop.test\r\n\r\n"} {
 			c := dialFrom(t, "127.7.0.1", r.secure)
 			io.WriteString(c, header(proxyproto.V2))
 			secured := tls.Client(c, &tls.Config{RootCAs: r.roots, ServerName: "shop.test"})
-			if got := asIntroduced(t, secured, request); got != "203.0.113.9" {
+			if got := sendRequest(t, secured, request); got != "203.0.113.9" {
 				t.Errorf("over TLS, %.16q: the client is %q", request, got)
 			}
 		}
 	})
 }
 
-func TestHeaderOfAProxyMayComeInPieces(t *testing.T) {
+func TestFragmentedProxyHeader(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies }), freePort(t)
 		r.deploy(1, httpSpec(port))
@@ -101,7 +101,7 @@ func TestHeaderOfAProxyMayComeInPieces(t *testing.T) {
 		for i := range len(whole) - 1 {
 			io.WriteString(c, whole[i:i+1])
 		}
-		if got := asIntroduced(t, c, whole[len(whole)-1:]); got != "203.0.113.9" {
+		if got := sendRequest(t, c, whole[len(whole)-1:]); got != "203.0.113.9" {
 			t.Errorf("the client is %q", got)
 		}
 	})
@@ -119,7 +119,7 @@ func TestProxiesWithoutAHeaderAreRefused(t *testing.T) {
 				t.Errorf("%.20q was served: %s", data, got)
 			}
 		}
-		c := dialFrom(t, "127.8.0.1", r.addr) // no proxy: this is no HTTP
+		c := dialFrom(t, "127.8.0.1", r.addr) // not a trusted proxy, so this is invalid HTTP
 		io.WriteString(c, header(proxyproto.V1)+plainRequest)
 		if got, _ := io.ReadAll(c); !strings.Contains(string(got), " 400 ") && !strings.Contains(string(got), "HTTP/2's preface") {
 			t.Errorf("a header of somebody else was answered %q", got)
@@ -127,8 +127,9 @@ func TestProxiesWithoutAHeaderAreRefused(t *testing.T) {
 	})
 }
 
-// TestTCPServicesAreToldWhoseAConnectionIs: what a proxy said, or the gateway saw, is passed on in the service's version.
-func TestTCPServicesAreToldWhoseAConnectionIs(t *testing.T) {
+// The client address, from a proxy's header or from the socket, is forwarded in the service's PROXY
+// protocol version.
+func TestTCPServicesGetProxyHeader(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		for _, v := range []proxyproto.Version{proxyproto.V1, proxyproto.V2} {
 			r := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies })
@@ -157,8 +158,8 @@ func TestTCPServicesAreToldWhoseAConnectionIs(t *testing.T) {
 	})
 }
 
-// TestNginxTakesTheHeader: a real server reads what is sent.
-func TestNginxTakesTheHeader(t *testing.T) {
+// A real server must accept the gateway's header.
+func TestNginxAcceptsProxyHeader(t *testing.T) {
 	path, err := exec.LookPath("nginx")
 	if err != nil {
 		t.Skip("no nginx")
@@ -191,7 +192,7 @@ http { access_log off; server { listen %[2]s:%[3]d proxy_protocol; return 200 $p
 		r.add(1, ip, nil).status(holdfast.Running, true)
 		r.waitPort()
 		c := dialFrom(t, "127.8.0.1", fmt.Sprintf("127.0.0.1:%d", published))
-		if got := asIntroduced(t, c, plainRequest); got != c.LocalAddr().String() {
+		if got := sendRequest(t, c, plainRequest); got != c.LocalAddr().String() {
 			t.Errorf("%s: nginx says %q, want %s", v, got, c.LocalAddr())
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/filter"
 )
 
-// limited returns a gateway whose service has so many requests in an hour, and what asks it once.
+// limited returns a gateway whose route allows the given requests per hour, and a function that
+// sends one.
 func limited(t *testing.T, requests int) (r *rig, ask func() int) {
 	r = newRig(t, nil)
 	port := freePort(t)
@@ -25,7 +26,7 @@ func limited(t *testing.T, requests int) (r *rig, ask func() int) {
 	}
 }
 
-// Three gateways let through what one would: each tells the others.
+// Three gateways that share their usage together admit as much as one would.
 func TestGatewaysShareALimit(t *testing.T) {
 	const gateways, limit = 3, 6
 	var all [gateways]*rig
@@ -52,7 +53,7 @@ func TestGatewaysShareALimit(t *testing.T) {
 	}
 }
 
-func TestWhatIsTakenIsTold(t *testing.T) {
+func TestRateUsageIsReported(t *testing.T) {
 	r, ask := limited(t, 1_000_000)
 	lastErr := make(chan Taken, 1)
 	go r.gw.WatchTaken(t.Context(), func(taken Taken) bool {
@@ -75,7 +76,7 @@ func TestWhatIsTakenIsTold(t *testing.T) {
 	})
 }
 
-// A gateway that another has taken over from tells nobody any more.
+// A gateway stops reporting after a handover.
 func TestWatchesEndWithTheGateway(t *testing.T) {
 	r := newRig(t, nil)
 	ended := make(chan string, 2)

@@ -63,7 +63,7 @@ func TestTCPIsRelayedBothWaysWithHalfClose(t *testing.T) {
 	r.eventually("nothing in flight", func() bool { n, _ := r.gw.InFlight(rep.id); return n == 0 })
 }
 
-func TestTCPConnectionIsHeldThenMovedOn(t *testing.T) {
+func TestTCPConnectionIsHeldAndRetried(t *testing.T) {
 	r, published, target := newRig(t, nil), freePort(t), freePort(t)
 	r.deploy(1, portSpec("tcp", published, target))
 	r.waitPort()
@@ -138,12 +138,12 @@ func TestPublishedHTTPPortBalancesRequests(t *testing.T) {
 	})
 }
 
-// What clients send while there is no replica asks for one, and reaches it in order.
+// Datagrams sent while there is no replica request a scale-up and are then delivered in order.
 func TestDatagramsWaitForAReplica(t *testing.T) {
 	r, published, target := newRig(t, nil), freePort(t), freePort(t)
 	r.deploy(1, portSpec("udp", published, target))
 	r.waitPort()
-	c := speak(t, published)
+	c := dialDatagrams(t, published)
 	for i := range 5 {
 		if _, err := fmt.Fprint(c, i); err != nil {
 			t.Fatal(err)
@@ -152,7 +152,7 @@ func TestDatagramsWaitForAReplica(t *testing.T) {
 	r.eventually("held", func() bool { return r.gw.set.View().Backends[0].Waiting() == 1 })
 	r.serveNamed(target, "r0")
 	for i := range 5 {
-		if _, what := hear(t, c); what != fmt.Sprint(i) {
+		if _, what := readReply(t, c); what != fmt.Sprint(i) {
 			t.Errorf("%q is the %dth", what, i)
 		}
 	}
@@ -171,7 +171,7 @@ func TestUDPFlowsFollowTheReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	r.eventually("three datagrams are one flow in flight", func() bool { // unless this process stood still until it was idle
+	r.eventually("three datagrams are one flow in flight", func() bool { // unless the process paused until the flow timed out
 		for range 3 {
 			if got := ask(t, c); got != "first" {
 				t.Fatalf("got %q", got)
@@ -207,13 +207,13 @@ func ask(t *testing.T, c net.Conn) string {
 	return string(buf[:n])
 }
 
-// serveUDP answers each datagram with name, on port of a new address, and adds a replica for it.
+// serveUDP adds a replica on a new address that replies to each datagram on port with name.
 func (r *rig) serveUDP(port uint16, name string) *replica {
 	r.t.Helper()
 	return r.serveDatagrams(port, func([]byte, netip.AddrPort) []byte { return []byte(name) })
 }
 
-// serveDatagrams is serveUDP with answers that depend on what is asked, and by whom; nil is none.
+// serveDatagrams is like serveUDP with replies computed by answer. A nil reply is not sent.
 func (r *rig) serveDatagrams(port uint16, answer func([]byte, netip.AddrPort) []byte) *replica {
 	r.t.Helper()
 	ip := nextIP()
@@ -244,7 +244,8 @@ func answerDatagrams(t testing.TB, at netip.AddrPort, answer func([]byte, netip.
 	return stop
 }
 
-// Many clients at once, bursts of each, of all sizes: every datagram comes back whole, to who sent it, from whom it was sent to.
+// Many clients send bursts of all sizes. Every datagram must come back intact, to its sender, from
+// the address that it was sent to.
 func TestUDPBatches(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		t.Run(host, func(t *testing.T) {
@@ -254,7 +255,7 @@ func TestUDPBatches(t *testing.T) {
 			r.deploy(1, spec)
 			r.serveDatagrams(target, func(data []byte, _ netip.AddrPort) []byte { return data })
 			r.waitPort()
-			to := "127.0.0.5" // not the first of the machine's: answers must come from it nevertheless
+			to := "127.0.0.5" // not the machine's primary address; replies must still come from it
 			switch host {
 			case "127.0.0.1":
 				to = host
@@ -270,7 +271,7 @@ func TestUDPBatches(t *testing.T) {
 	}
 }
 
-// echoBursts sends bursts of datagrams, of two sizes, and wants each back; one that is lost is sent again.
+// echoBursts sends bursts of datagrams of two sizes and expects each back. Lost ones are resent.
 func echoBursts(t *testing.T, to netip.AddrPort, seed int) {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(to))
 	if err != nil {
@@ -306,13 +307,13 @@ func echoBursts(t *testing.T, to netip.AddrPort, seed int) {
 					t.Errorf("got another client's: %d bytes of %d", n, buf[0])
 					return
 				}
-				delete(waits, string(buf[:n])) // one that comes late is no longer waited for
+				delete(waits, string(buf[:n])) // a late duplicate is ignored
 			}
 		}
 	}
 }
 
-// What comes together from a sender that has the kernel cut it (UDP_SEGMENT) goes on as the datagrams that it is.
+// Datagrams sent with UDP_SEGMENT are forwarded as separate datagrams.
 func TestUDPSegments(t *testing.T) {
 	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), freePort(t), freePort(t)
 	r.deploy(1, portSpec("udp", published, target))
@@ -344,7 +345,7 @@ func TestUDPSegments(t *testing.T) {
 	}
 }
 
-// A replica that went without a word is told of by the kernel: the flow goes to another.
+// When the kernel reports a replica's port as closed, the flow moves to another replica.
 func TestUDPFlowLeavesAClosedPort(t *testing.T) {
 	r, published, target := newRig(t, nil), freePort(t), freePort(t)
 	r.deploy(1, portSpec("udp", published, target))
@@ -369,7 +370,7 @@ func TestUDPFlowLeavesAClosedPort(t *testing.T) {
 	})
 }
 
-// Flows are bounded in all, and those of a client as its connections are.
+// Flows have a global limit and count against the per-client connection limit.
 func TestUDPFlowsAreBounded(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.UDP.Most, c.Hold.ClientConns = 4, 2 })
 	published, target := freePort(t), freePort(t)
@@ -402,8 +403,8 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 	}
 }
 
-// A service's own bound is for its connections and flows together, over all its ports that are not HTTP.
-func TestClientConnectionsOfAService(t *testing.T) {
+// A service's per-client limit covers connections and flows together, over all its non-HTTP ports.
+func TestServiceClientConnectionLimit(t *testing.T) {
 	r, target := newRig(t, nil), freePort(t)
 	tcp, udp := freePort(t), freePort(t)
 	spec := portSpec("tcp", tcp, target)
@@ -436,7 +437,7 @@ func TestClientConnectionsOfAService(t *testing.T) {
 	if refused(t, "127.8.2.1", at, "x") {
 		t.Error("another client's second was refused")
 	}
-	r.update(func(s *store.Snapshot, tx *store.Tx) { // a wider bound counts at once
+	r.update(func(s *store.Snapshot, tx *store.Tx) { // a higher limit applies immediately
 		was, _ := s.Releases.Get(store.ReleaseKey("shop", "web", 1))
 		now := *was
 		now.Spec.ClientConnections = 3
@@ -483,7 +484,7 @@ func TestWebSocketIsRelayedAndSeveredAtTheEnd(t *testing.T) {
 	})
 }
 
-func TestWebSocketClosedByEitherSideEndsTheFlight(t *testing.T) {
+func TestClosedWebSocketIsNoLongerInFlight(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, httpSpec(port))
@@ -521,8 +522,9 @@ func echoSocket(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// TestLastWordsOfAReplicaArrive has a replica say much, close and end, before its client has read any of it.
-func TestLastWordsOfAReplicaArrive(t *testing.T) {
+// A replica sends a lot of data, closes and stops before its client has read any of it. All of it
+// must arrive.
+func TestStoppedReplicaDataIsDelivered(t *testing.T) {
 	words := bytes.Repeat([]byte("0123456789abcdef"), 1<<16) // fits into the sockets' buffers on the way
 	t.Run("tcp", func(t *testing.T) {
 		r, published, target := newRig(t, nil), freePort(t), freePort(t)
@@ -535,7 +537,7 @@ func TestLastWordsOfAReplicaArrive(t *testing.T) {
 		})
 		r.waitPort()
 		r.addr = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), published).String()
-		r.lastWords(rep, said, "", words)
+		r.readAfterStop(rep, said, "", words)
 	})
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
@@ -548,12 +550,12 @@ func TestLastWordsOfAReplicaArrive(t *testing.T) {
 			c.Close()
 			said <- true
 		})
-		r.lastWords(rep, said, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", words)
+		r.readAfterStop(rep, said, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", words)
 	})
 }
 
-// lastWords sends request, ends rep, and only then reads.
-func (r *rig) lastWords(rep *replica, said <-chan bool, request string, want []byte) {
+// readAfterStop sends request, stops rep, and only then reads.
+func (r *rig) readAfterStop(rep *replica, said <-chan bool, request string, want []byte) {
 	r.t.Helper()
 	_, br := r.raw(request)
 	if _, err := br.Peek(1); err != nil {
@@ -571,7 +573,8 @@ func (r *rig) lastWords(rep *replica, said <-chan bool, request string, want []b
 	}
 }
 
-// Bulk both ways at once, small messages between, and a client that reads late: every byte arrives in its place.
+// Bulk data in both directions, small messages in between, and a client that reads late: every byte
+// arrives in order.
 func TestTCPBulkBothWays(t *testing.T) {
 	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), freePort(t), freePort(t)
 	r.deploy(1, portSpec("tcp", published, target))
@@ -579,7 +582,7 @@ func TestTCPBulkBothWays(t *testing.T) {
 	r.serveRaw(1, target, func(c net.Conn) {
 		defer c.Close()
 		io.WriteString(c, "welcome")
-		io.Copy(c, io.TeeReader(c, io.Discard)) // TeeReader: this end shall not splice
+		io.Copy(c, io.TeeReader(c, io.Discard)) // TeeReader prevents splicing on this side
 	})
 	r.waitPort()
 	c, err := net.Dial("tcp", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), published).String())

@@ -18,7 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// withSessions returns a rig whose service keeps sessions as told, and the book of those that are owned.
+// withSessions returns a rig whose service has the given sessions, and the registry of owned
+// sessions.
 func withSessions(t *testing.T, engine func(*Config), port uint16, sessions holdfast.Sessions) (*rig, *ownership.Book) {
 	t.Helper()
 	return sessionsOf(t, engine, httpSpec(port), sessions)
@@ -56,8 +57,8 @@ func sessionsOf(t *testing.T, engine func(*Config), spec holdfast.Spec, sessions
 	return r, book
 }
 
-// names answers with its own name, and what the gateway says of the session.
-func names(name string) http.HandlerFunc {
+// echoSession responds with name and the session headers that the gateway sent.
+func echoSession(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s", name, r.Header.Get(affinity.SessionHeader), r.Header.Get(affinity.EpochHeader))
 		if len(r.Header["Holdfast_session"]) > 0 {
@@ -66,8 +67,8 @@ func names(name string) http.HandlerFunc {
 	}
 }
 
-// visitor returns a client that keeps cookies.
-func (r *rig) visitor() *http.Client {
+// cookieClient returns a client that keeps cookies.
+func (r *rig) cookieClient() *http.Client {
 	c := r.client()
 	c.Jar, _ = cookiejar.New(nil)
 	return c
@@ -90,13 +91,13 @@ func (r *rig) visit(c *http.Client, path string, header ...string) string {
 	return body
 }
 
-func TestOneReplicaAnswersASession(t *testing.T) {
+func TestOneReplicaServesASession(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		for name, c := range map[string]struct {
 			by     holdfast.SessionName
 			path   string
 			header []string
-			want   string // the session's name as the replica hears it; "": any
+			want   string // the session name that the replica gets; "": any
 		}{
 			"cookie":  {holdfast.SessionName{Cookie: "sid", MadeHere: true}, "/", nil, ""},
 			"header":  {holdfast.SessionName{Header: "X-Room"}, "/", []string{"X-Room", "a b"}, "a b"},
@@ -110,9 +111,9 @@ func TestOneReplicaAnswersASession(t *testing.T) {
 					r, _ := withSessions(t, engine, port, holdfast.Sessions{Mode: mode, By: c.by, TTL: holdfast.Duration(time.Hour)})
 					replicas := map[string]*replica{}
 					for i := range 3 {
-						replicas[fmt.Sprint("r", i)] = r.serve(1, port, names(fmt.Sprint("r", i)))
+						replicas[fmt.Sprint("r", i)] = r.serve(1, port, echoSession(fmt.Sprint("r", i)))
 					}
-					v := r.visitor()
+					v := r.cookieClient()
 					first := strings.Fields(r.visit(v, c.path, c.header...))
 					for range 10 {
 						again := r.visit(v, c.path, append(c.header, affinity.SessionHeader, "forged", affinity.EpochHeader, "9", "Holdfast_Session", "forged")...)
@@ -135,7 +136,7 @@ func TestOneReplicaAnswersASession(t *testing.T) {
 	})
 }
 
-// A token that nobody has verified names no session: anybody can write one.
+// An unverified token identifies no session, because anyone can forge one.
 func TestOnlyVerifiedTokensNameSessions(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		port := freePort(t)
@@ -148,7 +149,7 @@ func TestOnlyVerifiedTokensNameSessions(t *testing.T) {
 				Issuer: "shop", Algorithms: []string{"HS256"}, Secret: &secret, Header: "Authorization", Cookie: "token",
 			}}},
 		}})
-		r.serve(1, port, names("r"))
+		r.serve(1, port, echoSession("r"))
 		good := tokenFor(t, "ann", time.Hour)
 		forged := good[:strings.LastIndexByte(good, '.')] + ".AAAA"
 		epoch := regexp.MustCompile(`[1-9]\d*$`)
@@ -173,7 +174,7 @@ func TestRequestsWithoutASessionGoAnywhere(t *testing.T) {
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})
 		for i := range 3 {
-			r.serve(1, port, names(fmt.Sprint("r", i)))
+			r.serve(1, port, echoSession(fmt.Sprint("r", i)))
 		}
 		seen := map[string]bool{}
 		for range 100 {
@@ -188,8 +189,8 @@ func TestRequestsWithoutASessionGoAnywhere(t *testing.T) {
 	})
 }
 
-// A replica that another gateway's claim has made a former owner says so (421), and the request goes to the owner. Who
-// waits there for an answer is cut off.
+// After another gateway takes a session over, the previous owner responds with 421 and the request
+// goes to the new owner. Requests still waiting on the previous owner are aborted.
 func TestAnotherGatewayMovesASession(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		port := freePort(t)
@@ -206,7 +207,7 @@ func TestAnotherGatewayMovesASession(t *testing.T) {
 					<-req.Context().Done()
 					return
 				}
-				names(name)(w, req)
+				echoSession(name)(w, req)
 			})).id
 		}
 		first := strings.Fields(r.visit(r.client(), "/?room=a"))
@@ -242,8 +243,8 @@ func TestAnotherGatewayMovesASession(t *testing.T) {
 	})
 }
 
-// A request that waits for an owner that hangs goes to another replica as soon as the owner is found not to be well: it
-// needs no other request of the session for that.
+// A request on a hung owner moves to another replica as soon as the owner is unhealthy, without
+// needing another request of the session.
 func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		port := freePort(t)
@@ -262,7 +263,7 @@ func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 					<-req.Context().Done()
 					return
 				}
-				names(name)(w, req)
+				echoSession(name)(w, req)
 			}))
 		}
 		answer := make(chan string, 1)
@@ -275,14 +276,14 @@ func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 	})
 }
 
-// A replica that saves its sessions later than it answers is not stopped before it has released them, also when the release that it
-// makes way for gives no time for that.
-func TestAnOwnerThatIsToEndMaySaveFirst(t *testing.T) {
+// A replica that saves sessions after responding is not stopped until it has released them, even if
+// the next release has no handover timeout.
+func TestDrainingOwnerSavesSessionsFirst(t *testing.T) {
 	port := freePort(t)
 	r, book := withSessions(t, func(*Config) {}, port, holdfast.Sessions{
 		Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour), HandOver: holdfast.Duration(time.Hour),
 	})
-	owner := r.serve(1, port, names("r"))
+	owner := r.serve(1, port, echoSession("r"))
 	var epoch int64
 	if _, err := fmt.Sscanf(r.visit(r.client(), "/?room=a"), "r a %d", &epoch); err != nil {
 		t.Fatal(err)
@@ -310,7 +311,7 @@ func TestSealedSessionsTravelWithTheClient(t *testing.T) {
 				fmt.Fprintf(w, "r%d [%s]", i, req.Header.Get(affinity.SealedHeader))
 			}))
 		}
-		v := r.visitor()
+		v := r.cookieClient()
 		r.visit(v, "/?seal="+url.QueryEscape("cart: tea; £"))
 		at, _ := url.Parse("http://" + r.addr)
 		cookie := v.Jar.Cookies(at)[0]
@@ -342,7 +343,8 @@ func TestSealedSessionsTravelWithTheClient(t *testing.T) {
 	})
 }
 
-// What is in flight when a session is moved by plan is finished where it is; what comes next goes to the new owner.
+// After a planned move, in-flight requests finish on the old owner and new ones go to the new
+// owner.
 func TestAMoveBreaksNoRequest(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		port := freePort(t)
@@ -361,7 +363,7 @@ func TestAMoveBreaksNoRequest(t *testing.T) {
 					case <-req.Context().Done():
 					}
 				}
-				names(name)(w, req)
+				echoSession(name)(w, req)
 			})).id
 		}
 		first := strings.Fields(r.visit(r.client(), "/?room=a"))

@@ -28,9 +28,10 @@ import (
 
 var soakFor = flag.Duration("soak", 7*time.Second, "how long the soak test runs on each data path")
 
-// TestSoak has replicas come, go and die and routes change, while some clients behave and others do not. No request of a
-// client that behaves may fail or get another's answer, no relayed byte may be another's, what the process keeps must not grow with
-// time, and nothing may be left over at the end. `make soak` runs it for half an hour.
+// TestSoak starts, stops and kills replicas and changes routes under both well-behaved and
+// misbehaving clients. No well-behaved request may fail or get another's response, relayed bytes
+// may not be mixed up, memory must not grow, and nothing may leak. `make soak` runs it for half an
+// hour.
 func TestSoak(t *testing.T) {
 	for _, engine := range engines {
 		t.Run(engine, func(t *testing.T) {
@@ -58,7 +59,7 @@ func waitBelow(t *testing.T, what string, limit int, count func() int) {
 		if time.Now().After(end) {
 			t.Fatalf("%d %s are left, want at most %d", count(), what, limit)
 		}
-		time.Sleep(10 * time.Millisecond) // the poll of a condition
+		time.Sleep(10 * time.Millisecond) // poll interval
 	}
 }
 
@@ -125,10 +126,10 @@ type soaking struct {
 	tcp, udp         uint16 // published, relayed to echo
 	stop             chan struct{}
 	answered, others atomic.Int64
-	relayed, flown   atomic.Int64 // messages that came back
+	relayed, flown   atomic.Int64 // messages echoed back
 }
 
-// heap is what is in use once the garbage is gone.
+// heap returns the live heap size after garbage collection.
 func heap() int {
 	runtime.GC()
 	var m runtime.MemStats
@@ -155,7 +156,7 @@ func resident(t testing.TB) int {
 	return pages * os.Getpagesize()
 }
 
-// deploy has a second route come and go, and forgets what no replica is of any more.
+// deploy adds or removes a second route and deletes releases without replicas.
 func (s *soaking) deploy(release int) {
 	spec := httpSpec(s.http)
 	if release%2 == 0 {
@@ -168,7 +169,8 @@ func (s *soaking) deploy(release int) {
 	})
 }
 
-// serve adds a replica with its servers. Unlike the rig's it leaves nothing for the test's end: there are many.
+// serve adds a replica with its servers. Unlike rig.serve it registers no cleanup, because there
+// are many.
 func (s *soaking) serve(release int) *replica {
 	s.t.Helper()
 	ip := nextIP()
@@ -197,7 +199,7 @@ func (s *soaking) serve(release int) *replica {
 			go func() {
 				defer stop()
 				defer c.Close()
-				io.Copy(c, struct{ io.Reader }{c}) // this end keeps no pipe to splice by
+				io.Copy(c, struct{ io.Reader }{c}) // prevents splicing, which would keep a pipe
 			}()
 		}
 	}()
@@ -219,7 +221,7 @@ func (s *soaking) serve(release int) *replica {
 	})
 }
 
-// replace ends a replica, in order or by its death, and returns another.
+// replace drains or kills a replica and returns a new one.
 func (s *soaking) replace(old *replica, release int) *replica {
 	rep := s.serve(release)
 	if rand.IntN(2) == 0 {
@@ -332,7 +334,7 @@ func chat(s *soaking) {
 		}
 		_, got, err := c.Read(ctx)
 		if err != nil {
-			return // its replica went
+			return // its replica stopped
 		}
 		if string(got) != want {
 			s.t.Errorf("chat: got %q, want %q", got, want)
@@ -340,7 +342,7 @@ func chat(s *soaking) {
 	}
 }
 
-// readSlowly takes little of a long answer at a time, and leaves.
+// readSlowly reads a long response in small pieces and disconnects.
 func readSlowly(s *soaking) {
 	c, ok := s.dial()
 	if !ok {
@@ -357,7 +359,7 @@ func readSlowly(s *soaking) {
 	}
 }
 
-// dribble sends a head byte for byte, and most often not all of it.
+// dribble sends a head byte by byte, usually not all of it.
 func dribble(s *soaking) {
 	c, ok := s.dial()
 	if !ok {
@@ -373,7 +375,7 @@ func dribble(s *soaking) {
 	}
 }
 
-// pause is how a client takes its time.
+// pause delays a client.
 func (s *soaking) pause(d time.Duration) {
 	select {
 	case <-s.stop:
@@ -381,7 +383,7 @@ func (s *soaking) pause(d time.Duration) {
 	}
 }
 
-// resetEarly resets its connection somewhere in a request or its answer.
+// resetEarly resets its connection partway through a request or response.
 func resetEarly(s *soaking) {
 	c, ok := s.dial()
 	if !ok {
@@ -396,7 +398,7 @@ func resetEarly(s *soaking) {
 	}
 }
 
-// relayed has a conversation of messages of all sizes over TCP.
+// relayed exchanges messages of all sizes over TCP.
 func relayed(s *soaking) {
 	c, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", s.tcp))
 	if err != nil {
@@ -409,10 +411,10 @@ func relayed(s *soaking) {
 		for i := range want {
 			want[i] = byte(rand.Uint32())
 		}
-		go c.Write(want) // it may be more than the way holds
+		go c.Write(want) // it may exceed the socket buffers
 		got := make([]byte, len(want))
 		if _, err := io.ReadFull(c, got); err != nil {
-			return // its replica went
+			return // its replica stopped
 		}
 		if !bytes.Equal(got, want) {
 			s.t.Errorf("relayed: %d bytes are not what was sent", len(want))
@@ -422,7 +424,7 @@ func relayed(s *soaking) {
 	}
 }
 
-// datagrams asks over UDP, from an address of its own each time. Datagrams may be lost.
+// datagrams sends UDP requests, from a new address each time. Datagrams may be lost.
 func datagrams(s *soaking) {
 	c, err := net.Dial("udp", fmt.Sprint("127.0.0.1:", s.udp))
 	if err != nil {

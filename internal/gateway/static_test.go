@@ -50,7 +50,7 @@ func onSites(t *testing.T, files map[string]string, test func(t *testing.T, r *r
 	})
 }
 
-// large is content that is not kept in memory; each byte tells its place.
+// large returns content too large for the memory cache. Each byte depends on its offset.
 func large(size int) string {
 	b := make([]byte, size)
 	for i := range b {
@@ -153,7 +153,8 @@ func TestStaticRequestsArePipelined(t *testing.T) {
 	})
 }
 
-// TestStaticRolloutKeepsDownloads replaces a release while a client is slow to take a file of it.
+// TestStaticRolloutKeepsDownloads replaces a release while a slow client downloads one of its
+// files.
 func TestStaticRolloutKeepsDownloads(t *testing.T) {
 	big := large(24 << 20) // more than sockets hold
 	onEach(t, func(t *testing.T, engine func(*Config)) {
@@ -225,8 +226,8 @@ func TestStaticFileThatCannotBeReadIs500(t *testing.T) {
 	})
 }
 
-// TestStaticAnswersDoNotAllocate counts the whole process; the client allocates nothing either.
-func TestStaticAnswersDoNotAllocate(t *testing.T) {
+// TestStaticResponsesDoNotAllocate counts the whole process; the client allocates nothing either.
+func TestStaticResponsesDoNotAllocate(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, func(c *Config) { c.Engine, c.Loops, c.Sites = "loops", 1, dir })
 	files := map[string]string{"small.txt": large(1000), "big.bin": large(100_000)}
@@ -260,7 +261,7 @@ func TestStaticAnswersDoNotAllocate(t *testing.T) {
 	}
 }
 
-// headOf returns how long the head of the answer to a request is.
+// headOf returns the length of the response head for a request.
 func headOf(t *testing.T, c net.Conn, request []byte, body int) int {
 	t.Helper()
 	if _, err := c.Write(request); err != nil {

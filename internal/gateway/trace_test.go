@@ -67,7 +67,7 @@ func tracer(t *testing.T, url string, sample float64) *trace.Tracer {
 	return tr
 }
 
-// echoTrace answers with what a replica is told of a request's trace.
+// echoTrace responds with the trace headers that the replica received.
 func echoTrace(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/fail" {
 		w.WriteHeader(500)
@@ -80,7 +80,8 @@ const (
 	aParent = "00f067aa0ba902b7"
 )
 
-// ask asks for path with header lines and returns the trace's ID, the parent's, the flags and the state that the replica saw.
+// askTraced requests path with header and returns the trace ID, parent ID, flags and state that the
+// replica saw.
 func (r *rig) askTraced(path string, header http.Header) (id, parent, flags, state string) {
 	r.t.Helper()
 	req, err := http.NewRequest(http.MethodGet, "http://"+r.addr+path, nil)
@@ -144,7 +145,7 @@ func TestTraceContextIsPassedOn(t *testing.T) {
 	})
 }
 
-func TestTracesThatBeginHereAreSampled(t *testing.T) {
+func TestNewTracesAreSampled(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		out := receiveSpans(t)
 		r, port := newRig(t, func(c *Config) { engine(c); c.Tracer = tracer(t, out.url, 1) }), freePort(t)
@@ -154,7 +155,7 @@ func TestTracesThatBeginHereAreSampled(t *testing.T) {
 		if flags != "03" {
 			t.Errorf("flags are %s", flags)
 		}
-		r.end() // what waits is exported at the end
+		r.end() // queued spans are exported on shutdown
 		r.end = func() {}
 		if s := out.of(id); s == nil || len(s.ParentSpanId) != 0 {
 			t.Errorf("the span is %v", s)
@@ -162,7 +163,7 @@ func TestTracesThatBeginHereAreSampled(t *testing.T) {
 	})
 }
 
-func TestWithoutATracerTracesPassAsTheyAre(t *testing.T) {
+func TestTraceHeadersPassWithoutTracer(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r, port := newRig(t, engine), freePort(t)
 		r.deploy(1, httpSpec(port))
@@ -174,7 +175,7 @@ func TestWithoutATracerTracesPassAsTheyAre(t *testing.T) {
 	})
 }
 
-// A request of a trace that nobody records allocates nothing on the loops.
+// An unsampled request allocates nothing on the event loops.
 func TestTracingDoesNotAllocatePerRequest(t *testing.T) {
 	r, port := newRig(t, func(c *Config) {
 		c.Engine, c.Loops = "loops", 1

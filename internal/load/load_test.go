@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestRequestsStartOnTimeWhateverTheAnswers(t *testing.T) {
+func TestRequestsStartOnSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 995*time.Millisecond)
 		defer cancel()
@@ -30,7 +30,7 @@ func TestRequestsStartOnTimeWhateverTheAnswers(t *testing.T) {
 	})
 }
 
-func TestNoMoreThanSoManyWait(t *testing.T) {
+func TestAtMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 995*time.Millisecond)
 		defer cancel()
@@ -44,7 +44,7 @@ func TestNoMoreThanSoManyWait(t *testing.T) {
 	})
 }
 
-func TestSettledIsTheEndOfTheLastBadTenth(t *testing.T) {
+func TestSettled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 1995*time.Millisecond)
 		defer cancel()

@@ -12,12 +12,12 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/message"
 )
 
-// clock is a time that the test moves.
+// clock is a fake clock.
 type clock struct{ now time.Time }
 
 func (c *clock) at() time.Time { return c.now }
 
-func TestSealedStateGrowsOld(t *testing.T) {
+func TestSealedStateExpires(t *testing.T) {
 	c := &clock{time.Unix(1_800_000_000, 5)}
 	s := NewSealer("secret", "shop/web", "cart", time.Hour, c.at)
 	cookie, err := s.seal("cart", true)
@@ -54,8 +54,8 @@ func TestSealedStateGrowsOld(t *testing.T) {
 	}
 }
 
-// Clients keep the sessions that they had when all services shared a cookie, and no service takes another's.
-func TestFormerCookies(t *testing.T) {
+// Sessions in the legacy shared cookies are migrated, and no service adopts another's.
+func TestLegacyCookies(t *testing.T) {
 	const made, stuck = "ABCDEFGHIJKLMNOPQRSTUVWXYZ", "MTIzNDU2Nzg5"
 	with := func(cookies ...string) *message.Request {
 		return &message.Request{Header: message.HTTP{"Cookie": {strings.Join(cookies, "; ")}}}
@@ -95,7 +95,7 @@ func TestFormerCookies(t *testing.T) {
 	in := with(before.Name + "=" + before.Value)
 	for a, want := range map[*Affinity]struct {
 		state   string
-		cookies []string // that the answer sets
+		cookies []string // set by the response
 	}{
 		sealed: {"cart", []string{"holdfast_sealed.shop.web=", "holdfast_sealed=;"}},
 		other:  {"", []string{"holdfast_sealed.shop.api="}},
@@ -116,7 +116,7 @@ func TestFormerCookies(t *testing.T) {
 	}
 }
 
-// What was not sealed is not opened; what was is what it was.
+// FuzzOpen checks that forged cookies are rejected and sealed ones round-trip.
 func FuzzOpen(f *testing.F) {
 	now := time.Unix(1_800_000_000, 0)
 	s := NewSealer("secret", "shop/web", "cart", time.Hour, func() time.Time { return now })
@@ -144,7 +144,7 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// Names come from what clients send: nothing that they send may do harm.
+// FuzzName checks that session names from arbitrary client input are harmless.
 func FuzzName(f *testing.F) {
 	f.Add("sid=x; y", "/a/b", "room=1", "Bearer e30.eyJzdWIiOiJhIn0.x")
 	var all []*Affinity

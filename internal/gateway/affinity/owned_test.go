@@ -17,17 +17,17 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 )
 
-// oneSession is a Book of one session.
+// oneSession is a Registry that holds one session.
 type oneSession struct {
-	mute <-chan struct{} // tells of no changes until it is closed; nil: it tells
-	late func()          // what happens while the answer to a claim is on its way
+	mute <-chan struct{} // suppresses watch events until closed; nil: no suppression
+	late func()          // runs while the reply to a claim is in transit
 
 	mu    sync.Mutex
 	owner string
 	epoch int64
-	moved int64 // the epoch before, when it was moved by plan
+	moved int64 // the previous epoch, after a planned move
 	asked int
-	fresh bool // the first claim makes it
+	fresh bool // the first claim creates it
 }
 
 func (b *oneSession) Claim(_ context.Context, session, who string, over int64) (ownership.Claim, error) {
@@ -68,7 +68,7 @@ func (b *oneSession) Owners(_ context.Context, sessions []string) ([]ownership.C
 	return all, nil
 }
 
-// pass gives the session to another, and returns whom.
+// pass moves the session to the other replica and returns it.
 func (b *oneSession) pass(from string, epoch, moved int64) (to string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -76,16 +76,16 @@ func (b *oneSession) pass(from string, epoch, moved int64) (to string) {
 	return b.owner
 }
 
-// town is a service of replicas r0 and r1, whose sessions live for an hour.
-type town struct {
+// fixture is a service with replicas r0 and r1, whose sessions live for an hour.
+type fixture struct {
 	*Affinity
 	registry *oneSession
 	set      *upstream.Set
 	ctx      context.Context
 }
 
-func newTown(t *testing.T, registry *oneSession, limit int) *town {
-	v := &town{registry: registry, set: upstream.New(upstream.Options{}), ctx: t.Context()}
+func newTown(t *testing.T, registry *oneSession, limit int) *fixture {
+	v := &fixture{registry: registry, set: upstream.New(upstream.Options{}), ctx: t.Context()}
 	v.apply(limit, "", route.Ready, route.Ready)
 	owners := NewOwners(registry, time.Hour, 0, v.set.Replica, func() {}, slog.New(slog.DiscardHandler))
 	v.Affinity = New(&holdfast.Sessions{Mode: holdfast.OwnedSessions}, owners, nil)
@@ -94,8 +94,8 @@ func newTown(t *testing.T, registry *oneSession, limit int) *town {
 	return v
 }
 
-// apply tells of the replicas' phases, and of one that is closed.
-func (v *town) apply(limit int, closed string, phases ...route.Phase) {
+// apply sets the replicas' phases and which replica is closed.
+func (v *fixture) apply(limit int, closed string, phases ...route.Phase) {
 	b := &route.Backend{Key: "b", App: "a", Service: "s", Limit: limit}
 	table := &route.Table{Backends: []*route.Backend{b}}
 	for i, p := range phases {
@@ -106,13 +106,13 @@ func (v *town) apply(limit int, closed string, phases ...route.Phase) {
 	v.set.Apply(table)
 }
 
-func (v *town) take(wait time.Duration) (*Seat, error) {
+func (v *fixture) take(wait time.Duration) (*Seat, error) {
 	return v.Acquire(v.ctx, Request{
 		Session: "cart", Backends: v.set.View().Backends, Want: upstream.Want{Deadline: v.set.Now() + wait},
 	})
 }
 
-func (v *town) mustTake(t *testing.T) *Seat {
+func (v *fixture) mustTake(t *testing.T) *Seat {
 	t.Helper()
 	seat, err := v.take(time.Second)
 	if err != nil {
@@ -126,9 +126,9 @@ func leave(seat *Seat) {
 	seat.Done()
 }
 
-// What is in flight at an owner from whom the session was moved by plan is finished, also when a request is told of it before the
-// gateway is; what is in flight at one from whom it was taken is lost.
-func TestAMoveIsToldToARequestFirst(t *testing.T) {
+// After a planned move, in-flight requests on the old owner finish, even if a request learns of the
+// move before the watch does. After a takeover, they are lost.
+func TestRequestSeesMoveBeforeWatch(t *testing.T) {
 	for name, tc := range map[string]struct {
 		moved int64
 		want  error
@@ -156,8 +156,9 @@ func TestAMoveIsToldToARequestFirst(t *testing.T) {
 	}
 }
 
-// What was in flight while the store told of no changes is told of those that there were, as soon as it tells again.
-func TestMissedChangesAreCaughtUpWith(t *testing.T) {
+// In-flight requests learn of changes that were missed while the watch was down as soon as it is
+// back.
+func TestCatchUpAfterMissedChanges(t *testing.T) {
 	for name, tc := range map[string]struct {
 		moved int64
 		want  error
@@ -185,8 +186,8 @@ func TestMissedChangesAreCaughtUpWith(t *testing.T) {
 	}
 }
 
-// The store's word of a change overtakes its answer to a claim from before: they come over two connections.
-func TestAChangeOvertakesAnAnswer(t *testing.T) {
+// A watch event can overtake the reply to an earlier claim, because they use different connections.
+func TestWatchEventOvertakesClaimReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		registry := &oneSession{}
 		v := newTown(t, registry, 0)
@@ -204,7 +205,7 @@ func TestAChangeOvertakesAnAnswer(t *testing.T) {
 	})
 }
 
-// An owner that has as much to do as it may is waited for: it is well, and its session stays.
+// An owner at its concurrency limit is healthy: requests wait for it and it keeps its session.
 func TestAFullOwnerKeepsItsSession(t *testing.T) {
 	for name, tc := range map[string]struct {
 		mute, fresh bool
@@ -242,8 +243,8 @@ func TestAFullOwnerKeepsItsSession(t *testing.T) {
 	}
 }
 
-// Who waits for an answer of an owner that is not well any more is told at once that another has the session.
-func TestRequestsAreRescuedFromAnOwnerThatIsNotWell(t *testing.T) {
+// Requests waiting on an unhealthy owner learn immediately that the session has moved.
+func TestRescueFromUnhealthyOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{}, 0)
 		hangs := v.mustTake(t)
@@ -273,8 +274,8 @@ func TestRequestsAreRescuedFromAnOwnerThatIsNotWell(t *testing.T) {
 	})
 }
 
-// The store hears that a session is used: with the second request, and for as long as one lasts.
-func TestSessionsInUseLive(t *testing.T) {
+// A session is renewed on its second request and for as long as a request lasts.
+func TestSessionsInUseAreRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{fresh: true}, 0)
 		for i, asked := range []int{1, 2, 2} {
@@ -296,7 +297,7 @@ func TestSessionsInUseLive(t *testing.T) {
 	})
 }
 
-// A replica that is closed gets no new sessions as long as there is another.
+// A closed replica gets no new sessions while there is another replica.
 func TestAClosedReplicaGetsNoNewSessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for i := range 20 {
@@ -321,8 +322,9 @@ func TestAClosedReplicaGetsNoNewSessions(t *testing.T) {
 	})
 }
 
-// The store is followed when its epochs went back: it lost its data, and the next claim came from a node whose clock is behind.
-func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
+// The store stays authoritative when its epochs go back: it lost its data, and the next claim came
+// from a node whose clock is behind.
+func TestStoreEpochGoesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{epoch: 50}, 0)
 		first := v.mustTake(t)

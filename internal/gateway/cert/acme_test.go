@@ -25,7 +25,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// authorityRig is Pebble, Let's Encrypt's test server, which finds every host at this machine's loopback address.
+// authorityRig runs Pebble, Let's Encrypt's test CA, with every host resolving to loopback.
 type authorityRig struct {
 	url   string
 	roots *x509.CertPool // of its API
@@ -76,7 +76,7 @@ func (l *lockedBuffer) Write(p []byte) (int, error) {
 	return l.b.Write(p)
 }
 
-// obtain makes a manager whose challenges are answered by http or by tls, and waits for a certificate.
+// obtain creates a manager that serves HTTP or TLS challenges, and waits for a certificate.
 func obtain(t *testing.T, by string, validity uint64, check time.Duration) (*Manager, *x509.Certificate) {
 	t.Helper()
 	var m *Manager
@@ -118,10 +118,10 @@ func obtain(t *testing.T, by string, validity uint64, check time.Duration) (*Man
 	return m, newer(t, m, nil)
 }
 
-// newer waits until shop.test has another certificate than was.
+// newer waits until shop.test has a certificate other than was.
 func newer(t *testing.T, m *Manager, was *x509.Certificate) *x509.Certificate {
 	t.Helper()
-	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) { // the poll of a condition
+	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) { // poll
 		if !m.Ready("shop.test") {
 			continue
 		}
@@ -141,7 +141,8 @@ func TestACME(t *testing.T) {
 			if err := cert.VerifyHostname("shop.test"); err != nil {
 				t.Error(err)
 			}
-			// A gateway that starts again has it; its authority is not asked, for it cannot be reached.
+			// A restarted gateway uses the stored certificate. Its CA is unreachable, so it cannot
+			// have asked.
 			again := newManager(t, func(c *Config) {
 				c.State, c.KeyFile, c.ACME = m.cfg.State, m.cfg.KeyFile, m.cfg.ACME
 				c.ACME.Roots = x509.NewCertPool()
@@ -163,7 +164,7 @@ func TestACME(t *testing.T) {
 	}
 }
 
-// A certificate near its end is renewed, and given out from then on, by the process that runs.
+// A running gateway renews a certificate near expiry and serves the new one.
 func TestACMERenews(t *testing.T) {
 	const validity = 8 // seconds; certmagic renews in the last third
 	m, first := obtain(t, "http", validity, 200*time.Millisecond)

@@ -63,14 +63,14 @@ func newManager(t *testing.T, change func(*Config)) *Manager {
 	return m
 }
 
-// handshake returns the certificate that a client which names host, and trusts roots, is given.
+// handshake returns the certificate served to a client that requests host and trusts roots.
 func handshake(t *testing.T, m *Manager, host string, roots *x509.CertPool) (*x509.Certificate, error) {
 	t.Helper()
 	client, server := net.Pipe()
 	defer client.Close()
 	go func() {
 		defer server.Close()
-		_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client's side tells
+		_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client reports errors
 	}()
 	_ = client.SetDeadline(time.Now().Add(10 * time.Second))
 	c := tls.Client(client, &tls.Config{ServerName: host, RootCAs: roots, InsecureSkipVerify: roots == nil}) //nolint:gosec // asked which, not whether
@@ -211,7 +211,7 @@ func TestOldProtocolsAreRefused(t *testing.T) {
 		client, server := net.Pipe()
 		go func() {
 			defer server.Close()
-			_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client's side tells
+			_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client reports errors
 		}()
 		c.cfg.InsecureSkipVerify, c.cfg.ServerName = true, "a.test"
 		if err := tls.Client(client, c.cfg).Handshake(); (err == nil) != c.ok {
@@ -248,7 +248,7 @@ func TestKeyFile(t *testing.T) {
 	}
 }
 
-func TestVault(t *testing.T) {
+func TestCertStore(t *testing.T) {
 	st := openStore(t)
 	v, err := newCertStore(st, newKeyFile(t), time.Now)
 	if err != nil {
@@ -301,7 +301,7 @@ func TestVault(t *testing.T) {
 
 func errOf[T any](_ T, err error) error { return err }
 
-// A value that somebody with access to the store put in another's place is not taken for it.
+// A value moved to another name by someone with store access is rejected.
 func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 	st := openStore(t)
 	v, err := newCertStore(st, newKeyFile(t), time.Now)

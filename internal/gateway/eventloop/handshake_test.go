@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// helloOf is what a client of crypto/tls says first.
+// helloOf returns a ClientHello from crypto/tls.
 func helloOf(t testing.TB) []byte {
 	t.Helper()
 	ours, theirs := net.Pipe()
@@ -42,7 +42,8 @@ func TestWholeHello(t *testing.T) {
 	}
 }
 
-// What wholeHello lets through, crypto/tls needs nothing more for: it answers, or refuses, without another byte.
+// FuzzWholeHello checks that crypto/tls accepts or rejects any input that wholeHello reports
+// complete without reading more.
 func FuzzWholeHello(f *testing.F) {
 	f.Add(helloOf(f))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -69,7 +70,7 @@ var errHeard = errors.New("heard")
 type ended struct {
 	net.Conn
 	data []byte
-	more bool // was asked for
+	more bool // more data was requested
 }
 
 func (e *ended) Read(p []byte) (int, error) {

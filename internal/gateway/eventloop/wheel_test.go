@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// TestWheelFiresEachOnceInTime moves deadlines about and compares with a list.
+// TestWheelFiresEachOnceInTime moves deadlines randomly and compares the wheel with a list.
 func TestWheelFiresEachOnceInTime(t *testing.T) {
 	var w wheel
 	rng := rand.New(rand.NewPCG(1, 2))

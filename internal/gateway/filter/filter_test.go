@@ -127,8 +127,8 @@ func TestBucketsAreBounded(t *testing.T) {
 	}
 }
 
-// Gateways that tell each other four times a second what they let through keep a limit together over time: clients that ask
-// each of them for as much as they can get have, beside what accrues, a burst of each in the beginning.
+// Gateways that exchange usage four times a second enforce a common limit over time. Clients that
+// saturate all of them get the rate plus one initial burst per gateway.
 func TestRateIsSharedByGateways(t *testing.T) {
 	const gateways, rate, burst, seconds = 3, 100, 50, 60
 	now := time.Unix(1000, 0)
@@ -167,13 +167,13 @@ func TestRateIsSharedByGateways(t *testing.T) {
 	if got := ask(all[:1], true); got < rate*(seconds-1) || got > rate*seconds+burst {
 		t.Errorf("one gateway: %d", got)
 	}
-	// Cut off from each other, each counts for itself.
+	// When partitioned, each enforces the limit separately.
 	if got := ask(all, false); got < gateways*rate*(seconds-1) || got > gateways*(rate*seconds+burst) {
 		t.Errorf("gateways that do not hear each other: %d", got)
 	}
 }
 
-func TestWhatOthersTookIsBounded(t *testing.T) {
+func TestRemoteUsageIsBounded(t *testing.T) {
 	l, now := limiterOf(t, 1, time.Second, 5), time.Unix(1000, 0)
 	l.now = func() time.Time { return now }
 	l.Take([]Taken{{1, 4}, {2, 1 << 62}, {3, -5}, {4, 0}})
@@ -195,7 +195,7 @@ func TestWhatOthersTookIsBounded(t *testing.T) {
 	}
 }
 
-func TestWhatIsTakenIsToldOnce(t *testing.T) {
+func TestUsageIsReportedOnce(t *testing.T) {
 	l, now := limiterOf(t, 1, time.Second, 5), time.Unix(1000, 0)
 	for key := range uint64(3 * maxBuckets / 2) {
 		l.take(key, now)
@@ -215,7 +215,7 @@ func TestWhatIsTakenIsToldOnce(t *testing.T) {
 	}
 }
 
-func TestWhoSharesABucket(t *testing.T) {
+func TestBucketKeys(t *testing.T) {
 	l := limiterOf(t, 1, time.Second, 1)
 	key := func(addr string) uint64 { return l.key(message.Of(&http.Request{RemoteAddr: addr, URL: &url.URL{}})) }
 	if key("192.0.2.1:1") != key("192.0.2.1:2") || key("192.0.2.1:1") == key("192.0.2.2:1") {
@@ -253,8 +253,8 @@ func TestParseUsers(t *testing.T) {
 	}
 }
 
-// TestPasswordCheckEnds: one that waits for its turn gives up with its client.
-func TestPasswordCheckEnds(t *testing.T) {
+// A check that waits for a hashing slot is canceled with its request.
+func TestPasswordCheckIsCanceled(t *testing.T) {
 	for range maxHashing {
 		hashing <- struct{}{}
 	}
@@ -297,8 +297,8 @@ func chainOf(t testing.TB, r *holdfast.Route) *Chain {
 	return c
 }
 
-// FuzzChain sends what strangers may send through all filters: nothing panics, what is compressed can be read, and a
-// redirect stays with its host.
+// FuzzChain sends arbitrary input through all filters. Nothing may panic, compressed output must
+// decode, and a redirect must stay on its host.
 func FuzzChain(f *testing.F) {
 	f.Add("GET", "/a//b%2f", "gzip;q=1", "https://a.test", "X-A", "Basic YTpi")
 	f.Add("OPTIONS", "//evil", "*", "null", "PUT", "Basic !")
@@ -357,7 +357,7 @@ func FuzzChain(f *testing.F) {
 	})
 }
 
-// FuzzUsers: what is taken has only hashes.
+// FuzzUsers checks that accepted input contains only valid hashes.
 func FuzzUsers(f *testing.F) {
 	f.Add("a:b")
 	f.Add("a:$2a$04$oSbyORJAQrgpreB1NLy1A./bnAWrI2N2c7Q0SjJJ4oNu/SUiFAlFq\n#x")

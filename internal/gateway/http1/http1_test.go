@@ -104,7 +104,7 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-func TestConnectionCannotDropWhatFramesTheMessage(t *testing.T) {
+func TestConnectionCannotDropFramingHeaders(t *testing.T) {
 	head := "GET / HTTP/1.1\r\nHost: a\r\nConnection: host, content-length, transfer-encoding, x-a\r\nX-A: 1\r\nContent-Length: 3\r\n\r\n"
 	r, ok, err := parse(head)
 	if err != nil || !ok || r.Length != 3 {
@@ -209,7 +209,7 @@ func TestChunks(t *testing.T) {
 		"0\r\nHost: x\r\n\r\n":                   "malformed trailer",
 		"0\r\nX: " + strings.Repeat("y", 10_000): "malformed trailer",
 	} {
-		for _, step := range []int{1, 3, 1 << 20} { // whatever the pieces, the result is the same
+		for _, step := range []int{1, 3, 1 << 20} { // the result must not depend on how input is split
 			if got := scan(body, step); got != want {
 				t.Errorf("%.60q in steps of %d: %s, want %s", body, step, got, want)
 			}
@@ -262,8 +262,8 @@ func TestParsingDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// FuzzRequest takes net/http as the oracle: what Parse accepts, net/http reads the same way, to the last byte of the
-// body.
+// FuzzRequest uses net/http as the oracle: it must read whatever Parse accepts identically,
+// including the body.
 func FuzzRequest(f *testing.F) {
 	for _, s := range []string{
 		"GET / HTTP/1.1\r\nHost: a\r\n\r\n",
@@ -374,7 +374,7 @@ func FuzzResponse(f *testing.F) {
 	})
 }
 
-// FuzzChunks checks that pieces do not matter.
+// FuzzChunks checks that the result does not depend on how input is split.
 func FuzzChunks(f *testing.F) {
 	f.Add([]byte("3;x=y\r\nabc\r\n0\r\nT: u\r\n\r\nrest"), 2)
 	f.Fuzz(func(t *testing.T, data []byte, step int) {

@@ -13,8 +13,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 )
 
-// told is a Handler that notes what it is told. It answers nothing, unless answer is set.
-type told struct {
+// recorder is a Handler that records its events. It responds only if answer is set.
+type recorder struct {
 	conn   *Conn
 	t      testing.TB
 	answer bool
@@ -23,7 +23,7 @@ type told struct {
 	bytes  map[uint32]int64
 }
 
-func (h *told) Request(s *Stream, head []byte) {
+func (h *recorder) Request(s *Stream, head []byte) {
 	fmt.Fprintf(&h.log, "%d request %q\n", s.ID, head)
 	h.live[s] = s.ID
 	var r http1.Request
@@ -33,7 +33,7 @@ func (h *told) Request(s *Stream, head []byte) {
 	h.reply(s)
 }
 
-func (h *told) reply(s *Stream) {
+func (h *recorder) reply(s *Stream) {
 	if h.answer && h.live[s] != 0 && s.Ended() {
 		delete(h.live, s)
 		h.conn.Respond(s, 200)
@@ -41,48 +41,48 @@ func (h *told) reply(s *Stream) {
 	}
 }
 
-func (h *told) TooLarge(s *Stream) {
+func (h *recorder) TooLarge(s *Stream) {
 	fmt.Fprintf(&h.log, "%d too large\n", s.ID)
 	h.conn.Respond(s, 431)
 	h.conn.EndHead(true)
 }
 
-func (h *told) Body(s *Stream, p []byte) {
+func (h *recorder) Body(s *Stream, p []byte) {
 	h.known(s)
 	h.bytes[s.ID] += int64(len(p))
 	fmt.Fprintf(&h.log, "%d body %d\n", s.ID, len(p))
 	h.conn.Consumed(s, int64(len(p)))
 }
 
-func (h *told) End(s *Stream, trailers []byte) {
+func (h *recorder) End(s *Stream, trailers []byte) {
 	h.known(s)
 	fmt.Fprintf(&h.log, "%d end %q\n", s.ID, trailers)
 	h.reply(s)
 }
 
-func (h *told) Reset(s *Stream) {
+func (h *recorder) Reset(s *Stream) {
 	h.known(s)
 	fmt.Fprintf(&h.log, "%d reset\n", s.ID)
 	delete(h.live, s)
 }
 
-func (h *told) Writable(s *Stream) {
+func (h *recorder) Writable(s *Stream) {
 	if s != nil {
 		h.known(s)
 	}
 }
 
-func (h *told) Acked() { h.log.WriteString("acked\n") }
+func (h *recorder) Acked() { h.log.WriteString("acked\n") }
 
-func (h *told) known(s *Stream) {
+func (h *recorder) known(s *Stream) {
 	if h.live[s] == 0 || h.live[s] != s.ID {
 		h.t.Fatalf("stream %d is told of after its end", s.ID)
 	}
 }
 
-func start(t testing.TB) (*Conn, *told) {
+func start(t testing.TB) (*Conn, *recorder) {
 	c := &Conn{}
-	h := &told{conn: c, t: t, live: map[*Stream]uint32{}, bytes: map[uint32]int64{}}
+	h := &recorder{conn: c, t: t, live: map[*Stream]uint32{}, bytes: map[uint32]int64{}}
 	c.Start(NewShared(Limits{HeadBytes: 4 << 10, Streams: 8}), h, 0)
 	c.Out = c.Out[:0]
 	return c, h
@@ -179,7 +179,8 @@ func TestRequestsBecomeHeads(t *testing.T) {
 	}
 }
 
-// TestFloods sends without end what costs more than it is good for: each must end the connection, with a code that says why.
+// TestFloods sends endless abusive frames. Each kind must close the connection with the right error
+// code.
 func TestFloods(t *testing.T) {
 	get := frameOf(frameHeaders, flagEnd|flagEndHeaders, 1, block(plain...))
 	request := func(i int) string { // an odd number from 1
@@ -239,8 +240,8 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestPatienceComesBack does at a pace that servers see what would be a flood at once.
-func TestPatienceComesBack(t *testing.T) {
+// TestAbuseBudgetRefills sends, at a realistic pace, frames that would be a flood if sent at once.
+func TestAbuseBudgetRefills(t *testing.T) {
 	conn, h := start(t)
 	h.answer = true
 	if _, err := conn.Feed([]byte(hello), 0); err != nil {
@@ -288,7 +289,7 @@ func TestBodyWithTrailers(t *testing.T) {
 	}
 }
 
-func TestDrainTakesWhatWasOnItsWay(t *testing.T) {
+func TestDrainAcceptsStreamsInTransit(t *testing.T) {
 	conn, h := start(t)
 	get := func(id uint32) string {
 		return frameOf(frameHeaders, flagEnd|flagEndHeaders, id, block(plain...))
@@ -337,8 +338,8 @@ func TestLargeHeadIsSplit(t *testing.T) {
 	}
 }
 
-// FuzzFeed feeds anything, in two parts: nothing may be told of streams that are not there, windows and numbers hold, and
-// no head may be more than one request.
+// FuzzFeed feeds arbitrary input in two parts. There must be no events for unknown streams, windows
+// and IDs must stay valid, and no head may contain more than one request.
 func FuzzFeed(f *testing.F) {
 	get := frameOf(frameHeaders, flagEnd|flagEndHeaders, 1, block(plain...))
 	post := frameOf(frameHeaders, flagEndHeaders, 3, block(plain...)) + frameOf(frameData, flagEnd, 3, "abc")
@@ -393,7 +394,7 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// quick is a Handler that answers at once.
+// quick is a Handler that responds immediately.
 type quick struct{ *Conn }
 
 func (q *quick) Request(s *Stream, _ []byte) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Both kinds of Header do the same.
+// Both Header implementations behave the same.
 func TestHeaders(t *testing.T) {
 	for _, h := range []Header{HTTP{}, &Fields{}} {
 		h.Add("X-A", "1")
@@ -37,7 +37,7 @@ func TestHeaders(t *testing.T) {
 	}
 }
 
-// Cookies and parameters are what net/http and net/url make of them.
+// FuzzRequest checks that cookies and query parameters are parsed as by net/http and net/url.
 func FuzzRequest(f *testing.F) {
 	f.Add("a=1; sid=x y; sid=\"z\"", "sid=1&sid=%2&sid=%20;&sid=+")
 	f.Add("sid=\"; sid = 2;sid", "%73id=3&&=")

@@ -53,7 +53,7 @@ func TestAppendWritesWhatTheSpecSays(t *testing.T) {
 	}
 }
 
-// withExtras is a header of version 2 with what is given after the addresses.
+// withExtras returns a version 2 header with extras after the addresses.
 func withExtras(extras string) []byte {
 	h := append(Append(nil, V2, at("192.0.2.1:1"), at("192.0.2.2:2")), extras...)
 	binary.BigEndian.PutUint16(h[fixed-2:], uint16(len(h)-fixed))
@@ -115,7 +115,8 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// FuzzParse: no prefix of what is read is read otherwise, and what was read is what would be written.
+// FuzzParse checks that no prefix of a header parses differently and that parsed headers
+// round-trip.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("PROXY TCP4 192.0.2.1 198.51.100.2 256 443\r\nGET"))
 	f.Add([]byte("PROXY UNKNOWN\r\n"))

@@ -78,8 +78,8 @@ func TestSelect(t *testing.T) {
 	}
 }
 
-// What the loops serve themselves, and what of it they must read the whole head for.
-func TestWhatTheLoopsServe(t *testing.T) {
+// Checks which routes the event loops serve themselves and which need the full request.
+func TestStdAndNeedsRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		route      holdfast.Route
 		whole, std bool
@@ -109,7 +109,7 @@ func TestBadRouteIsAProblem(t *testing.T) {
 	}
 }
 
-func TestExplainSaysWhatARouteAsksFor(t *testing.T) {
+func TestExplainMatchers(t *testing.T) {
 	table := build(
 		app("a", holdfast.Route{Port: 1}),
 		app("b", holdfast.Route{Methods: []string{"PUT"}, Port: 1}),

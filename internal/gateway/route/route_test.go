@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// app returns the nouns of a service with one release and its routes.
+// app returns the store objects of a service with one release and its routes.
 func app(name string, routes ...holdfast.Route) []any {
 	spec := holdfast.Spec{
 		Name: "web", Mode: holdfast.Replicated, Replicas: 2, Routes: routes,
@@ -23,7 +23,7 @@ func app(name string, routes ...holdfast.Route) []any {
 	}
 }
 
-// instance returns the nouns of a replica of app/web.
+// instance returns the store objects of a replica of app/web.
 func instance(app, id string, release int, desired holdfast.Desired, state holdfast.State, ready bool) []any {
 	return []any{
 		&holdfast.Replica{
@@ -165,7 +165,7 @@ func TestRemovedServiceKeepsItsRoutesWhileReplicasAreReady(t *testing.T) {
 	}
 }
 
-func TestFirstOfTwoHasARouteOrPort(t *testing.T) {
+func TestFirstServiceWinsConflict(t *testing.T) {
 	with := func(name string) []any {
 		nouns := app(name, holdfast.Route{Host: "x.test", Port: 80})
 		spec := &nouns[1].(*holdfast.Release).Spec
@@ -337,8 +337,8 @@ func TestLimitWhileThereMayBeMoreReplicas(t *testing.T) {
 	}
 }
 
-// TestWaitingForNothing says of services without replicas whether one will come.
-func TestWaitingForNothing(t *testing.T) {
+// TestIdleBackends checks whether a replica is expected for services that have none.
+func TestIdleBackends(t *testing.T) {
 	zero := 0
 	for name, c := range map[string]struct {
 		change func(*holdfast.Service, *holdfast.Spec)

@@ -40,7 +40,7 @@ func open(t testing.TB, spec holdfast.Static) *Site {
 	return s
 }
 
-// body reads what an answer's body is.
+// body reads a response's body.
 func body(t testing.TB, a Answer) string {
 	t.Helper()
 	r, err := a.Body()
@@ -67,7 +67,7 @@ func field(a Answer, name string) string {
 	return strings.Join(all, "|")
 }
 
-func TestAnswer(t *testing.T) {
+func TestRespond(t *testing.T) {
 	spec := holdfast.Static{NotFound: "404.html", Precompressed: true, Cache: []holdfast.SiteCache{
 		{Glob: "assets/**", Immutable: true}, {Glob: "*.html"}, {Glob: "*.txt", MaxAge: holdfast.Duration(time.Minute)},
 	}}
@@ -191,7 +191,7 @@ func TestRangesInSeveralParts(t *testing.T) {
 	}
 }
 
-func TestFallbackAnswersWhatIsNoFile(t *testing.T) {
+func TestFallback(t *testing.T) {
 	s := open(t, holdfast.Static{Fallback: "/index.html", NotFound: "404.html"})
 	for path, want := range map[string]int{"/orders/7": 200, "/app.js": 200, "/.git/config": 404} {
 		if a := s.Answer(&Request{Method: "GET", Path: path}); a.Status != want {
@@ -203,14 +203,14 @@ func TestFallbackAnswersWhatIsNoFile(t *testing.T) {
 	}
 }
 
-func TestFilesThatAreNamedMustBeThere(t *testing.T) {
+func TestConfiguredFilesMustExist(t *testing.T) {
 	_, err := Open(unpacked(t, folder), holdfast.Static{NotFound: "none.html"}, NewCache())
 	if !errors.Is(err, holdfast.ErrNotFound) {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestLinksAreNotFollowed changes the unpacked folder behind the site's back.
+// TestLinksAreNotFollowed modifies the unpacked directory after the site is opened.
 func TestLinksAreNotFollowed(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(folder["app.js"]), 0o644); err != nil {
@@ -299,7 +299,7 @@ func TestCacheStaysWithinItsBounds(t *testing.T) {
 	}
 }
 
-func TestAnswersFromMemoryDoNotAllocate(t *testing.T) {
+func TestCachedResponsesDoNotAllocate(t *testing.T) {
 	s := open(t, holdfast.Static{Precompressed: true})
 	r := &Request{Method: "GET", Path: "/app.js", AcceptEncoding: "gzip, deflate, br, zstd", IfNoneMatch: `"x"`}
 	buf := make([]byte, 0, 4096)
@@ -311,7 +311,7 @@ func TestAnswersFromMemoryDoNotAllocate(t *testing.T) {
 	}
 }
 
-// FuzzAnswer looks for panics, for lengths that are not those of the parts, and for files that are none of the site's.
+// FuzzAnswer looks for panics, lengths that do not match the parts, and files outside the site.
 func FuzzAnswer(f *testing.F) {
 	f.Add("/docs/a%20b.txt", "bytes=0-1,4-", `W/"a"`, "gzip;q=0.5")
 	f.Add("/../%2e%2e/etc/passwd", "bytes=-5", "*", "br, *;q=0")

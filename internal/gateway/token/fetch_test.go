@@ -20,7 +20,7 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// idp is an issuer as a transport: it answers with its keys, or not at all.
+// idp is a fake issuer as an http.RoundTripper. It returns its keys or fails.
 type idp struct {
 	t     *testing.T
 	mu    sync.Mutex
@@ -143,7 +143,7 @@ func TestUnknownKeysDoNotFloodTheIssuer(t *testing.T) {
 	})
 }
 
-func TestKeysAreKeptWhileTheIssuerIsAway(t *testing.T) {
+func TestKeysAreKeptWhileIssuerIsDown(t *testing.T) {
 	remote(t, issuer+"/keys", func(t *testing.T, p *idp, v *Verifier) {
 		verify(t, v, p.token("a"), nil)
 		p.leave(true)
@@ -156,7 +156,7 @@ func TestKeysAreKeptWhileTheIssuerIsAway(t *testing.T) {
 		before := v.cfg.Keys.Generation()
 		p.rotate("b")
 		time.Sleep(time.Hour)
-		v.cfg.Keys.Generation() // any request has old keys fetched anew
+		v.cfg.Keys.Generation() // any request refreshes old keys
 		synctest.Wait()
 		if v.cfg.Keys.Generation() == before {
 			t.Error("new keys were not fetched")
@@ -164,7 +164,7 @@ func TestKeysAreKeptWhileTheIssuerIsAway(t *testing.T) {
 	})
 }
 
-func TestWithoutKeysNothingIsSaid(t *testing.T) {
+func TestUnavailableWithoutKeys(t *testing.T) {
 	remote(t, issuer+"/keys", func(t *testing.T, p *idp, v *Verifier) {
 		p.leave(true)
 		token := p.token("a")

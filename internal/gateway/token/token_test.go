@@ -30,7 +30,7 @@ const issuer = "https://id.test"
 
 var now = time.Unix(1_800_000_000, 0)
 
-// signers are made once: RSA keys take their time.
+// signers are generated once because RSA key generation is slow.
 var signers = sync.OnceValue(func() (s struct {
 	rsa, weak *rsa.PrivateKey
 	ec        *ecdsa.PrivateKey
@@ -46,7 +46,7 @@ var signers = sync.OnceValue(func() (s struct {
 
 var shared = []byte("0123456789abcdef0123456789abcdef")
 
-// sign makes a token of claims on top of good ones.
+// sign returns a token with valid default claims, overridden by claims.
 func sign(t testing.TB, alg jose.SignatureAlgorithm, key any, kid string, claims map[string]any) string {
 	t.Helper()
 	all := map[string]any{"iss": issuer, "aud": "shop", "sub": "ann", "exp": now.Add(time.Hour).Unix()}
@@ -75,7 +75,7 @@ func sign(t testing.TB, alg jose.SignatureAlgorithm, key any, kid string, claims
 	return text
 }
 
-// raw makes a token with a head of one's own.
+// raw returns a token with a custom header.
 func raw(head, payload string, signature []byte) string {
 	e := base64.RawURLEncoding
 	return e.EncodeToString([]byte(head)) + "." + e.EncodeToString([]byte(payload)) + "." + e.EncodeToString(signature)
@@ -250,7 +250,7 @@ func TestKnownUntilItExpires(t *testing.T) {
 	}
 }
 
-func TestWhatNewRefuses(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	keys, err := Secret(shared)
 	if err != nil {
 		t.Fatal(err)
@@ -277,7 +277,7 @@ func TestWhatNewRefuses(t *testing.T) {
 	}
 }
 
-// FuzzVerify: whatever is sent, only what was signed is taken; no panic.
+// FuzzVerify checks that only signed tokens are accepted and nothing panics.
 func FuzzVerify(f *testing.F) {
 	s := signers()
 	v, hs := verifier(f, nil), verifier(f, withSecret(f))
@@ -303,7 +303,8 @@ func FuzzVerify(f *testing.F) {
 	})
 }
 
-// sameSigned reports whether token has the signed part of a good one: base64 may be written in more than one way.
+// sameSigned reports whether token has the signed part of a valid token. Base64 has several
+// spellings.
 func sameSigned(good map[string]bool, token string) bool {
 	for g := range good {
 		if g[:strings.LastIndexByte(g, '.')] == strings.Map(func(c rune) rune {

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// receiver is an OTLP/HTTP receiver. take returns the status that it answers.
+// receiver is an OTLP/HTTP receiver. take returns the response status.
 func receiver(t *testing.T, take func(*collector.ExportTraceServiceRequest) int) string {
 	t.Helper()
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -103,7 +103,7 @@ func TestSpansAreExported(t *testing.T) {
 	tr.End(other)
 	ctx, end := context.WithCancel(t.Context())
 	end()
-	tr.Run(ctx) // what waits is exported at the end
+	tr.Run(ctx) // queued spans are exported on shutdown
 	if len(got) != 1 || len(got[0].ScopeSpans) != 1 || len(got[0].ScopeSpans[0].Spans) != 2 {
 		t.Fatalf("exported %v", got)
 	}
@@ -144,7 +144,7 @@ func texts(s *otlp.Span) (all []string) {
 	return all
 }
 
-func TestWhatNoReceiverTakesIsCounted(t *testing.T) {
+func TestDroppedSpansAreCounted(t *testing.T) {
 	tr := newTracer(t, Config{Sample: 1, Endpoint: receiver(t, func(*collector.ExportTraceServiceRequest) int { return 400 })})
 	_, _, span := tr.Begin(nil)
 	tr.End(span)

@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 )
 
-func TestClientsHaveSoManyConnectionsAndNoMore(t *testing.T) {
+func TestClientsLimit(t *testing.T) {
 	addr := netip.MustParseAddr
 	now, told := time.Unix(1, 0), []netip.Addr{}
 	c := New(Options{
@@ -45,7 +45,7 @@ func TestClientsHaveSoManyConnectionsAndNoMore(t *testing.T) {
 	if c.Refused() != 2 || len(told) != 1 || told[0] != addr("192.0.2.1") {
 		t.Errorf("%d refused, told of %v", c.Refused(), told)
 	}
-	c.Resume(addr("192.0.2.1")) // let in elsewhere: over the bound
+	c.Resume(addr("192.0.2.1")) // inherited: may exceed the limit
 	for range 3 {
 		c.Leave(addr("192.0.2.1"))
 	}
@@ -55,7 +55,7 @@ func TestClientsHaveSoManyConnectionsAndNoMore(t *testing.T) {
 	}
 }
 
-func TestClientsWithoutABound(t *testing.T) {
+func TestClientsWithoutLimit(t *testing.T) {
 	c := New(Options{ClientConns: -1}).Clients()
 	for range 5 {
 		if !c.Enter(netip.MustParseAddr("192.0.2.1")) {

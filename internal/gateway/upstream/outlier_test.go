@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/route"
 )
 
-// shares picks n times at now, each answered before the next, and returns how often each replica was picked.
+// shares makes n sequential picks at now and returns how often each replica was picked.
 func shares(b *Backend, n int, now time.Duration) map[string]int {
 	got := map[string]int{}
 	for range n {
@@ -28,7 +28,7 @@ func endpointOf(b *Backend, replica string) *Endpoint {
 	return nil
 }
 
-func TestOutliersArePassedOverForAMoment(t *testing.T) {
+func TestOutliersAreAvoidedTemporarily(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready, route.Ready)
 	bad := endpointOf(b, "r1")
 	for range outlierAfter - 1 {
@@ -61,7 +61,7 @@ func TestOutliersArePassedOverForAMoment(t *testing.T) {
 	}
 }
 
-func TestWhenMostAreBadAllAreUsed(t *testing.T) {
+func TestPanicThreshold(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready, route.Ready)
 	for _, id := range []string{"r0", "r1"} {
 		for range outlierAfter {
@@ -74,7 +74,7 @@ func TestWhenMostAreBadAllAreUsed(t *testing.T) {
 	}
 }
 
-func TestWhatIsNewAmongOthersStartsSlowly(t *testing.T) {
+func TestSlowStart(t *testing.T) {
 	now := time.Unix(0, 0)
 	s := New(Options{Now: func() time.Time { return now }})
 	s.Apply(table(route.Ready, route.Ready))

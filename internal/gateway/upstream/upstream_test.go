@@ -49,7 +49,8 @@ func TestPickTakesTheLessLoadedOfTwo(t *testing.T) {
 	}
 }
 
-// The near endpoint gets most while it keeps up, the far ones what is too much for it, a doubtful one nothing.
+// The near endpoint gets most requests while it keeps up, far ones get the overflow, and a suspect
+// one gets none.
 func TestPickPrefersTheNearestUnlessItIsLoaded(t *testing.T) {
 	s := New(Options{})
 	near := table(route.Ready, route.Ready, route.Ready, route.Ready)
@@ -58,7 +59,7 @@ func TestPickPrefersTheNearestUnlessItIsLoaded(t *testing.T) {
 	}
 	s.Apply(near)
 	b := s.View().Backends[0]
-	for range 50 { // each is answered before the next
+	for range 50 { // each finishes before the next
 		ep := b.Pick(rand.Uint64(), 0, nil)
 		if ep.Replica.ID != "r0" {
 			t.Fatalf("an idle near replica was passed over for %s", ep.Replica.ID)
@@ -74,7 +75,8 @@ func TestPickPrefersTheNearestUnlessItIsLoaded(t *testing.T) {
 	}
 }
 
-// A replica whose node died and came back is as good as new; what was in flight to it is not.
+// A replica whose node died and recovered is usable again, but its old in-flight traffic has
+// failed.
 func TestAReplicaComesBackWithItsNode(t *testing.T) {
 	s, b := newSet(route.Ready)
 	before := b.Pick(0, 0, nil)
@@ -108,7 +110,7 @@ func TestPickPrefersTheQuickerWhenItIsTwiceAsQuick(t *testing.T) {
 		}
 		ep.Done()
 	}
-	// A measurement that is too old counts for nothing.
+	// A stale measurement is ignored.
 	seen := map[*Endpoint]bool{}
 	for range 100 {
 		ep := b.Pick(rand.Uint64(), 2*staleAfter, nil)
@@ -120,7 +122,7 @@ func TestPickPrefersTheQuickerWhenItIsTwiceAsQuick(t *testing.T) {
 	}
 }
 
-// Of two that are idle, each gets its share of what comes: the slower less, by as much as it is slower.
+// Two idle endpoints get traffic in inverse proportion to their latency.
 func TestTheSlowerOfTwoGetsLess(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready)
 	slow, quick := (*b.endpoints.Load())[0], (*b.endpoints.Load())[1]
@@ -172,7 +174,7 @@ func TestNothingNewGoesToAReplicaThatIsNotReady(t *testing.T) {
 	for _, phase := range []route.Phase{route.Waiting, route.Draining, route.Ended} {
 		s, b := newSet(route.Ready)
 		ep := b.Pick(0, 0, nil)
-		list := b.endpoints.Load() // as a data path that is just picking has it
+		list := b.endpoints.Load() // as held by a data path in the middle of a pick
 		s.Apply(table(phase))
 		b.endpoints.Store(list)
 		if b.Pick(0, 0, nil) != nil {
@@ -187,7 +189,8 @@ func TestNothingNewGoesToAReplicaThatIsNotReady(t *testing.T) {
 	}
 }
 
-// TestDrainMissesNothing races picks with the drain: once a drain saw nothing in flight, nothing may be.
+// TestDrainMissesNothing races picks with a drain. Once the drain has seen nothing in flight,
+// nothing may be.
 func TestDrainMissesNothing(t *testing.T) {
 	for range 200 {
 		s, b := newSet(route.Ready)
@@ -204,7 +207,7 @@ func TestDrainMissesNothing(t *testing.T) {
 	}
 }
 
-func TestOnFallTellsOfTheWayDown(t *testing.T) {
+func TestOnDecrease(t *testing.T) {
 	s, b := newSet(route.Ready)
 	one, two := b.Pick(0, 0, nil), b.Pick(0, 0, nil)
 	var got []int
@@ -251,9 +254,9 @@ func TestWaitersAreWokenInOrder(t *testing.T) {
 	}
 }
 
-// A client that has much waiting delays the others by one of its requests at a time, and when the queue is full it is the
-// one to lose.
-func TestClientsTakeTurns(t *testing.T) {
+// A client with many waiters delays others by only one request at a time, and its waiters are
+// evicted when the queue is full.
+func TestFairQueueing(t *testing.T) {
 	s := New(Options{HoldMax: 6})
 	s.Apply(table(route.Waiting))
 	b := s.View().Backends[0]
@@ -296,8 +299,8 @@ func TestClientsTakeTurns(t *testing.T) {
 	}
 }
 
-// Who waits for something else than a replica is bounded likewise, whoever is done first.
-func TestThoseAsideAreBoundedByClient(t *testing.T) {
+// Pending waiters have the same limits, whichever finishes first.
+func TestPendingWaitersAreLimited(t *testing.T) {
 	s := New(Options{HoldMax: 3})
 	s.Apply(table(route.Ready))
 	b := s.View().Backends[0]
@@ -321,7 +324,7 @@ func TestThoseAsideAreBoundedByClient(t *testing.T) {
 	if err != nil || fmt.Sprint(sent) != "[greedy2]" {
 		t.Errorf("ann: %v; %v were told to go", err, sent)
 	}
-	b.Back(greedy[2]) // as told
+	b.Back(greedy[2]) // it was evicted
 	b.Back(greedy[1])
 	if _, err := aside(3, "bob"); err != nil || len(sent) != 1 {
 		t.Errorf("bob, for whom there is room: %v; %v were told to go", err, sent)
@@ -333,8 +336,8 @@ func TestThoseAsideAreBoundedByClient(t *testing.T) {
 	}
 }
 
-// Flows of UDP, whose clients may be made up, leave room for the requests of others.
-func TestFlowsHoldAPart(t *testing.T) {
+// UDP flows, whose sources may be spoofed, leave room for other requests.
+func TestFlowsHaveOwnHoldLimit(t *testing.T) {
 	s := New(Options{HoldBytes: 2 * flowShare * heldFloor})
 	s.Apply(table(route.Waiting))
 	b := s.View().Backends[0]
@@ -422,7 +425,7 @@ func TestWait(t *testing.T) {
 	})
 }
 
-func TestWhatMayBeTriedAgain(t *testing.T) {
+func TestCanRetry(t *testing.T) {
 	for _, c := range []struct {
 		a    Attempt
 		want bool
@@ -478,7 +481,7 @@ func TestTrafficSurvivesANewTable(t *testing.T) {
 	}
 }
 
-func TestWhatIsOverTheLimitWaitsItsTurn(t *testing.T) {
+func TestRequestsOverLimitAreQueued(t *testing.T) {
 	s := New(Options{})
 	limited := table(route.Ready)
 	limited.Backends[0].Limit = 2
@@ -511,9 +514,9 @@ func TestWhatIsOverTheLimitWaitsItsTurn(t *testing.T) {
 	}
 }
 
-// What a replica takes until it begins to answer counts, to the target's very nanosecond; not how long the client waited for a replica,
-// nor how long a WebSocket lives.
-func TestMeterCountsAnswersAfterTheTarget(t *testing.T) {
+// The time to first byte is compared exactly with the target. Time spent waiting for a replica and
+// a WebSocket's lifetime do not count.
+func TestMeterCountsSlowResponses(t *testing.T) {
 	s := New(Options{})
 	tbl := table(route.Ready, route.Ready)
 	tbl.Backends[0].Latency = 110 * time.Millisecond

@@ -22,7 +22,7 @@ func oracleDecoder() (*oracle.Decoder, *strings.Builder) {
 	return oracle.NewDecoder(DefaultTableSize, func(f oracle.HeaderField) { fmt.Fprintf(&b, "%q: %q\n", f.Name, f.Value) }), &b
 }
 
-func TestStaticTableIsThatOfTheOracle(t *testing.T) {
+func TestStaticTableMatchesOracle(t *testing.T) {
 	var d Decoder
 	d.Reset(DefaultTableSize)
 	for i := 1; i <= statics; i++ {
@@ -36,7 +36,7 @@ func TestStaticTableIsThatOfTheOracle(t *testing.T) {
 	}
 }
 
-func TestHuffmanIsThatOfTheOracle(t *testing.T) {
+func TestHuffmanMatchesOracle(t *testing.T) {
 	for a := range 256 {
 		for _, s := range [][]byte{{byte(a)}, {byte(a), byte(a * 7)}, bytes.Repeat([]byte{byte(a), 'e'}, 9)} {
 			want := oracle.AppendHuffmanString(nil, string(s))
@@ -51,7 +51,8 @@ func TestHuffmanIsThatOfTheOracle(t *testing.T) {
 	}
 }
 
-// TestFieldsSurvive sends header lists through each encoder and each decoder, on connections that go on.
+// TestFieldsSurvive round-trips header lists through each encoder and decoder, keeping their state
+// between lists.
 func TestFieldsSurvive(t *testing.T) {
 	var e Encoder
 	var d Decoder
@@ -181,10 +182,10 @@ func FuzzDecode(f *testing.F) {
 				oerr = cerr
 			}
 			if err == errUpdateLate {
-				return // the oracle takes it while its table is empty
+				return // the oracle accepts it while its table is empty
 			}
 			if err == nil && oerr != nil && strings.Contains(oerr.Error(), "size update MUST") {
-				return // it takes one update per block, RFC 7541 §4.2 two
+				return // it accepts one update per block; RFC 7541 §4.2 allows two
 			}
 			if (err == nil) != (oerr == nil) {
 				t.Fatalf("%x: %v; the oracle says %v", block, err, oerr)
