@@ -6,8 +6,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// A node says that it is short of memory below a tenth of it, and does not take that back for a moment's relief.
-func TestANodeIsShortOfMemory(t *testing.T) {
+// A node reports memory pressure below a tenth of its memory, and clears it with hysteresis.
+func TestMemoryPressure(t *testing.T) {
 	for _, tt := range []struct {
 		left       int64 // of 1000
 		was, short bool

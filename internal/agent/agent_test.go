@@ -35,13 +35,13 @@ type lab struct {
 	volumes Volumes
 	dir     string
 	spec    holdfast.Spec
-	deaf    atomic.Int32 // signals that fail from now on
+	deaf    atomic.Int32 // number of upcoming signals that fail
 
 	stopAgent context.CancelFunc
 	agentDone chan struct{}
 }
 
-// deafRuntime is one that cannot send so many signals.
+// deafRuntime fails to send a given number of signals.
 type deafRuntime struct {
 	container.Runtime
 	left *atomic.Int32
@@ -91,7 +91,7 @@ func (stubVolumes) Recover(context.Context, holdfast.Volume, string) error { ret
 func (stubVolumes) Release(context.Context, string) error                  { return nil }
 func (stubVolumes) Adopt(context.Context, []string) error                  { return nil }
 
-// slowVolumes let go of a replica a second after it has ended.
+// slowVolumes releases a replica's volumes a second after it has ended.
 type slowVolumes struct {
 	stubVolumes
 	released atomic.Bool
@@ -103,14 +103,14 @@ func (v *slowVolumes) Release(context.Context, string) error {
 	return nil
 }
 
-// netRecorder remembers what the agent asked of the network.
+// netRecorder records the agent's calls to the network.
 type netRecorder struct {
 	mu        sync.Mutex
 	connected map[string]string // replica → sandbox
 	order     []string          // of connecting
 	released  map[string]bool   // sandbox
 	table     network.Table
-	taken     error // of each Apply, which does all but for this
+	taken     error // returned by each Apply, which otherwise succeeds
 	slow      time.Duration
 }
 
@@ -133,7 +133,7 @@ func (n *netRecorder) Release(_ context.Context, sandbox string) error {
 
 func (n *netRecorder) Ranges() ([]netip.Prefix, error) { return []netip.Prefix{lan}, nil }
 
-// lan is where the node's own routes lead.
+// lan is the destination of the host's own route.
 var lan = netip.MustParsePrefix("10.208.0.0/20")
 
 func (n *netRecorder) Adopt(context.Context, map[string]string) ([]string, error) { return nil, nil }
@@ -277,12 +277,12 @@ func inBubble(t *testing.T, script func(int, container.Spec) fake.Behaviour, tes
 	})
 }
 
-// leaseBy is a lease that the node has once the function has returned.
+// leaseBy is a lease that is held once the function returns.
 type leaseBy func(context.Context) error
 
 func (wait leaseBy) Wait(ctx context.Context) error { return wait(ctx) }
 
-// lateState tells of each change a second after its snapshot has it.
+// lateState signals each change a second after it appears in the snapshot.
 type lateState struct{ State }
 
 func (s lateState) Wait(ctx context.Context, after int64) (*store.Snapshot, error) {
@@ -291,9 +291,9 @@ func (s lateState) Wait(ctx context.Context, after int64) (*store.Snapshot, erro
 	return snap, err
 }
 
-// A replica waits for the lease of a node that is cut off, and its slot is given to another. The lease is back before the agent's
-// loop has come to that.
-func TestALeaseThatIsBackStartsNothingThatWasReplaced(t *testing.T) {
+// A replica waits for the lease of a partitioned node, and its slot is reassigned. The lease
+// returns before the agent's loop has seen the reassignment.
+func TestRegainedLeaseDoesNotStartReplacedReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLab(t, func(int, container.Spec) fake.Behaviour {
 			t.Error("a second owner was started")
@@ -317,7 +317,7 @@ func TestALeaseThatIsBackStartsNothingThatWasReplaced(t *testing.T) {
 	})
 }
 
-func TestAFenceIsThePlatformsFault(t *testing.T) {
+func TestFencingIsPlatformFault(t *testing.T) {
 	var task task
 	if state, _ := task.outcome(container.Status{ExitCode: 137, Fenced: true}); state != holdfast.Failed || task.status.Fault != holdfast.PlatformFault {
 		t.Errorf("a fenced replica is %s by fault %q", state, task.status.Fault)
@@ -342,7 +342,7 @@ func TestReplicaRunsAndStops(t *testing.T) {
 	})
 }
 
-// Who deletes a volume as soon as its app is gone is not told that it is in use.
+// Deleting a volume right after its app is removed must not fail with "in use".
 func TestEndedReplicaIsWaitedFor(t *testing.T) {
 	for _, gone := range []bool{false, true} { // its record, as after `down`
 		synctest.Test(t, func(t *testing.T) {
@@ -393,8 +393,8 @@ func TestRoutedReplicaStopsAfterEveryGatewayConfirmed(t *testing.T) {
 	})
 }
 
-// An agent that ends during a drain leaves it to the next one.
-func TestDrainGoesOnWithTheNextAgent(t *testing.T) {
+// An agent that exits during a drain leaves it to the next one.
+func TestDrainResumesAfterAgentRestart(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.spec.Routes = []holdfast.Route{{Port: 80}}
 		l.deploy("web-1")
@@ -408,7 +408,7 @@ func TestDrainGoesOnWithTheNextAgent(t *testing.T) {
 	})
 }
 
-// The only replica does not keep all others waiting for the last of its clients.
+// A service's only replica does not make all clients wait for its last connection.
 func TestDrainEndsAtTheDeadline(t *testing.T) {
 	for deadline, replicas := range map[time.Duration][]string{10 * time.Second: {"web-2", "web-1"}, 5 * time.Second: {"web-1"}} {
 		inBubble(t, nil, func(l *lab) {
@@ -428,7 +428,7 @@ func TestDrainEndsAtTheDeadline(t *testing.T) {
 	}
 }
 
-// An owner of sessions has the time that its service gives it to save them, however short the grace is.
+// A session owner gets the service's full handover time, however short the grace period is.
 func TestDrainLastsAsLongAsTheHandOver(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.spec.Routes = []holdfast.Route{{Port: 80}}
@@ -446,7 +446,7 @@ func TestDrainLastsAsLongAsTheHandOver(t *testing.T) {
 	})
 }
 
-// The grace is the service's, or what was asked for with the verb that ends the replica.
+// The grace period is the service's, unless the request that stops the replica overrides it.
 func TestStubbornContainerIsKilledAfterTheGrace(t *testing.T) {
 	stubborn := func(int, container.Spec) fake.Behaviour { return fake.Behaviour{IgnoreTERM: true} }
 	minute := holdfast.Duration(time.Minute)
@@ -489,8 +489,8 @@ func TestStopSignalThatFailedIsSentAgain(t *testing.T) {
 	})
 }
 
-// What fails before the program was started, and may pass, is done again and not held against the service.
-func TestStartThatMayPassIsTriedAgain(t *testing.T) {
+// A transient failure before the program starts is retried and does not count against the service.
+func TestTransientStartFailureIsRetried(t *testing.T) {
 	script := func(n int, _ container.Spec) fake.Behaviour {
 		if n < 4 {
 			return fake.Behaviour{Err: errors.New("no space left on device")}
@@ -507,8 +507,9 @@ func TestStartThatMayPassIsTriedAgain(t *testing.T) {
 	})
 }
 
-// A container that may have run is not started twice under one name: the replica ends, by the platform's fault.
-func TestStartOfUnknownOutcomeIsThePlatformsFault(t *testing.T) {
+// A container that may have run is not started again under the same name. The replica fails with a
+// platform fault.
+func TestUnknownStartOutcomeIsPlatformFault(t *testing.T) {
 	lost := holdfast.Errorf(holdfast.ErrUnavailable, "the supervisor died")
 	inBubble(t, func(int, container.Spec) fake.Behaviour { return fake.Behaviour{Err: lost} }, func(l *lab) {
 		l.deploy("web-1")
@@ -528,7 +529,7 @@ func TestKillDoesNotWait(t *testing.T) {
 	})
 }
 
-func TestEndsAreToldApart(t *testing.T) {
+func TestExitReasons(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		behaviour fake.Behaviour
@@ -550,7 +551,7 @@ func TestEndsAreToldApart(t *testing.T) {
 	}
 }
 
-func TestUnhealthyReplicaIsEnded(t *testing.T) {
+func TestUnhealthyReplicaIsStopped(t *testing.T) {
 	var broken sync.Map
 	script := func(int, container.Spec) fake.Behaviour {
 		return fake.Behaviour{Exec: func(container.ExecSpec, fake.Process) int {
@@ -573,7 +574,7 @@ func TestUnhealthyReplicaIsEnded(t *testing.T) {
 	})
 }
 
-func TestNextAgentAdoptsWhatRuns(t *testing.T) {
+func TestNextAgentAdoptsContainers(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.deploy("web-1")
 		l.stop()
@@ -602,7 +603,7 @@ func TestExitBetweenTwoAgentsIsReported(t *testing.T) {
 	})
 }
 
-func TestRebootEndsWhatRan(t *testing.T) {
+func TestRebootEndsReplicas(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.deploy("web-1")
 		l.stop()
@@ -612,7 +613,7 @@ func TestRebootEndsWhatRan(t *testing.T) {
 	})
 }
 
-func TestContainersOfNobodyAreRemoved(t *testing.T) {
+func TestOrphanContainersAreRemoved(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.deploy("web-1")
 		l.stop()
@@ -689,7 +690,7 @@ func TestServiceIsAwaitedWhileItsReplicaIsReplaced(t *testing.T) {
 	})
 }
 
-// A program that is told to stop closes its socket: by then nobody may be led there.
+// A program closes its socket on the stop signal, so it must be unrouted before that.
 func TestStopSignalWaitsForTheNetwork(t *testing.T) {
 	var l *lab
 	leaving := make(chan bool, 1)
@@ -714,12 +715,13 @@ func TestStopSignalWaitsForTheNetwork(t *testing.T) {
 	})
 }
 
-// A host port that another program has is tried again and again; all else follows the state meanwhile.
-func TestATakenPortDelaysNobodyElse(t *testing.T) {
+// A host port that another program uses is retried, while everything else keeps following the
+// state.
+func TestPortConflictDoesNotBlockOthers(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.network.taken = holdfast.Errorf(holdfast.ErrConflict, "host port 22/tcp is in use")
 		l.deploy("web-1")
-		time.Sleep(time.Minute) // the pauses have grown
+		time.Sleep(time.Minute) // the backoff has grown
 		l.change("web-1", func(r *holdfast.Replica) { r.Desired = holdfast.Stop })
 		l.network.mu.Lock()
 		defer l.network.mu.Unlock()
@@ -729,7 +731,7 @@ func TestATakenPortDelaysNobodyElse(t *testing.T) {
 	})
 }
 
-func TestNodeReportsWhereItsRoutesLead(t *testing.T) {
+func TestNodeReportsHostRoutes(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		if node, ok := l.store.Snapshot().Nodes.Get("n1"); !ok || !slices.Equal(node.Ranges, []netip.Prefix{lan}) {
 			t.Errorf("registered as %+v", node)
@@ -737,7 +739,8 @@ func TestNodeReportsWhereItsRoutesLead(t *testing.T) {
 	})
 }
 
-// A pre-start hook has the replica's addresses while it runs; the replica must get them after it.
+// A pre-start hook uses the replica's addresses while it runs, and the replica must get them
+// afterwards.
 func TestPreStartHookLeavesTheNetworkToTheReplica(t *testing.T) {
 	script := func(_ int, spec container.Spec) fake.Behaviour {
 		return fake.Behaviour{Exits: strings.Contains(spec.ID, hookMark), ExitAfter: time.Millisecond}

@@ -67,7 +67,7 @@ func TestAnyDeclaredPortIsEnough(t *testing.T) {
 	})
 }
 
-func TestPortThatNobodyListensOnHarmsNothing(t *testing.T) {
+func TestUnusedPortDoesNotBlockReadiness(t *testing.T) {
 	closed, _ := freePort(t)
 	inBubble(t, nil, func(l *lab) {
 		l.spec.NetworkMode, l.spec.Ports = "host", tcp(closed)
@@ -94,7 +94,7 @@ func TestHealthyOnlyWithAnOpenPort(t *testing.T) {
 	})
 }
 
-func TestCheckThatNeverWorkedIsNotHeldAgainstTheReplica(t *testing.T) {
+func TestBrokenCheckDoesNotFailReplica(t *testing.T) {
 	var code atomic.Int32
 	code.Store(1)
 	inBubble(t, answering(&code), func(l *lab) {
@@ -115,7 +115,7 @@ func TestCheckThatNeverWorkedIsNotHeldAgainstTheReplica(t *testing.T) {
 	})
 }
 
-func TestASlowServerHasTheTimeThatItsCheckGives(t *testing.T) {
+func TestSlowServerGetsStartPeriodAndRetries(t *testing.T) {
 	const minute = holdfast.Duration(time.Minute)
 	for name, c := range map[string]struct {
 		probe holdfast.Probe
@@ -146,7 +146,7 @@ func TestASlowServerHasTheTimeThatItsCheckGives(t *testing.T) {
 }
 
 // A database that is killed because it is slow has its log to replay as well.
-func TestStatefulServiceIsNotEndedByTheHealthCheck(t *testing.T) {
+func TestHealthCheckDoesNotStopStatefulReplica(t *testing.T) {
 	var code atomic.Int32
 	inBubble(t, answering(&code), func(l *lab) {
 		l.spec.Kind, l.spec.Health = holdfast.Stateful, checked()
@@ -173,7 +173,7 @@ func TestStatefulServiceIsNotEndedByTheHealthCheck(t *testing.T) {
 }
 
 // A database may be filled for an hour, during which its port is closed. Who ends it leaves half of it.
-func TestStartIsNotEndedByTheHealthCheck(t *testing.T) {
+func TestHealthCheckDoesNotStopStartingReplica(t *testing.T) {
 	port, open := freePort(t)
 	var code atomic.Int32
 	code.Store(1)
@@ -193,7 +193,7 @@ func TestStartIsNotEndedByTheHealthCheck(t *testing.T) {
 	})
 }
 
-func TestCheckThatWorkedBeforeIsHeldAgainstTheReplica(t *testing.T) {
+func TestCheckThatPassedBeforeFailsReplica(t *testing.T) {
 	var code atomic.Int32
 	code.Store(1)
 	inBubble(t, answering(&code), func(l *lab) {

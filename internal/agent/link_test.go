@@ -15,7 +15,7 @@ import (
 )
 
 // Two nodes that chose the same address at one time end with two, and the one of the lower ID keeps its own.
-func TestNodesTakeAddressesOfTheirOwn(t *testing.T) {
+func TestNodeAddressesAreUnique(t *testing.T) {
 	ctx := t.Context()
 	state, err := store.Open(ctx, mem.New())
 	if err != nil {
@@ -92,7 +92,7 @@ func TestPeersOfDeadAndDistantNodes(t *testing.T) {
 }
 
 // Nodes join this one as soon as it has an address in the cluster's network, and not before; those that were removed do not.
-func TestOthersJoinANodeWithAnAddress(t *testing.T) {
+func TestPeersAreAddedOnceNodeHasAddress(t *testing.T) {
 	at := func(id, machine, link string) *holdfast.Node {
 		n := &holdfast.Node{ID: id, Address: netip.MustParseAddr(machine)}
 		if link != "" {
@@ -114,7 +114,7 @@ func TestOthersJoinANodeWithAnAddress(t *testing.T) {
 }
 
 // A node may be started anew under another name, but not under another node's: commands could mean either.
-func TestANodeTakesNoOthersName(t *testing.T) {
+func TestDuplicateNodeNameIsRejected(t *testing.T) {
 	state, err := store.Open(t.Context(), mem.New())
 	if err != nil {
 		t.Fatal(err)

@@ -111,7 +111,7 @@ func TestUnanswered(t *testing.T) {
 	})
 }
 
-func TestIsFilling(t *testing.T) {
+func TestIsInitializing(t *testing.T) {
 	inNetwork(t, func() error {
 		entrypoint := exec.Command("sh", "-c", "read line; exit 0")
 		in, err := entrypoint.StdinPipe()

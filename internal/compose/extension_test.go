@@ -387,7 +387,7 @@ func extensionSchema(t *testing.T) (map[string]any, *jsonschema.Schema) {
 
 func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 	root, s := extensionSchema(t)
-	source := readSources(t, "extension.go", "routes.go", "route_filters.go", "route_answers.go", "route_tls.go", "route_auth.go", "route_mirror.go", "route_log.go", "scale.go", "canary.go", "static.go")
+	source := readSources(t, "extension.go", "routes.go", "route_filters.go", "route_responses.go", "route_tls.go", "route_auth.go", "route_mirror.go", "route_log.go", "scale.go", "canary.go", "static.go")
 	dir := t.TempDir()
 	for _, name := range []string{"file", "cmd/main.go", "package.json", "package-lock.json"} {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755); err != nil {

@@ -223,7 +223,7 @@ func TestBackoffWaitsInTime(t *testing.T) {
 	})
 }
 
-func TestAnotherLeads(t *testing.T) {
+func TestLeaderFailover(t *testing.T) {
 	bubble(t, func(t *testing.T, ctx context.Context, kv store.KV, s *store.Store) {
 		stop := start(t, ctx, s, "a")
 		start(t, ctx, open(t, ctx, kv), "b")

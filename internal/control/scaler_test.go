@@ -146,7 +146,7 @@ func TestServicesScaleByTheirLoad(t *testing.T) {
 }
 
 // Why a service stays as it is is told as well as why it changed, and by nobody who does not lead.
-func TestReasonsAreThoseOfNow(t *testing.T) {
+func TestReasonsAreCurrent(t *testing.T) {
 	var c *clients
 	scaling(t, autoscale.Defaults(1, 10), func(t *testing.T, s *store.Store, clients *clients) {
 		c = clients
@@ -185,7 +185,7 @@ func TestRatesOfNodesAddUp(t *testing.T) {
 }
 
 // What came together within a moment is not taken for a rate that goes on.
-func TestShortReportsAreNoRates(t *testing.T) {
+func TestShortReportsAreNotExtrapolated(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Rate, Target: 100}}, 1
 	scaling(t, policy, func(t *testing.T, s *store.Store, c *clients) {
@@ -230,7 +230,7 @@ func TestAnotherPolicyKeepsThePace(t *testing.T) {
 	})
 }
 
-func TestWhatPeopleSetGoesBeforeTheLoad(t *testing.T) {
+func TestManualScaleOverridesAutoscaler(t *testing.T) {
 	scaling(t, autoscale.Defaults(1, 10), func(t *testing.T, s *store.Store, c *clients) {
 		reach(t, s, 1)
 		update(t, s, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -315,7 +315,7 @@ func TestExternalSignalsOfTheAppItself(t *testing.T) {
 	}
 }
 
-func TestUnansweredSignalsAreTold(t *testing.T) {
+func TestUnavailableSignalRaisesAlert(t *testing.T) {
 	policy := autoscale.Defaults(1, 10)
 	policy.Signals = []holdfast.Signal{{Kind: holdfast.External, Target: 1, URL: "http://127.0.0.1:1/length?token=secret"}}
 	scaling(t, policy, func(t *testing.T, s *store.Store, _ *clients) {
@@ -334,7 +334,7 @@ func TestUnansweredSignalsAreTold(t *testing.T) {
 }
 
 // A service that is short for want of room is told of, and tried again at the webhook; one that waits for another is not.
-func TestNoRoomIsTold(t *testing.T) {
+func TestNoCapacityRaisesAlert(t *testing.T) {
 	posts := make(chan string, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)

@@ -427,7 +427,7 @@ func TestTableOfNodesIsChecked(t *testing.T) {
 	}
 }
 
-func TestBetweenIsTheSameFromBothEnds(t *testing.T) {
+func TestPathBetweenIsSymmetric(t *testing.T) {
 	one, two := netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("198.51.100.0/24")
 	for _, c := range []struct {
 		a, b holdfast.Link

@@ -106,7 +106,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-func TestLargeAnswersAreCutForUDPAndWholeForTCP(t *testing.T) {
+func TestLargeResponsesAreTruncatedOnlyForUDP(t *testing.T) {
 	if !onNode(t) {
 		return
 	}

@@ -93,7 +93,7 @@ func TestNetworksAreIsolated(t *testing.T) {
 	reaches(t, b, "10.208.16.3:80", "both", "10.208.16.1")
 }
 
-func TestWayOutAndIn(t *testing.T) {
+func TestEgressAndIngress(t *testing.T) {
 	if !onNode(t) {
 		return
 	}
@@ -231,7 +231,7 @@ func TestSpoofedSourceIsDropped(t *testing.T) {
 }
 
 // A machine outside that gives itself a replica's address does not get into its networks.
-func TestPretenderOutsideIsDropped(t *testing.T) {
+func TestExternalSpoofingIsDropped(t *testing.T) {
 	if !onNode(t) {
 		return
 	}

@@ -120,8 +120,8 @@ func TestBesideAFirewall(t *testing.T) {
 	}
 }
 
-// TestFirewalldIsTold has a program in the place of firewalld's that counts what it is asked for; make test-machines has the real one.
-func TestFirewalldIsTold(t *testing.T) {
+// TestFirewalldIsConfigured has a program in the place of firewalld's that counts what it is asked for; make test-machines has the real one.
+func TestFirewalldIsConfigured(t *testing.T) {
 	if !onNode(t) {
 		return
 	}
@@ -226,7 +226,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	}
 }
 
-func TestRangesAreWhereOthersRoutesLead(t *testing.T) {
+func TestRangesListHostRoutes(t *testing.T) {
 	if !onNode(t) {
 		return
 	}
@@ -251,7 +251,7 @@ func commits(t *testing.T) uint32 {
 }
 
 // What someone else did to our rules is mended, though nothing changed for us.
-func TestRulesAreMended(t *testing.T) {
+func TestRulesAreRepaired(t *testing.T) {
 	for _, harm := range []string{
 		"flush ruleset",
 		"flush table ip holdfast",

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-func TestSoundLeavesOutWhatIsWrong(t *testing.T) {
+func TestSanitizeDropsInvalidEntries(t *testing.T) {
 	prefix, addr, target := netip.MustParsePrefix, netip.MustParseAddr, netip.MustParseAddrPort
 	front := Net{Name: "front", Subnet: prefix("10.208.0.0/20")}
 	good := Table{
@@ -61,7 +61,7 @@ func TestSoundLeavesOutWhatIsWrong(t *testing.T) {
 }
 
 // The mistake of one app is not another's.
-func TestApplyGoesOnBesideAMistake(t *testing.T) {
+func TestApplySkipsInvalidEntries(t *testing.T) {
 	if !onNode(t) {
 		return
 	}

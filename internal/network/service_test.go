@@ -113,7 +113,7 @@ func TestServiceAddress(t *testing.T) {
 }
 
 // To cut what is over may cut the next connection from the same port instead.
-func TestClosedConnectionsAreNotCut(t *testing.T) {
+func TestClosedFlowsAreNotDeleted(t *testing.T) {
 	if !onNode(t) {
 		return
 	}

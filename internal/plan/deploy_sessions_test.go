@@ -21,7 +21,7 @@ func spacesOf(actions []Action) (out []*holdfast.SessionSpace) {
 	return out
 }
 
-func TestDeployMakesAKeySpaceOnce(t *testing.T) {
+func TestDeployCreatesKeyspaceOnce(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	spec := func(name string, s *holdfast.Sessions) holdfast.Spec {
 		return holdfast.Spec{Name: name, Kind: holdfast.Stateless, Mode: holdfast.Replicated, Replicas: 1, Image: "web@sha256:1", Sessions: s}

@@ -167,7 +167,7 @@ func TestPortOfARange(t *testing.T) {
 }
 
 // A network that took a LAN's addresses would cut the machine off from it.
-func TestNetworksAvoidWhatNodesReach(t *testing.T) {
+func TestNetworksAvoidHostRoutes(t *testing.T) {
 	w := newWorld(t)
 	lan := netip.MustParsePrefix("10.208.0.0/19")
 	w.put(&holdfast.Node{ID: "n1", Name: "one", Ranges: []netip.Prefix{lan}})
@@ -179,7 +179,7 @@ func TestNetworksAvoidWhatNodesReach(t *testing.T) {
 }
 
 // A Compose file may name any subnet but one that a node reaches elsewhere, as by the bridge that Docker still has for the same app.
-func TestASubnetThatTheFileNamesIsBesideWhatNodesReach(t *testing.T) {
+func TestExplicitSubnetMustAvoidHostRoutes(t *testing.T) {
 	w := newWorld(t)
 	node := &holdfast.Node{ID: "n1", Name: "one", Ranges: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("172.20.0.0/16")}}
 	w.put(node)
@@ -202,7 +202,7 @@ func TestASubnetThatTheFileNamesIsBesideWhatNodesReach(t *testing.T) {
 	w.deploy(d)
 }
 
-func TestDeployChangesNothingTwice(t *testing.T) {
+func TestDeployIsIdempotent(t *testing.T) {
 	w := newWorld(t)
 	d := shop(spec("web", func(s *holdfast.Spec) { s.Ports = []holdfast.Port{{Target: 80, Protocol: "tcp", Mode: "ingress"}} }), spec("db"))
 	d.Services[0].Files = []holdfast.FileMount{{Name: "key", Digest: "sha256:9834876dcfb05cb167a5c24953eba58c4ac89b1adf57f28f2f9d09af107ee8f0", Secret: true}}

@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/plan"
 )
 
-// TestFewerTakesThoseThatCostLeast scales a service of four down to two.
-func TestFewerTakesThoseThatCostLeast(t *testing.T) {
+// TestScaleDownStopsCheapestReplicas scales a service of four down to two.
+func TestScaleDownStopsCheapestReplicas(t *testing.T) {
 	volume := []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}
 	for _, tt := range []struct {
 		name string
@@ -55,8 +55,8 @@ func TestFewerTakesThoseThatCostLeast(t *testing.T) {
 	}
 }
 
-// TestFewerStaySpread scales down a service whose replicas on one node, or in one zone, all cost less than the others.
-func TestFewerStaySpread(t *testing.T) {
+// TestScaleDownKeepsSpread scales down a service whose replicas on one node, or in one zone, all cost less than the others.
+func TestScaleDownKeepsSpread(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		zones [3]string
@@ -107,8 +107,8 @@ func TestFewerStaySpread(t *testing.T) {
 	}
 }
 
-// TestSetNumberStays sets the number that the load has led to.
-func TestSetNumberStays(t *testing.T) {
+// TestManualScaleSticks sets the number that the load has led to.
+func TestManualScaleSticks(t *testing.T) {
 	for _, n := range []int{0, 3} {
 		w := newWorld(t)
 		w.put(&holdfast.Node{ID: "a", Name: "a"})
@@ -138,8 +138,8 @@ func TestSetNumberStays(t *testing.T) {
 	}
 }
 
-// TestReleaseIsProvedWithoutLoad deploys releases of a service that nobody asks for anything.
-func TestReleaseIsProvedWithoutLoad(t *testing.T) {
+// TestReleaseIsVerifiedWithoutLoad deploys releases of a service that nobody asks for anything.
+func TestReleaseIsVerifiedWithoutLoad(t *testing.T) {
 	w := newWorld(t)
 	w.put(&holdfast.Node{ID: "a", Name: "a"})
 	release := func(image string) {

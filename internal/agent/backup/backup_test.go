@@ -26,7 +26,7 @@ type rig struct {
 	t      *testing.T
 	state  *store.Store
 	a, b   *Keeper
-	broken func(*http.Response) error // what happens to answers between them
+	broken func(*http.Response) error // fault injected into responses between them
 }
 
 func newRig(t *testing.T) *rig {
@@ -62,7 +62,7 @@ func (r *rig) keeper(node string) *Keeper {
 	})
 }
 
-// RoundTrip implements http.RoundTripper: the other node answers.
+// RoundTrip implements http.RoundTripper by calling the other node's handler.
 func (r *rig) RoundTrip(req *http.Request) (*http.Response, error) {
 	from, asker := r.a, "b"
 	if req.URL.Host == "b" {
@@ -102,7 +102,7 @@ func (r *rig) volume(text string) {
 	}
 }
 
-// look has both nodes look at what is to be done.
+// look runs one sync pass on both nodes.
 func (r *rig) look() {
 	for _, k := range []*Keeper{r.a, r.b} {
 		k.reportBindings(r.t.Context(), r.state.Snapshot())
@@ -111,7 +111,7 @@ func (r *rig) look() {
 	}
 }
 
-// kept returns what the snapshots of a node hold, oldest first.
+// kept returns the contents of a node's snapshots, oldest first.
 func (r *rig) kept(k *Keeper) string {
 	r.t.Helper()
 	all, err := k.Volumes.Snapshots("data")
@@ -143,7 +143,7 @@ func (r *rig) failures() (n int) {
 	return n
 }
 
-func TestSnapshotsAreTakenCopiedAndForgotten(t *testing.T) {
+func TestSnapshotsAreTakenCopiedAndPruned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.look() // there is no volume yet
@@ -167,7 +167,7 @@ func TestSnapshotsAreTakenCopiedAndForgotten(t *testing.T) {
 		if b == nil || !b.Copy() || b.From != "a" || !b.Taken.Equal(a.Taken) || a.Copy() || r.failures() != 0 {
 			t.Errorf("noted %+v and %+v", a, b)
 		}
-		// People remove the newest; the next agent finds what is there.
+		// A user removes the newest snapshot. The next agent reports what is left.
 		if err := r.b.Volumes.RemoveSnapshot("data", b.Snapshot); err != nil {
 			t.Fatal(err)
 		}
@@ -180,8 +180,8 @@ func TestSnapshotsAreTakenCopiedAndForgotten(t *testing.T) {
 	})
 }
 
-// What is cut in the middle shows nowhere, is told of once, and is fetched again.
-func TestACutCopyIsFetchedAgain(t *testing.T) {
+// An interrupted copy is not recorded, produces one event, and is fetched again.
+func TestInterruptedCopyIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.volume(strings.Repeat("x", 100_000))
@@ -212,7 +212,7 @@ type failing struct{ err error }
 
 func (f failing) Read([]byte) (int, error) { return 0, f.err }
 
-func TestSnapshotsAreSentToThoseWhoHoldCopiesAlone(t *testing.T) {
+func TestSnapshotsAreSentOnlyToHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.volume("secret")
@@ -239,8 +239,8 @@ func TestSnapshotsAreSentToThoseWhoHoldCopiesAlone(t *testing.T) {
 	})
 }
 
-// A volume begins anew on b, and a, which had it, comes back.
-func TestWhatIsNotTheVolumeAnyMoreIsSetAside(t *testing.T) {
+// A volume is recovered on b, and then its previous node a returns.
+func TestStaleVolumeIsSetAside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.volume("one")
@@ -318,7 +318,7 @@ func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
 	})
 }
 
-// The directory that a volume binds gives way to an empty one, as when its disk is not mounted.
+// A volume's bound directory is replaced by an empty one, as when its disk is not mounted.
 func TestABoundDirectoryThatVanishesIsMissing(t *testing.T) {
 	r, device := newRig(t), filepath.Join(t.TempDir(), "disk")
 	bound := holdfast.Volume{Name: "bound", DriverOpts: map[string]string{"type": "none", "o": "bind", "device": device}}

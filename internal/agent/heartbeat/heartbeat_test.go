@@ -117,7 +117,7 @@ func beats(t *testing.T, p *heartbeat.Pulse) (end func()) {
 }
 
 // An agent that ends leaves a lease for the time until the next one, which makes do with the usual one again.
-func TestAnAbsenceIsBridged(t *testing.T) {
+func TestLeaseCoversAgentRestart(t *testing.T) {
 	for name, c := range map[string]struct {
 		mute    []string
 		bridged bool
@@ -156,7 +156,7 @@ func TestAnAbsenceIsBridged(t *testing.T) {
 }
 
 // A member that is to be one no longer asks for the time of its agent's start while it still can, and no more when it stays.
-func TestALeavingMemberBridgesItsStart(t *testing.T) {
+func TestDemotedMemberExtendsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
 		become := func(role holdfast.Role) {
@@ -218,7 +218,7 @@ func TestLeaseMovesTheFenceAndIsConfirmed(t *testing.T) {
 }
 
 // Of two nodes one holds the state and alone grants the other its lease, which lasts while the agent there starts anew.
-func TestALonelyWitnessMayBeAway(t *testing.T) {
+func TestLeaseOutlastsSingleWitnessRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a"}})
 		lease := func(want time.Duration) {
@@ -244,7 +244,7 @@ func TestALonelyWitnessMayBeAway(t *testing.T) {
 }
 
 // Who neither holds the state any more nor grants the lease gets no beats, and is not called again and again.
-func TestAFormerMemberIsLeftAlone(t *testing.T) {
+func TestFormerMemberGetsNoHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
 		g.end()
@@ -285,7 +285,7 @@ func TestAFormerMemberIsLeftAlone(t *testing.T) {
 }
 
 // A next agent may beat by what it finds before it has the state: it never is of another epoch than the node's record shows, or will.
-func TestAnEpochIsRememberedBeforeItShows(t *testing.T) {
+func TestEpochIsRememberedBeforeConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
 		g.end()

@@ -60,7 +60,7 @@ func ask(s *Server, from netip.Addr, name string, qtype uint16) *dns.Msg {
 	return s.answer(context.Background(), from, new(dns.Msg).SetQuestion(name, qtype), false)
 }
 
-func TestAnswersByWhoAsks(t *testing.T) {
+func TestResponsesDependOnClient(t *testing.T) {
 	s := testServer(t)
 	unknown := netip.MustParseAddr("10.208.0.200") // on front; the zone does not know it yet
 	for _, c := range []struct {

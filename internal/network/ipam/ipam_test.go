@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAllotSubnet(t *testing.T) {
+func TestAllocateSubnet(t *testing.T) {
 	p := netip.MustParsePrefix
 	for _, c := range []struct {
 		pool string
@@ -40,7 +40,7 @@ func TestAllotSubnet(t *testing.T) {
 	}
 }
 
-func TestAllotBesideTheNodesOwnNetworks(t *testing.T) {
+func TestAllocateAvoidsHostNetworks(t *testing.T) {
 	p := netip.MustParsePrefix
 	used := []netip.Prefix{p("10.208.0.0/20")}
 	for _, c := range []struct {
@@ -58,7 +58,7 @@ func TestAllotBesideTheNodesOwnNetworks(t *testing.T) {
 	}
 }
 
-func TestAllotAddr(t *testing.T) {
+func TestAllocateAddr(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.0.0.0/29") // .1 to .6
 	for _, c := range []struct {
 		used []string
@@ -104,7 +104,7 @@ func usedOf(addrs []string) func(netip.Addr) bool {
 }
 
 // Replicas and services fill a subnet without ever getting one address twice, nor one that is not usable.
-func TestAllotFillsTheSubnet(t *testing.T) {
+func TestAllocateFillsTheSubnet(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	subnet := netip.MustParsePrefix("10.208.16.0/24")
 	taken := map[netip.Addr]bool{}

@@ -58,7 +58,7 @@ func constant(v float64, n int) []float64 {
 
 func seconds(s float64) int { return int(s / autoscale.Tick.Seconds()) }
 
-func TestLoadIsAnswered(t *testing.T) {
+func TestReplicasFollowLoad(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		p       *holdfast.Scale
@@ -87,7 +87,7 @@ func TestLoadIsAnswered(t *testing.T) {
 	}
 }
 
-func TestReplicasAreKeptUntilFewerWereEnoughForLong(t *testing.T) {
+func TestScaleDownStabilization(t *testing.T) {
 	p := policy(1, 10)
 	loads := append(constant(80, seconds(40)), constant(10, seconds(120))...)
 	got := run(p, 8, loads...)
@@ -154,8 +154,8 @@ func TestUnknownLoad(t *testing.T) {
 	}
 }
 
-// TestUseWithoutAnyoneAsking has replicas use cpu and memory by being there.
-func TestUseWithoutAnyoneAsking(t *testing.T) {
+// TestIdleResourceUse has replicas use cpu and memory by being there.
+func TestIdleResourceUse(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		kind  holdfast.SignalKind
@@ -189,7 +189,7 @@ func TestUseWithoutAnyoneAsking(t *testing.T) {
 	}
 }
 
-func TestTheLargestWishWins(t *testing.T) {
+func TestLargestRecommendationWins(t *testing.T) {
 	p := policy(1, 20)
 	p.Signals = append(p.Signals,
 		holdfast.Signal{Kind: holdfast.CPU, Target: 0.5}, holdfast.Signal{Kind: holdfast.Connections, Target: 100})
@@ -272,7 +272,7 @@ func TestLatencyIsNotLearnedTwice(t *testing.T) {
 }
 
 // What a spike has taught stays when there is little to do again, and is forgotten in the end.
-func TestLatencyIsLearnedOfSpikesAlone(t *testing.T) {
+func TestPaceIsLearnedOnlyInSpikes(t *testing.T) {
 	p := autoscale.Defaults(1, 100)
 	p.Signals = []holdfast.Signal{{Kind: holdfast.Latency, Target: 0.2}}
 	h, now := autoscale.NewHistory(&p), epoch
@@ -298,7 +298,7 @@ func TestLatencyIsLearnedOfSpikesAlone(t *testing.T) {
 	}
 }
 
-func TestWhatHasQueuedUpIsNotTakenForLoadThatStays(t *testing.T) {
+func TestBacklogIsNotSustainedLoad(t *testing.T) {
 	p := policy(1, 1000)
 	h := autoscale.NewHistory(p)
 	now := epoch

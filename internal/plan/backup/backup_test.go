@@ -78,7 +78,7 @@ func TestKeeps(t *testing.T) {
 }
 
 // A node cannot make itself a holder, and so get a copy of another's volume.
-func TestCredible(t *testing.T) {
+func TestMayReport(t *testing.T) {
 	_, d := world()
 	holder := backup.Holders(first(world()), d)[0]
 	drained := &holdfast.Standing{Node: "b", Drained: true}

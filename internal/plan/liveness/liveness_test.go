@@ -64,7 +64,7 @@ func TestLeaseOfTheFormerWitnessesCountsUntilItIsSettled(t *testing.T) {
 	}
 }
 
-func TestLeaseRunsFromTheSendingNotTheAnswer(t *testing.T) {
+func TestLeaseRunsFromSendTime(t *testing.T) {
 	l := liveness.NewLease("n", liveness.DefaultLease)
 	l.Follow(1, []string{"a"}, nil)
 	first, second := l.Beat(0), l.Beat(250*ms)
@@ -140,7 +140,7 @@ func TestVotesOutliveTheMember(t *testing.T) {
 	}
 }
 
-func TestSleepOfTheWitnessIsNoSilenceOfTheNode(t *testing.T) {
+func TestWitnessStallDoesNotCountAgainstNode(t *testing.T) {
 	w := listener(&holdfast.Standing{Epoch: 1})
 	w.Hear(1000*ms, liveness.Beat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
 	if s := w.Report(time.Hour).Silent["n"]; s.Liveness != "" {
@@ -237,7 +237,7 @@ func formers(groups [][]string) string {
 	return strings.Join(out, "|")
 }
 
-func TestFallsMakeItCalmForLonger(t *testing.T) {
+func TestFlapsLengthenCooldown(t *testing.T) {
 	st := holdfast.Standing{Node: "n", Epoch: 1, Witnesses: []string{"a"}}
 	at := now
 	fall := func() time.Duration {

@@ -88,7 +88,7 @@ func TestOutcomes(t *testing.T) {
 }
 
 // Of three nodes that hold the state one may be lost, and of the two that are left none.
-func TestADeadNodeIsNotThereToBeLost(t *testing.T) {
+func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.Standing{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
 	for _, o := range safety.Of(snap, svc).Outcomes {
