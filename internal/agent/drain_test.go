@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// A server that has more to do than it can is not one that hangs.
+// An overloaded server must not be treated as hung.
 func TestProgramsHaveTimeToAccept(t *testing.T) {
 	for name, c := range map[string]struct {
-		each, want time.Duration // between two that are accepted, and for all
+		each, want time.Duration // time between accepts, and expected total
 	}{
 		"nobody waits":        {0, 0},
 		"one after the other": {time.Second, 5 * time.Second},

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// freePort returns a port of this machine that nobody listens on, and what opens it.
+// freePort returns an unused local port and a function that listens on it.
 func freePort(t *testing.T) (port uint16, open func()) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -38,7 +38,7 @@ func tcp(ports ...uint16) (all []holdfast.Port) {
 	return all
 }
 
-// checked is a health as Compose's healthcheck gives one.
+// checked returns the health configuration of a Compose healthcheck.
 func checked() holdfast.Health {
 	probe := holdfast.Probe{Exec: []string{"check"}, Retries: 3, StartPeriod: holdfast.Duration(time.Minute), StartInterval: holdfast.Duration(time.Second)}
 	live := probe
@@ -79,7 +79,8 @@ func TestUnusedPortDoesNotBlockReadiness(t *testing.T) {
 	})
 }
 
-// The entrypoint of a database runs a server of its own first, in which the health check succeeds and no port is open.
+// A database's entrypoint first runs a temporary server, during which the health check passes but
+// no port is open.
 func TestHealthyOnlyWithAnOpenPort(t *testing.T) {
 	port, open := freePort(t)
 	var code atomic.Int32
@@ -109,7 +110,7 @@ func TestBrokenCheckDoesNotFailReplica(t *testing.T) {
 		if l.wantStatus("web-1", holdfast.Running, true, ""); l.status("web-1").Unhealthy {
 			t.Fatal("still unhealthy")
 		}
-		code.Store(1) // now it means something
+		code.Store(1) // from now on, failures count
 		l.after(time.Minute)
 		l.wantStatus("web-1", holdfast.Failed, false, "unhealthy: check exited with 1")
 	})
@@ -145,7 +146,7 @@ func TestSlowServerGetsStartPeriodAndRetries(t *testing.T) {
 	}
 }
 
-// A database that is killed because it is slow has its log to replay as well.
+// Killing a slow database would only add a log replay.
 func TestHealthCheckDoesNotStopStatefulReplica(t *testing.T) {
 	var code atomic.Int32
 	inBubble(t, answering(&code), func(l *lab) {
@@ -172,7 +173,8 @@ func TestHealthCheckDoesNotStopStatefulReplica(t *testing.T) {
 	})
 }
 
-// A database may be filled for an hour, during which its port is closed. Who ends it leaves half of it.
+// A database may initialize for an hour with its port closed. Stopping it would leave it half
+// initialized.
 func TestHealthCheckDoesNotStopStartingReplica(t *testing.T) {
 	port, open := freePort(t)
 	var code atomic.Int32
@@ -208,7 +210,7 @@ func TestCheckThatPassedBeforeFailsReplica(t *testing.T) {
 	})
 }
 
-// What worked under an earlier agent is not taken for a check that cannot work.
+// A check that passed under a previous agent is not considered broken.
 func TestNextAgentKnowsThatTheCheckWorked(t *testing.T) {
 	var code atomic.Int32
 	inBubble(t, answering(&code), func(l *lab) {
@@ -224,7 +226,8 @@ func TestNextAgentKnowsThatTheCheckWorked(t *testing.T) {
 	})
 }
 
-// The clients of the only replica find no other one: to wait for them puts off what they cannot be spared.
+// Clients of a service's only replica have nowhere else to go, so draining would only delay their
+// disconnect.
 func TestClientsOfTheOnlyReplicaDoNotDelayItsStop(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.spec.Ports, l.spec.Health.Readiness = tcp(5432), &holdfast.Probe{Exec: []string{"ok"}}

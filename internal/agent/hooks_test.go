@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/fake"
 )
 
-// An agent that is upgraded during the second of three hooks neither ends nor repeats one.
+// An agent that is upgraded during the second of three hooks neither kills nor repeats any.
 func TestAHookOutlivesItsAgent(t *testing.T) {
 	const all, two = "web-1.pre0 web-1.pre1 web-1.pre2 web-1", "web-1.pre0 web-1.pre1"
 	for name, tc := range map[string]struct {

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// Two nodes that chose the same address at one time end with two, and the one of the lower ID keeps its own.
+// If two nodes choose the same address concurrently, the one with the lower ID keeps it.
 func TestNodeAddressesAreUnique(t *testing.T) {
 	ctx := t.Context()
 	state, err := store.Open(ctx, mem.New())
@@ -56,7 +56,8 @@ func put(t *testing.T, state *store.Store, nouns ...any) {
 	}
 }
 
-// No name leads to a replica of a dead node, near ones come first, and silent nodes count only where there are no others.
+// Replicas on dead nodes are removed from DNS, near ones come first, and those on suspect nodes are
+// a last resort.
 func TestPeersOfDeadAndDistantNodes(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.208.0.0/20")
 	nouns := []any{
@@ -91,7 +92,7 @@ func TestPeersOfDeadAndDistantNodes(t *testing.T) {
 	}
 }
 
-// Nodes join this one as soon as it has an address in the cluster's network, and not before; those that were removed do not.
+// Other nodes are added once this one has an address in the cluster network. Removed nodes are not.
 func TestPeersAreAddedOnceNodeHasAddress(t *testing.T) {
 	at := func(id, machine, link string) *holdfast.Node {
 		n := &holdfast.Node{ID: id, Address: netip.MustParseAddr(machine)}
@@ -113,7 +114,7 @@ func TestPeersAreAddedOnceNodeHasAddress(t *testing.T) {
 	}
 }
 
-// A node may be started anew under another name, but not under another node's: commands could mean either.
+// A node may restart under a new name, but not under another node's.
 func TestDuplicateNodeNameIsRejected(t *testing.T) {
 	state, err := store.Open(t.Context(), mem.New())
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// inNetwork runs do in a new network that has loopback alone. Programs that it starts are in it, too.
+// inNetwork runs do, and the programs that it starts, in a new network namespace with only
+// loopback.
 func inNetwork(t *testing.T, do func() error) {
 	t.Helper()
 	if os.Geteuid() != 0 {

@@ -8,8 +8,7 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// TestFollowedLogWaitsForItsReplica: who follows the log of a replica that was decided on this instant, before the agent
-// has begun with it, is not told that it ended.
+// Following the log of a replica that the agent has not started yet must wait instead of ending.
 func TestFollowedLogWaitsForItsReplica(t *testing.T) {
 	inBubble(t, nil, func(l *lab) {
 		l.stop()

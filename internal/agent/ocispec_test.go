@@ -34,7 +34,7 @@ func TestArgv(t *testing.T) {
 	}
 }
 
-// Two files whose paths are alike are two, and one that may be run can be.
+// Files with similar paths stay distinct, and executable files stay executable.
 func TestFilesAreMountedAsTheyAre(t *testing.T) {
 	tk := &task{oci: &specs.Spec{}}
 	dir := t.TempDir()

@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// verdictsOf runs a probe for a while over answers by the time since its start, and writes down what it says when.
+// verdictsOf runs a probe for a while, with results that depend on the elapsed time, and records
+// its verdicts and their times.
 func verdictsOf(t *testing.T, probe holdfast.Probe, during time.Duration, answer func(since time.Duration) error) string {
 	t.Helper()
 	var said strings.Builder

@@ -11,7 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// A machine that goes down ends what depends on others first, starts nothing more, and fails nobody's release.
+// A machine shutdown stops dependents first, starts no more replicas, and does not fail any
+// release.
 func TestShutDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLab(t, func(int, container.Spec) fake.Behaviour { return fake.Behaviour{TermAfter: 5 * time.Second} })

@@ -103,7 +103,7 @@ func wholeSchema(t *testing.T) *jsonschema.Schema {
 			t.Fatal(err)
 		}
 		if name != "https://holdfast.dev/schema/x-holdfast.json" {
-			delete(doc.(map[string]any), "$id") // it is known by where it is read from
+			delete(doc.(map[string]any), "$id") // it is identified by its location
 		}
 		if err := c.AddResource(name, doc); err != nil {
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v4"
 )
 
-// extensionCases are values of x-holdfast. The schema and the decoder must say the same of each.
+// extensionCases are values of x-holdfast. The schema and the decoder must agree on each.
 var extensionCases = map[string]bool{
 	`{}`:                   true,
 	``:                     false,

@@ -57,8 +57,8 @@ func TestKeysCoverTheSchema(t *testing.T) {
 	}
 }
 
-// sink reads a file of testdata/keys twice over: once with its services as services, once with all that jobs can have
-// as jobs.
+// sink reads a file in testdata/keys twice: once as services, and once as jobs with the keys that
+// jobs support.
 func sink(t *testing.T, name string) []map[string]any {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("testdata", "keys", name))
@@ -135,7 +135,7 @@ func keyFiles(t *testing.T) {
 	t.Chdir(dir)
 }
 
-// places returns the concrete paths in tree that a pattern stands for.
+// places returns the concrete paths in tree that match a pattern.
 func places(tree any, pattern []string, at keyPath) []keyPath {
 	if len(pattern) == 0 {
 		return []keyPath{at}
@@ -158,7 +158,7 @@ func places(tree any, pattern []string, at keyPath) []keyPath {
 	return out
 }
 
-// without returns a copy of tree that lacks what is at a path.
+// without returns a copy of tree without the value at a path.
 func without(tree map[string]any, at keyPath) map[string]any {
 	out := clone(tree).(map[string]any)
 	parent, _ := lookup(out, at[:len(at)-1])
@@ -180,7 +180,7 @@ func outcome(t *testing.T, p *Project, err error) string {
 	return string(data)
 }
 
-// onlyOneValue are keys that take nothing but what is so anyway; another value must be refused.
+// onlyOneValue lists keys that accept only their default value. Any other must be refused.
 var onlyOneValue = map[string]any{
 	"networks.*.ipam.driver": "custom",
 	"services.*.platform":    "linux/s390x",
@@ -240,7 +240,7 @@ func (h *honouring) check(t *testing.T, k Key) {
 	}
 }
 
-// narrowed drops services and jobs that a path has nothing to do with, for loading all of them takes long.
+// narrowed drops the services and jobs unrelated to a path, because loading all of them is slow.
 func narrowed(tree map[string]any, at keyPath) (map[string]any, string) {
 	if len(at) < 3 || at[0] != "services" && at[0] != "jobs" {
 		return tree, ""

@@ -113,7 +113,7 @@ func (s *script) unpack(t *testing.T) {
 	t.Chdir(dir)
 }
 
-// check compares what was got, or writes it down.
+// check compares got with the script's expected output, or rewrites it.
 func (s *script) check(t *testing.T, name, got string) {
 	t.Helper()
 	dir, err := os.Getwd()

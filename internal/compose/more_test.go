@@ -88,7 +88,7 @@ func TestTooLarge(t *testing.T) {
 	}
 }
 
-// TestSameEachTime loads large files many times: what depends on the order of a map would differ.
+// TestSameEachTime loads large files repeatedly to detect any dependence on map order.
 func TestSameEachTime(t *testing.T) {
 	good, bad := readScript(t, "testdata/good/mastodon.txt"), readScript(t, "testdata/bad/several-mistakes.txt")
 	for _, s := range []*script{good, bad} {
@@ -187,7 +187,7 @@ func FuzzLoad(f *testing.F) {
 	empty := f.TempDir()
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if bytes.Contains(data, []byte("/")) {
-			return // files of the machine that runs the fuzzer are nobody's business
+			return // do not read the files of the machine that runs the fuzzer
 		}
 		p, err := compose.Load(t.Context(), compose.Options{
 			Files: []string{"-"}, Stdin: bytes.NewReader(data), ProjectDir: empty, ProjectName: "fuzz", Platform: "linux/amd64",
@@ -207,7 +207,7 @@ func FuzzLoad(f *testing.F) {
 	})
 }
 
-// A limit keeps requests back: more replicas are to come for them, whatever else the service scales by.
+// A limit queues requests, so it must also trigger scaling, whatever other signals the service has.
 func TestLimitIsATarget(t *testing.T) {
 	for target, want := range map[string][]holdfast.Signal{
 		"{rate: 50}":               {{Kind: holdfast.InFlight, Target: 8}, {Kind: holdfast.Rate, Target: 50}},
@@ -265,7 +265,7 @@ secrets: {token: {environment: TOKEN}}
 	}
 }
 
-// Two replicas may write what the file shows to be shared, but never a database's.
+// Two replicas may write data that the file shows to be shared, but never a database's.
 func TestSharedData(t *testing.T) {
 	p, err := load(t, `
 services:

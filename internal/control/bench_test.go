@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// BenchmarkReact is the time from a node's report that a replica was killed until the node sees its successor, both on
-// disk.
+// BenchmarkReact measures the time from a node reporting a killed replica until it sees the
+// replacement, including both disk writes.
 func BenchmarkReact(b *testing.B) {
 	ctx := b.Context()
 	kv, err := etcd.Start(ctx, etcd.Config{Dir: b.TempDir()})

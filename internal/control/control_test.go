@@ -47,7 +47,8 @@ func deploy(t *testing.T, s *store.Store, image string, replicas int) {
 	})
 }
 
-// node runs what is assigned to it: each replica is ready after start, but one whose image is "bad" fails then.
+// node is a fake agent. Each replica becomes ready after start, or fails then if its image is
+// "bad".
 type node struct {
 	store *store.Store
 	start time.Duration
@@ -96,7 +97,7 @@ func (n *node) obey(t *testing.T, ctx context.Context, r *holdfast.Replica) {
 	}
 }
 
-// until waits for what it returns.
+// until waits for a snapshot that satisfies is, and returns it.
 func until(t *testing.T, s *store.Store, what string, is func(*store.Snapshot) bool) *store.Snapshot {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 24*time.Hour)
@@ -128,7 +129,7 @@ func phase(snap *store.Snapshot) holdfast.Phase {
 	return s.Rollout.Phase
 }
 
-// bubble runs test with a store, a node and whatever it starts, in a time of its own.
+// bubble runs test with a store and a fake node in a synctest bubble.
 func bubble(t *testing.T, test func(t *testing.T, ctx context.Context, kv store.KV, s *store.Store)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())

@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// BenchmarkScaler is one second of the autoscaler's work on 1,000 services with a schedule, of which one scales: two looks at all, and
-// what a node tells of all in between. "cpu-%" is of one core.
+// BenchmarkScaler measures one second of autoscaling 1,000 services with schedules, one of which
+// scales: two evaluations and the load reports between them. "cpu-%" is relative to one core.
 func BenchmarkScaler(b *testing.B) {
 	const services = 1000
 	ctx := b.Context()
@@ -60,7 +60,7 @@ func BenchmarkScaler(b *testing.B) {
 	b.ReportMetric(100*(cpuTime(b)-before).Seconds()/float64(b.N), "cpu-%")
 }
 
-// tick has a node tell of all services, one of which grows, and decides.
+// tick reports load for all services, one of which grows, and runs an evaluation.
 func tick(b *testing.B, ctx context.Context, s *scaler, l *store.Leadership, grows int, by float64) {
 	b.Helper()
 	told := nodeLoads{node: "n"}

@@ -22,13 +22,14 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// clients is a node's gateway: so many requests are in flight; while the service has no replica they wait.
+// clients is a fake gateway with a set number of requests in flight. They queue while the service
+// has no replica.
 type clients struct {
 	store    *store.Store
 	inFlight atomic.Int64
 	changed  chan struct{}
 	reasons  control.Reasons
-	nodes    atomic.Pointer[map[string]holdfast.Load] // what each tells, in place of that
+	nodes    atomic.Pointer[map[string]holdfast.Load] // if set, the load that each node reports instead
 }
 
 func (c *clients) WatchLoad(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
@@ -60,7 +61,7 @@ func (c *clients) ask(n int64) {
 	c.changed <- struct{}{}
 }
 
-// scaling runs a cluster of one node whose service web scales as told, and calls work.
+// scaling runs a one-node cluster whose service web has the given policy, and calls work.
 func scaling(t *testing.T, policy holdfast.Scale, work func(t *testing.T, s *store.Store, c *clients)) {
 	web := service("web")
 	web.Scale = &policy
@@ -145,7 +146,7 @@ func TestServicesScaleByTheirLoad(t *testing.T) {
 	})
 }
 
-// Why a service stays as it is is told as well as why it changed, and by nobody who does not lead.
+// The leader, and only the leader, also reports why a service's count is unchanged.
 func TestReasonsAreCurrent(t *testing.T) {
 	var c *clients
 	scaling(t, autoscale.Defaults(1, 10), func(t *testing.T, s *store.Store, clients *clients) {
@@ -168,7 +169,8 @@ func TestReasonsAreCurrent(t *testing.T) {
 	}
 }
 
-// Each node tells of a time of its own: twice 1,000 requests a second are 2,000.
+// Each node reports over its own interval, so rates are summed: twice 1,000 requests per second is
+// 2,000.
 func TestRatesOfNodesAddUp(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Rate, Target: 100}}, 1
@@ -184,7 +186,7 @@ func TestRatesOfNodesAddUp(t *testing.T) {
 	})
 }
 
-// What came together within a moment is not taken for a rate that goes on.
+// A few simultaneous requests must not be extrapolated to a sustained rate.
 func TestShortReportsAreNotExtrapolated(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Rate, Target: 100}}, 1
@@ -201,7 +203,7 @@ func TestShortReportsAreNotExtrapolated(t *testing.T) {
 	})
 }
 
-// What was learned of latency outlives a change of the policy, of which the load knows nothing.
+// The learned pace survives a change of policy.
 func TestAnotherPolicyKeepsThePace(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Latency, Target: 0.2}}, 1
@@ -284,7 +286,7 @@ func TestExternalSignals(t *testing.T) {
 	}
 }
 
-// A service's load may be what another service of its app tells.
+// An external signal may be served by another service of the same app.
 func TestExternalSignalsOfTheAppItself(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "17") }))
 	defer server.Close()
@@ -333,7 +335,8 @@ func TestUnavailableSignalRaisesAlert(t *testing.T) {
 	})
 }
 
-// A service that is short for want of room is told of, and tried again at the webhook; one that waits for another is not.
+// A lack of capacity raises an alert and a webhook call with retries. Waiting for a dependency does
+// not.
 func TestNoCapacityRaisesAlert(t *testing.T) {
 	posts := make(chan string, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -29,7 +29,7 @@ import (
 type cluster struct {
 	t     testing.TB
 	nodes []*member
-	table Table // what is the same for all; Local and Others are each node's
+	table Table // the shared part; Local and Others are set per node
 }
 
 // member is one node of a cluster.
@@ -62,7 +62,7 @@ func (c *cluster) segment(number int) (bridge netlink.Link) {
 	return bridge
 }
 
-// join makes a node on a segment, told the mode.
+// join creates a node on a segment, with the given mode.
 func (c *cluster) join(segment int, mode string) *member {
 	c.t.Helper()
 	number := len(c.nodes) + 1
@@ -151,7 +151,7 @@ func (c *cluster) run(m *member, service string, slot int, on ...string) (b *box
 	return b
 }
 
-// apply tells all nodes, or those given, the cluster's state.
+// apply applies the cluster's state on the given nodes, or on all.
 func (c *cluster) apply(to ...*member) {
 	c.t.Helper()
 	if len(to) == 0 {
@@ -215,7 +215,7 @@ func eachPath(t *testing.T, f func(t *testing.T, c *cluster, a, b *member)) {
 	}
 }
 
-// answers waits until who is asked at addr answers as want and saw client.
+// answers waits until the server at addr responds as want and reports client as the source.
 func answers(t *testing.T, from *box, proto, addr, want, client string) {
 	t.Helper()
 	var server, saw string
@@ -258,7 +258,7 @@ func TestReplicasReachEachOtherOverNodes(t *testing.T) {
 	})
 }
 
-// big sends more than fits a packet and wants it back.
+// big sends more than fits in one packet and expects it echoed.
 func big(from *box, addr string) error {
 	c, err := from.dial("tcp", addr)
 	if err != nil {
@@ -284,7 +284,8 @@ func big(from *box, addr string) error {
 	return nil
 }
 
-// Node b, whose own rules are gone, sends as replicas that are not its own: nothing of it arrives.
+// Node b, with its own rules removed, spoofs the addresses of other nodes' replicas. None of those
+// packets may arrive.
 func TestForgedSourcesFromAnotherNode(t *testing.T) {
 	eachPath(t, func(t *testing.T, c *cluster, a, b *member) {
 		third := c.join(1, "")
@@ -308,14 +309,14 @@ func TestForgedSourcesFromAnotherNode(t *testing.T) {
 			}
 		})
 		must(t, heard.SetReadDeadline(time.Now().Add(30*time.Second)))
-		_, from, err := heard.ReadFrom(make([]byte, 64)) // what is sent last, by the node as itself
+		_, from, err := heard.ReadFrom(make([]byte, 64)) // the last packet, sent with the node's own address
 		if err != nil || from.(*net.UDPAddr).IP.String() != b.self.Link.Addr.String() {
 			t.Errorf("heard %v, err %v; want %s alone", from, err, b.self.Link.Addr)
 		}
 	})
 }
 
-// WireGuard's process may die: another one takes its place, and connections go on.
+// If the WireGuard process dies, it is replaced and connections continue.
 func TestTunnelComesBack(t *testing.T) {
 	if !onNode(t) {
 		return
@@ -336,7 +337,7 @@ func TestTunnelComesBack(t *testing.T) {
 	}
 	old := a.tunnel.Pid
 	must(t, a.tunnel.Kill())
-	a.in(t, func() { // as the loop does, which here would be in another namespace
+	a.in(t, func() { // as the resync loop does, which here would run in another namespace
 		for end := time.Now().Add(30 * time.Second); a.tunnel.Pid == old && time.Now().Before(end); {
 			must(t, a.restore())
 		}
@@ -352,7 +353,7 @@ func TestTunnelComesBack(t *testing.T) {
 	}
 }
 
-// UDP flows of a client that goes on sending leave a replica in the moment it is taken out, whatever node it was on.
+// An active UDP flow leaves a replica as soon as it is removed, on any node.
 func TestUDPFlowsMoveToAnotherNode(t *testing.T) {
 	if !onNode(t) {
 		return

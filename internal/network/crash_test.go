@@ -24,8 +24,8 @@ func crashTable(i int) Table {
 	return t
 }
 
-// An agent is killed at any moment of its work, again and again: what it leaves is one of its tables, never a mixture,
-// and the next agent goes on from there.
+// An agent is killed repeatedly at arbitrary points. It must leave one complete table, never a
+// mixture, from which the next agent continues.
 func TestCrashDuringApply(t *testing.T) {
 	if os.Getenv(crashEnv) != "" {
 		applyForever(t)

@@ -85,7 +85,8 @@ func TestPublishedPort53LeavesDNSAlone(t *testing.T) {
 	}
 }
 
-// A program of the node has a port that a service publishes: it keeps it, and the other ports are published.
+// A program on the node uses a port that a service publishes. It keeps the port, and the other
+// ports are published.
 func TestHostPortsOfThisNodesPrograms(t *testing.T) {
 	if !onNode(t) {
 		return

@@ -10,7 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// reaches checks that who asks at addr is answered by server and seen as client; client "" is any.
+// reaches checks that a request to addr reaches server with source address client. A client of ""
+// matches any.
 func reaches(t *testing.T, b *box, addr, server, client string) {
 	t.Helper()
 	for _, proto := range []string{"tcp", "udp"} {
@@ -21,7 +22,7 @@ func reaches(t *testing.T, b *box, addr, server, client string) {
 	}
 }
 
-// refused checks that addr refuses at once, by an answer and not by silence.
+// refused checks that addr rejects the connection immediately instead of timing out.
 func refused(t *testing.T, b *box, addr string) {
 	t.Helper()
 	for _, proto := range []string{"tcp", "udp"} {
@@ -31,7 +32,7 @@ func refused(t *testing.T, b *box, addr string) {
 	}
 }
 
-// unreachable is refused where nobody has the address; UDP sockets do not heed the answer that says so.
+// unreachable is like refused for an unassigned address. UDP sockets ignore that ICMP error.
 func unreachable(t *testing.T, b *box, addr string) {
 	t.Helper()
 	if s, _, err := b.ask("tcp", addr); !errors.Is(err, syscall.EHOSTUNREACH) {
@@ -64,7 +65,7 @@ func TestReplicasOfOneNetworkReachEachOther(t *testing.T) {
 	if err != nil || s != "b" || c != Gateway.String() {
 		t.Errorf("from the node: got %q, %q, %v", s, c, err)
 	}
-	unreachable(t, a, "10.208.0.99:80") // nobody's
+	unreachable(t, a, "10.208.0.99:80") // unassigned
 }
 
 func TestNetworksAreIsolated(t *testing.T) {
@@ -85,7 +86,7 @@ func TestNetworksAreIsolated(t *testing.T) {
 	n.apply()
 	refused(t, a, "10.208.16.1:80")
 	refused(t, b, "10.208.0.1:80")
-	unreachable(t, a, "10.208.31.254:80") // the service's address is no way round
+	unreachable(t, a, "10.208.31.254:80") // the VIP does not bypass isolation
 	refused(t, a, "10.208.16.3:80")       // an address of `both` on a network that a is not on
 	reaches(t, both, "10.208.0.1:80", "a", "10.208.0.3")
 	reaches(t, both, "10.208.16.1:80", "b", "10.208.16.3")
@@ -230,7 +231,7 @@ func TestSpoofedSourceIsDropped(t *testing.T) {
 	}
 }
 
-// A machine outside that gives itself a replica's address does not get into its networks.
+// An external machine that spoofs a replica's address cannot reach its networks.
 func TestExternalSpoofingIsDropped(t *testing.T) {
 	if !onNode(t) {
 		return

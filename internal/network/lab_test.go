@@ -98,7 +98,7 @@ func (b *box) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(b.ns)) 
 // do runs f in the box. Sockets that f makes stay in it.
 func (b *box) do(f func() error) error { return inNamespace(b.ns, f) }
 
-// echo serves "<name>" to whoever connects or sends, TCP and UDP, until the test ends, and returns how to stop it.
+// echo responds with name on TCP and UDP until the test ends or stop is called.
 func (b *box) echo(name string, port uint16) (stop func()) {
 	b.t.Helper()
 	var l net.Listener
@@ -147,7 +147,7 @@ func (b *box) dial(network, addr string) (c net.Conn, err error) {
 	return c, err
 }
 
-// ask returns who answers at addr and which client address they saw.
+// ask returns the name of the server at addr and the client address that it saw.
 func (b *box) ask(network, addr string) (server, client string, err error) {
 	c, err := b.dial(network, addr)
 	if err != nil {

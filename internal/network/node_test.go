@@ -73,7 +73,7 @@ func TestDNSBesideAnother(t *testing.T) {
 	}
 }
 
-// Firewalls that let nothing through that they do not know: as Docker and ufw set one up, and as some clouds' images have it.
+// Default-deny firewalls, as set up by Docker, ufw and some cloud images.
 func TestBesideAFirewall(t *testing.T) {
 	for name, rules := range map[string]string{
 		"policy": "iptables -P FORWARD DROP; iptables -P INPUT DROP; iptables -A INPUT -i lo -j ACCEPT",
@@ -120,7 +120,8 @@ func TestBesideAFirewall(t *testing.T) {
 	}
 }
 
-// TestFirewalldIsConfigured has a program in the place of firewalld's that counts what it is asked for; make test-machines has the real one.
+// TestFirewalldIsConfigured uses a fake firewall-cmd that counts its calls. make test-machines uses
+// the real one.
 func TestFirewalldIsConfigured(t *testing.T) {
 	if !onNode(t) {
 		return
@@ -210,7 +211,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 	echoes(t, c)
 	reaches(t, client, "10.208.15.254:80", "web", "10.208.0.100")
 
-	// A sandbox that the former agent parked is good.
+	// A sandbox that the previous agent prewarmed is still usable.
 	must(t, n.Connect(context.Background(), Endpoint{Sandbox: parked.id, NetNS: parked.path(), Replica: "web2", Attachments: []Attachment{
 		{Network: "front", Subnet: n.subnet("front"), Addr: netip.MustParseAddr("10.208.0.2")},
 	}}))
@@ -250,7 +251,7 @@ func commits(t *testing.T) uint32 {
 	return gen
 }
 
-// What someone else did to our rules is mended, though nothing changed for us.
+// Outside changes to our rules are repaired, even though the table did not change.
 func TestRulesAreRepaired(t *testing.T) {
 	for _, harm := range []string{
 		"flush ruleset",
@@ -315,7 +316,8 @@ func TestRemove(t *testing.T) {
 	}
 }
 
-// The C library's resolver, with the files that a container gets, before and after a restart of who answers.
+// The C library's resolver works with a container's files, before and after a restart of the DNS
+// server.
 func TestRealResolver(t *testing.T) {
 	if !onNode(t) {
 		return

@@ -73,7 +73,7 @@ func TestReplicaWithoutRootListensOnLowPorts(t *testing.T) {
 	}
 }
 
-// Something keeps a released sandbox's namespace alive: its link goes all the same, and no other one.
+// A released sandbox's link is deleted even if its namespace lingers, and no other link is.
 func TestReleasedLinkIsDeleted(t *testing.T) {
 	if !onNode(t) {
 		return

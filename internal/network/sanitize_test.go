@@ -60,7 +60,7 @@ func TestSanitizeDropsInvalidEntries(t *testing.T) {
 	}
 }
 
-// The mistake of one app is not another's.
+// One app's invalid entry does not affect another.
 func TestApplySkipsInvalidEntries(t *testing.T) {
 	if !onNode(t) {
 		return

@@ -46,7 +46,7 @@ func TestServiceAddress(t *testing.T) {
 		}
 	}
 
-	// A replica gets to its own service too, even when it is itself who answers.
+	// A replica reaches its own service, even if the flow returns to itself.
 	for range 20 {
 		_, _, err := webs[0].ask("tcp", vip+":80")
 		must(t, err)
@@ -101,7 +101,7 @@ func TestServiceAddress(t *testing.T) {
 	n.apply()
 	unreachable(t, client, vip+":80")
 
-	// One will be ready soon: who asks waits for it.
+	// A replica will be ready soon, so clients wait for it.
 	n.table.Services[0].Awaited = true
 	n.apply()
 	if s, _, err := client.ask("tcp", vip+":80"); !isTimeout(err) {
@@ -112,7 +112,7 @@ func TestServiceAddress(t *testing.T) {
 	reaches(t, client, vip+":80", "web1", "10.208.0.100")
 }
 
-// To cut what is over may cut the next connection from the same port instead.
+// Deleting a closed flow could hit the next connection from the same port instead.
 func TestClosedFlowsAreNotDeleted(t *testing.T) {
 	if !onNode(t) {
 		return

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// spacesOf returns the key spaces that actions write.
+// spacesOf returns the keyspaces that actions write.
 func spacesOf(actions []Action) (out []*holdfast.SessionSpace) {
 	for _, a := range actions {
 		for _, noun := range a.puts {

@@ -35,7 +35,7 @@ func TestDigest(t *testing.T) {
 	}
 }
 
-// A deployment of some services leaves the others the networks and volumes that they use.
+// A partial deployment keeps the networks and volumes that the other services use.
 func TestDeploySomeServices(t *testing.T) {
 	w := newWorld(t)
 	d := shop(spec("web"), spec("db", func(s *holdfast.Spec) {
@@ -178,7 +178,8 @@ func TestNetworksAvoidHostRoutes(t *testing.T) {
 	}
 }
 
-// A Compose file may name any subnet but one that a node reaches elsewhere, as by the bridge that Docker still has for the same app.
+// A Compose file may name any subnet that does not overlap a host route, such as a leftover Docker
+// bridge of the same app.
 func TestExplicitSubnetMustAvoidHostRoutes(t *testing.T) {
 	w := newWorld(t)
 	node := &holdfast.Node{ID: "n1", Name: "one", Ranges: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("172.20.0.0/16")}}
@@ -197,7 +198,7 @@ func TestExplicitSubnetMustAvoidHostRoutes(t *testing.T) {
 	}
 	name("10.5.0.0/24")
 	w.deploy(d)
-	node.Ranges = []netip.Prefix{netip.MustParsePrefix("10.5.0.0/24")} // what runs is not refused for a route that came later
+	node.Ranges = []netip.Prefix{netip.MustParsePrefix("10.5.0.0/24")} // a later route does not block a running app
 	w.put(node)
 	w.deploy(d)
 }
@@ -219,7 +220,8 @@ func TestDeployIsIdempotent(t *testing.T) {
 	if rel.Spec.Ports[0].Published != 30000 {
 		t.Errorf("port %d was chosen", rel.Spec.Ports[0].Published)
 	}
-	// The chosen port and address stay with the next release; the secret's content goes with the last that mounts it.
+	// The allocated port and address carry over to the next release. A secret's content is deleted
+	// with the last release that mounts it.
 	d.Services[0].Image, d.Services[0].Files, d.Files = "web:2", nil, nil
 	vip := w.service("web").VIPs["default"]
 	w.deploy(d)

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// TestAHeartbeatChangesNothing: nodes write one every 30 s. A Planner that looked at all each time would do so all the time.
+// Nodes refresh their record every 30 s. If that caused a full pass, a large cluster would do
+// little else.
 func TestAHeartbeatChangesNothing(t *testing.T) {
 	s, err := store.Open(t.Context(), mem.New())
 	if err != nil {
@@ -39,7 +40,7 @@ func TestAHeartbeatChangesNothing(t *testing.T) {
 		}
 		return whole
 	}
-	for range 5 { // what is decided about a new node
+	for range 5 { // let the decisions about a new node settle
 		looksAtAll(func(n *holdfast.Node) { n.Seen = now })
 	}
 	for _, step := range []struct {

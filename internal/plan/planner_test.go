@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// crowd is some apps that compete for few nodes, in a store.
+// crowd is a store with several apps that compete for a few nodes.
 type crowd struct {
 	t       *testing.T
 	random  *rand.Rand
@@ -22,8 +22,9 @@ type crowd struct {
 	planner plan.Planner
 }
 
-// A Planner comes to what a look at all comes to, while apps come and go, replicas fail and are ready, nodes fill up, die and
-// return, and only some of what was planned is done. Moves for the sake of spread alone may come up to a minute later.
+// A Planner must match a full Plan while apps come and go, replicas start and fail, nodes fill up,
+// die and return, and plans are only partly applied. Rebalancing moves may come up to a minute
+// later.
 func TestAPlannerComesToWhatPlanDoes(t *testing.T) {
 	compared := 0
 	for seed := range uint64(25) {
@@ -69,7 +70,8 @@ func (c *crowd) update(change func(*store.Snapshot, *store.Tx) error) {
 	}
 }
 
-// plan compares both, does some of what is to be done, and reports whether it could compare.
+// plan compares the two plans, applies some of the actions, and reports whether they were
+// comparable.
 func (c *crowd) plan(seed uint64, step int) bool {
 	snap := c.store.Snapshot()
 	ids := func() *rand.Rand { return rand.New(rand.NewPCG(seed, uint64(step))) }
@@ -91,7 +93,7 @@ func (c *crowd) plan(seed uint64, step int) bool {
 	return !same
 }
 
-// change lets something happen.
+// change makes a random change.
 func (c *crowd) change() {
 	app := fmt.Sprint("app", c.random.IntN(5))
 	switch n := c.random.IntN(40); {
@@ -139,7 +141,7 @@ func (c *crowd) deployment(app string) holdfast.Deployment {
 	return d
 }
 
-// node drains a node, lets it die, or makes it well again.
+// node drains, kills or revives a node.
 func (c *crowd) node() {
 	st := holdfast.Standing{Node: nodeName(c.random.IntN(4))}
 	switch c.random.IntN(6) {
@@ -153,7 +155,7 @@ func (c *crowd) node() {
 	c.put(&st)
 }
 
-// report lets a replica go on, fail or end.
+// report advances, fails or ends a replica.
 func (c *crowd) report() {
 	var all []*holdfast.Replica
 	for _, r := range c.store.Snapshot().Replicas.All("") {

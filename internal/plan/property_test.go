@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// anySnapshot returns nouns that need not fit together: as after a bug, or as an older version left them.
+// anySnapshot returns records that may be inconsistent, as after a bug or from an older version.
 func anySnapshot(random *rand.Rand) []any {
 	one := func(s ...string) string { return s[random.IntN(len(s))] }
 	when := func() time.Time {
@@ -92,8 +92,8 @@ func anyService(random *rand.Rand, name string, one func(...string) string, when
 	return nouns
 }
 
-// planAny checks what holds for every snapshot, however odd: Plan ends, does the same again for the same seed, names a
-// later time, and comes to rest.
+// planAny checks the properties that hold for any snapshot: Plan terminates, is deterministic,
+// returns a future deadline, and converges.
 func planAny(t *testing.T, seed uint64) {
 	t.Helper()
 	random := rand.New(rand.NewPCG(seed, 0))

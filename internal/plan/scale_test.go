@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan"
 )
 
-// TestScaleDownStopsCheapestReplicas scales a service of four down to two.
+// TestScaleDownStopsCheapestReplicas scales a service from four replicas to two.
 func TestScaleDownStopsCheapestReplicas(t *testing.T) {
 	volume := []holdfast.Mount{{Type: "volume", Source: "data", Target: "/data"}}
 	for _, tt := range []struct {
@@ -55,7 +55,8 @@ func TestScaleDownStopsCheapestReplicas(t *testing.T) {
 	}
 }
 
-// TestScaleDownKeepsSpread scales down a service whose replicas on one node, or in one zone, all cost less than the others.
+// TestScaleDownKeepsSpread scales down a service whose cheapest replicas are all on one node or in
+// one zone.
 func TestScaleDownKeepsSpread(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -107,7 +108,7 @@ func TestScaleDownKeepsSpread(t *testing.T) {
 	}
 }
 
-// TestManualScaleSticks sets the number that the load has led to.
+// TestManualScaleSticks manually sets the count that the autoscaler had chosen.
 func TestManualScaleSticks(t *testing.T) {
 	for _, n := range []int{0, 3} {
 		w := newWorld(t)
@@ -138,7 +139,7 @@ func TestManualScaleSticks(t *testing.T) {
 	}
 }
 
-// TestReleaseIsVerifiedWithoutLoad deploys releases of a service that nobody asks for anything.
+// TestReleaseIsVerifiedWithoutLoad deploys releases of a service that has no traffic.
 func TestReleaseIsVerifiedWithoutLoad(t *testing.T) {
 	w := newWorld(t)
 	w.put(&holdfast.Node{ID: "a", Name: "a"})

@@ -19,8 +19,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the scripts in testdata print into them")
 
-// TestScripts runs the scripts of testdata: lines that start with "> " are commands, those with "#" comments, and what
-// stands below a command is what it prints.
+// TestScripts runs the scripts in testdata. Lines that start with "> " are commands and lines with
+// "#" are comments. The lines below a command are its expected output.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -78,17 +78,17 @@ func (s *scripted) do(command string) string {
 		n, standing := scriptNode(args)
 		s.put(n, standing)
 		return ""
-	case "members": // node …: these hold the cluster's state
+	case "members": // node …: makes them members
 		for _, id := range args {
 			st := *s.snap().Standing(id)
 			st.Role = holdfast.RoleMember
 			s.put(&st)
 		}
 		return ""
-	case "confirm": // all nodes renew by the epoch of their standing
+	case "confirm": // all nodes confirm their current epoch
 		s.confirm()
 		return ""
-	case "hear": // node suspect|dead|back|well: what all other members say of it
+	case "hear": // node suspect|dead|back|well: the other members' reports on it
 		s.hear(args[0], args[1])
 		return ""
 	case "service": // name [setting=value …]: changes what the next deploy sends
@@ -225,7 +225,7 @@ func (s *scripted) stopped(args []string) {
 	s.t.Fatalf("nothing of %s stops in slot %d", args[0], slot)
 }
 
-// within is request, with what time those have that end.
+// within is request with a grace period for the replicas that it stops.
 func (s *scripted) within(grace []string) func([]plan.Action, error) string {
 	return func(actions []plan.Action, err error) string {
 		if len(grace) > 0 {
@@ -332,7 +332,7 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 	return plan.Deploy(s.snap(), d, s.now)
 }
 
-// survey answers for the nodes that are not dead.
+// survey returns the path states of the nodes that are not dead.
 func (s *scripted) survey(specs []holdfast.Spec) holdfast.PathSurvey {
 	survey := holdfast.PathSurvey{}
 	for id := range s.snap().Nodes.All("") {

@@ -140,7 +140,7 @@ func (w *world) exit(r *holdfast.Replica, code int) {
 	})
 }
 
-// settle lets every replica do what it is meant to, at once, until nothing changes.
+// settle brings every replica to its desired state immediately, until nothing changes.
 func (w *world) settle() []plan.Action {
 	w.t.Helper()
 	done := w.plan()
@@ -154,7 +154,7 @@ func (w *world) settle() []plan.Action {
 	return nil
 }
 
-// obey lets the first replica that does not do yet what it is meant to, do it.
+// obey brings the first replica that is not in its desired state to that state.
 func (w *world) obey() bool {
 	snap := w.snap()
 	for id, r := range snap.Replicas.All("") {

@@ -20,11 +20,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// gate is a fence that remembers where it stands.
+// gate is a fake fence.
 type gate struct {
 	mu    sync.Mutex
 	until time.Duration
-	end   func() // of the pulse
+	end   func() // stops the sender
 }
 
 func (g *gate) Stands(context.Context) (time.Duration, error) {
@@ -40,7 +40,7 @@ func (g *gate) Move(_ context.Context, until time.Duration) error {
 	return nil
 }
 
-// member acknowledges all beats, unless it is mute.
+// member acknowledges all heartbeats, unless it is mute.
 type member struct {
 	mute  bool
 	dials atomic.Int32
@@ -66,7 +66,7 @@ func (m *member) answer(conn net.Conn) {
 	}
 }
 
-// cluster runs the pulse of node n, with members a, b and c.
+// cluster runs the sender of node n, with members a, b and c.
 func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbeat.Pulse, *gate, *store.Store) {
 	s, err := store.Open(t.Context(), mem.New())
 	if err != nil {
@@ -103,7 +103,7 @@ func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbe
 	return p, g, s
 }
 
-// beats has p run until end is called.
+// beats runs p until end is called.
 func beats(t *testing.T, p *heartbeat.Pulse) (end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -116,7 +116,8 @@ func beats(t *testing.T, p *heartbeat.Pulse) (end func()) {
 	})
 }
 
-// An agent that ends leaves a lease for the time until the next one, which makes do with the usual one again.
+// An exiting agent extends its lease until the next agent starts, which returns to the usual
+// length.
 func TestLeaseCoversAgentRestart(t *testing.T) {
 	for name, c := range map[string]struct {
 		mute    []string
@@ -155,7 +156,8 @@ func TestLeaseCoversAgentRestart(t *testing.T) {
 	}
 }
 
-// A member that is to be one no longer asks for the time of its agent's start while it still can, and no more when it stays.
+// A member that is being demoted requests the restart lease while it still can, and stops if the
+// demotion is cancelled.
 func TestDemotedMemberExtendsLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
@@ -217,7 +219,8 @@ func TestLeaseMovesTheFenceAndIsConfirmed(t *testing.T) {
 	})
 }
 
-// Of two nodes one holds the state and alone grants the other its lease, which lasts while the agent there starts anew.
+// In a two-node cluster, the only member grants the other node's lease, which must outlast a
+// restart of the member's agent.
 func TestLeaseOutlastsSingleWitnessRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a"}})
@@ -243,7 +246,7 @@ func TestLeaseOutlastsSingleWitnessRestart(t *testing.T) {
 	})
 }
 
-// Who neither holds the state any more nor grants the lease gets no beats, and is not called again and again.
+// A node that is no longer a member or a witness gets no heartbeats and is not redialed.
 func TestFormerMemberGetsNoHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
@@ -284,7 +287,8 @@ func TestFormerMemberGetsNoHeartbeats(t *testing.T) {
 	})
 }
 
-// A next agent may beat by what it finds before it has the state: it never is of another epoch than the node's record shows, or will.
+// The next agent may send heartbeats in the remembered epoch before it has the state, so that epoch
+// must be stored before the node's record shows it.
 func TestEpochIsRememberedBeforeConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)

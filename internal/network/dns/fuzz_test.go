@@ -11,7 +11,7 @@ import (
 
 var discard = slog.New(slog.DiscardHandler)
 
-// Whatever a replica sends, the reply is its own, fits, and is one that parses.
+// For any query, the reply must match it, fit the transport, and parse.
 func FuzzAnswer(f *testing.F) {
 	for _, name := range []string{"web.", "1.0.208.10.in-addr.arpa.", "example.com.", ".", "a..b."} {
 		m := new(dns.Msg).SetQuestion(name, dns.TypeA)

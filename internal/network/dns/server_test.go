@@ -73,7 +73,7 @@ func TestResponsesDependOnClient(t *testing.T) {
 		{a1, "web.two.", "10.208.0.22"},
 		{a1, "WEB.two.", "10.208.0.22"},
 		{a1, "only.", "10.208.0.23"},
-		{b1, "only.", "10.208.0.23"}, // the asker is one, whatever address it asks from
+		{b1, "only.", "10.208.0.23"}, // the same client, from any of its addresses
 		{a1, "multi.", "10.208.0.1 10.208.16.1"},
 		{a2, "multi.", "10.208.0.1"},
 		{a1, "none.", "NOERROR"},
@@ -269,7 +269,7 @@ func TestOverloadFailsAtOnce(t *testing.T) {
 		go func() { done <- text(ask(s, from, "slow.example.", dns.TypeA)) }()
 		<-entered
 	}
-	for range 2 { // an eighth of MaxAsking
+	for range 2 { // an eighth of MaxForwards
 		slow(a1)
 	}
 	if got := text(ask(s, a1, "more.example.", dns.TypeA)); got != "SERVFAIL" {

@@ -15,7 +15,8 @@ import (
 
 var epoch = time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC) // a Monday
 
-// policy asks for 10 in flight each, used to all of it, so that wishes are easy to tell.
+// policy targets 10 in-flight requests per replica at full utilization, which keeps the arithmetic
+// simple.
 func policy(lowest, most int) *holdfast.Scale {
 	p := autoscale.Defaults(lowest, most)
 	p.Signals[0].Target, p.Use = 10, 1
@@ -116,7 +117,7 @@ func TestRatesBoundOneStep(t *testing.T) {
 	}
 }
 
-// Clients that stay connected ask for nothing new, and lose what they have with the last replica.
+// Idle connections send no new requests, but would be lost with the last replica.
 func TestOpenConnectionsKeepTheLastReplica(t *testing.T) {
 	for _, kind := range []holdfast.SignalKind{holdfast.Rate, holdfast.Latency, holdfast.CPU, holdfast.External} {
 		p := autoscale.Defaults(0, 20)
@@ -129,7 +130,8 @@ func TestOpenConnectionsKeepTheLastReplica(t *testing.T) {
 	}
 }
 
-// TestUnknownLoad has a source of numbers that does not answer: it neither takes anything away nor adds, nor wakes a service.
+// TestUnknownLoad checks that an unavailable metric neither scales a service nor wakes it from
+// zero.
 func TestUnknownLoad(t *testing.T) {
 	external := func(v float64) autoscale.Sample { return autoscale.Sample{Values: []float64{v, 0}} }
 	for _, tt := range []struct {
@@ -154,12 +156,12 @@ func TestUnknownLoad(t *testing.T) {
 	}
 }
 
-// TestIdleResourceUse has replicas use cpu and memory by being there.
+// TestIdleResourceUse has replicas that use CPU and memory without any traffic.
 func TestIdleResourceUse(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		kind  holdfast.SignalKind
-		each  float64 // that one replica uses, whatever it has to do
+		each  float64 // usage per replica, regardless of load
 		least int
 		from  int
 		want  int
@@ -201,7 +203,7 @@ func TestLargestRecommendationWins(t *testing.T) {
 		{[]float64{20, 0.5, 90}, 2, "in_flight"},
 		{[]float64{20, 3.5, 90}, 7, "cpu"},
 		{[]float64{20, 0.5, 1200}, 12, "connections"},
-		{[]float64{-1, -1, 300}, 3, "connections"}, // what cannot be measured has no wish
+		{[]float64{-1, -1, 300}, 3, "connections"}, // an unknown signal does not count
 	} {
 		h := autoscale.NewHistory(p)
 		h.Observe(p, epoch, autoscale.Sample{Values: tt.values, Ready: 1})
@@ -243,7 +245,7 @@ func TestLatency(t *testing.T) {
 	}
 }
 
-// A new leader goes on with what the one before has learned of latency, and does not try anew how few replicas will do.
+// A new leader resumes with the learned pace, instead of probing again for the minimum count.
 func TestLatencyIsNotLearnedTwice(t *testing.T) {
 	p := autoscale.Defaults(1, 20)
 	p.Signals = []holdfast.Signal{{Kind: holdfast.Latency, Target: 0.2}}
@@ -271,7 +273,7 @@ func TestLatencyIsNotLearnedTwice(t *testing.T) {
 	}
 }
 
-// What a spike has taught stays when there is little to do again, and is forgotten in the end.
+// The pace learned in a spike is kept when the load drops, and eventually expires.
 func TestPaceIsLearnedOnlyInSpikes(t *testing.T) {
 	p := autoscale.Defaults(1, 100)
 	p.Signals = []holdfast.Signal{{Kind: holdfast.Latency, Target: 0.2}}
@@ -302,13 +304,14 @@ func TestBacklogIsNotSustainedLoad(t *testing.T) {
 	p := policy(1, 1000)
 	h := autoscale.NewHistory(p)
 	now := epoch
-	for range 20 { // 100 a second that take 0.1 s each
+	for range 20 { // 100 requests per second of 0.1 s each
 		h.Observe(p, now, autoscale.Sample{Values: []float64{10}, Rate: 100, Ready: 1})
 		h.Note(now, autoscale.Decide(p, h, now, 1))
 		now = now.Add(autoscale.Tick)
 	}
 	h.Observe(p, now, autoscale.Sample{Values: []float64{400}, Waiting: 300, Rate: 500, Ready: 1})
-	// 500 a second keep 50 in flight; the other 350 are worked off within a second by 3.5 replicas.
+	// 500 requests per second keep 50 in flight. The other 350 need 3.5 replicas to drain within a
+	// second.
 	if d := autoscale.Decide(p, h, now, 1); d.Replicas != 9 {
 		t.Errorf("%d replicas, want 9 (%s)", d.Replicas, d.Reason)
 	}
@@ -319,7 +322,7 @@ func TestSchedulesMoveTheBounds(t *testing.T) {
 	five, eight, two := 5, 8, 2
 	p.Schedules = []holdfast.ScaleSchedule{
 		{Cron: "0 8 * * 1-5", For: holdfast.Duration(10 * time.Hour), Min: &five},
-		{Cron: "0 21 * * *", For: holdfast.Duration(2 * time.Hour), Min: &eight}, // the next one goes before
+		{Cron: "0 21 * * *", For: holdfast.Duration(2 * time.Hour), Min: &eight}, // the next schedule takes precedence
 		{Cron: "0 22 * * *", Timezone: "Europe/Berlin", For: holdfast.Duration(8 * time.Hour), Max: &two},
 	}
 	h := autoscale.NewHistory(p)
@@ -343,8 +346,8 @@ func TestSchedulesMoveTheBounds(t *testing.T) {
 	}
 }
 
-// TestNeverFlaps has random load around random levels: while the level stays, replicas are not added and taken away again
-// and again, and none is taken away that the load of the last Down needed.
+// TestNeverFlaps uses noisy load around random levels. At a constant level the count must not
+// oscillate, or drop below what the last Down needed.
 func TestNeverFlaps(t *testing.T) {
 	kinds := []holdfast.SignalKind{holdfast.InFlight, holdfast.Rate, holdfast.Connections, holdfast.CPU, holdfast.Memory, holdfast.Live, holdfast.External}
 	for seed := range uint64(200) {

@@ -29,7 +29,8 @@ func TestSimulatedReplicasAreCounted(t *testing.T) {
 	}
 }
 
-// TestEveryLoadIsFollowed says no more than that the policy works; bench/scale compares it with others.
+// TestEveryLoadIsFollowed only checks that the policy works. test/bench/scale compares it with
+// others.
 func TestEveryLoadIsFollowed(t *testing.T) {
 	w := autoscale.World{Each: 10, Takes: 100 * time.Millisecond, Start: 200 * time.Millisecond}
 	for _, signal := range []holdfast.Signal{{Kind: holdfast.InFlight, Target: 10}, {Kind: holdfast.Rate, Target: 100}, {Kind: holdfast.Latency, Target: 0.2}} {
@@ -51,15 +52,16 @@ func TestEveryLoadIsFollowed(t *testing.T) {
 	}
 }
 
-// TestReplicasTurnWithTheLoad has a load with noise that rises and falls every 20 minutes, and one that stays: replicas are added and
-// taken away as often as it turns. Latency alone must find out now and then whether fewer would do, which turns twice.
+// TestReplicasTurnWithTheLoad uses a noisy load that rises and falls every 20 minutes, and a
+// constant one. The count must reverse direction only as often as the load. Latency must also probe
+// occasionally for a lower count, which adds two reversals.
 func TestReplicasTurnWithTheLoad(t *testing.T) {
 	const length, period = 3 * time.Hour, 20 * time.Minute
 	w := autoscale.World{Each: 10, Takes: 100 * time.Millisecond, Start: 500 * time.Millisecond}
 	turns, tries := int(2*length/period), int(2*length/(10*time.Minute))
 	for name, tt := range map[string]struct {
 		signal      holdfast.Signal
-		steady, way int // turns at most, of a load that stays and one that rises and falls
+		steady, way int // maximum reversals for the constant and the varying load
 	}{
 		"in flight":   {holdfast.Signal{Kind: holdfast.InFlight, Target: 10}, 1, turns},
 		"rate":        {holdfast.Signal{Kind: holdfast.Rate, Target: 100}, 1, turns},

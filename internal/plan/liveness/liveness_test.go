@@ -69,7 +69,7 @@ func TestLeaseRunsFromSendTime(t *testing.T) {
 	l.Follow(1, []string{"a"}, nil)
 	first, second := l.Beat(0), l.Beat(250*ms)
 	l.Acked("a", second.Seq)
-	l.Acked("a", first.Seq) // late: it gives nothing
+	l.Acked("a", first.Seq) // too late to extend the lease
 	l.Acked("a", 99)        // never sent
 	if until, _ := l.Until(); until != 1750*ms {
 		t.Errorf("until %v", until)
@@ -83,7 +83,7 @@ func listener(standing *holdfast.Standing) *liveness.Witness {
 	return w
 }
 
-// listen reports every 250 ms until now, as its loop does, and returns what it says of n.
+// listen calls Report every 250 ms between from and to, and returns the suspicion of n.
 func listen(w *liveness.Witness, from, to time.Duration) holdfast.Silence {
 	for at := from; at < to; at += 250 * ms {
 		w.Report(at)
@@ -168,7 +168,8 @@ func TestALongerLeaseIsWaitedFor(t *testing.T) {
 
 var now = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// says makes a case out of "a:dead@3 b:suspect c:back@3 d:-"; "-" is a member that does not speak.
+// says builds a case from "a:dead@3 b:suspect c:back@3 d:-", where "-" is a member without a
+// report.
 func says(c liveness.Case, words string) liveness.Case {
 	reports := make(map[string]*holdfast.Witness)
 	for _, word := range strings.Fields(words) {
@@ -193,7 +194,7 @@ func TestJudge(t *testing.T) {
 	three := []string{"a", "b", "c"}
 	cases := []struct {
 		name     string
-		node     uint64 // epoch that it shows
+		node     uint64 // epoch in its record
 		standing holdfast.Standing
 		members  []string
 		says     string

@@ -19,9 +19,10 @@ var (
 
 const runSteps = 2000
 
-// TestNeverTwoOwners lets nodes with clocks of different rates lease, vote, be cut off, crash and come back over a
-// network that drops, delays and reorders, while the leader places one stateful thing anew whenever its owner is dead.
-// At no moment two nodes run it, and when the faults end, one does.
+// TestNeverTwoOwners simulates nodes with drifting clocks that lease, vote, are partitioned, crash
+// and return, over a network that drops, delays and reorders. The leader reschedules one stateful
+// replica whenever its node is dead. Two nodes must never run it at once, and one must run it after
+// the faults end.
 func TestNeverTwoOwners(t *testing.T) {
 	for s := uint64(1); s <= *seeds; s++ {
 		if *seed != 0 && s != *seed {
@@ -59,12 +60,12 @@ type machine struct {
 	down  bool
 	lease *liveness.Lease
 	ear   *liveness.Witness // of a member
-	// What its supervisor, which outlives the agent, was told.
+	// The state of its supervisor, which outlives the agent.
 	fence   time.Duration
 	endless bool
-	seen    *state // what it last read of the store
+	seen    *state // its latest read of the store
 	opened  bool
-	next    time.Duration // beat
+	next    time.Duration // time of the next heartbeat
 }
 
 // state is the store. It is copied before each change.
@@ -122,7 +123,7 @@ func (c *cluster) clock(m *machine) time.Duration {
 	return m.zero + time.Duration(float64(c.now)*m.rate)
 }
 
-// start is a new life of the machine's agent.
+// start starts a new agent on the machine.
 func (c *cluster) start(m *machine) {
 	m.lease, m.ear, m.opened = liveness.NewLease(m.id, liveness.DefaultLease), liveness.NewWitness(m.id, c.clock(m)), false
 }
@@ -158,7 +159,7 @@ func (c *cluster) isMember(id string) bool {
 	return false
 }
 
-// send delivers do at another machine, perhaps late, perhaps never.
+// send delivers do to another machine, possibly late or never.
 func (c *cluster) send(from, to string, do func()) {
 	if !c.calm && c.random.IntN(10) == 0 || !c.reaches(from, to) {
 		return
@@ -186,7 +187,7 @@ func (c *cluster) deliver() {
 	}
 }
 
-// runs reports whether the thing's process runs on m: it was placed there, and the supervisor did not kill it.
+// runs reports whether the replica runs on m: it was placed there and has not been fenced.
 func (c *cluster) runs(m *machine) bool {
 	if m.seen.owner != m.id {
 		return false
@@ -248,7 +249,7 @@ func (c *cluster) misfortune() {
 		m.down = true
 	case 1, 2:
 		c.restart(m)
-	case 3: // the agent alone
+	case 3: // only the agent
 		if !m.down {
 			c.start(m)
 		}
@@ -265,7 +266,7 @@ func (c *cluster) misfortune() {
 	}
 }
 
-// appoint makes m a member, or no longer one.
+// appoint toggles whether m is a member.
 func (c *cluster) appoint(m *machine) {
 	var members []string
 	for _, id := range c.state.members {
@@ -283,7 +284,7 @@ func (c *cluster) appoint(m *machine) {
 	m.ear, m.opened = liveness.NewWitness(m.id, c.clock(m)), false
 }
 
-// restart brings an agent back that was down; its supervisor and what it runs went on.
+// restart restarts an agent that was down. Its supervisor and replicas kept running.
 func (c *cluster) restart(m *machine) {
 	if m.down {
 		m.down = false
@@ -372,7 +373,7 @@ func (c *cluster) fenceOff(m *machine) {
 	switch {
 	case endless, until > 0:
 		m.fence, m.endless = until, endless
-	case m.endless: // an earlier life's fence stands
+	case m.endless: // the previous agent's fence stays
 		m.fence, m.endless = 1, false
 	}
 	if c.bug == "no margin" && until > 0 {
@@ -383,7 +384,8 @@ func (c *cluster) fenceOff(m *machine) {
 	}
 }
 
-// lead is the leader's turn: it judges, and places the thing anew when its owner is dead.
+// lead runs the leader's turn: it judges the nodes, and reschedules the replica if its node is
+// dead.
 func (c *cluster) lead() {
 	up := 0
 	for _, m := range c.machines {

@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/place"
 )
 
-// anySpec is a service with some of all that placement knows.
+// anySpec returns a spec with a random mix of placement settings.
 func anySpec(random *rand.Rand) *holdfast.Spec {
 	pick := func(n int) bool { return random.IntN(n) == 0 }
 	var s holdfast.Spec
@@ -58,7 +58,7 @@ type placed struct {
 	spec *holdfast.Spec
 }
 
-// A Search of an Index comes to the choice, and to the reason, that a look at all nodes comes to.
+// Search must make the same choice, with the same reason, as Choose.
 func TestSearchChoosesAsChooseDoes(t *testing.T) {
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 1))
@@ -118,7 +118,7 @@ func placeService(t *testing.T, seed uint64, random *rand.Rand, index *place.Ind
 	}
 }
 
-// seenBy are the nodes with what the service has on them.
+// seenBy returns the nodes with the service's counts filled in.
 func seenBy(nodes []place.Node, own, failures map[string]int, freed []place.Freed) []place.Node {
 	out := slices.Clone(nodes)
 	for i := range out {

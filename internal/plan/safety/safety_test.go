@@ -48,7 +48,7 @@ func TestOutcomes(t *testing.T) {
 		nodes, members, replicas int
 		fault                    safety.Fault
 		safe                     bool
-		text                     string // of lost, until and do
+		text                     string // expected in Lost, Until and Do
 	}{
 		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "the others answer"},
 		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, safety.ReplicaDies, true, "about 300ms"},
@@ -87,7 +87,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// Of three nodes that hold the state one may be lost, and of the two that are left none.
+// A three-member cluster can lose one member, but not a second.
 func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.Standing{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
