@@ -1,4 +1,4 @@
-// Command holdfast runs servers: a Compose file in, real servers out, nothing dropped.
+// Command holdfast runs stateless and stateful servers as containers from a Compose file.
 package main
 
 import (
@@ -24,10 +24,10 @@ func main() {
 	os.Exit(cli.Main(ctx, env(), os.Args[1:]))
 }
 
-// withSystem adds the folders of the system's programs that path lacks. What su leaves as it was has none, and with them no firewalls,
-// AppArmor and groups.
+// withSystem adds the missing sbin directories to path. A PATH inherited through su may lack them,
+// and they hold the firewall, AppArmor and group tools.
 func withSystem(path string) string {
-	folders := filepath.SplitList(path) // none of "", where an empty one would be the current folder
+	folders := filepath.SplitList(path) // returns nothing for "", where an empty element would mean the current directory
 	for _, dir := range []string{"/usr/sbin", "/sbin"} {
 		if !slices.Contains(folders, dir) {
 			folders = append(folders, dir)

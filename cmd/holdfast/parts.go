@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// load is the CLI's way to package compose.
+// load adapts package compose for the CLI.
 func load(ctx context.Context, opt cli.LoadOptions) (*cli.Project, error) {
 	p, err := compose.Load(ctx, compose.Options{
 		Files: opt.Files, ProjectName: opt.ProjectName, ProjectDir: opt.ProjectDir, EnvFiles: opt.EnvFiles,
@@ -45,7 +45,7 @@ func load(ctx context.Context, opt cli.LoadOptions) (*cli.Project, error) {
 	return project, nil
 }
 
-// buildImage is the CLI's way to package image/build.
+// buildImage adapts package image/build for the CLI.
 func buildImage(ctx context.Context, src holdfast.ImageSource, b cli.BuildOptions) (cli.Built, error) {
 	cache, err := cacheDir()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
-// topAdvice prints what replicas used and what to set for them.
+// topAdvice prints the replicas' resource usage and the recommended settings.
 func (a *app) topAdvice(ctx context.Context, app, service string) error {
 	all, err := a.api().Advice(ctx, app, service)
 	if err != nil {

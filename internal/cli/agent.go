@@ -17,7 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/recovery"
 )
 
-// AgentOptions are the flags of holdfast agent and holdfast gateway. What is not given has its zero value.
+// AgentOptions holds the flags of holdfast agent and holdfast gateway. Unset flags have their zero
+// value.
 type AgentOptions struct {
 	DataDir      string
 	RunDir       string
@@ -57,7 +58,7 @@ type AgentOptions struct {
 	Backup recovery.Schedule
 }
 
-// agentFlags are the flags as they are typed.
+// agentFlags holds the unparsed flag values.
 type agentFlags struct {
 	AgentOptions
 	labels    []string
@@ -121,7 +122,7 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.IntVar(&f.PoolMax, "pool-max", 0, "sandboxes kept ready while many replicas start (default 16)")
 }
 
-// registerShared adds the flags that the gateway's process has too.
+// registerShared adds the flags that the agent shares with the gateway process.
 func (f *agentFlags) registerShared(fl *pflag.FlagSet) {
 	fl.StringVar(&f.DataDir, "data", "", "directory of what must survive a reboot (default /var/lib/holdfast)")
 	fl.StringVar(&f.RunDir, "run", "", "directory of sockets (default /run/holdfast)")
@@ -142,7 +143,7 @@ func (f *agentFlags) registerShared(fl *pflag.FlagSet) {
 	fl.StringVar(&f.logLevel, "log-level", "info", "least level that is logged: debug, info, warn or error")
 }
 
-// options checks the flags and fills in what is made of them.
+// options validates the flags and converts them to AgentOptions.
 func (f *agentFlags) options(a *app) (AgentOptions, error) {
 	opt := f.AgentOptions
 	var err error
@@ -221,7 +222,7 @@ func (a *app) logger(format, level string) (*slog.Logger, error) {
 	return nil, usage("--log-format %s: want text or json", format)
 }
 
-// quietEnd makes no error of an end that was asked for.
+// quietEnd drops the error caused by a requested shutdown.
 func quietEnd(ctx context.Context, err error) error {
 	if ctx.Err() != nil && (err == nil || holdfast.KindOf(err) == nil) {
 		return nil
@@ -277,7 +278,8 @@ func (a *app) tunnelCommand() *cobra.Command {
 	}
 }
 
-// supervisorCommand is the parent of all containers, which the agent starts; its arguments are between the two.
+// supervisorCommand runs the supervisor, the parent of all containers. The agent starts it, and its
+// arguments are a private interface between the two.
 func (a *app) supervisorCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "supervisor", Short: "The parent of all containers; the agent starts it", Hidden: true,

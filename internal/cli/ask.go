@@ -9,12 +9,14 @@ import (
 	"strings"
 )
 
-// confirm asks a question on the terminal, and returns an error unless the answer is yes. Where nobody can answer, it says so.
+// confirm prompts on the terminal and returns an error unless the user answers yes. It also fails
+// if there is no terminal.
 func (a *app) confirm(question string) error {
 	return a.agree(question, "--force", "nothing was deleted")
 }
 
-// agree asks a question that flag would have answered. Anything but yes is an error that says otherwise.
+// agree is like confirm, for a prompt that flag skips. If the user declines, the error text
+// includes otherwise.
 func (a *app) agree(question, flag, otherwise string) error {
 	if !isTerminal(a.Stdin) {
 		return usage("%s Nobody can answer here, as standard input is no terminal: %s does it without asking", question, flag)

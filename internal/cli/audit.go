@@ -66,7 +66,7 @@ func (a *app) printAudit(e holdfast.AuditEntry, named *strings.Replacer) error {
 	return err
 }
 
-// auditSubject is what an entry is about, the narrowest name that it has.
+// auditSubject returns the most specific name of the entry's subject.
 func auditSubject(e holdfast.AuditEntry) string {
 	switch {
 	case e.Object != "":

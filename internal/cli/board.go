@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// job is one thing besides the rollout that is waited for: an image being built or pulled.
+// job is a task shown next to the rollout, such as an image build or pull.
 type job struct {
 	name     string // "pull nginx:1.27"
 	detail   string
@@ -23,7 +23,7 @@ type job struct {
 	err      error
 }
 
-// board is all that a waiting command shows. Drawing it is pure.
+// progressView is the state that a waiting command displays. Rendering it has no side effects.
 type board struct {
 	title   string
 	started time.Time
@@ -34,7 +34,7 @@ type board struct {
 
 var spinner = []string{"⠋", "⠙", "⠹", "⠸", "⠼", "⠴", "⠦", "⠧", "⠇", "⠏"}
 
-// lines draws the board for a terminal of the given size; frame turns the spinners.
+// lines renders the view for a terminal of the given size. frame selects the spinner frame.
 func (b *board) lines(st style, now time.Time, frame, width, height int) []string {
 	out := []string{st.bold(b.title) + "  " + st.dim(age(now.Sub(b.started)))}
 	for _, j := range b.jobs {
@@ -113,7 +113,8 @@ func (b *board) service(st style, now time.Time, frame int, s *api.ServiceView) 
 	return out
 }
 
-// shown leaves out replicas that ended well, and failed ones of releases before.
+// shown reports whether to display r. It hides replicas that exited successfully and failed
+// replicas of earlier releases.
 func (b *board) shown(s *api.ServiceView, r api.ReplicaView) bool {
 	return !r.Status.State.Ended() || r.Status.State == holdfast.Failed && r.Release == s.Release
 }
@@ -135,7 +136,7 @@ func replicaLine(st style, now time.Time, frame int, s *api.ServiceView, r api.R
 	return line
 }
 
-// replicaState is the state in a word, "ready" once it is.
+// replicaState returns the replica's state as one word, or "ready" if it is ready.
 func replicaState(r api.ReplicaView) string {
 	if r.Status.Ready && r.Status.State == holdfast.Running && r.Desired == holdfast.Run {
 		return "ready"
@@ -155,10 +156,10 @@ func phaseText(s *api.ServiceView) string {
 	return string(s.Rollout.Phase)
 }
 
-// fact is one line of the plain log: printed when the text of its key changes.
+// fact is one line of the plain progress log. It is printed when the text for its key changes.
 type fact struct{ key, text string }
 
-// facts lists what the plain log may tell.
+// facts returns the current lines of the plain progress log.
 func (b *board) facts() []fact {
 	var out []fact
 	for _, j := range b.jobs {
@@ -177,10 +178,10 @@ func (b *board) facts() []fact {
 	return out
 }
 
-// errStopped is the end of a job that nothing was wrong with: another one failed, or the user had enough.
+// errStopped marks a job that was canceled, by the user or because another job failed.
 var errStopped = errors.New("stopped")
 
-// faultOf is err as the board is to show it: what fails after the end of ctx was stopped.
+// faultOf returns the error to display for a job: errStopped if it failed after ctx was canceled.
 func faultOf(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return errStopped
@@ -193,7 +194,7 @@ func (j *job) fact() string {
 	case errors.Is(j.err, errStopped):
 		return j.name + ": stopped"
 	case j.err != nil:
-		return j.name + ": failed after " + age(j.finished.Sub(j.started)) // the command ends with the error itself
+		return j.name + ": failed after " + age(j.finished.Sub(j.started)) // the command prints the error itself when it exits
 	case !j.finished.IsZero():
 		return j.name + ": done in " + age(j.finished.Sub(j.started)) + suffix(j.detail)
 	}
@@ -221,7 +222,7 @@ func replicaFact(s *api.ServiceView, r api.ReplicaView) string {
 	return text
 }
 
-// left is how many replicas have not ended.
+// left returns the number of replicas that have not exited.
 func left(s *api.ServiceView) int {
 	n := 0
 	for _, r := range s.Replicas {

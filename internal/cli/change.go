@@ -12,20 +12,20 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// verbOptions are what the verbs on services have in common.
+// verbOptions holds the options shared by commands that change services.
 type verbOptions struct {
 	waiting
 	dryRun bool
-	stops  bool // so services come before those that they depend on, not after
+	stops  bool // process dependents before their dependencies
 }
 
-// changed is what a verb changed of one service.
+// changed is the result of changing one service.
 type changed struct {
 	service string
 	changes api.Changes
 }
 
-// change runs verbs and waits until the services are as wanted.
+// change calls do and waits until the services reach their desired state.
 func (a *app) change(ctx context.Context, app string, opt verbOptions, do func(context.Context) ([]changed, error)) error {
 	before, err := a.api().App(ctx, app)
 	if err != nil {
@@ -68,7 +68,8 @@ func (a *app) printNotes(changes api.Changes) {
 	}
 }
 
-// eachService runs do for each service; what was done before an error stays done, and the error says of which.
+// eachService calls do for each service. It stops at the first error, which names the service.
+// Earlier changes are not undone.
 func eachService(services []string, do func(string) (changed, error)) ([]changed, error) {
 	var out []changed
 	for _, s := range services {
@@ -96,8 +97,9 @@ func (a *app) restartCommand() *cobra.Command {
 	return cmd
 }
 
-// noteChangedFiles names the secrets and configs of services, or of all, that are others here than in their releases. Under Docker a
-// restart reads them anew; but the files here need not be those that the app was deployed from, so that takes an up.
+// noteChangedFiles warns about secrets and configs whose local files differ from the deployed
+// release. Docker rereads them on restart. Holdfast requires an up, because the local files may not
+// be the ones the app was deployed from. With no services, it checks all.
 func (a *app) noteChangedFiles(ctx context.Context, services []string) {
 	p, err := a.loadProject(ctx, nil)
 	if err != nil {
@@ -135,7 +137,7 @@ func (a *app) promoteCommand() *cobra.Command {
 	return cmd
 }
 
-// serviceCall is a verb of the API on one service.
+// serviceCall is an API call that changes one service.
 type serviceCall func(ctx context.Context, app, service string) (api.Changes, error)
 
 func (a *app) simpleVerb(use, short string, call func() serviceCall) *cobra.Command {
@@ -147,7 +149,7 @@ func (a *app) simpleVerb(use, short string, call func() serviceCall) *cobra.Comm
 	}
 }
 
-// verb runs call on services, or on all of the app.
+// verb runs call on the given services, or on all services of the app.
 func (a *app) verb(ctx context.Context, services []string, opt verbOptions, call serviceCall) error {
 	name, err := a.appName(ctx)
 	if err != nil {
@@ -156,7 +158,7 @@ func (a *app) verb(ctx context.Context, services []string, opt verbOptions, call
 	return a.verbOf(ctx, name, services, opt, call)
 }
 
-// verbOf is verb for the app of that name, whichever one commands are about.
+// verbOf is like verb, but for the named app instead of the current one.
 func (a *app) verbOf(ctx context.Context, name string, services []string, opt verbOptions, call serviceCall) error {
 	v, err := a.api().App(ctx, name)
 	if err != nil {
@@ -181,7 +183,7 @@ func (a *app) verbOf(ctx context.Context, name string, services []string, opt ve
 	})
 }
 
-// startOrder names the services of an app, each after those that it depends on.
+// startOrder returns an app's service names, dependencies first.
 func startOrder(v api.AppView) (names []string) {
 	left := map[string][]holdfast.Dependency{}
 	for _, s := range v.Services {

@@ -99,7 +99,7 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 	}
 }
 
-// survives says how many more members may be lost before nothing new can be decided.
+// survives describes how many more members can fail before the cluster loses quorum.
 func survives(members, alive int) string {
 	switch spare := alive - (members/2 + 1); {
 	case spare < 0:

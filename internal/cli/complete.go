@@ -16,7 +16,8 @@ const completionTime = 2 * time.Second
 
 type completion = func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
-// complete makes a completion of names; those given already are left out. Without an agent there are none.
+// complete returns a shell completion for names, omitting those already on the command line. It
+// offers nothing if the agent is unreachable.
 func (a *app) complete(most int, names func(context.Context) []string) completion {
 	return func(cmd *cobra.Command, given []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if most >= 0 && len(given) >= most {

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan"
 )
 
-// configFlags say what config prints.
+// configFlags selects the output of config.
 type configFlags struct {
 	services, images, networks, volumes, profiles, variables, environment, explain, quiet bool
 
@@ -69,7 +69,7 @@ func (a *app) config(ctx context.Context, f configFlags, services []string) erro
 	return nil
 }
 
-// configText is what is asked for of p: lines of one kind, or all of it.
+// configText returns the requested output for p: one list, or the whole project.
 func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte, error) {
 	var lines []string
 	asJSON := a.json || f.format == "json"
@@ -109,7 +109,7 @@ func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte
 	case f.explain && asJSON:
 		return p.JSON()
 	case f.explain:
-		return p.Text() // which has the notes
+		return p.Text() // includes the notes
 	default:
 		a.notes(p)
 		return p.Model(asJSON)
@@ -120,7 +120,7 @@ func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte
 	return []byte(strings.Join(lines, "\n") + "\n"), nil
 }
 
-// hashes are the digests of services, of all for "*".
+// hashes returns the spec digests of the selected services. "*" selects all.
 func hashes(specs []holdfast.Spec, which string) ([]string, error) {
 	var out, known []string
 	names := strings.Split(which, ",")

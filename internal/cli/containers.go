@@ -37,10 +37,10 @@ type publisher struct {
 	Protocol      string
 }
 
-// containerStates are what docker compose calls the states of containers. A replica is in one of the first three.
+// containerStates lists the container states of docker compose. Replicas only use the first three.
 var containerStates = []string{"created", "running", "exited", "paused", "restarting", "removing", "dead"}
 
-// containerState is what docker compose would call a replica's state.
+// containerState maps a replica's state to the docker compose equivalent.
 func containerState(r api.ReplicaView) string {
 	switch {
 	case r.Status.State.Ended():
@@ -51,7 +51,7 @@ func containerState(r api.ReplicaView) string {
 	return "running"
 }
 
-// check takes --filter for what it is: another way to write --status.
+// check validates the flags and treats --filter as an alias for --status.
 func (f *psFlags) check() error {
 	if f.filter != "" {
 		status, ok := strings.CutPrefix(f.filter, "status=")
@@ -79,7 +79,7 @@ func onlyStatus(views []api.AppView, states []string) {
 	}
 }
 
-// containerName is what docker compose would call the container in a replica's slot.
+// containerName returns the docker compose container name for a replica's slot.
 func containerName(s *api.ServiceView, r api.ReplicaView) string {
 	return cmp.Or(s.ContainerName, fmt.Sprintf("%s-%s-%d", r.App, r.Service, r.Slot))
 }
@@ -100,7 +100,7 @@ func (a *app) containerRow(s *api.ServiceView, r api.ReplicaView) containerRow {
 	return row
 }
 
-// health is a replica's health, and its state in words.
+// health returns a replica's health and a human-readable status.
 func health(r api.ReplicaView, state string, probed bool, now time.Time) (health, status string) {
 	up := r.Status.Started
 	if up.IsZero() {

@@ -23,10 +23,11 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// localContext is the name of the agent on this machine, by its socket.
+// localContext names the local agent, reached through its Unix socket.
 const localContext = "local"
 
-// contexts are the files in which a user keeps how he reaches clusters: one for each, and one with the name of the one in use.
+// contexts is the directory of a user's saved contexts. It has one file per context, and one that
+// names the current context.
 type contexts struct{ dir string }
 
 const (
@@ -34,7 +35,7 @@ const (
 	contextInUse  = "in-use"
 )
 
-// contexts are in the user's configuration directory.
+// contexts returns the context store in the user's configuration directory.
 func (a *app) contexts() (contexts, error) {
 	if dir := a.Getenv("XDG_CONFIG_HOME"); dir != "" {
 		return contexts{filepath.Join(dir, "holdfast")}, nil
@@ -56,7 +57,7 @@ func checkContextName(name string) error {
 	return nil
 }
 
-// read returns a context. ErrNotFound when there is none of that name.
+// read returns the named context, or ErrNotFound.
 func (c contexts) read(name string) (*cluster.Context, error) {
 	if !cluster.ValidName(name) {
 		return nil, checkContextName(name)
@@ -75,7 +76,7 @@ func (c contexts) read(name string) (*cluster.Context, error) {
 	return pass, nil
 }
 
-// write keeps a context, for its owner's eyes alone.
+// write saves a context in a file that only its owner can read.
 func (c contexts) write(name string, pass *cluster.Context) error {
 	err := os.MkdirAll(filepath.Dir(c.path(name)), 0o700)
 	if err == nil {
@@ -90,7 +91,7 @@ func (c contexts) write(name string, pass *cluster.Context) error {
 func (c contexts) names() []string {
 	found, err := filepath.Glob(c.path("*"))
 	if err != nil {
-		return nil // of a pattern that is none
+		return nil // only a malformed pattern fails
 	}
 	var names []string
 	for _, path := range found {
@@ -99,7 +100,7 @@ func (c contexts) names() []string {
 	return names
 }
 
-// inUse is the name that `context use` chose.
+// inUse returns the name of the current context, as set by `context use`.
 func (c contexts) inUse() string {
 	text, err := os.ReadFile(filepath.Join(c.dir, contextInUse))
 	if err != nil {
@@ -119,13 +120,14 @@ func (c contexts) use(name string) error {
 	return nil
 }
 
-// choice is where commands go.
+// choice is the endpoint that commands are sent to.
 type choice struct {
 	context string // or localContext
-	node    string // HOST:PORT; "" any of the context's
+	node    string // HOST:PORT; "" means any node of the context
 }
 
-// choose decides by flags, then by the environment, then by what is in use.
+// choose selects the endpoint. Flags take precedence over the environment, which takes precedence
+// over the current context.
 func choose(flagSocket, flagContext, flagNode, envSocket, envContext, inUse string) (choice, error) {
 	name := inUse
 	switch {
@@ -157,13 +159,13 @@ func (a *app) choice() (choice, error) {
 	return choose(a.socket, a.context, a.node, a.Getenv("HOLDFAST_SOCKET"), a.Getenv("HOLDFAST_CONTEXT"), inUse)
 }
 
-// isRemote reports whether commands go to a cluster by a context.
+// isRemote reports whether commands go to a remote cluster through a context.
 func (a *app) isRemote() bool {
 	c, err := a.choice()
 	return err == nil && c.context != localContext
 }
 
-// here refuses what is about this machine alone when a context was named.
+// here returns an error if a local-only command was given a context.
 func (a *app) here(what string) error {
 	if a.context+a.node != "" && a.isRemote() {
 		return usage("%s is about this machine: it takes no --context and no --node", what)
@@ -171,7 +173,8 @@ func (a *app) here(what string) error {
 	return nil
 }
 
-// connect returns the client of what was chosen. What is wrong with the choice is the error of its first request.
+// connect returns a client for the selected endpoint. If the selection is invalid, the client's
+// first request returns the error.
 func (a *app) connect() *api.Client {
 	c, err := a.choice()
 	if err != nil {
@@ -205,7 +208,8 @@ func failing(err error) *api.Client {
 
 const renewTime = 5 * time.Second
 
-// renew gets the context a new certificate and keeps it. When that fails the old one still serves, and the user is told.
+// renew renews and saves the context's certificate. On failure it prints a warning and keeps the
+// old certificate.
 func (a *app) renew(all contexts, c choice, pass *cluster.Context) *cluster.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), renewTime)
 	defer cancel()
@@ -230,7 +234,7 @@ func (a *app) renew(all contexts, c choice, pass *cluster.Context) *cluster.Cont
 	return next
 }
 
-// hostOf is the host at which what runs is reached: this one, or that of the context's node.
+// hostOf returns the host at which services are reachable: this machine, or the context's node.
 func (a *app) hostOf() string {
 	c, err := a.choice()
 	if err != nil || c.context == localContext {
@@ -249,7 +253,7 @@ func (a *app) hostOf() string {
 	return host
 }
 
-// where names what commands talk to.
+// where describes the endpoint that commands are sent to.
 func (a *app) where() string {
 	c, err := a.choice()
 	switch {
@@ -331,7 +335,7 @@ func (a *app) readContextFile(path string) ([]byte, error) {
 	return text, nil
 }
 
-// contextView is a context without what is secret of it.
+// contextView is a context without its secrets.
 type contextView struct {
 	Name    string            `json:"name"`
 	InUse   bool              `json:"inUse,omitempty"`
@@ -394,7 +398,7 @@ func (a *app) printContexts(views []contextView) error {
 	return t.write(a.Stdout)
 }
 
-// goodFor is how long a certificate still is good.
+// goodFor formats the time until a certificate expires.
 func goodFor(now, until time.Time) string {
 	if !until.After(now) {
 		return "ended"

@@ -45,10 +45,10 @@ func (a *app) cpCommand() *cobra.Command {
 	return cmd
 }
 
-// location is one side of a copy; replica is "" for here.
+// location is the source or destination of a copy. replica is "" for a local path.
 type location struct{ replica, path string }
 
-// parseLocation reads REPLICA:PATH. A path here that has a colon is written with ./ or / before it.
+// parseLocation parses REPLICA:PATH. A local path that contains a colon must start with ./ or /.
 func parseLocation(text string) location {
 	before, after, ok := strings.Cut(text, ":")
 	if !ok || before == "" || strings.ContainsAny(before, "/") {
@@ -60,7 +60,8 @@ func parseLocation(text string) location {
 	return location{before, after}
 }
 
-// copyOut copies from a replica. A target that is a directory, or that ends in a slash, gets the source put into it.
+// copyOut copies from a replica. If target is a directory or ends in a slash, the source is copied
+// into it.
 func (a *app) copyOut(ctx context.Context, from location, target string) error {
 	r, err := a.resolve(ctx, from.replica)
 	if err != nil {
@@ -121,7 +122,8 @@ func (a *app) copyIn(ctx context.Context, source string, to location) error {
 	return a.api().CopyTo(ctx, r.ID, dir, out)
 }
 
-// remoteDir reports whether path is a directory in the replica: the first entry of its tar tells.
+// remoteDir reports whether path is a directory in the replica, by reading the first entry of its
+// tar stream.
 func (a *app) remoteDir(ctx context.Context, replica, path string) (bool, error) {
 	in, err := a.api().CopyFrom(ctx, replica, path)
 	if errors.Is(err, holdfast.ErrNotFound) {

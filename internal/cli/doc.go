@@ -1,7 +1,8 @@
-// Package cli is the holdfast command: a client of the agent's API, and the way to start the agent's processes.
+// Package cli implements the holdfast command. It is a client of the agent's API, and it starts the
+// node's processes.
 //
-// Every command is one file. Commands take what they need from an Env, so that a test runs them against an agent of
-// its own with its own streams. What is printed is text for a person, or with --json what the API answered.
+// Commands get their streams and dependencies from an Env, so tests can run them against a test
+// agent. Output is human-readable text or, with --json, the API response.
 //
-// May import everything but other commands: it is the top of the program.
+// This is the top layer: it may import any package except other commands.
 package cli

@@ -46,7 +46,7 @@ func (a *app) doctorCommand() *cobra.Command {
 	}
 }
 
-// examineAgent tells what the agent that answered says.
+// examineAgent returns the checks derived from the running agent's info.
 func (a *app) examineAgent(info api.Info, running bool) []api.Check {
 	if !running {
 		return []api.Check{{What: "agent", Found: "none runs: holdfast up starts one"}}
@@ -66,7 +66,7 @@ func (a *app) examineAgent(info api.Info, running bool) []api.Check {
 	return all
 }
 
-// printChecks returns an error when nothing can run.
+// printChecks prints the checks. It returns an error if the machine cannot run containers.
 func (a *app) printChecks(checks []api.Check) error {
 	var severe []string
 	t := newTable("CHECK", "", "FOUND")

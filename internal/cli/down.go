@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 )
 
-// downFlags say what goes with an app, and how.
+// downFlags selects what down removes with an app, and how.
 type downFlags struct {
 	grace
 	volumes, detach, dryRun bool
@@ -104,7 +104,8 @@ func (a *app) awaitGone(ctx context.Context, screen *live, name string) error {
 	return nil
 }
 
-// deleteVolumes removes the volumes of an app that was taken down; those of others, and those never made, are left.
+// deleteVolumes removes the volumes of an app after down. It skips external volumes and those that
+// were never created.
 func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppView) error {
 	names, err := a.anonymousVolumes(ctx, before)
 	if err != nil {
@@ -129,12 +130,12 @@ func (a *app) deleteVolumes(ctx context.Context, screen *live, before api.AppVie
 	return nil
 }
 
-// anonymousVolumes names those that the replicas of an app have left behind.
+// anonymousVolumes returns the anonymous volumes left by an app's replicas.
 func (a *app) anonymousVolumes(ctx context.Context, of api.AppView) (names []string, err error) {
 	if !slices.ContainsFunc(of.Services, func(s api.ServiceView) bool {
 		return slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return r.Lineage != "" })
 	}) {
-		return nil, nil // to list volumes is to measure them all
+		return nil, nil // listing volumes is slow: it measures each one
 	}
 	all, err := a.api().Volumes(ctx)
 	for _, v := range all {
@@ -145,7 +146,8 @@ func (a *app) anonymousVolumes(ctx context.Context, of api.AppView) (names []str
 	return names, err
 }
 
-// deleteImages removes the images of an app that was taken down, or those alone that were built for it. What others need is left.
+// deleteImages removes the images of an app after down, or only those built for it if built is set.
+// It skips images that are still in use.
 func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView, built bool) error {
 	done := map[string]bool{}
 	for _, s := range before.Services {
@@ -156,7 +158,7 @@ func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView
 		change := screen.start("remove image " + shortImage(s.Image))
 		ref := s.Image
 		if name, _, _ := strings.Cut(ref, "@"); !strings.HasPrefix(ref, image.LocalHost+"/") && strings.Contains(path.Base(name), ":") {
-			ref = name // with its digest it would lose all names, those that the user gave it included
+			ref = name // removing by digest would drop all of the image's tags, including the user's
 		}
 		err := a.api().RemoveImage(ctx, ref)
 		detail := ""
@@ -171,8 +173,8 @@ func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView
 	return nil
 }
 
-// deleteLeft removes the volumes that an app has left which is down already: those that it made, and those of the Compose file here
-// if that is the app's. Gone is the error for when there are none.
+// deleteLeft removes the volumes of an app that is already down: those it created, and those in the
+// local Compose file if that file defines the app. If there are none, it returns gone.
 func (a *app) deleteLeft(ctx context.Context, name string, dryRun bool, gone error) error {
 	inFile := map[string]bool{}
 	if p, err := a.Load(ctx, a.load); err == nil && p.Name == name {

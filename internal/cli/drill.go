@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	drillBefore = time.Second     // of load before a replica is killed
-	drillAfter  = time.Second     // and after its replacement is ready
-	drillWait   = 2 * time.Minute // for the replacement, at most
-	drillWatch  = 10_000          // sessions, at most
+	drillBefore = time.Second     // duration of load before the kill
+	drillAfter  = time.Second     // duration of load after the replacement is ready
+	drillWait   = 2 * time.Minute // maximum wait for the replacement
+	drillWatch  = 10_000          // maximum number of sessions to track
 	drillLook   = 10 * time.Millisecond
 )
 
-// drill is what a drill is told.
+// drill holds the options of a drill.
 type drill struct {
 	url   string
 	host  string
@@ -37,21 +37,21 @@ type drill struct {
 	force bool
 }
 
-// drilled is what a drill found.
+// drilled is the result of a drill.
 type drilled struct {
 	Service  string            `json:"service"`
-	Node     string            `json:"node,omitempty"` // that was killed
+	Node     string            `json:"node,omitempty"` // the node that was killed
 	Back     holdfast.Duration `json:"backAfter,omitempty"`
 	Killed   []string          `json:"killed"`
 	By       []string          `json:"replacedBy"`
 	Took     holdfast.Duration `json:"replacedAfter"`
-	Asked    string            `json:"asked,omitempty"` // URL; "": nothing was
+	Asked    string            `json:"asked,omitempty"` // the URL under load; "" if none
 	Requests int               `json:"requests"`
 	Failed   int               `json:"failed"`
 	Failures map[string]int    `json:"failures,omitempty"`
 	Longest  holdfast.Duration `json:"longest"`
-	Sessions int               `json:"sessions"`     // that were watched
-	Gone     int               `json:"sessionsGone"` // of them, before their time
+	Sessions int               `json:"sessions"`     // number of sessions tracked
+	Gone     int               `json:"sessionsGone"` // tracked sessions lost before they expired
 	Promised *safety.Outcome   `json:"promised"`
 }
 
@@ -145,7 +145,8 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	return a.report(&out)
 }
 
-// mayStrike notes which replicas are to die and what is promised of that, or returns why none is to.
+// mayStrike records in out the replicas to kill and the predicted outcome. It returns an error if
+// the drill must not run.
 func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
 	fault := safety.ReplicaDies
 	if d.on != "" {
@@ -163,7 +164,8 @@ func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, ou
 	return err
 }
 
-// dares returns ErrConflict when a service would come to harm and that was not asked for. p is nil for a job.
+// dares returns ErrConflict if the drill would harm a service and the user did not allow that. p is
+// nil for a job.
 func (d drill) dares(service string, p *safety.Outcome) error {
 	switch {
 	case d.force || p != nil && p.Safe:
@@ -175,7 +177,7 @@ func (d drill) dares(service string, p *safety.Outcome) error {
 		service, p.Fault, p.Lost, p.Until)
 }
 
-// aim settles what is asked.
+// aim determines the request that the drill uses as load.
 func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 	if d.url != "" {
 		return nil
@@ -198,7 +200,8 @@ func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 	return nil
 }
 
-// promised is what `holdfast safety` says of a fault; nil for a service that is no server.
+// promised returns the outcome that `holdfast safety` predicts for a fault, or nil if the service
+// is not a server.
 func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety.Fault) (*safety.Outcome, error) {
 	reports, err := a.api().Safety(ctx, victim.App)
 	if err != nil {
@@ -214,7 +217,7 @@ func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety
 	return nil, nil
 }
 
-// sessionsOf returns sessions of the replica's service; none when no store keeps them.
+// sessionsOf returns sessions of the replica's service, or none if it has no session store.
 func (a *app) sessionsOf(ctx context.Context, r api.ReplicaView) ([]api.SessionView, error) {
 	all, err := a.api().ServiceSessions(ctx, r.App, r.Service, "", time.Time{}, drillWatch)
 	if errors.Is(err, holdfast.ErrUnsupported) {
@@ -223,7 +226,7 @@ func (a *app) sessionsOf(ctx context.Context, r api.ReplicaView) ([]api.SessionV
 	return all, err
 }
 
-// gone counts the sessions of before that the replica's service has no more, though their time was not over.
+// gone counts the sessions in before that have disappeared without expiring.
 func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionView) (n int, err error) {
 	after, err := a.sessionsOf(ctx, r)
 	if err != nil {
@@ -237,7 +240,7 @@ func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionV
 		if listed[s.Name] {
 			continue
 		}
-		switch _, err := a.api().Session(ctx, r.App, r.Service, s.Name); { // a list is of some alone
+		switch _, err := a.api().Session(ctx, r.App, r.Service, s.Name); { // the list may be partial
 		case err == nil:
 		case !errors.Is(err, holdfast.ErrNotFound):
 			return 0, err
@@ -248,7 +251,7 @@ func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionV
 	return n, nil
 }
 
-// strike kills after a while, and waits until all is as it was, and a while more.
+// strike waits briefly, injects the fault, waits for recovery, and then waits briefly again.
 func (a *app) strike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) error {
 	before, err := a.well(ctx, victim)
 	switch {
@@ -276,7 +279,8 @@ func (a *app) strikeReplica(ctx context.Context, victim api.ReplicaView, before 
 	return a.awaitReplaced(ctx, victim, before, begin, drillWait, out)
 }
 
-// awaitReplaced waits until as many replicas of victim's service are ready as were before, none of them one that was killed at begin.
+// awaitReplaced waits until victim's service has as many ready replicas as before, not counting
+// those killed at begin.
 func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, begin time.Time, within time.Duration, out *drilled) error {
 	for {
 		now, err := a.well(ctx, victim)

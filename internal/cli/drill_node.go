@@ -14,8 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// mayKillNode returns the ready replicas of victim's service on the node of a drill, or an error when that is not to be killed: a service
-// there, of whichever app, would lose something, or who asks says no.
+// mayKillNode returns the ready replicas of victim's service on the drill's node. It returns an
+// error if killing the node would harm a service of any app, or if the user declines.
 func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) (killed []string, err error) {
 	node, err := a.api().Node(ctx, d.on)
 	if err != nil {
@@ -83,7 +83,7 @@ func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []a
 	return nil
 }
 
-// isBack reports whether a node counts as alive and all of its processes run.
+// isBack reports whether a node is alive and all of its processes are running.
 func (a *app) isBack(ctx context.Context, node string) bool {
 	if n, err := a.api().Node(ctx, node); err != nil || n.Standing.Dead() {
 		return false

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Env is what a command gets from its process, and the parts of the program that it starts or calls.
+// Env holds a command's process environment and the dependencies that it starts or calls.
 type Env struct {
 	Stdin  io.Reader
 	Stdout io.Writer
@@ -22,9 +22,11 @@ type Env struct {
 
 	// Load reads the Compose files.
 	Load func(ctx context.Context, opt LoadOptions) (*Project, error)
-	// Build makes an image of src and returns its reference and a tar to import; nil tar when there is one already.
+	// Build builds an image from src and returns its reference and a tar to import. The tar is nil
+	// if the image already exists.
 	Build func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error)
-	// Credentials are what the user's Docker configuration holds for ref's registry; nil: none.
+	// Credentials returns the credentials for ref's registry from the user's Docker configuration,
+	// or nil.
 	Credentials func(ctx context.Context, ref string) (api.RegistryAuth, error)
 	// Agent runs the agent in this process until ctx ends.
 	Agent func(ctx context.Context, opt AgentOptions) error
@@ -36,10 +38,10 @@ type Env struct {
 	Tunnel func(ctx context.Context, link string, mtu int) error
 	// Supervisor runs the parent of all containers in this process until ctx ends.
 	Supervisor func(ctx context.Context, args []string) error
-	// Examine looks at what an agent needs of this machine; also at its ports, unless one is running.
+	// Examine runs the preflight checks for an agent on this machine. It also checks ports, unless
+	// an agent is running.
 	Examine func(ctx context.Context, opt AgentOptions, running bool) []api.Check
-	// Spawn starts this program again, detached, with args, its output going to logFile. It returns how to learn of
-	// its end.
+	// Spawn runs this program as a detached process with args, and sends its output to logFile.
 	Spawn func(args []string, logFile string) (Spawned, error)
 	// UnitPath is where the systemd unit is installed; default /etc/systemd/system/holdfast.service.
 	UnitPath string
@@ -64,32 +66,34 @@ type Project struct {
 	Deployment holdfast.Deployment
 	Sources    map[string]holdfast.ImageSource // by service
 	Watch      map[string][]holdfast.WatchRule // by service
-	Notes      []string                        // what the reader of the files should know
-	// Text is the resolved model with defaults and kinds, for people; JSON the same for programs. Neither holds the
-	// content of a secret.
+	Notes      []string                        // warnings about the files
+	// Text and JSON return the resolved model, including defaults and service kinds. Neither
+	// includes secret values.
 	Text, JSON func() ([]byte, error)
 	// Model is the merged files in Compose's own form, as JSON or YAML.
 	Model func(asJSON bool) ([]byte, error)
-	// Profiles, Environment, as NAME=value, and Variables are what the files are read with.
+	// Profiles, Environment (as NAME=value) and Variables are the inputs used to load the files.
 	Profiles, Environment []string
 	Variables             func(ctx context.Context) ([]Variable, error)
 }
 
-// Variable is one that Compose files use.
+// Variable is an interpolation variable used by the Compose files.
 type Variable struct {
 	Name      string
 	Required  bool
 	Default   string
-	Alternate string // its value's, when it has one
+	Alternate string // replacement used when the variable is set
 }
 
 // BuildOptions of one image.
 type BuildOptions struct {
-	// Digest returns that of the image that the agent has by the name ref, so that it need not be built; "" when it has none.
+	// Digest returns the digest of the agent's image named ref, or "" if there is none. It lets the
+	// build be skipped.
 	Digest func(ctx context.Context, ref string) (string, error)
-	// Registry is where builders on this machine find the agent's images, as host:port without TLS; "" when they cannot.
+	// Registry is the host:port, without TLS, at which local builders can pull the agent's images,
+	// or "" if they cannot.
 	Registry string
-	// Always builds even what is there.
+	// Always forces a build even if the image exists.
 	Always bool
 	// Progress takes lines of the builder's output.
 	Progress func(line string)
@@ -104,7 +108,7 @@ type Built struct {
 // Spawned is a process that was started detached.
 type Spawned struct {
 	PID  int
-	Done <-chan error // gets its end
+	Done <-chan error // receives the result when the process exits
 }
 
 // isTerminal reports whether s is a terminal.

@@ -19,20 +19,20 @@ import (
 const (
 	exitOK          = 0
 	exitFailed      = 1
-	exitUsage       = 2 // flags, arguments, files that are wrong
+	exitUsage       = 2 // invalid flags, arguments or files
 	exitNotFound    = 3
 	exitConflict    = 4
-	exitUnavailable = 5 // no agent, or something it needs is not there now
+	exitUnavailable = 5 // the agent or one of its dependencies is unavailable
 	exitRollout     = 6 // a rollout failed or was rolled back
 	exitUnsupported = 7
-	exitForbidden   = 8 // the user may not do that, or is not known any more
+	exitForbidden   = 8 // permission denied, or the user was removed
 	exitInterrupted = 130
 
-	exitNotExecutable = 126 // exec: what a shell ends with for a file that cannot be run
-	exitNoProgram     = 127 // exec: what a shell ends with for a program that is not there
+	exitNotExecutable = 126 // exec: not executable, as in a shell
+	exitNoProgram     = 127 // exec: command not found, as in a shell
 )
 
-// exitError ends the program with a code of its own; an empty text prints nothing.
+// exitError makes the program exit with a specific code. If the text is empty, nothing is printed.
 type exitError struct {
 	code int
 	text string
@@ -40,7 +40,7 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.text }
 
-// leftWatching is the error of something that was watched until ctrl-c: that is how one leaves, so nothing is said.
+// leftWatching suppresses the error message for ctrl-c, which is the normal way to stop watching.
 func leftWatching(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return &exitError{code: exitInterrupted}
@@ -53,7 +53,7 @@ func usage(format string, args ...any) error {
 	return &exitError{exitUsage, fmt.Sprintf(format, args...)}
 }
 
-// exitCode returns the code that err ends the program with.
+// exitCode returns the exit code for err.
 func exitCode(err error) int {
 	var exit *exitError
 	if err == nil {
@@ -107,7 +107,8 @@ func argNames(use string) []string {
 	return names
 }
 
-// unread reports whether err is pflag's own, of a flag before the command, which cobra hands to no flagError.
+// unread reports whether err is a pflag error for a flag before the command name. Cobra does not
+// pass those to flagError.
 func unread(err error) bool {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
@@ -117,7 +118,7 @@ func unread(err error) bool {
 // flagError explains a flag that pflag refused.
 func flagError(cmd *cobra.Command, err error) error {
 	if given := cmd.Flags().Args(); cmd.HasSubCommands() && len(argNames(cmd.Use)) == 0 && len(given) > 0 {
-		return unknownCommand(cmd, given) // whose flags nobody knows
+		return unknownCommand(cmd, given) // the flags of an unknown command are unknown too
 	}
 	var missing *pflag.NotExistError
 	if !errors.As(err, &missing) {
@@ -139,7 +140,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	return usage("%s has no flag --%s (see %s --help)", cmd.CommandPath(), name, cmd.CommandPath())
 }
 
-// instead is what to do without commands of docker compose's that are not here.
+// instead maps unsupported docker compose commands to their alternatives.
 var instead = map[string]string{
 	"commit":  "what is not in the image's Dockerfile is gone with the next release: put it there",
 	"export":  "holdfast cp SERVICE:/ - writes a replica's files as a tar",
@@ -147,7 +148,7 @@ var instead = map[string]string{
 	"unpause": "holdfast resume lets a rollout go on, holdfast kill --signal CONT a program",
 }
 
-// unknownCommand is what a command that has subcommands, and does nothing itself, does with its arguments.
+// unknownCommand handles the arguments of a command that only groups subcommands.
 func unknownCommand(cmd *cobra.Command, given []string) error {
 	if len(given) == 0 {
 		return cmd.Help()

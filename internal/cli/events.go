@@ -81,7 +81,7 @@ func eventColour(st style, t holdfast.EventType) string {
 	return text
 }
 
-// subject is what an event is about, the narrowest name that it has.
+// subject returns the most specific name of the event's subject.
 func subject(e holdfast.Event) string {
 	switch {
 	case e.Replica != "":

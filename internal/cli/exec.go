@@ -16,9 +16,9 @@ type execFlags struct {
 	interactive, tty, noTTY, privileged bool
 	user, workdir                       string
 	env                                 []string
-	index                               int  // of exec
-	detach                              bool // of exec
-	asked                               bool // --interactive was typed
+	index                               int  // exec only
+	detach                              bool // exec only
+	asked                               bool // --interactive was given explicitly
 }
 
 func (a *app) execCommand() *cobra.Command {
@@ -76,7 +76,7 @@ func (a *app) exec(ctx context.Context, f execFlags, ref string, command []strin
 	return a.execIn(ctx, f, r.ID, command, env)
 }
 
-// terminal settles whether the command gets a terminal, and what is typed here.
+// terminal decides whether the command gets a TTY and standard input.
 func (a *app) terminal(f *execFlags) error {
 	here := isTerminal(a.Stdin)
 	switch {
@@ -92,12 +92,12 @@ func (a *app) terminal(f *execFlags) error {
 	return nil
 }
 
-// execIn runs a command in a replica, or the replica's own when that was held for it.
+// execIn runs a command in a replica, or the replica's own command if its start was deferred.
 func (a *app) execIn(ctx context.Context, f execFlags, replica string, command, env []string) error {
 	spec := f.spec(command, env)
 	if f.tty {
 		if !slices.ContainsFunc(env, func(e string) bool { return strings.HasPrefix(e, "TERM=") }) {
-			spec.Env = append(spec.Env, "TERM=xterm") // which every image knows, unlike our own
+			spec.Env = append(spec.Env, "TERM=xterm") // every image supports xterm; it may not support the local TERM
 		}
 		spec.Rows, spec.Cols = terminalSize(a.Stdout)
 	}
@@ -116,7 +116,7 @@ func (f *execFlags) spec(command, env []string) container.ExecSpec {
 	return container.ExecSpec{Args: command, Env: env, User: f.user, WorkingDir: f.workdir, TTY: f.tty, Privileged: f.privileged}
 }
 
-// execError gives err the exit code that a shell ends with.
+// execError gives err the exit code that a shell would use.
 func execError(err error) error {
 	switch {
 	case errors.Is(err, api.ErrNoProgram):
@@ -127,7 +127,8 @@ func execError(err error) error {
 	return err
 }
 
-// variables checks a flag's NAME=VALUE, and completes NAME with its value here.
+// variables validates a flag's NAME=VALUE pairs. A bare NAME gets its value from the local
+// environment.
 func (a *app) variables(flag string, pairs []string) ([]string, error) {
 	var out []string
 	for _, p := range pairs {

@@ -16,7 +16,8 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// span is a time that a flag takes: whole seconds, as docker compose has them, or a duration. Nil: none was given.
+// span is a duration flag. It accepts whole seconds, as docker compose does, or a Go duration.
+// given is nil if the flag is unset.
 type span struct{ given *holdfast.Duration }
 
 // Set implements pflag.Value.
@@ -43,25 +44,25 @@ func (s *span) String() string {
 // Type implements pflag.Value.
 func (s *span) Type() string { return "seconds" }
 
-// grace is how long replicas have for their end.
+// grace is the flag for the replicas' stop grace period.
 type grace struct{ span }
 
 func (g *grace) register(cmd *cobra.Command) {
 	cmd.Flags().VarP(g, "timeout", "t", "time from the stop signal to SIGKILL (default: stop_grace_period of the file)")
 }
 
-// of makes call a verb whose replicas end within g.
+// of returns a serviceCall that passes the grace period to call.
 func (g *grace) of(call func(ctx context.Context, app, service string, grace *holdfast.Duration) (api.Changes, error)) serviceCall {
 	return func(ctx context.Context, app, service string) (api.Changes, error) {
 		return call(ctx, app, service, g.given)
 	}
 }
 
-// waiting is whether a command waits until services are as it wants them, and for how long.
+// waiting holds the flags that control whether and how long a command waits for services.
 type waiting struct {
 	detach, wait bool
 	most         span
-	starts       bool // with detach it still waits until replicas have started
+	starts       bool // wait for replicas to start even with detach
 }
 
 func (w *waiting) register(cmd *cobra.Command) {
@@ -75,13 +76,13 @@ func (w *waiting) register(cmd *cobra.Command) {
 	fl.Var(&w.most, "wait-timeout", "give up waiting after this long (default: wait for an outcome)")
 }
 
-// detached reports whether no outcome is waited for.
+// detached reports whether the command returns without waiting for the outcome.
 func (w *waiting) detached() bool { return w.detach && !w.wait }
 
 // not reports whether there is nothing to wait for.
 func (w *waiting) not() bool { return w.detached() && !w.starts }
 
-// within returns ctx with the end that the user gave it.
+// within returns ctx with the user's timeout applied.
 func (w *waiting) within(ctx context.Context) (context.Context, context.CancelFunc) {
 	if w.most.given == nil || *w.most.given == 0 {
 		return context.WithCancel(ctx)
@@ -89,7 +90,7 @@ func (w *waiting) within(ctx context.Context) (context.Context, context.CancelFu
 	return context.WithTimeout(ctx, w.most.given.Std())
 }
 
-// oneOf is the error of a flag's value that is none of words.
+// oneOf returns an error unless value is one of words.
 func oneOf(value string, words ...string) error {
 	if slices.Contains(words, value) {
 		return nil
@@ -97,12 +98,12 @@ func oneOf(value string, words ...string) error {
 	return fmt.Errorf("want %s", strings.Join(words, ", "))
 }
 
-// indexFlag adds another way to write SERVICE.2.
+// indexFlag adds --index, an alternative to writing SERVICE.2.
 func indexFlag(cmd *cobra.Command, index *int) {
 	cmd.Flags().IntVar(index, "index", 0, "slot of SERVICE's replica, as in SERVICE.2")
 }
 
-// atIndex is ref, or its replica in the slot that --index names.
+// atIndex returns ref, qualified with the slot from --index if one was given.
 func atIndex(ref string, index int) string {
 	if index == 0 {
 		return ref
@@ -110,15 +111,16 @@ func atIndex(ref string, index int) string {
 	return logName(ref, index)
 }
 
-// also gives a flag docker compose's name for it as well. Help leaves it out.
+// also adds a hidden alias with docker compose's name for a flag.
 func also(flags *pflag.FlagSet, name, theirs string) {
 	f := *flags.Lookup(name)
 	f.Name, f.Shorthand, f.Hidden = theirs, "", true
 	flags.AddFlag(&f)
 }
 
-// anyway adds flags of docker compose's that ask for what is done anyway, so that scripts need no change: "quiet-pull", "y|yes" with a
-// short form, "menu=false". Help leaves them out, and docs/docker-compose.md lists them.
+// anyway adds hidden no-op flags, so that docker compose scripts run unchanged. These flags request
+// what Holdfast already does. The forms are "quiet-pull", "y|yes" (with a shorthand) and
+// "menu=false". docs/docker-compose.md lists them.
 func anyway(cmd *cobra.Command, flags ...string) {
 	for _, text := range flags {
 		name, no := strings.CutSuffix(text, "=false")
@@ -131,7 +133,7 @@ func anyway(cmd *cobra.Command, flags ...string) {
 	}
 }
 
-// only is the value of a flag that can have no other.
+// only is a boolean flag value that accepts only its current value.
 type only bool
 
 // Set implements pflag.Value.

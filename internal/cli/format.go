@@ -11,18 +11,20 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// format is the value of docker compose's --format: "" and "table" are what is printed anyway, "json" and Go templates are for scripts
-// that were made for docker compose, and have the fields that it names. What the agent itself tells is printed by --json.
+// format is the value of docker compose's --format flag. "" and "table" select the default output.
+// "json" and Go templates use docker compose's field names, for existing scripts. Use --json for
+// the agent's own response.
 type format string
 
 func (f *format) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar((*string)(f), "format", "", "for scripts made for docker compose: json or a Go template, with its fields")
 }
 
-// custom reports whether something else is asked for than what is printed anyway.
+// custom reports whether f selects something other than the default output.
 func (f format) custom() bool { return !slices.Contains([]format{"", "table", "pretty"}, f) }
 
-// printRows prints rows, which have the fields of docker compose, as f asks: in JSON all in one list, or one a line.
+// printRows prints rows, which use docker compose's field names, in format f. JSON is one array if
+// list is set, and otherwise one object per line.
 func printRows[T any](a *app, f format, list bool, rows []T) error {
 	switch {
 	case f == "json" && list:
@@ -74,7 +76,7 @@ func printRows[T any](a *app, f format, list bool, rows []T) error {
 	return out.write(a.Stdout)
 }
 
-// templateFuncs are those of Docker's templates that are of use here.
+// templateFuncs is the supported subset of Docker's template functions.
 var templateFuncs = template.FuncMap{
 	"json": func(v any) (string, error) {
 		text, err := json.Marshal(v)

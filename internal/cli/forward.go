@@ -38,7 +38,7 @@ func (a *app) portForwardCommand() *cobra.Command {
 	return cmd
 }
 
-// portPair is a port here and one in the replica. A local port of 0 is chosen by the kernel.
+// portPair maps a local port to a replica's port. If local is 0, the kernel picks one.
 type portPair struct{ local, remote uint16 }
 
 func parsePorts(texts []string) ([]portPair, error) {

@@ -135,7 +135,7 @@ func (a *app) rollback(ctx context.Context, given []string, release int, opt ver
 	})
 }
 
-// withHistory lists the services that have a release to go back to.
+// withHistory lists the services that have a release to roll back to.
 func (a *app) withHistory(ctx context.Context, app string) ([]string, error) {
 	v, err := a.api().App(ctx, app)
 	if err != nil {
@@ -160,7 +160,7 @@ func (a *app) withHistory(ctx context.Context, app string) ([]string, error) {
 	return out, nil
 }
 
-// hasReleaseBefore reports whether a rollback that names no release has somewhere to go.
+// hasReleaseBefore reports whether a rollback without an explicit release has a target.
 func hasReleaseBefore(s holdfast.Service, releases []holdfast.Release) bool {
 	if s.Stable != s.Release {
 		return s.Stable != 0

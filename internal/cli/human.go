@@ -25,7 +25,7 @@ func age(d time.Duration) string {
 	return two(d, 24*time.Hour, "d", time.Hour, "h")
 }
 
-// two writes d in a large and, unless it is none, a small unit.
+// two formats d in a large unit and, if the remainder is not zero, a small unit.
 func two(d, large time.Duration, l string, small time.Duration, s string) string {
 	rest := (d % large) / small
 	if rest == 0 {
@@ -34,7 +34,7 @@ func two(d, large time.Duration, l string, small time.Duration, s string) string
 	return fmt.Sprintf("%d%s%d%s", d/large, l, rest, s)
 }
 
-// since is the age of t, or "-" for no time.
+// since formats the age of t, or "-" if t is zero.
 func since(now, t time.Time) string {
 	if t.IsZero() {
 		return "-"
@@ -76,7 +76,7 @@ func shortDigest(d string) string {
 	return d
 }
 
-// shortImage is a reference without its digest, and with a tag that is a digest cut short.
+// shortImage returns ref without its digest. A tag that is itself a digest is shortened.
 func shortImage(ref string) string {
 	ref, _, _ = strings.Cut(ref, "@")
 	const shown = 12
@@ -92,7 +92,8 @@ var (
 	longDigest = regexp.MustCompile(`\b([0-9a-f]{12})[0-9a-f]{13,}\b`)
 )
 
-// shortDigests makes a line that names images fit for people: no pins, and of other digests the first twelve digits.
+// shortDigests makes a line more readable: it removes digest pins and shortens other digests to
+// twelve digits.
 func shortDigests(line string) string {
 	return longDigest.ReplaceAllString(pin.ReplaceAllString(line, ""), "$1")
 }

@@ -90,8 +90,8 @@ func (a *app) imagesCommand() *cobra.Command {
 	return cmd
 }
 
-// imagesOf returns the images of services, each once, and of each replica that has not ended. Of an image that is on other nodes alone no
-// more than the name is known here.
+// imagesOf returns the services' distinct images, and a row for each replica that has not exited.
+// For an image that is only on other nodes, only the name is known.
 func (a *app) imagesOf(ctx context.Context, views []api.AppView) (images []api.Image, rows []imageRow, err error) {
 	known := map[string]api.Image{}
 	for _, v := range views {
@@ -149,7 +149,7 @@ func (a *app) imagePullCommand() *cobra.Command {
 	return cmd
 }
 
-// pullEach fetches images one by one, shows how far it is under title, and prints what it has.
+// pullEach pulls images one at a time, shows progress under title, and prints the results.
 func (a *app) pullEach(ctx context.Context, title string, refs []string, policy string) error {
 	screen := a.show(title)
 	images := []api.Image{}
@@ -251,7 +251,7 @@ func (a *app) buildCommand() *cobra.Command {
 	return cmd
 }
 
-// apply changes what is to be built from Dockerfiles.
+// apply applies the flags to the project's Dockerfile builds.
 func (f *buildFlags) apply(a *app, p *Project) error {
 	args, err := a.variables("--build-arg", f.args)
 	if err != nil {
@@ -325,7 +325,7 @@ func (a *app) pushCommand() *cobra.Command {
 	return cmd
 }
 
-// pushAll sends what was built last of an app's services, each by the names that have a registry.
+// pushAll pushes each service's latest build under those of its names that include a registry.
 func (a *app) pushAll(ctx context.Context, p *Project, lenient bool) error {
 	var refs []string
 	for _, service := range sortedKeys(p.Sources) {

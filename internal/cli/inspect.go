@@ -40,7 +40,7 @@ func (a *app) allNames(ctx context.Context) []string {
 	return slices.Concat(names, a.allNodeNames(ctx), a.imageNames(ctx), a.volumeNames(ctx))
 }
 
-// lookups are the kinds of thing that inspect knows, in the order that they are tried.
+// lookups lists the object kinds that inspect supports, in lookup order.
 var lookups = []struct {
 	kind string
 	find func(*app, context.Context, string) (any, error)
@@ -89,7 +89,7 @@ func (a *app) findService(ctx context.Context, name string) (any, error) {
 	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no service %q", name)
 }
 
-// serviceWithSpec is a service with the whole of its wanted release.
+// serviceWithSpec returns a service together with its full desired release.
 func (a *app) serviceWithSpec(ctx context.Context, app, name string) (any, error) {
 	s, err := a.api().Service(ctx, app, name)
 	if err != nil {

@@ -86,11 +86,17 @@ func givenFlags(fl *pflag.FlagSet, not ...string) []string {
 	return out
 }
 
-// unitText is the unit. KillMode=process leaves containers, supervisor and gateway alone when the agent is stopped or
-// upgraded; Delegate lets it make cgroups. The agent starts when the disk of its data is mounted, and however often it
-// ended before: a node without an agent heals nothing. After a crash it starts at once, as its lease ends soon. An agent
-// that was told to stop where nothing runs waits for its helpers, so it is given time; when the machine shuts down it ends
-// all containers, and asks for more. It has started when it takes commands.
+// unitText returns the systemd unit file.
+//
+// KillMode=process keeps containers, the supervisor and the gateway running when the agent is
+// stopped or upgraded. Delegate lets the agent create cgroups. The agent starts once its data
+// directory is mounted, and counts as started once it accepts commands.
+//
+// Restarts are not rate limited, because a node without an agent cannot heal. After a crash the
+// agent restarts immediately, because its lease is about to expire.
+//
+// Stopping needs time: on an idle node the agent waits for its helper processes. At machine
+// shutdown it stops all containers and asks systemd for more time.
 func unitText(program string, flags []string, dataDir string) string {
 	words := []string{quoteUnit(program), "agent"}
 	for _, f := range flags {
@@ -121,7 +127,7 @@ WantedBy=multi-user.target
 `
 }
 
-// quoteUnit quotes a word for ExecStart, where % and $ mean something.
+// quoteUnit quotes a word for ExecStart, where % and $ are special.
 func quoteUnit(word string) string {
 	word = strings.NewReplacer("%", "%%", "$", "$$").Replace(word)
 	if strings.ContainsAny(word, " \t\"'\\;") {
@@ -136,7 +142,7 @@ var (
 	unescape = strings.NewReplacer("%%", "%", "$$", "$")
 )
 
-// installed returns the options of the agent that is installed; none: the zero value.
+// installed returns the options of the installed agent, or the zero value if there is none.
 func (a *app) installed() (AgentOptions, error) {
 	text, err := os.ReadFile(a.unitPath())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -163,12 +169,12 @@ func (a *app) installed() (AgentOptions, error) {
 	return f.options(a)
 }
 
-// install returns when the new agent answers on socket.
+// install installs the unit and waits until the new agent responds on socket.
 func (a *app) install(ctx context.Context, unit, socket string) error {
 	if _, err := exec.LookPath("systemctl"); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "install needs systemd, and systemctl is not here: run holdfast agent under your own init system")
 	}
-	err := durable.Write(a.unitPath(), []byte(unit)) // an empty unit is one that systemd is told never to run
+	err := durable.Write(a.unitPath(), []byte(unit)) // systemd treats an empty unit file as masked
 	if err == nil {
 		err = os.Chmod(a.unitPath(), 0o644)
 	}
@@ -178,7 +184,7 @@ func (a *app) install(ctx context.Context, unit, socket string) error {
 	if err != nil {
 		return fmt.Errorf("write unit: %w", err)
 	}
-	for _, args := range [][]string{{"daemon-reload"}, {"stop", unitName}} { // one that was installed before has old flags
+	for _, args := range [][]string{{"daemon-reload"}, {"stop", unitName}} { // a previously installed agent has the old flags
 		if err := systemctl(ctx, args...); err != nil {
 			return err
 		}
@@ -203,7 +209,7 @@ func (a *app) install(ctx context.Context, unit, socket string) error {
 
 func systemctl(ctx context.Context, args ...string) error { return call(ctx, "systemctl", args...) }
 
-// call runs a program of the system's.
+// call runs a system command.
 func call(ctx context.Context, name string, args ...string) error {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
@@ -236,7 +242,7 @@ func (a *app) agentUninstallCommand() *cobra.Command {
 	return cmd
 }
 
-// removeUnit ends what the systemd unit runs, and removes it. ErrNotFound when there is none.
+// removeUnit stops and removes the systemd unit. It returns ErrNotFound if there is none.
 func (a *app) removeUnit(ctx context.Context) error {
 	if _, err := os.Stat(a.unitPath()); errors.Is(err, fs.ErrNotExist) {
 		return holdfast.Errorf(holdfast.ErrNotFound, "no unit is installed at %s", a.unitPath())

@@ -140,7 +140,7 @@ func (a *app) jobRun(ctx context.Context, job string, detach bool) error {
 	return nil
 }
 
-// awaitRun waits for a replica that was not there before and that is as wanted.
+// awaitRun waits for a new replica that satisfies wanted.
 func (a *app) awaitRun(ctx context.Context, app, job string, revision int64, before api.ServiceView, wanted func(api.ReplicaView) bool) (api.ReplicaView, error) {
 	old := map[string]bool{}
 	for _, r := range before.Replicas {

@@ -70,7 +70,8 @@ func (a *app) kill(ctx context.Context, refs []string, sig syscall.Signal, all b
 	return a.signal(ctx, targets, sig)
 }
 
-// killApp sends a signal to all replicas of the app. Who kills them all wants them gone, not replaced.
+// killApp sends a signal to all replicas of the app. Killing all of them stops the app, so they are
+// not replaced.
 func (a *app) killApp(ctx context.Context, sig syscall.Signal) error {
 	if sig == syscall.SIGKILL {
 		var none grace
@@ -103,7 +104,7 @@ func (a *app) signal(ctx context.Context, targets []api.ReplicaView, sig syscall
 	return nil
 }
 
-// targets are the replicas that ref stands for.
+// targets returns the replicas that ref refers to.
 func (a *app) targets(ctx context.Context, ref string, all bool) ([]api.ReplicaView, error) {
 	one, err := a.resolve(ctx, ref)
 	if err != nil || !all {

@@ -13,7 +13,8 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// live shows a board while a command waits: redrawn in place on a terminal, else one line per change.
+// live displays a progressView while a command waits. On a terminal it redraws in place. Otherwise
+// it prints one line per change.
 type live struct {
 	mu    sync.Mutex
 	w     io.Writer
@@ -23,8 +24,8 @@ type live struct {
 	board board
 
 	drawn int               // lines on the terminal
-	frame int               // of the spinners
-	told  map[string]string // facts of the plain log
+	frame int               // spinner frame
+	told  map[string]string // last printed text of each plain log line, by key
 	stop  chan struct{}
 	done  chan struct{}
 }
@@ -32,7 +33,7 @@ type live struct {
 // frameTime is the time between two frames on a terminal.
 const frameTime = 100 * time.Millisecond
 
-// show starts showing a board on the standard error stream, so that output can be piped.
+// show starts a progress display on standard error, so that standard output can be piped.
 func (a *app) show(title string) *live {
 	l := &live{
 		w: a.Stderr, now: a.Now, st: a.errStyle(), tty: isTerminal(a.Stderr) && a.Getenv("TERM") != "dumb" && !a.json && !a.plain,
@@ -67,7 +68,7 @@ func (l *live) animate() {
 	}
 }
 
-// update changes the board and shows it.
+// update changes the view and displays it.
 func (l *live) update(change func(b *board)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -79,7 +80,7 @@ func (l *live) update(change func(b *board)) {
 	l.tellLocked()
 }
 
-// known takes what v tells for told: the plain log is about what changes.
+// known marks the state in v as already printed, so that the plain log only shows changes.
 func (l *live) known(v api.AppView) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +90,7 @@ func (l *live) known(v api.AppView) {
 	}
 }
 
-// start adds a job and returns how to change it.
+// start adds a job and returns a function that updates it.
 func (l *live) start(name string) func(change func(*job)) {
 	j := &job{name: name}
 	l.update(func(b *board) {
@@ -136,7 +137,7 @@ func (l *live) tellLocked() {
 	}
 }
 
-// close stops showing; the last picture stays.
+// close stops the display and leaves the last frame on the screen.
 func (l *live) close() {
 	close(l.stop)
 	<-l.done

@@ -81,9 +81,9 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 	return p.flush()
 }
 
-// warnOfDeadNodes names the dead nodes that have logs which req asks for.
+// warnOfDeadNodes warns about dead nodes that hold logs selected by req.
 func (a *app) warnOfDeadNodes(ctx context.Context, app string, req api.LogsRequest) {
-	v, _ := a.api().Cluster(ctx) // without an answer there is no warning, and the logs are still printed
+	v, _ := a.api().Cluster(ctx) // on error, skip the warning and still print the logs
 	nodes := slices.DeleteFunc(v.Nodes, func(n api.NodeView) bool { return !n.Standing.Dead() })
 	if len(nodes) == 0 {
 		return
@@ -114,7 +114,7 @@ func (f logFlags) request(now time.Time) (api.LogsRequest, error) {
 	return api.LogsRequest{Since: since, Until: until, Tail: tail, Follow: f.follow}, nil
 }
 
-// parseTimes reads --since and --until. What is followed has no end.
+// parseTimes parses --since and --until. With follow there is no end time.
 func parseTimes(from, to string, follow bool, now time.Time) (since, until time.Time, err error) {
 	const want = "want a duration like 10m or a time like 2026-01-02T15:04:05Z"
 	if since, err = parseSince(from, now); err != nil {
@@ -174,7 +174,8 @@ func chooseLogs(req *api.LogsRequest, v api.AppView, refs []string) error {
 			req.Replicas = append(req.Replicas, r.ID)
 		}
 	}
-	// Services and replicas narrow each other on the wire; with both kinds asked for, replicas say it all.
+	// The API intersects the service and replica filters. If the user gave both, send only the
+	// replicas.
 	if len(req.Replicas) > 0 && !onlyServiceNames(refs, req.Services) {
 		req.Services = nil
 	} else {
@@ -185,7 +186,7 @@ func chooseLogs(req *api.LogsRequest, v api.AppView, refs []string) error {
 
 func onlyServiceNames(refs, services []string) bool { return len(refs) == len(services) }
 
-// logPrinter prints lines with the name of the replica, in its colour, in front.
+// logPrinter prints log lines prefixed with the replica's name, in that replica's colour.
 type logPrinter struct {
 	out        io.Writer
 	st         style
@@ -193,7 +194,7 @@ type logPrinter struct {
 	timestamps bool
 	prefix     bool
 	width      int
-	parts      map[string]string // by replica and stream: a line of which more is to come
+	parts      map[string]string // incomplete lines, by replica and stream
 }
 
 func newLogPrinter(a *app, f logFlags, v api.AppView) *logPrinter {
@@ -242,7 +243,7 @@ func (p *logPrinter) line(l api.LogLine) string {
 	return b.String()
 }
 
-// flush prints what was left without an end of line.
+// flush prints any incomplete lines.
 func (p *logPrinter) flush() error {
 	for _, key := range sortedKeys(p.parts) {
 		if _, err := io.WriteString(p.out, p.parts[key]+"\n"); err != nil {

@@ -68,13 +68,14 @@ func (a *app) ls(ctx context.Context, f lsFlags) error {
 	return t.write(a.Stdout)
 }
 
-// appStatus counts an app's replicas by what docker compose calls their states, with all those that have ended too.
+// appStatus counts an app's replicas by docker compose state. If all is set, it includes exited
+// replicas.
 func appStatus(v api.AppView, all bool) (text string, runs bool) {
 	count := map[string]int{}
 	for _, s := range v.Services {
 		for _, r := range s.Replicas {
 			if r.Status.State.Ended() && (!all || r.Desired == holdfast.Stop) {
-				continue // what was replaced is of no interest
+				continue // skip replaced replicas
 			}
 			count[containerState(r)]++
 		}

@@ -12,22 +12,22 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// ownNetwork ends the name of the app that a network of nobody's is kept as: it has no services, and no Compose project can be
-// called so.
+// ownNetwork is the name suffix of the placeholder app that stores a standalone network. The app
+// has no services, and the name is not a valid Compose project name.
 const ownNetwork = ".network"
 
 func appOfNetwork(name string) string { return strings.ToLower(name) + ownNetwork }
 
-// apps returns the apps that people have deployed.
+// apps returns the apps that users deployed, without network placeholders.
 func (a *app) apps(ctx context.Context) ([]api.AppView, error) {
 	all, err := a.api().Apps(ctx)
 	return slices.DeleteFunc(all, func(v api.AppView) bool { return strings.HasSuffix(v.Name, ownNetwork) }), err
 }
 
-// networkInfo is what `network ls` tells of a network.
+// networkInfo is a row of `network ls`.
 type networkInfo struct {
 	Name     string       `json:"name"`
-	App      string       `json:"app,omitempty"` // that it came with and goes with; "": network create made it
+	App      string       `json:"app,omitempty"` // the owning app; "" if made by network create
 	Subnet   netip.Prefix `json:"subnet"`
 	Internal bool         `json:"internal,omitempty"`
 	UsedBy   []string     `json:"usedBy,omitempty"` // apps that name it as external

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// nodeNames puts names in place of the IDs of nodes. Of nodes that share a name the IDs stay, and all of them do when
-// the agent does not tell.
+// nodeNames returns a replacer from node IDs to names. IDs stay for nodes that share a name, and
+// for all nodes if the request fails.
 func (a *app) nodeNames(ctx context.Context) *strings.Replacer {
 	nodes, err := a.api().Nodes(ctx)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// project is loadProject, and prints what the reader of the files should know.
+// project calls loadProject and prints the project's warnings.
 func (a *app) project(ctx context.Context, services []string) (*Project, error) {
 	p, err := a.loadProject(ctx, services)
 	if err == nil {
@@ -21,7 +21,8 @@ func (a *app) project(ctx context.Context, services []string) (*Project, error) 
 	return p, err
 }
 
-// loadProject loads the Compose files that the flags name, or those here, narrowed to services when there are any.
+// loadProject loads the Compose files named by the flags, or the default ones. If services is not
+// empty, it keeps only those.
 func (a *app) loadProject(ctx context.Context, services []string) (*Project, error) {
 	opt := a.load
 	opt.ProjectName = a.name
@@ -35,7 +36,7 @@ func (a *app) notes(p *Project) {
 	}
 }
 
-// appView returns the app that commands are about.
+// appView returns the current app.
 func (a *app) appView(ctx context.Context) (api.AppView, error) {
 	name, err := a.appName(ctx)
 	if err != nil {
@@ -44,7 +45,8 @@ func (a *app) appView(ctx context.Context) (api.AppView, error) {
 	return a.api().App(ctx, name)
 }
 
-// appName is the app that a command is about: --app, HOLDFAST_APP, that of the Compose files, or the only one there is.
+// appName returns the current app's name. It tries --app, HOLDFAST_APP, the Compose files, and
+// finally the only deployed app.
 func (a *app) appName(ctx context.Context) (string, error) {
 	name, err := a.maybeAppName(ctx)
 	if err != nil || name != "" {
@@ -67,7 +69,7 @@ func (a *app) appName(ctx context.Context) (string, error) {
 	return "", usage("which app? name one with --app: %s", strings.Join(names, ", "))
 }
 
-// maybeAppName is the app that flags, environment or the Compose files here name, or "".
+// maybeAppName returns the app named by the flags, the environment or the Compose files, or "".
 func (a *app) maybeAppName(ctx context.Context) (string, error) {
 	if a.name != "" {
 		return a.name, nil

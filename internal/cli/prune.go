@@ -49,7 +49,7 @@ func (a *app) pruneImages(ctx context.Context, all, force bool) error {
 			return err
 		}
 	}
-	p, err := a.api().PruneImages(ctx, all) // without any, too: it frees what no image needs
+	p, err := a.api().PruneImages(ctx, all) // call even with no images to remove: it frees unreferenced data
 	return a.printPruned(p, "image", err)
 }
 
@@ -87,7 +87,7 @@ func (a *app) pruneVolumes(ctx context.Context, all, force bool) error {
 		if err := a.confirm("Delete " + plural(len(found), "volume") + " for good?"); err != nil {
 			return err
 		}
-		now, _, err := a.unusedVolumes(ctx, all) // an answer may take hours
+		now, _, err := a.unusedVolumes(ctx, all) // check again: the prompt may have waited for hours
 		if err != nil {
 			return err
 		}
@@ -100,15 +100,15 @@ func (a *app) pruneVolumes(ctx context.Context, all, force bool) error {
 		switch err := a.api().RemoveVolume(ctx, v.Name); {
 		case err == nil:
 			pruned.Removed, pruned.FreedBytes = append(pruned.Removed, v.Name), pruned.FreedBytes+v.SizeBytes
-		case !errors.Is(err, holdfast.ErrConflict) && !errors.Is(err, holdfast.ErrNotFound): // used, or gone, by now
+		case !errors.Is(err, holdfast.ErrConflict) && !errors.Is(err, holdfast.ErrNotFound): // now in use, or already removed
 			return err
 		}
 	}
 	return a.printPruned(pruned, "volume", nil)
 }
 
-// unusedVolumes returns the volumes that no replica uses and no app names: the anonymous ones, and those with a name if all is set,
-// which it counts otherwise.
+// unusedVolumes returns the volumes that no replica uses and no app declares. Named volumes are
+// included if all is set, and only counted otherwise.
 func (a *app) unusedVolumes(ctx context.Context, all bool) (found []api.VolumeInfo, named int, err error) {
 	volumes, err := a.api().Volumes(ctx)
 	for _, v := range volumes {

@@ -103,7 +103,8 @@ func (a *app) printReplicas(f psFlags, views []api.AppView) error {
 	return nil
 }
 
-// problemNotes tells what keeps clients from services, or with served what soon may, each problem once with all the services that have it.
+// problemNotes describes the problems that make services unreachable or, if served is set, that
+// soon may. Each problem is listed once, with all affected services.
 func problemNotes(services []api.ServiceView, served bool) []string {
 	var order []api.Problem
 	names := map[api.Problem][]string{}
@@ -127,7 +128,7 @@ func problemNotes(services []api.ServiceView, served bool) []string {
 	return out
 }
 
-// psNotes tells of services and rollouts that need a look.
+// psNotes describes the services and rollouts that need attention.
 func psNotes(views []api.AppView) []string {
 	var out []string
 	for _, v := range views {
@@ -152,7 +153,7 @@ func psNotes(views []api.AppView) []string {
 	return out
 }
 
-// views returns the app that is asked for, or all.
+// views returns the selected app, or all apps.
 func (a *app) views(ctx context.Context) ([]api.AppView, error) {
 	name, err := a.maybeAppName(ctx)
 	if err != nil {
@@ -165,7 +166,7 @@ func (a *app) views(ctx context.Context) ([]api.AppView, error) {
 	return []api.AppView{v}, err
 }
 
-// onlyServices drops other services; each name must be of one.
+// onlyServices keeps only the named services. An unknown name is an error.
 func onlyServices(views []api.AppView, names []string) ([]api.AppView, error) {
 	if len(names) == 0 {
 		return views, nil
@@ -193,7 +194,8 @@ func onlyServices(views []api.AppView, names []string) ([]api.AppView, error) {
 	return views, nil
 }
 
-// checkName makes an error with a hint of a name that is not one of known. It may have been meant for one of others too.
+// checkName returns an error with a suggestion if name is not in known. The suggestion may also
+// come from others.
 func checkName(noun, name string, known []string, others ...string) error {
 	for _, k := range known {
 		if k == name {
@@ -247,7 +249,8 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 	return rows
 }
 
-// lacking is how many of the wanted replicas are nowhere while the service waits for something, and not because it fails.
+// lacking returns how many desired replicas do not exist because the service is waiting, not
+// because it is failing.
 func lacking(s *api.ServiceView) int {
 	if s.Backoff.Reason == "" || s.Backoff.Failures > 0 || s.Mode != holdfast.Replicated {
 		return 0
@@ -261,7 +264,7 @@ func lacking(s *api.ServiceView) int {
 	return max(0, s.Want-len(slots))
 }
 
-// psLacking is the row for what a service has no replicas of.
+// psLacking returns the row for a service's missing replicas.
 func psLacking(st style, now time.Time, named *strings.Replacer, s *api.ServiceView) []string {
 	missing := ""
 	if n := lacking(s); n > 0 && n < s.Want {
@@ -273,7 +276,8 @@ func psLacking(st style, now time.Time, named *strings.Replacer, s *api.ServiceV
 	}
 }
 
-// stateOf is a replica's state in a word; "waiting" until its node knows of it.
+// stateOf returns a replica's state as one word. It is "waiting" until the node has seen the
+// replica.
 func stateOf(r api.ReplicaView) string {
 	if r.Status.State == "" {
 		return "waiting"
@@ -326,7 +330,7 @@ func ready(st style, r api.ReplicaView) string {
 	return "no"
 }
 
-// reasonOf is why a replica is as it is: what its node says, or why it is to stop.
+// reasonOf returns the reason for a replica's state: the one its node reported, or the stop reason.
 func reasonOf(r api.ReplicaView) string {
 	switch {
 	case r.Status.Reason != "":
@@ -341,7 +345,8 @@ func reasonOf(r api.ReplicaView) string {
 	return ""
 }
 
-// placedAs is why a replica that is to run is on its node, where there was a choice.
+// placedAs returns the placement reason of a replica that should be running, if there was a choice
+// of nodes.
 func placedAs(r api.ReplicaView) string {
 	if r.Desired == holdfast.Stop || r.Status.State.Ended() {
 		return ""

@@ -14,13 +14,13 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// purge takes all apps of this machine down, ends the agent and deletes its directories, once the user has said yes or force is set.
-// A node of a cluster has to be taken out of it first: its apps are the cluster's.
+// purge removes all apps, stops the agent and deletes its directories. It asks for confirmation
+// unless force is set. A node must leave its cluster first, because the apps belong to the cluster.
 func (a *app) purge(ctx context.Context, data string, force bool) error {
 	if err := a.here("agent uninstall --purge"); err != nil {
 		return err
 	}
-	if os.Geteuid() != 0 { // the group could take the apps down, and no more
+	if os.Geteuid() != 0 { // a member of the holdfast group could only remove the apps
 		return holdfast.Errorf(holdfast.ErrForbidden, "only root may remove the agent: use sudo")
 	}
 	info, err := a.api().Info(ctx)
@@ -71,12 +71,13 @@ func (a *app) purge(ctx context.Context, data string, force bool) error {
 	return a.deleteAll(ctx, info.DataDir, info.RunDir)
 }
 
-// removedFile is in the data directory of a node that was removed from its cluster. Its agent has ended all that ran, and starts no more.
+// removedFile marks the data directory of a node that was removed from its cluster. Its agent has
+// stopped everything and no longer starts.
 const removedFile = "removed"
 
 func (a *app) purgeRemoved(ctx context.Context, data string, force bool) error {
 	run := filepath.Dir(a.socketPath())
-	if filepath.Base(a.socketPath()) != "api.sock" { // then what is beside it may be anybody's
+	if filepath.Base(a.socketPath()) != "api.sock" { // a custom socket's directory may hold unrelated files
 		return usage("no agent answers on %s, nor is that the name of an agent's socket: give the api.sock of its --run directory", a.socketPath())
 	}
 	if !force {
@@ -93,7 +94,7 @@ func (a *app) purgeRemoved(ctx context.Context, data string, force bool) error {
 
 func (a *app) deleteAll(ctx context.Context, data, run string) error {
 	err := errors.Join(emptyOut(run), emptyOut(data))
-	if a.socketPath() == defaultSocket { // else it was one beside the machine's
+	if a.socketPath() == defaultSocket { // otherwise this is not the machine's main agent
 		err = errors.Join(err, network.LeaveFirewalld())
 		if _, ok := api.GroupID(); ok {
 			err = errors.Join(err, call(ctx, "groupdel", api.Group))
@@ -109,7 +110,7 @@ func (a *app) deleteAll(ctx context.Context, data, run string) error {
 	return nil
 }
 
-// endForGood ends the agent, and removes its unit if systemd runs it.
+// endForGood stops the agent and removes its systemd unit, if any.
 func (a *app) endForGood(ctx context.Context) error {
 	if _, err := os.Stat(a.unitPath()); err == nil && a.socketPath() == defaultSocket {
 		if err := a.removeUnit(ctx); err != nil {
@@ -122,7 +123,8 @@ func (a *app) endForGood(ctx context.Context) error {
 	return nil
 }
 
-// emptyOut deletes a directory and all in it, but nothing that is mounted there. One that is a mount itself stays, empty.
+// emptyOut deletes a directory tree, except for anything mounted in it. If dir is itself a mount
+// point, it is left empty.
 func emptyOut(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -38,8 +38,9 @@ func (a *app) warnStale(s api.Stale) {
 	a.staleOnce.Do(func() { a.note("%s %s", a.errStyle().yellow("warning:"), staleText(s)) })
 }
 
-// watchQuorum has a command that follows a stream warn when the node loses its quorum, until stop is called. Only the header of a
-// response says so, and the stream's was sent before.
+// watchQuorum warns if the node loses quorum while a command follows a stream, until stop is
+// called. It must poll: quorum loss is reported in a response header, and the stream's headers were
+// already sent.
 func (a *app) watchQuorum(ctx context.Context, follow bool) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	client := a.api()
@@ -87,7 +88,8 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 	return cmd
 }
 
-// publicBackupKey returns the public key of the secret one in file, which it creates if it is missing.
+// publicBackupKey returns the public key for the private key in file. It creates the file if it is
+// missing.
 func (a *app) publicBackupKey(file string) (string, error) {
 	keys, err := readBackupKeys(file)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// live reports whether r runs and is meant to.
+// isLive reports whether r should be running and has not exited.
 func isLive(r api.ReplicaView) bool { return r.Desired == holdfast.Run && !r.Status.State.Ended() }
 
 // resolve finds the replica that ref names: an ID, SERVICE.SLOT, its container's name, or SERVICE for one of its replicas that is ready.
@@ -46,7 +46,7 @@ func appsOf(replicas []api.ReplicaView) []string {
 	return sortedKeys(apps)
 }
 
-// rank orders the replicas that a name stands for: ready ones first, newer ones before older.
+// rank orders the replicas that match a name: ready ones first, then newest first.
 func rank(r api.ReplicaView) int {
 	n := r.Release
 	if isLive(r) {
@@ -76,7 +76,7 @@ func match(views []api.AppView, ref string) (found []api.ReplicaView) {
 	return found
 }
 
-// noReplica is the error for a name that means no replica.
+// noReplica returns the error for a ref that matches no replica.
 func noReplica(views []api.AppView, ref string) error {
 	var services, slots []string
 	for _, v := range views {

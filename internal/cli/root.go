@@ -43,7 +43,7 @@ type app struct {
 	noColor bool
 	quiet   bool // no progress is shown
 	plain   bool // progress is a log, on a terminal too
-	most    int  // images that are got at a time; 0: parallelImages
+	most    int  // concurrent image pulls and builds; 0 means parallelImages
 	load    LoadOptions
 	naming  *pflag.FlagSet // the flags that name an app
 
@@ -86,7 +86,7 @@ func (a *app) root() *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	root.SetHelpCommandGroupID("node") // or help ends in an empty group
+	root.SetHelpCommandGroupID("node") // otherwise help ends with an empty group
 	root.AddCommand(a.gatewayCommand())
 	root.AddCommand(a.sessionStoreCommand())
 	if a.Tunnel != nil {
@@ -95,14 +95,15 @@ func (a *app) root() *cobra.Command {
 	if a.Supervisor != nil {
 		root.AddCommand(a.supervisorCommand())
 	}
-	upgrade := a.clusterUpgradeCommand() // where people look for it
+	upgrade := a.clusterUpgradeCommand() // also offered here, where users look for it
 	upgrade.Hidden = true
 	root.AddCommand(upgrade)
 	mergeFlags(root)
 	return root
 }
 
-// mergeFlags gives each command the flags of those above it: who looks for the command among the arguments must know which take a value.
+// mergeFlags adds each command's inherited flags to its own. Finding the command name among the
+// arguments requires knowing which flags take a value.
 func mergeFlags(cmd *cobra.Command) {
 	cmd.InheritedFlags()
 	for _, sub := range cmd.Commands() {
@@ -110,7 +111,7 @@ func mergeFlags(cmd *cobra.Command) {
 	}
 }
 
-// groups are all commands, in the order of the help text. Those with project have an app to work on.
+// groups lists all commands in help order. Groups with project set operate on an app.
 var groups = []struct {
 	id, title string
 	project   bool
@@ -148,7 +149,7 @@ func (a *app) globalFlags(root *cobra.Command) {
 	f.BoolVar(&a.noColor, "no-color", false, "print no colours (env NO_COLOR)")
 }
 
-// composeFlags adds those that docker compose has before the command alone. Help leaves them out.
+// composeFlags adds, hidden, the flags that docker compose accepts only before the command name.
 func (a *app) composeFlags(root *cobra.Command) {
 	f := root.Flags()
 	f.Func("ansi", "", func(when string) error {
@@ -169,7 +170,8 @@ func (a *app) composeFlags(root *cobra.Command) {
 	}
 }
 
-// projectFlags adds the flags that name an app to cmd and the commands below it. -f is --file where nothing else is -f, and so on.
+// projectFlags adds the flags that select an app to cmd and its subcommands. A shorthand such as -f
+// is added only where it is free.
 func (a *app) projectFlags(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		a.projectFlags(sub)
@@ -199,7 +201,7 @@ func (a *app) namingFlags() *pflag.FlagSet {
 
 const defaultSocket = "/run/holdfast/api.sock"
 
-// defaultData is where the data of the machine's agent is.
+// defaultData is the agent's default data directory.
 const defaultData = "/var/lib/holdfast"
 
 func (a *app) socketPath() string {
@@ -212,7 +214,7 @@ func (a *app) socketPath() string {
 	return defaultSocket
 }
 
-// api returns the client of the agent here, or of the cluster that was chosen.
+// api returns the client for the local agent or the selected cluster.
 func (a *app) api() *api.Client {
 	if a.client == nil {
 		a.client = a.connect()
@@ -223,7 +225,7 @@ func (a *app) api() *api.Client {
 
 func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.Stdout, format, args...) }
 
-// note tells the user something that is not the command's result.
+// note prints a message to standard error.
 func (a *app) note(format string, args ...any) { fmt.Fprintf(a.Stderr, format+"\n", args...) }
 
 // style is how text for w is coloured.

@@ -39,7 +39,7 @@ func (a *app) clusterRotateCommand() *cobra.Command {
 
 func (a *app) startRotation(ctx context.Context, yes bool) error {
 	v, err := a.api().Rotation(ctx)
-	if err != nil || v.Phase != "" && v.Phase != holdfast.RotationTrust { // in the first phase it may have to begin again
+	if err != nil || v.Phase != "" && v.Phase != holdfast.RotationTrust { // the first phase may need to be restarted
 		return err
 	}
 	users, err := a.api().Users(ctx)

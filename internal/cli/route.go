@@ -76,7 +76,8 @@ func routeTable(routes []api.RouteView) *table {
 	return t
 }
 
-// routePath is a route's path, and a mark for each thing beside host and path that it asks for.
+// routePath formats a route's path, with a marker for each match condition other than host and
+// path.
 func routePath(r holdfast.Route) string {
 	text := cmp.Or(r.PathPrefix, "/")
 	switch {

@@ -100,7 +100,8 @@ func (a *app) run(ctx context.Context, f runFlags, service string, command []str
 	return a.execIn(ctx, f.execFlags, replica, nil, nil)
 }
 
-// oneOff loads the app with the service as a job of the run's name, and nothing but what it depends on.
+// oneOff loads the app with only the service and its dependencies. The service becomes a job named
+// after the run.
 func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command []string) (*Project, error) {
 	var err error
 	if a.load.Override, err = f.override(a, service, command); err != nil {
@@ -123,7 +124,7 @@ func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command [
 		f.name = service[:min(len(service), 50)] + "-run-" + strings.ToLower(rand.Text()[:6])
 	}
 	f.apply(&spec)
-	for _, s := range d.Services { // those that the deployment leaves out are no orphans
+	for _, s := range d.Services { // services left out of this deployment are not orphans
 		d.Others = append(slices.Clip(d.Others), s.Name)
 	}
 	d.Services = slices.Delete(slices.Clone(d.Services), at, at+1)
@@ -138,14 +139,14 @@ func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command [
 	return p, nil
 }
 
-// override is the Compose document that says of the service what the flags do.
+// override returns a Compose override document that applies the flags to the service.
 func (f *runFlags) override(a *app, service string, command []string) ([]byte, error) {
 	env, err := a.variables("--env", f.env)
 	if err != nil {
 		return nil, err
 	}
 	keys := map[string]any{}
-	literal := func(list []string) []string { // nothing of it is the file's to interpolate
+	literal := func(list []string) []string { // escape the values against interpolation
 		out := make([]string, len(list))
 		for i, text := range list {
 			out[i] = strings.ReplaceAll(text, "$", "$$")
@@ -167,7 +168,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 	}
 	var entries []string
 	for _, key := range sortedKeys(keys) {
-		value, err := json.Marshal(keys[key]) // which is YAML
+		value, err := json.Marshal(keys[key]) // JSON is valid YAML
 		if err != nil {
 			return nil, err
 		}
@@ -182,7 +183,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 	return fmt.Appendf(nil, "services: {%q: {%s}}", service, strings.Join(entries, ", ")), nil
 }
 
-// apply makes spec, a service's, that of the run.
+// apply converts a service's spec into the spec of the one-off run.
 func (f *runFlags) apply(spec *holdfast.Spec) {
 	spec.OneOff = &holdfast.OneOff{Of: spec.Name, Hold: !f.detach, Remove: f.remove || !f.detach}
 	spec.Name, spec.Mode, spec.Replicas, spec.Scale = f.name, holdfast.Job, 0, nil
@@ -241,7 +242,8 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFl
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while %s was to run", p.Name, f.name)
 }
 
-// forgetOneOff removes a run, also when the user left; the leader does so later when this cannot.
+// forgetOneOff removes a one-off run, even after an interrupt. If that fails, the leader removes it
+// later.
 func (a *app) forgetOneOff(ctx context.Context, app, name string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()

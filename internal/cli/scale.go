@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// byLoad takes the place of a number of replicas.
+// byLoad is given instead of a replica count to enable autoscaling.
 const byLoad = "auto"
 
 func (a *app) scaleCommand() *cobra.Command {
@@ -85,7 +85,7 @@ func (a *app) scale(ctx context.Context, pairs []string, w waiting) error {
 	})
 }
 
-// scaleWhy prints how the given services, or all, come to their number of replicas.
+// scaleWhy explains the replica count of the given services, or of all.
 func (a *app) scaleWhy(ctx context.Context, services []string) error {
 	v, err := a.appView(ctx)
 	if err != nil {
@@ -97,7 +97,7 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 	}
 	v = views[0]
 	scaling, err := a.api().Scaling(ctx, v.Name, "")
-	if err != nil && !errors.Is(err, holdfast.ErrUnsupported) { // an older agent does not tell what its leader finds
+	if err != nil && !errors.Is(err, holdfast.ErrUnsupported) { // older agents do not report autoscaler status
 		return err
 	}
 	if a.json {
@@ -112,7 +112,7 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 	return t.write(a.Stdout)
 }
 
-// scaledBy says what decides on the number of a service's replicas.
+// scaledBy describes what determines a service's replica count.
 func scaledBy(s *api.ServiceView) string {
 	switch {
 	case s.Service.Scale != nil:
@@ -127,7 +127,7 @@ func scaledBy(s *api.ServiceView) string {
 	return fmt.Sprintf("load, %d to %d (%s)", s.Scaling.Min, s.Scaling.Max, strings.Join(by, ", "))
 }
 
-// scaleReason says why a service has the replicas that it has, with what the cluster's leader finds now.
+// scaleReason explains a service's replica count, including the leader's current autoscaler status.
 func scaleReason(s *api.ServiceView, scaling []api.ServiceScaling, now time.Time) string {
 	var why []string
 	i := slices.IndexFunc(scaling, func(found api.ServiceScaling) bool { return found.Service == s.Name })

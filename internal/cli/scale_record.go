@@ -61,18 +61,18 @@ func (a *app) scaleRecord(ctx context.Context, service string, interval, length 
 	return nil
 }
 
-// recorder makes a trace of what gateways have counted.
+// recorder builds a load trace from gateway counters.
 type recorder struct {
 	begin    time.Time
 	last     api.RouteStats
-	inFlight int // then
+	inFlight int // at the previous sample
 }
 
-// add returns the load between the last round and now; there is none at the first.
+// add returns the load since the previous sample. ok is false for the first sample.
 func (r *recorder) add(now api.RouteStats) (p autoscale.Point, ok bool) {
 	inFlight := 0
 	for _, row := range routeUse(r.last, now) {
-		p.Rate += row.Rate // answered
+		p.Rate += row.Rate // completed requests
 		inFlight += row.InFlight
 	}
 	if ok = !r.last.Time.IsZero(); ok {

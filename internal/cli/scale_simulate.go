@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
-// simulation is what `scale simulate` was asked for.
+// simulation holds the options of `scale simulate`.
 type simulation struct {
 	trace, svg   string
 	begin        string
@@ -92,7 +92,8 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 	return nil
 }
 
-// tellUnsimulated says which of a policy's signals the simulation does not have; an error when it has none.
+// tellUnsimulated warns about the policy's signals that cannot be simulated. It returns an error if
+// none can.
 func (a *app) tellUnsimulated(service string, p *holdfast.Scale) error {
 	var missing []string
 	for _, s := range p.Signals {
@@ -139,7 +140,8 @@ func inFlightTarget(p *holdfast.Scale) float64 {
 	return 0
 }
 
-// peaks returns the largest of replicas and of those needed in each of n equal parts of a result.
+// peaks splits r into n equal intervals and returns the maximum actual and needed replica counts of
+// each.
 func peaks(r autoscale.Result, n int) (replicas, needed []int, most int) {
 	replicas, needed = make([]int, n), make([]int, n)
 	for i, m := range r.Moments {

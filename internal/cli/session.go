@@ -15,12 +15,12 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// session joins the program's streams with a process behind the API.
+// session connects the CLI's streams to a remote process.
 type session struct {
 	stdin       bool // send standard input
-	tty         bool // the process has a terminal, and ours is to be one too
-	closeStdin  bool // tell the process of the end of our input
-	detachable  bool // ctrl-p ctrl-q leaves, and so does the end of the context
+	tty         bool // the process has a TTY, so use the local terminal as one
+	closeStdin  bool // forward EOF on standard input
+	detachable  bool // ctrl-p ctrl-q or context cancellation detaches
 	passSignals bool
 }
 
@@ -85,8 +85,8 @@ func (s session) send(r io.Reader, p container.Exec, detach func()) {
 	}
 }
 
-// detachWriter passes on what is written but for ctrl-p ctrl-q, upon which it calls detach. A ctrl-p is held back
-// until what follows it is known.
+// detachWriter forwards writes, and calls detach on ctrl-p ctrl-q. It buffers a ctrl-p until the
+// next byte arrives.
 type detachWriter struct {
 	w      io.Writer
 	held   bool
@@ -117,7 +117,7 @@ func (d *detachWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// rawTerminal hands each key to the process as it is typed, until restore is called.
+// rawTerminal puts the terminal in raw mode until restore is called.
 func rawTerminal(stdin io.Reader) (restore func(), err error) {
 	f, ok := stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
@@ -143,7 +143,7 @@ func terminalSize(stdout io.Writer) (rows, cols uint16) {
 	return uint16(h), uint16(w)
 }
 
-// followSize makes the process's terminal the size of ours, each time that it changes, until stop is called.
+// followSize forwards terminal size changes to the process until stop is called.
 func followSize(stdout io.Writer, p container.Exec) (stop func()) {
 	changes := make(chan os.Signal, 1)
 	signal.Notify(changes, syscall.SIGWINCH)
@@ -157,7 +157,7 @@ func followSize(stdout io.Writer, p container.Exec) (stop func()) {
 	return func() { signal.Stop(changes); close(changes) }
 }
 
-// forwardSignals passes on what is sent to us, until stop is called.
+// forwardSignals forwards signals to the process until stop is called.
 func forwardSignals(p container.Exec) (stop func()) {
 	sent := make(chan os.Signal, 8)
 	signal.Notify(sent, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)

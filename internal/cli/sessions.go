@@ -145,7 +145,7 @@ func (a *app) until(t time.Time) string {
 	return since(t, a.Now())
 }
 
-// printable makes one word of what a client chose.
+// printable formats a client-chosen name as one printable word.
 func printable(name string) string {
 	if name != "" && strings.IndexFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) || r == unicode.ReplacementChar }) < 0 {
 		return name
@@ -338,12 +338,12 @@ func (a *app) sessionsTopCommand() *cobra.Command {
 	return cmd
 }
 
-// sessionRates are what a service did with its sessions between two looks.
+// sessionRates holds a service's session activity between two samples.
 type sessionRates struct {
 	holdfast.SessionStatus
 	ReadRate  float64 `json:"readRate"` // commands a second
 	WriteRate float64 `json:"writeRate"`
-	KeyRate   float64 `json:"keyRate"` // keys that came, less those that went, a second
+	KeyRate   float64 `json:"keyRate"` // net change in keys per second
 }
 
 func (a *app) sessionsTop(ctx context.Context, interval time.Duration, once bool) error {
@@ -377,7 +377,7 @@ func (a *app) sessionsTop(ctx context.Context, interval time.Duration, once bool
 	}
 }
 
-// ratesOf compares what there is now with what there was some time before; the busiest come first.
+// ratesOf computes rates from two samples, busiest first.
 func ratesOf(before, now []holdfast.SessionStatus, took time.Duration) []sessionRates {
 	rows := make([]sessionRates, 0, len(now))
 	for _, s := range now {

@@ -106,7 +106,7 @@ func (a *app) exportCommand() *cobra.Command {
 	}
 }
 
-// writeWhole makes file of r, for its owner alone, or with an error nothing.
+// writeWhole writes r to a file that only its owner can read. On error it leaves no partial file.
 func writeWhole(file string, r io.Reader) error {
 	f, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {

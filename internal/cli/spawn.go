@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
-// SpawnSelf starts this program again with args, detached from the terminal and the session, its output going to the end
-// of logFile.
+// SpawnSelf runs this program with args in a new session, detached from the terminal. Output is
+// appended to logFile.
 func SpawnSelf(args []string, logFile string) (Spawned, error) {
 	self, err := os.Executable()
 	if err != nil {

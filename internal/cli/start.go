@@ -18,7 +18,7 @@ import (
 // startTime bounds the wait for a new agent to answer. A store that replays a long log may take seconds.
 const startTime = 60 * time.Second
 
-// ensureAgent makes sure that an agent answers: one that is not there is started in the background.
+// ensureAgent starts an agent in the background if none is running.
 func (a *app) ensureAgent(ctx context.Context) error {
 	_, err := a.api().Info(ctx)
 	if !errors.Is(err, holdfast.ErrUnavailable) || a.isRemote() {
@@ -33,7 +33,8 @@ func (a *app) ensureAgent(ctx context.Context) error {
 	return a.startAgent(ctx)
 }
 
-// keepAgent has systemd run an agent from now on: people expect their containers back after a crash and a reboot.
+// keepAgent installs the agent as a systemd service, so that containers come back after a crash or
+// reboot.
 func (a *app) keepAgent(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -43,7 +44,7 @@ func (a *app) keepAgent(ctx context.Context) error {
 	return a.install(ctx, unitText(self, nil, defaultData), defaultSocket)
 }
 
-// startAgent starts an agent whose socket is ours, and waits until it answers.
+// startAgent starts an agent on the CLI's socket and waits until it responds.
 func (a *app) startAgent(ctx context.Context) error {
 	socket := a.socketPath()
 	if filepath.Base(socket) != "api.sock" {
@@ -66,8 +67,8 @@ func (a *app) startAgent(ctx context.Context) error {
 	return awaitAgent(ctx, socket, spawned.Done, logFile)
 }
 
-// awaitAgent tries to connect until the agent answers, has ended, of which ended tells unless it is nil, or takes too long. Its log
-// is a file, or what prints it.
+// awaitAgent retries connecting until the agent responds, exits or times out. ended, if not nil,
+// reports its exit. log is the agent's log file, or a command that prints its log.
 func awaitAgent(ctx context.Context, socket string, ended <-chan error, log string) error {
 	ctx, cancel := context.WithTimeout(ctx, startTime)
 	defer cancel()
@@ -91,7 +92,7 @@ func awaitAgent(ctx context.Context, socket string, ended <-chan error, log stri
 	}
 }
 
-// lastLines is the end of a file.
+// lastLines returns the last n lines of a file.
 func lastLines(path string, n int) string {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -106,7 +107,7 @@ const unitPath = "/etc/systemd/system/holdfast.service"
 
 func (a *app) unitPath() string { return cmp.Or(a.UnitPath, unitPath) }
 
-// advise adds to an error's text what to do about it.
+// advise returns the error's text with a hint on how to fix it.
 func (a *app) advise(err error) string {
 	text := err.Error()
 	if errors.Is(err, context.Canceled) {

@@ -27,7 +27,7 @@ func (a *app) agentStopCommand() *cobra.Command {
 	}
 }
 
-// stopAgent asks the agent to end and waits until its process is gone.
+// stopAgent asks the agent to stop and waits until its process has exited.
 func (a *app) stopAgent(ctx context.Context) error {
 	if err := a.here("agent stop"); err != nil {
 		return err

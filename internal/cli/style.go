@@ -21,10 +21,10 @@ func (s style) yellow(text string) string { return s.paint("33", text) }
 func (s style) bold(text string) string   { return s.paint("1", text) }
 func (s style) dim(text string) string    { return s.paint("2", text) }
 
-// palette is what names are told apart by: colours that are readable on dark and on light.
+// palette holds the colours for names. All are readable on dark and light backgrounds.
 var palette = []int{36, 32, 33, 35, 34, 96, 92, 93, 95, 94}
 
-// named colours text by a name, the same each time.
+// named colours text with a stable colour derived from name.
 func (s style) named(name, text string) string {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(name))

@@ -14,7 +14,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// summary prints where the app's services answer.
+// summary prints the URLs of the app's services.
 func (a *app) summary(ctx context.Context, name string) error {
 	v, err := a.api().App(ctx, name)
 	if err != nil {
@@ -52,7 +52,7 @@ func (a *app) summary(ctx context.Context, name string) error {
 	return unreachable(v)
 }
 
-// unreachable is the error of an app that runs, and that clients cannot reach all of.
+// unreachable returns an error if clients cannot reach part of a running app.
 func unreachable(v api.AppView) error {
 	notes := problemNotes(v.Services, false)
 	if len(notes) == 0 {
@@ -61,7 +61,7 @@ func unreachable(v api.AppView) error {
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%s runs, but not all of it can be reached:\n%s", v.Name, strings.Join(notes, "\n"))
 }
 
-// routeURLs are the URLs that the gateway answers for a service; local is the host of what has none.
+// routeURLs returns a service's gateway URLs. local is the host for routes that have none.
 func routeURLs(info api.Info, s *api.ServiceView, local string) []string {
 	var out []string
 	for _, r := range s.Routes {
@@ -81,7 +81,7 @@ func routeURLs(info api.Info, s *api.ServiceView, local string) []string {
 	return out
 }
 
-// portURLs are the published ports of a service; one that speaks HTTP by its number is written as a URL.
+// portURLs returns a service's published ports. Well-known HTTP ports are formatted as URLs.
 func portURLs(s *api.ServiceView, local string) []string {
 	var out []string
 	for _, p := range s.Ports {

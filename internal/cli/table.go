@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// table prints rows in columns that are as wide as their widest cell; the last column is not filled up. Cells may hold
-// colours.
+// table prints rows in aligned columns. The last column is not padded. Cells may contain colour
+// codes.
 type table struct {
 	rows [][]string
 }
@@ -49,7 +49,7 @@ func (t *table) lines() []string {
 	return out
 }
 
-// displayWidth counts the characters of s that show: colours do not.
+// displayWidth counts the visible characters in s, ignoring colour codes.
 func displayWidth(s string) int {
 	n := 0
 	for s != "" {
@@ -75,7 +75,7 @@ func escapeLen(s string) int {
 	return 0
 }
 
-// clip cuts s to width characters that show, and ends its colours.
+// clip truncates s to width visible characters and resets its colours.
 func clip(s string, width int) string {
 	if displayWidth(s) <= width {
 		return s

@@ -33,7 +33,7 @@ func packTar(w io.Writer, source, name string) error {
 	return out.Close()
 }
 
-// packFiles writes files, here by their absolute names in the tar.
+// packFiles writes a tar of files, which maps absolute names in the tar to local paths.
 func packFiles(w io.Writer, files map[string]string) error {
 	out := tar.NewWriter(w)
 	for name, file := range files {
@@ -79,8 +79,8 @@ func packEntry(out *tar.Writer, file, name string, d fs.DirEntry) error {
 	return err
 }
 
-// unpackTar unpacks r into dir, with rename, when not "", in place of the first part of each name. Nothing is written
-// outside of dir, whatever the names and links in r say.
+// unpackTar unpacks r into dir. If rename is not "", it replaces the first element of each name. No
+// name or link in r can cause a write outside dir.
 func unpackTar(r io.Reader, dir, rename string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -103,7 +103,7 @@ func unpackTar(r io.Reader, dir, rename string) error {
 	}
 }
 
-// localName is where an entry goes: its clean name, the first part of which may be replaced.
+// localName returns an entry's cleaned name, with the first element optionally replaced by rename.
 func localName(name, rename string) string {
 	name = strings.TrimPrefix(path.Clean("/"+name), "/")
 	if rename == "" {
@@ -126,10 +126,10 @@ func unpackEntry(root *os.Root, in io.Reader, h *tar.Header, name, target string
 	case tar.TypeReg:
 		return replace(root, name, func() error { return unpackFile(root, in, name, mode) })
 	}
-	return nil // devices, pipes and the like stay where they are
+	return nil // skip devices, FIFOs and other special files
 }
 
-// replace makes a new entry in place of one that is there.
+// replace creates an entry, replacing any existing one.
 func replace(root *os.Root, name string, make func() error) error {
 	if dir := path.Dir(name); dir != "." {
 		if err := root.MkdirAll(dir, 0o755); err != nil {

@@ -101,7 +101,7 @@ type usageRow struct {
 	WriteRate  int64   `json:"writeRate"`
 }
 
-// use compares each replica's reading with the one before; the busiest come first.
+// use computes each replica's usage from two samples, busiest first.
 func use(last, now api.Usage) []usageRow {
 	before := map[string]container.Stats{}
 	for _, r := range last.Replicas {
@@ -165,13 +165,13 @@ func topTable(rows []usageRow, named *strings.Replacer) *table {
 	return t
 }
 
-// redraw shows lines in place of those it showed before.
+// redraw prints lines over the ones it printed before.
 type redraw struct {
 	app   *app
 	drawn int
 }
 
-// show shows a round of measurements: as a line of JSON, once as a table, or in place of the one before.
+// show prints one sample: as a line of JSON, as a single table, or over the previous table.
 func (r *redraw) show(rows any, t *table, once bool) error {
 	switch {
 	case r.app.json:

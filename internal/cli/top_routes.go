@@ -36,22 +36,22 @@ func (a *app) topRoutes(ctx context.Context, app, service string, interval time.
 	return nil
 }
 
-// routeRow is what all gateways did for a route between two rounds.
+// routeRow holds a route's traffic between two samples, summed over all gateways.
 type routeRow struct {
 	App      string  `json:"app"`
 	Service  string  `json:"service"`
 	Route    string  `json:"route"`
-	Rate     float64 `json:"rate"` // answered requests a second
+	Rate     float64 `json:"rate"` // completed requests per second
 	InFlight int     `json:"inFlight"`
 	Waiting  int     `json:"waiting"`
-	// What 50, 95 and 99 % of the answered requests did not exceed, in seconds, as near as the gateways' buckets tell; absent when
-	// none was.
+	// Latency percentiles of completed requests, in seconds, at the resolution of the gateways'
+	// histograms. They are omitted if no request completed.
 	P50     float64 `json:"p50,omitempty"`
 	P95     float64 `json:"p95,omitempty"`
 	P99     float64 `json:"p99,omitempty"`
-	Refused float64 `json:"refused"` // answers of 400 to 499 a second
-	Failed  float64 `json:"failed"`  // answers of 500 and above, and requests whose client was gone
-	In      int64   `json:"in"`      // bytes of bodies a second
+	Refused float64 `json:"refused"` // 4xx responses per second
+	Failed  float64 `json:"failed"`  // 5xx responses, and requests that the client abandoned
+	In      int64   `json:"in"`      // body bytes per second
 	Out     int64   `json:"out"`
 
 	latency []uint64
@@ -60,8 +60,8 @@ type routeRow struct {
 // routeKey is a route at one gateway.
 type routeKey struct{ node, app, service, route string }
 
-// routeUse compares each gateway's counts with those before, and adds them up by route; the busiest come first. What a gateway
-// counted before it was replaced is not known any more: its counts begin anew.
+// routeUse computes the change in each gateway's counters and sums it by route, busiest first. A
+// gateway's counters reset when its process is replaced.
 func routeUse(last, now api.RouteStats) []routeRow {
 	before := map[routeKey]api.RouteUsage{}
 	for _, r := range last.Routes {

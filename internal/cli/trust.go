@@ -17,10 +17,10 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// trustStore is where the system keeps the authorities that programs trust.
+// trustStore is a system CA trust store.
 type trustStore struct {
-	dir    string   // of local ones
-	update []string // makes the system take what is in dir
+	dir    string   // directory for locally added CAs
+	update []string // command that reloads dir
 }
 
 var debianTrust = trustStore{"/usr/local/share/ca-certificates", []string{"update-ca-certificates"}}
@@ -59,7 +59,8 @@ func (a *app) trustCommand() *cobra.Command {
 	return cmd
 }
 
-// localRoot asks the gateway of this machine, whose directory is beside the agent's socket.
+// localRoot fetches the root certificate from the local gateway, whose directory is next to the
+// agent's socket.
 func (a *app) localRoot(ctx context.Context) ([]byte, error) {
 	socket := filepath.Join(filepath.Dir(a.socketPath()), "gateway/own/gateway.sock")
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{

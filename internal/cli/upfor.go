@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// upFor deploys the app for the sake of one service that runs to its end, such as its tests: it prints what that writes, stops the app
-// then, and ends with its exit code.
+// upFor deploys the app to run one service, such as a test suite, to completion. It prints that
+// service's output, stops the app, and exits with the service's exit code.
 func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	if f.detach || f.dryRun || f.noStart || f.watch {
 		return usage("--exit-code-from waits for a service: it cannot go with --detach, --dry-run, --no-start or --watch")
@@ -33,13 +33,13 @@ func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	}
 	after := changes.Revision
 	if !slices.ContainsFunc(changes.Changes, func(c api.Change) bool { return c.Service == service }) {
-		again, err := a.api().Restart(ctx, p.Name, service, nil) // it has ended before, and is to run again
+		again, err := a.api().Restart(ctx, p.Name, service, nil) // it already exited, so run it again
 		if err != nil {
 			return err
 		}
 		after = again.Revision
 	}
-	var deployed []string // the app may have more, which runs on
+	var deployed []string // the app's other services keep running
 	for _, spec := range p.Deployment.Services {
 		deployed = append(deployed, spec.Name)
 	}

@@ -26,12 +26,12 @@ type upgrade struct {
 	timeout time.Duration // for a node to come back
 }
 
-// upgraded is what was done of a node.
+// upgraded is the result of upgrading one node.
 type upgraded struct {
 	Node string            `json:"node"`
 	From string            `json:"from"` // version
 	To   string            `json:"to"`
-	Took holdfast.Duration `json:"took"` // 0: it ran that program already
+	Took holdfast.Duration `json:"took"` // 0 if the node already ran this build
 }
 
 func (a *app) clusterUpgradeCommand() *cobra.Command {
@@ -103,8 +103,8 @@ func (u *upgrade) run(ctx context.Context) (done []upgraded, err error) {
 	return done, nil
 }
 
-// upgradeOrder returns the nodes that live in the order in which they are upgraded, and those that do not: who holds no
-// state first, the leader last.
+// upgradeOrder returns the live nodes in upgrade order, and the other nodes as away. Workers come
+// first and the leader last.
 func upgradeOrder(v api.ClusterView) (nodes, away []api.NodeView) {
 	rank := func(n api.NodeView) int {
 		switch {
@@ -135,7 +135,7 @@ func nodeList(nodes []api.NodeView) string {
 	return named(names, ids)
 }
 
-// node upgrades one node and waits until it is as it was.
+// node upgrades one node and waits until it has recovered.
 func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 	before, err := u.api().Build(ctx, n.ID)
 	if err != nil {
@@ -155,7 +155,7 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 			return out, usage("--binary: %s", err)
 		}
 		if _, err := u.api().Upgrade(ctx, n.ID, u.sum, io.NopCloser(u.file)); err != nil && !errors.Is(err, holdfast.ErrUnavailable) {
-			return out, err // of one that has begun anew the answer may be lost
+			return out, err // the response may be lost when the agent restarts
 		}
 	}
 	waiting, cancel := context.WithTimeout(ctx, u.timeout)
@@ -174,10 +174,11 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 	return out, nil
 }
 
-// upgradeLook is the time between two looks at whether a node is back.
+// upgradeLook is the interval for polling an upgraded node.
 const upgradeLook = 200 * time.Millisecond
 
-// back waits until a node answers with the program, whole, and those replicas are ready that were.
+// back waits until the node is fully started on the new build and its previously ready replicas are
+// ready again.
 func (u *upgrade) back(ctx context.Context, n api.NodeView, ready []string) (api.Build, error) {
 	tick := time.NewTicker(upgradeLook)
 	defer tick.Stop()

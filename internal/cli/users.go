@@ -118,12 +118,12 @@ func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error)
 	return nil
 }
 
-// writeOnly is a writer that is not ours to close.
+// writeOnly wraps a writer that must not be closed.
 type writeOnly struct{ io.Writer }
 
 func (writeOnly) Close() error { return nil }
 
-// grant makes a key and has the cluster certify it.
+// grant generates a key and has the cluster issue a certificate for it.
 func (a *app) grant(ctx context.Context, r api.UserRequest) (*cluster.Context, api.UserGrant, error) {
 	key, err := cluster.NewKey()
 	if err != nil {

@@ -38,7 +38,7 @@ func (a *app) versionCommand() *cobra.Command {
 	return cmd
 }
 
-// versionRow is what docker compose version tells.
+// versionRow is the output of docker compose version.
 type versionRow struct {
 	Version string `json:"version"`
 }

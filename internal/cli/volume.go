@@ -158,7 +158,7 @@ func newestSnapshot(v *api.VolumeInfo) time.Time {
 	return at
 }
 
-// newestCopies says how old the copies are that other nodes keep of a volume's snapshots, and which nodes.
+// newestCopies describes the age and location of a volume's newest snapshot copies on other nodes.
 func (a *app) newestCopies(v *api.VolumeInfo) string {
 	var out []string
 	for _, b := range v.Backups {
@@ -172,7 +172,7 @@ func (a *app) newestCopies(v *api.VolumeInfo) string {
 	return strings.Join(out, ", ")
 }
 
-// volumeNotes tells of volumes that need a look.
+// volumeNotes describes the volumes that need attention.
 func volumeNotes(volumes []api.VolumeInfo) []string {
 	var out []string
 	for _, v := range volumes {

@@ -35,10 +35,11 @@ func (a *app) waitCommand() *cobra.Command {
 	return cmd
 }
 
-// waitEnded prints the end of each replica that services have, or had last when they have none, and returns the last one's exit code.
+// waitEnded waits for the services' replicas to exit, prints each exit, and returns the last exit
+// code. For a service with no running replica it uses the most recent one.
 func (a *app) waitEnded(ctx context.Context, app string, services []string) (code int, err error) {
 	first := true
-	waited := map[string]bool{} // replicas, by whether they have not ended
+	waited := map[string]bool{} // by replica; true until it exits
 	for v, err := range a.api().WatchApp(ctx, app, 0) {
 		if err != nil {
 			return 0, err
@@ -66,10 +67,11 @@ func (a *app) waitEnded(ctx context.Context, app string, services []string) (cod
 			return code, nil
 		}
 	}
-	return code, nil // the app is gone, and all of it
+	return code, nil // the whole app was removed
 }
 
-// latest are the replicas of services that have not ended, or of one without any the newest.
+// latest returns the services' replicas that have not exited, or the newest replica of a service
+// that has none.
 func latest(v api.AppView, services []string) (map[string]bool, error) {
 	views, err := onlyServices([]api.AppView{v}, services)
 	if err != nil {

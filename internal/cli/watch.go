@@ -50,8 +50,8 @@ type watch struct {
 	name   string // of the app
 	rules  []*watchRule
 	view   api.AppView                  // the newest
-	synced map[string]map[string]string // by service: files here, by where they go in its containers, since its image was built
-	has    map[string]bool              // replicas that have all of it
+	synced map[string]map[string]string // by service: local files synced since the last build, by container path
+	has    map[string]bool              // replicas that have all synced files
 }
 
 func (a *app) watch(ctx context.Context, services []string) error {
@@ -80,7 +80,7 @@ func (a *app) watch(ctx context.Context, services []string) error {
 			err = w.spread(ctx, nil)
 		}
 		if err != nil && ctx.Err() == nil {
-			a.note("%s %s", a.errStyle().red("holdfast:"), a.advise(err)) // the next change may mend it
+			a.note("%s %s", a.errStyle().red("holdfast:"), a.advise(err)) // the next change may fix it
 		}
 	}
 }
@@ -124,7 +124,7 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 	return w, nil
 }
 
-// mounts reports whether a service's containers have a file or directory of this machine as it is.
+// mounts reports whether a service bind-mounts the local file or directory.
 func mounts(spec *holdfast.Spec, file string) bool {
 	return slices.ContainsFunc(spec.Mounts, func(m holdfast.Mount) bool {
 		_, inside := belowOf(m.Source, file)
@@ -132,7 +132,8 @@ func mounts(spec *holdfast.Spec, file string) bool {
 	})
 }
 
-// rebuilds reports whether a rule ends in a new image. To restart is to replace replicas, and what was synced to them would be gone.
+// rebuilds reports whether a rule requires a new image. A restart does: it replaces the replicas,
+// which loses the synced files.
 func rebuilds(r holdfast.WatchRule) bool { return r.Action == "rebuild" || r.Action == "sync+restart" }
 
 // all adds the rule's files to synced.
@@ -148,7 +149,7 @@ func (r *watchRule) all(synced map[string]string) error {
 	})
 }
 
-// follow sends the app after each change.
+// follow sends the app's state on views after each change.
 func (w *watch) follow(ctx context.Context, views chan<- api.AppView) error {
 	for v, err := range w.api().WatchApp(ctx, w.name, 0) {
 		if err != nil {
@@ -163,7 +164,7 @@ func (w *watch) follow(ctx context.Context, views chan<- api.AppView) error {
 	return holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed", w.name)
 }
 
-// take does what the rules say of files that have changed.
+// take applies the watch rules to the changed files.
 func (w *watch) take(ctx context.Context, changed []string) error {
 	rebuild, restart := map[string]bool{}, map[string]bool{}
 	fresh, exec := map[string]map[string]string{}, map[string][]*holdfast.Hook{}
@@ -176,7 +177,7 @@ func (w *watch) take(ctx context.Context, changed []string) error {
 				rebuild[r.service] = true
 			case r.Action == "restart":
 				restart[r.service] = true
-			case below == "." && !isFile(file): // a directory that went, or came back: its target may hold more than was synced
+			case below == "." && !isFile(file): // a directory was removed or recreated; its target may hold files that were not synced
 			default:
 				if fresh[r.service] == nil {
 					fresh[r.service] = map[string]string{}
@@ -228,7 +229,8 @@ func (w *watch) replicas(service string) (ids []string) {
 	return ids
 }
 
-// spread copies fresh files, which synced has already, to the replicas of their services, and to those that are new all that was synced.
+// spread copies fresh files, which are already in synced, to their services' replicas. New replicas
+// get all synced files.
 func (w *watch) spread(ctx context.Context, fresh map[string]map[string]string) error {
 	var failed []error
 	for _, service := range sortedKeys(w.synced) {
@@ -245,7 +247,7 @@ func (w *watch) spread(ctx context.Context, fresh map[string]map[string]string) 
 	return errors.Join(failed...)
 }
 
-// send copies files to a replica, and deletes there what is gone here.
+// send copies files to a replica and deletes those that no longer exist locally.
 func (w *watch) send(ctx context.Context, replica string, files map[string]string) error {
 	if len(files) == 0 {
 		return nil

@@ -18,16 +18,16 @@ import (
 	"github.com/holdfast/holdfast/internal/image/build"
 )
 
-// watchRule is a rule of one service with its patterns read.
+// watchRule is a service's watch rule with compiled patterns.
 type watchRule struct {
 	holdfast.WatchRule
 	service         string
 	include, ignore *patternmatcher.PatternMatcher
-	context         string                         // that the service is built from, "" for none, of which
-	unsent          *patternmatcher.PatternMatcher // builders get all but this
+	context         string                         // the service's build context; "" if none
+	unsent          *patternmatcher.PatternMatcher // files excluded from the build context
 }
 
-// untouched are files that editors and Git write for themselves.
+// untouched matches editor and Git files, which are always ignored.
 var untouched = []string{"**/.git", "**/*~", "**/.*.sw?", "**/4913", "**/.#*", "**/#*#", "**/___jb_*___"}
 
 func newWatchRule(service string, r holdfast.WatchRule, src holdfast.ImageSource) (*watchRule, error) {
@@ -48,7 +48,8 @@ func newWatchRule(service string, r holdfast.WatchRule, src holdfast.ImageSource
 	return out, nil
 }
 
-// enters reports whether a file, or what is in a directory, may be the rule's, and where it is below the rule's path; "." is the path.
+// enters reports whether the rule may match a file or a directory's contents. below is relative to
+// the rule's path, and "." for the path itself.
 func (r *watchRule) enters(file string) (below string, ok bool) {
 	below, inside := belowOf(r.Path, file)
 	if !inside || below == "." {
@@ -65,7 +66,7 @@ func (r *watchRule) enters(file string) (below string, ok bool) {
 	return below, true
 }
 
-// takes reports whether a file is the rule's.
+// takes reports whether the rule matches a file.
 func (r *watchRule) takes(file string) (below string, ok bool) {
 	below, ok = r.enters(file)
 	if !ok || below == "." || len(r.Include) == 0 {
@@ -80,7 +81,7 @@ func belowOf(dir, file string) (below string, inside bool) {
 	return below, err == nil && below != ".." && !strings.HasPrefix(below, "../")
 }
 
-// watcher tells which files of rules change.
+// watcher reports changes to the files that rules match.
 type watcher struct {
 	notify *fsnotify.Watcher
 	rules  []*watchRule
@@ -95,7 +96,7 @@ func newWatcher(rules []*watchRule) (*watcher, error) {
 	for _, r := range rules {
 		_, err = w.add(r.Path)
 		if err == nil {
-			err = notify.Add(filepath.Dir(r.Path)) // which tells of another in its place: editors and Git put it there
+			err = notify.Add(filepath.Dir(r.Path)) // watch the parent: editors and Git replace files by renaming
 		}
 		if err != nil {
 			notify.Close()
@@ -125,10 +126,11 @@ func (w *watcher) add(path string) (files []string, err error) {
 	return files, err
 }
 
-// settled is how long nothing must change until what has changed is taken over: editors and Git write many files at once.
+// settled is the debounce interval. Editors and Git write many files at once.
 const settled = 200 * time.Millisecond
 
-// next returns the files that changed since the last call, sorted, once no more do. Some may be gone.
+// next waits until changes settle and returns the files changed since the last call, sorted. Some
+// may have been deleted.
 func (w *watcher) next(ctx context.Context) ([]string, error) {
 	changed := map[string]bool{}
 	var quiet <-chan time.Time
@@ -141,7 +143,7 @@ func (w *watcher) next(ctx context.Context) ([]string, error) {
 			if !errors.Is(err, fsnotify.ErrEventOverflow) {
 				return nil, fmt.Errorf("watch files: %w", err)
 			}
-			for _, r := range w.rules { // nobody knows what changed
+			for _, r := range w.rules { // events were lost, so anything may have changed
 				made = append(made, r.Path)
 			}
 		case <-quiet:
@@ -170,7 +172,7 @@ func (w *watcher) next(ctx context.Context) ([]string, error) {
 	}
 }
 
-// follow sends what changes.
+// follow sends batches of changed files.
 func (w *watcher) follow(ctx context.Context, batches chan<- []string) error {
 	for {
 		changed, err := w.next(ctx)
@@ -185,7 +187,7 @@ func (w *watcher) follow(ctx context.Context, batches chan<- []string) error {
 	}
 }
 
-// any reports whether a file is one of any rule.
+// any reports whether any rule matches a file.
 func (w *watcher) any(is func(*watchRule, string) (string, bool), file string) bool {
 	return slices.ContainsFunc(w.rules, func(r *watchRule) bool {
 		_, ok := is(r, file)

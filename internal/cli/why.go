@@ -11,7 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/place"
 )
 
-// why prints where the replicas of a service are, why there, and what the placement makes of each node.
+// why prints where a service's replicas are placed and why, and the scheduler's verdict on each
+// node.
 func (a *app) why(ctx context.Context, service string) error {
 	app, err := a.appName(ctx)
 	if err != nil {
@@ -59,7 +60,7 @@ func stateThere(s plan.Whereabout) string {
 	return cmp.Or(string(s.State), "waiting")
 }
 
-// whyThere is why a replica was put where it is; or why there is none, or not for long.
+// whyThere returns a slot's placement reason, or why its replica is missing or about to move.
 func whyThere(s plan.Whereabout) string {
 	switch {
 	case s.Replica == "":
@@ -70,7 +71,7 @@ func whyThere(s plan.Whereabout) string {
 	return s.Placed
 }
 
-// slotGroup is slots for which the nodes look the same.
+// slotGroup is a set of slots with the same node verdicts.
 type slotGroup struct {
 	numbers []int
 	nodes   []place.Verdict
@@ -87,7 +88,8 @@ func (g *slotGroup) slots() string {
 	return "slots " + strings.Join(names, ", ")
 }
 
-// alike groups the slots by what is so of the nodes. A global service's are left out: each has one node that will do.
+// alike groups slots by their node verdicts. It omits the slots of a global service, because each
+// has only one eligible node.
 func alike(at plan.Whereabouts) []*slotGroup {
 	var out []*slotGroup
 	known := map[string]*slotGroup{}

@@ -58,7 +58,7 @@ func expectMembers(t netlab.TB, at *netlab.Node, want int) (v api.ClusterView) {
 // Three machines become a cluster one after the other. The one that leads lets the state go and takes it again; one whose log is
 // damaged says so and gets the state anew from the others; and the loss of the leader is survived: another leads, and what is asked
 // for is written.
-func TestMachinesJoinAndTheLeaderIsLost(t *testing.T) {
+func TestClusterJoinAndLeaderFailover(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	first := s.Nodes[0]
@@ -107,7 +107,7 @@ func TestMachinesJoinAndTheLeaderIsLost(t *testing.T) {
 
 // A machine is removed while it runs replicas: others take them over, it ends its own and all helpers, and its agent starts no more
 // until it is let in again.
-func TestAMachineIsRemovedAndComesBack(t *testing.T) {
+func TestRemovedNodeRejoins(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	a := deploy(t, s.Nodes[0], serverApp(t, 3, `VERSION=one`, ""))
@@ -139,7 +139,7 @@ func TestAMachineIsRemovedAndComesBack(t *testing.T) {
 
 // A machine is removed while its agent is off and its containers run on: the next agent learns of it, ends them and all helpers, and
 // ends itself.
-func TestAMachineIsRemovedWhileItsAgentIsOff(t *testing.T) {
+func TestNodeRemovedWhileAgentIsDown(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	a := deploy(t, s.Nodes[0], serverApp(t, 3, `VERSION=one`, ""))

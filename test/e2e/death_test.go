@@ -44,7 +44,7 @@ func startAll(t *testing.T, s *netlab.Segment) {
 // Three nodes answer for a service that is spread over them; one loses its power under load. Its replica runs elsewhere,
 // and the clients of the others' gateways have nothing to complain of. The figures are logged; docs/performance.md has
 // them.
-func TestADeadNodesReplicasRunElsewhere(t *testing.T) {
+func TestADeadNodesReplicasAreRescheduled(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		t.Run(map[bool]string{true: "the leader", false: "another"}[leads], func(t *testing.T) { loseNode(t, leads) })
 	}
@@ -255,7 +255,7 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 
 // A node is cut off for 30 s, in which a service's replicas are all replaced. When that is mended, its containers get the new addresses
 // for the name and no others, and the service's own address leads to them (moby/moby#53141). The figure is logged.
-func TestNamesAreRightAfterALongCut(t *testing.T) {
+func TestDNSConvergesAfterALongCut(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	cut, _, rest := choose(s, expectMembers(t, s.Nodes[0], 3), false)
@@ -304,7 +304,7 @@ services:
 
 // The agent of a stateful replica's node is stopped for longer than a lease lasts, as for an upgrade, and comes back: the replica
 // has run all the time, and nobody took its node for dead.
-func TestAnAgentMayBeAway(t *testing.T) {
+func TestAgentMayStopLongerThanItsLease(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	compose := strings.Replace(serverApp(t, 1, `VERSION=one`, ""), "x-holdfast:\n", "x-holdfast:\n      kind: stateful\n", 1)
@@ -339,7 +339,7 @@ func TestAnAgentMayBeAway(t *testing.T) {
 
 // The agent of a fenced replica's node crashes, and stays away for longer than the default lease. With a longer lease the replica runs
 // all the time. TestSafetyPredictsEachFault has the replicas that need no lease.
-func TestAnAgentMayCrash(t *testing.T) {
+func TestAgentMayCrashWithLongLease(t *testing.T) {
 	t.Parallel()
 	const lease = 30 * time.Second
 	s := netlab.Cluster(t, 3)

@@ -34,7 +34,7 @@ func tarOf(t *testing.T, size int) string {
 	return path
 }
 
-func TestFullDiskRefusesAndLosesNothing(t *testing.T) {
+func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "small")
 	n.BoundDisk("256m")

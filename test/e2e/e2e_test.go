@@ -229,7 +229,7 @@ func started(t *testing.T) *netlab.Node {
 	return n
 }
 
-func TestUpAnswersAndDownRemovesAll(t *testing.T) {
+func TestUpServesAndDownCleansUp(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 2, `VERSION=one`, ""))
 	if body := a.mustGet("/"); !strings.HasPrefix(body, "one web-") {

@@ -288,7 +288,7 @@ func (e example) wantGetOf(host, path string, texts ...string) {
 	}
 }
 
-func TestEveryExampleDoesWhatItSays(t *testing.T) {
+func TestExamples(t *testing.T) {
 	t.Parallel()
 	runExamples(t, started(t))
 }
@@ -382,7 +382,7 @@ func (a app) wantOnly(names ...string) {
 }
 
 // The first lines of each example say how to start it; the command must name a file that is there.
-func TestExamplesSayHowToStartThem(t *testing.T) {
+func TestExamplesDocumentStartCommand(t *testing.T) {
 	command := regexp.MustCompile(`holdfast up -f (examples/\S+)`)
 	for name := range examples {
 		path := filepath.Join("examples", name, "compose.yaml")

@@ -16,7 +16,7 @@ import (
 // Three members keep the state in an etcd that runs elsewhere, a fourth node follows them. The member that decides loses
 // its power: another decides, and its replicas run elsewhere. The etcd is lost, too: what runs goes on, and what can't be
 // decided says why.
-func TestAnExternalEtcdHasTheState(t *testing.T) {
+func TestExternalEtcd(t *testing.T) {
 	t.Parallel()
 	s := netlab.ClusterOn(t, netip.MustParsePrefix("192.168.79.0/24"), 4)
 	at := netip.MustParseAddr("192.168.79.200")

@@ -11,7 +11,7 @@ import (
 )
 
 // Who is in the group holdfast uses the agent without being root; others are told how to get there.
-func TestTheGroupUsesTheAgent(t *testing.T) {
+func TestGroupMembersUseAgentWithoutRoot(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	groups := filepath.Join(n.Dir, "group")

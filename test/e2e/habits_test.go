@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// TestHabitsOfDockerCompose does what people are used to, through the whole agent. Each file of testdata/habits is an app's folder
+// TestDockerComposeCompatibility does what people are used to, through the whole agent. Each file of testdata/habits is an app's folder
 // after a transcript of a shell on the node:
 //
 //	$ command    succeeds, and prints what the lines below it say, in their order; * is any text within a line
@@ -23,7 +23,7 @@ import (
 //	# comment
 //
 // The image "tools" is BusyBox, with /server and a setuid /rootid. $NAS is a directory whose file system maps no ids.
-func TestHabitsOfDockerCompose(t *testing.T) {
+func TestDockerComposeCompatibility(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/habits/*.txt")
 	if err != nil || len(files) == 0 {

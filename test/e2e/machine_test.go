@@ -135,7 +135,7 @@ esac
 
 // What ends with 0 and is no server is done, though the file says nothing of restarts: it does not run again and again. Beside it
 // are other things that Compose files have and Docker takes, and data that was Docker's.
-func TestAnOrdinaryFile(t *testing.T) {
+func TestTypicalComposeFile(t *testing.T) {
 	t.Parallel()
 	n := started(t)
 	fromDocker(t, n)
@@ -215,7 +215,7 @@ volumes:
 }
 
 // A program that has the port of names at all addresses costs containers their names, and nothing else, until it ends.
-func TestAnotherProgramHasThePortOfNames(t *testing.T) {
+func TestDNSPortConflict(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	taken := n.ListenPacket("0.0.0.0:7353")

@@ -14,7 +14,7 @@ import (
 )
 
 // A volume vanishes from a living node. Its service waits, and continues from a snapshot when told to.
-func TestAMissingVolumeIsWaitedFor(t *testing.T) {
+func TestServiceWaitsForMissingVolume(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	n.StartAgent()
@@ -52,7 +52,7 @@ func TestAMissingVolumeIsWaitedFor(t *testing.T) {
 }
 
 // The same for an inherited anonymous volume, the volume of a global service, and a directory that a volume binds.
-func TestOtherKindsOfMissingVolumesAreWaitedFor(t *testing.T) {
+func TestServiceWaitsForOtherMissingVolumeKinds(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	n.StartAgent()

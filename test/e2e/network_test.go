@@ -90,7 +90,7 @@ func (a app) addresses(service, network string) []string {
 	return all
 }
 
-func TestNamesLeadToReplicas(t *testing.T) {
+func TestServiceDiscovery(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), networksApp(t))
 	replicas := a.addresses("api", "front")
@@ -116,7 +116,7 @@ func TestNamesLeadToReplicas(t *testing.T) {
 	})
 }
 
-func TestNetworksKeepServicesApart(t *testing.T) {
+func TestNetworkIsolation(t *testing.T) {
 	t.Parallel()
 	n := started(t)
 	a := deploy(t, n, networksApp(t))
@@ -144,7 +144,7 @@ func TestNetworksKeepServicesApart(t *testing.T) {
 	}
 }
 
-func TestPublishedPortsLeadIn(t *testing.T) {
+func TestPublishedPorts(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), networksApp(t))
 	a.Eventually(20*time.Second, "the port of the replica's node leads to it", func() error {
@@ -166,7 +166,7 @@ func TestPublishedPortsLeadIn(t *testing.T) {
 
 // A server logs, limits and bans its clients by their addresses, as under Docker. One that calls its own port finds the node there: an answer to
 // itself would never leave it.
-func TestServersSeeTheirClients(t *testing.T) {
+func TestClientIPIsPreserved(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 2)
 	s.Nodes[0].StartAgent()

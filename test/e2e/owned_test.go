@@ -283,7 +283,7 @@ func TestScaleInLosesNoSession(t *testing.T) {
 }
 
 // Sessions are moved and drained under load, and no request fails; what was exported is there again in a new deployment.
-func TestSessionsAreMovedAndCarried(t *testing.T) {
+func TestSessionMoveDrainExportImport(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), counting(t, 3, ""))
 	a.waitReady("web", 3)

@@ -199,7 +199,7 @@ func (a postcards) change(file, from, to string) {
 }
 
 // What people do with an app in its first weeks.
-func TestAnOrdinaryAppLives(t *testing.T) {
+func TestTypicalAppLifecycle(t *testing.T) {
 	t.Parallel()
 	a := ordinary(t)
 	a.run("up")

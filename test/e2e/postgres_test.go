@@ -118,7 +118,7 @@ func (l *ledger) check(after string) {
 	l.T.Logf("%s: %d transactions acknowledged, %d are there; %d sessions so far", after, l.acknowledged.Load(), transactions, l.sessions)
 }
 
-func TestPostgreSQLKeepsWhatItAcknowledged(t *testing.T) {
+func TestPostgreSQLKeepsAcknowledgedWrites(t *testing.T) {
 	l := newLedger(deployArcade(t, started(t)))
 	stranger := l.arcade
 	stranger.password = "secret"

@@ -13,7 +13,7 @@ import (
 )
 
 // What one node's gateway lets through is not let through by another's.
-func TestNodesShareALimit(t *testing.T) {
+func TestRateLimitIsSharedAcrossNodes(t *testing.T) {
 	t.Parallel()
 	const limit = 200
 	s := netlab.Cluster(t, 2)

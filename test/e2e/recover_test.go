@@ -80,7 +80,7 @@ func waitCopy(n *netlab.Node, after time.Time) (found holdfast.Backup) {
 // The node of a volume is lost while its service writes. What the service waits for says which copy there is; it begins
 // anew with that, on the node that has it, and has all that was acknowledged before the copy was taken. When the node
 // joins again, what it had is kept there aside, and there is one service.
-func TestAVolumeBeginsAnewWithItsCopy(t *testing.T) {
+func TestVolumeRecoversFromBackup(t *testing.T) {
 	t.Parallel()
 	s := three(t)
 	compose := strings.Replace(serverApp(t, 1, `VERSION=one`, "    user: \"0\"\n    volumes: [\"data:/data\"]\nvolumes:\n  data:\n    x-holdfast: {snapshots: {every: 1s, keep: 3, copies: 1}}\n"),

@@ -84,7 +84,7 @@ func TestNoRequestFailsBetweenNodes(t *testing.T) {
 	})
 }
 
-func TestBadReleaseGoesBackByItself(t *testing.T) {
+func TestBadReleaseRollsBack(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 3, `VERSION=good`, ""))
 	a.waitReady("web", 3)

@@ -31,7 +31,7 @@ services:
 }
 
 // The figures are logged; docs/performance.md has them.
-func TestFromNoneAtAll(t *testing.T) {
+func TestScaleFromNone(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), scaledApp(t, "{min: 0, max: 20, target: {in_flight: 50}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"))
 	var took []time.Duration
@@ -65,7 +65,7 @@ func TestFromNoneAtAll(t *testing.T) {
 }
 
 // A replica works on four requests at a time, each takes 100 ms: 200 a second need five replicas at the least.
-func TestLoadStepIsAnswered(t *testing.T) {
+func TestLoadStepScalesUp(t *testing.T) {
 	a := deploy(t, started(t), scaledApp(t, "{min: 1, max: 20, target: {in_flight: 4}, window: 2s, burst: 500ms, down: 3s}"))
 	const busy = "/busy?ms=100"
 	a.underLoad(4, busy, func() {
@@ -85,7 +85,7 @@ func TestLoadStepIsAnswered(t *testing.T) {
 }
 
 // Each service scales by a signal of its own: it has one replica until that asks for more, and says so.
-func TestEverySignalScales(t *testing.T) {
+func TestAutoscaleOnEachSignal(t *testing.T) {
 	t.Parallel()
 	signals := []struct {
 		name, target string
@@ -137,7 +137,7 @@ func TestEverySignalScales(t *testing.T) {
 }
 
 // Clients that stay connected are counted, and keep their replica; the service ends when they have gone.
-func TestConnectionsScale(t *testing.T) {
+func TestAutoscaleOnConnections(t *testing.T) {
 	t.Parallel()
 	file := strings.Replace(scaledApp(t, "{min: 0, max: 3, target: {connections: 2}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"),
 		"    environment:", "    ports: [\"9000:8080\"]\n    environment:", 1)

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestScriptsOfDockerCompose runs what deploy scripts and CI files do with docker compose, with another first word.
-func TestScriptsOfDockerCompose(t *testing.T) {
+// TestDockerComposeScripts runs what deploy scripts and CI files do with docker compose, with another first word.
+func TestDockerComposeScripts(t *testing.T) {
 	t.Parallel()
 	a := app{started(t), t.TempDir()}
 	a.write(serverApp(t, 2, `VERSION=one`, `    ports: ["18080:8080"]

@@ -33,7 +33,7 @@ func TestAgentMayBeKilledUnderLoad(t *testing.T) {
 	}
 }
 
-func TestEverythingComesBackAfterAPowerCut(t *testing.T) {
+func TestRecoveryAfterPowerLoss(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 3, `VERSION=one`, ""))
 	before := a.waitReady("web", 3)
@@ -77,7 +77,7 @@ func expectNothingRuns(t *testing.T, n *netlab.Node) {
 }
 
 // When systemd shuts the machine down, the agent leaves nothing for it to kill.
-func TestAMachineShutsDown(t *testing.T) {
+func TestMachineShutdown(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	shutsDown(t, n)
@@ -97,7 +97,7 @@ func TestAMachineShutsDown(t *testing.T) {
 }
 
 // The last of a cluster's machines to shut down cannot write any more how its replicas ended.
-func TestTheLastMachineShutsDown(t *testing.T) {
+func TestLastMachineShutdown(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	last := s.Nodes[0]
@@ -111,7 +111,7 @@ func TestTheLastMachineShutsDown(t *testing.T) {
 	expectNothingRuns(t, last)
 }
 
-func TestContainersSurviveTheSupervisor(t *testing.T) {
+func TestContainersSurviveSupervisorCrash(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 2, `VERSION=one`, ""))
 	before := a.waitReady("web", 2)

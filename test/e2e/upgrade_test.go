@@ -135,7 +135,7 @@ func TestAClusterIsUpgraded(t *testing.T) {
 }
 
 // A build that starts, and whose gateway does not, is found out by the node itself: it goes back, and no request fails.
-func TestABuildThatDoesNotWorkIsTakenBack(t *testing.T) {
+func TestFailedUpgradeRollsBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	fault, overlay := filepath.Join(dir, "fault.go"), filepath.Join(dir, "overlay.json")

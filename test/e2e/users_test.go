@@ -64,10 +64,10 @@ func (l laptop) join(at *netlab.Node, name string, flags ...string) {
 	l.ok(l.home, "context", "add", name, file)
 }
 
-// TestUsersFromAnotherMachine: an admin, a deployer of one app and a viewer work on a cluster of two nodes from a machine
+// TestRemoteUserRoles: an admin, a deployer of one app and a viewer work on a cluster of two nodes from a machine
 // that is none of it. Each can do what is his, streams included; a removed user can do nothing; and the audit log tells
 // who did what.
-func TestUsersFromAnotherMachine(t *testing.T) {
+func TestRemoteUserRoles(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	first, second := s.Nodes[0], s.Nodes[1]

@@ -18,7 +18,7 @@ func drawn(seed uint64, n int) (out []string) {
 	return out
 }
 
-func TestFaultsAreOfTheirSeed(t *testing.T) {
+func TestFaultsAreDeterministic(t *testing.T) {
 	const n = 200
 	first := drawn(1, n)
 	if again := drawn(1, n); !slices.Equal(first, again) {

@@ -9,7 +9,7 @@ import (
 
 func TestMain(m *testing.M) { Main(m) }
 
-func TestAProgramCleansUpAfterAFailure(t *testing.T) {
+func TestProgramCleansUpAfterFailure(t *testing.T) {
 	p := &program{name: "try", ctx: t.Context()}
 	var order []string
 	var dir string
@@ -28,7 +28,7 @@ func TestAProgramCleansUpAfterAFailure(t *testing.T) {
 	}
 }
 
-func TestAProgramTriesAndGoesOn(t *testing.T) {
+func TestProgramContinuesAfterTry(t *testing.T) {
 	p := &program{name: "try", ctx: t.Context()}
 	p.run(func(tb TB) {
 		if err := Try(tb, func() { tb.Fatalf("as %s", "asked") }); err == nil || err.Error() != "as asked" {
@@ -43,7 +43,7 @@ func TestAProgramTriesAndGoesOn(t *testing.T) {
 	}
 }
 
-func TestAFailureShowsTheEndOfEachLog(t *testing.T) {
+func TestFailurePrintsLogTails(t *testing.T) {
 	n := &Node{Name: "lone", Dir: t.TempDir()}
 	containers := filepath.Join(n.DataDir(), "containers")
 	if err := os.MkdirAll(containers, 0o700); err != nil {
@@ -61,7 +61,7 @@ func TestAFailureShowsTheEndOfEachLog(t *testing.T) {
 	}
 }
 
-func TestANodeHasItsOwnNetwork(t *testing.T) {
+func TestNodeNetworkIsolation(t *testing.T) {
 	n := New(t, "lone")
 	links := n.Output("ip", "-o", "link")
 	if links == "" || n.Output("sh", "-c", "ip -o link | wc -l") != "1\n" {

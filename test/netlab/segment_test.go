@@ -28,7 +28,7 @@ func expectHeard(t *testing.T, from, to *Node) {
 	})
 }
 
-func TestASegmentIsCutAndHealed(t *testing.T) {
+func TestSegmentPartitionAndHeal(t *testing.T) {
 	s := Cluster(t, 3)
 	a, b, c := s.Nodes[0], s.Nodes[1], s.Nodes[2]
 	expectHeard(t, a, b)

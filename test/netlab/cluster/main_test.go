@@ -15,7 +15,7 @@ import (
 func TestMain(m *testing.M) { netlab.Main(m) }
 
 // A person makes a cluster, breaks it, heals it and removes it; nothing of it is left.
-func TestAClusterToPlayWith(t *testing.T) {
+func TestPlaygroundCluster(t *testing.T) {
 	tmp := t.TempDir()
 	program := filepath.Join(tmp, "cluster")
 	build := exec.Command("go", "build", "-o", program, ".")
