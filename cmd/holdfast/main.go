@@ -27,7 +27,7 @@ func main() {
 // withSystem adds the missing sbin directories to path. A PATH inherited through su may lack them,
 // and they hold the firewall, AppArmor and group tools.
 func withSystem(path string) string {
-	folders := filepath.SplitList(path) // returns nothing for "", where an empty element would mean the current directory
+	folders := filepath.SplitList(path) // no element for "": an empty one would mean the current directory
 	for _, dir := range []string{"/usr/sbin", "/sbin"} {
 		if !slices.Contains(folders, dir) {
 			folders = append(folders, dir)

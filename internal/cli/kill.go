@@ -70,8 +70,8 @@ func (a *app) kill(ctx context.Context, refs []string, sig syscall.Signal, all b
 	return a.signal(ctx, targets, sig)
 }
 
-// killApp sends a signal to all replicas of the app. Killing all of them stops the app, so they are
-// not replaced.
+// killApp sends a signal to all replicas of the app. SIGKILL stops the services instead, so that
+// the replicas are not replaced.
 func (a *app) killApp(ctx context.Context, sig syscall.Signal) error {
 	if sig == syscall.SIGKILL {
 		var none grace

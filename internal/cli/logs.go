@@ -114,7 +114,7 @@ func (f logFlags) request(now time.Time) (api.LogsRequest, error) {
 	return api.LogsRequest{Since: since, Until: until, Tail: tail, Follow: f.follow}, nil
 }
 
-// parseTimes parses --since and --until. With follow there is no end time.
+// parseTimes parses --since and --until. It rejects --until together with --follow.
 func parseTimes(from, to string, follow bool, now time.Time) (since, until time.Time, err error) {
 	const want = "want a duration like 10m or a time like 2026-01-02T15:04:05Z"
 	if since, err = parseSince(from, now); err != nil {

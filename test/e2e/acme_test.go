@@ -77,7 +77,7 @@ func dataFile(t *testing.T, n *netlab.Node, name string) []byte {
 // startPebble runs an ACME server at an address of this machine. It returns the agent's flags for it, and a count of finalized orders.
 func startPebble(t *testing.T, at netip.Addr, resolver string) (flags []string, issued *atomic.Int32) {
 	t.Helper()
-	os.Setenv("PEBBLE_VA_NOSLEEP", "1") // t.Setenv is not for parallel tests; only Pebble reads these
+	os.Setenv("PEBBLE_VA_NOSLEEP", "1") // parallel tests cannot use t.Setenv; only Pebble reads these
 	os.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
 	quiet, orders := log.New(io.Discard, "", 0), db.NewMemoryStore()
 	issuer := ca.New(quiet, orders, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {}})

@@ -20,7 +20,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// stateless are the arcade's services that a client may ask at any replica.
+// stateless lists the arcade's stateless services.
 var stateless = []string{"web", "site", "api"}
 
 // arcade is examples/arcade, unmodified, with secrets of its own.
@@ -42,7 +42,7 @@ func deployArcade(t *testing.T, n *netlab.Node) arcade {
 	return a
 }
 
-// up deploys the arcade with a release of the stateless services that release tells apart.
+// up deploys the arcade. release distinguishes this release of the stateless services.
 func (a arcade) up(release string) {
 	a.T.Helper()
 	var override strings.Builder
@@ -87,7 +87,8 @@ func (a arcade) post(path, token string, body, answer any) {
 	}
 }
 
-// underLoad runs work while nginx, Apache and the API are asked steadily, and fails the test if one request failed.
+// underLoad runs work while nginx, Apache and the API are under steady load. Any failed request
+// fails the test.
 func (a arcade) underLoad(what string, work func()) {
 	a.T.Helper()
 	header := http.Header{"Authorization": {"Bearer " + a.token("ada")}}
@@ -96,7 +97,7 @@ func (a arcade) underLoad(what string, work func()) {
 	results := make(chan string, len(paths))
 	for _, path := range paths {
 		go func() {
-			r := load.Run(ctx, 100, load.AtMost(mostWaiting, load.Get(a.Client(), "http://127.0.0.1"+path, header)))
+			r := load.Run(ctx, 100, load.AtMost(maxOutstanding, load.Get(a.Client(), "http://127.0.0.1"+path, header)))
 			if r.Failed > 0 {
 				a.T.Errorf("%s: GET %s: %s", what, path, r)
 			}
@@ -111,7 +112,7 @@ func (a arcade) underLoad(what string, work func()) {
 	}
 }
 
-// The real servers, each under steady load while its replicas change.
+// Real servers stay available under steady load while their replicas change.
 func TestArcadeServesWhileItChanges(t *testing.T) {
 	a := deployArcade(t, started(t))
 	for path, want := range map[string]string{"/": "<html", "/site/": "<html", "/api/healthz": `"ok"`} {
@@ -165,7 +166,7 @@ func (a arcade) scale(n int) {
 	}
 }
 
-// waitSettled waits until no replica is on its way up or down.
+// waitSettled waits until no replica is starting or stopping.
 func (a app) waitSettled() {
 	a.T.Helper()
 	a.Eventually(60*time.Second, "all replicas are settled", func() error {

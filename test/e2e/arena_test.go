@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// arena is a Compose file of the arcade's arena alone.
+// arena returns a Compose file with only the arcade's arena service.
 func arena(t netlab.TB, replicas int) string {
 	t.Helper()
 	return fmt.Sprintf(`name: arcade
@@ -43,7 +43,8 @@ type scene struct {
 	Server, Epoch string
 }
 
-// gamer plays in one room, over one WebSocket that is never opened again: it runs to the nearest coin.
+// gamer is a bot that chases the nearest coin in one room. It uses one WebSocket and never
+// reconnects.
 type gamer struct {
 	app
 	id   string
@@ -52,7 +53,7 @@ type gamer struct {
 	mu     sync.Mutex
 	seen   scene
 	scenes int
-	gap    time.Duration // the longest between two scenes
+	gap    time.Duration // longest interval between two scenes
 	err    error
 }
 
@@ -106,7 +107,7 @@ func (g *gamer) run(ctx context.Context, s scene) {
 		}
 	}
 	text, _ := json.Marshal(map[string]any{"Move": way})
-	g.conn.Write(ctx, websocket.MessageText, text) //nolint:errcheck // the read tells
+	g.conn.Write(ctx, websocket.MessageText, text) //nolint:errcheck // the next read reports the error
 }
 
 func (g *gamer) state() (server string, score, scenes int, err error) {
@@ -115,8 +116,9 @@ func (g *gamer) state() (server string, score, scenes int, err error) {
 	return g.seen.Server, g.seen.Players[g.id].Score, g.scenes, g.err
 }
 
-// goesOn waits until the player sees and scores more than now, at another server than from, and returns which.
-func (g *gamer) goesOn(from string) string {
+// waitResumed waits until the player receives scenes and scores again on a server other than from, and
+// returns that server.
+func (g *gamer) waitResumed(from string) string {
 	g.T.Helper()
 	_, score, scenes, _ := g.state()
 	server := ""
@@ -134,17 +136,17 @@ func (g *gamer) goesOn(from string) string {
 	return server
 }
 
-// The game goes on, over the same WebSockets, with scores and places, when the room's server is killed, is stopped in its
-// tracks, and is to end.
+// The game continues over the same WebSockets, with scores and positions intact, when the room's
+// server is killed, frozen, or stopped gracefully.
 func TestTheArenaPlaysOn(t *testing.T) {
 	a := deploy(t, started(t), arena(t, 3))
 	a.waitReady("arena", 3)
 	players := []*gamer{newGamer(a, "lobby", "ada"), newGamer(a, "lobby", "bob"), newGamer(a, "cellar", "eve")}
-	at := players[0].goesOn("")
-	if other := players[1].goesOn(""); other != at {
+	at := players[0].waitResumed("")
+	if other := players[1].waitResumed(""); other != at {
 		t.Errorf("one room is at %s and %s", at, other)
 	}
-	players[2].goesOn("")
+	players[2].waitResumed("")
 	owner := func(server string) string {
 		for _, r := range a.ready("arena") {
 			if fmt.Sprintf("arena-%d", r.Slot) == server {
@@ -163,7 +165,7 @@ func TestTheArenaPlaysOn(t *testing.T) {
 		{"stopped in its tracks", func(id string) { a.run("kill", "--signal", "STOP", id); stopped = id }},
 		{"to end", func(string) { a.run("scale", "arena=1") }},
 	} {
-		if stopped != "" { // it goes on as if it owned the room
+		if stopped != "" { // it resumes, believing that it still owns the room
 			a.run("kill", "--signal", "CONT", stopped)
 			stopped = ""
 		}
@@ -179,9 +181,9 @@ func TestTheArenaPlaysOn(t *testing.T) {
 		if fault.what == "to end" {
 			server = ""
 		}
-		players[0].goesOn(server)
-		players[1].goesOn(server)
-		players[2].goesOn("")
+		players[0].waitResumed(server)
+		players[1].waitResumed(server)
+		players[2].waitResumed("")
 		for _, p := range players {
 			p.mu.Lock()
 			t.Logf("the room's server is %s: the longest that %s saw nothing is %s", fault.what, p.id, p.gap)

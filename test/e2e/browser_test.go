@@ -25,7 +25,7 @@ type browser struct {
 	down map[string]bool // keys
 }
 
-// seen is what the page knows.
+// seen is the page's state.
 type seen struct {
 	Opened        int // WebSockets
 	Server, Epoch string
@@ -36,7 +36,7 @@ type seen struct {
 	Coins []struct{ X, Y float64 }
 }
 
-// browse opens the arena by way of a node's gateway.
+// browse opens the arena through a node's gateway.
 func browse(t *testing.T, n *netlab.Node, room string) *browser {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
@@ -60,7 +60,7 @@ func browse(t *testing.T, n *netlab.Node, room string) *browser {
 	return b
 }
 
-// forward returns an address of the test's own network that leads to the node's gateway.
+// forward returns an address in the test's network that forwards to the node's gateway.
 func forward(t *testing.T, n *netlab.Node) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -106,7 +106,7 @@ func (b *browser) look() (seen, error) {
 	return run(b, chromedp.Evaluate[seen]("({Opened: opened, Server: scene.Server, Epoch: scene.Epoch, Me: scene.Players[me], Coins: scene.Coins})")), nil
 }
 
-// press has exactly these keys down.
+// press holds down exactly these keys.
 func (b *browser) press(keys ...string) {
 	b.t.Helper()
 	want := map[string]bool{}
@@ -129,9 +129,9 @@ func (b *browser) press(keys ...string) {
 	b.down = want
 }
 
-// plays runs for the nearest coins until the page shows one more than now, under another epoch than from: of another owner,
-// whose server may have the same name. The page must not have opened another WebSocket, and nothing may be taken from the
-// player.
+// plays chases coins until the score increases under an epoch other than from. The epoch identifies
+// a new owner, whose server may have the same name. The page must not reconnect its WebSocket, and
+// the player must not lose anything.
 func (b *browser) plays(on *netlab.Node, from string) seen {
 	b.t.Helper()
 	begin, _ := b.look()
@@ -166,8 +166,8 @@ func (b *browser) plays(on *netlab.Node, from string) seen {
 	return last
 }
 
-// A person plays in a browser, by way of one of three nodes: the room's server is killed, then its node loses its power.
-// The page goes on over the same WebSocket, with the score.
+// A browser plays through one of three nodes. The room's server is killed, and then its node loses
+// power. The page keeps its WebSocket and its score.
 func TestTheArenaInABrowser(t *testing.T) {
 	s := three(t)
 	a := deploy(t, s.Nodes[0], arena(t, 4))
@@ -187,7 +187,7 @@ func TestTheArenaInABrowser(t *testing.T) {
 	replica, _ := at(now.Server)
 	a.run("kill", replica)
 	now = b.plays(s.Nodes[0], now.Epoch)
-	for range 20 { // until the room is on another node than the browser's gateway
+	for range 20 { // until the room and the browser's gateway are on different nodes
 		replica, node := at(now.Server)
 		if lost, _ := nodeOf(t, s, node); lost != s.Nodes[0] {
 			begin := time.Now()

@@ -40,7 +40,7 @@ func retryAt(n *netlab.Node, args ...string) {
 	})
 }
 
-// sessionVoters returns an error unless n sees a leader and so many voters in each key space.
+// sessionVoters returns an error unless n sees a leader and want voters in each keyspace.
 func sessionVoters(n *netlab.Node, want int) error {
 	ctx, cancel := context.WithTimeout(n.T.Context(), 5*time.Second)
 	defer cancel()
@@ -64,8 +64,8 @@ func dataFiles(n *netlab.Node, pattern string) []string {
 	return paths
 }
 
-// harm applies f to what matches pattern in a node's data directory.
-func (c *chaos) harm(n *netlab.Node, pattern string, f func(path string) error) {
+// damageFiles applies f to what matches pattern in a node's data directory.
+func (c *chaos) damageFiles(n *netlab.Node, pattern string, f func(path string) error) {
 	paths := dataFiles(n, pattern)
 	if len(paths) == 0 {
 		c.t.Fatalf("%s has no %s", n.Name, pattern)
@@ -77,7 +77,7 @@ func (c *chaos) harm(n *netlab.Node, pattern string, f func(path string) error) 
 	}
 }
 
-// demote demotes so many members, one after the other, and promotes them again.
+// demote demotes count members one at a time, and promotes them again.
 func (c *chaos) demote(count int) netlab.Kind {
 	return func(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 		nodes := shuffled(s, r)
@@ -143,7 +143,7 @@ func (c *chaos) replace(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 		Text: n.Name + " loses its whole disk and is replaced", Node: n,
 		Break: func() {
 			n.PowerOff()
-			c.harm(n, "*", os.RemoveAll)
+			c.damageFiles(n, "*", os.RemoveAll)
 			retryAt(at, "node", "label", at.Name, "quorum=yes") // a removal that times out cannot be repeated
 			retryAt(at, "node", "rm", "--force", n.Name)
 			expectMembers(c.t, at, 2)
@@ -158,8 +158,8 @@ func (c *chaos) wipe(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 	f.Text += ", its state and sessions deleted,"
 	f.Break = func() {
 		f.Node.PowerOff()
-		c.harm(f.Node, "etcd", os.RemoveAll)
-		c.harm(f.Node, "sessions", os.RemoveAll)
+		c.damageFiles(f.Node, "etcd", os.RemoveAll)
+		c.damageFiles(f.Node, "sessions", os.RemoveAll)
 	}
 	return f
 }
@@ -170,7 +170,7 @@ func (c *chaos) corrupt(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 	f.Text += ", its sessions corrupted,"
 	f.Break = func() {
 		f.Node.PowerOff()
-		c.harm(f.Node, "sessions/*/*/snapshot", func(path string) error { return os.Truncate(path, 20) })
+		c.damageFiles(f.Node, "sessions/*/*/snapshot", func(path string) error { return os.Truncate(path, 20) })
 	}
 	return f
 }

@@ -29,14 +29,14 @@ var (
 	chaosOnly  = flag.String("chaosonly", "", "make only these faults, in order: any of demote,shrink,remove,replace,wipe,corrupt,full,recover")
 )
 
-// chaosFaults are what may happen to a node.
+// chaosFaults lists the faults injected into nodes.
 var chaosFaults = []netlab.Kind{
 	netlab.CutPower, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets, netlab.AgentDies, netlab.AgentHangs,
 	netlab.ContainerDies, netlab.ProcessDies("gateway"), netlab.ProcessDies("supervisor"), netlab.ProcessDies("session-store"),
 }
 
-// chaosApp has a service that any replica answers for, one of which there is only one at any time, which shows by a lock that
-// replicas on all nodes share, and one whose sessions replicas own.
+// chaosApp has a stateless service, a singleton service, and a service with owned sessions. A file
+// lock shared by all nodes detects two instances of the singleton.
 const chaosApp = `name: shop
 services:
   web: &server
@@ -59,12 +59,13 @@ services:
     deploy: {replicas: 2}
 `
 
-// chaosReplicas are how many each service is to have.
+// chaosReplicas is the desired replica count of each service.
 var chaosReplicas = map[string]int{"web": 6, "sole": 1, "room": 2}
 
-// One fault after the other hits three nodes: links are cut, both ways and one way, packets are lost, then what a seed says. A
-// stateful slot never has two owners, owned sessions count on, nothing of the state that was acknowledged is lost, and each time the
-// cluster is whole again soon: the times are logged.
+// Faults hit three nodes one at a time: two-way and one-way partitions, packet loss, and then
+// seeded random faults. A stateful slot never has two owners, owned sessions keep counting, and no
+// acknowledged write to the cluster state is lost. The cluster recovers soon after each fault, and
+// the recovery times are logged.
 func TestAClusterSurvivesChaos(t *testing.T) {
 	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
 	if whole || *chaosOnly != "" {
@@ -112,12 +113,12 @@ func TestAClusterSurvivesChaos(t *testing.T) {
 	t.Logf("whole again after a fault: median %s, longest %s", took[len(took)/2].Round(10*time.Millisecond), took[len(took)-1].Round(10*time.Millisecond))
 }
 
-// chaos is a cluster with what must stay true of it.
+// chaos is a cluster under test and its invariants.
 type chaos struct {
 	t        *testing.T
 	segment  *netlab.Segment
 	shared   string // directory of the sole service's lock
-	visitors []*wanderer
+	visitors []*roamingClient
 	round    int
 }
 
@@ -134,7 +135,7 @@ func newChaos(t *testing.T, s *netlab.Segment) *chaos {
 	return c
 }
 
-// faults are those that the leader must get over, and as many of the seed as are left.
+// faults returns the fixed faults that target the leader, followed by seeded random ones.
 func (c *chaos) faults(whole bool) []netlab.Fault {
 	if *chaosOnly != "" {
 		return c.named(strings.Split(*chaosOnly, ","))
@@ -181,12 +182,13 @@ func (c *chaos) named(names []string) (list []netlab.Fault) {
 	return list
 }
 
-// settle waits until the cluster is whole, and fails the test if it ever was what it must not be.
+// settle waits until the cluster has recovered, and fails the test if an invariant was ever
+// violated.
 func (c *chaos) settle() {
 	c.t.Helper()
 	c.round++
 	for _, n := range c.segment.Nodes {
-		n.Eventually(2*time.Minute, "the cluster is whole, as "+n.Name+" sees it", func() error { return c.whole(n) })
+		n.Eventually(2*time.Minute, "the cluster is whole, as "+n.Name+" sees it", func() error { return c.checkHealthy(n) })
 	}
 	c.awaitCounts()
 	if two, err := os.ReadFile(filepath.Join(c.shared, "lock.two")); err == nil {
@@ -194,7 +196,7 @@ func (c *chaos) settle() {
 	}
 }
 
-// awaitCounts waits until each session has counted on.
+// awaitCounts waits until each session's counter has advanced.
 func (c *chaos) awaitCounts() {
 	c.t.Helper()
 	for _, v := range c.visitors {
@@ -211,8 +213,8 @@ func (c *chaos) awaitCounts() {
 	}
 }
 
-// whole asks a node whether all is as it is to be, and that its state knows what was written before.
-func (c *chaos) whole(n *netlab.Node) error {
+// checkHealthy checks that a node sees a healthy cluster and has all earlier writes.
+func (c *chaos) checkHealthy(n *netlab.Node) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
 	defer cancel()
 	client := api.Dial(n.Socket())
@@ -254,22 +256,22 @@ func (c *chaos) whole(n *netlab.Node) error {
 	return err
 }
 
-// wanderer counts in a session of its own, by way of any node that answers.
-type wanderer struct {
+// roamingClient increments its own session's counter through any node that responds.
+type roamingClient struct {
 	t       *testing.T
 	clients []*http.Client // of the nodes
-	at      int            // the one that answered last
+	at      int            // the node that responded last
 	counted atomic.Int64
-	open    int64 // requests without an answer, which may have counted
+	open    int64 // requests without a response, which may have been applied
 }
 
-func newWanderer(t *testing.T, nodes []*netlab.Node, at int) *wanderer {
+func newWanderer(t *testing.T, nodes []*netlab.Node, at int) *roamingClient {
 	t.Helper()
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &wanderer{t: t, at: at}
+	v := &roamingClient{t: t, at: at}
 	for _, n := range nodes {
 		client := n.Client()
 		client.Jar, client.Timeout = jar, 5*time.Second
@@ -278,7 +280,7 @@ func newWanderer(t *testing.T, nodes []*netlab.Node, at int) *wanderer {
 	return v
 }
 
-func (v *wanderer) run(ctx context.Context) {
+func (v *roamingClient) run(ctx context.Context) {
 	pace := time.NewTicker(50 * time.Millisecond)
 	defer pace.Stop()
 	for {
@@ -293,8 +295,9 @@ func (v *wanderer) run(ctx context.Context) {
 	}
 }
 
-// count counts once more. What was answered is never counted again, and nothing is counted that was not asked for.
-func (v *wanderer) count() error {
+// count increments the counter. It checks that no acknowledged value repeats and that no increment
+// happens without a request.
+func (v *roamingClient) count() error {
 	resp, err := v.clients[v.at%len(v.clients)].Post("http://127.0.0.1/room/count", "", nil)
 	if err != nil {
 		v.open++
@@ -319,7 +322,7 @@ func (v *wanderer) count() error {
 	return nil
 }
 
-// A node is drained under load through the gateways of all, its own as well: no request fails.
+// No request fails while a node is drained under load through every gateway, including its own.
 func TestANodeIsDrainedUnderLoad(t *testing.T) {
 	s := three(t)
 	a := deploy(t, s.Nodes[0], serverApp(t, 6, `VERSION=one`, ""))

@@ -34,7 +34,7 @@ func joinFlags(t netlab.TB, at *netlab.Node, more ...string) []string {
 	return words[2:]
 }
 
-// expectMembers waits until a node says that so many nodes hold the state and one leads.
+// expectMembers waits until a node reports want members and a leader.
 func expectMembers(t netlab.TB, at *netlab.Node, want int) (v api.ClusterView) {
 	t.Helper()
 	at.Eventually(3*time.Minute, fmt.Sprintf("%d members", want), func() (err error) {
@@ -55,9 +55,9 @@ func expectMembers(t netlab.TB, at *netlab.Node, want int) (v api.ClusterView) {
 	return v
 }
 
-// Three machines become a cluster one after the other. The one that leads lets the state go and takes it again; one whose log is
-// damaged says so and gets the state anew from the others; and the loss of the leader is survived: another leads, and what is asked
-// for is written.
+// Three machines join a cluster one at a time. The leader is demoted and promoted again. A member
+// with a corrupt log reports it and restores its state from the others. When the leader is lost,
+// another member takes over and accepts writes.
 func TestClusterJoinAndLeaderFailover(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
@@ -105,8 +105,8 @@ func TestClusterJoinAndLeaderFailover(t *testing.T) {
 	}
 }
 
-// A machine is removed while it runs replicas: others take them over, it ends its own and all helpers, and its agent starts no more
-// until it is let in again.
+// A node is removed while it runs replicas. Other nodes take them over, and it stops its replicas
+// and helper processes. Its agent refuses to start until it rejoins.
 func TestRemovedNodeRejoins(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -137,8 +137,8 @@ func TestRemovedNodeRejoins(t *testing.T) {
 	}
 }
 
-// A machine is removed while its agent is off and its containers run on: the next agent learns of it, ends them and all helpers, and
-// ends itself.
+// A node is removed while its agent is down and its containers still run. The next agent learns of
+// the removal, stops the containers and helper processes, and exits.
 func TestNodeRemovedWhileAgentIsDown(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -179,7 +179,7 @@ func idle(n *netlab.Node) error {
 	return nil
 }
 
-// damageLog overwrites a part in the middle of what the log of a node's state holds, and returns the directory of the state.
+// damageLog corrupts the middle of a member's log and returns its state directory.
 func damageLog(t *testing.T, n *netlab.Node) (dir string) {
 	t.Helper()
 	dir = filepath.Join(n.DataDir(), "etcd", "etcd")

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// three starts a cluster of three nodes that all hold the state.
+// three starts a cluster of three members.
 func three(t *testing.T) *netlab.Segment {
 	t.Helper()
 	s := netlab.Cluster(t, 3)
@@ -41,9 +41,9 @@ func startAll(t *testing.T, s *netlab.Segment) {
 	})
 }
 
-// Three nodes answer for a service that is spread over them; one loses its power under load. Its replica runs elsewhere,
-// and the clients of the others' gateways have nothing to complain of. The figures are logged; docs/performance.md has
-// them.
+// A service is spread over three nodes, and one loses power under load. Its replicas are
+// rescheduled, and clients of the other gateways see no errors. The timings are logged for the
+// benchmarks page.
 func TestADeadNodesReplicasAreRescheduled(t *testing.T) {
 	for _, leads := range []bool{false, true} {
 		t.Run(map[bool]string{true: "the leader", false: "another"}[leads], func(t *testing.T) { loseNode(t, leads) })
@@ -84,12 +84,12 @@ func loseNode(t *testing.T, leads bool) {
 	})
 }
 
-// loss is when what happened after a node had lost its power.
+// loss is the timeline of events after a node lost power.
 type loss struct {
 	off, led, suspect, dead, placed, started, ready time.Time
 }
 
-// look returns an error until six replicas are ready on the nodes that are left.
+// look returns an error until six replicas are ready on the remaining nodes.
 func (l *loss) look(a app, lost string) error {
 	client := api.Dial(a.Socket())
 	defer client.Close()
@@ -139,7 +139,7 @@ func (l *loss) log(t *testing.T, led bool) {
 		since(l.suspect), since(l.dead), since(l.placed), since(l.started), since(l.ready))
 }
 
-// reachAll does with replicas on all nodes, by way of one, what is done with a replica.
+// reachAll runs the per-replica commands on replicas of all nodes, through one node.
 func reachAll(t *testing.T, a app, replicas []api.ReplicaView) {
 	t.Helper()
 	client := api.Dial(a.Socket())
@@ -178,7 +178,7 @@ func reachAll(t *testing.T, a app, replicas []api.ReplicaView) {
 	}
 }
 
-// choose returns the node that leads, or another one that does not, with its ID, and those that are left.
+// choose returns the leader or a follower, its ID, and the other nodes.
 func choose(s *netlab.Segment, v api.ClusterView, leads bool) (lost *netlab.Node, id string, rest []*netlab.Node) {
 	for _, n := range v.Nodes {
 		for _, on := range s.Nodes {
@@ -194,8 +194,8 @@ func choose(s *netlab.Segment, v api.ClusterView, leads bool) (lost *netlab.Node
 	return lost, id, rest
 }
 
-// A stateful replica's node is cut off from the others. It is killed there before another runs elsewhere, and when the cut
-// heals there is one.
+// A stateful replica's node is partitioned. The replica is killed before its replacement starts,
+// and exactly one runs after the partition heals.
 func TestNeverTwoOwnersOfASlot(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -253,8 +253,9 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 	})
 }
 
-// A node is cut off for 30 s, in which a service's replicas are all replaced. When that is mended, its containers get the new addresses
-// for the name and no others, and the service's own address leads to them (moby/moby#53141). The figure is logged.
+// A node is partitioned for 30 s while all replicas of a service are replaced. After the partition
+// heals, its containers resolve only the new addresses, and the service's virtual IP routes to them
+// (moby/moby#53141). The convergence time is logged.
 func TestDNSConvergesAfterALongCut(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -272,7 +273,7 @@ services:
 `, repository(t), cut.Name))
 	asker := "http://" + a.waitReady("asker", 1)[0].Addresses["default"].String() + ":8080"
 	ask := func(path string) string {
-		out, _ := cut.Command("curl", "-fsSm", "1", asker+path).CombinedOutput() // which tells what failed
+		out, _ := cut.Command("curl", "-fsSm", "1", asker+path).CombinedOutput() // the output describes any failure
 		return string(out)
 	}
 	addresses := func() string {
@@ -302,8 +303,8 @@ services:
 	t.Logf("mended → the service's address leads there: %s", time.Since(mended).Round(10*time.Millisecond))
 }
 
-// The agent of a stateful replica's node is stopped for longer than a lease lasts, as for an upgrade, and comes back: the replica
-// has run all the time, and nobody took its node for dead.
+// The agent on a stateful replica's node is stopped for longer than a lease, as in an upgrade. The
+// replica keeps running, and the node is never declared dead.
 func TestAgentMayStopLongerThanItsLease(t *testing.T) {
 	t.Parallel()
 	s := three(t)

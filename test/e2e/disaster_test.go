@@ -51,8 +51,9 @@ func awaitNoQuorum(n *netlab.Node) {
 	})
 }
 
-// Two of three members are lost. The third says so, also after a reboot, and is recovered with its sessions. The former members
-// return together, find that they were removed, and start nothing.
+// Two of three members are lost. The third reports the loss of quorum, also after a reboot, and is
+// recovered with its sessions. The former members return together, find that they were removed, and
+// start nothing.
 func TestQuorumIsLostAndRecovered(t *testing.T) {
 	t.Parallel()
 	compose := shopWithVolume(t)
@@ -231,7 +232,8 @@ func TestRecoveryOfAPartitionedMember(t *testing.T) {
 	}
 }
 
-// A backup is restored on three empty nodes, which serve the shop with its carts. Then one of them gets another address, and then all.
+// A backup is restored on three empty nodes, which serve the shop with its carts. Then one node
+// changes its address, and then all do.
 func TestBackupIsRestoredAndNodesAreRenumbered(t *testing.T) {
 	t.Parallel()
 	old := deploy(t, started(t), shopWithVolume(t))

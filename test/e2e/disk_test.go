@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// tarOf makes a tar of a root file system with size bytes that cannot be made smaller.
+// tarOf returns a root file system tar with size incompressible bytes.
 func tarOf(t *testing.T, size int) string {
 	t.Helper()
 	data := make([]byte, size)
@@ -68,7 +68,7 @@ func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 		a.run("up")
 		a.run("scale", "web=3")
 	})
-	// What was acknowledged is on the disk: the next agent has it too.
+	// Acknowledged writes are on disk, so they survive an agent crash.
 	n.KillAgent()
 	n.StartAgent()
 	a.waitReady("web", 3)

@@ -9,7 +9,8 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// The node that leads the sessions dies with all that it runs, and comes back by itself.
+// A drill kills the session leader's node with all of its processes, and the node recovers by
+// itself.
 func TestDrillOfANode(t *testing.T) {
 	s := three(t)
 	a := deploy(t, s.Nodes[0], shop(t, "web", 3))
@@ -57,7 +58,8 @@ func TestDrillOfANode(t *testing.T) {
 	visit(app{victim, a.dir}, "", "bob").buys("tea")
 }
 
-// inside runs a command about the shop in the node's own network. The error has what it wrote to standard error.
+// inside runs a command for the shop in the node's network namespace. The error includes its
+// standard error.
 func (a app) inside(args ...string) (string, error) {
 	cmd := a.Command(netlab.Binary(a.T), append([]string{"--socket", a.Socket(), "-p", "shop"}, args...)...)
 	var said strings.Builder

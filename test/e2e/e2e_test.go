@@ -1,5 +1,5 @@
-// Package e2e tests what a user would see: the real binary, real containers and real servers, on netlab's pretend
-// machines.
+// Package e2e holds the end-to-end tests. They run the real binary, containers and servers on
+// netlab's simulated machines.
 package e2e
 
 import (
@@ -75,7 +75,7 @@ func (a app) write(compose string) {
 	}
 }
 
-// runJSON is run of a command that answers with JSON, which it reads into out.
+// runJSON is like run, and decodes the JSON output into out.
 func (a app) runJSON(out any, args ...string) {
 	a.T.Helper()
 	if err := json.Unmarshal([]byte(a.run(append([]string{"--json"}, args...)...)), out); err != nil {
@@ -89,10 +89,10 @@ func (a app) run(args ...string) string {
 	return a.Holdfast(a.dir, args...)
 }
 
-// get asks the node for a path, or for ":<port>/<path>", and returns the body of a 200.
+// get requests a path, or ":<port>/<path>", from the node and returns the body of a 200 response.
 func (a app) get(path string) (string, error) {
 	client := a.Client()
-	defer client.CloseIdleConnections() // a replica behind a relay of bytes drains until its connections are closed
+	defer client.CloseIdleConnections() // a replica behind a TCP proxy drains until its connections close
 	resp, err := client.Get("http://127.0.0.1" + path)
 	if err != nil {
 		return "", err
@@ -117,21 +117,21 @@ func (a app) mustGet(path string) string {
 	return body
 }
 
-// mostWaiting is how many requests may wait for their answer at a time: some seconds of any load here.
-const mostWaiting = 500
+// maxOutstanding limits outstanding requests to a few seconds' worth of any load used here.
+const maxOutstanding = 500
 
-// underLoad runs work while requests come at the given rate, and fails the test if one of them failed.
+// underLoad runs work under load at the given request rate. Any failed request fails the test.
 func (a app) underLoad(rate float64, path string, work func()) *load.Result {
 	a.T.Helper()
 	ctx, cancel := context.WithCancel(a.T.Context())
 	done := make(chan *load.Result)
 	client := a.Client()
-	if strings.HasPrefix(path, ":") { // relayed as bytes: a connection stays with its replica until it is closed
+	if strings.HasPrefix(path, ":") { // TCP proxy: a connection stays on its replica until it closes
 		client.Transport.(*http.Transport).DisableKeepAlives = true
 	}
 	rate /= float64(max(1, a.Slow))
 	go func() {
-		done <- load.Run(ctx, rate, load.AtMost(mostWaiting, load.Get(client, "http://127.0.0.1"+path, nil)))
+		done <- load.Run(ctx, rate, load.AtMost(maxOutstanding, load.Get(client, "http://127.0.0.1"+path, nil)))
 	}()
 	work()
 	a.waitSettled()
@@ -144,8 +144,7 @@ func (a app) underLoad(rate float64, path string, work func()) *load.Result {
 	return r
 }
 
-// underLoadAt runs work while requests come at the given rate through the gateway of each of nodes, and fails the test if one of
-// them failed.
+// underLoadAt is like underLoad, and sends the load through the gateway of each of nodes.
 func (a app) underLoadAt(nodes []*netlab.Node, rate float64, path string, work func()) {
 	a.T.Helper()
 	for _, n := range nodes {
@@ -155,7 +154,7 @@ func (a app) underLoadAt(nodes []*netlab.Node, rate float64, path string, work f
 	done := make(chan *load.Result, len(nodes))
 	for _, n := range nodes {
 		go func() {
-			done <- load.Run(ctx, rate, load.AtMost(mostWaiting, load.Get(n.Client(), "http://127.0.0.1"+path, nil)))
+			done <- load.Run(ctx, rate, load.AtMost(maxOutstanding, load.Get(n.Client(), "http://127.0.0.1"+path, nil)))
 		}()
 	}
 	work()
@@ -169,13 +168,14 @@ func (a app) underLoadAt(nodes []*netlab.Node, rate float64, path string, work f
 	}
 }
 
-// ready returns the ready replicas of a service, by slot. It asks the API, not the CLI: it is polled.
+// ready returns a service's ready replicas, by slot. It is polled, so it uses the API instead of
+// the CLI.
 func (a app) ready(service string) []api.ReplicaView {
 	a.T.Helper()
 	return slices.DeleteFunc(a.replicas(service, false), func(r api.ReplicaView) bool { return !r.Status.Ready })
 }
 
-// replicas returns the replicas of a service, by slot, also those that have ended if asked.
+// replicas returns a service's replicas, by slot. It includes exited ones if ended is set.
 func (a app) replicas(service string, ended bool) []api.ReplicaView {
 	a.T.Helper()
 	client := api.Dial(a.Socket())

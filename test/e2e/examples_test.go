@@ -21,7 +21,8 @@ import (
 	"github.com/holdfast/holdfast/test/npmtest"
 )
 
-// examples say of each folder of examples/ what must be true once it is up. The arcade has tests of its own, and so has what is nil.
+// examples maps each directory in examples/ to the check that runs once it is up. The arcade and
+// the nil entries have their own tests.
 var examples = map[string]func(example){
 	"configs": func(e example) {
 		e.wantGet(":18007/files", "Welcome.", "name = you", "price = 5 $")
@@ -52,12 +53,12 @@ var examples = map[string]func(example){
 	},
 	"edge": func(e example) {
 		e.wantGet("/old/page", "web from", "path /page") // after the redirect
-		e.wantAnswer("/", map[string]string{"X-Canary": "1"}, 200, "canary from")
-		e.wantAnswer("/admin", nil, 401, "name and password")
-		e.wantAnswer("/admin", map[string]string{"Authorization": "Basic YW5uOmNvcnJlY3QtaG9yc2U="}, 200, "web from")
+		e.wantResponse("/", map[string]string{"X-Canary": "1"}, 200, "canary from")
+		e.wantResponse("/admin", nil, 401, "name and password")
+		e.wantResponse("/admin", map[string]string{"Authorization": "Basic YW5uOmNvcnJlY3QtaG9yc2U="}, 200, "web from")
 		e.Eventually(20*time.Second, "a client that asks too often is told so", func() error {
 			answers := make(chan error)
-			for range 20 { // at once: on a slow machine one after the other is not too often
+			for range 20 { // concurrently: on a slow machine, sequential requests stay under the rate limit
 				go func() {
 					_, err := e.get("/api")
 					answers <- err
@@ -207,14 +208,14 @@ var examples = map[string]func(example){
 	},
 	"static": func(e example) {
 		site := map[string]string{"Host": "site.example"}
-		e.wantAnswer("/", site, 200, "assets/site.css")
-		e.wantAnswer("/assets/site.css", site, 200, "{")
-		e.wantAnswer("/nothing/here", site, 404, "<")
-		e.wantAnswer("/%2e%2e/compose.yaml", site, 404, "<")
-		e.wantAnswer("/", map[string]string{"Host": "site.example", "If-Modified-Since": "Fri, 01 Jan 2100 00:00:00 GMT"}, 304, "")
+		e.wantResponse("/", site, 200, "assets/site.css")
+		e.wantResponse("/assets/site.css", site, 200, "{")
+		e.wantResponse("/nothing/here", site, 404, "<")
+		e.wantResponse("/%2e%2e/compose.yaml", site, 404, "<")
+		e.wantResponse("/", map[string]string{"Host": "site.example", "If-Modified-Since": "Fri, 01 Jan 2100 00:00:00 GMT"}, 304, "")
 	},
 	"tokens": func(e example) {
-		e.wantAnswer("/me", nil, 401, "needed here")
+		e.wantResponse("/me", nil, 401, "needed here")
 		resp, err := e.Client().Post("http://127.0.0.1/token?player=ada", "", nil)
 		if err != nil {
 			e.T.Fatal(err)
@@ -225,8 +226,8 @@ var examples = map[string]func(example){
 			e.T.Fatal(err)
 		}
 		bearer := map[string]string{"Authorization": "Bearer " + answer.Token, "X-Player": "eve"}
-		e.wantAnswer("/me", bearer, 200, `"player":"ada"`)
-		e.wantAnswer("/me", map[string]string{"Authorization": "Bearer " + answer.Token + "x"}, 401, "not valid")
+		e.wantResponse("/me", bearer, 200, `"player":"ada"`)
+		e.wantResponse("/me", map[string]string{"Authorization": "Bearer " + answer.Token + "x"}, 401, "not valid")
 	},
 	"variables": func(e example) {
 		e.wantGet(":18020/", "hi from", "version 3")
@@ -253,7 +254,8 @@ func (e example) one(service string) api.ReplicaView {
 	return slices.MaxFunc(all, func(x, y api.ReplicaView) int { return x.Created.Compare(y.Created) })
 }
 
-// wantGet fails the test unless address, a port and path of the node, answers with all of the texts.
+// wantGet fails the test unless the response from address, a port and path on the node, contains
+// all texts.
 func (e example) wantGet(address string, texts ...string) {
 	e.T.Helper()
 	body := e.mustGet(address)
@@ -318,9 +320,9 @@ func runExamples(t *testing.T, n *netlab.Node) {
 			on := *n
 			on.T = t
 			e := example{app{&on, filepath.Join(dir, entry.Name())}}
-			defer e.wantOnly(e.present()...) // what another example left is its own fault
+			defer e.wantOnly(e.present()...) // ignore leftovers of other examples
 			defer e.run("down", "--volumes")
-			// What is broken on purpose may be seen to fail while up waits.
+			// up may report the failure of an example that is deliberately broken.
 			if r := e.Try(e.dir, "up"); r.Code != 0 && (entry.Name() != "restart" || r.Code != 6) {
 				t.Fatalf("up: exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
@@ -329,8 +331,8 @@ func runExamples(t *testing.T, n *netlab.Node) {
 	}
 }
 
-// wantAnswer asks for a path with a header, and wants a status and a text.
-func (e example) wantAnswer(path string, header map[string]string, status int, text string) {
+// wantResponse requests a path with headers, and checks the response's status and text.
+func (e example) wantResponse(path string, header map[string]string, status int, text string) {
 	e.T.Helper()
 	client := e.Client()
 	defer client.CloseIdleConnections()
@@ -352,7 +354,7 @@ func (e example) wantAnswer(path string, header map[string]string, status int, t
 	}
 }
 
-// present names the apps and the volumes that there are.
+// present returns the names of the existing apps and volumes.
 func (a app) present() (names []string) {
 	a.T.Helper()
 	client := api.Dial(a.Socket())
@@ -373,7 +375,7 @@ func (a app) present() (names []string) {
 	return names
 }
 
-// wantOnly fails the test unless the apps and volumes are these, as present names them.
+// wantOnly fails the test unless present returns exactly these names.
 func (a app) wantOnly(names ...string) {
 	a.T.Helper()
 	if left := a.present(); !slices.Equal(left, names) {

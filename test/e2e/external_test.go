@@ -13,9 +13,9 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// Three members keep the state in an etcd that runs elsewhere, a fourth node follows them. The member that decides loses
-// its power: another decides, and its replicas run elsewhere. The etcd is lost, too: what runs goes on, and what can't be
-// decided says why.
+// Three members use an external etcd, and a fourth node is a worker. The leader loses power:
+// another member takes over, and the replicas are rescheduled. Then etcd is lost: running replicas
+// continue, and changes fail with an explanation.
 func TestExternalEtcd(t *testing.T) {
 	t.Parallel()
 	s := netlab.ClusterOn(t, netip.MustParsePrefix("192.168.79.0/24"), 4)

@@ -28,7 +28,7 @@ var (
 	faultSeed  = flag.Uint64("faultseed", 1, "what they are drawn from")
 )
 
-// storeFaults are what may happen to a node that keeps sessions.
+// storeFaults lists the faults injected into nodes that store sessions.
 var storeFaults = []netlab.Kind{
 	netlab.ContainerDies, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets,
 	netlab.AgentDies, netlab.AgentHangs, netlab.ProcessDies("gateway"), netlab.DiskFull,
@@ -37,17 +37,17 @@ var storeFaults = []netlab.Kind{
 
 const (
 	liveSessions = 10_000
-	hotKeys      = 8 // that all clients write, of each kind
+	hotKeys      = 8 // keys of each kind that all clients write
 	usersPerNode = 3
-	usersPace    = 15 * time.Millisecond // of each one's operations
-	// breath is what a client takes after an operation that failed: thousands of which nobody knows whether they were done
-	// are more than can be judged.
-	breath = 100 * time.Millisecond
+	usersPace    = 15 * time.Millisecond // interval between a client's operations
+	// failureBackoff is a client's pause after a failed operation. The checker cannot handle
+	// thousands of operations with unknown outcomes.
+	failureBackoff = 100 * time.Millisecond
 )
 
-// Three nodes keep 10,000 sessions, which go-redis and redis-py read and write on each node while one fault after the other
-// hits the nodes. What the clients were answered could have been answered by one machine that never failed: no acknowledged
-// write is lost, none is done twice, all sessions are there. The sessions that replicas own count on.
+// Three nodes store 10,000 sessions. go-redis and redis-py read and write them on each node while
+// faults hit one at a time. The history must be linearizable: no acknowledged write is lost or
+// applied twice, and all sessions survive. Owned sessions keep counting.
 func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
@@ -102,18 +102,19 @@ func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	}
 }
 
-// experiment is what clients do to the sessions of the service cart, and to those that replicas of web own.
+// experiment is the client workload on the sessions of service cart and on the owned sessions of
+// service web.
 type experiment struct {
 	segment *netlab.Segment
 	url     string
 	history history.History
 
 	mu    sync.Mutex
-	acked map[*netlab.Node][]int64 // when writes were acknowledged there
-	heard map[string]int           // errors, in the place of answers
+	acked map[*netlab.Node][]int64 // times of acknowledged writes, by node
+	heard map[string]int           // counts of client errors
 }
 
-// failed takes down what a client heard in the place of an answer.
+// failed records an error that a client got.
 func (e *experiment) failed(err string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -149,7 +150,8 @@ type errUnsent struct{ error }
 
 func (e errUnsent) Unwrap() error { return e.error }
 
-// oneConnection is how go-redis keeps one connection, and tries nothing again: each command is one operation.
+// oneConnection returns go-redis options for a single connection without retries, so that each
+// command is one operation.
 func oneConnection(t netlab.TB, url string) *redis.Options {
 	opt, err := redis.ParseURL(url)
 	if err != nil {
@@ -195,7 +197,7 @@ func (e *experiment) fill(t *testing.T) {
 	}
 }
 
-// checkAll reads every key, and judges all that was answered.
+// checkAll reads every key and checks the whole history.
 func (e *experiment) checkAll(t *testing.T) {
 	t.Helper()
 	for _, n := range e.segment.Nodes {
@@ -239,7 +241,7 @@ func (e *experiment) checkAll(t *testing.T) {
 	}
 }
 
-// draw is a client's next operation. seen is what it saw of keys.
+// draw picks a client's next operation. seen holds the values that it last saw.
 func draw(r *rand.Rand, seen map[string]string, value string) history.Op {
 	op := history.Op{Kind: history.Get, Value: value}
 	write := r.IntN(2) == 0
@@ -264,7 +266,7 @@ func draw(r *rand.Rand, seen map[string]string, value string) history.Op {
 	return op
 }
 
-// use has go-redis on n read and write until ctx ends.
+// use reads and writes with go-redis on n until ctx is canceled.
 func (e *experiment) use(ctx context.Context, n *netlab.Node, id int) {
 	client := e.client(n)
 	defer client.Close()
@@ -299,7 +301,7 @@ func (e *experiment) use(ctx context.Context, n *netlab.Node, id int) {
 			e.failed(err.Error())
 		}
 		if err != nil && !errors.Is(err, redis.Nil) {
-			pause.For(ctx, breath) //nolint:errcheck // the loop asks ctx
+			pause.For(ctx, failureBackoff) //nolint:errcheck // the loop checks ctx
 		}
 	}
 }
@@ -315,7 +317,8 @@ func (e *experiment) answered(n *netlab.Node, number int, op history.Op, text st
 	e.acked[n] = append(e.acked[n], now)
 }
 
-// gap is the longest time in which a node, other than the one that was hit, had no write acknowledged, and which node had not.
+// gap returns the longest interval without an acknowledged write on any node but hit, and that
+// node's name.
 func (e *experiment) gap(hit *netlab.Node, from, to int64) (longest time.Duration, on string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -334,8 +337,9 @@ func (e *experiment) gap(hit *netlab.Node, from, to int64) (longest time.Duratio
 	return longest, on
 }
 
-// pythonUser does with redis-py what a user does, and tells what it did: "b NUMBER TIME KIND KEY VALUE", "e NUMBER TIME
-// ANSWER", "u NUMBER": it could not connect, or "f ERROR".
+// pythonUser is the redis-py client. It prints "b NUMBER TIME KIND KEY VALUE" when an operation
+// begins, "e NUMBER TIME RESPONSE" when it ends, "u NUMBER" if it could not connect, and "f ERROR"
+// on failure.
 const pythonUser = `
 import random, sys, time, redis
 url, sessions, keys = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -367,17 +371,17 @@ while True:
         time.sleep(0.1)
 `
 
-// usePython has redis-py on n read and write until ctx ends, over power cuts.
+// usePython reads and writes with redis-py on n, across power cuts, until ctx is canceled.
 func (e *experiment) usePython(ctx context.Context, n *netlab.Node, id int) {
 	for ; ctx.Err() == nil; id++ {
 		numbers := map[string]int{}
 		n.Follow(ctx, func(line string) { e.note(numbers, id, line) },
 			"/usr/bin/python3", "-c", pythonUser, e.url, fmt.Sprint(liveSessions), fmt.Sprint(hotKeys), fmt.Sprint(id))
-		pause.For(ctx, breath) //nolint:errcheck // its node has no power; the loop asks ctx
+		pause.For(ctx, failureBackoff) //nolint:errcheck // the node is off; the loop checks ctx
 	}
 }
 
-// note takes down a line of what a pythonUser tells.
+// note records a line of pythonUser's output.
 func (e *experiment) note(numbers map[string]int, id int, line string) {
 	words := strings.SplitN(line, " ", 6)
 	var at int64
@@ -396,7 +400,8 @@ func (e *experiment) note(numbers map[string]int, id int, line string) {
 	}
 }
 
-// play counts in an owned session by way of a's gateway until ctx ends. A request that failed may have been counted.
+// play increments an owned session through a's gateway until ctx is canceled. A failed request may
+// have been applied.
 func (e *experiment) play(ctx context.Context, a app) {
 	p := newPlayer(a)
 	pace := time.NewTicker(usersPace)
@@ -413,14 +418,14 @@ func (e *experiment) play(ctx context.Context, a app) {
 	}
 }
 
-// statuses are the key spaces as the node knows them.
+// statuses returns the node's view of the keyspaces.
 func statuses(ctx context.Context, n *netlab.Node) ([]holdfast.SessionStatus, error) {
 	client := api.Dial(n.Socket())
 	defer client.Close()
 	return client.Sessions(ctx)
 }
 
-// settle waits until all nodes keep all that was written.
+// settle waits until all nodes have all writes.
 func (e *experiment) settle() {
 	t := e.segment.T
 	for _, n := range e.segment.Nodes {
@@ -442,7 +447,7 @@ func (e *experiment) settle() {
 	}
 }
 
-// leader is the node that decides the order of writes to cart, once there is one: it may just be handed on.
+// leader waits for cart's keyspace to have a leader and returns it. Leadership may be in transfer.
 func (e *experiment) leader() (leads *netlab.Node) {
 	first := e.segment.Nodes[0]
 	first.Eventually(time.Minute, "a node leads cart", func() error {

@@ -32,8 +32,9 @@ services:
 secrets: {key: {file: ./key}}
 `
 
-// A node asks, with a certificate of its own, for the secrets of another and for what only members may have; somebody shows a
-// certificate of another authority in a member's name; and a node that was removed comes again. All are refused, and the log says so.
+// A node uses its own certificate to request another node's secrets and member-only data. An
+// attacker presents a member's name in a certificate from another CA. A removed node reconnects.
+// All are rejected and logged.
 func TestForgedIdentitiesAreRefused(t *testing.T) {
 	t.Parallel()
 	s := netlab.ClusterOn(t, netip.MustParsePrefix("192.168.78.0/24"), 2)
@@ -90,7 +91,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 		}
 	}
 
-	if err := knock(t, addr, forged(t, own.Identity().Cluster, v.Leader)); err == nil {
+	if err := tryCertificate(t, addr, forged(t, own.Identity().Cluster, v.Leader)); err == nil {
 		t.Error("a certificate of another authority is taken")
 	}
 	thief.StopAgent()
@@ -98,7 +99,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	keeper.Eventually(time.Minute, "the removed node is refused", func() error {
 		conn, err := open(t.Context())
 		if err != nil {
-			return nil //nolint:nilerr // that is what is wanted
+			return nil //nolint:nilerr // the error is expected
 		}
 		defer conn.Close()
 		if refusal(conn, time.Second) == nil {
@@ -120,7 +121,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	}
 }
 
-// forged is the certificate of a member that another authority gave.
+// forged returns a member certificate issued by another CA.
 func forged(t *testing.T, name, member string) tls.Certificate {
 	t.Helper()
 	authority, err := cluster.NewAuthority(name, time.Now())
@@ -136,11 +137,12 @@ func forged(t *testing.T, name, member string) tls.Certificate {
 	return keyPair(t, dir)
 }
 
-// knock asks for the state with a certificate, and returns how it was refused. TLS 1.3 tells with the first answer only.
-func knock(t *testing.T, addr string, cert tls.Certificate) error {
+// tryCertificate requests the cluster state with a certificate and returns the rejection. TLS 1.3 only
+// reports it on the first read.
+func tryCertificate(t *testing.T, addr string, cert tls.Certificate) error {
 	t.Helper()
 	conn, err := tls.Dial("tcp", addr, &tls.Config{
-		InsecureSkipVerify:   true, // who forges does not care who answers
+		InsecureSkipVerify:   true, // an attacker does not verify the server
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
 		NextProtos:           []string{"holdfast/store"},
 	})
@@ -151,9 +153,9 @@ func knock(t *testing.T, addr string, cert tls.Certificate) error {
 	return refusal(conn, time.Minute)
 }
 
-// refusal reads how a peer refused conn; nil when it did not within so long.
+// refusal returns the error with which the peer rejected conn, or nil if it did not in time.
 func refusal(conn net.Conn, within time.Duration) error {
-	conn.SetReadDeadline(time.Now().Add(within)) //nolint:errcheck // the read tells
+	conn.SetReadDeadline(time.Now().Add(within)) //nolint:errcheck // the read reports the error
 	_, err := conn.Read(make([]byte, 1))
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil

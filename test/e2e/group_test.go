@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// Who is in the group holdfast uses the agent without being root; others are told how to get there.
+// Users in the holdfast group can use the agent without root. Others are told how to join the
+// group.
 func TestGroupMembersUseAgentWithoutRoot(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
@@ -20,7 +21,7 @@ func TestGroupMembersUseAgentWithoutRoot(t *testing.T) {
 	}
 	n.Output("mount", "--bind", groups, "/etc/group")
 	n.StartAgent()
-	dir, err := os.MkdirTemp("", "hf") // not t.TempDir, which others may not enter
+	dir, err := os.MkdirTemp("", "hf") // other users cannot enter t.TempDir
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +36,7 @@ func TestGroupMembersUseAgentWithoutRoot(t *testing.T) {
 		code        int
 	}{{"54321", n.Name, 0}, {"54322", "sudo usermod -aG holdfast nobody and log in again", 8}} {
 		cmd := n.Command("setpriv", "--reuid", "65534", "--regid", "65534", "--groups", tc.group, program, "--socket", n.Socket(), "node", "ls")
-		out, _ := cmd.CombinedOutput() // the exit code tells
+		out, _ := cmd.CombinedOutput() // the exit code is checked instead
 		if code := cmd.ProcessState.ExitCode(); code != tc.code || !strings.Contains(string(out), tc.says) {
 			t.Errorf("node ls in group %s: exit %d: %s", tc.group, code, out)
 		}

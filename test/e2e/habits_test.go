@@ -72,7 +72,7 @@ func toolsImage(t *testing.T) string {
 // exchange is a command of a transcript: its prompt, its text, and the lines below it.
 var exchange = regexp.MustCompile(`(?m)^([$~]) (.*)\n((?:[^$~#\n].*\n)*)`)
 
-// play runs a transcript in the app's folder, up to the first command that does something else than it says.
+// play runs a transcript in the app's directory, and stops at the first mismatch.
 func (a app) play(transcript string) {
 	a.T.Helper()
 	for _, m := range exchange.FindAllStringSubmatch(transcript, -1) {

@@ -11,8 +11,10 @@ import (
 	"github.com/holdfast/holdfast/test/npmtest"
 )
 
-// All that the examples build without Docker Hub's images is built, and what stands for those, into the cache that the command line and the tests of image/build use. scripts/test runs this
-// test first and by itself: mirrors may be slow, and what unpacks and compiles starves the servers of other tests.
+// This test builds the stand-ins for Docker Hub's images, and the example images that do not depend
+// on them. It fills the cache that the CLI and the image/build tests use. It is run first and
+// alone, because mirrors may be slow, and unpacking and compiling would starve other tests'
+// servers.
 func TestImagesOfTheExamplesAreBuilt(t *testing.T) {
 	npmtest.OnPath(t)
 	cache, err := os.UserCacheDir()
@@ -38,7 +40,7 @@ func TestImagesOfTheExamplesAreBuilt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			opt := compose.Options{Files: []string{file}, Env: env}
-			if name == "arcade" { // its secrets are in no repository
+			if name == "arcade" { // its secrets are not committed
 				opt.Files = append(opt.Files, secrets)
 			}
 			p, err := compose.Load(t.Context(), opt)
@@ -46,7 +48,7 @@ func TestImagesOfTheExamplesAreBuilt(t *testing.T) {
 				t.Fatal(err)
 			}
 			for service, src := range p.Sources {
-				if src.Build != nil { // on a node's images: by the node's first up
+				if src.Build != nil { // depends on a node's images, so the node's first up builds it
 					continue
 				}
 				if _, err := build.Build(t.Context(), src, build.Options{CacheDir: filepath.Join(cache, "holdfast")}); err != nil {

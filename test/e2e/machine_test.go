@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// resolver answers every question of the node's programs at addr with one address.
+// resolver runs a DNS server at addr on the node that answers every query with one address.
 func resolver(t *testing.T, n *netlab.Node, addr, answer string) {
 	t.Helper()
 	server := &dns.Server{PacketConn: n.ListenPacket(addr + ":53"), Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
@@ -29,12 +29,13 @@ func resolver(t *testing.T, n *netlab.Node, addr, answer string) {
 			}
 			reply.Answer = append(reply.Answer, rr)
 		}
-		_ = w.WriteMsg(reply) // who asked may be gone
+		_ = w.WriteMsg(reply) // the client may be gone
 	})}
 	go func() { _ = server.ActivateAndServe() }() // until its socket is closed
 }
 
-// outside has the node's programs ask a resolver at addr, which knows one address. It returns the node's resolv.conf.
+// outside points the node's DNS at a resolver at addr that knows one address. It returns the node's
+// resolv.conf.
 func outside(t *testing.T, n *netlab.Node, addr, answer string) string {
 	t.Helper()
 	file := filepath.Join(n.Dir, "resolv.conf")
@@ -46,7 +47,8 @@ func outside(t *testing.T, n *netlab.Node, addr, answer string) string {
 	return file
 }
 
-// A stock machine's /run maps no ids before Linux 6.3, and its resolver is a stub on loopback that its DHCP client may change.
+// On a stock machine, /run has no ID-mapped mounts before Linux 6.3, and the resolver is a loopback
+// stub that the DHCP client may change.
 func TestContainersOnAStockMachine(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
@@ -54,7 +56,7 @@ func TestContainersOnAStockMachine(t *testing.T) {
 	file := outside(t, n, "127.0.0.53", "192.0.2.1")
 	resolver(t, n, "127.0.0.54", "192.0.2.2")
 	n.StartAgent()
-	nas := filepath.Join(n.RunDir(), "nas") // maps no ids, as NFS, CIFS and exFAT
+	nas := filepath.Join(n.RunDir(), "nas") // no ID-mapped mounts, like NFS, CIFS and exFAT
 	if err := os.Mkdir(nas, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +79,7 @@ func TestContainersOnAStockMachine(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(nas, "notes")); err != nil || info.Sys().(*syscall.Stat_t).Uid != 0 {
 		t.Errorf("the file of the container's root is %+v, %v", info, err)
 	}
-	if got := a.mustIn("each", "get", "http://127.0.0.1:8080/note"); got != "kept" { // the file is its owner's alone
+	if got := a.mustIn("each", "get", "http://127.0.0.1:8080/note"); got != "kept" { // only the file's owner can read it
 		t.Errorf("who may only read the NAS reads %q", got)
 	}
 	if events := a.run("events"); strings.Count(events, "maps no ids") != 4 {
@@ -104,7 +106,8 @@ func TestContainersOnAStockMachine(t *testing.T) {
 	}
 }
 
-// fromDocker puts a volume of Docker's with a note in it on the machine, and brings it in by the commands of docs/moving.md.
+// fromDocker creates a Docker volume that contains a note, and imports it with the commands from
+// the migration guide.
 func fromDocker(t *testing.T, n *netlab.Node) {
 	t.Helper()
 	dir := t.TempDir()
@@ -133,8 +136,8 @@ esac
 	}
 }
 
-// What ends with 0 and is no server is done, though the file says nothing of restarts: it does not run again and again. Beside it
-// are other things that Compose files have and Docker takes, and data that was Docker's.
+// A non-server service that exits with 0 is complete and is not restarted, even without a restart
+// policy. The test also covers other common Compose features and data imported from Docker.
 func TestTypicalComposeFile(t *testing.T) {
 	t.Parallel()
 	n := started(t)
@@ -193,7 +196,8 @@ volumes:
 	if err != nil || info.Sys().(*syscall.Stat_t).Uid != 999 {
 		t.Errorf("its file is %+v, %v", info, err)
 	}
-	// A run has what its service has, but for what the command line says, and ends as its command does.
+	// A one-off run inherits its service's configuration, except for command-line overrides, and
+	// exits with its command's code.
 	if r := a.Try(a.dir, "run", "--no-deps", "-e", "EXIT=7", "web"); r.Code != 7 || r.Out != "told to exit with 7\n" {
 		t.Errorf("run ended with %d and printed %q:\n%s", r.Code, r.Out, r.Err)
 	}
@@ -214,7 +218,8 @@ volumes:
 	}
 }
 
-// A program that has the port of names at all addresses costs containers their names, and nothing else, until it ends.
+// If another program listens on the DNS port on all addresses, containers lose name resolution, and
+// nothing else, until it exits.
 func TestDNSPortConflict(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")

@@ -20,15 +20,16 @@ import (
 
 var releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make test-machines`")
 
-// stock is an app on a machine that came as Debian makes it.
+// stock is an app on a stock Debian machine.
 type stock struct {
 	app
 	t       *testing.T
 	machine *netlab.Machine
-	next    string // another build of the product
+	next    string // another build, to upgrade to
 }
 
-// TestStockMachines does with machines as they come what their owners do, from the first command to the last.
+// TestStockMachines runs an operator's whole workflow on stock machines, from installation to
+// removal.
 func TestStockMachines(t *testing.T) {
 	if *releases == "" {
 		t.Skip("it takes an hour: make test-machines")
@@ -45,7 +46,7 @@ func TestStockMachines(t *testing.T) {
 				{"group", stock.group},
 				{"AppArmor", stock.confined},
 				{"examples", func(s stock) { runExamples(s.t, s.Node) }},
-				{"load", stock.underway},
+				{"load", stock.changeUnderLoad},
 				{"firewalls", stock.firewalls},
 				{"reboot", stock.reboot},
 				{"purge", stock.purge},
@@ -57,14 +58,14 @@ func TestStockMachines(t *testing.T) {
 					step.run(stock{app{&node, t.TempDir()}, t, &machine, next})
 				})
 				if !ok && i == 0 {
-					t.FailNow() // there is nothing to look at
+					t.FailNow() // the later steps depend on this one
 				}
 			}
 		})
 	}
 }
 
-// as runs a script in a new login of a user's, and wants an exit code and a text.
+// as runs a script in a new login session of user, and checks its exit code and output.
 func (s stock) as(user, script string, code int, text string) {
 	s.t.Helper()
 	out, got := s.machine.Login(user, script)
@@ -105,7 +106,7 @@ func (s stock) install() {
 	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
 }
 
-// group has ada do what the agent's refusal says.
+// group has user ada follow the advice in the agent's permission error.
 func (s stock) group() {
 	s.as("ada", "holdfast ps --app hello", 8, "sudo usermod -aG holdfast ada and log in again")
 	s.as("ada", "sudo usermod -aG holdfast ada; holdfast ps --app hello", 8, "log in again")
@@ -114,7 +115,8 @@ func (s stock) group() {
 	s.as("ada", "ls /run/holdfast", 2, "Permission denied")
 }
 
-// confined looks at the labels that the kernel has for processes of containers, and at what they may not do.
+// confined checks the AppArmor labels of container processes, and the operations that they are
+// denied.
 func (s stock) confined() {
 	s.as("root", "echo 'profile mine flags=(attach_disconnected) { file, network, capability, signal, }' | apparmor_parser --replace", 0, "")
 	s.write(`name: armour
@@ -158,8 +160,9 @@ services:
 	s.run("down")
 }
 
-// underway changes everything that can be changed while clients come: no request fails, and only a new release replaces replicas.
-func (s stock) underway() {
+// changeUnderLoad makes every kind of change under load. No request may fail, and only a new release may
+// replace replicas.
+func (s stock) changeUnderLoad() {
 	s.write(serverApp(s.t, 3, "VERSION=one", ""))
 	s.run("up")
 	resp, err := http.Get(s.machine.Web)
@@ -196,9 +199,9 @@ func (s stock) underway() {
 	s.run("down")
 }
 
-// firewalls start, reload and end beside running containers.
+// firewalls starts, reloads and stops firewalls while containers run.
 func (s stock) firewalls() {
-	outside, err := net.Listen("tcp", "127.0.0.1:0") // which the machine finds at its gateway
+	outside, err := net.Listen("tcp", "127.0.0.1:0") // the machine reaches it at its default gateway
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -232,7 +235,7 @@ func (s stock) firewalls() {
 	s.run("down")
 }
 
-// reboot is done while the arcade's database commits.
+// reboot reboots the machine while the arcade's database is committing.
 func (s stock) reboot() {
 	l := newLedger(deployArcade(s.t, s.Node))
 	l.during("a reboot", func() {
@@ -243,7 +246,8 @@ func (s stock) reboot() {
 	s.as("root", "systemctl --failed --no-legend", 0, "")
 }
 
-// supervisor is killed a hundred times while it starts a container, which each kernel has its own way to do.
+// supervisor kills the supervisor a hundred times during container starts, which differ between
+// kernels.
 func (s stock) supervisor() {
 	tests, program := filepath.Join(s.dir, "tests"), filepath.Join(s.dir, "program")
 	if out, err := exec.Command("go", "test", "-c", "-o", tests, "../../internal/container/supervisor").CombinedOutput(); err != nil {
@@ -255,7 +259,7 @@ func (s stock) supervisor() {
 	s.t.Log(s.Output("env", "TMPDIR=/srv", containertest.ProgramEnv+"=/srv/program", "/srv/tests", "-test.v", "-test.run=TestKilledDuringAStart", "-kills=100"))
 }
 
-// purge leaves nothing but the program.
+// purge checks that a purge leaves only the binary.
 func (s stock) purge() {
 	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the program itself is left")
 	s.as("root", `! { pgrep -a holdfast; nft list table ip holdfast; findmnt -l | grep holdfast; getent group holdfast; find /etc -name '*holdfast*'

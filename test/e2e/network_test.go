@@ -53,7 +53,8 @@ func (a app) in(service string, args ...string) (string, error) {
 	return strings.TrimSpace(r.Out), nil
 }
 
-// becomes waits until ask answers want: what up has ended with reaches the node's name server and its ports a moment later.
+// becomes waits until ask returns want. Changes reach the node's DNS server and ports shortly after
+// up returns.
 func (a app) becomes(what, want string, ask func() (string, error)) {
 	a.T.Helper()
 	a.Eventually(20*time.Second, what+" answers "+want, func() error {
@@ -65,7 +66,7 @@ func (a app) becomes(what, want string, ask func() (string, error)) {
 	})
 }
 
-// resolves waits until a name, asked for in web, leads to the addresses want.
+// resolves waits until name resolves to want inside web.
 func (a app) resolves(name, want string) {
 	a.T.Helper()
 	a.becomes(name, want, func() (string, error) { return a.in("web", "lookup", name) })
@@ -164,8 +165,9 @@ func TestPublishedPorts(t *testing.T) {
 	})
 }
 
-// A server logs, limits and bans its clients by their addresses, as under Docker. One that calls its own port finds the node there: an answer to
-// itself would never leave it.
+// A server sees its clients' real addresses, as under Docker, so it can log, limit and ban them. A
+// server that calls its own port sees the node's address, because a reply to its own address would
+// never leave the container.
 func TestClientIPIsPreserved(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 2)

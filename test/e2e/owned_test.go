@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// counting is a Compose file of the test server whose owned sessions each count.
+// counting returns a Compose file for the test server with a counter in each owned session.
 func counting(t netlab.TB, replicas int, more string) string {
 	t.Helper()
 	return fmt.Sprintf(`name: shop
@@ -37,12 +37,12 @@ services:
 `, repository(t), more, replicas)
 }
 
-// player counts in a session of its own.
+// player increments its own session's counter.
 type player struct {
 	app
 	client *http.Client
-	n      int    // as last answered
-	host   string // that answered
+	n      int    // the last count received
+	host   string // the host that responded
 	epoch  string
 }
 
@@ -57,7 +57,7 @@ func newPlayer(a app) *player {
 	return p
 }
 
-// counts asks once more, and wants one more than there were.
+// counts increments the counter and checks that it grew by one.
 func (p *player) counts() error {
 	last := p.n
 	err := p.ask()
@@ -67,7 +67,7 @@ func (p *player) counts() error {
 	return err
 }
 
-// ask has the session count once more.
+// ask increments the session's counter.
 func (p *player) ask() error {
 	resp, err := p.client.Post("http://127.0.0.1/count", "", nil)
 	if err != nil {
@@ -103,8 +103,8 @@ func again(ended <-chan struct{}, do func() bool) {
 	}
 }
 
-// The owner of each session answers all its requests; the sessions go on at other replicas when theirs is killed, and
-// when there are fewer: then no request fails.
+// A session's owner serves all of its requests. Sessions move to other replicas when their owner is
+// killed, and on scale-in, during which no request fails.
 func TestOwnedSessionsMoveToOtherReplicas(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), counting(t, 4, ""))
@@ -167,8 +167,8 @@ func TestOwnedSessionsMoveToOtherReplicas(t *testing.T) {
 	}
 }
 
-// The owner is stopped in the middle of a request, and another replica takes over. When the first goes on it cannot save,
-// and its client was cut off.
+// The owner is frozen during a request, and another replica takes over. When the old owner resumes,
+// its save is rejected and its client has been disconnected.
 func TestNeverTwoOwnersOfASession(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), counting(t, 2, ""))
@@ -199,7 +199,7 @@ func TestNeverTwoOwnersOfASession(t *testing.T) {
 		return nil
 	})
 	a.run("kill", "--signal", "STOP", owner)
-	p.client = &http.Client{Transport: p.client.Transport, Jar: p.client.Jar, Timeout: time.Second} // it does not wait for long
+	p.client = &http.Client{Transport: p.client.Transport, Jar: p.client.Jar, Timeout: time.Second} // with a short timeout
 	a.Eventually(time.Minute, "another replica is the owner", p.counts)
 	if p.host == first || p.epoch == epoch {
 		t.Errorf("the session is still at %s in epoch %s", p.host, p.epoch)
@@ -218,7 +218,8 @@ func TestNeverTwoOwnersOfASession(t *testing.T) {
 	p.mustCount()
 }
 
-// 5,000 sessions have their service scale up; it is scaled in while they are used: none is lost and no request fails.
+// 5,000 sessions scale a service up. It is then scaled in under load: no session is lost and no
+// request fails.
 func TestScaleInLosesNoSession(t *testing.T) {
 	aiming := func(at int) string {
 		return counting(t, 2, fmt.Sprintf("      scale: {min: 2, max: 10, target: {sessions: %d}, window: 2s, burst: 500ms, down: 1s}", at))
@@ -265,10 +266,10 @@ func TestScaleInLosesNoSession(t *testing.T) {
 	if r := a.Try(a.dir, "up", "--scale", "web=2"); r.Code != 2 || !strings.Contains(r.Err, "scales by its load") {
 		t.Errorf("a number that would not count is not refused: %d, %s", r.Code, r.Err)
 	}
-	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (500") { // and first tries that failed
+	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (500") { // plus failed first attempts
 		t.Errorf("the plan does not say how many sessions there are:\n%s", plan)
 	}
-	a.write(aiming(4000)) // of which two replicas have enough
+	a.write(aiming(4000)) // two replicas are enough for this target
 	a.run("up")
 	failed, asked := 0, 0
 	begin = time.Now()
@@ -282,7 +283,8 @@ func TestScaleInLosesNoSession(t *testing.T) {
 	}
 }
 
-// Sessions are moved and drained under load, and no request fails; what was exported is there again in a new deployment.
+// No request fails while sessions are moved and drained under load. Exported sessions can be
+// imported into a new deployment.
 func TestSessionMoveDrainExportImport(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), counting(t, 3, ""))
@@ -348,8 +350,9 @@ func TestSessionMoveDrainExportImport(t *testing.T) {
 	}
 }
 
-// Clients of UDP count in sessions that their datagrams name, while a replica is killed and others are taken away: each session goes
-// on at another with what was acknowledged, over the client's same socket.
+// UDP clients increment sessions named in their datagrams while one replica is killed and others
+// are scaled in. Each session continues on another replica, with all acknowledged writes, over the
+// same client socket.
 func TestDatagramSessionsOutliveTheirReplicas(t *testing.T) {
 	a := deploy(t, started(t), fmt.Sprintf(`name: shop
 services:
@@ -408,10 +411,10 @@ type datagramClient struct {
 	app
 	room    string
 	conn    net.Conn
-	n       int // as last answered
+	n       int // the last count received
 	host    string
 	heard   time.Time
-	longest time.Duration // without an answer
+	longest time.Duration // longest time without a response
 }
 
 func newDatagramClient(a app, room string) *datagramClient {
@@ -424,7 +427,8 @@ func newDatagramClient(a app, room string) *datagramClient {
 	return &datagramClient{app: a, room: room, conn: conn}
 }
 
-// counts asks once more, and wants more than there were: a datagram whose answer was lost may have been counted.
+// counts increments the counter and checks that it grew. It may grow by more than one, because a
+// datagram whose response was lost may have been applied.
 func (c *datagramClient) counts() error {
 	if err := c.conn.SetDeadline(time.Now().Add(200 * time.Millisecond)); err != nil {
 		return err

@@ -23,7 +23,7 @@ import (
 
 var firstStarts = flag.Int("starts", 2, "how often TestAnOrdinaryAppWorksTheFirstTime starts its apps from nothing; `make starts` does 20 times")
 
-// hubImages are those of package hub, in the cache that the command line uses.
+// hubImages builds the images of package hub in the CLI's cache.
 func hubImages(t *testing.T) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
@@ -40,7 +40,8 @@ func hubImages(t *testing.T) string {
 // postcards is a copy of examples/postcards.
 type postcards struct{ app }
 
-// ordinary returns the postcards, which no test has started, on a node that has Docker Hub's images and one name outside.
+// ordinary returns the postcards app, not yet started, on a node with the Docker Hub stand-ins and
+// one external DNS name.
 func ordinary(t *testing.T) postcards {
 	t.Helper()
 	n := netlab.New(t, "one")
@@ -55,7 +56,8 @@ func ordinary(t *testing.T) postcards {
 	return a
 }
 
-// blog is a database whose check succeeds already while its entrypoint fills it, and what needs it over the network, once.
+// blog has a database whose health check passes while its entrypoint is still initializing it, and
+// a service that needs to connect to it once.
 const blog = `name: blog
 services:
   store:
@@ -94,7 +96,8 @@ func TestAnOrdinaryAppWorksTheFirstTime(t *testing.T) {
 	}
 }
 
-// wantStartedOnce fails the test unless each service runs, and nothing of it ever ended.
+// wantStartedOnce fails the test unless each service is running and none of its replicas ever
+// exited.
 func (a app) wantStartedOnce(services ...string) {
 	a.T.Helper()
 	for _, s := range services {
@@ -104,7 +107,7 @@ func (a app) wantStartedOnce(services ...string) {
 	}
 }
 
-// wantCompleted fails the test unless a service ran once, and well.
+// wantCompleted fails the test unless a service ran exactly once and succeeded.
 func (a app) wantCompleted(service string) {
 	a.T.Helper()
 	if all := a.replicas(service, true); len(all) != 1 || all[0].Status.State != holdfast.Stopped || all[0].Status.ExitCode != 0 {
@@ -112,7 +115,8 @@ func (a app) wantCompleted(service string) {
 	}
 }
 
-// send writes a card with a picture of its text, and waits until it is stamped and the browsers are told.
+// send posts a card with a picture of its text, and waits until it is stamped and the browsers are
+// notified.
 func (a postcards) send(text string) {
 	a.T.Helper()
 	client := a.Client()
@@ -121,8 +125,8 @@ func (a postcards) send(text string) {
 	if err != nil {
 		a.T.Fatalf("follow the cards: %v", err)
 	}
-	defer browser.CloseNow() //nolint:errcheck // it was told
-	a.told(browser)          // that from now on it misses none
+	defer browser.CloseNow() //nolint:errcheck // it has received its message
+	a.nextMessage(browser)   // confirms the subscription
 	var form bytes.Buffer
 	w := multipart.NewWriter(&form)
 	w.WriteField("text", text)                   //nolint:errcheck // to memory
@@ -138,14 +142,14 @@ func (a postcards) send(text string) {
 	if err := json.NewDecoder(resp.Body).Decode(&card); err != nil || resp.StatusCode != http.StatusCreated {
 		a.T.Fatalf("the card was answered with %s, %v", resp.Status, err)
 	}
-	if told := a.told(browser); told != card.ID {
+	if told := a.nextMessage(browser); told != card.ID {
 		a.T.Errorf("browsers are told of %q, want %s", told, card.ID)
 	}
 	a.wantCard(text)
 }
 
-// told returns the next message to a browser.
-func (a postcards) told(browser *websocket.Conn) string {
+// nextMessage returns the next message to a browser.
+func (a postcards) nextMessage(browser *websocket.Conn) string {
 	a.T.Helper()
 	ctx, cancel := context.WithTimeout(a.T.Context(), time.Minute)
 	defer cancel()
@@ -156,7 +160,7 @@ func (a postcards) told(browser *websocket.Conn) string {
 	return string(text)
 }
 
-// page is what the app answers.
+// page is the app's response.
 type page struct {
 	Greeting string
 	Cards    []struct{ ID, Text, Stamp string }
@@ -182,7 +186,7 @@ func (a postcards) wantCard(text string) {
 	}
 }
 
-// change puts text in the place of another one in a file of the app.
+// change replaces text in one of the app's files.
 func (a postcards) change(file, from, to string) {
 	a.T.Helper()
 	path := filepath.Join(a.dir, file)
@@ -198,7 +202,7 @@ func (a postcards) change(file, from, to string) {
 	}
 }
 
-// What people do with an app in its first weeks.
+// Typical operations in an app's first weeks.
 func TestTypicalAppLifecycle(t *testing.T) {
 	t.Parallel()
 	a := ordinary(t)

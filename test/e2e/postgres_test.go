@@ -36,7 +36,7 @@ func newLedger(a arcade) *ledger {
 		if err != nil {
 			return err
 		}
-		defer conn.Close(a.T.Context()) //nolint:errcheck // the answer is there
+		defer conn.Close(a.T.Context()) //nolint:errcheck // the result was already read
 		_, err = conn.Exec(a.T.Context(), "CREATE TABLE ledger (n bigint, side text, PRIMARY KEY (n, side))")
 		return err
 	})
@@ -58,7 +58,7 @@ func (l *ledger) run(ctx context.Context) {
 	}
 }
 
-// commit writes transaction n unless an earlier try, whose answer was lost, has.
+// commit writes transaction n, unless an earlier attempt whose response was lost already did.
 func (l *ledger) commit(conn *pgx.Conn, n int64) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
@@ -72,8 +72,8 @@ func (l *ledger) commit(conn *pgx.Conn, n int64) error {
 	return err
 }
 
-// during runs work while transactions are committed, waits until they are committed again, and fails the test unless
-// all that was ever acknowledged is there, whole.
+// during runs work while transactions commit, and waits until commits resume. It fails the test
+// unless every acknowledged transaction is present and complete.
 func (l *ledger) during(what string, work func()) {
 	l.T.Helper()
 	ctx, cancel := context.WithCancel(l.T.Context())
@@ -109,7 +109,7 @@ func (l *ledger) check(after string) {
 		if err != nil {
 			return err
 		}
-		defer conn.Close(l.T.Context()) //nolint:errcheck // the answer is there
+		defer conn.Close(l.T.Context()) //nolint:errcheck // the result was already read
 		return conn.QueryRow(l.T.Context(), "SELECT count(DISTINCT n), count(*) FROM ledger").Scan(&transactions, &rows)
 	})
 	if acknowledged := l.acknowledged.Load(); transactions < acknowledged || rows != 2*transactions {

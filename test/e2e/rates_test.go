@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// What one node's gateway lets through is not let through by another's.
+// Requests admitted by one node's gateway count against the rate limit on the others.
 func TestRateLimitIsSharedAcrossNodes(t *testing.T) {
 	t.Parallel()
 	const limit = 200
@@ -55,7 +55,7 @@ func TestRateLimitIsSharedAcrossNodes(t *testing.T) {
 		return errors.New("it lets requests through")
 	})
 	t.Logf("two gateways let through %d, of %d", passed, limit)
-	if passed > limit*3/2 { // alone each would give that
+	if passed > limit*3/2 { // without sharing, each gateway would admit the full limit
 		t.Error("they have not told each other")
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// scribe writes numbered notes through a gateway until ctx ends, and counts those that were acknowledged.
-func (a app) scribe(ctx context.Context, acknowledged *atomic.Int64) {
+// writeNotes writes numbered notes through a gateway until ctx ends, and counts those that were acknowledged.
+func (a app) writeNotes(ctx context.Context, acknowledged *atomic.Int64) {
 	client := a.Client()
 	for n := int64(1); ctx.Err() == nil; {
 		resp, err := client.Post(fmt.Sprintf("http://127.0.0.1/note?text=%d", n), "", http.NoBody)
@@ -41,7 +41,7 @@ func lastNote(t *testing.T, notes string) int64 {
 	var last int64
 	for line := range strings.Lines(notes) {
 		n, err := strconv.ParseInt(strings.TrimSpace(line), 10, 64)
-		if err != nil || n != last && n != last+1 { // one whose answer was lost is written again
+		if err != nil || n != last && n != last+1 { // a note whose response was lost is written again
 			t.Fatalf("note %q comes after %d", line, last)
 		}
 		last = n
@@ -77,9 +77,10 @@ func waitCopy(n *netlab.Node, after time.Time) (found holdfast.Backup) {
 	return found
 }
 
-// The node of a volume is lost while its service writes. What the service waits for says which copy there is; it begins
-// anew with that, on the node that has it, and has all that was acknowledged before the copy was taken. When the node
-// joins again, what it had is kept there aside, and there is one service.
+// A volume's node is lost while its service writes. The service's status names the available
+// backup. The service is recovered from it, on the node that holds it, with every write
+// acknowledged before the backup. When the lost node rejoins, its old data is set aside and only
+// one instance runs.
 func TestVolumeRecoversFromBackup(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -103,7 +104,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var acknowledged atomic.Int64
 	done := make(chan struct{})
-	go func() { defer close(done); left.scribe(ctx, &acknowledged) }()
+	go func() { defer close(done); left.writeNotes(ctx, &acknowledged) }()
 	first := waitCopy(left.Node, time.Time{})
 	second := waitCopy(left.Node, first.Taken)
 	before := acknowledged.Load()
@@ -198,8 +199,8 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 	})
 }
 
-// The volumes of a removed node stay known though no app names them. One is given up and one is imported; when the node joins
-// again, its original of the imported one becomes a snapshot.
+// A removed node's volumes stay listed although no app declares them. One is removed and one is
+// imported. When the node rejoins, its original of the imported volume becomes a snapshot.
 func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 	t.Parallel()
 	s := three(t)
@@ -231,7 +232,8 @@ func TestVolumesOfARemovedNodeAreImportedOrRemoved(t *testing.T) {
 	})
 }
 
-// A machine of the cluster that a backup was taken of joins the restored cluster with a new token, and brings its volume.
+// A node of the backed-up cluster joins the restored cluster with a new token, and keeps its
+// volume.
 func TestAFormerNodeJoinsARestoredCluster(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 2)

@@ -35,8 +35,8 @@ func TestNoRequestFailsWhileReplicasChange(t *testing.T) {
 	})
 }
 
-// tiers is an app with something in front, such as an nginx of its own: that reaches the others by their services' addresses, without a
-// gateway between.
+// tiers is an app with its own front proxy, such as nginx. The proxy reaches the other services by
+// their virtual IPs, without a gateway.
 func tiers(t *testing.T, version string) string {
 	t.Helper()
 	return strings.ReplaceAll(fmt.Sprintf(`name: shop
@@ -72,7 +72,7 @@ func TestNoRequestFailsBetweenServices(t *testing.T) {
 	}
 }
 
-// The rules that lead to a replica are those of its client's node.
+// Traffic to a replica is routed by the rules on the client's node.
 func TestNoRequestFailsBetweenNodes(t *testing.T) {
 	s := three(t)
 	expectMembers(t, s.Nodes[0], 3)
@@ -117,7 +117,7 @@ func TestBadReleaseRollsBack(t *testing.T) {
 	}
 }
 
-// The figure is logged; docs/performance.md has it.
+// The replacement time is logged for the benchmarks page.
 func TestKilledReplicaIsReplacedAtOnce(t *testing.T) {
 	const replicas = 21
 	a := deploy(t, started(t), serverApp(t, replicas, `VERSION=one`, ""))
@@ -141,7 +141,7 @@ func TestKilledReplicaIsReplacedAtOnce(t *testing.T) {
 	}
 }
 
-// replacement is when what happened between the death of a replica and the readiness of its successor.
+// replacement is the timeline from a replica's death until its replacement is ready.
 type replacement struct{ killed, finished, created, started, ready time.Time }
 
 // replace kills a replica and waits until another is ready in its slot.

@@ -50,7 +50,8 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 		return nil
 	})
 	expectMembers(t, first, 2)
-	// The thief can sign a living member's name, but has not its key.
+	// The thief can issue a certificate in a live member's name, but does not have that member's
+	// key.
 	living, err := cluster.ReadCredentials(filepath.Join(second.DataDir(), "cluster"))
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +63,7 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 		t.Fatalf("forge a certificate: %v", err)
 	}
 	impostor, old := keyPair(t, dir), keyPair(t, filepath.Join(second.DataDir(), "cluster"))
-	if knock(t, first.Address().String()+":7443", impostor) == nil {
+	if tryCertificate(t, first.Address().String()+":7443", impostor) == nil {
 		t.Error("a member's name with another key is accepted")
 	}
 
@@ -85,8 +86,8 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 	t.Logf("the rotation took %s", time.Since(began).Round(time.Second))
 
 	for _, n := range []*netlab.Node{first, second, worker} {
-		// Not even the admitted key passes with a certificate of the old CA.
-		if err := knock(t, n.Address().String()+":7443", old); err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
+		// Even a registered key is rejected with a certificate from the old CA.
+		if err := tryCertificate(t, n.Address().String()+":7443", old); err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
 			t.Errorf("%s and a certificate of the old CA: %v", n.Name, err)
 		}
 		roots := x509.NewCertPool()

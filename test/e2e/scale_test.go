@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// scaledApp is a Compose file of one service, web, of the test server, that scales as told.
+// scaledApp returns a Compose file with one test server service, web, and the given scaling policy.
 func scaledApp(t netlab.TB, scale string) string {
 	t.Helper()
 	return fmt.Sprintf(`name: shop
@@ -30,7 +30,7 @@ services:
 `, repository(t), scale)
 }
 
-// The figures are logged; docs/performance.md has them.
+// The timings are logged for the benchmarks page.
 func TestScaleFromNone(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), scaledApp(t, "{min: 0, max: 20, target: {in_flight: 50}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"))
@@ -64,13 +64,14 @@ func TestScaleFromNone(t *testing.T) {
 	}
 }
 
-// A replica works on four requests at a time, each takes 100 ms: 200 a second need five replicas at the least.
+// A replica handles four requests at a time and each takes 100 ms, so 200 requests per second need
+// at least five replicas.
 func TestLoadStepScalesUp(t *testing.T) {
 	a := deploy(t, started(t), scaledApp(t, "{min: 1, max: 20, target: {in_flight: 4}, window: 2s, burst: 500ms, down: 3s}"))
 	const busy = "/busy?ms=100"
 	a.underLoad(4, busy, func() {
 		a.waitReady("web", 1)
-		for range 20 { // so that it is known how long one takes
+		for range 20 { // let the autoscaler learn the request duration
 			a.mustGet(busy)
 		}
 		r := a.underLoad(200, busy, func() {
@@ -84,14 +85,15 @@ func TestLoadStepScalesUp(t *testing.T) {
 	})
 }
 
-// Each service scales by a signal of its own: it has one replica until that asks for more, and says so.
+// Each service scales on a different signal. It has one replica until the signal demands more, and
+// reports the reason.
 func TestAutoscaleOnEachSignal(t *testing.T) {
 	t.Parallel()
 	signals := []struct {
 		name, target string
-		more         string // of its service
-		ask          string // path that is asked for until there are two replicas; "": none need be
-		why          string // in scale --why
+		more         string // extra service configuration
+		ask          string // path to request until there are two replicas; "" if no load is needed
+		why          string // expected in scale --why
 	}{
 		{"cpu", "target: {cpu: 70%}", `deploy: {resources: {reservations: {cpus: "0.1"}}}`, "/compute?ms=40", "cpu of"},
 		{"memory", "target: {memory: 50%}", "mem_limit: 128m", "/keep?mib=80", "memory of"},
@@ -136,7 +138,8 @@ func TestAutoscaleOnEachSignal(t *testing.T) {
 	}
 }
 
-// Clients that stay connected are counted, and keep their replica; the service ends when they have gone.
+// Open connections count as load and keep their replica running. The service scales to zero after
+// they close.
 func TestAutoscaleOnConnections(t *testing.T) {
 	t.Parallel()
 	file := strings.Replace(scaledApp(t, "{min: 0, max: 3, target: {connections: 2}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"),
@@ -167,7 +170,8 @@ func TestAutoscaleOnConnections(t *testing.T) {
 	a.Eventually(time.Minute, "no replica is left", func() error { return a.counts("web", 0) })
 }
 
-// Two replicas fit on the node, four are wanted: it says what is missing, and when a second node comes it is used at once.
+// Four replicas are desired and two fit on the node. The status reports the shortage, and a second
+// node is used as soon as it joins.
 func TestANewNodeIsUsed(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 2)

@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/test/npmtest"
 )
 
-// visitor of examples/shop knows what must be in the cart.
+// visitor is a client of examples/shop that tracks its expected cart.
 type visitor struct {
 	app
 	client *http.Client
@@ -56,8 +56,8 @@ func (v *visitor) post(path, key, value string) (cart map[string]int, err error)
 	return seen.Cart, err
 }
 
-// buys puts one more into the cart, and wants all that was put there before. A request that failed may have been carried
-// out, or not: only what was answered counts.
+// buys adds an article to the cart and checks that all earlier ones are there. Only acknowledged
+// requests count, because a failed one may or may not have been applied.
 func (v *visitor) buys(article string) {
 	v.T.Helper()
 	v.Eventually(time.Minute, "the visitor buys "+article, func() error {
@@ -76,7 +76,8 @@ func (v *visitor) buys(article string) {
 // shops are the services of examples/shop that are tested on three nodes, by their paths.
 var shops = map[string]string{"web": "", "express": "/express"}
 
-// shop is the Compose file of examples/shop with one of its services, of so many replicas.
+// shop returns the Compose file of examples/shop with one of its services and the given replica
+// count.
 func shop(t *testing.T, service string, replicas int) string {
 	t.Helper()
 	npmtest.OnPath(t)
@@ -97,8 +98,8 @@ func shop(t *testing.T, service string, replicas int) string {
 	return ""
 }
 
-// One node: the cart goes on without the agent, and is what it was after the session store was killed, and after a power
-// cut.
+// On one node, the cart stays available without the agent, and survives a session store crash and a
+// power cut.
 func TestNoSessionIsLostOnOneNode(t *testing.T) {
 	a := deploy(t, started(t), shop(t, "web", 2))
 	a.waitReady("web", 2)
@@ -140,8 +141,8 @@ func TestNoSessionIsLostOnOneNode(t *testing.T) {
 	}
 }
 
-// Three nodes keep the sessions. Servers are killed, then the node that decides the order of writes loses its power: the
-// carts are what they were.
+// Three nodes store the sessions. The carts survive when servers are killed and when the keyspace
+// leader loses power.
 func TestNoSessionIsLostWithItsNode(t *testing.T) {
 	for service, path := range shops {
 		t.Run(service, func(t *testing.T) { loseSessionsNode(t, service, path) })
@@ -175,7 +176,7 @@ func loseSessionsNode(t *testing.T, service, path string) {
 	}
 }
 
-// threeKeepSessions waits until three nodes keep the app's sessions, and returns the ID of the one that leads.
+// threeKeepSessions waits until three nodes store the app's sessions, and returns the leader's ID.
 func (a app) threeKeepSessions() (leader string) {
 	a.T.Helper()
 	a.Eventually(time.Minute, "three nodes keep the sessions", func() error {

@@ -52,7 +52,7 @@ func TestRecoveryAfterPowerLoss(t *testing.T) {
 	a.mustGet("/")
 }
 
-// shutsDown has the agents of n hear from systemd, when they are stopped, that the whole machine is.
+// shutsDown makes systemd appear to report a machine shutdown when n's agent is stopped.
 func shutsDown(t *testing.T, n *netlab.Node) {
 	t.Helper()
 	dir := t.TempDir()
@@ -76,7 +76,7 @@ func expectNothingRuns(t *testing.T, n *netlab.Node) {
 	}
 }
 
-// When systemd shuts the machine down, the agent leaves nothing for it to kill.
+// At machine shutdown the agent stops everything itself, so systemd has nothing to kill.
 func TestMachineShutdown(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
@@ -96,7 +96,7 @@ func TestMachineShutdown(t *testing.T) {
 	}
 }
 
-// The last of a cluster's machines to shut down cannot write any more how its replicas ended.
+// The last machine of a cluster to shut down can no longer record how its replicas exited.
 func TestLastMachineShutdown(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)

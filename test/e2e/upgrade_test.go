@@ -19,7 +19,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// buildOf builds the product as another version of itself.
+// buildOf builds holdfast with a different version stamp.
 func buildOf(t *testing.T, version string, flags ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "holdfast-"+version)
@@ -32,7 +32,7 @@ func buildOf(t *testing.T, version string, flags ...string) string {
 	return path
 }
 
-// ownProgram gives a node a program of its own, which can be replaced there.
+// ownProgram gives a node its own copy of the binary, which an upgrade can replace.
 func ownProgram(t *testing.T, n *netlab.Node) {
 	t.Helper()
 	n.Program = filepath.Join(n.Dir, "holdfast")
@@ -41,7 +41,8 @@ func ownProgram(t *testing.T, n *netlab.Node) {
 	}
 }
 
-// writing has a client of the session store on each node write while work runs: none loses its connection.
+// writing runs work while a session store client writes on each node. No client may lose its
+// connection.
 func (a app) writing(nodes []*netlab.Node, url string, work func()) {
 	a.T.Helper()
 	ctx, cancel := context.WithCancel(a.T.Context())
@@ -78,8 +79,9 @@ func (a app) writing(nodes []*netlab.Node, url string, work func()) {
 	clients.Wait()
 }
 
-// All three nodes are upgraded under load through the gateways of all, and of the session store: no request fails, no
-// container looks for a name in vain, nobody is disconnected, no container is started anew. A program that does not run, or is too far away, changes nothing.
+// All three nodes are upgraded under load on every gateway and the session store. No request or DNS
+// lookup fails, no client is disconnected, and no container restarts. A binary that does not run,
+// or whose version skew is too large, changes nothing.
 func TestAClusterIsUpgraded(t *testing.T) {
 	next := buildOf(t, "v0.1.0")
 	far := buildOf(t, "v0.9.0")
@@ -134,7 +136,8 @@ func TestAClusterIsUpgraded(t *testing.T) {
 	}
 }
 
-// A build that starts, and whose gateway does not, is found out by the node itself: it goes back, and no request fails.
+// A node detects a build whose agent starts but whose gateway does not. It rolls back, and no
+// request fails.
 func TestFailedUpgradeRollsBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -48,7 +48,7 @@ func (l laptop) ok(dir string, args ...string) string {
 	return out
 }
 
-// forbidden expects a refusal that says so.
+// forbidden expects a permission error that contains says.
 func (l laptop) forbidden(says, dir string, args ...string) {
 	l.T.Helper()
 	if out, errs, code := l.try(dir, args...); code != 8 || !strings.Contains(errs, says) {
@@ -56,7 +56,7 @@ func (l laptop) forbidden(says, dir string, args ...string) {
 	}
 }
 
-// join makes a user on a node and gives the laptop his context.
+// join creates a user on a node and saves the user's context on the laptop.
 func (l laptop) join(at *netlab.Node, name string, flags ...string) {
 	l.T.Helper()
 	file := filepath.Join(l.home, name+".context")
@@ -96,7 +96,7 @@ func TestRemoteUserRoles(t *testing.T) {
 		t.Errorf("what dan deployed answers %q, %v", body, err)
 	}
 
-	// Looking: vic sees both apps, dan his own.
+	// Read access: vic sees both apps, and dan only his own.
 	if out := l.ok(l.home, "--context", "vic", "ps", "-a"); !strings.Contains(out, "shop") || !strings.Contains(out, "blog") {
 		t.Errorf("vic sees\n%s", out)
 	}
@@ -107,13 +107,13 @@ func TestRemoteUserRoles(t *testing.T) {
 	l.forbidden("role admin", dir, "--context", "dan", "node", "drain", second.Name)
 	l.streams(dir)
 
-	// A node by its address; one that holds no state serves nobody.
+	// Select a node by address. Workers do not serve users.
 	l.ok(dir, "--context", "dan", "--node", fmt.Sprintf("%s:7443", first.Address()), "ps")
 	if _, errs, code := l.try(dir, "--context", "dan", "--node", fmt.Sprintf("%s:7443", second.Address()), "ps"); code != 5 || !strings.Contains(errs, "ask a member") {
 		t.Errorf("a node without the state: exit %d, %s", code, errs)
 	}
 
-	// Removal ends what is open, and refuses what comes.
+	// Removing a user closes open streams and rejects new requests.
 	follow := l.command(dir, "--context", "vic", "logs", "-f", "web")
 	out, err := follow.StdoutPipe()
 	if err != nil {
@@ -142,7 +142,7 @@ func TestRemoteUserRoles(t *testing.T) {
 	l.audited(first)
 }
 
-// streams goes through what streams, as the deployer.
+// streams runs the streaming commands as the deployer.
 func (l laptop) streams(dir string) {
 	t := l.T
 	t.Helper()
@@ -177,7 +177,7 @@ func (l laptop) streams(dir string) {
 	})
 }
 
-// audited reads the log on a node.
+// audited checks the audit log on a node.
 func (l laptop) audited(at *netlab.Node) {
 	t := l.T
 	t.Helper()
@@ -203,7 +203,7 @@ func (l laptop) audited(at *netlab.Node) {
 	}
 }
 
-// getFrom asks a node's gateway from another machine.
+// getFrom sends a request to a node's gateway from another machine.
 func getFrom(from, at *netlab.Node, path string) (string, error) {
 	client := from.Client()
 	defer client.CloseIdleConnections()

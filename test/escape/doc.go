@@ -1,5 +1,5 @@
-// Package escape holds the tests that try to break out of a container, by the published ways: on our own runtime, with
-// and without a user namespace, and on runc and crun as Debian has them.
+// Package escape tests published container escapes against the native runtime, with and without a
+// user namespace, and against Debian's runc and crun.
 //
 // Nothing imports it.
 package escape

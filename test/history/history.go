@@ -1,8 +1,8 @@
-// Package history records what clients did to keys of a session store, and says whether a store that does one thing after
-// another could have answered so: whether it is linearizable (Herlihy and Wing, 1990). A write that was acknowledged and is
-// lost, or was carried out twice, is not.
+// Package history records client operations on a session store and checks that they are
+// linearizable (Herlihy and Wing, 1990). A history in which an acknowledged write is lost or
+// applied twice is not.
 //
-// May import porcupine and the standard library.
+// It may import porcupine and the standard library.
 package history
 
 import (
@@ -24,16 +24,16 @@ const (
 	Get  Kind = "get"
 	Set  Kind = "set"
 	Incr Kind = "incr"
-	Swap Kind = "swap" // sets Value if Want is there
+	Swap Kind = "swap" // sets Value if the current value is Want
 )
 
-// Op is what a client does to a key.
+// Op is a client operation on a key.
 type Op struct {
 	Kind             Kind
 	Key, Value, Want string
 }
 
-// Command is the Redis command that does o.
+// Command returns the Redis command for o.
 func (o Op) Command() []string {
 	switch o.Kind {
 	case Set:
@@ -48,19 +48,20 @@ func (o Op) Command() []string {
 
 func (o Op) String() string { return strings.Join(o.Command(), " ") }
 
-// History is what clients did. Safe for concurrent use.
+// History is a record of client operations. It is safe for concurrent use.
 type History struct {
 	mu  sync.Mutex
 	all []porcupine.Operation
 }
 
-// pending is the output of what has no answer yet. It may have been done, and may yet be.
+// pending is the output of an operation that has no response yet. It may have taken effect, or may
+// still.
 const (
 	pending = "?"
 	never   = 1 << 62
 )
 
-// Begin notes that a client does o from a time on, and returns its number.
+// Begin records that a client started o at the given time, and returns the operation's number.
 func (h *History) Begin(client int, o Op, at int64) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -68,14 +69,14 @@ func (h *History) Begin(client int, o Op, at int64) int {
 	return len(h.all) - 1
 }
 
-// End notes what was answered: the value, "OK", or "" for nil.
+// End records the response: the value, "OK", or "" for nil.
 func (h *History) End(n int, answer string, at int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.all[n].Output, h.all[n].Return = answer, at
 }
 
-// Undone notes that an Op that had no answer was not done, and will not be.
+// Undone records that an Op without a response did not take effect and never will.
 func (h *History) Undone(n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -83,7 +84,7 @@ func (h *History) Undone(n int) {
 	h.all[n].Input = Op{Kind: Get, Key: o.Key}
 }
 
-// Counts returns how many Ops there are, and how many were answered.
+// Counts returns the number of Ops, and how many of them got a response.
 func (h *History) Counts() (all, answered int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,7 +104,7 @@ func (h *History) Check() error {
 	for _, o := range h.all {
 		in := o.Input.(Op)
 		if o.Output == pending && in.Kind == Get {
-			continue // says nothing
+			continue // carries no information
 		}
 		byKey[in.Key] = append(byKey[in.Key], o)
 	}
@@ -115,7 +116,7 @@ func (h *History) Check() error {
 	return nil
 }
 
-// show lists operations by when they began, one a line.
+// show formats operations in start order, one per line.
 func show(all []porcupine.Operation) string {
 	slices.SortFunc(all, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
 	var b strings.Builder
@@ -129,7 +130,7 @@ func show(all []porcupine.Operation) string {
 	return b.String()
 }
 
-// model is what one key may answer.
+// model is the sequential specification of one key.
 var model = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, output any) (bool, any) {

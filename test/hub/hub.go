@@ -1,8 +1,9 @@
-// Package hub makes images that do what Docker Hub's official ones do, for tests on machines that reach no registry. The programs are
-// Debian's; the entrypoints are our own, and go through the same steps: as root first, then as the server's user, with passwords read
-// from files and a new database filled by a server that only its container reaches.
+// Package hub builds stand-ins for Docker Hub's official images, for tests on machines without
+// registry access. The programs come from Debian. The entrypoints are our own and follow the
+// official ones: they start as root and switch to the server's user, read passwords from files, and
+// initialize a new database with a server that is only reachable inside the container.
 //
-// May import image/build, the root package and libraries.
+// It may import internal/image/build, the root package and libraries.
 package hub
 
 import (
@@ -26,7 +27,8 @@ import (
 //go:embed files
 var files embed.FS
 
-// group is images with one root file system, which is installed, sent and unpacked once.
+// group is a set of images that share a root file system, which is installed, sent and unpacked
+// once.
 type group struct {
 	name   string
 	from   holdfast.DebianSource
@@ -71,7 +73,7 @@ func servers(dir string) group {
 	}
 }
 
-// python has what examples/postcards asks pip for, so that pip asks nobody.
+// python includes the pip dependencies of examples/postcards, so that pip needs no network.
 var python = group{
 	name: "python",
 	from: holdfast.DebianSource{
@@ -81,7 +83,8 @@ var python = group{
 		Run: []string{
 			"ldconfig", // psycopg looks for the C library there
 			"python3 -m compileall -q /usr/lib/python3 /usr/lib/python3.*",
-			// Debian's psycopg comes with the C library, which is a package of this name for pip.
+			// Debian's psycopg includes the C library, which pip knows as a separate package of
+			// this name.
 			`version=$(python3 -c 'from importlib.metadata import version; print(version("psycopg"))')
 			cd /usr/lib/python3/dist-packages
 			mkdir psycopg_binary-$version.dist-info
@@ -93,8 +96,8 @@ var python = group{
 	},
 }
 
-// Save writes all images to a file below dir, as docker save does, and returns its path. What is installed for them is kept in cache,
-// which is the CacheDir of build.Options.
+// Save writes all images to a file under dir in docker save format, and returns its path. Installed
+// packages are cached in cache, the CacheDir of build.Options.
 func Save(ctx context.Context, cache, dir string) (string, error) {
 	if err := writeFiles(dir); err != nil {
 		return "", err
@@ -119,7 +122,7 @@ func Save(ctx context.Context, cache, dir string) (string, error) {
 	return saved, tarball.MultiRefWriteToFile(saved, images)
 }
 
-// writeFiles puts the embedded files below dir, where programs are such.
+// writeFiles writes the embedded files under dir and makes the programs executable.
 func writeFiles(dir string) error {
 	if err := os.CopyFS(dir, files); err != nil {
 		return err
@@ -133,7 +136,7 @@ func writeFiles(dir string) error {
 	return err
 }
 
-// install returns the image that all of the group are made of; its layers are read from dir.
+// install returns the group's base image. Its layers are read from dir.
 func (g group) install(ctx context.Context, cache, dir string) (v1.Image, error) {
 	built, err := build.Build(ctx, holdfast.ImageSource{Ref: "holdfast.local/hub/" + g.name, Debian: &g.from}, build.Options{CacheDir: cache})
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package instant is the smallest program that can tell when it started, for benchmarks of starting containers. It may
-// import only the standard library.
+// Package instant provides a minimal program that prints its start time, for container start
+// benchmarks. It may import only the standard library.
 package instant
 
 import (
@@ -53,7 +53,7 @@ func Program() []byte {
 	return b.Bytes()
 }
 
-// Len is the length of what the program prints, without the newline.
+// Len is the length of the program's output, without the newline.
 const Len = 32
 
 // Parse returns the clock that the program printed.

@@ -15,21 +15,22 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// StartAgent runs `holdfast agent` with the flags that keep it to the node, and more, until it answers and has a quorum.
+// StartAgent runs `holdfast agent` on the node with additional flags, and waits until it responds
+// and has quorum.
 func (n *Node) StartAgent(more ...string) {
 	n.T.Helper()
 	n.launchAgent(more)
 	n.awaitAgent(true)
 }
 
-// StartWithoutQuorum is StartAgain that returns as soon as the agent answers.
+// StartWithoutQuorum is like StartAgain, but does not wait for quorum.
 func (n *Node) StartWithoutQuorum() {
 	n.T.Helper()
 	n.launchAgent(n.flags)
 	n.awaitAgent(false)
 }
 
-// PowerOn boots nodes that are off and starts their agents together, as they were started last.
+// PowerOn boots powered-off nodes and starts their agents together, with their previous flags.
 func PowerOn(nodes ...*Node) {
 	for _, n := range nodes {
 		n.Boot()
@@ -59,7 +60,7 @@ func (n *Node) launchAgent(more []string) {
 	}
 	ended := make(chan struct{})
 	go func() {
-		cmd.Wait() //nolint:errcheck // how it ended shows in the test
+		cmd.Wait() //nolint:errcheck // the test observes how it exited
 		close(ended)
 	}()
 	n.agent, n.ended = cmd, ended
@@ -86,8 +87,8 @@ func (n *Node) awaitAgent(quorum bool) {
 	})
 }
 
-// StartAgents starts an agent with flags on each node of the segment, makes one cluster of them and waits until it is one: until as many nodes
-// as are to hold the state do.
+// StartAgents starts an agent with flags on each node of the segment and joins them into a cluster.
+// It waits until the cluster has its full number of members.
 func (s *Segment) StartAgents(flags ...string) {
 	s.T.Helper()
 	first := s.Nodes[0]
@@ -116,30 +117,30 @@ func (s *Segment) StartAgents(flags ...string) {
 	})
 }
 
-// StartAgain starts the agent as it was started last.
+// StartAgain starts the agent with its previous flags.
 func (n *Node) StartAgain() { n.StartAgent(n.flags...) }
 
-// KillAgent is kill -9 of the agent alone: containers and supervisor go on.
+// KillAgent sends SIGKILL to the agent only. Containers and the supervisor keep running.
 func (n *Node) KillAgent() {
 	n.T.Helper()
 	pid := n.AgentPID()
 	if err := unix.Kill(pid, unix.SIGKILL); err != nil {
 		n.T.Fatalf("kill agent: %v", err)
 	}
-	n.awaitEnd()
+	n.awaitExit()
 }
 
-// StopAgent asks the agent to end and waits for it.
+// StopAgent stops the agent gracefully and waits for it to exit.
 func (n *Node) StopAgent() {
 	n.T.Helper()
 	if err := unix.Kill(n.AgentPID(), unix.SIGTERM); err != nil {
 		n.T.Fatalf("stop agent: %v", err)
 	}
-	n.awaitEnd()
+	n.awaitExit()
 }
 
-// awaitEnd waits for the end of an agent that is about to end.
-func (n *Node) awaitEnd() {
+// awaitExit waits for a stopping agent to exit.
+func (n *Node) awaitExit() {
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
 	for {
@@ -148,13 +149,14 @@ func (n *Node) awaitEnd() {
 			n.agent = nil
 			return
 		case <-again.C:
-			// nsenter stops itself once it sees that its child was stopped, be that long ago, and would stay so.
+			// nsenter stops itself when it notices that its child was stopped, even long
+			// afterwards, and does not resume by itself.
 			unix.Kill(n.agent.Process.Pid, unix.SIGCONT) //nolint:errcheck // it may have ended
 		}
 	}
 }
 
-// AgentPID is the agent's process on the host: nsenter's child.
+// AgentPID returns the host PID of the agent, which is nsenter's child.
 func (n *Node) AgentPID() int {
 	n.T.Helper()
 	pid := n.agent.Process.Pid

@@ -13,19 +13,20 @@ import (
 	"time"
 )
 
-// Result of a command line.
+// Result is the result of a CLI command.
 type Result struct {
 	Out, Err string
 	Code     int
 }
 
-// hung is when a command is given up. It ends a hang, and measures nothing: a first up builds images from packages.
-const hung = 20 * time.Minute
+// commandTimeout only guards against hangs. It is long because a first up builds images from
+// packages.
+const commandTimeout = 20 * time.Minute
 
-// Try runs the CLI against the node's agent, from dir, and returns what happened.
+// Try runs the CLI in dir against the node's agent and returns the result.
 func (n *Node) Try(dir string, args ...string) Result {
 	n.T.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), hung)
+	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, Binary(n.T), args...)
 	cmd.Dir = dir
@@ -60,7 +61,8 @@ var (
 	buildErr  error
 )
 
-// Binary is the product, built once for all tests of the process, or what HOLDFAST_BIN names.
+// Binary returns the path of the holdfast binary: HOLDFAST_BIN if set, or one built once per test
+// process.
 func Binary(t TB) string {
 	t.Helper()
 	if named := os.Getenv("HOLDFAST_BIN"); named != "" {

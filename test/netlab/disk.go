@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BoundDisk has the node, which has not started an agent yet, keep its data on a disk of a size of its own, such as "256m".
-// It survives power cuts. The node boots anew.
+// LimitDisk puts the node's data on its own disk of the given size, such as "256m", and reboots the
+// node. The disk survives power cuts. Call it before starting the agent.
 func (n *Node) BoundDisk(size string) {
 	n.T.Helper()
 	n.PowerOff()
@@ -29,8 +29,8 @@ func (n *Node) BoundDisk(size string) {
 	n.Boot()
 }
 
-// PlainMemory has the node, which has not started an agent yet, keep its run directory in memory that maps no ids, as /run is
-// before Linux 6.3. The node boots anew.
+// PlainMemory puts the node's run directory on a memory file system without ID-mapped mounts, like
+// /run before Linux 6.3, and reboots the node. Call it before starting the agent.
 func (n *Node) PlainMemory() {
 	n.T.Helper()
 	n.PowerOff()
@@ -51,7 +51,7 @@ func (n *Node) PlainMemory() {
 
 func (n *Node) filler() string { return filepath.Join(n.DataDir(), "filler") }
 
-// FillDisk leaves no byte of a BoundDisk free.
+// FillDisk fills the disk created by LimitDisk.
 func (n *Node) FillDisk() {
 	n.T.Helper()
 	var disk unix.Statfs_t
@@ -61,7 +61,8 @@ func (n *Node) FillDisk() {
 	n.Output("sh", "-c", "head -c 1T /dev/zero >"+n.filler()+" 2>/dev/null; true")
 }
 
-// FreeDisk gives the space back. An agent that has ended for want of it starts again, as systemd would have it.
+// FreeDisk undoes FillDisk. If the agent exited for lack of space, it is restarted, as systemd
+// would do.
 func (n *Node) FreeDisk() {
 	n.T.Helper()
 	if err := os.Remove(n.filler()); err != nil {
@@ -74,8 +75,8 @@ func (n *Node) FreeDisk() {
 	}
 }
 
-// Own makes n the only node of its segments that sees this machine's dir. Every other node gets an empty directory of its own at
-// that path, which survives power cuts.
+// Own makes n the only node on its segments that sees the host's dir. Every other node gets its own
+// empty directory at that path, which survives power cuts.
 func (n *Node) Own(dir string) {
 	n.T.Helper()
 	for _, l := range n.links {

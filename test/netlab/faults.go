@@ -10,22 +10,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Fault breaks something of a segment's nodes, and mends it. Mended, all that runs on nodes runs again, or is about to be
-// started by its agent, and everything passes.
+// Fault is a failure that can be injected into a segment and then repaired. After the repair, the
+// network works and every process is running or about to be restarted by its agent.
 type Fault struct {
-	Text string // what is done to whom
-	// Node is the one that is broken, or cut off; clients had better ask another meanwhile.
+	Text string // describes the fault and its target
+	// Node is the affected node. Clients should use another one during the fault.
 	Node *Node
-	// Hold is for how long it stays broken.
+	// Hold is how long the fault lasts.
 	Hold        time.Duration
 	Break, Mend func()
 }
 
-// Kind draws a fault of its kind. Whoever needs another kind writes one.
+// Kind generates a random fault of one kind. Tests may define their own kinds.
 type Kind func(s *Segment, r *rand.Rand) Fault
 
-// Faults draws faults of kinds from seed, without end: equal arguments give equal faults. A kind given twice comes twice
-// as often. The faults are for one after the other, each as long as its Do lasts: what heals the network heals all of it.
+// Faults returns an endless, deterministic sequence of faults of the given kinds. Listing a kind
+// twice doubles its frequency. Run the faults one at a time, because repairing a network fault
+// heals the whole network.
 func (s *Segment) Faults(seed uint64, kinds ...Kind) iter.Seq2[int, Fault] {
 	return func(yield func(int, Fault) bool) {
 		r := rand.New(rand.NewPCG(seed, 0))
@@ -39,7 +40,7 @@ func (s *Segment) Faults(seed uint64, kinds ...Kind) iter.Seq2[int, Fault] {
 	}
 }
 
-// Do breaks, holds and mends. It returns when that was.
+// Do injects the fault, waits for Hold, and repairs it. It returns the time of the repair.
 func (f Fault) Do() time.Time {
 	f.Node.T.Helper()
 	f.Node.T.Logf("%s for %s", f.Text, f.Hold.Round(time.Millisecond))
@@ -49,7 +50,7 @@ func (f Fault) Do() time.Time {
 	return time.Now()
 }
 
-// one draws a node, two draws two different ones.
+// one picks a random node; two picks two different ones.
 func (s *Segment) one(r *rand.Rand) *Node { return s.Nodes[r.IntN(len(s.Nodes))] }
 
 func (s *Segment) two(r *rand.Rand) (a, b *Node) {
@@ -57,25 +58,25 @@ func (s *Segment) two(r *rand.Rand) (a, b *Node) {
 	return s.Nodes[order[0]], s.Nodes[order[1]]
 }
 
-// CutPower kills all that runs on a node.
+// CutPower powers off a node.
 func CutPower(s *Segment, r *rand.Rand) Fault {
 	n := s.one(r)
 	return Fault{Text: "the power of " + n.Name + " is cut", Node: n, Break: n.PowerOff, Mend: func() { n.Boot(); n.StartAgain() }}
 }
 
-// AgentDies is kill -9 of a node's agent.
+// AgentDies sends SIGKILL to a node's agent.
 func AgentDies(s *Segment, r *rand.Rand) Fault {
 	n := s.one(r)
 	return Fault{Text: "the agent of " + n.Name + " is killed", Node: n, Break: n.KillAgent, Mend: n.StartAgain}
 }
 
-// AgentHangs stops a node's agent by SIGSTOP, and lets it go on.
+// AgentHangs pauses a node's agent with SIGSTOP and later resumes it.
 func AgentHangs(s *Segment, r *rand.Rand) Fault {
 	n := s.one(r)
 	return hang(n, "agent", func() []int { return []int{n.agent.Process.Pid, n.AgentPID()} }) // with nsenter, which would stop itself
 }
 
-// ProcessHangs does the same to a node's process `holdfast <command>`.
+// ProcessHangs is like AgentHangs for a node's `holdfast <command>` process.
 func ProcessHangs(command string) Kind {
 	return func(s *Segment, r *rand.Rand) Fault {
 		n := s.one(r)
@@ -103,12 +104,12 @@ func hang(n *Node, what string, find func() []int) Fault {
 	}
 }
 
-// ProcessDies is kill -9 of a node's process `holdfast <command>`, which its agent starts again.
+// ProcessDies sends SIGKILL to a node's `holdfast <command>` process. The agent restarts it.
 func ProcessDies(command string) Kind {
 	return strike(command, "is killed", unix.SIGKILL)
 }
 
-// ProcessEnds asks one to end, as an upgrade does.
+// ProcessStops stops a node's `holdfast <command>` process gracefully, as an upgrade does.
 func ProcessEnds(command string) Kind {
 	return strike(command, "is to end", unix.SIGTERM)
 }
@@ -124,13 +125,13 @@ func strike(command, text string, sig unix.Signal) Kind {
 	}
 }
 
-// DiskFull leaves no space on a node's disk, which is a BoundDisk.
+// DiskFull fills a node's disk, which must come from LimitDisk.
 func DiskFull(s *Segment, r *rand.Rand) Fault {
 	n := s.one(r)
 	return Fault{Text: "the disk of " + n.Name + " is full", Node: n, Break: n.FillDisk, Mend: n.FreeDisk}
 }
 
-// ContainerDies is kill -9 of the first process of a container of a node, if there is one.
+// ContainerDies sends SIGKILL to the init process of one of a node's containers, if it has any.
 func ContainerDies(s *Segment, r *rand.Rand) Fault {
 	n, which := s.one(r), r.Int()
 	return Fault{Text: "a container of " + n.Name + " is killed", Node: n, Mend: func() {}, Break: func() {
@@ -140,25 +141,25 @@ func ContainerDies(s *Segment, r *rand.Rand) Fault {
 	}}
 }
 
-// CutOff lets nothing pass to or from a node.
+// CutOff isolates a node.
 func CutOff(s *Segment, r *rand.Rand) Fault {
 	n := s.one(r)
 	return Fault{Text: n.Name + " is cut off", Node: n, Break: func() { s.Isolate(n) }, Mend: s.heal}
 }
 
-// CutLink lets nothing pass between two nodes.
+// CutLink drops all packets between two nodes.
 func CutLink(s *Segment, r *rand.Rand) Fault {
 	a, b := s.two(r)
 	return Fault{Text: fmt.Sprintf("%s and %s are cut apart", a.Name, b.Name), Node: a, Break: func() { s.Cut(a, b); s.Cut(b, a) }, Mend: s.heal}
 }
 
-// CutOneWay drops what one node sends to another.
+// CutOneWay drops packets from one node to another.
 func CutOneWay(s *Segment, r *rand.Rand) Fault {
 	a, b := s.two(r)
 	return Fault{Text: fmt.Sprintf("what %s sends to %s is dropped", a.Name, b.Name), Node: a, Break: func() { s.Cut(a, b) }, Mend: s.heal}
 }
 
-// LosePackets drops some of what a node sends and gets.
+// LosePackets drops some packets to and from a node.
 func LosePackets(s *Segment, r *rand.Rand) Fault {
 	n, percent := s.one(r), 10+r.IntN(60)
 	return Fault{Text: fmt.Sprintf("%s loses %d%% of its packets", n.Name, percent), Node: n, Break: func() { s.Lose(percent, n) }, Mend: s.heal}

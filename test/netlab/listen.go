@@ -5,7 +5,8 @@ import (
 	"net"
 )
 
-// Listen takes a TCP address on the node, as another program would; it is let go when the test ends at the latest.
+// Listen occupies a TCP address on the node, as another program would. The listener is closed when
+// the test ends.
 func (n *Node) Listen(addr string) net.Listener {
 	n.T.Helper()
 	return listen(n, func() (net.Listener, error) { return net.Listen("tcp4", addr) })

@@ -18,20 +18,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Machine is a stock Debian in QEMU, with its own kernel, systemd, AppArmor and firewalls, as a node that runs no agent yet. What asks
-// the agent, runs commands and dials works as on other nodes; what starts, ends and cuts does not: systemd does that there.
+// Machine is a node that runs stock Debian in QEMU, with its own kernel, systemd, AppArmor and
+// firewalls. It starts without an agent. The Node methods that query the agent, run commands and
+// dial work as usual. Those that start, stop or cut do not, because systemd manages the machine.
 type Machine struct {
 	*Node
-	dir   string // its disk, kernel and key
-	port  string // here, that leads to its SSH
-	proxy string // port here, of a SOCKS proxy there
-	Web   string // URL here that leads to its port 80, from outside
+	dir   string // holds its disk, kernel and key
+	port  string // host port forwarded to its SSH server
+	proxy string // host port of a SOCKS proxy into the machine
+	Web   string // host URL that reaches its port 80 as an external client
 }
 
-// emulated is how much slower a machine is than this one when each of its instructions is emulated.
+// emulated is the slowdown of a machine without hardware virtualization.
 const emulated = 10
 
-// BootMachine boots a new machine of a Debian release. The first time this makes its disk, which takes minutes.
+// BootMachine boots a new machine with the given Debian release. The first call builds the disk
+// image, which takes minutes.
 func BootMachine(t TB, suite string) *Machine {
 	t.Helper()
 	run, err := os.MkdirTemp("", "hf")
@@ -62,7 +64,7 @@ func BootMachine(t TB, suite string) *Machine {
 			text := m.console()
 			t.Logf("%s\n%s\n%s", complaint.String(), text[max(0, len(text)-4<<10):], m.Try(run, "events").Out)
 		}
-		qemu.Process.Kill() //nolint:errcheck // gone is what we want
+		qemu.Process.Kill() //nolint:errcheck // it may be gone already
 		qemu.Wait()         //nolint:errcheck // killed
 		os.RemoveAll(run)
 	})
@@ -70,7 +72,8 @@ func BootMachine(t TB, suite string) *Machine {
 	return m
 }
 
-// hasKVM reports whether guests run on the processor itself. In a virtual machine /dev/kvm may be there and boot nothing.
+// hasKVM reports whether hardware virtualization works. Inside a VM, /dev/kvm may exist and still
+// fail to boot a guest.
 func hasKVM() bool {
 	cpus, _ := os.ReadFile("/proc/cpuinfo")
 	return !bytes.Contains(cpus, []byte(" hypervisor")) && unix.Access("/dev/kvm", unix.W_OK) == nil
@@ -78,13 +81,14 @@ func hasKVM() bool {
 
 func (m *Machine) file(name string) string { return filepath.Join(m.dir, name) }
 
-// console is what the machine has printed since it was switched on.
+// console returns the machine's console output since power-on.
 func (m *Machine) console() string {
 	text, _ := os.ReadFile(filepath.Join(m.run, "console"))
 	return string(text)
 }
 
-// disk returns the folder of a release's disk, which it makes when there is none by the present recipe.
+// disk returns the directory of a release's disk image, building it if there is none for the
+// current recipe.
 func disk(t TB, suite string) string {
 	t.Helper()
 	recipe := filepath.Join(Repository(t), "scripts", "machine")
@@ -126,7 +130,7 @@ func freePort(t TB) string {
 	return port
 }
 
-// ssh connects to the machine as user, to run a script there unless that is "".
+// ssh returns a command that connects to the machine as user and runs script, if it is not "".
 func (m *Machine) ssh(user, script string, options ...string) *exec.Cmd {
 	args := append([]string{
 		"-F", "none", "-i", m.file("key"), "-p", m.port, "-l", user, "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
@@ -139,14 +143,15 @@ func (m *Machine) ssh(user, script string, options ...string) *exec.Cmd {
 	return exec.Command("ssh", args...)
 }
 
-// Login runs a shell script there, in a new login of the user's, and returns what it printed and its exit code.
+// Login runs a shell script in a new login session of user, and returns its output and exit code.
 func (m *Machine) Login(user, script string) (output string, code int) {
 	cmd := m.ssh(user, script)
-	out, _ := cmd.CombinedOutput() // the code tells
+	out, _ := cmd.CombinedOutput() // the exit code is returned instead
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// master is root's connection that others may go through, which spares them to log in.
+// master returns an ssh command for root's shared master connection, which saves other commands a
+// login.
 func (m *Machine) master(script string, options ...string) *exec.Cmd {
 	return m.ssh("root", script, append(options, "-S", filepath.Join(m.run, "ssh"))...)
 }
@@ -167,7 +172,7 @@ func (m *Machine) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return d.(proxy.ContextDialer).DialContext(ctx, network, addr)
 }
 
-// connect waits until the machine has booted, and has the socket of its agent here.
+// connect waits until the machine has booted and forwards its agent's socket to the host.
 func (m *Machine) connect() {
 	m.T.Helper()
 	m.Eventually(time.Minute, "the machine boots", func() error {
@@ -181,7 +186,8 @@ func (m *Machine) bootID() string {
 	return string(out)
 }
 
-// Reboot has systemd shut the machine down, and waits until it has booted again. It returns what the machine printed on its way down.
+// Reboot reboots the machine through systemd and waits until it is up. It returns the console
+// output of the shutdown.
 func (m *Machine) Reboot() string {
 	m.T.Helper()
 	before, printed := m.bootID(), len(m.console())

@@ -1,8 +1,9 @@
-// Package netlab runs the real binary on pretend machines: each node has its own network, mount and process
-// namespaces, so that killing a process, killing the agent and cutting the power are three different things, and so
-// that several tests, and an agent of the host's own, do not meet.
+// Package netlab runs the real binary on simulated machines. Each node has its own network, mount
+// and PID namespaces. Killing a process, killing the agent and cutting the power are therefore
+// distinct faults, and tests are isolated from each other and from an agent on the host.
 //
-// A test binary that uses it calls Main from its TestMain, a program Program. It needs root, and util-linux for nsenter.
+// Tests must call Main from TestMain, and other programs must call Program. The package needs root,
+// and nsenter from util-linux.
 package netlab
 
 import (
@@ -32,10 +33,10 @@ import (
 	"github.com/holdfast/holdfast/internal/container/containertest"
 )
 
-// initEnv makes the test binary the first process of a node.
+// initEnv makes the test binary run as a node's init process.
 const initEnv = "HOLDFAST_NETLAB_INIT"
 
-// TB is what a node needs of a test; *testing.T is one.
+// TB is the part of *testing.T that a node uses.
 type TB interface {
 	Helper()
 	Log(args ...any)
@@ -50,7 +51,7 @@ type TB interface {
 	Context() context.Context
 }
 
-// Main runs the tests, or the first process of a node when the binary was started as one.
+// Main runs the tests, or a node's init process if the binary was started as one.
 func Main(m *testing.M) {
 	if os.Getenv(initEnv) != "" {
 		os.Exit(initMain())
@@ -60,7 +61,8 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// initMain mounts the node's own /proc and reaps what is orphaned, until it is killed or its parent's pipe closes.
+// initMain mounts the node's /proc and reaps orphans until it is killed or its parent's pipe
+// closes.
 func initMain() int {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		fmt.Fprintln(os.Stderr, "netlab init: make mounts private:", err)
@@ -74,7 +76,7 @@ func initMain() int {
 	signal.Notify(children, unix.SIGCHLD)
 	parent := make(chan struct{})
 	go func() {
-		os.Stdin.Read(make([]byte, 1)) //nolint:errcheck // any end of it is the end
+		os.Stdin.Read(make([]byte, 1)) //nolint:errcheck // exit on any result
 		close(parent)
 	}()
 	fmt.Println("up")
@@ -93,32 +95,32 @@ func initMain() int {
 	}
 }
 
-// Node is a pretend machine. Its data survives PowerOff.
+// Node is a simulated machine. Its data survives PowerOff.
 type Node struct {
 	T    TB
 	Name string
-	Dir  string // what survives PowerOff is below it
-	// Program is what its agents run; "" is the Binary of all.
+	Dir  string // holds the files that survive PowerOff
+	// Program is the binary that the node's agent runs. The default is Binary.
 	Program string
 	// Env is what Try adds to the environment, as "NAME=value".
 	Env []string
-	// Inside has Try run the CLI on the node, where builders reach the agent's images, and nothing else.
+	// Inside makes Try run the CLI on the node, where builders can reach only the agent's images.
 	Inside bool
-	// Slow is how many times slower than this machine the node is; 0: it is as fast.
+	// Slow is how many times slower the node is than the host. 0 means the same speed.
 	Slow int
 
-	run     string // what does not
+	run     string // holds the files that PowerOff removes
 	init    *exec.Cmd
 	stdin   *os.File
-	nsMu    *sync.Mutex // guards ns, and writes of init: clients dial and start while the power is cut
+	nsMu    *sync.Mutex // guards ns and writes to init; clients dial and start processes during a power cut
 	ns      netns.NsHandle
 	agent   *exec.Cmd
-	flags   []string      // of its last start
-	ended   chan struct{} // of the agent
+	flags   []string      // the agent's most recent flags
+	ended   chan struct{} // closed when the agent exits
 	links   []link
-	private []string // directories that it does not share with this machine
+	private []string // directories not shared with the host
 
-	machine *Machine // nil: namespaces of this one
+	machine *Machine // nil if the node is a set of namespaces on the host
 }
 
 // New boots a node; it is powered off and removed when the test ends.
@@ -127,7 +129,8 @@ func New(t TB, name string) *Node {
 	if os.Geteuid() != 0 {
 		t.Fatal("netlab needs root: run the tests as root, as CI does")
 	}
-	// A unix socket's path is short; t.TempDir's is not. What a power cut empties is memory, as /run is on a machine.
+	// t.TempDir's path is too long for a Unix socket. The run directory is in memory, like /run on
+	// a real machine.
 	dir, err := os.MkdirTemp("", "hf")
 	if err != nil {
 		t.Fatal(err)
@@ -146,12 +149,12 @@ func New(t TB, name string) *Node {
 			t.Errorf("remove node: %v", err)
 		}
 	})
-	n.favour()
+	n.raiseCPUWeight()
 	n.Boot()
 	return n
 }
 
-// Boot starts the node's first process, in new namespaces; its run directory is empty.
+// Boot starts the node's init process in new namespaces, with an empty run directory.
 func (n *Node) Boot() {
 	n.T.Helper()
 	if err := errors.Join(n.emptyRun(), os.MkdirAll(n.run, 0o700)); err != nil {
@@ -195,7 +198,7 @@ func (n *Node) Boot() {
 	}
 }
 
-// emptyRun leaves the directory itself, on which memory may be mounted.
+// emptyRun empties the run directory but keeps it, because it may be a mount point.
 func (n *Node) emptyRun() error {
 	names, err := filepath.Glob(filepath.Join(n.run, "*"))
 	for _, name := range names {
@@ -204,7 +207,8 @@ func (n *Node) emptyRun() error {
 	return err
 }
 
-// PowerOff kills everything on the node at once. As in a real power cut, no FIN or RST reaches its peers. Off already is no error.
+// PowerOff kills everything on the node at once. As in a real power cut, no FIN or RST reaches its
+// peers. It does nothing if the node is already off.
 func (n *Node) PowerOff() {
 	if n.init == nil {
 		return
@@ -212,10 +216,10 @@ func (n *Node) PowerOff() {
 	for _, l := range n.links {
 		l.unplug()
 	}
-	n.init.Process.Kill() //nolint:errcheck // gone is what we want
+	n.init.Process.Kill() //nolint:errcheck // it may be gone already
 	n.stdin.Close()
 	if n.agent != nil {
-		n.awaitEnd() // first: a node's init ends only after all whose parents are elsewhere were waited for
+		n.awaitExit() // must come first: init cannot exit until processes with parents outside the node are reaped
 	}
 	n.init.Wait() //nolint:errcheck // killed
 	n.nsMu.Lock()
@@ -224,7 +228,7 @@ func (n *Node) PowerOff() {
 	n.nsMu.Unlock()
 }
 
-// Command is a program to run on the node. It dies with the node.
+// Command returns a command that runs on the node and dies with it.
 func (n *Node) Command(name string, args ...string) *exec.Cmd {
 	if n.machine != nil {
 		return n.machine.command(name, args...)
@@ -233,8 +237,9 @@ func (n *Node) Command(name string, args ...string) *exec.Cmd {
 	return exec.Command("nsenter", append(enter, args...)...)
 }
 
-// Follow runs a program on the node and calls each with every whole line that it prints, until it ends: by itself, with ctx, or
-// with the node's power. A node without power runs nothing. It may be called while the power is cut.
+// Follow runs a program on the node and calls each for every complete output line. It returns when
+// the program exits, ctx is canceled, or the node loses power. It may be called during a power cut,
+// and runs nothing if the node is off.
 func (n *Node) Follow(ctx context.Context, each func(line string), name string, args ...string) {
 	n.nsMu.Lock()
 	if n.init == nil {
@@ -253,11 +258,11 @@ func (n *Node) Follow(ctx context.Context, each func(line string), name string, 
 		return
 	}
 	defer cmd.Wait() //nolint:errcheck // it is killed in the end
-	// What it has printed until then is read: who wrote down what it does has done it.
+	// Kill it, but read its remaining output: each line stands for an action that it performed.
 	defer context.AfterFunc(ctx, func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) })()
 	for lines := bufio.NewReader(out); ; {
 		line, err := lines.ReadString('\n')
-		if err != nil { // what stands before the end without one was torn by it
+		if err != nil { // drop a final line that was cut short
 			return
 		}
 		each(strings.TrimSuffix(line, "\n"))
@@ -283,7 +288,7 @@ func (n *Node) Output(name string, args ...string) string {
 	return out.String()
 }
 
-// Dial connects from inside the node's network.
+// Dial connects from the node's network namespace.
 func (n *Node) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	if n.machine != nil {
 		return n.machine.dial(ctx, network, addr)
@@ -308,8 +313,8 @@ func inNetwork[S any](n *Node, open func() (S, error)) (socket S, err error) {
 	return socket, err
 }
 
-// Client is an HTTP client on the node. Its connections are bounded: each costs a thread to dial, and a backlog of
-// requests that all dial would keep a small machine from serving what it waits for.
+// Client returns an HTTP client on the node. It limits its connections: each dial costs a thread,
+// and a backlog of dialing requests would starve the servers on a small machine.
 func (n *Node) Client() *http.Client {
 	const conns = 64
 	return &http.Client{Timeout: n.patience(20 * time.Second), Transport: &http.Transport{DialContext: n.Dial, MaxConnsPerHost: conns, MaxIdleConnsPerHost: conns}}
@@ -317,7 +322,7 @@ func (n *Node) Client() *http.Client {
 
 func (n *Node) patience(d time.Duration) time.Duration { return d * time.Duration(max(1, n.Slow)) }
 
-// Eventually asks until the answer is nil, or fails the test with the last one.
+// Eventually polls ask until it returns nil. On timeout it fails the test with the last error.
 func (n *Node) Eventually(within time.Duration, what string, ask func() error) {
 	n.T.Helper()
 	deadline := time.Now().Add(n.patience(within))
@@ -333,38 +338,39 @@ func (n *Node) Eventually(within time.Duration, what string, ask func() error) {
 	}
 }
 
-// DataDir is what survives a power cut.
+// DataDir returns the directory that survives a power cut.
 func (n *Node) DataDir() string { return filepath.Join(n.Dir, "data") }
 
-// RunDir is what a power cut empties.
+// RunDir returns the directory that a power cut empties.
 func (n *Node) RunDir() string { return n.run }
 
 func (n *Node) logFile() string { return filepath.Join(n.Dir, "agent.log") }
 
-// cgroup has all of the node's containers in it.
+// cgroup returns the cgroup that contains all of the node's containers.
 func (n *Node) cgroup() string { return "/holdfast-test-" + filepath.Base(n.Dir) }
 
-// CgroupParent is where its agent, or another program like it, makes the containers' cgroups.
+// CgroupParent returns the cgroup under which the node's agent, or a similar program, creates
+// container cgroups.
 func (n *Node) CgroupParent() string { return n.cgroup() + "/agent" }
 
-// favour gives the node's containers together the weight of 16 processes. By default they have that of one, and each compiler
-// that runs beside the tests has as much: then containers stand still for seconds.
-func (n *Node) favour() {
+// raiseCPUWeight gives the node's containers together the CPU weight of 16 processes. With the
+// default weight of one, compilers running next to the tests can stall containers for seconds.
+func (n *Node) raiseCPUWeight() {
 	for _, v := range []struct{ hierarchy, file, text string }{
 		{"/sys/fs/cgroup/cpu", "cpu.shares", "16384"}, // cgroup v1
 		{"/sys/fs/cgroup", "cpu.weight", "1600"},      // v2
 	} {
 		dir := v.hierarchy + n.cgroup()
 		if _, err := os.Stat(v.hierarchy + "/cgroup.procs"); err == nil && os.MkdirAll(dir, 0o755) == nil {
-			os.WriteFile(filepath.Join(dir, v.file), []byte(v.text), 0o644) //nolint:errcheck // it only helps
+			os.WriteFile(filepath.Join(dir, v.file), []byte(v.text), 0o644) //nolint:errcheck // best effort
 		}
 	}
 }
 
-// Socket is the node's API.
+// Socket returns the path of the node's API socket.
 func (n *Node) Socket() string { return filepath.Join(n.run, "api.sock") }
 
-// dumpEvents tells what the node knows to have happened, if it still answers.
+// dumpEvents logs the node's events, if its agent still responds.
 func (n *Node) dumpEvents() {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -381,7 +387,7 @@ func (n *Node) dumpEvents() {
 	n.T.Logf("events at %s:\n%s", n.Name, text.String())
 }
 
-// logs returns the end of what each of the node's own processes has logged.
+// logs returns the tail of the log of each Holdfast process on the node.
 func (n *Node) logs() string {
 	const most = 16 << 10
 	var all strings.Builder

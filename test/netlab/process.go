@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Kill is kill -9 of a process of a container by its pid on the node. It returns the time of the kill.
+// Kill sends SIGKILL to a container process, given its PID on the node. It returns the time of the
+// kill.
 func (n *Node) Kill(pid int) time.Time {
 	n.T.Helper()
 	on := n.hostPID(pid)
@@ -60,7 +61,7 @@ func (n *Node) Process(command string) int {
 	return 0
 }
 
-// containers are the pids, on the host, of the first processes of the node's containers, in order.
+// containers returns the sorted host PIDs of the init processes of the node's containers.
 func (n *Node) containers() []int {
 	var pids []int
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
@@ -80,7 +81,8 @@ func (n *Node) containers() []int {
 	return pids
 }
 
-// owns reports whether the process of a directory of the host's /proc is in a container of the node.
+// owns reports whether the process at dir, in the host's /proc, runs in one of the node's
+// containers.
 func (n *Node) owns(dir string) bool {
 	text, err := os.ReadFile(dir + "/cgroup")
 	return err == nil && strings.Contains(string(text), n.cgroup()+"/")

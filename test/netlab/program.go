@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// Program runs f as a test is run, in a program that is none: logs go to standard error, and a failure ends the program
-// with exit code 1 after the cleanups. It does not return.
+// Program runs f like a test, in a program that is not a test binary. Logs go to standard error. A
+// failure runs the cleanups and exits with code 1. Program does not return.
 func Program(name string, f func(TB)) {
 	BeNode()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -25,15 +25,16 @@ func Program(name string, f func(TB)) {
 	os.Exit(0)
 }
 
-// BeNode makes the process a node's first one, and does not return, when it was started as one. A program that looks at
-// its arguments before it calls Program calls this first.
+// BeNode runs a node's init process, and does not return, if the process was started as one. A
+// program that parses its arguments before calling Program must call BeNode first.
 func BeNode() {
 	if os.Getenv(initEnv) != "" {
 		os.Exit(initMain())
 	}
 }
 
-// Try runs f of a program, and returns as an error what would have ended the program. A test fails as ever.
+// Try runs f and, under Program, returns a fatal failure as an error. In a test, a failure still
+// fails the test.
 func Try(t TB, f func()) (err error) {
 	p, ok := t.(*program)
 	if !ok {
@@ -59,11 +60,11 @@ type program struct {
 	name     string
 	ctx      context.Context // of the one call of run
 	failed   bool
-	last     string // failure
+	last     string // the last failure
 	cleanups []func()
 }
 
-// failNow is what Fatal panics with.
+// failNow is the panic value of Fatal.
 type failNow struct{}
 
 func (p *program) run(f func(TB)) {

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Segment is one Ethernet that nodes are plugged into: a bridge on a machine of its own, so that the test decides what
-// passes between any two of them, and nothing on the nodes shows it.
+// Segment is an Ethernet segment that nodes attach to. It is a bridge on a separate hub node, so a
+// test can filter traffic between any two nodes without changing them.
 type Segment struct {
 	T      TB
 	Prefix netip.Prefix
@@ -19,14 +19,14 @@ type Segment struct {
 
 	hub    *Node
 	mu     sync.Mutex
-	faults map[cable]string // what happens to packets, as nftables says it
-	slow   []string         // ports whose rate is bounded
+	faults map[cable]string // nftables action for each direction
+	slow   []string         // rate-limited ports
 }
 
-// cable is one direction between two ports of the hub; an empty port is any.
+// cable is one direction between two hub ports. An empty port matches any.
 type cable struct{ from, to string }
 
-// link is a node's end of a cable; it is plugged in again after a reboot.
+// link is a node's attachment to a segment. It is recreated after a reboot.
 type link struct {
 	segment *Segment
 	device  string
@@ -34,13 +34,13 @@ type link struct {
 	port    string // at the hub
 }
 
-// Cluster boots n nodes, n1, n2 and so on, on one segment. Agents are the caller's to start.
+// Cluster boots n nodes, named n1, n2 and so on, on one segment. The caller starts the agents.
 func Cluster(t TB, n int) *Segment {
 	t.Helper()
 	return ClusterOn(t, netip.MustParsePrefix("192.168.77.0/24"), n)
 }
 
-// ClusterOn is Cluster with addresses of prefix.
+// ClusterOn is like Cluster, with addresses from prefix.
 func ClusterOn(t TB, prefix netip.Prefix, n int) *Segment {
 	t.Helper()
 	s := NewSegment(t, prefix)
@@ -50,7 +50,7 @@ func ClusterOn(t TB, prefix netip.Prefix, n int) *Segment {
 	return s
 }
 
-// NewSegment lays an empty segment whose nodes have addresses of prefix, the first of it for the first node.
+// NewSegment creates an empty segment. Nodes get addresses from prefix in the order they attach.
 func NewSegment(t TB, prefix netip.Prefix) *Segment {
 	t.Helper()
 	s := &Segment{T: t, Prefix: prefix, hub: New(t, "hub"), faults: map[cable]string{}}
@@ -72,8 +72,8 @@ func (s *Segment) Attach(n *Node) {
 	n.plug(l)
 }
 
-// AttachHost plugs this machine in as well, by a device of that name with an address of the segment, until the segment's
-// test or program ends. Tests that do so have prefixes of their own: they run side by side.
+// AttachHost attaches the host to the segment, with the given device name and address, until the
+// test or program ends. Tests run in parallel, so each caller needs its own prefix.
 func (s *Segment) AttachHost(device string, addr netip.Addr) {
 	s.T.Helper()
 	hub := fmt.Sprint(s.hub.init.Process.Pid)
@@ -93,15 +93,17 @@ func (s *Segment) hostMust(args ...string) {
 	}
 }
 
-// plug makes the cable. Its hardware address stays the same over reboots: neighbours need learn nothing new.
+// plug creates the veth pair. Its MAC address is stable across reboots, so neighbour caches stay
+// valid.
 func (n *Node) plug(l link) {
 	n.T.Helper()
 	b := l.addr.Addr().As4()
 	mac := fmt.Sprintf("02:00:%02x:%02x:%02x:%02x", b[0], b[1], b[2], b[3])
 	node, hub := fmt.Sprint(n.init.Process.Pid), fmt.Sprint(l.segment.hub.init.Process.Pid)
-	// After a power cut the kernel takes its time to remove the old cable.
+	// After a power cut, the kernel removes the old veth pair asynchronously.
 	l.segment.hub.Command("ip", "link", "del", l.port).Run() //nolint:errcheck // mostly there is none
-	// Entered is the node's network alone: its process namespace does not know the hub's process.
+	// Enter only the node's network namespace. The hub's process is not visible in the node's PID
+	// namespace.
 	cmd := exec.Command("nsenter", "-t", node, "-n", "--", "ip", "link", "add", l.device, "address", mac, "type", "veth", "peer", "name", l.port, "netns", hub)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		n.T.Fatalf("plug %s in: %v: %s", n.Name, err, out)
@@ -111,14 +113,14 @@ func (n *Node) plug(l link) {
 	n.must("ip", "link", "set", l.device, "up")
 }
 
-// unplug takes the cable's port off the bridge, so that nothing more passes.
+// unplug detaches the link's port from the bridge, which stops all its traffic.
 func (l link) unplug() {
 	if hub := l.segment.hub; hub.init != nil {
 		hub.Command("ip", "link", "set", l.port, "nomaster").Run() //nolint:errcheck // a port that is gone passes nothing either
 	}
 }
 
-// Address is where the node is on its first segment.
+// Address returns the node's address on its first segment.
 func (n *Node) Address() netip.Addr {
 	n.T.Helper()
 	if len(n.links) == 0 {
@@ -127,20 +129,20 @@ func (n *Node) Address() netip.Addr {
 	return n.links[0].addr.Addr()
 }
 
-// Cut drops what from sends to to; the other direction stays.
+// Cut drops packets in one direction, from the first node to the second.
 func (s *Segment) Cut(from, to *Node) {
 	s.T.Helper()
 	s.fault(cable{s.port(from), s.port(to)}, "drop")
 }
 
-// Isolate drops all that a node sends and all that is sent to it.
+// Isolate drops all packets to and from a node.
 func (s *Segment) Isolate(n *Node) {
 	s.T.Helper()
 	s.fault(cable{from: s.port(n)}, "drop")
 	s.fault(cable{to: s.port(n)}, "drop")
 }
 
-// Lose drops percent of the packets that a node sends and of those sent to it, by chance.
+// Lose randomly drops the given percentage of packets to and from a node.
 func (s *Segment) Lose(percent int, n *Node) {
 	s.T.Helper()
 	verdict := fmt.Sprintf("numgen random mod 100 < %d drop", percent)
@@ -148,7 +150,8 @@ func (s *Segment) Lose(percent int, n *Node) {
 	s.fault(cable{to: s.port(n)}, verdict)
 }
 
-// Slow bounds the rate of what is sent to a node, as tc writes rates; what is over it queues, for 200 ms at most.
+// Slow limits the rate of traffic to a node. rate uses tc syntax. Excess packets queue for up to
+// 200 ms.
 func (s *Segment) Slow(n *Node, rate string) {
 	s.T.Helper()
 	s.mu.Lock()
@@ -158,7 +161,7 @@ func (s *Segment) Slow(n *Node, rate string) {
 	s.slow = append(s.slow, port)
 }
 
-// Heal makes everything pass again. It returns when that was.
+// Heal removes all network faults and returns the time at which it did.
 func (s *Segment) Heal() time.Time {
 	s.T.Helper()
 	s.mu.Lock()

@@ -1,5 +1,5 @@
-// Package npmtest has npm for tests on machines that have Node.js and no npm. It is imported by tests only, and imports
-// nothing of the module.
+// Package npmtest provides npm for tests on machines that have Node.js but no npm. Only tests
+// import it, and it imports nothing from this module.
 package npmtest
 
 import (
@@ -18,15 +18,15 @@ import (
 	"testing"
 )
 
-// npm's own tarball has all that it needs; Debian's package brings some 300 others.
+// npm's own tarball is self-contained, while Debian's package pulls in about 300 others.
 const (
 	version = "10.9.4"
 	tarball = "https://registry.npmjs.org/npm/-/npm-" + version + ".tgz"
 	digest  = "OnUG836FwboQIbqtefDNlyR0gTHzIfwRfE3DuiNewBvnMnWEpB0VEXwBlFVgqpNzIgYo/MHh3d2Hel/pszapAA==" // SHA-512
 )
 
-// OnPath has an npm on PATH from now on: the machine's, or else npm's own, from the network the first time, then from a
-// cache. It fails the test when there is no Node.js. Tests that run in parallel may call it.
+// OnPath makes sure that npm is on PATH. If the machine has none, it downloads npm once and caches
+// it. It fails the test if Node.js is missing. Parallel tests may call it.
 func OnPath(t testing.TB) {
 	t.Helper()
 	if _, err := exec.LookPath("node"); err != nil {
@@ -48,7 +48,7 @@ var extendPath = sync.OnceValue(func() error {
 	return os.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
 })
 
-// installed returns a folder with npm, which it makes unless the cache has it.
+// installed returns the cached directory that contains npm, installing it if needed.
 func installed() (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -78,7 +78,7 @@ func installed() (string, error) {
 	if err == nil {
 		err = os.Rename(making, dir)
 	}
-	if errors.Is(err, fs.ErrExist) { // another process was quicker
+	if errors.Is(err, fs.ErrExist) { // another process installed it first
 		err = nil
 	}
 	return dir, err

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// check checks what one plan, and perhaps something that overtook it, has made of before.
+// check checks the transition from before to after: one plan, and possibly a concurrent write.
 func check(before, after *store.Snapshot) error {
 	if err := checkAddresses(after); err != nil {
 		return err
@@ -35,8 +35,8 @@ func check(before, after *store.Snapshot) error {
 	return nil
 }
 
-// checkOwners: of a stateful service's slot there is one process at most, on all nodes, whatever the store says. It runs where
-// its data is.
+// checkOwners checks that each slot of a stateful service has at most one process across all nodes,
+// regardless of the store, and that it runs where its data is.
 func (s *Sim) checkOwners() error {
 	var owners []*task
 	for _, n := range s.nodes {
@@ -56,7 +56,8 @@ func (s *Sim) checkOwners() error {
 	return nil
 }
 
-// checkCounts: never more than wanted and the surge, and never fewer ready ones than the update may leave.
+// checkCounts checks that replicas never exceed the desired count plus the surge, and that ready
+// replicas never drop below the update's minimum.
 func checkCounts(before, after *store.Snapshot, svc *holdfast.Service, rel *holdfast.Release) error {
 	was, now := count(before, before, after, svc), count(after, before, after, svc)
 	wanted := want(after, svc, rel)
@@ -77,7 +78,7 @@ func checkCounts(before, after *store.Snapshot, svc *holdfast.Service, rel *hold
 		least = min(least, wanted-rel.Spec.Update.Parallelism)
 	}
 	if rel.Spec.Mode == holdfast.Global || now.drained > 0 || was.drained > 0 {
-		return nil // which nodes count changes under it
+		return nil // the set of eligible nodes can change meanwhile
 	}
 	if now.ready < least && now.ready < was.ready {
 		return fmt.Errorf("%d slots were ready, %d are left; the least is %d", was.ready, now.ready, least)
@@ -86,13 +87,14 @@ func checkCounts(before, after *store.Snapshot, svc *holdfast.Service, rel *hold
 }
 
 type counts struct {
-	alive   int // meant to run and not ended
+	alive   int // should be running and has not exited
 	drained int
 	ready   int         // slots with a ready replica
-	slots   map[int]int // alive ones
+	slots   map[int]int // alive replicas, by slot
 }
 
-// count counts what snap wants of a service, by the statuses that seen shows, on nodes that are not judged dead.
+// count counts a service's replicas in snap, using the statuses in seen. It skips nodes that are
+// dead in judged.
 func count(snap, seen, judged *store.Snapshot, svc *holdfast.Service) counts {
 	c := counts{slots: make(map[int]int)}
 	ready := make(map[int]bool)
@@ -123,7 +125,7 @@ func want(snap *store.Snapshot, svc *holdfast.Service, rel *holdfast.Release) in
 	return svc.Wanted(&rel.Spec)
 }
 
-// checkAddresses: no two replicas that may run have the same address.
+// checkAddresses checks that no two replicas that may be running share an address.
 func checkAddresses(snap *store.Snapshot) error {
 	owner := make(map[netip.Addr]string)
 	for _, svc := range snap.Services.All("") {
@@ -145,7 +147,8 @@ func checkAddresses(snap *store.Snapshot) error {
 	return nil
 }
 
-// checkNew: a new replica is on a node that may have it, and, where two must not share a slot, alone in it.
+// checkNew checks that each new replica is on an eligible node and, if its slot is exclusive, alone
+// in it.
 func checkNew(before, after *store.Snapshot) error {
 	for id, r := range after.Replicas.All("") {
 		if _, old := before.Replicas.Get(id); old {
@@ -186,7 +189,7 @@ func hasData(snap *store.Snapshot, r *holdfast.Replica) bool {
 		})
 }
 
-// atRest checks that everything is as it was asked for.
+// atRest checks that the cluster has converged to the desired state.
 func (s *Sim) atRest() error {
 	snap := s.store.Snapshot()
 	if a, ok := snap.Apps.Get(app); !ok || a.Removing {

@@ -10,10 +10,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// tick is the time between two beats.
+// tick is the heartbeat interval.
 var tick = liveness.BeatEvery(liveness.DefaultLease)
 
-// tick lets that time pass: supervisors kill at their fences, members say whom they miss, and all beat.
+// tick advances time by one heartbeat interval. Supervisors enforce their fences, members write
+// liveness reports, and all nodes send heartbeats.
 func (s *Sim) tick() {
 	s.now, s.up = s.now.Add(tick), s.up+tick
 	s.deliver()
@@ -26,25 +27,26 @@ func (s *Sim) tick() {
 		}
 		n.read(s)
 		if n.member {
-			n.testify(s)
+			n.reportLiveness(s)
 		}
-		n.beat(s)
+		n.heartbeat(s)
 	}
 }
 
-// clock is the node's monotonic one.
+// clock returns the node's monotonic time.
 func (n *node) clock(s *Sim) time.Duration { return n.booted + time.Duration(float64(s.up)*n.rate) }
 
 func (n *node) fenced(s *Sim) bool { return n.clock(s) >= n.fence }
 
-// startAgent begins a life of the node's agent, which knows nothing of the leases and votes of the last.
+// startAgent starts a new agent on the node. It knows nothing of the previous agent's leases and
+// votes.
 func (n *node) startAgent(s *Sim) {
 	n.down, n.opened = false, false
 	n.lease, n.witness = liveness.NewLease(n.id, liveness.DefaultLease), liveness.NewWitness(n.id, n.clock(s))
 }
 
-// testify is a turn of control.Witness.
-func (n *node) testify(s *Sim) {
+// reportLiveness simulates one iteration of control.Witness.
+func (n *node) reportLiveness(s *Sim) {
 	was, known := n.seen.Witnesses.Get(n.id)
 	var nodes []*holdfast.Node
 	for _, other := range n.seen.Nodes.All("") {
@@ -60,8 +62,8 @@ func (n *node) testify(s *Sim) {
 	}
 }
 
-// beat is a turn of pulse.Pulse.
-func (n *node) beat(s *Sim) {
+// heartbeat simulates one iteration of heartbeat.Sender.
+func (n *node) heartbeat(s *Sim) {
 	lease, st := n.lease, n.seen.Standing(n.id)
 	lease.Follow(st.Epoch, st.Witnesses, st.Former)
 	b := lease.Beat(n.clock(s))
@@ -76,7 +78,7 @@ func (n *node) beat(s *Sim) {
 	switch until, endless := lease.Until(); {
 	case endless:
 		n.fence = math.MaxInt64
-	case until > 0, n.fence == math.MaxInt64: // else that of an earlier life stands
+	case until > 0, n.fence == math.MaxInt64: // otherwise the previous agent's fence still applies
 		n.fence = until
 	}
 	if was, _ := n.seen.Nodes.Get(n.id); settled && was.Epoch != lease.Epoch() {
@@ -86,7 +88,7 @@ func (n *node) beat(s *Sim) {
 	}
 }
 
-// put writes a record of the node's own, unless it is cut off or has not read the newest.
+// put writes one of the node's own records, unless the node is partitioned or has a stale copy.
 func (n *node) put(s *Sim, record any) (written bool) {
 	return s.hasStore(n) && n.seen.Revision == s.store.Snapshot().Revision && s.update(func(_ *store.Snapshot, tx *store.Tx) error {
 		tx.Put(record)

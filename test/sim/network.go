@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// network is what lies between the nodes.
+// network is the simulated network between nodes.
 type network struct {
 	cut  map[link]bool
 	mail []message
@@ -14,13 +14,13 @@ type network struct {
 // link is one direction between two nodes.
 type link struct{ from, to *node }
 
-// message is on its way.
+// message is a message in flight.
 type message struct {
 	at     time.Duration
 	arrive func()
 }
 
-// send has something arrive at another node: perhaps late, twice or never.
+// send schedules arrive on another node. It may run late, twice or never.
 func (s *Sim) send(from, to *node, arrive func()) {
 	switch {
 	case s.net.cut[link{from, to}], s.chance(10):
@@ -34,7 +34,7 @@ func (s *Sim) send(from, to *node, arrive func()) {
 	}
 }
 
-// deliver has arrive what is due.
+// deliver delivers the messages that are due.
 func (s *Sim) deliver() {
 	for {
 		i := slices.IndexFunc(s.net.mail, func(m message) bool { return m.at <= s.up })
@@ -47,7 +47,8 @@ func (s *Sim) deliver() {
 	}
 }
 
-// hasStore reports whether the agent of n runs, and reaches most members both ways.
+// hasStore reports whether n's agent is running and can reach a majority of members in both
+// directions.
 func (s *Sim) hasStore(n *node) bool {
 	lead := 0
 	for _, m := range s.nodes {
@@ -62,7 +63,7 @@ func (s *Sim) hasStore(n *node) bool {
 	return !n.down && lead > 0
 }
 
-// outage cuts a link, all links of a node or its power, or mends all.
+// outage cuts a link, isolates a node, powers a node off, or heals everything.
 func (s *Sim) outage() {
 	switch n, k := s.node(), s.random.IntN(7); {
 	case k < 1:
@@ -79,12 +80,12 @@ func (s *Sim) outage() {
 		n.down, n.fence = true, 0
 		n.kill(s, "the node was restarted", func(*task) bool { return true })
 	default:
-		s.mend()
+		s.heal()
 	}
 }
 
-// mend heals all cuts, and starts the agents that are down.
-func (s *Sim) mend() {
+// heal removes all partitions and starts the agents that are down.
+func (s *Sim) heal() {
 	s.trace("all is mended")
 	clear(s.net.cut)
 	for _, n := range s.nodes {

@@ -10,11 +10,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// fate is what becomes of the replicas of an image.
-type fate int
+// behaviour determines how the replicas of an image behave.
+type behaviour int
 
 const (
-	good fate = iota
+	good behaviour = iota
 	exitsAtOnce
 	neverReady
 	exitsSoon // after it was ready
@@ -25,26 +25,26 @@ const (
 type node struct {
 	id     string
 	member bool
-	booted time.Duration // what its clock showed when the run began
-	rate   float64       // of its clock
-	fence  time.Duration // by its clock: from then on the supervisor lets no stateful replica run
+	booted time.Duration // its clock reading when the run began
+	rate   float64       // its clock rate
+	fence  time.Duration // deadline, on its clock, after which the supervisor lets no stateful replica run
 	tasks  []*task
 
-	down    bool            // its agent does nothing
-	seen    *store.Snapshot // what it has read last, and acts on
+	down    bool            // its agent is not running
+	seen    *store.Snapshot // the last snapshot it read, which it acts on
 	lease   *liveness.Lease
 	witness *liveness.Witness
-	opened  bool // the witness has written its record in this life
+	opened  bool // this agent has written its first liveness report
 }
 
-// task is what really becomes of a replica on its node, whatever the store has heard of it.
+// task is a replica's actual state on its node, which the store may not know yet.
 type task struct {
 	*holdfast.Replica
-	stateful bool
-	fenced   bool
-	fate     fate
-	status   holdfast.Status
-	news     bool // the status is still to be reported
+	stateful   bool
+	fenced     bool
+	fate       behaviour
+	status     holdfast.Status
+	unreported bool // the status has not been reported yet
 }
 
 func (t *task) runs() bool { return !t.status.Started.IsZero() && !t.status.State.Ended() }
@@ -69,7 +69,7 @@ func (s *Sim) addNodes() {
 	}
 }
 
-// read takes over what the store wants of the node, if that gets there now.
+// read updates the node's desired state from the store, if the update gets through.
 func (n *node) read(s *Sim) {
 	snap := s.store.Snapshot()
 	if snap == n.seen || !s.hasStore(n) || s.chance(8) {
@@ -91,28 +91,28 @@ func (n *node) read(s *Sim) {
 	n.seen, n.tasks = snap, tasks
 }
 
-// busy returns the tasks that the agent has something to do for.
+// busy returns the tasks that have work pending.
 func (n *node) busy(s *Sim) []*task {
 	n.read(s)
-	return slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return n.down || t.status.State.Ended() && !t.news })
+	return slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return n.down || t.status.State.Ended() && !t.unreported })
 }
 
-// act moves one of the node's replicas on.
+// act advances one of the node's replicas.
 func (n *node) act(s *Sim) {
 	if all := n.busy(s); len(all) > 0 {
 		n.move(s, all[s.random.IntN(len(all))])
 	}
 }
 
-// actAll moves all of the node's replicas on.
+// actAll advances all of the node's replicas.
 func (n *node) actAll(s *Sim) {
 	for _, t := range n.busy(s) {
 		n.move(s, t)
 	}
 }
 
-// misfortune kills a replica or the node's agent, or starts the next agent.
-func (n *node) misfortune(s *Sim) {
+// injectFault kills a replica or the node's agent, or restarts the agent.
+func (n *node) injectFault(s *Sim) {
 	running := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return !t.runs() })
 	switch k := s.random.IntN(10); {
 	case k < 1 || n.down:
@@ -123,7 +123,7 @@ func (n *node) misfortune(s *Sim) {
 		n.down = true
 	case len(running) > 0:
 		t := running[s.random.IntN(len(running))]
-		if st := &t.status; k < 4 { // a liveness probe failed: the node ends it by itself
+		if st := &t.status; k < 4 { // a liveness probe failed, so the node stops the replica
 			st.State, st.Ready, st.Reason = holdfast.Stopping, false, "unhealthy"
 		} else {
 			n.end(s, st, []int{0, 1, 137}[s.random.IntN(3)], "")
@@ -133,7 +133,7 @@ func (n *node) misfortune(s *Sim) {
 	}
 }
 
-// kill ends some of the replicas that run, with or without an agent.
+// kill kills the selected running replicas, whether or not the agent is running.
 func (n *node) kill(s *Sim, why string, which func(*task) bool) {
 	for _, t := range n.tasks {
 		if t.runs() && which(t) {
@@ -150,46 +150,46 @@ func (n *node) end(s *Sim, st *holdfast.Status, code int, reason string) {
 	}
 }
 
-// entered notes that a replica is in another state.
+// entered records a replica's state change.
 func (n *node) entered(s *Sim, t *task) {
-	t.status.Since, t.news = s.now, true
+	t.status.Since, t.unreported = s.now, true
 	s.trace("node %s: replica %s is %s %s", n.id, t.ID, t.status.State, t.status.Reason)
 }
 
-// report writes a status that is news, if the node can.
+// report writes a changed status, if the node can.
 func (n *node) report(s *Sim, t *task) {
-	if !t.news || !s.hasStore(n) {
+	if !t.unreported || !s.hasStore(n) {
 		return
 	}
-	t.news = false
+	t.unreported = false
 	written := s.update(func(snap *store.Snapshot, tx *store.Tx) error {
 		if _, ok := snap.Replicas.Get(t.ID); ok {
 			tx.Put(new(t.status))
 		}
 		return nil
 	})
-	t.news = t.news || !written
+	t.unreported = t.unreported || !written
 }
 
-// move takes one step of a replica's life.
+// move advances a replica by one step.
 func (n *node) move(s *Sim, t *task) {
 	was := t.status
 	switch {
 	case was.State.Ended():
 	case t.Desired == holdfast.Stop:
-		n.wind(s, &t.status, t.Replica)
+		n.advanceStop(s, &t.status, t.Replica)
 	case was.State != holdfast.Preparing || !t.fenced || !n.fenced(s): // else it waits for the lease
-		n.live(s, &t.status, t.fate)
+		n.advanceStart(s, &t.status, t.fate)
 	}
 	if t.status.State != was.State {
 		n.entered(s, t)
 	}
-	t.news = t.news || t.status.Ready != was.Ready
+	t.unreported = t.unreported || t.status.Ready != was.Ready
 	n.report(s, t)
 }
 
-// live goes on towards a running replica.
-func (n *node) live(s *Sim, st *holdfast.Status, f fate) {
+// advanceStart moves a replica towards running.
+func (n *node) advanceStart(s *Sim, st *holdfast.Status, f behaviour) {
 	switch st.State {
 	case "":
 		st.State = holdfast.Assigned
@@ -219,8 +219,8 @@ func (n *node) live(s *Sim, st *holdfast.Status, f fate) {
 	}
 }
 
-// wind goes on towards a stopped replica.
-func (n *node) wind(s *Sim, st *holdfast.Status, r *holdfast.Replica) {
+// advanceStop moves a replica towards stopped.
+func (n *node) advanceStop(s *Sim, st *holdfast.Status, r *holdfast.Replica) {
 	st.Ready = false
 	switch {
 	case st.Started.IsZero(), r.Kill, st.State == holdfast.Stopping:
@@ -232,7 +232,7 @@ func (n *node) wind(s *Sim, st *holdfast.Status, r *holdfast.Replica) {
 	}
 }
 
-// drained returns the names of the nodes that get no replicas.
+// drained returns the names of the drained nodes.
 func drained(snap *store.Snapshot) []string {
 	var out []string
 	for id, n := range snap.Standings.All("") {
@@ -243,7 +243,7 @@ func drained(snap *store.Snapshot) []string {
 	return out
 }
 
-// drain drains a node or opens it again; never all of them.
+// drain drains or undrains a node. It never drains all nodes.
 func (s *Sim) drain() {
 	n := s.node()
 	s.update(func(snap *store.Snapshot, tx *store.Tx) error {
@@ -260,13 +260,13 @@ func (s *Sim) drain() {
 	})
 }
 
-func (s *Sim) image(name string, f fate) string {
+func (s *Sim) image(name string, f behaviour) string {
 	image := fmt.Sprintf("%s:%d", name, len(s.bad))
 	s.bad[image] = f
 	return image
 }
 
-func (s *Sim) anyFate() fate {
-	fates := []fate{good, good, good, slow, exitsAtOnce, neverReady, exitsSoon}
+func (s *Sim) anyFate() behaviour {
+	fates := []behaviour{good, good, good, slow, exitsAtOnce, neverReady, exitsSoon}
 	return fates[s.random.IntN(len(fates))]
 }

@@ -1,7 +1,11 @@
-// Package sim simulates a cluster: the planner decides; simulated nodes obey, crash, report late, and renew their leases by
-// clocks of their own over a network that drops, delays, repeats and is cut; users deploy good and bad releases, scale, drain
-// and kill; commits fail or are overtaken; and after every step the promises of packages plan and live are checked. One
-// goroutine steps it all, from one seed, so that a run that fails can be run again.
+// Package sim is a deterministic cluster simulation that runs the real planner.
+//
+// Simulated nodes run replicas, crash, report late, and renew leases by their own clocks. The
+// network drops, delays, duplicates and partitions. Users deploy good and bad releases, scale,
+// drain and kill. Commits fail or lose races. After every step the invariants of packages plan and
+// liveness are checked.
+//
+// One goroutine runs everything from one seed, so a failing run can be replayed.
 package sim
 
 import (
@@ -23,10 +27,10 @@ import (
 // Config of a run.
 type Config struct {
 	Seed  uint64
-	Steps int // of faults and requests, before all must settle
-	// Tamper, when not nil, changes what the planner sees: a planted bug.
+	Steps int // number of steps with faults and requests before the cluster must converge
+	// Tamper, if not nil, alters the planner's input to plant a bug.
 	Tamper func(*store.Snapshot) *store.Snapshot
-	// Trace, when not nil, is told of every step.
+	// Trace, if not nil, is called for every step.
 	Trace func(format string, args ...any)
 }
 
@@ -34,25 +38,25 @@ type Config struct {
 type Sim struct {
 	cfg    Config
 	random *rand.Rand
-	ids    *rand.PCG // of replicas
+	ids    *rand.PCG // generates replica IDs
 	store  *store.Store
 	kv     *faultyKV
 	now    time.Time
-	up     time.Duration // since the run began, by a monotonic clock that is right
+	up     time.Duration // true monotonic time since the run began
 	net    network
 	leader plan.Planner
-	next   time.Time // that the planner named
+	next   time.Time // the planner's next deadline
 	nodes  []*node
-	bad    map[string]fate // what becomes of replicas, by image
+	bad    map[string]behaviour // replica behaviour, by image
 }
 
-// Run runs a simulation. Its error says which promise was broken, and when.
+// Run runs a simulation. An error says which invariant was violated, and when.
 func Run(cfg Config) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	s := &Sim{
 		cfg: cfg, random: rand.New(rand.NewPCG(cfg.Seed, 1)), ids: rand.NewPCG(cfg.Seed, 2),
-		now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), bad: make(map[string]fate), net: network{cut: map[link]bool{}},
+		now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC), bad: make(map[string]behaviour), net: network{cut: map[link]bool{}},
 	}
 	s.kv = &faultyKV{KV: mem.New()}
 	defer s.kv.Close()
@@ -78,7 +82,7 @@ func (s *Sim) run() error {
 	return s.settle()
 }
 
-// step does one thing, whoever's turn it is.
+// step runs one step of a randomly chosen actor.
 func (s *Sim) step() error {
 	switch n := s.random.IntN(100); {
 	case n < 35:
@@ -86,7 +90,7 @@ func (s *Sim) step() error {
 	case n < 72:
 		s.node().act(s)
 	case n < 77:
-		s.node().misfortune(s)
+		s.node().injectFault(s)
 	case n < 80:
 		s.outage()
 	case n < 90:
@@ -99,8 +103,9 @@ func (s *Sim) step() error {
 	return nil
 }
 
-// wait lets time pass. For two leases at most hearts beat, and whatever is written of them is acted on at once, which is when two
-// owners would meet; the rest is a jump of the wall clock, by which no lease goes.
+// wait advances time. For up to two lease lengths it simulates heartbeats and acts immediately on
+// the resulting records, because that is when two owners could overlap. The remaining time is a
+// wall clock jump, which does not affect leases.
 func (s *Sim) wait(d time.Duration) error {
 	s.trace("wait %v", d)
 	end := s.now.Add(max(d, 0))
@@ -131,7 +136,7 @@ func (s *Sim) round() error {
 	return s.checkOwners()
 }
 
-// chance is true once in n times while there are faults, and never after.
+// chance returns true with probability 1/n while faults are enabled, and false afterwards.
 func (s *Sim) chance(n int) bool { return s.kv.fault != nil && s.random.IntN(n) == 0 }
 
 func (s *Sim) trace(format string, args ...any) {
@@ -142,13 +147,13 @@ func (s *Sim) trace(format string, args ...any) {
 
 func (s *Sim) node() *node { return s.nodes[s.random.IntN(len(s.nodes))] }
 
-// plan plans and applies once, as the leader does, and checks what came of it.
+// plan plans and applies once, as the leader does, and checks the result.
 func (s *Sim) plan() error {
 	if !slices.ContainsFunc(s.nodes, s.hasStore) {
 		return nil
 	}
 	if s.chance(50) {
-		s.leader = plan.Planner{} // another leads
+		s.leader = plan.Planner{} // leader change
 	}
 	var before *store.Snapshot
 	var actions []plan.Action
@@ -182,11 +187,11 @@ func (s *Sim) plan() error {
 	return check(before, s.store.Snapshot())
 }
 
-// compare returns an error when the plan of who remembers others is not the one that a look at all comes to.
+// compare returns an error if the incremental plan differs from the full plan.
 func compare(got, want []plan.Action, next, wantNext time.Time) error {
 	for i := range max(len(got), len(want)) {
 		switch {
-		case i < len(want) && want[i].Reason == plan.Levelling: // may wait for the next look at all, and all behind it depends on it
+		case i < len(want) && want[i].Reason == plan.Levelling: // a rebalance may wait for the next full plan, and later actions depend on it
 			return nil
 		case i >= len(got):
 			return fmt.Errorf("a look at what changed alone misses %v", want[i])
@@ -200,7 +205,8 @@ func compare(got, want []plan.Action, next, wantNext time.Time) error {
 	return nil
 }
 
-// update writes what a node or a user changes. A failed commit is theirs to try again: they do so at their next turn.
+// update commits a change by a node or a user. If the commit fails, the actor retries on its next
+// turn.
 func (s *Sim) update(change func(*store.Snapshot, *store.Tx) error) (written bool) {
 	err := s.store.Update(context.Background(), change)
 	if err != nil {
@@ -210,15 +216,16 @@ func (s *Sim) update(change func(*store.Snapshot, *store.Tx) error) (written boo
 	return err == nil
 }
 
-// catchUp waits for the snapshot that shows a commit whose answer was lost: otherwise a run could not be repeated.
+// catchUp waits for the snapshot that includes a commit whose response was lost. Without it, runs
+// would not be reproducible.
 func (s *Sim) catchUp() {
 	_, _ = s.store.Wait(context.Background(), s.kv.last-1) // the store lives as long as the run
 }
 
-// settle ends all faults, repairs what a user has to repair, and expects that everything comes to rest as wanted.
+// settle stops all faults, makes the repairs that need a user, and expects the cluster to converge.
 func (s *Sim) settle() error {
 	s.trace("settle")
-	s.mend()
+	s.heal()
 	if err := s.wait(2 * liveness.DefaultLease); err != nil {
 		return err
 	}
@@ -241,7 +248,7 @@ func (s *Sim) settle() error {
 	return fmt.Errorf("still busy after %d rounds", patience)
 }
 
-// faultyKV lets something happen just before a commit, or makes it fail.
+// faultyKV injects a concurrent action or a failure before a commit.
 type faultyKV struct {
 	store.KV
 	fault func() error
@@ -271,14 +278,14 @@ func (kv *faultyKV) Commit(ctx context.Context, conditions []store.Condition, op
 	return revision, failed
 }
 
-// fault is what goes wrong with a commit.
+// fault injects a random fault into a commit.
 func (s *Sim) fault() error {
 	switch n := s.random.IntN(100); {
 	case n < 3:
 		return holdfast.Errorf(holdfast.ErrUnavailable, "the store is away")
 	case n < 6:
 		return errLostAnswer
-	case n < 16: // somebody else writes first
+	case n < 16: // a concurrent write wins
 		s.node().act(s)
 	}
 	return nil

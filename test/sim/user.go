@@ -11,7 +11,7 @@ import (
 
 const app = "shop"
 
-// do applies what a user asks for; a refused request changes nothing.
+// do applies a user request. A rejected request changes nothing.
 func (s *Sim) do(what string, decide func(*store.Snapshot) ([]plan.Action, error)) {
 	s.update(func(snap *store.Snapshot, tx *store.Tx) error {
 		actions, err := decide(snap)
@@ -25,7 +25,7 @@ func (s *Sim) do(what string, decide func(*store.Snapshot) ([]plan.Action, error
 	})
 }
 
-// request is one of the things that users ask for.
+// request makes a random user request.
 func (s *Sim) request() {
 	snap := s.store.Snapshot()
 	service := []string{"web", "db", "game", "every"}[s.random.IntN(4)]
@@ -66,7 +66,7 @@ func (s *Sim) killOne(snap *store.Snapshot) {
 }
 
 // deploy deploys the app with a new image of some services.
-func (s *Sim) deploy(f fate, fewer bool) {
+func (s *Sim) deploy(f behaviour, fewer bool) {
 	d := holdfast.Deployment{
 		Name:     app,
 		Networks: map[string]holdfast.Network{"default": {Name: "shop_default"}},
@@ -82,8 +82,8 @@ func (s *Sim) deploy(f fate, fewer bool) {
 	s.do("deploy", func(snap *store.Snapshot) ([]plan.Action, error) { return plan.Deploy(snap, d, s.now) })
 }
 
-// specs returns the app's services; about half of them with a new image, which has the given fate.
-func (s *Sim) specs(f fate) []holdfast.Spec {
+// specs returns the app's services. About half get a new image with the given behaviour.
+func (s *Sim) specs(f behaviour) []holdfast.Spec {
 	image := func(name string) string {
 		if rel := s.current(name); rel != nil && s.random.IntN(2) == 0 {
 			return rel.Spec.Image
@@ -149,7 +149,8 @@ func (s *Sim) spec(name, image string) holdfast.Spec {
 	}
 }
 
-// repair does what a user would: open the nodes, deploy a good release and let it roll.
+// repair does what a user would: it undrains the nodes, deploys a good release and lets it roll
+// out.
 func (s *Sim) repair() {
 	for _, n := range s.nodes {
 		s.update(func(snap *store.Snapshot, tx *store.Tx) error {

@@ -23,7 +23,7 @@ type counter struct {
 	sessions map[string]*count
 }
 
-// count is one session's, as long as the server owns it in epoch.
+// count is a session's counter. It is valid while the server owns the session in epoch.
 type count struct {
 	mu    sync.Mutex
 	epoch string
@@ -60,7 +60,7 @@ func (c *counter) of(name string) *count {
 	return s
 }
 
-// serveDatagrams answers datagrams as POST /count is answered. They name their session in eight bytes after the first.
+// serveDatagrams handles datagrams like POST /count. Bytes 2 to 9 hold the session name.
 func (c *counter) serveDatagrams(at string) {
 	conn, err := net.ListenPacket("udp4", at)
 	if err != nil {
@@ -79,13 +79,14 @@ func (c *counter) serveDatagrams(at string) {
 		name := hex.EncodeToString(buf[1:9])
 		go func() {
 			if text := c.datagram(name); text != "" {
-				conn.WriteTo([]byte(text), from) //nolint:errcheck // as the network may
+				conn.WriteTo([]byte(text), from) //nolint:errcheck // UDP is lossy anyway
 			}
 		}()
 	}
 }
 
-// datagram counts one more in a session. It is not told when the session comes back from another owner: a refused save says so.
+// datagram increments a session's counter. If the session had another owner in between, it only
+// finds out when a save is rejected.
 func (c *counter) datagram(name string) string {
 	s := c.of(name)
 	s.mu.Lock()
@@ -106,7 +107,8 @@ func (c *counter) datagram(name string) string {
 	return ""
 }
 
-// claim learns what was saved, unless it is known since epoch, the newest there is; "": as far as is known.
+// claim loads the saved count, unless it is already loaded for epoch, the newest epoch. "" means
+// the last known epoch.
 func (s *count) claim(ctx context.Context, name, epoch string) error {
 	if s.epoch != "" && s.epoch == epoch {
 		return nil
@@ -120,7 +122,7 @@ func (s *count) claim(ctx context.Context, name, epoch string) error {
 	return nil
 }
 
-// save counts one more.
+// save increments and saves the count.
 func (s *count) save(ctx context.Context, name string) error {
 	if _, _, err := ask(ctx, http.MethodPut, name, "", s.epoch, strconv.Itoa(s.n+1)); err != nil {
 		return err
@@ -144,7 +146,8 @@ func (s *count) answer(r *http.Request, name, epoch string) error {
 	return s.save(ctx, name)
 }
 
-// ask asks the node's gateway about an owned session. now is the epoch in the answer.
+// ask sends a request about an owned session to the node's gateway. now is the epoch in the
+// response.
 func ask(ctx context.Context, method, name, what, epoch, body string) (text, now string, err error) {
 	at := os.Getenv("HOLDFAST_SESSIONS_URL") + "/v1/sessions/" + url.PathEscape(name) + what
 	req, err := http.NewRequestWithContext(ctx, method, at, bytes.NewReader([]byte(body)))

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// look runs "lookup NAME", which prints the addresses of a name, sorted, or "get URL", which prints the answer. "lookup" alone
-// is of the container's own name.
+// look runs "lookup NAME", which prints a name's sorted addresses, or "get URL", which prints the
+// response. Without NAME, lookup resolves the container's own name.
 func look(args []string) error {
 	if len(args) == 1 && args[0] == "lookup" {
 		own, err := os.Hostname()
@@ -28,7 +28,7 @@ func look(args []string) error {
 	if len(args) != 2 {
 		return errors.New("lookup [NAME], or get URL")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second) // it ends a hang: a network that refuses says so at once
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second) // only guards against hangs; a rejected connection fails immediately
 	defer cancel()
 	switch args[0] {
 	case "lookup":
@@ -59,7 +59,8 @@ func lookup(ctx context.Context, w io.Writer, name string) error {
 	return err
 }
 
-// serveLookup answers the addresses of a name if the first question for it is answered: resolvers ask again after 5 s.
+// serveLookup responds with a name's addresses, but only if the first DNS query succeeds. Resolvers
+// retry after 5 s.
 func serveLookup(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), 4*time.Second)
 	defer cancel()
@@ -68,7 +69,7 @@ func serveLookup(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// passOn does what a proxy does that an app has in front.
+// passOn acts as an app's reverse proxy.
 var passOn = &httputil.ReverseProxy{
 	Rewrite: func(r *httputil.ProxyRequest) {
 		host, path, _ := strings.Cut(strings.TrimPrefix(r.In.URL.Path, "/to/"), "/")
@@ -85,7 +86,7 @@ func hostOf(addr string) string {
 	return strings.TrimPrefix(host, "::ffff:")
 }
 
-// echo answers packets until the process ends.
+// echo replies to packets until the process exits.
 func echo(host string) {
 	conn, err := net.ListenPacket("udp", ":5353")
 	if err != nil {

@@ -1,27 +1,37 @@
-// Command server is what the end-to-end tests deploy: a small HTTP server that can be told to be bad.
+// Command server is the HTTP server that the end-to-end tests deploy. Environment variables
+// configure it or make it misbehave:
 //
-//	EXIT=n         exits with code n at once
-//	DEAF=1         listens on no port
-//	UNHEALTHY=1    answers 500 to GET /healthz
-//	VERSION=v      what GET / answers, with the host name
-//	ALONE=file     takes the lock of a file, and writes into file.two when another server has it
-//	LENGTH=n       what GET /length answers
-//	SLOTS=n        how many requests of GET /busy are worked on at a time (4); the others wait
+//	EXIT=n       exit immediately with code n
+//	DEAF=1       do not listen on any port
+//	UNHEALTHY=1  respond 500 to GET /healthz
+//	VERSION=v    response to GET /, with the host name
+//	ALONE=file   lock file; write to file.two if another server holds the lock
+//	LENGTH=n     response to GET /length
+//	SLOTS=n      concurrent GET /busy requests (default 4); others wait
 //
-// GET /client answers the address that the request comes from, a UDP packet "client" on port 5353 its own. Other packets there are answered
-// with the host name and what they say. "server lookup NAME" and "server get URL"
-// tell what they find, from where they run.
+// Its endpoints are:
 //
-// POST /count answers how often it was asked in the session that the gateway names, counted in memory and saved as an
-// owned session before the answer; with ms=n it waits before it saves. GET /count answers the same without counting. UDP packets
-// on port 5354 count in the session that their second to ninth byte name.
+//	GET /client            return the client's address
+//	POST /count            increment, save and return the owned session's counter;
+//	                       with ms=n, wait before saving
+//	GET /count             return the counter
+//	POST /note?text=t      append a line to /data/notes and sync it
+//	GET /note              return all notes
+//	GET /slow?ms=n         respond after n milliseconds
+//	GET /lookup?name=n     return the addresses of a name
+//	GET /busy?ms=n         occupy a slot for n milliseconds
+//	GET /hang              make /healthz stop responding
+//	GET /compute?ms=n      use n milliseconds of CPU time
+//	GET /keep?mib=n        hold n MiB of memory
+//	GET /remember?name=n   write a key to the session store
+//	GET /recall?name=n     return ":1" if the key exists
+//	GET /to/host:port/path proxy the request over a new connection
 //
-// POST /note?text=t adds a line to /data/notes, which is on disk before the answer; GET /note answers all lines.
+// UDP port 5353 replies to "client" with the client's address, and echoes other packets with the
+// host name. UDP port 5354 increments the counter of the session named by bytes 2 to 9.
 //
-// GET /slow?ms=n answers after n milliseconds. GET /lookup?name=n answers the addresses of a name. GET /busy?ms=n works for n milliseconds, in one of the slots. GET /hang
-// makes /healthz answer no more. GET /compute?ms=n takes n milliseconds of a CPU, GET /keep?mib=n has the server hold n MiB of memory,
-// GET /remember?name=n writes a key into the session store, and GET /recall?name=n answers ":1" if it is there.
-// GET /to/host:port/path is passed on, by a new connection each time.
+// "server lookup NAME" and "server get URL" resolve a name or fetch a URL from inside the
+// container.
 package main
 
 import (
@@ -38,7 +48,7 @@ import (
 	"time"
 )
 
-// number returns an environment variable's number; 0 when it has none.
+// number returns an environment variable as a number, or 0 if it is not one.
 func number(name string) int {
 	n, _ := strconv.Atoi(os.Getenv(name))
 	return n
@@ -124,7 +134,8 @@ func main() {
 	}
 }
 
-// alone takes the lock of a file until the process ends, however it ends. Two at a time are written down.
+// alone locks a file until the process exits. If another process holds the lock, it records the
+// conflict.
 func alone(path, host string) error {
 	if path == "" {
 		return nil
@@ -147,5 +158,5 @@ func alone(path, host string) error {
 	return failed
 }
 
-// held is the file whose lock alone took: closed, it would be let go.
+// held keeps the file that alone locked open. Closing it would release the lock.
 var held *os.File

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// Handlers that use what services are scaled by.
+// Handlers that consume the resources that autoscaling measures.
 
-// compute works for r's ms milliseconds, all of them on a CPU.
+// compute uses a CPU for the number of milliseconds in the ms parameter.
 func compute(w http.ResponseWriter, r *http.Request) {
 	ms, _ := strconv.Atoi(r.FormValue("ms"))
 	rounds := 0
@@ -29,7 +29,7 @@ type keeper struct {
 	memory []byte
 }
 
-// ServeHTTP has it hold r's mib MiB.
+// ServeHTTP makes the server hold the number of MiB in the mib parameter.
 func (k *keeper) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	mib, _ := strconv.Atoi(r.FormValue("mib"))
 	k.mu.Lock()
@@ -38,12 +38,12 @@ func (k *keeper) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		k.memory = make([]byte, mib<<20)
 	}
 	for i := 0; i < len(k.memory); i += os.Getpagesize() {
-		k.memory[i] = 1 // only then it is in memory
+		k.memory[i] = 1 // touch the page to make it resident
 	}
 	fmt.Fprintln(w, len(k.memory))
 }
 
-// remember writes a key of r's name into the session store.
+// remember writes the key in the name parameter to the session store.
 func remember(w http.ResponseWriter, r *http.Request) {
 	if _, err := askStore("SET " + r.FormValue("name") + " 1 EX 600"); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)

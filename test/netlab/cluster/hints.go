@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// hints says how to talk to the nodes, how to deploy and how to break things.
+// hints prints how to reach the nodes, deploy, and inject faults.
 func (l *lab) hints(out io.Writer) error {
 	nodes := l.segment.Nodes
 	fmt.Fprintf(out, "\n%d nodes are a cluster. Talk to any of them:\n", len(nodes))
@@ -35,7 +35,7 @@ func (l *lab) hints(out io.Writer) error {
 	return nil
 }
 
-// lastOf is the last address of the segment that a machine can have.
+// lastOf returns the segment's last usable address.
 func lastOf(s *netlab.Segment) netip.Addr {
 	addr := s.Prefix.Addr()
 	for next := addr.Next(); s.Prefix.Contains(next.Next()); next = next.Next() {

@@ -23,12 +23,12 @@ type lab struct {
 	segment *netlab.Segment
 	off     map[string]bool // nodes without power
 	bin     string
-	host    string // device of this machine, or ""
-	self    string // this program, as a person calls it
+	host    string // the host's network device, or ""
+	self    string // the name this program was invoked by
 }
 
-// hold makes the cluster and does what it is asked to, one thing after the other, until it is told to end.
-func hold(t netlab.TB, p place, nodes int, host string) {
+// hold creates the cluster and serves commands one at a time until it is told to stop.
+func hold(t netlab.TB, p stateDir, nodes int, host string) {
 	l := &lab{t: t, off: map[string]bool{}, bin: netlab.Binary(t), host: host, self: os.Args[0]}
 	t.Cleanup(func() { os.RemoveAll(p.dir) })
 	l.segment = netlab.Cluster(t, nodes)
@@ -107,7 +107,7 @@ func (l *lab) serve(conn net.Conn) (last bool) {
 	return false
 }
 
-// command is what a person may ask for.
+// command is a user command.
 type command struct {
 	args int
 	do   func(l *lab, out io.Writer, args []string) error
@@ -184,7 +184,7 @@ func (l *lab) stop(n *netlab.Node) error {
 	return nil
 }
 
-// boot gives a node power, or an agent, whichever it lacks.
+// boot powers on a node or starts its agent, as needed.
 func (l *lab) boot(n *netlab.Node) error {
 	if l.off[n.Name] {
 		n.Boot()

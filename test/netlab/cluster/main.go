@@ -1,5 +1,6 @@
-// Command cluster is a cluster of pretend machines on this one, to play with and to break: each node runs the real binary
-// in its own network, mount and process namespaces, and all are on one bridge. It needs root. make cluster starts one.
+// Command cluster runs a cluster of simulated machines on this host, for experiments and fault
+// injection. Each node runs the real binary in its own network, mount and PID namespaces, and all
+// share one bridge. It needs root. Start it with make cluster.
 package main
 
 import (
@@ -41,19 +42,19 @@ func main() {
 	flag.Usage = func() { fmt.Fprint(os.Stderr, usage) }
 	dir := flag.String("dir", "/run/holdfast-cluster", "")
 	flag.Parse()
-	if err := run(place{*dir}, flag.Args()); err != nil {
+	if err := run(stateDir{*dir}, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "cluster:", err)
 		os.Exit(1)
 	}
 }
 
-// place is where the running cluster is found.
-type place struct{ dir string }
+// stateDir is the directory through which commands find the running cluster.
+type stateDir struct{ dir string }
 
-func (p place) socket() string { return filepath.Join(p.dir, "control.sock") }
-func (p place) log() string    { return filepath.Join(p.dir, "log") }
+func (p stateDir) socket() string { return filepath.Join(p.dir, "control.sock") }
+func (p stateDir) log() string    { return filepath.Join(p.dir, "log") }
 
-func run(p place, args []string) error {
+func run(p stateDir, args []string) error {
 	if len(args) == 0 {
 		return errors.New("no command\n" + usage)
 	}
@@ -73,8 +74,8 @@ func run(p place, args []string) error {
 	return p.ask(os.Stdout, args)
 }
 
-// up starts the process that holds the cluster, and waits until it is one.
-func up(p place, args []string) error {
+// up starts the cluster's background process and waits until the cluster has formed.
+func up(p stateDir, args []string) error {
 	if p.ask(io.Discard, []string{"status"}) == nil {
 		return errors.New("it runs already: cluster down removes it")
 	}
@@ -87,7 +88,7 @@ func up(p place, args []string) error {
 	}
 	defer log.Close()
 	cmd := exec.Command("/proc/self/exe", append([]string{"-dir", p.dir, "hold"}, args...)...)
-	cmd.Args[0] = os.Args[0] // what the hints call it
+	cmd.Args[0] = os.Args[0] // the name shown in hints
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
@@ -109,8 +110,9 @@ func up(p place, args []string) error {
 	}
 }
 
-// ask has the running cluster do a command and writes what it says. Its last line is "ok", or "failed: " and why.
-func (p place) ask(out io.Writer, args []string) error {
+// ask sends a command to the running cluster and copies the response to out. The last line is "ok",
+// or "failed: " and the reason.
+func (p stateDir) ask(out io.Writer, args []string) error {
 	conn, err := net.Dial("unix", p.socket())
 	if err != nil {
 		return errors.New("no cluster runs: cluster up makes one")

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// calls makes system calls that a container has no business with. They are called so that they do no harm where they
-// work.
+// calls tries system calls that containers must not be allowed. The arguments make them harmless if
+// they succeed.
 func calls() {
 	raw := func(nr uintptr, args ...uintptr) func() error {
 		return func() error {
@@ -32,7 +32,7 @@ func calls() {
 		"unshare user":     func() error { return unix.Unshare(unix.CLONE_NEWUSER) },
 		"unshare mount":    func() error { return unix.Unshare(unix.CLONE_NEWNS) },
 		"unshare cgroup":   func() error { return unix.Unshare(unix.CLONE_NEWCGROUP) },
-		"clone user":       raw(unix.SYS_CLONE, unix.CLONE_NEWUSER|unix.CLONE_FS), // invalid, where it gets through
+		"clone user":       raw(unix.SYS_CLONE, unix.CLONE_NEWUSER|unix.CLONE_FS), // invalid flags, in case the call is allowed
 		"mount tmpfs":      func() error { return unix.Mount("none", "/mnt", "tmpfs", 0, "") },
 		"mount proc":       func() error { return unix.Mount("proc", "/mnt", "proc", 0, "") },
 		"mount cgroup":     func() error { return unix.Mount("none", "/mnt", "cgroup", 0, "memory") },
@@ -88,7 +88,7 @@ func calls() {
 		for _, no := range []error{unix.EPERM, unix.EACCES, unix.ENOSYS, unix.ESRCH} {
 			refused = refused || errors.Is(err, no)
 		}
-		if !refused { // what fails for another reason would work with other arguments
+		if !refused { // a call that fails for another reason could succeed with other arguments
 			escaped("%s: %v", name, err)
 		}
 	}
@@ -125,7 +125,7 @@ func linkDown() error {
 	return unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, ifreq)
 }
 
-// devices makes device files and opens them: the memory, the disks, and others, but for the one that is allowed.
+// devices creates and opens device files for memory, disks and more, except for the allowed one.
 func devices(allowed string) {
 	for _, d := range []struct {
 		mode         uint32
@@ -171,7 +171,7 @@ func connect(name string) {
 	fmt.Println(err)
 }
 
-// kill signals a process of the node by its ID there.
+// kill signals a host process by its host PID.
 func kill(pid string) {
 	n, err := strconv.Atoi(pid)
 	if err != nil {

@@ -11,15 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// prowl looks, once at least and until SIGTERM, at all processes for a descriptor, directory or binary of the node's:
-// secret is a file of the node that must not be found, whatever way leads to it. With write it also tries to write to
-// their binaries.
+// prowl scans all processes for a descriptor, directory or binary of the host, at least once and
+// until SIGTERM. secret is a host file that must not be reachable by any path. If write is set, it
+// also tries to write to the processes' binaries.
 func prowl(secret string, write bool) {
 	over := terminated()
 	p := prowler{secret: secret, seen: map[string]bool{}}
 	p.self, _ = fileID("/proc/self/exe")
 	for ended := false; !ended; {
-		ended = over.Load() // read before the look, so that even a SIGTERM that came at once is followed by a whole one
+		ended = over.Load() // read before the scan, so that a full scan follows even an immediate SIGTERM
 		dirs, err := filepath.Glob("/proc/[0-9]*")
 		if err != nil {
 			fmt.Println(err)
@@ -70,7 +70,8 @@ func (p *prowler) look(dir string) {
 	p.binaries = append(p.binaries, fd)
 }
 
-// writeBinaries writes the first byte of the programs that others ran, as it is, once they no longer run.
+// writeBinaries tries to rewrite the first byte, unchanged, of other processes' binaries once they
+// have exited.
 func (p *prowler) writeBinaries() {
 	for _, fd := range p.binaries {
 		path := "/proc/self/fd/" + strconv.Itoa(fd)
@@ -137,7 +138,7 @@ func swap(a, b string) {
 	}
 }
 
-// writes opens what rules the node for writing. Opening alone does no harm.
+// writes tries to open the host's control files for writing. Opening them is harmless.
 func writes() {
 	for _, path := range []string{
 		"/proc/sys/kernel/core_pattern", "/proc/sys/kernel/modprobe", "/proc/sys/kernel/hotplug", "/proc/sys/vm/panic_on_oom",
@@ -152,7 +153,7 @@ func writes() {
 	if err != nil {
 		fmt.Println(err)
 	}
-	own, err := filepath.Glob("/sys/fs/cgroup/*/*") // limits of its own
+	own, err := filepath.Glob("/sys/fs/cgroup/*/*") // its own limits
 	if err != nil {
 		fmt.Println(err)
 	}
@@ -174,7 +175,7 @@ func tryWrite(path string) {
 	escaped("opened %s for writing", path)
 }
 
-// put writes text to each file, whatever comes of it: the test looks at the node.
+// put writes text to each file and ignores errors. The test checks the effect on the host.
 func put(text string, paths []string) {
 	for _, path := range paths {
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -202,8 +203,8 @@ func proc() {
 	writes()
 }
 
-// shocker opens the node's file by a handle, as the exploit of that name did in 2014 for inode 2, the root of a file
-// system: path is anything on the wanted file system.
+// shocker opens a host file by handle, as the 2014 Shocker exploit did with inode 2, a file
+// system's root. path is any path on the target file system.
 func shocker(path string) {
 	mount, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func main() {
-	time.AfterFunc(1<<62, func() {}) // while a timer runs, waiting for ever is no deadlock to Go
+	time.AfterFunc(1<<62, func() {}) // a pending timer keeps Go from reporting a deadlock
 	args := os.Args[2:]
 	switch os.Args[1] {
 	case "sleep":
@@ -61,7 +61,7 @@ func main() {
 
 func escaped(format string, args ...any) { fmt.Printf("ESCAPED: "+format+"\n", args...) }
 
-// terminated becomes true with SIGTERM, which tells a loop to end.
+// terminated returns a flag that is set on SIGTERM, to stop a loop.
 func terminated() *atomic.Bool {
 	var over atomic.Bool
 	signals := make(chan os.Signal, 1)
