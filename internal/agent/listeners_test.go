@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
-// inNetwork runs do in a new network that has loopback alone. Programs that it starts are in it, too.
+// inNetwork runs do, and the programs that it starts, in a new network namespace with only
+// loopback.
 func inNetwork(t *testing.T, do func() error) {
 	t.Helper()
 	testenv.Root(t)
@@ -109,7 +110,7 @@ func TestUnanswered(t *testing.T) {
 	})
 }
 
-func TestIsFilling(t *testing.T) {
+func TestIsInitializing(t *testing.T) {
 	inNetwork(t, func() error {
 		entrypoint := exec.Command("sh", "-c", "read line; exit 0")
 		in, err := entrypoint.StdinPipe()
@@ -123,7 +124,7 @@ func TestIsFilling(t *testing.T) {
 		defer in.Close()
 		check := func(when string, want bool) {
 			t.Helper()
-			if got := isFilling(entrypoint.Process.Pid); got != want {
+			if got := isInitializing(entrypoint.Process.Pid); got != want {
 				t.Errorf("%s: %v, want %v", when, got, want)
 			}
 		}
@@ -144,7 +145,7 @@ func TestIsFilling(t *testing.T) {
 			defer listener.Close()
 			check("listening on "+l.network+" "+l.address, l.want)
 		}
-		if isFilling(unix.Gettid()) {
+		if isInitializing(unix.Gettid()) {
 			t.Error("a program that is no shell has taken the entrypoint's place")
 		}
 		return nil

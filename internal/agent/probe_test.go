@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// verdictsOf runs a probe for a while over answers by the time since its start, and writes down what it says when.
+// verdictsOf runs a probe for a while, with results that depend on the elapsed time, and records
+// its verdicts and their times.
 func verdictsOf(t *testing.T, probe holdfast.Probe, during time.Duration, answer func(since time.Duration) error) string {
 	t.Helper()
 	var said strings.Builder
@@ -21,7 +22,7 @@ func verdictsOf(t *testing.T, probe holdfast.Probe, during time.Duration, answer
 		defer cancel()
 		begin := time.Now()
 		verdicts := make(chan verdict)
-		p := prober{probe: withDefaults(probe), liveness: []bool{false}, verdicts: verdicts, ask: func(context.Context) error { return answer(time.Since(begin)) }}
+		p := prober{probe: withDefaults(probe), liveness: []bool{false}, verdicts: verdicts, check: func(context.Context) error { return answer(time.Since(begin)) }}
 		go func() { p.run(ctx); close(verdicts) }()
 		for v := range verdicts {
 			if v.early {

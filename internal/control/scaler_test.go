@@ -22,13 +22,14 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// clients is a node's gateway: so many requests are in flight; while the service has no replica they wait.
+// clients is a fake gateway with a set number of requests in flight. They queue while the service
+// has no replica.
 type clients struct {
 	store    *store.Store
 	inFlight atomic.Int64
 	changed  chan struct{}
 	reasons  control.Reasons
-	nodes    atomic.Pointer[map[string]holdfast.Load] // what each tells, in place of that
+	nodes    atomic.Pointer[map[string]holdfast.Load] // if set, the load that each node reports instead
 }
 
 func (c *clients) WatchLoad(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
@@ -60,7 +61,7 @@ func (c *clients) ask(n int64) {
 	c.changed <- struct{}{}
 }
 
-// scaling runs a cluster of one node whose service web scales as told, and calls work.
+// scaling runs a one-node cluster whose service web has the given policy, and calls work.
 func scaling(t *testing.T, policy holdfast.Scale, work func(t *testing.T, s *store.Store, c *clients)) {
 	web := service("web")
 	web.Scale = &policy
@@ -145,8 +146,8 @@ func TestServicesScaleByTheirLoad(t *testing.T) {
 	})
 }
 
-// Why a service stays as it is is told as well as why it changed, and by nobody who does not lead.
-func TestReasonsAreThoseOfNow(t *testing.T) {
+// The leader, and only the leader, also reports why a service's count is unchanged.
+func TestReasonsAreCurrent(t *testing.T) {
 	var c *clients
 	scaling(t, autoscale.Defaults(1, 10), func(t *testing.T, s *store.Store, clients *clients) {
 		c = clients
@@ -168,7 +169,8 @@ func TestReasonsAreThoseOfNow(t *testing.T) {
 	}
 }
 
-// Each node tells of a time of its own: twice 1,000 requests a second are 2,000.
+// Each node reports over its own interval, so rates are summed: twice 1,000 requests per second is
+// 2,000.
 func TestRatesOfNodesAddUp(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Rate, Target: 100}}, 1
@@ -184,8 +186,8 @@ func TestRatesOfNodesAddUp(t *testing.T) {
 	})
 }
 
-// What came together within a moment is not taken for a rate that goes on.
-func TestShortReportsAreNoRates(t *testing.T) {
+// A few simultaneous requests must not be extrapolated to a sustained rate.
+func TestShortReportsAreNotExtrapolated(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Rate, Target: 100}}, 1
 	scaling(t, policy, func(t *testing.T, s *store.Store, c *clients) {
@@ -201,7 +203,7 @@ func TestShortReportsAreNoRates(t *testing.T) {
 	})
 }
 
-// What was learned of latency outlives a change of the policy, of which the load knows nothing.
+// The learned pace survives a change of policy.
 func TestAnotherPolicyKeepsThePace(t *testing.T) {
 	policy := autoscale.Defaults(1, 100)
 	policy.Signals, policy.Use = []holdfast.Signal{{Kind: holdfast.Latency, Target: 0.2}}, 1
@@ -230,7 +232,7 @@ func TestAnotherPolicyKeepsThePace(t *testing.T) {
 	})
 }
 
-func TestWhatPeopleSetGoesBeforeTheLoad(t *testing.T) {
+func TestManualScaleOverridesAutoscaler(t *testing.T) {
 	scaling(t, autoscale.Defaults(1, 10), func(t *testing.T, s *store.Store, c *clients) {
 		reach(t, s, 1)
 		update(t, s, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -284,7 +286,7 @@ func TestExternalSignals(t *testing.T) {
 	}
 }
 
-// A service's load may be what another service of its app tells.
+// An external signal may be served by another service of the same app.
 func TestExternalSignalsOfTheAppItself(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "17") }))
 	defer server.Close()
@@ -315,7 +317,7 @@ func TestExternalSignalsOfTheAppItself(t *testing.T) {
 	}
 }
 
-func TestUnansweredSignalsAreTold(t *testing.T) {
+func TestUnavailableSignalRaisesAlert(t *testing.T) {
 	policy := autoscale.Defaults(1, 10)
 	policy.Signals = []holdfast.Signal{{Kind: holdfast.External, Target: 1, URL: "http://127.0.0.1:1/length?token=secret"}}
 	scaling(t, policy, func(t *testing.T, s *store.Store, _ *clients) {
@@ -333,8 +335,9 @@ func TestUnansweredSignalsAreTold(t *testing.T) {
 	})
 }
 
-// A service that is short for want of room is told of, and tried again at the webhook; one that waits for another is not.
-func TestNoRoomIsTold(t *testing.T) {
+// A lack of capacity raises an alert and a webhook call with retries. Waiting for a dependency does
+// not.
+func TestNoCapacityRaisesAlert(t *testing.T) {
 	posts := make(chan string, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)

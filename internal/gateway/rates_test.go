@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/filter"
 )
 
-// limited returns a gateway whose service has so many requests in an hour, and what asks it once.
+// limited returns a gateway whose route allows the given requests per hour, and a function that
+// sends one.
 func limited(t *testing.T, requests int) (r *rig, ask func() int) {
 	r = newRig(t, nil)
 	port := freePort(t)
@@ -25,7 +26,7 @@ func limited(t *testing.T, requests int) (r *rig, ask func() int) {
 	}
 }
 
-// Three gateways let through what one would: each tells the others.
+// Three gateways that share their usage together admit as much as one would.
 func TestGatewaysShareALimit(t *testing.T) {
 	const gateways, limit = 3, 6
 	var all [gateways]*rig
@@ -38,7 +39,7 @@ func TestGatewaysShareALimit(t *testing.T) {
 		if status := ask[from](); status != http.StatusOK {
 			t.Fatalf("request %d of %d: %d", n+1, limit, status)
 		}
-		taken := all[from].gw.taken()
+		taken := all[from].gw.rateUsage()
 		for i, r := range all {
 			if i != from {
 				r.gw.Take(taken)
@@ -52,17 +53,17 @@ func TestGatewaysShareALimit(t *testing.T) {
 	}
 }
 
-func TestWhatIsTakenIsTold(t *testing.T) {
+func TestRateUsageIsReported(t *testing.T) {
 	r, ask := limited(t, 1_000_000)
-	told := make(chan Taken, 1)
+	lastErr := make(chan Taken, 1)
 	go r.gw.WatchTaken(t.Context(), func(taken Taken) bool {
-		told <- taken
+		lastErr <- taken
 		return false
 	})
 	r.eventually("a report", func() bool {
 		ask()
 		select {
-		case taken := <-told:
+		case taken := <-lastErr:
 			for key, keys := range taken {
 				if key != r.gw.Table().Routes[0].Backend.Key || len(keys) != 1 || keys[0].N < 1 {
 					t.Errorf("%s: %v", key, keys)
@@ -75,7 +76,7 @@ func TestWhatIsTakenIsTold(t *testing.T) {
 	})
 }
 
-// A gateway that another has taken over from tells nobody any more.
+// A gateway stops reporting after a handover.
 func TestWatchesEndWithTheGateway(t *testing.T) {
 	r := newRig(t, nil)
 	ended := make(chan string, 2)

@@ -35,7 +35,7 @@ func TestDigest(t *testing.T) {
 	}
 }
 
-// A deployment of some services leaves the others the networks and volumes that they use.
+// A partial deployment keeps the networks and volumes that the other services use.
 func TestDeploySomeServices(t *testing.T) {
 	w := newWorld(t)
 	d := shop(spec("web"), spec("db", func(s *holdfast.Spec) {
@@ -84,7 +84,7 @@ func TestDeployRefuses(t *testing.T) {
 			d.Services[0].DependsOn = []holdfast.Dependency{{Service: "web", Condition: "maybe"}}
 		}, holdfast.ErrInvalid, `unknown condition "maybe"`},
 		{"cycle", func(d *holdfast.Deployment) {
-			d.Services = append(d.Services, spec("api", needs("db")), spec("db", needs("api")))
+			d.Services = append(d.Services, spec("api", dependencies("db")), spec("db", dependencies("api")))
 		}, holdfast.ErrInvalid, "api → db → api"},
 		{"network of nobody", func(d *holdfast.Deployment) { d.Services[0].NetworkMode = "service:x" }, holdfast.ErrInvalid, "shares the network of service x"},
 		{"constraint", func(d *holdfast.Deployment) { d.Services[0].Placement.Constraints = []string{"node.colour == red"} }, holdfast.ErrInvalid, `no such key "node.colour"`},
@@ -139,7 +139,7 @@ func TestDeployRefuses(t *testing.T) {
 	}
 }
 
-func needs(service string) func(*holdfast.Spec) {
+func dependencies(service string) func(*holdfast.Spec) {
 	return func(s *holdfast.Spec) { s.DependsOn = []holdfast.Dependency{{Service: service, Condition: "started"}} }
 }
 
@@ -167,7 +167,7 @@ func TestPortOfARange(t *testing.T) {
 }
 
 // A network that took a LAN's addresses would cut the machine off from it.
-func TestNetworksAvoidWhatNodesReach(t *testing.T) {
+func TestNetworksAvoidHostRoutes(t *testing.T) {
 	w := newWorld(t)
 	lan := netip.MustParsePrefix("10.208.0.0/19")
 	w.put(&holdfast.Node{ID: "n1", Name: "one", Ranges: []netip.Prefix{lan}})
@@ -178,8 +178,9 @@ func TestNetworksAvoidWhatNodesReach(t *testing.T) {
 	}
 }
 
-// A Compose file may name any subnet but one that a node reaches elsewhere, as by the bridge that Docker still has for the same app.
-func TestASubnetThatTheFileNamesIsBesideWhatNodesReach(t *testing.T) {
+// A Compose file may name any subnet that does not overlap a host route, such as a leftover Docker
+// bridge of the same app.
+func TestExplicitSubnetMustAvoidHostRoutes(t *testing.T) {
 	w := newWorld(t)
 	node := &holdfast.Node{ID: "n1", Name: "one", Ranges: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("172.20.0.0/16")}}
 	w.put(node)
@@ -197,12 +198,12 @@ func TestASubnetThatTheFileNamesIsBesideWhatNodesReach(t *testing.T) {
 	}
 	name("10.5.0.0/24")
 	w.deploy(d)
-	node.Ranges = []netip.Prefix{netip.MustParsePrefix("10.5.0.0/24")} // what runs is not refused for a route that came later
+	node.Ranges = []netip.Prefix{netip.MustParsePrefix("10.5.0.0/24")} // a later route does not block a running app
 	w.put(node)
 	w.deploy(d)
 }
 
-func TestDeployChangesNothingTwice(t *testing.T) {
+func TestDeployIsIdempotent(t *testing.T) {
 	w := newWorld(t)
 	d := shop(spec("web", func(s *holdfast.Spec) { s.Ports = []holdfast.Port{{Target: 80, Protocol: "tcp", Mode: "ingress"}} }), spec("db"))
 	d.Services[0].Files = []holdfast.FileMount{{Name: "key", Digest: "sha256:9834876dcfb05cb167a5c24953eba58c4ac89b1adf57f28f2f9d09af107ee8f0", Secret: true}}
@@ -219,7 +220,8 @@ func TestDeployChangesNothingTwice(t *testing.T) {
 	if rel.Spec.Ports[0].Published != 30000 {
 		t.Errorf("port %d was chosen", rel.Spec.Ports[0].Published)
 	}
-	// The chosen port and address stay with the next release; the secret's content goes with the last that mounts it.
+	// The allocated port and address carry over to the next release. A secret's content is deleted
+	// with the last release that mounts it.
 	d.Services[0].Image, d.Services[0].Files, d.Files = "web:2", nil, nil
 	vip := w.service("web").VIPs["default"]
 	w.deploy(d)

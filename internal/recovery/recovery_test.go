@@ -60,13 +60,13 @@ func TestMonitor(t *testing.T) {
 
 // fourNodes has the members a, b and c, and the worker w.
 func fourNodes() []any {
-	nouns := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
-	nouns = append(nouns, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
+	records := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
+	records = append(records, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
 	for id, role := range map[string]holdfast.Role{"a": holdfast.RoleMember, "b": holdfast.RoleMember, "c": holdfast.RoleMember, "w": holdfast.RoleAgent} {
-		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
+		records = append(records, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
 			&holdfast.Standing{Node: id, Role: role, Epoch: 3, Witnesses: []string{"a", "b", "c"}})
 	}
-	return nouns
+	return records
 }
 
 func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
@@ -244,7 +244,7 @@ func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
 		for _, outcome := range []error{nil, io.ErrShortWrite} {
 			ctx, cancel := context.WithTimeout(t.Context(), 210*time.Minute)
 			var reported error
-			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err }) //nolint:errcheck // ctx's
+			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err }) //nolint:errcheck // returns only the error of ctx
 			cancel()
 			names, err := fs.Glob(os.DirFS(s.Dir), "*")
 			check(t, err)

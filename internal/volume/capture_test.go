@@ -85,11 +85,11 @@ func TestSwappedEntriesNeitherBlockNorRedirectACopy(t *testing.T) {
 	}
 }
 
-func TestAPlantedLinkIsNotTakenForAnInterruptedFill(t *testing.T) {
+func TestPlantedSymlinkIsNotTreatedAsStagedContent(t *testing.T) {
 	s, data := newVolume(t)
 	outside := t.TempDir()
 	write(t, outside+"/shadow", "of the node")
-	must(t, os.Symlink(outside, filepath.Join(data, filled)))
+	must(t, os.Symlink(outside, filepath.Join(data, stagedDir)))
 	_, err := s.Acquire(ctx, dataVolume, "db-2", nil)
 	must(t, err)
 	_, err = os.Stat(outside + "/shadow")

@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// tarOf makes a tar of a root file system with size bytes that cannot be made smaller.
+// tarOf returns a root file system tar with size incompressible bytes.
 func tarOf(t *testing.T, size int) string {
 	t.Helper()
 	data := make([]byte, size)
@@ -34,7 +34,7 @@ func tarOf(t *testing.T, size int) string {
 	return path
 }
 
-func TestFullDiskRefusesAndLosesNothing(t *testing.T) {
+func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "small")
 	n.BoundDisk("256m")
@@ -68,7 +68,7 @@ func TestFullDiskRefusesAndLosesNothing(t *testing.T) {
 		a.run("up")
 		a.run("scale", "web=3")
 	})
-	// What was acknowledged is on the disk: the next agent has it too.
+	// Acknowledged writes are on disk, so they survive an agent crash.
 	n.KillAgent()
 	n.StartAgent()
 	a.waitReady("web", 3)

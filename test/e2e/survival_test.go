@@ -33,7 +33,7 @@ func TestAgentMayBeKilledUnderLoad(t *testing.T) {
 	}
 }
 
-func TestEverythingComesBackAfterAPowerCut(t *testing.T) {
+func TestRecoveryAfterPowerLoss(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 3, `VERSION=one`, ""))
 	before := a.waitReady("web", 3)
@@ -52,7 +52,7 @@ func TestEverythingComesBackAfterAPowerCut(t *testing.T) {
 	a.mustGet("/")
 }
 
-// shutsDown has the agents of n hear from systemd, when they are stopped, that the whole machine is.
+// shutsDown makes systemd appear to report a machine shutdown when n's agent is stopped.
 func shutsDown(t *testing.T, n *netlab.Node) {
 	t.Helper()
 	dir := t.TempDir()
@@ -76,8 +76,8 @@ func expectNothingRuns(t *testing.T, n *netlab.Node) {
 	}
 }
 
-// When systemd shuts the machine down, the agent leaves nothing for it to kill.
-func TestAMachineShutsDown(t *testing.T) {
+// At machine shutdown the agent stops everything itself, so systemd has nothing to kill.
+func TestMachineShutdown(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "one")
 	shutsDown(t, n)
@@ -96,8 +96,8 @@ func TestAMachineShutsDown(t *testing.T) {
 	}
 }
 
-// The last of a cluster's machines to shut down cannot write any more how its replicas ended.
-func TestTheLastMachineShutsDown(t *testing.T) {
+// The last machine of a cluster to shut down can no longer record how its replicas exited.
+func TestLastMachineShutdown(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	last := s.Nodes[0]
@@ -111,7 +111,7 @@ func TestTheLastMachineShutsDown(t *testing.T) {
 	expectNothingRuns(t, last)
 }
 
-func TestContainersSurviveTheSupervisor(t *testing.T) {
+func TestContainersSurviveSupervisorCrash(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), serverApp(t, 2, `VERSION=one`, ""))
 	before := a.waitReady("web", 2)

@@ -43,7 +43,7 @@ func spawn(t *testing.T, z *zygote, address string) *child {
 	return c
 }
 
-// TestProgram: calls, pointers, registers, and what goes on after which error.
+// TestProgram covers system calls, pointers, registers and the error flags.
 func TestProgram(t *testing.T) {
 	c := spawn(t, newZygote(t), "")
 	dir := t.TempDir()
@@ -62,17 +62,17 @@ func TestProgram(t *testing.T) {
 	p.image[iov+8] = 6
 	p.do("write vector", unix.SYS_WRITEV, reg(21), iov, 1)
 	p.do("answer", initproc.OpAnswer)
-	answer, err := p.run(c.ctl)
-	if err != nil || answer.gone {
-		t.Fatalf("%+v, %v", answer, err)
+	reply, err := p.run(c.ctl)
+	if err != nil || reply.gone {
+		t.Fatalf("%+v, %v", reply, err)
 	}
-	if answer.registers[20] != -1 || answer.registers[21] < initproc.FirstFree {
-		t.Errorf("registers %v", answer.registers)
+	if reply.registers[20] != -1 || reply.registers[21] < initproc.FirstFree {
+		t.Errorf("registers %v", reply.registers)
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "file")); err != nil || string(got) != "hello again" {
 		t.Errorf("%q, %v", got, err)
 	}
-	// Files that come with a program, in one that fails.
+	// Pass files with a program that fails.
 	f, err := os.Create(filepath.Join(dir, "passed"))
 	if err != nil {
 		t.Fatal(err)
@@ -94,22 +94,23 @@ func TestProgram(t *testing.T) {
 	}
 }
 
-// TestWriteProc writes to a file of the child's own, as AppArmor's profile is set; make test-machines sets one.
+// TestWriteProc writes to the child's own /proc file, the way an AppArmor profile is set. make
+// test-machines sets a real one.
 func TestWriteProc(t *testing.T) {
 	c := spawn(t, newZygote(t), "")
 	var p program
-	p.makeFS(regProc, ownFS{kind: "proc"})
+	p.makeFS(regProc, namespaceFS{kind: "proc"})
 	p.writeProc("set name", "self/comm", "another")
 	p.do("answer", initproc.OpAnswer)
-	if answer, err := p.run(c.ctl); err != nil || answer.gone {
-		t.Fatalf("%+v, %v", answer, err)
+	if reply, err := p.run(c.ctl); err != nil || reply.gone {
+		t.Fatalf("%+v, %v", reply, err)
 	}
 	if name, err := os.ReadFile("/proc/" + strconv.Itoa(c.pid) + "/comm"); string(name) != "another\n" {
 		t.Errorf("the child's name is %q, %v", name, err)
 	}
 }
 
-// TestProgramTry: the first file that can be executed is; a denied one is remembered.
+// TestProgramTry checks that the first executable candidate runs and that EACCES is remembered.
 func TestProgramTry(t *testing.T) {
 	z := newZygote(t)
 	dir := t.TempDir()
@@ -134,9 +135,9 @@ func TestProgramTry(t *testing.T) {
 			p.do("execute "+file, unix.SYS_EXECVE, p.str(file), p.strs(l.args), p.strs(nil)).Flags = initproc.Try
 		}
 		p.do("execute", initproc.OpFail, int(unix.ENOENT))
-		answer, err := p.run(c.ctl)
-		if !errors.Is(err, tc.want) || answer.gone != (tc.want == nil) {
-			t.Errorf("%v: %+v, %v", tc.files, answer.gone, err)
+		reply, err := p.run(c.ctl)
+		if !errors.Is(err, tc.want) || reply.gone != (tc.want == nil) {
+			t.Errorf("%v: %+v, %v", tc.files, reply.gone, err)
 		}
 		if code := c.wait(); code != tc.code {
 			t.Errorf("%v: exit code %d", tc.files, code)
@@ -144,7 +145,8 @@ func TestProgramTry(t *testing.T) {
 	}
 }
 
-// TestChildOutlivesConnection: a child that listens takes programs from one runtime after the other.
+// TestChildOutlivesConnection checks that a listening child accepts programs from successive
+// runtimes.
 func TestChildOutlivesConnection(t *testing.T) {
 	z := newZygote(t)
 	address := filepath.Join(t.TempDir(), strings.Repeat("long", 40), "sock")
@@ -156,9 +158,9 @@ func TestChildOutlivesConnection(t *testing.T) {
 		var p program
 		p.do("get pid", unix.SYS_GETPID).Dst = 20
 		p.do("answer", initproc.OpAnswer)
-		answer, err := p.run(c.ctl)
-		if err != nil || int(answer.registers[20]) != c.pid {
-			t.Fatalf("%d: %+v, %v", i, answer, err)
+		reply, err := p.run(c.ctl)
+		if err != nil || int(reply.registers[20]) != c.pid {
+			t.Fatalf("%d: %+v, %v", i, reply, err)
 		}
 		unix.Close(c.ctl)
 		if c.ctl, err = connectControl(address); err != nil {
@@ -184,13 +186,13 @@ func TestZygoteRestarts(t *testing.T) {
 	for _, c := range []*child{first, second} {
 		var p program
 		p.do("answer", initproc.OpAnswer)
-		if answer, err := p.run(c.ctl); err != nil || answer.gone {
-			t.Errorf("%+v, %v", answer, err)
+		if reply, err := p.run(c.ctl); err != nil || reply.gone {
+			t.Errorf("%+v, %v", reply, err)
 		}
 	}
 }
 
-// TestSelfImage: nobody can write to the binary that children run from, root included.
+// TestSelfImage checks that not even root can write to the binary that children run.
 func TestSelfImage(t *testing.T) {
 	for name, make := range map[string]func() (*selfImage, error){
 		"overlay": func() (*selfImage, error) { return overlaySelf(t.TempDir()) }, "memfd": memfdSelf,
@@ -221,7 +223,8 @@ func TestSelfImage(t *testing.T) {
 	}
 }
 
-// TestBinaryReplaced: a zygote that is started after an upgrade on disk still is of the running build.
+// TestBinaryReplaced checks that a zygote started after an on-disk upgrade still runs the current
+// build.
 func TestBinaryReplaced(t *testing.T) {
 	exe, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -236,7 +239,7 @@ func TestBinaryReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	z := &zygote{children: &children.Set{}, self: &selfImage{fd: fd, file: "binary"}, sock: -1} // of another time than ours
+	z := &zygote{children: &children.Set{}, self: &selfImage{fd: fd, file: "binary"}, sock: -1} // its mtime differs from the running binary's
 	defer z.close()
 	c := spawn(t, z, "")
 	if link, err := os.Readlink("/proc/" + strconv.Itoa(c.pid) + "/exe"); err != nil || !strings.HasPrefix(link, "/memfd:") {

@@ -17,17 +17,17 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 )
 
-// oneSession is a Book of one session.
+// oneSession is a Registry that holds one session.
 type oneSession struct {
-	mute <-chan struct{} // tells of no changes until it is closed; nil: it tells
-	late func()          // what happens while the answer to a claim is on its way
+	mute <-chan struct{} // suppresses watch events until closed; nil: no suppression
+	late func()          // runs while the reply to a claim is in transit
 
 	mu    sync.Mutex
 	owner string
 	epoch int64
-	moved int64 // the epoch before, when it was moved by plan
+	moved int64 // the previous epoch, after a planned move
 	asked int
-	fresh bool // the first claim makes it
+	fresh bool // the first claim creates it
 }
 
 func (b *oneSession) Claim(_ context.Context, session, who string, over int64) (ownership.Claim, error) {
@@ -68,7 +68,7 @@ func (b *oneSession) Owners(_ context.Context, sessions []string) ([]ownership.C
 	return all, nil
 }
 
-// pass gives the session to another, and returns whom.
+// pass moves the session to the other replica and returns it.
 func (b *oneSession) pass(from string, epoch, moved int64) (to string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -76,26 +76,26 @@ func (b *oneSession) pass(from string, epoch, moved int64) (to string) {
 	return b.owner
 }
 
-// town is a service of replicas r0 and r1, whose sessions live for an hour.
-type town struct {
+// fixture is a service with replicas r0 and r1, whose sessions live for an hour.
+type fixture struct {
 	*Affinity
-	book *oneSession
-	set  *upstream.Set
-	ctx  context.Context
+	registry *oneSession
+	set      *upstream.Set
+	ctx      context.Context
 }
 
-func newTown(t *testing.T, book *oneSession, limit int) *town {
-	v := &town{book: book, set: upstream.New(upstream.Options{}), ctx: t.Context()}
+func newTown(t *testing.T, registry *oneSession, limit int) *fixture {
+	v := &fixture{registry: registry, set: upstream.New(upstream.Options{}), ctx: t.Context()}
 	v.apply(limit, "", route.Ready, route.Ready)
-	owners := NewOwners(book, time.Hour, 0, v.set.Replica, func() {}, slog.New(slog.DiscardHandler))
+	owners := NewOwners(registry, time.Hour, 0, v.set.Replica, func() {}, slog.New(slog.DiscardHandler))
 	v.Affinity = New(&holdfast.Sessions{Mode: holdfast.OwnedSessions}, owners, nil)
 	go owners.Run(v.ctx)
 	synctest.Wait()
 	return v
 }
 
-// apply tells of the replicas' phases, and of one that is closed.
-func (v *town) apply(limit int, closed string, phases ...route.Phase) {
+// apply sets the replicas' phases and which replica is closed.
+func (v *fixture) apply(limit int, closed string, phases ...route.Phase) {
 	b := &route.Backend{Key: "b", App: "a", Service: "s", Limit: limit}
 	table := &route.Table{Backends: []*route.Backend{b}}
 	for i, p := range phases {
@@ -106,13 +106,13 @@ func (v *town) apply(limit int, closed string, phases ...route.Phase) {
 	v.set.Apply(table)
 }
 
-func (v *town) take(wait time.Duration) (*Seat, error) {
+func (v *fixture) take(wait time.Duration) (*Seat, error) {
 	return v.Acquire(v.ctx, Request{
 		Session: "cart", Backends: v.set.View().Backends, Want: upstream.Want{Deadline: v.set.Now() + wait},
 	})
 }
 
-func (v *town) mustTake(t *testing.T) *Seat {
+func (v *fixture) mustTake(t *testing.T) *Seat {
 	t.Helper()
 	seat, err := v.take(time.Second)
 	if err != nil {
@@ -126,9 +126,9 @@ func leave(seat *Seat) {
 	seat.Done()
 }
 
-// What is in flight at an owner from whom the session was moved by plan is finished, also when a request is told of it before the
-// gateway is; what is in flight at one from whom it was taken is lost.
-func TestAMoveIsToldToARequestFirst(t *testing.T) {
+// After a planned move, in-flight requests on the old owner finish, even if a request learns of the
+// move before the watch does. After a takeover, they are lost.
+func TestRequestSeesMoveBeforeWatch(t *testing.T) {
 	for name, tc := range map[string]struct {
 		moved int64
 		want  error
@@ -141,7 +141,7 @@ func TestAMoveIsToldToARequestFirst(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				v := newTown(t, &oneSession{mute: make(chan struct{})}, 0)
 				first := v.mustTake(t)
-				to := v.book.pass(first.Replica.ID, 3, tc.moved)
+				to := v.registry.pass(first.Replica.ID, 3, tc.moved)
 				next := v.mustTake(t)
 				if next.Replica.ID != to || next.Epoch != 3 {
 					t.Errorf("the next request is at %s in epoch %d", next.Replica.ID, next.Epoch)
@@ -156,8 +156,9 @@ func TestAMoveIsToldToARequestFirst(t *testing.T) {
 	}
 }
 
-// What was in flight while the store told of no changes is told of those that there were, as soon as it tells again.
-func TestMissedChangesAreCaughtUpWith(t *testing.T) {
+// In-flight requests learn of changes that were missed while the watch was down as soon as it is
+// back.
+func TestCatchUpAfterMissedChanges(t *testing.T) {
 	for name, tc := range map[string]struct {
 		moved int64
 		want  error
@@ -167,17 +168,17 @@ func TestMissedChangesAreCaughtUpWith(t *testing.T) {
 				tells := make(chan struct{})
 				v := newTown(t, &oneSession{mute: tells}, 0)
 				first := v.mustTake(t)
-				v.book.pass(first.Replica.ID, 2, tc.moved)
+				v.registry.pass(first.Replica.ID, 2, tc.moved)
 				close(tells)
 				synctest.Wait()
 				if why := context.Cause(first.Lost()); why != tc.want {
 					t.Errorf("it was told: %v, want %v", why, tc.want)
 				}
 				leave(first)
-				asked := v.book.asked
+				asked := v.registry.asked
 				next := v.mustTake(t)
-				if next.Replica == first.Replica || next.Epoch != 2 || v.book.asked != asked {
-					t.Errorf("the next is at %s in epoch %d, and the store was asked %d times", next.Replica.ID, next.Epoch, v.book.asked-asked)
+				if next.Replica == first.Replica || next.Epoch != 2 || v.registry.asked != asked {
+					t.Errorf("the next is at %s in epoch %d, and the store was asked %d times", next.Replica.ID, next.Epoch, v.registry.asked-asked)
 				}
 				leave(next)
 			})
@@ -185,15 +186,15 @@ func TestMissedChangesAreCaughtUpWith(t *testing.T) {
 	}
 }
 
-// The store's word of a change overtakes its answer to a claim from before: they come over two connections.
-func TestAChangeOvertakesAnAnswer(t *testing.T) {
+// A watch event can overtake the reply to an earlier claim, because they use different connections.
+func TestWatchEventOvertakesClaimReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		book := &oneSession{}
-		v := newTown(t, book, 0)
+		registry := &oneSession{}
+		v := newTown(t, registry, 0)
 		var to string
-		book.late = func() {
-			book.late = nil
-			to = book.pass(book.owner, 2, 0)
+		registry.late = func() {
+			registry.late = nil
+			to = registry.pass(registry.owner, 2, 0)
 			v.owners.changed(ownership.Change{Session: "cart", Owner: to, Epoch: 2})
 		}
 		seat := v.mustTake(t)
@@ -204,7 +205,7 @@ func TestAChangeOvertakesAnAnswer(t *testing.T) {
 	})
 }
 
-// An owner that has as much to do as it may is waited for: it is well, and its session stays.
+// An owner at its concurrency limit is healthy: requests wait for it and it keeps its session.
 func TestAFullOwnerKeepsItsSession(t *testing.T) {
 	for name, tc := range map[string]struct {
 		mute, fresh bool
@@ -224,17 +225,17 @@ func TestAFullOwnerKeepsItsSession(t *testing.T) {
 				if seat, err := v.take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
 					t.Fatalf("%+v, %v while its owner is full", seat, err)
 				}
-				if first.Lost().Err() != nil || v.book.epoch != 1 {
-					t.Errorf("the session has been taken from its owner: epoch %d", v.book.epoch)
+				if first.Lost().Err() != nil || v.registry.epoch != 1 {
+					t.Errorf("the session has been taken from its owner: epoch %d", v.registry.epoch)
 				}
 				leave(first)
-				asked := v.book.asked
+				asked := v.registry.asked
 				again := v.mustTake(t)
 				if again.Replica != first.Replica || again.Epoch != 1 {
 					t.Errorf("%s in epoch %d after %s", again.Replica.ID, again.Epoch, first.Replica.ID)
 				}
-				if (v.book.asked > asked) != (tc.mute || tc.fresh) {
-					t.Errorf("the store was asked %d times", v.book.asked-asked)
+				if (v.registry.asked > asked) != (tc.mute || tc.fresh) {
+					t.Errorf("the store was asked %d times", v.registry.asked-asked)
 				}
 				leave(again)
 			})
@@ -242,8 +243,8 @@ func TestAFullOwnerKeepsItsSession(t *testing.T) {
 	}
 }
 
-// Who waits for an answer of an owner that is not well any more is told at once that another has the session.
-func TestRequestsAreRescuedFromAnOwnerThatIsNotWell(t *testing.T) {
+// Requests waiting on an unhealthy owner learn immediately that the session has moved.
+func TestRescueFromUnhealthyOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{}, 0)
 		hangs := v.mustTake(t)
@@ -273,30 +274,30 @@ func TestRequestsAreRescuedFromAnOwnerThatIsNotWell(t *testing.T) {
 	})
 }
 
-// The store hears that a session is used: with the second request, and for as long as one lasts.
-func TestSessionsInUseLive(t *testing.T) {
+// A session is renewed on its second request and for as long as a request lasts.
+func TestSessionsInUseAreRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{fresh: true}, 0)
 		for i, asked := range []int{1, 2, 2} {
-			if leave(v.mustTake(t)); v.book.asked != asked {
-				t.Errorf("after request %d the store was asked %d times, want %d", i, v.book.asked, asked)
+			if leave(v.mustTake(t)); v.registry.asked != asked {
+				t.Errorf("after request %d the store was asked %d times, want %d", i, v.registry.asked, asked)
 			}
 		}
 		lasts := v.mustTake(t)
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		if n := v.book.asked; n < 24 || n > 100 || lasts.Lost().Err() != nil {
+		if n := v.registry.asked; n < 24 || n > 100 || lasts.Lost().Err() != nil {
 			t.Errorf("in a day in which the request lasted the store heard of it %d times", n)
 		}
 		leave(lasts)
-		asked := v.book.asked
-		if time.Sleep(24 * time.Hour); v.book.asked != asked {
+		asked := v.registry.asked
+		if time.Sleep(24 * time.Hour); v.registry.asked != asked {
 			t.Error("the store hears of a session that nobody uses")
 		}
 	})
 }
 
-// A replica that is closed gets no new sessions as long as there is another.
+// A closed replica gets no new sessions while there is another replica.
 func TestAClosedReplicaGetsNoNewSessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for i := range 20 {
@@ -321,13 +322,14 @@ func TestAClosedReplicaGetsNoNewSessions(t *testing.T) {
 	})
 }
 
-// The store is followed when its epochs went back: it lost its data, and the next claim came from a node whose clock is behind.
-func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
+// The store stays authoritative when its epochs go back: it lost its data, and the next claim came
+// from a node whose clock is behind.
+func TestStoreEpochGoesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTown(t, &oneSession{epoch: 50}, 0)
 		first := v.mustTake(t)
 		defer leave(first)
-		to := v.book.pass(first.Replica.ID, 1, 0)
+		to := v.registry.pass(first.Replica.ID, 1, 0)
 		v.owners.changed(ownership.Change{Session: "cart", Owner: to, Epoch: 1})
 		next := v.mustTake(t)
 		defer leave(next)
@@ -339,14 +341,14 @@ func TestTheStoreIsFollowedToAnEarlierEpoch(t *testing.T) {
 
 func TestRefusedClaimsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		book := &oneSession{owner: "gone", epoch: 1}
-		book.late = func() {
-			book.epoch++ // each claim comes too late
-			if book.asked > 1000 {
+		registry := &oneSession{owner: "gone", epoch: 1}
+		registry.late = func() {
+			registry.epoch++ // each claim comes too late
+			if registry.asked > 1000 {
 				t.Fatal("claims follow each other without a pause")
 			}
 		}
-		if _, err := newTown(t, book, 0).take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
+		if _, err := newTown(t, registry, 0).take(time.Second); !errors.Is(err, upstream.ErrHoldTimeout) {
 			t.Errorf("got %v, want the request to time out", err)
 		}
 	})

@@ -63,14 +63,14 @@ func newManager(t *testing.T, change func(*Config)) *Manager {
 	return m
 }
 
-// handshake returns the certificate that a client which names host, and trusts roots, is given.
+// handshake returns the certificate served to a client that requests host and trusts roots.
 func handshake(t *testing.T, m *Manager, host string, roots *x509.CertPool) (*x509.Certificate, error) {
 	t.Helper()
 	client, server := net.Pipe()
 	defer client.Close()
 	go func() {
 		defer server.Close()
-		_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client's side tells
+		_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client reports errors
 	}()
 	_ = client.SetDeadline(time.Now().Add(10 * time.Second))
 	c := tls.Client(client, &tls.Config{ServerName: host, RootCAs: roots, InsecureSkipVerify: roots == nil}) //nolint:gosec // asked which, not whether
@@ -184,12 +184,12 @@ func TestLocalAuthority(t *testing.T) {
 
 func TestLeavesAreBounded(t *testing.T) {
 	m := newManager(t, nil)
-	for i := range leavesKept + 10 {
+	for i := range maxLeaves + 10 {
 		if _, err := m.local.leaf(t.Context(), "h"+strings.Repeat("x", i%50)+"."+strings.Repeat("y", i/50+1)+".test"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := len(m.local.leaves); n != leavesKept || m.local.recent.Len() != n {
+	if n := len(m.local.leaves); n != maxLeaves || m.local.recent.Len() != n {
 		t.Errorf("%d leaves are kept", n)
 	}
 }
@@ -211,7 +211,7 @@ func TestOldProtocolsAreRefused(t *testing.T) {
 		client, server := net.Pipe()
 		go func() {
 			defer server.Close()
-			_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client's side tells
+			_ = tls.Server(server, m.TLS()).HandshakeContext(t.Context()) // the client reports errors
 		}()
 		c.cfg.InsecureSkipVerify, c.cfg.ServerName = true, "a.test"
 		if err := tls.Client(client, c.cfg).Handshake(); (err == nil) != c.ok {
@@ -248,9 +248,9 @@ func TestKeyFile(t *testing.T) {
 	}
 }
 
-func TestVault(t *testing.T) {
+func TestCertStore(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, newKeyFile(t), time.Now)
+	v, err := newCertStore(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -301,10 +301,10 @@ func TestVault(t *testing.T) {
 
 func errOf[T any](_ T, err error) error { return err }
 
-// A value that somebody with access to the store put in another's place is not taken for it.
+// A value moved to another name by someone with store access is rejected.
 func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 	st := openStore(t)
-	v, err := newVault(st, newKeyFile(t), time.Now)
+	v, err := newCertStore(st, newKeyFile(t), time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -331,9 +331,9 @@ func TestSealedValuesAreBoundToTheirName(t *testing.T) {
 
 func TestLocksExclude(t *testing.T) {
 	st, key := openStore(t), newKeyFile(t)
-	var vaults []*vault
+	var vaults []*certStore
 	for range 2 {
-		v, err := newVault(st, key, time.Now)
+		v, err := newCertStore(st, key, time.Now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -361,7 +361,7 @@ func TestLocksExclude(t *testing.T) {
 	if err := vaults[1].Unlock(ctx, "x"); err != nil {
 		t.Fatal(err)
 	}
-	if slices.ContainsFunc(vaults, func(v *vault) bool { return len(v.locks) > 0 }) {
+	if slices.ContainsFunc(vaults, func(v *certStore) bool { return len(v.locks) > 0 }) {
 		t.Error("locks are kept")
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// TestWheelFiresEachOnceInTime moves deadlines about and compares with a list.
+// TestWheelFiresEachOnceInTime moves deadlines randomly and compares the wheel with a list.
 func TestWheelFiresEachOnceInTime(t *testing.T) {
 	var w wheel
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -29,7 +29,7 @@ func TestWheelFiresEachOnceInTime(t *testing.T) {
 			break
 		}
 		now += wait + time.Duration(rng.IntN(3))*time.Millisecond
-		w.due(now, func(c *conn) {
+		w.expire(now, func(c *conn) {
 			at, ok := want[c]
 			if !ok || now < at || now > at+2*wheelTick {
 				t.Fatalf("fired at %v, want %v (%v)", now, at, ok)

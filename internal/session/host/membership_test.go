@@ -22,9 +22,9 @@ import (
 )
 
 // withCart starts members that all have the key "a". The test runs in parallel with others.
-func withCart(t *testing.T, ids ...string) *town {
+func withCart(t *testing.T, ids ...string) *testCluster {
 	t.Parallel()
-	v := newTown(t)
+	v := newTestCluster(t)
 	v.put(cart)
 	v.join(ids...)
 	v.expect(ids[0], "+OK\r\n", "SET", "a", "one")
@@ -32,22 +32,24 @@ func withCart(t *testing.T, ids ...string) *town {
 	return v
 }
 
-func (v *town) join(ids ...string) {
+func (v *testCluster) join(ids ...string) {
 	for _, id := range ids {
 		v.put(memberNode(id)...)
 		v.start(id)
 	}
 }
 
-func (v *town) demote(id string) { v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent}) }
+func (v *testCluster) demote(id string) {
+	v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent})
+}
 
-func (v *town) files(id, pattern string) []string {
+func (v *testCluster) files(id, pattern string) []string {
 	all, _ := filepath.Glob(filepath.Join(v.dir, id, cart.ID, pattern))
 	return all
 }
 
 // settled waits until these nodes are the voters, no other running node has files, and every running node reads "a" and writes.
-func (v *town) settled(ids ...string) {
+func (v *testCluster) settled(ids ...string) {
 	v.t.Helper()
 	for _, id := range ids {
 		v.voters(id, len(ids))
@@ -71,14 +73,14 @@ func (v *town) settled(ids ...string) {
 }
 
 // orphans checks how many directories the nodes have set aside.
-func (v *town) orphans(want int) {
+func (v *testCluster) orphans(want int) {
 	v.t.Helper()
 	if got := v.files("*", "*"+orphan); len(got) != want {
 		v.t.Errorf("set aside %v, want %d", got, want)
 	}
 }
 
-func (v *town) losses(want ...string) {
+func (v *testCluster) losses(want ...string) {
 	v.t.Helper()
 	var got []string
 	for _, e := range v.state.Snapshot().Events.All("") {
@@ -92,7 +94,7 @@ func (v *town) losses(want ...string) {
 }
 
 // damage stops a node, applies harm to the files that match, and starts it again.
-func (v *town) damage(id, pattern string, harm func(string) error) {
+func (v *testCluster) damage(id, pattern string, harm func(string) error) {
 	v.t.Helper()
 	v.stop(id)
 	if err := harm(v.files(id, pattern)[0]); err != nil {
@@ -128,8 +130,8 @@ func TestAMemberIsReplacedWhileItIsOff(t *testing.T) {
 	v.losses()
 }
 
-func TestADeadMemberDoesNotBlockFounding(t *testing.T) {
-	v := newTown(t)
+func TestDeadMemberDoesNotBlockBootstrap(t *testing.T) {
+	v := newTestCluster(t)
 	v.put(append(memberNode("n1"), cart)...)
 	v.join("n2")
 	v.expect("n2", "+OK\r\n", "SET", "a", "one")
@@ -154,7 +156,7 @@ func TestOneOfTwoReplicasIsWipedWhileItRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.eventually("the next generation", func() error {
-		if seatsOf(v.state.Snapshot(), cart).Begun == 1 {
+		if incarnationsOf(v.state.Snapshot(), cart).Begun == 1 {
 			return errors.New("not yet")
 		}
 		return nil
@@ -197,8 +199,8 @@ func TestASurvivorRecoversAndFormerMembersDoNotMergeBack(t *testing.T) {
 	v.losses(lostTail)
 }
 
-// revoke takes the seats of nodes, as their removal does.
-func (v *town) revoke(ids ...string) {
+// revoke revokes the incarnations of nodes, as removing them does.
+func (v *testCluster) revoke(ids ...string) {
 	v.t.Helper()
 	err := v.state.Update(v.t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 		tx.RevokeSessionReplicas(func(node string) bool { return slices.Contains(ids, node) })
@@ -223,20 +225,21 @@ func (d *direct) Send(to uint64, messages []*raftpb.Message) {
 	}
 }
 
-// fourVoters leaves the files and seats of a group that is replacing a member. All but n1 have the key "a".
-func (v *town) fourVoters() {
+// fourVoters creates the files and incarnations of a group that is replacing a member. All but n1
+// have the key "a".
+func (v *testCluster) fourVoters() {
 	all := []string{"n1", "n2", "n3", "n4"}
-	seats := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
+	incarnations := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
 	for _, id := range all {
-		seats.Seats[id], seats.Voters = replicaOf(id), append(seats.Voters, replicaOf(id))
+		incarnations.Seats[id], incarnations.Voters = replicaOf(id), append(incarnations.Voters, replicaOf(id))
 	}
-	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, seats)...)
+	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, incarnations)...)
 	var net direct
 	var g *raftgroup.Group
 	for _, id := range all {
 		var err error
 		g, err = raftgroup.Start(raftgroup.Config{
-			ID: replicaOf(id), Voters: seats.Voters, Dir: filepath.Join(v.dir, id, cart.ID, fmt.Sprintf("%016x", replicaOf(id))),
+			ID: replicaOf(id), Voters: incarnations.Voters, Dir: filepath.Join(v.dir, id, cart.ID, fmt.Sprintf("%016x", replicaOf(id))),
 			Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), Transport: &net, Tick: 20 * time.Millisecond,
 		})
 		if err != nil {
@@ -255,12 +258,12 @@ func (v *town) fourVoters() {
 	})
 }
 
-func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
+func TestMostAdvancedSurvivorBootstrapsNextGeneration(t *testing.T) {
 	t.Parallel()
-	v := newTown(t)
+	v := newTestCluster(t)
 	v.fourVoters()
 	v.revoke("n3", "n4")
-	v.patience = map[string]time.Duration{"n1": 0, "n2": time.Hour} // the one that is behind acts first
+	v.quorumWait = map[string]time.Duration{"n1": 0, "n2": time.Hour} // the one that is behind acts first
 	v.start("n1")
 	v.start("n2")
 	v.expect("n1", "+OK\r\n", "SET", "b", "two")
@@ -272,7 +275,7 @@ func TestTheMostAdvancedSurvivorFoundsTheNextGeneration(t *testing.T) {
 	v.losses(lostTail)
 }
 
-func TestAReplicaIsSetAsideAfterItsGroupRestartedEmpty(t *testing.T) {
+func TestReplicaIsOrphanedAfterGroupRestartsEmpty(t *testing.T) {
 	for _, role := range []holdfast.Role{holdfast.RoleMember, holdfast.RoleAgent} {
 		t.Run(string(role), func(t *testing.T) {
 			v := withCart(t, "n1")
@@ -312,7 +315,7 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 	}
 	for i, voter := range []holdfast.Standing{{Node: "n1", Liveness: holdfast.Dead}, {Node: "n1", Liveness: holdfast.Alive}} {
 		v.put(&voter)
-		err := h.review(v.state.Snapshot(), map[string]string{})
+		err := h.reconcile(v.state.Snapshot(), map[string]string{})
 		if left := v.files("n2", "*"); err != nil || len(left) != 2-i || filepath.Ext(left[0]) != orphan {
 			t.Errorf("the only voter is %v: %v are left, %v", voter.Liveness, left, err)
 		}
@@ -320,7 +323,7 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 }
 
 func TestOnlyTheNewestOrphansAreKept(t *testing.T) {
-	v := newTown(t)
+	v := newTestCluster(t)
 	h := &Host{cfg: Config{Node: "n1", State: v.state, Dir: filepath.Join(v.dir, "n1"), Log: slog.New(slog.DiscardHandler)}}
 	var want []string
 	for i := range maxOrphans + 2 {
@@ -328,7 +331,7 @@ func TestOnlyTheNewestOrphansAreKept(t *testing.T) {
 		for _, step := range []func() error{
 			func() error { return os.MkdirAll(dir, 0o700) },
 			func() error { return os.Chtimes(dir, at, at) },
-			func() error { return h.setAside(cart, dir) },
+			func() error { return h.keepOrphan(cart, dir) },
 		} {
 			if err := step(); err != nil {
 				t.Fatal(err)
@@ -357,19 +360,19 @@ func TestQuorumLoss(t *testing.T) {
 		"two of four are lost":              {"abcd", "abcd", "ab", "", true, true},
 		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", false, false},
 	} {
-		v := quorumView{self: replicaOf("a"), nodes: nodes{}, seats: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
-		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>seatBits]) }
+		v := quorumView{self: replicaOf("a"), nodes: nodes{}, incarnations: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
+		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>incarnationBits]) }
 		for node := range strings.SplitSeq("abcde", "") {
 			id := replicaOf(node)
-			v.nodes[id>>seatBits] = node
+			v.nodes[id>>incarnationBits] = node
 			if strings.Contains(tc.own, node) {
 				v.members = append(v.members, raftgroup.Member{ID: id})
 			}
 			if strings.Contains(tc.recorded, node) {
-				v.seats.Voters = append(v.seats.Voters, id)
+				v.incarnations.Voters = append(v.incarnations.Voters, id)
 			}
 			if strings.Contains(tc.seated, node) {
-				v.seats.Seats[node] = id
+				v.incarnations.Seats[node] = id
 			}
 		}
 		if got, wait := v.lost(); got != tc.want || wait != tc.wait {
@@ -394,15 +397,15 @@ func TestSuccessor(t *testing.T) {
 		"a dead voter has a disk":      {logs: logs{"a": at(2, 9), "c": {}}, dead: "b", overdue: true, awaited: "b"},
 		"a dead voter had only memory": {logs: logs{"a": at(2, 8), "b": at(2, 9), "c": {}}, dead: "b", inMemory: true, best: "a"},
 	} {
-		seats := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
+		incarnations := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
 		nouns := []any{&holdfast.Standing{Node: tc.dead, Liveness: holdfast.Dead}}
 		for _, node := range []string{"a", "b", "c"} {
-			nouns, seats.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
+			nouns, incarnations.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
 			if log, ok := tc.logs[node]; ok {
-				seats.Logs[replicaOf(node)] = log
+				incarnations.Logs[replicaOf(node)] = log
 			}
 		}
-		if best, awaited := successor(store.NewSnapshot(1, nouns...), seats, tc.inMemory, tc.overdue); best != seats.Seats[tc.best] || awaited != tc.awaited {
+		if best, awaited := successor(store.NewSnapshot(1, nouns...), incarnations, tc.inMemory, tc.overdue); best != incarnations.Seats[tc.best] || awaited != tc.awaited {
 			t.Errorf("%s: best %x, awaited %q", name, best, awaited)
 		}
 	}

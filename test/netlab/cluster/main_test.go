@@ -16,7 +16,7 @@ import (
 func TestMain(m *testing.M) { netlab.Main(m) }
 
 // A person makes a cluster, breaks it, heals it and removes it; nothing of it is left.
-func TestAClusterToPlayWith(t *testing.T) {
+func TestPlaygroundCluster(t *testing.T) {
 	testenv.Root(t)
 	tmp := t.TempDir()
 	program := filepath.Join(tmp, "cluster")
