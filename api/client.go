@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/cluster"
 )
 
 // Client calls one agent. Safe for concurrent use. Its errors are of the kinds that the agent's were; ErrUnavailable
@@ -43,12 +42,6 @@ func NewClient(where string, dial func(context.Context) (net.Conn, error)) *Clie
 		DisableCompression: true, ExpectContinueTimeout: continueTimeout,
 	}}
 	return c
-}
-
-// DialContext returns a client of the node at addr, HOST:PORT, or for "" of the first of the context's that answers.
-// It does not connect yet.
-func DialContext(to *cluster.Context, addr string) *Client {
-	return NewClient("cluster "+to.Cluster, func(ctx context.Context) (net.Conn, error) { return to.Dial(ctx, addr) })
 }
 
 // Socket returns the path that c connects to, or what NewClient was told.
@@ -135,9 +128,11 @@ func (c *Client) do(ctx context.Context, k call) (*http.Response, error) {
 
 // transportError takes net/url's words off an error that has a kind, and gives the others one.
 func transportError(err error) error {
-	var refused *cluster.RefusedError
-	if errors.As(err, &refused) {
-		return refused
+	// A rejected client certificate surfaces on the first read, wrapped in net/http's own text.
+	for e := err; e != nil; e = errors.Unwrap(e) {
+		if errors.Unwrap(e) == holdfast.ErrForbidden { //nolint:errorlint // looks for the direct wrapper
+			return e
+		}
 	}
 	var u *url.Error
 	if errors.As(err, &u) {
@@ -216,3 +211,15 @@ func at(parts ...string) string {
 	}
 	return path
 }
+
+// OnStale has c call f for each response of a node without quorum, possibly concurrently. Call it before the first request.
+func (c *Client) OnStale(f func(Stale)) { c.onStale = f }
+
+func (c *Client) noteStale(h http.Header) {
+	if age, err := strconv.ParseInt(h.Get(StaleHeader), 10, 64); err == nil && c.onStale != nil {
+		c.onStale(Stale{AgeSeconds: age})
+	}
+}
+
+// none is the body of a response that carries no data.
+type none struct{}

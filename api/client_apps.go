@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/plan"
-	"github.com/holdfast/holdfast/internal/plan/safety"
 )
 
 // Info tells which agent answers.
@@ -65,13 +63,13 @@ func (c *Client) Releases(ctx context.Context, app, service string) ([]holdfast.
 }
 
 // Safety returns what each service of an app survives, sorted by service.
-func (c *Client) Safety(ctx context.Context, app string) ([]safety.Report, error) {
-	return get[[]safety.Report](ctx, c, call{method: http.MethodGet, path: at("apps", app, "safety")})
+func (c *Client) Safety(ctx context.Context, app string) ([]SafetyReport, error) {
+	return get[[]SafetyReport](ctx, c, call{method: http.MethodGet, path: at("apps", app, "safety")})
 }
 
 // Whereabouts says where each replica of a service is and why. ErrNotFound.
-func (c *Client) Whereabouts(ctx context.Context, app, service string) (plan.Whereabouts, error) {
-	return get[plan.Whereabouts](ctx, c, call{method: http.MethodGet, path: at("apps", app, "services", service, "whereabouts")})
+func (c *Client) Whereabouts(ctx context.Context, app, service string) (PlacementReport, error) {
+	return get[PlacementReport](ctx, c, call{method: http.MethodGet, path: at("apps", app, "services", service, "whereabouts")})
 }
 
 // Scale sets how many replicas of a service run.

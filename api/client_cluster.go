@@ -2,10 +2,13 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/holdfast/holdfast"
 )
 
 // Cluster returns the cluster with its nodes.
@@ -64,6 +67,37 @@ func (c *Client) Build(ctx context.Context, node string) (Build, error) {
 // that: Build tells. ErrInvalid, ErrConflict.
 func (c *Client) Upgrade(ctx context.Context, node, sum string, program io.Reader) (Build, error) {
 	return get[Build](ctx, c, call{
-		method: http.MethodPut, path: at("nodes", node, "build"), query: values("sum", sum), raw: program, rawType: programType,
+		method: http.MethodPut, path: at("nodes", node, "build"), query: values("sum", sum), raw: program, rawType: ContentTypeProgram,
 	})
+}
+
+// BackupCluster writes a backup, encrypted for the given age public keys, to w. After an error it is incomplete.
+func (c *Client) BackupCluster(ctx context.Context, recipients []string, w io.Writer) error {
+	resp, err := c.do(ctx, call{method: http.MethodPost, path: at("cluster", "backup"), json: map[string][]string{"recipients": recipients}})
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if _, err := io.Copy(w, resp.Body); err != nil {
+		return fmt.Errorf("receive the backup: %w", err)
+	}
+	if why := resp.Trailer.Get(ErrorTrailer); why != "" {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "back up the cluster: %s", why)
+	}
+	return nil
+}
+
+// RestoreCluster is Recovery.Restore.
+func (c *Client) RestoreCluster(ctx context.Context, backup io.Reader) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "restore"), raw: backup, rawType: ContentTypeBackup})
+}
+
+// RecoverCluster is Recovery.Recover.
+func (c *Client) RecoverCluster(ctx context.Context, dryRun bool) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "recover"), query: values("dryRun", flag(dryRun))})
+}
+
+// ReaddressCluster is Recovery.Readdress.
+func (c *Client) ReaddressCluster(ctx context.Context, addresses []string) (RecoveryReport, error) {
+	return get[RecoveryReport](ctx, c, call{method: http.MethodPost, path: at("cluster", "addresses"), json: map[string][]string{"addresses": addresses}})
 }

@@ -54,7 +54,7 @@ func (c *Client) Import(ctx context.Context, ref string, hold bool, r io.Reader)
 	var img Image
 	resp, err := c.do(ctx, call{
 		method: http.MethodPost, path: at("images", "import"),
-		query: values("ref", ref, "hold", flag(hold)), raw: r, rawType: tarType,
+		query: values("ref", ref, "hold", flag(hold)), raw: r, rawType: ContentTypeTar,
 	})
 	if err != nil {
 		return img, err

@@ -9,8 +9,6 @@ import (
 	"net/http"
 	"strconv"
 	"syscall"
-
-	"github.com/holdfast/holdfast/internal/container"
 )
 
 // Replicas lists replicas of an app, or of all for ""; with ended also those that ended.
@@ -43,7 +41,7 @@ func (c *Client) CopyFrom(ctx context.Context, id, path string) (io.ReadCloser, 
 func (c *Client) CopyTo(ctx context.Context, id, dir string, r io.Reader) error {
 	resp, err := c.do(ctx, call{
 		method: http.MethodPut, path: at("replicas", id, "files"),
-		query: values("path", dir), raw: r, rawType: tarType,
+		query: values("path", dir), raw: r, rawType: ContentTypeTar,
 	})
 	if err != nil {
 		return err
@@ -52,7 +50,7 @@ func (c *Client) CopyTo(ctx context.Context, id, dir string, r io.Reader) error 
 }
 
 // Exec runs another process in a replica's container. ctx bounds the start alone.
-func (c *Client) Exec(ctx context.Context, id string, spec container.ExecSpec) (container.Exec, error) {
+func (c *Client) Exec(ctx context.Context, id string, spec ExecSpec) (Exec, error) {
 	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "exec"), json: spec}, Protocol)
 	if err != nil {
 		return nil, err
@@ -61,13 +59,13 @@ func (c *Client) Exec(ctx context.Context, id string, spec container.ExecSpec) (
 }
 
 // ExecDetached runs another process in a replica's container, without its output, and leaves it there.
-func (c *Client) ExecDetached(ctx context.Context, id string, spec container.ExecSpec) error {
+func (c *Client) ExecDetached(ctx context.Context, id string, spec ExecSpec) error {
 	_, err := get[none](ctx, c, call{method: http.MethodPost, path: at("replicas", id, "exec", "detached"), json: spec})
 	return err
 }
 
 // Attach connects to a replica's standard streams; tty says whether it has a terminal. ctx bounds the start alone.
-func (c *Client) Attach(ctx context.Context, id string, tty bool) (container.Exec, error) {
+func (c *Client) Attach(ctx context.Context, id string, tty bool) (Exec, error) {
 	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "attach")}, Protocol)
 	if err != nil {
 		return nil, err
@@ -78,7 +76,7 @@ func (c *Client) Attach(ctx context.Context, id string, tty bool) (container.Exe
 // Forward connects to a TCP port inside a replica. ctx bounds the start alone.
 func (c *Client) Forward(ctx context.Context, id string, port uint16) (net.Conn, error) {
 	q := values("port", strconv.Itoa(int(port)))
-	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "forward"), query: q}, forwardProtocol)
+	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "forward"), query: q}, ForwardProtocol)
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/ownership"
 )
 
 // Sessions returns what the node that answers keeps of services' sessions.
@@ -61,8 +60,8 @@ func (c *Client) ExportSessions(ctx context.Context, app, service string) (io.Re
 }
 
 // ImportSessions reads a dump into a service's sessions; with replace also over those that are there.
-func (c *Client) ImportSessions(ctx context.Context, app, service string, dump io.Reader, replace bool) (ownership.Imported, error) {
-	return get[ownership.Imported](ctx, c, call{
-		method: http.MethodPost, path: sessionsAt(app, service, "import"), query: values("replace", flag(replace)), raw: dump, rawType: dumpType,
+func (c *Client) ImportSessions(ctx context.Context, app, service string, dump io.Reader, replace bool) (Imported, error) {
+	return get[Imported](ctx, c, call{
+		method: http.MethodPost, path: sessionsAt(app, service, "import"), query: values("replace", flag(replace)), raw: dump, rawType: ContentTypeSessionDump,
 	})
 }

@@ -68,5 +68,10 @@ func (c *Client) ExportVolume(ctx context.Context, volume, id string) (io.ReadCl
 
 // ImportVolume makes a volume of the tar r.
 func (c *Client) ImportVolume(ctx context.Context, volume string, r io.Reader) (VolumeInfo, error) {
-	return get[VolumeInfo](ctx, c, call{method: http.MethodPost, path: at("volumes", volume, "import"), raw: r, rawType: tarType})
+	return get[VolumeInfo](ctx, c, call{method: http.MethodPost, path: at("volumes", volume, "import"), raw: r, rawType: ContentTypeTar})
+}
+
+// SurveyPaths returns what each node that answers has at the given absolute paths.
+func (c *Client) SurveyPaths(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
+	return get[holdfast.PathSurvey](ctx, c, call{method: http.MethodPost, path: at("paths", "survey"), json: paths})
 }

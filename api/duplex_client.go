@@ -9,13 +9,10 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/container"
 )
 
-// remoteExec is the caller's end of an exec or attach: a container.Exec over the framed connection.
+// remoteExec is the caller's end of an exec or attach: a Exec over the framed connection.
 type remoteExec struct {
 	conn           net.Conn
 	out            *frameWriter
@@ -26,7 +23,7 @@ type remoteExec struct {
 	err            error
 }
 
-var _ container.Exec = (*remoteExec)(nil)
+var _ Exec = (*remoteExec)(nil)
 
 // newRemoteExec reads r's frames until the last one. With tty there is no stream of errors.
 func newRemoteExec(conn net.Conn, r *bufio.Reader, tty bool) *remoteExec {
@@ -74,11 +71,11 @@ func receiveOutput(r io.Reader, stdout, stderr *io.PipeWriter, taken func(int)) 
 }
 
 func frameProblem(f frame) error {
-	var m huma.ErrorModel
+	var m ErrorResponse
 	if err := json.Unmarshal(f.Payload, &m); err != nil {
 		return fmt.Errorf("decode the agent's error: %w", err)
 	}
-	return unproblem(&m)
+	return m.Err()
 }
 
 func lostConnection(err error) error {

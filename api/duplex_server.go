@@ -1,59 +1,17 @@
 package api
 
 import (
-	"bufio"
-	"bytes"
-	"context"
 	"encoding/json"
-	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"sync"
 	"syscall"
 
-	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
-
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/container"
 )
 
-// upgraded answers 101 and hands the connection to serve, which owns it until it returns. onFail is called when the
-// connection cannot be taken over.
-func upgraded(protocol string, serve func(conn net.Conn, r io.Reader), onFail func()) *huma.StreamResponse {
-	return &huma.StreamResponse{Body: func(hctx huma.Context) {
-		_, w := humago.Unwrap(hctx)
-		conn, rw, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			onFail()
-			writeProblem(w, fmt.Errorf("take over the connection: %w", err))
-			return
-		}
-		defer conn.Close()
-		// The agent that stops cuts its connections; the processes behind them go on.
-		stop := context.AfterFunc(hctx.Context(), func() { _ = conn.Close() })
-		defer stop()
-		if _, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", protocol); err != nil {
-			onFail()
-			return
-		}
-		serve(conn, unread(rw.Reader, conn))
-	}}
-}
-
-// unread reads what was read ahead and then the connection itself: net/http's reader would take a half-close for the
-// end of the request and cancel its context.
-func unread(ahead *bufio.Reader, conn net.Conn) io.Reader {
-	b, err := ahead.Peek(ahead.Buffered())
-	if err != nil {
-		return conn // Peek of what is buffered does not fail
-	}
-	return io.MultiReader(bytes.NewReader(bytes.Clone(b)), conn)
-}
-
-// serveExec joins a process and a connection until the process ended or the caller left.
-func serveExec(conn net.Conn, r io.Reader, p container.Exec) {
+// ServeExec joins a process and a connection until the process ended or the caller left.
+func ServeExec(conn net.Conn, r io.Reader, p Exec) {
 	out := &frameWriter{w: conn}
 	in := newStdinQueue()
 	go in.feed(p.Stdin(), func(n int) { _ = out.send(takenFrame(n)) })
@@ -81,7 +39,7 @@ func serveExec(conn net.Conn, r io.Reader, p container.Exec) {
 }
 
 // receiveFrames applies the caller's frames to the process until the connection ends. A clean end is no error.
-func receiveFrames(r io.Reader, in *stdinQueue, p container.Exec) error {
+func receiveFrames(r io.Reader, in *stdinQueue, p Exec) error {
 	for {
 		f, err := readFrame(r)
 		if err == nil {
@@ -94,7 +52,7 @@ func receiveFrames(r io.Reader, in *stdinQueue, p container.Exec) error {
 }
 
 // applyFrame does what f says. A resize or signal that comes too late is dropped: the exit frame is on its way.
-func applyFrame(f frame, in *stdinQueue, p container.Exec) error {
+func applyFrame(f frame, in *stdinQueue, p Exec) error {
 	switch f.Type {
 	case frameStdin:
 		return in.add(f.Payload)
@@ -126,9 +84,9 @@ func (fw *frameWriter) send(f frame) error {
 }
 
 func (fw *frameWriter) fail(err error) error {
-	text, merr := json.Marshal(problem(err))
+	text, merr := json.Marshal(NewErrorResponse(err))
 	if merr != nil || len(text) > maxPayload {
-		text = []byte(`{"type":"` + problemType + `internal","status":500,"detail":"error too long to send"}`)
+		text = []byte(`{"type":"` + ErrorTypePrefix + `internal","status":500,"detail":"error too long to send"}`)
 	}
 	return fw.send(frame{Type: frameError, Payload: text})
 }

@@ -7,13 +7,11 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"github.com/holdfast/holdfast"
 )
 
-// problemType prefixes the type of each problem; a kind's name follows.
-const problemType = "urn:holdfast:error:"
+// ErrorTypePrefix prefixes the type of each problem; a kind's name follows.
+const ErrorTypePrefix = "urn:holdfast:error:"
 
 // Errors of exec. They are of a kind, too.
 var (
@@ -42,23 +40,34 @@ var kinds = []struct {
 // narrow is how many of kinds are narrower than the root package's.
 const narrow = 2
 
-// problem turns err into what the wire carries. The text of an error without a kind goes over too: callers are known.
-func problem(err error) *huma.ErrorModel {
-	var model *huma.ErrorModel
-	if errors.As(err, &model) {
-		return model
-	}
+// ErrorResponse is the body of a failed request: an RFC 9457 problem.
+type ErrorResponse struct {
+	Type   string         `json:"type,omitempty"` // ErrorTypePrefix followed by the name of the error's kind
+	Title  string         `json:"title,omitempty"`
+	Status int            `json:"status,omitempty"`
+	Detail string         `json:"detail,omitempty"`
+	Errors []*ErrorDetail `json:"errors,omitempty"` // set when the request does not match its schema
+}
+
+// ErrorDetail is one schema violation in a request.
+type ErrorDetail struct {
+	Message  string `json:"message,omitempty"`
+	Location string `json:"location,omitempty"` // for example "body.replicas"
+}
+
+// NewErrorResponse turns err into what the wire carries. The text of an error without a kind goes over too: callers are known.
+func NewErrorResponse(err error) *ErrorResponse {
 	for _, k := range kinds {
 		if errors.Is(err, k.kind) {
-			return &huma.ErrorModel{Type: problemType + k.name, Title: http.StatusText(k.status), Status: k.status, Detail: err.Error()}
+			return &ErrorResponse{Type: ErrorTypePrefix + k.name, Title: http.StatusText(k.status), Status: k.status, Detail: err.Error()}
 		}
 	}
 	const status = http.StatusInternalServerError
-	return &huma.ErrorModel{Type: problemType + "internal", Title: http.StatusText(status), Status: status, Detail: err.Error()}
+	return &ErrorResponse{Type: ErrorTypePrefix + "internal", Title: http.StatusText(status), Status: status, Detail: err.Error()}
 }
 
-// unproblem turns what the wire carried back into an error of the kind that it was.
-func unproblem(m *huma.ErrorModel) error {
+// Err turns what the wire carried back into an error of the kind that it was.
+func (m *ErrorResponse) Err() error {
 	text := m.Detail
 	for _, d := range m.Errors {
 		if d != nil {
@@ -68,7 +77,7 @@ func unproblem(m *huma.ErrorModel) error {
 	if text == "" {
 		text = strings.ToLower(http.StatusText(m.Status))
 	}
-	name := strings.TrimPrefix(m.Type, problemType)
+	name := strings.TrimPrefix(m.Type, ErrorTypePrefix)
 	for _, k := range kinds {
 		if k.name == name {
 			return holdfast.Errorf(k.kind, "%s", text)
@@ -80,7 +89,7 @@ func unproblem(m *huma.ErrorModel) error {
 	return statusError(m.Status, text)
 }
 
-func detailText(d *huma.ErrorDetail) string {
+func detailText(d *ErrorDetail) string {
 	if d.Location == "" {
 		return d.Message
 	}
@@ -110,12 +119,12 @@ func responseError(resp *http.Response, body []byte) error {
 		}
 		return statusError(resp.StatusCode, fmt.Sprintf("the agent answered %s", resp.Status))
 	}
-	var m huma.ErrorModel
+	var m ErrorResponse
 	if err := json.Unmarshal(body, &m); err != nil {
 		return fmt.Errorf("read the agent's error (%s): %w", resp.Status, err)
 	}
 	if m.Status == 0 {
 		m.Status = resp.StatusCode
 	}
-	return unproblem(&m)
+	return m.Err()
 }

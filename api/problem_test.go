@@ -20,7 +20,7 @@ func TestKindsSurviveTheWire(t *testing.T) {
 		if kind != nil {
 			err = fmt.Errorf("do it: %w", holdfast.Errorf(kind, "the %s", "reason"))
 		}
-		got := unproblem(problem(err))
+		got := NewErrorResponse(err).Err()
 		if holdfast.KindOf(got) != kind || got.Error() != err.Error() {
 			t.Errorf("%v of kind %v came back as %v of kind %v", err, kind, got, holdfast.KindOf(got))
 		}
@@ -86,14 +86,3 @@ func TestStreamThatIsCut(t *testing.T) {
 type errReader struct{}
 
 func (errReader) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
-
-func TestNearest(t *testing.T) {
-	names := []string{"web", "api", "database", "site"}
-	for name, want := range map[string]string{
-		"wbe": "web", "weeb": "web", "databse": "database", "sites": "site", "postgres": "", "x": "", "ap": "api", "": "",
-	} {
-		if got := Nearest(name, names); got != want {
-			t.Errorf("nearest to %q is %q, want %q", name, got, want)
-		}
-	}
-}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/api"
 )
 
 // topAdvice prints what replicas used and what to set for them.
@@ -24,7 +24,7 @@ func (a *app) topAdvice(ctx context.Context, app, service string) error {
 	bytes := func(v float64) string { return size(int64(v)) }
 	t := newTable("SERVICE", "OF ONE REPLICA", "P50", "P95", "MAX", "RESERVED", "LIMIT", "ADVICE", "MEASURED FOR")
 	for _, s := range all {
-		row := func(name, what string, u autoscale.Use, text func(float64) string) {
+		row := func(name, what string, u api.ResourceUse, text func(float64) string) {
 			set := func(v float64) string {
 				if v == 0 {
 					return ""

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the files in testdata with what the commands print now")
@@ -21,7 +21,7 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the files in testdata with wh
 // rig is a program with an agent of its own.
 type rig struct {
 	t       *testing.T
-	agent   *apitest.Agent
+	agent   *servertest.Agent
 	env     Env
 	vars    map[string]string
 	project *Project
@@ -36,10 +36,10 @@ func (r *rig) context() context.Context {
 }
 
 func newRig(t *testing.T) *rig {
-	r := &rig{t: t, agent: apitest.Start(t), vars: map[string]string{}}
+	r := &rig{t: t, agent: servertest.Start(t), vars: map[string]string{}}
 	r.vars["HOLDFAST_SOCKET"] = r.agent.Socket
 	r.env = Env{
-		Stdin: strings.NewReader(""), Now: func() time.Time { return apitest.Epoch.Add(90 * time.Second) },
+		Stdin: strings.NewReader(""), Now: func() time.Time { return servertest.Epoch.Add(90 * time.Second) },
 		Getenv: func(k string) string { return r.vars[k] }, Version: "1.2.3",
 		Load: func(_ context.Context, opt LoadOptions) (*Project, error) {
 			if r.project == nil {

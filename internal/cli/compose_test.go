@@ -17,7 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -187,7 +187,7 @@ func TestListsOfAnApp(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
 	r.vars["HOLDFAST_APP"] = "arcade"
-	r.agent.Put(t, &holdfast.App{Name: "idle", Updated: apitest.Epoch})
+	r.agent.Put(t, &holdfast.App{Name: "idle", Updated: servertest.Epoch})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "arcade_data", App: "arcade", UsedBy: []string{"arcade-api-1-r1"}, Path: "/data"})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "other", App: "other"})
 	for _, tt := range []struct{ args, want string }{
@@ -295,7 +295,7 @@ func TestUpExitCodeFrom(t *testing.T) {
 	}
 	r.agent.Put(t, &holdfast.App{Name: "other"})
 	const id = "arcade-api-1-x"
-	r.agent.Logs.Write(id, apitest.Epoch, "stdout", "1 test failed")
+	r.agent.Logs.Write(id, servertest.Epoch, "stdout", "1 test failed")
 	r.agent.Logs.End(id)
 	go func() {
 		for revision := int64(0); ; {

@@ -196,7 +196,7 @@ func (a *app) connect() *api.Client {
 	if now.After(pass.RenewAt()) {
 		pass = a.renew(all, c, pass)
 	}
-	return api.DialContext(pass, c.node)
+	return dialContext(pass, c.node)
 }
 
 func failing(err error) *api.Client {
@@ -209,7 +209,7 @@ const renewTime = 5 * time.Second
 func (a *app) renew(all contexts, c choice, pass *cluster.Context) *cluster.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), renewTime)
 	defer cancel()
-	client := api.DialContext(pass, c.node)
+	client := dialContext(pass, c.node)
 	defer client.Close()
 	request, err := pass.Request()
 	if err != nil {
@@ -453,4 +453,9 @@ func (a *app) contextNames(context.Context) []string {
 		return nil
 	}
 	return append(all.names(), localContext)
+}
+
+// dialContext returns a client for the node at addr (HOST:PORT) or, if addr is empty, for the first reachable node of the context.
+func dialContext(to *cluster.Context, addr string) *api.Client {
+	return api.NewClient("cluster "+to.Cluster, func(ctx context.Context) (net.Conn, error) { return to.Dial(ctx, addr) })
 }

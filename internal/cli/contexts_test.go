@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestChoose(t *testing.T) {
@@ -173,7 +173,7 @@ func TestMistakesWithContexts(t *testing.T) {
 	}
 	r.ok("cluster", "user", "add", "ada", "--role", "viewer")
 	r.ok("context", "add", "prod", "ada.context")
-	other := apitest.Start(t)
+	other := servertest.Start(t)
 	r.vars["HOLDFAST_SOCKET"] = other.Socket
 	r.ok("cluster", "user", "add", "eve", "--role", "viewer")
 	for _, tt := range []struct {

@@ -14,7 +14,6 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/load"
-	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -52,7 +51,7 @@ type drilled struct {
 	Longest  holdfast.Duration `json:"longest"`
 	Sessions int               `json:"sessions"`     // that were watched
 	Gone     int               `json:"sessionsGone"` // of them, before their time
-	Promised *safety.Outcome   `json:"promised"`
+	Promised *api.FaultOutcome `json:"promised"`
 }
 
 func (a *app) drillCommand() *cobra.Command {
@@ -147,9 +146,9 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 
 // mayStrike notes which replicas are to die and what is promised of that, or returns why none is to.
 func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
-	fault := safety.ReplicaDies
+	fault := api.FaultReplicaDies
 	if d.on != "" {
-		fault = safety.NodeDown
+		fault = api.FaultNodeDown
 	}
 	switch out.Promised, err = a.promised(ctx, victim, fault); {
 	case err != nil:
@@ -164,7 +163,7 @@ func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, ou
 }
 
 // dares returns ErrConflict when a service would come to harm and that was not asked for. p is nil for a job.
-func (d drill) dares(service string, p *safety.Outcome) error {
+func (d drill) dares(service string, p *api.FaultOutcome) error {
 	switch {
 	case d.force || p != nil && p.Safe:
 		return nil
@@ -199,7 +198,7 @@ func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 }
 
 // promised is what `holdfast safety` says of a fault; nil for a service that is no server.
-func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety.Fault) (*safety.Outcome, error) {
+func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault api.Fault) (*api.FaultOutcome, error) {
 	reports, err := a.api().Safety(ctx, victim.App)
 	if err != nil {
 		return nil, err

@@ -10,7 +10,6 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -37,7 +36,7 @@ func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) 
 	}
 	services := slices.Sorted(maps.Keys(hit))
 	for _, name := range services {
-		p, err := a.promised(ctx, hit[name], safety.NodeDown)
+		p, err := a.promised(ctx, hit[name], api.FaultNodeDown)
 		if err == nil {
 			err = d.dares(name, p)
 		}

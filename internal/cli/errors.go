@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
 // Exit codes, as docs/cli.md lists them.
@@ -133,7 +133,7 @@ func flagError(cmd *cobra.Command, err error) error {
 			known = append(known, f.Name)
 		}
 	})
-	if near := api.Nearest(name, known); near != "" {
+	if near := suggest.Nearest(name, known); near != "" {
 		return usage("%s has no flag --%s: did you mean --%s?", cmd.CommandPath(), name, near)
 	}
 	return usage("%s has no flag --%s (see %s --help)", cmd.CommandPath(), name, cmd.CommandPath())
@@ -172,7 +172,7 @@ func unknownCommand(cmd *cobra.Command, given []string) error {
 		return usage("%s has no command %q: did you mean %s?", cmd.CommandPath(), given[0], strings.Join(below, " or "))
 	}
 	slices.Sort(known)
-	if near := api.Nearest(given[0], known); near != "" {
+	if near := suggest.Nearest(given[0], known); near != "" {
 		return usage("%s has no command %q: did you mean %q?", cmd.CommandPath(), given[0], near)
 	}
 	return usage("%s has no command %q (see %s --help)", cmd.CommandPath(), given[0], cmd.CommandPath())

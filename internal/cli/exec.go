@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/container"
 )
 
 type execFlags struct {
@@ -112,8 +111,8 @@ func (a *app) execIn(ctx context.Context, f execFlags, replica string, command, 
 	return s.run(ctx, a, p)
 }
 
-func (f *execFlags) spec(command, env []string) container.ExecSpec {
-	return container.ExecSpec{Args: command, Env: env, User: f.user, WorkingDir: f.workdir, TTY: f.tty, Privileged: f.privileged}
+func (f *execFlags) spec(command, env []string) api.ExecSpec {
+	return api.ExecSpec{Args: command, Env: env, User: f.user, WorkingDir: f.workdir, TTY: f.tty, Privileged: f.privileged}
 }
 
 // execError gives err the exit code that a shell ends with.

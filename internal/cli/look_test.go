@@ -8,13 +8,13 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 // troubled fills the store with replicas in every state, and services with none.
 func (r *rig) troubled() {
 	r.t.Helper()
-	now := apitest.Epoch
+	now := servertest.Epoch
 	ports := []holdfast.Port{{Target: 80, Published: 8080, Protocol: "tcp"}, {Target: 53, Published: 5353, Protocol: "udp", HostIP: "127.0.0.1"}}
 	zero := 0
 	put := func(nouns ...any) { r.agent.Put(r.t, nouns...) }
@@ -90,7 +90,7 @@ func TestEvents(t *testing.T) {
 		holdfast.Event{Type: holdfast.ReplicaFailed, App: "arcade", Service: "web", Replica: "arcade-web-1-aa", Message: "exit code 1 after 3ms"},
 		holdfast.Event{Type: holdfast.NodeJoined, Node: "n1", Message: "joined"})
 	t.Setenv("TZ", "UTC")
-	out := strings.ReplaceAll(r.ok("events"), apitest.Epoch.Local().Format("2006-01-02 15:04:05.000"), "TIME")
+	out := strings.ReplaceAll(r.ok("events"), servertest.Epoch.Local().Format("2006-01-02 15:04:05.000"), "TIME")
 	golden(t, "events.txt", out)
 	if out := r.ok("events", "--json", "-n", "1"); !strings.Contains(out, `"type":"node.joined"`) || strings.Count(out, "\n") != 1 {
 		t.Errorf("as JSON: %s", out)
@@ -103,7 +103,7 @@ func TestLogs(t *testing.T) {
 	for i, l := range []struct{ id, text string }{
 		{"arcade-web-1-bb", "GET / 200"}, {"arcade-report-1-gg", "sum 42"}, {"arcade-web-2-dd", "GET /x 404"},
 	} {
-		r.agent.Logs.Write(l.id, apitest.Epoch.Add(time.Duration(i)*time.Second), "stdout", l.text)
+		r.agent.Logs.Write(l.id, servertest.Epoch.Add(time.Duration(i)*time.Second), "stdout", l.text)
 	}
 	golden(t, "logs.txt", r.ok("logs"))
 	golden(t, "logs-times.txt", r.ok("logs", "-t", "--since", "90s", "web"))
@@ -190,9 +190,9 @@ func TestRoutes(t *testing.T) {
 
 func TestImagesAndVolumes(t *testing.T) {
 	r := newRig(t)
-	r.agent.Images.Add(api.Image{Name: "web:1", Digest: "sha256:" + strings.Repeat("ab", 32), SizeBytes: 30 << 20, Created: apitest.Epoch, Platform: "linux/amd64", InUse: true})
+	r.agent.Images.Add(api.Image{Name: "web:1", Digest: "sha256:" + strings.Repeat("ab", 32), SizeBytes: 30 << 20, Created: servertest.Epoch, Platform: "linux/amd64", InUse: true})
 	r.agent.Images.Add(api.Image{Name: "old:1", SizeBytes: 1500})
-	r.agent.Volumes.Add(api.VolumeInfo{Name: "data", App: "arcade", SizeBytes: 5 << 30, Created: apitest.Epoch, UsedBy: []string{"arcade-db-1-x"}, Node: "n1"})
+	r.agent.Volumes.Add(api.VolumeInfo{Name: "data", App: "arcade", SizeBytes: 5 << 30, Created: servertest.Epoch, UsedBy: []string{"arcade-db-1-x"}, Node: "n1"})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "left"})
 	out := r.ok("image", "ls") + r.ok("image", "prune", "--all", "--force") + r.ok("volume", "ls") + r.ok("volume", "prune", "--all", "--force")
 	r.env.Stdin = strings.NewReader("tar")

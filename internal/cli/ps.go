@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
 // psFlags say which replicas ps lists, and how.
@@ -201,7 +202,7 @@ func checkName(noun, name string, known []string, others ...string) error {
 		}
 	}
 	text := fmt.Sprintf("no %s %q", noun, name)
-	if near := api.Nearest(name, append(others, known...)); near != "" {
+	if near := suggest.Nearest(name, append(others, known...)); near != "" {
 		text += ": did you mean " + near + "?"
 	} else if len(known) > 0 {
 		text += ": there is " + strings.Join(known, ", ")

@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/plan/safety"
 )
 
 func (a *app) safetyCommand() *cobra.Command {
@@ -41,7 +40,7 @@ func (a *app) safety(ctx context.Context, services []string) error {
 		if _, err := onlyServices([]api.AppView{view}, services); err != nil {
 			return err
 		}
-		reports = slices.DeleteFunc(reports, func(r safety.Report) bool { return !slices.Contains(services, r.Service) })
+		reports = slices.DeleteFunc(reports, func(r api.SafetyReport) bool { return !slices.Contains(services, r.Service) })
 	}
 	if a.json {
 		return a.printJSON(reports)
@@ -73,7 +72,7 @@ func (a *app) safety(ctx context.Context, services []string) error {
 	return nil
 }
 
-func safeWord(style style, o safety.Outcome) string {
+func safeWord(style style, o api.FaultOutcome) string {
 	if o.Safe {
 		return style.green("yes")
 	}

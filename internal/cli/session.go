@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/api"
 )
 
 // session joins the program's streams with a process behind the API.
@@ -28,7 +28,7 @@ type session struct {
 var errDetached = errors.New("detached")
 
 // run returns an error that carries the process's exit code, unless it is 0; errDetached when the user left.
-func (s session) run(ctx context.Context, a *app, p container.Exec) error {
+func (s session) run(ctx context.Context, a *app, p api.Exec) error {
 	defer p.Close()
 	if s.tty {
 		restore, err := rawTerminal(a.Stdin)
@@ -64,7 +64,7 @@ func (s session) run(ctx context.Context, a *app, p container.Exec) error {
 }
 
 // receive copies the process's output until it ends.
-func receive(a *app, p container.Exec) {
+func receive(a *app, p api.Exec) {
 	var wg sync.WaitGroup
 	wg.Go(func() { _, _ = io.Copy(a.Stdout, p.Stdout()) })
 	if e := p.Stderr(); e != nil {
@@ -74,7 +74,7 @@ func receive(a *app, p container.Exec) {
 }
 
 // send copies our input to the process.
-func (s session) send(r io.Reader, p container.Exec, detach func()) {
+func (s session) send(r io.Reader, p api.Exec, detach func()) {
 	var w io.Writer = p.Stdin()
 	if s.detachable && s.tty {
 		w = &detachWriter{w: w, detach: detach}
@@ -144,7 +144,7 @@ func terminalSize(stdout io.Writer) (rows, cols uint16) {
 }
 
 // followSize makes the process's terminal the size of ours, each time that it changes, until stop is called.
-func followSize(stdout io.Writer, p container.Exec) (stop func()) {
+func followSize(stdout io.Writer, p api.Exec) (stop func()) {
 	changes := make(chan os.Signal, 1)
 	signal.Notify(changes, syscall.SIGWINCH)
 	go func() {
@@ -158,7 +158,7 @@ func followSize(stdout io.Writer, p container.Exec) (stop func()) {
 }
 
 // forwardSignals passes on what is sent to us, until stop is called.
-func forwardSignals(p container.Exec) (stop func()) {
+func forwardSignals(p api.Exec) (stop func()) {
 	sent := make(chan os.Signal, 8)
 	signal.Notify(sent, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
 	go func() {

@@ -8,12 +8,12 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestSnapshots(t *testing.T) {
 	r := newRig(t)
-	r.agent.Volumes.Add(api.VolumeInfo{Name: "data", App: "arcade", SizeBytes: 5 << 30, Created: apitest.Epoch, Node: "n1"})
+	r.agent.Volumes.Add(api.VolumeInfo{Name: "data", App: "arcade", SizeBytes: 5 << 30, Created: servertest.Epoch, Node: "n1"})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "busy", UsedBy: []string{"arcade-db-1-x"}})
 	out := r.ok("volume", "snapshot", "data", "busy", "--why", "before the migration") + r.ok("volume", "snapshots") + r.ok("volume", "snapshots", "busy")
 	out += r.ok("volume", "restore", "data") + r.ok("volume", "restore", "data@s1")
@@ -43,7 +43,7 @@ func TestSnapshots(t *testing.T) {
 func TestCopiesOfSnapshots(t *testing.T) {
 	r := newRig(t)
 	policy := &holdfast.SnapshotPolicy{Every: holdfast.Duration(time.Minute), Keep: 7, Copies: 1}
-	taken := apitest.Epoch.Add(time.Minute)
+	taken := servertest.Epoch.Add(time.Minute)
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "copied", Node: "n1", Policy: policy, Backups: []holdfast.Backup{
 		{Volume: "copied", Node: "n1", From: "n1", Snapshot: "s1", Taken: taken}, {Volume: "copied", Node: "n2", From: "n1", Snapshot: "s1", Taken: taken},
 	}})

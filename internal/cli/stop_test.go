@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 // stopEnv makes the test binary an agent whose API is at the path that it holds.
@@ -19,11 +19,11 @@ func TestStandInAgent(t *testing.T) {
 	if socket == "" {
 		return
 	}
-	srv, err := api.New(apitest.Start(t).Config())
+	srv, err := server.New(servertest.Start(t).Config())
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := api.Listen(socket)
+	l, err := server.Listen(socket)
 	if err != nil {
 		t.Fatal(err)
 	}

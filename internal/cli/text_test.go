@@ -12,7 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestHuman(t *testing.T) {
@@ -61,12 +61,12 @@ func TestBoard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	now := apitest.Epoch.Add(90 * time.Second)
-	b := &board{title: "arcade", started: apitest.Epoch, view: &v, goal: newGoal(api.AppView{}, v), jobs: []*job{
-		{name: "build api", detail: "step 3 of 9", started: apitest.Epoch},
-		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: apitest.Epoch},
-		{name: "pull old:1", detail: "24 MiB", started: apitest.Epoch, finished: apitest.Epoch.Add(4 * time.Second)},
-		{name: "pull none:1", started: apitest.Epoch, finished: apitest.Epoch.Add(time.Second), err: errors.New("no such image")},
+	now := servertest.Epoch.Add(90 * time.Second)
+	b := &board{title: "arcade", started: servertest.Epoch, view: &v, goal: newGoal(api.AppView{}, v), jobs: []*job{
+		{name: "build api", detail: "step 3 of 9", started: servertest.Epoch},
+		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: servertest.Epoch},
+		{name: "pull old:1", detail: "24 MiB", started: servertest.Epoch, finished: servertest.Epoch.Add(4 * time.Second)},
+		{name: "pull none:1", started: servertest.Epoch, finished: servertest.Epoch.Add(time.Second), err: errors.New("no such image")},
 	}}
 	golden(t, "board.txt", strings.Join(b.lines(style{}, now, 2, 100, 40), "\n")+"\n")
 	small := b.lines(style{on: true}, now, 2, 30, 6)

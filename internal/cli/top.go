@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/container"
 )
 
 func (a *app) topCommand() *cobra.Command {
@@ -103,7 +102,7 @@ type usageRow struct {
 
 // use compares each replica's reading with the one before; the busiest come first.
 func use(last, now api.Usage) []usageRow {
-	before := map[string]container.Stats{}
+	before := map[string]api.ContainerStats{}
 	for _, r := range last.Replicas {
 		before[r.ID] = r.Stats
 	}

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 // screen is a terminal that a command runs on: what it prints is read from out, what is typed goes to master.
@@ -27,12 +27,12 @@ type screen struct {
 // onTerminal runs a command on a terminal of 24 rows and 100 columns.
 func (r *rig) onTerminal(args ...string) *screen {
 	r.t.Helper()
-	master, slave, err := apitest.OpenPTY()
+	master, slave, err := servertest.OpenPTY()
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { master.Close(); slave.Close() })
-	if err := apitest.SetSize(master, 24, 100); err != nil {
+	if err := servertest.SetSize(master, 24, 100); err != nil {
 		r.t.Fatal(err)
 	}
 	s := &screen{t: r.t, master: master, slave: slave, out: make(chan []byte, 1024), code: make(chan int, 1)}
@@ -267,7 +267,7 @@ func TestInterruptedLook(t *testing.T) {
 		r.deployed()
 		ctx, cancel := context.WithCancel(t.Context())
 		r.ctx = ctx
-		r.agent.Logs.Write("arcade-web-1-r1", apitest.Epoch, "stdout", "SERVICE is up")
+		r.agent.Logs.Write("arcade-web-1-r1", servertest.Epoch, "stdout", "SERVICE is up")
 		s := r.onTerminal(strings.Fields(args)...)
 		s.await(map[string]string{"logs -f": "SERVICE is up", "events -f": "app.deployed", "top": "SERVICE"}[args])
 		cancel()

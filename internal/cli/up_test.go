@@ -11,7 +11,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestUpDryRun(t *testing.T) {
@@ -142,11 +143,11 @@ func TestUpStartsAnAgent(t *testing.T) {
 	var args []string
 	r.env.Spawn = func(a []string, logFile string) (Spawned, error) {
 		args = a
-		srv, err := api.New(r.agent.Config())
+		srv, err := server.New(r.agent.Config())
 		if err != nil {
 			return Spawned{}, err
 		}
-		l, err := api.Listen(filepath.Join(run, "api.sock"))
+		l, err := server.Listen(filepath.Join(run, "api.sock"))
 		if err != nil {
 			return Spawned{}, err
 		}
@@ -268,7 +269,7 @@ func TestUpTellsWhy(t *testing.T) {
 		&holdfast.Release{App: "arcade", Service: "web", Number: 1, Spec: holdfast.Spec{Name: "web", Mode: holdfast.Replicated, Replicas: 1}},
 		&holdfast.Replica{ID: "arcade-api-1-a", App: "arcade", Service: "api", Slot: 1, Release: 1, Desired: holdfast.Run, Restarts: 2},
 		&holdfast.Status{ID: "arcade-api-1-a", State: holdfast.Failed, ExitCode: 3})
-	r.agent.Logs.Write("arcade-api-1-a", apitest.Epoch, "stderr", "no DATABASE_URL")
+	r.agent.Logs.Write("arcade-api-1-a", servertest.Epoch, "stderr", "no DATABASE_URL")
 	r.agent.Logs.End("arcade-api-1-a")
 	v, err := r.agent.Client.App(t.Context(), "arcade")
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -206,7 +206,7 @@ func (r *rig) playJob() {
 			continue
 		}
 		run := &holdfast.Replica{ID: "arcade-report-1-x", Node: "a", App: "arcade", Service: "report", Release: 1, Slot: 1, Desired: holdfast.Run}
-		r.agent.Logs.Write(run.ID, apitest.Epoch, "stdout", "sum 42")
+		r.agent.Logs.Write(run.ID, servertest.Epoch, "stdout", "sum 42")
 		st := &holdfast.Status{ID: run.ID, State: holdfast.Failed, ExitCode: 4}
 		_ = r.agent.Store.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error { tx.Put(run); return nil })
 		r.agent.Logs.End(run.ID)

@@ -16,7 +16,6 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/container"
 )
 
 func (a *app) watchCommand() *cobra.Command {
@@ -206,7 +205,7 @@ func (w *watch) take(ctx context.Context, changed []string) error {
 	for service := range exec {
 		for _, r := range w.replicas(service) {
 			for _, h := range exec[service] {
-				failed = append(failed, w.run(ctx, r, container.ExecSpec{Args: h.Command, Env: h.Env, User: h.User, WorkingDir: h.WorkingDir, Privileged: h.Privileged}))
+				failed = append(failed, w.run(ctx, r, api.ExecSpec{Args: h.Command, Env: h.Env, User: h.User, WorkingDir: h.WorkingDir, Privileged: h.Privileged}))
 			}
 		}
 	}
@@ -260,7 +259,7 @@ func (w *watch) send(ctx context.Context, replica string, files map[string]strin
 	}
 	var err error
 	if len(gone) > 3 {
-		err = w.run(ctx, replica, container.ExecSpec{Args: gone, User: "0"})
+		err = w.run(ctx, replica, api.ExecSpec{Args: gone, User: "0"})
 	}
 	if len(there) > 0 {
 		out, in := io.Pipe()
@@ -275,7 +274,7 @@ func (w *watch) send(ctx context.Context, replica string, files map[string]strin
 }
 
 // run runs a command in a replica and prints what it writes.
-func (w *watch) run(ctx context.Context, replica string, spec container.ExecSpec) error {
+func (w *watch) run(ctx context.Context, replica string, spec api.ExecSpec) error {
 	p, err := w.api().Exec(ctx, replica, spec)
 	if err != nil {
 		return err

@@ -7,8 +7,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/plan"
-	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/api"
 )
 
 // why prints where the replicas of a service are, why there, and what the placement makes of each node.
@@ -52,7 +51,7 @@ func (a *app) why(ctx context.Context, service string) error {
 	return nil
 }
 
-func stateThere(s plan.Whereabout) string {
+func stateThere(s api.SlotPlacement) string {
 	if s.Replica == "" {
 		return ""
 	}
@@ -60,7 +59,7 @@ func stateThere(s plan.Whereabout) string {
 }
 
 // whyThere is why a replica was put where it is; or why there is none, or not for long.
-func whyThere(s plan.Whereabout) string {
+func whyThere(s api.SlotPlacement) string {
 	switch {
 	case s.Replica == "":
 		return s.Waits
@@ -73,7 +72,7 @@ func whyThere(s plan.Whereabout) string {
 // slotGroup is slots for which the nodes look the same.
 type slotGroup struct {
 	numbers []int
-	nodes   []place.Verdict
+	nodes   []api.NodeVerdict
 }
 
 func (g *slotGroup) slots() string {
@@ -88,7 +87,7 @@ func (g *slotGroup) slots() string {
 }
 
 // alike groups the slots by what is so of the nodes. A global service's are left out: each has one node that will do.
-func alike(at plan.Whereabouts) []*slotGroup {
+func alike(at api.PlacementReport) []*slotGroup {
 	var out []*slotGroup
 	known := map[string]*slotGroup{}
 	for _, s := range at.Slots {
@@ -97,7 +96,7 @@ func alike(at plan.Whereabouts) []*slotGroup {
 		}
 		var names strings.Builder
 		for _, v := range s.Nodes {
-			names.WriteString(v.Node + " " + v.String() + "\n")
+			names.WriteString(v.Node + " " + v.Summary + "\n")
 		}
 		key := names.String()
 		g := known[key]
@@ -113,16 +112,16 @@ func alike(at plan.Whereabouts) []*slotGroup {
 	return out
 }
 
-func verdictTable(named *strings.Replacer, all []place.Verdict) *table {
+func verdictTable(named *strings.Replacer, all []api.NodeVerdict) *table {
 	t := newTable("NODE", "FITS", "WHY")
 	for i, v := range all {
 		switch {
 		case len(v.Refused) > 0:
 			t.row(named.Replace(v.Node), "no", strings.Join(v.Refused, "; "))
 		case i == 0:
-			t.row(named.Replace(v.Node), "best", v.String())
+			t.row(named.Replace(v.Node), "best", v.Summary)
 		default:
-			t.row(named.Replace(v.Node), "yes", v.String())
+			t.row(named.Replace(v.Node), "yes", v.Summary)
 		}
 	}
 	return t

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestPlanWhy(t *testing.T) {
@@ -39,7 +39,7 @@ func TestPsTellsOfReplicasThatAreNowhere(t *testing.T) {
 		&holdfast.App{Name: "arcade"},
 		&holdfast.Service{App: "arcade", Name: "web", Release: 1, Backoff: holdfast.Backoff{Reason: "no node fits (1 node: drained)"}},
 		&holdfast.Release{App: "arcade", Service: "web", Number: 1, Spec: holdfast.Spec{Name: "web", Mode: holdfast.Replicated, Replicas: 3}},
-		&holdfast.Replica{ID: "arcade-web-1-abc", App: "arcade", Service: "web", Release: 1, Slot: 1, Node: "n1", Desired: holdfast.Run, Created: apitest.Epoch},
+		&holdfast.Replica{ID: "arcade-web-1-abc", App: "arcade", Service: "web", Release: 1, Slot: 1, Node: "n1", Desired: holdfast.Run, Created: servertest.Epoch},
 	)
 	r.project = arcade("nginx:1.27")
 	out := strings.Join(strings.Fields(r.ok("ps")), " ")
@@ -59,7 +59,7 @@ func TestPsSaysWhyReplicasAreWhereTheyAre(t *testing.T) {
 	r.agent.Put(t,
 		&holdfast.App{Name: "arcade"}, &holdfast.Service{App: "arcade", Name: "web", Release: 1},
 		&holdfast.Release{App: "arcade", Service: "web", Number: 1, Spec: holdfast.Spec{Name: "web", Mode: holdfast.Replicated, Replicas: 1}},
-		&holdfast.Replica{ID: "arcade-web-1-abc", App: "arcade", Service: "web", Release: 1, Slot: 1, Node: "n1", Desired: holdfast.Run, Placed: "0 % reserved", Created: apitest.Epoch},
+		&holdfast.Replica{ID: "arcade-web-1-abc", App: "arcade", Service: "web", Release: 1, Slot: 1, Node: "n1", Desired: holdfast.Run, Placed: "0 % reserved", Created: servertest.Epoch},
 		&holdfast.Status{ID: "arcade-web-1-abc", Node: "n1", State: holdfast.Running, Ready: true},
 	)
 	r.project = arcade("nginx:1.27")

@@ -71,7 +71,7 @@ func ofOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context
 	return out
 }
 
-// List implements api.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
+// List implements server.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
 func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.volumes.List(ctx)
 	if err != nil {
@@ -100,7 +100,7 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	return all, nil
 }
 
-// Get implements api.Volumes.
+// Get implements server.Volumes.
 func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 	c, err := v.home(name)
 	if err != nil || c == nil {
@@ -109,7 +109,7 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 	return c.Volume(ctx, name)
 }
 
-// Remove implements api.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
+// Remove implements server.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
 // good is only forgotten.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
 	if homeIsGone(v.state.Snapshot(), name) {
@@ -133,7 +133,7 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// Snapshots implements api.Volumes.
+// Snapshots implements server.Volumes.
 func (v allVolumes) Snapshots(ctx context.Context, name string) ([]api.VolumeSnapshot, error) {
 	all, err := v.volumes.Snapshots(ctx, name)
 	for _, list := range ofOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeSnapshot, error) { return c.Snapshots(ctx, name) }) {
@@ -145,7 +145,7 @@ func (v allVolumes) Snapshots(ctx context.Context, name string) ([]api.VolumeSna
 	return all, err
 }
 
-// Snapshot implements api.Volumes.
+// Snapshot implements server.Volumes.
 func (v allVolumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
 	c, err := v.home(name)
 	if err != nil || c == nil {
@@ -154,7 +154,7 @@ func (v allVolumes) Snapshot(ctx context.Context, name, why string) (api.VolumeS
 	return c.Snapshot(ctx, name, why)
 }
 
-// Restore implements api.Volumes.
+// Restore implements server.Volumes.
 func (v allVolumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
 	c, err := v.home(name)
 	if err != nil || c == nil {
@@ -163,7 +163,7 @@ func (v allVolumes) Restore(ctx context.Context, name, id string) (api.VolumeSna
 	return c.Restore(ctx, name, id)
 }
 
-// RemoveSnapshot implements api.Volumes: on the volume's node, or else on the first that has it.
+// RemoveSnapshot implements server.Volumes: on the volume's node, or else on the first that has it.
 func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
 	return v.whereKept(name, func(c *api.Client) error {
 		if c == nil {
@@ -173,7 +173,7 @@ func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
 	})
 }
 
-// Export implements api.Volumes: from the volume's node, or else from the first that has the snapshot.
+// Export implements server.Volumes: from the volume's node, or else from the first that has the snapshot.
 func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) error {
 	return v.whereKept(name, func(c *api.Client) error {
 		if c == nil {
@@ -215,7 +215,7 @@ func (v allVolumes) whereKept(name string, do func(*api.Client) error) error {
 	return err
 }
 
-// Import implements api.Volumes. A volume whose node is gone for good moves to this one.
+// Import implements server.Volumes. A volume whose node is gone for good moves to this one.
 func (v allVolumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
 	if homeIsGone(v.state.Snapshot(), name) {
 		return v.volumes.Import(ctx, name, r)
@@ -227,7 +227,7 @@ func (v allVolumes) Import(ctx context.Context, name string, r io.Reader) (api.V
 	return c.ImportVolume(ctx, name, r)
 }
 
-// Create implements api.Volumes.
+// Create implements server.Volumes.
 func (v allVolumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
 	c, err := v.home(vol.Name)
 	if err != nil || c == nil {
@@ -236,7 +236,7 @@ func (v allVolumes) Create(ctx context.Context, vol holdfast.Volume) (api.Volume
 	return c.CreateVolume(ctx, vol)
 }
 
-// Survey implements api.Volumes.
+// Survey implements server.Volumes.
 func (v allVolumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
 	all, err := v.volumes.Survey(ctx, paths)
 	if err != nil {

@@ -29,13 +29,13 @@ const (
 	versionTrys = 20
 )
 
-// builds is what runs on a node, and what takes its place. It implements api.Builds.
+// builds is what runs on a node, and what takes its place. It implements server.Builds.
 type builds struct {
 	*process
 	every *everywhere // how others are asked; nil: for others, of this node alone
 }
 
-// Build implements api.Builds.
+// Build implements server.Builds.
 func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
 	if node != b.node.ID {
 		c, err := b.every.other(node)
@@ -74,7 +74,7 @@ func (d *process) whole(ctx context.Context) bool {
 	return d.runtime.IsOwnBuild(ctx)
 }
 
-// Upgrade implements api.Builds.
+// Upgrade implements server.Builds.
 func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader) (api.Build, error) {
 	if node != b.node.ID {
 		c, err := b.every.other(node)

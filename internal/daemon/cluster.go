@@ -30,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
@@ -120,7 +121,7 @@ func (d *process) openCluster(ctx context.Context) error {
 		stop()
 		return streams.Wait()
 	})
-	door, err := api.Listen(d.cfg.sessionDoor())
+	door, err := server.Listen(d.cfg.sessionDoor())
 	if err != nil {
 		return fmt.Errorf("listen for the session store: %w", err)
 	}
@@ -279,7 +280,7 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	handler := b.api.Load()
 	switch {
 	case peer.Kind == cluster.UserKind && !b.holds():
-		api.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and serves no users: ask a member: %s", strings.Join(b.memberAddresses(), ", ")))
+		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and serves no users: ask a member: %s", strings.Join(b.memberAddresses(), ", ")))
 		return
 	case peer.Kind == cluster.UserKind:
 		handler = b.users.Load()
@@ -315,7 +316,7 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if handler == nil {
-		api.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent starts; ask again"))
+		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent starts; ask again"))
 		return
 	}
 	(*handler).ServeHTTP(w, r)

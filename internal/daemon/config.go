@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
@@ -207,9 +208,9 @@ func (cfg Config) Socket() string { return filepath.Join(cfg.RunDir, "api.sock")
 // listenForUsers makes the API's socket, for root and, where there is such a group, for api.Group.
 func (cfg Config) listenForUsers() (net.Listener, error) {
 	if group, ok := api.GroupID(); ok {
-		return api.ListenForGroup(group, cfg.Socket())
+		return server.ListenForGroup(group, cfg.Socket())
 	}
-	return api.Listen(cfg.Socket())
+	return server.Listen(cfg.Socket())
 }
 
 func (cfg Config) dir(name string) string { return filepath.Join(cfg.DataDir, name) }

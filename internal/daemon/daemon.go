@@ -30,6 +30,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/store/remote"
@@ -382,7 +383,7 @@ func (d *process) openNetwork(context.Context) (err error) {
 // serve runs the loops until ctx ends or one of them fails, which stops all.
 func (d *process) serve(ctx context.Context) error {
 	everywhere := d.everywhere()
-	server, err := d.api(everywhere, everywhere, everywhere, everywhere.routeLoads(d.routeLoads), everywhere)
+	srv, err := d.api(everywhere, everywhere, everywhere, everywhere.routeLoads(d.routeLoads), everywhere)
 	if err != nil {
 		return err
 	}
@@ -394,7 +395,7 @@ func (d *process) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	sessionListener, err := api.Listen(d.cfg.sessionState())
+	sessionListener, err := server.Listen(d.cfg.sessionState())
 	if err != nil {
 		storeListener.Close()
 		return err
@@ -470,7 +471,7 @@ func (d *process) serve(ctx context.Context) error {
 	// An agent that starts has no users yet: they are let in when it has adopted its containers.
 	group.Go(func() error {
 		return after(ctx, func() error {
-			users := server.Handler()
+			users := srv.Handler()
 			d.cluster.users.Store(&users)
 			return nil
 		}, d.agent.Adopted())
@@ -496,7 +497,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return d.record.run(ctx) })
 	group.Go(func() error { return d.shareRates(ctx) })
 	group.Go(func() error {
-		return after(ctx, func() error { return server.Serve(ctx, socket) }, restored, gateway.tried)
+		return after(ctx, func() error { return srv.Serve(ctx, socket) }, restored, gateway.tried)
 	})
 	d.cfg.Log.Info("agent runs", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
 	err = group.Wait()
@@ -555,15 +556,15 @@ func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error 
 
 // api makes the API with what reaches replicas.
 func (d *process) api(
-	processes api.Processes, logs api.Logs, copier api.Copier, routes func(context.Context) ([]api.RouteUsage, error), every *everywhere,
-) (*api.Server, error) {
-	var volumes api.Volumes = d.nodeVolumes()
-	var backups api.Recovery
+	processes server.Processes, logs server.Logs, copier server.Copier, routes func(context.Context) ([]api.RouteUsage, error), every *everywhere,
+) (*server.Server, error) {
+	var volumes server.Volumes = d.nodeVolumes()
+	var backups server.Recovery
 	if every != nil {
 		backups = d.recoverer()
 		volumes = allVolumes{d.nodeVolumes(), every}
 	}
-	return api.New(api.Config{
+	return server.New(server.Config{
 		State: d.state, Processes: processes, Logs: logs, Copier: copier,
 		Images: d.nodeImages(), Volumes: volumes, Stale: d.quorum.Stale, Recovery: backups,
 		Router: router{d.state, d.node.ID}, Metrics: metricsHandler(d.metrics, d.gateway), Info: d.info, Cluster: d.cluster.info,

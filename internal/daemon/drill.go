@@ -21,7 +21,7 @@ import (
 // deadFor is the variable that tells the next program for how long. An agent that is started in any other way is there at once.
 const deadFor = "HOLDFAST_DEAD_FOR"
 
-// killNode implements api.Config.KillNode.
+// killNode implements server.Config.KillNode.
 func (d *process) killNode(ctx context.Context, every *everywhere, node string, dead time.Duration) error {
 	if node != d.node.ID {
 		c, err := every.other(node)

@@ -72,13 +72,13 @@ func (e *everywhere) client(node string) *api.Client {
 	return c
 }
 
-// Exec implements api.Processes.
+// Exec implements server.Processes.
 func (e *everywhere) Exec(ctx context.Context, replica string, spec container.ExecSpec) (container.Exec, error) {
 	c, _, err := e.at(replica)
 	if err != nil || c == nil {
 		return here(err, func() (container.Exec, error) { return e.Agent.Exec(ctx, replica, spec) })
 	}
-	return c.Exec(ctx, replica, spec)
+	return c.Exec(ctx, replica, api.ExecSpec(spec))
 }
 
 // here is what this node's own agent does, unless there is an error already.
@@ -89,7 +89,7 @@ func here[T any](err error, do func() (T, error)) (out T, _ error) {
 	return do()
 }
 
-// Attach implements api.Processes.
+// Attach implements server.Processes.
 func (e *everywhere) Attach(ctx context.Context, replica string) (container.Exec, error) {
 	c, r, err := e.at(replica)
 	if err != nil || c == nil {
@@ -99,7 +99,7 @@ func (e *everywhere) Attach(ctx context.Context, replica string) (container.Exec
 	return c.Attach(ctx, replica, ok && rel.Spec.Process.TTY)
 }
 
-// Signal implements api.Processes.
+// Signal implements server.Processes.
 func (e *everywhere) Signal(ctx context.Context, replica string, sig syscall.Signal) error {
 	c, _, err := e.at(replica)
 	if err != nil || c == nil {
@@ -115,7 +115,7 @@ func hereOnly(err error, do func() error) error {
 	return do()
 }
 
-// Stats implements api.Processes.
+// Stats implements server.Processes.
 func (e *everywhere) Stats(ctx context.Context, replica string) (container.Stats, error) {
 	c, r, err := e.at(replica)
 	if err != nil || c == nil {
@@ -127,14 +127,14 @@ func (e *everywhere) Stats(ctx context.Context, replica string) (container.Stats
 		}
 		for _, u := range usage.Replicas {
 			if u.ID == replica {
-				return u.Stats, nil
+				return container.Stats(u.Stats), nil
 			}
 		}
 	}
 	return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no reading of replica %s", r.Node, replica)
 }
 
-// Dial implements api.Processes.
+// Dial implements server.Processes.
 func (e *everywhere) Dial(ctx context.Context, replica string, port uint16) (net.Conn, error) {
 	c, _, err := e.at(replica)
 	if err != nil || c == nil {
@@ -143,7 +143,7 @@ func (e *everywhere) Dial(ctx context.Context, replica string, port uint16) (net
 	return c.Forward(ctx, replica, port)
 }
 
-// CopyFrom implements api.Copier.
+// CopyFrom implements server.Copier.
 func (e *everywhere) CopyFrom(ctx context.Context, replica, path string, w io.Writer) error {
 	c, _, err := e.at(replica)
 	if err != nil || c == nil {
@@ -158,7 +158,7 @@ func (e *everywhere) CopyFrom(ctx context.Context, replica, path string, w io.Wr
 	return err
 }
 
-// CopyTo implements api.Copier.
+// CopyTo implements server.Copier.
 func (e *everywhere) CopyTo(ctx context.Context, replica, dir string, r io.Reader) error {
 	c, _, err := e.at(replica)
 	if err != nil || c == nil {
@@ -167,7 +167,7 @@ func (e *everywhere) CopyTo(ctx context.Context, replica, dir string, r io.Reade
 	return c.CopyTo(ctx, replica, dir, r)
 }
 
-// Logs implements api.Logs. A node that can't be reached has nothing to tell.
+// Logs implements server.Logs. A node that can't be reached has nothing to tell.
 func (e *everywhere) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
 	c, r, err := e.at(replica)
 	if err == nil && c == nil {

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agent"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
@@ -129,7 +129,7 @@ func moveToGateway(from, to string, isDir bool) (err error) {
 // listenForGateway makes the socket by which the gateway follows the store.
 func (cfg Config) listenForGateway() (net.Listener, error) {
 	at := cfg.gatewayHome().store()
-	l, err := api.ListenFor(gatewayUser, at)
+	l, err := server.ListenFor(gatewayUser, at)
 	if err != nil {
 		return nil, err
 	}

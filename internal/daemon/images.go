@@ -58,7 +58,7 @@ func (i images) pull(ctx context.Context, ref, policy string, auth image.Auth, p
 	return i.store.Pull(ctx, ref, image.PullOptions{Policy: policy, Auth: auth, Progress: progress, Peers: i.peers()})
 }
 
-// Pull implements api.Images.
+// Pull implements server.Images.
 func (i images) Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error) {
 	img, err := i.pull(ctx, ref, opt.Policy, image.Auth(opt.Auth), func(p image.Progress) { progress(pullProgress(ref, p)) })
 	if err == nil && opt.Hold {
@@ -67,7 +67,7 @@ func (i images) Pull(ctx context.Context, ref string, opt api.PullOptions, progr
 	return i.view(img), err
 }
 
-// Push implements api.Images.
+// Push implements server.Images.
 func (i images) Push(ctx context.Context, ref string, auth api.RegistryAuth, progress func(api.PullProgress)) error {
 	known, err := login(ctx, ref, image.Auth(auth))
 	if err != nil {
@@ -84,7 +84,7 @@ func pullProgress(ref string, p image.Progress) api.PullProgress {
 	return api.PullProgress{Ref: ref, Layer: p.Layer, Phase: phase, Bytes: p.Current, Total: p.Total, Detail: p.Text}
 }
 
-// Import implements api.Images.
+// Import implements server.Images.
 func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) (api.Image, error) {
 	var names []string
 	img, err := i.store.Import(ctx, r, ref, func(p image.Progress) {
@@ -100,10 +100,10 @@ func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) 
 	return view, err
 }
 
-// Tag implements api.Images.
+// Tag implements server.Images.
 func (i images) Tag(ctx context.Context, ref, name string) error { return i.store.Tag(ctx, ref, name) }
 
-// Settle implements api.Images.
+// Settle implements server.Images.
 func (i images) Settle(refs []string) {
 	for _, ref := range refs {
 		if _, digest, ok := strings.Cut(ref, "@"); ok {
@@ -112,7 +112,7 @@ func (i images) Settle(refs []string) {
 	}
 }
 
-// List implements api.Images.
+// List implements server.Images.
 func (i images) List(ctx context.Context) ([]api.Image, error) {
 	all, err := i.store.List(ctx)
 	if err != nil {
@@ -128,13 +128,13 @@ func (i images) List(ctx context.Context) ([]api.Image, error) {
 	return views, nil
 }
 
-// Get implements api.Images.
+// Get implements server.Images.
 func (i images) Get(ctx context.Context, ref string) (api.Image, error) {
 	img, err := i.store.Get(ctx, ref)
 	return i.view(img), err
 }
 
-// Remove implements api.Images.
+// Remove implements server.Images.
 func (i images) Remove(ctx context.Context, ref string) error {
 	img, err := i.store.Get(ctx, ref)
 	if err != nil {
@@ -146,7 +146,7 @@ func (i images) Remove(ctx context.Context, ref string) error {
 	return i.store.Remove(ctx, ref)
 }
 
-// Prune implements api.Images.
+// Prune implements server.Images.
 func (i images) Prune(ctx context.Context, all bool) (api.Pruned, error) {
 	used := i.used()
 	p, err := i.store.Prune(ctx, func(ref, digest string) bool { return used.keeps(ref, digest) || !all && !image.IsUnnamed(ref) })

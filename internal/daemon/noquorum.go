@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/logs"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -98,7 +99,7 @@ func (d *process) serveLocal(ctx context.Context) error {
 	}
 	written := recovery.LastWritten(snap)
 	stale := func() (time.Time, bool) { return written, true }
-	server, err := api.New(api.Config{
+	srv, err := server.New(server.Config{
 		LocalOnly: true, Stale: stale, State: past{snap}, Cluster: d.cluster.info, Log: d.cfg.Log,
 		Recovery: recoverer{d, past{snap}, stale},
 		Volumes:  volumes{store: local, state: state, node: d.node.ID, freezes: &d.freezer, pausing: runtime},
@@ -116,7 +117,7 @@ func (d *process) serveLocal(ctx context.Context) error {
 	}
 	d.cfg.Log.Warn("no quorum: serve only status, logs and volume export; `holdfast cluster status` says what to do", "members", d.cluster.memberAddresses())
 	d.cfg.tellReady()
-	return server.Serve(ctx, socket)
+	return srv.Serve(ctx, socket)
 }
 
 // lastState returns a member's own copy of the state. On other nodes the store is empty, and the snapshot is the saved outline.
@@ -160,7 +161,7 @@ func (d *process) withoutStopped(ctx context.Context, snap *store.Snapshot, runt
 // localLogs reads this node's log files with an agent that does not run.
 type localLogs struct{ agent *agent.Agent }
 
-// Logs implements api.Logs. Replicas of other nodes have none.
+// Logs implements server.Logs. Replicas of other nodes have none.
 func (l localLogs) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
 	return func(yield func(logs.Entry, error) bool) {
 		if follow {

@@ -130,10 +130,10 @@ func (r *record) used() []api.ServiceAdvice {
 	out := make([]api.ServiceAdvice, 0, len(r.services))
 	for key, s := range r.services {
 		app, service, _ := strings.Cut(key, "/")
-		a := api.ServiceAdvice{App: app, Service: service, Since: s.Since, Used: &autoscale.Used{}}
+		a := api.ServiceAdvice{App: app, Service: service, Since: s.Since, Used: &api.UsageHistograms{}}
 		for ; s != nil; s = s.Before {
 			a.Since = s.Since
-			a.Used.Merge(&s.Used)
+			mergeUsage(a.Used, &s.Used)
 		}
 		out = append(out, a)
 	}
@@ -163,13 +163,13 @@ func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdv
 		key := store.ServiceKey(a.App, a.Service)
 		sum := by[key]
 		if sum == nil {
-			sum = &api.ServiceAdvice{App: a.App, Service: a.Service, Since: a.Since, Used: &autoscale.Used{}}
+			sum = &api.ServiceAdvice{App: a.App, Service: a.Service, Since: a.Since, Used: &api.UsageHistograms{}}
 			by[key] = sum
 		}
 		if a.Since.Before(sum.Since) {
 			sum.Since = a.Since
 		}
-		sum.Used.Merge(a.Used)
+		mergeUsage(sum.Used, usageOf(a.Used))
 	}
 	out := make([]api.ServiceAdvice, 0, len(by))
 	for key, a := range by {
@@ -178,7 +178,8 @@ func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdv
 			continue
 		}
 		if rel, ok := snap.ReleaseOf(svc); ok {
-			a.Advice = autoscale.Advise(rel.Spec.Resources, a.Used)
+			advice := autoscale.Advise(rel.Spec.Resources, usageOf(a.Used))
+			a.CPU, a.Memory = api.ResourceUse(advice.CPU), api.ResourceUse(advice.Memory)
 			out = append(out, *a)
 		}
 	}
@@ -186,4 +187,15 @@ func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdv
 		return cmp.Or(cmp.Compare(a.App, b.App), cmp.Compare(a.Service, b.Service))
 	})
 	return out
+}
+
+// usageOf converts histograms from their wire type.
+func usageOf(h *api.UsageHistograms) *autoscale.Used {
+	return &autoscale.Used{CPU: autoscale.Spread(h.CPU), Memory: autoscale.Spread(h.Memory)}
+}
+
+// mergeUsage adds the counts of u to sum.
+func mergeUsage(sum *api.UsageHistograms, u *autoscale.Used) {
+	(*autoscale.Spread)(&sum.CPU).Merge(&u.CPU)
+	(*autoscale.Spread)(&sum.Memory).Merge(&u.Memory)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
@@ -57,10 +58,10 @@ func (d *process) resetMembership(ctx context.Context, restore bool) error {
 	return failed
 }
 
-// recoverer implements api.Recovery, with and without quorum.
+// recoverer implements server.Recovery, with and without quorum.
 type recoverer struct {
 	d     *process
-	state api.State
+	state server.State
 	stale func() (confirmed time.Time, stale bool)
 }
 

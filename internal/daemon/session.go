@@ -23,6 +23,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
@@ -81,7 +82,7 @@ func RunSessionStore(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	window, err := api.Listen(cfg.sessionWindow())
+	window, err := server.Listen(cfg.sessionWindow())
 	if err != nil {
 		return fmt.Errorf("listen for other nodes: %w", err)
 	}

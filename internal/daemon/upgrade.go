@@ -8,7 +8,7 @@ import (
 	"os"
 	"strconv"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/sys/handover"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
@@ -22,7 +22,7 @@ func ownName(path string) string { return path + "." + strconv.Itoa(os.Getpid())
 
 // listenInPlace makes a socket that answers at path from one moment to the next, whoever answered there.
 func listenInPlace(path string) (net.Listener, error) {
-	l, err := api.Listen(ownName(path))
+	l, err := server.Listen(ownName(path))
 	if err != nil {
 		return nil, err
 	}

@@ -3,12 +3,12 @@ package daemon
 import (
 	"time"
 
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/server"
 )
 
 // authority makes users' certificates where this node has the cluster's key; nil where nobody could use them.
-func (b *belonging) authority() api.Authority {
+func (b *belonging) authority() server.Authority {
 	if b.listener == nil {
 		return nil
 	}
@@ -17,7 +17,7 @@ func (b *belonging) authority() api.Authority {
 
 type userAuthority struct{ *belonging }
 
-// Sign implements api.Authority.
+// Sign implements server.Authority.
 func (a userAuthority) Sign(request []byte, user string, life time.Duration) ([]byte, error) {
 	authority, err := cluster.ReadAuthority(a.dir)
 	if err != nil {
@@ -27,10 +27,10 @@ func (a userAuthority) Sign(request []byte, user string, life time.Duration) ([]
 	return authority.Sign(request, cluster.Grant{Identity: id, Now: time.Now(), Life: life})
 }
 
-// Root implements api.Authority.
+// Root implements server.Authority.
 func (a userAuthority) Root() []byte { return a.creds.Root() }
 
-// Members implements api.Authority.
+// Members implements server.Authority.
 func (a userAuthority) Members() map[string]string {
 	members := map[string]string{a.id: a.addr.String()}
 	for _, id := range a.members() {

@@ -69,7 +69,7 @@ func (v volumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 	return v.view(ctx, info, v.owners())
 }
 
-// Remove implements api.Volumes. A volume that is gone lives nowhere.
+// Remove implements server.Volumes. A volume that is gone lives nowhere.
 func (v volumes) Remove(ctx context.Context, name string) error {
 	if err := v.settle(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
 		return v.forgetHomes(ctx, name) // it is missing, and the user gives it up
@@ -165,7 +165,7 @@ func (v volumes) addPolicy(out *api.VolumeInfo) {
 	}
 }
 
-// Snapshots implements api.Volumes.
+// Snapshots implements server.Volumes.
 func (v volumes) Snapshots(_ context.Context, name string) ([]api.VolumeSnapshot, error) {
 	all, err := v.store.Snapshots(name)
 	views := make([]api.VolumeSnapshot, len(all))
@@ -181,7 +181,7 @@ func (v volumes) snapshotView(s volume.Snapshot) api.VolumeSnapshot {
 	}
 }
 
-// Snapshot implements api.Volumes.
+// Snapshot implements server.Volumes.
 func (v volumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
 	s, err := v.store.Snapshot(ctx, name, why, v.freezer(name))
 	if err != nil {
@@ -203,7 +203,7 @@ func (v volumes) freezer(name string) volume.Freezer {
 	return f
 }
 
-// Restore implements api.Volumes.
+// Restore implements server.Volumes.
 func (v volumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
 	if err := v.settle(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a volume that is gone is made
 		return api.VolumeSnapshot{}, err
@@ -218,12 +218,12 @@ func (v volumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapsh
 	return v.snapshotView(s), nil
 }
 
-// RemoveSnapshot implements api.Volumes.
+// RemoveSnapshot implements server.Volumes.
 func (v volumes) RemoveSnapshot(_ context.Context, name, id string) error {
 	return v.store.RemoveSnapshot(name, id)
 }
 
-// Export implements api.Volumes.
+// Export implements server.Volumes.
 func (v volumes) Export(ctx context.Context, name, id string, w io.Writer) error {
 	if id == "" {
 		return v.store.ExportCurrent(ctx, name, v.freezer(name), w)
@@ -231,7 +231,7 @@ func (v volumes) Export(ctx context.Context, name, id string, w io.Writer) error
 	return v.store.Export(ctx, name, id, w)
 }
 
-// Import implements api.Volumes.
+// Import implements server.Volumes.
 func (v volumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
 	if err := v.store.Import(ctx, name, r); err != nil {
 		return api.VolumeInfo{}, err
@@ -254,7 +254,7 @@ func (v volumes) accept(ctx context.Context, name string) error {
 	})
 }
 
-// Create implements api.Volumes.
+// Create implements server.Volumes.
 func (v volumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
 	if err := v.store.Create(vol); err != nil {
 		return api.VolumeInfo{}, err
@@ -288,7 +288,7 @@ func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, erro
 	return v.Get(ctx, name)
 }
 
-// Survey implements api.Volumes for this node.
+// Survey implements server.Volumes for this node.
 func (v volumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
 	states, err := volume.Survey(ctx, paths)
 	return holdfast.PathSurvey{v.node: states}, err

@@ -11,7 +11,6 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/test/netlab"
 )
@@ -167,7 +166,7 @@ func reachAll(t *testing.T, a app, replicas []api.ReplicaView) {
 			t.Errorf("through a forwarded port of %s: %q, %v", r.ID, text, err)
 		}
 		conn.Close()
-		p, err := client.Exec(t.Context(), r.ID, container.ExecSpec{Args: []string{"/nothing-there"}})
+		p, err := client.Exec(t.Context(), r.ID, api.ExecSpec{Args: []string{"/nothing-there"}})
 		if err == nil {
 			_, err = p.Wait()
 			p.Close()

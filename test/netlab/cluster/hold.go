@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -40,7 +40,7 @@ func hold(t netlab.TB, p place, nodes int, host string) {
 	}
 	l.segment.StartAgents()
 	conns := make(chan net.Conn)
-	listener, err := api.Listen(p.socket())
+	listener, err := server.Listen(p.socket())
 	if err != nil {
 		t.Fatal(err)
 	}

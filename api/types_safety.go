@@ -1,0 +1,37 @@
+package api
+
+import "github.com/holdfast/holdfast"
+
+// SafetyReport is what one service survives.
+type SafetyReport struct {
+	App      string         `json:"app"`
+	Service  string         `json:"service"`
+	Kind     holdfast.Kind  `json:"kind"`
+	Down     string         `json:"down,omitempty"` // why it serves nobody now; "" if it does
+	Outcomes []FaultOutcome `json:"outcomes"`
+}
+
+// FaultOutcome is what a fault would do to a service.
+type FaultOutcome struct {
+	Fault    Fault  `json:"fault"`
+	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
+	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
+	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
+	Lost     string `json:"lost"`         // what is lost, in words; "nothing"
+	Until    string `json:"until"`        // for how long clients wait, in words
+	Do       string `json:"do,omitempty"` // what would make it safe
+}
+
+// Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.
+type Fault string
+
+// The faults that a SafetyReport covers.
+const (
+	FaultReplicaDies   Fault = "a replica dies"
+	FaultAgentRestarts Fault = "an agent restarts"
+	FaultAgentDown     Fault = "an agent stays down"
+	FaultNodeDown      Fault = "a node is down"
+	FaultNodeLost      Fault = "a node is lost for good"
+	FaultQuorumLost    Fault = "quorum is lost" // predicted for the replicas on the surviving nodes
+	FaultPowerCut      Fault = "all nodes lose power"
+)

@@ -1,0 +1,12 @@
+package server
+
+import "github.com/holdfast/holdfast"
+
+// Rules are the roles that operations need.
+func Rules() map[string]holdfast.Role {
+	out := map[string]holdfast.Role{}
+	for id, r := range access {
+		out[id] = r.role
+	}
+	return out
+}

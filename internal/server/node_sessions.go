@@ -1,0 +1,46 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// sessionsWithout returns ErrConflict when a node has the only copy of a key space, or is alive and needed for its quorum.
+func sessionsWithout(snap *store.Snapshot, node string) error {
+	name, dead := snap.NodeName(node), snap.Standing(node).Dead()
+	for key, seats := range snap.Seats.All("") {
+		voters := snap.SessionVoters(key)
+		if !snap.Stored(key) || !slices.Contains(voters, node) {
+			continue
+		}
+		if len(voters) == 1 {
+			return holdfast.Errorf(holdfast.ErrConflict, "node %s has the only copy of the sessions of %s: keep it running until a member has copied them, or give --force to lose them", name, key)
+		}
+		others := slices.DeleteFunc(voters, func(id string) bool { return id == node || snap.Standing(id).Dead() })
+		if !dead && 2*len(others) <= len(seats.Voters) {
+			return holdfast.Errorf(holdfast.ErrConflict, "the sessions of %s would lose quorum without node %s: try again when they have moved to other members, or give --force", key, name)
+		}
+	}
+	return nil
+}
+
+// sessionMoveTime bounds how long the removal of a demoted node waits for its sessions to move.
+const sessionMoveTime = 15 * time.Second
+
+// awaitSessionMove waits while a node that is alive and demoted is needed by a key space. The caller checks the outcome.
+func (s *Server) awaitSessionMove(ctx context.Context, ref string) {
+	ctx, cancel := context.WithTimeout(ctx, sessionMoveTime)
+	defer cancel()
+	snap := s.cfg.State.Snapshot()
+	n, err := findNode(snap, ref)
+	for err == nil {
+		if st := snap.Standing(n.ID); st.Role != holdfast.RoleAgent || st.Dead() || sessionsWithout(snap, n.ID) == nil {
+			return
+		}
+		snap, err = s.cfg.State.Wait(ctx, snap.Revision)
+	}
+}

@@ -1,0 +1,105 @@
+package server
+
+import (
+	"context"
+	"io"
+	"reflect"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
+)
+
+// Recovery backs a cluster up and brings it back. After a successful Restore, Recover or Readdress the agent restarts.
+type Recovery interface {
+	// Backup writes a backup that is encrypted for the given age public keys.
+	Backup(ctx context.Context, recipients []string, w io.Writer) error
+	// Restore makes this node the only one of the cluster in a decrypted backup. ErrConflict unless the node is alone and has no apps or users.
+	Restore(ctx context.Context, backup io.Reader) (api.RecoveryReport, error)
+	// Recover makes this member the only one of its cluster. ErrConflict while it, or a node that it reaches, has a quorum, and
+	// while a member with newer state is running.
+	Recover(ctx context.Context, dryRun bool) (api.RecoveryReport, error)
+	// Readdress tells this node at which addresses, IP or IP:PORT, the members are now.
+	Readdress(ctx context.Context, addresses []string) (api.RecoveryReport, error)
+}
+
+type backupInput struct {
+	Body struct {
+		Recipients []string `json:"recipients" minItems:"1" maxItems:"32" doc:"age public keys"`
+	}
+}
+
+type recoverClusterInput struct {
+	DryRun bool `query:"dryRun" doc:"Only say what may be lost"`
+}
+
+type readdressInput struct {
+	Body struct {
+		Addresses []string `json:"addresses" minItems:"1" maxItems:"32" doc:"IP or IP:PORT of members"`
+	}
+}
+
+const backupType = "application/octet-stream"
+
+func (s *Server) routeRecovery() {
+	const tag = "cluster"
+	handleRaw(s, operation("POST /v1/cluster/backup", "backup-cluster", tag, "An encrypted backup of state, keys, sessions and local images"),
+		s.response("A zip file encrypted with age; incomplete if the trailer "+api.ErrorTrailer+" is set", backupType, nil), s.backupCluster)
+	restore := operation("POST /v1/cluster/restore", "restore-cluster", tag, "Restore a backup on an empty node; on the socket only")
+	restore.RequestBody = bytesBody(api.ContentTypeBackup, "The decrypted backup")
+	handleRaw(s, restore, s.response("What is lost", "application/json", reflect.TypeFor[api.RecoveryReport]()),
+		func(ctx context.Context, _ *struct{}) (*huma.StreamResponse, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return nil, err
+			}
+			return uploadOf(func(ctx context.Context, r io.Reader) (any, error) { return s.cfg.Recovery.Restore(ctx, r) }), nil
+		})
+	handle(s, operation("POST /v1/cluster/recover", "recover-cluster", tag, "Make a member without quorum the only one; on the socket only"),
+		func(ctx context.Context, in *recoverClusterInput) (api.RecoveryReport, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return api.RecoveryReport{}, err
+			}
+			return s.cfg.Recovery.Recover(ctx, in.DryRun)
+		})
+	handle(s, operation("POST /v1/cluster/addresses", "readdress-cluster", tag, "Tell a node the members' new addresses; on the socket only"),
+		func(ctx context.Context, in *readdressInput) (api.RecoveryReport, error) {
+			if err := s.mayRecover(ctx); err != nil {
+				return api.RecoveryReport{}, err
+			}
+			return s.cfg.Recovery.Readdress(ctx, in.Body.Addresses)
+		})
+}
+
+var errNoRecovery = holdfast.Errorf(holdfast.ErrUnsupported, "backup and recovery are not offered here")
+
+// mayRecover refuses remote callers: without quorum a node cannot know whether they have been removed.
+func (s *Server) mayRecover(ctx context.Context) error {
+	if _, remote := cluster.PeerOf(ctx); remote {
+		return holdfast.Errorf(holdfast.ErrForbidden, "this is not possible through a context: run the command on the node itself")
+	}
+	if s.cfg.Recovery == nil {
+		return errNoRecovery
+	}
+	return nil
+}
+
+func (s *Server) backupCluster(_ context.Context, in *backupInput) (*huma.StreamResponse, error) {
+	if s.cfg.Recovery == nil {
+		return nil, errNoRecovery
+	}
+	return &huma.StreamResponse{Body: func(hctx huma.Context) {
+		_, w := humago.Unwrap(hctx)
+		w.Header().Set("Trailer", api.ErrorTrailer)
+		out := &tarWriter{w: w, contentType: backupType}
+		err := s.cfg.Recovery.Backup(hctx.Context(), in.Body.Recipients, out)
+		deedIn(hctx.Context()).end(err)
+		if err != nil && out.started {
+			w.Header().Set(api.ErrorTrailer, oneLine(err.Error(), maxDetail))
+			return
+		}
+		out.finish(err)
+	}}, nil
+}

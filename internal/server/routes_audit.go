@@ -1,0 +1,29 @@
+package server
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+func (s *Server) routeAudit() {
+	handleStream(s, operation("GET /v1/audit", "list-audit", "users", "Who changed what, oldest first; with follow, also what is to come"), s.audit)
+}
+
+type auditInput struct {
+	App    string    `query:"app" doc:"Only about this app"`
+	Since  time.Time `query:"since" doc:"Only what was done then or later"`
+	Tail   int       `query:"tail" default:"-1" doc:"At most this many of the newest of those already there; below 0 all"`
+	Follow bool      `query:"follow" doc:"Go on with what is to come"`
+}
+
+// audit tells of the entries that the caller may see.
+func (s *Server) audit(ctx context.Context, in *auditInput, emit func(holdfast.AuditEntry) error) error {
+	c := callerIn(ctx)
+	return recount(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.AuditEntry] { return snap.Audit },
+		func(e *holdfast.AuditEntry) bool {
+			return c.sees(e.App) && (in.App == "" || e.App == in.App) && !e.Time.Before(in.Since)
+		}, in.Tail, in.Follow, emit)
+}

@@ -1,0 +1,55 @@
+package server
+
+import (
+	"context"
+	"io"
+	"reflect"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
+)
+
+func (s *Server) routeBuilds(tag string) {
+	handle(s, operation("GET /v1/nodes/{node}/build", "get-build", tag, "The program that a node runs"),
+		func(ctx context.Context, in *NodePath) (api.Build, error) {
+			n, err := s.upgradable(in.Node)
+			if err != nil {
+				return api.Build{}, err
+			}
+			return s.cfg.Builds.Build(ctx, n.ID)
+		})
+	load := operation("PUT /v1/nodes/{node}/build", "upgrade-node", tag, "Have a node run another program; its containers go on")
+	load.RequestBody = bytesBody(api.ContentTypeProgram, "The program")
+	handleRaw(s, load, s.response("What it runs from now on", "application/json", reflect.TypeFor[api.Build]()), s.upgradeNode)
+}
+
+// upgradable returns a node by its name or ID.
+func (s *Server) upgradable(ref string) (*holdfast.Node, error) {
+	if s.cfg.Builds == nil {
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this agent cannot change the program that it runs")
+	}
+	return findNode(s.cfg.State.Snapshot(), ref)
+}
+
+type upgradeInput struct {
+	NodePath
+	Sum string `query:"sum" required:"true" pattern:"^[0-9a-f]{64}$" doc:"SHA-256 of the program, in hexadecimal digits"`
+}
+
+func (s *Server) upgradeNode(ctx context.Context, in *upgradeInput) (*huma.StreamResponse, error) {
+	n, err := s.upgradable(in.Node)
+	if err != nil {
+		return nil, err
+	}
+	if peer, ok := cluster.PeerOf(ctx); ok && peer.Kind == cluster.NodeKind {
+		if role := s.cfg.State.Snapshot().Standing(peer.ID).Role; role != holdfast.RoleMember {
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "%s holds no state and may not upgrade others: ask at a member", peer)
+		}
+	}
+	return uploadOf(func(ctx context.Context, program io.Reader) (any, error) {
+		return s.cfg.Builds.Upgrade(ctx, n.ID, in.Sum, program)
+	}), nil
+}

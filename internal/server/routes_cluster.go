@@ -1,0 +1,266 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+func (s *Server) routeCluster() {
+	const tag = "cluster"
+	handle(s, operation("GET /v1/cluster", "get-cluster", tag, "The cluster and its nodes"), s.clusterView)
+	handle(s, operation("POST /v1/tokens", "make-token", tag, "Make a token that lets one node in, once"), s.makeToken)
+	handle(s, operation("GET /v1/nodes/{node}", "get-node", tag, "One node"), func(_ context.Context, in *NodePath) (api.NodeView, error) {
+		snap := s.cfg.State.Snapshot()
+		n, err := findNode(snap, in.Node)
+		if err != nil {
+			return api.NodeView{}, err
+		}
+		return viewNode(snap, n), nil
+	})
+	handle(s, operation("DELETE /v1/nodes/{node}", "remove-node", tag, "Refuse a node from now on"), s.removeNode)
+	handle(s, operation("POST /v1/nodes/{node}/kill", "kill-node", tag, "Kill all that runs on a node, for a drill; it comes back by itself"), s.killNode)
+	s.routeRotation(tag)
+	s.routeBuilds(tag)
+	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set labels of a node; an empty value takes one away"), s.labelNode)
+	for _, v := range []struct {
+		name, summary string
+		change        func(*holdfast.Standing) string
+	}{
+		{"drain", "Give it no replicas, and move those it has", func(st *holdfast.Standing) string { st.Drained = true; return "is drained" }},
+		{"undrain", "Let it have replicas again", func(st *holdfast.Standing) string { st.Drained = false; return "may have replicas again" }},
+		{"promote", "Let it hold the cluster's state", func(st *holdfast.Standing) string {
+			st.Role, st.Pinned = holdfast.RoleMember, true
+			return "is to hold the state"
+		}},
+		{"demote", "Let it follow the state only", func(st *holdfast.Standing) string {
+			st.Role, st.Pinned = holdfast.RoleAgent, true
+			return "is to hold no state"
+		}},
+	} {
+		handle(s, operation("POST /v1/nodes/{node}/"+v.name, v.name+"-node", tag, v.summary), s.onNode(v.change))
+	}
+}
+
+// NodePath is the part of a path that names a node, by its name or its ID.
+type NodePath struct {
+	Node string `path:"node" maxLength:"255" doc:"Name or ID of the node"`
+}
+
+func (s *Server) clusterView(context.Context, *struct{}) (api.ClusterView, error) {
+	snap := s.cfg.State.Snapshot()
+	v := api.ClusterView{ClusterInfo: s.cfg.Cluster(), Nodes: []api.NodeView{}, Stale: s.stale()}
+	if v.Stale == nil {
+		v.Leader, _ = snap.Leader("control")
+	}
+	for _, n := range snap.Nodes.All("") {
+		if !snap.Removed(n.ID) {
+			v.Nodes = append(v.Nodes, viewNode(snap, n))
+		}
+	}
+	if len(v.Nodes) == 2 {
+		v.Warning = "two nodes: no majority survives the loss of the one that holds the state; add a third"
+	}
+	return v, nil
+}
+
+func viewNode(snap *store.Snapshot, n *holdfast.Node) api.NodeView {
+	v := api.NodeView{Node: *n, Standing: *snap.Standing(n.ID)}
+	for _, r := range snap.Replicas.All("") {
+		if r.Node != n.ID || viewReplica(snap, r).Status.State.Ended() {
+			continue
+		}
+		if v.Replicas++; plan.NeedsNode(snap, r) {
+			v.Immovable = append(v.Immovable, r.ID)
+		}
+	}
+	return v
+}
+
+func admission(node string) string { return cluster.Identity{Kind: cluster.NodeKind, ID: node}.Key() }
+
+// findNode returns the node of that ID or name; of one that was let in and has not been heard of since, that is all there is.
+// Removed ones are not there.
+func findNode(snap *store.Snapshot, ref string) (*holdfast.Node, error) {
+	for id, n := range snap.Nodes.All("") {
+		if (id == ref || n.Name == ref) && !snap.Removed(id) {
+			return n, nil
+		}
+	}
+	for key, a := range snap.Admissions.All(admission("")) {
+		id := strings.TrimPrefix(key, admission(""))
+		if _, known := snap.Nodes.Get(id); !known && (id == ref || a.Name == ref) && a.Removed.IsZero() {
+			return &holdfast.Node{ID: id, Name: a.Name}, nil
+		}
+	}
+	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no node named %s; `holdfast node ls` lists them", ref)
+}
+
+// onNode changes what the cluster holds of a node and tells of it.
+func (s *Server) onNode(change func(*holdfast.Standing) string) func(context.Context, *NodePath) (api.NodeView, error) {
+	return func(ctx context.Context, in *NodePath) (api.NodeView, error) {
+		return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, _ *store.Tx, st *holdfast.Standing) (string, error) {
+			role, pinned := st.Role, st.Pinned
+			what := change(st)
+			if st.Role != role && len(s.cfg.Cluster().Etcd) > 0 {
+				return "", holdfast.Errorf(holdfast.ErrConflict, "an external etcd has the state: a node is a member if it joined with --etcd")
+			}
+			if st.Role == holdfast.RoleAgent && (st.Role != role || st.Pinned != pinned) {
+				return what, hasSuccessor(snap, st.Node)
+			}
+			return what, nil
+		})
+	}
+}
+
+// hasSuccessor returns ErrConflict when no other node holds the state or would be asked to: the last one cannot let it go.
+func hasSuccessor(snap *store.Snapshot, node string) error {
+	for id := range snap.Nodes.All("") {
+		if st := snap.Standing(id); id != node && !snap.Removed(id) && !st.Dead() && (st.Role == holdfast.RoleMember || !st.Pinned) {
+			return nil
+		}
+	}
+	name := snap.NodeName(node)
+	return holdfast.Errorf(holdfast.ErrConflict, "no other node that is alive may hold the state in place of %s: `holdfast node promote` one, or let another machine join (`holdfast cluster token`)", name)
+}
+
+// majorityWithout returns ErrConflict when those who hold the state could decide nothing without a node that is alive: unlike
+// one that is demoted, it would be gone before another had its seat.
+func majorityWithout(snap *store.Snapshot, node string) error {
+	members, others := 0, 0
+	for id := range snap.Nodes.All("") {
+		st := snap.Standing(id)
+		if st.Role != holdfast.RoleMember || snap.Removed(id) {
+			continue
+		}
+		if members++; id != node && !st.Dead() {
+			others++
+		}
+	}
+	if st := snap.Standing(node); st.Role != holdfast.RoleMember || st.Dead() || 2*others > members {
+		return nil
+	}
+	name := snap.NodeName(node)
+	return holdfast.Errorf(holdfast.ErrConflict, "node %s holds the state, and without it those who do are no majority: `holdfast node demote %s` first", name, name)
+}
+
+func (s *Server) changeNode(ctx context.Context, ref string, change func(*store.Snapshot, *store.Tx, *holdfast.Standing) (string, error)) (api.NodeView, error) {
+	var n *holdfast.Node
+	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) (err error) {
+		if n, err = findNode(snap, ref); err != nil {
+			return err
+		}
+		st := *snap.Standing(n.ID)
+		st.Labels = maps.Clone(st.Labels)
+		what, err := change(snap, tx, &st)
+		if err != nil {
+			return err
+		}
+		tx.Put(&st)
+		tx.Event(holdfast.Event{Type: holdfast.NodeChanged, Node: n.ID, Message: fmt.Sprintf("node %s %s", n.Name, what)})
+		return nil
+	})
+	if err != nil {
+		return api.NodeView{}, err
+	}
+	return viewNode(s.cfg.State.Snapshot(), n), nil
+}
+
+type labelInput struct {
+	NodePath
+	Body map[string]string
+}
+
+func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, error) {
+	return s.changeNode(ctx, in.Node, func(_ *store.Snapshot, _ *store.Tx, st *holdfast.Standing) (string, error) {
+		if st.Labels == nil {
+			st.Labels = map[string]string{}
+		}
+		for k, v := range in.Body {
+			if st.Labels[k] = v; v == "" {
+				delete(st.Labels, k)
+			}
+		}
+		return "has other labels", nil
+	})
+}
+
+type removeNodeInput struct {
+	NodePath
+	Force bool `query:"force" doc:"Also when it is alive and has replicas: they are placed anew as soon as it counts as dead. Also when sessions depend on it"`
+}
+
+// removeNode takes a node's certificate back; its replicas are nobody's from then on.
+func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeView, error) {
+	if !in.Force {
+		s.awaitSessionMove(ctx, in.Node)
+	}
+	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.Standing) (string, error) {
+		name := snap.NodeName(st.Node)
+		if v := viewNode(snap, &holdfast.Node{ID: st.Node}); v.Replicas > 0 && !st.Dead() && !in.Force {
+			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is alive and has %d replicas: `holdfast node drain %s` first, or give --force", name, v.Replicas, name)
+		}
+		a, ok := snap.Admissions.Get(admission(st.Node))
+		if !ok || st.Node == s.cfg.Info().Node {
+			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: remove it at another node", name)
+		}
+		if err := majorityWithout(snap, st.Node); err != nil && len(s.cfg.Cluster().Etcd) == 0 {
+			return "", err
+		}
+		if err := sessionsWithout(snap, st.Node); err != nil && !in.Force {
+			return "", err
+		}
+		tx.RevokeSessionReplicas(func(node string) bool { return node == st.Node })
+		gone := *a
+		gone.Removed, gone.By = tx.Now(), callerIn(ctx).who
+		tx.Put(&gone)
+		st.Role, st.Drained = holdfast.RoleAgent, true // whether it still runs what must not run twice is for its witnesses to say
+		return "was removed from the cluster", nil
+	})
+}
+
+type tokenInput struct {
+	Body api.TokenRequest
+}
+
+const tokenLife = time.Hour
+
+func (s *Server) makeToken(ctx context.Context, in *tokenInput) (api.TokenView, error) {
+	info := s.cfg.Cluster()
+	if info.Fingerprint == "" {
+		return api.TokenView{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for no other nodes (--listen off)")
+	}
+	life := tokenLife
+	if in.Body.TTL > 0 {
+		life = time.Duration(in.Body.TTL) * time.Second
+	}
+	token := cluster.NewToken(info.Fingerprint)
+	v := api.TokenView{Token: token.String(), Address: info.Address}
+	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if err := rotation.Exclude(snap, tx); err != nil {
+			return err
+		}
+		v.Expires = tx.Now().Add(life)
+		tx.Put(&holdfast.Token{ID: token.ID, Hash: token.Hash(), Role: in.Body.Role, Made: tx.Now(), By: callerIn(ctx).who, Expires: v.Expires})
+		for _, old := range snap.Tokens.All("") {
+			if tx.Now().Sub(old.Expires) > 30*24*time.Hour {
+				tx.Delete(old)
+			}
+		}
+		tx.Event(holdfast.Event{Type: holdfast.TokenMade, Message: fmt.Sprintf("join token %s was made by %s, good until %s", token.ID, callerIn(ctx).who, v.Expires.UTC().Format(time.RFC3339))})
+		return nil
+	})
+	if snap := s.cfg.State.Snapshot(); snap.Nodes.Len() == 1 {
+		v.Warning = "with this node there will be two: no majority survives the loss of the one that holds the state; add a third"
+	}
+	return v, err
+}

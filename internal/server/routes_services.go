@@ -1,0 +1,211 @@
+package server
+
+import (
+	"context"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/plan/safety"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+func (s *Server) routeServices() {
+	const tag = "services"
+	const at = "/v1/apps/{app}/services"
+	handle(s, operation("GET "+at, "list-services", tag, "List an app's services"), s.services)
+	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "One service with its replicas"), s.service)
+	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "A service's releases, newest first"), s.releases)
+	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "What each service survives as it runs now, and what it would lose"), s.safety)
+	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Where each replica of a service is, or why it is nowhere, and what the placement makes of each node"), s.whereabouts)
+	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set how many replicas run"), s.scale)
+	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Go back to an earlier release"), s.rollback)
+	type verbRoute struct {
+		name, summary string
+		decide        serviceVerb
+	}
+	for _, v := range []verbRoute{
+		{"pause", "Hold the rollout where it is", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Pause(s, app, service)
+		}},
+		{"resume", "Let a held rollout go on", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Resume(s, app, service, now)
+		}},
+		{"promote", "Give a release that serves as a canary all clients", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Promote(s, app, service, now)
+		}},
+		{"start", "Give a stopped service its replicas again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+			return plan.StartService(s, app, service)
+		}},
+		{"run", "Start a job once", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+			return plan.RunJob(s, app, service)
+		}},
+	} {
+		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.onService(v.decide))
+	}
+	for _, v := range []verbRoute{
+		{"restart", "Replace all replicas, as an update does, with the same release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Restart(s, app, service, now)
+		}},
+		{"stop", "End all replicas until the service is started or deployed again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+			return plan.StopService(s, app, service)
+		}},
+		{"remove", "Remove the service; its volumes stay", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Remove(s, app, service)
+		}},
+	} {
+		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.endingOf(v.decide))
+	}
+}
+
+// ServicePath is the part of a path that names a service.
+type ServicePath struct {
+	AppPath
+	Service string `path:"service" maxLength:"63" doc:"Name of the service"`
+}
+
+func (s *Server) services(ctx context.Context, in *AppPath) ([]api.ServiceView, error) {
+	v, err := s.explainedApp(ctx, s.cfg.State.Snapshot(), in.App)
+	return v.Services, err
+}
+
+func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, error) {
+	snap := s.cfg.State.Snapshot()
+	if _, err := viewApp(snap, in.App); err != nil {
+		return nil, err
+	}
+	out := []api.SafetyReport{}
+	for _, svc := range snap.Services.All(in.App + "/") {
+		if r := safety.Of(snap, svc); r != nil {
+			out = append(out, safetyReport(r))
+		}
+	}
+	return out, nil
+}
+
+func (s *Server) service(ctx context.Context, in *ServicePath) (api.ServiceView, error) {
+	v, err := viewOneService(s.cfg.State.Snapshot(), in.App, in.Service)
+	one := []api.ServiceView{v}
+	explain(one, s.cfg.Problems(ctx))
+	callerIn(ctx).shown(one)
+	return one[0], err
+}
+
+func (s *Server) releases(ctx context.Context, in *ServicePath) ([]holdfast.Release, error) {
+	all, err := viewReleases(s.cfg.State.Snapshot(), in.App, in.Service)
+	for i := range all {
+		all[i] = callerIn(ctx).shownRelease(all[i])
+	}
+	return all, err
+}
+
+func (s *Server) whereabouts(_ context.Context, in *ServicePath) (api.PlacementReport, error) {
+	snap := s.cfg.State.Snapshot()
+	if _, err := viewOneService(snap, in.App, in.Service); err != nil {
+		return api.PlacementReport{}, err
+	}
+	out, err := plan.Why(snap, in.App, in.Service, s.cfg.Now())
+	if err != nil {
+		return api.PlacementReport{}, err
+	}
+	return placementReport(out), nil
+}
+
+type scaleInput struct {
+	ServicePath
+	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	Body   struct {
+		Replicas int  `json:"replicas,omitempty" minimum:"0" maximum:"10000"`
+		Auto     bool `json:"auto,omitempty" doc:"As many as the load asks for, as the Compose file says; in place of replicas"`
+	}
+}
+
+func (s *Server) scale(ctx context.Context, in *scaleInput) (api.Changes, error) {
+	return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
+		if in.Body.Auto {
+			return plan.ScaleByLoad(snap, in.App, in.Service)
+		}
+		return plan.Scale(snap, in.App, map[string]int{in.Service: in.Body.Replicas})
+	})
+}
+
+type rollbackInput struct {
+	ServicePath
+	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	Body   struct {
+		Release int `json:"release,omitempty" minimum:"0" doc:"0: the last one whose rollout completed"`
+	}
+}
+
+func (s *Server) rollback(ctx context.Context, in *rollbackInput) (api.Changes, error) {
+	return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
+		actions, err := plan.Rollback(snap, in.App, in.Service, in.Body.Release, now)
+		if err != nil {
+			return nil, err
+		}
+		return actions, mayRollBack(snap, callerIn(ctx), actions)
+	})
+}
+
+type serviceVerb func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error)
+
+type serviceVerbInput struct {
+	ServicePath
+	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+}
+
+type endingInput struct {
+	ServicePath
+	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	GraceQuery
+}
+
+// GraceQuery is the part of a query that says how long replicas have for their end.
+type GraceQuery struct {
+	Grace string `query:"grace" doc:"Time from the stop signal to SIGKILL for replicas that end because of this, as 1m30s; empty: as their services say"`
+}
+
+// within gives what decide ends that time.
+func (g GraceQuery) within(decide verb) verb {
+	return func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
+		actions, err := decide(snap, now)
+		if err != nil || g.Grace == "" {
+			return actions, err
+		}
+		grace, err := time.ParseDuration(g.Grace)
+		if err != nil || grace < 0 {
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "grace %q: want a duration like 1m30s", g.Grace)
+		}
+		return plan.Within((*holdfast.Duration)(&grace), actions), nil
+	}
+}
+
+func (s *Server) onService(decide serviceVerb) func(context.Context, *serviceVerbInput) (api.Changes, error) {
+	return func(ctx context.Context, in *serviceVerbInput) (api.Changes, error) {
+		return s.commitService(ctx, in.ServicePath, in.DryRun, decide.on(in.ServicePath))
+	}
+}
+
+// endingOf is onService for a verb that ends replicas.
+func (s *Server) endingOf(decide serviceVerb) func(context.Context, *endingInput) (api.Changes, error) {
+	return func(ctx context.Context, in *endingInput) (api.Changes, error) {
+		return s.commitService(ctx, in.ServicePath, in.DryRun, in.within(decide.on(in.ServicePath)))
+	}
+}
+
+func (v serviceVerb) on(at ServicePath) verb {
+	return func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
+		return v(snap, now, at.App, at.Service)
+	}
+}
+
+// commitService commits a verb on a service that must be there; a mistyped name gets a hint.
+func (s *Server) commitService(ctx context.Context, in ServicePath, dryRun bool, decide verb) (api.Changes, error) {
+	return s.commit(ctx, dryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
+		if _, err := viewOneService(snap, in.App, in.Service); err != nil {
+			return nil, err
+		}
+		return decide(snap, now)
+	})
+}

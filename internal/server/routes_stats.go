@@ -1,0 +1,126 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+)
+
+type statsInput struct {
+	App      string `query:"app" doc:"Only this app's replicas"`
+	Service  string `query:"service" doc:"Only this service's replicas"`
+	Interval string `query:"interval" default:"1s" doc:"Time between rounds, as 1m30s"`
+	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"How many rounds; 0 goes on until the caller leaves"`
+}
+
+// stats reads the use of all replicas asked for, round after round. A replica that ended between is left out.
+func (s *Server) stats(ctx context.Context, in *statsInput, emit func(api.Usage) error) error {
+	return everyRound(ctx, in.Interval, in.Rounds, func() error {
+		u, err := s.usage(ctx, in)
+		if err != nil {
+			return err
+		}
+		return emit(u)
+	})
+}
+
+type routeStatsInput struct {
+	App      string `query:"app" doc:"Only this app's routes"`
+	Service  string `query:"service" doc:"Only this service's routes"`
+	Interval string `query:"interval" default:"1s" doc:"Time between rounds, as 1m30s"`
+	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"How many rounds; 0 goes on until the caller leaves"`
+}
+
+// routeStats reads what gateways have counted of routes, round after round. A node that does not answer is left out.
+func (s *Server) routeStats(ctx context.Context, in *routeStatsInput, emit func(api.RouteStats) error) error {
+	c := callerIn(ctx)
+	return everyRound(ctx, in.Interval, in.Rounds, func() error {
+		out := api.RouteStats{Time: s.cfg.Now(), Routes: []api.RouteUsage{}}
+		all, err := s.cfg.RouteLoads(ctx)
+		if err != nil {
+			return err
+		}
+		for _, r := range all {
+			if c.sees(r.App) && (in.App == "" || in.App == r.App) && (in.Service == "" || in.Service == r.Service) {
+				out.Routes = append(out.Routes, r)
+			}
+		}
+		return emit(out)
+	})
+}
+
+// everyRound calls round again and again, rounds times (0: without end), until it fails or ctx ends.
+func everyRound(ctx context.Context, every string, rounds int, round func() error) error {
+	interval, err := time.ParseDuration(every)
+	if err != nil || interval <= 0 {
+		return holdfast.Errorf(holdfast.ErrInvalid, "interval %q: want a duration like 1s", every)
+	}
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for n := 1; ; n++ {
+		if err := round(); err != nil {
+			return err
+		}
+		if n == rounds {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+		}
+	}
+}
+
+func (s *Server) usage(ctx context.Context, in *statsInput) (api.Usage, error) {
+	u := api.Usage{Time: s.cfg.Now(), Replicas: []api.ReplicaUsage{}}
+	for _, r := range viewReplicas(s.cfg.State.Snapshot(), in.App, in.Service, false) {
+		if r.Status.Started.IsZero() || !callerIn(ctx).sees(r.App) {
+			continue
+		}
+		st, err := s.cfg.Processes.Stats(ctx, r.ID)
+		if errors.Is(err, holdfast.ErrNotFound) || errors.Is(err, holdfast.ErrUnavailable) {
+			continue // it ended, or its node can't be asked
+		}
+		if err != nil {
+			return u, err
+		}
+		u.Replicas = append(u.Replicas, api.ReplicaUsage{ID: r.ID, App: r.App, Service: r.Service, Slot: r.Slot, Node: r.Node, Stats: api.ContainerStats(st)})
+	}
+	return u, nil
+}
+
+type servicesInput struct {
+	App     string `query:"app" doc:"Only this app's services"`
+	Service string `query:"service" doc:"Only this service"`
+}
+
+// wants reports whether a service is asked for, and is the caller's to see.
+func (in *servicesInput) wants(ctx context.Context, app, service string) bool {
+	return callerIn(ctx).sees(app) && (in.App == "" || in.App == app) && (in.Service == "" || in.Service == service)
+}
+
+func (s *Server) advice(ctx context.Context, in *servicesInput) ([]api.ServiceAdvice, error) {
+	out := []api.ServiceAdvice{}
+	all, err := s.cfg.Advice(ctx)
+	for _, a := range all {
+		if in.wants(ctx, a.App, a.Service) {
+			out = append(out, a)
+		}
+	}
+	return out, err
+}
+
+func (s *Server) scaling(ctx context.Context, in *servicesInput) ([]api.ServiceScaling, error) {
+	out := []api.ServiceScaling{}
+	all, err := s.cfg.Scaling(ctx)
+	for _, a := range all {
+		if in.wants(ctx, a.App, a.Service) {
+			out = append(out, a)
+		}
+	}
+	return out, err
+}

@@ -1,0 +1,223 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan/rotation"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Authority makes the certificates of users.
+type Authority interface {
+	// Sign makes a certificate, PEM, for the key that a certificate request, DER, is for. ErrNotFound on a node that
+	// does not hold the cluster's key, ErrInvalid when the request is none.
+	Sign(request []byte, user string, life time.Duration) ([]byte, error)
+	// Root is the cluster's certificate, PEM.
+	Root() []byte
+	// Members is where the nodes that hold the state listen, HOST:PORT by ID.
+	Members() map[string]string
+}
+
+func (s *Server) routeUsers() {
+	const tag = "users"
+	handle(s, operation("GET /v1/users", "list-users", tag, "List the users"), s.users)
+	handle(s, operation("POST /v1/users", "add-user", tag, "Make a certificate for a user"), s.addUser)
+	handle(s, operation("PATCH /v1/users/{user}", "set-user", tag, "Change what a user may do; his certificate stays"), s.setUser)
+	handle(s, operation("DELETE /v1/users/{user}", "remove-user", tag, "Refuse a user from now on"), s.removeUser)
+	handle(s, operation("GET /v1/caller", "get-caller", tag, "Who the caller is, and what he may do"), s.whoCalls)
+	handle(s, operation("POST /v1/caller/certificate", "renew-certificate", tag, "Renew the caller's certificate"), s.renewCertificate)
+}
+
+// UserPath is the part of a path that names a user.
+type UserPath struct {
+	User string `path:"user" maxLength:"63" doc:"Name of the user"`
+}
+
+type addUserInput struct{ Body api.UserRequest }
+
+type setUserInput struct {
+	UserPath
+	Body api.UserChange
+}
+
+type renewInput struct {
+	Body struct {
+		Request []byte `json:"request" doc:"Certificate request, DER, for the key of the certificate that it is made with"`
+	}
+}
+
+func userKey(name string) string { return cluster.Identity{Kind: cluster.UserKind, ID: name}.Key() }
+
+func userOf(a *holdfast.Admission) api.User {
+	return api.User{Name: a.Name, Role: a.Role, Apps: a.Apps, Since: a.Since, Expires: a.Until, Once: a.Once}
+}
+
+func (s *Server) users(context.Context, *struct{}) ([]api.User, error) {
+	out := []api.User{}
+	for _, a := range s.cfg.State.Snapshot().Admissions.All(string(cluster.UserKind) + "/") {
+		if a.Removed.IsZero() {
+			out = append(out, userOf(a))
+		}
+	}
+	return out, nil
+}
+
+func (s *Server) whoCalls(ctx context.Context, _ *struct{}) (api.CallerView, error) {
+	c := callerIn(ctx)
+	return api.CallerView{Who: c.who, Role: c.role, Apps: c.apps}, nil
+}
+
+func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, error) {
+	r := in.Body
+	deedIn(ctx).about(r.Name)
+	if !cluster.ValidName(r.Name) {
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "user %q: want letters, digits and . _ @ -, at most 63", r.Name)
+	}
+	apps, err := scopeOf(r.Name, r.Role, r.Apps)
+	if err != nil {
+		return api.UserGrant{}, err
+	}
+	deedIn(ctx).detail(api.User{Role: r.Role, Apps: apps}.Scope())
+	life := cluster.UserLife
+	if r.Life > 0 {
+		life = time.Duration(r.Life) * time.Second
+	}
+	return s.grant(ctx, r.Request, r.Name, life, func(snap *store.Snapshot, tx *store.Tx, keyDigest string) (*holdfast.Admission, error) {
+		if old, ok := snap.Admissions.Get(userKey(r.Name)); ok && old.Removed.IsZero() && !r.Replace {
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "user %s is there already: `holdfast cluster user rm %s` first, or give --replace", r.Name, r.Name)
+		}
+		tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Message: fmt.Sprintf("user %s was let in by %s: %s", r.Name, callerIn(ctx).who, api.User{Role: r.Role, Apps: apps}.Scope())})
+		return &holdfast.Admission{
+			Identity: userKey(r.Name), Name: r.Name, Role: r.Role, Apps: apps, Since: tx.Now(),
+			KeyDigest: keyDigest, Life: holdfast.Duration(life), Once: r.Once,
+		}, nil
+	})
+}
+
+// scopeOf returns the apps of a user, sorted, each once. ErrInvalid for an admin of some apps.
+func scopeOf(name string, role holdfast.Role, apps []string) ([]string, error) {
+	if role == holdfast.RoleAdmin && len(apps) > 0 {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: an admin may do everything; give the role deployer or viewer with --app", name)
+	}
+	apps = slices.Clone(apps)
+	slices.Sort(apps)
+	return slices.Compact(apps), nil
+}
+
+// setUser gives a user another role or other apps, from his next request on.
+func (s *Server) setUser(ctx context.Context, in *setUserInput) (api.User, error) {
+	var user api.User
+	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		a, err := findUser(snap, in.User)
+		if err != nil {
+			return err
+		}
+		next := *a
+		next.Role = cmp.Or(in.Body.Role, a.Role)
+		if in.Body.Apps != nil {
+			next.Apps = *in.Body.Apps
+		}
+		if next.Apps, err = scopeOf(in.User, next.Role, next.Apps); err != nil {
+			return err
+		}
+		tx.Put(&next)
+		user = userOf(&next)
+		deedIn(ctx).detail(user.Scope())
+		tx.Event(holdfast.Event{Type: holdfast.IdentityChanged, Message: fmt.Sprintf("user %s was made %s by %s, instead of %s", in.User, user.Scope(), callerIn(ctx).who, userOf(a).Scope())})
+		return nil
+	})
+	return user, err
+}
+
+// findUser returns the admission of a user. ErrNotFound, also of one that was removed.
+func findUser(snap *store.Snapshot, name string) (*holdfast.Admission, error) {
+	a, ok := snap.Admissions.Get(userKey(name))
+	if !ok || !a.Removed.IsZero() {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "no user %s; `holdfast cluster user ls` lists them", name)
+	}
+	return a, nil
+}
+
+// grant signs a request and writes the admission that belongs to the certificate, both or neither.
+func (s *Server) grant(ctx context.Context, request []byte, name string, life time.Duration,
+	admit func(*store.Snapshot, *store.Tx, string) (*holdfast.Admission, error),
+) (api.UserGrant, error) {
+	if s.cfg.Authority == nil {
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for nobody (--listen off)")
+	}
+	cert, err := s.cfg.Authority.Sign(request, name, life)
+	if errors.Is(err, holdfast.ErrNotFound) {
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node does not hold the cluster's key: ask a member (holdfast node ls)")
+	}
+	if err != nil {
+		return api.UserGrant{}, err
+	}
+	digest, until, err := cluster.ReadGrant(cert)
+	if err != nil {
+		return api.UserGrant{}, err
+	}
+	var user api.User
+	err = s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if err := rotation.Exclude(snap, tx); err != nil {
+			return err
+		}
+		a, err := admit(snap, tx, digest)
+		if err != nil {
+			return err
+		}
+		a.Until = until
+		tx.Put(a)
+		user = userOf(a)
+		return nil
+	})
+	if err != nil {
+		return api.UserGrant{}, err
+	}
+	return api.UserGrant{User: user, Certificate: string(cert), Root: string(s.cfg.Authority.Root()), Nodes: s.cfg.Authority.Members()}, nil
+}
+
+// renewCertificate makes a new certificate for the key that the caller's is for.
+func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.UserGrant, error) {
+	name := callerIn(ctx).user
+	if name == "" {
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "%s has no certificate of a user", callerIn(ctx).who)
+	}
+	deedIn(ctx).about(name)
+	a, ok := s.cfg.State.Snapshot().Admissions.Get(userKey(name))
+	if !ok {
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrNotFound, "no user %s", name)
+	}
+	return s.grant(ctx, in.Body.Request, name, time.Duration(a.Life), func(snap *store.Snapshot, _ *store.Tx, keyDigest string) (*holdfast.Admission, error) {
+		a, ok := snap.Admissions.Get(userKey(name))
+		switch {
+		case !ok || !a.Removed.IsZero() || a.KeyDigest != keyDigest:
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "user %s may renew the certificate of his own key alone", name)
+		case a.Once:
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "the certificate of user %s is not renewed: ask an admin for another", name)
+		}
+		next := *a
+		return &next, nil
+	})
+}
+
+func (s *Server) removeUser(ctx context.Context, in *UserPath) (none, error) {
+	return none{}, s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		a, err := findUser(snap, in.User)
+		if err != nil {
+			return err
+		}
+		gone := *a
+		gone.Removed, gone.By = tx.Now(), callerIn(ctx).who
+		tx.Put(&gone)
+		tx.Event(holdfast.Event{Type: holdfast.IdentityRemoved, Message: fmt.Sprintf("user %s was removed by %s", in.User, gone.By)})
+		return nil
+	})
+}

@@ -1,0 +1,56 @@
+package server
+
+import (
+	"slices"
+	"strconv"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+)
+
+// stale returns nil while the node has a quorum.
+func (s *Server) stale() *api.Stale {
+	if s.cfg.Stale == nil {
+		return nil
+	}
+	switch confirmed, stale := s.cfg.Stale(); {
+	case !stale:
+		return nil
+	case confirmed.IsZero():
+		return &api.Stale{AgeSeconds: -1}
+	default:
+		return &api.Stale{AgeSeconds: max(0, int64(s.cfg.Now().Sub(confirmed).Seconds()))}
+	}
+}
+
+// localOperations are those that a server with Config.LocalOnly answers.
+var localOperations = []string{
+	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes",
+	"list-apps", "get-app", "list-services", "get-service", "list-releases", "list-replicas", "get-replica", "logs",
+	"list-volumes", "get-volume", "list-snapshots", "export-volume", "recover-cluster", "readdress-cluster",
+}
+
+// allowStale leaves remote users nothing but status while the node has no quorum: it cannot know whether they have been removed.
+func (s *Server) allowStale(c caller, op string, r rule) error {
+	if c.user == "" || s.stale() == nil || r.role == viewer && r.record == never && op != "logs" {
+		return nil
+	}
+	return holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum and cannot check that %s is still admitted: "+
+		"use another member, or run the command on the node itself", c.who)
+}
+
+// markStale is the middleware that sets StaleHeader and enforces Config.LocalOnly.
+func (s *Server) markStale(ctx huma.Context, next func(huma.Context)) {
+	if stale := s.stale(); stale != nil {
+		ctx.SetHeader(api.StaleHeader, strconv.FormatInt(stale.AgeSeconds, 10))
+	}
+	if s.cfg.LocalOnly && !slices.Contains(localOperations, ctx.Operation().OperationID) {
+		_, w := humago.Unwrap(ctx)
+		writeProblem(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent is waiting for quorum and serves only status, logs and volume export: see `holdfast cluster status`"))
+		return
+	}
+	next(ctx)
+}

@@ -1,0 +1,18 @@
+package server
+
+import (
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// `up` waits for the wanted number of replicas, so it must not count nodes on which the planner creates none.
+func TestGlobalServiceWantsOnlyEligibleNodes(t *testing.T) {
+	snap := store.NewSnapshot(1, &holdfast.Node{ID: "a"}, &holdfast.Node{ID: "b"}, &holdfast.Node{ID: "c"}, &holdfast.Node{ID: "d"},
+		&holdfast.Standing{Node: "b", Liveness: holdfast.Dead}, &holdfast.Standing{Node: "c", Drained: true})
+	spec := &holdfast.Spec{Mode: holdfast.Global, Placement: holdfast.Placement{Constraints: []string{"node.id != d"}}}
+	if got := want(snap, &holdfast.Service{}, spec); got != 1 {
+		t.Errorf("wants %d replicas, but one node can run it", got)
+	}
+}
