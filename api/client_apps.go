@@ -34,6 +34,12 @@ func (c *Client) WatchApp(ctx context.Context, app string, after int64) iter.Seq
 	return stream[AppView](ctx, c, call{method: http.MethodGet, path: at("apps", app, "watch"), query: q})
 }
 
+// WatchRollout is like WatchApp, but also yields the server's verdict on the change that r describes. The sequence continues after
+// RolloutStatus.Done, until the caller stops or the app is removed.
+func (c *Client) WatchRollout(ctx context.Context, app string, r RolloutRequest) iter.Seq2[RolloutStatus, error] {
+	return stream[RolloutStatus](ctx, c, call{method: http.MethodPost, path: at("apps", app, "rollout", "watch"), json: r})
+}
+
 // Deploy makes the app what d says; with dryRun it only says what would change.
 func (c *Client) Deploy(ctx context.Context, d holdfast.Deployment, dryRun bool) (Changes, error) {
 	return get[Changes](ctx, c, call{method: http.MethodPut, path: at("apps", d.Name), query: values("dryRun", flag(dryRun)), json: d})

@@ -64,6 +64,7 @@ type ServiceView struct {
 	Triggers      []holdfast.Trigger    `json:"triggers,omitempty" doc:"Of a job"`
 	DependsOn     []holdfast.Dependency `json:"dependsOn,omitempty"`
 	Problems      []Problem             `json:"problems,omitempty" doc:"What keeps clients from it although it runs"`
+	Verdict       Verdict               `json:"verdict" doc:"Whether it has reached its desired state"`
 	Replicas      []ReplicaView         `json:"replicas" doc:"By slot, then creation"`
 }
 

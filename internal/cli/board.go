@@ -25,11 +25,11 @@ type job struct {
 
 // board is all that a waiting command shows. Drawing it is pure.
 type board struct {
-	title   string
-	started time.Time
-	jobs    []*job
-	view    *api.AppView
-	goal    goal
+	title    string
+	started  time.Time
+	jobs     []*job
+	view     *api.AppView
+	detached bool // the command waits only until replicas have started
 }
 
 var spinner = []string{"⠋", "⠙", "⠹", "⠸", "⠼", "⠴", "⠦", "⠧", "⠇", "⠏"}
@@ -80,12 +80,12 @@ func bar(current, total int64, width int) string {
 
 // service draws a service, and its replicas while they are waited for.
 func (b *board) service(st style, now time.Time, frame int, s *api.ServiceView) []string {
-	state, why := b.goal.judge(s)
+	state, why := s.Verdict.State, s.Verdict.Reason
 	mark := st.yellow(spin(frame))
 	switch state {
-	case reached:
+	case api.VerdictReached:
 		mark = st.green("✔")
-	case failed:
+	case api.VerdictFailed:
 		mark = st.red("✘")
 	}
 	count := fmt.Sprintf("%d/%d ready", s.Updated, s.Want)
@@ -96,13 +96,13 @@ func (b *board) service(st style, now time.Time, frame int, s *api.ServiceView) 
 		count = "job"
 	}
 	head := fmt.Sprintf(" %s %-14s %-9s  release %d  %s", mark, s.Name, count, s.Release, phaseText(s))
-	if state != failed && s.Backoff.Until.After(now) {
+	if state != api.VerdictFailed && s.Backoff.Until.After(now) {
 		head += "  " + st.red("next try in "+age(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
 	} else if why != "" {
 		head += "  " + st.red(why)
 	}
 	out := []string{head}
-	if state != pending {
+	if state != api.VerdictPending {
 		return out
 	}
 	for _, r := range s.Replicas {
@@ -236,20 +236,20 @@ func (b *board) serviceFact(s *api.ServiceView) string {
 	if s.Removing {
 		return s.Name + ": removing, " + plural(left(s), "replica") + " left"
 	}
-	state, why := b.goal.judge(s)
+	state, why := s.Verdict.State, s.Verdict.Reason
 	if s.Mode == holdfast.Job {
 		return s.Name + ": job, release " + strconv.Itoa(s.Release)
 	}
 	text := s.Name + ": " + strconv.Itoa(s.Updated) + " of " + strconv.Itoa(s.Want) + " ready"
 	switch state {
-	case reached:
+	case api.VerdictReached:
 		how := " done"
-		if b.goal.started {
+		if b.detached {
 			how = " started"
 		}
 		text += ", release " + strconv.Itoa(s.Release) + how
-	case failed:
-		text = failureText(s, "")
+	case api.VerdictFailed:
+		return s.Verdict.Message
 	default:
 		if p := phaseText(s); p != "" {
 			text += ", " + p

@@ -160,7 +160,8 @@ func (a *app) awaitRun(ctx context.Context, app, job string, revision int64, bef
 				}
 			}
 			if s.Backoff.Lost {
-				return api.ReplicaView{}, a.rolloutError(ctx, []failure{{&s, failureText(&s, s.Backoff.Reason)}})
+				lost := api.RolloutFailure{Service: s.Name, Message: "service " + s.Name + ": " + s.Backoff.Reason}
+				return api.ReplicaView{}, a.rolloutError(ctx, v, []api.RolloutFailure{lost})
 			}
 		}
 	}

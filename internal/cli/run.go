@@ -210,17 +210,13 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFl
 	if err != nil || f.detach {
 		return "", err
 	}
-	var g *goal
 	screen.known(before)
-	for v, err := range a.api().WatchApp(ctx, p.Name, changes.Revision) {
+	for status, err := range a.api().WatchRollout(ctx, p.Name, api.RolloutRequest{After: changes.Revision, Before: before.Baseline()}) {
 		if err != nil {
 			return "", err
 		}
-		if g == nil {
-			first := newGoal(before, v)
-			g = &first
-		}
-		screen.update(func(b *board) { b.view, b.goal = &v, *g })
+		v := status.App
+		screen.update(func(b *board) { b.view = &v })
 		for _, s := range v.Services {
 			if s.Name != f.name {
 				continue
@@ -234,8 +230,8 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFl
 				}
 			}
 		}
-		if _, failures := g.result(v); len(failures) > 0 {
-			return "", a.rolloutError(ctx, failures)
+		if len(status.Failures) > 0 {
+			return "", a.rolloutError(ctx, v, status.Failures)
 		}
 	}
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while %s was to run", p.Name, f.name)

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
@@ -57,12 +55,9 @@ func TestClip(t *testing.T) {
 func TestBoard(t *testing.T) {
 	r := newRig(t)
 	r.troubled()
-	v, err := r.agent.Client.App(t.Context(), "arcade")
-	if err != nil {
-		t.Fatal(err)
-	}
+	v := r.rollout("arcade").App
 	now := servertest.Epoch.Add(90 * time.Second)
-	b := &board{title: "arcade", started: servertest.Epoch, view: &v, goal: newGoal(api.AppView{}, v), jobs: []*job{
+	b := &board{title: "arcade", started: servertest.Epoch, view: &v, jobs: []*job{
 		{name: "build api", detail: "step 3 of 9", started: servertest.Epoch},
 		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: servertest.Epoch},
 		{name: "pull old:1", detail: "24 MiB", started: servertest.Epoch, finished: servertest.Epoch.Add(4 * time.Second)},
@@ -76,59 +71,6 @@ func TestBoard(t *testing.T) {
 	for _, line := range small {
 		if displayWidth(line) > 30 {
 			t.Errorf("too wide: %q", line)
-		}
-	}
-}
-
-func TestGoal(t *testing.T) {
-	svc := func(phase holdfast.Phase, from, release, want, updated int) *api.ServiceView {
-		return &api.ServiceView{
-			Service: holdfast.Service{Name: "web", Release: release, Rollout: holdfast.Rollout{From: from, To: release, Phase: phase, Reason: "why"}},
-			Want:    want, Updated: updated, Ready: updated,
-		}
-	}
-	paused := svc(holdfast.Rolling, 1, 2, 2, 0)
-	paused.Paused = true
-	backing := svc(holdfast.Done, 1, 2, 2, 1)
-	backing.Backoff.Failures = 2
-	for _, tt := range []struct {
-		name string
-		s    *api.ServiceView
-		want verdict
-	}{
-		{"rolling", svc(holdfast.Rolling, 1, 2, 2, 1), pending},
-		{"all ready, still rolling", svc(holdfast.Rolling, 1, 2, 2, 2), pending},
-		{"monitoring an update", svc(holdfast.Monitoring, 1, 2, 2, 2), pending},
-		{"monitoring a first release", svc(holdfast.Monitoring, 0, 2, 2, 2), pending},
-		{"done", svc(holdfast.Done, 1, 2, 2, 2), reached},
-		{"done, and one died since", svc(holdfast.Done, 1, 2, 2, 1), pending},
-		{"done, and they keep dying", backing, pending},
-		{"rolling back", svc(holdfast.RollingBack, 1, 2, 2, 0), pending},
-		{"rolled back", svc(holdfast.RolledBack, 1, 1, 2, 2), failed},
-		{"halted", svc(holdfast.Halted, 1, 2, 2, 0), failed},
-		{"overtaken", svc(holdfast.Rolling, 1, 3, 2, 0), failed},
-		{"paused", paused, reached},
-	} {
-		g := goal{releases: map[string]int{"web": 2}}
-		if got, why := g.judge(tt.s); got != tt.want {
-			t.Errorf("%s: %v (%s), want %v", tt.name, got, why, tt.want)
-		}
-	}
-	stopping := svc(holdfast.Done, 1, 2, 0, 0)
-	stopping.Replicas = []api.ReplicaView{{Replica: holdfast.Replica{Desired: holdfast.Stop, Release: 2}, Status: holdfast.Status{State: holdfast.Stopping}}}
-	if got, _ := (goal{scaled: map[string]bool{"web": true}}).judge(stopping); got != pending {
-		t.Error("a service counts as scaled to 0 while a replica of it is stopping")
-	}
-	lost := svc(holdfast.Rolling, 1, 2, 2, 1)
-	lost.Backoff.Lost = true
-	for _, s := range []*api.ServiceView{backing, lost, svc(holdfast.Halted, 1, 2, 2, 1)} {
-		if got, _ := (goal{}).judge(s); got != reached {
-			t.Errorf("a service that did not change and is %s, %+v, holds the others up", s.Rollout.Phase, s.Backoff)
-		}
-	}
-	for _, g := range []goal{{releases: map[string]int{"web": 2}}, {scaled: map[string]bool{"web": true}}} {
-		if got, _ := g.judge(lost); got != failed {
-			t.Errorf("what waits for something that does not come is waited for by %+v", g)
 		}
 	}
 }

@@ -267,10 +267,9 @@ func (a *app) roll(ctx context.Context, screen *live, p *Project, f upFlags, bef
 func (a *app) await(ctx context.Context, screen *live, w waiting, name string, revision int64, before api.AppView) error {
 	ctx, cancel := w.within(ctx)
 	defer cancel()
-	var g goal
-	first := true
+	req := api.RolloutRequest{After: revision, Before: before.Baseline(), Started: w.detached(), Healthy: w.wait}
 	screen.known(before)
-	for v, err := range a.api().WatchApp(ctx, name, revision) {
+	for status, err := range a.api().WatchRollout(ctx, name, req) {
 		switch {
 		case errors.Is(err, context.Canceled):
 			return &exitError{exitInterrupted, "interrupted; what was asked for goes on: holdfast ps, holdfast events -f"}
@@ -279,13 +278,9 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 		case err != nil:
 			return err
 		}
-		if first {
-			g, first = newGoal(before, v), false
-			g.started, g.healthy = w.detached(), w.wait
-		}
-		screen.update(func(b *board) { b.view, b.goal = &v, g })
-		if done, failures := g.result(v); done {
-			return a.rolloutError(ctx, failures)
+		screen.update(func(b *board) { b.view, b.detached = &status.App, req.Started })
+		if status.Done {
+			return a.rolloutError(ctx, status.App, status.Failures)
 		}
 	}
 	return &exitError{exitRollout, fmt.Sprintf("app %s was removed while it was waited for", name)}

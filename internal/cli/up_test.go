@@ -271,13 +271,10 @@ func TestUpTellsWhy(t *testing.T) {
 		&holdfast.Status{ID: "arcade-api-1-a", State: holdfast.Failed, ExitCode: 3})
 	r.agent.Logs.Write("arcade-api-1-a", servertest.Epoch, "stderr", "no DATABASE_URL")
 	r.agent.Logs.End("arcade-api-1-a")
-	v, err := r.agent.Client.App(t.Context(), "arcade")
-	if err != nil {
-		t.Fatal(err)
-	}
-	done, failures := newGoal(api.AppView{}, v).result(v)
+	status := r.rollout("arcade")
+	done := status.Done
 	a := &app{Env: r.env, client: r.agent.Client}
-	err = a.rolloutError(t.Context(), failures)
+	err := a.rolloutError(t.Context(), status.App, status.Failures)
 	const want = "service api failed: exited with code 3\n  api.1 | no DATABASE_URL\n" +
 		"service web: waits for api, which didn't complete successfully: exited with code 3"
 	if !done || exitCode(err) != exitRollout || err.Error() != want {
@@ -314,4 +311,17 @@ func TestOrphans(t *testing.T) {
 	if _, err := r.agent.Client.Service(t.Context(), "arcade", "api"); err != nil {
 		t.Errorf("it was removed: %v", err)
 	}
+}
+
+// rollout returns the current status of an app whose services all count as new.
+func (r *rig) rollout(app string) api.RolloutStatus {
+	r.t.Helper()
+	for status, err := range r.agent.Client.WatchRollout(r.t.Context(), app, api.RolloutRequest{}) {
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		return status
+	}
+	r.t.Fatalf("app %s is gone", app)
+	return api.RolloutStatus{}
 }

@@ -96,6 +96,7 @@ var access = map[string]rule{
 	"list-apps":        {role: viewer, reach: ofSeen},
 	"get-app":          {role: viewer, reach: ofApp},
 	"watch-app":        {role: viewer, reach: ofApp},
+	"watch-rollout":    {role: viewer, reach: ofApp},
 	"logs":             {role: viewer, reach: ofApp},
 	"safety":           {role: viewer, reach: ofApp},
 	"list-services":    {role: viewer, reach: ofApp},

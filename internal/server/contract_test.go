@@ -150,6 +150,13 @@ func deployShop(t *testing.T, c *api.Client) {
 			break
 		}
 	}
+	for status, err := range c.WatchRollout(ctx, "shop", api.RolloutRequest{After: done.Revision, Started: true}) {
+		check(t, err)
+		if !status.Done || len(status.Failures) > 0 || status.App.Services[0].Verdict.State != api.VerdictReached {
+			t.Errorf("rollout status is %+v", status)
+		}
+		break
+	}
 }
 
 // wantChanges compares what a verb changed with lines of what and why; a * in them stands for the random part of a

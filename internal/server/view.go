@@ -90,6 +90,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 			}
 		}
 	}
+	v.Verdict = goal{}.verdict(&v)
 	return v
 }
 
