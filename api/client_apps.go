@@ -40,9 +40,24 @@ func (c *Client) WatchRollout(ctx context.Context, app string, r RolloutRequest)
 	return stream[RolloutStatus](ctx, c, call{method: http.MethodPost, path: at("apps", app, "rollout", "watch"), json: r})
 }
 
-// Deploy makes the app what d says; with dryRun it only says what would change.
+// DeployOptions modify a deployment.
+type DeployOptions struct {
+	DryRun bool // report the changes without making them or pulling images
+	NoDeps bool // drop dependencies on services that are neither deployed nor in the deployment
+}
+
+// Deploy is DeployWith with only the DryRun option.
 func (c *Client) Deploy(ctx context.Context, d holdfast.Deployment, dryRun bool) (Changes, error) {
-	return get[Changes](ctx, c, call{method: http.MethodPut, path: at("apps", d.Name), query: values("dryRun", flag(dryRun)), json: d})
+	return c.DeployWith(ctx, d, DeployOptions{DryRun: dryRun})
+}
+
+// DeployWith creates or updates an app. It returns when the change is committed; use WatchRollout to wait for the result.
+//
+// The server pins each image to a digest and pulls it if necessary, with the agent's registry credentials. If a pull fails, nothing is
+// deployed. To use other credentials or to show progress, call Pull first and deploy the pinned reference.
+func (c *Client) DeployWith(ctx context.Context, d holdfast.Deployment, opt DeployOptions) (Changes, error) {
+	q := values("dryRun", flag(opt.DryRun), "noDeps", flag(opt.NoDeps))
+	return get[Changes](ctx, c, call{method: http.MethodPut, path: at("apps", d.Name), query: q, json: d})
 }
 
 // Down takes the app down; it returns before the app is gone. Replicas have grace from the stop signal to SIGKILL; nil: as their services

@@ -48,18 +48,6 @@ func (a *app) images(ctx context.Context, screen *live, p *Project, f upFlags) e
 	return context.Cause(ctx)
 }
 
-// sameImages names the image of a service as before when it is the same by another name: that is no change.
-func sameImages(specs []holdfast.Spec, before api.AppView) {
-	for i := range specs {
-		for _, s := range before.Services {
-			_, was, pinned := strings.Cut(s.Image, "@")
-			if s.Name == specs[i].Name && pinned && strings.HasSuffix(specs[i].Image, "@"+was) {
-				specs[i].Image = s.Image
-			}
-		}
-	}
-}
-
 // need is one image that services need.
 type need struct {
 	service string // the first that needs it
@@ -132,14 +120,7 @@ func (a *app) image(ctx context.Context, screen *live, p *Project, n *need, f up
 		return pinned(n.source.Name, img), err
 	}
 	if f.dryRun || n.policy == "never" {
-		img, err := a.api().Image(ctx, n.ref)
-		if errors.Is(err, holdfast.ErrNotFound) && f.dryRun {
-			return n.ref, nil // said as it is: its digest is known when it is pulled
-		}
-		if err != nil {
-			return "", fmt.Errorf("service %s: %w", n.service, err)
-		}
-		return pinned(n.ref, img), nil
+		return n.ref, nil // nothing to pull; the server resolves it
 	}
 	return a.pullImage(ctx, screen, n)
 }

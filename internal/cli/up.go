@@ -134,8 +134,8 @@ func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *Proj
 	if before, err = a.before(ctx, p.Name); err != nil {
 		return p, before, changes, err
 	}
-	if f.noDeps && len(services) > 0 {
-		alone(&p.Deployment, services, before)
+	if f.noDeps = f.noDeps && len(services) > 0; f.noDeps {
+		selectServices(&p.Deployment, services)
 	}
 	screen := a.show(p.Name)
 	changes, err = a.roll(ctx, screen, p, f, before)
@@ -184,22 +184,15 @@ func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*Projec
 	return p, applyScale(d, f.scale)
 }
 
-// alone leaves of d the services that are named, and what else the file has as it is. What has never been deployed is not waited for.
-func alone(d *holdfast.Deployment, services []string, before api.AppView) {
-	there := map[string]bool{}
-	for _, s := range before.Services {
-		there[s.Name] = true
-	}
+// selectServices keeps only the named services in d. The others stay as they are deployed.
+func selectServices(d *holdfast.Deployment, services []string) {
 	var kept []holdfast.Spec
 	for _, spec := range d.Services {
-		if !slices.Contains(services, spec.Name) {
+		if slices.Contains(services, spec.Name) {
+			kept = append(kept, spec)
+		} else {
 			d.Others = append(d.Others, spec.Name)
-			continue
 		}
-		spec.DependsOn = slices.DeleteFunc(slices.Clone(spec.DependsOn), func(dep holdfast.Dependency) bool {
-			return !there[dep.Service] && !slices.Contains(services, dep.Service)
-		})
-		kept = append(kept, spec)
 	}
 	d.Services = kept
 }
@@ -255,8 +248,7 @@ func (a *app) roll(ctx context.Context, screen *live, p *Project, f upFlags, bef
 	if err := a.images(ctx, screen, p, f); err != nil {
 		return api.Changes{}, err
 	}
-	sameImages(p.Deployment.Services, before)
-	changes, err := a.api().Deploy(ctx, p.Deployment, f.dryRun)
+	changes, err := a.api().DeployWith(ctx, p.Deployment, api.DeployOptions{DryRun: f.dryRun, NoDeps: f.noDeps})
 	if err != nil || f.dryRun || f.not() {
 		return changes, err
 	}

@@ -15,6 +15,11 @@ import (
 func callImages(t *testing.T, a *servertest.Agent, c *api.Client) {
 	t.Helper()
 	ctx := t.Context()
+	deployed, err := c.PruneImages(ctx, true)
+	check(t, err)
+	if !slices.Contains(deployed.Removed, "web:1") {
+		t.Errorf("the images that deployments pulled are %v", deployed.Removed)
+	}
 	var phases []string
 	img, err := c.Pull(ctx, "nginx:1", api.PullOptions{Auth: api.RegistryAuth{Username: "ada", Password: "secret"}}, func(p api.PullProgress) { phases = append(phases, p.Phase) })
 	check(t, err)

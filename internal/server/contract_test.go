@@ -182,7 +182,7 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 	v, err := c.App(ctx, "shop")
 	check(t, err)
 	s := v.Services[0]
-	if s.Want != 2 || s.Ready != 2 || s.Image != "web:1" || len(s.Replicas) != 2 || s.Replicas[0].Slot != 1 {
+	if s.Want != 2 || s.Ready != 2 || !strings.HasPrefix(s.Image, "web:1@sha256:") || len(s.Replicas) != 2 || s.Replicas[0].Slot != 1 {
 		t.Errorf("service is %+v", s)
 	}
 	one, err := c.Service(ctx, "shop", "web")

@@ -23,7 +23,7 @@ func TestDeployUsesImageHealth(t *testing.T) {
 		return s
 	}
 	elsewhere := spec("elsewhere", holdfast.Health{})
-	elsewhere.Image = "absent:1"
+	elsewhere.Image = "unchecked:1"
 	d := holdfast.Deployment{Name: "shop", Services: []holdfast.Spec{
 		spec("bare", holdfast.Health{}), spec("disabled", holdfast.Health{Disabled: true}), elsewhere, spec("own", holdfast.Health{Liveness: own}),
 		spec("adjusted", holdfast.Health{Readiness: &holdfast.Probe{Retries: 5}}),

@@ -2,12 +2,11 @@ package server
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -51,6 +50,7 @@ type AppPath struct {
 type deployInput struct {
 	AppPath
 	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	NoDeps bool `query:"noDeps" doc:"Drop dependencies on services that are neither deployed nor in the body"`
 	Body   holdfast.Deployment
 }
 
@@ -67,7 +67,7 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (api.Changes, erro
 	if err := s.mayUseImages(ctx, imagesOf(in.Body)...); err != nil {
 		return api.Changes{}, err
 	}
-	if err := s.useImages(ctx, &in.Body); err != nil {
+	if err := s.resolveImages(ctx, &in.Body, in.DryRun); err != nil {
 		return api.Changes{}, err
 	}
 	if err := s.surveyMounts(ctx, &in.Body); err != nil {
@@ -75,15 +75,36 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (api.Changes, erro
 	}
 	in.Body.SessionKeys = sessionKeys(in.Body.Services)
 	out, err := s.commit(ctx, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
-		if err := mayDeploy(snap, callerIn(ctx), &in.Body); err != nil {
+		d := in.deployment(snap)
+		if err := mayDeploy(snap, callerIn(ctx), &d); err != nil {
 			return nil, err
 		}
-		return plan.Deploy(snap, in.Body, now)
+		return plan.Deploy(snap, d, now)
 	})
 	if err == nil && !in.DryRun {
 		s.cfg.Images.Settle(imagesOf(in.Body))
 	}
 	return out, err
+}
+
+// deployment adapts the request's body to what is deployed in snap. It works on a copy, because a transaction may be retried.
+func (in *deployInput) deployment(snap *store.Snapshot) holdfast.Deployment {
+	d := in.Body
+	d.Services = slices.Clone(d.Services)
+	missing := func(dep holdfast.Dependency) bool {
+		_, deployed := snap.Services.Get(store.ServiceKey(d.Name, dep.Service))
+		return !deployed && !slices.ContainsFunc(d.Services, func(s holdfast.Spec) bool { return s.Name == dep.Service })
+	}
+	for i := range d.Services {
+		spec := &d.Services[i]
+		keepImageName(snap, d.Name, spec)
+		if in.NoDeps {
+			if spec.DependsOn = slices.DeleteFunc(slices.Clone(spec.DependsOn), missing); len(spec.DependsOn) == 0 {
+				spec.DependsOn = nil
+			}
+		}
+	}
+	return d
 }
 
 // sessionKeys makes a password for the key space of each service that may need one.
@@ -95,69 +116,6 @@ func sessionKeys(specs []holdfast.Spec) map[string]string {
 		}
 	}
 	return keys
-}
-
-// useImages gives services what their images bring along. One that is not here brings nothing.
-func (s *Server) useImages(ctx context.Context, d *holdfast.Deployment) error {
-	for i := range d.Services {
-		spec := &d.Services[i]
-		img, err := s.cfg.Images.Get(ctx, spec.Image)
-		if err != nil && !errors.Is(err, holdfast.ErrNotFound) {
-			return fmt.Errorf("service %s: %w", spec.Name, err)
-		}
-		spec.ImageVolumes = img.Volumes
-		useHealth(spec, img.Health)
-	}
-	return nil
-}
-
-// useHealth gives a service that names no health check the one of its image, and one that adjusts it what it leaves open.
-// Jobs have none: they are well when they end well.
-func useHealth(spec *holdfast.Spec, image holdfast.Health) {
-	h := &spec.Health
-	none := *h == holdfast.Health{}
-	if !none && !adjusts(h.Readiness) && !adjusts(h.Liveness) || none && spec.Mode == holdfast.Job {
-		return
-	}
-	if none {
-		*h = image
-	}
-	h.Readiness, h.Liveness = adjusted(h.Readiness, image.Readiness), adjusted(h.Liveness, image.Liveness)
-	if p := h.Readiness; p != nil {
-		need := p.StartPeriod + holdfast.Duration(p.Retries)*p.Interval
-		spec.Update.Deadline, spec.Rollback.Deadline = max(spec.Update.Deadline, need), max(spec.Rollback.Deadline, need)
-	}
-}
-
-// adjusts reports whether p says how to ask, and not what: that is the image's.
-func adjusts(p *holdfast.Probe) bool {
-	return p != nil && p.HTTP == nil && p.TCP == 0 && len(p.Exec) == 0
-}
-
-// adjusted is p with what it leaves open as in the image's; nil when the image has none that it could adjust.
-func adjusted(p, image *holdfast.Probe) *holdfast.Probe {
-	switch {
-	case !adjusts(p):
-		return p
-	case image == nil:
-		return nil
-	}
-	out := *image
-	out.Interval, out.Timeout = cmp.Or(p.Interval, out.Interval), cmp.Or(p.Timeout, out.Timeout)
-	out.StartPeriod, out.StartInterval = cmp.Or(p.StartPeriod, out.StartPeriod), cmp.Or(p.StartInterval, out.StartInterval)
-	out.Retries = cmp.Or(p.Retries, out.Retries)
-	return &out
-}
-
-// imagesOf lists all images that a deployment names.
-func imagesOf(d holdfast.Deployment) []string {
-	var refs []string
-	for i := range d.Services {
-		for _, ref := range d.Services[i].ImageRefs() {
-			refs = append(refs, *ref)
-		}
-	}
-	return refs
 }
 
 type downInput struct {

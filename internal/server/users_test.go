@@ -481,10 +481,12 @@ func TestAudit(t *testing.T) {
 			got = append(got, strings.TrimSpace(fmt.Sprintf("%s %s %s/%s %s: %s", e.From, e.Operation, e.App, e.Service, e.Outcome, e.Detail)))
 		}
 	}
+	pulled, err := w.Images.Get(ctx, "web:2")
+	check(t, err)
 	want := []string{
 		"127.0.0.1 exec shop/web begun:",
 		"127.0.0.1 scale-service shop/web done: scale service web from 1 to 2",
-		"127.0.0.1 deploy-app shop/ done: deploy app shop; create release 2 of service web (image web:2)",
+		"127.0.0.1 deploy-app shop/ done: deploy app shop; create release 2 of service web (image " + pulled.Pinned() + ")",
 		"127.0.0.1 scale-service blog/web refused: forbidden",
 		"127.0.0.1 scale-service shop/absent failed: not-found",
 	}

@@ -22,6 +22,17 @@ type Images struct {
 	held   []string
 	pushed []string
 	auths  map[string]api.RegistryAuth
+	remote map[string]api.Image
+}
+
+// Publish sets the image that a pull of img.Name returns.
+func (m *Images) Publish(img api.Image) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.remote == nil {
+		m.remote = map[string]api.Image{}
+	}
+	m.remote[img.Name] = img
 }
 
 // Held lists the digests of images that are held, sorted.
@@ -88,6 +99,7 @@ func (m *Images) Pull(ctx context.Context, ref string, opt api.PullOptions, prog
 		m.auths = map[string]api.RegistryAuth{}
 	}
 	m.auths[ref] = opt.Auth
+	img, published := m.remote[ref]
 	m.mu.Unlock()
 	progress(api.PullProgress{Ref: ref, Phase: "resolve"})
 	if len(ref) >= 6 && ref[:6] == "absent" {
@@ -96,7 +108,9 @@ func (m *Images) Pull(ctx context.Context, ref string, opt api.PullOptions, prog
 	for _, n := range []int64{512, 1024} {
 		progress(api.PullProgress{Ref: ref, Layer: digestOf("layer"), Phase: "download", Bytes: n, Total: 1024})
 	}
-	img := api.Image{Name: ref, Digest: digestOf(ref), SizeBytes: 1024, Created: Epoch, Platform: "linux/amd64"}
+	if !published {
+		img = api.Image{Name: ref, Digest: digestOf(ref), SizeBytes: 1024, Created: Epoch, Platform: "linux/amd64"}
+	}
 	m.Add(img)
 	m.hold(img, opt.Hold)
 	return img, nil

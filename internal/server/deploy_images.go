@@ -1,0 +1,117 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// resolveImages pins every image reference in d to a digest, and applies each service image's HEALTHCHECK and VOLUME settings.
+// It pulls as the service's pull policy requires. A dry run pulls nothing, and leaves references to missing images as they are.
+func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryRun bool) error {
+	resolved := map[string]api.Image{} // a tag must resolve to one digest in the whole deployment
+	for i := range d.Services {
+		spec := &d.Services[i]
+		for _, ref := range spec.ImageRefs() {
+			img, ok := resolved[*ref]
+			if !ok {
+				var err error
+				if img, err = s.resolveImage(ctx, *ref, spec.PullPolicy, dryRun); err != nil {
+					return fmt.Errorf("service %s: %w", spec.Name, err)
+				}
+				resolved[*ref] = img
+			}
+			if img.Digest != "" && !strings.Contains(*ref, "@") {
+				*ref += "@" + img.Digest
+			}
+			if ref == &spec.Image {
+				spec.ImageVolumes = img.Volumes
+				useHealth(spec, img.Health)
+			}
+		}
+	}
+	return nil
+}
+
+// resolveImage returns the image that ref names. In a dry run it returns the zero Image if the node does not have it.
+// A pulled image is protected from garbage collection until the deployment commits.
+func (s *Server) resolveImage(ctx context.Context, ref, policy string, dryRun bool) (api.Image, error) {
+	if dryRun || strings.Contains(ref, "@") { // a digest's content cannot change, so the pull policy does not apply
+		img, err := s.cfg.Images.Get(ctx, ref)
+		if !errors.Is(err, holdfast.ErrNotFound) {
+			return img, err
+		}
+		if dryRun {
+			return api.Image{}, nil
+		}
+	}
+	return s.cfg.Images.Pull(ctx, ref, api.PullOptions{Policy: policy, Hold: true}, func(api.PullProgress) {})
+}
+
+// keepImageName keeps the deployed reference if spec names the same digest differently, so that a new tag alone causes no rollout.
+func keepImageName(snap *store.Snapshot, app string, spec *holdfast.Spec) {
+	svc, ok := snap.Services.Get(store.ServiceKey(app, spec.Name))
+	if !ok {
+		return
+	}
+	if rel, ok := snap.ReleaseOf(svc); ok {
+		if _, digest, pinned := strings.Cut(rel.Spec.Image, "@"); pinned && strings.HasSuffix(spec.Image, "@"+digest) {
+			spec.Image = rel.Spec.Image
+		}
+	}
+}
+
+// useHealth gives a service that names no health check the one of its image, and one that adjusts it what it leaves open.
+// Jobs have none: they are well when they end well.
+func useHealth(spec *holdfast.Spec, image holdfast.Health) {
+	h := &spec.Health
+	none := *h == holdfast.Health{}
+	if !none && !adjusts(h.Readiness) && !adjusts(h.Liveness) || none && spec.Mode == holdfast.Job {
+		return
+	}
+	if none {
+		*h = image
+	}
+	h.Readiness, h.Liveness = adjusted(h.Readiness, image.Readiness), adjusted(h.Liveness, image.Liveness)
+	if p := h.Readiness; p != nil {
+		need := p.StartPeriod + holdfast.Duration(p.Retries)*p.Interval
+		spec.Update.Deadline, spec.Rollback.Deadline = max(spec.Update.Deadline, need), max(spec.Rollback.Deadline, need)
+	}
+}
+
+// adjusts reports whether p says how to ask, and not what: that is the image's.
+func adjusts(p *holdfast.Probe) bool {
+	return p != nil && p.HTTP == nil && p.TCP == 0 && len(p.Exec) == 0
+}
+
+// adjusted is p with what it leaves open as in the image's; nil when the image has none that it could adjust.
+func adjusted(p, image *holdfast.Probe) *holdfast.Probe {
+	switch {
+	case !adjusts(p):
+		return p
+	case image == nil:
+		return nil
+	}
+	out := *image
+	out.Interval, out.Timeout = cmp.Or(p.Interval, out.Interval), cmp.Or(p.Timeout, out.Timeout)
+	out.StartPeriod, out.StartInterval = cmp.Or(p.StartPeriod, out.StartPeriod), cmp.Or(p.StartInterval, out.StartInterval)
+	out.Retries = cmp.Or(p.Retries, out.Retries)
+	return &out
+}
+
+// imagesOf lists all images that a deployment names.
+func imagesOf(d holdfast.Deployment) []string {
+	var refs []string
+	for i := range d.Services {
+		for _, ref := range d.Services[i].ImageRefs() {
+			refs = append(refs, *ref)
+		}
+	}
+	return refs
+}
