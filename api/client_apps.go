@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"iter"
 	"net/http"
 	"strconv"
@@ -37,7 +39,14 @@ func (c *Client) WatchApp(ctx context.Context, app string, after int64) iter.Seq
 // WatchRollout is like WatchApp, but also yields the server's verdict on the change that r describes. The sequence continues after
 // RolloutStatus.Done, until the caller stops or the app is removed.
 func (c *Client) WatchRollout(ctx context.Context, app string, r RolloutRequest) iter.Seq2[RolloutStatus, error] {
-	return stream[RolloutStatus](ctx, c, call{method: http.MethodPost, path: at("apps", app, "rollout", "watch"), json: r})
+	before, err := json.Marshal(r.Before)
+	if err != nil {
+		return func(yield func(RolloutStatus, error) bool) {
+			yield(RolloutStatus{}, fmt.Errorf("encode request: %w", err))
+		}
+	}
+	q := values("after", strconv.FormatInt(r.After, 10), "before", string(before), "started", flag(r.Started), "healthy", flag(r.Healthy))
+	return stream[RolloutStatus](ctx, c, call{method: http.MethodGet, path: at("apps", app, "rollout"), query: q})
 }
 
 // DeployOptions modify a deployment.

@@ -26,10 +26,10 @@ type Verdict struct {
 
 // RolloutRequest identifies the change that Client.WatchRollout follows.
 type RolloutRequest struct {
-	After   int64             `json:"after,omitempty" doc:"Revision of the change; older states are not sent"`
-	Before  []ServiceBaseline `json:"before,omitempty" maxItems:"10000" doc:"The services before the change; those not listed count as new"`
-	Started bool              `json:"started,omitempty" doc:"Succeed once replicas have started, without waiting for readiness"`
-	Healthy bool              `json:"healthy,omitempty" doc:"Fail if a running replica is unhealthy"`
+	After   int64             // revision of the change; older states are not sent
+	Before  []ServiceBaseline // the services before the change; those not listed count as new
+	Started bool              // succeed once replicas have started, without waiting for readiness
+	Healthy bool              // fail if a running replica is unhealthy
 }
 
 // ServiceBaseline is the state of a service before a change. The server compares it with the state afterwards to find what changed.

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -11,16 +12,25 @@ import (
 
 type watchRolloutInput struct {
 	AppPath
-	Body api.RolloutRequest
+	After   int64  `query:"after" doc:"Revision of the change; older states are not sent"`
+	Before  string `query:"before" doc:"The services before the change, as a JSON array of {name, release, want, stopped, phase, started}; phase and started are those of the rollout. Services not listed count as new"`
+	Started bool   `query:"started" doc:"Succeed once replicas have started, without waiting for readiness"`
+	Healthy bool   `query:"healthy" doc:"Fail if a running replica is unhealthy"`
 }
 
 // watchRollout streams an app with verdicts. The first view at or after the change fixes the goal, so that a later deployment
 // shows as overtaking this one.
 func (s *Server) watchRollout(ctx context.Context, in *watchRolloutInput, emit func(api.RolloutStatus) error) error {
+	req := api.RolloutRequest{Started: in.Started, Healthy: in.Healthy}
+	if in.Before != "" {
+		if err := json.Unmarshal([]byte(in.Before), &req.Before); err != nil {
+			return holdfast.Errorf(holdfast.ErrInvalid, "query parameter before: %w", err)
+		}
+	}
 	var g *goal
-	return s.watchApp(ctx, &watchInput{AppPath: in.AppPath, After: in.Body.After}, func(v api.AppView) error {
+	return s.watchApp(ctx, &watchInput{AppPath: in.AppPath, After: in.After}, func(v api.AppView) error {
 		if g == nil {
-			g = newGoal(in.Body, v)
+			g = newGoal(req, v)
 		}
 		return emit(g.status(v))
 	})

@@ -34,7 +34,7 @@ func (s *Server) routeApps() {
 		})
 	handleStream(s, operation("GET /v1/apps/{app}/watch", "watch-app", tag,
 		"The app now and after each change; ends when the app is gone"), s.watchApp)
-	handleStream(s, operation("POST /v1/apps/{app}/rollout/watch", "watch-rollout", tag,
+	handleStream(s, operation("GET /v1/apps/{app}/rollout", "watch-rollout", tag,
 		"Watch an app, with the verdict on a change to it"), s.watchRollout)
 	handle(s, operation("PUT /v1/apps/{app}", "deploy-app", tag, "Deploy: make the app what the body says"), s.deploy)
 	handle(s, operation("DELETE /v1/apps/{app}", "remove-app", tag, "Take the app down; returns before it is gone"), s.down)
