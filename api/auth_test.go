@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// TestCredentialsAreNotPrinted: however a pull's options end up in a log or an error, the secrets do not.
+// Registry credentials must not appear in logs or errors, however the options are formatted.
 func TestCredentialsAreNotPrinted(t *testing.T) {
 	opt := api.PullOptions{Auth: api.RegistryAuth{Username: "ada", Password: "enigma", IdentityToken: "enigma", RegistryToken: "enigma"}}
 	var log bytes.Buffer

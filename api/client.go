@@ -19,8 +19,14 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Client calls one agent. Safe for concurrent use. Its errors are of the kinds that the agent's were; ErrUnavailable
-// when no agent answers.
+// Client calls the API of one agent. It is safe for concurrent use.
+//
+// Errors keep the kind that they had in the agent, so test them with errors.Is against holdfast.ErrNotFound and the
+// other kinds. Any method returns holdfast.ErrUnavailable if the agent cannot be reached, and holdfast.ErrForbidden if
+// the caller lacks permission.
+//
+// Methods that return an iterator send their request when iteration starts, and close the connection when it stops. An
+// error is always the last value yielded.
 type Client struct {
 	socket string
 	dial   func(context.Context) (net.Conn, error)
@@ -29,12 +35,13 @@ type Client struct {
 	onStale func(Stale)
 }
 
-// Dial returns a client of the agent at socket. It does not connect yet.
+// Dial returns a client for the agent that listens on a Unix socket. It connects on first use.
 func Dial(socket string) *Client {
 	return NewClient(socket, func(ctx context.Context) (net.Conn, error) { return connect(ctx, socket) })
 }
 
-// NewClient returns a client of the agent that dial connects to; where is its name in errors. It does not connect yet.
+// NewClient returns a client that opens connections with dial. The string where names the agent in messages. It
+// connects on first use.
 func NewClient(where string, dial func(context.Context) (net.Conn, error)) *Client {
 	c := &Client{socket: where, dial: dial}
 	c.http = &http.Client{Transport: &http.Transport{
@@ -44,13 +51,13 @@ func NewClient(where string, dial func(context.Context) (net.Conn, error)) *Clie
 	return c
 }
 
-// Socket returns the path that c connects to, or what NewClient was told.
+// Socket returns the socket path given to Dial, or the name given to NewClient.
 func (c *Client) Socket() string { return c.socket }
 
-// continueTimeout is how long a body waits for an agent to say that it wants it.
+// continueTimeout is how long an upload waits for the 100 Continue response.
 const continueTimeout = 2 * time.Second
 
-// Close lets go of idle connections.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 func (c *Client) connect(ctx context.Context) (net.Conn, error) { return c.dial(ctx) }
@@ -64,12 +71,12 @@ func connect(ctx context.Context, socket string) (net.Conn, error) {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "no agent answers on %s", socket)
 	case errors.Is(err, fs.ErrPermission):
-		return nil, refused(socket, currentLogin())
+		return nil, permissionError(socket, currentLogin())
 	}
 	return nil, holdfast.Errorf(holdfast.ErrUnavailable, "connect to the agent: %w", err)
 }
 
-// call is one request.
+// call describes one request.
 type call struct {
 	method, path string
 	query        url.Values
@@ -96,7 +103,7 @@ func (k call) request(ctx context.Context) (*http.Request, error) {
 		return nil, fmt.Errorf("make request: %w", err)
 	}
 	if k.raw != nil {
-		req.Header.Set("Expect", "100-continue") // who may not send this is told before he has sent all of it
+		req.Header.Set("Expect", "100-continue") // lets the server refuse before the whole body is sent
 	}
 	if contentType != "" {
 		req.Header.Set("Content-Type", contentType)
@@ -104,7 +111,7 @@ func (k call) request(ctx context.Context) (*http.Request, error) {
 	return req, nil
 }
 
-// do sends k and returns an answer below 400; the caller closes its body.
+// do sends k and returns the response if its status is below 400. The caller closes the body.
 func (c *Client) do(ctx context.Context, k call) (*http.Response, error) {
 	req, err := k.request(ctx)
 	if err != nil {
@@ -126,7 +133,7 @@ func (c *Client) do(ctx context.Context, k call) (*http.Response, error) {
 	return nil, responseError(resp, text)
 }
 
-// transportError takes net/url's words off an error that has a kind, and gives the others one.
+// transportError strips net/url's prefix from err, and makes it ErrUnavailable if it has no kind.
 func transportError(err error) error {
 	// A rejected client certificate surfaces on the first read, wrapped in net/http's own text.
 	for e := err; e != nil; e = errors.Unwrap(e) {
@@ -144,7 +151,7 @@ func transportError(err error) error {
 	return holdfast.Errorf(holdfast.ErrUnavailable, "talk to the agent: %w", err)
 }
 
-// get decodes the answer of k.
+// get sends k and decodes the JSON response.
 func get[T any](ctx context.Context, c *Client, k call) (T, error) {
 	var out T
 	resp, err := c.do(ctx, k)
@@ -158,7 +165,7 @@ func get[T any](ctx context.Context, c *Client, k call) (T, error) {
 	return out, nil
 }
 
-// stream yields the lines of k's answer; the connection is closed when the loop over it ends.
+// stream sends k and yields each line of the response. It closes the connection when iteration stops.
 func stream[T any](ctx context.Context, c *Client, k call) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		resp, err := c.do(ctx, k)
@@ -186,7 +193,7 @@ func streamError(ctx context.Context, err error) error {
 	return transportError(err)
 }
 
-// values makes a query of pairs of name and value; empty values are left out.
+// values builds a query from name-value pairs. It omits empty values.
 func values(pairs ...string) url.Values {
 	q := url.Values{}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -204,7 +211,7 @@ func flag(on bool) string {
 	return strconv.FormatBool(on)
 }
 
-func at(parts ...string) string {
+func apiPath(parts ...string) string {
 	path := "/v1"
 	for _, p := range parts {
 		path += "/" + url.PathEscape(p)
@@ -212,7 +219,8 @@ func at(parts ...string) string {
 	return path
 }
 
-// OnStale has c call f for each response of a node without quorum, possibly concurrently. Call it before the first request.
+// OnStale registers f to be called for each response from a node without quorum, possibly concurrently. Call it before
+// the first request.
 func (c *Client) OnStale(f func(Stale)) { c.onStale = f }
 
 func (c *Client) noteStale(h http.Header) {

@@ -10,13 +10,13 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Pull fetches an image, as far as opt's policy asks, and tells progress of each step.
+// Pull fetches an image if opt.Policy requires it. It calls progress, which must not be nil, for each step.
 func (c *Client) Pull(ctx context.Context, ref string, opt PullOptions, progress func(PullProgress)) (Image, error) {
 	body := struct {
 		Ref string `json:"ref"`
 		PullOptions
 	}{ref, opt}
-	for p, err := range stream[PullProgress](ctx, c, call{method: http.MethodPost, path: at("images", "pull"), json: body}) {
+	for p, err := range stream[PullProgress](ctx, c, call{method: http.MethodPost, path: apiPath("images", "pull"), json: body}) {
 		if err != nil {
 			return Image{}, err
 		}
@@ -28,14 +28,14 @@ func (c *Client) Pull(ctx context.Context, ref string, opt PullOptions, progress
 	return Image{}, holdfast.Errorf(holdfast.ErrUnavailable, "pull %s: the agent stopped before the image was there", ref)
 }
 
-// Push sends an image to the registry that its name tells, and tells progress of each step.
+// Push uploads an image to the registry in its name. It calls progress, which must not be nil, for each step.
 func (c *Client) Push(ctx context.Context, ref string, auth RegistryAuth, progress func(PullProgress)) error {
 	body := struct {
 		Ref  string       `json:"ref"`
 		Auth RegistryAuth `json:"auth,omitzero"`
 	}{ref, auth}
 	done := false
-	for p, err := range stream[PullProgress](ctx, c, call{method: http.MethodPost, path: at("images", "push"), json: body}) {
+	for p, err := range stream[PullProgress](ctx, c, call{method: http.MethodPost, path: apiPath("images", "push"), json: body}) {
 		if err != nil {
 			return err
 		}
@@ -48,12 +48,12 @@ func (c *Client) Push(ctx context.Context, ref string, auth RegistryAuth, progre
 	return nil
 }
 
-// Import sends a tar and names the image ref; "" keeps the name that the tar holds. With hold it is kept until a release
-// names it, ten minutes at most.
+// Import uploads an image archive and names it ref. An empty ref keeps the name in the archive. For hold, see
+// PullOptions.Hold.
 func (c *Client) Import(ctx context.Context, ref string, hold bool, r io.Reader) (Image, error) {
 	var img Image
 	resp, err := c.do(ctx, call{
-		method: http.MethodPost, path: at("images", "import"),
+		method: http.MethodPost, path: apiPath("images", "import"),
 		query: values("ref", ref, "hold", flag(hold)), raw: r, rawType: ContentTypeTar,
 	})
 	if err != nil {
@@ -66,29 +66,30 @@ func (c *Client) Import(ctx context.Context, ref string, hold bool, r io.Reader)
 	return img, nil
 }
 
-// Tag gives the image that ref names another name as well.
+// Tag adds a name to the image ref.
 func (c *Client) Tag(ctx context.Context, ref, name string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: at("images", "tag"), json: map[string]string{"ref": ref, "name": name}})
+	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("images", "tag"), json: map[string]string{"ref": ref, "name": name}})
 	return err
 }
 
 // Images lists the node's images.
 func (c *Client) Images(ctx context.Context) ([]Image, error) {
-	return get[[]Image](ctx, c, call{method: http.MethodGet, path: at("images")})
+	return get[[]Image](ctx, c, call{method: http.MethodGet, path: apiPath("images")})
 }
 
-// Image returns one image. ErrNotFound.
+// Image returns one image, or ErrNotFound.
 func (c *Client) Image(ctx context.Context, ref string) (Image, error) {
-	return get[Image](ctx, c, call{method: http.MethodGet, path: at("images", "inspect"), query: values("ref", ref)})
+	return get[Image](ctx, c, call{method: http.MethodGet, path: apiPath("images", "inspect"), query: values("ref", ref)})
 }
 
-// RemoveImage removes an image's name, and what nothing else needs.
+// RemoveImage removes an image name and any content that is then unused. It returns ErrConflict if a retained release
+// uses the image.
 func (c *Client) RemoveImage(ctx context.Context, ref string) error {
-	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: at("images"), query: values("ref", ref)})
+	_, err := get[none](ctx, c, call{method: http.MethodDelete, path: apiPath("images"), query: values("ref", ref)})
 	return err
 }
 
-// PruneImages removes images that no release in history needs: those that no person has named, or all.
+// PruneImages removes images that no retained release uses. Unless all is set, it keeps images that a user named.
 func (c *Client) PruneImages(ctx context.Context, all bool) (Pruned, error) {
-	return get[Pruned](ctx, c, call{method: http.MethodPost, path: at("images", "prune"), query: values("all", strconv.FormatBool(all))})
+	return get[Pruned](ctx, c, call{method: http.MethodPost, path: apiPath("images", "prune"), query: values("all", strconv.FormatBool(all))})
 }

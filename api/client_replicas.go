@@ -11,26 +11,26 @@ import (
 	"syscall"
 )
 
-// Replicas lists replicas of an app, or of all for ""; with ended also those that ended.
+// Replicas lists replicas. An empty app or service means all. With ended it includes replicas that have exited.
 func (c *Client) Replicas(ctx context.Context, app, service string, ended bool) ([]ReplicaView, error) {
 	q := values("app", app, "service", service, "ended", flag(ended))
-	return get[[]ReplicaView](ctx, c, call{method: http.MethodGet, path: at("replicas"), query: q})
+	return get[[]ReplicaView](ctx, c, call{method: http.MethodGet, path: apiPath("replicas"), query: q})
 }
 
-// Replica returns one replica. ErrNotFound.
+// Replica returns one replica, or ErrNotFound.
 func (c *Client) Replica(ctx context.Context, id string) (ReplicaView, error) {
-	return get[ReplicaView](ctx, c, call{method: http.MethodGet, path: at("replicas", id)})
+	return get[ReplicaView](ctx, c, call{method: http.MethodGet, path: apiPath("replicas", id)})
 }
 
-// Signal sends sig to a replica's first process.
+// Signal sends sig to a replica's main process.
 func (c *Client) Signal(ctx context.Context, id string, sig syscall.Signal) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: at("replicas", id, "signal"), json: map[string]int{"signal": int(sig)}})
+	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("replicas", id, "signal"), json: map[string]int{"signal": int(sig)}})
 	return err
 }
 
-// CopyFrom returns path of a replica as a tar; the caller closes it.
+// CopyFrom returns a file or directory of a replica as a tar stream. The caller closes it.
 func (c *Client) CopyFrom(ctx context.Context, id, path string) (io.ReadCloser, error) {
-	resp, err := c.do(ctx, call{method: http.MethodGet, path: at("replicas", id, "files"), query: values("path", path)})
+	resp, err := c.do(ctx, call{method: http.MethodGet, path: apiPath("replicas", id, "files"), query: values("path", path)})
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (c *Client) CopyFrom(ctx context.Context, id, path string) (io.ReadCloser, 
 // CopyTo unpacks the tar r into directory dir of a replica.
 func (c *Client) CopyTo(ctx context.Context, id, dir string, r io.Reader) error {
 	resp, err := c.do(ctx, call{
-		method: http.MethodPut, path: at("replicas", id, "files"),
+		method: http.MethodPut, path: apiPath("replicas", id, "files"),
 		query: values("path", dir), raw: r, rawType: ContentTypeTar,
 	})
 	if err != nil {
@@ -49,41 +49,42 @@ func (c *Client) CopyTo(ctx context.Context, id, dir string, r io.Reader) error 
 	return resp.Body.Close()
 }
 
-// Exec runs another process in a replica's container. ctx bounds the start alone.
+// Exec starts a process in a replica's container. The context applies only to the start. The caller closes the result.
 func (c *Client) Exec(ctx context.Context, id string, spec ExecSpec) (Exec, error) {
-	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "exec"), json: spec}, Protocol)
+	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: apiPath("replicas", id, "exec"), json: spec}, Protocol)
 	if err != nil {
 		return nil, err
 	}
 	return newRemoteExec(conn, r, spec.TTY), nil
 }
 
-// ExecDetached runs another process in a replica's container, without its output, and leaves it there.
+// ExecDetached starts a process in a replica's container and discards its output. It does not wait for the process.
 func (c *Client) ExecDetached(ctx context.Context, id string, spec ExecSpec) error {
-	_, err := get[none](ctx, c, call{method: http.MethodPost, path: at("replicas", id, "exec", "detached"), json: spec})
+	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("replicas", id, "exec", "detached"), json: spec})
 	return err
 }
 
-// Attach connects to a replica's standard streams; tty says whether it has a terminal. ctx bounds the start alone.
+// Attach connects to a replica's standard streams; tty says whether the replica has a terminal. The context applies
+// only to the start. The caller closes the result.
 func (c *Client) Attach(ctx context.Context, id string, tty bool) (Exec, error) {
-	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "attach")}, Protocol)
+	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: apiPath("replicas", id, "attach")}, Protocol)
 	if err != nil {
 		return nil, err
 	}
 	return newRemoteExec(conn, r, tty), nil
 }
 
-// Forward connects to a TCP port inside a replica. ctx bounds the start alone.
+// Forward connects to a TCP port inside a replica. The context applies only to connecting.
 func (c *Client) Forward(ctx context.Context, id string, port uint16) (net.Conn, error) {
 	q := values("port", strconv.Itoa(int(port)))
-	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: at("replicas", id, "forward"), query: q}, ForwardProtocol)
+	conn, r, err := c.upgrade(ctx, call{method: http.MethodPost, path: apiPath("replicas", id, "forward"), query: q}, ForwardProtocol)
 	if err != nil {
 		return nil, err
 	}
 	return bufferedConn{conn, r}, nil
 }
 
-// upgrade sends k on a connection of its own and returns it once the agent has switched to protocol.
+// upgrade sends k on a new connection, and returns the connection once the server has switched to protocol.
 func (c *Client) upgrade(ctx context.Context, k call, protocol string) (net.Conn, *bufio.Reader, error) {
 	req, err := k.request(ctx)
 	if err != nil {

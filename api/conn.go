@@ -5,18 +5,18 @@ import (
 	"net"
 )
 
-// Join copies between two connections until both directions ended, and passes each half-close on.
+// Join copies between two connections until both directions are done. It propagates half-closes.
 func Join(a, b net.Conn) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		oneWay(a, b)
+		copyHalf(a, b)
 	}()
-	oneWay(b, a)
+	copyHalf(b, a)
 	<-done
 }
 
-func oneWay(dst, src net.Conn) {
+func copyHalf(dst, src net.Conn) {
 	_, err := io.Copy(dst, src)
 	if half, ok := dst.(interface{ CloseWrite() error }); ok && err == nil {
 		if half.CloseWrite() == nil {
@@ -27,7 +27,7 @@ func oneWay(dst, src net.Conn) {
 	_ = src.Close()
 }
 
-// bufferedConn is a connection of which some bytes were read ahead.
+// bufferedConn is a connection whose reads come from r.
 type bufferedConn struct {
 	net.Conn
 	r io.Reader
@@ -35,7 +35,7 @@ type bufferedConn struct {
 
 func (c bufferedConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
-// CloseWrite passes a half-close on where the connection has one.
+// CloseWrite half-closes the connection, or closes it if it cannot be half-closed.
 func (c bufferedConn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()

@@ -1,10 +1,9 @@
-// Package api is the HTTP API of an agent on a unix socket, its OpenAPI document, and the Go client that the CLI is
-// built on.
+// Package api is the Go client for the Holdfast HTTP API. It also defines the API's wire types.
 //
-// The server holds no logic of its own: it reads views out of the store's snapshot, commits what package plan decides,
-// and forwards the rest to the small interfaces of seams.go, which the wiring fills. Three shapes of answer exist: one
-// JSON document, a stream of JSON lines (stream.go), and an upgraded connection (frame.go, duplex.go). All of them are
-// in the OpenAPI document at /openapi.json. Errors are RFC 9457 problems whose type names the root package's kind.
+// Use [Dial] for the agent's Unix socket, or [NewClient] for any other transport. A response is a JSON document, a
+// stream of JSON lines, or an upgraded connection (see [Protocol]). The agent describes all operations in an OpenAPI
+// document at /openapi.json. Errors are RFC 9457 problems, which the client converts back to the root package's error
+// kinds.
 //
-// May import the root package, cluster, image, owner, pidfd, scale, store, plan, container (its types) and libraries.
+// This package imports only the root package and the standard library. The server is in internal/server.
 package api

@@ -5,10 +5,10 @@ import (
 	"syscall"
 )
 
-// ExecSpec is a process to run beside the container's first.
+// ExecSpec describes an additional process to run in a replica's container.
 type ExecSpec struct {
-	Args       []string `json:"args,omitempty"` // none: those of a container with Hold
-	Env        []string `json:"env,omitempty"`  // added to the container's own
+	Args       []string `json:"args,omitempty"` // may be empty only for a one-off replica with Hold, to run its own command
+	Env        []string `json:"env,omitempty"`  // added to the container's environment
 	User       string   `json:"user,omitempty"`
 	WorkingDir string   `json:"workingDir,omitempty"`
 	TTY        bool     `json:"tty,omitempty"`
@@ -16,14 +16,15 @@ type ExecSpec struct {
 	Privileged bool     `json:"privileged,omitempty"`
 }
 
-// Exec is a running process's streams. Close ends the connection and kills an Exec'd process, not an attached one.
+// Exec is a connection to a running process. Close kills a process started by Client.Exec, but only detaches from one
+// opened by Client.Attach.
 type Exec interface {
 	Stdin() io.WriteCloser // nil when there is none
 	Stdout() io.Reader     // with a TTY, all output
 	Stderr() io.Reader     // nil with a TTY
 	Resize(rows, cols uint16) error
 	Signal(sig syscall.Signal) error
-	// Wait returns the exit code once the process ended and its output was read.
+	// Wait returns the exit code after the process has exited and its output has been read.
 	Wait() (int, error)
 	Close() error
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Protocol is the value of the Upgrade header of exec and attach. After the answer 101 both sides send frames: one byte
-// of type, four bytes of payload length (big endian), payload.
+// Protocol is the Upgrade header value for exec and attach. After the 101 response both sides send frames. A frame is a
+// one-byte type, a four-byte big-endian payload length, and the payload.
 const Protocol = "holdfast-stream/1"
 
 // maxPayload bounds a frame's payload.
@@ -28,7 +28,7 @@ const (
 	frameCloseStdin frameType = 5 // empty
 	frameExit       frameType = 6 // exit code, four bytes; the last frame
 	frameError      frameType = 7 // a problem as JSON; the last frame
-	frameTaken      frameType = 8 // bytes of input that the process took, four bytes; see stdinWindow
+	frameStdinAck   frameType = 8 // stdin bytes that the process consumed, four bytes; see stdinWindow
 )
 
 type frame struct {
@@ -36,10 +36,10 @@ type frame struct {
 	Payload []byte
 }
 
-// sizes holds the exact payload length of the types that have one.
-var sizes = map[frameType]int{frameResize: 4, frameSignal: 1, frameCloseStdin: 0, frameExit: 4, frameTaken: 4}
+// sizes holds the payload length of the fixed-size frame types.
+var sizes = map[frameType]int{frameResize: 4, frameSignal: 1, frameCloseStdin: 0, frameExit: 4, frameStdinAck: 4}
 
-// readFrame reads one frame. It returns io.EOF at a clean end, and ErrInvalid for what is no frame.
+// readFrame reads one frame. It returns io.EOF at the end of the stream, and ErrInvalid for a malformed frame.
 func readFrame(r io.Reader) (frame, error) {
 	var head [5]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -61,7 +61,7 @@ func readFrame(r io.Reader) (frame, error) {
 }
 
 func checkFrame(t frameType, n int64) error {
-	if t > frameTaken {
+	if t > frameStdinAck {
 		return holdfast.Errorf(holdfast.ErrInvalid, "frame of unknown type %d", t)
 	}
 	if n > maxPayload {

@@ -10,11 +10,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-func TestFramesComeBack(t *testing.T) {
+func TestFrameRoundTrip(t *testing.T) {
 	frames := []frame{
 		{Type: frameStdin, Payload: []byte("input")}, {Type: frameStdout, Payload: bytes.Repeat([]byte{7}, maxPayload)},
 		{Type: frameStderr, Payload: []byte{}}, resizeFrame(50, 300), signalFrame(syscall.SIGTERM),
-		{Type: frameCloseStdin, Payload: []byte{}}, takenFrame(99), exitFrame(-1), {Type: frameError, Payload: []byte(`{}`)},
+		{Type: frameCloseStdin, Payload: []byte{}}, stdinAckFrame(99), exitFrame(-1), {Type: frameError, Payload: []byte(`{}`)},
 	}
 	var b []byte
 	for _, f := range frames {
@@ -33,8 +33,8 @@ func TestFramesComeBack(t *testing.T) {
 	if rows, cols := frames[3].resize(); rows != 50 || cols != 300 {
 		t.Errorf("resize is %d, %d", rows, cols)
 	}
-	if frames[7].exit() != -1 || frames[6].taken() != 99 {
-		t.Errorf("exit is %d, taken %d", frames[7].exit(), frames[6].taken())
+	if frames[7].exit() != -1 || frames[6].acked() != 99 {
+		t.Errorf("exit is %d, taken %d", frames[7].exit(), frames[6].acked())
 	}
 }
 
@@ -83,7 +83,7 @@ func FuzzReadFrame(f *testing.F) {
 	})
 }
 
-// discardExec takes everything.
+// discardExec accepts and ignores all calls.
 type discardExec struct{}
 
 func (discardExec) Stdin() io.WriteCloser       { return nil }

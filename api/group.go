@@ -9,11 +9,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Group is the group whose members may use the agent of a machine that has it. They may do what root may: start a container that is
-// root on the machine, for one.
+// Group is the Unix group whose members may use the agent's socket. Membership is equivalent to root, because a member
+// can start a privileged container.
 const Group = "holdfast"
 
-// GroupID is the ID of Group, if this machine has it.
+// GroupID returns the ID of Group, if the group exists on this machine.
 func GroupID() (id int, ok bool) {
 	group, err := user.LookupGroup(Group)
 	if err != nil {
@@ -23,7 +23,7 @@ func GroupID() (id int, ok bool) {
 	return id, err == nil
 }
 
-// InGroup reports whether this machine's user with the ID is a member of Group.
+// InGroup reports whether the local user uid is a member of Group.
 func InGroup(uid int) bool {
 	id, ok := GroupID()
 	who, err := user.LookupId(strconv.Itoa(uid))
@@ -34,12 +34,12 @@ func InGroup(uid int) bool {
 	return slices.Contains(groups, strconv.Itoa(id))
 }
 
-// login is what a user who is not let in has to do with Group.
+// login describes the current user's membership of Group.
 type login struct {
 	user   string
-	group  bool // this machine has it
-	member bool // the user is in it
-	since  bool // and was when he logged in: a process keeps the groups that its login had
+	group  bool // the group exists
+	member bool // the user is a member
+	active bool // this process has the group; membership takes effect at login
 }
 
 func currentLogin() login {
@@ -50,15 +50,15 @@ func currentLogin() login {
 		l.user = me.Username
 	}
 	now, _ := os.Getgroups()
-	l.since = ok && (os.Getegid() == id || slices.Contains(now, id))
+	l.active = ok && (os.Getegid() == id || slices.Contains(now, id))
 	return l
 }
 
-// refused says what a user whom the agent's socket does not let in can do about it.
-func refused(socket string, l login) error {
+// permissionError returns the permission error for the socket, with advice on how to get access.
+func permissionError(socket string, l login) error {
 	advice := "is for root: use sudo; sudo holdfast agent install makes a group " + Group + ", whose members need none"
 	switch {
-	case l.since:
+	case l.active:
 		advice = "is for root, as the agent started before there was a group " + Group + ": sudo systemctl restart holdfast"
 	case l.member:
 		advice = "is for root and the group " + Group + ", and " + l.user + " is in it from the next login on: log in again"

@@ -16,10 +16,10 @@ func TestRefused(t *testing.T) {
 		"no such group":         {login{}, "sudo holdfast agent install makes a group holdfast"},
 		"not in the group":      {login{group: true}, "sudo usermod -aG holdfast ada and log in again"},
 		"in it since the login": {login{group: true, member: true}, "from the next login on: log in again"},
-		"in it all along":       {login{group: true, member: true, since: true}, "sudo systemctl restart holdfast"},
+		"in it all along":       {login{group: true, member: true, active: true}, "sudo systemctl restart holdfast"},
 	} {
 		tc.login.user = "ada"
-		err := refused("/run/holdfast/api.sock", tc.login)
+		err := permissionError("/run/holdfast/api.sock", tc.login)
 		if !errors.Is(err, holdfast.ErrForbidden) || !strings.Contains(err.Error(), tc.does) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -8,7 +8,7 @@ import (
 	"iter"
 )
 
-// readStream yields the values of a stream until it ends; an error is the last thing yielded.
+// readStream yields the values of an NDJSON stream. An error ends the sequence.
 func readStream[T any](r io.Reader) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		var zero T

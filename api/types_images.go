@@ -10,15 +10,15 @@ import (
 // Image is an image in the node's store.
 type Image struct {
 	Name      string    `json:"name" doc:"Reference it is stored under"`
-	Digest    string    `json:"digest" doc:"Of its manifest: sha256:<hex>"`
-	SizeBytes int64     `json:"sizeBytes" doc:"Of its layers, compressed"`
+	Digest    string    `json:"digest" doc:"Manifest digest, as sha256:<hex>"`
+	SizeBytes int64     `json:"sizeBytes" doc:"Compressed size of the layers"`
 	Created   time.Time `json:"created,omitzero"`
 	Platform  string    `json:"platform,omitempty"`
-	InUse     bool      `json:"inUse,omitempty" doc:"A release in history needs it"`
+	InUse     bool      `json:"inUse,omitempty" doc:"A retained release uses it"`
 
-	Health  holdfast.Health `json:"health,omitzero" doc:"The health check that it brings along, for services that name none"`
-	Volumes []string        `json:"volumes,omitempty" doc:"Where it asks for a volume"`
-	Others  []string        `json:"others,omitempty" doc:"Of an import: the names of the archive's other images"`
+	Health  holdfast.Health `json:"health,omitzero" doc:"The image's HEALTHCHECK, used by services that define none"`
+	Volumes []string        `json:"volumes,omitempty" doc:"The image's VOLUME paths"`
+	Others  []string        `json:"others,omitempty" doc:"After an import: the names of the other images in the archive"`
 }
 
 // Pinned returns the reference that names exactly this image: "name@sha256:…".
@@ -29,14 +29,15 @@ func (i Image) Pinned() string {
 	return i.Name + "@" + i.Digest
 }
 
-// PullOptions say how to pull.
+// PullOptions configure a pull.
 type PullOptions struct {
 	Policy string       `json:"policy,omitempty" doc:"As a Compose file's pull_policy: always, missing (default), never, daily, weekly, every_<duration>"`
-	Hold   bool         `json:"hold,omitempty" doc:"Keep it from being removed until a release names it, ten minutes at most"`
-	Auth   RegistryAuth `json:"auth,omitzero" doc:"What the registry asks for; default: what the agent's own Docker configuration holds"`
+	Hold   bool         `json:"hold,omitempty" doc:"Protect the image from garbage collection until a release uses it, for at most ten minutes"`
+	Auth   RegistryAuth `json:"auth,omitzero" doc:"Registry credentials; defaults to the agent's Docker configuration"`
 }
 
-// RegistryAuth is what a registry asks for. It is used for one pull and kept nowhere; it prints as nothing.
+// RegistryAuth holds registry credentials. They are used for one request and never stored. Formatting or logging them
+// prints a placeholder.
 type RegistryAuth struct {
 	Username      string `json:"username,omitempty"`
 	Password      string `json:"password,omitempty"`
@@ -53,7 +54,7 @@ func (a RegistryAuth) GoString() string { return a.String() }
 // LogValue hides the secrets.
 func (a RegistryAuth) LogValue() slog.Value { return slog.StringValue(a.String()) }
 
-// PullProgress is one line of the progress of a pull or push. The last one of a pull has Image set, or the stream ends with an error.
+// PullProgress is one progress update of a pull or push. The last update of a successful pull has Image set.
 type PullProgress struct {
 	Ref    string `json:"ref"`
 	Layer  string `json:"layer,omitempty" doc:"Digest; empty for the image as a whole"`
@@ -64,7 +65,7 @@ type PullProgress struct {
 	Detail string `json:"detail,omitempty"`
 }
 
-// Pruned is what a prune removed.
+// Pruned lists what a prune removed.
 type Pruned struct {
 	Removed    []string `json:"removed"`
 	FreedBytes int64    `json:"freedBytes"`

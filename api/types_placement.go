@@ -2,37 +2,37 @@ package api
 
 import "github.com/holdfast/holdfast"
 
-// PlacementReport says where the replicas of a service are, and why there.
+// PlacementReport explains where the replicas of a service run.
 type PlacementReport struct {
 	App     string          `json:"app"`
 	Service string          `json:"service"`
 	Mode    holdfast.Mode   `json:"mode"`
-	Note    string          `json:"note,omitempty"` // what holds for the service as a whole: why it has, or gets, no replicas
+	Note    string          `json:"note,omitempty"` // applies to the whole service, such as why it has no replicas
 	Slots   []SlotPlacement `json:"slots"`
-	// Unused are the nodes that have no replica of a global service, and why.
+	// Unused lists the nodes that run no replica of a global service, with the reasons.
 	Unused []NodeVerdict `json:"unused,omitempty"`
 }
 
-// SlotPlacement is one slot of a service.
+// SlotPlacement explains the placement of one slot of a service.
 type SlotPlacement struct {
 	Slot    int            `json:"slot"`
-	Replica string         `json:"replica,omitempty"` // empty: there is none
+	Replica string         `json:"replica,omitempty"` // empty if the slot has no replica
 	Release int            `json:"release,omitempty"` // of Replica
 	Node    string         `json:"node,omitempty"`    // ID
 	State   holdfast.State `json:"state,omitempty"`
-	// Placed is why it was put on Node, as it was decided then.
+	// Placed is the reason for choosing Node, as recorded at the time.
 	Placed string `json:"placed,omitempty"`
-	// Waits is why there is no replica, or why it is to go.
+	// Waits is why the slot has no replica, or why its replica is being stopped.
 	Waits string `json:"waits,omitempty"`
-	// Nodes is what the choice would make of each node if the slot were placed now: best first.
+	// Nodes ranks the nodes as if the slot were placed now, best first.
 	Nodes []NodeVerdict `json:"nodes,omitempty"`
 }
 
-// NodeVerdict is what the choice makes of one node.
+// NodeVerdict is the scheduler's evaluation of one node.
 type NodeVerdict struct {
 	Node    string    `json:"node"`              // ID
-	Refused []string  `json:"refused,omitempty"` // all reasons why it cannot take the replica; none: it can
-	Despite []string  `json:"despite,omitempty"` // what would be reasons too if it were not the only node
+	Refused []string  `json:"refused,omitempty"` // reasons why it cannot run the replica; empty if it can
+	Despite []string  `json:"despite,omitempty"` // reasons that are waived because it is the only node
 	Score   NodeScore `json:"score"`
 	Summary string    `json:"summary"` // the fields above in words
 }
@@ -44,7 +44,7 @@ type NodeScore struct {
 	Domains  []DomainCount `json:"domains"`
 	Failures int           `json:"failures,omitempty"` // recent failures of the service on the node
 	Own      int           `json:"own"`                // replicas of the service on the node
-	Load     int           `json:"load"`               // percentage of CPU or memory that is reserved, whichever is higher
+	Load     int           `json:"load"`               // higher of the CPU and memory percentages reserved, or usable where nothing is reserved
 	Replicas int           `json:"replicas"`           // replicas of all services on the node
 }
 

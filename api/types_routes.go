@@ -12,22 +12,22 @@ type RouteView struct {
 	App     string         `json:"app"`
 	Service string         `json:"service"`
 	Route   holdfast.Route `json:"route"`
-	Ready   int            `json:"ready" doc:"Replicas ready to answer"`
+	Ready   int            `json:"ready" doc:"Number of ready replicas"`
 }
 
-// RouteStats is one round of what gateways have counted of routes.
+// RouteStats is one sample of the gateways' route counters.
 type RouteStats struct {
 	Time   time.Time    `json:"time"`
 	Routes []RouteUsage `json:"routes"`
 }
 
-// RouteUsage is what the gateway of one node has counted of a route since it began.
+// RouteUsage holds one gateway's counters for a route, since the gateway started.
 type RouteUsage struct {
 	Node string `json:"node"`
 	holdfast.RouteLoad
 }
 
-// RouteRequest is a request as routes look at it.
+// RouteRequest holds the parts of an HTTP request that routes match on.
 type RouteRequest struct {
 	Method string // "" is GET
 	Host   string
@@ -36,15 +36,15 @@ type RouteRequest struct {
 	Header http.Header
 }
 
-// RouteMatch is where a request goes. Route is "" when no route takes it.
+// RouteMatch is the result of matching a request against the routes.
 type RouteMatch struct {
-	Host       string           `json:"host" doc:"As it is matched"`
-	Path       string           `json:"path" doc:"As it is matched"`
-	Route      string           `json:"route,omitempty" doc:"Route that takes it; empty: none does"`
-	Refused    string           `json:"refused,omitempty" doc:"Why the gateway answers 400 to this path"`
+	Host       string           `json:"host" doc:"Normalized host"`
+	Path       string           `json:"path" doc:"Normalized path"`
+	Route      string           `json:"route,omitempty" doc:"The matching route; empty if none matches"`
+	Refused    string           `json:"refused,omitempty" doc:"Why the gateway rejects this path with 400"`
 	Service    string           `json:"service,omitempty" doc:"As app/service"`
 	Forwarded  string           `json:"forwarded,omitempty" doc:"Path that the replica sees"`
-	Steps      []string         `json:"steps,omitempty" doc:"What the gateway does with it on the way"`
+	Steps      []string         `json:"steps,omitempty" doc:"Steps that the gateway applies to the request"`
 	Candidates []RouteCandidate `json:"candidates" doc:"Routes that were considered, best first"`
 }
 

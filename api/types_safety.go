@@ -2,12 +2,12 @@ package api
 
 import "github.com/holdfast/holdfast"
 
-// SafetyReport is what one service survives.
+// SafetyReport predicts how faults would affect one service.
 type SafetyReport struct {
 	App      string         `json:"app"`
 	Service  string         `json:"service"`
 	Kind     holdfast.Kind  `json:"kind"`
-	Down     string         `json:"down,omitempty"` // why it serves nobody now; "" if it does
+	Down     string         `json:"down,omitempty"` // why it is down now; empty if it is serving
 	Outcomes []FaultOutcome `json:"outcomes"`
 }
 
@@ -17,9 +17,9 @@ type FaultOutcome struct {
 	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
 	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
 	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
-	Lost     string `json:"lost"`         // what is lost, in words; "nothing"
-	Until    string `json:"until"`        // for how long clients wait, in words
-	Do       string `json:"do,omitempty"` // what would make it safe
+	Lost     string `json:"lost"`         // description of what is lost, or "nothing"
+	Until    string `json:"until"`        // description of how long clients wait
+	Do       string `json:"do,omitempty"` // how to make it safe
 }
 
 // Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.

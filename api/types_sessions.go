@@ -6,23 +6,23 @@ import "time"
 type SessionView struct {
 	Name  string    `json:"name"`
 	Owner string    `json:"owner,omitempty" doc:"ID of the replica that owns it"`
-	Epoch int64     `json:"epoch,omitempty" doc:"Since when: a number that grows with each change of the owner; 0: it is shared"`
-	Bytes int64     `json:"bytes,omitempty" doc:"Of an owned session's state"`
-	Dies  time.Time `json:"dies,omitzero" doc:"When it is forgotten if nobody uses it; left out: never"`
-	Type  string    `json:"type,omitempty" doc:"Of a shared session: as Redis has it"`
-	DB    int       `json:"db,omitempty" doc:"Of a shared session: its database"`
-	// State is what was saved.
-	State [][]byte `json:"state,omitempty" doc:"What was saved, of one that was asked for by name; a hash's fields and values by turns"`
+	Epoch int64     `json:"epoch,omitempty" doc:"Increases with each change of owner; 0 for a shared session"`
+	Bytes int64     `json:"bytes,omitempty" doc:"Size of an owned session's state"`
+	Dies  time.Time `json:"dies,omitzero" doc:"When it expires unless it is used; omitted if it never does"`
+	Type  string    `json:"type,omitempty" doc:"Redis type of a shared session"`
+	DB    int       `json:"db,omitempty" doc:"Redis database of a shared session"`
+	// State is set only by Client.Session.
+	State [][]byte `json:"state,omitempty" doc:"Saved state, if the session was requested by name; for a hash, alternating fields and values"`
 }
 
-// Drained is what a drain of sessions did.
+// Drained is the result of draining a replica's sessions.
 type Drained struct {
-	Moved int `json:"moved" doc:"Sessions that have another owner now"`
+	Moved int `json:"moved" doc:"Number of sessions transferred"`
 }
 
-// Imported is what an Import did.
+// Imported is the result of a session import.
 type Imported struct {
-	Read int64 `json:"read" doc:"Sessions and keys of the dump"`
-	Kept int64 `json:"kept" doc:"That were there already, and were left as they were"`
-	Over int64 `json:"over" doc:"Whose time was over"`
+	Read int64 `json:"read" doc:"Sessions and keys read from the dump"`
+	Kept int64 `json:"kept" doc:"Skipped because they already existed"`
+	Over int64 `json:"over" doc:"Skipped because they had expired"`
 }

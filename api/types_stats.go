@@ -2,13 +2,13 @@ package api
 
 import "time"
 
-// Usage is one round of readings of replicas' use of resources.
+// Usage is one sample of replicas' resource use.
 type Usage struct {
 	Time     time.Time      `json:"time"`
 	Replicas []ReplicaUsage `json:"replicas"`
 }
 
-// ReplicaUsage is one replica's reading.
+// ReplicaUsage is the resource use of one replica.
 type ReplicaUsage struct {
 	ID      string         `json:"id"`
 	App     string         `json:"app"`
@@ -18,29 +18,29 @@ type ReplicaUsage struct {
 	Stats   ContainerStats `json:"stats"`
 }
 
-// ServiceScaling is why a service has as many replicas as it has by its load.
+// ServiceScaling explains the replica count of an autoscaled service.
 type ServiceScaling struct {
 	App     string `json:"app"`
 	Service string `json:"service"`
-	Reason  string `json:"reason" doc:"As the cluster's leader finds now"`
+	Reason  string `json:"reason" doc:"The leader's current assessment"`
 }
 
-// ServiceAdvice is what one replica of a service used, and what to set for it.
+// ServiceAdvice is the per-replica resource use of a service, with recommended settings.
 type ServiceAdvice struct {
 	App     string    `json:"app"`
 	Service string    `json:"service"`
-	Since   time.Time `json:"since" doc:"Beginning of what was measured"`
-	// Used is what a node tells others, which make one advice of it.
-	Used *UsageHistograms `json:"used,omitempty" doc:"Readings by 5 % wide buckets; between nodes"`
+	Since   time.Time `json:"since" doc:"Start of the measurements"`
+	// Used is sent only between nodes, which merge it to compute the advice.
+	Used *UsageHistograms `json:"used,omitempty" doc:"Histograms with 5% wide buckets; sent only between nodes"`
 	ResourceAdvice
 }
 
-// ContainerStats is a container's use of resources.
+// ContainerStats is a container's resource use. Sizes are in bytes.
 type ContainerStats struct {
 	Time        time.Time     `json:"time"`
-	CPU         time.Duration `json:"cpu"` // user + system since the start
+	CPU         time.Duration `json:"cpu"` // user and system time since the start
 	Memory      int64         `json:"memory"`
-	MemoryLimit int64         `json:"memoryLimit,omitempty"` // 0 none
+	MemoryLimit int64         `json:"memoryLimit,omitempty"` // 0 if unlimited
 	MemoryPeak  int64         `json:"memoryPeak,omitempty"`
 	PIDs        int64         `json:"pids"`
 	ReadBytes   int64         `json:"readBytes"`
@@ -49,32 +49,33 @@ type ContainerStats struct {
 	Throttled   time.Duration `json:"throttled,omitempty"`
 }
 
-// UsageHistograms is how what replicas of a service used was spread, by one reading of one replica each.
+// UsageHistograms is the distribution of a service's resource use. Each sample is one reading of one replica.
 type UsageHistograms struct {
 	CPU    Histogram `json:"cpu"`    // cores
 	Memory Histogram `json:"memory"` // bytes
 }
 
-// Histogram is how a value was spread over time: counts in buckets that are 5 % wide. The zero value is empty.
+// Histogram counts samples in logarithmic buckets that are 5% wide. The zero value is empty.
 type Histogram struct {
 	Buckets map[int]uint64 `json:"buckets,omitempty"`
 	N       uint64         `json:"n"`
 	Max     float64        `json:"max"`
 }
 
-// ResourceAdvice is what one replica of a service used, and what to set so that it has room and does not hold what others need.
+// ResourceAdvice is the measured use and the recommended settings for one replica.
 type ResourceAdvice struct {
 	CPU    ResourceUse `json:"cpu"`    // cores
 	Memory ResourceUse `json:"memory"` // bytes
 }
 
-// ResourceUse is what was used of one resource, what is set, and what to set. 0 is not set.
+// ResourceUse holds the measured use of one resource, with its current and recommended settings. A setting of 0 means
+// unset.
 type ResourceUse struct {
 	P50       float64 `json:"p50"`
 	P95       float64 `json:"p95"`
 	Max       float64 `json:"max"`
 	Reserved  float64 `json:"reserved,omitempty"`
 	Limit     float64 `json:"limit,omitempty"`
-	Reserve   float64 `json:"reserve"`   // advice
-	LimitedTo float64 `json:"limitedTo"` // advice
+	Reserve   float64 `json:"reserve"`   // recommended reservation
+	LimitedTo float64 `json:"limitedTo"` // recommended limit
 }

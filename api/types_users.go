@@ -8,17 +8,17 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// User is somebody who may talk to the cluster from elsewhere.
+// User is an identity that may call the API remotely.
 type User struct {
 	Name    string        `json:"name"`
 	Role    holdfast.Role `json:"role"`
-	Apps    []string      `json:"apps,omitempty" doc:"That he may see and touch; none: all"`
+	Apps    []string      `json:"apps,omitempty" doc:"Apps that the user may access; empty means all"`
 	Since   time.Time     `json:"since"`
-	Expires time.Time     `json:"expires" doc:"When the newest certificate ends"`
-	Once    bool          `json:"once,omitempty" doc:"It is not renewed"`
+	Expires time.Time     `json:"expires" doc:"Expiry of the newest certificate"`
+	Once    bool          `json:"once,omitempty" doc:"The certificate cannot be renewed"`
 }
 
-// Scope says what a user may do, and of which apps.
+// Scope describes the user's role and apps in words.
 func (u User) Scope() string { return scopeText(u.Role, u.Apps) }
 
 func scopeText(role holdfast.Role, apps []string) string {
@@ -28,34 +28,34 @@ func scopeText(role holdfast.Role, apps []string) string {
 	return fmt.Sprintf("%s of %s", role, strings.Join(apps, ", "))
 }
 
-// CallerView is who sends requests.
+// CallerView is the identity and permissions of the client.
 type CallerView struct {
 	Who  string        `json:"who"`
 	Role holdfast.Role `json:"role"`
-	Apps []string      `json:"apps,omitempty" doc:"That he may see and touch; none: all"`
+	Apps []string      `json:"apps,omitempty" doc:"Apps that the caller may access; empty means all"`
 }
 
-// UserRequest asks for a user. The key that the certificate is for stays where the request was made.
+// UserRequest is a request to create a user. The private key stays with the client.
 type UserRequest struct {
 	Name    string        `json:"name" minLength:"1" maxLength:"63"`
 	Role    holdfast.Role `json:"role" enum:"admin,deployer,viewer"`
-	Apps    []string      `json:"apps,omitempty" maxItems:"100" doc:"That he may see and touch; none: all"`
-	Life    int           `json:"life,omitempty" minimum:"60" maximum:"31622400" doc:"Seconds that a certificate is good for; 90 days when left out"`
-	Once    bool          `json:"once,omitempty" doc:"Let him not renew it"`
-	Replace bool          `json:"replace,omitempty" doc:"Also when there is a user of that name, whose certificate is refused then"`
-	Request []byte        `json:"request" doc:"Certificate request, DER"`
+	Apps    []string      `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
+	Life    int           `json:"life,omitempty" minimum:"60" maximum:"31622400" doc:"Certificate lifetime in seconds; default 90 days"`
+	Once    bool          `json:"once,omitempty" doc:"Do not allow renewal"`
+	Replace bool          `json:"replace,omitempty" doc:"Replace an existing user of this name and revoke that user's certificate"`
+	Request []byte        `json:"request" doc:"Certificate signing request, DER"`
 }
 
-// UserChange is what a user is to be from now on. What is left out stays as it is.
+// UserChange updates a user. Omitted fields are unchanged.
 type UserChange struct {
 	Role holdfast.Role `json:"role,omitempty" enum:"admin,deployer,viewer"`
-	Apps *[]string     `json:"apps,omitempty" maxItems:"100" doc:"That he may see and touch; empty: all"`
+	Apps *[]string     `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
 }
 
-// UserGrant is a user's certificate, and what he needs to use it.
+// UserGrant is a user's certificate with the information needed to connect.
 type UserGrant struct {
 	User        User              `json:"user"`
 	Certificate string            `json:"certificate" doc:"PEM"`
-	Root        string            `json:"root" doc:"Certificate of the cluster, PEM"`
-	Nodes       map[string]string `json:"nodes" doc:"Where to reach the cluster, host:port by node ID"`
+	Root        string            `json:"root" doc:"The cluster's CA certificate, PEM"`
+	Nodes       map[string]string `json:"nodes" doc:"Member addresses as host:port, by node ID"`
 }

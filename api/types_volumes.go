@@ -12,43 +12,43 @@ type VolumeInfo struct {
 	App       string            `json:"app,omitempty"`
 	Driver    string            `json:"driver,omitempty"`
 	Node      string            `json:"node,omitempty"`
-	Path      string            `json:"path,omitempty" doc:"Where its data is on the node"`
+	Path      string            `json:"path,omitempty" doc:"Path of its data on the node"`
 	SizeBytes int64             `json:"sizeBytes"`
 	Created   time.Time         `json:"created,omitzero"`
-	UsedBy    []string          `json:"usedBy,omitempty" doc:"Replicas"`
-	Anonymous bool              `json:"anonymous,omitempty" doc:"It has no name in any file"`
+	UsedBy    []string          `json:"usedBy,omitempty" doc:"Replicas that use it"`
+	Anonymous bool              `json:"anonymous,omitempty" doc:"No Compose file names it"`
 	Labels    map[string]string `json:"labels,omitempty"`
-	Damage    string            `json:"damage,omitempty" doc:"Why nothing more is known of it; its data may be whole"`
-	// HasDriverOpts does not say which: they may hold a password.
+	Damage    string            `json:"damage,omitempty" doc:"Why its details cannot be read; its data may be intact"`
+	// HasDriverOpts hides the options themselves, which may contain a password.
 	HasDriverOpts bool `json:"hasDriverOpts,omitempty" doc:"It mounts a path, a device or a server"`
 	// Snapshot is when the newest one was taken.
 	Snapshot time.Time `json:"snapshot,omitzero" doc:"When the newest snapshot was taken"`
-	// Policy and Backups are of snapshots that are taken by themselves.
-	Policy  *holdfast.SnapshotPolicy `json:"policy,omitempty" doc:"When snapshots are taken, and what is kept of them"`
-	Backups []holdfast.Backup        `json:"backups,omitempty" doc:"The newest snapshot by the policy that each node keeps"`
-	Away    string                   `json:"away,omitempty" doc:"Why its node can tell nothing of it; empty: it can"`
+	// Policy and Backups describe scheduled snapshots.
+	Policy  *holdfast.SnapshotPolicy `json:"policy,omitempty" doc:"Snapshot schedule and retention"`
+	Backups []holdfast.Backup        `json:"backups,omitempty" doc:"The newest scheduled snapshot on each node"`
+	Away    string                   `json:"away,omitempty" doc:"Why its node cannot report on it; empty if it can"`
 }
 
-// VolumeSnapshot is a volume as it was at one moment.
+// VolumeSnapshot is a point-in-time copy of a volume.
 type VolumeSnapshot struct {
 	Volume    string    `json:"volume"`
-	ID        string    `json:"id" doc:"Unique among the volume's"`
-	Node      string    `json:"node,omitempty" doc:"Where it is kept"`
+	ID        string    `json:"id" doc:"Unique within the volume"`
+	Node      string    `json:"node,omitempty" doc:"Node that stores it"`
 	Created   time.Time `json:"created"`
 	SizeBytes int64     `json:"sizeBytes"`
-	Live      bool      `json:"live,omitempty" doc:"Taken while replicas used the volume: as a power cut would have left it"`
+	Live      bool      `json:"live,omitempty" doc:"Taken while replicas used the volume, so it is only crash-consistent"`
 	Why       string    `json:"why,omitempty"`
 }
 
-// CreateVolume says what a volume is to be.
+// CreateVolume is a request to create a volume.
 type CreateVolume struct {
-	Driver     string            `json:"driver,omitempty" doc:"local, which is the default"`
-	DriverOpts map[string]string `json:"driverOpts,omitempty" doc:"type, o and device, as mount(8) has them"`
+	Driver     string            `json:"driver,omitempty" doc:"Only local, the default, is supported"`
+	DriverOpts map[string]string `json:"driverOpts,omitempty" doc:"type, o and device, as in mount(8)"`
 	Labels     map[string]string `json:"labels,omitempty"`
 }
 
-// RecoverRequest says what a volume is to begin anew with.
+// RecoverRequest says how to recreate a dead node's volume.
 type RecoverRequest struct {
-	On    string `json:"on,omitempty" maxLength:"255" doc:"Name or ID of the node; empty: the one with the newest copy"`
-	Empty bool   `json:"empty,omitempty" doc:"With nothing"`
+	On    string `json:"on,omitempty" maxLength:"255" doc:"Name or ID of the new node; defaults to the node with the newest copy"`
+	Empty bool   `json:"empty,omitempty" doc:"Start with an empty volume instead of a copy"`
 }

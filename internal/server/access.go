@@ -16,34 +16,34 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// reach is what part of a request names the app that it is about.
-type reach int
+// scopeKind says which part of a request identifies the app that it concerns.
+type scopeKind int
 
 const (
-	ofNothing reach = iota // no app's: for all who have the role
-	ofSeen                 // of many apps: the answer has those that the caller may see
-	ofApp                  // of the app in the path
-	ofReplica              // of the app of the replica in the path
-	ofVolume               // of the app of the volume in the path
-	ofImage                // of the app that the image in the query or body is named after; its handler checks
-	ofAll                  // of all apps: for nobody whose apps are named
+	scopeNone     scopeKind = iota // no app; the role alone decides
+	scopeFiltered                  // many apps; the response is filtered to those that the caller may see
+	scopeApp                       // the app in the path
+	scopeReplica                   // the app of the replica in the path
+	scopeVolume                    // the app of the volume in the path
+	scopeImage                     // the app that the image in the query or body is named after; checked by the handler
+	scopeCluster                   // all apps; refused for scoped users
 )
 
-// record says when an operation is written into the audit log.
-type record int
+// auditMode says when an operation is written to the audit log.
+type auditMode int
 
 const (
-	never  record = iota
-	once          // when it has ended, with its outcome
-	atOnce        // when it begins: it goes on for as long as the caller likes
+	auditNever    auditMode = iota
+	auditOnFinish           // when it finishes, with its outcome
+	auditOnStart            // when it starts, because it lasts as long as the client wants
 )
 
-// rule is what one operation needs.
+// rule is the access and audit policy of one operation.
 type rule struct {
-	role   holdfast.Role
-	reach  reach
-	record record
-	inside bool // leads into a replica: where that reaches its node's machine, only for admins
+	role          holdfast.Role
+	scope         scopeKind
+	audit         auditMode
+	entersReplica bool // enters a replica; admin only if the replica has access to its host
 }
 
 const (
@@ -52,118 +52,118 @@ const (
 	admin    = holdfast.RoleAdmin
 )
 
-// access is what each operation needs, by its name. One that is not here is for nobody.
+// access maps operation IDs to rules. An operation without a rule is always refused.
 var access = map[string]rule{
 	"openapi":      {role: viewer},
-	"info":         {role: viewer, reach: ofSeen},
+	"info":         {role: viewer, scope: scopeFiltered},
 	"list-nodes":   {role: viewer},
 	"get-node":     {role: viewer},
 	"get-cluster":  {role: viewer},
-	"metrics":      {role: viewer, reach: ofAll},
-	"match-route":  {role: viewer, reach: ofAll},
-	"events":       {role: viewer, reach: ofSeen},
-	"stats":        {role: viewer, reach: ofSeen},
-	"route-stats":  {role: viewer, reach: ofSeen},
-	"advice":       {role: viewer, reach: ofSeen},
-	"scaling":      {role: viewer, reach: ofSeen},
-	"list-routes":  {role: viewer, reach: ofSeen},
-	"list-audit":   {role: viewer, reach: ofSeen},
+	"metrics":      {role: viewer, scope: scopeCluster},
+	"match-route":  {role: viewer, scope: scopeCluster},
+	"events":       {role: viewer, scope: scopeFiltered},
+	"stats":        {role: viewer, scope: scopeFiltered},
+	"route-stats":  {role: viewer, scope: scopeFiltered},
+	"advice":       {role: viewer, scope: scopeFiltered},
+	"scaling":      {role: viewer, scope: scopeFiltered},
+	"list-routes":  {role: viewer, scope: scopeFiltered},
+	"list-audit":   {role: viewer, scope: scopeFiltered},
 	"get-rotation": {role: viewer},
-	"rotate-ca":    {role: admin, record: once},
-	"make-token":   {role: admin, record: once},
-	"label-node":   {role: admin, record: once},
-	"drain-node":   {role: admin, record: once},
-	"undrain-node": {role: admin, record: once},
-	"promote-node": {role: admin, record: once},
-	"demote-node":  {role: admin, record: once},
-	"remove-node":  {role: admin, record: once},
-	"kill-node":    {role: admin, record: once},
+	"rotate-ca":    {role: admin, audit: auditOnFinish},
+	"make-token":   {role: admin, audit: auditOnFinish},
+	"label-node":   {role: admin, audit: auditOnFinish},
+	"drain-node":   {role: admin, audit: auditOnFinish},
+	"undrain-node": {role: admin, audit: auditOnFinish},
+	"promote-node": {role: admin, audit: auditOnFinish},
+	"demote-node":  {role: admin, audit: auditOnFinish},
+	"remove-node":  {role: admin, audit: auditOnFinish},
+	"kill-node":    {role: admin, audit: auditOnFinish},
 	"get-build":    {role: viewer},
-	"upgrade-node": {role: admin, record: once},
+	"upgrade-node": {role: admin, audit: auditOnFinish},
 
-	"backup-cluster":    {role: admin, reach: ofAll, record: once},
-	"restore-cluster":   {role: admin, reach: ofAll, record: once},
-	"recover-cluster":   {role: admin, reach: ofAll, record: once},
-	"readdress-cluster": {role: admin, reach: ofAll, record: once},
+	"backup-cluster":    {role: admin, scope: scopeCluster, audit: auditOnFinish},
+	"restore-cluster":   {role: admin, scope: scopeCluster, audit: auditOnFinish},
+	"recover-cluster":   {role: admin, scope: scopeCluster, audit: auditOnFinish},
+	"readdress-cluster": {role: admin, scope: scopeCluster, audit: auditOnFinish},
 
 	"list-users":        {role: admin},
-	"add-user":          {role: admin, record: once},
-	"set-user":          {role: admin, record: once},
-	"remove-user":       {role: admin, record: once},
+	"add-user":          {role: admin, audit: auditOnFinish},
+	"set-user":          {role: admin, audit: auditOnFinish},
+	"remove-user":       {role: admin, audit: auditOnFinish},
 	"get-caller":        {role: viewer},
-	"renew-certificate": {role: viewer, record: once},
+	"renew-certificate": {role: viewer, audit: auditOnFinish},
 
-	"list-apps":        {role: viewer, reach: ofSeen},
-	"get-app":          {role: viewer, reach: ofApp},
-	"watch-app":        {role: viewer, reach: ofApp},
-	"watch-rollout":    {role: viewer, reach: ofApp},
-	"logs":             {role: viewer, reach: ofApp},
-	"safety":           {role: viewer, reach: ofApp},
-	"list-services":    {role: viewer, reach: ofApp},
-	"get-service":      {role: viewer, reach: ofApp},
-	"list-releases":    {role: viewer, reach: ofApp},
-	"deploy-app":       {role: deployer, reach: ofApp, record: once},
-	"remove-app":       {role: deployer, reach: ofApp, record: once},
-	"scale-service":    {role: deployer, reach: ofApp, record: once},
-	"rollback-service": {role: deployer, reach: ofApp, record: once},
-	"pause-service":    {role: deployer, reach: ofApp, record: once},
-	"resume-service":   {role: deployer, reach: ofApp, record: once},
-	"promote-service":  {role: deployer, reach: ofApp, record: once},
-	"restart-service":  {role: deployer, reach: ofApp, record: once},
-	"remove-service":   {role: deployer, reach: ofApp, record: once},
-	"stop-service":     {role: deployer, reach: ofApp, record: once},
-	"start-service":    {role: deployer, reach: ofApp, record: once},
-	"run-service":      {role: deployer, reach: ofApp, record: once},
-	"whereabouts":      {role: viewer, reach: ofApp},
+	"list-apps":        {role: viewer, scope: scopeFiltered},
+	"get-app":          {role: viewer, scope: scopeApp},
+	"watch-app":        {role: viewer, scope: scopeApp},
+	"watch-rollout":    {role: viewer, scope: scopeApp},
+	"logs":             {role: viewer, scope: scopeApp},
+	"safety":           {role: viewer, scope: scopeApp},
+	"list-services":    {role: viewer, scope: scopeApp},
+	"get-service":      {role: viewer, scope: scopeApp},
+	"list-releases":    {role: viewer, scope: scopeApp},
+	"deploy-app":       {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"remove-app":       {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"scale-service":    {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"rollback-service": {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"pause-service":    {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"resume-service":   {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"promote-service":  {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"restart-service":  {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"remove-service":   {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"stop-service":     {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"start-service":    {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"run-service":      {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"whereabouts":      {role: viewer, scope: scopeApp},
 
-	"list-sessions":         {role: viewer, reach: ofSeen},
-	"list-service-sessions": {role: deployer, reach: ofApp}, // a session's name is what its client is known by
-	"get-session":           {role: deployer, reach: ofApp},
-	"move-session":          {role: deployer, reach: ofApp, record: once},
-	"drain-sessions":        {role: deployer, reach: ofApp, record: once},
-	"export-sessions":       {role: deployer, reach: ofApp, record: once},
-	"import-sessions":       {role: deployer, reach: ofApp, record: once},
+	"list-sessions":         {role: viewer, scope: scopeFiltered},
+	"list-service-sessions": {role: deployer, scope: scopeApp}, // a session's name is its client's credential
+	"get-session":           {role: deployer, scope: scopeApp},
+	"move-session":          {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"drain-sessions":        {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"export-sessions":       {role: deployer, scope: scopeApp, audit: auditOnFinish},
+	"import-sessions":       {role: deployer, scope: scopeApp, audit: auditOnFinish},
 
-	"list-replicas":  {role: viewer, reach: ofSeen},
-	"get-replica":    {role: viewer, reach: ofReplica},
-	"signal-replica": {role: deployer, reach: ofReplica, record: once},
-	"copy-from":      {role: deployer, reach: ofReplica, record: once, inside: true},
-	"copy-to":        {role: deployer, reach: ofReplica, record: once, inside: true},
-	"exec":           {role: deployer, reach: ofReplica, record: atOnce, inside: true},
-	"exec-detached":  {role: deployer, reach: ofReplica, record: once, inside: true},
-	"attach":         {role: deployer, reach: ofReplica, record: atOnce, inside: true},
-	"forward-port":   {role: deployer, reach: ofReplica, record: atOnce, inside: true},
+	"list-replicas":  {role: viewer, scope: scopeFiltered},
+	"get-replica":    {role: viewer, scope: scopeReplica},
+	"signal-replica": {role: deployer, scope: scopeReplica, audit: auditOnFinish},
+	"copy-from":      {role: deployer, scope: scopeReplica, audit: auditOnFinish, entersReplica: true},
+	"copy-to":        {role: deployer, scope: scopeReplica, audit: auditOnFinish, entersReplica: true},
+	"exec":           {role: deployer, scope: scopeReplica, audit: auditOnStart, entersReplica: true},
+	"exec-detached":  {role: deployer, scope: scopeReplica, audit: auditOnFinish, entersReplica: true},
+	"attach":         {role: deployer, scope: scopeReplica, audit: auditOnStart, entersReplica: true},
+	"forward-port":   {role: deployer, scope: scopeReplica, audit: auditOnStart, entersReplica: true},
 
-	"list-images":  {role: viewer, reach: ofSeen},
-	"get-image":    {role: viewer, reach: ofImage},
-	"pull-image":   {role: deployer, reach: ofImage}, // fills a store: what runs of it is recorded when it is deployed
-	"push-image":   {role: deployer, reach: ofImage, record: once},
-	"import-image": {role: deployer, reach: ofImage, record: once},
-	"tag-image":    {role: deployer, reach: ofImage, record: once},
-	"remove-image": {role: admin, record: once},
-	"prune-images": {role: admin, record: once},
+	"list-images":  {role: viewer, scope: scopeFiltered},
+	"get-image":    {role: viewer, scope: scopeImage},
+	"pull-image":   {role: deployer, scope: scopeImage}, // only fills the image store; deploying the image is audited
+	"push-image":   {role: deployer, scope: scopeImage, audit: auditOnFinish},
+	"import-image": {role: deployer, scope: scopeImage, audit: auditOnFinish},
+	"tag-image":    {role: deployer, scope: scopeImage, audit: auditOnFinish},
+	"remove-image": {role: admin, audit: auditOnFinish},
+	"prune-images": {role: admin, audit: auditOnFinish},
 
 	"survey-paths":    {role: admin},
-	"list-volumes":    {role: viewer, reach: ofSeen},
-	"get-volume":      {role: viewer, reach: ofVolume},
-	"create-volume":   {role: deployer, reach: ofVolume, record: once},
-	"list-snapshots":  {role: viewer, reach: ofSeen},
-	"take-snapshot":   {role: deployer, reach: ofVolume, record: once},
-	"remove-snapshot": {role: deployer, reach: ofVolume, record: once},
-	"restore-volume":  {role: deployer, reach: ofVolume, record: once},
-	"recover-volume":  {role: deployer, reach: ofVolume, record: once},
-	"export-volume":   {role: deployer, reach: ofVolume, record: once},
-	"import-volume":   {role: deployer, reach: ofVolume, record: once},
-	"remove-volume":   {role: deployer, reach: ofVolume, record: once},
+	"list-volumes":    {role: viewer, scope: scopeFiltered},
+	"get-volume":      {role: viewer, scope: scopeVolume},
+	"create-volume":   {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"list-snapshots":  {role: viewer, scope: scopeFiltered},
+	"take-snapshot":   {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"remove-snapshot": {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"restore-volume":  {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"recover-volume":  {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"export-volume":   {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"import-volume":   {role: deployer, scope: scopeVolume, audit: auditOnFinish},
+	"remove-volume":   {role: deployer, scope: scopeVolume, audit: auditOnFinish},
 }
 
-// guard stands before each operation: it finds out who asks, refuses what he may not do, and records what is to be.
+// guard is the middleware that authenticates, authorizes and audits each request.
 func (s *Server) guard(ctx huma.Context, next func(huma.Context)) {
 	op := ctx.Operation().OperationID
 	snap := s.cfg.State.Snapshot()
 	c, err := callerOf(ctx.Context(), snap, ctx.RemoteAddr())
 	rule, known := access[op]
-	d := s.newDeed(ctx, c, rule)
+	d := s.newAuditRecord(ctx, c, rule)
 	switch {
 	case err != nil:
 	case !known:
@@ -173,38 +173,38 @@ func (s *Server) guard(ctx huma.Context, next func(huma.Context)) {
 	}
 	if err != nil {
 		s.cfg.Log.Warn("refused a request", "who", c.who, "from", c.from, "operation", op, "err", err)
-		d.end(err)
-		s.write(d)
+		d.setError(err)
+		s.writeAudit(d)
 		_, w := humago.Unwrap(ctx)
 		writeProblem(w, err)
 		return
 	}
-	inner := context.WithValue(context.WithValue(ctx.Context(), callerKey{}, c), deedKey{}, d)
+	inner := context.WithValue(context.WithValue(ctx.Context(), callerKey{}, c), auditKey{}, d)
 	defer func() {
 		if ctx.Status() >= 400 && d.err == nil {
-			d.end((&api.ErrorResponse{Status: ctx.Status()}).Err())
+			d.setError((&api.ErrorResponse{Status: ctx.Status()}).Err())
 		}
-		s.write(d)
+		s.writeAudit(d)
 	}()
 	next(huma.WithContext(ctx, inner))
 }
 
-// allow decides whether a caller may do an operation whose path has these parameters. ErrForbidden says who may, and
-// ErrNotFound tells nothing of what the caller does not see.
+// allow authorizes an operation with the given path parameters. An ErrForbidden names the required role. An ErrNotFound
+// reveals nothing outside the caller's scope.
 func allow(snap *store.Snapshot, c caller, op string, r rule, param func(string) string) error {
 	if !c.role.Covers(r.role) {
 		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: it needs the role %s", c, op, r.role)
 	}
-	if err := inScope(snap, c, op, r, param); err != nil || !r.inside || c.role == admin {
+	if err := inScope(snap, c, op, r, param); err != nil || !r.entersReplica || c.role == admin {
 		return err
 	}
 	rep, ok := snap.Replicas.Get(param("replica"))
 	if !ok {
-		return nil // the handler answers ErrNotFound
+		return nil // the handler returns ErrNotFound
 	}
 	what := "a release that is no longer known"
 	if rel, ok := snap.ReleaseOfReplica(rep); ok {
-		what = nodeAccess(snap, rep.App, &rel.Spec)
+		what = privilegedReason(snap, rep.App, &rel.Spec)
 	}
 	if what != "" {
 		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to replica %s: its service has %s, so that it needs the role admin", c, op, rep.ID, what)
@@ -219,21 +219,21 @@ func inScope(snap *store.Snapshot, c caller, op string, r rule, param func(strin
 	}
 	var name string
 	sees := true
-	switch r.reach {
-	case ofApp:
+	switch r.scope {
+	case scopeApp:
 		name = "app " + param("app")
 		sees = c.sees(param("app"))
 		if _, there := snap.Apps.Get(param("app")); sees && !there && op != "deploy-app" {
 			return holdfast.Errorf(holdfast.ErrNotFound, "no app %q", param("app"))
 		}
-	case ofReplica:
+	case scopeReplica:
 		name = "replica " + param("replica")
 		rep, there := snap.Replicas.Get(param("replica"))
 		sees = there && c.sees(rep.App)
-	case ofVolume:
+	case scopeVolume:
 		name = "volume " + param("volume")
 		sees = c.seesVolume(snap, param("volume"))
-	case ofAll:
+	case scopeCluster:
 		name, sees = "all apps", false
 	}
 	if !sees {
@@ -269,7 +269,8 @@ func (c caller) seesImage(ref string) bool {
 	return !built && ref != "" || c.sees(app)
 }
 
-// namesImage reports whether the caller may give an image this name: others may run what has it.
+// namesImage returns ErrForbidden unless the caller may give an image this name. Other apps may run whatever image has
+// the name.
 func (c caller) namesImage(ref string) error {
 	if !c.scoped() || strings.HasPrefix(ref, image.LocalHost+"/") && c.seesImage(ref) {
 		return nil
@@ -315,7 +316,7 @@ func (s *Server) mayUseImages(ctx context.Context, refs ...string) error {
 	return nil
 }
 
-// visibleDigests says of each digest in the node's images and in releases whether c may use it.
+// visibleDigests reports, for each digest in the node's images and in releases, whether c may use it.
 func (s *Server) visibleDigests(ctx context.Context, snap *store.Snapshot, c caller) (map[string]bool, error) {
 	images, err := s.cfg.Images.List(ctx)
 	if err != nil {

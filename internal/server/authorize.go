@@ -62,7 +62,7 @@ func (c caller) mayRun(snap *store.Snapshot, app string, spec *holdfast.Spec) er
 	if c.role == admin {
 		return nil
 	}
-	if what := nodeAccess(snap, app, spec); what != "" {
+	if what := privilegedReason(snap, app, spec); what != "" {
 		return c.needsAdmin("deploy service %s with %s, which reaches the node's machine", spec.Name, what)
 	}
 	if err := c.mayPublish(snap, app, spec); err != nil || !c.scoped() {
@@ -76,9 +76,9 @@ func (c caller) mayRun(snap *store.Snapshot, app string, spec *holdfast.Spec) er
 	return cmp.Or(c.mayRoute(snap, app, spec), c.mayConnect(spec), c.mayResolve(snap, app, spec))
 }
 
-// nodeAccess names what gives the replicas of spec access to their node, or returns "": a setting of its own, of a volume, or of a
-// service with which it shares its network and user namespaces.
-func nodeAccess(snap *store.Snapshot, app string, spec *holdfast.Spec) string {
+// privilegedReason names the setting that gives the replicas of spec access to their node, or returns "". The setting may
+// belong to spec, to a volume, or to a service whose network and user namespaces spec shares.
+func privilegedReason(snap *store.Snapshot, app string, spec *holdfast.Spec) string {
 	if what := adminSetting(spec); what != "" {
 		return what
 	}
@@ -109,7 +109,7 @@ func sandboxOf(spec *holdfast.Spec) string {
 	return spec.Name
 }
 
-// adminVolume is adminSetting of the volume as any app declares it.
+// adminVolume returns the admin-only setting in any app's declaration of the volume.
 func adminVolume(snap *store.Snapshot, name string) string {
 	for _, app := range snap.Apps.All("") {
 		for _, v := range app.Volumes {
@@ -121,7 +121,7 @@ func adminVolume(snap *store.Snapshot, name string) string {
 	return ""
 }
 
-// activeReleases returns the releases, with keys that begin with prefix, that are wanted, have a live replica, or that a failed
+// activeReleases returns the releases under a key prefix that are current, have a live replica, or that a failed
 // rollout would return to.
 func activeReleases(snap *store.Snapshot, prefix string) []*holdfast.Release {
 	active := map[string]bool{}
@@ -201,8 +201,8 @@ func reservedPorts(snap *store.Snapshot, routes bool) []uint16 {
 	return ports
 }
 
-// mayRoute refuses a route that could take requests from an app outside the caller's scope. What the app has already stays
-// allowed: the same route, or any route on one of its hosts that other apps match only by a wildcard or by naming no host.
+// mayRoute refuses a route that could take requests from an app outside the caller's scope. It allows a route that the
+// app already has, and any route on one of the app's hosts that other apps match only by wildcard or by naming no host.
 func (c caller) mayRoute(snap *store.Snapshot, app string, spec *holdfast.Spec) error {
 	hosts, names, others := map[string]bool{}, map[string]bool{}, map[string]string{}
 	for _, rel := range activeReleases(snap, "") {
@@ -233,8 +233,8 @@ func covers(pattern, host string) bool {
 	return pattern == "" || pattern == host || pattern == "*."+parent
 }
 
-// mayConnect refuses clear-text URLs that the agent or the gateway would connect to. They connect from the node, which reaches its
-// own loopback ports and the networks of all apps; with TLS the server has to prove its name.
+// mayConnect refuses cleartext URLs that the agent or the gateway would connect to. They connect from the node, which
+// reaches its own loopback ports and the networks of all apps. With TLS the server must prove its name.
 func (c caller) mayConnect(spec *holdfast.Spec) error {
 	var err error
 	need := func(key, address string, service bool) {
@@ -318,7 +318,7 @@ func (s *Server) mayMount(ctx context.Context, c caller, volumes map[string]hold
 		return nil
 	}
 	for key, v := range volumes {
-		if !v.External || !c.seesVolume(s.cfg.State.Snapshot(), v.Name) { // a node refuses any other whose options differ
+		if !v.External || !c.seesVolume(s.cfg.State.Snapshot(), v.Name) { // nodes refuse a non-external volume whose options differ
 			continue
 		}
 		info, err := s.cfg.Volumes.Get(ctx, v.Name)

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// site is an app with one service on the host <app>.test, after change.
+// site returns an app with one service on the host <app>.test, modified by change.
 func site(app string, change func(*holdfast.Deployment, *holdfast.Spec)) holdfast.Deployment {
 	d := holdfast.Deployment{Name: app, Services: []holdfast.Spec{web("web:1", 1)}}
 	d.Services[0].Routes[0].Host = strings.ReplaceAll(app, "_", "-") + ".test"
@@ -32,13 +32,13 @@ func wantError(t *testing.T, err, kind error, text string) {
 	}
 }
 
-func (w *town) deployAs(t *testing.T, user string, d holdfast.Deployment) error {
+func (w *accessFixture) deployAs(t *testing.T, user string, d holdfast.Deployment) error {
 	_, err := w.clients[user].Deploy(t.Context(), d, false)
 	return err
 }
 
 // listenOn gives the nodes listen addresses.
-func (w *town) listenOn(t *testing.T) {
+func (w *accessFixture) listenOn(t *testing.T) {
 	check(t, w.Store.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, was := range snap.Nodes.All("") {
 			n := *was
@@ -55,7 +55,7 @@ func published(port uint16, mode string) []holdfast.Port {
 }
 
 func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	w.listenOn(t)
 	w.Volumes.Add(api.VolumeInfo{Name: "shop_etc", HasDriverOpts: true})
 	type (
@@ -105,7 +105,7 @@ func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
 }
 
 func TestADigestDoesNotOpenAnotherAppsImage(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	c, ctx := w.clients["scoped"], t.Context()
 	digest := func(digit string) string { return "sha256:" + strings.Repeat(digit, 64) }
 	running := func(app, ref string) holdfast.Deployment {
@@ -142,7 +142,7 @@ func TestADigestDoesNotOpenAnotherAppsImage(t *testing.T) {
 }
 
 func TestADeployerCannotUseAnAdminsService(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	c, ctx := w.clients["scoped"], t.Context()
 	_, err := c.Exec(ctx, w.shop, api.ExecSpec{Args: []string{"true"}, Privileged: true})
 	wantError(t, err, holdfast.ErrForbidden, "--privileged")
@@ -169,7 +169,7 @@ func TestADeployerCannotUseAnAdminsService(t *testing.T) {
 }
 
 func TestHostsAndPortsHaveOneOwner(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	w.listenOn(t)
 	on := func(app, host string) holdfast.Deployment {
 		return site(app, func(_ *holdfast.Deployment, s *holdfast.Spec) { s.Routes[0].Host = host })
@@ -194,7 +194,7 @@ func TestHostsAndPortsHaveOneOwner(t *testing.T) {
 }
 
 func TestVolumesKeepTheirOwnerAfterDown(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	ctx := t.Context()
 	with := func(app, key, name string) holdfast.Deployment {
 		return holdfast.Deployment{Name: app, Volumes: map[string]holdfast.Volume{key: {Name: name}}}
@@ -217,7 +217,7 @@ func TestVolumesKeepTheirOwnerAfterDown(t *testing.T) {
 }
 
 func TestAnEncryptedNetworkNeedsWireGuard(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	join := func(name, mode string) {
 		check(t, w.Store.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 			tx.Put(&holdfast.Node{ID: name, Name: name, Link: holdfast.Link{Mode: mode}})
@@ -312,7 +312,7 @@ func TestTheServerValidatesCombinations(t *testing.T) {
 }
 
 func TestDryRunDoesNotHideOtherOperationsFromTheAuditLog(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	rawGet(t, w.Client, "/v1/volumes/shop_data/export?dryRun=true")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -326,7 +326,7 @@ func TestDryRunDoesNotHideOtherOperationsFromTheAuditLog(t *testing.T) {
 }
 
 func TestViewersSeeNoMountOptionsOrDigests(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	check(t, w.deployAs(t, "admin", site("shop", func(d *holdfast.Deployment, _ *holdfast.Spec) {
 		d.Volumes = map[string]holdfast.Volume{"v": {Name: "shop_v", DriverOpts: map[string]string{"type": "cifs", "device": "//nas/v", "o": "password=enigma"}}}
 	})))

@@ -14,14 +14,14 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// caller is who sent a request, and what the state says he may do.
+// caller is the identity and permissions of a request's sender.
 type caller struct {
 	who  string // "user ada", "uid 0", "node n1"
-	user string // name of a user; "" for others
+	user string // user name; empty if the caller is not a user
 	role holdfast.Role
-	apps []string // that he may see and touch; none: all
+	apps []string // apps that the caller may access; empty means all
 	from string
-	node bool // a node passes on what was asked of it: it has checked and recorded that
+	node bool // another node forwarded the request, and has already authorized and audited it
 }
 
 func (c caller) String() string {
@@ -31,7 +31,7 @@ func (c caller) String() string {
 	return fmt.Sprintf("%s (%s of %s)", c.who, c.role, strings.Join(c.apps, ", "))
 }
 
-// scoped reports whether the caller sees a part of the apps only.
+// scoped reports whether the caller is limited to certain apps.
 func (c caller) scoped() bool { return len(c.apps) > 0 }
 
 func (c caller) sees(app string) bool { return !c.scoped() || slices.Contains(c.apps, app) }
@@ -41,13 +41,13 @@ type (
 	localKey  struct{}
 )
 
-// callerIn is who sent the request that ctx is of.
+// callerIn returns the caller of the request that ctx belongs to.
 func callerIn(ctx context.Context) caller {
 	c, _ := ctx.Value(callerKey{}).(caller)
 	return c
 }
 
-// withLocal remembers who is at the other end of a connection to the socket.
+// withLocal stores the peer identity of a Unix socket connection in the context.
 func withLocal(ctx context.Context, conn net.Conn) context.Context {
 	who := "socket"
 	if cred, err := pidfd.Peer(conn); err == nil {
@@ -56,8 +56,8 @@ func withLocal(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, localKey{}, who)
 }
 
-// callerOf says who sent a request. Whoever came by the socket is root, or as good as that, and may do everything; nodes that the listener
-// between nodes let in do as they were asked. ErrForbidden for a user whom the state does not know.
+// callerOf identifies the sender of a request. Callers on the Unix socket are root-equivalent and may do everything.
+// Authenticated nodes are trusted too. It returns ErrForbidden for an unknown user.
 func callerOf(ctx context.Context, snap *store.Snapshot, remote string) (caller, error) {
 	peer, ok := cluster.PeerOf(ctx)
 	from := remote

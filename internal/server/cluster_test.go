@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// TestTheStateOutlivesChangesOfItsHolders: a node that holds it is not let go while nobody, or no majority, could go on.
-func TestTheStateOutlivesChangesOfItsHolders(t *testing.T) {
+// A member cannot leave if that would leave the cluster without members or without quorum.
+func TestMemberChangesKeepQuorum(t *testing.T) {
 	member, agent := holdfast.Standing{Role: holdfast.RoleMember}, holdfast.Standing{Role: holdfast.RoleAgent}
 	pinned := holdfast.Standing{Role: holdfast.RoleAgent, Pinned: true}
 	dead := holdfast.Standing{Role: holdfast.RoleMember, Liveness: holdfast.Dead}

@@ -26,7 +26,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// recorder notes which routes were asked for.
+// recorder records which routes were requested.
 type recorder struct {
 	mu   sync.Mutex
 	seen map[string]bool
@@ -42,7 +42,7 @@ func (r *recorder) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	r.next.ServeHTTP(w, req)
 }
 
-// serveRecorded serves the agent's API once more, on a socket whose routes are noted.
+// serveRecorded serves the agent's API on a second socket that records the requested routes.
 func serveRecorded(t *testing.T, a *servertest.Agent) (*api.Client, *recorder) {
 	t.Helper()
 	cfg := a.Config()
@@ -71,8 +71,8 @@ func web(image string, replicas int) holdfast.Spec {
 	}
 }
 
-// TestEveryRoute calls all of the API through the client, and holds the calls against the document: what it names and
-// what is served are the same, and the client reaches all of it.
+// TestEveryRoute calls the whole API through the client. It checks that the documented routes, the served routes and
+// the client's routes are the same.
 func TestEveryRoute(t *testing.T) {
 	a := servertest.Start(t)
 	c, rec := serveRecorded(t, a)
@@ -159,8 +159,7 @@ func deployShop(t *testing.T, c *api.Client) {
 	}
 }
 
-// wantChanges compares what a verb changed with lines of what and why; a * in them stands for the random part of a
-// replica's ID.
+// wantChanges compares changes with lines of the form "what: why". A * stands for the random part of a replica ID.
 func wantChanges(t *testing.T, got api.Changes, want ...string) {
 	t.Helper()
 	var lines []string
@@ -225,10 +224,10 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 }
 
-// serviceCall is a verb on one service.
+// serviceCall is an action on one service.
 type serviceCall func(ctx context.Context, app, service string) (api.Changes, error)
 
-// within is a verb that ends replicas, with five seconds for that.
+// within adapts an action that stops replicas, with a grace period of five seconds.
 func within(call func(context.Context, string, string, *holdfast.Duration) (api.Changes, error)) serviceCall {
 	return func(ctx context.Context, app, service string) (api.Changes, error) {
 		grace := holdfast.Duration(5 * time.Second)
@@ -419,7 +418,7 @@ func firstReplica(t *testing.T, c *api.Client) string {
 	return all[0].ID
 }
 
-// drain reads all that a process writes and its exit code.
+// drain reads a process's output and exit code.
 func drain(t *testing.T, p api.Exec) (out, errs string, code int) {
 	t.Helper()
 	defer p.Close()
@@ -435,7 +434,7 @@ func drain(t *testing.T, p api.Exec) (out, errs string, code int) {
 	return string(o), string(e), code
 }
 
-// TestExecDetachedOfAHeldReplica: without a command it would run the replica's own, for whom nobody is there.
+// Without a command, a detached exec would run the replica's own command with no client attached.
 func TestExecDetachedOfAHeldReplica(t *testing.T) {
 	a := servertest.Start(t)
 	a.Put(t, &holdfast.Release{App: "shop", Service: "run", Number: 1, Spec: holdfast.Spec{Name: "run", OneOff: &holdfast.OneOff{Hold: true}}},

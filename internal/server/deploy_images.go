@@ -32,7 +32,7 @@ func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryR
 			}
 			if ref == &spec.Image {
 				spec.ImageVolumes = img.Volumes
-				useHealth(spec, img.Health)
+				inheritHealth(spec, img.Health)
 			}
 		}
 	}
@@ -67,33 +67,34 @@ func keepImageName(snap *store.Snapshot, app string, spec *holdfast.Spec) {
 	}
 }
 
-// useHealth gives a service that names no health check the one of its image, and one that adjusts it what it leaves open.
-// Jobs have none: they are well when they end well.
-func useHealth(spec *holdfast.Spec, image holdfast.Health) {
+// inheritHealth applies the image's health check to a service that defines none, or that overrides only its timing. Jobs do
+// not inherit it, because their exit code decides their success.
+func inheritHealth(spec *holdfast.Spec, image holdfast.Health) {
 	h := &spec.Health
 	none := *h == holdfast.Health{}
-	if !none && !adjusts(h.Readiness) && !adjusts(h.Liveness) || none && spec.Mode == holdfast.Job {
+	if !none && !timingOnly(h.Readiness) && !timingOnly(h.Liveness) || none && spec.Mode == holdfast.Job {
 		return
 	}
 	if none {
 		*h = image
 	}
-	h.Readiness, h.Liveness = adjusted(h.Readiness, image.Readiness), adjusted(h.Liveness, image.Liveness)
+	h.Readiness, h.Liveness = mergeProbe(h.Readiness, image.Readiness), mergeProbe(h.Liveness, image.Liveness)
 	if p := h.Readiness; p != nil {
 		need := p.StartPeriod + holdfast.Duration(p.Retries)*p.Interval
 		spec.Update.Deadline, spec.Rollback.Deadline = max(spec.Update.Deadline, need), max(spec.Rollback.Deadline, need)
 	}
 }
 
-// adjusts reports whether p says how to ask, and not what: that is the image's.
-func adjusts(p *holdfast.Probe) bool {
+// timingOnly reports whether p sets only timing, and leaves the check itself to the image.
+func timingOnly(p *holdfast.Probe) bool {
 	return p != nil && p.HTTP == nil && p.TCP == 0 && len(p.Exec) == 0
 }
 
-// adjusted is p with what it leaves open as in the image's; nil when the image has none that it could adjust.
-func adjusted(p, image *holdfast.Probe) *holdfast.Probe {
+// mergeProbe fills the unset fields of a timing-only probe from the image's probe. It returns nil if the image has no
+// probe to adjust.
+func mergeProbe(p, image *holdfast.Probe) *holdfast.Probe {
 	switch {
-	case !adjusts(p):
+	case !timingOnly(p):
 		return p
 	case image == nil:
 		return nil

@@ -16,7 +16,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite docs/api.md's table of operations")
 
-// TestDocs holds docs/api.md to the OpenAPI document: its table of operations is made of it (go test -rewrite).
+// TestDocs checks the table of operations in docs/api.md against the OpenAPI document. The -rewrite flag regenerates
+// it.
 func TestDocs(t *testing.T) {
 	const mark = "<!-- What follows is made of the OpenAPI document: go test ./internal/server -rewrite -->\n"
 	path := filepath.Join("..", "..", "docs", "api.md")

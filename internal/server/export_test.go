@@ -2,7 +2,7 @@ package server
 
 import "github.com/holdfast/holdfast"
 
-// Rules are the roles that operations need.
+// Rules returns the role that each operation requires.
 func Rules() map[string]holdfast.Role {
 	out := map[string]holdfast.Role{}
 	for id, r := range access {

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// fieldRule returns how to name a field's non-zero value if only admins may set it, or "". parent is the struct that has the field.
+// fieldRule returns the name of a non-zero field if only admins may set it, or "". The argument is the struct that
+// contains the field.
 type fieldRule func(parent any) string
 
 // fieldRules classifies the fields of one struct type.
@@ -86,7 +87,7 @@ var allowList = map[reflect.Type]fieldRules{
 		with("CgroupNS", adminUnless("cgroup host", func(s holdfast.Security) bool { return s.CgroupNS == "private" })),
 	reflect.TypeFor[holdfast.Ulimit](): open("Soft Hard").
 		with("Name", adminUnless("ulimits rtprio or nice", func(u holdfast.Ulimit) bool { return u.Name != "rtprio" && u.Name != "nice" })),
-	reflect.TypeFor[holdfast.Device](): open("Source Target Permissions"), // below a field for admins
+	reflect.TypeFor[holdfast.Device](): open("Source Target Permissions"), // nested in an admin-only field
 	reflect.TypeFor[holdfast.Blkio]():  open("Path What Rate"),            // likewise
 	reflect.TypeFor[holdfast.Resources](): open(`CPUs CPUShares CPUSet CPUPeriodMicros CPUQuotaMicros MemoryBytes MemorySwapBytes MemoryLowBytes
 		PIDs BlkioWeight ReservedCPUs ReservedMemBytes`).

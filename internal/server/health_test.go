@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// TestDeployUsesImageHealth: a service that names no health check, and has none disabled, gets that of its image.
+// A service that neither defines nor disables a health check gets its image's.
 func TestDeployUsesImageHealth(t *testing.T) {
 	a := servertest.Start(t)
 	own := &holdfast.Probe{TCP: 80, Interval: holdfast.Duration(time.Second), Timeout: holdfast.Duration(time.Second)}

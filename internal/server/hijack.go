@@ -13,8 +13,8 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 )
 
-// upgraded answers 101 and hands the connection to serve, which owns it until it returns. onFail is called when the
-// connection cannot be taken over.
+// upgraded responds with 101 and passes the connection to serve, which owns it until it returns. It calls onFail if the
+// connection cannot be hijacked.
 func upgraded(protocol string, serve func(conn net.Conn, r io.Reader), onFail func()) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		_, w := humago.Unwrap(hctx)
@@ -25,23 +25,23 @@ func upgraded(protocol string, serve func(conn net.Conn, r io.Reader), onFail fu
 			return
 		}
 		defer conn.Close()
-		// The agent that stops cuts its connections; the processes behind them go on.
+		// A stopping agent closes its connections; the processes behind them keep running.
 		stop := context.AfterFunc(hctx.Context(), func() { _ = conn.Close() })
 		defer stop()
 		if _, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", protocol); err != nil {
 			onFail()
 			return
 		}
-		serve(conn, unread(rw.Reader, conn))
+		serve(conn, bufferedReader(rw.Reader, conn))
 	}}
 }
 
-// unread reads what was read ahead and then the connection itself: net/http's reader would take a half-close for the
-// end of the request and cancel its context.
-func unread(ahead *bufio.Reader, conn net.Conn) io.Reader {
+// bufferedReader returns a reader for the buffered bytes followed by the connection. It bypasses net/http's reader, which would
+// treat a half-close as the end of the request and cancel the context.
+func bufferedReader(ahead *bufio.Reader, conn net.Conn) io.Reader {
 	b, err := ahead.Peek(ahead.Buffered())
 	if err != nil {
-		return conn // Peek of what is buffered does not fail
+		return conn // peeking at buffered bytes cannot fail
 	}
 	return io.MultiReader(bytes.NewReader(bytes.Clone(b)), conn)
 }

@@ -12,27 +12,27 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Listen makes the unix socket at path, with its directory, for root (and the user who runs this) alone: by mode 0600
-// and by asking the kernel who connects. A socket that nobody answers on is replaced. ErrConflict when somebody does.
+// Listen creates a Unix socket and its directory. Only root and the current user may connect, as enforced by mode 0600
+// and peer credentials. It replaces a stale socket, and returns ErrConflict if the socket is in use.
 func Listen(path string) (net.Listener, error) { return ListenFor(os.Geteuid(), path) }
 
-// ListenFor is Listen for a socket that is user's: root, that user and the one who runs this may connect, if they reach its directory.
+// ListenFor is like Listen, but the socket is owned by user, who may also connect if the directory is accessible.
 func ListenFor(user int, path string) (net.Listener, error) { return listen(path, user, noGroup) }
 
-// ListenForGroup is Listen for a socket that the members of a group may use, too, and reach: they may enter its directory.
+// ListenForGroup is like Listen, but the members of a group may also enter the directory and connect.
 func ListenForGroup(group int, path string) (net.Listener, error) {
 	l, err := listen(path, os.Geteuid(), group)
 	if err != nil {
 		return nil, err
 	}
-	if err := letIn(group, filepath.Dir(path)); err != nil {
+	if err := grantGroupAccess(group, filepath.Dir(path)); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
 
-// letIn lets a group enter a directory, unless all may. It does not let it see what is there.
-func letIn(group int, dir string) error {
+// grantGroupAccess lets a group enter a directory, without listing it. It does nothing if all users may enter.
+func grantGroupAccess(group int, dir string) error {
 	info, err := os.Stat(dir)
 	if err == nil && info.Mode()&0o001 == 0 {
 		err = errors.Join(os.Chown(dir, -1, group), os.Chmod(dir, info.Mode()&^0o070|0o010))
@@ -43,7 +43,7 @@ func letIn(group int, dir string) error {
 	return nil
 }
 
-// noGroup is no group's ID, and leaves a file's group as it is.
+// noGroup is the group ID that leaves a file's group unchanged.
 const noGroup = -1
 
 func listen(path string, user, group int) (net.Listener, error) {
@@ -76,7 +76,7 @@ func listen(path string, user, group int) (net.Listener, error) {
 	return privateListener{l, user, group}, nil
 }
 
-// removeSocket removes what a former agent left; never anything but a socket.
+// removeSocket removes a socket left by an earlier agent. It never removes another kind of file.
 func removeSocket(path string) error {
 	info, err := os.Lstat(path)
 	if os.IsNotExist(err) {
@@ -94,7 +94,7 @@ func removeSocket(path string) error {
 	return nil
 }
 
-// privateListener drops connections of users who are neither root, nor user, nor our own, nor in group.
+// privateListener accepts connections only from root, the current user, user, and members of group.
 type privateListener struct {
 	net.Listener
 	user, group int

@@ -15,15 +15,15 @@ import (
 
 type logsInput struct {
 	AppPath
-	Service []string  `query:"service,explode" doc:"Only these services; none: all"`
-	Replica []string  `query:"replica,explode" doc:"Only these replicas; following ends when they have"`
-	Since   time.Time `query:"since" doc:"Only lines written then or later"`
-	Until   time.Time `query:"until" doc:"Only lines written before; not with follow"`
-	Tail    int       `query:"tail" default:"-1" doc:"At most this many of the newest lines of each slot; below 0 all"`
-	Follow  bool      `query:"follow" doc:"Go on with the lines to come, of replicas to come too"`
+	Service []string  `query:"service,explode" doc:"Only these services; default all"`
+	Replica []string  `query:"replica,explode" doc:"Only these replicas; following stops when they have exited"`
+	Since   time.Time `query:"since" doc:"Only lines written at or after this time"`
+	Until   time.Time `query:"until" doc:"Only lines written before this time; cannot be combined with follow"`
+	Tail    int       `query:"tail" default:"-1" doc:"Maximum number of newest lines per slot; negative means all"`
+	Follow  bool      `query:"follow" doc:"Keep streaming new lines, including those of new replicas"`
 }
 
-// appLogs writes what is there, merged by time, and then, when following, what comes, in the order that it comes.
+// appLogs emits the existing lines merged by time. When following, it then emits new lines as they arrive.
 func (s *Server) appLogs(ctx context.Context, in *logsInput, emit func(api.LogLine) error) error {
 	snap := s.cfg.State.Snapshot()
 	if err := checkLogNames(snap, callerIn(ctx), in); err != nil {
@@ -48,7 +48,7 @@ func checkLogNames(snap *store.Snapshot, c caller, in *logsInput) error {
 	for _, id := range in.Replica {
 		r, err := viewOneReplica(snap, id)
 		if c.scoped() && (err != nil || r.App != in.App) {
-			return holdfast.Errorf(holdfast.ErrNotFound, "app %s has no replica %q", in.App, id) // no word of others
+			return holdfast.Errorf(holdfast.ErrNotFound, "app %s has no replica %q", in.App, id) // no hint, which could reveal other apps' replicas
 		}
 		if err != nil {
 			return err
@@ -57,19 +57,19 @@ func checkLogNames(snap *store.Snapshot, c caller, in *logsInput) error {
 	return nil
 }
 
-// logFollower knows up to where each replica's log was read, so that following goes on right behind.
+// logFollower tracks the read position in each replica's log, so that following resumes exactly there.
 type logFollower struct {
 	server *Server
 	in     *logsInput
 	marks  map[string]logMark // by replica
 
-	// Of following.
+	// Used only while following.
 	lines chan api.LogLine
-	ended chan string // replicas whose log is at its end
+	ended chan string // replicas whose log has ended
 	fail  chan error
 }
 
-// logMark is the time of the last line that was read and how many lines of that time were.
+// logMark is a read position: the time of the last line read, and the number of lines read with that time.
 type logMark struct {
 	at time.Time
 	n  int
@@ -82,7 +82,7 @@ func (m logMark) next(at time.Time) logMark {
 	return logMark{at, 1}
 }
 
-// wanted returns the replicas asked for.
+// wanted returns the requested replicas.
 func (f *logFollower) wanted(snap *store.Snapshot) []api.ReplicaView {
 	return slices.DeleteFunc(viewReplicas(snap, f.in.App, "", true), func(r api.ReplicaView) bool {
 		byService := len(f.in.Service) > 0 && !slices.Contains(f.in.Service, r.Service)
@@ -97,7 +97,7 @@ func (f *logFollower) history(ctx context.Context, snap *store.Snapshot, emit fu
 		var each []iter.Seq2[api.LogLine, error]
 		for _, r := range slot {
 			f.marks[r.ID] = logMark{at: f.in.Since}
-			each = append(each, f.marking(linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, f.in.Since, -1, false), r)))
+			each = append(each, f.trackMark(linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, f.in.Since, -1, false), r)))
 		}
 		all := mergeLogs(each)
 		if !f.in.Until.IsZero() {
@@ -119,7 +119,7 @@ func (f *logFollower) history(ctx context.Context, snap *store.Snapshot, emit fu
 	return nil
 }
 
-// bySlot groups replicas that are in the order of services and slots. Those of one slot are what Docker knows as one container.
+// bySlot groups replicas that are sorted by service and slot. One slot corresponds to one container in Docker.
 func bySlot(replicas []api.ReplicaView) (slots [][]api.ReplicaView) {
 	for i, r := range replicas {
 		if i == 0 || r.Service != replicas[i-1].Service || r.Slot != replicas[i-1].Slot {
@@ -141,8 +141,8 @@ func before(end time.Time, lines iter.Seq2[api.LogLine, error]) iter.Seq2[api.Lo
 	}
 }
 
-// marking moves a replica's mark along as its lines are read.
-func (f *logFollower) marking(lines iter.Seq2[api.LogLine, error]) iter.Seq2[api.LogLine, error] {
+// trackMark advances a replica's mark as its lines are read.
+func (f *logFollower) trackMark(lines iter.Seq2[api.LogLine, error]) iter.Seq2[api.LogLine, error] {
 	return func(yield func(api.LogLine, error) bool) {
 		for line, err := range lines {
 			if err == nil {
@@ -155,8 +155,7 @@ func (f *logFollower) marking(lines iter.Seq2[api.LogLine, error]) iter.Seq2[api
 	}
 }
 
-// tailOf yields the last n lines. It reads all of them, and not the end alone, for the mark must count lines of one
-// time: those that were written at once share theirs.
+// tailOf yields the last n lines. It reads the whole log because the mark must count all lines that share a timestamp.
 func tailOf(lines iter.Seq2[api.LogLine, error], n int) iter.Seq2[api.LogLine, error] {
 	return func(yield func(api.LogLine, error) bool) {
 		var last []api.LogLine
@@ -178,7 +177,7 @@ func tailOf(lines iter.Seq2[api.LogLine, error], n int) iter.Seq2[api.LogLine, e
 	}
 }
 
-// linesOf names the replica in each line. A replica without a log has no lines.
+// linesOf yields a replica's log lines, labeled with the replica. A missing log yields nothing.
 func linesOf(entries iter.Seq2[logs.Entry, error], r api.ReplicaView) iter.Seq2[api.LogLine, error] {
 	return func(yield func(api.LogLine, error) bool) {
 		for e, err := range entries {
@@ -194,8 +193,8 @@ func linesOf(entries iter.Seq2[logs.Entry, error], r api.ReplicaView) iter.Seq2[
 	}
 }
 
-// follow starts one reader per replica, those that come up later included, and emits what they read. When replicas
-// were named it ends with the last of them.
+// follow starts one reader per replica, including new ones, and emits their lines. If the request named replicas, it
+// returns when the last one has exited.
 func (f *logFollower) follow(ctx context.Context, snap *store.Snapshot, emit func(api.LogLine) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -209,7 +208,7 @@ func (f *logFollower) follow(ctx context.Context, snap *store.Snapshot, emit fun
 			running += f.startReaders(ctx, snap, started)
 		}
 		if running == 0 && len(f.in.Replica) > 0 {
-			return emitAll(withWaiting(nil, f.lines), emit)
+			return emitAll(appendPending(nil, f.lines), emit)
 		}
 		var err error
 		select {
@@ -220,7 +219,7 @@ func (f *logFollower) follow(ctx context.Context, snap *store.Snapshot, emit fun
 		case <-f.ended:
 			running--
 		case line := <-f.lines:
-			err = emitAll(withWaiting([]api.LogLine{line}, f.lines), emit)
+			err = emitAll(appendPending([]api.LogLine{line}, f.lines), emit)
 		}
 		if err != nil {
 			return err
@@ -250,8 +249,9 @@ func emitAll(lines []api.LogLine, emit func(api.LogLine) error) error {
 	return nil
 }
 
-// withWaiting returns batch and what waits behind it, by time: several replicas may have written at once.
-func withWaiting(batch []api.LogLine, lines <-chan api.LogLine) []api.LogLine {
+// appendPending appends the pending batches to batch and sorts by time, because several replicas may have written at
+// once.
+func appendPending(batch []api.LogLine, lines <-chan api.LogLine) []api.LogLine {
 	for len(batch) < cap(lines) {
 		select {
 		case l := <-lines:
@@ -282,7 +282,7 @@ func (f *logFollower) watch(ctx context.Context, after int64, snaps chan<- *stor
 	}
 }
 
-// read sends a replica's lines from its mark on: Since includes the mark's time, so that many lines are skipped.
+// read sends a replica's lines from its mark on. Since is inclusive, so it skips the lines that the mark has counted.
 func (f *logFollower) read(ctx context.Context, r api.ReplicaView, mark logMark) {
 	for line, err := range linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, mark.at, -1, true), r) {
 		if err != nil {
@@ -305,7 +305,7 @@ func (f *logFollower) read(ctx context.Context, r api.ReplicaView, mark logMark)
 	}
 }
 
-// failed makes follow return err; the first one counts.
+// failed makes follow return err. The first error wins.
 func (f *logFollower) failed(err error) {
 	select {
 	case f.fail <- err:

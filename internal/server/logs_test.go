@@ -18,7 +18,7 @@ func replica(service string, slot int) *holdfast.Replica {
 	}
 }
 
-// withLogs starts an agent with two services and lines one second apart, in turn.
+// withLogs starts an agent with two services that log alternately, one second apart.
 func withLogs(t *testing.T) *servertest.Agent {
 	t.Helper()
 	a := servertest.Start(t)
@@ -79,7 +79,7 @@ func TestLogsOfUnknownNames(t *testing.T) {
 	}
 }
 
-// TestLogsFollow: history, then new lines of old replicas, then those of a replica that came later; nothing twice.
+// Following yields history, new lines of existing replicas, and lines of a later replica, without duplicates.
 func TestLogsFollow(t *testing.T) {
 	a := withLogs(t)
 	step := 0
@@ -89,7 +89,7 @@ func TestLogsFollow(t *testing.T) {
 		got = append(got, l.Text)
 		switch len(got) {
 		case 4:
-			// At the very time of the last line, which must not be taken for it.
+			// This line has the same time as the last one, and must not be skipped.
 			a.Logs.Write("shop-web-1", servertest.Epoch.Add(3*time.Second), "stdout", "new")
 		case 5:
 			a.Put(t, replica("web", 3))
@@ -104,7 +104,7 @@ func TestLogsFollow(t *testing.T) {
 	}
 }
 
-// TestLogsFollowTail: of lines written at once, those before the tail stay out when following goes on.
+// Lines before the tail stay excluded when following starts, even if they share its timestamp.
 func TestLogsFollowTail(t *testing.T) {
 	a := withLogs(t)
 	for i := range 20 {

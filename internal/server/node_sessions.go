@@ -9,8 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// sessionsWithout returns ErrConflict when a node has the only copy of a key space, or is alive and needed for its quorum.
-func sessionsWithout(snap *store.Snapshot, node string) error {
+// checkSessionsWithout returns ErrConflict if a node has the only copy of a keyspace, or is alive and needed for its quorum.
+func checkSessionsWithout(snap *store.Snapshot, node string) error {
 	name, dead := snap.NodeName(node), snap.Standing(node).Dead()
 	for key, seats := range snap.Seats.All("") {
 		voters := snap.SessionVoters(key)
@@ -31,14 +31,14 @@ func sessionsWithout(snap *store.Snapshot, node string) error {
 // sessionMoveTime bounds how long the removal of a demoted node waits for its sessions to move.
 const sessionMoveTime = 15 * time.Second
 
-// awaitSessionMove waits while a node that is alive and demoted is needed by a key space. The caller checks the outcome.
+// awaitSessionMove waits while a keyspace still needs a live, demoted node. The caller checks the outcome.
 func (s *Server) awaitSessionMove(ctx context.Context, ref string) {
 	ctx, cancel := context.WithTimeout(ctx, sessionMoveTime)
 	defer cancel()
 	snap := s.cfg.State.Snapshot()
 	n, err := findNode(snap, ref)
 	for err == nil {
-		if st := snap.Standing(n.ID); st.Role != holdfast.RoleAgent || st.Dead() || sessionsWithout(snap, n.ID) == nil {
+		if st := snap.Standing(n.ID); st.Role != holdfast.RoleAgent || st.Dead() || checkSessionsWithout(snap, n.ID) == nil {
 			return
 		}
 		snap, err = s.cfg.State.Wait(ctx, snap.Revision)

@@ -8,12 +8,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/suggest"
 )
 
-// notFound is the error for a name that none of names is, with the nearest of them, or a few, as a hint.
+// notFound returns ErrNotFound for name, with a suggestion from names.
 func notFound(noun, name string, names []string) error {
 	return holdfast.Errorf(holdfast.ErrNotFound, "no %s %q%s", noun, name, hint(name, names))
 }
 
-// hint is what to add to an error about a name that is not one of names.
+// hint returns an error suffix that suggests the closest of names, or lists them if there are few.
 func hint(name string, names []string) string {
 	if near := suggest.Nearest(name, names); near != "" {
 		return ": did you mean " + near + "?"

@@ -25,7 +25,7 @@ type operationDoc struct {
 	}
 }
 
-// TestDocument holds the OpenAPI document to what makes it one that clients can be made of.
+// TestDocument checks that clients can be generated from the OpenAPI document.
 func TestDocument(t *testing.T) {
 	a := servertest.Start(t)
 	d := readDocument(t, a.Client)

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// connectEnv makes the test binary a program that asks the agent on a socket once and says how it went.
+// connectEnv makes the test binary send one request to the given socket and print the result.
 const connectEnv = "HOLDFAST_TEST_CONNECT"
 
 func TestMain(m *testing.M) {

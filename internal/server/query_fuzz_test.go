@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// FuzzQuery sends any query, and any body, to every kind of route: nothing a caller sends may make the agent fail.
+// FuzzQuery sends arbitrary queries and bodies to every kind of route. No input may cause an internal error.
 func FuzzQuery(f *testing.F) {
 	a := servertest.Start(f)
 	srv, err := server.New(a.Config())
@@ -32,7 +32,7 @@ func FuzzQuery(f *testing.F) {
 	f.Fuzz(func(t *testing.T, n uint8, query, body string) {
 		method, path, _ := strings.Cut(targets[int(n)%len(targets)], " ")
 		if v, err := url.ParseQuery(query); err == nil && v.Get("follow") != "" {
-			return // goes on for as long as the caller stays
+			return // would never return
 		}
 		req := httptest.NewRequest(method, path, strings.NewReader(body))
 		req.URL.RawQuery = query

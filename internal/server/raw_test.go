@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// rawGets asks for what the client has no method for.
+// rawGets requests the routes that have no client method.
 func rawGets(t *testing.T, c *api.Client) {
 	t.Helper()
 	for path, want := range map[string]string{"/v1/metrics": "holdfast_test 1", "/v1/apps/none/services": "no app", "/openapi.json": "3.1.0"} {
@@ -53,7 +53,7 @@ func readDocument(t *testing.T, c *api.Client) document {
 	return d
 }
 
-// operations lists what the document names, as net/http's patterns.
+// operations lists the documented operations as net/http patterns.
 func operations(t *testing.T, c *api.Client) []string {
 	t.Helper()
 	var out []string
@@ -66,14 +66,14 @@ func operations(t *testing.T, c *api.Client) []string {
 	return out
 }
 
-// TestARefusedUploadIsAnswered: a client that writes its whole body before it reads learns why the body was refused.
-func TestARefusedUploadIsAnswered(t *testing.T) {
+// A client that writes its whole body before reading still learns why the upload was refused.
+func TestRefusedUploadGetsResponse(t *testing.T) {
 	a := servertest.Start(t)
 	a.Volumes.Add(api.VolumeInfo{Name: "there"})
 	conn, err := net.Dial("unix", a.Client.Socket())
 	check(t, err)
 	defer conn.Close()
-	const size = 8 << 20 // more than what the kernel and net/http take unread
+	const size = 8 << 20 // more than the kernel and net/http will buffer
 	fmt.Fprintf(conn, "POST /v1/volumes/there/import HTTP/1.1\r\nHost: agent\r\nContent-Length: %d\r\n\r\n", size)
 	if _, err := conn.Write(make([]byte, size)); err != nil {
 		t.Fatalf("write a body that is refused: %v", err)

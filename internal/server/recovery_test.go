@@ -13,7 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-// echoRecovery answers with what it was given. Its backups fail after their first bytes.
+// echoRecovery echoes its arguments. Its backups fail after the first bytes.
 type echoRecovery struct{}
 
 func (echoRecovery) Backup(_ context.Context, recipients []string, w io.Writer) error {

@@ -9,29 +9,29 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// hiddenValue stands where viewers must not see a value.
+// hiddenValue replaces values that viewers must not see.
 const hiddenValue = "(hidden)"
 
-// seesValues reports whether the caller may see what secrets may be written into: viewers may not.
+// seesValues reports whether the caller may see fields that can contain secrets. Viewers may not.
 func (c caller) seesValues() bool { return c.role.Covers(deployer) }
 
-// shown hides from viewers what of services may hold a secret.
-func (c caller) shown(services []api.ServiceView) {
+// redactServices hides from viewers the fields of services that can contain secrets.
+func (c caller) redactServices(services []api.ServiceView) {
 	if c.seesValues() {
 		return
 	}
 	for i := range services {
-		services[i].Scaling = shownScale(services[i].Scaling)
-		services[i].Routes = c.shownRoutes(services[i].Routes)
+		services[i].Scaling = redactScale(services[i].Scaling)
+		services[i].Routes = c.redactRoutes(services[i].Routes)
 	}
 }
 
-// shownApp hides from viewers what shown does, and the mount options of volumes, which may hold a server's password.
-func (c caller) shownApp(v *api.AppView) {
+// redactApp redacts an app's services for viewers. It also hides volume mount options, which can contain a password.
+func (c caller) redactApp(v *api.AppView) {
 	if c.seesValues() {
 		return
 	}
-	c.shown(v.Services)
+	c.redactServices(v.Services)
 	v.Volumes = maps.Clone(v.Volumes)
 	for key, volume := range v.Volumes {
 		if volume.DriverOpts["o"] != "" {
@@ -42,13 +42,13 @@ func (c caller) shownApp(v *api.AppView) {
 	}
 }
 
-// shownRelease is a release as the caller sees it: for viewers variables have no values, and addresses no passwords.
-func (c caller) shownRelease(r holdfast.Release) holdfast.Release {
+// redactRelease returns a release as the caller may see it. Viewers get no variable values and no passwords in URLs.
+func (c caller) redactRelease(r holdfast.Release) holdfast.Release {
 	if c.seesValues() {
 		return r
 	}
 	s := &r.Spec
-	r.Digest, s.Files = "", slices.Clone(s.Files) // a digest lets its reader test guesses of a password
+	r.Digest, s.Files = "", slices.Clone(s.Files) // a digest would allow guessing a password offline
 	for i := range s.Files {
 		s.Files[i].Digest = ""
 	}
@@ -56,7 +56,7 @@ func (c caller) shownRelease(r holdfast.Release) holdfast.Release {
 	s.Hooks = holdfast.Hooks{
 		PreStart: hooksWithoutValues(s.Hooks.PreStart), PostStart: hooksWithoutValues(s.Hooks.PostStart), PreStop: hooksWithoutValues(s.Hooks.PreStop),
 	}
-	s.Scale, s.Routes = shownScale(s.Scale), c.shownRoutes(s.Routes)
+	s.Scale, s.Routes = redactScale(s.Scale), c.redactRoutes(s.Routes)
 	if s.Sessions != nil && s.Sessions.Store != "" {
 		sessions := *s.Sessions
 		sessions.Store = hiddenValue
@@ -65,20 +65,20 @@ func (c caller) shownRelease(r holdfast.Release) holdfast.Release {
 	return r
 }
 
-func (c caller) shownRoutes(routes []holdfast.Route) []holdfast.Route {
+func (c caller) redactRoutes(routes []holdfast.Route) []holdfast.Route {
 	var out []holdfast.Route
 	for _, r := range routes {
-		out = append(out, c.shownRoute(r))
+		out = append(out, c.redactRoute(r))
 	}
 	return out
 }
 
-// shownRoute hides from viewers the values of header fields that are added, and what is asked of other servers.
-func (c caller) shownRoute(r holdfast.Route) holdfast.Route {
+// redactRoute hides from viewers the values of added headers, and the requests made to other servers.
+func (c caller) redactRoute(r holdfast.Route) holdfast.Route {
 	if c.seesValues() {
 		return r
 	}
-	r.RequestHeaders, r.ResponseHeaders = shownEdits(r.RequestHeaders), shownEdits(r.ResponseHeaders)
+	r.RequestHeaders, r.ResponseHeaders = redactEdits(r.RequestHeaders), redactEdits(r.ResponseHeaders)
 	r.Headers, r.Query = slices.Clone(r.Headers), slices.Clone(r.Query)
 	for _, conditions := range [][]holdfast.RouteCondition{r.Headers, r.Query} {
 		for i := range conditions {
@@ -93,13 +93,13 @@ func (c caller) shownRoute(r holdfast.Route) holdfast.Route {
 		r.BasicAuth = &basic
 	}
 	if r.Auth != nil {
-		r.Auth = shownAuth(*r.Auth)
+		r.Auth = redactAuth(*r.Auth)
 	}
 	return r
 }
 
-// shownAuth returns a copy of a without the URL of forward authentication, and without the digests of keys.
-func shownAuth(a holdfast.Auth) *holdfast.Auth {
+// redactAuth returns a copy of a without the URL of forward authentication, and without the digests of keys.
+func redactAuth(a holdfast.Auth) *holdfast.Auth {
 	if a.Forward != nil && a.Forward.URL != "" {
 		a.Forward = new(*a.Forward)
 		a.Forward.URL = hiddenValue
@@ -122,7 +122,7 @@ func withoutDigest(ref *holdfast.FileRef) *holdfast.FileRef {
 	return &holdfast.FileRef{Name: ref.Name}
 }
 
-func shownEdits(e *holdfast.HeaderEdits) *holdfast.HeaderEdits {
+func redactEdits(e *holdfast.HeaderEdits) *holdfast.HeaderEdits {
 	if e == nil {
 		return nil
 	}
@@ -135,7 +135,7 @@ func shownEdits(e *holdfast.HeaderEdits) *holdfast.HeaderEdits {
 	return out
 }
 
-func shownScale(s *holdfast.Scale) *holdfast.Scale {
+func redactScale(s *holdfast.Scale) *holdfast.Scale {
 	if s == nil {
 		return nil
 	}

@@ -18,7 +18,7 @@ func TestViewersSeeNoDigestsOfRouteSecrets(t *testing.T) {
 		role holdfast.Role
 		want int
 	}{{viewer, 0}, {deployer, 4}} { // the viewer first: its view must not change the original
-		text, err := json.Marshal(caller{role: c.role}.shownRoute(route))
+		text, err := json.Marshal(caller{role: c.role}.redactRoute(route))
 		if got := strings.Count(string(text), "guessable"); err != nil || got != c.want {
 			t.Errorf("a %s sees %d digests, want %d: %s, %v", c.role, got, c.want, text, err)
 		}

@@ -20,36 +20,36 @@ func (s *Server) routeApps() {
 	const tag = "apps"
 	handle(s, operation("GET /v1/apps", "list-apps", tag, "List the apps with their services and replicas"),
 		func(ctx context.Context, _ *struct{}) ([]api.AppView, error) {
-			apps := seen(ctx, viewApps(s.cfg.State.Snapshot()), func(c caller, a api.AppView) bool { return c.sees(a.Name) })
+			apps := filterVisible(ctx, viewApps(s.cfg.State.Snapshot()), func(c caller, a api.AppView) bool { return c.sees(a.Name) })
 			problems := s.cfg.Problems(ctx)
 			for i := range apps {
-				explain(apps[i].Services, problems)
-				callerIn(ctx).shownApp(&apps[i])
+				attachProblems(apps[i].Services, problems)
+				callerIn(ctx).redactApp(&apps[i])
 			}
 			return apps, nil
 		})
-	handle(s, operation("GET /v1/apps/{app}", "get-app", tag, "One app with its services and replicas"),
+	handle(s, operation("GET /v1/apps/{app}", "get-app", tag, "Get an app with its services and replicas"),
 		func(ctx context.Context, in *AppPath) (api.AppView, error) {
-			return s.explainedApp(ctx, s.cfg.State.Snapshot(), in.App)
+			return s.appWithProblems(ctx, s.cfg.State.Snapshot(), in.App)
 		})
 	handleStream(s, operation("GET /v1/apps/{app}/watch", "watch-app", tag,
-		"The app now and after each change; ends when the app is gone"), s.watchApp)
+		"Watch an app until it is removed"), s.watchApp)
 	handleStream(s, operation("GET /v1/apps/{app}/rollout", "watch-rollout", tag,
 		"Watch an app, with the verdict on a change to it"), s.watchRollout)
-	handle(s, operation("PUT /v1/apps/{app}", "deploy-app", tag, "Deploy: make the app what the body says"), s.deploy)
-	handle(s, operation("DELETE /v1/apps/{app}", "remove-app", tag, "Take the app down; returns before it is gone"), s.down)
+	handle(s, operation("PUT /v1/apps/{app}", "deploy-app", tag, "Create or update an app; pulls missing images"), s.deploy)
+	handle(s, operation("DELETE /v1/apps/{app}", "remove-app", tag, "Start removing an app"), s.down)
 	handleStream(s, operation("GET /v1/apps/{app}/logs", "logs", tag,
-		"What the app's replicas wrote, merged in the order of time"), s.appLogs)
+		"Stream the logs of an app's replicas in time order"), s.appLogs)
 }
 
-// AppPath is the part of a path that names an app.
+// AppPath holds the path parameter that names an app.
 type AppPath struct {
 	App string `path:"app" maxLength:"63" doc:"Name of the app"`
 }
 
 type deployInput struct {
 	AppPath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 	NoDeps bool `query:"noDeps" doc:"Drop dependencies on services that are neither deployed nor in the body"`
 	Body   holdfast.Deployment
 }
@@ -107,7 +107,7 @@ func (in *deployInput) deployment(snap *store.Snapshot) holdfast.Deployment {
 	return d
 }
 
-// sessionKeys makes a password for the key space of each service that may need one.
+// sessionKeys generates a keyspace password for each service that may need one.
 func sessionKeys(specs []holdfast.Spec) map[string]string {
 	keys := map[string]string{}
 	for i := range specs {
@@ -120,7 +120,7 @@ func sessionKeys(specs []holdfast.Spec) map[string]string {
 
 type downInput struct {
 	AppPath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 	GraceQuery
 }
 
@@ -133,20 +133,21 @@ func (s *Server) down(ctx context.Context, in *downInput) (api.Changes, error) {
 	}))
 }
 
-// explainedApp is an app with what keeps clients from its services.
-func (s *Server) explainedApp(ctx context.Context, snap *store.Snapshot, name string) (api.AppView, error) {
+// appWithProblems returns an app with the problems that make its services unreachable.
+func (s *Server) appWithProblems(ctx context.Context, snap *store.Snapshot, name string) (api.AppView, error) {
 	v, err := viewApp(snap, name)
-	explain(v.Services, s.cfg.Problems(ctx))
-	callerIn(ctx).shownApp(&v)
+	attachProblems(v.Services, s.cfg.Problems(ctx))
+	callerIn(ctx).redactApp(&v)
 	return v, err
 }
 
-// watchPace bounds how often a watched app is sent: a big app changes hundreds of times a second while it starts.
+// watchPace is the minimum time between updates of a watched app. A large app changes hundreds of times per second
+// while it starts.
 const watchPace = 50 * time.Millisecond
 
 type watchInput struct {
 	AppPath
-	After int64 `query:"after" doc:"Send nothing older than the first snapshot of this revision or above"`
+	After int64 `query:"after" doc:"Skip states older than this revision"`
 }
 
 func (s *Server) watchApp(ctx context.Context, in *watchInput, emit func(api.AppView) error) error {
@@ -163,7 +164,7 @@ func (s *Server) watchApp(ctx context.Context, in *watchInput, emit func(api.App
 	}
 	var last []byte
 	for {
-		v, err := s.explainedApp(ctx, snap, in.App)
+		v, err := s.appWithProblems(ctx, snap, in.App)
 		if errors.Is(err, holdfast.ErrNotFound) {
 			return nil
 		}
@@ -176,7 +177,7 @@ func (s *Server) watchApp(ctx context.Context, in *watchInput, emit func(api.App
 	}
 }
 
-// emitChanged emits v unless it is what was emitted last, but for its revision.
+// emitChanged emits v unless only its revision differs from the last value emitted.
 func emitChanged(v api.AppView, last []byte, emit func(api.AppView) error) ([]byte, error) {
 	same := v
 	same.Revision = 0
@@ -190,7 +191,7 @@ func emitChanged(v api.AppView, last []byte, emit func(api.AppView) error) ([]by
 	return text, emit(v)
 }
 
-// nextPaced waits for a change, and then for the pace, and returns what is there by then.
+// nextPaced waits for a change and then for watchPace, and returns the latest snapshot.
 func (s *Server) nextPaced(ctx context.Context, after int64) (*store.Snapshot, error) {
 	if _, err := s.cfg.State.Wait(ctx, after); err != nil {
 		return nil, err

@@ -13,16 +13,16 @@ func (s *Server) routeAudit() {
 }
 
 type auditInput struct {
-	App    string    `query:"app" doc:"Only about this app"`
-	Since  time.Time `query:"since" doc:"Only what was done then or later"`
-	Tail   int       `query:"tail" default:"-1" doc:"At most this many of the newest of those already there; below 0 all"`
-	Follow bool      `query:"follow" doc:"Go on with what is to come"`
+	App    string    `query:"app" doc:"Only entries for this app"`
+	Since  time.Time `query:"since" doc:"Only entries at or after this time"`
+	Tail   int       `query:"tail" default:"-1" doc:"Maximum number of newest existing entries; negative means all"`
+	Follow bool      `query:"follow" doc:"Keep streaming new entries"`
 }
 
-// audit tells of the entries that the caller may see.
+// audit streams the audit entries that the caller may see.
 func (s *Server) audit(ctx context.Context, in *auditInput, emit func(holdfast.AuditEntry) error) error {
 	c := callerIn(ctx)
-	return recount(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.AuditEntry] { return snap.Audit },
+	return tailTable(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.AuditEntry] { return snap.Audit },
 		func(e *holdfast.AuditEntry) bool {
 			return c.sees(e.App) && (in.App == "" || e.App == in.App) && !e.Time.Before(in.Since)
 		}, in.Tail, in.Follow, emit)

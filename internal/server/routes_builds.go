@@ -13,21 +13,21 @@ import (
 )
 
 func (s *Server) routeBuilds(tag string) {
-	handle(s, operation("GET /v1/nodes/{node}/build", "get-build", tag, "The program that a node runs"),
+	handle(s, operation("GET /v1/nodes/{node}/build", "get-build", tag, "Get the version of a node's binary"),
 		func(ctx context.Context, in *NodePath) (api.Build, error) {
-			n, err := s.upgradable(in.Node)
+			n, err := s.nodeToUpgrade(in.Node)
 			if err != nil {
 				return api.Build{}, err
 			}
 			return s.cfg.Builds.Build(ctx, n.ID)
 		})
-	load := operation("PUT /v1/nodes/{node}/build", "upgrade-node", tag, "Have a node run another program; its containers go on")
-	load.RequestBody = bytesBody(api.ContentTypeProgram, "The program")
-	handleRaw(s, load, s.response("What it runs from now on", "application/json", reflect.TypeFor[api.Build]()), s.upgradeNode)
+	load := operation("PUT /v1/nodes/{node}/build", "upgrade-node", tag, "Replace a node's binary; its containers keep running")
+	load.RequestBody = bytesBody(api.ContentTypeProgram, "The holdfast binary")
+	handleRaw(s, load, s.response("The new build", "application/json", reflect.TypeFor[api.Build]()), s.upgradeNode)
 }
 
-// upgradable returns a node by its name or ID.
-func (s *Server) upgradable(ref string) (*holdfast.Node, error) {
+// nodeToUpgrade returns a node by its name or ID.
+func (s *Server) nodeToUpgrade(ref string) (*holdfast.Node, error) {
 	if s.cfg.Builds == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this agent cannot change the program that it runs")
 	}
@@ -36,11 +36,11 @@ func (s *Server) upgradable(ref string) (*holdfast.Node, error) {
 
 type upgradeInput struct {
 	NodePath
-	Sum string `query:"sum" required:"true" pattern:"^[0-9a-f]{64}$" doc:"SHA-256 of the program, in hexadecimal digits"`
+	Sum string `query:"sum" required:"true" pattern:"^[0-9a-f]{64}$" doc:"SHA-256 of the binary, in hex"`
 }
 
 func (s *Server) upgradeNode(ctx context.Context, in *upgradeInput) (*huma.StreamResponse, error) {
-	n, err := s.upgradable(in.Node)
+	n, err := s.nodeToUpgrade(in.Node)
 	if err != nil {
 		return nil, err
 	}

@@ -17,9 +17,9 @@ import (
 
 func (s *Server) routeCluster() {
 	const tag = "cluster"
-	handle(s, operation("GET /v1/cluster", "get-cluster", tag, "The cluster and its nodes"), s.clusterView)
-	handle(s, operation("POST /v1/tokens", "make-token", tag, "Make a token that lets one node in, once"), s.makeToken)
-	handle(s, operation("GET /v1/nodes/{node}", "get-node", tag, "One node"), func(_ context.Context, in *NodePath) (api.NodeView, error) {
+	handle(s, operation("GET /v1/cluster", "get-cluster", tag, "Get the cluster and its nodes"), s.clusterView)
+	handle(s, operation("POST /v1/tokens", "make-token", tag, "Create a single-use join token"), s.makeToken)
+	handle(s, operation("GET /v1/nodes/{node}", "get-node", tag, "Get a node"), func(_ context.Context, in *NodePath) (api.NodeView, error) {
 		snap := s.cfg.State.Snapshot()
 		n, err := findNode(snap, in.Node)
 		if err != nil {
@@ -27,11 +27,11 @@ func (s *Server) routeCluster() {
 		}
 		return viewNode(snap, n), nil
 	})
-	handle(s, operation("DELETE /v1/nodes/{node}", "remove-node", tag, "Refuse a node from now on"), s.removeNode)
-	handle(s, operation("POST /v1/nodes/{node}/kill", "kill-node", tag, "Kill all that runs on a node, for a drill; it comes back by itself"), s.killNode)
+	handle(s, operation("DELETE /v1/nodes/{node}", "remove-node", tag, "Remove a node and revoke its certificate"), s.removeNode)
+	handle(s, operation("POST /v1/nodes/{node}/kill", "kill-node", tag, "Simulate a node failure; the node restarts by itself"), s.killNode)
 	s.routeRotation(tag)
 	s.routeBuilds(tag)
-	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set labels of a node; an empty value takes one away"), s.labelNode)
+	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set node labels; an empty value deletes a label"), s.labelNode)
 	for _, v := range []struct {
 		name, summary string
 		change        func(*holdfast.Standing) string
@@ -51,7 +51,7 @@ func (s *Server) routeCluster() {
 	}
 }
 
-// NodePath is the part of a path that names a node, by its name or its ID.
+// NodePath holds the path parameter that names a node, by name or ID.
 type NodePath struct {
 	Node string `path:"node" maxLength:"255" doc:"Name or ID of the node"`
 }
@@ -86,18 +86,18 @@ func viewNode(snap *store.Snapshot, n *holdfast.Node) api.NodeView {
 	return v
 }
 
-func admission(node string) string { return cluster.Identity{Kind: cluster.NodeKind, ID: node}.Key() }
+func principal(node string) string { return cluster.Identity{Kind: cluster.NodeKind, ID: node}.Key() }
 
-// findNode returns the node of that ID or name; of one that was let in and has not been heard of since, that is all there is.
-// Removed ones are not there.
+// findNode looks up a node by ID or name. A node that has joined but never reported has only its ID and name. Removed
+// nodes are not found.
 func findNode(snap *store.Snapshot, ref string) (*holdfast.Node, error) {
 	for id, n := range snap.Nodes.All("") {
 		if (id == ref || n.Name == ref) && !snap.Removed(id) {
 			return n, nil
 		}
 	}
-	for key, a := range snap.Admissions.All(admission("")) {
-		id := strings.TrimPrefix(key, admission(""))
+	for key, a := range snap.Admissions.All(principal("")) {
+		id := strings.TrimPrefix(key, principal(""))
 		if _, known := snap.Nodes.Get(id); !known && (id == ref || a.Name == ref) && a.Removed.IsZero() {
 			return &holdfast.Node{ID: id, Name: a.Name}, nil
 		}
@@ -105,7 +105,7 @@ func findNode(snap *store.Snapshot, ref string) (*holdfast.Node, error) {
 	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no node named %s; `holdfast node ls` lists them", ref)
 }
 
-// onNode changes what the cluster holds of a node and tells of it.
+// onNode updates a node's status in the cluster and returns its view.
 func (s *Server) onNode(change func(*holdfast.Standing) string) func(context.Context, *NodePath) (api.NodeView, error) {
 	return func(ctx context.Context, in *NodePath) (api.NodeView, error) {
 		return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, _ *store.Tx, st *holdfast.Standing) (string, error) {
@@ -115,15 +115,15 @@ func (s *Server) onNode(change func(*holdfast.Standing) string) func(context.Con
 				return "", holdfast.Errorf(holdfast.ErrConflict, "an external etcd has the state: a node is a member if it joined with --etcd")
 			}
 			if st.Role == holdfast.RoleAgent && (st.Role != role || st.Pinned != pinned) {
-				return what, hasSuccessor(snap, st.Node)
+				return what, checkOtherMember(snap, st.Node)
 			}
 			return what, nil
 		})
 	}
 }
 
-// hasSuccessor returns ErrConflict when no other node holds the state or would be asked to: the last one cannot let it go.
-func hasSuccessor(snap *store.Snapshot, node string) error {
+// checkOtherMember returns ErrConflict if no other node is a member or could become one.
+func checkOtherMember(snap *store.Snapshot, node string) error {
 	for id := range snap.Nodes.All("") {
 		if st := snap.Standing(id); id != node && !snap.Removed(id) && !st.Dead() && (st.Role == holdfast.RoleMember || !st.Pinned) {
 			return nil
@@ -133,9 +133,9 @@ func hasSuccessor(snap *store.Snapshot, node string) error {
 	return holdfast.Errorf(holdfast.ErrConflict, "no other node that is alive may hold the state in place of %s: `holdfast node promote` one, or let another machine join (`holdfast cluster token`)", name)
 }
 
-// majorityWithout returns ErrConflict when those who hold the state could decide nothing without a node that is alive: unlike
-// one that is demoted, it would be gone before another had its seat.
-func majorityWithout(snap *store.Snapshot, node string) error {
+// checkQuorumWithout returns ErrConflict if removing a live member would lose quorum. Unlike a demoted member, it would be
+// gone before another replaced it.
+func checkQuorumWithout(snap *store.Snapshot, node string) error {
 	members, others := 0, 0
 	for id := range snap.Nodes.All("") {
 		st := snap.Standing(id)
@@ -196,10 +196,10 @@ func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, e
 
 type removeNodeInput struct {
 	NodePath
-	Force bool `query:"force" doc:"Also when it is alive and has replicas: they are placed anew as soon as it counts as dead. Also when sessions depend on it"`
+	Force bool `query:"force" doc:"Remove it even if sessions depend on it, or if it is alive and has replicas; they are rescheduled once it counts as dead"`
 }
 
-// removeNode takes a node's certificate back; its replicas are nobody's from then on.
+// removeNode revokes a node's certificate, which orphans its replicas.
 func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeView, error) {
 	if !in.Force {
 		s.awaitSessionMove(ctx, in.Node)
@@ -209,21 +209,21 @@ func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeV
 		if v := viewNode(snap, &holdfast.Node{ID: st.Node}); v.Replicas > 0 && !st.Dead() && !in.Force {
 			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is alive and has %d replicas: `holdfast node drain %s` first, or give --force", name, v.Replicas, name)
 		}
-		a, ok := snap.Admissions.Get(admission(st.Node))
+		a, ok := snap.Admissions.Get(principal(st.Node))
 		if !ok || st.Node == s.cfg.Info().Node {
 			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: remove it at another node", name)
 		}
-		if err := majorityWithout(snap, st.Node); err != nil && len(s.cfg.Cluster().Etcd) == 0 {
+		if err := checkQuorumWithout(snap, st.Node); err != nil && len(s.cfg.Cluster().Etcd) == 0 {
 			return "", err
 		}
-		if err := sessionsWithout(snap, st.Node); err != nil && !in.Force {
+		if err := checkSessionsWithout(snap, st.Node); err != nil && !in.Force {
 			return "", err
 		}
 		tx.RevokeSessionReplicas(func(node string) bool { return node == st.Node })
 		gone := *a
 		gone.Removed, gone.By = tx.Now(), callerIn(ctx).who
 		tx.Put(&gone)
-		st.Role, st.Drained = holdfast.RoleAgent, true // whether it still runs what must not run twice is for its witnesses to say
+		st.Role, st.Drained = holdfast.RoleAgent, true // liveness reports decide whether it may still run replicas that must not run twice
 		return "was removed from the cluster", nil
 	})
 }

@@ -10,23 +10,23 @@ import (
 
 type killNodeInput struct {
 	NodePath
-	Seconds int `query:"seconds" required:"true" minimum:"5" maximum:"300" doc:"For how long it stays dead"`
+	Seconds int `query:"seconds" required:"true" minimum:"5" maximum:"300" doc:"How long the node stays down"`
 }
 
-// killNode refuses what no cluster is to survive, and what nobody could watch.
+// killNode refuses to kill a node that quorum depends on, or the node that serves the request.
 func (s *Server) killNode(ctx context.Context, in *killNodeInput) (none, error) {
 	snap := s.cfg.State.Snapshot()
 	n, err := findNode(snap, in.Node)
 	peer, remote := cluster.PeerOf(ctx)
 	switch {
 	case err != nil:
-	case remote && peer.Kind == cluster.NodeKind: // a member has judged it
+	case remote && peer.Kind == cluster.NodeKind: // a member has already checked the request
 	case n.ID == s.cfg.Info().Node:
 		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: kill it from another node", n.Name)
 	case snap.Standing(n.ID).Dead():
 		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is dead already", n.Name)
 	default:
-		err = majorityWithout(snap, n.ID)
+		err = checkQuorumWithout(snap, n.ID)
 	}
 	if err != nil {
 		return none{}, err

@@ -22,10 +22,10 @@ func (s *Server) routeProcesses() {
 		"4 signal: one byte, 5 close stdin, 6 exit: code of four bytes, 7 error: a problem, 8 input taken: bytes, in four), " +
 		"four bytes of length, big endian, payload of at most 64 KiB. At most 256 KiB of stdin may be under way: sent, and not yet taken. " +
 		"Exit or error is the last frame."
-	handleRaw(s, operation("POST /v1/replicas/{replica}/exec", "exec", tag, "Run another process in a replica"),
+	handleRaw(s, operation("POST /v1/replicas/{replica}/exec", "exec", tag, "Run a process in a replica"),
 		upgrade(api.Protocol, framed), s.exec)
 	handle(s, operation("POST /v1/replicas/{replica}/exec/detached", "exec-detached", tag,
-		"Run another process in a replica, and leave it there, without its output; it ends with the agent that started it at the latest"), s.execDetached)
+		"Run a detached process in a replica; it stops no later than the agent that started it"), s.execDetached)
 	handleRaw(s, operation("POST /v1/replicas/{replica}/attach", "attach", tag, "Connect to a replica's standard streams"),
 		upgrade(api.Protocol, framed), s.attach)
 	handleRaw(s, operation("POST /v1/replicas/{replica}/forward", "forward-port", tag, "Connect to a TCP port inside a replica"),
@@ -63,7 +63,7 @@ func (s *Server) startExec(ctx context.Context, in *execInput) (container.Exec, 
 }
 
 func (s *Server) execDetached(ctx context.Context, in *execInput) (none, error) {
-	if len(in.Body.Args) == 0 { // a held replica's own command is for who is connected to it
+	if len(in.Body.Args) == 0 { // a held replica's own command needs an attached client
 		return none{}, holdfast.Errorf(holdfast.ErrInvalid, "exec without a command")
 	}
 	in.Body.TTY = false
@@ -73,7 +73,7 @@ func (s *Server) execDetached(ctx context.Context, in *execInput) (none, error) 
 	}
 	_ = p.Stdin().Close()
 	go func() {
-		defer p.Close() // which would end it
+		defer p.Close() // closing earlier would kill the process
 		var wg sync.WaitGroup
 		for _, out := range []io.Reader{p.Stdout(), p.Stderr()} {
 			wg.Go(func() { _, _ = io.Copy(io.Discard, out) })
@@ -88,8 +88,8 @@ func (s *Server) execDetached(ctx context.Context, in *execInput) (none, error) 
 // isHeld reports whether a replica of spec waits for an exec of its own command.
 func isHeld(spec *holdfast.Spec) bool { return spec != nil && spec.OneOff != nil && spec.OneOff.Hold }
 
-// unrunnable are the words with which the kernel and the runtimes say that a program cannot be executed. Which errno it
-// was is lost on the way from the container.
+// unrunnable lists the kernel and runtime messages that mean a program cannot be executed. The errno is lost on the way
+// from the container.
 var unrunnable = []struct {
 	words string
 	kind  error
@@ -102,10 +102,11 @@ var unrunnable = []struct {
 	{"is a directory", api.ErrNotExecutable},
 }
 
-// executed finds the program in the words of the kernel and the runtimes.
+// executed extracts the program name from those messages.
 var executed = regexp.MustCompile("(?:execute |exec: \"|executable file `)([^:\"`]+)")
 
-// explainExec makes err one of exec's own when it is about the program, which err names when args are the replica's own.
+// explainExec converts an error about the program to ErrNoProgram or ErrNotExecutable. If args is empty, the program
+// name comes from err.
 func explainExec(err error, replica string, args []string) error {
 	var program string
 	if len(args) > 0 {

@@ -15,34 +15,34 @@ import (
 func (s *Server) routeReplicas() {
 	const tag = "replicas"
 	handle(s, operation("GET /v1/replicas", "list-replicas", tag, "List replicas, of all apps or of one"), s.replicas)
-	handle(s, operation("GET /v1/replicas/{replica}", "get-replica", tag, "One replica"),
+	handle(s, operation("GET /v1/replicas/{replica}", "get-replica", tag, "Get a replica"),
 		func(_ context.Context, in *ReplicaPath) (api.ReplicaView, error) { return s.replica(in.Replica) })
 	handle(s, operation("POST /v1/replicas/{replica}/signal", "signal-replica", tag,
-		"Send a signal to a replica's first process; one that ends of it is replaced"), s.signal)
-	handleRaw(s, operation("GET /v1/replicas/{replica}/files", "copy-from", tag, "A file or directory of a replica, as a tar"),
+		"Signal a replica's main process; a replica that exits is replaced"), s.signal)
+	handleRaw(s, operation("GET /v1/replicas/{replica}/files", "copy-from", tag, "Download a file or directory of a replica as a tar"),
 		s.response("Tar", api.ContentTypeTar, nil), s.copyFrom)
 	put := operation("PUT /v1/replicas/{replica}/files", "copy-to", tag, "Unpack a tar into a directory of a replica")
-	put.RequestBody = bytesBody(api.ContentTypeTar, "What to unpack")
-	handleRaw(s, put, documented{204, "204", &huma.Response{Description: "Unpacked"}}, s.copyTo)
+	put.RequestBody = bytesBody(api.ContentTypeTar, "The archive to unpack")
+	handleRaw(s, put, responseDoc{204, "204", &huma.Response{Description: "Unpacked"}}, s.copyTo)
 }
 
-// ReplicaPath is the part of a path that names a replica.
+// ReplicaPath holds the path parameter that names a replica.
 type ReplicaPath struct {
 	Replica string `path:"replica" maxLength:"255" doc:"ID of the replica"`
 }
 
 type replicasInput struct {
-	App     string `query:"app" doc:"Only this app's"`
-	Service string `query:"service" doc:"Only this service's"`
-	Ended   bool   `query:"ended" doc:"Also those that ended"`
+	App     string `query:"app" doc:"Only replicas of this app"`
+	Service string `query:"service" doc:"Only replicas of this service"`
+	Ended   bool   `query:"ended" doc:"Include replicas that have exited"`
 }
 
 func (s *Server) replicas(ctx context.Context, in *replicasInput) ([]api.ReplicaView, error) {
 	all := viewReplicas(s.cfg.State.Snapshot(), in.App, in.Service, in.Ended)
-	return seen(ctx, all, func(c caller, r api.ReplicaView) bool { return c.sees(r.App) }), nil
+	return filterVisible(ctx, all, func(c caller, r api.ReplicaView) bool { return c.sees(r.App) }), nil
 }
 
-// replica reads one replica; a mistyped ID gets a hint.
+// replica returns one replica. The error for an unknown ID suggests a similar one.
 func (s *Server) replica(id string) (api.ReplicaView, error) {
 	return viewOneReplica(s.cfg.State.Snapshot(), id)
 }
@@ -58,7 +58,7 @@ func viewOneReplica(snap *store.Snapshot, id string) (api.ReplicaView, error) {
 type signalInput struct {
 	ReplicaPath
 	Body struct {
-		Signal int `json:"signal" minimum:"1" maximum:"64" doc:"Number of the signal"`
+		Signal int `json:"signal" minimum:"1" maximum:"64" doc:"Signal number"`
 	}
 }
 
@@ -82,7 +82,7 @@ func (s *Server) copyFrom(_ context.Context, in *copyInput) (*huma.StreamRespons
 		_, w := humago.Unwrap(hctx)
 		out := &tarWriter{w: w}
 		err := s.cfg.Copier.CopyFrom(hctx.Context(), in.Replica, in.Path, out)
-		deedIn(hctx.Context()).end(err)
+		auditFrom(hctx.Context()).setError(err)
 		out.finish(err)
 	}}, nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func (s *Server) routeRotation(tag string) {
-	handle(s, operation("GET /v1/cluster/rotation", "get-rotation", tag, "The progress of the CA rotation"), s.rotationView)
+	handle(s, operation("GET /v1/cluster/rotation", "get-rotation", tag, "Get the progress of the CA rotation"), s.rotationView)
 	handle(s, operation("POST /v1/cluster/rotation", "rotate-ca", tag, "Start a CA rotation, unless one is running; revokes all users and join tokens"), s.rotateCA)
 }
 

@@ -17,13 +17,13 @@ func (s *Server) routeServices() {
 	handle(s, operation("GET "+at, "list-services", tag, "List an app's services"), s.services)
 	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "One service with its replicas"), s.service)
 	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "A service's releases, newest first"), s.releases)
-	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "What each service survives as it runs now, and what it would lose"), s.safety)
-	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Where each replica of a service is, or why it is nowhere, and what the placement makes of each node"), s.whereabouts)
+	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "Predict the effect of faults on each service"), s.safety)
+	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Where each replica of a service is, or why it is nowhere, and what the placement makes of each node"), s.placement)
 	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set how many replicas run"), s.scale)
 	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Go back to an earlier release"), s.rollback)
 	type verbRoute struct {
 		name, summary string
-		decide        serviceVerb
+		decide        serviceAction
 	}
 	for _, v := range []verbRoute{
 		{"pause", "Hold the rollout where it is", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
@@ -55,18 +55,18 @@ func (s *Server) routeServices() {
 			return plan.Remove(s, app, service)
 		}},
 	} {
-		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.endingOf(v.decide))
+		handle(s, operation("POST "+at+"/{service}/"+v.name, v.name+"-service", tag, v.summary), s.onServiceStop(v.decide))
 	}
 }
 
-// ServicePath is the part of a path that names a service.
+// ServicePath holds the path parameters that name a service.
 type ServicePath struct {
 	AppPath
 	Service string `path:"service" maxLength:"63" doc:"Name of the service"`
 }
 
 func (s *Server) services(ctx context.Context, in *AppPath) ([]api.ServiceView, error) {
-	v, err := s.explainedApp(ctx, s.cfg.State.Snapshot(), in.App)
+	v, err := s.appWithProblems(ctx, s.cfg.State.Snapshot(), in.App)
 	return v.Services, err
 }
 
@@ -87,20 +87,20 @@ func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, err
 func (s *Server) service(ctx context.Context, in *ServicePath) (api.ServiceView, error) {
 	v, err := viewOneService(s.cfg.State.Snapshot(), in.App, in.Service)
 	one := []api.ServiceView{v}
-	explain(one, s.cfg.Problems(ctx))
-	callerIn(ctx).shown(one)
+	attachProblems(one, s.cfg.Problems(ctx))
+	callerIn(ctx).redactServices(one)
 	return one[0], err
 }
 
 func (s *Server) releases(ctx context.Context, in *ServicePath) ([]holdfast.Release, error) {
 	all, err := viewReleases(s.cfg.State.Snapshot(), in.App, in.Service)
 	for i := range all {
-		all[i] = callerIn(ctx).shownRelease(all[i])
+		all[i] = callerIn(ctx).redactRelease(all[i])
 	}
 	return all, err
 }
 
-func (s *Server) whereabouts(_ context.Context, in *ServicePath) (api.PlacementReport, error) {
+func (s *Server) placement(_ context.Context, in *ServicePath) (api.PlacementReport, error) {
 	snap := s.cfg.State.Snapshot()
 	if _, err := viewOneService(snap, in.App, in.Service); err != nil {
 		return api.PlacementReport{}, err
@@ -114,10 +114,10 @@ func (s *Server) whereabouts(_ context.Context, in *ServicePath) (api.PlacementR
 
 type scaleInput struct {
 	ServicePath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 	Body   struct {
 		Replicas int  `json:"replicas,omitempty" minimum:"0" maximum:"10000"`
-		Auto     bool `json:"auto,omitempty" doc:"As many as the load asks for, as the Compose file says; in place of replicas"`
+		Auto     bool `json:"auto,omitempty" doc:"Resume autoscaling as the Compose file defines it, instead of setting replicas"`
 	}
 }
 
@@ -132,9 +132,9 @@ func (s *Server) scale(ctx context.Context, in *scaleInput) (api.Changes, error)
 
 type rollbackInput struct {
 	ServicePath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 	Body   struct {
-		Release int `json:"release,omitempty" minimum:"0" doc:"0: the last one whose rollout completed"`
+		Release int `json:"release,omitempty" minimum:"0" doc:"Release number; 0 means the last one whose rollout completed"`
 	}
 }
 
@@ -148,26 +148,26 @@ func (s *Server) rollback(ctx context.Context, in *rollbackInput) (api.Changes, 
 	})
 }
 
-type serviceVerb func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error)
+type serviceAction func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error)
 
-type serviceVerbInput struct {
+type serviceActionInput struct {
 	ServicePath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 }
 
-type endingInput struct {
+type stopInput struct {
 	ServicePath
-	DryRun bool `query:"dryRun" doc:"Only say what would change"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change"`
 	GraceQuery
 }
 
-// GraceQuery is the part of a query that says how long replicas have for their end.
+// GraceQuery holds the query parameter for the stop grace period.
 type GraceQuery struct {
-	Grace string `query:"grace" doc:"Time from the stop signal to SIGKILL for replicas that end because of this, as 1m30s; empty: as their services say"`
+	Grace string `query:"grace" doc:"Time from the stop signal to SIGKILL for replicas that this request stops, such as 1m30s; defaults to each service's setting"`
 }
 
-// within gives what decide ends that time.
-func (g GraceQuery) within(decide verb) verb {
+// within applies the grace period to the replicas that decide stops.
+func (g GraceQuery) within(decide planFunc) planFunc {
 	return func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 		actions, err := decide(snap, now)
 		if err != nil || g.Grace == "" {
@@ -181,27 +181,27 @@ func (g GraceQuery) within(decide verb) verb {
 	}
 }
 
-func (s *Server) onService(decide serviceVerb) func(context.Context, *serviceVerbInput) (api.Changes, error) {
-	return func(ctx context.Context, in *serviceVerbInput) (api.Changes, error) {
+func (s *Server) onService(decide serviceAction) func(context.Context, *serviceActionInput) (api.Changes, error) {
+	return func(ctx context.Context, in *serviceActionInput) (api.Changes, error) {
 		return s.commitService(ctx, in.ServicePath, in.DryRun, decide.on(in.ServicePath))
 	}
 }
 
-// endingOf is onService for a verb that ends replicas.
-func (s *Server) endingOf(decide serviceVerb) func(context.Context, *endingInput) (api.Changes, error) {
-	return func(ctx context.Context, in *endingInput) (api.Changes, error) {
+// onServiceStop is onService for an action that stops replicas.
+func (s *Server) onServiceStop(decide serviceAction) func(context.Context, *stopInput) (api.Changes, error) {
+	return func(ctx context.Context, in *stopInput) (api.Changes, error) {
 		return s.commitService(ctx, in.ServicePath, in.DryRun, in.within(decide.on(in.ServicePath)))
 	}
 }
 
-func (v serviceVerb) on(at ServicePath) verb {
+func (v serviceAction) on(at ServicePath) planFunc {
 	return func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 		return v(snap, now, at.App, at.Service)
 	}
 }
 
-// commitService commits a verb on a service that must be there; a mistyped name gets a hint.
-func (s *Server) commitService(ctx context.Context, in ServicePath, dryRun bool, decide verb) (api.Changes, error) {
+// commitService commits an action on an existing service. The error for an unknown name suggests a similar one.
+func (s *Server) commitService(ctx context.Context, in ServicePath, dryRun bool, decide planFunc) (api.Changes, error) {
 	return s.commit(ctx, dryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 		if _, err := viewOneService(snap, in.App, in.Service); err != nil {
 			return nil, err

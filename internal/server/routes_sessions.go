@@ -22,38 +22,38 @@ import (
 func (s *Server) routeSessions() {
 	const tag = "sessions"
 	const at = "/v1/apps/{app}/services/{service}/sessions"
-	handle(s, operation("GET /v1/sessions", "list-sessions", tag, "What this node keeps of services' sessions"),
+	handle(s, operation("GET /v1/sessions", "list-sessions", tag, "List the session keyspaces on this node"),
 		func(ctx context.Context, _ *struct{}) ([]holdfast.SessionStatus, error) {
 			all, err := s.cfg.Sessions(ctx)
-			return seen(ctx, all, func(c caller, st holdfast.SessionStatus) bool { return c.sees(st.App) }), err
+			return filterVisible(ctx, all, func(c caller, st holdfast.SessionStatus) bool { return c.sees(st.App) }), err
 		})
 	handle(s, operation("GET "+at, "list-service-sessions", tag,
-		"A service's sessions: owned ones by when they die, shared ones in no order"), s.sessions)
+		"List a service's sessions: owned ones by expiry, shared ones unordered"), s.sessions)
 	handle(s, operation("GET "+at+"/one", "get-session", tag, "One session with its state"), s.session)
 	handle(s, operation("POST "+at+"/move", "move-session", tag, "Give an owned session another owner"), s.moveSession)
 	handle(s, operation("POST "+at+"/drain", "drain-sessions", tag,
-		"Give all owned sessions of a replica other owners, and it no new ones"), s.drainSessions)
+		"Move a replica's owned sessions to other replicas, and assign it no new ones"), s.drainSessions)
 	handleRaw(s, operation("GET "+at+"/export", "export-sessions", tag, "All sessions with their states, as a dump"),
 		s.response("Dump", api.ContentTypeSessionDump, nil), s.exportSessions)
 	load := operation("POST "+at+"/import", "import-sessions", tag, "Read a dump")
-	load.RequestBody = bytesBody(api.ContentTypeSessionDump, "What export wrote")
-	handleRaw(s, load, s.response("What was done", "application/json", reflect.TypeFor[api.Imported]()), s.importSessions)
+	load.RequestBody = bytesBody(api.ContentTypeSessionDump, "An exported dump")
+	handleRaw(s, load, s.response("Import counts", "application/json", reflect.TypeFor[api.Imported]()), s.importSessions)
 }
 
-// keptAt is where a service's sessions are kept.
-type keptAt struct {
+// sessionBackend is an open connection to the store that holds a service's sessions.
+type sessionBackend struct {
 	*ownership.Book
 	snap     *store.Snapshot
 	service  *holdfast.Service
 	sessions *holdfast.Sessions
 }
 
-func (k *keptAt) owned() bool { return k.sessions.Mode == holdfast.OwnedSessions }
+func (k *sessionBackend) owned() bool { return k.sessions.Mode == holdfast.OwnedSessions }
 
-// kept opens what keeps a service's sessions; the caller closes it. ErrUnsupported when nothing does.
-func (s *Server) kept(app, service string) (*keptAt, error) {
+// openSessionStore connects to a service's session store. The caller closes it. It returns ErrUnsupported if the service has none.
+func (s *Server) openSessionStore(app, service string) (*sessionBackend, error) {
 	snap := s.cfg.State.Snapshot()
-	view, err := viewOneService(snap, app, service) // it knows what names are like this one
+	view, err := viewOneService(snap, app, service) // its error suggests similar names
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (s *Server) kept(app, service string) (*keptAt, error) {
 	if !ok || rel.Spec.Sessions == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "service %s keeps no sessions: its x-holdfast says nothing of any", service)
 	}
-	k := &keptAt{snap: snap, service: &view.Service, sessions: rel.Spec.Sessions}
+	k := &sessionBackend{snap: snap, service: &view.Service, sessions: rel.Spec.Sessions}
 	if k.sessions.Mode != holdfast.OwnedSessions && k.sessions.Mode != holdfast.SharedSessions {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are %s: no store has them", service, k.sessions.Mode)
 	}
@@ -77,14 +77,15 @@ func (s *Server) kept(app, service string) (*keptAt, error) {
 	return k, err
 }
 
-// sessionsAtStake says how many sessions a service has, and what becomes of them when replicas end; nothing when no store has any.
-func (s *Server) sessionsAtStake(ctx context.Context, svc *holdfast.Service) []api.Change {
-	k, err := s.kept(svc.App, svc.Name)
+// sessionImpact reports how many sessions a service has, and what happens to them when replicas stop. It reports
+// nothing if no store has any.
+func (s *Server) sessionImpact(ctx context.Context, svc *holdfast.Service) []api.Change {
+	k, err := s.openSessionStore(svc.App, svc.Name)
 	if err != nil {
 		return nil
 	}
 	defer k.Close()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a plan does not wait for a store
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a dry run must not hang on the store
 	defer cancel()
 	count, why := k.Size, "they are shared, and in no replica"
 	if k.owned() {
@@ -100,13 +101,13 @@ func (s *Server) sessionsAtStake(ctx context.Context, svc *holdfast.Service) []a
 
 type sessionsInput struct {
 	ServicePath
-	Owner string    `query:"owner" maxLength:"255" doc:"Only what this replica owns"`
-	From  time.Time `query:"from" doc:"Only those that die then or later"`
-	Limit int64     `query:"limit" minimum:"1" maximum:"10000" default:"1000" doc:"How many at most, and those that die in the same millisecond as the last"`
+	Owner string    `query:"owner" maxLength:"255" doc:"Only sessions that this replica owns"`
+	From  time.Time `query:"from" doc:"Only sessions that expire at or after this time"`
+	Limit int64     `query:"limit" minimum:"1" maximum:"10000" default:"1000" doc:"Maximum number of sessions, plus any that expire in the same millisecond as the last"`
 }
 
 func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]api.SessionView, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return nil, err
 	}
@@ -120,13 +121,13 @@ func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]api.Session
 		for _, key := range all {
 			out = append(out, viewKey(key))
 		}
-		return out, unreachable(err)
+		return out, sessionStoreError(err)
 	}
 	all, err := k.Sessions(ctx, in.Owner, in.From, in.Limit)
 	for _, one := range all {
 		out = append(out, viewSession(one))
 	}
-	return out, unreachable(err)
+	return out, sessionStoreError(err)
 }
 
 func viewSession(s ownership.Session) api.SessionView {
@@ -137,8 +138,8 @@ func viewKey(k ownership.Key) api.SessionView {
 	return api.SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Dies: k.Dies, State: k.Items}
 }
 
-// unreachable gives an error of a store its kind.
-func unreachable(err error) error {
+// sessionStoreError gives a session store error its kind.
+func sessionStoreError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -156,7 +157,7 @@ type sessionInput struct {
 }
 
 func (s *Server) session(ctx context.Context, in *sessionInput) ([]api.SessionView, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +168,11 @@ func (s *Server) session(ctx context.Context, in *sessionInput) ([]api.SessionVi
 		for _, key := range keys {
 			out = append(out, viewKey(key))
 		}
-		return out, unreachable(err)
+		return out, sessionStoreError(err)
 	}
 	one, state, err := k.Session(ctx, in.Name)
 	if err != nil {
-		return nil, unreachable(err)
+		return nil, sessionStoreError(err)
 	}
 	v := viewSession(one)
 	v.State = [][]byte{state}
@@ -182,20 +183,20 @@ type moveSessionInput struct {
 	ServicePath
 	Body struct {
 		Session string `json:"session" minLength:"1" maxLength:"512"`
-		To      string `json:"to,omitempty" maxLength:"255" doc:"ID of a replica; left out: the one that owns the fewest"`
+		To      string `json:"to,omitempty" maxLength:"255" doc:"ID of the new owner; defaults to the replica with the fewest sessions"`
 	}
 }
 
 func (s *Server) moveSession(ctx context.Context, in *moveSessionInput) (api.SessionView, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return api.SessionView{}, err
 	}
 	defer k.Close()
 	now, _, missing := k.Session(ctx, in.Body.Session)
-	seats, err := k.seats(ctx, now.Owner)
+	seats, err := k.candidates(ctx, now.Owner)
 	if k.owned() && missing != nil {
-		err = unreachable(missing)
+		err = sessionStoreError(missing)
 	}
 	if err != nil {
 		return api.SessionView{}, err
@@ -207,46 +208,46 @@ func (s *Server) moveSession(ctx context.Context, in *moveSessionInput) (api.Ses
 		}
 	}
 	if _, err = k.Move(ctx, now.Name, to, k.sessions.HandOver.Std()); err != nil {
-		return api.SessionView{}, unreachable(err)
+		return api.SessionView{}, sessionStoreError(err)
 	}
 	now, _, err = k.Session(ctx, now.Name)
-	return viewSession(now), unreachable(err)
+	return viewSession(now), sessionStoreError(err)
 }
 
-// seats are the replicas that may own a service's sessions, with how many each has.
-type seats []seat
+// ownerCandidates lists the replicas that may own a service's sessions, with their session counts.
+type ownerCandidates []ownerCandidate
 
-type seat struct {
+type ownerCandidate struct {
 	replica  string
 	sessions int64
 }
 
-func (s seats) has(replica string) bool {
-	return slices.ContainsFunc(s, func(one seat) bool { return one.replica == replica })
+func (s ownerCandidates) has(replica string) bool {
+	return slices.ContainsFunc(s, func(one ownerCandidate) bool { return one.replica == replica })
 }
 
-// fewest returns the replica with the fewest sessions, which has one more from then on.
-func (s seats) fewest() string {
-	i := slices.Index(s, slices.MinFunc(s, func(a, b seat) int { return cmp.Compare(a.sessions, b.sessions) }))
+// fewest returns the replica with the fewest sessions, and increments its count.
+func (s ownerCandidates) fewest() string {
+	i := slices.Index(s, slices.MinFunc(s, func(a, b ownerCandidate) int { return cmp.Compare(a.sessions, b.sessions) }))
 	s[i].sessions++
 	return s[i].replica
 }
 
-// seats returns the replicas that may have sessions of another's. There is one at least.
-func (k *keptAt) seats(ctx context.Context, but string) (seats, error) {
+// candidates returns the replicas that may take over another replica's sessions. On success there is at least one.
+func (k *sessionBackend) candidates(ctx context.Context, but string) (ownerCandidates, error) {
 	if !k.owned() {
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are shared: any replica may answer", k.service.Name)
 	}
-	var out seats
+	var out ownerCandidates
 	for _, r := range viewReplicas(k.snap, k.service.App, k.service.Name, false) {
 		if r.ID == but || r.Desired != holdfast.Run || !r.Status.Ready || r.Closed {
 			continue
 		}
 		n, err := k.Count(ctx, r.ID)
 		if err != nil {
-			return nil, unreachable(err)
+			return nil, sessionStoreError(err)
 		}
-		out = append(out, seat{r.ID, n})
+		out = append(out, ownerCandidate{r.ID, n})
 	}
 	if len(out) == 0 {
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "service %s has no other replica that is ready and takes sessions", k.service.Name)
@@ -257,20 +258,20 @@ func (k *keptAt) seats(ctx context.Context, but string) (seats, error) {
 type drainSessionsInput struct {
 	ServicePath
 	Body struct {
-		Replica string `json:"replica" minLength:"1" maxLength:"255" doc:"ID of the replica whose sessions are to go"`
-		Undo    bool   `json:"undo,omitempty" doc:"Have it get new ones again; none is moved"`
+		Replica string `json:"replica" minLength:"1" maxLength:"255" doc:"ID of the replica to drain"`
+		Undo    bool   `json:"undo,omitempty" doc:"Let the replica accept new sessions again; moves none"`
 	}
 }
 
 func (s *Server) drainSessions(ctx context.Context, in *drainSessionsInput) (api.Drained, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return api.Drained{}, err
 	}
 	defer k.Close()
 	var done api.Drained
 	if !in.Body.Undo {
-		if _, err := k.seats(ctx, in.Body.Replica); err != nil {
+		if _, err := k.candidates(ctx, in.Body.Replica); err != nil {
 			return done, err
 		}
 	}
@@ -278,7 +279,7 @@ func (s *Server) drainSessions(ctx context.Context, in *drainSessionsInput) (api
 		return done, err
 	}
 	for range drainRounds {
-		moved, err := k.empty(ctx, in.Body.Replica)
+		moved, err := k.moveAll(ctx, in.Body.Replica)
 		done.Moved += moved
 		if err != nil || moved == 0 {
 			return done, err
@@ -287,10 +288,11 @@ func (s *Server) drainSessions(ctx context.Context, in *drainSessionsInput) (api
 	return done, nil
 }
 
-// drainRounds is how often it is looked for sessions that a replica got until every gateway knew that it is closed.
+// drainRounds is the number of passes of a drain. A replica can get new sessions until every gateway knows that it is
+// closed.
 const drainRounds = 4
 
-// closeReplica has a replica get no new sessions, or get them again.
+// closeReplica stops or resumes assigning new sessions to a replica.
 func (s *Server) closeReplica(ctx context.Context, in *drainSessionsInput, closed bool) error {
 	return s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		r, ok := snap.Replicas.Get(in.Body.Replica)
@@ -304,13 +306,13 @@ func (s *Server) closeReplica(ctx context.Context, in *drainSessionsInput, close
 	})
 }
 
-// empty gives the sessions that a replica has to others, and returns how many.
-func (k *keptAt) empty(ctx context.Context, replica string) (moved int, err error) {
+// moveAll moves a replica's sessions to other replicas, and returns their number.
+func (k *sessionBackend) moveAll(ctx context.Context, replica string) (moved int, err error) {
 	names, err := k.List(ctx, replica)
 	if err != nil || len(names) == 0 {
-		return 0, unreachable(err)
+		return 0, sessionStoreError(err)
 	}
-	seats, err := k.seats(ctx, replica)
+	seats, err := k.candidates(ctx, replica)
 	if err != nil {
 		return 0, err
 	}
@@ -320,7 +322,7 @@ func (k *keptAt) empty(ctx context.Context, replica string) (moved int, err erro
 			continue
 		}
 		if err != nil {
-			return moved, unreachable(err)
+			return moved, sessionStoreError(err)
 		}
 		moved++
 	}
@@ -328,7 +330,7 @@ func (k *keptAt) empty(ctx context.Context, replica string) (moved int, err erro
 }
 
 func (s *Server) exportSessions(_ context.Context, in *ServicePath) (*huma.StreamResponse, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return nil, err
 	}
@@ -336,8 +338,8 @@ func (s *Server) exportSessions(_ context.Context, in *ServicePath) (*huma.Strea
 		defer k.Close()
 		_, w := humago.Unwrap(hctx)
 		w.Header().Set("Content-Type", api.ContentTypeSessionDump)
-		if _, err := k.Export(hctx.Context(), w); err != nil { // without its last line the dump is known not to be whole
-			deedIn(hctx.Context()).end(err)
+		if _, err := k.Export(hctx.Context(), w); err != nil { // the missing last line marks the dump as incomplete
+			auditFrom(hctx.Context()).setError(err)
 			s.cfg.Log.Warn("export sessions", "app", in.App, "service", in.Service, "err", err)
 		}
 	}}, nil
@@ -345,17 +347,17 @@ func (s *Server) exportSessions(_ context.Context, in *ServicePath) (*huma.Strea
 
 type importSessionsInput struct {
 	ServicePath
-	Replace bool `query:"replace" doc:"Also what is there already"`
+	Replace bool `query:"replace" doc:"Overwrite existing sessions"`
 }
 
 func (s *Server) importSessions(_ context.Context, in *importSessionsInput) (*huma.StreamResponse, error) {
-	k, err := s.kept(in.App, in.Service)
+	k, err := s.openSessionStore(in.App, in.Service)
 	if err != nil {
 		return nil, err
 	}
 	return uploadOf(func(ctx context.Context, dump io.Reader) (any, error) {
 		defer k.Close()
 		done, err := k.Import(ctx, dump, in.Replace)
-		return done, unreachable(err)
+		return done, sessionStoreError(err)
 	}), nil
 }

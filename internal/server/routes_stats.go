@@ -12,11 +12,11 @@ import (
 type statsInput struct {
 	App      string `query:"app" doc:"Only this app's replicas"`
 	Service  string `query:"service" doc:"Only this service's replicas"`
-	Interval string `query:"interval" default:"1s" doc:"Time between rounds, as 1m30s"`
-	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"How many rounds; 0 goes on until the caller leaves"`
+	Interval string `query:"interval" default:"1s" doc:"Time between samples, such as 1m30s"`
+	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"Number of samples; 0 continues until the client disconnects"`
 }
 
-// stats reads the use of all replicas asked for, round after round. A replica that ended between is left out.
+// stats streams samples of the requested replicas' resource use. It skips replicas that exit meanwhile.
 func (s *Server) stats(ctx context.Context, in *statsInput, emit func(api.Usage) error) error {
 	return everyRound(ctx, in.Interval, in.Rounds, func() error {
 		u, err := s.usage(ctx, in)
@@ -30,11 +30,11 @@ func (s *Server) stats(ctx context.Context, in *statsInput, emit func(api.Usage)
 type routeStatsInput struct {
 	App      string `query:"app" doc:"Only this app's routes"`
 	Service  string `query:"service" doc:"Only this service's routes"`
-	Interval string `query:"interval" default:"1s" doc:"Time between rounds, as 1m30s"`
-	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"How many rounds; 0 goes on until the caller leaves"`
+	Interval string `query:"interval" default:"1s" doc:"Time between samples, such as 1m30s"`
+	Rounds   int    `query:"rounds" default:"0" minimum:"0" doc:"Number of samples; 0 continues until the client disconnects"`
 }
 
-// routeStats reads what gateways have counted of routes, round after round. A node that does not answer is left out.
+// routeStats streams samples of the gateways' route counters. It skips unreachable nodes.
 func (s *Server) routeStats(ctx context.Context, in *routeStatsInput, emit func(api.RouteStats) error) error {
 	c := callerIn(ctx)
 	return everyRound(ctx, in.Interval, in.Rounds, func() error {
@@ -52,7 +52,8 @@ func (s *Server) routeStats(ctx context.Context, in *routeStatsInput, emit func(
 	})
 }
 
-// everyRound calls round again and again, rounds times (0: without end), until it fails or ctx ends.
+// everyRound calls round once per interval, rounds times or forever if that is 0. It stops when round fails or ctx is
+// done.
 func everyRound(ctx context.Context, every string, rounds int, round func() error) error {
 	interval, err := time.ParseDuration(every)
 	if err != nil || interval <= 0 {
@@ -83,7 +84,7 @@ func (s *Server) usage(ctx context.Context, in *statsInput) (api.Usage, error) {
 		}
 		st, err := s.cfg.Processes.Stats(ctx, r.ID)
 		if errors.Is(err, holdfast.ErrNotFound) || errors.Is(err, holdfast.ErrUnavailable) {
-			continue // it ended, or its node can't be asked
+			continue // the replica exited, or its node is unreachable
 		}
 		if err != nil {
 			return u, err
@@ -98,7 +99,7 @@ type servicesInput struct {
 	Service string `query:"service" doc:"Only this service"`
 }
 
-// wants reports whether a service is asked for, and is the caller's to see.
+// wants reports whether a service was requested and the caller may see it.
 func (in *servicesInput) wants(ctx context.Context, app, service string) bool {
 	return callerIn(ctx).sees(app) && (in.App == "" || in.App == app) && (in.Service == "" || in.Service == service)
 }

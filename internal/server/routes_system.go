@@ -17,33 +17,33 @@ import (
 
 func (s *Server) routeSystem() {
 	const tag = "system"
-	handle(s, operation("GET /v1/info", "info", tag, "What agent answers"),
+	handle(s, operation("GET /v1/info", "info", tag, "Describe the agent"),
 		func(ctx context.Context, _ *struct{}) (api.Info, error) {
 			info := s.cfg.Info()
 			info.Problems = append(info.Problems, s.cfg.Problems(ctx)...)
 			info.Stale = s.stale()
 			if callerIn(ctx).scoped() {
-				info.Problems = seen(ctx, info.Problems, func(c caller, p api.Problem) bool { return p.App == "" || c.sees(p.App) })
+				info.Problems = filterVisible(ctx, info.Problems, func(c caller, p api.Problem) bool { return p.App == "" || c.sees(p.App) })
 			}
 			return info, nil
 		})
 	handle(s, operation("GET /v1/nodes", "list-nodes", tag, "List the nodes"), s.nodes)
-	handleRaw(s, operation("GET /v1/metrics", "metrics", tag, "Metrics as Prometheus text"),
+	handleRaw(s, operation("GET /v1/metrics", "metrics", tag, "Get metrics in the Prometheus text format"),
 		s.response("Metrics", "text/plain", nil), s.metrics)
-	handleStream(s, operation("GET /v1/events", "events", tag, "Events, oldest first; with follow, also those to come"), s.events)
-	handleStream(s, operation("GET /v1/stats", "stats", tag, "Rounds of readings of replicas' use of resources"), s.stats)
-	handleStream(s, operation("GET /v1/stats/routes", "route-stats", tag, "Rounds of what gateways have counted of routes"), s.routeStats)
-	handle(s, operation("GET /v1/advice", "advice", tag, "What replicas used of CPU and memory, and what to set for them"), s.advice)
-	handle(s, operation("GET /v1/scaling", "scaling", tag, "Why services have as many replicas as they have by their load"), s.scaling)
+	handleStream(s, operation("GET /v1/events", "events", tag, "Stream events, oldest first"), s.events)
+	handleStream(s, operation("GET /v1/stats", "stats", tag, "Stream the resource use of replicas"), s.stats)
+	handleStream(s, operation("GET /v1/stats/routes", "route-stats", tag, "Stream the gateways' route counters"), s.routeStats)
+	handle(s, operation("GET /v1/advice", "advice", tag, "Get measured CPU and memory use, with recommended settings"), s.advice)
+	handle(s, operation("GET /v1/scaling", "scaling", tag, "Explain the replica counts of autoscaled services"), s.scaling)
 	handle(s, operation("GET /v1/routes", "list-routes", tag, "List the gateway's routes"),
 		func(ctx context.Context, _ *struct{}) ([]api.RouteView, error) {
-			out := seen(ctx, viewRoutes(s.cfg.State.Snapshot()), func(c caller, r api.RouteView) bool { return c.sees(r.App) })
+			out := filterVisible(ctx, viewRoutes(s.cfg.State.Snapshot()), func(c caller, r api.RouteView) bool { return c.sees(r.App) })
 			for i := range out {
-				out[i].Route = callerIn(ctx).shownRoute(out[i].Route)
+				out[i].Route = callerIn(ctx).redactRoute(out[i].Route)
 			}
 			return out, nil
 		})
-	handle(s, operation("GET /v1/routes/match", "match-route", tag, "Which route a request takes"), s.matchRoute)
+	handle(s, operation("GET /v1/routes/match", "match-route", tag, "Find the route that matches a request"), s.matchRoute)
 	s.documentItself()
 }
 
@@ -64,9 +64,9 @@ func (s *Server) metrics(context.Context, *struct{}) (*huma.StreamResponse, erro
 
 type matchInput struct {
 	Host string `query:"host" doc:"Host header"`
-	Path string `query:"path" required:"true" doc:"Path of the request, from /"`
+	Path string `query:"path" required:"true" doc:"Request path, starting with /"`
 
-	Method string   `query:"method" doc:"GET when left out"`
+	Method string   `query:"method" doc:"Default GET"`
 	Query  string   `query:"query" doc:"Query of the request, without the ?"`
 	Header []string `query:"header,explode" doc:"Header of the request, as name: value"`
 }
@@ -84,19 +84,19 @@ func (s *Server) matchRoute(_ context.Context, in *matchInput) (api.RouteMatch, 
 }
 
 type eventsInput struct {
-	App     string `query:"app" doc:"Only this app's"`
-	Service string `query:"service" doc:"Only this service's"`
-	Tail    int    `query:"tail" default:"-1" doc:"At most this many of the newest of those already there; below 0 all"`
-	Follow  bool   `query:"follow" doc:"Go on with the events to come"`
+	App     string `query:"app" doc:"Only events of this app"`
+	Service string `query:"service" doc:"Only events of this service"`
+	Tail    int    `query:"tail" default:"-1" doc:"Maximum number of newest existing events; negative means all"`
+	Follow  bool   `query:"follow" doc:"Keep streaming new events"`
 
-	Since time.Time `query:"since" doc:"Only events of then or later"`
-	Until time.Time `query:"until" doc:"Only events from before"`
+	Since time.Time `query:"since" doc:"Only events at or after this time"`
+	Until time.Time `query:"until" doc:"Only events before this time"`
 }
 
-// events tells of the events that the caller may see. That a node dies or returns concerns every app.
+// events streams the events that the caller may see. Node failures and recoveries are visible to every app.
 func (s *Server) events(ctx context.Context, in *eventsInput, emit func(holdfast.Event) error) error {
 	c := callerIn(ctx)
-	return recount(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.Event] { return snap.Events },
+	return tailTable(ctx, s.cfg.State, func(snap *store.Snapshot) store.Table[holdfast.Event] { return snap.Events },
 		func(e *holdfast.Event) bool {
 			timely := !e.Time.Before(in.Since) && (in.Until.IsZero() || e.Time.Before(in.Until))
 			concerns := in.App == "" || e.App == in.App || e.Type == holdfast.NodeLost || e.Type == holdfast.NodeReturned
@@ -104,7 +104,7 @@ func (s *Server) events(ctx context.Context, in *eventsInput, emit func(holdfast
 		}, in.Tail, in.Follow, emit)
 }
 
-// documentItself puts the document's own route into the document; huma serves it.
+// documentItself adds the route of the OpenAPI document, which huma serves, to the document.
 func (s *Server) documentItself() {
 	op := operation("GET /openapi.json", "openapi", "system", "This document")
 	op.Responses = map[string]*huma.Response{"200": s.response("OpenAPI 3.1", "application/openapi+json", reflect.TypeFor[map[string]any]()).response}

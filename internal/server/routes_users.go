@@ -15,28 +15,28 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Authority makes the certificates of users.
+// Authority issues user certificates.
 type Authority interface {
-	// Sign makes a certificate, PEM, for the key that a certificate request, DER, is for. ErrNotFound on a node that
-	// does not hold the cluster's key, ErrInvalid when the request is none.
+	// Sign issues a PEM certificate for a DER certificate signing request. It returns ErrNotFound if this node lacks
+	// the CA key, and ErrInvalid for a malformed request.
 	Sign(request []byte, user string, life time.Duration) ([]byte, error)
-	// Root is the cluster's certificate, PEM.
+	// Root returns the cluster's CA certificate as PEM.
 	Root() []byte
-	// Members is where the nodes that hold the state listen, HOST:PORT by ID.
+	// Members returns the members' addresses as HOST:PORT, by node ID.
 	Members() map[string]string
 }
 
 func (s *Server) routeUsers() {
 	const tag = "users"
 	handle(s, operation("GET /v1/users", "list-users", tag, "List the users"), s.users)
-	handle(s, operation("POST /v1/users", "add-user", tag, "Make a certificate for a user"), s.addUser)
-	handle(s, operation("PATCH /v1/users/{user}", "set-user", tag, "Change what a user may do; his certificate stays"), s.setUser)
-	handle(s, operation("DELETE /v1/users/{user}", "remove-user", tag, "Refuse a user from now on"), s.removeUser)
-	handle(s, operation("GET /v1/caller", "get-caller", tag, "Who the caller is, and what he may do"), s.whoCalls)
+	handle(s, operation("POST /v1/users", "add-user", tag, "Create a user and issue a certificate"), s.addUser)
+	handle(s, operation("PATCH /v1/users/{user}", "set-user", tag, "Change a user's role or apps; the certificate stays valid"), s.setUser)
+	handle(s, operation("DELETE /v1/users/{user}", "remove-user", tag, "Remove a user and revoke the certificate"), s.removeUser)
+	handle(s, operation("GET /v1/caller", "get-caller", tag, "Get the caller's identity and permissions"), s.getCaller)
 	handle(s, operation("POST /v1/caller/certificate", "renew-certificate", tag, "Renew the caller's certificate"), s.renewCertificate)
 }
 
-// UserPath is the part of a path that names a user.
+// UserPath holds the path parameter that names a user.
 type UserPath struct {
 	User string `path:"user" maxLength:"63" doc:"Name of the user"`
 }
@@ -50,7 +50,7 @@ type setUserInput struct {
 
 type renewInput struct {
 	Body struct {
-		Request []byte `json:"request" doc:"Certificate request, DER, for the key of the certificate that it is made with"`
+		Request []byte `json:"request" doc:"Certificate signing request, DER, for the key of the caller's current certificate"`
 	}
 }
 
@@ -70,14 +70,14 @@ func (s *Server) users(context.Context, *struct{}) ([]api.User, error) {
 	return out, nil
 }
 
-func (s *Server) whoCalls(ctx context.Context, _ *struct{}) (api.CallerView, error) {
+func (s *Server) getCaller(ctx context.Context, _ *struct{}) (api.CallerView, error) {
 	c := callerIn(ctx)
 	return api.CallerView{Who: c.who, Role: c.role, Apps: c.apps}, nil
 }
 
 func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, error) {
 	r := in.Body
-	deedIn(ctx).about(r.Name)
+	auditFrom(ctx).setObject(r.Name)
 	if !cluster.ValidName(r.Name) {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "user %q: want letters, digits and . _ @ -, at most 63", r.Name)
 	}
@@ -85,7 +85,7 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	if err != nil {
 		return api.UserGrant{}, err
 	}
-	deedIn(ctx).detail(api.User{Role: r.Role, Apps: apps}.Scope())
+	auditFrom(ctx).setDetail(api.User{Role: r.Role, Apps: apps}.Scope())
 	life := cluster.UserLife
 	if r.Life > 0 {
 		life = time.Duration(r.Life) * time.Second
@@ -102,7 +102,7 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	})
 }
 
-// scopeOf returns the apps of a user, sorted, each once. ErrInvalid for an admin of some apps.
+// scopeOf sorts and deduplicates a user's apps. It returns ErrInvalid for an admin who is limited to certain apps.
 func scopeOf(name string, role holdfast.Role, apps []string) ([]string, error) {
 	if role == holdfast.RoleAdmin && len(apps) > 0 {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: an admin may do everything; give the role deployer or viewer with --app", name)
@@ -112,7 +112,7 @@ func scopeOf(name string, role holdfast.Role, apps []string) ([]string, error) {
 	return slices.Compact(apps), nil
 }
 
-// setUser gives a user another role or other apps, from his next request on.
+// setUser changes a user's role or apps, effective from the next request.
 func (s *Server) setUser(ctx context.Context, in *setUserInput) (api.User, error) {
 	var user api.User
 	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -130,14 +130,14 @@ func (s *Server) setUser(ctx context.Context, in *setUserInput) (api.User, error
 		}
 		tx.Put(&next)
 		user = userOf(&next)
-		deedIn(ctx).detail(user.Scope())
+		auditFrom(ctx).setDetail(user.Scope())
 		tx.Event(holdfast.Event{Type: holdfast.IdentityChanged, Message: fmt.Sprintf("user %s was made %s by %s, instead of %s", in.User, user.Scope(), callerIn(ctx).who, userOf(a).Scope())})
 		return nil
 	})
 	return user, err
 }
 
-// findUser returns the admission of a user. ErrNotFound, also of one that was removed.
+// findUser returns a user's principal. It returns ErrNotFound for an unknown or removed user.
 func findUser(snap *store.Snapshot, name string) (*holdfast.Admission, error) {
 	a, ok := snap.Admissions.Get(userKey(name))
 	if !ok || !a.Removed.IsZero() {
@@ -146,7 +146,7 @@ func findUser(snap *store.Snapshot, name string) (*holdfast.Admission, error) {
 	return a, nil
 }
 
-// grant signs a request and writes the admission that belongs to the certificate, both or neither.
+// grant signs a request and stores the certificate's principal. The certificate is returned only if both succeed.
 func (s *Server) grant(ctx context.Context, request []byte, name string, life time.Duration,
 	admit func(*store.Snapshot, *store.Tx, string) (*holdfast.Admission, error),
 ) (api.UserGrant, error) {
@@ -184,13 +184,13 @@ func (s *Server) grant(ctx context.Context, request []byte, name string, life ti
 	return api.UserGrant{User: user, Certificate: string(cert), Root: string(s.cfg.Authority.Root()), Nodes: s.cfg.Authority.Members()}, nil
 }
 
-// renewCertificate makes a new certificate for the key that the caller's is for.
+// renewCertificate issues a new certificate for the caller's current key.
 func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.UserGrant, error) {
 	name := callerIn(ctx).user
 	if name == "" {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "%s has no certificate of a user", callerIn(ctx).who)
 	}
-	deedIn(ctx).about(name)
+	auditFrom(ctx).setObject(name)
 	a, ok := s.cfg.State.Snapshot().Admissions.Get(userKey(name))
 	if !ok {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrNotFound, "no user %s", name)

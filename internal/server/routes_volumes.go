@@ -23,13 +23,13 @@ func (s *Server) routeVolumes() {
 		func(ctx context.Context, _ *struct{}) ([]api.VolumeInfo, error) {
 			all, err := s.cfg.Volumes.List(ctx)
 			snap := s.cfg.State.Snapshot()
-			return seen(ctx, all, func(c caller, v api.VolumeInfo) bool { return c.seesVolume(snap, v.Name) }), err
+			return filterVisible(ctx, all, func(c caller, v api.VolumeInfo) bool { return c.seesVolume(snap, v.Name) }), err
 		})
-	handle(s, operation("GET /v1/volumes/{volume}", "get-volume", tag, "One volume"),
+	handle(s, operation("GET /v1/volumes/{volume}", "get-volume", tag, "Get a volume"),
 		func(ctx context.Context, in *VolumePath) (api.VolumeInfo, error) {
 			return s.cfg.Volumes.Get(ctx, in.Volume)
 		})
-	handle(s, operation("PUT /v1/volumes/{volume}", "create-volume", tag, "Make an empty volume, if it is not there yet"),
+	handle(s, operation("PUT /v1/volumes/{volume}", "create-volume", tag, "Create an empty volume unless it exists"),
 		func(ctx context.Context, in *createVolumeInput) (api.VolumeInfo, error) {
 			if c := callerIn(ctx); len(in.Body.DriverOpts) > 0 && c.role != admin {
 				return api.VolumeInfo{}, holdfast.Errorf(holdfast.ErrForbidden, "%s may not make volume %s with driver options, which reach the node's machine: it needs the role admin", c, in.Volume)
@@ -41,7 +41,7 @@ func (s *Server) routeVolumes() {
 			return none{}, s.removeVolume(ctx, in.Volume)
 		})
 	handle(s, operation("POST /v1/volumes/{volume}/recover", "recover-volume", tag,
-		"Have a volume whose node is dead begin anew on another, with its copy there"),
+		"Recover a dead node's volume from a copy on another node"),
 		func(ctx context.Context, in *recoverInput) (api.Changes, error) {
 			return s.commit(ctx, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 				on := in.Body.On
@@ -80,14 +80,14 @@ func (s *Server) removeVolume(ctx context.Context, name string) error {
 }
 
 func (s *Server) routeSnapshots(tag string) {
-	handle(s, operation("GET /v1/snapshots", "list-snapshots", tag, "List the snapshots of volumes, of all or of one"),
+	handle(s, operation("GET /v1/snapshots", "list-snapshots", tag, "List volume snapshots"),
 		func(ctx context.Context, in *snapshotsInput) ([]api.VolumeSnapshot, error) {
 			all, err := s.cfg.Volumes.Snapshots(ctx, in.Volume)
 			snap := s.cfg.State.Snapshot()
-			return seen(ctx, all, func(c caller, v api.VolumeSnapshot) bool { return c.seesVolume(snap, v.Volume) }), err
+			return filterVisible(ctx, all, func(c caller, v api.VolumeSnapshot) bool { return c.seesVolume(snap, v.Volume) }), err
 		})
 	handle(s, operation("POST /v1/volumes/{volume}/snapshots", "take-snapshot", tag,
-		"Take a snapshot; replicas that use the volume stand still for a moment"),
+		"Take a snapshot; briefly pauses replicas that use the volume"),
 		func(ctx context.Context, in *takeSnapshotInput) (api.VolumeSnapshot, error) {
 			return s.cfg.Volumes.Snapshot(ctx, in.Volume, in.Body.Why)
 		})
@@ -96,14 +96,14 @@ func (s *Server) routeSnapshots(tag string) {
 			return none{}, s.cfg.Volumes.RemoveSnapshot(ctx, in.Volume, in.Snapshot)
 		})
 	handle(s, operation("POST /v1/volumes/{volume}/restore", "restore-volume", tag,
-		"Make a volume what it was; what it holds now becomes a snapshot"),
+		"Restore a snapshot; the current contents are saved as a new snapshot"),
 		func(ctx context.Context, in *restoreInput) (api.VolumeSnapshot, error) {
 			return s.cfg.Volumes.Restore(ctx, in.Volume, in.Body.Snapshot)
 		})
-	handleRaw(s, operation("GET /v1/volumes/{volume}/export", "export-volume", tag, "A volume, or a snapshot of it, as a tar"),
+	handleRaw(s, operation("GET /v1/volumes/{volume}/export", "export-volume", tag, "Download a volume or snapshot as a tar"),
 		s.response("Tar", api.ContentTypeTar, nil), s.exportVolume)
-	load := operation("POST /v1/volumes/{volume}/import", "import-volume", tag, "Make a volume of a tar")
-	load.RequestBody = bytesBody(api.ContentTypeTar, "What the volume is to hold")
+	load := operation("POST /v1/volumes/{volume}/import", "import-volume", tag, "Create a volume from a tar")
+	load.RequestBody = bytesBody(api.ContentTypeTar, "The contents of the volume")
 	handleRaw(s, load, s.response("The volume", "application/json", reflect.TypeFor[api.VolumeInfo]()), s.importVolume)
 }
 
@@ -112,7 +112,7 @@ func (s *Server) exportVolume(_ context.Context, in *exportInput) (*huma.StreamR
 		_, w := humago.Unwrap(hctx)
 		out := &tarWriter{w: w}
 		err := s.cfg.Volumes.Export(hctx.Context(), in.Volume, in.Snapshot, out)
-		deedIn(hctx.Context()).end(err)
+		auditFrom(hctx.Context()).setError(err)
 		out.finish(err)
 	}}, nil
 }
@@ -129,7 +129,7 @@ type createVolumeInput struct {
 }
 
 type snapshotsInput struct {
-	Volume string `query:"volume" maxLength:"255" doc:"Only this volume's"`
+	Volume string `query:"volume" maxLength:"255" doc:"Only snapshots of this volume"`
 }
 
 type snapshotInput struct {
@@ -139,30 +139,30 @@ type snapshotInput struct {
 
 type exportInput struct {
 	VolumePath
-	Snapshot string `query:"snapshot" maxLength:"255" doc:"ID of the snapshot; empty: the volume as it is now"`
+	Snapshot string `query:"snapshot" maxLength:"255" doc:"ID of the snapshot; empty means the current contents"`
 }
 
 type takeSnapshotInput struct {
 	VolumePath
 	Body struct {
-		Why string `json:"why,omitempty" maxLength:"200" doc:"A note for those who read the list"`
+		Why string `json:"why,omitempty" maxLength:"200" doc:"A note that is shown in the snapshot list"`
 	}
 }
 
 type recoverInput struct {
 	VolumePath
-	DryRun bool `query:"dryRun" doc:"Only say what would change, and what would be lost"`
+	DryRun bool `query:"dryRun" doc:"Only report what would change and what would be lost"`
 	Body   api.RecoverRequest
 }
 
 type restoreInput struct {
 	VolumePath
 	Body struct {
-		Snapshot string `json:"snapshot,omitempty" maxLength:"255" doc:"ID of the snapshot; empty: the newest"`
+		Snapshot string `json:"snapshot,omitempty" maxLength:"255" doc:"ID of the snapshot; empty means the newest"`
 	}
 }
 
-// VolumePath is the part of a path that names a volume.
+// VolumePath holds the path parameter that names a volume.
 type VolumePath struct {
 	Volume string `path:"volume" maxLength:"255" doc:"Name of the volume"`
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Config is what the API serves. All fields must be set, but for those with a default.
+// Config holds the server's dependencies. Fields without a documented default are required.
 type Config struct {
 	State     State
 	Processes Processes
@@ -24,35 +24,37 @@ type Config struct {
 	Images    Images
 	Volumes   Volumes
 	Router    Router
-	Metrics   http.Handler // Prometheus text
+	Metrics   http.Handler // serves the Prometheus text format
 	Info      func() api.Info
-	// Cluster tells of the cluster that this node is in. Default: it is in none.
+	// Cluster describes this node's cluster. Default: no cluster.
 	Cluster func() api.ClusterInfo
-	// Problems tells what keeps clients from this node's services; it must be quick. Default: nothing.
+	// Problems returns the problems that make this node's services unreachable. It must be fast. Default: none.
 	Problems func(context.Context) []api.Problem
-	// Sessions tells what this node keeps of services' sessions. Default: nothing.
+	// Sessions returns the status of this node's session keyspaces. Default: none.
 	Sessions func(context.Context) ([]holdfast.SessionStatus, error)
-	// Builds are what nodes run. Default: they are not told of, and not changed.
+	// Builds inspects and upgrades nodes. Default: those requests are refused.
 	Builds Builds
-	// NewCA makes the successor of the cluster's CA, saves its key on this node, and returns the rotation to it. Default: it is refused.
+	// NewCA creates the next cluster CA, saves its key on this node, and returns the rotation to it. Default: rotation
+	// is refused.
 	NewCA func() (holdfast.Rotation, error)
-	// KillNode has a node die after KillDelay, and come back when it has been dead for so long. Default: it is refused.
+	// KillNode kills a node after api.KillDelay, and restarts it after dead. Default: the request is refused.
 	KillNode func(ctx context.Context, node string, dead time.Duration) error
-	// SessionStore is where the session store answers on this node: HOST:PORT.
+	// SessionStore is the address of the session store on this node, as HOST:PORT.
 	SessionStore string
-	// RouteLoads tells what gateways have counted of routes. Default: nothing.
+	// RouteLoads returns the gateways' route counters. Default: none.
 	RouteLoads func(context.Context) ([]api.RouteUsage, error)
-	// Advice tells what replicas used, by service. Default: nothing.
+	// Advice returns resource use by service. Default: none.
 	Advice func(context.Context) ([]api.ServiceAdvice, error)
-	// Scaling tells why services have the replicas that they have by their load. Default: nothing.
+	// Scaling explains the replica counts of autoscaled services. Default: none.
 	Scaling func(context.Context) ([]api.ServiceScaling, error)
-	// Stale reports whether the node has no quorum, and when one last confirmed State; zero: never. Default: it has one.
+	// Stale reports whether the node lacks quorum, and when a quorum last confirmed State (zero if never). Default: the
+	// node has quorum.
 	Stale func() (confirmed time.Time, stale bool)
 	// LocalOnly refuses all but status, logs, volume export and recovery. Processes, Copier, Images, Router and Metrics may be nil then.
 	LocalOnly bool
-	// Recovery backs the cluster up and brings it back. Default: that is refused.
+	// Recovery backs up and restores the cluster. Default: those requests are refused.
 	Recovery Recovery
-	// Authority makes users' certificates. Default: nobody does.
+	// Authority issues user certificates. Default: none are issued.
 	Authority Authority
 	Log       *slog.Logger
 	Now       func() time.Time // default time.Now
@@ -82,16 +84,16 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Server answers the API's requests.
+// Server serves the API.
 type Server struct {
 	cfg Config
 	mux *http.ServeMux
 	api huma.API
 
-	told told
+	auditLimiter auditLimiter
 }
 
-// New returns a server. ErrInvalid when cfg is not complete.
+// New returns a server. It returns ErrInvalid if cfg is incomplete.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -135,12 +137,12 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Handler returns the whole API as a handler. Requests that cluster.Listener passes on are of whom it names; all others are
-// taken for those of a local admin, so nothing but a socket of root's may lead them here.
+// Handler returns the API's HTTP handler. Requests from cluster.Listener carry an authenticated identity. All other
+// requests are treated as coming from a local admin, so they must arrive only through a socket restricted to root.
 func (s *Server) Handler() http.Handler { return s.mux }
 
-// Serve answers on l until ctx ends; then streams end, connections to processes are cut, and nothing is left running
-// of it. It returns nil when ctx ended, and closes l.
+// Serve serves on l until ctx is done. It then ends all streams, closes connections to processes, waits for its
+// handlers, closes l and returns nil.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
 		Handler:           s.mux,
@@ -168,7 +170,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-// document is the OpenAPI document before its operations are registered.
+// document returns the OpenAPI configuration, without operations.
 func document() huma.Config {
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	return huma.Config{

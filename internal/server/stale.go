@@ -26,16 +26,17 @@ func (s *Server) stale() *api.Stale {
 	}
 }
 
-// localOperations are those that a server with Config.LocalOnly answers.
+// localOperations are the operations allowed with Config.LocalOnly.
 var localOperations = []string{
 	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes",
 	"list-apps", "get-app", "list-services", "get-service", "list-releases", "list-replicas", "get-replica", "logs",
 	"list-volumes", "get-volume", "list-snapshots", "export-volume", "recover-cluster", "readdress-cluster",
 }
 
-// allowStale leaves remote users nothing but status while the node has no quorum: it cannot know whether they have been removed.
+// allowStale limits remote users to status requests while the node has no quorum, because it cannot know whether they
+// have been removed.
 func (s *Server) allowStale(c caller, op string, r rule) error {
-	if c.user == "" || s.stale() == nil || r.role == viewer && r.record == never && op != "logs" {
+	if c.user == "" || s.stale() == nil || r.role == viewer && r.audit == auditNever && op != "logs" {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum and cannot check that %s is still admitted: "+

@@ -14,36 +14,36 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 )
 
-// A stream is lines of JSON (application/x-ndjson), one value each, flushed as they come. When it fails midway its
-// last line is {"error": <problem>}; a connection that ends without the end of the HTTP body was cut.
+// A stream is a sequence of JSON lines (application/x-ndjson), each flushed when written. If it fails midway, its last
+// line is {"error": <problem>}. A client detects a lost connection by the truncated HTTP body.
 
 const ndjson = "application/x-ndjson"
 
-// failure is the last line of a stream that failed.
-type failure struct {
+// streamFailure is the last line of a stream that failed.
+type streamFailure struct {
 	Error *huma.ErrorModel `json:"error"`
 }
 
-// streamOf answers with what produce emits. An error before the first line becomes an ordinary problem answer.
+// streamOf responds with the values that produce emits. An error before the first line becomes a normal error response.
 func streamOf[T any](produce func(ctx context.Context, emit func(T) error) error) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		_, w := humago.Unwrap(hctx)
-		out := &lines{w: w, flush: http.NewResponseController(w).Flush}
+		out := &lineWriter{w: w, flush: http.NewResponseController(w).Flush}
 		err := produce(hctx.Context(), func(v T) error { return out.write(v) })
-		deedIn(hctx.Context()).end(err)
+		auditFrom(hctx.Context()).setError(err)
 		out.finish(err)
 	}}
 }
 
-// lines writes a stream; producers may emit from several goroutines.
-type lines struct {
+// lineWriter writes a stream; producers may emit from several goroutines.
+type lineWriter struct {
 	mu      sync.Mutex
 	w       http.ResponseWriter
 	flush   func() error
 	started bool
 }
 
-func (l *lines) start() {
+func (l *lineWriter) start() {
 	if !l.started {
 		l.started = true
 		l.w.Header().Set("Content-Type", ndjson)
@@ -51,7 +51,7 @@ func (l *lines) start() {
 	}
 }
 
-func (l *lines) write(v any) error {
+func (l *lineWriter) write(v any) error {
 	line, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode line: %w", err)
@@ -65,26 +65,26 @@ func (l *lines) write(v any) error {
 	return l.flush()
 }
 
-// finish ends the stream; a caller that went away is told nothing.
-func (l *lines) finish(err error) {
+// finish ends the stream. It reports no error if the client disconnected.
+func (l *lineWriter) finish(err error) {
 	switch {
 	case err == nil || errors.Is(err, context.Canceled):
 		l.start()
 	case l.started:
-		_ = l.write(failure{Error: problem(err)})
+		_ = l.write(streamFailure{Error: problem(err)})
 	default:
 		writeProblem(l.w, err)
 	}
 }
 
-// Refuse answers a request with an error, as the API does, where it does not come as far as the API.
+// Refuse writes an API error response for a request that is rejected before it reaches the server.
 func Refuse(w http.ResponseWriter, err error) { writeProblem(w, err) }
 
 func writeProblem(w http.ResponseWriter, err error) {
 	p := problem(err)
 	text, err := json.Marshal(p)
 	if err != nil {
-		panic(err) // it is text and numbers
+		panic(err) // it contains only strings and numbers
 	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(text)))
@@ -92,17 +92,17 @@ func writeProblem(w http.ResponseWriter, err error) {
 	_, _ = w.Write(text)
 }
 
-// uploadOf answers with what take makes of the request's body; nil is no content. What it leaves of a body that it refuses is read
-// all the same, until the client has the answer and ends: one whose connection closes while it writes may never read why.
+// uploadOf passes the request body to take and responds with its result; nil gives 204. After an error it drains the
+// body, because a client whose connection closes during a write may never read the response.
 func uploadOf(take func(ctx context.Context, body io.Reader) (any, error)) *huma.StreamResponse {
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		r, w := humago.Unwrap(hctx)
 		v, err := take(hctx.Context(), r.Body)
 		switch {
 		case err != nil:
-			deedIn(hctx.Context()).end(err)
+			auditFrom(hctx.Context()).setError(err)
 			control := http.NewResponseController(w)
-			_ = control.EnableFullDuplex() // of HTTP/1.1: the body may be read after the answer
+			_ = control.EnableFullDuplex() // allows reading an HTTP/1.1 body after the response
 			writeProblem(w, err)
 			_ = control.Flush()
 			_, _ = io.Copy(io.Discard, r.Body)

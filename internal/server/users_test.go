@@ -97,20 +97,20 @@ func callUsers(t *testing.T, c *api.Client) {
 	}
 }
 
-// town has two apps, of which the users see one, and a client for each kind of user.
-type town struct {
+// accessFixture has two apps and a client for each kind of user. Scoped users see one of the apps.
+type accessFixture struct {
 	*servertest.Agent
 	clients map[string]*api.Client
 	shop    string // a replica
 	blog    string
 }
 
-func newTown(t *testing.T) *town {
+func newAccessFixture(t *testing.T) *accessFixture {
 	t.Helper()
 	a := servertest.Start(t)
 	a.World.Run(t)
 	a.Cluster.Listen(t)
-	w := &town{Agent: a, clients: map[string]*api.Client{}}
+	w := &accessFixture{Agent: a, clients: map[string]*api.Client{}}
 	for _, app := range []string{"shop", "blog"} {
 		spec := web("web:1", 1)
 		spec.Routes[0].Host = app + ".test"
@@ -143,9 +143,10 @@ func newTown(t *testing.T) *town {
 	return w
 }
 
-// TestWhoMayDoWhat does everything that matters as each kind of user: "" is done, else a part of the refusal.
-func TestWhoMayDoWhat(t *testing.T) {
-	w := newTown(t)
+// TestPermissionsByRole tries each important operation as each kind of user. An empty expectation means success; otherwise
+// it is part of the error.
+func TestPermissionsByRole(t *testing.T) {
+	w := newAccessFixture(t)
 	ctx := t.Context()
 	deploy := func(app string, change func(*holdfast.Deployment)) func(*api.Client) error {
 		return func(c *api.Client) error {
@@ -277,9 +278,9 @@ func TestWhoMayDoWhat(t *testing.T) {
 	}
 }
 
-// TestAScopedUserSeesItsAppsAlone: whatever is listed, another app's name is in none of it.
-func TestAScopedUserSeesItsAppsAlone(t *testing.T) {
-	w := newTown(t)
+// No listing shows a scoped user the name of another app.
+func TestScopedUserSeesOnlyItsApps(t *testing.T) {
+	w := newAccessFixture(t)
 	c, ctx := w.clients["scoped"], t.Context()
 	w.Images.Pull(ctx, "holdfast.local/blog/web:1", api.PullOptions{}, func(api.PullProgress) {}) //nolint:errcheck // the fake's does not fail
 	_, err := all(c.Logs(ctx, "shop", api.LogsRequest{Replicas: []string{w.blog}, Tail: -1}))
@@ -331,9 +332,9 @@ func all[T any](seq func(func(T, error) bool)) ([]T, error) {
 	return out, nil
 }
 
-// TestViewersSeeNoSecrets: what a variable holds is for those who may deploy.
+// Only users who may deploy see the values of variables.
 func TestViewersSeeNoSecrets(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	for name, want := range map[string]bool{"viewer": false, "scoped": true, "admin": true} {
 		releases, err := w.clients[name].Releases(t.Context(), "shop", "web")
 		check(t, err)
@@ -345,9 +346,9 @@ func TestViewersSeeNoSecrets(t *testing.T) {
 	}
 }
 
-// TestARemovedUserIsRefused: at once, also on a connection that is open, and when another has got his name.
+// Removing a user takes effect immediately, on open connections too, and even if the name is reused.
 func TestARemovedUserIsRefused(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	ctx := t.Context()
 	c := w.clients["viewer"]
 	following := make(chan error, 1)
@@ -384,8 +385,9 @@ func TestARemovedUserIsRefused(t *testing.T) {
 	refused("when there is another of his name")
 }
 
-// expectHijackedClosed removes a user who has an exec, an attach and a forwarded port open. None of them would end by itself.
-func expectHijackedClosed(t *testing.T, w *town) {
+// expectHijackedClosed removes a user who has an open exec, attach and port forward. None of them would close by
+// itself.
+func expectHijackedClosed(t *testing.T, w *accessFixture) {
 	t.Helper()
 	ctx := t.Context()
 	_, c := w.Cluster.User(t, w.Client, api.UserRequest{Name: "eve", Role: holdfast.RoleDeployer})
@@ -419,7 +421,7 @@ func expectHijackedClosed(t *testing.T, w *town) {
 }
 
 func TestRenewal(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	ctx := t.Context()
 	pass, c := w.Cluster.User(t, w.Client, api.UserRequest{Name: "ada", Role: holdfast.RoleViewer, Life: 3600})
 	request, err := pass.Request()
@@ -447,9 +449,9 @@ func TestRenewal(t *testing.T) {
 	}
 }
 
-// TestAudit: who did what, from where and how it went, and nothing of what was sent.
+// The audit log records the caller, operation, source and outcome, but no request data.
 func TestAudit(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	ctx := t.Context()
 	scoped := w.clients["scoped"]
 	p, err := scoped.Exec(ctx, w.shop, api.ExecSpec{Args: []string{"echo", "enigma3"}})
@@ -507,9 +509,9 @@ func TestAudit(t *testing.T) {
 	}
 }
 
-// TestAuditFollows yields what is done after it was asked for.
+// TestAuditFollows checks that following yields new entries.
 func TestAuditFollows(t *testing.T) {
-	w := newTown(t)
+	w := newAccessFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for e, err := range w.Client.Audit(ctx, api.AuditRequest{App: "shop", Tail: 1, Follow: true}) {
@@ -523,7 +525,7 @@ func TestAuditFollows(t *testing.T) {
 	t.Error("it ended before the restart")
 }
 
-// TestEveryOperationHasARule: what is documented can be done by somebody, and no rule is of nothing.
+// Every documented operation has a rule, and every rule has an operation.
 func TestEveryOperationHasARule(t *testing.T) {
 	d := readDocument(t, servertest.Start(t).Client)
 	rules := server.Rules()

@@ -50,8 +50,8 @@ func viewOneService(s *store.Snapshot, app, name string) (api.ServiceView, error
 	return api.ServiceView{}, notFound("service", name, names)
 }
 
-// explain adds to services that clients reach through the gateway what keeps them from it.
-func explain(services []api.ServiceView, problems []api.Problem) {
+// attachProblems attaches to each service the problems that make it unreachable.
+func attachProblems(services []api.ServiceView, problems []api.Problem) {
 	for i := range services {
 		s := &services[i]
 		for _, p := range problems {
@@ -94,7 +94,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 	return v
 }
 
-// finished counts the replicas of the wanted release that ended well, where that is the end of it.
+// finished counts the replicas of the current release that exited successfully and will not be restarted.
 func finished(svc *holdfast.Service, spec *holdfast.Spec, replicas []api.ReplicaView) int {
 	n := 0
 	for _, r := range replicas {
@@ -105,7 +105,7 @@ func finished(svc *holdfast.Service, spec *holdfast.Spec, replicas []api.Replica
 	return n
 }
 
-// want is how many replicas the service is meant to have; a job has none until it is triggered.
+// want returns the desired number of replicas. It is 0 for a job.
 func want(s *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) int {
 	switch {
 	case svc.Removing || svc.Stopped || spec.Mode == holdfast.Job:
@@ -156,13 +156,13 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 	for _, d := range s.Drains.All(r.ID + "/") {
 		v.InFlight += d.InFlight
 	}
-	if s.Nodes.Len() < 2 { // there was no choice
+	if s.Nodes.Len() < 2 { // placement had no choice to explain
 		v.Placed = ""
 	}
 	return v
 }
 
-// viewReplicas lists replicas of an app, or of all for "", and of a service, or of all for "".
+// viewReplicas lists replicas. An empty app or service means all.
 func viewReplicas(s *store.Snapshot, app, service string, ended bool) []api.ReplicaView {
 	out := []api.ReplicaView{}
 	for _, r := range s.Replicas.All("") {

@@ -1,5 +1,5 @@
-// Package servertest runs the API of an agent that has no node under it, for tests of the API and of the CLI: the store
-// in memory, replicas that are local processes, images and volumes in maps. It is imported by tests only.
+// Package servertest runs the API server with fake dependencies, for tests of the server and the CLI. The store is in
+// memory, replica processes are local processes, and images and volumes are kept in maps. Only tests import it.
 package servertest
 
 import (
@@ -22,10 +22,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// Epoch is when the agents of tests were started.
+// Epoch is the start time of test agents.
 var Epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// Agent is an API on a socket of its own, with what it serves.
+// Agent is an API server on its own socket, with its fakes.
 type Agent struct {
 	Socket    string
 	Client    *api.Client
@@ -41,10 +41,10 @@ type Agent struct {
 
 	mu       sync.Mutex
 	problems []api.Problem
-	rounds   atomic.Uint64 // of routeLoads
+	rounds   atomic.Uint64 // number of calls to routeLoads
 }
 
-// SetProblems sets what keeps clients from the node's services.
+// SetProblems sets the problems that the node reports.
 func (a *Agent) SetProblems(list ...api.Problem) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -99,7 +99,7 @@ func (a *Agent) serve(ctx context.Context, t testing.TB) {
 	})
 }
 
-// Config is what the agent serves.
+// Config returns the agent's server configuration.
 func (a *Agent) Config() server.Config {
 	return server.Config{
 		State: a.Store, Processes: a.Processes, Logs: a.Logs, Copier: a.Files, Images: a.Images, Volumes: a.Volumes,
@@ -122,7 +122,7 @@ func (a *Agent) Config() server.Config {
 	}
 }
 
-// Put writes nouns into the store.
+// Put writes objects to the store.
 func (a *Agent) Put(t testing.TB, nouns ...any) {
 	t.Helper()
 	err := a.Store.Update(context.Background(), func(_ *store.Snapshot, tx *store.Tx) error {
@@ -160,8 +160,8 @@ func (r Router) Match(req api.RouteRequest) api.RouteMatch {
 	return m
 }
 
-// routeLoads is what gateways of two nodes counted of a route of shop/web: with each reading three requests more, of which one
-// failed, at the first of them.
+// routeLoads returns the counters of two gateways for a route of shop/web. Each call adds three requests, one of them
+// failed, at the first gateway.
 func (a *Agent) routeLoads(context.Context) ([]api.RouteUsage, error) {
 	n := a.rounds.Add(1)
 	load := holdfast.RouteLoad{App: "shop", Service: "web", Route: "example.com/", InFlight: 2, Latency: make([]uint64, len(holdfast.LatencyBounds)+1)}
@@ -171,7 +171,7 @@ func (a *Agent) routeLoads(context.Context) ([]api.RouteUsage, error) {
 	return []api.RouteUsage{{Node: "n1", RouteLoad: first}, {Node: "n2", RouteLoad: load}}, nil
 }
 
-// scaling is why services of two apps have the replicas that they have.
+// scaling returns autoscaling explanations for services of two apps.
 func scaling(context.Context) ([]api.ServiceScaling, error) {
 	return []api.ServiceScaling{
 		{App: "arcade", Service: "web", Reason: "a burst was less than 20s ago"},
@@ -179,7 +179,7 @@ func scaling(context.Context) ([]api.ServiceScaling, error) {
 	}, nil
 }
 
-// advice is what two services of an app shop used: half a core at the most.
+// advice returns resource advice for two services of the app shop, which peak at half a core.
 func advice(context.Context) ([]api.ServiceAdvice, error) {
 	var out []api.ServiceAdvice
 	for _, service := range []string{"api", "web"} {

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Builds are nodes that run whatever text they are given; its first word is the version.
+// Builds accepts any text as a node's binary. The first word is the version.
 type Builds struct {
 	mu   sync.Mutex
 	runs map[string]api.Build // by node

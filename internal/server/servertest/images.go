@@ -43,7 +43,7 @@ func (m *Images) Held() []string {
 	return slices.Compact(slices.Clone(m.held))
 }
 
-// Auth returns what ref was last pulled with.
+// Auth returns the credentials of the last pull of ref.
 func (m *Images) Auth(ref string) api.RegistryAuth {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -79,7 +79,7 @@ func (m *Images) Tag(ctx context.Context, ref, name string) error {
 	return nil
 }
 
-// Add puts an image there, in the place of one of the same name.
+// Add stores an image, replacing any of the same name.
 func (m *Images) Add(img api.Image) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

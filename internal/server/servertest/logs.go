@@ -30,7 +30,7 @@ func (l *Logs) Write(replica string, at time.Time, stream, text string) {
 	l.changed = make(chan struct{})
 }
 
-// End ends what follows the replica's log, once all of it was read.
+// End ends a replica's log. Followers stop after reading all of it.
 func (l *Logs) End(replica string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

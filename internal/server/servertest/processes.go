@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// Processes runs real local processes in place of replicas'. An attached one is `cat`.
+// Processes runs local processes instead of processes in containers. Attach runs `cat`.
 type Processes struct {
 	mu      sync.Mutex
 	signals []string
@@ -83,7 +83,7 @@ func (p *Processes) Signal(_ context.Context, replica string, sig syscall.Signal
 	return nil
 }
 
-// Stats implements server.Processes: each reading is a second of CPU more.
+// Stats implements server.Processes. Each call adds one second of CPU time.
 func (p *Processes) Stats(context.Context, string) (container.Stats, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -95,7 +95,7 @@ func (p *Processes) Stats(context.Context, string) (container.Stats, error) {
 	}, nil
 }
 
-// Dial implements server.Processes: the port is this machine's.
+// Dial implements server.Processes. It dials the port on this machine.
 func (p *Processes) Dial(_ context.Context, replica string, port uint16) (net.Conn, error) {
 	conn, err := net.Dial("tcp", "127.0.0.1:"+strconv.Itoa(int(port)))
 	if err != nil {

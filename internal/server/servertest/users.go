@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server"
 )
 
-// Cluster grants certificates to users of an Agent, and answers them once it listens.
+// Cluster issues certificates to the users of an Agent, and serves them after Listen.
 type Cluster struct {
 	*cluster.Listener
 	agent     *Agent
@@ -61,7 +61,7 @@ func (c *Cluster) Listen(t testing.TB) {
 	})
 }
 
-// review hangs up on whom the state no longer admits.
+// review closes the connections of revoked users.
 func (c *Cluster) review(ctx context.Context) {
 	for snap := c.agent.Store.Snapshot(); ; {
 		c.Review()
@@ -93,7 +93,7 @@ func (c *Cluster) Root() []byte { return c.authority.Certificate() }
 // Members implements server.Authority.
 func (c *Cluster) Members() map[string]string { return map[string]string{"n1": c.addr} }
 
-// User adds a user and returns his context, and a client that uses it.
+// User adds a user, and returns the user's context and a client for it.
 func (c *Cluster) User(t testing.TB, by *api.Client, r api.UserRequest) (*cluster.Context, *api.Client) {
 	t.Helper()
 	key, err := cluster.NewKey()

@@ -18,13 +18,13 @@ type Volumes struct {
 	taken   []snapshot
 }
 
-// snapshot is a snapshot and what it holds.
+// snapshot is a snapshot with its contents.
 type snapshot struct {
 	api.VolumeSnapshot
 	data []byte
 }
 
-// Add puts a volume there.
+// Add stores a volume.
 func (m *Volumes) Add(v api.VolumeInfo) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// World plays the control loop and the nodes: replicas of the wanted release are ready as soon as they are wanted, and
-// gone as soon as they are not.
+// World simulates the control loop and the nodes. Desired replicas become ready immediately, and others are removed
+// immediately.
 type World struct {
 	store *store.Store
 
@@ -20,8 +20,8 @@ type World struct {
 	held map[string]bool
 }
 
-// Hold makes rollouts of service stay where they are: its new replicas are ready, and the rollout is never done. It
-// may be called while the world runs.
+// Hold keeps the rollouts of a service from completing, although its new replicas become ready. It may be called while
+// the world runs.
 func (w *World) Hold(service string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -31,7 +31,7 @@ func (w *World) Hold(service string) {
 	w.held[service] = true
 }
 
-// Fail makes each rollout of service end rolled back, for reason.
+// Fail makes each rollout of a service roll back with the given reason.
 func (w *World) Fail(service, reason string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -41,7 +41,7 @@ func (w *World) Fail(service, reason string) {
 	w.fail[service] = reason
 }
 
-// Run plays until the test ends.
+// Run runs the simulation until the test ends.
 func (w *World) Run(t testing.TB) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

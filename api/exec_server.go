@@ -10,14 +10,16 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// ServeExec joins a process and a connection until the process ended or the caller left.
+// ServeExec is the server side of [Protocol]. It reads frames from r and writes frames to conn until p exits or the
+// client disconnects. The caller must close conn afterwards, which also closes p.
 func ServeExec(conn net.Conn, r io.Reader, p Exec) {
 	out := &frameWriter{w: conn}
 	in := newStdinQueue()
-	go in.feed(p.Stdin(), func(n int) { _ = out.send(takenFrame(n)) })
-	defer in.leave()
+	go in.feed(p.Stdin(), func(n int) { _ = out.send(stdinAckFrame(n)) })
+	defer in.disconnect()
 	go func() {
-		// The caller left, or sent what is no frame: Close ends an exec'd process and lets go of an attached one.
+		// The client disconnected or sent an invalid frame. Close kills an exec'd process and detaches from an attached
+		// one.
 		if err := receiveFrames(r, in, p); err != nil {
 			_ = out.fail(err)
 		}
@@ -38,7 +40,7 @@ func ServeExec(conn net.Conn, r io.Reader, p Exec) {
 	_ = out.send(exitFrame(code))
 }
 
-// receiveFrames applies the caller's frames to the process until the connection ends. A clean end is no error.
+// receiveFrames applies the client's frames to the process. It returns nil when the connection closes.
 func receiveFrames(r io.Reader, in *stdinQueue, p Exec) error {
 	for {
 		f, err := readFrame(r)
@@ -51,7 +53,8 @@ func receiveFrames(r io.Reader, in *stdinQueue, p Exec) error {
 	}
 }
 
-// applyFrame does what f says. A resize or signal that comes too late is dropped: the exit frame is on its way.
+// applyFrame applies one frame. It ignores a failed resize or signal, because the process has exited and the exit frame
+// follows.
 func applyFrame(f frame, in *stdinQueue, p Exec) error {
 	switch f.Type {
 	case frameStdin:
@@ -68,7 +71,7 @@ func applyFrame(f frame, in *stdinQueue, p Exec) error {
 	return nil
 }
 
-// frameWriter sends frames of several goroutines over one connection.
+// frameWriter serializes frames from several goroutines onto one connection.
 type frameWriter struct {
 	mu  sync.Mutex
 	w   io.Writer
@@ -91,8 +94,7 @@ func (fw *frameWriter) fail(err error) error {
 	return fw.send(frame{Type: frameError, Payload: text})
 }
 
-// copy sends r as frames of type t until r ends or the connection does; then it drains r, so that the process is not
-// held up by a caller that left.
+// copy sends r as frames of type t. If the connection fails, it drains r so that the process does not block.
 func (fw *frameWriter) copy(t frameType, r io.Reader) {
 	buf := make([]byte, 32<<10)
 	for {

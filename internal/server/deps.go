@@ -15,38 +15,39 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// State is the store: *store.Store is one.
+// State is the cluster state. *store.Store implements it.
 type State interface {
 	Snapshot() *store.Snapshot
 	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Processes reaches the processes of replicas, wherever they run. ErrNotFound when the replica has no container.
+// Processes gives access to the processes of replicas on any node. Its methods return ErrNotFound if the replica has no
+// container.
 type Processes interface {
 	// Exec runs another process in the replica's container.
 	Exec(ctx context.Context, replica string, spec container.ExecSpec) (container.Exec, error)
-	// Attach connects to the standard streams of the replica's own process.
+	// Attach connects to the standard streams of the replica's main process.
 	Attach(ctx context.Context, replica string) (container.Exec, error)
-	// Signal sends sig to the replica's first process.
+	// Signal sends sig to the replica's main process.
 	Signal(ctx context.Context, replica string, sig syscall.Signal) error
-	// Stats reads the replica's use of resources now.
+	// Stats returns the replica's current resource use.
 	Stats(ctx context.Context, replica string) (container.Stats, error)
 	// Dial connects to a TCP port inside the replica.
 	Dial(ctx context.Context, replica string, port uint16) (net.Conn, error)
 }
 
-// Logs reads what a replica wrote, also after it ended for as long as its log is kept.
+// Logs reads replica logs, including the retained logs of exited replicas.
 type Logs interface {
-	// Logs yields the replica's lines in the order written: those of since or later (zero: all), of them at most
-	// the newest tail (below 0: all). With follow it goes on until the replica ended or ctx did. ErrNotFound when
-	// there is no such replica; nothing at all when there is no log of it.
+	// Logs yields a replica's lines in order, starting at since (zero means all). It yields at most the newest tail
+	// lines (negative means all). With follow it continues until the replica exits or ctx is done. It yields
+	// ErrNotFound for an unknown replica, and nothing if the replica has no log.
 	Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error]
 }
 
 // Copier moves files between the caller and a replica's file system, as tar streams.
 type Copier interface {
-	// CopyFrom writes path (a file, or a directory with all in it) as a tar to w; names in it start with path's base.
+	// CopyFrom writes a file or directory tree to w as a tar. Entry names start with the base name of path.
 	CopyFrom(ctx context.Context, replica, path string, w io.Writer) error
 	// CopyTo unpacks the tar r into the directory dir of the replica.
 	CopyTo(ctx context.Context, replica, dir string, r io.Reader) error
@@ -54,65 +55,67 @@ type Copier interface {
 
 // Images is the node's image store.
 type Images interface {
-	// Pull fetches ref from its registry, as far as the policy asks.
+	// Pull fetches ref from its registry if the policy requires it.
 	Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error)
-	// Push sends ref to the registry that its name tells. ErrNotFound when it is not there.
+	// Push uploads ref to the registry in its name. It returns ErrNotFound if the node lacks the image.
 	Push(ctx context.Context, ref string, auth api.RegistryAuth, progress func(api.PullProgress)) error
-	// Import reads a tar (docker save, OCI layout or root file system, by content) and names it ref; "" keeps the
-	// name that the tar holds. With hold it is kept as PullOptions.Hold says.
+	// Import reads a tar and names the image ref; an empty ref keeps the name in the tar. It detects the format: docker
+	// save, OCI layout or root file system. For hold, see api.PullOptions.Hold.
 	Import(ctx context.Context, ref string, hold bool, r io.Reader) (api.Image, error)
-	// Tag gives the image that ref names another name as well. ErrNotFound when there is no such image.
+	// Tag adds a name to the image ref, or returns ErrNotFound.
 	Tag(ctx context.Context, ref, name string) error
-	// Settle ends the holds of the images that refs pin: a release names them now.
+	// Settle releases the garbage collection holds on the pinned refs, which a release now uses.
 	Settle(refs []string)
 	// List returns all images, sorted by name.
 	List(ctx context.Context) ([]api.Image, error)
-	// Get returns the image that ref names. ErrNotFound when it is not there.
+	// Get returns the image ref, or ErrNotFound.
 	Get(ctx context.Context, ref string) (api.Image, error)
-	// Remove forgets a name, and the content that no name and no release needs. ErrConflict when a release does.
+	// Remove removes a name and any content that is then unused. It returns ErrConflict if a release uses the image.
 	Remove(ctx context.Context, ref string) error
-	// Prune removes images that no release in history needs: those that no person has named, or all.
+	// Prune removes images that no retained release uses. Unless all is set, it keeps images that a user named.
 	Prune(ctx context.Context, all bool) (api.Pruned, error)
 }
 
-// Volumes are the node's named volumes.
+// Volumes manages the node's named volumes.
 type Volumes interface {
 	// List returns all volumes, sorted by name.
 	List(ctx context.Context) ([]api.VolumeInfo, error)
-	// Get returns one volume. ErrNotFound.
+	// Get returns one volume, or ErrNotFound.
 	Get(ctx context.Context, name string) (api.VolumeInfo, error)
-	// Create makes an empty volume, if it is not there yet. ErrConflict when there is one with other driver options.
+	// Create creates an empty volume unless it exists. It returns ErrConflict if it exists with other driver options.
 	Create(ctx context.Context, v holdfast.Volume) (api.VolumeInfo, error)
-	// Remove deletes a volume and its data. ErrConflict when a replica uses it.
+	// Remove deletes a volume and its data. It returns ErrConflict if a replica uses the volume.
 	Remove(ctx context.Context, name string) error
-	// Snapshots returns the snapshots of a volume, or of all for "", the oldest of each first.
+	// Snapshots returns a volume's snapshots, oldest first. An empty volume means all volumes.
 	Snapshots(ctx context.Context, volume string) ([]api.VolumeSnapshot, error)
-	// Snapshot takes one; replicas that use the volume stand still for a moment. ErrNotFound.
+	// Snapshot takes a snapshot, or returns ErrNotFound. It briefly pauses replicas that use the volume.
 	Snapshot(ctx context.Context, volume, why string) (api.VolumeSnapshot, error)
-	// Restore makes a volume what it was; id "" is the newest snapshot. ErrNotFound; ErrConflict when a replica uses it.
+	// Restore resets a volume to a snapshot; an empty id means the newest. It returns ErrNotFound, or ErrConflict if a
+	// replica uses the volume.
 	Restore(ctx context.Context, volume, id string) (api.VolumeSnapshot, error)
-	// RemoveSnapshot deletes a snapshot. ErrNotFound.
+	// RemoveSnapshot deletes a snapshot, or returns ErrNotFound.
 	RemoveSnapshot(ctx context.Context, volume, id string) error
-	// Export writes a snapshot as a tar; id "" is the volume as it is now. ErrNotFound.
+	// Export writes a snapshot as a tar, or returns ErrNotFound. An empty id exports the current contents.
 	Export(ctx context.Context, volume, id string, w io.Writer) error
-	// Import makes a volume of a tar. ErrConflict when it is there, ErrInvalid when it is no such tar.
+	// Import creates a volume from a tar. It returns ErrConflict if the volume exists, and ErrInvalid for a malformed
+	// tar.
 	Import(ctx context.Context, volume string, r io.Reader) (api.VolumeInfo, error)
-	// Survey returns what each node that answers has at the given host paths.
+	// Survey reports what each reachable node has at the given host paths.
 	Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error)
 }
 
-// Router knows where the gateway sends a request.
+// Router matches requests against the gateway's routes.
 type Router interface {
-	// Match says which route a request takes, and why the others do not.
+	// Match reports which route matches a request, and why the others do not.
 	Match(api.RouteRequest) api.RouteMatch
 }
 
-// Builds are the programs that nodes run.
+// Builds inspects and upgrades the binaries that nodes run.
 type Builds interface {
-	// Build returns what a node runs, as that node says itself. ErrUnavailable when it does not answer.
+	// Build asks a node which binary it runs. It returns ErrUnavailable if the node is unreachable.
 	Build(ctx context.Context, node string) (api.Build, error)
-	// Upgrade puts a program with this SHA-256 in the place of the one that a node runs, and has the node's agent become it.
-	// ErrInvalid when it is damaged, does not run there, or is too far from what runs; ErrConflict when the node is being
-	// upgraded already.
+	// Upgrade replaces a node's binary with program, whose SHA-256 is sum, and restarts the agent. It returns
+	// ErrInvalid if the binary is corrupt, does not run there, or exceeds the allowed version skew. It returns
+	// ErrConflict if an upgrade is in progress.
 	Upgrade(ctx context.Context, node, sum string, program io.Reader) (api.Build, error)
 }

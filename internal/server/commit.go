@@ -12,12 +12,12 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// verb is a request to package plan: it decides on one snapshot and reads nothing else.
-type verb func(s *store.Snapshot, now time.Time) ([]plan.Action, error)
+// planFunc plans a change from one snapshot, and reads nothing else.
+type planFunc func(s *store.Snapshot, now time.Time) ([]plan.Action, error)
 
-// commit decides and writes in one transaction, so that what was decided on is what is changed. With dryRun it only
-// decides, and adds what the leader would do at once after it.
-func (s *Server) commit(ctx context.Context, dryRun bool, decide verb) (api.Changes, error) {
+// commit plans and applies a change in one transaction. With dryRun it only plans, and includes the actions that the
+// leader would take next.
+func (s *Server) commit(ctx context.Context, dryRun bool, decide planFunc) (api.Changes, error) {
 	if dryRun {
 		if in := s.cfg.Cluster(); in.ID != "" && !in.Member {
 			return api.Changes{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, and sees of other nodes' services not all that a plan needs: ask a member (`holdfast cluster status`)")
@@ -30,7 +30,7 @@ func (s *Server) commit(ctx context.Context, dryRun bool, decide verb) (api.Chan
 			return err
 		}
 		plan.Apply(tx, done)
-		deedIn(ctx).detail(detailOf(done))
+		auditFrom(ctx).setDetail(detailOf(done))
 		return nil
 	})
 	if err != nil {
@@ -41,7 +41,7 @@ func (s *Server) commit(ctx context.Context, dryRun bool, decide verb) (api.Chan
 	return out, nil
 }
 
-func (s *Server) preview(ctx context.Context, decide verb) (api.Changes, error) {
+func (s *Server) preview(ctx context.Context, decide planFunc) (api.Changes, error) {
 	snap, now := s.cfg.State.Snapshot(), s.cfg.Now()
 	actions, err := decide(snap, now)
 	if err != nil {
@@ -51,16 +51,16 @@ func (s *Server) preview(ctx context.Context, decide verb) (api.Changes, error) 
 	for _, a := range actions {
 		about[a.App] = true
 	}
-	// The IDs of replicas are made up: those of a later commit will be others.
+	// The replica IDs are placeholders; a real commit generates others.
 	if actions, err = plan.Preview(snap, actions, now, rand.New(rand.NewPCG(uint64(snap.Revision), 0))); err != nil {
 		return api.Changes{}, err
 	}
-	// What the leader does for other apps has nothing to do with this request.
+	// Drop the leader's actions for other apps.
 	actions = slices.DeleteFunc(actions, func(a plan.Action) bool { return !about[a.App] })
 	out := changesOf(actions)
 	for _, key := range plan.Disrupted(actions) {
 		if svc, ok := snap.Services.Get(key); ok {
-			out.Changes = append(out.Changes, s.sessionsAtStake(ctx, svc)...)
+			out.Changes = append(out.Changes, s.sessionImpact(ctx, svc)...)
 		}
 	}
 	return out, nil

@@ -10,18 +10,18 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// ErrorTypePrefix prefixes the type of each problem; a kind's name follows.
+// ErrorTypePrefix starts the type of every ErrorResponse. The name of the error's kind follows it.
 const ErrorTypePrefix = "urn:holdfast:error:"
 
-// Errors of exec. They are of a kind, too.
+// Errors of Client.Exec and Client.ExecDetached.
 var (
-	// ErrNoProgram: the replica has no such program. Also ErrNotFound.
+	// ErrNoProgram means that the replica has no such program. It matches holdfast.ErrNotFound.
 	ErrNoProgram = holdfast.Errorf(holdfast.ErrNotFound, "no such program")
-	// ErrNotExecutable: there is such a file, and it cannot be run. Also ErrInvalid.
+	// ErrNotExecutable means that the file exists but cannot be run. It matches holdfast.ErrInvalid.
 	ErrNotExecutable = holdfast.Errorf(holdfast.ErrInvalid, "not executable")
 )
 
-// kinds maps each kind of error to its name on the wire and its HTTP status, both ways; narrow ones come first.
+// kinds maps error kinds to wire names and HTTP statuses. More specific kinds come first.
 var kinds = []struct {
 	kind   error
 	name   string
@@ -37,8 +37,8 @@ var kinds = []struct {
 	{holdfast.ErrUnsupported, "unsupported", http.StatusNotImplemented},
 }
 
-// narrow is how many of kinds are narrower than the root package's.
-const narrow = 2
+// specificKinds is the number of leading entries in kinds that are more specific than the root package's kinds.
+const specificKinds = 2
 
 // ErrorResponse is the body of a failed request: an RFC 9457 problem.
 type ErrorResponse struct {
@@ -55,7 +55,8 @@ type ErrorDetail struct {
 	Location string `json:"location,omitempty"` // for example "body.replicas"
 }
 
-// NewErrorResponse turns err into what the wire carries. The text of an error without a kind goes over too: callers are known.
+// NewErrorResponse converts err to its wire form. It includes the text of internal errors, because all callers are
+// authenticated.
 func NewErrorResponse(err error) *ErrorResponse {
 	for _, k := range kinds {
 		if errors.Is(err, k.kind) {
@@ -66,7 +67,7 @@ func NewErrorResponse(err error) *ErrorResponse {
 	return &ErrorResponse{Type: ErrorTypePrefix + "internal", Title: http.StatusText(status), Status: status, Detail: err.Error()}
 }
 
-// Err turns what the wire carried back into an error of the kind that it was.
+// Err converts the response back to an error of its original kind.
 func (m *ErrorResponse) Err() error {
 	text := m.Detail
 	for _, d := range m.Errors {
@@ -96,12 +97,12 @@ func detailText(d *ErrorDetail) string {
 	return d.Location + ": " + d.Message
 }
 
-// statusError makes an error of a status that came without one of our problem types.
+// statusError returns the error for an HTTP status that came without a Holdfast problem type.
 func statusError(status int, text string) error {
 	if status == http.StatusBadRequest {
 		return holdfast.Errorf(holdfast.ErrInvalid, "%s", text)
 	}
-	for _, k := range kinds[narrow:] {
+	for _, k := range kinds[specificKinds:] {
 		if k.status == status {
 			return holdfast.Errorf(k.kind, "%s", text)
 		}
@@ -109,10 +110,10 @@ func statusError(status int, text string) error {
 	return errors.New(text)
 }
 
-// responseError reads the error that an answer of status 400 or above carries.
+// responseError decodes the error in a response with status 400 or above.
 func responseError(resp *http.Response, body []byte) error {
 	if !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/problem+json") {
-		// No operation of ours answered: the agent does not have this one.
+		// No API handler responded, so the agent lacks this operation.
 		if resp.StatusCode == http.StatusNotFound || resp.StatusCode == http.StatusMethodNotAllowed {
 			return holdfast.Errorf(holdfast.ErrUnsupported, "the agent does not know %s %s: it may be of another version",
 				resp.Request.Method, resp.Request.URL.Path)

@@ -12,11 +12,11 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// remoteExec is the caller's end of an exec or attach: a Exec over the framed connection.
+// remoteExec is the client side of an exec or attach. It implements Exec over the framed connection.
 type remoteExec struct {
 	conn           net.Conn
 	out            *frameWriter
-	stdin          *stdinFrames
+	stdin          *stdinWriter
 	stdout, stderr *io.PipeReader
 	done           chan struct{}
 	code           int
@@ -25,10 +25,10 @@ type remoteExec struct {
 
 var _ Exec = (*remoteExec)(nil)
 
-// newRemoteExec reads r's frames until the last one. With tty there is no stream of errors.
+// newRemoteExec starts reading frames from r. With tty there is no separate stderr.
 func newRemoteExec(conn net.Conn, r *bufio.Reader, tty bool) *remoteExec {
 	e := &remoteExec{conn: conn, out: &frameWriter{w: conn}, done: make(chan struct{})}
-	e.stdin = newStdinFrames(e.out)
+	e.stdin = newStdinWriter(e.out)
 	var stdout, stderr *io.PipeWriter
 	e.stdout, stdout = io.Pipe()
 	if !tty {
@@ -36,7 +36,7 @@ func newRemoteExec(conn net.Conn, r *bufio.Reader, tty bool) *remoteExec {
 	}
 	go func() {
 		defer close(e.done)
-		e.code, e.err = receiveOutput(r, stdout, stderr, e.stdin.taken)
+		e.code, e.err = receiveOutput(r, stdout, stderr, e.stdin.ack)
 		e.stdin.end()
 		_ = stdout.Close()
 		if stderr != nil {
@@ -46,7 +46,7 @@ func newRemoteExec(conn net.Conn, r *bufio.Reader, tty bool) *remoteExec {
 	return e
 }
 
-// receiveOutput writes output frames to the pipes and returns what the last frame says.
+// receiveOutput copies output frames to the pipes, and returns the exit code or error from the last frame.
 func receiveOutput(r io.Reader, stdout, stderr *io.PipeWriter, taken func(int)) (int, error) {
 	for {
 		f, err := readFrame(r)
@@ -55,13 +55,13 @@ func receiveOutput(r io.Reader, stdout, stderr *io.PipeWriter, taken func(int)) 
 		}
 		switch f.Type {
 		case frameStdout:
-			_, _ = stdout.Write(f.Payload) // fails only when the reader was closed: its output is not wanted
+			_, _ = stdout.Write(f.Payload) // fails only if the caller closed the reader
 		case frameStderr:
 			if stderr != nil {
 				_, _ = stderr.Write(f.Payload)
 			}
-		case frameTaken:
-			taken(f.taken())
+		case frameStdinAck:
+			taken(f.acked())
 		case frameExit:
 			return f.exit(), nil
 		case frameError:
@@ -85,7 +85,7 @@ func lostConnection(err error) error {
 	return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the agent ended before the process did: %w", err)
 }
 
-// invalidOnly keeps an error that a peer's bad bytes made, and drops what only says that the connection ended.
+// invalidOnly returns err if it is a protocol violation, and nil if the connection merely closed.
 func invalidOnly(err error) error {
 	if errors.Is(err, holdfast.ErrInvalid) {
 		return err

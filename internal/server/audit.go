@@ -18,18 +18,18 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// deed is what one request does, for the audit log. A nil deed is of no request and records nothing.
-type deed struct {
+// auditRecord collects the audit log entry of one request. A nil value records nothing.
+type auditRecord struct {
 	entry   holdfast.AuditEntry
-	record  record
+	mode    auditMode
 	err     error
 	written bool
 }
 
-type deedKey struct{}
+type auditKey struct{}
 
-func deedIn(ctx context.Context) *deed {
-	d, _ := ctx.Value(deedKey{}).(*deed)
+func auditFrom(ctx context.Context) *auditRecord {
+	d, _ := ctx.Value(auditKey{}).(*auditRecord)
 	return d
 }
 
@@ -39,19 +39,19 @@ const (
 	auditTimeout = 5 * time.Second
 )
 
-func (s *Server) newDeed(ctx huma.Context, c caller, r rule) *deed {
-	d := &deed{record: r.record, entry: holdfast.AuditEntry{
+func (s *Server) newAuditRecord(ctx huma.Context, c caller, r rule) *auditRecord {
+	d := &auditRecord{mode: r.audit, entry: holdfast.AuditEntry{
 		Who: c.who, Role: c.role, From: c.from, Node: s.cfg.Info().Node, Operation: ctx.Operation().OperationID,
 		App: oneLine(ctx.Param("app"), maxObject), Service: oneLine(ctx.Param("service"), maxObject), Outcome: holdfast.OutcomeDone,
 	}}
-	// An operation without that parameter ignores it, and runs.
+	// An operation without a dryRun parameter ignores it and runs, so it must be audited.
 	hasDryRun := slices.ContainsFunc(ctx.Operation().Parameters, func(p *huma.Param) bool { return p.Name == "dryRun" })
 	if c.node || hasDryRun && ctx.Query("dryRun") == "true" {
-		d.record = never
+		d.mode = auditNever
 	}
 	for _, object := range []string{ctx.Param("replica"), ctx.Param("volume"), ctx.Param("node"), ctx.Param("user"), ctx.Query("ref")} {
 		if object != "" {
-			d.about(object)
+			d.setObject(object)
 			break
 		}
 	}
@@ -61,22 +61,23 @@ func (s *Server) newDeed(ctx huma.Context, c caller, r rule) *deed {
 	return d
 }
 
-// about names what the request is about.
-func (d *deed) about(object string) {
+// setObject records the object that the request concerns.
+func (d *auditRecord) setObject(object string) {
 	if d != nil {
 		d.entry.Object = oneLine(object, maxObject)
 	}
 }
 
-// detail adds what was decided, in words that are in the event log, too.
-func (d *deed) detail(text string) {
+// setDetail records what was changed, in the words of the event log.
+func (d *auditRecord) setDetail(text string) {
 	if d != nil {
 		d.entry.Detail = oneLine(text, maxDetail)
 	}
 }
 
-// end says how it went; the first error counts. Of errors the kind alone is kept: their text may repeat what was sent.
-func (d *deed) end(err error) {
+// setError records a failure; the first error wins. Only the error's kind is stored, because its text may repeat request
+// data.
+func (d *auditRecord) setError(err error) {
 	if d == nil || err == nil || d.err != nil {
 		return
 	}
@@ -90,21 +91,21 @@ func (d *deed) end(err error) {
 	}
 }
 
-// with records the deed in the transaction that does it, so that there is no change without its entry.
-func (d *deed) with(tx *store.Tx) {
-	if d != nil && d.record != never {
+// addTo adds the entry to the transaction that makes the change, so that no change goes unaudited.
+func (d *auditRecord) addTo(tx *store.Tx) {
+	if d != nil && d.mode != auditNever {
 		tx.Audit(d.entry)
 	}
 }
 
-// update changes the state, and records who did.
+// update changes the cluster state and writes the audit entry in the same transaction.
 func (s *Server) update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error {
-	d := deedIn(ctx)
+	d := auditFrom(ctx)
 	err := s.cfg.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if err := change(snap, tx); err != nil {
 			return err
 		}
-		d.with(tx)
+		d.addTo(tx)
 		return nil
 	})
 	if d != nil && err == nil {
@@ -113,18 +114,18 @@ func (s *Server) update(ctx context.Context, change func(*store.Snapshot, *store
 	return err
 }
 
-// begun records what goes on from now for as long as the caller likes.
-func (s *Server) begun(ctx context.Context) {
-	if d := deedIn(ctx); d != nil && d.record == atOnce {
+// auditStart writes the audit entry of a long-lived request when it starts.
+func (s *Server) auditStart(ctx context.Context) {
+	if d := auditFrom(ctx); d != nil && d.mode == auditOnStart {
 		d.entry.Outcome = holdfast.OutcomeBegun
-		s.write(d)
+		s.writeAudit(d)
 	}
 }
 
-// write records a deed that its own transaction did not. When the state takes nothing, the agent's log has it alone:
-// whoever is at the machine must be able to help while no majority is there.
-func (s *Server) write(d *deed) {
-	if d.record == never || d.written || !s.told.first(d.entry, s.cfg.Now()) {
+// writeAudit stores an audit entry that no transaction has stored. If the store fails, the entry goes only to the agent's
+// log, because a local admin must be able to work without quorum.
+func (s *Server) writeAudit(d *auditRecord) {
+	if d.mode == auditNever || d.written || !s.auditLimiter.allow(d.entry, s.cfg.Now()) {
 		return
 	}
 	d.written = true
@@ -140,34 +141,34 @@ func (s *Server) write(d *deed) {
 	}
 }
 
-// told keeps what is repeated from filling the log: of connections into one replica, and of equal failures, one entry a minute.
-type told struct {
+// auditLimiter limits repeated audit entries, such as connections to one replica or identical failures, to one per minute.
+type auditLimiter struct {
 	mu   sync.Mutex
 	last map[holdfast.AuditEntry]time.Time
 }
 
 const (
-	toldAgain = time.Minute
-	toldMost  = 4096
+	auditRepeatInterval = time.Minute
+	auditLimiterSize    = 4096
 )
 
-func (t *told) first(e holdfast.AuditEntry, now time.Time) bool {
+func (t *auditLimiter) allow(e holdfast.AuditEntry, now time.Time) bool {
 	if e.Outcome == holdfast.OutcomeDone {
 		return true
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if last, ok := t.last[e]; ok && now.Sub(last) < toldAgain {
+	if last, ok := t.last[e]; ok && now.Sub(last) < auditRepeatInterval {
 		return false
 	}
-	if t.last == nil || len(t.last) >= toldMost {
+	if t.last == nil || len(t.last) >= auditLimiterSize {
 		t.last = map[holdfast.AuditEntry]time.Time{}
 	}
 	t.last[e] = now
 	return true
 }
 
-// detailOf says what actions change.
+// detailOf summarizes actions for the audit log.
 func detailOf(actions []plan.Action) string {
 	var texts []string
 	for _, a := range actions {
@@ -181,7 +182,7 @@ func detailOf(actions []plan.Action) string {
 	return strings.Join(texts, "; ")
 }
 
-// oneLine makes text fit for a log that is read on terminals.
+// oneLine replaces unprintable characters and truncates text, so that it is safe to show on a terminal.
 func oneLine(text string, most int) string {
 	text = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {

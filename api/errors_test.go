@@ -71,7 +71,7 @@ func TestStreamThatFails(t *testing.T) {
 	}
 }
 
-func TestStreamThatIsCut(t *testing.T) {
+func TestTruncatedStream(t *testing.T) {
 	r := io.MultiReader(strings.NewReader(`{"text":"one"}`+"\n"+`{"te`), errReader{})
 	var last error
 	n := 0

@@ -64,7 +64,7 @@ func TestExecErrors(t *testing.T) {
 	}
 }
 
-func TestExecMuchInput(t *testing.T) {
+func TestExecLargeInput(t *testing.T) {
 	p := start(t, withReplica(t), sh("sleep 0.05; wc -c"))
 	const n = 3 << 20 // many times the window
 	go func() {
@@ -76,7 +76,7 @@ func TestExecMuchInput(t *testing.T) {
 	}
 }
 
-// TestExecSignalPassesInput: a process that does not read must still get signals, however much input waits.
+// A process that does not read stdin must still get signals, however much input is pending.
 func TestExecSignalPassesInput(t *testing.T) {
 	p := start(t, withReplica(t), sh(`trap 'exit 9' TERM; echo ready; while :; do sleep 0.01; done`))
 	ready := make([]byte, 6)
@@ -117,7 +117,7 @@ func TestExecTerminal(t *testing.T) {
 	}
 }
 
-func TestExecCallerLeaves(t *testing.T) {
+func TestExecClientDisconnects(t *testing.T) {
 	a := withReplica(t)
 	p := start(t, a, sh("echo ready; exec sleep 1000"))
 	_, err := p.Stdout().Read(make([]byte, 6))
@@ -126,7 +126,7 @@ func TestExecCallerLeaves(t *testing.T) {
 	eventually(t, "the process is closed", func() bool { return a.Processes.Closed() > 0 })
 }
 
-// eventually waits for a condition that another process brings about.
+// eventually waits for a condition that depends on another process.
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(10 * time.Second); !cond(); {
@@ -161,7 +161,7 @@ func TestExecBadFrame(t *testing.T) {
 	eventually(t, "the process is closed", func() bool { return a.Processes.Closed() > 0 })
 }
 
-// TestServerStops: streams and connections end with the server, and the server ends with them.
+// Stopping the server closes its streams and connections, and does not hang on them.
 func TestServerStops(t *testing.T) {
 	a := withReplica(t)
 	srv, err := server.New(a.Config())
@@ -182,7 +182,7 @@ func TestServerStops(t *testing.T) {
 				watched <- err
 				return
 			}
-			cancel() // once the watch is there
+			cancel() // the watch is established
 		}
 		watched <- nil
 	}()
@@ -211,7 +211,7 @@ func TestListen(t *testing.T) {
 	if _, err := server.Listen(path); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "another agent answers on") {
 		t.Errorf("second listener: %v", err)
 	}
-	// What a killed agent leaves: a socket that nobody answers on.
+	// A killed agent leaves a socket with no listener.
 	check(t, l.Close())
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	check(t, err)
@@ -232,14 +232,14 @@ func TestListen(t *testing.T) {
 	}
 }
 
-// TestOtherUsersAreRefused connects as nobody to a socket whose mode was opened by mistake.
+// TestOtherUsersAreRefused connects as the user nobody to a socket whose mode is too permissive.
 func TestOtherUsersAreRefused(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can become somebody else")
 	}
 	a := servertest.Start(t)
 	check(t, os.Chmod(a.Socket, 0o666))
-	openWay(t, filepath.Dir(a.Socket))
+	makeAccessible(t, filepath.Dir(a.Socket))
 	if got := connectAs(t, syscall.Credential{Uid: 65534, Gid: 65534}, a.Socket); got != "refused" {
 		t.Errorf("nobody was answered: %q", got)
 	}
@@ -248,22 +248,22 @@ func TestOtherUsersAreRefused(t *testing.T) {
 	}
 }
 
-// openWay lets everybody enter a test's directory.
-func openWay(t *testing.T, dir string) {
+// makeAccessible makes a test's directory accessible to all users.
+func makeAccessible(t *testing.T, dir string) {
 	t.Helper()
 	for ; len(dir) > len(os.TempDir()); dir = filepath.Dir(dir) {
 		check(t, os.Chmod(dir, 0o755))
 	}
 }
 
-func TestMembersOfTheGroupAreAnswered(t *testing.T) {
+func TestGroupMembersMayConnect(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can become somebody else")
 	}
 	const group, nobody = 54321, 65534
 	run := filepath.Join(t.TempDir(), "run")
 	check(t, os.Mkdir(run, 0o700))
-	openWay(t, filepath.Dir(run))
+	makeAccessible(t, filepath.Dir(run))
 	path := filepath.Join(run, "api.sock")
 	l, err := server.ListenForGroup(group, path)
 	check(t, err)

@@ -13,16 +13,17 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 )
 
-// Recovery backs a cluster up and brings it back. After a successful Restore, Recover or Readdress the agent restarts.
+// Recovery backs up and restores a cluster. The agent restarts after a successful Restore, Recover or Readdress.
 type Recovery interface {
 	// Backup writes a backup that is encrypted for the given age public keys.
 	Backup(ctx context.Context, recipients []string, w io.Writer) error
-	// Restore makes this node the only one of the cluster in a decrypted backup. ErrConflict unless the node is alone and has no apps or users.
+	// Restore restores a decrypted backup, with this node as the cluster's only node. It returns ErrConflict unless the
+	// node is alone and has no apps or users.
 	Restore(ctx context.Context, backup io.Reader) (api.RecoveryReport, error)
-	// Recover makes this member the only one of its cluster. ErrConflict while it, or a node that it reaches, has a quorum, and
-	// while a member with newer state is running.
+	// Recover makes this member the only member of its cluster. It returns ErrConflict if this node or a reachable one
+	// has quorum, or if a member with newer state is running.
 	Recover(ctx context.Context, dryRun bool) (api.RecoveryReport, error)
-	// Readdress tells this node at which addresses, IP or IP:PORT, the members are now.
+	// Readdress gives this node the members' new addresses, as IP or IP:PORT.
 	Readdress(ctx context.Context, addresses []string) (api.RecoveryReport, error)
 }
 
@@ -33,7 +34,7 @@ type backupInput struct {
 }
 
 type recoverClusterInput struct {
-	DryRun bool `query:"dryRun" doc:"Only say what may be lost"`
+	DryRun bool `query:"dryRun" doc:"Only report what may be lost"`
 }
 
 type readdressInput struct {
@@ -46,7 +47,7 @@ const backupType = "application/octet-stream"
 
 func (s *Server) routeRecovery() {
 	const tag = "cluster"
-	handleRaw(s, operation("POST /v1/cluster/backup", "backup-cluster", tag, "An encrypted backup of state, keys, sessions and local images"),
+	handleRaw(s, operation("POST /v1/cluster/backup", "backup-cluster", tag, "Download an encrypted backup of state, keys, sessions and local images"),
 		s.response("A zip file encrypted with age; incomplete if the trailer "+api.ErrorTrailer+" is set", backupType, nil), s.backupCluster)
 	restore := operation("POST /v1/cluster/restore", "restore-cluster", tag, "Restore a backup on an empty node; on the socket only")
 	restore.RequestBody = bytesBody(api.ContentTypeBackup, "The decrypted backup")
@@ -95,7 +96,7 @@ func (s *Server) backupCluster(_ context.Context, in *backupInput) (*huma.Stream
 		w.Header().Set("Trailer", api.ErrorTrailer)
 		out := &tarWriter{w: w, contentType: backupType}
 		err := s.cfg.Recovery.Backup(hctx.Context(), in.Body.Recipients, out)
-		deedIn(hctx.Context()).end(err)
+		auditFrom(hctx.Context()).setError(err)
 		if err != nil && out.started {
 			w.Header().Set(api.ErrorTrailer, oneLine(err.Error(), maxDetail))
 			return

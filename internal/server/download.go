@@ -7,13 +7,13 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// tarWriter answers with the bytes written to it. An error before the first byte becomes a problem; one after it cuts
-// the connection, so that the caller does not take half a tar for a whole one.
+// tarWriter streams a response body. An error before the first byte becomes an error response. A later error aborts the
+// connection, so that the client cannot mistake a partial archive for a complete one.
 type tarWriter struct {
 	w       http.ResponseWriter
 	started bool
 
-	contentType string // default: ContentTypeTar
+	contentType string // default api.ContentTypeTar
 }
 
 func (t *tarWriter) Write(p []byte) (int, error) {
@@ -33,6 +33,6 @@ func (t *tarWriter) finish(err error) {
 	case !t.started:
 		writeProblem(t.w, err)
 	default:
-		panic(http.ErrAbortHandler) // net/http's own way to cut a connection without a log line
+		panic(http.ErrAbortHandler) // aborts the connection without a log line
 	}
 }

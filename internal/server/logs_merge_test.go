@@ -61,8 +61,7 @@ func TestMergeStopsAtAnError(t *testing.T) {
 	}
 }
 
-// TestMergeProperties: whatever the sources, no line is lost, each source keeps its order, and sources that are in
-// order give a whole that is.
+// Merging loses no line, keeps each source's order, and gives sorted output for sorted inputs.
 func TestMergeProperties(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 200 {

@@ -8,8 +8,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// mergeLogs yields the lines of all logs by time. Each source is in order by itself; lines of equal time come in the order
-// of the sources.
+// mergeLogs merges sorted logs by time. Lines with equal times are ordered by source.
 func mergeLogs(sources []iter.Seq2[api.LogLine, error]) iter.Seq2[api.LogLine, error] {
 	return func(yield func(api.LogLine, error) bool) {
 		h := logHeap{}
@@ -31,7 +30,7 @@ func mergeLogs(sources []iter.Seq2[api.LogLine, error]) iter.Seq2[api.LogLine, e
 				heap.Pop(&h)
 				continue
 			}
-			// A line that claims to be older than the one before it comes right behind it.
+			// A line with an earlier time than its predecessor follows it immediately.
 			if line.Time.Before(head.line.Time) {
 				head.floor = maxTime(head.floor, head.line.Time)
 			}
@@ -46,7 +45,7 @@ type logHead struct {
 	line  api.LogLine
 	err   error
 	order int
-	floor time.Time // the latest time of its lines so far, when they went back
+	floor time.Time // latest time seen in this log, if its clock went backwards
 	next  func() (api.LogLine, error, bool)
 }
 

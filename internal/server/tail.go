@@ -6,10 +6,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// recount emits the records of a table that are wanted, the newest tail of them at most (below 0: all), and with follow each
-// that the snapshots to come hold and those before did not: records of several nodes' clocks need not come in the order of
-// their IDs.
-func recount[T any](ctx context.Context, state State, of func(*store.Snapshot) store.Table[T], wanted func(*T) bool,
+// tailTable emits the newest tail matching records of a table, or all if tail is negative. With follow it then emits new
+// records. It finds those by comparing keys, because records from different nodes' clocks may not arrive in ID order.
+func tailTable[T any](ctx context.Context, state State, of func(*store.Snapshot) store.Table[T], wanted func(*T) bool,
 	tail int, follow bool, emit func(T) error,
 ) error {
 	snap := state.Snapshot()
@@ -38,7 +37,7 @@ func recount[T any](ctx context.Context, state State, of func(*store.Snapshot) s
 	}
 }
 
-// unseen returns the records that are wanted and were not seen, and all keys of the table.
+// unseen returns the matching records that are not in seen, and all keys of the table.
 func unseen[T any](table store.Table[T], seen map[string]bool, wanted func(*T) bool) (fresh []*T, all map[string]bool) {
 	all = make(map[string]bool, table.Len())
 	for key, r := range table.All("") {
