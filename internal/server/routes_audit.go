@@ -9,7 +9,7 @@ import (
 )
 
 func (s *Server) routeAudit() {
-	handleStream(s, operation("GET /v1/audit", "list-audit", "users", "Who changed what, oldest first; with follow, also what is to come"), s.audit)
+	handleStream(s, operation("GET /v1/audit", "list-audit", "users", "Stream the audit log, oldest first"), s.audit)
 }
 
 type auditInput struct {

@@ -36,13 +36,13 @@ func (s *Server) routeCluster() {
 		name, summary string
 		change        func(*holdfast.Standing) string
 	}{
-		{"drain", "Give it no replicas, and move those it has", func(st *holdfast.Standing) string { st.Drained = true; return "is drained" }},
-		{"undrain", "Let it have replicas again", func(st *holdfast.Standing) string { st.Drained = false; return "may have replicas again" }},
-		{"promote", "Let it hold the cluster's state", func(st *holdfast.Standing) string {
+		{"drain", "Move a node's replicas away and schedule no new ones", func(st *holdfast.Standing) string { st.Drained = true; return "is drained" }},
+		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.Standing) string { st.Drained = false; return "may have replicas again" }},
+		{"promote", "Make a node a member", func(st *holdfast.Standing) string {
 			st.Role, st.Pinned = holdfast.RoleMember, true
 			return "is to hold the state"
 		}},
-		{"demote", "Let it follow the state only", func(st *holdfast.Standing) string {
+		{"demote", "Make a node a worker", func(st *holdfast.Standing) string {
 			st.Role, st.Pinned = holdfast.RoleAgent, true
 			return "is to hold no state"
 		}},

@@ -15,27 +15,27 @@ func (s *Server) routeServices() {
 	const tag = "services"
 	const at = "/v1/apps/{app}/services"
 	handle(s, operation("GET "+at, "list-services", tag, "List an app's services"), s.services)
-	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "One service with its replicas"), s.service)
-	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "A service's releases, newest first"), s.releases)
+	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "Get a service with its replicas"), s.service)
+	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "List a service's releases, newest first"), s.releases)
 	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "Predict the effect of faults on each service"), s.safety)
-	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Where each replica of a service is, or why it is nowhere, and what the placement makes of each node"), s.placement)
-	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set how many replicas run"), s.scale)
-	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Go back to an earlier release"), s.rollback)
+	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Explain the placement of a service's replicas"), s.placement)
+	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set the number of replicas"), s.scale)
+	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Roll back to an earlier release"), s.rollback)
 	type verbRoute struct {
 		name, summary string
 		decide        serviceAction
 	}
 	for _, v := range []verbRoute{
-		{"pause", "Hold the rollout where it is", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+		{"pause", "Pause the rollout", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
 			return plan.Pause(s, app, service)
 		}},
-		{"resume", "Let a held rollout go on", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+		{"resume", "Resume a paused rollout", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
 			return plan.Resume(s, app, service, now)
 		}},
-		{"promote", "Give a release that serves as a canary all clients", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+		{"promote", "Send all traffic to the canary release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
 			return plan.Promote(s, app, service, now)
 		}},
-		{"start", "Give a stopped service its replicas again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+		{"start", "Start a stopped service", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
 			return plan.StartService(s, app, service)
 		}},
 		{"run", "Start a job once", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
@@ -48,7 +48,7 @@ func (s *Server) routeServices() {
 		{"restart", "Replace all replicas, as an update does, with the same release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
 			return plan.Restart(s, app, service, now)
 		}},
-		{"stop", "End all replicas until the service is started or deployed again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
+		{"stop", "Stop all replicas until the service is started or deployed again", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
 			return plan.StopService(s, app, service)
 		}},
 		{"remove", "Remove the service; its volumes stay", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {

@@ -29,13 +29,13 @@ func (s *Server) routeSessions() {
 		})
 	handle(s, operation("GET "+at, "list-service-sessions", tag,
 		"List a service's sessions: owned ones by expiry, shared ones unordered"), s.sessions)
-	handle(s, operation("GET "+at+"/one", "get-session", tag, "One session with its state"), s.session)
-	handle(s, operation("POST "+at+"/move", "move-session", tag, "Give an owned session another owner"), s.moveSession)
+	handle(s, operation("GET "+at+"/one", "get-session", tag, "Get a session with its state"), s.session)
+	handle(s, operation("POST "+at+"/move", "move-session", tag, "Move an owned session to another replica"), s.moveSession)
 	handle(s, operation("POST "+at+"/drain", "drain-sessions", tag,
 		"Move a replica's owned sessions to other replicas, and assign it no new ones"), s.drainSessions)
-	handleRaw(s, operation("GET "+at+"/export", "export-sessions", tag, "All sessions with their states, as a dump"),
+	handleRaw(s, operation("GET "+at+"/export", "export-sessions", tag, "Export all sessions as a dump"),
 		s.response("Dump", api.ContentTypeSessionDump, nil), s.exportSessions)
-	load := operation("POST "+at+"/import", "import-sessions", tag, "Read a dump")
+	load := operation("POST "+at+"/import", "import-sessions", tag, "Import a session dump")
 	load.RequestBody = bytesBody(api.ContentTypeSessionDump, "An exported dump")
 	handleRaw(s, load, s.response("Import counts", "application/json", reflect.TypeFor[api.Imported]()), s.importSessions)
 }

@@ -141,8 +141,8 @@ func New(cfg Config) (*Server, error) {
 // requests are treated as coming from a local admin, so they must arrive only through a socket restricted to root.
 func (s *Server) Handler() http.Handler { return s.mux }
 
-// Serve serves on l until ctx is done. It then ends all streams, closes connections to processes, waits for its
-// handlers, closes l and returns nil.
+// Serve serves on l until ctx is done. It then ends all streams, closes connections to processes, closes l
+// and returns nil.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
 		Handler:           s.mux,
