@@ -14,7 +14,6 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/load"
-	"github.com/holdfast/holdfast/internal/plan/safety"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -52,7 +51,7 @@ type drilled struct {
 	Longest  holdfast.Duration `json:"longest"`
 	Sessions int               `json:"sessions"`     // number of sessions tracked
 	Gone     int               `json:"sessionsGone"` // tracked sessions lost before they expired
-	Promised *safety.Outcome   `json:"promised"`
+	Promised *api.FaultOutcome   `json:"promised"`
 }
 
 func (a *app) drillCommand() *cobra.Command {
@@ -147,9 +146,9 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 // mayStrike records in out the replicas to kill and the predicted outcome. It returns an error if
 // the drill must not run.
 func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
-	fault := safety.ReplicaDies
+	fault := api.FaultReplicaDies
 	if d.on != "" {
-		fault = safety.NodeDown
+		fault = api.FaultNodeDown
 	}
 	switch out.Promised, err = a.promised(ctx, victim, fault); {
 	case err != nil:
@@ -165,7 +164,7 @@ func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, ou
 
 // dares returns ErrConflict if the drill would harm a service and the user did not allow that. p is
 // nil for a job.
-func (d drill) dares(service string, p *safety.Outcome) error {
+func (d drill) dares(service string, p *api.FaultOutcome) error {
 	switch {
 	case d.force || p != nil && p.Safe:
 		return nil
@@ -201,7 +200,7 @@ func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 
 // promised returns the outcome that `holdfast safety` predicts for a fault, or nil if the service
 // is not a server.
-func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault safety.Fault) (*safety.Outcome, error) {
+func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault api.Fault) (*api.FaultOutcome, error) {
 	reports, err := a.api().Safety(ctx, victim.App)
 	if err != nil {
 		return nil, err

@@ -10,9 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/api/apitest"
+	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
 func TestHuman(t *testing.T) {
@@ -57,16 +55,13 @@ func TestClip(t *testing.T) {
 func TestBoard(t *testing.T) {
 	r := newRig(t)
 	r.troubled()
-	v, err := r.agent.Client.App(t.Context(), "arcade")
-	if err != nil {
-		t.Fatal(err)
-	}
-	now := apitest.Epoch.Add(90 * time.Second)
-	b := &board{title: "arcade", started: apitest.Epoch, view: &v, goal: newGoal(api.AppView{}, v), jobs: []*job{
-		{name: "build api", detail: "step 3 of 9", started: apitest.Epoch},
-		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: apitest.Epoch},
-		{name: "pull old:1", detail: "24 MiB", started: apitest.Epoch, finished: apitest.Epoch.Add(4 * time.Second)},
-		{name: "pull none:1", started: apitest.Epoch, finished: apitest.Epoch.Add(time.Second), err: errors.New("no such image")},
+	v := r.rollout("arcade").App
+	now := servertest.Epoch.Add(90 * time.Second)
+	b := &board{title: "arcade", started: servertest.Epoch, view: &v, jobs: []*job{
+		{name: "build api", detail: "step 3 of 9", started: servertest.Epoch},
+		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: servertest.Epoch},
+		{name: "pull old:1", detail: "24 MiB", started: servertest.Epoch, finished: servertest.Epoch.Add(4 * time.Second)},
+		{name: "pull none:1", started: servertest.Epoch, finished: servertest.Epoch.Add(time.Second), err: errors.New("no such image")},
 	}}
 	golden(t, "board.txt", strings.Join(b.lines(style{}, now, 2, 100, 40), "\n")+"\n")
 	small := b.lines(style{on: true}, now, 2, 30, 6)
@@ -76,59 +71,6 @@ func TestBoard(t *testing.T) {
 	for _, line := range small {
 		if displayWidth(line) > 30 {
 			t.Errorf("too wide: %q", line)
-		}
-	}
-}
-
-func TestGoal(t *testing.T) {
-	svc := func(phase holdfast.Phase, from, release, want, updated int) *api.ServiceView {
-		return &api.ServiceView{
-			Service: holdfast.Service{Name: "web", Release: release, Rollout: holdfast.Rollout{From: from, To: release, Phase: phase, Reason: "why"}},
-			Want:    want, Updated: updated, Ready: updated,
-		}
-	}
-	paused := svc(holdfast.Rolling, 1, 2, 2, 0)
-	paused.Paused = true
-	backing := svc(holdfast.Done, 1, 2, 2, 1)
-	backing.Backoff.Failures = 2
-	for _, tt := range []struct {
-		name string
-		s    *api.ServiceView
-		want verdict
-	}{
-		{"rolling", svc(holdfast.Rolling, 1, 2, 2, 1), pending},
-		{"all ready, still rolling", svc(holdfast.Rolling, 1, 2, 2, 2), pending},
-		{"monitoring an update", svc(holdfast.Monitoring, 1, 2, 2, 2), pending},
-		{"monitoring a first release", svc(holdfast.Monitoring, 0, 2, 2, 2), pending},
-		{"done", svc(holdfast.Done, 1, 2, 2, 2), reached},
-		{"done, and one died since", svc(holdfast.Done, 1, 2, 2, 1), pending},
-		{"done, and they keep dying", backing, pending},
-		{"rolling back", svc(holdfast.RollingBack, 1, 2, 2, 0), pending},
-		{"rolled back", svc(holdfast.RolledBack, 1, 1, 2, 2), failed},
-		{"halted", svc(holdfast.Halted, 1, 2, 2, 0), failed},
-		{"overtaken", svc(holdfast.Rolling, 1, 3, 2, 0), failed},
-		{"paused", paused, reached},
-	} {
-		g := goal{releases: map[string]int{"web": 2}}
-		if got, why := g.judge(tt.s); got != tt.want {
-			t.Errorf("%s: %v (%s), want %v", tt.name, got, why, tt.want)
-		}
-	}
-	stopping := svc(holdfast.Done, 1, 2, 0, 0)
-	stopping.Replicas = []api.ReplicaView{{Replica: holdfast.Replica{Desired: holdfast.Stop, Release: 2}, Status: holdfast.Status{State: holdfast.Stopping}}}
-	if got, _ := (goal{scaled: map[string]bool{"web": true}}).judge(stopping); got != pending {
-		t.Error("a service counts as scaled to 0 while a replica of it is stopping")
-	}
-	lost := svc(holdfast.Rolling, 1, 2, 2, 1)
-	lost.Backoff.Lost = true
-	for _, s := range []*api.ServiceView{backing, lost, svc(holdfast.Halted, 1, 2, 2, 1)} {
-		if got, _ := (goal{}).judge(s); got != reached {
-			t.Errorf("a service that did not change and is %s, %+v, holds the others up", s.Rollout.Phase, s.Backoff)
-		}
-	}
-	for _, g := range []goal{{releases: map[string]int{"web": 2}}, {scaled: map[string]bool{"web": true}}} {
-		if got, _ := g.judge(lost); got != failed {
-			t.Errorf("what waits for something that does not come is waited for by %+v", g)
 		}
 	}
 }

@@ -7,8 +7,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/plan"
-	"github.com/holdfast/holdfast/internal/plan/place"
+	"github.com/holdfast/holdfast/api"
 )
 
 // why prints where a service's replicas are placed and why, and the scheduler's verdict on each
@@ -53,7 +52,7 @@ func (a *app) why(ctx context.Context, service string) error {
 	return nil
 }
 
-func stateThere(s plan.Whereabout) string {
+func stateThere(s api.SlotPlacement) string {
 	if s.Replica == "" {
 		return ""
 	}
@@ -61,7 +60,7 @@ func stateThere(s plan.Whereabout) string {
 }
 
 // whyThere returns a slot's placement reason, or why its replica is missing or about to move.
-func whyThere(s plan.Whereabout) string {
+func whyThere(s api.SlotPlacement) string {
 	switch {
 	case s.Replica == "":
 		return s.Waits
@@ -74,7 +73,7 @@ func whyThere(s plan.Whereabout) string {
 // slotGroup is a set of slots with the same node verdicts.
 type slotGroup struct {
 	numbers []int
-	nodes   []place.Verdict
+	nodes   []api.NodeVerdict
 }
 
 func (g *slotGroup) slots() string {
@@ -90,7 +89,7 @@ func (g *slotGroup) slots() string {
 
 // alike groups slots by their node verdicts. It omits the slots of a global service, because each
 // has only one eligible node.
-func alike(at plan.Whereabouts) []*slotGroup {
+func alike(at api.PlacementReport) []*slotGroup {
 	var out []*slotGroup
 	known := map[string]*slotGroup{}
 	for _, s := range at.Slots {
@@ -99,7 +98,7 @@ func alike(at plan.Whereabouts) []*slotGroup {
 		}
 		var names strings.Builder
 		for _, v := range s.Nodes {
-			names.WriteString(v.Node + " " + v.String() + "\n")
+			names.WriteString(v.Node + " " + v.Summary + "\n")
 		}
 		key := names.String()
 		g := known[key]
@@ -115,16 +114,16 @@ func alike(at plan.Whereabouts) []*slotGroup {
 	return out
 }
 
-func verdictTable(named *strings.Replacer, all []place.Verdict) *table {
+func verdictTable(named *strings.Replacer, all []api.NodeVerdict) *table {
 	t := newTable("NODE", "FITS", "REASON")
 	for i, v := range all {
 		switch {
 		case len(v.Refused) > 0:
 			t.row(named.Replace(v.Node), "no", strings.Join(v.Refused, "; "))
 		case i == 0:
-			t.row(named.Replace(v.Node), "best", v.String())
+			t.row(named.Replace(v.Node), "best", v.Summary)
 		default:
-			t.row(named.Replace(v.Node), "yes", v.String())
+			t.row(named.Replace(v.Node), "yes", v.Summary)
 		}
 	}
 	return t

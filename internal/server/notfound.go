@@ -1,0 +1,30 @@
+package server
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/suggest"
+)
+
+// notFound returns ErrNotFound for name, with a suggestion from names.
+func notFound(noun, name string, names []string) error {
+	return holdfast.Errorf(holdfast.ErrNotFound, "no %s %q%s", noun, name, hint(name, names))
+}
+
+// hint returns an error suffix that suggests the closest of names, or lists them if there are few.
+func hint(name string, names []string) string {
+	if near := suggest.Nearest(name, names); near != "" {
+		return ": did you mean " + near + "?"
+	}
+	const most = 8
+	switch {
+	case len(names) == 0:
+		return ""
+	case len(names) > most:
+		return ""
+	}
+	names = slices.Sorted(slices.Values(names))
+	return ": there is " + strings.Join(names, ", ")
+}
