@@ -29,18 +29,18 @@ func (d *process) openAddressWatch(ctx context.Context) error {
 	go func() {
 		for pause.For(ctx, addressEvery) == nil {
 			link := network.LinkOf(addr)
-			early := addr.IsLoopback() && len(d.cluster.members()) > 0 // the agent started before the network
+			early := addr.IsLoopback() && len(d.cluster.OtherMembers()) > 0 // the agent started before the network
 			if link == was && !early {
-				d.lacks.Delete("address")
+				d.warnings.Delete("address")
 				continue
 			}
 			next, err := d.cfg.advertised()
 			moved := err == nil && next.Addr() != addr && !next.Addr().IsLoopback()
 			switch {
 			case moved, link != was && link.Segment.IsValid():
-				d.restart(&restart{why: fmt.Sprintf("the machine's network has changed; its address was %s and is %s", addr, next.Addr())})
+				d.restart(&Restart{Reason: fmt.Sprintf("the machine's network has changed; its address was %s and is %s", addr, next.Addr())})
 			case !link.Segment.IsValid():
-				d.lacks.Store("address", api.Problem{
+				d.warnings.Store("address", api.Problem{
 					What:   fmt.Sprintf("other nodes cannot reach this one: the machine no longer has the address %s", addr),
 					Advice: "restore the address, or restart the agent with the new one in --advertise and --listen", Served: true,
 				})
@@ -65,10 +65,10 @@ func (r recoverer) Readdress(ctx context.Context, addresses []string) (report ap
 		report.Notes = append(report.Notes, fmt.Sprintf("Node %s is at %s.", r.state.Snapshot().NodeName(id), addr))
 	}
 	slices.Sort(report.Notes)
-	r.d.restart(&restart{why: "members have new addresses", between: func() error {
-		members := b.remembered()
+	r.d.restart(&Restart{Reason: "members have new addresses", Between: func() error {
+		members := b.savedMembers()
 		maps.Copy(members, found)
-		if err := b.remember(members); err != nil || !etcd.Exists(b.cfg.dir("etcd")) {
+		if err := b.saveMembers(members); err != nil || !etcd.Exists(b.cfg.dir("etcd")) {
 			return err
 		}
 		return etcd.SetPeerURLs(b.cfg.dir("etcd"), urls)

@@ -20,18 +20,18 @@ import (
 
 // What nodes ask of members beside the API.
 const (
-	memberPath = "/cluster/member" // to become one
-	renewPath  = "/cluster/renew"  // a new certificate
-	maxAsk     = 64 << 10
-	maxAnswer  = 4 << 20
+	memberPath  = "/cluster/member" // to become one
+	renewPath   = "/cluster/renew"  // a new certificate
+	maxRequest  = 64 << 10
+	maxResponse = 4 << 20
 )
 
 // Join implements cluster.Registrar: it redeems the token and admits the joiner in one transaction.
-func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
+func (b *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
 	state := b.state.Load()
 	authority, err := cluster.ReadAuthority(b.dir)
 	if state == nil || errors.Is(err, holdfast.ErrNotFound) {
-		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(b.memberAddresses(), ", "))
+		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(b.MemberAddresses(), ", "))
 	}
 	if err != nil {
 		return cluster.JoinAnswer{}, err
@@ -69,7 +69,7 @@ func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.
 			return err
 		}
 		answer.Role = record.Role
-		return admitted(snap, tx, req, keyDigest, *record)
+		return recordJoin(snap, tx, req, keyDigest, *record)
 	})
 	if err != nil {
 		b.cfg.Log.Warn("refused a join", "name", req.Name, "err", err)
@@ -85,9 +85,9 @@ func (b *belonging) Join(ctx context.Context, req cluster.JoinRequest) (cluster.
 	return answer, nil
 }
 
-// admitted writes that the joiner belongs to the cluster. A node that was here under another name, or another node of
+// recordJoin writes that the joiner belongs to the cluster. A node that was here under another name, or another node of
 // its name, is ErrConflict; one that was let in and did not get the answer may ask again, with another token.
-func admitted(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
+func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
 	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
 	if person != (req.Kind == cluster.UserKind) {
@@ -136,13 +136,13 @@ func nodeOf(id cluster.Identity) string {
 	return ""
 }
 
-// founderAdmitted makes the first node of a cluster known to it.
-func (b *belonging) founderAdmitted(ctx context.Context) error {
+// admitFounder makes the first node of a cluster known to it.
+func (b *Membership) admitFounder(ctx context.Context) error {
 	key := b.creds.Identity().Key()
 	return b.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if _, known := snap.Admissions.Get(key); !known {
 			if b.cfg.external() {
-				if err := b.noOther(snap, tx); err != nil {
+				if err := b.checkNoOtherCluster(snap, tx); err != nil {
 					return err
 				}
 			}
@@ -170,9 +170,9 @@ func pairWarning(snap *store.Snapshot) string {
 	return "two nodes: no majority survives the loss of the one that holds the state; what runs would go on, and nothing new be decided. Add a third."
 }
 
-func (b *belonging) memberAddresses() []string {
+func (b *Membership) MemberAddresses() []string {
 	var out []string
-	for _, id := range b.members() {
+	for _, id := range b.OtherMembers() {
 		if addr, err := b.address(id); err == nil {
 			out = append(out, addr)
 		}
@@ -216,13 +216,13 @@ type renewal struct {
 	Request []byte `json:"request"`
 }
 
-func (b *belonging) serveRenewal(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+func (b *Membership) serveRenewal(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	if b.state.Load() == nil {
 		http.Error(w, "the agent is starting and cannot check roles yet", http.StatusServiceUnavailable)
 		return
 	}
 	var ask renewal
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAsk)).Decode(&ask); err != nil {
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&ask); err != nil {
 		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
 		return
 	}
@@ -236,17 +236,17 @@ func (b *belonging) serveRenewal(w http.ResponseWriter, r *http.Request, peer cl
 
 // sign needs the cluster's key. Who has it is a member until it gives it back, whatever role it is to have: its next start
 // goes by its certificate.
-func (b *belonging) sign(request []byte, id cluster.Identity) ([]byte, error) {
+func (b *Membership) sign(request []byte, id cluster.Identity) ([]byte, error) {
 	authority, err := cluster.ReadAuthority(b.dir)
 	if err != nil {
 		return nil, err
 	}
-	member := id == b.creds.Identity() || b.isMember(id)
+	member := id == b.creds.Identity() || b.IsMember(id)
 	return authority.Sign(request, cluster.Grant{Identity: id, Member: member, Now: time.Now()})
 }
 
 // renew gets this node a new certificate: members sign theirs themselves.
-func (b *belonging) renew(ctx context.Context) error {
+func (b *Membership) renew(ctx context.Context) error {
 	b.renewMu.Lock()
 	defer b.renewMu.Unlock()
 	csr, err := b.creds.Request()
@@ -255,7 +255,7 @@ func (b *belonging) renew(ctx context.Context) error {
 	}
 	cert, err := b.sign(csr, b.creds.Identity())
 	if errors.Is(err, holdfast.ErrNotFound) {
-		cert, err = b.ask(ctx, renewPath, renewal{Request: csr})
+		cert, err = b.postToMember(ctx, renewPath, renewal{Request: csr})
 	}
 	if err != nil {
 		return fmt.Errorf("renew certificate: %w", err)
@@ -263,8 +263,8 @@ func (b *belonging) renew(ctx context.Context) error {
 	return b.creds.Renew(cert)
 }
 
-// ask posts to any member and returns its answer.
-func (b *belonging) ask(ctx context.Context, path string, in any) ([]byte, error) {
+// postToMember posts to any member and returns its answer.
+func (b *Membership) postToMember(ctx context.Context, path string, in any) ([]byte, error) {
 	body, err := json.Marshal(in)
 	if err != nil {
 		return nil, fmt.Errorf("encode request: %w", err)
@@ -272,7 +272,7 @@ func (b *belonging) ask(ctx context.Context, path string, in any) ([]byte, error
 	client := &http.Client{Transport: b.dialer.Transport(), Timeout: 20 * time.Second}
 	defer client.CloseIdleConnections()
 	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
-	for _, id := range b.members() {
+	for _, id := range b.OtherMembers() {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, bytes.NewReader(body))
 		if err != nil {
 			return nil, fmt.Errorf("make request: %w", err)
@@ -282,7 +282,7 @@ func (b *belonging) ask(ctx context.Context, path string, in any) ([]byte, error
 			failed = err
 			continue
 		}
-		text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+		text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 		resp.Body.Close()
 		if err == nil && resp.StatusCode == http.StatusOK {
 			return text, nil

@@ -49,7 +49,7 @@ func TestAdmitted(t *testing.T) {
 				t.Fatal(err)
 			}
 			err = put(func(snap *store.Snapshot, tx *store.Tx) error {
-				return admitted(snap, tx, cluster.JoinRequest{Kind: cluster.NodeKind, ID: "n2", Name: "box"}, "key", holdfast.Token{ID: "t", Role: tt.token})
+				return recordJoin(snap, tx, cluster.JoinRequest{Kind: cluster.NodeKind, ID: "n2", Name: "box"}, "key", holdfast.Token{ID: "t", Role: tt.token})
 			})
 			if !errors.Is(err, tt.kind) || (err == nil) != (tt.kind == nil) {
 				t.Fatalf("got %v", err)

@@ -16,15 +16,15 @@ import (
 
 // allVolumes are the volumes of all nodes, for users: what is asked of one is asked of the node that it lives on.
 type allVolumes struct {
-	volumes
-	every *everywhere
+	Local
+	every *Forwarder
 }
 
-// askLimit bounds how long a list waits for a node.
-const askLimit = 3 * time.Second
+// queryTimeout bounds how long a list waits for a node.
+const queryTimeout = 3 * time.Second
 
-// home returns the client of the node that a volume lives on; nil: it is this one, or none.
-func (v allVolumes) home(name string) (*api.Client, error) {
+// owner returns the client of the node that a volume lives on; nil: it is this one, or none.
+func (v allVolumes) owner(name string) (*api.Client, error) {
 	snap := v.state.Snapshot()
 	h, ok := snap.Homes.Get(name)
 	if !ok || h.Node == v.node || v.every.dial == nil {
@@ -33,7 +33,7 @@ func (v allVolumes) home(name string) (*api.Client, error) {
 	if snap.Standing(h.Node).Dead() {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "volume %s lives on node %s, which counts as dead", name, snap.NodeName(h.Node))
 	}
-	return v.every.client(h.Node), nil
+	return v.every.Client(h.Node), nil
 }
 
 // others returns the clients of the other nodes that are not dead, by ID.
@@ -45,15 +45,15 @@ func (v allVolumes) others() map[string]*api.Client {
 	snap := v.state.Snapshot()
 	for id := range snap.Nodes.All("") {
 		if id != v.node && !snap.Standing(id).Dead() {
-			out[id] = v.every.client(id)
+			out[id] = v.every.Client(id)
 		}
 	}
 	return out
 }
 
-// ofOthers asks all other nodes at once, and returns what those said that answered, by node.
-func ofOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context, *api.Client) (T, error)) map[string]T {
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+// queryOthers asks all other nodes at once, and returns what those said that answered, by node.
+func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context, *api.Client) (T, error)) map[string]T {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var asking sync.WaitGroup
@@ -73,11 +73,11 @@ func ofOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context
 
 // List implements server.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
 func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
-	all, err := v.volumes.List(ctx)
+	all, err := v.Local.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	said := ofOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeInfo, error) { return c.Volumes(ctx) })
+	said := queryOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeInfo, error) { return c.Volumes(ctx) })
 	for _, list := range said {
 		all = append(all, list...)
 	}
@@ -102,9 +102,9 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 
 // Get implements server.Volumes.
 func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
-	c, err := v.home(name)
+	c, err := v.owner(name)
 	if err != nil || c == nil {
-		return here(err, func() (api.VolumeInfo, error) { return v.volumes.Get(ctx, name) })
+		return Locally(err, func() (api.VolumeInfo, error) { return v.Local.Get(ctx, name) })
 	}
 	return c.Volume(ctx, name)
 }
@@ -112,9 +112,9 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 // Remove implements server.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
 // good is only forgotten.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
-	if homeIsGone(v.state.Snapshot(), name) {
+	if nodeIsGone(v.state.Snapshot(), name) {
 		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-			if !homeIsGone(snap, name) {
+			if !nodeIsGone(snap, name) {
 				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was recovered just now, and is not removed", name)
 			}
 			h, _ := snap.Homes.Get(name)
@@ -122,12 +122,12 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 			return nil
 		})
 	}
-	if _, err := v.home(name); err != nil {
+	if _, err := v.owner(name); err != nil {
 		return err
 	}
-	return v.whereKept(name, func(c *api.Client) error {
+	return v.tryNodes(name, func(c *api.Client) error {
 		if c == nil {
-			return v.volumes.Remove(ctx, name)
+			return v.Local.Remove(ctx, name)
 		}
 		return c.RemoveVolume(ctx, name)
 	})
@@ -135,8 +135,8 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 
 // Snapshots implements server.Volumes.
 func (v allVolumes) Snapshots(ctx context.Context, name string) ([]api.VolumeSnapshot, error) {
-	all, err := v.volumes.Snapshots(ctx, name)
-	for _, list := range ofOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeSnapshot, error) { return c.Snapshots(ctx, name) }) {
+	all, err := v.Local.Snapshots(ctx, name)
+	for _, list := range queryOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeSnapshot, error) { return c.Snapshots(ctx, name) }) {
 		all = append(all, list...)
 	}
 	slices.SortFunc(all, func(a, b api.VolumeSnapshot) int {
@@ -147,27 +147,27 @@ func (v allVolumes) Snapshots(ctx context.Context, name string) ([]api.VolumeSna
 
 // Snapshot implements server.Volumes.
 func (v allVolumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
-	c, err := v.home(name)
+	c, err := v.owner(name)
 	if err != nil || c == nil {
-		return here(err, func() (api.VolumeSnapshot, error) { return v.volumes.Snapshot(ctx, name, why) })
+		return Locally(err, func() (api.VolumeSnapshot, error) { return v.Local.Snapshot(ctx, name, why) })
 	}
 	return c.Snapshot(ctx, name, why)
 }
 
 // Restore implements server.Volumes.
 func (v allVolumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
-	c, err := v.home(name)
+	c, err := v.owner(name)
 	if err != nil || c == nil {
-		return here(err, func() (api.VolumeSnapshot, error) { return v.volumes.Restore(ctx, name, id) })
+		return Locally(err, func() (api.VolumeSnapshot, error) { return v.Local.Restore(ctx, name, id) })
 	}
 	return c.Restore(ctx, name, id)
 }
 
 // RemoveSnapshot implements server.Volumes: on the volume's node, or else on the first that has it.
 func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
-	return v.whereKept(name, func(c *api.Client) error {
+	return v.tryNodes(name, func(c *api.Client) error {
 		if c == nil {
-			return v.volumes.RemoveSnapshot(ctx, name, id)
+			return v.Local.RemoveSnapshot(ctx, name, id)
 		}
 		return c.RemoveSnapshot(ctx, name, id)
 	})
@@ -175,9 +175,9 @@ func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
 
 // Export implements server.Volumes: from the volume's node, or else from the first that has the snapshot.
 func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) error {
-	return v.whereKept(name, func(c *api.Client) error {
+	return v.tryNodes(name, func(c *api.Client) error {
 		if c == nil {
-			return v.volumes.Export(ctx, name, id, w)
+			return v.Local.Export(ctx, name, id, w)
 		}
 		tar, err := c.ExportVolume(ctx, name, id)
 		if err != nil {
@@ -189,10 +189,10 @@ func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) er
 	})
 }
 
-// whereKept does something with a volume or a snapshot on the volume's node, where that answers, then on this one, then on others, until
+// tryNodes does something with a volume or a snapshot on the volume's node, where that answers, then on this one, then on others, until
 // one has it. The client of this node is nil.
-func (v allVolumes) whereKept(name string, do func(*api.Client) error) error {
-	c, dead := v.home(name)
+func (v allVolumes) tryNodes(name string, do func(*api.Client) error) error {
+	c, dead := v.owner(name)
 	err := dead
 	if err == nil {
 		err = do(c)
@@ -217,35 +217,35 @@ func (v allVolumes) whereKept(name string, do func(*api.Client) error) error {
 
 // Import implements server.Volumes. A volume whose node is gone for good moves to this one.
 func (v allVolumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
-	if homeIsGone(v.state.Snapshot(), name) {
-		return v.volumes.Import(ctx, name, r)
+	if nodeIsGone(v.state.Snapshot(), name) {
+		return v.Local.Import(ctx, name, r)
 	}
-	c, err := v.home(name)
+	c, err := v.owner(name)
 	if err != nil || c == nil {
-		return here(err, func() (api.VolumeInfo, error) { return v.volumes.Import(ctx, name, r) })
+		return Locally(err, func() (api.VolumeInfo, error) { return v.Local.Import(ctx, name, r) })
 	}
 	return c.ImportVolume(ctx, name, r)
 }
 
 // Create implements server.Volumes.
 func (v allVolumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
-	c, err := v.home(vol.Name)
+	c, err := v.owner(vol.Name)
 	if err != nil || c == nil {
-		return here(err, func() (api.VolumeInfo, error) { return v.volumes.Create(ctx, vol) })
+		return Locally(err, func() (api.VolumeInfo, error) { return v.Local.Create(ctx, vol) })
 	}
 	return c.CreateVolume(ctx, vol)
 }
 
 // Survey implements server.Volumes.
 func (v allVolumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
-	all, err := v.volumes.Survey(ctx, paths)
+	all, err := v.Local.Survey(ctx, paths)
 	if err != nil {
 		return nil, err
 	}
 	ask := func(ctx context.Context, c *api.Client) (holdfast.PathSurvey, error) {
 		return c.SurveyPaths(ctx, paths)
 	}
-	for node, answer := range ofOthers(ctx, v, ask) {
+	for node, answer := range queryOthers(ctx, v, ask) {
 		all[node] = answer[node]
 	}
 	return all, nil

@@ -14,7 +14,7 @@ import (
 // user namespaces.
 func (d *process) aside() []api.Problem {
 	var all []api.Problem
-	d.lacks.Range(func(_, p any) bool {
+	d.warnings.Range(func(_, p any) bool {
 		all = append(all, p.(api.Problem))
 		return true
 	})
@@ -85,7 +85,7 @@ func (d *process) takenPorts() (all []api.Problem) {
 				port := fmt.Sprint(h.Port)
 				all = append(all, api.Problem{
 					App: s.App, Service: s.Name, What: fmt.Sprintf("published port is not open: %s/%s is taken", port, h.Protocol),
-					Advice: endHolder(h.Protocol, port, publishAnother),
+					Advice: portHolderAdvice(h.Protocol, port, publishAnother),
 				})
 			}
 		}

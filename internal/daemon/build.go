@@ -20,25 +20,25 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// errBuild says that another build of the program is in this one's place: the process becomes it.
-var errBuild = errors.New("another build is in place")
+// ErrInstalled says that another build of the program is in this one's place: the process becomes it.
+var ErrInstalled = errors.New("another build is in place")
 
 const (
-	maxProgram  = 1 << 30          // bytes
-	versionTime = 10 * time.Second // for a program to say which it is
-	versionTrys = 20
+	maxProgram   = 1 << 30          // bytes
+	versionTime  = 10 * time.Second // for a program to say which it is
+	versionTries = 20
 )
 
 // builds is what runs on a node, and what takes its place. It implements server.Builds.
 type builds struct {
 	*process
-	every *everywhere // how others are asked; nil: for others, of this node alone
+	every *Forwarder // how others are asked; nil: for others, of this node alone
 }
 
 // Build implements server.Builds.
 func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
 	if node != b.node.ID {
-		c, err := b.every.other(node)
+		c, err := b.every.Remote(node)
 		if err != nil {
 			return api.Build{}, err
 		}
@@ -48,26 +48,26 @@ func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
 	if err != nil {
 		return api.Build{}, err
 	}
-	out := api.Build{Version: Version, Sum: sum, Whole: b.whole(ctx), Started: b.started}
+	out := api.Build{Version: Version, Sum: sum, Whole: b.ready(ctx), Started: b.started}
 	if b.trial.Failed != "" {
 		out.Failed = &api.FailedBuild{Sum: b.trial.Sum, Why: b.trial.Failed}
 	}
 	return out, nil
 }
 
-// whole reports whether the agent has taken over the node's containers, and its other processes are of this build too.
-func (d *process) whole(ctx context.Context) bool {
+// ready reports whether the agent has taken over the node's containers, and its other processes are of this build too.
+func (d *process) ready(ctx context.Context) bool {
 	select {
 	case <-d.agent.Adopted():
 	default:
 		return false
 	}
-	children := []child{d.gatewayChild()}
-	if keepsSessions(d.state.Snapshot()) {
+	children := []Child{d.gatewayChild()}
+	if Needed(d.state.Snapshot()) {
 		children = append(children, d.sessionChild())
 	}
 	for _, c := range children {
-		if version, _, err := c.ask(ctx); err != nil || version != Version {
+		if version, _, err := c.Query(ctx); err != nil || version != Version {
 			return false
 		}
 	}
@@ -77,7 +77,7 @@ func (d *process) whole(ctx context.Context) bool {
 // Upgrade implements server.Builds.
 func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader) (api.Build, error) {
 	if node != b.node.ID {
-		c, err := b.every.other(node)
+		c, err := b.every.Remote(node)
 		if err != nil {
 			return api.Build{}, err
 		}
@@ -91,7 +91,7 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 	if err != nil {
 		return api.Build{}, fmt.Errorf("find this program: %w", err)
 	}
-	next, err := takeProgram(ctx, path, sum, program)
+	next, err := receiveProgram(ctx, path, sum, program)
 	if err != nil {
 		return api.Build{}, err
 	}
@@ -111,7 +111,7 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 	if n := farFrom(next.version, b.state.Snapshot(), b.node.ID); n != nil {
 		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program is version %s, and node %s still runs %s: they may be one minor release apart; upgrade that first, or remove it", next.version, n.Name, n.Version)
 	}
-	if err := (&trial{Program: path, Sum: sum}).write(b.cfg); err != nil {
+	if err := (&Trial{Program: path, Sum: sum}).write(b.cfg); err != nil {
 		return api.Build{}, err
 	}
 	if err := next.replace(path); err != nil {
@@ -128,8 +128,8 @@ type program struct {
 	version string
 }
 
-// takeProgram writes a program beside path and asks it for its version. Nothing of it is left with an error.
-func takeProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
+// receiveProgram writes a program beside path and asks it for its version. Nothing of it is left with an error.
+func receiveProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
 	if err != nil {
 		return program{}, fmt.Errorf("make room for the program beside %s: %w", path, err)
@@ -164,7 +164,7 @@ func versionOf(ctx context.Context, file string) (string, error) {
 	for try := 1; ; try++ {
 		cmd := exec.CommandContext(ctx, file, "version", "--json", "--socket", "/nonexistent")
 		out, err := cmd.Output()
-		if errors.Is(err, syscall.ETXTBSY) && try < versionTrys { // a child that was begun meanwhile has it open for a moment
+		if errors.Is(err, syscall.ETXTBSY) && try < versionTries { // a child that was begun meanwhile has it open for a moment
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
@@ -179,15 +179,15 @@ func versionOf(ctx context.Context, file string) (string, error) {
 	}
 }
 
-// Previous is what a program that was replaced is kept as, beside its successor.
-const Previous = ".previous"
+// previousSuffix is what a program that was replaced is kept as, beside its successor.
+const previousSuffix = ".previous"
 
 // replace puts p in the place of path, which is kept.
 func (p program) replace(path string) error {
-	if err := os.Remove(path + Previous); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(path + previousSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("keep the former program: %w", err)
 	}
-	if err := os.Link(path, path+Previous); err != nil {
+	if err := os.Link(path, path+previousSuffix); err != nil {
 		return fmt.Errorf("keep the former program: %w", err)
 	}
 	if err := os.Rename(p.file, path); err != nil {
@@ -210,8 +210,8 @@ var ownSum = sync.OnceValues(func() (string, error) {
 	return hex.EncodeToString(hash.Sum(nil)), nil
 })
 
-// becomeBuild makes this process that of the program in its file's place, with more variables in its environment.
-func becomeBuild(env ...string) error {
+// Exec makes this process that of the program in its file's place, with more variables in its environment.
+func Exec(env ...string) error {
 	path, err := os.Executable()
 	if err == nil {
 		err = syscall.Exec(path, os.Args, append(os.Environ(), env...))

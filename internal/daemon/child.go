@@ -28,64 +28,64 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// child is a process that outlives the agent, which keeps it running and of this build.
-type child struct {
-	what     string       // "gateway": the command that it is, too
-	client   *http.Client // of its socket, where GET /version answers "BUILD PID"
-	logs     string       // the file of its log
-	args     []string
-	cgroups  string // the parent of its cgroup: what ends all of the agent's must not end it
-	handover string // the socket where one of another build waits for the next; not there: it is too old to, and ended first
-	log      *slog.Logger
-	begin    func(*exec.Cmd) error // starts it; nil: as root
+// Child is a process that outlives the agent, which keeps it running and of this build.
+type Child struct {
+	Name           string       // "gateway": the command that it is, too
+	Client         *http.Client // of its socket, where GET /version answers "BUILD PID"
+	LogFile        string       // the file of its log
+	Args           []string
+	CgroupParent   string // the parent of its cgroup: what ends all of the agent's must not end it
+	HandoverSocket string // the socket where one of another build waits for the next; not there: it is too old to, and ended first
+	Log            *slog.Logger
+	StartCmd       func(*exec.Cmd) error // starts it; nil: as root
 }
 
-func (d *process) gatewayChild() child {
-	return child{
-		what: "gateway", client: d.gateway, logs: d.cfg.gatewayLog(), args: d.cfg.gatewayArgs(), log: d.cfg.Log,
-		cgroups: d.cfg.CgroupParent, handover: d.cfg.gatewayHome().handover(), begin: d.cfg.startGateway,
+func (d *process) gatewayChild() Child {
+	return Child{
+		Name: "gateway", Client: d.gateway, LogFile: d.cfg.logFile(), Args: d.cfg.args(), Log: d.cfg.Log,
+		CgroupParent: d.cfg.CgroupParent, HandoverSocket: d.cfg.Home().handover(), StartCmd: d.cfg.startGateway,
 	}
 }
 
 const (
-	keepEvery  = time.Second // how often the node's other processes are asked whether they are there
+	checkEvery = time.Second // how often the node's other processes are asked whether they are there
 	startEvery = time.Second // the least between two starts of one that dies at once
 
-	patience    = 3           // how many times in a row a process may not answer, for 5 s each, before it is ended
+	maxTimeouts = 3           // how many times in a row a process may not answer, for 5 s each, before it is ended
 	startWithin = time.Minute // until another one answers in its place: then the agent goes on without
 )
 
 var errLate = fmt.Errorf("it does not answer %s after its start", startWithin)
 
-// keeper calls ensure again and again, and as soon as the process died, so that it is soon there again.
-type keeper struct {
-	what   string
+// Watchdog calls ensure again and again, and as soon as the process died, so that it is soon there again.
+type Watchdog struct {
+	name   string
 	ensure func(context.Context) (pid int, err error) // 0: none is to run
 	every  time.Duration
 	tried  chan struct{} // closed after the first time, whatever came of it
 	log    *slog.Logger
-	// review is told what came of each try, instead of the log; may be nil.
-	review func(context.Context, error)
+	// Review is told what came of each try, instead of the log; may be nil.
+	Review func(context.Context, error)
 }
 
-func newKeeper(what string, ensure func(context.Context) (pid int, err error), log *slog.Logger) *keeper {
-	return &keeper{what: what, ensure: ensure, every: keepEvery, tried: make(chan struct{}), log: log}
+func NewWatchdog(what string, ensure func(context.Context) (pid int, err error), log *slog.Logger) *Watchdog {
+	return &Watchdog{name: what, ensure: ensure, every: checkEvery, tried: make(chan struct{}), log: log}
 }
 
-// run returns ctx's cause when ctx has ended.
-func (k *keeper) run(ctx context.Context) error {
+// Run returns ctx's cause when ctx has ended.
+func (k *Watchdog) Run(ctx context.Context) error {
 	ticker := time.NewTicker(k.every)
 	defer ticker.Stop()
-	var kept watched
+	var kept exitWatch
 	failing := false
 	for first := true; ; first = false {
 		pid, err := k.ensure(ctx)
 		switch {
 		case ctx.Err() != nil:
-		case k.review != nil:
-			k.review(ctx, err)
+		case k.Review != nil:
+			k.Review(ctx, err)
 		case err != nil && !failing:
-			k.log.Error("keep process running", "process", k.what, "err", err)
+			k.log.Error("keep process running", "process", k.name, "err", err)
 		}
 		failing = err != nil
 		if first {
@@ -94,30 +94,30 @@ func (k *keeper) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-kept.end(ctx, pid):
+		case <-kept.exited(ctx, pid):
 			pause.For(ctx, startEvery-time.Since(kept.since)) //nolint:errcheck // the loop asks ctx
 		case <-ticker.C:
 		}
 	}
 }
 
-// watched is the process that a keeper keeps.
-type watched struct {
+// exitWatch is the process that a keeper keeps.
+type exitWatch struct {
 	pid    int
 	since  time.Time
 	ended  chan struct{}
-	forget context.CancelFunc // ends the watch; nil when there is none
+	cancel context.CancelFunc // ends the watch; nil when there is none
 }
 
-// end returns a channel that is closed when the process has ended. It is nil when that is not seen.
-func (w *watched) end(ctx context.Context, pid int) <-chan struct{} {
+// exited returns a channel that is closed when the process has ended. It is nil when that is not seen.
+func (w *exitWatch) exited(ctx context.Context, pid int) <-chan struct{} {
 	if pid == w.pid {
 		return w.ended
 	}
-	if w.forget != nil {
-		w.forget()
+	if w.cancel != nil {
+		w.cancel()
 	}
-	*w = watched{pid: pid, since: time.Now()}
+	*w = exitWatch{pid: pid, since: time.Now()}
 	if pid == 0 {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (w *watched) end(ctx context.Context, pid int) <-chan struct{} {
 	if err != nil {
 		return nil // the next look finds it gone
 	}
-	ctx, w.forget = context.WithCancel(ctx)
+	ctx, w.cancel = context.WithCancel(ctx)
 	w.ended = ended
 	go func() {
 		defer p.Close()
@@ -141,20 +141,20 @@ func (w *watched) end(ctx context.Context, pid int) <-chan struct{} {
 	return ended
 }
 
-// endIdle ends the gateway and the supervisor, and takes the node's network back: an agent that ends on a node where
+// stopIdle ends the gateway and the supervisor, and takes the node's network back: an agent that ends on a node where
 // nothing runs leaves nothing behind but its data.
-func (d *process) endIdle(ctx context.Context) {
+func (d *process) stopIdle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	var ending sync.WaitGroup // at once: each may take most of the time
-	for _, c := range []child{d.gatewayChild(), d.sessionChild()} {
+	for _, c := range []Child{d.gatewayChild(), d.sessionChild()} {
 		ending.Go(func() {
-			_, pid, err := c.ask(ctx)
+			_, pid, err := c.Query(ctx)
 			switch {
 			case err == nil:
-				d.end(ctx, c.what, pid)
+				d.stopProcess(ctx, c.Name, pid)
 			case !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT): // then none is there
-				d.cfg.Log.Warn("end process", "process", c.what, "err", err)
+				d.cfg.Log.Warn("end process", "process", c.Name, "err", err)
 			}
 		})
 	}
@@ -167,19 +167,19 @@ func (d *process) endIdle(ctx context.Context) {
 		d.cfg.Log.Warn("remove parked sandboxes", "err", err)
 	}
 	if pid, err := d.runtime.PID(ctx); err == nil {
-		d.end(ctx, "supervisor", pid)
+		d.stopProcess(ctx, "supervisor", pid)
 	}
 	if err := d.network.Remove(); err != nil {
 		d.cfg.Log.Warn("take the node's network back", "err", err)
 	}
-	if err := removeCgroups(d.cfg.CgroupParent); err != nil {
+	if err := RemoveCgroups(d.cfg.CgroupParent); err != nil {
 		d.cfg.Log.Warn("remove cgroups", "err", err)
 	}
 }
 
-// removeCgroups removes the cgroup parent with all below it, in each hierarchy. What still holds processes, which are
+// RemoveCgroups removes the cgroup parent with all below it, in each hierarchy. What still holds processes, which are
 // not ours, stays.
-func removeCgroups(parent string) error {
+func RemoveCgroups(parent string) error {
 	roots, err := filepath.Glob("/sys/fs/cgroup/*" + parent)
 	if err != nil {
 		return fmt.Errorf("find cgroups: %w", err)
@@ -202,8 +202,8 @@ func removeCgroups(parent string) error {
 	return errors.Join(errs...)
 }
 
-// end asks a process to end and waits until it has.
-func (d *process) end(ctx context.Context, what string, pid int) {
+// stopProcess asks a process to end and waits until it has.
+func (d *process) stopProcess(ctx context.Context, what string, pid int) {
 	if err := pidfd.End(ctx, pid); err != nil {
 		d.cfg.Log.Warn("end process", "process", what, "pid", pid, "err", err)
 	}
@@ -225,14 +225,14 @@ func (cfg Config) supervisor() supervisor.Config {
 	}}
 }
 
-// ensure starts the process when none answers, and a new one in the place of one that hangs or is of another build.
-func (k child) ensure(ctx context.Context) (pid int, err error) {
-	version, pid, err := k.ask(ctx)
-	for range patience - 1 {
+// Ensure starts the process when none answers, and a new one in the place of one that hangs or is of another build.
+func (k Child) Ensure(ctx context.Context) (pid int, err error) {
+	version, pid, err := k.Query(ctx)
+	for range maxTimeouts - 1 {
 		if !hangs(pid, err) {
 			break
 		}
-		version, pid, err = k.ask(ctx)
+		version, pid, err = k.Query(ctx)
 	}
 	if err == nil && version == Version {
 		return pid, nil
@@ -243,17 +243,17 @@ func (k child) ensure(ctx context.Context) (pid int, err error) {
 	case ctx.Err() != nil:
 		return 0, context.Cause(ctx)
 	case hangs(pid, err): // so it would hand over nothing
-		k.log.Error("end the process, which does not answer", "process", k.what, "pid", pid)
+		k.Log.Error("end the process, which does not answer", "process", k.Name, "pid", pid)
 		if err := pidfd.Kill(ctx, pid); err != nil {
-			return 0, fmt.Errorf("end hung %s: %w", k.what, err)
+			return 0, fmt.Errorf("end hung %s: %w", k.Name, err)
 		}
 	case err == nil:
-		k.log.Info("replace the process of another build", "process", k.what, "pid", pid, "build", version)
-		if _, err := os.Stat(k.handover); err == nil {
+		k.Log.Info("replace the process of another build", "process", k.Name, "pid", pid, "build", version)
+		if _, err := os.Stat(k.HandoverSocket); err == nil {
 			return k.start(ctx, true)
 		}
 		if err := pidfd.End(ctx, pid); err != nil {
-			return 0, fmt.Errorf("end old %s: %w", k.what, err)
+			return 0, fmt.Errorf("end old %s: %w", k.Name, err)
 		}
 	}
 	return k.start(ctx, false)
@@ -262,8 +262,8 @@ func (k child) ensure(ctx context.Context) (pid int, err error) {
 // hangs reports whether ask found a process that took the question and did not answer in time.
 func hangs(pid int, err error) bool { return pid != 0 && errors.Is(err, context.DeadlineExceeded) }
 
-// ask returns the build and the ID of the process that answers; with an error the ID of one that was there to ask, or 0.
-func (k child) ask(ctx context.Context) (version string, pid int, err error) {
+// Query returns the build and the ID of the process that answers; with an error the ID of one that was there to ask, or 0.
+func (k Child) Query(ctx context.Context) (version string, pid int, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://child/version", nil)
 	if err != nil {
 		return "", 0, fmt.Errorf("make request: %w", err)
@@ -273,17 +273,17 @@ func (k child) ask(ctx context.Context) (version string, pid int, err error) {
 			pid = int(peer.Pid)
 		}
 	}}))
-	resp, err := k.client.Do(req)
+	resp, err := k.Client.Do(req)
 	if err != nil {
-		return "", pid, fmt.Errorf("ask %s: %w", k.what, err)
+		return "", pid, fmt.Errorf("ask %s: %w", k.Name, err)
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, 256))
 	if err != nil {
-		return "", pid, fmt.Errorf("ask %s: %w", k.what, err)
+		return "", pid, fmt.Errorf("ask %s: %w", k.Name, err)
 	}
 	if pid == 0 {
-		return "", 0, fmt.Errorf("ask %s: the kernel does not say which process answers", k.what)
+		return "", 0, fmt.Errorf("ask %s: the kernel does not say which process answers", k.Name)
 	}
 	version, _, _ = strings.Cut(strings.TrimSpace(string(text)), " ")
 	return version, pid, nil
@@ -291,35 +291,35 @@ func (k child) ask(ctx context.Context) (version string, pid int, err error) {
 
 // start runs the process detached: it must outlive this one. It returns when the new one answers or ended. One that does not
 // answer yet when ctx ends is ended, unless it is an heir and was given less than its time: that may have its clients' connections already.
-func (k child) start(ctx context.Context, heir bool) (pid int, err error) {
-	cmd := exec.Command("/proc/self/exe", k.args...)
-	release, err := logfile.Attach(cmd, k.logs)
+func (k Child) start(ctx context.Context, heir bool) (pid int, err error) {
+	cmd := exec.Command("/proc/self/exe", k.Args...)
+	release, err := logfile.Attach(cmd, k.LogFile)
 	if err != nil {
 		return 0, err
 	}
 	defer release()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	begin := cmd.Start
-	if k.begin != nil {
-		begin = func() error { return k.begin(cmd) }
+	if k.StartCmd != nil {
+		begin = func() error { return k.StartCmd(cmd) }
 	}
 	if err := begin(); err != nil {
-		return 0, fmt.Errorf("start %s: %w", k.what, err)
+		return 0, fmt.Errorf("start %s: %w", k.Name, err)
 	}
-	if err := native.EnterCgroup(k.cgroups, k.what, cmd.Process.Pid); err != nil {
-		k.log.Warn("a cgroup of its own", "process", k.what, "err", err)
+	if err := native.EnterCgroup(k.CgroupParent, k.Name, cmd.Process.Pid); err != nil {
+		k.Log.Warn("a cgroup of its own", "process", k.Name, "err", err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	for wait := time.Millisecond; ; wait = min(2*wait, 100*time.Millisecond) {
-		if version, pid, err := k.ask(ctx); err == nil && version == Version {
+		if version, pid, err := k.Query(ctx); err == nil && version == Version {
 			return pid, nil
 		}
 		select {
 		case err := <-ended:
-			return 0, fmt.Errorf("it ended at its start (%w): %s", err, strings.TrimPrefix(lastLineOf(k.logs), "holdfast: "))
+			return 0, fmt.Errorf("it ended at its start (%w): %s", err, strings.TrimPrefix(lastLineOf(k.LogFile), "holdfast: "))
 		case <-ctx.Done():
-			if !heir || errors.Is(context.Cause(ctx), errLate) { // endIdle would not find it
+			if !heir || errors.Is(context.Cause(ctx), errLate) { // stopIdle would not find it
 				_ = cmd.Process.Kill()
 				<-ended
 			}
@@ -329,8 +329,8 @@ func (k child) start(ctx context.Context, heir bool) (pid int, err error) {
 	}
 }
 
-func (cfg Config) gatewayArgs() []string {
-	home := cfg.gatewayHome() // it is there already: this tells people whose gateway it is
+func (cfg Config) args() []string {
+	home := cfg.Home() // it is there already: this tells people whose gateway it is
 	args := []string{
 		"gateway", "--data", home.data, "--run", home.run, "--http", cfg.HTTP, "--hold", cfg.HoldFor.String(),
 		"--client-connections", strconv.Itoa(cfg.ClientConns),

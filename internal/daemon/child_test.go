@@ -23,7 +23,7 @@ func TestAProcessThatDiedIsStartedAtOnce(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	started := make(chan *exec.Cmd)
-	k := newKeeper("sleep", func(ctx context.Context) (int, error) {
+	k := NewWatchdog("sleep", func(ctx context.Context) (int, error) {
 		cmd := exec.CommandContext(ctx, "sleep", "1000")
 		if err := cmd.Start(); err != nil {
 			return 0, err
@@ -37,7 +37,7 @@ func TestAProcessThatDiedIsStartedAtOnce(t *testing.T) {
 	}, slog.New(slog.DiscardHandler))
 	k.every = time.Hour
 	kept := make(chan error, 1)
-	go func() { kept <- k.run(ctx) }()
+	go func() { kept <- k.Run(ctx) }()
 	for range 2 {
 		if err := (<-started).Process.Kill(); err != nil {
 			t.Fatal(err)
@@ -57,7 +57,7 @@ func TestAProcessThatIsGoneAlreadyHasEnded(t *testing.T) {
 		t.Fatal(err)
 	}
 	select {
-	case <-new(watched).end(t.Context(), cmd.Process.Pid):
+	case <-new(exitWatch).exited(t.Context(), cmd.Process.Pid):
 	default:
 		t.Error("its end is not seen")
 	}
@@ -86,11 +86,11 @@ func TestAProcessThatIsBeingStartedEndsWithTheAgent(t *testing.T) {
 	}
 }
 
-func childForTest(t *testing.T, begin func(*exec.Cmd) error) child {
+func childForTest(t *testing.T, begin func(*exec.Cmd) error) Child {
 	dir := t.TempDir()
-	return child{
-		what: "sleep", client: unixClient(filepath.Join(dir, "socket")), logs: filepath.Join(dir, "log"),
-		log: slog.New(slog.DiscardHandler), begin: begin,
+	return Child{
+		Name: "sleep", Client: UnixClient(filepath.Join(dir, "socket")), LogFile: filepath.Join(dir, "log"),
+		Log: slog.New(slog.DiscardHandler), StartCmd: begin,
 	}
 }
 
@@ -107,7 +107,7 @@ func TestAProcessThatHangsIsReplaced(t *testing.T) {
 	}
 	started := errors.New("started")
 	k := childForTest(t, func(*exec.Cmd) error { return started })
-	socket := filepath.Join(filepath.Dir(k.logs), "socket")
+	socket := filepath.Join(filepath.Dir(k.LogFile), "socket")
 	hung := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$")
 	hung.Env = append(os.Environ(), socketEnv+"="+socket)
 	in, err := hung.StdinPipe()
@@ -127,10 +127,10 @@ func TestAProcessThatHangsIsReplaced(t *testing.T) {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- hung.Wait() }()
-	transport := unixTransport(socket)
+	transport := UnixTransport(socket)
 	transport.ResponseHeaderTimeout = time.Millisecond // it never answers
-	k.client.Transport = transport
-	if _, err := k.ensure(t.Context()); !errors.Is(err, started) {
+	k.Client.Transport = transport
+	if _, err := k.Ensure(t.Context()); !errors.Is(err, started) {
 		t.Errorf("got %v", err)
 	}
 	if err := <-ended; fmt.Sprint(err) != "signal: killed" {

@@ -44,9 +44,9 @@ const (
 	etcdPaths   = "/raft /members /version /lease /downgrade"
 )
 
-// belonging is this node's place in its cluster: who it is, whom it trusts, where others reach it. It is open before
+// Membership is this node's place in its cluster: who it is, whom it trusts, where others reach it. It is open before
 // the store is, because the store of a member needs the others.
-type belonging struct {
+type Membership struct {
 	cfg    Config
 	id     string
 	dir    string
@@ -60,42 +60,42 @@ type belonging struct {
 	authorityMu sync.Mutex // held to change the authority's files
 	renewMu     sync.Mutex // held to renew the certificate
 
-	holder    atomic.Pointer[holder] // nil on a node that follows members
-	listener  *cluster.Listener
-	status    http.HandlerFunc             // serves recovery.StatusPath
-	last      map[string]string            // what rememberMembers wrote; its goroutine's alone
-	peers     atomic.Pointer[http.Handler] // of the engine, for other members
-	api       atomic.Pointer[http.Handler] // for nodes: about what is on this one
-	users     atomic.Pointer[http.Handler] // for users: about all nodes
-	images    atomic.Pointer[http.Handler]
-	unrouted  atomic.Pointer[http.Handler]
-	snapshots atomic.Pointer[http.Handler]
-	state     atomic.Pointer[store.Store]
-	engine    atomic.Pointer[etcd.Engine] // nil where the holder is none
+	backend     atomic.Pointer[backend] // nil on a node that follows members
+	listener    *cluster.Listener
+	status      http.HandlerFunc             // serves recovery.StatusPath
+	lastMembers map[string]string            // what updateMembersFile wrote; its goroutine's alone
+	peers       atomic.Pointer[http.Handler] // of the engine, for other members
+	api         atomic.Pointer[http.Handler] // for nodes: about what is on this one
+	users       atomic.Pointer[http.Handler] // for users: about all nodes
+	images      atomic.Pointer[http.Handler]
+	unrouted    atomic.Pointer[http.Handler]
+	snapshots   atomic.Pointer[http.Handler]
+	state       atomic.Pointer[store.Store]
+	engine      atomic.Pointer[etcd.Engine] // nil where the holder is none
 	hearing
 }
 
-// holder is the state as a member has it: its own engine, or the external etcd.
-type holder interface {
+// backend is the state as a member has it: its own engine, or the external etcd.
+type backend interface {
 	store.KV
 	HasLeader() bool
 }
 
-func (b *belonging) hold(h holder) { b.holder.Store(&h) }
+func (b *Membership) setBackend(h backend) { b.backend.Store(&h) }
 
-// holds reports whether this node is a member.
-func (b *belonging) holds() bool { return b.holder.Load() != nil }
+// HoldsState reports whether this node is a member.
+func (b *Membership) HoldsState() bool { return b.backend.Load() != nil }
 
 func (cfg Config) clusterDir() string { return cfg.dir("cluster") }
 
 // openCluster reads who this node is; one that is nobody yet joins the cluster that it was told of, or founds one.
 func (d *process) openCluster(ctx context.Context) error {
-	b := &belonging{cfg: d.cfg, id: d.node.ID, dir: d.cfg.clusterDir(), status: d.servePeerStatus}
+	b := &Membership{cfg: d.cfg, id: d.node.ID, dir: d.cfg.clusterDir(), status: d.servePeerStatus}
 	var err error
 	if b.addr, err = d.cfg.advertised(); err != nil {
 		return err
 	}
-	if b.creds, err = b.enter(ctx); err != nil {
+	if b.creds, err = b.enroll(ctx); err != nil {
 		return err
 	}
 	if err := d.cfg.installGatewayKey(); err != nil {
@@ -107,13 +107,13 @@ func (d *process) openCluster(ctx context.Context) error {
 	if err := b.renewOwn(ctx); err != nil {
 		return err
 	}
-	if err := b.sameState(); err != nil {
+	if err := b.checkStateLocation(); err != nil {
 		return err
 	}
 	b.dialer = &cluster.Dialer{Credentials: b.creds, Address: b.address}
 	d.node.Address, d.node.Port = b.addr.Addr(), b.addr.Port()
 	d.cluster = b
-	d.between = b.dialer.Transport()
+	d.peerTransport = b.dialer.Transport()
 	var streams errgroup.Group
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	d.onClose(func() error {
@@ -121,7 +121,7 @@ func (d *process) openCluster(ctx context.Context) error {
 		stop()
 		return streams.Wait()
 	})
-	door, err := server.Listen(d.cfg.sessionDoor())
+	door, err := server.Listen(d.cfg.OutboundSocket())
 	if err != nil {
 		return fmt.Errorf("listen for the session store: %w", err)
 	}
@@ -135,8 +135,8 @@ func (d *process) openCluster(ctx context.Context) error {
 		return fmt.Errorf("listen for other nodes (--listen): %w", err)
 	}
 	b.listener = b.newListener()
-	streams.Go(func() error { b.followRoster(serving); return nil })
-	streams.Go(func() error { b.presentEndorsements(serving); return nil })
+	streams.Go(func() error { b.FollowRoster(serving); return nil })
+	streams.Go(func() error { b.PresentEndorsements(serving); return nil })
 	without := api.Problem{
 		What:   "no other node and no remote CLI reaches this one",
 		Advice: "end the program that has the address, or run the agent with another --listen",
@@ -154,12 +154,12 @@ func (d *process) openCluster(ctx context.Context) error {
 	return nil
 }
 
-// enter returns the credentials that this node has or gets.
-func (b *belonging) enter(ctx context.Context) (*cluster.Credentials, error) {
+// enroll returns the credentials that this node has or gets.
+func (b *Membership) enroll(ctx context.Context) (*cluster.Credentials, error) {
 	creds, err := cluster.ReadCredentials(b.dir)
 	switch {
 	case err == nil && b.cfg.Join != "":
-		return creds, b.isTheSame(creds)
+		return creds, b.checkSameCluster(creds)
 	case err == nil, !errors.Is(err, holdfast.ErrNotFound):
 		return creds, err
 	case b.cfg.Join != "":
@@ -171,11 +171,11 @@ func (b *belonging) enter(ctx context.Context) (*cluster.Credentials, error) {
 	if err := b.cfg.wasRemoved(); err != nil {
 		return nil, err
 	}
-	return b.found()
+	return b.bootstrap()
 }
 
-// isTheSame permits flags of a join that has been done; one to another cluster is refused.
-func (b *belonging) isTheSame(creds *cluster.Credentials) error {
+// checkSameCluster permits flags of a join that has been done; one to another cluster is refused.
+func (b *Membership) checkSameCluster(creds *cluster.Credentials) error {
 	token, err := cluster.ParseToken(b.cfg.Token)
 	if err != nil {
 		return err
@@ -187,8 +187,8 @@ func (b *belonging) isTheSame(creds *cluster.Credentials) error {
 		b.dir, b.cfg.dir("etcd"))
 }
 
-// found makes a cluster of this node alone.
-func (b *belonging) found() (*cluster.Credentials, error) {
+// bootstrap makes a cluster of this node alone.
+func (b *Membership) bootstrap() (*cluster.Credentials, error) {
 	authority, err := cluster.ReadAuthority(b.dir)
 	if errors.Is(err, holdfast.ErrNotFound) {
 		if authority, err = cluster.NewAuthority(strings.ToLower(rand.Text()[:12]), time.Now()); err == nil {
@@ -209,7 +209,7 @@ func (b *belonging) found() (*cluster.Credentials, error) {
 	return creds, creds.Save(b.dir)
 }
 
-func (b *belonging) join(ctx context.Context) (*cluster.Credentials, error) {
+func (b *Membership) join(ctx context.Context) (*cluster.Credentials, error) {
 	if etcd.Exists(b.cfg.dir("etcd")) {
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "this node has state of its own in %s: to let it join a cluster, stop its apps and its agent, remove that directory, and join again", b.cfg.dir("etcd"))
 	}
@@ -225,7 +225,7 @@ func (b *belonging) join(ctx context.Context) (*cluster.Credentials, error) {
 	if answer.Warning != "" {
 		b.cfg.Log.Warn("joined the cluster; " + answer.Warning)
 	}
-	if err := b.remember(answer.Members); err != nil {
+	if err := b.saveMembers(answer.Members); err != nil {
 		return nil, err
 	}
 	if err := cluster.SaveGatewayKey(b.dir, answer.GatewayKey); err != nil {
@@ -238,7 +238,7 @@ func (b *belonging) join(ctx context.Context) (*cluster.Credentials, error) {
 }
 
 // newListener answers other nodes: the store's streams, the engine's peers, the API, and who wants to join.
-func (b *belonging) newListener() *cluster.Listener {
+func (b *Membership) newListener() *cluster.Listener {
 	return &cluster.Listener{
 		Credentials: b.creds, Admit: b.admit, Log: b.cfg.Log,
 		Streams: map[string]func(context.Context, *cluster.Conn){
@@ -253,7 +253,7 @@ func (b *belonging) newListener() *cluster.Listener {
 }
 
 // admit refuses whom the state does not know or knows as removed. Until the state is open it goes by the roster.
-func (b *belonging) admit(id cluster.Identity) error {
+func (b *Membership) admit(id cluster.Identity) error {
 	state := b.state.Load()
 	if state == nil && b.roster.get().Admits(id) || b.isEndorsed(id) {
 		return nil
@@ -265,8 +265,8 @@ func (b *belonging) admit(id cluster.Identity) error {
 	return cluster.Admitted(a, id)
 }
 
-// isMember reports whether a node holds the state.
-func (b *belonging) isMember(id cluster.Identity) bool {
+// IsMember reports whether a node holds the state.
+func (b *Membership) IsMember(id cluster.Identity) bool {
 	state := b.state.Load()
 	if state == nil {
 		return b.roster.get().IsMember(id)
@@ -274,13 +274,13 @@ func (b *belonging) isMember(id cluster.Identity) bool {
 	return id.Kind == cluster.NodeKind && state.Snapshot().Standing(id.ID).Role == holdfast.RoleMember
 }
 
-func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
+func (b *Membership) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	peer, _ := cluster.PeerOf(r.Context())
 	first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	handler := b.api.Load()
 	switch {
-	case peer.Kind == cluster.UserKind && !b.holds():
-		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and serves no users: ask a member: %s", strings.Join(b.memberAddresses(), ", ")))
+	case peer.Kind == cluster.UserKind && !b.HoldsState():
+		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and serves no users: ask a member: %s", strings.Join(b.MemberAddresses(), ", ")))
 		return
 	case peer.Kind == cluster.UserKind:
 		handler = b.users.Load()
@@ -293,7 +293,7 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == rosterPath:
 		b.serveRoster(w)
 		return
-	case r.URL.Path == recovery.StatusPath && b.isMember(peer):
+	case r.URL.Path == recovery.StatusPath && b.IsMember(peer):
 		b.status(w, r)
 		return
 	case r.URL.Path == renewPath:
@@ -310,7 +310,7 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 			b.refuseRaft(w, r, peer)
 			return
 		}
-	case !b.isMember(peer):
+	case !b.IsMember(peer):
 		b.cfg.Log.Warn("refused a request", "peer", peer.String(), "path", r.URL.Path)
 		http.Error(w, "a node that holds no state may not ask this", http.StatusForbidden)
 		return
@@ -322,15 +322,15 @@ func (b *belonging) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	(*handler).ServeHTTP(w, r)
 }
 
-// peerNode is the ID of the node that asks.
-func peerNode(r *http.Request) string {
+// PeerNode is the ID of the node that asks.
+func PeerNode(r *http.Request) string {
 	peer, _ := cluster.PeerOf(r.Context())
 	return peer.ID
 }
 
 // serveStore lets a node without a copy of the state follow it, as far as it concerns it.
-func (b *belonging) serveStore(ctx context.Context, conn *cluster.Conn) {
-	held, state := b.holder.Load(), b.state.Load()
+func (b *Membership) serveStore(ctx context.Context, conn *cluster.Conn) {
+	held, state := b.backend.Load(), b.state.Load()
 	if held == nil || state == nil || conn.Peer.Kind != cluster.NodeKind {
 		return
 	}
@@ -342,16 +342,16 @@ func (b *belonging) serveStore(ctx context.Context, conn *cluster.Conn) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go b.whileLed(ctx, *held, cancel)
+	go b.cancelWhenLeaderless(ctx, *held, cancel)
 	remote.ServeConn(ctx, conn, view, remote.Access{})
 }
 
-// leaderless is how long a member without a leader keeps those who follow it: they may find one that has.
-const leaderless = 2 * time.Second
+// leaderCheckEvery is how long a member without a leader keeps those who follow it: they may find one that has.
+const leaderCheckEvery = 2 * time.Second
 
-// whileLed ends those who follow this member when it has had no leader for some time.
-func (b *belonging) whileLed(ctx context.Context, held holder, end func()) {
-	ticker := time.NewTicker(leaderless)
+// cancelWhenLeaderless ends those who follow this member when it has had no leader for some time.
+func (b *Membership) cancelWhenLeaderless(ctx context.Context, held backend, end func()) {
+	ticker := time.NewTicker(leaderCheckEvery)
 	defer ticker.Stop()
 	for missed := 0; missed < 2; {
 		select {
@@ -367,9 +367,9 @@ func (b *belonging) whileLed(ctx context.Context, held holder, end func()) {
 }
 
 // dialMember connects to the store of any member.
-func (b *belonging) dialMember(ctx context.Context) (net.Conn, error) {
+func (b *Membership) dialMember(ctx context.Context) (net.Conn, error) {
 	var failed error
-	for _, id := range b.members() {
+	for _, id := range b.OtherMembers() {
 		conn, err := b.dialer.Dial(ctx, id, storeStream)
 		if err == nil {
 			return conn, nil
@@ -380,22 +380,22 @@ func (b *belonging) dialMember(ctx context.Context) (net.Conn, error) {
 }
 
 // address is where a node listens, by the state or by what was known before it was there.
-func (b *belonging) address(node string) (string, error) {
+func (b *Membership) address(node string) (string, error) {
 	if state := b.state.Load(); state != nil {
 		if n, ok := state.Snapshot().Nodes.Get(node); ok && n.Port != 0 {
 			return netip.AddrPortFrom(n.Address, n.Port).String(), nil
 		}
 	}
-	if addr := b.remembered()[node]; addr != "" {
+	if addr := b.savedMembers()[node]; addr != "" {
 		return addr, nil
 	}
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
 }
 
-// members returns the IDs of the other members in the order in which to try them. That is random, so that a member that accepts
+// OtherMembers returns the IDs of the other members in the order in which to try them. That is random, so that a member that accepts
 // connections but has no quorum is not chosen each time. Dead ones come last: this node's state may be out of date, and one of them
 // the only member that is left.
-func (b *belonging) members() []string {
+func (b *Membership) OtherMembers() []string {
 	var ids, dead []string
 	if state := b.state.Load(); state != nil {
 		snap := state.Snapshot()
@@ -413,7 +413,7 @@ func (b *belonging) members() []string {
 	if ids = append(ids, dead...); len(ids) > 0 {
 		return ids
 	}
-	for id := range b.remembered() {
+	for id := range b.savedMembers() {
 		if id != b.id {
 			ids = append(ids, id)
 		}
@@ -421,10 +421,10 @@ func (b *belonging) members() []string {
 	return ids
 }
 
-func (b *belonging) membersFile() string { return filepath.Join(b.dir, "members.json") }
+func (b *Membership) membersFile() string { return filepath.Join(b.dir, "members.json") }
 
-// remember writes down where members are, for the next start.
-func (b *belonging) remember(members map[string]string) error {
+// saveMembers writes down where members are, for the next start.
+func (b *Membership) saveMembers(members map[string]string) error {
 	text, err := json.Marshal(members)
 	if err != nil {
 		return fmt.Errorf("encode members: %w", err)
@@ -438,8 +438,8 @@ func (b *belonging) remember(members map[string]string) error {
 	return nil
 }
 
-// remembered is what remember wrote; a file that cannot be read knows nobody.
-func (b *belonging) remembered() map[string]string {
+// savedMembers is what remember wrote; a file that cannot be read knows nobody.
+func (b *Membership) savedMembers() map[string]string {
 	text, err := os.ReadFile(b.membersFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.cfg.Log.Warn("read members", "err", err)
@@ -499,9 +499,9 @@ func sendingAddress(peer string) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }
 
-// info is what the API tells of the cluster. A node that listens for nobody tells no fingerprint.
-func (b *belonging) info() api.ClusterInfo {
-	info := api.ClusterInfo{ID: b.creds.Identity().Cluster, Address: b.addr.String(), Member: b.holds(), Etcd: b.cfg.Etcd.URLs}
+// Info is what the API tells of the cluster. A node that listens for nobody tells no fingerprint.
+func (b *Membership) Info() api.ClusterInfo {
+	info := api.ClusterInfo{ID: b.creds.Identity().Cluster, Address: b.addr.String(), Member: b.HoldsState(), Etcd: b.cfg.Etcd.URLs}
 	if engine := b.engine.Load(); engine != nil {
 		for _, m := range engine.Members() {
 			if !m.Learner {

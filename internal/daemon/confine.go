@@ -12,9 +12,9 @@ import (
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
-// startConfined starts cmd so that neither it nor what it starts gets more rights by running a program, be it set-user-ID, or hears or
+// StartConfined starts cmd so that neither it nor what it starts gets more rights by running a program, be it set-user-ID, or hears or
 // forges packets, whatever its capabilities.
-func startConfined(cmd *exec.Cmd) error {
+func StartConfined(cmd *exec.Cmd) error {
 	filter, flags, err := seccomp.Compile(noRawSockets())
 	if err != nil {
 		return err

@@ -67,11 +67,11 @@ func run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer held.Close()
-	defer time.AfterFunc(readyWithin, cfg.tellReady).Stop()
+	defer time.AfterFunc(readyWithin, cfg.notifyReady).Stop()
 	if cfg.lieDead(ctx); ctx.Err() != nil {
 		return nil
 	}
-	tried, err := cfg.beginTrial()
+	tried, err := cfg.BeginTrial()
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if err := cfg.makeHome(); err != nil {
+	if err := cfg.MakeHome(); err != nil {
 		return err
 	}
 	node, err := thisNode(cfg, id)
@@ -89,21 +89,21 @@ func run(ctx context.Context, cfg Config) error {
 	for {
 		err := live(ctx, cfg, node, tried)
 		switch {
-		case isRemoval(err):
-			if err := cfg.leave(err); err != nil {
+		case IsRemoval(err):
+			if err := cfg.Leave(err); err != nil {
 				return err
 			}
 		case ctx.Err() != nil:
 			return err
-		case errors.Is(err, errBuild):
+		case errors.Is(err, ErrInstalled):
 			held.Close()
-			return becomeBuild()
-		case !errors.Is(err, errRole):
+			return Exec()
+		case !errors.Is(err, ErrRestart):
 			return err
 		}
 		cfg.Log.Info("restart the agent", "why", err)
-		if r, ok := errors.AsType[*restart](err); ok && r.between != nil {
-			if err := r.between(); err != nil {
+		if r, ok := errors.AsType[*Restart](err); ok && r.Between != nil {
+			if err := r.Between(); err != nil {
 				return err
 			}
 		}
@@ -112,8 +112,8 @@ func run(ctx context.Context, cfg Config) error {
 
 // live is the process in one role. Unless it has to wait for a quorum, its socket appears last; binding fails
 // before anything is started.
-func live(ctx context.Context, cfg Config, node holdfast.Node, tried *trial) error {
-	d := &process{cfg: cfg, node: node, trial: tried, started: time.Now(), gateway: unixClient(cfg.gatewayHome().socket()), upgrade: make(chan struct{})}
+func live(ctx context.Context, cfg Config, node holdfast.Node, tried *Trial) error {
+	d := &process{cfg: cfg, node: node, trial: tried, started: time.Now(), gateway: UnixClient(cfg.Home().Socket()), upgrade: make(chan struct{})}
 	defer d.close()
 	ctx, d.restart = context.WithCancelCause(ctx)
 	defer d.restart(nil)
@@ -121,13 +121,13 @@ func live(ctx context.Context, cfg Config, node holdfast.Node, tried *trial) err
 	if err == nil {
 		err = d.serve(ctx)
 	}
-	if !isRemoval(err) {
-		if why := context.Cause(ctx); errors.Is(why, errRole) && !errors.Is(err, errBuild) {
+	if !IsRemoval(err) {
+		if why := context.Cause(ctx); errors.Is(why, ErrRestart) && !errors.Is(err, ErrInstalled) {
 			return why
 		}
 		return err
 	}
-	if err := d.endAll(ctx); err != nil { // no removal: the next start learns of that again, and ends what is left
+	if err := d.stopAll(ctx); err != nil { // no removal: the next start learns of that again, and ends what is left
 		return fmt.Errorf("this node was removed from its cluster: end all replicas: %w", err)
 	}
 	return err
@@ -138,35 +138,35 @@ type process struct {
 	cfg     Config
 	node    holdfast.Node
 	started time.Time
-	trial   *trial // of this build, or the last one that failed
+	trial   *Trial // of this build, or the last one that failed
 
-	cluster *belonging
-	kv      store.KV
-	engine  *etcd.Engine // nil on a node that follows members, and where an external etcd has the state
-	state   *store.Store
-	images  *image.Store
-	volumes *volume.Store
-	backups *backup.Keeper
-	freezer agent.Freezer
-	network *network.Network
-	runtime *supervisor.Client
-	agent   *agent.Agent
-	gateway *http.Client
-	trouble *problems
-	lacks   sync.Map // api.Problem of each address that another program has, by what is lacking without it
-	holds   holds
-	record  *record
-	reasons control.Reasons
-	pulse   *heartbeat.Pulse
-	witness *control.Witness // nil where the state is not held
-	metrics *prometheus.Registry
-	pushes  atomic.Bool       // the image registry answers
-	down    atomic.Bool       // the machine goes down, and the replicas have ended
-	between http.RoundTripper // to other nodes, by ID; nil on a node that is alone
+	cluster       *Membership
+	kv            store.KV
+	engine        *etcd.Engine // nil on a node that follows members, and where an external etcd has the state
+	state         *store.Store
+	images        *image.Store
+	volumes       *volume.Store
+	backups       *backup.Keeper
+	freezer       agent.Freezer
+	network       *network.Network
+	runtime       *supervisor.Client
+	agent         *agent.Agent
+	gateway       *http.Client
+	trouble       *Monitor
+	warnings      sync.Map // api.Problem of each address that another program has, by what is lacking without it
+	holds         pins
+	record        *History
+	reasons       control.Reasons
+	pulse         *heartbeat.Pulse
+	witness       *control.Witness // nil where the state is not held
+	metrics       *prometheus.Registry
+	pushes        atomic.Bool       // the image registry answers
+	down          atomic.Bool       // the machine goes down, and the replicas have ended
+	peerTransport http.RoundTripper // to other nodes, by ID; nil on a node that is alone
 
-	encrypted *encryptedHolder // kv, on a member
+	encrypted *encryptedBackend // kv, on a member
 
-	endBreath func() error // ends what renews the lease until pulse does; nil: nothing
+	stopResumed func() error // ends what renews the lease until pulse does; nil: nothing
 
 	quorum  recovery.Monitor
 	booted  atomic.Pointer[etcd.Engine] // engine, also before it has a quorum
@@ -199,10 +199,10 @@ func (d *process) open(ctx context.Context) error {
 		{"staged recovery", d.applyRecovery},
 		{"cluster", d.openCluster},
 		{"address watch", d.openAddressWatch},
-		{"lease", d.openBreath},
+		{"lease", d.openResumedLease},
 		{"store", d.openStore},
 		{"container runtime", d.openRuntime},
-		{"pulse", d.openPulse},
+		{"pulse", d.openHeartbeat},
 		{"image store", d.openImages},
 		{"volumes", d.openVolumes},
 		{"network", d.openNetwork},
@@ -213,42 +213,42 @@ func (d *process) open(ctx context.Context) error {
 	}
 	d.metrics = prometheus.NewRegistry()
 	d.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	d.trouble = &problems{cfg: d.cfg, client: d.gateway, log: d.cfg.Log}
+	d.trouble = &Monitor{cfg: d.cfg, client: d.gateway, log: d.cfg.Log}
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.nodeImages(), Network: d.network,
-		Volumes: d.volumes, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gatewayHome().sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
+		Volumes: d.volumes, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.pulse, Names: d.awaitNames, Unrouted: d.awaitUnrouted,
-		Freezer: &d.freezer, MemoryLeft: memoryLeft, Now: time.Now, Log: d.cfg.Log,
+		Freezer: &d.freezer, MemoryLeft: MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
 	})
 	measured := d.loads()
 	d.cluster.loads.Store(&measured)
-	d.record = newRecord(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
+	d.record = NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
 	return nil
 }
 
 // openStore waits for the state as long as the node belongs to its cluster.
 func (d *process) openStore(ctx context.Context) error {
-	if err := d.cluster.checkNewToken(ctx); err != nil {
+	if err := d.cluster.CheckNewToken(ctx); err != nil {
 		return err
 	}
 	defer d.serveWhileWaiting(ctx)()
 	if d.cluster.creds.Expired() { // it was off for longer than that was good
-		if err := d.cluster.insist(ctx, "renew the expired certificate", func() error { return d.cluster.readmit(ctx) }); err != nil {
+		if err := d.cluster.retry(ctx, "renew the expired certificate", func() error { return d.cluster.readmit(ctx) }); err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		if err := d.cluster.noticeRemoval(ctx, func() bool { return true }); isRemoval(err) {
+		if err := d.cluster.WatchRemoval(ctx, func() bool { return true }); IsRemoval(err) {
 			cancel(err)
 		}
 	}()
 	err := d.openState(ctx)
-	if why := context.Cause(ctx); isRemoval(why) {
+	if why := context.Cause(ctx); IsRemoval(why) {
 		return why
 	}
-	if err != nil || !d.cluster.holds() || d.endBreath != nil {
+	if err != nil || !d.cluster.HoldsState() || d.stopResumed != nil {
 		return err
 	}
 	// No agent has held a lease since the machine booted. Nothing may start that a recovered cluster runs already.
@@ -263,7 +263,7 @@ func (d *process) openState(ctx context.Context) error {
 	// What is still to be written when ctx ends, the last statuses, needs a store that follows.
 	follow, stop := context.WithCancel(context.WithoutCancel(ctx))
 	d.onClose(func() error { stop(); return nil })
-	err := d.cluster.insist(ctx, "read the state", func() (err error) {
+	err := d.cluster.retry(ctx, "read the state", func() (err error) {
 		d.state, err = store.Open(follow, d.kv, store.WithLog(d.cfg.Log))
 		return err
 	})
@@ -274,18 +274,18 @@ func (d *process) openState(ctx context.Context) error {
 	if n := farFrom(Version, d.state.Snapshot(), d.node.ID); n != nil { // no error: all may have been installed anew while they were off
 		d.cfg.Log.Warn("versions may be one minor release apart: install a nearer one", "this", Version, "node", n.Name, "runs", n.Version)
 	}
-	if !d.cluster.holds() {
+	if !d.cluster.HoldsState() {
 		return nil
 	}
 	if d.engine != nil {
-		if err := d.cluster.insist(ctx, "announce the address", func() error { return d.engine.Readdress(ctx, d.cluster.url()) }); err != nil {
+		if err := d.cluster.retry(ctx, "announce the address", func() error { return d.engine.Readdress(ctx, d.cluster.url()) }); err != nil {
 			return err
 		}
 	}
-	if err := d.cluster.founderAdmitted(ctx); err != nil || d.engine != nil {
+	if err := d.cluster.admitFounder(ctx); err != nil || d.engine != nil {
 		return err
 	}
-	return d.cluster.rememberExternal()
+	return d.cluster.saveExternal()
 }
 
 // openKV opens the state where it is: here, on a node that holds it, in an external etcd, or at a member.
@@ -296,9 +296,9 @@ func (d *process) openKV(ctx context.Context) (err error) {
 	dir := d.cfg.dir("etcd")
 	if d.cluster.creds.Member() {
 		var join map[string]string
-		if !etcd.Exists(dir) && len(d.cluster.members()) > 0 {
-			err := d.cluster.insist(ctx, "take a seat among the members", func() (err error) {
-				join, err = d.cluster.takeSeat(ctx)
+		if !etcd.Exists(dir) && len(d.cluster.OtherMembers()) > 0 {
+			err := d.cluster.retry(ctx, "take a seat among the members", func() (err error) {
+				join, err = d.cluster.requestMembership(ctx)
 				return err
 			})
 			if err != nil {
@@ -307,11 +307,11 @@ func (d *process) openKV(ctx context.Context) (err error) {
 		}
 		d.engine, err = etcd.Start(ctx, etcd.Config{Dir: dir, Name: d.node.ID, Peers: d.cluster.enginePeers(join), Booted: d.booted.Store, Log: d.cfg.Log})
 		if errors.Is(err, etcd.ErrRemoved) { // its seat was taken while it was away; whether it gets another is its role's to say
-			return errors.Join(errRole, etcd.Remove(dir), d.cluster.becomeAgent(ctx))
+			return errors.Join(ErrRestart, etcd.Remove(dir), d.cluster.becomeWorker(ctx))
 		}
 		if err != nil && join != nil && !etcd.Exists(dir) && pause.For(ctx, time.Second) == nil {
 			// etcd compares join with the list of any one member, which may be behind.
-			return &restart{why: "joining etcd failed: " + err.Error(), between: func() error { return etcd.Remove(dir) }}
+			return &Restart{Reason: "joining etcd failed: " + err.Error(), Between: func() error { return etcd.Remove(dir) }}
 		}
 		if err != nil {
 			return err
@@ -355,13 +355,13 @@ func (d *process) openVolumes(context.Context) (err error) {
 	d.volumes.Follow(d.node.ID, func(name string) holdfast.Home {
 		snap := d.state.Snapshot()
 		h := snap.HomeOn(name, d.node.ID)
-		if h.Node != d.node.ID && homeIsGone(snap, name) {
+		if h.Node != d.node.ID && nodeIsGone(snap, name) {
 			h.Epoch++ // a volume that is created here replaces that one, which is set aside if its node returns
 		}
 		return h
 	})
 	d.backups = backup.New(backup.Config{
-		Node: d.node.ID, State: d.state, Volumes: d.volumes, Freezer: d.nodeVolumes().freezer, Nodes: d.between, Now: time.Now, Log: d.cfg.Log,
+		Node: d.node.ID, State: d.state, Volumes: d.volumes, Freezer: d.nodeVolumes().Freezer, Nodes: d.peerTransport, Now: time.Now, Log: d.cfg.Log,
 	})
 	return nil
 }
@@ -391,11 +391,11 @@ func (d *process) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	storeListener, err := d.cfg.listenForGateway()
+	storeListener, err := d.cfg.ListenStore()
 	if err != nil {
 		return err
 	}
-	sessionListener, err := server.Listen(d.cfg.sessionState())
+	sessionListener, err := server.Listen(d.cfg.StoreSocket())
 	if err != nil {
 		storeListener.Close()
 		return err
@@ -406,7 +406,7 @@ func (d *process) serve(ctx context.Context) error {
 		sessionListener.Close()
 		return err
 	}
-	d.cfg.tellReady() // who connects from now on is answered
+	d.cfg.notifyReady() // who connects from now on is answered
 	stop := ctx
 	group, ctx := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
@@ -415,7 +415,7 @@ func (d *process) serve(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		if machineStops(ctx) {
+		if machineIsStopping(ctx) {
 			d.shutDown(ctx)
 		}
 		return context.Cause(stop)
@@ -434,37 +434,37 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return remote.Serve(ctx, sessionListener, d.kv, sessionAccess) })
 	group.Go(func() error {
 		return after(ctx, func() error {
-			if !d.cluster.holds() {
+			if !d.cluster.HoldsState() {
 				return nil // members decide
 			}
 			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.loads(), Reasons: &d.reasons, Log: d.cfg.Log}
 			if d.engine != nil {
 				cfg.Leads = d.engine.Leads
 			} else {
-				cfg.TTL = officeTTL
+				cfg.TTL = electionTTL
 			}
 			return control.Run(ctx, cfg)
 		}, restored)
 	})
 	group.Go(func() error { return d.agent.Run(ctx) })
 	group.Go(func() error {
-		if d.endBreath != nil {
-			d.endBreath() //nolint:errcheck // it ends as it is told to
+		if d.stopResumed != nil {
+			d.stopResumed() //nolint:errcheck // it ends as it is told to
 		}
 		return d.pulse.Run(ctx)
 	})
 	group.Go(func() error { return d.failWithStore(ctx) })
-	group.Go(func() error { return after(ctx, func() error { return errBuild }, d.upgrade) })
+	group.Go(func() error { return after(ctx, func() error { return ErrInstalled }, d.upgrade) })
 	group.Go(func() error { return d.trial.pass(ctx, d) })
-	group.Go(func() error { return d.cluster.followRole(ctx) })
+	group.Go(func() error { return d.cluster.FollowRole(ctx) })
 	group.Go(func() error {
-		return d.cluster.noticeRemoval(ctx, func() bool { _, stale := d.quorum.Stale(); return stale || !d.pulse.Holds() })
+		return d.cluster.WatchRemoval(ctx, func() bool { _, stale := d.quorum.Stale(); return stale || !d.pulse.Holds() })
 	})
-	group.Go(func() error { return d.cluster.reviewPeers(ctx) })
+	group.Go(func() error { return d.cluster.ReviewPeers(ctx) })
 	group.Go(func() error { return after(ctx, func() error { return d.followRotation(ctx) }, d.agent.Adopted()) })
-	group.Go(func() error { return d.cluster.keepCertificate(ctx) })
+	group.Go(func() error { return d.cluster.RenewCertificates(ctx) })
 	if d.engine != nil {
-		group.Go(func() error { return d.cluster.council(ctx) })
+		group.Go(func() error { return d.cluster.ReconcileMembers(ctx) })
 	}
 	handler := forNodes.Handler()
 	d.cluster.api.Store(&handler)
@@ -479,30 +479,30 @@ func (d *process) serve(ctx context.Context) error {
 	d.cluster.unrouted.Store(new(http.Handler(http.HandlerFunc(d.serveUnrouted))))
 	shared := d.peerImages()
 	d.cluster.images.Store(&shared)
-	snapshots := d.backups.Handler(peerNode)
+	snapshots := d.backups.Handler(PeerNode)
 	d.cluster.snapshots.Store(&snapshots)
 	group.Go(func() error { return after(ctx, func() error { return d.backups.Run(ctx) }, d.agent.Adopted()) })
-	gateway := newKeeper("gateway", d.gatewayChild().ensure, d.cfg.Log)
-	gateway.review = d.trouble.review
-	group.Go(func() error { return gateway.run(ctx) })
-	sessions := newKeeper("session store", d.ensureSessions, d.cfg.Log)
-	group.Go(func() error { return sessions.run(ctx) })
-	parent := newKeeper("supervisor", d.ensureSupervisor, d.cfg.Log)
-	group.Go(func() error { return parent.run(ctx) })
+	gateway := NewWatchdog("gateway", d.gatewayChild().Ensure, d.cfg.Log)
+	gateway.Review = d.trouble.Review
+	group.Go(func() error { return gateway.Run(ctx) })
+	sessions := NewWatchdog("session store", d.ensureSessions, d.cfg.Log)
+	group.Go(func() error { return sessions.Run(ctx) })
+	parent := NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)
+	group.Go(func() error { return parent.Run(ctx) })
 	group.Go(func() error { return d.serveRegistry(ctx) })
 	group.Go(func() error { return d.tidyImages(ctx) })
-	if d.between != nil {
-		group.Go(func() error { return d.nodeImages().spread(ctx, d.cfg.Log) })
+	if d.peerTransport != nil {
+		group.Go(func() error { return d.nodeImages().Replicate(ctx, d.cfg.Log) })
 	}
-	group.Go(func() error { return d.record.run(ctx) })
+	group.Go(func() error { return d.record.Run(ctx) })
 	group.Go(func() error { return d.shareRates(ctx) })
 	group.Go(func() error {
 		return after(ctx, func() error { return srv.Serve(ctx, socket) }, restored, gateway.tried)
 	})
 	d.cfg.Log.Info("agent runs", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
 	err = group.Wait()
-	if ctx := context.WithoutCancel(ctx); !errors.Is(err, errRole) && !errors.Is(err, errBuild) && !isRemoval(err) && !d.hasReplicas() {
-		d.endIdle(ctx)
+	if ctx := context.WithoutCancel(ctx); !errors.Is(err, ErrRestart) && !errors.Is(err, ErrInstalled) && !IsRemoval(err) && !d.hasReplicas() {
+		d.stopIdle(ctx)
 	}
 	if errors.Is(err, context.Canceled) {
 		return nil
@@ -534,7 +534,7 @@ func (d *process) failWithStore(ctx context.Context) error {
 	select {
 	case <-d.engine.Failed():
 		if errors.Is(d.engine.Err(), etcd.ErrRemoved) {
-			return errors.Join(errRole, d.cluster.becomeAgent(context.WithoutCancel(ctx)))
+			return errors.Join(ErrRestart, d.cluster.becomeWorker(context.WithoutCancel(ctx)))
 		}
 		return fmt.Errorf("store: %w", d.engine.Err())
 	case <-ctx.Done():
@@ -556,7 +556,7 @@ func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error 
 
 // api makes the API with what reaches replicas.
 func (d *process) api(
-	processes server.Processes, logs server.Logs, copier server.Copier, routes func(context.Context) ([]api.RouteUsage, error), every *everywhere,
+	processes server.Processes, logs server.Logs, copier server.Copier, routes func(context.Context) ([]api.RouteUsage, error), every *Forwarder,
 ) (*server.Server, error) {
 	var volumes server.Volumes = d.nodeVolumes()
 	var backups server.Recovery
@@ -567,15 +567,15 @@ func (d *process) api(
 	return server.New(server.Config{
 		State: d.state, Processes: processes, Logs: logs, Copier: copier,
 		Images: d.nodeImages(), Volumes: volumes, Stale: d.quorum.Stale, Recovery: backups,
-		Router: router{d.state, d.node.ID}, Metrics: metricsHandler(d.metrics, d.gateway), Info: d.info, Cluster: d.cluster.info,
+		Router: router{d.state, d.node.ID}, Metrics: metricsHandler(d.metrics, d.gateway), Info: d.info, Cluster: d.cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
-			return slices.Concat(d.trouble.now(ctx), d.takenPorts(), d.unrestoredSessions(), d.fullSessions(ctx, every))
+			return slices.Concat(d.trouble.Problems(ctx), d.takenPorts(), d.unrestoredSessions(), d.fullSessions(ctx, every))
 		},
 		Advice:     func(ctx context.Context) ([]api.ServiceAdvice, error) { return d.advice(ctx, every) },
-		RouteLoads: routes, SessionStore: sessionAddr().String(),
+		RouteLoads: routes, SessionStore: Addr().String(),
 		Sessions:  func(ctx context.Context) ([]holdfast.SessionStatus, error) { return d.sessions(ctx, every) },
 		Scaling:   func(ctx context.Context) ([]api.ServiceScaling, error) { return d.scaling(ctx, every) },
-		Authority: d.cluster.authority(), NewCA: d.cluster.newCA, Builds: builds{d, every},
+		Authority: d.cluster.Authority(), NewCA: d.cluster.NewCA, Builds: builds{d, every},
 		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
 			return d.killNode(ctx, every, node, dead)
 		},

@@ -22,16 +22,16 @@ import (
 const deadFor = "HOLDFAST_DEAD_FOR"
 
 // killNode implements server.Config.KillNode.
-func (d *process) killNode(ctx context.Context, every *everywhere, node string, dead time.Duration) error {
+func (d *process) killNode(ctx context.Context, every *Forwarder, node string, dead time.Duration) error {
 	if node != d.node.ID {
-		c, err := every.other(node)
+		c, err := every.Remote(node)
 		if err != nil {
 			return err
 		}
 		return c.KillNode(ctx, node, dead)
 	}
 	time.AfterFunc(api.KillDelay, func() {
-		d.cfg.Log.Error("this node cannot die for a drill", "err", becomeBuild(deadFor+"="+dead.String()))
+		d.cfg.Log.Error("this node cannot die for a drill", "err", Exec(deadFor+"="+dead.String()))
 	})
 	return nil
 }
@@ -47,7 +47,7 @@ func (cfg Config) lieDead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, dead)
 	defer cancel()
 	err = errors.Join(
-		killListener(ctx, cfg.sessionSocket()), killListener(ctx, cfg.gatewayHome().socket()), cfg.killReplicas(ctx),
+		killListener(ctx, cfg.AdminSocket()), killListener(ctx, cfg.Home().Socket()), cfg.killReplicas(ctx),
 		os.RemoveAll(cfg.epochFile()),
 	)
 	if err != nil {

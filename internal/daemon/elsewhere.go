@@ -18,9 +18,9 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// everywhere is what can be done with a replica on whichever node it runs: here by the agent, elsewhere by that node's
+// Forwarder is what can be done with a replica on whichever node it runs: here by the agent, elsewhere by that node's
 // API. It is for this node's own users; other nodes' requests are for replicas of this one, or nobody's.
-type everywhere struct {
+type Forwarder struct {
 	*agent.Agent
 	state *store.Store
 	node  string
@@ -30,16 +30,16 @@ type everywhere struct {
 	clients map[string]*api.Client // by node
 }
 
-func (d *process) everywhere() *everywhere {
-	e := &everywhere{Agent: d.agent, state: d.state, node: d.node.ID, clients: map[string]*api.Client{}}
-	if d.between != nil {
+func (d *process) everywhere() *Forwarder {
+	e := &Forwarder{Agent: d.agent, state: d.state, node: d.node.ID, clients: map[string]*api.Client{}}
+	if d.peerTransport != nil {
 		e.dial = d.cluster.dialer.DialWeb
 	}
 	return e
 }
 
-// at returns the client of the node that a replica is on, or nil: it is on this one, or nowhere.
-func (e *everywhere) at(replica string) (*api.Client, *holdfast.Replica, error) {
+// locate returns the client of the node that a replica is on, or nil: it is on this one, or nowhere.
+func (e *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, error) {
 	snap := e.state.Snapshot()
 	r, ok := snap.Replicas.Get(replica)
 	if !ok || r.Node == e.node || e.dial == nil {
@@ -48,19 +48,19 @@ func (e *everywhere) at(replica string) (*api.Client, *holdfast.Replica, error) 
 	if snap.Standing(r.Node).Dead() {
 		return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "replica %s is on node %s, which counts as dead", replica, snap.NodeName(r.Node))
 	}
-	return e.client(r.Node), r, nil
+	return e.Client(r.Node), r, nil
 }
 
-// other is client where e may be nil, or alone: then ErrUnavailable.
-func (e *everywhere) other(node string) (*api.Client, error) {
+// Remote is client where e may be nil, or alone: then ErrUnavailable.
+func (e *Forwarder) Remote(node string) (*api.Client, error) {
 	if e == nil || e.dial == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s cannot be reached from here", node)
 	}
-	return e.client(node), nil
+	return e.Client(node), nil
 }
 
-// client returns the client of another node's API.
-func (e *everywhere) client(node string) *api.Client {
+// Client returns the client of another node's API.
+func (e *Forwarder) Client(node string) *api.Client {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	c := e.clients[node]
@@ -73,16 +73,16 @@ func (e *everywhere) client(node string) *api.Client {
 }
 
 // Exec implements server.Processes.
-func (e *everywhere) Exec(ctx context.Context, replica string, spec container.ExecSpec) (container.Exec, error) {
-	c, _, err := e.at(replica)
+func (e *Forwarder) Exec(ctx context.Context, replica string, spec container.ExecSpec) (container.Exec, error) {
+	c, _, err := e.locate(replica)
 	if err != nil || c == nil {
-		return here(err, func() (container.Exec, error) { return e.Agent.Exec(ctx, replica, spec) })
+		return Locally(err, func() (container.Exec, error) { return e.Agent.Exec(ctx, replica, spec) })
 	}
 	return c.Exec(ctx, replica, api.ExecSpec(spec))
 }
 
-// here is what this node's own agent does, unless there is an error already.
-func here[T any](err error, do func() (T, error)) (out T, _ error) {
+// Locally is what this node's own agent does, unless there is an error already.
+func Locally[T any](err error, do func() (T, error)) (out T, _ error) {
 	if err != nil {
 		return out, err
 	}
@@ -90,25 +90,25 @@ func here[T any](err error, do func() (T, error)) (out T, _ error) {
 }
 
 // Attach implements server.Processes.
-func (e *everywhere) Attach(ctx context.Context, replica string) (container.Exec, error) {
-	c, r, err := e.at(replica)
+func (e *Forwarder) Attach(ctx context.Context, replica string) (container.Exec, error) {
+	c, r, err := e.locate(replica)
 	if err != nil || c == nil {
-		return here(err, func() (container.Exec, error) { return e.Agent.Attach(ctx, replica) })
+		return Locally(err, func() (container.Exec, error) { return e.Agent.Attach(ctx, replica) })
 	}
 	rel, ok := e.state.Snapshot().ReleaseOfReplica(r)
 	return c.Attach(ctx, replica, ok && rel.Spec.Process.TTY)
 }
 
 // Signal implements server.Processes.
-func (e *everywhere) Signal(ctx context.Context, replica string, sig syscall.Signal) error {
-	c, _, err := e.at(replica)
+func (e *Forwarder) Signal(ctx context.Context, replica string, sig syscall.Signal) error {
+	c, _, err := e.locate(replica)
 	if err != nil || c == nil {
-		return hereOnly(err, func() error { return e.Agent.Signal(ctx, replica, sig) })
+		return locallyErr(err, func() error { return e.Agent.Signal(ctx, replica, sig) })
 	}
 	return c.Signal(ctx, replica, sig)
 }
 
-func hereOnly(err error, do func() error) error {
+func locallyErr(err error, do func() error) error {
 	if err != nil {
 		return err
 	}
@@ -116,10 +116,10 @@ func hereOnly(err error, do func() error) error {
 }
 
 // Stats implements server.Processes.
-func (e *everywhere) Stats(ctx context.Context, replica string) (container.Stats, error) {
-	c, r, err := e.at(replica)
+func (e *Forwarder) Stats(ctx context.Context, replica string) (container.Stats, error) {
+	c, r, err := e.locate(replica)
 	if err != nil || c == nil {
-		return here(err, func() (container.Stats, error) { return e.Agent.Stats(ctx, replica) })
+		return Locally(err, func() (container.Stats, error) { return e.Agent.Stats(ctx, replica) })
 	}
 	for usage, err := range c.Stats(ctx, r.App, r.Service, time.Second, 1) {
 		if err != nil {
@@ -135,19 +135,19 @@ func (e *everywhere) Stats(ctx context.Context, replica string) (container.Stats
 }
 
 // Dial implements server.Processes.
-func (e *everywhere) Dial(ctx context.Context, replica string, port uint16) (net.Conn, error) {
-	c, _, err := e.at(replica)
+func (e *Forwarder) Dial(ctx context.Context, replica string, port uint16) (net.Conn, error) {
+	c, _, err := e.locate(replica)
 	if err != nil || c == nil {
-		return here(err, func() (net.Conn, error) { return e.Agent.Dial(ctx, replica, port) })
+		return Locally(err, func() (net.Conn, error) { return e.Agent.Dial(ctx, replica, port) })
 	}
 	return c.Forward(ctx, replica, port)
 }
 
 // CopyFrom implements server.Copier.
-func (e *everywhere) CopyFrom(ctx context.Context, replica, path string, w io.Writer) error {
-	c, _, err := e.at(replica)
+func (e *Forwarder) CopyFrom(ctx context.Context, replica, path string, w io.Writer) error {
+	c, _, err := e.locate(replica)
 	if err != nil || c == nil {
-		return hereOnly(err, func() error { return e.Agent.CopyFrom(ctx, replica, path, w) })
+		return locallyErr(err, func() error { return e.Agent.CopyFrom(ctx, replica, path, w) })
 	}
 	tar, err := c.CopyFrom(ctx, replica, path)
 	if err != nil {
@@ -159,17 +159,17 @@ func (e *everywhere) CopyFrom(ctx context.Context, replica, path string, w io.Wr
 }
 
 // CopyTo implements server.Copier.
-func (e *everywhere) CopyTo(ctx context.Context, replica, dir string, r io.Reader) error {
-	c, _, err := e.at(replica)
+func (e *Forwarder) CopyTo(ctx context.Context, replica, dir string, r io.Reader) error {
+	c, _, err := e.locate(replica)
 	if err != nil || c == nil {
-		return hereOnly(err, func() error { return e.Agent.CopyTo(ctx, replica, dir, r) })
+		return locallyErr(err, func() error { return e.Agent.CopyTo(ctx, replica, dir, r) })
 	}
 	return c.CopyTo(ctx, replica, dir, r)
 }
 
 // Logs implements server.Logs. A node that can't be reached has nothing to tell.
-func (e *everywhere) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
-	c, r, err := e.at(replica)
+func (e *Forwarder) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
+	c, r, err := e.locate(replica)
 	if err == nil && c == nil {
 		return e.Agent.Logs(ctx, replica, since, tail, follow)
 	}
@@ -188,8 +188,8 @@ func (e *everywhere) Logs(ctx context.Context, replica string, since time.Time, 
 	}
 }
 
-// withOthers returns own, what this node tells, and what each other one that answers tells to ask. e may be nil: then nobody is asked.
-func withOthers[T any](ctx context.Context, e *everywhere, own []T, ask func(*api.Client) ([]T, error)) ([]T, error) {
+// Gather returns own, what this node tells, and what each other one that answers tells to ask. e may be nil: then nobody is asked.
+func Gather[T any](ctx context.Context, e *Forwarder, own []T, ask func(*api.Client) ([]T, error)) ([]T, error) {
 	if e == nil || e.dial == nil {
 		return own, nil
 	}
@@ -198,7 +198,7 @@ func withOthers[T any](ctx context.Context, e *everywhere, own []T, ask func(*ap
 		if node == e.node || snap.Standing(node).Dead() {
 			continue
 		}
-		if theirs, err := ask(e.client(node)); err == nil {
+		if theirs, err := ask(e.Client(node)); err == nil {
 			own = append(own, theirs...)
 		}
 	}

@@ -5,24 +5,24 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// encryptedHolder is a holder whose values are encrypted at rest.
-type encryptedHolder struct {
+// encryptedBackend is a holder whose values are encrypted at rest.
+type encryptedBackend struct {
 	*store.Encrypted
-	engine holder
+	engine backend
 	ca     string // fingerprint of the CA whose key encrypts
 }
 
-func (h *encryptedHolder) HasLeader() bool { return h.engine.HasLeader() }
+func (h *encryptedBackend) HasLeader() bool { return h.engine.HasLeader() }
 
 // holdEncrypted makes engine this member's state. All reads and writes pass the encryption. On an error it closes engine.
-func (d *process) holdEncrypted(engine holder) error {
+func (d *process) holdEncrypted(engine backend) error {
 	authority, err := cluster.ReadAuthority(d.cluster.dir)
 	if err != nil {
 		engine.Close()
 		return err
 	}
-	d.encrypted = &encryptedHolder{Encrypted: store.Encrypt(engine, authority.StateKeys()), engine: engine, ca: authority.Fingerprint()}
+	d.encrypted = &encryptedBackend{Encrypted: store.Encrypt(engine, authority.StateKeys()), engine: engine, ca: authority.Fingerprint()}
 	d.kv = d.encrypted
-	d.cluster.hold(d.encrypted)
+	d.cluster.setBackend(d.encrypted)
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 type endorsedKey struct{ node, keyDigest string }
 
 // currentRoster is the state's roster, or the saved one until the state is open.
-func (b *belonging) currentRoster() cluster.Roster {
+func (b *Membership) currentRoster() cluster.Roster {
 	if state := b.state.Load(); state != nil {
 		return b.rosterOf(state.Snapshot())
 	}
@@ -24,7 +24,7 @@ func (b *belonging) currentRoster() cluster.Roster {
 }
 
 // acceptEndorsements notes the new member that chain proves, and reports whether the roster has it already.
-func (b *belonging) acceptEndorsements(_ context.Context, chain cluster.Endorsements) (known bool, err error) {
+func (b *Membership) acceptEndorsements(_ context.Context, chain cluster.Endorsements) (known bool, err error) {
 	if len(chain) == 0 {
 		return false, holdfast.Errorf(holdfast.ErrInvalid, "the request has no endorsement")
 	}
@@ -43,13 +43,13 @@ func (b *belonging) acceptEndorsements(_ context.Context, chain cluster.Endorsem
 }
 
 // isEndorsed reports whether id has presented an endorsement since the roster last changed.
-func (b *belonging) isEndorsed(id cluster.Identity) bool {
+func (b *Membership) isEndorsed(id cluster.Identity) bool {
 	revision, ok := b.endorsed.Load(endorsedKey{id.ID, id.KeyDigest})
 	return ok && id.Kind == cluster.NodeKind && id.Member && revision == b.currentRoster().Revision()
 }
 
-// presentEndorsements shows this member's endorsements to each other member until that one has it in its roster, or ctx ends.
-func (b *belonging) presentEndorsements(ctx context.Context) {
+// PresentEndorsements shows this member's endorsements to each other member until that one has it in its roster, or ctx ends.
+func (b *Membership) PresentEndorsements(ctx context.Context) {
 	known := map[string]bool{b.id: true}
 	for b.creds.Member() {
 		done := b.state.Load() != nil // until then this node may still be about to get its endorsements

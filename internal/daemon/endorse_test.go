@@ -19,7 +19,7 @@ import (
 
 // testMember is a node's listener and etcd, without the rest of the agent.
 type testMember struct {
-	*belonging
+	*Membership
 	stop func()
 }
 
@@ -34,7 +34,7 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &belonging{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: creds.Identity().ID, dir: dir, creds: creds, addr: l.Addr().(*net.TCPAddr).AddrPort()}
+	b := &Membership{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: creds.Identity().ID, dir: dir, creds: creds, addr: l.Addr().(*net.TCPAddr).AddrPort()}
 	b.dialer, b.listener = &cluster.Dialer{Credentials: creds, Address: b.address}, b.newListener()
 	if err := b.roster.load(dir); err != nil {
 		t.Fatal(err)
@@ -42,12 +42,12 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { b.listener.Serve(ctx, l) }) //nolint:errcheck // it ends with ctx
-	running.Go(func() { b.followRoster(ctx) })
-	running.Go(func() { b.presentEndorsements(ctx) })
+	running.Go(func() { b.FollowRoster(ctx) })
+	running.Go(func() { b.PresentEndorsements(ctx) })
 	running.Go(func() {
 		var join map[string]string
-		if !etcd.Exists(filepath.Join(dir, "etcd")) && len(b.members()) > 0 {
-			b.insist(ctx, "take a seat", func() (err error) { join, err = b.takeSeat(ctx); return err }) //nolint:errcheck // ctx has ended
+		if !etcd.Exists(filepath.Join(dir, "etcd")) && len(b.OtherMembers()) > 0 {
+			b.retry(ctx, "take a seat", func() (err error) { join, err = b.requestMembership(ctx); return err }) //nolint:errcheck // ctx has ended
 		}
 		engine, err := etcd.Start(ctx, etcd.Config{Dir: filepath.Join(dir, "etcd"), Name: b.id, Peers: b.enginePeers(join)})
 		if err != nil {
@@ -56,11 +56,11 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 		}
 		defer engine.Close()
 		b.engine.Store(engine)
-		b.hold(engine)
+		b.setBackend(engine)
 		var state *store.Store
-		if b.insist(ctx, "read the state", func() (err error) { state, err = store.Open(ctx, engine); return err }) == nil {
+		if b.retry(ctx, "read the state", func() (err error) { state, err = store.Open(ctx, engine); return err }) == nil {
 			b.state.Store(state)
-			b.reviewPeers(ctx) //nolint:errcheck // it ends with ctx
+			b.ReviewPeers(ctx) //nolint:errcheck // it ends with ctx
 		}
 	})
 	stop := func() { cancel(); running.Wait() }
@@ -89,8 +89,8 @@ func TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember(t *testing.T) {
 		}
 	}
 	anyPort := netip.MustParseAddrPort("127.0.0.1:0")
-	founder := &belonging{id: "a", dir: t.TempDir()}
-	_, err := founder.found()
+	founder := &Membership{id: "a", dir: t.TempDir()}
+	_, err := founder.bootstrap()
 	check(err)
 	authority, err := cluster.ReadAuthority(founder.dir)
 	check(err)
@@ -117,7 +117,7 @@ func TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember(t *testing.T) {
 		})
 		check(err)
 		check(creds.Save(dir))
-		check((&belonging{dir: dir}).remember(map[string]string{"a": a.addr.String()}))
+		check((&Membership{dir: dir}).saveMembers(map[string]string{"a": a.addr.String()}))
 		m := startMember(t, dir, anyPort)
 		admit(m)
 		await(id+" gets its vote", func() bool {

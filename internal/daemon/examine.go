@@ -31,8 +31,8 @@ import (
 func Examine(ctx context.Context, cfg Config, running bool) []api.Check {
 	cfg = cfg.Defaults()
 	checks := []func(context.Context, Config) api.Check{
-		examineKernel, examineCgroups, examineNamespaces, examineAppArmor, examineFirewall, examineImages, examineDisk, examineMemory, examineNames, examineClock,
-		examineUnit,
+		checkKernel, checkCgroups, checkNamespaces, checkAppArmor, checkFirewall, checkImages, checkDisk, checkMemory, checkResolvers, checkClock,
+		checkUnit,
 	}
 	found := make([]api.Check, 0, len(checks))
 	for _, check := range checks {
@@ -41,12 +41,12 @@ func Examine(ctx context.Context, cfg Config, running bool) []api.Check {
 	if running {
 		return found
 	}
-	return append(found, examinePorts(ctx, cfg)...)
+	return append(found, checkPorts(ctx, cfg)...)
 }
 
-func examinePorts(ctx context.Context, cfg Config) []api.Check {
+func checkPorts(ctx context.Context, cfg Config) []api.Check {
 	var found []api.Check
-	last, _ := askPorts(ctx, unixClient(cfg.gatewayHome().socket())) // the gateway goes on without an agent
+	last, _ := askPorts(ctx, UnixClient(cfg.Home().Socket())) // the gateway goes on without an agent
 	for _, p := range []struct {
 		flag, addr, why string
 		routes          gateway.Scheme
@@ -78,7 +78,7 @@ func examinePorts(ctx context.Context, cfg Config) []api.Check {
 // oldestKernel is the oldest that containers start on: that of Debian 12.
 var oldestKernel = [2]int{6, 1}
 
-func examineKernel(context.Context, Config) api.Check {
+func checkKernel(context.Context, Config) api.Check {
 	var name unix.Utsname
 	var release [2]int
 	c := api.Check{What: "kernel", Severe: true}
@@ -94,7 +94,7 @@ func examineKernel(context.Context, Config) api.Check {
 	return c
 }
 
-func examineCgroups(context.Context, Config) api.Check {
+func checkCgroups(context.Context, Config) api.Check {
 	c := api.Check{What: "cgroups", Found: "version 2", Severe: true}
 	if !cgroups.IsCgroup2UnifiedMode() {
 		c.Found = "version 1"
@@ -117,7 +117,7 @@ func examineCgroups(context.Context, Config) api.Check {
 	return c
 }
 
-func examineNamespaces(context.Context, Config) api.Check {
+func checkNamespaces(context.Context, Config) api.Check {
 	c := api.Check{What: "user namespaces", Severe: true}
 	text, err := os.ReadFile("/proc/sys/user/max_user_namespaces")
 	most, _ := strconv.Atoi(strings.TrimSpace(string(text)))
@@ -128,7 +128,7 @@ func examineNamespaces(context.Context, Config) api.Check {
 	return c
 }
 
-func examineAppArmor(context.Context, Config) api.Check {
+func checkAppArmor(context.Context, Config) api.Check {
 	c := api.Check{What: "AppArmor", Found: "confines containers"}
 	if !new(apparmor.Node).Enabled() {
 		c.Found = "is off"
@@ -138,7 +138,7 @@ func examineAppArmor(context.Context, Config) api.Check {
 	return c
 }
 
-func examineFirewall(context.Context, Config) api.Check {
+func checkFirewall(context.Context, Config) api.Check {
 	c := api.Check{What: "firewall", Found: "nftables answers", Severe: true}
 	if err := network.Probe(); err != nil {
 		c.Found, c.Advice = err.Error(), "modprobe nf_tables; run holdfast doctor as root"
@@ -146,8 +146,8 @@ func examineFirewall(context.Context, Config) api.Check {
 	return c
 }
 
-// examineImages tells how images are kept. Both ways work.
-func examineImages(_ context.Context, cfg Config) api.Check {
+// checkImages tells how images are kept. Both ways work.
+func checkImages(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "images", Found: "are mounted as one file each"}
 	if erofs.Probe(existing(cfg.DataDir)) != nil {
 		c.Found = "are unpacked to directories: Linux 6.12 would mount them as they are"
@@ -170,7 +170,7 @@ const (
 	leastMemory = 200 << 20
 )
 
-func examineDisk(_ context.Context, cfg Config) api.Check {
+func checkDisk(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "disk"}
 	var st unix.Statfs_t
 	if err := unix.Statfs(existing(cfg.DataDir), &st); err != nil {
@@ -189,9 +189,9 @@ func examineDisk(_ context.Context, cfg Config) api.Check {
 	return c
 }
 
-func examineMemory(context.Context, Config) api.Check {
+func checkMemory(context.Context, Config) api.Check {
 	c := api.Check{What: "memory"}
-	left, err := memoryLeft()
+	left, err := MemoryAvailable()
 	c.Found = fmt.Sprintf("%d MiB are available", left>>20)
 	if err != nil || left < leastMemory {
 		c.Advice = "end something, or add memory: Holdfast itself takes about 100 MiB"
@@ -199,15 +199,15 @@ func examineMemory(context.Context, Config) api.Check {
 	return c
 }
 
-// memoryLeft is how many bytes programs can still get.
-func memoryLeft() (int64, error) {
+// MemoryAvailable is how many bytes programs can still get.
+func MemoryAvailable() (int64, error) {
 	text, err := os.ReadFile("/proc/meminfo")
 	_, rest, _ := strings.Cut(string(text), "MemAvailable:")
 	kib, _ := strconv.ParseInt(strings.Fields(rest + " 0")[0], 10, 64)
 	return kib << 10, err
 }
 
-func examineNames(ctx context.Context, cfg Config) api.Check {
+func checkResolvers(ctx context.Context, cfg Config) api.Check {
 	c := api.Check{What: "resolvers"}
 	servers := cfg.Resolvers
 	if len(servers) == 0 {
@@ -246,7 +246,7 @@ func examineNames(ctx context.Context, cfg Config) api.Check {
 	return c
 }
 
-func examineClock(context.Context, Config) api.Check {
+func checkClock(context.Context, Config) api.Check {
 	c := api.Check{What: "clock", Found: "is synchronised"}
 	if state, err := unix.Adjtimex(&unix.Timex{}); err != nil || state == unix.TIME_ERROR {
 		c.Found = "is not synchronised"
@@ -255,7 +255,7 @@ func examineClock(context.Context, Config) api.Check {
 	return c
 }
 
-func examineUnit(ctx context.Context, _ Config) api.Check {
+func checkUnit(ctx context.Context, _ Config) api.Check {
 	c := api.Check{What: "start"}
 	state, err := exec.CommandContext(ctx, "systemctl", "is-enabled", "holdfast.service").Output()
 	if err == nil && strings.TrimSpace(string(state)) == "enabled" {

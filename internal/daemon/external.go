@@ -20,9 +20,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// officeTTL is after how long another member decides when the one that did is lost and the state is in an external etcd,
+// electionTTL is after how long another member decides when the one that did is lost and the state is in an external etcd,
 // which elects none of them.
-const officeTTL = 3 * time.Second
+const electionTTL = 3 * time.Second
 
 // external reports whether an external etcd has the state.
 func (cfg Config) external() bool { return len(cfg.Etcd.URLs) > 0 }
@@ -53,10 +53,10 @@ func isLoopback(host string) bool {
 }
 
 // externalFile has the URLs of the external etcd that this node was started with, once that has worked.
-func (b *belonging) externalFile() string { return filepath.Join(b.dir, "etcd.json") }
+func (b *Membership) externalFile() string { return filepath.Join(b.dir, "etcd.json") }
 
-// sameState refuses to look for the state elsewhere than where it is.
-func (b *belonging) sameState() error {
+// checkStateLocation refuses to look for the state elsewhere than where it is.
+func (b *Membership) checkStateLocation() error {
 	var urls []string
 	text, err := os.ReadFile(b.externalFile())
 	if err == nil {
@@ -77,8 +77,8 @@ func (b *belonging) sameState() error {
 	return nil
 }
 
-// rememberExternal writes down that the state is in the external etcd.
-func (b *belonging) rememberExternal() error {
+// saveExternal writes down that the state is in the external etcd.
+func (b *Membership) saveExternal() error {
 	text, err := json.Marshal(b.cfg.Etcd.URLs)
 	if err != nil {
 		return fmt.Errorf("encode where the state is: %w", err)
@@ -89,8 +89,8 @@ func (b *belonging) rememberExternal() error {
 // openExternal opens the state in the external etcd. It waits for one that is away, and not for one that cannot serve.
 func (d *process) openExternal(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(d.cluster.dir); errors.Is(err, holdfast.ErrNotFound) {
-		err := d.cluster.insist(ctx, "get the cluster's key from a member", func() error {
-			_, err := d.cluster.takeSeat(ctx)
+		err := d.cluster.retry(ctx, "get the cluster's key from a member", func() error {
+			_, err := d.cluster.requestMembership(ctx)
 			return err
 		})
 		if err != nil {
@@ -101,7 +101,7 @@ func (d *process) openExternal(ctx context.Context) error {
 	cfg.Log = d.cfg.Log
 	var client *etcd.Client
 	var unfit error
-	err := d.cluster.insist(ctx, "reach the external etcd", func() (err error) {
+	err := d.cluster.retry(ctx, "reach the external etcd", func() (err error) {
 		client, err = etcd.Dial(ctx, cfg)
 		if errors.Is(err, holdfast.ErrInvalid) {
 			unfit, err = err, nil
@@ -122,11 +122,11 @@ func (d *process) openExternal(ctx context.Context) error {
 	return nil
 }
 
-// noOther refuses an external etcd that has the state of another cluster than this node's.
-func (b *belonging) noOther(snap *store.Snapshot, tx *store.Tx) error {
+// checkNoOtherCluster refuses an external etcd that has the state of another cluster than this node's.
+func (b *Membership) checkNoOtherCluster(snap *store.Snapshot, tx *store.Tx) error {
 	tx.Serialize("founding") // two clusters may be founded in one etcd at the same time
 	urls := strings.Join(b.cfg.Etcd.URLs, ", ")
-	if len(b.remembered()) > 0 {
+	if len(b.savedMembers()) > 0 {
 		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s does not know this node, which belongs to a cluster: give the --etcd of that cluster's members", urls)
 	}
 	for range snap.Admissions.All(string(cluster.NodeKind) + "/") {

@@ -47,8 +47,8 @@ func RunGateway(ctx context.Context, cfg Config) error {
 	metrics := prometheus.NewRegistry()
 	gwConfig := gateway.Config{
 		State: state, NodeID: id, Listen: []string{cfg.HTTP}, TLS: tls, Metrics: metrics, Log: cfg.Log,
-		Sites:        home.sites(),
-		SessionStore: sessionAddr().String(), OwnedSessions: ownedAddr().String(),
+		Sites:        home.Sites(),
+		SessionStore: Addr().String(), OwnedSessions: ownedAddr().String(),
 		Proxies: cfg.Proxies,
 		Limits:  upstream.Limits{HoldFor: cfg.HoldFor},
 		Hold:    upstream.Options{ClientConns: cfg.ClientConns},
@@ -67,17 +67,17 @@ func RunGateway(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("take over from the former gateway: %w", err)
 	}
-	names, err := serveNames(cfg, state, id, gwConfig.Inherited)
+	names, err := startDNS(cfg, state, id, gwConfig.Inherited)
 	if err != nil {
 		gwConfig.Inherited.Refuse()
 		return fmt.Errorf("start DNS: %w", err)
 	}
-	gwConfig.Others = names.each
+	gwConfig.Others = names.sendSockets
 	gw, err := gateway.New(gwConfig)
 	if err != nil {
 		return fmt.Errorf("start gateway: %w", errors.Join(err, names.close()))
 	}
-	return runGateway(ctx, home, cfg.Log, gw, names, gatewayControl(gw, names, metrics))
+	return runGateway(ctx, home, cfg.Log, gw, names, adminHandler(gw, names, metrics))
 }
 
 // tracer returns what records the gateway's spans; nil when nothing does.
@@ -94,7 +94,7 @@ func (cfg Config) tracer(node string) (*trace.Tracer, error) {
 
 // runGateway serves with gw until ctx ends or another gateway has taken over. From the moment that gw serves, it answers
 // the agent, and its own successor, at the sockets of the one before.
-func runGateway(ctx context.Context, home gatewayHome, log *slog.Logger, gw *gateway.Gateway, names *names, control http.Handler) error {
+func runGateway(ctx context.Context, home Home, log *slog.Logger, gw *gateway.Gateway, names *dnsServer, control http.Handler) error {
 	ctx, ended := context.WithCancel(ctx)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return names.run(gw.Leaving()) })
@@ -108,25 +108,25 @@ func runGateway(ctx context.Context, home gatewayHome, log *slog.Logger, gw *gat
 		case <-ctx.Done():
 			return nil
 		}
-		socket, err := listenInPlace(home.socket())
+		socket, err := ListenInPlace(home.Socket())
 		if err != nil {
 			return fmt.Errorf("listen for the agent: %w", err)
 		}
-		group.Go(func() error { return serveHTTP(ctx, socket, control) })
-		return awaitHeir(ctx, home.handover(), gw.HandOver, log)
+		group.Go(func() error { return ServeHTTP(ctx, socket, control) })
+		return AwaitSuccessor(ctx, home.handover(), gw.HandOver, log)
 	})
 	return group.Wait()
 }
 
-// gatewayControl answers the agent: the gateway's metrics, its ports, what resolves, and whether it is this build.
-func gatewayControl(gw *gateway.Gateway, names *names, metrics prometheus.Gatherer) http.Handler {
+// adminHandler answers the agent: the gateway's metrics, its ports, what resolves, and whether it is this build.
+func adminHandler(gw *gateway.Gateway, names *dnsServer, metrics prometheus.Gatherer) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET "+namesPath, names)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET "+LocalRootPath, serveLocalRoot(gw))
 	mux.HandleFunc("GET "+loadPath, serveLoad(gw))
 	mux.HandleFunc("GET "+takenPath, serveTaken(gw))
-	mux.HandleFunc("POST "+takenPath, hearTaken(gw))
+	mux.HandleFunc("POST "+takenPath, receiveTaken(gw))
 	mux.HandleFunc("GET "+routeLoadsPath, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		json.NewEncoder(w).Encode(gw.RouteLoads()) //nolint:errcheck // the reader is gone
@@ -136,13 +136,13 @@ func gatewayControl(gw *gateway.Gateway, names *names, metrics prometheus.Gather
 	})
 	mux.HandleFunc("GET /ports", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(w).Encode(statusOf(gw, names)) //nolint:errcheck // the reader is gone
+		json.NewEncoder(w).Encode(gatewayStatusOf(gw, names)) //nolint:errcheck // the reader is gone
 	})
 	return mux
 }
 
-// serveHTTP serves on l until ctx ends.
-func serveHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
+// ServeHTTP serves on l until ctx ends.
+func ServeHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
 	server := &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
@@ -152,12 +152,12 @@ func serveHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
 	return nil
 }
 
-// unixClient is an HTTP client of a unix socket.
-func unixClient(socket string) *http.Client {
-	return &http.Client{Timeout: 5 * time.Second, Transport: unixTransport(socket)}
+// UnixClient is an HTTP client of a unix socket.
+func UnixClient(socket string) *http.Client {
+	return &http.Client{Timeout: 5 * time.Second, Transport: UnixTransport(socket)}
 }
 
-func unixTransport(socket string) *http.Transport {
+func UnixTransport(socket string) *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}}

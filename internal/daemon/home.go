@@ -27,43 +27,43 @@ import (
 // (container/linux.Config), so that it is neither one of theirs nor one that the machine gives to people or services.
 const gatewayUser = 0x70000000 + 4094*65536
 
-// gatewayHome is the gateway's two directories: of what must survive a reboot, and of sockets.
-type gatewayHome struct{ data, run string }
+// Home is the gateway's two directories: of what must survive a reboot, and of sockets.
+type Home struct{ data, run string }
 
-func (cfg Config) gatewayHome() gatewayHome {
-	return gatewayHome{cfg.dir("gateway"), filepath.Join(cfg.RunDir, "gateway")}
+func (cfg Config) Home() Home {
+	return Home{cfg.dir("gateway"), filepath.Join(cfg.RunDir, "gateway")}
 }
 
-// ownHome is the gatewayHome of this process, which is a gateway: as startGateway has opened it.
-var ownHome = gatewayHome{"/proc/self/fd/3", "/proc/self/fd/4"}
+// ownHome is the Home of this process, which is a gateway: as startGateway has opened it.
+var ownHome = Home{"/proc/self/fd/3", "/proc/self/fd/4"}
 
-func (h gatewayHome) key() string   { return filepath.Join(h.data, "gateway.key") } // seals what gateways keep in the store
-func (h gatewayHome) roots() string { return filepath.Join(h.data, "acme-ca.pem") }
-func (h gatewayHome) sites() string { return filepath.Join(h.data, "sites") }
-func (h gatewayHome) store() string { return filepath.Join(h.run, "store.sock") } // the agent's
+func (h Home) key() string   { return filepath.Join(h.data, "gateway.key") } // seals what gateways keep in the store
+func (h Home) roots() string { return filepath.Join(h.data, "acme-ca.pem") }
+func (h Home) Sites() string { return filepath.Join(h.data, "sites") }
+func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent's
 
 // own is where the gateway makes its sockets. The agent makes nothing there: whoever has taken the gateway over could have it change
 // another file.
-func (h gatewayHome) own() string    { return filepath.Join(h.run, "own") }
-func (h gatewayHome) socket() string { return filepath.Join(h.own(), "gateway.sock") }
+func (h Home) own() string    { return filepath.Join(h.run, "own") }
+func (h Home) Socket() string { return filepath.Join(h.own(), "gateway.sock") }
 
 // handover is where a gateway waits for the one that will take its place.
-func (h gatewayHome) handover() string { return filepath.Join(h.own(), "handover.sock") }
+func (h Home) handover() string { return filepath.Join(h.own(), "handover.sock") }
 
-// makeHome makes the gateway's directories, unless they are there.
-func (cfg Config) makeHome() error {
-	h := cfg.gatewayHome()
+// MakeHome makes the gateway's directories, unless they are there.
+func (cfg Config) MakeHome() error {
+	h := cfg.Home()
 	for _, dir := range []struct {
 		path string
 		user int
 		mode os.FileMode
-	}{{h.data, 0, 0o750}, {h.run, 0, 0o750}, {h.own(), gatewayUser, 0o700}, {h.sites(), 0, 0o750}} {
+	}{{h.data, 0, 0o750}, {h.run, 0, 0o750}, {h.own(), gatewayUser, 0o700}, {h.Sites(), 0, 0o750}} {
 		err := os.MkdirAll(dir.path, 0o700)
 		if err = errors.Join(err, os.Lchown(dir.path, dir.user, gatewayUser), os.Chmod(dir.path, dir.mode)); err != nil {
 			return fmt.Errorf("make the gateway's directory: %w", err)
 		}
 	}
-	if err := cfg.moveHome(); err != nil {
+	if err := cfg.migrateHome(); err != nil {
 		return fmt.Errorf("move what is the gateway's: %w", err)
 	}
 	return nil
@@ -75,7 +75,7 @@ func (cfg Config) installGatewayKey() error {
 	if err != nil {
 		return err
 	}
-	path := cfg.gatewayHome().key()
+	path := cfg.Home().key()
 	if had, err := os.ReadFile(path); err != nil || !bytes.Equal(had, key) {
 		if err := durable.Write(path, key); err != nil {
 			return fmt.Errorf("copy the gateway key: %w", err)
@@ -84,9 +84,9 @@ func (cfg Config) installGatewayKey() error {
 	return os.Lchown(path, gatewayUser, gatewayUser)
 }
 
-// moveHome moves what gateways had in the agent's directories when they were root. Links stay there, for the one that still runs, and
-// for a former build that is put back. It may go, and the link in listenForGateway, a minor release after the first that has it.
-func (cfg Config) moveHome() error {
+// migrateHome moves what gateways had in the agent's directories when they were root. Links stay there, for the one that still runs, and
+// for a former build that is put back. It may go, and the link in ListenStore, a minor release after the first that has it.
+func (cfg Config) migrateHome() error {
 	for _, f := range []struct{ dir, from, to string }{
 		{cfg.DataDir, "gateway.key", "gateway/gateway.key"},
 		{cfg.DataDir, "sites", "gateway/sites"},
@@ -126,14 +126,14 @@ func moveToGateway(from, to string, isDir bool) (err error) {
 	return os.Rename(from, to)
 }
 
-// listenForGateway makes the socket by which the gateway follows the store.
-func (cfg Config) listenForGateway() (net.Listener, error) {
-	at := cfg.gatewayHome().store()
+// ListenStore makes the socket by which the gateway follows the store.
+func (cfg Config) ListenStore() (net.Listener, error) {
+	at := cfg.Home().store()
 	l, err := server.ListenFor(gatewayUser, at)
 	if err != nil {
 		return nil, err
 	}
-	former := filepath.Join(cfg.RunDir, "store.sock") // see moveHome
+	former := filepath.Join(cfg.RunDir, "store.sock") // see migrateHome
 	if err := os.Remove(former); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(err, l.Close())
 	}
@@ -143,9 +143,9 @@ func (cfg Config) listenForGateway() (net.Listener, error) {
 	return l, nil
 }
 
-// furnish copies to the gateway's directory what else it reads.
-func (cfg Config) furnish() error {
-	h := cfg.gatewayHome()
+// copyFiles copies to the gateway's directory what else it reads.
+func (cfg Config) copyFiles() error {
+	h := cfg.Home()
 	copies := map[string]string{filepath.Join(h.data, nodeFile): cfg.dir(nodeFile)}
 	if cfg.ACME.CA != "" {
 		copies[h.roots()] = cfg.ACME.CA
@@ -167,10 +167,10 @@ func (cfg Config) furnish() error {
 
 // startGateway starts cmd as the gateway's user, in its directories.
 func (cfg Config) startGateway(cmd *exec.Cmd) error {
-	if err := cfg.furnish(); err != nil {
+	if err := cfg.copyFiles(); err != nil {
 		return err
 	}
-	h := cfg.gatewayHome()
+	h := cfg.Home()
 	for _, dir := range []string{h.data, h.run} {
 		fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 		if err != nil {
@@ -185,7 +185,7 @@ func (cfg Config) startGateway(cmd *exec.Cmd) error {
 	if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_NET_RAW, 0, 0, 0); err == nil && has == 1 { // not in each container
 		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to say for whom it sends: epoll.Connect
 	}
-	err := startConfined(cmd)
+	err := StartConfined(cmd)
 	if errors.Is(err, fs.ErrPermission) {
 		program, _ := os.Executable()
 		return fmt.Errorf("user %d, whom the gateway runs as, may not run this program: chmod a+rx %s (%w)", gatewayUser, program, err)

@@ -28,7 +28,7 @@ func newHome(t *testing.T, former func(Config)) Config {
 	}
 	former(cfg)
 	for range 2 { // each agent does it
-		if err := cfg.makeHome(); err != nil {
+		if err := cfg.MakeHome(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -52,7 +52,7 @@ func (cfg Config) sh(t *testing.T, script string) string {
 // own directories and writes to its sockets.
 func TestGatewayMayDoLittle(t *testing.T) {
 	cfg := newHome(t, func(Config) {})
-	if _, err := (&belonging{id: "n", dir: cfg.clusterDir()}).found(); err != nil {
+	if _, err := (&Membership{id: "n", dir: cfg.clusterDir()}).bootstrap(); err != nil {
 		t.Fatal(err)
 	}
 	if err := cfg.installGatewayKey(); err != nil {
@@ -104,7 +104,7 @@ func TestFormerGatewaysFilesAreMoved(t *testing.T) {
 	if got := cfg.sh(t, `cat $data/gateway.key $data/sites/0/files/page; test -w $run/own/handover.sock && echo; ls $data`); got != "keypage\nacme-ca.pem\ngateway.key\nnode-id\nsites" {
 		t.Errorf("the next has %s", got)
 	}
-	if conn, err := net.Dial("unix", cfg.gatewayHome().handover()); err != nil {
+	if conn, err := net.Dial("unix", cfg.Home().handover()); err != nil {
 		t.Error(err)
 	} else {
 		conn.Close()
@@ -115,11 +115,11 @@ func TestFormerGatewaysFilesAreMoved(t *testing.T) {
 		}
 	}
 	for range 2 {
-		l, err := cfg.listenForGateway()
+		l, err := cfg.ListenStore()
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, at := range []string{cfg.gatewayHome().store(), filepath.Join(cfg.RunDir, "store.sock")} {
+		for _, at := range []string{cfg.Home().store(), filepath.Join(cfg.RunDir, "store.sock")} {
 			if conn, err := net.Dial("unix", at); err != nil {
 				t.Error(err)
 			} else {

@@ -26,7 +26,7 @@ func defaultHTTPS(http string) string {
 	return "off"
 }
 
-func (cfg Config) gatewayTLS(home gatewayHome) (gateway.TLS, error) {
+func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
 	if cfg.HTTPS == "off" {
 		return gateway.TLS{}, nil
 	}

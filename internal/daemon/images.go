@@ -19,18 +19,18 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// images is the node's image store as the agent and the API see it.
-type images struct {
+// Manager is the node's image store as the agent and the API see it.
+type Manager struct {
 	store *image.Store
 	state *store.Store
-	holds *holds
+	pins  *pins
 	peers func() []image.Peer // other nodes, asked before registries
 }
 
-func (d *process) nodeImages() images { return images{d.images, d.state, &d.holds, d.peers} }
+func (d *process) nodeImages() Manager { return Manager{d.images, d.state, &d.holds, d.peers} }
 
 // Ensure implements agent.Images.
-func (i images) Ensure(ctx context.Context, ref, policy string) (agent.Image, error) {
+func (i Manager) Ensure(ctx context.Context, ref, policy string) (agent.Image, error) {
 	img, err := i.pull(ctx, ref, policy, image.Auth{}, nil)
 	if err != nil {
 		return agent.Image{}, err
@@ -50,7 +50,7 @@ func login(ctx context.Context, ref string, auth image.Auth) (image.Auth, error)
 	return auth, nil
 }
 
-func (i images) pull(ctx context.Context, ref, policy string, auth image.Auth, progress image.ProgressFunc) (image.Image, error) {
+func (i Manager) pull(ctx context.Context, ref, policy string, auth image.Auth, progress image.ProgressFunc) (image.Image, error) {
 	auth, err := login(ctx, ref, auth)
 	if err != nil {
 		return image.Image{}, err
@@ -59,16 +59,16 @@ func (i images) pull(ctx context.Context, ref, policy string, auth image.Auth, p
 }
 
 // Pull implements server.Images.
-func (i images) Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error) {
+func (i Manager) Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error) {
 	img, err := i.pull(ctx, ref, opt.Policy, image.Auth(opt.Auth), func(p image.Progress) { progress(pullProgress(ref, p)) })
 	if err == nil && opt.Hold {
-		i.holds.add(img.Digest, i.store.Hold(img.Digest))
+		i.pins.add(img.Digest, i.store.Hold(img.Digest))
 	}
 	return i.view(img), err
 }
 
 // Push implements server.Images.
-func (i images) Push(ctx context.Context, ref string, auth api.RegistryAuth, progress func(api.PullProgress)) error {
+func (i Manager) Push(ctx context.Context, ref string, auth api.RegistryAuth, progress func(api.PullProgress)) error {
 	known, err := login(ctx, ref, image.Auth(auth))
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func pullProgress(ref string, p image.Progress) api.PullProgress {
 }
 
 // Import implements server.Images.
-func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) (api.Image, error) {
+func (i Manager) Import(ctx context.Context, ref string, hold bool, r io.Reader) (api.Image, error) {
 	var names []string
 	img, err := i.store.Import(ctx, r, ref, func(p image.Progress) {
 		if p.Step == image.Done {
@@ -93,7 +93,7 @@ func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) 
 		}
 	})
 	if err == nil && hold {
-		i.holds.add(img.Digest, i.store.Hold(img.Digest))
+		i.pins.add(img.Digest, i.store.Hold(img.Digest))
 	}
 	view := i.view(img)
 	view.Others = slices.DeleteFunc(names, func(name string) bool { return name == img.Ref })
@@ -101,19 +101,19 @@ func (i images) Import(ctx context.Context, ref string, hold bool, r io.Reader) 
 }
 
 // Tag implements server.Images.
-func (i images) Tag(ctx context.Context, ref, name string) error { return i.store.Tag(ctx, ref, name) }
+func (i Manager) Tag(ctx context.Context, ref, name string) error { return i.store.Tag(ctx, ref, name) }
 
 // Settle implements server.Images.
-func (i images) Settle(refs []string) {
+func (i Manager) Settle(refs []string) {
 	for _, ref := range refs {
 		if _, digest, ok := strings.Cut(ref, "@"); ok {
-			i.holds.drop(digest)
+			i.pins.drop(digest)
 		}
 	}
 }
 
 // List implements server.Images.
-func (i images) List(ctx context.Context) ([]api.Image, error) {
+func (i Manager) List(ctx context.Context) ([]api.Image, error) {
 	all, err := i.store.List(ctx)
 	if err != nil {
 		return nil, err
@@ -129,13 +129,13 @@ func (i images) List(ctx context.Context) ([]api.Image, error) {
 }
 
 // Get implements server.Images.
-func (i images) Get(ctx context.Context, ref string) (api.Image, error) {
+func (i Manager) Get(ctx context.Context, ref string) (api.Image, error) {
 	img, err := i.store.Get(ctx, ref)
 	return i.view(img), err
 }
 
 // Remove implements server.Images.
-func (i images) Remove(ctx context.Context, ref string) error {
+func (i Manager) Remove(ctx context.Context, ref string) error {
 	img, err := i.store.Get(ctx, ref)
 	if err != nil {
 		return err
@@ -147,13 +147,13 @@ func (i images) Remove(ctx context.Context, ref string) error {
 }
 
 // Prune implements server.Images.
-func (i images) Prune(ctx context.Context, all bool) (api.Pruned, error) {
+func (i Manager) Prune(ctx context.Context, all bool) (api.Pruned, error) {
 	used := i.used()
 	p, err := i.store.Prune(ctx, func(ref, digest string) bool { return used.keeps(ref, digest) || !all && !image.IsUnnamed(ref) })
 	return api.Pruned{Removed: p.Images, FreedBytes: p.Bytes}, err
 }
 
-func (i images) view(img image.Image) api.Image {
+func (i Manager) view(img image.Image) api.Image {
 	var size int64
 	for _, l := range img.Layers {
 		size += l.Size
@@ -180,7 +180,7 @@ func healthOf(c v1.Config) holdfast.Health {
 // imageUse is what releases in history name.
 type imageUse struct{ digests map[string]bool }
 
-func (i images) used() imageUse {
+func (i Manager) used() imageUse {
 	use := imageUse{map[string]bool{}}
 	for _, r := range i.state.Snapshot().Releases.All("") {
 		for _, ref := range r.Spec.ImageRefs() {

@@ -31,9 +31,9 @@ func serveLoad(gw *gateway.Gateway) http.HandlerFunc {
 	}
 }
 
-// loads is what this node measures, as control asks for it: clients' part from the gateway, the replicas' from the
+// Loads is what this node measures, as control asks for it: clients' part from the gateway, the replicas' from the
 // runtime.
-type loads struct {
+type Loads struct {
 	node   string
 	socket string // of the gateway
 	state  *store.Store
@@ -41,25 +41,25 @@ type loads struct {
 	there  func(ctx context.Context, node string, yield func([]holdfast.Load) bool) error // of another node
 }
 
-func (d *process) loads() loads {
-	return loads{node: d.node.ID, socket: d.cfg.gatewayHome().socket(), state: d.state, stats: d.agent, there: d.cluster.watchThere}
+func (d *process) loads() Loads {
+	return Loads{node: d.node.ID, socket: d.cfg.Home().Socket(), state: d.state, stats: d.agent, there: d.cluster.watchThere}
 }
 
 // WatchLoad implements control.Loads.
-func (l loads) WatchLoad(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
+func (l Loads) WatchLoad(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
 	if node != l.node {
 		return l.there(ctx, node, yield)
 	}
-	return l.watchHere(ctx, yield)
+	return l.watchLocal(ctx, yield)
 }
 
-// watchHere is WatchLoad of this node.
-func (l loads) watchHere(ctx context.Context, yield func([]holdfast.Load) bool) error {
+// watchLocal is WatchLoad of this node.
+func (l Loads) watchLocal(ctx context.Context, yield func([]holdfast.Load) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	used := &usage{loads: l, of: map[string]use{}}
+	used := &sampler{Loads: l, of: map[string]serviceUse{}}
 	go used.run(ctx)
-	client := &http.Client{Transport: unixTransport(l.socket)}
+	client := &http.Client{Transport: UnixTransport(l.socket)}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+loadPath, nil)
 	if err != nil {
 		return fmt.Errorf("watch load: %w", err)
@@ -83,7 +83,7 @@ func (l loads) watchHere(ctx context.Context, yield func([]holdfast.Load) bool) 
 }
 
 // scaling returns why services have the replicas that they have by their load, as the node knows that leads the cluster.
-func (d *process) scaling(ctx context.Context, every *everywhere) ([]api.ServiceScaling, error) {
+func (d *process) scaling(ctx context.Context, every *Forwarder) ([]api.ServiceScaling, error) {
 	var own []api.ServiceScaling
 	for key, why := range d.reasons.All() {
 		app, service, _ := strings.Cut(key, "/")
@@ -92,18 +92,18 @@ func (d *process) scaling(ctx context.Context, every *everywhere) ([]api.Service
 	if own != nil {
 		return own, nil
 	}
-	return withOthers(ctx, every, own, func(c *api.Client) ([]api.ServiceScaling, error) { return c.Scaling(ctx, "", "") })
+	return Gather(ctx, every, own, func(c *api.Client) ([]api.ServiceScaling, error) { return c.Scaling(ctx, "", "") })
 }
 
-// usage is what the replicas of this node use, of services that scale by it.
-type usage struct {
-	loads
+// sampler is what the replicas of this node use, of services that scale by it.
+type sampler struct {
+	Loads
 	mu sync.Mutex
-	of map[string]use // by app/service
+	of map[string]serviceUse // by app/service
 }
 
-// use is what a service's replicas here use together.
-type use struct {
+// serviceUse is what a service's replicas here use together.
+type serviceUse struct {
 	app, service string
 	cores        float64
 	bytes        float64
@@ -112,7 +112,7 @@ type use struct {
 // usageEvery is how often the replicas' use is read.
 const usageEvery = time.Second
 
-func (u *usage) run(ctx context.Context) {
+func (u *sampler) run(ctx context.Context) {
 	tick := time.NewTicker(usageEvery)
 	defer tick.Stop()
 	for from := (readings{node: u.node, stats: u.stats}); ; {
@@ -126,9 +126,9 @@ func (u *usage) run(ctx context.Context) {
 }
 
 // read reads the use of all replicas that count.
-func (u *usage) read(ctx context.Context, from *readings) {
+func (u *sampler) read(ctx context.Context, from *readings) {
 	snap := u.state.Snapshot()
-	of := map[string]use{}
+	of := map[string]serviceUse{}
 	from.read(ctx, snap, func(r *holdfast.Replica) bool { return scalesByUse(snap, r) }, func(now reading) {
 		key := store.ServiceKey(now.App, now.Service)
 		sum := of[key]
@@ -149,7 +149,7 @@ func scalesByUse(snap *store.Snapshot, r *holdfast.Replica) bool {
 }
 
 // add puts the use of each service into its load; a service that no client asks for has a load of its own.
-func (u *usage) add(measured []holdfast.Load) []holdfast.Load {
+func (u *sampler) add(measured []holdfast.Load) []holdfast.Load {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	seen := map[string]bool{}

@@ -16,11 +16,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// errRole says that the node's role or credentials have changed: its process starts anew. Containers go on, as over any restart.
-var errRole = errors.New("the node's role has changed")
+// ErrRestart says that the node's role or credentials have changed: its process starts anew. Containers go on, as over any restart.
+var ErrRestart = errors.New("the node's role has changed")
 
-// seat is what a new member gets from an old one.
-type seat struct {
+// memberGrant is what a new member gets from an old one.
+type memberGrant struct {
 	Join map[string]string `json:"join"` // engine's members by name, for its start
 	Cert []byte            `json:"cert"` // of the cluster's authority, PEM
 	Key  []byte            `json:"key"`
@@ -28,21 +28,21 @@ type seat struct {
 	Endorsements cluster.Endorsements `json:"endorsements,omitempty"`
 }
 
-func (b *belonging) url() string { return "https://" + b.addr.String() }
+func (b *Membership) url() string { return "https://" + b.addr.String() }
 
 // serveMember adds the asking node to the engine as a learner and gives it the cluster's key. Only a node that the
 // cluster wants as a member gets it.
-func (b *belonging) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
-	if b.state.Load() == nil || !b.holds() {
+func (b *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	if b.state.Load() == nil || !b.HoldsState() {
 		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
 		return
 	}
-	if !b.isMember(peer) {
+	if !b.IsMember(peer) {
 		b.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
 		http.Error(w, "the cluster does not want this node as a member", http.StatusForbidden)
 		return
 	}
-	s, err := b.seatFor(r.Context(), b.engine.Load(), peer)
+	s, err := b.grantFor(r.Context(), b.engine.Load(), peer)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
@@ -51,45 +51,45 @@ func (b *belonging) serveMember(w http.ResponseWriter, r *http.Request, peer clu
 	json.NewEncoder(w).Encode(s) //nolint:errcheck // the reader is gone
 }
 
-func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (seat, error) {
+func (b *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (memberGrant, error) {
 	node := peer.ID
 	authority, err := cluster.ReadAuthority(b.dir)
 	if err != nil {
-		return seat{}, err
+		return memberGrant{}, err
 	}
-	s := seat{Join: map[string]string{}}
+	s := memberGrant{Join: map[string]string{}}
 	s.Cert, s.Key = authority.Encode()
 	if engine == nil { // an external etcd has no seats for nodes
 		return s, nil
 	}
 	if err := b.updateRoster(nil); err != nil { // before a quorum can depend on the node
-		return seat{}, err
+		return memberGrant{}, err
 	}
 	own, err := cluster.ReadEndorsements(b.dir)
 	if err != nil {
-		return seat{}, err
+		return memberGrant{}, err
 	}
 	r := b.roster.get()
-	if !b.isMember(peer) { // checked after r was made: the endorsement must be older than any demotion
-		return seat{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
+	if !b.IsMember(peer) { // checked after r was made: the endorsement must be older than any demotion
+		return memberGrant{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
 	}
 	if s.Endorsements, err = b.creds.Endorse(own, peer, r.Revision()); err != nil {
-		return seat{}, err
+		return memberGrant{}, err
 	}
 	addr, err := b.address(node)
 	if err != nil {
-		return seat{}, err
+		return memberGrant{}, err
 	}
 	url := "https://" + addr
 	for _, m := range engine.Members() {
 		if m.Name == node { // it had a seat and has lost its files, and with them what it promised in it
 			if err := engine.RemoveMember(ctx, m.ID); err != nil {
-				return seat{}, err
+				return memberGrant{}, err
 			}
 		}
 	}
 	if err := engine.AddLearner(ctx, node, url); err != nil {
-		return seat{}, err
+		return memberGrant{}, err
 	}
 	for _, m := range engine.Members() {
 		name := m.Name
@@ -101,14 +101,14 @@ func (b *belonging) seatFor(ctx context.Context, engine *etcd.Engine, peer clust
 	return s, nil
 }
 
-// takeSeat makes this node ready to start as a member: it has the cluster's key, a member's certificate, and is known
+// requestMembership makes this node ready to start as a member: it has the cluster's key, a member's certificate, and is known
 // to the others.
-func (b *belonging) takeSeat(ctx context.Context) (map[string]string, error) {
-	text, err := b.ask(ctx, memberPath, struct{}{})
+func (b *Membership) requestMembership(ctx context.Context) (map[string]string, error) {
+	text, err := b.postToMember(ctx, memberPath, struct{}{})
 	if err != nil {
 		return nil, fmt.Errorf("become a member: %w", err)
 	}
-	var s seat
+	var s memberGrant
 	if err := json.Unmarshal(text, &s); err != nil {
 		return nil, fmt.Errorf("become a member: %w", err)
 	}
@@ -129,7 +129,7 @@ func (b *belonging) takeSeat(ctx context.Context) (map[string]string, error) {
 }
 
 // enginePeers is how the engine of this node meets the others.
-func (b *belonging) enginePeers(join map[string]string) *etcd.Peers {
+func (b *Membership) enginePeers(join map[string]string) *etcd.Peers {
 	file := func(name string) string { return filepath.Join(b.dir, name) }
 	return &etcd.Peers{
 		URL: b.url(), Token: b.creds.Identity().Cluster, Join: join,
@@ -138,15 +138,15 @@ func (b *belonging) enginePeers(join map[string]string) *etcd.Peers {
 	}
 }
 
-// followRole ends with errRole when the cluster wants this node in another role than the one it runs in.
-func (b *belonging) followRole(ctx context.Context) error {
+// FollowRole ends with ErrRestart when the cluster wants this node in another role than the one it runs in.
+func (b *Membership) FollowRole(ctx context.Context) error {
 	state := b.state.Load()
 	for snap := state.Snapshot(); ; {
 		if a, ok := snap.Admissions.Get(b.creds.Identity().Key()); ok && !a.Removed.IsZero() {
 			return removal{removedBy(a)}
 		}
 		wanted := snap.Standing(b.id).Role == holdfast.RoleMember
-		if wanted && !b.holds() {
+		if wanted && !b.HoldsState() {
 			return b.becomeMember(ctx)
 		}
 		var err error
@@ -157,20 +157,20 @@ func (b *belonging) followRole(ctx context.Context) error {
 }
 
 // becomeMember gets this node a member's certificate; with it, the next start takes a seat.
-func (b *belonging) becomeMember(ctx context.Context) error {
-	return b.insist(ctx, "become a member", func() error {
+func (b *Membership) becomeMember(ctx context.Context) error {
+	return b.retry(ctx, "become a member", func() error {
 		if err := b.renew(ctx); err != nil {
 			return err
 		}
-		return errRole
+		return ErrRestart
 	})
 }
 
-// insist does f again, once a second, until it succeeds or ctx ends, and logs the first error.
-func (b *belonging) insist(ctx context.Context, what string, f func() error) error {
+// retry does f again, once a second, until it succeeds or ctx ends, and logs the first error.
+func (b *Membership) retry(ctx context.Context, what string, f func() error) error {
 	for first := true; ; first = false {
 		err := f()
-		if err == nil || errors.Is(err, errRole) || isRemoval(err) {
+		if err == nil || errors.Is(err, ErrRestart) || IsRemoval(err) {
 			return err
 		}
 		if first {
@@ -186,8 +186,8 @@ func (b *belonging) insist(ctx context.Context, what string, f func() error) err
 	}
 }
 
-// reviewPeers hangs up on whom the state no longer admits, and writes down where members are.
-func (b *belonging) reviewPeers(ctx context.Context) error {
+// ReviewPeers hangs up on whom the state no longer admits, and writes down where members are.
+func (b *Membership) ReviewPeers(ctx context.Context) error {
 	state := b.state.Load()
 	b.disconnectFormerMembers(b.rosterOf(state.Snapshot()))
 	var admissions store.Table[holdfast.Admission]
@@ -196,7 +196,7 @@ func (b *belonging) reviewPeers(ctx context.Context) error {
 			b.listener.Review()
 		}
 		admissions = snap.Admissions
-		if err := errors.Join(b.updateRoster(nil), b.rememberMembers(snap)); err != nil {
+		if err := errors.Join(b.updateRoster(nil), b.updateMembersFile(snap)); err != nil {
 			b.cfg.Log.Warn("remember members", "err", err)
 		}
 		var err error
@@ -206,8 +206,8 @@ func (b *belonging) reviewPeers(ctx context.Context) error {
 	}
 }
 
-func (b *belonging) rememberMembers(snap *store.Snapshot) error {
-	now, before := map[string]string{}, b.last
+func (b *Membership) updateMembersFile(snap *store.Snapshot) error {
+	now, before := map[string]string{}, b.lastMembers
 	for id := range snap.Nodes.All("") {
 		if addr, err := b.address(id); err == nil && snap.Standing(id).Role == holdfast.RoleMember {
 			now[id] = addr
@@ -216,8 +216,8 @@ func (b *belonging) rememberMembers(snap *store.Snapshot) error {
 	if len(now) == 0 || mapsEqual(now, before) {
 		return nil
 	}
-	b.last = now
-	return b.remember(now)
+	b.lastMembers = now
+	return b.saveMembers(now)
 }
 
 func mapsEqual(a, b map[string]string) bool {
@@ -235,7 +235,7 @@ func mapsEqual(a, b map[string]string) bool {
 // renewOwn signs this node's certificate anew, if it has the cluster's key and the certificate is due or names no member. It
 // comes before the state is open: with an expired one the other members would not let this one open it, and one that names no
 // member would have the state deleted.
-func (b *belonging) renewOwn(ctx context.Context) error {
+func (b *Membership) renewOwn(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(b.dir); errors.Is(err, holdfast.ErrNotFound) {
 		return nil
 	}
@@ -245,8 +245,8 @@ func (b *belonging) renewOwn(ctx context.Context) error {
 	return b.renew(ctx)
 }
 
-// keepCertificate renews the certificate before it runs out.
-func (b *belonging) keepCertificate(ctx context.Context) error {
+// RenewCertificates renews the certificate before it runs out.
+func (b *Membership) RenewCertificates(ctx context.Context) error {
 	const again = 10 * time.Minute // after a renewal that failed
 	for wait := time.Until(b.creds.RenewAt()); ; {
 		timer := time.NewTimer(max(0, wait))
@@ -264,18 +264,18 @@ func (b *belonging) keepCertificate(ctx context.Context) error {
 	}
 }
 
-// councilEvery is how often the leader looks at who holds the state; a change of the state wakes it, too.
-const councilEvery = 2 * time.Second
+// reconcileEvery is how often the leader looks at who holds the state; a change of the state wakes it, too.
+const reconcileEvery = 2 * time.Second
 
-// council keeps the right number of nodes holding the state while this one leads the engine.
-func (b *belonging) council(ctx context.Context) error {
+// ReconcileMembers keeps the right number of nodes holding the state while this one leads the engine.
+func (b *Membership) ReconcileMembers(ctx context.Context) error {
 	engine, state := b.engine.Load(), b.state.Load()
 	var told string
 	var last cluster.SeatChange
 	for {
-		pause := councilEvery
+		pause := reconcileEvery
 		if leads, _ := engine.Leads(); leads {
-			change := cluster.NextSeat(b.seats(engine, state.Snapshot()), max(b.cfg.Members, mostMembers(state.Snapshot())), time.Now())
+			change := cluster.NextSeat(b.candidates(engine, state.Snapshot()), max(b.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
 			var err error
 			if change.Do != cluster.TakeSeat || change == last { // a round for its agent to ask for a lease over its start
 				err = b.apply(ctx, engine, state, change)
@@ -299,9 +299,9 @@ func (b *belonging) council(ctx context.Context) error {
 	}
 }
 
-// mostMembers is the largest number of members that a node was told (--members), so that it does not matter which leads, nor which are
+// desiredMembers is the largest number of members that a node was told (--members), so that it does not matter which leads, nor which are
 // dead. While a member has not said what it was told, none is too many.
-func mostMembers(snap *store.Snapshot) (most int) {
+func desiredMembers(snap *store.Snapshot) (most int) {
 	members, silent := 0, false
 	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
 		id := key[len(cluster.NodeKind)+1:]
@@ -324,8 +324,8 @@ func mostMembers(snap *store.Snapshot) (most int) {
 	return most
 }
 
-// seats are the nodes of the cluster, with what the engine knows of each.
-func (b *belonging) seats(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
+// candidates are the nodes of the cluster, with what the engine knows of each.
+func (b *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
 	members := map[string]etcd.Member{}
 	for _, m := range engine.Members() {
 		if m.Name != "" {
@@ -358,7 +358,7 @@ func (b *belonging) seats(engine *etcd.Engine, snap *store.Snapshot) []cluster.S
 	return seats
 }
 
-func (b *belonging) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.SeatChange) error {
+func (b *Membership) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.SeatChange) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	switch c.Do {
@@ -384,9 +384,9 @@ func (b *belonging) apply(ctx context.Context, engine *etcd.Engine, state *store
 	return nil
 }
 
-// becomeAgent makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
+// becomeWorker makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
 // certificate that names no member.
-func (b *belonging) becomeAgent(ctx context.Context) error {
+func (b *Membership) becomeWorker(ctx context.Context) error {
 	b.authorityMu.Lock()
 	defer b.authorityMu.Unlock()
 	if err := cluster.RemoveAuthority(b.dir); err != nil {

@@ -22,11 +22,11 @@ func newMember(t *testing.T, dir string) *process {
 }
 
 // newNode is a node's place in the cluster that cfg leads to.
-func newNode(t *testing.T, id string, cfg Config) (*belonging, error) {
+func newNode(t *testing.T, id string, cfg Config) (*Membership, error) {
 	cfg.NodeName, cfg.Log = id, slog.New(slog.DiscardHandler)
-	b := &belonging{cfg: cfg, id: id, dir: cfg.clusterDir(), addr: netip.MustParseAddrPort("127.0.0.1:7443")}
+	b := &Membership{cfg: cfg, id: id, dir: cfg.clusterDir(), addr: netip.MustParseAddrPort("127.0.0.1:7443")}
 	var err error
-	if b.creds, err = b.enter(t.Context()); err != nil {
+	if b.creds, err = b.enroll(t.Context()); err != nil {
 		return nil, err
 	}
 	b.dialer = &cluster.Dialer{Credentials: b.creds, Address: b.address}
@@ -63,7 +63,7 @@ func TestADemotedMemberKeepsTheState(t *testing.T) {
 	}
 }
 
-func nameNoMember(t *testing.T, b *belonging) {
+func nameNoMember(t *testing.T, b *Membership) {
 	t.Helper()
 	authority, err := cluster.ReadAuthority(b.dir)
 	if err != nil {

@@ -23,9 +23,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// names answers what the node's containers ask of names. It is part of the gateway's process, so that they go on resolving
+// dnsServer answers what the node's containers ask of names. It is part of the gateway's process, so that they go on resolving
 // while the agent is away.
-type names struct {
+type dnsServer struct {
 	cfg   dns.Config
 	state *store.Store
 	node  string
@@ -42,15 +42,15 @@ const (
 	namesTCP = "names tcp"
 )
 
-// serveNames answers from now on, at the sockets of the former gateway if there is one, which answers too until it leaves. Where another
+// startDNS answers from now on, at the sockets of the former gateway if there is one, which answers too until it leaves. Where another
 // program has the port, run tries again: routes need no names.
-func serveNames(cfg Config, state *store.Store, node string, former *handover.Estate) (*names, error) {
+func startDNS(cfg Config, state *store.Store, node string, former *handover.Estate) (*dnsServer, error) {
 	sockets, err := inheritSockets(former)
 	if err != nil {
 		return nil, fmt.Errorf("take over DNS: %w", err)
 	}
 	snap := state.Snapshot()
-	n := &names{state: state, node: node, table: agent.NetworkTable(snap, node), revision: snap.Revision, cfg: dns.Config{
+	n := &dnsServer{state: state, node: node, table: agent.NetworkTable(snap, node), revision: snap.Revision, cfg: dns.Config{
 		Addr: netip.AddrPortFrom(network.Gateway, network.NamePort), Sockets: sockets, Upstreams: cfg.Resolvers, Log: cfg.Log,
 	}}
 	if err := n.listen(); err != nil && !errors.Is(err, syscall.EADDRINUSE) {
@@ -59,7 +59,7 @@ func serveNames(cfg Config, state *store.Store, node string, former *handover.Es
 	return n, nil
 }
 
-func (n *names) listen() error {
+func (n *dnsServer) listen() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	server, err := dns.Listen(n.cfg, network.Zone(n.table))
@@ -69,20 +69,20 @@ func (n *names) listen() error {
 	return err
 }
 
-// answering returns the server, or nil.
-func (n *names) answering() *dns.Server {
+// current returns the server, or nil.
+func (n *dnsServer) current() *dns.Server {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.server
 }
 
-func (n *names) problems() []api.Problem {
-	if n.answering() != nil {
+func (n *dnsServer) problems() []api.Problem {
+	if n.current() != nil {
 		return nil
 	}
 	return []api.Problem{{
 		What:   fmt.Sprintf("containers find no names: port %d is taken", network.NamePort),
-		Advice: endHolder("udp", strconv.Itoa(network.NamePort), "have it listen at one address only"),
+		Advice: portHolderAdvice("udp", strconv.Itoa(network.NamePort), "have it listen at one address only"),
 	}}
 }
 
@@ -108,9 +108,9 @@ func inheritSockets(former *handover.Estate) (s dns.Sockets, err error) {
 	return s, nil
 }
 
-// each calls send with the server's sockets.
-func (n *names) each(send func(name string, files []int)) {
-	server := n.answering()
+// sendSockets calls send with the server's sockets.
+func (n *dnsServer) sendSockets(send func(name string, files []int)) {
+	server := n.current()
 	if server == nil {
 		return
 	}
@@ -123,8 +123,8 @@ func (n *names) each(send func(name string, files []int)) {
 }
 
 // run follows the state until ctx ends, and ends the server.
-func (n *names) run(ctx context.Context) error {
-	for n.answering() == nil {
+func (n *dnsServer) run(ctx context.Context) error {
+	for n.current() == nil {
 		if pause.For(ctx, time.Second) != nil {
 			return nil
 		}
@@ -133,7 +133,7 @@ func (n *names) run(ctx context.Context) error {
 		}
 	}
 	for snap := n.state.Snapshot(); ; {
-		n.take(snap)
+		n.update(snap)
 		next, err := n.state.Wait(ctx, snap.Revision)
 		if err != nil {
 			return n.close()
@@ -142,15 +142,15 @@ func (n *names) run(ctx context.Context) error {
 	}
 }
 
-func (n *names) close() error {
-	if server := n.answering(); server != nil {
+func (n *dnsServer) close() error {
+	if server := n.current(); server != nil {
 		return server.Close()
 	}
 	return nil
 }
 
-// take makes the server answer by snap, or by a newer one.
-func (n *names) take(snap *store.Snapshot) {
+// update makes the server answer by snap, or by a newer one.
+func (n *dnsServer) update(snap *store.Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if snap.Revision <= n.revision {
@@ -168,7 +168,7 @@ func (n *names) take(snap *store.Snapshot) {
 const namesPath = "/names"
 
 // ServeHTTP answers as soon as the names of the state's revision resolve.
-func (n *names) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (n *dnsServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	revision, err := strconv.ParseInt(r.FormValue("revision"), 10, 64)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -179,7 +179,7 @@ func (n *names) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	n.take(snap)
+	n.update(snap)
 }
 
 // namesWithin bounds how long a replica's start waits for a gateway that does not run.

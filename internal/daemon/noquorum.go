@@ -74,7 +74,7 @@ func (d *process) waitsForOthers() bool {
 	if engine := d.booted.Load(); engine != nil {
 		return len(engine.Members()) > 1
 	}
-	return !etcd.Exists(d.cfg.dir("etcd")) && (d.cfg.external() || len(d.cluster.members()) > 0)
+	return !etcd.Exists(d.cfg.dir("etcd")) && (d.cfg.external() || len(d.cluster.OtherMembers()) > 0)
 }
 
 // serveLocal serves status, logs and volumes of this node from its own files, until ctx ends.
@@ -100,9 +100,9 @@ func (d *process) serveLocal(ctx context.Context) error {
 	written := recovery.LastWritten(snap)
 	stale := func() (time.Time, bool) { return written, true }
 	srv, err := server.New(server.Config{
-		LocalOnly: true, Stale: stale, State: past{snap}, Cluster: d.cluster.info, Log: d.cfg.Log,
+		LocalOnly: true, Stale: stale, State: past{snap}, Cluster: d.cluster.Info, Log: d.cfg.Log,
 		Recovery: recoverer{d, past{snap}, stale},
-		Volumes:  volumes{store: local, state: state, node: d.node.ID, freezes: &d.freezer, pausing: runtime},
+		Volumes:  Local{store: local, state: state, node: d.node.ID, freezer: &d.freezer, pauser: runtime},
 		Logs:     localLogs{agent.New(agent.Config{Node: d.node, Store: past{snap}, DataDir: d.cfg.DataDir, Now: time.Now, Log: d.cfg.Log})},
 		Info: func() api.Info {
 			return api.Info{Version: Version, PID: os.Getpid(), Node: d.node.ID, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Started: d.started}
@@ -115,8 +115,8 @@ func (d *process) serveLocal(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.cfg.Log.Warn("no quorum: serve only status, logs and volume export; `holdfast cluster status` says what to do", "members", d.cluster.memberAddresses())
-	d.cfg.tellReady()
+	d.cfg.Log.Warn("no quorum: serve only status, logs and volume export; `holdfast cluster status` says what to do", "members", d.cluster.MemberAddresses())
+	d.cfg.notifyReady()
 	return srv.Serve(ctx, socket)
 }
 

@@ -21,15 +21,15 @@ func FuzzWorkerRequests(f *testing.F) {
 			f.Fatal(err)
 		}
 	}
-	b := &belonging{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: "self", dir: f.TempDir()}
+	b := &Membership{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: "self", dir: f.TempDir()}
 	var err error
-	b.creds, err = b.found()
+	b.creds, err = b.bootstrap()
 	check(err)
 	state, err := store.Open(f.Context(), mem.New())
 	check(err)
 	b.state.Store(state)
-	b.hold(&encryptedHolder{})
-	r, err := b.newCA()
+	b.setBackend(&encryptedBackend{})
+	r, err := b.NewCA()
 	check(err)
 	r.Phase = holdfast.RotationTrust
 	check(state.Update(f.Context(), func(_ *store.Snapshot, tx *store.Tx) error { tx.Put(new(r)); return nil }))

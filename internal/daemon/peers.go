@@ -12,7 +12,7 @@ const imagesPath = "/images"
 // peers are the nodes whose image stores are asked before a registry: all that the cluster does not take for dead. A
 // node that is alone has none.
 func (d *process) peers() []image.Peer {
-	if d.between == nil {
+	if d.peerTransport == nil {
 		return nil
 	}
 	snap := d.state.Snapshot()
@@ -21,7 +21,7 @@ func (d *process) peers() []image.Peer {
 		if id == d.node.ID || !n.Address.IsValid() || snap.Standing(id).Dead() {
 			continue
 		}
-		all = append(all, image.Peer{Name: n.Name, URL: "https://" + id + imagesPath, Transport: d.between})
+		all = append(all, image.Peer{Name: n.Name, URL: "https://" + id + imagesPath, Transport: d.peerTransport})
 	}
 	return all
 }

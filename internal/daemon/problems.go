@@ -18,27 +18,27 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway"
 )
 
-// problems knows what keeps clients from the node's services: a gateway that cannot run, ports that it cannot have.
-type problems struct {
+// Monitor knows what keeps clients from the node's services: a gateway that cannot run, ports that it cannot have.
+type Monitor struct {
 	cfg    Config
 	client *http.Client // of the gateway
 	log    *slog.Logger
 
 	mu     sync.Mutex
 	failed error // why the gateway's process does not run; nil when it does
-	told   []api.Problem
+	logged []api.Problem
 }
 
 // portsTimeout bounds how long a gateway that is busy or starting may hold up an answer of the API.
 const portsTimeout = 300 * time.Millisecond
 
-// now asks the gateway. One that does not answer, and whose start has not failed, is just being replaced.
-func (p *problems) now(ctx context.Context) []api.Problem {
+// Problems asks the gateway. One that does not answer, and whose start has not failed, is just being replaced.
+func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	p.mu.Lock()
 	failed := p.failed
 	p.mu.Unlock()
 	if failed != nil {
-		return []api.Problem{{What: "the gateway does not run: " + failed.Error(), Advice: "see " + p.cfg.gatewayLog()}}
+		return []api.Problem{{What: "the gateway does not run: " + failed.Error(), Advice: "see " + p.cfg.logFile()}}
 	}
 	ctx, cancel := context.WithTimeout(ctx, portsTimeout)
 	defer cancel()
@@ -49,34 +49,34 @@ func (p *problems) now(ctx context.Context) []api.Problem {
 	return status.problems()
 }
 
-// review takes what came of the last try to keep the gateway running, and logs what is new.
-func (p *problems) review(ctx context.Context, failed error) {
+// Review takes what came of the last try to keep the gateway running, and logs what is new.
+func (p *Monitor) Review(ctx context.Context, failed error) {
 	p.mu.Lock()
 	p.failed = failed
 	p.mu.Unlock()
-	now := p.now(ctx)
+	now := p.Problems(ctx)
 	for _, n := range now {
-		if !slices.Contains(p.told, n) {
-			p.log.Error(n.What, append([]any{"advice", n.Advice}, about(n)...)...)
+		if !slices.Contains(p.logged, n) {
+			p.log.Error(n.What, append([]any{"advice", n.Advice}, logAttrs(n)...)...)
 		}
 	}
-	for _, t := range p.told {
+	for _, t := range p.logged {
 		if !slices.Contains(now, t) {
-			p.log.Info("no longer: "+t.What, about(t)...)
+			p.log.Info("no longer: "+t.What, logAttrs(t)...)
 		}
 	}
-	p.told = now
+	p.logged = now
 }
 
-// about names the service that a problem is of, for the log.
-func about(p api.Problem) []any {
+// logAttrs names the service that a problem is of, for the log.
+func logAttrs(p api.Problem) []any {
 	if p.App == "" {
 		return nil
 	}
 	return []any{"app", p.App, "service", p.Service}
 }
 
-func (cfg Config) gatewayLog() string { return filepath.Join(cfg.DataDir, "gateway.log") }
+func (cfg Config) logFile() string { return filepath.Join(cfg.DataDir, "gateway.log") }
 
 // gatewayStatus is what the gateway's process tells of its ports.
 type gatewayStatus struct {
@@ -84,7 +84,7 @@ type gatewayStatus struct {
 	Problems []api.Problem        `json:"problems"` // of routes and ports that the table could not have
 }
 
-func statusOf(gw *gateway.Gateway, names *names) gatewayStatus {
+func gatewayStatusOf(gw *gateway.Gateway, names *dnsServer) gatewayStatus {
 	st := gatewayStatus{Ports: gw.Ports(), Problems: names.problems()}
 	for _, p := range gw.Table().Problems {
 		st.Problems = append(st.Problems, api.Problem{App: p.App, Service: p.Service, What: p.What + ": " + p.Why})
@@ -144,11 +144,11 @@ func portAdvice(p gateway.PortStatus) string {
 	if err != nil || !strings.Contains(p.Error, "is taken") {
 		return other
 	}
-	return endHolder(protocol, port, other)
+	return portHolderAdvice(protocol, port, other)
 }
 
-// endHolder tells how to find the program that has a port.
-func endHolder(protocol, port, other string) string {
+// portHolderAdvice tells how to find the program that has a port.
+func portHolderAdvice(protocol, port, other string) string {
 	flags := "-ltnp"
 	if protocol == "udp" {
 		flags = "-lunp"

@@ -25,13 +25,13 @@ import (
 // pulseStream carries a node's beats to a member, and its acknowledgements back.
 const pulseStream = "pulse"
 
-// openPulse makes this node's heart and, where it holds the state, its ear. That hears at once: other nodes' leases may need it.
-func (d *process) openPulse(ctx context.Context) error {
+// openHeartbeat makes this node's heart and, where it holds the state, its ear. That hears at once: other nodes' leases may need it.
+func (d *process) openHeartbeat(ctx context.Context) error {
 	cfg := heartbeat.Config{
 		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: fence{d.runtime}, Keeps: d.keepsLease, Remember: d.cfg.rememberEpoch,
 		Dial: d.dialWitness, Now: supervisor.Boottime, Log: d.cfg.Log,
 	}
-	if d.cluster.holds() {
+	if d.cluster.HoldsState() {
 		d.witness = control.NewWitness(d.state, d.node.ID, supervisor.Boottime, d.cfg.Log)
 		d.cluster.witness.Store(d.witness)
 		cfg.Local = d.witness.Hear
@@ -59,17 +59,17 @@ func (cfg Config) rememberEpoch(st *holdfast.Standing) error {
 	return durable.Write(cfg.epochFile(), text)
 }
 
-// openBreath goes on renewing the lease that an agent which crashed has left, until the pulse does. That needs the state, which may
+// openResumedLease goes on renewing the lease that an agent which crashed has left, until the pulse does. That needs the state, which may
 // take an election to open, and the lease is shorter than that. It is for one start alone: an agent that never gets further does not
 // look after its node, and others must take over.
-func (d *process) openBreath(ctx context.Context) error {
+func (d *process) openResumedLease(ctx context.Context) error {
 	return d.resumeLease(ctx, func() (heartbeat.Fence, error) {
 		err := d.openRuntime(ctx)
 		return fence{d.runtime}, err
 	})
 }
 
-// resumeLease is openBreath with the fence that openFence returns. It calls that only if there is a lease to resume.
+// resumeLease is openResumedLease with the fence that openFence returns. It calls that only if there is a lease to resume.
 func (d *process) resumeLease(ctx context.Context, openFence func() (heartbeat.Fence, error)) error {
 	text, err := os.ReadFile(d.cfg.epochFile())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -93,14 +93,14 @@ func (d *process) resumeLease(ctx context.Context, openFence func() (heartbeat.F
 		}
 	}
 	breath := heartbeat.New(heartbeat.Config{
-		Node: d.node.ID, Store: past{store.NewSnapshot(0, nouns...)}, Fence: forward{f},
+		Node: d.node.ID, Store: past{store.NewSnapshot(0, nouns...)}, Fence: forwardOnly{f},
 		Dial: d.dialWitness, Now: supervisor.Boottime, Log: d.cfg.Log,
 	})
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeat.Absence)
 	ended := make(chan error, 1)
 	go func() { ended <- breath.Run(ctx) }()
-	d.endBreath = sync.OnceValue(func() error { cancel(); return <-ended })
-	d.onClose(d.endBreath)
+	d.stopResumed = sync.OnceValue(func() error { cancel(); return <-ended })
+	d.onClose(d.stopResumed)
 	return nil
 }
 
@@ -118,10 +118,10 @@ func (p past) Update(context.Context, func(*store.Snapshot, *store.Tx) error) er
 	return holdfast.Errorf(holdfast.ErrUnavailable, "the state is not open yet")
 }
 
-// forward is a fence that is never set back: the last agent may have left a longer lease.
-type forward struct{ heartbeat.Fence }
+// forwardOnly is a fence that is never set back: the last agent may have left a longer lease.
+type forwardOnly struct{ heartbeat.Fence }
 
-func (f forward) Move(ctx context.Context, until time.Duration) error {
+func (f forwardOnly) Move(ctx context.Context, until time.Duration) error {
 	stands, err := f.Stands(ctx)
 	if err != nil || stands == 0 || until != 0 && until <= stands {
 		return err
@@ -132,11 +132,11 @@ func (f forward) Move(ctx context.Context, until time.Duration) error {
 // keepsLease reports whether others are not to take this node for dead while no agent runs: it has something that goes on, or the
 // next agent starts at once.
 func (d *process) keepsLease(why error) bool {
-	return errors.Is(why, errRole) || errors.Is(why, errBuild) || !isRemoval(why) && d.hasReplicas()
+	return errors.Is(why, ErrRestart) || errors.Is(why, ErrInstalled) || !IsRemoval(why) && d.hasReplicas()
 }
 
 // servePulse hears the node at the other end, whose name is its certificate's.
-func (b *belonging) servePulse(_ context.Context, conn *cluster.Conn) {
+func (b *Membership) servePulse(_ context.Context, conn *cluster.Conn) {
 	w := b.witness.Load()
 	if w == nil || conn.Peer.Kind != cluster.NodeKind {
 		return
@@ -162,13 +162,13 @@ func (f fence) Move(ctx context.Context, until time.Duration) error {
 const loadStream = "load"
 
 // serveLoads tells a member what this node measures.
-func (b *belonging) serveLoads(ctx context.Context, conn *cluster.Conn) {
+func (b *Membership) serveLoads(ctx context.Context, conn *cluster.Conn) {
 	l := b.loads.Load()
-	if l == nil || !b.isMember(conn.Peer) {
+	if l == nil || !b.IsMember(conn.Peer) {
 		return
 	}
 	out := json.NewEncoder(conn)
-	err := l.watchHere(ctx, func(loads []holdfast.Load) bool {
+	err := l.watchLocal(ctx, func(loads []holdfast.Load) bool {
 		conn.SetWriteDeadline(time.Now().Add(5 * time.Second)) //nolint:errcheck // the write tells
 		return out.Encode(loads) == nil
 	})
@@ -178,7 +178,7 @@ func (b *belonging) serveLoads(ctx context.Context, conn *cluster.Conn) {
 }
 
 // watchThere reads what another node measures.
-func (b *belonging) watchThere(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
+func (b *Membership) watchThere(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
 	conn, err := b.dialer.Dial(ctx, node, loadStream)
 	if err != nil {
 		return fmt.Errorf("watch the load of node %s: %w", node, err)
@@ -199,5 +199,5 @@ func (b *belonging) watchThere(ctx context.Context, node string, yield func([]ho
 // hearing is what other nodes' streams are answered by, once this process is that far.
 type hearing struct {
 	witness atomic.Pointer[control.Witness] // nil where the state is not held
-	loads   atomic.Pointer[loads]
+	loads   atomic.Pointer[Loads]
 }

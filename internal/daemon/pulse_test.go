@@ -41,9 +41,9 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 	}
 	const epoch = 7
 	cfg := Config{RunDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
-	b := &belonging{cfg: cfg, id: "self", dir: t.TempDir()}
+	b := &Membership{cfg: cfg, id: "self", dir: t.TempDir()}
 	var err error
-	b.creds, err = b.found()
+	b.creds, err = b.bootstrap()
 	check(err)
 	b.dialer = &cluster.Dialer{Credentials: b.creds, Address: b.address}
 	authority, err := cluster.ReadAuthority(b.dir)
@@ -78,7 +78,7 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 		}
 		serving.Go(func() { witness.Serve(ctx, l) }) //nolint:errcheck // it ends with ctx
 	}
-	check(b.remember(members))
+	check(b.saveMembers(members))
 	check(cfg.rememberEpoch(&holdfast.Standing{Node: "self", Epoch: epoch, Witnesses: []string{"m1", "m2", "self"}}))
 
 	var fence memoryFence
@@ -97,7 +97,7 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 			t.Fatal("the lease was not renewed")
 		}
 	}
-	if start().endBreath != nil {
+	if start().stopResumed != nil {
 		t.Error("an agent resumes the lease although the one before it never opened the state")
 	}
 }
@@ -106,7 +106,7 @@ func TestAResumedLeaseNeverSetsTheFenceBack(t *testing.T) {
 	for _, tc := range []struct{ stands, to, want time.Duration }{{5, 9, 9}, {9, 5, 9}, {0, 5, 0}} {
 		var f memoryFence
 		f.until.Store(int64(tc.stands))
-		if err := (forward{&f}).Move(t.Context(), tc.to); err != nil || f.until.Load() != int64(tc.want) {
+		if err := (forwardOnly{&f}).Move(t.Context(), tc.to); err != nil || f.until.Load() != int64(tc.want) {
 			t.Errorf("from %d to %d: stands at %d, %v", tc.stands, tc.to, f.until.Load(), err)
 		}
 	}

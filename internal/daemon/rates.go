@@ -42,8 +42,8 @@ func serveTaken(gw *gateway.Gateway) http.HandlerFunc {
 	}
 }
 
-// hearTaken takes the lines of another node until that ends, or another gateway has taken over here.
-func hearTaken(gw *gateway.Gateway) http.HandlerFunc {
+// receiveTaken takes the lines of another node until that ends, or another gateway has taken over here.
+func receiveTaken(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body := http.NewResponseController(w)
 		defer context.AfterFunc(gw.Leaving(), func() {
@@ -64,7 +64,7 @@ func hearTaken(gw *gateway.Gateway) http.HandlerFunc {
 func (d *process) shareRates(ctx context.Context) error {
 	for said := false; ; {
 		switch err := d.tellTaken(ctx); {
-		case !errors.Is(err, errUntold):
+		case !errors.Is(err, errNoRateReports):
 			if said = false; err != nil && ctx.Err() == nil {
 				d.cfg.Log.Debug("share limits of rates", "err", err)
 			}
@@ -78,8 +78,8 @@ func (d *process) shareRates(ctx context.Context) error {
 	}
 }
 
-// errUntold tells of a gateway of another build.
-var errUntold = errors.New("the gateway does not tell what it lets through")
+// errNoRateReports tells of a gateway of another build.
+var errNoRateReports = errors.New("the gateway does not tell what it lets through")
 
 // tellTaken is shareRates until the gateway ends, or another takes over.
 func (d *process) tellTaken(ctx context.Context) error {
@@ -95,7 +95,7 @@ func (d *process) tellTaken(ctx context.Context) error {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%w: %s", errUntold, resp.Status)
+		return fmt.Errorf("%w: %s", errNoRateReports, resp.Status)
 	}
 	told := map[string]chan []byte{}
 	in := lines(resp.Body)
@@ -120,7 +120,7 @@ func (d *process) tellTaken(ctx context.Context) error {
 }
 
 // tellNode sends lines to a node until ctx ends.
-func (b *belonging) tellNode(ctx context.Context, node string, lines <-chan []byte) {
+func (b *Membership) tellNode(ctx context.Context, node string, lines <-chan []byte) {
 	var conn net.Conn
 	hangUp := func() {
 		if conn != nil {
@@ -157,7 +157,7 @@ func (b *belonging) tellNode(ctx context.Context, node string, lines <-chan []by
 }
 
 // serveTaken leads what another node's gateway let through to this node's.
-func (b *belonging) serveTaken(ctx context.Context, conn *cluster.Conn) {
+func (b *Membership) serveTaken(ctx context.Context, conn *cluster.Conn) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gateway"+takenPath, conn)
 	if err != nil {
 		return
@@ -174,8 +174,8 @@ func (b *belonging) serveTaken(ctx context.Context, conn *cluster.Conn) {
 }
 
 // gatewayStream is a client of this node's gateway for what goes on as long as that does.
-func (b *belonging) gatewayStream() *http.Client {
-	return &http.Client{Transport: unixTransport(b.cfg.gatewayHome().socket())}
+func (b *Membership) gatewayStream() *http.Client {
+	return &http.Client{Transport: UnixTransport(b.cfg.Home().Socket())}
 }
 
 // lines reads reports of gateways.

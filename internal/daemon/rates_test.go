@@ -11,18 +11,18 @@ import (
 // A gateway of a build that shares no limits is known for one: what it says instead is not passed on.
 func TestAGatewayThatTellsNothingIsNoticed(t *testing.T) {
 	cfg := Config{RunDir: t.TempDir()}
-	if err := os.MkdirAll(cfg.gatewayHome().own(), 0o700); err != nil {
+	if err := os.MkdirAll(cfg.Home().own(), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	ln, err := net.Listen("unix", cfg.gatewayHome().socket())
+	ln, err := net.Listen("unix", cfg.Home().Socket())
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := &http.Server{Handler: http.NotFoundHandler()}
 	defer other.Close()
 	go other.Serve(ln) //nolint:errcheck // ends with the test
-	d := &process{cfg: cfg, cluster: &belonging{cfg: cfg}}
-	if err := d.tellTaken(t.Context()); !errors.Is(err, errUntold) {
+	d := &process{cfg: cfg, cluster: &Membership{cfg: cfg}}
+	if err := d.tellTaken(t.Context()); !errors.Is(err, errNoRateReports) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -20,23 +20,23 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// record remembers what the replicas of this node have used in the last week or two, in a file, so that an agent goes on with what
+// History remembers what the replicas of this node have used in the last week or two, in a file, so that an agent goes on with what
 // the one before has seen.
-type record struct {
+type History struct {
 	state    *store.Store
 	readings readings
 	file     string
 	log      *slog.Logger
 
 	mu       sync.Mutex
-	services map[string]*recorded // by app/service
+	services map[string]*period // by app/service
 }
 
-// recorded is what replicas of a service used from Since on, for recordFor at most.
-type recorded struct {
+// period is what replicas of a service used from Since on, for recordFor at most.
+type period struct {
 	Since  time.Time      `json:"since"`
 	Used   autoscale.Used `json:"used"`
-	Before *recorded      `json:"before,omitempty"` // as long a time, and no older one
+	Before *period        `json:"before,omitempty"` // as long a time, and no older one
 }
 
 const (
@@ -45,9 +45,9 @@ const (
 	recordFor   = 7 * 24 * time.Hour
 )
 
-// newRecord goes on with what file has, if it is there and whole: nobody depends on it.
-func newRecord(node string, state *store.Store, s stats, file string, log *slog.Logger) *record {
-	r := &record{state: state, readings: readings{node: node, stats: s}, file: file, log: log, services: map[string]*recorded{}}
+// NewHistory goes on with what file has, if it is there and whole: nobody depends on it.
+func NewHistory(node string, state *store.Store, s stats, file string, log *slog.Logger) *History {
+	r := &History{state: state, readings: readings{node: node, stats: s}, file: file, log: log, services: map[string]*period{}}
 	data, err := os.ReadFile(file)
 	if err == nil {
 		err = json.Unmarshal(data, &r.services)
@@ -56,13 +56,13 @@ func newRecord(node string, state *store.Store, s stats, file string, log *slog.
 		log.Warn("begin a new record of what replicas use", slog.Any("err", err))
 	}
 	if err != nil || r.services == nil {
-		r.services = map[string]*recorded{}
+		r.services = map[string]*period{}
 	}
 	return r
 }
 
-// run reads until ctx ends, and returns its cause.
-func (r *record) run(ctx context.Context) error {
+// Run reads until ctx ends, and returns its cause.
+func (r *History) Run(ctx context.Context) error {
 	tick, save := time.NewTicker(recordEvery), time.NewTicker(saveEvery)
 	defer tick.Stop()
 	defer save.Stop()
@@ -79,7 +79,7 @@ func (r *record) run(ctx context.Context) error {
 	}
 }
 
-func (r *record) save() {
+func (r *History) save() {
 	r.mu.Lock()
 	data, err := json.Marshal(r.services)
 	r.mu.Unlock()
@@ -92,7 +92,7 @@ func (r *record) save() {
 }
 
 // read adds one reading of each running replica, and forgets services that are no more.
-func (r *record) read(ctx context.Context) {
+func (r *History) read(ctx context.Context) {
 	snap := r.state.Snapshot()
 	r.readings.read(ctx, snap, func(*holdfast.Replica) bool { return true }, func(now reading) {
 		if !now.first {
@@ -108,7 +108,7 @@ func (r *record) read(ctx context.Context) {
 	}
 }
 
-func (r *record) add(service string, cores, bytes float64, now time.Time) {
+func (r *History) add(service string, cores, bytes float64, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.services[service]
@@ -116,7 +116,7 @@ func (r *record) add(service string, cores, bytes float64, now time.Time) {
 		if s != nil {
 			s.Before = nil
 		}
-		s = &recorded{Since: now, Before: s}
+		s = &period{Since: now, Before: s}
 		r.services[service] = s
 	}
 	s.Used.CPU.Add(cores)
@@ -124,7 +124,7 @@ func (r *record) add(service string, cores, bytes float64, now time.Time) {
 }
 
 // used returns what this node's replicas used, by service.
-func (r *record) used() []api.ServiceAdvice {
+func (r *History) used() []api.ServiceAdvice {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := make([]api.ServiceAdvice, 0, len(r.services))
@@ -142,8 +142,8 @@ func (r *record) used() []api.ServiceAdvice {
 
 // advice returns what replicas used and what to set for them, sorted by app and service: those of this node, for other nodes to make
 // their own advice of, or where every is given those of all nodes that answer.
-func (d *process) advice(ctx context.Context, every *everywhere) ([]api.ServiceAdvice, error) {
-	all, err := withOthers(ctx, every, d.record.used(), func(c *api.Client) ([]api.ServiceAdvice, error) { return c.Advice(ctx, "", "") })
+func (d *process) advice(ctx context.Context, every *Forwarder) ([]api.ServiceAdvice, error) {
+	all, err := Gather(ctx, every, d.record.used(), func(c *api.Client) ([]api.ServiceAdvice, error) { return c.Advice(ctx, "", "") })
 	out := adviseAll(d.state.Snapshot(), all)
 	if every != nil {
 		for i := range out {

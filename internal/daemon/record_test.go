@@ -50,13 +50,13 @@ func TestAdviceRemembers(t *testing.T) {
 	measure := func(node string, memory int64) []api.ServiceAdvice {
 		uses := &steady{now: now, memory: memory}
 		file := filepath.Join(dir, node)
-		r := newRecord(node, state, uses, file, log)
+		r := NewHistory(node, state, uses, file, log)
 		for range 6 { // the first has nothing to compare with
 			r.read(ctx)
 			uses.now = uses.now.Add(recordEvery)
 		}
 		r.save()
-		return newRecord(node, state, uses, file, log).used()
+		return NewHistory(node, state, uses, file, log).used()
 	}
 	advice := func(nodes ...[]api.ServiceAdvice) api.ServiceAdvice {
 		t.Helper()

@@ -21,14 +21,14 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// restart ends the agent's loops, to start them again in the same process as after a change of its role. Containers go on.
-type restart struct {
-	why     string
-	between func() error // runs while everything is closed; may be nil
+// Restart ends the agent's loops, to start them again in the same process as after a change of its role. Containers go on.
+type Restart struct {
+	Reason  string
+	Between func() error // runs while everything is closed; may be nil
 }
 
-func (r *restart) Error() string { return r.why }
-func (r *restart) Unwrap() error { return errRole }
+func (r *Restart) Error() string { return r.Reason }
+func (r *Restart) Unwrap() error { return ErrRestart }
 
 // applyRecovery applies a staged recovery or restore.
 func (d *process) applyRecovery(ctx context.Context) error {
@@ -50,8 +50,8 @@ func (d *process) resetMembership(ctx context.Context, restore bool) error {
 	if !restore {
 		return failed
 	}
-	for _, c := range []child{d.gatewayChild(), d.sessionChild()} {
-		if _, pid, err := c.ask(ctx); err == nil {
+	for _, c := range []Child{d.gatewayChild(), d.sessionChild()} {
+		if _, pid, err := c.Query(ctx); err == nil {
 			failed = errors.Join(failed, pidfd.End(ctx, pid))
 		}
 	}
@@ -94,7 +94,7 @@ func (r recoverer) Backup(ctx context.Context, keys []string, w io.Writer) error
 	}
 	return recovery.Source{
 		Cluster: d.cluster.creds.Identity().Cluster, Version: Version, ClusterDir: d.cfg.clusterDir(), Engine: engine, State: d.state,
-		Images: d.images, Fetch: d.nodeImages().keepCopy, SessionStore: sessionAddr().String(),
+		Images: d.images, Fetch: d.nodeImages().EnsureCopy, SessionStore: Addr().String(),
 	}.Backup(ctx, w, recipients)
 }
 
@@ -109,7 +109,7 @@ func (r recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryR
 		return errors.Join(recovery.CheckEmpty(r.state.Snapshot()), compatible(Version, m.Version))
 	})
 	if err == nil {
-		r.d.restart(&restart{why: "a backup is to be restored"})
+		r.d.restart(&Restart{Reason: "a backup is to be restored"})
 	}
 	return api.RecoveryReport{Notes: m.Notes}, err
 }
@@ -135,7 +135,7 @@ func (r recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 		return report, nil
 	}
 	if err = survivor.Stage(ctx); err == nil {
-		r.d.restart(&restart{why: "the cluster is to be recovered"})
+		r.d.restart(&Restart{Reason: "the cluster is to be recovered"})
 	}
 	return report, err
 }
@@ -185,17 +185,17 @@ func (d *process) scheduleBackups(ctx context.Context) error {
 	backup := func(ctx context.Context, w io.Writer) error { return d.recoverer().Backup(ctx, s.Recipients, w) }
 	return s.Run(ctx, prefix, backup, func(err error) {
 		if err == nil {
-			d.lacks.Delete("backup")
+			d.warnings.Delete("backup")
 			return
 		}
 		d.cfg.Log.Error("back up the cluster", "err", err)
-		d.lacks.Store("backup", api.Problem{What: err.Error(), Advice: "remove the cause; the backup is retried every minute", Served: true})
+		d.warnings.Store("backup", api.Problem{What: err.Error(), Advice: "remove the cause; the backup is retried every minute", Served: true})
 	})
 }
 
 // importSessions completes a restore, and then closes done.
 func (d *process) importSessions(ctx context.Context, done chan<- struct{}) error {
-	err := recovery.ImportSessions(ctx, d.cfg.DataDir, d.state.Snapshot(), sessionAddr().String(), d.cfg.Log)
+	err := recovery.ImportSessions(ctx, d.cfg.DataDir, d.state.Snapshot(), Addr().String(), d.cfg.Log)
 	if err == nil {
 		close(done)
 	}

@@ -27,7 +27,7 @@ func (d *process) serveRegistry(ctx context.Context) error {
 	return d.keepServing(ctx, without, listen, func(l net.Listener) error {
 		d.pushes.Store(true)
 		defer d.pushes.Store(false)
-		return serveHTTP(ctx, l, d.images.Handler(admitLocal, d.nodeImages().Remove))
+		return ServeHTTP(ctx, l, d.images.Handler(admitLocal, d.nodeImages().Remove))
 	})
 }
 
@@ -72,17 +72,17 @@ func (d *process) keepServing(ctx context.Context, without api.Problem, listen f
 	for {
 		l, err := listen()
 		if err == nil {
-			d.lacks.Delete(without.What)
+			d.warnings.Delete(without.What)
 			err = serve(l)
 		}
 		if err != nil && ctx.Err() == nil {
 			now := without
 			now.What += ": " + err.Error()
-			if _, told := d.lacks.Swap(without.What, now); !told {
+			if _, told := d.warnings.Swap(without.What, now); !told {
 				d.cfg.Log.Error(now.What, "advice", now.Advice)
 			}
 		}
-		if err := pause.For(ctx, keepEvery); err != nil {
+		if err := pause.For(ctx, checkEvery); err != nil {
 			return err
 		}
 	}

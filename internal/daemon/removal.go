@@ -28,15 +28,15 @@ type removal struct{ error }
 
 func (r removal) Unwrap() error { return r.error }
 
-func isRemoval(err error) bool { return errors.As(err, new(removal)) }
+func IsRemoval(err error) bool { return errors.As(err, new(removal)) }
 
 func removedBy(a *holdfast.Admission) error {
 	return holdfast.Errorf(holdfast.ErrForbidden, "this node was removed from the cluster at %s by %s", a.Removed.UTC().Format(time.RFC3339), a.By)
 }
 
 // Readmit implements cluster.Registrar: a node that the state still knows gets a new certificate, however old its own is.
-func (b *belonging) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
-	state, held := b.state.Load(), b.holder.Load()
+func (b *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
+	state, held := b.state.Load(), b.backend.Load()
 	authority, err := cluster.ReadAuthority(b.dir)
 	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // one that is cut off may have missed that it is back
 		return cluster.ReadmitAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
@@ -69,9 +69,9 @@ func (b *belonging) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cl
 
 // readmit asks the members whether this node still belongs to them, and takes a new certificate where its own has expired. A removal
 // when it does not.
-func (b *belonging) readmit(ctx context.Context) error {
+func (b *Membership) readmit(ctx context.Context) error {
 	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
-	for _, member := range b.members() {
+	for _, member := range b.OtherMembers() {
 		addr, err := b.address(member)
 		if err != nil {
 			continue
@@ -91,19 +91,19 @@ func (b *belonging) readmit(ctx context.Context) error {
 	return failed
 }
 
-// askAgain is how often a node that is cut off asks whether it was removed: who is removed is hung up on, and told nothing else.
-const askAgain = 5 * time.Second
+// removalCheckEvery is how often a node that is cut off asks whether it was removed: who is removed is hung up on, and told nothing else.
+const removalCheckEvery = 5 * time.Second
 
-// noticeRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
-func (b *belonging) noticeRemoval(ctx context.Context, isCut func() bool) error {
-	for pause.For(ctx, askAgain) == nil {
+// WatchRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
+func (b *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
+	for pause.For(ctx, removalCheckEvery) == nil {
 		if err := b.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
 			return err
 		}
 		if !isCut() {
 			continue
 		}
-		if err := b.readmit(ctx); isRemoval(err) {
+		if err := b.readmit(ctx); IsRemoval(err) {
 			return err
 		}
 	}
@@ -115,7 +115,7 @@ const recoveryCheckTimeout = 2 * time.Second
 
 // checkRecovered returns a removal if one of the members that ask selects has recovered the cluster without this node. Former members
 // that return together have a quorum among themselves, and would otherwise run a second copy of the cluster.
-func (b *belonging) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
+func (b *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
 	state := b.state.Load()
 	if state == nil {
 		return nil
@@ -139,14 +139,14 @@ func (b *belonging) checkRecovered(ctx context.Context, ask func(*holdfast.Stand
 }
 
 // usedTokenFile has the ID of the join token that this node was last started with and that has had its effect.
-func (b *belonging) usedTokenFile() string { return filepath.Join(b.dir, "token-id") }
+func (b *Membership) usedTokenFile() string { return filepath.Join(b.dir, "token-id") }
 
 // errRejoin marks a removal after which the agent joins at once, with the token that it was given.
 var errRejoin = errors.New("this node joins again")
 
-// checkNewToken handles a node that has credentials and is started with a join token that it has not used. It returns a removal with
+// CheckNewToken handles a node that has credentials and is started with a join token that it has not used. It returns a removal with
 // errRejoin if the member at --join has removed the node or never knew it. After a restore the node has no other way to find out.
-func (b *belonging) checkNewToken(ctx context.Context) error {
+func (b *Membership) CheckNewToken(ctx context.Context) error {
 	if b.cfg.Join == "" {
 		return nil
 	}
@@ -167,11 +167,11 @@ func (b *belonging) checkNewToken(ctx context.Context) error {
 	return durable.Write(b.usedTokenFile(), []byte(token.ID))
 }
 
-// endGrace is how long replicas of a node that was removed have to end.
-const endGrace = 10 * time.Second
+// stopGrace is how long replicas of a node that was removed have to end.
+const stopGrace = 10 * time.Second
 
-// endAll ends what runs on this node for a cluster that it is in no longer, and then all helpers.
-func (d *process) endAll(ctx context.Context) error {
+// stopAll ends what runs on this node for a cluster that it is in no longer, and then all helpers.
+func (d *process) stopAll(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	if err := d.openRuntime(ctx); err != nil {
 		return err
@@ -187,12 +187,12 @@ func (d *process) endAll(ctx context.Context) error {
 			continue
 		}
 		ending.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, endGrace)
+			ctx, cancel := context.WithTimeout(ctx, stopGrace)
 			defer cancel()
 			if pidfd.End(ctx, c.PID) == nil {
 				return nil
 			}
-			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), endGrace)
+			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 			defer cancel()
 			d.runtime.Kill(ctx, c.ID) //nolint:errcheck // whether it has ended is what counts
 			if err := pidfd.End(ctx, c.PID); err != nil {
@@ -207,15 +207,15 @@ func (d *process) endAll(ctx context.Context) error {
 	if err := d.openNetwork(ctx); err != nil { // it may have learnt of its removal before it came to that
 		return err
 	}
-	d.endIdle(ctx)
+	d.stopIdle(ctx)
 	return nil
 }
 
 // removedFile says why this node is in no cluster, until it joins one again.
 func (cfg Config) removedFile() string { return cfg.dir("removed") }
 
-// leave forgets the cluster that the node was removed from, and returns what to do next: nil if that is to join again.
-func (cfg Config) leave(why error) error {
+// Leave forgets the cluster that the node was removed from, and returns what to do next: nil if that is to join again.
+func (cfg Config) Leave(why error) error {
 	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
 		return errors.Join(why, err)
 	}

@@ -43,7 +43,7 @@ func TestARemovedNodeLearnsOfIt(t *testing.T) {
 	}
 	put(&holdfast.Node{ID: "n1", Name: "n1", Address: addr.Addr(), Port: addr.Port()})
 	dir := t.TempDir()
-	join := func() (*belonging, error) {
+	join := func() (*Membership, error) {
 		t.Helper()
 		token := cluster.NewToken(one.cluster.creds.Fingerprint())
 		put(&holdfast.Token{ID: token.ID, Hash: token.Hash(), Expires: time.Now().Add(time.Hour)})
@@ -58,10 +58,10 @@ func TestARemovedNodeLearnsOfIt(t *testing.T) {
 	}
 	put(&holdfast.Admission{Identity: "node/n2", Name: "n2", Removed: time.Now(), By: "user ada"})
 	why := two.readmit(t.Context())
-	if !isRemoval(why) || !strings.Contains(why.Error(), "by user ada") {
+	if !IsRemoval(why) || !strings.Contains(why.Error(), "by user ada") {
 		t.Fatalf("once it was removed: %v", why)
 	}
-	if err := two.cfg.leave(why); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "by user ada") {
+	if err := two.cfg.Leave(why); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "by user ada") {
 		t.Errorf("its agent ends with %v", err)
 	}
 	if _, err := newNode(t, "n2", Config{DataDir: dir}); !errors.Is(err, holdfast.ErrConflict) {

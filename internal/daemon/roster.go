@@ -40,7 +40,7 @@ func (s *savedRoster) load(dir string) error {
 }
 
 // rosterOf lists the nodes that snap admits. A demoted node counts as a member until etcd has removed it: a quorum may need it.
-func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
+func (b *Membership) rosterOf(snap *store.Snapshot) cluster.Roster {
 	inEtcd := map[string]bool{}
 	if engine := b.engine.Load(); engine != nil {
 		for _, m := range engine.Members() {
@@ -59,13 +59,13 @@ func (b *belonging) rosterOf(snap *store.Snapshot) cluster.Roster {
 
 // isRaftPeer reports whether id may exchange etcd's peer traffic with this node. A demoted node may until etcd has removed it: that
 // removal can need its vote.
-func (b *belonging) isRaftPeer(id cluster.Identity) bool {
-	return b.isMember(id) || b.isEndorsed(id) || b.currentRoster().IsMember(id)
+func (b *Membership) isRaftPeer(id cluster.Identity) bool {
+	return b.IsMember(id) || b.isEndorsed(id) || b.currentRoster().IsMember(id)
 }
 
 // refuseRaft refuses a request for etcd's peer traffic. etcd takes 403 for its removal, and its agent then deletes its log. This node
 // may only be out of date, so a member's certificate gets 403 only if etcd has recorded that removal.
-func (b *belonging) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+func (b *Membership) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	b.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
 	status := http.StatusForbidden
 	if engine := b.engine.Load(); peer.Member && (engine == nil || !engine.SenderIsRemoved(r)) {
@@ -75,7 +75,7 @@ func (b *belonging) refuseRaft(w http.ResponseWriter, r *http.Request, peer clus
 }
 
 // updateRoster saves the state's roster or, while the state is not open, the one that was fetched.
-func (b *belonging) updateRoster(fetched cluster.Roster) error {
+func (b *Membership) updateRoster(fetched cluster.Roster) error {
 	b.roster.writing.Lock()
 	defer b.roster.writing.Unlock()
 	r := fetched
@@ -92,11 +92,11 @@ func (b *belonging) updateRoster(fetched cluster.Roster) error {
 	return nil
 }
 
-// followRoster fetches the roster until the state is open or ctx ends: the leader may have become a member while this node was off.
-func (b *belonging) followRoster(ctx context.Context) {
+// FollowRoster fetches the roster until the state is open or ctx ends: the leader may have become a member while this node was off.
+func (b *Membership) FollowRoster(ctx context.Context) {
 	for b.creds.Member() && b.state.Load() == nil {
 		var r cluster.Roster
-		text, err := b.ask(ctx, rosterPath, struct{}{})
+		text, err := b.postToMember(ctx, rosterPath, struct{}{})
 		if err == nil {
 			err = json.Unmarshal(text, &r)
 		}
@@ -115,7 +115,7 @@ func (b *belonging) followRoster(ctx context.Context) {
 }
 
 // disconnectFormerMembers closes the connections that an outdated roster let in as a member's.
-func (b *belonging) disconnectFormerMembers(r cluster.Roster) {
+func (b *Membership) disconnectFormerMembers(r cluster.Roster) {
 	if b.listener == nil {
 		return
 	}
@@ -127,8 +127,8 @@ func (b *belonging) disconnectFormerMembers(r cluster.Roster) {
 	})
 }
 
-func (b *belonging) serveRoster(w http.ResponseWriter) {
-	state, held := b.state.Load(), b.holder.Load()
+func (b *Membership) serveRoster(w http.ResponseWriter) {
+	state, held := b.state.Load(), b.backend.Load()
 	if state == nil || held != nil && !(*held).HasLeader() {
 		http.Error(w, "this node has no current state", http.StatusServiceUnavailable)
 		return

@@ -24,9 +24,9 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b := &belonging{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: "self", dir: t.TempDir()}
+	b := &Membership{cfg: Config{Log: slog.New(slog.DiscardHandler)}, id: "self", dir: t.TempDir()}
 	var err error
-	b.creds, err = b.found()
+	b.creds, err = b.bootstrap()
 	check(err)
 	authority, err := cluster.ReadAuthority(b.dir)
 	check(err)
@@ -63,15 +63,15 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	done := make(chan error)
 	go func() { done <- b.newListener().Serve(ctx, l) }()
 	defer func() { stop(); check(<-done) }()
-	as := func(creds *cluster.Credentials) *belonging {
-		peer := &belonging{cfg: b.cfg, id: creds.Identity().ID, dir: t.TempDir(), creds: creds}
+	as := func(creds *cluster.Credentials) *Membership {
+		peer := &Membership{cfg: b.cfg, id: creds.Identity().ID, dir: t.TempDir(), creds: creds}
 		peer.dialer = &cluster.Dialer{Credentials: creds, Address: peer.address}
-		check(peer.remember(map[string]string{"self": l.Addr().String()}))
+		check(peer.saveMembers(map[string]string{"self": l.Addr().String()}))
 		return peer
 	}
 	expect := func(when string) {
 		for name, creds := range peers {
-			if _, err := as(creds).ask(ctx, "/raft", nil); (err == nil) != (name == "member") {
+			if _, err := as(creds).postToMember(ctx, "/raft", nil); (err == nil) != (name == "member") {
 				t.Errorf("%s: %s asks for /raft: %v", when, name, err)
 			}
 		}
@@ -106,7 +106,7 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 		} {
 			peer := as(tc.who)
 			_, refusal := peer.dialer.Present(ctx, "self", tc.chain)
-			if _, err := peer.ask(ctx, "/raft", nil); (err == nil) != tc.want {
+			if _, err := peer.postToMember(ctx, "/raft", nil); (err == nil) != tc.want {
 				t.Errorf("%s: endorsed %s (%v), asks for /raft: %v", when, name, refusal, err)
 			}
 		}
@@ -121,14 +121,14 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	expect("running")
 	foreign, err := peers["unknown"].Request()
 	check(err)
-	if _, err := as(peers["worker"]).ask(ctx, renewPath, renewal{Request: foreign}); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := as(peers["worker"]).postToMember(ctx, renewPath, renewal{Request: foreign}); err == nil || !strings.Contains(err.Error(), "another key") {
 		t.Errorf("renewal for another key: %v", err)
 	}
 
 	late := as(peers["member"])
 	following, end := context.WithTimeout(ctx, time.Minute)
-	go late.followRoster(following)
-	for !late.isMember(peers["member"].Identity()) {
+	go late.FollowRoster(following)
+	for !late.IsMember(peers["member"].Identity()) {
 		check(following.Err())
 		time.Sleep(5 * time.Millisecond) // the poll of a condition
 	}
@@ -148,7 +148,7 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 		engine, err := etcd.Start(ctx, etcd.Config{Dir: t.TempDir(), Name: name})
 		check(err)
 		b.engine.Store(engine)
-		_, err = as(peers["demoted"]).ask(ctx, "/raft", nil)
+		_, err = as(peers["demoted"]).postToMember(ctx, "/raft", nil)
 		check(engine.Close())
 		if name == "demoted" && err != nil {
 			t.Errorf("a demoted node that etcd still counts: %v", err)

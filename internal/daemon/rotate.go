@@ -21,8 +21,8 @@ const (
 	rotationDonePath = "/cluster/rotation/done"
 )
 
-// newCA implements api.Config.NewCA.
-func (b *belonging) newCA() (holdfast.Rotation, error) {
+// NewCA implements api.Config.NewCA.
+func (b *Membership) NewCA() (holdfast.Rotation, error) {
 	b.authorityMu.Lock()
 	defer b.authorityMu.Unlock()
 	current, err := cluster.ReadAuthority(b.dir)
@@ -40,11 +40,11 @@ func (b *belonging) newCA() (holdfast.Rotation, error) {
 	return holdfast.Rotation{Old: current.Signer(), New: next.Signer(), Origin: b.id}, cluster.SaveAuthority(b.dir, current.WithKeys(next))
 }
 
-// followRotation does this node's part of CA rotations. It ends with errRole to enter a phase: etcd reads its trusted roots only
+// followRotation does this node's part of CA rotations. It ends with ErrRestart to enter a phase: etcd reads its trusted roots only
 // when it starts, and the restart ends all connections that were made under the former trust.
 func (d *process) followRotation(ctx context.Context) error {
 	for snap := d.state.Snapshot(); ; {
-		err := d.cluster.insist(ctx, "rotate the CA", func() error { return d.stepRotation(ctx) })
+		err := d.cluster.retry(ctx, "rotate the CA", func() error { return d.stepRotation(ctx) })
 		if err != nil {
 			return err
 		}
@@ -61,30 +61,30 @@ func (d *process) stepRotation(ctx context.Context) error {
 		return nil
 	}
 	switch waiting := rotation.Waiting(snap); {
-	case len(waiting) == 0 && b.holds():
+	case len(waiting) == 0 && b.HoldsState():
 		return d.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error { rotation.Advance(snap, tx); return nil })
 	case !slices.Contains(waiting, b.id):
 		return nil
 	case !b.creds.InPhase(r):
 		return d.enterPhase(ctx, *r)
-	case b.holds():
+	case b.HoldsState():
 		return b.confirmPhase(ctx, b.id, r)
 	default:
-		_, err := b.ask(ctx, rotationDonePath, r)
+		_, err := b.postToMember(ctx, rotationDonePath, r)
 		return err
 	}
 }
 
-// enterPhase writes this node's credentials for r's phase, and returns errRole.
+// enterPhase writes this node's credentials for r's phase, and returns ErrRestart.
 func (d *process) enterPhase(ctx context.Context, r holdfast.Rotation) (err error) {
 	b := d.cluster
 	b.authorityMu.Lock()
 	defer b.authorityMu.Unlock()
-	if r.Phase == holdfast.RotationRetire && (!b.creds.IssuedFor(&r) || b.holds() && d.encrypted.ca != cluster.FingerprintOf(r.New)) {
+	if r.Phase == holdfast.RotationRetire && (!b.creds.IssuedFor(&r) || b.HoldsState() && d.encrypted.ca != cluster.FingerprintOf(r.New)) {
 		r.Phase = holdfast.RotationSwitch // its role changed meanwhile, and a member that had not switched yet served it
 	}
 	var authority *cluster.Authority
-	if b.holds() {
+	if b.HoldsState() {
 		if authority, err = b.authorityFor(ctx, &r); err != nil {
 			return err
 		}
@@ -103,16 +103,16 @@ func (d *process) enterPhase(ctx context.Context, r holdfast.Rotation) (err erro
 		}
 	}
 	d.cfg.Log.Info("enter a phase of the CA rotation", "phase", r.Phase)
-	return errRole
+	return ErrRestart
 }
 
 // authorityFor returns this member's authority with r's new key, which it fetches from another member if necessary.
-func (b *belonging) authorityFor(ctx context.Context, r *holdfast.Rotation) (*cluster.Authority, error) {
+func (b *Membership) authorityFor(ctx context.Context, r *holdfast.Rotation) (*cluster.Authority, error) {
 	own, err := cluster.ReadAuthority(b.dir)
 	if err != nil || own.HasKey(r.New) {
 		return own, err
 	}
-	key, err := b.ask(ctx, rotationKeyPath, r)
+	key, err := b.postToMember(ctx, rotationKeyPath, r)
 	if err != nil {
 		return nil, fmt.Errorf("fetch the new CA's key: %w", err)
 	}
@@ -123,7 +123,7 @@ func (b *belonging) authorityFor(ctx context.Context, r *holdfast.Rotation) (*cl
 	return own.WithKeys(next), nil
 }
 
-func (b *belonging) confirmPhase(ctx context.Context, node string, seen *holdfast.Rotation) error {
+func (b *Membership) confirmPhase(ctx context.Context, node string, seen *holdfast.Rotation) error {
 	return b.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if rotation.Confirm(snap, tx, node, seen) {
 			return nil
@@ -132,18 +132,18 @@ func (b *belonging) confirmPhase(ctx context.Context, node string, seen *holdfas
 	})
 }
 
-func (b *belonging) serveRotation(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+func (b *Membership) serveRotation(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	var seen holdfast.Rotation
-	switch err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxAsk)).Decode(&seen); {
+	switch err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&seen); {
 	case err != nil:
 		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
-	case b.state.Load() == nil || !b.holds():
+	case b.state.Load() == nil || !b.HoldsState():
 		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
 	case r.URL.Path == rotationDonePath:
 		if err := b.confirmPhase(r.Context(), peer.ID, &seen); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		}
-	case !b.isMember(peer):
+	case !b.IsMember(peer):
 		b.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
 		http.Error(w, "for members only", http.StatusForbidden)
 	default:

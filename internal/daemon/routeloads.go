@@ -28,13 +28,13 @@ func (d *process) routeLoads(ctx context.Context) ([]api.RouteUsage, error) {
 }
 
 // routeLoads returns what the gateways of all nodes that answer have counted; own are those of this one.
-func (e *everywhere) routeLoads(own func(context.Context) ([]api.RouteUsage, error)) func(context.Context) ([]api.RouteUsage, error) {
+func (e *Forwarder) routeLoads(own func(context.Context) ([]api.RouteUsage, error)) func(context.Context) ([]api.RouteUsage, error) {
 	return func(ctx context.Context) ([]api.RouteUsage, error) {
 		all, err := own(ctx)
 		if err != nil {
 			return all, err
 		}
-		return withOthers(ctx, e, all, func(c *api.Client) ([]api.RouteUsage, error) {
+		return Gather(ctx, e, all, func(c *api.Client) ([]api.RouteUsage, error) {
 			for theirs, err := range c.RouteStats(ctx, "", "", time.Second, 1) {
 				return theirs.Routes, err
 			}

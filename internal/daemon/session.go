@@ -38,26 +38,26 @@ import (
 // leads what comes in to its store (window). Both are open as long as the agent is there at all: without them the store is
 // alone, and the others begin to choose another leader after a second. What it leads is theirs before they are shut.
 
-func (cfg Config) sessionState() string  { return filepath.Join(cfg.RunDir, "session-state.sock") }
-func (cfg Config) sessionSocket() string { return filepath.Join(cfg.RunDir, "session.sock") }
-func (cfg Config) sessionDoor() string   { return filepath.Join(cfg.RunDir, "session-door.sock") }
-func (cfg Config) sessionWindow() string { return filepath.Join(cfg.RunDir, "session-window.sock") }
-func (cfg Config) sessionLog() string    { return filepath.Join(cfg.DataDir, "session.log") }
+func (cfg Config) StoreSocket() string    { return filepath.Join(cfg.RunDir, "session-state.sock") }
+func (cfg Config) AdminSocket() string    { return filepath.Join(cfg.RunDir, "session.sock") }
+func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-door.sock") }
+func (cfg Config) inboundSocket() string  { return filepath.Join(cfg.RunDir, "session-window.sock") }
+func (cfg Config) logFile2() string       { return filepath.Join(cfg.DataDir, "session.log") }
 
-// sessionAddr is where replicas, and the node itself, reach the session store.
-func sessionAddr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
+// Addr is where replicas, and the node itself, reach the session store.
+func Addr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
 
 // ownedAddr is where the gateway answers replicas about the sessions that they own.
 func ownedAddr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.OwnedPort) }
 
 const (
-	spacesPath = "/spaces" // where the store's process tells what it keeps, within spacesTime
-	spacesTime = 3 * time.Second
-	yieldPath  = "/yield" // where it is told to hand over what it leads
+	spacesPath    = "/spaces" // where the store's process tells what it keeps, within spacesTimeout
+	spacesTimeout = 3 * time.Second
+	yieldPath     = "/yield" // where it is told to hand over what it leads
 )
 
-// sessionHandover is where the store's process waits for the one that will take its place.
-func (cfg Config) sessionHandover() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
+// handoverSocket is where the store's process waits for the one that will take its place.
+func (cfg Config) handoverSocket() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
 
 // RunSessionStore is the session store's process: it serves until ctx ends or another one takes over. It takes over from the one
 // that is there.
@@ -67,26 +67,26 @@ func RunSessionStore(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(cfg.sessionState())))
+	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(cfg.StoreSocket())))
 	if err != nil {
 		return fmt.Errorf("follow the store: %w", err)
 	}
-	estate, err := cfg.inheritSessions()
+	estate, err := cfg.takeOver()
 	if err != nil {
 		return fmt.Errorf("take over from the former session store: %w", err)
 	}
 	h, err := host.New(host.Config{
-		Node: id, State: state, Dir: cfg.dir("sessions"), Listen: sessionAddr().String(), Dial: cfg.dialSessions,
+		Node: id, State: state, Dir: cfg.dir("sessions"), Listen: Addr().String(), Dial: cfg.dialSessions,
 		Inherited: estate, Log: cfg.Log,
 	})
 	if err != nil {
 		return err
 	}
-	window, err := server.Listen(cfg.sessionWindow())
+	window, err := server.Listen(cfg.inboundSocket())
 	if err != nil {
 		return fmt.Errorf("listen for other nodes: %w", err)
 	}
-	control, err := listenInPlace(cfg.sessionSocket())
+	control, err := ListenInPlace(cfg.AdminSocket())
 	if err != nil {
 		return fmt.Errorf("listen for the agent: %w", err)
 	}
@@ -100,16 +100,16 @@ func RunSessionStore(ctx context.Context, cfg Config) error {
 	})
 	group.Go(func() error {
 		return serveConns(serving, window, func(conn net.Conn) {
-			if err := serveWindow(h, conn); err != nil && serving.Err() == nil {
+			if err := serveInbound(h, conn); err != nil && serving.Err() == nil {
 				cfg.Log.Debug("stream of another node", "err", err)
 			}
 		})
 	})
-	group.Go(func() error { return serveHTTP(serving, control, sessionControl(h)) })
+	group.Go(func() error { return ServeHTTP(serving, control, sessionAdminHandler(h)) })
 	var heir *handover.Conn
 	group.Go(func() error {
-		return awaitHeir(ctx, cfg.sessionHandover(), func(conn *handover.Conn) error {
-			if err := bequeathSessions(h, conn); err != nil {
+		return AwaitSuccessor(ctx, cfg.handoverSocket(), func(conn *handover.Conn) error {
+			if err := handOver(h, conn); err != nil {
 				conn.Close()
 				return err
 			}
@@ -125,8 +125,8 @@ func RunSessionStore(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// bequeathSessions leaves the sockets to the process at the other side of conn, and the clients when h ends.
-func bequeathSessions(h *host.Host, conn *handover.Conn) error {
+// handOver leaves the sockets to the process at the other side of conn, and the clients when h ends.
+func handOver(h *host.Host, conn *handover.Conn) error {
 	fds, err := h.Listening()
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func bequeathSessions(h *host.Host, conn *handover.Conn) error {
 	for i, fd := range fds {
 		files[i] = int(fd)
 	}
-	err = conn.Offer(func(send func(string, []int)) { send(sessionAddr().String(), files) })
+	err = conn.Offer(func(send func(string, []int)) { send(Addr().String(), files) })
 	handover.CloseAll(files)
 	if err != nil {
 		return err
@@ -153,20 +153,20 @@ func bequeathSessions(h *host.Host, conn *handover.Conn) error {
 	return nil
 }
 
-// lastWill is how long the former store may take from the listeners to its end.
-const lastWill = 30 * time.Second
+// handoverTimeout is how long the former store may take from the listeners to its end.
+const handoverTimeout = 30 * time.Second
 
-// inheritSessions takes over from the store's process that is there, and returns when it has ended. The zero Estate: none is.
-func (cfg Config) inheritSessions() (all host.Estate, err error) {
-	former, err := handover.Claim(cfg.sessionHandover())
+// takeOver takes over from the store's process that is there, and returns when it has ended. The zero Estate: none is.
+func (cfg Config) takeOver() (all host.Estate, err error) {
+	former, err := handover.Claim(cfg.handoverSocket())
 	if former == nil || err != nil {
 		return all, err
 	}
 	defer former.Close()
-	for _, fd := range former.Take(sessionAddr().String()) {
+	for _, fd := range former.Take(Addr().String()) {
 		all.Listening = append(all.Listening, int32(fd))
 	}
-	if err := errors.Join(former.Begin(), former.Within(lastWill)); err != nil {
+	if err := errors.Join(former.Begin(), former.Within(handoverTimeout)); err != nil {
 		return all, err
 	}
 	for {
@@ -187,13 +187,13 @@ func (cfg Config) inheritSessions() (all host.Estate, err error) {
 	}
 }
 
-func sessionControl(h *host.Host) http.Handler {
+func sessionAdminHandler(h *host.Host) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "%s %d\n", Version, os.Getpid())
 	})
 	mux.HandleFunc("GET "+spacesPath, func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), spacesTime)
+		ctx, cancel := context.WithTimeout(r.Context(), spacesTimeout)
 		defer cancel()
 		all, err := h.Statuses(ctx)
 		if err != nil {
@@ -227,12 +227,12 @@ func serveConns(ctx context.Context, l net.Listener, serve func(net.Conn)) error
 	}
 }
 
-// introduceTime bounds how long the first line of a stream may take.
-const introduceTime = 5 * time.Second
+// headerTimeout bounds how long the first line of a stream may take.
+const headerTimeout = 5 * time.Second
 
-// introduction reads the first line of a stream, and nothing beyond it.
-func introduction(conn net.Conn) (string, error) {
-	conn.SetReadDeadline(time.Now().Add(introduceTime)) //nolint:errcheck // the read tells
+// readHeader reads the first line of a stream, and nothing beyond it.
+func readHeader(conn net.Conn) (string, error) {
+	conn.SetReadDeadline(time.Now().Add(headerTimeout)) //nolint:errcheck // the read tells
 	defer conn.SetReadDeadline(time.Time{})             //nolint:errcheck // as above
 	in := bufio.NewReaderSize(oneByOne{conn}, 16)
 	line, err := in.ReadString('\n')
@@ -247,9 +247,9 @@ type oneByOne struct{ io.Reader }
 
 func (r oneByOne) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(1, len(p))]) }
 
-// serveWindow answers a stream that the agent leads in.
-func serveWindow(h *host.Host, conn net.Conn) error {
-	switch stream, err := introduction(conn); {
+// serveInbound answers a stream that the agent leads in.
+func serveInbound(h *host.Host, conn net.Conn) error {
+	switch stream, err := readHeader(conn); {
 	case err != nil:
 		return err
 	case stream == host.PeerStream:
@@ -263,7 +263,7 @@ func serveWindow(h *host.Host, conn net.Conn) error {
 
 // dialSessions opens a stream to another node's session store, by way of the agent.
 func (cfg Config) dialSessions(ctx context.Context, node, stream string) (net.Conn, error) {
-	return dialUnix(ctx, cfg.sessionDoor(), node+" "+stream)
+	return dialUnix(ctx, cfg.OutboundSocket(), node+" "+stream)
 }
 
 func dialUnix(ctx context.Context, socket, line string) (net.Conn, error) {
@@ -279,16 +279,16 @@ func dialUnix(ctx context.Context, socket, line string) (net.Conn, error) {
 }
 
 // serveSessionDoor leads this node's session store to those of other nodes, until ctx ends.
-func (b *belonging) serveSessionDoor(ctx context.Context, l net.Listener) error {
+func (b *Membership) serveSessionDoor(ctx context.Context, l net.Listener) error {
 	return serveConns(ctx, l, func(conn net.Conn) {
-		if err := b.leadOut(ctx, conn); err != nil && ctx.Err() == nil {
+		if err := b.proxyOut(ctx, conn); err != nil && ctx.Err() == nil {
 			b.cfg.Log.Debug("lead the session store to another node", "err", err)
 		}
 	})
 }
 
-func (b *belonging) leadOut(ctx context.Context, conn net.Conn) error {
-	line, err := introduction(conn)
+func (b *Membership) proxyOut(ctx context.Context, conn net.Conn) error {
+	line, err := readHeader(conn)
 	if err != nil {
 		return err
 	}
@@ -306,30 +306,30 @@ func (b *belonging) leadOut(ctx context.Context, conn net.Conn) error {
 
 // yieldSessions has this node's session store hand over what it leads. One that does not run leads nothing, and one that does not
 // answer loses it to the others a second later.
-func (b *belonging) yieldSessions() {
-	resp, err := unixClient(b.cfg.sessionSocket()).Post("http://session"+yieldPath, "", nil)
+func (b *Membership) yieldSessions() {
+	resp, err := UnixClient(b.cfg.AdminSocket()).Post("http://session"+yieldPath, "", nil)
 	if err == nil {
 		resp.Body.Close()
 	}
 }
 
 // serveSessionPeer leads the session store of another member, or of a demoted one that still has a replica, to this node's.
-func (b *belonging) serveSessionPeer(ctx context.Context, conn *cluster.Conn) {
+func (b *Membership) serveSessionPeer(ctx context.Context, conn *cluster.Conn) {
 	state := b.state.Load()
-	if b.isMember(conn.Peer) || conn.Peer.Kind == cluster.NodeKind && state != nil && state.Snapshot().HasSessionReplica(conn.Peer.ID) {
-		b.leadIn(ctx, conn, host.PeerStream)
+	if b.IsMember(conn.Peer) || conn.Peer.Kind == cluster.NodeKind && state != nil && state.Snapshot().HasSessionReplica(conn.Peer.ID) {
+		b.proxyIn(ctx, conn, host.PeerStream)
 	}
 }
 
 // serveSessionClient leads clients of a node that keeps no sessions to this node's store.
-func (b *belonging) serveSessionClient(ctx context.Context, conn *cluster.Conn) {
+func (b *Membership) serveSessionClient(ctx context.Context, conn *cluster.Conn) {
 	if conn.Peer.Kind == cluster.NodeKind {
-		b.leadIn(ctx, conn, host.ClientStream)
+		b.proxyIn(ctx, conn, host.ClientStream)
 	}
 }
 
-func (b *belonging) leadIn(ctx context.Context, conn *cluster.Conn, stream string) {
-	here, err := dialUnix(ctx, b.cfg.sessionWindow(), stream)
+func (b *Membership) proxyIn(ctx context.Context, conn *cluster.Conn, stream string) {
+	here, err := dialUnix(ctx, b.cfg.inboundSocket(), stream)
 	if err != nil {
 		b.cfg.Log.Debug("lead a stream to the session store", "peer", conn.Peer.String(), "err", err)
 		return
@@ -338,17 +338,17 @@ func (b *belonging) leadIn(ctx context.Context, conn *cluster.Conn, stream strin
 	host.Join(conn, here)
 }
 
-func (d *process) sessionChild() child {
-	return child{
-		what: "session-store", client: unixClient(d.cfg.sessionSocket()), logs: d.cfg.sessionLog(), log: d.cfg.Log,
-		args:     []string{"session-store", "--data", d.cfg.DataDir, "--run", d.cfg.RunDir},
-		cgroups:  d.cfg.CgroupParent,
-		handover: d.cfg.sessionHandover(),
+func (d *process) sessionChild() Child {
+	return Child{
+		Name: "session-store", Client: UnixClient(d.cfg.AdminSocket()), LogFile: d.cfg.logFile2(), Log: d.cfg.Log,
+		Args:           []string{"session-store", "--data", d.cfg.DataDir, "--run", d.cfg.RunDir},
+		CgroupParent:   d.cfg.CgroupParent,
+		HandoverSocket: d.cfg.handoverSocket(),
 	}
 }
 
-// keepsSessions reports whether the session store is to keep anything.
-func keepsSessions(snap *store.Snapshot) bool {
+// Needed reports whether the session store is to keep anything.
+func Needed(snap *store.Snapshot) bool {
 	for key := range snap.Spaces.All("") {
 		if snap.Stored(key) {
 			return true
@@ -360,10 +360,10 @@ func keepsSessions(snap *store.Snapshot) bool {
 // ensureSessions has the session store run as long as there is a service whose sessions it keeps.
 func (d *process) ensureSessions(ctx context.Context) (pid int, err error) {
 	c := d.sessionChild()
-	if keepsSessions(d.state.Snapshot()) {
-		return c.ensure(ctx)
+	if Needed(d.state.Snapshot()) {
+		return c.Ensure(ctx)
 	}
-	_, pid, err = c.ask(ctx)
+	_, pid, err = c.Query(ctx)
 	if err != nil {
 		return 0, nil //nolint:nilerr // it does not run
 	}
@@ -372,14 +372,14 @@ func (d *process) ensureSessions(ctx context.Context) (pid int, err error) {
 
 // sessionSpaces asks this node's session store what it keeps.
 func (d *process) sessionSpaces(ctx context.Context) ([]holdfast.SessionStatus, error) {
-	if !keepsSessions(d.state.Snapshot()) {
+	if !Needed(d.state.Snapshot()) {
 		return nil, nil
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://session"+spacesPath, nil)
 	if err != nil {
 		return nil, fmt.Errorf("make request: %w", err)
 	}
-	resp, err := unixClient(d.cfg.sessionSocket()).Do(req)
+	resp, err := UnixClient(d.cfg.AdminSocket()).Do(req)
 	if err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "ask the session store: %w", err)
 	}
@@ -397,10 +397,10 @@ func (d *process) sessionSpaces(ctx context.Context) ([]holdfast.SessionStatus, 
 
 // sessions tells what this node's session store keeps, or where that is nothing, another's. ErrUnavailable on a worker, which
 // may not ask other nodes, and when no node that has replicas answers.
-func (d *process) sessions(ctx context.Context, every *everywhere) ([]holdfast.SessionStatus, error) {
+func (d *process) sessions(ctx context.Context, every *Forwarder) ([]holdfast.SessionStatus, error) {
 	snap := d.state.Snapshot()
-	alone := every == nil || every.dial == nil || !keepsSessions(snap)
-	if !alone && !d.cluster.holds() {
+	alone := every == nil || every.dial == nil || !Needed(snap)
+	if !alone && !d.cluster.HoldsState() {
 		var names []string
 		for _, host := range snap.SessionHosts() {
 			names = append(names, snap.NodeName(host))
@@ -419,7 +419,7 @@ func (d *process) sessions(ctx context.Context, every *everywhere) ([]holdfast.S
 			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: it counts as dead", snap.NodeName(host)))
 			continue
 		}
-		others, failed := every.client(host).Sessions(ctx)
+		others, failed := every.Client(host).Sessions(ctx)
 		if failed != nil {
 			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: %w", snap.NodeName(host), failed))
 		} else if len(others) > 0 {
@@ -430,7 +430,7 @@ func (d *process) sessions(ctx context.Context, every *everywhere) ([]holdfast.S
 }
 
 // fullSessions are the services that soon can begin no session any more, or cannot now.
-func (d *process) fullSessions(ctx context.Context, every *everywhere) (all []api.Problem) {
+func (d *process) fullSessions(ctx context.Context, every *Forwarder) (all []api.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, portsTimeout)
 	defer cancel()
 	spaces, err := d.sessions(ctx, every)

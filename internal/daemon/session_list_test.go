@@ -30,15 +30,15 @@ func TestANodeWithoutSessionReplicasDoesNotListNone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &process{cfg: Config{RunDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}, state: state, cluster: &belonging{}}
-	l, err := net.Listen("unix", d.cfg.sessionSocket())
+	d := &process{cfg: Config{RunDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}, state: state, cluster: &Membership{}}
+	l, err := net.Listen("unix", d.cfg.AdminSocket())
 	if err != nil {
 		t.Fatal(err)
 	}
 	own := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "[]") })} //nolint:errcheck // the client tells
 	go own.Serve(l)                                                                                                          //nolint:errcheck // it ends with Close
 	defer own.Close()
-	every := &everywhere{state: state, clients: map[string]*api.Client{}, dial: func(context.Context, string) (net.Conn, error) {
+	every := &Forwarder{state: state, clients: map[string]*api.Client{}, dial: func(context.Context, string) (net.Conn, error) {
 		return nil, errors.New("refused")
 	}}
 	expect := func(who, want string) {
@@ -47,6 +47,6 @@ func TestANodeWithoutSessionReplicasDoesNotListNone(t *testing.T) {
 		}
 	}
 	expect("a worker", "run the command on a member: first")
-	d.cluster.hold((*etcd.Engine)(nil))
+	d.cluster.setBackend((*etcd.Engine)(nil))
 	expect("a member that reaches no replica", "refused")
 }

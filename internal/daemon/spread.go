@@ -11,12 +11,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// spreadEvery is how often, at the most, a node looks for images to keep a copy of.
-const spreadEvery = time.Second
+// replicateEvery is how often, at the most, a node looks for images to keep a copy of.
+const replicateEvery = time.Second
 
-// spread keeps a copy of every image that no registry has and a release needs. Those were built or imported on one node;
+// Replicate keeps a copy of every image that no registry has and a release needs. Those were built or imported on one node;
 // with that node they would be lost, and with them what the others need to take over its replicas. It runs until ctx ends.
-func (i images) spread(ctx context.Context, log *slog.Logger) error {
+func (i Manager) Replicate(ctx context.Context, log *slog.Logger) error {
 	settled, told := map[string]bool{}, map[string]bool{} // those that are here, or in a registry
 	for snap := i.state.Snapshot(); ; {
 		late := false
@@ -24,7 +24,7 @@ func (i images) spread(ctx context.Context, log *slog.Logger) error {
 			if settled[ref] {
 				continue
 			}
-			err := i.keepCopy(ctx, ref)
+			err := i.EnsureCopy(ctx, ref)
 			if settled[ref] = err == nil; err == nil {
 				continue
 			}
@@ -33,7 +33,7 @@ func (i images) spread(ctx context.Context, log *slog.Logger) error {
 				told[ref] = true
 			}
 		}
-		if pause.For(ctx, spreadEvery) != nil {
+		if pause.For(ctx, replicateEvery) != nil {
 			return nil
 		}
 		if late { // the node that has it may be back before anything else changes
@@ -47,8 +47,8 @@ func (i images) spread(ctx context.Context, log *slog.Logger) error {
 	}
 }
 
-// keepCopy sees to it that an image is here, unless a registry has it.
-func (i images) keepCopy(ctx context.Context, ref string) error {
+// EnsureCopy sees to it that an image is here, unless a registry has it.
+func (i Manager) EnsureCopy(ctx context.Context, ref string) error {
 	if _, err := i.store.Get(ctx, ref); err == nil {
 		return nil
 	}

@@ -59,7 +59,7 @@ func TestWhatNoRegistryHasIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	peer := image.Peer{Name: "there", URL: serve(there.ReadOnly()), Transport: http.DefaultTransport}
-	images := images{store: here, holds: &holds{}, peers: func() []image.Peer { return []image.Peer{peer} }}
+	images := Manager{store: here, pins: &pins{}, peers: func() []image.Peer { return []image.Peer{peer} }}
 	for _, tt := range []struct {
 		what, ref string
 		kept      bool
@@ -69,7 +69,7 @@ func TestWhatNoRegistryHasIsKept(t *testing.T) {
 		{"imported", bring(there, "tools:1"), true},
 		{"pulled", pulled, false},
 	} {
-		if err := images.keepCopy(t.Context(), tt.ref); err != nil {
+		if err := images.EnsureCopy(t.Context(), tt.ref); err != nil {
 			t.Errorf("%s: %v", tt.what, err)
 		}
 		if _, err := here.Get(t.Context(), tt.ref); (err == nil) != tt.kept {

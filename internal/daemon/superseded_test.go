@@ -19,7 +19,7 @@ func TestOnlyARemovalByRecoveryKeepsTheState(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := cfg.leave(removedBy(&holdfast.Admission{By: by})); !errors.Is(err, holdfast.ErrConflict) {
+		if err := cfg.Leave(removedBy(&holdfast.Admission{By: by})); !errors.Is(err, holdfast.ErrConflict) {
 			t.Fatal(err)
 		}
 		for _, path := range paths {

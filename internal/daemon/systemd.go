@@ -12,15 +12,15 @@ import (
 // readyWithin is when an agent counts as started though it does not answer: it may wait for other members, and the machine's boot must not.
 const readyWithin = 45 * time.Second
 
-// tellReady lets systemctl start return, where systemd runs the agent. It may be called again.
-func (cfg Config) tellReady() {
+// notifyReady lets systemctl start return, where systemd runs the agent. It may be called again.
+func (cfg Config) notifyReady() {
 	if _, err := systemd.SdNotify(false, systemd.SdNotifyReady); err != nil {
 		cfg.Log.Warn("tell systemd that the agent has started", "err", err)
 	}
 }
 
-// machineStops reports whether systemd is shutting the machine down. Then nothing may be left for it to kill.
-func machineStops(ctx context.Context) bool {
+// machineIsStopping reports whether systemd is shutting the machine down. Then nothing may be left for it to kill.
+func machineIsStopping(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	state, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // its exit code says no more than the word
@@ -30,15 +30,15 @@ func machineStops(ctx context.Context) bool {
 const (
 	// extendEvery is how often systemd is told that the agent's end takes longer: each service has its own grace.
 	extendEvery = 10 * time.Second
-	// endLimit is how long that may go on. What has not ended by then never will, as a program that waits for a server that is gone.
-	endLimit = 10 * time.Minute
+	// shutdownTimeout is how long that may go on. What has not ended by then never will, as a program that waits for a server that is gone.
+	shutdownTimeout = 10 * time.Minute
 )
 
 // shutDown ends the node's replicas before its machine ends.
 func (d *process) shutDown(ctx context.Context) {
 	d.cfg.Log.Info("the machine shuts down: end all replicas")
 	defer d.down.Store(true)
-	ended, done := context.WithTimeout(ctx, endLimit)
+	ended, done := context.WithTimeout(ctx, shutdownTimeout)
 	go func() {
 		defer done()
 		d.agent.ShutDown(ended)

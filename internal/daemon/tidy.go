@@ -16,18 +16,18 @@ import (
 )
 
 const (
-	tidyEvery = 10 * time.Minute
-	// spareFor is how long an image stays though no release names it: plan, pull and image build get them ahead of a deploy.
-	spareFor = 24 * time.Hour
-	// scarce is the percentage of the disk that is free when images go that could be pulled again.
-	scarce = 15
+	gcEvery = 10 * time.Minute
+	// gcMinAge is how long an image stays though no release names it: plan, pull and image build get them ahead of a deploy.
+	gcMinAge = 24 * time.Hour
+	// lowDiskPercent is the percentage of the disk that is free when images go that could be pulled again.
+	lowDiskPercent = 15
 )
 
 // tidyImages removes images that nothing needs again and again, until ctx ends: those of former builds, of which each change of a
 // service leaves one, and those that a registry has, once their disk gets full.
 func (d *process) tidyImages(ctx context.Context) error {
 	for {
-		gone, err := d.nodeImages().removeSpare(ctx, time.Now().Add(-spareFor), freeShare(d.cfg.DataDir) < scarce)
+		gone, err := d.nodeImages().removeUnused(ctx, time.Now().Add(-gcMinAge), freePercent(d.cfg.DataDir) < lowDiskPercent)
 		if err == nil && len(gone.Images) > 0 {
 			names := gone.Images
 			if len(names) > 3 {
@@ -42,14 +42,14 @@ func (d *process) tidyImages(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			d.cfg.Log.Warn("remove images that nothing needs", "err", err)
 		}
-		if err := pause.For(ctx, tidyEvery); err != nil {
+		if err := pause.For(ctx, gcEvery); err != nil {
 			return err
 		}
 	}
 }
 
-// freeShare is the percentage of a directory's disk that is free; 100 when that cannot be told.
-func freeShare(dir string) uint64 {
+// freePercent is the percentage of a directory's disk that is free; 100 when that cannot be told.
+func freePercent(dir string) uint64 {
 	var st unix.Statfs_t
 	if unix.Statfs(dir, &st) != nil || st.Blocks == 0 {
 		return 100
@@ -57,9 +57,9 @@ func freeShare(dir string) uint64 {
 	return 100 * st.Bavail / (st.Blocks - st.Bfree + st.Bavail) // as df does: some is kept for root
 }
 
-// removeSpare removes images from before the time given that no release in history names, so that none can go back to them: the built
+// removeUnused removes images from before the time given that no release in history names, so that none can go back to them: the built
 // ones, and with pulled those that came from a registry. What was pushed, imported or named by a person stays: it may be nowhere else.
-func (i images) removeSpare(ctx context.Context, before time.Time, pulled bool) (image.Pruned, error) {
+func (i Manager) removeUnused(ctx context.Context, before time.Time, pulled bool) (image.Pruned, error) {
 	all, err := i.store.List(ctx)
 	if err != nil {
 		return image.Pruned{}, err

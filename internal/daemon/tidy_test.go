@@ -57,7 +57,7 @@ func pullImage(t *testing.T, to *image.Store, name string) string {
 // Images of builds go when nothing can go back to them, and pulled ones when the disk needs it; what a person named, and what may be
 // deployed next, stays.
 func TestSpareImagesAreRemoved(t *testing.T) {
-	images := images{holds: &holds{}}
+	images := Manager{pins: &pins{}}
 	var err error
 	if images.store, err = image.Open(t.TempDir(), image.Options{}); err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestSpareImagesAreRemoved(t *testing.T) {
 	}
 	names := func(before time.Time, full bool) (names []string) {
 		t.Helper()
-		if _, err := images.removeSpare(context.Background(), before, full); err != nil {
+		if _, err := images.removeUnused(context.Background(), before, full); err != nil {
 			t.Fatal(err)
 		}
 		all, err := images.store.List(t.Context())

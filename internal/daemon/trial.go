@@ -13,15 +13,15 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// trial is of a build that an upgrade has put in the place of another: it stays if the node gets whole with it, and else the node goes back.
+// Trial is of a build that an upgrade has put in the place of another: it stays if the node gets whole with it, and else the node goes back.
 // The build looks after that itself, from its first moment on; that it starts at all was seen before it got its place.
-type trial struct {
+type Trial struct {
 	Program string `json:"program"` // its path; the former one is beside it
 	Sum     string `json:"sum"`
 	Starts  int    `json:"starts"`
 	Failed  string `json:"failed,omitempty"` // why the node went back
 
-	over *time.Timer // ends it; nil for a process that is not tried
+	deadline *time.Timer // ends it; nil for a process that is not tried
 }
 
 // trialStarts is how often a build may end before the node is whole.
@@ -29,10 +29,10 @@ const trialStarts = 3
 
 func (cfg Config) trialFile() string { return cfg.dir("trial.json") }
 
-// beginTrial goes on with the trial that was begun, if this process is of the build that is tried. Of the last one that failed it returns what
+// BeginTrial goes on with the trial that was begun, if this process is of the build that is tried. Of the last one that failed it returns what
 // is known. An error comes after a trial that failed just now.
-func (cfg Config) beginTrial() (*trial, error) {
-	t := &trial{}
+func (cfg Config) BeginTrial() (*Trial, error) {
+	t := &Trial{}
 	text, err := os.ReadFile(cfg.trialFile())
 	if err == nil {
 		err = json.Unmarshal(text, t)
@@ -41,57 +41,57 @@ func (cfg Config) beginTrial() (*trial, error) {
 		if !errors.Is(err, fs.ErrNotExist) {
 			cfg.Log.Warn("whether this build is tried is not known: it stays", "err", err)
 		}
-		return &trial{}, nil
+		return &Trial{}, nil
 	}
 	own, err := ownSum()
 	if err != nil || own != t.Sum || t.Failed != "" {
 		return t, err
 	}
 	if t.Starts++; t.Starts > trialStarts {
-		return nil, t.goBack(cfg, fmt.Sprintf("it ended %d times before the node was whole", trialStarts))
+		return nil, t.rollback(cfg, fmt.Sprintf("it ended %d times before the node was whole", trialStarts))
 	}
 	if err := t.write(cfg); err != nil {
 		return nil, err
 	}
-	t.over = time.AfterFunc(cfg.Trial, func() {
-		err := t.goBack(cfg, fmt.Sprintf("the node was not whole within %s", cfg.Trial))
+	t.deadline = time.AfterFunc(cfg.Trial, func() {
+		err := t.rollback(cfg, fmt.Sprintf("the node was not whole within %s", cfg.Trial))
 		cfg.Log.Error("the former build cannot take its place again", "err", err)
 	})
 	return t, nil
 }
 
 // pass ends t well, once the node is whole.
-func (t *trial) pass(ctx context.Context, d *process) error {
-	if t.over == nil {
+func (t *Trial) pass(ctx context.Context, d *process) error {
+	if t.deadline == nil {
 		return nil
 	}
-	for !d.whole(ctx) {
-		if err := pause.For(ctx, keepEvery); err != nil {
+	for !d.ready(ctx) {
+		if err := pause.For(ctx, checkEvery); err != nil {
 			return err
 		}
 	}
-	if !t.over.Stop() {
+	if !t.deadline.Stop() {
 		return nil // it is going back just now
 	}
-	t.over = nil
+	t.deadline = nil
 	d.cfg.Log.Info("this build works here, and stays")
 	return os.Remove(d.cfg.trialFile())
 }
 
-// goBack makes this process that of the former build. It returns only with an error.
-func (t *trial) goBack(cfg Config, why string) error {
+// rollback makes this process that of the former build. It returns only with an error.
+func (t *Trial) rollback(cfg Config, why string) error {
 	cfg.Log.Error("this build does not work here: the node goes back to the former one", "why", why)
 	t.Failed = why
 	if err := t.write(cfg); err != nil {
 		return err
 	}
-	if err := durable.Rename(t.Program+Previous, t.Program); err != nil {
+	if err := durable.Rename(t.Program+previousSuffix, t.Program); err != nil {
 		return fmt.Errorf("put the former program back: %w", err)
 	}
-	return becomeBuild()
+	return Exec()
 }
 
-func (t *trial) write(cfg Config) error {
+func (t *Trial) write(cfg Config) error {
 	text, err := json.Marshal(t)
 	if err == nil {
 		err = durable.Write(cfg.trialFile(), text)

@@ -18,10 +18,10 @@ func (d *process) serveUnrouted(w http.ResponseWriter, r *http.Request) {
 // awaitUnrouted implements agent.Config.Unrouted. A node that cannot be asked keeps no replica from ending.
 func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+node+unroutedPath+"/"+replica, nil)
-	if err != nil || d.between == nil {
+	if err != nil || d.peerTransport == nil {
 		return
 	}
-	resp, err := d.between.RoundTrip(req)
+	resp, err := d.peerTransport.RoundTrip(req)
 	if err != nil {
 		d.cfg.Log.Debug("ask whether a node still leads to a replica", "node", node, "replica", replica, "err", err)
 		return

@@ -17,26 +17,26 @@ import (
 // gateways are there for a while, and each answers at a name of its own; the names that others know lead to the one that serves.
 // Of session stores one can have the files: the new one waits with its clients until the former has ended.
 
-// ownName is path for this process alone, while it becomes the one at path.
-func ownName(path string) string { return path + "." + strconv.Itoa(os.Getpid()) }
+// tempName is path for this process alone, while it becomes the one at path.
+func tempName(path string) string { return path + "." + strconv.Itoa(os.Getpid()) }
 
-// listenInPlace makes a socket that answers at path from one moment to the next, whoever answered there.
-func listenInPlace(path string) (net.Listener, error) {
-	l, err := server.Listen(ownName(path))
+// ListenInPlace makes a socket that answers at path from one moment to the next, whoever answered there.
+func ListenInPlace(path string) (net.Listener, error) {
+	l, err := server.Listen(tempName(path))
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Rename(ownName(path), path); err != nil {
+	if err := os.Rename(tempName(path), path); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("put socket in place: %w", err)
 	}
 	return l, nil
 }
 
-// awaitHeir has handOver leave all to the first process that asks at path and becomes ready, of which there may be one at a
+// AwaitSuccessor has handOver leave all to the first process that asks at path and becomes ready, of which there may be one at a
 // time. It returns when that is done, or ctx ended.
-func awaitHeir(ctx context.Context, path string, handOver func(*handover.Conn) error, log *slog.Logger) error {
-	own := ownName(path)
+func AwaitSuccessor(ctx context.Context, path string, handOver func(*handover.Conn) error, log *slog.Logger) error {
+	own := tempName(path)
 	if err := os.Remove(own); err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("remove old socket: %w", err)
 	}

@@ -7,15 +7,15 @@ import (
 	"github.com/holdfast/holdfast/internal/server"
 )
 
-// authority makes users' certificates where this node has the cluster's key; nil where nobody could use them.
-func (b *belonging) authority() server.Authority {
+// Authority makes users' certificates where this node has the cluster's key; nil where nobody could use them.
+func (b *Membership) Authority() server.Authority {
 	if b.listener == nil {
 		return nil
 	}
 	return userAuthority{b}
 }
 
-type userAuthority struct{ *belonging }
+type userAuthority struct{ *Membership }
 
 // Sign implements server.Authority.
 func (a userAuthority) Sign(request []byte, user string, life time.Duration) ([]byte, error) {
@@ -33,7 +33,7 @@ func (a userAuthority) Root() []byte { return a.creds.Root() }
 // Members implements server.Authority.
 func (a userAuthority) Members() map[string]string {
 	members := map[string]string{a.id: a.addr.String()}
-	for _, id := range a.members() {
+	for _, id := range a.OtherMembers() {
 		if addr, err := a.address(id); err == nil {
 			members[id] = addr
 		}

@@ -17,24 +17,24 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// volumes is the node's volumes as the API shows them.
-type volumes struct {
+// Local is the node's volumes as the API shows them.
+type Local struct {
 	store *volume.Store
 	state *store.Store
 	node  string
-	// freezes pauses replicas for snapshots, by way of pausing.
-	freezes *agent.Freezer
-	pausing agent.Pauser
+	// freezer pauses replicas for snapshots, by way of pausing.
+	freezer *agent.Freezer
+	pauser  agent.Pauser
 	// freed waits until a replica that has ended let go of what it held.
 	freed func(ctx context.Context, replica string) error
 }
 
-func (d *process) nodeVolumes() volumes {
+func (d *process) nodeVolumes() Local {
 	freed := func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) } // there is no agent yet at the start
-	return volumes{d.volumes, d.state, d.node.ID, &d.freezer, d.runtime, freed}
+	return Local{d.volumes, d.state, d.node.ID, &d.freezer, d.runtime, freed}
 }
 
-func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
+func (v Local) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.store.List()
 	if err != nil {
 		return nil, err
@@ -61,7 +61,7 @@ func (v volumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	return views, nil
 }
 
-func (v volumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
+func (v Local) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 	info, err := v.store.Inspect(name)
 	if err != nil {
 		return api.VolumeInfo{}, err
@@ -70,20 +70,20 @@ func (v volumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 }
 
 // Remove implements server.Volumes. A volume that is gone lives nowhere.
-func (v volumes) Remove(ctx context.Context, name string) error {
-	if err := v.settle(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
-		return v.forgetHomes(ctx, name) // it is missing, and the user gives it up
+func (v Local) Remove(ctx context.Context, name string) error {
+	if err := v.awaitReleased(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
+		return v.unbind(ctx, name) // it is missing, and the user gives it up
 	} else if err != nil {
 		return err
 	}
 	if err := v.store.Remove(ctx, name); err != nil {
 		return err
 	}
-	return v.forgetHomes(ctx, name)
+	return v.unbind(ctx, name)
 }
 
-// settle waits until no replica that has ended counts as a user of the volume any more.
-func (v volumes) settle(ctx context.Context, name string) error {
+// awaitReleased waits until no replica that has ended counts as a user of the volume any more.
+func (v Local) awaitReleased(ctx context.Context, name string) error {
 	info, err := v.store.Inspect(name)
 	if err != nil {
 		return err
@@ -96,8 +96,8 @@ func (v volumes) settle(ctx context.Context, name string) error {
 	return nil
 }
 
-// forgetHomes forgets that volumes live on this node.
-func (v volumes) forgetHomes(ctx context.Context, names ...string) error {
+// unbind forgets that volumes live on this node.
+func (v Local) unbind(ctx context.Context, names ...string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, name := range names {
 			if h := snap.HomeOn(name, v.node); h.Node == v.node {
@@ -109,7 +109,7 @@ func (v volumes) forgetHomes(ctx context.Context, names ...string) error {
 }
 
 // owners returns the app of each volume that one names, and of each lineage that a replica may yet inherit.
-func (v volumes) owners() map[string]string {
+func (v Local) owners() map[string]string {
 	owners := map[string]string{}
 	for name, app := range v.state.Snapshot().Apps.All("") {
 		for _, vol := range app.Volumes {
@@ -124,7 +124,7 @@ func (v volumes) owners() map[string]string {
 	return owners
 }
 
-func (v volumes) view(ctx context.Context, info volume.Info, owners map[string]string) (api.VolumeInfo, error) {
+func (v Local) view(ctx context.Context, info volume.Info, owners map[string]string) (api.VolumeInfo, error) {
 	if info.Damage != "" {
 		return api.VolumeInfo{
 			Name: info.Name, App: owners[info.Name], Driver: "local", Node: v.node, Path: info.Path, UsedBy: info.Users, Damage: info.Damage,
@@ -151,7 +151,7 @@ func (v volumes) view(ctx context.Context, info volume.Info, owners map[string]s
 }
 
 // addPolicy adds what the state has of a volume's snapshots.
-func (v volumes) addPolicy(out *api.VolumeInfo) {
+func (v Local) addPolicy(out *api.VolumeInfo) {
 	snap := v.state.Snapshot()
 	if app, ok := snap.Apps.Get(out.App); ok {
 		for _, vol := range app.Volumes {
@@ -166,7 +166,7 @@ func (v volumes) addPolicy(out *api.VolumeInfo) {
 }
 
 // Snapshots implements server.Volumes.
-func (v volumes) Snapshots(_ context.Context, name string) ([]api.VolumeSnapshot, error) {
+func (v Local) Snapshots(_ context.Context, name string) ([]api.VolumeSnapshot, error) {
 	all, err := v.store.Snapshots(name)
 	views := make([]api.VolumeSnapshot, len(all))
 	for i, s := range all {
@@ -175,25 +175,25 @@ func (v volumes) Snapshots(_ context.Context, name string) ([]api.VolumeSnapshot
 	return views, err
 }
 
-func (v volumes) snapshotView(s volume.Snapshot) api.VolumeSnapshot {
+func (v Local) snapshotView(s volume.Snapshot) api.VolumeSnapshot {
 	return api.VolumeSnapshot{
 		Volume: s.Volume, ID: s.ID, Node: v.node, Created: s.Created, SizeBytes: s.Bytes, Live: s.Live, Why: s.Why,
 	}
 }
 
 // Snapshot implements server.Volumes.
-func (v volumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
-	s, err := v.store.Snapshot(ctx, name, why, v.freezer(name))
+func (v Local) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
+	s, err := v.store.Snapshot(ctx, name, why, v.Freezer(name))
 	if err != nil {
 		return api.VolumeSnapshot{}, err
 	}
 	return v.snapshotView(s), nil
 }
 
-// freezer returns how a snapshot pauses the containers that use a volume.
-func (v volumes) freezer(name string) volume.Freezer {
+// Freezer returns how a snapshot pauses the containers that use a volume.
+func (v Local) Freezer(name string) volume.Freezer {
 	f := volume.Freezer{Pause: func(ctx context.Context, replicas []string) (func(context.Context) error, error) {
-		return v.freezes.Freeze(ctx, v.pausing, replicas)
+		return v.freezer.Freeze(ctx, v.pauser, replicas)
 	}}
 	for _, d := range backup.Duties(v.state.Snapshot()) {
 		if d.Volume.Name == name {
@@ -204,8 +204,8 @@ func (v volumes) freezer(name string) volume.Freezer {
 }
 
 // Restore implements server.Volumes.
-func (v volumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
-	if err := v.settle(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a volume that is gone is made
+func (v Local) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
+	if err := v.awaitReleased(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a volume that is gone is made
 		return api.VolumeSnapshot{}, err
 	}
 	s, err := v.store.Restore(ctx, name, id)
@@ -219,31 +219,31 @@ func (v volumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapsh
 }
 
 // RemoveSnapshot implements server.Volumes.
-func (v volumes) RemoveSnapshot(_ context.Context, name, id string) error {
+func (v Local) RemoveSnapshot(_ context.Context, name, id string) error {
 	return v.store.RemoveSnapshot(name, id)
 }
 
 // Export implements server.Volumes.
-func (v volumes) Export(ctx context.Context, name, id string, w io.Writer) error {
+func (v Local) Export(ctx context.Context, name, id string, w io.Writer) error {
 	if id == "" {
-		return v.store.ExportCurrent(ctx, name, v.freezer(name), w)
+		return v.store.ExportCurrent(ctx, name, v.Freezer(name), w)
 	}
 	return v.store.Export(ctx, name, id, w)
 }
 
 // Import implements server.Volumes.
-func (v volumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
+func (v Local) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
 	if err := v.store.Import(ctx, name, r); err != nil {
 		return api.VolumeInfo{}, err
 	}
 	if err := v.accept(ctx, name); err != nil {
 		return api.VolumeInfo{}, err
 	}
-	return v.settled(ctx, name)
+	return v.bindHere(ctx, name)
 }
 
 // accept records that the data which a user has just imported or restored replaces a missing volume, if there is one.
-func (v volumes) accept(ctx context.Context, name string) error {
+func (v Local) accept(ctx context.Context, name string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		info, err := v.store.Inspect(name)
 		if h := snap.HomeOn(name, v.node); err == nil && h.Node == v.node && h.ID != "" && h.ID != info.ID {
@@ -255,25 +255,25 @@ func (v volumes) accept(ctx context.Context, name string) error {
 }
 
 // Create implements server.Volumes.
-func (v volumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
+func (v Local) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
 	if err := v.store.Create(vol); err != nil {
 		return api.VolumeInfo{}, err
 	}
-	return v.settled(ctx, vol.Name)
+	return v.bindHere(ctx, vol.Name)
 }
 
-// homeIsGone reports whether a volume lives on a node that is both removed and dead.
-func homeIsGone(snap *store.Snapshot, name string) bool {
+// nodeIsGone reports whether a volume lives on a node that is both removed and dead.
+func nodeIsGone(snap *store.Snapshot, name string) bool {
 	h, ok := snap.Homes.Get(name)
 	return ok && snap.Removed(h.Node) && snap.Standing(h.Node).Dead()
 }
 
-// settled returns a volume that people have made here, once the cluster knows that it lives on this node: its app is to run here.
-func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, error) {
+// bindHere returns a volume that people have made here, once the cluster knows that it lives on this node: its app is to run here.
+func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {
 			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now()})
-		} else if homeIsGone(snap, name) {
+		} else if nodeIsGone(snap, name) {
 			info, err := v.store.Inspect(name)
 			if err != nil {
 				return err
@@ -289,7 +289,7 @@ func (v volumes) settled(ctx context.Context, name string) (api.VolumeInfo, erro
 }
 
 // Survey implements server.Volumes for this node.
-func (v volumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
+func (v Local) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
 	states, err := volume.Survey(ctx, paths)
 	return holdfast.PathSurvey{v.node: states}, err
 }
