@@ -17,7 +17,9 @@ import (
 	"github.com/holdfast/holdfast/internal/agent/heartbeat"
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store/etcd"
@@ -161,7 +163,7 @@ func (cfg Config) Validate() error {
 	if cfg.Members != 1 && cfg.Members != 3 && cfg.Members != 5 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--members %d: want 1, 3 or 5", cfg.Members)
 	}
-	if err := cfg.checkEtcd(); err != nil {
+	if err := membership.CheckExternal(cfg.Etcd); err != nil {
 		return err
 	}
 	if cfg.Lease < heartbeat.MinLease || cfg.Lease > heartbeat.MaxLease {
@@ -223,3 +225,34 @@ func (cfg Config) makeDirs() error {
 	}
 	return nil
 }
+
+// defaultHTTPS is where HTTPS is served: beside :80, and nowhere if HTTP is elsewhere and nothing was said of HTTPS.
+func defaultHTTPS(http string) string {
+	if http == ":80" {
+		return ":443"
+	}
+	return "off"
+}
+
+// checkBackup validates the flags of scheduled backups.
+func (cfg Config) checkBackup() error {
+	switch s := cfg.Backup; {
+	case s.Dir == "" && s.Every == 0 && s.Keep == 0 && len(s.Recipients) == 0:
+		return nil
+	case !filepath.IsAbs(s.Dir):
+		return holdfast.Errorf(holdfast.ErrInvalid, "scheduled backups need --backup-dir with an absolute path")
+	case len(cfg.Etcd.URLs) > 0:
+		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-dir does not work with --etcd: use etcd's own tools")
+	case s.Every < time.Minute:
+		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-every %s: want at least 1m", s.Every)
+	case s.Keep < 1:
+		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-keep %d: want at least 1", s.Keep)
+	}
+	if _, err := recovery.ParseRecipients(cfg.Backup.Recipients); err != nil {
+		return fmt.Errorf("--backup-recipient: %w", err)
+	}
+	return nil
+}
+
+// ACME configures the issuer of certificates for routes with "tls: auto".
+type ACME = gatewayproc.ACME

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
@@ -59,7 +60,7 @@ func TestConfigMistakes(t *testing.T) {
 // TestOneAgentPerDirectory: the second agent of a data directory ends before it has touched anything.
 func TestOneAgentPerDirectory(t *testing.T) {
 	data, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
-	held, err := lock(data)
+	held, err := datadir.Lock(data)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,9 +74,17 @@ func TestOneAgentPerDirectory(t *testing.T) {
 		t.Errorf("it left %v", left)
 	}
 	held.Close()
-	again, err := lock(data)
+	again, err := datadir.Lock(data)
 	if err != nil {
 		t.Fatalf("after the first one ended: %v", err)
 	}
 	again.Close()
+}
+
+func TestHTTPSDefault(t *testing.T) {
+	for http, want := range map[string]string{"": ":443", ":80": ":443", ":8080": "off", "off": "off"} {
+		if got := (Config{HTTP: http}).Defaults().HTTPS; got != want {
+			t.Errorf("beside %q HTTPS is at %q", http, got)
+		}
+	}
 }

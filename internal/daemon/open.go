@@ -1,0 +1,266 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/agent"
+	"github.com/holdfast/holdfast/internal/agent/backup"
+	"github.com/holdfast/holdfast/internal/agent/heartbeat"
+	"github.com/holdfast/holdfast/internal/container/apparmor"
+	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/control"
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/node/disaster"
+	"github.com/holdfast/holdfast/internal/node/doctor"
+	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/node/images"
+	"github.com/holdfast/holdfast/internal/node/lease"
+	"github.com/holdfast/holdfast/internal/node/sessionproc"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/node/upgrade"
+	"github.com/holdfast/holdfast/internal/node/usage"
+	"github.com/holdfast/holdfast/internal/node/volumes"
+	"github.com/holdfast/holdfast/internal/node/warnings"
+	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/session/host"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/internal/volume"
+)
+
+// process holds the agent's components for one run, from open to close. A restart makes a new one.
+type process struct {
+	cfg     Config
+	node    holdfast.Node
+	started time.Time
+	trial   *upgrade.Trial          // of this build, or the last one that failed
+	restart context.CancelCauseFunc // takes a *membership.Restart
+	closers []func() error
+
+	cluster       *membership.Membership
+	peerTransport http.RoundTripper // reaches other nodes by ID
+	state         *store.Store
+	runtime       *supervisor.Client
+	heartbeat     *heartbeat.Pulse
+	stopResumed   func() error // stops renewing the lease of the previous agent; nil if none was resumed
+	imageStore    *image.Store
+	images        *images.Manager
+	volumeStore   *volume.Store
+	volumes       volumes.Local
+	backups       *backup.Keeper
+	network       *network.Network
+	agent         *agent.Agent
+	gateway       *gatewayproc.Client
+	monitor       *gatewayproc.Monitor
+	sessions      sessionproc.Manager
+	history       *usage.History
+	upgrader      *upgrade.Upgrader
+	metrics       *prometheus.Registry
+
+	// Other nodes' streams can arrive before these are set.
+	witness atomic.Pointer[control.Witness] // stays nil on a worker
+	loads   atomic.Pointer[usage.Loads]
+
+	freezer  agent.Freezer
+	reasons  control.Reasons
+	quorum   recovery.Monitor
+	warnings warnings.Set
+	down     atomic.Bool // the machine is shutting down, and the replicas have stopped
+}
+
+func (d *process) onClose(f func() error) { d.closers = append(d.closers, f) }
+
+// close lets go of everything in reverse order.
+func (d *process) close() {
+	for i := len(d.closers) - 1; i >= 0; i-- {
+		if err := d.closers[i](); err != nil {
+			d.cfg.Log.Warn("stop", "err", err)
+		}
+	}
+}
+
+// open opens all parts, each after those it needs.
+func (d *process) open(ctx context.Context) error {
+	for _, part := range []struct {
+		what string
+		open func(context.Context) error
+	}{
+		{"staged recovery", d.applyRecovery},
+		{"cluster", d.openCluster},
+		{"address watch", d.openAddressWatch},
+		{"lease", d.openResumedLease},
+		{"store", d.openStore},
+		{"container runtime", d.openRuntime},
+		{"pulse", d.openHeartbeat},
+		{"image store", d.openImages},
+		{"volumes", d.openVolumes},
+		{"network", d.openNetwork},
+	} {
+		if err := part.open(ctx); err != nil {
+			return fmt.Errorf("open %s: %w", part.what, err)
+		}
+	}
+	d.metrics = prometheus.NewRegistry()
+	d.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	d.monitor = gatewayproc.NewMonitor(d.cfg.gateway())
+	d.agent = agent.New(agent.Config{
+		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
+		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
+		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
+		Freezer: &d.freezer, MemoryLeft: doctor.MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
+	})
+	d.loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
+	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
+	d.sessions = sessionproc.Manager{Config: d.cfg.sessionStore(), NodeID: d.node.ID, State: d.state, IsMember: d.cluster.HoldsState}
+	d.upgrader = upgrade.New(d.cfg.upgrade(), upgrade.Node{ID: d.node.ID, Name: d.node.Name, Started: d.started, State: d.state, Ready: d.ready}, d.trial)
+	return nil
+}
+
+// applyRecovery applies a staged recovery or restore.
+func (d *process) applyRecovery(ctx context.Context) error {
+	addr, err := d.cfg.advertised()
+	if err != nil {
+		return err
+	}
+	cfg := d.cfg.membership(d.node.ID)
+	return recovery.Target{
+		Node: d.node.ID, Name: d.node.Name, URL: "https://" + addr.String(),
+		DataDir: d.cfg.DataDir, ClusterDir: cfg.ClusterDir(), EtcdDir: cfg.EtcdDir(), ImageDir: d.cfg.dir("images"), SessionDir: cfg.SessionDir,
+		Reset: d.resetMembership, RecoverSessions: host.Recover, Log: d.cfg.Log,
+	}.Apply(ctx)
+}
+
+// resetMembership implements recovery.Target.Reset.
+func (d *process) resetMembership(ctx context.Context, restore bool) error {
+	failed := d.cfg.membership(d.node.ID).ForgetPeers()
+	if !restore {
+		return failed
+	}
+	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
+		if _, pid, err := c.Query(ctx); err == nil {
+			failed = errors.Join(failed, pidfd.End(ctx, pid))
+		}
+	}
+	return failed
+}
+
+// openResumedLease renews the lease of a crashed agent until the heartbeat starts. See lease.Config.Resume.
+func (d *process) openResumedLease(ctx context.Context) (err error) {
+	d.stopResumed, err = d.lease().Resume(ctx, func() (heartbeat.Fence, error) {
+		err := d.openRuntime(ctx)
+		return lease.Fence{Supervisor: d.runtime}, err
+	})
+	if d.stopResumed != nil {
+		d.onClose(d.stopResumed)
+	}
+	return err
+}
+
+func (d *process) lease() lease.Config {
+	return lease.Config{NodeID: d.node.ID, EpochFile: d.cfg.epochFile(), Dialer: d.cluster.Dialer(), Log: d.cfg.Log}
+}
+
+// openStore waits for the cluster state, and serves the local API meanwhile.
+func (d *process) openStore(ctx context.Context) error {
+	if err := d.cluster.CheckNewToken(ctx); err != nil {
+		return err
+	}
+	stop := disaster.LocalAPI{
+		Node: d.node, Cluster: d.cluster, Supervisor: d.cfg.supervisor(), VolumeDir: d.cfg.dir("volumes"), Freezer: &d.freezer,
+		Info: d.basicInfo, Listen: d.cfg.listenForUsers, Ready: d.cfg.notifyReady, Restart: d.restart, Log: d.cfg.Log,
+	}.Start(ctx)
+	defer stop()
+	d.onClose(d.cluster.CloseStore)
+	err := d.cluster.OpenStore(ctx, d.stopResumed != nil)
+	d.state = d.cluster.State()
+	return err
+}
+
+func (d *process) openRuntime(ctx context.Context) error {
+	if d.runtime != nil {
+		return nil
+	}
+	client, err := supervisor.EnsureRunning(ctx, d.cfg.supervisor())
+	if err != nil {
+		return err
+	}
+	d.runtime = client
+	d.onClose(client.Close)
+	return nil
+}
+
+// openHeartbeat makes this node's heart and, where it holds the state, its ear. That hears at once: other nodes' leases may need it.
+func (d *process) openHeartbeat(ctx context.Context) error {
+	cfg := heartbeat.Config{
+		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: lease.Fence{Supervisor: d.runtime}, Keeps: d.keepsLease, Remember: d.lease().SaveEpoch,
+		Dial: d.lease().Dial, Now: supervisor.Boottime, Log: d.cfg.Log,
+	}
+	if d.cluster.HoldsState() {
+		witness := control.NewWitness(d.state, d.node.ID, supervisor.Boottime, d.cfg.Log)
+		d.witness.Store(witness)
+		cfg.Local = witness.Hear
+		ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+		ended := make(chan error, 1)
+		go func() { ended <- witness.Run(ctx) }()
+		d.onClose(func() error { cancel(); return <-ended })
+	}
+	d.heartbeat = heartbeat.New(cfg)
+	return nil
+}
+
+// keepsLease reports whether others are not to take this node for dead while no agent runs: it has something that goes on, or the
+// next agent starts at once.
+func (d *process) keepsLease(why error) bool {
+	return errors.Is(why, membership.ErrRestart) || errors.Is(why, upgrade.ErrInstalled) || !membership.IsRemoval(why) && d.hasReplicas()
+}
+
+func (d *process) openImages(context.Context) (err error) {
+	if d.imageStore, err = image.Open(d.cfg.dir("images"), image.Options{Log: d.cfg.Log}); err != nil {
+		return err
+	}
+	d.onClose(d.imageStore.Close)
+	d.images = images.New(images.Config{NodeID: d.node.ID, Store: d.imageStore, State: d.state, Transport: d.peerTransport, Log: d.cfg.Log})
+	return nil
+}
+
+func (d *process) openVolumes(context.Context) (err error) {
+	if d.volumeStore, err = volume.Open(d.cfg.dir("volumes"), d.cfg.Log); err != nil {
+		return err
+	}
+	go d.volumeStore.Clear() // nothing waits for it: a large volume takes minutes
+	d.volumes = volumes.New(volumes.Config{
+		NodeID: d.node.ID, Store: d.volumeStore, State: d.state, Freezer: &d.freezer, Pauser: d.runtime,
+		Freed: func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) }, // d.agent is set later
+	})
+	d.volumeStore.Follow(d.node.ID, d.volumes.Binding)
+	d.backups = backup.New(backup.Config{
+		Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Freezer: d.volumes.Freezer, Nodes: d.peerTransport, Now: time.Now, Log: d.cfg.Log,
+	})
+	return nil
+}
+
+func (d *process) openNetwork(context.Context) (err error) {
+	if d.network != nil {
+		return nil
+	}
+	if d.node.Link, err = d.cfg.link(d.node.Address); err != nil {
+		return err
+	}
+	d.network, err = network.Open(d.cfg.network())
+	if err == nil {
+		d.onClose(d.network.Close)
+	}
+	return err
+}

@@ -1,0 +1,209 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast/holdfast/internal/agent/backup"
+	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/control"
+	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/node/images"
+	"github.com/holdfast/holdfast/internal/node/sessionproc"
+	"github.com/holdfast/holdfast/internal/node/stateview"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/node/upgrade"
+	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/store/remote"
+)
+
+// electionTTL is after how long another member decides when the one that did is lost and the state is in an external etcd,
+// which elects none of them.
+const electionTTL = 3 * time.Second
+
+// serve runs the loops until ctx ends or one of them fails, which stops all.
+func (d *process) serve(ctx context.Context) error {
+	engine, kv := d.cluster.Engine(), d.cluster.KV()
+	forwarder := forward.New(d.agent, d.state, d.node.ID, d.cluster.Dialer().DialWeb)
+	forUsers, err := d.api(forwarder, forwarder.RouteLoads(d.routeLoads), forwarder)
+	if err != nil {
+		return err
+	}
+	forNodes, err := d.api(d.agent, d.routeLoads, nil)
+	if err != nil {
+		return err
+	}
+	storeListener, err := d.cfg.gateway().ListenStore()
+	if err != nil {
+		return err
+	}
+	sessionListener, err := server.Listen(d.cfg.sessionStore().StoreSocket())
+	if err != nil {
+		storeListener.Close()
+		return err
+	}
+	socket, err := d.cfg.listenForUsers()
+	if err != nil {
+		storeListener.Close()
+		sessionListener.Close()
+		return err
+	}
+	d.cfg.notifyReady() // who connects from now on is answered
+	stop := ctx
+	group, ctx := errgroup.WithContext(context.WithoutCancel(ctx))
+	group.Go(func() error {
+		select {
+		case <-stop.Done():
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if machineIsStopping(ctx) {
+			d.shutDown(ctx)
+		}
+		return context.Cause(stop)
+	})
+	restored := make(chan struct{}) // closed when the containers are adopted and the sessions of a restore imported
+	group.Go(func() error {
+		return after(ctx, func() error { return d.importSessions(ctx, restored) }, d.agent.Adopted())
+	})
+	group.Go(func() error {
+		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.warnings) }, restored)
+	})
+	group.Go(func() error { return d.quorum.Run(ctx, d.cluster.ReadQuorum) })
+	group.Go(func() error { d.cluster.DisconnectUsersWhenStale(ctx, &d.quorum); return nil })
+	if engine == nil {
+		group.Go(func() error {
+			return recovery.KeepOutline(ctx, d.cfg.membership(d.node.ID).ClusterDir(), d.state, d.node.ID, d.cfg.Log)
+		})
+	}
+	group.Go(func() error { return remote.Serve(ctx, storeListener, kv, stateview.Gateway(d.node.ID)) })
+	group.Go(func() error { return remote.Serve(ctx, sessionListener, kv, stateview.SessionStore) })
+	group.Go(func() error {
+		return after(ctx, func() error {
+			if !d.cluster.HoldsState() {
+				return nil // members decide
+			}
+			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.loads.Load(), Reasons: &d.reasons, Log: d.cfg.Log}
+			if engine != nil {
+				cfg.Leads = engine.Leads
+			} else {
+				cfg.TTL = electionTTL
+			}
+			return control.Run(ctx, cfg)
+		}, restored)
+	})
+	group.Go(func() error { return d.agent.Run(ctx) })
+	group.Go(func() error {
+		if d.stopResumed != nil {
+			d.stopResumed() //nolint:errcheck // it ends as it is told to
+		}
+		return d.heartbeat.Run(ctx)
+	})
+	group.Go(func() error { return d.cluster.WatchEngine(ctx) })
+	group.Go(func() error { return after(ctx, func() error { return upgrade.ErrInstalled }, d.upgrader.Installed()) })
+	group.Go(func() error { return d.upgrader.ConfirmTrial(ctx) })
+	group.Go(func() error { return d.cluster.FollowRole(ctx) })
+	group.Go(func() error {
+		return d.cluster.WatchRemoval(ctx, func() bool { _, stale := d.quorum.Stale(); return stale || !d.heartbeat.Holds() })
+	})
+	group.Go(func() error { return d.cluster.ReviewPeers(ctx) })
+	group.Go(func() error {
+		return after(ctx, func() error { return d.cluster.FollowRotation(ctx) }, d.agent.Adopted())
+	})
+	group.Go(func() error { return d.cluster.RenewCertificates(ctx) })
+	if engine != nil {
+		group.Go(func() error { return d.cluster.ReconcileMembers(ctx) })
+	}
+	d.cluster.HandleMembers(forNodes.Handler())
+	// An agent that starts has no users yet: they are let in when it has adopted its containers.
+	group.Go(func() error {
+		return after(ctx, func() error {
+			d.cluster.HandleUsers(forUsers.Handler())
+			return nil
+		}, d.agent.Adopted())
+	})
+	d.cluster.Handle(unroutedPath, http.HandlerFunc(d.serveUnrouted))
+	d.cluster.Handle(images.PeerPath, d.images.PeerHandler())
+	d.cluster.Handle(backup.Path, d.backups.Handler(membership.PeerNode))
+	group.Go(func() error { return after(ctx, func() error { return d.backups.Run(ctx) }, d.agent.Adopted()) })
+	gateway := subprocess.NewWatchdog("gateway", d.cfg.gateway().Child().Ensure, d.cfg.Log)
+	gateway.Review = d.monitor.Review
+	group.Go(func() error { return gateway.Run(ctx) })
+	sessions := subprocess.NewWatchdog("session store", d.sessions.Ensure, d.cfg.Log)
+	group.Go(func() error { return sessions.Run(ctx) })
+	parent := subprocess.NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)
+	group.Go(func() error { return parent.Run(ctx) })
+	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.warnings) })
+	group.Go(func() error { return d.images.CollectGarbage(ctx, d.cfg.DataDir) })
+	group.Go(func() error { return d.images.Replicate(ctx) })
+	group.Go(func() error { return d.history.Run(ctx) })
+	group.Go(func() error { return d.rateSharer(d.state).Run(ctx) })
+	group.Go(func() error {
+		return after(ctx, func() error { return forUsers.Serve(ctx, socket) }, restored, gateway.Tried())
+	})
+	d.cfg.Log.Info("agent runs", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
+	err = group.Wait()
+	if ctx := context.WithoutCancel(ctx); !errors.Is(err, membership.ErrRestart) && !errors.Is(err, upgrade.ErrInstalled) && !membership.IsRemoval(err) && !d.hasReplicas() {
+		d.stopIdle(ctx)
+	}
+	if errors.Is(err, context.Canceled) {
+		return nil
+	}
+	return err
+}
+
+// after runs f once all of the channels are closed, unless ctx ends first.
+func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error {
+	for _, c := range ready {
+		select {
+		case <-c:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return f()
+}
+
+// ready reports whether the agent has taken over the node's containers, and its other processes are of this build too.
+func (d *process) ready(ctx context.Context) bool {
+	select {
+	case <-d.agent.Adopted():
+	default:
+		return false
+	}
+	children := []subprocess.Child{d.cfg.gateway().Child()}
+	if sessionproc.Needed(d.state.Snapshot()) {
+		children = append(children, d.cfg.sessionStore().Child())
+	}
+	for _, c := range children {
+		if version, _, err := c.Query(ctx); err != nil || version != Version {
+			return false
+		}
+	}
+	return d.runtime.IsOwnBuild(ctx)
+}
+
+// ensureSupervisor starts a supervisor when none answers.
+func (d *process) ensureSupervisor(ctx context.Context) (pid int, err error) {
+	client, err := supervisor.EnsureRunning(ctx, d.cfg.supervisor())
+	if err != nil {
+		return 0, err
+	}
+	pid, err = client.PID(ctx)
+	return pid, errors.Join(err, client.Close())
+}
+
+// importSessions completes a restore, and then closes done.
+func (d *process) importSessions(ctx context.Context, done chan<- struct{}) error {
+	err := recovery.ImportSessions(ctx, d.cfg.DataDir, d.state.Snapshot(), sessionproc.Addr().String(), d.cfg.Log)
+	if err == nil {
+		close(done)
+	}
+	return err
+}

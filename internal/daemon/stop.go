@@ -1,0 +1,119 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
+)
+
+// hasReplicas reports whether this node has anything that must outlive the agent.
+func (d *process) hasReplicas() bool {
+	if d.down.Load() {
+		return false // whatever the state says: members that went down as well took no last word
+	}
+	for _, r := range d.state.Snapshot().Replicas.All("") {
+		if r.Node != d.node.ID {
+			continue
+		}
+		if st, ok := d.state.Snapshot().Statuses.Get(r.ID); !ok || !st.State.Ended() {
+			return true
+		}
+	}
+	return false
+}
+
+// stopIdle ends the gateway and the supervisor, and takes the node's network back: an agent that ends on a node where
+// nothing runs leaves nothing behind but its data.
+func (d *process) stopIdle(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	var ending sync.WaitGroup // at once: each may take most of the time
+	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
+		ending.Go(func() {
+			_, pid, err := c.Query(ctx)
+			switch {
+			case err == nil:
+				d.stopProcess(ctx, c.Name, pid)
+			case !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT): // then none is there
+				d.cfg.Log.Warn("end process", "process", c.Name, "err", err)
+			}
+		})
+	}
+	ending.Wait()
+	parked, err := d.runtime.List(ctx)
+	for _, box := range parked {
+		err = errors.Join(err, d.runtime.Remove(ctx, box.ID))
+	}
+	if err != nil {
+		d.cfg.Log.Warn("remove parked sandboxes", "err", err)
+	}
+	if pid, err := d.runtime.PID(ctx); err == nil {
+		d.stopProcess(ctx, "supervisor", pid)
+	}
+	if err := d.network.Remove(); err != nil {
+		d.cfg.Log.Warn("take the node's network back", "err", err)
+	}
+	if err := subprocess.RemoveCgroups(d.cfg.CgroupParent); err != nil {
+		d.cfg.Log.Warn("remove cgroups", "err", err)
+	}
+}
+
+// stopProcess asks a process to end and waits until it has.
+func (d *process) stopProcess(ctx context.Context, what string, pid int) {
+	if err := pidfd.End(ctx, pid); err != nil {
+		d.cfg.Log.Warn("end process", "process", what, "pid", pid, "err", err)
+	}
+}
+
+// stopGrace is how long replicas of a node that was removed have to end.
+const stopGrace = 10 * time.Second
+
+// stopAll ends what runs on this node for a cluster that it is in no longer, and then all helpers.
+func (d *process) stopAll(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	if err := d.openRuntime(ctx); err != nil {
+		return err
+	}
+	all, err := d.runtime.List(ctx)
+	if err != nil {
+		return err
+	}
+	d.cfg.Log.Warn("this node was removed from its cluster: end all replicas")
+	var ending errgroup.Group
+	for _, c := range all {
+		if c.Phase != container.Running && c.Phase != container.Paused {
+			continue
+		}
+		ending.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, stopGrace)
+			defer cancel()
+			if pidfd.End(ctx, c.PID) == nil {
+				return nil
+			}
+			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
+			defer cancel()
+			d.runtime.Kill(ctx, c.ID) //nolint:errcheck // whether it has ended is what counts
+			if err := pidfd.End(ctx, c.PID); err != nil {
+				return fmt.Errorf("kill replica %s: %w", c.ID, err)
+			}
+			return nil
+		})
+	}
+	if err := ending.Wait(); err != nil {
+		return err
+	}
+	if err := d.openNetwork(ctx); err != nil { // it may have learnt of its removal before it came to that
+		return err
+	}
+	d.stopIdle(ctx)
+	return nil
+}

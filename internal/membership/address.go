@@ -1,0 +1,176 @@
+package membership
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	mathrand "math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// address is where a node listens, by the state or by what was known before it was there.
+func (ms *Membership) address(node string) (string, error) {
+	if state := ms.state.Load(); state != nil {
+		if n, ok := state.Snapshot().Nodes.Get(node); ok && n.Port != 0 {
+			return netip.AddrPortFrom(n.Address, n.Port).String(), nil
+		}
+	}
+	if addr := ms.savedMembers()[node]; addr != "" {
+		return addr, nil
+	}
+	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
+}
+
+// OtherMembers returns the IDs of the other members in the order in which to try them. That is random, so that a member that accepts
+// connections but has no quorum is not chosen each time. Dead ones come last: this node's state may be out of date, and one of them
+// the only member that is left.
+func (ms *Membership) OtherMembers() []string {
+	var ids, dead []string
+	if state := ms.state.Load(); state != nil {
+		snap := state.Snapshot()
+		for id := range snap.Nodes.All("") {
+			switch st := snap.Standing(id); {
+			case id == ms.id || st.Role != holdfast.RoleMember:
+			case st.Dead():
+				dead = append(dead, id)
+			default:
+				ids = append(ids, id)
+			}
+		}
+	}
+	mathrand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	if ids = append(ids, dead...); len(ids) > 0 {
+		return ids
+	}
+	for id := range ms.savedMembers() {
+		if id != ms.id {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+func (ms *Membership) membersFile() string { return filepath.Join(ms.dir, "members.json") }
+
+// saveMembers writes down where members are, for the next start.
+func (ms *Membership) saveMembers(members map[string]string) error {
+	text, err := json.Marshal(members)
+	if err != nil {
+		return fmt.Errorf("encode members: %w", err)
+	}
+	if err := os.MkdirAll(ms.dir, 0o700); err != nil {
+		return fmt.Errorf("remember members: %w", err)
+	}
+	if err := durable.Write(ms.membersFile(), text); err != nil {
+		return fmt.Errorf("remember members: %w", err)
+	}
+	return nil
+}
+
+// savedMembers is what remember wrote; a file that cannot be read knows nobody.
+func (ms *Membership) savedMembers() map[string]string {
+	text, err := os.ReadFile(ms.membersFile())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		ms.cfg.Log.Warn("read members", "err", err)
+	}
+	members := map[string]string{}
+	if len(text) > 0 && json.Unmarshal(text, &members) != nil {
+		ms.cfg.Log.Warn("read members: not JSON", "file", ms.membersFile())
+	}
+	return members
+}
+
+// Advertised is where other nodes reach this one: --advertise, the address of --listen, or the one that this machine
+// sends from.
+func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
+	host, port, err := net.SplitHostPort(listen)
+	if listen == "off" {
+		host, port, err = "127.0.0.1", "7443", nil
+	}
+	if err != nil {
+		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, `--listen %s: want HOST:PORT, :PORT or "off"`, listen)
+	}
+	number, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--listen %s: %s is no port", listen, port)
+	}
+	if advertise != "" {
+		addr, err := netip.ParseAddr(advertise)
+		if err != nil {
+			return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--advertise %s: want an IP address of this machine that other nodes reach", advertise)
+		}
+		return netip.AddrPortFrom(addr, uint16(number)), nil
+	}
+	addr, err := netip.ParseAddr(host)
+	if err != nil || addr.IsUnspecified() {
+		addr = sendingAddress(join)
+	}
+	return netip.AddrPortFrom(addr, uint16(number)), nil
+}
+
+// sendingAddress is the address that packets to peer, or else to anywhere, leave from; the first that is not
+// loopback's where no route leads there, and loopback's on a machine without network.
+func sendingAddress(peer string) netip.Addr {
+	conn, err := net.Dial("udp", cmp.Or(peer, "192.0.2.1:9")) // a datagram socket sends nothing by being connected
+	if err == nil {
+		defer conn.Close()
+		if addr := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); !addr.IsLoopback() {
+			return addr
+		}
+	}
+	addrs, _ := net.InterfaceAddrs() // none is an answer, too
+	for _, a := range addrs {
+		prefix, err := netip.ParsePrefix(a.String())
+		if addr := prefix.Addr(); err == nil && addr.Is4() && addr.IsGlobalUnicast() && !prefix.IsSingleIP() {
+			return addr
+		}
+	}
+	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
+}
+
+func (ms *Membership) MemberAddresses() []string {
+	var out []string
+	for _, id := range ms.OtherMembers() {
+		if addr, err := ms.address(id); err == nil {
+			out = append(out, addr)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// Addr returns the address at which other nodes reach this one.
+func (ms *Membership) Addr() netip.AddrPort { return ms.addr }
+
+// Readdress saves new addresses of members, given by node ID, for the next start. The store must be closed.
+func (ms *Membership) Readdress(addresses map[string]string) error {
+	members := ms.savedMembers()
+	maps.Copy(members, addresses)
+	if err := ms.saveMembers(members); err != nil || !etcd.Exists(ms.cfg.EtcdDir()) {
+		return err
+	}
+	urls := map[string]string{}
+	for id, addr := range addresses {
+		urls[id] = "https://" + addr
+	}
+	return etcd.SetPeerURLs(ms.cfg.EtcdDir(), urls)
+}
+
+// ForgetPeers removes the saved epoch, member addresses and roster, which a recovery or restore makes invalid.
+func (cfg Config) ForgetPeers() error {
+	dir := cfg.ClusterDir()
+	return errors.Join(os.RemoveAll(cfg.EpochFile), os.RemoveAll(filepath.Join(dir, "members.json")), os.RemoveAll(filepath.Join(dir, cluster.RosterFile)))
+}

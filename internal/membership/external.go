@@ -1,0 +1,130 @@
+package membership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// external reports whether an external etcd has the state.
+func (cfg Config) external() bool { return len(cfg.Etcd.URLs) > 0 }
+
+func CheckExternal(e etcd.External) error {
+	if len(e.URLs) == 0 && (e.CAFile != "" || e.CertFile != "" || e.KeyFile != "") {
+		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca, --etcd-cert and --etcd-key go with --etcd")
+	}
+	if (e.CertFile == "") != (e.KeyFile == "") {
+		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-cert and --etcd-key go together")
+	}
+	for _, text := range e.URLs {
+		u, err := url.Parse(text)
+		if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Port() == "" || strings.Trim(u.Path, "/") != "" {
+			return holdfast.Errorf(holdfast.ErrInvalid, "--etcd %s: want https://HOST:PORT", text)
+		}
+		if host := u.Hostname(); u.Scheme == "http" && host != "localhost" && !isLoopback(host) {
+			return holdfast.Errorf(holdfast.ErrInvalid, "--etcd %s: the state has secrets in it: use https, but for an etcd on this machine", text)
+		}
+	}
+	return nil
+}
+
+func isLoopback(host string) bool {
+	addr, err := netip.ParseAddr(host)
+	return err == nil && addr.IsLoopback()
+}
+
+// externalFile has the URLs of the external etcd that this node was started with, once that has worked.
+func (ms *Membership) externalFile() string { return filepath.Join(ms.dir, "etcd.json") }
+
+// checkStateLocation refuses to look for the state elsewhere than where it is.
+func (ms *Membership) checkStateLocation() error {
+	var urls []string
+	text, err := os.ReadFile(ms.externalFile())
+	if err == nil {
+		err = json.Unmarshal(text, &urls)
+	} else if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	switch {
+	case err != nil:
+		return fmt.Errorf("read where the state is: %w", err)
+	case !ms.cfg.external() && len(urls) > 0:
+		return holdfast.Errorf(holdfast.ErrInvalid, "the state of this node's cluster is in an external etcd: give --etcd %s", strings.Join(urls, ","))
+	case ms.cfg.external() && etcd.Exists(ms.cfg.EtcdDir()):
+		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node holds the state of its cluster itself, in %s: an external etcd is for a new cluster", ms.cfg.EtcdDir())
+	case ms.cfg.external() && !ms.creds.Member():
+		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node joined without it, and follows the members: remove it (holdfast node rm), and let it join again with it")
+	}
+	return nil
+}
+
+// saveExternal writes down that the state is in the external etcd.
+func (ms *Membership) saveExternal() error {
+	text, err := json.Marshal(ms.cfg.Etcd.URLs)
+	if err != nil {
+		return fmt.Errorf("encode where the state is: %w", err)
+	}
+	return durable.Write(ms.externalFile(), text)
+}
+
+// openExternal opens the state in the external etcd. It waits for one that is away, and not for one that cannot serve.
+func (ms *Membership) openExternal(ctx context.Context) error {
+	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
+		err := ms.retry(ctx, "get the cluster's key from a member", func() error {
+			_, err := ms.requestMembership(ctx)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	cfg := ms.cfg.Etcd
+	cfg.Log = ms.cfg.Log
+	var client *etcd.Client
+	var unfit error
+	err := ms.retry(ctx, "reach the external etcd", func() (err error) {
+		client, err = etcd.Dial(ctx, cfg)
+		if errors.Is(err, holdfast.ErrInvalid) {
+			unfit, err = err, nil
+		}
+		return err
+	})
+	if err = errors.Join(err, unfit); err != nil {
+		return err
+	}
+	if err := ms.holdEncrypted(client); err != nil {
+		return err
+	}
+	if _, _, err := ms.kv.Range(ctx, ""); errors.Is(err, store.ErrUndecryptable) { // other errors are retried when the state is read
+		client.Close()
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster, or of this one before a CA rotation: "+
+			"join that (--join, --token), or give this one an etcd of its own: %w", strings.Join(cfg.URLs, ", "), err)
+	}
+	return nil
+}
+
+// checkNoOtherCluster refuses an external etcd that has the state of another cluster than this node's.
+func (ms *Membership) checkNoOtherCluster(snap *store.Snapshot, tx *store.Tx) error {
+	tx.Serialize("founding") // two clusters may be founded in one etcd at the same time
+	urls := strings.Join(ms.cfg.Etcd.URLs, ", ")
+	if len(ms.savedMembers()) > 0 {
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s does not know this node, which belongs to a cluster: give the --etcd of that cluster's members", urls)
+	}
+	for range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster: join that (--join, --token), or give this one an etcd of its own", urls)
+	}
+	return nil
+}

@@ -1,0 +1,252 @@
+package membership
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan/skew"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// What nodes ask of members beside the API.
+const (
+	memberPath  = "/cluster/member" // to become one
+	renewPath   = "/cluster/renew"  // a new certificate
+	maxRequest  = 64 << 10
+	maxResponse = 4 << 20
+)
+
+// Join implements cluster.Registrar: it redeems the token and admits the joiner in one transaction.
+func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
+	state := ms.state.Load()
+	authority, err := cluster.ReadAuthority(ms.dir)
+	if state == nil || errors.Is(err, holdfast.ErrNotFound) {
+		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(ms.MemberAddresses(), ", "))
+	}
+	if err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	token, err := cluster.ParseToken(req.Token)
+	if err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	if err := skew.Check(req.Version, ms.cfg.Version); err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	if req.External && !ms.cfg.external() {
+		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrInvalid, "the members of this cluster hold its state themselves: join without --etcd")
+	}
+	if n := skew.TooFar(req.Version, state.Snapshot(), req.ID); n != nil {
+		return cluster.JoinAnswer{}, skew.Check(req.Version, n.Version)
+	}
+	answer := cluster.JoinAnswer{Root: authority.Certificate(), Members: map[string]string{}}
+	id := cluster.Identity{Cluster: ms.creds.Identity().Cluster, Kind: req.Kind, ID: req.ID}
+	if answer.Certificate, err = authority.Sign(req.Request, cluster.Grant{Identity: id, Member: req.External, Now: time.Now()}); err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	keyDigest, _, err := cluster.ReadGrant(answer.Certificate)
+	if err != nil {
+		return cluster.JoinAnswer{}, err
+	}
+	if req.Kind == cluster.NodeKind {
+		if answer.GatewayKey, err = cluster.ReadGatewayKey(ms.dir); err != nil {
+			return cluster.JoinAnswer{}, err
+		}
+	}
+	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		record, _ := snap.Tokens.Get(token.ID)
+		if err := token.Check(record, tx.Now()); err != nil {
+			return err
+		}
+		answer.Role = record.Role
+		return recordJoin(snap, tx, req, keyDigest, *record)
+	})
+	if err != nil {
+		ms.cfg.Log.Warn("refused a join", "name", req.Name, "err", err)
+		return cluster.JoinAnswer{}, err
+	}
+	snap := state.Snapshot()
+	for node := range snap.Nodes.All("") {
+		if addr, err := ms.address(node); err == nil && snap.Standing(node).Role == holdfast.RoleMember {
+			answer.Members[node] = addr
+		}
+	}
+	answer.Warning = pairWarning(snap)
+	return answer, nil
+}
+
+// recordJoin writes that the joiner belongs to the cluster. A node that was here under another name, or another node of
+// its name, is ErrConflict; one that was let in and did not get the answer may ask again, with another token.
+func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
+	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
+	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
+	if person != (req.Kind == cluster.UserKind) {
+		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: make one with `holdfast cluster token`", record.Role, req.Kind)
+	}
+	if req.External && record.Role == holdfast.RoleAgent {
+		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a node that follows the members: join without --etcd, or make a token without --role agent")
+	}
+	for key, a := range snap.Admissions.All(string(req.Kind) + "/") {
+		name := a.Name
+		if n, ok := snap.Nodes.Get(strings.TrimPrefix(key, string(cluster.NodeKind)+"/")); ok {
+			name = n.Name // its agent may have been started with another since
+		}
+		if name == req.Name && a.Identity != id.Key() && a.Removed.IsZero() {
+			return holdfast.Errorf(holdfast.ErrConflict, "a %s named %s is in the cluster already (%s): give --node another name, or remove it with `holdfast node rm %s`", req.Kind, req.Name, a.Identity, req.Name)
+		}
+	}
+	_, arrived := snap.Nodes.Get(req.ID)
+	old, known := snap.Admissions.Get(id.Key())
+	back := known && !old.Removed.IsZero()
+	if known && !back && (arrived || req.Kind == cluster.UserKind) {
+		return holdfast.Errorf(holdfast.ErrConflict, "%s is in the cluster already: if this machine was copied from it, remove its data directory; if it lost its certificate, `holdfast node rm %s` first", id, old.Name)
+	}
+	record.Used, record.UsedBy = tx.Now(), req.Name
+	tx.Put(&record)
+	tx.Put(&holdfast.Admission{Identity: id.Key(), Name: req.Name, Role: record.Role, Apps: record.Apps, Since: tx.Now(), Token: record.ID, KeyDigest: keyDigest})
+	if req.Kind == cluster.NodeKind {
+		st := *snap.Standing(req.ID)
+		st.Role, st.Pinned = cmp.Or(record.Role, holdfast.RoleAgent), record.Role != ""
+		if req.External {
+			st.Role = holdfast.RoleMember
+		}
+		if back {
+			st.Drained = false
+		}
+		tx.Put(&st)
+	}
+	tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Node: nodeOf(id), Message: fmt.Sprintf("%s %s was let in by a token of %s", req.Kind, req.Name, record.By)})
+	return nil
+}
+
+func nodeOf(id cluster.Identity) string {
+	if id.Kind == cluster.NodeKind {
+		return id.ID
+	}
+	return ""
+}
+
+// admitFounder makes the first node of a cluster known to it.
+func (ms *Membership) admitFounder(ctx context.Context) error {
+	key := ms.creds.Identity().Key()
+	return ms.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		if _, known := snap.Admissions.Get(key); !known {
+			if ms.cfg.external() {
+				if err := ms.checkNoOtherCluster(snap, tx); err != nil {
+					return err
+				}
+			}
+			tx.Put(&holdfast.Admission{Identity: key, Name: ms.cfg.NodeName, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: ms.creds.Identity().KeyDigest})
+		}
+		if st := *snap.Standing(ms.id); st.Role == "" {
+			st.Role = holdfast.RoleMember
+			tx.Put(&st)
+		}
+		return nil
+	})
+}
+
+// pairWarning says what two nodes promise.
+func pairWarning(snap *store.Snapshot) string {
+	nodes := 0
+	for _, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		if a.Removed.IsZero() {
+			nodes++
+		}
+	}
+	if nodes != 2 {
+		return ""
+	}
+	return "two nodes: no majority survives the loss of the one that holds the state; what runs would go on, and nothing new be decided. Add a third."
+}
+
+// renewal is what a node asks a member for when its certificate grows old, or its role has changed.
+type renewal struct {
+	Request []byte `json:"request"`
+}
+
+func (ms *Membership) serveRenewal(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	if ms.state.Load() == nil {
+		http.Error(w, "the agent is starting and cannot check roles yet", http.StatusServiceUnavailable)
+		return
+	}
+	var ask renewal
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(&ask); err != nil {
+		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
+		return
+	}
+	cert, err := ms.sign(ask.Request, peer)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Write(cert) //nolint:errcheck // the reader is gone
+}
+
+// sign needs the cluster's key. Who has it is a member until it gives it back, whatever role it is to have: its next start
+// goes by its certificate.
+func (ms *Membership) sign(request []byte, id cluster.Identity) ([]byte, error) {
+	authority, err := cluster.ReadAuthority(ms.dir)
+	if err != nil {
+		return nil, err
+	}
+	member := id == ms.creds.Identity() || ms.IsMember(id)
+	return authority.Sign(request, cluster.Grant{Identity: id, Member: member, Now: time.Now()})
+}
+
+// renew gets this node a new certificate: members sign theirs themselves.
+func (ms *Membership) renew(ctx context.Context) error {
+	ms.renewMu.Lock()
+	defer ms.renewMu.Unlock()
+	csr, err := ms.creds.Request()
+	if err != nil {
+		return err
+	}
+	cert, err := ms.sign(csr, ms.creds.Identity())
+	if errors.Is(err, holdfast.ErrNotFound) {
+		cert, err = ms.postToMember(ctx, renewPath, renewal{Request: csr})
+	}
+	if err != nil {
+		return fmt.Errorf("renew certificate: %w", err)
+	}
+	return ms.creds.Renew(cert)
+}
+
+// postToMember posts to any member and returns its answer.
+func (ms *Membership) postToMember(ctx context.Context, path string, in any) ([]byte, error) {
+	body, err := json.Marshal(in)
+	if err != nil {
+		return nil, fmt.Errorf("encode request: %w", err)
+	}
+	client := &http.Client{Transport: ms.dialer.Transport(), Timeout: 20 * time.Second}
+	defer client.CloseIdleConnections()
+	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
+	for _, id := range ms.OtherMembers() {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, bytes.NewReader(body))
+		if err != nil {
+			return nil, fmt.Errorf("make request: %w", err)
+		}
+		resp, err := client.Do(req)
+		if err != nil {
+			failed = err
+			continue
+		}
+		text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
+		resp.Body.Close()
+		if err == nil && resp.StatusCode == http.StatusOK {
+			return text, nil
+		}
+		failed = holdfast.Errorf(holdfast.ErrUnavailable, "member %s: %s: %s", id, resp.Status, text)
+	}
+	return nil, failed
+}

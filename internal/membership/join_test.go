@@ -1,0 +1,63 @@
+package membership
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// TestAdmitted: who may join beside those who are there, and as what.
+func TestAdmitted(t *testing.T) {
+	box := func(id string) *holdfast.Admission { return &holdfast.Admission{Identity: "node/" + id, Name: "box"} }
+	removed := box("n2")
+	removed.Removed = time.Now()
+	for _, tt := range []struct {
+		name  string
+		there []any
+		token holdfast.Role
+		kind  error // of the refusal
+		want  holdfast.Standing
+	}{
+		{"a new node", nil, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
+		{"one that is to hold the state", nil, holdfast.RoleMember, nil, holdfast.Standing{Role: holdfast.RoleMember, Pinned: true}},
+		{"one that never is to", nil, holdfast.RoleAgent, nil, holdfast.Standing{Role: holdfast.RoleAgent, Pinned: true}},
+		{"one that did not get the answer", []any{box("n2")}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
+		{"one that is there", []any{box("n2"), &holdfast.Node{ID: "n2", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
+		{"another has the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
+		{"another had the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "crate"}}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
+		{"another has taken the name", []any{&holdfast.Admission{Identity: "node/n3", Name: "crate"}, &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
+		{"one that was removed", []any{removed, &holdfast.Standing{Node: "n2", Drained: true, Epoch: 3}}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent, Epoch: 3}},
+		{"a node with a user's token", nil, holdfast.RoleAdmin, holdfast.ErrInvalid, holdfast.Standing{}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s, err := store.Open(t.Context(), mem.New())
+			if err != nil {
+				t.Fatal(err)
+			}
+			put := func(f func(*store.Snapshot, *store.Tx) error) error { return s.Update(t.Context(), f) }
+			if err := put(func(_ *store.Snapshot, tx *store.Tx) error {
+				for _, noun := range tt.there {
+					tx.Put(noun)
+				}
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+			err = put(func(snap *store.Snapshot, tx *store.Tx) error {
+				return recordJoin(snap, tx, cluster.JoinRequest{Kind: cluster.NodeKind, ID: "n2", Name: "box"}, "key", holdfast.Token{ID: "t", Role: tt.token})
+			})
+			if !errors.Is(err, tt.kind) || (err == nil) != (tt.kind == nil) {
+				t.Fatalf("got %v", err)
+			}
+			got := s.Snapshot().Standing("n2")
+			if err == nil && (got.Role != tt.want.Role || got.Pinned != tt.want.Pinned || got.Drained || got.Epoch != tt.want.Epoch) {
+				t.Errorf("it stands as %+v, want %+v", got, tt.want)
+			}
+		})
+	}
+}

@@ -1,0 +1,364 @@
+package membership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/etcd"
+)
+
+// memberGrant is what a new member gets from an old one.
+type memberGrant struct {
+	Join map[string]string `json:"join"` // engine's members by name, for its start
+	Cert []byte            `json:"cert"` // of the cluster's authority, PEM
+	Key  []byte            `json:"key"`
+
+	Endorsements cluster.Endorsements `json:"endorsements,omitempty"`
+}
+
+func (ms *Membership) url() string { return "https://" + ms.addr.String() }
+
+// serveMember adds the asking node to the engine as a learner and gives it the cluster's key. Only a node that the
+// cluster wants as a member gets it.
+func (ms *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
+	if ms.state.Load() == nil || !ms.HoldsState() {
+		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
+		return
+	}
+	if !ms.IsMember(peer) {
+		ms.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
+		http.Error(w, "the cluster does not want this node as a member", http.StatusForbidden)
+		return
+	}
+	s, err := ms.grantFor(r.Context(), ms.engine.Load(), peer)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	json.NewEncoder(w).Encode(s) //nolint:errcheck // the reader is gone
+}
+
+func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (memberGrant, error) {
+	node := peer.ID
+	authority, err := cluster.ReadAuthority(ms.dir)
+	if err != nil {
+		return memberGrant{}, err
+	}
+	s := memberGrant{Join: map[string]string{}}
+	s.Cert, s.Key = authority.Encode()
+	if engine == nil { // an external etcd has no seats for nodes
+		return s, nil
+	}
+	if err := ms.updateRoster(nil); err != nil { // before a quorum can depend on the node
+		return memberGrant{}, err
+	}
+	own, err := cluster.ReadEndorsements(ms.dir)
+	if err != nil {
+		return memberGrant{}, err
+	}
+	r := ms.roster.get()
+	if !ms.IsMember(peer) { // checked after r was made: the endorsement must be older than any demotion
+		return memberGrant{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
+	}
+	if s.Endorsements, err = ms.creds.Endorse(own, peer, r.Revision()); err != nil {
+		return memberGrant{}, err
+	}
+	addr, err := ms.address(node)
+	if err != nil {
+		return memberGrant{}, err
+	}
+	url := "https://" + addr
+	for _, m := range engine.Members() {
+		if m.Name == node { // it had a seat and has lost its files, and with them what it promised in it
+			if err := engine.RemoveMember(ctx, m.ID); err != nil {
+				return memberGrant{}, err
+			}
+		}
+	}
+	if err := engine.AddLearner(ctx, node, url); err != nil {
+		return memberGrant{}, err
+	}
+	for _, m := range engine.Members() {
+		name := m.Name
+		if m.URL == url {
+			name = node
+		}
+		s.Join[name] = m.URL
+	}
+	return s, nil
+}
+
+// requestMembership makes this node ready to start as a member: it has the cluster's key, a member's certificate, and is known
+// to the others.
+func (ms *Membership) requestMembership(ctx context.Context) (map[string]string, error) {
+	text, err := ms.postToMember(ctx, memberPath, struct{}{})
+	if err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	var s memberGrant
+	if err := json.Unmarshal(text, &s); err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	authority, err := cluster.ParseAuthority(s.Cert, s.Key)
+	if err != nil {
+		return nil, fmt.Errorf("become a member: %w", err)
+	}
+	if !slices.Contains(ms.creds.Trusted(), authority.Fingerprint()) {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the key is of another cluster")
+	}
+	if err := cluster.SaveAuthority(ms.dir, authority); err != nil {
+		return nil, err
+	}
+	if err := s.Endorsements.Save(ms.dir); err != nil {
+		return nil, err
+	}
+	return s.Join, ms.renew(ctx)
+}
+
+// enginePeers is how the engine of this node meets the others.
+func (ms *Membership) enginePeers(join map[string]string) *etcd.Peers {
+	file := func(name string) string { return filepath.Join(ms.dir, name) }
+	return &etcd.Peers{
+		URL: ms.url(), Token: ms.creds.Identity().Cluster, Join: join,
+		CertFile: file(cluster.CertFile), KeyFile: file(cluster.KeyFile), RootFile: file(cluster.RootFile), ServerName: cluster.MemberName,
+		Serve: func(h http.Handler) { ms.peers.Store(&h) },
+	}
+}
+
+// FollowRole ends with ErrRestart when the cluster wants this node in another role than the one it runs in.
+func (ms *Membership) FollowRole(ctx context.Context) error {
+	state := ms.state.Load()
+	for snap := state.Snapshot(); ; {
+		if a, ok := snap.Admissions.Get(ms.creds.Identity().Key()); ok && !a.Removed.IsZero() {
+			return removal{removedBy(a)}
+		}
+		wanted := snap.Standing(ms.id).Role == holdfast.RoleMember
+		if wanted && !ms.HoldsState() {
+			return ms.becomeMember(ctx)
+		}
+		var err error
+		if snap, err = state.Wait(ctx, snap.Revision); err != nil {
+			return err
+		}
+	}
+}
+
+// becomeMember gets this node a member's certificate; with it, the next start takes a seat.
+func (ms *Membership) becomeMember(ctx context.Context) error {
+	return ms.retry(ctx, "become a member", func() error {
+		if err := ms.renew(ctx); err != nil {
+			return err
+		}
+		return ErrRestart
+	})
+}
+
+// ReviewPeers hangs up on whom the state no longer admits, and writes down where members are.
+func (ms *Membership) ReviewPeers(ctx context.Context) error {
+	state := ms.state.Load()
+	ms.disconnectFormerMembers(ms.rosterOf(state.Snapshot()))
+	var admissions store.Table[holdfast.Admission]
+	for snap := state.Snapshot(); ; {
+		if ms.listener != nil && snap.Admissions != admissions {
+			ms.listener.Review()
+		}
+		admissions = snap.Admissions
+		if err := errors.Join(ms.updateRoster(nil), ms.updateMembersFile(snap)); err != nil {
+			ms.cfg.Log.Warn("remember members", "err", err)
+		}
+		var err error
+		if snap, err = state.Wait(ctx, snap.Revision); err != nil {
+			return err
+		}
+	}
+}
+
+func (ms *Membership) updateMembersFile(snap *store.Snapshot) error {
+	now, before := map[string]string{}, ms.lastMembers
+	for id := range snap.Nodes.All("") {
+		if addr, err := ms.address(id); err == nil && snap.Standing(id).Role == holdfast.RoleMember {
+			now[id] = addr
+		}
+	}
+	if len(now) == 0 || maps.Equal(now, before) {
+		return nil
+	}
+	ms.lastMembers = now
+	return ms.saveMembers(now)
+}
+
+// renewOwn signs this node's certificate anew, if it has the cluster's key and the certificate is due or names no member. It
+// comes before the state is open: with an expired one the other members would not let this one open it, and one that names no
+// member would have the state deleted.
+func (ms *Membership) renewOwn(ctx context.Context) error {
+	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
+		return nil
+	}
+	if ms.creds.Member() && time.Now().Before(ms.creds.RenewAt()) {
+		return nil
+	}
+	return ms.renew(ctx)
+}
+
+// RenewCertificates renews the certificate before it runs out.
+func (ms *Membership) RenewCertificates(ctx context.Context) error {
+	const again = 10 * time.Minute // after a renewal that failed
+	for wait := time.Until(ms.creds.RenewAt()); ; {
+		timer := time.NewTimer(max(0, wait))
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return context.Cause(ctx)
+		}
+		err := ms.renew(ctx)
+		if wait = time.Until(ms.creds.RenewAt()); err != nil {
+			ms.cfg.Log.Warn("renew certificate", "err", err, "good until", ms.creds.RenewAt())
+			wait = again
+		}
+	}
+}
+
+// reconcileEvery is how often the leader looks at who holds the state; a change of the state wakes it, too.
+const reconcileEvery = 2 * time.Second
+
+// ReconcileMembers keeps the right number of nodes holding the state while this one leads the engine.
+func (ms *Membership) ReconcileMembers(ctx context.Context) error {
+	engine, state := ms.engine.Load(), ms.state.Load()
+	var told string
+	var last cluster.SeatChange
+	for {
+		pause := reconcileEvery
+		if leads, _ := engine.Leads(); leads {
+			change := cluster.NextSeat(ms.candidates(engine, state.Snapshot()), max(ms.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
+			var err error
+			if change.Do != cluster.TakeSeat || change == last { // a round for its agent to ask for a lease over its start
+				err = ms.apply(ctx, engine, state, change)
+			}
+			last = change
+			if err == nil && change.Do == cluster.GiveVote {
+				pause = 0
+			}
+			if text := fmt.Sprint(change, err); err != nil && text != told {
+				told = text
+				ms.cfg.Log.Warn("change who holds the state", "change", change.String(), "err", err)
+			}
+		}
+		timer := time.NewTimer(pause)
+		select {
+		case <-timer.C:
+		case <-ctx.Done():
+			timer.Stop()
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// desiredMembers is the largest number of members that a node was told (--members), so that it does not matter which leads, nor which are
+// dead. While a member has not said what it was told, none is too many.
+func desiredMembers(snap *store.Snapshot) (most int) {
+	members, silent := 0, false
+	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		id := key[len(cluster.NodeKind)+1:]
+		if snap.Removed(id) {
+			continue
+		}
+		told := 0
+		if n, ok := snap.Nodes.Get(id); ok {
+			told = n.Members
+		}
+		most = max(most, told)
+		if snap.Standing(id).Role == holdfast.RoleMember {
+			members++
+			silent = silent || told == 0
+		}
+	}
+	if silent {
+		most = max(most, members)
+	}
+	return most
+}
+
+// candidates are the nodes of the cluster, with what the engine knows of each.
+func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
+	members := map[string]etcd.Member{}
+	for _, m := range engine.Members() {
+		if m.Name != "" {
+			members[m.Name] = m
+		}
+		for id := range snap.Nodes.All("") {
+			if addr, err := ms.address(id); err == nil && m.Name == "" && m.URL == "https://"+addr {
+				members[id] = m
+			}
+		}
+		if m.ID == engine.Self() {
+			members[ms.id] = m
+		}
+	}
+	var seats []cluster.Seat
+	for key, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+		id := key[len(cluster.NodeKind)+1:]
+		node, known := snap.Nodes.Get(id)
+		st := snap.Standing(id)
+		m, holds := members[id]
+		s := cluster.Seat{
+			Node: id, Known: known, Removed: !a.Removed.IsZero(), Wanted: st.Role == holdfast.RoleMember, Pinned: st.Pinned, Dead: st.Dead(), Since: st.Since,
+			Engine: m.ID, Voter: holds && !m.Learner, Learner: holds && m.Learner, Leads: holds && m.Leads,
+		}
+		if known {
+			s.Zone = st.Label(node, "zone")
+		}
+		seats = append(seats, s)
+	}
+	return seats
+}
+
+func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.SeatChange) error {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	switch c.Do {
+	case cluster.GiveVote:
+		return engine.Promote(ctx, c.Engine)
+	case cluster.TakeSeat:
+		return engine.RemoveMember(ctx, c.Engine)
+	case cluster.HandOver:
+		return engine.HandOver(ctx, c.Engine)
+	case cluster.WantMember, cluster.WantAgent:
+		role := holdfast.RoleMember
+		if c.Do == cluster.WantAgent {
+			role = holdfast.RoleAgent
+		}
+		return state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+			st := *snap.Standing(c.Node)
+			st.Role = role
+			tx.Put(&st)
+			tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: c.Node, Message: c.String()})
+			return nil
+		})
+	}
+	return nil
+}
+
+// becomeWorker makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
+// certificate that names no member.
+func (ms *Membership) becomeWorker(ctx context.Context) error {
+	ms.authorityMu.Lock()
+	defer ms.authorityMu.Unlock()
+	if err := cluster.RemoveAuthority(ms.dir); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	return ms.renew(ctx)
+}

@@ -1,0 +1,201 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// removal is the error that says that people have taken this node out of its cluster, when, and who.
+type removal struct{ error }
+
+func (r removal) Unwrap() error { return r.error }
+
+func IsRemoval(err error) bool { return errors.As(err, new(removal)) }
+
+func removedBy(a *holdfast.Admission) error {
+	return holdfast.Errorf(holdfast.ErrForbidden, "this node was removed from the cluster at %s by %s", a.Removed.UTC().Format(time.RFC3339), a.By)
+}
+
+// Readmit implements cluster.Registrar: a node that the state still knows gets a new certificate, however old its own is.
+func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
+	state, held := ms.state.Load(), ms.backend.Load()
+	authority, err := cluster.ReadAuthority(ms.dir)
+	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // one that is cut off may have missed that it is back
+		return cluster.ReadmitAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
+	}
+	id, err := authority.Holder(req)
+	if err != nil {
+		return cluster.ReadmitAnswer{}, err
+	}
+	var a *holdfast.Admission
+	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+		a, _ = snap.Admissions.Get(id.Key())
+		if a != nil && !a.Removed.IsZero() { // its agent forgets the cluster then: a majority confirms it, as this node may be behind
+			tx.Depend(a)
+			tx.Serialize("readmit")
+		}
+		return nil
+	})
+	if err != nil {
+		return cluster.ReadmitAnswer{}, err
+	}
+	if a != nil && !a.Removed.IsZero() {
+		return cluster.ReadmitAnswer{}, removedBy(a)
+	}
+	if err := cluster.Admitted(a, id); err != nil {
+		return cluster.ReadmitAnswer{}, err
+	}
+	cert, err := ms.sign(req.Request, id)
+	return cluster.ReadmitAnswer{Certificate: cert}, err
+}
+
+// readmit asks the members whether this node still belongs to them, and takes a new certificate where its own has expired. A removal
+// when it does not.
+func (ms *Membership) readmit(ctx context.Context) error {
+	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
+	for _, member := range ms.OtherMembers() {
+		addr, err := ms.address(member)
+		if err != nil {
+			continue
+		}
+		cert, err := cluster.Readmit(ctx, addr, member, ms.creds)
+		switch {
+		case errors.Is(err, holdfast.ErrForbidden):
+			return removal{err}
+		case err != nil:
+			failed = err
+		case ms.creds.Expired():
+			return ms.creds.Renew(cert)
+		default:
+			return nil
+		}
+	}
+	return failed
+}
+
+// removalCheckEvery is how often a node that is cut off asks whether it was removed: who is removed is hung up on, and told nothing else.
+const removalCheckEvery = 5 * time.Second
+
+// WatchRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
+func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
+	for pause.For(ctx, removalCheckEvery) == nil {
+		if err := ms.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
+			return err
+		}
+		if !isCut() {
+			continue
+		}
+		if err := ms.readmit(ctx); IsRemoval(err) {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// recoveryCheckTimeout is how long checkRecovered waits for members that do not respond.
+const recoveryCheckTimeout = 2 * time.Second
+
+// checkRecovered returns a removal if one of the members that ask selects has recovered the cluster without this node. Former members
+// that return together have a quorum among themselves, and would otherwise run a second copy of the cluster.
+func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
+	state := ms.state.Load()
+	if state == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, recoveryCheckTimeout)
+	defer cancel()
+	asking, ctx := errgroup.WithContext(ctx)
+	for id, st := range state.Snapshot().Standings.All("") {
+		addr, err := ms.address(id)
+		if err != nil || id == ms.id || st.Role != holdfast.RoleMember || !ask(st) {
+			continue
+		}
+		asking.Go(func() error {
+			if _, err := cluster.Readmit(ctx, addr, id, ms.creds); errors.Is(err, holdfast.ErrForbidden) {
+				return removal{err}
+			}
+			return nil
+		})
+	}
+	return asking.Wait()
+}
+
+// usedTokenFile has the ID of the join token that this node was last started with and that has had its effect.
+func (ms *Membership) usedTokenFile() string { return filepath.Join(ms.dir, "token-id") }
+
+// errRejoin marks a removal after which the agent joins at once, with the token that it was given.
+var errRejoin = errors.New("this node joins again")
+
+// CheckNewToken handles a node that has credentials and is started with a join token that it has not used. It returns a removal with
+// errRejoin if the member at --join has removed the node or never knew it. After a restore the node has no other way to find out.
+func (ms *Membership) CheckNewToken(ctx context.Context) error {
+	if ms.cfg.Join == "" {
+		return nil
+	}
+	token, err := cluster.ParseToken(ms.cfg.Token)
+	if used, _ := os.ReadFile(ms.usedTokenFile()); err != nil || string(used) == token.ID {
+		return err
+	}
+	switch _, err := cluster.Readmit(ctx, ms.cfg.Join, "", ms.creds); {
+	case errors.Is(err, holdfast.ErrForbidden):
+		return removal{errors.Join(err, errRejoin)}
+	case errors.Is(err, holdfast.ErrNotFound):
+		return removal{errors.Join(err, recovery.ErrSuperseded, errRejoin)}
+	case err != nil:
+		ms.cfg.Log.Warn("the join token is not used: this node has joined before, and --join does not answer; the next start asks again", "err", err)
+		return nil
+	}
+	ms.cfg.Log.Info("the join token is not needed: this node is in the cluster already")
+	return durable.Write(ms.usedTokenFile(), []byte(token.ID))
+}
+
+// removedFile says why this node is in no cluster, until it joins one again.
+func (cfg Config) removedFile() string { return cfg.dir("removed") }
+
+// Leave forgets the cluster that the node was removed from, and returns what to do next: nil if that is to join again.
+func (cfg Config) Leave(why error) error {
+	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
+		return errors.Join(why, err)
+	}
+	kept, err := recovery.KeepSuperseded(why, cfg.DataDir, cfg.ClusterDir(), cfg.EtcdDir(), cfg.SessionDir)
+	if err != nil {
+		return errors.Join(why, err)
+	}
+	if kept != "" {
+		cfg.Log.Warn("kept the former state, sessions and cluster keys: delete them if the recovered cluster lacks nothing", "dir", kept)
+	}
+	err = errors.Join(os.RemoveAll(cfg.ClusterDir()), os.RemoveAll(cfg.EpochFile), etcd.Remove(cfg.EtcdDir()))
+	if errors.Is(why, errRejoin) {
+		return err
+	}
+	return errors.Join(err, cfg.wasRemoved())
+}
+
+// wasRemoved returns ErrConflict on a node that was removed from its cluster and has joined none since.
+func (cfg Config) wasRemoved() error {
+	why, err := os.ReadFile(cfg.removedFile())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read why this node is in no cluster: %w", err)
+	}
+	return holdfast.Errorf(holdfast.ErrConflict, "%s, and runs nothing any more. To let it join again, start its agent with --join and a new --token; to delete its volumes and all else, "+
+		"`holdfast agent uninstall --purge`; to begin a cluster of its own, remove %s", strings.TrimSpace(string(why)), cfg.removedFile())
+}

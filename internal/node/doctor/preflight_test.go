@@ -1,0 +1,37 @@
+package doctor
+
+import (
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+)
+
+// The tests run containers here, so nothing that these need may be said to lack.
+func TestExamine(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	cfg := Config{DataDir: t.TempDir() + "/not/yet", HTTP: taken.Addr().String(), HTTPS: "off", Listen: "127.0.0.1:0", Registry: "off"}
+	cfg.Gateway = gatewayproc.Config{RunDir: t.TempDir()}.Client()
+	found := map[string]string{}
+	for _, c := range Preflight(t.Context(), cfg, false) {
+		if c.Severe && c.Advice != "" {
+			t.Errorf("%s: %s (%s)", c.What, c.Found, c.Advice)
+		}
+		if c.What == "port" {
+			found[c.Found] = c.Advice
+		}
+	}
+	if len(found) != 2 || found["127.0.0.1:0 is free, for other nodes"] != "" {
+		t.Errorf("of the ports it says %q", found)
+	}
+	for what, advice := range found {
+		if strings.HasPrefix(what, cfg.HTTP) && !strings.Contains(advice, "--http") {
+			t.Errorf("of a taken port it says %q: %q", what, advice)
+		}
+	}
+}

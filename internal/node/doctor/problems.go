@@ -1,0 +1,88 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/volume"
+)
+
+// Problems lists damaged and missing volumes, and the node's services that run without a user namespace.
+func Problems(snap *store.Snapshot, node string, local *volume.Store) []api.Problem {
+	return slices.Concat(damagedVolumes(local), missingVolumes(snap), exposed(snap, node))
+}
+
+func damagedVolumes(local *volume.Store) (all []api.Problem) {
+	volumes, err := local.List()
+	if err != nil {
+		return []api.Problem{{What: err.Error(), Advice: "see whether the disk is whole"}}
+	}
+	for _, v := range volumes {
+		if v.Damage != "" {
+			all = append(all, api.Problem{
+				What:   fmt.Sprintf("volume %s is damaged: %s", v.Name, v.Damage),
+				Advice: fmt.Sprintf("save what you need of %s, then holdfast volume rm %s", v.Path, v.Name),
+			})
+		}
+	}
+	return all
+}
+
+// missingVolumes names the volumes that their nodes report as missing.
+func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
+	for _, h := range snap.Homes.All("") {
+		if h.Missing {
+			all = append(all, api.Problem{
+				What:   fmt.Sprintf("volume %s is missing on node %s", h.Volume, snap.NodeName(h.Node)),
+				Advice: h.Remedy(),
+			})
+		}
+	}
+	return all
+}
+
+// exposed names the services of the node whose containers have no user namespace, though they do not say so.
+func exposed(snap *store.Snapshot, node string) (all []api.Problem) {
+	for _, e := range snap.Events.All("") {
+		st, ok := snap.Statuses.Get(e.Replica)
+		if e.Type != holdfast.ReplicaExposed || e.Node != node || !ok || st.State.Ended() {
+			continue
+		}
+		p := api.Problem{App: e.App, Service: e.Service, What: e.Message, Advice: "userns_mode: host in its Compose file says that this is meant"}
+		if !slices.Contains(all, p) {
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
+// TakenPorts names the ports of `mode: host` that other programs of the node have.
+func TakenPorts(snap *store.Snapshot, nodeNetwork *network.Network) (all []api.Problem) {
+	taken := nodeNetwork.Taken()
+	if len(taken) == 0 {
+		return nil
+	}
+	for _, s := range snap.Services.All("") {
+		rel, ok := snap.ReleaseOf(s)
+		if !ok {
+			continue
+		}
+		for _, h := range taken {
+			if slices.ContainsFunc(rel.Spec.Ports, func(p holdfast.Port) bool {
+				return p.Mode == "host" && p.Published == h.Port && p.Protocol == h.Protocol
+			}) {
+				port := fmt.Sprint(h.Port)
+				all = append(all, api.Problem{
+					App: s.App, Service: s.Name, What: fmt.Sprintf("published port is not open: %s/%s is taken", port, h.Protocol),
+					Advice: gatewayproc.PublishedPortAdvice(h.Protocol, port),
+				})
+			}
+		}
+	}
+	return all
+}

@@ -1,0 +1,32 @@
+package doctor
+
+import (
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/mem"
+)
+
+// Doctor names services of this node that run without a user namespace, once each, and only while they do.
+func TestExposedServicesAreNamed(t *testing.T) {
+	state, err := store.Open(t.Context(), mem.New())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := state.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
+		for _, r := range []struct {
+			id, node string
+			state    holdfast.State
+		}{{"web-1", "n1", holdfast.Running}, {"web-2", "n1", holdfast.Running}, {"old-1", "n1", holdfast.Stopped}, {"far-1", "n2", holdfast.Running}} {
+			tx.Put(&holdfast.Status{ID: r.id, State: r.state})
+			tx.Event(holdfast.Event{Type: holdfast.ReplicaExposed, App: "shop", Service: r.id[:3], Replica: r.id, Node: r.node, Message: "why"})
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if got := exposed(state.Snapshot(), "n1"); len(got) != 1 || got[0].Service != "web" || got[0].What != "why" {
+		t.Errorf("named are %+v", got)
+	}
+}

@@ -1,0 +1,82 @@
+// Package drill simulates the death of a node, for failure drills.
+//
+// The agent dies by exec(2). That stops the agent and its etcd member as SIGKILL would, without any handover, and
+// still leaves a process that brings the node back, with or without systemd.
+package drill
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"time"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/node/upgrade"
+	"github.com/holdfast/holdfast/internal/server/forward"
+)
+
+// Config names what dies with the agent.
+type Config struct {
+	SessionSocket string // the session store's admin socket
+	GatewaySocket string // the gateway's admin socket
+	EpochFile     string // removed, so that the next agent does not resume the lease
+	Supervisor    supervisor.Config
+	Log           *slog.Logger
+}
+
+// deadFor is the variable that tells the next program for how long. An agent that is started in any other way is there at once.
+const deadFor = "HOLDFAST_DEAD_FOR"
+
+// KillNode implements server.Config.KillNode.
+func (cfg Config) KillNode(ctx context.Context, others *forward.Forwarder, self, node string, dead time.Duration) error {
+	if node != self {
+		c, err := others.Remote(node)
+		if err != nil {
+			return err
+		}
+		return c.KillNode(ctx, node, dead)
+	}
+	time.AfterFunc(api.KillDelay, func() {
+		cfg.Log.Error("this node cannot die for a drill", "err", upgrade.Exec(deadFor+"="+dead.String()))
+	})
+	return nil
+}
+
+// StayDead kills the rest of a node whose agent has died for a drill, and returns when its time is over, or ctx has ended.
+func (cfg Config) StayDead(ctx context.Context) {
+	dead, err := time.ParseDuration(os.Getenv(deadFor))
+	if err != nil {
+		return
+	}
+	os.Unsetenv(deadFor)
+	cfg.Log.Warn("this node is dead for a drill", "for", dead)
+	ctx, cancel := context.WithTimeout(ctx, dead)
+	defer cancel()
+	err = errors.Join(
+		subprocess.KillListener(ctx, cfg.SessionSocket), subprocess.KillListener(ctx, cfg.GatewaySocket), cfg.killReplicas(ctx),
+		os.RemoveAll(cfg.EpochFile),
+	)
+	if err != nil {
+		cfg.Log.Error("not all of this node has died", "err", err)
+	}
+	<-ctx.Done()
+}
+
+func (cfg Config) killReplicas(ctx context.Context) error {
+	runtime, err := supervisor.EnsureRunning(ctx, cfg.Supervisor)
+	if err != nil {
+		return err
+	}
+	defer runtime.Close()
+	all, err := runtime.List(ctx)
+	for _, c := range all {
+		if c.Phase == container.Running || c.Phase == container.Paused {
+			err = errors.Join(err, runtime.Kill(ctx, c.ID))
+		}
+	}
+	return err
+}

@@ -1,0 +1,196 @@
+package gatewayproc
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/agent"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// gatewayUser is the gateway's user, and its group: the first ID after those that containers are mapped to
+// (container/linux.Config), so that it is neither one of theirs nor one that the machine gives to people or services.
+const gatewayUser = 0x70000000 + 4094*65536
+
+// Home is the gateway's two directories: of what must survive a reboot, and of sockets.
+type Home struct{ data, run string }
+
+func (cfg Config) Home() Home {
+	return Home{cfg.dir("gateway"), filepath.Join(cfg.RunDir, "gateway")}
+}
+
+// ownHome is the Home of this process, which is a gateway: as startGateway has opened it.
+var ownHome = Home{"/proc/self/fd/3", "/proc/self/fd/4"}
+
+func (h Home) key() string { return filepath.Join(h.data, "gateway.key") } // seals what gateways keep in the store
+
+func (h Home) roots() string { return filepath.Join(h.data, "acme-ca.pem") }
+
+func (h Home) Sites() string { return filepath.Join(h.data, "sites") }
+
+func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent's
+
+// own is where the gateway makes its sockets. The agent makes nothing there: whoever has taken the gateway over could have it change
+// another file.
+func (h Home) own() string { return filepath.Join(h.run, "own") }
+
+func (h Home) Socket() string { return filepath.Join(h.own(), "gateway.sock") }
+
+// handover is where a gateway waits for the one that will take its place.
+func (h Home) handover() string { return filepath.Join(h.own(), "handover.sock") }
+
+// MakeHome makes the gateway's directories, unless they are there.
+func (cfg Config) MakeHome() error {
+	h := cfg.Home()
+	for _, dir := range []struct {
+		path string
+		user int
+		mode os.FileMode
+	}{{h.data, 0, 0o750}, {h.run, 0, 0o750}, {h.own(), gatewayUser, 0o700}, {h.Sites(), 0, 0o750}} {
+		err := os.MkdirAll(dir.path, 0o700)
+		if err = errors.Join(err, os.Lchown(dir.path, dir.user, gatewayUser), os.Chmod(dir.path, dir.mode)); err != nil {
+			return fmt.Errorf("make the gateway's directory: %w", err)
+		}
+	}
+	if err := cfg.migrateHome(); err != nil {
+		return fmt.Errorf("move what is the gateway's: %w", err)
+	}
+	return nil
+}
+
+// InstallKey gives the gateway a copy of the cluster's gateway key.
+func (cfg Config) InstallKey(clusterDir string) error {
+	key, err := cluster.ReadGatewayKey(clusterDir)
+	if err != nil {
+		return err
+	}
+	path := cfg.Home().key()
+	if had, err := os.ReadFile(path); err != nil || !bytes.Equal(had, key) {
+		if err := durable.Write(path, key); err != nil {
+			return fmt.Errorf("copy the gateway key: %w", err)
+		}
+	}
+	return os.Lchown(path, gatewayUser, gatewayUser)
+}
+
+// migrateHome moves what gateways had in the agent's directories when they were root. Links stay there, for the one that still runs, and
+// for a former build that is put back. It may go, and the link in ListenStore, a minor release after the first that has it.
+func (cfg Config) migrateHome() error {
+	for _, f := range []struct{ dir, from, to string }{
+		{cfg.DataDir, "gateway.key", "gateway/gateway.key"},
+		{cfg.DataDir, "sites", "gateway/sites"},
+		{cfg.RunDir, "gateway.sock", "gateway/own/gateway.sock"},
+		{cfg.RunDir, "handover.sock", "gateway/own/handover.sock"},
+	} {
+		from, to := filepath.Join(f.dir, f.from), filepath.Join(f.dir, f.to)
+		info, err := os.Lstat(from)
+		switch {
+		case err == nil && info.Mode().Type() == fs.ModeSymlink:
+			continue
+		case err == nil:
+			err = moveToGateway(from, to, info.IsDir())
+		case errors.Is(err, fs.ErrNotExist):
+			err = nil
+		}
+		if err == nil {
+			err = os.Symlink(f.to, from)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// moveToGateway makes a file or directory accessible to the gateway's user, and then moves it.
+func moveToGateway(from, to string, isDir bool) (err error) {
+	if !isDir {
+		err = os.Lchown(from, gatewayUser, gatewayUser)
+	} else if err = agent.Readable(from); err == nil {
+		err = os.RemoveAll(to)
+	}
+	if err != nil {
+		return err
+	}
+	return os.Rename(from, to)
+}
+
+// ListenStore makes the socket by which the gateway follows the store.
+func (cfg Config) ListenStore() (net.Listener, error) {
+	at := cfg.Home().store()
+	l, err := server.ListenFor(gatewayUser, at)
+	if err != nil {
+		return nil, err
+	}
+	former := filepath.Join(cfg.RunDir, "store.sock") // see migrateHome
+	if err := os.Remove(former); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, errors.Join(err, l.Close())
+	}
+	if err := os.Link(at, former); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+// copyFiles copies to the gateway's directory what else it reads.
+func (cfg Config) copyFiles() error {
+	h := cfg.Home()
+	copies := map[string]string{filepath.Join(h.data, datadir.NodeIDFile): cfg.dir(datadir.NodeIDFile)}
+	if cfg.ACME.CA != "" {
+		copies[h.roots()] = cfg.ACME.CA
+	}
+	for to, from := range copies {
+		text, err := os.ReadFile(from)
+		if err != nil {
+			return fmt.Errorf("read what the gateway needs: %w", err)
+		}
+		if had, err := os.ReadFile(to); err == nil && bytes.Equal(had, text) {
+			continue // a full disk keeps no gateway from starting
+		}
+		if err := durable.WriteMode(to, text, 0o644); err != nil { // neither is a secret
+			return fmt.Errorf("copy what the gateway needs: %w", err)
+		}
+	}
+	return nil
+}
+
+// startGateway starts cmd as the gateway's user, in its directories.
+func (cfg Config) startGateway(cmd *exec.Cmd) error {
+	if err := cfg.copyFiles(); err != nil {
+		return err
+	}
+	h := cfg.Home()
+	for _, dir := range []string{h.data, h.run} {
+		fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return fmt.Errorf("open %s: %w", dir, err)
+		}
+		f := os.NewFile(uintptr(fd), dir)
+		defer f.Close()
+		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+	}
+	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: gatewayUser, Gid: gatewayUser}
+	cmd.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_NET_BIND_SERVICE}
+	if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_NET_RAW, 0, 0, 0); err == nil && has == 1 { // not in each container
+		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to say for whom it sends: epoll.Connect
+	}
+	err := subprocess.StartConfined(cmd)
+	if errors.Is(err, fs.ErrPermission) {
+		program, _ := os.Executable()
+		return fmt.Errorf("user %d, whom the gateway runs as, may not run this program: chmod a+rx %s (%w)", gatewayUser, program, err)
+	}
+	return err
+}

@@ -1,0 +1,71 @@
+package gatewayproc
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"os"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/gateway"
+	"github.com/holdfast/holdfast/internal/gateway/cert"
+)
+
+// ACME says who makes certificates for routes with "tls: auto".
+type ACME struct {
+	Email string // of the account
+	URL   string // of the authority's directory; Let's Encrypt's
+	CA    string // file of roots, in PEM, that URL's own certificate is checked with; default: the system's
+}
+
+func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
+	if cfg.HTTPS == "off" {
+		return gateway.TLS{}, nil
+	}
+	out := gateway.TLS{
+		Listen: []string{cfg.HTTPS}, HTTP3: cfg.HTTP3 == "on", KeyFile: home.key(),
+		ACME: cert.ACME{URL: cfg.ACME.URL, Email: cfg.ACME.Email},
+	}
+	if cfg.ACME.CA == "" {
+		return out, nil
+	}
+	text, err := os.ReadFile(home.roots())
+	if err != nil {
+		return out, fmt.Errorf("read --acme-ca: %w", err)
+	}
+	out.ACME.Roots = x509.NewCertPool()
+	if !out.ACME.Roots.AppendCertsFromPEM(text) {
+		return out, holdfast.Errorf(holdfast.ErrInvalid, "--acme-ca %s: no certificate in PEM", cfg.ACME.CA)
+	}
+	return out, nil
+}
+
+// tlsArgs are the flags that tell the gateway's process the same.
+func (cfg Config) tlsArgs() []string {
+	args := []string{"--https", cfg.HTTPS, "--http3", cfg.HTTP3}
+	for _, a := range []struct{ flag, value string }{
+		{"--acme-email", cfg.ACME.Email}, {"--acme-url", cfg.ACME.URL}, {"--acme-ca", cfg.ACME.CA},
+	} {
+		if a.value != "" {
+			args = append(args, a.flag, a.value)
+		}
+	}
+	return args
+}
+
+// localRootPath is where the gateway's socket, gateway/own/gateway.sock beside the API's, has the certificate of the cluster's own
+// authority.
+const localRootPath = "/local-root.pem"
+
+// serveLocalRoot answers with the certificate of the cluster's own authority.
+func serveLocalRoot(gw *gateway.Gateway) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		root, err := gw.LocalRoot(r.Context())
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "application/x-pem-file")
+		_, _ = w.Write(root) // the reader is gone
+	}
+}

@@ -1,0 +1,165 @@
+package gatewayproc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/gateway"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+)
+
+// Monitor knows what keeps clients from the node's services: a gateway that cannot run, ports that it cannot have.
+type Monitor struct {
+	cfg    Config
+	client *http.Client // of the gateway
+	log    *slog.Logger
+
+	mu     sync.Mutex
+	failed error // why the gateway's process does not run; nil when it does
+	logged []api.Problem
+}
+
+// NewMonitor returns a Monitor of this node's gateway.
+func NewMonitor(cfg Config) *Monitor {
+	return &Monitor{cfg: cfg, client: subprocess.UnixClient(cfg.Home().Socket()), log: cfg.Log}
+}
+
+// portsTimeout bounds how long a gateway that is busy or starting may hold up an answer of the API.
+const portsTimeout = 300 * time.Millisecond
+
+// Problems asks the gateway. One that does not answer, and whose start has not failed, is just being replaced.
+func (p *Monitor) Problems(ctx context.Context) []api.Problem {
+	p.mu.Lock()
+	failed := p.failed
+	p.mu.Unlock()
+	if failed != nil {
+		return []api.Problem{{What: "the gateway does not run: " + failed.Error(), Advice: "see " + p.cfg.logFile()}}
+	}
+	ctx, cancel := context.WithTimeout(ctx, portsTimeout)
+	defer cancel()
+	status, err := askPorts(ctx, p.client)
+	if err != nil {
+		return nil
+	}
+	return status.problems()
+}
+
+// Review takes what came of the last try to keep the gateway running, and logs what is new.
+func (p *Monitor) Review(ctx context.Context, failed error) {
+	p.mu.Lock()
+	p.failed = failed
+	p.mu.Unlock()
+	now := p.Problems(ctx)
+	for _, n := range now {
+		if !slices.Contains(p.logged, n) {
+			p.log.Error(n.What, append([]any{"advice", n.Advice}, logAttrs(n)...)...)
+		}
+	}
+	for _, t := range p.logged {
+		if !slices.Contains(now, t) {
+			p.log.Info("no longer: "+t.What, logAttrs(t)...)
+		}
+	}
+	p.logged = now
+}
+
+// logAttrs names the service that a problem is of, for the log.
+func logAttrs(p api.Problem) []any {
+	if p.App == "" {
+		return nil
+	}
+	return []any{"app", p.App, "service", p.Service}
+}
+
+// gatewayStatus is what the gateway's process tells of its ports.
+type gatewayStatus struct {
+	Ports    []gateway.PortStatus `json:"ports"`
+	Problems []api.Problem        `json:"problems"` // of routes and ports that the table could not have
+}
+
+func gatewayStatusOf(gw *gateway.Gateway, names *dnsServer) gatewayStatus {
+	st := gatewayStatus{Ports: gw.Ports(), Problems: names.problems()}
+	for _, p := range gw.Table().Problems {
+		st.Problems = append(st.Problems, api.Problem{App: p.App, Service: p.Service, What: p.What + ": " + p.Why})
+	}
+	return st
+}
+
+func askPorts(ctx context.Context, client *http.Client) (st gatewayStatus, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway/ports", nil)
+	if err != nil {
+		return st, fmt.Errorf("make request: %w", err)
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return st, fmt.Errorf("ask gateway: %w", err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return st, errors.New("ask gateway: " + resp.Status)
+	}
+	if err := json.NewDecoder(resp.Body).Decode(&st); err != nil {
+		return st, fmt.Errorf("ask gateway: %w", err)
+	}
+	return st, nil
+}
+
+// problems are those of a status.
+func (st gatewayStatus) problems() []api.Problem {
+	out := st.Problems
+	for _, p := range st.Ports {
+		if p.Error == "" {
+			continue
+		}
+		app, service, _ := strings.Cut(p.Service, "/")
+		what := "published port is not open: "
+		if p.Routes != "" {
+			what = fmt.Sprintf("its routes are not served over %s: ", p.Routes)
+		}
+		out = append(out, api.Problem{App: app, Service: service, What: what + p.Error, Advice: portAdvice(p)})
+	}
+	return out
+}
+
+const publishAnother = "publish another port in the Compose file"
+
+// portAdvice says what to do about a port that cannot be had.
+func portAdvice(p gateway.PortStatus) string {
+	other := publishAnother
+	switch p.Routes {
+	case gateway.HTTP:
+		other = "run the agent with another --http, such as --http :8080"
+	case gateway.HTTPS:
+		other = "run the agent with another --https, such as --https :8443"
+	}
+	protocol, addr, _ := strings.Cut(p.Listen, " ")
+	_, port, err := net.SplitHostPort(addr)
+	if err != nil || !strings.Contains(p.Error, "is taken") {
+		return other
+	}
+	return portHolderAdvice(protocol, port, other)
+}
+
+// portHolderAdvice tells how to find the program that has a port.
+func portHolderAdvice(protocol, port, other string) string {
+	flags := "-ltnp"
+	if protocol == "udp" {
+		flags = "-lunp"
+	}
+	return fmt.Sprintf("ss %s 'sport = :%s' names the program; end it, or %s", flags, port, other)
+}
+
+// PublishedPortAdvice says what to do about a published port that another program has.
+func PublishedPortAdvice(protocol, port string) string {
+	return portHolderAdvice(protocol, port, publishAnother)
+}

@@ -1,0 +1,31 @@
+package gatewayproc
+
+import (
+	"cmp"
+	"net/http"
+
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/gateway/message"
+	"github.com/holdfast/holdfast/internal/gateway/route"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Router explains routes from the state alone: what the gateway's table is made of.
+type Router struct {
+	State  *store.Store
+	NodeID string
+}
+
+func (r Router) Match(req api.RouteRequest) api.RouteMatch {
+	e := route.Build(r.State.Snapshot(), r.NodeID).Explain(req.Host, req.Path, &message.Request{
+		Method: cmp.Or(req.Method, http.MethodGet), Header: message.HTTP(req.Header), Query: req.Query,
+	})
+	match := api.RouteMatch{Host: e.Host, Path: e.Path, Route: e.Taken, Forwarded: e.Forwarded, Steps: e.Steps, Refused: e.Refused}
+	if e.Route != nil {
+		match.Service = e.Route.Backend.App + "/" + e.Route.Backend.Service
+	}
+	for _, c := range e.Candidates {
+		match.Candidates = append(match.Candidates, api.RouteCandidate{Route: c.Route, Service: c.Service, Why: c.Why})
+	}
+	return match
+}

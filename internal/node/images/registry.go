@@ -1,0 +1,71 @@
+package images
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/node/warnings"
+)
+
+// RegistryIsUp reports whether ServeRegistry is listening.
+func (m *Manager) RegistryIsUp() bool { return m.serving.Load() }
+
+// ServeRegistry answers the OCI distribution API on this machine.
+func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings.Set) error {
+	if addr == "off" {
+		return nil
+	}
+	listen := func() (net.Listener, error) { return net.Listen("tcp", addr) }
+	without := api.Problem{
+		What:   "docker push has nowhere to go",
+		Advice: "end the program that has the address, or run the agent with another --registry, such as 127.0.0.1:5051",
+	}
+	return warn.KeepServing(ctx, m.log, without, listen, func(l net.Listener) error {
+		m.serving.Store(true)
+		defer m.serving.Store(false)
+		return subprocess.ServeHTTP(ctx, l, m.store.Handler(admitLocal, m.Remove))
+	})
+}
+
+// admitLocal lets those of this machine's users have its images who may use the agent. Any other address than loopback is one that
+// the node's owner has opened, with --registry, to all who reach it.
+func admitLocal(r *http.Request) error {
+	here := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	if !here.IP.IsLoopback() {
+		return nil
+	}
+	there, err := netip.ParseAddrPort(r.RemoteAddr)
+	if err != nil {
+		return err
+	}
+	uid, err := socketOwner(net.TCPAddrFromAddrPort(there), here)
+	if err != nil {
+		return holdfast.Errorf(holdfast.ErrForbidden, "the kernel does not say whose connection this is (%v): use holdfast image import", err)
+	}
+	if uid != 0 && !api.InGroup(uid) {
+		return holdfast.Errorf(holdfast.ErrForbidden, "this registry is for root and the group %s, not for user %d: use sudo", api.Group, uid)
+	}
+	return nil
+}
+
+// socketOwner returns the user who has connected a TCP socket of this machine (sock_diag(7)).
+func socketOwner(from, to *net.TCPAddr) (uid int, err error) {
+	s, err := netlink.SocketGet(from, to)
+	switch {
+	case err != nil:
+		return 0, err
+	case !s.ID.Source.Equal(from.IP) || !s.ID.Destination.Equal(to.IP) || int(s.ID.DestinationPort) != to.Port: // it was found by its port
+		return 0, errors.New("another has the same port")
+	case s.INode == 0: // it reads as root's then
+		return 0, net.ErrClosed
+	}
+	return int(s.UID), nil
+}

@@ -1,0 +1,97 @@
+package images
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+// PeerPath is where a node serves its images to the others, on the port between nodes.
+const PeerPath = "/images"
+
+// peers are the nodes whose image stores are asked before a registry: all that the cluster does not take for dead. A
+// node that is alone has none.
+func (cfg Config) peers() []image.Peer {
+	if cfg.Transport == nil {
+		return nil
+	}
+	snap := cfg.State.Snapshot()
+	var all []image.Peer
+	for id, n := range snap.Nodes.All("") {
+		if id == cfg.NodeID || !n.Address.IsValid() || snap.Standing(id).Dead() {
+			continue
+		}
+		all = append(all, image.Peer{Name: n.Name, URL: "https://" + id + PeerPath, Transport: cfg.Transport})
+	}
+	return all
+}
+
+// PeerHandler serves the node's images to other nodes.
+func (m *Manager) PeerHandler() http.Handler { return http.StripPrefix(PeerPath, m.store.ReadOnly()) }
+
+// replicateEvery is how often, at the most, a node looks for images to keep a copy of.
+const replicateEvery = time.Second
+
+// Replicate keeps a copy of every image that no registry has and a release needs. Those were built or imported on one node;
+// with that node they would be lost, and with them what the others need to take over its replicas. It runs until ctx ends.
+func (m *Manager) Replicate(ctx context.Context) error {
+	settled, told := map[string]bool{}, map[string]bool{} // those that are here, or in a registry
+	for snap := m.state.Snapshot(); ; {
+		late := false
+		for _, ref := range imagesOf(snap) {
+			if settled[ref] {
+				continue
+			}
+			err := m.EnsureCopy(ctx, ref)
+			if settled[ref] = err == nil; err == nil {
+				continue
+			}
+			if late = true; !told[ref] && ctx.Err() == nil {
+				m.log.Warn("keep a copy of an image that no registry has", "image", ref, "err", err)
+				told[ref] = true
+			}
+		}
+		if pause.For(ctx, replicateEvery) != nil {
+			return nil
+		}
+		if late { // the node that has it may be back before anything else changes
+			snap = m.state.Snapshot()
+			continue
+		}
+		var err error
+		if snap, err = m.state.Wait(ctx, snap.Revision); err != nil {
+			return nil //nolint:nilerr // ctx ended
+		}
+	}
+}
+
+// EnsureCopy sees to it that an image is here, unless a registry has it.
+func (m *Manager) EnsureCopy(ctx context.Context, ref string) error {
+	if _, err := m.store.Get(ctx, ref); err == nil {
+		return nil
+	}
+	if !image.IsBuild(ref) && !strings.HasPrefix(ref, image.LocalHost+"/") {
+		if brought, err := image.IsBrought(ctx, ref, m.peers()); err != nil || !brought {
+			return err
+		}
+	}
+	_, err := m.Ensure(ctx, ref, "")
+	return err
+}
+
+// imagesOf returns the images of all releases.
+func imagesOf(snap *store.Snapshot) (refs []string) {
+	for _, r := range snap.Releases.All("") {
+		for _, ref := range r.Spec.ImageRefs() {
+			if *ref != "" {
+				refs = append(refs, *ref)
+			}
+		}
+	}
+	return refs
+}

@@ -1,0 +1,168 @@
+package sessionproc
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
+)
+
+// Manager is the agent's handle on the session store's process.
+type Manager struct {
+	Config   Config
+	NodeID   string
+	State    *store.Store
+	IsMember func() bool // reports whether this node is a member
+}
+
+// problemsTimeout bounds how long a busy or starting session store may delay Problems.
+const problemsTimeout = 300 * time.Millisecond
+
+func (cfg Config) Child() subprocess.Child {
+	return subprocess.Child{
+		Version: cfg.Version,
+		Name:    "session-store", Client: subprocess.UnixClient(cfg.AdminSocket()), LogFile: cfg.logFile(), Log: cfg.Log,
+		Args:           []string{"session-store", "--data", cfg.DataDir, "--run", cfg.RunDir},
+		CgroupParent:   cfg.CgroupParent,
+		HandoverSocket: cfg.handoverSocket(),
+	}
+}
+
+// Yield has this node's session store hand over what it leads. One that does not run leads nothing, and one that does not
+// answer loses it to the others a second later.
+func (cfg Config) Yield() {
+	resp, err := subprocess.UnixClient(cfg.AdminSocket()).Post("http://session"+yieldPath, "", nil)
+	if err == nil {
+		resp.Body.Close()
+	}
+}
+
+// Needed reports whether the session store is to keep anything.
+func Needed(snap *store.Snapshot) bool {
+	for key := range snap.Spaces.All("") {
+		if snap.Stored(key) {
+			return true
+		}
+	}
+	return false
+}
+
+// Ensure has the session store run as long as there is a service whose sessions it keeps.
+func (m Manager) Ensure(ctx context.Context) (pid int, err error) {
+	c := m.Config.Child()
+	if Needed(m.State.Snapshot()) {
+		return c.Ensure(ctx)
+	}
+	_, pid, err = c.Query(ctx)
+	if err != nil {
+		return 0, nil //nolint:nilerr // it does not run
+	}
+	return 0, pidfd.End(ctx, pid)
+}
+
+// listLocal asks this node's session store what it keeps.
+func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error) {
+	if !Needed(m.State.Snapshot()) {
+		return nil, nil
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://session"+spacesPath, nil)
+	if err != nil {
+		return nil, fmt.Errorf("make request: %w", err)
+	}
+	resp, err := subprocess.UnixClient(m.Config.AdminSocket()).Do(req)
+	if err != nil {
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "ask the session store: %w", err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		why, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "%s", bytes.TrimSpace(why))
+	}
+	var out []holdfast.SessionStatus
+	if err := json.NewDecoder(resp.Body).Decode(&out); err != nil {
+		return nil, errors.Join(holdfast.ErrUnavailable, fmt.Errorf("ask the session store: %w", err))
+	}
+	return out, nil
+}
+
+// List tells what this node's session store keeps, or where that is nothing, another's. ErrUnavailable on a worker, which
+// may not ask other nodes, and when no node that has replicas answers.
+func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]holdfast.SessionStatus, error) {
+	snap := m.State.Snapshot()
+	alone := !forwarder.Enabled() || !Needed(snap)
+	if !alone && !m.IsMember() {
+		var names []string
+		for _, host := range snap.SessionHosts() {
+			names = append(names, snap.NodeName(host))
+		}
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and cannot list sessions; run the command on a member: %s", strings.Join(names, ", "))
+	}
+	own, err := m.listLocal(ctx)
+	if err == nil && len(own) > 0 || alone {
+		return own, err
+	}
+	for _, host := range snap.SessionHosts() {
+		if host == m.NodeID {
+			continue
+		}
+		if snap.Standing(host).Dead() {
+			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: it counts as dead", snap.NodeName(host)))
+			continue
+		}
+		others, failed := forwarder.Client(host).Sessions(ctx)
+		if failed != nil {
+			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: %w", snap.NodeName(host), failed))
+		} else if len(others) > 0 {
+			return others, nil
+		}
+	}
+	return own, err
+}
+
+// Problems are the services that soon can begin no session any more, or cannot now.
+func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (all []api.Problem) {
+	ctx, cancel := context.WithTimeout(ctx, problemsTimeout)
+	defer cancel()
+	spaces, err := m.List(ctx, forwarder)
+	if err != nil {
+		return nil // who asks for sessions is told
+	}
+	snap := m.State.Snapshot()
+	for _, s := range spaces {
+		limits := snap.SessionsOf(store.ServiceKey(s.App, s.Service))
+		if limits == nil {
+			continue
+		}
+		for _, l := range []struct {
+			key         string
+			used, limit int64
+		}{{"max_keys", s.Keys, limits.MaxKeys}, {"max_bytes", s.Bytes, limits.MaxBytes}} {
+			if l.limit <= 0 || 10*l.used < 9*l.limit {
+				continue
+			}
+			p := api.Problem{
+				App: s.App, Service: s.Service, Served: l.used < l.limit, What: fmt.Sprintf("its sessions have %d %% of their %s", 100*l.used/l.limit, l.key),
+				Advice: "raise sessions." + l.key + " under x-holdfast, or shorten their ttl",
+			}
+			if p.Served {
+				p.What += ": at 100 % new ones are refused"
+			} else {
+				p.What += ": new ones are refused"
+			}
+			all = append(all, p)
+		}
+	}
+	return all
+}

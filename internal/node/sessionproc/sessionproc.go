@@ -1,0 +1,211 @@
+// Package sessionproc runs the session store as a process of its own, so that its clients' connections outlive the
+// agent. It holds both sides: the process (Run), and the agent's Manager and Relay.
+package sessionproc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/session"
+	"github.com/holdfast/holdfast/internal/session/host"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/store/remote"
+	"github.com/holdfast/holdfast/internal/sys/handover"
+)
+
+// Config configures the session store's process.
+type Config struct {
+	DataDir, RunDir string // the agent's
+	CgroupParent    string
+	Version         string // of this build
+	Log             *slog.Logger
+}
+
+// Dir returns the directory of the session store's data.
+func (cfg Config) Dir() string { return filepath.Join(cfg.DataDir, "sessions") }
+
+func (cfg Config) StoreSocket() string { return filepath.Join(cfg.RunDir, "session-state.sock") }
+
+func (cfg Config) AdminSocket() string { return filepath.Join(cfg.RunDir, "session.sock") }
+
+func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-door.sock") }
+
+func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-window.sock") }
+
+// handoverSocket is where the store's process waits for the one that will take its place.
+func (cfg Config) handoverSocket() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
+
+func (cfg Config) logFile() string { return filepath.Join(cfg.DataDir, "session.log") }
+
+// Addr is where replicas, and the node itself, reach the session store.
+func Addr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
+
+const (
+	spacesPath    = "/spaces" // where the store's process tells what it keeps, within spacesTimeout
+	spacesTimeout = 3 * time.Second
+	yieldPath     = "/yield" // where it is told to hand over what it leads
+)
+
+// Run is the session store's process: it serves until ctx ends or another one takes over. It takes over from the one
+// that is there.
+func Run(ctx context.Context, cfg Config) error {
+	id, err := datadir.NodeID(cfg.DataDir)
+	if err != nil {
+		return err
+	}
+	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(cfg.StoreSocket())))
+	if err != nil {
+		return fmt.Errorf("follow the store: %w", err)
+	}
+	estate, err := cfg.takeOver()
+	if err != nil {
+		return fmt.Errorf("take over from the former session store: %w", err)
+	}
+	h, err := host.New(host.Config{
+		Node: id, State: state, Dir: cfg.Dir(), Listen: Addr().String(), Dial: cfg.dialSessions,
+		Inherited: estate, Log: cfg.Log,
+	})
+	if err != nil {
+		return err
+	}
+	inbound, err := server.Listen(cfg.inboundSocket())
+	if err != nil {
+		return fmt.Errorf("listen for other nodes: %w", err)
+	}
+	control, err := subprocess.ListenInPlace(cfg.AdminSocket())
+	if err != nil {
+		return fmt.Errorf("listen for the agent: %w", err)
+	}
+	ctx, end := context.WithCancel(ctx)
+	defer end()
+	serving, ended := context.WithCancel(context.WithoutCancel(ctx)) // the others are heard until nothing is led here any more
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error {
+		defer ended()
+		return h.Run(ctx)
+	})
+	group.Go(func() error {
+		return serveConns(serving, inbound, func(conn net.Conn) {
+			if err := serveInbound(h, conn); err != nil && serving.Err() == nil {
+				cfg.Log.Debug("stream of another node", "err", err)
+			}
+		})
+	})
+	group.Go(func() error { return subprocess.ServeHTTP(serving, control, adminHandler(h, cfg.Version)) })
+	var successor *handover.Conn
+	group.Go(func() error {
+		return subprocess.AwaitSuccessor(ctx, cfg.handoverSocket(), func(conn *handover.Conn) error {
+			if err := handOver(h, conn); err != nil {
+				conn.Close()
+				return err
+			}
+			successor = conn
+			end()
+			return nil
+		}, cfg.Log)
+	})
+	err = group.Wait()
+	if successor != nil {
+		successor.Close() // now the next may have the files
+	}
+	return err
+}
+
+// handOver leaves the sockets to the process at the other side of conn, and the clients when h ends.
+func handOver(h *host.Host, conn *handover.Conn) error {
+	fds, err := h.Listening()
+	if err != nil {
+		return err
+	}
+	files := make([]int, len(fds))
+	for i, fd := range fds {
+		files[i] = int(fd)
+	}
+	err = conn.Offer(func(send func(string, []int)) { send(Addr().String(), files) })
+	handover.CloseAll(files)
+	if err != nil {
+		return err
+	}
+	var sending sync.Mutex
+	h.Bequeath(func(b session.Bequest) {
+		state, err := json.Marshal(b)
+		if err != nil {
+			return // it has no such field
+		}
+		sending.Lock()
+		defer sending.Unlock()
+		_ = conn.Send(handover.Message{Kind: handover.Client, State: state}, b.FD) // lost if the next has died
+	})
+	return nil
+}
+
+// handoverTimeout is how long the former store may take from the listeners to its end.
+const handoverTimeout = 30 * time.Second
+
+// takeOver takes over from the store's process that is there, and returns when it has ended. The zero Estate: none is.
+func (cfg Config) takeOver() (all host.Estate, err error) {
+	former, err := handover.Claim(cfg.handoverSocket())
+	if former == nil || err != nil {
+		return all, err
+	}
+	defer former.Close()
+	for _, fd := range former.Take(Addr().String()) {
+		all.Listening = append(all.Listening, int32(fd))
+	}
+	if err := errors.Join(former.Begin(), former.Within(handoverTimeout)); err != nil {
+		return all, err
+	}
+	for {
+		m, files, err := former.Receive()
+		switch {
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return all, err
+		case err != nil:
+			return all, nil // it has ended
+		}
+		b := session.Bequest{}
+		if err := json.Unmarshal(m.State, &b); err != nil || len(files) != 1 {
+			handover.CloseAll(files)
+			continue
+		}
+		b.FD = files[0]
+		all.Clients = append(all.Clients, b)
+	}
+}
+
+func adminHandler(h *host.Host, version string) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "%s %d\n", version, os.Getpid())
+	})
+	mux.HandleFunc("GET "+spacesPath, func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), spacesTimeout)
+		defer cancel()
+		all, err := h.Statuses(ctx)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		json.NewEncoder(w).Encode(all) //nolint:errcheck // the reader is gone
+	})
+	mux.HandleFunc("POST "+yieldPath, func(http.ResponseWriter, *http.Request) { h.Yield() })
+	return mux
+}

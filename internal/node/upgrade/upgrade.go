@@ -1,0 +1,246 @@
+// Package upgrade replaces the node's executable with another build, and rolls back if the node does not become
+// ready with it.
+package upgrade
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan/skew"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// Config configures upgrades and their trials.
+type Config struct {
+	DataDir string
+	Version string        // of this build
+	Timeout time.Duration // how long a new build has to make the node ready
+	Log     *slog.Logger
+}
+
+// Node describes the running agent.
+type Node struct {
+	ID, Name string
+	Started  time.Time
+	State    *store.Store
+	Ready    func(context.Context) bool // reports whether all of the node's processes run this build
+}
+
+// Upgrader installs new builds on one node.
+type Upgrader struct {
+	cfg   Config
+	node  Node
+	trial *Trial // of this build, or the last one that failed
+
+	upgrading   sync.Mutex
+	installOnce sync.Once
+	installed   chan struct{}
+}
+
+// New returns the Upgrader of node. trial is what BeginTrial returned.
+func New(cfg Config, node Node, trial *Trial) *Upgrader {
+	return &Upgrader{cfg: cfg, node: node, trial: trial, installed: make(chan struct{})}
+}
+
+// Installed returns a channel that is closed when another build has replaced the executable.
+func (u *Upgrader) Installed() <-chan struct{} { return u.installed }
+
+// API returns the API's view of u. Requests for other nodes go to others, which may be nil.
+func (u *Upgrader) API(others *forward.Forwarder) server.Builds { return builds{u, others} }
+
+// ErrInstalled says that another build of the program is in this one's place: the process becomes it.
+var ErrInstalled = errors.New("another build is in place")
+
+const (
+	maxProgram   = 1 << 30          // bytes
+	versionTime  = 10 * time.Second // for a program to say which it is
+	versionTries = 20
+)
+
+// builds is what runs on a node, and what takes its place. It implements server.Builds.
+type builds struct {
+	*Upgrader
+	others *forward.Forwarder // how others are asked; nil: for others, of this node alone
+}
+
+// Build implements server.Builds.
+func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
+	if node != b.node.ID {
+		c, err := b.others.Remote(node)
+		if err != nil {
+			return api.Build{}, err
+		}
+		return c.Build(ctx, node)
+	}
+	sum, err := ownSum()
+	if err != nil {
+		return api.Build{}, err
+	}
+	out := api.Build{Version: b.cfg.Version, Sum: sum, Whole: b.node.Ready(ctx), Started: b.node.Started}
+	if b.trial.Failed != "" {
+		out.Failed = &api.FailedBuild{Sum: b.trial.Sum, Why: b.trial.Failed}
+	}
+	return out, nil
+}
+
+// Upgrade implements server.Builds.
+func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader) (api.Build, error) {
+	if node != b.node.ID {
+		c, err := b.others.Remote(node)
+		if err != nil {
+			return api.Build{}, err
+		}
+		return c.Upgrade(ctx, node, sum, program)
+	}
+	if !b.upgrading.TryLock() {
+		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s is being upgraded already", b.node.Name)
+	}
+	defer b.upgrading.Unlock()
+	path, err := os.Executable()
+	if err != nil {
+		return api.Build{}, fmt.Errorf("find this program: %w", err)
+	}
+	next, err := receiveProgram(ctx, path, sum, program)
+	if err != nil {
+		return api.Build{}, err
+	}
+	defer os.Remove(next.file)
+	own, err := ownSum()
+	if err != nil {
+		return api.Build{}, err
+	}
+	switch {
+	case sum == own:
+		return b.Build(ctx, node)
+	case next.version == b.cfg.Version:
+		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s runs another build of version %s: give each build a version of its own", b.node.Name, b.cfg.Version)
+	case !skew.Near(next.version, b.cfg.Version):
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program is version %s, node %s runs %s: they may be one minor release apart; go by way of a nearer one", next.version, b.node.Name, b.cfg.Version)
+	}
+	if n := skew.TooFar(next.version, b.node.State.Snapshot(), b.node.ID); n != nil {
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program is version %s, and node %s still runs %s: they may be one minor release apart; upgrade that first, or remove it", next.version, n.Name, n.Version)
+	}
+	if err := (&Trial{Program: path, Sum: sum}).write(b.cfg); err != nil {
+		return api.Build{}, err
+	}
+	if err := next.replace(path); err != nil {
+		return api.Build{}, errors.Join(err, os.Remove(b.cfg.trialFile()))
+	}
+	b.cfg.Log.Info("another build is in place", "version", next.version, "sum", sum, "path", path)
+	b.installOnce.Do(func() { close(b.installed) })
+	return api.Build{Version: next.version, Sum: sum, Started: b.node.Started}, nil
+}
+
+// program is a build that is not in place yet.
+type program struct {
+	file    string
+	version string
+}
+
+// receiveProgram writes a program beside path and asks it for its version. Nothing of it is left with an error.
+func receiveProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
+	f, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
+	if err != nil {
+		return program{}, fmt.Errorf("make room for the program beside %s: %w", path, err)
+	}
+	defer func() {
+		f.Close()
+		if err != nil {
+			os.Remove(f.Name())
+		}
+	}()
+	hash := sha256.New()
+	n, err := io.Copy(io.MultiWriter(f, hash), io.LimitReader(r, maxProgram+1))
+	switch got := hex.EncodeToString(hash.Sum(nil)); {
+	case err != nil:
+		return program{}, fmt.Errorf("take the program: %w", err)
+	case n > maxProgram:
+		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the program has more than %d bytes", maxProgram)
+	case got != sum:
+		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the program came as %s and was sent as %s: it was damaged on its way", got, sum)
+	}
+	if err := errors.Join(f.Chmod(0o755), f.Sync(), f.Close()); err != nil {
+		return program{}, fmt.Errorf("keep the program: %w", err)
+	}
+	version, err := versionOf(ctx, f.Name())
+	return program{f.Name(), version}, err
+}
+
+// versionOf runs a program to learn its version.
+func versionOf(ctx context.Context, file string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, versionTime)
+	defer cancel()
+	for try := 1; ; try++ {
+		cmd := exec.CommandContext(ctx, file, "version", "--json", "--socket", "/nonexistent")
+		out, err := cmd.Output()
+		if errors.Is(err, syscall.ETXTBSY) && try < versionTries { // a child that was begun meanwhile has it open for a moment
+			time.Sleep(10 * time.Millisecond)
+			continue
+		}
+		var said struct{ Client string }
+		if err == nil {
+			err = json.Unmarshal(out, &said)
+		}
+		if err != nil || said.Client == "" {
+			return "", holdfast.Errorf(holdfast.ErrInvalid, "the program is no holdfast that runs on this machine: it does not say its version (%w)", err)
+		}
+		return said.Client, nil
+	}
+}
+
+// previousSuffix is what a program that was replaced is kept as, beside its successor.
+const previousSuffix = ".previous"
+
+// replace puts p in the place of path, which is kept.
+func (p program) replace(path string) error {
+	if err := os.Remove(path + previousSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("keep the former program: %w", err)
+	}
+	if err := os.Link(path, path+previousSuffix); err != nil {
+		return fmt.Errorf("keep the former program: %w", err)
+	}
+	if err := os.Rename(p.file, path); err != nil {
+		return fmt.Errorf("put the program in place: %w", err)
+	}
+	return durable.SyncDir(filepath.Dir(path))
+}
+
+// ownSum is the SHA-256 of the program that this process runs, whatever is in its file's place by now.
+var ownSum = sync.OnceValues(func() (string, error) {
+	f, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return "", fmt.Errorf("read this program: %w", err)
+	}
+	defer f.Close()
+	hash := sha256.New()
+	if _, err := io.Copy(hash, f); err != nil {
+		return "", fmt.Errorf("read this program: %w", err)
+	}
+	return hex.EncodeToString(hash.Sum(nil)), nil
+})
+
+// Exec makes this process that of the program in its file's place, with more variables in its environment.
+func Exec(env ...string) error {
+	path, err := os.Executable()
+	if err == nil {
+		err = syscall.Exec(path, os.Args, append(os.Environ(), env...))
+	}
+	return fmt.Errorf("become the other build: %w", err)
+}

@@ -1,0 +1,202 @@
+package usage
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan/autoscale"
+	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+// History remembers what the replicas of this node have used in the last week or two, in a file, so that an agent goes on with what
+// the one before has seen.
+type History struct {
+	state    *store.Store
+	readings readings
+	file     string
+	log      *slog.Logger
+
+	mu       sync.Mutex
+	services map[string]*period // by app/service
+}
+
+// period is what replicas of a service used from Since on, for recordFor at most.
+type period struct {
+	Since  time.Time      `json:"since"`
+	Used   autoscale.Used `json:"used"`
+	Before *period        `json:"before,omitempty"` // as long a time, and no older one
+}
+
+const (
+	recordEvery = 10 * time.Second // is how often the replicas' use is read
+	saveEvery   = 5 * time.Minute
+	recordFor   = 7 * 24 * time.Hour
+)
+
+// NewHistory goes on with what file has, if it is there and whole: nobody depends on it.
+func NewHistory(node string, state *store.Store, s Stats, file string, log *slog.Logger) *History {
+	r := &History{state: state, readings: readings{node: node, stats: s}, file: file, log: log, services: map[string]*period{}}
+	data, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(data, &r.services)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("begin a new record of what replicas use", slog.Any("err", err))
+	}
+	if err != nil || r.services == nil {
+		r.services = map[string]*period{}
+	}
+	return r
+}
+
+// Run reads until ctx ends, and returns its cause.
+func (r *History) Run(ctx context.Context) error {
+	tick, save := time.NewTicker(recordEvery), time.NewTicker(saveEvery)
+	defer tick.Stop()
+	defer save.Stop()
+	defer r.save()
+	for {
+		select {
+		case <-tick.C:
+			r.read(ctx)
+		case <-save.C:
+			r.save()
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (r *History) save() {
+	r.mu.Lock()
+	data, err := json.Marshal(r.services)
+	r.mu.Unlock()
+	if err == nil {
+		err = durable.Write(r.file, data)
+	}
+	if err != nil {
+		r.log.Warn("save what replicas use", slog.Any("err", err))
+	}
+}
+
+// read adds one reading of each running replica, and forgets services that are no more.
+func (r *History) read(ctx context.Context) {
+	snap := r.state.Snapshot()
+	r.readings.read(ctx, snap, func(*holdfast.Replica) bool { return true }, func(now reading) {
+		if !now.first {
+			r.add(store.ServiceKey(now.App, now.Service), now.cores, float64(now.Memory), now.Time)
+		}
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for key := range r.services {
+		if _, there := snap.Services.Get(key); !there {
+			delete(r.services, key)
+		}
+	}
+}
+
+func (r *History) add(service string, cores, bytes float64, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.services[service]
+	if s == nil || now.Sub(s.Since) > recordFor {
+		if s != nil {
+			s.Before = nil
+		}
+		s = &period{Since: now, Before: s}
+		r.services[service] = s
+	}
+	s.Used.CPU.Add(cores)
+	s.Used.Memory.Add(bytes)
+}
+
+// used returns what this node's replicas used, by service.
+func (r *History) used() []api.ServiceAdvice {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	out := make([]api.ServiceAdvice, 0, len(r.services))
+	for key, s := range r.services {
+		app, service, _ := strings.Cut(key, "/")
+		a := api.ServiceAdvice{App: app, Service: service, Since: s.Since, Used: &api.UsageHistograms{}}
+		for ; s != nil; s = s.Before {
+			a.Since = s.Since
+			mergeUsage(a.Used, &s.Used)
+		}
+		out = append(out, a)
+	}
+	return out
+}
+
+// Advice returns what replicas used and what to set for them, sorted by app and service: those of this node, for other nodes to make
+// their own advice of, or where every is given those of all nodes that answer.
+func (r *History) Advice(ctx context.Context, others *forward.Forwarder) ([]api.ServiceAdvice, error) {
+	all, err := forward.Gather(ctx, others, r.used(), func(c *api.Client) ([]api.ServiceAdvice, error) { return c.Advice(ctx, "", "") })
+	out := adviseAll(r.state.Snapshot(), all)
+	if others != nil {
+		for i := range out {
+			out[i].Used = nil
+		}
+	}
+	return out, err
+}
+
+// adviseAll makes one advice for each service of what nodes tell.
+func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdvice {
+	by := map[string]*api.ServiceAdvice{}
+	for _, a := range nodes {
+		if a.Used == nil {
+			continue // of a node of an older version
+		}
+		key := store.ServiceKey(a.App, a.Service)
+		sum := by[key]
+		if sum == nil {
+			sum = &api.ServiceAdvice{App: a.App, Service: a.Service, Since: a.Since, Used: &api.UsageHistograms{}}
+			by[key] = sum
+		}
+		if a.Since.Before(sum.Since) {
+			sum.Since = a.Since
+		}
+		mergeUsage(sum.Used, usageOf(a.Used))
+	}
+	out := make([]api.ServiceAdvice, 0, len(by))
+	for key, a := range by {
+		svc, ok := snap.Services.Get(key)
+		if !ok {
+			continue
+		}
+		if rel, ok := snap.ReleaseOf(svc); ok {
+			advice := autoscale.Advise(rel.Spec.Resources, usageOf(a.Used))
+			a.CPU, a.Memory = api.ResourceUse(advice.CPU), api.ResourceUse(advice.Memory)
+			out = append(out, *a)
+		}
+	}
+	slices.SortFunc(out, func(a, b api.ServiceAdvice) int {
+		return cmp.Or(cmp.Compare(a.App, b.App), cmp.Compare(a.Service, b.Service))
+	})
+	return out
+}
+
+// usageOf converts histograms from their wire type.
+func usageOf(h *api.UsageHistograms) *autoscale.Used {
+	return &autoscale.Used{CPU: autoscale.Spread(h.CPU), Memory: autoscale.Spread(h.Memory)}
+}
+
+// mergeUsage adds the counts of u to sum.
+func mergeUsage(sum *api.UsageHistograms, u *autoscale.Used) {
+	(*autoscale.Spread)(&sum.CPU).Merge(&u.CPU)
+	(*autoscale.Spread)(&sum.Memory).Merge(&u.Memory)
+}

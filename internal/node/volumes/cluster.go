@@ -1,0 +1,257 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/server"
+	"github.com/holdfast/holdfast/internal/server/forward"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// ClusterWide returns the volumes of all nodes. Requests for other nodes' volumes go through f.
+func (v Local) ClusterWide(f *forward.Forwarder) server.Volumes { return allVolumes{v, f} }
+
+// allVolumes are the volumes of all nodes, for users: what is asked of one is asked of the node that it lives on.
+type allVolumes struct {
+	Local
+	forwarder *forward.Forwarder
+}
+
+// queryTimeout bounds how long a list waits for a node.
+const queryTimeout = 3 * time.Second
+
+// owner returns the client of the node that a volume lives on; nil: it is this one, or none.
+func (v allVolumes) owner(name string) (*api.Client, error) {
+	snap := v.state.Snapshot()
+	h, ok := snap.Homes.Get(name)
+	if !ok || h.Node == v.node || !v.forwarder.Enabled() {
+		return nil, nil
+	}
+	if snap.Standing(h.Node).Dead() {
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "volume %s lives on node %s, which counts as dead", name, snap.NodeName(h.Node))
+	}
+	return v.forwarder.Client(h.Node), nil
+}
+
+// others returns the clients of the other nodes that are not dead, by ID.
+func (v allVolumes) others() map[string]*api.Client {
+	out := map[string]*api.Client{}
+	if !v.forwarder.Enabled() {
+		return out
+	}
+	snap := v.state.Snapshot()
+	for id := range snap.Nodes.All("") {
+		if id != v.node && !snap.Standing(id).Dead() {
+			out[id] = v.forwarder.Client(id)
+		}
+	}
+	return out
+}
+
+// queryOthers asks all other nodes at once, and returns what those said that answered, by node.
+func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context, *api.Client) (T, error)) map[string]T {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	out := map[string]T{}
+	for id, c := range v.others() {
+		asking.Go(func() {
+			if said, err := ask(ctx, c); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				out[id] = said
+			}
+		})
+	}
+	asking.Wait()
+	return out
+}
+
+// List implements server.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
+func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
+	all, err := v.Local.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	said := queryOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeInfo, error) { return c.Volumes(ctx) })
+	for _, list := range said {
+		all = append(all, list...)
+	}
+	snap, owners := v.state.Snapshot(), v.owners()
+	for name, h := range snap.Homes.All("") {
+		if _, answered := said[h.Node]; answered || h.Node == v.node || h.PerNode || h.Lineage != "" {
+			continue
+		}
+		why := "node " + snap.NodeName(h.Node) + " does not answer"
+		if snap.Removed(h.Node) {
+			why = "node " + snap.NodeName(h.Node) + " was removed"
+		} else if snap.Standing(h.Node).Dead() {
+			why = "node " + snap.NodeName(h.Node) + " is dead"
+		}
+		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Away: why}
+		v.addPolicy(&away)
+		all = append(all, away)
+	}
+	slices.SortFunc(all, func(a, b api.VolumeInfo) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Node, b.Node)) })
+	return all, nil
+}
+
+// Get implements server.Volumes.
+func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
+	c, err := v.owner(name)
+	if err != nil || c == nil {
+		return forward.Locally(err, func() (api.VolumeInfo, error) { return v.Local.Get(ctx, name) })
+	}
+	return c.Volume(ctx, name)
+}
+
+// Remove implements server.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
+// good is only forgotten.
+func (v allVolumes) Remove(ctx context.Context, name string) error {
+	if nodeIsGone(v.state.Snapshot(), name) {
+		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
+			if !nodeIsGone(snap, name) {
+				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was recovered just now, and is not removed", name)
+			}
+			h, _ := snap.Homes.Get(name)
+			tx.Delete(h)
+			return nil
+		})
+	}
+	if _, err := v.owner(name); err != nil {
+		return err
+	}
+	return v.tryNodes(name, func(c *api.Client) error {
+		if c == nil {
+			return v.Local.Remove(ctx, name)
+		}
+		return c.RemoveVolume(ctx, name)
+	})
+}
+
+// Snapshots implements server.Volumes.
+func (v allVolumes) Snapshots(ctx context.Context, name string) ([]api.VolumeSnapshot, error) {
+	all, err := v.Local.Snapshots(ctx, name)
+	for _, list := range queryOthers(ctx, v, func(ctx context.Context, c *api.Client) ([]api.VolumeSnapshot, error) { return c.Snapshots(ctx, name) }) {
+		all = append(all, list...)
+	}
+	slices.SortFunc(all, func(a, b api.VolumeSnapshot) int {
+		return cmp.Or(cmp.Compare(a.Volume, b.Volume), a.Created.Compare(b.Created), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Node, b.Node))
+	})
+	return all, err
+}
+
+// Snapshot implements server.Volumes.
+func (v allVolumes) Snapshot(ctx context.Context, name, why string) (api.VolumeSnapshot, error) {
+	c, err := v.owner(name)
+	if err != nil || c == nil {
+		return forward.Locally(err, func() (api.VolumeSnapshot, error) { return v.Local.Snapshot(ctx, name, why) })
+	}
+	return c.Snapshot(ctx, name, why)
+}
+
+// Restore implements server.Volumes.
+func (v allVolumes) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
+	c, err := v.owner(name)
+	if err != nil || c == nil {
+		return forward.Locally(err, func() (api.VolumeSnapshot, error) { return v.Local.Restore(ctx, name, id) })
+	}
+	return c.Restore(ctx, name, id)
+}
+
+// RemoveSnapshot implements server.Volumes: on the volume's node, or else on the first that has it.
+func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
+	return v.tryNodes(name, func(c *api.Client) error {
+		if c == nil {
+			return v.Local.RemoveSnapshot(ctx, name, id)
+		}
+		return c.RemoveSnapshot(ctx, name, id)
+	})
+}
+
+// Export implements server.Volumes: from the volume's node, or else from the first that has the snapshot.
+func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) error {
+	return v.tryNodes(name, func(c *api.Client) error {
+		if c == nil {
+			return v.Local.Export(ctx, name, id, w)
+		}
+		tar, err := c.ExportVolume(ctx, name, id)
+		if err != nil {
+			return err
+		}
+		defer tar.Close()
+		_, err = io.Copy(w, tar)
+		return err
+	})
+}
+
+// tryNodes does something with a volume or a snapshot on the volume's node, where that answers, then on this one, then on others, until
+// one has it. The client of this node is nil.
+func (v allVolumes) tryNodes(name string, do func(*api.Client) error) error {
+	c, dead := v.owner(name)
+	err := dead
+	if err == nil {
+		err = do(c)
+	}
+	if !errors.Is(err, holdfast.ErrNotFound) && dead == nil {
+		return err
+	}
+	rest := []*api.Client{nil}
+	for _, other := range v.others() {
+		rest = append(rest, other)
+	}
+	for _, other := range rest {
+		if other == c && dead == nil {
+			continue
+		}
+		if again := do(other); !errors.Is(again, holdfast.ErrNotFound) {
+			return again
+		}
+	}
+	return err
+}
+
+// Import implements server.Volumes. A volume whose node is gone for good moves to this one.
+func (v allVolumes) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
+	if nodeIsGone(v.state.Snapshot(), name) {
+		return v.Local.Import(ctx, name, r)
+	}
+	c, err := v.owner(name)
+	if err != nil || c == nil {
+		return forward.Locally(err, func() (api.VolumeInfo, error) { return v.Local.Import(ctx, name, r) })
+	}
+	return c.ImportVolume(ctx, name, r)
+}
+
+// Create implements server.Volumes.
+func (v allVolumes) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo, error) {
+	c, err := v.owner(vol.Name)
+	if err != nil || c == nil {
+		return forward.Locally(err, func() (api.VolumeInfo, error) { return v.Local.Create(ctx, vol) })
+	}
+	return c.CreateVolume(ctx, vol)
+}
+
+// Survey implements server.Volumes.
+func (v allVolumes) Survey(ctx context.Context, paths []string) (holdfast.PathSurvey, error) {
+	all, err := v.Local.Survey(ctx, paths)
+	if err != nil {
+		return nil, err
+	}
+	ask := func(ctx context.Context, c *api.Client) (holdfast.PathSurvey, error) {
+		return c.SurveyPaths(ctx, paths)
+	}
+	for node, answer := range queryOthers(ctx, v, ask) {
+		all[node] = answer[node]
+	}
+	return all, nil
+}

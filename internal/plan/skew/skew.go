@@ -1,0 +1,40 @@
+// Package skew decides which versions may run in one cluster: those at most one minor release apart.
+package skew
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+// Check permits a difference of one minor release; builds without a number are compared by nothing.
+func Check(theirs, ours string) error {
+	if Near(theirs, ours) {
+		return nil
+	}
+	return holdfast.Errorf(holdfast.ErrInvalid, "this node runs version %s, the cluster %s: they may be one minor release apart; install a nearer one", theirs, ours)
+}
+
+// Near reports whether two versions are one minor release apart at the most, as far as they have numbers.
+func Near(theirs, ours string) bool {
+	a, okA := minor(theirs)
+	b, okB := minor(ours)
+	return !okA || !okB || a[0] == b[0] && a[1]-b[1] <= 1 && b[1]-a[1] <= 1
+}
+
+// TooFar returns a living node beside except whose version is too far from one, or nil.
+func TooFar(version string, snap *store.Snapshot, except string) *holdfast.Node {
+	for id, n := range snap.Nodes.All("") {
+		if id != except && !snap.Standing(id).Dead() && !snap.Removed(id) && !Near(version, n.Version) {
+			return n
+		}
+	}
+	return nil
+}
+
+func minor(version string) (parts [2]int, ok bool) {
+	n, err := fmt.Sscanf(strings.TrimPrefix(version, "v"), "%d.%d", &parts[0], &parts[1])
+	return parts, err == nil && n == 2
+}
