@@ -86,7 +86,7 @@ func (d *process) openCluster(ctx context.Context) error {
 	return nil
 }
 
-// servePulse hears the node at the other end, whose name is its certificate's.
+// serveHeartbeats receives a node's heartbeats. The node's ID comes from its certificate.
 func (d *process) serveHeartbeats(_ context.Context, conn *cluster.Conn) {
 	w := d.witness.Load()
 	if w == nil || conn.Peer.Kind != cluster.NodeKind {
@@ -109,7 +109,8 @@ func (d *process) rateSharer(state *store.Store) gatewayproc.RateSharer {
 	return gatewayproc.RateSharer{NodeID: d.node.ID, State: state, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log}
 }
 
-// unroutedPath, followed by a replica's ID, is answered to another node when this one leads no new connection there.
+// unroutedPath, followed by a replica ID, is requested by other nodes. This node responds once it routes no new
+// connections to that replica.
 const unroutedPath = "/unrouted"
 
 func (d *process) serveUnrouted(w http.ResponseWriter, r *http.Request) {
@@ -118,7 +119,7 @@ func (d *process) serveUnrouted(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// awaitUnrouted implements agent.Config.Unrouted. A node that cannot be asked keeps no replica from ending.
+// awaitUnrouted implements agent.Config.Unrouted. An unreachable node does not keep a replica from stopping.
 func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+node+unroutedPath+"/"+replica, nil)
 	if err != nil || d.peerTransport == nil {
@@ -132,11 +133,11 @@ func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 	resp.Body.Close()
 }
 
-// addressEvery is how often the node's address is compared with the machine's.
+// addressEvery is how often the advertised address is compared with the machine's.
 const addressEvery = 3 * time.Second
 
-// openAddressWatch restarts the agent when the machine has another address in place of the advertised one, or its interface has
-// another prefix, MAC address or MTU. An address that is gone without a successor is a problem of the node.
+// openAddressWatch restarts the agent when the machine's address changes, or its interface's prefix, MAC address or
+// MTU. If the address disappears without a replacement, it raises a warning.
 func (d *process) openAddressWatch(ctx context.Context) error {
 	addr := d.node.Address
 	was := network.LinkOf(addr)

@@ -63,7 +63,7 @@ func (cfg Config) drill() drill.Config {
 	}
 }
 
-// epochFile has the epoch that this node renews its lease by, for the next agent of this boot.
+// epochFile stores the epoch of the node's lease for the next agent of this boot.
 func (cfg Config) epochFile() string { return filepath.Join(cfg.RunDir, "epoch.json") }
 
 func (cfg Config) supervisor() supervisor.Config {
@@ -78,7 +78,7 @@ func (cfg Config) network() network.Config {
 	}
 }
 
-// link is what this node says of its part in the cluster's network. One that others do not reach has none.
+// link returns the node's settings for the cluster network. A node without an address has none.
 func (cfg Config) link(address netip.Addr) (holdfast.Link, error) {
 	if !address.IsValid() {
 		return holdfast.Link{}, nil
@@ -90,7 +90,8 @@ func (cfg Config) link(address netip.Addr) (holdfast.Link, error) {
 	return l, err
 }
 
-// startTunnel runs `holdfast tunnel` detached: connections over it must outlive the agent. It ends with its link.
+// startTunnel runs `holdfast tunnel` detached, because connections over it must outlive the agent. The process exits
+// when its link is deleted.
 func (cfg Config) startTunnel(link string, mtu int) error {
 	cmd := exec.Command("/proc/self/exe", "tunnel", link, strconv.Itoa(mtu))
 	release, err := logfile.Attach(cmd, filepath.Join(cfg.DataDir, "tunnel.log"))
@@ -102,6 +103,6 @@ func (cfg Config) startTunnel(link string, mtu int) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	go func() { _ = cmd.Wait() }() // its log says why it ended
+	go func() { _ = cmd.Wait() }() // its log says why it exited
 	return nil
 }

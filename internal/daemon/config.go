@@ -25,7 +25,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// Version of this build; the Makefile sets it.
+// Version is the version of this build. The Makefile sets it.
 var Version = "dev"
 
 // Defaults of Config that other programs need to know.
@@ -34,9 +34,9 @@ const (
 	DefaultRunDir  = "/run/holdfast"
 )
 
-// Config of an agent. The zero value, after Defaults, is a good one for one agent on a machine.
+// Config configures an agent. After Defaults, the zero value suits a machine with a single agent.
 type Config struct {
-	DataDir  string // what must survive a reboot; default /var/lib/holdfast
+	DataDir  string // persistent data; default /var/lib/holdfast
 	RunDir   string // sockets and short-lived files; default /run/holdfast
 	NodeName string // default: the machine's host name
 	Labels   map[string]string
@@ -44,53 +44,54 @@ type Config struct {
 	HTTP string
 	// HTTPS is the gateway's address for routes with TLS, "off" for none; default ":443" if HTTP is ":80", else "off".
 	HTTPS string
-	// HTTP3 is "off" for no HTTP/3 beside HTTPS; default "on".
+	// HTTP3 is "on" to serve HTTP/3 alongside HTTPS, or "off"; default "on".
 	HTTP3 string
 	ACME  ACME
-	// Registry is where the image store answers the OCI distribution API; default "127.0.0.1:5050", "off" for nowhere.
+	// Registry is the address of the node's OCI registry, or "off"; default "127.0.0.1:5050".
 	Registry string
-	// Listen is where other nodes and remote CLIs reach this one, by mutual TLS; default ":7443", "off" for a node that
-	// stays alone.
+	// Listen is the mutual TLS address for other nodes and remote CLIs, or "off" for a standalone node; default
+	// ":7443".
 	Listen string
-	// Advertise is the IP address that others reach Listen at; default: the one that this machine sends from.
+	// Advertise is the IP address at which other nodes reach Listen; default: the machine's outbound address.
 	Advertise string
-	// Join is the address of a member of the cluster to join, and Token what lets this node in. Once it has joined they
-	// are not looked at.
+	// Join is the address of a member of the cluster to join, and Token is the join token. See
+	// membership.Membership.CheckNewToken for their effect on a node that has joined already.
 	Join, Token string
-	// Members is how many nodes hold the cluster's state; default 3.
+	// Members is how many nodes run etcd; default 3.
 	Members int
-	// Lease is how long this node may be silent before its fenced replicas are killed; default 1.5 s.
+	// Lease is how long this node may go without an acknowledged heartbeat before its fenced replicas are killed;
+	// default 1.5 s.
 	Lease time.Duration
-	// Etcd, where it has URLs, is an external etcd that has the cluster's state in place of its members. Nodes with it are members.
+	// Etcd, if it has URLs, is an external etcd that stores the cluster state. Nodes started with it are members.
 	Etcd etcd.External
-	// Backup, where it has a Dir, has this member take backups; by default every 6 h, of which 8 are kept.
+	// Backup, if it has a Dir, schedules backups on this member; by default one every 6 h, of which 8 are kept.
 	Backup recovery.Schedule
 	// CgroupParent is the absolute path under which containers' cgroups are made; default "/holdfast".
 	CgroupParent string
-	// Resolvers answer for names outside the cluster; default: those of /etc/resolv.conf.
+	// Resolvers are the DNS servers for names outside the cluster; default: those of /etc/resolv.conf.
 	Resolvers []netip.AddrPort
-	// Network is how packets of replicas go to other nodes, one of network.Modes; default "auto".
+	// Network is how replica traffic travels between nodes, one of network.Modes; default "auto".
 	Network string
-	// AccessLog has the gateway log each request; without it those of routes that ask for it are logged.
+	// AccessLog makes the gateway log every request. Otherwise it logs only the routes that enable it.
 	AccessLog bool
-	// OTLPEndpoint is the URL of the OTLP/HTTP receiver of the gateway's spans; default "off". TraceSample is the share of the
-	// traces that begin at the gateway that are recorded.
+	// OTLPEndpoint is the URL of the OTLP/HTTP receiver for the gateway's spans; default "off". TraceSample is the
+	// sampling rate for traces that start at the gateway.
 	OTLPEndpoint string
 	TraceSample  float64
-	// Proxies are the prefixes whose connections to the gateway begin with a header of the PROXY protocol.
+	// Proxies are the source prefixes whose connections to the gateway start with a PROXY protocol header.
 	Proxies []netip.Prefix
 	// HoldFor is how long the gateway holds a request while its service has no ready replica; default 10 s.
 	HoldFor time.Duration
-	// ClientConns is how many connections to the gateway one client's address may have open, -1 for any number; default 10,000.
+	// ClientConns limits the open gateway connections per client address, -1 for no limit; default 10,000.
 	ClientConns int
-	// Trial is how long a build that an upgrade has put in place has to get the node whole, before that goes back; default 2 min.
+	// Trial is how long a new build has to make the node ready before the upgrade is rolled back; default 2 min.
 	Trial   time.Duration
-	PoolMin int // sandboxes parked at rest; default 2
-	PoolMax int // sandboxes parked while starts come fast; default 16
+	PoolMin int // prewarmed sandboxes when idle; default 2
+	PoolMax int // prewarmed sandboxes during a burst of starts; default 16
 	Log     *slog.Logger
 }
 
-// Defaults returns cfg with everything that was left out filled in.
+// Defaults returns cfg with its unset fields set to their defaults.
 func (cfg Config) Defaults() Config {
 	setDefault(&cfg.DataDir, DefaultDataDir)
 	setDefault(&cfg.RunDir, DefaultRunDir)
@@ -129,7 +130,7 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// Validate reports the first thing in cfg, with its defaults, that no agent can run with.
+// Validate returns the first error in cfg, which must have its defaults applied.
 func (cfg Config) Validate() error {
 	for _, dir := range []struct{ flag, path string }{{"--data", cfg.DataDir}, {"--run", cfg.RunDir}, {"--cgroup-parent", cfg.CgroupParent}} {
 		if !filepath.IsAbs(dir.path) {
@@ -201,13 +202,13 @@ func (cfg Config) Validate() error {
 	return nil
 }
 
-// maxSocketPath is what sockaddr_un holds, less its final zero.
+// maxSocketPath is the capacity of sockaddr_un without the terminating zero.
 const maxSocketPath = 107
 
 // Socket is the path of the API's unix socket.
 func (cfg Config) Socket() string { return filepath.Join(cfg.RunDir, "api.sock") }
 
-// listenForUsers makes the API's socket, for root and, where there is such a group, for api.Group.
+// listenForUsers opens the API's socket for root and, if that group exists, for api.Group.
 func (cfg Config) listenForUsers() (net.Listener, error) {
 	if group, ok := api.GroupID(); ok {
 		return server.ListenForGroup(group, cfg.Socket())
@@ -226,7 +227,7 @@ func (cfg Config) makeDirs() error {
 	return nil
 }
 
-// defaultHTTPS is where HTTPS is served: beside :80, and nowhere if HTTP is elsewhere and nothing was said of HTTPS.
+// defaultHTTPS returns the default HTTPS address: ":443" if HTTP is on ":80", otherwise "off".
 func defaultHTTPS(http string) string {
 	if http == ":80" {
 		return ":443"

@@ -24,8 +24,10 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Run is the agent's process. It returns nil when ctx ended; containers, the supervisor and the gateway go on. systemd starts the next
-// one at once, for the sake of its lease after a crash: an error, which may come again each time, is returned a second late there.
+// Run is the agent's process. It returns nil when ctx is done. Containers, the supervisor and the gateway keep running.
+//
+// systemd restarts the agent immediately, so that it keeps its lease after a crash. Under systemd Run therefore delays
+// an error by a second, to slow down a restart loop.
 //
 //	lock ─ etcd ─ store ─┬─ control                     decides
 //	                     ├─ agent ─ supervisor ─▶ containers
@@ -35,7 +37,7 @@ import (
 func Run(ctx context.Context, cfg Config) error {
 	err := run(ctx, cfg)
 	if err != nil && os.Getenv("NOTIFY_SOCKET") != "" {
-		pause.For(ctx, time.Second) //nolint:errcheck // either is the end
+		pause.For(ctx, time.Second) //nolint:errcheck // Run returns either way
 	}
 	return err
 }
@@ -96,8 +98,8 @@ func run(ctx context.Context, cfg Config) error {
 	}
 }
 
-// live is the process in one role. Unless it has to wait for a quorum, its socket appears last; binding fails
-// before anything is started.
+// runOnce runs the agent in one role, until it stops or has to restart. The API's socket is opened last, unless the
+// agent has to wait for a quorum. A failure to bind it is reported before any loop starts.
 func runOnce(ctx context.Context, cfg Config, node holdfast.Node, tried *upgrade.Trial) error {
 	d := &process{cfg: cfg, node: node, trial: tried, started: time.Now(), gateway: cfg.gateway().Client()}
 	defer d.close()
@@ -113,7 +115,7 @@ func runOnce(ctx context.Context, cfg Config, node holdfast.Node, tried *upgrade
 		}
 		return err
 	}
-	if err := d.stopAll(ctx); err != nil { // no removal: the next start learns of that again, and ends what is left
+	if err := d.stopAll(ctx); err != nil { // not a removal error, so the next start detects the removal again and finishes
 		return fmt.Errorf("this node was removed from its cluster: end all replicas: %w", err)
 	}
 	return err
@@ -129,7 +131,8 @@ func RunSessionStore(ctx context.Context, cfg Config) error {
 	return sessionproc.Run(ctx, cfg.Defaults().sessionStore())
 }
 
-// RunTunnel is WireGuard's process on kernels that have none: it serves link until ctx ends or the link is deleted.
+// RunTunnel is the userspace WireGuard process for kernels without WireGuard. It serves link until ctx is done or the
+// link is deleted.
 func RunTunnel(ctx context.Context, link string, mtu int) error {
 	return wireguard.Serve(ctx, link, mtu, slog.Default())
 }

@@ -82,7 +82,7 @@ type process struct {
 
 func (d *process) onClose(f func() error) { d.closers = append(d.closers, f) }
 
-// close lets go of everything in reverse order.
+// close closes all components in reverse order.
 func (d *process) close() {
 	for i := len(d.closers) - 1; i >= 0; i-- {
 		if err := d.closers[i](); err != nil {
@@ -91,7 +91,7 @@ func (d *process) close() {
 	}
 }
 
-// open opens all parts, each after those it needs.
+// open opens all components in dependency order.
 func (d *process) open(ctx context.Context) error {
 	for _, part := range []struct {
 		what string
@@ -201,7 +201,8 @@ func (d *process) openRuntime(ctx context.Context) error {
 	return nil
 }
 
-// openHeartbeat makes this node's heart and, where it holds the state, its ear. That hears at once: other nodes' leases may need it.
+// openHeartbeat creates the heartbeat sender and, on a member, the receiver. The receiver starts immediately, because
+// other nodes' leases may depend on it.
 func (d *process) openHeartbeat(ctx context.Context) error {
 	cfg := heartbeat.Config{
 		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: lease.Fence{Supervisor: d.runtime}, Keeps: d.keepsLease, Remember: d.lease().SaveEpoch,
@@ -220,8 +221,8 @@ func (d *process) openHeartbeat(ctx context.Context) error {
 	return nil
 }
 
-// keepsLease reports whether others are not to take this node for dead while no agent runs: it has something that goes on, or the
-// next agent starts at once.
+// keepsLease reports whether the node should keep its lease while no agent runs: either its replicas keep running, or
+// the next agent starts immediately.
 func (d *process) keepsLease(why error) bool {
 	return errors.Is(why, membership.ErrRestart) || errors.Is(why, upgrade.ErrInstalled) || !membership.IsRemoval(why) && d.hasReplicas()
 }

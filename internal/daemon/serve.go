@@ -23,11 +23,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store/remote"
 )
 
-// electionTTL is after how long another member decides when the one that did is lost and the state is in an external etcd,
-// which elects none of them.
+// electionTTL is how long it takes another member to replace a lost controller when the state is in an external etcd.
+// There is no Raft leadership to follow then.
 const electionTTL = 3 * time.Second
 
-// serve runs the loops until ctx ends or one of them fails, which stops all.
+// serve runs the agent's loops until ctx is done or one of them fails, which stops all.
 func (d *process) serve(ctx context.Context) error {
 	engine, kv := d.cluster.Engine(), d.cluster.KV()
 	forwarder := forward.New(d.agent, d.state, d.node.ID, d.cluster.Dialer().DialWeb)
@@ -54,7 +54,7 @@ func (d *process) serve(ctx context.Context) error {
 		sessionListener.Close()
 		return err
 	}
-	d.cfg.notifyReady() // who connects from now on is answered
+	d.cfg.notifyReady() // connections queue on the socket from now on
 	stop := ctx
 	group, ctx := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
@@ -87,7 +87,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error {
 		return after(ctx, func() error {
 			if !d.cluster.HoldsState() {
-				return nil // members decide
+				return nil // only members run the controller
 			}
 			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.loads.Load(), Reasons: &d.reasons, Log: d.cfg.Log}
 			if engine != nil {
@@ -101,7 +101,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return d.agent.Run(ctx) })
 	group.Go(func() error {
 		if d.stopResumed != nil {
-			d.stopResumed() //nolint:errcheck // it ends as it is told to
+			d.stopResumed() //nolint:errcheck // it reports the cancellation
 		}
 		return d.heartbeat.Run(ctx)
 	})
@@ -121,7 +121,7 @@ func (d *process) serve(ctx context.Context) error {
 		group.Go(func() error { return d.cluster.ReconcileMembers(ctx) })
 	}
 	d.cluster.HandleMembers(forNodes.Handler())
-	// An agent that starts has no users yet: they are let in when it has adopted its containers.
+	// Remote users are served only after the agent has adopted its containers.
 	group.Go(func() error {
 		return after(ctx, func() error {
 			d.cluster.HandleUsers(forUsers.Handler())
@@ -158,7 +158,7 @@ func (d *process) serve(ctx context.Context) error {
 	return err
 }
 
-// after runs f once all of the channels are closed, unless ctx ends first.
+// after runs f once all of the channels are closed, unless ctx is done first.
 func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error {
 	for _, c := range ready {
 		select {
@@ -170,7 +170,7 @@ func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error 
 	return f()
 }
 
-// ready reports whether the agent has taken over the node's containers, and its other processes are of this build too.
+// ready reports whether the agent has adopted the node's containers and all helper processes run this build.
 func (d *process) ready(ctx context.Context) bool {
 	select {
 	case <-d.agent.Adopted():
@@ -189,7 +189,7 @@ func (d *process) ready(ctx context.Context) bool {
 	return d.runtime.IsOwnBuild(ctx)
 }
 
-// ensureSupervisor starts a supervisor when none answers.
+// ensureSupervisor starts a supervisor if none responds.
 func (d *process) ensureSupervisor(ctx context.Context) (pid int, err error) {
 	client, err := supervisor.EnsureRunning(ctx, d.cfg.supervisor())
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 // hasReplicas reports whether this node has anything that must outlive the agent.
 func (d *process) hasReplicas() bool {
 	if d.down.Load() {
-		return false // whatever the state says: members that went down as well took no last word
+		return false // the state may be stale: members that shut down too did not record the last statuses
 	}
 	for _, r := range d.state.Snapshot().Replicas.All("") {
 		if r.Node != d.node.ID {
@@ -31,19 +31,19 @@ func (d *process) hasReplicas() bool {
 	return false
 }
 
-// stopIdle ends the gateway and the supervisor, and takes the node's network back: an agent that ends on a node where
-// nothing runs leaves nothing behind but its data.
+// stopIdle stops the helper processes and removes the node's network and cgroups. An agent that exits on an idle node
+// leaves only its data behind.
 func (d *process) stopIdle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	var ending sync.WaitGroup // at once: each may take most of the time
+	var ending sync.WaitGroup // in parallel: each may need most of the timeout
 	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
 		ending.Go(func() {
 			_, pid, err := c.Query(ctx)
 			switch {
 			case err == nil:
 				d.stopProcess(ctx, c.Name, pid)
-			case !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT): // then none is there
+			case !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT): // these mean that it is not running
 				d.cfg.Log.Warn("end process", "process", c.Name, "err", err)
 			}
 		})
@@ -67,17 +67,17 @@ func (d *process) stopIdle(ctx context.Context) {
 	}
 }
 
-// stopProcess asks a process to end and waits until it has.
+// stopProcess terminates a process and waits for it to exit.
 func (d *process) stopProcess(ctx context.Context, what string, pid int) {
 	if err := pidfd.End(ctx, pid); err != nil {
 		d.cfg.Log.Warn("end process", "process", what, "pid", pid, "err", err)
 	}
 }
 
-// stopGrace is how long replicas of a node that was removed have to end.
+// stopGrace is how long the replicas of a removed node have to exit.
 const stopGrace = 10 * time.Second
 
-// stopAll ends what runs on this node for a cluster that it is in no longer, and then all helpers.
+// stopAll stops all replicas of a node that was removed from its cluster, and then the helper processes.
 func (d *process) stopAll(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	if err := d.openRuntime(ctx); err != nil {
@@ -101,7 +101,7 @@ func (d *process) stopAll(ctx context.Context) error {
 			}
 			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 			defer cancel()
-			d.runtime.Kill(ctx, c.ID) //nolint:errcheck // whether it has ended is what counts
+			d.runtime.Kill(ctx, c.ID) //nolint:errcheck // the wait below checks the result
 			if err := pidfd.End(ctx, c.PID); err != nil {
 				return fmt.Errorf("kill replica %s: %w", c.ID, err)
 			}
@@ -111,7 +111,7 @@ func (d *process) stopAll(ctx context.Context) error {
 	if err := ending.Wait(); err != nil {
 		return err
 	}
-	if err := d.openNetwork(ctx); err != nil { // it may have learnt of its removal before it came to that
+	if err := d.openNetwork(ctx); err != nil { // the removal may have been detected before the network was opened
 		return err
 	}
 	d.stopIdle(ctx)

@@ -9,32 +9,35 @@ import (
 	systemd "github.com/coreos/go-systemd/v22/daemon"
 )
 
-// readyWithin is when an agent counts as started though it does not answer: it may wait for other members, and the machine's boot must not.
+// readyWithin is when the agent tells systemd that it is ready even if it does not serve yet. It may be waiting for
+// other members, and must not block the boot.
 const readyWithin = 45 * time.Second
 
-// notifyReady lets systemctl start return, where systemd runs the agent. It may be called again.
+// notifyReady tells systemd, if it runs the agent, that the start is complete. It may be called more than once.
 func (cfg Config) notifyReady() {
 	if _, err := systemd.SdNotify(false, systemd.SdNotifyReady); err != nil {
 		cfg.Log.Warn("tell systemd that the agent has started", "err", err)
 	}
 }
 
-// machineIsStopping reports whether systemd is shutting the machine down. Then nothing may be left for it to kill.
+// machineIsStopping reports whether systemd is shutting the machine down. The agent must then leave nothing for systemd
+// to kill.
 func machineIsStopping(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	state, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // its exit code says no more than the word
+	state, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // the exit code adds nothing
 	return strings.TrimSpace(string(state)) == "stopping"
 }
 
 const (
-	// extendEvery is how often systemd is told that the agent's end takes longer: each service has its own grace.
+	// extendEvery is how often systemd's stop timeout is extended. Each service has its own grace period.
 	extendEvery = 10 * time.Second
-	// shutdownTimeout is how long that may go on. What has not ended by then never will, as a program that waits for a server that is gone.
+	// shutdownTimeout limits the extensions. A replica that still runs by then is stuck, for example waiting for a
+	// server that is gone.
 	shutdownTimeout = 10 * time.Minute
 )
 
-// shutDown ends the node's replicas before its machine ends.
+// shutDown stops the node's replicas before the machine shuts down.
 func (d *process) shutDown(ctx context.Context) {
 	d.cfg.Log.Info("the machine shuts down: end all replicas")
 	defer d.down.Store(true)

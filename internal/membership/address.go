@@ -21,7 +21,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// address is where a node listens, by the state or by what was known before it was there.
+// address returns a node's listening address, from the state or else from the saved members.
 func (ms *Membership) address(node string) (string, error) {
 	if state := ms.state.Load(); state != nil {
 		if n, ok := state.Snapshot().Nodes.Get(node); ok && n.Port != 0 {
@@ -34,9 +34,9 @@ func (ms *Membership) address(node string) (string, error) {
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
 }
 
-// OtherMembers returns the IDs of the other members in the order in which to try them. That is random, so that a member that accepts
-// connections but has no quorum is not chosen each time. Dead ones come last: this node's state may be out of date, and one of them
-// the only member that is left.
+// OtherMembers returns the IDs of the other members in the order in which to try them. The order is random, so that a
+// member that accepts connections but has no quorum is not chosen every time. Dead members come last but are included:
+// this node's state may be stale, and one of them may be the only member left.
 func (ms *Membership) OtherMembers() []string {
 	var ids, dead []string
 	if state := ms.state.Load(); state != nil {
@@ -65,7 +65,7 @@ func (ms *Membership) OtherMembers() []string {
 
 func (ms *Membership) membersFile() string { return filepath.Join(ms.dir, "members.json") }
 
-// saveMembers writes down where members are, for the next start.
+// saveMembers saves the members' addresses for the next start.
 func (ms *Membership) saveMembers(members map[string]string) error {
 	text, err := json.Marshal(members)
 	if err != nil {
@@ -80,7 +80,7 @@ func (ms *Membership) saveMembers(members map[string]string) error {
 	return nil
 }
 
-// savedMembers is what remember wrote; a file that cannot be read knows nobody.
+// savedMembers returns what saveMembers wrote. An unreadable file counts as empty.
 func (ms *Membership) savedMembers() map[string]string {
 	text, err := os.ReadFile(ms.membersFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -93,8 +93,8 @@ func (ms *Membership) savedMembers() map[string]string {
 	return members
 }
 
-// Advertised is where other nodes reach this one: --advertise, the address of --listen, or the one that this machine
-// sends from.
+// Advertised returns the address at which other nodes reach this one: --advertise, the address of --listen, or the
+// machine's source address towards --join.
 func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	host, port, err := net.SplitHostPort(listen)
 	if listen == "off" {
@@ -121,17 +121,17 @@ func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr, uint16(number)), nil
 }
 
-// sendingAddress is the address that packets to peer, or else to anywhere, leave from; the first that is not
-// loopback's where no route leads there, and loopback's on a machine without network.
+// sendingAddress returns the source address of packets to peer or, without one, of the default route. With no such
+// route it returns the first global unicast address, and without a network the loopback address.
 func sendingAddress(peer string) netip.Addr {
-	conn, err := net.Dial("udp", cmp.Or(peer, "192.0.2.1:9")) // a datagram socket sends nothing by being connected
+	conn, err := net.Dial("udp", cmp.Or(peer, "192.0.2.1:9")) // connecting a UDP socket sends nothing
 	if err == nil {
 		defer conn.Close()
 		if addr := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); !addr.IsLoopback() {
 			return addr
 		}
 	}
-	addrs, _ := net.InterfaceAddrs() // none is an answer, too
+	addrs, _ := net.InterfaceAddrs() // an error counts as no addresses
 	for _, a := range addrs {
 		prefix, err := netip.ParsePrefix(a.String())
 		if addr := prefix.Addr(); err == nil && addr.Is4() && addr.IsGlobalUnicast() && !prefix.IsSingleIP() {
@@ -141,6 +141,7 @@ func sendingAddress(peer string) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }
 
+// MemberAddresses returns the sorted addresses of the other members.
 func (ms *Membership) MemberAddresses() []string {
 	var out []string
 	for _, id := range ms.OtherMembers() {

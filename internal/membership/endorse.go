@@ -15,7 +15,7 @@ import (
 // endorsedKey is the node and key that an endorsement is for.
 type endorsedKey struct{ node, keyDigest string }
 
-// currentRoster is the state's roster, or the saved one until the state is open.
+// currentRoster returns the state's roster, or the saved one until the state is open.
 func (ms *Membership) currentRoster() cluster.Roster {
 	if state := ms.state.Load(); state != nil {
 		return ms.rosterOf(state.Snapshot())
@@ -23,7 +23,7 @@ func (ms *Membership) currentRoster() cluster.Roster {
 	return ms.roster.get()
 }
 
-// acceptEndorsements notes the new member that chain proves, and reports whether the roster has it already.
+// acceptEndorsements records the new member that chain proves, and reports whether the roster has it already.
 func (ms *Membership) acceptEndorsements(_ context.Context, chain cluster.Endorsements) (known bool, err error) {
 	if len(chain) == 0 {
 		return false, holdfast.Errorf(holdfast.ErrInvalid, "the request has no endorsement")
@@ -48,7 +48,8 @@ func (ms *Membership) isEndorsed(id cluster.Identity) bool {
 	return ok && id.Kind == cluster.NodeKind && id.Member && revision == ms.currentRoster().Revision()
 }
 
-// PresentEndorsements shows this member's endorsements to each other member until that one has it in its roster, or ctx ends.
+// PresentEndorsements sends this member's endorsements to each other member until that one has it in its roster, or ctx
+// is done.
 func (ms *Membership) PresentEndorsements(ctx context.Context) {
 	known := map[string]bool{ms.id: true}
 	for ms.creds.Member() {

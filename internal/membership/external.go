@@ -22,6 +22,7 @@ import (
 // external reports whether an external etcd has the state.
 func (cfg Config) external() bool { return len(cfg.Etcd.URLs) > 0 }
 
+// CheckExternal validates the --etcd flags.
 func CheckExternal(e etcd.External) error {
 	if len(e.URLs) == 0 && (e.CAFile != "" || e.CertFile != "" || e.KeyFile != "") {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca, --etcd-cert and --etcd-key go with --etcd")
@@ -46,10 +47,10 @@ func isLoopback(host string) bool {
 	return err == nil && addr.IsLoopback()
 }
 
-// externalFile has the URLs of the external etcd that this node was started with, once that has worked.
+// externalFile stores the URLs of the external etcd after the first successful start with it.
 func (ms *Membership) externalFile() string { return filepath.Join(ms.dir, "etcd.json") }
 
-// checkStateLocation refuses to look for the state elsewhere than where it is.
+// checkStateLocation returns an error if --etcd contradicts where this node's state is.
 func (ms *Membership) checkStateLocation() error {
 	var urls []string
 	text, err := os.ReadFile(ms.externalFile())
@@ -71,7 +72,7 @@ func (ms *Membership) checkStateLocation() error {
 	return nil
 }
 
-// saveExternal writes down that the state is in the external etcd.
+// saveExternal records that the state is in the external etcd.
 func (ms *Membership) saveExternal() error {
 	text, err := json.Marshal(ms.cfg.Etcd.URLs)
 	if err != nil {
@@ -80,7 +81,8 @@ func (ms *Membership) saveExternal() error {
 	return durable.Write(ms.externalFile(), text)
 }
 
-// openExternal opens the state in the external etcd. It waits for one that is away, and not for one that cannot serve.
+// openExternal opens the state in the external etcd. It retries while etcd is unreachable, and fails if etcd is
+// unsuitable.
 func (ms *Membership) openExternal(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
 		err := ms.retry(ctx, "get the cluster's key from a member", func() error {
@@ -105,7 +107,7 @@ func (ms *Membership) openExternal(ctx context.Context) error {
 	if err = errors.Join(err, unfit); err != nil {
 		return err
 	}
-	if err := ms.holdEncrypted(client); err != nil {
+	if err := ms.useEncrypted(client); err != nil {
 		return err
 	}
 	if _, _, err := ms.kv.Range(ctx, ""); errors.Is(err, store.ErrUndecryptable) { // other errors are retried when the state is read
@@ -116,9 +118,9 @@ func (ms *Membership) openExternal(ctx context.Context) error {
 	return nil
 }
 
-// checkNoOtherCluster refuses an external etcd that has the state of another cluster than this node's.
+// checkNoOtherCluster returns an error if the external etcd holds another cluster's state.
 func (ms *Membership) checkNoOtherCluster(snap *store.Snapshot, tx *store.Tx) error {
-	tx.Serialize("founding") // two clusters may be founded in one etcd at the same time
+	tx.Serialize("founding") // two clusters may bootstrap in one etcd at the same time
 	urls := strings.Join(ms.cfg.Etcd.URLs, ", ")
 	if len(ms.savedMembers()) > 0 {
 		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s does not know this node, which belongs to a cluster: give the --etcd of that cluster's members", urls)

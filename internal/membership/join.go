@@ -18,10 +18,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// What nodes ask of members beside the API.
+// Requests from nodes to members, outside the API.
 const (
-	memberPath  = "/cluster/member" // to become one
-	renewPath   = "/cluster/renew"  // a new certificate
+	memberPath  = "/cluster/member" // become a member
+	renewPath   = "/cluster/renew"  // renew a certificate
 	maxRequest  = 64 << 10
 	maxResponse = 4 << 20
 )
@@ -85,8 +85,8 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 	return answer, nil
 }
 
-// recordJoin writes that the joiner belongs to the cluster. A node that was here under another name, or another node of
-// its name, is ErrConflict; one that was let in and did not get the answer may ask again, with another token.
+// recordJoin records the joiner as part of the cluster. It returns ErrConflict if the ID or the name is in use. A node
+// that was admitted but never got the response may join again with another token.
 func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
 	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
@@ -99,7 +99,7 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 	for key, a := range snap.Admissions.All(string(req.Kind) + "/") {
 		name := a.Name
 		if n, ok := snap.Nodes.Get(strings.TrimPrefix(key, string(cluster.NodeKind)+"/")); ok {
-			name = n.Name // its agent may have been started with another since
+			name = n.Name // the node may have been renamed since it joined
 		}
 		if name == req.Name && a.Identity != id.Key() && a.Removed.IsZero() {
 			return holdfast.Errorf(holdfast.ErrConflict, "a %s named %s is in the cluster already (%s): give --node another name, or remove it with `holdfast node rm %s`", req.Kind, req.Name, a.Identity, req.Name)
@@ -136,7 +136,7 @@ func nodeOf(id cluster.Identity) string {
 	return ""
 }
 
-// admitFounder makes the first node of a cluster known to it.
+// admitFounder registers the first node of a cluster in the state.
 func (ms *Membership) admitFounder(ctx context.Context) error {
 	key := ms.creds.Identity().Key()
 	return ms.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -156,7 +156,7 @@ func (ms *Membership) admitFounder(ctx context.Context) error {
 	})
 }
 
-// pairWarning says what two nodes promise.
+// pairWarning returns a warning if the cluster has exactly two nodes.
 func pairWarning(snap *store.Snapshot) string {
 	nodes := 0
 	for _, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
@@ -170,7 +170,7 @@ func pairWarning(snap *store.Snapshot) string {
 	return "two nodes: no majority survives the loss of the one that holds the state; what runs would go on, and nothing new be decided. Add a third."
 }
 
-// renewal is what a node asks a member for when its certificate grows old, or its role has changed.
+// renewal is the request for a new certificate, sent before the old one expires or after a change of role.
 type renewal struct {
 	Request []byte `json:"request"`
 }
@@ -190,11 +190,11 @@ func (ms *Membership) serveRenewal(w http.ResponseWriter, r *http.Request, peer 
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	w.Write(cert) //nolint:errcheck // the reader is gone
+	w.Write(cert) //nolint:errcheck // the client is gone
 }
 
-// sign needs the cluster's key. Who has it is a member until it gives it back, whatever role it is to have: its next start
-// goes by its certificate.
+// sign signs a certificate with the CA's key. A node that has the key signs itself a member's certificate whatever its
+// desired role, because its next start depends on the certificate. It stays a member until it deletes the key.
 func (ms *Membership) sign(request []byte, id cluster.Identity) ([]byte, error) {
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if err != nil {
@@ -204,7 +204,7 @@ func (ms *Membership) sign(request []byte, id cluster.Identity) ([]byte, error) 
 	return authority.Sign(request, cluster.Grant{Identity: id, Member: member, Now: time.Now()})
 }
 
-// renew gets this node a new certificate: members sign theirs themselves.
+// renew replaces this node's certificate. Members sign their own.
 func (ms *Membership) renew(ctx context.Context) error {
 	ms.renewMu.Lock()
 	defer ms.renewMu.Unlock()
@@ -222,7 +222,7 @@ func (ms *Membership) renew(ctx context.Context) error {
 	return ms.creds.Renew(cert)
 }
 
-// postToMember posts to any member and returns its answer.
+// postToMember posts to each member in turn, and returns the first successful response.
 func (ms *Membership) postToMember(ctx context.Context, path string, in any) ([]byte, error) {
 	body, err := json.Marshal(in)
 	if err != nil {

@@ -38,13 +38,13 @@ func (ms *Membership) HandleMembers(h http.Handler) { ms.api.Store(&h) }
 // HandleUsers sets the API that remote users may call, which covers all nodes.
 func (ms *Membership) HandleUsers(h http.Handler) { ms.users.Store(&h) }
 
-// Streams of the cluster's listener.
+// The stream that serves the state to workers, and the paths of etcd's peer traffic.
 const (
 	storeStream = "store"
 	etcdPaths   = "/raft /members /version /lease /downgrade"
 )
 
-// newListener answers other nodes: the store's streams, the engine's peers, the API, and who wants to join.
+// newListener returns the listener for streams, etcd's peer traffic, the API and join requests.
 func (ms *Membership) newListener() *cluster.Listener {
 	streams := map[string]func(context.Context, *cluster.Conn){storeStream: ms.serveStore}
 	maps.Copy(streams, ms.streams)
@@ -58,7 +58,7 @@ func (ms *Membership) newListener() *cluster.Listener {
 	}
 }
 
-// admit refuses whom the state does not know or knows as removed. Until the state is open it goes by the roster.
+// admit refuses unknown and removed principals. Until the state is open it uses the saved roster.
 func (ms *Membership) admit(id cluster.Identity) error {
 	state := ms.state.Load()
 	if state == nil && ms.roster.get().Admits(id) || ms.isEndorsed(id) {
@@ -115,13 +115,13 @@ func (ms *Membership) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	(*handler).ServeHTTP(w, r)
 }
 
-// PeerNode is the ID of the node that asks.
+// PeerNode returns the ID of the node that sent r.
 func PeerNode(r *http.Request) string {
 	peer, _ := cluster.PeerOf(r.Context())
 	return peer.ID
 }
 
-// serveStore lets a node without a copy of the state follow it, as far as it concerns it.
+// serveStore serves a worker its view of the state.
 func (ms *Membership) serveStore(ctx context.Context, conn *cluster.Conn) {
 	held, state := ms.backend.Load(), ms.state.Load()
 	if held == nil || state == nil || conn.Peer.Kind != cluster.NodeKind {
@@ -135,10 +135,11 @@ func (ms *Membership) serveStore(ctx context.Context, conn *cluster.Conn) {
 	remote.ServeConn(ctx, conn, view, remote.Access{})
 }
 
-// leaderCheckEvery is how long a member without a leader keeps those who follow it: they may find one that has.
+// leaderCheckEvery is how often a member that serves a worker checks that it has a leader.
 const leaderCheckEvery = 2 * time.Second
 
-// cancelWhenLeaderless ends those who follow this member when it has had no leader for some time.
+// cancelWhenLeaderless calls end after two checks in a row without a leader. The worker can then find a member that has
+// one.
 func (ms *Membership) cancelWhenLeaderless(ctx context.Context, held backend, end func()) {
 	ticker := time.NewTicker(leaderCheckEvery)
 	defer ticker.Stop()
@@ -166,11 +167,11 @@ func (ms *Membership) servePeerStatus(w http.ResponseWriter, r *http.Request) {
 		defer cancel()
 		status.Quorum = ms.ReadQuorum(ctx) == nil
 	}
-	json.NewEncoder(w).Encode(status) //nolint:errcheck // the reader is gone
+	json.NewEncoder(w).Encode(status) //nolint:errcheck // the client is gone
 }
 
-// disconnectUsersWhenStale closes remote users' connections each time that the node loses its quorum, until ctx ends. It would not
-// learn of a user's removal.
+// DisconnectUsersWhenStale closes remote users' connections whenever the node loses quorum, until ctx is done. Without
+// quorum the node would not learn that a user was removed.
 func (ms *Membership) DisconnectUsersWhenStale(ctx context.Context, quorum *recovery.Monitor) {
 	for was := false; ms.listener != nil && pause.For(ctx, time.Second) == nil; {
 		_, stale := quorum.Stale()

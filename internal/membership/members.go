@@ -17,10 +17,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// memberGrant is what a new member gets from an old one.
+// memberGrant is what a new member receives from an existing one.
 type memberGrant struct {
-	Join map[string]string `json:"join"` // engine's members by name, for its start
-	Cert []byte            `json:"cert"` // of the cluster's authority, PEM
+	Join map[string]string `json:"join"` // etcd's initial cluster: peer URLs by name
+	Cert []byte            `json:"cert"` // the CA's certificate, PEM
 	Key  []byte            `json:"key"`
 
 	Endorsements cluster.Endorsements `json:"endorsements,omitempty"`
@@ -28,8 +28,8 @@ type memberGrant struct {
 
 func (ms *Membership) url() string { return "https://" + ms.addr.String() }
 
-// serveMember adds the asking node to the engine as a learner and gives it the cluster's key. Only a node that the
-// cluster wants as a member gets it.
+// serveMember adds the requesting node to etcd as a learner and sends it the CA's key. It refuses nodes whose desired
+// role is not member.
 func (ms *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	if ms.state.Load() == nil || !ms.HoldsState() {
 		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
@@ -46,7 +46,7 @@ func (ms *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer c
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	json.NewEncoder(w).Encode(s) //nolint:errcheck // the reader is gone
+	json.NewEncoder(w).Encode(s) //nolint:errcheck // the client is gone
 }
 
 func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cluster.Identity) (memberGrant, error) {
@@ -57,7 +57,7 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 	}
 	s := memberGrant{Join: map[string]string{}}
 	s.Cert, s.Key = authority.Encode()
-	if engine == nil { // an external etcd has no seats for nodes
+	if engine == nil { // nodes are not part of an external etcd
 		return s, nil
 	}
 	if err := ms.updateRoster(nil); err != nil { // before a quorum can depend on the node
@@ -80,7 +80,7 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 	}
 	url := "https://" + addr
 	for _, m := range engine.Members() {
-		if m.Name == node { // it had a seat and has lost its files, and with them what it promised in it
+		if m.Name == node { // it was a member and has lost its Raft log and votes
 			if err := engine.RemoveMember(ctx, m.ID); err != nil {
 				return memberGrant{}, err
 			}
@@ -99,8 +99,8 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 	return s, nil
 }
 
-// requestMembership makes this node ready to start as a member: it has the cluster's key, a member's certificate, and is known
-// to the others.
+// requestMembership prepares this node to start as a member. Afterwards it has the CA's key and a member's certificate,
+// and etcd knows it. It returns etcd's initial cluster.
 func (ms *Membership) requestMembership(ctx context.Context) (map[string]string, error) {
 	text, err := ms.postToMember(ctx, memberPath, struct{}{})
 	if err != nil {
@@ -126,7 +126,7 @@ func (ms *Membership) requestMembership(ctx context.Context) (map[string]string,
 	return s.Join, ms.renew(ctx)
 }
 
-// enginePeers is how the engine of this node meets the others.
+// enginePeers returns the peer configuration of this node's etcd member.
 func (ms *Membership) enginePeers(join map[string]string) *etcd.Peers {
 	file := func(name string) string { return filepath.Join(ms.dir, name) }
 	return &etcd.Peers{
@@ -136,7 +136,7 @@ func (ms *Membership) enginePeers(join map[string]string) *etcd.Peers {
 	}
 }
 
-// FollowRole ends with ErrRestart when the cluster wants this node in another role than the one it runs in.
+// FollowRole returns ErrRestart when this worker is promoted to member, and a removal when the node is removed.
 func (ms *Membership) FollowRole(ctx context.Context) error {
 	state := ms.state.Load()
 	for snap := state.Snapshot(); ; {
@@ -154,7 +154,7 @@ func (ms *Membership) FollowRole(ctx context.Context) error {
 	}
 }
 
-// becomeMember gets this node a member's certificate; with it, the next start takes a seat.
+// becomeMember obtains a member's certificate. With it, the next start joins etcd.
 func (ms *Membership) becomeMember(ctx context.Context) error {
 	return ms.retry(ctx, "become a member", func() error {
 		if err := ms.renew(ctx); err != nil {
@@ -164,7 +164,8 @@ func (ms *Membership) becomeMember(ctx context.Context) error {
 	})
 }
 
-// ReviewPeers hangs up on whom the state no longer admits, and writes down where members are.
+// ReviewPeers disconnects principals that the state no longer admits, and keeps the saved roster and member addresses
+// current.
 func (ms *Membership) ReviewPeers(ctx context.Context) error {
 	state := ms.state.Load()
 	ms.disconnectFormerMembers(ms.rosterOf(state.Snapshot()))
@@ -198,9 +199,9 @@ func (ms *Membership) updateMembersFile(snap *store.Snapshot) error {
 	return ms.saveMembers(now)
 }
 
-// renewOwn signs this node's certificate anew, if it has the cluster's key and the certificate is due or names no member. It
-// comes before the state is open: with an expired one the other members would not let this one open it, and one that names no
-// member would have the state deleted.
+// renewOwn renews this node's certificate if the node has the CA's key and the certificate is due or is not a member's.
+// It runs before the state is opened: the other members would refuse an expired certificate, and a worker's certificate
+// would make openKV delete the state.
 func (ms *Membership) renewOwn(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
 		return nil
@@ -211,9 +212,9 @@ func (ms *Membership) renewOwn(ctx context.Context) error {
 	return ms.renew(ctx)
 }
 
-// RenewCertificates renews the certificate before it runs out.
+// RenewCertificates renews the node's certificate before each expiry, until ctx is done.
 func (ms *Membership) RenewCertificates(ctx context.Context) error {
-	const again = 10 * time.Minute // after a renewal that failed
+	const again = 10 * time.Minute // retry delay after a failure
 	for wait := time.Until(ms.creds.RenewAt()); ; {
 		timer := time.NewTimer(max(0, wait))
 		select {
@@ -230,10 +231,10 @@ func (ms *Membership) RenewCertificates(ctx context.Context) error {
 	}
 }
 
-// reconcileEvery is how often the leader looks at who holds the state; a change of the state wakes it, too.
+// reconcileEvery is how often the leader checks the set of members.
 const reconcileEvery = 2 * time.Second
 
-// ReconcileMembers keeps the right number of nodes holding the state while this one leads the engine.
+// ReconcileMembers keeps the number of members at the desired count while this node is etcd's leader.
 func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	engine, state := ms.engine.Load(), ms.state.Load()
 	var told string
@@ -243,7 +244,7 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 		if leads, _ := engine.Leads(); leads {
 			change := cluster.NextSeat(ms.candidates(engine, state.Snapshot()), max(ms.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
 			var err error
-			if change.Do != cluster.TakeSeat || change == last { // a round for its agent to ask for a lease over its start
+			if change.Do != cluster.TakeSeat || change == last { // delay a removal by one round, so that the node can extend its lease over its restart
 				err = ms.apply(ctx, engine, state, change)
 			}
 			last = change
@@ -265,8 +266,8 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	}
 }
 
-// desiredMembers is the largest number of members that a node was told (--members), so that it does not matter which leads, nor which are
-// dead. While a member has not said what it was told, none is too many.
+// desiredMembers returns the largest --members of any node, so that the result does not depend on which node leads or
+// which are dead. While a member has not reported its setting, the result is at least the current number of members.
 func desiredMembers(snap *store.Snapshot) (most int) {
 	members, silent := 0, false
 	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
@@ -290,7 +291,7 @@ func desiredMembers(snap *store.Snapshot) (most int) {
 	return most
 }
 
-// candidates are the nodes of the cluster, with what the engine knows of each.
+// candidates returns the cluster's nodes with their etcd status.
 func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
 	members := map[string]etcd.Member{}
 	for _, m := range engine.Members() {
@@ -350,8 +351,8 @@ func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *sto
 	return nil
 }
 
-// becomeWorker makes the next start of a former member one of an agent: it gives the cluster's key back, and shows a
-// certificate that names no member.
+// becomeWorker makes a former member start as a worker next time. It deletes the CA's key and obtains a worker's
+// certificate.
 func (ms *Membership) becomeWorker(ctx context.Context) error {
 	ms.authorityMu.Lock()
 	defer ms.authorityMu.Unlock()

@@ -57,8 +57,8 @@ func (cfg Config) ClusterDir() string { return cfg.dir("cluster") }
 // EtcdDir returns the directory of the node's etcd member.
 func (cfg Config) EtcdDir() string { return cfg.dir("etcd") }
 
-// Membership is this node's place in its cluster: who it is, whom it trusts, where others reach it. It is open before
-// the store is, because the store of a member needs the others.
+// Membership is this node's place in its cluster: its identity, the CAs that it trusts, and its address. It is opened
+// before the store, because a member's store needs the other members.
 type Membership struct {
 	cfg    Config
 	id     string
@@ -68,21 +68,21 @@ type Membership struct {
 	dialer *cluster.Dialer
 	roster savedRoster
 
-	endorsed sync.Map // by endorsedKey, the revision of the roster that its endorsement was verified by
+	endorsed sync.Map // by endorsedKey, the roster revision against which the endorsement was verified
 
-	authorityMu sync.Mutex // held to change the authority's files
+	authorityMu sync.Mutex // held to change the CA's files
 	renewMu     sync.Mutex // held to renew the certificate
 
-	backend     atomic.Pointer[backend] // nil on a node that follows members
+	backend     atomic.Pointer[backend] // nil on a worker
 	listener    *cluster.Listener
 	streams     map[string]func(context.Context, *cluster.Conn) // served beside the store's
-	lastMembers map[string]string                               // what updateMembersFile wrote; its goroutine's alone
-	peers       atomic.Pointer[http.Handler]                    // of the engine, for other members
-	api         atomic.Pointer[http.Handler]                    // for nodes: about what is on this one
-	users       atomic.Pointer[http.Handler]                    // for users: about all nodes
+	lastMembers map[string]string                               // last written by updateMembersFile; only ReviewPeers uses it
+	peers       atomic.Pointer[http.Handler]                    // etcd's peer traffic
+	api         atomic.Pointer[http.Handler]                    // the API for members, about this node
+	users       atomic.Pointer[http.Handler]                    // the API for users, about all nodes
 	routes      map[string]*atomic.Pointer[http.Handler]        // by Config.NodePaths
 	state       atomic.Pointer[store.Store]
-	engine      atomic.Pointer[etcd.Engine] // nil where the holder is none
+	engine      atomic.Pointer[etcd.Engine] // nil on a worker and with an external etcd
 	booted      atomic.Pointer[etcd.Engine] // engine, also before it has a quorum
 
 	// OpenStore sets these before it sets state.
@@ -130,7 +130,7 @@ func (ms *Membership) Dialer() *cluster.Dialer { return ms.dialer }
 // HoldsState reports whether this node is a member.
 func (ms *Membership) HoldsState() bool { return ms.backend.Load() != nil }
 
-// IsMember reports whether a node holds the state.
+// IsMember reports whether id is a member. Until the state is open it uses the saved roster.
 func (ms *Membership) IsMember(id cluster.Identity) bool {
 	state := ms.state.Load()
 	if state == nil {
@@ -139,7 +139,7 @@ func (ms *Membership) IsMember(id cluster.Identity) bool {
 	return id.Kind == cluster.NodeKind && state.Snapshot().Standing(id.ID).Role == holdfast.RoleMember
 }
 
-// Info is what the API tells of the cluster. A node that listens for nobody tells no fingerprint.
+// Info describes the cluster for the API. The fingerprint is empty if the node has no listener.
 func (ms *Membership) Info() api.ClusterInfo {
 	info := api.ClusterInfo{ID: ms.creds.Identity().Cluster, Address: ms.addr.String(), Member: ms.HoldsState(), Etcd: ms.cfg.Etcd.URLs}
 	if engine := ms.engine.Load(); engine != nil {
@@ -155,7 +155,7 @@ func (ms *Membership) Info() api.ClusterInfo {
 	return info
 }
 
-// enroll returns the credentials that this node has or gets.
+// enroll returns the node's credentials. It joins or bootstraps a cluster if there are none.
 func (ms *Membership) enroll(ctx context.Context) (*cluster.Credentials, error) {
 	creds, err := cluster.ReadCredentials(ms.dir)
 	switch {
@@ -175,7 +175,7 @@ func (ms *Membership) enroll(ctx context.Context) (*cluster.Credentials, error) 
 	return ms.bootstrap()
 }
 
-// checkSameCluster permits flags of a join that has been done; one to another cluster is refused.
+// checkSameCluster allows --join on a node that has joined already, unless the token is for another cluster.
 func (ms *Membership) checkSameCluster(creds *cluster.Credentials) error {
 	token, err := cluster.ParseToken(ms.cfg.Token)
 	if err != nil {
@@ -188,7 +188,7 @@ func (ms *Membership) checkSameCluster(creds *cluster.Credentials) error {
 		ms.dir, ms.cfg.EtcdDir())
 }
 
-// bootstrap makes a cluster of this node alone.
+// bootstrap creates a new cluster with this node as its only member.
 func (ms *Membership) bootstrap() (*cluster.Credentials, error) {
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if errors.Is(err, holdfast.ErrNotFound) {
@@ -238,10 +238,11 @@ func (ms *Membership) join(ctx context.Context) (*cluster.Credentials, error) {
 	return creds, creds.Save(ms.dir)
 }
 
-// ErrRestart says that the node's role or credentials have changed: its process starts anew. Containers go on, as over any restart.
+// ErrRestart means that the node's role or credentials have changed and the agent has to restart. Containers keep
+// running.
 var ErrRestart = errors.New("the node's role has changed")
 
-// Restart ends the agent's loops, to start them again in the same process as after a change of its role. Containers go on.
+// Restart is an ErrRestart with a reason. The agent stops its loops and starts them again in the same process.
 type Restart struct {
 	Reason  string
 	Between func() error // runs while everything is closed; may be nil
@@ -251,7 +252,8 @@ func (r *Restart) Error() string { return r.Reason }
 
 func (r *Restart) Unwrap() error { return ErrRestart }
 
-// retry does f again, once a second, until it succeeds or ctx ends, and logs the first error.
+// retry calls f once a second until it succeeds, returns ErrRestart or a removal, or ctx is done. It logs the first
+// error.
 func (ms *Membership) retry(ctx context.Context, what string, f func() error) error {
 	for first := true; ; first = false {
 		err := f()

@@ -21,22 +21,24 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// removal is the error that says that people have taken this node out of its cluster, when, and who.
+// removal is the error that says when and by whom this node was removed from its cluster.
 type removal struct{ error }
 
 func (r removal) Unwrap() error { return r.error }
 
+// IsRemoval reports whether err says that this node was removed from its cluster.
 func IsRemoval(err error) bool { return errors.As(err, new(removal)) }
 
 func removedBy(a *holdfast.Admission) error {
 	return holdfast.Errorf(holdfast.ErrForbidden, "this node was removed from the cluster at %s by %s", a.Removed.UTC().Format(time.RFC3339), a.By)
 }
 
-// Readmit implements cluster.Registrar: a node that the state still knows gets a new certificate, however old its own is.
+// Readmit implements cluster.Registrar. A node that the state still admits gets a new certificate, even if its own has
+// expired.
 func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
 	state, held := ms.state.Load(), ms.backend.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
-	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // one that is cut off may have missed that it is back
+	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // a partitioned member may have missed that the node joined again
 		return cluster.ReadmitAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
 	}
 	id, err := authority.Holder(req)
@@ -46,7 +48,7 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 	var a *holdfast.Admission
 	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		a, _ = snap.Admissions.Get(id.Key())
-		if a != nil && !a.Removed.IsZero() { // its agent forgets the cluster then: a majority confirms it, as this node may be behind
+		if a != nil && !a.Removed.IsZero() { // the node will delete its cluster data, so confirm with a quorum: this member may be behind
 			tx.Depend(a)
 			tx.Serialize("readmit")
 		}
@@ -65,8 +67,8 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 	return cluster.ReadmitAnswer{Certificate: cert}, err
 }
 
-// readmit asks the members whether this node still belongs to them, and takes a new certificate where its own has expired. A removal
-// when it does not.
+// readmit asks the members whether this node still belongs to the cluster, and returns a removal if not. It replaces an
+// expired certificate.
 func (ms *Membership) readmit(ctx context.Context) error {
 	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
 	for _, member := range ms.OtherMembers() {
@@ -89,10 +91,12 @@ func (ms *Membership) readmit(ctx context.Context) error {
 	return failed
 }
 
-// removalCheckEvery is how often a node that is cut off asks whether it was removed: who is removed is hung up on, and told nothing else.
+// removalCheckEvery is how often a disconnected node asks whether it was removed. Members close a removed node's
+// connections without giving a reason.
 const removalCheckEvery = 5 * time.Second
 
-// WatchRemoval asks the members while the node is cut off, until ctx ends or one says that it was removed.
+// WatchRemoval asks the members whether this node was removed, whenever isCut reports that it is disconnected. It
+// returns a removal, or ctx's cause.
 func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
 	for pause.For(ctx, removalCheckEvery) == nil {
 		if err := ms.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
@@ -136,7 +140,7 @@ func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Sta
 	return asking.Wait()
 }
 
-// usedTokenFile has the ID of the join token that this node was last started with and that has had its effect.
+// usedTokenFile stores the ID of the last join token that took effect.
 func (ms *Membership) usedTokenFile() string { return filepath.Join(ms.dir, "token-id") }
 
 // errRejoin marks a removal after which the agent joins at once, with the token that it was given.
@@ -165,10 +169,11 @@ func (ms *Membership) CheckNewToken(ctx context.Context) error {
 	return durable.Write(ms.usedTokenFile(), []byte(token.ID))
 }
 
-// removedFile says why this node is in no cluster, until it joins one again.
+// removedFile stores why the node was removed, until it joins a cluster again.
 func (cfg Config) removedFile() string { return cfg.dir("removed") }
 
-// Leave forgets the cluster that the node was removed from, and returns what to do next: nil if that is to join again.
+// Leave deletes the data of the cluster that the node was removed from. why is the removal. Leave returns nil if the
+// agent should join again now, and otherwise the error to exit with.
 func (cfg Config) Leave(why error) error {
 	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
 		return errors.Join(why, err)

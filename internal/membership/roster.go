@@ -63,8 +63,8 @@ func (ms *Membership) isRaftPeer(id cluster.Identity) bool {
 	return ms.IsMember(id) || ms.isEndorsed(id) || ms.currentRoster().IsMember(id)
 }
 
-// refuseRaft refuses a request for etcd's peer traffic. etcd takes 403 for its removal, and its agent then deletes its log. This node
-// may only be out of date, so a member's certificate gets 403 only if etcd has recorded that removal.
+// refuseRaft refuses a request for etcd's peer traffic. etcd treats 403 as its removal, and its agent then deletes the
+// Raft log. This node may just be stale, so a member's certificate gets 403 only if etcd has recorded that removal.
 func (ms *Membership) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	ms.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
 	status := http.StatusForbidden
@@ -92,7 +92,8 @@ func (ms *Membership) updateRoster(fetched cluster.Roster) error {
 	return nil
 }
 
-// FollowRoster fetches the roster until the state is open or ctx ends: the leader may have become a member while this node was off.
+// FollowRoster fetches the roster from other members until the state is open or ctx is done. The current leader may
+// have become a member while this node was off.
 func (ms *Membership) FollowRoster(ctx context.Context) {
 	for ms.creds.Member() && ms.state.Load() == nil {
 		var r cluster.Roster
@@ -114,7 +115,7 @@ func (ms *Membership) FollowRoster(ctx context.Context) {
 	}
 }
 
-// disconnectFormerMembers closes the connections that an outdated roster let in as a member's.
+// disconnectFormerMembers closes connections that a stale roster admitted as a member's.
 func (ms *Membership) disconnectFormerMembers(r cluster.Roster) {
 	if ms.listener == nil {
 		return
@@ -133,5 +134,5 @@ func (ms *Membership) serveRoster(w http.ResponseWriter) {
 		http.Error(w, "this node has no current state", http.StatusServiceUnavailable)
 		return
 	}
-	json.NewEncoder(w).Encode(ms.rosterOf(state.Snapshot())) //nolint:errcheck // the reader is gone
+	json.NewEncoder(w).Encode(ms.rosterOf(state.Snapshot())) //nolint:errcheck // the client is gone
 }

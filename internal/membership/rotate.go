@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// What nodes ask of members during a CA rotation. Both take the holdfast.Rotation that the node has seen.
+// Requests from nodes to members during a CA rotation. Both take the holdfast.Rotation that the node has seen.
 const (
 	rotationKeyPath  = "/cluster/rotation/key" // the new private key never enters the state, which the old key decrypts
 	rotationDonePath = "/cluster/rotation/done"
@@ -40,8 +40,8 @@ func (ms *Membership) NewCA() (holdfast.Rotation, error) {
 	return holdfast.Rotation{Old: current.Signer(), New: next.Signer(), Origin: ms.id}, cluster.SaveAuthority(ms.dir, current.WithKeys(next))
 }
 
-// FollowRotation does this node's part of CA rotations. It ends with ErrRestart to enter a phase: etcd reads its trusted roots only
-// when it starts, and the restart ends all connections that were made under the former trust.
+// FollowRotation does this node's part of CA rotations. It returns ErrRestart to enter a phase: etcd reads its trusted
+// roots only when it starts, and the restart closes all connections that were made under the old roots.
 func (ms *Membership) FollowRotation(ctx context.Context) error {
 	for snap := ms.state.Load().Snapshot(); ; {
 		err := ms.retry(ctx, "rotate the CA", func() error { return ms.stepRotation(ctx) })
@@ -152,6 +152,6 @@ func (ms *Membership) serveRotation(w http.ResponseWriter, r *http.Request, peer
 			return
 		}
 		_, key := authority.Encode()
-		w.Write(key) //nolint:errcheck // the reader is gone
+		w.Write(key) //nolint:errcheck // the client is gone
 	}
 }

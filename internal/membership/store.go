@@ -18,7 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// backend is the state as a member has it: its own engine, or the external etcd.
+// backend is a member's access to the state: its own etcd member, or the external etcd.
 type backend interface {
 	store.KV
 	HasLeader() bool
@@ -38,9 +38,10 @@ func (ms *Membership) Engine() *etcd.Engine { return ms.engine.Load() }
 // BootedEngine is like Engine, but also returns a member that still waits for a quorum.
 func (ms *Membership) BootedEngine() *etcd.Engine { return ms.booted.Load() }
 
-// openStore waits for the state as long as the node belongs to its cluster.
+// OpenStore opens the cluster state. It waits as long as necessary, unless the node turns out to be removed.
+// leaseResumed says that an earlier agent of this boot held a lease.
 func (ms *Membership) OpenStore(ctx context.Context, leaseResumed bool) error {
-	if ms.creds.Expired() { // it was off for longer than that was good
+	if ms.creds.Expired() { // the node was off for longer than its certificate was valid
 		if err := ms.retry(ctx, "renew the expired certificate", func() error { return ms.readmit(ctx) }); err != nil {
 			return err
 		}
@@ -59,7 +60,7 @@ func (ms *Membership) OpenStore(ctx context.Context, leaseResumed bool) error {
 	if err != nil || !ms.HoldsState() || leaseResumed {
 		return err
 	}
-	// No agent has held a lease since the machine booted. Nothing may start that a recovered cluster runs already.
+	// No agent has held a lease since the machine booted. Do not start replicas that a recovered cluster already runs.
 	return ms.checkRecovered(ctx, func(*holdfast.Standing) bool { return true })
 }
 
@@ -76,7 +77,7 @@ func (ms *Membership) openState(ctx context.Context) error {
 	if err := ms.openKV(ctx); err != nil {
 		return err
 	}
-	// What is still to be written when ctx ends, the last statuses, needs a store that follows.
+	// The last statuses are written after ctx is done, and need a store that is still current.
 	follow, stop := context.WithCancel(context.WithoutCancel(ctx))
 	ms.stopFollow = stop
 	var state *store.Store
@@ -88,7 +89,7 @@ func (ms *Membership) openState(ctx context.Context) error {
 		return err
 	}
 	ms.state.Store(state)
-	if n := skew.TooFar(ms.cfg.Version, state.Snapshot(), ms.id); n != nil { // no error: all may have been installed anew while they were off
+	if n := skew.TooFar(ms.cfg.Version, state.Snapshot(), ms.id); n != nil { // not an error: all nodes may have been reinstalled while off
 		ms.cfg.Log.Warn("versions may be one minor release apart: install a nearer one", "this", ms.cfg.Version, "node", n.Name, "runs", n.Version)
 	}
 	if !ms.HoldsState() {
@@ -106,7 +107,7 @@ func (ms *Membership) openState(ctx context.Context) error {
 	return ms.saveExternal()
 }
 
-// openKV opens the state where it is: here, on a node that holds it, in an external etcd, or at a member.
+// openKV connects to the state: the node's own etcd member, an external etcd or, on a worker, another member.
 func (ms *Membership) openKV(ctx context.Context) (err error) {
 	if ms.cfg.external() {
 		return ms.openExternal(ctx)
@@ -124,7 +125,7 @@ func (ms *Membership) openKV(ctx context.Context) (err error) {
 			}
 		}
 		engine, err := etcd.Start(ctx, etcd.Config{Dir: dir, Name: ms.id, Peers: ms.enginePeers(join), Booted: ms.booted.Store, Log: ms.cfg.Log})
-		if errors.Is(err, etcd.ErrRemoved) { // its seat was taken while it was away; whether it gets another is its role's to say
+		if errors.Is(err, etcd.ErrRemoved) { // removed from etcd while it was off; its role decides whether it is added again
 			return errors.Join(ErrRestart, etcd.Remove(dir), ms.becomeWorker(ctx))
 		}
 		if err != nil && join != nil && !etcd.Exists(dir) && pause.For(ctx, time.Second) == nil {
@@ -135,16 +136,16 @@ func (ms *Membership) openKV(ctx context.Context) (err error) {
 			return err
 		}
 		ms.engine.Store(engine)
-		return ms.holdEncrypted(engine)
+		return ms.useEncrypted(engine)
 	}
-	if err := etcd.Remove(dir); err != nil { // its seat was taken: until then its certificate is a member's
+	if err := etcd.Remove(dir); err != nil { // a worker's certificate means that etcd has removed this node
 		return err
 	}
 	ms.kv = remote.Dial(ms.dialMember)
 	return nil
 }
 
-// encryptedBackend is a holder whose values are encrypted at rest.
+// encryptedBackend is a backend whose values are encrypted at rest.
 type encryptedBackend struct {
 	*store.Encrypted
 	engine backend
@@ -153,8 +154,9 @@ type encryptedBackend struct {
 
 func (h *encryptedBackend) HasLeader() bool { return h.engine.HasLeader() }
 
-// holdEncrypted makes engine this member's state. All reads and writes pass the encryption. On an error it closes engine.
-func (ms *Membership) holdEncrypted(engine backend) error {
+// useEncrypted makes engine this member's backend, with encryption for all reads and writes. On an error it closes
+// engine.
+func (ms *Membership) useEncrypted(engine backend) error {
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if err != nil {
 		engine.Close()
@@ -188,7 +190,7 @@ func (ms *Membership) ReadQuorum(ctx context.Context) error {
 	return err
 }
 
-// WaitsForOthers tells a missing quorum from a member that is slow to read its own files.
+// WaitsForOthers reports whether a slow OpenStore is waiting for other nodes, rather than reading the node's own files.
 func (ms *Membership) WaitsForOthers() bool {
 	if engine := ms.booted.Load(); engine != nil {
 		return len(engine.Members()) > 1
@@ -196,7 +198,8 @@ func (ms *Membership) WaitsForOthers() bool {
 	return !etcd.Exists(ms.cfg.EtcdDir()) && (ms.cfg.external() || len(ms.OtherMembers()) > 0)
 }
 
-// WatchEngine ends the agent when its store can no longer read or write its files: only a new process helps.
+// WatchEngine returns an error when the node's etcd member fails, for example on an I/O error, which only a new process
+// can fix. It returns ErrRestart if etcd has removed the member.
 func (ms *Membership) WatchEngine(ctx context.Context) error {
 	engine := ms.engine.Load()
 	if engine == nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/holdfast/holdfast/internal/server"
 )
 
-// Authority makes users' certificates where this node has the cluster's key; nil where nobody could use them.
+// Authority returns the signer of user certificates, or nil if the node has no listener. Signing needs the CA's key.
 func (ms *Membership) Authority() server.Authority {
 	if ms.listener == nil {
 		return nil

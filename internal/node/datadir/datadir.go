@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// Lock makes this process the only agent of the data directory until it ends.
+// Lock makes this process the only agent of the data directory, until the file is closed or the process exits.
 func Lock(dataDir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dataDir, "agent.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -29,10 +29,10 @@ func Lock(dataDir string) (*os.File, error) {
 	return f, nil
 }
 
-// NodeIDFile is the file of a node's identity.
+// NodeIDFile is the name of the file that holds the node ID.
 const NodeIDFile = "node-id"
 
-// NodeID returns the identity of this node, made on first use and kept for ever.
+// NodeID returns the node's permanent ID, which it creates on first use.
 func NodeID(dataDir string) (string, error) {
 	path := filepath.Join(dataDir, NodeIDFile)
 	text, err := os.ReadFile(path)

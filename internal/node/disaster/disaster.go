@@ -45,6 +45,7 @@ func (r Recoverer) engine() (*etcd.Engine, error) {
 	return engine, nil
 }
 
+// Backup writes a backup of the cluster to w, encrypted for keys. It needs a quorum.
 func (r Recoverer) Backup(ctx context.Context, keys []string, w io.Writer) error {
 	recipients, err := recovery.ParseRecipients(keys)
 	if err != nil {
@@ -64,6 +65,7 @@ func (r Recoverer) Backup(ctx context.Context, keys []string, w io.Writer) error
 	}.Backup(ctx, w, recipients)
 }
 
+// Restore stages a backup on an empty cluster, and restarts the agent to apply it.
 func (r Recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryReport, error) {
 	if _, err := r.engine(); err != nil {
 		return api.RecoveryReport{}, err
@@ -80,6 +82,8 @@ func (r Recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryR
 	return api.RecoveryReport{Notes: m.Notes}, err
 }
 
+// Recover stages a recovery of the cluster from this member's copy of the state, and restarts the agent to apply it. It
+// refuses while the cluster has a quorum.
 func (r Recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport, error) {
 	engine, err := r.engine()
 	if err != nil {
@@ -106,6 +110,8 @@ func (r Recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 	return report, err
 }
 
+// Readdress finds out which members are at addresses, and restarts the agent to use them. It refuses while the node has
+// a quorum.
 func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report api.RecoveryReport, _ error) {
 	if _, stale := r.Stale(); !stale {
 		return report, holdfast.Errorf(holdfast.ErrConflict, "this node has a quorum: run this on the nodes that have none")
@@ -122,7 +128,7 @@ func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report ap
 	return report, nil
 }
 
-// RunSchedule takes the scheduled backups until ctx ends. A failure is a problem of the node until the next success.
+// RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning until the next success.
 func (r Recoverer) RunSchedule(ctx context.Context, s recovery.Schedule, warn *warnings.Set) error {
 	cfg := r.Cluster.Config()
 	if s.Dir == "" {
@@ -141,6 +147,7 @@ func (r Recoverer) RunSchedule(ctx context.Context, s recovery.Schedule, warn *w
 	})
 }
 
+// UnrestoredSessions reports a problem if a restore could not import all sessions.
 func UnrestoredSessions(dataDir string) []api.Problem {
 	path, exists := recovery.Unrestored(dataDir)
 	if !exists {

@@ -59,7 +59,7 @@ func (l LocalAPI) Start(ctx context.Context) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-// serveLocal serves status, logs and volumes of this node from its own files, until ctx ends.
+// serveLocal serves this node's status, logs and volumes from its own files, until ctx is done.
 func (l LocalAPI) serveLocal(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -122,7 +122,7 @@ func (l LocalAPI) lastState(ctx context.Context) (*store.Store, *store.Snapshot,
 	return state, state.Snapshot(), nil
 }
 
-// withoutStopped returns snap with those replicas of this node ended whose containers do not run.
+// withoutStopped returns snap with this node's replicas marked as stopped if their containers are not running.
 func (l LocalAPI) withoutStopped(ctx context.Context, snap *store.Snapshot, runtime *supervisor.Client) (*store.Snapshot, error) {
 	containers, err := runtime.List(ctx)
 	if err != nil {
@@ -138,7 +138,7 @@ func (l LocalAPI) withoutStopped(ctx context.Context, snap *store.Snapshot, runt
 	})
 }
 
-// localLogs reads this node's log files with an agent that does not run.
+// localLogs reads this node's log files through an agent that is never started.
 type localLogs struct{ agent *agent.Agent }
 
 // Logs implements server.Logs. Replicas of other nodes have none.

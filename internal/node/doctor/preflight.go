@@ -36,8 +36,8 @@ type Config struct {
 	Gateway                       *gatewayproc.Client
 }
 
-// Preflight looks at what an agent with cfg needs of this machine, and at its ports unless it is running. It changes nothing and takes
-// seconds at most.
+// Preflight checks that this machine can run an agent with cfg. It also checks the ports, unless the agent is running.
+// It changes nothing and takes a few seconds at most.
 func Preflight(ctx context.Context, cfg Config, running bool) []api.Check {
 	checks := []func(context.Context, Config) api.Check{
 		checkKernel, checkCgroups, checkNamespaces, checkAppArmor, checkFirewall, checkImages, checkDisk, checkMemory, checkResolvers, checkClock,
@@ -55,7 +55,7 @@ func Preflight(ctx context.Context, cfg Config, running bool) []api.Check {
 
 func checkPorts(ctx context.Context, cfg Config) []api.Check {
 	var found []api.Check
-	last, _ := cfg.Gateway.Ports(ctx) // the gateway goes on without an agent
+	last, _ := cfg.Gateway.Ports(ctx) // the gateway keeps running without an agent
 	for _, p := range []struct {
 		flag, addr, why string
 		routes          gateway.Scheme
@@ -84,7 +84,7 @@ func checkPorts(ctx context.Context, cfg Config) []api.Check {
 	return found
 }
 
-// oldestKernel is the oldest that containers start on: that of Debian 12.
+// oldestKernel is the oldest supported kernel, that of Debian 12.
 var oldestKernel = [2]int{6, 1}
 
 func checkKernel(context.Context, Config) api.Check {
@@ -155,17 +155,17 @@ func checkFirewall(context.Context, Config) api.Check {
 	return c
 }
 
-// checkImages tells how images are kept. Both ways work.
+// checkImages reports how images are stored. Both ways work.
 func checkImages(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "images", Found: "are mounted as one file each"}
-	if erofs.Probe(existing(cfg.DataDir)) != nil {
+	if erofs.Probe(nearestExisting(cfg.DataDir)) != nil {
 		c.Found = "are unpacked to directories: Linux 6.12 would mount them as they are"
 	}
 	return c
 }
 
-// existing is dir, or the nearest above it that exists.
-func existing(dir string) string {
+// nearestExisting returns dir, or its nearest ancestor that exists.
+func nearestExisting(dir string) string {
 	for {
 		if _, err := os.Stat(dir); err == nil || dir == "/" {
 			return dir
@@ -175,21 +175,21 @@ func existing(dir string) string {
 }
 
 const (
-	leastDisk   = 2 << 30
-	leastMemory = 200 << 20
+	minDisk   = 2 << 30
+	minMemory = 200 << 20
 )
 
 func checkDisk(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "disk"}
 	var st unix.Statfs_t
-	if err := unix.Statfs(existing(cfg.DataDir), &st); err != nil {
+	if err := unix.Statfs(nearestExisting(cfg.DataDir), &st); err != nil {
 		c.Found, c.Advice = err.Error(), "give the agent another --data"
 		return c
 	}
 	free := st.Bavail * uint64(st.Bsize)
 	c.Found = fmt.Sprintf("%.1f GiB are free for %s", float64(free)/(1<<30), cfg.DataDir)
 	switch {
-	case free < leastDisk:
+	case free < minDisk:
 		c.Advice = "make room: holdfast image prune removes images that nothing uses"
 	case st.Files > 0 && st.Ffree < st.Files/100:
 		c.Found += ", but hardly any inodes"
@@ -202,13 +202,13 @@ func checkMemory(context.Context, Config) api.Check {
 	c := api.Check{What: "memory"}
 	left, err := MemoryAvailable()
 	c.Found = fmt.Sprintf("%d MiB are available", left>>20)
-	if err != nil || left < leastMemory {
+	if err != nil || left < minMemory {
 		c.Advice = "end something, or add memory: Holdfast itself takes about 100 MiB"
 	}
 	return c
 }
 
-// MemoryAvailable is how many bytes programs can still get.
+// MemoryAvailable returns the kernel's MemAvailable in bytes.
 func MemoryAvailable() (int64, error) {
 	text, err := os.ReadFile("/proc/meminfo")
 	_, rest, _ := strings.Cut(string(text), "MemAvailable:")

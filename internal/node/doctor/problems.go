@@ -33,7 +33,7 @@ func damagedVolumes(local *volume.Store) (all []api.Problem) {
 	return all
 }
 
-// missingVolumes names the volumes that their nodes report as missing.
+// missingVolumes lists the volumes that their nodes report as missing.
 func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
 	for _, h := range snap.Homes.All("") {
 		if h.Missing {
@@ -46,7 +46,7 @@ func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
 	return all
 }
 
-// exposed names the services of the node whose containers have no user namespace, though they do not say so.
+// exposed lists the node's services that run without a user namespace although they did not ask to.
 func exposed(snap *store.Snapshot, node string) (all []api.Problem) {
 	for _, e := range snap.Events.All("") {
 		st, ok := snap.Statuses.Get(e.Replica)
@@ -61,7 +61,7 @@ func exposed(snap *store.Snapshot, node string) (all []api.Problem) {
 	return all
 }
 
-// TakenPorts names the ports of `mode: host` that other programs of the node have.
+// TakenPorts lists the `mode: host` ports that other programs on the node have.
 func TakenPorts(snap *store.Snapshot, nodeNetwork *network.Network) (all []api.Problem) {
 	taken := nodeNetwork.Taken()
 	if len(taken) == 0 {

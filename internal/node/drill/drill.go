@@ -28,10 +28,11 @@ type Config struct {
 	Log           *slog.Logger
 }
 
-// deadFor is the variable that tells the next program for how long. An agent that is started in any other way is there at once.
+// deadFor is the environment variable that tells the re-executed agent how long to stay dead. An agent that is started
+// in any other way comes up immediately.
 const deadFor = "HOLDFAST_DEAD_FOR"
 
-// KillNode implements server.Config.KillNode.
+// KillNode implements server.Config.KillNode. self is the ID of this node.
 func (cfg Config) KillNode(ctx context.Context, others *forward.Forwarder, self, node string, dead time.Duration) error {
 	if node != self {
 		c, err := others.Remote(node)
@@ -46,7 +47,8 @@ func (cfg Config) KillNode(ctx context.Context, others *forward.Forwarder, self,
 	return nil
 }
 
-// StayDead kills the rest of a node whose agent has died for a drill, and returns when its time is over, or ctx has ended.
+// StayDead does nothing unless the agent was killed for a drill. Then it kills the rest of the node, and blocks until
+// the drill is over or ctx is done.
 func (cfg Config) StayDead(ctx context.Context) {
 	dead, err := time.ParseDuration(os.Getenv(deadFor))
 	if err != nil {

@@ -40,7 +40,7 @@ func (c *Client) streaming() *http.Client {
 
 // Ports returns the status of the gateway's listeners.
 func (c *Client) Ports(ctx context.Context) ([]gateway.PortStatus, error) {
-	status, err := askPorts(ctx, c.http)
+	status, err := getPorts(ctx, c.http)
 	return status.Ports, err
 }
 
@@ -68,17 +68,17 @@ func (c *Client) WatchLoad(ctx context.Context, yield func([]holdfast.Load) bool
 	}
 }
 
-// namesWithin bounds how long a replica's start waits for a gateway that does not run.
-const namesWithin = 10 * time.Second
+// dnsTimeout bounds how long a replica's start waits for a gateway that does not run.
+const dnsTimeout = 10 * time.Second
 
-// AwaitNames returns when this node's containers resolve the names that the state has at revision, so that none looks for
-// another in vain because it was faster than the gateway. An error is ctx's.
+// AwaitNames waits until the gateway's DNS server serves the state at revision, so that a new container can resolve the
+// others. It gives up after dnsTimeout, and returns an error only if ctx is done.
 func (c *Client) AwaitNames(ctx context.Context, revision int64) error {
-	waiting, cancel := context.WithTimeout(ctx, namesWithin)
+	waiting, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
 	url := fmt.Sprintf("http://gateway%s?revision=%d", namesPath, revision)
 	for delay := time.Millisecond; ; delay = min(2*delay, 100*time.Millisecond) {
-		err := askNames(waiting, c.http, url)
+		err := getNames(waiting, c.http, url)
 		if err == nil {
 			return nil
 		}
@@ -92,7 +92,7 @@ func (c *Client) AwaitNames(ctx context.Context, revision int64) error {
 	}
 }
 
-func askNames(ctx context.Context, gateway *http.Client, url string) error {
+func getNames(ctx context.Context, gateway *http.Client, url string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return fmt.Errorf("make request: %w", err)
@@ -108,12 +108,12 @@ func askNames(ctx context.Context, gateway *http.Client, url string) error {
 	return nil
 }
 
-// routeLoadsPath is where the gateway tells the agent what it has counted of each route.
+// routeLoadsPath is where the gateway serves its per-route counters.
 const routeLoadsPath = "/routes"
 
-// RouteLoads returns what this node's gateway has counted of each route.
+// RouteLoads returns the gateway's per-route counters, labelled with node.
 func (c *Client) RouteLoads(ctx context.Context, node string) ([]api.RouteUsage, error) {
-	loads, err := askRouteLoads(ctx, c.http)
+	loads, err := getRouteLoads(ctx, c.http)
 	if err != nil {
 		return nil, err
 	}
@@ -124,8 +124,7 @@ func (c *Client) RouteLoads(ctx context.Context, node string) ([]api.RouteUsage,
 	return out, nil
 }
 
-// askRouteLoads asks this node's gateway.
-func askRouteLoads(ctx context.Context, gateway *http.Client) ([]holdfast.RouteLoad, error) {
+func getRouteLoads(ctx context.Context, gateway *http.Client) ([]holdfast.RouteLoad, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+routeLoadsPath, nil)
 	if err != nil {
 		return nil, fmt.Errorf("ask the gateway about its routes: %w", err)
@@ -142,7 +141,7 @@ func askRouteLoads(ctx context.Context, gateway *http.Client) ([]holdfast.RouteL
 	return loads, nil
 }
 
-// MetricsHandler answers with the agent's own metrics and then the gateway's, as one Prometheus text.
+// MetricsHandler serves the agent's metrics followed by the gateway's, in the Prometheus text format.
 func (c *Client) MetricsHandler(own prometheus.Gatherer) http.Handler {
 	mine := promhttp.HandlerFor(own, promhttp.HandlerOpts{DisableCompression: true})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -156,9 +155,9 @@ func (c *Client) MetricsHandler(own prometheus.Gatherer) http.Handler {
 		req.Header.Set("Accept", "text/plain")
 		resp, err := c.http.Do(req)
 		if err != nil {
-			return // no gateway, no figures of it
+			return // the gateway is not running
 		}
 		defer resp.Body.Close()
-		io.Copy(w, resp.Body) //nolint:errcheck // the reader is gone
+		io.Copy(w, resp.Body) //nolint:errcheck // the client is gone
 	})
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// dnsServer answers what the node's containers ask of names. It is part of the gateway's process, so that they go on resolving
-// while the agent is away.
+// dnsServer resolves names for the node's containers. It runs in the gateway's process, so that DNS works while the
+// agent is down.
 type dnsServer struct {
 	cfg   dns.Config
 	state *store.Store
@@ -33,17 +33,17 @@ type dnsServer struct {
 	mu       sync.Mutex  // guards the rest
 	server   *dns.Server // nil while another program has the port
 	table    network.Table
-	revision int64 // of the state that table is of
+	revision int64 // of the state that table was built from
 }
 
-// Of the sockets when they go from one gateway to the next.
+// Names of the sockets in a handover.
 const (
 	namesUDP = "names udp"
 	namesTCP = "names tcp"
 )
 
-// startDNS answers from now on, at the sockets of the former gateway if there is one, which answers too until it leaves. Where another
-// program has the port, run tries again: routes need no names.
+// startDNS starts the DNS server, on the previous gateway's sockets if there is one. That gateway also responds until
+// it exits. If another program has the port, run retries later: routes work without DNS.
 func startDNS(cfg Config, state *store.Store, node string, former *handover.Estate) (*dnsServer, error) {
 	sockets, err := inheritSockets(former)
 	if err != nil {
@@ -99,7 +99,7 @@ func inheritSockets(former *handover.Estate) (s dns.Sockets, err error) {
 				l, err = net.FileListener(f)
 				s.TCP, _ = l.(*net.TCPListener)
 			}
-			f.Close() // there is a copy
+			f.Close() // the descriptor was duplicated
 			if err != nil {
 				return s, err
 			}
@@ -117,12 +117,12 @@ func (n *dnsServer) sendSockets(send func(name string, files []int)) {
 	s := server.Sockets()
 	for name, socket := range map[string]syscall.Conn{namesUDP: s.UDP, namesTCP: s.TCP} {
 		if c, err := socket.SyscallConn(); err == nil {
-			_ = c.Control(func(fd uintptr) { send(name, []int{int(fd)}) }) // closed: the next one opens its own
+			_ = c.Control(func(fd uintptr) { send(name, []int{int(fd)}) }) // if it is closed, the successor opens its own
 		}
 	}
 }
 
-// run follows the state until ctx ends, and ends the server.
+// run follows the state until ctx is done, and then closes the server.
 func (n *dnsServer) run(ctx context.Context) error {
 	for n.current() == nil {
 		if pause.For(ctx, time.Second) != nil {
@@ -149,7 +149,7 @@ func (n *dnsServer) close() error {
 	return nil
 }
 
-// update makes the server answer by snap, or by a newer one.
+// update serves the zone of snap, unless a newer one is served already.
 func (n *dnsServer) update(snap *store.Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -167,7 +167,7 @@ func (n *dnsServer) update(snap *store.Snapshot) {
 
 const namesPath = "/names"
 
-// ServeHTTP answers as soon as the names of the state's revision resolve.
+// ServeHTTP responds once the zone has reached the requested revision.
 func (n *dnsServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	revision, err := strconv.ParseInt(r.FormValue("revision"), 10, 64)
 	if err != nil {

@@ -66,7 +66,7 @@ func (cfg Config) Child() subprocess.Child {
 }
 
 func (cfg Config) args() []string {
-	home := cfg.Home() // it is there already: this tells people whose gateway it is
+	home := cfg.Home() // the gateway uses ownHome; these flags only identify it in a process list
 	args := []string{
 		"gateway", "--data", home.data, "--run", home.run, "--http", cfg.HTTP, "--hold", cfg.HoldFor.String(),
 		"--client-connections", strconv.Itoa(cfg.ClientConns),
@@ -75,7 +75,7 @@ func (cfg Config) args() []string {
 	if cfg.OTLPEndpoint != "off" {
 		args = append(args, "--trace-sample", strconv.FormatFloat(cfg.TraceSample, 'g', -1, 64))
 	}
-	args = append(args, "--otlp-endpoint", cfg.OTLPEndpoint) // also off: it goes before the environment
+	args = append(args, "--otlp-endpoint", cfg.OTLPEndpoint) // pass "off" too, to override the environment
 	if cfg.AccessLog {
 		args = append(args, "--access-log")
 	}
@@ -88,11 +88,11 @@ func (cfg Config) args() []string {
 	return args
 }
 
-// ownedAddr is where the gateway answers replicas about the sessions that they own.
+// ownedAddr is where replicas ask the gateway about the sessions that they own.
 func ownedAddr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.OwnedPort) }
 
-// Run is the gateway's process: it serves until ctx ends or another one takes over, then lets what is in flight
-// finish. It takes over from the one that is there.
+// Run is the gateway's process. It takes over from the running gateway, if any. It serves until ctx is done or a
+// successor takes over, and then drains.
 func Run(ctx context.Context, cfg Config) error {
 	home := ownHome
 	id, err := datadir.NodeID(home.data)
@@ -143,7 +143,7 @@ func Run(ctx context.Context, cfg Config) error {
 	return runGateway(ctx, home, cfg.Log, gw, names, adminHandler(gw, names, metrics, cfg.Version))
 }
 
-// tracer returns what records the gateway's spans; nil when nothing does.
+// tracer returns the tracer for the gateway's spans, or nil if tracing is off.
 func (cfg Config) tracer(node string) (*trace.Tracer, error) {
 	if cfg.OTLPEndpoint == "off" {
 		return nil, nil
@@ -155,8 +155,8 @@ func (cfg Config) tracer(node string) (*trace.Tracer, error) {
 	return t, nil
 }
 
-// runGateway serves with gw until ctx ends or another gateway has taken over. From the moment that gw serves, it answers
-// the agent, and its own successor, at the sockets of the one before.
+// runGateway runs gw until ctx is done or a successor has taken over. Once gw serves, it replaces its predecessor's
+// admin and handover sockets.
 func runGateway(ctx context.Context, home Home, log *slog.Logger, gw *gateway.Gateway, names *dnsServer, control http.Handler) error {
 	ctx, ended := context.WithCancel(ctx)
 	group, ctx := errgroup.WithContext(ctx)
@@ -181,30 +181,30 @@ func runGateway(ctx context.Context, home Home, log *slog.Logger, gw *gateway.Ga
 	return group.Wait()
 }
 
-// adminHandler answers the agent: the gateway's metrics, its ports, what resolves, and whether it is this build.
+// adminHandler serves the gateway's admin socket, which the agent uses.
 func adminHandler(gw *gateway.Gateway, names *dnsServer, metrics prometheus.Gatherer, version string) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET "+namesPath, names)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET "+localRootPath, serveLocalRoot(gw))
 	mux.HandleFunc("GET "+loadPath, serveLoad(gw))
-	mux.HandleFunc("GET "+takenPath, serveTaken(gw))
-	mux.HandleFunc("POST "+takenPath, receiveTaken(gw))
+	mux.HandleFunc("GET "+ratePath, serveRateUsage(gw))
+	mux.HandleFunc("POST "+ratePath, receiveRateUsage(gw))
 	mux.HandleFunc("GET "+routeLoadsPath, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(w).Encode(gw.RouteLoads()) //nolint:errcheck // the reader is gone
+		json.NewEncoder(w).Encode(gw.RouteLoads()) //nolint:errcheck // the client is gone
 	})
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "%s %d\n", version, os.Getpid())
 	})
 	mux.HandleFunc("GET /ports", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(w).Encode(gatewayStatusOf(gw, names)) //nolint:errcheck // the reader is gone
+		json.NewEncoder(w).Encode(gatewayStatusOf(gw, names)) //nolint:errcheck // the client is gone
 	})
 	return mux
 }
 
-// loadPath is where the gateway tells the agent what its services are asked for: lines of JSON.
+// loadPath is where the gateway streams the load of its services, as lines of JSON.
 const loadPath = "/load"
 
 func serveLoad(gw *gateway.Gateway) http.HandlerFunc {

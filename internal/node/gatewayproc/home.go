@@ -21,38 +21,45 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// gatewayUser is the gateway's user, and its group: the first ID after those that containers are mapped to
-// (container/linux.Config), so that it is neither one of theirs nor one that the machine gives to people or services.
+// gatewayUser is the gateway's user and group ID. It is the first ID after the range that containers are mapped to
+// (native.Config), so it belongs to no container and to no user of the machine.
 const gatewayUser = 0x70000000 + 4094*65536
 
-// Home is the gateway's two directories: of what must survive a reboot, and of sockets.
+// Home is the gateway's two directories, for persistent data and for sockets.
+//
+// The gateway parses untrusted input, so it runs as its own user, The
+// agent's directories belong to root and may have parents that other users cannot enter, so the gateway receives its
+// own as open descriptors. It can write only to its sockets and its key.
 type Home struct{ data, run string }
 
+// Home returns the gateway's directories as the agent sees them.
 func (cfg Config) Home() Home {
 	return Home{cfg.dir("gateway"), filepath.Join(cfg.RunDir, "gateway")}
 }
 
-// ownHome is the Home of this process, which is a gateway: as startGateway has opened it.
+// ownHome is the Home as the gateway's process sees it: the descriptors that startGateway passes.
 var ownHome = Home{"/proc/self/fd/3", "/proc/self/fd/4"}
 
-func (h Home) key() string { return filepath.Join(h.data, "gateway.key") } // seals what gateways keep in the store
+func (h Home) key() string { return filepath.Join(h.data, "gateway.key") } // encrypts what gateways keep in the state
 
 func (h Home) roots() string { return filepath.Join(h.data, "acme-ca.pem") }
 
+// Sites returns the directory of static sites.
 func (h Home) Sites() string { return filepath.Join(h.data, "sites") }
 
-func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent's
+func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent listens here
 
-// own is where the gateway makes its sockets. The agent makes nothing there: whoever has taken the gateway over could have it change
-// another file.
+// own is where the gateway creates its sockets. The agent creates nothing there, because a compromised gateway could
+// trick it into changing another file.
 func (h Home) own() string { return filepath.Join(h.run, "own") }
 
+// Socket returns the path of the gateway's admin socket.
 func (h Home) Socket() string { return filepath.Join(h.own(), "gateway.sock") }
 
-// handover is where a gateway waits for the one that will take its place.
+// handover is where a gateway waits for its successor.
 func (h Home) handover() string { return filepath.Join(h.own(), "handover.sock") }
 
-// MakeHome makes the gateway's directories, unless they are there.
+// MakeHome creates the gateway's directories if necessary.
 func (cfg Config) MakeHome() error {
 	h := cfg.Home()
 	for _, dir := range []struct {
@@ -86,8 +93,9 @@ func (cfg Config) InstallKey(clusterDir string) error {
 	return os.Lchown(path, gatewayUser, gatewayUser)
 }
 
-// migrateHome moves what gateways had in the agent's directories when they were root. Links stay there, for the one that still runs, and
-// for a former build that is put back. It may go, and the link in ListenStore, a minor release after the first that has it.
+// migrateHome moves the files that gateways kept in the agent's directories when they ran as root. It leaves symlinks
+// for a gateway that still runs, and for a rollback. It can be deleted, with the link in ListenStore, one minor release
+// after the first that has it.
 func (cfg Config) migrateHome() error {
 	for _, f := range []struct{ dir, from, to string }{
 		{cfg.DataDir, "gateway.key", "gateway/gateway.key"},
@@ -128,7 +136,7 @@ func moveToGateway(from, to string, isDir bool) (err error) {
 	return os.Rename(from, to)
 }
 
-// ListenStore makes the socket by which the gateway follows the store.
+// ListenStore opens the socket through which the gateway follows the state.
 func (cfg Config) ListenStore() (net.Listener, error) {
 	at := cfg.Home().store()
 	l, err := server.ListenFor(gatewayUser, at)
@@ -145,7 +153,7 @@ func (cfg Config) ListenStore() (net.Listener, error) {
 	return l, nil
 }
 
-// copyFiles copies to the gateway's directory what else it reads.
+// copyFiles copies the node ID and the ACME roots to the gateway's directory.
 func (cfg Config) copyFiles() error {
 	h := cfg.Home()
 	copies := map[string]string{filepath.Join(h.data, datadir.NodeIDFile): cfg.dir(datadir.NodeIDFile)}
@@ -158,7 +166,7 @@ func (cfg Config) copyFiles() error {
 			return fmt.Errorf("read what the gateway needs: %w", err)
 		}
 		if had, err := os.ReadFile(to); err == nil && bytes.Equal(had, text) {
-			continue // a full disk keeps no gateway from starting
+			continue // a full disk must not keep the gateway from starting
 		}
 		if err := durable.WriteMode(to, text, 0o644); err != nil { // neither is a secret
 			return fmt.Errorf("copy what the gateway needs: %w", err)
@@ -184,8 +192,8 @@ func (cfg Config) startGateway(cmd *exec.Cmd) error {
 	}
 	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: gatewayUser, Gid: gatewayUser}
 	cmd.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_NET_BIND_SERVICE}
-	if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_NET_RAW, 0, 0, 0); err == nil && has == 1 { // not in each container
-		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to say for whom it sends: epoll.Connect
+	if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_NET_RAW, 0, 0, 0); err == nil && has == 1 { // some containers lack it
+		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to connect from the client's address; see epoll.Connect
 	}
 	err := subprocess.StartConfined(cmd)
 	if errors.Is(err, fs.ErrPermission) {

@@ -11,11 +11,11 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/cert"
 )
 
-// ACME says who makes certificates for routes with "tls: auto".
+// ACME configures the issuer of certificates for routes with "tls: auto".
 type ACME struct {
 	Email string // of the account
-	URL   string // of the authority's directory; Let's Encrypt's
-	CA    string // file of roots, in PEM, that URL's own certificate is checked with; default: the system's
+	URL   string // of the ACME directory; default: Let's Encrypt
+	CA    string // PEM file of roots that verify URL's certificate; default: the system's
 }
 
 func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
@@ -40,7 +40,7 @@ func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
 	return out, nil
 }
 
-// tlsArgs are the flags that tell the gateway's process the same.
+// tlsArgs returns the TLS flags of the gateway's process.
 func (cfg Config) tlsArgs() []string {
 	args := []string{"--https", cfg.HTTPS, "--http3", cfg.HTTP3}
 	for _, a := range []struct{ flag, value string }{
@@ -53,11 +53,9 @@ func (cfg Config) tlsArgs() []string {
 	return args
 }
 
-// localRootPath is where the gateway's socket, gateway/own/gateway.sock beside the API's, has the certificate of the cluster's own
-// authority.
+// localRootPath is where the admin socket serves the root certificate of the cluster's local CA.
 const localRootPath = "/local-root.pem"
 
-// serveLocalRoot answers with the certificate of the cluster's own authority.
 func serveLocalRoot(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		root, err := gw.LocalRoot(r.Context())
@@ -66,6 +64,6 @@ func serveLocalRoot(gw *gateway.Gateway) http.HandlerFunc {
 			return
 		}
 		w.Header().Set("Content-Type", "application/x-pem-file")
-		_, _ = w.Write(root) // the reader is gone
+		_, _ = w.Write(root) // the client is gone
 	}
 }

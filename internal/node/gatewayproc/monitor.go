@@ -18,14 +18,14 @@ import (
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 )
 
-// Monitor knows what keeps clients from the node's services: a gateway that cannot run, ports that it cannot have.
+// Monitor tracks why clients cannot reach the node's services: the gateway does not run, or cannot open a port.
 type Monitor struct {
 	cfg    Config
 	client *http.Client // of the gateway
 	log    *slog.Logger
 
 	mu     sync.Mutex
-	failed error // why the gateway's process does not run; nil when it does
+	failed error // why the gateway's process failed to start; nil if it runs
 	logged []api.Problem
 }
 
@@ -34,10 +34,11 @@ func NewMonitor(cfg Config) *Monitor {
 	return &Monitor{cfg: cfg, client: subprocess.UnixClient(cfg.Home().Socket()), log: cfg.Log}
 }
 
-// portsTimeout bounds how long a gateway that is busy or starting may hold up an answer of the API.
+// portsTimeout bounds how long a busy or starting gateway may delay an API response.
 const portsTimeout = 300 * time.Millisecond
 
-// Problems asks the gateway. One that does not answer, and whose start has not failed, is just being replaced.
+// Problems returns the gateway's current problems. A gateway that does not respond, and did not fail to start, is being
+// replaced and has none.
 func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	p.mu.Lock()
 	failed := p.failed
@@ -47,14 +48,14 @@ func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	}
 	ctx, cancel := context.WithTimeout(ctx, portsTimeout)
 	defer cancel()
-	status, err := askPorts(ctx, p.client)
+	status, err := getPorts(ctx, p.client)
 	if err != nil {
 		return nil
 	}
 	return status.problems()
 }
 
-// Review takes what came of the last try to keep the gateway running, and logs what is new.
+// Review records the result of the watchdog's last attempt, and logs problems that appeared or disappeared.
 func (p *Monitor) Review(ctx context.Context, failed error) {
 	p.mu.Lock()
 	p.failed = failed
@@ -73,7 +74,7 @@ func (p *Monitor) Review(ctx context.Context, failed error) {
 	p.logged = now
 }
 
-// logAttrs names the service that a problem is of, for the log.
+// logAttrs returns the log attributes of a problem's service.
 func logAttrs(p api.Problem) []any {
 	if p.App == "" {
 		return nil
@@ -81,10 +82,10 @@ func logAttrs(p api.Problem) []any {
 	return []any{"app", p.App, "service", p.Service}
 }
 
-// gatewayStatus is what the gateway's process tells of its ports.
+// gatewayStatus is the response of the admin socket's /ports.
 type gatewayStatus struct {
 	Ports    []gateway.PortStatus `json:"ports"`
-	Problems []api.Problem        `json:"problems"` // of routes and ports that the table could not have
+	Problems []api.Problem        `json:"problems"` // of DNS, and of routes and ports left out of the table
 }
 
 func gatewayStatusOf(gw *gateway.Gateway, names *dnsServer) gatewayStatus {
@@ -95,7 +96,7 @@ func gatewayStatusOf(gw *gateway.Gateway, names *dnsServer) gatewayStatus {
 	return st
 }
 
-func askPorts(ctx context.Context, client *http.Client) (st gatewayStatus, err error) {
+func getPorts(ctx context.Context, client *http.Client) (st gatewayStatus, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway/ports", nil)
 	if err != nil {
 		return st, fmt.Errorf("make request: %w", err)
@@ -114,7 +115,7 @@ func askPorts(ctx context.Context, client *http.Client) (st gatewayStatus, err e
 	return st, nil
 }
 
-// problems are those of a status.
+// problems returns st.Problems, and a problem for each port that is not open.
 func (st gatewayStatus) problems() []api.Problem {
 	out := st.Problems
 	for _, p := range st.Ports {
@@ -133,7 +134,7 @@ func (st gatewayStatus) problems() []api.Problem {
 
 const publishAnother = "publish another port in the Compose file"
 
-// portAdvice says what to do about a port that cannot be had.
+// portAdvice says what to do about a port that cannot be opened.
 func portAdvice(p gateway.PortStatus) string {
 	other := publishAnother
 	switch p.Routes {

@@ -31,17 +31,17 @@ type RateSharer struct {
 }
 
 const (
-	// takenPath is where the gateway tells (GET) and hears (POST) what was let through.
-	takenPath = "/taken"
-	// RateStream carries it from node to node.
+	// ratePath is where the gateway streams its rate usage (GET) and receives that of other gateways (POST).
+	ratePath = "/taken"
+	// RateStream carries rate usage between nodes.
 	RateStream = "taken"
-	// takenTime bounds how long a line may take to be sent, and is how long a node is left alone that could not be told.
-	takenTime = 2 * time.Second
-	// takenIdle is for how long a stream stays with nothing to tell.
-	takenIdle = time.Minute
+	// rateTimeout is the write timeout of a report, and the delay before a failed node is dialed again.
+	rateTimeout = 2 * time.Second
+	// rateIdle is how long an idle stream stays open.
+	rateIdle = time.Minute
 )
 
-func serveTaken(gw *gateway.Gateway) http.HandlerFunc {
+func serveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		out, flush := json.NewEncoder(w), http.NewResponseController(w)
@@ -51,12 +51,12 @@ func serveTaken(gw *gateway.Gateway) http.HandlerFunc {
 	}
 }
 
-// receiveTaken takes the lines of another node until that ends, or another gateway has taken over here.
-func receiveTaken(gw *gateway.Gateway) http.HandlerFunc {
+// receiveRateUsage applies another node's reports until the stream closes or a successor takes over this gateway.
+func receiveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body := http.NewResponseController(w)
 		defer context.AfterFunc(gw.Leaving(), func() {
-			body.SetReadDeadline(time.Now()) //nolint:errcheck // the read tells
+			body.SetReadDeadline(time.Now()) //nolint:errcheck // the read reports errors
 		})()
 		for in := lines(r.Body); in.Scan(); {
 			t, err := gateway.ParseTaken(in.Bytes())
@@ -69,7 +69,7 @@ func receiveTaken(gw *gateway.Gateway) http.HandlerFunc {
 	}
 }
 
-// Run tells all other nodes what this node's gateway lets through, until ctx ends.
+// Run sends this gateway's rate usage to all other nodes, until ctx is done.
 func (s RateSharer) Run(ctx context.Context) error {
 	for said := false; ; {
 		switch err := s.sendAll(ctx); {
@@ -81,20 +81,20 @@ func (s RateSharer) Run(ctx context.Context) error {
 			said = true
 			s.Log.Warn("limits of rates hold for this node alone until its gateway is replaced", "err", err)
 		}
-		if pause.For(ctx, time.Second) != nil { // the next gateway is about to be started
+		if pause.For(ctx, time.Second) != nil { // the next gateway is about to start
 			return nil
 		}
 	}
 }
 
-// errNoRateReports tells of a gateway of another build.
+// errNoRateReports means that the gateway is a build without rate reports.
 var errNoRateReports = errors.New("the gateway does not tell what it lets through")
 
-// sendAll is Run until the gateway ends, or another takes over.
+// sendAll forwards the gateway's reports until the gateway exits or is replaced.
 func (s RateSharer) sendAll(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+takenPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+ratePath, nil)
 	if err != nil {
 		return fmt.Errorf("make request: %w", err)
 	}
@@ -128,7 +128,7 @@ func (s RateSharer) sendAll(ctx context.Context) error {
 	return in.Err()
 }
 
-// sendTo sends lines to a node until ctx ends.
+// sendTo sends lines to a node until ctx is done.
 func (s RateSharer) sendTo(ctx context.Context, node string, lines <-chan []byte) {
 	var conn net.Conn
 	hangUp := func() {
@@ -142,18 +142,18 @@ func (s RateSharer) sendTo(ctx context.Context, node string, lines <-chan []byte
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(takenIdle):
+		case <-time.After(rateIdle):
 			hangUp()
 		case line := <-lines:
 			var err error
-			if conn == nil && time.Since(failed) < takenTime {
+			if conn == nil && time.Since(failed) < rateTimeout {
 				continue
 			}
 			if conn == nil {
 				conn, err = s.Dialer.Dial(ctx, node, RateStream)
 			}
 			if err == nil {
-				conn.SetWriteDeadline(time.Now().Add(takenTime)) //nolint:errcheck // the write tells
+				conn.SetWriteDeadline(time.Now().Add(rateTimeout)) //nolint:errcheck // the write reports errors
 				_, err = conn.Write(line)
 			}
 			if err != nil {
@@ -165,9 +165,9 @@ func (s RateSharer) sendTo(ctx context.Context, node string, lines <-chan []byte
 	}
 }
 
-// Serve leads what another node's gateway let through to this node's.
+// Serve passes another node's RateStream to this node's gateway.
 func (s RateSharer) Serve(ctx context.Context, conn *cluster.Conn) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gateway"+takenPath, conn)
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gateway"+ratePath, conn)
 	if err != nil {
 		return
 	}
@@ -182,7 +182,7 @@ func (s RateSharer) Serve(ctx context.Context, conn *cluster.Conn) {
 	}
 }
 
-// lines reads reports of gateways.
+// lines returns a scanner of rate reports.
 func lines(from io.Reader) *bufio.Scanner {
 	in := bufio.NewScanner(from)
 	in.Buffer(nil, gateway.TakenBytes)

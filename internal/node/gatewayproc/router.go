@@ -10,12 +10,13 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Router explains routes from the state alone: what the gateway's table is made of.
+// Router implements server.Router. It builds the gateway's route table from the state, without asking the gateway.
 type Router struct {
 	State  *store.Store
 	NodeID string
 }
 
+// Match explains which route a request would take.
 func (r Router) Match(req api.RouteRequest) api.RouteMatch {
 	e := route.Build(r.State.Snapshot(), r.NodeID).Explain(req.Host, req.Path, &message.Request{
 		Method: cmp.Or(req.Method, http.MethodGet), Header: message.HTTP(req.Header), Query: req.Query,

@@ -17,14 +17,14 @@ import (
 
 const (
 	gcEvery = 10 * time.Minute
-	// gcMinAge is how long an image stays though no release names it: plan, pull and image build get them ahead of a deploy.
+	// gcMinAge is how long an unreferenced image is kept. plan, pull and image build fetch images ahead of a deploy.
 	gcMinAge = 24 * time.Hour
-	// lowDiskPercent is the percentage of the disk that is free when images go that could be pulled again.
+	// lowDiskPercent is the free disk space below which images that can be pulled again are removed.
 	lowDiskPercent = 15
 )
 
-// CollectGarbage removes images that nothing needs again and again, until ctx ends: those of former builds, of which each change of a
-// service leaves one, and those that a registry has, once their disk gets full.
+// CollectGarbage periodically removes unreferenced images, until ctx is done. Old builds are always removed; each
+// change of a service leaves one. Pulled images are removed only when dataDir's disk is nearly full.
 func (m *Manager) CollectGarbage(ctx context.Context, dataDir string) error {
 	for {
 		gone, err := m.removeUnused(ctx, time.Now().Add(-gcMinAge), freePercent(dataDir) < lowDiskPercent)
@@ -48,17 +48,18 @@ func (m *Manager) CollectGarbage(ctx context.Context, dataDir string) error {
 	}
 }
 
-// freePercent is the percentage of a directory's disk that is free; 100 when that cannot be told.
+// freePercent returns the free space of a directory's disk in percent, or 100 if it is unknown.
 func freePercent(dir string) uint64 {
 	var st unix.Statfs_t
 	if unix.Statfs(dir, &st) != nil || st.Blocks == 0 {
 		return 100
 	}
-	return 100 * st.Bavail / (st.Blocks - st.Bfree + st.Bavail) // as df does: some is kept for root
+	return 100 * st.Bavail / (st.Blocks - st.Bfree + st.Bavail) // like df, without the blocks reserved for root
 }
 
-// removeUnused removes images from before the time given that no release in history names, so that none can go back to them: the built
-// ones, and with pulled those that came from a registry. What was pushed, imported or named by a person stays: it may be nowhere else.
+// removeUnused removes images older than before that no release in history references, so that no rollback needs them.
+// It removes built images and, if pulled is set, images from a registry. Images that a user pushed, imported or tagged
+// stay, because this may be their only copy.
 func (m *Manager) removeUnused(ctx context.Context, before time.Time, pulled bool) (image.Pruned, error) {
 	all, err := m.store.List(ctx)
 	if err != nil {

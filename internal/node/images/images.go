@@ -33,7 +33,7 @@ type Config struct {
 	Log       *slog.Logger
 }
 
-// Manager is the node's image store as the agent and the API see it.
+// Manager implements agent.Images and server.Images on the node's image store.
 type Manager struct {
 	node    string
 	log     *slog.Logger
@@ -42,7 +42,7 @@ type Manager struct {
 	store *image.Store
 	state *store.Store
 	pins  *pins
-	peers func() []image.Peer // other nodes, asked before registries
+	peers func() []image.Peer // other nodes, tried before registries
 }
 
 // New returns the Manager of cfg.Store.
@@ -59,7 +59,7 @@ func (m *Manager) Ensure(ctx context.Context, ref, policy string) (agent.Image, 
 	return agent.Image{Config: img.Config.Config, Rootfs: container.Rootfs{EROFS: img.EROFS, Dirs: img.Dirs}}, nil
 }
 
-// login is auth, or what the agent's own Docker configuration holds.
+// login returns auth or, if that is empty, the credentials from the agent's Docker configuration.
 func login(ctx context.Context, ref string, auth image.Auth) (image.Auth, error) {
 	if auth != (image.Auth{}) {
 		return auth, nil
@@ -188,7 +188,7 @@ func (m *Manager) view(img image.Image) api.Image {
 	}
 }
 
-// healthOf is the health check that an image brings along.
+// healthOf returns an image's HEALTHCHECK.
 func healthOf(c v1.Config) holdfast.Health {
 	h := c.Healthcheck
 	if h == nil {
@@ -200,7 +200,7 @@ func healthOf(c v1.Config) holdfast.Health {
 	})
 }
 
-// imageUse is what releases in history name.
+// imageUse is the set of images that releases in history reference.
 type imageUse struct{ digests map[string]bool }
 
 func (m *Manager) used() imageUse {
@@ -213,7 +213,7 @@ func (m *Manager) used() imageUse {
 	return use
 }
 
-// add notes a reference by its digest, or by its name when it has none.
+// add records a reference by its digest, or by its name if it has none.
 func (u imageUse) add(ref string) {
 	if ref == "" {
 		return

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// pinFor bounds how long an image is kept for a deploy that does not come.
+// pinFor bounds how long an image is pinned for a deploy that never comes.
 const pinFor = 10 * time.Minute
 
-// pins keep images, by digest, from being removed between the moment that they are there and the one that a release
-// names them. The zero value is ready.
+// pins protects images, by digest, from removal between their arrival and the release that references them. The zero
+// value is ready to use.
 type pins struct {
 	mu  sync.Mutex
 	all map[string][]func()
 }
 
-// add keeps release until drop, or for pinFor.
+// add pins digest. release is called by drop, or after pinFor.
 func (h *pins) add(digest string, release func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -26,7 +26,7 @@ func (h *pins) add(digest string, release func()) {
 	time.AfterFunc(pinFor, release)
 }
 
-// drop lets go of digest; one that is not held is no error.
+// drop unpins digest, if it is pinned.
 func (h *pins) drop(digest string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -18,7 +18,8 @@ import (
 // RegistryIsUp reports whether ServeRegistry is listening.
 func (m *Manager) RegistryIsUp() bool { return m.serving.Load() }
 
-// ServeRegistry answers the OCI distribution API on this machine.
+// ServeRegistry serves the OCI distribution API at addr, unless that is "off". While the address is taken it keeps a
+// warning in warn.
 func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings.Set) error {
 	if addr == "off" {
 		return nil
@@ -35,8 +36,8 @@ func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings
 	})
 }
 
-// admitLocal lets those of this machine's users have its images who may use the agent. Any other address than loopback is one that
-// the node's owner has opened, with --registry, to all who reach it.
+// admitLocal restricts loopback connections to the local users who may use the agent. Any other address was opened on
+// purpose with --registry, and admits everyone.
 func admitLocal(r *http.Request) error {
 	here := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if !here.IP.IsLoopback() {
@@ -56,15 +57,15 @@ func admitLocal(r *http.Request) error {
 	return nil
 }
 
-// socketOwner returns the user who has connected a TCP socket of this machine (sock_diag(7)).
+// socketOwner returns the user who owns a local TCP socket (sock_diag(7)).
 func socketOwner(from, to *net.TCPAddr) (uid int, err error) {
 	s, err := netlink.SocketGet(from, to)
 	switch {
 	case err != nil:
 		return 0, err
-	case !s.ID.Source.Equal(from.IP) || !s.ID.Destination.Equal(to.IP) || int(s.ID.DestinationPort) != to.Port: // it was found by its port
+	case !s.ID.Source.Equal(from.IP) || !s.ID.Destination.Equal(to.IP) || int(s.ID.DestinationPort) != to.Port: // the kernel matched on the port alone
 		return 0, errors.New("another has the same port")
-	case s.INode == 0: // it reads as root's then
+	case s.INode == 0: // a closed socket is reported as root's
 		return 0, net.ErrClosed
 	}
 	return int(s.UID), nil

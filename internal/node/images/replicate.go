@@ -11,11 +11,10 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// PeerPath is where a node serves its images to the others, on the port between nodes.
+// PeerPath is where a node serves its images to other nodes, on the cluster port.
 const PeerPath = "/images"
 
-// peers are the nodes whose image stores are asked before a registry: all that the cluster does not take for dead. A
-// node that is alone has none.
+// peers returns the nodes whose image stores are tried before a registry: all others that are not dead.
 func (cfg Config) peers() []image.Peer {
 	if cfg.Transport == nil {
 		return nil
@@ -34,13 +33,14 @@ func (cfg Config) peers() []image.Peer {
 // PeerHandler serves the node's images to other nodes.
 func (m *Manager) PeerHandler() http.Handler { return http.StripPrefix(PeerPath, m.store.ReadOnly()) }
 
-// replicateEvery is how often, at the most, a node looks for images to keep a copy of.
+// replicateEvery is the minimum interval between checks for images to copy.
 const replicateEvery = time.Second
 
-// Replicate keeps a copy of every image that no registry has and a release needs. Those were built or imported on one node;
-// with that node they would be lost, and with them what the others need to take over its replicas. It runs until ctx ends.
+// Replicate keeps a local copy of every built or imported image that a release references, until ctx is done. No
+// registry has these images. Without copies they would be lost with their node, and other nodes could not take over its
+// replicas.
 func (m *Manager) Replicate(ctx context.Context) error {
-	settled, told := map[string]bool{}, map[string]bool{} // those that are here, or in a registry
+	settled, told := map[string]bool{}, map[string]bool{} // settled: stored locally or in a registry
 	for snap := m.state.Snapshot(); ; {
 		late := false
 		for _, ref := range imagesOf(snap) {
@@ -65,12 +65,12 @@ func (m *Manager) Replicate(ctx context.Context) error {
 		}
 		var err error
 		if snap, err = m.state.Wait(ctx, snap.Revision); err != nil {
-			return nil //nolint:nilerr // ctx ended
+			return nil //nolint:nilerr // ctx is done
 		}
 	}
 }
 
-// EnsureCopy sees to it that an image is here, unless a registry has it.
+// EnsureCopy copies an image to this node, unless it is here already or a registry has it.
 func (m *Manager) EnsureCopy(ctx context.Context, ref string) error {
 	if _, err := m.store.Get(ctx, ref); err == nil {
 		return nil

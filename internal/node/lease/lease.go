@@ -31,13 +31,15 @@ type Config struct {
 	Log       *slog.Logger
 }
 
-// Stream carries a node's beats to a member, and its acknowledgements back.
+// Stream carries a node's heartbeats to a member, and the acknowledgements back.
 const Stream = "pulse"
 
+// Dial opens a heartbeat stream to a member.
 func (cfg Config) Dial(ctx context.Context, member string) (net.Conn, error) {
 	return cfg.Dialer.Dial(ctx, member, Stream)
 }
 
+// SaveEpoch saves the lease's epoch and witnesses for Resume.
 func (cfg Config) SaveEpoch(st *holdfast.Standing) error {
 	text, err := json.Marshal(st)
 	if err != nil {
@@ -46,7 +48,13 @@ func (cfg Config) SaveEpoch(st *holdfast.Standing) error {
 	return durable.Write(cfg.EpochFile, text)
 }
 
-// resumeLease is openResumedLease with the fence that openFence returns. It calls that only if there is a lease to resume.
+// Resume renews the lease that a crashed agent left behind, until stop is called. The regular heartbeat needs the
+// cluster state, which may take an election to open, and the lease is shorter than that.
+//
+// A lease is resumed only once. An agent that never gets further does not manage its node, so other nodes must take
+// over.
+//
+// If there is no lease to resume, Resume returns a nil stop and does not call openFence.
 func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence, error)) (stop func() error, _ error) {
 	text, err := os.ReadFile(cfg.EpochFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -79,7 +87,7 @@ func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence,
 	return sync.OnceValue(func() error { cancel(); return <-ended }), nil
 }
 
-// forwardOnly is a fence that is never set back: the last agent may have left a longer lease.
+// forwardOnly is a fence that never moves back, because the previous agent may have left a longer lease.
 type forwardOnly struct{ heartbeat.Fence }
 
 func (f forwardOnly) Move(ctx context.Context, until time.Duration) error {
@@ -90,14 +98,16 @@ func (f forwardOnly) Move(ctx context.Context, until time.Duration) error {
 	return f.Fence.Move(ctx, until)
 }
 
-// fence is the supervisor's, as the pulse moves it.
+// Fence implements heartbeat.Fence with the supervisor's fence.
 type Fence struct{ Supervisor *supervisor.Client }
 
+// Stands returns the fence's deadline.
 func (f Fence) Stands(ctx context.Context) (time.Duration, error) {
 	at, err := f.Supervisor.Fence(ctx)
 	return at.Until, err
 }
 
+// Move sets the fence's deadline.
 func (f Fence) Move(ctx context.Context, until time.Duration) error {
 	return f.Supervisor.MoveFence(ctx, supervisor.Fence{Until: until})
 }

@@ -30,6 +30,7 @@ type Manager struct {
 // problemsTimeout bounds how long a busy or starting session store may delay Problems.
 const problemsTimeout = 300 * time.Millisecond
 
+// Child describes how the agent starts and replaces the session store's process.
 func (cfg Config) Child() subprocess.Child {
 	return subprocess.Child{
 		Version: cfg.Version,
@@ -40,8 +41,8 @@ func (cfg Config) Child() subprocess.Child {
 	}
 }
 
-// Yield has this node's session store hand over what it leads. One that does not run leads nothing, and one that does not
-// answer loses it to the others a second later.
+// Yield makes this node's session store transfer its Raft leaderships. Errors are ignored: a store that is not running
+// leads nothing, and one that does not respond loses its leaderships a second later.
 func (cfg Config) Yield() {
 	resp, err := subprocess.UnixClient(cfg.AdminSocket()).Post("http://session"+yieldPath, "", nil)
 	if err == nil {
@@ -49,7 +50,7 @@ func (cfg Config) Yield() {
 	}
 }
 
-// Needed reports whether the session store is to keep anything.
+// Needed reports whether any keyspace needs the session store.
 func Needed(snap *store.Snapshot) bool {
 	for key := range snap.Spaces.All("") {
 		if snap.Stored(key) {
@@ -59,7 +60,7 @@ func Needed(snap *store.Snapshot) bool {
 	return false
 }
 
-// Ensure has the session store run as long as there is a service whose sessions it keeps.
+// Ensure starts the session store if it is Needed, and stops it otherwise.
 func (m Manager) Ensure(ctx context.Context) (pid int, err error) {
 	c := m.Config.Child()
 	if Needed(m.State.Snapshot()) {
@@ -72,7 +73,7 @@ func (m Manager) Ensure(ctx context.Context) (pid int, err error) {
 	return 0, pidfd.End(ctx, pid)
 }
 
-// listLocal asks this node's session store what it keeps.
+// listLocal returns the keyspaces of this node's session store.
 func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error) {
 	if !Needed(m.State.Snapshot()) {
 		return nil, nil
@@ -97,8 +98,8 @@ func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error
 	return out, nil
 }
 
-// List tells what this node's session store keeps, or where that is nothing, another's. ErrUnavailable on a worker, which
-// may not ask other nodes, and when no node that has replicas answers.
+// List returns the keyspaces of this node's session store or, if it has none, of another node's. It returns
+// ErrUnavailable on a worker, which may not call other nodes, and if no node with replicas responds.
 func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]holdfast.SessionStatus, error) {
 	snap := m.State.Snapshot()
 	alone := !forwarder.Enabled() || !Needed(snap)
@@ -131,13 +132,13 @@ func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]hold
 	return own, err
 }
 
-// Problems are the services that soon can begin no session any more, or cannot now.
+// Problems lists the services whose sessions have reached 90% of a limit.
 func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (all []api.Problem) {
 	ctx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
 	spaces, err := m.List(ctx, forwarder)
 	if err != nil {
-		return nil // who asks for sessions is told
+		return nil // List reports the error to its own callers
 	}
 	snap := m.State.Snapshot()
 	for _, s := range spaces {

@@ -26,9 +26,9 @@ type Relay struct {
 	Cluster *membership.Membership
 }
 
-// serveConns hands each connection of l to serve, which owns it, until ctx ends.
+// serveConns calls serve for each connection of l and then closes it, until ctx is done.
 func serveConns(ctx context.Context, l net.Listener, serve func(net.Conn)) error {
-	defer l.Close() // a connection may arrive after ctx has ended and before the function below has run
+	defer l.Close() // a connection may arrive after ctx is done and before the function below has run
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {
 		conn, err := pause.Accept(ctx, l.Accept)
@@ -51,7 +51,7 @@ const headerTimeout = 5 * time.Second
 
 // readHeader reads the first line of a stream, and nothing beyond it.
 func readHeader(conn net.Conn) (string, error) {
-	conn.SetReadDeadline(time.Now().Add(headerTimeout)) //nolint:errcheck // the read tells
+	conn.SetReadDeadline(time.Now().Add(headerTimeout)) //nolint:errcheck // the read reports errors
 	defer conn.SetReadDeadline(time.Time{})             //nolint:errcheck // as above
 	in := bufio.NewReaderSize(oneByOne{conn}, 16)
 	line, err := in.ReadString('\n')
@@ -66,7 +66,7 @@ type oneByOne struct{ io.Reader }
 
 func (r oneByOne) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(1, len(p))]) }
 
-// serveInbound answers a stream that the agent leads in.
+// serveInbound serves a stream that the agent relays from another node.
 func serveInbound(h *host.Host, conn net.Conn) error {
 	switch stream, err := readHeader(conn); {
 	case err != nil:
@@ -80,7 +80,7 @@ func serveInbound(h *host.Host, conn net.Conn) error {
 	}
 }
 
-// dialSessions opens a stream to another node's session store, by way of the agent.
+// dialSessions opens a stream to another node's session store, through the agent.
 func (cfg Config) dialSessions(ctx context.Context, node, stream string) (net.Conn, error) {
 	return dialUnix(ctx, cfg.OutboundSocket(), node+" "+stream)
 }
@@ -97,7 +97,7 @@ func dialUnix(ctx context.Context, socket, line string) (net.Conn, error) {
 	return conn, nil
 }
 
-// ServeOutbound leads this node's session store to those of other nodes, until ctx ends.
+// ServeOutbound relays this node's session store to those of other nodes, until ctx is done.
 func (r Relay) ServeOutbound(ctx context.Context, l net.Listener) error {
 	return serveConns(ctx, l, func(conn net.Conn) {
 		if err := r.proxyOut(ctx, conn); err != nil && ctx.Err() == nil {
@@ -123,7 +123,8 @@ func (r Relay) proxyOut(ctx context.Context, conn net.Conn) error {
 	return nil
 }
 
-// ServePeer leads the session store of another member, or of a demoted one that still has a replica, to this node's.
+// ServePeer relays Raft traffic to this node's store. The peer must be a member, or a demoted node that still has a
+// replica.
 func (r Relay) ServePeer(ctx context.Context, conn *cluster.Conn) {
 	state := r.Cluster.State()
 	if r.Cluster.IsMember(conn.Peer) || conn.Peer.Kind == cluster.NodeKind && state != nil && state.Snapshot().HasSessionReplica(conn.Peer.ID) {
@@ -131,7 +132,7 @@ func (r Relay) ServePeer(ctx context.Context, conn *cluster.Conn) {
 	}
 }
 
-// ServeClient leads clients of a node that keeps no sessions to this node's store.
+// ServeClient relays clients from a node without session data to this node's store.
 func (r Relay) ServeClient(ctx context.Context, conn *cluster.Conn) {
 	if conn.Peer.Kind == cluster.NodeKind {
 		r.proxyIn(ctx, conn, host.ClientStream)

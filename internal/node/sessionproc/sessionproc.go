@@ -41,30 +41,33 @@ type Config struct {
 // Dir returns the directory of the session store's data.
 func (cfg Config) Dir() string { return filepath.Join(cfg.DataDir, "sessions") }
 
+// StoreSocket returns the socket through which the session store follows the cluster state.
 func (cfg Config) StoreSocket() string { return filepath.Join(cfg.RunDir, "session-state.sock") }
 
+// AdminSocket returns the socket at which the session store serves the agent.
 func (cfg Config) AdminSocket() string { return filepath.Join(cfg.RunDir, "session.sock") }
 
+// OutboundSocket returns the socket at which the agent relays the store's streams to other nodes.
 func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-door.sock") }
 
 func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-window.sock") }
 
-// handoverSocket is where the store's process waits for the one that will take its place.
+// handoverSocket is where the store's process waits for its successor.
 func (cfg Config) handoverSocket() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
 
 func (cfg Config) logFile() string { return filepath.Join(cfg.DataDir, "session.log") }
 
-// Addr is where replicas, and the node itself, reach the session store.
+// Addr returns the address at which replicas, and the node itself, reach the session store.
 func Addr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
 
 const (
-	spacesPath    = "/spaces" // where the store's process tells what it keeps, within spacesTimeout
+	spacesPath    = "/spaces" // lists the store's keyspaces, within spacesTimeout
 	spacesTimeout = 3 * time.Second
-	yieldPath     = "/yield" // where it is told to hand over what it leads
+	yieldPath     = "/yield" // transfers the store's leaderships
 )
 
-// Run is the session store's process: it serves until ctx ends or another one takes over. It takes over from the one
-// that is there.
+// Run is the session store's process. It takes over from the running one, if any, and serves until ctx is done or a
+// successor takes over.
 func Run(ctx context.Context, cfg Config) error {
 	id, err := datadir.NodeID(cfg.DataDir)
 	if err != nil {
@@ -95,7 +98,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	serving, ended := context.WithCancel(context.WithoutCancel(ctx)) // the others are heard until nothing is led here any more
+	serving, ended := context.WithCancel(context.WithoutCancel(ctx)) // serve peers until the host has given up its leaderships
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		defer ended()
@@ -123,12 +126,12 @@ func Run(ctx context.Context, cfg Config) error {
 	})
 	err = group.Wait()
 	if successor != nil {
-		successor.Close() // now the next may have the files
+		successor.Close() // the successor may now open the data files
 	}
 	return err
 }
 
-// handOver leaves the sockets to the process at the other side of conn, and the clients when h ends.
+// handOver passes the listeners to the successor at conn now, and the client connections when h stops.
 func handOver(h *host.Host, conn *handover.Conn) error {
 	fds, err := h.Listening()
 	if err != nil {
@@ -147,19 +150,20 @@ func handOver(h *host.Host, conn *handover.Conn) error {
 	h.Bequeath(func(b session.Bequest) {
 		state, err := json.Marshal(b)
 		if err != nil {
-			return // it has no such field
+			return // cannot happen: every field is encodable
 		}
 		sending.Lock()
 		defer sending.Unlock()
-		_ = conn.Send(handover.Message{Kind: handover.Client, State: state}, b.FD) // lost if the next has died
+		_ = conn.Send(handover.Message{Kind: handover.Client, State: state}, b.FD) // lost if the successor has died
 	})
 	return nil
 }
 
-// handoverTimeout is how long the former store may take from the listeners to its end.
+// handoverTimeout is how long the previous store may take to exit after it has passed its listeners.
 const handoverTimeout = 30 * time.Second
 
-// takeOver takes over from the store's process that is there, and returns when it has ended. The zero Estate: none is.
+// takeOver receives the sockets of the running session store, and returns when that has exited. It returns the zero
+// value if none is running.
 func (cfg Config) takeOver() (all host.Estate, err error) {
 	former, err := handover.Claim(cfg.handoverSocket())
 	if former == nil || err != nil {
@@ -178,7 +182,7 @@ func (cfg Config) takeOver() (all host.Estate, err error) {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return all, err
 		case err != nil:
-			return all, nil // it has ended
+			return all, nil // it has exited
 		}
 		b := session.Bequest{}
 		if err := json.Unmarshal(m.State, &b); err != nil || len(files) != 1 {
@@ -204,7 +208,7 @@ func adminHandler(h *host.Host, version string) http.Handler {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		json.NewEncoder(w).Encode(all) //nolint:errcheck // the reader is gone
+		json.NewEncoder(w).Encode(all) //nolint:errcheck // the client is gone
 	})
 	mux.HandleFunc("POST "+yieldPath, func(http.ResponseWriter, *http.Request) { h.Yield() })
 	return mux

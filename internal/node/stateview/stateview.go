@@ -23,8 +23,8 @@ func Worker(kv store.KV, node string, snapshot func() *store.Snapshot) store.Nod
 	}
 }
 
-// Gateway is what the gateway's process may see and do: what it routes, resolves and serves by, with the secrets of routes and
-// sessions and no others. Nothing of a process shows: no environment, command, hook or volume.
+// Gateway returns the access of the gateway's process. It can read what it needs for routing and DNS, and only the
+// secrets of routes and sessions. It sees no environment, command, hook or volume.
 func Gateway(node string) remote.Access {
 	return remote.Access{
 		Read:    gatewayReads,
@@ -47,12 +47,12 @@ func gatewayReads(key string) bool {
 	}
 }
 
-// gatewayTables are those that show whole, but for what shorten takes.
+// gatewayTables are the tables that the gateway may read, after shorten.
 var gatewayTables = []string{
 	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "standings", "sealed", "spaces",
 }
 
-// SessionStore is what the session store's process may see and do: who has which key space in memory is its affair.
+// SessionStore is the access of the session store's process. It may write only incarnations and events.
 var SessionStore = remote.Access{
 	Read: func(key string) bool {
 		return slices.Contains([]string{"services", "releases", "nodes", "standings", "spaces", "seats"}, store.TableOf(key))
@@ -66,8 +66,8 @@ var SessionStore = remote.Access{
 	NoLeases: true,
 }
 
-// gatewayWrites are the keys that the gateway's process may write: its confirmations, what it seals, and the offices by
-// which gateways take turns at certificates.
+// gatewayWrites reports whether the gateway's process may write key: drain confirmations, sealed data, and the
+// elections that decide which gateway obtains a certificate.
 func gatewayWrites(key string) bool {
 	switch store.TableOf(key) {
 	case "drains", "sealed":
@@ -78,8 +78,9 @@ func gatewayWrites(key string) bool {
 	return false
 }
 
-// shorten leaves of an app its networks, and of a release what clients and other services meet. It names what stays, so that a new
-// field does not show by itself; the digest goes too, by which an environment could be guessed.
+// shorten reduces an app to its networks, and a release to the fields that clients and other services see. It lists the
+// fields to keep, so that new fields are hidden by default. The digest is dropped too, because it would let a reader
+// guess the environment.
 func shorten(key string, value []byte) []byte {
 	switch store.TableOf(key) {
 	case "apps":
@@ -88,14 +89,14 @@ func shorten(key string, value []byte) []byte {
 		})
 	case "releases":
 		return rewrite(value, func(r *holdfast.Release) any {
-			return &holdfast.Release{App: r.App, Service: r.Service, Number: r.Number, Spec: facing(&r.Spec)}
+			return &holdfast.Release{App: r.App, Service: r.Service, Number: r.Number, Spec: publicSpec(&r.Spec)}
 		})
 	}
 	return value
 }
 
-// facing is what of a service clients and other services meet.
-func facing(s *holdfast.Spec) holdfast.Spec {
+// publicSpec returns the fields of a service that clients and other services see.
+func publicSpec(s *holdfast.Spec) holdfast.Spec {
 	return holdfast.Spec{
 		Mode: s.Mode, Replicas: s.Replicas, Scale: s.Scale, Image: s.Image, Static: s.Static, Sessions: s.Sessions, Routes: s.Routes,
 		Ports: s.Ports, ClientConnections: s.ClientConnections, ProxyProtocol: s.ProxyProtocol,
@@ -103,8 +104,8 @@ func facing(s *holdfast.Spec) holdfast.Spec {
 	}
 }
 
-// outline leaves, for nodes that have no replica of an app, what shorten does and by what it is placed, updated and backed up, and
-// which images it needs: of those that no registry has each node keeps a copy.
+// outline reduces apps and releases for nodes that run no replica of the app. It keeps what shorten keeps, the
+// placement, update and backup settings, and the images, because every node replicates built and imported images.
 func outline(key string, value []byte) []byte {
 	switch store.TableOf(key) {
 	case "apps":
@@ -118,7 +119,7 @@ func outline(key string, value []byte) []byte {
 	case "releases":
 		return rewrite(value, func(r *holdfast.Release) any {
 			s := &r.Spec
-			spec := facing(s)
+			spec := publicSpec(s)
 			spec.Name, spec.Kind, spec.KindReason, spec.Isolation = s.Name, s.Kind, s.KindReason, s.Isolation
 			spec.Resources, spec.Placement, spec.Mounts, spec.DependsOn = s.Resources, s.Placement, s.Mounts, s.DependsOn
 			spec.Restart, spec.Update, spec.Rollback, spec.Triggers = s.Restart, s.Update, s.Rollback, s.Triggers
@@ -133,7 +134,7 @@ func outline(key string, value []byte) []byte {
 	return value
 }
 
-// rewrite returns what keep leaves of a value; nothing of one that cannot be read.
+// rewrite returns the part of a value that keep selects, or nil if the value cannot be decoded.
 func rewrite[T any](value []byte, keep func(*T) any) []byte {
 	var v T
 	if json.Unmarshal(value, &v) != nil {

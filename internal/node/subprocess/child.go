@@ -26,30 +26,30 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Child is a process that outlives the agent, which keeps it running and of this build.
+// Child is a helper process that outlives the agent. The agent keeps it running, on the agent's own build.
 type Child struct {
-	Name           string       // "gateway": the command that it is, too
-	Client         *http.Client // of its socket, where GET /version answers "BUILD PID"
-	LogFile        string       // the file of its log
+	Name           string       // its subcommand, such as "gateway"
+	Client         *http.Client // of its admin socket, where GET /version returns "BUILD PID"
+	LogFile        string
 	Args           []string
-	CgroupParent   string // the parent of its cgroup: what ends all of the agent's must not end it
-	HandoverSocket string // the socket where one of another build waits for the next; not there: it is too old to, and ended first
+	CgroupParent   string // parent of its own cgroup, so that killing the agent's cgroup spares it
+	HandoverSocket string // where it waits for a successor; an old build without one is stopped first
 	Version        string // the agent's build; a process of another build is replaced
 	Log            *slog.Logger
-	StartCmd       func(*exec.Cmd) error // starts it; nil: as root
+	StartCmd       func(*exec.Cmd) error // starts the command; nil starts it as root
 }
 
 const (
-	checkEvery = time.Second // how often the node's other processes are asked whether they are there
-	startEvery = time.Second // the least between two starts of one that dies at once
+	checkEvery = time.Second // how often a Watchdog checks its process
+	startEvery = time.Second // minimum interval between starts of a process that keeps crashing
 
-	maxTimeouts = 3           // how many times in a row a process may not answer, for 5 s each, before it is ended
-	startWithin = time.Minute // until another one answers in its place: then the agent goes on without
+	maxTimeouts  = 3           // consecutive timeouts, of 5 s each, after which a process is killed
+	startTimeout = time.Minute // how long a new process has to respond; then the agent continues without it
 )
 
-var errLate = fmt.Errorf("it does not answer %s after its start", startWithin)
+var errStartTimeout = fmt.Errorf("it does not answer %s after its start", startTimeout)
 
-// Ensure starts the process when none answers, and a new one in the place of one that hangs or is of another build.
+// Ensure starts the process if none responds, and replaces one that hangs or runs another build.
 func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 	version, pid, err := c.Query(ctx)
 	for range maxTimeouts - 1 {
@@ -61,12 +61,12 @@ func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 	if err == nil && version == c.Version {
 		return pid, nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, startWithin, errLate)
+	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errStartTimeout)
 	defer cancel()
 	switch {
 	case ctx.Err() != nil:
 		return 0, context.Cause(ctx)
-	case hangs(pid, err): // so it would hand over nothing
+	case hangs(pid, err): // it could not hand anything over
 		c.Log.Error("end the process, which does not answer", "process", c.Name, "pid", pid)
 		if err := pidfd.Kill(ctx, pid); err != nil {
 			return 0, fmt.Errorf("end hung %s: %w", c.Name, err)
@@ -83,17 +83,18 @@ func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 	return c.start(ctx, false)
 }
 
-// hangs reports whether ask found a process that took the question and did not answer in time.
+// hangs reports whether Query connected to a process that did not respond in time.
 func hangs(pid int, err error) bool { return pid != 0 && errors.Is(err, context.DeadlineExceeded) }
 
-// Query returns the build and the ID of the process that answers; with an error the ID of one that was there to ask, or 0.
+// Query returns the build and PID of the running process. With an error, pid is that of the process that accepted the
+// connection, or 0.
 func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://child/version", nil)
 	if err != nil {
 		return "", 0, fmt.Errorf("make request: %w", err)
 	}
 	req = req.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) {
-		if peer, err := pidfd.Peer(c.Conn); err == nil { // the kernel's word: it may be told to end
+		if peer, err := pidfd.Peer(c.Conn); err == nil { // trust only the kernel: this PID may be killed
 			pid = int(peer.Pid)
 		}
 	}}))
@@ -113,8 +114,10 @@ func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 	return version, pid, nil
 }
 
-// start runs the process detached: it must outlive this one. It returns when the new one answers or ended. One that does not
-// answer yet when ctx ends is ended, unless it is an successor and was given less than its time: that may have its clients' connections already.
+// start runs the process detached, so that it outlives the agent, and returns when it responds or exits.
+//
+// A process that has not responded when ctx is done is killed. The exception is a successor that has not had its full
+// startTimeout, because it may already hold client connections.
 func (c Child) start(ctx context.Context, successor bool) (pid int, err error) {
 	cmd := exec.Command("/proc/self/exe", c.Args...)
 	release, err := logfile.Attach(cmd, c.LogFile)
@@ -143,7 +146,7 @@ func (c Child) start(ctx context.Context, successor bool) (pid int, err error) {
 		case err := <-ended:
 			return 0, fmt.Errorf("it ended at its start (%w): %s", err, strings.TrimPrefix(lastLineOf(c.LogFile), "holdfast: "))
 		case <-ctx.Done():
-			if !successor || errors.Is(context.Cause(ctx), errLate) { // stopIdle would not find it
+			if !successor || errors.Is(context.Cause(ctx), errStartTimeout) { // the agent's cleanup would not find it
 				_ = cmd.Process.Kill()
 				<-ended
 			}
@@ -162,7 +165,7 @@ func lastLineOf(path string) string {
 	return lines[len(lines)-1]
 }
 
-// KillListener kills the process that listens at a socket, if one does.
+// KillListener kills the process that listens on a unix socket, if there is one.
 func KillListener(ctx context.Context, socket string) error {
 	pid, err := pidfd.Listener(ctx, socket)
 	if errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.ENOENT) {
@@ -178,8 +181,8 @@ func KillListener(ctx context.Context, socket string) error {
 	return nil
 }
 
-// RemoveCgroups removes the cgroup parent with all below it, in each hierarchy. What still holds processes, which are
-// not ours, stays.
+// RemoveCgroups removes the cgroup parent and its descendants in every hierarchy. Cgroups that still hold processes
+// stay.
 func RemoveCgroups(parent string) error {
 	roots, err := filepath.Glob("/sys/fs/cgroup/*" + parent)
 	if err != nil {

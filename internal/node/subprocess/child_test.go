@@ -68,7 +68,7 @@ func TestAProcessThatIsBeingStartedEndsWithTheAgent(t *testing.T) {
 	for _, c := range []struct {
 		why       error
 		successor bool
-	}{{context.Canceled, false}, {errLate, false}, {errLate, true}} {
+	}{{context.Canceled, false}, {errStartTimeout, false}, {errStartTimeout, true}} {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		var cmd *exec.Cmd
 		child := childForTest(t, func(made *exec.Cmd) error {

@@ -12,8 +12,8 @@ import (
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
-// StartConfined starts cmd so that neither it nor what it starts gets more rights by running a program, be it set-user-ID, or hears or
-// forges packets, whatever its capabilities.
+// StartConfined starts cmd with no_new_privs and a seccomp filter. Neither it nor its descendants can gain privileges
+// through set-user-ID programs, or sniff or forge packets, whatever their capabilities.
 func StartConfined(cmd *exec.Cmd) error {
 	filter, flags, err := seccomp.Compile(noRawSockets())
 	if err != nil {
@@ -21,7 +21,7 @@ func StartConfined(cmd *exec.Cmd) error {
 	}
 	started := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread is bound as the child is, and ends with this function
+		runtime.LockOSThread() // never unlocked: the thread is confined like the child, and exits with this goroutine
 		err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 		if err == nil {
 			err = loadFilter(filter, flags)
@@ -34,7 +34,7 @@ func StartConfined(cmd *exec.Cmd) error {
 	return <-started
 }
 
-// noRawSockets refuses sockets of raw packets, and io_uring, which makes sockets that no filter sees.
+// noRawSockets denies raw and packet sockets, and io_uring, which can create sockets that seccomp does not see.
 func noRawSockets() *specs.LinuxSeccomp {
 	refuse := func(call string, args ...specs.LinuxSeccompArg) specs.LinuxSyscall {
 		return specs.LinuxSyscall{Names: []string{call}, Action: specs.ActErrno, Args: args}
@@ -45,7 +45,7 @@ func noRawSockets() *specs.LinuxSeccomp {
 	kind := func(k uint64) specs.LinuxSeccompArg { // the other bits are flags
 		return specs.LinuxSeccompArg{Index: 1, Op: specs.OpMaskedEqual, Value: 0xf, ValueTwo: k}
 	}
-	flags := []specs.LinuxSeccompFlag{specs.LinuxSeccompFlagSpecAllow} // nothing of it is slower than without
+	flags := []specs.LinuxSeccompFlag{specs.LinuxSeccompFlagSpecAllow} // avoid the cost of the speculative store bypass mitigation
 	return &specs.LinuxSeccomp{DefaultAction: specs.ActAllow, Flags: flags, Syscalls: []specs.LinuxSyscall{
 		refuse("socket", family(unix.AF_PACKET)),
 		refuse("socket", family(unix.AF_INET), kind(unix.SOCK_RAW)),
@@ -55,7 +55,7 @@ func noRawSockets() *specs.LinuxSeccomp {
 	}}
 }
 
-// loadFilter binds the calling thread, and what it starts, for good.
+// loadFilter permanently applies a seccomp filter to the calling thread and its future children.
 func loadFilter(filter []unix.SockFilter, flags uint) error {
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	_, _, errno := unix.RawSyscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, uintptr(flags), uintptr(unsafe.Pointer(&program)))

@@ -16,7 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// ServeHTTP serves on l until ctx ends.
+// ServeHTTP serves h on l until ctx is done.
 func ServeHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
 	server := &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
@@ -27,21 +27,22 @@ func ServeHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
 	return nil
 }
 
-// UnixClient is an HTTP client of a unix socket.
+// UnixClient returns an HTTP client for a unix socket, with a timeout of 5 s.
 func UnixClient(socket string) *http.Client {
 	return &http.Client{Timeout: 5 * time.Second, Transport: UnixTransport(socket)}
 }
 
+// UnixTransport returns an HTTP transport that opens a new connection to a unix socket for each request.
 func UnixTransport(socket string) *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}}
 }
 
-// tempName is path for this process alone, while it becomes the one at path.
+// tempName returns this process's private name for a socket that it will rename to path.
 func tempName(path string) string { return path + "." + strconv.Itoa(os.Getpid()) }
 
-// ListenInPlace makes a socket that answers at path from one moment to the next, whoever answered there.
+// ListenInPlace listens on a unix socket that atomically replaces any other at path.
 func ListenInPlace(path string) (net.Listener, error) {
 	l, err := server.Listen(tempName(path))
 	if err != nil {
@@ -54,8 +55,12 @@ func ListenInPlace(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// AwaitSuccessor has handOver leave all to the first process that asks at path and becomes ready, of which there may be one at a
-// time. It returns when that is done, or ctx ended.
+// AwaitSuccessor listens at path and calls handOver for each process that connects, one at a time. It returns after the
+// first successful handover, or when ctx is done.
+//
+// This is how a new build of the gateway or session store takes over the sockets and connections of the old one. Two
+// gateways overlap for a while, and the well-known socket names point to the one that serves. Only one session store
+// can have the data files, so the new one holds its clients until the old one has exited.
 func AwaitSuccessor(ctx context.Context, path string, handOver func(*handover.Conn) error, log *slog.Logger) error {
 	own := tempName(path)
 	if err := os.Remove(own); err != nil && !os.IsNotExist(err) {

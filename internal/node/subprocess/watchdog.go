@@ -11,22 +11,23 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Watchdog calls ensure again and again, and as soon as the process died, so that it is soon there again.
+// Watchdog keeps a process running. It calls ensure periodically, and as soon as the process exits.
 type Watchdog struct {
 	name   string
-	ensure func(context.Context) (pid int, err error) // 0: none is to run
+	ensure func(context.Context) (pid int, err error) // returns 0 if no process should run
 	every  time.Duration
-	tried  chan struct{} // closed after the first time, whatever came of it
+	tried  chan struct{} // closed after the first call of ensure
 	log    *slog.Logger
-	// Review is told what came of each try, instead of the log; may be nil.
+	// Review, if set, receives the result of each call of ensure, which is then not logged.
 	Review func(context.Context, error)
 }
 
+// NewWatchdog returns a Watchdog for the process that ensure starts. what names it in the log.
 func NewWatchdog(what string, ensure func(context.Context) (pid int, err error), log *slog.Logger) *Watchdog {
 	return &Watchdog{name: what, ensure: ensure, every: checkEvery, tried: make(chan struct{}), log: log}
 }
 
-// Run returns ctx's cause when ctx has ended.
+// Run watches the process until ctx is done, and returns ctx's cause.
 func (k *Watchdog) Run(ctx context.Context) error {
 	ticker := time.NewTicker(k.every)
 	defer ticker.Stop()
@@ -49,21 +50,21 @@ func (k *Watchdog) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-kept.exited(ctx, pid):
-			pause.For(ctx, startEvery-time.Since(kept.since)) //nolint:errcheck // the loop asks ctx
+			pause.For(ctx, startEvery-time.Since(kept.since)) //nolint:errcheck // the loop checks ctx
 		case <-ticker.C:
 		}
 	}
 }
 
-// exitWatch is the process that a keeper keeps.
+// exitWatch waits for one process to exit.
 type exitWatch struct {
 	pid    int
 	since  time.Time
 	ended  chan struct{}
-	cancel context.CancelFunc // ends the watch; nil when there is none
+	cancel context.CancelFunc // stops the watch; nil if there is none
 }
 
-// exited returns a channel that is closed when the process has ended. It is nil when that is not seen.
+// exited returns a channel that is closed when the process exits, or nil if it cannot be watched.
 func (w *exitWatch) exited(ctx context.Context, pid int) <-chan struct{} {
 	if pid == w.pid {
 		return w.ended
@@ -77,12 +78,12 @@ func (w *exitWatch) exited(ctx context.Context, pid int) <-chan struct{} {
 	}
 	ended := make(chan struct{})
 	p, err := pidfd.Open(pid)
-	if errors.Is(err, os.ErrProcessDone) { // since it answered
+	if errors.Is(err, os.ErrProcessDone) { // it exited after it responded
 		close(ended)
 		return ended
 	}
 	if err != nil {
-		return nil // the next look finds it gone
+		return nil // the next periodic check notices an exit
 	}
 	ctx, w.cancel = context.WithCancel(ctx)
 	w.ended = ended

@@ -14,24 +14,24 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Trial is of a build that an upgrade has put in the place of another: it stays if the node gets whole with it, and else the node goes back.
-// The build looks after that itself, from its first moment on; that it starts at all was seen before it got its place.
+// Trial is a pending upgrade. The new build stays if the node becomes ready with it, and is rolled back otherwise. The
+// new build runs its own trial from its first moment; the old build has only checked that it can be executed.
 type Trial struct {
-	Program string `json:"program"` // its path; the former one is beside it
+	Program string `json:"program"` // path of the executable; the previous one is next to it
 	Sum     string `json:"sum"`
 	Starts  int    `json:"starts"`
-	Failed  string `json:"failed,omitempty"` // why the node went back
+	Failed  string `json:"failed,omitempty"` // why it was rolled back
 
-	deadline *time.Timer // ends it; nil for a process that is not tried
+	deadline *time.Timer // rolls back; nil if this process is not on trial
 }
 
-// trialStarts is how often a build may end before the node is whole.
+// trialStarts is how often a new build may start without making the node ready.
 const trialStarts = 3
 
 func (cfg Config) trialFile() string { return filepath.Join(cfg.DataDir, "trial.json") }
 
-// BeginTrial goes on with the trial that was begun, if this process is of the build that is tried. Of the last one that failed it returns what
-// is known. An error comes after a trial that failed just now.
+// BeginTrial continues the pending trial if this process runs the build on trial. Otherwise it returns the record of
+// the last failed trial, or an empty one. After too many starts it rolls back, and then returns only if that fails.
 func (cfg Config) BeginTrial() (*Trial, error) {
 	t := &Trial{}
 	text, err := os.ReadFile(cfg.trialFile())
@@ -61,7 +61,8 @@ func (cfg Config) BeginTrial() (*Trial, error) {
 	return t, nil
 }
 
-// ConfirmTrial ends t well, once the node is whole.
+// ConfirmTrial waits until the node is ready, and then makes the upgrade permanent. Without a pending trial it returns
+// nil.
 func (u *Upgrader) ConfirmTrial(ctx context.Context) error {
 	t := u.trial
 	if t.deadline == nil {
@@ -73,14 +74,14 @@ func (u *Upgrader) ConfirmTrial(ctx context.Context) error {
 		}
 	}
 	if !t.deadline.Stop() {
-		return nil // it is going back just now
+		return nil // the rollback has begun
 	}
 	t.deadline = nil
 	u.cfg.Log.Info("this build works here, and stays")
 	return os.Remove(u.cfg.trialFile())
 }
 
-// rollback makes this process that of the former build. It returns only with an error.
+// rollback restores the previous executable and executes it. It returns only on failure.
 func (t *Trial) rollback(cfg Config, why string) error {
 	cfg.Log.Error("this build does not work here: the node goes back to the former one", "why", why)
 	t.Failed = why

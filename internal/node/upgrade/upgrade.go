@@ -65,19 +65,19 @@ func (u *Upgrader) Installed() <-chan struct{} { return u.installed }
 // API returns the API's view of u. Requests for other nodes go to others, which may be nil.
 func (u *Upgrader) API(others *forward.Forwarder) server.Builds { return builds{u, others} }
 
-// ErrInstalled says that another build of the program is in this one's place: the process becomes it.
+// ErrInstalled means that another build has replaced the executable. The agent should stop and call Exec.
 var ErrInstalled = errors.New("another build is in place")
 
 const (
 	maxProgram   = 1 << 30          // bytes
-	versionTime  = 10 * time.Second // for a program to say which it is
+	versionTime  = 10 * time.Second // for a program to print its version
 	versionTries = 20
 )
 
-// builds is what runs on a node, and what takes its place. It implements server.Builds.
+// builds implements server.Builds.
 type builds struct {
 	*Upgrader
-	others *forward.Forwarder // how others are asked; nil: for others, of this node alone
+	others *forward.Forwarder // nil in the API for other nodes
 }
 
 // Build implements server.Builds.
@@ -148,13 +148,14 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 	return api.Build{Version: next.version, Sum: sum, Started: b.node.Started}, nil
 }
 
-// program is a build that is not in place yet.
+// program is a received build that is not installed yet.
 type program struct {
 	file    string
 	version string
 }
 
-// receiveProgram writes a program beside path and asks it for its version. Nothing of it is left with an error.
+// receiveProgram writes a program to a temporary file next to path, checks its sum, and reads its version. On an error
+// it removes the file.
 func receiveProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
 	if err != nil {
@@ -190,7 +191,7 @@ func versionOf(ctx context.Context, file string) (string, error) {
 	for try := 1; ; try++ {
 		cmd := exec.CommandContext(ctx, file, "version", "--json", "--socket", "/nonexistent")
 		out, err := cmd.Output()
-		if errors.Is(err, syscall.ETXTBSY) && try < versionTries { // a child that was begun meanwhile has it open for a moment
+		if errors.Is(err, syscall.ETXTBSY) && try < versionTries { // a concurrently forked child briefly holds the file open
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
@@ -205,10 +206,10 @@ func versionOf(ctx context.Context, file string) (string, error) {
 	}
 }
 
-// previousSuffix is what a program that was replaced is kept as, beside its successor.
+// previousSuffix is appended to the path of a replaced executable.
 const previousSuffix = ".previous"
 
-// replace puts p in the place of path, which is kept.
+// replace installs p at path, and keeps the old executable for a rollback.
 func (p program) replace(path string) error {
 	if err := os.Remove(path + previousSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("keep the former program: %w", err)
@@ -222,7 +223,7 @@ func (p program) replace(path string) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
-// ownSum is the SHA-256 of the program that this process runs, whatever is in its file's place by now.
+// ownSum returns the SHA-256 of the running executable, even if its file has been replaced.
 var ownSum = sync.OnceValues(func() (string, error) {
 	f, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -236,7 +237,8 @@ var ownSum = sync.OnceValues(func() (string, error) {
 	return hex.EncodeToString(hash.Sum(nil)), nil
 })
 
-// Exec makes this process that of the program in its file's place, with more variables in its environment.
+// Exec replaces this process with the executable that is now at its path, and adds env to the environment. It returns
+// only on failure.
 func Exec(env ...string) error {
 	path, err := os.Executable()
 	if err == nil {

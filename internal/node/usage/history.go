@@ -21,8 +21,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// History remembers what the replicas of this node have used in the last week or two, in a file, so that an agent goes on with what
-// the one before has seen.
+// History records what this node's replicas have used over the last one to two weeks. It is saved to a file, and
+// survives restarts of the agent.
 type History struct {
 	state    *store.Store
 	readings readings
@@ -33,20 +33,20 @@ type History struct {
 	services map[string]*period // by app/service
 }
 
-// period is what replicas of a service used from Since on, for recordFor at most.
+// period is what a service's replicas used from Since on, for at most recordFor.
 type period struct {
 	Since  time.Time      `json:"since"`
 	Used   autoscale.Used `json:"used"`
-	Before *period        `json:"before,omitempty"` // as long a time, and no older one
+	Before *period        `json:"before,omitempty"` // the previous period; older ones are dropped
 }
 
 const (
-	recordEvery = 10 * time.Second // is how often the replicas' use is read
+	recordEvery = 10 * time.Second // sampling interval
 	saveEvery   = 5 * time.Minute
 	recordFor   = 7 * 24 * time.Hour
 )
 
-// NewHistory goes on with what file has, if it is there and whole: nobody depends on it.
+// NewHistory loads the history from file. It starts a new one if the file is missing or damaged.
 func NewHistory(node string, state *store.Store, s Stats, file string, log *slog.Logger) *History {
 	r := &History{state: state, readings: readings{node: node, stats: s}, file: file, log: log, services: map[string]*period{}}
 	data, err := os.ReadFile(file)
@@ -62,7 +62,7 @@ func NewHistory(node string, state *store.Store, s Stats, file string, log *slog
 	return r
 }
 
-// Run reads until ctx ends, and returns its cause.
+// Run samples usage until ctx is done, and returns ctx's cause.
 func (r *History) Run(ctx context.Context) error {
 	tick, save := time.NewTicker(recordEvery), time.NewTicker(saveEvery)
 	defer tick.Stop()
@@ -92,7 +92,7 @@ func (r *History) save() {
 	}
 }
 
-// read adds one reading of each running replica, and forgets services that are no more.
+// read adds one sample of each running replica, and drops deleted services.
 func (r *History) read(ctx context.Context) {
 	snap := r.state.Snapshot()
 	r.readings.read(ctx, snap, func(*holdfast.Replica) bool { return true }, func(now reading) {
@@ -141,8 +141,8 @@ func (r *History) used() []api.ServiceAdvice {
 	return out
 }
 
-// Advice returns what replicas used and what to set for them, sorted by app and service: those of this node, for other nodes to make
-// their own advice of, or where every is given those of all nodes that answer.
+// Advice returns usage and recommended resources, sorted by app and service. With others it covers all nodes that
+// respond. Without, it covers this node and includes the histograms, which the calling node merges.
 func (r *History) Advice(ctx context.Context, others *forward.Forwarder) ([]api.ServiceAdvice, error) {
 	all, err := forward.Gather(ctx, others, r.used(), func(c *api.Client) ([]api.ServiceAdvice, error) { return c.Advice(ctx, "", "") })
 	out := adviseAll(r.state.Snapshot(), all)
@@ -154,12 +154,12 @@ func (r *History) Advice(ctx context.Context, others *forward.Forwarder) ([]api.
 	return out, err
 }
 
-// adviseAll makes one advice for each service of what nodes tell.
+// adviseAll merges the nodes' histograms into one recommendation per service.
 func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdvice {
 	by := map[string]*api.ServiceAdvice{}
 	for _, a := range nodes {
 		if a.Used == nil {
-			continue // of a node of an older version
+			continue // from a node of an older version
 		}
 		key := store.ServiceKey(a.App, a.Service)
 		sum := by[key]

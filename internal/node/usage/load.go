@@ -21,8 +21,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Loads is what this node measures, as control asks for it: clients' part from the gateway, the replicas' from the
-// runtime.
+// Loads reports load to the controller: client traffic from the gateway, and CPU and memory from the runtime.
 type Loads struct {
 	NodeID  string
 	State   *store.Store
@@ -40,7 +39,7 @@ func (l Loads) WatchLoad(ctx context.Context, node string, yield func([]holdfast
 	return l.watchLocal(ctx, yield)
 }
 
-// watchLocal is WatchLoad of this node.
+// watchLocal is WatchLoad for this node.
 func (l Loads) watchLocal(ctx context.Context, yield func([]holdfast.Load) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -49,7 +48,8 @@ func (l Loads) watchLocal(ctx context.Context, yield func([]holdfast.Load) bool)
 	return l.Gateway.WatchLoad(ctx, func(measured []holdfast.Load) bool { return yield(used.add(measured)) })
 }
 
-// Scaling returns why services have the replicas that they have by their load, as the node knows that leads the cluster.
+// Scaling returns the autoscaler's reason for each service's replica count. Only the leader has them, so a node without
+// any asks the others.
 func Scaling(ctx context.Context, reasons *control.Reasons, others *forward.Forwarder) ([]api.ServiceScaling, error) {
 	var own []api.ServiceScaling
 	for key, why := range reasons.All() {
@@ -62,21 +62,21 @@ func Scaling(ctx context.Context, reasons *control.Reasons, others *forward.Forw
 	return forward.Gather(ctx, others, own, func(c *api.Client) ([]api.ServiceScaling, error) { return c.Scaling(ctx, "", "") })
 }
 
-// sampler is what the replicas of this node use, of services that scale by it.
+// sampler samples this node's replicas of services that scale by CPU or memory.
 type sampler struct {
 	Loads
 	mu sync.Mutex
 	of map[string]serviceUse // by app/service
 }
 
-// serviceUse is what a service's replicas here use together.
+// serviceUse is the total usage of a service's replicas on this node.
 type serviceUse struct {
 	app, service string
 	cores        float64
 	bytes        float64
 }
 
-// usageEvery is how often the replicas' use is read.
+// usageEvery is the sampling interval.
 const usageEvery = time.Second
 
 func (u *sampler) run(ctx context.Context) {
@@ -92,7 +92,7 @@ func (u *sampler) run(ctx context.Context) {
 	}
 }
 
-// read reads the use of all replicas that count.
+// read takes one sample.
 func (u *sampler) read(ctx context.Context, from *readings) {
 	snap := u.State.Snapshot()
 	of := map[string]serviceUse{}
@@ -115,7 +115,7 @@ func scalesByUse(snap *store.Snapshot, r *holdfast.Replica) bool {
 	})
 }
 
-// add puts the use of each service into its load; a service that no client asks for has a load of its own.
+// add adds each service's usage to its load. A service without client traffic gets a new entry.
 func (u *sampler) add(measured []holdfast.Load) []holdfast.Load {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -133,14 +133,14 @@ func (u *sampler) add(measured []holdfast.Load) []holdfast.Load {
 	return measured
 }
 
-// LoadStream carries what a node measures: lines of JSON.
+// LoadStream carries a node's load reports, as lines of JSON.
 const LoadStream = "load"
 
-// Serve tells a member what this node measures.
+// Serve streams this node's load to conn. The caller checks that the peer is a member.
 func (l Loads) Serve(ctx context.Context, conn *cluster.Conn) {
 	out := json.NewEncoder(conn)
 	err := l.watchLocal(ctx, func(loads []holdfast.Load) bool {
-		conn.SetWriteDeadline(time.Now().Add(5 * time.Second)) //nolint:errcheck // the write tells
+		conn.SetWriteDeadline(time.Now().Add(5 * time.Second)) //nolint:errcheck // the write reports errors
 		return out.Encode(loads) == nil
 	})
 	if err != nil && ctx.Err() == nil {
@@ -148,7 +148,7 @@ func (l Loads) Serve(ctx context.Context, conn *cluster.Conn) {
 	}
 }
 
-// watchRemote reads what another node measures.
+// watchRemote reads another node's LoadStream.
 func (l Loads) watchRemote(ctx context.Context, node string, yield func([]holdfast.Load) bool) error {
 	conn, err := l.Dialer.Dial(ctx, node, LoadStream)
 	if err != nil {

@@ -13,7 +13,7 @@ type Stats interface {
 	Stats(ctx context.Context, replica string) (container.Stats, error)
 }
 
-// readings reads again and again what the replicas of this node use. Not safe for concurrent use.
+// readings samples this node's replicas repeatedly. It is not safe for concurrent use.
 type readings struct {
 	node   string
 	stats  Stats
@@ -24,11 +24,11 @@ type readings struct {
 type reading struct {
 	*holdfast.Replica
 	container.Stats
-	cores float64 // on average since the reading before
-	first bool    // there was none: cores is 0
+	cores float64 // average since the previous reading
+	first bool    // there was no previous reading, so cores is 0
 }
 
-// read yields a reading of each replica of snap that is to run here, that runs, and that want returns true for.
+// read yields a reading of each running replica on this node that should run and that want selects.
 func (r *readings) read(ctx context.Context, snap *store.Snapshot, want func(*holdfast.Replica) bool, yield func(reading)) {
 	now := map[string]container.Stats{}
 	for id, rep := range snap.Replicas.All("") {
@@ -37,7 +37,7 @@ func (r *readings) read(ctx context.Context, snap *store.Snapshot, want func(*ho
 		}
 		st, err := r.stats.Stats(ctx, id)
 		if err != nil {
-			continue // not started yet, or ended
+			continue // not started yet, or exited
 		}
 		now[id] = st
 		next := reading{Replica: rep, Stats: st, first: true}

@@ -19,16 +19,16 @@ import (
 // ClusterWide returns the volumes of all nodes. Requests for other nodes' volumes go through f.
 func (v Local) ClusterWide(f *forward.Forwarder) server.Volumes { return allVolumes{v, f} }
 
-// allVolumes are the volumes of all nodes, for users: what is asked of one is asked of the node that it lives on.
+// allVolumes implements server.Volumes for users. It forwards each request to the node that the volume is bound to.
 type allVolumes struct {
 	Local
 	forwarder *forward.Forwarder
 }
 
-// queryTimeout bounds how long a list waits for a node.
+// queryTimeout bounds how long a listing waits for a node.
 const queryTimeout = 3 * time.Second
 
-// owner returns the client of the node that a volume lives on; nil: it is this one, or none.
+// owner returns the client of the node that a volume is bound to, or nil if that is this node or none.
 func (v allVolumes) owner(name string) (*api.Client, error) {
 	snap := v.state.Snapshot()
 	h, ok := snap.Homes.Get(name)
@@ -56,7 +56,7 @@ func (v allVolumes) others() map[string]*api.Client {
 	return out
 }
 
-// queryOthers asks all other nodes at once, and returns what those said that answered, by node.
+// queryOthers calls ask for all other nodes in parallel, and returns the successful responses by node.
 func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context, *api.Client) (T, error)) map[string]T {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -76,7 +76,8 @@ func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Cont
 	return out
 }
 
-// List implements server.Volumes. Of volumes that another node could take over, and whose node does not answer, it tells what the state has.
+// List implements server.Volumes. Volumes of unresponsive nodes are listed from the state, if another node could take
+// them over.
 func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.Local.List(ctx)
 	if err != nil {
@@ -114,8 +115,8 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 	return c.Volume(ctx, name)
 }
 
-// Remove implements server.Volumes: on the volume's node, or else on the first that has one of that name. A volume whose node is gone for
-// good is only forgotten.
+// Remove implements server.Volumes. It removes the volume on its node, or else on the first node that has one of that
+// name. If the volume's node is gone for good, only the binding is deleted.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
 	if nodeIsGone(v.state.Snapshot(), name) {
 		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -194,8 +195,8 @@ func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) er
 	})
 }
 
-// tryNodes does something with a volume or a snapshot on the volume's node, where that answers, then on this one, then on others, until
-// one has it. The client of this node is nil.
+// tryNodes calls do for the volume's node unless that is dead, then for this node, then for the others, until one does
+// not return ErrNotFound. The client of this node is nil.
 func (v allVolumes) tryNodes(name string, do func(*api.Client) error) error {
 	c, dead := v.owner(name)
 	err := dead

@@ -30,16 +30,14 @@ type Config struct {
 	Freed func(ctx context.Context, replica string) error
 }
 
-// Local is the node's volumes as the API shows them.
+// Local implements server.Volumes for one node.
 type Local struct {
-	store *volume.Store
-	state *store.Store
-	node  string
-	// freezer pauses replicas for snapshots, by way of pausing.
+	store   *volume.Store
+	state   *store.Store
+	node    string
 	freezer *agent.Freezer
 	pauser  agent.Pauser
-	// freed waits until a replica that has ended let go of what it held.
-	freed func(ctx context.Context, replica string) error
+	freed   func(ctx context.Context, replica string) error
 }
 
 // New returns the volumes of one node.
@@ -57,6 +55,7 @@ func (v Local) Binding(name string) holdfast.Home {
 	return h
 }
 
+// List implements server.Volumes.
 func (v Local) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.store.List()
 	if err != nil {
@@ -84,6 +83,7 @@ func (v Local) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	return views, nil
 }
 
+// Get implements server.Volumes.
 func (v Local) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 	info, err := v.store.Inspect(name)
 	if err != nil {
@@ -92,7 +92,7 @@ func (v Local) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 	return v.view(ctx, info, v.owners())
 }
 
-// Remove implements server.Volumes. A volume that is gone lives nowhere.
+// Remove implements server.Volumes. It also deletes the volume's binding.
 func (v Local) Remove(ctx context.Context, name string) error {
 	if err := v.awaitReleased(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
 		return v.unbind(ctx, name) // it is missing, and the user gives it up
@@ -105,7 +105,7 @@ func (v Local) Remove(ctx context.Context, name string) error {
 	return v.unbind(ctx, name)
 }
 
-// awaitReleased waits until no replica that has ended counts as a user of the volume any more.
+// awaitReleased waits until all stopped replicas have released the volume.
 func (v Local) awaitReleased(ctx context.Context, name string) error {
 	info, err := v.store.Inspect(name)
 	if err != nil {
@@ -119,7 +119,7 @@ func (v Local) awaitReleased(ctx context.Context, name string) error {
 	return nil
 }
 
-// unbind forgets that volumes live on this node.
+// unbind deletes the bindings of volumes to this node.
 func (v Local) unbind(ctx context.Context, names ...string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, name := range names {
@@ -131,7 +131,7 @@ func (v Local) unbind(ctx context.Context, names ...string) error {
 	})
 }
 
-// owners returns the app of each volume that one names, and of each lineage that a replica may yet inherit.
+// owners returns the app of each named volume, and of each lineage that a replica may still inherit.
 func (v Local) owners() map[string]string {
 	owners := map[string]string{}
 	for name, app := range v.state.Snapshot().Apps.All("") {
@@ -173,7 +173,7 @@ func (v Local) view(ctx context.Context, info volume.Info, owners map[string]str
 	return out, nil
 }
 
-// addPolicy adds what the state has of a volume's snapshots.
+// addPolicy adds a volume's snapshot policy and backups from the state.
 func (v Local) addPolicy(out *api.VolumeInfo) {
 	snap := v.state.Snapshot()
 	if app, ok := snap.Apps.Get(out.App); ok {
@@ -228,7 +228,7 @@ func (v Local) Freezer(name string) volume.Freezer {
 
 // Restore implements server.Volumes.
 func (v Local) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
-	if err := v.awaitReleased(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a volume that is gone is made
+	if err := v.awaitReleased(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a restore recreates a deleted volume
 		return api.VolumeSnapshot{}, err
 	}
 	s, err := v.store.Restore(ctx, name, id)
@@ -285,13 +285,14 @@ func (v Local) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo,
 	return v.bindHere(ctx, vol.Name)
 }
 
-// nodeIsGone reports whether a volume lives on a node that is both removed and dead.
+// nodeIsGone reports whether a volume is bound to a node that is both removed and dead.
 func nodeIsGone(snap *store.Snapshot, name string) bool {
 	h, ok := snap.Homes.Get(name)
 	return ok && snap.Removed(h.Node) && snap.Standing(h.Node).Dead()
 }
 
-// bindHere returns a volume that people have made here, once the cluster knows that it lives on this node: its app is to run here.
+// bindHere binds a volume that a user has created or imported to this node, so that its app is placed here, and returns
+// it.
 func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {

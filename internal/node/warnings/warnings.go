@@ -38,8 +38,8 @@ func (s *Set) All() (all []api.Problem) {
 	return all
 }
 
-// KeepServing serves what listen returns until ctx ends. While another program has the address the node goes on without it, which the log
-// says once and doctor as long as it is so, and it is tried again.
+// KeepServing serves the listener that listen returns, until ctx is done. While listening or serving fails, it retries
+// and keeps the warning without in s. It logs each outage once.
 func (s *Set) KeepServing(ctx context.Context, log *slog.Logger, without api.Problem, listen func() (net.Listener, error), serve func(net.Listener) error) error {
 	for {
 		l, err := listen()

@@ -9,7 +9,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Check permits a difference of one minor release; builds without a number are compared by nothing.
+// Check returns ErrInvalid unless the two versions are Near.
 func Check(theirs, ours string) error {
 	if Near(theirs, ours) {
 		return nil
@@ -17,14 +17,15 @@ func Check(theirs, ours string) error {
 	return holdfast.Errorf(holdfast.ErrInvalid, "this node runs version %s, the cluster %s: they may be one minor release apart; install a nearer one", theirs, ours)
 }
 
-// Near reports whether two versions are one minor release apart at the most, as far as they have numbers.
+// Near reports whether two versions are at most one minor release apart. A version without a number is near every
+// other.
 func Near(theirs, ours string) bool {
 	a, okA := minor(theirs)
 	b, okB := minor(ours)
 	return !okA || !okB || a[0] == b[0] && a[1]-b[1] <= 1 && b[1]-a[1] <= 1
 }
 
-// TooFar returns a living node beside except whose version is too far from one, or nil.
+// TooFar returns a live node, other than except, whose version is not Near version, or nil.
 func TooFar(version string, snap *store.Snapshot, except string) *holdfast.Node {
 	for id, n := range snap.Nodes.All("") {
 		if id != except && !snap.Standing(id).Dead() && !snap.Removed(id) && !Near(version, n.Version) {

@@ -26,13 +26,13 @@ type Local interface {
 	server.Copier
 }
 
-// Forwarder is what can be done with a replica on whichever node it runs: here by the agent, elsewhere by that node's
-// API. It is for this node's own users; other nodes' requests are for replicas of this one, or nobody's.
+// Forwarder performs operations on a replica wherever it runs: through the local agent, or through its node's API. It
+// serves this node's users only. Requests from other nodes are never forwarded again.
 type Forwarder struct {
 	local Local
 	state *store.Store
 	node  string
-	dial  func(ctx context.Context, node string) (net.Conn, error) // to a node's API; nil on a node that is alone
+	dial  func(ctx context.Context, node string) (net.Conn, error) // nil if no other node can be reached
 
 	mu      sync.Mutex
 	clients map[string]*api.Client // by node
@@ -46,7 +46,7 @@ func New(local Local, state *store.Store, node string, dial func(ctx context.Con
 // Enabled reports whether f can reach other nodes. f may be nil.
 func (f *Forwarder) Enabled() bool { return f != nil && f.dial != nil }
 
-// locate returns the client of the node that a replica is on, or nil: it is on this one, or nowhere.
+// locate returns the client of a replica's node, or nil if the replica is local or unknown.
 func (f *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, error) {
 	snap := f.state.Snapshot()
 	r, ok := snap.Replicas.Get(replica)
@@ -59,7 +59,7 @@ func (f *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, erro
 	return f.Client(r.Node), r, nil
 }
 
-// Remote is client where f may be nil, or alone: then ErrUnavailable.
+// Remote is like Client, but returns ErrUnavailable unless f is Enabled.
 func (f *Forwarder) Remote(node string) (*api.Client, error) {
 	if f == nil || f.dial == nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s cannot be reached from here", node)
@@ -89,7 +89,8 @@ func (f *Forwarder) Exec(ctx context.Context, replica string, spec container.Exe
 	return c.Exec(ctx, replica, api.ExecSpec(spec))
 }
 
-// Locally is what this node's own agent does, unless there is an error already.
+// Locally returns err if it is not nil, and otherwise calls do. It is the local branch after a lookup of the node to
+// forward to.
 func Locally[T any](err error, do func() (T, error)) (out T, _ error) {
 	if err != nil {
 		return out, err
@@ -175,7 +176,7 @@ func (f *Forwarder) CopyTo(ctx context.Context, replica, dir string, r io.Reader
 	return c.CopyTo(ctx, replica, dir, r)
 }
 
-// Logs implements server.Logs. A node that can't be reached has nothing to tell.
+// Logs implements server.Logs. An unreachable node yields no entries.
 func (f *Forwarder) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
 	c, r, err := f.locate(replica)
 	if err == nil && c == nil {
@@ -196,7 +197,7 @@ func (f *Forwarder) Logs(ctx context.Context, replica string, since time.Time, t
 	}
 }
 
-// Gather returns own, what this node tells, and what each other one that answers tells to ask. f may be nil: then nobody is asked.
+// Gather returns own, followed by the result of ask for each other live node that responds. If f is nil it returns own.
 func Gather[T any](ctx context.Context, f *Forwarder, own []T, ask func(*api.Client) ([]T, error)) ([]T, error) {
 	if f == nil || f.dial == nil {
 		return own, nil
@@ -213,7 +214,7 @@ func Gather[T any](ctx context.Context, f *Forwarder, own []T, ask func(*api.Cli
 	return own, ctx.Err()
 }
 
-// RouteLoads returns what the gateways of all nodes that answer have counted; own are those of this one.
+// RouteLoads extends own, which returns this node's route counters, to all nodes that respond.
 func (f *Forwarder) RouteLoads(own func(context.Context) ([]api.RouteUsage, error)) func(context.Context) ([]api.RouteUsage, error) {
 	return func(ctx context.Context) ([]api.RouteUsage, error) {
 		all, err := own(ctx)
