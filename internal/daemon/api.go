@@ -17,8 +17,8 @@ import (
 	"github.com/holdfast/holdfast/internal/server/forward"
 )
 
-// api returns an API server. With a forwarder it serves users, and covers all nodes. Without one it serves other nodes,
-// and covers this node only.
+// api returns an API server. With a forwarder it serves users, and covers all nodes. Without one it
+// serves other nodes, and covers this node only.
 func (d *process) api(
 	replicas forward.Local, routes func(context.Context) ([]api.RouteUsage, error), forwarder *forward.Forwarder,
 ) (*server.Server, error) {

@@ -109,8 +109,8 @@ func (d *process) rateSharer(state *store.Store) gatewayproc.RateSharer {
 	return gatewayproc.RateSharer{NodeID: d.node.ID, State: state, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log}
 }
 
-// unroutedPath, followed by a replica ID, is requested by other nodes. This node responds once it routes no new
-// connections to that replica.
+// unroutedPath, followed by a replica ID, is requested by other nodes. This node responds once it
+// routes no new connections to that replica.
 const unroutedPath = "/unrouted"
 
 func (d *process) serveUnrouted(w http.ResponseWriter, r *http.Request) {
@@ -119,7 +119,8 @@ func (d *process) serveUnrouted(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// awaitUnrouted implements agent.Config.Unrouted. An unreachable node does not keep a replica from stopping.
+// awaitUnrouted implements agent.Config.Unrouted. An unreachable node does not keep a replica from
+// stopping.
 func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+node+unroutedPath+"/"+replica, nil)
 	if err != nil || d.peerTransport == nil {
@@ -136,8 +137,8 @@ func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 // addressEvery is how often the advertised address is compared with the machine's.
 const addressEvery = 3 * time.Second
 
-// openAddressWatch restarts the agent when the machine's address changes, or its interface's prefix, MAC address or
-// MTU. If the address disappears without a replacement, it raises a warning.
+// openAddressWatch restarts the agent when the machine's address changes, or its interface's
+// prefix, MAC address or MTU. If the address disappears without a replacement, it raises a warning.
 func (d *process) openAddressWatch(ctx context.Context) error {
 	addr := d.node.Address
 	was := network.LinkOf(addr)

@@ -90,8 +90,8 @@ func (cfg Config) link(address netip.Addr) (holdfast.Link, error) {
 	return l, err
 }
 
-// startTunnel runs `holdfast tunnel` detached, because connections over it must outlive the agent. The process exits
-// when its link is deleted.
+// startTunnel runs `holdfast tunnel` detached, because connections over it must outlive the agent.
+// The process exits when its link is deleted.
 func (cfg Config) startTunnel(link string, mtu int) error {
 	cmd := exec.Command("/proc/self/exe", "tunnel", link, strconv.Itoa(mtu))
 	release, err := logfile.Attach(cmd, filepath.Join(cfg.DataDir, "tunnel.log"))

@@ -12,7 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// TestConfigMistakes: each flag that no agent can run with, and the text that says so.
+// TestConfigMistakes checks the error message for each invalid flag.
 func TestConfigMistakes(t *testing.T) {
 	long := "/" + strings.Repeat("r", 100)
 	for _, tt := range []struct {
@@ -57,7 +57,7 @@ func TestConfigMistakes(t *testing.T) {
 	}
 }
 
-// TestOneAgentPerDirectory: the second agent of a data directory ends before it has touched anything.
+// A second agent on a data directory exits before it changes anything.
 func TestOneAgentPerDirectory(t *testing.T) {
 	data, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
 	held, err := datadir.Lock(data)

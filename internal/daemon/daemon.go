@@ -1,4 +1,5 @@
-// Package daemon wires a node's processes together from the other packages. Only programs and tests may import it.
+// Package daemon wires a node's processes together from the other packages. Only programs and tests
+// may import it.
 package daemon
 
 import (
@@ -24,10 +25,11 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Run is the agent's process. It returns nil when ctx is done. Containers, the supervisor and the gateway keep running.
+// Run is the agent's process. It returns nil when ctx is done. Containers, the supervisor and the
+// gateway keep running.
 //
-// systemd restarts the agent immediately, so that it keeps its lease after a crash. Under systemd Run therefore delays
-// an error by a second, to slow down a restart loop.
+// systemd restarts the agent immediately, so that it keeps its lease after a crash. Under systemd
+// Run therefore delays an error by a second, to slow down a restart loop.
 //
 //	lock ─ etcd ─ store ─┬─ control                     decides
 //	                     ├─ agent ─ supervisor ─▶ containers
@@ -98,8 +100,9 @@ func run(ctx context.Context, cfg Config) error {
 	}
 }
 
-// runOnce runs the agent in one role, until it stops or has to restart. The API's socket is opened last, unless the
-// agent has to wait for a quorum. A failure to bind it is reported before any loop starts.
+// runOnce runs the agent in one role, until it stops or has to restart. The API's socket is opened
+// last, unless the agent has to wait for a quorum. A failure to bind it is reported before any loop
+// starts.
 func runOnce(ctx context.Context, cfg Config, node holdfast.Node, tried *upgrade.Trial) error {
 	d := &process{cfg: cfg, node: node, trial: tried, started: time.Now(), gateway: cfg.gateway().Client()}
 	defer d.close()
@@ -126,13 +129,14 @@ func RunGateway(ctx context.Context, cfg Config) error {
 	return gatewayproc.Run(ctx, cfg.Defaults().gateway())
 }
 
-// RunSessionStore is the session store's process. It serves until ctx is done or a successor takes over.
+// RunSessionStore is the session store's process. It serves until ctx is done or a successor takes
+// over.
 func RunSessionStore(ctx context.Context, cfg Config) error {
 	return sessionproc.Run(ctx, cfg.Defaults().sessionStore())
 }
 
-// RunTunnel is the userspace WireGuard process for kernels without WireGuard. It serves link until ctx is done or the
-// link is deleted.
+// RunTunnel is the userspace WireGuard process for kernels without WireGuard. It serves link until
+// ctx is done or the link is deleted.
 func RunTunnel(ctx context.Context, link string, mtu int) error {
 	return wireguard.Serve(ctx, link, mtu, slog.Default())
 }

@@ -44,8 +44,9 @@ func deployHello(t *testing.T, n *netlab.Node, edits ...string) netlab.Result {
 	return n.Try(dir, "up")
 }
 
-// TestTakenPorts: an address that another program has is named, by up and by ps, with what to do about it, and keeps nothing else
-// closed; what is free again is taken. Where no route needs it, a service has port 80.
+// TestTakenPorts: an address that another program has is named, by up and by ps, with what to do
+// about it, and keeps nothing else closed; what is free again is taken. Where no route needs it, a
+// service has port 80.
 func TestTakenPorts(t *testing.T) {
 	n := netlab.New(t, "taken")
 	http, port, nodes := n.Listen("0.0.0.0:80"), n.Listen("0.0.0.0:18001"), n.Listen("0.0.0.0:7443")
@@ -99,7 +100,8 @@ func TestTakenPorts(t *testing.T) {
 	})
 }
 
-// TestStopLeavesNothing: an agent that ends where nothing runs takes its helpers with it, and all that they made.
+// TestStopLeavesNothing: an agent that ends where nothing runs takes its helpers with it, and all
+// that they made.
 func TestStopLeavesNothing(t *testing.T) {
 	n := netlab.New(t, "leaves")
 	n.StartAgent()
@@ -147,7 +149,8 @@ func made(t *testing.T, n *netlab.Node) map[string]string {
 	return out
 }
 
-// TestGatewayIsNotRoot: the process that clients reach may bind ports and no more, and the agent shows it no environment.
+// TestGatewayIsNotRoot: the process that clients reach may bind ports and no more, and the agent
+// shows it no environment.
 func TestGatewayIsNotRoot(t *testing.T) {
 	n := netlab.New(t, "rights")
 	n.StartAgent()
@@ -179,7 +182,8 @@ func TestGatewayIsNotRoot(t *testing.T) {
 	}
 }
 
-// TestUselessDataDirectory: an agent whose data directory cannot be written ends at once and says so.
+// TestUselessDataDirectory: an agent whose data directory cannot be written ends at once and says
+// so.
 func TestUselessDataDirectory(t *testing.T) {
 	n := netlab.New(t, "useless")
 	for name, tt := range map[string]struct {

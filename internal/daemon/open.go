@@ -156,7 +156,8 @@ func (d *process) resetMembership(ctx context.Context, restore bool) error {
 	return failed
 }
 
-// openResumedLease renews the lease of a crashed agent until the heartbeat starts. See lease.Config.Resume.
+// openResumedLease renews the lease of a crashed agent until the heartbeat starts. See
+// lease.Config.Resume.
 func (d *process) openResumedLease(ctx context.Context) (err error) {
 	d.stopResumed, err = d.lease().Resume(ctx, func() (heartbeat.Fence, error) {
 		err := d.openRuntime(ctx)
@@ -201,8 +202,8 @@ func (d *process) openRuntime(ctx context.Context) error {
 	return nil
 }
 
-// openHeartbeat creates the heartbeat sender and, on a member, the receiver. The receiver starts immediately, because
-// other nodes' leases may depend on it.
+// openHeartbeat creates the heartbeat sender and, on a member, the receiver. The receiver starts
+// immediately, because other nodes' leases may depend on it.
 func (d *process) openHeartbeat(ctx context.Context) error {
 	cfg := heartbeat.Config{
 		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: lease.Fence{Supervisor: d.runtime}, Keeps: d.keepsLease, Remember: d.lease().SaveEpoch,
@@ -221,8 +222,8 @@ func (d *process) openHeartbeat(ctx context.Context) error {
 	return nil
 }
 
-// keepsLease reports whether the node should keep its lease while no agent runs: either its replicas keep running, or
-// the next agent starts immediately.
+// keepsLease reports whether the node should keep its lease while no agent runs: either its
+// replicas keep running, or the next agent starts immediately.
 func (d *process) keepsLease(why error) bool {
 	return errors.Is(why, membership.ErrRestart) || errors.Is(why, upgrade.ErrInstalled) || !membership.IsRemoval(why) && d.hasReplicas()
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/remote"
 )
 
-// electionTTL is how long it takes another member to replace a lost controller when the state is in an external etcd.
-// There is no Raft leadership to follow then.
+// electionTTL is how long it takes another member to replace a lost controller when the state is in
+// an external etcd. There is no Raft leadership to follow then.
 const electionTTL = 3 * time.Second
 
 // serve runs the agent's loops until ctx is done or one of them fails, which stops all.
@@ -170,7 +170,8 @@ func after(ctx context.Context, f func() error, ready ...<-chan struct{}) error 
 	return f()
 }
 
-// ready reports whether the agent has adopted the node's containers and all helper processes run this build.
+// ready reports whether the agent has adopted the node's containers and all helper processes run
+// this build.
 func (d *process) ready(ctx context.Context) bool {
 	select {
 	case <-d.agent.Adopted():

@@ -31,8 +31,8 @@ func (d *process) hasReplicas() bool {
 	return false
 }
 
-// stopIdle stops the helper processes and removes the node's network and cgroups. An agent that exits on an idle node
-// leaves only its data behind.
+// stopIdle stops the helper processes and removes the node's network and cgroups. An agent that
+// exits on an idle node leaves only its data behind.
 func (d *process) stopIdle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
@@ -77,7 +77,8 @@ func (d *process) stopProcess(ctx context.Context, what string, pid int) {
 // stopGrace is how long the replicas of a removed node have to exit.
 const stopGrace = 10 * time.Second
 
-// stopAll stops all replicas of a node that was removed from its cluster, and then the helper processes.
+// stopAll stops all replicas of a node that was removed from its cluster, and then the helper
+// processes.
 func (d *process) stopAll(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	if err := d.openRuntime(ctx); err != nil {

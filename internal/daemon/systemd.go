@@ -9,19 +9,20 @@ import (
 	systemd "github.com/coreos/go-systemd/v22/daemon"
 )
 
-// readyWithin is when the agent tells systemd that it is ready even if it does not serve yet. It may be waiting for
-// other members, and must not block the boot.
+// readyWithin is when the agent tells systemd that it is ready even if it does not serve yet. It
+// may be waiting for other members, and must not block the boot.
 const readyWithin = 45 * time.Second
 
-// notifyReady tells systemd, if it runs the agent, that the start is complete. It may be called more than once.
+// notifyReady tells systemd, if it runs the agent, that the start is complete. It may be called
+// more than once.
 func (cfg Config) notifyReady() {
 	if _, err := systemd.SdNotify(false, systemd.SdNotifyReady); err != nil {
 		cfg.Log.Warn("tell systemd that the agent has started", "err", err)
 	}
 }
 
-// machineIsStopping reports whether systemd is shutting the machine down. The agent must then leave nothing for systemd
-// to kill.
+// machineIsStopping reports whether systemd is shutting the machine down. The agent must then leave
+// nothing for systemd to kill.
 func machineIsStopping(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -30,10 +31,11 @@ func machineIsStopping(ctx context.Context) bool {
 }
 
 const (
-	// extendEvery is how often systemd's stop timeout is extended. Each service has its own grace period.
+	// extendEvery is how often systemd's stop timeout is extended. Each service has its own grace
+	// period.
 	extendEvery = 10 * time.Second
-	// shutdownTimeout limits the extensions. A replica that still runs by then is stuck, for example waiting for a
-	// server that is gone.
+	// shutdownTimeout limits the extensions. A replica that still runs by then is stuck, for
+	// example waiting for a server that is gone.
 	shutdownTimeout = 10 * time.Minute
 )
 

@@ -34,9 +34,10 @@ func (ms *Membership) address(node string) (string, error) {
 	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
 }
 
-// OtherMembers returns the IDs of the other members in the order in which to try them. The order is random, so that a
-// member that accepts connections but has no quorum is not chosen every time. Dead members come last but are included:
-// this node's state may be stale, and one of them may be the only member left.
+// OtherMembers returns the IDs of the other members in the order in which to try them. The order is
+// random, so that a member that accepts connections but has no quorum is not chosen every time.
+// Dead members come last but are included: this node's state may be stale, and one of them may be
+// the only member left.
 func (ms *Membership) OtherMembers() []string {
 	var ids, dead []string
 	if state := ms.state.Load(); state != nil {
@@ -93,8 +94,8 @@ func (ms *Membership) savedMembers() map[string]string {
 	return members
 }
 
-// Advertised returns the address at which other nodes reach this one: --advertise, the address of --listen, or the
-// machine's source address towards --join.
+// Advertised returns the address at which other nodes reach this one: --advertise, the address of
+// --listen, or the machine's source address towards --join.
 func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	host, port, err := net.SplitHostPort(listen)
 	if listen == "off" {
@@ -121,8 +122,9 @@ func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr, uint16(number)), nil
 }
 
-// sendingAddress returns the source address of packets to peer or, without one, of the default route. With no such
-// route it returns the first global unicast address, and without a network the loopback address.
+// sendingAddress returns the source address of packets to peer or, without one, of the default
+// route. With no such route it returns the first global unicast address, and without a network the
+// loopback address.
 func sendingAddress(peer string) netip.Addr {
 	conn, err := net.Dial("udp", cmp.Or(peer, "192.0.2.1:9")) // connecting a UDP socket sends nothing
 	if err == nil {
@@ -156,7 +158,8 @@ func (ms *Membership) MemberAddresses() []string {
 // Addr returns the address at which other nodes reach this one.
 func (ms *Membership) Addr() netip.AddrPort { return ms.addr }
 
-// Readdress saves new addresses of members, given by node ID, for the next start. The store must be closed.
+// Readdress saves new addresses of members, given by node ID, for the next start. The store must be
+// closed.
 func (ms *Membership) Readdress(addresses map[string]string) error {
 	members := ms.savedMembers()
 	maps.Copy(members, addresses)
@@ -170,7 +173,8 @@ func (ms *Membership) Readdress(addresses map[string]string) error {
 	return etcd.SetPeerURLs(ms.cfg.EtcdDir(), urls)
 }
 
-// ForgetPeers removes the saved epoch, member addresses and roster, which a recovery or restore makes invalid.
+// ForgetPeers removes the saved epoch, member addresses and roster, which a recovery or restore
+// makes invalid.
 func (cfg Config) ForgetPeers() error {
 	dir := cfg.ClusterDir()
 	return errors.Join(os.RemoveAll(cfg.EpochFile), os.RemoveAll(filepath.Join(dir, "members.json")), os.RemoveAll(filepath.Join(dir, cluster.RosterFile)))

@@ -9,8 +9,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// A member that was off or partitioned during a promotion can learn of it only from etcd's leader, which may be the new
-// member. So the new member presents an endorsement by the member that added it, and is then let through to etcd.
+// A member that was off or partitioned during a promotion can learn of it only from etcd's leader,
+// which may be the new member. So the new member presents an endorsement by the member that added
+// it, and is then let through to etcd.
 
 // endorsedKey is the node and key that an endorsement is for.
 type endorsedKey struct{ node, keyDigest string }
@@ -23,7 +24,8 @@ func (ms *Membership) currentRoster() cluster.Roster {
 	return ms.roster.get()
 }
 
-// acceptEndorsements records the new member that chain proves, and reports whether the roster has it already.
+// acceptEndorsements records the new member that chain proves, and reports whether the roster has
+// it already.
 func (ms *Membership) acceptEndorsements(_ context.Context, chain cluster.Endorsements) (known bool, err error) {
 	if len(chain) == 0 {
 		return false, holdfast.Errorf(holdfast.ErrInvalid, "the request has no endorsement")
@@ -48,8 +50,8 @@ func (ms *Membership) isEndorsed(id cluster.Identity) bool {
 	return ok && id.Kind == cluster.NodeKind && id.Member && revision == ms.currentRoster().Revision()
 }
 
-// PresentEndorsements sends this member's endorsements to each other member until that one has it in its roster, or ctx
-// is done.
+// PresentEndorsements sends this member's endorsements to each other member until that one has it
+// in its roster, or ctx is done.
 func (ms *Membership) PresentEndorsements(ctx context.Context) {
 	known := map[string]bool{ms.id: true}
 	for ms.creds.Member() {

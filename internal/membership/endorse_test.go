@@ -68,8 +68,9 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	return testMember{b, stop}
 }
 
-// TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember: c is off while d replaces b and e. Then a dies.
-// It takes four members to begin with, because etcd adds none while one of three is off.
+// TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember: c is off while d replaces b and e.
+// Then a dies. It takes four members to begin with, because etcd adds none while one of three is
+// off.
 func TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -81,8 +81,8 @@ func (ms *Membership) saveExternal() error {
 	return durable.Write(ms.externalFile(), text)
 }
 
-// openExternal opens the state in the external etcd. It retries while etcd is unreachable, and fails if etcd is
-// unsuitable.
+// openExternal opens the state in the external etcd. It retries while etcd is unreachable, and
+// fails if etcd is unsuitable.
 func (ms *Membership) openExternal(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
 		err := ms.retry(ctx, "get the cluster's key from a member", func() error {

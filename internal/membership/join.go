@@ -85,8 +85,9 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 	return answer, nil
 }
 
-// recordJoin records the joiner as part of the cluster. It returns ErrConflict if the ID or the name is in use. A node
-// that was admitted but never got the response may join again with another token.
+// recordJoin records the joiner as part of the cluster. It returns ErrConflict if the ID or the
+// name is in use. A node that was admitted but never got the response may join again with another
+// token.
 func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
 	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
@@ -170,7 +171,8 @@ func pairWarning(snap *store.Snapshot) string {
 	return "two nodes: no majority survives the loss of the one that holds the state; what runs would go on, and nothing new be decided. Add a third."
 }
 
-// renewal is the request for a new certificate, sent before the old one expires or after a change of role.
+// renewal is the request for a new certificate, sent before the old one expires or after a change
+// of role.
 type renewal struct {
 	Request []byte `json:"request"`
 }
@@ -193,8 +195,9 @@ func (ms *Membership) serveRenewal(w http.ResponseWriter, r *http.Request, peer 
 	w.Write(cert) //nolint:errcheck // the client is gone
 }
 
-// sign signs a certificate with the CA's key. A node that has the key signs itself a member's certificate whatever its
-// desired role, because its next start depends on the certificate. It stays a member until it deletes the key.
+// sign signs a certificate with the CA's key. A node that has the key signs itself a member's
+// certificate whatever its desired role, because its next start depends on the certificate. It
+// stays a member until it deletes the key.
 func (ms *Membership) sign(request []byte, id cluster.Identity) ([]byte, error) {
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if err != nil {

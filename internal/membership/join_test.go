@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// TestAdmitted: who may join beside those who are there, and as what.
+// TestAdmitted checks which nodes may join, and in which role.
 func TestAdmitted(t *testing.T) {
 	box := func(id string) *holdfast.Admission { return &holdfast.Admission{Identity: "node/" + id, Name: "box"} }
 	removed := box("n2")

@@ -17,8 +17,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// EnableListener prepares the listener for other nodes and remote users, with handlers for streams by name. Call it at
-// most once, before OpenStore and any loop. A node that does not call it accepts no connections.
+// EnableListener prepares the listener for other nodes and remote users, with handlers for streams
+// by name. Call it at most once, before OpenStore and any loop. A node that does not call it
+// accepts no connections.
 func (ms *Membership) EnableListener(streams map[string]func(context.Context, *cluster.Conn)) {
 	ms.streams = streams
 	ms.listener = ms.newListener()
@@ -29,7 +30,8 @@ func (ms *Membership) Serve(ctx context.Context, l net.Listener) error {
 	return ms.listener.Serve(ctx, l)
 }
 
-// Handle sets the handler of one of Config.NodePaths. Until then requests for it fail with ErrUnavailable.
+// Handle sets the handler of one of Config.NodePaths. Until then requests for it fail with
+// ErrUnavailable.
 func (ms *Membership) Handle(path string, h http.Handler) { ms.routes[path].Store(&h) }
 
 // HandleMembers sets the API that members may call, which covers this node only.
@@ -138,8 +140,8 @@ func (ms *Membership) serveStore(ctx context.Context, conn *cluster.Conn) {
 // leaderCheckEvery is how often a member that serves a worker checks that it has a leader.
 const leaderCheckEvery = 2 * time.Second
 
-// cancelWhenLeaderless calls end after two checks in a row without a leader. The worker can then find a member that has
-// one.
+// cancelWhenLeaderless calls end after two checks in a row without a leader. The worker can then
+// find a member that has one.
 func (ms *Membership) cancelWhenLeaderless(ctx context.Context, held backend, end func()) {
 	ticker := time.NewTicker(leaderCheckEvery)
 	defer ticker.Stop()
@@ -170,8 +172,8 @@ func (ms *Membership) servePeerStatus(w http.ResponseWriter, r *http.Request) {
 	json.NewEncoder(w).Encode(status) //nolint:errcheck // the client is gone
 }
 
-// DisconnectUsersWhenStale closes remote users' connections whenever the node loses quorum, until ctx is done. Without
-// quorum the node would not learn that a user was removed.
+// DisconnectUsersWhenStale closes remote users' connections whenever the node loses quorum, until
+// ctx is done. Without quorum the node would not learn that a user was removed.
 func (ms *Membership) DisconnectUsersWhenStale(ctx context.Context, quorum *recovery.Monitor) {
 	for was := false; ms.listener != nil && pause.For(ctx, time.Second) == nil; {
 		_, stale := quorum.Stale()

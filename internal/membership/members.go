@@ -28,8 +28,8 @@ type memberGrant struct {
 
 func (ms *Membership) url() string { return "https://" + ms.addr.String() }
 
-// serveMember adds the requesting node to etcd as a learner and sends it the CA's key. It refuses nodes whose desired
-// role is not member.
+// serveMember adds the requesting node to etcd as a learner and sends it the CA's key. It refuses
+// nodes whose desired role is not member.
 func (ms *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	if ms.state.Load() == nil || !ms.HoldsState() {
 		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
@@ -99,8 +99,8 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 	return s, nil
 }
 
-// requestMembership prepares this node to start as a member. Afterwards it has the CA's key and a member's certificate,
-// and etcd knows it. It returns etcd's initial cluster.
+// requestMembership prepares this node to start as a member. Afterwards it has the CA's key and a
+// member's certificate, and etcd knows it. It returns etcd's initial cluster.
 func (ms *Membership) requestMembership(ctx context.Context) (map[string]string, error) {
 	text, err := ms.postToMember(ctx, memberPath, struct{}{})
 	if err != nil {
@@ -136,7 +136,8 @@ func (ms *Membership) enginePeers(join map[string]string) *etcd.Peers {
 	}
 }
 
-// FollowRole returns ErrRestart when this worker is promoted to member, and a removal when the node is removed.
+// FollowRole returns ErrRestart when this worker is promoted to member, and a removal when the node
+// is removed.
 func (ms *Membership) FollowRole(ctx context.Context) error {
 	state := ms.state.Load()
 	for snap := state.Snapshot(); ; {
@@ -164,8 +165,8 @@ func (ms *Membership) becomeMember(ctx context.Context) error {
 	})
 }
 
-// ReviewPeers disconnects principals that the state no longer admits, and keeps the saved roster and member addresses
-// current.
+// ReviewPeers disconnects principals that the state no longer admits, and keeps the saved roster
+// and member addresses current.
 func (ms *Membership) ReviewPeers(ctx context.Context) error {
 	state := ms.state.Load()
 	ms.disconnectFormerMembers(ms.rosterOf(state.Snapshot()))
@@ -199,9 +200,9 @@ func (ms *Membership) updateMembersFile(snap *store.Snapshot) error {
 	return ms.saveMembers(now)
 }
 
-// renewOwn renews this node's certificate if the node has the CA's key and the certificate is due or is not a member's.
-// It runs before the state is opened: the other members would refuse an expired certificate, and a worker's certificate
-// would make openKV delete the state.
+// renewOwn renews this node's certificate if the node has the CA's key and the certificate is due
+// or is not a member's. It runs before the state is opened: the other members would refuse an
+// expired certificate, and a worker's certificate would make openKV delete the state.
 func (ms *Membership) renewOwn(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
 		return nil
@@ -234,7 +235,8 @@ func (ms *Membership) RenewCertificates(ctx context.Context) error {
 // reconcileEvery is how often the leader checks the set of members.
 const reconcileEvery = 2 * time.Second
 
-// ReconcileMembers keeps the number of members at the desired count while this node is etcd's leader.
+// ReconcileMembers keeps the number of members at the desired count while this node is etcd's
+// leader.
 func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	engine, state := ms.engine.Load(), ms.state.Load()
 	var told string
@@ -266,8 +268,9 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	}
 }
 
-// desiredMembers returns the largest --members of any node, so that the result does not depend on which node leads or
-// which are dead. While a member has not reported its setting, the result is at least the current number of members.
+// desiredMembers returns the largest --members of any node, so that the result does not depend on
+// which node leads or which are dead. While a member has not reported its setting, the result is at
+// least the current number of members.
 func desiredMembers(snap *store.Snapshot) (most int) {
 	members, silent := 0, false
 	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
@@ -351,8 +354,8 @@ func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *sto
 	return nil
 }
 
-// becomeWorker makes a former member start as a worker next time. It deletes the CA's key and obtains a worker's
-// certificate.
+// becomeWorker makes a former member start as a worker next time. It deletes the CA's key and
+// obtains a worker's certificate.
 func (ms *Membership) becomeWorker(ctx context.Context) error {
 	ms.authorityMu.Lock()
 	defer ms.authorityMu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// newMember is the process of a node with a data directory of its own, as far as its place in the cluster goes.
+// newMember returns the Membership of the founding node whose data is in dir.
 func newMember(t *testing.T, dir string) *Membership {
 	t.Helper()
 	b, err := newNode(t, "n1", Config{DataDir: dir})
@@ -21,7 +21,7 @@ func newMember(t *testing.T, dir string) *Membership {
 	return b
 }
 
-// newNode is a node's place in the cluster that cfg leads to.
+// newNode enrolls a node with cfg.
 func newNode(t *testing.T, id string, cfg Config) (*Membership, error) {
 	cfg.NodeName, cfg.Log = id, slog.New(slog.DiscardHandler)
 	cfg.EpochFile, cfg.SessionDir = cfg.dir("epoch.json"), cfg.dir("sessions")
@@ -34,7 +34,7 @@ func newNode(t *testing.T, id string, cfg Config) (*Membership, error) {
 	return b, b.renewOwn(t.Context())
 }
 
-// TestADemotedMemberKeepsTheState: as long as nobody took its seat it holds the state, over new certificates and new starts.
+// A demoted member keeps its state across renewals and restarts, until etcd has removed it.
 func TestADemotedMemberKeepsTheState(t *testing.T) {
 	dir := t.TempDir()
 	d := newMember(t, dir)

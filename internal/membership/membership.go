@@ -1,7 +1,9 @@
-// Package membership manages a node's place in its cluster: joining and leaving, its certificate, its role as member or
-// worker, its connection to the cluster state, and the listener for other nodes and remote users.
+// Package membership manages a node's place in its cluster: joining and leaving, its certificate,
+// its role as member or worker, its connection to the cluster state, and the listener for other
+// nodes and remote users.
 //
-// A change of role or of trusted CAs takes effect by a restart of the agent: the loops here return ErrRestart.
+// A change of role or of trusted CAs takes effect by a restart of the agent: the loops here return
+// ErrRestart.
 package membership
 
 import (
@@ -33,14 +35,16 @@ type Config struct {
 	NodeID, NodeName string
 	Version          string // of this build
 	DataDir          string
-	// EpochFile and SessionDir belong to the node's life in one cluster. Leave removes the first, and keeps a copy of the
-	// second if a recovery superseded the cluster.
+	// EpochFile and SessionDir belong to the node's life in one cluster. Leave removes the first,
+	// and keeps a copy of the second if a recovery superseded the cluster.
 	EpochFile, SessionDir string
-	// Join is the address of a member to join at, and Token the join token. Both are empty to bootstrap a cluster.
+	// Join is the address of a member to join at, and Token the join token. Both are empty to
+	// bootstrap a cluster.
 	Join, Token string
 	Members     int           // how many members the cluster should have
 	Etcd        etcd.External // holds the state if it has URLs
-	// NodePaths are the first path elements, such as "/images", that any node may request. See Handle.
+	// NodePaths are the first path elements, such as "/images", that any node may request. See
+	// Handle.
 	NodePaths []string
 	// WorkerView restricts the state to what a worker may read and write.
 	WorkerView func(kv store.KV, node string, snapshot func() *store.Snapshot) store.NodeView
@@ -51,14 +55,15 @@ type Config struct {
 
 func (cfg Config) dir(name string) string { return filepath.Join(cfg.DataDir, name) }
 
-// ClusterDir returns the directory of the node's credentials and of what it has saved about its cluster.
+// ClusterDir returns the directory of the node's credentials and of what it has saved about its
+// cluster.
 func (cfg Config) ClusterDir() string { return cfg.dir("cluster") }
 
 // EtcdDir returns the directory of the node's etcd member.
 func (cfg Config) EtcdDir() string { return cfg.dir("etcd") }
 
-// Membership is this node's place in its cluster: its identity, the CAs that it trusts, and its address. It is opened
-// before the store, because a member's store needs the other members.
+// Membership is this node's place in its cluster: its identity, the CAs that it trusts, and its
+// address. It is opened before the store, because a member's store needs the other members.
 type Membership struct {
 	cfg    Config
 	id     string
@@ -91,8 +96,8 @@ type Membership struct {
 	stopFollow context.CancelFunc // stops the watch of state; nil until kv is open
 }
 
-// Open reads the node's credentials. A node without any joins the cluster at cfg.Join, or bootstraps a new one.
-// addr is where other nodes reach this one.
+// Open reads the node's credentials. A node without any joins the cluster at cfg.Join, or
+// bootstraps a new one. addr is where other nodes reach this one.
 func Open(ctx context.Context, cfg Config, addr netip.AddrPort) (*Membership, error) {
 	ms := &Membership{cfg: cfg, id: cfg.NodeID, dir: cfg.ClusterDir(), addr: addr, routes: map[string]*atomic.Pointer[http.Handler]{}}
 	for _, path := range cfg.NodePaths {
@@ -175,7 +180,8 @@ func (ms *Membership) enroll(ctx context.Context) (*cluster.Credentials, error) 
 	return ms.bootstrap()
 }
 
-// checkSameCluster allows --join on a node that has joined already, unless the token is for another cluster.
+// checkSameCluster allows --join on a node that has joined already, unless the token is for another
+// cluster.
 func (ms *Membership) checkSameCluster(creds *cluster.Credentials) error {
 	token, err := cluster.ParseToken(ms.cfg.Token)
 	if err != nil {
@@ -238,11 +244,12 @@ func (ms *Membership) join(ctx context.Context) (*cluster.Credentials, error) {
 	return creds, creds.Save(ms.dir)
 }
 
-// ErrRestart means that the node's role or credentials have changed and the agent has to restart. Containers keep
-// running.
+// ErrRestart means that the node's role or credentials have changed and the agent has to restart.
+// Containers keep running.
 var ErrRestart = errors.New("the node's role has changed")
 
-// Restart is an ErrRestart with a reason. The agent stops its loops and starts them again in the same process.
+// Restart is an ErrRestart with a reason. The agent stops its loops and starts them again in the
+// same process.
 type Restart struct {
 	Reason  string
 	Between func() error // runs while everything is closed; may be nil
@@ -252,8 +259,8 @@ func (r *Restart) Error() string { return r.Reason }
 
 func (r *Restart) Unwrap() error { return ErrRestart }
 
-// retry calls f once a second until it succeeds, returns ErrRestart or a removal, or ctx is done. It logs the first
-// error.
+// retry calls f once a second until it succeeds, returns ErrRestart or a removal, or ctx is done.
+// It logs the first error.
 func (ms *Membership) retry(ctx context.Context, what string, f func() error) error {
 	for first := true; ; first = false {
 		err := f()

@@ -14,7 +14,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// FuzzWorkerRequests checks that no request gets a worker the CA's key or a member's certificate, or confirms a phase for another node.
+// FuzzWorkerRequests checks that no request gets a worker the CA's key or a member's certificate,
+// or confirms a phase for another node.
 func FuzzWorkerRequests(f *testing.F) {
 	check := func(err error) {
 		if err != nil {

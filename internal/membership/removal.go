@@ -33,8 +33,8 @@ func removedBy(a *holdfast.Admission) error {
 	return holdfast.Errorf(holdfast.ErrForbidden, "this node was removed from the cluster at %s by %s", a.Removed.UTC().Format(time.RFC3339), a.By)
 }
 
-// Readmit implements cluster.Registrar. A node that the state still admits gets a new certificate, even if its own has
-// expired.
+// Readmit implements cluster.Registrar. A node that the state still admits gets a new certificate,
+// even if its own has expired.
 func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
 	state, held := ms.state.Load(), ms.backend.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
@@ -67,8 +67,8 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 	return cluster.ReadmitAnswer{Certificate: cert}, err
 }
 
-// readmit asks the members whether this node still belongs to the cluster, and returns a removal if not. It replaces an
-// expired certificate.
+// readmit asks the members whether this node still belongs to the cluster, and returns a removal if
+// not. It replaces an expired certificate.
 func (ms *Membership) readmit(ctx context.Context) error {
 	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
 	for _, member := range ms.OtherMembers() {
@@ -91,12 +91,12 @@ func (ms *Membership) readmit(ctx context.Context) error {
 	return failed
 }
 
-// removalCheckEvery is how often a disconnected node asks whether it was removed. Members close a removed node's
-// connections without giving a reason.
+// removalCheckEvery is how often a disconnected node asks whether it was removed. Members close a
+// removed node's connections without giving a reason.
 const removalCheckEvery = 5 * time.Second
 
-// WatchRemoval asks the members whether this node was removed, whenever isCut reports that it is disconnected. It
-// returns a removal, or ctx's cause.
+// WatchRemoval asks the members whether this node was removed, whenever isCut reports that it is
+// disconnected. It returns a removal, or ctx's cause.
 func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
 	for pause.For(ctx, removalCheckEvery) == nil {
 		if err := ms.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
@@ -115,8 +115,9 @@ func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error
 // recoveryCheckTimeout is how long checkRecovered waits for members that do not respond.
 const recoveryCheckTimeout = 2 * time.Second
 
-// checkRecovered returns a removal if one of the members that ask selects has recovered the cluster without this node. Former members
-// that return together have a quorum among themselves, and would otherwise run a second copy of the cluster.
+// checkRecovered returns a removal if one of the members that ask selects has recovered the cluster
+// without this node. Former members that return together have a quorum among themselves, and would
+// otherwise run a second copy of the cluster.
 func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
 	state := ms.state.Load()
 	if state == nil {
@@ -146,8 +147,9 @@ func (ms *Membership) usedTokenFile() string { return filepath.Join(ms.dir, "tok
 // errRejoin marks a removal after which the agent joins at once, with the token that it was given.
 var errRejoin = errors.New("this node joins again")
 
-// CheckNewToken handles a node that has credentials and is started with a join token that it has not used. It returns a removal with
-// errRejoin if the member at --join has removed the node or never knew it. After a restore the node has no other way to find out.
+// CheckNewToken handles a node that has credentials and is started with a join token that it has
+// not used. It returns a removal with errRejoin if the member at --join has removed the node or
+// never knew it. After a restore the node has no other way to find out.
 func (ms *Membership) CheckNewToken(ctx context.Context) error {
 	if ms.cfg.Join == "" {
 		return nil
@@ -172,8 +174,8 @@ func (ms *Membership) CheckNewToken(ctx context.Context) error {
 // removedFile stores why the node was removed, until it joins a cluster again.
 func (cfg Config) removedFile() string { return cfg.dir("removed") }
 
-// Leave deletes the data of the cluster that the node was removed from. why is the removal. Leave returns nil if the
-// agent should join again now, and otherwise the error to exit with.
+// Leave deletes the data of the cluster that the node was removed from. why is the removal. Leave
+// returns nil if the agent should join again now, and otherwise the error to exit with.
 func (cfg Config) Leave(why error) error {
 	if err := durable.Write(cfg.removedFile(), []byte(why.Error()+"\n")); err != nil {
 		return errors.Join(why, err)
@@ -192,7 +194,8 @@ func (cfg Config) Leave(why error) error {
 	return errors.Join(err, cfg.wasRemoved())
 }
 
-// wasRemoved returns ErrConflict on a node that was removed from its cluster and has joined none since.
+// wasRemoved returns ErrConflict on a node that was removed from its cluster and has joined none
+// since.
 func (cfg Config) wasRemoved() error {
 	why, err := os.ReadFile(cfg.removedFile())
 	if errors.Is(err, fs.ErrNotExist) {

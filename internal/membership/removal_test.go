@@ -16,8 +16,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// TestARemovedNodeLearnsOfIt: it is refused from then on, and told why when it asks; it founds no cluster in place of the one that it
-// was in, and may join again.
+// A removed node is refused, and told why when it asks. It does not bootstrap a new cluster, and
+// may join again.
 func TestARemovedNodeLearnsOfIt(t *testing.T) {
 	one := newMember(t, t.TempDir())
 	defer one.CloseStore() //nolint:errcheck // the test is over

@@ -39,7 +39,8 @@ func (s *savedRoster) load(dir string) error {
 	return err
 }
 
-// rosterOf lists the nodes that snap admits. A demoted node counts as a member until etcd has removed it: a quorum may need it.
+// rosterOf lists the nodes that snap admits. A demoted node counts as a member until etcd has
+// removed it: a quorum may need it.
 func (ms *Membership) rosterOf(snap *store.Snapshot) cluster.Roster {
 	inEtcd := map[string]bool{}
 	if engine := ms.engine.Load(); engine != nil {
@@ -57,14 +58,15 @@ func (ms *Membership) rosterOf(snap *store.Snapshot) cluster.Roster {
 	return r
 }
 
-// isRaftPeer reports whether id may exchange etcd's peer traffic with this node. A demoted node may until etcd has removed it: that
-// removal can need its vote.
+// isRaftPeer reports whether id may exchange etcd's peer traffic with this node. A demoted node may
+// until etcd has removed it: that removal can need its vote.
 func (ms *Membership) isRaftPeer(id cluster.Identity) bool {
 	return ms.IsMember(id) || ms.isEndorsed(id) || ms.currentRoster().IsMember(id)
 }
 
-// refuseRaft refuses a request for etcd's peer traffic. etcd treats 403 as its removal, and its agent then deletes the
-// Raft log. This node may just be stale, so a member's certificate gets 403 only if etcd has recorded that removal.
+// refuseRaft refuses a request for etcd's peer traffic. etcd treats 403 as its removal, and its
+// agent then deletes the Raft log. This node may just be stale, so a member's certificate gets 403
+// only if etcd has recorded that removal.
 func (ms *Membership) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	ms.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
 	status := http.StatusForbidden
@@ -92,8 +94,8 @@ func (ms *Membership) updateRoster(fetched cluster.Roster) error {
 	return nil
 }
 
-// FollowRoster fetches the roster from other members until the state is open or ctx is done. The current leader may
-// have become a member while this node was off.
+// FollowRoster fetches the roster from other members until the state is open or ctx is done. The
+// current leader may have become a member while this node was off.
 func (ms *Membership) FollowRoster(ctx context.Context) {
 	for ms.creds.Member() && ms.state.Load() == nil {
 		var r cluster.Roster

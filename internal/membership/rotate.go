@@ -15,7 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Requests from nodes to members during a CA rotation. Both take the holdfast.Rotation that the node has seen.
+// Requests from nodes to members during a CA rotation. Both take the holdfast.Rotation that the
+// node has seen.
 const (
 	rotationKeyPath  = "/cluster/rotation/key" // the new private key never enters the state, which the old key decrypts
 	rotationDonePath = "/cluster/rotation/done"
@@ -40,8 +41,9 @@ func (ms *Membership) NewCA() (holdfast.Rotation, error) {
 	return holdfast.Rotation{Old: current.Signer(), New: next.Signer(), Origin: ms.id}, cluster.SaveAuthority(ms.dir, current.WithKeys(next))
 }
 
-// FollowRotation does this node's part of CA rotations. It returns ErrRestart to enter a phase: etcd reads its trusted
-// roots only when it starts, and the restart closes all connections that were made under the old roots.
+// FollowRotation does this node's part of CA rotations. It returns ErrRestart to enter a phase:
+// etcd reads its trusted roots only when it starts, and the restart closes all connections that
+// were made under the old roots.
 func (ms *Membership) FollowRotation(ctx context.Context) error {
 	for snap := ms.state.Load().Snapshot(); ; {
 		err := ms.retry(ctx, "rotate the CA", func() error { return ms.stepRotation(ctx) })
@@ -105,7 +107,8 @@ func (ms *Membership) enterPhase(ctx context.Context, r holdfast.Rotation) (err 
 	return ErrRestart
 }
 
-// authorityFor returns this member's authority with r's new key, which it fetches from another member if necessary.
+// authorityFor returns this member's authority with r's new key, which it fetches from another
+// member if necessary.
 func (ms *Membership) authorityFor(ctx context.Context, r *holdfast.Rotation) (*cluster.Authority, error) {
 	own, err := cluster.ReadAuthority(ms.dir)
 	if err != nil || own.HasKey(r.New) {

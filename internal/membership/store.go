@@ -32,14 +32,15 @@ func (ms *Membership) State() *store.Store { return ms.state.Load() }
 // KV returns the key-value store behind State. Call it after OpenStore.
 func (ms *Membership) KV() store.KV { return ms.kv }
 
-// Engine returns the node's etcd member once it has a quorum. It is nil on workers and with an external etcd.
+// Engine returns the node's etcd member once it has a quorum. It is nil on workers and with an
+// external etcd.
 func (ms *Membership) Engine() *etcd.Engine { return ms.engine.Load() }
 
 // BootedEngine is like Engine, but also returns a member that still waits for a quorum.
 func (ms *Membership) BootedEngine() *etcd.Engine { return ms.booted.Load() }
 
-// OpenStore opens the cluster state. It waits as long as necessary, unless the node turns out to be removed.
-// leaseResumed says that an earlier agent of this boot held a lease.
+// OpenStore opens the cluster state. It waits as long as necessary, unless the node turns out to be
+// removed. leaseResumed says that an earlier agent of this boot held a lease.
 func (ms *Membership) OpenStore(ctx context.Context, leaseResumed bool) error {
 	if ms.creds.Expired() { // the node was off for longer than its certificate was valid
 		if err := ms.retry(ctx, "renew the expired certificate", func() error { return ms.readmit(ctx) }); err != nil {
@@ -60,7 +61,8 @@ func (ms *Membership) OpenStore(ctx context.Context, leaseResumed bool) error {
 	if err != nil || !ms.HoldsState() || leaseResumed {
 		return err
 	}
-	// No agent has held a lease since the machine booted. Do not start replicas that a recovered cluster already runs.
+	// No agent has held a lease since the machine booted. Do not start replicas that a recovered
+	// cluster already runs.
 	return ms.checkRecovered(ctx, func(*holdfast.Standing) bool { return true })
 }
 
@@ -107,7 +109,8 @@ func (ms *Membership) openState(ctx context.Context) error {
 	return ms.saveExternal()
 }
 
-// openKV connects to the state: the node's own etcd member, an external etcd or, on a worker, another member.
+// openKV connects to the state: the node's own etcd member, an external etcd or, on a worker,
+// another member.
 func (ms *Membership) openKV(ctx context.Context) (err error) {
 	if ms.cfg.external() {
 		return ms.openExternal(ctx)
@@ -154,8 +157,8 @@ type encryptedBackend struct {
 
 func (h *encryptedBackend) HasLeader() bool { return h.engine.HasLeader() }
 
-// useEncrypted makes engine this member's backend, with encryption for all reads and writes. On an error it closes
-// engine.
+// useEncrypted makes engine this member's backend, with encryption for all reads and writes. On an
+// error it closes engine.
 func (ms *Membership) useEncrypted(engine backend) error {
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if err != nil {
@@ -190,7 +193,8 @@ func (ms *Membership) ReadQuorum(ctx context.Context) error {
 	return err
 }
 
-// WaitsForOthers reports whether a slow OpenStore is waiting for other nodes, rather than reading the node's own files.
+// WaitsForOthers reports whether a slow OpenStore is waiting for other nodes, rather than reading
+// the node's own files.
 func (ms *Membership) WaitsForOthers() bool {
 	if engine := ms.booted.Load(); engine != nil {
 		return len(engine.Members()) > 1
@@ -198,8 +202,8 @@ func (ms *Membership) WaitsForOthers() bool {
 	return !etcd.Exists(ms.cfg.EtcdDir()) && (ms.cfg.external() || len(ms.OtherMembers()) > 0)
 }
 
-// WatchEngine returns an error when the node's etcd member fails, for example on an I/O error, which only a new process
-// can fix. It returns ErrRestart if etcd has removed the member.
+// WatchEngine returns an error when the node's etcd member fails, for example on an I/O error,
+// which only a new process can fix. It returns ErrRestart if etcd has removed the member.
 func (ms *Membership) WatchEngine(ctx context.Context) error {
 	engine := ms.engine.Load()
 	if engine == nil {

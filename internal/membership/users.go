@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast/internal/server"
 )
 
-// Authority returns the signer of user certificates, or nil if the node has no listener. Signing needs the CA's key.
+// Authority returns the signer of user certificates, or nil if the node has no listener. Signing
+// needs the CA's key.
 func (ms *Membership) Authority() server.Authority {
 	if ms.listener == nil {
 		return nil

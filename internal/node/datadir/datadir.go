@@ -16,7 +16,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// Lock makes this process the only agent of the data directory, until the file is closed or the process exits.
+// Lock makes this process the only agent of the data directory, until the file is closed or the
+// process exits.
 func Lock(dataDir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dataDir, "agent.lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

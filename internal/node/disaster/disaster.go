@@ -1,5 +1,6 @@
-// Package disaster is the agent's side of disaster recovery: backups, restores, recovery from the loss of quorum, and
-// the local API of an agent that waits for a quorum. Package recovery does the work on the data.
+// Package disaster is the agent's side of disaster recovery: backups, restores, recovery from the
+// loss of quorum, and the local API of an agent that waits for a quorum. Package recovery does the
+// work on the data.
 package disaster
 
 import (
@@ -82,8 +83,8 @@ func (r Recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryR
 	return api.RecoveryReport{Notes: m.Notes}, err
 }
 
-// Recover stages a recovery of the cluster from this member's copy of the state, and restarts the agent to apply it. It
-// refuses while the cluster has a quorum.
+// Recover stages a recovery of the cluster from this member's copy of the state, and restarts the
+// agent to apply it. It refuses while the cluster has a quorum.
 func (r Recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport, error) {
 	engine, err := r.engine()
 	if err != nil {
@@ -110,8 +111,8 @@ func (r Recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 	return report, err
 }
 
-// Readdress finds out which members are at addresses, and restarts the agent to use them. It refuses while the node has
-// a quorum.
+// Readdress finds out which members are at addresses, and restarts the agent to use them. It
+// refuses while the node has a quorum.
 func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report api.RecoveryReport, _ error) {
 	if _, stale := r.Stale(); !stale {
 		return report, holdfast.Errorf(holdfast.ErrConflict, "this node has a quorum: run this on the nodes that have none")
@@ -128,13 +129,15 @@ func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report ap
 	return report, nil
 }
 
-// RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning until the next success.
+// RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning until the
+// next success.
 func (r Recoverer) RunSchedule(ctx context.Context, s recovery.Schedule, warn *warnings.Set) error {
 	cfg := r.Cluster.Config()
 	if s.Dir == "" {
 		return nil
 	}
-	// With the cluster's ID in the name, a reinstalled node never rotates away the backups that it is to be restored from.
+	// With the cluster's ID in the name, a reinstalled node never rotates away the backups that it
+	// is to be restored from.
 	prefix := fmt.Sprintf("holdfast-%s-%s-", r.Cluster.Credentials().Identity().Cluster, cfg.NodeID)
 	backup := func(ctx context.Context, w io.Writer) error { return r.Backup(ctx, s.Recipients, w) }
 	return s.Run(ctx, prefix, backup, func(err error) {

@@ -24,7 +24,8 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// LocalAPI serves a reduced API from the node's own files while a starting agent waits for a quorum.
+// LocalAPI serves a reduced API from the node's own files while a starting agent waits for a
+// quorum.
 type LocalAPI struct {
 	Node       holdfast.Node
 	Cluster    *membership.Membership
@@ -38,7 +39,8 @@ type LocalAPI struct {
 	Log        *slog.Logger
 }
 
-// quorumWait is how long a starting agent waits for a quorum before it opens its socket without one.
+// quorumWait is how long a starting agent waits for a quorum before it opens its socket without
+// one.
 const quorumWait = 4 * time.Second
 
 // Start serves the local API from quorumWait on, until stop is called.
@@ -100,7 +102,8 @@ func (l LocalAPI) serveLocal(ctx context.Context) error {
 	return srv.Serve(ctx, socket)
 }
 
-// lastState returns a member's own copy of the state. On other nodes the store is empty, and the snapshot is the saved outline.
+// lastState returns a member's own copy of the state. On other nodes the store is empty, and the
+// snapshot is the saved outline.
 func (l LocalAPI) lastState(ctx context.Context) (*store.Store, *store.Snapshot, error) {
 	engine := l.Cluster.BootedEngine()
 	if engine == nil {
@@ -122,7 +125,8 @@ func (l LocalAPI) lastState(ctx context.Context) (*store.Store, *store.Snapshot,
 	return state, state.Snapshot(), nil
 }
 
-// withoutStopped returns snap with this node's replicas marked as stopped if their containers are not running.
+// withoutStopped returns snap with this node's replicas marked as stopped if their containers are
+// not running.
 func (l LocalAPI) withoutStopped(ctx context.Context, snap *store.Snapshot, runtime *supervisor.Client) (*store.Snapshot, error) {
 	containers, err := runtime.List(ctx)
 	if err != nil {

@@ -36,8 +36,8 @@ type Config struct {
 	Gateway                       *gatewayproc.Client
 }
 
-// Preflight checks that this machine can run an agent with cfg. It also checks the ports, unless the agent is running.
-// It changes nothing and takes a few seconds at most.
+// Preflight checks that this machine can run an agent with cfg. It also checks the ports, unless
+// the agent is running. It changes nothing and takes a few seconds at most.
 func Preflight(ctx context.Context, cfg Config, running bool) []api.Check {
 	checks := []func(context.Context, Config) api.Check{
 		checkKernel, checkCgroups, checkNamespaces, checkAppArmor, checkFirewall, checkImages, checkDisk, checkMemory, checkResolvers, checkClock,

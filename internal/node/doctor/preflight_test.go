@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 )
 
-// The tests run containers here, so nothing that these need may be said to lack.
+// This machine runs the container tests, so no severe check may fail.
 func TestExamine(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

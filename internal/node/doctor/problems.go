@@ -12,7 +12,8 @@ import (
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
-// Problems lists damaged and missing volumes, and the node's services that run without a user namespace.
+// Problems lists damaged and missing volumes, and the node's services that run without a user
+// namespace.
 func Problems(snap *store.Snapshot, node string, local *volume.Store) []api.Problem {
 	return slices.Concat(damagedVolumes(local), missingVolumes(snap), exposed(snap, node))
 }

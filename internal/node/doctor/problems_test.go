@@ -8,7 +8,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// Doctor names services of this node that run without a user namespace, once each, and only while they do.
+// Services of this node that run without a user namespace are listed once each, and only while they
+// run.
 func TestExposedServicesAreNamed(t *testing.T) {
 	state, err := store.Open(t.Context(), mem.New())
 	if err != nil {

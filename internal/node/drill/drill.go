@@ -1,7 +1,7 @@
 // Package drill simulates the death of a node, for failure drills.
 //
-// The agent dies by exec(2). That stops the agent and its etcd member as SIGKILL would, without any handover, and
-// still leaves a process that brings the node back, with or without systemd.
+// The agent dies by exec(2). That stops the agent and its etcd member as SIGKILL would, without any
+// handover, and still leaves a process that brings the node back, with or without systemd.
 package drill
 
 import (
@@ -28,8 +28,8 @@ type Config struct {
 	Log           *slog.Logger
 }
 
-// deadFor is the environment variable that tells the re-executed agent how long to stay dead. An agent that is started
-// in any other way comes up immediately.
+// deadFor is the environment variable that tells the re-executed agent how long to stay dead. An
+// agent that is started in any other way comes up immediately.
 const deadFor = "HOLDFAST_DEAD_FOR"
 
 // KillNode implements server.Config.KillNode. self is the ID of this node.
@@ -47,8 +47,8 @@ func (cfg Config) KillNode(ctx context.Context, others *forward.Forwarder, self,
 	return nil
 }
 
-// StayDead does nothing unless the agent was killed for a drill. Then it kills the rest of the node, and blocks until
-// the drill is over or ctx is done.
+// StayDead does nothing unless the agent was killed for a drill. Then it kills the rest of the
+// node, and blocks until the drill is over or ctx is done.
 func (cfg Config) StayDead(ctx context.Context) {
 	dead, err := time.ParseDuration(os.Getenv(deadFor))
 	if err != nil {

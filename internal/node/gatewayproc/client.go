@@ -33,7 +33,8 @@ func (cfg Config) Client() *Client {
 	return &Client{socket: socket, http: subprocess.UnixClient(socket), log: cfg.Log}
 }
 
-// streaming returns an HTTP client without a timeout, for requests that last as long as the gateway.
+// streaming returns an HTTP client without a timeout, for requests that last as long as the
+// gateway.
 func (c *Client) streaming() *http.Client {
 	return &http.Client{Transport: subprocess.UnixTransport(c.socket)}
 }
@@ -44,7 +45,8 @@ func (c *Client) Ports(ctx context.Context) ([]gateway.PortStatus, error) {
 	return status.Ports, err
 }
 
-// WatchLoad calls yield with each load report of the gateway, until yield returns false, the gateway stops or ctx is done.
+// WatchLoad calls yield with each load report of the gateway, until yield returns false, the
+// gateway stops or ctx is done.
 func (c *Client) WatchLoad(ctx context.Context, yield func([]holdfast.Load) bool) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+loadPath, nil)
 	if err != nil {
@@ -71,8 +73,9 @@ func (c *Client) WatchLoad(ctx context.Context, yield func([]holdfast.Load) bool
 // dnsTimeout bounds how long a replica's start waits for a gateway that does not run.
 const dnsTimeout = 10 * time.Second
 
-// AwaitNames waits until the gateway's DNS server serves the state at revision, so that a new container can resolve the
-// others. It gives up after dnsTimeout, and returns an error only if ctx is done.
+// AwaitNames waits until the gateway's DNS server serves the state at revision, so that a new
+// container can resolve the others. It gives up after dnsTimeout, and returns an error only if ctx
+// is done.
 func (c *Client) AwaitNames(ctx context.Context, revision int64) error {
 	waiting, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
@@ -141,7 +144,8 @@ func getRouteLoads(ctx context.Context, gateway *http.Client) ([]holdfast.RouteL
 	return loads, nil
 }
 
-// MetricsHandler serves the agent's metrics followed by the gateway's, in the Prometheus text format.
+// MetricsHandler serves the agent's metrics followed by the gateway's, in the Prometheus text
+// format.
 func (c *Client) MetricsHandler(own prometheus.Gatherer) http.Handler {
 	mine := promhttp.HandlerFor(own, promhttp.HandlerOpts{DisableCompression: true})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -23,8 +23,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// dnsServer resolves names for the node's containers. It runs in the gateway's process, so that DNS works while the
-// agent is down.
+// dnsServer resolves names for the node's containers. It runs in the gateway's process, so that DNS
+// works while the agent is down.
 type dnsServer struct {
 	cfg   dns.Config
 	state *store.Store
@@ -42,8 +42,9 @@ const (
 	namesTCP = "names tcp"
 )
 
-// startDNS starts the DNS server, on the previous gateway's sockets if there is one. That gateway also responds until
-// it exits. If another program has the port, run retries later: routes work without DNS.
+// startDNS starts the DNS server, on the previous gateway's sockets if there is one. That gateway
+// also responds until it exits. If another program has the port, run retries later: routes work
+// without DNS.
 func startDNS(cfg Config, state *store.Store, node string, former *handover.Estate) (*dnsServer, error) {
 	sockets, err := inheritSockets(former)
 	if err != nil {

@@ -1,8 +1,9 @@
-// Package gatewayproc runs the gateway as a process of its own, so that client connections and container DNS outlive
-// the agent. It holds both sides: the process (Run), and the agent's Client, Monitor and RateSharer.
+// Package gatewayproc runs the gateway as a process of its own, so that client connections and
+// container DNS outlive the agent. It holds both sides: the process (Run), and the agent's Client,
+// Monitor and RateSharer.
 //
-// The gateway follows the cluster state through a socket of the agent. While no agent runs, it serves from the last
-// state that it saw.
+// The gateway follows the cluster state through a socket of the agent. While no agent runs, it
+// serves from the last state that it saw.
 package gatewayproc
 
 import (
@@ -36,7 +37,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
-// Config configures the gateway's process. The fields mean the same as in daemon.Config, and have no defaults here.
+// Config configures the gateway's process. The fields mean the same as in daemon.Config, and have
+// no defaults here.
 type Config struct {
 	DataDir, RunDir    string // the agent's
 	CgroupParent       string
@@ -91,8 +93,8 @@ func (cfg Config) args() []string {
 // ownedAddr is where replicas ask the gateway about the sessions that they own.
 func ownedAddr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.OwnedPort) }
 
-// Run is the gateway's process. It takes over from the running gateway, if any. It serves until ctx is done or a
-// successor takes over, and then drains.
+// Run is the gateway's process. It takes over from the running gateway, if any. It serves until ctx
+// is done or a successor takes over, and then drains.
 func Run(ctx context.Context, cfg Config) error {
 	home := ownHome
 	id, err := datadir.NodeID(home.data)
@@ -155,8 +157,8 @@ func (cfg Config) tracer(node string) (*trace.Tracer, error) {
 	return t, nil
 }
 
-// runGateway runs gw until ctx is done or a successor has taken over. Once gw serves, it replaces its predecessor's
-// admin and handover sockets.
+// runGateway runs gw until ctx is done or a successor has taken over. Once gw serves, it replaces
+// its predecessor's admin and handover sockets.
 func runGateway(ctx context.Context, home Home, log *slog.Logger, gw *gateway.Gateway, names *dnsServer, control http.Handler) error {
 	ctx, ended := context.WithCancel(ctx)
 	group, ctx := errgroup.WithContext(ctx)

@@ -21,15 +21,16 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// gatewayUser is the gateway's user and group ID. It is the first ID after the range that containers are mapped to
-// (native.Config), so it belongs to no container and to no user of the machine.
+// gatewayUser is the gateway's user and group ID. It is the first ID after the range that
+// containers are mapped to (native.Config), so it belongs to no container and to no user of the
+// machine.
 const gatewayUser = 0x70000000 + 4094*65536
 
 // Home is the gateway's two directories, for persistent data and for sockets.
 //
-// The gateway parses untrusted input, so it runs as its own user, The
-// agent's directories belong to root and may have parents that other users cannot enter, so the gateway receives its
-// own as open descriptors. It can write only to its sockets and its key.
+// The gateway parses untrusted input, so it runs as its own user. The agent's directories belong to
+// root and may have parents that other users cannot enter, so the gateway receives its own as open
+// descriptors. It can write only to its sockets and its key.
 type Home struct{ data, run string }
 
 // Home returns the gateway's directories as the agent sees them.
@@ -49,8 +50,8 @@ func (h Home) Sites() string { return filepath.Join(h.data, "sites") }
 
 func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent listens here
 
-// own is where the gateway creates its sockets. The agent creates nothing there, because a compromised gateway could
-// trick it into changing another file.
+// own is where the gateway creates its sockets. The agent creates nothing there, because a
+// compromised gateway could trick it into changing another file.
 func (h Home) own() string { return filepath.Join(h.run, "own") }
 
 // Socket returns the path of the gateway's admin socket.
@@ -93,9 +94,9 @@ func (cfg Config) InstallKey(clusterDir string) error {
 	return os.Lchown(path, gatewayUser, gatewayUser)
 }
 
-// migrateHome moves the files that gateways kept in the agent's directories when they ran as root. It leaves symlinks
-// for a gateway that still runs, and for a rollback. It can be deleted, with the link in ListenStore, one minor release
-// after the first that has it.
+// migrateHome moves the files that gateways kept in the agent's directories when they ran as root.
+// It leaves symlinks for a gateway that still runs, and for a rollback. It can be deleted, with the
+// link in ListenStore, one minor release after the first that has it.
 func (cfg Config) migrateHome() error {
 	for _, f := range []struct{ dir, from, to string }{
 		{cfg.DataDir, "gateway.key", "gateway/gateway.key"},

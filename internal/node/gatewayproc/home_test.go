@@ -17,7 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/datadir"
 )
 
-// newHome makes what a gateway has below a directory that only root may enter.
+// newHome creates a gateway's directories below one that only root may enter.
 func newHome(t *testing.T, former func(Config)) Config {
 	t.Helper()
 	dir := t.TempDir()
@@ -51,8 +51,8 @@ func (cfg Config) sh(t *testing.T, script string) string {
 	return strings.TrimSpace(out.String())
 }
 
-// TestGatewayMayDoLittle: what runs as the gateway may bind any port and say for whom it sends, and hears and forges no packets; it reads its
-// own directories and writes to its sockets.
+// The gateway's user may bind any port and connect from a client's address, but cannot open raw
+// sockets. It can read its own directories and write to its sockets.
 func TestGatewayMayDoLittle(t *testing.T) {
 	cfg := newHome(t, func(Config) {})
 	clusterDir := cfg.dir("cluster")
@@ -81,7 +81,7 @@ func TestGatewayMayDoLittle(t *testing.T) {
 	}
 }
 
-// TestProgramOfRootAlone: what to do is said where a umask has left the program to root.
+// The error says what to do when a umask has made the executable accessible to root only.
 func TestProgramOfRootAlone(t *testing.T) {
 	cfg := newHome(t, func(Config) {})
 	program := filepath.Join(t.TempDir(), "holdfast")
@@ -95,7 +95,7 @@ func TestProgramOfRootAlone(t *testing.T) {
 	}
 }
 
-// TestFormerGatewaysFilesAreMoved: a gateway that runs as root goes on with what it has, and its successor has the same.
+// After the migration, a gateway that still runs as root and its successor both find their files.
 func TestFormerGatewaysFilesAreMoved(t *testing.T) {
 	cfg := newHome(t, func(cfg Config) {
 		page := filepath.Join(cfg.dir("sites"), "0", holdfast.SiteFiles, "page")
@@ -140,7 +140,7 @@ func TestFormerGatewaysFilesAreMoved(t *testing.T) {
 	}
 }
 
-// TestGatewayUserIsNobodyElse: containers' ids end where the gateway's is.
+// The gateway's ID directly follows the containers' ID range.
 func TestGatewayUserIsNobodyElse(t *testing.T) {
 	var c native.Config
 	if err := c.Validate(); err != nil {

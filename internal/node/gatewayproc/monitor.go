@@ -18,7 +18,8 @@ import (
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 )
 
-// Monitor tracks why clients cannot reach the node's services: the gateway does not run, or cannot open a port.
+// Monitor tracks why clients cannot reach the node's services: the gateway does not run, or cannot
+// open a port.
 type Monitor struct {
 	cfg    Config
 	client *http.Client // of the gateway
@@ -37,8 +38,8 @@ func NewMonitor(cfg Config) *Monitor {
 // portsTimeout bounds how long a busy or starting gateway may delay an API response.
 const portsTimeout = 300 * time.Millisecond
 
-// Problems returns the gateway's current problems. A gateway that does not respond, and did not fail to start, is being
-// replaced and has none.
+// Problems returns the gateway's current problems. A gateway that does not respond, and did not
+// fail to start, is being replaced and has none.
 func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	p.mu.Lock()
 	failed := p.failed
@@ -55,7 +56,8 @@ func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	return status.problems()
 }
 
-// Review records the result of the watchdog's last attempt, and logs problems that appeared or disappeared.
+// Review records the result of the watchdog's last attempt, and logs problems that appeared or
+// disappeared.
 func (p *Monitor) Review(ctx context.Context, failed error) {
 	p.mu.Lock()
 	p.failed = failed

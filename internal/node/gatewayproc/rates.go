@@ -19,9 +19,10 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// RateSharer makes rate limits hold, approximately, for all gateways of a cluster together. The agent reads what its
-// gateway let through and sends it to every other node, whose agent passes it to the gateway there. Reports are lines
-// of JSON. One that cannot be delivered at once is dropped, because the next one follows shortly.
+// RateSharer makes rate limits hold, approximately, for all gateways of a cluster together. The
+// agent reads what its gateway let through and sends it to every other node, whose agent passes it
+// to the gateway there. Reports are lines of JSON. One that cannot be delivered at once is dropped,
+// because the next one follows shortly.
 type RateSharer struct {
 	NodeID  string
 	State   *store.Store // only Run needs it
@@ -31,11 +32,13 @@ type RateSharer struct {
 }
 
 const (
-	// ratePath is where the gateway streams its rate usage (GET) and receives that of other gateways (POST).
+	// ratePath is where the gateway streams its rate usage (GET) and receives that of other
+	// gateways (POST).
 	ratePath = "/taken"
 	// RateStream carries rate usage between nodes.
 	RateStream = "taken"
-	// rateTimeout is the write timeout of a report, and the delay before a failed node is dialed again.
+	// rateTimeout is the write timeout of a report, and the delay before a failed node is dialed
+	// again.
 	rateTimeout = 2 * time.Second
 	// rateIdle is how long an idle stream stays open.
 	rateIdle = time.Minute
@@ -51,7 +54,8 @@ func serveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 	}
 }
 
-// receiveRateUsage applies another node's reports until the stream closes or a successor takes over this gateway.
+// receiveRateUsage applies another node's reports until the stream closes or a successor takes over
+// this gateway.
 func receiveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body := http.NewResponseController(w)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A gateway of a build that shares no limits is known for one: what it says instead is not passed on.
+// A gateway of a build without rate reports is detected, and its error response is not forwarded.
 func TestAGatewayThatTellsNothingIsNoticed(t *testing.T) {
 	cfg := Config{RunDir: t.TempDir()}
 	if err := os.MkdirAll(cfg.Home().own(), 0o700); err != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Router implements server.Router. It builds the gateway's route table from the state, without asking the gateway.
+// Router implements server.Router. It builds the gateway's route table from the state, without
+// asking the gateway.
 type Router struct {
 	State  *store.Store
 	NodeID string

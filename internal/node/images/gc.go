@@ -17,14 +17,17 @@ import (
 
 const (
 	gcEvery = 10 * time.Minute
-	// gcMinAge is how long an unreferenced image is kept. plan, pull and image build fetch images ahead of a deploy.
+	// gcMinAge is how long an unreferenced image is kept. plan, pull and image build fetch images
+	// ahead of a deploy.
 	gcMinAge = 24 * time.Hour
-	// lowDiskPercent is the free disk space below which images that can be pulled again are removed.
+	// lowDiskPercent is the free disk space below which images that can be pulled again are
+	// removed.
 	lowDiskPercent = 15
 )
 
-// CollectGarbage periodically removes unreferenced images, until ctx is done. Old builds are always removed; each
-// change of a service leaves one. Pulled images are removed only when dataDir's disk is nearly full.
+// CollectGarbage periodically removes unreferenced images, until ctx is done. Old builds are always
+// removed; each change of a service leaves one. Pulled images are removed only when dataDir's disk
+// is nearly full.
 func (m *Manager) CollectGarbage(ctx context.Context, dataDir string) error {
 	for {
 		gone, err := m.removeUnused(ctx, time.Now().Add(-gcMinAge), freePercent(dataDir) < lowDiskPercent)
@@ -57,9 +60,9 @@ func freePercent(dir string) uint64 {
 	return 100 * st.Bavail / (st.Blocks - st.Bfree + st.Bavail) // like df, without the blocks reserved for root
 }
 
-// removeUnused removes images older than before that no release in history references, so that no rollback needs them.
-// It removes built images and, if pulled is set, images from a registry. Images that a user pushed, imported or tagged
-// stay, because this may be their only copy.
+// removeUnused removes images older than before that no release in history references, so that no
+// rollback needs them. It removes built images and, if pulled is set, images from a registry.
+// Images that a user pushed, imported or tagged stay, because this may be their only copy.
 func (m *Manager) removeUnused(ctx context.Context, before time.Time, pulled bool) (image.Pruned, error) {
 	all, err := m.store.List(ctx)
 	if err != nil {

@@ -54,8 +54,8 @@ func pullImage(t *testing.T, to *image.Store, name string) string {
 	return ref
 }
 
-// Images of builds go when nothing can go back to them, and pulled ones when the disk needs it; what a person named, and what may be
-// deployed next, stays.
+// Built images are removed when no release references them, and pulled ones when the disk is low.
+// Tagged and recent images stay.
 func TestSpareImagesAreRemoved(t *testing.T) {
 	images := Manager{pins: &pins{}}
 	var err error

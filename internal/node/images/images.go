@@ -1,5 +1,5 @@
-// Package images manages a node's image store for the agent and the API: pulls, replication between nodes, garbage
-// collection and the local registry.
+// Package images manages a node's image store for the agent and the API: pulls, replication between
+// nodes, garbage collection and the local registry.
 package images
 
 import (

@@ -8,8 +8,8 @@ import (
 // pinFor bounds how long an image is pinned for a deploy that never comes.
 const pinFor = 10 * time.Minute
 
-// pins protects images, by digest, from removal between their arrival and the release that references them. The zero
-// value is ready to use.
+// pins protects images, by digest, from removal between their arrival and the release that
+// references them. The zero value is ready to use.
 type pins struct {
 	mu  sync.Mutex
 	all map[string][]func()

@@ -18,8 +18,8 @@ import (
 // RegistryIsUp reports whether ServeRegistry is listening.
 func (m *Manager) RegistryIsUp() bool { return m.serving.Load() }
 
-// ServeRegistry serves the OCI distribution API at addr, unless that is "off". While the address is taken it keeps a
-// warning in warn.
+// ServeRegistry serves the OCI distribution API at addr, unless that is "off". While the address is
+// taken it keeps a warning in warn.
 func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings.Set) error {
 	if addr == "off" {
 		return nil
@@ -36,8 +36,8 @@ func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings
 	})
 }
 
-// admitLocal restricts loopback connections to the local users who may use the agent. Any other address was opened on
-// purpose with --registry, and admits everyone.
+// admitLocal restricts loopback connections to the local users who may use the agent. Any other
+// address was opened on purpose with --registry, and admits everyone.
 func admitLocal(r *http.Request) error {
 	here := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if !here.IP.IsLoopback() {

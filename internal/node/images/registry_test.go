@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/warnings"
 )
 
-// The registry is for few; another program on its port must not cost a node its agent.
+// The registry is optional, so another program on its port must not stop the agent.
 func TestRegistryWaitsForItsPort(t *testing.T) {
 	other, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -59,7 +59,8 @@ func TestRegistryWaitsForItsPort(t *testing.T) {
 	}
 }
 
-// Who sends a request and hangs up at once is not taken for root, as which the kernel lists sockets that are closed.
+// The kernel lists closed sockets as root's. A client that closes right after its request must not
+// count as root.
 func TestAClosedSocketIsNobodys(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

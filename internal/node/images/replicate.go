@@ -14,7 +14,8 @@ import (
 // PeerPath is where a node serves its images to other nodes, on the cluster port.
 const PeerPath = "/images"
 
-// peers returns the nodes whose image stores are tried before a registry: all others that are not dead.
+// peers returns the nodes whose image stores are tried before a registry: all others that are not
+// dead.
 func (cfg Config) peers() []image.Peer {
 	if cfg.Transport == nil {
 		return nil
@@ -36,9 +37,9 @@ func (m *Manager) PeerHandler() http.Handler { return http.StripPrefix(PeerPath,
 // replicateEvery is the minimum interval between checks for images to copy.
 const replicateEvery = time.Second
 
-// Replicate keeps a local copy of every built or imported image that a release references, until ctx is done. No
-// registry has these images. Without copies they would be lost with their node, and other nodes could not take over its
-// replicas.
+// Replicate keeps a local copy of every built or imported image that a release references, until
+// ctx is done. No registry has these images. Without copies they would be lost with their node, and
+// other nodes could not take over its replicas.
 func (m *Manager) Replicate(ctx context.Context) error {
 	settled, told := map[string]bool{}, map[string]bool{} // settled: stored locally or in a registry
 	for snap := m.state.Snapshot(); ; {

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 )
 
-// TestWhatNoRegistryHasIsKept: a node keeps a copy of what another has built or imported, under whichever name, and of nothing that
-// a registry has.
+// A node copies the images that another has built or imported, under any name, but none that a
+// registry has.
 func TestWhatNoRegistryHasIsKept(t *testing.T) {
 	open := func() *image.Store {
 		t.Helper()

@@ -1,5 +1,5 @@
-// Package lease connects the node's heartbeat to the cluster and to the supervisor's fence, and keeps the node's lease
-// alive across a restart of the agent.
+// Package lease connects the node's heartbeat to the cluster and to the supervisor's fence, and
+// keeps the node's lease alive across a restart of the agent.
 package lease
 
 import (
@@ -48,11 +48,12 @@ func (cfg Config) SaveEpoch(st *holdfast.Standing) error {
 	return durable.Write(cfg.EpochFile, text)
 }
 
-// Resume renews the lease that a crashed agent left behind, until stop is called. The regular heartbeat needs the
-// cluster state, which may take an election to open, and the lease is shorter than that.
+// Resume renews the lease that a crashed agent left behind, until stop is called. The regular
+// heartbeat needs the cluster state, which may take an election to open, and the lease is shorter
+// than that.
 //
-// A lease is resumed only once. An agent that never gets further does not manage its node, so other nodes must take
-// over.
+// A lease is resumed only once. An agent that never gets further does not manage its node, so other
+// nodes must take over.
 //
 // If there is no lease to resume, Resume returns a nil stop and does not call openFence.
 func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence, error)) (stop func() error, _ error) {
@@ -87,7 +88,8 @@ func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence,
 	return sync.OnceValue(func() error { cancel(); return <-ended }), nil
 }
 
-// forwardOnly is a fence that never moves back, because the previous agent may have left a longer lease.
+// forwardOnly is a fence that never moves back, because the previous agent may have left a longer
+// lease.
 type forwardOnly struct{ heartbeat.Fence }
 
 func (f forwardOnly) Move(ctx context.Context, until time.Duration) error {

@@ -32,7 +32,7 @@ func (f *memoryFence) Move(_ context.Context, until time.Duration) error {
 	return nil
 }
 
-// TestARestartedAgentResumesItsLease before it has opened the state, and only once.
+// A restarted agent resumes its lease before it has opened the state, and only once.
 func TestARestartedAgentResumesItsLease(t *testing.T) {
 	check := func(err error) {
 		t.Helper()

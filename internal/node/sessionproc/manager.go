@@ -41,8 +41,9 @@ func (cfg Config) Child() subprocess.Child {
 	}
 }
 
-// Yield makes this node's session store transfer its Raft leaderships. Errors are ignored: a store that is not running
-// leads nothing, and one that does not respond loses its leaderships a second later.
+// Yield makes this node's session store transfer its Raft leaderships. Errors are ignored: a store
+// that is not running leads nothing, and one that does not respond loses its leaderships a second
+// later.
 func (cfg Config) Yield() {
 	resp, err := subprocess.UnixClient(cfg.AdminSocket()).Post("http://session"+yieldPath, "", nil)
 	if err == nil {
@@ -98,8 +99,9 @@ func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error
 	return out, nil
 }
 
-// List returns the keyspaces of this node's session store or, if it has none, of another node's. It returns
-// ErrUnavailable on a worker, which may not call other nodes, and if no node with replicas responds.
+// List returns the keyspaces of this node's session store or, if it has none, of another node's. It
+// returns ErrUnavailable on a worker, which may not call other nodes, and if no node with replicas
+// responds.
 func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]holdfast.SessionStatus, error) {
 	snap := m.State.Snapshot()
 	alone := !forwarder.Enabled() || !Needed(snap)

@@ -16,11 +16,12 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Relay carries the streams between session stores through their agents. A store asks its own agent for a stream
-// (the outbound socket), and the other node's agent passes it to the store there (the inbound socket).
+// Relay carries the streams between session stores through their agents. A store asks its own agent
+// for a stream (the outbound socket), and the other node's agent passes it to the store there (the
+// inbound socket).
 //
-// The relay runs for the agent's whole life. Without it the store is cut off, and the other replicas elect new
-// leaders after a second, so the agent calls Yield before it stops the relay.
+// The relay runs for the agent's whole life. Without it the store is cut off, and the other
+// replicas elect new leaders after a second, so the agent calls Yield before it stops the relay.
 type Relay struct {
 	Config  Config
 	Cluster *membership.Membership
@@ -123,8 +124,8 @@ func (r Relay) proxyOut(ctx context.Context, conn net.Conn) error {
 	return nil
 }
 
-// ServePeer relays Raft traffic to this node's store. The peer must be a member, or a demoted node that still has a
-// replica.
+// ServePeer relays Raft traffic to this node's store. The peer must be a member, or a demoted node
+// that still has a replica.
 func (r Relay) ServePeer(ctx context.Context, conn *cluster.Conn) {
 	state := r.Cluster.State()
 	if r.Cluster.IsMember(conn.Peer) || conn.Peer.Kind == cluster.NodeKind && state != nil && state.Snapshot().HasSessionReplica(conn.Peer.ID) {

@@ -1,5 +1,6 @@
-// Package sessionproc runs the session store as a process of its own, so that its clients' connections outlive the
-// agent. It holds both sides: the process (Run), and the agent's Manager and Relay.
+// Package sessionproc runs the session store as a process of its own, so that its clients'
+// connections outlive the agent. It holds both sides: the process (Run), and the agent's Manager
+// and Relay.
 package sessionproc
 
 import (
@@ -66,8 +67,8 @@ const (
 	yieldPath     = "/yield" // transfers the store's leaderships
 )
 
-// Run is the session store's process. It takes over from the running one, if any, and serves until ctx is done or a
-// successor takes over.
+// Run is the session store's process. It takes over from the running one, if any, and serves until
+// ctx is done or a successor takes over.
 func Run(ctx context.Context, cfg Config) error {
 	id, err := datadir.NodeID(cfg.DataDir)
 	if err != nil {
@@ -131,7 +132,8 @@ func Run(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// handOver passes the listeners to the successor at conn now, and the client connections when h stops.
+// handOver passes the listeners to the successor at conn now, and the client connections when h
+// stops.
 func handOver(h *host.Host, conn *handover.Conn) error {
 	fds, err := h.Listening()
 	if err != nil {
@@ -159,11 +161,12 @@ func handOver(h *host.Host, conn *handover.Conn) error {
 	return nil
 }
 
-// handoverTimeout is how long the previous store may take to exit after it has passed its listeners.
+// handoverTimeout is how long the previous store may take to exit after it has passed its
+// listeners.
 const handoverTimeout = 30 * time.Second
 
-// takeOver receives the sockets of the running session store, and returns when that has exited. It returns the zero
-// value if none is running.
+// takeOver receives the sockets of the running session store, and returns when that has exited. It
+// returns the zero value if none is running.
 func (cfg Config) takeOver() (all host.Estate, err error) {
 	former, err := handover.Claim(cfg.handoverSocket())
 	if former == nil || err != nil {

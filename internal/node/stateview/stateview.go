@@ -1,5 +1,5 @@
-// Package stateview defines the restricted views of the cluster state: what the gateway, the session store and
-// worker nodes may read and write.
+// Package stateview defines the restricted views of the cluster state: what the gateway, the
+// session store and worker nodes may read and write.
 package stateview
 
 import (
@@ -23,8 +23,9 @@ func Worker(kv store.KV, node string, snapshot func() *store.Snapshot) store.Nod
 	}
 }
 
-// Gateway returns the access of the gateway's process. It can read what it needs for routing and DNS, and only the
-// secrets of routes and sessions. It sees no environment, command, hook or volume.
+// Gateway returns the access of the gateway's process. It can read what it needs for routing and
+// DNS, and only the secrets of routes and sessions. It sees no environment, command, hook or
+// volume.
 func Gateway(node string) remote.Access {
 	return remote.Access{
 		Read:    gatewayReads,
@@ -52,7 +53,8 @@ var gatewayTables = []string{
 	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "standings", "sealed", "spaces",
 }
 
-// SessionStore is the access of the session store's process. It may write only incarnations and events.
+// SessionStore is the access of the session store's process. It may write only incarnations and
+// events.
 var SessionStore = remote.Access{
 	Read: func(key string) bool {
 		return slices.Contains([]string{"services", "releases", "nodes", "standings", "spaces", "seats"}, store.TableOf(key))
@@ -66,8 +68,8 @@ var SessionStore = remote.Access{
 	NoLeases: true,
 }
 
-// gatewayWrites reports whether the gateway's process may write key: drain confirmations, sealed data, and the
-// elections that decide which gateway obtains a certificate.
+// gatewayWrites reports whether the gateway's process may write key: drain confirmations, sealed
+// data, and the elections that decide which gateway obtains a certificate.
 func gatewayWrites(key string) bool {
 	switch store.TableOf(key) {
 	case "drains", "sealed":
@@ -78,9 +80,9 @@ func gatewayWrites(key string) bool {
 	return false
 }
 
-// shorten reduces an app to its networks, and a release to the fields that clients and other services see. It lists the
-// fields to keep, so that new fields are hidden by default. The digest is dropped too, because it would let a reader
-// guess the environment.
+// shorten reduces an app to its networks, and a release to the fields that clients and other
+// services see. It lists the fields to keep, so that new fields are hidden by default. The digest
+// is dropped too, because it would let a reader guess the environment.
 func shorten(key string, value []byte) []byte {
 	switch store.TableOf(key) {
 	case "apps":
@@ -104,8 +106,9 @@ func publicSpec(s *holdfast.Spec) holdfast.Spec {
 	}
 }
 
-// outline reduces apps and releases for nodes that run no replica of the app. It keeps what shorten keeps, the
-// placement, update and backup settings, and the images, because every node replicates built and imported images.
+// outline reduces apps and releases for nodes that run no replica of the app. It keeps what shorten
+// keeps, the placement, update and backup settings, and the images, because every node replicates
+// built and imported images.
 func outline(key string, value []byte) []byte {
 	switch store.TableOf(key) {
 	case "apps":

@@ -25,7 +25,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/remote"
 )
 
-// TestGatewayReadsOnlyWhatItServesBy: the gateway's process faces strangers, and must not have services' secrets.
+// The gateway's process is exposed to untrusted clients, and must not see services' secrets.
 func TestGatewayReadsOnlyWhatItServesBy(t *testing.T) {
 	for key, want := range map[string]bool{
 		"holdfast/services/shop/web":                  true,
@@ -52,7 +52,7 @@ func TestGatewayReadsOnlyWhatItServesBy(t *testing.T) {
 
 const hidden = "hidden-from-gateways"
 
-// hide puts hidden wherever a spec has what is the service's own.
+// hide puts hidden into the private fields of a spec.
 func hide(s *holdfast.Spec) {
 	s.Process.Env = append(s.Process.Env, "PASSWORD="+hidden)
 	s.Process.Command = []string{"serve", "--password", hidden}
@@ -151,7 +151,8 @@ func asGateway(t *testing.T, kv store.KV) *remote.KV {
 	return remote.Dial(remote.Unix(path))
 }
 
-// TestGatewayNeedsNoMore: what the gateway sees of all examples makes the same tables as the whole state, and has no secret of a service.
+// The gateway's view of the examples yields the same tables as the full state, and contains no
+// secret of a service.
 func TestGatewayNeedsNoMore(t *testing.T) {
 	kv := examples(t)
 	client := asGateway(t, kv)
@@ -190,8 +191,8 @@ func TestGatewayNeedsNoMore(t *testing.T) {
 	}
 }
 
-// TestNodesNeedNoMore: what a node without replicas sees of all examples has no secret of a service, and it does by it what it would
-// do by the whole state.
+// The view of a node without replicas contains no secret of a service, and yields the same results
+// as the full state.
 func TestNodesNeedNoMore(t *testing.T) {
 	kv := examples(t)
 	whole, err := store.Open(t.Context(), kv)
@@ -235,7 +236,7 @@ func TestNodesNeedNoMore(t *testing.T) {
 	}
 }
 
-// TestGatewayCommits: conditions hold on what shows in part, or not at all.
+// The gateway can commit transactions that depend on keys that it sees only in part, or not at all.
 func TestGatewayCommits(t *testing.T) {
 	kv := examples(t)
 	state, err := store.Open(t.Context(), asGateway(t, kv))
@@ -287,7 +288,7 @@ func TestChildProcessesWriteOnlyWellFormedRecords(t *testing.T) {
 	}
 }
 
-// BenchmarkShorten is what it costs to show a release to the gateway.
+// BenchmarkShorten measures the cost of reducing a release for the gateway.
 func BenchmarkShorten(b *testing.B) {
 	entries, _, err := examples(b).Range(b.Context(), "holdfast/releases/")
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Static is a read-only state that never changes. It stands in for the cluster state until that is open.
+// Static is a read-only state that never changes. It stands in for the cluster state until that is
+// open.
 type Static struct{ Snap *store.Snapshot }
 
 // Snapshot returns the fixed snapshot.

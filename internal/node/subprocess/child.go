@@ -1,5 +1,6 @@
-// Package subprocess runs the helper processes that outlive the agent, such as the gateway and the session store.
-// It starts, confines, watches and replaces them, and has the unix socket helpers that both sides use.
+// Package subprocess runs the helper processes that outlive the agent, such as the gateway and the
+// session store. It starts, confines, watches and replaces them, and has the unix socket helpers
+// that both sides use.
 package subprocess
 
 import (
@@ -26,7 +27,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// Child is a helper process that outlives the agent. The agent keeps it running, on the agent's own build.
+// Child is a helper process that outlives the agent. The agent keeps it running, on the agent's own
+// build.
 type Child struct {
 	Name           string       // its subcommand, such as "gateway"
 	Client         *http.Client // of its admin socket, where GET /version returns "BUILD PID"
@@ -86,8 +88,8 @@ func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 // hangs reports whether Query connected to a process that did not respond in time.
 func hangs(pid int, err error) bool { return pid != 0 && errors.Is(err, context.DeadlineExceeded) }
 
-// Query returns the build and PID of the running process. With an error, pid is that of the process that accepted the
-// connection, or 0.
+// Query returns the build and PID of the running process. With an error, pid is that of the process
+// that accepted the connection, or 0.
 func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://child/version", nil)
 	if err != nil {
@@ -114,10 +116,11 @@ func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 	return version, pid, nil
 }
 
-// start runs the process detached, so that it outlives the agent, and returns when it responds or exits.
+// start runs the process detached, so that it outlives the agent, and returns when it responds or
+// exits.
 //
-// A process that has not responded when ctx is done is killed. The exception is a successor that has not had its full
-// startTimeout, because it may already hold client connections.
+// A process that has not responded when ctx is done is killed. The exception is a successor that
+// has not had its full startTimeout, because it may already hold client connections.
 func (c Child) start(ctx context.Context, successor bool) (pid int, err error) {
 	cmd := exec.Command("/proc/self/exe", c.Args...)
 	release, err := logfile.Attach(cmd, c.LogFile)
@@ -181,8 +184,8 @@ func KillListener(ctx context.Context, socket string) error {
 	return nil
 }
 
-// RemoveCgroups removes the cgroup parent and its descendants in every hierarchy. Cgroups that still hold processes
-// stay.
+// RemoveCgroups removes the cgroup parent and its descendants in every hierarchy. Cgroups that
+// still hold processes stay.
 func RemoveCgroups(parent string) error {
 	roots, err := filepath.Glob("/sys/fs/cgroup/*" + parent)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// A process that died is started anew at once, not at the next look.
+// A process that died is restarted immediately, not at the next periodic check.
 func TestAProcessThatDiedIsStartedAtOnce(t *testing.T) {
 	var ends sync.WaitGroup
 	defer ends.Wait()
@@ -50,7 +50,7 @@ func TestAProcessThatDiedIsStartedAtOnce(t *testing.T) {
 	}
 }
 
-// A process may die between its answer and the beginning of the watch.
+// A process may die between its response and the start of the watch.
 func TestAProcessThatIsGoneAlreadyHasEnded(t *testing.T) {
 	cmd := exec.Command("true")
 	if err := cmd.Run(); err != nil {
@@ -63,7 +63,7 @@ func TestAProcessThatIsGoneAlreadyHasEnded(t *testing.T) {
 	}
 }
 
-// A process that does not answer yet when the agent ends is not left behind, nor is one that takes too long.
+// A process that has not responded yet is killed when the agent stops, or when its start times out.
 func TestAProcessThatIsBeingStartedEndsWithTheAgent(t *testing.T) {
 	for _, c := range []struct {
 		why       error
@@ -94,7 +94,7 @@ func childForTest(t *testing.T, begin func(*exec.Cmd) error) Child {
 	}
 }
 
-// A process that takes connections and answers none is killed, and another one started.
+// A process that accepts connections but never responds is killed and replaced.
 func TestAProcessThatHangsIsReplaced(t *testing.T) {
 	const socketEnv = "HOLDFAST_TEST_SOCKET"
 	if socket := os.Getenv(socketEnv); socket != "" { // this is the process

@@ -12,8 +12,9 @@ import (
 	"github.com/holdfast/holdfast/internal/container/seccomp"
 )
 
-// StartConfined starts cmd with no_new_privs and a seccomp filter. Neither it nor its descendants can gain privileges
-// through set-user-ID programs, or sniff or forge packets, whatever their capabilities.
+// StartConfined starts cmd with no_new_privs and a seccomp filter. Neither it nor its descendants
+// can gain privileges through set-user-ID programs, or sniff or forge packets, whatever their
+// capabilities.
 func StartConfined(cmd *exec.Cmd) error {
 	filter, flags, err := seccomp.Compile(noRawSockets())
 	if err != nil {
@@ -34,7 +35,8 @@ func StartConfined(cmd *exec.Cmd) error {
 	return <-started
 }
 
-// noRawSockets denies raw and packet sockets, and io_uring, which can create sockets that seccomp does not see.
+// noRawSockets denies raw and packet sockets, and io_uring, which can create sockets that seccomp
+// does not see.
 func noRawSockets() *specs.LinuxSeccomp {
 	refuse := func(call string, args ...specs.LinuxSeccompArg) specs.LinuxSyscall {
 		return specs.LinuxSyscall{Names: []string{call}, Action: specs.ActErrno, Args: args}

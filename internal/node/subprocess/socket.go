@@ -32,7 +32,8 @@ func UnixClient(socket string) *http.Client {
 	return &http.Client{Timeout: 5 * time.Second, Transport: UnixTransport(socket)}
 }
 
-// UnixTransport returns an HTTP transport that opens a new connection to a unix socket for each request.
+// UnixTransport returns an HTTP transport that opens a new connection to a unix socket for each
+// request.
 func UnixTransport(socket string) *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
@@ -55,12 +56,13 @@ func ListenInPlace(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// AwaitSuccessor listens at path and calls handOver for each process that connects, one at a time. It returns after the
-// first successful handover, or when ctx is done.
+// AwaitSuccessor listens at path and calls handOver for each process that connects, one at a time.
+// It returns after the first successful handover, or when ctx is done.
 //
-// This is how a new build of the gateway or session store takes over the sockets and connections of the old one. Two
-// gateways overlap for a while, and the well-known socket names point to the one that serves. Only one session store
-// can have the data files, so the new one holds its clients until the old one has exited.
+// This is how a new build of the gateway or session store takes over the sockets and connections of
+// the old one. Two gateways overlap for a while, and the well-known socket names point to the one
+// that serves. Only one session store can have the data files, so the new one holds its clients
+// until the old one has exited.
 func AwaitSuccessor(ctx context.Context, path string, handOver func(*handover.Conn) error, log *slog.Logger) error {
 	own := tempName(path)
 	if err := os.Remove(own); err != nil && !os.IsNotExist(err) {

@@ -96,5 +96,6 @@ func (w *exitWatch) exited(ctx context.Context, pid int) <-chan struct{} {
 	return ended
 }
 
-// Tried returns a channel that is closed after the first attempt to start the process, whether or not it succeeded.
+// Tried returns a channel that is closed after the first attempt to start the process, whether or
+// not it succeeded.
 func (k *Watchdog) Tried() <-chan struct{} { return k.tried }

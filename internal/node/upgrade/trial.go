@@ -14,8 +14,9 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-// Trial is a pending upgrade. The new build stays if the node becomes ready with it, and is rolled back otherwise. The
-// new build runs its own trial from its first moment; the old build has only checked that it can be executed.
+// Trial is a pending upgrade. The new build stays if the node becomes ready with it, and is rolled
+// back otherwise. The new build runs its own trial from its first moment; the old build has only
+// checked that it can be executed.
 type Trial struct {
 	Program string `json:"program"` // path of the executable; the previous one is next to it
 	Sum     string `json:"sum"`
@@ -30,8 +31,9 @@ const trialStarts = 3
 
 func (cfg Config) trialFile() string { return filepath.Join(cfg.DataDir, "trial.json") }
 
-// BeginTrial continues the pending trial if this process runs the build on trial. Otherwise it returns the record of
-// the last failed trial, or an empty one. After too many starts it rolls back, and then returns only if that fails.
+// BeginTrial continues the pending trial if this process runs the build on trial. Otherwise it
+// returns the record of the last failed trial, or an empty one. After too many starts it rolls
+// back, and then returns only if that fails.
 func (cfg Config) BeginTrial() (*Trial, error) {
 	t := &Trial{}
 	text, err := os.ReadFile(cfg.trialFile())
@@ -61,8 +63,8 @@ func (cfg Config) BeginTrial() (*Trial, error) {
 	return t, nil
 }
 
-// ConfirmTrial waits until the node is ready, and then makes the upgrade permanent. Without a pending trial it returns
-// nil.
+// ConfirmTrial waits until the node is ready, and then makes the upgrade permanent. Without a
+// pending trial it returns nil.
 func (u *Upgrader) ConfirmTrial(ctx context.Context) error {
 	t := u.trial
 	if t.deadline == nil {

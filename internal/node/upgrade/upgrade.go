@@ -1,5 +1,5 @@
-// Package upgrade replaces the node's executable with another build, and rolls back if the node does not become
-// ready with it.
+// Package upgrade replaces the node's executable with another build, and rolls back if the node
+// does not become ready with it.
 package upgrade
 
 import (
@@ -65,7 +65,8 @@ func (u *Upgrader) Installed() <-chan struct{} { return u.installed }
 // API returns the API's view of u. Requests for other nodes go to others, which may be nil.
 func (u *Upgrader) API(others *forward.Forwarder) server.Builds { return builds{u, others} }
 
-// ErrInstalled means that another build has replaced the executable. The agent should stop and call Exec.
+// ErrInstalled means that another build has replaced the executable. The agent should stop and call
+// Exec.
 var ErrInstalled = errors.New("another build is in place")
 
 const (
@@ -154,8 +155,8 @@ type program struct {
 	version string
 }
 
-// receiveProgram writes a program to a temporary file next to path, checks its sum, and reads its version. On an error
-// it removes the file.
+// receiveProgram writes a program to a temporary file next to path, checks its sum, and reads its
+// version. On an error it removes the file.
 func receiveProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
 	if err != nil {
@@ -237,8 +238,8 @@ var ownSum = sync.OnceValues(func() (string, error) {
 	return hex.EncodeToString(hash.Sum(nil)), nil
 })
 
-// Exec replaces this process with the executable that is now at its path, and adds env to the environment. It returns
-// only on failure.
+// Exec replaces this process with the executable that is now at its path, and adds env to the
+// environment. It returns only on failure.
 func Exec(env ...string) error {
 	path, err := os.Executable()
 	if err == nil {

@@ -21,8 +21,8 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
-// History records what this node's replicas have used over the last one to two weeks. It is saved to a file, and
-// survives restarts of the agent.
+// History records what this node's replicas have used over the last one to two weeks. It is saved
+// to a file, and survives restarts of the agent.
 type History struct {
 	state    *store.Store
 	readings readings
@@ -141,8 +141,9 @@ func (r *History) used() []api.ServiceAdvice {
 	return out
 }
 
-// Advice returns usage and recommended resources, sorted by app and service. With others it covers all nodes that
-// respond. Without, it covers this node and includes the histograms, which the calling node merges.
+// Advice returns usage and recommended resources, sorted by app and service. With others it covers
+// all nodes that respond. Without, it covers this node and includes the histograms, which the
+// calling node merges.
 func (r *History) Advice(ctx context.Context, others *forward.Forwarder) ([]api.ServiceAdvice, error) {
 	all, err := forward.Gather(ctx, others, r.used(), func(c *api.Client) ([]api.ServiceAdvice, error) { return c.Advice(ctx, "", "") })
 	out := adviseAll(r.state.Snapshot(), all)

@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// steady is replicas that use half a core each, and so much memory.
+// steady reports replicas that use half a core each and a fixed amount of memory.
 type steady struct {
 	now    time.Time
 	memory int64
@@ -25,7 +25,7 @@ func (s *steady) Stats(context.Context, string) (container.Stats, error) {
 	return container.Stats{Time: s.now, CPU: s.now.Sub(time.Unix(0, 0)) / 2, Memory: s.memory}, nil
 }
 
-// Advice is of the replicas of all nodes, and outlives agents and replicas.
+// Advice covers the replicas of all nodes, and survives restarts of agents and replicas.
 func TestAdviceRemembers(t *testing.T) {
 	ctx := t.Context()
 	state, err := store.Open(ctx, mem.New())
@@ -46,7 +46,8 @@ func TestAdviceRemembers(t *testing.T) {
 	})
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
-	// measure has an agent of a node read five times from now on, and another one take its place; it returns what that one tells.
+	// measure takes five samples on a node, reloads the history as a new agent would, and returns
+	// its usage.
 	measure := func(node string, memory int64) []api.ServiceAdvice {
 		uses := &steady{now: now, memory: memory}
 		file := filepath.Join(dir, node)

@@ -1,5 +1,5 @@
-// Package usage measures what a node's replicas use: the current load for the autoscaler, and a history for resource
-// advice.
+// Package usage measures what a node's replicas use: the current load for the autoscaler, and a
+// history for resource advice.
 package usage
 
 import (
@@ -21,7 +21,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Loads reports load to the controller: client traffic from the gateway, and CPU and memory from the runtime.
+// Loads reports load to the controller: client traffic from the gateway, and CPU and memory from
+// the runtime.
 type Loads struct {
 	NodeID  string
 	State   *store.Store
@@ -48,8 +49,8 @@ func (l Loads) watchLocal(ctx context.Context, yield func([]holdfast.Load) bool)
 	return l.Gateway.WatchLoad(ctx, func(measured []holdfast.Load) bool { return yield(used.add(measured)) })
 }
 
-// Scaling returns the autoscaler's reason for each service's replica count. Only the leader has them, so a node without
-// any asks the others.
+// Scaling returns the autoscaler's reason for each service's replica count. Only the leader has
+// them, so a node without any asks the others.
 func Scaling(ctx context.Context, reasons *control.Reasons, others *forward.Forwarder) ([]api.ServiceScaling, error) {
 	var own []api.ServiceScaling
 	for key, why := range reasons.All() {

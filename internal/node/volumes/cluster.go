@@ -19,7 +19,8 @@ import (
 // ClusterWide returns the volumes of all nodes. Requests for other nodes' volumes go through f.
 func (v Local) ClusterWide(f *forward.Forwarder) server.Volumes { return allVolumes{v, f} }
 
-// allVolumes implements server.Volumes for users. It forwards each request to the node that the volume is bound to.
+// allVolumes implements server.Volumes for users. It forwards each request to the node that the
+// volume is bound to.
 type allVolumes struct {
 	Local
 	forwarder *forward.Forwarder
@@ -28,7 +29,8 @@ type allVolumes struct {
 // queryTimeout bounds how long a listing waits for a node.
 const queryTimeout = 3 * time.Second
 
-// owner returns the client of the node that a volume is bound to, or nil if that is this node or none.
+// owner returns the client of the node that a volume is bound to, or nil if that is this node or
+// none.
 func (v allVolumes) owner(name string) (*api.Client, error) {
 	snap := v.state.Snapshot()
 	h, ok := snap.Homes.Get(name)
@@ -56,7 +58,8 @@ func (v allVolumes) others() map[string]*api.Client {
 	return out
 }
 
-// queryOthers calls ask for all other nodes in parallel, and returns the successful responses by node.
+// queryOthers calls ask for all other nodes in parallel, and returns the successful responses by
+// node.
 func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Context, *api.Client) (T, error)) map[string]T {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -76,8 +79,8 @@ func queryOthers[T any](ctx context.Context, v allVolumes, ask func(context.Cont
 	return out
 }
 
-// List implements server.Volumes. Volumes of unresponsive nodes are listed from the state, if another node could take
-// them over.
+// List implements server.Volumes. Volumes of unresponsive nodes are listed from the state, if
+// another node could take them over.
 func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 	all, err := v.Local.List(ctx)
 	if err != nil {
@@ -115,8 +118,8 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 	return c.Volume(ctx, name)
 }
 
-// Remove implements server.Volumes. It removes the volume on its node, or else on the first node that has one of that
-// name. If the volume's node is gone for good, only the binding is deleted.
+// Remove implements server.Volumes. It removes the volume on its node, or else on the first node
+// that has one of that name. If the volume's node is gone for good, only the binding is deleted.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
 	if nodeIsGone(v.state.Snapshot(), name) {
 		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -179,7 +182,8 @@ func (v allVolumes) RemoveSnapshot(ctx context.Context, name, id string) error {
 	})
 }
 
-// Export implements server.Volumes: from the volume's node, or else from the first that has the snapshot.
+// Export implements server.Volumes: from the volume's node, or else from the first that has the
+// snapshot.
 func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) error {
 	return v.tryNodes(name, func(c *api.Client) error {
 		if c == nil {
@@ -195,8 +199,8 @@ func (v allVolumes) Export(ctx context.Context, name, id string, w io.Writer) er
 	})
 }
 
-// tryNodes calls do for the volume's node unless that is dead, then for this node, then for the others, until one does
-// not return ErrNotFound. The client of this node is nil.
+// tryNodes calls do for the volume's node unless that is dead, then for this node, then for the
+// others, until one does not return ErrNotFound. The client of this node is nil.
 func (v allVolumes) tryNodes(name string, do func(*api.Client) error) error {
 	c, dead := v.owner(name)
 	err := dead

@@ -1,5 +1,5 @@
-// Package volumes implements the API's volume operations, for one node and for the whole cluster. It keeps the volume
-// bindings in the cluster state in step with the volumes on disk.
+// Package volumes implements the API's volume operations, for one node and for the whole cluster.
+// It keeps the volume bindings in the cluster state in step with the volumes on disk.
 package volumes
 
 import (
@@ -131,7 +131,8 @@ func (v Local) unbind(ctx context.Context, names ...string) error {
 	})
 }
 
-// owners returns the app of each named volume, and of each lineage that a replica may still inherit.
+// owners returns the app of each named volume, and of each lineage that a replica may still
+// inherit.
 func (v Local) owners() map[string]string {
 	owners := map[string]string{}
 	for name, app := range v.state.Snapshot().Apps.All("") {
@@ -265,7 +266,8 @@ func (v Local) Import(ctx context.Context, name string, r io.Reader) (api.Volume
 	return v.bindHere(ctx, name)
 }
 
-// accept records that the data which a user has just imported or restored replaces a missing volume, if there is one.
+// accept records that the data which a user has just imported or restored replaces a missing
+// volume, if there is one.
 func (v Local) accept(ctx context.Context, name string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		info, err := v.store.Inspect(name)
@@ -291,8 +293,8 @@ func nodeIsGone(snap *store.Snapshot, name string) bool {
 	return ok && snap.Removed(h.Node) && snap.Standing(h.Node).Dead()
 }
 
-// bindHere binds a volume that a user has created or imported to this node, so that its app is placed here, and returns
-// it.
+// bindHere binds a volume that a user has created or imported to this node, so that its app is
+// placed here, and returns it.
 func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {

@@ -1,4 +1,5 @@
-// Package warnings tracks what a running agent has to do without, such as an address that another program has.
+// Package warnings tracks what a running agent has to do without, such as an address that another
+// program has.
 package warnings
 
 import (
@@ -17,7 +18,8 @@ import (
 // retryEvery is how often KeepServing tries to listen again.
 const retryEvery = time.Second
 
-// Set holds a node's current warnings by key. The zero value is empty. It is safe for concurrent use.
+// Set holds a node's current warnings by key. The zero value is empty. It is safe for concurrent
+// use.
 type Set struct {
 	problems sync.Map // api.Problem by key
 }
@@ -38,8 +40,8 @@ func (s *Set) All() (all []api.Problem) {
 	return all
 }
 
-// KeepServing serves the listener that listen returns, until ctx is done. While listening or serving fails, it retries
-// and keeps the warning without in s. It logs each outage once.
+// KeepServing serves the listener that listen returns, until ctx is done. While listening or
+// serving fails, it retries and keeps the warning without in s. It logs each outage once.
 func (s *Set) KeepServing(ctx context.Context, log *slog.Logger, without api.Problem, listen func() (net.Listener, error), serve func(net.Listener) error) error {
 	for {
 		l, err := listen()

@@ -1,4 +1,5 @@
-// Package skew decides which versions may run in one cluster: those at most one minor release apart.
+// Package skew decides which versions may run in one cluster: those at most one minor release
+// apart.
 package skew
 
 import (
@@ -17,8 +18,8 @@ func Check(theirs, ours string) error {
 	return holdfast.Errorf(holdfast.ErrInvalid, "this node runs version %s, the cluster %s: they may be one minor release apart; install a nearer one", theirs, ours)
 }
 
-// Near reports whether two versions are at most one minor release apart. A version without a number is near every
-// other.
+// Near reports whether two versions are at most one minor release apart. A version without a number
+// is near every other.
 func Near(theirs, ours string) bool {
 	a, okA := minor(theirs)
 	b, okB := minor(ours)

@@ -1,4 +1,5 @@
-// Package forward sends a user's API request to the node that can serve it, and gathers responses from all nodes.
+// Package forward sends a user's API request to the node that can serve it, and gathers responses
+// from all nodes.
 package forward
 
 import (
@@ -26,8 +27,9 @@ type Local interface {
 	server.Copier
 }
 
-// Forwarder performs operations on a replica wherever it runs: through the local agent, or through its node's API. It
-// serves this node's users only. Requests from other nodes are never forwarded again.
+// Forwarder performs operations on a replica wherever it runs: through the local agent, or through
+// its node's API. It serves this node's users only. Requests from other nodes are never forwarded
+// again.
 type Forwarder struct {
 	local Local
 	state *store.Store
@@ -38,7 +40,8 @@ type Forwarder struct {
 	clients map[string]*api.Client // by node
 }
 
-// New returns the Forwarder of node. dial connects to another node's API; it is nil if no other node can be reached.
+// New returns the Forwarder of node. dial connects to another node's API; it is nil if no other
+// node can be reached.
 func New(local Local, state *store.Store, node string, dial func(ctx context.Context, node string) (net.Conn, error)) *Forwarder {
 	return &Forwarder{local: local, state: state, node: node, dial: dial, clients: map[string]*api.Client{}}
 }
@@ -89,8 +92,8 @@ func (f *Forwarder) Exec(ctx context.Context, replica string, spec container.Exe
 	return c.Exec(ctx, replica, api.ExecSpec(spec))
 }
 
-// Locally returns err if it is not nil, and otherwise calls do. It is the local branch after a lookup of the node to
-// forward to.
+// Locally returns err if it is not nil, and otherwise calls do. It is the local branch after a
+// lookup of the node to forward to.
 func Locally[T any](err error, do func() (T, error)) (out T, _ error) {
 	if err != nil {
 		return out, err
@@ -197,7 +200,8 @@ func (f *Forwarder) Logs(ctx context.Context, replica string, since time.Time, t
 	}
 }
 
-// Gather returns own, followed by the result of ask for each other live node that responds. If f is nil it returns own.
+// Gather returns own, followed by the result of ask for each other live node that responds. If f is
+// nil it returns own.
 func Gather[T any](ctx context.Context, f *Forwarder, own []T, ask func(*api.Client) ([]T, error)) ([]T, error) {
 	if f == nil || f.dial == nil {
 		return own, nil
