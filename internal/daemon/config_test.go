@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/internal/store/etcd"
 )
 
-// TestConfigMistakes: each flag that no agent can run with, and the text that says so.
+// TestConfigMistakes checks the error message for each invalid flag.
 func TestConfigMistakes(t *testing.T) {
 	long := "/" + strings.Repeat("r", 100)
 	for _, tt := range []struct {
@@ -56,10 +57,10 @@ func TestConfigMistakes(t *testing.T) {
 	}
 }
 
-// TestOneAgentPerDirectory: the second agent of a data directory ends before it has touched anything.
+// A second agent on a data directory exits before it changes anything.
 func TestOneAgentPerDirectory(t *testing.T) {
 	data, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
-	held, err := lock(data)
+	held, err := datadir.Lock(data)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,9 +74,17 @@ func TestOneAgentPerDirectory(t *testing.T) {
 		t.Errorf("it left %v", left)
 	}
 	held.Close()
-	again, err := lock(data)
+	again, err := datadir.Lock(data)
 	if err != nil {
 		t.Fatalf("after the first one ended: %v", err)
 	}
 	again.Close()
+}
+
+func TestHTTPSDefault(t *testing.T) {
+	for http, want := range map[string]string{"": ":443", ":80": ":443", ":8080": "off", "off": "off"} {
+		if got := (Config{HTTP: http}).Defaults().HTTPS; got != want {
+			t.Errorf("beside %q HTTPS is at %q", http, got)
+		}
+	}
 }
