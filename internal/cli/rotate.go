@@ -74,7 +74,7 @@ func (a *app) awaitRotation(ctx context.Context, timeout time.Duration) error {
 			a.printf("The CA is rotated. Make a new backup: older ones contain the old CA.\n")
 			a.printf("Not replaced: the gateway key, and the ACME account, the keys of tls: auto and the root of tls: local that it encrypts.\n" +
 				"A removed node may still have them, and your apps' secrets. If you do not trust its disk, change the secrets and follow\n" +
-				"\"Replacing the gateway key\" in docs/security.md.\n")
+				"\"Replacing the gateway key\" in docs/concepts/security.md.\n")
 			return nil
 		case now != progress && len(v.Waiting) > 0:
 			progress = now

@@ -104,7 +104,8 @@ func TestContainersOnAStockMachine(t *testing.T) {
 	}
 }
 
-// fromDocker puts a volume of Docker's with a note in it on the machine, and brings it in by the commands of docs/moving.md.
+// fromDocker creates a Docker volume that contains a note, and imports it with the commands in
+// docs/start/migrate-from-compose.md.
 func fromDocker(t *testing.T, n *netlab.Node) {
 	t.Helper()
 	dir := t.TempDir()
@@ -116,7 +117,7 @@ case "$*" in
 *) echo "docker $*: that is not what the page says" >&2; exit 1 ;;
 esac
 `
-	page, err := os.ReadFile(filepath.Join(repository(t), "docs", "moving.md"))
+	page, err := os.ReadFile(filepath.Join(repository(t), "docs", "start", "migrate-from-compose.md"))
 	_, commands, found := strings.Cut(string(page), "```sh\nfor volume")
 	commands, _, _ = strings.Cut(commands, "```")
 	if err := errors.Join(
