@@ -14,12 +14,12 @@ import (
 	"github.com/holdfast/holdfast/api/apitest"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite docs/api.md's table of operations")
+var rewrite = flag.Bool("rewrite", false, "rewrite docs/reference/api.md's table of operations")
 
-// TestDocs holds docs/api.md to the OpenAPI document: its table of operations is made of it (go test -rewrite).
+// TestDocs holds docs/reference/api.md to the OpenAPI document: its table of operations is made of it (go test -rewrite).
 func TestDocs(t *testing.T) {
 	const mark = "<!-- What follows is made of the OpenAPI document: go test ./api -rewrite -->\n"
-	path := filepath.Join("..", "docs", "api.md")
+	path := filepath.Join("..", "docs", "reference", "api.md")
 	text, err := os.ReadFile(path)
 	check(t, err)
 	head, _, ok := strings.Cut(string(text), mark)
@@ -32,7 +32,7 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if want != string(text) {
-		t.Error("docs/api.md is not what the document says: go test ./api -rewrite")
+		t.Error("docs/reference/api.md is not what the document says: go test ./api -rewrite")
 	}
 }
 

@@ -10,14 +10,14 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestComparison holds docs/docker-compose.md to testdata/docker-compose.txt, the commands and flags of docker compose, and to our own:
+// TestComparison holds docs/reference/docker-compose.md to testdata/docker-compose.txt, the commands and flags of docker compose, and to our own:
 // each of theirs has its place, what the table calls the same is there, and what it calls taken changes nothing.
 func TestComparison(t *testing.T) {
 	theirs, err := os.ReadFile(filepath.Join(goldenDir, "docker-compose.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(filepath.Join(goldenDir, "../../../docs/docker-compose.md"))
+	text, err := os.ReadFile(filepath.Join(goldenDir, "../../../docs/reference/docker-compose.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestDocs holds docs/cli.md to the commands: everything after its mark is made of them (go test -rewrite).
+// TestDocs holds docs/reference/cli.md to the commands: everything after its mark is made of them (go test -rewrite).
 func TestDocs(t *testing.T) {
 	const mark = "<!-- What follows is made of the commands' help texts: go test ./internal/cli -rewrite -->\n"
-	path := filepath.Join(filepath.Dir(filepath.Dir(filepath.Dir(goldenDir))), "docs", "cli.md")
+	path := filepath.Join(filepath.Dir(filepath.Dir(filepath.Dir(goldenDir))), "docs", "reference", "cli.md")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -41,11 +41,11 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if b.String() != string(text) {
-		t.Errorf("docs/cli.md is not what the commands say: go test ./internal/cli -rewrite")
+		t.Errorf("docs/reference/cli.md is not what the commands say: go test ./internal/cli -rewrite")
 	}
 	for _, code := range []string{"0", "1", "2", "3", "4", "5", "6", "7", "8", "130"} {
 		if !strings.Contains(head, "| "+code+" |") {
-			t.Errorf("docs/cli.md does not list exit code %s", code)
+			t.Errorf("docs/reference/cli.md does not list exit code %s", code)
 		}
 	}
 }

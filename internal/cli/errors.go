@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Exit codes, as docs/cli.md lists them.
+// Exit codes, as docs/reference/cli.md lists them.
 const (
 	exitOK          = 0
 	exitFailed      = 1

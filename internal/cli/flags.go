@@ -118,7 +118,7 @@ func also(flags *pflag.FlagSet, name, theirs string) {
 }
 
 // anyway adds flags of docker compose's that ask for what is done anyway, so that scripts need no change: "quiet-pull", "y|yes" with a
-// short form, "menu=false". Help leaves them out, and docs/docker-compose.md lists them.
+// short form, "menu=false". Help leaves them out, and docs/reference/docker-compose.md lists them.
 func anyway(cmd *cobra.Command, flags ...string) {
 	for _, text := range flags {
 		name, no := strings.CutSuffix(text, "=false")

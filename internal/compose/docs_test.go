@@ -10,9 +10,9 @@ import (
 	"github.com/holdfast/holdfast/internal/compose"
 )
 
-// TestDocs checks that the tables in docs/compose.md are those of the code; -rewrite writes them.
+// TestDocs checks that the tables in docs/reference/compose.md are those of the code; -rewrite writes them.
 func TestDocs(t *testing.T) {
-	name := filepath.Join("../..", "docs", "compose.md")
+	name := filepath.Join("../..", "docs", "reference", "compose.md")
 	data, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +23,7 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if !*rewrite {
-		t.Fatal("docs/compose.md is behind the tables in the code: go test ./compose -rewrite writes it")
+		t.Fatal("docs/reference/compose.md is behind the tables in the code: go test ./compose -rewrite writes it")
 	}
 	if err := os.WriteFile(name, []byte(got), 0o644); err != nil {
 		t.Fatal(err)
@@ -35,12 +35,12 @@ func between(t *testing.T, text, marker, table string) string {
 	t.Helper()
 	start := strings.Index(text, marker)
 	if start < 0 {
-		t.Fatalf("docs/compose.md has no %s", marker)
+		t.Fatalf("docs/reference/compose.md has no %s", marker)
 	}
 	start += strings.IndexByte(text[start:], '\n') + 1
 	end := strings.Index(text[start:], "<!-- end -->")
 	if end < 0 {
-		t.Fatalf("docs/compose.md has no end after %s", marker)
+		t.Fatalf("docs/reference/compose.md has no end after %s", marker)
 	}
 	return text[:start] + table + text[start+end:]
 }

@@ -17,7 +17,7 @@ func (e *entry) uncloud() {
 		if _, ok := e.c.Extensions[key]; !ok {
 			continue
 		}
-		instead := "x-holdfast.route (docs/x-holdfast.md)"
+		instead := "x-holdfast.route (docs/reference/x-holdfast.md)"
 		if key == "x-machines" {
 			instead = "deploy.placement.constraints"
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// locator decides on which nodes one service may use the sources of its bind mounts. docs/volumes.md has the rules.
+// locator decides on which nodes one service may use the sources of its bind mounts. docs/guides/volumes.md has the rules.
 type locator struct {
 	*deployer
 	spec     *holdfast.Spec

@@ -42,7 +42,7 @@ func startAll(t *testing.T, s *netlab.Segment) {
 }
 
 // Three nodes answer for a service that is spread over them; one loses its power under load. Its replica runs elsewhere,
-// and the clients of the others' gateways have nothing to complain of. The figures are logged; docs/performance.md has
+// and the clients of the others' gateways have nothing to complain of. The figures are logged; docs/design/benchmarks.md has
 // them.
 func TestADeadNodesReplicasRunElsewhere(t *testing.T) {
 	for _, leads := range []bool{false, true} {

@@ -117,7 +117,7 @@ func TestBadReleaseGoesBackByItself(t *testing.T) {
 	}
 }
 
-// The figure is logged; docs/performance.md has it.
+// The figure is logged; docs/design/benchmarks.md has it.
 func TestKilledReplicaIsReplacedAtOnce(t *testing.T) {
 	const replicas = 21
 	a := deploy(t, started(t), serverApp(t, replicas, `VERSION=one`, ""))

@@ -30,7 +30,7 @@ services:
 `, repository(t), scale)
 }
 
-// The figures are logged; docs/performance.md has them.
+// The figures are logged; docs/design/benchmarks.md has them.
 func TestFromNoneAtAll(t *testing.T) {
 	t.Parallel()
 	a := deploy(t, started(t), scaledApp(t, "{min: 0, max: 20, target: {in_flight: 50}, window: 1s, burst: 500ms, down: 1s, idle: 1s}"))
