@@ -1,10 +1,10 @@
-# The arcade: two web servers, a REST API and its database, each as a user has them, unmodified; and a game that keeps its
-# rooms with Holdfast.
+# Arcade: two unmodified web servers, a REST API with its database, and a game whose rooms are owned
+# sessions.
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: arcade
 
 services:
-  # nginx from Debian's package, static pages. Stateless: any replica may answer any request.
+  # nginx from Debian's package, serving static pages. Stateless: any replica can handle any request.
   web:
     x-holdfast:
       debian:
@@ -15,7 +15,7 @@ services:
     stop_signal: SIGQUIT
     deploy: {replicas: 3}
 
-  # Apache httpd likewise.
+  # Apache httpd, also from Debian's package.
   site:
     x-holdfast:
       debian:
@@ -26,7 +26,7 @@ services:
     stop_signal: SIGWINCH
     deploy: {replicas: 2}
 
-  # A REST API: each request carries a JWT, and the server keeps nothing.
+  # A stateless REST API. Each request carries a JWT.
   api:
     x-holdfast:
       go: ./api
@@ -42,7 +42,7 @@ services:
       db: {condition: service_healthy}
     deploy: {replicas: 3}
 
-  # A game for several players, over WebSockets. Each room is a session that one replica owns: kill it, and the game goes on.
+  # A multiplayer WebSocket game. Each room is an owned session, so the game continues if its replica is killed.
   arena:
     x-holdfast:
       go: ./arena

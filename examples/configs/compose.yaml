@@ -1,4 +1,4 @@
-# Configs are files in the container, from a file, from text with variables, or from the environment.
+# Configs are files mounted into the container. They come from a file, inline text or an environment variable.
 #
 #   NAME=you holdfast up -f examples/configs/compose.yaml
 #   curl localhost:18007/files

@@ -1,4 +1,4 @@
-# An image from Debian packages, with no registry: nginx as Debian ships it, unmodified, with a page of ours.
+# An image built from Debian packages, without a registry: unmodified nginx with a custom page.
 #
 #   holdfast up -f examples/debian/compose.yaml
 #   curl localhost:18004
@@ -11,5 +11,5 @@ services:
         packages: [nginx-light]
         copy: {/etc/nginx/nginx.conf: ./nginx.conf, /srv/www/index.html: ./index.html}
     command: [nginx, -g, daemon off;]
-    stop_signal: SIGQUIT         # nginx finishes the requests it has
+    stop_signal: SIGQUIT         # graceful shutdown
     ports: ["18004:80"]

@@ -1,7 +1,7 @@
-# What starts after what: `migrate` runs to its end once `db` is healthy, then `web` starts.
+# Startup order: `migrate` runs to completion once `db` is healthy, then `web` starts.
 #
 #   holdfast up -f examples/depends-on/compose.yaml
-#   holdfast events                             # in this order
+#   holdfast events                             # shows the order
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: depends-on
 services:
@@ -11,7 +11,7 @@ services:
       kind: stateful
       health: {readiness: {http: {port: 8080, path: /healthz}}}
     environment: {GREETING: database, READY_AFTER: 2s}
-  migrate:                       # a one-shot, for web waits for its end
+  migrate:                       # a one-shot, because web waits for it to complete
     x-holdfast: {go: ../hello}
     command: [check, "http://db:8080/"]
     depends_on:

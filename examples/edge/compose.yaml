@@ -1,11 +1,11 @@
-# What the gateway does on the way: redirect, compress, limit, ask for a password, show pages of one's own.
+# Route rules: redirects, compression, rate limits, basic auth and custom error pages.
 #
 #   holdfast up -f examples/edge/compose.yaml
 #   curl -i localhost/old/page                    # 301 to /page
 #   curl -i localhost/admin                       # 401; with -u ann:correct-horse 200
-#   curl -i -H 'X-Canary: 1' localhost/           # answered by canary
-#   for i in $(seq 20); do curl -s -o /dev/null -w '%{http_code} ' localhost/api; done   # 429 past ten at once
-#   holdfast route test localhost/admin           # says all this
+#   curl -i -H 'X-Canary: 1' localhost/           # served by canary
+#   for i in $(seq 20); do curl -s -o /dev/null -w '%{http_code} ' localhost/api; done   # 429 after a burst of ten
+#   holdfast route test localhost/admin           # shows the matching route and its rules
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: edge
 services:

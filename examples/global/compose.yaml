@@ -1,4 +1,4 @@
-# One replica on each node, such as a collector of metrics.
+# A global service runs one replica on each node, for example a metrics collector.
 #
 #   holdfast up -f examples/global/compose.yaml
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

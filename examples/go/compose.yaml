@@ -1,7 +1,7 @@
-# An image from a Go package, with no Dockerfile and no registry: built without cgo, one binary, nothing else.
+# An image built from a Go package, without a Dockerfile or registry. It contains one binary, built without cgo.
 #
 #   holdfast up -f examples/go/compose.yaml
-#   holdfast config --explain -f examples/go/compose.yaml      # see source
+#   holdfast config --explain -f examples/go/compose.yaml      # shows the image source
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: go
 services:

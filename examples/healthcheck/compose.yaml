@@ -1,4 +1,4 @@
-# Who may get requests, and who is to be replaced. `slow` needs three seconds to be ready: no request goes to it before.
+# Readiness and liveness probes. `slow` takes three seconds to become ready, and gets no requests until then.
 #
 #   holdfast up -f examples/healthcheck/compose.yaml
 #   holdfast ps                                 # starting, then ready
@@ -13,7 +13,7 @@ services:
         liveness: {tcp: 8080, interval: 5s, retries: 3}
     environment: {READY_AFTER: 3s}
     ports: ["18008:8080"]
-  classic:                       # Compose's own: a command, for both
+  classic:                       # Compose's healthcheck: one command for readiness and liveness
     x-holdfast: {go: ../hello}
     healthcheck:
       test: [CMD, /hello, check, "http://localhost:8080/healthz"]

@@ -1,9 +1,9 @@
 # The smallest app: one server, three replicas, one port.
 #
 #   holdfast up -f examples/hello/compose.yaml
-#   curl localhost:18001                        # again and again: the replicas take turns
+#   curl localhost:18001                        # repeat it: requests are balanced over the replicas
 #   holdfast scale -p hello web=5
-#   holdfast kill …                             # any replica: another is there at once
+#   holdfast kill …                             # kill any replica; it is replaced at once
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: hello
 services:

@@ -1,5 +1,5 @@
-# Commands around a replica's life: before its first start (as a container of its own), right after each start, and
-# before the stop signal, once no gateway sends it requests any more.
+# Lifecycle hooks: pre_start runs before the first start, in its own container. post_start runs after each start.
+# pre_stop runs before the stop signal, after the gateways have drained the replica.
 #
 #   holdfast up -f examples/hooks/compose.yaml
 #   curl localhost:18013/files                  # what the hooks wrote

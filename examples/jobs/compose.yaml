@@ -1,4 +1,4 @@
-# Jobs run to their end: on a schedule, or when asked to.
+# Jobs run to completion, on a schedule or on demand.
 #
 #   holdfast up -f examples/jobs/compose.yaml
 #   holdfast logs -p jobs -f                    # a line each minute

@@ -1,8 +1,8 @@
-# What a replica may use at most. One that takes more memory than it may is killed and replaced; `holdfast ps` says why.
+# Resource limits. A replica that exceeds its memory limit is killed and replaced; `holdfast ps` shows the reason.
 #
 #   holdfast up -f examples/limits/compose.yaml
 #   curl localhost:18012/eat?mb=32              # fine
-#   curl localhost:18012/eat?mb=128             # killed for memory
+#   curl localhost:18012/eat?mb=128             # out of memory
 #   holdfast top
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: limits

@@ -1,5 +1,5 @@
-# Networks keep services apart: `web` reaches `api` and `api` reaches `db`, but `web` does not reach `db`. `db` does not
-# reach the world either.
+# Network isolation: `web` reaches `api` and `api` reaches `db`, but `web` cannot reach `db`. `db` has no
+# internet access.
 #
 #   holdfast up -f examples/networks/compose.yaml
 #   curl localhost:18011/peer                   # web → api

@@ -1,5 +1,5 @@
-# An ordinary app: nothing in its file is Holdfast's, and `docker compose up` runs it as well. People write postcards, a worker stamps
-# them, and whoever looks at the page sees each as it is stamped.
+# A plain Compose app without x-holdfast keys; `docker compose up` also runs it. Users post cards, a worker stamps
+# them, and the page shows each stamp live.
 #
 #   holdfast up -f examples/postcards/compose.yaml
 #   curl -F text='Greetings from the coast' -F picture=@photo.jpg localhost:18024/cards
@@ -24,7 +24,7 @@ services:
     environment:
       MAX_PICTURE: ${MAX_PICTURE:-5m}
     ports:
-      # As http, for nginx is told by X-Forwarded-For who asks.
+      # app_protocol: http makes the gateway pass the client's address in X-Forwarded-For.
       - {target: 80, published: "${HTTP_PORT}", app_protocol: http}
     volumes:
       - ./nginx/templates:/etc/nginx/templates:ro

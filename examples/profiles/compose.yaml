@@ -1,4 +1,4 @@
-# Services for some occasions only.
+# Profiles: services that start only when their profile is active.
 #
 #   holdfast up -f examples/profiles/compose.yaml                   # web
 #   holdfast up -f examples/profiles/compose.yaml --profile debug   # web and debug

@@ -1,8 +1,8 @@
-# What happens when a replica ends. Servers are kept running; a one-shot that succeeded is left alone.
+# Restart policies. Servers are kept running; a one-shot that succeeded is not restarted.
 #
 #   holdfast up -f examples/restart/compose.yaml
 #   curl localhost:18017/crash                  # replaced at once
-#   holdfast ps                                 # broken waits longer and longer, then gives up
+#   holdfast ps                                 # broken backs off, then gives up
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: restart
 services:

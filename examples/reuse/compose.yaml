@@ -1,4 +1,4 @@
-# Parts in files of their own: another app's file, a service to build on, and a piece of YAML used twice.
+# Reusing configuration with include, extends and a YAML anchor.
 #
 #   holdfast config -f examples/reuse/compose.yaml
 #   holdfast up -f examples/reuse/compose.yaml && curl localhost:18021/peer

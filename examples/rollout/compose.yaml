@@ -1,8 +1,8 @@
-# Updates: one replica after the other, the new one first, each watched for three seconds. A release that fails is rolled
-# back by itself.
+# Rolling updates: one replica at a time, start-first, each monitored for three seconds. A failed release is rolled
+# back automatically.
 #
 #   holdfast up -f examples/rollout/compose.yaml
-#   VERSION=2 holdfast up -f examples/rollout/compose.yaml       # while curl localhost:18014 goes on
+#   VERSION=2 holdfast up -f examples/rollout/compose.yaml       # curl localhost:18014 keeps working
 #   READY_AFTER=1h holdfast up -f examples/rollout/compose.yaml  # never ready: rolled back after its deadline
 #   holdfast history -p rollout web
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

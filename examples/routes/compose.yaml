@@ -1,4 +1,4 @@
-# HTTP by host and path: both services are behind the gateway's one port.
+# HTTP routing by host and path. Both services share the gateway's port.
 #
 #   holdfast up -f examples/routes/compose.yaml
 #   curl -H 'Host: shop.example' localhost/       # web

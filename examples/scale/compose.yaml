@@ -1,11 +1,11 @@
-# As many replicas as the load asks for, and none while nobody asks.
+# Autoscaling, including scale to zero.
 #
 #   holdfast up -f examples/scale/compose.yaml
 #   curl localhost/                               # starts the first replica, and waits for it
-#   holdfast scale --why                          # what each service is scaled by, and what was last decided
+#   holdfast scale --why                          # shows the targets and the last decision
 #   holdfast scale simulate web -f examples/scale/compose.yaml --trace examples/scale/monday.csv
-#   holdfast scale web=3                          # by hand; web=auto gives it back to the load
-#   holdfast top --advice                         # what replicas used, and what to reserve for them
+#   holdfast scale web=3                          # manual override; web=auto resumes autoscaling
+#   holdfast top --advice                         # shows usage and suggests reservations
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: scale
 services:

@@ -1,5 +1,5 @@
-# Secrets are files in the container: read when this file is loaded, kept by digest, never in the environment, in logs
-# or in `holdfast config`. A changed secret makes a new release.
+# Secrets are files mounted into the container. They are read when this file is loaded, and never appear in the
+# environment, in logs or in `holdfast config`. Changing a secret creates a new release.
 #
 #   API_TOKEN=abc holdfast up -f examples/secrets/compose.yaml
 #   curl localhost:18006/files                  # sizes and digests

@@ -1,5 +1,5 @@
-# A container that may do as little as possible: read-only, no capabilities, no new privileges, a user of its own.
-# Seccomp, masked paths and a user namespace are there without asking.
+# A hardened container: read-only file system, no capabilities, no new privileges, and a non-root user.
+# Seccomp, masked paths and a user namespace are on by default.
 #
 #   holdfast up -f examples/security/compose.yaml
 #   holdfast exec -p security web /hello append /etc/x y    # read-only file system

@@ -1,10 +1,10 @@
-# A web shop whose visitors' carts survive the death of any server: a Go program with stock session middleware (scs, with
-# its store for Redis), unchanged. Holdfast keeps the sessions and tells the program where.
+# A web shop whose carts survive the loss of any server. It is a Go program with unmodified session middleware (scs with
+# its Redis store). Holdfast stores the sessions and passes the store's address in REDIS_URL.
 #
 #   holdfast up -f examples/shop/compose.yaml
 #   curl -c jar -d user=ada localhost/login
 #   curl -b jar -d article=tea localhost/cart        # {"cart":{"tea":1},"server":"web-2","user":"ada"}
-#   holdfast kill web-1; holdfast kill web-2         # whichever you like, or all
+#   holdfast kill web-1; holdfast kill web-2         # kill any or all replicas
 #   curl -b jar localhost/cart                       # the same cart
 #   holdfast sessions ls
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

@@ -1,10 +1,10 @@
-# A folder of files, served by the gateways themselves: no container, no web server.
+# A static site, served directly by the gateways without a container or web server.
 #
 #   holdfast up -f examples/static/compose.yaml
 #   curl -i -H 'Host: site.example' localhost/
 #   curl -i -H 'Host: site.example' localhost/assets/site.css
 #
-# Change a file and say `holdfast up` again: a new release, which `holdfast rollback` takes back.
+# Change a file and run `holdfast up` again to deploy a new release. `holdfast rollback` reverts it.
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: static
 services:

@@ -1,11 +1,11 @@
-# A REST API behind the gateway's check of tokens: the arcade's, with its own check taken out.
+# JWT authentication at the gateway. This is the arcade's REST API without its own token check.
 #
 #   holdfast up -f examples/tokens/compose.yaml
 #   curl -i localhost/me                                        # 401
 #   token=$(curl -s -X POST 'localhost/token?player=ada' | sed 's/.*:"//; s/".*//')
 #   curl -H "Authorization: Bearer $token" localhost/me         # {"player":"ada"}
 #   curl -H 'X-Player: eve' -H "Authorization: Bearer $token" localhost/me   # still ada
-#   holdfast route test localhost/me                            # says what is asked for
+#   holdfast route test localhost/me                            # shows the required authentication
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: tokens
 services:

@@ -1,9 +1,9 @@
-# A named volume keeps data when replicas go. The service is taken as stateful for it: an update stops the old replica
-# before the new one starts, for two must not write the same data.
+# A named volume keeps data when replicas are replaced. It makes the service stateful: an update stops the old replica
+# before it starts the new one, so that they never write to the same data.
 #
 #   holdfast up -f examples/volumes/compose.yaml
 #   curl localhost:18005/visits                 # counts
-#   holdfast restart -p volumes counter         # and goes on counting
+#   holdfast restart -p volumes counter         # the count survives
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json
 name: volumes
 services:
@@ -14,8 +14,8 @@ services:
     ports: ["18005:8080"]
     volumes:
       - visits:/data
-      - ./notes:/notes:ro        # a directory of this machine, read-only
-      - type: tmpfs              # memory, gone with the replica
+      - ./notes:/notes:ro        # a read-only bind mount
+      - type: tmpfs              # in memory, deleted with the replica
         target: /scratch
         tmpfs: {size: 16m}
 volumes:
