@@ -120,7 +120,7 @@ func also(flags *pflag.FlagSet, name, theirs string) {
 
 // anyway adds hidden no-op flags, so that docker compose scripts run unchanged. These flags request
 // what Holdfast already does. The forms are "quiet-pull", "y|yes" (with a shorthand) and
-// "menu=false". docs/docker-compose.md lists them.
+// "menu=false". docs/reference/docker-compose.md lists them.
 func anyway(cmd *cobra.Command, flags ...string) {
 	for _, text := range flags {
 		name, no := strings.CutSuffix(text, "=false")

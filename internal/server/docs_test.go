@@ -14,13 +14,13 @@ import (
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite docs/api.md's table of operations")
+var rewrite = flag.Bool("rewrite", false, "rewrite docs/reference/api.md's table of operations")
 
-// TestDocs checks the table of operations in docs/api.md against the OpenAPI document. The -rewrite flag regenerates
+// TestDocs checks the table of operations in docs/reference/api.md against the OpenAPI document. The -rewrite flag regenerates
 // it.
 func TestDocs(t *testing.T) {
 	const mark = "<!-- What follows is made of the OpenAPI document: go test ./internal/server -rewrite -->\n"
-	path := filepath.Join("..", "..", "docs", "api.md")
+	path := filepath.Join("..", "..", "docs", "reference", "api.md")
 	text, err := os.ReadFile(path)
 	check(t, err)
 	head, _, ok := strings.Cut(string(text), mark)
@@ -33,7 +33,7 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if want != string(text) {
-		t.Error("docs/api.md is not what the document says: go test ./internal/server -rewrite")
+		t.Error("docs/reference/api.md is not what the document says: go test ./internal/server -rewrite")
 	}
 }
 

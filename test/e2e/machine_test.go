@@ -119,7 +119,7 @@ case "$*" in
 *) echo "docker $*: that is not what the page says" >&2; exit 1 ;;
 esac
 `
-	page, err := os.ReadFile(filepath.Join(repository(t), "docs", "moving.md"))
+	page, err := os.ReadFile(filepath.Join(repository(t), "docs", "start", "migrate-from-compose.md"))
 	_, commands, found := strings.Cut(string(page), "```sh\nfor volume")
 	commands, _, _ = strings.Cut(commands, "```")
 	if err := errors.Join(
