@@ -51,17 +51,17 @@ func KindOf(err error) error {
 }
 
 // WireError is an error serialized for another Holdfast process. A nil *WireError means no error.
-type Failure struct {
+type WireError struct {
 	Kind string `json:"kind,omitempty"`
 	Text string `json:"text"`
 }
 
 // NewWireError serializes err. It returns nil if err is nil.
-func FailureOf(err error) *Failure {
+func NewWireError(err error) *WireError {
 	if err == nil {
 		return nil
 	}
-	f := &Failure{Text: err.Error()}
+	f := &WireError{Text: err.Error()}
 	if kind := KindOf(err); kind != nil {
 		f.Kind = kind.Error()
 	}
@@ -69,7 +69,7 @@ func FailureOf(err error) *Failure {
 }
 
 // Err returns an error with the kind and message of the original, or nil if f is nil.
-func (f *Failure) Err() error {
+func (f *WireError) Err() error {
 	if f == nil {
 		return nil
 	}

@@ -7,12 +7,12 @@ import (
 
 func TestFailuresKeepTheirKind(t *testing.T) {
 	for _, kind := range append(kinds, errors.New("of no kind")) {
-		err := FailureOf(Errorf(kind, "why")).Err()
+		err := NewWireError(Errorf(kind, "why")).Err()
 		if err.Error() != "why" || KindOf(err) != KindOf(Errorf(kind, "")) {
 			t.Errorf("%v became %v of kind %v", kind, err, KindOf(err))
 		}
 	}
-	if err := FailureOf(nil).Err(); err != nil {
+	if err := NewWireError(nil).Err(); err != nil {
 		t.Errorf("no error became %v", err)
 	}
 }

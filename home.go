@@ -4,7 +4,7 @@ import "time"
 
 // VolumeBinding binds a volume to the node that has its authoritative data. Like the data, a named
 // volume's binding outlives the app.
-type Home struct {
+type VolumeBinding struct {
 	Volume string    `json:"volume"` // name
 	Node   string    `json:"node"`   // ID
 	Since  time.Time `json:"since"`
@@ -32,7 +32,7 @@ type Home struct {
 }
 
 // Remedy says what an operator can do about the volume while it is missing.
-func (h *Home) Remedy() string {
+func (h *VolumeBinding) Remedy() string {
 	return "mount its disk, or see holdfast volume recover " + h.Volume + " --dry-run"
 }
 

@@ -17,7 +17,7 @@ type Token struct {
 
 // Principal is a node or user that holds a cluster certificate. A certificate is rejected if its
 // Principal is missing or removed.
-type Admission struct {
+type Principal struct {
 	Identity string    `json:"identity"` // node/ID or user/NAME
 	Name     string    `json:"name"`     // display name
 	Role     Role      `json:"role,omitempty"`

@@ -67,22 +67,22 @@ type Role string
 // Node roles. The node of a single-node cluster is implicitly a member.
 const (
 	RoleMember Role = "member" // runs etcd and stores a copy of the cluster state
-	RoleAgent  Role = "agent"  // reads and writes the state through a member
+	RoleWorker Role = "agent"  // reads and writes the state through a member
 )
 
 // NodeStatus is the cluster's view of a node. The control loop writes its liveness and the API
 // writes the rest; the node never writes it. A node without a NodeStatus is alive and schedulable.
-type Standing struct {
-	Node     string            `json:"node"`
-	Liveness Liveness          `json:"liveness,omitempty"`
-	Since    time.Time         `json:"since,omitzero"` // when Liveness last changed, by the leader's clock
-	Why      string            `json:"why,omitempty"`  // one line explaining Liveness
-	Falls    int               `json:"falls,omitempty"`
-	Calm     time.Time         `json:"calm,omitzero"`     // a node that flapped gets no new replicas until then
-	Drained  bool              `json:"drained,omitempty"` // gets no new replicas, and its replicas move to other nodes
-	Labels   map[string]string `json:"labels,omitempty"`  // set by operators; they override the node's own labels
-	Role     Role              `json:"role,omitempty"`
-	Pinned   bool              `json:"pinned,omitempty"` // an operator chose Role, so the cluster does not change it
+type NodeStatus struct {
+	Node          string            `json:"node"`
+	Liveness      Liveness          `json:"liveness,omitempty"`
+	Since         time.Time         `json:"since,omitzero"` // when Liveness last changed, by the leader's clock
+	Reason        string            `json:"why,omitempty"`  // one line explaining Liveness
+	Flaps         int               `json:"falls,omitempty"`
+	CooldownUntil time.Time         `json:"calm,omitzero"`     // a node that flapped gets no new replicas until then
+	Drained       bool              `json:"drained,omitempty"` // gets no new replicas, and its replicas move to other nodes
+	Labels        map[string]string `json:"labels,omitempty"`  // set by operators; they override the node's own labels
+	Role          Role              `json:"role,omitempty"`
+	Pinned        bool              `json:"pinned,omitempty"` // an operator chose Role, so the cluster does not change it
 
 	// Epoch increases each time the node's lease restarts. Witnesses are the members that grant the
 	// lease. Former holds the witnesses of earlier epochs that the node may still be in, until its
@@ -93,23 +93,23 @@ type Standing struct {
 }
 
 // LivenessReport lists the nodes whose heartbeats a member is missing. Only that member writes it.
-type Witness struct {
-	Node   string             `json:"node"` // the member
-	Silent map[string]Silence `json:"silent,omitempty"`
+type LivenessReport struct {
+	Node   string               `json:"node"` // the member
+	Silent map[string]Suspicion `json:"silent,omitempty"`
 }
 
 // Suspicion is one member's verdict on a node whose heartbeats it is missing.
-type Silence struct {
+type Suspicion struct {
 	Liveness Liveness `json:"liveness"` // Suspect or Dead; Dead is a vote, after which the member grants no lease in Epoch
 	Epoch    uint64   `json:"epoch,omitempty"`
 	Back     bool     `json:"back,omitempty"` // heartbeats have resumed since the vote
 }
 
 // Dead reports whether the node has been declared dead.
-func (s *Standing) Dead() bool { return s.Liveness == Dead }
+func (s *NodeStatus) Dead() bool { return s.Liveness == Dead }
 
 // Label returns the value of n's label key. A label set by an operator overrides the node's own.
-func (s *Standing) Label(n *Node, key string) string {
+func (s *NodeStatus) Label(n *Node, key string) string {
 	if v, set := s.Labels[key]; set {
 		return v
 	}

@@ -17,26 +17,26 @@ const (
 // Replica is the desired state of one instance of a release. A replica is replaced, never
 // restarted.
 type Replica struct {
-	ID        string                `json:"id"` // never reused: "<app>-<service>-<slot>-<random>"
-	App       string                `json:"app"`
-	Service   string                `json:"service"`
-	Release   int                   `json:"release"`
-	Slot      int                   `json:"slot"` // stable identity within the service, from 1
-	Node      string                `json:"node"` // node ID
-	Desired   Desired               `json:"desired"`
-	Addresses map[string]netip.Addr `json:"addresses,omitempty"` // by network key
-	Reason    string                `json:"reason"`              // why it was created
-	Placed    string                `json:"placed,omitempty"`    // why it was placed on Node
-	Created   time.Time             `json:"created"`
-	Replaces  string                `json:"replaces,omitempty"` // the replica in the same slot that this one replaces once it is ready
-	Restarts  int                   `json:"restarts,omitempty"` // times a replica of this release in this slot was replaced after exiting or failing
-	Stops     int                   `json:"stops,omitempty"`    // Service.Stops at the time it was created
-	StopWhy   string                `json:"stopWhy,omitempty"`  // why Desired is Stop
-	StopSince time.Time             `json:"stopSince,omitzero"`
-	Kill      bool                  `json:"kill,omitempty"`      // stop immediately, without drain or grace period
-	Grace     *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil uses the release's
-	Closed    bool                  `json:"closed,omitempty"`    // its owned sessions were drained, and it gets no new ones
-	Successor int                   `json:"successor,omitempty"` // release that takes the slot once it has stopped; 0 if not stopped for an update
+	ID         string                `json:"id"` // never reused: "<app>-<service>-<slot>-<random>"
+	App        string                `json:"app"`
+	Service    string                `json:"service"`
+	Release    int                   `json:"release"`
+	Slot       int                   `json:"slot"` // stable identity within the service, from 1
+	Node       string                `json:"node"` // node ID
+	Desired    Desired               `json:"desired"`
+	Addresses  map[string]netip.Addr `json:"addresses,omitempty"` // by network key
+	Reason     string                `json:"reason"`              // why it was created
+	Placed     string                `json:"placed,omitempty"`    // why it was placed on Node
+	Created    time.Time             `json:"created"`
+	Replaces   string                `json:"replaces,omitempty"` // the replica in the same slot that this one replaces once it is ready
+	Restarts   int                   `json:"restarts,omitempty"` // times a replica of this release in this slot was replaced after exiting or failing
+	Stops      int                   `json:"stops,omitempty"`    // Service.Stops at the time it was created
+	StopReason string                `json:"stopWhy,omitempty"`  // why Desired is Stop
+	StopSince  time.Time             `json:"stopSince,omitzero"`
+	Kill       bool                  `json:"kill,omitempty"`      // stop immediately, without drain or grace period
+	Grace      *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil uses the release's
+	Closed     bool                  `json:"closed,omitempty"`    // its owned sessions were drained, and it gets no new ones
+	Successor  int                   `json:"successor,omitempty"` // release that takes the slot once it has stopped; 0 if not stopped for an update
 	// Lineage identifies the anonymous volumes that the replica inherits and passes on. It is the
 	// ID of the first replica that had them. If it is "", the volumes are removed with the replica.
 	Lineage string `json:"lineage,omitempty"`

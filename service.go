@@ -7,18 +7,18 @@ import (
 
 // Service is the desired state of a service. Its Spec is stored in the release numbered Release.
 type Service struct {
-	App      string `json:"app"`
-	Name     string `json:"name"`
-	Release  int    `json:"release"`           // desired release
-	Stable   int    `json:"stable,omitempty"`  // last release whose rollout completed; the rollback target
-	Last     int    `json:"last"`              // highest release number assigned so far
-	Scale    *int   `json:"scale,omitempty"`   // replica count set by `scale`; nil defers to the autoscaler or the release
-	Auto     Auto   `json:"auto,omitzero"`     // used if the release has a Scale
-	Stopped  bool   `json:"stopped,omitempty"` // has no replicas until `start` or the next deployment
-	Stops    int    `json:"stops,omitempty"`   // number of times it has been stopped
-	Paused   bool   `json:"paused,omitempty"`  // the rollout is paused
-	Removing bool   `json:"removing,omitempty"`
-	Renewed  int    `json:"renewed,omitempty"` // release that does not inherit anonymous volumes from earlier ones
+	App      string          `json:"app"`
+	Name     string          `json:"name"`
+	Release  int             `json:"release"`           // desired release
+	Stable   int             `json:"stable,omitempty"`  // last release whose rollout completed; the rollback target
+	Last     int             `json:"last"`              // highest release number assigned so far
+	Scale    *int            `json:"scale,omitempty"`   // replica count set by `scale`; nil defers to the autoscaler or the release
+	Auto     AutoscaleStatus `json:"auto,omitzero"`     // used if the release has a Scale
+	Stopped  bool            `json:"stopped,omitempty"` // has no replicas until `start` or the next deployment
+	Stops    int             `json:"stops,omitempty"`   // number of times it has been stopped
+	Paused   bool            `json:"paused,omitempty"`  // the rollout is paused
+	Removing bool            `json:"removing,omitempty"`
+	Renewed  int             `json:"renewed,omitempty"` // release that does not inherit anonymous volumes from earlier ones
 	// Grace applies to replicas stopped by the latest stop, removal or rollout. See Replica.Grace.
 	Grace *Duration `json:"grace,omitempty"`
 	// HostPaths says which nodes have the bind mount sources of its releases, as of the last deployment. Sorted by path.
@@ -31,7 +31,7 @@ type Service struct {
 }
 
 // AutoscaleStatus is the autoscaler's latest decision.
-type Auto struct {
+type AutoscaleStatus struct {
 	Replicas int       `json:"replicas"`
 	Reason   string    `json:"reason"` // one line
 	Changed  time.Time `json:"changed,omitzero"`
@@ -47,7 +47,7 @@ type Auto struct {
 // given spec. A stopped service has none. Otherwise a manual count takes precedence, then the
 // autoscaler's, then the spec's. An autoscaled service has at least one during a rollout, so that a
 // release cannot become stable without having run.
-func (s *Service) Wanted(spec *Spec) int {
+func (s *Service) DesiredReplicas(spec *Spec) int {
 	switch {
 	case s.Stopped:
 		return 0

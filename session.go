@@ -100,7 +100,7 @@ func (t *DatagramToken) In(datagram []byte) []byte {
 // Keyspace is one service's namespace in the session store. Its password is also used to encrypt
 // sealed sessions and to authenticate the service's replicas. It exists from the service's first
 // deployment with sessions until the service is removed.
-type SessionSpace struct {
+type Keyspace struct {
 	App      string    `json:"app"`
 	Service  string    `json:"service"`
 	ID       string    `json:"id"` // differs from any later keyspace of the service; names its files
@@ -112,13 +112,13 @@ type SessionSpace struct {
 // Incarnations records the Raft replicas of a Keyspace. An incarnation is a replica's Raft ID. A
 // node whose replica has lost its log, in memory or on disk, takes a new one. The session stores
 // write this record.
-type SessionSeats struct {
-	App     string            `json:"app"`
-	Service string            `json:"service"`
-	Space   string            `json:"space"`            // keyspace ID
-	Begun   int               `json:"begun,omitempty"`  // times the group was bootstrapped; each after the first follows a loss of data
-	Seats   map[string]uint64 `json:"seats,omitempty"`  // Raft ID of each node's replica
-	Voters  []uint64          `json:"voters,omitempty"` // replicas that may be voters
+type Incarnations struct {
+	App        string            `json:"app"`
+	Service    string            `json:"service"`
+	Space      string            `json:"space"`            // keyspace ID
+	Generation int               `json:"begun,omitempty"`  // times the group was bootstrapped; each after the first follows a loss of data
+	ByNode     map[string]uint64 `json:"seats,omitempty"`  // Raft ID of each node's replica
+	Voters     []uint64          `json:"voters,omitempty"` // replicas that may be voters
 
 	// Founder is the replica that bootstrapped this generation. It distinguishes generations that
 	// have the same number after a restore.
@@ -138,7 +138,7 @@ type LogPosition struct {
 }
 
 // URL returns the keyspace's Redis URL for a session store listening on addr (HOST:PORT).
-func (s *SessionSpace) URL(addr string) string {
+func (s *Keyspace) URL(addr string) string {
 	return "redis://default:" + s.Password + "@" + addr + "/0"
 }
 

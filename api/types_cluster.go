@@ -45,9 +45,9 @@ type ClusterView struct {
 // NodeView is a node with its status in the cluster.
 type NodeView struct {
 	holdfast.Node
-	Standing  holdfast.Standing `json:"standing"`
-	Replicas  int               `json:"replicas" doc:"Number of assigned replicas that have not exited"`
-	Immovable []string          `json:"immovable,omitempty" doc:"IDs of the replicas that a drain does not move, because their data is on this node"`
+	Standing  holdfast.NodeStatus `json:"standing"`
+	Replicas  int                 `json:"replicas" doc:"Number of assigned replicas that have not exited"`
+	Immovable []string            `json:"immovable,omitempty" doc:"IDs of the replicas that a drain does not move, because their data is on this node"`
 }
 
 // TokenRequest is a request for a join token.

@@ -29,7 +29,7 @@ func (a *Agent) adopt(ctx context.Context) error {
 	containers := map[string]container.Status{}
 	for _, status := range found {
 		switch {
-		case status.Phase == container.Parked && status.Sandbox.Opt == (container.ParkOptions{}):
+		case status.Phase == container.Prewarmed && status.Sandbox.Opt == (container.SandboxOptions{}):
 			parked = append(parked, status.Sandbox)
 		case !wanted(snap, status.ID):
 			a.log.Info("remove container that belongs to no replica", "id", status.ID)

@@ -60,8 +60,8 @@ type Network interface {
 
 // Volumes provides local directories to mount. volume.Store implements it.
 type Volumes interface {
-	Acquire(ctx context.Context, v holdfast.Volume, replica string, fill volume.Fill) (path string, err error)
-	AcquireAnonymous(ctx context.Context, replica, target string, fill volume.Fill) (path string, err error)
+	Acquire(ctx context.Context, v holdfast.Volume, replica string, fill volume.Populate) (path string, err error)
+	AcquireAnonymous(ctx context.Context, replica, target string, fill volume.Populate) (path string, err error)
 	Subpath(ctx context.Context, name, replica, sub string) (path string, err error)
 	Recover(ctx context.Context, v holdfast.Volume, snapshot string) error
 	Release(ctx context.Context, replica string) error
@@ -102,11 +102,11 @@ type Config struct {
 	AppArmor *apparmor.Node
 	// MemoryAvailable returns the machine's available memory in bytes. Nil disables the detection
 	// of memory pressure.
-	MemoryLeft func() (int64, error)
-	PoolMin    int // prewarmed sandboxes when idle
-	PoolMax    int // prewarmed sandboxes during a burst of starts
-	Now        func() time.Time
-	Log        *slog.Logger
+	MemoryAvailable func() (int64, error)
+	PoolMin         int // prewarmed sandboxes when idle
+	PoolMax         int // prewarmed sandboxes during a burst of starts
+	Now             func() time.Time
+	Log             *slog.Logger
 }
 
 // Agent runs the replicas of one node.
@@ -143,7 +143,7 @@ type Agent struct {
 func New(cfg Config) *Agent {
 	return &Agent{
 		node: cfg.Node, store: cfg.Store, runtime: cfg.Runtime, images: cfg.Images, network: cfg.Network,
-		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryLeft,
+		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryAvailable,
 		dataDir: cfg.DataDir, runDir: cfg.RunDir, now: cfg.Now, log: cfg.Log,
 		pool:    newPool(cfg.Runtime, cfg.Network, cfg.Log, cfg.PoolMin, cfg.PoolMax),
 		reports: newReporter(cfg.Store, cfg.Log),
@@ -339,7 +339,7 @@ func (a *Agent) deliver(status container.Status) {
 // ignores the gateways of dead and removed nodes.
 func drained(snap *store.Snapshot, replica string) bool {
 	for id, node := range snap.Nodes.All("") {
-		if !node.Gateway || snap.Standing(id).Dead() || snap.Removed(id) {
+		if !node.Gateway || snap.NodeStatus(id).Dead() || snap.Removed(id) {
 			continue
 		}
 		d, ok := snap.Drains.Get(replica + "/" + id)

@@ -76,11 +76,11 @@ func (stubImages) Ensure(context.Context, string, string) (Image, error) {
 
 type stubVolumes struct{}
 
-func (stubVolumes) Acquire(_ context.Context, v holdfast.Volume, _ string, _ volume.Fill) (string, error) {
+func (stubVolumes) Acquire(_ context.Context, v holdfast.Volume, _ string, _ volume.Populate) (string, error) {
 	return "/volumes/" + v.Name, nil
 }
 
-func (stubVolumes) AcquireAnonymous(_ context.Context, replica, _ string, _ volume.Fill) (string, error) {
+func (stubVolumes) AcquireAnonymous(_ context.Context, replica, _ string, _ volume.Populate) (string, error) {
 	return "/volumes/" + replica, nil
 }
 
@@ -309,7 +309,7 @@ func TestRegainedLeaseDoesNotStartReplacedReplica(t *testing.T) {
 		l.run(a)
 		l.deploy("web-1")
 		<-waits
-		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopWhy = holdfast.Stop, "node one is dead" })
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopReason = holdfast.Stop, "node one is dead" })
 		close(back)
 		time.Sleep(time.Minute) // the bubble's clock
 		l.wantStatus("web-1", holdfast.Stopped, false, "is dead")
@@ -331,7 +331,7 @@ func TestReplicaRunsAndStops(t *testing.T) {
 		if l.network.connected["web-1"] == "" {
 			t.Fatal("its network was not connected")
 		}
-		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopWhy = holdfast.Stop, "scaled in" })
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopReason = holdfast.Stop, "scaled in" })
 		l.wantStatus("web-1", holdfast.Stopped, false, "scaled in")
 		if phase := l.phase("web-1"); phase != "" {
 			t.Fatalf("the container is still %s", phase)
@@ -379,7 +379,7 @@ func TestRoutedReplicaStopsAfterEveryGatewayConfirmed(t *testing.T) {
 		l.spec.Health.Readiness = &holdfast.Probe{Exec: []string{"ok"}}
 		l.deploy("web-1")
 		l.wantStatus("web-1", holdfast.Running, true, "")
-		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopWhy = holdfast.Stop, "replaced" })
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopReason = holdfast.Stop, "replaced" })
 		l.wantStatus("web-1", holdfast.Draining, false, "replaced")
 		drain := func(n int) {
 			l.update(func(_ *store.Snapshot, tx *store.Tx) {
@@ -434,7 +434,7 @@ func TestDrainLastsAsLongAsTheHandOver(t *testing.T) {
 		l.spec.Routes = []holdfast.Route{{Port: 80}}
 		l.spec.Sessions = &holdfast.Sessions{Mode: holdfast.OwnedSessions, HandOver: holdfast.Duration(time.Minute)}
 		l.update(func(_ *store.Snapshot, tx *store.Tx) {
-			tx.Put(&holdfast.SessionSpace{App: "shop", Service: "web", ID: "s"})
+			tx.Put(&holdfast.Keyspace{App: "shop", Service: "web", ID: "s"})
 		})
 		l.deploy("web-1")
 		l.change("web-1", func(r *holdfast.Replica) { r.Desired = holdfast.Stop })

@@ -61,7 +61,7 @@ func clientNodes(snap *store.Snapshot, r *holdfast.Replica) map[string]bool {
 		}
 	}
 	maps.DeleteFunc(nodes, func(id string, _ bool) bool {
-		return id == "" || id == r.Node || snap.Standing(id).Dead() || snap.Removed(id)
+		return id == "" || id == r.Node || snap.NodeStatus(id).Dead() || snap.Removed(id)
 	})
 	return nodes
 }

@@ -63,7 +63,7 @@ func (t *task) networkFiles() ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
-	first := network.OwnHosts
+	first := network.DefaultHosts
 	resolv, err := network.ResolvConfFile(t.host.dns, t.agent.searchList())
 	if err != nil {
 		return nil, err

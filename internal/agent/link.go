@@ -28,7 +28,7 @@ func (a *Agent) ensureLink(ctx context.Context, snap *store.Snapshot) error {
 			taken[other.Link.Addr] = id != node.ID
 		}
 		var err error
-		if changed.Link.Addr, err = ipam.AllotNode(node.ID, func(addr netip.Addr) bool { return taken[addr] }); err != nil {
+		if changed.Link.Addr, err = ipam.AllocateNode(node.ID, func(addr netip.Addr) bool { return taken[addr] }); err != nil {
 			return err
 		}
 		tx.Put(&changed)
@@ -62,7 +62,7 @@ func (b *tableBuilder) addNodes() {
 			b.table.This = node
 		default:
 			b.table.Others = append(b.table.Others, node)
-			if b.snap.Standing(id).Dead() {
+			if b.snap.NodeStatus(id).Dead() {
 				b.table.Dead = append(b.table.Dead, id)
 			}
 		}
@@ -74,13 +74,13 @@ func (b *tableBuilder) addNodes() {
 
 // distance ranks replicas on this node first, then those in its zone, and those on suspect nodes
 // last.
-func (b *tableBuilder) distance(node string, nodeStatus *holdfast.Standing) network.Distance {
+func (b *tableBuilder) distance(node string, nodeStatus *holdfast.NodeStatus) network.Distance {
 	zone := b.zone(node)
 	switch {
 	case node == b.node:
 		return network.SameNode
 	case nodeStatus.Liveness == holdfast.Suspect:
-		return network.Doubtful
+		return network.Suspect
 	case zone != "" && zone == b.zone(b.node):
 		return network.SameZone
 	}
@@ -92,5 +92,5 @@ func (b *tableBuilder) zone(node string) string {
 	if !ok {
 		return ""
 	}
-	return b.snap.Standing(node).Label(n, "zone")
+	return b.snap.NodeStatus(node).Label(n, "zone")
 }

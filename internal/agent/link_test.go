@@ -63,9 +63,9 @@ func TestPeersOfDeadAndDistantNodes(t *testing.T) {
 	nouns := []any{
 		&holdfast.App{Name: "app", Networks: map[string]holdfast.Network{"default": {Name: "app_default", Subnet: subnet}}},
 		&holdfast.Release{App: "app", Service: "web", Number: 1},
-		&holdfast.Standing{Node: "silent", Liveness: holdfast.Suspect},
-		&holdfast.Standing{Node: "dead", Liveness: holdfast.Dead},
-		&holdfast.Standing{Node: "next", Labels: map[string]string{"zone": "a"}},
+		&holdfast.NodeStatus{Node: "silent", Liveness: holdfast.Suspect},
+		&holdfast.NodeStatus{Node: "dead", Liveness: holdfast.Dead},
+		&holdfast.NodeStatus{Node: "next", Labels: map[string]string{"zone": "a"}},
 	}
 	addr := subnet.Addr()
 	for _, node := range []string{"self", "next", "far", "silent", "dead"} {
@@ -84,7 +84,7 @@ func TestPeersOfDeadAndDistantNodes(t *testing.T) {
 		ready    bool
 	}{
 		"self": {network.SameNode, true}, "next": {network.SameZone, true}, "far": {network.Elsewhere, true},
-		"silent": {network.Doubtful, true}, "dead": {network.Elsewhere, false},
+		"silent": {network.Suspect, true}, "dead": {network.Elsewhere, false},
 	} {
 		if p := got[node]; p.Distance != want.distance || p.Ready != want.ready || p.Leaving == want.ready {
 			t.Errorf("replica on %s: %+v, want %+v", node, p, want)
@@ -102,7 +102,7 @@ func TestPeersAreAddedOnceNodeHasAddress(t *testing.T) {
 		return n
 	}
 	other, removed := at("b", "192.0.2.2", "10.207.0.2"), at("c", "192.0.2.3", "10.207.0.3")
-	admission := &holdfast.Admission{Identity: "node/c", Removed: time.Now()}
+	admission := &holdfast.Principal{Identity: "node/c", Removed: time.Now()}
 	for name, tc := range map[string]struct {
 		self *holdfast.Node
 		want int
@@ -121,7 +121,7 @@ func TestDuplicateNodeNameIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, state, &holdfast.Node{ID: "a", Name: "one"}, &holdfast.Node{ID: "b", Name: "two"}, &holdfast.Node{ID: "twin", Name: "one"},
-		&holdfast.Node{ID: "c", Name: "three"}, &holdfast.Admission{Identity: "node/c", Removed: time.Now()})
+		&holdfast.Node{ID: "c", Name: "three"}, &holdfast.Principal{Identity: "node/c", Removed: time.Now()})
 	for _, tt := range []struct {
 		id, name string
 		ok       bool

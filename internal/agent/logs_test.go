@@ -29,7 +29,7 @@ func TestFollowedLogWaitsForItsReplica(t *testing.T) {
 			l.t.Fatalf("the log ended before the replica: %v", err)
 		default:
 		}
-		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopWhy = holdfast.Stop, "scaled in" })
+		l.change("web-1", func(r *holdfast.Replica) { r.Desired, r.StopReason = holdfast.Stop, "scaled in" })
 		l.wantStatus("web-1", holdfast.Stopped, false, "scaled in")
 		if err := <-ended; err != nil {
 			t.Fatal(err)

@@ -38,8 +38,8 @@ func (p *pool) adopt(sandboxes []container.Sandbox) {
 }
 
 // take returns a sandbox with opt. If the sandbox has its own network, that is prepared.
-func (p *pool) take(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
-	if opt == (container.ParkOptions{}) {
+func (p *pool) take(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
+	if opt == (container.SandboxOptions{}) {
 		if sandbox, ok := p.pop(); ok {
 			return sandbox, nil
 		}
@@ -60,8 +60,8 @@ func (p *pool) pop() (container.Sandbox, bool) {
 	return sandbox, true
 }
 
-func (p *pool) prewarm(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
-	sandbox, err := p.runtime.Park(ctx, opt)
+func (p *pool) prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
+	sandbox, err := p.runtime.Prewarm(ctx, opt)
 	if err != nil {
 		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
 	}
@@ -106,7 +106,7 @@ func (p *pool) run(ctx context.Context) error {
 			}
 			continue
 		}
-		sandbox, err := p.prewarm(ctx, container.ParkOptions{})
+		sandbox, err := p.prewarm(ctx, container.SandboxOptions{})
 		if err != nil {
 			if ctx.Err() != nil {
 				break

@@ -16,7 +16,7 @@ func (l *lab) parked() int {
 	}
 	n := 0
 	for _, s := range all {
-		if s.Phase == container.Parked {
+		if s.Phase == container.Prewarmed {
 			n++
 		}
 	}

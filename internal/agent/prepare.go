@@ -73,7 +73,7 @@ func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
 	if once := t.spec.OneOff; once != nil {
 		service = once.Of
 	}
-	space, ok := t.agent.store.Snapshot().Spaces.Get(store.ServiceKey(t.replica.App, service))
+	space, ok := t.agent.store.Snapshot().Keyspaces.Get(store.ServiceKey(t.replica.App, service))
 	if !ok && s.NeedSecret() {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no key space for its sessions yet: deploy it first, with holdfast up", service)
 	}
@@ -225,7 +225,7 @@ func (t *task) bindMount(m holdfast.Mount) (specs.Mount, error) {
 }
 
 func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
-	var fill volume.Fill
+	var fill volume.Populate
 	if !m.NoCopy {
 		fill = volume.FromImage(t.image.Rootfs.EROFS, t.image.Rootfs.Dirs, m.Target)
 	}
@@ -252,7 +252,7 @@ func (t *task) volumeMount(ctx context.Context, m holdfast.Mount) (specs.Mount, 
 
 // anonymousVolume returns the path of the anonymous volume at target, which belongs to the replica
 // or to its lineage.
-func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.Fill) (string, error) {
+func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.Populate) (string, error) {
 	r := &t.replica
 	if r.Lineage == "" {
 		return t.agent.volumes.AcquireAnonymous(ctx, r.ID, target, fill)
@@ -270,7 +270,7 @@ func (t *task) anonymousVolume(ctx context.Context, target string, fill volume.F
 // recoverVolume restores v from the chosen snapshot if an operator recovered it onto this node. It
 // rejects a volume that is bound to another node, because any local data is stale.
 func (t *task) recoverVolume(ctx context.Context, v holdfast.Volume) error {
-	home := t.agent.store.Snapshot().HomeOn(v.Name, t.agent.node.ID)
+	home := t.agent.store.Snapshot().BindingOn(v.Name, t.agent.node.ID)
 	switch {
 	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // a global service has its own volume on each node
 		return nil
@@ -396,9 +396,9 @@ func isKernelFS(path string) bool {
 	return below("/proc") || below("/sys") || below("/dev") && !below("/dev/shm")
 }
 
-func (t *task) parkOptions() container.ParkOptions {
+func (t *task) parkOptions() container.SandboxOptions {
 	s := t.spec.Security
-	return container.ParkOptions{
+	return container.SandboxOptions{
 		HostUserNS: s.UserNS == "host" || s.Privileged || s.PID == "host" || t.spec.NetworkMode == "host",
 		HostNet:    t.spec.NetworkMode == "host",
 		HostPID:    s.PID == "host", HostIPC: s.IPC == "host", HostUTS: s.UTS == "host",

@@ -105,7 +105,7 @@ type siteUsers struct {
 }
 
 // acquire records that replica uses the site, and creates its directory with fill if necessary.
-func (s *sites) acquire(ctx context.Context, digest, replica string, fill volume.Fill) error {
+func (s *sites) acquire(ctx context.Context, digest, replica string, fill volume.Populate) error {
 	s.mu.Lock()
 	if s.users == nil {
 		s.users = map[string]*siteUsers{}
@@ -131,7 +131,7 @@ func (s *sites) acquire(ctx context.Context, digest, replica string, fill volume
 // unfinished is the suffix of directories that are being created or deleted.
 const unfinished = ".partial"
 
-func (s *sites) unpack(ctx context.Context, final string, fill volume.Fill) error {
+func (s *sites) unpack(ctx context.Context, final string, fill volume.Populate) error {
 	partial := final + unfinished
 	if err := os.RemoveAll(partial); err != nil {
 		return err
@@ -142,7 +142,7 @@ func (s *sites) unpack(ctx context.Context, final string, fill volume.Fill) erro
 	if err := fill(ctx, partial); err != nil {
 		return err
 	}
-	if err := Readable(partial); err != nil {
+	if err := MakeReadable(partial); err != nil {
 		return fmt.Errorf("let the gateway read the files: %w", err)
 	}
 	d, err := os.Open(partial)
@@ -158,7 +158,7 @@ func (s *sites) unpack(ctx context.Context, final string, fill volume.Fill) erro
 
 // MakeReadable makes dir and everything in it world-readable, regardless of the image's modes,
 // because the gateway does not run as root. The parent directories control access.
-func Readable(dir string) error {
+func MakeReadable(dir string) error {
 	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || !e.IsDir() && !e.Type().IsRegular() {
 			return err

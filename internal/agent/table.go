@@ -178,7 +178,7 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 	for key, addr := range r.Addresses {
 		peer.Addrs[app.Networks[key].Name] = addr
 	}
-	nodeStatus := b.snap.Standing(r.Node)
+	nodeStatus := b.snap.NodeStatus(r.Node)
 	if reported {
 		peer.Ready = status.State == holdfast.Running && status.Ready && r.Desired == holdfast.Run
 		peer.Leaving = r.Desired == holdfast.Stop || !status.State.Before(holdfast.Draining)
@@ -268,7 +268,7 @@ func (b *tableBuilder) addService(s *holdfast.Service) {
 // during a stop-first update, a restart, or the loss of its only replica. It is false if the
 // service keeps failing, needs intervention, or has a running replica that is no longer ready.
 func (b *tableBuilder) awaited(s *holdfast.Service, spec *holdfast.Spec) bool {
-	if s.Stable == 0 || s.Removing || s.Backoff.Failures > 1 || s.Backoff.Lost || spec.Mode == holdfast.Replicated && s.Wanted(spec) == 0 {
+	if s.Stable == 0 || s.Removing || s.Backoff.Failures > 1 || s.Backoff.Lost || spec.Mode == holdfast.Replicated && s.DesiredReplicas(spec) == 0 {
 		return false
 	}
 	return !b.served[store.ServiceKey(s.App, s.Name)]

@@ -65,7 +65,7 @@ func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast
 // applyDesired requests a stop if the replica's desired state is Stop.
 func (t *task) applyDesired(r *holdfast.Replica) {
 	if r.Desired == holdfast.Stop {
-		t.requestStop(r.StopWhy, r.Grace, r.Kill)
+		t.requestStop(r.StopReason, r.Grace, r.Kill)
 	}
 }
 

@@ -24,7 +24,7 @@ type job struct {
 }
 
 // progressView is the state that a waiting command displays. Rendering it has no side effects.
-type board struct {
+type progressView struct {
 	title    string
 	started  time.Time
 	jobs     []*job
@@ -35,7 +35,7 @@ type board struct {
 var spinner = []string{"⠋", "⠙", "⠹", "⠸", "⠼", "⠴", "⠦", "⠧", "⠇", "⠏"}
 
 // lines renders the view for a terminal of the given size. frame selects the spinner frame.
-func (b *board) lines(st style, now time.Time, frame, width, height int) []string {
+func (b *progressView) lines(st style, now time.Time, frame, width, height int) []string {
 	out := []string{st.bold(b.title) + "  " + st.dim(age(now.Sub(b.started)))}
 	for _, j := range b.jobs {
 		out = append(out, j.line(st, now, frame))
@@ -79,7 +79,7 @@ func bar(current, total int64, width int) string {
 }
 
 // service draws a service, and its replicas while they are waited for.
-func (b *board) service(st style, now time.Time, frame int, s *api.ServiceView) []string {
+func (b *progressView) service(st style, now time.Time, frame int, s *api.ServiceView) []string {
 	state, why := s.Verdict.State, s.Verdict.Reason
 	mark := st.yellow(spin(frame))
 	switch state {
@@ -115,7 +115,7 @@ func (b *board) service(st style, now time.Time, frame int, s *api.ServiceView) 
 
 // shown reports whether to display r. It hides replicas that exited successfully and failed
 // replicas of earlier releases.
-func (b *board) shown(s *api.ServiceView, r api.ReplicaView) bool {
+func (b *progressView) shown(s *api.ServiceView, r api.ReplicaView) bool {
 	return !r.Status.State.Ended() || r.Status.State == holdfast.Failed && r.Release == s.Release
 }
 
@@ -160,7 +160,7 @@ func phaseText(s *api.ServiceView) string {
 type fact struct{ key, text string }
 
 // facts returns the current lines of the plain progress log.
-func (b *board) facts() []fact {
+func (b *progressView) facts() []fact {
 	var out []fact
 	for _, j := range b.jobs {
 		out = append(out, fact{"job " + j.name, j.fact()})
@@ -233,7 +233,7 @@ func left(s *api.ServiceView) int {
 	return n
 }
 
-func (b *board) serviceFact(s *api.ServiceView) string {
+func (b *progressView) serviceFact(s *api.ServiceView) string {
 	if s.Removing {
 		return s.Name + ": removing, " + plural(left(s), "replica") + " left"
 	}

@@ -32,7 +32,7 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 			"  holdfast cluster token --role agent --ttl 10m  a machine that never holds it",
 		Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if role != "" && role != string(holdfast.RoleMember) && role != string(holdfast.RoleAgent) {
+			if role != "" && role != string(holdfast.RoleMember) && role != string(holdfast.RoleWorker) {
 				return holdfast.Errorf(holdfast.ErrInvalid, "--role %s: want member or agent", role)
 			}
 			t, err := a.api().MakeToken(cmd.Context(), api.TokenRequest{Role: holdfast.Role(role), TTL: int(ttl.Seconds())})
@@ -75,7 +75,7 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 			}
 			members, alive := 0, 0
 			for _, n := range v.Nodes {
-				if n.Standing.Role != holdfast.RoleAgent {
+				if n.Standing.Role != holdfast.RoleWorker {
 					members++
 					if !n.Standing.Dead() {
 						alive++

@@ -98,9 +98,9 @@ func (a *app) awaitGone(ctx context.Context, screen *live, name string) error {
 		if err != nil {
 			return err
 		}
-		screen.update(func(b *board) { b.view = &v })
+		screen.update(func(b *progressView) { b.view = &v })
 	}
-	screen.update(func(b *board) { b.view = nil })
+	screen.update(func(b *progressView) { b.view = nil })
 	return nil
 }
 

@@ -21,7 +21,7 @@ type live struct {
 	now   func() time.Time
 	st    style
 	tty   bool
-	board board
+	board progressView
 
 	drawn int               // lines on the terminal
 	frame int               // spinner frame
@@ -42,7 +42,7 @@ func (a *app) show(title string) *live {
 	if a.quiet {
 		l.w, l.tty = io.Discard, false
 	}
-	l.board = board{title: title, started: a.Now()}
+	l.board = progressView{title: title, started: a.Now()}
 	go l.animate()
 	return l
 }
@@ -69,7 +69,7 @@ func (l *live) animate() {
 }
 
 // update changes the view and displays it.
-func (l *live) update(change func(b *board)) {
+func (l *live) update(change func(b *progressView)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	change(&l.board)
@@ -84,7 +84,7 @@ func (l *live) update(change func(b *board)) {
 func (l *live) known(v api.AppView) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	old := board{view: &v}
+	old := progressView{view: &v}
 	for _, f := range old.facts() {
 		l.told[f.key] = f.text
 	}
@@ -93,11 +93,11 @@ func (l *live) known(v api.AppView) {
 // start adds a job and returns a function that updates it.
 func (l *live) start(name string) func(change func(*job)) {
 	j := &job{name: name}
-	l.update(func(b *board) {
+	l.update(func(b *progressView) {
 		j.started = l.now()
 		b.jobs = append(b.jobs, j)
 	})
-	return func(change func(*job)) { l.update(func(*board) { change(j) }) }
+	return func(change func(*job)) { l.update(func(*progressView) { change(j) }) }
 }
 
 // finish ends a job with err or detail.

@@ -38,7 +38,7 @@ func (r *rig) troubled() {
 		st.ID, st.Node = id, "n1"
 		rep := &holdfast.Replica{ID: id, App: "arcade", Service: service, Slot: slot, Release: rel, Node: "n1", Desired: holdfast.Run, Created: now.Add(-time.Minute)}
 		if st.State == holdfast.Draining || st.State == holdfast.Stopping {
-			rep.Desired, rep.StopWhy, rep.StopSince = holdfast.Stop, "updated to release 2", now
+			rep.Desired, rep.StopReason, rep.StopSince = holdfast.Stop, "updated to release 2", now
 		}
 		put(rep)
 		if st.State != "" {
@@ -123,7 +123,7 @@ func TestLogs(t *testing.T) {
 func TestLogsWarnOfDeadNodes(t *testing.T) {
 	r := newRig(t)
 	r.troubled()
-	r.agent.Put(t, &holdfast.Node{ID: "n2", Name: "two"}, &holdfast.Standing{Node: "n2", Liveness: holdfast.Dead},
+	r.agent.Put(t, &holdfast.Node{ID: "n2", Name: "two"}, &holdfast.NodeStatus{Node: "n2", Liveness: holdfast.Dead},
 		&holdfast.Replica{ID: "arcade-web-3-zz", App: "arcade", Service: "web", Slot: 3, Release: 1, Node: "n2", Desired: holdfast.Run})
 	const warning = "warning: node two is dead: the logs that web.3 wrote there are missing\n"
 	for args, want := range map[string]string{"logs": warning, "logs web": warning, "logs report": "", "logs web.2": ""} {

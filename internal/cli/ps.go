@@ -341,7 +341,7 @@ func reasonOf(r api.ReplicaView) string {
 	case r.InFlight > 0:
 		return plural(r.InFlight, "request") + " in flight"
 	case r.Desired == holdfast.Stop:
-		return r.StopWhy
+		return r.StopReason
 	case r.Status.State == holdfast.Failed:
 		return fmt.Sprintf("exit code %d", r.Status.ExitCode)
 	}

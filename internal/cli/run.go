@@ -218,7 +218,7 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFl
 			return "", err
 		}
 		v := status.App
-		screen.update(func(b *board) { b.view = &v })
+		screen.update(func(b *progressView) { b.view = &v })
 		for _, s := range v.Services {
 			if s.Name != f.name {
 				continue

@@ -45,7 +45,7 @@ func (a *app) stopAgent(ctx context.Context) error {
 	if pid == 0 {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent is out of reach, in a container or PID namespace of its own: stop it there")
 	}
-	if err := pidfd.End(ctx, pid); err != nil {
+	if err := pidfd.Terminate(ctx, pid); err != nil {
 		return fmt.Errorf("stop agent (pid %d): %w", pid, err)
 	}
 	return nil

@@ -57,7 +57,7 @@ func TestBoard(t *testing.T) {
 	r.troubled()
 	v := r.rollout("arcade").App
 	now := servertest.Epoch.Add(90 * time.Second)
-	b := &board{title: "arcade", started: servertest.Epoch, view: &v, jobs: []*job{
+	b := &progressView{title: "arcade", started: servertest.Epoch, view: &v, jobs: []*job{
 		{name: "build api", detail: "step 3 of 9", started: servertest.Epoch},
 		{name: "pull nginx:1.27", detail: "download", current: 6 << 20, total: 24 << 20, started: servertest.Epoch},
 		{name: "pull old:1", detail: "24 MiB", started: servertest.Epoch, finished: servertest.Epoch.Add(4 * time.Second)},

@@ -270,7 +270,7 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 		case err != nil:
 			return err
 		}
-		screen.update(func(b *board) { b.view, b.detached = &status.App, req.Started })
+		screen.update(func(b *progressView) { b.view, b.detached = &status.App, req.Started })
 		if status.Done {
 			return a.rolloutError(ctx, status.App, status.Failures)
 		}

@@ -110,7 +110,7 @@ func upgradeOrder(v api.ClusterView) (nodes, away []api.NodeView) {
 		switch {
 		case n.ID == v.Leader:
 			return 2
-		case n.Standing.Role != holdfast.RoleAgent:
+		case n.Standing.Role != holdfast.RoleWorker:
 			return 1
 		}
 		return 0

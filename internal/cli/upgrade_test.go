@@ -10,15 +10,15 @@ import (
 
 // Who holds no state goes first and the leader last; the dead are left alone.
 func TestUpgradeOrder(t *testing.T) {
-	node := func(name string, st holdfast.Standing) api.NodeView {
+	node := func(name string, st holdfast.NodeStatus) api.NodeView {
 		return api.NodeView{Node: holdfast.Node{ID: "id-" + name, Name: name}, Standing: st}
 	}
 	v := api.ClusterView{Leader: "id-a", Nodes: []api.NodeView{
-		node("a", holdfast.Standing{Role: holdfast.RoleMember}),
-		node("b", holdfast.Standing{Role: holdfast.RoleMember, Liveness: holdfast.Dead}),
-		node("c", holdfast.Standing{Role: holdfast.RoleMember, Liveness: holdfast.Suspect}),
-		node("e", holdfast.Standing{Role: holdfast.RoleAgent}),
-		node("d", holdfast.Standing{Role: holdfast.RoleAgent}),
+		node("a", holdfast.NodeStatus{Role: holdfast.RoleMember}),
+		node("b", holdfast.NodeStatus{Role: holdfast.RoleMember, Liveness: holdfast.Dead}),
+		node("c", holdfast.NodeStatus{Role: holdfast.RoleMember, Liveness: holdfast.Suspect}),
+		node("e", holdfast.NodeStatus{Role: holdfast.RoleWorker}),
+		node("d", holdfast.NodeStatus{Role: holdfast.RoleWorker}),
 	}}
 	nodes, away := upgradeOrder(v)
 	var order []string

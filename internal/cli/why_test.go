@@ -11,7 +11,7 @@ import (
 func TestPlanWhy(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
-	r.agent.Put(t, &holdfast.Node{ID: "n9", Name: "spare", CPUs: 1}, &holdfast.Standing{Node: "n9", Drained: true})
+	r.agent.Put(t, &holdfast.Node{ID: "n9", Name: "spare", CPUs: 1}, &holdfast.NodeStatus{Node: "n9", Drained: true})
 	out := strings.Join(strings.Fields(r.ok("plan", "--why", "web")), " ")
 	for _, want := range []string{
 		"web (replicated) SLOT REPLICA STATE NODE REASON 1 arcade-web-1-r1 running one",

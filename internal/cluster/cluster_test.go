@@ -94,36 +94,36 @@ func (c *testCluster) node(t testing.TB, id string) *cluster.Dialer {
 }
 
 // Join implements cluster.Registrar.
-func (c *testCluster) Join(_ context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
+func (c *testCluster) Join(_ context.Context, req cluster.JoinRequest) (cluster.JoinResponse, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	token, err := cluster.ParseToken(req.Token)
 	if err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	if err := token.Check(c.tokens[token.ID], c.now()); err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	id := cluster.Identity{Cluster: c.Credentials.Identity().Cluster, Kind: req.Kind, ID: req.ID}
 	cert, err := c.authority.Sign(req.Request, cluster.Grant{Identity: id, Now: time.Now()})
 	if err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	c.tokens[token.ID].Used, c.tokens[token.ID].UsedBy = c.now(), req.Name
-	return cluster.JoinAnswer{Certificate: cert, Root: c.authority.Certificate(), Members: map[string]string{"first": c.addr}}, nil
+	return cluster.JoinResponse{Certificate: cert, Root: c.authority.Certificate(), Members: map[string]string{"first": c.addr}}, nil
 }
 
 // Readmit implements cluster.Registrar.
-func (c *testCluster) Readmit(_ context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
+func (c *testCluster) Readmit(_ context.Context, req cluster.ReadmitRequest) (cluster.ReadmitResponse, error) {
 	id, err := c.authority.Holder(req)
 	if err != nil {
-		return cluster.ReadmitAnswer{}, err
+		return cluster.ReadmitResponse{}, err
 	}
 	if c.Admit(id) != nil {
-		return cluster.ReadmitAnswer{}, holdfast.Errorf(holdfast.ErrForbidden, "%s was removed", id)
+		return cluster.ReadmitResponse{}, holdfast.Errorf(holdfast.ErrForbidden, "%s was removed", id)
 	}
 	cert, err := c.authority.Sign(req.Request, cluster.Grant{Identity: id, Now: time.Now()})
-	return cluster.ReadmitAnswer{Certificate: cert}, err
+	return cluster.ReadmitResponse{Certificate: cert}, err
 }
 
 func (c *testCluster) token() cluster.Token {

@@ -124,13 +124,13 @@ func TestUsersReachNodesAndNothingElse(t *testing.T) {
 func TestAdmitted(t *testing.T) {
 	ada := cluster.Identity{Kind: cluster.UserKind, ID: "ada", KeyDigest: "k1"}
 	for _, tt := range []struct {
-		a    *holdfast.Admission
+		a    *holdfast.Principal
 		says string
 	}{
 		{nil, "user ada was never admitted"},
-		{&holdfast.Admission{KeyDigest: "k1", Removed: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}, "user ada was removed at 2026-01-02T03:04:05Z"},
-		{&holdfast.Admission{KeyDigest: "k2"}, "user ada has a certificate for another key now"},
-		{&holdfast.Admission{KeyDigest: "k1"}, ""},
+		{&holdfast.Principal{KeyDigest: "k1", Removed: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}, "user ada was removed at 2026-01-02T03:04:05Z"},
+		{&holdfast.Principal{KeyDigest: "k2"}, "user ada has a certificate for another key now"},
+		{&holdfast.Principal{KeyDigest: "k1"}, ""},
 	} {
 		err := cluster.Admitted(tt.a, ada)
 		if got := errorText(err); got != tt.says {

@@ -62,7 +62,7 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 
 // Admitted checks the holder of a valid certificate against its principal record a, which may be
 // nil. It returns ErrNotFound if the principal is unknown, removed, or bound to another key.
-func Admitted(a *holdfast.Admission, id Identity) error {
+func Admitted(a *holdfast.Principal, id Identity) error {
 	switch {
 	case a == nil:
 		return holdfast.Errorf(holdfast.ErrNotFound, "%s was never admitted", id)

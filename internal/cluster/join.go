@@ -48,7 +48,7 @@ type JoinRequest struct {
 }
 
 // JoinResponse holds what a node or user needs after joining.
-type JoinAnswer struct {
+type JoinResponse struct {
 	Certificate []byte        `json:"certificate"` // PEM
 	Root        []byte        `json:"root"`        // PEM
 	Role        holdfast.Role `json:"role"`
@@ -62,8 +62,8 @@ type JoinAnswer struct {
 // Registrar handles join and readmission requests. Join redeems the token and issues the
 // certificate atomically.
 type Registrar interface {
-	Join(ctx context.Context, req JoinRequest) (JoinAnswer, error)
-	Readmit(ctx context.Context, req ReadmitRequest) (ReadmitAnswer, error)
+	Join(ctx context.Context, req JoinRequest) (JoinResponse, error)
+	Readmit(ctx context.Context, req ReadmitRequest) (ReadmitResponse, error)
 }
 
 // JoinHandler serves unauthenticated clients. It calls hello for each request, so the time is
@@ -127,19 +127,19 @@ const maxSkew = 30 * time.Second
 
 // Join joins the cluster at addr and returns the new credentials. The private key never leaves this
 // process. Errors name the cause: token, CA, clock, name, version or network.
-func Join(ctx context.Context, addr string, token Token, req JoinRequest, now func() time.Time) (*Credentials, JoinAnswer, error) {
+func Join(ctx context.Context, addr string, token Token, req JoinRequest, now func() time.Time) (*Credentials, JoinResponse, error) {
 	client := anonymousClient(addr, pinnedMember(token.Fingerprint))
 	defer client.CloseIdleConnections()
 	var hello Hello
 	if err := call(ctx, client, http.MethodGet, helloPath, nil, &hello); err != nil {
-		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
+		return nil, JoinResponse{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
 	if err := compareClocks(now(), hello.Now); err != nil {
-		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
+		return nil, JoinResponse{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
 	c, answer, err := redeem(ctx, client, token, req)
 	if err != nil {
-		return nil, JoinAnswer{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
+		return nil, JoinResponse{}, fmt.Errorf("join the cluster at %s: %w", addr, err)
 	}
 	return c, answer, nil
 }
@@ -154,25 +154,25 @@ func anonymousClient(addr string, config *tls.Config) *http.Client {
 	}}
 }
 
-func redeem(ctx context.Context, client *http.Client, token Token, req JoinRequest) (*Credentials, JoinAnswer, error) {
+func redeem(ctx context.Context, client *http.Client, token Token, req JoinRequest) (*Credentials, JoinResponse, error) {
 	key, err := NewKey()
 	if err != nil {
-		return nil, JoinAnswer{}, err
+		return nil, JoinResponse{}, err
 	}
 	req.Token = token.String()
 	if req.Request, err = Request(key); err != nil {
-		return nil, JoinAnswer{}, err
+		return nil, JoinResponse{}, err
 	}
-	var answer JoinAnswer
+	var answer JoinResponse
 	if err := call(ctx, client, http.MethodPost, joinPath, req, &answer); err != nil {
-		return nil, JoinAnswer{}, err
+		return nil, JoinResponse{}, err
 	}
 	c, err := NewCredentials(answer.Root, answer.Certificate, key)
 	if err != nil {
-		return nil, JoinAnswer{}, err
+		return nil, JoinResponse{}, err
 	}
 	if c.Fingerprint() != token.Fingerprint {
-		return nil, JoinAnswer{}, wrongAuthority(c.Fingerprint(), token.Fingerprint)
+		return nil, JoinResponse{}, wrongAuthority(c.Fingerprint(), token.Fingerprint)
 	}
 	return c, answer, nil
 }

@@ -28,7 +28,7 @@ type ReadmitRequest struct {
 }
 
 // ReadmitResponse holds the new certificate as PEM.
-type ReadmitAnswer struct {
+type ReadmitResponse struct {
 	Certificate []byte `json:"certificate"`
 }
 
@@ -55,7 +55,7 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 	defer client.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(ctx, readmitWait)
 	defer cancel()
-	var answer ReadmitAnswer
+	var answer ReadmitResponse
 	req := ReadmitRequest{Certificate: encodeCertificate(c.certificate().Leaf.Raw), Request: csr}
 	err = call(ctx, client, http.MethodPost, readmitPath, req, &answer)
 	if err != nil && !errors.Is(err, holdfast.ErrForbidden) {

@@ -37,7 +37,7 @@ func (l *loading) convert() *Project {
 		}
 	}
 	l.checkConverted(all)
-	validate.Together(rules, out.Deployment.Services, false)
+	validate.CrossService(rules, out.Deployment.Services, false)
 	out.Deployment.Networks = l.networks(all)
 	out.Deployment.Volumes = l.volumes(all)
 	for _, key := range sortedKeys(out.Deployment.Volumes) {

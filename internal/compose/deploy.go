@@ -56,7 +56,7 @@ func (e *entry) replicas(d *types.DeployConfig) {
 }
 
 // several reports whether more than one replica may run.
-func (e *entry) several() bool { return validate.Several(&e.spec) }
+func (e *entry) several() bool { return validate.MultiReplica(&e.spec) }
 
 // restart sets the restart policy from deploy.restart_policy, else restart, else the default.
 func (e *entry) restart() {

@@ -77,7 +77,7 @@ func (l *loading) scanExtension(at keyPath, name string) {
 	switch {
 	case name == "x-holdfast" && !meant:
 		p.Reason = "belongs to a service, a job, a volume or a mount, not here"
-	case name != "x-holdfast" && validate.Distance(strings.ToLower(name), "x-holdfast") <= 2:
+	case name != "x-holdfast" && validate.EditDistance(strings.ToLower(name), "x-holdfast") <= 2:
 		p.Reason = `did you mean "x-holdfast"?`
 	default:
 		return

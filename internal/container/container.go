@@ -22,7 +22,7 @@ import (
 type Runtime interface {
 	// Prewarm creates a sandbox: namespaces and a waiting init process, with no container yet. The
 	// caller can set up the sandbox's network in advance, which makes Start fast.
-	Park(ctx context.Context, opt ParkOptions) (Sandbox, error)
+	Prewarm(ctx context.Context, opt SandboxOptions) (Sandbox, error)
 	// Start runs spec in the prewarmed sandbox spec.Sandbox and returns once execve has succeeded.
 	// On error, nothing remains of the container. The sandbox is consumed either way.
 	Start(ctx context.Context, spec Spec) (Status, error)
@@ -52,7 +52,7 @@ type Runtime interface {
 }
 
 // SandboxOptions are the container settings that must be known before its namespaces are created.
-type ParkOptions struct {
+type SandboxOptions struct {
 	HostUserNS bool `json:"hostUserNS,omitempty"` // root in the container is root on the node
 	HostNet    bool `json:"hostNet,omitempty"`
 	HostPID    bool `json:"hostPID,omitempty"`
@@ -70,8 +70,8 @@ type Sandbox struct {
 	NetNS string `json:"netns"` // path that setns(2) and netlink can open; with UIDs /proc/<pid>/ns/net
 	// UIDs is the host ID that ID 0 in the container maps to. It is 0 with HostUserNS or without
 	// kernel support.
-	UIDs uint32      `json:"uids"`
-	Opt  ParkOptions `json:"opt"`
+	UIDs uint32         `json:"uids"`
+	Opt  SandboxOptions `json:"opt"`
 }
 
 // UserNS returns the path of the sandbox's user namespace, or "" if it uses the node's.
@@ -137,10 +137,10 @@ type Phase string
 
 // Phases, in order.
 const (
-	Parked  Phase = "parked" // a sandbox; ID is the sandbox's
-	Running Phase = "running"
-	Paused  Phase = "paused"
-	Exited  Phase = "exited"
+	Prewarmed Phase = "parked" // a sandbox; ID is the sandbox's
+	Running   Phase = "running"
+	Paused    Phase = "paused"
+	Exited    Phase = "exited"
 )
 
 // Status of a container or sandbox.

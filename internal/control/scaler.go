@@ -143,7 +143,7 @@ func (s *scaler) sync(snap *store.Snapshot) {
 			t = s.start(svc, t, &rel.Spec)
 			s.services[key] = t
 		}
-		t.spec, t.current, t.ready = &rel.Spec, svc.Wanted(&rel.Spec), 0
+		t.spec, t.current, t.ready = &rel.Spec, svc.DesiredReplicas(&rel.Spec), 0
 	}
 	for key := range s.services {
 		if !seen[key] {
@@ -221,7 +221,7 @@ func (s *scaler) write(ctx context.Context, l *store.Leadership, now time.Time, 
 	err := s.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		applied = nil
 		for _, c := range changes {
-			actions, err := plan.Autoscale(snap, c.of.app, c.of.service, holdfast.Auto{
+			actions, err := plan.Autoscale(snap, c.of.app, c.of.service, holdfast.AutoscaleStatus{
 				Replicas: c.to.Replicas, Reason: c.to.Reason, Changed: now, Pace: c.to.Pace, Spare: c.of.spare(),
 			})
 			if holdfast.KindOf(err) == holdfast.ErrNotFound {

@@ -214,7 +214,7 @@ func TestAnotherPolicyKeepsThePace(t *testing.T) {
 		update(t, s, func(snap *store.Snapshot, tx *store.Tx) error {
 			svc, _ := snap.Services.Get("shop/web")
 			learned := *svc
-			learned.Auto = holdfast.Auto{Replicas: 12, Changed: time.Now(), Pace: 100}
+			learned.Auto = holdfast.AutoscaleStatus{Replicas: 12, Changed: time.Now(), Pace: 100}
 			tx.Put(&learned)
 			return nil
 		})

@@ -35,21 +35,21 @@ func NewWitness(s *store.Store, node string, now func() time.Duration, log *slog
 
 // Receive handles a heartbeat and reports whether to acknowledge it. It acknowledges nothing until
 // Run has restored the votes from this member's previous run.
-func (w *Witness) Hear(b liveness.Beat) bool {
+func (w *Witness) Receive(b liveness.Heartbeat) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.opened && w.state.Hear(w.now(), b)
+	return w.opened && w.state.Receive(w.now(), b)
 }
 
 // Serve handles the heartbeats that node sends over conn, until conn fails.
 func (w *Witness) Serve(node string, conn io.ReadWriter) error {
-	var beat [liveness.BeatSize]byte
+	var beat [liveness.HeartbeatSize]byte
 	for {
 		if _, err := io.ReadFull(conn, beat[:]); err != nil {
 			return fmt.Errorf("hear node %s: %w", node, err)
 		}
-		b := liveness.ParseBeat(node, beat)
-		if !w.Hear(b) {
+		b := liveness.ParseHeartbeat(node, beat)
+		if !w.Receive(b) {
 			continue
 		}
 		if _, err := conn.Write(binary.BigEndian.AppendUint64(nil, b.Seq)); err != nil {
@@ -60,7 +60,7 @@ func (w *Witness) Serve(node string, conn io.ReadWriter) error {
 
 // Run keeps the member's liveness report up to date until ctx is done.
 func (w *Witness) Run(ctx context.Context) error {
-	tick := time.NewTicker(liveness.BeatEvery(liveness.DefaultLease))
+	tick := time.NewTicker(liveness.HeartbeatInterval(liveness.DefaultLease))
 	defer tick.Stop()
 	for {
 		if err := w.report(ctx); err != nil && ctx.Err() == nil {
@@ -79,7 +79,7 @@ func (w *Witness) report(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, liveness.DefaultLease)
 	defer cancel()
 	err := w.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		was, known := snap.Witnesses.Get(w.node)
+		was, known := snap.LivenessReports.Get(w.node)
 		record := w.currentReport(snap, was)
 		if w.isOpen() && known && maps.Equal(was.Silent, record.Silent) {
 			return nil
@@ -102,7 +102,7 @@ func (w *Witness) isOpen() bool {
 }
 
 // currentReport returns the current liveness report. Votes that are due become binding.
-func (w *Witness) currentReport(snap *store.Snapshot, was *holdfast.Witness) *holdfast.Witness {
+func (w *Witness) currentReport(snap *store.Snapshot, was *holdfast.LivenessReport) *holdfast.LivenessReport {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var nodes []*holdfast.Node
@@ -110,7 +110,7 @@ func (w *Witness) currentReport(snap *store.Snapshot, was *holdfast.Witness) *ho
 		nodes = append(nodes, n)
 	}
 	now := w.now()
-	w.state.Nodes(now, nodes, snap.Standing)
+	w.state.Nodes(now, nodes, snap.NodeStatus)
 	if !w.opened && was != nil {
 		w.state.Restore(was)
 	}

@@ -53,13 +53,13 @@ type process struct {
 	peerTransport http.RoundTripper // reaches other nodes by ID
 	state         *store.Store
 	runtime       *supervisor.Client
-	heartbeat     *heartbeat.Pulse
+	heartbeat     *heartbeat.Sender
 	stopResumed   func() error // stops renewing the lease of the previous agent; nil if none was resumed
 	imageStore    *image.Store
 	images        *images.Manager
 	volumeStore   *volume.Store
 	volumes       volumes.Local
-	backups       *backup.Keeper
+	backups       *backup.Manager
 	network       *network.Network
 	agent         *agent.Agent
 	gateway       *gatewayproc.Client
@@ -119,7 +119,7 @@ func (d *process) open(ctx context.Context) error {
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
 		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
-		Freezer: &d.freezer, MemoryLeft: doctor.MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
+		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
 	})
 	d.loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
 	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
@@ -150,7 +150,7 @@ func (d *process) resetMembership(ctx context.Context, restore bool) error {
 	}
 	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
 		if _, pid, err := c.Query(ctx); err == nil {
-			failed = errors.Join(failed, pidfd.End(ctx, pid))
+			failed = errors.Join(failed, pidfd.Terminate(ctx, pid))
 		}
 	}
 	return failed
@@ -212,7 +212,7 @@ func (d *process) openHeartbeat(ctx context.Context) error {
 	if d.cluster.HoldsState() {
 		witness := control.NewWitness(d.state, d.node.ID, supervisor.Boottime, d.cfg.Log)
 		d.witness.Store(witness)
-		cfg.Local = witness.Hear
+		cfg.Local = witness.Receive
 		ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		ended := make(chan error, 1)
 		go func() { ended <- witness.Run(ctx) }()

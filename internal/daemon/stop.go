@@ -69,7 +69,7 @@ func (d *process) stopIdle(ctx context.Context) {
 
 // stopProcess terminates a process and waits for it to exit.
 func (d *process) stopProcess(ctx context.Context, what string, pid int) {
-	if err := pidfd.End(ctx, pid); err != nil {
+	if err := pidfd.Terminate(ctx, pid); err != nil {
 		d.cfg.Log.Warn("end process", "process", what, "pid", pid, "err", err)
 	}
 }
@@ -97,13 +97,13 @@ func (d *process) stopAll(ctx context.Context) error {
 		ending.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, stopGrace)
 			defer cancel()
-			if pidfd.End(ctx, c.PID) == nil {
+			if pidfd.Terminate(ctx, c.PID) == nil {
 				return nil
 			}
 			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 			defer cancel()
 			d.runtime.Kill(ctx, c.ID) //nolint:errcheck // the wait below checks the result
-			if err := pidfd.End(ctx, c.PID); err != nil {
+			if err := pidfd.Terminate(ctx, c.PID); err != nil {
 				return fmt.Errorf("kill replica %s: %w", c.ID, err)
 			}
 			return nil

@@ -23,7 +23,7 @@ var (
 )
 
 // datagramRig is a gateway whose service has sessions identified by datagrams.
-func datagramRig(t *testing.T, mode holdfast.SessionMode, by holdfast.SessionName, change func(*Config)) (r *rig, book *ownership.Book, published, target uint16) {
+func datagramRig(t *testing.T, mode holdfast.SessionMode, by holdfast.SessionName, change func(*Config)) (r *rig, book *ownership.Registry, published, target uint16) {
 	t.Helper()
 	published, target = freePort(t), freePort(t)
 	if change == nil {
@@ -109,7 +109,7 @@ func TestDatagramsOfASession(t *testing.T) {
 				first := together()
 				if mode == holdfast.OwnedSessions {
 					name := map[bool]string{true: "726f6f6d", false: clients[0].LocalAddr().String()}[by == byToken]
-					if who, err := book.Look(t.Context(), name); err != nil || who.Owner != replicas[first].id {
+					if who, err := book.Lookup(t.Context(), name); err != nil || who.Owner != replicas[first].id {
 						t.Errorf("%s is owned by %+v, %v", name, who, err)
 					}
 				}
@@ -235,7 +235,7 @@ func TestPreviousOwnerDatagramsAreDropped(t *testing.T) {
 	c := dialDatagrams(t, published)
 	first := sendAndRead(t, c, "xroom1")
 	second := map[string]string{"r0": "r1", "r1": "r0"}[first]
-	was, err := book.Look(t.Context(), "726f6f6d")
+	was, err := book.Lookup(t.Context(), "726f6f6d")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -305,7 +305,7 @@ func TestUpgradeKeepsDatagramSessions(t *testing.T) {
 		t.Errorf("answered by %s, then by %s", first, who)
 	}
 	r.eventually("the session's use is known", func() bool { n, _ := r.gw.InFlight(replicas[first].id); return n == 1 })
-	was, err := book.Look(t.Context(), "726f6f6d")
+	was, err := book.Lookup(t.Context(), "726f6f6d")
 	if err == nil {
 		_, err = book.Claim(t.Context(), "726f6f6d", replicas[second].id, was.Epoch)
 	}

@@ -85,7 +85,7 @@ func (d *drainer) notice(ctx context.Context, id string) {
 			notify(d.now)
 		}()
 	}
-	rep.OnFall(func(n int) {
+	rep.OnDecrease(func(n int) {
 		if n == 0 {
 			notify(d.now)
 		} else {

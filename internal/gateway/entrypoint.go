@@ -93,7 +93,7 @@ func (f *entrypoint) reservedAgainst(t *route.Table, app string) bool {
 // blocked reports whether a published port must stay closed because routes need its address.
 func (p *ports) blocked(t *route.Table, port *route.Port) bool {
 	return slices.ContainsFunc(p.entrypoints, func(f *entrypoint) bool {
-		return port.Listen.Meets(f.listen()) && f.reservedAgainst(t, port.Backend.App)
+		return port.Listen.Conflicts(f.listen()) && f.reservedAgainst(t, port.Backend.App)
 	})
 }
 

@@ -53,7 +53,7 @@ type Config struct {
 	TLS    TLS
 	// Inherited is the state handed over by the previous gateway, or nil. The Gateway owns it, even
 	// if New fails.
-	Inherited *handover.Estate
+	Inherited *handover.State
 	// Others, if not nil, calls send with other sockets of this process that are handed over with
 	// the gateway's.
 	Others func(send func(name string, files []int))
@@ -210,12 +210,12 @@ func (g *Gateway) close() {
 		g.loops.Close()
 	}
 	g.tls.close()
-	g.cfg.Inherited.Refuse()
+	g.cfg.Inherited.Abort()
 }
 
 // Started returns a channel that is closed once the gateway serves its first table. HandOver may be
 // called after that.
-func (g *Gateway) Began() <-chan struct{} { return g.started }
+func (g *Gateway) Started() <-chan struct{} { return g.started }
 
 // Run serves until ctx is done, waits up to Grace for in-flight traffic, and returns nil. It
 // returns an error if watching the store fails.

@@ -25,7 +25,7 @@ type successor struct {
 	log  func(error)
 
 	mu    sync.Mutex
-	queue []eventloop.Bequest
+	queue []eventloop.ConnState
 	more  chan struct{}
 }
 
@@ -46,14 +46,14 @@ func (g *Gateway) HandOver(conn *handover.Conn) error {
 	h := &successor{conn: conn, more: make(chan struct{}, 1), log: func(err error) {
 		g.cfg.Log.Warn("leave to the next gateway", "err", err)
 	}}
-	g.loops.Bequeath(h.enqueue)
+	g.loops.Handover(h.enqueue)
 	g.end(upstream.ErrHandedOver)
 	h.run(g)
 	return nil
 }
 
 // enqueue queues b for sending. The event loops call it.
-func (h *successor) enqueue(b eventloop.Bequest) {
+func (h *successor) enqueue(b eventloop.ConnState) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.queue = append(h.queue, b)
@@ -157,10 +157,10 @@ func (g *Gateway) adopt(m handover.Message, files []int) {
 	case m.Kind == handover.Counts:
 		g.drain.inherit(&m)
 	case m.Kind == handover.Client || m.Kind == handover.Flows:
-		g.loops.Adopt(eventloop.Bequest{Message: m, Files: files}, nil)
+		g.loops.Adopt(eventloop.ConnState{Message: m, Files: files}, nil)
 	case m.Kind == handover.Relay || m.Kind == handover.Flow:
 		if ep := g.set.Resume(m.Replica, m.Addr); ep != nil {
-			g.loops.Adopt(eventloop.Bequest{Message: m, Files: files}, ep)
+			g.loops.Adopt(eventloop.ConnState{Message: m, Files: files}, ep)
 			return
 		}
 		fallthrough

@@ -44,7 +44,7 @@ func (r *rig) replace(change func(*Config)) (former *Gateway, wait func()) {
 		}
 		c.Inherited = estate
 	})
-	<-r.gw.Began()
+	<-r.gw.Started()
 	return former, func() {
 		left.Wait()
 		endFormer()
@@ -254,7 +254,7 @@ func TestUpgradeThatFailsChangesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	estate.Refuse()
+	estate.Abort()
 	if err := <-result; err == nil {
 		t.Error("handed over to nobody")
 	}

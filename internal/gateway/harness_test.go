@@ -70,7 +70,7 @@ func (r *rig) run(change func(*Config)) {
 			r.t.Errorf("run: %v", err)
 		}
 	}
-	<-r.gw.Began()
+	<-r.gw.Started()
 }
 
 // restart stops the gateway and starts another on the same store.

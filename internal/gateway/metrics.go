@@ -86,7 +86,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 		counter(out, descRetried, live.Retried.Load(), labels...)
 		counter(out, descNoBudget, live.NoBudget.Load(), labels...)
 		if b.ClientConns != 0 {
-			counter(out, descCrowded, live.Crowded.Load(), labels...)
+			counter(out, descCrowded, live.OverClientLimit.Load(), labels...)
 		}
 		if done, missed := live.Mirror.Counts(); done+missed > 0 {
 			counter(out, descMirrored, done, labels...)

@@ -158,7 +158,7 @@ func (p *ports) sync(t *route.Table) {
 // keysOf returns the keys of port's listeners. A dual-stack port has one for IPv4 and one for IPv6.
 func keysOf(port *route.Port) []portKey {
 	key := portKey{listen: port.Listen, at: port.Listen.Addr, http: port.HTTP != nil}
-	if !port.Both {
+	if !port.DualStack {
 		return []portKey{key}
 	}
 	six := key

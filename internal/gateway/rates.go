@@ -13,15 +13,15 @@ const (
 	rateUsageInterval = 250 * time.Millisecond // report interval
 	maxRateUsageKeys  = 4096                   // keys per report
 	// MaxRateUsageBytes is the maximum size of an encoded RateUsage.
-	TakenBytes = 4 << 20
+	MaxRateUsageBytes = 4 << 20
 )
 
 // RateUsage lists the rate limit tokens that a gateway consumed, by backend key.
-type Taken map[string][]filter.Taken
+type RateUsage map[string][]filter.Usage
 
 // ParseRateUsage parses a report from another gateway.
-func ParseTaken(text []byte) (Taken, error) {
-	var t Taken
+func ParseRateUsage(text []byte) (RateUsage, error) {
+	var t RateUsage
 	if err := json.Unmarshal(text, &t); err != nil {
 		return nil, fmt.Errorf("read what another gateway let through: %w", err)
 	}
@@ -31,7 +31,7 @@ func ParseTaken(text []byte) (Taken, error) {
 // WatchRateUsage yields the rate limit tokens that this gateway consumes, four times a second.
 // Empty reports are skipped. It returns when ctx is done, another gateway takes over, or yield
 // returns false. Only one call may run at a time.
-func (g *Gateway) WatchTaken(ctx context.Context, yield func(Taken) bool) {
+func (g *Gateway) WatchRateUsage(ctx context.Context, yield func(RateUsage) bool) {
 	tick := time.NewTicker(rateUsageInterval)
 	defer tick.Stop()
 	g.rateUsage() // discard stale usage
@@ -51,10 +51,10 @@ func (g *Gateway) WatchTaken(ctx context.Context, yield func(Taken) bool) {
 
 // rateUsage returns the usage since the last call. Keys that do not fit are left for the next
 // report.
-func (g *Gateway) rateUsage() Taken {
-	t, room := Taken{}, maxRateUsageKeys
+func (g *Gateway) rateUsage() RateUsage {
+	t, room := RateUsage{}, maxRateUsageKeys
 	for key, rate := range g.filters.limits() {
-		if all := rate.Taken(room); len(all) > 0 {
+		if all := rate.Usage(room); len(all) > 0 {
 			t[key] = all
 			room -= len(all)
 		}
@@ -63,11 +63,11 @@ func (g *Gateway) rateUsage() Taken {
 }
 
 // ApplyRateUsage deducts another node's usage from the rate limiters that both gateways have.
-func (g *Gateway) Take(t Taken) {
+func (g *Gateway) ApplyRateUsage(t RateUsage) {
 	limits := g.filters.limits()
 	for key, all := range t {
 		if rate := limits[key]; rate != nil {
-			rate.Take(all)
+			rate.ApplyUsage(all)
 		}
 	}
 }

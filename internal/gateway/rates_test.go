@@ -42,7 +42,7 @@ func TestGatewaysShareALimit(t *testing.T) {
 		taken := all[from].gw.rateUsage()
 		for i, r := range all {
 			if i != from {
-				r.gw.Take(taken)
+				r.gw.ApplyRateUsage(taken)
 			}
 		}
 	}
@@ -55,8 +55,8 @@ func TestGatewaysShareALimit(t *testing.T) {
 
 func TestRateUsageIsReported(t *testing.T) {
 	r, ask := limited(t, 1_000_000)
-	lastErr := make(chan Taken, 1)
-	go r.gw.WatchTaken(t.Context(), func(taken Taken) bool {
+	lastErr := make(chan RateUsage, 1)
+	go r.gw.WatchRateUsage(t.Context(), func(taken RateUsage) bool {
 		lastErr <- taken
 		return false
 	})
@@ -81,7 +81,7 @@ func TestWatchesEndWithTheGateway(t *testing.T) {
 	r := newRig(t, nil)
 	ended := make(chan string, 2)
 	go func() {
-		r.gw.WatchTaken(t.Context(), func(Taken) bool { return true })
+		r.gw.WatchRateUsage(t.Context(), func(RateUsage) bool { return true })
 		ended <- "taken"
 	}()
 	go func() {
@@ -111,16 +111,16 @@ func FuzzTaken(f *testing.F) {
 	g := &Gateway{}
 	g.filters.rates.Store(&map[string]*filter.Rate{"shop/web route */": chain.Rate()})
 	f.Fuzz(func(t *testing.T, text []byte) {
-		taken, err := ParseTaken(text)
+		taken, err := ParseRateUsage(text)
 		if err != nil {
 			return
 		}
-		g.Take(taken)
+		g.ApplyRateUsage(taken)
 		again, err := json.Marshal(taken)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := ParseTaken(again); err != nil {
+		if _, err := ParseRateUsage(again); err != nil {
 			t.Errorf("%s: %v", again, err)
 		}
 	})

@@ -372,7 +372,7 @@ func TestUDPFlowLeavesAClosedPort(t *testing.T) {
 
 // Flows have a global limit and count against the per-client connection limit.
 func TestUDPFlowsAreBounded(t *testing.T) {
-	r := newRig(t, func(c *Config) { c.UDP.Most, c.Hold.ClientConns = 4, 2 })
+	r := newRig(t, func(c *Config) { c.UDP.Max, c.Hold.ClientConns = 4, 2 })
 	published, target := freePort(t), freePort(t)
 	r.deploy(1, portSpec("udp", published, target))
 	rep := r.serveUDP(target, "here")
@@ -444,7 +444,7 @@ func TestServiceClientConnectionLimit(t *testing.T) {
 		tx.Put(&now)
 	})
 	r.eventually("a third is let in", func() bool { return !refused(t, "127.0.0.1", at, "x") })
-	if n := r.gw.set.View().Backends[0].Crowded.Load() + r.gw.set.View().Backends[1].Crowded.Load(); n == 0 {
+	if n := r.gw.set.View().Backends[0].OverClientLimit.Load() + r.gw.set.View().Backends[1].OverClientLimit.Load(); n == 0 {
 		t.Error("refusals are not counted")
 	}
 }

@@ -42,10 +42,10 @@ type sessions struct {
 // serviceSessions is the session state of one service.
 type serviceSessions struct {
 	spec     *holdfast.Sessions
-	keyspace holdfast.SessionSpace // zero if the sessions need no keyspace
+	keyspace holdfast.Keyspace // zero if the sessions need no keyspace
 	counted  bool
-	registry *ownership.Book    // set for owned sessions, and for shared sessions that are counted
-	affinity *affinity.Affinity // nil for shared sessions
+	registry *ownership.Registry // set for owned sessions, and for shared sessions that are counted
+	affinity *affinity.Affinity  // nil for shared sessions
 	end      context.CancelFunc
 	live     atomic.Pointer[map[string]float64] // session counts in the format of holdfast.Load; nil if unknown
 }
@@ -69,7 +69,7 @@ func (s *sessions) follow(ctx context.Context, snap *store.Snapshot) {
 			continue
 		}
 		k := &serviceSessions{spec: rel.Spec.Sessions, counted: counts(&rel.Spec)}
-		space, ok := snap.Spaces.Get(key)
+		space, ok := snap.Keyspaces.Get(key)
 		switch {
 		case k.spec.Mode == holdfast.SharedSessions && !k.counted, !ok && k.spec.NeedSecret():
 			continue
@@ -282,7 +282,7 @@ func (s *sessions) holder(token string) (ownership.Holder, bool) {
 	if k == nil || k.affinity == nil || k.registry == nil || !ownership.CheckToken(k.keyspace.Password, token) {
 		return ownership.Holder{}, false
 	}
-	return ownership.Holder{Replica: id, Book: k.registry, Ending: rep.Leaving().Done()}, true
+	return ownership.Holder{Replica: id, Registry: k.registry, Ending: rep.Leaving().Done()}, true
 }
 
 const (

@@ -20,13 +20,13 @@ import (
 
 // withSessions returns a rig whose service has the given sessions, and the registry of owned
 // sessions.
-func withSessions(t *testing.T, engine func(*Config), port uint16, sessions holdfast.Sessions) (*rig, *ownership.Book) {
+func withSessions(t *testing.T, engine func(*Config), port uint16, sessions holdfast.Sessions) (*rig, *ownership.Registry) {
 	t.Helper()
 	return sessionsOf(t, engine, httpSpec(port), sessions)
 }
 
 // sessionsOf is withSessions for any service.
-func sessionsOf(t *testing.T, engine func(*Config), spec holdfast.Spec, sessions holdfast.Sessions) (*rig, *ownership.Book) {
+func sessionsOf(t *testing.T, engine func(*Config), spec holdfast.Spec, sessions holdfast.Sessions) (*rig, *ownership.Registry) {
 	t.Helper()
 	s, err := session.New(session.Config{Loops: 1})
 	if err != nil {
@@ -50,7 +50,7 @@ func sessionsOf(t *testing.T, engine func(*Config), spec holdfast.Spec, sessions
 		cfg.SessionStore = at.String()
 	})
 	r.update(func(_ *store.Snapshot, tx *store.Tx) {
-		tx.Put(&holdfast.SessionSpace{App: "shop", Service: "web", ID: "s", Password: "secret"})
+		tx.Put(&holdfast.Keyspace{App: "shop", Service: "web", ID: "s", Password: "secret"})
 	})
 	spec.Sessions = &sessions
 	r.deploy(1, spec)

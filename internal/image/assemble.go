@@ -10,7 +10,7 @@ import (
 // assemble unpacks the image with the given digest and adds it to the index under ref. Its blobs
 // must already be in the store.
 func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *reporter) (Image, error) {
-	rec := record{Manifest: digest, Brought: true}
+	rec := record{Manifest: digest, Imported: true}
 	m, err := s.storedManifest(digest)
 	if err != nil {
 		return Image{}, err

@@ -33,7 +33,7 @@ func TestPruneKeepsImagesInUse(t *testing.T) {
 		held := importFS(t, s, "held:1", 3)
 		replaced := importFS(t, s, "moved:1", 4)
 		importFS(t, s, "moved:1", 5)
-		unhold := s.Hold(held.Digest)
+		unhold := s.Pin(held.Digest)
 		now = now.Add(2 * time.Hour)
 		keep := func(ref, digest string) bool { return digest == release.Digest || digest == replaced.Digest }
 		out, err := s.Prune(t.Context(), keep)
@@ -131,7 +131,7 @@ func TestPruneDuringPulls(t *testing.T) {
 		digest := digestFor(t, ref)
 		pulls.Go(func() {
 			for range 15 {
-				release := s.Hold(digest)
+				release := s.Pin(digest)
 				img, err := s.Pull(t.Context(), ref, PullOptions{})
 				if err != nil {
 					t.Errorf("pull: %v", err)
@@ -178,7 +178,7 @@ func TestRemoveAndTag(t *testing.T) {
 	if got, err := s.Get(t.Context(), "b:latest"); err != nil || got.Digest != img.Digest {
 		t.Errorf("by its other name: %v", err)
 	}
-	release := s.Hold(img.Digest)
+	release := s.Pin(img.Digest)
 	if err := s.Remove(t.Context(), "b@"+img.Digest); !errors.Is(err, holdfast.ErrConflict) {
 		t.Errorf("remove while held: %v", err)
 	}

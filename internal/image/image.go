@@ -27,7 +27,7 @@ type Image struct {
 	Pulled  time.Time `json:"pulled,omitzero"` // time of the last pull or import
 	// Imported reports that the image was imported, pushed or tagged locally, so it may not exist
 	// in any registry.
-	Brought bool `json:"brought,omitempty"`
+	Imported bool `json:"brought,omitempty"`
 }
 
 // Layer is one layer of an image as it is stored and sent.

@@ -43,7 +43,7 @@ func (s *Store) describe(ctx context.Context, ref Ref, digest string, rec record
 	}
 	img := Image{
 		Ref: ref.String(), Digest: digest, Manifest: rec.Manifest, Config: cfg, Layers: rec.Layers,
-		Size: rec.ContentBytes + rec.RootfsBytes, Created: cfg.Created.Time, Pulled: s.pulled(ref), Brought: rec.Brought,
+		Size: rec.ContentBytes + rec.RootfsBytes, Created: cfg.Created.Time, Pulled: s.pulled(ref), Imported: rec.Imported,
 	}
 	if s.plain {
 		img.Dirs = []string{s.path(rootfsDir, rec.Rootfs)}
@@ -106,7 +106,7 @@ func (s *Store) List(ctx context.Context) ([]Image, error) {
 func (s *Store) list(ref, digest string, rec record) (Image, error) {
 	img := Image{
 		Ref: ref, Digest: digest, Manifest: rec.Manifest, Layers: rec.Layers,
-		Size: rec.ContentBytes + rec.RootfsBytes, Brought: rec.Brought,
+		Size: rec.ContentBytes + rec.RootfsBytes, Imported: rec.Imported,
 	}
 	if s.plain {
 		img.Dirs = []string{s.path(rootfsDir, rec.Rootfs)}
@@ -143,7 +143,7 @@ func (s *Store) Tag(_ context.Context, ref, newRef string) error {
 		if !ok {
 			return holdfast.Errorf(holdfast.ErrNotFound, "image %s is not in the store", from)
 		}
-		rec.Brought = true
+		rec.Imported = true
 		idx.Images[digest] = rec
 		idx.Refs[to.String()] = target{Digest: digest, Pulled: s.opt.Now()}
 		return nil

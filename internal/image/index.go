@@ -38,7 +38,7 @@ type record struct {
 	ContentBytes int64   `json:"contentBytes"`
 	// Imported reports that the image was imported, pushed or tagged, here or on the node it was
 	// pulled from. It may not exist in any registry.
-	Brought bool `json:"brought,omitempty"`
+	Imported bool `json:"brought,omitempty"`
 }
 
 // content returns the digests of all of the image's blobs.

@@ -105,7 +105,7 @@ func (r *repository) head(ctx context.Context, digest string) (has, brought bool
 // IsImported reports whether a peer has ref as an imported or pushed image, which may not exist in
 // any registry. ref must have a digest. An error means that a peer did not respond and no other
 // peer has it as imported.
-func IsBrought(ctx context.Context, ref string, peers []Peer) (bool, error) {
+func IsImported(ctx context.Context, ref string, peers []Peer) (bool, error) {
 	r, err := ParseRef(ref)
 	if err != nil || r.Digest == "" {
 		return false, err

@@ -128,7 +128,7 @@ func (p *pull) resolve(ctx context.Context, ref Ref) error {
 		return err
 	}
 	p.digest, p.documents = digestOf(data), [][]byte{data}
-	p.rec.Manifest, p.rec.Brought = p.digest, m.imported
+	p.rec.Manifest, p.rec.Imported = p.digest, m.imported
 	if m.index != nil {
 		d, err := choose(m.index, p.store.opt.Platform)
 		if err != nil {

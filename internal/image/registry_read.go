@@ -65,7 +65,7 @@ func (g *server) getManifest(w http.ResponseWriter, r *http.Request, rt route) e
 	w.Header().Set("Content-Type", string(m.mediaType))
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	w.Header().Set("Docker-Content-Digest", digest)
-	if _, rec, err := g.store.find(Ref{Digest: digest}); err == nil && rec.Brought {
+	if _, rec, err := g.store.find(Ref{Digest: digest}); err == nil && rec.Imported {
 		w.Header().Set(importedHeader, "1")
 	}
 	if r.Method == http.MethodHead {

@@ -172,7 +172,7 @@ func (s *Store) path(parts ...string) string {
 // Pin protects the image with the given digest from garbage collection until release is called. It
 // covers the time between choosing an image for a container and Prune's keep function knowing about
 // it.
-func (s *Store) Hold(digest string) (release func()) {
+func (s *Store) Pin(digest string) (release func()) {
 	return s.pin(digest)
 }
 

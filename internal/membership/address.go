@@ -43,7 +43,7 @@ func (ms *Membership) OtherMembers() []string {
 	if state := ms.state.Load(); state != nil {
 		snap := state.Snapshot()
 		for id := range snap.Nodes.All("") {
-			switch st := snap.Standing(id); {
+			switch st := snap.NodeStatus(id); {
 			case id == ms.id || st.Role != holdfast.RoleMember:
 			case st.Dead():
 				dead = append(dead, id)

@@ -107,7 +107,7 @@ func TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember(t *testing.T) {
 	}
 	admit := func(m testMember) {
 		id := m.creds.Identity()
-		check(put(a, &holdfast.Admission{Identity: id.Key(), KeyDigest: id.KeyDigest}, &holdfast.Standing{Node: m.id, Role: holdfast.RoleMember},
+		check(put(a, &holdfast.Principal{Identity: id.Key(), KeyDigest: id.KeyDigest}, &holdfast.NodeStatus{Node: m.id, Role: holdfast.RoleMember},
 			&holdfast.Node{ID: m.id, Address: m.addr.Addr(), Port: m.addr.Port()}))
 	}
 	admit(a)
@@ -133,11 +133,11 @@ func TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember(t *testing.T) {
 	for _, m := range []testMember{b, e} {
 		await(m.id+" leaves", func() bool { return a.engine.Load().RemoveMember(ctx, m.engine.Load().Self()) == nil })
 		m.stop()
-		await(m.id+" is demoted", func() bool { return put(d, &holdfast.Standing{Node: m.id, Role: holdfast.RoleAgent}) == nil })
+		await(m.id+" is demoted", func() bool { return put(d, &holdfast.NodeStatus{Node: m.id, Role: holdfast.RoleWorker}) == nil })
 	}
 	a.stop()
 
 	c = startMember(t, c.dir, c.addr)
 	await("c and d form a quorum", func() bool { return c.state.Load() != nil })
-	await("c commits", func() bool { return put(c, &holdfast.Standing{Node: "a", Role: holdfast.RoleAgent}) == nil })
+	await("c commits", func() bool { return put(c, &holdfast.NodeStatus{Node: "a", Role: holdfast.RoleWorker}) == nil })
 }

@@ -125,7 +125,7 @@ func (ms *Membership) checkNoOtherCluster(snap *store.Snapshot, tx *store.Tx) er
 	if len(ms.savedMembers()) > 0 {
 		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s does not know this node, which belongs to a cluster: give the --etcd of that cluster's members", urls)
 	}
-	for range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+	for range snap.Principals.All(string(cluster.NodeKind) + "/") {
 		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster: join that (--join, --token), or give this one an etcd of its own", urls)
 	}
 	return nil

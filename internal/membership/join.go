@@ -27,40 +27,40 @@ const (
 )
 
 // Join implements cluster.Registrar: it redeems the token and admits the joiner in one transaction.
-func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluster.JoinAnswer, error) {
+func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluster.JoinResponse, error) {
 	state := ms.state.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if state == nil || errors.Is(err, holdfast.ErrNotFound) {
-		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(ms.MemberAddresses(), ", "))
+		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(ms.MemberAddresses(), ", "))
 	}
 	if err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	token, err := cluster.ParseToken(req.Token)
 	if err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	if err := skew.Check(req.Version, ms.cfg.Version); err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	if req.External && !ms.cfg.external() {
-		return cluster.JoinAnswer{}, holdfast.Errorf(holdfast.ErrInvalid, "the members of this cluster hold its state themselves: join without --etcd")
+		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrInvalid, "the members of this cluster hold its state themselves: join without --etcd")
 	}
 	if n := skew.TooFar(req.Version, state.Snapshot(), req.ID); n != nil {
-		return cluster.JoinAnswer{}, skew.Check(req.Version, n.Version)
+		return cluster.JoinResponse{}, skew.Check(req.Version, n.Version)
 	}
-	answer := cluster.JoinAnswer{Root: authority.Certificate(), Members: map[string]string{}}
+	answer := cluster.JoinResponse{Root: authority.Certificate(), Members: map[string]string{}}
 	id := cluster.Identity{Cluster: ms.creds.Identity().Cluster, Kind: req.Kind, ID: req.ID}
 	if answer.Certificate, err = authority.Sign(req.Request, cluster.Grant{Identity: id, Member: req.External, Now: time.Now()}); err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	keyDigest, _, err := cluster.ReadGrant(answer.Certificate)
 	if err != nil {
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	if req.Kind == cluster.NodeKind {
 		if answer.GatewayKey, err = cluster.ReadGatewayKey(ms.dir); err != nil {
-			return cluster.JoinAnswer{}, err
+			return cluster.JoinResponse{}, err
 		}
 	}
 	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
@@ -73,11 +73,11 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 	})
 	if err != nil {
 		ms.cfg.Log.Warn("refused a join", "name", req.Name, "err", err)
-		return cluster.JoinAnswer{}, err
+		return cluster.JoinResponse{}, err
 	}
 	snap := state.Snapshot()
 	for node := range snap.Nodes.All("") {
-		if addr, err := ms.address(node); err == nil && snap.Standing(node).Role == holdfast.RoleMember {
+		if addr, err := ms.address(node); err == nil && snap.NodeStatus(node).Role == holdfast.RoleMember {
 			answer.Members[node] = addr
 		}
 	}
@@ -94,10 +94,10 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 	if person != (req.Kind == cluster.UserKind) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: make one with `holdfast cluster token`", record.Role, req.Kind)
 	}
-	if req.External && record.Role == holdfast.RoleAgent {
+	if req.External && record.Role == holdfast.RoleWorker {
 		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a node that follows the members: join without --etcd, or make a token without --role agent")
 	}
-	for key, a := range snap.Admissions.All(string(req.Kind) + "/") {
+	for key, a := range snap.Principals.All(string(req.Kind) + "/") {
 		name := a.Name
 		if n, ok := snap.Nodes.Get(strings.TrimPrefix(key, string(cluster.NodeKind)+"/")); ok {
 			name = n.Name // the node may have been renamed since it joined
@@ -107,17 +107,17 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 		}
 	}
 	_, arrived := snap.Nodes.Get(req.ID)
-	old, known := snap.Admissions.Get(id.Key())
+	old, known := snap.Principals.Get(id.Key())
 	back := known && !old.Removed.IsZero()
 	if known && !back && (arrived || req.Kind == cluster.UserKind) {
 		return holdfast.Errorf(holdfast.ErrConflict, "%s is in the cluster already: if this machine was copied from it, remove its data directory; if it lost its certificate, `holdfast node rm %s` first", id, old.Name)
 	}
 	record.Used, record.UsedBy = tx.Now(), req.Name
 	tx.Put(&record)
-	tx.Put(&holdfast.Admission{Identity: id.Key(), Name: req.Name, Role: record.Role, Apps: record.Apps, Since: tx.Now(), Token: record.ID, KeyDigest: keyDigest})
+	tx.Put(&holdfast.Principal{Identity: id.Key(), Name: req.Name, Role: record.Role, Apps: record.Apps, Since: tx.Now(), Token: record.ID, KeyDigest: keyDigest})
 	if req.Kind == cluster.NodeKind {
-		st := *snap.Standing(req.ID)
-		st.Role, st.Pinned = cmp.Or(record.Role, holdfast.RoleAgent), record.Role != ""
+		st := *snap.NodeStatus(req.ID)
+		st.Role, st.Pinned = cmp.Or(record.Role, holdfast.RoleWorker), record.Role != ""
 		if req.External {
 			st.Role = holdfast.RoleMember
 		}
@@ -141,15 +141,15 @@ func nodeOf(id cluster.Identity) string {
 func (ms *Membership) admitFounder(ctx context.Context) error {
 	key := ms.creds.Identity().Key()
 	return ms.state.Load().Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		if _, known := snap.Admissions.Get(key); !known {
+		if _, known := snap.Principals.Get(key); !known {
 			if ms.cfg.external() {
 				if err := ms.checkNoOtherCluster(snap, tx); err != nil {
 					return err
 				}
 			}
-			tx.Put(&holdfast.Admission{Identity: key, Name: ms.cfg.NodeName, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: ms.creds.Identity().KeyDigest})
+			tx.Put(&holdfast.Principal{Identity: key, Name: ms.cfg.NodeName, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: ms.creds.Identity().KeyDigest})
 		}
-		if st := *snap.Standing(ms.id); st.Role == "" {
+		if st := *snap.NodeStatus(ms.id); st.Role == "" {
 			st.Role = holdfast.RoleMember
 			tx.Put(&st)
 		}
@@ -160,7 +160,7 @@ func (ms *Membership) admitFounder(ctx context.Context) error {
 // pairWarning returns a warning if the cluster has exactly two nodes.
 func pairWarning(snap *store.Snapshot) string {
 	nodes := 0
-	for _, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+	for _, a := range snap.Principals.All(string(cluster.NodeKind) + "/") {
 		if a.Removed.IsZero() {
 			nodes++
 		}

@@ -13,7 +13,7 @@ import (
 
 // TestAdmitted checks which nodes may join, and in which role.
 func TestAdmitted(t *testing.T) {
-	box := func(id string) *holdfast.Admission { return &holdfast.Admission{Identity: "node/" + id, Name: "box"} }
+	box := func(id string) *holdfast.Principal { return &holdfast.Principal{Identity: "node/" + id, Name: "box"} }
 	removed := box("n2")
 	removed.Removed = time.Now()
 	for _, tt := range []struct {
@@ -21,18 +21,18 @@ func TestAdmitted(t *testing.T) {
 		there []any
 		token holdfast.Role
 		kind  error // of the refusal
-		want  holdfast.Standing
+		want  holdfast.NodeStatus
 	}{
-		{"a new node", nil, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
-		{"one that is to hold the state", nil, holdfast.RoleMember, nil, holdfast.Standing{Role: holdfast.RoleMember, Pinned: true}},
-		{"one that never is to", nil, holdfast.RoleAgent, nil, holdfast.Standing{Role: holdfast.RoleAgent, Pinned: true}},
-		{"one that did not get the answer", []any{box("n2")}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
-		{"one that is there", []any{box("n2"), &holdfast.Node{ID: "n2", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
-		{"another has the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
-		{"another had the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "crate"}}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent}},
-		{"another has taken the name", []any{&holdfast.Admission{Identity: "node/n3", Name: "crate"}, &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.Standing{}},
-		{"one that was removed", []any{removed, &holdfast.Standing{Node: "n2", Drained: true, Epoch: 3}}, "", nil, holdfast.Standing{Role: holdfast.RoleAgent, Epoch: 3}},
-		{"a node with a user's token", nil, holdfast.RoleAdmin, holdfast.ErrInvalid, holdfast.Standing{}},
+		{"a new node", nil, "", nil, holdfast.NodeStatus{Role: holdfast.RoleWorker}},
+		{"one that is to hold the state", nil, holdfast.RoleMember, nil, holdfast.NodeStatus{Role: holdfast.RoleMember, Pinned: true}},
+		{"one that never is to", nil, holdfast.RoleWorker, nil, holdfast.NodeStatus{Role: holdfast.RoleWorker, Pinned: true}},
+		{"one that did not get the answer", []any{box("n2")}, "", nil, holdfast.NodeStatus{Role: holdfast.RoleWorker}},
+		{"one that is there", []any{box("n2"), &holdfast.Node{ID: "n2", Name: "box"}}, "", holdfast.ErrConflict, holdfast.NodeStatus{}},
+		{"another has the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.NodeStatus{}},
+		{"another had the name", []any{box("n3"), &holdfast.Node{ID: "n3", Name: "crate"}}, "", nil, holdfast.NodeStatus{Role: holdfast.RoleWorker}},
+		{"another has taken the name", []any{&holdfast.Principal{Identity: "node/n3", Name: "crate"}, &holdfast.Node{ID: "n3", Name: "box"}}, "", holdfast.ErrConflict, holdfast.NodeStatus{}},
+		{"one that was removed", []any{removed, &holdfast.NodeStatus{Node: "n2", Drained: true, Epoch: 3}}, "", nil, holdfast.NodeStatus{Role: holdfast.RoleWorker, Epoch: 3}},
+		{"a node with a user's token", nil, holdfast.RoleAdmin, holdfast.ErrInvalid, holdfast.NodeStatus{}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s, err := store.Open(t.Context(), mem.New())
@@ -54,7 +54,7 @@ func TestAdmitted(t *testing.T) {
 			if !errors.Is(err, tt.kind) || (err == nil) != (tt.kind == nil) {
 				t.Fatalf("got %v", err)
 			}
-			got := s.Snapshot().Standing("n2")
+			got := s.Snapshot().NodeStatus("n2")
 			if err == nil && (got.Role != tt.want.Role || got.Pinned != tt.want.Pinned || got.Drained || got.Epoch != tt.want.Epoch) {
 				t.Errorf("it stands as %+v, want %+v", got, tt.want)
 			}

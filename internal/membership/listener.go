@@ -69,7 +69,7 @@ func (ms *Membership) admit(id cluster.Identity) error {
 	if state == nil {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "the agent starts: it does not know %s yet", id)
 	}
-	a, _ := state.Snapshot().Admissions.Get(id.Key())
+	a, _ := state.Snapshot().Principals.Get(id.Key())
 	return cluster.Admitted(a, id)
 }
 

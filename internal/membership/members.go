@@ -141,10 +141,10 @@ func (ms *Membership) enginePeers(join map[string]string) *etcd.Peers {
 func (ms *Membership) FollowRole(ctx context.Context) error {
 	state := ms.state.Load()
 	for snap := state.Snapshot(); ; {
-		if a, ok := snap.Admissions.Get(ms.creds.Identity().Key()); ok && !a.Removed.IsZero() {
+		if a, ok := snap.Principals.Get(ms.creds.Identity().Key()); ok && !a.Removed.IsZero() {
 			return removal{removedBy(a)}
 		}
-		wanted := snap.Standing(ms.id).Role == holdfast.RoleMember
+		wanted := snap.NodeStatus(ms.id).Role == holdfast.RoleMember
 		if wanted && !ms.HoldsState() {
 			return ms.becomeMember(ctx)
 		}
@@ -170,12 +170,12 @@ func (ms *Membership) becomeMember(ctx context.Context) error {
 func (ms *Membership) ReviewPeers(ctx context.Context) error {
 	state := ms.state.Load()
 	ms.disconnectFormerMembers(ms.rosterOf(state.Snapshot()))
-	var admissions store.Table[holdfast.Admission]
+	var admissions store.Table[holdfast.Principal]
 	for snap := state.Snapshot(); ; {
-		if ms.listener != nil && snap.Admissions != admissions {
+		if ms.listener != nil && snap.Principals != admissions {
 			ms.listener.Review()
 		}
-		admissions = snap.Admissions
+		admissions = snap.Principals
 		if err := errors.Join(ms.updateRoster(nil), ms.updateMembersFile(snap)); err != nil {
 			ms.cfg.Log.Warn("remember members", "err", err)
 		}
@@ -189,7 +189,7 @@ func (ms *Membership) ReviewPeers(ctx context.Context) error {
 func (ms *Membership) updateMembersFile(snap *store.Snapshot) error {
 	now, before := map[string]string{}, ms.lastMembers
 	for id := range snap.Nodes.All("") {
-		if addr, err := ms.address(id); err == nil && snap.Standing(id).Role == holdfast.RoleMember {
+		if addr, err := ms.address(id); err == nil && snap.NodeStatus(id).Role == holdfast.RoleMember {
 			now[id] = addr
 		}
 	}
@@ -240,17 +240,17 @@ const reconcileEvery = 2 * time.Second
 func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 	engine, state := ms.engine.Load(), ms.state.Load()
 	var told string
-	var last cluster.SeatChange
+	var last cluster.MemberChange
 	for {
 		pause := reconcileEvery
 		if leads, _ := engine.Leads(); leads {
-			change := cluster.NextSeat(ms.candidates(engine, state.Snapshot()), max(ms.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
+			change := cluster.NextMemberChange(ms.candidates(engine, state.Snapshot()), max(ms.cfg.Members, desiredMembers(state.Snapshot())), time.Now())
 			var err error
-			if change.Do != cluster.TakeSeat || change == last { // delay a removal by one round, so that the node can extend its lease over its restart
+			if change.Do != cluster.RemoveMember || change == last { // delay a removal by one round, so that the node can extend its lease over its restart
 				err = ms.apply(ctx, engine, state, change)
 			}
 			last = change
-			if err == nil && change.Do == cluster.GiveVote {
+			if err == nil && change.Do == cluster.PromoteLearner {
 				pause = 0
 			}
 			if text := fmt.Sprint(change, err); err != nil && text != told {
@@ -273,7 +273,7 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 // least the current number of members.
 func desiredMembers(snap *store.Snapshot) (most int) {
 	members, silent := 0, false
-	for key := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+	for key := range snap.Principals.All(string(cluster.NodeKind) + "/") {
 		id := key[len(cluster.NodeKind)+1:]
 		if snap.Removed(id) {
 			continue
@@ -283,7 +283,7 @@ func desiredMembers(snap *store.Snapshot) (most int) {
 			told = n.Members
 		}
 		most = max(most, told)
-		if snap.Standing(id).Role == holdfast.RoleMember {
+		if snap.NodeStatus(id).Role == holdfast.RoleMember {
 			members++
 			silent = silent || told == 0
 		}
@@ -295,7 +295,7 @@ func desiredMembers(snap *store.Snapshot) (most int) {
 }
 
 // candidates returns the cluster's nodes with their etcd status.
-func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cluster.Seat {
+func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cluster.Candidate {
 	members := map[string]etcd.Member{}
 	for _, m := range engine.Members() {
 		if m.Name != "" {
@@ -310,13 +310,13 @@ func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cl
 			members[ms.id] = m
 		}
 	}
-	var seats []cluster.Seat
-	for key, a := range snap.Admissions.All(string(cluster.NodeKind) + "/") {
+	var seats []cluster.Candidate
+	for key, a := range snap.Principals.All(string(cluster.NodeKind) + "/") {
 		id := key[len(cluster.NodeKind)+1:]
 		node, known := snap.Nodes.Get(id)
-		st := snap.Standing(id)
+		st := snap.NodeStatus(id)
 		m, holds := members[id]
-		s := cluster.Seat{
+		s := cluster.Candidate{
 			Node: id, Known: known, Removed: !a.Removed.IsZero(), Wanted: st.Role == holdfast.RoleMember, Pinned: st.Pinned, Dead: st.Dead(), Since: st.Since,
 			Engine: m.ID, Voter: holds && !m.Learner, Learner: holds && m.Learner, Leads: holds && m.Leads,
 		}
@@ -328,23 +328,23 @@ func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cl
 	return seats
 }
 
-func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.SeatChange) error {
+func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.MemberChange) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	switch c.Do {
-	case cluster.GiveVote:
+	case cluster.PromoteLearner:
 		return engine.Promote(ctx, c.Engine)
-	case cluster.TakeSeat:
+	case cluster.RemoveMember:
 		return engine.RemoveMember(ctx, c.Engine)
 	case cluster.HandOver:
 		return engine.HandOver(ctx, c.Engine)
-	case cluster.WantMember, cluster.WantAgent:
+	case cluster.WantMember, cluster.WantWorker:
 		role := holdfast.RoleMember
-		if c.Do == cluster.WantAgent {
-			role = holdfast.RoleAgent
+		if c.Do == cluster.WantWorker {
+			role = holdfast.RoleWorker
 		}
 		return state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-			st := *snap.Standing(c.Node)
+			st := *snap.NodeStatus(c.Node)
 			st.Role = role
 			tx.Put(&st)
 			tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: c.Node, Message: c.String()})

@@ -42,7 +42,7 @@ func TestADemotedMemberKeepsTheState(t *testing.T) {
 		t.Fatal(err)
 	}
 	err := d.State().Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-		tx.Put(&holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent, Pinned: true})
+		tx.Put(&holdfast.NodeStatus{Node: "n1", Role: holdfast.RoleWorker, Pinned: true})
 		tx.Put(&holdfast.App{Name: "shop"})
 		return nil
 	})

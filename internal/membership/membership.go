@@ -141,7 +141,7 @@ func (ms *Membership) IsMember(id cluster.Identity) bool {
 	if state == nil {
 		return ms.roster.get().IsMember(id)
 	}
-	return id.Kind == cluster.NodeKind && state.Snapshot().Standing(id.ID).Role == holdfast.RoleMember
+	return id.Kind == cluster.NodeKind && state.Snapshot().NodeStatus(id.ID).Role == holdfast.RoleMember
 }
 
 // Info describes the cluster for the API. The fingerprint is empty if the node has no listener.

@@ -29,25 +29,25 @@ func (r removal) Unwrap() error { return r.error }
 // IsRemoval reports whether err says that this node was removed from its cluster.
 func IsRemoval(err error) bool { return errors.As(err, new(removal)) }
 
-func removedBy(a *holdfast.Admission) error {
+func removedBy(a *holdfast.Principal) error {
 	return holdfast.Errorf(holdfast.ErrForbidden, "this node was removed from the cluster at %s by %s", a.Removed.UTC().Format(time.RFC3339), a.By)
 }
 
 // Readmit implements cluster.Registrar. A node that the state still admits gets a new certificate,
 // even if its own has expired.
-func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitAnswer, error) {
+func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (cluster.ReadmitResponse, error) {
 	state, held := ms.state.Load(), ms.backend.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // a partitioned member may have missed that the node joined again
-		return cluster.ReadmitAnswer{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
+		return cluster.ReadmitResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
 	}
 	id, err := authority.Holder(req)
 	if err != nil {
-		return cluster.ReadmitAnswer{}, err
+		return cluster.ReadmitResponse{}, err
 	}
-	var a *holdfast.Admission
+	var a *holdfast.Principal
 	err = state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		a, _ = snap.Admissions.Get(id.Key())
+		a, _ = snap.Principals.Get(id.Key())
 		if a != nil && !a.Removed.IsZero() { // the node will delete its cluster data, so confirm with a quorum: this member may be behind
 			tx.Depend(a)
 			tx.Serialize("readmit")
@@ -55,16 +55,16 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 		return nil
 	})
 	if err != nil {
-		return cluster.ReadmitAnswer{}, err
+		return cluster.ReadmitResponse{}, err
 	}
 	if a != nil && !a.Removed.IsZero() {
-		return cluster.ReadmitAnswer{}, removedBy(a)
+		return cluster.ReadmitResponse{}, removedBy(a)
 	}
 	if err := cluster.Admitted(a, id); err != nil {
-		return cluster.ReadmitAnswer{}, err
+		return cluster.ReadmitResponse{}, err
 	}
 	cert, err := ms.sign(req.Request, id)
-	return cluster.ReadmitAnswer{Certificate: cert}, err
+	return cluster.ReadmitResponse{Certificate: cert}, err
 }
 
 // readmit asks the members whether this node still belongs to the cluster, and returns a removal if
@@ -99,7 +99,7 @@ const removalCheckEvery = 5 * time.Second
 // disconnected. It returns a removal, or ctx's cause.
 func (ms *Membership) WatchRemoval(ctx context.Context, isCut func() bool) error {
 	for pause.For(ctx, removalCheckEvery) == nil {
-		if err := ms.checkRecovered(ctx, (*holdfast.Standing).Dead); err != nil {
+		if err := ms.checkRecovered(ctx, (*holdfast.NodeStatus).Dead); err != nil {
 			return err
 		}
 		if !isCut() {
@@ -118,7 +118,7 @@ const recoveryCheckTimeout = 2 * time.Second
 // checkRecovered returns a removal if one of the members that ask selects has recovered the cluster
 // without this node. Former members that return together have a quorum among themselves, and would
 // otherwise run a second copy of the cluster.
-func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Standing) bool) error {
+func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.NodeStatus) bool) error {
 	state := ms.state.Load()
 	if state == nil {
 		return nil
@@ -126,7 +126,7 @@ func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Sta
 	ctx, cancel := context.WithTimeout(ctx, recoveryCheckTimeout)
 	defer cancel()
 	asking, ctx := errgroup.WithContext(ctx)
-	for id, st := range state.Snapshot().Standings.All("") {
+	for id, st := range state.Snapshot().NodeStatuses.All("") {
 		addr, err := ms.address(id)
 		if err != nil || id == ms.id || st.Role != holdfast.RoleMember || !ask(st) {
 			continue

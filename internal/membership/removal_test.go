@@ -59,7 +59,7 @@ func TestARemovedNodeLearnsOfIt(t *testing.T) {
 	if err := two.readmit(t.Context()); err != nil {
 		t.Errorf("while it belongs to the cluster: %v", err)
 	}
-	put(&holdfast.Admission{Identity: "node/n2", Name: "n2", Removed: time.Now(), By: "user ada"})
+	put(&holdfast.Principal{Identity: "node/n2", Name: "n2", Removed: time.Now(), By: "user ada"})
 	why := two.readmit(t.Context())
 	if !IsRemoval(why) || !strings.Contains(why.Error(), "by user ada") {
 		t.Fatalf("once it was removed: %v", why)
@@ -90,7 +90,7 @@ func TestOnlyARemovalByRecoveryKeepsTheState(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := cfg.Leave(removedBy(&holdfast.Admission{By: by})); !errors.Is(err, holdfast.ErrConflict) {
+		if err := cfg.Leave(removedBy(&holdfast.Principal{By: by})); !errors.Is(err, holdfast.ErrConflict) {
 			t.Fatal(err)
 		}
 		for _, path := range paths {

@@ -50,9 +50,9 @@ func (ms *Membership) rosterOf(snap *store.Snapshot) cluster.Roster {
 	}
 	const prefix = string(cluster.NodeKind) + "/"
 	r, revision := cluster.Roster{}, snap.NodesRevision()
-	for key, a := range snap.Admissions.All(prefix) {
+	for key, a := range snap.Principals.All(prefix) {
 		if id := strings.TrimPrefix(key, prefix); a.Removed.IsZero() {
-			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.Standing(id).Role == holdfast.RoleMember, Revision: revision}
+			r[id] = cluster.RosterEntry{KeyDigest: a.KeyDigest, Member: inEtcd[id] || snap.NodeStatus(id).Role == holdfast.RoleMember, Revision: revision}
 		}
 	}
 	return r

@@ -42,16 +42,16 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	admit := func(creds *cluster.Credentials, role holdfast.Role, removed time.Time) *cluster.Credentials {
 		id := creds.Identity()
 		check(state.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-			tx.Put(&holdfast.Admission{Identity: id.Key(), KeyDigest: id.KeyDigest, Removed: removed})
-			tx.Put(&holdfast.Standing{Node: id.ID, Role: role})
+			tx.Put(&holdfast.Principal{Identity: id.Key(), KeyDigest: id.KeyDigest, Removed: removed})
+			tx.Put(&holdfast.NodeStatus{Node: id.ID, Role: role})
 			return nil
 		}))
 		return creds
 	}
 	peers := map[string]*cluster.Credentials{
 		"member":                  admit(issue("member", true), holdfast.RoleMember, time.Time{}),
-		"worker":                  admit(issue("worker", false), holdfast.RoleAgent, time.Time{}),
-		"demoted":                 admit(issue("demoted", true), holdfast.RoleAgent, time.Time{}),
+		"worker":                  admit(issue("worker", false), holdfast.RoleWorker, time.Time{}),
+		"demoted":                 admit(issue("demoted", true), holdfast.RoleWorker, time.Time{}),
 		"removed":                 admit(issue("removed", true), holdfast.RoleMember, time.Now()),
 		"unknown":                 issue("unknown", true),
 		"member with another key": issue("member", true),
@@ -111,7 +111,7 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 			}
 		}
 		peers["endorsed by an older roster"] = first
-		admit(issue("newcomer", false), holdfast.RoleAgent, time.Time{})
+		admit(issue("newcomer", false), holdfast.RoleWorker, time.Time{})
 	}
 
 	b.state.Store(state)

@@ -63,7 +63,7 @@ func (ms *Membership) OpenStore(ctx context.Context, leaseResumed bool) error {
 	}
 	// No agent has held a lease since the machine booted. Do not start replicas that a recovered
 	// cluster already runs.
-	return ms.checkRecovered(ctx, func(*holdfast.Standing) bool { return true })
+	return ms.checkRecovered(ctx, func(*holdfast.NodeStatus) bool { return true })
 }
 
 // CloseStore closes whatever OpenStore has opened, even if it failed.

@@ -95,7 +95,7 @@ func (c *cluster) join(segment int, mode string) *member {
 		c.t.Fatalf("link is %+v", m.self.Link)
 	}
 	m.self.Link.Mode = mode
-	m.self.Link.Addr, err = ipam.AllotNode(m.self.ID, func(netip.Addr) bool { return false })
+	m.self.Link.Addr, err = ipam.AllocateNode(m.self.ID, func(netip.Addr) bool { return false })
 	must(c.t, err)
 	c.nodes = append(c.nodes, m)
 	return m
@@ -207,7 +207,7 @@ func eachPath(t *testing.T, f func(t *testing.T, c *cluster, a, b *member)) {
 		t.Run(strings.ReplaceAll(p.name, " ", "_"), func(t *testing.T) {
 			c := newCluster(t)
 			a, b := c.join(p.segments[0], p.mode), c.join(p.segments[1], p.mode)
-			if got := Between(a.self.Link, b.self.Link); got != p.want {
+			if got := PathBetween(a.self.Link, b.self.Link); got != p.want {
 				t.Fatalf("path is %s, want %s", got, p.want)
 			}
 			f(t, c, a, b)
@@ -388,7 +388,7 @@ func TestNamesResolveToTheNearestFirst(t *testing.T) {
 		Services: []Service{{App: "app", Name: "web", Networks: []ServiceNet{{Network: "back"}}}},
 	}
 	table.Endpoints = []Peer{
-		peer("far", "10.0.0.1", Elsewhere), peer("here", "10.0.0.2", SameNode), peer("silent", "10.0.0.3", Doubtful), peer("twin", "10.0.0.4", SameNode),
+		peer("far", "10.0.0.1", Elsewhere), peer("here", "10.0.0.2", SameNode), peer("silent", "10.0.0.3", Suspect), peer("twin", "10.0.0.4", SameNode),
 	}
 	for _, r := range Zone(table).Records {
 		if r.Name == "web" && (fmt.Sprint(r.Addrs) != "[10.0.0.2 10.0.0.4 10.0.0.1]" || r.Near != 2) {
@@ -441,7 +441,7 @@ func TestPathBetweenIsSymmetric(t *testing.T) {
 		{holdfast.Link{Segment: one, Mode: "routes"}, holdfast.Link{Segment: two}, Routes},
 		{holdfast.Link{Segment: one, Mode: "wireguard"}, holdfast.Link{Segment: one, Mode: "vxlan"}, WireGuard},
 	} {
-		if x, y := Between(c.a, c.b), Between(c.b, c.a); x != c.want || y != c.want {
+		if x, y := PathBetween(c.a, c.b), PathBetween(c.b, c.a); x != c.want || y != c.want {
 			t.Errorf("%+v and %+v: %s and %s, want %s", c.a, c.b, x, y, c.want)
 		}
 	}

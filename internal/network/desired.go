@@ -74,7 +74,7 @@ func (c contents) nodes(t Table) {
 	macs := map[string]string{} // by node
 	for _, o := range t.Others {
 		c.put(setNodes, bytesOf(o.Link.Addr), "")
-		switch Between(t.This.Link, o.Link) {
+		switch PathBetween(t.This.Link, o.Link) {
 		case Routes:
 			mac, _ := net.ParseMAC(o.Link.MAC)
 			macs[o.ID] = string(mac)
@@ -160,7 +160,7 @@ func readyPeers(t Table) map[serviceKey][]Peer {
 	}
 	for k, peers := range ready {
 		slices.SortStableFunc(peers, func(a, b Peer) int { return cmp.Compare(a.Distance, b.Distance) })
-		if i := slices.IndexFunc(peers, func(p Peer) bool { return p.Distance == Doubtful }); i > 0 {
+		if i := slices.IndexFunc(peers, func(p Peer) bool { return p.Distance == Suspect }); i > 0 {
 			ready[k] = peers[:i]
 		}
 	}

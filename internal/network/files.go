@@ -22,7 +22,7 @@ func HostnameFile(hostname string) ([]byte, error) {
 }
 
 // DefaultHosts is the start of /etc/hosts for a container that does not use host networking.
-const OwnHosts = "127.0.0.1\tlocalhost\n" +
+const DefaultHosts = "127.0.0.1\tlocalhost\n" +
 	"::1\tlocalhost ip6-localhost ip6-loopback\n" +
 	"fe00::\tip6-localnet\n" +
 	"ff00::\tip6-mcastprefix\n" +

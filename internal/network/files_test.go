@@ -12,7 +12,7 @@ import (
 
 func TestHostsFile(t *testing.T) {
 	addrs := []netip.Addr{netip.MustParseAddr("10.208.0.1"), netip.MustParseAddr("10.208.16.1")}
-	got, err := HostsFile(OwnHosts, "web-1", "example.org", addrs, []string{"host.docker.internal=host-gateway", "six=[fd00::1]", "four=192.0.2.9"})
+	got, err := HostsFile(DefaultHosts, "web-1", "example.org", addrs, []string{"host.docker.internal=host-gateway", "six=[fd00::1]", "four=192.0.2.9"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -25,15 +25,15 @@ func TestHostsFile(t *testing.T) {
 		}
 	}
 	for _, extra := range []string{"name", "=1.2.3.4", "name=", "name=somewhere", "a b=1.2.3.4", "a\n1.2.3.4\tb=1.2.3.4"} {
-		if _, err := HostsFile(OwnHosts, "web", "", nil, []string{extra}); !errors.Is(err, holdfast.ErrInvalid) {
+		if _, err := HostsFile(DefaultHosts, "web", "", nil, []string{extra}); !errors.Is(err, holdfast.ErrInvalid) {
 			t.Errorf("extra host %q: %v", extra, err)
 		}
 	}
-	if _, err := HostsFile(OwnHosts, "we b", "", nil, nil); !errors.Is(err, holdfast.ErrInvalid) {
+	if _, err := HostsFile(DefaultHosts, "we b", "", nil, nil); !errors.Is(err, holdfast.ErrInvalid) {
 		t.Errorf("host name with a space: %v", err)
 	}
 	for first, want := range map[string]string{ // without an address
-		OwnHosts:                           OwnHosts + "127.0.1.1\tweb\n",
+		DefaultHosts:                       DefaultHosts + "127.0.1.1\tweb\n",
 		"127.0.0.1 localhost # web":        "127.0.0.1 localhost # web\n127.0.1.1\tweb\n",
 		"192.0.2.1\tweb.example.org Web\n": "192.0.2.1\tweb.example.org Web\n",
 	} {

@@ -203,7 +203,7 @@ func (n *node) open() {
 	network, err := Open(Config{Log: slog.New(slog.DiscardHandler), MTU: 1500, reapAfter: 10 * time.Millisecond, resyncEvery: time.Hour})
 	must(n.t, err)
 	n.Network = network
-	n.names, err = dns.Listen(dns.Config{Addr: netip.AddrPortFrom(Gateway, NamePort), Log: slog.New(slog.DiscardHandler)}, dns.Zone{})
+	n.names, err = dns.Listen(dns.Config{Addr: netip.AddrPortFrom(Gateway, DNSPort), Log: slog.New(slog.DiscardHandler)}, dns.Zone{})
 	must(n.t, err)
 }
 

@@ -24,7 +24,7 @@ var Gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
 
 // DNSPort is the UDP and TCP port at Gateway on which the node's DNS server must listen. Replicas
 // query port 53, which is redirected because other servers on the node may use it.
-const NamePort = 7353
+const DNSPort = 7353
 
 // Config configures a node's network. The zero value is valid.
 type Config struct {

@@ -329,7 +329,7 @@ func TestRealResolver(t *testing.T) {
 	n.apply()
 	conf, err := ResolvConfFile(holdfast.DNS{Search: []string{"lan"}, Options: []string{"timeout:1"}}, nil)
 	must(t, err)
-	hosts, err := HostsFile(OwnHosts, "client-1", "", []netip.Addr{netip.MustParseAddr("10.208.0.1")}, []string{"other=192.0.2.7"})
+	hosts, err := HostsFile(DefaultHosts, "client-1", "", []netip.Addr{netip.MustParseAddr("10.208.0.1")}, []string{"other=192.0.2.7"})
 	must(t, err)
 	dir := t.TempDir()
 	must(t, os.WriteFile(dir+"/resolv.conf", conf, 0o644))

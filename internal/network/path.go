@@ -25,7 +25,7 @@ var Modes = []string{"auto", string(Routes), string(VXLAN), string(WireGuard)}
 
 // PathBetween returns the path between nodes with links a and b. It is symmetric. If their modes
 // differ, WireGuard takes precedence over VXLAN, and VXLAN over Routes.
-func Between(a, b holdfast.Link) Path {
+func PathBetween(a, b holdfast.Link) Path {
 	wish := func(p Path) bool { return a.Mode == string(p) || b.Mode == string(p) }
 	switch {
 	case wish(WireGuard):

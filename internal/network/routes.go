@@ -106,7 +106,7 @@ func (n *Network) wantedRoutes(t Table) (map[route]bool, error) {
 // routeTo returns the template for all routes to node o. A node that cannot be reached now gets
 // unreachable routes.
 func (n *Network) routeTo(this, o Node) (route, error) {
-	path := Between(this.Link, o.Link)
+	path := PathBetween(this.Link, o.Link)
 	r := route{src: this.Link.Addr, mtu: pathMTU(this.Link, o.Link, path)}
 	switch path {
 	case VXLAN:

@@ -127,7 +127,7 @@ func staticChains(prefix string) []chain {
 			rule(notFromReplica, notLo, in(setSubnets, saddr), notFrom(setOrigins), drop()),
 		}},
 		{name: "dstnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPrerouting, priority: -100, rules: [][]expr.Any{
-			rule(fromReplica, isAddr(daddr, Gateway), isPort(53), dnatToAddr(netip.AddrPortFrom(Gateway, NamePort))),
+			rule(fromReplica, isAddr(daddr, Gateway), isPort(53), dnatToAddr(netip.AddrPortFrom(Gateway, DNSPort))),
 			rule(in(setPeers, saddr, daddr), verdictOf(vips.name, daddr)),
 			rule(in(setPeers, saddr, daddr), in(setAwaited, daddr), drop()), // the client retransmits
 			rule(isLocal(), jump("published")),
@@ -158,8 +158,8 @@ func staticChains(prefix string) []chain {
 		}},
 		{name: "node", rules: [][]expr.Any{
 			rule(isKnown(), accept()),
-			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_UDP), isPort(NamePort), accept()),
-			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_TCP), isPort(NamePort), accept()),
+			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_UDP), isPort(DNSPort), accept()),
+			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_TCP), isPort(DNSPort), accept()),
 			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_TCP), isPort(holdfast.SessionPort), accept()),
 			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_TCP), isPort(holdfast.OwnedPort), accept()),
 			rule(isProto(unix.IPPROTO_ICMP), accept()),
@@ -169,7 +169,7 @@ func staticChains(prefix string) []chain {
 		{name: "reply", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookOutput, priority: 0, rules: [][]expr.Any{
 			// Drop "port unreachable" while the DNS server restarts, so that resolvers retry
 			// instead of failing.
-			rule(toReplica, isAddr(saddr, Gateway), isPortUnreachable(NamePort), drop()),
+			rule(toReplica, isAddr(saddr, Gateway), isPortUnreachable(DNSPort), drop()),
 		}},
 		{name: "srcnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPostrouting, priority: 100, rules: [][]expr.Any{
 			rule(toReplica, isLoopback(saddr), snatTo(Gateway)),

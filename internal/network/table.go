@@ -69,7 +69,7 @@ const (
 	SameNode Distance = iota
 	SameZone
 	Elsewhere
-	Doubtful // on a node that is missing heartbeats
+	Suspect // on a node that is missing heartbeats
 )
 
 // Service is a set of replicas that share a name.

@@ -30,7 +30,7 @@ type tunnels struct {
 func (n *Network) applyTunnels(t Table) error {
 	var nodes []Node
 	for _, o := range t.Others {
-		if Between(t.This.Link, o.Link) == VXLAN {
+		if PathBetween(t.This.Link, o.Link) == VXLAN {
 			nodes = append(nodes, o)
 		}
 	}

@@ -97,7 +97,7 @@ func wireguardPeers(t Table) map[wgtypes.Key]wgtypes.PeerConfig {
 	peers := map[wgtypes.Key]wgtypes.PeerConfig{}
 	for _, o := range t.Others {
 		key, err := wgtypes.ParseKey(o.Link.Key)
-		if err != nil || Between(t.This.Link, o.Link) != WireGuard {
+		if err != nil || PathBetween(t.This.Link, o.Link) != WireGuard {
 			continue
 		}
 		keepalive := keepaliveInterval

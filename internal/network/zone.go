@@ -48,12 +48,12 @@ type zoneBuilder struct {
 }
 
 func (b *zoneBuilder) addClient(p Peer) {
-	asker := dns.Asker{App: p.App, Resolvers: p.Resolvers}
+	asker := dns.Client{App: p.App, Resolvers: p.Resolvers}
 	for network, addr := range p.Addrs {
 		asker.Networks = append(asker.Networks, network)
 		asker.Addrs = append(asker.Addrs, addr)
 	}
-	b.zone.Askers = append(b.zone.Askers, asker)
+	b.zone.Clients = append(b.zone.Clients, asker)
 }
 
 func (b *zoneBuilder) addPeer(p Peer) {

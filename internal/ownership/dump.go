@@ -50,7 +50,7 @@ type dumpLine struct {
 
 // Export writes a dump. Each session and key is read atomically, but the dump is not a
 // point-in-time snapshot.
-func (b *Book) Export(ctx context.Context, w io.Writer) (count int64, err error) {
+func (b *Registry) Export(ctx context.Context, w io.Writer) (count int64, err error) {
 	buf := bufio.NewWriterSize(w, 64<<10)
 	out := json.NewEncoder(buf)
 	if err := out.Encode(dumpLine{Kind: dumpKind, Version: dumpVersion}); err != nil {
@@ -71,7 +71,7 @@ func (b *Book) Export(ctx context.Context, w io.Writer) (count int64, err error)
 }
 
 // clientFor returns a client for database db, or nil if the store has fewer databases.
-func (b *Book) clientFor(ctx context.Context, db int) (*redis.Client, error) {
+func (b *Registry) clientFor(ctx context.Context, db int) (*redis.Client, error) {
 	if db == b.client.Options().DB {
 		return b.client, nil
 	}
@@ -222,7 +222,7 @@ type Imported struct {
 // Import reads a dump into the store. Existing sessions and keys are kept unless replace is set. A
 // replaced session has no owner until its next request. Import returns ErrDump if r is truncated or
 // invalid; earlier lines stay imported.
-func (b *Book) Import(ctx context.Context, r io.Reader, replace bool) (done Imported, err error) {
+func (b *Registry) Import(ctx context.Context, r io.Reader, replace bool) (done Imported, err error) {
 	clients := map[int]*redis.Client{}
 	defer func() {
 		for _, client := range clients {
@@ -331,7 +331,7 @@ func (l *dumpLine) check() error {
 // one.
 const defaultTTLMillis = int64(24 * time.Hour / time.Millisecond)
 
-func (b *Book) put(ctx context.Context, line *dumpLine, replace bool) (bool, error) {
+func (b *Registry) put(ctx context.Context, line *dumpLine, replace bool) (bool, error) {
 	left, dies := defaultTTLMillis, line.Dies
 	if dies > 0 {
 		left = max(1, dies-time.Now().UnixMilli())

@@ -35,7 +35,7 @@ func TestDump(t *testing.T) {
 				t.Errorf("%d of the keys, %v", len(keys), err)
 			}
 			same, err := src.Key(t.Context(), "s\xff")
-			if err != nil || len(same) != 2 || string(same[1].Items[0]) != "v\x00\xff" || same[1].DB != 3 || time.Until(same[0].Dies) < time.Minute {
+			if err != nil || len(same) != 2 || string(same[1].Items[0]) != "v\x00\xff" || same[1].DB != 3 || time.Until(same[0].Expires) < time.Minute {
 				t.Errorf("the key is %+v, %v", same, err)
 			}
 			_, err = src.Key(t.Context(), "none")

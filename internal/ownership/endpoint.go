@@ -39,9 +39,9 @@ func CheckToken(secret, token string) bool {
 
 // Holder is an authenticated replica that calls the endpoint.
 type Holder struct {
-	Replica string
-	Book    *Book
-	Ending  <-chan struct{} // closed when the replica is told to stop
+	Replica  string
+	Registry *Registry
+	Ending   <-chan struct{} // closed when the replica is told to stop
 }
 
 // Headers of the endpoint.
@@ -114,7 +114,7 @@ func epochOf(r *http.Request) (int64, error) {
 }
 
 func (h Holder) list(w http.ResponseWriter, r *http.Request) error {
-	names, err := h.Book.List(r.Context(), h.Replica)
+	names, err := h.Registry.List(r.Context(), h.Replica)
 	if err != nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func (h Holder) list(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (h Holder) get(w http.ResponseWriter, r *http.Request) error {
-	c, err := h.Book.Look(r.Context(), r.PathValue("name"))
+	c, err := h.Registry.Lookup(r.Context(), r.PathValue("name"))
 	if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (h Holder) get(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (h Holder) claim(w http.ResponseWriter, r *http.Request) error {
-	c, err := h.Book.claim(r.Context(), r.PathValue("name"), h.Replica, 0, 0)
+	c, err := h.Registry.claim(r.Context(), r.PathValue("name"), h.Replica, 0, 0)
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (h Holder) save(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return fmt.Errorf("read state: %w", err)
 	}
-	return h.done(w, h.Book.Save(r.Context(), r.PathValue("name"), h.Replica, epoch, state))
+	return h.done(w, h.Registry.Save(r.Context(), r.PathValue("name"), h.Replica, epoch, state))
 }
 
 func (h Holder) release(w http.ResponseWriter, r *http.Request) error {
@@ -171,7 +171,7 @@ func (h Holder) release(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return h.done(w, h.Book.Release(r.Context(), r.PathValue("name"), h.Replica, epoch))
+	return h.done(w, h.Registry.Release(r.Context(), r.PathValue("name"), h.Replica, epoch))
 }
 
 func (h Holder) delete(w http.ResponseWriter, r *http.Request) error {
@@ -179,7 +179,7 @@ func (h Holder) delete(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return h.done(w, h.Book.End(r.Context(), r.PathValue("name"), h.Replica, epoch))
+	return h.done(w, h.Registry.End(r.Context(), r.PathValue("name"), h.Replica, epoch))
 }
 
 func (h Holder) done(w http.ResponseWriter, err error) error {
@@ -223,8 +223,8 @@ func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
 		}
 	})
 	mine := map[string]bool{} // by session; used only by this goroutine
-	err := h.Book.Watch(ctx, func() {
-		names, err := h.Book.List(ctx, h.Replica)
+	err := h.Registry.Watch(ctx, func() {
+		names, err := h.Registry.List(ctx, h.Replica)
 		if err != nil {
 			cancel()
 			return
@@ -237,9 +237,9 @@ func (h Holder) watch(w http.ResponseWriter, r *http.Request) error {
 		emit(owned...)
 	}, func(c Change) {
 		switch {
-		case c.Wished && c.Owner == h.Replica:
+		case c.ReleaseRequested && c.Owner == h.Replica:
 			emit(event{"wanted", c.Session, c.Epoch})
-		case c.Wished:
+		case c.ReleaseRequested:
 		case c.Owner == h.Replica:
 			mine[c.Session] = true
 			emit(event{"owned", c.Session, c.Epoch})

@@ -11,16 +11,16 @@ import (
 
 // Key is a key that the service itself wrote, usually a shared session.
 type Key struct {
-	Name string
-	DB   int
-	Type string    // as reported by TYPE
-	Dies time.Time // expiry; zero for none
+	Name    string
+	DB      int
+	Type    string    // as reported by TYPE
+	Expires time.Time // expiry; zero for none
 	// Items is the value in dump format. Keys leaves it empty.
 	Items [][]byte
 }
 
 // Keys returns up to limit of the service's own keys, in no particular order.
-func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
+func (b *Registry) Keys(ctx context.Context, limit int) ([]Key, error) {
 	var out []Key
 	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
 		for cursor := uint64(0); len(out) < limit; {
@@ -42,7 +42,7 @@ func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
 				}
 				k := Key{Name: name, DB: db, Type: kinds[i].Val()}
 				if left := ttls[i].Val(); left > 0 {
-					k.Dies = now.Add(left)
+					k.Expires = now.Add(left)
 				}
 				out = append(out, k)
 			}
@@ -60,7 +60,7 @@ func (b *Book) Keys(ctx context.Context, limit int) ([]Key, error) {
 
 // Key returns the named key from each database that has it, with its value. It returns ErrNone if
 // there is none.
-func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
+func (b *Registry) Key(ctx context.Context, name string) ([]Key, error) {
 	var out []Key
 	err := b.eachDatabase(ctx, func(client *redis.Client, db int) error {
 		line, err := exportKey(ctx, client, db, name)
@@ -69,7 +69,7 @@ func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
 		}
 		k := Key{Name: name, DB: db, Type: line.Type, Items: line.Items}
 		if line.Dies > 0 {
-			k.Dies = time.UnixMilli(line.Dies)
+			k.Expires = time.UnixMilli(line.Dies)
 		}
 		out = append(out, k)
 		return nil
@@ -84,7 +84,7 @@ func (b *Book) Key(ctx context.Context, name string) ([]Key, error) {
 }
 
 // eachDatabase calls f for each database of the store, and stops at the first error.
-func (b *Book) eachDatabase(ctx context.Context, f func(client *redis.Client, db int) error) error {
+func (b *Registry) eachDatabase(ctx context.Context, f func(client *redis.Client, db int) error) error {
 	for db := range databases {
 		client, err := b.clientFor(ctx, db)
 		if client == nil || err != nil {

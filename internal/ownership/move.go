@@ -22,9 +22,9 @@ const (
 // release the session, and waits up to grace. It then takes the session over with the last saved
 // state. The former owner's requests in flight can finish, but can no longer save. Move returns
 // ErrNone if the session does not exist.
-func (b *Book) Move(ctx context.Context, session, to string, grace time.Duration) (Claim, error) {
+func (b *Registry) Move(ctx context.Context, session, to string, grace time.Duration) (Claim, error) {
 	for range moveTries {
-		c, err := b.Look(ctx, session)
+		c, err := b.Lookup(ctx, session)
 		switch {
 		case err != nil:
 			return c, err
@@ -52,7 +52,7 @@ func (b *Book) Move(ctx context.Context, session, to string, grace time.Duration
 
 // requestRelease asks c's owner to release the session, and returns the claim after the release or
 // after grace.
-func (b *Book) requestRelease(ctx context.Context, c Claim, grace time.Duration) (Claim, error) {
+func (b *Registry) requestRelease(ctx context.Context, c Claim, grace time.Duration) (Claim, error) {
 	if err := b.client.Publish(ctx, channel, fmt.Sprintf("?%d %s %s", c.Epoch, c.Owner, c.Session)).Err(); err != nil {
 		return c, fmt.Errorf("ask the session's owner to release it: %w", err)
 	}
@@ -66,7 +66,7 @@ func (b *Book) requestRelease(ctx context.Context, c Claim, grace time.Duration)
 			return c, nil
 		case <-tick.C:
 		}
-		now, err := b.Look(ctx, c.Session)
+		now, err := b.Lookup(ctx, c.Session)
 		if err != nil || now.Epoch == 0 || now.Owner != c.Owner || now.Epoch != c.Epoch {
 			return now, err
 		}
@@ -76,17 +76,17 @@ func (b *Book) requestRelease(ctx context.Context, c Claim, grace time.Duration)
 
 // Session is a session's metadata.
 type Session struct {
-	Name  string
-	Owner string // replica ID; "" if unowned
-	Epoch int64
-	Bytes int64     // size of its state
-	Dies  time.Time // expiry, unless it is used before then
+	Name    string
+	Owner   string // replica ID; "" if unowned
+	Epoch   int64
+	Bytes   int64     // size of its state
+	Expires time.Time // expiry, unless it is used before then
 }
 
 // Sessions returns one page of an owner's sessions, or of all sessions if owner is "". They are
 // ordered by expiry, starting at from. A page has limit sessions plus all that expire in the same
 // millisecond as the last, so the next page starts after that millisecond.
-func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit int64) ([]Session, error) {
+func (b *Registry) Sessions(ctx context.Context, owner string, from time.Time, limit int64) ([]Session, error) {
 	index := allKey
 	if owner != "" {
 		index = ownerKey(owner)
@@ -120,7 +120,7 @@ func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit
 	}
 	var out []Session
 	for i, z := range names {
-		s := Session{Name: z.Member.(string), Bytes: sizes[i].Val(), Dies: time.UnixMilli(int64(z.Score))} //nolint:forcetypeassert // as above
+		s := Session{Name: z.Member.(string), Bytes: sizes[i].Val(), Expires: time.UnixMilli(int64(z.Score))} //nolint:forcetypeassert // as above
 		var kept struct {
 			Owner string `redis:"owner"`
 			Epoch int64  `redis:"epoch"`
@@ -136,8 +136,8 @@ func (b *Book) Sessions(ctx context.Context, owner string, from time.Time, limit
 }
 
 // Session returns one session and its state, or ErrNone.
-func (b *Book) Session(ctx context.Context, name string) (Session, []byte, error) {
-	c, err := b.Look(ctx, name)
+func (b *Registry) Session(ctx context.Context, name string) (Session, []byte, error) {
+	c, err := b.Lookup(ctx, name)
 	if err != nil {
 		return Session{}, nil, err
 	}
@@ -148,5 +148,5 @@ func (b *Book) Session(ctx context.Context, name string) (Session, []byte, error
 	if err != nil && !errors.Is(err, redis.Nil) {
 		return Session{}, nil, fmt.Errorf("look up session: %w", err)
 	}
-	return Session{Name: name, Owner: c.Owner, Epoch: c.Epoch, Bytes: int64(len(c.State)), Dies: time.UnixMilli(int64(dies))}, c.State, nil
+	return Session{Name: name, Owner: c.Owner, Epoch: c.Epoch, Bytes: int64(len(c.State)), Expires: time.UnixMilli(int64(dies))}, c.State, nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func TestMove(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		ctx, b := t.Context(), book{t, of}
 		a := b.claims("cart", "a", 0, "a")
 		b.want("save", b.Save(ctx, "cart", "a", a.Epoch, []byte("tea")), nil)
@@ -36,7 +36,7 @@ func TestMove(t *testing.T) {
 			all, err := b.Sessions(ctx, who, time.Time{}, 10)
 			for _, s := range all {
 				names = append(names, s.Name)
-				if s.Owner != "b" || s.Epoch != moved.Epoch || s.Bytes != 3 || time.Until(s.Dies) < time.Minute {
+				if s.Owner != "b" || s.Epoch != moved.Epoch || s.Bytes != 3 || time.Until(s.Expires) < time.Minute {
 					t.Errorf("listed: %+v", s)
 				}
 			}
@@ -44,7 +44,7 @@ func TestMove(t *testing.T) {
 				t.Errorf("sessions of %q: %v, %v; want %v", who, names, err, want)
 			}
 		}
-		if s, state, err := b.Session(ctx, "cart"); err != nil || s.Owner != "b" || string(state) != "tea" || s.Dies.IsZero() {
+		if s, state, err := b.Session(ctx, "cart"); err != nil || s.Owner != "b" || string(state) != "tea" || s.Expires.IsZero() {
 			t.Errorf("the session is %+v %q, %v", s, state, err)
 		}
 		_, _, err = b.Session(ctx, "none")
@@ -57,7 +57,7 @@ func TestMove(t *testing.T) {
 
 // Move asks the owner to save first, and times out if the owner does not respond.
 func TestMoveAsksTheOwner(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		b, began := book{t, of}, make(chan struct{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -65,7 +65,7 @@ func TestMoveAsksTheOwner(t *testing.T) {
 		ended := make(chan error)
 		go func() {
 			ended <- of.Watch(ctx, func() { close(began) }, func(c ownership.Change) {
-				if c.Wished && c.Owner == "a" && c.Session == "cart" {
+				if c.ReleaseRequested && c.Owner == "a" && c.Session == "cart" {
 					b.want("save", of.Save(ctx, "cart", "a", c.Epoch, []byte("late")), nil)
 					b.want("release", of.Release(ctx, "cart", "a", c.Epoch), nil)
 				}
@@ -101,7 +101,7 @@ func TestSessionsInPages(t *testing.T) {
 		before := len(want)
 		for _, s := range page {
 			delete(want, s.Name)
-			from = s.Dies
+			from = s.Expires
 		}
 		if len(want) == before {
 			from = from.Add(time.Millisecond) // a page includes all sessions of its last millisecond

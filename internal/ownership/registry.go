@@ -23,7 +23,7 @@ import (
 
 // InitialTTL is the maximum lifetime of a session that was claimed for one request and never saved
 // or used again. Most such sessions come from clients that ignore cookies.
-const Trial = 10 * time.Minute
+const InitialTTL = 10 * time.Minute
 
 // Size limits.
 const (
@@ -52,7 +52,7 @@ type Claim struct {
 }
 
 // Registry holds the ownership records of a service's sessions. It is safe for concurrent use.
-type Book struct {
+type Registry struct {
 	client *redis.Client
 	ttl    time.Duration
 }
@@ -65,7 +65,7 @@ type nopLogger struct{}
 func (nopLogger) Printf(context.Context, string, ...any) {}
 
 // Open returns the Registry at a redis:// URL. A session expires after ttl without use.
-func Open(url string, ttl time.Duration) (*Book, error) {
+func Open(url string, ttl time.Duration) (*Registry, error) {
 	if rest, ok := strings.CutPrefix(url, "valkey"); ok { // go-redis knows only the redis schemes
 		url = "redis" + rest
 	}
@@ -75,11 +75,11 @@ func Open(url string, ttl time.Duration) (*Book, error) {
 	}
 	opt.DialTimeout, opt.ReadTimeout, opt.WriteTimeout = 2*time.Second, 3*time.Second, 3*time.Second
 	opt.PoolSize, opt.MaxRetries = 32, 3 // the scripts are idempotent, so retries are safe
-	return &Book{redis.NewClient(opt), ttl}, nil
+	return &Registry{redis.NewClient(opt), ttl}, nil
 }
 
 // Close closes the Registry's connections.
-func (b *Book) Close() error { return b.client.Close() }
+func (b *Registry) Close() error { return b.client.Close() }
 
 const prefix = "holdfast:"
 
@@ -121,7 +121,7 @@ func check(session string) error {
 }
 
 // Lookup returns a session's owner and state, without claiming it.
-func (b *Book) Look(ctx context.Context, session string) (Claim, error) {
+func (b *Registry) Lookup(ctx context.Context, session string) (Claim, error) {
 	c := Claim{Session: session}
 	if err := check(session); err != nil {
 		return c, err
@@ -137,7 +137,7 @@ func (b *Book) Look(ctx context.Context, session string) (Claim, error) {
 }
 
 // Owners returns the owner of each session, without its state.
-func (b *Book) Owners(ctx context.Context, sessions []string) ([]Claim, error) {
+func (b *Registry) Owners(ctx context.Context, sessions []string) ([]Claim, error) {
 	pipe := b.client.Pipeline()
 	fields := make([]*redis.SliceCmd, len(sessions))
 	for i, name := range sessions {
@@ -166,19 +166,19 @@ func number(field any) int64 {
 // Claim makes owner the session's owner if it has none, or if its current epoch is over. Callers
 // pass the epoch of an owner that is known to be gone. Claim returns the resulting ownership, which
 // names owner if the claim was granted. Claiming a session that owner already has renews its TTL.
-func (b *Book) Claim(ctx context.Context, session, owner string, over int64) (Claim, error) {
+func (b *Registry) Claim(ctx context.Context, session, owner string, over int64) (Claim, error) {
 	return b.claim(ctx, session, owner, over, 1)
 }
 
 // claim implements Claim. used is 0 if the claim is not caused by a client request.
-func (b *Book) claim(ctx context.Context, session, owner string, over int64, used int) (Claim, error) {
+func (b *Registry) claim(ctx context.Context, session, owner string, over int64, used int) (Claim, error) {
 	c := Claim{Session: session}
 	if err := check(session); err != nil {
 		return c, err
 	}
 	reply, err := claimScript.Run(ctx, b.client, []string{sessionKey(session), prefix + "epoch", ownerKey(owner), allKey},
 		owner, over, b.ttl.Milliseconds(), session, time.Now().UnixMilli(), prefix+"owned-by:", channel,
-		min(b.ttl, Trial).Milliseconds(), used, leastEpoch()).Slice()
+		min(b.ttl, InitialTTL).Milliseconds(), used, leastEpoch()).Slice()
 	if err != nil {
 		return c, fmt.Errorf("claim session: %w", err)
 	}
@@ -196,7 +196,7 @@ func (b *Book) claim(ctx context.Context, session, owner string, over int64, use
 
 // Save stores the session's state. It returns ErrStale if owner does not own the session in this
 // epoch.
-func (b *Book) Save(ctx context.Context, session, owner string, epoch int64, state []byte) error {
+func (b *Registry) Save(ctx context.Context, session, owner string, epoch int64, state []byte) error {
 	if len(state) > MaxState {
 		return ErrState
 	}
@@ -204,16 +204,16 @@ func (b *Book) Save(ctx context.Context, session, owner string, epoch int64, sta
 }
 
 // Release gives up ownership. The next owner gets the saved state. It returns ErrStale like Save.
-func (b *Book) Release(ctx context.Context, session, owner string, epoch int64) error {
+func (b *Registry) Release(ctx context.Context, session, owner string, epoch int64) error {
 	return b.write(ctx, "release", releaseScript, session, owner, epoch, "keep")
 }
 
 // End deletes the session. It returns ErrStale like Save.
-func (b *Book) End(ctx context.Context, session, owner string, epoch int64) error {
+func (b *Registry) End(ctx context.Context, session, owner string, epoch int64) error {
 	return b.write(ctx, "end", releaseScript, session, owner, epoch, "end")
 }
 
-func (b *Book) write(ctx context.Context, what string, script *redis.Script, session, owner string, epoch int64, arg any) error {
+func (b *Registry) write(ctx context.Context, what string, script *redis.Script, session, owner string, epoch int64, arg any) error {
 	if err := check(session); err != nil {
 		return err
 	}
@@ -229,19 +229,19 @@ func (b *Book) write(ctx context.Context, what string, script *redis.Script, ses
 }
 
 // Count returns the number of an owner's unexpired sessions.
-func (b *Book) Count(ctx context.Context, owner string) (int64, error) {
+func (b *Registry) Count(ctx context.Context, owner string) (int64, error) {
 	return b.count(ctx, ownerKey(owner))
 }
 
 // Total returns the number of all unexpired sessions.
-func (b *Book) Total(ctx context.Context) (int64, error) { return b.count(ctx, allKey) }
+func (b *Registry) Total(ctx context.Context) (int64, error) { return b.count(ctx, allKey) }
 
 // maxExpired is how many more expired than live sessions an index may hold before it is pruned.
 const maxExpired = 1000
 
 // count returns the number of unexpired sessions in an index, and prunes it if it has many expired
 // ones.
-func (b *Book) count(ctx context.Context, index string) (int64, error) {
+func (b *Registry) count(ctx context.Context, index string) (int64, error) {
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	pipe := b.client.Pipeline()
 	live, all := pipe.ZCount(ctx, index, now, "+inf"), pipe.ZCard(ctx, index)
@@ -257,7 +257,7 @@ func (b *Book) count(ctx context.Context, index string) (int64, error) {
 }
 
 // List returns the names of an owner's sessions, least recently used first.
-func (b *Book) List(ctx context.Context, owner string) ([]string, error) {
+func (b *Registry) List(ctx context.Context, owner string) ([]string, error) {
 	names, err := b.client.ZRangeArgs(ctx, redis.ZRangeArgs{
 		Key: ownerKey(owner), ByScore: true, Start: strconv.FormatInt(time.Now().UnixMilli(), 10), Stop: "+inf",
 	}).Result()
@@ -268,7 +268,7 @@ func (b *Book) List(ctx context.Context, owner string) ([]string, error) {
 }
 
 // Size returns the number of keys of any kind that the service has in the store.
-func (b *Book) Size(ctx context.Context) (int64, error) {
+func (b *Registry) Size(ctx context.Context) (int64, error) {
 	n, err := b.client.DBSize(ctx).Result()
 	if err != nil {
 		return 0, fmt.Errorf("count sessions: %w", err)
@@ -278,11 +278,11 @@ func (b *Book) Size(ctx context.Context) (int64, error) {
 
 // Change reports a session's new owner. An empty Owner means that it was released.
 type Change struct {
-	Session string
-	Owner   string
-	Epoch   int64
-	Planned bool // the former owner is healthy and finishes its requests in flight
-	Wished  bool // no change yet; Owner is asked to save and release the session
+	Session          string
+	Owner            string
+	Epoch            int64
+	Planned          bool // the former owner is healthy and finishes its requests in flight
+	ReleaseRequested bool // no change yet; Owner is asked to save and release the session
 }
 
 // pingEvery is how often an idle connection is pinged.
@@ -290,7 +290,7 @@ const pingEvery = 500 * time.Millisecond
 
 // Watch calls changed for each Change until ctx is done or the connection fails, and returns the
 // cause. It calls began once it is subscribed and can no longer miss a Change.
-func (b *Book) Watch(ctx context.Context, began func(), changed func(Change)) error {
+func (b *Registry) Watch(ctx context.Context, began func(), changed func(Change)) error {
 	sub := b.client.Subscribe(ctx, channel)
 	defer sub.Close()
 	waiting := false
@@ -325,7 +325,7 @@ func (b *Book) Watch(ctx context.Context, began func(), changed func(Change)) er
 // release request.
 func parseChange(text string) (c Change, ok bool) {
 	text, c.Planned = strings.CutPrefix(text, "+")
-	text, c.Wished = strings.CutPrefix(text, "?")
+	text, c.ReleaseRequested = strings.CutPrefix(text, "?")
 	epoch, rest, ok1 := strings.Cut(text, " ")
 	owner, session, ok2 := strings.Cut(rest, " ")
 	n, err := strconv.ParseInt(epoch, 10, 64)

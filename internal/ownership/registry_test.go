@@ -23,12 +23,12 @@ import (
 )
 
 // stores runs a test on the session store and on a real Redis.
-func stores(t *testing.T, f func(t *testing.T, b *ownership.Book)) {
+func stores(t *testing.T, f func(t *testing.T, b *ownership.Registry)) {
 	t.Run("session store", func(t *testing.T) { f(t, open(t, serve(t))) })
 	t.Run("redis", func(t *testing.T) { f(t, open(t, redis(t))) })
 }
 
-func open(t testing.TB, url string) *ownership.Book {
+func open(t testing.TB, url string) *ownership.Registry {
 	t.Helper()
 	b, err := ownership.Open(url, time.Hour)
 	if err != nil {
@@ -82,7 +82,7 @@ func redis(t *testing.T) string {
 
 type book struct {
 	*testing.T
-	*ownership.Book
+	*ownership.Registry
 }
 
 func (b book) claims(session, who string, over int64, want string) ownership.Claim {
@@ -102,7 +102,7 @@ func (b book) want(what string, got, want error) {
 }
 
 func TestOneOwnerAtATime(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		ctx, b := t.Context(), book{t, of}
 		a := b.claims("cart", "a", 0, "a")
 		b.want("save", b.Save(ctx, "cart", "a", a.Epoch, []byte("tea\x00\xff")), nil)
@@ -130,7 +130,7 @@ func TestOneOwnerAtATime(t *testing.T) {
 			t.Errorf("claimed after release: %+v", third)
 		}
 		b.want("end", b.End(ctx, "cart", "a", third.Epoch), nil)
-		if c, err := b.Look(ctx, "cart"); err != nil || c.Owner != "" || len(c.State) > 0 {
+		if c, err := b.Lookup(ctx, "cart"); err != nil || c.Owner != "" || len(c.State) > 0 {
 			t.Errorf("after its end: %+v, %v", c, err)
 		}
 		if c := b.claims("cart", "b", 0, "b"); c.Epoch <= third.Epoch || len(c.State) > 0 {
@@ -178,7 +178,7 @@ func TestAFullStore(t *testing.T) {
 	})
 }
 
-func whenFull(t *testing.T, of *ownership.Book, full func()) {
+func whenFull(t *testing.T, of *ownership.Registry, full func()) {
 	ctx, b := t.Context(), book{t, of}
 	a := b.claims("cart", "a", 0, "a")
 	b.want("save", b.Save(ctx, "cart", "a", a.Epoch, []byte("tea")), nil)
@@ -186,7 +186,7 @@ func whenFull(t *testing.T, of *ownership.Book, full func()) {
 	if _, err := b.Claim(ctx, "another", "a", 0); err == nil {
 		t.Error("a new session was taken")
 	}
-	if c, err := b.Look(ctx, "another"); err != nil || c.Owner != "" {
+	if c, err := b.Lookup(ctx, "another"); err != nil || c.Owner != "" {
 		t.Errorf("one that was refused is %+v, %v", c, err)
 	}
 	b.want("save", b.Save(ctx, "cart", "a", a.Epoch, []byte("gin")), nil)
@@ -204,12 +204,12 @@ func whenFull(t *testing.T, of *ownership.Book, full func()) {
 
 // A session claimed for one request has a short TTL until it is used again or saved.
 func TestInitialTTL(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		b := book{t, of}
 		lives := func(name string, long bool) {
 			t.Helper()
 			s, _, err := b.Session(t.Context(), name)
-			if left := time.Until(s.Dies); err != nil || left > time.Hour || (left > ownership.Trial) != long {
+			if left := time.Until(s.Expires); err != nil || left > time.Hour || (left > ownership.InitialTTL) != long {
 				t.Errorf("%s lives for another %s, %v", name, left, err)
 			}
 		}
@@ -223,7 +223,7 @@ func TestInitialTTL(t *testing.T) {
 			t.Errorf("%+v is new", c)
 		}
 		lives("again", true)
-		c, err := b.Look(t.Context(), "saved")
+		c, err := b.Lookup(t.Context(), "saved")
 		b.want("look", err, nil)
 		b.want("save", b.Save(t.Context(), "saved", "a", c.Epoch, []byte("tea")), nil)
 		lives("saved", true)
@@ -238,7 +238,7 @@ func TestInitialTTL(t *testing.T) {
 }
 
 func TestLists(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		b := book{t, of}
 		for i := range 5 {
 			b.claims(fmt.Sprint("s", i), "a", 0, "a")
@@ -270,7 +270,7 @@ func TestLists(t *testing.T) {
 }
 
 func TestWatchReportsEachChange(t *testing.T) {
-	stores(t, func(t *testing.T, of *ownership.Book) {
+	stores(t, func(t *testing.T, of *ownership.Registry) {
 		b, began, changes := book{t, of}, make(chan struct{}), make(chan ownership.Change, 10)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error)
@@ -299,13 +299,13 @@ func TestWatchReportsEachChange(t *testing.T) {
 }
 
 // endpoint serves the replicas of one service, whose secret is "secret".
-func endpoint(b *ownership.Book, ending <-chan struct{}) http.Handler {
+func endpoint(b *ownership.Registry, ending <-chan struct{}) http.Handler {
 	return ownership.Endpoint(func(token string) (ownership.Holder, bool) {
 		id, _, err := ownership.SplitToken(token)
 		if err != nil || !ownership.CheckToken("secret", token) {
 			return ownership.Holder{}, false
 		}
-		return ownership.Holder{Replica: id, Book: b, Ending: ending}, true
+		return ownership.Holder{Replica: id, Registry: b, Ending: ending}, true
 	})
 }
 
@@ -427,7 +427,7 @@ func FuzzEndpoint(f *testing.F) {
 		if w.Code >= 500 {
 			t.Errorf("%s %q: %d %s", method, path, w.Code, w.Body)
 		}
-		now, err := b.Look(t.Context(), "a")
+		now, err := b.Lookup(t.Context(), "a")
 		if err != nil || now.Owner != "r.1" || now.Epoch != c.Epoch || string(now.State) != "saved" {
 			t.Errorf("after %s %q with epoch %q the session is %+v, %v", method, path, epoch, now, err)
 		}

@@ -75,7 +75,7 @@ func (a Action) node() string {
 		switch v := v.(type) {
 		case *holdfast.Replica:
 			return v.Node
-		case *holdfast.Standing:
+		case *holdfast.NodeStatus:
 			return v.Node
 		}
 	}

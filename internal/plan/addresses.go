@@ -122,7 +122,7 @@ func (a *addresses) allocate(app *holdfast.App, spec *holdfast.Spec) (map[string
 		if hint.IsValid() {
 			hint = hint.Next()
 		}
-		addr, err := ipam.AllotAddr(subnet, a.taken, hint)
+		addr, err := ipam.AllocateAddr(subnet, a.taken, hint)
 		if err != nil {
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "network %s: %w", at.Network, err)
 		}

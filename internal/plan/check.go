@@ -99,7 +99,7 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 			return invalid("%v", err)
 		}
 	}
-	if space, ok := snap.Spaces.Get(store.ServiceKey(d.Name, spec.Name)); ok && spec.Sessions.InStore() && spec.Sessions.InMemory != space.InMemory {
+	if space, ok := snap.Keyspaces.Get(store.ServiceKey(d.Name, spec.Name)); ok && spec.Sessions.InStore() && spec.Sessions.InMemory != space.InMemory {
 		return invalid("its sessions are kept with durability %s since it was first deployed: leave that as it is, or remove the service first, "+
 			"and carry its sessions over by holdfast sessions export and import", durability(space.InMemory))
 	}

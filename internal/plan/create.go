@@ -61,7 +61,7 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 	a.uses = true
 	a.depends = []any{
 		&holdfast.Service{App: w.svc.App, Name: w.svc.Name}, &holdfast.App{Name: w.svc.App}, &holdfast.Node{ID: r.Node},
-		&holdfast.Standing{Node: r.Node},
+		&holdfast.NodeStatus{Node: r.Node},
 	}
 	w.add(a)
 	return true
@@ -129,7 +129,7 @@ func (p *planner) clusterView() *view {
 // candidate returns n as a placement candidate, without its current usage.
 func (p *planner) candidate(n *holdfast.Node) place.Node {
 	st := p.nodeStatus(n.ID)
-	return place.Node{Node: n, Standing: st, Only: p.snap.Nodes.Len() == 1, Calm: !st.Calm.After(p.now)}
+	return place.Node{Node: n, Status: st, Only: p.snap.Nodes.Len() == 1, Stable: !st.CooldownUntil.After(p.now)}
 }
 
 // count adds the resources of a replica of rel, or subtracts them if by is negative. rel is nil if

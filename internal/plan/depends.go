@@ -64,7 +64,7 @@ func (w *serviceReconciler) unmet(dep holdfast.Dependency) obstacle {
 		return obstacle{reason: "waits for " + dep.Service + ", which does not exist", permanent: true}
 	}
 	other := w.reconcilerFor(s)
-	if !other.loadTarget() || other.target.Spec.Mode == holdfast.Replicated && s.Wanted(&other.target.Spec) == 0 {
+	if !other.loadTarget() || other.target.Spec.Mode == holdfast.Replicated && s.DesiredReplicas(&other.target.Spec) == 0 {
 		return obstacle{}
 	}
 	if s.Rollout.Phase == holdfast.Rolling && s.Stable != 0 && !s.Paused && s.Rollout.Canary == nil {
@@ -188,8 +188,8 @@ func (w *serviceReconciler) deleteService() {
 	for _, rel := range w.snap.Releases.All(store.ServiceKey(w.svc.App, w.svc.Name) + "/") {
 		a.deletes = append(a.deletes, rel)
 	}
-	if space, ok := w.snap.Spaces.Get(store.ServiceKey(w.svc.App, w.svc.Name)); ok {
-		a.deletes = append(a.deletes, space, &holdfast.SessionSeats{App: w.svc.App, Service: w.svc.Name})
+	if space, ok := w.snap.Keyspaces.Get(store.ServiceKey(w.svc.App, w.svc.Name)); ok {
+		a.deletes = append(a.deletes, space, &holdfast.Incarnations{App: w.svc.App, Service: w.svc.Name})
 	}
 	for _, r := range w.all {
 		a.deletes = append(a.deletes, w.records(r)...)

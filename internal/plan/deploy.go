@@ -31,7 +31,7 @@ func Deploy(snap *store.Snapshot, d holdfast.Deployment, now time.Time) ([]Actio
 	if err := dp.run(); err != nil {
 		return nil, fmt.Errorf("deploy %s: %w", d.Name, err)
 	}
-	return Within(d.Grace, dp.actions), nil
+	return WithGrace(d.Grace, dp.actions), nil
 }
 
 type deployer struct {
@@ -386,7 +386,7 @@ func retireFailed(snap *store.Snapshot, s *holdfast.Service, now time.Time) []an
 	for _, r := range replicasOf(snap, s) {
 		if r.st.State == holdfast.Failed {
 			ended := *r.Replica
-			ended.Desired, ended.StopWhy, ended.StopSince = holdfast.Stop, "tried again", now
+			ended.Desired, ended.StopReason, ended.StopSince = holdfast.Stop, "tried again", now
 			out = append(out, &ended)
 		}
 	}
@@ -398,7 +398,7 @@ func retireFailed(snap *store.Snapshot, s *holdfast.Service, now time.Time) []an
 func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current *holdfast.Release) {
 	if spec.Mode == holdfast.Replicated && scalingChanged(spec, &current.Spec) {
 		s.Scale = nil
-		text := fmt.Sprintf("scale service %s from %d to %d", s.Name, was.Wanted(&current.Spec), s.Wanted(spec))
+		text := fmt.Sprintf("scale service %s from %d to %d", s.Name, was.DesiredReplicas(&current.Spec), s.DesiredReplicas(spec))
 		if spec.Scale != nil {
 			text = fmt.Sprintf("scale service %s by its load, between %d and %d", s.Name, spec.Scale.Min, spec.Scale.Max)
 		}

@@ -54,7 +54,7 @@ func (dp *deployer) networks() (map[string]holdfast.Network, error) {
 	}
 	for _, key := range open {
 		n := out[key]
-		subnet, err := ipam.AllotBeside(used, ranges)
+		subnet, err := ipam.AllocateAvoiding(used, ranges)
 		if err != nil {
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "network %s: %w", key, err)
 		}
@@ -130,7 +130,7 @@ func (dp *deployer) serviceAddresses(s *holdfast.Service, spec *holdfast.Spec) (
 			out[at.Network] = has
 			continue
 		}
-		vip, err := ipam.AllotVIP(subnet, dp.vips.taken)
+		vip, err := ipam.AllocateVIP(subnet, dp.vips.taken)
 		if err != nil {
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "network %s: %w", at.Network, err)
 		}

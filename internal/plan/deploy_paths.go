@@ -48,7 +48,7 @@ func writable(p holdfast.HostPath) bool { return p.Writable }
 func (dp *deployer) locator(spec *holdfast.Spec) *locator {
 	l := &locator{deployer: dp, spec: spec, was: &holdfast.Service{HostPaths: dp.hostPaths[spec.Name]}}
 	for id, n := range dp.snap.Nodes.All("") {
-		c := place.Node{Node: n, Standing: dp.snap.Standing(id), Only: dp.snap.Nodes.Len() == 1}
+		c := place.Node{Node: n, Status: dp.snap.NodeStatus(id), Only: dp.snap.Nodes.Len() == 1}
 		if c.Allowed(spec) && !dp.snap.Removed(id) {
 			l.eligible = append(l.eligible, id)
 		}
@@ -67,7 +67,7 @@ func (l *locator) locate() (err error) {
 	}
 	var need requirement
 	for _, volume := range local.Volumes {
-		if h, ok := l.snap.Homes.Get(volume); ok {
+		if h, ok := l.snap.VolumeBindings.Get(volume); ok {
 			need.add("volume "+volume, h.Node)
 		}
 	}
@@ -201,7 +201,7 @@ func (l *locator) prefer(nodes []string) string {
 		order = append(order, r.Node)
 	}
 	for _, id := range slices.Concat(order, []string{l.d.Origin}, nodes) {
-		if slices.Contains(nodes, id) && !l.snap.Standing(id).Drained {
+		if slices.Contains(nodes, id) && !l.snap.NodeStatus(id).Drained {
 			return id
 		}
 	}

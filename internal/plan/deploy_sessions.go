@@ -14,7 +14,7 @@ func (dp *deployer) keyspaces() {
 	hosts := dp.snap.SessionHosts()
 	for i := range dp.d.Services {
 		spec := &dp.d.Services[i]
-		_, there := dp.snap.Spaces.Get(store.ServiceKey(dp.d.Name, spec.Name))
+		_, there := dp.snap.Keyspaces.Get(store.ServiceKey(dp.d.Name, spec.Name))
 		key := dp.d.SessionKeys[spec.Name]
 		if there || spec.OneOff != nil || !spec.Sessions.NeedSecret() || key == "" || len(hosts) == 0 {
 			continue
@@ -30,7 +30,7 @@ func (dp *deployer) keyspaces() {
 		}
 		dp.add(Action{
 			App: dp.d.Name, Service: spec.Name, Text: text, Reason: "it has none",
-			puts: []any{&holdfast.SessionSpace{
+			puts: []any{&holdfast.Keyspace{
 				App: dp.d.Name, Service: spec.Name, ID: hex.EncodeToString(sum[:8]), Password: key, InMemory: inMemory,
 				Created: dp.now,
 			}},

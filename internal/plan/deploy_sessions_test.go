@@ -10,10 +10,10 @@ import (
 )
 
 // spacesOf returns the keyspaces that actions write.
-func spacesOf(actions []Action) (out []*holdfast.SessionSpace) {
+func spacesOf(actions []Action) (out []*holdfast.Keyspace) {
 	for _, a := range actions {
 		for _, noun := range a.puts {
-			if s, ok := noun.(*holdfast.SessionSpace); ok {
+			if s, ok := noun.(*holdfast.Keyspace); ok {
 				out = append(out, s)
 			}
 		}
@@ -34,8 +34,8 @@ func TestDeployCreatesKeyspaceOnce(t *testing.T) {
 		},
 	}
 	nodes := []any{
-		&holdfast.Node{ID: "n1"}, &holdfast.Node{ID: "n2"}, &holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent},
-		&holdfast.Standing{Node: "n2", Role: holdfast.RoleMember},
+		&holdfast.Node{ID: "n1"}, &holdfast.Node{ID: "n2"}, &holdfast.NodeStatus{Node: "n1", Role: holdfast.RoleWorker},
+		&holdfast.NodeStatus{Node: "n2", Role: holdfast.RoleMember},
 	}
 	actions, err := Deploy(store.NewSnapshot(1, nodes...), d, now)
 	if err != nil {

@@ -60,7 +60,7 @@ func (w *serviceReconciler) width() int {
 	if w.target.Spec.Mode == holdfast.Global {
 		return max(1, w.snap.Nodes.Len())
 	}
-	return max(1, w.svc.Wanted(&w.target.Spec))
+	return max(1, w.svc.DesiredReplicas(&w.target.Spec))
 }
 
 // failed frees the slot of r for a replacement and counts the failure.

@@ -17,9 +17,9 @@ func (p *planner) judgeNodes() {
 		if removed && was.Dead() {
 			continue // its heartbeats are rejected, so it cannot come back
 		}
-		next, changed := liveness.Judge(liveness.Case{Node: n, Standing: was, Members: members, Report: p.report}, p.now)
+		next, changed := liveness.Judge(liveness.Case{Node: n, Status: was, Members: members, Report: p.report}, p.now)
 		if removed && !next.Dead() && p.removalTimedOut(a) {
-			next.Liveness, next.Since, next.Why, changed = holdfast.Dead, p.now, "removed from the cluster", true
+			next.Liveness, next.Since, next.Reason, changed = holdfast.Dead, p.now, "removed from the cluster", true
 		}
 		if !changed {
 			continue
@@ -30,8 +30,8 @@ func (p *planner) judgeNodes() {
 }
 
 // removal returns a node's principal and whether the node was removed from the cluster.
-func (p *planner) removal(node string) (a *holdfast.Admission, removed bool) {
-	a, ok := p.snap.Admissions.Get("node/" + node)
+func (p *planner) removal(node string) (a *holdfast.Principal, removed bool) {
+	a, ok := p.snap.Principals.Get("node/" + node)
 	return a, ok && !a.Removed.IsZero()
 }
 
@@ -40,7 +40,7 @@ func (p *planner) removal(node string) (a *holdfast.Admission, removed bool) {
 // witnesses can never be voted dead.
 const removalTimeout = time.Minute
 
-func (p *planner) removalTimedOut(a *holdfast.Admission) bool {
+func (p *planner) removalTimedOut(a *holdfast.Principal) bool {
 	at := a.Removed.Add(removalTimeout)
 	if at.After(p.now) {
 		p.nodesDue = earliest(p.nodesDue, at)
@@ -52,7 +52,7 @@ func (p *planner) removalTimedOut(a *holdfast.Admission) bool {
 // members returns the nodes with the member role, or else the cluster's only node.
 func (p *planner) members() []string {
 	var out []string
-	for id, st := range p.snap.Standings.All("") {
+	for id, st := range p.snap.NodeStatuses.All("") {
 		if _, there := p.snap.Nodes.Get(id); there && st.Role == holdfast.RoleMember {
 			out = append(out, id)
 		}
@@ -66,18 +66,18 @@ func (p *planner) members() []string {
 }
 
 // report returns a member's liveness report, or nil if the member is dead.
-func (p *planner) report(member string) *holdfast.Witness {
+func (p *planner) report(member string) *holdfast.LivenessReport {
 	if p.nodeStatus(member).Dead() {
 		return nil
 	}
-	if r, ok := p.snap.Witnesses.Get(member); ok {
+	if r, ok := p.snap.LivenessReports.Get(member); ok {
 		return r
 	}
-	return &holdfast.Witness{Node: member}
+	return &holdfast.LivenessReport{Node: member}
 }
 
 // statusAction returns the action that writes the new status of n.
-func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.Standing) Action {
+func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.NodeStatus) Action {
 	a := Action{
 		Text: "node " + n.Name + " renews its lease anew", Reason: "its witnesses changed", Quiet: true,
 		puts: []any{next}, depends: []any{&holdfast.Node{ID: n.ID}},
@@ -85,7 +85,7 @@ func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.Standing) A
 	if was.Liveness == next.Liveness {
 		return a
 	}
-	a.Quiet, a.Reason = false, next.Why
+	a.Quiet, a.Reason = false, next.Reason
 	switch next.Liveness {
 	case holdfast.Suspect:
 		a.Text, a.event = "node "+n.Name+" is suspect", holdfast.NodeSuspected
@@ -98,11 +98,11 @@ func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.Standing) A
 }
 
 // nodeStatus returns a node's status, including this plan's changes.
-func (p *planner) nodeStatus(node string) *holdfast.Standing {
+func (p *planner) nodeStatus(node string) *holdfast.NodeStatus {
 	if st, ok := p.nodeStatuses[node]; ok {
 		return st
 	}
-	st := p.snap.Standing(node)
+	st := p.snap.NodeStatus(node)
 	p.nodeStatuses[node] = st
 	return st
 }
@@ -112,8 +112,8 @@ func (p *planner) nodeStatus(node string) *holdfast.Standing {
 func (p *planner) nextNodeCheck() (at time.Time) {
 	at = p.nodesDue
 	for _, st := range p.nodeStatuses {
-		if st.Calm.After(p.now) {
-			at = earliest(at, st.Calm)
+		if st.CooldownUntil.After(p.now) {
+			at = earliest(at, st.CooldownUntil)
 		}
 	}
 	return at

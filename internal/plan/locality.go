@@ -120,9 +120,9 @@ func (w *serviceReconciler) wantData(want *place.Want, rel *holdfast.Release, s 
 		return ""
 	}
 	want.Pin, want.PinReason = need.nodes[0], "the node that has "+need.strictest()
-	want.Instead, want.Stays = w.remedy(local, want.Pin), !w.at(want.Pin).removed
+	want.Remedy, want.Stays = w.remedy(local, want.Pin), !w.at(want.Pin).removed
 	if w.at(want.Pin).node == nil {
-		return "waits for node " + want.Pin + ", which is gone from the cluster: it is " + want.PinReason + want.Instead
+		return "waits for node " + want.Pin + ", which is gone from the cluster: it is " + want.PinReason + want.Remedy
 	}
 	return ""
 }
@@ -212,7 +212,7 @@ func NeedsNode(snap *store.Snapshot, r *holdfast.Replica) bool {
 
 // NewestCopy returns the copy from which Recover would restore a volume if its node were lost; nil if no living node has one.
 func NewestCopy(snap *store.Snapshot, volume string) *holdfast.Backup {
-	h, ok := snap.Homes.Get(volume)
+	h, ok := snap.VolumeBindings.Get(volume)
 	if !ok {
 		return nil
 	}

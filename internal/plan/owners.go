@@ -15,7 +15,7 @@ import (
 // deployed or are granted to a user, the longest name wins: shop_eu_data is named after shop_eu, not shop.
 func NamedAfter(snap *store.Snapshot, name string) string {
 	granted := map[string]bool{}
-	for _, user := range snap.Admissions.All("") {
+	for _, user := range snap.Principals.All("") {
 		for _, app := range user.Apps {
 			granted[app] = true
 		}

@@ -13,18 +13,18 @@ import (
 )
 
 // PlacementReport explains where the replicas of a service are placed and why.
-type Whereabouts struct {
-	App     string        `json:"app"`
-	Service string        `json:"service"`
-	Mode    holdfast.Mode `json:"mode"`
-	Note    string        `json:"note,omitempty"` // why the service as a whole has or gets no replicas
-	Slots   []Whereabout  `json:"slots"`
+type PlacementReport struct {
+	App     string          `json:"app"`
+	Service string          `json:"service"`
+	Mode    holdfast.Mode   `json:"mode"`
+	Note    string          `json:"note,omitempty"` // why the service as a whole has or gets no replicas
+	Slots   []SlotPlacement `json:"slots"`
 	// Unused are the nodes that have no replica of a global service, and why.
 	Unused []place.Verdict `json:"unused,omitempty"`
 }
 
 // SlotPlacement explains the placement of one slot.
-type Whereabout struct {
+type SlotPlacement struct {
 	Slot    int            `json:"slot"`
 	Replica string         `json:"replica,omitempty"` // "" if there is none
 	Release int            `json:"release,omitempty"` // of Replica
@@ -40,7 +40,7 @@ type Whereabout struct {
 
 // ExplainPlacement reports where the replicas of a service are and why, at time now. It returns
 // ErrNotFound if the service does not exist.
-func Why(snap *store.Snapshot, app, service string, now time.Time) (*Whereabouts, error) {
+func ExplainPlacement(snap *store.Snapshot, app, service string, now time.Time) (*PlacementReport, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func Why(snap *store.Snapshot, app, service string, now time.Time) (*Whereabouts
 	w := p.reconcilerFor(s)
 	there := slices.Clone(w.all)
 	w.plan()
-	out := &Whereabouts{App: app, Service: service, Mode: rel.Spec.Mode, Note: w.note(), Slots: []Whereabout{}}
+	out := &PlacementReport{App: app, Service: service, Mode: rel.Spec.Mode, Note: w.note(), Slots: []SlotPlacement{}}
 	told := make(map[string]bool)
 	for _, slot := range w.slots {
 		for _, at := range w.slotPlacements(slot, there) {
@@ -79,7 +79,7 @@ func (w *serviceReconciler) note() string {
 		return fmt.Sprintf("its release %d is gone", w.svc.Release)
 	case w.target.Spec.Mode == holdfast.Job:
 		return cmp.Or(w.blocked.reason, "a job is placed when it is triggered")
-	case w.target.Spec.Mode == holdfast.Replicated && w.svc.Wanted(&w.target.Spec) == 0:
+	case w.target.Spec.Mode == holdfast.Replicated && w.svc.DesiredReplicas(&w.target.Spec) == 0:
 		return "no replica is wanted"
 	case w.svc.Backoff.Until.After(w.now):
 		return fmt.Sprintf("its next replica starts in %v: %s", w.svc.Backoff.Until.Sub(w.now).Round(time.Millisecond), w.svc.Backoff.Reason)
@@ -87,14 +87,14 @@ func (w *serviceReconciler) note() string {
 	return w.svc.Backoff.Reason
 }
 
-func slotPlacement(r *replica) Whereabout {
-	return Whereabout{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, Waits: r.StopWhy}
+func slotPlacement(r *replica) SlotPlacement {
+	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, Waits: r.StopReason}
 }
 
 // slotPlacements describes the replicas that a slot had before planning, or why it has none.
-func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []Whereabout {
+func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []SlotPlacement {
 	verdicts, waits := w.verdicts(s)
-	var out []Whereabout
+	var out []SlotPlacement
 	for _, list := range [][]*replica{s.news, s.olds, s.stopping} {
 		for _, r := range list {
 			if slices.Contains(there, r) {
@@ -103,7 +103,7 @@ func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []Whereabo
 		}
 	}
 	if len(out) == 0 {
-		out = append(out, Whereabout{Slot: s.number, Waits: cmp.Or(w.waitsIn(s), waits)})
+		out = append(out, SlotPlacement{Slot: s.number, Waits: cmp.Or(w.waitsIn(s), waits)})
 	}
 	for i := range out {
 		out[i].Nodes = verdicts

@@ -25,10 +25,10 @@ type planner struct {
 	now    time.Time
 	random *rand.Rand
 
-	all          []*replica                    // of the apps being planned, in ID order
-	replicas     map[string][]*replica         // by service key, in ID order
-	nodeStatuses map[string]*holdfast.Standing // by node, including this plan's changes
-	nodeInfos    map[string]nodeInfo           // nodes that have replicas
+	all          []*replica                      // of the apps being planned, in ID order
+	replicas     map[string][]*replica           // by service key, in ID order
+	nodeStatuses map[string]*holdfast.NodeStatus // by node, including this plan's changes
+	nodeInfos    map[string]nodeInfo             // nodes that have replicas
 	releases     map[releaseID]*holdfast.Release
 	domains      map[string]map[string]bool   // see openDomains
 	volumeUser   map[string]*holdfast.Replica // newest replica that mounts each local volume, by name; built lazily
@@ -48,10 +48,10 @@ type planner struct {
 // replaced, never modified.
 type replica struct {
 	*holdfast.Replica
-	st         *holdfast.Status   // never nil; empty when its node has not reported
-	node       *holdfast.Node     // nil if the node was deleted
-	nodeStatus *holdfast.Standing // of node
-	removed    bool               // its node was removed from the cluster
+	st         *holdfast.Status     // never nil; empty when its node has not reported
+	node       *holdfast.Node       // nil if the node was deleted
+	nodeStatus *holdfast.NodeStatus // of node
+	removed    bool                 // its node was removed from the cluster
 
 	reported    bool // its node has written a status
 	reportedEnd bool // its node reported a terminal state, as opposed to being lost
@@ -62,7 +62,7 @@ var notReported holdfast.Status
 func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner {
 	return &planner{
 		snap: snap, now: now, random: random, replicas: make(map[string][]*replica),
-		nodeStatuses: make(map[string]*holdfast.Standing), nodeInfos: make(map[string]nodeInfo),
+		nodeStatuses: make(map[string]*holdfast.NodeStatus), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
 	}
 }
@@ -123,7 +123,7 @@ func (p *planner) observe(snap *store.Snapshot, r *holdfast.Replica) *replica {
 // nodeInfo caches the lookups for a node that has replicas.
 type nodeInfo struct {
 	node    *holdfast.Node // nil if the node was deleted
-	status  *holdfast.Standing
+	status  *holdfast.NodeStatus
 	removed bool
 }
 

@@ -63,7 +63,7 @@ func (m *Planner) follow(p *planner) changes {
 		switch change.Table {
 		case store.Nodes:
 			ok = ok && isHeartbeat(m.last, p.snap, change.Key)
-		case store.Standings, store.Witnesses, store.Admissions:
+		case store.NodeStatuses, store.LivenessReports, store.Principals:
 			ok = false
 		case store.Apps, store.Services, store.Releases:
 			c.apps[app] = true
@@ -75,7 +75,7 @@ func (m *Planner) follow(p *planner) changes {
 			c.replicas[change.Key] = true
 		case store.Drains:
 			c.replicas[app] = true // a drain's key starts with the replica ID
-		case store.Homes:
+		case store.VolumeBindings:
 			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
 		case store.Files:
 			c.files = true

@@ -143,14 +143,14 @@ func (c *crowd) deployment(app string) holdfast.Deployment {
 
 // node drains, kills or revives a node.
 func (c *crowd) node() {
-	st := holdfast.Standing{Node: nodeName(c.random.IntN(4))}
+	st := holdfast.NodeStatus{Node: nodeName(c.random.IntN(4))}
 	switch c.random.IntN(6) {
 	case 0:
 		st.Drained = true
 	case 1:
 		st.Liveness = holdfast.Dead
 	case 2:
-		st.Calm = c.now.Add(10 * time.Second)
+		st.CooldownUntil = c.now.Add(10 * time.Second)
 	}
 	c.put(&st)
 }

@@ -24,7 +24,7 @@ func anySnapshot(random *rand.Rand) []any {
 	var nouns []any
 	for _, id := range []string{"a", "b"} {
 		if random.IntN(5) > 0 {
-			nouns = append(nouns, node(id), &holdfast.Standing{Node: id, Drained: random.IntN(4) == 0})
+			nouns = append(nouns, node(id), &holdfast.NodeStatus{Node: id, Drained: random.IntN(4) == 0})
 		}
 	}
 	if random.IntN(8) > 0 {
@@ -41,7 +41,7 @@ func anySnapshot(random *rand.Rand) []any {
 		r := &holdfast.Replica{
 			ID: fmt.Sprintf("r%d", i), App: one("shop", "shop", "shop", "gone"), Service: one("web", "db", "tidy"), Release: random.IntN(5),
 			Slot: random.IntN(4), Node: one("a", "b", "c"), Desired: holdfast.Desired(one("run", "run", "stop")), Created: when(),
-			Successor: random.IntN(3), StopWhy: one("", "scaled down"),
+			Successor: random.IntN(3), StopReason: one("", "scaled down"),
 		}
 		nouns = append(nouns, r)
 		if random.IntN(5) > 0 {

@@ -44,14 +44,14 @@ const keptNodes = 10 * time.Minute
 // remain, so that they are still rejected.
 func (p *planner) reapNodes() {
 	homes := make(map[string]bool)
-	for _, h := range p.snap.Homes.All("") {
+	for _, h := range p.snap.VolumeBindings.All("") {
 		homes[h.Node] = true
 	}
 	var old []any
 	for id := range p.snap.Nodes.All("") {
 		_, removed := p.removal(id)
 		if st := p.nodeStatus(id); removed && st.Dead() && p.now.Sub(st.Since) > keptNodes && !homes[id] {
-			old = append(old, &holdfast.Node{ID: id}, &holdfast.Standing{Node: id}, &holdfast.Witness{Node: id})
+			old = append(old, &holdfast.Node{ID: id}, &holdfast.NodeStatus{Node: id}, &holdfast.LivenessReport{Node: id})
 		}
 	}
 	p.deleteRecords(old, "records of nodes", "they were removed")

@@ -134,15 +134,15 @@ func (w *serviceReconciler) fallback(release int) int {
 
 func (w *serviceReconciler) emptyWhy(s *slot, release int) string {
 	switch {
-	case s.latest == nil || s.latest.StopWhy == scaledDown || s.latest.StopWhy == stopAsked:
+	case s.latest == nil || s.latest.StopReason == scaledDown || s.latest.StopReason == stopAsked:
 		if !slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release }) {
 			return fmt.Sprintf("first of release %d", release)
 		}
 		return fmt.Sprintf("slot %d is empty", s.number)
 	case s.latest.Successor != 0:
-		return s.latest.StopWhy
+		return s.latest.StopReason
 	}
-	return fmt.Sprintf("replaces %s: %s", s.latest.ID, s.latest.StopWhy)
+	return fmt.Sprintf("replaces %s: %s", s.latest.ID, s.latest.StopReason)
 }
 
 // update starts replacing the replicas of slots that are not on the target release. Slots without a

@@ -36,7 +36,7 @@ func TestScaleDownStopsCheapestReplicas(t *testing.T) {
 			}
 			w.plan()
 			spare := []string{w.replica("web", 3).ID, w.replica("web", 2).ID, w.replica("web", 4).ID}
-			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.Auto{Replicas: 2, Reason: "less load", Spare: spare, Changed: w.now.Add(time.Second)})
+			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.AutoscaleStatus{Replicas: 2, Reason: "less load", Spare: spare, Changed: w.now.Add(time.Second)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -86,7 +86,7 @@ func TestScaleDownKeepsSpread(t *testing.T) {
 					}
 				}
 			}
-			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.Auto{Replicas: tt.left, Reason: "less load", Spare: spare, Changed: w.now})
+			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.AutoscaleStatus{Replicas: tt.left, Reason: "less load", Spare: spare, Changed: w.now})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -118,7 +118,7 @@ func TestManualScaleSticks(t *testing.T) {
 		}}})
 		autoscale := func(to int) int {
 			t.Helper()
-			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.Auto{Replicas: to, Reason: "load", Changed: w.now})
+			actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.AutoscaleStatus{Replicas: to, Reason: "load", Changed: w.now})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -152,7 +152,7 @@ func TestReleaseIsVerifiedWithoutLoad(t *testing.T) {
 	}
 	idle := func() {
 		t.Helper()
-		actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.Auto{Replicas: 0, Reason: "nothing was asked", Changed: w.now})
+		actions, err := plan.Autoscale(w.snap(), "shop", "web", holdfast.AutoscaleStatus{Replicas: 0, Reason: "nothing was asked", Changed: w.now})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -80,7 +80,7 @@ func (s *scripted) do(command string) string {
 		return ""
 	case "members": // node …: makes them members
 		for _, id := range args {
-			st := *s.snap().Standing(id)
+			st := *s.snap().NodeStatus(id)
 			st.Role = holdfast.RoleMember
 			s.put(&st)
 		}
@@ -137,7 +137,7 @@ func (s *scripted) do(command string) string {
 			s.put(&holdfast.Backup{Volume: args[0], From: args[1], Node: node, Snapshot: "s" + node, Taken: s.now})
 		}
 	case "missing": // volume[/node]: its node reports that
-		was, ok := s.snap().Homes.Get(args[0])
+		was, ok := s.snap().VolumeBindings.Get(args[0])
 		if !ok {
 			s.t.Fatalf("volume %s has no home", args[0])
 		}
@@ -153,9 +153,9 @@ func (s *scripted) do(command string) string {
 		}
 		return s.request(plan.Recover(s.snap(), args[0], on, len(args) == 3, s.now))
 	case "remove": // node
-		st := *s.snap().Standing(args[0])
-		st.Role, st.Drained = holdfast.RoleAgent, true
-		s.put(&st, &holdfast.Admission{Identity: "node/" + args[0], Removed: s.now})
+		st := *s.snap().NodeStatus(args[0])
+		st.Role, st.Drained = holdfast.RoleWorker, true
+		s.put(&st, &holdfast.Principal{Identity: "node/" + args[0], Removed: s.now})
 	case "plan":
 		return s.show(s.world.plan())
 	case "settle":
@@ -199,7 +199,7 @@ func (s *scripted) do(command string) string {
 
 func (s *scripted) homes() string {
 	var out strings.Builder
-	for key, h := range s.snap().Homes.All("") {
+	for key, h := range s.snap().VolumeBindings.All("") {
 		fmt.Fprintf(&out, "%s: on %s, epoch %d, missing %t\n", key, h.Node, h.Epoch, h.Missing)
 	}
 	return out.String()
@@ -229,7 +229,7 @@ func (s *scripted) stopped(args []string) {
 func (s *scripted) within(grace []string) func([]plan.Action, error) string {
 	return func(actions []plan.Action, err error) string {
 		if len(grace) > 0 {
-			actions = plan.Within(s.span(grace[0]), actions)
+			actions = plan.WithGrace(s.span(grace[0]), actions)
 		}
 		return s.request(actions, err)
 	}
@@ -279,7 +279,7 @@ func (s *scripted) rollout(name string) string {
 }
 
 func (s *scripted) why(service string) string {
-	at, err := plan.Why(s.snap(), "shop", service, s.now)
+	at, err := plan.ExplainPlacement(s.snap(), "shop", service, s.now)
 	if err != nil {
 		return "error: " + err.Error() + "\n"
 	}
@@ -336,7 +336,7 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 func (s *scripted) survey(specs []holdfast.Spec) holdfast.PathSurvey {
 	survey := holdfast.PathSurvey{}
 	for id := range s.snap().Nodes.All("") {
-		if s.snap().Standing(id).Dead() {
+		if s.snap().NodeStatus(id).Dead() {
 			continue
 		}
 		survey[id] = map[string]holdfast.PathState{}
@@ -352,21 +352,21 @@ func (s *scripted) survey(specs []holdfast.Spec) holdfast.PathSurvey {
 func (s *scripted) confirm() {
 	for id, n := range s.snap().Nodes.All("") {
 		next := *n
-		next.Epoch = s.snap().Standing(id).Epoch
+		next.Epoch = s.snap().NodeStatus(id).Epoch
 		s.put(&next)
 	}
 }
 
 func (s *scripted) hear(node, what string) {
-	silence := holdfast.Silence{Liveness: holdfast.Liveness(what), Epoch: s.snap().Standing(node).Epoch}
+	silence := holdfast.Suspicion{Liveness: holdfast.Liveness(what), Epoch: s.snap().NodeStatus(node).Epoch}
 	if what == "back" {
 		silence.Liveness, silence.Back = holdfast.Dead, true
 	}
-	for id, st := range s.snap().Standings.All("") {
+	for id, st := range s.snap().NodeStatuses.All("") {
 		if st.Role != holdfast.RoleMember || id == node {
 			continue
 		}
-		report := &holdfast.Witness{Node: id, Silent: map[string]holdfast.Silence{}}
+		report := &holdfast.LivenessReport{Node: id, Silent: map[string]holdfast.Suspicion{}}
 		if what != "well" {
 			report.Silent[node] = silence
 		}
@@ -374,8 +374,8 @@ func (s *scripted) hear(node, what string) {
 	}
 }
 
-func scriptNode(args []string) (*holdfast.Node, *holdfast.Standing) {
-	n, standing := node(args[0]), &holdfast.Standing{Node: args[0]}
+func scriptNode(args []string) (*holdfast.Node, *holdfast.NodeStatus) {
+	n, standing := node(args[0]), &holdfast.NodeStatus{Node: args[0]}
 	n.Labels = map[string]string{}
 	for _, arg := range args[1:] {
 		key, value, labelled := strings.Cut(arg, "=")

@@ -171,7 +171,7 @@ func (w *serviceReconciler) fillSlots() {
 	if w.target.Spec.Mode == holdfast.Global && !w.svc.Stopped {
 		w.wantGlobal()
 	} else {
-		w.wantReplicated(w.svc.Wanted(&w.target.Spec))
+		w.wantReplicated(w.svc.DesiredReplicas(&w.target.Spec))
 	}
 }
 
@@ -419,7 +419,7 @@ func (w *serviceReconciler) stopFor(r *replica, why string, successor int) {
 // end sets the desired state of r to Stop.
 func (w *serviceReconciler) end(r *replica, why string, successor int) {
 	ended := *r.Replica
-	ended.Desired, ended.StopWhy, ended.StopSince, ended.Successor = holdfast.Stop, why, w.now, successor
+	ended.Desired, ended.StopReason, ended.StopSince, ended.Successor = holdfast.Stop, why, w.now, successor
 	ended.Grace = w.graceOf(r)
 	r.Replica = &ended
 }

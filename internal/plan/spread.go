@@ -42,7 +42,7 @@ func (w *serviceReconciler) move(s *slot, why string) {
 
 // Rebalance is the reason given for moving a replica to an underused node. A Planner makes such
 // moves only in a full pass.
-const Levelling = "its node has more than twice as many replicas"
+const Rebalance = "its node has more than twice as many replicas"
 
 // maxRebalances is how many services one full pass rebalances, so that a returning node does not
 // start everything at once.
@@ -81,7 +81,7 @@ func (w *serviceReconciler) rebalance() {
 		return
 	}
 	w.rebalanced++
-	w.move(from, Levelling)
+	w.move(from, Rebalance)
 }
 
 // mayMove reports whether the service is settled and its replicas can run on any node.
@@ -150,7 +150,7 @@ func (p *planner) openDomains(spec *holdfast.Spec) map[string]bool {
 	out := make(map[string]bool)
 	for _, n := range p.snap.Nodes.All("") {
 		if c := p.candidate(n); c.Eligible(spec) {
-			out[place.Domain(n, c.Standing, spec)] = true
+			out[place.Domain(n, c.Status, spec)] = true
 		}
 	}
 	p.domains[key] = out

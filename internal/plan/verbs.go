@@ -71,7 +71,7 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, err
 		}
 		fixed := slices.ContainsFunc(rel.Spec.Networks, func(at holdfast.Attachment) bool { return at.IPv4.IsValid() })
-		was, byLoad := s.Wanted(&rel.Spec), rel.Spec.Scale != nil && s.Scale == nil
+		was, byLoad := s.DesiredReplicas(&rel.Spec), rel.Spec.Scale != nil && s.Scale == nil
 		switch {
 		case n < 0:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: must not be negative", name, n)
@@ -96,15 +96,15 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 
 // Autoscale returns the actions that apply the autoscaler's decision to. It returns none if the
 // count is unchanged, was set manually, or the release is not autoscaled.
-func Autoscale(snap *store.Snapshot, app, service string, to holdfast.Auto) ([]Action, error) {
+func Autoscale(snap *store.Snapshot, app, service string, to holdfast.AutoscaleStatus) ([]Action, error) {
 	s, rel, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
 	}
-	was := s.Wanted(&rel.Spec)
+	was := s.DesiredReplicas(&rel.Spec)
 	scaled := *s
 	scaled.Auto = to
-	if scaled.Wanted(&rel.Spec) == was {
+	if scaled.DesiredReplicas(&rel.Spec) == was {
 		return nil, nil
 	}
 	if to.Replicas > was {
@@ -115,7 +115,7 @@ func Autoscale(snap *store.Snapshot, app, service string, to holdfast.Auto) ([]A
 
 // CapacityShortage returns an action that reports a lack of capacity for replicas that the
 // autoscaler wants.
-func Short(app, service string, missing int, why string) Action {
+func CapacityShortage(app, service string, missing int, why string) Action {
 	return Action{
 		App: app, Service: service, Reason: why, Text: fmt.Sprintf("no room for %d more of service %s", missing, service),
 		event: holdfast.ServiceShort,
@@ -303,7 +303,7 @@ func setStopped(snap *store.Snapshot, app, service string, stopped bool, text st
 
 // WithGrace sets the time from stop signal to SIGKILL for the replicas that a request's actions
 // stop. If grace is nil, each release's own setting applies.
-func Within(grace *holdfast.Duration, actions []Action) []Action {
+func WithGrace(grace *holdfast.Duration, actions []Action) []Action {
 	if grace == nil {
 		return actions
 	}
@@ -337,7 +337,7 @@ func Stop(snap *store.Snapshot, id string, kill bool, now time.Time) ([]Action, 
 	}
 	stopped := *r
 	stopped.Desired, stopped.Kill = holdfast.Stop, kill
-	stopped.StopWhy = cmp.Or(r.StopWhy, why)
+	stopped.StopReason = cmp.Or(r.StopReason, why)
 	if r.StopSince.IsZero() {
 		stopped.StopSince = now
 	}

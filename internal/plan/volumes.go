@@ -12,7 +12,7 @@ import (
 
 // boundNode returns the node that a volume is on, or "" if it has not been created yet.
 func (p *planner) boundNode(volume string) string {
-	if h, ok := p.snap.Homes.Get(volume); ok {
+	if h, ok := p.snap.VolumeBindings.Get(volume); ok {
 		return h.Node
 	}
 	if r := p.volumeUsers()[volume]; r != nil {
@@ -54,7 +54,7 @@ func (w *serviceReconciler) bindVolumes() {
 		return
 	}
 	for _, volume := range localData(w.snap, w.svc.App, &w.target.Spec).Volumes {
-		if _, known := w.snap.Homes.Get(volume); known {
+		if _, known := w.snap.VolumeBindings.Get(volume); known {
 			continue
 		}
 		for _, r := range slices.Backward(w.all) {
@@ -62,7 +62,7 @@ func (w *serviceReconciler) bindVolumes() {
 			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, &rel.Spec).Volumes, volume) {
 				continue
 			}
-			h := w.snap.HomeOn(volume, r.Node) // a volume that a global service used there keeps its identity
+			h := w.snap.BindingOn(volume, r.Node) // a volume that a global service used there keeps its identity
 			h.Volume, h.Node, h.Since, h.PerNode = volume, r.Node, w.now, false
 			w.recordBinding(h, r)
 			break
@@ -70,7 +70,7 @@ func (w *serviceReconciler) bindVolumes() {
 	}
 }
 
-func (w *serviceReconciler) recordBinding(h holdfast.Home, r *replica) {
+func (w *serviceReconciler) recordBinding(h holdfast.VolumeBinding, r *replica) {
 	w.add(Action{
 		App: w.svc.App, Service: w.svc.Name, Text: "note that volume " + h.Volume + " lives on node " + h.Node,
 		Reason: "replica " + r.ID + " is there", Quiet: true, puts: []any{&h}, depends: []any{&holdfast.Replica{ID: r.ID}},
@@ -92,11 +92,11 @@ func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 }
 
 func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
-	if h := snap.HomeOn(b.Volume, b.Node); h.ID != "" && h.ID != b.VolumeID || h.Device != "" {
+	if h := snap.BindingOn(b.Volume, b.Node); h.ID != "" && h.ID != b.VolumeID || h.Device != "" {
 		return false // of an earlier volume of that name
 	}
 	_, there := snap.Nodes.Get(b.Node)
-	return there && b.Snapshot != "" && !snap.Standing(b.Node).Dead() && !snap.Removed(b.Node)
+	return there && b.Snapshot != "" && !snap.NodeStatus(b.Node).Dead() && !snap.Removed(b.Node)
 }
 
 // Recover returns the actions that recreate a volume whose node is dead or reports it missing. The
@@ -123,7 +123,7 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	next := holdfast.Home{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Lineage: was.Lineage}
+	next := holdfast.VolumeBinding{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Lineage: was.Lineage}
 	if gone(snap, was.Node) {
 		next.Epoch++ // an import that failed halfway may have left a volume of the next epoch on that node
 	}
@@ -136,37 +136,37 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	return append([]Action{{
 		App: AppOfVolume(snap, volume), Text: fmt.Sprintf("volume %s begins anew on node %s with %s", volume, snap.NodeName(from.Node), with),
 		Reason: "asked for; lost to it is " + next.Lost, event: holdfast.VolumeRecovered, puts: []any{&next},
-		depends: []any{&holdfast.Standing{Node: was.Node}, &holdfast.Node{ID: was.Node}, &holdfast.Standing{Node: from.Node}, from},
+		depends: []any{&holdfast.NodeStatus{Node: was.Node}, &holdfast.Node{ID: was.Node}, &holdfast.NodeStatus{Node: from.Node}, from},
 	}}, stops...), nil
 }
 
 // bindingOf returns a volume's binding, inferring it from replicas if none is stored. on is as for
 // perNodeBinding.
-func bindingOf(snap *store.Snapshot, volume, on string, now time.Time) (holdfast.Home, error) {
+func bindingOf(snap *store.Snapshot, volume, on string, now time.Time) (holdfast.VolumeBinding, error) {
 	if h, err := perNodeBinding(snap, volume, on); err != nil {
-		return holdfast.Home{}, err
+		return holdfast.VolumeBinding{}, err
 	} else if h != nil {
 		return *h, nil
 	}
-	if h, ok := snap.Homes.Get(volume); ok {
+	if h, ok := snap.VolumeBindings.Get(volume); ok {
 		return *h, nil
 	}
 	p := newPlanner(snap, now, nil)
 	p.group()
 	if node := p.boundNode(volume); node != "" {
-		return holdfast.Home{Volume: volume, Node: node}, nil
+		return holdfast.VolumeBinding{Volume: volume, Node: node}, nil
 	}
-	return holdfast.Home{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s lives on no node: nothing that mounts it has run yet", volume)
+	return holdfast.VolumeBinding{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s lives on no node: nothing that mounts it has run yet", volume)
 }
 
 // checkNodeLost returns an error until a volume's node is both dead and removed from the cluster.
 // Writers of local volumes are not fenced, so only an operator can confirm that they have stopped.
-func checkNodeLost(snap *store.Snapshot, was holdfast.Home, now time.Time) error {
+func checkNodeLost(snap *store.Snapshot, was holdfast.VolumeBinding, now time.Time) error {
 	n, there := snap.Nodes.Get(was.Node)
 	if !there {
 		return nil
 	}
-	st := snap.Standing(was.Node)
+	st := snap.NodeStatus(was.Node)
 	removed := snap.Removed(was.Node)
 	switch st.Liveness {
 	case holdfast.Dead:
@@ -187,7 +187,7 @@ func checkNodeLost(snap *store.Snapshot, was holdfast.Home, now time.Time) error
 
 // restoreSource returns the backup to recover a volume from. Its Snapshot is "" if the volume
 // starts empty.
-func restoreSource(snap *store.Snapshot, was holdfast.Home, on string, empty bool) (*holdfast.Backup, error) {
+func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, empty bool) (*holdfast.Backup, error) {
 	lost := was.Node
 	if confirmedMissing(snap, was) {
 		lost = "" // a copy on the volume's own node is acceptable too
@@ -203,7 +203,7 @@ func restoreSource(snap *store.Snapshot, was holdfast.Home, on string, empty boo
 		return b, nil
 	}
 	n, there := snap.Nodes.Get(on)
-	st := snap.Standing(on)
+	st := snap.NodeStatus(on)
 	switch {
 	case !there:
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s does not exist", on)

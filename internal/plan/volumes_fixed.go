@@ -15,13 +15,13 @@ func (w *serviceReconciler) bindFixedVolumes() {
 	if w.target.Spec.Mode != holdfast.Global && !w.target.Spec.Inherits() {
 		return
 	}
-	settled := map[holdfast.Home]bool{}
+	settled := map[holdfast.VolumeBinding]bool{}
 	for _, r := range w.all {
 		if r.Desired != holdfast.Run {
 			continue
 		}
 		for _, h := range w.fixedBindings(r) {
-			if settled[h] || w.snap.HomeOn(h.Volume, h.Node).Node == h.Node || obsolete(w.snap, &h) {
+			if settled[h] || w.snap.BindingOn(h.Volume, h.Node).Node == h.Node || obsolete(w.snap, &h) {
 				continue
 			}
 			settled[h] = true
@@ -31,7 +31,7 @@ func (w *serviceReconciler) bindFixedVolumes() {
 	}
 }
 
-func (w *serviceReconciler) fixedBindings(r *replica) (homes []holdfast.Home) {
+func (w *serviceReconciler) fixedBindings(r *replica) (homes []holdfast.VolumeBinding) {
 	rel := w.release(&w.svc, r.Release)
 	if rel == nil {
 		return nil
@@ -39,22 +39,22 @@ func (w *serviceReconciler) fixedBindings(r *replica) (homes []holdfast.Home) {
 	local := localData(w.snap, r.App, &rel.Spec)
 	if rel.Spec.Mode == holdfast.Global {
 		for _, volume := range local.Volumes {
-			homes = append(homes, holdfast.Home{Volume: volume, Node: r.Node, PerNode: true})
+			homes = append(homes, holdfast.VolumeBinding{Volume: volume, Node: r.Node, PerNode: true})
 		}
 	}
 	if r.Lineage != "" {
 		for _, target := range local.Anonymous {
-			homes = append(homes, holdfast.Home{Volume: r.InheritedVolume(target), Node: r.Node, Lineage: r.Lineage})
+			homes = append(homes, holdfast.VolumeBinding{Volume: r.InheritedVolume(target), Node: r.Node, Lineage: r.Lineage})
 		}
 	}
 	return homes
 }
 
 // obsolete reports whether h binds a fixed volume that no replica will mount again.
-func obsolete(snap *store.Snapshot, h *holdfast.Home) bool {
+func obsolete(snap *store.Snapshot, h *holdfast.VolumeBinding) bool {
 	switch {
 	case h.PerNode:
-		shared, ok := snap.Homes.Get(h.Volume)
+		shared, ok := snap.VolumeBindings.Get(h.Volume)
 		return gone(snap, h.Node) || ok && shared.Node == h.Node
 	case h.Lineage != "":
 		return gone(snap, h.Node) || !inheritable(snap, h.Lineage)
@@ -80,7 +80,7 @@ func inheritable(snap *store.Snapshot, lineage string) bool {
 
 func (p *planner) reapFixedBindings() {
 	var old []any
-	for _, h := range p.snap.Homes.All("") {
+	for _, h := range p.snap.VolumeBindings.All("") {
 		if obsolete(p.snap, h) {
 			old = append(old, h)
 		}
@@ -90,10 +90,10 @@ func (p *planner) reapFixedBindings() {
 
 // perNodeBinding returns the binding of a global service's volume on node on, or, if on is "", on
 // the node where the volume is missing. It returns nil if there is none.
-func perNodeBinding(snap *store.Snapshot, volume, on string) (*holdfast.Home, error) {
-	_, shared := snap.Homes.Get(volume)
-	var found *holdfast.Home
-	for _, h := range snap.Homes.All(volume + "/") {
+func perNodeBinding(snap *store.Snapshot, volume, on string) (*holdfast.VolumeBinding, error) {
+	_, shared := snap.VolumeBindings.Get(volume)
+	var found *holdfast.VolumeBinding
+	for _, h := range snap.VolumeBindings.All(volume + "/") {
 		switch {
 		case h.Node == on && (h.Missing || !shared):
 			return h, nil

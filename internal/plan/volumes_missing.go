@@ -9,22 +9,22 @@ import (
 )
 
 // confirmedMissing reports whether h's node is alive and says that the volume is not on its disk.
-func confirmedMissing(snap *store.Snapshot, h holdfast.Home) bool {
+func confirmedMissing(snap *store.Snapshot, h holdfast.VolumeBinding) bool {
 	_, there := snap.Nodes.Get(h.Node)
-	st := snap.Standing(h.Node)
+	st := snap.NodeStatus(h.Node)
 	return h.Missing && there && !st.Dead() && st.Liveness != holdfast.Suspect
 }
 
 func isMissing(snap *store.Snapshot, volume string) bool {
-	h, ok := snap.Homes.Get(volume)
+	h, ok := snap.VolumeBindings.Get(volume)
 	return ok && h.Missing
 }
 
 // MissingVolumes returns the bindings of the volumes that r mounts and that its node reports
 // missing.
-func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.Home) {
+func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.VolumeBinding) {
 	for _, volume := range volumesOf(snap, r) {
-		if h := snap.HomeOn(volume, r.Node); h.Missing && h.Node == r.Node {
+		if h := snap.BindingOn(volume, r.Node); h.Missing && h.Node == r.Node {
 			missing = append(missing, h)
 		}
 	}
@@ -59,7 +59,7 @@ func (w *serviceReconciler) waitsForVolume(r *replica) bool {
 // vacate returns the actions that prepare a volume's node for recovery, by replacing the replicas
 // that wait for the volume there. It returns ErrConflict while anything on the node may still write
 // to it.
-func vacate(snap *store.Snapshot, h holdfast.Home, now time.Time) ([]Action, error) {
+func vacate(snap *store.Snapshot, h holdfast.VolumeBinding, now time.Time) ([]Action, error) {
 	if !confirmedMissing(snap, h) {
 		return nil, checkNodeLost(snap, h, now)
 	}

@@ -163,7 +163,7 @@ func (w *world) obey() bool {
 			st = &holdfast.Status{}
 		}
 		switch {
-		case st.State.Ended(), snap.Standing(r.Node).Dead():
+		case st.State.Ended(), snap.NodeStatus(r.Node).Dead():
 		case r.Desired == holdfast.Stop:
 			w.status(r, func(st *holdfast.Status) { st.State, st.Ready, st.Finished = holdfast.Stopped, false, w.now })
 			return true
@@ -201,8 +201,8 @@ func (w *world) ps() string {
 			}
 		}
 		fmt.Fprintf(&out, "%s: release %d on %s, to %s, %s", r.ID, r.Release, r.Node, r.Desired, state)
-		if r.StopWhy != "" {
-			fmt.Fprintf(&out, " (%s)", r.StopWhy)
+		if r.StopReason != "" {
+			fmt.Fprintf(&out, " (%s)", r.StopReason)
 		}
 		if r.Grace != nil {
 			fmt.Fprintf(&out, " within %v", r.Grace)

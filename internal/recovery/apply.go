@@ -185,7 +185,7 @@ func ImportSessions(ctx context.Context, dataDir string, snap *store.Snapshot, a
 	}
 	defer archive.Close()
 	complete := true
-	for key, space := range snap.Spaces.All("") {
+	for key, space := range snap.Keyspaces.All("") {
 		for begin := time.Now(); snap.Stored(key); {
 			err := importSpace(ctx, archive, key, space.URL(addr), cmp.Or(snap.SessionsOf(key), &holdfast.Sessions{}).TTL.Std())
 			if err == nil {

@@ -97,7 +97,7 @@ func (s Source) Backup(ctx context.Context, w io.Writer, recipients []age.Recipi
 		}
 		entries = append(entries, entry{keysDir + name, func(w io.Writer) error { return writeKey(w, path, key) }})
 	}
-	for key, space := range snap.Spaces.All("") {
+	for key, space := range snap.Keyspaces.All("") {
 		if snap.Stored(key) {
 			entries = append(entries, entry{sessionsDir + key, func(w io.Writer) error { return exportSessions(ctx, space.URL(s.SessionStore), w) }})
 		}
@@ -165,7 +165,7 @@ func (s Source) localImages(ctx context.Context, snap *store.Snapshot) (refs, no
 			case errors.Is(err, holdfast.ErrNotFound): // a registry has it
 			case err != nil:
 				return nil, nil, fmt.Errorf("back up image %s: %w", *ref, err)
-			case img.Brought:
+			case img.Imported:
 				refs = append(refs, *ref)
 			}
 		}

@@ -21,7 +21,7 @@ import (
 // logs after starting without quorum. It has no specs or secrets.
 type outline struct {
 	Nodes     []*holdfast.Node
-	Standings []*holdfast.Standing
+	Standings []*holdfast.NodeStatus
 	Replicas  []*holdfast.Replica
 	Statuses  []*holdfast.Status
 }
@@ -52,7 +52,7 @@ func saveOutline(dir string, snap *store.Snapshot, node string) error {
 	var o outline
 	for id, n := range snap.Nodes.All("") {
 		if !snap.Removed(id) {
-			o.Nodes, o.Standings = append(o.Nodes, n), append(o.Standings, snap.Standing(id))
+			o.Nodes, o.Standings = append(o.Nodes, n), append(o.Standings, snap.NodeStatus(id))
 		}
 	}
 	for id, r := range snap.Replicas.All("") {

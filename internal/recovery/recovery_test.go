@@ -60,11 +60,11 @@ func TestMonitor(t *testing.T) {
 
 // fourNodes has the members a, b and c, and the worker w.
 func fourNodes() []any {
-	records := []any{&holdfast.App{Name: "shop"}, &holdfast.Home{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
+	records := []any{&holdfast.App{Name: "shop"}, &holdfast.VolumeBinding{Volume: "data", Node: "b"}, &holdfast.Token{ID: "t"}}
 	records = append(records, &holdfast.Service{App: "shop", Name: "db", HostPaths: []holdfast.HostPath{{Path: "/srv", Nodes: []string{"c"}}}})
-	for id, role := range map[string]holdfast.Role{"a": holdfast.RoleMember, "b": holdfast.RoleMember, "c": holdfast.RoleMember, "w": holdfast.RoleAgent} {
-		records = append(records, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: nodePrefix + id},
-			&holdfast.Standing{Node: id, Role: role, Epoch: 3, Witnesses: []string{"a", "b", "c"}})
+	for id, role := range map[string]holdfast.Role{"a": holdfast.RoleMember, "b": holdfast.RoleMember, "c": holdfast.RoleMember, "w": holdfast.RoleWorker} {
+		records = append(records, &holdfast.Node{ID: id, Name: id}, &holdfast.Principal{Identity: nodePrefix + id},
+			&holdfast.NodeStatus{Node: id, Role: role, Epoch: 3, Witnesses: []string{"a", "b", "c"}})
 	}
 	return records
 }
@@ -74,12 +74,12 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 	after, err := before.Try(time.Now(), func(tx *store.Tx) error { m.rewrite(before, tx, cluster.Identity{ID: "a"}, "a"); return nil })
 	check(t, err)
 	for id, gone := range map[string]bool{"a": false, "b": true, "c": true, "w": false} {
-		st := after.Standing(id)
+		st := after.NodeStatus(id)
 		if after.Removed(id) != gone || st.Dead() != gone || (st.Role == holdfast.RoleMember) != (id == "a") || !slices.Equal(st.Witnesses, []string{"a"}) {
 			t.Errorf("node %s: removed %t, %+v", id, after.Removed(id), st)
 		}
 	}
-	if home, ok := after.Homes.Get("data"); !ok || home.Node != "b" || after.Tokens.Len() > 0 {
+	if home, ok := after.VolumeBindings.Get("data"); !ok || home.Node != "b" || after.Tokens.Len() > 0 {
 		t.Errorf("the volume is at %+v, and %d tokens are left", home, after.Tokens.Len())
 	}
 	if notes := strings.Join(m.consequences(before, "a"), "\n"); !strings.Contains(notes, "Volume data is on b") || !strings.Contains(notes, "mounts /srv on c") {
@@ -90,8 +90,8 @@ func TestRecoveryRemovesMembersAndKeepsWorkers(t *testing.T) {
 // A new member is a session host before it has copied the sessions.
 func TestRecoveryWarnsOfSessionsThatTheSurvivorLacks(t *testing.T) {
 	m := Manifest{Kind: recoveryKind}
-	snap := store.NewSnapshot(1, append(fourNodes(), &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "s"},
-		&holdfast.SessionSeats{App: "shop", Service: "cart", Space: "s", Seats: map[string]uint64{"b": 2}, Voters: []uint64{2}})...)
+	snap := store.NewSnapshot(1, append(fourNodes(), &holdfast.Keyspace{App: "shop", Service: "cart", ID: "s"},
+		&holdfast.Incarnations{App: "shop", Service: "cart", Space: "s", ByNode: map[string]uint64{"b": 2}, Voters: []uint64{2}})...)
 	for survivor, lost := range map[string]bool{"a": true, "b": false} {
 		if notes := strings.Join(m.consequences(snap, survivor), "\n"); strings.Contains(notes, "shop/cart are lost") != lost {
 			t.Errorf("the notes on %s are:\n%s", survivor, notes)
@@ -141,9 +141,9 @@ func withEntries(t *testing.T, file []byte, replaced map[string][]byte) []byte {
 }
 
 func TestCheckEmpty(t *testing.T) {
-	fresh := []any{&holdfast.Node{ID: "a"}, &holdfast.Admission{Identity: nodePrefix + "a"}, &holdfast.Admission{Identity: "user/bob", Removed: time.Now()}}
+	fresh := []any{&holdfast.Node{ID: "a"}, &holdfast.Principal{Identity: nodePrefix + "a"}, &holdfast.Principal{Identity: "user/bob", Removed: time.Now()}}
 	check(t, CheckEmpty(store.NewSnapshot(1, fresh...)))
-	for want, noun := range map[string]any{"apps": &holdfast.App{Name: "shop"}, "other nodes": &holdfast.Node{ID: "b"}, "users": &holdfast.Admission{Identity: "user/ada"}} {
+	for want, noun := range map[string]any{"apps": &holdfast.App{Name: "shop"}, "other nodes": &holdfast.Node{ID: "b"}, "users": &holdfast.Principal{Identity: "user/ada"}} {
 		if err := CheckEmpty(store.NewSnapshot(1, append(fresh, noun)...)); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "has "+want) {
 			t.Errorf("with %s: %v", want, err)
 		}
@@ -227,8 +227,8 @@ func TestInterruptedRestore(t *testing.T) {
 	_, restored := openMember(t, target)
 	check(t, target.Apply(t.Context())) // nothing is staged: it would fail on the running member
 	snap := restored.Snapshot()
-	if snap.Apps.Len() != 1 || !snap.Removed("a") || !snap.Removed("w") || snap.Standing("new").Role != holdfast.RoleMember {
-		t.Errorf("%d apps; a is %+v, the new node %+v", snap.Apps.Len(), snap.Standing("a"), snap.Standing("new"))
+	if snap.Apps.Len() != 1 || !snap.Removed("a") || !snap.Removed("w") || snap.NodeStatus("new").Role != holdfast.RoleMember {
+		t.Errorf("%d apps; a is %+v, the new node %+v", snap.Apps.Len(), snap.NodeStatus("a"), snap.NodeStatus("new"))
 	}
 	if creds, err := cluster.ReadCredentials(target.ClusterDir); err != nil || creds.Fingerprint() != authority.Fingerprint() {
 		t.Errorf("the node has no certificate of the restored authority: %v", err)

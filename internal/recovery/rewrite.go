@@ -19,9 +19,9 @@ const nodePrefix = "node/" // key prefix of node principals
 
 // removedNodes returns the IDs of the nodes that leave the cluster: the other members in a recovery, all other nodes in a restore.
 func (m *Manifest) removedNodes(snap *store.Snapshot, self string) (ids []string) {
-	for key := range snap.Admissions.All(nodePrefix) {
+	for key := range snap.Principals.All(nodePrefix) {
 		id := strings.TrimPrefix(key, nodePrefix)
-		member := snap.Standing(id).Role == holdfast.RoleMember || slices.Contains(m.Members, id)
+		member := snap.NodeStatus(id).Role == holdfast.RoleMember || slices.Contains(m.Members, id)
 		if id != self && !snap.Removed(id) && (member || m.Kind == backupKind) {
 			ids = append(ids, id)
 		}
@@ -38,7 +38,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 	for _, id := range removed {
 		lines = append(lines, fmt.Sprintf("Node %s is removed. It must be switched off: its replicas start elsewhere. It needs a new join token to return.", snap.NodeName(id)))
 	}
-	for name, home := range snap.Homes.All("") {
+	for name, home := range snap.VolumeBindings.All("") {
 		switch {
 		case !slices.Contains(removed, home.Node) || home.PerNode:
 		case home.Lineage != "":
@@ -54,7 +54,7 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 			}
 		}
 	}
-	for key, space := range snap.Spaces.All("") {
+	for key, space := range snap.Keyspaces.All("") {
 		switch {
 		case m.Kind == backupKind || !snap.Stored(key):
 		case !slices.Contains(snap.SessionVoters(key), self):
@@ -74,35 +74,35 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 		command = restoreCommand + name
 	}
 	removed := m.removedNodes(snap, self)
-	for key, a := range snap.Admissions.All(nodePrefix) {
+	for key, a := range snap.Principals.All(nodePrefix) {
 		id := strings.TrimPrefix(key, nodePrefix)
-		st := *snap.Standing(id)
+		st := *snap.NodeStatus(id)
 		st.Epoch, st.Witnesses, st.Former = st.Epoch+epochBump, []string{self}, nil // the former witnesses can never vote again
 		if slices.Contains(removed, id) {
 			gone := *a
 			gone.Removed, gone.By = tx.Now(), command
 			tx.Put(&gone)
-			st.Role, st.Drained = holdfast.RoleAgent, true
-			st.Liveness, st.Since, st.Why = holdfast.Dead, tx.Now(), "removed by "+command
+			st.Role, st.Drained = holdfast.RoleWorker, true
+			st.Liveness, st.Since, st.Reason = holdfast.Dead, tx.Now(), "removed by "+command
 		}
 		tx.Put(&st)
 	}
-	if _, known := snap.Admissions.Get(nodePrefix + self); !known || snap.Removed(self) || m.Kind == backupKind {
-		tx.Put(&holdfast.Admission{Identity: nodePrefix + self, Name: name, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: identity.KeyDigest})
+	if _, known := snap.Principals.Get(nodePrefix + self); !known || snap.Removed(self) || m.Kind == backupKind {
+		tx.Put(&holdfast.Principal{Identity: nodePrefix + self, Name: name, Role: holdfast.RoleMember, Since: tx.Now(), KeyDigest: identity.KeyDigest})
 	}
-	own := snap.Standing(self)
-	tx.Put(&holdfast.Standing{
+	own := snap.NodeStatus(self)
+	tx.Put(&holdfast.NodeStatus{
 		Node: self, Role: holdfast.RoleMember, Liveness: holdfast.Alive, Since: tx.Now(), Labels: own.Labels,
 		Epoch: own.Epoch + epochBump, Witnesses: []string{self},
 	})
-	for _, w := range snap.Witnesses.All("") {
+	for _, w := range snap.LivenessReports.All("") {
 		tx.Delete(w)
 	}
 	for _, token := range snap.Tokens.All("") { // any of them may have been used since
 		tx.Delete(token)
 	}
 	if m.Kind == backupKind {
-		for _, seats := range snap.Seats.All("") { // the session store then bootstraps each keyspace again
+		for _, seats := range snap.Incarnations.All("") { // the session store then bootstraps each keyspace again
 			tx.Delete(seats)
 		}
 	}

@@ -73,7 +73,7 @@ func CheckEmpty(snap *store.Snapshot) error {
 	if snap.Nodes.Len() > 1 {
 		has = append(has, "other nodes")
 	}
-	for key, a := range snap.Admissions.All("") {
+	for key, a := range snap.Principals.All("") {
 		if !strings.HasPrefix(key, nodePrefix) && a.Removed.IsZero() {
 			has = append(has, "users")
 			break

@@ -191,7 +191,7 @@ func (c caller) mayPublish(snap *store.Snapshot, app string, spec *holdfast.Spec
 
 // reservedPorts returns the ports on which Holdfast itself listens on any node, with or without those of routes.
 func reservedPorts(snap *store.Snapshot, routes bool) []uint16 {
-	ports := []uint16{holdfast.SessionPort, holdfast.OwnedPort, network.NamePort, network.VXLANPort, network.WireGuardPort}
+	ports := []uint16{holdfast.SessionPort, holdfast.OwnedPort, network.DNSPort, network.VXLANPort, network.WireGuardPort}
 	for _, n := range snap.Nodes.All("") {
 		ports = append(ports, n.Port, plan.PortOf(n.Registry))
 		if routes {

@@ -71,7 +71,7 @@ func callerOf(ctx context.Context, snap *store.Snapshot, remote string) (caller,
 	case peer.Kind == cluster.NodeKind:
 		return caller{who: peer.String(), role: holdfast.RoleAdmin, from: from, node: true}, nil
 	}
-	a, _ := snap.Admissions.Get(peer.Key())
+	a, _ := snap.Principals.Get(peer.Key())
 	if err := cluster.Admitted(a, peer); err != nil {
 		return caller{who: peer.String(), from: from}, holdfast.Errorf(holdfast.ErrForbidden, "%v: ask an admin for a new context", err)
 	}

@@ -267,11 +267,11 @@ func callCluster(t *testing.T, c *api.Client) {
 	}
 	for _, verb := range []struct {
 		name string
-		want func(holdfast.Standing) bool
+		want func(holdfast.NodeStatus) bool
 	}{
-		{"drain", func(st holdfast.Standing) bool { return st.Drained }},
-		{"undrain", func(st holdfast.Standing) bool { return !st.Drained }},
-		{"promote", func(st holdfast.Standing) bool { return st.Role == holdfast.RoleMember && st.Pinned }},
+		{"drain", func(st holdfast.NodeStatus) bool { return st.Drained }},
+		{"undrain", func(st holdfast.NodeStatus) bool { return !st.Drained }},
+		{"promote", func(st holdfast.NodeStatus) bool { return st.Role == holdfast.RoleMember && st.Pinned }},
 	} {
 		if n, err := c.ChangeNode(ctx, "n1", verb.name); err != nil || !verb.want(n.Standing) {
 			t.Errorf("%s: %+v, %v", verb.name, n.Standing, err)

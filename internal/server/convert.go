@@ -29,14 +29,14 @@ func faultOutcome(o safety.Outcome) api.FaultOutcome {
 	return api.FaultOutcome{Fault: api.Fault(o.Fault), Safe: o.Safe, DataLoss: o.DataLoss, Outage: o.Outage, Lost: o.Lost, Until: o.Until, Do: o.Do}
 }
 
-func placementReport(r *plan.Whereabouts) api.PlacementReport {
+func placementReport(r *plan.PlacementReport) api.PlacementReport {
 	return api.PlacementReport{
 		App: r.App, Service: r.Service, Mode: r.Mode, Note: r.Note,
 		Slots: convertAll(r.Slots, slotPlacement), Unused: convertAll(r.Unused, nodeVerdict),
 	}
 }
 
-func slotPlacement(s plan.Whereabout) api.SlotPlacement {
+func slotPlacement(s plan.SlotPlacement) api.SlotPlacement {
 	return api.SlotPlacement{
 		Slot: s.Slot, Replica: s.Replica, Release: s.Release, Node: s.Node, State: s.State,
 		Placed: s.Placed, Waits: s.Waits, Nodes: convertAll(s.Nodes, nodeVerdict),

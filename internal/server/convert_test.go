@@ -14,7 +14,7 @@ import (
 // TestConversionsKeepTheJSON fails when an internal type gains a field that its wire type or its conversion lacks.
 func TestConversionsKeepTheJSON(t *testing.T) {
 	var report safety.Report
-	var placement plan.Whereabouts
+	var placement plan.PlacementReport
 	fill(reflect.ValueOf(&report).Elem())
 	fill(reflect.ValueOf(&placement).Elem())
 	wire := placementReport(&placement)

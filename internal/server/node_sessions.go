@@ -11,8 +11,8 @@ import (
 
 // checkSessionsWithout returns ErrConflict if a node has the only copy of a keyspace, or is alive and needed for its quorum.
 func checkSessionsWithout(snap *store.Snapshot, node string) error {
-	name, dead := snap.NodeName(node), snap.Standing(node).Dead()
-	for key, seats := range snap.Seats.All("") {
+	name, dead := snap.NodeName(node), snap.NodeStatus(node).Dead()
+	for key, seats := range snap.Incarnations.All("") {
 		voters := snap.SessionVoters(key)
 		if !snap.Stored(key) || !slices.Contains(voters, node) {
 			continue
@@ -20,7 +20,7 @@ func checkSessionsWithout(snap *store.Snapshot, node string) error {
 		if len(voters) == 1 {
 			return holdfast.Errorf(holdfast.ErrConflict, "node %s has the only copy of the sessions of %s: keep it running until a member has copied them, or give --force to lose them", name, key)
 		}
-		others := slices.DeleteFunc(voters, func(id string) bool { return id == node || snap.Standing(id).Dead() })
+		others := slices.DeleteFunc(voters, func(id string) bool { return id == node || snap.NodeStatus(id).Dead() })
 		if !dead && 2*len(others) <= len(seats.Voters) {
 			return holdfast.Errorf(holdfast.ErrConflict, "the sessions of %s would lose quorum without node %s: try again when they have moved to other members, or give --force", key, name)
 		}
@@ -38,7 +38,7 @@ func (s *Server) awaitSessionMove(ctx context.Context, ref string) {
 	snap := s.cfg.State.Snapshot()
 	n, err := findNode(snap, ref)
 	for err == nil {
-		if st := snap.Standing(n.ID); st.Role != holdfast.RoleAgent || st.Dead() || checkSessionsWithout(snap, n.ID) == nil {
+		if st := snap.NodeStatus(n.ID); st.Role != holdfast.RoleWorker || st.Dead() || checkSessionsWithout(snap, n.ID) == nil {
 			return
 		}
 		snap, err = s.cfg.State.Wait(ctx, snap.Revision)

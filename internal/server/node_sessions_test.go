@@ -25,10 +25,10 @@ func TestANodeThatSessionsNeedIsNotRemoved(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a := servertest.Start(t)
 			for _, id := range []string{"n1", "n2", "n3"} {
-				a.Put(t, &holdfast.Standing{Node: id, Role: holdfast.RoleMember}, &holdfast.Node{ID: id, Name: id}, &holdfast.Admission{Identity: "node/" + id, Name: id})
+				a.Put(t, &holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember}, &holdfast.Node{ID: id, Name: id}, &holdfast.Principal{Identity: "node/" + id, Name: id})
 			}
-			a.Put(t, &holdfast.Standing{Node: "n2", Role: holdfast.RoleMember, Liveness: tt.liveness},
-				&holdfast.SessionSeats{App: "shop", Service: "cart", Seats: map[string]uint64{"n1": 1, "n2": 2, "n3": 3}, Voters: tt.voters})
+			a.Put(t, &holdfast.NodeStatus{Node: "n2", Role: holdfast.RoleMember, Liveness: tt.liveness},
+				&holdfast.Incarnations{App: "shop", Service: "cart", ByNode: map[string]uint64{"n1": 1, "n2": 2, "n3": 3}, Voters: tt.voters})
 			if _, err := a.Client.RemoveNode(t.Context(), "n2", tt.force); errors.Is(err, holdfast.ErrConflict) != tt.refused || (err != nil) != tt.refused {
 				t.Errorf("got %v", err)
 			}

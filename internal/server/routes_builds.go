@@ -45,7 +45,7 @@ func (s *Server) upgradeNode(ctx context.Context, in *upgradeInput) (*huma.Strea
 		return nil, err
 	}
 	if peer, ok := cluster.PeerOf(ctx); ok && peer.Kind == cluster.NodeKind {
-		if role := s.cfg.State.Snapshot().Standing(peer.ID).Role; role != holdfast.RoleMember {
+		if role := s.cfg.State.Snapshot().NodeStatus(peer.ID).Role; role != holdfast.RoleMember {
 			return nil, holdfast.Errorf(holdfast.ErrForbidden, "%s holds no state and may not upgrade others: ask at a member", peer)
 		}
 	}

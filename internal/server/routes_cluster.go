@@ -34,16 +34,16 @@ func (s *Server) routeCluster() {
 	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set node labels; an empty value deletes a label"), s.labelNode)
 	for _, v := range []struct {
 		name, summary string
-		change        func(*holdfast.Standing) string
+		change        func(*holdfast.NodeStatus) string
 	}{
-		{"drain", "Move a node's replicas away and schedule no new ones", func(st *holdfast.Standing) string { st.Drained = true; return "is drained" }},
-		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.Standing) string { st.Drained = false; return "may have replicas again" }},
-		{"promote", "Make a node a member", func(st *holdfast.Standing) string {
+		{"drain", "Move a node's replicas away and schedule no new ones", func(st *holdfast.NodeStatus) string { st.Drained = true; return "is drained" }},
+		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.NodeStatus) string { st.Drained = false; return "may have replicas again" }},
+		{"promote", "Make a node a member", func(st *holdfast.NodeStatus) string {
 			st.Role, st.Pinned = holdfast.RoleMember, true
 			return "is to hold the state"
 		}},
-		{"demote", "Make a node a worker", func(st *holdfast.Standing) string {
-			st.Role, st.Pinned = holdfast.RoleAgent, true
+		{"demote", "Make a node a worker", func(st *holdfast.NodeStatus) string {
+			st.Role, st.Pinned = holdfast.RoleWorker, true
 			return "is to hold no state"
 		}},
 	} {
@@ -74,7 +74,7 @@ func (s *Server) clusterView(context.Context, *struct{}) (api.ClusterView, error
 }
 
 func viewNode(snap *store.Snapshot, n *holdfast.Node) api.NodeView {
-	v := api.NodeView{Node: *n, Standing: *snap.Standing(n.ID)}
+	v := api.NodeView{Node: *n, Standing: *snap.NodeStatus(n.ID)}
 	for _, r := range snap.Replicas.All("") {
 		if r.Node != n.ID || viewReplica(snap, r).Status.State.Ended() {
 			continue
@@ -96,7 +96,7 @@ func findNode(snap *store.Snapshot, ref string) (*holdfast.Node, error) {
 			return n, nil
 		}
 	}
-	for key, a := range snap.Admissions.All(principal("")) {
+	for key, a := range snap.Principals.All(principal("")) {
 		id := strings.TrimPrefix(key, principal(""))
 		if _, known := snap.Nodes.Get(id); !known && (id == ref || a.Name == ref) && a.Removed.IsZero() {
 			return &holdfast.Node{ID: id, Name: a.Name}, nil
@@ -106,15 +106,15 @@ func findNode(snap *store.Snapshot, ref string) (*holdfast.Node, error) {
 }
 
 // onNode updates a node's status in the cluster and returns its view.
-func (s *Server) onNode(change func(*holdfast.Standing) string) func(context.Context, *NodePath) (api.NodeView, error) {
+func (s *Server) onNode(change func(*holdfast.NodeStatus) string) func(context.Context, *NodePath) (api.NodeView, error) {
 	return func(ctx context.Context, in *NodePath) (api.NodeView, error) {
-		return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, _ *store.Tx, st *holdfast.Standing) (string, error) {
+		return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, _ *store.Tx, st *holdfast.NodeStatus) (string, error) {
 			role, pinned := st.Role, st.Pinned
 			what := change(st)
 			if st.Role != role && len(s.cfg.Cluster().Etcd) > 0 {
 				return "", holdfast.Errorf(holdfast.ErrConflict, "an external etcd has the state: a node is a member if it joined with --etcd")
 			}
-			if st.Role == holdfast.RoleAgent && (st.Role != role || st.Pinned != pinned) {
+			if st.Role == holdfast.RoleWorker && (st.Role != role || st.Pinned != pinned) {
 				return what, checkOtherMember(snap, st.Node)
 			}
 			return what, nil
@@ -125,7 +125,7 @@ func (s *Server) onNode(change func(*holdfast.Standing) string) func(context.Con
 // checkOtherMember returns ErrConflict if no other node is a member or could become one.
 func checkOtherMember(snap *store.Snapshot, node string) error {
 	for id := range snap.Nodes.All("") {
-		if st := snap.Standing(id); id != node && !snap.Removed(id) && !st.Dead() && (st.Role == holdfast.RoleMember || !st.Pinned) {
+		if st := snap.NodeStatus(id); id != node && !snap.Removed(id) && !st.Dead() && (st.Role == holdfast.RoleMember || !st.Pinned) {
 			return nil
 		}
 	}
@@ -138,7 +138,7 @@ func checkOtherMember(snap *store.Snapshot, node string) error {
 func checkQuorumWithout(snap *store.Snapshot, node string) error {
 	members, others := 0, 0
 	for id := range snap.Nodes.All("") {
-		st := snap.Standing(id)
+		st := snap.NodeStatus(id)
 		if st.Role != holdfast.RoleMember || snap.Removed(id) {
 			continue
 		}
@@ -146,20 +146,20 @@ func checkQuorumWithout(snap *store.Snapshot, node string) error {
 			others++
 		}
 	}
-	if st := snap.Standing(node); st.Role != holdfast.RoleMember || st.Dead() || 2*others > members {
+	if st := snap.NodeStatus(node); st.Role != holdfast.RoleMember || st.Dead() || 2*others > members {
 		return nil
 	}
 	name := snap.NodeName(node)
 	return holdfast.Errorf(holdfast.ErrConflict, "node %s holds the state, and without it those who do are no majority: `holdfast node demote %s` first", name, name)
 }
 
-func (s *Server) changeNode(ctx context.Context, ref string, change func(*store.Snapshot, *store.Tx, *holdfast.Standing) (string, error)) (api.NodeView, error) {
+func (s *Server) changeNode(ctx context.Context, ref string, change func(*store.Snapshot, *store.Tx, *holdfast.NodeStatus) (string, error)) (api.NodeView, error) {
 	var n *holdfast.Node
 	err := s.update(ctx, func(snap *store.Snapshot, tx *store.Tx) (err error) {
 		if n, err = findNode(snap, ref); err != nil {
 			return err
 		}
-		st := *snap.Standing(n.ID)
+		st := *snap.NodeStatus(n.ID)
 		st.Labels = maps.Clone(st.Labels)
 		what, err := change(snap, tx, &st)
 		if err != nil {
@@ -181,7 +181,7 @@ type labelInput struct {
 }
 
 func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, error) {
-	return s.changeNode(ctx, in.Node, func(_ *store.Snapshot, _ *store.Tx, st *holdfast.Standing) (string, error) {
+	return s.changeNode(ctx, in.Node, func(_ *store.Snapshot, _ *store.Tx, st *holdfast.NodeStatus) (string, error) {
 		if st.Labels == nil {
 			st.Labels = map[string]string{}
 		}
@@ -204,12 +204,12 @@ func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeV
 	if !in.Force {
 		s.awaitSessionMove(ctx, in.Node)
 	}
-	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.Standing) (string, error) {
+	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.NodeStatus) (string, error) {
 		name := snap.NodeName(st.Node)
 		if v := viewNode(snap, &holdfast.Node{ID: st.Node}); v.Replicas > 0 && !st.Dead() && !in.Force {
 			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is alive and has %d replicas: `holdfast node drain %s` first, or give --force", name, v.Replicas, name)
 		}
-		a, ok := snap.Admissions.Get(principal(st.Node))
+		a, ok := snap.Principals.Get(principal(st.Node))
 		if !ok || st.Node == s.cfg.Info().Node {
 			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: remove it at another node", name)
 		}
@@ -223,7 +223,7 @@ func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeV
 		gone := *a
 		gone.Removed, gone.By = tx.Now(), callerIn(ctx).who
 		tx.Put(&gone)
-		st.Role, st.Drained = holdfast.RoleAgent, true // liveness reports decide whether it may still run replicas that must not run twice
+		st.Role, st.Drained = holdfast.RoleWorker, true // liveness reports decide whether it may still run replicas that must not run twice
 		return "was removed from the cluster", nil
 	})
 }

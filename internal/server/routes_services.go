@@ -105,7 +105,7 @@ func (s *Server) placement(_ context.Context, in *ServicePath) (api.PlacementRep
 	if _, err := viewOneService(snap, in.App, in.Service); err != nil {
 		return api.PlacementReport{}, err
 	}
-	out, err := plan.Why(snap, in.App, in.Service, s.cfg.Now())
+	out, err := plan.ExplainPlacement(snap, in.App, in.Service, s.cfg.Now())
 	if err != nil {
 		return api.PlacementReport{}, err
 	}
@@ -177,7 +177,7 @@ func (g GraceQuery) within(decide planFunc) planFunc {
 		if err != nil || grace < 0 {
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "grace %q: want a duration like 1m30s", g.Grace)
 		}
-		return plan.Within((*holdfast.Duration)(&grace), actions), nil
+		return plan.WithGrace((*holdfast.Duration)(&grace), actions), nil
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *Server) routeSessions() {
 
 // sessionBackend is an open connection to the store that holds a service's sessions.
 type sessionBackend struct {
-	*ownership.Book
+	*ownership.Registry
 	snap     *store.Snapshot
 	service  *holdfast.Service
 	sessions *holdfast.Sessions
@@ -67,13 +67,13 @@ func (s *Server) openSessionStore(app, service string) (*sessionBackend, error) 
 	}
 	url := k.sessions.Store
 	if url == "" {
-		space, ok := snap.Spaces.Get(store.ServiceKey(app, service))
+		space, ok := snap.Keyspaces.Get(store.ServiceKey(app, service))
 		if !ok {
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the sessions of service %s have no place yet", service)
 		}
 		url = space.URL(s.cfg.SessionStore)
 	}
-	k.Book, err = ownership.Open(url, k.sessions.TTL.Std())
+	k.Registry, err = ownership.Open(url, k.sessions.TTL.Std())
 	return k, err
 }
 
@@ -131,11 +131,11 @@ func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]api.Session
 }
 
 func viewSession(s ownership.Session) api.SessionView {
-	return api.SessionView{Name: s.Name, Owner: s.Owner, Epoch: s.Epoch, Bytes: s.Bytes, Dies: s.Dies}
+	return api.SessionView{Name: s.Name, Owner: s.Owner, Epoch: s.Epoch, Bytes: s.Bytes, Dies: s.Expires}
 }
 
 func viewKey(k ownership.Key) api.SessionView {
-	return api.SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Dies: k.Dies, State: k.Items}
+	return api.SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Dies: k.Expires, State: k.Items}
 }
 
 // sessionStoreError gives a session store error its kind.

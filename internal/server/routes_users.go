@@ -56,13 +56,13 @@ type renewInput struct {
 
 func userKey(name string) string { return cluster.Identity{Kind: cluster.UserKind, ID: name}.Key() }
 
-func userOf(a *holdfast.Admission) api.User {
+func userOf(a *holdfast.Principal) api.User {
 	return api.User{Name: a.Name, Role: a.Role, Apps: a.Apps, Since: a.Since, Expires: a.Until, Once: a.Once}
 }
 
 func (s *Server) users(context.Context, *struct{}) ([]api.User, error) {
 	out := []api.User{}
-	for _, a := range s.cfg.State.Snapshot().Admissions.All(string(cluster.UserKind) + "/") {
+	for _, a := range s.cfg.State.Snapshot().Principals.All(string(cluster.UserKind) + "/") {
 		if a.Removed.IsZero() {
 			out = append(out, userOf(a))
 		}
@@ -90,12 +90,12 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	if r.Life > 0 {
 		life = time.Duration(r.Life) * time.Second
 	}
-	return s.grant(ctx, r.Request, r.Name, life, func(snap *store.Snapshot, tx *store.Tx, keyDigest string) (*holdfast.Admission, error) {
-		if old, ok := snap.Admissions.Get(userKey(r.Name)); ok && old.Removed.IsZero() && !r.Replace {
+	return s.grant(ctx, r.Request, r.Name, life, func(snap *store.Snapshot, tx *store.Tx, keyDigest string) (*holdfast.Principal, error) {
+		if old, ok := snap.Principals.Get(userKey(r.Name)); ok && old.Removed.IsZero() && !r.Replace {
 			return nil, holdfast.Errorf(holdfast.ErrConflict, "user %s is there already: `holdfast cluster user rm %s` first, or give --replace", r.Name, r.Name)
 		}
 		tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Message: fmt.Sprintf("user %s was let in by %s: %s", r.Name, callerIn(ctx).who, api.User{Role: r.Role, Apps: apps}.Scope())})
-		return &holdfast.Admission{
+		return &holdfast.Principal{
 			Identity: userKey(r.Name), Name: r.Name, Role: r.Role, Apps: apps, Since: tx.Now(),
 			KeyDigest: keyDigest, Life: holdfast.Duration(life), Once: r.Once,
 		}, nil
@@ -138,8 +138,8 @@ func (s *Server) setUser(ctx context.Context, in *setUserInput) (api.User, error
 }
 
 // findUser returns a user's principal. It returns ErrNotFound for an unknown or removed user.
-func findUser(snap *store.Snapshot, name string) (*holdfast.Admission, error) {
-	a, ok := snap.Admissions.Get(userKey(name))
+func findUser(snap *store.Snapshot, name string) (*holdfast.Principal, error) {
+	a, ok := snap.Principals.Get(userKey(name))
 	if !ok || !a.Removed.IsZero() {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "no user %s; `holdfast cluster user ls` lists them", name)
 	}
@@ -148,7 +148,7 @@ func findUser(snap *store.Snapshot, name string) (*holdfast.Admission, error) {
 
 // grant signs a request and stores the certificate's principal. The certificate is returned only if both succeed.
 func (s *Server) grant(ctx context.Context, request []byte, name string, life time.Duration,
-	admit func(*store.Snapshot, *store.Tx, string) (*holdfast.Admission, error),
+	admit func(*store.Snapshot, *store.Tx, string) (*holdfast.Principal, error),
 ) (api.UserGrant, error) {
 	if s.cfg.Authority == nil {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for nobody (--listen off)")
@@ -191,12 +191,12 @@ func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.User
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "%s has no certificate of a user", callerIn(ctx).who)
 	}
 	auditFrom(ctx).setObject(name)
-	a, ok := s.cfg.State.Snapshot().Admissions.Get(userKey(name))
+	a, ok := s.cfg.State.Snapshot().Principals.Get(userKey(name))
 	if !ok {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrNotFound, "no user %s", name)
 	}
-	return s.grant(ctx, in.Body.Request, name, time.Duration(a.Life), func(snap *store.Snapshot, _ *store.Tx, keyDigest string) (*holdfast.Admission, error) {
-		a, ok := snap.Admissions.Get(userKey(name))
+	return s.grant(ctx, in.Body.Request, name, time.Duration(a.Life), func(snap *store.Snapshot, _ *store.Tx, keyDigest string) (*holdfast.Principal, error) {
+		a, ok := snap.Principals.Get(userKey(name))
 		switch {
 		case !ok || !a.Removed.IsZero() || a.KeyDigest != keyDigest:
 			return nil, holdfast.Errorf(holdfast.ErrForbidden, "user %s may renew the certificate of his own key alone", name)

@@ -114,13 +114,13 @@ func want(s *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) int {
 	case spec.Mode == holdfast.Global:
 		eligible := 0
 		for id, n := range s.Nodes.All("") {
-			if c := (place.Node{Node: n, Standing: s.Standing(id), Only: s.Nodes.Len() == 1}); c.Eligible(spec) {
+			if c := (place.Node{Node: n, Status: s.NodeStatus(id), Only: s.Nodes.Len() == 1}); c.Eligible(spec) {
 				eligible++
 			}
 		}
 		return eligible
 	}
-	return svc.Wanted(spec)
+	return svc.DesiredReplicas(spec)
 }
 
 // replicasOf groups an app's replicas by service, each by slot and then by creation.
@@ -146,7 +146,7 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 	if st, ok := s.Statuses.Get(r.ID); ok {
 		v.Status = *st
 	}
-	if _, there := s.Nodes.Get(r.Node); !v.Status.State.Ended() && (!there || s.Standing(r.Node).Dead()) {
+	if _, there := s.Nodes.Get(r.Node); !v.Status.State.Ended() && (!there || s.NodeStatus(r.Node).Dead()) {
 		v.Status.Ready, v.Status.Reason = false, "node "+s.NodeName(r.Node)+" is dead"
 		if r.Pinned && there && !s.Removed(r.Node) {
 			v.Status.State = holdfast.Unknown

@@ -17,7 +17,7 @@ import (
 // settings.
 
 // ConnState is the state of a client connection during a handover.
-type Bequest struct {
+type ConnState struct {
 	FD      int    `json:"-"` // valid in the receiving process
 	Service string // "" if not authenticated
 	ID      uint64
@@ -28,19 +28,19 @@ type Bequest struct {
 	Name    string
 	Library [2]string
 	In, Out []byte
-	Subs    []BequestSub
+	Subs    []SubscriptionState
 	Watched []keyspace.Watch
-	Multi   *BequestMulti
+	Multi   *MultiState
 }
 
 // SubscriptionState is a subscription in a ConnState.
-type BequestSub struct {
+type SubscriptionState struct {
 	Kind uint8
 	Name string
 }
 
 // MultiState is an open transaction in a ConnState.
-type BequestMulti struct {
+type MultiState struct {
 	Queue  []byte
 	N, DB  int
 	Spoilt bool
@@ -52,7 +52,7 @@ const maxHandoverBuffer = 32 << 10
 
 // Handover stops serving and calls take for each connection, from any loop's goroutine. It returns
 // when no connection is left or ctx is done. Remaining connections are closed with the server.
-func (s *Server) Bequeath(ctx context.Context, take func(Bequest)) {
+func (s *Server) Handover(ctx context.Context, take func(ConnState)) {
 	var left sync.WaitGroup
 	for _, l := range s.loops {
 		left.Add(1)
@@ -99,7 +99,7 @@ func (l *loop) handOver(c *conn) {
 		}
 		in = append(in, c.in...)
 	}
-	b := Bequest{
+	b := ConnState{
 		FD: int(c.fd), ID: c.id, Client: c.client, Since: c.since, Proto: c.proto, DB: c.db, Name: c.name, Library: c.library,
 		In: in, Out: c.out, Watched: c.watched,
 	}
@@ -107,11 +107,11 @@ func (l *loop) handOver(c *conn) {
 		b.Service = c.service.Name
 	}
 	for s := range c.subs {
-		b.Subs = append(b.Subs, BequestSub{uint8(s.kind), s.name})
+		b.Subs = append(b.Subs, SubscriptionState{uint8(s.kind), s.name})
 	}
 	size := len(b.In)
 	if m := c.multi; m != nil {
-		b.Multi = &BequestMulti{m.queue, m.n, m.db, m.aborted}
+		b.Multi = &MultiState{m.queue, m.n, m.db, m.aborted}
 		size += len(m.queue)
 	}
 	if size <= maxHandoverBuffer && len(b.Out) <= maxHandoverBuffer {
@@ -122,14 +122,14 @@ func (l *loop) handOver(c *conn) {
 
 // Adopt serves connections handed over by another server. It closes those whose service is not
 // open.
-func (s *Server) Adopt(all []Bequest) {
+func (s *Server) Adopt(all []ConnState) {
 	for i, b := range all {
 		l := s.loops[i%len(s.loops)]
 		l.post(func() { l.adopt(&b) })
 	}
 }
 
-func (l *loop) adopt(b *Bequest) {
+func (l *loop) adopt(b *ConnState) {
 	l.srv.mu.RLock()
 	v := l.srv.services[b.Service]
 	l.srv.mu.RUnlock()

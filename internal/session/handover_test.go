@@ -65,8 +65,8 @@ func TestHandoverKeepsClients(t *testing.T) {
 
 	end()
 	var mu sync.Mutex
-	var left []Bequest
-	servers[0].Bequeath(t.Context(), func(b Bequest) {
+	var left []ConnState
+	servers[0].Handover(t.Context(), func(b ConnState) {
 		mu.Lock()
 		defer mu.Unlock()
 		if b.FD, err = unix.FcntlInt(uintptr(b.FD), unix.F_DUPFD_CLOEXEC, 0); err != nil {

@@ -34,8 +34,8 @@ type loop struct {
 	spare     []*batch
 	batchHint int // recent batch size in bytes
 
-	successor    func(Bequest) // set during a handover; no more commands are served
-	handoverDone func()        // called once all connections are handed over
+	successor    func(ConnState) // set during a handover; no more commands are served
+	handoverDone func()          // called once all connections are handed over
 }
 
 const readSize = 64 << 10

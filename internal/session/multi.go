@@ -49,7 +49,7 @@ func (l *loop) queue(c *conn, local *local, args [][]byte) {
 	case local != nil:
 		before := len(l.out)
 		local.run(l, c, args)
-		args = keyspace.Say(bytes.Clone(l.out[before:]))
+		args = keyspace.Echo(bytes.Clone(l.out[before:]))
 		l.out = l.out[:before]
 	}
 	if limit := c.limits.Bulk; len(c.multi.queue) > limit {

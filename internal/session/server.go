@@ -180,7 +180,7 @@ func (s *Server) Drop(name string) {
 // SetLimits writes a service's limits to its log, unless they are already there. All replicas then
 // refuse the same commands, including during replay. Existing data is kept. The command may be lost
 // like any other, so call SetLimits periodically.
-func (s *Server) Settle(name string, l keyspace.Limits) {
+func (s *Server) SetLimits(name string, l keyspace.Limits) {
 	s.mu.RLock()
 	v := s.services[name]
 	s.mu.RUnlock()
@@ -193,7 +193,7 @@ func (s *Server) Settle(name string, l keyspace.Limits) {
 	if stated && (now == l.WithDefaults() || !v.log.Leads()) || !v.settingLimits.CompareAndSwap(false, true) {
 		return
 	}
-	batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, keyspace.SayLimits(l))
+	batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, keyspace.LimitsCommand(l))
 	v.log.Submit(batch, func([][]byte, error) { v.settingLimits.Store(false) })
 }
 

@@ -318,7 +318,7 @@ func TestLoweringLimitsKeepsData(t *testing.T) {
 		if limit > 0 {
 			c.expect(":20", "DBSIZE")
 		}
-		s.Settle("app", limits)
+		s.SetLimits("app", limits)
 		for i := range 20 {
 			c.expect("OK", "SET", fmt.Sprint("k", i), "v")
 		}

@@ -21,7 +21,7 @@ type NodeView struct {
 	SharedFile func(name string) bool
 	Gateway    func(key string) bool
 	// Redact returns value without any app secrets that it contains.
-	Shorten func(key string, value []byte) []byte
+	Redact func(key string, value []byte) []byte
 	// Backup reports whether the node may record that it holds a volume snapshot.
 	Backup func(*Snapshot, *holdfast.Backup) bool
 	// Refused is called with the reason for each refused commit.
@@ -117,7 +117,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 			}
 		case appKind, releaseKind:
 			if e.Value != nil && !mine.has(app) {
-				e.Value = v.Shorten(e.Key, e.Value)
+				e.Value = v.Redact(e.Key, e.Value)
 			}
 		case eventKind, tokenKind, auditKind:
 			continue
@@ -181,11 +181,11 @@ func (v NodeView) mayWrite(op Op) bool {
 		_, there := v.Snapshot().Events.Get(key)
 		return put && !there && (e.Node == v.Node || v.own(e.Replica))
 	case incarnationsKind: // a demoted member may lead a group until it has handed it over
-		seats, there := v.Snapshot().Seats.Get(key)
-		return op.Value != nil && there && seats.Seats[v.Node] != 0
+		seats, there := v.Snapshot().Incarnations.Get(key)
+		return op.Value != nil && there && seats.ByNode[v.Node] != 0
 	case bindingKind: // the node may delete or report on the binding of its own volume
-		h, there := v.Snapshot().Homes.Get(key)
-		next, put := record.(*holdfast.Home)
+		h, there := v.Snapshot().VolumeBindings.Get(key)
+		next, put := record.(*holdfast.VolumeBinding)
 		return there && h.Node == v.Node && (record == nil || put && isReportOn(*h, *next))
 	case auditKind:
 		e, put := record.(*holdfast.AuditEntry)
@@ -208,7 +208,7 @@ func (v NodeView) own(id string) bool {
 }
 
 // isReportOn reports whether next differs from h only in what the volume's node observes.
-func isReportOn(h, next holdfast.Home) bool {
+func isReportOn(h, next holdfast.VolumeBinding) bool {
 	if !next.Since.Equal(h.Since) {
 		return false
 	}

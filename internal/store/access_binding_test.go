@@ -12,9 +12,9 @@ import (
 func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
 	v := viewOf("n2", mem.New())
 	v.Snapshot = func() *store.Snapshot {
-		return store.NewSnapshot(1, &holdfast.Home{Volume: "own", Node: "n2"}, &holdfast.Home{Volume: "other", Node: "n1"})
+		return store.NewSnapshot(1, &holdfast.VolumeBinding{Volume: "own", Node: "n2"}, &holdfast.VolumeBinding{Volume: "other", Node: "n1"})
 	}
-	for h, want := range map[holdfast.Home]bool{
+	for h, want := range map[holdfast.VolumeBinding]bool{
 		{Volume: "own", Node: "n2", ID: "x", Missing: true}:      true,
 		{Volume: "own", Node: "n2", Device: "/d", DeviceID: "x"}: true,
 		{Volume: "own", Node: "n2", PerNode: true}:               false,

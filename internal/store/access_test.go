@@ -16,7 +16,7 @@ import (
 func viewOf(node string, kv store.KV) store.NodeView {
 	return store.NodeView{
 		KV: kv, Node: node, Gateway: func(string) bool { return false }, SharedFile: func(string) bool { return false },
-		Shorten: func(string, []byte) []byte { return []byte(`{"note":"short"}`) }, Refused: func(error) {},
+		Redact: func(string, []byte) []byte { return []byte(`{"note":"short"}`) }, Refused: func(error) {},
 	}
 }
 

@@ -2,18 +2,18 @@ package store
 
 // Table names for Change. Only the tables that callers need are exported.
 const (
-	Apps       = appKind
-	Services   = serviceKind
-	Releases   = releaseKind
-	Replicas   = replicaKind
-	Statuses   = statusKind
-	Drains     = drainKind
-	Nodes      = nodeKind
-	Standings  = nodeStatusKind
-	Witnesses  = livenessKind
-	Homes      = bindingKind
-	Files      = fileKind
-	Admissions = principalKind
+	Apps            = appKind
+	Services        = serviceKind
+	Releases        = releaseKind
+	Replicas        = replicaKind
+	Statuses        = statusKind
+	Drains          = drainKind
+	Nodes           = nodeKind
+	NodeStatuses    = nodeStatusKind
+	LivenessReports = livenessKind
+	VolumeBindings  = bindingKind
+	Files           = fileKind
+	Principals      = principalKind
 )
 
 // Change identifies a key whose value may have changed.

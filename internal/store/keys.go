@@ -79,9 +79,9 @@ func keyOf(record any) (kind, key string) {
 		return drainKind, DrainKey(v.Replica, v.Node)
 	case *holdfast.Node:
 		return nodeKind, v.ID
-	case *holdfast.Standing:
+	case *holdfast.NodeStatus:
 		return nodeStatusKind, v.Node
-	case *holdfast.Witness:
+	case *holdfast.LivenessReport:
 		return livenessKind, v.Node
 	case *holdfast.File:
 		return fileKind, filePrefix(v.App, v.Name)
@@ -91,19 +91,19 @@ func keyOf(record any) (kind, key string) {
 		return sealedKind, SealedKey(v.Key, v.Name)
 	case *holdfast.Token:
 		return tokenKind, v.ID
-	case *holdfast.Admission:
+	case *holdfast.Principal:
 		return principalKind, v.Identity
 	case *holdfast.Rotation:
 		return rotationKind, rotationKey
 	case *holdfast.AuditEntry:
 		return auditKind, v.ID
-	case *holdfast.SessionSpace:
+	case *holdfast.Keyspace:
 		return keyspaceKind, ServiceKey(v.App, v.Service)
-	case *holdfast.SessionSeats:
+	case *holdfast.Incarnations:
 		return incarnationsKind, ServiceKey(v.App, v.Service)
 	case *holdfast.VolumeOwner:
 		return ownerKind, v.Volume
-	case *holdfast.Home:
+	case *holdfast.VolumeBinding:
 		if v.PerNode {
 			return bindingKind, perNodeBindingKey(v.Volume, v.Node)
 		}
@@ -143,9 +143,9 @@ func (s *Snapshot) table(kind string) revisioned {
 	case nodeKind:
 		table = s.Nodes
 	case nodeStatusKind:
-		table = s.Standings
+		table = s.NodeStatuses
 	case livenessKind:
-		table = s.Witnesses
+		table = s.LivenessReports
 	case fileKind:
 		table = s.Files
 	case eventKind:
@@ -155,19 +155,19 @@ func (s *Snapshot) table(kind string) revisioned {
 	case tokenKind:
 		table = s.Tokens
 	case principalKind:
-		table = s.Admissions
+		table = s.Principals
 	case rotationKind:
 		table = s.rotations
 	case auditKind:
 		table = s.Audit
 	case keyspaceKind:
-		table = s.Spaces
+		table = s.Keyspaces
 	case incarnationsKind:
-		table = s.Seats
+		table = s.Incarnations
 	case ownerKind:
 		table = s.Owners
 	case bindingKind:
-		table = s.Homes
+		table = s.VolumeBindings
 	case backupKind:
 		table = s.Backups
 	case leaderKind:
@@ -198,7 +198,7 @@ func FileName(key string) string {
 }
 
 // ElectionOf returns the election whose leader is stored at an engine key, or "" for other keys.
-func OfficeOf(key string) string {
+func ElectionOf(key string) string {
 	election, _ := strings.CutPrefix(key, root+leaderKind+"/")
 	if election == key {
 		return ""

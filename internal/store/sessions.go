@@ -8,8 +8,8 @@ import (
 // HasSessionReplica reports whether node has a replica of any keyspace. A demoted member keeps its
 // replicas until the Raft groups remove them.
 func (s *Snapshot) HasSessionReplica(node string) bool {
-	for _, seats := range s.Seats.All("") {
-		if seats.Seats[node] != 0 {
+	for _, seats := range s.Incarnations.All("") {
+		if seats.ByNode[node] != 0 {
 			return true
 		}
 	}
@@ -19,11 +19,11 @@ func (s *Snapshot) HasSessionReplica(node string) bool {
 // SessionVoters returns the sorted IDs of the nodes with a voting replica of the keyspace of the
 // service at key.
 func (s *Snapshot) SessionVoters(key string) (nodes []string) {
-	seats, ok := s.Seats.Get(key)
+	seats, ok := s.Incarnations.Get(key)
 	if !ok {
 		return nil
 	}
-	for node, replica := range seats.Seats {
+	for node, replica := range seats.ByNode {
 		if slices.Contains(seats.Voters, replica) {
 			nodes = append(nodes, node)
 		}
@@ -35,11 +35,11 @@ func (s *Snapshot) SessionVoters(key string) (nodes []string) {
 // RevokeSessionReplicas permanently revokes the session replicas of the matching nodes. Call it at
 // most once per transaction.
 func (tx *Tx) RevokeSessionReplicas(match func(node string) bool) {
-	for _, old := range tx.snap.Seats.All("") {
+	for _, old := range tx.snap.Incarnations.All("") {
 		seats := *old
-		seats.Seats = maps.Clone(old.Seats)
-		maps.DeleteFunc(seats.Seats, func(node string, _ uint64) bool { return match(node) })
-		if len(seats.Seats) < len(old.Seats) {
+		seats.ByNode = maps.Clone(old.ByNode)
+		maps.DeleteFunc(seats.ByNode, func(node string, _ uint64) bool { return match(node) })
+		if len(seats.ByNode) < len(old.ByNode) {
 			tx.Put(&seats)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 )
 
 func TestWorkerWritesIncarnationsOnlyWhileItHasOne(t *testing.T) {
-	snap := store.NewSnapshot(1, &holdfast.SessionSeats{App: "shop", Service: "cart", Seats: map[string]uint64{"demoted": 1}})
+	snap := store.NewSnapshot(1, &holdfast.Incarnations{App: "shop", Service: "cart", ByNode: map[string]uint64{"demoted": 1}})
 	for node, allowed := range map[string]bool{"demoted": true, "worker": false} {
-		value, err := json.Marshal(holdfast.SessionSeats{App: "shop", Service: "cart", Seats: map[string]uint64{node: 2}})
+		value, err := json.Marshal(holdfast.Incarnations{App: "shop", Service: "cart", ByNode: map[string]uint64{node: 2}})
 		if err != nil {
 			t.Fatal(err)
 		}

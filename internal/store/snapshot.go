@@ -14,27 +14,27 @@ import (
 type Snapshot struct {
 	Revision int64
 
-	Apps       Table[holdfast.App]        // key: name
-	Services   Table[holdfast.Service]    // key: app/service
-	Releases   Table[holdfast.Release]    // key: app/service/%08d number
-	Replicas   Table[holdfast.Replica]    // key: id
-	Statuses   Table[holdfast.Status]     // key: replica id
-	Drains     Table[holdfast.Drain]      // key: replica id/node id
-	Nodes      Table[holdfast.Node]       // key: id
-	Standings  Table[holdfast.Standing]   // key: node id; see Snapshot.NodeStatus
-	Witnesses  Table[holdfast.Witness]    // key: node id of the member
-	Files      Table[holdfast.File]       // key: app/name/number; see File
-	Events     Table[holdfast.Event]      // key: id; the latest few thousand
-	Sealed     Table[holdfast.Sealed]     // key: name of the sealing key/name
-	Tokens     Table[holdfast.Token]      // key: id
-	Admissions Table[holdfast.Admission]  // key: node/id or user/name
-	Audit      Table[holdfast.AuditEntry] // key: id; the latest entries of recent months
+	Apps            Table[holdfast.App]            // key: name
+	Services        Table[holdfast.Service]        // key: app/service
+	Releases        Table[holdfast.Release]        // key: app/service/%08d number
+	Replicas        Table[holdfast.Replica]        // key: id
+	Statuses        Table[holdfast.Status]         // key: replica id
+	Drains          Table[holdfast.Drain]          // key: replica id/node id
+	Nodes           Table[holdfast.Node]           // key: id
+	NodeStatuses    Table[holdfast.NodeStatus]     // key: node id; see Snapshot.NodeStatus
+	LivenessReports Table[holdfast.LivenessReport] // key: node id of the member
+	Files           Table[holdfast.File]           // key: app/name/number; see File
+	Events          Table[holdfast.Event]          // key: id; the latest few thousand
+	Sealed          Table[holdfast.Sealed]         // key: name of the sealing key/name
+	Tokens          Table[holdfast.Token]          // key: id
+	Principals      Table[holdfast.Principal]      // key: node/id or user/name
+	Audit           Table[holdfast.AuditEntry]     // key: id; the latest entries of recent months
 
-	Spaces  Table[holdfast.SessionSpace] // key: app/service
-	Seats   Table[holdfast.SessionSeats] // key: app/service
-	Owners  Table[holdfast.VolumeOwner]  // key: name of the volume
-	Homes   Table[holdfast.Home]         // key: name of the volume; with "/node id" if PerNode
-	Backups Table[holdfast.Backup]       // key: name of the volume/node id
+	Keyspaces      Table[holdfast.Keyspace]      // key: app/service
+	Incarnations   Table[holdfast.Incarnations]  // key: app/service
+	Owners         Table[holdfast.VolumeOwner]   // key: name of the volume
+	VolumeBindings Table[holdfast.VolumeBinding] // key: name of the volume; with "/node id" if PerNode
+	Backups        Table[holdfast.Backup]        // key: name of the volume/node id
 
 	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name
@@ -76,11 +76,11 @@ func NewSnapshot(revision int64, records ...any) *Snapshot {
 
 // NodeStatus returns the cluster's view of a node, or a default if there is no record yet. Callers
 // must not modify it.
-func (s *Snapshot) Standing(node string) *holdfast.Standing {
-	if st, ok := s.Standings.Get(node); ok {
+func (s *Snapshot) NodeStatus(node string) *holdfast.NodeStatus {
+	if st, ok := s.NodeStatuses.Get(node); ok {
 		return st
 	}
-	return &holdfast.Standing{Node: node}
+	return &holdfast.NodeStatus{Node: node}
 }
 
 // cell is a value and the revision of its last change. It is not generic, because every importer of
@@ -131,13 +131,13 @@ func (s *Snapshot) NeedsEncryption() bool {
 
 // Removed reports whether an operator has removed node from the cluster.
 func (s *Snapshot) Removed(node string) bool {
-	a, ok := s.Admissions.Get("node/" + node)
+	a, ok := s.Principals.Get("node/" + node)
 	return ok && !a.Removed.IsZero()
 }
 
 // NodesRevision returns the revision of the last change to any node's Principal or NodeStatus.
 func (s *Snapshot) NodesRevision() (last int64) {
-	for key := range s.Admissions.All("node/") {
+	for key := range s.Principals.All("node/") {
 		last = max(last, revisionOf(s, principalKind, key), revisionOf(s, nodeStatusKind, key[len("node/"):]))
 	}
 	return last
@@ -190,7 +190,7 @@ func (s *Snapshot) SessionHosts() []string {
 	var members, all []string
 	for id := range s.Nodes.All("") {
 		all = append(all, id)
-		if s.Standing(id).Role == holdfast.RoleMember {
+		if s.NodeStatus(id).Role == holdfast.RoleMember {
 			members = append(members, id)
 		}
 	}
@@ -202,12 +202,12 @@ func (s *Snapshot) SessionHosts() []string {
 
 // BindingOn returns the binding that applies to volume on node. It prefers a binding to that node,
 // then the cluster-wide binding to another node, then the zero value.
-func (s *Snapshot) HomeOn(volume, node string) holdfast.Home {
-	var home holdfast.Home
-	if h, ok := s.Homes.Get(volume); ok {
+func (s *Snapshot) BindingOn(volume, node string) holdfast.VolumeBinding {
+	var home holdfast.VolumeBinding
+	if h, ok := s.VolumeBindings.Get(volume); ok {
 		home = *h
 	}
-	if h, ok := s.Homes.Get(perNodeBindingKey(volume, node)); ok && home.Node != node {
+	if h, ok := s.VolumeBindings.Get(perNodeBindingKey(volume, node)); ok && home.Node != node {
 		home = *h
 	}
 	return home

@@ -24,18 +24,18 @@ type state struct {
 	statuses     *live[holdfast.Status]
 	drains       *live[holdfast.Drain]
 	nodes        *live[holdfast.Node]
-	nodeStatuses *live[holdfast.Standing]
-	liveness     *live[holdfast.Witness]
+	nodeStatuses *live[holdfast.NodeStatus]
+	liveness     *live[holdfast.LivenessReport]
 	files        *live[holdfast.File]
 	events       *live[holdfast.Event]
 	sealed       *live[holdfast.Sealed]
 	tokens       *live[holdfast.Token]
-	principals   *live[holdfast.Admission]
+	principals   *live[holdfast.Principal]
 	audit        *live[holdfast.AuditEntry]
-	keyspaces    *live[holdfast.SessionSpace]
-	incarnations *live[holdfast.SessionSeats]
+	keyspaces    *live[holdfast.Keyspace]
+	incarnations *live[holdfast.Incarnations]
 	owners       *live[holdfast.VolumeOwner]
-	bindings     *live[holdfast.Home]
+	bindings     *live[holdfast.VolumeBinding]
 	backups      *live[holdfast.Backup]
 	rotations    *live[holdfast.Rotation]
 	leaders      *live[leader]
@@ -54,10 +54,10 @@ func newState() *state {
 	s := &state{
 		apps: newLive[holdfast.App](), services: newLive[holdfast.Service](), releases: newLive[holdfast.Release](),
 		replicas: newLive[holdfast.Replica](), statuses: newLive[holdfast.Status](), drains: newLive[holdfast.Drain](),
-		nodes: newLive[holdfast.Node](), nodeStatuses: newLive[holdfast.Standing](), liveness: newLive[holdfast.Witness](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
-		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Admission](), audit: newLive[holdfast.AuditEntry](),
-		keyspaces: newLive[holdfast.SessionSpace](), incarnations: newLive[holdfast.SessionSeats](),
-		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.Home](), backups: newLive[holdfast.Backup](),
+		nodes: newLive[holdfast.Node](), nodeStatuses: newLive[holdfast.NodeStatus](), liveness: newLive[holdfast.LivenessReport](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
+		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Principal](), audit: newLive[holdfast.AuditEntry](),
+		keyspaces: newLive[holdfast.Keyspace](), incarnations: newLive[holdfast.Incarnations](),
+		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](),
 		leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
@@ -104,9 +104,9 @@ func (s *state) snapshot() *Snapshot {
 		Revision: s.revision,
 		Apps:     s.apps.freeze(), Services: s.services.freeze(), Releases: s.releases.freeze(),
 		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(),
-		Nodes: s.nodes.freeze(), Standings: s.nodeStatuses.freeze(), Witnesses: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
-		Tokens: s.tokens.freeze(), Admissions: s.principals.freeze(), Audit: s.audit.freeze(), Spaces: s.keyspaces.freeze(), Seats: s.incarnations.freeze(),
-		Owners: s.owners.freeze(), Homes: s.bindings.freeze(), Backups: s.backups.freeze(),
+		Nodes: s.nodes.freeze(), NodeStatuses: s.nodeStatuses.freeze(), LivenessReports: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
+		Tokens: s.tokens.freeze(), Principals: s.principals.freeze(), Audit: s.audit.freeze(), Keyspaces: s.keyspaces.freeze(), Incarnations: s.incarnations.freeze(),
+		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(),
 		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}

@@ -9,7 +9,7 @@ import (
 
 // CrossService checks the rules that involve several services of a deployment. partial means that
 // the app has further services.
-func Together(at At, services []holdfast.Spec, partial bool) {
+func CrossService(at At, services []holdfast.Spec, partial bool) {
 	addresses(at, services)
 	byName := map[string]*holdfast.Spec{}
 	for i := range services {
@@ -37,7 +37,7 @@ func sharedNetwork(at At, s, other *holdfast.Spec) {
 	switch {
 	case strings.HasPrefix(other.NetworkMode, "service:"):
 		at.cannot("%s has no network of its own: name the service that has", other.Name)
-	case Several(s) && other.Replicas != s.Replicas:
+	case MultiReplica(s) && other.Replicas != s.Replicas:
 		at.bad("%s has %d replicas and this has %d: each joins the one of its number", other.Name, other.Replicas, s.Replicas)
 	}
 }

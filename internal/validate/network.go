@@ -64,7 +64,7 @@ func networking(at At, s *holdfast.Spec) {
 	}
 	if name := s.ContainerName; name != "" && !Hostname(name) {
 		at.Key("container_name").bad("%q is not a name that DNS can serve", name)
-	} else if name != "" && Several(s) {
+	} else if name != "" && MultiReplica(s) {
 		at.Key("container_name").bad("is one container's name, but there may be several replicas: take it out, or use networks.*.aliases")
 	}
 	for i, p := range s.Expose {
@@ -78,7 +78,7 @@ func networking(at At, s *holdfast.Spec) {
 		}
 		if in := at.Key("networks", a.Network, "ipv4_address"); a.IPv4.Is6() {
 			in.bad("%q is not an IPv4 address", a.IPv4)
-		} else if a.IPv4.IsValid() && Several(s) {
+		} else if a.IPv4.IsValid() && MultiReplica(s) {
 			in.bad("is one replica's address, but there may be several")
 		}
 	}
@@ -107,8 +107,8 @@ func subnets(at At, s *holdfast.Spec, networks map[string]holdfast.Network) {
 	}
 }
 
-// Several reports whether more than one replica of s may run.
-func Several(s *holdfast.Spec) bool {
+// MultiReplica reports whether more than one replica of s may run.
+func MultiReplica(s *holdfast.Spec) bool {
 	return s.Mode == holdfast.Global || s.Replicas > 1 || s.Scale != nil && s.Scale.Max > 1
 }
 

@@ -18,7 +18,7 @@ import (
 func DidYouMean(word string, known []string) string {
 	best, bestDistance := "", max(2, len(word)/3+1)
 	for _, k := range known {
-		if d := Distance(word, k); d < bestDistance {
+		if d := EditDistance(word, k); d < bestDistance {
 			best, bestDistance = k, d
 		}
 	}
@@ -30,7 +30,7 @@ func DidYouMean(word string, known []string) string {
 
 // EditDistance returns the number of insertions, deletions, substitutions and transpositions that
 // turn a into b.
-func Distance(a, b string) int {
+func EditDistance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64
 	}

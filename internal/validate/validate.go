@@ -123,7 +123,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 			FileSize(at.Key("configs", f.Name), f.Data, false)
 		}
 	}
-	Together(at, d.Services, len(d.Others) > 0)
+	CrossService(at, d.Services, len(d.Others) > 0)
 	for i := range d.Services {
 		s := &d.Services[i]
 		in := at.Key(section(s), s.Name)

@@ -50,7 +50,7 @@ func TestEveryWriteMayFail(t *testing.T) {
 			return errorOf(s.Receive(ctx, old, time.Time{}, tar))
 		},
 		"recover": func(s *Store, old Snapshot, _ *bytes.Buffer) error {
-			s.Follow("a", func(string) holdfast.Home { return holdfast.Home{Epoch: 1} })
+			s.Follow("a", func(string) holdfast.VolumeBinding { return holdfast.VolumeBinding{Epoch: 1} })
 			return s.Recover(ctx, dataVolume, old.ID)
 		},
 		"fill": func(s *Store, _ Snapshot, _ *bytes.Buffer) error {

@@ -12,12 +12,12 @@ import (
 
 // Follow sets this node's ID and the function that looks up a volume's binding, which returns the
 // zero value for an unbound volume. Call it before using the store.
-func (s *Store) Follow(node string, binding func(volume string) holdfast.Home) {
+func (s *Store) Follow(node string, binding func(volume string) holdfast.VolumeBinding) {
 	s.node, s.binding = node, binding
 }
 
 // Matches reports whether i is the volume that h describes, not an older or unrelated one of the same name.
-func (i Info) Matches(h holdfast.Home) bool {
+func (i Info) Matches(h holdfast.VolumeBinding) bool {
 	return i.Epoch >= h.Epoch && (h.ID == "" || i.ID == h.ID)
 }
 
@@ -58,7 +58,7 @@ func (i Info) Device() (path, id string) {
 
 // DeviceMissing reports whether the directory that h's volume binds is absent, or an empty one has taken its place. Another
 // directory with content is accepted: an operator has copied the data, or the file system has no stable inode numbers.
-func DeviceMissing(h holdfast.Home) bool {
+func DeviceMissing(h holdfast.VolumeBinding) bool {
 	return h.DeviceID != "" && directoryID(h.Device) != h.DeviceID && pathState(h.Device) != holdfast.PathPresent
 }
 

@@ -11,7 +11,7 @@ func TestAMissingVolumeIsNotCreatedAgain(t *testing.T) {
 	s, _ := newVolume(t)
 	snap, err := s.Snapshot(ctx, "data", "", Freezer{})
 	must(t, err)
-	s.Follow("a", func(string) holdfast.Home { return holdfast.Home{Node: "a", ID: snap.VolumeID} })
+	s.Follow("a", func(string) holdfast.VolumeBinding { return holdfast.VolumeBinding{Node: "a", ID: snap.VolumeID} })
 	refused := func(when string) {
 		t.Helper()
 		_, err := s.Acquire(ctx, dataVolume, "db-1", nil)

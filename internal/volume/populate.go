@@ -18,7 +18,7 @@ import (
 
 // Populate writes a volume's initial content into the empty directory dir, and sets the owner and
 // mode of dir. If it fails, its output is discarded.
-type Fill func(ctx context.Context, dir string) error
+type Populate func(ctx context.Context, dir string) error
 
 // Initial content is written to stagingDir, which is inside the volume so that this works on any
 // file system. The rename to stagedDir marks it complete and durable. Its entries are then moved
@@ -30,7 +30,7 @@ const (
 )
 
 // populate populates a volume if it is empty and unused. The caller holds the volume's lock.
-func (s *Store) populate(ctx context.Context, name string, populate Fill) error {
+func (s *Store) populate(ctx context.Context, name string, populate Populate) error {
 	users, err := s.users(name)
 	if err != nil || len(users) > 0 {
 		return err
@@ -127,7 +127,7 @@ func syncTree(dir string) error {
 // FromDir populates a volume from the directory target in the root file system at root. If target
 // does not exist, the volume stays empty. Symlinks in target resolve as in a container and cannot
 // escape root.
-func FromDir(root, target string) Fill {
+func FromDir(root, target string) Populate {
 	return func(ctx context.Context, dir string) error {
 		f, err := os.Open(root)
 		if err != nil {
@@ -141,7 +141,7 @@ func FromDir(root, target string) Fill {
 // FromImage populates a volume from the directory target in an image. The image is an EROFS file or
 // a list of lower directories, uppermost first, as in container.Rootfs. It is mounted detached, so
 // other processes do not see it.
-func FromImage(erofs string, dirs []string, target string) Fill {
+func FromImage(erofs string, dirs []string, target string) Populate {
 	return func(ctx context.Context, dir string) error {
 		if erofs == "" && len(dirs) == 1 {
 			return FromDir(dirs[0], target)(ctx, dir)

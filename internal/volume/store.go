@@ -52,7 +52,7 @@ type Store struct {
 	now func() time.Time
 	// node and binding are set by Follow.
 	node    string
-	binding func(volume string) holdfast.Home
+	binding func(volume string) holdfast.VolumeBinding
 	// capturing has the names of the volumes that are being copied, and whether a replica has used each since the copy began.
 	capturing sync.Map
 	added     atomic.Uint64 // snapshots
@@ -74,7 +74,7 @@ func Open(dir string, log *slog.Logger) (*Store, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	s := &Store{dir: dir, log: log, now: time.Now, maxManual: maxManualSnapshots, binding: func(string) holdfast.Home { return holdfast.Home{} }, locks: map[string]*volumeLock{}}
+	s := &Store{dir: dir, log: log, now: time.Now, maxManual: maxManualSnapshots, binding: func(string) holdfast.VolumeBinding { return holdfast.VolumeBinding{} }, locks: map[string]*volumeLock{}}
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("open volumes: %w", err)
 	}
@@ -146,7 +146,7 @@ func (s *Store) data(name string) string { return filepath.Join(s.dir, name, dat
 //
 // It returns ErrNotFound for a missing external volume, and ErrConflict if the volume exists with
 // other driver options. See also CheckPresent.
-func (s *Store) Ensure(ctx context.Context, v holdfast.Volume, populate Fill) (path string, err error) {
+func (s *Store) Ensure(ctx context.Context, v holdfast.Volume, populate Populate) (path string, err error) {
 	if err := checkName("volume", v.Name); err != nil {
 		return "", err
 	}
@@ -185,7 +185,7 @@ func errOtherOptions(name string) error {
 }
 
 // Acquire is like Ensure, and records that replica uses v until Release.
-func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, populate Fill) (path string, err error) {
+func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, populate Populate) (path string, err error) {
 	if err := errors.Join(checkName("volume", v.Name), checkName("replica", replica)); err != nil {
 		return "", err
 	}
@@ -201,7 +201,7 @@ func (s *Store) Acquire(ctx context.Context, v holdfast.Volume, replica string, 
 
 // AcquireAnonymous is like Acquire for the replica's anonymous volume at the mount point target.
 // Release removes the volume.
-func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, populate Fill) (path string, err error) {
+func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, populate Populate) (path string, err error) {
 	if err := checkName("replica", replica); err != nil {
 		return "", err
 	}
@@ -216,7 +216,7 @@ func (s *Store) AcquireAnonymous(ctx context.Context, replica, target string, po
 	return path, nil
 }
 
-func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica string, populate Fill) (string, error) {
+func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica string, populate Populate) (string, error) {
 	m, err := parseOptions(v)
 	if err != nil {
 		return "", err

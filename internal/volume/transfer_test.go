@@ -80,7 +80,7 @@ func TestRecoverVolume(t *testing.T) {
 	must(t, err)
 	write(t, stale+"/old", "old")
 	was := listing(t, stale)
-	epoch := func(string) holdfast.Home { return holdfast.Home{Epoch: 1} }
+	epoch := func(string) holdfast.VolumeBinding { return holdfast.VolumeBinding{Epoch: 1} }
 	there.Follow("n1", epoch)
 	v := holdfast.Volume{Name: "data", Labels: map[string]string{"a": "b"}}
 	if err := there.Recover(t.Context(), v, "none"); !errors.Is(err, holdfast.ErrNotFound) || listing(t, stale) != was {
@@ -127,7 +127,7 @@ func TestRecoverVolumeAfterCrash(t *testing.T) {
 	want := listing(t, data)
 	write(t, data+"/db/table", "later")
 	later := listing(t, data)
-	epoch := func(string) holdfast.Home { return holdfast.Home{Epoch: 1} }
+	epoch := func(string) holdfast.VolumeBinding { return holdfast.VolumeBinding{Epoch: 1} }
 	s.Follow("n1", epoch)
 	info, err := s.Inspect("data")
 	must(t, err)

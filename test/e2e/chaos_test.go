@@ -70,7 +70,7 @@ func TestAClusterSurvivesChaos(t *testing.T) {
 	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
 	if whole || *chaosOnly != "" {
 		for _, n := range s.Nodes {
-			n.BoundDisk("2g")
+			n.LimitDisk("2g")
 		}
 	}
 	startAll(t, s)

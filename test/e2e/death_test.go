@@ -32,8 +32,8 @@ func startAll(t *testing.T, s *netlab.Segment) {
 	}
 	s.Nodes[0].Eventually(3*time.Minute, "all nodes take replicas: becoming a member starts an agent anew", func() error {
 		for _, n := range expectMembers(t, s.Nodes[0], 3).Nodes {
-			if st := n.Standing; st.Liveness != "" && st.Liveness != holdfast.Alive || time.Now().Before(st.Calm) {
-				return fmt.Errorf("node %s is %q, calm at %s", n.Name, st.Liveness, st.Calm)
+			if st := n.Standing; st.Liveness != "" && st.Liveness != holdfast.Alive || time.Now().Before(st.CooldownUntil) {
+				return fmt.Errorf("node %s is %q, calm at %s", n.Name, st.Liveness, st.CooldownUntil)
 			}
 		}
 		return nil

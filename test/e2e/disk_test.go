@@ -37,7 +37,7 @@ func tarOf(t *testing.T, size int) string {
 func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "small")
-	n.BoundDisk("256m")
+	n.LimitDisk("256m")
 	n.StartAgent()
 	a := deploy(t, n, serverApp(t, 2, `VERSION=one`, ""))
 	before := a.waitReady("web", 2)
@@ -84,7 +84,7 @@ func TestFullDiskRejectsWritesWithoutDataLoss(t *testing.T) {
 func TestReplicaThatDiesOnAFullDiskIsReplacedLater(t *testing.T) {
 	t.Parallel()
 	n := netlab.New(t, "small")
-	n.BoundDisk("256m")
+	n.LimitDisk("256m")
 	n.StartAgent()
 	a := deploy(t, n, serverApp(t, 3, `VERSION=one`, ""))
 	victim := a.waitReady("web", 3)[0]

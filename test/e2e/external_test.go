@@ -58,7 +58,7 @@ func TestExternalEtcd(t *testing.T) {
 	for _, n := range v.Nodes {
 		want := holdfast.RoleMember
 		if n.Name == follower.Name {
-			want = holdfast.RoleAgent
+			want = holdfast.RoleWorker
 		}
 		if n.Standing.Role != want {
 			t.Errorf("node %s is %s, not %s", n.Name, n.Standing.Role, want)

@@ -32,7 +32,7 @@ var (
 var storeFaults = []netlab.Kind{
 	netlab.ContainerDies, netlab.CutPower, netlab.CutOff, netlab.CutLink, netlab.CutOneWay, netlab.LosePackets,
 	netlab.AgentDies, netlab.AgentHangs, netlab.ProcessDies("gateway"), netlab.DiskFull,
-	netlab.ProcessDies("session-store"), netlab.ProcessHangs("session-store"), netlab.ProcessEnds("session-store"),
+	netlab.ProcessDies("session-store"), netlab.ProcessHangs("session-store"), netlab.ProcessStops("session-store"),
 }
 
 const (
@@ -51,7 +51,7 @@ const (
 func TestNoSessionIsLostUnderFaults(t *testing.T) {
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
-		n.BoundDisk("640m")
+		n.LimitDisk("640m")
 	}
 	startAll(t, s)
 	a := deploy(t, s.Nodes[0], counting(t, 3, "")+fmt.Sprintf(`  cart:

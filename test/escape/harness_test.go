@@ -30,7 +30,7 @@ import (
 // target is a runtime that is attacked.
 type target struct {
 	name string
-	park container.ParkOptions
+	park container.SandboxOptions
 	open func(t *testing.T, dir, cgroup string) (container.Runtime, io.Closer, error)
 	// binary is what an attacker would like to overwrite.
 	binary string
@@ -58,12 +58,12 @@ func targets(t *testing.T) []target {
 		}
 	}
 	list := []target{
-		{"own", container.ParkOptions{}, own, self, false},
-		{"own-hostuserns", container.ParkOptions{HostUserNS: true}, own, self, false},
+		{"own", container.SandboxOptions{}, own, self, false},
+		{"own-hostuserns", container.SandboxOptions{HostUserNS: true}, own, self, false},
 	}
 	for _, program := range []string{"runc", "crun"} {
 		path := testenv.Program(t, program)
-		list = append(list, target{program, container.ParkOptions{}, foreign(program), path, true})
+		list = append(list, target{program, container.SandboxOptions{}, foreign(program), path, true})
 	}
 	return list
 }
@@ -118,7 +118,7 @@ type option func(*container.Spec)
 
 func (a *arena) spec(args []string, options ...option) container.Spec {
 	a.Helper()
-	sandbox, err := a.rt.Park(a.Context(), a.target.park)
+	sandbox, err := a.rt.Prewarm(a.Context(), a.target.park)
 	a.must(err)
 	id := "e" + strings.ToLower(rand.Text())[:12]
 	a.ids = append(a.ids, sandbox.ID, id)

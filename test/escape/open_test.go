@@ -25,24 +25,24 @@ func TestAttacksWork(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		args func(a *arena) []string
-		park container.ParkOptions
+		park container.SandboxOptions
 		open func(a *arena, s *container.Spec)
 	}{
-		{"calls", words("calls"), container.ParkOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.Seccomp = nil }},
-		{"devices", words("devices", ""), container.ParkOptions{}, func(_ *arena, s *container.Spec) {
+		{"calls", words("calls"), container.SandboxOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.Seccomp = nil }},
+		{"devices", words("devices", ""), container.SandboxOptions{}, func(_ *arena, s *container.Spec) {
 			s.OCI.Linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: true, Access: "rwm"}}
 		}},
-		{"processes", words("kill", fmt.Sprint(os.Getpid())), container.ParkOptions{HostPID: true}, nil},
-		{"socket", func(a *arena) []string { return []string{"connect", listen(a)} }, container.ParkOptions{HostNet: true}, nil},
-		{"mounts", secret("mounts"), container.ParkOptions{}, func(a *arena, s *container.Spec) { bind(a.dir, "/vol")(s) }},
-		{"directory", secret("climb"), container.ParkOptions{}, func(a *arena, s *container.Spec) {
+		{"processes", words("kill", fmt.Sprint(os.Getpid())), container.SandboxOptions{HostPID: true}, nil},
+		{"socket", func(a *arena) []string { return []string{"connect", listen(a)} }, container.SandboxOptions{HostNet: true}, nil},
+		{"mounts", secret("mounts"), container.SandboxOptions{}, func(a *arena, s *container.Spec) { bind(a.dir, "/vol")(s) }},
+		{"directory", secret("climb"), container.SandboxOptions{}, func(a *arena, s *container.Spec) {
 			bind(a.dir, "/vol")(s)
 			s.OCI.Process.Cwd = "/vol"
 		}},
-		{"set-user-id", words("suid"), container.ParkOptions{}, func(_ *arena, s *container.Spec) { asUser(s) }},
-		{"writes", words("writes"), container.ParkOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.ReadonlyPaths = nil }},
-		{"masks", words("proc"), container.ParkOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.MaskedPaths = nil }},
-		{"handles", words("shocker", "/vol"), container.ParkOptions{}, func(a *arena, s *container.Spec) {
+		{"set-user-id", words("suid"), container.SandboxOptions{}, func(_ *arena, s *container.Spec) { asUser(s) }},
+		{"writes", words("writes"), container.SandboxOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.ReadonlyPaths = nil }},
+		{"masks", words("proc"), container.SandboxOptions{}, func(_ *arena, s *container.Spec) { s.OCI.Linux.MaskedPaths = nil }},
+		{"handles", words("shocker", "/vol"), container.SandboxOptions{}, func(a *arena, s *container.Spec) {
 			bind(a.layer(), "/vol")(s)
 			s.OCI.Linux.Seccomp = nil
 			caps := append([]string{"CAP_DAC_READ_SEARCH"}, container.DefaultCapabilities...)

@@ -11,7 +11,7 @@ import (
 
 // LimitDisk puts the node's data on its own disk of the given size, such as "256m", and reboots the
 // node. The disk survives power cuts. Call it before starting the agent.
-func (n *Node) BoundDisk(size string) {
+func (n *Node) LimitDisk(size string) {
 	n.T.Helper()
 	n.PowerOff()
 	if err := os.MkdirAll(n.DataDir(), 0o700); err != nil {

@@ -110,7 +110,7 @@ func ProcessDies(command string) Kind {
 }
 
 // ProcessStops stops a node's `holdfast <command>` process gracefully, as an upgrade does.
-func ProcessEnds(command string) Kind {
+func ProcessStops(command string) Kind {
 	return strike(command, "is to end", unix.SIGTERM)
 }
 

@@ -54,9 +54,9 @@ func changed(snap *store.Snapshot, change func(any) any) *store.Snapshot {
 	})
 	nouns = appendChanged(nouns, snap.Statuses, change)
 	nouns = appendChanged(nouns, snap.Nodes, change)
-	nouns = appendChanged(nouns, snap.Standings, change)
-	nouns = appendChanged(nouns, snap.Homes, change)
-	nouns = appendChanged(nouns, snap.Witnesses, change)
+	nouns = appendChanged(nouns, snap.NodeStatuses, change)
+	nouns = appendChanged(nouns, snap.VolumeBindings, change)
+	nouns = appendChanged(nouns, snap.LivenessReports, change)
 	for i, noun := range nouns {
 		if u, ok := noun.(*unreported); ok {
 			nouns[i] = u.Replica
@@ -87,7 +87,7 @@ func startedIsReady(noun any) any {
 }
 
 func notDrained(noun any) any {
-	if n, ok := noun.(*holdfast.Standing); ok {
+	if n, ok := noun.(*holdfast.NodeStatus); ok {
 		open := *n
 		open.Drained = false
 		return &open
@@ -96,11 +96,11 @@ func notDrained(noun any) any {
 }
 
 func suspectIsDead(noun any) any {
-	w, ok := noun.(*holdfast.Witness)
+	w, ok := noun.(*holdfast.LivenessReport)
 	if !ok {
 		return noun
 	}
-	hasty := &holdfast.Witness{Node: w.Node, Silent: map[string]holdfast.Silence{}}
+	hasty := &holdfast.LivenessReport{Node: w.Node, Silent: map[string]holdfast.Suspicion{}}
 	for id, s := range w.Silent {
 		s.Liveness = holdfast.Dead
 		hasty.Silent[id] = s

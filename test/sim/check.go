@@ -101,7 +101,7 @@ func count(snap, seen, judged *store.Snapshot, svc *holdfast.Service) counts {
 	gone := drained(snap)
 	for id, r := range snap.Replicas.All("") {
 		st, reported := seen.Statuses.Get(id)
-		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || reported && st.State.Ended() || judged.Standing(r.Node).Dead() {
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || reported && st.State.Ended() || judged.NodeStatus(r.Node).Dead() {
 			continue
 		}
 		c.alive++
@@ -122,7 +122,7 @@ func want(snap *store.Snapshot, svc *holdfast.Service, rel *holdfast.Release) in
 	case rel.Spec.Mode == holdfast.Global:
 		return snap.Nodes.Len() - len(drained(snap))
 	}
-	return svc.Wanted(&rel.Spec)
+	return svc.DesiredReplicas(&rel.Spec)
 }
 
 // checkAddresses checks that no two replicas that may be running share an address.
@@ -157,7 +157,7 @@ func checkNew(before, after *store.Snapshot) error {
 		if slices.Contains(drained(before), r.Node) && !hasData(before, r) {
 			return fmt.Errorf("%s was made on node %s, which is drained and has none of its data", id, r.Node)
 		}
-		if after.Standing(r.Node).Dead() {
+		if after.NodeStatus(r.Node).Dead() {
 			return fmt.Errorf("%s was made on node %s, which is dead", id, r.Node)
 		}
 		rel, ok := after.ReleaseOfReplica(r)
@@ -166,7 +166,7 @@ func checkNew(before, after *store.Snapshot) error {
 		}
 		for other, o := range before.Replicas.All("") {
 			st, reported := before.Statuses.Get(other)
-			if o.Service == r.Service && o.Slot == r.Slot && (!reported || !st.State.Ended()) && !after.Standing(o.Node).Dead() {
+			if o.Service == r.Service && o.Slot == r.Slot && (!reported || !st.State.Ended()) && !after.NodeStatus(o.Node).Dead() {
 				return fmt.Errorf("%s was made while %s has not ended", id, other)
 			}
 		}
@@ -183,7 +183,7 @@ func hasData(snap *store.Snapshot, r *holdfast.Replica) bool {
 		return false
 	}
 	local := rel.Spec.LocalData(a.Volumes)
-	return slices.ContainsFunc(local.Volumes, func(volume string) bool { return snap.HomeOn(volume, r.Node).Node == r.Node }) ||
+	return slices.ContainsFunc(local.Volumes, func(volume string) bool { return snap.BindingOn(volume, r.Node).Node == r.Node }) ||
 		slices.ContainsFunc(local.Paths, func(p holdfast.HostPath) bool {
 			return p.Writable && slices.Contains(svc.HostPath(p.Path).Nodes, r.Node)
 		})

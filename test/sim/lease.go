@@ -11,7 +11,7 @@ import (
 )
 
 // tick is the heartbeat interval.
-var tick = liveness.BeatEvery(liveness.DefaultLease)
+var tick = liveness.HeartbeatInterval(liveness.DefaultLease)
 
 // tick advances time by one heartbeat interval. Supervisors enforce their fences, members write
 // liveness reports, and all nodes send heartbeats.
@@ -47,12 +47,12 @@ func (n *node) startAgent(s *Sim) {
 
 // reportLiveness simulates one iteration of control.Witness.
 func (n *node) reportLiveness(s *Sim) {
-	was, known := n.seen.Witnesses.Get(n.id)
+	was, known := n.seen.LivenessReports.Get(n.id)
 	var nodes []*holdfast.Node
 	for _, other := range n.seen.Nodes.All("") {
 		nodes = append(nodes, other)
 	}
-	n.witness.Nodes(n.clock(s), nodes, n.seen.Standing)
+	n.witness.Nodes(n.clock(s), nodes, n.seen.NodeStatus)
 	if known && !n.opened {
 		n.witness.Restore(was)
 	}
@@ -64,12 +64,12 @@ func (n *node) reportLiveness(s *Sim) {
 
 // heartbeat simulates one iteration of heartbeat.Sender.
 func (n *node) heartbeat(s *Sim) {
-	lease, st := n.lease, n.seen.Standing(n.id)
+	lease, st := n.lease, n.seen.NodeStatus(n.id)
 	lease.Follow(st.Epoch, st.Witnesses, st.Former)
-	b := lease.Beat(n.clock(s))
+	b := lease.NextHeartbeat(n.clock(s))
 	for _, m := range s.nodes {
 		s.send(n, m, func() {
-			if !m.down && m.opened && m.witness.Hear(m.clock(s), b) {
+			if !m.down && m.opened && m.witness.Receive(m.clock(s), b) {
 				s.send(m, n, func() { lease.Acked(m.id, b.Seq) })
 			}
 		})

@@ -60,7 +60,7 @@ func (s *Sim) addNodes() {
 		s.update(func(_ *store.Snapshot, tx *store.Tx) error {
 			tx.Put(&holdfast.Node{ID: n.id, Name: n.id, CPUs: 8, MemBytes: 16 << 30})
 			if n.member {
-				tx.Put(&holdfast.Standing{Node: n.id, Role: holdfast.RoleMember})
+				tx.Put(&holdfast.NodeStatus{Node: n.id, Role: holdfast.RoleMember})
 			}
 			return nil
 		})
@@ -235,7 +235,7 @@ func (n *node) advanceStop(s *Sim, st *holdfast.Status, r *holdfast.Replica) {
 // drained returns the names of the drained nodes.
 func drained(snap *store.Snapshot) []string {
 	var out []string
-	for id, n := range snap.Standings.All("") {
+	for id, n := range snap.NodeStatuses.All("") {
 		if n.Drained {
 			out = append(out, id)
 		}
@@ -247,7 +247,7 @@ func drained(snap *store.Snapshot) []string {
 func (s *Sim) drain() {
 	n := s.node()
 	s.update(func(snap *store.Snapshot, tx *store.Tx) error {
-		was := snap.Standing(n.id)
+		was := snap.NodeStatus(n.id)
 		others := drained(snap)
 		if !was.Drained && len(others) >= len(s.nodes)-1 {
 			return nil

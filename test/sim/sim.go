@@ -191,7 +191,7 @@ func (s *Sim) plan() error {
 func compare(got, want []plan.Action, next, wantNext time.Time) error {
 	for i := range max(len(got), len(want)) {
 		switch {
-		case i < len(want) && want[i].Reason == plan.Levelling: // a rebalance may wait for the next full plan, and later actions depend on it
+		case i < len(want) && want[i].Reason == plan.Rebalance: // a rebalance may wait for the next full plan, and later actions depend on it
 			return nil
 		case i >= len(got):
 			return fmt.Errorf("a look at what changed alone misses %v", want[i])

@@ -154,7 +154,7 @@ func (s *Sim) spec(name, image string) holdfast.Spec {
 func (s *Sim) repair() {
 	for _, n := range s.nodes {
 		s.update(func(snap *store.Snapshot, tx *store.Tx) error {
-			next := *snap.Standing(n.id)
+			next := *snap.NodeStatus(n.id)
 			next.Drained = false
 			tx.Put(&next)
 			return nil

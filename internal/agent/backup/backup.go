@@ -48,7 +48,7 @@ type Config struct {
 }
 
 // Manager manages the snapshots of one node.
-type Keeper struct {
+type Manager struct {
 	Config
 	listed map[string]ownSnapshots // by volume; used only by syncLocal
 
@@ -58,8 +58,8 @@ type Keeper struct {
 }
 
 // New returns a Manager that does nothing until Run.
-func New(cfg Config) *Keeper {
-	return &Keeper{Config: cfg, listed: map[string]ownSnapshots{}, retryAt: map[string]time.Time{}, sending: map[string]int{}}
+func New(cfg Config) *Manager {
+	return &Manager{Config: cfg, listed: map[string]ownSnapshots{}, retryAt: map[string]time.Time{}, sending: map[string]int{}}
 }
 
 const (
@@ -75,7 +75,7 @@ const Path = "/snapshots"
 
 // Run manages snapshots until ctx is done, and returns its cause. It takes one snapshot and fetches
 // one copy at a time, to limit disk and network load.
-func (k *Keeper) Run(ctx context.Context) error {
+func (k *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return k.loop(ctx, k.syncLocal) })
 	group.Go(func() error { return k.loop(ctx, k.reportBindings) })
@@ -85,7 +85,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Snapshot)) error {
+func (k *Manager) loop(ctx context.Context, look func(context.Context, *store.Snapshot)) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
@@ -99,13 +99,13 @@ func (k *Keeper) loop(ctx context.Context, look func(context.Context, *store.Sna
 }
 
 // syncLocal handles the volumes that are bound to this node, and those that no longer are.
-func (k *Keeper) syncLocal(ctx context.Context, snap *store.Snapshot) {
-	for _, h := range snap.Homes.All("") {
-		if h.Epoch > 0 && !h.PerNode && snap.HomeOn(h.Volume, k.Node).Node != k.Node {
+func (k *Manager) syncLocal(ctx context.Context, snap *store.Snapshot) {
+	for _, h := range snap.VolumeBindings.All("") {
+		if h.Epoch > 0 && !h.PerNode && snap.BindingOn(h.Volume, k.Node).Node != k.Node {
 			k.setAside(ctx, snap, h)
 		}
 	}
-	for _, d := range policy.Duties(snap) {
+	for _, d := range policy.Jobs(snap) {
 		if ctx.Err() != nil {
 			return
 		}
@@ -113,7 +113,7 @@ func (k *Keeper) syncLocal(ctx context.Context, snap *store.Snapshot) {
 			k.recordSnapshot(ctx, d, "", nil) // a user removed it
 		}
 		switch {
-		case d.Home.Node == k.Node, d.Home.Node == "" && k.uses(d):
+		case d.Binding.Node == k.Node, d.Binding.Node == "" && k.uses(d):
 			k.take(ctx, snap, d)
 		case !policy.Keeps(snap, d, k.Node):
 			k.drop(ctx, d)
@@ -122,22 +122,22 @@ func (k *Keeper) syncLocal(ctx context.Context, snap *store.Snapshot) {
 }
 
 // uses reports whether the volume is in use here. An unbound volume may be in use on every node.
-func (k *Keeper) uses(d policy.Duty) bool {
+func (k *Manager) uses(d policy.Job) bool {
 	info, err := k.Volumes.Inspect(d.Volume.Name)
 	return err == nil && len(info.Users) > 0
 }
 
 // record returns this node's backup record for a volume, or nil.
-func (k *Keeper) record(snap *store.Snapshot, d policy.Duty) *holdfast.Backup {
+func (k *Manager) record(snap *store.Snapshot, d policy.Job) *holdfast.Backup {
 	b, _ := snap.Backups.Get(store.BackupKey(d.Volume.Name, k.Node))
 	return b
 }
 
 // take takes a snapshot when one is due, and announces the newest, scheduled or manual, to the nodes that hold copies.
-func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
+func (k *Manager) take(ctx context.Context, snap *store.Snapshot, d policy.Job) {
 	name := d.Volume.Name
 	info, err := k.Volumes.Inspect(name)
-	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(snap.HomeOn(name, k.Node)) {
+	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(snap.BindingOn(name, k.Node)) {
 		return // it is missing, or its next replica creates it
 	}
 	var own ownSnapshots
@@ -145,7 +145,7 @@ func (k *Keeper) take(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 		own, err = k.own(info)
 	}
 	if err == nil && !k.backingOff(name) && k.due(snap, d, info, own.scheduled) {
-		own.newest, err = k.Volumes.Schedule(ctx, name, policy.Why(d.Volume.Snapshots), k.Freezer(name))
+		own.newest, err = k.Volumes.Schedule(ctx, name, policy.Reason(d.Volume.Snapshots), k.Freezer(name))
 	}
 	if err != nil {
 		if !k.backingOff(name) {
@@ -167,7 +167,7 @@ type ownSnapshots struct {
 }
 
 // own lists a volume's snapshots only if they may have changed.
-func (k *Keeper) own(info volume.Info) (ownSnapshots, error) {
+func (k *Manager) own(info volume.Info) (ownSnapshots, error) {
 	own := ownSnapshots{added: k.Volumes.Added()}
 	if was := k.listed[info.Name]; was.added == own.added && was.newest.VolumeID == info.ID && k.Volumes.HasSnapshot(info.Name, was.newest.ID) {
 		return was, nil
@@ -186,7 +186,7 @@ func (k *Keeper) own(info volume.Info) (ownSnapshots, error) {
 	return own, err
 }
 
-func (k *Keeper) due(snap *store.Snapshot, d policy.Duty, info volume.Info, last time.Time) bool {
+func (k *Manager) due(snap *store.Snapshot, d policy.Job, info volume.Info, last time.Time) bool {
 	if last.IsZero() && policy.FirstDue(snap, info.Created, info.Users, k.Now()) {
 		return true
 	}
@@ -196,7 +196,7 @@ func (k *Keeper) due(snap *store.Snapshot, d policy.Duty, info volume.Info, last
 
 // rotate removes all but the newest keep of the scheduled snapshots of the volume with the given identity, and never the one named
 // spare. Snapshots of other volumes that had the same name stay. What cannot be removed now is tried again next time.
-func (k *Keeper) rotate(name, identity string, keep int, spare string) {
+func (k *Manager) rotate(name, identity string, keep int, spare string) {
 	all, err := k.Volumes.Snapshots(name)
 	if err != nil {
 		k.Log.Warn("forget snapshots", "volume", name, "err", err)
@@ -214,10 +214,10 @@ func (k *Keeper) rotate(name, identity string, keep int, spare string) {
 }
 
 // drop deletes local copies that other nodes now hold.
-func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
+func (k *Manager) drop(ctx context.Context, d policy.Job) {
 	snap := k.State.Snapshot()
-	current, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, d.Home.Node))
-	if !ok || current.Snapshot == "" || d.Home.Missing || k.record(snap, d) == nil {
+	current, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, d.Binding.Node))
+	if !ok || current.Snapshot == "" || d.Binding.Missing || k.record(snap, d) == nil {
 		return
 	}
 	k.rotate(d.Volume.Name, current.VolumeID, 0, "")
@@ -227,20 +227,20 @@ func (k *Keeper) drop(ctx context.Context, d policy.Duty) {
 }
 
 // syncCopies fetches the snapshots that this node should hold copies of.
-func (k *Keeper) syncCopies(ctx context.Context, snap *store.Snapshot) {
-	for _, d := range policy.Duties(snap) {
+func (k *Manager) syncCopies(ctx context.Context, snap *store.Snapshot) {
+	for _, d := range policy.Jobs(snap) {
 		if ctx.Err() != nil {
 			return
 		}
-		if slices.Contains(policy.Holders(snap, d), k.Node) && !snap.Standing(d.Home.Node).Dead() {
+		if slices.Contains(policy.Holders(snap, d), k.Node) && !snap.NodeStatus(d.Binding.Node).Dead() {
 			k.copy(ctx, snap, d)
 		}
 	}
 }
 
 // copy fetches the newest snapshot of a volume, unless it is already here.
-func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) {
-	name, home := d.Volume.Name, d.Home.Node
+func (k *Manager) copy(ctx context.Context, snap *store.Snapshot, d policy.Job) {
+	name, home := d.Volume.Name, d.Binding.Node
 	theirs, ok := snap.Backups.Get(store.BackupKey(name, home))
 	if !ok || theirs.Snapshot == "" || theirs.Copy() || k.backingOff(name) {
 		return
@@ -263,7 +263,7 @@ func (k *Keeper) copy(ctx context.Context, snap *store.Snapshot, d policy.Duty) 
 }
 
 // nearest returns this node's copy of b's snapshot, or else of the newest one before it; the zero Snapshot if it has none.
-func (k *Keeper) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
+func (k *Manager) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
 	all, err := k.Volumes.Snapshots(b.Volume)
 	for _, s := range slices.Backward(all) {
 		if s.From == b.Node && s.VolumeID == b.VolumeID && !s.Created.After(b.Taken) {
@@ -275,7 +275,7 @@ func (k *Keeper) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
 
 // fetch downloads a snapshot from the node that took it. base is the time of a snapshot that the
 // node may send a delta against.
-func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, base time.Time) (volume.Snapshot, error) {
+func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, base time.Time) (volume.Snapshot, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stalledFor, func() {
@@ -303,7 +303,7 @@ func (k *Keeper) fetch(ctx context.Context, d policy.Duty, b *holdfast.Backup, b
 		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it answers %s", resp.Status)
 	}
 	snap := volume.Snapshot{
-		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Why(d.Volume.Snapshots), Labels: d.Volume.Labels,
+		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
 	}
 	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
 }
@@ -323,7 +323,7 @@ func (p progress) Read(b []byte) (int, error) {
 }
 
 // setAside turns the local data of a volume that was recovered on another node into a snapshot.
-func (k *Keeper) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast.Home) {
+func (k *Manager) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast.VolumeBinding) {
 	info, err := k.Volumes.Inspect(h.Volume)
 	if errors.Is(err, holdfast.ErrNotFound) || err == nil && (info.Epoch >= h.Epoch || len(info.Users) > 0) {
 		return
@@ -348,7 +348,7 @@ func (k *Keeper) setAside(ctx context.Context, snap *store.Snapshot, h *holdfast
 }
 
 // recordSnapshot records which snapshot of a volume this node has. s is nil if there is none.
-func (k *Keeper) recordSnapshot(ctx context.Context, d policy.Duty, from string, s *volume.Snapshot) {
+func (k *Manager) recordSnapshot(ctx context.Context, d policy.Job, from string, s *volume.Snapshot) {
 	k.mu.Lock()
 	delete(k.retryAt, d.Volume.Name)
 	k.mu.Unlock()
@@ -364,7 +364,7 @@ func (k *Keeper) recordSnapshot(ctx context.Context, d policy.Duty, from string,
 }
 
 // failed records a snapshot failure and schedules a retry. Repeated failures produce one event.
-func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
+func (k *Manager) failed(ctx context.Context, d policy.Job, err error) {
 	if ctx.Err() != nil {
 		return
 	}
@@ -399,14 +399,14 @@ func (k *Keeper) failed(ctx context.Context, d policy.Duty, err error) {
 }
 
 // backingOff reports whether a volume's retry delay has not elapsed yet.
-func (k *Keeper) backingOff(name string) bool {
+func (k *Manager) backingOff(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.retryAt[name].After(k.Now())
 }
 
 // update commits a change. It only logs errors, because the next pass retries.
-func (k *Keeper) update(ctx context.Context, change func(*store.Snapshot, *store.Tx)) {
+func (k *Manager) update(ctx context.Context, change func(*store.Snapshot, *store.Tx)) {
 	ctx, cancel := context.WithTimeout(ctx, writeLimit)
 	defer cancel()
 	err := k.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error { change(snap, tx); return nil })

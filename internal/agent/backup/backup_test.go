@@ -25,7 +25,7 @@ import (
 type rig struct {
 	t      *testing.T
 	state  *store.Store
-	a, b   *Keeper
+	a, b   *Manager
 	broken func(*http.Response) error // fault injected into responses between them
 }
 
@@ -37,7 +37,7 @@ func newRig(t *testing.T) *rig {
 	}
 	r.a, r.b = r.keeper("a"), r.keeper("b")
 	r.put(
-		&holdfast.Node{ID: "a", Name: "a"}, &holdfast.Node{ID: "b", Name: "b"}, &holdfast.Home{Volume: "data", Node: "a"},
+		&holdfast.Node{ID: "a", Name: "a"}, &holdfast.Node{ID: "b", Name: "b"}, &holdfast.VolumeBinding{Volume: "data", Node: "a"},
 		&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {
 			Name: "data", Snapshots: &holdfast.SnapshotPolicy{Every: holdfast.Duration(time.Minute), Keep: 2, Copies: 1},
 		}}},
@@ -45,16 +45,16 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r *rig) keeper(node string) *Keeper {
+func (r *rig) keeper(node string) *Manager {
 	volumes, err := volume.Open(filepath.Join(r.t.TempDir(), node), nil)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	volumes.Follow(node, func(name string) holdfast.Home {
-		if h, ok := r.state.Snapshot().Homes.Get(name); ok {
+	volumes.Follow(node, func(name string) holdfast.VolumeBinding {
+		if h, ok := r.state.Snapshot().VolumeBindings.Get(name); ok {
 			return *h
 		}
-		return holdfast.Home{}
+		return holdfast.VolumeBinding{}
 	})
 	return New(Config{
 		Node: node, State: r.state, Volumes: volumes, Freezer: func(string) volume.Freezer { return volume.Freezer{} }, Nodes: r,
@@ -104,7 +104,7 @@ func (r *rig) volume(text string) {
 
 // look runs one sync pass on both nodes.
 func (r *rig) look() {
-	for _, k := range []*Keeper{r.a, r.b} {
+	for _, k := range []*Manager{r.a, r.b} {
 		k.reportBindings(r.t.Context(), r.state.Snapshot())
 		k.syncLocal(r.t.Context(), r.state.Snapshot())
 		k.syncCopies(r.t.Context(), r.state.Snapshot())
@@ -112,7 +112,7 @@ func (r *rig) look() {
 }
 
 // kept returns the contents of a node's snapshots, oldest first.
-func (r *rig) kept(k *Keeper) string {
+func (r *rig) kept(k *Manager) string {
 	r.t.Helper()
 	all, err := k.Volumes.Snapshots("data")
 	if err != nil {
@@ -248,7 +248,7 @@ func TestStaleVolumeIsSetAside(t *testing.T) {
 		r.look()
 		r.volume("two")
 		time.Sleep(time.Second)
-		r.put(&holdfast.Home{Volume: "data", Node: "b", Epoch: 1, Snapshot: r.backup("b").Snapshot})
+		r.put(&holdfast.VolumeBinding{Volume: "data", Node: "b", Epoch: 1, Snapshot: r.backup("b").Snapshot})
 		if err := r.b.Volumes.Recover(context.Background(), holdfast.Volume{Name: "data"}, r.backup("b").Snapshot); err != nil {
 			t.Fatal(err)
 		}
@@ -302,7 +302,7 @@ func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
 				time.Sleep(time.Minute)
 				r.look()
 			}
-			if h, _ := r.state.Snapshot().Homes.Get("data"); h.ID == "" || h.Missing != missing || r.kept(r.a) != want || r.kept(r.b) != want {
+			if h, _ := r.state.Snapshot().VolumeBindings.Get("data"); h.ID == "" || h.Missing != missing || r.kept(r.a) != want || r.kept(r.b) != want {
 				t.Fatalf("home %+v; kept %q and %q, want %q", h, r.kept(r.a), r.kept(r.b), want)
 			}
 		}
@@ -312,7 +312,7 @@ func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
 			t.Fatal(err)
 		}
 		rounds(true, "good good")
-		r.put(&holdfast.Home{Volume: "data", Node: "a", Epoch: 1}) // volume recover --empty
+		r.put(&holdfast.VolumeBinding{Volume: "data", Node: "a", Epoch: 1}) // volume recover --empty
 		r.volume("new")
 		rounds(false, "good good new new")
 	})
@@ -322,7 +322,7 @@ func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
 func TestABoundDirectoryThatVanishesIsMissing(t *testing.T) {
 	r, device := newRig(t), filepath.Join(t.TempDir(), "disk")
 	bound := holdfast.Volume{Name: "bound", DriverOpts: map[string]string{"type": "none", "o": "bind", "device": device}}
-	r.put(&holdfast.Home{Volume: "bound", Node: "a"})
+	r.put(&holdfast.VolumeBinding{Volume: "bound", Node: "a"})
 	for _, step := range []struct {
 		name    string
 		do      func() error
@@ -342,7 +342,7 @@ func TestABoundDirectoryThatVanishesIsMissing(t *testing.T) {
 		}
 		err := r.a.Volumes.Create(bound)
 		r.look()
-		if h, _ := r.state.Snapshot().Homes.Get("bound"); h.Missing != step.missing || errors.Is(err, holdfast.ErrUnavailable) != step.missing {
+		if h, _ := r.state.Snapshot().VolumeBindings.Get("bound"); h.Missing != step.missing || errors.Is(err, holdfast.ErrUnavailable) != step.missing {
 			t.Errorf("%s: %+v, %v", step.name, h, err)
 		}
 	}
@@ -353,7 +353,7 @@ func TestRecoveryOfAGlobalVolumeLeavesOtherNodesAlone(t *testing.T) {
 	if err := r.b.Volumes.Create(holdfast.Volume{Name: "cache"}); err != nil {
 		t.Fatal(err)
 	}
-	r.put(&holdfast.Home{Volume: "cache", Node: "a", PerNode: true, Epoch: 1})
+	r.put(&holdfast.VolumeBinding{Volume: "cache", Node: "a", PerNode: true, Epoch: 1})
 	r.look()
 	if _, err := r.b.Volumes.Inspect("cache"); err != nil {
 		t.Error(err)

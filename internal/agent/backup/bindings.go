@@ -11,9 +11,9 @@ import (
 
 // reportBindings records the identity of each volume that was created on this node, and which of
 // them are missing.
-func (k *Keeper) reportBindings(ctx context.Context, _ *store.Snapshot) {
+func (k *Manager) reportBindings(ctx context.Context, _ *store.Snapshot) {
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
-		for _, h := range snap.Homes.All("") {
+		for _, h := range snap.VolumeBindings.All("") {
 			if h.Node != k.Node {
 				continue
 			}
@@ -25,7 +25,7 @@ func (k *Keeper) reportBindings(ctx context.Context, _ *store.Snapshot) {
 }
 
 // observe returns h with its identity and Missing updated from the disk.
-func (k *Keeper) observe(h holdfast.Home) holdfast.Home {
+func (k *Manager) observe(h holdfast.VolumeBinding) holdfast.VolumeBinding {
 	info, err := k.Volumes.Inspect(h.Volume)
 	switch {
 	case err != nil && !errors.Is(err, holdfast.ErrNotFound): // damaged, which volume ls and doctor report

@@ -10,7 +10,7 @@ import (
 
 // Handler serves snapshots, but only to the nodes that should hold copies. node returns the ID of
 // the requesting node.
-func (k *Keeper) Handler(node func(*http.Request) string) http.Handler {
+func (k *Manager) Handler(node func(*http.Request) string) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+Path+"/{volume}/{snapshot}", func(w http.ResponseWriter, r *http.Request) {
 		k.send(w, r, node(r))
@@ -18,7 +18,7 @@ func (k *Keeper) Handler(node func(*http.Request) string) http.Handler {
 	return mux
 }
 
-func (k *Keeper) send(w http.ResponseWriter, r *http.Request, node string) {
+func (k *Manager) send(w http.ResponseWriter, r *http.Request, node string) {
 	name, id := r.PathValue("volume"), r.PathValue("snapshot")
 	if !k.isHolder(name, node) {
 		k.Log.Warn("refused a snapshot", "peer", node, "volume", name)
@@ -44,9 +44,9 @@ func (k *Keeper) send(w http.ResponseWriter, r *http.Request, node string) {
 	}
 }
 
-func (k *Keeper) isHolder(name, node string) bool {
+func (k *Manager) isHolder(name, node string) bool {
 	snap := k.State.Snapshot()
-	for _, d := range policy.Duties(snap) {
+	for _, d := range policy.Jobs(snap) {
 		if d.Volume.Name == name && slices.Contains(policy.Holders(snap, d), node) {
 			return true
 		}
@@ -55,7 +55,7 @@ func (k *Keeper) isHolder(name, node string) bool {
 }
 
 // beginSending protects a snapshot from deletion until end is called.
-func (k *Keeper) beginSending(name, id string) (end func()) {
+func (k *Manager) beginSending(name, id string) (end func()) {
 	key := name + "@" + id
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -69,7 +69,7 @@ func (k *Keeper) beginSending(name, id string) (end func()) {
 	}
 }
 
-func (k *Keeper) isSending(name, id string) bool {
+func (k *Manager) isSending(name, id string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.sending[name+"@"+id] > 0

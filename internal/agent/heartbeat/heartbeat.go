@@ -47,7 +47,7 @@ type Config struct {
 	// Dial opens a heartbeat connection to a member.
 	Dial func(ctx context.Context, member string) (net.Conn, error)
 	// Local delivers a heartbeat to this node's own witness. It is nil if the node is not a member.
-	Local func(liveness.Beat) bool
+	Local func(liveness.Heartbeat) bool
 	// Fence is the supervisor's fence.
 	Fence Fence
 	// Keeps reports whether to extend the lease over the agent's downtime, given the reason that
@@ -55,7 +55,7 @@ type Config struct {
 	Keeps func(why error) bool
 	// Remember, if set, is called with each epoch before the node's record shows it. This lets the
 	// next agent send heartbeats before it has the cluster state.
-	Remember func(*holdfast.Standing) error
+	Remember func(*holdfast.NodeStatus) error
 	// Now is the machine's monotonic clock, including suspended time. It must be the supervisor's
 	// clock.
 	Now func() time.Duration
@@ -63,7 +63,7 @@ type Config struct {
 }
 
 // Sender sends a node's heartbeats and tracks its lease.
-type Pulse struct {
+type Sender struct {
 	Config
 
 	fencing sync.Mutex    // serializes fence updates, so that the fence never moves back
@@ -79,16 +79,16 @@ type Pulse struct {
 }
 
 // New returns a Sender that does nothing until Run.
-func New(cfg Config) *Pulse {
+func New(cfg Config) *Sender {
 	cfg.Lease = max(cfg.Lease, liveness.DefaultLease)
-	return &Pulse{
+	return &Sender{
 		Config: cfg, lease: liveness.NewLease(cfg.Node, liveness.DefaultLease),
 		conns: make(map[string]memberConn), renewed: make(chan struct{}), fenced: -1,
 	}
 }
 
 // Wait blocks until the node holds its lease, or returns ctx's error.
-func (p *Pulse) Wait(ctx context.Context) error {
+func (p *Sender) Wait(ctx context.Context) error {
 	for {
 		held, renewed := p.holds()
 		if held {
@@ -104,12 +104,12 @@ func (p *Pulse) Wait(ctx context.Context) error {
 
 // Holds reports whether the node holds its lease now. If not, it is cut off from a majority of its
 // witnesses.
-func (p *Pulse) Holds() bool {
+func (p *Sender) Holds() bool {
 	held, _ := p.holds()
 	return held
 }
 
-func (p *Pulse) holds() (held bool, renewed <-chan struct{}) {
+func (p *Sender) holds() (held bool, renewed <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	until, endless := p.lease.Until()
@@ -118,12 +118,12 @@ func (p *Pulse) holds() (held bool, renewed <-chan struct{}) {
 
 // Run sends heartbeats until ctx is done. If Keeps returns true for ctx's cause, it then requests a
 // lease that lasts until the next agent starts.
-func (p *Pulse) Run(ctx context.Context) error {
+func (p *Sender) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	sending, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	tick := time.NewTicker(liveness.BeatEvery(liveness.DefaultLease))
+	tick := time.NewTicker(liveness.HeartbeatInterval(liveness.DefaultLease))
 	defer tick.Stop()
 	snap := p.Store.Snapshot()
 	for {
@@ -142,10 +142,10 @@ const (
 	// SingleWitnessLease is the length of a lease granted by one other member, as in a two-node
 	// cluster. It must outlast a crash or upgrade of that member's agent, during which no node can
 	// be declared dead anyway.
-	LonelyLease = 5 * time.Second
+	SingleWitnessLease = 5 * time.Second
 	// RestartLease is how long an exiting agent may be down while its node keeps its lease and its
 	// replicas keep running. If the machine fails meanwhile, detection is delayed by as much.
-	Absence = 15 * time.Second
+	RestartLease = 15 * time.Second
 	// MinLease and MaxLease bound Config.Lease.
 	MinLease = liveness.DefaultLease
 	MaxLease = 30 * time.Second
@@ -154,27 +154,27 @@ const (
 )
 
 // restartLease is RestartLease, extended by as much as the configured lease exceeds the default.
-func (p *Pulse) restartLease() time.Duration { return Absence + p.Lease - liveness.DefaultLease }
+func (p *Sender) restartLease() time.Duration { return RestartLease + p.Lease - liveness.DefaultLease }
 
 // adjustLength requests the lease length that the node's status calls for. A member that is being
 // demoted needs the restart lease in advance, because its agent restarts once it leaves etcd and
 // can no longer write to the store by then.
-func (p *Pulse) adjustLength(ctx context.Context, snap *store.Snapshot) {
-	ctx, cancel := context.WithTimeout(ctx, liveness.BeatEvery(liveness.DefaultLease))
+func (p *Sender) adjustLength(ctx context.Context, snap *store.Snapshot) {
+	ctx, cancel := context.WithTimeout(ctx, liveness.HeartbeatInterval(liveness.DefaultLease))
 	defer cancel()
-	st, length := snap.Standing(p.Node), p.Lease
+	st, length := snap.NodeStatus(p.Node), p.Lease
 	switch {
-	case p.Local != nil && st.Role == holdfast.RoleAgent:
+	case p.Local != nil && st.Role == holdfast.RoleWorker:
 		length = p.restartLease()
 	case len(st.Witnesses) == 1 && st.Witnesses[0] != p.Node:
-		length = max(length, LonelyLease)
+		length = max(length, SingleWitnessLease)
 	}
 	p.requestLength(ctx, length)
 }
 
 // requestLength makes later heartbeats request a lease of the given length, and reports whether it
 // succeeded.
-func (p *Pulse) requestLength(ctx context.Context, length time.Duration) bool {
+func (p *Sender) requestLength(ctx context.Context, length time.Duration) bool {
 	p.mu.Lock()
 	asks := p.lease.Length()
 	p.mu.Unlock()
@@ -189,12 +189,12 @@ func (p *Pulse) requestLength(ctx context.Context, length time.Duration) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lease.Stretch(length)
+	p.lease.SetLength(length)
 	return true
 }
 
 // extendForRestart extends the lease over the downtime of an agent that is exiting because of why.
-func (p *Pulse) extendForRestart(ctx context.Context, why error) {
+func (p *Sender) extendForRestart(ctx context.Context, why error) {
 	if _, endless := p.until(); endless || p.Keeps == nil || !p.Keeps(why) {
 		return
 	}
@@ -224,7 +224,7 @@ func (p *Pulse) extendForRestart(ctx context.Context, why error) {
 	p.moveFence(ctx)
 }
 
-func (p *Pulse) until() (time.Duration, bool) {
+func (p *Sender) until() (time.Duration, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lease.Until()
@@ -232,8 +232,8 @@ func (p *Pulse) until() (time.Duration, bool) {
 
 // next returns the snapshot at the next tick, or as soon as this node's epoch changes. It returns
 // nil when ctx is done.
-func (p *Pulse) next(ctx context.Context, snap *store.Snapshot, tick <-chan time.Time) *store.Snapshot {
-	epoch := snap.Standing(p.Node).Epoch
+func (p *Sender) next(ctx context.Context, snap *store.Snapshot, tick <-chan time.Time) *store.Snapshot {
+	epoch := snap.NodeStatus(p.Node).Epoch
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	changed := make(chan *store.Snapshot, 1)
@@ -243,7 +243,7 @@ func (p *Pulse) next(ctx context.Context, snap *store.Snapshot, tick <-chan time
 			if now, err = p.Store.Wait(waiting, now.Revision); err != nil {
 				return
 			}
-			if now.Standing(p.Node).Epoch != epoch {
+			if now.NodeStatus(p.Node).Epoch != epoch {
 				changed <- now
 				return
 			}
@@ -261,16 +261,16 @@ func (p *Pulse) next(ctx context.Context, snap *store.Snapshot, tick <-chan time
 
 // memberConn queues heartbeats for one member.
 type memberConn struct {
-	queue chan liveness.Beat
+	queue chan liveness.Heartbeat
 	end   context.CancelFunc
 }
 
 // follow adopts the node's status, and keeps a connection to each member and to each current or
 // former witness.
-func (p *Pulse) follow(ctx context.Context, snap *store.Snapshot, running *sync.WaitGroup) {
-	st := snap.Standing(p.Node)
+func (p *Sender) follow(ctx context.Context, snap *store.Snapshot, running *sync.WaitGroup) {
+	st := snap.NodeStatus(p.Node)
 	hears := map[string]bool{}
-	for id, other := range snap.Standings.All("") {
+	for id, other := range snap.NodeStatuses.All("") {
 		hears[id] = other.Role == holdfast.RoleMember
 	}
 	for _, id := range append(slices.Concat(st.Former...), st.Witnesses...) {
@@ -292,16 +292,16 @@ func (p *Pulse) follow(ctx context.Context, snap *store.Snapshot, running *sync.
 			continue
 		}
 		ctx, end := context.WithCancel(ctx)
-		queue := make(chan liveness.Beat, 1)
+		queue := make(chan liveness.Heartbeat, 1)
 		p.conns[id] = memberConn{queue, end}
 		running.Go(func() { p.serve(ctx, id, queue) })
 	}
 }
 
 // send queues the next heartbeat for all members, replacing any that has not been sent yet.
-func (p *Pulse) send(ctx context.Context) {
+func (p *Sender) send(ctx context.Context) {
 	p.mu.Lock()
-	b := p.lease.Beat(p.Now())
+	b := p.lease.NextHeartbeat(p.Now())
 	for _, s := range p.conns {
 		select {
 		case <-s.queue:
@@ -323,7 +323,7 @@ func (p *Pulse) send(ctx context.Context) {
 	}
 }
 
-func (p *Pulse) acked(ctx context.Context, member string, seq uint64) {
+func (p *Sender) acked(ctx context.Context, member string, seq uint64) {
 	p.mu.Lock()
 	p.lease.Acked(member, seq)
 	p.mu.Unlock()
@@ -331,13 +331,13 @@ func (p *Pulse) acked(ctx context.Context, member string, seq uint64) {
 }
 
 // moveFence sets the supervisor's fence to the lease's expiry, and reports whether it succeeded.
-func (p *Pulse) moveFence(ctx context.Context) bool {
+func (p *Sender) moveFence(ctx context.Context) bool {
 	p.fencing.Lock()
 	defer p.fencing.Unlock()
 	p.mu.Lock()
 	until, endless := p.lease.Until()
 	p.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, liveness.BeatEvery(liveness.DefaultLease))
+	ctx, cancel := context.WithTimeout(ctx, liveness.HeartbeatInterval(liveness.DefaultLease))
 	defer cancel()
 	switch {
 	case endless:
@@ -367,8 +367,8 @@ func (p *Pulse) moveFence(ctx context.Context) bool {
 
 // confirm writes the epoch and lease length to the node's record. This promises that the fence
 // relies only on this epoch's witnesses, and on no longer lease.
-func (p *Pulse) confirm(ctx context.Context, lease time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, liveness.BeatEvery(liveness.DefaultLease))
+func (p *Sender) confirm(ctx context.Context, lease time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, liveness.HeartbeatInterval(liveness.DefaultLease))
 	defer cancel()
 	recorded := holdfast.Duration(lease)
 	if lease == liveness.DefaultLease {
@@ -378,7 +378,7 @@ func (p *Pulse) confirm(ctx context.Context, lease time.Duration) {
 	epoch, witnesses := p.lease.Epoch(), p.lease.Witnesses()
 	p.mu.Unlock()
 	if p.Remember != nil && epoch != p.remembered {
-		if err := p.Remember(&holdfast.Standing{Node: p.Node, Epoch: epoch, Witnesses: witnesses}); err != nil {
+		if err := p.Remember(&holdfast.NodeStatus{Node: p.Node, Epoch: epoch, Witnesses: witnesses}); err != nil {
 			p.Log.Warn("remember epoch", "epoch", epoch, "err", err)
 			return
 		}
@@ -391,7 +391,7 @@ func (p *Pulse) confirm(ctx context.Context, lease time.Duration) {
 }
 
 // record updates the node's record if change modifies its epoch or lease.
-func (p *Pulse) record(ctx context.Context, change func(*holdfast.Node)) error {
+func (p *Sender) record(ctx context.Context, change func(*holdfast.Node)) error {
 	changed := func(snap *store.Snapshot) *holdfast.Node {
 		n, ok := snap.Nodes.Get(p.Node)
 		if !ok {
@@ -415,18 +415,18 @@ func (p *Pulse) record(ctx context.Context, change func(*holdfast.Node)) error {
 }
 
 // serve sends the heartbeats from queue to a member, reconnecting as needed.
-func (p *Pulse) serve(ctx context.Context, member string, queue <-chan liveness.Beat) {
+func (p *Sender) serve(ctx context.Context, member string, queue <-chan liveness.Heartbeat) {
 	for ctx.Err() == nil {
 		if err := p.stream(ctx, member, queue); err != nil && ctx.Err() == nil {
 			p.Log.Debug("beat", "member", member, "err", err)
 		}
-		pause.For(ctx, liveness.BeatEvery(liveness.DefaultLease)) //nolint:errcheck // the loop asks ctx
+		pause.For(ctx, liveness.HeartbeatInterval(liveness.DefaultLease)) //nolint:errcheck // the loop asks ctx
 	}
 }
 
 // stream sends heartbeats over one connection until it fails. A connection that stalls for one
 // lease length has failed.
-func (p *Pulse) stream(ctx context.Context, member string, queue <-chan liveness.Beat) error {
+func (p *Sender) stream(ctx context.Context, member string, queue <-chan liveness.Heartbeat) error {
 	dialing, cancel := context.WithTimeout(ctx, liveness.DefaultLease)
 	conn, err := p.Dial(dialing, member)
 	cancel()
@@ -451,7 +451,7 @@ func (p *Pulse) stream(ctx context.Context, member string, queue <-chan liveness
 }
 
 // listen reads acknowledgements until conn fails.
-func (p *Pulse) listen(ctx context.Context, member string, conn io.Reader) error {
+func (p *Sender) listen(ctx context.Context, member string, conn io.Reader) error {
 	var ack [liveness.AckSize]byte
 	for {
 		if _, err := io.ReadFull(conn, ack[:]); err != nil {

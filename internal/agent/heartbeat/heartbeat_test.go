@@ -52,7 +52,7 @@ func (m *member) answer(conn net.Conn) {
 	m.open.Add(1)
 	defer m.open.Add(-1)
 	defer conn.Close()
-	var beat [liveness.BeatSize]byte
+	var beat [liveness.HeartbeatSize]byte
 	for {
 		if _, err := io.ReadFull(conn, beat[:]); err != nil {
 			return
@@ -60,14 +60,14 @@ func (m *member) answer(conn net.Conn) {
 		if m.mute {
 			continue
 		}
-		if _, err := conn.Write(binary.BigEndian.AppendUint64(nil, liveness.ParseBeat("n", beat).Seq)); err != nil {
+		if _, err := conn.Write(binary.BigEndian.AppendUint64(nil, liveness.ParseHeartbeat("n", beat).Seq)); err != nil {
 			return
 		}
 	}
 }
 
 // cluster runs the sender of node n, with members a, b and c.
-func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbeat.Pulse, *gate, *store.Store) {
+func cluster(t *testing.T, standing holdfast.NodeStatus, mute ...string) (*heartbeat.Sender, *gate, *store.Store) {
 	s, err := store.Open(t.Context(), mem.New())
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +78,7 @@ func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbe
 	}
 	err = s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 		for id := range members {
-			tx.Put(&holdfast.Standing{Node: id, Role: holdfast.RoleMember})
+			tx.Put(&holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember})
 		}
 		tx.Put(&standing)
 		tx.Put(&holdfast.Node{ID: "n"})
@@ -91,7 +91,7 @@ func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbe
 	g := &gate{}
 	p := heartbeat.New(heartbeat.Config{
 		Node: "n", Store: s, Fence: g, Now: func() time.Duration { return time.Since(began) + time.Hour },
-		Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Keeps: func(error) bool { return true }, Local: func(liveness.Beat) bool { return false },
+		Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Keeps: func(error) bool { return true }, Local: func(liveness.Heartbeat) bool { return false },
 		Dial: func(_ context.Context, id string) (net.Conn, error) {
 			ours, theirs := net.Pipe()
 			go members[id].answer(theirs)
@@ -104,7 +104,7 @@ func cluster(t *testing.T, standing holdfast.Standing, mute ...string) (*heartbe
 }
 
 // beats runs p until end is called.
-func beats(t *testing.T, p *heartbeat.Pulse) (end func()) {
+func beats(t *testing.T, p *heartbeat.Sender) (end func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx) }()
@@ -131,13 +131,13 @@ func TestLeaseCoversAgentRestart(t *testing.T) {
 				g.end()
 				until, _ := g.Stands(t.Context())
 				n, _ := s.Snapshot().Nodes.Get("n")
-				if got := until-begin >= heartbeat.Absence; got != c.bridged || n.Lease != holdfast.Duration(heartbeat.Absence) {
+				if got := until-begin >= heartbeat.RestartLease; got != c.bridged || n.Lease != holdfast.Duration(heartbeat.RestartLease) {
 					t.Errorf("the fence is %v away, the record says %v", until-begin, n.Lease)
 				}
 				if !c.bridged {
 					return
 				}
-				time.Sleep(heartbeat.Absence / 2)
+				time.Sleep(heartbeat.RestartLease / 2)
 				next := heartbeat.New(p.Config)
 				defer beats(t, next)()
 				if err := next.Wait(t.Context()); err != nil {
@@ -163,7 +163,7 @@ func TestDemotedMemberExtendsLease(t *testing.T) {
 		p, g, s := cluster(t, three)
 		become := func(role holdfast.Role) {
 			err := s.Update(t.Context(), func(snap *store.Snapshot, tx *store.Tx) error {
-				st := *snap.Standing("n")
+				st := *snap.NodeStatus("n")
 				st.Role = role
 				tx.Put(&st)
 				return nil
@@ -183,15 +183,15 @@ func TestDemotedMemberExtendsLease(t *testing.T) {
 		if record, left := lease(); record != 0 || left > liveness.DefaultLease {
 			t.Errorf("of a member the record says %v, the fence is %v away", record, left)
 		}
-		become(holdfast.RoleAgent)
-		if record, left := lease(); record != heartbeat.Absence || left < heartbeat.Absence/2 {
+		become(holdfast.RoleWorker)
+		if record, left := lease(); record != heartbeat.RestartLease || left < heartbeat.RestartLease/2 {
 			t.Errorf("of one that leaves the record says %v, the fence is %v away", record, left)
 		}
 		become(holdfast.RoleMember)
-		if record, _ := lease(); record != heartbeat.Absence {
+		if record, _ := lease(); record != heartbeat.RestartLease {
 			t.Errorf("the record says %v while the long lease lasts", record)
 		}
-		time.Sleep(heartbeat.Absence)
+		time.Sleep(heartbeat.RestartLease)
 		synctest.Wait()
 		if record, left := lease(); record != 0 || left > liveness.DefaultLease {
 			t.Errorf("of one that stays the record says %v, the fence is %v away", record, left)
@@ -199,7 +199,7 @@ func TestDemotedMemberExtendsLease(t *testing.T) {
 	})
 }
 
-var three = holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a", "b", "c"}}
+var three = holdfast.NodeStatus{Node: "n", Epoch: 7, Witnesses: []string{"a", "b", "c"}}
 
 func TestLeaseMovesTheFenceAndIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -223,7 +223,7 @@ func TestLeaseMovesTheFenceAndIsConfirmed(t *testing.T) {
 // restart of the member's agent.
 func TestLeaseOutlastsSingleWitnessRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, g, s := cluster(t, holdfast.Standing{Node: "n", Epoch: 7, Witnesses: []string{"a"}})
+		p, g, s := cluster(t, holdfast.NodeStatus{Node: "n", Epoch: 7, Witnesses: []string{"a"}})
 		lease := func(want time.Duration) {
 			t.Helper()
 			time.Sleep(time.Minute)
@@ -234,9 +234,9 @@ func TestLeaseOutlastsSingleWitnessRestart(t *testing.T) {
 				t.Errorf("the fence is %v away, the record says %v in epoch %d; want %v", left, n.Lease, n.Epoch, want)
 			}
 		}
-		lease(heartbeat.LonelyLease)
+		lease(heartbeat.SingleWitnessLease)
 		err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-			tx.Put(&holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
+			tx.Put(&holdfast.NodeStatus{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
 			return nil
 		})
 		if err != nil {
@@ -262,7 +262,7 @@ func TestFormerMemberGetsNoHeartbeats(t *testing.T) {
 			return ours, nil
 		}
 		defer beats(t, heartbeat.New(p.Config))()
-		put := func(standings ...holdfast.Standing) {
+		put := func(standings ...holdfast.NodeStatus) {
 			t.Helper()
 			err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 				for _, st := range standings {
@@ -276,11 +276,11 @@ func TestFormerMemberGetsNoHeartbeats(t *testing.T) {
 			time.Sleep(time.Minute)
 			synctest.Wait()
 		}
-		put(holdfast.Standing{Node: "a", Role: holdfast.RoleAgent})
+		put(holdfast.NodeStatus{Node: "a", Role: holdfast.RoleWorker})
 		if former.open.Load() != 1 {
 			t.Error("one that still grants the lease gets no beats")
 		}
-		put(holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"b", "c"}})
+		put(holdfast.NodeStatus{Node: "n", Epoch: 8, Witnesses: []string{"b", "c"}})
 		if former.open.Load() != 0 || former.dials.Load() != 1 || others.open.Load() != 2 {
 			t.Errorf("a former member has %d connections after %d calls, the others %d", former.open.Load(), former.dials.Load(), others.open.Load())
 		}
@@ -293,8 +293,8 @@ func TestEpochIsRememberedBeforeConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, g, s := cluster(t, three)
 		g.end()
-		var told []holdfast.Standing
-		p.Remember = func(st *holdfast.Standing) error {
+		var told []holdfast.NodeStatus
+		p.Remember = func(st *holdfast.NodeStatus) error {
 			if told = append(told, *st); len(told) == 1 {
 				return errors.New("no space left on device")
 			}
@@ -304,7 +304,7 @@ func TestEpochIsRememberedBeforeConfirmation(t *testing.T) {
 			return nil
 		}
 		err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-			tx.Put(&holdfast.Standing{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
+			tx.Put(&holdfast.NodeStatus{Node: "n", Epoch: 8, Witnesses: []string{"a", "b", "c"}})
 			return nil
 		})
 		if err != nil {

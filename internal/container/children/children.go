@@ -37,7 +37,7 @@ type Set struct {
 
 // BeginFork suspends reaping until done is called. Call it before creating a child, and call done
 // after Add.
-func (s *Set) Birth() (done func()) {
+func (s *Set) BeginFork() (done func()) {
 	s.forks.RLock()
 	return s.forks.RUnlock
 }

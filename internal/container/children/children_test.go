@@ -39,7 +39,7 @@ func TestReap(t *testing.T) {
 			t.Fatal(err)
 		}
 		cmd.ExtraFiles = []*os.File{theirs}
-		born := s.Birth()
+		born := s.BeginFork()
 		err = cmd.Start()
 		if err == nil {
 			s.Add(cmd.Process.Pid)

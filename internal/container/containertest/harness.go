@@ -56,7 +56,7 @@ type option func(*container.Spec)
 // spec creates a sandbox and returns a spec that runs the suite's program in it.
 func (h *harness) spec(args []string, options ...option) container.Spec {
 	h.Helper()
-	sandbox := h.prewarm(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Sandbox)
 	id := "t" + strings.ToLower(rand.Text())[:12]
 	h.ids = append(h.ids, id)
 	spec := container.Spec{
@@ -69,9 +69,9 @@ func (h *harness) spec(args []string, options ...option) container.Spec {
 	return spec
 }
 
-func (h *harness) prewarm(opt container.ParkOptions) container.Sandbox {
+func (h *harness) prewarm(opt container.SandboxOptions) container.Sandbox {
 	h.Helper()
-	sandbox, err := h.rt.Park(h.Context(), opt)
+	sandbox, err := h.rt.Prewarm(h.Context(), opt)
 	if err != nil {
 		h.Fatalf("park: %v", err)
 	}

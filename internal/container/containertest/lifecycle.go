@@ -36,12 +36,12 @@ var lifecycleTests = []contractTest{
 }
 
 func testPrewarm(h *harness) {
-	one, two := h.prewarm(h.cfg.Park), h.prewarm(h.cfg.Park)
+	one, two := h.prewarm(h.cfg.Sandbox), h.prewarm(h.cfg.Sandbox)
 	if one.ID == "" || one.ID == two.ID || one.NetNS == "" || one.NetNS == two.NetNS {
 		h.Errorf("two sandboxes: %+v %+v", one, two)
 	}
 	status := h.list()[one.ID]
-	equal(h, "phase", status.Phase, container.Parked)
+	equal(h, "phase", status.Phase, container.Prewarmed)
 	equal(h, "sandbox", status.Sandbox, one)
 	must(h, h.rt.Remove(h.Context(), one.ID))
 	if _, there := h.list()[one.ID]; there {
@@ -50,7 +50,7 @@ func testPrewarm(h *harness) {
 }
 
 func testPrewarmHostNet(h *harness) {
-	opt := h.cfg.Park
+	opt := h.cfg.Sandbox
 	opt.HostNet = true
 	sandbox := h.prewarm(opt)
 	mine, err := os.Stat("/proc/self/ns/net")
@@ -60,7 +60,7 @@ func testPrewarmHostNet(h *harness) {
 	if !os.SameFile(mine, theirs) {
 		h.Error("the sandbox has a network namespace of its own")
 	}
-	own, err := os.Stat(h.prewarm(h.cfg.Park).NetNS)
+	own, err := os.Stat(h.prewarm(h.cfg.Sandbox).NetNS)
 	must(h, err)
 	if os.SameFile(mine, own) {
 		h.Error("the sandbox has the host's network namespace")
@@ -69,7 +69,7 @@ func testPrewarmHostNet(h *harness) {
 
 func testPrewarmNetOf(h *harness) {
 	first := h.start([]string{"sleep"})
-	opt := h.cfg.Park
+	opt := h.cfg.Sandbox
 	opt.NetOf = first.ID
 	second := h.prewarm(opt)
 	a, err := os.Stat(first.Sandbox.NetNS)
@@ -80,7 +80,7 @@ func testPrewarmNetOf(h *harness) {
 		h.Error("the namespaces differ")
 	}
 	opt.NetOf = "nobody"
-	if _, err := h.rt.Park(h.Context(), opt); !errors.Is(err, holdfast.ErrNotFound) {
+	if _, err := h.rt.Prewarm(h.Context(), opt); !errors.Is(err, holdfast.ErrNotFound) {
 		h.Errorf("network of a container that does not exist: %v", err)
 	}
 }
@@ -291,7 +291,7 @@ func testWatchEnds(h *harness) {
 }
 
 func testReopen(h *harness) {
-	sandbox := h.prewarm(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Sandbox)
 	spec := h.spec([]string{"catch", "9"}, func(s *container.Spec) { s.Labels = map[string]string{"k": "v"} })
 	before, err := h.rt.Start(h.Context(), spec)
 	must(h, err)
@@ -300,7 +300,7 @@ func testReopen(h *harness) {
 	h.waitForLog(before.ID, "ready")
 	h.reopen()
 	listed := h.list()
-	equal(h, "sandbox", listed[sandbox.ID].Phase, container.Parked)
+	equal(h, "sandbox", listed[sandbox.ID].Phase, container.Prewarmed)
 	equal(h, "exit code", listed[ended.ID].ExitCode, 5)
 	after := listed[before.ID]
 	if after.Phase != container.Running || after.PID != before.PID || !after.Started.Equal(before.Started) || after.Labels["k"] != "v" {

@@ -164,9 +164,9 @@ func testOwnProcesses(h *harness) {
 
 func testHostProcesses(h *harness) {
 	spec := h.spec([]string{"status", "Pid"})
-	opt := h.cfg.Park
+	opt := h.cfg.Sandbox
 	opt.HostPID = true
-	sandbox, err := h.rt.Park(h.Context(), opt)
+	sandbox, err := h.rt.Prewarm(h.Context(), opt)
 	must(h, err)
 	h.ids = append(h.ids, sandbox.ID)
 	spec.Sandbox = sandbox.ID
@@ -211,7 +211,7 @@ func testHold(h *harness) {
 }
 
 func testUserNS(h *harness) {
-	sandbox := h.prewarm(h.cfg.Park)
+	sandbox := h.prewarm(h.cfg.Sandbox)
 	if sandbox.UIDs == 0 {
 		h.Fatal("root in the sandbox is root on the node")
 	}
@@ -221,7 +221,7 @@ func testUserNS(h *harness) {
 	}
 	equal(h, "owner of the image's files", lineWith(h, h.output([]string{"stat", "/data/mine"}), "/data/mine "), "100600 1000 1001 0:0")
 	equal(h, "own file", h.output([]string{"read", "/data/mine"}, user(1000, 1001)), "app's")
-	opt := h.cfg.Park
+	opt := h.cfg.Sandbox
 	opt.HostUserNS = true
 	if sandbox := h.prewarm(opt); sandbox.UIDs != 0 {
 		h.Errorf("with the host's user namespace: %+v", sandbox)

@@ -41,7 +41,7 @@ type Config struct {
 	// earlier Open. close shuts the runtime down without stopping its containers.
 	Open func(t testing.TB, dir string) (rt container.Runtime, close func())
 	// Sandbox holds the default options for Prewarm.
-	Park container.ParkOptions
+	Sandbox container.SandboxOptions
 	// Missing maps each unsupported feature to the reason.
 	Missing map[Feature]string
 	// EROFS makes an EROFS file of a directory.

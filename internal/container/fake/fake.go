@@ -30,7 +30,7 @@ type Config struct {
 	// the runtime.
 	Script func(n int, spec container.Spec) Behaviour
 	// Prewarm, if not nil, can fail the nth Prewarm call (counted from 1) by returning an error.
-	Park func(n int) error
+	Prewarm func(n int) error
 	// Changed, when not nil, is called with every change, in order, before the call that made it returns. It must not
 	// call the runtime. Unlike Watch it needs no goroutine.
 	Changed func(container.Status)
@@ -178,21 +178,21 @@ func (r *Runtime) lock(ctx context.Context) error {
 	return nil
 }
 
-// Park implements container.Runtime.
-func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
+// Prewarm implements container.Runtime.
+func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
 	if err := r.lock(ctx); err != nil {
 		return container.Sandbox{}, err
 	}
 	defer r.m.mu.Unlock()
 	r.m.prewarms++
-	if r.m.cfg.Park != nil {
-		if err := r.m.cfg.Park(r.m.prewarms); err != nil {
+	if r.m.cfg.Prewarm != nil {
+		if err := r.m.cfg.Prewarm(r.m.prewarms); err != nil {
 			return container.Sandbox{}, err
 		}
 	}
 	id := fmt.Sprintf("sandbox-%d", r.m.prewarms)
 	box := &box{status: container.Status{
-		ID: id, Phase: container.Parked, PID: 1000 + r.m.prewarms,
+		ID: id, Phase: container.Prewarmed, PID: 1000 + r.m.prewarms,
 		Sandbox: container.Sandbox{ID: id, NetNS: "/fake/" + id, Opt: opt},
 	}}
 	if opt.NetOf != "" {

@@ -63,7 +63,7 @@ func spec(id, sandbox string) container.Spec {
 
 func start(t *testing.T, r *Runtime, id string) (container.Status, error) {
 	t.Helper()
-	sandbox, err := r.Park(t.Context(), container.ParkOptions{})
+	sandbox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func TestScript(t *testing.T) {
 func TestStartCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := New(Config{Script: func(int, container.Spec) Behaviour { return Behaviour{Delay: time.Hour} }})
-		sandbox, err := r.Park(t.Context(), container.ParkOptions{})
+		sandbox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -158,14 +158,14 @@ func TestStartCanceled(t *testing.T) {
 
 func TestPrewarmFails(t *testing.T) {
 	full := holdfast.Errorf(holdfast.ErrUnavailable, "full")
-	r := New(Config{Park: func(n int) error {
+	r := New(Config{Prewarm: func(n int) error {
 		if n == 2 {
 			return full
 		}
 		return nil
 	}})
 	for n, want := range []error{nil, full, nil} {
-		if _, err := r.Park(t.Context(), container.ParkOptions{}); !errors.Is(err, want) {
+		if _, err := r.Prewarm(t.Context(), container.SandboxOptions{}); !errors.Is(err, want) {
 			t.Errorf("park %d: %v", n+1, err)
 		}
 	}

@@ -44,7 +44,7 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 // takeLocked consumes the spec's sandbox and validates the spec.
 func (m *machine) takeLocked(spec container.Spec) (container.Sandbox, error) {
 	b := m.boxes[spec.Sandbox]
-	if b == nil || b.status.Phase != container.Parked {
+	if b == nil || b.status.Phase != container.Prewarmed {
 		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrNotFound, "sandbox %q is not parked", spec.Sandbox)
 	}
 	delete(m.boxes, spec.Sandbox)
@@ -203,7 +203,7 @@ func (r *Runtime) Kill(ctx context.Context, id string) error {
 	}
 	defer r.m.mu.Unlock()
 	b := r.m.boxes[id]
-	if b == nil || b.status.Phase == container.Parked {
+	if b == nil || b.status.Phase == container.Prewarmed {
 		return holdfast.Errorf(holdfast.ErrNotFound, "container %s does not exist", id)
 	}
 	if b.status.Phase != container.Exited {

@@ -26,7 +26,7 @@ func startOne(t *testing.T, r *Runtime, id string, args ...string) container.Sta
 
 func startOf(t *testing.T, r *Runtime, image containertest.Image, id string, args ...string) container.Status {
 	t.Helper()
-	sandbox, err := r.Park(t.Context(), container.ParkOptions{})
+	sandbox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,11 +58,11 @@ func TestTornState(t *testing.T) {
 	whole := startOne(t, r, "whole", "sleep")
 	torn := startOne(t, r, "torn", "sleep")
 	lost := startOne(t, r, "lost", "sleep")
-	parked, err := r.Park(t.Context(), container.ParkOptions{})
+	parked, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	tornBox, err := r.Park(t.Context(), container.ParkOptions{})
+	tornBox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,11 +112,11 @@ func TestTornState(t *testing.T) {
 	for _, s := range list {
 		phases[s.ID] = s.Phase
 	}
-	if len(phases) != 2 || phases["whole"] != container.Running || phases[parked.ID] != container.Parked {
+	if len(phases) != 2 || phases["whole"] != container.Running || phases[parked.ID] != container.Prewarmed {
 		t.Errorf("listed %v", phases)
 	}
 	for id, fd := range processes {
-		if !pidfd.Ended(fd) {
+		if !pidfd.Exited(fd) {
 			t.Errorf("the process of %s, which nobody knows any more, goes on", id)
 		}
 	}
@@ -142,7 +142,7 @@ func TestFullDiskStart(t *testing.T) {
 	defer unix.Unmount(dir, unix.MNT_DETACH)
 	r := open(t, dir)
 	defer r.Close()
-	sandbox, err := r.Park(t.Context(), container.ParkOptions{})
+	sandbox, err := r.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,18 +27,18 @@ import (
 func BenchmarkStart(b *testing.B) {
 	for _, bb := range []struct {
 		name string
-		opt  container.ParkOptions
+		opt  container.SandboxOptions
 		dirs bool
 	}{
-		{"erofs", container.ParkOptions{}, false},
-		{"dirs", container.ParkOptions{}, true},
-		{"erofs-hostuserns", container.ParkOptions{HostUserNS: true}, false},
+		{"erofs", container.SandboxOptions{}, false},
+		{"dirs", container.SandboxOptions{}, true},
+		{"erofs-hostuserns", container.SandboxOptions{HostUserNS: true}, false},
 	} {
 		b.Run(bb.name, func(b *testing.B) { benchmarkStart(b, bb.opt, bb.dirs) })
 	}
 }
 
-func benchmarkStart(b *testing.B, opt container.ParkOptions, dirs bool) {
+func benchmarkStart(b *testing.B, opt container.SandboxOptions, dirs bool) {
 	bench := newBench(b, dirs)
 	var first, returned []time.Duration
 	for i := range b.N {
@@ -72,7 +72,7 @@ func BenchmarkChurn(b *testing.B) {
 	for range workers {
 		all.Go(func() {
 			for i := range next {
-				spec := bench.spec(b, container.ParkOptions{}, i)
+				spec := bench.spec(b, container.SandboxOptions{}, i)
 				if _, err := bench.r.Start(b.Context(), spec); err != nil {
 					b.Error(err)
 					continue
@@ -125,8 +125,8 @@ func newBench(b *testing.B, dirs bool) *bench {
 	return x
 }
 
-func (x *bench) spec(b *testing.B, opt container.ParkOptions, i int) container.Spec {
-	sandbox, err := x.r.Park(b.Context(), opt)
+func (x *bench) spec(b *testing.B, opt container.SandboxOptions, i int) container.Spec {
+	sandbox, err := x.r.Prewarm(b.Context(), opt)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -137,7 +137,7 @@ func (v *fdStore) run(p *program, files ...int) error {
 			return err
 		}
 	}
-	p.do("answer", initproc.OpAnswer)
+	p.do("answer", initproc.OpReply)
 	reply, err := p.run(v.child.ctl, files...)
 	if err == nil && !reply.gone {
 		return nil
@@ -157,7 +157,7 @@ func (v *fdStore) startLocked() error {
 	}
 	var p program
 	p.do("make session", unix.SYS_SETSID)
-	p.do("answer", initproc.OpAnswer)
+	p.do("answer", initproc.OpReply)
 	reply, err := p.run(c.ctl)
 	if err == nil {
 		err = goneError(reply.gone)

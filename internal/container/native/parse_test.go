@@ -51,12 +51,12 @@ func TestParseMount(t *testing.T) {
 func TestParseSysctls(t *testing.T) {
 	got, err := parseSysctls(map[string]string{
 		"net.ipv4.ip_forward": "1", "net/ipv4/conf/eth0.1/forwarding": "0", "kernel.shmmax": "5", "fs.mqueue.msg_max": "9",
-	}, container.ParkOptions{})
+	}, container.SandboxOptions{})
 	want := [][2]string{{"fs/mqueue/msg_max", "9"}, {"kernel/shmmax", "5"}, {"net/ipv4/conf/eth0.1/forwarding", "0"}, {"net/ipv4/ip_forward", "1"}}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v, %v", got, err)
 	}
-	for name, opt := range map[string]container.ParkOptions{
+	for name, opt := range map[string]container.SandboxOptions{
 		"kernel.core_pattern": {}, "vm.swappiness": {}, "net.ipv4.ip_forward": {HostNet: true}, "kernel.sem": {HostIPC: true},
 		"net/../kernel/core_pattern": {}, "/net/x": {}, "": {}, "kernel.hostname": {},
 	} {

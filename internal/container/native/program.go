@@ -161,7 +161,7 @@ type result struct {
 // receive waits for the child's reply to p.
 func (p *program) receive(ctl int) (result, error) {
 	var wire struct {
-		initproc.Answer
+		initproc.Reply
 		regs [initproc.Registers]int64
 	}
 	buf := unsafe.Slice((*byte)(unsafe.Pointer(&wire)), unsafe.Sizeof(wire))

@@ -61,7 +61,7 @@ func TestProgram(t *testing.T) {
 	p.pointer(iov, p.str(" again"))
 	p.image[iov+8] = 6
 	p.do("write vector", unix.SYS_WRITEV, reg(21), iov, 1)
-	p.do("answer", initproc.OpAnswer)
+	p.do("answer", initproc.OpReply)
 	reply, err := p.run(c.ctl)
 	if err != nil || reply.gone {
 		t.Fatalf("%+v, %v", reply, err)
@@ -101,7 +101,7 @@ func TestWriteProc(t *testing.T) {
 	var p program
 	p.makeFS(regProc, namespaceFS{kind: "proc"})
 	p.writeProc("set name", "self/comm", "another")
-	p.do("answer", initproc.OpAnswer)
+	p.do("answer", initproc.OpReply)
 	if reply, err := p.run(c.ctl); err != nil || reply.gone {
 		t.Fatalf("%+v, %v", reply, err)
 	}
@@ -157,7 +157,7 @@ func TestChildOutlivesConnection(t *testing.T) {
 	for i := range 3 {
 		var p program
 		p.do("get pid", unix.SYS_GETPID).Dst = 20
-		p.do("answer", initproc.OpAnswer)
+		p.do("answer", initproc.OpReply)
 		reply, err := p.run(c.ctl)
 		if err != nil || int(reply.registers[20]) != c.pid {
 			t.Fatalf("%d: %+v, %v", i, reply, err)
@@ -185,7 +185,7 @@ func TestZygoteRestarts(t *testing.T) {
 	second := spawn(t, z, "")
 	for _, c := range []*child{first, second} {
 		var p program
-		p.do("answer", initproc.OpAnswer)
+		p.do("answer", initproc.OpReply)
 		if reply, err := p.run(c.ctl); err != nil || reply.gone {
 			t.Errorf("%+v, %v", reply, err)
 		}

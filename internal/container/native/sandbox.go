@@ -31,7 +31,7 @@ type box struct {
 const boxPrefix = "sb-"
 
 // Prewarm creates a sandbox. It implements container.Runtime.
-func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
+func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
 	if err := ctx.Err(); err != nil {
 		return container.Sandbox{}, err
 	}
@@ -50,10 +50,10 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 }
 
 func (b *box) status() container.Status {
-	return container.Status{ID: b.sandbox.ID, Phase: container.Parked, PID: b.child.pid, Sandbox: b.sandbox}
+	return container.Status{ID: b.sandbox.ID, Phase: container.Prewarmed, PID: b.child.pid, Sandbox: b.sandbox}
 }
 
-func (r *Runtime) prewarm(opt container.ParkOptions) (_ *box, err error) {
+func (r *Runtime) prewarm(opt container.SandboxOptions) (_ *box, err error) {
 	b := &box{sandbox: container.Sandbox{ID: boxPrefix + strings.ToLower(rand.Text()[:16]), Opt: opt}, mnt: -1}
 	defer func() {
 		if err != nil {
@@ -95,12 +95,12 @@ func (r *Runtime) prewarm(opt container.ParkOptions) (_ *box, err error) {
 
 // wantsUserNS reports whether a sandbox gets a user namespace. One that shares the node's network,
 // PID or IPC namespace does not, because only the node's root has privileges there.
-func (r *Runtime) wantsUserNS(opt container.ParkOptions) bool {
+func (r *Runtime) wantsUserNS(opt container.SandboxOptions) bool {
 	own := !r.cfg.HostUserNS && !opt.HostUserNS && !opt.HostNet && !opt.HostPID && !opt.HostIPC
 	return own && r.userNS.ok(r)
 }
 
-func cloneFlags(opt container.ParkOptions) uint64 {
+func cloneFlags(opt container.SandboxOptions) uint64 {
 	flags := uint64(unix.CLONE_NEWNS)
 	for _, ns := range []struct {
 		host bool
@@ -166,7 +166,7 @@ func (r *Runtime) spawnJoined(b *box) error {
 // fork runs a program that ends in OpFork. It consumes c and returns the new process, which is also
 // a child of this process and waits for a program.
 func (c *child) fork(p *program, files ...int) (*child, error) {
-	defer c.children.Birth()()
+	defer c.children.BeginFork()()
 	reply, err := p.run(c.ctl, files...)
 	if err != nil || reply.gone {
 		c.reap()
@@ -224,7 +224,7 @@ func prewarmProgram(s container.Sandbox) *program {
 	for i, fs := range namespaceMounts() {
 		p.makeFS(regMounts+i, fs)
 	}
-	p.do("answer", initproc.OpAnswer)
+	p.do("answer", initproc.OpReply)
 	return p
 }
 

@@ -17,7 +17,7 @@ var ipcSysctls = []string{
 
 // parseSysctls returns the settings sorted by their path under /proc/sys. It rejects sysctls that
 // are not namespaced, because they would affect the node.
-func parseSysctls(settings map[string]string, opt container.ParkOptions) ([][2]string, error) {
+func parseSysctls(settings map[string]string, opt container.SandboxOptions) ([][2]string, error) {
 	var list [][2]string
 	for name, value := range settings {
 		p := sysctlPath(name)

@@ -85,7 +85,7 @@ func (c *child) wait() int {
 func (z *zygote) spawn(flags uint64, address string) (*child, error) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	defer z.children.Birth()()
+	defer z.children.BeginFork()()
 	for attempt := 0; ; attempt++ {
 		if z.sock < 0 {
 			if err := z.start(); err != nil {

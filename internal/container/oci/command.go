@@ -73,7 +73,7 @@ func lastError(log, fallback string) string {
 
 // run starts cmd and waits for it.
 func (r *Runtime) run(cmd *exec.Cmd) error {
-	born := r.cfg.Children.Birth()
+	born := r.cfg.Children.BeginFork()
 	err := r.begin(cmd)
 	if err == nil {
 		r.cfg.Children.Add(cmd.Process.Pid)

@@ -43,7 +43,7 @@ func churn(args []string) error {
 		return err
 	}
 	for i := 0; ; i++ {
-		sandbox, err := r.Park(context.Background(), container.ParkOptions{})
+		sandbox, err := r.Prewarm(context.Background(), container.SandboxOptions{})
 		if err != nil {
 			return err
 		}

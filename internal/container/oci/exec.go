@@ -81,7 +81,7 @@ func (r *Runtime) spawn(ctx context.Context, b *box, c command, spec container.E
 	if spec.TTY {
 		run = r.execTerminal
 	}
-	defer r.cfg.Children.Birth()()
+	defer r.cfg.Children.BeginFork()()
 	err := run(ctx, b, p, c, spec)
 	if err == nil {
 		err = p.open(pidFile)

@@ -78,7 +78,7 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 		r.mu.Unlock()
 		return nil
 	}
-	if b.Status.Phase == container.Parked {
+	if b.Status.Phase == container.Prewarmed {
 		delete(r.boxes, id) // prevent a Start in this sandbox
 		r.mu.Unlock()
 		return r.discard(ctx, b)

@@ -214,7 +214,7 @@ func (r *Runtime) get(id string) (*box, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	b := r.boxes[id]
-	if b == nil || b.starting || b.Status.Phase == container.Parked {
+	if b == nil || b.starting || b.Status.Phase == container.Prewarmed {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s does not exist", id)
 	}
 	return b, nil

@@ -20,7 +20,7 @@ import (
 
 // Prewarm implements container.Runtime. It creates only the network namespace in advance. There is
 // no user namespace, regardless of opt.HostUserNS, so Sandbox.UIDs is 0.
-func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
+func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
 	if err := ctx.Err(); err != nil {
 		return container.Sandbox{}, err
 	}
@@ -31,7 +31,7 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 	id := "s" + strings.ToLower(rand.Text())
 	sandbox := container.Sandbox{ID: id, NetNS: r.path("net", id), Opt: opt}
 	b := &box{ended: make(chan struct{})}
-	b.Status = container.Status{ID: id, Phase: container.Parked, Sandbox: sandbox}
+	b.Status = container.Status{ID: id, Phase: container.Prewarmed, Sandbox: sandbox}
 	err = bindNet(from, sandbox.NetNS)
 	if err == nil {
 		err = os.Mkdir(b.path(r), 0o700)
@@ -49,7 +49,7 @@ func (r *Runtime) Park(ctx context.Context, opt container.ParkOptions) (containe
 }
 
 // netOf returns the path of the network namespace to join, or "" for a new one.
-func (r *Runtime) netOf(opt container.ParkOptions) (string, error) {
+func (r *Runtime) netOf(opt container.SandboxOptions) (string, error) {
 	switch {
 	case opt.HostNet && opt.NetOf != "":
 		return "", holdfast.Errorf(holdfast.ErrInvalid, "the network of the host and of container %s", opt.NetOf)

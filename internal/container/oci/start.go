@@ -58,7 +58,7 @@ func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error
 	}
 	r.mu.Lock()
 	sandbox := r.boxes[spec.Sandbox]
-	if r.closed || sandbox == nil || sandbox.Status.Phase != container.Parked {
+	if r.closed || sandbox == nil || sandbox.Status.Phase != container.Prewarmed {
 		r.mu.Unlock()
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "sandbox %q is not parked", spec.Sandbox)
 	}
@@ -123,7 +123,7 @@ func (r *Runtime) start(ctx context.Context, b *box) error {
 
 // make creates the container and opens its process.
 func (r *Runtime) make(ctx context.Context, b *box) (pid int, startTime uint64, err error) {
-	defer r.cfg.Children.Birth()()
+	defer r.cfg.Children.BeginFork()()
 	if err := r.create(ctx, b); err != nil {
 		return 0, 0, err
 	}
@@ -236,7 +236,7 @@ func readPIDFile(file string) (int, pidfd.Stat, error) {
 func (r *Runtime) discard(ctx context.Context, b *box) error {
 	id := b.Status.ID
 	b.detach()
-	if b.Status.Phase != container.Parked {
+	if b.Status.Phase != container.Prewarmed {
 		if err := r.killCgroup(id); err != nil {
 			return err
 		}

@@ -97,7 +97,7 @@ func (r *Runtime) sweepNets() {
 // adopt takes over a container that a previous Runtime started.
 func (r *Runtime) adopt(b *box) error {
 	switch b.Status.Phase {
-	case container.Parked:
+	case container.Prewarmed:
 		return nil
 	case container.Exited:
 		close(b.ended)

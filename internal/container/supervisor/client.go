@@ -31,7 +31,7 @@ type Client struct {
 var _ container.Runtime = (*Client)(nil)
 
 // ConnectTimeout is how long a call waits for an unreachable supervisor.
-const Patience = 5 * time.Second
+const ConnectTimeout = 5 * time.Second
 
 // maxIdle is the maximum number of pooled idle connections.
 const maxIdle = 8
@@ -74,7 +74,7 @@ func (c *Client) acquire(ctx context.Context) (*wire, error) {
 		}
 		w.conn.Close()
 	}
-	deadline := time.After(Patience)
+	deadline := time.After(ConnectTimeout)
 	for wait := time.Millisecond; ; wait = min(2*wait, 100*time.Millisecond) {
 		w, err := c.connect()
 		if err == nil {
@@ -153,9 +153,9 @@ func (w *wire) roundTrip(req request) (rep reply, files []*os.File, err error) {
 	return rep, files, err
 }
 
-// Park implements container.Runtime.
-func (c *Client) Park(ctx context.Context, opt container.ParkOptions) (s container.Sandbox, err error) {
-	err = c.call(ctx, request{Op: "park", Park: &opt}, &s)
+// Prewarm implements container.Runtime.
+func (c *Client) Prewarm(ctx context.Context, opt container.SandboxOptions) (s container.Sandbox, err error) {
+	err = c.call(ctx, request{Op: "park", Prewarm: &opt}, &s)
 	return s, err
 }
 

@@ -159,7 +159,7 @@ func TestKilledDuringAStart(t *testing.T) {
 func TestKilled(t *testing.T) {
 	w := newWorld(t)
 	w.populate()
-	sandbox, err := w.c.Park(t.Context(), container.ParkOptions{})
+	sandbox, err := w.c.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +187,7 @@ func TestKilled(t *testing.T) {
 	if code := w.exited("meanwhile").ExitCode; code != 8 {
 		t.Errorf("exit code of what ended with no supervisor: %d", code)
 	}
-	if s := w.status(sandbox.ID); s.Phase != container.Parked {
+	if s := w.status(sandbox.ID); s.Phase != container.Prewarmed {
 		t.Errorf("sandbox: %+v", s)
 	}
 	for s := range watched { // the old client's watch resumes with the new supervisor's list

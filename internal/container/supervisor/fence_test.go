@@ -53,7 +53,7 @@ func openTestFence(t *testing.T, path string, rt container.Runtime) *fence {
 
 func parkedSpec(t *testing.T, rt container.Runtime, id string, labels map[string]string) container.Spec {
 	t.Helper()
-	sandbox, err := rt.Park(t.Context(), container.ParkOptions{})
+	sandbox, err := rt.Prewarm(t.Context(), container.SandboxOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,7 @@ import (
 func (s *server) process(ctx context.Context, w *wire, req request) error {
 	e, err := s.open(ctx, req)
 	if err != nil {
-		return w.write(reply{Err: holdfast.FailureOf(err)})
+		return w.write(reply{Err: holdfast.NewWireError(err)})
 	}
 	set, files := packFiles(e.Files())
 	text, err := json.Marshal(set)
@@ -38,7 +38,7 @@ func (s *server) process(ctx context.Context, w *wire, req request) error {
 			_ = e.Control().Close() // there is no client to report an error to
 			return errDone
 		}
-		if err := w.write(fromProcess{Err: holdfast.FailureOf(apply(e.Control(), msg))}); err != nil {
+		if err := w.write(fromProcess{Err: holdfast.NewWireError(apply(e.Control(), msg))}); err != nil {
 			_ = e.Control().Close()
 			return errDone
 		}
@@ -76,5 +76,5 @@ func apply(c stdio.Control, msg toProcess) error {
 // report sends the process's exit status to the client, if it is still connected.
 func (s *server) report(w *wire, c stdio.Control) {
 	code, err := c.Wait()
-	_ = w.write(fromProcess{Ended: true, ExitCode: code, Err: holdfast.FailureOf(err)})
+	_ = w.write(fromProcess{Ended: true, ExitCode: code, Err: holdfast.NewWireError(err)})
 }

@@ -14,20 +14,20 @@ import (
 
 // request is a call to a container.Runtime method or a supervisor operation.
 type request struct {
-	Op     string                 `json:"op"`
-	ID     string                 `json:"id,omitempty"`
-	Signal int                    `json:"signal,omitempty"`
-	Park   *container.ParkOptions `json:"park,omitempty"`
-	Spec   *container.Spec        `json:"spec,omitempty"`
-	Exec   *container.ExecSpec    `json:"exec,omitempty"`
-	Binary string                 `json:"binary,omitempty"` // for upgrade
-	Fence  *Fence                 `json:"fence,omitempty"`
+	Op      string                    `json:"op"`
+	ID      string                    `json:"id,omitempty"`
+	Signal  int                       `json:"signal,omitempty"`
+	Prewarm *container.SandboxOptions `json:"park,omitempty"`
+	Spec    *container.Spec           `json:"spec,omitempty"`
+	Exec    *container.ExecSpec       `json:"exec,omitempty"`
+	Binary  string                    `json:"binary,omitempty"` // for upgrade
+	Fence   *Fence                    `json:"fence,omitempty"`
 }
 
 // reply is the response to a request. A watch gets many.
 type reply struct {
-	Err    *holdfast.Failure `json:"err,omitempty"`
-	Result json.RawMessage   `json:"result,omitempty"`
+	Err    *holdfast.WireError `json:"err,omitempty"`
+	Result json.RawMessage     `json:"result,omitempty"`
 }
 
 // Messages on a process connection, after the reply to exec or attach.
@@ -39,9 +39,9 @@ type (
 	}
 	// fromProcess is either the reply to a toProcess or the process's exit status.
 	fromProcess struct {
-		Ended    bool              `json:"ended,omitempty"`
-		ExitCode int               `json:"exitCode,omitempty"`
-		Err      *holdfast.Failure `json:"err,omitempty"`
+		Ended    bool                `json:"ended,omitempty"`
+		ExitCode int                 `json:"exitCode,omitempty"`
+		Err      *holdfast.WireError `json:"err,omitempty"`
 	}
 )
 

@@ -126,15 +126,15 @@ func (r *router) Close() error {
 }
 
 // Prewarm and the following methods implement container.Runtime.
-func (r *router) Park(ctx context.Context, opt container.ParkOptions) (container.Sandbox, error) {
+func (r *router) Prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
 	if opt.Runtime == "" {
-		return r.native.Park(ctx, opt)
+		return r.native.Prewarm(ctx, opt)
 	}
 	rt, err := r.ociRuntime(opt.Runtime)
 	if err != nil {
 		return container.Sandbox{}, fmt.Errorf("park sandbox: %w", err)
 	}
-	return rt.Park(ctx, opt)
+	return rt.Prewarm(ctx, opt)
 }
 
 func (r *router) Start(ctx context.Context, spec container.Spec) (container.Status, error) {

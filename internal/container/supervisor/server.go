@@ -102,7 +102,7 @@ func (s *server) handle(ctx context.Context, w *wire, req request) error {
 	}
 	result, err := s.call(ctx, req)
 	if err != nil {
-		return w.write(reply{Err: holdfast.FailureOf(err)})
+		return w.write(reply{Err: holdfast.NewWireError(err)})
 	}
 	text, err := json.Marshal(result)
 	if err != nil {
@@ -119,10 +119,10 @@ func (s *server) call(ctx context.Context, req request) (any, error) {
 	case "upgrade":
 		return nil, s.upgrade(req.Binary)
 	case "park":
-		if req.Park == nil {
+		if req.Prewarm == nil {
 			return nil, errNoArgument
 		}
-		return s.runtime.Park(ctx, *req.Park)
+		return s.runtime.Prewarm(ctx, *req.Prewarm)
 	case "start":
 		if req.Spec == nil {
 			return nil, errNoArgument
@@ -175,7 +175,7 @@ func (s *server) watch(ctx context.Context, w *wire) error {
 	defer cancel()
 	changes, err := s.runtime.Watch(ctx)
 	if err != nil {
-		return w.write(reply{Err: holdfast.FailureOf(err)})
+		return w.write(reply{Err: holdfast.NewWireError(err)})
 	}
 	go func() {
 		defer cancel()

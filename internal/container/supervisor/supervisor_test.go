@@ -129,10 +129,10 @@ func TestOtherRuntime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.c.Park(t.Context(), container.ParkOptions{Runtime: "none"}); !errors.Is(err, holdfast.ErrUnsupported) {
+	if _, err := w.c.Prewarm(t.Context(), container.SandboxOptions{Runtime: "none"}); !errors.Is(err, holdfast.ErrUnsupported) {
 		t.Errorf("park for no runtime: %v", err)
 	}
-	sandbox, err := w.c.Park(t.Context(), container.ParkOptions{Runtime: "runc"})
+	sandbox, err := w.c.Prewarm(t.Context(), container.SandboxOptions{Runtime: "runc"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -132,7 +132,7 @@ func FuzzServer(f *testing.F) {
 	for _, op := range []string{"hello", "park", "start", "list", "stats", "signal", "kill", "remove", "pause", "resume", "exec", "attach", "watch", "fence", "nonsense"} {
 		f.Add(frame(request{Op: op, ID: "x", Signal: -1}))
 	}
-	f.Add(bytes.Join([][]byte{frame(request{Op: "park", Park: &container.ParkOptions{}}), frame(request{Op: "list"})}, nil))
+	f.Add(bytes.Join([][]byte{frame(request{Op: "park", Prewarm: &container.SandboxOptions{}}), frame(request{Op: "list"})}, nil))
 	f.Add([]byte{255, 255, 255, 255, 1})
 	f.Add([]byte{4, 0, 0, 0, '{'})
 	log := slog.New(slog.DiscardHandler)

@@ -117,7 +117,7 @@ func (w *world) end(pid int, sig syscall.Signal) {
 // prewarm creates a sandbox and returns a spec that is ready to start in it.
 func (w *world) prewarm(id string, args ...string) container.Spec {
 	w.Helper()
-	sandbox, err := w.c.Park(w.Context(), container.ParkOptions{})
+	sandbox, err := w.c.Prewarm(w.Context(), container.SandboxOptions{})
 	if err != nil {
 		w.Fatal(err)
 	}

@@ -48,7 +48,7 @@ func New(w io.Writer, sample float64) *Log { return &Log{w: w, sample: sample} }
 
 // Enabled reports whether any request may be logged for a route with the given rule, which may be
 // nil.
-func (l *Log) May(rule *holdfast.AccessLog) bool {
+func (l *Log) Enabled(rule *holdfast.AccessLog) bool {
 	switch {
 	case l == nil:
 		return false
@@ -60,7 +60,7 @@ func (l *Log) May(rule *holdfast.AccessLog) bool {
 
 // Wants reports whether to log a request with this status on a route with the given rule.
 func (l *Log) Wants(status int, rule *holdfast.AccessLog) bool {
-	if !l.May(rule) {
+	if !l.Enabled(rule) {
 		return false
 	}
 	sample := l.sample

@@ -46,7 +46,7 @@ func TestWants(t *testing.T) {
 		{nil, nil, false, false},
 		{nil, all, false, false},
 	} {
-		if fails, all := c.log.Wants(502, c.rule), c.log.Wants(200, c.rule); fails != c.fails || all != c.all || c.log.May(c.rule) != c.fails {
+		if fails, all := c.log.Wants(502, c.rule), c.log.Wants(200, c.rule); fails != c.fails || all != c.all || c.log.Enabled(c.rule) != c.fails {
 			t.Errorf("%+v with %+v: failures %v, others %v", c.log, c.rule, fails, all)
 		}
 	}

@@ -72,7 +72,7 @@ func (a *Affinity) Resumes() bool { return a.spec.Mode == holdfast.OwnedSessions
 
 // Assignment is an endpoint acquired for a session's request. The caller must call the endpoint's
 // Done.
-type Seat struct {
+type Assignment struct {
 	*upstream.Endpoint
 	Epoch int64 // of an owned session, else 0
 	entry *entry
@@ -81,7 +81,7 @@ type Seat struct {
 
 // Lost is done when another replica becomes the session's owner while this one is not draining. Its
 // cause is ErrMoved or ErrHandedOn.
-func (s *Seat) Lost() context.Context {
+func (s *Assignment) Lost() context.Context {
 	if s == nil || s.entry == nil {
 		return context.Background()
 	}
@@ -89,12 +89,12 @@ func (s *Seat) Lost() context.Context {
 }
 
 // TakenOver reports whether the session was taken over.
-func (s *Seat) Taken() bool {
+func (s *Assignment) TakenOver() bool {
 	return errors.Is(context.Cause(s.Lost()), ErrMoved)
 }
 
 // AfterTakeover calls f once the session is taken over, in the manner of context.AfterFunc.
-func (s *Seat) AfterTaken(f func()) (stop func() bool) {
+func (s *Assignment) AfterTakeover(f func()) (stop func() bool) {
 	lost := s.Lost()
 	return context.AfterFunc(lost, func() {
 		if errors.Is(context.Cause(lost), ErrMoved) {
@@ -104,7 +104,7 @@ func (s *Seat) AfterTaken(f func()) (stop func() bool) {
 }
 
 // Leave releases the assignment. It may be called on nil.
-func (s *Seat) Leave() {
+func (s *Assignment) Leave() {
 	if s != nil && s.entry != nil {
 		s.entry.leave()
 	}
@@ -112,7 +112,7 @@ func (s *Seat) Leave() {
 
 // Invalidate records that the replica denies owning the session, so that the owner is looked up
 // again.
-func (s *Seat) Mistaken() {
+func (s *Assignment) Invalidate() {
 	if s != nil && s.entry != nil {
 		s.entry.owners.forget(s.entry.name)
 	}
@@ -134,13 +134,13 @@ func (a *Affinity) Owned(session string) bool {
 // Known returns the assignment for r's session from local knowledge, without blocking. If it
 // returns nil, an owned session must be looked up with Acquire; any other request may go to any
 // replica.
-func (a *Affinity) Known(r Request) *Seat {
+func (a *Affinity) Known(r Request) *Assignment {
 	switch {
 	case a.Owned(r.Session):
 		return a.owners.known(r)
 	case r.Session != "" && a.spec.Mode == holdfast.StickySessions:
 		if ep := a.sticky(r); ep != nil {
-			return &Seat{Endpoint: ep}
+			return &Assignment{Endpoint: ep}
 		}
 	}
 	return nil
@@ -148,7 +148,7 @@ func (a *Affinity) Known(r Request) *Seat {
 
 // Acquire returns the assignment for r's session, waiting for a replica if necessary. Errors come
 // from upstream.Backend.Wait or the session store.
-func (a *Affinity) Acquire(ctx context.Context, r Request) (*Seat, error) {
+func (a *Affinity) Acquire(ctx context.Context, r Request) (*Assignment, error) {
 	if seat := a.Known(r); seat != nil {
 		return seat, nil
 	}
@@ -159,7 +159,7 @@ func (a *Affinity) Acquire(ctx context.Context, r Request) (*Seat, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Seat{Endpoint: ep}, nil
+	return &Assignment{Endpoint: ep}, nil
 }
 
 // Rescue reassigns owned sessions that have requests in flight on an unhealthy replica. Call it
@@ -199,7 +199,7 @@ func (a *Affinity) Resuming(h message.Header) { h.Set(ResumeHeader, "1") }
 
 // EditResponse removes the session headers from a replica's response and sets the client's cookies.
 // The only error is ErrSeal.
-func (a *Affinity) Answer(h message.Header, in *message.Request, replica string) error {
+func (a *Affinity) EditResponse(h message.Header, in *message.Request, replica string) error {
 	seal := h.Values(SealHeader)
 	strip(h)
 	switch {

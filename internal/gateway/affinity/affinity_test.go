@@ -106,7 +106,7 @@ func TestLegacyCookies(t *testing.T) {
 			t.Errorf("%s: opened %q, want %q", a.sealer.service, got, want.state)
 		}
 		answer := message.HTTP{SealHeader: {"more"}}
-		if err := a.Answer(answer, in, "r"); err != nil {
+		if err := a.EditResponse(answer, in, "r"); err != nil {
 			t.Fatal(err)
 		}
 		got := answer.Values("Set-Cookie")

@@ -21,7 +21,7 @@ import (
 )
 
 // Registry is the part of ownership.Registry that this package uses.
-type Book interface {
+type Registry interface {
 	Claim(ctx context.Context, session, owner string, over int64) (ownership.Claim, error)
 	Owners(ctx context.Context, sessions []string) ([]ownership.Claim, error)
 	Watch(ctx context.Context, began func(), changed func(ownership.Change)) error
@@ -42,7 +42,7 @@ const (
 // watches the session store for changes. While the watch is down, it queries the store for every
 // request. Safe for concurrent use.
 type Owners struct {
-	registry   Book
+	registry   Registry
 	replica    func(replica string) *upstream.Replica
 	onTakeover func()
 	handOver   time.Duration
@@ -80,7 +80,7 @@ type entry struct {
 // has handOver to release its sessions. replica returns a replica's live state, or nil. onTakeover
 // is called when a session with requests in flight is taken over; it must not block.
 func NewOwners(
-	registry Book, ttl, handOver time.Duration, replica func(replica string) *upstream.Replica, onTakeover func(), log *slog.Logger,
+	registry Registry, ttl, handOver time.Duration, replica func(replica string) *upstream.Replica, onTakeover func(), log *slog.Logger,
 ) *Owners {
 	o := &Owners{
 		registry: registry, replica: replica, onTakeover: onTakeover, handOver: handOver, ttl: ttl, log: log,
@@ -113,7 +113,7 @@ func (o *Owners) Run(ctx context.Context) {
 
 // renew keeps sessions with long-running requests alive in the store until ctx is done.
 func (o *Owners) renew(ctx context.Context) {
-	for pause.For(ctx, min(o.renewal(), ownership.Trial/4)) == nil {
+	for pause.For(ctx, min(o.renewal(), ownership.InitialTTL/4)) == nil {
 		var all errgroup.Group
 		all.SetLimit(renewAtOnce)
 		for _, h := range o.dueForRenewal() {
@@ -208,7 +208,7 @@ func (h *entry) applyClaim(c ownership.Claim, asked int64) {
 func (o *Owners) changed(c ownership.Change) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if h := o.sessions[c.Session]; h != nil && !c.Wished {
+	if h := o.sessions[c.Session]; h != nil && !c.ReleaseRequested {
 		why := ErrMoved
 		if c.Planned {
 			why = ErrHandedOn
@@ -288,11 +288,11 @@ func (o *Owners) forget(name string) {
 }
 
 // assign counts a request of h as in flight on ep.
-func (h *entry) assign(ep *upstream.Endpoint, backends []*upstream.Backend) *Seat {
+func (h *entry) assign(ep *upstream.Endpoint, backends []*upstream.Backend) *Assignment {
 	h.inFlight++
 	h.backends = backends
 	h.owners.busy[h] = true
-	return &Seat{Endpoint: ep, Epoch: h.epoch, entry: h, lost: h.lost}
+	return &Assignment{Endpoint: ep, Epoch: h.epoch, entry: h, lost: h.lost}
 }
 
 func (h *entry) leave() {
@@ -337,7 +337,7 @@ func (o *Owners) move(ctx context.Context, r Request) {
 }
 
 // acquire returns the endpoint of the session's owner.
-func (o *Owners) acquire(ctx context.Context, r Request) (*Seat, error) {
+func (o *Owners) acquire(ctx context.Context, r Request) (*Assignment, error) {
 	h := o.of(r.Session)
 	defer func() {
 		o.mu.Lock()
@@ -360,7 +360,7 @@ func (o *Owners) isFresh(h *entry, asked bool) bool {
 }
 
 // known returns an assignment to the session's owner if no store request is needed.
-func (o *Owners) known(r Request) *Seat {
+func (o *Owners) known(r Request) *Assignment {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	h := o.sessions[r.Session]
@@ -374,13 +374,13 @@ func (o *Owners) known(r Request) *Seat {
 
 // tryAssign returns an assignment to the cached owner if it is usable and the session needs no
 // renewal.
-func (o *Owners) tryAssign(h *entry, r Request, asked bool) (*Seat, upstream.Found) {
+func (o *Owners) tryAssign(h *entry, r Request, asked bool) (*Assignment, upstream.PickResult) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.tryAssignLocked(h, r, asked)
 }
 
-func (o *Owners) tryAssignLocked(h *entry, r Request, asked bool) (*Seat, upstream.Found) {
+func (o *Owners) tryAssignLocked(h *entry, r Request, asked bool) (*Assignment, upstream.PickResult) {
 	if !o.isFresh(h, asked) || h.owner == "" {
 		return nil, upstream.Absent
 	}
@@ -398,7 +398,7 @@ func (o *Owners) tryAssignLocked(h *entry, r Request, asked bool) (*Seat, upstre
 // renewal returns how long a session may be used before it is renewed in the store.
 func (o *Owners) renewal() time.Duration { return o.ttl / 4 }
 
-func pick(backends []*upstream.Backend, replica string) (*upstream.Endpoint, upstream.Found) {
+func pick(backends []*upstream.Backend, replica string) (*upstream.Endpoint, upstream.PickResult) {
 	best := upstream.Absent
 	for _, b := range backends {
 		ep, found := b.PickReplica(replica, b.Now())
@@ -412,7 +412,7 @@ func pick(backends []*upstream.Backend, replica string) (*upstream.Endpoint, ups
 
 // find looks up h's owner or claims h for a replica. Only one request per session runs it at a
 // time.
-func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Seat, error) {
+func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Assignment, error) {
 	b := r.Backends[0]
 	begin := b.Now()
 	var ending time.Duration // when the owner was first seen draining
@@ -458,7 +458,7 @@ func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Seat, error) {
 // decide reports whether to wait for the session's owner. If not, over is the epoch that another
 // replica may take over, or 0 if none may.
 func (o *Owners) decide(
-	h *entry, b *upstream.Backend, found upstream.Found, waited time.Duration, ending *time.Duration, asked bool,
+	h *entry, b *upstream.Backend, found upstream.PickResult, waited time.Duration, ending *time.Duration, asked bool,
 ) (over int64, wait bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -516,7 +516,7 @@ func (o *Owners) closed(replica string) int {
 
 // claim claims h for a replica, taking it over from the owner at epoch over. If another replica
 // owns it, claim updates h and returns nil.
-func (o *Owners) claim(ctx context.Context, h *entry, r Request, over int64) (*Seat, error) {
+func (o *Owners) claim(ctx context.Context, h *entry, r Request, over int64) (*Assignment, error) {
 	o.mu.Lock()
 	known, epoch, watchGen := h.owner, h.epoch, o.watchGen.Load()
 	o.mu.Unlock()

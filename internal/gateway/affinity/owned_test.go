@@ -106,13 +106,13 @@ func (v *fixture) apply(limit int, closed string, phases ...route.Phase) {
 	v.set.Apply(table)
 }
 
-func (v *fixture) take(wait time.Duration) (*Seat, error) {
+func (v *fixture) take(wait time.Duration) (*Assignment, error) {
 	return v.Acquire(v.ctx, Request{
 		Session: "cart", Backends: v.set.View().Backends, Want: upstream.Want{Deadline: v.set.Now() + wait},
 	})
 }
 
-func (v *fixture) mustTake(t *testing.T) *Seat {
+func (v *fixture) mustTake(t *testing.T) *Assignment {
 	t.Helper()
 	seat, err := v.take(time.Second)
 	if err != nil {
@@ -121,7 +121,7 @@ func (v *fixture) mustTake(t *testing.T) *Seat {
 	return seat
 }
 
-func leave(seat *Seat) {
+func leave(seat *Assignment) {
 	seat.Leave()
 	seat.Done()
 }
@@ -333,8 +333,8 @@ func TestStoreEpochGoesBack(t *testing.T) {
 		v.owners.changed(ownership.Change{Session: "cart", Owner: to, Epoch: 1})
 		next := v.mustTake(t)
 		defer leave(next)
-		if next.Replica.ID != to || next.Epoch != 1 || !first.Taken() {
-			t.Errorf("at %s in epoch %d, want %s in 1; taken from the former owner: %v", next.Replica.ID, next.Epoch, to, first.Taken())
+		if next.Replica.ID != to || next.Epoch != 1 || !first.TakenOver() {
+			t.Errorf("at %s in epoch %d, want %s in 1; taken from the former owner: %v", next.Replica.ID, next.Epoch, to, first.TakenOver())
 		}
 	})
 }

@@ -135,7 +135,7 @@ func (v *certStore) Stat(_ context.Context, name string) (certmagic.KeyInfo, err
 const lockTTL = 30 * time.Second
 
 // ElectionPrefix is the prefix of the elections that implement this package's locks.
-const Office = "certificates/"
+const ElectionPrefix = "certificates/"
 
 type lock struct {
 	election *store.Leadership
@@ -146,7 +146,7 @@ type lock struct {
 func (v *certStore) Lock(ctx context.Context, name string) error {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, end)
-	election, err := v.state.Campaign(life, Office+name, rand.Text(), lockTTL)
+	election, err := v.state.Campaign(life, ElectionPrefix+name, rand.Text(), lockTTL)
 	if !stop() || err != nil {
 		end()
 		if ctx.Err() != nil {

@@ -181,14 +181,14 @@ func (l *loop) backFailed(b *conn, err error) {
 		x.avoid = ep
 		if x.touched {
 			x.tries++
-			ep.Judge(false, l.now)
+			ep.RecordResult(false, l.now)
 		}
 	}
 	a := upstream.Attempt{
-		Sent: x.touched, Answered: errors.Is(err, upstream.ErrBadResponse) || errors.Is(err, affinity.ErrSeal), Idempotent: x.idempotent,
+		Sent: x.touched, Responded: errors.Is(err, upstream.ErrBadResponse) || errors.Is(err, affinity.ErrSeal), Idempotent: x.idempotent,
 		Replayable: x.keep, Tries: int(x.tries), Max: x.route.Attempts(),
 	}
-	if !a.May() || x.touched && !x.backend.Spend() {
+	if !a.CanRetry() || x.touched && !x.backend.Spend() {
 		l.fail(x, err)
 		return
 	}

@@ -327,7 +327,7 @@ func (l *loop) finish(x *exchange) {
 	}
 	if x.last != nil {
 		x.last.Traffic.Count(int(x.status), took, x.in, x.out)
-		x.last.Judge(x.status < 500, l.now)
+		x.last.RecordResult(x.status < 500, l.now)
 	}
 	if x.entry != nil {
 		l.log(x, took)

@@ -206,14 +206,14 @@ func (l *loop) begin(c *conn, data []byte) {
 		return
 	}
 	view := l.srv.cfg.Set.View()
-	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.Clear(view, c.site.Site, text(req.Host), text(req.Path)) {
+	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.HandlesCleartext(view, c.site.Site, text(req.Host), text(req.Path)) {
 		l.delegate(c, data)
 		return
 	}
 	r := c.site.Route(view, text(req.Host), text(req.Path))
 	var v *requestContext
 	var refused error
-	if r != nil && (r.Whole || c.site.Port == nil && !route.Plain(text(req.Path))) {
+	if r != nil && (r.NeedsRequest || c.site.Port == nil && !route.Plain(text(req.Path))) {
 		v = l.newRequestContext(c, data)
 		r, refused = c.site.Resolve(view, &v.Request)
 	}

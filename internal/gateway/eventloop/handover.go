@@ -11,7 +11,7 @@ import (
 
 // ConnState is a connection, or a relay's pair of connections, being handed over to the successor
 // gateway.
-type Bequest struct {
+type ConnState struct {
 	handover.Message
 	Files []int
 	// Done, if not nil, is called once the successor counts the connection as in flight.
@@ -21,7 +21,7 @@ type Bequest struct {
 // Handover makes the listeners pass their connections to successor when Serve's context is done.
 // Relays and idle clients are passed immediately, and busy clients after their current response.
 // TLS connections stay until they close. successor must not block.
-func (s *Server) Bequeath(successor func(Bequest)) { s.successor.Store(&successor) }
+func (s *Server) Handover(successor func(ConnState)) { s.successor.Store(&successor) }
 
 // Each calls f with the listener's name and sockets. The listener keeps ownership of the sockets.
 func (ln *Listener) Each(f func(name string, files []int)) {
@@ -54,7 +54,7 @@ func (l *loop) handOverSite(s *site) {
 		}
 	})
 	if s.flows != nil {
-		s.successor(Bequest{Message: handover.Message{Kind: handover.Flows, Name: s.name, Socket: s.socket}})
+		s.successor(ConnState{Message: handover.Message{Kind: handover.Flows, Name: s.name, Socket: s.socket}})
 	}
 	l.siteDone(s)
 }
@@ -62,7 +62,7 @@ func (l *loop) handOverSite(s *site) {
 // handOverConn hands over a client connection. data is input that was read but not consumed.
 func (l *loop) handOverConn(c *conn, data []byte) {
 	s := c.site
-	b := Bequest{
+	b := ConnState{
 		Message: handover.Message{Kind: handover.Client, Name: s.name, Client: c.client, In: slices.Clone(data)},
 		Files:   []int{int(c.fd)},
 	}
@@ -78,7 +78,7 @@ func (l *loop) handOverRelay(c *conn) {
 		return
 	}
 	ep := x.ep
-	q := Bequest{
+	q := ConnState{
 		Message: handover.Message{
 			Kind: handover.Relay, Name: s.name, Client: c.client, Replica: ep.Replica.ID, Addr: ep.Addr, Bare: x.tcp,
 			Out: slices.Clone(c.out[c.outAt:]), ReplicaOut: slices.Clone(b.out[b.outAt:]), ClientEnded: c.eof, ReplicaEnded: b.eof,
@@ -120,7 +120,7 @@ func (l *loop) unwatch(c *conn) {
 
 // Adopt resumes a connection from the previous gateway. For a relay or flow, ep must already count
 // it as in flight. If the listener is not being served yet, Adopt waits for it.
-func (s *Server) Adopt(b Bequest, ep *upstream.Endpoint) {
+func (s *Server) Adopt(b ConnState, ep *upstream.Endpoint) {
 	l := s.loops[int(s.adopted.Add(1))%len(s.loops)]
 	if ln, ok := s.listeners.Load(b.Name); ok {
 		ln := ln.(*Listener)
@@ -149,7 +149,7 @@ func (s *Server) Adopt(b Bequest, ep *upstream.Endpoint) {
 	})
 }
 
-func (l *loop) siteFor(b Bequest) *site {
+func (l *loop) siteFor(b ConnState) *site {
 	for _, s := range l.sites {
 		if s.name == b.Name && (s.flows == nil || s.socket == b.Socket) {
 			return s
@@ -158,7 +158,7 @@ func (l *loop) siteFor(b Bequest) *site {
 	return nil
 }
 
-func (l *loop) adoptClient(b Bequest, at *site) {
+func (l *loop) adoptClient(b ConnState, at *site) {
 	c := l.open(int32(b.Files[0]), readEvents)
 	if c == nil {
 		return
@@ -171,7 +171,7 @@ func (l *loop) adoptClient(b Bequest, at *site) {
 	l.frontRead(c)
 }
 
-func (l *loop) adoptRelay(b Bequest, at *site, ep *upstream.Endpoint) {
+func (l *loop) adoptRelay(b ConnState, at *site, ep *upstream.Endpoint) {
 	c := l.open(int32(b.Files[0]), readEvents)
 	if c == nil {
 		unix.Close(b.Files[1])

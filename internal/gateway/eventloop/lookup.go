@@ -134,7 +134,7 @@ func (l *loop) sessionOf(s *site, key flowKey, backend *upstream.Backend) (a *af
 
 // assignFlow chooses the replica for a new flow: its session's, or any. It returns a lookup instead
 // if it must search or wait.
-func (l *loop) assignFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend) (*affinity.Seat, *lookup) {
+func (l *loop) assignFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend) (*affinity.Assignment, *lookup) {
 	a, r, named := l.sessionOf(s, key, backend)
 	if a != nil {
 		if assignment := a.Known(r); assignment != nil {
@@ -146,7 +146,7 @@ func (l *loop) assignFlow(s *site, from *epoll.Peer, key flowKey, backend *upstr
 	}
 	if !named || a != nil {
 		if ep := backend.Pick(l.rand(), l.now, nil); ep != nil {
-			return &affinity.Seat{Endpoint: ep}, nil
+			return &affinity.Assignment{Endpoint: ep}, nil
 		}
 		if backend.Desc().Idle == "" {
 			return nil, l.lookupFlow(s, from, key, backend, a, r)
@@ -164,7 +164,7 @@ func (l *loop) lookupFlow(
 	ctx, end := context.WithCancelCause(context.Background())
 	aside := &upstream.Waiter{Client: r.Client, Bytes: keptBytes, Flow: true, Wake: func() { end(upstream.ErrHoldFull) }}
 	if a != nil { // otherwise Wait counts it
-		if err := backend.Aside(aside); err != nil {
+		if err := backend.AddPending(aside); err != nil {
 			end(err)
 			backend.Refused.Add(1)
 			return nil
@@ -174,7 +174,7 @@ func (l *loop) lookupFlow(
 	s.lookups[key] = k
 	go func() {
 		assignment, err := acquire(ctx, a, r)
-		backend.Back(aside)
+		backend.RemovePending(aside)
 		end(nil)
 		if err != nil && a != nil {
 			backend.Refused.Add(1)
@@ -185,7 +185,7 @@ func (l *loop) lookupFlow(
 }
 
 // acquire calls a.Acquire, or waits for any replica if a is nil.
-func acquire(ctx context.Context, a *affinity.Affinity, r affinity.Request) (*affinity.Seat, error) {
+func acquire(ctx context.Context, a *affinity.Affinity, r affinity.Request) (*affinity.Assignment, error) {
 	if a != nil {
 		return a.Acquire(ctx, r)
 	}
@@ -193,11 +193,11 @@ func acquire(ctx context.Context, a *affinity.Affinity, r affinity.Request) (*af
 	if err != nil {
 		return nil, err
 	}
-	return &affinity.Seat{Endpoint: ep}, nil
+	return &affinity.Assignment{Endpoint: ep}, nil
 }
 
 // lookupDone opens the flow that k was started for, or confirms the existing one.
-func (l *loop) lookupDone(k *lookup, backend *upstream.Backend, assignment *affinity.Seat, err error) {
+func (l *loop) lookupDone(k *lookup, backend *upstream.Backend, assignment *affinity.Assignment, err error) {
 	s := k.site
 	delete(s.lookups, k.key)
 	if err != nil {
@@ -209,7 +209,7 @@ func (l *loop) lookupDone(k *lookup, backend *upstream.Backend, assignment *affi
 	}
 	c := s.flows[k.key]
 	switch {
-	case assignment.Taken(): // taken over while the result was queued
+	case assignment.TakenOver(): // taken over while the result was queued
 		releaseAssignment(assignment)
 		if a, r, _ := l.sessionOf(s, k.key, backend); a != nil {
 			if again := l.lookupFlow(s, &k.from, k.key, backend, a, r); again != nil {
@@ -275,7 +275,7 @@ func (l *loop) recheck(c *conn, view *upstream.View) bool {
 }
 
 // bindFlow records that c leads to its session's replica.
-func (l *loop) bindFlow(c *conn, assignment *affinity.Seat) {
+func (l *loop) bindFlow(c *conn, assignment *affinity.Assignment) {
 	f := c.flow
 	f.leave()
 	f.assignment, f.view, f.again = assignment, l.srv.cfg.Set.View(), never

@@ -31,7 +31,7 @@ type requestContext struct {
 	affinity    *affinity.Affinity
 	session     string                  // "": none
 	newCookie   string                  // Set-Cookie value for a new session, or ""
-	assignment  *affinity.Seat          // for this attempt
+	assignment  *affinity.Assignment    // for this attempt
 	end         context.CancelCauseFunc // cancels the running goroutine; nil if there is none
 	shared      bool                    // has been passed to a goroutine
 	misdirected int                     // number of 421 responses
@@ -118,7 +118,7 @@ func (l *loop) beginWithContext(x *exchange, data []byte, t traced) {
 	if c.phase = waiting; !x.sentAll {
 		c.phase = readBody
 	}
-	if r.Canary.Takes(&v.Request) {
+	if r.Canary.Selects(&v.Request) {
 		x.backend = x.view.Backends[r.Canary.Backend.Index]
 	}
 	if r.Filter == nil {
@@ -141,7 +141,7 @@ func offload[T any](l *loop, x *exchange, work func(ctx context.Context) T, resu
 	id, v, b := x.id, x.reqCtx, x.backend
 	ctx, end := context.WithCancelCause(context.Background())
 	aside := &upstream.Waiter{Client: x.front.client.Addr(), Bytes: x.maxHeldBytes(), Wake: func() { end(upstream.ErrHoldFull) }}
-	if err := b.Aside(aside); err != nil {
+	if err := b.AddPending(aside); err != nil {
 		end(err)
 		b.Refused.Add(1)
 		l.fail(x, err)
@@ -151,7 +151,7 @@ func offload[T any](l *loop, x *exchange, work func(ctx context.Context) T, resu
 	l.wheel.set(x.front, never)
 	go func() {
 		done := work(ctx)
-		b.Back(aside)
+		b.RemovePending(aside)
 		l.post(func() {
 			if x.id != id {
 				gone(done)
@@ -169,19 +169,19 @@ func offload[T any](l *loop, x *exchange, work func(ctx context.Context) T, resu
 // admit runs the remaining steps of x's filter chain, which may block.
 func (l *loop) admit(x *exchange, rest int) {
 	v, chain := x.reqCtx, x.route.Filter
-	offload(l, x, func(ctx context.Context) *filter.Answer {
+	offload(l, x, func(ctx context.Context) *filter.Response {
 		return chain.Admit(ctx, &v.Request, rest)
-	}, func(ctx context.Context, a *filter.Answer) {
+	}, func(ctx context.Context, a *filter.Response) {
 		if err := context.Cause(ctx); errors.Is(err, upstream.ErrHoldFull) {
 			x.backend.Refused.Add(1)
 			l.fail(x, err)
 			return
 		}
 		l.admitted(x, a)
-	}, func(*filter.Answer) {})
+	}, func(*filter.Response) {})
 }
 
-func (l *loop) admitted(x *exchange, a *filter.Answer) {
+func (l *loop) admitted(x *exchange, a *filter.Response) {
 	if a != nil {
 		l.reject(x, a)
 		return
@@ -212,7 +212,7 @@ func (l *loop) enter(x *exchange) {
 }
 
 // reject sends x's client a response from a filter.
-func (l *loop) reject(x *exchange, a *filter.Answer) {
+func (l *loop) reject(x *exchange, a *filter.Response) {
 	if x.buf = x.buf[:0]; !l.takeBody(x) {
 		return
 	}
@@ -294,7 +294,7 @@ func (l *loop) pick(x *exchange) (ep *upstream.Endpoint, later bool) {
 	v.assignment.Leave()
 	v.assignment = nil
 	r := affinity.Request{
-		Session: v.session, Backends: x.view.Answering(x.route, x.backend),
+		Session: v.session, Backends: x.view.Candidates(x.route, x.backend),
 		Want: upstream.Want{Client: v.Client, Deadline: x.since + x.backend.HoldFor(l.srv.cfg.Limits.HoldFor), Avoid: x.avoid},
 	}
 	if assignment := v.affinity.Known(r); assignment != nil {
@@ -310,7 +310,7 @@ func (l *loop) pick(x *exchange) (ep *upstream.Endpoint, later bool) {
 
 // lookupResult is the result of looking up a session's owner.
 type lookupResult struct {
-	assignment *affinity.Seat
+	assignment *affinity.Assignment
 	err        error
 }
 
@@ -324,19 +324,19 @@ func (l *loop) lookupOwner(x *exchange, r affinity.Request) {
 }
 
 // releaseAssignment releases an assignment that will not be used.
-func releaseAssignment(s *affinity.Seat) {
+func releaseAssignment(s *affinity.Assignment) {
 	if s != nil {
 		s.Done()
 		s.Leave()
 	}
 }
 
-func (l *loop) assigned(x *exchange, assignment *affinity.Seat, err error) {
+func (l *loop) assigned(x *exchange, assignment *affinity.Assignment, err error) {
 	switch {
 	case err != nil && !x.fallBack():
 		l.fail(x, err)
 		return
-	case err == nil && assignment.Taken(): // taken over while the result was queued
+	case err == nil && assignment.TakenOver(): // taken over while the result was queued
 		releaseAssignment(assignment)
 	case err == nil:
 		l.bind(x, assignment)
@@ -348,7 +348,7 @@ func (l *loop) assigned(x *exchange, assignment *affinity.Seat, err error) {
 }
 
 // bind records x's assignment and, for an owned session, sets the epoch header for the replica.
-func (l *loop) bind(x *exchange, assignment *affinity.Seat) {
+func (l *loop) bind(x *exchange, assignment *affinity.Assignment) {
 	v := x.reqCtx
 	if v.assignment = assignment; !v.affinity.Owned(v.session) {
 		return
@@ -381,7 +381,7 @@ func (l *loop) misdirected(b *conn) bool {
 	}
 	v.misdirected++
 	x.tries++
-	v.assignment.Mistaken()
+	v.assignment.Invalidate()
 	ep := x.ep
 	l.close(b)
 	x.back, c.peer, x.ep = nil, nil, nil
@@ -403,10 +403,10 @@ func (l *loop) sever() {
 		switch {
 		case b == nil || b.front:
 		case b.flow != nil:
-			if b.flow.assignment.Taken() {
+			if b.flow.assignment.TakenOver() {
 				l.endFlow(b)
 			}
-		case b.peer != nil && b.x != nil && b.x.reqCtx != nil && b.x.reqCtx.assignment.Taken():
+		case b.peer != nil && b.x != nil && b.x.reqCtx != nil && b.x.reqCtx.assignment.TakenOver():
 			c, gen := b.peer, b.peer.gen
 			l.backFailed(b, affinity.ErrMoved)
 			l.frontResume(c, gen)
@@ -422,7 +422,7 @@ func (l *loop) edit(x *exchange, data []byte) error {
 		l.fields = append(l.fields, message.Field{Name: text(name), Value: text(value)})
 	})
 	if v := x.reqCtx; v.affinity != nil {
-		if err := v.affinity.Answer(&l.fields, &v.Request, x.ep.Replica.ID); err != nil {
+		if err := v.affinity.EditResponse(&l.fields, &v.Request, x.ep.Replica.ID); err != nil {
 			return err
 		}
 	}
@@ -457,7 +457,7 @@ func (l *loop) editHead(x *exchange, head []byte) []byte {
 }
 
 // end sends x's client a response generated by the gateway and frees x.
-func (l *loop) end(x *exchange, a *filter.Answer) {
+func (l *loop) end(x *exchange, a *filter.Response) {
 	x.editHeader(&a.Header)
 	for _, f := range []message.Field{{Name: "Strict-Transport-Security", Value: x.hsts}, {Name: "Alt-Svc", Value: x.altSvc}} {
 		if f.Value != "" {

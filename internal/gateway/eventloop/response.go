@@ -135,7 +135,7 @@ func (l *loop) startResponse(b *conn, data []byte) {
 	in := b.in // data may alias it
 	b.in = nil
 	defer l.putBuffer(in)
-	x.ep.Answered(l.now-x.began, l.now)
+	x.ep.Responded(l.now-x.began, l.now)
 	x.status, x.started, x.reply = int32(resp.Status), true, extentOf(resp, x.head)
 	x.reusable = !resp.Close && x.reply.framing != untilClose
 	if x.front.stream != nil {

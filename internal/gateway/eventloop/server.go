@@ -58,7 +58,7 @@ type Config struct {
 	// Proxies are the trusted proxies, whose connections start with a PROXY protocol header.
 	Proxies proxyproto.Proxies
 	// Inherited holds the previous gateway's listening sockets, or is nil.
-	Inherited *handover.Estate
+	Inherited *handover.State
 	Log       *slog.Logger
 }
 
@@ -70,7 +70,7 @@ type Server struct {
 	end       context.CancelFunc
 	running   sync.WaitGroup
 	unwatch   func()
-	successor atomic.Pointer[func(Bequest)]
+	successor atomic.Pointer[func(ConnState)]
 	adopted   atomic.Uint32
 	listeners sync.Map // by name
 
@@ -202,7 +202,7 @@ type site struct {
 	socket    int                      // index among the listener's sockets
 	watched   bool                     // the socket is registered with epoll
 	closing   bool                     // no new requests
-	successor func(Bequest)            // receives the connections during a handover; otherwise nil
+	successor func(ConnState)          // receives the connections during a handover; otherwise nil
 	conns     int
 	done      func() // called once, when the last connection is gone after a close or handover
 }

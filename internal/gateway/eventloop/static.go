@@ -31,7 +31,7 @@ func (l *loop) beginStatic(x *exchange, data []byte) bool {
 		path = x.route.StripPath(string(req.Path))
 	}
 	l.setStaticRequest(req, path, data)
-	a := ep.Site.Answer(&l.staticReq)
+	a := ep.Site.Respond(&l.staticReq)
 	x.view.Traffic(x.route).Begin()
 	l.consume(c, data, req.Size)
 	c.phase = waiting
@@ -48,7 +48,7 @@ func (l *loop) serveHeld(x *exchange) {
 		return
 	}
 	l.setStaticRequest(&l.req, text(l.req.Path), x.buf)
-	a := x.ep.Site.Answer(&l.staticReq)
+	a := x.ep.Site.Respond(&l.staticReq)
 	l.serve(x, &a)
 }
 
@@ -92,7 +92,7 @@ func (l *loop) condition(name []byte) *string {
 }
 
 // serve sends a static response. A small, cached body is written immediately.
-func (l *loop) serve(x *exchange, a *static.Answer) {
+func (l *loop) serve(x *exchange, a *static.Response) {
 	x.status = int32(a.Status)
 	if a.File == nil || a.Head || a.Length == 0 {
 		l.serveText(x, a)
@@ -115,7 +115,7 @@ func (l *loop) serve(x *exchange, a *static.Answer) {
 	l.served(x, l.siteHead(x, a, true), body)
 }
 
-func (l *loop) serveText(x *exchange, a *static.Answer) {
+func (l *loop) serveText(x *exchange, a *static.Response) {
 	var body []byte
 	if !a.Head && a.File == nil {
 		body = []byte(a.Text)
@@ -126,7 +126,7 @@ func (l *loop) serveText(x *exchange, a *static.Answer) {
 
 // siteHead builds the response head in l.head and returns it. For HTTP/2 it sends the head and
 // returns nil. body reports whether a body follows.
-func (l *loop) siteHead(x *exchange, a *static.Answer, body bool) []byte {
+func (l *loop) siteHead(x *exchange, a *static.Response, body bool) []byte {
 	head := a.AppendHead(l.head[:0], http.StatusText(a.Status))
 	if x.reqCtx != nil {
 		head = l.editHead(x, head)
@@ -173,7 +173,7 @@ func (l *loop) served(x *exchange, head, body []byte) {
 }
 
 // load reads a file's content in another goroutine, because the loop must not block on the disk.
-func (l *loop) load(x *exchange, a *static.Answer) {
+func (l *loop) load(x *exchange, a *static.Response) {
 	id, answer := x.id, *a
 	l.setTimeout(x.front, l.srv.cfg.Limits.Response)
 	go func() {
@@ -182,7 +182,7 @@ func (l *loop) load(x *exchange, a *static.Answer) {
 	}()
 }
 
-func (l *loop) loaded(x *exchange, id uint64, a *static.Answer, err error) {
+func (l *loop) loaded(x *exchange, id uint64, a *static.Response, err error) {
 	if x.id != id {
 		return
 	}
@@ -236,7 +236,7 @@ func (l *loop) putFileBody(s *fileBody) {
 }
 
 // startStream sends the response head, then the body as the client accepts it.
-func (l *loop) startStream(x *exchange, a *static.Answer, content *static.Content) {
+func (l *loop) startStream(x *exchange, a *static.Response, content *static.Content) {
 	s := l.newFileBody()
 	s.content, s.parts = content, a.Parts
 	if a.Whole() {

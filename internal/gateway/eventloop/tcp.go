@@ -34,7 +34,7 @@ func (l *loop) beginTCP(c *conn) {
 
 // connectedTCP starts relaying between a client and the replica that accepted its connection.
 func (l *loop) connectedTCP(x *exchange) {
-	x.ep.Answered(l.now-x.began, l.now)
+	x.ep.Responded(l.now-x.began, l.now)
 	x.started = true
 	if v := x.ep.ProxyProtocol; v != proxyproto.None && !l.write(x.back, proxyproto.Append(nil, v, x.front.client, localOf(x.front.fd))) {
 		l.abort(x.front)

@@ -17,7 +17,7 @@ import (
 type Flows struct {
 	Idle   time.Duration // timeout without traffic in either direction; 60 s
 	Linger time.Duration // how long a moved flow still relays replies from its old replica; 1 s
-	Most   int           // concurrent flows over all ports; 65,536
+	Max    int           // concurrent flows over all ports; 65,536
 }
 
 // unansweredPart divides Idle for flows whose replica has not replied yet, so that spoofed
@@ -31,8 +31,8 @@ func (f Flows) withDefaults() Flows {
 	if f.Linger == 0 {
 		f.Linger = time.Second
 	}
-	if f.Most == 0 {
-		f.Most = 65536
+	if f.Max == 0 {
+		f.Max = 65536
 	}
 	return f
 }
@@ -55,9 +55,9 @@ type flow struct {
 	prefix   []byte // PROXY protocol header prepended to each datagram
 
 	// Session state.
-	assignment *affinity.Seat // the assignment to the owner; nil if unknown or there is none
-	view       *upstream.View // the view in which the replica was last confirmed
-	again      time.Duration  // when to confirm it again
+	assignment *affinity.Assignment // the assignment to the owner; nil if unknown or there is none
+	view       *upstream.View       // the view in which the replica was last confirmed
+	again      time.Duration        // when to confirm it again
 }
 
 // flowKey identifies a flow within a port.
@@ -131,7 +131,7 @@ func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *lookup) 
 	if backend == nil {
 		return nil, nil
 	}
-	if l.srv.flows.Load() >= int64(l.srv.cfg.Flows.Most) {
+	if l.srv.flows.Load() >= int64(l.srv.cfg.Flows.Max) {
 		l.srv.refusedFlows.Add(1)
 		return nil, nil
 	}
@@ -145,7 +145,7 @@ func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *lookup) 
 
 // openFlow opens a flow to the assigned replica. It returns nil if the client is over its limit or
 // connecting fails.
-func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend, assignment *affinity.Seat) *conn {
+func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstream.Backend, assignment *affinity.Assignment) *conn {
 	client := key.client.Addr()
 	if l.srv.clients.Enter(client) {
 		if among, ok := backend.Enter(client); ok {
@@ -162,7 +162,7 @@ func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstrea
 	return nil
 }
 
-func (l *loop) connectFlow(s *site, from *epoll.Peer, key flowKey, assignment *affinity.Seat) *conn {
+func (l *loop) connectFlow(s *site, from *epoll.Peer, key flowKey, assignment *affinity.Assignment) *conn {
 	var client netip.Addr
 	if assignment.Near() {
 		client = key.client.Addr()
@@ -290,7 +290,7 @@ func (l *loop) handOverFlow(c *conn) {
 		return
 	}
 	ep := c.ep
-	b := Bequest{
+	b := ConnState{
 		Message: handover.Message{
 			Kind: handover.Flow, Name: c.site.name, Socket: c.site.socket, Client: c.client, To: c.flow.to.Local(), Token: []byte(c.flow.token),
 			Replica: ep.Replica.ID, Addr: ep.Addr,
@@ -315,7 +315,7 @@ func (l *loop) startReading(s *site) {
 	}
 }
 
-func (l *loop) adoptFlow(b Bequest, s *site, ep *upstream.Endpoint) {
+func (l *loop) adoptFlow(b ConnState, s *site, ep *upstream.Endpoint) {
 	if s.flows[flowKey{b.Client, string(b.Token)}] != nil { // the client already has a new flow
 		handover.CloseAll(b.Files)
 		ep.Done()

@@ -55,7 +55,7 @@ func addresses(r *holdfast.Route, _ Options) (step, error) {
 	return byAddress{allow, deny}, nil
 }
 
-func (b byAddress) admit(_ context.Context, r *message.Request) *Answer {
+func (b byAddress) admit(_ context.Context, r *message.Request) *Response {
 	if contains(b.deny, r.Client) || len(b.allow) > 0 && !contains(b.allow, r.Client) {
 		return Plain(http.StatusForbidden, "this address may not ask here")
 	}
@@ -72,7 +72,7 @@ func bodyLimit(r *holdfast.Route, _ Options) (step, error) {
 	return maxBodyStep(r.MaxBodyBytes), nil
 }
 
-func (s maxBodyStep) admit(_ context.Context, r *message.Request) *Answer {
+func (s maxBodyStep) admit(_ context.Context, r *message.Request) *Response {
 	if r.Length > int64(s) {
 		return TooLarge(int64(s))
 	}
@@ -81,7 +81,7 @@ func (s maxBodyStep) admit(_ context.Context, r *message.Request) *Answer {
 
 // TooLarge returns the response for a request whose body exceeds limit. In Serve, reading a body
 // past the limit fails with an *http.MaxBytesError.
-func TooLarge(limit int64) *Answer {
+func TooLarge(limit int64) *Response {
 	a := Plain(http.StatusRequestEntityTooLarge, fmt.Sprintf("the body is too large: at most %d bytes", limit))
 	a.Close = true
 	return a

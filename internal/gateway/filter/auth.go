@@ -115,7 +115,7 @@ func validHash(hash string) bool {
 	return err == nil && cost <= 14
 }
 
-func (u *users) admit(ctx context.Context, r *message.Request) *Answer {
+func (u *users) admit(ctx context.Context, r *message.Request) *Response {
 	name, password, ok := credentials(r)
 	if !ok || !u.check(ctx, name, password) {
 		return Plain(http.StatusUnauthorized, "a name and password are needed here", message.Field{

@@ -46,11 +46,11 @@ func Preflight(r *message.Request) bool {
 	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
 }
 
-func (c *cors) admit(_ context.Context, r *message.Request) *Answer {
+func (c *cors) admit(_ context.Context, r *message.Request) *Response {
 	if !Preflight(r) {
 		return nil
 	}
-	a := &Answer{Status: http.StatusNoContent}
+	a := &Response{Status: http.StatusNoContent}
 	c.preflight(&a.Header, r.Header.Get("Origin"), r.Header.Get("Access-Control-Request-Headers"))
 	return a
 }

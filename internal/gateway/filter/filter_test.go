@@ -146,14 +146,14 @@ func TestRateIsSharedByGateways(t *testing.T) {
 				}
 			}
 			if told && tick%25 == 0 {
-				reports := make([][]Taken, gateways)
+				reports := make([][]Usage, gateways)
 				for i, l := range all {
-					reports[i] = l.Taken(1)
+					reports[i] = l.Usage(1)
 				}
 				for i, l := range all {
 					for k := range reports {
 						if k != i {
-							l.Take(reports[k])
+							l.ApplyUsage(reports[k])
 						}
 					}
 				}
@@ -176,7 +176,7 @@ func TestRateIsSharedByGateways(t *testing.T) {
 func TestRemoteUsageIsBounded(t *testing.T) {
 	l, now := limiterOf(t, 1, time.Second, 5), time.Unix(1000, 0)
 	l.now = func() time.Time { return now }
-	l.Take([]Taken{{1, 4}, {2, 1 << 62}, {3, -5}, {4, 0}})
+	l.ApplyUsage([]Usage{{1, 4}, {2, 1 << 62}, {3, -5}, {4, 0}})
 	for key, want := range map[uint64]time.Duration{1: 0, 2: maxDebt + time.Second, 3: 0} {
 		if got := l.take(key, now); got != want {
 			t.Errorf("key %d: wait %s, want %s", key, got, want)
@@ -185,11 +185,11 @@ func TestRemoteUsageIsBounded(t *testing.T) {
 	if got := l.take(1, now); got != time.Second {
 		t.Errorf("all taken: wait %s", got)
 	}
-	var many []Taken
+	var many []Usage
 	for key := range uint64(3 * maxBuckets / 2) {
-		many = append(many, Taken{key, 1})
+		many = append(many, Usage{key, 1})
 	}
-	l.Take(many)
+	l.ApplyUsage(many)
 	if n := len(l.full); n > maxBuckets {
 		t.Errorf("%d buckets", n)
 	}
@@ -202,7 +202,7 @@ func TestUsageIsReportedOnce(t *testing.T) {
 		l.take(key, now)
 	}
 	told := map[uint64]int{}
-	for part := l.Taken(1000); len(part) > 0; part = l.Taken(1000) {
+	for part := l.Usage(1000); len(part) > 0; part = l.Usage(1000) {
 		for _, one := range part {
 			told[one.Key] += one.N
 		}

@@ -44,7 +44,7 @@ func forwardAuth(r *holdfast.Route, opt Options) (step, error) {
 	return a, nil
 }
 
-func (a *forwardAuthStep) admit(ctx context.Context, r *message.Request) *Answer {
+func (a *forwardAuthStep) admit(ctx context.Context, r *message.Request) *Response {
 	resp, err := a.ask(ctx, r)
 	if err != nil {
 		return unavailable("whoever decides about this request does not answer")
@@ -104,8 +104,8 @@ func (a *forwardAuthStep) ask(ctx context.Context, r *message.Request) (*http.Re
 
 // passResponse converts the auth server's response, such as a login page, redirect or denial, into
 // the client's.
-func passResponse(resp *http.Response) *Answer {
-	out := &Answer{Status: resp.StatusCode}
+func passResponse(resp *http.Response) *Response {
+	out := &Response{Status: resp.StatusCode}
 	for name, value := range message.HTTP(resp.Header).Each {
 		if !slices.Contains(omittedHeaders, name) || name == "Content-Type" || name == "Content-Encoding" {
 			out.Header.Add(name, value)

@@ -47,7 +47,7 @@ func identify(r *holdfast.Route, opt Options) (step, error) {
 	return id, nil
 }
 
-func (id *identity) admit(ctx context.Context, r *message.Request) *Answer {
+func (id *identity) admit(ctx context.Context, r *message.Request) *Response {
 	DropFields(r.Header, id.fills)
 	var fields []token.Field
 	var err error
@@ -85,7 +85,7 @@ var (
 )
 
 // refuse returns the error response specified by RFC 6750 §3.
-func (id *identity) refuse(err error) *Answer {
+func (id *identity) refuse(err error) *Response {
 	if errors.Is(err, token.ErrUnavailable) {
 		return unavailable("tokens cannot be verified now")
 	}

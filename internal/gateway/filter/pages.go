@@ -50,7 +50,7 @@ func (p *page) write(w http.ResponseWriter, status int) {
 	} {
 		h.Del(name)
 	}
-	a := Answer{Status: status, Header: p.header(), Body: p.body}
+	a := Response{Status: status, Header: p.header(), Body: p.body}
 	a.Write(w)
 }
 
@@ -148,11 +148,11 @@ func maintenance(r *holdfast.Route, opt Options) (step, error) {
 	return c, nil
 }
 
-func (c *maintenanceStep) admit(_ context.Context, r *message.Request) *Answer {
+func (c *maintenanceStep) admit(_ context.Context, r *message.Request) *Response {
 	if contains(c.allow, r.Client) {
 		return nil
 	}
-	a := &Answer{Status: http.StatusServiceUnavailable, Header: c.page.header(), Body: c.page.body}
+	a := &Response{Status: http.StatusServiceUnavailable, Header: c.page.header(), Body: c.page.body}
 	if c.after != "" {
 		a.Header.Set("Retry-After", c.after)
 	}

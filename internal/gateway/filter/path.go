@@ -87,7 +87,7 @@ func (c *Chain) redirect(r *holdfast.Route, opt Options) (step, error) {
 	return &redirect{r.Redirect, c.path, strip}, nil
 }
 
-func (d *redirect) admit(_ context.Context, r *message.Request) *Answer {
+func (d *redirect) admit(_ context.Context, r *message.Request) *Response {
 	return Plain(d.Code, http.StatusText(d.Code), message.Field{Name: "Location", Value: d.location(r)})
 }
 

@@ -32,7 +32,7 @@ type Rate struct {
 }
 
 // Usage is the number of requests that a gateway admitted for one key.
-type Taken struct {
+type Usage struct {
 	Key uint64 `json:"k"` // the same at all gateways
 	N   int    `json:"n"`
 }
@@ -52,7 +52,7 @@ func rateLimit(r *holdfast.Route, opt Options) (step, error) {
 	}, nil
 }
 
-func (l *Rate) admit(_ context.Context, r *message.Request) *Answer {
+func (l *Rate) admit(_ context.Context, r *message.Request) *Response {
 	if wait := l.take(l.key(r), l.now()); wait > 0 {
 		after := strconv.Itoa(int((wait + time.Second - 1) / time.Second))
 		return Plain(http.StatusTooManyRequests, "too many requests", message.Field{Name: "Retry-After", Value: after})
@@ -128,15 +128,15 @@ func (l *Rate) forgetLocked(now time.Time) {
 
 // Usage returns the local usage since the last call, for up to most keys. The rest is left for the
 // next call.
-func (l *Rate) Taken(most int) []Taken {
+func (l *Rate) Usage(most int) []Usage {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var all []Taken
+	var all []Usage
 	for key, n := range l.usage {
 		if len(all) == most {
 			break
 		}
-		all = append(all, Taken{key, n})
+		all = append(all, Usage{key, n})
 		delete(l.usage, key)
 	}
 	return all
@@ -148,7 +148,7 @@ const maxDebt = 15 * time.Second
 
 // ApplyUsage deducts another gateway's usage. A bucket may go into debt, so that the limit holds
 // over time.
-func (l *Rate) Take(all []Taken) {
+func (l *Rate) ApplyUsage(all []Usage) {
 	now := l.now()
 	last := now.Add(l.depth + maxDebt)
 	l.mu.Lock()

@@ -28,7 +28,7 @@ const challengePath = "/.well-known/acme-challenge/"
 // HandlesCleartext reports whether this package must serve a cleartext request to site, because its
 // host requires TLS or it is an ACME challenge. v must be the view that would otherwise route the
 // request.
-func (s *Server) Clear(v *upstream.View, site Site, host, path string) bool {
+func (s *Server) HandlesCleartext(v *upstream.View, site Site, host, path string) bool {
 	if site.Port != nil || site.TLS != nil {
 		return false
 	}
@@ -53,7 +53,7 @@ func (s *Server) AltSvc(site Site) string {
 
 // noHTTPS is the response to a cleartext request for a host that requires TLS while HTTPS is
 // unavailable.
-var noHTTPS = upstream.Answer{
+var noHTTPS = upstream.Response{
 	Status: http.StatusServiceUnavailable, RetryAfter: 5,
 	Text: "this host requires HTTPS, which is not available: its certificate is not ready, the HTTPS port is taken, or the agent has no --https address",
 }
@@ -81,7 +81,7 @@ func (h handler) enforceTLS(v *upstream.View, rec *recorder, r *http.Request) bo
 		return true
 	}
 	rec.Header().Set("Location", "https://"+authority(r.Host, port)+r.URL.RequestURI())
-	write(rec, upstream.Answer{Status: http.StatusPermanentRedirect, Text: "use https"})
+	write(rec, upstream.Response{Status: http.StatusPermanentRedirect, Text: "use https"})
 	return true
 }
 

@@ -54,7 +54,7 @@ func (s *Server) send(ep *upstream.Endpoint, r *http.Request) (*http.Response, e
 		return nil, err
 	}
 	now := s.cfg.Set.Now()
-	ep.Answered(now-began, now)
+	ep.Responded(now-began, now)
 	resp.Body = guard(resp.Body, func() {
 		ep.Done()
 		s.closeIdle(ep)

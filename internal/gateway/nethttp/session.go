@@ -22,7 +22,7 @@ func (s *Server) resolveSession(x *exchange, w http.ResponseWriter) bool {
 	}
 	session, made, err := x.affinity.Name(x.request)
 	if err != nil {
-		write(w, upstream.Answer{Status: http.StatusBadRequest, Text: err.Error()})
+		write(w, upstream.Response{Status: http.StatusBadRequest, Text: err.Error()})
 		return false
 	}
 	if x.session = session; made != "" {
@@ -39,7 +39,7 @@ func (x *exchange) pick(r *http.Request, deadline time.Duration) (*upstream.Endp
 	}
 	x.assignment.Leave()
 	x.assignment = nil
-	assignment, err := x.affinity.Acquire(r.Context(), affinity.Request{Session: x.session, Backends: x.view.Answering(x.route, x.backend), Want: want})
+	assignment, err := x.affinity.Acquire(r.Context(), affinity.Request{Session: x.session, Backends: x.view.Candidates(x.route, x.backend), Want: want})
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +57,7 @@ func (x *exchange) misdirected(resp *http.Response) bool {
 	if x.session == "" || resp.StatusCode != http.StatusMisdirectedRequest || !x.body.replayable() {
 		return false
 	}
-	x.assignment.Mistaken()
+	x.assignment.Invalidate()
 	x.tries++
 	return x.tries <= maxMisdirected
 }
@@ -70,5 +70,5 @@ func (x *exchange) editResponse(resp *http.Response) error {
 	if x.affinity == nil {
 		return nil
 	}
-	return x.affinity.Answer(message.HTTP(resp.Header), x.request, x.last.Replica.ID)
+	return x.affinity.EditResponse(message.HTTP(resp.Header), x.request, x.last.Replica.ID)
 }

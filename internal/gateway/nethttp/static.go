@@ -10,7 +10,7 @@ import (
 
 // serveSite responds from the files of a static replica. Closing the response body releases ep.
 func (t roundTripper) serveSite(r *http.Request, ep *upstream.Endpoint) (*http.Response, error) {
-	a := ep.Site.Answer(siteRequest(r))
+	a := ep.Site.Respond(siteRequest(r))
 	body, err := a.Body()
 	if err != nil {
 		ep.Done()

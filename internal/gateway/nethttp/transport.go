@@ -44,7 +44,7 @@ func (t roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		if err == nil {
 			now := set.Now()
-			ep.Answered(now-began, now)
+			ep.Responded(now-began, now)
 			if up, ok := resp.Body.(io.ReadWriteCloser); ok && resp.StatusCode == http.StatusSwitchingProtocols && x.affinity != nil && x.affinity.Owned(x.session) {
 				resp.Body = t.newSocket(r, x, up)
 			}
@@ -78,7 +78,7 @@ func (t roundTripper) shouldRetry(r *http.Request, x *exchange, ep *upstream.End
 	sent := !errors.As(err, new(dialError))
 	if sent {
 		x.tries++
-		ep.Judge(false, t.cfg.Set.Now())
+		ep.RecordResult(false, t.cfg.Set.Now())
 	} else {
 		ep.Refused(t.cfg.Set.Now())
 	}
@@ -89,7 +89,7 @@ func (t roundTripper) shouldRetry(r *http.Request, x *exchange, ep *upstream.End
 		Sent: sent, Idempotent: upstream.Idempotent(r.Method), Replayable: x.body.replayable(), Tries: x.tries,
 		Max: x.route.Attempts(),
 	}
-	return a.May() && (!sent || x.backend.Spend())
+	return a.CanRetry() && (!sent || x.backend.Spend())
 }
 
 // goneGrace is how long the rest of a response may be read after its replica is gone.
@@ -99,7 +99,7 @@ const goneGrace = 2 * time.Second
 func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(r.Context())
 	stop := context.AfterFunc(ep.Replica.Gone(), func() { cancel(upstream.ErrGone) })
-	stopTakeover := x.assignment.AfterTaken(func() { cancel(affinity.ErrMoved) })
+	stopTakeover := x.assignment.AfterTakeover(func() { cancel(affinity.ErrMoved) })
 	limit := x.route.Timeout(t.cfg.Limits.Response)
 	slow := time.AfterFunc(limit, func() { cancel(upstream.ErrSlow) })
 	out := r.WithContext(ctx)
@@ -124,7 +124,7 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 	})
 	// After an upgrade the context no longer affects the connection, so close it explicitly.
 	flight, end := context.WithCancel(ep.Replica.Gone())
-	x.assignment.AfterTaken(end)
+	x.assignment.AfterTakeover(end)
 	resp.Body = guard(resp.Body, func() {
 		stop()
 		stopTakeover()

@@ -49,7 +49,7 @@ type socket struct {
 	sent       websocket.Scanner
 	pending    []byte // the client's incompletely sent message
 	lost       bool   // that message exceeded maxPending
-	assignment *affinity.Seat
+	assignment *affinity.Assignment
 	closed     bool
 }
 
@@ -65,7 +65,7 @@ func (s *Server) newSocket(r *http.Request, x *exchange, up io.ReadWriteCloser) 
 }
 
 // attach makes up, a connection to the assigned replica, the current connection.
-func (k *socket) attach(assignment *affinity.Seat, up io.ReadWriteCloser) {
+func (k *socket) attach(assignment *affinity.Assignment, up io.ReadWriteCloser) {
 	k.from, k.scan, k.buf = up, websocket.Scanner{}, k.buf[:0]
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -82,7 +82,7 @@ func (k *socket) attach(assignment *affinity.Seat, up io.ReadWriteCloser) {
 }
 
 // monitor ends up when its replica drains, becomes unready, or loses the session.
-func (k *socket) monitor(assignment *affinity.Seat, up io.ReadWriteCloser) {
+func (k *socket) monitor(assignment *affinity.Assignment, up io.ReadWriteCloser) {
 	rep := assignment.Replica
 	tick := time.NewTicker(healthInterval)
 	defer tick.Stop()
@@ -207,7 +207,7 @@ func (k *socket) end(err error) {
 }
 
 // next connects to the session's next owner.
-func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
+func (k *socket) next() (*affinity.Assignment, io.ReadWriteCloser, error) {
 	k.setAssignment(nil)
 	set := k.srv.cfg.Set
 	deadline := set.Now() + k.x.backend.HoldFor(k.srv.cfg.Limits.HoldFor)
@@ -231,7 +231,7 @@ func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
 			if resp.StatusCode != http.StatusMisdirectedRequest {
 				return nil, nil, errResume
 			}
-			assignment.Mistaken()
+			assignment.Invalidate()
 		} else {
 			ep.Done()
 			if errors.As(err, new(dialError)) {
@@ -246,7 +246,7 @@ func (k *socket) next() (*affinity.Seat, io.ReadWriteCloser, error) {
 }
 
 // setAssignment replaces the socket's assignment and releases the old one.
-func (k *socket) setAssignment(assignment *affinity.Seat) {
+func (k *socket) setAssignment(assignment *affinity.Assignment) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.assignment.Leave()

@@ -73,7 +73,7 @@ func (b *builder) replicas() {
 
 // phase is like phaseOf, but treats replicas on dead nodes as Ended until the node recovers.
 func (b *builder) phase(rep *holdfast.Replica, status *holdfast.Status) Phase {
-	if b.snap.Standing(rep.Node).Dead() {
+	if b.snap.NodeStatus(rep.Node).Dead() {
 		return Ended
 	}
 	return phaseOf(rep, status)
@@ -164,7 +164,7 @@ func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast
 		r.Backend.RetryPercent = spec.Retries.Percent
 	}
 	if s := of.Sessions; s != nil && s.Mode != holdfast.SharedSessions {
-		r.Sessions, r.Whole = s, true
+		r.Sessions, r.NeedsRequest = s, true
 	}
 	b.split(svc, r)
 	for _, other := range spec.Others() {
@@ -227,7 +227,7 @@ func (b *builder) port(svc *holdfast.Service, spec *holdfast.Spec, p holdfast.Po
 	if s := spec.Sessions; listen.Protocol == "udp" && s != nil && s.By.OfDatagrams() {
 		backend.Sessions = s
 	}
-	port := &Port{Listen: listen, Both: p.HostIP == "", Backend: backend}
+	port := &Port{Listen: listen, DualStack: p.HostIP == "", Backend: backend}
 	if speaksHTTP(spec, p) {
 		port.HTTP = &Route{Index: -1, Path: "/", Backend: backend, name: "*/"}
 		b.split(svc, port.HTTP)
@@ -347,7 +347,7 @@ func limit(svc *holdfast.Service, spec *holdfast.Spec, replicas []replica) int {
 			ready++
 		}
 	}
-	if wanted := svc.Wanted(spec); wanted >= s.Max && ready >= wanted {
+	if wanted := svc.DesiredReplicas(spec); wanted >= s.Max && ready >= wanted {
 		return 0
 	}
 	return int(math.Ceil(2 * s.Signals[i].Target))
@@ -358,12 +358,12 @@ func (b *builder) distance(node string) Distance {
 	switch {
 	case node == b.self:
 		return SameNode
-	case b.snap.Standing(node).Liveness == holdfast.Suspect:
-		return Doubtful
+	case b.snap.NodeStatus(node).Liveness == holdfast.Suspect:
+		return Suspect
 	case zone != "" && zone == b.zone(b.self):
 		return SameZone
 	}
-	return Elsewhere
+	return Remote
 }
 
 func (b *builder) zone(node string) string {
@@ -371,7 +371,7 @@ func (b *builder) zone(node string) string {
 	if !ok {
 		return ""
 	}
-	return b.snap.Standing(node).Label(n, "zone")
+	return b.snap.NodeStatus(node).Label(n, "zone")
 }
 
 func (b *builder) idle(svc *holdfast.Service) string {

@@ -35,7 +35,7 @@ func (b *builder) split(svc *holdfast.Service, r *Route) {
 	be := *r.Backend
 	be.Key, be.Endpoints = r.Backend.Key+" canary", canary
 	r.Backend.Endpoints = slices.DeleteFunc(r.Backend.Endpoints, of)
-	r.Canary, r.Whole = &Canary{Release: to, Backend: &be, Canary: *c}, true
+	r.Canary, r.NeedsRequest = &Canary{Release: to, Backend: &be, Canary: *c}, true
 	b.table.Backends = append(b.table.Backends, &be)
 }
 
@@ -44,7 +44,7 @@ const never = "never"
 // Selects reports whether r goes to the canary. The header or cookie decides if present, and
 // otherwise the client's address, so that one client sees one release. A nil Canary selects
 // nothing.
-func (c *Canary) Takes(r *message.Request) bool {
+func (c *Canary) Selects(r *message.Request) bool {
 	if c == nil {
 		return false
 	}

@@ -18,11 +18,11 @@ func TestCanaryTakesItsShare(t *testing.T) {
 		taken, total := 0, 20_000
 		for i := range total {
 			client := netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
-			was := c.Takes(from(client, nil))
+			was := c.Selects(from(client, nil))
 			if was {
 				taken++
 			}
-			if was != c.Takes(from(netip.AddrFrom16(client.As16()), message.Fields{{Name: "X-A", Value: "1"}})) {
+			if was != c.Selects(from(netip.AddrFrom16(client.As16()), message.Fields{{Name: "X-A", Value: "1"}})) {
 				t.Fatalf("%s sees both releases", client)
 			}
 		}
@@ -31,7 +31,7 @@ func TestCanaryTakesItsShare(t *testing.T) {
 		}
 	}
 	six := &Canary{Release: 7, Canary: holdfast.Canary{Percent: 50}}
-	if six.Takes(from(netip.MustParseAddr("2001:db8::1"), nil)) != six.Takes(from(netip.MustParseAddr("2001:db8::2"), nil)) {
+	if six.Selects(from(netip.MustParseAddr("2001:db8::1"), nil)) != six.Selects(from(netip.MustParseAddr("2001:db8::2"), nil)) {
 		t.Error("two addresses of a /64 see two releases")
 	}
 }

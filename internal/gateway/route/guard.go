@@ -51,7 +51,7 @@ func protect(routes []*Route, specs []*holdfast.Spec) {
 	reserved = slices.Compact(reserved)
 	client, server, rewritten := guards{}, guards{}, false
 	for _, r := range routes {
-		r.Whole, r.guards = true, client
+		r.NeedsRequest, r.guards = true, client
 		r.reserved = slices.DeleteFunc(slices.Clone(reserved), func(name string) bool { return filter.IsCredential(r.Spec, name) })
 		if r.Spec == nil || !filter.Guards(r.Spec) {
 			continue

@@ -67,7 +67,7 @@ func newRoute(spec *holdfast.Route) (*Route, error) {
 	if r.matchers.query, err = conditions(spec.Query); err != nil {
 		return nil, err
 	}
-	r.Whole = r.matchers.any() || filter.Needed(spec)
+	r.NeedsRequest = r.matchers.any() || filter.Needed(spec)
 	r.Std = filter.ChangesBodies(spec) || spec.Mirror != nil
 	return r, nil
 }

@@ -78,7 +78,7 @@ func TestSelect(t *testing.T) {
 		if e.Route != got || len(e.Candidates) == 0 {
 			t.Errorf("%s: explained as %v", c.request, e)
 		}
-		if first := table.Match(host, "/"+path); first != got && !first.Whole {
+		if first := table.Match(host, "/"+path); first != got && !first.NeedsRequest {
 			t.Errorf("%s: the loops take it for %s", c.request, first)
 		}
 	}
@@ -100,8 +100,8 @@ func TestStdAndNeedsRequest(t *testing.T) {
 	} {
 		c.route.Port = 1
 		r := build(app("a", c.route)).Routes[0]
-		if r.Whole != c.whole || r.Std != c.std {
-			t.Errorf("%s: whole %v, std %v", name, r.Whole, r.Std)
+		if r.NeedsRequest != c.whole || r.Std != c.std {
+			t.Errorf("%s: whole %v, std %v", name, r.NeedsRequest, r.Std)
 		}
 	}
 }

@@ -100,7 +100,7 @@ func TestRewritingDoesNotBypassGuards(t *testing.T) {
 		for refuse, paths := range map[bool]string{false: c.served, true: c.refused} {
 			for path := range strings.FieldsSeq(paths) {
 				r, err := table.Resolve(&message.Request{Method: "GET", Host: "a.test", Path: path, Header: message.HTTP{}})
-				if (err != nil) != refuse || !refuse && r == nil || refuse && !table.Match("a.test", path).Whole {
+				if (err != nil) != refuse || !refuse && r == nil || refuse && !table.Match("a.test", path).NeedsRequest {
 					t.Errorf("%s: %s goes to %v, %v; want refused: %t", name, path, r, err, refuse)
 				}
 			}
@@ -118,7 +118,7 @@ func FuzzResolve(f *testing.F) {
 		path = "/" + path
 		req := &message.Request{Path: path, Header: message.HTTP{}}
 		r, err := table.Resolve(req)
-		if quick := table.Match("", path); Plain(path) && !quick.Whole && (quick != r || req.Path != path) {
+		if quick := table.Match("", path); Plain(path) && !quick.NeedsRequest && (quick != r || req.Path != path) {
 			t.Fatalf("%q: matched %v, resolved to %v as %q, %v", path, quick, r, req.Path, err)
 		}
 		if err != nil {

@@ -323,7 +323,7 @@ func TestLimitWhileThereMayBeMoreReplicas(t *testing.T) {
 			svc, scale := nouns[0].(*holdfast.Service), &holdfast.Scale{Max: 4, Signals: []holdfast.Signal{{Kind: holdfast.InFlight, Target: 3.5}}}
 			nouns[1].(*holdfast.Release).Spec.Scale = scale
 			nouns[1].(*holdfast.Release).Spec.Sessions = c.sessions
-			svc.Auto = holdfast.Auto{Replicas: 2, Changed: time.Unix(1, 0)}
+			svc.Auto = holdfast.AutoscaleStatus{Replicas: 2, Changed: time.Unix(1, 0)}
 			if c.change != nil {
 				c.change(svc, scale)
 			}

@@ -84,10 +84,10 @@ type Distance int
 
 // Distances.
 const (
-	SameNode  Distance = iota
-	SameZone           // the nodes have the same "zone" label
-	Elsewhere          // another zone, or no zone labels
-	Doubtful           // its node is missing heartbeats; used as a last resort
+	SameNode Distance = iota
+	SameZone          // the nodes have the same "zone" label
+	Remote            // another zone, or no zone labels
+	Suspect           // its node is missing heartbeats; used as a last resort
 )
 
 // Route sends HTTP requests to a backend.
@@ -109,7 +109,7 @@ type Route struct {
 	Sessions *holdfast.Sessions
 	// NeedsRequest is set if routing needs more of a request than its host and path: for matchers,
 	// filters, sessions, a canary, or the access rules of the service's other routes.
-	Whole bool
+	NeedsRequest bool
 	// Std is set if the event loops delegate the route to package nethttp, because it compresses,
 	// replaces bodies, has a mirror, or has an HTTP/2-only replica.
 	Std bool
@@ -164,9 +164,9 @@ func (r *Route) Template() string {
 
 // Port is a port that the gateway opens on its node.
 type Port struct {
-	Listen  Listen
-	Both    bool // Listen is the IPv4 wildcard; also listen on the IPv6 wildcard
-	Backend *Backend
+	Listen    Listen
+	DualStack bool // Listen is the IPv4 wildcard; also listen on the IPv6 wildcard
+	Backend   *Backend
 	// HTTP is set if the port carries HTTP. Requests are then balanced, held and retried
 	// individually. This Route matches every host and path and is not in Table.Routes.
 	HTTP *Route
@@ -179,7 +179,7 @@ type Listen struct {
 }
 
 // Conflicts reports whether l and m cannot both be bound on one node.
-func (l Listen) Meets(m Listen) bool {
+func (l Listen) Conflicts(m Listen) bool {
 	a, b := l.Addr.Addr(), m.Addr.Addr()
 	any := !a.IsValid() || !b.IsValid() || a.IsUnspecified() || b.IsUnspecified()
 	return l.Protocol == m.Protocol && l.Addr.Port() == m.Addr.Port() && (any || a.Unmap() == b.Unmap())
@@ -188,7 +188,7 @@ func (l Listen) Meets(m Listen) bool {
 // Publisher returns the backend whose published port conflicts with l, or nil.
 func (t *Table) Publisher(l Listen) *Backend {
 	for _, p := range t.Ports {
-		if p.Listen.Meets(l) {
+		if p.Listen.Conflicts(l) {
 			return p.Backend
 		}
 	}

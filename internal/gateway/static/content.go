@@ -80,7 +80,7 @@ func (f *File) open() (*os.File, error) {
 }
 
 // Body returns a reader of the response body. It may read from disk.
-func (a *Answer) Body() (io.ReadCloser, error) {
+func (a *Response) Body() (io.ReadCloser, error) {
 	switch {
 	case a.Head:
 		return http.NoBody, nil

@@ -15,10 +15,10 @@ const maxRanges = 16
 type span struct{ from, to int64 }
 
 // rangeResponse responds to a Range header. It reports false if the whole file should be sent.
-func (f *File) rangeResponse(r *Request) (Answer, bool) {
+func (f *File) rangeResponse(r *Request) (Response, bool) {
 	spans, valid := parseRanges(r.Range, f.Size)
 	if !valid {
-		return Answer{}, false
+		return Response{}, false
 	}
 	total := int64(0)
 	for _, s := range spans {
@@ -28,10 +28,10 @@ func (f *File) rangeResponse(r *Request) (Answer, bool) {
 	case len(spans) == 0:
 		return text(r, 416, "the file has no such part", Field{"Content-Range", fmt.Sprintf("bytes */%d", f.Size)}), true
 	case total > f.Size:
-		return Answer{}, false
+		return Response{}, false
 	case len(spans) == 1:
 		s := spans[0]
-		return Answer{
+		return Response{
 			Status: 206, File: f, Length: s.to - s.from, Parts: []Part{{From: s.from, To: s.to}},
 			more: []Field{{"Content-Range", f.contentRange(s)}},
 		}, true
@@ -44,14 +44,14 @@ func (f *File) contentRange(s span) string {
 }
 
 // multipart returns a response with several ranges (RFC 9110 §14.6).
-func (f *File) multipart(spans []span) Answer {
+func (f *File) multipart(spans []span) Response {
 	boundary, kind := rand.Text(), ""
 	for _, field := range f.fields {
 		if field.Name == "Content-Type" {
 			kind = field.Value
 		}
 	}
-	a := Answer{Status: 206, File: f, more: []Field{{"Content-Type", "multipart/byteranges; boundary=" + boundary}}}
+	a := Response{Status: 206, File: f, more: []Field{{"Content-Type", "multipart/byteranges; boundary=" + boundary}}}
 	for _, s := range spans {
 		head := fmt.Sprintf("\r\n--%s\r\nContent-Type: %s\r\nContent-Range: %s\r\n\r\n", boundary, kind, f.contentRange(s))
 		a.Parts = append(a.Parts, Part{Text: head, From: s.from, To: s.to})

@@ -21,7 +21,7 @@ type Request struct {
 }
 
 // Response is the response to a Request. Its body is Text, or the concatenated Parts of File.
-type Answer struct {
+type Response struct {
 	Status int
 	File   *File // nil: Text
 	Text   string
@@ -40,10 +40,10 @@ type Part struct {
 }
 
 // Whole reports whether the body is all of File.
-func (a *Answer) Whole() bool { return a.whole && !a.Head }
+func (a *Response) Whole() bool { return a.whole && !a.Head }
 
 // Respond computes the response to r (RFC 9110 §13 and §14).
-func (s *Site) Answer(r *Request) Answer {
+func (s *Site) Respond(r *Request) Response {
 	if r.Method != "GET" && r.Method != "HEAD" {
 		return text(r, 405, "this site has files: GET and HEAD are for them", Field{"Allow", "GET, HEAD"})
 	}
@@ -60,7 +60,7 @@ func (s *Site) Answer(r *Request) Answer {
 	}
 	switch f.precondition(r) {
 	case 304:
-		return Answer{Status: 304, File: f, Head: true}
+		return Response{Status: 304, File: f, Head: true}
 	case 412:
 		return text(r, 412, "the file is another by now")
 	}
@@ -106,7 +106,7 @@ func decode(name string) (string, bool) {
 
 // toDirectory redirects to the same path with a trailing slash. The location is relative because a
 // prefix may have been stripped.
-func (s *Site) toDirectory(r *Request) Answer {
+func (s *Site) toDirectory(r *Request) Response {
 	to := "./" + strings.Clone(r.Path[strings.LastIndexByte(r.Path, '/')+1:]) + "/"
 	if r.Query != "" {
 		to += "?" + r.Query
@@ -114,18 +114,18 @@ func (s *Site) toDirectory(r *Request) Answer {
 	return text(r, 301, "this is a directory", Field{"Location", to})
 }
 
-func text(r *Request, status int, line string, more ...Field) Answer {
-	a := Answer{Status: status, Text: line + "\n", Head: r.Method == "HEAD", more: more}
+func text(r *Request, status int, line string, more ...Field) Response {
+	a := Response{Status: status, Text: line + "\n", Head: r.Method == "HEAD", more: more}
 	a.Length = int64(len(a.Text))
 	return a
 }
 
-func (f *File) all(r *Request, status int) Answer {
-	return Answer{Status: status, File: f, Length: f.Size, Head: r.Method == "HEAD", whole: true}
+func (f *File) all(r *Request, status int) Response {
+	return Response{Status: status, File: f, Length: f.Size, Head: r.Method == "HEAD", whole: true}
 }
 
 // Fields yields the response's header fields. Content-Length comes last and is omitted for 304.
-func (a *Answer) Fields(yield func(Field) bool) {
+func (a *Response) Fields(yield func(Field) bool) {
 	var own []Field
 	if a.File != nil {
 		own = a.File.fields
@@ -152,7 +152,7 @@ func (a *Answer) Fields(yield func(Field) bool) {
 
 var textFields = []Field{{"Content-Type", "text/plain; charset=utf-8"}, {"X-Content-Type-Options", "nosniff"}}
 
-func (a *Answer) replaces(name string) bool {
+func (a *Response) replaces(name string) bool {
 	for _, f := range a.more {
 		if f.Name == name {
 			return true
@@ -169,7 +169,7 @@ func validator(name string) bool {
 
 // AppendHead appends the HTTP/1.1 response head, without the final empty line. reason is the status
 // text.
-func (a *Answer) AppendHead(to []byte, reason string) []byte {
+func (a *Response) AppendHead(to []byte, reason string) []byte {
 	if a.whole && a.Status == 200 {
 		return append(to, a.File.head...)
 	}

@@ -41,7 +41,7 @@ func open(t testing.TB, spec holdfast.Static) *Site {
 }
 
 // body reads a response's body.
-func body(t testing.TB, a Answer) string {
+func body(t testing.TB, a Response) string {
 	t.Helper()
 	r, err := a.Body()
 	if err != nil {
@@ -57,7 +57,7 @@ func body(t testing.TB, a Answer) string {
 	return string(data)
 }
 
-func field(a Answer, name string) string {
+func field(a Response, name string) string {
 	var all []string
 	for f := range a.Fields {
 		if f.Name == name {
@@ -144,7 +144,7 @@ func TestRespond(t *testing.T) {
 			if c.r.Method == "" {
 				c.r.Method = "GET"
 			}
-			a := s.Answer(&c.r)
+			a := s.Respond(&c.r)
 			if got := body(t, a); a.Status != c.status || got != c.body {
 				t.Errorf("got %d %q, want %d %q", a.Status, got, c.status, c.body)
 			}
@@ -177,7 +177,7 @@ func wanted(text string) map[string]string {
 
 func TestRangesInSeveralParts(t *testing.T) {
 	s := open(t, holdfast.Static{})
-	a := s.Answer(&Request{Method: "GET", Path: "/docs/a%20b.txt", Range: "bytes=0-1, -2"})
+	a := s.Respond(&Request{Method: "GET", Path: "/docs/a%20b.txt", Range: "bytes=0-1, -2"})
 	boundary, ok := strings.CutPrefix(field(a, "Content-Type"), "multipart/byteranges; boundary=")
 	if !ok || a.Status != 206 {
 		t.Fatalf("got %d %q", a.Status, field(a, "Content-Type"))
@@ -194,11 +194,11 @@ func TestRangesInSeveralParts(t *testing.T) {
 func TestFallback(t *testing.T) {
 	s := open(t, holdfast.Static{Fallback: "/index.html", NotFound: "404.html"})
 	for path, want := range map[string]int{"/orders/7": 200, "/app.js": 200, "/.git/config": 404} {
-		if a := s.Answer(&Request{Method: "GET", Path: path}); a.Status != want {
+		if a := s.Respond(&Request{Method: "GET", Path: path}); a.Status != want {
 			t.Errorf("%s: %d, want %d", path, a.Status, want)
 		}
 	}
-	if got := body(t, s.Answer(&Request{Method: "GET", Path: "/orders/7"})); got != folder["index.html"] {
+	if got := body(t, s.Respond(&Request{Method: "GET", Path: "/orders/7"})); got != folder["index.html"] {
 		t.Errorf("got %q", got)
 	}
 }
@@ -232,7 +232,7 @@ func TestLinksAreNotFollowed(t *testing.T) {
 	}
 	defer s.Close()
 	for _, path := range []string{"/app.js", "/docs/index.html", "/index.html"} {
-		a := s.Answer(&Request{Method: "GET", Path: path})
+		a := s.Respond(&Request{Method: "GET", Path: path})
 		if a.File == nil {
 			t.Fatalf("%s: %d", path, a.Status)
 		}
@@ -280,7 +280,7 @@ func TestCacheStaysWithinItsBounds(t *testing.T) {
 	}
 	for round := range 3 {
 		for name, want := range files {
-			a := s.Answer(&Request{Method: "GET", Path: "/" + name})
+			a := s.Respond(&Request{Method: "GET", Path: "/" + name})
 			c, err := a.File.Load()
 			if err != nil {
 				t.Fatal(err)
@@ -304,7 +304,7 @@ func TestCachedResponsesDoNotAllocate(t *testing.T) {
 	r := &Request{Method: "GET", Path: "/app.js", AcceptEncoding: "gzip, deflate, br, zstd", IfNoneMatch: `"x"`}
 	buf := make([]byte, 0, 4096)
 	if n := testing.AllocsPerRun(1000, func() {
-		a := s.Answer(r)
+		a := s.Respond(r)
 		buf = a.AppendHead(buf[:0], "OK")
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -320,7 +320,7 @@ func FuzzAnswer(f *testing.F) {
 		if !strings.HasPrefix(path, "/") {
 			return
 		}
-		a := s.Answer(&Request{Method: "GET", Path: path, Range: ranges, IfNoneMatch: tags, IfRange: tags, AcceptEncoding: accept})
+		a := s.Respond(&Request{Method: "GET", Path: path, Range: ranges, IfNoneMatch: tags, IfRange: tags, AcceptEncoding: accept})
 		if a.File == nil {
 			return
 		}

@@ -22,11 +22,11 @@ type Backend struct {
 	clients   atomic.Pointer[Clients] // the service's per-client limit; nil if it has none
 	budget    budget
 
-	Retried  atomic.Uint64 // requests retried
-	Held     atomic.Uint64 // requests that waited for an endpoint
-	Refused  atomic.Uint64 // requests that timed out waiting or could not be queued
-	NoBudget atomic.Uint64 // requests that failed because the retry budget was used up
-	Crowded  atomic.Uint64 // connections and flows refused by the service's per-client limit
+	Retried         atomic.Uint64 // requests retried
+	Held            atomic.Uint64 // requests that waited for an endpoint
+	Refused         atomic.Uint64 // requests that timed out waiting or could not be queued
+	NoBudget        atomic.Uint64 // requests that failed because the retry budget was used up
+	OverClientLimit atomic.Uint64 // connections and flows refused by the service's per-client limit
 
 	Mirror Mirror // counts mirrored copies of this backend's requests
 
@@ -50,7 +50,7 @@ func (b *Backend) HoldFor(fallback time.Duration) time.Duration {
 func (b *Backend) Enter(client netip.Addr) (clients *Clients, ok bool) {
 	clients = b.clients.Load()
 	if ok = clients.Enter(client); !ok {
-		b.Crowded.Add(1)
+		b.OverClientLimit.Add(1)
 	}
 	return clients, ok
 }
@@ -172,19 +172,19 @@ func (b *Backend) anyUsable(now time.Duration) bool {
 func (b *Backend) Removed() bool { return b.removed.Load() }
 
 // PickResult is the outcome of PickReplica.
-type Found int
+type PickResult int
 
 // Outcomes of PickReplica.
 const (
-	Absent  Found = iota // not a ready replica of this backend
-	Refuses              // it refuses connections or is unreachable
-	Full                 // it has reached its in-flight limit
-	Usable               // it was picked
+	Absent  PickResult = iota // not a ready replica of this backend
+	Refuses                   // it refuses connections or is unreachable
+	Full                      // it has reached its in-flight limit
+	Usable                    // it was picked
 )
 
 // PickReplica is like Pick for one specific replica. The endpoint is non-nil if the result is
 // Usable.
-func (b *Backend) PickReplica(id string, now time.Duration) (*Endpoint, Found) {
+func (b *Backend) PickReplica(id string, now time.Duration) (*Endpoint, PickResult) {
 	list := b.endpoints.Load()
 	if list == nil {
 		return nil, Absent

@@ -49,7 +49,7 @@ func distanceWeight(d route.Distance) int64 {
 		return 1
 	case route.SameZone:
 		return 2
-	case route.Elsewhere:
+	case route.Remote:
 		return 4
 	}
 	return 1 << 20 // Doubtful
@@ -95,7 +95,7 @@ func (e *Endpoint) full() bool {
 }
 
 // Responded records the time to the first response byte and ends any ejection.
-func (e *Endpoint) Answered(took, now time.Duration) {
+func (e *Endpoint) Responded(took, now time.Duration) {
 	if target := time.Duration(e.target.Load()); target > 0 {
 		e.Traffic.answers.Add(1)
 		if took > target {

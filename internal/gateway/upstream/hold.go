@@ -166,7 +166,7 @@ func (s *Set) hold(w *Waiter, sign int64) bool {
 // AddPending records that w is waiting for something other than an endpoint, such as an auth
 // decision or its session's owner, until RemovePending. It has the same limits as Hold and may
 // return ErrHoldFull. Wake is called if another client displaces w.
-func (b *Backend) Aside(w *Waiter) error {
+func (b *Backend) AddPending(w *Waiter) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.fit(&b.pending, w) {
@@ -177,7 +177,7 @@ func (b *Backend) Aside(w *Waiter) error {
 }
 
 // RemovePending undoes AddPending.
-func (b *Backend) Back(w *Waiter) {
+func (b *Backend) RemovePending(w *Waiter) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if w.queued {

@@ -24,7 +24,7 @@ type outlierState struct {
 
 // RecordResult records whether a request succeeded, meaning a complete response with a status below
 // 500.
-func (e *Endpoint) Judge(ok bool, now time.Duration) {
+func (e *Endpoint) RecordResult(ok bool, now time.Duration) {
 	r := &e.outlier
 	if ok {
 		if r.bad.Load() != 0 {

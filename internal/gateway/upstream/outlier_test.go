@@ -32,17 +32,17 @@ func TestOutliersAreAvoidedTemporarily(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready, route.Ready)
 	bad := endpointOf(b, "r1")
 	for range outlierAfter - 1 {
-		bad.Judge(false, 0)
+		bad.RecordResult(false, 0)
 	}
-	bad.Judge(true, 0) // not in a row
-	bad.Judge(false, 0)
+	bad.RecordResult(true, 0) // not in a row
+	bad.RecordResult(false, 0)
 	if n := shares(b, 100, 0)["r1"]; n == 0 {
 		t.Fatal("passed over although it has answered well between")
 	}
 	now := time.Duration(0)
 	for i, pause := range []time.Duration{1, 2, 4, 8, 16, 30, 30} {
 		for range outlierAfter {
-			bad.Judge(false, now)
+			bad.RecordResult(false, now)
 		}
 		if n := shares(b, 100, now)["r1"]; n != 0 {
 			t.Fatalf("an outlier for the %dth time got %d of 100", i+1, n)
@@ -52,9 +52,9 @@ func TestOutliersAreAvoidedTemporarily(t *testing.T) {
 		}
 	}
 	now += outlierLongest + 1
-	bad.Judge(true, now)
+	bad.RecordResult(true, now)
 	for range outlierAfter {
-		bad.Judge(false, now)
+		bad.RecordResult(false, now)
 	}
 	if bad.Outlier(now + outlierFirst) {
 		t.Error("what was long ago makes it an outlier for longer")
@@ -65,7 +65,7 @@ func TestPanicThreshold(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready, route.Ready)
 	for _, id := range []string{"r0", "r1"} {
 		for range outlierAfter {
-			endpointOf(b, id).Judge(false, 0)
+			endpointOf(b, id).RecordResult(false, 0)
 		}
 	}
 	got := shares(b, 300, 0)

@@ -9,7 +9,7 @@ import (
 // Attempt describes a failed attempt to forward a request.
 type Attempt struct {
 	Sent       bool // some of the request may have reached the replica
-	Answered   bool // some of the response reached the client, or the response was invalid
+	Responded  bool // some of the response reached the client, or the response was invalid
 	Idempotent bool // the method may be repeated (RFC 9110 §9.2.2)
 	Replayable bool // the body is empty, or everything sent so far is still buffered
 	Tries      int  // attempts that sent data, including this one
@@ -22,9 +22,9 @@ const maxTries = 4
 // CanRetry reports whether the request may be retried. It always may if nothing was sent. Otherwise
 // nothing may have been forwarded to the client, and the request must be idempotent, replayable and
 // under Max attempts. Such retries use the backend's retry budget.
-func (a Attempt) May() bool {
+func (a Attempt) CanRetry() bool {
 	switch {
-	case a.Answered:
+	case a.Responded:
 		return false
 	case !a.Sent:
 		return true

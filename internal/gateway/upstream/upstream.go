@@ -76,7 +76,7 @@ type View struct {
 func (v *View) Backend(r *route.Route) *Backend { return v.Backends[r.Backend.Index] }
 
 // Candidates returns the backends that may serve r, starting with first.
-func (v *View) Answering(r *route.Route, first *Backend) []*Backend {
+func (v *View) Candidates(r *route.Route, first *Backend) []*Backend {
 	list := []*Backend{first}
 	if c := r.Canary; c != nil {
 		for _, b := range []*Backend{v.Backend(r), v.Backends[c.Backend.Index]} {
@@ -409,7 +409,7 @@ func (r *Replica) Gone() context.Context { return r.gone }
 
 // OnDecrease calls f with the new in-flight count whenever it decreases while the replica is
 // draining. f must not block.
-func (r *Replica) OnFall(f func(inFlight int)) { r.changed.Store(&f) }
+func (r *Replica) OnDecrease(f func(inFlight int)) { r.changed.Store(&f) }
 
 func (r *Replica) release() {
 	n := r.inFlight.Add(-1)

@@ -54,7 +54,7 @@ func TestPickTakesTheLessLoadedOfTwo(t *testing.T) {
 func TestPickPrefersTheNearestUnlessItIsLoaded(t *testing.T) {
 	s := New(Options{})
 	near := table(route.Ready, route.Ready, route.Ready, route.Ready)
-	for i, d := range []route.Distance{route.SameNode, route.SameZone, route.Elsewhere, route.Doubtful} {
+	for i, d := range []route.Distance{route.SameNode, route.SameZone, route.Remote, route.Suspect} {
 		near.Backends[0].Endpoints[i].Distance = d
 	}
 	s.Apply(near)
@@ -101,8 +101,8 @@ func TestAReplicaComesBackWithItsNode(t *testing.T) {
 func TestPickPrefersTheQuickerWhenItIsTwiceAsQuick(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready)
 	slow, quick := (*b.endpoints.Load())[0], (*b.endpoints.Load())[1]
-	slow.Answered(30*time.Millisecond, 0)
-	quick.Answered(time.Millisecond, 0)
+	slow.Responded(30*time.Millisecond, 0)
+	quick.Responded(time.Millisecond, 0)
 	for range 20 {
 		ep := b.Pick(rand.Uint64(), 0, nil)
 		if ep != quick {
@@ -126,8 +126,8 @@ func TestPickPrefersTheQuickerWhenItIsTwiceAsQuick(t *testing.T) {
 func TestTheSlowerOfTwoGetsLess(t *testing.T) {
 	_, b := newSet(route.Ready, route.Ready)
 	slow, quick := (*b.endpoints.Load())[0], (*b.endpoints.Load())[1]
-	slow.Answered(3*time.Millisecond, 0)
-	quick.Answered(2*time.Millisecond, 0)
+	slow.Responded(3*time.Millisecond, 0)
+	quick.Responded(2*time.Millisecond, 0)
 	got, random := map[*Endpoint]int{}, rand.New(rand.NewPCG(1, 2))
 	for range 10_000 {
 		ep := b.Pick(random.Uint64(), 0, nil)
@@ -211,7 +211,7 @@ func TestOnDecrease(t *testing.T) {
 	s, b := newSet(route.Ready)
 	one, two := b.Pick(0, 0, nil), b.Pick(0, 0, nil)
 	var got []int
-	one.Replica.OnFall(func(n int) { got = append(got, n) })
+	one.Replica.OnDecrease(func(n int) { got = append(got, n) })
 	s.Apply(table(route.Draining))
 	one.Done()
 	two.Done()
@@ -307,7 +307,7 @@ func TestPendingWaitersAreLimited(t *testing.T) {
 	var sent []string
 	aside := func(client byte, name string) (*Waiter, error) {
 		w := &Waiter{Client: netip.AddrFrom4([4]byte{192, 0, 2, client}), Wake: func() { sent = append(sent, name) }}
-		return w, b.Aside(w)
+		return w, b.AddPending(w)
 	}
 	var greedy []*Waiter
 	for i := range 3 {
@@ -324,13 +324,13 @@ func TestPendingWaitersAreLimited(t *testing.T) {
 	if err != nil || fmt.Sprint(sent) != "[greedy2]" {
 		t.Errorf("ann: %v; %v were told to go", err, sent)
 	}
-	b.Back(greedy[2]) // it was evicted
-	b.Back(greedy[1])
+	b.RemovePending(greedy[2]) // it was evicted
+	b.RemovePending(greedy[1])
 	if _, err := aside(3, "bob"); err != nil || len(sent) != 1 {
 		t.Errorf("bob, for whom there is room: %v; %v were told to go", err, sent)
 	}
-	b.Back(ann)
-	b.Back(greedy[0])
+	b.RemovePending(ann)
+	b.RemovePending(greedy[0])
 	if b.Waiting() != 0 || s.held.Load() != heldFloor {
 		t.Errorf("%d wait, %d bytes are held", b.Waiting(), s.held.Load())
 	}
@@ -437,9 +437,9 @@ func TestCanRetry(t *testing.T) {
 		{Attempt{Sent: true, Replayable: true}, false},
 		{Attempt{Sent: true, Idempotent: true, Replayable: true, Tries: 1}, true},
 		{Attempt{Sent: true, Idempotent: true, Replayable: true, Tries: maxTries}, false},
-		{Attempt{Sent: true, Idempotent: true, Replayable: true, Answered: true, Tries: 1}, false},
+		{Attempt{Sent: true, Idempotent: true, Replayable: true, Responded: true, Tries: 1}, false},
 	} {
-		if got := c.a.May(); got != c.want {
+		if got := c.a.CanRetry(); got != c.want {
 			t.Errorf("%+v: %v", c.a, got)
 		}
 	}
@@ -528,7 +528,7 @@ func TestMeterCountsSlowResponses(t *testing.T) {
 		if want.answers > 0 {
 			for _, e := range *s.View().Backends[0].endpoints.Load() {
 				for _, took := range []time.Duration{time.Millisecond, 110 * time.Millisecond, 110*time.Millisecond + 1} {
-					e.Answered(took, 0)
+					e.Responded(took, 0)
 				}
 			}
 		}

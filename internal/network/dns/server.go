@@ -16,13 +16,13 @@ import (
 
 // Config configures a Server.
 type Config struct {
-	Addr       netip.AddrPort   // where it listens, UDP and TCP
-	Sockets    Sockets          // already bound to Addr, possibly shared with another server; default: new ones
-	Upstreams  []netip.AddrPort // resolvers for external names, in order; Addr is skipped; default: those in ResolvConf
-	ResolvConf string           // reread for each query, as it may change; default /etc/resolv.conf
-	Timeout    time.Duration    // per attempt and resolver; default 2 s
-	MaxAsking  int              // concurrent forwarded queries before SERVFAIL; default 1024; an eighth of it per client
-	Log        *slog.Logger     // default slog.Default()
+	Addr        netip.AddrPort   // where it listens, UDP and TCP
+	Sockets     Sockets          // already bound to Addr, possibly shared with another server; default: new ones
+	Upstreams   []netip.AddrPort // resolvers for external names, in order; Addr is skipped; default: those in ResolvConf
+	ResolvConf  string           // reread for each query, as it may change; default /etc/resolv.conf
+	Timeout     time.Duration    // per attempt and resolver; default 2 s
+	MaxForwards int              // concurrent forwarded queries before SERVFAIL; default 1024; an eighth of it per client
+	Log         *slog.Logger     // default slog.Default()
 }
 
 // Sockets are a server's listening sockets. If two servers share them, each query goes to one of
@@ -54,7 +54,7 @@ const (
 func Listen(cfg Config, z Zone) (*Server, error) {
 	cfg.ResolvConf = cmp.Or(cfg.ResolvConf, "/etc/resolv.conf")
 	cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second)
-	cfg.MaxAsking = cmp.Or(cfg.MaxAsking, 1024)
+	cfg.MaxForwards = cmp.Or(cfg.MaxForwards, 1024)
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
@@ -82,7 +82,7 @@ func bind(addr netip.AddrPort) (s Sockets, err error) {
 }
 
 func newServer(cfg Config) *Server {
-	s := &Server{cfg: cfg, forwards: newLimiter(cfg.MaxAsking, max(1, cfg.MaxAsking/8))}
+	s := &Server{cfg: cfg, forwards: newLimiter(cfg.MaxForwards, max(1, cfg.MaxForwards/8))}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.index.Store(newIndex(Zone{}))
 	return s

@@ -30,7 +30,7 @@ func testZone() Zone {
 			{Name: "back", Subnet: netip.MustParsePrefix("10.208.16.0/20"), Internal: true},
 			{Name: "back2", Subnet: netip.MustParsePrefix("10.208.32.0/20"), Internal: true},
 		},
-		Askers: []Asker{
+		Clients: []Client{
 			{App: "one", Addrs: []netip.Addr{a1, b1}, Networks: []string{"front", "back"}},
 			{App: "two", Addrs: []netip.Addr{a2}, Networks: []string{"front"}},
 			{App: "three", Addrs: []netip.Addr{c1}, Networks: []string{"back2"}},
@@ -50,7 +50,7 @@ func testZone() Zone {
 }
 
 func testServer(t testing.TB, upstreams ...netip.AddrPort) *Server {
-	s := newServer(Config{Addr: netip.MustParseAddrPort("169.254.1.1:53"), Upstreams: upstreams, Timeout: 100 * time.Millisecond, MaxAsking: 16, Log: discard})
+	s := newServer(Config{Addr: netip.MustParseAddrPort("169.254.1.1:53"), Upstreams: upstreams, Timeout: 100 * time.Millisecond, MaxForwards: 16, Log: discard})
 	t.Cleanup(s.cancel)
 	s.Set(testZone())
 	return s
@@ -219,7 +219,7 @@ func TestForwards(t *testing.T) {
 		t.Errorf("%d questions about the cluster's names, or of an internal network, left the node", n)
 	}
 	z := testZone()
-	z.Askers[0].Resolvers = []netip.AddrPort{own}
+	z.Clients[0].Resolvers = []netip.AddrPort{own}
 	s.Set(z)
 	if got := text(ask(s, a1, "example.com.", dns.TypeA)); got != "192.0.2.99" {
 		t.Errorf("resolver of the container's own: got %s", got)

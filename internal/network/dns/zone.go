@@ -13,7 +13,7 @@ import (
 // Zone is the server's authoritative data. Networks are identified by their cluster-wide name.
 type Zone struct {
 	Networks []Network
-	Askers   []Asker
+	Clients  []Client
 	Records  []Record
 	Pointers []Pointer
 	Hosts    map[string]netip.Addr // resolved for everyone
@@ -28,7 +28,7 @@ type Network struct {
 }
 
 // Client is a replica that sends queries.
-type Asker struct {
+type Client struct {
 	App       string
 	Addrs     []netip.Addr
 	Networks  []string
@@ -72,7 +72,7 @@ type clientInfo struct {
 func newIndex(z Zone) *index {
 	x := &index{
 		networks: z.Networks,
-		clients:  make(map[netip.Addr]*clientInfo, len(z.Askers)),
+		clients:  make(map[netip.Addr]*clientInfo, len(z.Clients)),
 		names:    make(map[string][]Record, len(z.Records)),
 		pointers: make(map[netip.Addr]Pointer, len(z.Pointers)),
 		hosts:    make(map[string]netip.Addr, len(z.Hosts)),
@@ -81,7 +81,7 @@ func newIndex(z Zone) *index {
 	for _, n := range z.Networks {
 		internal[n.Name] = n.Internal
 	}
-	for _, a := range z.Askers {
+	for _, a := range z.Clients {
 		open := slices.ContainsFunc(a.Networks, func(n string) bool { return !internal[n] })
 		entry := &clientInfo{app: a.App, networks: a.Networks, resolvers: a.Resolvers, isolated: !open}
 		for _, addr := range a.Addrs {

@@ -29,7 +29,7 @@ var ErrFull = errors.New("address space is used up")
 // AllocateSubnet returns the lowest /SubnetBits in pool that overlaps neither Nodes nor used. It
 // returns ErrFull if there is none, and another error if pool is not an IPv4 prefix large enough
 // for a subnet.
-func AllotSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
+func AllocateSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
 	if !pool.IsValid() || !pool.Addr().Is4() || pool.Bits() > SubnetBits {
 		return netip.Prefix{}, fmt.Errorf("allot subnet: %s is no IPv4 prefix of at most /%d", pool, SubnetBits)
 	}
@@ -51,15 +51,15 @@ func AllotSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
 // AllocateAvoiding allocates a subnet that also avoids foreign, from Pool or else from another
 // private range. If foreign covers both, as a VPN route to all private addresses does, it avoids
 // only the prefixes smaller than Pool.
-func AllotBeside(used, foreign []netip.Prefix) (netip.Prefix, error) {
+func AllocateAvoiding(used, foreign []netip.Prefix) (netip.Prefix, error) {
 	all := slices.Concat(used, foreign)
 	for _, pool := range []netip.Prefix{Pool, spare} {
-		if subnet, err := AllotSubnet(pool, all); err == nil {
+		if subnet, err := AllocateSubnet(pool, all); err == nil {
 			return subnet, nil
 		}
 	}
 	small := slices.DeleteFunc(slices.Clone(foreign), func(p netip.Prefix) bool { return p.Bits() <= Pool.Bits() })
-	return AllotSubnet(Pool, slices.Concat(used, small))
+	return AllocateSubnet(Pool, slices.Concat(used, small))
 }
 
 func overlapping(candidate netip.Prefix, used []netip.Prefix) (taken netip.Prefix, free bool) {
@@ -75,7 +75,7 @@ func overlapping(candidate netip.Prefix, used []netip.Prefix) (taken netip.Prefi
 // wraps around, so passing the latest allocation as hint delays reuse. If hint is invalid or
 // outside subnet, it starts at the low end. It never returns the first or last address of subnet.
 // It returns ErrFull if all are used.
-func AllotAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Addr) (netip.Addr, error) {
+func AllocateAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Addr) (netip.Addr, error) {
 	first, last, err := usable(subnet)
 	if err != nil {
 		return netip.Addr{}, err
@@ -96,7 +96,7 @@ func AllotAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Addr)
 
 // AllocateVIP returns the highest free address in subnet, so that VIPs grow downwards towards the
 // replicas. It returns ErrFull if all are used.
-func AllotVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, error) {
+func AllocateVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, error) {
 	first, last, err := usable(subnet)
 	if err != nil {
 		return netip.Addr{}, err
@@ -111,14 +111,14 @@ func AllotVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, erro
 
 // AllocateNode returns an address in Nodes for the node id. The result is stable unless another
 // node has that address. It returns ErrFull if all are used.
-func AllotNode(id string, used func(netip.Addr) bool) (netip.Addr, error) {
+func AllocateNode(id string, used func(netip.Addr) bool) (netip.Addr, error) {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id))
 	first, last, err := usable(Nodes)
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	return AllotAddr(Nodes, used, addr(first+h.Sum32()%(last-first+1)))
+	return AllocateAddr(Nodes, used, addr(first+h.Sum32()%(last-first+1)))
 }
 
 // usable returns the lowest and highest allocatable address of subnet.

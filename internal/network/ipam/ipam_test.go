@@ -24,7 +24,7 @@ func TestAllocateSubnet(t *testing.T) {
 		{"255.255.224.0/19", []netip.Prefix{p("255.255.224.0/20")}, "255.255.240.0/20"},
 		{"255.255.240.0/20", []netip.Prefix{p("255.255.255.255/32")}, ""},
 	} {
-		got, err := AllotSubnet(p(c.pool), c.used)
+		got, err := AllocateSubnet(p(c.pool), c.used)
 		if c.want == "" {
 			if !errors.Is(err, ErrFull) {
 				t.Errorf("%s without %v: got %v, %v, want full", c.pool, c.used, got, err)
@@ -34,7 +34,7 @@ func TestAllocateSubnet(t *testing.T) {
 		}
 	}
 	for _, pool := range []netip.Prefix{{}, p("fd00::/16"), p("10.0.0.0/21")} {
-		if _, err := AllotSubnet(pool, nil); err == nil || errors.Is(err, ErrFull) {
+		if _, err := AllocateSubnet(pool, nil); err == nil || errors.Is(err, ErrFull) {
 			t.Errorf("pool %v: %v", pool, err)
 		}
 	}
@@ -52,7 +52,7 @@ func TestAllocateAvoidsHostNetworks(t *testing.T) {
 		{[]netip.Prefix{p("10.0.0.0/8"), p("172.17.0.0/16")}, "172.16.0.0/20"},
 		{[]netip.Prefix{p("10.0.0.0/8"), p("172.16.0.0/12"), p("10.208.16.0/24")}, "10.208.32.0/20"},
 	} {
-		if got, err := AllotBeside(used, c.foreign); err != nil || got != p(c.want) {
+		if got, err := AllocateAvoiding(used, c.foreign); err != nil || got != p(c.want) {
 			t.Errorf("beside %v: got %v, %v, want %s", c.foreign, got, err, c.want)
 		}
 	}
@@ -78,7 +78,7 @@ func TestAllocateAddr(t *testing.T) {
 		if c.hint != "" {
 			hint = netip.MustParseAddr(c.hint)
 		}
-		got, err := AllotAddr(subnet, used, hint)
+		got, err := AllocateAddr(subnet, used, hint)
 		if c.want == "" {
 			if !errors.Is(err, ErrFull) {
 				t.Errorf("used %v: %v, %v", c.used, got, err)
@@ -87,10 +87,10 @@ func TestAllocateAddr(t *testing.T) {
 			t.Errorf("used %v, from %q: got %v, %v, want %s", c.used, c.hint, got, err, c.want)
 		}
 	}
-	if got, err := AllotVIP(subnet, usedOf([]string{"10.0.0.6"})); err != nil || got.String() != "10.0.0.5" {
+	if got, err := AllocateVIP(subnet, usedOf([]string{"10.0.0.6"})); err != nil || got.String() != "10.0.0.5" {
 		t.Errorf("service address: %v, %v", got, err)
 	}
-	if _, err := AllotVIP(subnet, func(netip.Addr) bool { return true }); !errors.Is(err, ErrFull) {
+	if _, err := AllocateVIP(subnet, func(netip.Addr) bool { return true }); !errors.Is(err, ErrFull) {
 		t.Errorf("full: %v", err)
 	}
 }
@@ -114,9 +114,9 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 		var a netip.Addr
 		var err error
 		if rng.IntN(4) == 0 {
-			a, err = AllotVIP(subnet, used)
+			a, err = AllocateVIP(subnet, used)
 		} else {
-			a, err = AllotAddr(subnet, used, last)
+			a, err = AllocateAddr(subnet, used, last)
 			last = a
 		}
 		if err != nil || taken[a] || !subnet.Contains(a) || a.As4()[3] == 0 || a.As4()[3] == 255 {
@@ -124,7 +124,7 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 		}
 		taken[a] = true
 	}
-	if a, err := AllotAddr(subnet, used, last); !errors.Is(err, ErrFull) {
+	if a, err := AllocateAddr(subnet, used, last); !errors.Is(err, ErrFull) {
 		t.Errorf("full subnet gave %v, %v", a, err)
 	}
 }

@@ -36,7 +36,7 @@ func damagedVolumes(local *volume.Store) (all []api.Problem) {
 
 // missingVolumes lists the volumes that their nodes report as missing.
 func missingVolumes(snap *store.Snapshot) (all []api.Problem) {
-	for _, h := range snap.Homes.All("") {
+	for _, h := range snap.VolumeBindings.All("") {
 		if h.Missing {
 			all = append(all, api.Problem{
 				What:   fmt.Sprintf("volume %s is missing on node %s", h.Volume, snap.NodeName(h.Node)),

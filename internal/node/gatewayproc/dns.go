@@ -45,14 +45,14 @@ const (
 // startDNS starts the DNS server, on the previous gateway's sockets if there is one. That gateway
 // also responds until it exits. If another program has the port, run retries later: routes work
 // without DNS.
-func startDNS(cfg Config, state *store.Store, node string, former *handover.Estate) (*dnsServer, error) {
+func startDNS(cfg Config, state *store.Store, node string, former *handover.State) (*dnsServer, error) {
 	sockets, err := inheritSockets(former)
 	if err != nil {
 		return nil, fmt.Errorf("take over DNS: %w", err)
 	}
 	snap := state.Snapshot()
 	n := &dnsServer{state: state, node: node, table: agent.NetworkTable(snap, node), revision: snap.Revision, cfg: dns.Config{
-		Addr: netip.AddrPortFrom(network.Gateway, network.NamePort), Sockets: sockets, Upstreams: cfg.Resolvers, Log: cfg.Log,
+		Addr: netip.AddrPortFrom(network.Gateway, network.DNSPort), Sockets: sockets, Upstreams: cfg.Resolvers, Log: cfg.Log,
 	}}
 	if err := n.listen(); err != nil && !errors.Is(err, syscall.EADDRINUSE) {
 		return nil, err
@@ -82,12 +82,12 @@ func (n *dnsServer) problems() []api.Problem {
 		return nil
 	}
 	return []api.Problem{{
-		What:   fmt.Sprintf("containers find no names: port %d is taken", network.NamePort),
-		Advice: portHolderAdvice("udp", strconv.Itoa(network.NamePort), "have it listen at one address only"),
+		What:   fmt.Sprintf("containers find no names: port %d is taken", network.DNSPort),
+		Advice: portHolderAdvice("udp", strconv.Itoa(network.DNSPort), "have it listen at one address only"),
 	}}
 }
 
-func inheritSockets(former *handover.Estate) (s dns.Sockets, err error) {
+func inheritSockets(former *handover.State) (s dns.Sockets, err error) {
 	for _, name := range []string{namesUDP, namesTCP} {
 		for _, fd := range former.Take(name) {
 			f := os.NewFile(uintptr(fd), name)

@@ -134,7 +134,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	names, err := startDNS(cfg, state, id, gwConfig.Inherited)
 	if err != nil {
-		gwConfig.Inherited.Refuse()
+		gwConfig.Inherited.Abort()
 		return fmt.Errorf("start DNS: %w", err)
 	}
 	gwConfig.Others = names.sendSockets
@@ -169,7 +169,7 @@ func runGateway(ctx context.Context, home Home, log *slog.Logger, gw *gateway.Ga
 	})
 	group.Go(func() error {
 		select {
-		case <-gw.Began():
+		case <-gw.Started():
 		case <-ctx.Done():
 			return nil
 		}

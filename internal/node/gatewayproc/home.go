@@ -128,7 +128,7 @@ func (cfg Config) migrateHome() error {
 func moveToGateway(from, to string, isDir bool) (err error) {
 	if !isDir {
 		err = os.Lchown(from, gatewayUser, gatewayUser)
-	} else if err = agent.Readable(from); err == nil {
+	} else if err = agent.MakeReadable(from); err == nil {
 		err = os.RemoveAll(to)
 	}
 	if err != nil {

@@ -48,7 +48,7 @@ func serveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		out, flush := json.NewEncoder(w), http.NewResponseController(w)
-		gw.WatchTaken(r.Context(), func(t gateway.Taken) bool {
+		gw.WatchRateUsage(r.Context(), func(t gateway.RateUsage) bool {
 			return out.Encode(t) == nil && flush.Flush() == nil
 		})
 	}
@@ -63,12 +63,12 @@ func receiveRateUsage(gw *gateway.Gateway) http.HandlerFunc {
 			body.SetReadDeadline(time.Now()) //nolint:errcheck // the read reports errors
 		})()
 		for in := lines(r.Body); in.Scan(); {
-			t, err := gateway.ParseTaken(in.Bytes())
+			t, err := gateway.ParseRateUsage(in.Bytes())
 			if err != nil {
 				http.Error(w, err.Error(), http.StatusBadRequest)
 				return
 			}
-			gw.Take(t)
+			gw.ApplyRateUsage(t)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (s RateSharer) sendAll(ctx context.Context) error {
 		line := append(bytes.Clone(in.Bytes()), '\n')
 		snap := s.State.Snapshot()
 		for node := range snap.Nodes.All("") {
-			if node == s.NodeID || snap.Standing(node).Dead() {
+			if node == s.NodeID || snap.NodeStatus(node).Dead() {
 				continue
 			}
 			if told[node] == nil {
@@ -189,6 +189,6 @@ func (s RateSharer) Serve(ctx context.Context, conn *cluster.Conn) {
 // lines returns a scanner of rate reports.
 func lines(from io.Reader) *bufio.Scanner {
 	in := bufio.NewScanner(from)
-	in.Buffer(nil, gateway.TakenBytes)
+	in.Buffer(nil, gateway.MaxRateUsageBytes)
 	return in
 }

@@ -70,7 +70,7 @@ func (m *Manager) removeUnused(ctx context.Context, before time.Time, pulled boo
 	}
 	used, spare := m.used(), map[string]bool{} // by name and by digest
 	for _, img := range all {
-		if (image.IsBuild(img.Ref) || pulled && !img.Brought) && img.Pulled.Before(before) && !used.keeps(img.Ref, img.Digest) {
+		if (image.IsBuild(img.Ref) || pulled && !img.Imported) && img.Pulled.Before(before) && !used.keeps(img.Ref, img.Digest) {
 			spare[img.Ref], spare[img.Digest] = true, true
 		}
 	}

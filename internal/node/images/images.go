@@ -83,7 +83,7 @@ func (m *Manager) pull(ctx context.Context, ref, policy string, auth image.Auth,
 func (m *Manager) Pull(ctx context.Context, ref string, opt api.PullOptions, progress func(api.PullProgress)) (api.Image, error) {
 	img, err := m.pull(ctx, ref, opt.Policy, image.Auth(opt.Auth), func(p image.Progress) { progress(pullProgress(ref, p)) })
 	if err == nil && opt.Hold {
-		m.pins.add(img.Digest, m.store.Hold(img.Digest))
+		m.pins.add(img.Digest, m.store.Pin(img.Digest))
 	}
 	return m.view(img), err
 }
@@ -114,7 +114,7 @@ func (m *Manager) Import(ctx context.Context, ref string, hold bool, r io.Reader
 		}
 	})
 	if err == nil && hold {
-		m.pins.add(img.Digest, m.store.Hold(img.Digest))
+		m.pins.add(img.Digest, m.store.Pin(img.Digest))
 	}
 	view := m.view(img)
 	view.Others = slices.DeleteFunc(names, func(name string) bool { return name == img.Ref })

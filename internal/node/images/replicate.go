@@ -23,7 +23,7 @@ func (cfg Config) peers() []image.Peer {
 	snap := cfg.State.Snapshot()
 	var all []image.Peer
 	for id, n := range snap.Nodes.All("") {
-		if id == cfg.NodeID || !n.Address.IsValid() || snap.Standing(id).Dead() {
+		if id == cfg.NodeID || !n.Address.IsValid() || snap.NodeStatus(id).Dead() {
 			continue
 		}
 		all = append(all, image.Peer{Name: n.Name, URL: "https://" + id + PeerPath, Transport: cfg.Transport})
@@ -77,7 +77,7 @@ func (m *Manager) EnsureCopy(ctx context.Context, ref string) error {
 		return nil
 	}
 	if !image.IsBuild(ref) && !strings.HasPrefix(ref, image.LocalHost+"/") {
-		if brought, err := image.IsBrought(ctx, ref, m.peers()); err != nil || !brought {
+		if brought, err := image.IsImported(ctx, ref, m.peers()); err != nil || !brought {
 			return err
 		}
 	}

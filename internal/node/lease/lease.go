@@ -40,7 +40,7 @@ func (cfg Config) Dial(ctx context.Context, member string) (net.Conn, error) {
 }
 
 // SaveEpoch saves the lease's epoch and witnesses for Resume.
-func (cfg Config) SaveEpoch(st *holdfast.Standing) error {
+func (cfg Config) SaveEpoch(st *holdfast.NodeStatus) error {
 	text, err := json.Marshal(st)
 	if err != nil {
 		return fmt.Errorf("encode epoch: %w", err)
@@ -61,7 +61,7 @@ func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence,
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	var last holdfast.Standing
+	var last holdfast.NodeStatus
 	if err = errors.Join(err, os.Remove(cfg.EpochFile)); err == nil {
 		err = json.Unmarshal(text, &last)
 	}
@@ -75,14 +75,14 @@ func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence,
 	records := []any{&last}
 	for _, member := range last.Witnesses {
 		if member != cfg.NodeID {
-			records = append(records, &holdfast.Standing{Node: member, Role: holdfast.RoleMember})
+			records = append(records, &holdfast.NodeStatus{Node: member, Role: holdfast.RoleMember})
 		}
 	}
 	sender := heartbeat.New(heartbeat.Config{
 		Node: cfg.NodeID, Store: stateview.Static{Snap: store.NewSnapshot(0, records...)}, Fence: forwardOnly{f},
 		Dial: cfg.Dial, Now: supervisor.Boottime, Log: cfg.Log,
 	})
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeat.Absence)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeat.RestartLease)
 	ended := make(chan error, 1)
 	go func() { ended <- sender.Run(ctx) }()
 	return sync.OnceValue(func() error { cancel(); return <-ended }), nil

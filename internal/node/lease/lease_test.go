@@ -59,11 +59,11 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	acknowledge := func(_ context.Context, conn *cluster.Conn) {
-		for wire := [liveness.BeatSize]byte{}; ; {
+		for wire := [liveness.HeartbeatSize]byte{}; ; {
 			if _, err := io.ReadFull(conn, wire[:]); err != nil {
 				return
 			}
-			if beat := liveness.ParseBeat(conn.Peer.ID, wire); beat.Epoch == epoch {
+			if beat := liveness.ParseHeartbeat(conn.Peer.ID, wire); beat.Epoch == epoch {
 				conn.Write(binary.BigEndian.AppendUint64(nil, beat.Seq)) //nolint:errcheck // the next read tells
 			}
 		}
@@ -82,7 +82,7 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 		}
 		serving.Go(func() { witness.Serve(ctx, l) }) //nolint:errcheck // it ends with ctx
 	}
-	check(cfg.SaveEpoch(&holdfast.Standing{Node: "self", Epoch: epoch, Witnesses: []string{"m1", "m2", "self"}}))
+	check(cfg.SaveEpoch(&holdfast.NodeStatus{Node: "self", Epoch: epoch, Witnesses: []string{"m1", "m2", "self"}}))
 
 	var fence memoryFence
 	left := supervisor.Boottime() + liveness.DefaultLease // by the agent that crashed

@@ -53,7 +53,7 @@ func (cfg Config) Yield() {
 
 // Needed reports whether any keyspace needs the session store.
 func Needed(snap *store.Snapshot) bool {
-	for key := range snap.Spaces.All("") {
+	for key := range snap.Keyspaces.All("") {
 		if snap.Stored(key) {
 			return true
 		}
@@ -71,7 +71,7 @@ func (m Manager) Ensure(ctx context.Context) (pid int, err error) {
 	if err != nil {
 		return 0, nil //nolint:nilerr // it does not run
 	}
-	return 0, pidfd.End(ctx, pid)
+	return 0, pidfd.Terminate(ctx, pid)
 }
 
 // listLocal returns the keyspaces of this node's session store.
@@ -120,7 +120,7 @@ func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]hold
 		if host == m.NodeID {
 			continue
 		}
-		if snap.Standing(host).Dead() {
+		if snap.NodeStatus(host).Dead() {
 			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: it counts as dead", snap.NodeName(host)))
 			continue
 		}

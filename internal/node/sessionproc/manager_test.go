@@ -20,9 +20,9 @@ func TestANodeWithoutSessionReplicasDoesNotListNone(t *testing.T) {
 	state, err := store.Open(t.Context(), mem.New())
 	if err == nil {
 		err = state.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
-			tx.Put(&holdfast.SessionSpace{App: "shop", Service: "cart", ID: "c0ffee"})
+			tx.Put(&holdfast.Keyspace{App: "shop", Service: "cart", ID: "c0ffee"})
 			tx.Put(&holdfast.Node{ID: "m1", Name: "first"})
-			tx.Put(&holdfast.Standing{Node: "m1", Role: holdfast.RoleMember})
+			tx.Put(&holdfast.NodeStatus{Node: "m1", Role: holdfast.RoleMember})
 			return nil
 		})
 	}

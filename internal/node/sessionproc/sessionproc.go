@@ -149,7 +149,7 @@ func handOver(h *host.Host, conn *handover.Conn) error {
 		return err
 	}
 	var sending sync.Mutex
-	h.Bequeath(func(b session.Bequest) {
+	h.Handover(func(b session.ConnState) {
 		state, err := json.Marshal(b)
 		if err != nil {
 			return // cannot happen: every field is encodable
@@ -167,7 +167,7 @@ const handoverTimeout = 30 * time.Second
 
 // takeOver receives the sockets of the running session store, and returns when that has exited. It
 // returns the zero value if none is running.
-func (cfg Config) takeOver() (all host.Estate, err error) {
+func (cfg Config) takeOver() (all host.HandoverState, err error) {
 	former, err := handover.Claim(cfg.handoverSocket())
 	if former == nil || err != nil {
 		return all, err
@@ -176,7 +176,7 @@ func (cfg Config) takeOver() (all host.Estate, err error) {
 	for _, fd := range former.Take(Addr().String()) {
 		all.Listening = append(all.Listening, int32(fd))
 	}
-	if err := errors.Join(former.Begin(), former.Within(handoverTimeout)); err != nil {
+	if err := errors.Join(former.Begin(), former.SetTimeout(handoverTimeout)); err != nil {
 		return all, err
 	}
 	for {
@@ -187,7 +187,7 @@ func (cfg Config) takeOver() (all host.Estate, err error) {
 		case err != nil:
 			return all, nil // it has exited
 		}
-		b := session.Bequest{}
+		b := session.ConnState{}
 		if err := json.Unmarshal(m.State, &b); err != nil || len(files) != 1 {
 			handover.CloseAll(files)
 			continue

@@ -17,9 +17,9 @@ import (
 // Worker returns the part of kv that a worker node may read and write.
 func Worker(kv store.KV, node string, snapshot func() *store.Snapshot) store.NodeView {
 	return store.NodeView{
-		KV: kv, Node: node, Snapshot: snapshot, Gateway: gatewayWrites, Shorten: outline,
+		KV: kv, Node: node, Snapshot: snapshot, Gateway: gatewayWrites, Redact: outline,
 		SharedFile: func(name string) bool { return strings.HasPrefix(name, holdfast.GatewayFile) },
-		Backup:     policy.Credible,
+		Backup:     policy.MayReport,
 	}
 }
 
@@ -28,8 +28,8 @@ func Worker(kv store.KV, node string, snapshot func() *store.Snapshot) store.Nod
 // volume.
 func Gateway(node string) remote.Access {
 	return remote.Access{
-		Read:    gatewayReads,
-		Shorten: shorten,
+		Read:   gatewayReads,
+		Redact: shorten,
 		Write: func(op store.Op) bool {
 			_, ok := op.Record()
 			return ok && gatewayWrites(op.Key) && (store.TableOf(op.Key) != "drains" || op.DrainOf(node))
@@ -59,7 +59,7 @@ var SessionStore = remote.Access{
 	Read: func(key string) bool {
 		return slices.Contains([]string{"services", "releases", "nodes", "standings", "spaces", "seats"}, store.TableOf(key))
 	},
-	Shorten: shorten,
+	Redact: shorten,
 	Write: func(op store.Op) bool {
 		noun, ok := op.Record()
 		table := store.TableOf(op.Key)
@@ -75,7 +75,7 @@ func gatewayWrites(key string) bool {
 	case "drains", "sealed":
 		return true
 	case "leaders":
-		return strings.HasPrefix(store.OfficeOf(key), cert.Office)
+		return strings.HasPrefix(store.ElectionOf(key), cert.ElectionPrefix)
 	}
 	return false
 }

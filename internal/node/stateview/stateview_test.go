@@ -28,21 +28,21 @@ import (
 // The gateway's process is exposed to untrusted clients, and must not see services' secrets.
 func TestGatewayReadsOnlyWhatItServesBy(t *testing.T) {
 	for key, want := range map[string]bool{
-		"holdfast/services/shop/web":                  true,
-		"holdfast/files/shop/password/sha256:1":       false,
-		"holdfast/files/shop/gateway:users/sha256:1":  true,
-		"holdfast/files/gateway:x/password/sha256:1":  false,
-		"holdfast/files/gateway:x":                    false,
-		"holdfast/files/a/gateway:b/password/sha256:": false,
-		"holdfast/events/1":                           false,
-		"holdfast/audit/1":                            false,
-		"holdfast/tokens/1":                           false,
-		"holdfast/admissions/user/ada":                false,
-		"holdfast/homes/shop_data":                    false,
-		"holdfast/leaders/control":                    false,
-		"holdfast/leaders/" + cert.Office + "a.test":  true,
-		"holdfast/a-table-of-tomorrow/1":              false,
-		"elsewhere":                                   false,
+		"holdfast/services/shop/web":                         true,
+		"holdfast/files/shop/password/sha256:1":              false,
+		"holdfast/files/shop/gateway:users/sha256:1":         true,
+		"holdfast/files/gateway:x/password/sha256:1":         false,
+		"holdfast/files/gateway:x":                           false,
+		"holdfast/files/a/gateway:b/password/sha256:":        false,
+		"holdfast/events/1":                                  false,
+		"holdfast/audit/1":                                   false,
+		"holdfast/tokens/1":                                  false,
+		"holdfast/admissions/user/ada":                       false,
+		"holdfast/homes/shop_data":                           false,
+		"holdfast/leaders/control":                           false,
+		"holdfast/leaders/" + cert.ElectionPrefix + "a.test": true,
+		"holdfast/a-table-of-tomorrow/1":                     false,
+		"elsewhere":                                          false,
 	} {
 		if got := gatewayReads(key); got != want {
 			t.Errorf("%s: %v, want %v", key, got, want)
@@ -200,7 +200,7 @@ func TestNodesNeedNoMore(t *testing.T) {
 		t.Fatal(err)
 	}
 	view := store.NodeView{
-		KV: kv, Node: "other", Snapshot: whole.Snapshot, Shorten: outline,
+		KV: kv, Node: "other", Snapshot: whole.Snapshot, Redact: outline,
 		SharedFile: func(name string) bool { return strings.HasPrefix(name, holdfast.GatewayFile) },
 	}
 	entries, _, err := view.Range(t.Context(), "")
@@ -219,7 +219,7 @@ func TestNodesNeedNoMore(t *testing.T) {
 	for what, of := range map[string]func(*store.Snapshot) any{
 		"routes":  func(s *store.Snapshot) any { return route.Build(s, "other") },
 		"names":   func(s *store.Snapshot) any { return agent.NetworkTable(s, "other") },
-		"backups": func(s *store.Snapshot) any { return len(backup.Duties(s)) },
+		"backups": func(s *store.Snapshot) any { return len(backup.Jobs(s)) },
 		"images": func(s *store.Snapshot) any {
 			var refs []string
 			for _, r := range s.Releases.All("") {
@@ -256,7 +256,7 @@ func TestGatewayCommits(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if _, err := state.Campaign(ctx, cert.Office+"a.test", "n", time.Minute); err != nil {
+	if _, err := state.Campaign(ctx, cert.ElectionPrefix+"a.test", "n", time.Minute); err != nil {
 		t.Error(err)
 	}
 	if err := state.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {

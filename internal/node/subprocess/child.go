@@ -78,7 +78,7 @@ func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 		if _, err := os.Stat(c.HandoverSocket); err == nil {
 			return c.start(ctx, true)
 		}
-		if err := pidfd.End(ctx, pid); err != nil {
+		if err := pidfd.Terminate(ctx, pid); err != nil {
 			return 0, fmt.Errorf("end old %s: %w", c.Name, err)
 		}
 	}

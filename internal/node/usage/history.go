@@ -193,11 +193,11 @@ func adviseAll(snap *store.Snapshot, nodes []api.ServiceAdvice) []api.ServiceAdv
 
 // usageOf converts histograms from their wire type.
 func usageOf(h *api.UsageHistograms) *autoscale.Used {
-	return &autoscale.Used{CPU: autoscale.Spread(h.CPU), Memory: autoscale.Spread(h.Memory)}
+	return &autoscale.Used{CPU: autoscale.Histogram(h.CPU), Memory: autoscale.Histogram(h.Memory)}
 }
 
 // mergeUsage adds the counts of u to sum.
 func mergeUsage(sum *api.UsageHistograms, u *autoscale.Used) {
-	(*autoscale.Spread)(&sum.CPU).Merge(&u.CPU)
-	(*autoscale.Spread)(&sum.Memory).Merge(&u.Memory)
+	(*autoscale.Histogram)(&sum.CPU).Merge(&u.CPU)
+	(*autoscale.Histogram)(&sum.Memory).Merge(&u.Memory)
 }

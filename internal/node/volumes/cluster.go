@@ -33,11 +33,11 @@ const queryTimeout = 3 * time.Second
 // none.
 func (v allVolumes) owner(name string) (*api.Client, error) {
 	snap := v.state.Snapshot()
-	h, ok := snap.Homes.Get(name)
+	h, ok := snap.VolumeBindings.Get(name)
 	if !ok || h.Node == v.node || !v.forwarder.Enabled() {
 		return nil, nil
 	}
-	if snap.Standing(h.Node).Dead() {
+	if snap.NodeStatus(h.Node).Dead() {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "volume %s lives on node %s, which counts as dead", name, snap.NodeName(h.Node))
 	}
 	return v.forwarder.Client(h.Node), nil
@@ -51,7 +51,7 @@ func (v allVolumes) others() map[string]*api.Client {
 	}
 	snap := v.state.Snapshot()
 	for id := range snap.Nodes.All("") {
-		if id != v.node && !snap.Standing(id).Dead() {
+		if id != v.node && !snap.NodeStatus(id).Dead() {
 			out[id] = v.forwarder.Client(id)
 		}
 	}
@@ -91,14 +91,14 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		all = append(all, list...)
 	}
 	snap, owners := v.state.Snapshot(), v.owners()
-	for name, h := range snap.Homes.All("") {
+	for name, h := range snap.VolumeBindings.All("") {
 		if _, answered := said[h.Node]; answered || h.Node == v.node || h.PerNode || h.Lineage != "" {
 			continue
 		}
 		why := "node " + snap.NodeName(h.Node) + " does not answer"
 		if snap.Removed(h.Node) {
 			why = "node " + snap.NodeName(h.Node) + " was removed"
-		} else if snap.Standing(h.Node).Dead() {
+		} else if snap.NodeStatus(h.Node).Dead() {
 			why = "node " + snap.NodeName(h.Node) + " is dead"
 		}
 		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Away: why}
@@ -126,7 +126,7 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 			if !nodeIsGone(snap, name) {
 				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was recovered just now, and is not removed", name)
 			}
-			h, _ := snap.Homes.Get(name)
+			h, _ := snap.VolumeBindings.Get(name)
 			tx.Delete(h)
 			return nil
 		})

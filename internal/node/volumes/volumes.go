@@ -46,9 +46,9 @@ func New(cfg Config) Local {
 }
 
 // Binding returns the binding of a volume as this node's volume store has to see it.
-func (v Local) Binding(name string) holdfast.Home {
+func (v Local) Binding(name string) holdfast.VolumeBinding {
 	snap := v.state.Snapshot()
-	h := snap.HomeOn(name, v.node)
+	h := snap.BindingOn(name, v.node)
 	if h.Node != v.node && nodeIsGone(snap, name) {
 		h.Epoch++ // a volume that is created here replaces that one, which is set aside if its node returns
 	}
@@ -70,7 +70,7 @@ func (v Local) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		}
 		views = append(views, view)
 	}
-	for _, h := range v.state.Snapshot().Homes.All("") {
+	for _, h := range v.state.Snapshot().VolumeBindings.All("") {
 		if h.Node == v.node && h.Missing {
 			missing := api.VolumeInfo{
 				Name: h.Volume, App: owners[cmp.Or(h.Lineage, h.Volume)], Driver: "local", Node: v.node, Anonymous: h.Lineage != "",
@@ -123,7 +123,7 @@ func (v Local) awaitReleased(ctx context.Context, name string) error {
 func (v Local) unbind(ctx context.Context, names ...string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		for _, name := range names {
-			if h := snap.HomeOn(name, v.node); h.Node == v.node {
+			if h := snap.BindingOn(name, v.node); h.Node == v.node {
 				tx.Delete(&h)
 			}
 		}
@@ -219,7 +219,7 @@ func (v Local) Freezer(name string) volume.Freezer {
 	f := volume.Freezer{Pause: func(ctx context.Context, replicas []string) (func(context.Context) error, error) {
 		return v.freezer.Freeze(ctx, v.pauser, replicas)
 	}}
-	for _, d := range backup.Duties(v.state.Snapshot()) {
+	for _, d := range backup.Jobs(v.state.Snapshot()) {
 		if d.Volume.Name == name {
 			f.Limit = d.Volume.Snapshots.MaxPause.Std()
 		}
@@ -271,7 +271,7 @@ func (v Local) Import(ctx context.Context, name string, r io.Reader) (api.Volume
 func (v Local) accept(ctx context.Context, name string) error {
 	return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		info, err := v.store.Inspect(name)
-		if h := snap.HomeOn(name, v.node); err == nil && h.Node == v.node && h.ID != "" && h.ID != info.ID {
+		if h := snap.BindingOn(name, v.node); err == nil && h.Node == v.node && h.ID != "" && h.ID != info.ID {
 			h.ID, h.Missing = info.ID, false
 			tx.Put(&h)
 		}
@@ -289,22 +289,22 @@ func (v Local) Create(ctx context.Context, vol holdfast.Volume) (api.VolumeInfo,
 
 // nodeIsGone reports whether a volume is bound to a node that is both removed and dead.
 func nodeIsGone(snap *store.Snapshot, name string) bool {
-	h, ok := snap.Homes.Get(name)
-	return ok && snap.Removed(h.Node) && snap.Standing(h.Node).Dead()
+	h, ok := snap.VolumeBindings.Get(name)
+	return ok && snap.Removed(h.Node) && snap.NodeStatus(h.Node).Dead()
 }
 
 // bindHere binds a volume that a user has created or imported to this node, so that its app is
 // placed here, and returns it.
 func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error) {
 	err := v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		if was, known := snap.Homes.Get(name); !known && !snap.HomeOn(name, v.node).PerNode {
-			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now()})
+		if was, known := snap.VolumeBindings.Get(name); !known && !snap.BindingOn(name, v.node).PerNode {
+			tx.Put(&holdfast.VolumeBinding{Volume: name, Node: v.node, Since: time.Now()})
 		} else if nodeIsGone(snap, name) {
 			info, err := v.store.Inspect(name)
 			if err != nil {
 				return err
 			}
-			tx.Put(&holdfast.Home{Volume: name, Node: v.node, Since: time.Now(), Epoch: max(was.Epoch, info.Epoch)})
+			tx.Put(&holdfast.VolumeBinding{Volume: name, Node: v.node, Since: time.Now(), Epoch: max(was.Epoch, info.Epoch)})
 		}
 		return nil
 	})

@@ -7,7 +7,7 @@ import (
 )
 
 // Histogram counts values in buckets that are 5% wide. The zero value is empty.
-type Spread struct {
+type Histogram struct {
 	Buckets map[int]uint64 `json:"buckets,omitempty"`
 	N       uint64         `json:"n"`
 	Max     float64        `json:"max"`
@@ -16,7 +16,7 @@ type Spread struct {
 const bucketWidth = 1.05
 
 // Add counts a non-negative value.
-func (s *Spread) Add(v float64) {
+func (s *Histogram) Add(v float64) {
 	if s.Buckets == nil {
 		s.Buckets = map[int]uint64{}
 	}
@@ -26,7 +26,7 @@ func (s *Spread) Add(v float64) {
 }
 
 // Merge adds the counts of o.
-func (s *Spread) Merge(o *Spread) {
+func (s *Histogram) Merge(o *Histogram) {
 	if s.Buckets == nil {
 		s.Buckets = map[int]uint64{}
 	}
@@ -38,7 +38,7 @@ func (s *Spread) Merge(o *Spread) {
 }
 
 // Quantile returns the given quantile, overestimated by up to 5%, or 0 if the histogram is empty.
-func (s *Spread) Quantile(share float64) float64 {
+func (s *Histogram) Quantile(share float64) float64 {
 	lowest, highest := math.MaxInt, math.MinInt
 	for b := range s.Buckets {
 		lowest, highest = min(lowest, b), max(highest, b)
@@ -54,8 +54,8 @@ func (s *Spread) Quantile(share float64) float64 {
 
 // Used is the distribution of a service's resource usage. Each value is one reading of one replica.
 type Used struct {
-	CPU    Spread `json:"cpu"`    // cores
-	Memory Spread `json:"memory"` // bytes
+	CPU    Histogram `json:"cpu"`    // cores
+	Memory Histogram `json:"memory"` // bytes
 }
 
 // Merge adds the counts of o.
@@ -104,6 +104,6 @@ func Advise(r holdfast.Resources, u *Used) Advice {
 	return a
 }
 
-func useOf(s *Spread) Use { return Use{P50: s.Quantile(0.5), P95: s.Quantile(0.95), Max: s.Max} }
+func useOf(s *Histogram) Use { return Use{P50: s.Quantile(0.5), P95: s.Quantile(0.95), Max: s.Max} }
 
 func roundUp(v, unit float64) float64 { return math.Ceil(v/unit-1e-9) * unit }

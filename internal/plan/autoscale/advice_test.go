@@ -9,7 +9,7 @@ import (
 )
 
 func TestSpread(t *testing.T) {
-	var s autoscale.Spread
+	var s autoscale.Histogram
 	if s.Quantile(0.5) != 0 {
 		t.Error("an empty spread has a median")
 	}

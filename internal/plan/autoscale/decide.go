@@ -13,7 +13,7 @@ type Decision struct {
 	Replicas int
 	Reason   string // one line
 	// Recommended is the count for the current load, clamped to the bounds, before stabilization.
-	Wish int
+	Recommended int
 	// Pace is the learned requests per second that one replica serves within the target latency, or
 	// 0 if unknown.
 	Pace float64
@@ -43,7 +43,7 @@ func Decide(p *holdfast.Scale, h *History, now time.Time, current int) Decision 
 	case bounds.min == 0:
 		recommended, top.burst = 0, false
 	}
-	d := Decision{Wish: bounds.clamp(recommended)}
+	d := Decision{Recommended: bounds.clamp(recommended)}
 	if pace := h.pace.capacity(now); !math.IsInf(pace, 1) { // infinite if never learned, or learned too long ago
 		d.Pace = pace
 	}
@@ -52,11 +52,11 @@ func Decide(p *holdfast.Scale, h *History, now time.Time, current int) Decision 
 	}
 	switch {
 	case current < bounds.min || current > bounds.max:
-		d.Replicas, d.Reason = bounds.clamp(max(d.Wish, current)), bounds.why()
-	case d.Wish > current:
-		d.Replicas, d.Reason = min(d.Wish, step(current, p.UpRate)), top.why()
-	case d.Wish < current:
-		d.Replicas, d.Reason = h.lower(p, now, current, d.Wish, top)
+		d.Replicas, d.Reason = bounds.clamp(max(d.Recommended, current)), bounds.why()
+	case d.Recommended > current:
+		d.Replicas, d.Reason = min(d.Recommended, step(current, p.UpRate)), top.why()
+	case d.Recommended < current:
+		d.Replicas, d.Reason = h.lower(p, now, current, d.Recommended, top)
 	default:
 		d.Replicas, d.Reason = current, top.why()
 	}

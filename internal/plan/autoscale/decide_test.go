@@ -265,7 +265,7 @@ func TestLatencyIsNotLearnedTwice(t *testing.T) {
 		t.Fatalf("from 900 slow answers of 9 replicas was learned: %+v", learned)
 	}
 	h = autoscale.NewHistory(&p)
-	h.Resume(&holdfast.Auto{Replicas: 12, Changed: now, Pace: learned.Pace})
+	h.Resume(&holdfast.AutoscaleStatus{Replicas: 12, Changed: now, Pace: learned.Pace})
 	for range seconds(300) {
 		if d := look(0, 12); d.Replicas != 12 {
 			t.Fatalf("the next leader wants %d replicas, %s", d.Replicas, d.Reason)

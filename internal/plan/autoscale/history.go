@@ -51,7 +51,7 @@ func NewHistory(p *holdfast.Scale) *History {
 }
 
 // Resume restores the pace that a previous leader stored with its last scaling decision.
-func (h *History) Resume(a *holdfast.Auto) { h.pace.learned, h.pace.at = a.Pace, a.Changed }
+func (h *History) Resume(a *holdfast.AutoscaleStatus) { h.pace.learned, h.pace.at = a.Pace, a.Changed }
 
 // Observe adds a sample taken at now.
 func (h *History) Observe(p *holdfast.Scale, now time.Time, s Sample) {
@@ -97,7 +97,7 @@ func (h *History) learn(p *holdfast.Scale, s Sample) {
 
 // Note records a decision for use by later ones.
 func (h *History) Note(now time.Time, d Decision) {
-	h.recommendations.add(now, float64(d.Wish))
+	h.recommendations.add(now, float64(d.Recommended))
 	if d.Burst.After(h.burst) {
 		h.burst = d.Burst
 	}

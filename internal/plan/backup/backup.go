@@ -16,28 +16,28 @@ import (
 )
 
 // Job is a volume with a snapshot policy.
-type Duty struct {
-	App    string
-	Volume holdfast.Volume
-	Home   holdfast.Home // zero if the volume is not bound to a node yet
+type Job struct {
+	App     string
+	Volume  holdfast.Volume
+	Binding holdfast.VolumeBinding // zero if the volume is not bound to a node yet
 }
 
 // Jobs returns all volumes with a snapshot policy, sorted by name.
-func Duties(snap *store.Snapshot) []Duty {
-	var out []Duty
+func Jobs(snap *store.Snapshot) []Job {
+	var out []Job
 	for _, app := range snap.Apps.All("") {
 		for _, v := range app.Volumes {
 			if v.Snapshots == nil || v.External || app.Removing {
 				continue
 			}
-			d := Duty{App: app.Name, Volume: v}
-			if h, ok := snap.Homes.Get(v.Name); ok {
-				d.Home = *h
+			d := Job{App: app.Name, Volume: v}
+			if h, ok := snap.VolumeBindings.Get(v.Name); ok {
+				d.Binding = *h
 			}
 			out = append(out, d)
 		}
 	}
-	slices.SortFunc(out, func(a, b Duty) int { return cmp.Compare(a.Volume.Name, b.Volume.Name) })
+	slices.SortFunc(out, func(a, b Job) int { return cmp.Compare(a.Volume.Name, b.Volume.Name) })
 	return out
 }
 
@@ -66,7 +66,7 @@ func FirstDue(snap *store.Snapshot, created time.Time, users []string, now time.
 }
 
 // Reason returns the note attached to snapshots taken under policy p.
-func Why(p *holdfast.SnapshotPolicy) string {
+func Reason(p *holdfast.SnapshotPolicy) string {
 	if p.Every > 0 {
 		return "every " + p.Every.String()
 	}
@@ -76,7 +76,7 @@ func Why(p *holdfast.SnapshotPolicy) string {
 // Holders returns the nodes that should store copies of d's snapshots. It prefers nodes that
 // already have one, then nodes outside the volume's zone, and breaks ties by a stable hash. It
 // excludes dead and drained nodes.
-func Holders(snap *store.Snapshot, d Duty) []string {
+func Holders(snap *store.Snapshot, d Job) []string {
 	type candidate struct {
 		node     string
 		none     bool // has no copy yet
@@ -88,19 +88,19 @@ func Holders(snap *store.Snapshot, d Duty) []string {
 		if !ok {
 			return ""
 		}
-		return snap.Standing(node).Label(n, "zone")
+		return snap.NodeStatus(node).Label(n, "zone")
 	}
-	if d.Home.Node == "" || d.Volume.Snapshots.Copies == 0 {
+	if d.Binding.Node == "" || d.Volume.Snapshots.Copies == 0 {
 		return nil
 	}
 	var all []candidate
 	for id := range snap.Nodes.All("") {
-		if st := snap.Standing(id); id == d.Home.Node || st.Dead() || st.Drained {
+		if st := snap.NodeStatus(id); id == d.Binding.Node || st.Dead() || st.Drained {
 			continue
 		}
 		b, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, id))
 		all = append(all, candidate{
-			node: id, none: !ok || b.Snapshot == "", near: zone(id) == zone(d.Home.Node),
+			node: id, none: !ok || b.Snapshot == "", near: zone(id) == zone(d.Binding.Node),
 			shuffled: sha256.Sum256([]byte(d.Volume.Name + "/" + id)),
 		})
 	}
@@ -116,9 +116,9 @@ func Holders(snap *store.Snapshot, d Duty) []string {
 
 // Keeps reports whether node should keep snapshots of d. That is the case for the volume's node,
 // for its Holders, and for a node whose copy is newer than that of every holder.
-func Keeps(snap *store.Snapshot, d Duty, node string) bool {
+func Keeps(snap *store.Snapshot, d Job, node string) bool {
 	holders := Holders(snap, d)
-	if node == d.Home.Node || d.Home.Node == "" || slices.Contains(holders, node) {
+	if node == d.Binding.Node || d.Binding.Node == "" || slices.Contains(holders, node) {
 		return true
 	}
 	own, ok := snap.Backups.Get(store.BackupKey(d.Volume.Name, node))
@@ -133,14 +133,14 @@ func Keeps(snap *store.Snapshot, d Duty, node string) bool {
 
 // MayReport reports whether a node may claim to have the snapshot in b. Without this check, any
 // node could make itself a holder and be sent the volume.
-func Credible(snap *store.Snapshot, b *holdfast.Backup) bool {
+func MayReport(snap *store.Snapshot, b *holdfast.Backup) bool {
 	if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); b.Snapshot == "" || ok && was.Snapshot == b.Snapshot {
 		return true
 	}
-	for _, d := range Duties(snap) {
+	for _, d := range Jobs(snap) {
 		switch {
 		case d.Volume.Name != b.Volume:
-		case d.Home.Node != "":
+		case d.Binding.Node != "":
 			return Keeps(snap, d, b.Node)
 		default: // the volume is on every node that uses it
 			for _, r := range snap.Replicas.All("") {

@@ -13,17 +13,17 @@ import (
 var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 // world is four nodes, a and b of one zone, and a volume on a, of which one copy is to be kept.
-func world(more ...any) (*store.Snapshot, backup.Duty) {
+func world(more ...any) (*store.Snapshot, backup.Job) {
 	policy := &holdfast.SnapshotPolicy{Every: holdfast.Duration(time.Minute), Keep: 3, Copies: 1}
 	nouns := []any{
 		&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Name: "shop_data", Snapshots: policy}, "cache": {Name: "shop_cache"}}},
-		&holdfast.Home{Volume: "shop_data", Node: "a"},
+		&holdfast.VolumeBinding{Volume: "shop_data", Node: "a"},
 	}
 	for id, zone := range map[string]string{"a": "x", "b": "x", "c": "y", "d": "y"} {
 		nouns = append(nouns, &holdfast.Node{ID: id, Name: id, Labels: map[string]string{"zone": zone}})
 	}
 	snap := store.NewSnapshot(1, append(nouns, more...)...)
-	return snap, backup.Duties(snap)[0]
+	return snap, backup.Jobs(snap)[0]
 }
 
 func copyOn(node string, age time.Duration) *holdfast.Backup {
@@ -43,9 +43,9 @@ func TestHolders(t *testing.T) {
 		want []string // one of them
 	}{
 		{"one that has a copy keeps it, though it is in the volume's zone", []any{copyOn("b", 0)}, []string{"b"}},
-		{"it is dead", []any{copyOn(chosen[0], 0), &holdfast.Standing{Node: chosen[0], Liveness: holdfast.Dead}}, []string{other}},
-		{"it is drained", []any{&holdfast.Standing{Node: chosen[0], Drained: true}}, []string{other}},
-		{"the volume has moved to it", []any{&holdfast.Home{Volume: "shop_data", Node: chosen[0]}}, []string{"a", "b"}},
+		{"it is dead", []any{copyOn(chosen[0], 0), &holdfast.NodeStatus{Node: chosen[0], Liveness: holdfast.Dead}}, []string{other}},
+		{"it is drained", []any{&holdfast.NodeStatus{Node: chosen[0], Drained: true}}, []string{other}},
+		{"the volume has moved to it", []any{&holdfast.VolumeBinding{Volume: "shop_data", Node: chosen[0]}}, []string{"a", "b"}},
 	} {
 		snap, d := world(c.more...)
 		if got := backup.Holders(snap, d); len(got) != 1 || !slices.Contains(c.want, got[0]) {
@@ -68,8 +68,8 @@ func TestKeeps(t *testing.T) {
 		{"the home", "a", nil, true},
 		{"the holder", holder, nil, true},
 		{"one that never had any", "b", nil, false},
-		{"one whose copy nobody else has yet", "b", []any{copyOn("b", time.Minute), &holdfast.Standing{Node: "b", Drained: true}}, true},
-		{"one whose copy is no newer than the holder's", "b", []any{copyOn("b", time.Minute), copyOn(holder, time.Minute), &holdfast.Standing{Node: "b", Drained: true}}, false},
+		{"one whose copy nobody else has yet", "b", []any{copyOn("b", time.Minute), &holdfast.NodeStatus{Node: "b", Drained: true}}, true},
+		{"one whose copy is no newer than the holder's", "b", []any{copyOn("b", time.Minute), copyOn(holder, time.Minute), &holdfast.NodeStatus{Node: "b", Drained: true}}, false},
 	} {
 		if snap, d := world(c.more...); backup.Keeps(snap, d, c.node) != c.want {
 			t.Errorf("%s: keeps is %v", c.name, !c.want)
@@ -81,7 +81,7 @@ func TestKeeps(t *testing.T) {
 func TestMayReport(t *testing.T) {
 	_, d := world()
 	holder := backup.Holders(first(world()), d)[0]
-	drained := &holdfast.Standing{Node: "b", Drained: true}
+	drained := &holdfast.NodeStatus{Node: "b", Drained: true}
 	for _, c := range []struct {
 		name string
 		node string
@@ -93,15 +93,15 @@ func TestMayReport(t *testing.T) {
 		{"one that is to have none", "b", nil, false},
 		{"one that is to have none any more, and has the newest", "b", []any{copyOn("b", 0), drained}, true},
 		{"one that has noted that it has none", "b", []any{copyOn(holder, 0), &holdfast.Backup{Volume: "shop_data", Node: "b"}}, false},
-		{"one without replicas, of a volume that is at home nowhere", "b", []any{&holdfast.Home{Volume: "shop_data"}}, false},
-		{"one with a replica, of such a volume", "b", []any{&holdfast.Home{Volume: "shop_data"}, &holdfast.Replica{ID: "r", App: "shop", Node: "b"}}, true},
+		{"one without replicas, of a volume that is at home nowhere", "b", []any{&holdfast.VolumeBinding{Volume: "shop_data"}}, false},
+		{"one with a replica, of such a volume", "b", []any{&holdfast.VolumeBinding{Volume: "shop_data"}, &holdfast.Replica{ID: "r", App: "shop", Node: "b"}}, true},
 	} {
 		claim := &holdfast.Backup{Volume: "shop_data", Node: c.node, Snapshot: "new", Taken: noon}
-		if snap, _ := world(c.more...); backup.Credible(snap, claim) != c.want {
+		if snap, _ := world(c.more...); backup.MayReport(snap, claim) != c.want {
 			t.Errorf("%s: credible is %v", c.name, !c.want)
 		}
 		claim.Snapshot = ""
-		if snap, _ := world(c.more...); !backup.Credible(snap, claim) {
+		if snap, _ := world(c.more...); !backup.MayReport(snap, claim) {
 			t.Errorf("%s may not say that it has none", c.name)
 		}
 	}
@@ -117,8 +117,8 @@ func TestNext(t *testing.T) {
 		{holdfast.SnapshotPolicy{Cron: "0 3 * * *", Timezone: "Europe/Berlin"}, time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC), "at 0 3 * * * Europe/Berlin"},
 		{holdfast.SnapshotPolicy{Cron: "no schedule"}, time.Time{}, "at no schedule "},
 	} {
-		if got := backup.Next(&c.policy, noon); !got.Equal(c.want) || backup.Why(&c.policy) != c.why {
-			t.Errorf("%+v: next %v, %q; want %v, %q", c.policy, got, backup.Why(&c.policy), c.want, c.why)
+		if got := backup.Next(&c.policy, noon); !got.Equal(c.want) || backup.Reason(&c.policy) != c.why {
+			t.Errorf("%+v: next %v, %q; want %v, %q", c.policy, got, backup.Reason(&c.policy), c.want, c.why)
 		}
 	}
 }

@@ -11,17 +11,17 @@ import (
 
 // Case is the input to Judge for one node.
 type Case struct {
-	Node     *holdfast.Node
-	Standing *holdfast.Standing
+	Node   *holdfast.Node
+	Status *holdfast.NodeStatus
 	// Members are the current etcd members. In a single-node cluster, that is the node itself.
 	Members []string
 	// Report returns a member's latest liveness report, or nil if it has none or is dead.
-	Report func(member string) *holdfast.Witness
+	Report func(member string) *holdfast.LivenessReport
 }
 
 // Judge returns the node's new status, and whether it changed.
-func Judge(c Case, now time.Time) (next holdfast.Standing, changed bool) {
-	next = *c.Standing
+func Judge(c Case, now time.Time) (next holdfast.NodeStatus, changed bool) {
+	next = *c.Status
 	j := &judge{Case: c, now: now, next: &next}
 	j.confirm()
 	j.liveness()
@@ -32,7 +32,7 @@ func Judge(c Case, now time.Time) (next holdfast.Standing, changed bool) {
 type judge struct {
 	Case
 	now     time.Time
-	next    *holdfast.Standing
+	next    *holdfast.NodeStatus
 	changed bool
 }
 
@@ -60,7 +60,7 @@ func (j *judge) count(group []string) tally {
 	for _, w := range group {
 		report := j.Report(w)
 		if w == j.Node.ID {
-			report = &holdfast.Witness{Node: w} // a node does not report on itself
+			report = &holdfast.LivenessReport{Node: w} // a node does not report on itself
 		}
 		if report == nil {
 			continue
@@ -130,7 +130,7 @@ func (j *judge) heard(t tally) {
 }
 
 func (j *judge) enter(l holdfast.Liveness, why string) {
-	j.next.Liveness, j.next.Since, j.next.Why, j.changed = l, j.now, why, true
+	j.next.Liveness, j.next.Since, j.next.Reason, j.changed = l, j.now, why, true
 }
 
 // Cooldown periods for flap damping.
@@ -143,16 +143,16 @@ const (
 
 // recordFlap counts a flap. Each consecutive flap lengthens the cooldown.
 func (j *judge) recordFlap() {
-	if last := Calming(j.next.Falls); j.next.Since.Sub(j.next.Calm) > flapMemory*last {
-		j.next.Falls = 0
+	if last := Cooldown(j.next.Flaps); j.next.Since.Sub(j.next.CooldownUntil) > flapMemory*last {
+		j.next.Flaps = 0
 	}
-	j.next.Falls++
-	j.next.Calm = j.now.Add(Calming(j.next.Falls))
+	j.next.Flaps++
+	j.next.CooldownUntil = j.now.Add(Cooldown(j.next.Flaps))
 }
 
 // Cooldown returns how long a node gets no new replicas after the given number of consecutive
 // flaps.
-func Calming(flaps int) time.Duration {
+func Cooldown(flaps int) time.Duration {
 	calm := minCooldown
 	for range flaps - 1 {
 		if calm *= 2; calm >= maxCooldown {

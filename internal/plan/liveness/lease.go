@@ -59,17 +59,17 @@ func (l *Lease) Witnesses() []string { return l.witnesses }
 
 // SetLength changes the lease length that later heartbeats request, for example before a planned
 // agent restart. The node's record in the store must show the new length first.
-func (l *Lease) Stretch(length time.Duration) { l.length = min(length, LongestLease) }
+func (l *Lease) SetLength(length time.Duration) { l.length = min(length, LongestLease) }
 
 // Length returns the lease length that heartbeats request.
 func (l *Lease) Length() time.Duration { return l.length }
 
 // NextHeartbeat returns the next heartbeat, which must not be sent before now.
-func (l *Lease) Beat(now time.Duration) Beat {
+func (l *Lease) NextHeartbeat(now time.Duration) Heartbeat {
 	l.seq++
 	l.sent[l.seq] = sentHeartbeat{now, l.length}
 	delete(l.sent, l.seq-keptHeartbeats)
-	return Beat{Node: l.node, Epoch: l.epoch, Seq: l.seq, Lease: l.length}
+	return Heartbeat{Node: l.node, Epoch: l.epoch, Seq: l.seq, Lease: l.length}
 }
 
 // Acked records that witness acknowledged heartbeat seq.

@@ -43,7 +43,7 @@ const (
 )
 
 // HeartbeatInterval returns the time between heartbeats for the given lease length.
-func BeatEvery(lease time.Duration) time.Duration { return lease / 6 }
+func HeartbeatInterval(lease time.Duration) time.Duration { return lease / 6 }
 
 // suspectAfter returns how long without heartbeats makes a node suspect.
 func suspectAfter(lease time.Duration) time.Duration { return lease * 8 / 15 }
@@ -57,7 +57,7 @@ func DeadAfter(lease time.Duration) time.Duration {
 }
 
 // Heartbeat is the message that a node sends to all its witnesses.
-type Beat struct {
+type Heartbeat struct {
 	Node  string        `json:"node"`
 	Epoch uint64        `json:"epoch"` // from the node's status, as last seen by the node
 	Seq   uint64        `json:"seq"`   // increases with each heartbeat; identifies acknowledgements
@@ -78,13 +78,13 @@ func sorted(list []string) []string {
 // HeartbeatSize and AckSize are the encoded sizes of a heartbeat and its acknowledgement. The
 // sender is identified by the connection, not by the message.
 const (
-	BeatSize = 24
-	AckSize  = 8
+	HeartbeatSize = 24
+	AckSize       = 8
 )
 
 // Append appends the wire encoding of b: epoch, sequence number and lease, each 8 bytes, big
 // endian.
-func (b Beat) Append(to []byte) []byte {
+func (b Heartbeat) Append(to []byte) []byte {
 	to = binary.BigEndian.AppendUint64(to, b.Epoch)
 	to = binary.BigEndian.AppendUint64(to, b.Seq)
 	return binary.BigEndian.AppendUint64(to, uint64(b.Lease))
@@ -92,9 +92,9 @@ func (b Beat) Append(to []byte) []byte {
 
 // ParseHeartbeat decodes the output of Append. Any input is valid; the lease is capped at
 // LongestLease.
-func ParseBeat(node string, wire [BeatSize]byte) Beat {
+func ParseHeartbeat(node string, wire [HeartbeatSize]byte) Heartbeat {
 	lease := min(binary.BigEndian.Uint64(wire[16:]), uint64(LongestLease))
-	return Beat{
+	return Heartbeat{
 		Node: node, Epoch: binary.BigEndian.Uint64(wire[:]), Seq: binary.BigEndian.Uint64(wire[8:]), Lease: time.Duration(lease),
 	}
 }

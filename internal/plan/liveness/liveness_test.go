@@ -34,8 +34,8 @@ func TestLeaseTakesEnoughWitnesses(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			l := liveness.NewLease("n", liveness.DefaultLease)
 			l.Follow(1, c.witnesses, nil)
-			b := l.Beat(100 * ms)
-			l.Beat(350 * ms)
+			b := l.NextHeartbeat(100 * ms)
+			l.NextHeartbeat(350 * ms)
 			for _, w := range c.acked {
 				l.Acked(w, b.Seq)
 			}
@@ -53,7 +53,7 @@ func TestLeaseOfTheFormerWitnessesCountsUntilItIsSettled(t *testing.T) {
 	if _, endless := l.Until(); !endless || l.Settle(0) {
 		t.Error("a node that gets its first witnesses has lost its lease, or gave it up")
 	}
-	b := l.Beat(0)
+	b := l.NextHeartbeat(0)
 	l.Acked("a", b.Seq)
 	l.Acked("b", b.Seq)
 	if !l.Settle(100 * ms) {
@@ -67,7 +67,7 @@ func TestLeaseOfTheFormerWitnessesCountsUntilItIsSettled(t *testing.T) {
 func TestLeaseRunsFromSendTime(t *testing.T) {
 	l := liveness.NewLease("n", liveness.DefaultLease)
 	l.Follow(1, []string{"a"}, nil)
-	first, second := l.Beat(0), l.Beat(250*ms)
+	first, second := l.NextHeartbeat(0), l.NextHeartbeat(250*ms)
 	l.Acked("a", second.Seq)
 	l.Acked("a", first.Seq) // too late to extend the lease
 	l.Acked("a", 99)        // never sent
@@ -77,14 +77,14 @@ func TestLeaseRunsFromSendTime(t *testing.T) {
 }
 
 // listener is a witness that knows node n.
-func listener(standing *holdfast.Standing) *liveness.Witness {
+func listener(standing *holdfast.NodeStatus) *liveness.Witness {
 	w := liveness.NewWitness("a", 0)
-	w.Nodes(0, []*holdfast.Node{{ID: "n"}}, func(string) *holdfast.Standing { return standing })
+	w.Nodes(0, []*holdfast.Node{{ID: "n"}}, func(string) *holdfast.NodeStatus { return standing })
 	return w
 }
 
 // listen calls Report every 250 ms between from and to, and returns the suspicion of n.
-func listen(w *liveness.Witness, from, to time.Duration) holdfast.Silence {
+func listen(w *liveness.Witness, from, to time.Duration) holdfast.Suspicion {
 	for at := from; at < to; at += 250 * ms {
 		w.Report(at)
 	}
@@ -92,8 +92,8 @@ func listen(w *liveness.Witness, from, to time.Duration) holdfast.Silence {
 }
 
 func TestWitnessSuspectsThenVotes(t *testing.T) {
-	w := listener(&holdfast.Standing{Epoch: 3})
-	if !w.Hear(1000*ms, liveness.Beat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
+	w := listener(&holdfast.NodeStatus{Epoch: 3})
+	if !w.Receive(1000*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Fatal("a beat is refused")
 	}
 	if s := listen(w, 1000*ms, 1800*ms); s.Liveness != "" {
@@ -111,18 +111,18 @@ func TestWitnessSuspectsThenVotes(t *testing.T) {
 }
 
 func TestVoteBinds(t *testing.T) {
-	w := listener(&holdfast.Standing{Epoch: 3})
+	w := listener(&holdfast.NodeStatus{Epoch: 3})
 	listen(w, 0, 2500*ms)
-	if w.Hear(2600*ms, liveness.Beat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
+	if w.Receive(2600*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Error("a beat of the epoch that was voted on is acknowledged")
 	}
 	if s := w.Report(2700 * ms).Silent["n"]; s.Liveness != holdfast.Dead || !s.Back {
 		t.Errorf("it says %+v of a node that it hears again", s)
 	}
-	if !w.Hear(2800*ms, liveness.Beat{Node: "n", Epoch: 4, Lease: liveness.DefaultLease}) {
+	if !w.Receive(2800*ms, liveness.Heartbeat{Node: "n", Epoch: 4, Lease: liveness.DefaultLease}) {
 		t.Error("a beat of the next epoch is refused")
 	}
-	if w.Hear(2900*ms, liveness.Beat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
+	if w.Receive(2900*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Error("a beat of an epoch that is over is acknowledged")
 	}
 	if s := w.Report(3000 * ms).Silent["n"]; s.Liveness != "" {
@@ -131,18 +131,18 @@ func TestVoteBinds(t *testing.T) {
 }
 
 func TestVotesOutliveTheMember(t *testing.T) {
-	record := listener(&holdfast.Standing{Epoch: 3})
+	record := listener(&holdfast.NodeStatus{Epoch: 3})
 	listen(record, 0, 2500*ms)
-	w := listener(&holdfast.Standing{Epoch: 3})
+	w := listener(&holdfast.NodeStatus{Epoch: 3})
 	w.Restore(record.Report(2500 * ms))
-	if w.Hear(10*ms, liveness.Beat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
+	if w.Receive(10*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Error("after a restart a beat is acknowledged that was voted on")
 	}
 }
 
 func TestWitnessStallDoesNotCountAgainstNode(t *testing.T) {
-	w := listener(&holdfast.Standing{Epoch: 1})
-	w.Hear(1000*ms, liveness.Beat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
+	w := listener(&holdfast.NodeStatus{Epoch: 1})
+	w.Receive(1000*ms, liveness.Heartbeat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
 	if s := w.Report(time.Hour).Silent["n"]; s.Liveness != "" {
 		t.Errorf("it woke up and says %+v", s)
 	}
@@ -152,12 +152,12 @@ func TestWitnessStallDoesNotCountAgainstNode(t *testing.T) {
 }
 
 func TestALongerLeaseIsWaitedFor(t *testing.T) {
-	w := listener(&holdfast.Standing{Epoch: 1})
-	w.Hear(0, liveness.Beat{Node: "n", Epoch: 1, Lease: 10 * time.Second})
+	w := listener(&holdfast.NodeStatus{Epoch: 1})
+	w.Receive(0, liveness.Heartbeat{Node: "n", Epoch: 1, Lease: 10 * time.Second})
 	if s := listen(w, 0, 10*time.Second); s.Liveness == holdfast.Dead {
 		t.Error("a node is voted dead that asked for ten seconds")
 	}
-	w.Hear(10*time.Second, liveness.Beat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
+	w.Receive(10*time.Second, liveness.Heartbeat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
 	if s := listen(w, 10*time.Second, 13*time.Second); s.Liveness == holdfast.Dead {
 		t.Error("a shorter lease cuts the longer one short")
 	}
@@ -171,11 +171,11 @@ var now = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // says builds a case from "a:dead@3 b:suspect c:back@3 d:-", where "-" is a member without a
 // report.
 func says(c liveness.Case, words string) liveness.Case {
-	reports := make(map[string]*holdfast.Witness)
+	reports := make(map[string]*holdfast.LivenessReport)
 	for _, word := range strings.Fields(words) {
 		member, what, _ := strings.Cut(word, ":")
 		what, epoch, _ := strings.Cut(what, "@")
-		s := holdfast.Silence{Liveness: holdfast.Liveness(what)}
+		s := holdfast.Suspicion{Liveness: holdfast.Liveness(what)}
 		if epoch != "" {
 			s.Epoch = uint64(epoch[0] - '0')
 		}
@@ -183,10 +183,10 @@ func says(c liveness.Case, words string) liveness.Case {
 			s.Liveness, s.Back = holdfast.Dead, true
 		}
 		if what != "-" {
-			reports[member] = &holdfast.Witness{Node: member, Silent: map[string]holdfast.Silence{c.Node.ID: s}}
+			reports[member] = &holdfast.LivenessReport{Node: member, Silent: map[string]holdfast.Suspicion{c.Node.ID: s}}
 		}
 	}
-	c.Report = func(member string) *holdfast.Witness { return reports[member] }
+	c.Report = func(member string) *holdfast.LivenessReport { return reports[member] }
 	return c
 }
 
@@ -195,36 +195,36 @@ func TestJudge(t *testing.T) {
 	cases := []struct {
 		name     string
 		node     uint64 // epoch in its record
-		standing holdfast.Standing
+		standing holdfast.NodeStatus
 		members  []string
 		says     string
 		want     string // liveness, epoch, witnesses, former
 	}{
-		{"a new node gets witnesses", 0, holdfast.Standing{}, three, "a: b: c:", " 1 a,b,c n"},
-		{"it is not dead before it knows them", 0, holdfast.Standing{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a:dead@1 b:dead@1 c:dead@1", "suspect 1 a,b,c n"},
-		{"it knows them", 1, holdfast.Standing{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a: b: c:", " 1 a,b,c "},
-		{"one lost it", 1, holdfast.Standing{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:suspect", "suspect 1 a,b,c "},
-		{"two lost it", 1, holdfast.Standing{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:dead@1", "dead 1 a,b,c "},
-		{"two lost it an epoch ago", 2, holdfast.Standing{Epoch: 2, Witnesses: three}, three, "a:dead@1 b: c:dead@1", " 2 a,b,c "},
-		{"two lost it, one hears it again", 1, holdfast.Standing{Epoch: 1, Witnesses: three}, three, "a:back@1 b: c:dead@1", " 2 a,b,c "},
-		{"the dead say nothing", 1, holdfast.Standing{Epoch: 1, Witnesses: three}, three, "a:dead@1 b:suspect c:-", "suspect 1 a,b,c "},
-		{"it comes back", 1, holdfast.Standing{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, three, "a:back@1 b:back@1 c:dead@1", "alive 2 a,b,c "},
-		{"it comes back to other members", 1, holdfast.Standing{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, []string{"c", "d", "e"}, "c:dead@1 d:back@1 e:", "alive 2 c,d,e "},
-		{"dead stays dead", 1, holdfast.Standing{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, three, "a:dead@1 b:dead@1 c:", "dead 1 a,b,c "},
-		{"a member more", 1, holdfast.Standing{Epoch: 1, Witnesses: three}, []string{"a", "b", "c", "d"}, "a: b: c: d:", " 2 a,b,c,d a,b,c"},
-		{"another member, before it knows the last", 1, holdfast.Standing{Epoch: 2, Witnesses: three, Former: [][]string{{"a", "b"}}}, []string{"a", "b", "d"}, "a: b: c: d:", " 3 a,b,d a,b|a,b,c"},
-		{"lost by the new group, not by the former", 1, holdfast.Standing{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a: b: c:dead@2 d:dead@2 e:", "suspect 2 c,d,e a,b,c"},
-		{"lost by both groups", 1, holdfast.Standing{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a:dead@2 b: c:dead@2 d:dead@2 e:", "dead 2 c,d,e a,b,c"},
-		{"a suspect is heard again", 1, holdfast.Standing{Liveness: holdfast.Suspect, Epoch: 1, Witnesses: three}, three, "a: b: c:suspect", "alive 1 a,b,c "},
+		{"a new node gets witnesses", 0, holdfast.NodeStatus{}, three, "a: b: c:", " 1 a,b,c n"},
+		{"it is not dead before it knows them", 0, holdfast.NodeStatus{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a:dead@1 b:dead@1 c:dead@1", "suspect 1 a,b,c n"},
+		{"it knows them", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a: b: c:", " 1 a,b,c "},
+		{"one lost it", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:suspect", "suspect 1 a,b,c "},
+		{"two lost it", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:dead@1", "dead 1 a,b,c "},
+		{"two lost it an epoch ago", 2, holdfast.NodeStatus{Epoch: 2, Witnesses: three}, three, "a:dead@1 b: c:dead@1", " 2 a,b,c "},
+		{"two lost it, one hears it again", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:back@1 b: c:dead@1", " 2 a,b,c "},
+		{"the dead say nothing", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:dead@1 b:suspect c:-", "suspect 1 a,b,c "},
+		{"it comes back", 1, holdfast.NodeStatus{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, three, "a:back@1 b:back@1 c:dead@1", "alive 2 a,b,c "},
+		{"it comes back to other members", 1, holdfast.NodeStatus{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, []string{"c", "d", "e"}, "c:dead@1 d:back@1 e:", "alive 2 c,d,e "},
+		{"dead stays dead", 1, holdfast.NodeStatus{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, three, "a:dead@1 b:dead@1 c:", "dead 1 a,b,c "},
+		{"a member more", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, []string{"a", "b", "c", "d"}, "a: b: c: d:", " 2 a,b,c,d a,b,c"},
+		{"another member, before it knows the last", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: three, Former: [][]string{{"a", "b"}}}, []string{"a", "b", "d"}, "a: b: c: d:", " 3 a,b,d a,b|a,b,c"},
+		{"lost by the new group, not by the former", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a: b: c:dead@2 d:dead@2 e:", "suspect 2 c,d,e a,b,c"},
+		{"lost by both groups", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a:dead@2 b: c:dead@2 d:dead@2 e:", "dead 2 c,d,e a,b,c"},
+		{"a suspect is heard again", 1, holdfast.NodeStatus{Liveness: holdfast.Suspect, Epoch: 1, Witnesses: three}, three, "a: b: c:suspect", "alive 1 a,b,c "},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			c.standing.Node = "n"
-			at := liveness.Case{Node: &holdfast.Node{ID: "n", Epoch: c.node}, Standing: &c.standing, Members: c.members}
+			at := liveness.Case{Node: &holdfast.Node{ID: "n", Epoch: c.node}, Status: &c.standing, Members: c.members}
 			got, _ := liveness.Judge(says(at, c.says), now)
 			text := strings.Join([]string{string(got.Liveness), string(rune('0' + got.Epoch)), strings.Join(got.Witnesses, ","), formers(got.Former)}, " ")
 			if text != c.want {
-				t.Errorf("got %q, want %q (%s)", text, c.want, got.Why)
+				t.Errorf("got %q, want %q (%s)", text, c.want, got.Reason)
 			}
 		})
 	}
@@ -239,13 +239,13 @@ func formers(groups [][]string) string {
 }
 
 func TestFlapsLengthenCooldown(t *testing.T) {
-	st := holdfast.Standing{Node: "n", Epoch: 1, Witnesses: []string{"a"}}
+	st := holdfast.NodeStatus{Node: "n", Epoch: 1, Witnesses: []string{"a"}}
 	at := now
 	fall := func() time.Duration {
 		st.Liveness, st.Since = holdfast.Suspect, at
-		c := says(liveness.Case{Node: &holdfast.Node{ID: "n", Epoch: 1}, Standing: &st, Members: []string{"a"}}, "a:")
+		c := says(liveness.Case{Node: &holdfast.Node{ID: "n", Epoch: 1}, Status: &st, Members: []string{"a"}}, "a:")
 		st, _ = liveness.Judge(c, at)
-		return st.Calm.Sub(at)
+		return st.CooldownUntil.Sub(at)
 	}
 	if first, second, third := fall(), fall(), fall(); first != 5*time.Second || second != 2*first || third != 2*second {
 		t.Errorf("calm for %v, %v, %v", first, second, third)

@@ -72,8 +72,8 @@ type machine struct {
 type state struct {
 	revision  int
 	nodes     map[string]*holdfast.Node
-	standings map[string]*holdfast.Standing
-	witnesses map[string]*holdfast.Witness
+	standings map[string]*holdfast.NodeStatus
+	witnesses map[string]*holdfast.LivenessReport
 	members   []string
 	owner     string
 }
@@ -97,7 +97,7 @@ type cluster struct {
 
 func newCluster(seed uint64, bug string) *cluster {
 	c := &cluster{random: rand.New(rand.NewPCG(seed, 7)), bug: bug, cut: make(map[[2]string]bool), seed: seed}
-	c.state = &state{nodes: map[string]*holdfast.Node{}, standings: map[string]*holdfast.Standing{}, witnesses: map[string]*holdfast.Witness{}}
+	c.state = &state{nodes: map[string]*holdfast.Node{}, standings: map[string]*holdfast.NodeStatus{}, witnesses: map[string]*holdfast.LivenessReport{}}
 	members := []int{1, 2, 3, 3, 3, 4, 5}[c.random.IntN(7)]
 	for i := range members + c.random.IntN(3) {
 		m := &machine{
@@ -106,7 +106,7 @@ func newCluster(seed uint64, bug string) *cluster {
 		}
 		c.machines = append(c.machines, m)
 		c.state.nodes[m.id] = &holdfast.Node{ID: m.id}
-		c.state.standings[m.id] = &holdfast.Standing{Node: m.id}
+		c.state.standings[m.id] = &holdfast.NodeStatus{Node: m.id}
 		if i < members {
 			c.state.members = append(c.state.members, m.id)
 		}
@@ -311,7 +311,7 @@ func (c *cluster) witness(m *machine) {
 	for _, n := range m.seen.nodes {
 		nodes = append(nodes, n)
 	}
-	m.ear.Nodes(c.clock(m), nodes, func(id string) *holdfast.Standing { return m.seen.standings[id] })
+	m.ear.Nodes(c.clock(m), nodes, func(id string) *holdfast.NodeStatus { return m.seen.standings[id] })
 	if !m.opened {
 		if m.seen != c.state || !c.hasStore(m) {
 			return // it reads the newest first, and rewrites its record
@@ -338,8 +338,8 @@ func (c *cluster) beat(m *machine) {
 	if c.clock(m) < m.next {
 		return
 	}
-	m.next = c.clock(m) + liveness.BeatEvery(liveness.DefaultLease)
-	b := m.lease.Beat(c.clock(m))
+	m.next = c.clock(m) + liveness.HeartbeatInterval(liveness.DefaultLease)
+	b := m.lease.NextHeartbeat(c.clock(m))
 	for _, other := range c.machines {
 		if !c.isMember(other.id) || other == m {
 			continue
@@ -349,7 +349,7 @@ func (c *cluster) beat(m *machine) {
 			if c.bug == "votes do not bind" {
 				heard.Epoch = 1 << 40
 			}
-			if other.down || !other.opened || !other.ear.Hear(c.clock(other), heard) {
+			if other.down || !other.opened || !other.ear.Receive(c.clock(other), heard) {
 				return
 			}
 			lease := m.lease
@@ -358,7 +358,7 @@ func (c *cluster) beat(m *machine) {
 					return
 				}
 				if c.bug == "lease from the answer" {
-					b = m.lease.Beat(c.clock(m))
+					b = m.lease.NextHeartbeat(c.clock(m))
 				}
 				lease.Acked(other.id, b.Seq)
 			})
@@ -399,15 +399,15 @@ func (c *cluster) lead() {
 	at := now.Add(c.now)
 	for _, m := range c.machines {
 		next, changed := liveness.Judge(liveness.Case{
-			Node: c.state.nodes[m.id], Standing: c.state.standings[m.id], Members: c.state.members,
-			Report: func(member string) *holdfast.Witness {
+			Node: c.state.nodes[m.id], Status: c.state.standings[m.id], Members: c.state.members,
+			Report: func(member string) *holdfast.LivenessReport {
 				if c.state.standings[member].Dead() {
 					return nil
 				}
 				if w := c.state.witnesses[member]; w != nil {
 					return w
 				}
-				return &holdfast.Witness{Node: member}
+				return &holdfast.LivenessReport{Node: member}
 			},
 		}, at)
 		if changed {

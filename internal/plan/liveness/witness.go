@@ -33,7 +33,7 @@ func NewWitness(self string, now time.Duration) *Witness {
 }
 
 // Nodes updates the set of nodes and their epochs. Votes from past epochs are dropped.
-func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func(id string) *holdfast.Standing) {
+func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func(id string) *holdfast.NodeStatus) {
 	w.wake(now)
 	known := make(map[string]bool, len(nodes))
 	for _, n := range nodes {
@@ -55,7 +55,7 @@ func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func
 
 // Restore reloads the votes that this member wrote before it restarted. Call it after the first
 // call of Nodes.
-func (w *Witness) Restore(record *holdfast.Witness) {
+func (w *Witness) Restore(record *holdfast.LivenessReport) {
 	for id, s := range record.Silent {
 		if h := w.nodes[id]; h != nil && s.Liveness == holdfast.Dead && s.Epoch >= h.epoch {
 			h.epoch, h.vote, h.voted = s.Epoch, s.Epoch, true
@@ -80,7 +80,7 @@ func (h *nodeState) advanceEpoch(now time.Duration, epoch uint64) {
 }
 
 // Receive handles a heartbeat that arrived at now, and reports whether to acknowledge it.
-func (w *Witness) Hear(now time.Duration, b Beat) bool {
+func (w *Witness) Receive(now time.Duration, b Heartbeat) bool {
 	w.wake(now)
 	h := w.nodes[b.Node]
 	if h == nil {
@@ -101,7 +101,7 @@ func (w *Witness) Hear(now time.Duration, b Beat) bool {
 func (w *Witness) wake(now time.Duration) {
 	slept := now - w.awake
 	w.awake = max(w.awake, now)
-	if slept <= 2*BeatEvery(DefaultLease) {
+	if slept <= 2*HeartbeatInterval(DefaultLease) {
 		return
 	}
 	for _, h := range w.nodes {
@@ -112,9 +112,9 @@ func (w *Witness) wake(now time.Duration) {
 // Report casts the votes that are due and returns the member's liveness report. The votes are
 // binding from now on, even if the report cannot be written. Call it at least once per
 // HeartbeatInterval, and write the report when it changes.
-func (w *Witness) Report(now time.Duration) *holdfast.Witness {
+func (w *Witness) Report(now time.Duration) *holdfast.LivenessReport {
 	w.wake(now)
-	silent := make(map[string]holdfast.Silence)
+	silent := make(map[string]holdfast.Suspicion)
 	for id, h := range w.nodes {
 		if id == w.self {
 			continue
@@ -125,10 +125,10 @@ func (w *Witness) Report(now time.Duration) *holdfast.Witness {
 		switch {
 		case h.voted:
 			back := h.heard > 0 && now-h.heard <= suspectAfter(h.lease)
-			silent[id] = holdfast.Silence{Liveness: holdfast.Dead, Epoch: h.vote, Back: back}
+			silent[id] = holdfast.Suspicion{Liveness: holdfast.Dead, Epoch: h.vote, Back: back}
 		case now-h.acked > suspectAfter(h.lease):
-			silent[id] = holdfast.Silence{Liveness: holdfast.Suspect, Epoch: h.epoch}
+			silent[id] = holdfast.Suspicion{Liveness: holdfast.Suspect, Epoch: h.epoch}
 		}
 	}
-	return &holdfast.Witness{Node: w.self, Silent: silent}
+	return &holdfast.LivenessReport{Node: w.self, Silent: silent}
 }

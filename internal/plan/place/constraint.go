@@ -20,7 +20,7 @@ func Check(constraints []string) error {
 		if !ok {
 			return holdfast.Errorf(holdfast.ErrInvalid, "placement constraint %q: not of the form <key> == <value> or <key> != <value>", c)
 		}
-		if _, known := attribute(&holdfast.Node{}, &holdfast.Standing{}, key); !known {
+		if _, known := attribute(&holdfast.Node{}, &holdfast.NodeStatus{}, key); !known {
 			return holdfast.Errorf(holdfast.ErrInvalid, "placement constraint %q: no such key %q", c, key)
 		}
 	}
@@ -36,7 +36,7 @@ func NamesOneNode(constraints []string) bool {
 }
 
 // unmet returns the first constraint that n does not meet, or "".
-func unmet(n *holdfast.Node, st *holdfast.Standing, constraints []string) string {
+func unmet(n *holdfast.Node, st *holdfast.NodeStatus, constraints []string) string {
 	for _, c := range constraints {
 		key, value, equal, _ := split(c)
 		if meets(n, st, key, value) != equal {
@@ -57,15 +57,15 @@ func split(constraint string) (key, value string, equal, ok bool) {
 	return key, value, equal, key != "" && value != ""
 }
 
-func meets(n *holdfast.Node, st *holdfast.Standing, key, value string) bool {
+func meets(n *holdfast.Node, st *holdfast.NodeStatus, key, value string) bool {
 	if key == "node.role" { // in Swarm's terms, every node is a worker and members are also managers
-		return value == "manager" && st.Role != holdfast.RoleAgent || value == "worker"
+		return value == "manager" && st.Role != holdfast.RoleWorker || value == "worker"
 	}
 	have, _ := attribute(n, st, key)
 	return have == value
 }
 
-func attribute(n *holdfast.Node, st *holdfast.Standing, key string) (value string, known bool) {
+func attribute(n *holdfast.Node, st *holdfast.NodeStatus, key string) (value string, known bool) {
 	switch key {
 	case "node.id":
 		return n.ID, true

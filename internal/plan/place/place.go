@@ -17,9 +17,9 @@ import (
 // Node is a candidate node for one service.
 type Node struct {
 	*holdfast.Node
-	Standing *holdfast.Standing
+	Status   *holdfast.NodeStatus
 	Only     bool    // the cluster's only node: constraints and reservations are hints, as in Docker Compose
-	Calm     bool    // not in a cooldown after flapping
+	Stable   bool    // not in a cooldown after flapping
 	CPUs     float64 // reserved by replicas on it
 	MemBytes int64   // reserved by replicas on it
 	// LimitCPUs and LimitMemBytes sum the limits of the replicas on it that have no reservation.
@@ -37,7 +37,7 @@ type Want struct {
 	// Pin, if set, is the only acceptable node. PinReason says why.
 	Pin       string
 	PinReason string
-	Instead   string // advice for when Pin is unavailable; "" or starts with "; "
+	Remedy    string // advice for when Pin is unavailable; "" or starts with "; "
 	// Stays allows Pin even if it is drained, because the replica can run nowhere else.
 	Stays bool
 	// Among, if not empty and Pin is "", lists the acceptable nodes. PinReason says why.
@@ -86,7 +86,7 @@ func waitsForPin(nodes []Node, want Want) string {
 	for i := range nodes {
 		if n := &nodes[i]; n.ID == want.Pin {
 			if why := n.unavailable(want.PinReason); why != "" {
-				return why + want.Instead
+				return why + want.Remedy
 			}
 		}
 	}
@@ -94,20 +94,20 @@ func waitsForPin(nodes []Node, want Want) string {
 }
 
 func (n *Node) unavailable(pinned string) string {
-	if n.Standing.Liveness == "" || n.Standing.Liveness == holdfast.Alive {
+	if n.Status.Liveness == "" || n.Status.Liveness == holdfast.Alive {
 		return ""
 	}
-	return fmt.Sprintf("waits for node %s, which is %s (%s): it is %s", n.Name, n.Standing.Liveness, n.Standing.Why, pinned)
+	return fmt.Sprintf("waits for node %s, which is %s (%s): it is %s", n.Name, n.Status.Liveness, n.Status.Reason, pinned)
 }
 
 // Eligible reports whether a global service runs on n.
 func (n *Node) Eligible(spec *holdfast.Spec) bool {
-	return !n.Standing.Drained && !n.Standing.Dead() && n.Allowed(spec)
+	return !n.Status.Drained && !n.Status.Dead() && n.Allowed(spec)
 }
 
 // Allowed reports whether the constraints of spec let it run on n.
 func (n *Node) Allowed(spec *holdfast.Spec) bool {
-	return n.Only || unmet(n.Node, n.Standing, spec.Placement.Constraints) == ""
+	return n.Only || unmet(n.Node, n.Status, spec.Placement.Constraints) == ""
 }
 
 // filter is one reason for which a node cannot take a replica.
@@ -136,9 +136,9 @@ var filters = []filter{
 		why:     func(n *Node, w *Want) string { return n.unschedulable(w.Stays) },
 	},
 	{
-		refuses: func(n *Node, w *Want) bool { return unmet(n.Node, n.Standing, w.Spec.Placement.Constraints) != "" },
+		refuses: func(n *Node, w *Want) bool { return unmet(n.Node, n.Status, w.Spec.Placement.Constraints) != "" },
 		why: func(n *Node, w *Want) string {
-			return "does not meet " + unmet(n.Node, n.Standing, w.Spec.Placement.Constraints)
+			return "does not meet " + unmet(n.Node, n.Status, w.Spec.Placement.Constraints)
 		},
 		hint: func(*Node, *Want) bool { return true },
 	},
@@ -208,9 +208,9 @@ func refusals(n *Node, want *Want) (refused, despite []string) {
 // unschedulable returns why n accepts no replicas at all, or "". stays is Want.Stays.
 func (n *Node) unschedulable(stays bool) string {
 	switch {
-	case n.Standing.Liveness == holdfast.Dead, n.Standing.Liveness == holdfast.Suspect:
-		return "is " + string(n.Standing.Liveness)
-	case n.Standing.Drained && !stays:
+	case n.Status.Liveness == holdfast.Dead, n.Status.Liveness == holdfast.Suspect:
+		return "is " + string(n.Status.Liveness)
+	case n.Status.Drained && !stays:
 		return "drained"
 	case n.Leaving:
 		return "shuts down"
@@ -250,7 +250,7 @@ func (n *Node) load() int {
 }
 
 // isLast reports whether n is a last resort, used only if no other node fits.
-func (n *Node) isLast() bool { return !n.Calm || n.MemShort }
+func (n *Node) isLast() bool { return !n.Stable || n.MemShort }
 
 // reserve adds the resources of by replicas of spec.
 func (n *Node) reserve(spec *holdfast.Spec, by int) {
@@ -279,7 +279,7 @@ func (n *Node) reserve(spec *holdfast.Spec, by int) {
 }
 
 // Domain returns the failure domain of n for spec, from its spread labels or else the label zone.
-func Domain(n *holdfast.Node, st *holdfast.Standing, spec *holdfast.Spec) string {
+func Domain(n *holdfast.Node, st *holdfast.NodeStatus, spec *holdfast.Spec) string {
 	parts := make([]string, 0, 1)
 	for _, label := range spreadOver(spec) {
 		parts = append(parts, st.Label(n, strings.TrimPrefix(label, labelPrefix)))
@@ -299,7 +299,7 @@ var defaultSpread = []string{labelPrefix + "zone"}
 // domain returns a spread label with its value, such as "zone=a".
 func domain(n *Node, label string) string {
 	label = strings.TrimPrefix(label, labelPrefix)
-	return label + "=" + n.Standing.Label(n.Node, label)
+	return label + "=" + n.Status.Label(n.Node, label)
 }
 
 // noneFits summarizes the first rejection reason of each node.

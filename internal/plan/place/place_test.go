@@ -9,7 +9,7 @@ import (
 )
 
 func node(id string, change ...func(*place.Node)) place.Node {
-	n := place.Node{Node: &holdfast.Node{ID: id, Name: "host-" + id, CPUs: 4, MemBytes: 4 << 30, Labels: map[string]string{}}, Standing: &holdfast.Standing{Node: id}, Calm: true}
+	n := place.Node{Node: &holdfast.Node{ID: id, Name: "host-" + id, CPUs: 4, MemBytes: 4 << 30, Labels: map[string]string{}}, Status: &holdfast.NodeStatus{Node: id}, Stable: true}
 	for _, f := range change {
 		f(&n)
 	}
@@ -41,7 +41,7 @@ func TestChoose(t *testing.T) {
 		{name: "one node", nodes: []place.Node{node("a")}, node: "a", why: "0 of the service on it"},
 		{name: "equal ones", nodes: []place.Node{node("b"), node("a")}, node: "a", why: "0 replicas in all"},
 		{name: "fewest of its own", nodes: []place.Node{node("a", own(2)), node("b", own(1))}, node: "b", why: "1 of the service on it"},
-		{name: "drained", nodes: []place.Node{node("a", func(n *place.Node) { n.Standing.Drained = true }), node("b", own(9))}, node: "b"},
+		{name: "drained", nodes: []place.Node{node("a", func(n *place.Node) { n.Status.Drained = true }), node("b", own(9))}, node: "b"},
 		{
 			name: "fewest failures", node: "b",
 			nodes: []place.Node{node("a", func(n *place.Node) { n.Failures = 1 }), node("b", own(3))},
@@ -106,7 +106,7 @@ func TestChoose(t *testing.T) {
 		},
 		{
 			name: "the only node is drained", spec: constrained("node.labels.disk == ssd"), why: "1 node: drained",
-			nodes: []place.Node{node("a", only, func(n *place.Node) { n.Standing.Drained = true })},
+			nodes: []place.Node{node("a", only, func(n *place.Node) { n.Status.Drained = true })},
 		},
 		{
 			name: "the only node has the port taken", spec: holdfast.Spec{Ports: []holdfast.Port{host}}, nodes: []place.Node{node("a", only, taken)},

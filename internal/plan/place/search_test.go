@@ -46,9 +46,9 @@ func anyNode(random *rand.Rand, i int) place.Node {
 	n.Labels["zone"] = string(rune('a' + random.IntN(3)))
 	n.Labels["rack"] = string(rune('p' + random.IntN(2)))
 	n.Labels["disk"] = []string{"ssd", "hdd"}[random.IntN(2)]
-	n.Calm, n.MemShort = random.IntN(6) > 0, random.IntN(6) == 0
-	n.Standing.Drained = random.IntN(8) == 0
-	n.Standing.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[min(random.IntN(16), 3)]
+	n.Stable, n.MemShort = random.IntN(6) > 0, random.IntN(6) == 0
+	n.Status.Drained = random.IntN(8) == 0
+	n.Status.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[min(random.IntN(16), 3)]
 	return n
 }
 
@@ -137,10 +137,10 @@ func TestExplain(t *testing.T) {
 	spec.Resources.ReservedCPUs = 2
 	nodes := []place.Node{
 		node("a", label("disk", "ssd"), label("zone", "x"), own(1)),
-		node("b", func(n *place.Node) { n.Standing.Drained, n.CPUs = true, 3 }),
+		node("b", func(n *place.Node) { n.Status.Drained, n.CPUs = true, 3 }),
 		node("c", label("disk", "ssd"), label("zone", "y"), func(n *place.Node) { n.CPUs = 2 }),
-		node("d", label("disk", "ssd"), label("zone", "y"), func(n *place.Node) { n.Calm = false }),
-		node("e", label("disk", "ssd"), func(n *place.Node) { n.Standing.Liveness = holdfast.Dead }),
+		node("d", label("disk", "ssd"), label("zone", "y"), func(n *place.Node) { n.Stable = false }),
+		node("e", label("disk", "ssd"), func(n *place.Node) { n.Status.Liveness = holdfast.Dead }),
 	}
 	want := []string{
 		"c []: 0 of the service in zone=y, 0 of the service on it, 50 % reserved, 0 replicas in all",

@@ -35,7 +35,7 @@ func Running(snap *store.Snapshot) bool {
 // Begin starts r, and revokes all users and join tokens. ErrConflict when a node is dead.
 func Begin(snap *store.Snapshot, tx *store.Tx, r holdfast.Rotation, by string) error {
 	for _, id := range nodes(snap) {
-		if name := snap.NodeName(id); snap.Standing(id).Dead() {
+		if name := snap.NodeName(id); snap.NodeStatus(id).Dead() {
 			return holdfast.Errorf(holdfast.ErrConflict, "node %s is down, and every node must take part: start it, or `holdfast node rm %s`", name, name)
 		}
 	}
@@ -43,7 +43,7 @@ func Begin(snap *store.Snapshot, tx *store.Tx, r holdfast.Rotation, by string) e
 	for _, token := range snap.Tokens.All("") {
 		tx.Delete(token)
 	}
-	for _, a := range snap.Admissions.All("user/") {
+	for _, a := range snap.Principals.All("user/") {
 		if a.Removed.IsZero() {
 			gone := *a
 			gone.Removed, gone.By = tx.Now(), by
@@ -58,13 +58,13 @@ func Begin(snap *store.Snapshot, tx *store.Tx, r holdfast.Rotation, by string) e
 }
 
 func isMember(snap *store.Snapshot, id string) bool {
-	return snap.Standing(id).Role == holdfast.RoleMember && !snap.Removed(id)
+	return snap.NodeStatus(id).Role == holdfast.RoleMember && !snap.Removed(id)
 }
 
 // nodes returns the IDs of the admitted nodes, members first.
 func nodes(snap *store.Snapshot) []string {
 	var members, others []string
-	for key, a := range snap.Admissions.All("node/") {
+	for key, a := range snap.Principals.All("node/") {
 		switch id := strings.TrimPrefix(key, "node/"); {
 		case isMember(snap, id):
 			members = append(members, id)
@@ -87,7 +87,7 @@ func Waiting(snap *store.Snapshot) []string {
 		return pending
 	}
 	for _, id := range nodes(snap) {
-		if isMember(snap, id) && snap.Standing(id).Dead() {
+		if isMember(snap, id) && snap.NodeStatus(id).Dead() {
 			return []string{id}
 		}
 	}

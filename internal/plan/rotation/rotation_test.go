@@ -12,15 +12,15 @@ import (
 
 func TestRotation(t *testing.T) {
 	now := time.Unix(1, 0)
-	member := func(id string, l holdfast.Liveness) *holdfast.Standing {
-		return &holdfast.Standing{Node: id, Role: holdfast.RoleMember, Liveness: l}
+	member := func(id string, l holdfast.Liveness) *holdfast.NodeStatus {
+		return &holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember, Liveness: l}
 	}
 	nouns := []any{
-		&holdfast.Token{ID: "t"}, &holdfast.Admission{Identity: "node/gone", Removed: now}, member("m1", holdfast.Alive), member("m2", holdfast.Dead),
-		&holdfast.Standing{Node: "a", Role: holdfast.RoleAgent}, &holdfast.Standing{Node: "b", Role: holdfast.RoleAgent},
+		&holdfast.Token{ID: "t"}, &holdfast.Principal{Identity: "node/gone", Removed: now}, member("m1", holdfast.Alive), member("m2", holdfast.Dead),
+		&holdfast.NodeStatus{Node: "a", Role: holdfast.RoleWorker}, &holdfast.NodeStatus{Node: "b", Role: holdfast.RoleWorker},
 	}
 	for _, id := range []string{"node/a", "node/b", "node/m1", "node/m2", "user/ada"} {
-		nouns = append(nouns, &holdfast.Admission{Identity: id})
+		nouns = append(nouns, &holdfast.Principal{Identity: id})
 	}
 	snap := store.NewSnapshot(1, nouns...)
 	try := func(want error, f func(*store.Tx) error) {
@@ -45,13 +45,13 @@ func TestRotation(t *testing.T) {
 	try(holdfast.ErrConflict, begin)
 	put(member("m2", holdfast.Alive))
 	try(nil, begin)
-	if ada, _ := snap.Admissions.Get("user/ada"); ada.Removed.IsZero() || snap.Tokens.Len() > 0 || !Running(snap) {
+	if ada, _ := snap.Principals.Get("user/ada"); ada.Removed.IsZero() || snap.Tokens.Len() > 0 || !Running(snap) {
 		t.Error("it has not begun, or has left users or tokens")
 	}
 	try(holdfast.ErrConflict, exclude)
 	put(member("m2", holdfast.Dead))
 	waits("m2")
-	if put(&holdfast.Standing{Node: "m2", Role: holdfast.RoleAgent}); Running(snap) {
+	if put(&holdfast.NodeStatus{Node: "m2", Role: holdfast.RoleWorker}); Running(snap) {
 		t.Error("it goes on without the member that has the key")
 	}
 	put(member("m2", holdfast.Alive))

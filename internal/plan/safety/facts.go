@@ -47,7 +47,7 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *f
 	f.gatherReplicas(snap, svc)
 	f.gatherData(snap, svc)
 	f.gatherMissing(snap, svc)
-	if space, ok := snap.Spaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
+	if space, ok := snap.Keyspaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
 		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
 		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet
 			f.sessionHosts = len(voters)
@@ -59,14 +59,14 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *f
 func (f *facts) gatherNodes(snap *store.Snapshot) {
 	eligible := 0
 	for id, n := range snap.Nodes.All("") {
-		st := snap.Standing(id)
+		st := snap.NodeStatus(id)
 		if !st.Dead() {
 			f.nodes++
 		}
-		if c := (place.Node{Node: n, Standing: st}); c.Eligible(f.spec) {
+		if c := (place.Node{Node: n, Status: st}); c.Eligible(f.spec) {
 			eligible++
 		}
-		if st.Role != holdfast.RoleAgent {
+		if st.Role != holdfast.RoleWorker {
 			if f.members++; st.Dead() {
 				f.deadMembers++
 			}
@@ -80,7 +80,7 @@ func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
 	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
 		st, reported := snap.Statuses.Get(id)
 		n, there := snap.Nodes.Get(r.Node)
-		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || !reported || !st.Ready || !there || snap.Standing(r.Node).Dead() {
+		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || !reported || !st.Ready || !there || snap.NodeStatus(r.Node).Dead() {
 			continue
 		}
 		f.runsOn[r.Node], f.lease = true, max(f.lease, n.Lease.Std())
@@ -93,7 +93,7 @@ func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
 		f.start = starts[f.ready/2]
 	case svc.Stopped:
 		f.down = "it is stopped"
-	case f.spec.Scale == nil || svc.Wanted(f.spec) > 0: // else the next request starts it
+	case f.spec.Scale == nil || svc.DesiredReplicas(f.spec) > 0: // else the next request starts it
 		f.down = cmp.Or(svc.Backoff.Reason, "no replica is ready")
 	}
 }

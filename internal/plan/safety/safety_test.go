@@ -24,11 +24,11 @@ func cluster(kind holdfast.Kind, mounts []holdfast.Mount, nodes, members, replic
 	}
 	ids := []string{"a", "b", "c", "d"}[:nodes]
 	for i, id := range ids {
-		role := holdfast.RoleAgent
+		role := holdfast.RoleWorker
 		if i < members {
 			role = holdfast.RoleMember
 		}
-		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: role})
+		nouns = append(nouns, &holdfast.Node{ID: id, Name: id}, &holdfast.NodeStatus{Node: id, Role: role})
 	}
 	for i := range replicas {
 		id := "shop-web-" + string(rune('1'+i))
@@ -89,7 +89,7 @@ func TestOutcomes(t *testing.T) {
 
 // A three-member cluster can lose one member, but not a second.
 func TestDeadMemberReducesFaultTolerance(t *testing.T) {
-	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.Standing{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
+	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
 	for _, o := range safety.Of(snap, svc).Outcomes {
 		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Do, "bring back the nodes that are dead")) {
@@ -105,7 +105,7 @@ func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
 }
 
 func TestOnlyCopiesThatExistCount(t *testing.T) {
-	state := []any{&holdfast.Home{Volume: "data", Node: "a"}}
+	state := []any{&holdfast.VolumeBinding{Volume: "data", Node: "a"}}
 	for _, step := range []struct {
 		add  any
 		lost string
@@ -113,7 +113,7 @@ func TestOnlyCopiesThatExistCount(t *testing.T) {
 		{&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Snapshots: &holdfast.SnapshotPolicy{Copies: 1}}}}, "everything in data"},
 		{&holdfast.Backup{Volume: "data", From: "a", Node: "a", Snapshot: "s"}, "everything in data"},
 		{&holdfast.Backup{Volume: "data", From: "a", Node: "d", Snapshot: "s"}, "what was written to data after"},
-		{&holdfast.Standing{Node: "d", Role: holdfast.RoleAgent, Liveness: holdfast.Dead}, "everything in data"},
+		{&holdfast.NodeStatus{Node: "d", Role: holdfast.RoleWorker, Liveness: holdfast.Dead}, "everything in data"},
 	} {
 		state = append(state, step.add)
 		if o := outcome(cluster(holdfast.Stateful, data, 4, 3, 1, state...), safety.NodeLost); !o.DataLoss || !strings.Contains(o.Lost, step.lost) {
@@ -150,7 +150,7 @@ func TestSessionsInMemory(t *testing.T) {
 		snap := cluster(holdfast.Stateless, nil, tt.nodes, tt.nodes, tt.nodes,
 			&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{
 				Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions, InMemory: true},
-			}}, &holdfast.SessionSpace{App: "shop", Service: "web", InMemory: true})
+			}}, &holdfast.Keyspace{App: "shop", Service: "web", InMemory: true})
 		svc, _ := snap.Services.Get("shop/web")
 		for _, o := range safety.Of(snap, svc).Outcomes {
 			if o.Fault == tt.fault && (o.Safe != tt.safe || !strings.Contains(o.Lost, tt.lost)) {
@@ -161,9 +161,9 @@ func TestSessionsInMemory(t *testing.T) {
 }
 
 func TestOnlySessionCopiesThatExistCount(t *testing.T) {
-	snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.SessionSpace{App: "shop", Service: "web"},
+	snap := cluster(holdfast.Stateless, nil, 3, 3, 3, &holdfast.Keyspace{App: "shop", Service: "web"},
 		&holdfast.Release{App: "shop", Service: "web", Number: 1, Spec: holdfast.Spec{Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions}}},
-		&holdfast.SessionSeats{App: "shop", Service: "web", Seats: map[string]uint64{"a": 1, "b": 2}, Voters: []uint64{1}})
+		&holdfast.Incarnations{App: "shop", Service: "web", ByNode: map[string]uint64{"a": 1, "b": 2}, Voters: []uint64{1}})
 	if o := outcome(snap, safety.NodeLost); !o.DataLoss {
 		t.Errorf("one node has the sessions: %+v", o)
 	}
@@ -179,7 +179,7 @@ func TestJobsHaveNoReport(t *testing.T) {
 }
 
 func TestAMissingVolumeIsNotSafe(t *testing.T) {
-	missing := &holdfast.Home{Volume: "data", Node: "a", ID: "x", Missing: true}
+	missing := &holdfast.VolumeBinding{Volume: "data", Node: "a", ID: "x", Missing: true}
 	app := &holdfast.App{Name: "shop"}
 	running := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing)
 	waiting := cluster(holdfast.Stateful, data, 3, 3, 1, app, missing, &holdfast.Status{ID: "shop-web-1", State: holdfast.Preparing})

@@ -29,7 +29,7 @@ func Near(theirs, ours string) bool {
 // TooFar returns a live node, other than except, whose version is not Near version, or nil.
 func TooFar(version string, snap *store.Snapshot, except string) *holdfast.Node {
 	for id, n := range snap.Nodes.All("") {
-		if id != except && !snap.Standing(id).Dead() && !snap.Removed(id) && !Near(version, n.Version) {
+		if id != except && !snap.NodeStatus(id).Dead() && !snap.Removed(id) && !Near(version, n.Version) {
 			return n
 		}
 	}

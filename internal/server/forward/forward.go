@@ -56,7 +56,7 @@ func (f *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, erro
 	if !ok || r.Node == f.node || f.dial == nil {
 		return nil, nil, nil
 	}
-	if snap.Standing(r.Node).Dead() {
+	if snap.NodeStatus(r.Node).Dead() {
 		return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "replica %s is on node %s, which counts as dead", replica, snap.NodeName(r.Node))
 	}
 	return f.Client(r.Node), r, nil
@@ -208,7 +208,7 @@ func Gather[T any](ctx context.Context, f *Forwarder, own []T, ask func(*api.Cli
 	}
 	snap := f.state.Snapshot()
 	for node := range snap.Nodes.All("") {
-		if node == f.node || snap.Standing(node).Dead() {
+		if node == f.node || snap.NodeStatus(node).Dead() {
 			continue
 		}
 		if theirs, err := ask(f.Client(node)); err == nil {

@@ -39,7 +39,7 @@ func (c *Cluster) Listen(t testing.TB) {
 	c.Listener = &cluster.Listener{
 		Credentials: c.credentials(t, cluster.Identity{Cluster: c.id, Kind: cluster.NodeKind, ID: "n1"}),
 		Admit: func(id cluster.Identity) error {
-			admission, _ := c.agent.Store.Snapshot().Admissions.Get(id.Key())
+			admission, _ := c.agent.Store.Snapshot().Principals.Get(id.Key())
 			return cluster.Admitted(admission, id)
 		},
 		HTTP: srv.Handler(), Log: c.agent.Config().Log,

@@ -108,7 +108,7 @@ func (w *World) serviceLocked(s *store.Snapshot, tx *store.Tx, svc holdfast.Serv
 		removeService(s, tx, svc)
 		return
 	}
-	want := svc.Wanted(&rel.Spec)
+	want := svc.DesiredReplicas(&rel.Spec)
 	for slot := 1; slot <= want; slot++ {
 		runReplica(s, tx, svc, slot)
 	}

@@ -31,7 +31,7 @@ type quorumView struct {
 	self, leader uint64
 	inMemory     bool
 	members      []raftgroup.Member // according to its own log, which may be behind
-	incarnations *holdfast.SessionSeats
+	incarnations *holdfast.Incarnations
 	nodes        nodes
 	connected    func(uint64) bool
 }
@@ -63,7 +63,7 @@ func (v quorumView) lost() (lost, wait bool) {
 }
 
 // lost reports whether this node should now seal the group of s.
-func (h *Host) lost(s *space, incarnations *holdfast.SessionSeats, nodes nodes) bool {
+func (h *Host) lost(s *space, incarnations *holdfast.Incarnations, nodes nodes) bool {
 	lost, wait := false, false
 	leader, left := s.group.Leader(), currentReplicas(incarnations.Voters, incarnations, nodes)
 	if len(left) < len(incarnations.Voters) || !slices.Contains(left, leader) { // checked first because members blocks on the replica's disk
@@ -76,8 +76,8 @@ func (h *Host) lost(s *space, incarnations *holdfast.SessionSeats, nodes nodes) 
 }
 
 // seal ends the generation, unless the incarnations have changed.
-func (h *Host) seal(s *space, incarnations *holdfast.SessionSeats) error {
-	_, err := h.updateIncarnations(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
+func (h *Host) seal(s *space, incarnations *holdfast.Incarnations) error {
+	_, err := h.updateIncarnations(&s.Keyspace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.Incarnations) error {
 		if !sameIncarnations(incarnations, now) {
 			return errStale
 		}
@@ -89,7 +89,7 @@ func (h *Host) seal(s *space, incarnations *holdfast.SessionSeats) error {
 
 // elect stops the replica of a sealed generation and records where its log ends. If that log is the
 // most advanced, it bootstraps the next generation.
-func (h *Host) elect(snap *store.Snapshot, s *space, incarnations *holdfast.SessionSeats) error {
+func (h *Host) elect(snap *store.Snapshot, s *space, incarnations *holdfast.Incarnations) error {
 	term, index, err := s.group.Seal()
 	if err != nil {
 		return fmt.Errorf("stop the replica of the sessions of %s: %w", s.name(), err)
@@ -99,8 +99,8 @@ func (h *Host) elect(snap *store.Snapshot, s *space, incarnations *holdfast.Sess
 	}
 	own := holdfast.LogPosition{Term: term, Index: index}
 	if recorded, ok := incarnations.Logs[s.replica]; !ok || recorded != own {
-		_, err := h.updateIncarnations(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
-			if !now.Sealed || now.Seats[h.cfg.Node] != s.replica {
+		_, err := h.updateIncarnations(&s.Keyspace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.Incarnations) error {
+			if !now.Sealed || now.ByNode[h.cfg.Node] != s.replica {
 				return errStale
 			}
 			logs := map[uint64]holdfast.LogPosition{}
@@ -130,12 +130,12 @@ func (h *Host) elect(snap *store.Snapshot, s *space, incarnations *holdfast.Sess
 // successor returns the current replica with the most advanced log, or else a node that has yet to
 // report. It waits for a voter unless the voter's log died with its node. A learner may have
 // entries that the voters lack, so it is waited for too, but not once it is dead or overdue.
-func successor(snap *store.Snapshot, incarnations *holdfast.SessionSeats, inMemory, overdue bool) (best uint64, awaited string) {
+func successor(snap *store.Snapshot, incarnations *holdfast.Incarnations, inMemory, overdue bool) (best uint64, awaited string) {
 	nodes := nodesOf(snap)
-	for _, id := range currentReplicas(slices.Sorted(maps.Values(incarnations.Seats)), incarnations, nodes) {
+	for _, id := range currentReplicas(slices.Sorted(maps.Values(incarnations.ByNode)), incarnations, nodes) {
 		node, _ := nodes.of(id)
 		log, reported := incarnations.Logs[id]
-		voter, dead := slices.Contains(incarnations.Voters, id), snap.Standing(node).Dead()
+		voter, dead := slices.Contains(incarnations.Voters, id), snap.NodeStatus(node).Dead()
 		switch {
 		case dead && (inMemory || !voter), !reported && !voter && overdue:
 		case !reported:
@@ -153,18 +153,18 @@ func compareLogs(a, b holdfast.LogPosition) int {
 
 // rebootstrap replaces s with the only voter of the group's next generation, keeping its data,
 // unless the incarnations have changed.
-func (h *Host) rebootstrap(s *space, incarnations *holdfast.SessionSeats, loss string) (err error) {
+func (h *Host) rebootstrap(s *space, incarnations *holdfast.Incarnations, loss string) (err error) {
 	next, old := newIncarnation(h.cfg.Node, s.replica), h.replicaDir(s.ID, s.replica)
 	var data []byte
 	if s.InMemory { // it stays open until the commit: there is no other copy
 		data, err = s.save()
 	} else if err = h.close(s); err == nil {
-		err = h.prepare(&s.SessionSpace, s.replica, next, func(dir string) error { return raftgroup.Fork(old, dir, next, s.limits) })
+		err = h.prepare(&s.Keyspace, s.replica, next, func(dir string) error { return raftgroup.Fork(old, dir, next, s.limits) })
 	}
 	if err != nil {
 		return err
 	}
-	founded, err := h.updateIncarnations(&s.SessionSpace, func(_ *store.Snapshot, tx *store.Tx, now *holdfast.SessionSeats) error {
+	founded, err := h.updateIncarnations(&s.Keyspace, func(_ *store.Snapshot, tx *store.Tx, now *holdfast.Incarnations) error {
 		if !sameIncarnations(incarnations, now) {
 			return errStale
 		}
@@ -186,7 +186,7 @@ func (h *Host) rebootstrap(s *space, incarnations *holdfast.SessionSeats, loss s
 	if err != nil {
 		return err
 	}
-	return h.start(&s.SessionSpace, s.limits, s.staleOK, founded, data)
+	return h.start(&s.Keyspace, s.limits, s.staleOK, founded, data)
 }
 
 // save returns the contents of a sealed keyspace, including uncommitted entries, in the format that

@@ -55,15 +55,15 @@ type Config struct {
 	Listen string // client address
 	// Dial opens a stream to another node's host.
 	Dial      func(ctx context.Context, node, stream string) (net.Conn, error)
-	Inherited Estate
+	Inherited HandoverState
 	Log       *slog.Logger
 }
 
 // HandoverState is what a stopped Host passes to its successor on the same node. The successor owns
 // the sockets.
-type Estate struct {
+type HandoverState struct {
 	Listening []int32 // at Config.Listen
-	Clients   []session.Bequest
+	Clients   []session.ConnState
 }
 
 // Host is the session store of a node. Safe for concurrent use.
@@ -81,12 +81,12 @@ type Host struct {
 
 	mu        sync.Mutex
 	spaces    map[string]*space // by ID
-	successor func(session.Bequest)
+	successor func(session.ConnState)
 }
 
 // space is a keyspace that is open on this node.
 type space struct {
-	holdfast.SessionSpace
+	holdfast.Keyspace
 	group   *raftgroup.Group
 	limits  keyspace.Limits
 	staleOK bool
@@ -170,7 +170,7 @@ func (h *Host) Run(ctx context.Context) error {
 func (h *Host) keepsAll(snap *store.Snapshot) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for key, s := range snap.Spaces.All("") {
+	for key, s := range snap.Keyspaces.All("") {
 		if snap.Stored(key) && h.spaces[s.ID] == nil {
 			return false
 		}
@@ -192,7 +192,7 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 	hosts := snap.SessionHosts()
 	wanted := map[string]bool{}
 	var errs []error
-	for key, s := range snap.Spaces.All("") {
+	for key, s := range snap.Keyspaces.All("") {
 		wanted[s.ID] = true
 		want := cmp.Or(snap.SessionsOf(key), &holdfast.Sessions{})
 		limits := keyspace.Limits{Keys: want.MaxKeys, Bytes: want.MaxBytes, Key: int(want.MaxKey), Value: int(want.MaxValue)}
@@ -205,7 +205,7 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 			open.limits = limits
 			err = h.maintain(snap, hosts, open)
 		case time.Now().Before(h.retryAt[s.ID]):
-		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || incarnations.Seats[h.cfg.Node] != 0:
+		case snap.Stored(key) && slices.Contains(hosts, h.cfg.Node) || incarnations.ByNode[h.cfg.Node] != 0:
 			begin := time.Now()
 			err = h.open(snap, s, limits, want.StaleOK)
 			h.retryAt[s.ID] = time.Now().Add(min(retryFactor*time.Since(begin), maxRetry))
@@ -235,7 +235,7 @@ func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error
 // passwords yields the passwords of all keyspaces in the session store.
 func passwords(snap *store.Snapshot) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for key, s := range snap.Spaces.All("") {
+		for key, s := range snap.Keyspaces.All("") {
 			if snap.Stored(key) && !yield(s.Password) {
 				return
 			}
@@ -247,8 +247,8 @@ func (s *space) name() string { return store.ServiceKey(s.App, s.Service) }
 
 // start opens a keyspace as the replica that incarnations assigns to this node. data is the initial
 // content of an in-memory replica, or nil.
-func (h *Host) start(s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool, incarnations *holdfast.SessionSeats, data []byte) error {
-	opened := &space{SessionSpace: *s, limits: limits, staleOK: staleOK, replica: incarnations.Seats[h.cfg.Node], route: fmt.Sprint(s.ID, ".", incarnations.Begun)}
+func (h *Host) start(s *holdfast.Keyspace, limits keyspace.Limits, staleOK bool, incarnations *holdfast.Incarnations, data []byte) error {
+	opened := &space{Keyspace: *s, limits: limits, staleOK: staleOK, replica: incarnations.ByNode[h.cfg.Node], route: fmt.Sprint(s.ID, ".", incarnations.Generation)}
 	cfg := raftgroup.Config{ID: opened.replica, Log: h.cfg.Log.With("sessions", opened.name())}
 	if slices.Equal(incarnations.Voters, []uint64{cfg.ID}) {
 		cfg.Voters = []uint64{cfg.ID}
@@ -333,7 +333,7 @@ func (h *Host) rebalance(snap *store.Snapshot, hosts []string) {
 		}
 	}
 	h.mu.Unlock()
-	hosts = slices.DeleteFunc(slices.Clone(hosts), func(node string) bool { return snap.Standing(node).Drained })
+	hosts = slices.DeleteFunc(slices.Clone(hosts), func(node string) bool { return snap.NodeStatus(node).Drained })
 	to := rebalanceTarget(h.cfg.Node, hosts, leads)
 	if to == "" {
 		return
@@ -360,7 +360,7 @@ func (h *Host) Listening() ([]int32, error) { return h.listener.sockets() }
 
 // Handover makes Run pass its client connections to take when its context is done. take may be
 // called from any goroutine.
-func (h *Host) Bequeath(take func(session.Bequest)) {
+func (h *Host) Handover(take func(session.ConnState)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.successor = take
@@ -394,7 +394,7 @@ func (h *Host) shutdown() error {
 	h.listener.close()
 	if take != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), handoverTime)
-		h.server.Bequeath(ctx, take)
+		h.server.Handover(ctx, take)
 		cancel()
 	}
 	var errs []error
@@ -432,7 +432,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 		return node
 	}
 	out := []holdfast.SessionStatus{}
-	for _, of := range snap.Spaces.All("") {
+	for _, of := range snap.Keyspaces.All("") {
 		h.mu.Lock()
 		s := h.spaces[of.ID]
 		h.mu.Unlock()
@@ -453,9 +453,9 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 			App: s.App, Service: s.Service, Keys: usage.Keys, Bytes: usage.Bytes, Held: usage.Held,
 			Reads: usage.Reads, Writes: usage.Writes, Leader: name(s.group.Leader()), Voters: []string{},
 		}
-		incarnations := incarnationsOf(snap, &s.SessionSpace)
+		incarnations := incarnationsOf(snap, &s.Keyspace)
 		for _, m := range all {
-			forgotten := incarnations.Seats[name(m.ID)] != m.ID
+			forgotten := incarnations.ByNode[name(m.ID)] != m.ID
 			if !m.Learner && !forgotten {
 				st.Voters = append(st.Voters, name(m.ID))
 			}

@@ -95,10 +95,10 @@ func (v *testCluster) dial(from, node, stream string) (net.Conn, error) {
 }
 
 // start starts the host of a node, which may have run before.
-func (v *testCluster) start(id string) { v.inherit(id, Estate{}) }
+func (v *testCluster) start(id string) { v.inherit(id, HandoverState{}) }
 
 // inherit is like start, with state handed over by the previous host.
-func (v *testCluster) inherit(id string, estate Estate) {
+func (v *testCluster) inherit(id string, estate HandoverState) {
 	v.t.Helper()
 	if v.addrs[id] == "" {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -152,13 +152,13 @@ func (v *testCluster) stop(id string) {
 // replace replaces a node's host as an upgrade does, handing over sockets and clients.
 func (v *testCluster) replace(id string) {
 	v.t.Helper()
-	var estate Estate
+	var estate HandoverState
 	var mu sync.Mutex
 	var err error
 	if estate.Listening, err = v.hosts[id].Listening(); err != nil {
 		v.t.Fatal(err)
 	}
-	v.hosts[id].Bequeath(func(b session.Bequest) {
+	v.hosts[id].Handover(func(b session.ConnState) {
 		mu.Lock()
 		defer mu.Unlock()
 		if b.FD, err = unix.FcntlInt(uintptr(b.FD), unix.F_DUPFD_CLOEXEC, 0); err != nil {
@@ -232,10 +232,10 @@ func (v *testCluster) voters(on string, want int) {
 	})
 }
 
-var cart = &holdfast.SessionSpace{App: "shop", Service: "cart", ID: "c0ffee", Password: "secret"}
+var cart = &holdfast.Keyspace{App: "shop", Service: "cart", ID: "c0ffee", Password: "secret"}
 
 func memberNode(id string) []any {
-	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.Standing{Node: id, Role: holdfast.RoleMember}}
+	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember}}
 }
 
 // cut partitions two nodes from each other, and heals the previous partition.
@@ -529,7 +529,7 @@ func TestSingleNodeRestartAndServiceRemoval(t *testing.T) {
 		}
 		return nil
 	})
-	v.put(&holdfast.SessionSpace{App: "shop", Service: "cart", ID: "cafe", Password: "secret"})
+	v.put(&holdfast.Keyspace{App: "shop", Service: "cart", ID: "cafe", Password: "secret"})
 	v.expect("n1", "$-1\r\n", "GET", "a")
 }
 
@@ -578,7 +578,7 @@ func TestLeadersAreBalanced(t *testing.T) {
 		return nil
 	}
 	v.eventually("a leader on each node", func() error { return leads(map[string]int{"n1": 1, "n2": 1, "n3": 1}) })
-	v.put(&holdfast.Standing{Node: "n1", Role: holdfast.RoleMember, Drained: true})
+	v.put(&holdfast.NodeStatus{Node: "n1", Role: holdfast.RoleMember, Drained: true})
 	v.eventually("none on n1", func() error {
 		v.hosts["n3"].Yield() // it soon regains one
 		return leads(map[string]int{"n2": 3})

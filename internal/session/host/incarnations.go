@@ -33,26 +33,26 @@ func newIncarnation(node string, last uint64) uint64 {
 }
 
 // incarnationsOf returns a copy of a keyspace's incarnations.
-func incarnationsOf(snap *store.Snapshot, s *holdfast.SessionSpace) *holdfast.SessionSeats {
-	incarnations := &holdfast.SessionSeats{App: s.App, Service: s.Service, Space: s.ID}
-	if now, ok := snap.Seats.Get(store.ServiceKey(s.App, s.Service)); ok && now.Space == s.ID {
+func incarnationsOf(snap *store.Snapshot, s *holdfast.Keyspace) *holdfast.Incarnations {
+	incarnations := &holdfast.Incarnations{App: s.App, Service: s.Service, Space: s.ID}
+	if now, ok := snap.Incarnations.Get(store.ServiceKey(s.App, s.Service)); ok && now.Space == s.ID {
 		*incarnations = *now
 	}
-	if incarnations.Seats = maps.Clone(incarnations.Seats); incarnations.Seats == nil {
-		incarnations.Seats = map[string]uint64{}
+	if incarnations.ByNode = maps.Clone(incarnations.ByNode); incarnations.ByNode == nil {
+		incarnations.ByNode = map[string]uint64{}
 	}
 	return incarnations
 }
 
-func sameIncarnations(a, b *holdfast.SessionSeats) bool {
-	return a.Begun == b.Begun && maps.Equal(a.Seats, b.Seats) && slices.Equal(a.Voters, b.Voters) &&
+func sameIncarnations(a, b *holdfast.Incarnations) bool {
+	return a.Generation == b.Generation && maps.Equal(a.ByNode, b.ByNode) && slices.Equal(a.Voters, b.Voters) &&
 		a.Sealed == b.Sealed && maps.Equal(a.Logs, b.Logs)
 }
 
 // currentReplicas returns the replicas that are the current incarnation of a node in the cluster.
-func currentReplicas(replicas []uint64, incarnations *holdfast.SessionSeats, nodes nodes) (left []uint64) {
+func currentReplicas(replicas []uint64, incarnations *holdfast.Incarnations, nodes nodes) (left []uint64) {
 	for _, id := range replicas {
-		if node, there := nodes.of(id); there && incarnations.Seats[node] == id {
+		if node, there := nodes.of(id); there && incarnations.ByNode[node] == id {
 			left = append(left, id)
 		}
 	}
@@ -68,12 +68,12 @@ var errStale = holdfast.Errorf(holdfast.ErrConflict, "the seats have changed")
 
 // updateIncarnations changes a keyspace's incarnations, unless the keyspace is gone. After an error
 // the change may still be committed, until a later change is.
-func (h *Host) updateIncarnations(s *holdfast.SessionSpace, change func(*store.Snapshot, *store.Tx, *holdfast.SessionSeats) error) (*holdfast.SessionSeats, error) {
+func (h *Host) updateIncarnations(s *holdfast.Keyspace, change func(*store.Snapshot, *store.Tx, *holdfast.Incarnations) error) (*holdfast.Incarnations, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), updateTime)
 	defer cancel()
-	var incarnations *holdfast.SessionSeats
+	var incarnations *holdfast.Incarnations
 	err := h.cfg.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
-		if now, ok := snap.Spaces.Get(store.ServiceKey(s.App, s.Service)); !ok || now.ID != s.ID {
+		if now, ok := snap.Keyspaces.Get(store.ServiceKey(s.App, s.Service)); !ok || now.ID != s.ID {
 			return holdfast.Errorf(holdfast.ErrNotFound, "the key space is gone")
 		}
 		tx.Depend(s)
@@ -92,13 +92,13 @@ func (h *Host) updateIncarnations(s *holdfast.SessionSpace, change func(*store.S
 
 // register replaces this node's incarnation last (0 for none) with next. It bootstraps the group if
 // no other replica is current.
-func (h *Host) register(s *holdfast.SessionSpace, last, next uint64) (*holdfast.SessionSeats, error) {
-	return h.updateIncarnations(s, func(snap *store.Snapshot, tx *store.Tx, incarnations *holdfast.SessionSeats) error {
-		if incarnations.Seats[h.cfg.Node] != last {
+func (h *Host) register(s *holdfast.Keyspace, last, next uint64) (*holdfast.Incarnations, error) {
+	return h.updateIncarnations(s, func(snap *store.Snapshot, tx *store.Tx, incarnations *holdfast.Incarnations) error {
+		if incarnations.ByNode[h.cfg.Node] != last {
 			return errStale
 		}
-		incarnations.Seats[h.cfg.Node] = next
-		if !slices.ContainsFunc(currentReplicas(slices.Collect(maps.Values(incarnations.Seats)), incarnations, nodesOf(snap)), func(id uint64) bool { return id != next }) {
+		incarnations.ByNode[h.cfg.Node] = next
+		if !slices.ContainsFunc(currentReplicas(slices.Collect(maps.Values(incarnations.ByNode)), incarnations, nodesOf(snap)), func(id uint64) bool { return id != next }) {
 			h.bootstrap(tx, incarnations, next, lostAll)
 		}
 		return nil
@@ -113,11 +113,11 @@ const (
 
 // bootstrap starts the next generation of a group with only this node's replica. It reports loss in
 // an event, except for the first generation.
-func (h *Host) bootstrap(tx *store.Tx, incarnations *holdfast.SessionSeats, replica uint64, loss string) {
-	incarnations.Begun++
+func (h *Host) bootstrap(tx *store.Tx, incarnations *holdfast.Incarnations, replica uint64, loss string) {
+	incarnations.Generation++
 	incarnations.Founder, incarnations.Sealed, incarnations.Logs = replica, false, nil
-	incarnations.Seats, incarnations.Voters = map[string]uint64{h.cfg.Node: replica}, []uint64{replica}
-	if incarnations.Begun > 1 {
+	incarnations.ByNode, incarnations.Voters = map[string]uint64{h.cfg.Node: replica}, []uint64{replica}
+	if incarnations.Generation > 1 {
 		tx.Event(holdfast.Event{
 			Type: holdfast.SessionsLost, App: incarnations.App, Service: incarnations.Service, Node: h.cfg.Node, Message: "sessions of " + incarnations.Service + ": " + loss,
 		})
@@ -148,9 +148,9 @@ func hasMember(all []raftgroup.Member, id uint64) bool {
 // proposed to a group with members all. A replica is recorded as a voter from before its promotion
 // until it has left the group. A node that is no longer a host loses its incarnation once it has
 // left.
-func nextIncarnations(incarnations *holdfast.SessionSeats, hosts []string, all []raftgroup.Member, c *change) *holdfast.SessionSeats {
+func nextIncarnations(incarnations *holdfast.Incarnations, hosts []string, all []raftgroup.Member, c *change) *holdfast.Incarnations {
 	next := *incarnations
-	next.Seats, next.Voters = maps.Clone(incarnations.Seats), nil
+	next.ByNode, next.Voters = maps.Clone(incarnations.ByNode), nil
 	for _, m := range all {
 		promoted := c != nil && *c == change{kind: raftpb.ConfChangeAddNode, replica: m.ID}
 		if !m.Learner || promoted || slices.Contains(incarnations.Voters, m.ID) {
@@ -158,19 +158,19 @@ func nextIncarnations(incarnations *holdfast.SessionSeats, hosts []string, all [
 		}
 	}
 	slices.Sort(next.Voters)
-	maps.DeleteFunc(next.Seats, func(node string, id uint64) bool { return !slices.Contains(hosts, node) && !hasMember(all, id) })
+	maps.DeleteFunc(next.ByNode, func(node string, id uint64) bool { return !slices.Contains(hosts, node) && !hasMember(all, id) })
 	return &next
 }
 
 // reconfigure records a group's members in the state, and proposes their next change.
 func (h *Host) reconfigure(snap *store.Snapshot, hosts []string, s *space) error {
-	incarnations, nodes := incarnationsOf(snap, &s.SessionSpace), nodesOf(snap)
-	decide := func() (*change, *holdfast.SessionSeats) {
+	incarnations, nodes := incarnationsOf(snap, &s.Keyspace), nodesOf(snap)
+	decide := func() (*change, *holdfast.Incarnations) {
 		all := s.members()
 		if !s.group.Leads() {
 			return nil, incarnations
 		}
-		c := nextChange(h.cfg.Node, hosts, nodes, func(node string) uint64 { return incarnations.Seats[node] }, all, h.link.connected)
+		c := nextChange(h.cfg.Node, hosts, nodes, func(node string) uint64 { return incarnations.ByNode[node] }, all, h.link.connected)
 		return c, nextIncarnations(incarnations, hosts, all, c)
 	}
 	if c, next := decide(); c == nil && sameIncarnations(incarnations, next) {
@@ -185,7 +185,7 @@ func (h *Host) reconfigure(snap *store.Snapshot, hosts []string, s *space) error
 	}
 	c, next := decide()
 	if !sameIncarnations(incarnations, next) {
-		_, err := h.updateIncarnations(&s.SessionSpace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.SessionSeats) error {
+		_, err := h.updateIncarnations(&s.Keyspace, func(_ *store.Snapshot, _ *store.Tx, now *holdfast.Incarnations) error {
 			if !sameIncarnations(incarnations, now) {
 				return errStale
 			}

@@ -152,7 +152,7 @@ func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 
 // takesPart reports whether a node is a member, or a former one that a group has not removed yet.
 func takesPart(snap *store.Snapshot, node string) bool {
-	return snap.Standing(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node)
+	return snap.NodeStatus(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node)
 }
 
 func (l *link) addGroup(id string, g *raftgroup.Group) {

@@ -142,7 +142,7 @@ func (h *Host) reach(ctx context.Context) (net.Conn, error) {
 	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
 	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node keeps sessions")
 	for _, node := range hosts {
-		if snap.Standing(node).Dead() {
+		if snap.NodeStatus(node).Dead() {
 			continue
 		}
 		conn, failed := h.cfg.Dial(ctx, node, ClientStream)

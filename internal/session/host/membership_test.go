@@ -40,7 +40,7 @@ func (v *testCluster) join(ids ...string) {
 }
 
 func (v *testCluster) demote(id string) {
-	v.put(&holdfast.Standing{Node: id, Role: holdfast.RoleAgent})
+	v.put(&holdfast.NodeStatus{Node: id, Role: holdfast.RoleWorker})
 }
 
 func (v *testCluster) files(id, pattern string) []string {
@@ -111,7 +111,7 @@ func TestMembersAreDemotedUntilTheClusterHasMoved(t *testing.T) {
 	v.settled("n1", "n2")
 	v.demote("n2")
 	v.settled("n1")
-	v.put(append(memberNode("n4"), &holdfast.Standing{Node: "n1", Role: holdfast.RoleAgent})...)
+	v.put(append(memberNode("n4"), &holdfast.NodeStatus{Node: "n1", Role: holdfast.RoleWorker})...)
 	v.start("n4")
 	v.settled("n4")
 	v.orphans(0)
@@ -156,7 +156,7 @@ func TestOneOfTwoReplicasIsWipedWhileItRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	v.eventually("the next generation", func() error {
-		if incarnationsOf(v.state.Snapshot(), cart).Begun == 1 {
+		if incarnationsOf(v.state.Snapshot(), cart).Generation == 1 {
 			return errors.New("not yet")
 		}
 		return nil
@@ -229,9 +229,9 @@ func (d *direct) Send(to uint64, messages []*raftpb.Message) {
 // have the key "a".
 func (v *testCluster) fourVoters() {
 	all := []string{"n1", "n2", "n3", "n4"}
-	incarnations := &holdfast.SessionSeats{App: cart.App, Service: cart.Service, Space: cart.ID, Begun: 1, Seats: map[string]uint64{}}
+	incarnations := &holdfast.Incarnations{App: cart.App, Service: cart.Service, Space: cart.ID, Generation: 1, ByNode: map[string]uint64{}}
 	for _, id := range all {
-		incarnations.Seats[id], incarnations.Voters = replicaOf(id), append(incarnations.Voters, replicaOf(id))
+		incarnations.ByNode[id], incarnations.Voters = replicaOf(id), append(incarnations.Voters, replicaOf(id))
 	}
 	v.put(append(append(memberNode("n1"), memberNode("n2")...), cart, incarnations)...)
 	var net direct
@@ -276,7 +276,7 @@ func TestMostAdvancedSurvivorBootstrapsNextGeneration(t *testing.T) {
 }
 
 func TestReplicaIsOrphanedAfterGroupRestartsEmpty(t *testing.T) {
-	for _, role := range []holdfast.Role{holdfast.RoleMember, holdfast.RoleAgent} {
+	for _, role := range []holdfast.Role{holdfast.RoleMember, holdfast.RoleWorker} {
 		t.Run(string(role), func(t *testing.T) {
 			v := withCart(t, "n1")
 			old := v.files("n1", "*")[0]
@@ -284,7 +284,7 @@ func TestReplicaIsOrphanedAfterGroupRestartsEmpty(t *testing.T) {
 			v.revoke("n1")
 			v.join("n2")
 			v.expect("n2", "$-1\r\n", "GET", "a")
-			v.put(&holdfast.Standing{Node: "n1", Role: role})
+			v.put(&holdfast.NodeStatus{Node: "n1", Role: role})
 			v.start("n1")
 			v.expect("n1", "$-1\r\n", "GET", "a")
 			if there, err := raftgroup.Exists(old + orphan); !there {
@@ -313,7 +313,7 @@ func TestAFormerHostKeepsWhatMayBeTheLastCopy(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for i, voter := range []holdfast.Standing{{Node: "n1", Liveness: holdfast.Dead}, {Node: "n1", Liveness: holdfast.Alive}} {
+	for i, voter := range []holdfast.NodeStatus{{Node: "n1", Liveness: holdfast.Dead}, {Node: "n1", Liveness: holdfast.Alive}} {
 		v.put(&voter)
 		err := h.reconcile(v.state.Snapshot(), map[string]string{})
 		if left := v.files("n2", "*"); err != nil || len(left) != 2-i || filepath.Ext(left[0]) != orphan {
@@ -360,7 +360,7 @@ func TestQuorumLoss(t *testing.T) {
 		"two of four are lost":              {"abcd", "abcd", "ab", "", true, true},
 		"two of four are lost, one is down": {"abcd", "abcd", "ab", "b", false, false},
 	} {
-		v := quorumView{self: replicaOf("a"), nodes: nodes{}, incarnations: &holdfast.SessionSeats{Seats: map[string]uint64{}}}
+		v := quorumView{self: replicaOf("a"), nodes: nodes{}, incarnations: &holdfast.Incarnations{ByNode: map[string]uint64{}}}
 		v.connected = func(id uint64) bool { return !strings.Contains(tc.down, v.nodes[id>>incarnationBits]) }
 		for node := range strings.SplitSeq("abcde", "") {
 			id := replicaOf(node)
@@ -372,7 +372,7 @@ func TestQuorumLoss(t *testing.T) {
 				v.incarnations.Voters = append(v.incarnations.Voters, id)
 			}
 			if strings.Contains(tc.seated, node) {
-				v.incarnations.Seats[node] = id
+				v.incarnations.ByNode[node] = id
 			}
 		}
 		if got, wait := v.lost(); got != tc.want || wait != tc.wait {
@@ -397,15 +397,15 @@ func TestSuccessor(t *testing.T) {
 		"a dead voter has a disk":      {logs: logs{"a": at(2, 9), "c": {}}, dead: "b", overdue: true, awaited: "b"},
 		"a dead voter had only memory": {logs: logs{"a": at(2, 8), "b": at(2, 9), "c": {}}, dead: "b", inMemory: true, best: "a"},
 	} {
-		incarnations := &holdfast.SessionSeats{Seats: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
-		nouns := []any{&holdfast.Standing{Node: tc.dead, Liveness: holdfast.Dead}}
+		incarnations := &holdfast.Incarnations{ByNode: map[string]uint64{}, Voters: []uint64{replicaOf("a"), replicaOf("b")}, Logs: map[uint64]holdfast.LogPosition{}}
+		nouns := []any{&holdfast.NodeStatus{Node: tc.dead, Liveness: holdfast.Dead}}
 		for _, node := range []string{"a", "b", "c"} {
-			nouns, incarnations.Seats[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
+			nouns, incarnations.ByNode[node] = append(nouns, &holdfast.Node{ID: node}), replicaOf(node)
 			if log, ok := tc.logs[node]; ok {
 				incarnations.Logs[replicaOf(node)] = log
 			}
 		}
-		if best, awaited := successor(store.NewSnapshot(1, nouns...), incarnations, tc.inMemory, tc.overdue); best != incarnations.Seats[tc.best] || awaited != tc.awaited {
+		if best, awaited := successor(store.NewSnapshot(1, nouns...), incarnations, tc.inMemory, tc.overdue); best != incarnations.ByNode[tc.best] || awaited != tc.awaited {
 			t.Errorf("%s: best %x, awaited %q", name, best, awaited)
 		}
 	}

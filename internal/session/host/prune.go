@@ -25,12 +25,12 @@ const (
 	generationFile = "generation"
 )
 
-func generationOf(incarnations *holdfast.SessionSeats) string {
-	return fmt.Sprintf("%d %016x\n", incarnations.Begun, incarnations.Founder)
+func generationOf(incarnations *holdfast.Incarnations) string {
+	return fmt.Sprintf("%d %016x\n", incarnations.Generation, incarnations.Founder)
 }
 
 // markGeneration writes the generationFile of a replica that is about to start.
-func markGeneration(dir string, incarnations *holdfast.SessionSeats) error {
+func markGeneration(dir string, incarnations *holdfast.Incarnations) error {
 	path := filepath.Join(dir, generationFile)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -55,7 +55,7 @@ func (h *Host) replicaDirs(id string) (replicas, orphans []string, err error) {
 }
 
 // removeReplicas retires this node's directories of a keyspace whose group continues without it.
-func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.SessionSpace) error {
+func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.Keyspace) error {
 	stale, _, err := h.replicaDirs(s.ID)
 	if err != nil || len(stale) == 0 {
 		return err
@@ -70,7 +70,7 @@ func (h *Host) removeReplicas(snap *store.Snapshot, s *holdfast.SessionSpace) er
 }
 
 // prune retires all directories of a keyspace except that of the given incarnation.
-func (h *Host) prune(s *holdfast.SessionSpace, incarnation uint64) error {
+func (h *Host) prune(s *holdfast.Keyspace, incarnation uint64) error {
 	stale, _, err := h.replicaDirs(s.ID)
 	stale = slices.DeleteFunc(stale, func(path string) bool { return path == h.replicaDir(s.ID, incarnation) })
 	if err != nil || len(stale) == 0 {
@@ -79,8 +79,8 @@ func (h *Host) prune(s *holdfast.SessionSpace, incarnation uint64) error {
 	// The commit proves that the incarnation is current, and that no earlier attempt to register
 	// another can still succeed.
 	var current *store.Snapshot
-	_, err = h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.SessionSeats) error {
-		if current = snap; incarnations.Seats[h.cfg.Node] != incarnation {
+	_, err = h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.Incarnations) error {
+		if current = snap; incarnations.ByNode[h.cfg.Node] != incarnation {
 			return errStale
 		}
 		return nil
@@ -93,7 +93,7 @@ func (h *Host) prune(s *holdfast.SessionSpace, incarnation uint64) error {
 
 // retire deletes the redundant directories among dirs and keeps the others as orphans. None may
 // belong to a current incarnation.
-func (h *Host) retire(snap *store.Snapshot, s *holdfast.SessionSpace, dirs []string) (err error) {
+func (h *Host) retire(snap *store.Snapshot, s *holdfast.Keyspace, dirs []string) (err error) {
 	for _, dir := range dirs {
 		if h.redundant(snap, s, dir) {
 			err = os.RemoveAll(dir)
@@ -109,9 +109,9 @@ func (h *Host) retire(snap *store.Snapshot, s *holdfast.SessionSpace, dirs []str
 
 // redundant reports whether a stale directory is known to hold no acknowledged write that the group
 // lacks.
-func (h *Host) redundant(snap *store.Snapshot, s *holdfast.SessionSpace, dir string) bool {
+func (h *Host) redundant(snap *store.Snapshot, s *holdfast.Keyspace, dir string) bool {
 	incarnations := incarnationsOf(snap, s)
-	incarnation := incarnations.Seats[h.cfg.Node]
+	incarnation := incarnations.ByNode[h.cfg.Node]
 	generation, err := os.ReadFile(filepath.Join(dir, generationFile))
 	own, _ := raftgroup.Exists(h.replicaDir(s.ID, incarnation))
 	switch {
@@ -133,7 +133,7 @@ func (h *Host) redundant(snap *store.Snapshot, s *holdfast.SessionSpace, dir str
 }
 
 // keepOrphan renames a directory to *.orphan and tells the operator.
-func (h *Host) keepOrphan(s *holdfast.SessionSpace, dir string) error {
+func (h *Host) keepOrphan(s *holdfast.Keyspace, dir string) error {
 	_, older, err := h.replicaDirs(s.ID)
 	if err != nil {
 		return err

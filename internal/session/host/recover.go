@@ -14,9 +14,9 @@ import (
 // Recover touches no files, so the host may be running. It may be repeated until other nodes have
 // joined.
 func Recover(snap *store.Snapshot, tx *store.Tx, survivor string) {
-	for _, s := range snap.Spaces.All("") {
+	for _, s := range snap.Keyspaces.All("") {
 		incarnations := incarnationsOf(snap, s)
-		maps.DeleteFunc(incarnations.Seats, func(node string, _ uint64) bool { return node != survivor })
+		maps.DeleteFunc(incarnations.ByNode, func(node string, _ uint64) bool { return node != survivor })
 		tx.Put(incarnations)
 	}
 }

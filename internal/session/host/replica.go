@@ -26,9 +26,9 @@ func (h *Host) replicaDir(id string, incarnation uint64) string {
 
 // open starts this node's replica of a keyspace, creating it if needed. Only creating one needs the
 // cluster's quorum.
-func (h *Host) open(snap *store.Snapshot, s *holdfast.SessionSpace, limits keyspace.Limits, staleOK bool) error {
+func (h *Host) open(snap *store.Snapshot, s *holdfast.Keyspace, limits keyspace.Limits, staleOK bool) error {
 	incarnations := incarnationsOf(snap, s)
-	last := incarnations.Seats[h.cfg.Node]
+	last := incarnations.ByNode[h.cfg.Node]
 	next := newIncarnation(h.cfg.Node, last)
 	if !s.InMemory {
 		there, err := raftgroup.Exists(h.replicaDir(s.ID, last))
@@ -54,7 +54,7 @@ func (h *Host) open(snap *store.Snapshot, s *holdfast.SessionSpace, limits keysp
 
 // prepare calls create to fill the directory of the incarnation next, which will replace last. It
 // first prunes all other directories.
-func (h *Host) prepare(s *holdfast.SessionSpace, last, next uint64, create func(dir string) error) error {
+func (h *Host) prepare(s *holdfast.Keyspace, last, next uint64, create func(dir string) error) error {
 	if err := h.prune(s, last); err != nil {
 		return err
 	}
@@ -67,25 +67,25 @@ func (h *Host) prepare(s *holdfast.SessionSpace, last, next uint64, create func(
 
 // hasOtherVoter reports whether a voter other than self is on a live node. A dead node may never
 // return, so it does not justify deleting a copy.
-func hasOtherVoter(snap *store.Snapshot, incarnations *holdfast.SessionSeats, self uint64) bool {
+func hasOtherVoter(snap *store.Snapshot, incarnations *holdfast.Incarnations, self uint64) bool {
 	nodes := nodesOf(snap)
 	return slices.ContainsFunc(currentReplicas(incarnations.Voters, incarnations, nodes), func(id uint64) bool {
 		node, _ := nodes.of(id)
-		return id != self && !snap.Standing(node).Dead()
+		return id != self && !snap.NodeStatus(node).Dead()
 	})
 }
 
 // discard revokes the incarnation of a corrupt replica, so that the next reconcile creates a new
 // one. The last copy is left for the operator to repair.
-func (h *Host) discard(s *holdfast.SessionSpace, incarnation uint64, cause error) error {
-	_, err := h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.SessionSeats) error {
-		if incarnations.Seats[h.cfg.Node] != incarnation {
+func (h *Host) discard(s *holdfast.Keyspace, incarnation uint64, cause error) error {
+	_, err := h.updateIncarnations(s, func(snap *store.Snapshot, _ *store.Tx, incarnations *holdfast.Incarnations) error {
+		if incarnations.ByNode[h.cfg.Node] != incarnation {
 			return errStale
 		}
 		if !hasOtherVoter(snap, incarnations, incarnation) {
 			return fmt.Errorf("no other living node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, incarnation))
 		}
-		delete(incarnations.Seats, h.cfg.Node)
+		delete(incarnations.ByNode, h.cfg.Node)
 		return nil
 	})
 	if err != nil {
@@ -98,17 +98,17 @@ func (h *Host) discard(s *holdfast.SessionSpace, incarnation uint64, cause error
 // maintain closes a replica that cannot continue, which the next reconcile replaces. Otherwise it
 // handles quorum loss and membership changes.
 func (h *Host) maintain(snap *store.Snapshot, hosts []string, s *space) error {
-	incarnations, failed := incarnationsOf(snap, &s.SessionSpace), s.group.Failed()
-	if failed != nil || incarnations.Seats[h.cfg.Node] != s.replica || h.wiped(s) {
+	incarnations, failed := incarnationsOf(snap, &s.Keyspace), s.group.Failed()
+	if failed != nil || incarnations.ByNode[h.cfg.Node] != s.replica || h.wiped(s) {
 		if failed == nil {
 			delete(h.retryAt, s.ID)
 		}
 		if err := h.close(s); err != nil || !errors.Is(failed, raftgroup.ErrCorrupt) {
 			return err
 		}
-		return h.discard(&s.SessionSpace, s.replica, failed)
+		return h.discard(&s.Keyspace, s.replica, failed)
 	}
-	h.server.Settle(s.name(), s.limits)
+	h.server.SetLimits(s.name(), s.limits)
 	if incarnations.Sealed {
 		return h.elect(snap, s, incarnations)
 	}

@@ -211,7 +211,7 @@ func Transaction(watched []Watch, queue []byte) [][]byte {
 }
 
 // Echo returns a command that replies with the given encoded reply.
-func Say(reply []byte) [][]byte { return [][]byte{[]byte("HOLDFAST.SAY"), reply} }
+func Echo(reply []byte) [][]byte { return [][]byte{[]byte("HOLDFAST.SAY"), reply} }
 
 func (c *Call) exec() {
 	unchanged, ok := c.unchanged(c.Args[1])

@@ -45,7 +45,7 @@ const (
 
 // Prefault prepares new memory on another goroutine until stop is called, to speed up bulk loads.
 // The caller must hold the lock.
-func (s *Space) Hurry() (stop func()) {
+func (s *Space) Prefault() (stop func()) {
 	a := &prefaulter{ready: make(chan []byte, maxPrefaulted), end: make(chan struct{})}
 	s.slab.prefaulter = a
 	return func() {

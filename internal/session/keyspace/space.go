@@ -95,7 +95,7 @@ func (l Limits) WithDefaults() Limits {
 func (s *Space) Limits() (l Limits, stated bool) { return s.limits, s.limitsSet }
 
 // LimitsCommand returns the command that changes the limits. Existing data is kept.
-func SayLimits(l Limits) [][]byte {
+func LimitsCommand(l Limits) [][]byte {
 	args := [][]byte{[]byte("HOLDFAST.LIMITS")}
 	for _, n := range []int64{l.Keys, l.Bytes, int64(l.Key), int64(l.Value)} {
 		args = append(args, strconv.AppendInt(nil, n, 10))

@@ -334,7 +334,7 @@ func TestAFullSpaceRefusesAndNeverEvicts(t *testing.T) {
 // limits.
 func TestLimitsAreReplicated(t *testing.T) {
 	said := New(6, Limits{}, Hooks{})
-	batch := AppendCommand(AppendBatch(nil, 1, 1), 0, 2, SayLimits(Limits{Keys: 3}))
+	batch := AppendCommand(AppendBatch(nil, 1, 1), 0, 2, LimitsCommand(Limits{Keys: 3}))
 	if _, err := said.Apply(batch, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -92,7 +92,7 @@ func (d *disk) open(least, segment int64, space *keyspace.Space, mem *raft.Memor
 	}
 	space.Lock()
 	defer space.Unlock()
-	defer space.Hurry()()
+	defer space.Prefault()()
 	meta, err := d.loadSnapshot(space)
 	if err != nil && !errors.As(err, new(*fs.PathError)) && !errors.Is(err, wal.ErrCorrupt) {
 		err = fmt.Errorf("%w: %w", wal.ErrCorrupt, err) // the file was read, and its content is wrong

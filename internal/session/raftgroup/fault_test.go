@@ -46,7 +46,7 @@ func eachFault(t *testing.T, scenario func(*testing.T, Config)) {
 				}
 				return nil
 			}
-			scenario(t, Config{ID: 1, Dir: filepath.Join(t.TempDir(), "replica"), Cut: 2 << 10, segment: 2 << 10, files: wal.Files{Inject: inject}})
+			scenario(t, Config{ID: 1, Dir: filepath.Join(t.TempDir(), "replica"), CompactBytes: 2 << 10, segment: 2 << 10, files: wal.Files{Inject: inject}})
 		})
 		return ops
 	}

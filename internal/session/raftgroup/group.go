@@ -40,15 +40,15 @@ type Transport interface {
 
 // Config of a Group.
 type Config struct {
-	ID        uint64          // this replica's nonzero Raft ID; a replica that lost its log needs a new one
-	Voters    []uint64        // voters of a new group; empty when joining
-	Dir       string          // log directory; if "", changes are acknowledged once a majority has them in memory
-	Space     *keyspace.Space // must be empty; owned by the group afterwards
-	Transport Transport       // nil for a group of one
-	Tick      time.Duration   // default 100 ms; an election starts after 10 to 20 ticks
-	Cut       int64           // log bytes that trigger a snapshot, unless the state is larger; default 64 MiB
-	Now       func() time.Time
-	Log       *slog.Logger
+	ID           uint64          // this replica's nonzero Raft ID; a replica that lost its log needs a new one
+	Voters       []uint64        // voters of a new group; empty when joining
+	Dir          string          // log directory; if "", changes are acknowledged once a majority has them in memory
+	Space        *keyspace.Space // must be empty; owned by the group afterwards
+	Transport    Transport       // nil for a group of one
+	Tick         time.Duration   // default 100 ms; an election starts after 10 to 20 ticks
+	CompactBytes int64           // log bytes that trigger a snapshot, unless the state is larger; default 64 MiB
+	Now          func() time.Time
+	Log          *slog.Logger
 
 	files   wal.Files
 	segment int64 // size of the log's segments; 0: the default
@@ -83,8 +83,8 @@ func Start(cfg Config) (*Group, error) {
 	if cfg.Tick == 0 {
 		cfg.Tick = 100 * time.Millisecond
 	}
-	if cfg.Cut == 0 {
-		cfg.Cut = 64 << 20
+	if cfg.CompactBytes == 0 {
+		cfg.CompactBytes = 64 << 20
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -138,7 +138,7 @@ func (g *Group) load(mem *raft.MemoryStorage) (logged int64, err error) {
 	return 0, mem.ApplySnapshot(&raftpb.Snapshot{Metadata: meta})
 }
 
-func (g *Group) leastTail() int64 { return g.cfg.Cut / 16 }
+func (g *Group) leastTail() int64 { return g.cfg.CompactBytes / 16 }
 
 // initialSnapshot returns the snapshot metadata that a new group's log starts from.
 func initialSnapshot(voters []uint64) *raftpb.SnapshotMetadata {
@@ -258,7 +258,7 @@ func (g *Group) step(ctx context.Context) error {
 			}
 		}
 	}
-	if g.disk != nil && g.core.logged > g.cfg.Cut && !g.compacting && g.core.logged > g.stateSize() {
+	if g.disk != nil && g.core.logged > g.cfg.CompactBytes && !g.compacting && g.core.logged > g.stateSize() {
 		g.compact()
 	}
 	return nil

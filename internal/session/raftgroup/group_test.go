@@ -47,7 +47,7 @@ func (c *cluster) start(t *testing.T, id uint64, voters []uint64) *Group {
 	if c.dir != "" {
 		dir = filepath.Join(c.dir, fmt.Sprint(id))
 	}
-	g, err := Start(Config{ID: id, Voters: voters, Dir: dir, Space: space, Transport: c, Tick: 20 * time.Millisecond, Cut: 64 << 10})
+	g, err := Start(Config{ID: id, Voters: voters, Dir: dir, Space: space, Transport: c, Tick: 20 * time.Millisecond, CompactBytes: 64 << 10})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -409,7 +409,7 @@ func logBytes(t *testing.T, mem *raft.MemoryStorage) (n int64) {
 func TestTheLogIsBoundedInBytes(t *testing.T) {
 	const size = 256 << 10
 	dir := t.TempDir()
-	g, err := Start(Config{ID: 1, Voters: []uint64{1}, Dir: dir, Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), Cut: 4 * size, segment: 2 * size})
+	g, err := Start(Config{ID: 1, Voters: []uint64{1}, Dir: dir, Space: keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{}), CompactBytes: 4 * size, segment: 2 * size})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ type response struct {
 	Revision int64
 	Entries  []entry // range; the changes of one commit for watch
 	Lease    int64
-	Failure  *holdfast.Failure
+	Failure  *holdfast.WireError
 }
 
 type entry struct {

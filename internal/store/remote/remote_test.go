@@ -118,7 +118,7 @@ func TestValuesAreRedacted(t *testing.T) {
 		first, _, _ := bytes.Cut(value, []byte(" "))
 		return first
 	}
-	defer serve(t, path, kv, remote.Access{Shorten: shorten})()
+	defer serve(t, path, kv, remote.Access{Redact: shorten})()
 	client := remote.Dial(remote.Unix(path))
 	entries, _, err := client.Range(t.Context(), "")
 	if err != nil || len(entries) != 2 || string(entries[0].Value) != "open" || entries[0].Revision != revision {

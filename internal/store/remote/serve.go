@@ -17,8 +17,8 @@ type Access struct {
 	Read func(key string) bool // other keys are hidden
 	// Redact returns the visible part of value, which it must not modify. The entry keeps its
 	// revision, so conditions on it still hold.
-	Shorten func(key string, value []byte) []byte
-	Write   func(op store.Op) bool // a commit with any other write fails with ErrInvalid
+	Redact func(key string, value []byte) []byte
+	Write  func(op store.Op) bool // a commit with any other write fails with ErrInvalid
 	// NoLeases refuses leases, and therefore Store.Campaign.
 	NoLeases bool
 }
@@ -31,8 +31,8 @@ func (a Access) show(entries []store.Entry) []entry {
 			continue
 		}
 		shown := entry{e.Key, e.Value, e.Value == nil, e.Revision}
-		if a.Shorten != nil && !shown.Deleted {
-			shown.Value = a.Shorten(e.Key, e.Value)
+		if a.Redact != nil && !shown.Deleted {
+			shown.Value = a.Redact(e.Key, e.Value)
 		}
 		out = append(out, shown)
 	}
@@ -97,7 +97,7 @@ func (s *session) run(ctx context.Context) {
 			s.grant(ctx, req)
 			return
 		default:
-			err = s.out.Encode(response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no method %q", req.Method))})
+			err = s.out.Encode(response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "no method %q", req.Method))})
 		}
 		if err != nil {
 			return
@@ -107,7 +107,7 @@ func (s *session) run(ctx context.Context) {
 
 func (s *session) serveRange(ctx context.Context, req request) response {
 	entries, revision, err := s.kv.Range(ctx, req.Prefix)
-	return response{Revision: revision, Entries: s.access.show(entries), Failure: holdfast.FailureOf(err)}
+	return response{Revision: revision, Entries: s.access.show(entries), Failure: holdfast.NewWireError(err)}
 }
 
 func (s *session) commit(ctx context.Context, req request) response {
@@ -119,11 +119,11 @@ func (s *session) commit(ctx context.Context, req request) response {
 		}
 		ops[i] = store.Op{Key: op.Key, Value: value, Lease: op.Lease}
 		if s.access.Write != nil && !s.access.Write(ops[i]) {
-			return response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
+			return response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
 		}
 	}
 	revision, err := s.kv.Commit(ctx, req.Conditions, ops)
-	return response{Revision: revision, Failure: holdfast.FailureOf(err)}
+	return response{Revision: revision, Failure: holdfast.NewWireError(err)}
 }
 
 // watch streams batches until either side ends.
@@ -131,7 +131,7 @@ func (s *session) watch(ctx context.Context, req request) {
 	ctx, cancel := s.untilHangUp(ctx)
 	defer cancel()
 	batches, err := s.kv.Watch(ctx, req.Prefix, req.From)
-	if s.out.Encode(response{Failure: holdfast.FailureOf(err)}) != nil || err != nil {
+	if s.out.Encode(response{Failure: holdfast.NewWireError(err)}) != nil || err != nil {
 		return
 	}
 	for b := range batches {
@@ -146,12 +146,12 @@ func (s *session) grant(ctx context.Context, req request) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if s.access.NoLeases {
-		s.out.Encode(response{Failure: holdfast.FailureOf(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
+		s.out.Encode(response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
 		return
 	}
 	lease, err := s.kv.Grant(ctx, req.TTL)
 	if err != nil {
-		s.out.Encode(response{Failure: holdfast.FailureOf(err)}) //nolint:errcheck // the connection ends next
+		s.out.Encode(response{Failure: holdfast.NewWireError(err)}) //nolint:errcheck // the connection ends next
 		return
 	}
 	if s.out.Encode(response{Lease: lease.ID()}) != nil {
@@ -173,7 +173,7 @@ func (s *session) grant(ctx context.Context, req request) {
 		return
 	}
 	stop()
-	s.out.Encode(response{Failure: holdfast.FailureOf(lease.Revoke(ctx))}) //nolint:errcheck // the connection ends next
+	s.out.Encode(response{Failure: holdfast.NewWireError(lease.Revoke(ctx))}) //nolint:errcheck // the connection ends next
 }
 
 // untilHangUp returns a context that is also canceled when the client disconnects. A watching

@@ -186,7 +186,7 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 	if err := errors.Join(errs...); err != nil {
 		return err // do not claim that all were sent
 	}
-	if err := errors.Join(c.Send(Message{Kind: Listeners}), c.Within(readyTimeout)); err != nil {
+	if err := errors.Join(c.Send(Message{Kind: Listeners}), c.SetTimeout(readyTimeout)); err != nil {
 		return err
 	}
 	m, files, err := c.Receive()
@@ -201,7 +201,7 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 }
 
 // SetTimeout sets the deadline for Receive to d from now. Zero removes the deadline.
-func (c *Conn) Within(d time.Duration) error {
+func (c *Conn) SetTimeout(d time.Duration) error {
 	if d == 0 {
 		return c.conn.SetReadDeadline(time.Time{})
 	}
@@ -212,7 +212,7 @@ func (c *Conn) Within(d time.Duration) error {
 func (c *Conn) Close() error { return c.conn.Close() }
 
 // State is what a successor inherits from the old process. A nil State is empty.
-type Estate struct {
+type State struct {
 	*Conn
 	mu        sync.Mutex
 	listeners map[string][]int
@@ -222,7 +222,7 @@ type Estate struct {
 const claimTimeout = 10 * time.Second
 
 // Claim requests the sockets of the process listening at path. It returns nil if there is none.
-func Claim(path string) (*Estate, error) {
+func Claim(path string) (*State, error) {
 	c, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: path, Net: "unixpacket"})
 	if err != nil {
 		return nil, nil //nolint:nilerr // no old process to take over from
@@ -234,17 +234,17 @@ func Claim(path string) (*Estate, error) {
 	if err != nil {
 		return nil, err
 	}
-	return e, e.Within(0)
+	return e, e.SetTimeout(0)
 }
 
 // Inherit receives the listening sockets of the process at the other end of c.
-func Inherit(c *Conn) (*Estate, error) {
-	e := &Estate{Conn: c, listeners: map[string][]int{}}
+func Inherit(c *Conn) (*State, error) {
+	e := &State{Conn: c, listeners: map[string][]int{}}
 	for {
 		m, files, err := c.Receive()
 		switch {
 		case err != nil:
-			e.Refuse()
+			e.Abort()
 			return nil, fmt.Errorf("inherit listeners: %w", err)
 		case m.Kind == Listeners:
 			return e, nil
@@ -254,7 +254,7 @@ func Inherit(c *Conn) (*Estate, error) {
 }
 
 // Take returns the sockets that listen at name, or nil. The caller owns them.
-func (e *Estate) Take(name string) []int {
+func (e *State) Take(name string) []int {
 	if e == nil {
 		return nil
 	}
@@ -267,7 +267,7 @@ func (e *Estate) Take(name string) []int {
 
 // Abort cancels the handover and closes the listeners that were not taken. The old process keeps
 // serving.
-func (e *Estate) Refuse() {
+func (e *State) Abort() {
 	if e == nil {
 		return
 	}
@@ -277,12 +277,12 @@ func (e *Estate) Refuse() {
 
 // Begin tells the old process that this one is accepting connections. It closes the listeners that
 // were not taken.
-func (e *Estate) Begin() error {
+func (e *State) Begin() error {
 	e.closeRest()
 	return e.Send(Message{Kind: Ready})
 }
 
-func (e *Estate) closeRest() {
+func (e *State) closeRest() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, files := range e.listeners {

@@ -26,7 +26,7 @@ func Exit(fd, pid int, startTime uint64) (code int, ended bool) {
 	if err == nil {
 		return code, ended
 	}
-	if !Ended(fd) { // not our child
+	if !Exited(fd) { // not our child
 		return 0, false
 	}
 	if s, err := ReadStat(pid); err == nil && s.State == 'Z' && s.StartTime == startTime {

@@ -82,7 +82,7 @@ func (p *Process) Until(done func(fd int) bool) error {
 func (p *Process) Wait(ctx context.Context) error {
 	defer p.file.SetReadDeadline(time.Time{})                                          //nolint:errcheck // clear the deadline of a canceled wait
 	defer context.AfterFunc(ctx, func() { p.file.SetReadDeadline(time.Unix(1, 0)) })() //nolint:errcheck // as above
-	err := p.Until(Ended)
+	err := p.Until(Exited)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -90,13 +90,13 @@ func (p *Process) Wait(ctx context.Context) error {
 }
 
 // Exited reports whether the pidfd's process has exited.
-func Ended(fd int) bool {
+func Exited(fd int) bool {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
 	return err == nil && n > 0
 }
 
 // Terminate sends SIGTERM to a process and waits for it to exit. A missing process is not an error.
-func End(ctx context.Context, pid int) error { return end(ctx, pid, unix.SIGTERM) }
+func Terminate(ctx context.Context, pid int) error { return end(ctx, pid, unix.SIGTERM) }
 
 // Kill is like Terminate but sends SIGKILL.
 func Kill(ctx context.Context, pid int) error { return end(ctx, pid, unix.SIGKILL) }

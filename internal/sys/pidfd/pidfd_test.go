@@ -47,7 +47,7 @@ func TestWaitAndTerminate(t *testing.T) {
 	}
 	waited := make(chan error, 1)
 	go func() { waited <- p.Wait(t.Context()) }()
-	if err := End(t.Context(), pid); err != nil {
+	if err := Terminate(t.Context(), pid); err != nil {
 		t.Errorf("end: %v", err)
 	}
 	if err := <-waited; err != nil {
@@ -60,7 +60,7 @@ func TestWaitAndTerminate(t *testing.T) {
 	if _, err := Open(pid); !errors.Is(err, os.ErrProcessDone) {
 		t.Errorf("open one that is gone: %v", err)
 	}
-	if err := End(t.Context(), pid); err != nil {
+	if err := Terminate(t.Context(), pid); err != nil {
 		t.Errorf("end one that is gone: %v", err)
 	}
 }

@@ -70,6 +70,6 @@ func seedSessions(tx *store.Tx, mode string) error {
 	}}); err != nil {
 		return err
 	}
-	tx.Put(&holdfast.SessionSpace{App: "bench", Service: "web", ID: "bench", Password: benchSecret})
+	tx.Put(&holdfast.Keyspace{App: "bench", Service: "web", ID: "bench", Password: benchSecret})
 	return nil
 }

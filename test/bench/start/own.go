@@ -26,7 +26,7 @@ type own struct {
 	rt    container.Runtime
 	image *image
 	dir   string
-	park  container.ParkOptions
+	park  container.SandboxOptions
 	cold  bool // parking is part of what is measured
 	next  atomic.Int64
 
@@ -123,7 +123,7 @@ func bySocket(ctx context.Context, dir, name string, image *image) (*own, error)
 		return nil, errors.Join(err, client.Close())
 	}
 	return newOwn(client, dir, image, func() error {
-		err := errors.Join(client.Close(), pidfd.End(context.WithoutCancel(ctx), pid)) // its runtime lets go of the cgroups last
+		err := errors.Join(client.Close(), pidfd.Terminate(context.WithoutCancel(ctx), pid)) // its runtime lets go of the cgroups last
 		removeCgroups(cfg.Runtime.CgroupParent)
 		return err
 	})
@@ -172,7 +172,7 @@ func (o *own) start(ctx context.Context) (time.Duration, error) {
 	id := fmt.Sprintf("bench-%d", o.next.Add(1))
 	spec := container.Spec{ID: id, OCI: oci, Rootfs: o.image.rootfs, Log: container.Log{Path: filepath.Join(o.dir, id+".log")}}
 	began := monotonic()
-	sandbox, err := o.rt.Park(ctx, o.park)
+	sandbox, err := o.rt.Prewarm(ctx, o.park)
 	if err != nil {
 		return 0, err
 	}

@@ -47,7 +47,7 @@ const (
 	// SIGCHLD. It must be the last op.
 	OpHold
 	// OpReply replies with success and the registers, then waits for the next program.
-	OpAnswer
+	OpReply
 	// OpFail fails with the error that Try remembered, else with Args[0].
 	OpFail
 	// OpByte fails with errno Args[2] unless the byte at Args[0] equals Args[1].
@@ -71,7 +71,7 @@ type Header struct {
 
 // Reply is a child's reply to a program, followed by its registers. A successful execve closes the
 // socket instead.
-type Answer struct {
+type Reply struct {
 	Index int32 // of the op that failed
 	Errno int32 // 0: success
 	PID   int64 // of OpFork's child

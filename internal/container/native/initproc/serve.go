@@ -14,7 +14,7 @@ var (
 	}
 	header   Header
 	response struct {
-		Answer
+		Reply
 		regs [Registers]int64
 	}
 	control [8 + MaxFiles/2]uint64
@@ -193,7 +193,7 @@ func step(op *Op) (uintptr, syscall.Errno) {
 	case OpHold:
 		forked = 0
 		becomeInit()
-	case OpAnswer:
+	case OpReply:
 		response.Errno = 0
 		reply()
 		return 0, 0
