@@ -88,7 +88,7 @@ func (a *app) agentCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return quietEnd(cmd.Context(), a.Agent(cmd.Context(), opt))
+			return ignoreShutdown(cmd.Context(), a.Agent(cmd.Context(), opt))
 		},
 	}
 	f.register(cmd.Flags())
@@ -222,8 +222,8 @@ func (a *app) logger(format, level string) (*slog.Logger, error) {
 	return nil, usage("--log-format %s: want text or json", format)
 }
 
-// quietEnd drops the error caused by a requested shutdown.
-func quietEnd(ctx context.Context, err error) error {
+// ignoreShutdown drops the error caused by a requested shutdown.
+func ignoreShutdown(ctx context.Context, err error) error {
 	if ctx.Err() != nil && (err == nil || holdfast.KindOf(err) == nil) {
 		return nil
 	}
@@ -240,7 +240,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return quietEnd(cmd.Context(), a.Gateway(cmd.Context(), opt))
+			return ignoreShutdown(cmd.Context(), a.Gateway(cmd.Context(), opt))
 		},
 	}
 	f.registerShared(cmd.Flags())
@@ -257,7 +257,7 @@ func (a *app) sessionStoreCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return quietEnd(cmd.Context(), a.SessionStore(cmd.Context(), opt))
+			return ignoreShutdown(cmd.Context(), a.SessionStore(cmd.Context(), opt))
 		},
 	}
 	f.registerShared(cmd.Flags())
@@ -273,7 +273,7 @@ func (a *app) tunnelCommand() *cobra.Command {
 			if err != nil || mtu <= 0 {
 				return usage("MTU %s: want a number of bytes", given[1])
 			}
-			return quietEnd(cmd.Context(), a.Tunnel(cmd.Context(), given[0], mtu))
+			return ignoreShutdown(cmd.Context(), a.Tunnel(cmd.Context(), given[0], mtu))
 		},
 	}
 }

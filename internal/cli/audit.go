@@ -32,7 +32,7 @@ func (a *app) auditCommand() *cobra.Command {
 			defer a.watchQuorum(cmd.Context(), follow)()
 			for e, err := range a.api().Audit(cmd.Context(), api.AuditRequest{App: app, Since: from, Tail: n, Follow: follow}) {
 				if err != nil && follow {
-					return leftWatching(err)
+					return silenceInterrupt(err)
 				}
 				if err == nil {
 					err = a.printAudit(e, named)

@@ -181,8 +181,8 @@ func (b *progressView) facts() []fact {
 // errStopped marks a job that was canceled, by the user or because another job failed.
 var errStopped = errors.New("stopped")
 
-// faultOf returns the error to display for a job: errStopped if it failed after ctx was canceled.
-func faultOf(ctx context.Context, err error) error {
+// jobError returns the error to display for a job: errStopped if it failed after ctx was canceled.
+func jobError(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return errStopped
 	}

@@ -92,7 +92,7 @@ func (a *app) restartCommand() *cobra.Command {
 		Example: "  holdfast restart api",
 	}, func() serviceCall { return within.of(a.api().Restart) })
 	within.register(cmd)
-	anyway(cmd, "no-deps")
+	noopFlags(cmd, "no-deps")
 	cmd.PreRun = func(cmd *cobra.Command, services []string) { a.noteChangedFiles(cmd.Context(), services) }
 	return cmd
 }

@@ -165,8 +165,8 @@ func (a *app) isRemote() bool {
 	return err == nil && c.context != localContext
 }
 
-// here returns an error if a local-only command was given a context.
-func (a *app) here(what string) error {
+// requireLocal returns an error if a local-only command was given a context.
+func (a *app) requireLocal(what string) error {
 	if a.context+a.node != "" && a.isRemote() {
 		return usage("%s is about this machine: it takes no --context and no --node", what)
 	}
@@ -253,8 +253,8 @@ func (a *app) hostOf() string {
 	return host
 }
 
-// where describes the endpoint that commands are sent to.
-func (a *app) where() string {
+// endpointName describes the endpoint that commands are sent to.
+func (a *app) endpointName() string {
 	c, err := a.choice()
 	switch {
 	case err != nil || c.context == localContext:
@@ -392,14 +392,14 @@ func (a *app) printContexts(views []contextView) error {
 		case v.Error != "":
 			t.row(name, "", "", "cannot be read", "")
 		default:
-			t.row(name, v.User, v.Cluster, strings.Join(slices.Sorted(maps.Values(v.Nodes)), " "), goodFor(a.Now(), v.Expires))
+			t.row(name, v.User, v.Cluster, strings.Join(slices.Sorted(maps.Values(v.Nodes)), " "), expiresIn(a.Now(), v.Expires))
 		}
 	}
 	return t.write(a.Stdout)
 }
 
-// goodFor formats the time until a certificate expires.
-func goodFor(now, until time.Time) string {
+// expiresIn formats the time until a certificate expires.
+func expiresIn(now, until time.Time) string {
 	if !until.After(now) {
 		return "expired"
 	}

@@ -42,7 +42,7 @@ func (a *app) cpCommand() *cobra.Command {
 		},
 	}
 	indexFlag(cmd, &index)
-	anyway(cmd, "a|archive")
+	noopFlags(cmd, "a|archive")
 	return cmd
 }
 

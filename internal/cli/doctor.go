@@ -18,7 +18,7 @@ func (a *app) doctorCommand() *cobra.Command {
 			"changes nothing. Exits with a non-zero code when containers cannot run here or the node has no\n" +
 			"quorum.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := a.here("doctor"); err != nil {
+			if err := a.requireLocal("doctor"); err != nil {
 				return err
 			}
 			local := api.Dial(a.socketPath())
@@ -34,7 +34,7 @@ func (a *app) doctorCommand() *cobra.Command {
 			}
 			opt.DataDir = cmp.Or(info.DataDir, opt.DataDir)
 			checks := a.Examine(cmd.Context(), opt, running)
-			checks = append(checks, a.examineAgent(info, running)...)
+			checks = append(checks, a.agentChecks(info, running)...)
 			if info.Stale == nil {
 				return a.printChecks(checks)
 			}
@@ -47,8 +47,8 @@ func (a *app) doctorCommand() *cobra.Command {
 	}
 }
 
-// examineAgent returns the checks derived from the running agent's info.
-func (a *app) examineAgent(info api.Info, running bool) []api.Check {
+// agentChecks returns the checks derived from the running agent's info.
+func (a *app) agentChecks(info api.Info, running bool) []api.Check {
 	if !running {
 		return []api.Check{{What: "agent", Found: "none runs: holdfast up starts one"}}
 	}

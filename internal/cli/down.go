@@ -51,7 +51,7 @@ func (a *app) downCommand() *cobra.Command {
 	fl.BoolVarP(&f.detach, "detach", "d", false, "return once the change is accepted, without waiting")
 	fl.BoolVar(&f.dryRun, "dry-run", false, "print the planned changes without applying them")
 	f.register(cmd)
-	anyway(cmd, "remove-orphans")
+	noopFlags(cmd, "remove-orphans")
 	return cmd
 }
 

@@ -36,8 +36,8 @@ type drill struct {
 	force bool
 }
 
-// drilled is the result of a drill.
-type drilled struct {
+// drillResult is the result of a drill.
+type drillResult struct {
 	Service  string            `json:"service"`
 	Node     string            `json:"node,omitempty"` // the node that was killed
 	Back     holdfast.Duration `json:"backAfter,omitempty"`
@@ -51,7 +51,7 @@ type drilled struct {
 	Longest  holdfast.Duration `json:"longest"`
 	Sessions int               `json:"sessions"`     // number of sessions tracked
 	Gone     int               `json:"sessionsGone"` // tracked sessions lost before they expired
-	Promised *api.FaultOutcome   `json:"promised"`
+	Promised *api.FaultOutcome `json:"promised"`
 }
 
 func (a *app) drillCommand() *cobra.Command {
@@ -102,11 +102,11 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	if victim.Service != service {
 		return usage("drill %s: give the name of a service; %s is one replica", service, service)
 	}
-	if err := a.aim(ctx, &d, victim); err != nil {
+	if err := a.chooseTarget(ctx, &d, victim); err != nil {
 		return err
 	}
-	out := drilled{Service: service, Node: d.on, Asked: d.url}
-	if err := a.mayStrike(ctx, victim, d, &out); err != nil {
+	out := drillResult{Service: service, Node: d.on, Asked: d.url}
+	if err := a.checkDrill(ctx, victim, d, &out); err != nil {
 		return err
 	}
 	before, err := a.sessionsOf(ctx, victim)
@@ -143,28 +143,28 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	return a.report(&out)
 }
 
-// mayStrike records in out the replicas to kill and the predicted outcome. It returns an error if
+// checkDrill records in out the replicas to kill and the predicted outcome. It returns an error if
 // the drill must not run.
-func (a *app) mayStrike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) (err error) {
+func (a *app) checkDrill(ctx context.Context, victim api.ReplicaView, d drill, out *drillResult) (err error) {
 	fault := api.FaultReplicaDies
 	if d.on != "" {
 		fault = api.FaultNodeDown
 	}
-	switch out.Promised, err = a.promised(ctx, victim, fault); {
+	switch out.Promised, err = a.predictedOutcome(ctx, victim, fault); {
 	case err != nil:
 	case out.Promised == nil:
 		err = holdfast.Errorf(holdfast.ErrInvalid, "service %s is no server: nobody notices when its replicas end", victim.Service)
 	case d.on != "":
 		out.Killed, err = a.mayKillNode(ctx, victim, d)
 	default:
-		out.Killed, err = []string{victim.ID}, d.dares(victim.Service, out.Promised)
+		out.Killed, err = []string{victim.ID}, d.checkHarm(victim.Service, out.Promised)
 	}
 	return err
 }
 
-// dares returns ErrConflict if the drill would harm a service and the user did not allow that. p is
+// checkHarm returns ErrConflict if the drill would harm a service and the user did not allow that. p is
 // nil for a job.
-func (d drill) dares(service string, p *api.FaultOutcome) error {
+func (d drill) checkHarm(service string, p *api.FaultOutcome) error {
 	switch {
 	case d.force || p != nil && p.Safe:
 		return nil
@@ -175,8 +175,8 @@ func (d drill) dares(service string, p *api.FaultOutcome) error {
 		service, p.Fault, p.Lost, p.Until)
 }
 
-// aim determines the request that the drill uses as load.
-func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
+// chooseTarget determines the request that the drill uses as load.
+func (a *app) chooseTarget(ctx context.Context, d *drill, victim api.ReplicaView) error {
 	if d.url != "" {
 		return nil
 	}
@@ -198,9 +198,9 @@ func (a *app) aim(ctx context.Context, d *drill, victim api.ReplicaView) error {
 	return nil
 }
 
-// promised returns the outcome that `holdfast safety` predicts for a fault, or nil if the service
+// predictedOutcome returns the outcome that `holdfast safety` predicts for a fault, or nil if the service
 // is not a server.
-func (a *app) promised(ctx context.Context, victim api.ReplicaView, fault api.Fault) (*api.FaultOutcome, error) {
+func (a *app) predictedOutcome(ctx context.Context, victim api.ReplicaView, fault api.Fault) (*api.FaultOutcome, error) {
 	reports, err := a.api().Safety(ctx, victim.App)
 	if err != nil {
 		return nil, err
@@ -250,8 +250,8 @@ func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionV
 }
 
 // strike waits briefly, injects the fault, waits for recovery, and then waits briefly again.
-func (a *app) strike(ctx context.Context, victim api.ReplicaView, d drill, out *drilled) error {
-	before, err := a.well(ctx, victim)
+func (a *app) strike(ctx context.Context, victim api.ReplicaView, d drill, out *drillResult) error {
+	before, err := a.readyReplicas(ctx, victim)
 	switch {
 	case err != nil:
 	case d.on != "":
@@ -265,7 +265,7 @@ func (a *app) strike(ctx context.Context, victim api.ReplicaView, d drill, out *
 	return pause.For(ctx, drillAfter)
 }
 
-func (a *app) strikeReplica(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, out *drilled) error {
+func (a *app) strikeReplica(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, out *drillResult) error {
 	if err := pause.For(ctx, drillBefore); err != nil {
 		return err
 	}
@@ -279,9 +279,9 @@ func (a *app) strikeReplica(ctx context.Context, victim api.ReplicaView, before 
 
 // awaitReplaced waits until victim's service has as many ready replicas as before, not counting
 // those killed at begin.
-func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, begin time.Time, within time.Duration, out *drilled) error {
+func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, begin time.Time, within time.Duration, out *drillResult) error {
 	for {
-		now, err := a.well(ctx, victim)
+		now, err := a.readyReplicas(ctx, victim)
 		if err != nil {
 			return err
 		}
@@ -303,13 +303,13 @@ func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before 
 	}
 }
 
-// well returns the ready replicas of r's service.
-func (a *app) well(ctx context.Context, r api.ReplicaView) ([]api.ReplicaView, error) {
+// readyReplicas returns the ready replicas of r's service.
+func (a *app) readyReplicas(ctx context.Context, r api.ReplicaView) ([]api.ReplicaView, error) {
 	all, err := a.api().Replicas(ctx, r.App, r.Service, false)
 	return slices.DeleteFunc(all, func(other api.ReplicaView) bool { return !other.Status.Ready || other.Status.State.Ended() }), err
 }
 
-func (a *app) report(d *drilled) error {
+func (a *app) report(d *drillResult) error {
 	lost := d.Failed > 0 || d.Gone > 0
 	if a.json {
 		if err := a.printJSON(d); err != nil {

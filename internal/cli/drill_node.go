@@ -36,9 +36,9 @@ func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) 
 	}
 	services := slices.Sorted(maps.Keys(hit))
 	for _, name := range services {
-		p, err := a.promised(ctx, hit[name], api.FaultNodeDown)
+		p, err := a.predictedOutcome(ctx, hit[name], api.FaultNodeDown)
 		if err == nil {
-			err = d.dares(name, p)
+			err = d.checkHarm(name, p)
 		}
 		if err != nil {
 			return nil, err
@@ -55,7 +55,7 @@ func (a *app) mayKillNode(ctx context.Context, victim api.ReplicaView, d drill) 
 }
 
 // strikeNode kills a node, and waits until the service has as many ready replicas as before and the node is back.
-func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, dead time.Duration, out *drilled) error {
+func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []api.ReplicaView, dead time.Duration, out *drillResult) error {
 	if err := a.api().KillNode(ctx, out.Node, dead); err != nil {
 		return err
 	}

@@ -40,8 +40,8 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.text }
 
-// leftWatching suppresses the error message for ctrl-c, which is the normal way to stop watching.
-func leftWatching(err error) error {
+// silenceInterrupt suppresses the error message for ctrl-c, which is the normal way to stop watching.
+func silenceInterrupt(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return &exitError{code: exitInterrupted}
 	}
@@ -107,9 +107,9 @@ func argNames(use string) []string {
 	return names
 }
 
-// unread reports whether err is a pflag error for a flag before the command name. Cobra does not
+// isEarlyFlagError reports whether err is a pflag error for a flag before the command name. Cobra does not
 // pass those to flagError.
-func unread(err error) bool {
+func isEarlyFlagError(err error) bool {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
 	return errors.As(err, &unknown) || errors.As(err, &invalid)
@@ -140,8 +140,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	return usage("%s has no flag --%s (see %s --help)", cmd.CommandPath(), name, cmd.CommandPath())
 }
 
-// instead maps unsupported docker compose commands to their alternatives.
-var instead = map[string]string{
+// composeAlternatives maps unsupported docker compose commands to their alternatives.
+var composeAlternatives = map[string]string{
 	"commit":  "what is not in the image's Dockerfile is gone with the next release: put it there",
 	"export":  "holdfast cp SERVICE:/ - writes a replica's files as a tar",
 	"publish": "keep the Compose file in Git, or wherever others find it",
@@ -153,7 +153,7 @@ func unknownCommand(cmd *cobra.Command, given []string) error {
 	if len(given) == 0 {
 		return cmd.Help()
 	}
-	if what := instead[given[0]]; what != "" && cmd == cmd.Root() {
+	if what := composeAlternatives[given[0]]; what != "" && cmd == cmd.Root() {
 		return usage("%s has no command %q: %s", cmd.CommandPath(), given[0], what)
 	}
 	var known, below []string

@@ -41,7 +41,7 @@ func (a *app) eventsCommand() *cobra.Command {
 			defer a.watchQuorum(cmd.Context(), follow)()
 			for e, err := range a.api().Events(cmd.Context(), req) {
 				if err != nil && follow {
-					return leftWatching(err)
+					return silenceInterrupt(err)
 				}
 				if err != nil {
 					return err

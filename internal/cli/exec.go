@@ -160,7 +160,7 @@ func (a *app) attachCommand() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&noStdin, "no-stdin", false, "do not attach standard input")
 	indexFlag(cmd, &index)
-	anyway(cmd, "sig-proxy=false")
+	noopFlags(cmd, "sig-proxy=false")
 	return cmd
 }
 

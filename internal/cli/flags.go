@@ -16,12 +16,12 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// span is a duration flag. It accepts whole seconds, as docker compose does, or a Go duration.
+// durationFlag is a duration flag. It accepts whole seconds, as docker compose does, or a Go duration.
 // given is nil if the flag is unset.
-type span struct{ given *holdfast.Duration }
+type durationFlag struct{ given *holdfast.Duration }
 
 // Set implements pflag.Value.
-func (s *span) Set(text string) error {
+func (s *durationFlag) Set(text string) error {
 	d, err := time.ParseDuration(text)
 	if n, whole := strconv.ParseUint(text, 10, 31); whole == nil {
 		d, err = time.Duration(n)*time.Second, nil
@@ -34,7 +34,7 @@ func (s *span) Set(text string) error {
 }
 
 // String implements pflag.Value.
-func (s *span) String() string {
+func (s *durationFlag) String() string {
 	if s.given == nil {
 		return ""
 	}
@@ -42,10 +42,10 @@ func (s *span) String() string {
 }
 
 // Type implements pflag.Value.
-func (s *span) Type() string { return "seconds" }
+func (s *durationFlag) Type() string { return "seconds" }
 
 // grace is the flag for the replicas' stop grace period.
-type grace struct{ span }
+type grace struct{ durationFlag }
 
 func (g *grace) register(cmd *cobra.Command) {
 	cmd.Flags().VarP(g, "timeout", "t", "time from the stop signal to SIGKILL (default: stop_grace_period of the file)")
@@ -61,7 +61,7 @@ func (g *grace) of(call func(ctx context.Context, app, service string, grace *ho
 // waiting holds the flags that control whether and how long a command waits for services.
 type waiting struct {
 	detach, wait bool
-	most         span
+	most         durationFlag
 	starts       bool // wait for replicas to start even with detach
 }
 
@@ -111,17 +111,17 @@ func atIndex(ref string, index int) string {
 	return logName(ref, index)
 }
 
-// also adds a hidden alias with docker compose's name for a flag.
-func also(flags *pflag.FlagSet, name, theirs string) {
+// aliasFlag adds a hidden alias with docker compose's name for a flag.
+func aliasFlag(flags *pflag.FlagSet, name, theirs string) {
 	f := *flags.Lookup(name)
 	f.Name, f.Shorthand, f.Hidden = theirs, "", true
 	flags.AddFlag(&f)
 }
 
-// anyway adds hidden no-op flags, so that docker compose scripts run unchanged. These flags request
+// noopFlags adds hidden no-op flags, so that docker compose scripts run unchanged. These flags request
 // what Holdfast already does. The forms are "quiet-pull", "y|yes" (with a shorthand) and
 // "menu=false". docs/reference/docker-compose.md lists them.
-func anyway(cmd *cobra.Command, flags ...string) {
+func noopFlags(cmd *cobra.Command, flags ...string) {
 	for _, text := range flags {
 		name, no := strings.CutSuffix(text, "=false")
 		short, long, both := strings.Cut(name, "|")

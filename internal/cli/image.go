@@ -248,7 +248,7 @@ func (a *app) buildCommand() *cobra.Command {
 	fl.StringArrayVar(&f.args, "build-arg", nil, "NAME=VALUE for a Dockerfile ARG, or NAME to pass through; repeat for several")
 	fl.BoolVar(&f.push, "push", false, "push the images after building")
 	fl.BoolVarP(&f.quiet, "quiet", "q", false, "print only the images")
-	anyway(cmd, "with-dependencies")
+	noopFlags(cmd, "with-dependencies")
 	return cmd
 }
 
@@ -352,7 +352,7 @@ func (a *app) pushAll(ctx context.Context, p *Project, lenient bool) error {
 				j.detail, j.current, j.total = pullState(layers, p)
 			})
 		})
-		screen.finish(change, "", faultOf(ctx, err))
+		screen.finish(change, "", jobError(ctx, err))
 		if err != nil && !lenient {
 			return err
 		}

@@ -158,7 +158,7 @@ func (a *app) pull(ctx context.Context, screen *live, ref string, opt api.PullOp
 	if err != nil {
 		err = explain(err)
 	}
-	screen.finish(change, size(img.SizeBytes), faultOf(ctx, err))
+	screen.finish(change, size(img.SizeBytes), jobError(ctx, err))
 	return img, err
 }
 
@@ -194,7 +194,7 @@ func (a *app) buildImage(ctx context.Context, screen *live, service string, src 
 	if err != nil {
 		err = fmt.Errorf("service %s: %w", service, err)
 	}
-	screen.finish(change, detail, faultOf(ctx, err))
+	screen.finish(change, detail, jobError(ctx, err))
 	return img, err
 }
 

@@ -39,7 +39,7 @@ func (a *app) logsCommand() *cobra.Command {
 			}
 			err := a.logs(cmd.Context(), f, refs)
 			if f.follow {
-				err = leftWatching(err)
+				err = silenceInterrupt(err)
 			}
 			return err
 		},

@@ -42,7 +42,7 @@ func (a *app) psCommand() *cobra.Command {
 	fl.StringArrayVar(&f.status, "status", nil, "filter by status: created, running, exited or unknown; repeat for several")
 	fl.StringVar(&f.filter, "filter", "", "status=STATUS: same as --status")
 	f.format.register(cmd)
-	anyway(cmd, "orphans", "no-trunc")
+	noopFlags(cmd, "orphans", "no-trunc")
 	return cmd
 }
 
@@ -135,8 +135,8 @@ func psNotes(views []api.AppView) []string {
 	for _, v := range views {
 		out = append(append(out, problemNotes(v.Services, false)...), problemNotes(v.Services, true)...)
 		for _, s := range v.Services {
-			if lacking(&s) > 0 {
-				out = append(out, fmt.Sprintf("%s: %d of %d replicas are nowhere (holdfast plan --why %s)", s.Name, lacking(&s), s.Want, s.Name))
+			if missingReplicas(&s) > 0 {
+				out = append(out, fmt.Sprintf("%s: %d of %d replicas are nowhere (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Want, s.Name))
 			}
 			switch {
 			case s.Paused:
@@ -222,7 +222,7 @@ func psTable(st style, now time.Time, named *strings.Replacer, views []api.AppVi
 	for _, v := range views {
 		for _, s := range v.Services {
 			rows := psRows(st, now, named, &s, all)
-			if len(rows) == 0 || lacking(&s) > 0 {
+			if len(rows) == 0 || missingReplicas(&s) > 0 {
 				rows = append(rows, psLacking(st, now, named, &s))
 			}
 			for _, cells := range rows {
@@ -250,9 +250,9 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 	return rows
 }
 
-// lacking returns how many desired replicas do not exist because the service is waiting, not
+// missingReplicas returns how many desired replicas do not exist because the service is waiting, not
 // because it is failing.
-func lacking(s *api.ServiceView) int {
+func missingReplicas(s *api.ServiceView) int {
 	if s.Backoff.Reason == "" || s.Backoff.Failures > 0 || s.Mode != holdfast.Replicated {
 		return 0
 	}
@@ -268,7 +268,7 @@ func lacking(s *api.ServiceView) int {
 // psLacking returns the row for a service's missing replicas.
 func psLacking(st style, now time.Time, named *strings.Replacer, s *api.ServiceView) []string {
 	missing := ""
-	if n := lacking(s); n > 0 && n < s.Want {
+	if n := missingReplicas(s); n > 0 && n < s.Want {
 		missing = fmt.Sprintf("(%d more)", n)
 	}
 	return []string{

@@ -17,7 +17,7 @@ import (
 // purge removes all apps, stops the agent and deletes its directories. It asks for confirmation
 // unless force is set. A node must leave its cluster first, because the apps belong to the cluster.
 func (a *app) purge(ctx context.Context, data string, force bool) error {
-	if err := a.here("agent uninstall --purge"); err != nil {
+	if err := a.requireLocal("agent uninstall --purge"); err != nil {
 		return err
 	}
 	if os.Geteuid() != 0 { // a member of the holdfast group could only remove the apps
@@ -65,7 +65,7 @@ func (a *app) purge(ctx context.Context, data string, force bool) error {
 			return err
 		}
 	}
-	if err := a.endForGood(ctx); err != nil {
+	if err := a.stopAndUninstall(ctx); err != nil {
 		return err
 	}
 	return a.deleteAll(ctx, info.DataDir, info.RunDir)
@@ -86,14 +86,14 @@ func (a *app) purgeRemoved(ctx context.Context, data string, force bool) error {
 			return err
 		}
 	}
-	if err := a.endForGood(ctx); err != nil {
+	if err := a.stopAndUninstall(ctx); err != nil {
 		return err
 	}
 	return a.deleteAll(ctx, data, run)
 }
 
 func (a *app) deleteAll(ctx context.Context, data, run string) error {
-	err := errors.Join(emptyOut(run), emptyOut(data))
+	err := errors.Join(removeUnmounted(run), removeUnmounted(data))
 	if a.socketPath() == defaultSocket { // otherwise this is not the machine's main agent
 		err = errors.Join(err, network.LeaveFirewalld())
 		if _, ok := api.GroupID(); ok {
@@ -110,8 +110,8 @@ func (a *app) deleteAll(ctx context.Context, data, run string) error {
 	return nil
 }
 
-// endForGood stops the agent and removes its systemd unit, if any.
-func (a *app) endForGood(ctx context.Context) error {
+// stopAndUninstall stops the agent and removes its systemd unit, if any.
+func (a *app) stopAndUninstall(ctx context.Context) error {
 	if _, err := os.Stat(a.unitPath()); err == nil && a.socketPath() == defaultSocket {
 		if err := a.removeUnit(ctx); err != nil {
 			return err
@@ -123,9 +123,9 @@ func (a *app) endForGood(ctx context.Context) error {
 	return nil
 }
 
-// emptyOut deletes a directory tree, except for anything mounted in it. If dir is itself a mount
+// removeUnmounted deletes a directory tree, except for anything mounted in it. If dir is itself a mount
 // point, it is left empty.
-func emptyOut(dir string) error {
+func removeUnmounted(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -19,7 +19,7 @@ func Main(ctx context.Context, env Env, args []string) int {
 	root := a.root()
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
-	if unread(err) {
+	if isEarlyFlagError(err) {
 		err = flagError(root, err)
 	}
 	if a.client != nil {
@@ -164,7 +164,7 @@ func (a *app) composeFlags(root *cobra.Command) {
 		a.most, err = strconv.Atoi(n)
 		return err
 	})
-	anyway(root, "compatibility")
+	noopFlags(root, "compatibility")
 	for _, name := range []string{"ansi", "progress", "parallel"} {
 		f.Lookup(name).Hidden = true
 	}
@@ -195,7 +195,7 @@ func (a *app) namingFlags() *pflag.FlagSet {
 	f.StringVar(&a.load.ProjectDir, "project-directory", "", "base directory for relative paths (default: the first file's directory)")
 	f.StringArrayVar(&a.load.EnvFiles, "env-file", nil, "file of variables to use instead of .env")
 	f.StringArrayVar(&a.load.Profiles, "profile", nil, "profile to activate (env COMPOSE_PROFILES)")
-	also(f, "app", "project-name")
+	aliasFlag(f, "app", "project-name")
 	return f
 }
 

@@ -62,7 +62,7 @@ func (a *app) runCommand() *cobra.Command {
 	fl.StringArrayVarP(&f.labels, "label", "l", nil, "NAME=VALUE: label of the container; repeat for several")
 	fl.StringArrayVar(&f.envFiles, "env-from-file", nil, "file of environment variables; repeat for several")
 	fl.StringVar(&f.pull, "pull", "", "pull policy: always, missing or never (default: from the Compose file)")
-	anyway(cmd, "quiet-build", "quiet-pull")
+	noopFlags(cmd, "quiet-build", "quiet-pull")
 	return cmd
 }
 

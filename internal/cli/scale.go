@@ -43,7 +43,7 @@ func (a *app) scaleCommand() *cobra.Command {
 	}
 	w.register(cmd)
 	cmd.Flags().BoolVar(&why, "why", false, "show each service's scaling signal and the reason for its replica count")
-	anyway(cmd, "no-deps")
+	noopFlags(cmd, "no-deps")
 	cmd.AddCommand(a.scaleRecordCommand(), a.scaleSimulateCommand())
 	return cmd
 }

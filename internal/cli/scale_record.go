@@ -26,7 +26,7 @@ func (a *app) scaleRecordCommand() *cobra.Command {
 			if interval < 100*time.Millisecond || length < 0 {
 				return usage("--interval must be at least 100ms, and --for must not be negative")
 			}
-			return leftWatching(a.scaleRecord(cmd.Context(), given[0], interval, length))
+			return silenceInterrupt(a.scaleRecord(cmd.Context(), given[0], interval, length))
 		},
 	}
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "sampling interval")

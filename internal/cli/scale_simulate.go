@@ -64,7 +64,7 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 	if world.Begin, err = parseSince(cmp.Or(s.begin, a.Now().Format(time.DateOnly)), a.Now()); err != nil {
 		return usage("--begin %s: want a time like 2026-01-02T15:04:05Z or 2026-01-02", s.begin)
 	}
-	if err := a.tellUnsimulated(service, policy); err != nil {
+	if err := a.warnUnsimulated(service, policy); err != nil {
 		return err
 	}
 	file, err := os.Open(s.trace)
@@ -92,9 +92,9 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 	return nil
 }
 
-// tellUnsimulated warns about the policy's signals that cannot be simulated. It returns an error if
+// warnUnsimulated warns about the policy's signals that cannot be simulated. It returns an error if
 // none can.
-func (a *app) tellUnsimulated(service string, p *holdfast.Scale) error {
+func (a *app) warnUnsimulated(service string, p *holdfast.Scale) error {
 	var missing []string
 	for _, s := range p.Signals {
 		if !autoscale.Simulated(s.Kind) {

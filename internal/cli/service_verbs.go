@@ -43,7 +43,7 @@ func (a *app) rmCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, services []string) error { return a.rm(cmd.Context(), services, stop) },
 	}
 	cmd.Flags().BoolVarP(&stop, "stop", "s", false, "stop running services first")
-	anyway(cmd, "f|force", "v|volumes")
+	noopFlags(cmd, "f|force", "v|volumes")
 	return cmd
 }
 
@@ -112,6 +112,6 @@ func (a *app) pullCommand() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&policy, "policy", "always", "always, or missing to pull only absent images")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the images")
-	anyway(cmd, "include-deps", "ignore-buildable")
+	noopFlags(cmd, "include-deps", "ignore-buildable")
 	return cmd
 }

@@ -270,7 +270,7 @@ func (a *app) sessionsExportCommand() *cobra.Command {
 				}
 				feed.CloseWithError(err)
 			}()
-			return writeWhole(given[1], check)
+			return writeFileAtomic(given[1], check)
 		},
 	}
 }
@@ -332,7 +332,7 @@ func (a *app) sessionsTopCommand() *cobra.Command {
 			if interval < 100*time.Millisecond {
 				return usage("--interval %s: want at least 100ms", interval)
 			}
-			return leftWatching(a.sessionsTop(cmd.Context(), interval, once || !isTerminal(a.Stdout)))
+			return silenceInterrupt(a.sessionsTop(cmd.Context(), interval, once || !isTerminal(a.Stdout)))
 		},
 	}
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two measurements")

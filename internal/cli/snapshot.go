@@ -101,13 +101,13 @@ func (a *app) exportCommand() *cobra.Command {
 				_, err := io.Copy(a.Stdout, tar)
 				return err
 			}
-			return writeWhole(given[1], tar)
+			return writeFileAtomic(given[1], tar)
 		},
 	}
 }
 
-// writeWhole writes r to a file that only its owner can read. On error it leaves no partial file.
-func writeWhole(file string, r io.Reader) error {
+// writeFileAtomic writes r to a file that only its owner can read. On error it leaves no partial file.
+func writeFileAtomic(file string, r io.Reader) error {
 	f, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return usage("export: %s", err)

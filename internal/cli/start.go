@@ -28,14 +28,14 @@ func (a *app) ensureAgent(ctx context.Context) error {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "no agent answers on %s, and systemd is to run it: systemctl start holdfast", a.socketPath())
 	}
 	if _, err := os.Stat("/run/systemd/system"); err == nil && a.socketPath() == defaultSocket && os.Geteuid() == 0 {
-		return a.keepAgent(ctx)
+		return a.installAgent(ctx)
 	}
 	return a.startAgent(ctx)
 }
 
-// keepAgent installs the agent as a systemd service, so that containers come back after a crash or
+// installAgent installs the agent as a systemd service, so that containers come back after a crash or
 // reboot.
-func (a *app) keepAgent(ctx context.Context) error {
+func (a *app) installAgent(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)

@@ -30,7 +30,7 @@ func (a *app) agentStopCommand() *cobra.Command {
 
 // stopAgent asks the agent to stop and waits until its process has exited.
 func (a *app) stopAgent(ctx context.Context) error {
-	if err := a.here("agent stop"); err != nil {
+	if err := a.requireLocal("agent stop"); err != nil {
 		return err
 	}
 	local := api.Dial(a.socketPath())

@@ -45,19 +45,19 @@ func (a *app) topCommand() *cobra.Command {
 			case advice && routes:
 				return usage("--advice and --routes: give one")
 			case routes:
-				return leftWatching(a.topRoutes(cmd.Context(), name, service, interval, once))
+				return silenceInterrupt(a.topRoutes(cmd.Context(), name, service, interval, once))
 			case advice:
 				return a.topAdvice(cmd.Context(), name, service)
 			}
-			return leftWatching(a.top(cmd.Context(), name, service, interval, once, f))
+			return silenceInterrupt(a.top(cmd.Context(), name, service, interval, once, f))
 		},
 	}
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two measurements")
 	cmd.Flags().BoolVar(&once, "once", false, "print once and exit")
 	cmd.Flags().BoolVar(&routes, "routes", false, "show routes instead: requests, latency and failures")
-	also(cmd.Flags(), "once", "no-stream")
+	aliasFlag(cmd.Flags(), "once", "no-stream")
 	f.register(cmd)
-	anyway(cmd, "no-trunc")
+	noopFlags(cmd, "no-trunc")
 	cmd.Flags().BoolVar(&advice, "advice", false, "recommend CPU and memory reservations and limits from past usage")
 	return cmd
 }

@@ -36,7 +36,7 @@ func (a *app) trustCommand() *cobra.Command {
 		Example: "  holdfast trust                        needs root\n  holdfast trust --print > root.pem",
 		Args:    args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := a.here("trust"); err != nil {
+			if err := a.requireLocal("trust"); err != nil {
 				return err
 			}
 			root, err := a.localRoot(cmd.Context())

@@ -59,7 +59,7 @@ func (a *app) upCommand() *cobra.Command {
 			if err := a.up(cmd.Context(), f, services); err != nil || !f.watch || f.dryRun {
 				return err
 			}
-			return leftWatching(a.watch(cmd.Context(), services))
+			return silenceInterrupt(a.watch(cmd.Context(), services))
 		},
 	}
 	f.waiting.register(cmd)
@@ -71,7 +71,7 @@ func (a *app) upCommand() *cobra.Command {
 	cmd.Flags().BoolVarP(&f.watch, "watch", "w", false, "then watch files for changes, as holdfast watch")
 	cmd.Flags().BoolVarP(&f.renew, "renew-anon-volumes", "V", false, "as --force-recreate, with new anonymous volumes")
 	f.register(cmd)
-	anyway(cmd, "menu=false")
+	noopFlags(cmd, "menu=false")
 	return cmd
 }
 
@@ -97,7 +97,7 @@ func (f *upFlags) register(cmd *cobra.Command) {
 	fl.BoolVar(&f.noDeps, "no-deps", false, "do not deploy dependencies")
 	fl.BoolVar(&f.removeOrphans, "remove-orphans", false, "remove services that are no longer in the file")
 	fl.StringArrayVar(&f.scale, "scale", nil, "SERVICE=N: run N replicas of a service; repeat for several")
-	anyway(cmd, "quiet-build", "quiet-pull", "y|yes")
+	noopFlags(cmd, "quiet-build", "quiet-pull", "y|yes")
 }
 
 // given reports whether any of the flags that up and plan share was typed.

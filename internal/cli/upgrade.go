@@ -160,7 +160,7 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 	}
 	waiting, cancel := context.WithTimeout(ctx, u.timeout)
 	defer cancel()
-	after, err := u.back(waiting, n, ready)
+	after, err := u.awaitRecovered(waiting, n, ready)
 	if err != nil {
 		if ctx.Err() != nil {
 			return out, context.Cause(ctx)
@@ -174,13 +174,13 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 	return out, nil
 }
 
-// upgradeLook is the interval for polling an upgraded node.
-const upgradeLook = 200 * time.Millisecond
+// upgradePollInterval is the interval for polling an upgraded node.
+const upgradePollInterval = 200 * time.Millisecond
 
-// back waits until the node is fully started on the new build and its previously ready replicas are
+// awaitRecovered waits until the node is fully started on the new build and its previously ready replicas are
 // ready again.
-func (u *upgrade) back(ctx context.Context, n api.NodeView, ready []string) (api.Build, error) {
-	tick := time.NewTicker(upgradeLook)
+func (u *upgrade) awaitRecovered(ctx context.Context, n api.NodeView, ready []string) (api.Build, error) {
+	tick := time.NewTicker(upgradePollInterval)
 	defer tick.Stop()
 	for {
 		b, err := u.api().Build(ctx, n.ID)

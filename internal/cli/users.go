@@ -164,7 +164,7 @@ func (a *app) userListCommand() *cobra.Command {
 				if u.Once {
 					renewed = "no"
 				}
-				t.row(u.Name, string(u.Role), apps, u.Since.Local().Format(time.DateTime), goodFor(a.Now(), u.Expires), renewed)
+				t.row(u.Name, string(u.Role), apps, u.Since.Local().Format(time.DateTime), expiresIn(a.Now(), u.Expires), renewed)
 			}
 			return t.write(a.Stdout)
 		},

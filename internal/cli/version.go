@@ -53,9 +53,9 @@ func (a *app) printVersion(info api.Info, answered bool) error {
 	}
 	a.printf("client  %s (%s)\n", a.Version, runtime.Version())
 	if answered {
-		a.printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, since(a.Now(), info.Started), info.Node, a.where())
+		a.printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, since(a.Now(), info.Started), info.Node, a.endpointName())
 		return nil
 	}
-	a.printf("agent   none answers on %s\n", a.where())
+	a.printf("agent   none answers on %s\n", a.endpointName())
 	return nil
 }

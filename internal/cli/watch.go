@@ -34,12 +34,12 @@ func (a *app) watchCommand() *cobra.Command {
 					return err
 				}
 			}
-			return leftWatching(a.watch(cmd.Context(), services))
+			return silenceInterrupt(a.watch(cmd.Context(), services))
 		},
 	}
 	cmd.Flags().BoolVar(&noUp, "no-up", false, "do not deploy first")
 	cmd.Flags().BoolVar(&quiet, "quiet", false, "do not show build progress")
-	anyway(cmd, "prune=false")
+	noopFlags(cmd, "prune=false")
 	return cmd
 }
 

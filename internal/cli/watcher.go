@@ -27,8 +27,8 @@ type watchRule struct {
 	unsent          *patternmatcher.PatternMatcher // files excluded from the build context
 }
 
-// untouched matches editor and Git files, which are always ignored.
-var untouched = []string{"**/.git", "**/*~", "**/.*.sw?", "**/4913", "**/.#*", "**/#*#", "**/___jb_*___"}
+// ignoredFiles matches editor and Git files, which are always ignored.
+var ignoredFiles = []string{"**/.git", "**/*~", "**/.*.sw?", "**/4913", "**/.#*", "**/#*#", "**/___jb_*___"}
 
 func newWatchRule(service string, r holdfast.WatchRule, src holdfast.ImageSource) (*watchRule, error) {
 	out := &watchRule{WatchRule: r, service: service}
@@ -36,7 +36,7 @@ func newWatchRule(service string, r holdfast.WatchRule, src holdfast.ImageSource
 	if out.include, err = patternmatcher.New(r.Include); err != nil {
 		return nil, usage("service %s: develop.watch.include: %s", service, err)
 	}
-	if out.ignore, err = patternmatcher.New(slices.Concat(untouched, r.Ignore)); err != nil {
+	if out.ignore, err = patternmatcher.New(slices.Concat(ignoredFiles, r.Ignore)); err != nil {
 		return nil, usage("service %s: develop.watch.ignore: %s", service, err)
 	}
 	if b := src.Build; b != nil && filepath.IsAbs(b.Context) {
@@ -126,8 +126,8 @@ func (w *watcher) add(path string) (files []string, err error) {
 	return files, err
 }
 
-// settled is the debounce interval. Editors and Git write many files at once.
-const settled = 200 * time.Millisecond
+// debounceInterval is the debounce interval. Editors and Git write many files at once.
+const debounceInterval = 200 * time.Millisecond
 
 // next waits until changes settle and returns the files changed since the last call, sorted. Some
 // may have been deleted.
@@ -166,7 +166,7 @@ func (w *watcher) next(ctx context.Context) ([]string, error) {
 		for _, f := range files {
 			if w.any((*watchRule).takes, f) {
 				changed[f] = true
-				quiet = time.After(settled)
+				quiet = time.After(debounceInterval)
 			}
 		}
 	}

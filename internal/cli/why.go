@@ -33,7 +33,7 @@ func (a *app) why(ctx context.Context, service string) error {
 	if len(at.Slots) > 0 {
 		t := newTable("SLOT", "REPLICA", "STATE", "NODE", "REASON")
 		for _, s := range at.Slots {
-			t.row(strconv.Itoa(s.Slot), s.Replica, stateThere(s), cmp.Or(named.Replace(s.Node), "nowhere"), named.Replace(whyThere(s)))
+			t.row(strconv.Itoa(s.Slot), s.Replica, stateThere(s), cmp.Or(named.Replace(s.Node), "nowhere"), named.Replace(placementReason(s)))
 		}
 		if err := t.write(a.Stdout); err != nil {
 			return err
@@ -59,8 +59,8 @@ func stateThere(s api.SlotPlacement) string {
 	return cmp.Or(string(s.State), "waiting")
 }
 
-// whyThere returns a slot's placement reason, or why its replica is missing or about to move.
-func whyThere(s api.SlotPlacement) string {
+// placementReason returns a slot's placement reason, or why its replica is missing or about to move.
+func placementReason(s api.SlotPlacement) string {
 	switch {
 	case s.Replica == "":
 		return s.Waits
