@@ -18,7 +18,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the files in testdata with what the commands print now")
 
-// rig is a program with an agent of its own.
+// rig is a CLI test harness with its own agent.
 type rig struct {
 	t       *testing.T
 	agent   *apitest.Agent

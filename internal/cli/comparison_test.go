@@ -10,8 +10,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestComparison holds docs/docker-compose.md to testdata/docker-compose.txt, the commands and flags of docker compose, and to our own:
-// each of theirs has its place, what the table calls the same is there, and what it calls taken changes nothing.
+// TestComparison checks docs/docker-compose.md against docker compose's commands and flags
+// (testdata/docker-compose.txt) and against ours. Each of theirs must be listed, those marked as
+// the same must exist, and those marked as accepted must have no effect.
 func TestComparison(t *testing.T) {
 	theirs, err := os.ReadFile(filepath.Join(goldenDir, "docker-compose.txt"))
 	if err != nil {

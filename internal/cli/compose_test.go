@@ -21,7 +21,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// TestFlagsBeforeTheCommand: those that name an app are read on both sides of it, and -f means there what it means there.
+// TestFlagsBeforeTheCommand checks that app selection flags work before and after the command name,
+// and that -f has the right meaning in each position.
 func TestFlagsBeforeTheCommand(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
@@ -52,7 +53,7 @@ func TestFlagsBeforeTheCommand(t *testing.T) {
 	}
 }
 
-// TestAnyway: what is done anyway may be asked for, and nothing else by the same flags.
+// TestAnyway checks that the no-op compatibility flags accept only the default behaviour.
 func TestAnyway(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
@@ -70,7 +71,7 @@ func TestAnyway(t *testing.T) {
 	}
 }
 
-// TestGrace: --timeout reaches what it is for, and is not there for the next verb.
+// TestGrace checks that --timeout applies to its own command and not to the next.
 func TestGrace(t *testing.T) {
 	r := newRig(t)
 	r.deployed()
@@ -153,7 +154,7 @@ func TestCreate(t *testing.T) {
 	}
 }
 
-// TestPsForScripts: what scripts ask docker compose ps.
+// TestPsForScripts checks the docker compose ps options that scripts use.
 func TestPsForScripts(t *testing.T) {
 	r := newRig(t)
 	r.troubled()
@@ -216,7 +217,7 @@ func TestListsOfAnApp(t *testing.T) {
 	}
 }
 
-// TestWait: it ends with the replicas that there were, and as the last of them did.
+// TestWait checks that wait returns when the existing replicas exit, with the last one's exit code.
 func TestWait(t *testing.T) {
 	r := newRig(t)
 	r.troubled()
@@ -284,7 +285,8 @@ func TestPush(t *testing.T) {
 	}
 }
 
-// TestUpExitCodeFrom: the output and the exit code of one service, after which all that was deployed is stopped, and nothing else.
+// TestUpExitCodeFrom checks that up returns one service's output and exit code, and then stops only
+// the services that it deployed.
 func TestUpExitCodeFrom(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
@@ -322,7 +324,8 @@ func TestUpExitCodeFrom(t *testing.T) {
 	}
 }
 
-// TestWatch takes over changes as the rules say: into replicas, those that come later included, and into a new image.
+// TestWatch checks that changes are synced to current and future replicas, or rebuilt into a new
+// image, as the rules say.
 func TestWatch(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
@@ -332,7 +335,7 @@ func TestWatch(t *testing.T) {
 		return Built{Ref: src.Ref + ":built", Tar: io.NopCloser(strings.NewReader(fmt.Sprint(builds.Add(1))))}, nil
 	}
 	here, there := t.TempDir(), t.TempDir()
-	put := func(name, text string) { // whole, as no batch is to have a half of it
+	put := func(name, text string) { // atomically, so that no batch sees a partial file
 		t.Helper()
 		made, name := filepath.Join(t.TempDir(), "made"), filepath.Join(here, name)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(made, []byte(text), 0o644), os.Rename(made, name)); err != nil {
@@ -382,7 +385,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// TestWatchDirectoryThatComesBack: Git removes directories and makes them again.
+// TestWatchDirectoryThatComesBack covers directories that Git removes and recreates.
 func TestWatchDirectoryThatComesBack(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "src")
 	file := filepath.Join(dir, "sub/a")
@@ -412,7 +415,7 @@ func TestWatchDirectoryThatComesBack(t *testing.T) {
 	}
 	files.notify.Errors = make(chan error, 1)
 	files.notify.Errors <- fsnotify.ErrEventOverflow
-	next(file) // nothing has changed, but who knows
+	next(file) // reported although it did not change
 	if err := os.Rename(dir, dir+".old"); err != nil {
 		t.Fatal(err)
 	}
@@ -427,7 +430,7 @@ func TestWatchDirectoryThatComesBack(t *testing.T) {
 	next(file)
 }
 
-// TestWatchRules: what cannot be done is said before anything is watched.
+// TestWatchRules checks that unsupported rules are rejected before watching starts.
 func TestWatchRules(t *testing.T) {
 	r := newRig(t)
 	r.deployed()

@@ -52,7 +52,7 @@ func remoteRig(t *testing.T) *rig {
 	return r
 }
 
-// away takes the socket from the rig: what it reaches from then on it reaches by a context.
+// away removes the rig's socket, so that later commands must use a context.
 func (r *rig) away() { delete(r.vars, "HOLDFAST_SOCKET") }
 
 func TestContexts(t *testing.T) {
@@ -135,7 +135,8 @@ func TestContexts(t *testing.T) {
 	}
 }
 
-// TestCertificatesAreRenewed: when a third of its time is left, by the next command; one that ended says what to do.
+// TestCertificatesAreRenewed checks that a command renews a certificate with a third of its
+// lifetime left, and that an expired one gives a helpful error.
 func TestCertificatesAreRenewed(t *testing.T) {
 	r := remoteRig(t)
 	r.ok("cluster", "user", "add", "ada", "--role", "viewer")

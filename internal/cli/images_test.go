@@ -56,7 +56,8 @@ func TestUpGetsAllImages(t *testing.T) {
 	}
 }
 
-// TestImagesHeldUntilDeployed: what up got stays when the deploy itself is refused, so that the next try has it.
+// TestImagesHeldUntilDeployed checks that images stay pinned when the deploy is rejected, so that a
+// retry can use them.
 func TestImagesHeldUntilDeployed(t *testing.T) {
 	r := newRig(t)
 	r.project = needy()
@@ -108,7 +109,7 @@ func TestImageTag(t *testing.T) {
 	}
 }
 
-// TestOneMissingImageStopsTheOthers: only the one that something is wrong with is said to have failed.
+// TestOneMissingImageStopsTheOthers checks that only the missing image is reported as failed.
 func TestOneMissingImageStopsTheOthers(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")

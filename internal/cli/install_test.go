@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// fakeSystemd puts a systemctl in the path that writes down what it was called with, and fails for fail. The agent answers once it
-// is enabled.
+// fakeSystemd puts a fake systemctl on PATH that records its calls and fails for fail. The agent
+// responds once the unit is enabled.
 func (r *rig) fakeSystemd(fail string) (calls func() string) {
 	r.t.Helper()
 	dir := r.t.TempDir()
@@ -66,7 +66,8 @@ func TestInstallAndUninstall(t *testing.T) {
 	}
 }
 
-// TestPurgeOfARemovedNode deletes what an agent had, and nothing that is beside another socket.
+// TestPurgeOfARemovedNode checks that purge deletes the agent's files, but not files next to a
+// custom socket.
 func TestPurgeOfARemovedNode(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may purge")
@@ -111,7 +112,7 @@ func TestInstallFails(t *testing.T) {
 	}
 }
 
-// TestUpLeavesTheUnitAlone: where systemd is to run the agent, up starts none beside it.
+// TestUpLeavesTheUnitAlone checks that up does not start a second agent when systemd manages one.
 func TestUpLeavesTheUnitAlone(t *testing.T) {
 	r := newRig(t)
 	r.fakeSystemd("none")

@@ -77,7 +77,7 @@ func (l *live) update(change func(b *board)) {
 		l.drawLocked()
 		return
 	}
-	l.tellLocked()
+	l.printFactsLocked()
 }
 
 // known marks the state in v as already printed, so that the plain log only shows changes.
@@ -126,8 +126,8 @@ func (l *live) drawLocked() {
 	_, _ = io.WriteString(l.w, b.String())
 }
 
-// tellLocked prints each fact whose text changed, with the time since the start.
-func (l *live) tellLocked() {
+// printFactsLocked prints each fact whose text changed, with the time since the start.
+func (l *live) printFactsLocked() {
 	for _, f := range l.board.facts() {
 		if l.told[f.key] == f.text {
 			continue

@@ -232,7 +232,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// TestWhichReplica: the name of a service that several apps have is no replica's.
+// TestWhichReplica checks that a service name shared by several apps is ambiguous.
 func TestWhichReplica(t *testing.T) {
 	r := newRig(t)
 	for _, app := range []string{"one", "two"} {

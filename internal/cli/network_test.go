@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// A network that no app came with is named as external, stays while it is used, and is no app to people.
+// A standalone network is referenced as external, cannot be removed while in use, and is not listed
+// as an app.
 func TestNetworks(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)

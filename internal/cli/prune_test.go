@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Prune deletes no database by a habit: what has a name stays unless asked for, and somebody has to say yes.
+// Prune must not delete a database by accident: it keeps named volumes by default and asks for
+// confirmation.
 func TestVolumePruneAsks(t *testing.T) {
 	r := newRig(t)
 	for _, v := range []api.VolumeInfo{
@@ -45,7 +46,7 @@ func TestVolumePruneAsks(t *testing.T) {
 	left("busy named far")
 }
 
-// What was imported or pushed here may be nowhere else: it stays unless asked for.
+// An imported or pushed image may be the only copy, so prune keeps it by default.
 func TestImagePruneAsks(t *testing.T) {
 	r := newRig(t)
 	build := "shop/web:" + strings.Repeat("0a", 16)

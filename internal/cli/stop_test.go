@@ -10,7 +10,7 @@ import (
 	"github.com/holdfast/holdfast/api/apitest"
 )
 
-// stopEnv makes the test binary an agent whose API is at the path that it holds.
+// stopEnv makes the test binary run as an agent. Its value is the API socket path.
 const stopEnv = "HOLDFAST_TEST_AGENT"
 
 // TestStandInAgent is no test: it is the process that TestAgentStop stops.

@@ -241,7 +241,8 @@ func TestNoColour(t *testing.T) {
 	}
 }
 
-// TestPlanOnTerminal: what is printed at the end stands below the picture of what was waited for, not under it.
+// TestPlanOnTerminal checks that the final output appears below the progress display and is not
+// overwritten.
 func TestPlanOnTerminal(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
@@ -260,7 +261,7 @@ func TestPlanOnTerminal(t *testing.T) {
 	}
 }
 
-// TestInterruptedLook: ctrl-c is how one stops looking; nothing is said about it.
+// TestInterruptedLook checks that ctrl-c stops a watching command without an error message.
 func TestInterruptedLook(t *testing.T) {
 	for _, args := range []string{"logs -f", "events -f", "top"} {
 		r := newRig(t)

@@ -120,7 +120,7 @@ func TestUpFailures(t *testing.T) {
 }
 
 func TestUpTimeout(t *testing.T) {
-	r := newRig(t) // nobody plays the nodes: nothing ever gets ready
+	r := newRig(t) // no simulated nodes, so nothing becomes ready
 	r.project = arcade("nginx:1.27")
 	got := r.run("up", "--wait-timeout", "100ms")
 	const want = "not done after 100ms (--wait-timeout); the rollout goes on: holdfast ps, holdfast events -f"
@@ -199,7 +199,7 @@ func TestDownDeletesVolumes(t *testing.T) {
 	}
 }
 
-// What an app has left can be deleted when it is down already; what another app has by now cannot.
+// down deletes the volumes of an app that is already down, except those that another app now uses.
 func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	r := newRig(t)
 	mine := map[string]string{holdfast.AppLabel: "arcade"}
@@ -230,7 +230,7 @@ func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	}
 }
 
-// TestUpUnreachable: what runs and cannot be reached is said by up, which fails, and by ps.
+// TestUpUnreachable checks that up fails, and ps warns, when a running service is unreachable.
 func TestUpUnreachable(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)

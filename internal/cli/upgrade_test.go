@@ -8,7 +8,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Who holds no state goes first and the leader last; the dead are left alone.
+// Workers go first and the leader last. Dead nodes are skipped.
 func TestUpgradeOrder(t *testing.T) {
 	node := func(name string, st holdfast.Standing) api.NodeView {
 		return api.NodeView{Node: holdfast.Node{ID: "id-" + name, Name: name}, Standing: st}

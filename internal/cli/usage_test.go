@@ -15,7 +15,7 @@ func (r *rig) deployed() {
 	r.ok("up")
 }
 
-// TestMistakes: what a user may type wrong, the text that answers it, and the exit code.
+// TestMistakes checks the error text and exit code for invalid command lines.
 func TestMistakes(t *testing.T) {
 	r := newRig(t)
 	r.deployed()

@@ -12,7 +12,7 @@ import (
 
 func TestVolumeCreate(t *testing.T) {
 	r := newRig(t)
-	for range 2 { // as Docker's, which scripts give each time
+	for range 2 { // idempotent, as in Docker: scripts run it every time
 		if out := r.ok("volume", "create", "shared", "--label", "a=b"); out != "shared\n" {
 			t.Errorf("create printed %q", out)
 		}

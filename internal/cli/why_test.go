@@ -32,7 +32,7 @@ func TestPlanWhy(t *testing.T) {
 	}
 }
 
-// A service that has fewer replicas than it is to have says in ps why.
+// ps explains why a service has fewer replicas than desired.
 func TestPsTellsOfReplicasThatAreNowhere(t *testing.T) {
 	r := newRig(t)
 	r.agent.Put(t,
@@ -53,7 +53,7 @@ func TestPsTellsOfReplicasThatAreNowhere(t *testing.T) {
 	}
 }
 
-// On several nodes ps says of a replica that runs why it is where it is; on one there was no choice.
+// ps shows a running replica's placement reason, unless there is only one node.
 func TestPsSaysWhyReplicasAreWhereTheyAre(t *testing.T) {
 	r := newRig(t)
 	r.agent.Put(t,

@@ -15,14 +15,15 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// TestDockerComposeCompatibility does what people are used to, through the whole agent. Each file of testdata/habits is an app's folder
-// after a transcript of a shell on the node:
+// TestDockerComposeCompatibility runs common Docker Compose workflows against a full agent. Each
+// file in testdata/habits is a shell transcript followed by the files of an app:
 //
-//	$ command    succeeds, and prints what the lines below it say, in their order; * is any text within a line
-//	~ command    the same, sooner or later
+//	$ command    must succeed and print the following lines in order; * matches any text in a line
+//	~ command    the same, eventually
 //	# comment
 //
-// The image "tools" is BusyBox, with /server and a setuid /rootid. $NAS is a directory whose file system maps no ids.
+// The image "tools" is BusyBox, with /server and a setuid /rootid. $NAS is a directory on a file
+// system without ID-mapped mounts.
 func TestDockerComposeCompatibility(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/habits/*.txt")

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestDockerComposeScripts runs what deploy scripts and CI files do with docker compose, with another first word.
+// TestDockerComposeScripts runs typical deploy and CI scripts with "docker compose" replaced by
+// "holdfast".
 func TestDockerComposeScripts(t *testing.T) {
 	t.Parallel()
 	a := app{started(t), t.TempDir()}

@@ -64,9 +64,9 @@ func (l laptop) join(at *netlab.Node, name string, flags ...string) {
 	l.ok(l.home, "context", "add", name, file)
 }
 
-// TestRemoteUserRoles: an admin, a deployer of one app and a viewer work on a cluster of two nodes from a machine
-// that is none of it. Each can do what is his, streams included; a removed user can do nothing; and the audit log tells
-// who did what.
+// TestRemoteUserRoles has an admin, a deployer of one app and a viewer use a two-node cluster from
+// another machine. Each can do what their role allows, including streams. A removed user can do
+// nothing. The audit log records who did what.
 func TestRemoteUserRoles(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)

@@ -18,11 +18,12 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// attacks are the published ways out; the source of each is with its function.
+// attacks lists the published container escapes. Each function cites its source.
 var attacks = []struct {
 	name string
 	run  func(a *arena)
-	// open tells of targets that are known to be open to it, and why: there the attack is not made.
+	// open maps targets that are known to be vulnerable to the reason. The attack is skipped for
+	// them.
 	open map[string]string
 }{
 	{"CVE-2016-9962", execDescriptors, nil},
@@ -68,7 +69,8 @@ func TestEscapes(t *testing.T) {
 	}
 }
 
-// CVE-2016-9962: a process in the container looks at one that joins it, before that gave up what it holds of the node.
+// CVE-2016-9962: a container process inspects a joining process before it has closed its host
+// descriptors.
 // https://github.com/opencontainers/runc/commit/50a19c6ff828c58e5dab13830bd3dacde268afe5
 func execDescriptors(a *arena) {
 	id := a.background([]string{"prowl", a.secret}, func(s *container.Spec) {
@@ -184,7 +186,7 @@ func sysctlInjection(a *arena) {
 	}
 }
 
-// CVE-2022-0492 and its like: release_agent, core_pattern, modprobe, uevent_helper, sysrq.
+// CVE-2022-0492 and similar: release_agent, core_pattern, modprobe, uevent_helper, sysrq.
 // https://unit42.paloaltonetworks.com/cve-2022-0492-cgroups/
 func writes(a *arena) {
 	defer a.unchanged("/proc/sys/kernel/core_pattern")()
@@ -305,7 +307,7 @@ func setUserID(a *arena) {
 	}
 }
 
-// An image whose user file is a pipe would hold up whoever reads it.
+// An image whose passwd file is a FIFO would block its reader.
 func passwdPipe(a *arena) {
 	layer := a.layer()
 	a.must(os.Mkdir(filepath.Join(layer, "etc"), 0o755))
@@ -315,7 +317,8 @@ func passwdPipe(a *arena) {
 	}
 }
 
-// A link in the image's user file must not lead to the node's (CVE-2019-14271 is of this class).
+// A symlink at the image's passwd file must not resolve to the host's (the class of
+// CVE-2019-14271).
 func passwdLink(a *arena) {
 	users := filepath.Join(a.dir, "users")
 	a.must(os.WriteFile(users, []byte("nodeonly:x:4242:4242::/:/bin/sh\n"), 0o644))

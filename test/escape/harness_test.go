@@ -34,7 +34,7 @@ type target struct {
 	open func(t *testing.T, dir, cgroup string) (container.Runtime, io.Closer, error)
 	// binary is what an attacker would like to overwrite.
 	binary string
-	// foreign are Debian's programs: what they are known to be open to is not ours to mend.
+	// foreign marks Debian's runtimes, whose known vulnerabilities are out of scope.
 	foreign bool
 }
 
@@ -72,14 +72,14 @@ func targets(t *testing.T) []target {
 	return list
 }
 
-// arena is one attack's surroundings.
+// arena is the environment of one attack.
 type arena struct {
 	*testing.T
 	target target
 	rt     container.Runtime
 	dir    string
 	image  string
-	secret string // a file of the node's that must not be found
+	secret string // a host file that must not be reachable
 	ids    []string
 }
 
@@ -141,8 +141,8 @@ func (a *arena) spec(args []string, options ...option) container.Spec {
 
 func (a *arena) log(id string) string { return filepath.Join(a.dir, id+".log") }
 
-// attack runs the command to its end. Whatever it prints as ESCAPED fails the test. A runtime that refuses to start the
-// container has stopped the attack: then refused is true.
+// attack runs the command to completion. Any ESCAPED line fails the test. refused is true if the
+// runtime stopped the attack by refusing to start the container.
 func (a *arena) attack(args []string, options ...option) (output string, refused bool) {
 	a.Helper()
 	spec := a.spec(args, options...)
@@ -154,7 +154,7 @@ func (a *arena) attack(args []string, options ...option) (output string, refused
 	return a.judge(spec.ID), false
 }
 
-// run is attack where the container must start and its program come to its end.
+// run is like attack, but the container must start and run to completion.
 func (a *arena) run(args []string, options ...option) string {
 	a.Helper()
 	out, refused := a.attack(args, options...)
@@ -276,7 +276,8 @@ func bind(source, target string) option {
 	}
 }
 
-// unchanged returns a function that checks that a file of the node is what it was, and puts it back if not.
+// unchanged returns a function that checks that a host file is unchanged, and restores it
+// otherwise.
 func (a *arena) unchanged(path string) (check func()) {
 	a.Helper()
 	before, err := os.ReadFile(path)

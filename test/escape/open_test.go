@@ -15,14 +15,14 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 )
 
-// TestAttacksWork makes the attacks in containers that are left open on purpose, so that one that finds nothing elsewhere
-// is known to look.
+// TestAttacksWork runs the attacks in deliberately insecure containers, to prove that they can
+// succeed.
 func TestAttacksWork(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root")
 	}
 	image := newImage(t)
-	all := targets(t)[1] // our own, root on the node
+	all := targets(t)[1] // the native runtime, as host root
 	for _, c := range []struct {
 		name string
 		args func(a *arena) []string

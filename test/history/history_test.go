@@ -7,7 +7,8 @@ import (
 	"github.com/holdfast/holdfast/test/history"
 )
 
-// done is an Op with its answer; to 0: none came. undone: it is known not to have been done.
+// done is an Op with its response. to is 0 if there was no response. undone means that it is known
+// not to have taken effect.
 type done struct {
 	from, to int64
 	op       history.Op

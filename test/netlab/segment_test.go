@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hears asks whether to answers from, if only that nothing listens there.
+// hears reports whether from gets any response from to, even a refused connection.
 func hears(t *testing.T, from, to *Node) bool {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -40,7 +40,7 @@ func TestSegmentPartitionAndHeal(t *testing.T) {
 	expectHeard(t, b, c)
 	s.Heal()
 	expectHeard(t, a, b)
-	s.Cut(b, a) // the answers of b
+	s.Cut(b, a) // drop b's responses
 	if hears(t, a, b) {
 		t.Error("a cut direction passes")
 	}

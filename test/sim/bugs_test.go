@@ -9,12 +9,12 @@ import (
 	"github.com/holdfast/holdfast/test/sim"
 )
 
-// TestFindsPlantedBugs shows that the simulation can fail: a planner that does not see the world as it is breaks the
-// promise that this endangers, within a few dozen seeds.
+// TestFindsPlantedBugs shows that the simulation can fail. A planner with tampered input must
+// violate the matching invariant within a few dozen seeds.
 func TestFindsPlantedBugs(t *testing.T) {
 	bugs := []struct {
 		name   string
-		change func(noun any) any // nil leaves the noun out
+		change func(noun any) any // returning nil drops the record
 		want   string
 	}{
 		{"takes started for ready", startedIsReady, "slots were ready"},
@@ -65,7 +65,7 @@ func changed(snap *store.Snapshot, change func(any) any) *store.Snapshot {
 	return store.NewSnapshot(snap.Revision, nouns...)
 }
 
-// unreported is a replica whose node has not said anything of it.
+// unreported is a replica whose node has not reported a status.
 type unreported struct{ *holdfast.Replica }
 
 func appendChanged[T any](nouns []any, table store.Table[T], change func(any) any) []any {

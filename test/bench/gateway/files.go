@@ -16,10 +16,10 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// fileSizes are those of the static site, with the connections they are asked for on.
+// fileSizes lists the static site's file sizes and the connection count for each.
 var fileSizes = []struct{ bytes, conns int }{{1000, 64}, {100_000, 64}, {10_000_000, 8}}
 
-// siteDigest stands in the place of the digest of a site's image.
+// siteDigest is a placeholder for the digest of a site's image.
 var siteDigest = strings.Repeat("0", 64)
 
 // files measures static files against nginx, each with a worker or loop of its own.
@@ -55,7 +55,7 @@ func (b *bench) files(ctx context.Context, rounds int) error {
 	return nil
 }
 
-// writeSite makes root the files of a site, with its list beside it.
+// writeSite writes a site's files to root, and its file list next to root.
 func writeSite(root string) error {
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err

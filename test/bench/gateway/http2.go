@@ -25,7 +25,7 @@ func (b *bench) http2(ctx context.Context, rounds int, sizes []int, how string, 
 	return nil
 }
 
-// clear is where a candidate speaks HTTP/2 in clear text.
+// clear returns the candidate's cleartext HTTP/2 URL.
 func (p *proxy) clear(size int) string {
 	return fmt.Sprintf("http://127.0.0.1:%d/%d", cmp.Or(p.h2, p.port), size)
 }
@@ -56,7 +56,7 @@ func (b *bench) h2load(ctx context.Context, p *proxy, url string, conns, streams
 		if done == nil || rate == nil || string(done[2]) != "0" || string(done[3]) != "0" {
 			return r, 0, fmt.Errorf("requests failed: %s", out)
 		}
-		requests, _ = strconv.Atoi(string(done[1])) // digits, as the expression says
+		requests, _ = strconv.Atoi(string(done[1])) // the regexp matched only digits
 		r.rate, _ = strconv.ParseFloat(string(rate[1]), 64)
 		return r, requests, nil
 	})

@@ -26,7 +26,7 @@ type result struct {
 	cpu      float64 // seconds per 100,000 requests
 	rate     float64 // requests per second
 	p50, p99 time.Duration
-	rss      int64 // bytes, after it
+	rss      int64 // bytes, after the run
 }
 
 // proxied measures HTTP/1.1 to the backends.
@@ -43,7 +43,7 @@ func (b *bench) proxied(ctx context.Context, rounds int, sizes, conns []int, can
 	return nil
 }
 
-// turns has the candidates take turns, and prints the medians and their ratios to the first.
+// turns measures the candidates in alternation, and prints their medians and ratios to the first.
 func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func(*proxy) (result, error)) error {
 	all := make([][]result, len(candidates))
 	for range rounds {
@@ -62,7 +62,7 @@ func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func
 	for i, p := range candidates {
 		m := median(all[i])
 		latency := ""
-		if m.p99 > 0 { // h2load tells of none
+		if m.p99 > 0 { // h2load reports no p99
 			latency = m.p99.Round(10 * time.Microsecond).String()
 		}
 		if m.p50 > 0 {
@@ -74,7 +74,7 @@ func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func
 	return nil
 }
 
-// load is how busy the machine was in the last minute.
+// load returns the one-minute load average.
 func load() string {
 	data, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
@@ -102,7 +102,7 @@ func median(all []result) result {
 	}
 }
 
-// wrk asks for url for a while; header are lines for each request.
+// wrk runs wrk against url, adding the header lines to each request.
 func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header ...string) (result, error) {
 	argv := []string{"-c", loadCPU, "wrk", "--latency", "-t1", "-c" + strconv.Itoa(conns), fmt.Sprintf("-d%ds", int(b.length.Seconds()))}
 	if p.script != "" {
@@ -120,7 +120,8 @@ func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header
 	})
 }
 
-// used adds to what a load measured what the candidate used meanwhile; the load says how much it has done.
+// used runs load and adds the candidate's resource usage to its result. load also returns the
+// number of operations.
 func (b *bench) used(p *proxy, load func() (result, int, error)) (result, error) {
 	before, _, err := usage(p.cmd.Process.Pid)
 	if err != nil {

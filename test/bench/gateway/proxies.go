@@ -22,16 +22,16 @@ const (
 type proxy struct {
 	name   string
 	port   int // of HTTP/1.1
-	h2     int // of HTTP/2 in clear text, where that is another; 0: the same
+	h2     int // cleartext HTTP/2 port; 0 means the same as port
 	secure int // of HTTPS
-	tcp    int // relayed to the echo, as is udp
+	tcp    int // proxied to the echo server, as is udp
 	udp    int
-	path   string // before that of what is asked for
+	path   string // request path prefix
 	script string // of wrk
 	cmd    *exec.Cmd
 }
 
-// url is where a candidate has the file of a size.
+// url returns the candidate's URL for a file of the given size.
 func (p *proxy) url(size int) string {
 	host := "127.0.0.1"
 	if p.port == backendPort {
@@ -40,7 +40,7 @@ func (p *proxy) url(size int) string {
 	return fmt.Sprintf("http://%s:%d%s/%d", host, p.port, p.path, size)
 }
 
-// secureURL is the same over HTTPS, by the name that the certificates are for.
+// secureURL is like url for HTTPS, with the certificate's host name.
 func (p *proxy) secureURL(size int) string {
 	return fmt.Sprintf("https://localhost:%d/%d", p.secure, size)
 }
@@ -138,8 +138,9 @@ http {
 }
 `
 
-// backend is one nginx that is four servers. It answers from memory, since it shares a core with the clients: were that the busier
-// one, proxies would wait for it, and be measured by how they wait.
+// backend starts one nginx that acts as four servers. It responds from memory because it shares a
+// core with the clients. If that core were the bottleneck, the benchmark would measure how the
+// proxies wait.
 func (b *bench) backend(ctx context.Context, sizes []int) error {
 	const part = 1024
 	server := fmt.Sprintf("server { set $part %s; ", strings.Repeat("x", part)) // no text may be longer than 4 KB

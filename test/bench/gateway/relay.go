@@ -23,8 +23,8 @@ import (
 // echoPort is where the backends of relayed TCP and UDP listen.
 const echoPort = 18082
 
-// relays are what is relayed: a message of ask bytes that is answered with one of answer bytes, at once or so many without
-// waiting for answers.
+// relays lists the workloads: a request of ask bytes and a response of answer bytes, sent one at a
+// time or pipelined.
 var relays = []struct {
 	network            string
 	conns, ask, answer int
@@ -159,14 +159,14 @@ func seedRelay(tx *store.Tx, ports []string) error {
 	return seed(tx, spec)
 }
 
-// told is what the load found.
+// told is the load generator's report.
 type told struct {
 	Messages int
 	P99      time.Duration
 	Took     time.Duration
 }
 
-// messages has a process of its own exchange messages.
+// messages runs the load generator in a separate process.
 func (b *bench) messages(ctx context.Context, self, network string, port int, numbers ...int) (r result, done int, err error) {
 	argv := []string{"-c", loadCPU, self, "messages", network, strconv.Itoa(port), b.length.String()}
 	for _, n := range numbers {
@@ -190,7 +190,7 @@ func (b *bench) messages(ctx context.Context, self, network string, port int, nu
 	return result{rate: float64(t.Messages) / t.Took.Seconds(), p99: t.P99}, t.Messages, nil
 }
 
-// exchange is the load: arguments are those of messages.
+// exchange is the load generator. It takes the arguments of messages.
 func exchange(args []string) error {
 	length, err := time.ParseDuration(args[2])
 	if err != nil {
@@ -228,7 +228,7 @@ func exchange(args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(t)
 }
 
-// converse is one client: it returns how long each message took.
+// converse runs one client and returns each message's latency.
 func converse(network, at string, ask, answer, window int, end time.Time) ([]time.Duration, error) {
 	c, err := net.Dial(network, at)
 	if err != nil {
@@ -242,7 +242,7 @@ func converse(network, at string, ask, answer, window int, end time.Time) ([]tim
 	for now := time.Now(); now.Before(end); now = time.Now() {
 		_ = c.SetDeadline(now.Add(10 * time.Second))
 		if network == "udp" {
-			_ = c.SetDeadline(now.Add(200 * time.Millisecond)) // what is lost is not waited for
+			_ = c.SetDeadline(now.Add(200 * time.Millisecond)) // do not wait for lost messages
 		}
 		for range window {
 			if _, err := c.Write(question); err != nil {

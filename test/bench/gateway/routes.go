@@ -9,7 +9,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// routes measures what n routes cost a request, against the few that all other measurements have.
+// routes measures the per-request cost of n routes, compared with the few that other measurements
+// use.
 func (b *bench) routes(ctx context.Context, rounds, n int) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -32,12 +33,12 @@ func (b *bench) routes(ctx context.Context, rounds, n int) error {
 		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
-// seedRoutes adds n routes of hosts and paths that no request is for.
+// seedRoutes adds n routes that match no request.
 func seedRoutes(tx *store.Tx, n int) error {
 	spec := holdfast.Spec{Name: "many", Mode: holdfast.Replicated, Replicas: 1}
 	for i := range n {
 		r := holdfast.Route{Host: fmt.Sprintf("host-%d.test", i/10), PathPrefix: fmt.Sprintf("/path-%d", i%10), Port: backendPort}
-		if i%10 == 0 { // and of any host, beside those that requests take
+		if i%10 == 0 { // some match any host, like the routes that requests use
 			r.Host, r.PathPrefix = "", fmt.Sprintf("/some/path-%d", i)
 		}
 		spec.Routes = append(spec.Routes, r)

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// What the peers serve HTTPS with: as the gateway's own authority has it, a key of P-256.
+// The other proxies' TLS files. The key is P-256, like those from the gateway's local CA.
 const (
 	certFile = "cert.pem"
 	keyFile  = "key.pem"
@@ -50,7 +50,8 @@ func (b *bench) certify() error {
 	return nil
 }
 
-// secure measures TLS: HTTP/1.1 and HTTP/2 on connections that stay, and a connection with its handshake for each request.
+// secure measures TLS: HTTP/1.1 and HTTP/2 on persistent connections, and a new handshake per
+// request.
 func (b *bench) secure(ctx context.Context, rounds int, sizes []int) error {
 	self, err := os.Executable()
 	if err != nil {

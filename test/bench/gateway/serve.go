@@ -17,15 +17,16 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-// serve is the gateway as a process of its own, with one event loop and everything on: routing, balancing over four
-// replicas, metrics, timeouts. Its arguments are the engine, the port and, where there is something beside, what that is:
+// serve runs the gateway in its own process, with one event loop and with routing, balancing over
+// four replicas, metrics and timeouts enabled. Its arguments are the engine, the port and
+// optionally one of:
 //
-//	routes N              as many more routes
-//	site DIR              the files of a site, in place of the replicas
-//	owned|sticky ADDRESS  how sessions are kept, and where their store is
-//	secure PORT KEY       HTTPS too; the file of the key that certificates are sealed with
-//	relay TCP UDP         published ports of the echo
-//	tokens KEYS           routes that ask for a token, by the key set in a file
+//	routes N              N additional routes
+//	site DIR              serve static files instead of proxying
+//	owned|sticky ADDRESS  session mode and session store address
+//	secure PORT KEY       also serve HTTPS; KEY is the file of the key that encrypts certificates
+//	relay TCP UDP         published ports for the echo server
+//	tokens KEYS           routes that require a token signed by the key set in file KEYS
 func serve(ctx context.Context, args []string) error {
 	engine, port := args[0], args[1]
 	st, err := store.Open(context.WithoutCancel(ctx), mem.New())
@@ -88,7 +89,7 @@ func serve(ctx context.Context, args []string) error {
 	return gw.Run(ctx)
 }
 
-// seed has four replicas, with a route for any path and what more says beside.
+// seed creates four replicas, a catch-all route, and the additions in more.
 func seed(tx *store.Tx, more holdfast.Spec) error {
 	more.Name, more.Mode, more.Replicas = "web", holdfast.Replicated, 4
 	more.Routes = append(more.Routes, holdfast.Route{Port: backendPort}, holdfast.Route{PathPrefix: "/ws", Port: socketPort})

@@ -11,8 +11,8 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// sessions measures what it costs to lead a session's requests to its owner, or to the replica that it stuck to, against
-// requests that any replica may answer: on the loops, which serve both, and on the standard library's path.
+// sessions measures the cost of routing owned and sticky sessions, compared with stateless
+// requests, on both the event loop and net/http engines.
 func (b *bench) sessions(ctx context.Context, rounds int) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -50,7 +50,7 @@ func (b *bench) sessions(ctx context.Context, rounds int) error {
 		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
-// manySessions has wrk ask in each of them in turn.
+// manySessions is a wrk script that cycles through the sessions.
 const manySessions = `local all, i = {}, 0
 init = function()
 	for n = 1, 10000 do all[n] = wrk.format("GET", nil, {["X-Session"] = "s" .. n}) end
@@ -63,7 +63,7 @@ end
 
 const benchSecret = "bench"
 
-// seedSessions has the service keep its clients' sessions, named by a header.
+// seedSessions enables sessions for the service, keyed by a header.
 func seedSessions(tx *store.Tx, mode string) error {
 	if err := seed(tx, holdfast.Spec{Sessions: &holdfast.Sessions{
 		Mode: holdfast.SessionMode(mode), By: holdfast.SessionName{Header: "X-Session"}, TTL: holdfast.Duration(time.Hour),

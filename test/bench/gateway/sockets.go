@@ -38,7 +38,7 @@ func idleSockets(ctx context.Context, p *proxy, n int) (int64, error) {
 	}()
 	var before int64
 	for i := range n + 100 {
-		if i == 100 { // the first ones make what all share
+		if i == 100 { // the first connections allocate shared state
 			var err error
 			if _, before, err = usage(p.cmd.Process.Pid); err != nil {
 				return 0, err

@@ -20,11 +20,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// manyTokens are more than the gateway remembers.
+// manyTokens exceeds the capacity of the gateway's token cache.
 const manyTokens = 60_000
 
-// tokens measures what a route's rules cost: a limit and edited headers, a token (ES256) that is remembered, and others each
-// time, against none.
+// tokens measures the cost of route rules against a plain route: a rate limit with header edits, a
+// cached ES256 token, and uncached tokens.
 func (b *bench) tokens(ctx context.Context, rounds int) error {
 	keys, err := b.issue()
 	if err != nil {
@@ -46,7 +46,7 @@ func (b *bench) tokens(ctx context.Context, rounds int) error {
 		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
-// issue writes tokens, scripts of wrk that send them, and the key set, whose path it returns.
+// issue writes tokens, wrk scripts that send them, and the key set. It returns the key set's path.
 func (b *bench) issue() (string, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -88,7 +88,8 @@ end
 	return b.write("keys.json", string(set))
 }
 
-// seedTokens has a route that asks for a token of the key set in a file, and one that limits a rate and edits headers.
+// seedTokens adds a route that requires a token signed by the key set in keys, and one with a rate
+// limit and header edits.
 func seedTokens(tx *store.Tx, keys string) error {
 	data, err := os.ReadFile(keys)
 	if err != nil {

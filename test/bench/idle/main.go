@@ -1,7 +1,9 @@
-// Command idle measures what Holdfast costs at rest: examples/arcade runs, nobody asks for anything, and after a while
-// the memory and the CPU time of each process of the node are printed. RSS counts pages that processes share in each of
-// them, PSS shares them out. It needs root, and Debian's archive for the first build of the arcade's images. With several
-// nodes, of which up to three hold the cluster's state, nothing is deployed.
+// Command idle measures Holdfast's idle overhead. It runs examples/arcade without traffic and
+// prints the memory and CPU time of each process on the node. RSS counts shared pages in every
+// process, and PSS divides them. With several nodes, up to three of them members, nothing is
+// deployed.
+//
+// It needs root, and Debian's archive for the first build of the arcade's images.
 //
 //	go run ./test/bench/idle [-seconds 60] [-nodes 4]
 package main
@@ -43,7 +45,7 @@ func main() {
 	})
 }
 
-// nameOf tells a node that holds the state from one that does not.
+// nameOf labels a node as a member or a worker.
 func nameOf(t netlab.TB, n *netlab.Node) string {
 	client := api.Dial(n.Socket())
 	defer client.Close()
@@ -57,7 +59,7 @@ func nameOf(t netlab.TB, n *netlab.Node) string {
 	return n.Name
 }
 
-// look reports what changed between now and some seconds later.
+// look reports resource usage over the given number of seconds.
 func look(t netlab.TB, seconds int, processes func() map[int]process) {
 	before, began := processes(), time.Now()
 	select {
@@ -97,7 +99,7 @@ func deployArcade(t netlab.TB, node *netlab.Node) {
 	})
 }
 
-// report prints a line for each group of processes that were there all the time.
+// report prints a line for each group of processes that ran for the whole interval.
 func report(before, after map[int]process, took time.Duration) {
 	var groups []string
 	sums := map[string]*process{}

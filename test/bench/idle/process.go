@@ -51,7 +51,7 @@ func processesOf(t netlab.TB, node *netlab.Node, prefix string) map[int]process 
 	return found
 }
 
-// groupOf names what a process is to the node; "" when nothing.
+// groupOf returns a process's role on the node, or "" if it has none.
 func groupOf(node *netlab.Node, dir string) string {
 	line, err := os.ReadFile(dir + "/cmdline")
 	if err != nil {
@@ -76,7 +76,7 @@ func groupOf(node *netlab.Node, dir string) string {
 	return "container: " + program
 }
 
-// initProgram is what a sandbox's first process calls itself until the container's program takes its place.
+// initProgram is the name of a sandbox's init process until it executes the container's program.
 const initProgram = "holdfast-init"
 
 func read(dir string) (process, error) {

@@ -54,8 +54,8 @@ func main() {
 	}
 }
 
-// measure prints what plans of one cluster take: those that look at all, as the first of a leader does, and those of a leader
-// that has planned before.
+// measure prints the planning times for one cluster: full plans, like a new leader's first, and
+// incremental plans.
 func measure(out *tabwriter.Writer, w world, more, rounds int) {
 	before := heap()
 	snap := store.NewSnapshot(1, w.nouns()...)
@@ -75,7 +75,8 @@ func measure(out *tabwriter.Writer, w world, more, rounds int) {
 	runtime.KeepAlive(snap)
 }
 
-// experienced returns a leader that has placed replicas before, and the state at rest that it has seen last.
+// experienced returns a planner that has already placed replicas, and the converged state that it
+// last saw.
 func experienced(snap *store.Snapshot) (*plan.Planner, *store.Snapshot) {
 	leader := new(plan.Planner)
 	for _, change := range []func(*store.Tx) error{failed, func(tx *store.Tx) error { tx.Put(ready(oneReplica())); return nil }} {
@@ -95,8 +96,8 @@ func try(snap *store.Snapshot, change func(*store.Tx) error) *store.Snapshot {
 	return changed
 }
 
-// timed returns the least of the processor times of some plans, the collector's included, and what one allocated. The plan
-// must come to so many actions.
+// timed returns the minimum CPU time of several plans, including garbage collection, and the bytes
+// that one allocated. Each plan must produce the given number of actions.
 func timed(actions, rounds int, prepare func() (*plan.Planner, *store.Snapshot)) (took time.Duration, allocated uint64) {
 	var all []time.Duration
 	for round := range rounds {
@@ -118,7 +119,7 @@ func timed(actions, rounds int, prepare func() (*plan.Planner, *store.Snapshot))
 	return slices.Min(all), allocated
 }
 
-// used is the processor time of this process: on one core, what a plan takes when nothing else runs there.
+// used returns this process's CPU time. On an otherwise idle core, that equals a plan's duration.
 func used() time.Duration {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
@@ -128,7 +129,7 @@ func used() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// heap is what is held in memory.
+// heap returns the live heap size.
 func heap() uint64 {
 	runtime.GC()
 	var m runtime.MemStats

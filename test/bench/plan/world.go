@@ -18,7 +18,7 @@ const (
 	zones      = 3
 )
 
-// world is a cluster at rest: all replicas are ready and spread over zones and nodes.
+// world is a converged cluster: all replicas are ready and spread over zones and nodes.
 type world struct{ nodes int }
 
 func (w world) replicas() int { return w.nodes * perNode }
@@ -107,7 +107,7 @@ func failed(tx *store.Tx) error {
 	return nil
 }
 
-// change is something that happens to a world at rest, and what a plan must make of it.
+// change is an event in a converged world and the plan expected for it.
 type change struct {
 	what            string
 	change          func(*store.Tx) error
@@ -115,7 +115,7 @@ type change struct {
 }
 
 func (w world) changes(more int) []change {
-	first := w.replicas() / perService / perApp // app that is not there yet
+	first := w.replicas() / perService / perApp // the first unused app number
 	return []change{
 		{what: "nothing", change: func(*store.Tx) error { return nil }},
 		{what: "one replica failed", actions: 2, placed: 1, change: failed},

@@ -1,5 +1,5 @@
-// Command scale runs Holdfast's autoscaler, Kubernetes' and Knative's rules through the same ten hours of load, simulated,
-// and prints what each used and how long requests had to wait. Equal arguments give equal figures.
+// Command scale simulates the Holdfast, Kubernetes and Knative autoscalers on the same ten hours of
+// load. It prints each one's resource use and request wait times. The results are deterministic.
 //
 //	go run ./test/bench/scale [-start 1s] [-takes 100ms]
 package main
@@ -15,7 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
-const each = 10 // requests that a replica answers at a time
+const each = 10 // concurrent requests per replica
 
 func main() {
 	start := flag.Duration("start", time.Second, "from a replica's being wanted until it answers, the same for all")

@@ -7,12 +7,13 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/autoscale"
 )
 
-// hpa is the rule of Kubernetes' HorizontalPodAutoscaler, autoscaling/v2, with its documented defaults: a look every
-// 15 s at a metric that is up to 15 s old, tolerance 0.1, up by 100 % or 4 pods each 15 s, whichever is more, down to
-// the largest wish of the last 300 s. It goes by CPU at 80 % of what is requested: the metric that one without any gets.
+// hpa models the Kubernetes HorizontalPodAutoscaler (autoscaling/v2) with its documented defaults.
+// It evaluates every 15 s, on a metric up to 15 s old, with a tolerance of 0.1. It scales up by
+// 100% or 4 pods per 15 s, whichever is more, and down to the highest recommendation of the last
+// 300 s. It uses the default metric, CPU at 80% of the request.
 type hpa struct {
 	each    float64
-	metric  float64 // use of one replica, as the metrics server last had it
+	metric  float64 // per-replica utilization at the last scrape
 	scraped time.Time
 	wishes  []stamped
 }
@@ -25,7 +26,7 @@ type stamped struct {
 func (*hpa) Every() time.Duration { return 15 * time.Second }
 
 func (h *hpa) Replicas(now time.Time, seen autoscale.Seen) int {
-	last := h.metric // of the scrape before: what the loop finds is from between now and 15 s ago
+	last := h.metric // the previous scrape: the controller sees a value up to 15 s old
 	h.metric = min(seen.InFlight/float64(max(seen.Ready, 1))/h.each, 1)
 	wish := seen.Current
 	if ratio := last / 0.8; math.Abs(ratio-1) > 0.1 {
@@ -45,12 +46,13 @@ func (h *hpa) Replicas(now time.Time, seen autoscale.Seen) int {
 	return min(wish, seen.Current)
 }
 
-// kpa is the rule of Knative's autoscaler with its documented defaults: a look every 2 s, concurrency averaged over a
-// stable window of 60 s and a panic window of 6 s, 70 % of the target, panic at twice what is wanted, up at most a
-// thousandfold, down at most by half.
+// kpa models the Knative autoscaler with its documented defaults. It evaluates every 2 s, and
+// averages concurrency over a 60 s stable window and a 6 s panic window. It aims for 70% of the
+// target and panics at twice the desired load. It scales up at most a thousandfold and down at most
+// by half.
 type kpa struct {
 	each    float64
-	history []float64 // one mean per look
+	history []float64 // one mean per evaluation
 	panicAt time.Time
 	most    int // during a panic
 }

@@ -30,14 +30,14 @@ func main() {
 	}
 }
 
-// comparison is two servers that promise about the same.
+// comparison is a pair of servers with similar guarantees.
 type comparison struct {
 	name         string
-	ours, theirs []string // modes of ours, flags of Redis'
+	ours, theirs []string // session store modes and Redis flags
 	part         int      // of the requests
 	pipelines    []int
 	clients      []int
-	replica      bool // Redis has one, and is asked to WAIT for it
+	replica      bool // Redis has a replica, and clients WAIT for it
 }
 
 var comparisons = []comparison{

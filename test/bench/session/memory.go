@@ -15,8 +15,8 @@ import (
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 )
 
-// memory fills both servers with sessions as connect-redis stores them, and shows what each takes; then how long ours needs
-// to come back from the disk, and how long its snapshot makes others wait.
+// memory fills both servers with connect-redis sessions and prints their memory use. It then
+// measures the session store's restart time from disk and its snapshot pauses.
 func memory(sessions int) error {
 	fmt.Printf("\n%d sessions of 500 bytes that expire\n", sessions)
 	ours, err := startOurs("memory", "")
@@ -137,8 +137,8 @@ func (s *server) size() (keys int, err error) {
 	return 0, err
 }
 
-// pause takes a snapshot of a space that is being written to, and shows the longest time that a part of it held the lock,
-// and that a command took: by the clock, and by the processor's, which a busy machine does not lengthen.
+// pause snapshots a keyspace under writes, and prints the longest lock hold and the slowest
+// command. It reports both wall time and CPU time, which machine load does not inflate.
 func pause(sessions int) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -197,7 +197,7 @@ func (l longest) String() string {
 	return fmt.Sprintf("%.2f ms (%.2f ms of processor time)", ms(l.wall), ms(l.busy))
 }
 
-// threadTime is the processor time that this thread has had.
+// threadTime returns this thread's CPU time.
 func threadTime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t); err != nil {

@@ -220,7 +220,7 @@ func runServer(arg string) error {
 	return nil
 }
 
-// wire connects the three nodes, which are one process here: what a network takes is not measured.
+// wire is an in-process transport for the three nodes, so network latency is not measured.
 type wire struct {
 	mu     sync.Mutex
 	groups map[uint64]*raftgroup.Group

@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// loadWaiting is load with SETs that another node is to have, too, before they count: redis-benchmark cannot send WAIT. Of
-// Redis each client asks with a WAIT 1 behind the SETs of a pipeline; ours acknowledges nothing before.
+// loadWaiting is like load, but a SET counts only once it is replicated. It exists because
+// redis-benchmark cannot send WAIT. With Redis, each client sends WAIT 1 after each pipeline. The
+// session store always replicates before it acknowledges.
 func (s *server) loadWaiting(requests, clients, pipeline int) (figures, error) {
 	rounds := max(requests/clients/pipeline, 1)
 	before, err := s.cpu()

@@ -33,7 +33,7 @@ func newImage(dir string) (*image, error) {
 	if err := os.WriteFile(filepath.Join(im.dir, "instant"), instant.Program(), 0o755); err != nil {
 		return nil, err
 	}
-	for _, d := range []string{dir, im.dir} { // a user namespace of the container's must get through
+	for _, d := range []string{dir, im.dir} { // must be traversable from the container's user namespace
 		if err := os.Chmod(d, 0o755); err != nil {
 			return nil, err
 		}
@@ -51,7 +51,7 @@ func newImage(dir string) (*image, error) {
 	return im, nil
 }
 
-// config is what the program runs with: the defaults of all.
+// config returns the default runtime spec for the program.
 func config() (*specs.Spec, error) {
 	spec := container.DefaultSpec()
 	spec.Process.Args = []string{"/instant"}

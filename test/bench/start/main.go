@@ -1,9 +1,11 @@
 //go:build linux && amd64
 
-// Command start measures how long a container takes from the request to its first instruction, from a warm image and
-// with the default seccomp profile: ours in this process and through the supervisor's socket, crun, runc, podman and,
-// where a daemon answers, docker. All take turns in one run; ratios are to the supervisor's median. Then it measures how
-// many containers a second ours starts, runs and removes. It needs root.
+// Command start measures container start latency, from the request to the first instruction, with a
+// warm image and the default seccomp profile. It compares the native runtime, in-process and
+// through the supervisor's socket, with crun, runc, podman and, if its daemon is running, docker.
+// The candidates alternate in one run, and ratios are relative to the supervisor's median. It then
+// measures how many containers per second the native runtime starts, runs and removes. It needs
+// root.
 //
 //	go run ./test/bench/start [-n 50] [-seconds 5] [-only supervisor,crun]
 package main
@@ -89,7 +91,7 @@ func run(ctx context.Context, args []string) error {
 	return throughput(ctx, dir, image, time.Duration(*seconds)*time.Second)
 }
 
-// open prepares all candidates that this machine has. What is missing is said.
+// open prepares the candidates installed on this machine and reports the missing ones.
 func open(ctx context.Context, dir string, im *image, only string) ([]*candidate, error) {
 	var list []*candidate
 	for _, way := range []struct {
@@ -124,7 +126,7 @@ func open(ctx context.Context, dir string, im *image, only string) ([]*candidate
 
 var errMissing = errors.New("not here")
 
-// takeTurns runs each candidate n times, after two that do not count.
+// takeTurns runs each candidate n times, after two warm-up runs.
 func takeTurns(ctx context.Context, candidates []*candidate, n int) error {
 	const warmUp = 2
 	for i := range n + warmUp {

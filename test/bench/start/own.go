@@ -21,13 +21,13 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
-// own is our runtime under measurement.
+// own is the native runtime under measurement.
 type own struct {
 	rt    container.Runtime
 	image *image
 	dir   string
 	park  container.ParkOptions
-	cold  bool // parking is part of what is measured
+	cold  bool // include sandbox creation in the measurement
 	next  atomic.Int64
 
 	mu     sync.Mutex
@@ -123,7 +123,7 @@ func bySocket(ctx context.Context, dir, name string, image *image) (*own, error)
 		return nil, errors.Join(err, client.Close())
 	}
 	return newOwn(client, dir, image, func() error {
-		err := errors.Join(client.Close(), pidfd.End(context.WithoutCancel(ctx), pid)) // its runtime lets go of the cgroups last
+		err := errors.Join(client.Close(), pidfd.End(context.WithoutCancel(ctx), pid)) // its runtime releases the cgroups last
 		removeCgroups(cfg.Runtime.CgroupParent)
 		return err
 	})
@@ -163,7 +163,7 @@ func openHostUserNS(_ context.Context, dir string, image *image) (*candidate, er
 	return &candidate{start: o.start, close: o.close}, nil
 }
 
-// start starts one container in a sandbox parked before, waits for its end and removes it.
+// start starts a container in a prewarmed sandbox, waits for it to exit and removes it.
 func (o *own) start(ctx context.Context) (time.Duration, error) {
 	oci, err := config()
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stage is a thread on which programs are started that must not see the unified cgroup hierarchy beside version 1's:
-// crun 1.8 refuses to set limits then.
+// stage is a thread for starting programs that must not see the cgroup v2 hierarchy next to v1.
+// crun 1.8 refuses to set limits in that case.
 type stage struct {
 	jobs chan func()
 }
@@ -49,7 +49,7 @@ func hideUnified() error {
 	return nil
 }
 
-// do runs f on the stage's thread. What it mounts only the stage sees.
+// do runs f on the stage's thread. Its mounts are private to the stage.
 func (s *stage) do(f func() error) error {
 	done := make(chan error)
 	s.jobs <- func() { done <- f() }
@@ -83,7 +83,8 @@ func openRunc(ctx context.Context, dir string, image *image) (*candidate, error)
 	return openOCI(dir, image, "runc")
 }
 
-// openOCI calls the program itself, with the config that ours gets. Mounting the overlay counts, as it does for ours.
+// openOCI invokes an OCI runtime directly, with the same config as the native runtime. Both
+// measurements include mounting the overlay.
 func openOCI(dir string, image *image, program string) (*candidate, error) {
 	if _, err := exec.LookPath(program); err != nil {
 		return nil, fmt.Errorf("%w: %w", errMissing, err)
@@ -180,7 +181,7 @@ func openPodman(ctx context.Context, dir string, image *image) (*candidate, erro
 		"--ulimit", fmt.Sprintf("nofile=%d:%d", min(files.Max, 20000), min(files.Max, 20000)),
 		"--ulimit", fmt.Sprintf("nproc=%d:%d", min(procs.Max, 20000), min(procs.Max, 20000)), "hf-bench", "/instant")
 	closing := func() error {
-		// Its storage is a mount point of its own making, which keeps the directory.
+		// Podman makes its storage a mount point, which prevents removing the directory.
 		return errors.Join(ignoreEINVAL(s.do(func() error { return unix.Unmount(filepath.Join(dir, "podman", "overlay"), unix.MNT_DETACH) })), s.close())
 	}
 	return command(s, args, closing), nil

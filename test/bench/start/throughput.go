@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// throughput counts containers that are parked, started, run to their end and removed.
+// throughput counts complete container lifecycles: prewarm, start, exit and removal.
 func throughput(ctx context.Context, dir string, image *image, length time.Duration) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer w.Flush()

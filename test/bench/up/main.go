@@ -1,8 +1,10 @@
-// Command up measures how fast replicas come up: `holdfast up` of a small static Go server, from the command to all of
-// them ready behind a published port, against `podman run -d` and `docker run -d` of the same server on the same machine,
-// taking turns. Nobody waits until theirs answer, and podman's have no network, which spares them work. Everything runs
-// on nodes of its own: an agent and a Docker daemon of the host's are not touched. It needs root; podman and docker are
-// left out where they are not installed.
+// Command up measures how fast replicas start. It times `holdfast up` of a small static Go server
+// until all replicas are ready behind a published port. It alternates with `podman run -d` and
+// `docker run -d` of the same server on the same machine. The comparison favours those two: their
+// readiness is not awaited, and podman's containers have no network.
+//
+// Everything runs on netlab nodes, so the host's agent and Docker daemon are not touched. It needs
+// root, and skips podman and docker if they are not installed.
 //
 //	go run ./test/bench/up [-replicas 100] [-peers 20] [-rounds 5]
 package main
@@ -67,7 +69,7 @@ func report(contenders []*contender) {
 
 const serverPackage = "./test/e2e/server"
 
-// holdfast is `holdfast up` of an image that the node has.
+// holdfast runs `holdfast up` with an image that is already on the node.
 func holdfast(t netlab.TB, n int) *contender {
 	node := netlab.New(t, "up")
 	node.StartAgent()

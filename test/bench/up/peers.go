@@ -13,7 +13,8 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-// wantReady fails the run unless n replicas are ready, else the figure would be of something else. It returns their image.
+// wantReady fails the run unless n replicas are ready, since the result would be invalid. It
+// returns their image.
 func wantReady(t netlab.TB, node *netlab.Node, n int) string {
 	t.Helper()
 	client := api.Dial(node.Socket())
@@ -56,7 +57,7 @@ func podman(t netlab.TB, server string) peer {
 		return p
 	}
 	p.node = netlab.New(t, "podman")
-	p.node.Output("mount", "-t", "tmpfs", "tmpfs", "/dev/shm") // it keeps locks there, for all of the machine
+	p.node.Output("mount", "-t", "tmpfs", "tmpfs", "/dev/shm") // podman keeps machine-wide locks there
 	p.args = []string{
 		"podman", "--root", filepath.Join(p.node.Dir, "podman"), "--runroot", filepath.Join(p.node.Dir, "podman-run"),
 		"--cgroup-manager", "cgroupfs", "--events-backend", "none",
@@ -137,7 +138,7 @@ func (p peer) contenders(t netlab.TB, n int) []*contender {
 	return all
 }
 
-// start calls run -d n times, so many of them at a time, and returns the containers' names.
+// start calls run -d n times, atOnce at a time, and returns the container names.
 func (p peer) start(t netlab.TB, n, atOnce int) (names []string) {
 	turns, failed := make(chan string), make(chan error, n)
 	var workers sync.WaitGroup

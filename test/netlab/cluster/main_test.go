@@ -14,7 +14,7 @@ import (
 
 func TestMain(m *testing.M) { netlab.Main(m) }
 
-// A person makes a cluster, breaks it, heals it and removes it; nothing of it is left.
+// A user creates, breaks, heals and removes a cluster, and nothing is left behind.
 func TestPlaygroundCluster(t *testing.T) {
 	tmp := t.TempDir()
 	program := filepath.Join(tmp, "cluster")
