@@ -37,8 +37,10 @@ func TestResponseError(t *testing.T) {
 	}{
 		{404, "text/plain", "404 page not found", holdfast.ErrUnsupported, "the agent does not know GET /v1/new: it may be of another version"},
 		{405, "text/plain", "", holdfast.ErrUnsupported, "the agent does not know GET /v1/new: it may be of another version"},
-		{422, "application/problem+json", `{"status":422,"detail":"validation failed","errors":[{"message":"expected integer","location":"body.replicas","value":"x"},{"message":"also"}]}`,
-			holdfast.ErrInvalid, "validation failed; body.replicas: expected integer; also"},
+		{
+			422, "application/problem+json", `{"status":422,"detail":"validation failed","errors":[{"message":"expected integer","location":"body.replicas","value":"x"},{"message":"also"}]}`,
+			holdfast.ErrInvalid, "validation failed; body.replicas: expected integer; also",
+		},
 		{400, "application/problem+json", `{"status":400,"detail":"bad"}`, holdfast.ErrInvalid, "bad"},
 		{503, "text/html", "<html>", holdfast.ErrUnavailable, "the agent answered 503 Service Unavailable"},
 		{500, "application/problem+json", `{"type":"urn:holdfast:error:internal","status":500,"detail":"disk"}`, nil, "disk"},

@@ -12,9 +12,13 @@ import (
 
 func TestFrameRoundTrip(t *testing.T) {
 	frames := []frame{
-		{Type: frameStdin, Payload: []byte("input")}, {Type: frameStdout, Payload: bytes.Repeat([]byte{7}, maxPayload)},
-		{Type: frameStderr, Payload: []byte{}}, resizeFrame(50, 300), signalFrame(syscall.SIGTERM),
-		{Type: frameCloseStdin, Payload: []byte{}}, stdinAckFrame(99), exitFrame(-1), {Type: frameError, Payload: []byte(`{}`)},
+		{Type: frameStdin, Payload: []byte("input")},
+		{Type: frameStdout, Payload: bytes.Repeat([]byte{7}, maxPayload)},
+		{Type: frameStderr, Payload: []byte{}},
+		resizeFrame(50, 300), signalFrame(syscall.SIGTERM),
+		{Type: frameCloseStdin, Payload: []byte{}},
+		stdinAckFrame(99), exitFrame(-1),
+		{Type: frameError, Payload: []byte(`{}`)},
 	}
 	var b []byte
 	for _, f := range frames {

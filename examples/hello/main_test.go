@@ -19,8 +19,14 @@ func TestSite(t *testing.T) {
 	defer server.Close()
 	t.Setenv("PEER", server.URL+"/visits")
 	for _, step := range []struct{ path, want string }{
-		{"/any", "good day from"}, {"/any", "version 7, path /any"}, {"/healthz", "ok"}, {"/visits", "visit 1"},
-		{"/visits", "visit 2"}, {"/files", "2"}, {"/peer", "heard: visit 3"}, {"/eat?mb=1", "ate 1 MB"},
+		{"/any", "good day from"},
+		{"/any", "version 7, path /any"},
+		{"/healthz", "ok"},
+		{"/visits", "visit 1"},
+		{"/visits", "visit 2"},
+		{"/files", "2"},
+		{"/peer", "heard: visit 3"},
+		{"/eat?mb=1", "ate 1 MB"},
 	} {
 		got, err := get(t.Context(), server.URL+step.path)
 		if err != nil || !strings.Contains(got, step.want) {

@@ -52,7 +52,7 @@ func remoteRig(t *testing.T) *rig {
 	return r
 }
 
-// away takes the socket from the rig: what it reaches from then on it reaches by a context.
+// away removes the rig's socket, so that later commands must use a context.
 func (r *rig) away() { delete(r.vars, "HOLDFAST_SOCKET") }
 
 func TestContexts(t *testing.T) {
@@ -89,8 +89,11 @@ func TestContexts(t *testing.T) {
 		}
 	}
 	for _, args := range [][]string{
-		{"ps", "-p", "arcade", "--context", "prod"}, {"scale", "web=3", "-p", "arcade", "--context", "prod"},
-		{"logs", "-p", "arcade", "--context", "look"}, {"exec", "-p", "arcade", "web", "true", "--context", "prod"}, {"audit", "--context", "look"},
+		{"ps", "-p", "arcade", "--context", "prod"},
+		{"scale", "web=3", "-p", "arcade", "--context", "prod"},
+		{"logs", "-p", "arcade", "--context", "look"},
+		{"exec", "-p", "arcade", "web", "true", "--context", "prod"},
+		{"audit", "--context", "look"},
 	} {
 		if args[0] == "exec" {
 			args = []string{"--context", "prod", "exec", "-p", "arcade", "web", "true"}
@@ -135,7 +138,8 @@ func TestContexts(t *testing.T) {
 	}
 }
 
-// TestCertificatesAreRenewed: when a third of its time is left, by the next command; one that ended says what to do.
+// TestCertificatesAreRenewed checks that a command renews a certificate with a third of its
+// lifetime left, and that an expired one gives a helpful error.
 func TestCertificatesAreRenewed(t *testing.T) {
 	r := remoteRig(t)
 	r.ok("cluster", "user", "add", "ada", "--role", "viewer")

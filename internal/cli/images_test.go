@@ -34,7 +34,9 @@ func TestUpGetsAllImages(t *testing.T) {
 	}
 	spec := releases[0].Spec
 	for _, tt := range []struct{ got, name string }{
-		{spec.Image, "nginx:1.27"}, {spec.Hooks.PreStart[0].Image, "migrate:1"}, {spec.Mounts[0].Source, "assets:1"},
+		{spec.Image, "nginx:1.27"},
+		{spec.Hooks.PreStart[0].Image, "migrate:1"},
+		{spec.Mounts[0].Source, "assets:1"},
 		{spec.Mounts[1].Source, "holdfast.local/arcade/api:built"},
 	} {
 		if name, digest, ok := strings.Cut(tt.got, "@sha256:"); !ok || name != tt.name || len(digest) != 64 {
@@ -56,7 +58,8 @@ func TestUpGetsAllImages(t *testing.T) {
 	}
 }
 
-// TestImagesHeldUntilDeployed: what up got stays when the deploy itself is refused, so that the next try has it.
+// TestImagesHeldUntilDeployed checks that images stay pinned when the deploy is rejected, so that a
+// retry can use them.
 func TestImagesHeldUntilDeployed(t *testing.T) {
 	r := newRig(t)
 	r.project = needy()
@@ -108,7 +111,7 @@ func TestImageTag(t *testing.T) {
 	}
 }
 
-// TestOneMissingImageStopsTheOthers: only the one that something is wrong with is said to have failed.
+// TestOneMissingImageStopsTheOthers checks that only the missing image is reported as failed.
 func TestOneMissingImageStopsTheOthers(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")

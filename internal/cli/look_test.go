@@ -28,8 +28,10 @@ func (r *rig) troubled() {
 	spec := holdfast.Spec{Mode: holdfast.Replicated, Replicas: 2, Image: "nginx:1.27@sha256:" + strings.Repeat("ab", 32), Ports: ports}
 	release := func(service string, n int, outcome holdfast.Phase, note string, s holdfast.Spec) *holdfast.Release {
 		s.Name = service
-		return &holdfast.Release{App: "arcade", Service: service, Number: n, Digest: "sha256:" + strings.Repeat("0f", 32), Spec: s,
-			Created: now.Add(-time.Duration(5-n) * time.Hour), Note: note, Outcome: outcome}
+		return &holdfast.Release{
+			App: "arcade", Service: service, Number: n, Digest: "sha256:" + strings.Repeat("0f", 32), Spec: s,
+			Created: now.Add(-time.Duration(5-n) * time.Hour), Note: note, Outcome: outcome,
+		}
 	}
 	job := holdfast.Spec{Mode: holdfast.Job, Image: "report:1", Triggers: []holdfast.Trigger{{Cron: "@daily"}, {Cron: "0 6 * * *"}}}
 	put(release("web", 1, holdfast.Done, "deployed: new service", spec), release("web", 2, "", "deployed: image changed", spec),
@@ -232,7 +234,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// TestWhichReplica: the name of a service that several apps have is no replica's.
+// TestWhichReplica checks that a service name shared by several apps is ambiguous.
 func TestWhichReplica(t *testing.T) {
 	r := newRig(t)
 	for _, app := range []string{"one", "two"} {

@@ -7,12 +7,16 @@ import (
 	"github.com/holdfast/holdfast/api"
 )
 
-// Prune deletes no database by a habit: what has a name stays unless asked for, and somebody has to say yes.
+// Prune must not delete a database by accident: it keeps named volumes by default and asks for
+// confirmation.
 func TestVolumePruneAsks(t *testing.T) {
 	r := newRig(t)
 	for _, v := range []api.VolumeInfo{
-		{Name: "shop_db"}, {Name: "left-over", Anonymous: true, SizeBytes: 2048},
-		{Name: "busy", Anonymous: true, UsedBy: []string{"web-1"}}, {Name: "named", App: "blog"}, {Name: "far", Away: "node two is dead"},
+		{Name: "shop_db"},
+		{Name: "left-over", Anonymous: true, SizeBytes: 2048},
+		{Name: "busy", Anonymous: true, UsedBy: []string{"web-1"}},
+		{Name: "named", App: "blog"},
+		{Name: "far", Away: "node two is dead"},
 	} {
 		r.agent.Volumes.Add(v)
 	}
@@ -45,7 +49,7 @@ func TestVolumePruneAsks(t *testing.T) {
 	left("busy named far")
 }
 
-// What was imported or pushed here may be nowhere else: it stays unless asked for.
+// An imported or pushed image may be the only copy, so prune keeps it by default.
 func TestImagePruneAsks(t *testing.T) {
 	r := newRig(t)
 	build := "shop/web:" + strings.Repeat("0a", 16)

@@ -42,8 +42,12 @@ func TestClip(t *testing.T) {
 		width int
 		want  string
 	}{
-		{"short", 10, "short"}, {"exactly", 7, "exactly"}, {"too long", 4, "too…"}, {"üüüü", 3, "üü…"},
-		{"\x1b[31mred text\x1b[0m", 4, "\x1b[31mred…\x1b[0m"}, {"\x1b[31mred\x1b[0m", 3, "\x1b[31mred\x1b[0m"},
+		{"short", 10, "short"},
+		{"exactly", 7, "exactly"},
+		{"too long", 4, "too…"},
+		{"üüüü", 3, "üü…"},
+		{"\x1b[31mred text\x1b[0m", 4, "\x1b[31mred…\x1b[0m"},
+		{"\x1b[31mred\x1b[0m", 3, "\x1b[31mred\x1b[0m"},
 	} {
 		if got := clip(tt.text, tt.width); got != tt.want {
 			t.Errorf("clip(%q, %d) is %q, want %q", tt.text, tt.width, got, tt.want)

@@ -121,7 +121,7 @@ func TestUpFailures(t *testing.T) {
 }
 
 func TestUpTimeout(t *testing.T) {
-	r := newRig(t) // nobody plays the nodes: nothing ever gets ready
+	r := newRig(t) // no simulated nodes, so nothing becomes ready
 	r.project = arcade("nginx:1.27")
 	got := r.run("up", "--wait-timeout", "100ms")
 	const want = "not done after 100ms (--wait-timeout); the rollout goes on: holdfast ps, holdfast events -f"
@@ -200,7 +200,7 @@ func TestDownDeletesVolumes(t *testing.T) {
 	}
 }
 
-// What an app has left can be deleted when it is down already; what another app has by now cannot.
+// down deletes the volumes of an app that is already down, except those that another app now uses.
 func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	r := newRig(t)
 	mine := map[string]string{holdfast.AppLabel: "arcade"}
@@ -231,7 +231,7 @@ func TestDownDeletesVolumesOfWhatIsDown(t *testing.T) {
 	}
 }
 
-// TestUpUnreachable: what runs and cannot be reached is said by up, which fails, and by ps.
+// TestUpUnreachable checks that up fails, and ps warns, when a running service is unreachable.
 func TestUpUnreachable(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
@@ -263,8 +263,10 @@ func TestUpTellsWhy(t *testing.T) {
 	r := newRig(t)
 	r.agent.Put(t, &holdfast.App{Name: "arcade"},
 		&holdfast.Service{App: "arcade", Name: "api", Release: 1, Rollout: holdfast.Rollout{To: 1, Phase: holdfast.Halted, Reason: "exited with code 3"}},
-		&holdfast.Service{App: "arcade", Name: "web", Release: 1, Rollout: holdfast.Rollout{To: 1, Phase: holdfast.Rolling},
-			Backoff: holdfast.Backoff{Reason: "waits for api, which didn't complete successfully: exited with code 3", Lost: true}},
+		&holdfast.Service{
+			App: "arcade", Name: "web", Release: 1, Rollout: holdfast.Rollout{To: 1, Phase: holdfast.Rolling},
+			Backoff: holdfast.Backoff{Reason: "waits for api, which didn't complete successfully: exited with code 3", Lost: true},
+		},
 		&holdfast.Release{App: "arcade", Service: "api", Number: 1, Spec: holdfast.Spec{Name: "api", Mode: holdfast.Replicated, Replicas: 1}},
 		&holdfast.Release{App: "arcade", Service: "web", Number: 1, Spec: holdfast.Spec{Name: "web", Mode: holdfast.Replicated, Replicas: 1}},
 		&holdfast.Replica{ID: "arcade-api-1-a", App: "arcade", Service: "api", Slot: 1, Release: 1, Desired: holdfast.Run, Restarts: 2},

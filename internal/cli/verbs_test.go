@@ -106,8 +106,13 @@ func TestCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range [][]string{
-		{"one", "web:/srv/"}, {"one", "web.1:/srv/renamed"}, {"dir", "web:/srv"}, {"dir", "web:/new"},
-		{"web:/srv/one", "back"}, {"web:/srv/dir", "."}, {"web:/new", "here"},
+		{"one", "web:/srv/"},
+		{"one", "web.1:/srv/renamed"},
+		{"dir", "web:/srv"},
+		{"dir", "web:/new"},
+		{"web:/srv/one", "back"},
+		{"web:/srv/dir", "."},
+		{"web:/new", "here"},
 	} {
 		r.ok("cp", c[0], c[1])
 	}

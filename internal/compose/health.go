@@ -93,7 +93,9 @@ func ImageHealth(test, shell []string, p holdfast.Probe) holdfast.Health {
 		field    *holdfast.Duration
 		fallback holdfast.Duration
 	}{
-		{&p.Interval, defaultInterval}, {&p.Timeout, defaultTimeout}, {&p.StartPeriod, defaultStartPeriod},
+		{&p.Interval, defaultInterval},
+		{&p.Timeout, defaultTimeout},
+		{&p.StartPeriod, defaultStartPeriod},
 		{&p.StartInterval, defaultStartInterval},
 	} {
 		if *d.field <= 0 {

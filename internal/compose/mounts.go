@@ -49,7 +49,8 @@ func (e *entry) mount(where []any, v types.ServiceVolumeConfig) holdfast.Mount {
 	}{
 		{"bind", "bind", v.Bind != nil && v.Bind.SELinux == ""}, // z and Z are allowed on volumes too
 		{"volume", "volume", v.Volume != nil},
-		{"tmpfs", "tmpfs", v.Tmpfs != nil}, {"image", "image", v.Image != nil},
+		{"tmpfs", "tmpfs", v.Tmpfs != nil},
+		{"image", "image", v.Image != nil},
 	} {
 		if o.set && o.kind != v.Type {
 			e.bad(append(where, o.key), "is for mounts of type %s; this one is of type %s", o.kind, v.Type)

@@ -107,14 +107,34 @@ func TestRouteKeys(t *testing.T) {
 		{"body told too large", holdfast.Route{MaxBodyBytes: 4}, "POST /", []string{"Content-Length: 5"}, 413, "at most 4", "Connection: close"},
 		{"maintenance", holdfast.Route{Maintenance: &holdfast.Maintenance{RetryAfter: holdfast.Duration(time.Minute)}}, get, nil, 503, "maintenance", "Retry-After: 60"},
 		{"maintenance, let through", holdfast.Route{Maintenance: &holdfast.Maintenance{Allow: []string{"127.0.0.1"}}}, get, nil, 200, "GET", ""},
-		{"cors preflight", holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"https://*.b.test"}, Credentials: true}}, "OPTIONS /x",
-			[]string{"Origin: https://w.b.test", "Access-Control-Request-Method: PUT"}, 204, "", "Access-Control-Allow-Origin: https://w.b.test"},
-		{"cors preflight of another origin", holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"https://b.test"}}}, "OPTIONS /x",
-			[]string{"Origin: https://b.test.evil", "Access-Control-Request-Method: PUT"}, 204, "", "-Access-Control-Allow-Origin"},
-		{"cors answer", holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"*"}, Expose: []string{"X-Own"}}}, get,
-			[]string{"Origin: https://b.test"}, 200, "GET", "Access-Control-Expose-Headers: X-Own"},
-		{"cors with a method", holdfast.Route{Methods: []string{"PUT"}, CORS: &holdfast.CORS{Origins: []string{"*"}}}, "OPTIONS /x",
-			[]string{"Origin: https://b.test", "Access-Control-Request-Method: PUT"}, 204, "", "Access-Control-Allow-Origin: *"},
+		{
+			"cors preflight",
+			holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"https://*.b.test"}, Credentials: true}},
+			"OPTIONS /x",
+			[]string{"Origin: https://w.b.test", "Access-Control-Request-Method: PUT"},
+			204, "", "Access-Control-Allow-Origin: https://w.b.test",
+		},
+		{
+			"cors preflight of another origin",
+			holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"https://b.test"}}},
+			"OPTIONS /x",
+			[]string{"Origin: https://b.test.evil", "Access-Control-Request-Method: PUT"},
+			204, "", "-Access-Control-Allow-Origin",
+		},
+		{
+			"cors answer",
+			holdfast.Route{CORS: &holdfast.CORS{Origins: []string{"*"}, Expose: []string{"X-Own"}}},
+			get,
+			[]string{"Origin: https://b.test"},
+			200, "GET", "Access-Control-Expose-Headers: X-Own",
+		},
+		{
+			"cors with a method",
+			holdfast.Route{Methods: []string{"PUT"}, CORS: &holdfast.CORS{Origins: []string{"*"}}},
+			"OPTIONS /x",
+			[]string{"Origin: https://b.test", "Access-Control-Request-Method: PUT"},
+			204, "", "Access-Control-Allow-Origin: *",
+		},
 		{"method", holdfast.Route{Methods: []string{"PUT"}}, get, nil, 404, "no route", ""},
 		{"header", holdfast.Route{Headers: []holdfast.RouteCondition{{Name: "X-A", Regexp: "[0-9]+"}}}, get, []string{"X-A: 12"}, 200, "a=12", ""},
 		{"another header", holdfast.Route{Headers: []holdfast.RouteCondition{{Name: "X-A", Regexp: "[0-9]+"}}}, get, []string{"X-A: 12b"}, 404, "", ""},
@@ -191,8 +211,13 @@ func TestBasicAuth(t *testing.T) {
 			name, password string
 			want           int
 		}{
-			{"ann", "secret", 200}, {"ann", "secret", 200}, {"ann", "Secret", 401}, {"bob", "long and random", 200},
-			{"bob", "", 401}, {"eve", "secret", 401}, {"", "", 401},
+			{"ann", "secret", 200},
+			{"ann", "secret", 200},
+			{"ann", "Secret", 401},
+			{"bob", "long and random", 200},
+			{"bob", "", 401},
+			{"eve", "secret", 401},
+			{"", "", 401},
 		} {
 			req, _ := http.NewRequest("GET", "http://"+r.addr+"/", nil)
 			req.SetBasicAuth(c.name, c.password)

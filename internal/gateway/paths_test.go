@@ -90,8 +90,10 @@ func getVerbatim(t testing.TB, addr, target string) (*http.Response, string) {
 // route but the first adds its name to the response. The routes that alias the server's root may
 // serve any file but the guarded one.
 func FuzzPathsAgainstRealServers(f *testing.F) {
-	files := map[string]string{"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
-		"/a/private/x": "private"}
+	files := map[string]string{
+		"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
+		"/a/private/x": "private",
+	}
 	port := freePort(f)
 	named := func(name string, r holdfast.Route) holdfast.Route {
 		r.Port, r.ResponseHeaders = port, &holdfast.HeaderEdits{Set: map[string]string{"X-Route": name}}

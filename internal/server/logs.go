@@ -184,8 +184,10 @@ func linesOf(entries iter.Seq2[logs.Entry, error], r api.ReplicaView) iter.Seq2[
 			if errors.Is(err, holdfast.ErrNotFound) {
 				return
 			}
-			line := api.LogLine{Time: e.Time, App: r.App, Service: r.Service, Slot: r.Slot, Replica: r.ID,
-				Stream: e.Stream, Partial: e.Partial, Text: e.Text}
+			line := api.LogLine{
+				Time: e.Time, App: r.App, Service: r.Service, Slot: r.Slot, Replica: r.ID,
+				Stream: e.Stream, Partial: e.Partial, Text: e.Text,
+			}
 			if !yield(line, err) || err != nil {
 				return
 			}

@@ -185,8 +185,14 @@ func (l *loop) configGet(c *conn, patterns [][]byte) {
 	limits, _ := c.service.space.Limits()
 	l.unlock()
 	all := [][2]string{
-		{"appendonly", "yes"}, {"databases", "16"}, {"maxmemory", fmt.Sprint(limits.Bytes)},
-		{"maxmemory-policy", "noeviction"}, {notifyOption, events}, {"replica-read-only", "no"}, {"save", ""}, {"timeout", "0"},
+		{"appendonly", "yes"},
+		{"databases", "16"},
+		{"maxmemory", fmt.Sprint(limits.Bytes)},
+		{"maxmemory-policy", "noeviction"},
+		{notifyOption, events},
+		{"replica-read-only", "no"},
+		{"save", ""},
+		{"timeout", "0"},
 	}
 	var found [][2]string
 	for _, kv := range all {

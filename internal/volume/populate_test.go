@@ -181,7 +181,7 @@ const crashEnv = "HOLDFAST_TEST_CRASH"
 func TestCrashChild(t *testing.T) {
 	dir := os.Getenv(crashEnv)
 	if dir == "" {
-		t.Skip("only as the child of TestCrashDuringFill")
+		t.Skip("only as the child of TestCrashDuringPopulate")
 	}
 	s, err := Open(dir, nil)
 	must(t, err)

@@ -52,8 +52,12 @@ func TestRequestsNeedAGoodToken(t *testing.T) {
 		name, header string
 		status       int
 	}{
-		{"good", "Bearer " + good, 200}, {"missing", "", 401}, {"wrong key", "Bearer " + other, 401},
-		{"expired", "Bearer " + old, 401}, {"unsigned", "Bearer " + none, 401}, {"not a token", "Bearer x", 401},
+		{"good", "Bearer " + good, 200},
+		{"missing", "", 401},
+		{"wrong key", "Bearer " + other, 401},
+		{"expired", "Bearer " + old, 401},
+		{"unsigned", "Bearer " + none, 401},
+		{"not a token", "Bearer x", 401},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := httptest.NewRequest("POST", "/scores", strings.NewReader(`{"points": 3}`))

@@ -125,8 +125,11 @@ func testRlimits(h *harness) {
 		most.Max, text = unix.RLIM_INFINITY, "unlimited"
 	}
 	out := h.output([]string{"rlimit"}, func(s *container.Spec) {
-		s.OCI.Process.Rlimits = []specs.POSIXRlimit{{Type: "RLIMIT_CORE", Soft: 0, Hard: 0}, {Type: "RLIMIT_NOFILE", Soft: 512, Hard: 512},
-			{Type: "RLIMIT_MEMLOCK", Soft: most.Max, Hard: most.Max}}
+		s.OCI.Process.Rlimits = []specs.POSIXRlimit{
+			{Type: "RLIMIT_CORE", Soft: 0, Hard: 0},
+			{Type: "RLIMIT_NOFILE", Soft: 512, Hard: 512},
+			{Type: "RLIMIT_MEMLOCK", Soft: most.Max, Hard: most.Max},
+		}
 	})
 	for _, want := range []string{"core file size 0 0", "open files 512 512", "locked memory " + text + " " + text} {
 		if !strings.Contains(out, "Max "+want+" ") {

@@ -89,8 +89,13 @@ func TestScript(t *testing.T) {
 		broken := errors.New("broken")
 		r := New(Config{Script: func(n int, _ container.Spec) Behaviour {
 			return []Behaviour{
-				{}, {Err: broken}, {Exits: true, ExitAfter: time.Hour, ExitCode: 3}, {Exits: true, OOM: true},
-				{IgnoreTERM: true, NeverReady: true}, {TermAfter: time.Second, ReadyAfter: time.Minute}, {Delay: time.Minute},
+				{},
+				{Err: broken},
+				{Exits: true, ExitAfter: time.Hour, ExitCode: 3},
+				{Exits: true, OOM: true},
+				{IgnoreTERM: true, NeverReady: true},
+				{TermAfter: time.Second, ReadyAfter: time.Minute},
+				{Delay: time.Minute},
 			}[n-1]
 		}})
 		if s, err := start(t, r, "plain"); err != nil || s.Phase != container.Running || !r.Ready("plain") {

@@ -39,8 +39,11 @@ func parseCaps(c *specs.LinuxCapabilities, available uint64) (sets capSets, err 
 		names []string
 		mask  *uint64
 	}{
-		{c.Bounding, &sets.bounding}, {c.Effective, &sets.effective}, {c.Permitted, &sets.permitted},
-		{c.Inheritable, &sets.inheritable}, {c.Ambient, &sets.ambient},
+		{c.Bounding, &sets.bounding},
+		{c.Effective, &sets.effective},
+		{c.Permitted, &sets.permitted},
+		{c.Inheritable, &sets.inheritable},
+		{c.Ambient, &sets.ambient},
 	} {
 		if *s.mask, err = capMask(s.names); err != nil {
 			return capSets{}, err

@@ -24,14 +24,20 @@ func TestParseMount(t *testing.T) {
 		options string
 		want    mountOptions
 	}{
-		{"bind", "rbind,ro,rprivate", mountOptions{bind: true, recursive: true, own: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY},
-			propagation: unix.MS_PRIVATE, propagateTree: true}},
-		{"", "bind,rro,nosuid,suid", mountOptions{bind: true, own: unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NOSUID},
-			tree: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}}},
+		{"bind", "rbind,ro,rprivate", mountOptions{
+			bind: true, recursive: true, own: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY},
+			propagation: unix.MS_PRIVATE, propagateTree: true,
+		}},
+		{"", "bind,rro,nosuid,suid", mountOptions{
+			bind: true, own: unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NOSUID},
+			tree: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY},
+		}},
 		{"bind", "idmap,slave", mountOptions{bind: true, idmap: true, propagation: unix.MS_SLAVE}},
 		{"bind", "noatime", mountOptions{bind: true, own: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOATIME, Attr_clr: unix.MOUNT_ATTR__ATIME}}},
-		{"tmpfs", "nodev,size=4k,mode=700,huge", mountOptions{own: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV},
-			fs: []string{"size", "4k", "mode", "700", "huge", ""}}},
+		{"tmpfs", "nodev,size=4k,mode=700,huge", mountOptions{
+			own: unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV},
+			fs:  []string{"size", "4k", "mode", "700", "huge", ""},
+		}},
 	} {
 		got, err := parseMount(specs.Mount{Destination: "/x", Type: tc.kind, Options: strings.Split(tc.options, ",")})
 		if err != nil {

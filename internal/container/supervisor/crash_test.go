@@ -270,9 +270,11 @@ func TestReboot(t *testing.T) {
 	if s := w.status("ended"); s.ExitCode != 6 {
 		t.Errorf("%+v", s)
 	}
-	for _, pattern := range []string{"/sys/fs/cgroup" + w.cfg.Runtime.CgroupParent + "/sb-*", "/sys/fs/cgroup/*" + w.cfg.Runtime.CgroupParent + "/sb-*",
+	for _, pattern := range []string{
+		"/sys/fs/cgroup" + w.cfg.Runtime.CgroupParent + "/sb-*", "/sys/fs/cgroup/*" + w.cfg.Runtime.CgroupParent + "/sb-*",
 		filepath.Join(w.cfg.Runtime.RunDir, "pipes", "*"), filepath.Join(w.cfg.Runtime.RunDir, "boxes", "*"),
-		filepath.Join(w.cfg.Runtime.Dir, "*", "upper")} {
+		filepath.Join(w.cfg.Runtime.Dir, "*", "upper"),
+	} {
 		if left, err := filepath.Glob(pattern); err != nil || len(left) > 0 {
 			t.Errorf("left: %v, %v", left, err)
 		}

@@ -114,7 +114,8 @@ func TestHostChoosesCertificate(t *testing.T) {
 	broken.Key = broken.Cert
 	m.Apply([]Want{
 		filesOf(t, "a.example.test", 1), filesOf(t, "*.example.test", 2), filesOf(t, "example.test", 3),
-		filesOf(t, "a.example.test", 4), broken, {Host: "late.test", From: holdfast.CertFiles},
+		filesOf(t, "a.example.test", 4), broken,
+		{Host: "late.test", From: holdfast.CertFiles},
 	})
 	for _, c := range []struct {
 		name   string

@@ -218,8 +218,11 @@ var xattrPrefixes = []struct {
 	prefix string
 	index  byte
 }{
-	{"user.", 1}, {"trusted.", 4}, {"security.", 6},
-	{"system.posix_acl_access", 2}, {"system.posix_acl_default", 3},
+	{"user.", 1},
+	{"trusted.", 4},
+	{"security.", 6},
+	{"system.posix_acl_access", 2},
+	{"system.posix_acl_default", 3},
 }
 
 // encodeXattrs encodes the attributes that follow an inode, sorted by name. It omits namespaces

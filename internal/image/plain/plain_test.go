@@ -23,8 +23,10 @@ func TestWriter(t *testing.T) {
 	tw := tar.NewWriter(&buf)
 	for _, h := range []tar.Header{
 		{Name: "d/", Typeflag: tar.TypeDir, Mode: 0o1777, Uid: 5, ModTime: mtime},
-		{Name: "d/su", Typeflag: tar.TypeReg, Mode: 0o4711, Uid: 1000, Gid: 1001, Size: 4, ModTime: mtime, Format: tar.FormatPAX,
-			PAXRecords: map[string]string{"SCHILY.xattr.user.note": "hi"}},
+		{
+			Name: "d/su", Typeflag: tar.TypeReg, Mode: 0o4711, Uid: 1000, Gid: 1001, Size: 4, ModTime: mtime, Format: tar.FormatPAX,
+			PAXRecords: map[string]string{"SCHILY.xattr.user.note": "hi"},
+		},
 		{Name: "same", Typeflag: tar.TypeLink, Linkname: "d/su"},
 		{Name: "gone", Typeflag: tar.TypeReg, Mode: 0o600, Size: 4},
 		{Name: "empty", Typeflag: tar.TypeReg, Mode: 0o600},

@@ -123,8 +123,11 @@ func TestApply(t *testing.T) {
 		layers [][]string
 		want   []string
 	}{
-		{"one layer", [][]string{{"a=1", "d/", "d/b=2", "l->a", "./e/f=3", "/g=4"}},
-			[]string{"a=1", "d/", "d/b=2", "e/", "e/f=3", "g=4", "l->a"}},
+		{
+			"one layer",
+			[][]string{{"a=1", "d/", "d/b=2", "l->a", "./e/f=3", "/g=4"}},
+			[]string{"a=1", "d/", "d/b=2", "e/", "e/f=3", "g=4", "l->a"},
+		},
 		{"file replaced", [][]string{{"a=1"}, {"a=2"}}, []string{"a=2"}},
 		{"twice in a layer", [][]string{{"a=1", "a=2"}}, []string{"a=2"}},
 		{"directory keeps children", [][]string{{"d/", "d/a=1"}, {"d/", "d/b=2"}}, []string{"d/", "d/a=1", "d/b=2"}},
@@ -135,8 +138,11 @@ func TestApply(t *testing.T) {
 		{"whiteout of nothing", [][]string{{"a=1"}, {".wh.b="}}, []string{"a=1"}},
 		{"whiteout spares its own layer, before", [][]string{{"d/a=1"}, {"d/", "d/b=2", ".wh.d="}}, []string{"d/", "d/b=2"}},
 		{"whiteout spares its own layer, after", [][]string{{"d/a=1"}, {".wh.d=", "d/", "d/b=2"}}, []string{"d/", "d/b=2"}},
-		{"opaque", [][]string{{"d/a=1", "d/e/b=2", "k=3"}, {"d/", "d/c=4", "d/.wh..wh..opq=", "d/f=5"}},
-			[]string{"d/", "d/c=4", "d/f=5", "k=3"}},
+		{
+			"opaque",
+			[][]string{{"d/a=1", "d/e/b=2", "k=3"}, {"d/", "d/c=4", "d/.wh..wh..opq=", "d/f=5"}},
+			[]string{"d/", "d/c=4", "d/f=5", "k=3"},
+		},
 		{"opaque spares below", [][]string{{"d/e/b=2"}, {"d/e/c=4", "d/.wh..wh..opq="}}, []string{"d/", "d/e/", "d/e/c=4"}},
 		{"opaque twice", [][]string{{"d/a=1"}, {"d/.wh..wh..opq=", "d/b=2"}, {"d/.wh..wh..opq=", "d/c=3"}}, []string{"d/", "d/c=3"}},
 		{"aufs files", [][]string{{".wh..wh.plnk/", ".wh..wh.aufs=", "a=1"}}, []string{"a=1"}},
@@ -174,7 +180,8 @@ func TestAttributes(t *testing.T) {
 	for _, h := range []tar.Header{
 		{Name: "./", Typeflag: tar.TypeDir, Mode: 0o700, Uid: 1},
 		{Name: "su", Typeflag: tar.TypeReg, Mode: 0o4755, Uid: 100000, Gid: 3, PAXRecords: map[string]string{
-			"SCHILY.xattr.security.capability": "c", "SCHILY.xattr.trusted.overlay.redirect": "/etc", "SCHILY.xattr.user.overlay.opaque": "y"}},
+			"SCHILY.xattr.security.capability": "c", "SCHILY.xattr.trusted.overlay.redirect": "/etc", "SCHILY.xattr.user.overlay.opaque": "y",
+		}},
 		{Name: "null", Typeflag: tar.TypeChar, Mode: 0o666, Devmajor: 1, Devminor: 3},
 	} {
 		if err := tw.WriteHeader(&h); err != nil {

@@ -60,7 +60,9 @@ func checkPorts(ctx context.Context, cfg Config) []api.Check {
 		flag, addr, why string
 		routes          gateway.Scheme
 	}{
-		{"http", cfg.HTTP, "routes", gateway.HTTP}, {"https", cfg.HTTPS, "routes with TLS", gateway.HTTPS}, {"listen", cfg.Listen, "other nodes", ""},
+		{"http", cfg.HTTP, "routes", gateway.HTTP},
+		{"https", cfg.HTTPS, "routes with TLS", gateway.HTTPS},
+		{"listen", cfg.Listen, "other nodes", ""},
 		{"registry", cfg.Registry, "docker push", ""},
 	} {
 		if p.addr == "off" {

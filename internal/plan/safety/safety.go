@@ -62,8 +62,13 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 		fault   Fault
 		predict func(*Outcome)
 	}{
-		{ReplicaDies, f.replicaDies}, {AgentRestarts, f.agentRestarts}, {AgentDown, f.agentDown}, {NodeDown, f.nodeDown},
-		{NodeLost, f.nodeLost}, {QuorumLost, f.quorumLost}, {PowerCut, f.powerCut},
+		{ReplicaDies, f.replicaDies},
+		{AgentRestarts, f.agentRestarts},
+		{AgentDown, f.agentDown},
+		{NodeDown, f.nodeDown},
+		{NodeLost, f.nodeLost},
+		{QuorumLost, f.quorumLost},
+		{PowerCut, f.powerCut},
 	} {
 		o := Outcome{Fault: row.fault, Until: "not at all"}
 		row.predict(&o)

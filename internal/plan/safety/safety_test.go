@@ -33,8 +33,10 @@ func cluster(kind holdfast.Kind, mounts []holdfast.Mount, nodes, members, replic
 	for i := range replicas {
 		id := "shop-web-" + string(rune('1'+i))
 		nouns = append(nouns,
-			&holdfast.Replica{ID: id, App: "shop", Service: "web", Release: 1, Slot: i + 1, Node: ids[i%nodes], Desired: holdfast.Run, Created: created,
-				Pinned: kind == holdfast.Stateful && mounts != nil},
+			&holdfast.Replica{
+				ID: id, App: "shop", Service: "web", Release: 1, Slot: i + 1, Node: ids[i%nodes], Desired: holdfast.Run, Created: created,
+				Pinned: kind == holdfast.Stateful && mounts != nil,
+			},
 			&holdfast.Status{ID: id, State: holdfast.Running, Ready: true, ReadyAt: created.Add(300 * time.Millisecond)})
 	}
 	return store.NewSnapshot(1, append(nouns, more...)...)

@@ -69,8 +69,12 @@ func TestFieldsSurvive(t *testing.T) {
 			e.Resize(uint32(round * 3))
 		}
 		fields := [][2]string{
-			{"server", "nginx"}, {"content-type", "text/html"}, {"x-round", fmt.Sprint(round / 3)},
-			{"etag", fmt.Sprint(round)}, {"set-cookie", "a=b"}, {"x-long", strings.Repeat("ab\xff", round)},
+			{"server", "nginx"},
+			{"content-type", "text/html"},
+			{"x-round", fmt.Sprint(round / 3)},
+			{"etag", fmt.Sprint(round)},
+			{"set-cookie", "a=b"},
+			{"x-long", strings.Repeat("ab\xff", round)},
 		}
 		block, want := e.Status(e.Begin(nil), 200+round%5), fmt.Sprintf("%q: %q\n", ":status", fmt.Sprint(200+round%5))
 		buf.Reset()
