@@ -31,7 +31,9 @@ func (e *Endpoint) Unanswered() {
 func (e *Endpoint) probe(ctx context.Context) {
 	defer e.probing.Store(false)
 	for {
-		reachable := e.set.opt.Reachable(ctx, e.Addr)
+		// A replica with a full accept queue fails the probe, but still responds on its open connections.
+		lastResponse := e.measured.Load()
+		reachable := e.set.opt.Reachable(ctx, e.Addr) || e.measured.Load() != lastResponse
 		if e.unreachable.Swap(!reachable) && reachable {
 			e.set.wake()
 		}

@@ -53,3 +53,22 @@ func TestAnUnansweredEndpointIsEjectedWhileItIsUnreachable(t *testing.T) {
 		s.Apply(table()) // ends the probe; synctest fails if it remains
 	})
 }
+
+func TestAnEndpointThatRespondsDuringAFailedProbeIsNotEjected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Options{Reachable: func(context.Context, netip.AddrPort) bool {
+			time.Sleep(probeTimeout)
+			return false
+		}})
+		s.Apply(table(route.Ready))
+		defer s.Apply(table())
+		b, ep := s.View().Backends[0], s.Endpoints()[0]
+		ep.Unanswered()
+		time.Sleep(probeTimeout / 2)
+		ep.Responded(time.Millisecond, s.Now())
+		time.Sleep(time.Minute)
+		if got := slices.Collect(b.Usable); len(got) != 1 {
+			t.Errorf("usable: %v", got)
+		}
+	})
+}
