@@ -23,7 +23,7 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if !*rewrite {
-		t.Fatal("docs/reference/compose.md is behind the tables in the code: go test ./compose -rewrite writes it")
+		t.Fatal("docs/reference/compose.md is behind the tables in the code: go test ./internal/compose -rewrite writes it")
 	}
 	if err := os.WriteFile(name, []byte(got), 0o644); err != nil {
 		t.Fatal(err)

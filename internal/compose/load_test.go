@@ -128,7 +128,7 @@ func (s *script) check(t *testing.T, name, got string) {
 		return
 	}
 	if !*rewrite {
-		t.Errorf("got\n%s\nwant\n%s\n(go test ./compose -rewrite writes it down)", got, s.want)
+		t.Errorf("got\n%s\nwant\n%s\n(go test ./internal/compose -rewrite writes it down)", got, s.want)
 		return
 	}
 	var out bytes.Buffer
