@@ -26,7 +26,7 @@ func TestScaleByLoad(t *testing.T) {
 		t.Errorf("scale --why printed\n%s", out)
 	}
 	r.ok("scale", "web=4")
-	if out := r.ok("scale", "--why", "web"); !strings.Contains(out, "hand   holdfast scale; give it back to the load with web=auto") || strings.Contains(out, "api") {
+	if out := r.ok("scale", "--why", "web"); !strings.Contains(out, "hand     holdfast scale; give it back to the load with web=auto") || strings.Contains(out, "api") {
 		t.Errorf("scale --why web printed\n%s", out)
 	}
 	if out := r.ok("scale", "web=auto"); out != "scale service web by its load, between 2 and 9\n" {
