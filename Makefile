@@ -53,8 +53,9 @@ cluster: build ## a cluster of 3 nodes on this machine, to play with and to brea
 cluster-down: ## remove that cluster
 	@bin/cluster down
 
+# Most of these tests wait, so more packages run at once than there are cores.
 test: ## run the fast tests: no root, no system packages
-	$(GO) test -short -shuffle=on -vet=off $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab|bench)')
+	$(GO) test -short -shuffle=on -vet=off -p $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab|bench)')
 
 # Compiling starves the servers that tests run, so it comes first.
 test-e2e: setup-test build ## run the tests that need root or real servers, and the concurrent ones with the race detector
@@ -63,7 +64,9 @@ test-e2e: setup-test build ## run the tests that need root or real servers, and 
 	CGO_ENABLED=1 $(GO) build -race ./...
 	CGO_ENABLED=1 ./scripts/test-e2e
 
-check: build lint ## run the linters, and check for dead code and the version stamp
+check: build ## vet, and check formatting, dead code and the version stamp
+	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
+	$(GO) vet ./...
 	@./scripts/deadcode
 	@$(BIN) --version | grep -qF '$(VERSION)' || { echo 'the binary lacks its version: check LDFLAGS in the Makefile'; exit 1; }
 
@@ -71,7 +74,7 @@ lint: ## run the linters, at the versions that scripts/tools/go.mod pins
 	$(TOOL) golangci-lint run
 
 fmt: ## format all code
-	$(TOOL) golangci-lint fmt
+	$(TOOL) gofumpt -w .
 
 sim: ## simulate the cluster with 10,000 seeds: the planner, and the leases
 	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000

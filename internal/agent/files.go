@@ -96,6 +96,9 @@ func (a *Agent) searchList() []string {
 	return network.SearchOf(text)
 }
 
+// chown is replaced in tests that run without root.
+var chown = os.Chown
+
 // mountFile writes f and adds its mount. It shifts the owner into the container's ID range, because
 // the run directory's file system may not support ID-mapped mounts.
 func (t *task) mountFile(dir string, f file) error {
@@ -103,7 +106,7 @@ func (t *task) mountFile(dir string, f file) error {
 	if err := os.WriteFile(path, f.data, 0o600); err != nil {
 		return fmt.Errorf("write file: %w", err)
 	}
-	if err := os.Chown(path, int(t.sandbox.UIDs)+f.uid, int(t.sandbox.UIDs)+f.gid); err != nil {
+	if err := chown(path, int(t.sandbox.UIDs)+f.uid, int(t.sandbox.UIDs)+f.gid); err != nil {
 		return fmt.Errorf("set owner: %w", err)
 	}
 	if err := os.Chmod(path, f.mode); err != nil {

@@ -10,10 +10,12 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/node/datadir"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestConfigMistakes checks the error message for each invalid flag.
 func TestConfigMistakes(t *testing.T) {
+	testenv.Root(t)
 	long := "/" + strings.Repeat("r", 100)
 	for _, tt := range []struct {
 		name   string
@@ -59,6 +61,7 @@ func TestConfigMistakes(t *testing.T) {
 
 // A second agent on a data directory exits before it changes anything.
 func TestOneAgentPerDirectory(t *testing.T) {
+	testenv.Root(t)
 	data, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
 	held, err := datadir.Lock(data)
 	if err != nil {

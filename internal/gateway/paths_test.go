@@ -18,6 +18,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/route"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // fileServers are real servers of the folder www in %[1]s, at address %[2]s. The last argument is the configuration.
@@ -90,6 +91,7 @@ func getVerbatim(t testing.TB, addr, target string) (*http.Response, string) {
 // route but the first adds its name to the response. The routes that alias the server's root may
 // serve any file but the guarded one.
 func FuzzPathsAgainstRealServers(f *testing.F) {
+	testenv.Program(f, "nginx")
 	files := map[string]string{
 		"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
 		"/a/private/x": "private",

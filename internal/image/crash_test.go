@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 const crashEnv = "HOLDFAST_TEST_CRASH_STORE"
@@ -77,6 +78,7 @@ var crashTar = func() []byte {
 // TestStoreSurvivesKill kills a process that uses a store at random times. The store must then
 // open, have all acknowledged images intact, and expose nothing partial.
 func TestStoreSurvivesKill(t *testing.T) {
+	testenv.Root(t)
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(3, 4))
 	acked := map[string]string{} // by reference: "digest number"

@@ -6,10 +6,12 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/sys/durable/durabletest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // Whichever call fails, every image that the store lists after a restart is complete, and the operation can be repeated.
 func TestEveryWriteMayFail(t *testing.T) {
+	testenv.Root(t)
 	remote := startRegistry(t) + "/app:1"
 	push(t, remote, imageOf(t, crashLayer(3)))
 	add := func(s *Store, ref string, n int) error {

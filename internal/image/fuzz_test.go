@@ -6,10 +6,12 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // FuzzImport checks that rejected input leaves nothing behind and that accepted input is readable.
 func FuzzImport(f *testing.F) {
+	testenv.Root(f)
 	layer := tarOf(f, map[string]string{"a": "1"})
 	f.Add(layer)
 	f.Add(gzipped(f, layer))

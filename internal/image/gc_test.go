@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func importFS(t testing.TB, s *Store, ref string, seed uint64) Image {
@@ -25,6 +26,7 @@ func importFS(t testing.TB, s *Store, ref string, seed uint64) Image {
 func keepNone(string, string) bool { return false }
 
 func TestPruneKeepsImagesInUse(t *testing.T) {
+	testenv.Root(t)
 	for _, plain := range []bool{false, true} {
 		now := time.Now()
 		s := openStore(t, t.TempDir(), Options{PlainDirs: plain, Now: func() time.Time { return now }})
@@ -103,6 +105,7 @@ func TestFreshContentIsNotCollected(t *testing.T) {
 // TestPruneDuringPulls prunes continuously during pulls. Every pulled and pinned image must stay
 // intact.
 func TestPruneDuringPulls(t *testing.T) {
+	testenv.Root(t)
 	host := startRegistry(t)
 	shared := randomLayer(t, 99, 20000)
 	refs := make([]string, 4)
@@ -158,6 +161,7 @@ func digestFor(t *testing.T, ref string) string {
 }
 
 func TestRemoveAndTag(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	img := importFS(t, s, "a:1", 1)
 	if err := s.Tag(t.Context(), "a:1", "b"); err != nil {
@@ -194,6 +198,7 @@ func TestRemoveAndTag(t *testing.T) {
 // TestRootfsIsUnpackedAgain opens a store of EROFS files where only directories can be used, as
 // after a kernel downgrade.
 func TestRootfsIsUnpackedAgain(t *testing.T) {
+	testenv.Root(t)
 	dir := t.TempDir()
 	s := openStore(t, dir, Options{})
 	importFS(t, s, "a:1", 1)

@@ -112,6 +112,7 @@ func gzipped(t testing.TB, data []byte) []byte {
 }
 
 func TestImportKinds(t *testing.T) {
+	testenv.Root(t)
 	layer := tarOf(t, map[string]string{"hello": "hi"})
 	zw, err := zstd.NewWriter(nil)
 	if err != nil {
@@ -166,6 +167,7 @@ func TestImportKinds(t *testing.T) {
 }
 
 func TestExportedImageCanBeImported(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	img, err := s.Import(t.Context(), bytes.NewReader(tarOf(t, map[string]string{"hello": "hi"})), "my/app:1", nil)
 	if err != nil {
@@ -195,6 +197,7 @@ func TestExportedImageCanBeImported(t *testing.T) {
 
 // TestMalformedInput checks that broken archives of every kind leave nothing behind.
 func TestMalformedInput(t *testing.T) {
+	testenv.Root(t)
 	good := tarOf(t, map[string]string{"a": "1"})
 	config := configOf(t, digestOf(good))
 	rootfs := func(entries ...tarEntry) []byte {

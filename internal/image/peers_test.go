@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // peerNode is a node's store as others see it.
@@ -45,6 +46,7 @@ var unreachable = Peer{Name: "gone", URL: "http://127.0.0.1:1", Transport: http.
 
 // Once a node has an image, other nodes pull it without the registry, even if one peer fails.
 func TestNodesPullFromEachOther(t *testing.T) {
+	testenv.Root(t)
 	origin := startBadRegistry(t)
 	ref := origin.host + "/lib/app:1"
 	push(t, ref, imageOf(t, tarOf(t, map[string]string{"a": "1"}), tarOf(t, map[string]string{"b": "2"}), tarOf(t, map[string]string{"c": "3"})))
@@ -71,6 +73,7 @@ func TestNodesPullFromEachOther(t *testing.T) {
 
 // The registry is the fallback when no peer has the complete image.
 func TestPullFallsBackToRegistry(t *testing.T) {
+	testenv.Root(t)
 	origin := startBadRegistry(t)
 	ref := origin.host + "/lib/app:1"
 	pushed := imageOf(t, tarOf(t, map[string]string{"a": "1"}))
@@ -93,6 +96,7 @@ func TestPullFallsBackToRegistry(t *testing.T) {
 
 // A built image has no registry. It is pulled from a peer, even with the pull policy never.
 func TestBuiltImagesComeFromNodes(t *testing.T) {
+	testenv.Root(t)
 	first, second := newPeerNode(t, "first"), newPeerNode(t, "second")
 	ref := LocalHost + "/shop/web:latest"
 	img, err := first.store.Import(t.Context(), bytes.NewReader(tarOf(t, map[string]string{"a": "1"})), ref, nil)

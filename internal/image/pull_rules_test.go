@@ -26,6 +26,7 @@ import (
 )
 
 func TestPullPolicies(t *testing.T) {
+	testenv.Root(t)
 	host := startRegistry(t)
 	ref := host + "/app:1"
 	old, newer := imageOf(t, randomLayer(t, 1, 10)), imageOf(t, randomLayer(t, 2, 10))
@@ -104,6 +105,7 @@ func TestPullErrors(t *testing.T) {
 }
 
 func TestPullWithCredentials(t *testing.T) {
+	testenv.Root(t)
 	inner := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
 	secret := "s3cret"
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -192,6 +194,7 @@ func TestFullDiskDuringPull(t *testing.T) {
 }
 
 func TestProgressPerLayer(t *testing.T) {
+	testenv.Root(t)
 	host := startRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 3<<20), randomLayer(t, 2, 2<<20))
 	push(t, host+"/app:1", img)

@@ -23,6 +23,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // badRegistry is a registry whose blob responses a test can corrupt.
@@ -94,6 +95,7 @@ func layerDigest(t testing.TB, img v1.Image, i int) string {
 }
 
 func TestCorruptLayersAreRejected(t *testing.T) {
+	testenv.Root(t)
 	bad := startBadRegistry(t)
 	ref := bad.host + "/app:1"
 	img := imageOf(t, randomLayer(t, 1, 5000), randomLayer(t, 2, 300000))
@@ -193,6 +195,7 @@ func TestLayerMustMatchConfig(t *testing.T) {
 // TestInterruptedPullResumes drops the connection in the middle of a layer, reopens the store as
 // after a crash, and checks that only the remainder is requested.
 func TestInterruptedPullResumes(t *testing.T) {
+	testenv.Root(t)
 	bad := startBadRegistry(t)
 	ref := bad.host + "/app:1"
 	img := imageOf(t, randomLayer(t, 1, 1<<20))
@@ -234,6 +237,7 @@ func TestInterruptedPullResumes(t *testing.T) {
 
 // TestBrokenPartialIsNotTrusted resumes on a file that a power cut filled with zeros.
 func TestBrokenPartialIsNotTrusted(t *testing.T) {
+	testenv.Root(t)
 	host := startRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 1<<20))
 	push(t, host+"/app:1", img)
@@ -247,6 +251,7 @@ func TestBrokenPartialIsNotTrusted(t *testing.T) {
 }
 
 func TestStalledDownloadIsRetried(t *testing.T) {
+	testenv.Root(t)
 	bad := startBadRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 100000))
 	push(t, bad.host+"/app:1", img)
@@ -268,6 +273,7 @@ func TestStalledDownloadIsRetried(t *testing.T) {
 }
 
 func TestConcurrentPullsShareDownloads(t *testing.T) {
+	testenv.Root(t)
 	bad := startBadRegistry(t)
 	shared := randomLayer(t, 1, 200000)
 	push(t, bad.host+"/a:1", imageOf(t, shared, randomLayer(t, 2, 1000)))
@@ -292,6 +298,7 @@ func TestConcurrentPullsShareDownloads(t *testing.T) {
 }
 
 func TestCancelledPullDoesNotHurtOthers(t *testing.T) {
+	testenv.Root(t)
 	bad := startBadRegistry(t)
 	img := imageOf(t, randomLayer(t, 1, 100000))
 	push(t, bad.host+"/app:1", img)

@@ -9,10 +9,12 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestPush pushes an image to another store's registry and checks that no blob is sent twice.
 func TestPush(t *testing.T) {
+	testenv.Root(t)
 	from, to := openStore(t, t.TempDir(), Options{}), openStore(t, t.TempDir(), Options{})
 	source, host := serve(t, from), serve(t, to)
 	big := make([]byte, 3<<20)
@@ -48,6 +50,7 @@ func TestPush(t *testing.T) {
 }
 
 func TestPushErrors(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	push(t, host+"/web:1", imageOf(t, tarOf(t, map[string]string{"a": "a"})))

@@ -20,6 +20,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // serve serves s and returns the host, by the name that images pushed to it have.
@@ -40,6 +41,7 @@ func parse(t testing.TB, ref string) name.Reference {
 }
 
 func TestRegistryPushAndPull(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	img := imageOf(t, tarOf(t, map[string]string{"hello": "hi"}), tarOf(t, map[string]string{"big": strings.Repeat("x", 1<<20)}))
@@ -66,6 +68,7 @@ func TestRegistryPushAndPull(t *testing.T) {
 }
 
 func TestRegistryPushesIndex(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	ours, err := mutate.Config(imageOf(t, tarOf(t, map[string]string{"a": "ours"})), v1.Config{})
@@ -103,6 +106,7 @@ func TestRegistryPushesIndex(t *testing.T) {
 // TestRegistryProtectsOtherImages checks that clients can replace and remove only images pushed to
 // this registry.
 func TestRegistryProtectsOtherImages(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	push(t, host+"/mine:1", imageOf(t, tarOf(t, map[string]string{"a": "mine"})))
@@ -154,6 +158,7 @@ func rootFSOf(t *testing.T, img v1.Image) v1.RootFS {
 }
 
 func TestRegistryListsAndDeletes(t *testing.T) {
+	testenv.Root(t)
 	s := openStore(t, t.TempDir(), Options{})
 	host := serve(t, s)
 	img := imageOf(t, tarOf(t, map[string]string{"a": "1"}))

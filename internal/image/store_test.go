@@ -21,6 +21,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	goerofs "github.com/erofs/go-erofs"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func openStore(t testing.TB, dir string, opt Options) *Store {
@@ -126,6 +128,7 @@ func readFile(t testing.TB, img Image, path string) string {
 }
 
 func TestPull(t *testing.T) {
+	testenv.Root(t)
 	for _, plain := range []bool{false, true} {
 		s := openStore(t, t.TempDir(), Options{PlainDirs: plain})
 		ref := startRegistry(t) + "/app/web:1"

@@ -14,11 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var dataVolume = holdfast.Volume{Name: "data"}
 
 func TestAReplicaStartsDuringASnapshot(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	var paused []string
 	f := Freezer{Pause: func(_ context.Context, replicas []string) (func(context.Context) error, error) {
@@ -39,6 +41,7 @@ func TestAReplicaStartsDuringASnapshot(t *testing.T) {
 }
 
 func TestReplicasResumeAtTheLimitThoughTheCopyIsStuck(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	_, err := s.Acquire(ctx, dataVolume, "db-1", nil)
 	must(t, err)
@@ -86,6 +89,7 @@ func TestSwappedEntriesNeitherBlockNorRedirectACopy(t *testing.T) {
 }
 
 func TestPlantedSymlinkIsNotTreatedAsStagedContent(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	outside := t.TempDir()
 	write(t, outside+"/shadow", "of the node")
@@ -97,6 +101,7 @@ func TestPlantedSymlinkIsNotTreatedAsStagedContent(t *testing.T) {
 }
 
 func TestSnapshotsLeaveRoomForTheVolume(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	must(t, unix.Mount("tmpfs", s.dir, "tmpfs", 0, "size=4m"))
 	data, err := s.Ensure(ctx, dataVolume, nil)
@@ -110,6 +115,7 @@ func TestSnapshotsLeaveRoomForTheVolume(t *testing.T) {
 }
 
 func TestARestoreLeavesRoomForTheVolume(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	must(t, unix.Mount("tmpfs", s.dir, "tmpfs", 0, "size=4m"))
 	data, err := s.Ensure(ctx, dataVolume, nil)
@@ -125,6 +131,7 @@ func TestARestoreLeavesRoomForTheVolume(t *testing.T) {
 }
 
 func TestAnUnusedVolumeIsMountedForItsExport(t *testing.T) {
+	testenv.Root(t)
 	s, device := open(t), t.TempDir()
 	write(t, device+"/file", "content of the device")
 	must(t, s.Create(holdfast.Volume{Name: "data", DriverOpts: map[string]string{"type": "none", "o": "bind", "device": device}}))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/durable/durabletest"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // contents returns the listings of all volumes and snapshots that are not empty, as the next agent would find them.
@@ -39,6 +40,7 @@ func contents(t *testing.T, s *Store) (all []string) {
 
 // Whichever call fails, no data is lost and no partial copy appears.
 func TestEveryWriteMayFail(t *testing.T) {
+	testenv.Root(t)
 	scenarios := map[string]durabletest.Scenario{}
 	for name, op := range map[string]func(s *Store, old Snapshot, tar *bytes.Buffer) error{
 		"snapshot": func(s *Store, _ Snapshot, _ *bytes.Buffer) error {

@@ -5,9 +5,11 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestAMissingVolumeIsNotCreatedAgain(t *testing.T) {
+	testenv.Root(t)
 	s, _ := newVolume(t)
 	snap, err := s.Snapshot(ctx, "data", "", Freezer{})
 	must(t, err)

@@ -10,9 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestDriverOptions(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	tmpfs := holdfast.Volume{Name: "fast", DriverOpts: map[string]string{"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=1000,noexec"}}
 	path, err := s.Acquire(ctx, tmpfs, "r1", nil)
@@ -73,6 +75,7 @@ func TestShareServer(t *testing.T) {
 }
 
 func TestRemoveNeverCrossesAMount(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	path, err := s.Ensure(ctx, holdfast.Volume{Name: "v"}, nil)
 	must(t, err)
@@ -89,6 +92,7 @@ func TestRemoveNeverCrossesAMount(t *testing.T) {
 }
 
 func TestSubpath(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	path, err := s.Acquire(ctx, holdfast.Volume{Name: "v"}, "r", nil)
 	must(t, err)

@@ -148,6 +148,7 @@ func TestPopulateCannotEscapeImage(t *testing.T) {
 }
 
 func TestDiskFullDuringPopulate(t *testing.T) {
+	testenv.Root(t)
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"))
 	t.Cleanup(func() { unmountAll(t, dir) })
@@ -194,6 +195,7 @@ func TestCrashChild(t *testing.T) {
 }
 
 func TestCrashDuringPopulate(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	cmd := exec.Command("/proc/self/exe", "-test.run=^TestCrashChild$")
 	cmd.Env = append(os.Environ(), crashEnv+"="+s.dir)
@@ -218,6 +220,7 @@ func TestCrashDuringPopulate(t *testing.T) {
 
 // A crash while the entries are moved is repaired, even by a replica that does not populate.
 func TestCrashAfterPopulate(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	path, err := s.Ensure(ctx, holdfast.Volume{Name: "v"}, nil)
 	must(t, err)
@@ -232,6 +235,7 @@ func TestCrashAfterPopulate(t *testing.T) {
 
 // Two replicas start at once on one volume. It is populated once, and both see the content.
 func TestConcurrentAcquire(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	root := image(t)
 	errs := make(chan error)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // listing returns all paths below dir, sorted, with their content, links and owners.
@@ -74,6 +75,7 @@ func newVolume(t *testing.T) (s *Store, data string) {
 // A snapshot includes all writes before the freeze, in whichever pass they were copied, and none
 // after it.
 func TestSnapshotOfAVolumeInUse(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	if _, err := s.Acquire(t.Context(), holdfast.Volume{Name: "data"}, "app-db-1", nil); err != nil {
 		t.Fatal(err)
@@ -106,6 +108,7 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 }
 
 func TestRestore(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	want := listing(t, data)
 	snap, err := s.Snapshot(t.Context(), "data", "", Freezer{})
@@ -144,6 +147,7 @@ func TestRestore(t *testing.T) {
 }
 
 func TestExportedVolumeCanBeImported(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	snap, err := s.Snapshot(t.Context(), "data", "", Freezer{})
 	must(t, err)
@@ -169,6 +173,7 @@ func TestExportedVolumeCanBeImported(t *testing.T) {
 
 // A sparse file stays sparse in a snapshot and through export and import.
 func TestSparseFilesStaySparse(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	f, err := os.Create(filepath.Join(data, "disk"))
 	must(t, err)
@@ -194,6 +199,7 @@ func TestSparseFilesStaySparse(t *testing.T) {
 
 // A crash leaves no partial snapshot.
 func TestPartialSnapshotIsNeverVisible(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	crash := errors.New("power cut")
 	err := s.addSnapshot(&Snapshot{Volume: "data"}, func(dir string) error {
@@ -254,6 +260,7 @@ func FuzzUnpack(f *testing.F) {
 }
 
 func TestManualSnapshotsAreBounded(t *testing.T) {
+	testenv.Root(t)
 	s, _ := newVolume(t)
 	s.maxManual = 2
 	take := func() error {

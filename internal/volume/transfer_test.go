@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // transfer sends a snapshot from one store to another.
@@ -30,6 +31,7 @@ func transfer(t *testing.T, from, to *Store, snap Snapshot, base time.Time) (Sna
 
 // The second transfer sends only changes, and the result survives removal of the first snapshot.
 func TestSnapshotTransfer(t *testing.T) {
+	testenv.Root(t)
 	here, data := newVolume(t)
 	write(t, data+"/large", string(bytes.Repeat([]byte("x"), 1<<20)))
 	there := open(t)
@@ -70,6 +72,7 @@ func (errReader) Read([]byte) (int, error) { return 0, unix.ECONNRESET }
 
 // A volume is recovered once, on the node that it is now bound to. The old data is kept.
 func TestRecoverVolume(t *testing.T) {
+	testenv.Root(t)
 	here, data := newVolume(t)
 	want := listing(t, data)
 	snap, err := here.Schedule(t.Context(), "data", "", Freezer{})
@@ -121,6 +124,7 @@ func TestRecoverVolume(t *testing.T) {
 
 // A crash between the steps of Recover loses nothing, and the next call completes it.
 func TestRecoverVolumeAfterCrash(t *testing.T) {
+	testenv.Root(t)
 	s, data := newVolume(t)
 	snap, err := s.Schedule(t.Context(), "data", "", Freezer{})
 	must(t, err)

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var ctx = context.Background()
@@ -63,6 +64,7 @@ func read(t *testing.T, path string) string {
 }
 
 func TestVolumeLifecycle(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	v := holdfast.Volume{Name: "app_data", Labels: map[string]string{"a": "b"}}
 	path, err := s.Acquire(ctx, v, "app-db-1-x", nil)
@@ -104,6 +106,7 @@ func TestVolumeLifecycle(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	for _, name := range []string{"", "..", "a/b", ".hidden", "a b", strings.Repeat("x", 201)} {
 		_, err := s.Ensure(ctx, holdfast.Volume{Name: name}, nil)
@@ -143,6 +146,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestAnonymousVolumesAreRemovedWithReplica(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	a, err := s.AcquireAnonymous(ctx, "r1", "/data", nil)
 	must(t, err)
@@ -180,6 +184,7 @@ func TestSize(t *testing.T) {
 
 // A full disk during creation leaves no partial volume.
 func TestDiskFullDuringCreate(t *testing.T) {
+	testenv.Root(t)
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "nr_inodes=6"))
 	t.Cleanup(func() { unmountAll(t, dir) })
@@ -196,6 +201,7 @@ func TestDiskFullDuringCreate(t *testing.T) {
 }
 
 func TestCrashDuringCreateAndRemove(t *testing.T) {
+	testenv.Root(t)
 	s := open(t)
 	must(t, os.MkdirAll(filepath.Join(s.dir, newPrefix+"123", dataDir), 0o755))
 	must(t, os.MkdirAll(filepath.Join(s.dir, gonePrefix+"123", dataDir, "x"), 0o755))

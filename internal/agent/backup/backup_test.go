@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
 	"github.com/holdfast/holdfast/internal/volume"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // rig is two nodes with one state, in a synctest bubble.
@@ -241,6 +242,7 @@ func TestSnapshotsAreSentOnlyToHolders(t *testing.T) {
 
 // A volume is recovered on b, and then its previous node a returns.
 func TestStaleVolumeIsSetAside(t *testing.T) {
+	testenv.Root(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.volume("one")
@@ -294,6 +296,7 @@ func TestTheFirstAndManualSnapshotsAreCopiedAheadOfTheSchedule(t *testing.T) {
 }
 
 func TestALostVolumeIsReportedAndItsSnapshotsStay(t *testing.T) {
+	testenv.Root(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		rounds := func(missing bool, want string) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // rootAt treats dir as a container's root.
@@ -36,6 +37,7 @@ func write(t *testing.T, path, text string) {
 }
 
 func TestRoundTrip(t *testing.T) {
+	testenv.Root(t)
 	from, to := t.TempDir(), t.TempDir()
 	write(t, from+"/data/a/one", "1")
 	write(t, from+"/data/two", "2")
@@ -70,6 +72,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestOwnersAreContainerIDs(t *testing.T) {
+	testenv.Root(t)
 	const base = 200_000
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o777))
@@ -109,6 +112,7 @@ func tarOf(t *testing.T, headers ...tar.Header) io.Reader {
 }
 
 func TestPathsCannotEscapeRoot(t *testing.T) {
+	testenv.Root(t)
 	reg := func(name string) tar.Header {
 		return tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o644, Size: 1}
 	}

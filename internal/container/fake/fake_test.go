@@ -16,9 +16,11 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/containertest"
 	"github.com/holdfast/holdfast/internal/container/containertest/prog"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestContract(t *testing.T) {
+	testenv.Root(t)
 	open := map[string]*Runtime{} // by directory, in place of state on disk
 	containertest.Run(t, containertest.Config{
 		Open: func(_ testing.TB, dir string) (container.Runtime, func()) {

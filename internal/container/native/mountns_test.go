@@ -6,9 +6,12 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestNSThreadsAvoidMainThread(t *testing.T) {
+	testenv.Root(t)
 	var v nsThreads
 	if err := v.open(); err != nil {
 		t.Fatal(err)

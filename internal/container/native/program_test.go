@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast/internal/container/children"
 	"github.com/holdfast/holdfast/internal/container/native/initproc"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // newZygote returns a zygote without a runtime.
@@ -226,6 +227,7 @@ func TestSelfImage(t *testing.T) {
 // TestBinaryReplaced checks that a zygote started after an on-disk upgrade still runs the current
 // build.
 func TestBinaryReplaced(t *testing.T) {
+	testenv.Root(t)
 	exe, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 const hostSources = `# comment
@@ -190,6 +191,7 @@ func TestKeyFollowsInputs(t *testing.T) {
 }
 
 func TestGoImage(t *testing.T) {
+	testenv.Root(t)
 	dir := writeFiles(t, map[string]string{
 		"go.mod": "module example.com/hello\n\ngo 1.24\n", "main.go": "package main\n\nfunc main() { println(\"hi\") }\n",
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func folder(t *testing.T, files map[string]string) string {
@@ -36,6 +37,7 @@ func buildSite(t *testing.T, dir string) (Result, error) {
 }
 
 func TestSiteIsPacked(t *testing.T) {
+	testenv.Root(t)
 	dir := folder(t, map[string]string{
 		"index.html": "home", "a/b.css": "x", ".env": "secret", ".git/config": "secret", ".well-known/security.txt": "mail", "empty": "",
 	})

@@ -218,6 +218,7 @@ func mount(t *testing.T, image string) string {
 
 // TestMountedImageMatchesTar compares a mounted image with the same layer extracted by tar.
 func TestMountedImageMatchesTar(t *testing.T) {
+	testenv.Root(t)
 	layer := everything(t)
 	want := t.TempDir()
 	untar := exec.Command("tar", "--extract", "--same-owner", "--preserve-permissions", "--xattrs", "--xattrs-include=*",

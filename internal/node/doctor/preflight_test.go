@@ -6,10 +6,12 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // This machine runs the container tests, so no severe check may fail.
 func TestExamine(t *testing.T) {
+	testenv.Root(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

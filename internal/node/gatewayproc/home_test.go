@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/node/datadir"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // newHome creates a gateway's directories below one that only root may enter.
@@ -54,6 +55,7 @@ func (cfg Config) sh(t *testing.T, script string) string {
 // The gateway's user may bind any port and connect from a client's address, but cannot open raw
 // sockets. It can read its own directories and write to its sockets.
 func TestGatewayMayDoLittle(t *testing.T) {
+	testenv.Root(t)
 	cfg := newHome(t, func(Config) {})
 	clusterDir := cfg.dir("cluster")
 	if err := os.Mkdir(clusterDir, 0o700); err != nil {
@@ -83,6 +85,7 @@ func TestGatewayMayDoLittle(t *testing.T) {
 
 // The error says what to do when a umask has made the executable accessible to root only.
 func TestProgramOfRootAlone(t *testing.T) {
+	testenv.Root(t)
 	cfg := newHome(t, func(Config) {})
 	program := filepath.Join(t.TempDir(), "holdfast")
 	if err := os.WriteFile(program, []byte("#!/bin/sh\n"), 0o700); err != nil {
@@ -97,6 +100,7 @@ func TestProgramOfRootAlone(t *testing.T) {
 
 // After the migration, a gateway that still runs as root and its successor both find their files.
 func TestFormerGatewaysFilesAreMoved(t *testing.T) {
+	testenv.Root(t)
 	cfg := newHome(t, func(cfg Config) {
 		page := filepath.Join(cfg.dir("sites"), "0", holdfast.SiteFiles, "page")
 		l, err := net.Listen("unix", filepath.Join(cfg.RunDir, "handover.sock"))

@@ -28,6 +28,7 @@ import (
 	"github.com/holdfast/holdfast/internal/session/resp"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // testCluster runs the hosts of several nodes in this process.
@@ -331,6 +332,7 @@ func TestHostHandover(t *testing.T) {
 // log and stops the replica. In both cases the replica resumes once there is space, and keeps all
 // acknowledged writes after a restart.
 func TestAReplicaComesBackAfterItsDiskWasFull(t *testing.T) {
+	testenv.Root(t)
 	// Writes are 0.5 MiB each. A segment has 32 MiB and is prepared 16 MiB ahead; a snapshot is due after 64 MiB.
 	t.Run("log", func(t *testing.T) { fillDisk(t, 1, 50) })
 	t.Run("snapshot", func(t *testing.T) { fillDisk(t, 127, 150) })
