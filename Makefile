@@ -68,7 +68,7 @@ check: build ## vet, and check formatting, dead code and the version stamp
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
 	$(GO) vet ./...
 	@./scripts/deadcode
-	@$(BIN) --version | grep -qF '$(VERSION)' || { echo 'the binary lacks its version: check LDFLAGS in the Makefile'; exit 1; }
+	@$(BIN) version --short | grep -qF '$(VERSION)' || { echo 'the binary lacks its version: check LDFLAGS in the Makefile'; exit 1; }
 
 lint: ## run the linters, at the versions that scripts/tools/go.mod pins
 	$(TOOL) golangci-lint run

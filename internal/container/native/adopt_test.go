@@ -17,6 +17,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/containertest"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func startOne(t *testing.T, r *Runtime, id string, args ...string) container.Status {
@@ -135,6 +136,7 @@ func TestTornState(t *testing.T) {
 // TestFullDiskStart checks that a container whose record cannot be written does not start and
 // leaves nothing behind.
 func TestFullDiskStart(t *testing.T) {
+	testenv.Root(t)
 	dir := t.TempDir()
 	if err := unix.Mount("small", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal(err)
@@ -204,6 +206,7 @@ func TestOneRuntime(t *testing.T) {
 
 // TestCloseAtStart checks that a container can be adopted if its runtime closes right after Start.
 func TestCloseAtStart(t *testing.T) {
+	testenv.Root(t)
 	image := containertest.NewImage(t)
 	for range 20 {
 		dir := t.TempDir() // its fd store has not started yet

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestParseMount(t *testing.T) {
@@ -228,6 +229,7 @@ func FuzzPasswd(f *testing.F) {
 }
 
 func TestRootedMkdir(t *testing.T) {
+	testenv.Root(t)
 	root, dir := rootedDir(t)
 	for link, to := range map[string]string{"abs": "/made", "rel": "made/too", "up": "../../../../etc", "loop": "loop"} {
 		if err := os.Symlink(to, filepath.Join(dir, link)); err != nil {

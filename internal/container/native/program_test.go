@@ -98,6 +98,7 @@ func TestProgram(t *testing.T) {
 // TestWriteProc writes to the child's own /proc file, the way an AppArmor profile is set. make
 // test-machines sets a real one.
 func TestWriteProc(t *testing.T) {
+	testenv.Root(t)
 	c := spawn(t, newZygote(t), "")
 	var p program
 	p.makeFS(regProc, namespaceFS{kind: "proc"})
@@ -178,6 +179,7 @@ func TestChildOutlivesConnection(t *testing.T) {
 
 // TestZygoteRestarts: a zygote that died is replaced.
 func TestZygoteRestarts(t *testing.T) {
+	testenv.Root(t)
 	z := newZygote(t)
 	first := spawn(t, z, "")
 	if err := z.proc.Kill(); err != nil {
@@ -195,6 +197,7 @@ func TestZygoteRestarts(t *testing.T) {
 
 // TestSelfImage checks that not even root can write to the binary that children run.
 func TestSelfImage(t *testing.T) {
+	testenv.Root(t)
 	for name, make := range map[string]func() (*selfImage, error){
 		"overlay": func() (*selfImage, error) { return overlaySelf(t.TempDir()) }, "memfd": memfdSelf,
 	} {
