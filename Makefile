@@ -74,7 +74,7 @@ lint: ## run the linters, at the versions that scripts/tools/go.mod pins
 	$(TOOL) golangci-lint run
 
 fmt: ## format all code
-	$(TOOL) gofumpt -w .
+	gofmt -w .
 
 sim: ## simulate the cluster with 10,000 seeds: the planner, and the leases
 	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000

@@ -89,7 +89,7 @@ func (p *program) Helper()                  {}
 func (p *program) Failed() bool             { return p.failed }
 func (p *program) Cleanup(f func())         { p.cleanups = append(p.cleanups, f) }
 func (p *program) Context() context.Context { return p.ctx }
-func (p *program) Log(args ...any) { fmt.Fprintln(os.Stderr, append([]any{p.name + ":"}, args...)...) }
+func (p *program) Log(args ...any)          { fmt.Fprintln(os.Stderr, append([]any{p.name + ":"}, args...)...) }
 
 func (p *program) Logf(format string, args ...any) {
 	p.Log(fmt.Sprintf(format, args...))

@@ -13,11 +13,11 @@ const (
 
 func TestParse(t *testing.T) {
 	for value, want := range map[string]string{ // the re-encoded value; "": invalid
-		aHeader:                                                           aHeader,
-		"00-" + aTrace + "-" + aSpan + "-00":                              "00-" + aTrace + "-" + aSpan + "-00",
-		"00-" + aTrace + "-" + aSpan + "-03":                              "00-" + aTrace + "-" + aSpan + "-03",
-		"00-" + aTrace + "-" + aSpan + "-ff":                              "00-" + aTrace + "-" + aSpan + "-03", // unknown flags
-		"cc-" + aTrace + "-" + aSpan + "-01":                              aHeader,                              // of a later version
+		aHeader:                              aHeader,
+		"00-" + aTrace + "-" + aSpan + "-00": "00-" + aTrace + "-" + aSpan + "-00",
+		"00-" + aTrace + "-" + aSpan + "-03": "00-" + aTrace + "-" + aSpan + "-03",
+		"00-" + aTrace + "-" + aSpan + "-ff": "00-" + aTrace + "-" + aSpan + "-03", // unknown flags
+		"cc-" + aTrace + "-" + aSpan + "-01": aHeader,                              // of a later version
 		"cc-" + aTrace + "-" + aSpan + "-01-what-the-future-will-be-like": aHeader,
 		"cc-" + aTrace + "-" + aSpan + "-01.what":                         "",
 		"ff-" + aTrace + "-" + aSpan + "-01":                              "",
