@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -187,7 +188,12 @@ func TestExportedImageCanBeImported(t *testing.T) {
 	}
 	t.Run("podman loads it", func(t *testing.T) {
 		testenv.Root(t)
-		load := exec.Command(testenv.Program(t, "podman"), "--root", t.TempDir(), "--runroot", t.TempDir(), "--storage-driver", "vfs", "load")
+		runRoot, err := os.MkdirTemp("", "hf") // podman limits this path to 50 characters, which t.TempDir exceeds
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer os.RemoveAll(runRoot)
+		load := exec.Command(testenv.Program(t, "podman"), "--root", t.TempDir(), "--runroot", runRoot, "--storage-driver", "vfs", "load")
 		load.Stdin = &out
 		if text, err := load.CombinedOutput(); err != nil {
 			t.Errorf("podman load: %v\n%s", err, text)
