@@ -36,6 +36,9 @@ func eachFault(t *testing.T, scenario func(*testing.T, Config)) {
 				switch {
 				case op == "rename" && dirty[path]:
 					t.Errorf("%s is renamed before it was synced", path)
+				case op == "rename" && file == "spare" && name != fail:
+					// The recycled segment replaces next.tmp. If there is none, next.tmp is written again.
+					dirty[filepath.Join(filepath.Dir(path), "next.tmp")] = false
 				case op == "write":
 					dirty[path] = true
 				case op == "sync" && name != fail:
