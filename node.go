@@ -8,20 +8,20 @@ import (
 // Node is a machine that runs an agent. Only the node itself writes this record. NodeStatus is the
 // cluster's view of it.
 type Node struct {
-	ID       string            `json:"id"`
-	Name     string            `json:"name"`
-	Address  netip.Addr        `json:"address,omitzero"` // where other nodes reach it
-	Port     uint16            `json:"port,omitempty"`   // of its cluster listener
-	Labels   map[string]string `json:"labels,omitempty"` // from the agent's configuration
-	CPUs     float64           `json:"cpus"`
-	MemBytes int64             `json:"memBytes"`
-	MemShort bool              `json:"memShort,omitempty"` // under memory pressure: the last choice for new replicas
-	Arch     string            `json:"arch,omitempty"`     // as GOARCH
-	Version  string            `json:"version"`
-	Gateway  bool              `json:"gateway"` // runs a gateway, which must confirm drains
-	Started  time.Time         `json:"started"` // when its agent started
-	Seen     time.Time         `json:"seen"`    // last heartbeat, by the node's own clock
-	Link     Link              `json:"link"`
+	ID             string            `json:"id"`
+	Name           string            `json:"name"`
+	Address        netip.Addr        `json:"address,omitzero"` // where other nodes reach it
+	Port           uint16            `json:"port,omitempty"`   // of its cluster listener
+	Labels         map[string]string `json:"labels,omitempty"` // from the agent's configuration
+	CPUs           float64           `json:"cpus"`
+	MemBytes       int64             `json:"memBytes"`
+	MemoryPressure bool              `json:"memoryPressure,omitempty"` // under memory pressure: the last choice for new replicas
+	Arch           string            `json:"arch,omitempty"`           // as GOARCH
+	Version        string            `json:"version"`
+	Gateway        bool              `json:"gateway"` // runs a gateway, which must confirm drains
+	Started        time.Time         `json:"started"` // when its agent started
+	Seen           time.Time         `json:"seen"`    // last heartbeat, by the node's own clock
+	Link           Link              `json:"link"`
 	// HTTP and HTTPS are where its gateway serves routes, and Registry is where its image registry listens: HOST:PORT, :PORT or "off".
 	HTTP     string `json:"http,omitempty"`
 	HTTPS    string `json:"https,omitempty"`
@@ -67,7 +67,7 @@ type Role string
 // Node roles. The node of a single-node cluster is implicitly a member.
 const (
 	RoleMember Role = "member" // runs etcd and stores a copy of the cluster state
-	RoleWorker Role = "agent"  // reads and writes the state through a member
+	RoleWorker Role = "worker" // reads and writes the state through a member
 )
 
 // NodeStatus is the cluster's view of a node. The control loop writes its liveness and the API
@@ -75,34 +75,34 @@ const (
 type NodeStatus struct {
 	Node          string            `json:"node"`
 	Liveness      Liveness          `json:"liveness,omitempty"`
-	Since         time.Time         `json:"since,omitzero"` // when Liveness last changed, by the leader's clock
-	Reason        string            `json:"why,omitempty"`  // one line explaining Liveness
-	Flaps         int               `json:"falls,omitempty"`
-	CooldownUntil time.Time         `json:"calm,omitzero"`     // a node that flapped gets no new replicas until then
-	Drained       bool              `json:"drained,omitempty"` // gets no new replicas, and its replicas move to other nodes
-	Labels        map[string]string `json:"labels,omitempty"`  // set by operators; they override the node's own labels
+	Since         time.Time         `json:"since,omitzero"`   // when Liveness last changed, by the leader's clock
+	Reason        string            `json:"reason,omitempty"` // one line explaining Liveness
+	Flaps         int               `json:"flaps,omitempty"`
+	CooldownUntil time.Time         `json:"cooldownUntil,omitzero"` // a node that flapped gets no new replicas until then
+	Drained       bool              `json:"drained,omitempty"`      // gets no new replicas, and its replicas move to other nodes
+	Labels        map[string]string `json:"labels,omitempty"`       // set by operators; they override the node's own labels
 	Role          Role              `json:"role,omitempty"`
 	Pinned        bool              `json:"pinned,omitempty"` // an operator chose Role, so the cluster does not change it
 
 	// Epoch increases each time the node's lease restarts. Witnesses are the members that grant the
 	// lease. Former holds the witnesses of earlier epochs that the node may still be in, until its
 	// Node record shows Epoch. See internal/plan/liveness.
-	Epoch     uint64     `json:"epoch,omitempty"`
-	Witnesses []string   `json:"witnesses,omitempty"`
-	Former    [][]string `json:"former,omitempty"`
+	Epoch           uint64     `json:"epoch,omitempty"`
+	Witnesses       []string   `json:"witnesses,omitempty"`
+	FormerWitnesses [][]string `json:"formerWitnesses,omitempty"`
 }
 
 // LivenessReport lists the nodes whose heartbeats a member is missing. Only that member writes it.
 type LivenessReport struct {
-	Node   string               `json:"node"` // the member
-	Silent map[string]Suspicion `json:"silent,omitempty"`
+	Node       string               `json:"node"` // the member
+	Suspicions map[string]Suspicion `json:"suspicions,omitempty"`
 }
 
 // Suspicion is one member's verdict on a node whose heartbeats it is missing.
 type Suspicion struct {
 	Liveness Liveness `json:"liveness"` // Suspect or Dead; Dead is a vote, after which the member grants no lease in Epoch
 	Epoch    uint64   `json:"epoch,omitempty"`
-	Back     bool     `json:"back,omitempty"` // heartbeats have resumed since the vote
+	Resumed  bool     `json:"resumed,omitempty"` // heartbeats have resumed since the vote
 }
 
 // Dead reports whether the node has been declared dead.

@@ -28,10 +28,10 @@ type Replica struct {
 	Reason     string                `json:"reason"`              // why it was created
 	Placed     string                `json:"placed,omitempty"`    // why it was placed on Node
 	Created    time.Time             `json:"created"`
-	Replaces   string                `json:"replaces,omitempty"` // the replica in the same slot that this one replaces once it is ready
-	Restarts   int                   `json:"restarts,omitempty"` // times a replica of this release in this slot was replaced after exiting or failing
-	Stops      int                   `json:"stops,omitempty"`    // Service.Stops at the time it was created
-	StopReason string                `json:"stopWhy,omitempty"`  // why Desired is Stop
+	Replaces   string                `json:"replaces,omitempty"`   // the replica in the same slot that this one replaces once it is ready
+	Restarts   int                   `json:"restarts,omitempty"`   // times a replica of this release in this slot was replaced after exiting or failing
+	Stops      int                   `json:"stops,omitempty"`      // Service.Stops at the time it was created
+	StopReason string                `json:"stopReason,omitempty"` // why Desired is Stop
 	StopSince  time.Time             `json:"stopSince,omitzero"`
 	Kill       bool                  `json:"kill,omitempty"`      // stop immediately, without drain or grace period
 	Grace      *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil uses the release's

@@ -102,12 +102,12 @@ type Canary struct {
 // Backoff delays the replacement of replicas that keep failing, and records why a service is
 // waiting.
 type Backoff struct {
-	Failures int       `json:"failures,omitempty"` // consecutive
-	Until    time.Time `json:"until,omitzero"`
-	Reason   string    `json:"reason,omitempty"`
-	Since    time.Time `json:"since,omitzero"`   // when the waiting or the failures began
-	Lost     bool      `json:"lost,omitempty"`   // the wait will not end without intervention
-	NoRoom   bool      `json:"noRoom,omitempty"` // waiting for a node with capacity
+	Failures   int       `json:"failures,omitempty"` // consecutive
+	Until      time.Time `json:"until,omitzero"`
+	Reason     string    `json:"reason,omitempty"`
+	Since      time.Time `json:"since,omitzero"`       // when the waiting or the failures began
+	Lost       bool      `json:"lost,omitempty"`       // the wait will not end without intervention
+	NoCapacity bool      `json:"noCapacity,omitempty"` // waiting for a node with capacity
 }
 
 // JobRun is the state of a job's triggers.

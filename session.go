@@ -64,10 +64,10 @@ func (s *Sessions) NeedSecret() bool {
 }
 
 // SessionName locates the session ID in a request or datagram. Exactly one field is set, except
-// that MadeHere accompanies Cookie.
+// that Generate accompanies Cookie.
 type SessionName struct {
 	Cookie   string `json:"cookie,omitempty"`
-	MadeHere bool   `json:"madeHere,omitempty"` // the gateway gives clients without Cookie a random session ID
+	Generate bool   `json:"generate,omitempty"` // the gateway gives clients without Cookie a random session ID
 	Header   string `json:"header,omitempty"`
 	Query    string `json:"query,omitempty"`   // query parameter
 	Segment  int    `json:"segment,omitempty"` // path segment, from 1
@@ -115,14 +115,14 @@ type Keyspace struct {
 type Incarnations struct {
 	App        string            `json:"app"`
 	Service    string            `json:"service"`
-	Space      string            `json:"space"`            // keyspace ID
-	Generation int               `json:"begun,omitempty"`  // times the group was bootstrapped; each after the first follows a loss of data
-	ByNode     map[string]uint64 `json:"seats,omitempty"`  // Raft ID of each node's replica
-	Voters     []uint64          `json:"voters,omitempty"` // replicas that may be voters
+	Space      string            `json:"space"`                // keyspace ID
+	Generation int               `json:"generation,omitempty"` // times the group was bootstrapped; each after the first follows a loss of data
+	ByNode     map[string]uint64 `json:"byNode,omitempty"`     // Raft ID of each node's replica
+	Voters     []uint64          `json:"voters,omitempty"`     // replicas that may be voters
 
-	// Founder is the replica that bootstrapped this generation. It distinguishes generations that
+	// Bootstrapper is the replica that bootstrapped this generation. It distinguishes generations that
 	// have the same number after a restore.
-	Founder uint64 `json:"founder,omitempty"`
+	Bootstrapper uint64 `json:"bootstrapper,omitempty"`
 	// Sealed means that this generation has permanently lost quorum. Its replicas stop and record
 	// their last log positions in Logs.
 	Sealed bool `json:"sealed,omitempty"`
@@ -151,16 +151,16 @@ const (
 
 // SessionStatus is the status of a keyspace, as seen by one of the nodes that replicate it.
 type SessionStatus struct {
-	App     string   `json:"app"`
-	Service string   `json:"service"`
-	Keys    int64    `json:"keys"`
-	Bytes   int64    `json:"bytes" doc:"Of keys and values"`
-	Held    int64    `json:"held" doc:"Bytes of memory reserved for them"`
-	Reads   int64    `json:"reads" doc:"Commands that this node has answered since its session store began"`
-	Writes  int64    `json:"writes" doc:"Commands that may have changed something, which all nodes that keep it execute"`
-	Leader  string   `json:"leader,omitempty" doc:"ID of the node that decides the order of writes"`
-	Voters  []string `json:"voters" doc:"IDs of the nodes of which a majority has each write before it is acknowledged"`
-	Behind  []string `json:"behind,omitempty" doc:"IDs of the nodes that do not have everything yet"`
+	App      string   `json:"app"`
+	Service  string   `json:"service"`
+	Keys     int64    `json:"keys"`
+	Bytes    int64    `json:"bytes" doc:"Of keys and values"`
+	Reserved int64    `json:"reserved" doc:"Bytes of memory reserved for them"`
+	Reads    int64    `json:"reads" doc:"Commands that this node has answered since its session store began"`
+	Writes   int64    `json:"writes" doc:"Commands that may have changed something, which all nodes that keep it execute"`
+	Leader   string   `json:"leader,omitempty" doc:"ID of the node that decides the order of writes"`
+	Voters   []string `json:"voters" doc:"IDs of the nodes of which a majority has each write before it is acknowledged"`
+	Lagging  []string `json:"lagging,omitempty" doc:"IDs of the nodes that do not have everything yet"`
 }
 
 // ReportedKind returns the kind that users are shown, and the reason for it. A service with owned or sticky sessions is stateful

@@ -43,7 +43,7 @@ func (c *Client) Snapshots(ctx context.Context, volume string) ([]VolumeSnapshot
 
 // Snapshot takes a snapshot of a volume, and stores why as a note. Replicas that use the volume are paused briefly.
 func (c *Client) Snapshot(ctx context.Context, volume, why string) (VolumeSnapshot, error) {
-	return get[VolumeSnapshot](ctx, c, call{method: http.MethodPost, path: apiPath("volumes", volume, "snapshots"), json: map[string]string{"why": why}})
+	return get[VolumeSnapshot](ctx, c, call{method: http.MethodPost, path: apiPath("volumes", volume, "snapshots"), json: map[string]string{"reason": why}})
 }
 
 // RemoveSnapshot deletes a snapshot.

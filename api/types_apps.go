@@ -54,7 +54,7 @@ type ServiceView struct {
 	Image         string                `json:"image"`
 	ContainerName string                `json:"containerName,omitempty" doc:"The container_name from the Compose file"`
 	Probed        bool                  `json:"probed,omitempty" doc:"Whether it has a health check"`
-	Want          int                   `json:"want" doc:"Desired number of replicas"`
+	Desired       int                   `json:"desired" doc:"Desired number of replicas"`
 	Scaling       *holdfast.Scale       `json:"scaling,omitempty" doc:"Autoscaling policy"`
 	Ready         int                   `json:"ready" doc:"Replicas of any release that are ready"`
 	Updated       int                   `json:"updated" doc:"Ready replicas of the current release"`
@@ -86,7 +86,7 @@ type Changes struct {
 // Change is one planned action and its reason.
 type Change struct {
 	What    string `json:"what"`
-	Why     string `json:"why,omitempty"`
+	Reason  string `json:"reason,omitempty"`
 	App     string `json:"app,omitempty"`
 	Service string `json:"service,omitempty"`
 }

@@ -10,7 +10,7 @@ import (
 type Build struct {
 	Version string    `json:"version"`
 	Sum     string    `json:"sum" doc:"SHA-256 of the binary, in hex"`
-	Whole   bool      `json:"whole" doc:"Whether the agent has adopted all containers and the node's other processes run this version too"`
+	Ready   bool      `json:"ready" doc:"Whether the agent has adopted all containers and the node's other processes run this version too"`
 	Started time.Time `json:"started" doc:"When the agent started"`
 
 	Failed *FailedBuild `json:"failed,omitempty" doc:"The last upgrade that failed and was rolled back"`
@@ -18,8 +18,8 @@ type Build struct {
 
 // FailedBuild describes a failed upgrade.
 type FailedBuild struct {
-	Sum string `json:"sum" doc:"SHA-256 of the binary, in hex"`
-	Why string `json:"why"`
+	Sum    string `json:"sum" doc:"SHA-256 of the binary, in hex"`
+	Reason string `json:"reason"`
 }
 
 // ClusterInfo is a node's local information about its cluster.
@@ -45,14 +45,14 @@ type ClusterView struct {
 // NodeView is a node with its status in the cluster.
 type NodeView struct {
 	holdfast.Node
-	Standing  holdfast.NodeStatus `json:"standing"`
+	Status    holdfast.NodeStatus `json:"status"`
 	Replicas  int                 `json:"replicas" doc:"Number of assigned replicas that have not exited"`
 	Immovable []string            `json:"immovable,omitempty" doc:"IDs of the replicas that a drain does not move, because their data is on this node"`
 }
 
 // TokenRequest is a request for a join token.
 type TokenRequest struct {
-	Role holdfast.Role `json:"role,omitempty" enum:"member,agent" doc:"member stores the cluster state, agent never does; if omitted, the cluster chooses"`
+	Role holdfast.Role `json:"role,omitempty" enum:"member,worker" doc:"member stores the cluster state, worker never does; if omitted, the cluster chooses"`
 	TTL  int           `json:"ttl,omitempty" minimum:"1" maximum:"604800" doc:"Lifetime in seconds; default 3600"`
 }
 

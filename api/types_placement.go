@@ -22,8 +22,8 @@ type SlotPlacement struct {
 	State   holdfast.State `json:"state,omitempty"`
 	// Placed is the reason for choosing Node, as recorded at the time.
 	Placed string `json:"placed,omitempty"`
-	// Waits is why the slot has no replica, or why its replica is being stopped.
-	Waits string `json:"waits,omitempty"`
+	// WaitReason is why the slot has no replica, or why its replica is being stopped.
+	WaitReason string `json:"waitReason,omitempty"`
 	// Nodes ranks the nodes as if the slot were placed now, best first.
 	Nodes []NodeVerdict `json:"nodes,omitempty"`
 }
@@ -32,20 +32,20 @@ type SlotPlacement struct {
 type NodeVerdict struct {
 	Node    string    `json:"node"`              // ID
 	Refused []string  `json:"refused,omitempty"` // reasons why it cannot run the replica; empty if it can
-	Despite []string  `json:"despite,omitempty"` // reasons that are waived because it is the only node
+	Waived  []string  `json:"waived,omitempty"`  // reasons that are waived because it is the only node
 	Score   NodeScore `json:"score"`
 	Summary string    `json:"summary"` // the fields above in words
 }
 
 // NodeScore ranks the nodes that can take a replica. Fields are compared in order, and lower is better.
 type NodeScore struct {
-	Fell     bool          `json:"fell,omitempty"`  // the node failed recently and is still cooling down
-	Short    bool          `json:"short,omitempty"` // the node is low on memory, regardless of reservations
-	Domains  []DomainCount `json:"domains"`
-	Failures int           `json:"failures,omitempty"` // recent failures of the service on the node
-	Own      int           `json:"own"`                // replicas of the service on the node
-	Load     int           `json:"load"`               // higher of the CPU and memory percentages reserved, or usable where nothing is reserved
-	Replicas int           `json:"replicas"`           // replicas of all services on the node
+	Cooldown       bool          `json:"cooldown,omitempty"`       // the node failed recently and is still cooling down
+	MemoryPressure bool          `json:"memoryPressure,omitempty"` // the node is low on memory, regardless of reservations
+	Domains        []DomainCount `json:"domains"`
+	Failures       int           `json:"failures,omitempty"` // recent failures of the service on the node
+	Own            int           `json:"own"`                // replicas of the service on the node
+	Load           int           `json:"load"`               // higher of the CPU and memory percentages reserved, or usable where nothing is reserved
+	Replicas       int           `json:"replicas"`           // replicas of all services on the node
 }
 
 // DomainCount is the number of a service's replicas in one failure domain.

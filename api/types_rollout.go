@@ -36,7 +36,7 @@ type RolloutRequest struct {
 type ServiceBaseline struct {
 	Name    string         `json:"name"`
 	Release int            `json:"release,omitempty"`
-	Want    int            `json:"want,omitempty" doc:"Desired number of replicas"`
+	Desired int            `json:"desired,omitempty" doc:"Desired number of replicas"`
 	Stopped bool           `json:"stopped,omitempty"`
 	Phase   holdfast.Phase `json:"phase,omitempty" doc:"Phase of its rollout"`
 	Started time.Time      `json:"started,omitzero" doc:"Start of its rollout"`
@@ -47,7 +47,7 @@ func (v AppView) Baseline() []ServiceBaseline {
 	var out []ServiceBaseline
 	for _, s := range v.Services {
 		out = append(out, ServiceBaseline{
-			Name: s.Name, Release: s.Release, Want: s.Want, Stopped: s.Stopped, Phase: s.Rollout.Phase, Started: s.Rollout.Started,
+			Name: s.Name, Release: s.Release, Desired: s.Desired, Stopped: s.Stopped, Phase: s.Rollout.Phase, Started: s.Rollout.Started,
 		})
 	}
 	return out

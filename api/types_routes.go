@@ -52,5 +52,5 @@ type RouteMatch struct {
 type RouteCandidate struct {
 	Route   string `json:"route"`
 	Service string `json:"service" doc:"As app/service"`
-	Why     string `json:"why"`
+	Reason  string `json:"reason"`
 }

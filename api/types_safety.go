@@ -14,12 +14,12 @@ type SafetyReport struct {
 // FaultOutcome is what a fault would do to a service.
 type FaultOutcome struct {
 	Fault    Fault  `json:"fault"`
-	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
-	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
-	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
-	Lost     string `json:"lost"`         // description of what is lost, or "nothing"
-	Until    string `json:"until"`        // description of how long clients wait
-	Do       string `json:"do,omitempty"` // how to make it safe
+	Safe     bool   `json:"safe"`             // neither DataLoss nor Outage
+	DataLoss bool   `json:"dataLoss"`         // state that was acknowledged to clients is lost
+	Outage   bool   `json:"outage"`           // requests at some running gateway fail until the fault is repaired
+	Lost     string `json:"lost"`             // description of what is lost, or "nothing"
+	Until    string `json:"until"`            // description of how long clients wait
+	Remedy   string `json:"remedy,omitempty"` // how to make it safe
 }
 
 // Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.

@@ -37,13 +37,13 @@ type CallerView struct {
 
 // UserRequest is a request to create a user. The private key stays with the client.
 type UserRequest struct {
-	Name    string        `json:"name" minLength:"1" maxLength:"63"`
-	Role    holdfast.Role `json:"role" enum:"admin,deployer,viewer"`
-	Apps    []string      `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
-	Life    int           `json:"life,omitempty" minimum:"60" maximum:"31622400" doc:"Certificate lifetime in seconds; default 90 days"`
-	Once    bool          `json:"once,omitempty" doc:"Do not allow renewal"`
-	Replace bool          `json:"replace,omitempty" doc:"Replace an existing user of this name and revoke that user's certificate"`
-	Request []byte        `json:"request" doc:"Certificate signing request, DER"`
+	Name     string        `json:"name" minLength:"1" maxLength:"63"`
+	Role     holdfast.Role `json:"role" enum:"admin,deployer,viewer"`
+	Apps     []string      `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
+	Lifetime int           `json:"lifetime,omitempty" minimum:"60" maximum:"31622400" doc:"Certificate lifetime in seconds; default 90 days"`
+	Once     bool          `json:"once,omitempty" doc:"Do not allow renewal"`
+	Replace  bool          `json:"replace,omitempty" doc:"Replace an existing user of this name and revoke that user's certificate"`
+	Request  []byte        `json:"request" doc:"Certificate signing request, DER"`
 }
 
 // UserChange updates a user. Omitted fields are unchanged.

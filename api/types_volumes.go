@@ -24,9 +24,9 @@ type VolumeInfo struct {
 	// Snapshot is when the newest one was taken.
 	Snapshot time.Time `json:"snapshot,omitzero" doc:"When the newest snapshot was taken"`
 	// Policy and Backups describe scheduled snapshots.
-	Policy  *holdfast.SnapshotPolicy `json:"policy,omitempty" doc:"Snapshot schedule and retention"`
-	Backups []holdfast.Backup        `json:"backups,omitempty" doc:"The newest scheduled snapshot on each node"`
-	Away    string                   `json:"away,omitempty" doc:"Why its node cannot report on it; empty if it can"`
+	Policy      *holdfast.SnapshotPolicy `json:"policy,omitempty" doc:"Snapshot schedule and retention"`
+	Backups     []holdfast.Backup        `json:"backups,omitempty" doc:"The newest scheduled snapshot on each node"`
+	Unavailable string                   `json:"unavailable,omitempty" doc:"Why its node cannot report on it; empty if it can"`
 }
 
 // VolumeSnapshot is a point-in-time copy of a volume.
@@ -37,7 +37,7 @@ type VolumeSnapshot struct {
 	Created   time.Time `json:"created"`
 	SizeBytes int64     `json:"sizeBytes"`
 	Live      bool      `json:"live,omitempty" doc:"Taken while replicas used the volume, so it is only crash-consistent"`
-	Why       string    `json:"why,omitempty"`
+	Reason    string    `json:"reason,omitempty"`
 }
 
 // CreateVolume is a request to create a volume.

@@ -174,7 +174,7 @@ func (a *Agent) registerNode(ctx context.Context) error {
 		}
 		if known {
 			node.Link.Addr = old.Link.Addr
-			node.Epoch, node.Lease, node.MemShort = old.Epoch, old.Lease, old.MemShort
+			node.Epoch, node.Lease, node.MemoryPressure = old.Epoch, old.Lease, old.MemoryPressure
 		} else {
 			tx.Event(holdfast.Event{Type: holdfast.NodeJoined, Node: node.ID, Message: "node " + node.Name + " joined"})
 		}
@@ -233,7 +233,7 @@ func (a *Agent) refreshNode(ctx context.Context, ranges []netip.Prefix) error {
 			return holdfast.Errorf(holdfast.ErrNotFound, "node %s is not in the store", a.node.ID)
 		}
 		seen := *node
-		seen.Seen, seen.Ranges, seen.MemShort = a.now(), ranges, a.memoryPressure(node)
+		seen.Seen, seen.Ranges, seen.MemoryPressure = a.now(), ranges, a.memoryPressure(node)
 		tx.Put(&seen)
 		return nil
 	})
@@ -248,9 +248,9 @@ func (a *Agent) memoryPressure(node *holdfast.Node) bool {
 	left, err := a.memory()
 	if err != nil {
 		a.log.Warn("read how much memory is left", "err", err)
-		return node.MemShort
+		return node.MemoryPressure
 	}
-	if node.MemShort {
+	if node.MemoryPressure {
 		return left < node.MemBytes/7
 	}
 	return left < node.MemBytes/10

@@ -13,7 +13,7 @@ func TestMemoryPressure(t *testing.T) {
 		was, short bool
 	}{{500, false, false}, {101, false, false}, {99, false, true}, {101, true, true}, {150, true, false}} {
 		a := &Agent{memory: func() (int64, error) { return tt.left, nil }}
-		if got := a.memoryPressure(&holdfast.Node{MemBytes: 1000, MemShort: tt.was}); got != tt.short {
+		if got := a.memoryPressure(&holdfast.Node{MemBytes: 1000, MemoryPressure: tt.was}); got != tt.short {
 			t.Errorf("with %d left, after %v: %v", tt.left, tt.was, got)
 		}
 	}

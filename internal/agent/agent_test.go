@@ -183,7 +183,7 @@ func (l *lab) run(a *Agent) {
 	l.stopAgent, l.agentDone = cancel, make(chan struct{})
 	go func() {
 		defer close(l.agentDone)
-		a.Run(ctx) //nolint:errcheck // ends with the test
+		a.Run(ctx)
 	}()
 	l.settle()
 }

@@ -88,7 +88,7 @@ func (b *progressView) service(st style, now time.Time, frame int, s *api.Servic
 	case api.VerdictFailed:
 		mark = st.red("✘")
 	}
-	count := fmt.Sprintf("%d/%d ready", s.Updated, s.Want)
+	count := fmt.Sprintf("%d/%d ready", s.Updated, s.Desired)
 	switch {
 	case s.Removing:
 		count = fmt.Sprintf("%d left", left(s))
@@ -241,7 +241,7 @@ func (b *progressView) serviceFact(s *api.ServiceView) string {
 	if s.Mode == holdfast.Job {
 		return s.Name + ": job, release " + strconv.Itoa(s.Release)
 	}
-	text := s.Name + ": " + strconv.Itoa(s.Updated) + " of " + strconv.Itoa(s.Want) + " ready"
+	text := s.Name + ": " + strconv.Itoa(s.Updated) + " of " + strconv.Itoa(s.Desired) + " ready"
 	switch state {
 	case api.VerdictReached:
 		how := " done"

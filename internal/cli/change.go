@@ -64,7 +64,7 @@ func (a *app) change(ctx context.Context, app string, opt verbOptions, do func(c
 
 func (a *app) printNotes(changes api.Changes) {
 	for _, n := range changes.Notes {
-		a.note("%s %s: %s", a.errStyle().yellow("note:"), n.What, n.Why)
+		a.note("%s %s: %s", a.errStyle().yellow("note:"), n.What, n.Reason)
 	}
 }
 

@@ -29,11 +29,11 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 		Long: "The token admits one machine and is shown only once. It contains a secret and the fingerprint that\n" +
 			"the joining machine uses to verify the cluster.",
 		Example: "  holdfast cluster token                       the cluster chooses whether the machine holds its state\n" +
-			"  holdfast cluster token --role agent --ttl 10m  a machine that never holds it",
+			"  holdfast cluster token --role worker --ttl 10m  a machine that never holds it",
 		Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if role != "" && role != string(holdfast.RoleMember) && role != string(holdfast.RoleWorker) {
-				return holdfast.Errorf(holdfast.ErrInvalid, "--role %s: want member or agent", role)
+				return holdfast.Errorf(holdfast.ErrInvalid, "--role %s: want member or worker", role)
 			}
 			t, err := a.api().MakeToken(cmd.Context(), api.TokenRequest{Role: holdfast.Role(role), TTL: int(ttl.Seconds())})
 			if err != nil {
@@ -50,7 +50,7 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&role, "role", "", "member (stores the cluster state) or agent (never does); default: the cluster chooses")
+	cmd.Flags().StringVar(&role, "role", "", "member (stores the cluster state) or worker (never does); default: the cluster chooses")
 	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long the token is valid")
 	return cmd
 }
@@ -75,9 +75,9 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 			}
 			members, alive := 0, 0
 			for _, n := range v.Nodes {
-				if n.Standing.Role != holdfast.RoleWorker {
+				if n.Status.Role != holdfast.RoleWorker {
 					members++
-					if !n.Standing.Dead() {
+					if !n.Status.Dead() {
 						alive++
 					}
 				}

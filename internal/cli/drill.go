@@ -242,7 +242,7 @@ func (a *app) gone(ctx context.Context, r api.ReplicaView, before []api.SessionV
 		case err == nil:
 		case !errors.Is(err, holdfast.ErrNotFound):
 			return 0, err
-		case s.Dies.IsZero() || s.Dies.After(a.Now()):
+		case s.Expires.IsZero() || s.Expires.After(a.Now()):
 			n++
 		}
 	}

@@ -84,9 +84,9 @@ func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []a
 
 // isBack reports whether a node is alive and all of its processes are running.
 func (a *app) isBack(ctx context.Context, node string) bool {
-	if n, err := a.api().Node(ctx, node); err != nil || n.Standing.Dead() {
+	if n, err := a.api().Node(ctx, node); err != nil || n.Status.Dead() {
 		return false
 	}
 	b, err := a.api().Build(ctx, node)
-	return err == nil && b.Whole
+	return err == nil && b.Ready
 }

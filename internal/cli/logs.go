@@ -84,7 +84,7 @@ func (a *app) logs(ctx context.Context, f logFlags, refs []string) error {
 // warnOfDeadNodes warns about dead nodes that hold logs selected by req.
 func (a *app) warnOfDeadNodes(ctx context.Context, app string, req api.LogsRequest) {
 	v, _ := a.api().Cluster(ctx) // on error, skip the warning and still print the logs
-	nodes := slices.DeleteFunc(v.Nodes, func(n api.NodeView) bool { return !n.Standing.Dead() })
+	nodes := slices.DeleteFunc(v.Nodes, func(n api.NodeView) bool { return !n.Status.Dead() })
 	if len(nodes) == 0 {
 		return
 	}

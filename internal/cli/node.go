@@ -46,8 +46,8 @@ func (a *app) nodeListCommand() *cobra.Command {
 }
 
 func nodeState(n api.NodeView) string {
-	state := string(cmp.Or(n.Standing.Liveness, holdfast.Alive))
-	if n.Standing.Drained {
+	state := string(cmp.Or(n.Status.Liveness, holdfast.Alive))
+	if n.Status.Drained {
 		state += ", drained"
 	}
 	if n.Leaving {
@@ -57,7 +57,7 @@ func nodeState(n api.NodeView) string {
 }
 
 func nodeRole(n api.NodeView, leader string) string {
-	role := string(cmp.Or(n.Standing.Role, holdfast.RoleMember))
+	role := string(cmp.Or(n.Status.Role, holdfast.RoleMember))
 	if n.ID == leader {
 		role += ", leads"
 	}
@@ -126,7 +126,7 @@ func (a *app) nodeLabelCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.printf("%s: %s\n", n.Name, labelText(n.Standing.Labels))
+			a.printf("%s: %s\n", n.Name, labelText(n.Status.Labels))
 			return nil
 		},
 	}

@@ -115,7 +115,7 @@ func (a *app) unusedVolumes(ctx context.Context, all bool) (found []api.VolumeIn
 	volumes, err := a.api().Volumes(ctx)
 	for _, v := range volumes {
 		switch {
-		case len(v.UsedBy) > 0 || v.App != "" || v.Away != "" || v.Damage != "":
+		case len(v.UsedBy) > 0 || v.App != "" || v.Unavailable != "" || v.Damage != "":
 		case all || v.Anonymous:
 			found = append(found, v)
 		default:

@@ -16,7 +16,7 @@ func TestVolumePruneAsks(t *testing.T) {
 		{Name: "left-over", Anonymous: true, SizeBytes: 2048},
 		{Name: "busy", Anonymous: true, UsedBy: []string{"web-1"}},
 		{Name: "named", App: "blog"},
-		{Name: "far", Away: "node two is dead"},
+		{Name: "far", Unavailable: "node two is dead"},
 	} {
 		r.agent.Volumes.Add(v)
 	}

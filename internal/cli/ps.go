@@ -136,7 +136,7 @@ func psNotes(views []api.AppView) []string {
 		out = append(append(out, problemNotes(v.Services, false)...), problemNotes(v.Services, true)...)
 		for _, s := range v.Services {
 			if missingReplicas(&s) > 0 {
-				out = append(out, fmt.Sprintf("%s: %d of %d replicas are nowhere (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Want, s.Name))
+				out = append(out, fmt.Sprintf("%s: %d of %d replicas are nowhere (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Desired, s.Name))
 			}
 			switch {
 			case s.Paused:
@@ -262,13 +262,13 @@ func missingReplicas(s *api.ServiceView) int {
 			slots[r.Slot] = true
 		}
 	}
-	return max(0, s.Want-len(slots))
+	return max(0, s.Desired-len(slots))
 }
 
 // psLacking returns the row for a service's missing replicas.
 func psLacking(st style, now time.Time, named *strings.Replacer, s *api.ServiceView) []string {
 	missing := ""
-	if n := missingReplicas(s); n > 0 && n < s.Want {
+	if n := missingReplicas(s); n > 0 && n < s.Desired {
 		missing = fmt.Sprintf("(%d more)", n)
 	}
 	return []string{
@@ -295,11 +295,11 @@ func serviceState(now time.Time, s *api.ServiceView) string {
 		return "backing-off"
 	case s.Mode == holdfast.Job:
 		return "idle"
-	case s.Want == 0 && s.Mode == "": // a worker without quorum has no specs
+	case s.Desired == 0 && s.Mode == "": // a worker without quorum has no specs
 		return "unknown"
-	case s.Want == 0:
+	case s.Desired == 0:
 		return "scaled-to-0"
-	case s.Finished >= s.Want:
+	case s.Finished >= s.Desired:
 		return "completed"
 	case s.Rollout.Phase == holdfast.Halted:
 		return "failed"

@@ -121,7 +121,7 @@ func (a *app) printMatch(target string, m api.RouteMatch) error {
 	if len(m.Candidates) > 0 {
 		t := newTable("ROUTE", "SERVICE", "REASON")
 		for _, c := range m.Candidates {
-			t.row(c.Route, c.Service, c.Why)
+			t.row(c.Route, c.Service, c.Reason)
 		}
 		if err := t.write(a.Stdout); err != nil {
 			return err

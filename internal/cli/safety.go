@@ -63,9 +63,9 @@ func (a *app) safety(ctx context.Context, services []string) error {
 		}
 		advised := map[string]bool{"": true}
 		for _, o := range r.Outcomes {
-			if !advised[o.Do] {
-				advised[o.Do] = true
-				a.printf("  to be safe when %s: %s\n", o.Fault, o.Do)
+			if !advised[o.Remedy] {
+				advised[o.Remedy] = true
+				a.printf("  to be safe when %s: %s\n", o.Fault, o.Remedy)
 			}
 		}
 	}

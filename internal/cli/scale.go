@@ -106,7 +106,7 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 	t := newTable("SERVICE", "READY", "DESIRED", "SIGNAL", "REASON")
 	for i := range v.Services {
 		if s := &v.Services[i]; s.Mode == holdfast.Replicated {
-			t.row(s.Name, fmt.Sprint(s.Ready), fmt.Sprint(s.Want), scaledBy(s), scaleReason(s, scaling, a.Now()))
+			t.row(s.Name, fmt.Sprint(s.Ready), fmt.Sprint(s.Desired), scaledBy(s), scaleReason(s, scaling, a.Now()))
 		}
 	}
 	return t.write(a.Stdout)
@@ -146,8 +146,8 @@ func scaleReason(s *api.ServiceView, scaling []api.ServiceScaling, now time.Time
 	default:
 		why = append(why, fmt.Sprintf("last changed %s ago: %s", age(now.Sub(s.Auto.Changed)), s.Auto.Reason))
 	}
-	if s.Ready < s.Want && s.Backoff.Reason != "" {
-		why = append(why, "short of "+plural(s.Want-s.Ready, "replica")+": "+s.Backoff.Reason)
+	if s.Ready < s.Desired && s.Backoff.Reason != "" {
+		why = append(why, "short of "+plural(s.Desired-s.Ready, "replica")+": "+s.Backoff.Reason)
 	}
 	return strings.Join(why, "; ")
 }

@@ -56,7 +56,7 @@ func (a *app) sessionsListCommand() *cobra.Command {
 			}
 			t := newTable("SERVICE", "KEYS", "BYTES", "LEADER", "NODES", "LAGGING")
 			for _, s := range all {
-				t.row(s.App+"/"+s.Service, fmt.Sprint(s.Keys), size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Behind))
+				t.row(s.App+"/"+s.Service, fmt.Sprint(s.Keys), size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Lagging))
 			}
 			return t.write(a.Stdout)
 		},
@@ -126,13 +126,13 @@ func (a *app) sessionTable(all []api.SessionView) *table {
 	if all[0].Type != "" {
 		t := newTable("SESSION", "TYPE", "DB", "TTL")
 		for _, s := range all {
-			t.row(printable(s.Name), s.Type, fmt.Sprint(s.DB), a.until(s.Dies))
+			t.row(printable(s.Name), s.Type, fmt.Sprint(s.DB), a.until(s.Expires))
 		}
 		return t
 	}
 	t := newTable("SESSION", "OWNER", "EPOCH", "STATE", "TTL")
 	for _, s := range all {
-		t.row(printable(s.Name), s.Owner, fmt.Sprint(s.Epoch), size(s.Bytes), a.until(s.Dies))
+		t.row(printable(s.Name), s.Owner, fmt.Sprint(s.Epoch), size(s.Bytes), a.until(s.Expires))
 	}
 	return t
 }
@@ -305,7 +305,7 @@ func (a *app) sessionsImportCommand() *cobra.Command {
 			if a.json {
 				return a.printJSON(done)
 			}
-			a.printf("imported %d sessions; %d were there already, the time of %d was over\n", done.Read-done.Kept-done.Over, done.Kept, done.Over)
+			a.printf("imported %d sessions; %d were there already, the time of %d was over\n", done.Read-done.Existing-done.Expired, done.Existing, done.Expired)
 			return nil
 		},
 	}

@@ -55,7 +55,7 @@ func (a *app) snapshotsCommand() *cobra.Command {
 			named := a.nodeNames(cmd.Context())
 			t := newTable("SNAPSHOT", "SIZE", "AGE", "NODE", "REASON")
 			for _, s := range all {
-				t.row(s.Volume+"@"+s.ID, size(s.SizeBytes), since(a.Now(), s.Created), named.Replace(s.Node), s.Why)
+				t.row(s.Volume+"@"+s.ID, size(s.SizeBytes), since(a.Now(), s.Created), named.Replace(s.Node), s.Reason)
 			}
 			return t.write(a.Stdout)
 		},

@@ -50,7 +50,7 @@ func TestCopiesOfSnapshots(t *testing.T) {
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "failed", Node: "n1", Policy: policy, Backups: []holdfast.Backup{
 		{Volume: "failed", Node: "n1", From: "n1", Failed: "take it: the disk is full"},
 	}})
-	r.agent.Volumes.Add(api.VolumeInfo{Name: "lost", Node: "n2", Away: "node two is dead", Policy: policy, Backups: []holdfast.Backup{
+	r.agent.Volumes.Add(api.VolumeInfo{Name: "lost", Node: "n2", Unavailable: "node two is dead", Policy: policy, Backups: []holdfast.Backup{
 		{Volume: "lost", Node: "n1", From: "n2", Snapshot: "s1", Taken: taken},
 	}})
 	golden(t, "copies.txt", r.ok("volume", "ls"))

@@ -27,8 +27,8 @@ func TestStandInAgent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	os.Stdout.WriteString("up\n") //nolint:errcheck // seen by the test
-	srv.Serve(t.Context(), l)     //nolint:errcheck // until it is killed
+	os.Stdout.WriteString("up\n")
+	srv.Serve(t.Context(), l)
 }
 
 // TestAgentStop: the process that is stopped is the one that listens, whatever PID it names (the stand-in says 42).

@@ -27,9 +27,9 @@ func TestTrustPrint(t *testing.T) {
 			http.NotFound(w, req)
 			return
 		}
-		w.Write([]byte("ROOT\n")) //nolint:errcheck // the client tells
+		w.Write([]byte("ROOT\n"))
 	})}
-	go srv.Serve(l) //nolint:errcheck // ends with the test
+	go srv.Serve(l)
 	t.Cleanup(func() { srv.Close() })
 	if out := r.ok("trust", "--print", "--socket", filepath.Join(dir, "api.sock")); out != "ROOT\n" {
 		t.Errorf("printed %q", out)

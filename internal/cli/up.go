@@ -290,7 +290,7 @@ func (a *app) printChanges(ctx context.Context, c api.Changes, none string) erro
 	named := a.nodeNames(ctx)
 	t := newTable("CHANGE", "REASON")
 	for _, ch := range c.Changes {
-		t.row(named.Replace(shortDigests(ch.What)), named.Replace(shortDigests(ch.Why)))
+		t.row(named.Replace(shortDigests(ch.What)), named.Replace(shortDigests(ch.Reason)))
 	}
 	return t.write(a.Stdout)
 }

@@ -151,7 +151,7 @@ func TestUpStartsAnAgent(t *testing.T) {
 		if err != nil {
 			return Spawned{}, err
 		}
-		go srv.Serve(t.Context(), l) //nolint:errcheck // ends with the test
+		go srv.Serve(t.Context(), l)
 		return Spawned{PID: 77, Done: make(chan error)}, os.WriteFile(logFile, nil, 0o600)
 	}
 	got := r.run("up")

@@ -110,13 +110,13 @@ func upgradeOrder(v api.ClusterView) (nodes, away []api.NodeView) {
 		switch {
 		case n.ID == v.Leader:
 			return 2
-		case n.Standing.Role != holdfast.RoleWorker:
+		case n.Status.Role != holdfast.RoleWorker:
 			return 1
 		}
 		return 0
 	}
 	for _, n := range v.Nodes {
-		if n.Standing.Dead() {
+		if n.Status.Dead() {
 			away = append(away, n)
 			continue
 		}
@@ -142,7 +142,7 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 		return upgraded{}, err
 	}
 	out := upgraded{Node: n.Name, From: before.Version, To: before.Version}
-	if before.Sum == u.sum && before.Whole {
+	if before.Sum == u.sum && before.Ready {
 		return out, nil
 	}
 	ready, err := u.readyOn(ctx, n.ID)
@@ -187,10 +187,10 @@ func (u *upgrade) awaitRecovered(ctx context.Context, n api.NodeView, ready []st
 		switch {
 		case err != nil:
 		case b.Failed != nil && b.Failed.Sum == u.sum && b.Sum != u.sum:
-			return b, holdfast.Errorf(holdfast.ErrInvalid, "the program does not work there, and the node is back at version %s: %s; its log tells more", b.Version, b.Failed.Why)
+			return b, holdfast.Errorf(holdfast.ErrInvalid, "the program does not work there, and the node is back at version %s: %s; its log tells more", b.Version, b.Failed.Reason)
 		case b.Sum != u.sum:
 			err = holdfast.Errorf(holdfast.ErrUnavailable, "it runs version %s, program %.12s", b.Version, b.Sum)
-		case !b.Whole:
+		case !b.Ready:
 			err = holdfast.Errorf(holdfast.ErrUnavailable, "its gateway is not of version %s yet", b.Version)
 		default:
 			err = u.readyAgain(ctx, n.ID, ready)
@@ -223,7 +223,7 @@ func (u *upgrade) readyAgain(ctx context.Context, node string, ids []string) err
 	if err != nil {
 		return err
 	}
-	if l := n.Standing.Liveness; l == holdfast.Suspect || l == holdfast.Dead {
+	if l := n.Status.Liveness; l == holdfast.Suspect || l == holdfast.Dead {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "it counts as %s", l)
 	}
 	all, err := u.api().Replicas(ctx, "", "", false)

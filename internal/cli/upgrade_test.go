@@ -11,7 +11,7 @@ import (
 // Workers go first and the leader last. Dead nodes are skipped.
 func TestUpgradeOrder(t *testing.T) {
 	node := func(name string, st holdfast.NodeStatus) api.NodeView {
-		return api.NodeView{Node: holdfast.Node{ID: "id-" + name, Name: name}, Standing: st}
+		return api.NodeView{Node: holdfast.Node{ID: "id-" + name, Name: name}, Status: st}
 	}
 	v := api.ClusterView{Leader: "id-a", Nodes: []api.NodeView{
 		node("a", holdfast.NodeStatus{Role: holdfast.RoleMember}),

@@ -99,7 +99,7 @@ func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error)
 		}()
 		out = file
 	}
-	pass, grant, err := a.grant(ctx, api.UserRequest{Name: name, Role: role, Apps: f.apps, Life: int(life.Seconds()), Once: f.once, Replace: f.replace})
+	pass, grant, err := a.grant(ctx, api.UserRequest{Name: name, Role: role, Apps: f.apps, Lifetime: int(life.Seconds()), Once: f.once, Replace: f.replace})
 	if err != nil {
 		return errors.Join(err, out.Close())
 	}

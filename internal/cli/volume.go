@@ -131,7 +131,7 @@ func (a *app) listVolumes(ctx context.Context, volumes []api.VolumeInfo, quiet b
 			a.printf("%s\n", v.Name)
 		}
 		bytes := size(v.SizeBytes)
-		if v.Away != "" {
+		if v.Unavailable != "" {
 			bytes = ""
 		}
 		t.row(v.Name, v.App, bytes, since(a.Now(), v.Created), since(a.Now(), newestSnapshot(&v)), named.Replace(a.newestCopies(&v)), named.Replace(v.Node), strings.Join(v.UsedBy, ", "))
@@ -179,8 +179,8 @@ func volumeNotes(volumes []api.VolumeInfo) []string {
 		if v.Damage != "" {
 			out = append(out, v.Name+": "+v.Damage)
 		}
-		if v.Away != "" {
-			out = append(out, v.Name+": "+v.Away+" (holdfast volume recover "+v.Name+" --dry-run says what it could begin anew with)")
+		if v.Unavailable != "" {
+			out = append(out, v.Name+": "+v.Unavailable+" (holdfast volume recover "+v.Name+" --dry-run says what it could begin anew with)")
 		}
 		for _, b := range v.Backups {
 			if b.Failed != "" {

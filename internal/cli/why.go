@@ -63,9 +63,9 @@ func stateThere(s api.SlotPlacement) string {
 func placementReason(s api.SlotPlacement) string {
 	switch {
 	case s.Replica == "":
-		return s.Waits
-	case s.Waits != "":
-		return "is to go: " + s.Waits
+		return s.WaitReason
+	case s.WaitReason != "":
+		return "is to go: " + s.WaitReason
 	}
 	return s.Placed
 }

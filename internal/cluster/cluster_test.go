@@ -49,7 +49,7 @@ func found(t *testing.T, name string) *testCluster {
 		Streams: map[string]func(context.Context, *cluster.Conn){
 			"echo": func(_ context.Context, conn *cluster.Conn) {
 				fmt.Fprintf(conn, "hello %s\n", conn.Peer.ID)
-				io.Copy(conn, conn) //nolint:errcheck // ends when the peer closes
+				io.Copy(conn, conn)
 			},
 		},
 		HTTP: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -388,7 +388,7 @@ func FuzzListener(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conn.Write(data) //nolint:errcheck // it may have hung up
+		conn.Write(data)
 		conn.Close()
 		if _, _, err := cluster.Join(t.Context(), c.addr, c.token(), cluster.JoinRequest{Kind: cluster.NodeKind, ID: "n2"}, time.Now); err != nil {
 			t.Error(err)

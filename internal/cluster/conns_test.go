@@ -40,7 +40,7 @@ func TestAFloodEvictsOnlyItsOwnConnections(t *testing.T) {
 		return conn
 	}
 	read := func(conn net.Conn, within time.Duration) error {
-		conn.SetReadDeadline(time.Now().Add(within)) //nolint:errcheck // the read reports it
+		conn.SetReadDeadline(time.Now().Add(within))
 		_, err := conn.Read(make([]byte, 1))
 		return err
 	}

@@ -114,7 +114,7 @@ func TestUsersReachNodesAndNothingElse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	io.Copy(io.Discard, conn) //nolint:errcheck // it is refused
+	io.Copy(io.Discard, conn)
 	conn.Close()
 	if _, err := conn.Write([]byte("GET")); !errors.As(err, &refused) {
 		t.Errorf("who writes while another closes the connection is told %v", err)

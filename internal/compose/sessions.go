@@ -106,7 +106,7 @@ func (e *entry) sessionName(o *reader) (name holdfast.SessionName) {
 	v, given := o.get("by")
 	switch {
 	case !given:
-		return holdfast.SessionName{Cookie: e.cookie("holdfast_session"), MadeHere: true}
+		return holdfast.SessionName{Cookie: e.cookie("holdfast_session"), Generate: true}
 	case v == "client":
 		return holdfast.SessionName{Client: true}
 	case v == "flow":
@@ -116,9 +116,9 @@ func (e *entry) sessionName(o *reader) (name holdfast.SessionName) {
 	name.Cookie, name.Header, name.Query, name.Claim = by.text("cookie"), by.text("header"), by.text("query"), by.text("claim")
 	name.Segment, _ = by.number("segment", 1, validate.MaxSegment)
 	name.Token = e.datagramToken(by)
-	name.MadeHere = name.Cookie != ""
+	name.Generate = name.Cookie != ""
 	if _, given := by.get("made_here"); given {
-		if name.MadeHere = by.flag("made_here"); name.Cookie == "" {
+		if name.Generate = by.flag("made_here"); name.Cookie == "" {
 			e.bad(by.at("made_here"), "made_here is for a cookie")
 		}
 	}

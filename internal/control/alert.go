@@ -62,7 +62,7 @@ func (s *scaler) alert(ctx context.Context, l *store.Leadership, snap *store.Sna
 			continue
 		}
 		why := svc.Backoff.Reason
-		if t.short.firing(now, t.ready < t.current && svc.Backoff.NoRoom, shortAfter) {
+		if t.short.firing(now, t.ready < t.current && svc.Backoff.NoCapacity, shortAfter) {
 			t.short.fired = s.recordEvent(ctx, l, plan.CapacityShortage(t.app, t.service, t.current-t.ready, why))
 			if t.short.fired && t.policy.Webhook != "" {
 				go s.callWebhook(ctx, clientOf(s.store, t.app), t.policy.Webhook, shortage{t.app, t.service, t.current, t.ready, why})

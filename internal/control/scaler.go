@@ -68,7 +68,7 @@ func (r rates) next(l *holdfast.Load) rates {
 	}
 	before := max(autoscale.Tick.Seconds()-l.Seconds, 0)
 	rate := func(n uint64, was float64) float64 { return (float64(n) + was*before) / (l.Seconds + before) }
-	return rates{rate(l.Requests, r.requests), rate(l.Answers, r.answers), rate(l.Slow, r.slow)}
+	return rates{rate(l.Requests, r.requests), rate(l.Responses, r.answers), rate(l.Slow, r.slow)}
 }
 
 // staleAfter is the age at which a node's report is ignored.

@@ -210,7 +210,7 @@ func TestAnotherPolicyKeepsThePace(t *testing.T) {
 	scaling(t, policy, func(t *testing.T, s *store.Store, c *clients) {
 		reach(t, s, 1)
 		time.Sleep(5 * time.Second) // of the bubble: it is measured by now
-		c.nodes.Store(&map[string]holdfast.Load{"a": {Seconds: 0.5, InFlight: 90, Requests: 600, Answers: 600}})
+		c.nodes.Store(&map[string]holdfast.Load{"a": {Seconds: 0.5, InFlight: 90, Requests: 600, Responses: 600}})
 		update(t, s, func(snap *store.Snapshot, tx *store.Tx) error {
 			svc, _ := snap.Services.Get("shop/web")
 			learned := *svc

@@ -81,7 +81,7 @@ func (w *Witness) report(ctx context.Context) error {
 	err := w.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		was, known := snap.LivenessReports.Get(w.node)
 		record := w.currentReport(snap, was)
-		if w.isOpen() && known && maps.Equal(was.Silent, record.Silent) {
+		if w.isOpen() && known && maps.Equal(was.Suspicions, record.Suspicions) {
 			return nil
 		}
 		tx.Put(record)

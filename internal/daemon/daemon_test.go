@@ -202,7 +202,7 @@ func TestUselessDataDirectory(t *testing.T) {
 		}
 		cmd := n.Command(netlab.Binary(t), "agent", "--data", dir, "--run", filepath.Join(n.Dir, "run"), "--node", "n",
 			"--cgroup-parent", n.CgroupParent(), "--http", "off", "--registry", "off")
-		ended := time.AfterFunc(time.Minute, func() { cmd.Process.Kill() }) //nolint:errcheck // the test fails by it
+		ended := time.AfterFunc(time.Minute, func() { cmd.Process.Kill() })
 		out, err := cmd.CombinedOutput()
 		ended.Stop()
 		var exit *exec.ExitError

@@ -103,7 +103,7 @@ func (d *process) open(ctx context.Context) error {
 		{"lease", d.openResumedLease},
 		{"store", d.openStore},
 		{"container runtime", d.openRuntime},
-		{"pulse", d.openHeartbeat},
+		{"heartbeat", d.openHeartbeat},
 		{"image store", d.openImages},
 		{"volumes", d.openVolumes},
 		{"network", d.openNetwork},

@@ -266,7 +266,7 @@ func TestSlowHandshakes(t *testing.T) {
 	var stuck []net.Conn
 	for range 50 {
 		c := r.dialTCP()
-		go r.secured(deaf{c}, nil).Handshake() //nolint:errcheck // it never ends
+		go r.secured(deaf{c}, nil).Handshake()
 		stuck = append(stuck, c)
 	}
 	if _, body := r.ask(r.https("http/1.1"), "https://shop.test/"); body != "hello" {

@@ -99,7 +99,7 @@ func TestOneReplicaServesASession(t *testing.T) {
 			header []string
 			want   string // the session name that the replica gets; "": any
 		}{
-			"cookie":  {holdfast.SessionName{Cookie: "sid", MadeHere: true}, "/", nil, ""},
+			"cookie":  {holdfast.SessionName{Cookie: "sid", Generate: true}, "/", nil, ""},
 			"header":  {holdfast.SessionName{Header: "X-Room"}, "/", []string{"X-Room", "a b"}, "a b"},
 			"query":   {holdfast.SessionName{Query: "room"}, "/?x=1&room=a%20b", nil, "a b"},
 			"segment": {holdfast.SessionName{Segment: 2}, "/rooms/a%20b/x", nil, "a b"},

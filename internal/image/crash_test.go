@@ -117,9 +117,9 @@ func runUntilKilled(t *testing.T, dir string, first int, after time.Duration) st
 		t.Fatal(err)
 	}
 	<-ready
-	timer := time.AfterFunc(after, func() { cmd.Process.Kill() }) //nolint:errcheck // it may have exited
+	timer := time.AfterFunc(after, func() { cmd.Process.Kill() })
 	defer timer.Stop()
-	cmd.Wait() //nolint:errcheck // it was killed
+	cmd.Wait()
 	if errOut.Len() > 0 {
 		t.Fatalf("worker: %s", errOut.String())
 	}

@@ -41,13 +41,13 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { b.listener.Serve(ctx, l) }) //nolint:errcheck // it ends with ctx
+	running.Go(func() { b.listener.Serve(ctx, l) })
 	running.Go(func() { b.FollowRoster(ctx) })
 	running.Go(func() { b.PresentEndorsements(ctx) })
 	running.Go(func() {
 		var join map[string]string
 		if !etcd.Exists(filepath.Join(dir, "etcd")) && len(b.OtherMembers()) > 0 {
-			b.retry(ctx, "take a seat", func() (err error) { join, err = b.requestMembership(ctx); return err }) //nolint:errcheck // ctx has ended
+			b.retry(ctx, "take a seat", func() (err error) { join, err = b.requestMembership(ctx); return err })
 		}
 		engine, err := etcd.Start(ctx, etcd.Config{Dir: filepath.Join(dir, "etcd"), Name: b.id, Peers: b.enginePeers(join)})
 		if err != nil {
@@ -60,7 +60,7 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 		var state *store.Store
 		if b.retry(ctx, "read the state", func() (err error) { state, err = store.Open(ctx, engine); return err }) == nil {
 			b.state.Store(state)
-			b.ReviewPeers(ctx) //nolint:errcheck // it ends with ctx
+			b.ReviewPeers(ctx)
 		}
 	})
 	stop := func() { cancel(); running.Wait() }

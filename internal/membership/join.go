@@ -95,7 +95,7 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: make one with `holdfast cluster token`", record.Role, req.Kind)
 	}
 	if req.External && record.Role == holdfast.RoleWorker {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a node that follows the members: join without --etcd, or make a token without --role agent")
+		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a node that follows the members: join without --etcd, or make a token without --role worker")
 	}
 	for key, a := range snap.Principals.All(string(req.Kind) + "/") {
 		name := a.Name

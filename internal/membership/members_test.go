@@ -57,7 +57,7 @@ func TestADemotedMemberKeepsTheState(t *testing.T) {
 	}
 	nameNoMember(t, d) // as a version did that went by the role alone
 	d = newMember(t, dir)
-	defer d.CloseStore() //nolint:errcheck // the test is over
+	defer d.CloseStore()
 	if err := d.OpenStore(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}

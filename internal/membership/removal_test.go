@@ -20,7 +20,7 @@ import (
 // may join again.
 func TestARemovedNodeLearnsOfIt(t *testing.T) {
 	one := newMember(t, t.TempDir())
-	defer one.CloseStore() //nolint:errcheck // the test is over
+	defer one.CloseStore()
 	if err := one.OpenStore(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}

@@ -339,7 +339,7 @@ func (w *serviceReconciler) halt(reason string) {
 func (w *serviceReconciler) updateBackoff() {
 	b := &w.svc.Backoff
 	was := *b
-	b.Lost, b.NoRoom = b.Failures > w.width() && b.Until.Sub(b.Since) >= crashLoopAfter, w.blocked.noCapacity
+	b.Lost, b.NoCapacity = b.Failures > w.width() && b.Until.Sub(b.Since) >= crashLoopAfter, w.blocked.noCapacity
 	switch {
 	case w.blocked.reason != "":
 		if b.Failures == 0 && b.Reason != w.blocked.reason {

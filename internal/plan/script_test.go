@@ -360,15 +360,15 @@ func (s *scripted) confirm() {
 func (s *scripted) hear(node, what string) {
 	silence := holdfast.Suspicion{Liveness: holdfast.Liveness(what), Epoch: s.snap().NodeStatus(node).Epoch}
 	if what == "back" {
-		silence.Liveness, silence.Back = holdfast.Dead, true
+		silence.Liveness, silence.Resumed = holdfast.Dead, true
 	}
 	for id, st := range s.snap().NodeStatuses.All("") {
 		if st.Role != holdfast.RoleMember || id == node {
 			continue
 		}
-		report := &holdfast.LivenessReport{Node: id, Silent: map[string]holdfast.Suspicion{}}
+		report := &holdfast.LivenessReport{Node: id, Suspicions: map[string]holdfast.Suspicion{}}
 		if what != "well" {
-			report.Silent[node] = silence
+			report.Suspicions[node] = silence
 		}
 		s.put(report)
 	}

@@ -39,7 +39,7 @@ func TestMonitor(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var m Monitor
 			lost := time.Now().Add(10*time.Second + time.Millisecond)
-			go m.Run(t.Context(), func(ctx context.Context) error { //nolint:errcheck // ends with the test
+			go m.Run(t.Context(), func(ctx context.Context) error {
 				if since := time.Since(lost); since > 0 && since < time.Minute {
 					return fail(ctx)
 				}
@@ -244,7 +244,7 @@ func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
 		for _, outcome := range []error{nil, io.ErrShortWrite} {
 			ctx, cancel := context.WithTimeout(t.Context(), 210*time.Minute)
 			var reported error
-			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err }) //nolint:errcheck // returns only the error of ctx
+			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err })
 			cancel()
 			names, err := fs.Glob(os.DirFS(s.Dir), "*")
 			check(t, err)

@@ -77,7 +77,7 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	for key, a := range snap.Principals.All(nodePrefix) {
 		id := strings.TrimPrefix(key, nodePrefix)
 		st := *snap.NodeStatus(id)
-		st.Epoch, st.Witnesses, st.Former = st.Epoch+epochBump, []string{self}, nil // the former witnesses can never vote again
+		st.Epoch, st.Witnesses, st.FormerWitnesses = st.Epoch+epochBump, []string{self}, nil // the former witnesses can never vote again
 		if slices.Contains(removed, id) {
 			gone := *a
 			gone.Removed, gone.By = tx.Now(), command

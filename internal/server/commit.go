@@ -69,7 +69,7 @@ func (s *Server) preview(ctx context.Context, decide planFunc) (api.Changes, err
 func changesOf(actions []plan.Action) api.Changes {
 	out := api.Changes{Changes: []api.Change{}}
 	for _, a := range actions {
-		c := api.Change{What: a.Text, Why: a.Reason, App: a.App, Service: a.Service}
+		c := api.Change{What: a.Text, Reason: a.Reason, App: a.App, Service: a.Service}
 		switch {
 		case a.Note:
 			out.Notes = append(out.Notes, c)

@@ -97,7 +97,7 @@ func callSnapshots(t *testing.T, c *api.Client) {
 	check(t, err)
 	all, err := c.Snapshots(ctx, "data")
 	check(t, err)
-	if len(all) != 1 || all[0] != taken || taken.Why != "by hand" {
+	if len(all) != 1 || all[0] != taken || taken.Reason != "by hand" {
 		t.Errorf("took %+v, there are %+v", taken, all)
 	}
 	if _, err := c.Restore(ctx, "data", ""); err != nil {

@@ -99,10 +99,10 @@ func callSessions(t *testing.T, c *api.Client) {
 	if n, err := ownership.CheckDump(bytes.NewReader(text)); err != nil || n != 2 {
 		t.Errorf("the dump has %d, %v: %s", n, err, text)
 	}
-	if done, err := c.ImportSessions(ctx, "kept", "rooms", bytes.NewReader(text), false); err != nil || done.Kept != 2 {
+	if done, err := c.ImportSessions(ctx, "kept", "rooms", bytes.NewReader(text), false); err != nil || done.Existing != 2 {
 		t.Errorf("imported what is there: %+v, %v", done, err)
 	}
-	if done, err := c.ImportSessions(ctx, "kept", "cart", bytes.NewReader(text), false); err != nil || done.Read != 2 || done.Kept != 0 {
+	if done, err := c.ImportSessions(ctx, "kept", "cart", bytes.NewReader(text), false); err != nil || done.Read != 2 || done.Existing != 0 {
 		t.Errorf("imported elsewhere: %+v, %v", done, err)
 	}
 

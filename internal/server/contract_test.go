@@ -57,7 +57,7 @@ func serveRecorded(t *testing.T, a *servertest.Agent) (*api.Client, *recorder) {
 	}
 	rec := &recorder{seen: map[string]bool{}, next: srv.Handler()}
 	hs := &http.Server{Handler: rec}
-	go hs.Serve(l) //nolint:errcheck // ends with the test
+	go hs.Serve(l)
 	t.Cleanup(func() { hs.Close() })
 	c := api.Dial(l.Addr().String())
 	t.Cleanup(c.Close)
@@ -165,8 +165,8 @@ func wantChanges(t *testing.T, got api.Changes, want ...string) {
 	var lines []string
 	for _, c := range got.Changes {
 		line := regexp.MustCompile(`(shop-web-\d-)[a-z0-9]{6}`).ReplaceAllString(c.What, "$1*")
-		if c.Why != "" {
-			line += ": " + c.Why
+		if c.Reason != "" {
+			line += ": " + c.Reason
 		}
 		lines = append(lines, line)
 	}
@@ -181,7 +181,7 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 	v, err := c.App(ctx, "shop")
 	check(t, err)
 	s := v.Services[0]
-	if s.Want != 2 || s.Ready != 2 || !strings.HasPrefix(s.Image, "web:1@sha256:") || len(s.Replicas) != 2 || s.Replicas[0].Slot != 1 {
+	if s.Desired != 2 || s.Ready != 2 || !strings.HasPrefix(s.Image, "web:1@sha256:") || len(s.Replicas) != 2 || s.Replicas[0].Slot != 1 {
 		t.Errorf("service is %+v", s)
 	}
 	one, err := c.Service(ctx, "shop", "web")
@@ -273,8 +273,8 @@ func callCluster(t *testing.T, c *api.Client) {
 		{"undrain", func(st holdfast.NodeStatus) bool { return !st.Drained }},
 		{"promote", func(st holdfast.NodeStatus) bool { return st.Role == holdfast.RoleMember && st.Pinned }},
 	} {
-		if n, err := c.ChangeNode(ctx, "n1", verb.name); err != nil || !verb.want(n.Standing) {
-			t.Errorf("%s: %+v, %v", verb.name, n.Standing, err)
+		if n, err := c.ChangeNode(ctx, "n1", verb.name); err != nil || !verb.want(n.Status) {
+			t.Errorf("%s: %+v, %v", verb.name, n.Status, err)
 		}
 	}
 	if _, err := c.ChangeNode(ctx, "n1", "demote"); !errors.Is(err, holdfast.ErrConflict) {
@@ -290,7 +290,7 @@ func callCluster(t *testing.T, c *api.Client) {
 		t.Errorf("killing the node that answers: %v", err)
 	}
 	program, wrong := "1.3.0 program", strings.Repeat("5", 64)
-	if b, err := c.Build(ctx, "one"); err != nil || b.Version != "1.2.3" || !b.Whole {
+	if b, err := c.Build(ctx, "one"); err != nil || b.Version != "1.2.3" || !b.Ready {
 		t.Errorf("the node runs %+v, %v", b, err)
 	}
 	if _, err := c.Upgrade(ctx, "one", wrong, strings.NewReader(program)); !errors.Is(err, holdfast.ErrInvalid) {
@@ -304,10 +304,10 @@ func callCluster(t *testing.T, c *api.Client) {
 		t.Errorf("what no node runs: %v", err)
 	}
 	n, err := c.LabelNode(ctx, "n1", map[string]string{"disk": "ssd"})
-	if err != nil || n.Standing.Labels["disk"] != "ssd" {
-		t.Errorf("label: %+v, %v", n.Standing, err)
+	if err != nil || n.Status.Labels["disk"] != "ssd" {
+		t.Errorf("label: %+v, %v", n.Status, err)
 	}
-	if n, err = c.Node(ctx, "n1"); err != nil || n.Standing.Labels["disk"] != "ssd" {
+	if n, err = c.Node(ctx, "n1"); err != nil || n.Status.Labels["disk"] != "ssd" {
 		t.Errorf("the node is %+v, %v", n, err)
 	}
 	if _, err := c.Node(ctx, "n2"); !errors.Is(err, holdfast.ErrNotFound) {

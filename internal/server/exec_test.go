@@ -265,7 +265,7 @@ func TestGroupMembersMayConnect(t *testing.T) {
 	l, err := server.ListenForGroup(group, path)
 	check(t, err)
 	answer := http.Server{Handler: http.NotFoundHandler()}
-	go answer.Serve(l) //nolint:errcheck // ends with the test
+	go answer.Serve(l)
 	t.Cleanup(func() { answer.Close() })
 	many := make([]uint32, 100)
 	for i := range many {

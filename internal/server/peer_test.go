@@ -27,11 +27,11 @@ func connectOnce(socket string) int {
 	}}}
 	resp, err := hc.Get("http://agent/v1/info")
 	if err != nil {
-		os.Stdout.WriteString("refused") //nolint:errcheck // seen by the test
+		os.Stdout.WriteString("refused")
 		return 0
 	}
 	defer resp.Body.Close()
-	os.Stdout.WriteString("answered") //nolint:errcheck // seen by the test
+	os.Stdout.WriteString("answered")
 	return 0
 }
 

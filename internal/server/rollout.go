@@ -60,7 +60,7 @@ func newGoal(r api.RolloutRequest, after api.AppView) *goal {
 		changed := !existed || was.Release != s.Release || !was.Started.Equal(s.Rollout.Started) || resumed
 		if changed {
 			g.releases[s.Name] = s.Release
-		} else if was.Want != s.Want {
+		} else if was.Desired != s.Desired {
 			g.scaled[s.Name], g.halted[s.Name] = true, was.Phase == holdfast.Halted
 		}
 	}
@@ -116,11 +116,11 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 		return api.VerdictReached, ""
 	case changed:
 		return judgeRollout(s, target)
-	case s.Ready+s.Finished < s.Want && !troubled(s):
+	case s.Ready+s.Finished < s.Desired && !troubled(s):
 		return api.VerdictPending, s.Backoff.Reason
-	case s.Ready > s.Want, liveReplicas(s) > s.Want && slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return surplus(s, r) }):
+	case s.Ready > s.Desired, liveReplicas(s) > s.Desired && slices.ContainsFunc(s.Replicas, func(r api.ReplicaView) bool { return surplus(s, r) }):
 		return api.VerdictPending, "" // scaled down, and some surplus replicas are still stopping
-	case s.Ready+s.Finished < s.Want:
+	case s.Ready+s.Finished < s.Desired:
 		return api.VerdictReached, s.Backoff.Reason
 	}
 	return api.VerdictReached, ""
@@ -142,12 +142,12 @@ func hasStarted(s *api.ServiceView) bool {
 			started++
 		}
 	}
-	return started == s.Want
+	return started == s.Desired
 }
 
 // surplus reports whether r is stopping and no other release takes its place.
 func surplus(s *api.ServiceView, r api.ReplicaView) bool {
-	return r.Desired == holdfast.Stop && !r.Status.State.Ended() && (r.Release == s.Release || s.Want == 0)
+	return r.Desired == holdfast.Stop && !r.Status.State.Ended() && (r.Release == s.Release || s.Desired == 0)
 }
 
 // troubled reports whether the service has failures that waiting alone will not fix.
@@ -156,7 +156,7 @@ func troubled(s *api.ServiceView) bool {
 }
 
 func judgeRollout(s *api.ServiceView, target int) (api.VerdictState, string) {
-	full := s.Release == target && s.Updated+s.Finished >= s.Want
+	full := s.Release == target && s.Updated+s.Finished >= s.Desired
 	switch s.Rollout.Phase {
 	case holdfast.RolledBack, holdfast.Halted:
 		return api.VerdictFailed, s.Rollout.Reason

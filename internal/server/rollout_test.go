@@ -11,7 +11,7 @@ func TestGoal(t *testing.T) {
 	svc := func(phase holdfast.Phase, from, release, want, updated int) *api.ServiceView {
 		return &api.ServiceView{
 			Service: holdfast.Service{Name: "web", Release: release, Rollout: holdfast.Rollout{From: from, To: release, Phase: phase, Reason: "why"}},
-			Want:    want, Updated: updated, Ready: updated,
+			Desired: want, Updated: updated, Ready: updated,
 		}
 	}
 	paused := svc(holdfast.Rolling, 1, 2, 2, 0)

@@ -74,7 +74,7 @@ func (s *Server) clusterView(context.Context, *struct{}) (api.ClusterView, error
 }
 
 func viewNode(snap *store.Snapshot, n *holdfast.Node) api.NodeView {
-	v := api.NodeView{Node: *n, Standing: *snap.NodeStatus(n.ID)}
+	v := api.NodeView{Node: *n, Status: *snap.NodeStatus(n.ID)}
 	for _, r := range snap.Replicas.All("") {
 		if r.Node != n.ID || viewReplica(snap, r).Status.State.Ended() {
 			continue
@@ -250,7 +250,7 @@ func (s *Server) makeToken(ctx context.Context, in *tokenInput) (api.TokenView, 
 			return err
 		}
 		v.Expires = tx.Now().Add(life)
-		tx.Put(&holdfast.Token{ID: token.ID, Hash: token.Hash(), Role: in.Body.Role, Made: tx.Now(), By: callerIn(ctx).who, Expires: v.Expires})
+		tx.Put(&holdfast.Token{ID: token.ID, Hash: token.Hash(), Role: in.Body.Role, Created: tx.Now(), By: callerIn(ctx).who, Expires: v.Expires})
 		for _, old := range snap.Tokens.All("") {
 			if tx.Now().Sub(old.Expires) > 30*24*time.Hour {
 				tx.Delete(old)

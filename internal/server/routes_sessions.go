@@ -96,7 +96,7 @@ func (s *Server) sessionImpact(ctx context.Context, svc *holdfast.Service) []api
 	if err != nil {
 		live = "their store does not say how many"
 	}
-	return []api.Change{{App: svc.App, Service: svc.Name, What: "keep the sessions of service " + svc.Name + " (" + live + ")", Why: why}}
+	return []api.Change{{App: svc.App, Service: svc.Name, What: "keep the sessions of service " + svc.Name + " (" + live + ")", Reason: why}}
 }
 
 type sessionsInput struct {
@@ -131,11 +131,11 @@ func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]api.Session
 }
 
 func viewSession(s ownership.Session) api.SessionView {
-	return api.SessionView{Name: s.Name, Owner: s.Owner, Epoch: s.Epoch, Bytes: s.Bytes, Dies: s.Expires}
+	return api.SessionView{Name: s.Name, Owner: s.Owner, Epoch: s.Epoch, Bytes: s.Bytes, Expires: s.Expires}
 }
 
 func viewKey(k ownership.Key) api.SessionView {
-	return api.SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Dies: k.Expires, State: k.Items}
+	return api.SessionView{Name: k.Name, DB: k.DB, Type: k.Type, Expires: k.Expires, State: k.Items}
 }
 
 // sessionStoreError gives a session store error its kind.

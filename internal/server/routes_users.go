@@ -87,8 +87,8 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	}
 	auditFrom(ctx).setDetail(api.User{Role: r.Role, Apps: apps}.Scope())
 	life := cluster.UserLife
-	if r.Life > 0 {
-		life = time.Duration(r.Life) * time.Second
+	if r.Lifetime > 0 {
+		life = time.Duration(r.Lifetime) * time.Second
 	}
 	return s.grant(ctx, r.Request, r.Name, life, func(snap *store.Snapshot, tx *store.Tx, keyDigest string) (*holdfast.Principal, error) {
 		if old, ok := snap.Principals.Get(userKey(r.Name)); ok && old.Removed.IsZero() && !r.Replace {
@@ -97,7 +97,7 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 		tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Message: fmt.Sprintf("user %s was let in by %s: %s", r.Name, callerIn(ctx).who, api.User{Role: r.Role, Apps: apps}.Scope())})
 		return &holdfast.Principal{
 			Identity: userKey(r.Name), Name: r.Name, Role: r.Role, Apps: apps, Since: tx.Now(),
-			KeyDigest: keyDigest, Life: holdfast.Duration(life), Once: r.Once,
+			KeyDigest: keyDigest, Lifetime: holdfast.Duration(life), Once: r.Once,
 		}, nil
 	})
 }
@@ -195,7 +195,7 @@ func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.User
 	if !ok {
 		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrNotFound, "no user %s", name)
 	}
-	return s.grant(ctx, in.Body.Request, name, time.Duration(a.Life), func(snap *store.Snapshot, _ *store.Tx, keyDigest string) (*holdfast.Principal, error) {
+	return s.grant(ctx, in.Body.Request, name, time.Duration(a.Lifetime), func(snap *store.Snapshot, _ *store.Tx, keyDigest string) (*holdfast.Principal, error) {
 		a, ok := snap.Principals.Get(userKey(name))
 		switch {
 		case !ok || !a.Removed.IsZero() || a.KeyDigest != keyDigest:

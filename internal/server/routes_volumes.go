@@ -145,7 +145,7 @@ type exportInput struct {
 type takeSnapshotInput struct {
 	VolumePath
 	Body struct {
-		Why string `json:"why,omitempty" maxLength:"200" doc:"A note that is shown in the snapshot list"`
+		Why string `json:"reason,omitempty" maxLength:"200" doc:"A note that is shown in the snapshot list"`
 	}
 }
 

@@ -282,7 +282,7 @@ func TestPermissionsByRole(t *testing.T) {
 func TestScopedUserSeesOnlyItsApps(t *testing.T) {
 	w := newAccessFixture(t)
 	c, ctx := w.clients["scoped"], t.Context()
-	w.Images.Pull(ctx, "holdfast.local/blog/web:1", api.PullOptions{}, func(api.PullProgress) {}) //nolint:errcheck // the fake's does not fail
+	w.Images.Pull(ctx, "holdfast.local/blog/web:1", api.PullOptions{}, func(api.PullProgress) {})
 	_, err := all(c.Logs(ctx, "shop", api.LogsRequest{Replicas: []string{w.blog}, Tail: -1}))
 	if !errors.Is(err, holdfast.ErrNotFound) || strings.Count(err.Error(), "blog") > 1 {
 		t.Errorf("logs of another app's replica by way of his own: %v", err)
@@ -423,7 +423,7 @@ func expectHijackedClosed(t *testing.T, w *accessFixture) {
 func TestRenewal(t *testing.T) {
 	w := newAccessFixture(t)
 	ctx := t.Context()
-	pass, c := w.Cluster.User(t, w.Client, api.UserRequest{Name: "ada", Role: holdfast.RoleViewer, Life: 3600})
+	pass, c := w.Cluster.User(t, w.Client, api.UserRequest{Name: "ada", Role: holdfast.RoleViewer, Lifetime: 3600})
 	request, err := pass.Request()
 	check(t, err)
 	grant, err := c.RenewCertificate(ctx, request)
@@ -456,7 +456,7 @@ func TestAudit(t *testing.T) {
 	scoped := w.clients["scoped"]
 	p, err := scoped.Exec(ctx, w.shop, api.ExecSpec{Args: []string{"echo", "enigma3"}})
 	check(t, err)
-	io.Copy(io.Discard, p.Stdout()) //nolint:errcheck // its end is the process's
+	io.Copy(io.Discard, p.Stdout())
 	p.Close()
 	_, err = scoped.Scale(ctx, "shop", "web", 2)
 	check(t, err)

@@ -78,7 +78,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 		v.Mode, v.Image = spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
 		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil
-		v.Want = want(s, svc, spec)
+		v.Desired = want(s, svc, spec)
 		v.Finished = finished(svc, spec, replicas)
 	}
 	for i := range replicas {

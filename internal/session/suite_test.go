@@ -108,8 +108,8 @@ func introduce(c net.Conn, addr string) {
 		return
 	}
 	go func() {
-		io.Copy(up, c) //nolint:errcheck // the other direction sees the error
+		io.Copy(up, c)
 		up.(*net.TCPConn).CloseWrite()
 	}()
-	io.Copy(c, in) //nolint:errcheck // as above
+	io.Copy(c, in)
 }

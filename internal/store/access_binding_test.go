@@ -27,7 +27,7 @@ func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/homes/" + h.Volume, Value: value}}); (err == nil) != want {
+		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/bindings/" + h.Volume, Value: value}}); (err == nil) != want {
 			t.Errorf("%+v: %v", h, err)
 		}
 	}

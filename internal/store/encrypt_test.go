@@ -28,7 +28,7 @@ func putValue(t *testing.T, kv store.KV, key string, value []byte) {
 func TestEncryptedHidesAndAuthenticates(t *testing.T) {
 	raw := mem.New()
 	kv := store.Encrypt(raw, [][32]byte{{1}})
-	for _, table := range []string{"files", "releases", "spaces", "a-future-table"} {
+	for _, table := range []string{"files", "releases", "keyspaces", "a-future-table"} {
 		key := "holdfast/" + table + "/a"
 		putValue(t, kv, key, []byte("enigma"))
 		stored, _, err := raw.Range(t.Context(), key)

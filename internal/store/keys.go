@@ -19,19 +19,19 @@ const (
 	statusKind       = "statuses"
 	drainKind        = "drains"
 	nodeKind         = "nodes"
-	nodeStatusKind   = "standings"
-	livenessKind     = "witnesses"
+	nodeStatusKind   = "nodestatuses"
+	livenessKind     = "livenessreports"
 	fileKind         = "files"
 	eventKind        = "events"
 	sealedKind       = "sealed"
 	tokenKind        = "tokens"
-	principalKind    = "admissions"
+	principalKind    = "principals"
 	rotationKind     = "rotations"
 	auditKind        = "audit"
-	keyspaceKind     = "spaces"
-	incarnationsKind = "seats"
+	keyspaceKind     = "keyspaces"
+	incarnationsKind = "incarnations"
 	ownerKind        = "owners"
-	bindingKind      = "homes"
+	bindingKind      = "bindings"
 	backupKind       = "backups"
 	leaderKind       = "leaders"
 	markKind         = "marks"
@@ -111,7 +111,7 @@ func keyOf(record any) (kind, key string) {
 	case *holdfast.Backup:
 		return backupKind, BackupKey(v.Volume, v.Node)
 	case *leader:
-		return leaderKind, v.Office
+		return leaderKind, v.Election
 	case *mark:
 		return markKind, v.Name
 	}

@@ -13,8 +13,8 @@ import (
 // leader records the winner of an election. It is keyed by the election's name and exists as long
 // as its lease.
 type leader struct {
-	Office string `json:"office"`
-	Holder string `json:"holder"`
+	Election string `json:"election"`
+	Holder   string `json:"holder"`
 }
 
 // Leadership is an election won by this process. It lasts until Lost is closed. Transactions
@@ -49,7 +49,7 @@ func (s *Store) Campaign(ctx context.Context, election, holder string, ttl time.
 // leadership follows something else, such as the engine's own leader. The next Claim ends the
 // leadership, and fenced transactions fail from then on.
 func (s *Store) Claim(ctx context.Context, election, holder string) (*Leadership, error) {
-	value, err := json.Marshal(leader{Office: election, Holder: holder})
+	value, err := json.Marshal(leader{Election: election, Holder: holder})
 	if err != nil {
 		return nil, fmt.Errorf("encode leader: %w", err)
 	}
@@ -114,7 +114,7 @@ func (s *Store) take(ctx context.Context, snap *Snapshot, election, holder strin
 	if err != nil {
 		return nil, fmt.Errorf("campaign for %s: %w", election, err)
 	}
-	value, err := json.Marshal(leader{Office: election, Holder: holder})
+	value, err := json.Marshal(leader{Election: election, Holder: holder})
 	if err != nil {
 		return nil, fmt.Errorf("encode leader: %w", err)
 	}

@@ -18,7 +18,7 @@ func TestWorkerWritesIncarnationsOnlyWhileItHasOne(t *testing.T) {
 		}
 		v := viewOf(node, mem.New())
 		v.Snapshot = func() *store.Snapshot { return snap }
-		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/seats/shop/cart", Value: value}}); (err == nil) != allowed {
+		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/incarnations/shop/cart", Value: value}}); (err == nil) != allowed {
 			t.Errorf("%s: %v", node, err)
 		}
 	}

@@ -96,7 +96,7 @@ func sessionOwners(at At, s *holdfast.Sessions) {
 	if s.HandOver > longestHandOver {
 		at.Key("hand_over").bad("the longest is %s", longestHandOver)
 	}
-	if s.Mode == holdfast.StickySessions && s.By.Cookie != "" && !s.By.MadeHere {
+	if s.Mode == holdfast.StickySessions && s.By.Cookie != "" && !s.By.Generate {
 		at.Key("by", "made_here").bad("the cookie of a sticky session says which replica it stuck to: gateways make it")
 	}
 	by, name := at.Key("by"), s.By

@@ -26,7 +26,7 @@ type Snapshot struct {
 	Volume     string            `json:"volume"`
 	VolumeID   string            `json:"volumeId,omitempty"` // Info.ID
 	Created    time.Time         `json:"created"`
-	Why        string            `json:"why,omitempty"`
+	Reason     string            `json:"reason,omitempty"`
 	Bytes      int64             `json:"bytes"`                // on disk
 	Live       bool              `json:"live,omitempty"`       // taken while replicas used the volume
 	Scheduled  bool              `json:"scheduled,omitempty"`  // taken and later pruned by the volume's policy
@@ -67,12 +67,12 @@ func (s *Store) Snapshot(ctx context.Context, name, why string, f Freezer) (Snap
 		return Snapshot{}, holdfast.Errorf(holdfast.ErrConflict, "volume %[1]s has %[2]d manual snapshots and the limit is %[3]d: remove some, such as the oldest "+
 			"(holdfast volume rm %[1]s@%[4]s), or use x-holdfast.snapshots, which rotates them", name, len(kept), s.maxManual, kept[0].ID)
 	}
-	return s.take(ctx, Snapshot{Volume: name, Why: why, Manual: true}, f)
+	return s.take(ctx, Snapshot{Volume: name, Reason: why, Manual: true}, f)
 }
 
 // Schedule is like Snapshot, but marks the snapshot as taken by the volume's policy.
 func (s *Store) Schedule(ctx context.Context, name, why string, f Freezer) (Snapshot, error) {
-	return s.take(ctx, Snapshot{Volume: name, Why: why, Scheduled: true}, f)
+	return s.take(ctx, Snapshot{Volume: name, Reason: why, Scheduled: true}, f)
 }
 
 func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, error) {
@@ -279,7 +279,7 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 	case errors.Is(err, holdfast.ErrNotFound):
 		err = s.create(Info{Name: name, ID: snap.VolumeID, Labels: snap.Labels}, write)
 	case err == nil:
-		_, err = s.exchange(Snapshot{Volume: name, VolumeID: info.ID, Why: "before restore of " + snap.ID}, write)
+		_, err = s.exchange(Snapshot{Volume: name, VolumeID: info.ID, Reason: "before restore of " + snap.ID}, write)
 	}
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("restore volume %s: %w", name, err)

@@ -102,7 +102,7 @@ func TestSnapshotOfAVolumeInUse(t *testing.T) {
 	if got := listing(t, s.SnapshotPath("data", snap.ID)); got != want || !resumed {
 		t.Errorf("resumed %v; snapshot is\n%swant\n%s", resumed, got, want)
 	}
-	if !snap.Live || snap.Why != "test" || snap.Bytes == 0 {
+	if !snap.Live || snap.Reason != "test" || snap.Bytes == 0 {
 		t.Errorf("snapshot is %+v", snap)
 	}
 }

@@ -222,7 +222,7 @@ func (s *Store) setAsideLocked(info Info, why string) (Snapshot, error) {
 	if len(info.DriverOpts) > 0 {
 		return Snapshot{}, s.removeLocked(info.Name) // its data is elsewhere and stays there
 	}
-	snap, err := s.exchange(Snapshot{Volume: info.Name, VolumeID: info.ID, Why: why, Labels: info.Labels}, func(string) error { return nil })
+	snap, err := s.exchange(Snapshot{Volume: info.Name, VolumeID: info.ID, Reason: why, Labels: info.Labels}, func(string) error { return nil })
 	if err != nil {
 		return Snapshot{}, err
 	}

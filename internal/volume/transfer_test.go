@@ -135,7 +135,7 @@ func TestRecoverVolumeAfterCrash(t *testing.T) {
 	s.Follow("n1", epoch)
 	info, err := s.Inspect("data")
 	must(t, err)
-	_, err = s.exchange(Snapshot{Volume: info.Name, Why: "crash"}, func(string) error { return nil })
+	_, err = s.exchange(Snapshot{Volume: info.Name, Reason: "crash"}, func(string) error { return nil })
 	must(t, err)
 	again, err := Open(s.dir, nil)
 	must(t, err)

@@ -38,7 +38,7 @@ func TestThreeNodesShareOneACMECertificate(t *testing.T) {
 	first := s.Nodes[0]
 	first.StartAgent(flags...)
 	for _, n := range s.Nodes[1:] {
-		n.StartAgent(append(joinFlags(t, first, "--role", "agent"), flags...)...)
+		n.StartAgent(append(joinFlags(t, first, "--role", "worker"), flags...)...)
 		for file, shared := range map[string]bool{"gateway/gateway.key": true, "cluster/node.key": false} {
 			if same := bytes.Equal(dataFile(t, first, file), dataFile(t, n, file)); same != shared {
 				t.Errorf("%s has the same %s as %s: %t", n.Name, file, first.Name, same)
@@ -121,7 +121,7 @@ func roundRobinDNS(t *testing.T, nodes []*netlab.Node) string {
 		}
 		_ = w.WriteMsg(a) // the client asks again
 	})}
-	go srv.ActivateAndServe()            //nolint:errcheck // ends with the test
-	t.Cleanup(func() { srv.Shutdown() }) //nolint:errcheck // ends with the test
+	go srv.ActivateAndServe()
+	t.Cleanup(func() { srv.Shutdown() })
 	return l.Addr().String()
 }

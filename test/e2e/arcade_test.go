@@ -133,7 +133,7 @@ func TestArcadeServesWhileItChanges(t *testing.T) {
 		}
 	})
 	for _, service := range stateless {
-		for _, r := range a.waitReady(service, a.service(service).Want) {
+		for _, r := range a.waitReady(service, a.service(service).Desired) {
 			if r.Release != 1 {
 				t.Errorf("after the rollback replica %s is of release %d", r.ID, r.Release)
 			}

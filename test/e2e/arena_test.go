@@ -107,7 +107,7 @@ func (g *gamer) run(ctx context.Context, s scene) {
 		}
 	}
 	text, _ := json.Marshal(map[string]any{"Move": way})
-	g.conn.Write(ctx, websocket.MessageText, text) //nolint:errcheck // the next read reports the error
+	g.conn.Write(ctx, websocket.MessageText, text)
 }
 
 func (g *gamer) state() (server string, score, scenes int, err error) {

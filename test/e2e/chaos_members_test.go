@@ -51,7 +51,7 @@ func sessionVoters(n *netlab.Node, want int) error {
 		return errors.Join(errors.New("no key space is open"), err)
 	}
 	for _, s := range spaces {
-		if len(s.Voters) != want || len(s.Behind) > 0 || s.Leader == "" {
+		if len(s.Voters) != want || len(s.Lagging) > 0 || s.Leader == "" {
 			return fmt.Errorf("the sessions are %+v", s)
 		}
 	}

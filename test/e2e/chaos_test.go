@@ -227,7 +227,7 @@ func (c *chaos) checkHealthy(n *netlab.Node) error {
 		return fmt.Errorf("%d nodes decide, %q leads", v.Voters, v.Leader)
 	}
 	for _, other := range v.Nodes {
-		st := other.Standing
+		st := other.Status
 		if st.Liveness != "" && st.Liveness != holdfast.Alive {
 			return fmt.Errorf("node %s is %s", other.Name, st.Liveness)
 		}

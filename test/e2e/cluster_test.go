@@ -43,7 +43,7 @@ func expectMembers(t netlab.TB, at *netlab.Node, want int) (v api.ClusterView) {
 		}
 		members := 0
 		for _, n := range v.Nodes {
-			if n.Standing.Role == "member" {
+			if n.Status.Role == "member" {
 				members++
 			}
 		}

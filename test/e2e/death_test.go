@@ -32,7 +32,7 @@ func startAll(t *testing.T, s *netlab.Segment) {
 	}
 	s.Nodes[0].Eventually(3*time.Minute, "all nodes take replicas: becoming a member starts an agent anew", func() error {
 		for _, n := range expectMembers(t, s.Nodes[0], 3).Nodes {
-			if st := n.Standing; st.Liveness != "" && st.Liveness != holdfast.Alive || time.Now().Before(st.CooldownUntil) {
+			if st := n.Status; st.Liveness != "" && st.Liveness != holdfast.Alive || time.Now().Before(st.CooldownUntil) {
 				return fmt.Errorf("node %s is %q, calm at %s", n.Name, st.Liveness, st.CooldownUntil)
 			}
 		}
@@ -75,8 +75,8 @@ func loseNode(t *testing.T, leads bool) {
 			return err
 		}
 		for _, n := range view.Nodes {
-			if n.ID == lostID && !n.Standing.Dead() {
-				return fmt.Errorf("it is %q", n.Standing.Liveness)
+			if n.ID == lostID && !n.Status.Dead() {
+				return fmt.Errorf("it is %q", n.Status.Liveness)
 			}
 		}
 		return nil
@@ -232,7 +232,7 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 		}
 		v, err := clusterOf(asked)
 		for _, n := range v.Nodes {
-			err = errors.Join(err, fmt.Errorf("node %s shows epoch %d: %+v", n.Name, n.Epoch, n.Standing))
+			err = errors.Join(err, fmt.Errorf("node %s shows epoch %d: %+v", n.Name, n.Epoch, n.Status))
 		}
 		return errors.Join(fmt.Errorf("none is ready, %s leads", v.Leader), err)
 	})
@@ -244,8 +244,8 @@ func TestNeverTwoOwnersOfASlot(t *testing.T) {
 	s.Heal()
 	rest.Eventually(2*time.Minute, "the node is back and there is one owner", func() error {
 		for _, n := range expectMembers(t, asked, 3).Nodes {
-			if n.ID == owner.Node && n.Standing.Liveness != "" && n.Standing.Liveness != "alive" {
-				return fmt.Errorf("the node is %s", n.Standing.Liveness)
+			if n.ID == owner.Node && n.Status.Liveness != "" && n.Status.Liveness != "alive" {
+				return fmt.Errorf("the node is %s", n.Status.Liveness)
 			}
 		}
 		return rest.counts("web", 1)
@@ -323,8 +323,8 @@ func TestAgentMayStopLongerThanItsLease(t *testing.T) {
 	on.StartAgent()
 	still.Eventually(time.Minute, "the node is alive", func() error {
 		for _, n := range expectMembers(t, rest[0], 3).Nodes {
-			if n.ID == owner.Node && n.Standing.Liveness != "" && n.Standing.Liveness != "alive" {
-				return fmt.Errorf("the node is %s", n.Standing.Liveness)
+			if n.ID == owner.Node && n.Status.Liveness != "" && n.Status.Liveness != "alive" {
+				return fmt.Errorf("the node is %s", n.Status.Liveness)
 			}
 		}
 		return nil
@@ -351,7 +351,7 @@ func TestAgentMayCrashWithLongLease(t *testing.T) {
 	owner := a.waitReady("web", 1)[0]
 	a.Eventually(time.Minute, "the replica is fenced by the configured lease", func() error {
 		for _, n := range expectMembers(t, rest[0], 3).Nodes {
-			if n.ID == id && (owner.Pinned || n.Lease.Std() != lease || len(n.Standing.Witnesses) != 3 || n.Epoch != n.Standing.Epoch) {
+			if n.ID == id && (owner.Pinned || n.Lease.Std() != lease || len(n.Status.Witnesses) != 3 || n.Epoch != n.Status.Epoch) {
 				return fmt.Errorf("pinned: %t, node: %+v", owner.Pinned, n)
 			}
 		}

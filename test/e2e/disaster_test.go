@@ -177,7 +177,7 @@ func TestRecoveryOfAPartitionedMember(t *testing.T) {
 	slices.SortFunc(view.Nodes, func(x, y api.NodeView) int { return strings.Compare(x.ID, y.ID) }) // the order in which a worker could try them
 	for _, v := range view.Nodes {
 		n := s.Nodes[slices.IndexFunc(s.Nodes, func(n *netlab.Node) bool { return n.Name == v.Name })]
-		if v.Standing.Role == holdfast.RoleMember {
+		if v.Status.Role == holdfast.RoleMember {
 			members = append(members, n)
 		} else {
 			worker = n
@@ -187,7 +187,7 @@ func TestRecoveryOfAPartitionedMember(t *testing.T) {
 	seesLabel := func(key string) func() error {
 		return func() error {
 			view, err := clusterOf(worker)
-			if err == nil && !slices.ContainsFunc(view.Nodes, func(n api.NodeView) bool { return n.Standing.Labels[key] != "" }) {
+			if err == nil && !slices.ContainsFunc(view.Nodes, func(n api.NodeView) bool { return n.Status.Labels[key] != "" }) {
 				err = errors.New("no node has the label " + key)
 			}
 			return err
@@ -294,8 +294,8 @@ func TestBackupIsRestoredAndNodesAreRenumbered(t *testing.T) {
 	followed := func() error {
 		view, err := clusterOf(a.Node)
 		for _, n := range view.Nodes {
-			if want, moved := addresses[n.Name]; moved && n.Address != want || n.Standing.Dead() {
-				return fmt.Errorf("%s is %s at %s", n.Name, n.Standing.Liveness, n.Address)
+			if want, moved := addresses[n.Name]; moved && n.Address != want || n.Status.Dead() {
+				return fmt.Errorf("%s is %s at %s", n.Name, n.Status.Liveness, n.Address)
 			}
 		}
 		return err

@@ -17,7 +17,7 @@ import (
 func tarOf(t *testing.T, size int) string {
 	t.Helper()
 	data := make([]byte, size)
-	rand.Read(data) //nolint:errcheck // it never fails
+	rand.Read(data)
 	var text bytes.Buffer
 	w := tar.NewWriter(&text)
 	err := w.WriteHeader(&tar.Header{Name: "data", Mode: 0o644, Size: int64(size)})

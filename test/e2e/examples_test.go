@@ -119,7 +119,7 @@ var examples = map[string]func(example){
 	"limits": func(e example) {
 		e.wantGet(":18012/eat?mb=16", "ate 16 MB")
 		first := e.one("web")
-		e.get(":18012/eat?mb=128") //nolint:errcheck // it dies of it
+		e.get(":18012/eat?mb=128")
 		e.waitReplaced(first, 1)
 		for _, r := range e.replicas("web", true) {
 			if r.ID == first.ID && !r.Status.OOM {
@@ -155,7 +155,7 @@ var examples = map[string]func(example){
 	},
 	"restart": func(e example) {
 		first := e.one("web")
-		e.get(":18017/crash") //nolint:errcheck // it dies of it
+		e.get(":18017/crash")
 		e.waitReplaced(first, 1)
 		e.Eventually(20*time.Second, "broken is given up after three attempts", func() error {
 			if n := len(e.replicas("broken", false)); n > 0 || e.service("broken").Backoff.Failures < 3 {

@@ -60,8 +60,8 @@ func TestExternalEtcd(t *testing.T) {
 		if n.Name == follower.Name {
 			want = holdfast.RoleWorker
 		}
-		if n.Standing.Role != want {
-			t.Errorf("node %s is %s, not %s", n.Name, n.Standing.Role, want)
+		if n.Status.Role != want {
+			t.Errorf("node %s is %s, not %s", n.Name, n.Status.Role, want)
 		}
 		if n.ID == v.Leader {
 			lost = s.Nodes[slices.IndexFunc(s.Nodes, func(at *netlab.Node) bool { return at.Name == n.Name })]

@@ -301,7 +301,7 @@ func (e *experiment) use(ctx context.Context, n *netlab.Node, id int) {
 			e.failed(err.Error())
 		}
 		if err != nil && !errors.Is(err, redis.Nil) {
-			pause.For(ctx, failureBackoff) //nolint:errcheck // the loop checks ctx
+			pause.For(ctx, failureBackoff)
 		}
 	}
 }
@@ -377,7 +377,7 @@ func (e *experiment) usePython(ctx context.Context, n *netlab.Node, id int) {
 		numbers := map[string]int{}
 		n.Follow(ctx, func(line string) { e.note(numbers, id, line) },
 			"/usr/bin/python3", "-c", pythonUser, e.url, fmt.Sprint(liveSessions), fmt.Sprint(hotKeys), fmt.Sprint(id))
-		pause.For(ctx, failureBackoff) //nolint:errcheck // the node is off; the loop checks ctx
+		pause.For(ctx, failureBackoff)
 	}
 }
 
@@ -386,7 +386,7 @@ func (e *experiment) note(numbers map[string]int, id int, line string) {
 	words := strings.SplitN(line, " ", 6)
 	var at int64
 	if len(words) > 2 {
-		fmt.Sscan(words[2], &at) //nolint:errcheck // it is ours
+		fmt.Sscan(words[2], &at)
 	}
 	switch words[0] {
 	case "b":
@@ -435,7 +435,7 @@ func (e *experiment) settle() {
 				return err
 			}
 			for _, s := range all {
-				if len(s.Voters) != 3 || len(s.Behind) > 0 || s.Leader == "" {
+				if len(s.Voters) != 3 || len(s.Lagging) > 0 || s.Leader == "" {
 					return fmt.Errorf("%+v", s)
 				}
 			}

@@ -41,7 +41,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 	s.AttachHost("hfforged", netip.MustParseAddr("192.168.78.200"))
 	keeper, thief := s.Nodes[0], s.Nodes[1]
 	keeper.StartAgent()
-	thief.StartAgent(joinFlags(t, keeper, "--role", "agent")...)
+	thief.StartAgent(joinFlags(t, keeper, "--role", "worker")...)
 	const secret = "only for the vault"
 	a := app{keeper, t.TempDir()}
 	if err := os.WriteFile(filepath.Join(a.dir, "key"), []byte(secret), 0o600); err != nil {
@@ -155,7 +155,7 @@ func tryCertificate(t *testing.T, addr string, cert tls.Certificate) error {
 
 // refusal returns the error with which the peer rejected conn, or nil if it did not in time.
 func refusal(conn net.Conn, within time.Duration) error {
-	conn.SetReadDeadline(time.Now().Add(within)) //nolint:errcheck // the read reports the error
+	conn.SetReadDeadline(time.Now().Add(within))
 	_, err := conn.Read(make([]byte, 1))
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil

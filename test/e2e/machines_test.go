@@ -206,7 +206,7 @@ func (s stock) firewalls() {
 		s.t.Fatal(err)
 	}
 	defer outside.Close()
-	go http.Serve(outside, http.NotFoundHandler()) //nolint:errcheck // it ends with the test
+	go http.Serve(outside, http.NotFoundHandler())
 	_, port, _ := net.SplitHostPort(outside.Addr().String())
 	s.write(networksApp(s.t))
 	s.run("up")

@@ -125,12 +125,12 @@ func (a postcards) send(text string) {
 	if err != nil {
 		a.T.Fatalf("follow the cards: %v", err)
 	}
-	defer browser.CloseNow() //nolint:errcheck // it has received its message
-	a.nextMessage(browser)   // confirms the subscription
+	defer browser.CloseNow()
+	a.nextMessage(browser) // confirms the subscription
 	var form bytes.Buffer
 	w := multipart.NewWriter(&form)
-	w.WriteField("text", text)                   //nolint:errcheck // to memory
-	part, _ := w.CreateFormFile("picture", "me") //nolint:errcheck // to memory
+	w.WriteField("text", text)
+	part, _ := w.CreateFormFile("picture", "me")
 	fmt.Fprint(part, "a picture of "+text)
 	w.Close()
 	resp, err := client.Post("http://127.0.0.1:18024/cards", w.FormDataContentType(), &form)

@@ -36,7 +36,7 @@ func newLedger(a arcade) *ledger {
 		if err != nil {
 			return err
 		}
-		defer conn.Close(a.T.Context()) //nolint:errcheck // the result was already read
+		defer conn.Close(a.T.Context())
 		_, err = conn.Exec(a.T.Context(), "CREATE TABLE ledger (n bigint, side text, PRIMARY KEY (n, side))")
 		return err
 	})
@@ -54,7 +54,7 @@ func (l *ledger) run(ctx context.Context) {
 		for err == nil && ctx.Err() == nil {
 			err = l.commit(conn, l.acknowledged.Load()+1)
 		}
-		conn.Close(context.Background()) //nolint:errcheck // broken, most likely
+		conn.Close(context.Background())
 	}
 }
 
@@ -109,7 +109,7 @@ func (l *ledger) check(after string) {
 		if err != nil {
 			return err
 		}
-		defer conn.Close(l.T.Context()) //nolint:errcheck // the result was already read
+		defer conn.Close(l.T.Context())
 		return conn.QueryRow(l.T.Context(), "SELECT count(DISTINCT n), count(*) FROM ledger").Scan(&transactions, &rows)
 	})
 	if acknowledged := l.acknowledged.Load(); transactions < acknowledged || rows != 2*transactions {

@@ -159,7 +159,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 	left.Eventually(2*time.Minute, "the former volume is set aside", func() error {
 		all, err := client.Snapshots(t.Context(), "shop_data")
 		for _, found := range all {
-			if strings.HasPrefix(found.Why, "set aside") {
+			if strings.HasPrefix(found.Reason, "set aside") {
 				aside = found
 				return nil
 			}

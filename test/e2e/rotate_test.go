@@ -31,7 +31,7 @@ func TestRotateCAAfterAMembersDiskIsStolen(t *testing.T) {
 	a.run("cluster", "rotate-ca", "--yes") // a single node can rotate too
 	second.StartAgent(joinFlags(t, first, "--role", "member")...)
 	lost.StartAgent(joinFlags(t, first, "--role", "member")...)
-	worker.StartAgent(joinFlags(t, first, "--role", "agent")...)
+	worker.StartAgent(joinFlags(t, first, "--role", "worker")...)
 	expectMembers(t, first, 3)
 	for text, want := range map[string]bool{"holdfast/releases/shop": true, secret: false} {
 		if found := exec.Command("grep", "-rqF", text, filepath.Join(first.DataDir(), "etcd")).Run() == nil; found != want {

@@ -307,8 +307,8 @@ func (l *safetyLab) awaitDead() {
 	client := api.Dial(l.Socket())
 	defer client.Close()
 	l.Eventually(time.Minute, "the node is dead", func() error {
-		if n, err := client.Node(l.T.Context(), l.victimID); err != nil || !n.Standing.Dead() {
-			return fmt.Errorf("it is %q, %v", n.Standing.Liveness, err)
+		if n, err := client.Node(l.T.Context(), l.victimID); err != nil || !n.Status.Dead() {
+			return fmt.Errorf("it is %q, %v", n.Status.Liveness, err)
 		}
 		return nil
 	})

@@ -135,7 +135,7 @@ func TestRemoteUserRoles(t *testing.T) {
 		}
 	case <-time.After(30 * time.Second):
 		t.Error("logs -f of a removed user goes on")
-		follow.Process.Kill() //nolint:errcheck // the test has failed
+		follow.Process.Kill()
 	}
 	l.forbidden("refuses the certificate of user vic", l.home, "--context", "vic", "ps")
 
@@ -167,7 +167,7 @@ func (l laptop) streams(dir string) {
 	if err := forward.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { forward.Process.Kill(); forward.Wait() }() //nolint:errcheck // nothing to be done
+	defer func() { forward.Process.Kill(); forward.Wait() }()
 	l.Eventually(20*time.Second, "a forwarded port answers", func() error {
 		resp, err := l.Client().Get("http://127.0.0.1:18080/healthz")
 		if err != nil {

@@ -100,10 +100,10 @@ func suspectIsDead(noun any) any {
 	if !ok {
 		return noun
 	}
-	hasty := &holdfast.LivenessReport{Node: w.Node, Silent: map[string]holdfast.Suspicion{}}
-	for id, s := range w.Silent {
+	hasty := &holdfast.LivenessReport{Node: w.Node, Suspicions: map[string]holdfast.Suspicion{}}
+	for id, s := range w.Suspicions {
 		s.Liveness = holdfast.Dead
-		hasty.Silent[id] = s
+		hasty.Suspicions[id] = s
 	}
 	return hasty
 }

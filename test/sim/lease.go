@@ -57,7 +57,7 @@ func (n *node) reportLiveness(s *Sim) {
 		n.witness.Restore(was)
 	}
 	record := n.witness.Report(n.clock(s))
-	if !n.opened || !known || !maps.Equal(was.Silent, record.Silent) {
+	if !n.opened || !known || !maps.Equal(was.Suspicions, record.Suspicions) {
 		n.opened = n.put(s, record) || n.opened
 	}
 }
@@ -65,7 +65,7 @@ func (n *node) reportLiveness(s *Sim) {
 // heartbeat simulates one iteration of heartbeat.Sender.
 func (n *node) heartbeat(s *Sim) {
 	lease, st := n.lease, n.seen.NodeStatus(n.id)
-	lease.Follow(st.Epoch, st.Witnesses, st.Former)
+	lease.Follow(st.Epoch, st.Witnesses, st.FormerWitnesses)
 	b := lease.NextHeartbeat(n.clock(s))
 	for _, m := range s.nodes {
 		s.send(n, m, func() {

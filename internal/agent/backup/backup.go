@@ -303,7 +303,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it answers %s", resp.Status)
 	}
 	snap := volume.Snapshot{
-		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Why: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
+		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Reason: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
 	}
 	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
 }

@@ -273,13 +273,13 @@ func (p *Sender) follow(ctx context.Context, snap *store.Snapshot, running *sync
 	for id, other := range snap.NodeStatuses.All("") {
 		hears[id] = other.Role == holdfast.RoleMember
 	}
-	for _, id := range append(slices.Concat(st.Former...), st.Witnesses...) {
+	for _, id := range append(slices.Concat(st.FormerWitnesses...), st.Witnesses...) {
 		hears[id] = true
 	}
 	hears[p.Node] = false
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lease.Follow(st.Epoch, st.Witnesses, st.Former)
+	p.lease.Follow(st.Epoch, st.Witnesses, st.FormerWitnesses)
 	p.followed = true
 	for id, s := range p.conns {
 		if !hears[id] {

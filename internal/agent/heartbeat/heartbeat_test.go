@@ -339,7 +339,7 @@ func TestWithoutAMajorityThereIsNoLease(t *testing.T) {
 func TestANodeThatGetsItsFirstWitnessesKeepsRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first := three
-		first.Former = [][]string{{"n"}}
+		first.FormerWitnesses = [][]string{{"n"}}
 		p, g, _ := cluster(t, first, "a", "b", "c")
 		if err := p.Wait(t.Context()); err != nil {
 			t.Fatal(err)

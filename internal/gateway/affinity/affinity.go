@@ -212,7 +212,7 @@ func (a *Affinity) EditResponse(h message.Header, in *message.Request, replica s
 		if a.sealer.renamed(in) {
 			h.Add("Set-Cookie", cookie(legacySealed, "", -time.Second, in.Secure).String())
 		}
-	case a.spec.Mode == holdfast.StickySessions && a.spec.By.MadeHere:
+	case a.spec.Mode == holdfast.StickySessions && a.spec.By.Generate:
 		if mark := markOf(replica); in.Cookie(a.spec.By.Cookie) != mark {
 			h.Add("Set-Cookie", cookie(a.spec.By.Cookie, mark, 0, in.Secure).String())
 		}

@@ -60,7 +60,7 @@ func TestLegacyCookies(t *testing.T) {
 	with := func(cookies ...string) *message.Request {
 		return &message.Request{Header: message.HTTP{"Cookie": {strings.Join(cookies, "; ")}}}
 	}
-	by := holdfast.SessionName{Cookie: "holdfast_session.shop.web", MadeHere: true}
+	by := holdfast.SessionName{Cookie: "holdfast_session.shop.web", Generate: true}
 	owned := New(&holdfast.Sessions{Mode: holdfast.OwnedSessions, By: by, TTL: holdfast.Duration(time.Hour)}, nil, nil)
 	for _, c := range []struct {
 		cookies []string
@@ -80,7 +80,7 @@ func TestLegacyCookies(t *testing.T) {
 	if _, made, _ := owned.Name(with()); !strings.Contains(made, "; Max-Age=34560000;") {
 		t.Errorf("a client that comes again and again loses its session when its cookie ends: %s", made)
 	}
-	chosen := New(&holdfast.Sessions{Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Cookie: "sid", MadeHere: true}}, nil, nil)
+	chosen := New(&holdfast.Sessions{Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Cookie: "sid", Generate: true}}, nil, nil)
 	if name, _, _ := chosen.Name(with("holdfast_session=" + made)); name == made {
 		t.Error("a service whose cookie has a name that somebody chose took another's")
 	}

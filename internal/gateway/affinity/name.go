@@ -29,7 +29,7 @@ func (a *Affinity) Name(r *message.Request) (name, made string, err error) {
 	if len(name) > ownership.MaxName || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7f }) {
 		return "", "", ownership.ErrName
 	}
-	if !known && a.spec.By.MadeHere && a.spec.Mode == holdfast.OwnedSessions {
+	if !known && a.spec.By.Generate && a.spec.Mode == holdfast.OwnedSessions {
 		name = cmp.Or(name, rand.Text()) // unguessable, and needs no quoting anywhere
 		made = cookie(a.spec.By.Cookie, name, maxCookieAge, r.Secure).String()
 	}
@@ -45,7 +45,7 @@ const (
 
 // legacyName returns the value of r's legacyCookie if it may belong to this service.
 func (a *Affinity) legacyName(r *message.Request) string {
-	if !a.spec.By.MadeHere || !strings.HasPrefix(a.spec.By.Cookie, legacyCookie+".") {
+	if !a.spec.By.Generate || !strings.HasPrefix(a.spec.By.Cookie, legacyCookie+".") {
 		return "" // the user chose the cookie name
 	}
 	name := r.Cookie(legacyCookie)

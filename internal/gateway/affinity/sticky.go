@@ -53,7 +53,7 @@ func rendezvous(b *upstream.Backend, session string, avoid *upstream.Endpoint) s
 func (a *Affinity) sticky(r Request) *upstream.Endpoint {
 	for _, b := range r.Backends {
 		var id string
-		if a.spec.By.MadeHere {
+		if a.spec.By.Generate {
 			id = marked(b, r.Session)
 		} else {
 			id = rendezvous(b, r.Session, r.Avoid)

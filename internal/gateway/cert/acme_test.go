@@ -60,8 +60,8 @@ func resolver(t *testing.T) string {
 		}
 		_ = w.WriteMsg(a) // the client asks again
 	})}
-	go srv.ActivateAndServe()            //nolint:errcheck // ends with the test
-	t.Cleanup(func() { srv.Shutdown() }) //nolint:errcheck // ends with the test
+	go srv.ActivateAndServe()
+	t.Cleanup(func() { srv.Shutdown() })
 	return l.Addr().String()
 }
 
@@ -94,7 +94,7 @@ func obtain(t *testing.T, by string, validity uint64, check time.Duration) (*Man
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { secure.Close() })
-	go (&http.Server{ErrorLog: log.New(io.Discard, "", 0)}).Serve(secure) //nolint:errcheck // ends with the test
+	go (&http.Server{ErrorLog: log.New(io.Discard, "", 0)}).Serve(secure)
 	plain := web.Listener.Addr().(*net.TCPAddr)
 	pebble := newPebble(t, plain.Port, secure.Addr().(*net.TCPAddr).Port, validity)
 	out := &lockedBuffer{}

@@ -29,7 +29,7 @@ type Explanation struct {
 type Candidate struct {
 	Route   string `json:"route"`
 	Service string `json:"service"` // app/service
-	Why     string `json:"why"`
+	Why     string `json:"reason"`
 }
 
 // Explain reports what Resolve does with a request and why. Routes of other hosts are listed only

@@ -130,7 +130,7 @@ func (s *meter) load(c Counts, seconds float64, samples int) holdfast.Load {
 	answered := int64(c.Requests() - s.counts.Requests())
 	l.Requests = uint64(max(answered+int64(s.now-s.before), 0)) // arrivals
 	if c.Answers >= s.counts.Answers && c.Slow >= s.counts.Slow {
-		l.Answers, l.Slow = c.Answers-s.counts.Answers, c.Slow-s.counts.Slow
+		l.Responses, l.Slow = c.Answers-s.counts.Answers, c.Slow-s.counts.Slow
 	}
 	return l
 }

@@ -533,7 +533,7 @@ func TestMeterCountsSlowResponses(t *testing.T) {
 			}
 		}
 		got := m.Report()
-		if len(got) != 1 || got[0].Answers != want.answers || got[0].Slow != want.slow {
+		if len(got) != 1 || got[0].Responses != want.answers || got[0].Slow != want.slow {
 			t.Errorf("reported %+v, want %+v", got, want)
 		}
 	}

@@ -64,7 +64,7 @@ func start(t *testing.T, src holdfast.DebianSource, uid int, argv ...string) *ru
 			text, _ := os.ReadFile(log.Name())
 			t.Logf("server's output:\n%s", text)
 		}
-		cmd.Process.Kill() //nolint:errcheck // it may have exited
+		cmd.Process.Kill()
 	})
 	r.pid = childOf(t, cmd.Process.Pid)
 	return r

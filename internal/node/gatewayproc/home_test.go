@@ -48,7 +48,7 @@ func (cfg Config) sh(t *testing.T, script string) string {
 	if err := cfg.startGateway(cmd); err != nil {
 		t.Fatal(err)
 	}
-	cmd.Wait() //nolint:errcheck // its output tells
+	cmd.Wait()
 	return strings.TrimSpace(out.String())
 }
 

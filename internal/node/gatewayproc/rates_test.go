@@ -20,7 +20,7 @@ func TestAGatewayThatTellsNothingIsNoticed(t *testing.T) {
 	}
 	other := &http.Server{Handler: http.NotFoundHandler()}
 	defer other.Close()
-	go other.Serve(ln) //nolint:errcheck // ends with the test
+	go other.Serve(ln)
 	s := RateSharer{Gateway: cfg.Client()}
 	if err := s.sendAll(t.Context()); !errors.Is(err, errNoRateReports) {
 		t.Errorf("got %v", err)

@@ -27,7 +27,7 @@ func (r Router) Match(req api.RouteRequest) api.RouteMatch {
 		match.Service = e.Route.Backend.App + "/" + e.Route.Backend.Service
 	}
 	for _, c := range e.Candidates {
-		match.Candidates = append(match.Candidates, api.RouteCandidate{Route: c.Route, Service: c.Service, Why: c.Why})
+		match.Candidates = append(match.Candidates, api.RouteCandidate{Route: c.Route, Service: c.Service, Reason: c.Why})
 	}
 	return match
 }

@@ -52,7 +52,7 @@ func TestWhatNoRegistryHasIsKept(t *testing.T) {
 			}
 		}
 		w.WriteHeader(answer.Code)
-		w.Write(answer.Body.Bytes()) //nolint:errcheck // the client tells
+		w.Write(answer.Body.Bytes())
 	})), "http://")
 	pulled := bring(published, registry+"/lib/app:1")
 	if _, err := there.Pull(t.Context(), pulled, image.PullOptions{}); err != nil {

@@ -32,7 +32,7 @@ type Config struct {
 }
 
 // Stream carries a node's heartbeats to a member, and the acknowledgements back.
-const Stream = "pulse"
+const Stream = "heartbeat"
 
 // Dial opens a heartbeat stream to a member.
 func (cfg Config) Dial(ctx context.Context, member string) (net.Conn, error) {

@@ -64,7 +64,7 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 				return
 			}
 			if beat := liveness.ParseHeartbeat(conn.Peer.ID, wire); beat.Epoch == epoch {
-				conn.Write(binary.BigEndian.AppendUint64(nil, beat.Seq)) //nolint:errcheck // the next read tells
+				conn.Write(binary.BigEndian.AppendUint64(nil, beat.Seq))
 			}
 		}
 	}
@@ -80,7 +80,7 @@ func TestARestartedAgentResumesItsLease(t *testing.T) {
 			Credentials: creds, Admit: func(cluster.Identity) error { return nil }, Log: cfg.Log,
 			Streams: map[string]func(context.Context, *cluster.Conn){Stream: acknowledge},
 		}
-		serving.Go(func() { witness.Serve(ctx, l) }) //nolint:errcheck // it ends with ctx
+		serving.Go(func() { witness.Serve(ctx, l) })
 	}
 	check(cfg.SaveEpoch(&holdfast.NodeStatus{Node: "self", Epoch: epoch, Witnesses: []string{"m1", "m2", "self"}}))
 

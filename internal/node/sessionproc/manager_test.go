@@ -35,8 +35,8 @@ func TestANodeWithoutSessionReplicasDoesNotListNone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	own := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "[]") })} //nolint:errcheck // the client tells
-	go own.Serve(l)                                                                                                          //nolint:errcheck // it ends with Close
+	own := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "[]") })}
+	go own.Serve(l)
 	defer own.Close()
 	forwarder := forward.New(nil, state, "", func(context.Context, string) (net.Conn, error) {
 		return nil, errors.New("refused")

@@ -62,7 +62,7 @@ func (cfg Config) logFile() string { return filepath.Join(cfg.DataDir, "session.
 func Addr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
 
 const (
-	spacesPath    = "/spaces" // lists the store's keyspaces, within spacesTimeout
+	spacesPath    = "/keyspaces" // lists the store's keyspaces, within spacesTimeout
 	spacesTimeout = 3 * time.Second
 	yieldPath     = "/yield" // transfers the store's leaderships
 )

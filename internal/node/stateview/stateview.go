@@ -50,20 +50,20 @@ func gatewayReads(key string) bool {
 
 // gatewayTables are the tables that the gateway may read, after shorten.
 var gatewayTables = []string{
-	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "standings", "sealed", "spaces",
+	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "nodestatuses", "sealed", "keyspaces",
 }
 
 // SessionStore is the access of the session store's process. It may write only incarnations and
 // events.
 var SessionStore = remote.Access{
 	Read: func(key string) bool {
-		return slices.Contains([]string{"services", "releases", "nodes", "standings", "spaces", "seats"}, store.TableOf(key))
+		return slices.Contains([]string{"services", "releases", "nodes", "nodestatuses", "keyspaces", "incarnations"}, store.TableOf(key))
 	},
 	Redact: shorten,
 	Write: func(op store.Op) bool {
 		noun, ok := op.Record()
 		table := store.TableOf(op.Key)
-		return ok && (table == "seats" || table == "events" && noun != nil)
+		return ok && (table == "incarnations" || table == "events" && noun != nil)
 	},
 	NoLeases: true,
 }

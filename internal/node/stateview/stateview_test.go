@@ -37,8 +37,8 @@ func TestGatewayReadsOnlyWhatItServesBy(t *testing.T) {
 		"holdfast/events/1":                                  false,
 		"holdfast/audit/1":                                   false,
 		"holdfast/tokens/1":                                  false,
-		"holdfast/admissions/user/ada":                       false,
-		"holdfast/homes/shop_data":                           false,
+		"holdfast/principals/user/ada":                       false,
+		"holdfast/bindings/shop_data":                        false,
 		"holdfast/leaders/control":                           false,
 		"holdfast/leaders/" + cert.ElectionPrefix + "a.test": true,
 		"holdfast/a-table-of-tomorrow/1":                     false,
@@ -147,7 +147,7 @@ func asGateway(t *testing.T, kv store.KV) *remote.KV {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go remote.Serve(t.Context(), l, kv, Gateway("n")) //nolint:errcheck // the client tells
+	go remote.Serve(t.Context(), l, kv, Gateway("n"))
 	return remote.Dial(remote.Unix(path))
 }
 
@@ -280,7 +280,7 @@ func TestChildProcessesWriteOnlyWellFormedRecords(t *testing.T) {
 		{gateway, "sealed/k/a", `{"key":"k","name":"b"}`, false},
 		{SessionStore, "events/1", `{"id":"1"}`, true},
 		{SessionStore, "events/1", `{}`, false},
-		{SessionStore, "seats/a/b", `{"app":"a","service":"c"}`, false},
+		{SessionStore, "incarnations/a/b", `{"app":"a","service":"c"}`, false},
 	} {
 		if got := tt.access.Write(store.Op{Key: "holdfast/" + tt.key, Value: []byte(tt.value)}); got != tt.ok {
 			t.Errorf("%s = %s: allowed %v", tt.key, tt.value, got)

@@ -94,9 +94,9 @@ func (b builds) Build(ctx context.Context, node string) (api.Build, error) {
 	if err != nil {
 		return api.Build{}, err
 	}
-	out := api.Build{Version: b.cfg.Version, Sum: sum, Whole: b.node.Ready(ctx), Started: b.node.Started}
+	out := api.Build{Version: b.cfg.Version, Sum: sum, Ready: b.node.Ready(ctx), Started: b.node.Started}
 	if b.trial.Failed != "" {
-		out.Failed = &api.FailedBuild{Sum: b.trial.Sum, Why: b.trial.Failed}
+		out.Failed = &api.FailedBuild{Sum: b.trial.Sum, Reason: b.trial.Failed}
 	}
 	return out, nil
 }

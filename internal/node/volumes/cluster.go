@@ -101,7 +101,7 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		} else if snap.NodeStatus(h.Node).Dead() {
 			why = "node " + snap.NodeName(h.Node) + " is dead"
 		}
-		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Away: why}
+		away := api.VolumeInfo{Name: name, App: owners[name], Driver: "local", Node: h.Node, Unavailable: why}
 		v.addPolicy(&away)
 		all = append(all, away)
 	}

@@ -74,7 +74,7 @@ func (v Local) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		if h.Node == v.node && h.Missing {
 			missing := api.VolumeInfo{
 				Name: h.Volume, App: owners[cmp.Or(h.Lineage, h.Volume)], Driver: "local", Node: v.node, Anonymous: h.Lineage != "",
-				Away: "missing on node " + v.state.Snapshot().NodeName(v.node),
+				Unavailable: "missing on node " + v.state.Snapshot().NodeName(v.node),
 			}
 			v.addPolicy(&missing)
 			views = append(slices.DeleteFunc(views, func(other api.VolumeInfo) bool { return other.Name == h.Volume }), missing)
@@ -201,7 +201,7 @@ func (v Local) Snapshots(_ context.Context, name string) ([]api.VolumeSnapshot, 
 
 func (v Local) snapshotView(s volume.Snapshot) api.VolumeSnapshot {
 	return api.VolumeSnapshot{
-		Volume: s.Volume, ID: s.ID, Node: v.node, Created: s.Created, SizeBytes: s.Bytes, Live: s.Live, Why: s.Why,
+		Volume: s.Volume, ID: s.ID, Node: v.node, Created: s.Created, SizeBytes: s.Bytes, Live: s.Live, Reason: s.Reason,
 	}
 }
 

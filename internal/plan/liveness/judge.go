@@ -41,8 +41,8 @@ func (j *judge) confirmed() bool { return j.Node.Epoch == j.next.Epoch }
 
 // confirm drops the witnesses of former epochs once the node has confirmed the current one.
 func (j *judge) confirm() {
-	if j.confirmed() && len(j.next.Former) > 0 {
-		j.next.Former, j.changed = nil, true
+	if j.confirmed() && len(j.next.FormerWitnesses) > 0 {
+		j.next.FormerWitnesses, j.changed = nil, true
 	}
 }
 
@@ -65,11 +65,11 @@ func (j *judge) count(group []string) tally {
 		if report == nil {
 			continue
 		}
-		s := report.Silent[j.Node.ID]
+		s := report.Suspicions[j.Node.ID]
 		vote := s.Liveness == holdfast.Dead && s.Epoch >= j.next.Epoch
 		t.void = t.void || vote
 		switch {
-		case vote && s.Back, s.Liveness == "", s.Liveness == holdfast.Dead && !vote:
+		case vote && s.Resumed, s.Liveness == "", s.Liveness == holdfast.Dead && !vote:
 			t.hear = append(t.hear, w)
 		default:
 			t.miss = append(t.miss, w)
@@ -107,7 +107,7 @@ func (j *judge) lost(t tally) bool {
 	if len(t.voted) < votes(t.size) {
 		return false
 	}
-	for _, group := range j.next.Former {
+	for _, group := range j.next.FormerWitnesses {
 		if len(j.count(group).voted) < votes(len(group)) {
 			return false
 		}
@@ -181,16 +181,16 @@ func (j *judge) beginEpoch() {
 	}
 	switch {
 	case s.Liveness == holdfast.Dead: // all leases of former epochs have expired
-		s.Former = nil
+		s.FormerWitnesses = nil
 	case j.confirmed():
-		s.Former = [][]string{known}
-	case !slices.ContainsFunc(s.Former, func(g []string) bool { return slices.Equal(g, known) }):
-		s.Former = append(slices.Clone(s.Former), known)
+		s.FormerWitnesses = [][]string{known}
+	case !slices.ContainsFunc(s.FormerWitnesses, func(g []string) bool { return slices.Equal(g, known) }):
+		s.FormerWitnesses = append(slices.Clone(s.FormerWitnesses), known)
 	}
 	s.Witnesses = sorted(j.Members)
-	s.Former = slices.DeleteFunc(s.Former, func(g []string) bool { return slices.Equal(g, s.Witnesses) })
-	if len(s.Former) == 0 {
-		s.Former = nil
+	s.FormerWitnesses = slices.DeleteFunc(s.FormerWitnesses, func(g []string) bool { return slices.Equal(g, s.Witnesses) })
+	if len(s.FormerWitnesses) == 0 {
+		s.FormerWitnesses = nil
 	}
 	s.Epoch++
 	j.changed = true

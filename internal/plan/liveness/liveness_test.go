@@ -88,7 +88,7 @@ func listen(w *liveness.Witness, from, to time.Duration) holdfast.Suspicion {
 	for at := from; at < to; at += 250 * ms {
 		w.Report(at)
 	}
-	return w.Report(to).Silent["n"]
+	return w.Report(to).Suspicions["n"]
 }
 
 func TestWitnessSuspectsThenVotes(t *testing.T) {
@@ -105,7 +105,7 @@ func TestWitnessSuspectsThenVotes(t *testing.T) {
 	if s := listen(w, 1900*ms, 1000*ms+liveness.DeadAfter(liveness.DefaultLease)); s.Liveness != holdfast.Suspect {
 		t.Errorf("at the limit it says %+v", s)
 	}
-	if s := listen(w, 3000*ms, 3100*ms); s.Liveness != holdfast.Dead || s.Epoch != 3 || s.Back {
+	if s := listen(w, 3000*ms, 3100*ms); s.Liveness != holdfast.Dead || s.Epoch != 3 || s.Resumed {
 		t.Errorf("after 2.1 s it says %+v", s)
 	}
 }
@@ -116,7 +116,7 @@ func TestVoteBinds(t *testing.T) {
 	if w.Receive(2600*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Error("a beat of the epoch that was voted on is acknowledged")
 	}
-	if s := w.Report(2700 * ms).Silent["n"]; s.Liveness != holdfast.Dead || !s.Back {
+	if s := w.Report(2700 * ms).Suspicions["n"]; s.Liveness != holdfast.Dead || !s.Resumed {
 		t.Errorf("it says %+v of a node that it hears again", s)
 	}
 	if !w.Receive(2800*ms, liveness.Heartbeat{Node: "n", Epoch: 4, Lease: liveness.DefaultLease}) {
@@ -125,7 +125,7 @@ func TestVoteBinds(t *testing.T) {
 	if w.Receive(2900*ms, liveness.Heartbeat{Node: "n", Epoch: 3, Lease: liveness.DefaultLease}) {
 		t.Error("a beat of an epoch that is over is acknowledged")
 	}
-	if s := w.Report(3000 * ms).Silent["n"]; s.Liveness != "" {
+	if s := w.Report(3000 * ms).Suspicions["n"]; s.Liveness != "" {
 		t.Errorf("it says %+v of a node in a new epoch", s)
 	}
 }
@@ -143,7 +143,7 @@ func TestVotesOutliveTheMember(t *testing.T) {
 func TestWitnessStallDoesNotCountAgainstNode(t *testing.T) {
 	w := listener(&holdfast.NodeStatus{Epoch: 1})
 	w.Receive(1000*ms, liveness.Heartbeat{Node: "n", Epoch: 1, Lease: liveness.DefaultLease})
-	if s := w.Report(time.Hour).Silent["n"]; s.Liveness != "" {
+	if s := w.Report(time.Hour).Suspicions["n"]; s.Liveness != "" {
 		t.Errorf("it woke up and says %+v", s)
 	}
 	if s := listen(w, time.Hour, time.Hour+2500*ms); s.Liveness != holdfast.Dead {
@@ -180,10 +180,10 @@ func says(c liveness.Case, words string) liveness.Case {
 			s.Epoch = uint64(epoch[0] - '0')
 		}
 		if what == "back" {
-			s.Liveness, s.Back = holdfast.Dead, true
+			s.Liveness, s.Resumed = holdfast.Dead, true
 		}
 		if what != "-" {
-			reports[member] = &holdfast.LivenessReport{Node: member, Silent: map[string]holdfast.Suspicion{c.Node.ID: s}}
+			reports[member] = &holdfast.LivenessReport{Node: member, Suspicions: map[string]holdfast.Suspicion{c.Node.ID: s}}
 		}
 	}
 	c.Report = func(member string) *holdfast.LivenessReport { return reports[member] }
@@ -201,8 +201,8 @@ func TestJudge(t *testing.T) {
 		want     string // liveness, epoch, witnesses, former
 	}{
 		{"a new node gets witnesses", 0, holdfast.NodeStatus{}, three, "a: b: c:", " 1 a,b,c n"},
-		{"it is not dead before it knows them", 0, holdfast.NodeStatus{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a:dead@1 b:dead@1 c:dead@1", "suspect 1 a,b,c n"},
-		{"it knows them", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three, Former: [][]string{{"n"}}}, three, "a: b: c:", " 1 a,b,c "},
+		{"it is not dead before it knows them", 0, holdfast.NodeStatus{Epoch: 1, Witnesses: three, FormerWitnesses: [][]string{{"n"}}}, three, "a:dead@1 b:dead@1 c:dead@1", "suspect 1 a,b,c n"},
+		{"it knows them", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three, FormerWitnesses: [][]string{{"n"}}}, three, "a: b: c:", " 1 a,b,c "},
 		{"one lost it", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:suspect", "suspect 1 a,b,c "},
 		{"two lost it", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, three, "a:dead@1 b: c:dead@1", "dead 1 a,b,c "},
 		{"two lost it an epoch ago", 2, holdfast.NodeStatus{Epoch: 2, Witnesses: three}, three, "a:dead@1 b: c:dead@1", " 2 a,b,c "},
@@ -212,9 +212,9 @@ func TestJudge(t *testing.T) {
 		{"it comes back to other members", 1, holdfast.NodeStatus{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, []string{"c", "d", "e"}, "c:dead@1 d:back@1 e:", "alive 2 c,d,e "},
 		{"dead stays dead", 1, holdfast.NodeStatus{Liveness: holdfast.Dead, Epoch: 1, Witnesses: three}, three, "a:dead@1 b:dead@1 c:", "dead 1 a,b,c "},
 		{"a member more", 1, holdfast.NodeStatus{Epoch: 1, Witnesses: three}, []string{"a", "b", "c", "d"}, "a: b: c: d:", " 2 a,b,c,d a,b,c"},
-		{"another member, before it knows the last", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: three, Former: [][]string{{"a", "b"}}}, []string{"a", "b", "d"}, "a: b: c: d:", " 3 a,b,d a,b|a,b,c"},
-		{"lost by the new group, not by the former", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a: b: c:dead@2 d:dead@2 e:", "suspect 2 c,d,e a,b,c"},
-		{"lost by both groups", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, Former: [][]string{three}}, []string{"c", "d", "e"}, "a:dead@2 b: c:dead@2 d:dead@2 e:", "dead 2 c,d,e a,b,c"},
+		{"another member, before it knows the last", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: three, FormerWitnesses: [][]string{{"a", "b"}}}, []string{"a", "b", "d"}, "a: b: c: d:", " 3 a,b,d a,b|a,b,c"},
+		{"lost by the new group, not by the former", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, FormerWitnesses: [][]string{three}}, []string{"c", "d", "e"}, "a: b: c:dead@2 d:dead@2 e:", "suspect 2 c,d,e a,b,c"},
+		{"lost by both groups", 1, holdfast.NodeStatus{Epoch: 2, Witnesses: []string{"c", "d", "e"}, FormerWitnesses: [][]string{three}}, []string{"c", "d", "e"}, "a:dead@2 b: c:dead@2 d:dead@2 e:", "dead 2 c,d,e a,b,c"},
 		{"a suspect is heard again", 1, holdfast.NodeStatus{Liveness: holdfast.Suspect, Epoch: 1, Witnesses: three}, three, "a: b: c:suspect", "alive 1 a,b,c "},
 	}
 	for _, c := range cases {
@@ -222,7 +222,7 @@ func TestJudge(t *testing.T) {
 			c.standing.Node = "n"
 			at := liveness.Case{Node: &holdfast.Node{ID: "n", Epoch: c.node}, Status: &c.standing, Members: c.members}
 			got, _ := liveness.Judge(says(at, c.says), now)
-			text := strings.Join([]string{string(got.Liveness), string(rune('0' + got.Epoch)), strings.Join(got.Witnesses, ","), formers(got.Former)}, " ")
+			text := strings.Join([]string{string(got.Liveness), string(rune('0' + got.Epoch)), strings.Join(got.Witnesses, ","), formers(got.FormerWitnesses)}, " ")
 			if text != c.want {
 				t.Errorf("got %q, want %q (%s)", text, c.want, got.Reason)
 			}

@@ -329,7 +329,7 @@ func (c *cluster) witness(m *machine) {
 
 func (c *cluster) beat(m *machine) {
 	st := m.seen.standings[m.id]
-	witnesses, former := st.Witnesses, st.Former
+	witnesses, former := st.Witnesses, st.FormerWitnesses
 	if c.bug == "one witness is enough" && len(witnesses) > 2 {
 		witnesses, former = witnesses[:1], nil
 	}

@@ -56,7 +56,7 @@ func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func
 // Restore reloads the votes that this member wrote before it restarted. Call it after the first
 // call of Nodes.
 func (w *Witness) Restore(record *holdfast.LivenessReport) {
-	for id, s := range record.Silent {
+	for id, s := range record.Suspicions {
 		if h := w.nodes[id]; h != nil && s.Liveness == holdfast.Dead && s.Epoch >= h.epoch {
 			h.epoch, h.vote, h.voted = s.Epoch, s.Epoch, true
 		}
@@ -125,10 +125,10 @@ func (w *Witness) Report(now time.Duration) *holdfast.LivenessReport {
 		switch {
 		case h.voted:
 			back := h.heard > 0 && now-h.heard <= suspectAfter(h.lease)
-			silent[id] = holdfast.Suspicion{Liveness: holdfast.Dead, Epoch: h.vote, Back: back}
+			silent[id] = holdfast.Suspicion{Liveness: holdfast.Dead, Epoch: h.vote, Resumed: back}
 		case now-h.acked > suspectAfter(h.lease):
 			silent[id] = holdfast.Suspicion{Liveness: holdfast.Suspect, Epoch: h.epoch}
 		}
 	}
-	return &holdfast.LivenessReport{Node: w.self, Silent: silent}
+	return &holdfast.LivenessReport{Node: w.self, Suspicions: silent}
 }

@@ -250,7 +250,7 @@ func (n *Node) load() int {
 }
 
 // isLast reports whether n is a last resort, used only if no other node fits.
-func (n *Node) isLast() bool { return !n.Stable || n.MemShort }
+func (n *Node) isLast() bool { return !n.Stable || n.MemoryPressure }
 
 // reserve adds the resources of by replicas of spec.
 func (n *Node) reserve(spec *holdfast.Spec, by int) {

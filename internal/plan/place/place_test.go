@@ -56,11 +56,11 @@ func TestChoose(t *testing.T) {
 		},
 		{
 			name: "short of memory", node: "b", why: "1 of the service on it",
-			nodes: []place.Node{node("a", func(n *place.Node) { n.MemShort = true }), node("b", own(1))},
+			nodes: []place.Node{node("a", func(n *place.Node) { n.MemoryPressure = true }), node("b", own(1))},
 		},
 		{
 			name: "all short of memory", node: "a", why: "short of memory",
-			nodes: []place.Node{node("a", func(n *place.Node) { n.MemShort = true })},
+			nodes: []place.Node{node("a", func(n *place.Node) { n.MemoryPressure = true })},
 		},
 		{
 			name: "limits where nothing is reserved", node: "b", why: "25 % reserved",

@@ -229,7 +229,7 @@ func (s *Search) candidate(n *Node) candidate {
 }
 
 func (s *Search) score(c candidate) Score {
-	out := Score{Fell: !c.node.Stable, Short: c.node.MemShort, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
+	out := Score{Fell: !c.node.Stable, Short: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
 	for i, label := range spreadOver(s.spec) {
 		out.Domains = append(out.Domains, Count{domain(c.node, label), c.counts[i]})
 	}

@@ -46,7 +46,7 @@ func anyNode(random *rand.Rand, i int) place.Node {
 	n.Labels["zone"] = string(rune('a' + random.IntN(3)))
 	n.Labels["rack"] = string(rune('p' + random.IntN(2)))
 	n.Labels["disk"] = []string{"ssd", "hdd"}[random.IntN(2)]
-	n.Stable, n.MemShort = random.IntN(6) > 0, random.IntN(6) == 0
+	n.Stable, n.MemoryPressure = random.IntN(6) > 0, random.IntN(6) == 0
 	n.Status.Drained = random.IntN(8) == 0
 	n.Status.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[min(random.IntN(16), 3)]
 	return n

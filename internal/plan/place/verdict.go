@@ -66,7 +66,7 @@ func Explain(nodes []Node, want Want) []Verdict {
 }
 
 func score(n *Node, spec *holdfast.Spec, counts map[string]int) Score {
-	s := Score{Fell: !n.Stable, Short: n.MemShort, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
+	s := Score{Fell: !n.Stable, Short: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
 	for _, label := range spreadOver(spec) {
 		d := domain(n, label)
 		s.Domains = append(s.Domains, Count{d, counts[d]})

@@ -149,9 +149,9 @@ func (r Router) Match(req api.RouteRequest) api.RouteMatch {
 	m := api.RouteMatch{Host: host, Path: path, Candidates: []api.RouteCandidate{}}
 	for _, rel := range r.store.Snapshot().Releases.All("") {
 		for _, route := range rel.Spec.Routes {
-			c := api.RouteCandidate{Route: route.Host + route.PathPrefix, Service: rel.App + "/" + rel.Service, Why: "another host"}
+			c := api.RouteCandidate{Route: route.Host + route.PathPrefix, Service: rel.App + "/" + rel.Service, Reason: "another host"}
 			if (route.Host == "" || route.Host == host) && strings.HasPrefix(path, route.PathPrefix) {
-				c.Why = "taken"
+				c.Reason = "taken"
 				m.Route, m.Service, m.Forwarded = c.Route, c.Service, path
 			}
 			m.Candidates = append(m.Candidates, c)

@@ -25,7 +25,7 @@ func (b *Builds) Build(_ context.Context, node string) (api.Build, error) {
 	if got, ok := b.runs[node]; ok {
 		return got, nil
 	}
-	return api.Build{Version: "1.2.3", Sum: strings.Repeat("0", 64), Whole: true, Started: Epoch}, nil
+	return api.Build{Version: "1.2.3", Sum: strings.Repeat("0", 64), Ready: true, Started: Epoch}, nil
 }
 
 // Upgrade implements server.Builds.
@@ -46,6 +46,6 @@ func (b *Builds) Upgrade(_ context.Context, node, sum string, program io.Reader)
 	if b.runs == nil {
 		b.runs = map[string]api.Build{}
 	}
-	b.runs[node] = api.Build{Version: version, Sum: sum, Whole: true, Started: Epoch}
+	b.runs[node] = api.Build{Version: version, Sum: sum, Ready: true, Started: Epoch}
 	return b.runs[node], nil
 }

@@ -97,7 +97,7 @@ func (m *Volumes) Snapshot(ctx context.Context, volume, why string) (api.VolumeS
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := api.VolumeSnapshot{
-		Volume: volume, ID: fmt.Sprintf("s%d", len(m.taken)+1), Node: v.Node, Created: Epoch, SizeBytes: v.SizeBytes, Live: len(v.UsedBy) > 0, Why: why,
+		Volume: volume, ID: fmt.Sprintf("s%d", len(m.taken)+1), Node: v.Node, Created: Epoch, SizeBytes: v.SizeBytes, Live: len(v.UsedBy) > 0, Reason: why,
 	}
 	m.taken = append(m.taken, snapshot{s, []byte("tar of " + volume)})
 	return s, nil

@@ -450,7 +450,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 		}
 		usage, _ := h.server.Usage(s.name())
 		st := holdfast.SessionStatus{
-			App: s.App, Service: s.Service, Keys: usage.Keys, Bytes: usage.Bytes, Held: usage.Held,
+			App: s.App, Service: s.Service, Keys: usage.Keys, Bytes: usage.Bytes, Reserved: usage.Held,
 			Reads: usage.Reads, Writes: usage.Writes, Leader: name(s.group.Leader()), Voters: []string{},
 		}
 		incarnations := incarnationsOf(snap, &s.Keyspace)
@@ -460,7 +460,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 				st.Voters = append(st.Voters, name(m.ID))
 			}
 			if m.Learner || forgotten || m.Behind > maxLag {
-				st.Behind = append(st.Behind, name(m.ID))
+				st.Lagging = append(st.Lagging, name(m.ID))
 			}
 		}
 		out = append(out, st)

@@ -87,9 +87,9 @@ func (v *testCluster) dial(from, node, stream string) (net.Conn, error) {
 	go func() {
 		defer there.Close()
 		if stream == PeerStream {
-			h.ServePeer(there) //nolint:errcheck // ends when the test closes it
+			h.ServePeer(there)
 		} else {
-			h.ServeClient(there) //nolint:errcheck // as above
+			h.ServeClient(there)
 		}
 	}()
 	return here, nil
@@ -178,7 +178,7 @@ func (v *testCluster) do(id, password string, line ...string) (string, error) {
 		return "", err
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(20 * time.Second)) //nolint:errcheck // the read reports it
+	conn.SetDeadline(time.Now().Add(20 * time.Second))
 	out := resp.AppendArray(fmt.Appendf(nil, "AUTH %s\r\n", password), len(line))
 	for _, word := range line {
 		out = resp.AppendBulk(out, word)

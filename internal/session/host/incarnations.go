@@ -115,7 +115,7 @@ const (
 // an event, except for the first generation.
 func (h *Host) bootstrap(tx *store.Tx, incarnations *holdfast.Incarnations, replica uint64, loss string) {
 	incarnations.Generation++
-	incarnations.Founder, incarnations.Sealed, incarnations.Logs = replica, false, nil
+	incarnations.Bootstrapper, incarnations.Sealed, incarnations.Logs = replica, false, nil
 	incarnations.ByNode, incarnations.Voters = map[string]uint64{h.cfg.Node: replica}, []uint64{replica}
 	if incarnations.Generation > 1 {
 		tx.Event(holdfast.Event{

@@ -26,7 +26,7 @@ const (
 )
 
 func generationOf(incarnations *holdfast.Incarnations) string {
-	return fmt.Sprintf("%d %016x\n", incarnations.Generation, incarnations.Founder)
+	return fmt.Sprintf("%d %016x\n", incarnations.Generation, incarnations.Bootstrapper)
 }
 
 // markGeneration writes the generationFile of a replica that is about to start.

@@ -45,7 +45,7 @@ func TestSnapshotTransferIsAtomic(t *testing.T) {
 						data, err = receive(in)
 					}
 					there <- got{data, err}
-					other.Write([]byte{snapshotAck}) //nolint:errcheck // the sender reports it
+					other.Write([]byte{snapshotAck})
 				}()
 				return here, nil
 			}, slog.New(slog.DiscardHandler))

@@ -65,11 +65,11 @@ func TestDamagedLogIsNotTruncated(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				kv.Close() //nolint:errcheck // the next case writes its own log
+				kv.Close()
 				return
 			}
 			if err == nil {
-				kv.Close() //nolint:errcheck // the test fails anyway
+				kv.Close()
 				t.Fatal("it starts")
 			}
 			if !errors.Is(err, holdfast.ErrUnavailable) || !strings.Contains(err.Error(), files[0]+" is damaged at byte ") {

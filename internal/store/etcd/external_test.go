@@ -59,7 +59,7 @@ func startOld(t *testing.T) string {
 	}
 	s := grpc.NewServer()
 	pb.RegisterMaintenanceServer(s, old{})
-	go s.Serve(l) //nolint:errcheck // ends on Stop
+	go s.Serve(l)
 	t.Cleanup(s.Stop)
 	return "http://" + l.Addr().String()
 }

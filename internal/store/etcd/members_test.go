@@ -35,7 +35,7 @@ func newSeat(t *testing.T, name string) *peerPort {
 		}
 		http.Error(w, "not yet", http.StatusServiceUnavailable)
 	})}
-	go server.Serve(l) //nolint:errcheck // until Close
+	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 	return s
 }

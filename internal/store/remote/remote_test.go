@@ -150,7 +150,7 @@ func FuzzServe(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conn.Write(data) //nolint:errcheck // the server may have hung up
+		conn.Write(data)
 		conn.Close()
 	})
 }

@@ -47,7 +47,7 @@ func TestPlaygroundCluster(t *testing.T) {
 		}
 	}
 	expect(do(true, "status"), "no cluster runs")
-	t.Cleanup(func() { exec.Command(program, "-dir", dir, "down").Run() }) //nolint:errcheck // mostly gone already
+	t.Cleanup(func() { exec.Command(program, "-dir", dir, "down").Run() })
 	expect(do(false, "up", "-host", "hftest0"), "3 nodes are a cluster", "--socket", "kill n3", "examples/arcade")
 	expect(do(true, "up"), "it runs already")
 	status := do(false, "status")

@@ -1,6 +1,8 @@
 package holdfast
 
-import "time"
+import (
+	"time"
+)
 
 // Token is a single-use join token for a node or a user. Only the hash of its secret is stored.
 type Token struct {
@@ -8,7 +10,7 @@ type Token struct {
 	Hash    []byte    `json:"hash"`           // SHA-256 of the secret
 	Role    Role      `json:"role,omitempty"` // granted to the joining node or user
 	Apps    []string  `json:"apps,omitempty"` // apps that the user may access; empty means all
-	Made    time.Time `json:"made"`
+	Created time.Time `json:"created"`
 	By      string    `json:"by"` // who created it
 	Expires time.Time `json:"expires"`
 	Used    time.Time `json:"used,omitzero"`
@@ -31,9 +33,9 @@ type Principal struct {
 
 	// For users only: Life is the certificate lifetime, Until is when the newest certificate
 	// expires, and Once forbids renewal.
-	Life  Duration  `json:"life,omitempty"`
-	Until time.Time `json:"until,omitzero"`
-	Once  bool      `json:"once,omitempty"`
+	Lifetime Duration  `json:"lifetime,omitempty"`
+	Until    time.Time `json:"until,omitzero"`
+	Once     bool      `json:"once,omitempty"`
 }
 
 // User roles. Each includes the permissions of those after it.
@@ -67,4 +69,32 @@ const (
 	RotationTrust  RotationPhase = "trust"  // both CAs are trusted; the old one signs and encrypts
 	RotationSwitch RotationPhase = "switch" // the new one signs and encrypts; nodes renew their certificates
 	RotationRetire RotationPhase = "retire" // the state is re-encrypted and the old CA is deleted
+)
+
+// AuditEntry records a change, an attempted change, or access to an app's containers. It contains
+// only names, never secrets or request bodies.
+type AuditEntry struct {
+	ID        string    `json:"id"` // sorts by time
+	Time      time.Time `json:"time"`
+	Who       string    `json:"who"` // "user ada", or "uid 0" on a node's Unix socket
+	Role      Role      `json:"role,omitempty"`
+	From      string    `json:"from"` // address, or "socket"
+	Node      string    `json:"node"` // ID of the node that received the request
+	Operation string    `json:"operation"`
+	App       string    `json:"app,omitempty"`
+	Service   string    `json:"service,omitempty"`
+	Object    string    `json:"object,omitempty"` // the affected replica, node, volume, image or user
+	Outcome   Outcome   `json:"outcome"`
+	Detail    string    `json:"detail,omitempty"` // the resulting actions, or the kind of error
+}
+
+// Outcome is the result of an audited operation.
+type Outcome string
+
+// Outcomes.
+const (
+	OutcomeDone    Outcome = "done"
+	OutcomeBegun   Outcome = "begun"   // a connection into a replica was opened
+	OutcomeFailed  Outcome = "failed"  // not done, or only partly done
+	OutcomeRefused Outcome = "refused" // the caller lacks permission
 )
