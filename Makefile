@@ -13,17 +13,25 @@ export GOFLAGS += -trimpath
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
-	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor
+	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 build: ## build the one binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/holdfast
+
+release: release-inputs ## build archives, .deb packages and checksums into dist/; PUBLISH=1 uploads a tagged commit's as a draft release
+	LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(if $(PUBLISH),,--snapshot)
+
+release-inputs: build
+	@command -v goreleaser >/dev/null || { echo 'this target needs GoReleaser 2.11 or newer: https://goreleaser.com/install'; exit 1; }
+	@mkdir -p bin/completions
+	@for shell in bash zsh fish; do $(BIN) completion $$shell >bin/completions/holdfast.$$shell || exit; done
 
 setup: ## install the Debian packages that the demo needs
 	@./scripts/install $(DEMO_PACKAGES)
@@ -64,14 +72,14 @@ test-e2e: setup-test build ## run the tests that need root or real servers, and 
 	CGO_ENABLED=1 $(GO) build -race ./...
 	CGO_ENABLED=1 ./scripts/test-e2e
 
-check: build ## vet, and check formatting, dead code and the version stamp
-	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
-	$(GO) vet ./...
+check: build lint ## lint, and check dead code and the version stamp
 	@./scripts/deadcode
 	@$(BIN) version --short | grep -qF '$(VERSION)' || { echo 'the binary lacks its version: check LDFLAGS in the Makefile'; exit 1; }
 
-lint: ## run the linters, at the versions that scripts/tools/go.mod pins
+lint: ## run gofmt, golangci-lint (which includes go vet) and actionlint
+	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
 	$(TOOL) golangci-lint run
+	$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
 fmt: ## format all code
 	gofmt -w .
@@ -100,8 +108,8 @@ chaos: setup-test build ## hit three nodes with 100 random faults, one after the
 overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no server on a local volume may restart
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestOverloadRestartsNoDatabase -overload $(or $(OVERLOAD),10m)
 
-test-machines: setup-machines ## boot stock Debian machines in QEMU, and install, upgrade, reboot and purge; MACHINES=trixie for one
-	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES)
+test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot and purge; MACHINES=trixie for one
+	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES) -deb $$(ls $(CURDIR)/dist/*_amd64.deb)
 
 bench: build ## compare the hot paths with their peers; takes some minutes
 	./scripts/bench

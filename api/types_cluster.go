@@ -54,6 +54,8 @@ type NodeView struct {
 type TokenRequest struct {
 	Role holdfast.Role `json:"role,omitempty" enum:"member,worker" doc:"member stores the cluster state, worker never does; if omitted, the cluster chooses"`
 	TTL  int           `json:"ttl,omitempty" minimum:"1" maximum:"604800" doc:"Lifetime in seconds; default 3600"`
+	// Probe finds a blocked port before a machine joins.
+	Probe string `json:"probe,omitempty" maxLength:"64" doc:"IP:PORT of the joining machine; no token is created unless this member can connect to it"`
 }
 
 // TokenView is a new join token. Its secret cannot be retrieved again.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -64,6 +65,7 @@ type agentFlags struct {
 	labels    []string
 	resolvers []string
 	proxies   []string
+	tokenFile string
 	logFormat string
 	logLevel  string
 }
@@ -88,11 +90,14 @@ func (a *app) agentCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if err := f.readToken(&opt); err != nil {
+				return err
+			}
 			return ignoreShutdown(cmd.Context(), a.Agent(cmd.Context(), opt))
 		},
 	}
 	f.register(cmd.Flags())
-	cmd.AddCommand(a.agentInstallCommand(), a.agentUninstallCommand(), a.agentStopCommand())
+	cmd.AddCommand(a.agentInstallCommand(), a.agentUninstallCommand(), a.agentStopCommand(), a.agentProvisionCommand())
 	return cmd
 }
 
@@ -105,6 +110,7 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringVar(&f.Advertise, "advertise", "", "IP address at which other nodes reach this one (default: the machine's outgoing address)")
 	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a cluster member to join; ignored once this node has joined")
 	fl.StringVar(&f.Token, "token", "", "join token from holdfast cluster token")
+	fl.StringVar(&f.tokenFile, "token-file", "", "FILE that holds the join token, which keeps it out of the command line")
 	fl.IntVar(&f.Members, "members", 0, "number of members that store the cluster state: 1, 3 or 5 (default 3)")
 	fl.StringSliceVar(&f.Etcd, "etcd", nil, "URL,… of an external etcd to use instead of the embedded one; for a new cluster, and for nodes that join as members")
 	fl.StringVar(&f.EtcdCA, "etcd-ca", "", "FILE of CA certificates for the external etcd (default: the system's)")
@@ -165,6 +171,22 @@ func (f *agentFlags) options(a *app) (AgentOptions, error) {
 	}
 	opt.Log, err = a.logger(f.logFormat, f.logLevel)
 	return opt, err
+}
+
+// readToken sets opt.Token from --token-file, if that is given.
+func (f *agentFlags) readToken(opt *AgentOptions) error {
+	if f.tokenFile == "" {
+		return nil
+	}
+	if opt.Token != "" {
+		return usage("give either --token or --token-file")
+	}
+	text, err := os.ReadFile(f.tokenFile)
+	if err != nil {
+		return usage("--token-file: %v", err)
+	}
+	opt.Token = strings.TrimSpace(string(text))
+	return nil
 }
 
 // parseProxies reads the addresses and prefixes of --proxy-protocol.

@@ -243,7 +243,7 @@ func (a *app) hostOf() string {
 	addr := c.node
 	if all, err := a.contexts(); err == nil && addr == "" {
 		if pass, err := all.read(c.context); err == nil {
-			addr = pass.Nodes[slices.Sorted(maps.Keys(pass.Nodes))[0]]
+			addr = pass.Address(slices.Sorted(maps.Keys(pass.Nodes))[0])
 		}
 	}
 	host, _, err := net.SplitHostPort(addr)

@@ -50,11 +50,11 @@ func (a *app) doctorCommand() *cobra.Command {
 // agentChecks returns the checks derived from the running agent's info.
 func (a *app) agentChecks(info api.Info, running bool) []api.Check {
 	if !running {
-		return []api.Check{{What: "agent", Found: "none runs: holdfast up starts one"}}
+		return []api.Check{{What: "agent", Found: "not running: holdfast up starts one"}}
 	}
-	c := api.Check{What: "agent", Found: "runs, version " + info.Version}
+	c := api.Check{What: "agent", Found: "running, version " + info.Version}
 	if info.Version != a.Version {
-		c.Advice = "this program is " + a.Version + ": holdfast cluster upgrade makes them the same"
+		c.Advice = "this binary is version " + a.Version + ": run holdfast cluster upgrade to install it"
 	}
 	all := []api.Check{c}
 	for _, p := range info.Problems {
@@ -79,7 +79,7 @@ func (a *app) printChecks(checks []api.Check) error {
 			state = out.red("broken")
 			severe = append(severe, c.What)
 		case c.Advice != "":
-			state = out.yellow("mind")
+			state = out.yellow("warning")
 		}
 		t.row(c.What, state, c.Found)
 		if c.Advice != "" {
@@ -94,7 +94,7 @@ func (a *app) printChecks(checks []api.Check) error {
 		return err
 	}
 	if len(severe) > 0 {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "no container can run here before this is mended: %s", strings.Join(severe, ", "))
+		return holdfast.Errorf(holdfast.ErrUnsupported, "containers cannot run here until this is fixed: %s", strings.Join(severe, ", "))
 	}
 	return nil
 }

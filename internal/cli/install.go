@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -29,10 +30,10 @@ func (a *app) agentInstallCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "install",
 		Short: "Install, start and enable the agent as a systemd unit",
-		Long: "Writes " + unitPath + " with the agent's flags that are given here, and enables and starts it.\n" +
-			"An agent that runs in the background is stopped first; containers go on.\n" +
-			"Makes the group " + api.Group + ", whose members may use the agent as root may.\n" +
-			"Variables for the agent, such as HTTPS_PROXY=http://proxy:3128, belong into /etc/default/holdfast.",
+		Long: "Writes " + unitPath + " with the agent flags given here, then enables and starts it.\n" +
+			"A running agent is stopped first; containers keep running. A join token is stored in a separate file\n" +
+			"that only root can read. Creates the group " + api.Group + ", whose members have root-equivalent access.\n" +
+			"Put environment variables for the agent, such as HTTPS_PROXY, in /etc/default/holdfast.",
 		Example: "  holdfast agent install\n" +
 			"  holdfast agent install --print --http :8080    only print the unit",
 		Args: args(0, 0),
@@ -45,25 +46,56 @@ func (a *app) agentInstallCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			unit := unitText(self, givenFlags(cmd.Flags(), "print"), cmp.Or(opt.DataDir, defaultData))
+			data := cmp.Or(opt.DataDir, defaultData)
 			if printOnly {
-				a.printf("%s", unit)
+				a.printf("%s", unitText(self, givenFlags(cmd.Flags(), "print"), data))
 				return nil
 			}
-			socket := a.socketPath()
-			if opt.RunDir != "" {
-				socket = filepath.Join(opt.RunDir, "api.sock")
-			}
-			if err := a.install(cmd.Context(), unit, socket); err != nil {
+			if err := f.readToken(&opt); err != nil {
 				return err
 			}
-			a.printf("installed %s: it runs now, and starts with the machine\n", a.unitPath())
+			unit := agentUnit{self, givenFlags(cmd.Flags(), "print", "token", "token-file"), data, opt.Token}
+			if err := a.install(cmd.Context(), unit, a.agentSocket(opt)); err != nil {
+				return err
+			}
+			a.printf("installed %s: the agent is running and starts at boot\n", a.unitPath())
 			return nil
 		},
 	}
 	f.register(cmd.Flags())
 	cmd.Flags().BoolVar(&printOnly, "print", false, "only print the unit")
 	return cmd
+}
+
+// agentSocket returns the API socket of an agent with the given options.
+func (a *app) agentSocket(opt AgentOptions) string {
+	if opt.RunDir != "" {
+		return filepath.Join(opt.RunDir, "api.sock")
+	}
+	return a.socketPath()
+}
+
+// agentUnit describes the agent's systemd unit.
+type agentUnit struct {
+	program string
+	flags   []string
+	dataDir string
+	token   string // join token, or ""
+}
+
+// tokenPath is the file that holds the unit's join token. The unit itself is world-readable.
+func (a *app) tokenPath() string { return a.unitPath() + ".token" }
+
+// writeUnit writes the unit file and its token file.
+func (a *app) writeUnit(u agentUnit) error {
+	if u.token != "" {
+		if err := durable.Write(a.tokenPath(), []byte(u.token+"\n")); err != nil {
+			return err
+		}
+		u.flags = append(slices.Clip(u.flags), "--token-file="+a.tokenPath())
+	}
+	// The write is atomic, because systemd treats an empty unit file as masked.
+	return durable.WriteMode(a.unitPath(), []byte(unitText(u.program, u.flags, u.dataDir)), 0o644)
 }
 
 // givenFlags returns the flags that were typed, as arguments.
@@ -170,14 +202,11 @@ func (a *app) installed() (AgentOptions, error) {
 }
 
 // install installs the unit and waits until the new agent responds on socket.
-func (a *app) install(ctx context.Context, unit, socket string) error {
+func (a *app) install(ctx context.Context, unit agentUnit, socket string) error {
 	if _, err := exec.LookPath("systemctl"); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "install needs systemd, and systemctl is not here: run holdfast agent under your own init system")
 	}
-	err := durable.Write(a.unitPath(), []byte(unit)) // systemd treats an empty unit file as masked
-	if err == nil {
-		err = os.Chmod(a.unitPath(), 0o644)
-	}
+	err := a.writeUnit(unit)
 	if errors.Is(err, fs.ErrPermission) {
 		return holdfast.Errorf(holdfast.ErrForbidden, "only root may install the agent: use sudo (%w)", err)
 	}
@@ -200,10 +229,10 @@ func (a *app) install(ctx context.Context, unit, socket string) error {
 		return err
 	}
 	if groupErr != nil {
-		a.note("Only root may use it, as there is no group %s: %v", api.Group, groupErr)
+		a.note("Only root can use the agent, because the group %s could not be created: %v", api.Group, groupErr)
 		return nil
 	}
-	a.note("Who is in the group %s may use the agent as root may: usermod -aG %s NAME", api.Group, api.Group)
+	a.note("Members of the group %s can use the agent, which is equivalent to root: usermod -aG %s NAME", api.Group, api.Group)
 	return nil
 }
 
@@ -233,7 +262,7 @@ func (a *app) agentUninstallCommand() *cobra.Command {
 			if err := a.removeUnit(cmd.Context()); err != nil {
 				return err
 			}
-			a.printf("removed %s; what ran goes on until holdfast down\n", a.unitPath())
+			a.printf("removed %s; containers and data are kept\n", a.unitPath())
 			return nil
 		},
 	}
@@ -251,7 +280,7 @@ func (a *app) removeUnit(ctx context.Context) error {
 	if err := systemctl(ctx, "disable", "--now", unitName); err != nil {
 		return err
 	}
-	if err := os.Remove(a.unitPath()); err != nil {
+	if err := errors.Join(os.Remove(a.unitPath()), os.RemoveAll(a.tokenPath())); err != nil {
 		return fmt.Errorf("remove unit: %w", err)
 	}
 	return systemctl(ctx, "daemon-reload")

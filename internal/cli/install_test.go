@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -40,7 +41,7 @@ func TestInstallAndUninstall(t *testing.T) {
 	r := newRig(t)
 	calls := r.fakeSystemd("none")
 	got := r.run("agent", "install", "--data", "/srv/holdfast", "--http", ":8080")
-	if !strings.HasPrefix(got.out, "installed "+r.env.UnitPath) || !strings.HasSuffix(got.errout, "as root may: usermod -aG holdfast NAME\n") {
+	if !strings.HasPrefix(got.out, "installed "+r.env.UnitPath) || !strings.HasSuffix(got.errout, "equivalent to root: usermod -aG holdfast NAME\n") {
 		t.Errorf("install printed %q and %q", got.out, got.errout)
 	}
 	unit, err := os.ReadFile(r.env.UnitPath)
@@ -95,6 +96,29 @@ func TestPurgeOfARemovedNode(t *testing.T) {
 		if _, err := os.Stat(dir); err == nil {
 			t.Errorf("%s is left", dir)
 		}
+	}
+}
+
+func TestInstallKeepsTheJoinTokenOutOfTheUnit(t *testing.T) {
+	r := newRig(t)
+	r.fakeSystemd("none")
+	r.ok("agent", "install", "--join", "10.0.0.1:7443", "--token", "hfjoin-secret")
+	file := r.env.UnitPath + ".token"
+	unit, err := os.ReadFile(r.env.UnitPath)
+	if err != nil || strings.Contains(string(unit), "secret") || !strings.Contains(string(unit), " --token-file="+file) {
+		t.Errorf("the unit is\n%s%v", unit, err)
+	}
+	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the token file is %v, %v", info, err)
+	}
+	var token string
+	r.env.Agent = func(_ context.Context, opt AgentOptions) error { token = opt.Token; return nil }
+	if r.ok("agent", "--join", "10.0.0.1:7443", "--token-file", file); token != "hfjoin-secret" {
+		t.Errorf("the agent got the token %q", token)
+	}
+	r.ok("agent", "uninstall")
+	if _, err := os.Stat(file); err == nil {
+		t.Error("uninstall left the token file")
 	}
 }
 

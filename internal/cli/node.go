@@ -15,11 +15,11 @@ import (
 func (a *app) nodeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
-		a.nodeListCommand(), a.nodeInspectCommand(),
-		a.nodeVerb("drain", "Give a node no replicas and move those it has, without dropping a request"),
-		a.nodeVerb("undrain", "Let a node have replicas again"),
-		a.nodeVerb("promote", "Let a node hold the cluster's state"),
-		a.nodeVerb("demote", "Let a node follow the cluster's state only"),
+		a.nodeAddCommand(), a.nodeListCommand(), a.nodeInspectCommand(),
+		a.nodeVerb("drain", "Move a node's replicas to other nodes, and schedule no new ones on it"),
+		a.nodeVerb("undrain", "Allow scheduling on a drained node again"),
+		a.nodeVerb("promote", "Make a node a member, which stores the cluster state"),
+		a.nodeVerb("demote", "Make a node a worker, which does not store the cluster state"),
 		a.nodeLabelCommand(), a.nodeRemoveCommand(),
 	)
 	return cmd
@@ -33,16 +33,20 @@ func (a *app) nodeListCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.json {
-				return a.printJSON(v.Nodes)
-			}
-			t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION")
-			for _, n := range v.Nodes {
-				t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version)
-			}
-			return t.write(a.Stdout)
+			return a.printNodes(v)
 		},
 	}
+}
+
+func (a *app) printNodes(v api.ClusterView) error {
+	if a.json {
+		return a.printJSON(v.Nodes)
+	}
+	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION")
+	for _, n := range v.Nodes {
+		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version)
+	}
+	return t.write(a.Stdout)
 }
 
 func nodeState(n api.NodeView) string {
@@ -59,7 +63,7 @@ func nodeState(n api.NodeView) string {
 func nodeRole(n api.NodeView, leader string) string {
 	role := string(cmp.Or(n.Status.Role, holdfast.RoleMember))
 	if n.ID == leader {
-		role += ", leads"
+		role += ", leader"
 	}
 	return role
 }
@@ -118,7 +122,7 @@ func (a *app) nodeLabelCommand() *cobra.Command {
 			for _, pair := range given[1:] {
 				name, value, ok := strings.Cut(pair, "=")
 				if !ok || name == "" {
-					return holdfast.Errorf(holdfast.ErrInvalid, "label %q: want NAME=VALUE, or NAME= to take it away", pair)
+					return holdfast.Errorf(holdfast.ErrInvalid, "label %q: want NAME=VALUE, or NAME= to remove it", pair)
 				}
 				labels[name] = value
 			}

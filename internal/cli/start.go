@@ -41,7 +41,7 @@ func (a *app) installAgent(ctx context.Context) error {
 		return fmt.Errorf("find this program: %w", err)
 	}
 	a.note("No agent is running: installing one that starts with the machine. To remove it: holdfast agent uninstall")
-	return a.install(ctx, unitText(self, nil, defaultData), defaultSocket)
+	return a.install(ctx, agentUnit{program: self, dataDir: defaultData}, defaultSocket)
 }
 
 // startAgent starts an agent on the CLI's socket and waits until it responds.

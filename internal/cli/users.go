@@ -99,7 +99,8 @@ func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error)
 		}()
 		out = file
 	}
-	pass, grant, err := a.grant(ctx, api.UserRequest{Name: name, Role: role, Apps: f.apps, Lifetime: int(life.Seconds()), Once: f.once, Replace: f.replace})
+	request := api.UserRequest{Name: name, Role: role, Apps: f.apps, Lifetime: int(life.Seconds()), Once: f.once, Replace: f.replace}
+	pass, grant, err := newContext(request, func(r api.UserRequest) (api.UserGrant, error) { return a.api().AddUser(ctx, r) })
 	if err != nil {
 		return errors.Join(err, out.Close())
 	}
@@ -123,8 +124,8 @@ type writeOnly struct{ io.Writer }
 
 func (writeOnly) Close() error { return nil }
 
-// grant generates a key and has the cluster issue a certificate for it.
-func (a *app) grant(ctx context.Context, r api.UserRequest) (*cluster.Context, api.UserGrant, error) {
+// newContext generates a key, and gets a certificate for it by calling addUser.
+func newContext(r api.UserRequest, addUser func(api.UserRequest) (api.UserGrant, error)) (*cluster.Context, api.UserGrant, error) {
 	key, err := cluster.NewKey()
 	if err != nil {
 		return nil, api.UserGrant{}, err
@@ -132,7 +133,7 @@ func (a *app) grant(ctx context.Context, r api.UserRequest) (*cluster.Context, a
 	if r.Request, err = cluster.Request(key); err != nil {
 		return nil, api.UserGrant{}, err
 	}
-	grant, err := a.api().AddUser(ctx, r)
+	grant, err := addUser(r)
 	if err != nil {
 		return nil, grant, err
 	}

@@ -26,6 +26,8 @@ type Context struct {
 	Root        string            `json:"root"`  // cluster CA certificate, PEM
 	Certificate string            `json:"certificate"`
 	Key         string            `json:"key"`
+	// Endpoints holds, by node ID, the HOST:PORT at which this client reaches a node that is behind NAT.
+	Endpoints map[string]string `json:"endpoints,omitempty"`
 
 	credentials *Credentials
 }
@@ -64,9 +66,11 @@ func (c *Context) check() error {
 	if len(c.Nodes) == 0 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "the context names no node")
 	}
-	for id, addr := range c.Nodes {
-		if _, _, err := net.SplitHostPort(addr); err != nil || !validID(id) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "the context names node %.63q at %.80q: want an ID and HOST:PORT", id, addr)
+	for _, addresses := range []map[string]string{c.Nodes, c.Endpoints} {
+		for id, addr := range addresses {
+			if _, _, err := net.SplitHostPort(addr); err != nil || !validID(id) {
+				return holdfast.Errorf(holdfast.ErrInvalid, "the context names node %.63q at %.80q: want an ID and HOST:PORT", id, addr)
+			}
 		}
 	}
 	key, err := parseKey([]byte(c.Key))
@@ -106,12 +110,30 @@ func (c *Context) Request() ([]byte, error) { return c.credentials.Request() }
 // Renewed returns a copy of the context with a new certificate and node list. It returns ErrInvalid
 // if the certificate is for another user or key.
 func (c *Context) Renewed(certPEM []byte, nodes map[string]string) (*Context, error) {
-	next := &Context{Cluster: c.Cluster, User: c.User, Nodes: nodes, Root: c.Root, Certificate: string(certPEM), Key: c.Key}
+	next := &Context{Cluster: c.Cluster, User: c.User, Nodes: nodes, Root: c.Root, Certificate: string(certPEM), Key: c.Key, Endpoints: c.Endpoints}
 	if len(nodes) == 0 {
 		next.Nodes = c.Nodes
 	}
 	return next, next.check()
 }
+
+// SetEndpoint records that this client reaches a node, which advertises one address, at another. An
+// empty endpoint changes nothing.
+func (c *Context) SetEndpoint(node, advertised, endpoint string) {
+	switch endpoint {
+	case "":
+	case advertised:
+		delete(c.Endpoints, node)
+	default:
+		if c.Endpoints == nil {
+			c.Endpoints = map[string]string{}
+		}
+		c.Endpoints[node] = endpoint
+	}
+}
+
+// Address returns the HOST:PORT at which this client reaches a node of c.Nodes.
+func (c *Context) Address(node string) string { return cmp.Or(c.Endpoints[node], c.Nodes[node]) }
 
 // Dial opens a connection for HTTP requests to the node at addr. If addr is empty, it uses the
 // first reachable node. It returns ErrUnavailable if no node is reachable, and ErrInvalid if the
@@ -122,7 +144,18 @@ func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		return c.dial(ctx, c.nodeAt(addr), addr)
 	}
 	var failed error
-	for _, node := range slices.Sorted(maps.Keys(c.Nodes)) {
+	nodes := slices.Sorted(maps.Keys(c.Nodes))
+	for _, node := range nodes { // endpoints come first: a client that needs them may reach no advertised address
+		if c.Endpoints[node] == "" {
+			continue
+		}
+		conn, err := c.dial(ctx, node, c.Endpoints[node])
+		if err == nil || ctx.Err() != nil {
+			return conn, err
+		}
+		failed = cmp.Or(failed, err)
+	}
+	for _, node := range nodes {
 		conn, err := c.dial(ctx, node, c.Nodes[node])
 		if err == nil || ctx.Err() != nil || !errors.Is(err, holdfast.ErrUnavailable) {
 			return conn, err
@@ -135,7 +168,7 @@ func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // nodeAt returns the ID of the node that is known to be at addr, or "".
 func (c *Context) nodeAt(addr string) string {
 	for id, at := range c.Nodes {
-		if at == addr {
+		if at == addr || c.Endpoints[id] == addr {
 			return id
 		}
 	}

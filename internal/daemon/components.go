@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agent/backup"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/membership"
@@ -36,7 +37,7 @@ func (cfg Config) membership(nodeID string) membership.Config {
 }
 
 func (cfg Config) advertised() (netip.AddrPort, error) {
-	return membership.Advertised(cfg.Listen, cfg.Advertise, cfg.Join)
+	return cluster.Advertised(cfg.Listen, cfg.Advertise, cfg.Join)
 }
 
 func (cfg Config) gateway() gatewayproc.Config {

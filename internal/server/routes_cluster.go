@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -234,10 +236,28 @@ type tokenInput struct {
 
 const tokenLife = time.Hour
 
+// probeJoiner checks that this node can open a TCP connection to a machine that is about to join.
+func probeJoiner(ctx context.Context, address string) error {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return holdfast.Errorf(holdfast.ErrInvalid, "probe %q: want IP:PORT", address)
+	}
+	conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", to.String())
+	if err != nil {
+		return holdfast.Errorf(holdfast.ErrConflict, "the cluster cannot connect to the machine: %v; allow TCP port %d between the machines in their firewalls", err, to.Port())
+	}
+	return conn.Close()
+}
+
 func (s *Server) makeToken(ctx context.Context, in *tokenInput) (api.TokenView, error) {
 	info := s.cfg.Cluster()
 	if info.Fingerprint == "" {
 		return api.TokenView{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for no other nodes (--listen off)")
+	}
+	if in.Body.Probe != "" {
+		if err := probeJoiner(ctx, in.Body.Probe); err != nil {
+			return api.TokenView{}, err
+		}
 	}
 	life := tokenLife
 	if in.Body.TTL > 0 {

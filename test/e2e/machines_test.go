@@ -18,7 +18,10 @@ import (
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make test-machines`")
+var (
+	releases = flag.String("machines", "", "releases of Debian, such as bookworm,trixie, that TestStockMachines boots; `make test-machines`")
+	deb      = flag.String("deb", "", "package that TestStockMachines installs")
+)
 
 // stock is an app on a stock Debian machine.
 type stock struct {
@@ -43,6 +46,7 @@ func TestStockMachines(t *testing.T) {
 				run  func(stock)
 			}{
 				{"install", stock.install},
+				{"package upgrade", stock.reinstall},
 				{"group", stock.group},
 				{"AppArmor", stock.confined},
 				{"examples", func(s stock) { runExamples(s.t, s.Node) }},
@@ -50,6 +54,7 @@ func TestStockMachines(t *testing.T) {
 				{"firewalls", stock.firewalls},
 				{"reboot", stock.reboot},
 				{"purge", stock.purge},
+				{"node add", stock.nodeAdd},
 				{"supervisor", stock.supervisor},
 			} {
 				ok := t.Run(step.name, func(t *testing.T) {
@@ -95,7 +100,8 @@ func (s stock) install() {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.copyTo("/usr/local/bin/holdfast", netlab.Binary(s.t))
+	s.copyTo("/srv/holdfast.deb", *deb)
+	s.as("root", "apt-get install -y /srv/holdfast.deb", 0, "To start it: sudo holdfast agent install")
 	s.copyTo("/srv/hello/hello.tar", image.Path)
 	s.write(`services: {web: {x-holdfast: {tar: hello.tar}, ports: ["18001:8080"], deploy: {replicas: 3}}}`)
 	s.copyTo("/srv/hello/compose.yaml", filepath.Join(s.dir, "compose.yaml"))
@@ -104,6 +110,39 @@ func (s stock) install() {
 		s.t.Errorf("the published port answers %q", got)
 	}
 	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+}
+
+// reinstall installs the package over itself, then removes it and installs it again. The agent must
+// come back each time, with the same replicas.
+func (s stock) reinstall() {
+	const replicas = "holdfast ps --app hello --quiet"
+	before, _ := s.machine.Login("root", replicas)
+	s.as("root", "dpkg -i /srv/holdfast.deb && "+replicas, 0, before)
+	s.as("root", "dpkg -r holdfast && ! systemctl is-active holdfast", 0, "were kept")
+	s.as("root", "dpkg -i /srv/holdfast.deb && "+replicas, 0, before)
+}
+
+// nodeAdd installs Holdfast on the empty machine through sudo, and uses it through NAT. An
+// installation that fails under the real systemd must be reverted.
+func (s stock) nodeAdd() {
+	config := s.t.TempDir()
+	run := func(code int, text string, args ...string) {
+		s.t.Helper()
+		cmd := exec.Command(netlab.Binary(s.t), append([]string{"--context", "stock"}, args...)...)
+		cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+config)
+		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), text) {
+			s.t.Fatalf("holdfast %s: exit %d, want %d and %q:\n%s", args, cmd.ProcessState.ExitCode(), code, text, out)
+		}
+	}
+	add := append(s.machine.NodeAdd("ada"), "--", "--listen", ":"+s.machine.ClusterPort)
+	run(1, "want 1, 3 or 5\nThe installation was reverted", append(add, "--members", "2")...)
+	s.expectNoTraces()
+	run(0, "Saved and selected context stock", add...)
+	run(0, "already node debian", add...)
+	run(0, "leader", "node", "ls")
+	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+	s.as("root", "holdfast agent uninstall --purge --force && rm /usr/local/bin/holdfast", 0, "")
+	s.expectNoTraces()
 }
 
 // group has user ada follow the advice in the agent's permission error.
@@ -259,9 +298,15 @@ func (s stock) supervisor() {
 	s.t.Log(s.Output("env", "TMPDIR=/srv", containertest.ProgramEnv+"=/srv/program", "/srv/tests", "-test.v", "-test.run=TestKilledDuringAStart", "-kills=100"))
 }
 
-// purge checks that a purge leaves only the binary.
+// purge checks that purging the agent and its package leaves nothing.
 func (s stock) purge() {
 	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the program itself is left")
-	s.as("root", `! { pgrep -a holdfast; nft list table ip holdfast; findmnt -l | grep holdfast; getent group holdfast; find /etc -name '*holdfast*'
+	s.as("root", "dpkg --purge holdfast", 0, "")
+	s.expectNoTraces()
+}
+
+func (s stock) expectNoTraces() {
+	s.t.Helper()
+	s.as("root", `! { pgrep -a holdfast; nft list table ip holdfast; findmnt -l | grep holdfast; getent group holdfast; find /etc /usr/bin /usr/local/bin -name '*holdfast*'
 		ls -d /sys/fs/cgroup/holdfast /var/lib/holdfast /run/holdfast; ip -o link | grep hf; } 2>/dev/null | grep .`, 0, "")
 }

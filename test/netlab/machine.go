@@ -26,7 +26,9 @@ type Machine struct {
 	dir   string // holds its disk, kernel and key
 	port  string // host port forwarded to its SSH server
 	proxy string // host port of a SOCKS proxy into the machine
-	Web   string // host URL that reaches its port 80 as an external client
+	// ClusterPort is forwarded from the same port on the host's loopback address, as by a cloud provider's NAT.
+	ClusterPort string
+	Web         string // host URL that reaches its port 80 as an external client
 }
 
 // emulated is the slowdown of a machine without hardware virtualization.
@@ -43,7 +45,7 @@ func BootMachine(t TB, suite string) *Machine {
 	m := &Machine{Node: &Node{T: t, Name: suite, Dir: run, run: run}, dir: disk(t, suite), port: freePort(t), proxy: freePort(t)}
 	web := freePort(t)
 	m.Web = "http://127.0.0.1:" + web
-	m.machine = m
+	m.machine, m.ClusterPort = m, freePort(t)
 	accelerator := "kvm"
 	if !hasKVM() {
 		accelerator, m.Slow = "tcg,thread=multi", emulated
@@ -51,7 +53,7 @@ func BootMachine(t TB, suite string) *Machine {
 	qemu := exec.Command("qemu-system-x86_64", "-machine", "q35", "-accel", accelerator, "-cpu", "max,la57=off", "-smp", "2", "-m", "2560",
 		"-kernel", m.file("kernel"), "-initrd", m.file("initrd"), "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0",
 		"-drive", "file="+m.file("disk")+",format=raw,if=virtio,snapshot=on,cache=unsafe", "-device", "virtio-rng-pci", // what it writes is thrown away
-		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80",
+		"-nic", "user,model=virtio,hostfwd=tcp:127.0.0.1:"+m.port+"-:22,hostfwd=tcp:127.0.0.1:"+web+"-:80,hostfwd=tcp:127.0.0.1:"+m.ClusterPort+"-:"+m.ClusterPort,
 		"-display", "none", "-monitor", "none", "-serial", "file:"+filepath.Join(run, "console"))
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var complaint bytes.Buffer
@@ -141,6 +143,14 @@ func (m *Machine) ssh(user, script string, options ...string) *exec.Cmd {
 		args = append(args, script)
 	}
 	return exec.Command("ssh", args...)
+}
+
+// NodeAdd returns the arguments of `holdfast node add` that reach the machine as user.
+func (m *Machine) NodeAdd(user string) []string {
+	return []string{
+		"node", "add", "-F", "none", "-i", m.file("key"), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
+		"ssh://" + user + "@127.0.0.1:" + m.port,
+	}
 }
 
 // Login runs a shell script in a new login session of user, and returns its output and exit code.

@@ -1,0 +1,269 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan/skew"
+	"github.com/holdfast/holdfast/internal/provision"
+)
+
+// preflight connects to all machines and checks everything that can be checked without installing.
+// For a new cluster it moves the machine that the others join to the front of n.machines.
+func (n *nodeAdd) preflight(ctx context.Context) error {
+	if n.view.Stale != nil {
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the cluster has no quorum, so no node can join: see holdfast cluster status")
+	}
+	if err := n.start(ctx); err != nil {
+		return err
+	}
+	if err := n.inspect(); err != nil {
+		return err
+	}
+	if err := n.checkIdentities(); err != nil {
+		return err
+	}
+	n.note("Checking the connections between the machines.")
+	if err := n.onEach(n.listen); err != nil {
+		return err
+	}
+	if err := n.onEach(n.dialPeers); err != nil {
+		return err
+	}
+	if err := n.findEndpoints(ctx); err != nil {
+		return err
+	}
+	for _, m := range n.machines {
+		if n.view.ID != "" && !m.isNode() {
+			if err := n.createToken(ctx, m); err != nil {
+				return fmt.Errorf("%s: %w", m.destination, err)
+			}
+		}
+	}
+	return nil
+}
+
+// onEach calls f for all machines concurrently, and returns all errors.
+func (n *nodeAdd) onEach(f func(*machine) error) error {
+	errs := make([]error, len(n.machines))
+	var running sync.WaitGroup
+	for i, m := range n.machines {
+		running.Go(func() {
+			if err := f(m); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", m.destination, err)
+			}
+		})
+	}
+	running.Wait()
+	return errors.Join(errs...)
+}
+
+// start connects to each machine and runs holdfast there.
+func (n *nodeAdd) start(ctx context.Context) error {
+	binaries := map[string]*provision.Binary{} // by architecture
+	paths := n.binaries
+	if self, err := os.Executable(); err == nil && len(paths) == 0 && runtime.GOOS == "linux" {
+		paths = []string{self}
+	}
+	for _, path := range paths {
+		b, err := provision.OpenBinary(path)
+		if err != nil {
+			return fmt.Errorf("--binary: %w", err)
+		}
+		defer b.Close()
+		if binaries[b.Arch] != nil {
+			return usage("--binary %s: there is already a binary for %s", path, b.Arch)
+		}
+		binaries[b.Arch] = b
+	}
+	uploads := map[*machine]*provision.Binary{}
+	for _, m := range n.machines { // one at a time, because ssh and sudo may prompt
+		n.note("%s: connecting", m.destination)
+		var err error
+		if m.host, err = provision.Connect(ctx, m.destination, n.ssh); err != nil {
+			return fmt.Errorf("%s: %w", m.destination, err)
+		}
+		switch arch := m.host.Arch; {
+		case m.host.Installed != "":
+			n.note("%s: using its own %s", m.destination, m.host.Installed)
+		case binaries[arch] == nil:
+			return holdfast.Errorf(holdfast.ErrUnsupported, "%[1]s: the machine needs a binary for linux/%[2]s: give one with --binary FILE "+
+				"(GOOS=linux GOARCH=%[2]s make build BIN=FILE builds it), or install the .deb there", m.destination, arch)
+		default:
+			uploads[m] = binaries[arch]
+		}
+	}
+	for _, m := range n.machines {
+		if b := uploads[m]; b != nil {
+			n.note("%s: uploading holdfast (%s)", m.destination, size(b.Size))
+		}
+	}
+	return n.onEach(func(m *machine) error { return m.host.Start(uploads[m]) })
+}
+
+// inspect gets the facts of all machines and reports their preflight checks.
+func (n *nodeAdd) inspect() error {
+	join := n.view.Address
+	inspect := func(m *machine) (err error) {
+		m.facts, err = m.host.Inspect(n.setup(m, join))
+		return err
+	}
+	if err := n.onEach(inspect); err != nil {
+		return err
+	}
+	if n.view.ID == "" {
+		if i := slices.IndexFunc(n.machines, (*machine).isNode); i > 0 {
+			n.machines[0], n.machines[i] = n.machines[i], n.machines[0]
+		}
+		// A machine with several addresses advertises the one that faces the node it joins.
+		first := n.machines[0]
+		join = first.facts.Address
+		err := n.onEach(func(m *machine) error {
+			if m == first {
+				return nil
+			}
+			return inspect(m)
+		})
+		if err != nil {
+			return err
+		}
+		if !first.isNode() && n.role == string(holdfast.RoleWorker) {
+			return usage("--role worker: the first node of a cluster is a member; add %s without --role first", first.destination)
+		}
+	}
+	var failed []error
+	for _, m := range n.machines {
+		for _, c := range m.facts.Checks {
+			if c.Severe {
+				failed = append(failed, holdfast.Errorf(holdfast.ErrUnsupported, "%s: %s: %s; %s", m.destination, c.What, c.Found, c.Advice))
+			} else {
+				n.note("%s: %s %s: %s; %s", m.destination, n.errStyle().yellow("warning:"), c.What, c.Found, c.Advice)
+			}
+		}
+	}
+	return errors.Join(failed...)
+}
+
+// checkIdentities checks that all machines fit into one cluster: by membership, name, address and
+// version.
+func (n *nodeAdd) checkIdentities() error {
+	id, nodes := n.view.ID, slices.Clone(n.view.Nodes)
+	if id == "" {
+		id = n.machines[0].facts.Cluster
+	}
+	addresses := map[string]*machine{}
+	for _, m := range n.machines {
+		if other := addresses[m.facts.Address]; other != nil {
+			return holdfast.Errorf(holdfast.ErrConflict, "%s and %s both have the address %s: if they are different machines, add them one at a time with `-- --advertise IP`",
+				other.destination, m.destination, m.facts.Address)
+		}
+		addresses[m.facts.Address] = m
+		switch {
+		case !m.isNode():
+			if err := checkNewNode(m, nodes); err != nil {
+				return fmt.Errorf("%s: %w", m.destination, err)
+			}
+		case m.facts.Cluster != id:
+			return holdfast.Errorf(holdfast.ErrConflict, "%s is a node of another cluster (%s): to delete its apps and data, run `holdfast agent uninstall --purge` there",
+				m.destination, m.facts.Cluster)
+		case len(n.flags) > 0 || n.role != "" || m.name != "" && m.name != m.facts.Name:
+			n.note("%s: already node %s; its name, role and agent flags are not changed", m.destination, m.facts.Name)
+		default:
+			n.note("%s: already node %s", m.destination, m.facts.Name)
+		}
+		nodes = append(nodes, api.NodeView{Node: holdfast.Node{Name: m.facts.Name, Version: m.facts.Version}})
+	}
+	return nil
+}
+
+// checkNewNode checks m's name and version against the other nodes.
+func checkNewNode(m *machine, nodes []api.NodeView) error {
+	for _, other := range nodes {
+		if other.Name == m.facts.Name {
+			return holdfast.Errorf(holdfast.ErrConflict, "another node is named %s: choose a name with NAME=%s", other.Name, m.destination)
+		}
+		if err := skew.Check(m.facts.Version, other.Version); err != nil && !other.Status.Dead() {
+			return err
+		}
+	}
+	return nil
+}
+
+// listen opens the cluster port on a new machine, so that the others can test their connections.
+func (n *nodeAdd) listen(m *machine) (err error) {
+	if m.isNode() {
+		return nil
+	}
+	if m.greeting, err = m.host.Listen(m.facts.Listen); err != nil {
+		return fmt.Errorf("the cluster port is not available: %w; free it, or choose another with `-- --listen :PORT`", err)
+	}
+	return nil
+}
+
+// dialPeers checks that m can connect to the other machines and to the cluster's live members.
+func (n *nodeAdd) dialPeers(m *machine) error {
+	peers := map[provision.Target]string{}
+	for _, other := range n.machines {
+		if other != m && (!m.isNode() || !other.isNode()) {
+			peers[provision.Target{Address: other.facts.Address, Greeting: other.greeting}] = other.facts.Name
+		}
+	}
+	for _, node := range n.view.Nodes {
+		if alive := node.Status.Liveness == "" || node.Status.Liveness == holdfast.Alive; alive && !m.isNode() && node.Status.Role != holdfast.RoleWorker {
+			peers[provision.Target{Address: net.JoinHostPort(node.Address.String(), fmt.Sprint(node.Port))}] = node.Name
+		}
+	}
+	for peer, name := range peers {
+		if err := m.host.Dial(peer); err != nil {
+			_, port, _ := net.SplitHostPort(peer.Address)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "cannot connect to %s: %v; allow TCP port %s between the machines in their firewalls, "+
+				"or add %s with `-- --advertise IP` if that address is wrong", name, err, port, name)
+		}
+	}
+	return nil
+}
+
+// findEndpoints finds the address at which this computer reaches each machine's cluster port. That
+// is the advertised address or, behind NAT, the host that ssh connects to.
+func (n *nodeAdd) findEndpoints(ctx context.Context) error {
+	if n.contextName == "" {
+		return nil
+	}
+	err := n.onEach(func(m *machine) error {
+		host, err := provision.Hostname(ctx, m.destination, n.ssh)
+		if err != nil {
+			return err
+		}
+		_, port, _ := net.SplitHostPort(m.facts.Address)
+		addresses := slices.Compact([]string{net.JoinHostPort(host, port), m.facts.Address})
+		for _, address := range addresses {
+			if err = (provision.Target{Address: address, Greeting: m.greeting}).Dial(ctx); err == nil {
+				m.endpoint = address
+				return nil
+			}
+		}
+		if m != n.machines[0] || n.view.ID != "" {
+			return nil
+		}
+		return holdfast.Errorf(holdfast.ErrUnavailable, "this computer cannot connect to %s: %v; allow TCP port %s from here in the machine's firewall",
+			strings.Join(addresses, " or "), err, port)
+	})
+	if err != nil {
+		return err
+	}
+	for _, m := range n.machines {
+		if m.endpoint == "" {
+			n.note("%s: %s this computer cannot connect to its cluster port, so your commands need another node to be up", m.destination, n.errStyle().yellow("warning:"))
+		}
+	}
+	return nil
+}
