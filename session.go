@@ -154,13 +154,13 @@ type SessionStatus struct {
 	App      string   `json:"app"`
 	Service  string   `json:"service"`
 	Keys     int64    `json:"keys"`
-	Bytes    int64    `json:"bytes" doc:"Of keys and values"`
+	Bytes    int64    `json:"bytes" doc:"Size of the keys and values"`
 	Reserved int64    `json:"reserved" doc:"Bytes of memory reserved for them"`
-	Reads    int64    `json:"reads" doc:"Commands that this node has answered since its session store began"`
-	Writes   int64    `json:"writes" doc:"Commands that may have changed something, which all nodes that keep it execute"`
-	Leader   string   `json:"leader,omitempty" doc:"ID of the node that decides the order of writes"`
-	Voters   []string `json:"voters" doc:"IDs of the nodes of which a majority has each write before it is acknowledged"`
-	Lagging  []string `json:"lagging,omitempty" doc:"IDs of the nodes that do not have everything yet"`
+	Reads    int64    `json:"reads" doc:"Read commands that this node has served since its session store started"`
+	Writes   int64    `json:"writes" doc:"Write commands; every node that replicates the keyspace executes them"`
+	Leader   string   `json:"leader,omitempty" doc:"Node ID of the keyspace's Raft leader"`
+	Voters   []string `json:"voters" doc:"Node IDs of the voters; a write is acknowledged once a majority has it"`
+	Lagging  []string `json:"lagging,omitempty" doc:"IDs of the nodes that are still catching up"`
 }
 
 // ReportedKind returns the kind that users are shown, and the reason for it. A service with owned or sticky sessions is stateful

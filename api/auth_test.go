@@ -16,7 +16,7 @@ func TestCredentialsAreNotPrinted(t *testing.T) {
 	var log bytes.Buffer
 	slog.New(slog.NewTextHandler(&log, nil)).Info("pull", "auth", opt.Auth)
 	for _, text := range []string{
-		fmt.Sprint(opt), fmt.Sprintf("%+v", opt), fmt.Sprintf("%#v", opt), fmt.Sprintf("%v", opt.Auth), fmt.Sprintf("%s", opt.Auth), log.String(),
+		fmt.Sprint(opt), fmt.Sprintf("%+v", opt), fmt.Sprintf("%#v", opt), fmt.Sprintf("%v", opt.Auth), fmt.Sprintf("%s", opt.Auth), log.String(), //nolint:staticcheck // the %s verb is under test
 	} {
 		if strings.Contains(text, "enigma") {
 			t.Errorf("printed %s", text)

@@ -69,7 +69,7 @@ func connect(ctx context.Context, socket string) (net.Conn, error) {
 	case err == nil:
 		return conn, nil
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "no agent answers on %s", socket)
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "no agent is listening on %s", socket)
 	case errors.Is(err, fs.ErrPermission):
 		return nil, permissionError(socket, currentLogin())
 	}
@@ -100,7 +100,7 @@ func (k call) request(ctx context.Context) (*http.Request, error) {
 	}
 	req, err := http.NewRequestWithContext(ctx, k.method, target, reader)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	if k.raw != nil {
 		req.Header.Set("Expect", "100-continue") // lets the server refuse before the whole body is sent

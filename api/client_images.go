@@ -25,7 +25,7 @@ func (c *Client) Pull(ctx context.Context, ref string, opt PullOptions, progress
 			return *p.Image, nil
 		}
 	}
-	return Image{}, holdfast.Errorf(holdfast.ErrUnavailable, "pull %s: the agent stopped before the image was there", ref)
+	return Image{}, holdfast.Errorf(holdfast.ErrUnavailable, "pull %s: the agent stopped before the pull finished", ref)
 }
 
 // Push uploads an image to the registry in its name. It calls progress, which must not be nil, for each step.
@@ -43,7 +43,7 @@ func (c *Client) Push(ctx context.Context, ref string, auth RegistryAuth, progre
 		done = p.Phase == "done"
 	}
 	if !done {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "push %s: the agent stopped before the registry had the image", ref)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "push %s: the agent stopped before the push finished", ref)
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func switchProtocol(conn net.Conn, req *http.Request) (*bufio.Reader, error) {
 		return nil, transportError(err)
 	}
 	if resp.StatusCode < 400 {
-		return nil, fmt.Errorf("the agent answered %s instead of switching to %s", resp.Status, req.Header.Get("Upgrade"))
+		return nil, fmt.Errorf("the agent returned %s instead of switching to %s", resp.Status, req.Header.Get("Upgrade"))
 	}
 	return nil, responseError(resp, text)
 }

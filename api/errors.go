@@ -115,10 +115,10 @@ func responseError(resp *http.Response, body []byte) error {
 	if !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/problem+json") {
 		// No API handler responded, so the agent lacks this operation.
 		if resp.StatusCode == http.StatusNotFound || resp.StatusCode == http.StatusMethodNotAllowed {
-			return holdfast.Errorf(holdfast.ErrUnsupported, "the agent does not know %s %s: it may be of another version",
+			return holdfast.Errorf(holdfast.ErrUnsupported, "the agent does not support %s %s: it may be running a different version",
 				resp.Request.Method, resp.Request.URL.Path)
 		}
-		return statusError(resp.StatusCode, fmt.Sprintf("the agent answered %s", resp.Status))
+		return statusError(resp.StatusCode, fmt.Sprintf("the agent returned %s", resp.Status))
 	}
 	var m ErrorResponse
 	if err := json.Unmarshal(body, &m); err != nil {

@@ -21,7 +21,7 @@ func TestKindsSurviveTheWire(t *testing.T) {
 			err = fmt.Errorf("do it: %w", holdfast.Errorf(kind, "the %s", "reason"))
 		}
 		got := NewErrorResponse(err).Err()
-		if holdfast.KindOf(got) != kind || got.Error() != err.Error() {
+		if holdfast.KindOf(got) != kind || got.Error() != err.Error() { //nolint:errorlint // KindOf returns the sentinel itself
 			t.Errorf("%v of kind %v came back as %v of kind %v", err, kind, got, holdfast.KindOf(got))
 		}
 	}
@@ -35,14 +35,14 @@ func TestResponseError(t *testing.T) {
 		kind        error
 		text        string
 	}{
-		{404, "text/plain", "404 page not found", holdfast.ErrUnsupported, "the agent does not know GET /v1/new: it may be of another version"},
-		{405, "text/plain", "", holdfast.ErrUnsupported, "the agent does not know GET /v1/new: it may be of another version"},
+		{404, "text/plain", "404 page not found", holdfast.ErrUnsupported, "the agent does not support GET /v1/new: it may be running a different version"},
+		{405, "text/plain", "", holdfast.ErrUnsupported, "the agent does not support GET /v1/new: it may be running a different version"},
 		{
 			422, "application/problem+json", `{"status":422,"detail":"validation failed","errors":[{"message":"expected integer","location":"body.replicas","value":"x"},{"message":"also"}]}`,
 			holdfast.ErrInvalid, "validation failed; body.replicas: expected integer; also",
 		},
 		{400, "application/problem+json", `{"status":400,"detail":"bad"}`, holdfast.ErrInvalid, "bad"},
-		{503, "text/html", "<html>", holdfast.ErrUnavailable, "the agent answered 503 Service Unavailable"},
+		{503, "text/html", "<html>", holdfast.ErrUnavailable, "the agent returned 503 Service Unavailable"},
 		{500, "application/problem+json", `{"type":"urn:holdfast:error:internal","status":500,"detail":"disk"}`, nil, "disk"},
 		{409, "application/problem+json", `{}`, holdfast.ErrConflict, "conflict"},
 		{500, "application/problem+json", `{`, nil, "read the agent's error (500 Internal Server Error): unexpected end of JSON input"},
@@ -54,7 +54,7 @@ func TestResponseError(t *testing.T) {
 			Request: &http.Request{Method: "GET", URL: &url.URL{Path: "/v1/new"}},
 		}
 		err := responseError(resp, []byte(tt.body))
-		if holdfast.KindOf(err) != tt.kind || err.Error() != tt.text {
+		if holdfast.KindOf(err) != tt.kind || err.Error() != tt.text { //nolint:errorlint // KindOf returns the sentinel itself
 			t.Errorf("%d %s: %q of kind %v", tt.status, tt.body, err, holdfast.KindOf(err))
 		}
 	}

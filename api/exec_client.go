@@ -82,7 +82,7 @@ func lostConnection(err error) error {
 	if errors.Is(err, holdfast.ErrInvalid) {
 		return err
 	}
-	return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the agent ended before the process did: %w", err)
+	return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the agent closed before the process exited: %w", err)
 }
 
 // invalidOnly returns err if it is a protocol violation, and nil if the connection merely closed.

@@ -66,7 +66,7 @@ func applyFrame(f frame, in *stdinQueue, p Exec) error {
 	case frameSignal:
 		_ = p.Signal(syscall.Signal(f.Payload[0]))
 	default:
-		return holdfast.Errorf(holdfast.ErrInvalid, "frame of type %d from the caller", f.Type)
+		return holdfast.Errorf(holdfast.ErrInvalid, "unexpected frame of type %d from the caller", f.Type)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func (q *stdinQueue) add(p []byte) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.pending+len(p) > stdinWindow {
-		return holdfast.Errorf(holdfast.ErrInvalid, "more than %d bytes of standard input under way", stdinWindow)
+		return holdfast.Errorf(holdfast.ErrInvalid, "more than %d bytes of standard input in flight", stdinWindow)
 	}
 	q.pending += len(p)
 	q.buf = append(q.buf, p...)

@@ -56,14 +56,14 @@ func currentLogin() login {
 
 // permissionError returns the permission error for the socket, with advice on how to get access.
 func permissionError(socket string, l login) error {
-	advice := "is for root: use sudo; sudo holdfast agent install makes a group " + Group + ", whose members need none"
+	advice := "requires root: use sudo; sudo holdfast agent install creates the group " + Group + ", whose members do not need sudo"
 	switch {
 	case l.active:
-		advice = "is for root, as the agent started before there was a group " + Group + ": sudo systemctl restart holdfast"
+		advice = "requires root, because the agent started before the group " + Group + " existed: sudo systemctl restart holdfast"
 	case l.member:
-		advice = "is for root and the group " + Group + ", and " + l.user + " is in it from the next login on: log in again"
+		advice = "requires root or the group " + Group + ", and " + l.user + " was added to it after this login: log in again"
 	case l.group:
-		advice = "is for root and the group " + Group + ": use sudo, or sudo usermod -aG " + Group + " " + l.user + " and log in again"
+		advice = "requires root or the group " + Group + ": use sudo, or sudo usermod -aG " + Group + " " + l.user + " and log in again"
 	}
 	return holdfast.Errorf(holdfast.ErrForbidden, "the agent's socket %s %s", socket, advice)
 }

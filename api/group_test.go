@@ -13,9 +13,9 @@ func TestRefused(t *testing.T) {
 		login login
 		does  string
 	}{
-		"no such group":         {login{}, "sudo holdfast agent install makes a group holdfast"},
+		"no such group":         {login{}, "sudo holdfast agent install creates the group holdfast"},
 		"not in the group":      {login{group: true}, "sudo usermod -aG holdfast ada and log in again"},
-		"in it since the login": {login{group: true, member: true}, "from the next login on: log in again"},
+		"in it since the login": {login{group: true, member: true}, "was added to it after this login: log in again"},
 		"in it all along":       {login{group: true, member: true, active: true}, "sudo systemctl restart holdfast"},
 	} {
 		tc.login.user = "ada"

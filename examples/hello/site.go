@@ -32,7 +32,7 @@ func newSite() *site {
 	}
 	ready, err := time.ParseDuration(env("READY_AFTER", "0s"))
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "hello: READY_AFTER is no duration:", err)
+		fmt.Fprintln(os.Stderr, "hello: READY_AFTER is not a duration:", err)
 	}
 	return &site{host: host, started: time.Now(), ready: ready}
 }

@@ -4,7 +4,7 @@
 #   holdfast up -f examples/shop/compose.yaml
 #   curl -c jar -d user=ada localhost/login
 #   curl -b jar -d article=tea localhost/cart        # {"cart":{"tea":1},"server":"web-2","user":"ada"}
-#   holdfast kill web-1; holdfast kill web-2         # kill any or all replicas
+#   holdfast kill web.1; holdfast kill web.2         # kill any or all replicas
 #   curl -b jar localhost/cart                       # the same cart
 #   holdfast sessions ls
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

@@ -39,7 +39,7 @@ func (a *Agent) adopt(ctx context.Context) error {
 		}
 		if status.Phase == container.Paused { // left paused by an unfinished snapshot
 			if err := a.runtime.Resume(ctx, status.ID); err != nil {
-				a.log.Error("let a replica go on", "replica", status.ID, "err", err)
+				a.log.Error("resume replica", "replica", status.ID, "err", err)
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func (a *Agent) adopt(ctx context.Context) error {
 	}
 	a.reports.flush(ctx)
 	if err := errors.Join(a.sites.sweep(snap, a.node.ID), a.sweepFiles(snap)); err != nil { // leftovers only waste space
-		a.log.Warn("remove what replicas left", "err", err)
+		a.log.Warn("clean up after removed replicas", "err", err)
 	}
 	return nil
 }
@@ -95,7 +95,7 @@ func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, 
 	})
 	a.pool.adopt(parked)
 	if err := a.volumes.Adopt(ctx, replicas); err != nil { // one bad volume must not stop the node
-		a.log.Error("release the volumes of replicas that are no more", "err", err)
+		a.log.Error("release the volumes of removed replicas", "err", err)
 	}
 	return nil
 }
@@ -247,7 +247,7 @@ func (a *Agent) memoryPressure(node *holdfast.Node) bool {
 	}
 	left, err := a.memory()
 	if err != nil {
-		a.log.Warn("read how much memory is left", "err", err)
+		a.log.Warn("read available memory", "err", err)
 		return node.MemoryPressure
 	}
 	if node.MemoryPressure {

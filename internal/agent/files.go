@@ -20,7 +20,7 @@ import (
 func (t *task) writeFiles(context.Context) error {
 	dir := t.agent.filesDir(t.replica.ID)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory: %w", err)
+		return fmt.Errorf("create directory: %w", err)
 	}
 	files, err := t.networkFiles()
 	if err != nil {

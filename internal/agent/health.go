@@ -163,7 +163,7 @@ func dialAny(ctx context.Context, addr netip.Addr, ports []uint16) (err error) {
 		}
 	}
 	if len(ports) > 1 {
-		return fmt.Errorf("none of the tcp ports %s takes a connection", strings.Trim(fmt.Sprint(ports), "[]"))
+		return fmt.Errorf("none of the tcp ports %s accepts a connection", strings.Trim(fmt.Sprint(ports), "[]"))
 	}
 	return err
 }

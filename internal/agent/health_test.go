@@ -104,7 +104,7 @@ func TestBrokenCheckDoesNotFailReplica(t *testing.T) {
 		l.after(5 * time.Second)
 		l.wantStatus("web-1", holdfast.Starting, false, "check exited with 1")
 		l.after(5 * time.Minute)
-		l.wantStatus("web-1", holdfast.Running, true, "unhealthy, and served all the same: check exited with 1")
+		l.wantStatus("web-1", holdfast.Running, true, "unhealthy, but still receiving traffic: check exited with 1")
 		code.Store(0)
 		l.after(time.Minute)
 		if l.wantStatus("web-1", holdfast.Running, true, ""); l.status("web-1").Unhealthy {
@@ -140,7 +140,7 @@ func TestSlowServerGetsStartPeriodAndRetries(t *testing.T) {
 				l.after(2 * time.Minute)
 				l.wantStatus("web-1", c.want, c.want == holdfast.Running, c.says)
 				l.after(3 * time.Minute)
-				l.wantStatus("web-1", holdfast.Running, true, "served all the same")
+				l.wantStatus("web-1", holdfast.Running, true, "still receiving traffic")
 			})
 		})
 	}
@@ -156,7 +156,7 @@ func TestHealthCheckDoesNotStopStatefulReplica(t *testing.T) {
 		l.wantStatus("db-1", holdfast.Running, true, "")
 		code.Store(1)
 		l.after(time.Hour)
-		if l.wantStatus("db-1", holdfast.Running, true, "unhealthy, and served all the same: check exited with 1"); !l.status("db-1").Unhealthy {
+		if l.wantStatus("db-1", holdfast.Running, true, "unhealthy, but still receiving traffic: check exited with 1"); !l.status("db-1").Unhealthy {
 			t.Fatal("not said to be unhealthy")
 		}
 		code.Store(0)

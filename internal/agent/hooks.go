@@ -84,7 +84,7 @@ func (t *task) awaitHook(ctx context.Context) (err error) {
 		return nil
 	}
 	t.status.Hook = true
-	t.report(holdfast.Preparing, "runs its pre_start hook "+t.hookName())
+	t.report(holdfast.Preparing, "running pre_start hook "+t.hookName())
 	select {
 	case found := <-t.hooks.running.exited:
 		if found.ExitCode != 0 {

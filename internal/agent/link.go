@@ -35,7 +35,7 @@ func (a *Agent) ensureLink(ctx context.Context, snap *store.Snapshot) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("take an address in the cluster's network: %w", err)
+		return fmt.Errorf("allocate an address in the cluster network: %w", err)
 	}
 	return nil
 }

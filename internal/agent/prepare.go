@@ -75,7 +75,7 @@ func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
 	}
 	space, ok := t.agent.store.Snapshot().Keyspaces.Get(store.ServiceKey(t.replica.App, service))
 	if !ok && s.NeedSecret() {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no key space for its sessions yet: deploy it first, with holdfast up", service)
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no keyspace for its sessions yet: deploy it first, with holdfast up", service)
 	}
 	url := s.Store
 	if url == "" {
@@ -275,7 +275,7 @@ func (t *task) recoverVolume(ctx context.Context, v holdfast.Volume) error {
 	case home.Node == "", home.Node != t.agent.node.ID && t.spec.Mode == holdfast.Global: // a global service has its own volume on each node
 		return nil
 	case home.Node != t.agent.node.ID:
-		return holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s", v.Name, t.agent.store.Snapshot().NodeName(home.Node))
+		return holdfast.Errorf(holdfast.ErrConflict, "volume %s is bound to node %s", v.Name, t.agent.store.Snapshot().NodeName(home.Node))
 	case home.Epoch == 0:
 		return nil
 	}
@@ -329,7 +329,7 @@ func (t *task) takeSandbox(ctx context.Context) (err error) {
 	}
 	if c := nodeCapability(caps); c != "" && !opt.HostUserNS && opt.NetOf == "" {
 		opt.HostUserNS = true
-		t.exposed = "in one " + c + " would permit nothing"
+		t.exposed = c + " would have no effect in a user namespace"
 	}
 	if t.sandbox, err = t.agent.pool.take(ctx, opt); err != nil || opt.NetOf != "" { // it shares that replica's user namespace too
 		return err
@@ -340,7 +340,7 @@ func (t *task) takeSandbox(ctx context.Context) (err error) {
 	}
 	t.agent.pool.discard(t.sandbox.ID)
 	opt.HostUserNS = true
-	t.exposed = "it mounts " + source + ", whose file system maps no ids"
+	t.exposed = "it mounts " + source + ", whose file system does not support ID-mapped mounts"
 	t.sandbox, err = t.agent.pool.take(ctx, opt)
 	return err
 }
@@ -522,7 +522,7 @@ func (t *task) logFile() container.Log {
 
 func (t *task) startContainer(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Dir(t.agent.logPath(t.replica.ID)), 0o700); err != nil {
-		return fmt.Errorf("make log directory: %w", err)
+		return fmt.Errorf("create log directory: %w", err)
 	}
 	status, err := t.agent.runtime.Start(ctx, t.containerSpec())
 	switch {

@@ -103,7 +103,7 @@ func (p *prober) checkOnce(ctx context.Context) error {
 	if err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
-	late := fmt.Errorf("no answer within %s", p.probe.Timeout)
+	late := fmt.Errorf("no response within %s", p.probe.Timeout)
 	if errors.As(err, new(brokenCheck)) {
 		return brokenCheck{late}
 	}
@@ -162,7 +162,7 @@ func httpProbe(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) 
 	return func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 		if err != nil {
-			return fmt.Errorf("make request: %w", err)
+			return fmt.Errorf("create request: %w", err)
 		}
 		req.Header.Set("User-Agent", "holdfast-health")
 		if probe.Host != "" {
@@ -175,7 +175,7 @@ func httpProbe(addr netip.Addr, probe holdfast.HTTPProbe) func(context.Context) 
 		defer resp.Body.Close()
 		io.Copy(io.Discard, io.LimitReader(resp.Body, 64<<10)) //nolint:errcheck // the status has decided
 		if resp.StatusCode < 200 || resp.StatusCode > 399 {
-			return fmt.Errorf("GET %s answered %d", path, resp.StatusCode)
+			return fmt.Errorf("GET %s returned %d", path, resp.StatusCode)
 		}
 		return nil
 	}

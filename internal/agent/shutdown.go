@@ -53,7 +53,7 @@ func (a *Agent) markLeaving(ctx context.Context) {
 		return nil
 	})
 	if err != nil {
-		a.log.Warn("tell that the machine goes down", "err", err)
+		a.log.Warn("report machine shutdown", "err", err)
 	}
 }
 

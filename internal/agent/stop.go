@@ -202,7 +202,7 @@ func (t *task) fillExit(found container.Status) {
 func exitReason(found container.Status) string {
 	switch {
 	case found.Fenced:
-		return "fenced: the node's lease ran out, as no majority of the members heard it"
+		return "fenced: the node's lease expired because its heartbeats did not reach a quorum"
 	case found.OOM:
 		return "killed: out of memory"
 	case found.ExitCode > 128 && found.ExitCode < 128+65:

@@ -143,7 +143,7 @@ const firstRetry, lastRetry = 100 * time.Millisecond, 10 * time.Second
 // isTransient reports whether err may clear without any change to the service or the node.
 func isTransient(err error) bool {
 	kind := holdfast.KindOf(err)
-	return kind == nil || kind == holdfast.ErrUnavailable
+	return kind == nil || errors.Is(kind, holdfast.ErrUnavailable)
 }
 
 // run runs the lifecycle of a new replica.
@@ -261,7 +261,7 @@ func (t *task) handleVerdict(v verdict) bool {
 	switch {
 	case marked && (starting || !t.status.Unhealthy):
 		t.status.Unhealthy, t.status.Ready = true, false
-		t.setReady(true, "unhealthy, and served all the same: "+v.detail)
+		t.setReady(true, "unhealthy, but still receiving traffic: "+v.detail)
 	case v.early && t.status.Unhealthy && starting:
 		t.setReady(false, "unhealthy: "+v.detail)
 	case v.early:

@@ -17,7 +17,7 @@ func (a *app) topAdvice(ctx context.Context, app, service string) error {
 		return a.printJSON(all)
 	}
 	if len(all) == 0 {
-		a.note("nothing was measured yet: a replica must have run for some 20 seconds")
+		a.note("no measurements yet: a replica must run for about 20 seconds first")
 		return nil
 	}
 	cores := func(v float64) string { return fmt.Sprintf("%.2f", v) }

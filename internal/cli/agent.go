@@ -76,8 +76,8 @@ func (a *app) agentCommand() *cobra.Command {
 		Long: "The agent serves the API, plans placements, runs the replicas assigned to its node and stores the\n" +
 			"cluster state. It needs root. Containers and their connections keep running when it stops, and the\n" +
 			"next agent adopts them. holdfast up starts an agent if none is running.",
-		Example: "  holdfast agent                               in the foreground; ctrl-c ends it\n" +
-			"  holdfast agent install                       as a systemd unit that starts with the machine\n" +
+		Example: "  holdfast agent                               in the foreground; ctrl-c stops it\n" +
+			"  holdfast agent install                       as a systemd unit that starts at boot\n" +
 			"  holdfast agent --data /srv/hf --http :8080",
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -101,7 +101,7 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringVar(&f.NodeName, "node", "", "name of this node (default: the machine's host name)")
 	fl.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label of this node, for placement; repeat for several")
 	fl.StringVar(&f.Registry, "registry", "", `address of the image registry for docker push; beyond loopback it is open to all; "off" for none (default 127.0.0.1:5050)`)
-	fl.StringVar(&f.Listen, "listen", "", `address for other nodes and remote CLIs; "off" for a node that stays alone (default :7443)`)
+	fl.StringVar(&f.Listen, "listen", "", `address for other nodes and remote CLIs; "off" for a standalone node (default :7443)`)
 	fl.StringVar(&f.Advertise, "advertise", "", "IP address at which other nodes reach this one (default: the machine's outgoing address)")
 	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a cluster member to join; ignored once this node has joined")
 	fl.StringVar(&f.Token, "token", "", "join token from holdfast cluster token")

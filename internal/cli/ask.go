@@ -19,7 +19,7 @@ func (a *app) confirm(question string) error {
 // includes otherwise.
 func (a *app) agree(question, flag, otherwise string) error {
 	if !isTerminal(a.Stdin) {
-		return usage("%s Nobody can answer here, as standard input is no terminal: %s does it without asking", question, flag)
+		return usage("%s Cannot prompt, because standard input is not a terminal: use %s to skip the confirmation", question, flag)
 	}
 	fmt.Fprintf(a.Stderr, "%s [y/N] ", question)
 	answer, err := bufio.NewReader(a.Stdin).ReadString('\n')

@@ -97,7 +97,7 @@ func (b *progressView) service(st style, now time.Time, frame int, s *api.Servic
 	}
 	head := fmt.Sprintf(" %s %-14s %-9s  release %d  %s", mark, s.Name, count, s.Release, phaseText(s))
 	if state != api.VerdictFailed && s.Backoff.Until.After(now) {
-		head += "  " + st.red("next try in "+age(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
+		head += "  " + st.red("retry in "+age(s.Backoff.Until.Sub(now))+": "+s.Backoff.Reason)
 	} else if why != "" {
 		head += "  " + st.red(why)
 	}

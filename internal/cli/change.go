@@ -115,18 +115,18 @@ func (a *app) noteChangedFiles(ctx context.Context, services []string) {
 		}
 		for _, f := range spec.Files {
 			if !slices.Contains(releases[0].Spec.Files, f) {
-				a.note("%s %s of service %s has changed, and a restart keeps what was deployed: give holdfast up", a.errStyle().yellow("note:"), f.Name, spec.Name)
+				a.note("%s %s of service %s has changed, but a restart uses the deployed version: run holdfast up", a.errStyle().yellow("note:"), f.Name, spec.Name)
 			}
 		}
 	}
 }
 
 func (a *app) pauseCommand() *cobra.Command {
-	return a.simpleVerb("pause SERVICE...", "Hold the rollout of a service where it is", func() serviceCall { return a.api().Pause })
+	return a.simpleVerb("pause SERVICE...", "Pause a service's rollout", func() serviceCall { return a.api().Pause })
 }
 
 func (a *app) resumeCommand() *cobra.Command {
-	return a.simpleVerb("resume SERVICE...", "Let the rollout of a paused service go on", func() serviceCall { return a.api().Resume })
+	return a.simpleVerb("resume SERVICE...", "Resume a paused rollout", func() serviceCall { return a.api().Resume })
 }
 
 func (a *app) promoteCommand() *cobra.Command {

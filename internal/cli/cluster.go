@@ -2,7 +2,6 @@ package cli
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -28,8 +27,8 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 		Use: "token", Short: "Print a join command with a single-use join token",
 		Long: "The token admits one machine and is shown only once. It contains a secret and the fingerprint that\n" +
 			"the joining machine uses to verify the cluster.",
-		Example: "  holdfast cluster token                       the cluster chooses whether the machine holds its state\n" +
-			"  holdfast cluster token --role worker --ttl 10m  a machine that never holds it",
+		Example: "  holdfast cluster token                       the cluster chooses the node's role\n" +
+			"  holdfast cluster token --role worker --ttl 10m  join as a worker",
 		Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if role != "" && role != string(holdfast.RoleMember) && role != string(holdfast.RoleWorker) {
@@ -42,7 +41,7 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 			if a.json {
 				return a.printJSON(t)
 			}
-			a.note("good once, until %s; on the machine that is to join:", t.Expires.Local().Format(time.DateTime))
+			a.note("single-use token, valid until %s; run this on the new node:", t.Expires.Local().Format(time.DateTime))
 			if t.Warning != "" {
 				a.note("%s", t.Warning)
 			}
@@ -103,11 +102,11 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 func survives(members, alive int) string {
 	switch spare := alive - (members/2 + 1); {
 	case spare < 0:
-		return "no majority: nothing new is decided until one is back"
+		return "no quorum: the cluster state cannot change until quorum is restored"
 	case spare == 0:
-		return "survives the loss of none of them"
+		return "tolerates no member failure"
 	default:
-		return fmt.Sprintf("survives the loss of %d of them", spare)
+		return "tolerates " + plural(spare, "member failure")
 	}
 }
 

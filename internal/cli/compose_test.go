@@ -63,7 +63,7 @@ func TestAnyway(t *testing.T) {
 		r.ok(strings.Fields(args)...)
 	}
 	got := r.run("ps", "--orphans=false")
-	if want := `invalid argument "false" for "--orphans" flag: it is always true here (see holdfast ps --help)`; got.code != exitUsage || lastMessage(got.errout) != want {
+	if want := `invalid argument "false" for "--orphans" flag: only true is supported (see holdfast ps --help)`; got.code != exitUsage || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	if out := r.ok("up", "--help"); strings.Contains(out, "quiet-pull") {
@@ -174,7 +174,7 @@ func TestPsForScripts(t *testing.T) {
 	for args, want := range map[string]string{
 		"--filter health=good":   "--filter health=good: want status=STATUS",
 		"--status fine":          "--status fine: want created, running, exited or unknown",
-		"--format {{.Command}}":  "--format {{.Command}}: there is CreatedAt, ExitCode, Health, ID, Image, Name, Names, Ports, Project, Publishers, RunningFor, Service, State, Status",
+		"--format {{.Command}}":  "--format {{.Command}}: available fields: CreatedAt, ExitCode, Health, ID, Image, Name, Names, Ports, Project, Publishers, RunningFor, Service, State, Status",
 		"--format {{.Name}}{{if": `--format {{.Name}}{{if: template: --format:1: unclosed action`,
 	} {
 		if got := r.run(append([]string{"ps"}, strings.Fields(args)...)...); got.code != exitUsage || lastMessage(got.errout) != want {
@@ -212,7 +212,7 @@ func TestListsOfAnApp(t *testing.T) {
 		}
 	}
 	golden(t, "lists.txt", r.ok("ls", "-a")+r.ok("images")+r.ok("volumes"))
-	if got := r.run("port", "web", "443"); got.code != exitNotFound || lastMessage(got.errout) != "service web publishes no port 443/tcp: there is 80/tcp" {
+	if got := r.run("port", "web", "443"); got.code != exitNotFound || lastMessage(got.errout) != "service web publishes no port 443/tcp: published ports: 80/tcp" {
 		t.Errorf("port that is not there: %d %s", got.code, got.errout)
 	}
 }
@@ -272,7 +272,7 @@ func TestBuildArgs(t *testing.T) {
 func TestPush(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
-	if got := r.run("push"); got.code != exitNotFound || !strings.Contains(got.errout, "no service of arcade is built here and has an image: that names a registry") {
+	if got := r.run("push"); got.code != exitNotFound || !strings.Contains(got.errout, "no service of arcade has both a build section and an image: that names a registry") {
 		t.Errorf("with nothing to push: %d %s", got.code, got.errout)
 	}
 	r.project.Sources["api"] = holdfast.ImageSource{Ref: "r.test/api", Name: "r.test/api:2", Build: &holdfast.BuildSource{Tags: []string{"absent/api"}}}
@@ -443,7 +443,7 @@ func TestWatchRules(t *testing.T) {
 		{nil, "nothing to watch: no service of arcade has develop.watch"},
 		{
 			map[string][]holdfast.WatchRule{"web": {rule}},
-			"service web: develop.watch: sync+restart /src: the service is not built here: mount the files, and use restart",
+			"service web: develop.watch: sync+restart /src: the service has no build section: mount the files, and use restart",
 		},
 		{map[string][]holdfast.WatchRule{"api": {{Path: "/nosuch", Action: "rebuild"}}}, "watch /nosuch: lstat /nosuch: no such file or directory"},
 		{map[string][]holdfast.WatchRule{"api": {{Path: "/mounted/src", Action: "sync", Target: "/src"}}}, "nothing to watch: no service of arcade has develop.watch"},

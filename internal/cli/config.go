@@ -28,7 +28,7 @@ func (a *app) configCommand() *cobra.Command {
 		Short: "Print the merged and resolved Compose file",
 		Long: "Loads the Compose files as up does and prints them as one valid file, with variables and env files\n" +
 			"resolved. Secret contents are omitted. Needs no agent.",
-		Example: "  holdfast config -q && echo the file is all right\n" +
+		Example: "  holdfast config -q && echo the file is valid\n" +
 			"  holdfast config -o merged.yaml        one Compose file, without variables\n" +
 			"  holdfast config --explain             what will run",
 		Args: args(0, -1),

@@ -43,7 +43,7 @@ func (a *app) contexts() (contexts, error) {
 	if home := a.Getenv("HOME"); home != "" {
 		return contexts{filepath.Join(home, ".config", "holdfast")}, nil
 	}
-	return contexts{}, holdfast.Errorf(holdfast.ErrInvalid, "no place for contexts: set HOME or XDG_CONFIG_HOME")
+	return contexts{}, holdfast.Errorf(holdfast.ErrInvalid, "cannot locate the contexts directory: set HOME or XDG_CONFIG_HOME")
 }
 
 func (c contexts) path(name string) string {
@@ -83,7 +83,7 @@ func (c contexts) write(name string, pass *cluster.Context) error {
 		err = durable.Write(c.path(name), pass.Encode())
 	}
 	if err != nil {
-		return fmt.Errorf("keep context %s: %w", name, err)
+		return fmt.Errorf("save context %s: %w", name, err)
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func choose(flagSocket, flagContext, flagNode, envSocket, envContext, inUse stri
 	name := inUse
 	switch {
 	case flagSocket != "" && flagContext+flagNode != "":
-		return choice{}, usage("--socket is for the agent on this machine: it cannot go with --context or --node")
+		return choice{}, usage("--socket selects the local agent: it cannot be used with --context or --node")
 	case flagSocket != "":
 		name = localContext
 	case flagContext != "":
@@ -143,7 +143,7 @@ func choose(flagSocket, flagContext, flagNode, envSocket, envContext, inUse stri
 		name = localContext
 	}
 	if name == localContext && flagNode != "" {
-		return choice{}, usage("--node %s: name the context whose node it is: --context, HOLDFAST_CONTEXT or holdfast context use", flagNode)
+		return choice{}, usage("--node %s: requires a context: set one with --context, HOLDFAST_CONTEXT or holdfast context use", flagNode)
 	}
 	if _, _, err := net.SplitHostPort(flagNode); flagNode != "" && err != nil {
 		return choice{}, usage("--node %s: want HOST:PORT", flagNode)
@@ -168,7 +168,7 @@ func (a *app) isRemote() bool {
 // requireLocal returns an error if a local-only command was given a context.
 func (a *app) requireLocal(what string) error {
 	if a.context+a.node != "" && a.isRemote() {
-		return usage("%s is about this machine: it takes no --context and no --node", what)
+		return usage("%s acts on this machine only: it cannot be used with --context or --node", what)
 	}
 	return nil
 }
@@ -193,7 +193,7 @@ func (a *app) connect() *api.Client {
 	}
 	now := a.Now()
 	if now.After(pass.Expires()) {
-		return failing(holdfast.Errorf(holdfast.ErrForbidden, "the certificate in context %s ended at %s: ask an admin for another (holdfast cluster user add %s --replace)",
+		return failing(holdfast.Errorf(holdfast.ErrForbidden, "the certificate in context %s expired at %s: ask an admin for a new one (holdfast cluster user add %s --replace)",
 			c.context, pass.Expires().UTC().Format(time.RFC3339), pass.User))
 	}
 	if now.After(pass.RenewAt()) {
@@ -228,7 +228,7 @@ func (a *app) renew(all contexts, c choice, pass *cluster.Context) *cluster.Cont
 		err = all.write(c.context, next)
 	}
 	if err != nil {
-		a.note("%s the certificate in context %s ends at %s and was not renewed: %v", a.errStyle().yellow("note:"), c.context, pass.Expires().Local().Format(time.DateTime), err)
+		a.note("%s the certificate in context %s expires at %s and was not renewed: %v", a.errStyle().yellow("note:"), c.context, pass.Expires().Local().Format(time.DateTime), err)
 		return pass
 	}
 	return next
@@ -301,7 +301,7 @@ func (a *app) contextAddCommand() *cobra.Command {
 				return fmt.Errorf("read %s: %w", given[1], err)
 			}
 			if old, err := all.read(name); err == nil && old.Cluster != pass.Cluster {
-				return holdfast.Errorf(holdfast.ErrConflict, "context %s is of another cluster: give another name, or holdfast context rm %s first", name, name)
+				return holdfast.Errorf(holdfast.ErrConflict, "context %s belongs to a different cluster: choose another name, or run holdfast context rm %s first", name, name)
 			}
 			if err := all.write(name, pass); err != nil {
 				return err
@@ -310,7 +310,7 @@ func (a *app) contextAddCommand() *cobra.Command {
 			if use {
 				return all.use(name)
 			}
-			a.note("use it with --context %s, or always: holdfast context use %s", name, name)
+			a.note("use it with --context %s, or make it the default: holdfast context use %s", name, name)
 			return nil
 		},
 	}

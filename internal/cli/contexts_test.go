@@ -26,9 +26,9 @@ func TestChoose(t *testing.T) {
 		{what: "local by flag", context: "local", envOther: "test", inUse: "prod", want: "local "},
 		{what: "a socket by flag", socket: "/s", envOther: "test", inUse: "prod", want: "local "},
 		{what: "a node of the one in use", node: "10.0.0.1:7443", inUse: "prod", want: "prod 10.0.0.1:7443"},
-		{what: "a node of nothing", node: "10.0.0.1:7443", inUse: "local", want: "--node 10.0.0.1:7443: name the context whose node it is: --context, HOLDFAST_CONTEXT or holdfast context use"},
+		{what: "a node of nothing", node: "10.0.0.1:7443", inUse: "local", want: "--node 10.0.0.1:7443: requires a context: set one with --context, HOLDFAST_CONTEXT or holdfast context use"},
 		{what: "no port", node: "10.0.0.1", inUse: "prod", want: "--node 10.0.0.1: want HOST:PORT"},
-		{what: "a socket and a context", socket: "/s", context: "prod", inUse: "local", want: "--socket is for the agent on this machine: it cannot go with --context or --node"},
+		{what: "a socket and a context", socket: "/s", context: "prod", inUse: "local", want: "--socket selects the local agent: it cannot be used with --context or --node"},
 	} {
 		c, err := choose(tt.socket, tt.context, tt.node, tt.envSocket, tt.envOther, tt.inUse)
 		got := c.context + " " + c.node
@@ -165,7 +165,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		t.Error("not renewed")
 	}
 	r.env.Now = func() time.Time { return time.Now().Add(100 * 24 * time.Hour) }
-	if got := r.run("ps"); got.code != exitForbidden || !strings.Contains(got.errout, "the certificate in context prod ended at") {
+	if got := r.run("ps"); got.code != exitForbidden || !strings.Contains(got.errout, "the certificate in context prod expired at") {
 		t.Errorf("one that ended: %d %s", got.code, got.errout)
 	}
 }
@@ -188,22 +188,22 @@ func TestMistakesWithContexts(t *testing.T) {
 		{"cluster user add eve", 2, `--role : want admin, deployer or viewer`},
 		{"cluster user add eve --role root", 2, `--role root: want admin, deployer or viewer`},
 		{"cluster user add e/ve --role viewer", 2, `user "e/ve": want letters, digits and . _ @ -, at most 63`},
-		{"cluster user add bob --role viewer --for soon", 2, `--for soon: want days like 90d, or a duration of a minute at least, like 12h`},
+		{"cluster user add bob --role viewer --for soon", 2, `--for soon: want days like 90d, or a duration of at least a minute, like 12h`},
 		{"cluster user set bob --role viewer", 3, "no user bob; `holdfast cluster user ls` lists them"},
-		{"cluster user set ada", 2, "say what is to change: --role, --app or --all-apps"},
+		{"cluster user set ada", 2, "nothing to change: use --role, --app or --all-apps"},
 		{"cluster user set ada --role root", 2, "--role root: want admin, deployer or viewer"},
-		{"cluster user set ada --app shop --all-apps", 2, "--all-apps and --app exclude each other"},
+		{"cluster user set ada --app shop --all-apps", 2, "--all-apps cannot be used with --app"},
 		{"cluster user rm bob", 3, "no user bob; `holdfast cluster user ls` lists them"},
 		{"context add local ada.context", 2, `context "local": want letters, digits and . _ @ -, at most 63, and not "local"`},
 		{"context add ../x ada.context", 2, `context "../x": want letters, digits and . _ @ -, at most 63, and not "local"`},
 		{"context add test nosuchfile", 2, `read context: open nosuchfile: no such file or directory`},
 		{"context add test empty", 2, "read empty: not a context: want the file that `holdfast cluster user add` wrote"},
-		{"context add prod eve.context", 4, `context prod is of another cluster: give another name, or holdfast context rm prod first`},
+		{"context add prod eve.context", 4, `context prod belongs to a different cluster: choose another name, or run holdfast context rm prod first`},
 		{"context use prd", 3, `no context "prd": did you mean prod?`},
 		{"context rm prd", 3, `no context "prd": did you mean prod?`},
 		{"ps --context prd", 3, `no context "prd": did you mean prod?`},
 		{"ps --context ../x", 2, `context "../x": want letters, digits and . _ @ -, at most 63, and not "local"`},
-		{"trust --print --context prod", 2, `trust is about this machine: it takes no --context and no --node`},
+		{"trust --print --context prod", 2, `trust acts on this machine only: it cannot be used with --context or --node`},
 		{"audit --since yesterday", 2, `--since yesterday: want a duration like 10m or a time like 2026-01-02T15:04:05Z`},
 		{"audit --tail few", 2, `--tail few: want a number of entries, or all`},
 	} {

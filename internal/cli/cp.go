@@ -30,7 +30,7 @@ func (a *app) cpCommand() *cobra.Command {
 			from, to := parseLocation(given[0]), parseLocation(given[1])
 			switch {
 			case from.replica != "" && to.replica != "":
-				return usage("copy from replica to replica: copy to a file here first, or pipe one into the other with -")
+				return usage("cannot copy between replicas: copy to a local file first, or pipe one cp into another with -")
 			case from.replica == "" && to.replica == "":
 				return usage("neither %q nor %q is in a replica: want REPLICA:PATH on one side", given[0], given[1])
 			case to.replica != "":
@@ -80,7 +80,7 @@ func (a *app) copyOut(ctx context.Context, from location, target string) error {
 	dir, name := target, ""
 	if info, err := os.Stat(target); err != nil || !info.IsDir() {
 		if strings.HasSuffix(target, "/") {
-			return usage("%s is no directory here", target)
+			return usage("%s is not a local directory", target)
 		}
 		dir, name = path.Split(target)
 	}
@@ -114,7 +114,7 @@ func (a *app) copyIn(ctx context.Context, source string, to location) error {
 	}
 	if !isDir {
 		if strings.HasSuffix(to.path, "/") {
-			return usage("%s is no directory in %s", to.path, r.ID)
+			return usage("%s is not a directory in %s", to.path, r.ID)
 		}
 		dir, name = path.Split(to.path)
 	}
@@ -136,7 +136,7 @@ func (a *app) remoteDir(ctx context.Context, replica, path string) (bool, error)
 	defer in.Close()
 	h, err := tar.NewReader(in).Next()
 	if err != nil {
-		return false, holdfast.Errorf(holdfast.ErrUnavailable, "look at %s in %s: %w", path, replica, err)
+		return false, holdfast.Errorf(holdfast.ErrUnavailable, "stat %s in %s: %w", path, replica, err)
 	}
 	return h.Typeflag == tar.TypeDir, nil
 }

@@ -26,8 +26,8 @@ func (a *app) downCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "down",
 		Short: "Stop and remove the app; volumes are kept by default",
-		Example: "  holdfast down              stop the app here, draining what is in flight\n" +
-			"  holdfast down --volumes    and delete its data, also if it is down already",
+		Example: "  holdfast down              stop this directory's app, draining in-flight requests\n" +
+			"  holdfast down --volumes    also delete its data, even if it is already down",
 		Args: args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			name, err := a.appName(cmd.Context())
@@ -36,11 +36,11 @@ func (a *app) downCommand() *cobra.Command {
 			}
 			switch {
 			case f.volumes && f.detach:
-				return usage("--volumes cannot go with --detach: volumes are deleted once the app is gone")
+				return usage("--volumes cannot be used with --detach: volumes are deleted once the app is gone")
 			case f.rmi != "" && f.detach:
-				return usage("--rmi cannot go with --detach: images are removed once the app is gone")
+				return usage("--rmi cannot be used with --detach: images are removed once the app is gone")
 			case f.rmi != "" && f.rmi != "all" && f.rmi != "local":
-				return usage("--rmi %s: want all, or local for those that were built for the app alone", f.rmi)
+				return usage("--rmi %s: want all, or local for images built only for this app", f.rmi)
 			}
 			return a.down(cmd.Context(), name, f)
 		},

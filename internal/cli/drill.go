@@ -70,8 +70,8 @@ func (a *app) drillCommand() *cobra.Command {
 			"are refused at once; after a real power cut they would hang until the node is declared dead.",
 		Example: "  holdfast drill web\n" +
 			"  holdfast drill web --url http://127.0.0.1:8080/health --rate 200\n" +
-			"  holdfast drill db             a service without a route: how long its replacement takes\n" +
-			"  holdfast drill web --on n2    what the death of node n2 does to web",
+			"  holdfast drill db             a service without a route: measure the time to replacement\n" +
+			"  holdfast drill web --on n2    measure how a failure of node n2 affects web",
 		Args:              args(1, 1),
 		ValidArgsFunction: a.completeServices,
 		RunE:              func(cmd *cobra.Command, names []string) error { return a.drill(cmd.Context(), names[0], d) },
@@ -117,7 +117,7 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 	ask := load.Get(client, d.url, http.Header{"Host": {d.host}})
 	if d.url != "" {
 		if err := ask(ctx); err != nil {
-			return holdfast.Errorf(holdfast.ErrUnavailable, "%s fails before anything is killed, so nothing was: %w; name another by --url", d.url, err)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "nothing was killed: %s is already failing: %w; choose another URL with --url", d.url, err)
 		}
 	}
 	asking, stop := context.WithCancel(ctx)
@@ -153,7 +153,7 @@ func (a *app) checkDrill(ctx context.Context, victim api.ReplicaView, d drill, o
 	switch out.Promised, err = a.predictedOutcome(ctx, victim, fault); {
 	case err != nil:
 	case out.Promised == nil:
-		err = holdfast.Errorf(holdfast.ErrInvalid, "service %s is no server: nobody notices when its replicas end", victim.Service)
+		err = holdfast.Errorf(holdfast.ErrInvalid, "service %s is not a server: it has no clients for a drill to measure", victim.Service)
 	case d.on != "":
 		out.Killed, err = a.mayKillNode(ctx, victim, d)
 	default:
@@ -169,9 +169,9 @@ func (d drill) checkHarm(service string, p *api.FaultOutcome) error {
 	case d.force || p != nil && p.Safe:
 		return nil
 	case p == nil:
-		return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: %s is at work there; --force does it nevertheless", service)
+		return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: job %s is running there; use --force to kill it anyway", service)
 	}
-	return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: holdfast safety says of %s when %s: lost is %s; clients wait %s; --force does it nevertheless",
+	return holdfast.Errorf(holdfast.ErrConflict, "nothing was killed: holdfast safety predicts for %s when %s: lost: %s; clients wait %s; use --force to run the drill anyway",
 		service, p.Fault, p.Lost, p.Until)
 }
 
@@ -295,7 +295,7 @@ func (a *app) awaitReplaced(ctx context.Context, victim api.ReplicaView, before 
 			return nil
 		}
 		if time.Since(begin) > within {
-			return holdfast.Errorf(holdfast.ErrUnavailable, "%s: not replaced within %s: `holdfast ps` says why", strings.Join(out.Killed, ", "), within)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "%s: not replaced within %s: see `holdfast ps`", strings.Join(out.Killed, ", "), within)
 		}
 		if err := pause.For(ctx, drillLook); err != nil {
 			return err
@@ -323,18 +323,18 @@ func (a *app) report(d *drillResult) error {
 			a.printf("killed %s; replaced after %s by %s\n", strings.Join(d.Killed, ", "), d.Took.Std().Round(time.Millisecond), strings.Join(d.By, ", "))
 		}
 		if d.Asked != "" {
-			a.printf("of %d requests to %s failed %d; the slowest took %s\n", d.Requests, d.Asked, d.Failed, d.Longest.Std().Round(time.Millisecond))
+			a.printf("sent %d requests to %s, %d failed; the slowest took %s\n", d.Requests, d.Asked, d.Failed, d.Longest.Std().Round(time.Millisecond))
 			for what, n := range d.Failures {
 				a.printf("  %d × %s\n", n, what)
 			}
 		}
 		if d.Sessions > 0 {
-			a.printf("lost %d of %s that it watched\n", d.Gone, plural(d.Sessions, "session"))
+			a.printf("lost %d of %s tracked\n", d.Gone, plural(d.Sessions, "session"))
 		}
-		a.printf("holdfast safety said: lost is %s; clients wait %s\n", d.Promised.Lost, d.Promised.Until)
+		a.printf("holdfast safety predicted: lost: %s; clients wait %s\n", d.Promised.Lost, d.Promised.Until)
 	}
 	if lost && d.Promised.Safe {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "something was lost that was said to be safe")
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the drill caused a loss that holdfast safety did not predict")
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []a
 		return err
 	}
 	begin := time.Now()
-	a.note("killed node %s; it comes back by itself in %s", out.Node, dead)
+	a.note("killed node %s; it restarts automatically in %s", out.Node, dead)
 	if err := a.awaitReplaced(ctx, victim, before, begin, dead+drillWait, out); err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (a *app) strikeNode(ctx context.Context, victim api.ReplicaView, before []a
 	}
 	for !a.isBack(ctx, out.Node) {
 		if time.Since(begin) > dead+drillWait {
-			return holdfast.Errorf(holdfast.ErrUnavailable, "node %s is not back after %s: the log of its agent says why", out.Node, dead+drillWait)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "node %s is not back after %s: see its agent's log", out.Node, dead+drillWait)
 		}
 		if err := pause.For(ctx, 10*drillLook); err != nil {
 			return err

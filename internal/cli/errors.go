@@ -65,7 +65,7 @@ func exitCode(err error) int {
 	if errors.Is(err, context.Canceled) {
 		return exitInterrupted
 	}
-	switch holdfast.KindOf(err) {
+	switch holdfast.KindOf(err) { //nolint:errorlint // KindOf returns the sentinel itself
 	case holdfast.ErrInvalid:
 		return exitUsage
 	case holdfast.ErrNotFound:
@@ -142,10 +142,10 @@ func flagError(cmd *cobra.Command, err error) error {
 
 // composeAlternatives maps unsupported docker compose commands to their alternatives.
 var composeAlternatives = map[string]string{
-	"commit":  "what is not in the image's Dockerfile is gone with the next release: put it there",
+	"commit":  "changes to a container are lost with the next release: put them in the Dockerfile",
 	"export":  "holdfast cp SERVICE:/ - writes a replica's files as a tar",
-	"publish": "keep the Compose file in Git, or wherever others find it",
-	"unpause": "holdfast resume lets a rollout go on, holdfast kill --signal CONT a program",
+	"publish": "share the Compose file through Git or similar",
+	"unpause": "use holdfast resume for a rollout, or holdfast kill --signal CONT for a process",
 }
 
 // unknownCommand handles the arguments of a command that only groups subcommands.

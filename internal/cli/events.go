@@ -17,7 +17,7 @@ func (a *app) eventsCommand() *cobra.Command {
 		Use:   "events [SERVICE]",
 		Short: "Print cluster events",
 		Example: "  holdfast events -n 20        the last 20\n" +
-			"  holdfast events -f web       those of one service, as they happen",
+			"  holdfast events -f web       follow the events of one service",
 		Args:              args(0, 1),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {

@@ -29,7 +29,7 @@ func (a *app) execCommand() *cobra.Command {
 			"replica; SERVICE.2 selects slot 2. On a terminal, standard input and a TTY are attached by default.\n" +
 			"Exit code 127 means the program was not found; 126 means it is not executable.",
 		Example: "  holdfast exec web sh                           a shell in a replica of web\n" +
-			"  holdfast exec -T db pg_dump -U arcade > dump    no terminal: bytes as they are\n" +
+			"  holdfast exec -T db pg_dump -U arcade > dump    no TTY: output is unmodified\n" +
 			"  holdfast exec -u nobody -w /srv -e A=1 web.2 env",
 		Args:              args(2, -1),
 		ValidArgsFunction: a.complete(1, a.replicaNames),
@@ -80,7 +80,7 @@ func (a *app) terminal(f *execFlags) error {
 	here := isTerminal(a.Stdin)
 	switch {
 	case f.tty && f.noTTY:
-		return usage("--tty cannot go with --no-tty")
+		return usage("--tty cannot be used with --no-tty")
 	case f.tty && f.asked && f.interactive && !here:
 		return usage("-it needs a terminal as standard input: leave out -t to send a file or pipe")
 	case f.tty && !here:

@@ -128,7 +128,7 @@ func noopFlags(cmd *cobra.Command, flags ...string) {
 		if !both {
 			short, long = "", name
 		}
-		f := cmd.Flags().VarPF(only(!no), long, short, "changes nothing: it is so anyway")
+		f := cmd.Flags().VarPF(only(!no), long, short, "has no effect: this is always the behaviour")
 		f.NoOptDefVal, f.Hidden = "true", true
 	}
 }
@@ -139,7 +139,7 @@ type only bool
 // Set implements pflag.Value.
 func (o only) Set(text string) error {
 	if b, err := strconv.ParseBool(text); err != nil || b != bool(o) {
-		return fmt.Errorf("it is always %t here", bool(o))
+		return fmt.Errorf("only %t is supported", bool(o))
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ import (
 type format string
 
 func (f *format) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar((*string)(f), "format", "", "for scripts made for docker compose: json or a Go template, with its fields")
+	cmd.Flags().StringVar((*string)(f), "format", "", "docker compose compatible output: json or a Go template")
 }
 
 // custom reports whether f selects something other than the default output.
@@ -52,7 +52,7 @@ func printRows[T any](a *app, f format, list bool, rows []T) error {
 	add := func(row any) error {
 		var line strings.Builder
 		if err := t.Execute(&line, row); err != nil {
-			return usage("--format %s: there is %s", f, strings.Join(names, ", "))
+			return usage("--format %s: available fields: %s", f, strings.Join(names, ", "))
 		}
 		if !inTable {
 			a.printf("%s\n", &line)

@@ -64,7 +64,7 @@ func parsePorts(texts []string) ([]portPair, error) {
 func parsePort(text string, least uint64) (uint16, error) {
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || n < least {
-		return 0, fmt.Errorf("no port: %q", text)
+		return 0, fmt.Errorf("invalid port %q", text)
 	}
 	return uint16(n), nil
 }

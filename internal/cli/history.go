@@ -16,7 +16,7 @@ func (a *app) historyCommand() *cobra.Command {
 		Use:   "history [SERVICE]",
 		Short: "List releases and their outcomes",
 		Example: "  holdfast history          all services\n" +
-			"  holdfast history web      one",
+			"  holdfast history web      one service",
 		Args:              args(0, 1),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -95,7 +95,7 @@ func (a *app) rollbackCommand() *cobra.Command {
 		Short: "Roll back to an earlier release without dropping requests",
 		Long: "Rolls a service back to RELEASE, or by default to the last release whose rollout completed. Without\n" +
 			"SERVICE, it rolls back every service that has an earlier release.",
-		Example: "  holdfast rollback web        to the release before\n" +
+		Example: "  holdfast rollback web        to the previous release\n" +
 			"  holdfast rollback web 3      to release 3 (see holdfast history web)",
 		Args:              args(0, 2),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
@@ -104,7 +104,7 @@ func (a *app) rollbackCommand() *cobra.Command {
 			if len(given) == 2 {
 				n, err := strconv.Atoi(given[1])
 				if err != nil || n < 1 {
-					return usage("release %q: want a number from 1, as holdfast history %s lists them", given[1], given[0])
+					return usage("release %q: want a number from 1, as listed by holdfast history %s", given[1], given[0])
 				}
 				release = n
 			}

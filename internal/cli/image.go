@@ -279,7 +279,7 @@ func (f *buildFlags) apply(a *app, p *Project) error {
 
 func (a *app) buildAll(ctx context.Context, p *Project, f upFlags) error {
 	if len(p.Sources) == 0 {
-		return holdfast.Errorf(holdfast.ErrNotFound, "no service of %s is built: all images come from registries", p.Name)
+		return holdfast.Errorf(holdfast.ErrNotFound, "no service of %s has a build section: all images come from registries", p.Name)
 	}
 	screen := a.show(p.Name)
 	refs := map[string]string{}
@@ -339,7 +339,7 @@ func (a *app) pushAll(ctx context.Context, p *Project, lenient bool) error {
 		}
 	}
 	if len(refs) == 0 {
-		return holdfast.Errorf(holdfast.ErrNotFound, "nothing to push: no service of %s is built here and has an image: that names a registry", p.Name)
+		return holdfast.Errorf(holdfast.ErrNotFound, "nothing to push: no service of %s has both a build section and an image: that names a registry", p.Name)
 	}
 	screen := a.show(p.Name)
 	defer screen.close()

@@ -238,7 +238,7 @@ func (a *app) tag(ctx context.Context, img api.Image, names []string) error {
 			err = a.api().Tag(ctx, img.Name, name)
 		}
 		if err != nil {
-			return fmt.Errorf("tag it %s: %w", name, err)
+			return fmt.Errorf("tag image as %s: %w", name, err)
 		}
 	}
 	return nil

@@ -125,7 +125,7 @@ func TestUpLeavesTheUnitAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := r.run("up")
-	const want = "no agent answers on " + defaultSocket + ", and systemd is to run it: systemctl start holdfast"
+	const want = "no agent is listening on " + defaultSocket + ", and systemd manages it: systemctl start holdfast"
 	if got.code != exitUnavailable || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}

@@ -165,7 +165,7 @@ func (a *app) awaitRun(ctx context.Context, app, job string, revision int64, bef
 			}
 		}
 	}
-	return api.ReplicaView{}, holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while job %s ran", app, job)
+	return api.ReplicaView{}, holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while job %s was running", app, job)
 }
 
 // printRun prints a run's output until it ends.

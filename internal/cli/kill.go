@@ -25,7 +25,7 @@ func (a *app) killCommand() *cobra.Command {
 			"down until start or up.",
 		Example: "  holdfast kill web            kill one replica of web; another takes over\n" +
 			"  holdfast kill --all web      kill all of them at once\n" +
-			"  holdfast kill -s HUP web.2   have one replica read its configuration again",
+			"  holdfast kill -s HUP web.2   make one replica reload its configuration",
 		Args:              args(0, -1),
 		ValidArgsFunction: a.complete(-1, a.replicaNames),
 		RunE: func(cmd *cobra.Command, refs []string) error {

@@ -28,9 +28,9 @@ func (a *app) logsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "logs [SERVICE|REPLICA...]",
 		Short: "Print the logs of replicas, merged by time",
-		Example: "  holdfast logs -f                    everything of the app, as it comes\n" +
+		Example: "  holdfast logs -f                    follow the logs of the whole app\n" +
 			"  holdfast logs --since 10m api       the last ten minutes of one service\n" +
-			"  holdfast logs -n 20 -t web.2        the last 20 lines of one replica, with their times",
+			"  holdfast logs -n 20 -t web.2        the last 20 lines of one replica, with timestamps",
 		Args:              args(0, -1),
 		ValidArgsFunction: a.complete(-1, a.replicaNames),
 		RunE: func(cmd *cobra.Command, refs []string) error {
@@ -124,7 +124,7 @@ func parseTimes(from, to string, follow bool, now time.Time) (since, until time.
 		return since, until, usage("--until %s: %s", to, want)
 	}
 	if to != "" && follow {
-		return since, until, usage("--until cannot go with --follow")
+		return since, until, usage("--until cannot be used with --follow")
 	}
 	return since, until, nil
 }
@@ -142,7 +142,7 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 			return t, nil
 		}
 	}
-	return time.Time{}, fmt.Errorf("no time: %q", text)
+	return time.Time{}, fmt.Errorf("invalid time %q", text)
 }
 
 func parseTail(text string) (int, error) {
@@ -151,7 +151,7 @@ func parseTail(text string) (int, error) {
 	}
 	var n int
 	if _, err := fmt.Sscanf(text+"\n", "%d\n", &n); err != nil || n < 0 {
-		return 0, fmt.Errorf("no number: %q", text)
+		return 0, fmt.Errorf("invalid number %q", text)
 	}
 	return n, nil
 }

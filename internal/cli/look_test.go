@@ -243,7 +243,7 @@ func TestWhichReplica(t *testing.T) {
 			&holdfast.Status{ID: app + "-web-1-aa", State: holdfast.Running, Ready: true})
 	}
 	got := r.run("exec", "web", "true")
-	if got.code != exitUsage || lastMessage(got.errout) != "web is a service of several apps: name one with --app: one, two" {
+	if got.code != exitUsage || lastMessage(got.errout) != "web is a service in several apps: name one with --app: one, two" {
 		t.Errorf("exit code %d: %s", got.code, got.errout)
 	}
 	r.ok("exec", "-p", "two", "web", "true")

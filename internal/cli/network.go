@@ -68,7 +68,7 @@ func (a *app) networkCreateCommand() *cobra.Command {
 				return err
 			}
 			if slices.ContainsFunc(all, func(has networkInfo) bool { return has.Name == n.Name }) {
-				return holdfast.Errorf(holdfast.ErrConflict, "network %s exists", n.Name)
+				return holdfast.Errorf(holdfast.ErrConflict, "network %s already exists", n.Name)
 			}
 			d := holdfast.Deployment{Name: appOfNetwork(n.Name), Networks: map[string]holdfast.Network{"default": n}}
 			if _, err := a.api().Deploy(cmd.Context(), d, false); err != nil {
@@ -154,7 +154,7 @@ func (a *app) removeNetwork(ctx context.Context, name string) error {
 	case i < 0:
 		return checkName("network", name, a.ownNetworkNames(ctx))
 	case all[i].App != "":
-		return holdfast.Errorf(holdfast.ErrConflict, "network %s is of app %s, and goes with it: holdfast down", name, all[i].App)
+		return holdfast.Errorf(holdfast.ErrConflict, "network %s belongs to app %s and is removed with it: holdfast down", name, all[i].App)
 	case len(all[i].UsedBy) > 0:
 		return holdfast.Errorf(holdfast.ErrConflict, "network %s is in use by %s: take it down first", name, strings.Join(all[i].UsedBy, ", "))
 	}

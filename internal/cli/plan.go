@@ -12,14 +12,14 @@ func (a *app) planCommand() *cobra.Command {
 		Short: "Print the changes that up would make, without applying them",
 		Example: "  holdfast plan\n" +
 			"  holdfast plan --scale web=6\n" +
-			"  holdfast plan --why web      why each replica of web is where it is, or nowhere",
+			"  holdfast plan --why web      explain the placement of web's replicas",
 		Args: args(0, -1),
 		RunE: func(cmd *cobra.Command, services []string) error {
 			switch {
 			case !cmd.Flags().Changed("why"):
 				return a.up(cmd.Context(), f, services)
 			case len(services) > 0 || f.given(cmd):
-				return usage("--why says how things are now: give it one SERVICE, and nothing that up takes")
+				return usage("--why explains the current placement: it takes one SERVICE, and none of the arguments or flags of up")
 			}
 			return a.why(cmd.Context(), why)
 		},

@@ -46,5 +46,5 @@ func (a *app) port(ctx context.Context, ref string, port uint16, protocol string
 		}
 		there = append(there, fmt.Sprintf("%d/%s", p.Target, p.Protocol))
 	}
-	return holdfast.Errorf(holdfast.ErrNotFound, "service %s publishes no port %d/%s: there is %s", r.Service, port, protocol, cmp.Or(strings.Join(there, ", "), "none"))
+	return holdfast.Errorf(holdfast.ErrNotFound, "service %s publishes no port %d/%s: published ports: %s", r.Service, port, protocol, cmp.Or(strings.Join(there, ", "), "none"))
 }

@@ -84,7 +84,7 @@ func (a *app) maybeAppName(ctx context.Context) (string, error) {
 	p, err := a.Load(ctx, opt)
 	if err != nil {
 		// A file that does not load now may have been deployed before: its app can still be named.
-		return "", errors.Join(err, usage("name the app with --app to do without the Compose file"))
+		return "", errors.Join(err, usage("name the app with --app to skip loading the Compose file"))
 	}
 	return p.Name, nil
 }

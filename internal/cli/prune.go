@@ -21,7 +21,7 @@ func (a *app) imagePruneCommand() *cobra.Command {
 			"images, which may have no other copy. Garbage collection removes images of earlier builds after a\n" +
 			"day, and images available from a registry when less than 15% of the disk is free.",
 		Example: "  holdfast image prune\n" +
-			"  holdfast image prune --all --force    ask nothing",
+			"  holdfast image prune --all --force    skip the confirmation",
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.pruneImages(cmd.Context(), all, force) },
 	}
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "include tagged images")
@@ -40,7 +40,7 @@ func (a *app) pruneImages(ctx context.Context, all, force bool) error {
 		images = slices.DeleteFunc(images, func(i api.Image) bool { return !image.IsUnnamed(i.Name) })
 	}
 	if named := unused - len(images); named > 0 {
-		a.note("%s with a name left alone, though unused: --all deletes those, too", plural(named, "image"))
+		a.note("kept %s: use --all to delete tagged images too", plural(named, "unused image"))
 	}
 	if len(images) > 0 && !force {
 		if err := a.imageTable(images).write(a.Stderr); err != nil {
@@ -62,7 +62,7 @@ func (a *app) volumePruneCommand() *cobra.Command {
 			"deployed app refers to it. After holdfast down the app's volumes are unused, so --all deletes its\n" +
 			"data.",
 		Example: "  holdfast volume prune\n" +
-			"  holdfast volume prune --all --force    ask nothing",
+			"  holdfast volume prune --all --force    skip the confirmation",
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.pruneVolumes(cmd.Context(), all, force) },
 	}
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "include named volumes")
@@ -76,7 +76,7 @@ func (a *app) pruneVolumes(ctx context.Context, all, force bool) error {
 		return err
 	}
 	if named > 0 {
-		a.note("%s with a name left alone, though unused: --all deletes those, too", plural(named, "volume"))
+		a.note("kept %s: use --all to delete named volumes too", plural(named, "unused volume"))
 	}
 	if len(found) > 0 && !force {
 		t := newTable("VOLUME", "SIZE", "AGE", "NODE")
@@ -86,7 +86,7 @@ func (a *app) pruneVolumes(ctx context.Context, all, force bool) error {
 		if err := t.write(a.Stderr); err != nil {
 			return err
 		}
-		if err := a.confirm("Delete " + plural(len(found), "volume") + " for good?"); err != nil {
+		if err := a.confirm("Delete " + plural(len(found), "volume") + " permanently?"); err != nil {
 			return err
 		}
 		now, _, err := a.unusedVolumes(ctx, all) // check again: the prompt may have waited for hours

@@ -42,7 +42,7 @@ func TestVolumePruneAsks(t *testing.T) {
 	s.await("removed left-over")
 	s.end()
 	left("shop_db busy named far")
-	if got := r.run("volume", "prune"); got.code != exitOK || !strings.Contains(got.errout, "1 volume with a name") {
+	if got := r.run("volume", "prune"); got.code != exitOK || !strings.Contains(got.errout, "kept 1 unused volume") {
 		t.Errorf("with nothing to do: exit code %d\n%s", got.code, got.errout)
 	}
 	r.ok("volume", "prune", "-a", "-f")
@@ -64,7 +64,7 @@ func TestImagePruneAsks(t *testing.T) {
 	s.typed("y\n")
 	s.await("removed " + build)
 	s.end()
-	if got := r.run("image", "prune"); got.code != exitOK || !strings.Contains(got.errout, "1 image with a name") {
+	if got := r.run("image", "prune"); got.code != exitOK || !strings.Contains(got.errout, "kept 1 unused image") {
 		t.Errorf("with nothing to do: exit code %d\n%s", got.code, got.errout)
 	}
 	r.ok("image", "prune", "-a", "-f")

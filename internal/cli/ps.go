@@ -29,8 +29,8 @@ func (a *app) psCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ps [SERVICE...]",
 		Short: "List replicas and their status",
-		Example: "  holdfast ps              what runs of the app here, or of all apps\n" +
-			"  holdfast ps -a web       also what ended, of service web alone",
+		Example: "  holdfast ps              replicas of this directory's app, or of all apps\n" +
+			"  holdfast ps -a web       replicas of web, including exited ones",
 		Args:              args(0, -1),
 		ValidArgsFunction: a.completeServices,
 		RunE:              func(cmd *cobra.Command, services []string) error { return a.ps(cmd.Context(), f, services) },
@@ -136,7 +136,7 @@ func psNotes(views []api.AppView) []string {
 		out = append(append(out, problemNotes(v.Services, false)...), problemNotes(v.Services, true)...)
 		for _, s := range v.Services {
 			if missingReplicas(&s) > 0 {
-				out = append(out, fmt.Sprintf("%s: %d of %d replicas are nowhere (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Desired, s.Name))
+				out = append(out, fmt.Sprintf("%s: %d of %d replicas are not placed (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Desired, s.Name))
 			}
 			switch {
 			case s.Paused:
@@ -207,7 +207,7 @@ func checkName(noun, name string, known []string, others ...string) error {
 	if near := suggest.Nearest(name, append(others, known...)); near != "" {
 		text += ": did you mean " + near + "?"
 	} else if len(known) > 0 {
-		text += ": there is " + strings.Join(known, ", ")
+		text += ": available: " + strings.Join(known, ", ")
 	}
 	return holdfast.Errorf(holdfast.ErrNotFound, "%s", text)
 }
@@ -309,7 +309,7 @@ func serviceState(now time.Time, s *api.ServiceView) string {
 
 func serviceReason(now time.Time, s *api.ServiceView) string {
 	if s.Backoff.Until.After(now) {
-		return fmt.Sprintf("next try in %s: %s", age(s.Backoff.Until.Sub(now)), s.Backoff.Reason)
+		return fmt.Sprintf("retry in %s: %s", age(s.Backoff.Until.Sub(now)), s.Backoff.Reason)
 	}
 	return cmp.Or(s.Backoff.Reason, s.Rollout.Reason)
 }

@@ -28,7 +28,7 @@ func (a *app) purge(ctx context.Context, data string, force bool) error {
 		if _, err := os.Stat(filepath.Join(data, removedFile)); err == nil {
 			return a.purgeRemoved(ctx, data, force)
 		}
-		return fmt.Errorf("%w; it has to run, as it alone can end containers cleanly: start it first (systemctl start holdfast, or holdfast agent)", err)
+		return fmt.Errorf("%w; the agent must be running to stop containers cleanly: start it first (systemctl start holdfast, or holdfast agent)", err)
 	}
 	if err != nil {
 		return err
@@ -38,8 +38,8 @@ func (a *app) purge(ctx context.Context, data string, force bool) error {
 		return err
 	}
 	if len(nodes) > 1 {
-		return holdfast.Errorf(holdfast.ErrConflict, "this node is one of %d of a cluster, whose apps would be taken down: drain it (holdfast node drain), have "+
-			"another remove it (holdfast node rm), and give this again", len(nodes))
+		return holdfast.Errorf(holdfast.ErrConflict, "this node is part of a %d-node cluster, whose apps would be taken down: drain it (holdfast node drain), "+
+			"remove it from another node (holdfast node rm), then run this command again", len(nodes))
 	}
 	apps, err := a.api().Apps(ctx)
 	if err != nil {
@@ -53,7 +53,7 @@ func (a *app) purge(ctx context.Context, data string, force bool) error {
 	for _, v := range volumes {
 		bytes += v.SizeBytes
 	}
-	question := fmt.Sprintf("Take down %s and delete %s with %s of data, all snapshots, images, certificates and all else in %s?",
+	question := fmt.Sprintf("Take down %s and delete %s with %s of data, all snapshots, images, certificates and everything else in %s?",
 		plural(len(apps), "app"), plural(len(volumes), "volume"), size(bytes), info.DataDir)
 	if !force {
 		if err := a.confirm(question); err != nil {
@@ -78,10 +78,10 @@ const removedFile = "removed"
 func (a *app) purgeRemoved(ctx context.Context, data string, force bool) error {
 	run := filepath.Dir(a.socketPath())
 	if filepath.Base(a.socketPath()) != "api.sock" { // a custom socket's directory may hold unrelated files
-		return usage("no agent answers on %s, nor is that the name of an agent's socket: give the api.sock of its --run directory", a.socketPath())
+		return usage("no agent is listening on %s, and that is not an agent socket name: use the api.sock in the agent's --run directory", a.socketPath())
 	}
 	if !force {
-		question := fmt.Sprintf("This machine was removed from its cluster. Delete its volumes, snapshots, images and all else in %s and %s?", data, run)
+		question := fmt.Sprintf("This machine was removed from its cluster. Delete its volumes, snapshots, images and everything else in %s and %s?", data, run)
 		if err := a.confirm(question); err != nil {
 			return err
 		}
@@ -101,11 +101,11 @@ func (a *app) deleteAll(ctx context.Context, data, run string) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("the agent has ended, but not all is deleted: %w", err)
+		return fmt.Errorf("the agent has stopped, but cleanup is incomplete: %w", err)
 	}
 	a.printf("removed %s and %s\n", data, run)
 	if self, err := os.Executable(); err == nil {
-		a.printf("the program itself is left: rm %s\n", self)
+		a.printf("the binary was kept; to remove it: rm %s\n", self)
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
-const quorumAdvice = "bring the other members back; if their addresses changed, run `holdfast cluster readdress`; if they are lost for good, `holdfast cluster recover`"
+const quorumAdvice = "bring the other members back; if their addresses changed, run `holdfast cluster readdress`; if they are permanently lost, `holdfast cluster recover`"
 
 var errNoQuorum = holdfast.Errorf(holdfast.ErrUnavailable, "no quorum: %s", quorumAdvice)
 
@@ -174,7 +174,7 @@ type decrypting struct {
 
 func (d decrypting) Read(p []byte) (int, error) {
 	n, err := d.plain.Read(p)
-	if err != nil && err != io.EOF {
+	if err != nil && err != io.EOF { //nolint:errorlint // io.Reader signals the end with io.EOF itself; a wrapped one means truncation
 		err = holdfast.Errorf(holdfast.ErrInvalid, "%s is damaged or incomplete; nothing was changed: %v", d.file, err)
 	}
 	return n, err

@@ -23,7 +23,7 @@ func (a *app) resolve(ctx context.Context, ref string) (api.ReplicaView, error) 
 		return api.ReplicaView{}, noReplica(views, ref)
 	}
 	if apps := appsOf(found); len(apps) > 1 {
-		return api.ReplicaView{}, usage("%s is a service of several apps: name one with --app: %s", ref, strings.Join(apps, ", "))
+		return api.ReplicaView{}, usage("%s is a service in several apps: name one with --app: %s", ref, strings.Join(apps, ", "))
 	}
 	best := found[0]
 	for _, r := range found[1:] {

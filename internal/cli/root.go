@@ -120,21 +120,21 @@ var groups = []struct {
 	{"run", "Run an app:", true, []func(*app) *cobra.Command{
 		(*app).upCommand, (*app).downCommand, (*app).runCommand, (*app).planCommand, (*app).configCommand, (*app).buildCommand, (*app).pullCommand, (*app).watchCommand,
 	}},
-	{"look", "Look at it:", true, []func(*app) *cobra.Command{
+	{"look", "Inspect an app:", true, []func(*app) *cobra.Command{
 		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).historyCommand, (*app).inspectCommand,
 	}},
-	{"change", "Change it:", true, []func(*app) *cobra.Command{
+	{"change", "Change an app:", true, []func(*app) *cobra.Command{
 		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).restartCommand,
 		(*app).stopCommand, (*app).startCommand, (*app).rmCommand,
 		(*app).killCommand, (*app).jobCommand,
 	}},
-	{"inside", "Go inside:", true, []func(*app) *cobra.Command{
+	{"inside", "Access replicas:", true, []func(*app) *cobra.Command{
 		(*app).execCommand, (*app).attachCommand, (*app).cpCommand, (*app).portForwardCommand,
 	}},
-	{"compose", "As docker compose has it:", true, []func(*app) *cobra.Command{
+	{"compose", "Docker Compose compatibility:", true, []func(*app) *cobra.Command{
 		(*app).createCommand, (*app).imagesCommand, (*app).lsCommand, (*app).portCommand, (*app).pushCommand, (*app).volumesCommand, (*app).waitCommand,
 	}},
-	{"node", "The node:", false, []func(*app) *cobra.Command{
+	{"node", "Manage nodes and the cluster:", false, []func(*app) *cobra.Command{
 		(*app).agentCommand, (*app).clusterCommand, (*app).contextCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).versionCommand,
 		(*app).completionCommand,
 	}},

@@ -55,7 +55,7 @@ func (a *app) startRotation(ctx context.Context, yes bool) error {
 		}
 	}
 	if _, err = a.api().RotateCA(ctx); errors.Is(err, holdfast.ErrUnavailable) {
-		return fmt.Errorf("%w; the rotation may have started: `holdfast events` tells", err)
+		return fmt.Errorf("%w; the rotation may have started: check `holdfast events`", err)
 	}
 	return err
 }
@@ -63,7 +63,7 @@ func (a *app) startRotation(ctx context.Context, yes bool) error {
 func (a *app) awaitRotation(ctx context.Context, timeout time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	progress := "the agent does not answer"
+	progress := "the agent is not responding"
 	for pause.For(waiting, 200*time.Millisecond) == nil {
 		v, err := a.api().Rotation(waiting)
 		switch now := fmt.Sprintf("phase %s: waiting for %s", v.Phase, strings.Join(v.Waiting, ", ")); {

@@ -128,14 +128,14 @@ func (a *app) printMatch(target string, m api.RouteMatch) error {
 		}
 	}
 	if m.Refused != "" {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the gateway answers 400 to %s: %s", target, m.Refused)
+		return holdfast.Errorf(holdfast.ErrInvalid, "the gateway returns 400 for %s: %s", target, m.Refused)
 	}
 	if m.Route == "" {
-		return holdfast.Errorf(holdfast.ErrNotFound, "no route takes %s: the gateway answers 404", target)
+		return holdfast.Errorf(holdfast.ErrNotFound, "no route matches %s: the gateway returns 404", target)
 	}
 	a.printf("\n%s goes to %s, which sees the path %s\n", target, m.Service, m.Forwarded)
 	for _, step := range m.Steps {
-		a.printf("on the way: %s\n", step)
+		a.printf("gateway step: %s\n", step)
 	}
 	return nil
 }

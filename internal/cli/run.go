@@ -36,7 +36,7 @@ func (a *app) runCommand() *cobra.Command {
 			"receives no requests and publishes no ports.",
 		Example: "  holdfast run web python manage.py migrate\n" +
 			"  holdfast run --no-deps web sh                     a shell\n" +
-			"  holdfast run -T db pg_dump -h db shop > dump.sql   no terminal: bytes as they are\n" +
+			"  holdfast run -T db pg_dump -h db shop > dump.sql   no TTY: output is unmodified\n" +
 			"  holdfast run -d --name import web ./import.sh      in the background: holdfast logs import",
 		Args:              args(1, -1),
 		ValidArgsFunction: a.complete(1, a.serviceNames),
@@ -84,7 +84,7 @@ func (a *app) run(ctx context.Context, f runFlags, service string, command []str
 		return err
 	}
 	if slices.ContainsFunc(before.Services, func(s api.ServiceView) bool { return s.Name == f.name }) {
-		return holdfast.Errorf(holdfast.ErrConflict, "--name %s: there is a service or run of this name: give another, or remove it with holdfast rm", f.name)
+		return holdfast.Errorf(holdfast.ErrConflict, "--name %s: a service or run with this name already exists: choose another, or remove it with holdfast rm", f.name)
 	}
 	screen := a.show(p.Name)
 	replica, err := a.startOneOff(ctx, screen, p, f, before)
@@ -236,7 +236,7 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFl
 			return "", a.rolloutError(ctx, v, status.Failures)
 		}
 	}
-	return "", holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed while %s was to run", p.Name, f.name)
+	return "", holdfast.Errorf(holdfast.ErrNotFound, "app %s was removed before %s could run", p.Name, f.name)
 }
 
 // forgetOneOff removes a one-off run, even after an interrupt. If that fails, the leader removes it

@@ -50,8 +50,8 @@ func TestRun(t *testing.T) {
 		t.Error("the run was not started")
 	}
 	for args, text := range map[string]string{
-		"run -d --name import web": "--name import: there is a service or run of this name: give another, or remove it with holdfast rm",
-		"run -t -T web":            "--tty cannot go with --no-tty",
+		"run -d --name import web": "--name import: a service or run with this name already exists: choose another, or remove it with holdfast rm",
+		"run -t -T web":            "--tty cannot be used with --no-tty",
 		"run":                      "holdfast run needs SERVICE: holdfast run SERVICE [COMMAND] [ARG...] [flags]",
 	} {
 		if got := r.run(strings.Fields(args)...); got.code == 0 || lastMessage(got.errout) != text {
@@ -78,7 +78,7 @@ func TestStopStartRemove(t *testing.T) {
 	if out := r.ok("ps", "-q", "web"); strings.Count(out, "\n") != 3 {
 		t.Errorf("after stop and start there are\n%s", out)
 	}
-	if got := r.run("rm", "web"); got.code != exitConflict || lastMessage(got.errout) != "service web runs: stop it first, or give --stop" {
+	if got := r.run("rm", "web"); got.code != exitConflict || lastMessage(got.errout) != "service web is running: stop it first, or use --stop" {
 		t.Errorf("rm of what runs: %d %s", got.code, got.errout)
 	}
 	r.ok("stop", "web")

@@ -10,7 +10,7 @@ func TestSafety(t *testing.T) {
 	r.deployed()
 	out := strings.Join(strings.Fields(r.ok("safety")), " ")
 	for _, want := range []string{
-		"api (stateless)", "web (stateless) WHEN SAFE LOST CLIENTS WAIT a replica dies yes nothing not at all: the others answer",
+		"api (stateless)", "web (stateless) WHEN SAFE LOST CLIENTS WAIT a replica dies yes nothing not at all: other replicas serve requests",
 		"a node is down no nothing until the node is back", "to be safe when a node is down: add nodes",
 	} {
 		if !strings.Contains(out, want) {

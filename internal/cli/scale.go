@@ -27,8 +27,8 @@ func (a *app) scaleCommand() *cobra.Command {
 			"autoscaling until you set it to auto.",
 		Example: "  holdfast scale web=6             six replicas of web\n" +
 			"  holdfast scale web=2 api=4 -d    do not wait\n" +
-			"  holdfast scale web=auto          as many as its load asks for again\n" +
-			"  holdfast scale --why             what each service is scaled by, and what was last decided",
+			"  holdfast scale web=auto          resume autoscaling\n" +
+			"  holdfast scale --why             show each service's scaling signal and last decision",
 		Args:              args(0, -1),
 		ValidArgsFunction: a.complete(-1, a.scaleNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
@@ -116,9 +116,9 @@ func (a *app) scaleWhy(ctx context.Context, services []string) error {
 func scaledBy(s *api.ServiceView) string {
 	switch {
 	case s.Service.Scale != nil:
-		return "hand"
+		return "manual"
 	case s.Scaling == nil:
-		return "its file"
+		return "Compose file"
 	}
 	var by []string
 	for _, sig := range s.Scaling.Signals {
@@ -136,18 +136,18 @@ func scaleReason(s *api.ServiceView, scaling []api.ServiceScaling, now time.Time
 	}
 	switch {
 	case s.Service.Scale != nil && s.Scaling != nil:
-		why = append(why, fmt.Sprintf("holdfast scale; give it back to the load with %s=%s", s.Name, byLoad))
+		why = append(why, fmt.Sprintf("holdfast scale; resume autoscaling with %s=%s", s.Name, byLoad))
 	case s.Service.Scale != nil:
 		why = append(why, "holdfast scale")
 	case s.Scaling == nil:
 		why = append(why, "deploy.replicas")
 	case s.Auto.Changed.IsZero():
-		why = append(why, "as deployed: its load has asked for no other number yet")
+		why = append(why, "as deployed: autoscaling has not changed the count yet")
 	default:
 		why = append(why, fmt.Sprintf("last changed %s ago: %s", age(now.Sub(s.Auto.Changed)), s.Auto.Reason))
 	}
 	if s.Ready < s.Desired && s.Backoff.Reason != "" {
-		why = append(why, "short of "+plural(s.Desired-s.Ready, "replica")+": "+s.Backoff.Reason)
+		why = append(why, "missing "+plural(s.Desired-s.Ready, "replica")+": "+s.Backoff.Reason)
 	}
 	return strings.Join(why, "; ")
 }

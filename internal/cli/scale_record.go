@@ -49,7 +49,7 @@ func (a *app) scaleRecord(ctx context.Context, service string, interval, length 
 			return err
 		}
 		if len(now.Routes) == 0 {
-			return holdfast.Errorf(holdfast.ErrInvalid, "record %s: it has no route, and nothing else is counted by request", service)
+			return holdfast.Errorf(holdfast.ErrInvalid, "record %s: the service has no route, and requests are only counted on routes", service)
 		}
 		if rec.last.Time.IsZero() {
 			a.printf("seconds,requests a second\n# %s of %s from %s on\n", service, name, now.Time.Format(time.RFC3339))

@@ -39,7 +39,7 @@ func (a *app) scaleSimulateCommand() *cobra.Command {
 			return a.scaleSimulate(cmd.Context(), given[0], s)
 		},
 	}
-	cmd.Flags().StringVar(&s.trace, "trace", "", `file of the load: lines "seconds,requests a second"`)
+	cmd.Flags().StringVar(&s.trace, "trace", "", `load trace file with lines of "seconds,requests a second"`)
 	cmd.Flags().StringVar(&s.svg, "svg", "", "write a chart of load and replicas to this file")
 	cmd.Flags().DurationVar(&s.takes, "takes", 100*time.Millisecond, "time a replica takes per request")
 	cmd.Flags().Float64Var(&s.each, "each", 0, "concurrent requests a replica can serve (default its in_flight target)")
@@ -59,7 +59,7 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 		world.Each = inFlightTarget(policy)
 	}
 	if world.Each <= 0 || world.Takes <= 0 || world.Start < 0 {
-		return usage("--each and --takes must be above 0, and --start must not be negative; --each is needed where the scale has no target of in_flight")
+		return usage("--each and --takes must be above 0, and --start must not be negative; --each is required if x-holdfast.scale has no in_flight target")
 	}
 	if world.Begin, err = parseSince(cmp.Or(s.begin, a.Now().Format(time.DateOnly)), a.Now()); err != nil {
 		return usage("--begin %s: want a time like 2026-01-02T15:04:05Z or 2026-01-02", s.begin)
@@ -88,7 +88,7 @@ func (a *app) scaleSimulate(ctx context.Context, service string, s simulation) e
 	a.printf("%s", drawText(result, 72, 12))
 	a.printf("replica-seconds   %.0f used, %.0f needed: %.2f times\n", result.Used, result.Needed, result.Used/max(result.Needed, 1))
 	a.printf("requests waited   for %s of %s\n", result.Over, trace.Length())
-	a.printf("changes           %d, %d of them the other way\n", result.Changes, result.Turns)
+	a.printf("changes           %d, %d of them reversals\n", result.Changes, result.Turns)
 	return nil
 }
 
@@ -105,9 +105,9 @@ func (a *app) warnUnsimulated(service string, p *holdfast.Scale) error {
 	switch len(missing) {
 	case 0:
 	case len(p.Signals):
-		return holdfast.Errorf(holdfast.ErrInvalid, "simulate %s: it scales by %s, which a trace of requests does not tell of", service, names)
+		return holdfast.Errorf(holdfast.ErrInvalid, "simulate %s: it scales by %s, which a request trace does not record", service, names)
 	default:
-		a.note("not simulated: %s, which a trace of requests does not tell of", names)
+		a.note("not simulated: %s, which a request trace does not record", names)
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ func (a *app) scalePolicy(ctx context.Context, service string) (*holdfast.Scale,
 		switch {
 		case spec.Name != service:
 		case spec.Scale == nil:
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "service %s has no x-holdfast.scale: write one, such as {min: 1, max: 10}", service)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "service %s has no x-holdfast.scale: add one, such as {min: 1, max: 10}", service)
 		default:
 			return spec.Scale, nil
 		}

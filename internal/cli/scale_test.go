@@ -21,18 +21,18 @@ func TestScaleByLoad(t *testing.T) {
 	policy := autoscale.Defaults(2, 9)
 	r.project.Deployment.Services[1].Scale = &policy
 	r.ok("up")
-	if out := r.ok("scale", "--why"); !strings.Contains(out, "load, 2 to 9 (in_flight 20)   a burst was less than 20s ago; as deployed: its load has asked for no other number yet") ||
-		!strings.Contains(out, "its file") {
+	if out := r.ok("scale", "--why"); !strings.Contains(out, "load, 2 to 9 (in_flight 20)   a burst was less than 20s ago; as deployed: autoscaling has not changed the count yet") ||
+		!strings.Contains(out, "Compose file") {
 		t.Errorf("scale --why printed\n%s", out)
 	}
 	r.ok("scale", "web=4")
-	if out := r.ok("scale", "--why", "web"); !strings.Contains(out, "hand     holdfast scale; give it back to the load with web=auto") || strings.Contains(out, "api") {
+	if out := r.ok("scale", "--why", "web"); !strings.Contains(out, "manual   holdfast scale; resume autoscaling with web=auto") || strings.Contains(out, "api") {
 		t.Errorf("scale --why web printed\n%s", out)
 	}
-	if out := r.ok("scale", "web=auto"); out != "scale service web by its load, between 2 and 9\n" {
+	if out := r.ok("scale", "web=auto"); out != "autoscale service web between 2 and 9\n" {
 		t.Errorf("scale web=auto printed %q", out)
 	}
-	if got := r.run("scale", "api=auto"); got.code == 0 || !strings.Contains(got.errout, "scale api by its load: its Compose file has no x-holdfast.scale") {
+	if got := r.run("scale", "api=auto"); got.code == 0 || !strings.Contains(got.errout, "autoscale api: its Compose file has no x-holdfast.scale") {
 		t.Errorf("scale api=auto: %d %s", got.code, got.errout)
 	}
 }

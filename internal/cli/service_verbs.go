@@ -71,7 +71,7 @@ func (a *app) rm(ctx context.Context, services []string, stop bool) error {
 		if stop || !runs[s] {
 			gone = append(gone, s)
 		} else if len(services) > 0 {
-			return holdfast.Errorf(holdfast.ErrConflict, "service %s runs: stop it first, or give --stop", s)
+			return holdfast.Errorf(holdfast.ErrConflict, "service %s is running: stop it first, or use --stop", s)
 		}
 	}
 	return a.change(ctx, v.Name, verbOptions{}, func(ctx context.Context) ([]changed, error) {

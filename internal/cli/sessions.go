@@ -27,7 +27,7 @@ func (a *app) sessionsCommand() *cobra.Command {
 	return cmd
 }
 
-const noSessions = "this node keeps no sessions"
+const noSessions = "this node stores no sessions"
 
 func (a *app) sessionsListCommand() *cobra.Command {
 	return &cobra.Command{
@@ -96,7 +96,7 @@ func (a *app) sessionsInspectCommand() *cobra.Command {
 				return a.inspectSession(cmd.Context(), name, given[0], given[1], raw)
 			}
 			if raw {
-				return usage("--raw is for one session: name it")
+				return usage("--raw requires a session name")
 			}
 			if limit < 1 || limit > 10_000 {
 				return usage("--limit %d: want 1 to 10000", limit)
@@ -305,7 +305,7 @@ func (a *app) sessionsImportCommand() *cobra.Command {
 			if a.json {
 				return a.printJSON(done)
 			}
-			a.printf("imported %d sessions; %d were there already, the time of %d was over\n", done.Read-done.Existing-done.Expired, done.Existing, done.Expired)
+			a.printf("imported %d sessions; %d already existed, %d had expired\n", done.Read-done.Existing-done.Expired, done.Existing, done.Expired)
 			return nil
 		},
 	}

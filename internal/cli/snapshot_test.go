@@ -48,13 +48,13 @@ func TestCopiesOfSnapshots(t *testing.T) {
 		{Volume: "copied", Node: "n1", From: "n1", Snapshot: "s1", Taken: taken}, {Volume: "copied", Node: "n2", From: "n1", Snapshot: "s1", Taken: taken},
 	}})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "failed", Node: "n1", Policy: policy, Backups: []holdfast.Backup{
-		{Volume: "failed", Node: "n1", From: "n1", Failed: "take it: the disk is full"},
+		{Volume: "failed", Node: "n1", From: "n1", Failed: "take snapshot: the disk is full"},
 	}})
 	r.agent.Volumes.Add(api.VolumeInfo{Name: "lost", Node: "n2", Unavailable: "node two is dead", Policy: policy, Backups: []holdfast.Backup{
 		{Volume: "lost", Node: "n1", From: "n2", Snapshot: "s1", Taken: taken},
 	}})
 	golden(t, "copies.txt", r.ok("volume", "ls"))
-	if got := r.run("volume", "recover", "lost"); got.code != exitNotFound || !strings.Contains(got.errout, "lives on no node") {
+	if got := r.run("volume", "recover", "lost"); got.code != exitNotFound || !strings.Contains(got.errout, "is not bound to a node") {
 		t.Errorf("recover what the state does not know: %d, %s", got.code, got.errout)
 	}
 }

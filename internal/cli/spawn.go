@@ -14,7 +14,7 @@ import (
 func SpawnSelf(args []string, logFile string) (Spawned, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return Spawned{}, fmt.Errorf("find this program: %w", err)
+		return Spawned{}, fmt.Errorf("locate the holdfast binary: %w", err)
 	}
 	cmd := exec.Command(self, args...)
 	cmd.Dir = "/"

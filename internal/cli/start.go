@@ -25,7 +25,7 @@ func (a *app) ensureAgent(ctx context.Context) error {
 		return err
 	}
 	if _, err := os.Stat(a.unitPath()); err == nil && a.socketPath() == defaultSocket {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "no agent answers on %s, and systemd is to run it: systemctl start holdfast", a.socketPath())
+		return holdfast.Errorf(holdfast.ErrUnavailable, "no agent is listening on %s, and systemd manages it: systemctl start holdfast", a.socketPath())
 	}
 	if _, err := os.Stat("/run/systemd/system"); err == nil && a.socketPath() == defaultSocket && os.Geteuid() == 0 {
 		return a.installAgent(ctx)
@@ -38,9 +38,9 @@ func (a *app) ensureAgent(ctx context.Context) error {
 func (a *app) installAgent(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
+		return fmt.Errorf("locate the holdfast binary: %w", err)
 	}
-	a.note("No agent is running: installing one that starts with the machine. To remove it: holdfast agent uninstall")
+	a.note("No agent is running: installing one that starts at boot. To remove it: holdfast agent uninstall")
 	return a.install(ctx, unitText(self, nil, defaultData), defaultSocket)
 }
 
@@ -48,7 +48,7 @@ func (a *app) installAgent(ctx context.Context) error {
 func (a *app) startAgent(ctx context.Context) error {
 	socket := a.socketPath()
 	if filepath.Base(socket) != "api.sock" {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "no agent answers on %s: start one with holdfast agent", socket)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "no agent is listening on %s: start one with holdfast agent", socket)
 	}
 	run := filepath.Dir(socket)
 	logFile := filepath.Join(run, "agent.log")
@@ -58,12 +58,12 @@ func (a *app) startAgent(ctx context.Context) error {
 		spawned, err = a.Spawn([]string{"agent", "--run", run}, logFile)
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return holdfast.Errorf(holdfast.ErrForbidden, "no agent answers on %s, and only root may start one: sudo holdfast agent install", socket)
+		return holdfast.Errorf(holdfast.ErrForbidden, "no agent is listening on %s, and only root may start one: sudo holdfast agent install", socket)
 	}
 	if err != nil {
 		return fmt.Errorf("start an agent: %w", err)
 	}
-	a.note("No agent was running: started one in the background (pid %d, log %s). It does not start with the machine.", spawned.PID, logFile)
+	a.note("No agent was running: started one in the background (pid %d, log %s). It does not start at boot.", spawned.PID, logFile)
 	return awaitAgent(ctx, socket, spawned.Done, logFile)
 }
 
@@ -83,10 +83,10 @@ func awaitAgent(ctx context.Context, socket string, ended <-chan error, log stri
 		select {
 		case end := <-ended:
 			retry.Stop()
-			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent ended at once (%v); its last words in %s:\n%s", end, log, lastLines(log, 5))
+			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent exited during startup (%v); last lines of %s:\n%s", end, log, lastLines(log, 5))
 		case <-ctx.Done():
 			retry.Stop()
-			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent did not answer within %s: %w; see %s", startTime, err, log)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "the agent did not respond within %s: %w; see %s", startTime, err, log)
 		case <-retry.C:
 		}
 	}
@@ -113,7 +113,7 @@ func (a *app) advise(err error) string {
 	if errors.Is(err, context.Canceled) {
 		return "interrupted"
 	}
-	if errors.Is(err, holdfast.ErrUnavailable) && strings.HasPrefix(text, "no agent answers on") && !strings.Contains(text, ": ") {
+	if errors.Is(err, holdfast.ErrUnavailable) && strings.HasPrefix(text, "no agent is listening on") && !strings.Contains(text, ": ") {
 		text += ": holdfast up starts one, holdfast agent runs one in the foreground"
 	}
 	return text

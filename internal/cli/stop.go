@@ -22,7 +22,7 @@ func (a *app) agentStopCommand() *cobra.Command {
 			if err := a.stopAgent(cmd.Context()); err != nil {
 				return err
 			}
-			a.printf("the agent has ended\n")
+			a.printf("the agent has stopped\n")
 			return nil
 		},
 	}
@@ -43,7 +43,7 @@ func (a *app) stopAgent(ctx context.Context) error {
 		return fmt.Errorf("find the agent's process: %w", err)
 	}
 	if pid == 0 {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent is out of reach, in a container or PID namespace of its own: stop it there")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "the agent runs in a different container or PID namespace: stop it there")
 	}
 	if err := pidfd.Terminate(ctx, pid); err != nil {
 		return fmt.Errorf("stop agent (pid %d): %w", pid, err)

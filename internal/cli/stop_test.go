@@ -48,7 +48,7 @@ func TestAgentStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.vars["HOLDFAST_SOCKET"] = socket
-	if out := r.ok("agent", "stop"); out != "the agent has ended\n" {
+	if out := r.ok("agent", "stop"); out != "the agent has stopped\n" {
 		t.Errorf("stop printed %q", out)
 	}
 	if err := cmd.Wait(); err == nil || err.Error() != "signal: terminated" {

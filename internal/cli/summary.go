@@ -58,7 +58,7 @@ func unreachable(v api.AppView) error {
 	if len(notes) == 0 {
 		return nil
 	}
-	return holdfast.Errorf(holdfast.ErrUnavailable, "%s runs, but not all of it can be reached:\n%s", v.Name, strings.Join(notes, "\n"))
+	return holdfast.Errorf(holdfast.ErrUnavailable, "%s is running, but is not fully reachable:\n%s", v.Name, strings.Join(notes, "\n"))
 }
 
 // routeURLs returns a service's gateway URLs. local is the host for routes that have none.

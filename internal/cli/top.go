@@ -43,7 +43,7 @@ func (a *app) topCommand() *cobra.Command {
 			once = once || !isTerminal(a.Stdout)
 			switch {
 			case advice && routes:
-				return usage("--advice and --routes: give one")
+				return usage("--advice cannot be used with --routes")
 			case routes:
 				return silenceInterrupt(a.topRoutes(cmd.Context(), name, service, interval, once))
 			case advice:

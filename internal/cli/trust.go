@@ -71,11 +71,11 @@ func (a *app) localRoot(ctx context.Context) ([]byte, error) {
 	}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway/local-root.pem", nil)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "no gateway answers at %s: %w", socket, err)
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "cannot reach the gateway at %s: %w", socket, err)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
@@ -91,7 +91,7 @@ func (a *app) localRoot(ctx context.Context) ([]byte, error) {
 // install adds root and returns the file that it is in.
 func (s trustStore) install(ctx context.Context, root []byte) (string, error) {
 	if _, err := exec.LookPath(s.update[0]); err != nil {
-		return "", holdfast.Errorf(holdfast.ErrUnsupported, "this system has no %s: add what --print writes by hand", s.update[0])
+		return "", holdfast.Errorf(holdfast.ErrUnsupported, "this system has no %s: install the output of --print manually", s.update[0])
 	}
 	path := filepath.Join(s.dir, "holdfast-local.crt")
 	if err := os.MkdirAll(s.dir, 0o755); err != nil {

@@ -35,7 +35,7 @@ func TestTrustPrint(t *testing.T) {
 		t.Errorf("printed %q", out)
 	}
 	got := r.run("trust", "--print", "--socket", filepath.Join(t.TempDir(), "api.sock"))
-	if got.code == 0 || !strings.Contains(got.errout, "no gateway answers") {
+	if got.code == 0 || !strings.Contains(got.errout, "cannot reach the gateway") {
 		t.Errorf("without a gateway: %d %s", got.code, got.errout)
 	}
 }

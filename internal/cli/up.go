@@ -43,18 +43,18 @@ func (a *app) upCommand() *cobra.Command {
 			"release, which rolls out without dropping requests and rolls back automatically if it fails. It\n" +
 			"shows progress until every service is ready, and exits with 6 if a rollout failed.\n\n" +
 			"If no agent is running, it starts one in the background on this machine.",
-		Example: "  holdfast up                                    the compose.yaml here\n" +
-			"  holdfast up -f base.yaml -f prod.yaml -d       two files merged; wait for the start alone\n" +
-			"  holdfast up --dry-run                          only say what would change, and why\n" +
+		Example: "  holdfast up                                    deploy ./compose.yaml\n" +
+			"  holdfast up -f base.yaml -f prod.yaml -d       merge two files; wait only until replicas start\n" +
+			"  holdfast up --dry-run                          print what would change, and why\n" +
 			"  holdfast up --scale web=4 web                  one service and what it depends on, with 4 replicas\n" +
-			"  holdfast up --no-deps --build web              one service alone, built anew",
+			"  holdfast up --no-deps --build web              rebuild and deploy only this service",
 		Args: args(0, -1),
 		RunE: func(cmd *cobra.Command, services []string) error {
 			switch {
 			case f.exitCodeFrom != "":
 				return a.upFor(cmd.Context(), f, services)
 			case f.abort:
-				return usage("--abort-on-container-exit: say with --exit-code-from whose end is meant")
+				return usage("--abort-on-container-exit: name the service to wait for with --exit-code-from")
 			}
 			if err := a.up(cmd.Context(), f, services); err != nil || !f.watch || f.dryRun {
 				return err
@@ -153,11 +153,11 @@ func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*Projec
 	case f.pull != "" && f.pull != "always" && f.pull != "missing" && f.pull != "never":
 		return nil, usage("--pull %s: want always, missing or never", f.pull)
 	case f.build && f.noBuild:
-		return nil, usage("--build cannot go with --no-build")
+		return nil, usage("--build cannot be used with --no-build")
 	case f.forceRecreate && f.noRecreate:
-		return nil, usage("--force-recreate cannot go with --no-recreate")
+		return nil, usage("--force-recreate cannot be used with --no-recreate")
 	case f.renew && f.noRecreate:
-		return nil, usage("--renew-anon-volumes cannot go with --no-recreate")
+		return nil, usage("--renew-anon-volumes cannot be used with --no-recreate")
 	}
 	p, err := a.loadProject(ctx, services)
 	if err != nil {
@@ -212,7 +212,7 @@ func applyScale(d *holdfast.Deployment, pairs []string) error {
 		case i < 0:
 			return fmt.Errorf("--scale %s: %w", pair, checkName("service", name, known))
 		case d.Services[i].Scale != nil:
-			return usage("--scale %[1]s: service %[2]s scales by its load; `holdfast scale %[1]s` sets a number in its place", pair, name)
+			return usage("--scale %[1]s: service %[2]s is autoscaled; use `holdfast scale %[1]s` to override its replica count", pair, name)
 		default:
 			d.Services[i].Replicas = n
 		}
@@ -229,7 +229,7 @@ func parseScale(pair string) (string, int, error) {
 	const most = 10000
 	n, err := strconv.Atoi(text)
 	if err != nil || n < 0 || n > most {
-		return "", 0, fmt.Errorf("%q: %q is no number of replicas from 0 to %d", pair, text, most)
+		return "", 0, fmt.Errorf("%q: %q is not a replica count from 0 to %d", pair, text, most)
 	}
 	return name, n, nil
 }
@@ -264,9 +264,9 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 	for status, err := range a.api().WatchRollout(ctx, name, req) {
 		switch {
 		case errors.Is(err, context.Canceled):
-			return &exitError{exitInterrupted, "interrupted; what was asked for goes on: holdfast ps, holdfast events -f"}
+			return &exitError{exitInterrupted, "interrupted; the change continues in the background: holdfast ps, holdfast events -f"}
 		case errors.Is(err, context.DeadlineExceeded):
-			return &exitError{exitRollout, fmt.Sprintf("not done after %s (--wait-timeout); the rollout goes on: holdfast ps, holdfast events -f", &w.most)}
+			return &exitError{exitRollout, fmt.Sprintf("not done after %s (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f", &w.most)}
 		case err != nil:
 			return err
 		}
@@ -275,7 +275,7 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 			return a.rolloutError(ctx, status.App, status.Failures)
 		}
 	}
-	return &exitError{exitRollout, fmt.Sprintf("app %s was removed while it was waited for", name)}
+	return &exitError{exitRollout, fmt.Sprintf("app %s was removed while waiting for it", name)}
 }
 
 // printChanges prints what a verb did or would do, with reasons.

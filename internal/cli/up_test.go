@@ -124,7 +124,7 @@ func TestUpTimeout(t *testing.T) {
 	r := newRig(t) // no simulated nodes, so nothing becomes ready
 	r.project = arcade("nginx:1.27")
 	got := r.run("up", "--wait-timeout", "100ms")
-	const want = "not done after 100ms (--wait-timeout); the rollout goes on: holdfast ps, holdfast events -f"
+	const want = "not done after 100ms (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f"
 	if got.code != exitRollout || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
@@ -158,7 +158,7 @@ func TestUpStartsAnAgent(t *testing.T) {
 	if got.code != 0 || strings.Join(args, " ") != "agent --run "+run {
 		t.Errorf("exit code %d, agent started with %v\n%s", got.code, args, got.errout)
 	}
-	for _, want := range []string{"started one in the background (pid 77, log " + run + "/agent.log)", "does not start with the machine"} {
+	for _, want := range []string{"started one in the background (pid 77, log " + run + "/agent.log)", "does not start at boot"} {
 		if !strings.Contains(got.errout, want) {
 			t.Errorf("up does not say %q:\n%s", want, got.errout)
 		}
@@ -176,7 +176,7 @@ func TestUpAgentThatEnds(t *testing.T) {
 		return Spawned{PID: 77, Done: done}, os.WriteFile(logFile, []byte("level=ERROR msg=\"no space\"\n"), 0o600)
 	}
 	got := r.run("up")
-	want := "the agent ended at once (exit status 2); its last words in " + run + "/agent.log:\n  level=ERROR msg=\"no space\""
+	want := "the agent exited during startup (exit status 2); last lines of " + run + "/agent.log:\n  level=ERROR msg=\"no space\""
 	if got.code != exitUnavailable || lastMessage(got.errout) != want {
 		t.Errorf("exit code %d\n%s", got.code, got.errout)
 	}
@@ -236,10 +236,10 @@ func TestUpUnreachable(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
-	const want = "arcade runs, but not all of it can be reached:\n" +
-		"web: the gateway does not run: :80 is taken\n  end it\n" +
+	const want = "arcade is running, but is not fully reachable:\n" +
+		"web: the gateway is not running: :80 is taken\n  end it\n" +
 		"web: tcp 0.0.0.0:8080 is taken"
-	r.agent.SetProblems(api.Problem{What: "the gateway does not run: :80 is taken", Advice: "end it"},
+	r.agent.SetProblems(api.Problem{What: "the gateway is not running: :80 is taken", Advice: "end it"},
 		api.Problem{App: "arcade", Service: "web", What: "tcp 0.0.0.0:8080 is taken"},
 		api.Problem{App: "other", Service: "web", What: "tcp 0.0.0.0:9090 is taken"})
 	got := r.run("up")
@@ -302,7 +302,7 @@ func TestOrphans(t *testing.T) {
 	}
 	r.project.Deployment.Services = r.project.Deployment.Services[1:]
 	for _, command := range []string{"up", "plan"} {
-		if got := r.run(command).errout; !strings.Contains(got, "keep service api: the file no longer names it; remove it with --remove-orphans") {
+		if got := r.run(command).errout; !strings.Contains(got, "keep service api: it is no longer in the Compose file; remove it with --remove-orphans") {
 			t.Errorf("%s does not name the orphan:\n%s", command, got)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // service's output, stops the app, and exits with the service's exit code.
 func (a *app) upFor(ctx context.Context, f upFlags, services []string) error {
 	if f.detach || f.dryRun || f.noStart || f.watch {
-		return usage("--exit-code-from waits for a service: it cannot go with --detach, --dry-run, --no-start or --watch")
+		return usage("--exit-code-from waits for a service: it cannot be used with --detach, --dry-run, --no-start or --watch")
 	}
 	service := f.exitCodeFrom
 	if len(services) > 0 && !slices.Contains(services, service) {

@@ -44,7 +44,7 @@ func (a *app) clusterUpgradeCommand() *cobra.Command {
 			"on when the node's agent and gateway run the new version and its replicas are as ready as before. It\n" +
 			"stops at the first node that fails; run it again to resume. Versions may differ by one minor\n" +
 			"release, and each build needs a distinct version. The previous binary is kept as FILE.previous.",
-		Example: "  holdfast cluster upgrade                           with the program that this command is\n" +
+		Example: "  holdfast cluster upgrade                           to the binary that runs this command\n" +
 			"  holdfast cluster upgrade --binary ./holdfast-1.5.0",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			u := upgrade{app: a, timeout: timeout}
@@ -84,7 +84,7 @@ func (u *upgrade) run(ctx context.Context) (done []upgraded, err error) {
 		if err != nil {
 			left := ""
 			if rest := nodes[i+1:]; len(rest) > 0 {
-				left = "\n  left as they are: " + nodeList(rest) + "; the same command goes on with them"
+				left = "\n  not upgraded: " + nodeList(rest) + "; run the command again to resume"
 			}
 			return done, fmt.Errorf("upgrade node %s: %w%s", n.Name, err, left)
 		}
@@ -92,13 +92,13 @@ func (u *upgrade) run(ctx context.Context) (done []upgraded, err error) {
 		switch {
 		case u.json:
 		case one.Took == 0:
-			u.printf("%s  runs %s already\n", n.Name, one.To)
+			u.printf("%s  already runs %s\n", n.Name, one.To)
 		default:
 			u.printf("%s  %s → %s, after %s\n", n.Name, one.From, one.To, time.Duration(one.Took).Round(100*time.Millisecond))
 		}
 	}
 	if len(away) > 0 {
-		return done, holdfast.Errorf(holdfast.ErrUnavailable, "dead nodes were left as they are: %s; give the command again when they are back, or remove them", nodeList(away))
+		return done, holdfast.Errorf(holdfast.ErrUnavailable, "dead nodes were not upgraded: %s; run the command again when they are back, or remove them", nodeList(away))
 	}
 	return done, nil
 }
@@ -168,7 +168,7 @@ func (u *upgrade) node(ctx context.Context, n api.NodeView) (upgraded, error) {
 		if errors.Is(err, holdfast.ErrInvalid) {
 			return out, err
 		}
-		return out, holdfast.Errorf(holdfast.ErrUnavailable, "it has not come back in %s: %w\n  its log tells why; the program that it ran is beside the new one there, as FILE.previous", u.timeout, err)
+		return out, holdfast.Errorf(holdfast.ErrUnavailable, "it has not come back in %s: %w\n  see its log; its previous binary is next to the new one, as FILE.previous", u.timeout, err)
 	}
 	out.To, out.Took = after.Version, holdfast.Duration(u.Now().Sub(begin))
 	return out, nil
@@ -187,11 +187,11 @@ func (u *upgrade) awaitRecovered(ctx context.Context, n api.NodeView, ready []st
 		switch {
 		case err != nil:
 		case b.Failed != nil && b.Failed.Sum == u.sum && b.Sum != u.sum:
-			return b, holdfast.Errorf(holdfast.ErrInvalid, "the program does not work there, and the node is back at version %s: %s; its log tells more", b.Version, b.Failed.Reason)
+			return b, holdfast.Errorf(holdfast.ErrInvalid, "the new binary failed, and the node rolled back to version %s: %s; see its log", b.Version, b.Failed.Reason)
 		case b.Sum != u.sum:
-			err = holdfast.Errorf(holdfast.ErrUnavailable, "it runs version %s, program %.12s", b.Version, b.Sum)
+			err = holdfast.Errorf(holdfast.ErrUnavailable, "it runs version %s, binary %.12s", b.Version, b.Sum)
 		case !b.Ready:
-			err = holdfast.Errorf(holdfast.ErrUnavailable, "its gateway is not of version %s yet", b.Version)
+			err = holdfast.Errorf(holdfast.ErrUnavailable, "its gateway is not running version %s yet", b.Version)
 		default:
 			err = u.readyAgain(ctx, n.ID, ready)
 		}
@@ -224,7 +224,7 @@ func (u *upgrade) readyAgain(ctx context.Context, node string, ids []string) err
 		return err
 	}
 	if l := n.Status.Liveness; l == holdfast.Suspect || l == holdfast.Dead {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "it counts as %s", l)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the node is %s", l)
 	}
 	all, err := u.api().Replicas(ctx, "", "", false)
 	if err != nil {

@@ -66,7 +66,7 @@ func parseLife(text string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < time.Minute {
-		return 0, usage("--for %s: want days like 90d, or a duration of a minute at least, like 12h", text)
+		return 0, usage("--for %s: want days like 90d, or a duration of at least a minute, like 12h", text)
 	}
 	return d, nil
 }
@@ -114,7 +114,7 @@ func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error)
 		return a.printJSON(map[string]any{"user": grant.User, "file": f.out})
 	}
 	a.printf("user %s, %s, until %s: %s\n", name, grant.User.Scope(), grant.User.Expires.Local().Format(time.DateTime), f.out)
-	a.note("it holds his key: send it by a safe way; there: holdfast context add NAME %s", f.out)
+	a.note("the file contains the user's private key: send it securely, then have the user run: holdfast context add NAME %s", f.out)
 	return nil
 }
 
@@ -157,7 +157,7 @@ func (a *app) userListCommand() *cobra.Command {
 			}
 			t := newTable("USER", "ROLE", "APPS", "SINCE", "EXPIRES IN", "RENEWED")
 			for _, u := range users {
-				apps, renewed := strings.Join(u.Apps, " "), "by himself"
+				apps, renewed := strings.Join(u.Apps, " "), "automatically"
 				if apps == "" {
 					apps = "all"
 				}
@@ -188,9 +188,9 @@ func (a *app) userSetCommand() *cobra.Command {
 			case role != "" && !change.Role.Covers(holdfast.RoleViewer):
 				return usage("--role %s: want admin, deployer or viewer", role)
 			case all && len(apps) > 0:
-				return usage("--all-apps and --app exclude each other")
+				return usage("--all-apps cannot be used with --app")
 			case role == "" && !all && len(apps) == 0:
-				return usage("say what is to change: --role, --app or --all-apps")
+				return usage("nothing to change: use --role, --app or --all-apps")
 			case all || len(apps) > 0:
 				change.Apps = &apps
 			}

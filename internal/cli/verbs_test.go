@@ -124,7 +124,7 @@ func TestCopy(t *testing.T) {
 			t.Errorf("%s holds %q, %v", path, got, err)
 		}
 	}
-	if got := r.run("cp", "one", "web:/absent/"); got.code != exitUsage || lastMessage(got.errout) != "/absent/ is no directory in arcade-web-1-r1" {
+	if got := r.run("cp", "one", "web:/absent/"); got.code != exitUsage || lastMessage(got.errout) != "/absent/ is not a directory in arcade-web-1-r1" {
 		t.Errorf("into no directory: %d %s", got.code, got.errout)
 	}
 	if out := r.ok("cp", "web:/srv/one", "-"); !strings.HasPrefix(out, "one\x00") {

@@ -56,6 +56,6 @@ func (a *app) printVersion(info api.Info, answered bool) error {
 		a.printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, since(a.Now(), info.Started), info.Node, a.endpointName())
 		return nil
 	}
-	a.printf("agent   none answers on %s\n", a.endpointName())
+	a.printf("agent   not responding on %s\n", a.endpointName())
 	return nil
 }

@@ -180,7 +180,7 @@ func volumeNotes(volumes []api.VolumeInfo) []string {
 			out = append(out, v.Name+": "+v.Damage)
 		}
 		if v.Unavailable != "" {
-			out = append(out, v.Name+": "+v.Unavailable+" (holdfast volume recover "+v.Name+" --dry-run says what it could begin anew with)")
+			out = append(out, v.Name+": "+v.Unavailable+" (holdfast volume recover "+v.Name+" --dry-run shows what can be recovered)")
 		}
 		for _, b := range v.Backups {
 			if b.Failed != "" {

@@ -91,7 +91,7 @@ func latest(v api.AppView, services []string) (map[string]bool, error) {
 			}
 		}
 		if left(s) == 0 && last.ID == "" {
-			return nil, fmt.Errorf("wait for %s: %w", s.Name, holdfast.Errorf(holdfast.ErrNotFound, "it has had no replica"))
+			return nil, fmt.Errorf("wait for %s: %w", s.Name, holdfast.Errorf(holdfast.ErrNotFound, "it has never had a replica"))
 		}
 		if left(s) == 0 {
 			out[last.ID] = true

@@ -68,7 +68,7 @@ func (a *app) watch(ctx context.Context, services []string) error {
 	batches, views := make(chan []string), make(chan api.AppView)
 	go func() { cancel(files.follow(ctx, batches)) }()
 	go func() { cancel(w.follow(ctx, views)) }()
-	a.printf("watching the files of %s; ctrl-c ends it\n", w.name)
+	a.printf("watching the files of %s; press ctrl-c to stop\n", w.name)
 	for {
 		select {
 		case <-ctx.Done():
@@ -100,10 +100,10 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 			case src.Site != nil:
 				rule.Action = "rebuild" // there is no container to copy into
 			case !rebuilds(rule) && rule.Target != "" && mounts(&spec, rule.Path):
-				a.note("%s service %s has %s mounted: its changes are there without being synced", a.errStyle().yellow("note:"), service, rule.Path)
+				a.note("%s service %s has %s mounted: changes appear without a sync", a.errStyle().yellow("note:"), service, rule.Path)
 				continue
 			case !built && rebuilds(rule):
-				return nil, usage("service %s: develop.watch: %s %s: the service is not built here: mount the files, and use restart", service, rule.Action, rule.Path)
+				return nil, usage("service %s: develop.watch: %s %s: the service has no build section: mount the files, and use restart", service, rule.Action, rule.Path)
 			}
 			r, err := newWatchRule(service, rule, src)
 			if err != nil {
@@ -284,7 +284,7 @@ func (w *watch) run(ctx context.Context, replica string, spec api.ExecSpec) erro
 	_ = p.Stdin().Close()
 	var exit *exitError
 	if err := (session{}).run(ctx, w.app, p); errors.As(err, &exit) {
-		return fmt.Errorf("%s in %s ended with exit code %d", spec.Args[0], replica, exit.code)
+		return fmt.Errorf("%s in %s exited with code %d", spec.Args[0], replica, exit.code)
 	} else if err != nil {
 		return err
 	}

@@ -33,14 +33,14 @@ func (a *app) why(ctx context.Context, service string) error {
 	if len(at.Slots) > 0 {
 		t := newTable("SLOT", "REPLICA", "STATE", "NODE", "REASON")
 		for _, s := range at.Slots {
-			t.row(strconv.Itoa(s.Slot), s.Replica, stateThere(s), cmp.Or(named.Replace(s.Node), "nowhere"), named.Replace(placementReason(s)))
+			t.row(strconv.Itoa(s.Slot), s.Replica, stateThere(s), cmp.Or(named.Replace(s.Node), "unplaced"), named.Replace(placementReason(s)))
 		}
 		if err := t.write(a.Stdout); err != nil {
 			return err
 		}
 	}
 	for _, g := range alike(at) {
-		a.printf("\n%s, as its placement sees the nodes now:\n", g.slots())
+		a.printf("\n%s, current node eligibility:\n", g.slots())
 		if err := verdictTable(named, g.nodes).write(a.Stdout); err != nil {
 			return err
 		}
@@ -65,7 +65,7 @@ func placementReason(s api.SlotPlacement) string {
 	case s.Replica == "":
 		return s.WaitReason
 	case s.WaitReason != "":
-		return "is to go: " + s.WaitReason
+		return "to be stopped: " + s.WaitReason
 	}
 	return s.Placed
 }

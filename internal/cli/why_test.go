@@ -15,8 +15,8 @@ func TestPlanWhy(t *testing.T) {
 	out := strings.Join(strings.Fields(r.ok("plan", "--why", "web")), " ")
 	for _, want := range []string{
 		"web (replicated) SLOT REPLICA STATE NODE REASON 1 arcade-web-1-r1 running one",
-		"slots 1, 2, as its placement sees the nodes now: NODE FITS REASON one best",
-		"1 of the service on it, 0 % reserved, 3 replicas in all spare no drained",
+		"slots 1, 2, current node eligibility: NODE FITS REASON one best",
+		"1 of the service on it, 0 % reserved, 3 replicas in total spare no drained",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("plan --why does not say %q:\n%s", want, out)
@@ -26,7 +26,7 @@ func TestPlanWhy(t *testing.T) {
 		t.Errorf("plan --why wbe: %d %s", got.code, got.errout)
 	}
 	for _, more := range [][]string{{"web"}, {"--scale", "web=3"}} {
-		if got := r.run(append([]string{"plan", "--why", "web"}, more...)...); got.code != 2 || !strings.Contains(got.errout, "give it one SERVICE") {
+		if got := r.run(append([]string{"plan", "--why", "web"}, more...)...); got.code != 2 || !strings.Contains(got.errout, "it takes one SERVICE") {
 			t.Errorf("plan --why web %v: %d %s", more, got.code, got.errout)
 		}
 	}
@@ -45,7 +45,7 @@ func TestPsTellsOfReplicasThatAreNowhere(t *testing.T) {
 	out := strings.Join(strings.Fields(r.ok("ps")), " ")
 	for _, want := range []string{
 		"web - (2 more) 1 waiting - - - no node fits (1 node: drained)",
-		"web: 2 of 3 replicas are nowhere (holdfast plan --why web)",
+		"web: 2 of 3 replicas are not placed (holdfast plan --why web)",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("ps does not say %q:\n%s", want, out)

@@ -43,7 +43,7 @@ type Authority struct {
 func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's key: %w", err)
+		return nil, fmt.Errorf("generate the CA key: %w", err)
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: pkix.Name{CommonName: "holdfast cluster " + cluster}, IsCA: true, BasicConstraintsValid: true,
@@ -51,11 +51,11 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("create the CA certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("create the CA certificate: %w", err)
 	}
 	return authorityOf([]*x509.Certificate{cert}, []*ecdsa.PrivateKey{key})
 }
@@ -64,11 +64,11 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	roots, err := parseAll(certPEM, parseCertificate)
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("read the CA certificate: %w", err)
 	}
 	keys, err := parseAll(keyPEM, parseKey)
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster's key: %w", err)
+		return nil, fmt.Errorf("read the CA key: %w", err)
 	}
 	return authorityOf(roots, keys)
 }
@@ -77,7 +77,7 @@ func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 func authorityOf(roots []*x509.Certificate, keys []*ecdsa.PrivateKey) (*Authority, error) {
 	i := indexOfKey(keys, roots[0])
 	if i < 0 {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "the cluster's key is not that of its certificate")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "the CA key does not match the CA certificate")
 	}
 	keys[0], keys[i] = keys[i], keys[0]
 	return &Authority{cert: roots[0], key: keys[0], roots: roots, keys: keys}, nil
@@ -163,7 +163,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 	}
 	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
 	if want := g.Identity.KeyDigest; want != "" && want != hex.EncodeToString(sum[:]) {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "certificate request of %s is for another key than its own", g.Identity)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "certificate request of %s is for a key other than its own", g.Identity)
 	}
 	if g.Life == 0 {
 		g.Life = DefaultLife
@@ -201,7 +201,7 @@ func ReadGrant(certPEM []byte) (keyDigest string, until time.Time, err error) {
 func Request(key *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate request: %w", err)
+		return nil, fmt.Errorf("create certificate request: %w", err)
 	}
 	return der, nil
 }
@@ -228,7 +228,7 @@ func encodeKey(key *ecdsa.PrivateKey) []byte {
 func parseCertificate(text []byte) (*x509.Certificate, error) {
 	block, _ := pem.Decode(text)
 	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a certificate in PEM")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a PEM certificate")
 	}
 	return x509.ParseCertificate(block.Bytes)
 }
@@ -236,7 +236,7 @@ func parseCertificate(text []byte) (*x509.Certificate, error) {
 func parseKey(text []byte) (*ecdsa.PrivateKey, error) {
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a key in PEM")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a PEM key")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {

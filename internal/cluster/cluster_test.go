@@ -203,7 +203,7 @@ func TestAnonymousClientsCanOnlyJoin(t *testing.T) {
 		t.Errorf("a node of another cluster: %v", err)
 	}
 	_, _, err := cluster.Join(t.Context(), c.addr, other.token(), cluster.JoinRequest{Kind: cluster.NodeKind, ID: "n2"}, time.Now)
-	if !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "is not the cluster that made the token") {
+	if !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "is not in the cluster that created the token") {
 		t.Errorf("a token of another cluster: %v", err)
 	}
 	conn, err := net.Dial("tcp", c.addr)
@@ -256,7 +256,7 @@ func TestJoin(t *testing.T) {
 		{"revoked", c.addr, revoked, time.Now, holdfast.ErrNotFound, "does not know join token"},
 		{"forged", c.addr, forged, time.Now, holdfast.ErrNotFound, "does not know join token"},
 		{"clock", c.addr, c.token(), behind, holdfast.ErrInvalid, "differ by 1h0m0s"},
-		{"nobody there", "127.0.0.1:9", c.token(), time.Now, holdfast.ErrUnavailable, "nothing listens there"},
+		{"nobody there", "127.0.0.1:9", c.token(), time.Now, holdfast.ErrUnavailable, "nothing is listening at that address"},
 	} {
 		_, _, err := cluster.Join(t.Context(), bad.addr, bad.token, req, bad.now)
 		if !errors.Is(err, bad.kind) || !strings.Contains(err.Error(), bad.says) {

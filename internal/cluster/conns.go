@@ -102,7 +102,7 @@ func (s *Listener) Disconnect(check func(Identity) error) {
 	s.mu.Unlock()
 	for conn, id := range peers {
 		if err := check(id); err != nil {
-			s.Log.Warn("hung up on a peer", slog.String("peer", id.String()), slog.Any("err", err))
+			s.Log.Warn("disconnected a peer", slog.String("peer", id.String()), slog.Any("err", err))
 			conn.Close()
 		}
 	}

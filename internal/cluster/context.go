@@ -54,7 +54,7 @@ func ParseContext(text []byte) (*Context, error) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a context: want the file that `holdfast cluster user add` wrote")
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a context: something follows it in the file")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "not a context: the file has trailing data")
 	}
 	return c, c.check()
 }
@@ -62,7 +62,7 @@ func ParseContext(text []byte) (*Context, error) {
 // check parses the credentials and verifies that the other fields match them.
 func (c *Context) check() error {
 	if len(c.Nodes) == 0 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the context names no node")
+		return holdfast.Errorf(holdfast.ErrInvalid, "the context lists no nodes")
 	}
 	for id, addr := range c.Nodes {
 		if _, _, err := net.SplitHostPort(addr); err != nil || !validID(id) {
@@ -79,7 +79,7 @@ func (c *Context) check() error {
 	}
 	id := creds.Identity()
 	if id.Kind != UserKind || id.ID != c.User || id.Cluster != c.Cluster {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the context is said to be of user %.63s in cluster %.63s, its certificate is of %s in %s", c.User, c.Cluster, id, id.Cluster)
+		return holdfast.Errorf(holdfast.ErrInvalid, "the context names user %.63s in cluster %.63s, but its certificate is for %s in %s", c.User, c.Cluster, id, id.Cluster)
 	}
 	c.credentials = creds
 	return nil
@@ -158,7 +158,7 @@ func (c *Context) dial(ctx context.Context, node, addr string) (conn net.Conn, e
 type RefusedError struct{ User string }
 
 func (e *RefusedError) Error() string {
-	return "the cluster refuses the certificate of user " + e.User + ": it was removed, replaced or has run out; ask an admin for a new context (holdfast cluster user add)"
+	return "the cluster refuses the certificate of user " + e.User + ": it was removed, replaced or has expired; ask an admin for a new context (holdfast cluster user add)"
 }
 
 // Unwrap returns ErrForbidden.

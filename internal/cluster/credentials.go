@@ -44,7 +44,7 @@ type Credentials struct {
 func NewKey() (*ecdsa.PrivateKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	return key, nil
 }
@@ -54,7 +54,7 @@ func NewKey() (*ecdsa.PrivateKey, error) {
 func NewCredentials(rootPEM, certPEM []byte, key *ecdsa.PrivateKey) (*Credentials, error) {
 	roots, err := parseAll(rootPEM, parseCertificate)
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("read the CA certificate: %w", err)
 	}
 	c := &Credentials{key: key, roots: roots, pool: x509.NewCertPool()}
 	for _, root := range roots {
@@ -136,7 +136,7 @@ func (c *Credentials) use(certPEM []byte) error {
 	}
 	root := issuerOf(leaf, c.roots)
 	if !c.key.PublicKey.Equal(leaf.PublicKey) || root == nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s is not of this key and cluster", id)
+		return holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s does not match this key and cluster", id)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -200,7 +200,7 @@ func (c *Credentials) certificate() *tls.Certificate {
 // SaveAuthority writes the authority's key beside a member's credentials.
 func SaveAuthority(dir string, a *Authority) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("save the cluster's key: %w", err)
+		return fmt.Errorf("save the CA key: %w", err)
 	}
 	certPEM, keyPEM := a.Encode()
 	err := durable.Write(filepath.Join(dir, authFile), keyPEM) // key first: a certificate must never exist without its key
@@ -208,7 +208,7 @@ func SaveAuthority(dir string, a *Authority) error {
 		err = durable.Write(filepath.Join(dir, RootFile), certPEM)
 	}
 	if err != nil {
-		return fmt.Errorf("save the cluster's key: %w", err)
+		return fmt.Errorf("save the CA key: %w", err)
 	}
 	return nil
 }
@@ -218,14 +218,14 @@ func SaveAuthority(dir string, a *Authority) error {
 func ReadAuthority(dir string) (*Authority, error) {
 	keyPEM, err := os.ReadFile(filepath.Join(dir, authFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "the cluster's key is not on this node")
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "the CA key is not on this node")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster's key: %w", err)
+		return nil, fmt.Errorf("read the CA key: %w", err)
 	}
 	certPEM, err := os.ReadFile(filepath.Join(dir, RootFile))
 	if err != nil {
-		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("read the CA certificate: %w", err)
 	}
 	return ParseAuthority(certPEM, keyPEM)
 }
@@ -233,7 +233,7 @@ func ReadAuthority(dir string) (*Authority, error) {
 // RemoveAuthority deletes the CA key from a node that is no longer a member. It is idempotent.
 func RemoveAuthority(dir string) error {
 	if err := os.Remove(filepath.Join(dir, authFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove the cluster's key: %w", err)
+		return fmt.Errorf("remove the CA key: %w", err)
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func DialAddress(ctx context.Context, c *Credentials, addr string) (net.Conn, er
 		}
 		id, err := IdentityOf(state.PeerCertificates[0])
 		if err == nil && id.Kind != NodeKind {
-			err = holdfast.Errorf(holdfast.ErrInvalid, "%s answers at %s, which is no node", id, addr)
+			err = holdfast.Errorf(holdfast.ErrInvalid, "%s responded at %s, but is not a node", id, addr)
 		}
 		return err
 	}
@@ -164,9 +164,9 @@ func setUserTimeout(_, _ string, c syscall.RawConn) error {
 func withHint(err error) error {
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED):
-		return fmt.Errorf("nothing listens there (is the agent running, and is the address that of its --listen?): %w", err)
+		return fmt.Errorf("nothing is listening at that address (is the agent running, and does the address match its --listen?): %w", err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, unix.EHOSTUNREACH), errors.Is(err, unix.ENETUNREACH):
-		return fmt.Errorf("no answer (a firewall, a wrong address, or the machine is down): %w", err)
+		return fmt.Errorf("no response (a firewall, a wrong address, or the machine is down): %w", err)
 	}
 	return err
 }
@@ -178,16 +178,16 @@ func handshakeError(addr string, err error) error {
 	var other x509.HostnameError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return holdfast.Errorf(holdfast.ErrInvalid, "the certificate of %s is good from %s to %s, and the clock here says %s: set the clock that is wrong: %w", addr,
+		return holdfast.Errorf(holdfast.ErrInvalid, "the certificate of %s is valid from %s to %s, but the local time is %s: correct whichever clock is wrong: %w", addr,
 			invalid.Cert.NotBefore.UTC().Format(time.RFC3339), invalid.Cert.NotAfter.UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339), err)
 	case errors.As(err, &unknown):
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s is of another cluster: %w", addr, err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s belongs to another cluster: %w", addr, err)
 	case errors.As(err, &other):
-		return holdfast.Errorf(holdfast.ErrInvalid, "another node answers at %s: %w", addr, err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "a different node responded at %s: %w", addr, err)
 	case holdfast.KindOf(err) != nil:
 		return err
 	case strings.Contains(err.Error(), "tls: "):
 		return holdfast.Errorf(holdfast.ErrUnavailable, "%s refuses this node's certificate (removed from the cluster?): %w", addr, err)
 	}
-	return holdfast.Errorf(holdfast.ErrUnavailable, "talk to %s: %w", addr, err)
+	return holdfast.Errorf(holdfast.ErrUnavailable, "connect to %s: %w", addr, err)
 }

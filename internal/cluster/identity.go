@@ -57,7 +57,7 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 			}, nil
 		}
 	}
-	return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s names no node and no user", cert.Subject)
+	return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "certificate of %s identifies neither a node nor a user", cert.Subject)
 }
 
 // Admitted checks the holder of a valid certificate against its principal record a, which may be

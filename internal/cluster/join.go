@@ -182,7 +182,7 @@ func compareClocks(here, there time.Time) error {
 	if skew.Abs() <= maxSkew {
 		return nil
 	}
-	return holdfast.Errorf(holdfast.ErrInvalid, "the clock of this machine says %s, that of the cluster %s: they differ by %s; set the wrong one (chronyc makestep, timedatectl set-ntp true) and join again",
+	return holdfast.Errorf(holdfast.ErrInvalid, "this machine's clock reads %s and the cluster's reads %s: they differ by %s; correct the wrong one (chronyc makestep, timedatectl set-ntp true) and join again",
 		here.UTC().Format(time.RFC3339), there.UTC().Format(time.RFC3339), skew.Abs().Round(time.Second))
 }
 
@@ -218,7 +218,7 @@ func pinnedMember(want string) *tls.Config {
 		}
 		id, err := peerOf(&state)
 		if err == nil && (id.Kind != NodeKind || !id.Member) {
-			err = holdfast.Errorf(holdfast.ErrUnavailable, "%s holds no state, so the token was not sent; join at a member (holdfast node ls)", id)
+			err = holdfast.Errorf(holdfast.ErrUnavailable, "%s is not a member, so the token was not sent; join through a member (holdfast node ls)", id)
 		}
 		return err
 	}
@@ -226,7 +226,7 @@ func pinnedMember(want string) *tls.Config {
 }
 
 func wrongAuthority(got, want string) error {
-	return holdfast.Errorf(holdfast.ErrInvalid, "who answers is not the cluster that made the token: its authority is %.16s, the token names %.16s", got, want)
+	return holdfast.Errorf(holdfast.ErrInvalid, "the server is not in the cluster that created the token: its CA is %.16s, the token expects %.16s", got, want)
 }
 
 func call(ctx context.Context, client *http.Client, method, path string, in, out any) error {
@@ -240,7 +240,7 @@ func call(ctx context.Context, client *http.Client, method, path string, in, out
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "https://cluster"+path, body)
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("create request: %w", err)
 	}
 	resp, err := client.Do(req)
 	if err != nil {

@@ -74,7 +74,7 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 				return nil
 			}
 			cancel()
-			return fmt.Errorf("accept connection of the cluster: %w", err)
+			return fmt.Errorf("accept cluster connection: %w", err)
 		}
 		raw := s.track(conn)
 		handlers.Go(func() { s.serveConn(ctx, raw, config, requests) })
@@ -134,7 +134,7 @@ func (s *Listener) tls() *tls.Config {
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
 				if _, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix); stream {
-					return holdfast.Errorf(holdfast.ErrInvalid, "a stream needs a certificate of the cluster")
+					return holdfast.Errorf(holdfast.ErrInvalid, "a stream requires a cluster certificate")
 				}
 				return nil
 			}
@@ -152,7 +152,7 @@ func (s *Listener) tls() *tls.Config {
 
 func (s *Listener) admit(id Identity) error {
 	if own := s.Credentials.Identity().Cluster; id.Cluster != own {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s is of cluster %s, this is %s", id, id.Cluster, own)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s belongs to cluster %s, but this is cluster %s", id, id.Cluster, own)
 	}
 	return s.Admit(id)
 }
@@ -166,7 +166,7 @@ func (s *Listener) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	case s.Join != nil && isJoin(r.URL.Path):
 		s.Join.ServeHTTP(w, r)
 	default:
-		http.Error(w, "a certificate of the cluster is needed: join with a token first", http.StatusUnauthorized)
+		http.Error(w, "a cluster certificate is required: join with a token first", http.StatusUnauthorized)
 	}
 }
 

@@ -32,11 +32,11 @@ type MemberAction string
 // Membership actions.
 const (
 	Nothing        MemberAction = ""
-	WantMember     MemberAction = "ask to hold the state"
-	WantWorker     MemberAction = "let the state go"
-	PromoteLearner MemberAction = "give it a vote"
-	RemoveMember   MemberAction = "take it out of those who hold the state"
-	HandOver       MemberAction = "let it lead"
+	WantMember     MemberAction = "make it a member"
+	WantWorker     MemberAction = "make it a worker"
+	PromoteLearner MemberAction = "promote it to voter"
+	RemoveMember   MemberAction = "remove it from etcd"
+	HandOver       MemberAction = "transfer leadership to it"
 )
 
 // MemberChange is one membership step and its reason.
@@ -74,7 +74,7 @@ func NextMemberChange(candidates []Candidate, wanted int, now time.Time) MemberC
 func removeUnwanted(candidates []Candidate, _ int, _ time.Time) MemberChange {
 	for _, s := range candidates {
 		if s.inEtcd() && !s.Leads && (s.Removed || !s.Wanted) {
-			return MemberChange{RemoveMember, s.Node, s.Engine, "it is not wanted as a member any more"}
+			return MemberChange{RemoveMember, s.Node, s.Engine, "it should no longer be a member"}
 		}
 	}
 	return MemberChange{}
@@ -88,7 +88,7 @@ func transferLeader(candidates []Candidate, _ int, _ time.Time) MemberChange {
 	}
 	for _, s := range candidates {
 		if s.Voter && !s.Leads && s.Wanted && !s.Removed && !s.Dead {
-			return MemberChange{HandOver, s.Node, s.Engine, "the one that leads is not wanted as a member any more"}
+			return MemberChange{HandOver, s.Node, s.Engine, "the leader should no longer be a member"}
 		}
 	}
 	return MemberChange{}
@@ -104,7 +104,7 @@ func promoteLearner(candidates []Candidate, _ int, _ time.Time) MemberChange {
 	}
 	for _, s := range candidates {
 		if s.Learner && s.Wanted && !s.Dead {
-			return MemberChange{PromoteLearner, s.Node, s.Engine, "it follows and has caught up"}
+			return MemberChange{PromoteLearner, s.Node, s.Engine, "it is a learner and has caught up"}
 		}
 	}
 	return MemberChange{}
@@ -144,7 +144,7 @@ func addWanted(candidates []Candidate, wanted int, _ time.Time) MemberChange {
 	if !ok || members >= most {
 		return MemberChange{}
 	}
-	return MemberChange{WantMember, s.Node, 0, fmt.Sprintf("%d of %d nodes should hold the state, %d do", most, nodes, members)}
+	return MemberChange{WantMember, s.Node, 0, fmt.Sprintf("%d of %d nodes should be members, %d are", most, nodes, members)}
 }
 
 // dropSurplus demotes one member if there are too many. It prefers a long-dead member, then one in
@@ -160,7 +160,7 @@ func dropSurplus(candidates []Candidate, wanted int, now time.Time) MemberChange
 	if !ok || members <= wanted {
 		return MemberChange{}
 	}
-	return MemberChange{WantWorker, out.Node, out.Engine, fmt.Sprintf("%d nodes should hold the state, %d do", wanted, members)}
+	return MemberChange{WantWorker, out.Node, out.Engine, fmt.Sprintf("%d nodes should be members, %d are", wanted, members)}
 }
 
 // rebalanceZones adds a member in a zone that has at least two members fewer than another zone.
@@ -172,7 +172,7 @@ func rebalanceZones(candidates []Candidate, _ int, now time.Time) MemberChange {
 	if !ok || !better || out.Zone == "" || in.Zone == "" || inZone[out.Zone]-inZone[in.Zone] < 2 {
 		return MemberChange{}
 	}
-	return MemberChange{WantMember, in.Node, 0, fmt.Sprintf("zone %s has %d of those who hold the state, zone %s %d", out.Zone, inZone[out.Zone], in.Zone, inZone[in.Zone])}
+	return MemberChange{WantMember, in.Node, 0, fmt.Sprintf("zone %s has %d members, zone %s has %d", out.Zone, inZone[out.Zone], in.Zone, inZone[in.Zone])}
 }
 
 // spare returns the best member to demote. There is none while a member awaits promotion or has

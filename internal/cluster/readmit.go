@@ -69,10 +69,10 @@ func Readmit(ctx context.Context, addr, node string, c *Credentials) (certPEM []
 func (a *Authority) Holder(req ReadmitRequest) (Identity, error) {
 	cert, err := parseCertificate(req.Certificate)
 	if err == nil && issuerOf(cert, a.roots) == nil {
-		err = errors.New("the cluster's authority has not signed it")
+		err = errors.New("it is not signed by the cluster's CA")
 	}
 	if err != nil {
-		return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "read the certificate that is to be renewed: %w", err)
+		return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "read the certificate to renew: %w", err)
 	}
 	csr, err := x509.ParseCertificateRequest(req.Request)
 	if err == nil {
@@ -83,7 +83,7 @@ func (a *Authority) Holder(req ReadmitRequest) (Identity, error) {
 	}
 	id, err := IdentityOf(cert)
 	if key, ok := csr.PublicKey.(*ecdsa.PublicKey); err != nil || id.Kind != NodeKind || !ok || !key.Equal(cert.PublicKey) {
-		return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "the certificate that is to be renewed is none of a node's, or of another key")
+		return Identity{}, holdfast.Errorf(holdfast.ErrInvalid, "the certificate to renew is not a node certificate, or is for another key")
 	}
 	return id, nil
 }

@@ -104,7 +104,7 @@ func (c *Credentials) SavePhase(r *holdfast.Rotation, a *Authority) error {
 func (c *Credentials) EverTrusted() ([]string, error) {
 	text, err := os.ReadFile(filepath.Join(c.dir, RetiredFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read the former authorities: %w", err)
+		return nil, fmt.Errorf("read the previous CAs: %w", err)
 	}
 	all := append(strings.Fields(string(text)), c.Trusted()...)
 	slices.Sort(all)

@@ -39,7 +39,7 @@ func ParseToken(text string) (Token, error) {
 	}
 	t := Token{ID: parts[1], Secret: parts[2], Fingerprint: parts[3]}
 	if !validID(t.ID) || len(t.Secret) != 26 || len(t.Fingerprint) != 2*sha256.Size {
-		return Token{}, holdfast.Errorf(holdfast.ErrInvalid, "the join token is cut or changed: copy the whole line that `holdfast cluster token` printed")
+		return Token{}, holdfast.Errorf(holdfast.ErrInvalid, "the join token is truncated or altered: copy the whole line that `holdfast cluster token` printed")
 	}
 	return t, nil
 }
@@ -54,12 +54,12 @@ func (t Token) Hash() []byte {
 // ErrNotFound (unknown), ErrConflict (used) or ErrUnavailable (expired), each with advice for the
 // user.
 func (t Token) Check(record *holdfast.Token, now time.Time) error {
-	const advice = "make another with `holdfast cluster token`"
+	const advice = "create another with `holdfast cluster token`"
 	switch {
 	case record == nil || subtle.ConstantTimeCompare(record.Hash, t.Hash()) != 1:
-		return holdfast.Errorf(holdfast.ErrNotFound, "the cluster does not know join token %s: it was revoked, or is of another cluster; %s", t.ID, advice)
+		return holdfast.Errorf(holdfast.ErrNotFound, "the cluster does not know join token %s: it was revoked, or belongs to another cluster; %s", t.ID, advice)
 	case !record.Used.IsZero():
-		return holdfast.Errorf(holdfast.ErrConflict, "join token %s was used by %s at %s; if that was not you, it was stolen: `holdfast node rm` what does not belong here; %s",
+		return holdfast.Errorf(holdfast.ErrConflict, "join token %s was used by %s at %s; if that was not you, it was stolen: remove unknown nodes with `holdfast node rm`; %s",
 			t.ID, record.UsedBy, record.Used.UTC().Format(time.RFC3339), advice)
 	case now.After(record.Expires):
 		return holdfast.Errorf(holdfast.ErrUnavailable, "join token %s expired at %s, it is %s now; %s",

@@ -17,7 +17,7 @@ func (l *loading) checkNames() {
 		_, on := l.project.Services[name]
 		_, off := l.project.DisabledServices[name]
 		if on || off {
-			l.invalid(keyPath{"jobs", name}, "", "a service has this name already")
+			l.invalid(keyPath{"jobs", name}, "", "a service with this name already exists")
 		}
 	}
 	if len(l.project.AllServices()) == 0 && len(l.project.AllJobs()) == 0 && len(l.problems) == 0 {
@@ -29,11 +29,11 @@ func (l *loading) checkNames() {
 	lower := map[string]string{}
 	for _, name := range sortedKeys(l.project.Services) {
 		if other, ok := lower[strings.ToLower(name)]; ok {
-			l.invalid(keyPath{"services", name}, "", "differs from service %s only by case, which DNS does not see", other)
+			l.invalid(keyPath{"services", name}, "", "differs from service %s only by case, and DNS names are case-insensitive", other)
 		}
 		lower[strings.ToLower(name)] = name
 		if len(name) > 63 {
-			l.invalid(keyPath{"services", name}, "", "a service's name is a DNS label: at most 63 letters")
+			l.invalid(keyPath{"services", name}, "", "a service name must be a DNS label of at most 63 characters")
 		}
 	}
 }
@@ -52,7 +52,7 @@ func (l *loading) checkReferences(all []*entry) {
 	}
 	for _, cycle := range cycles(all) {
 		e := by[cycle[0]]
-		e.bad(at("depends_on"), "waits for itself: %s", strings.Join(append(cycle, cycle[0]), " → "))
+		e.bad(at("depends_on"), "dependency cycle: %s", strings.Join(append(cycle, cycle[0]), " → "))
 	}
 }
 
@@ -82,7 +82,7 @@ func (e *entry) checkDependency(name string, dep types.ServiceDependency, other 
 	case dep.Condition == types.ServiceConditionCompletedSuccessfully:
 		other.oneShot = true
 	case dep.Condition == types.ServiceConditionHealthy && !other.hasHealth():
-		e.remark(append(where, "condition"), "the file has no health check of %s: the image's own counts, else it is healthy once it runs", name)
+		e.remark(append(where, "condition"), "%s has no healthcheck in the file: the image's health check is used, or else it is healthy as soon as it is running", name)
 	}
 }
 
@@ -108,7 +108,7 @@ func (e *entry) links() {
 			e.badItem(at("links", i), text, "%q is not a host name", alias)
 		}
 		e.linked = append(e.linked, link{name, alias})
-		e.note(e.at.at("links", i), text, "%s is known as %s to all services on its networks, not to this one alone", name, alias)
+		e.note(e.at.at("links", i), text, "%s gets the alias %s for all services on its networks, not only for this one", name, alias)
 	}
 }
 
@@ -176,7 +176,7 @@ func (e *entry) checkScale() {
 	}
 	e.cannotShare()
 	if e.several() && e.spec.NetworkMode == "host" && e.spec.Mode != holdfast.Global {
-		e.remark(key, "each replica needs a node of its own: with network_mode host they would want the same ports")
+		e.remark(key, "each replica needs its own node: with network_mode host their ports would conflict")
 	}
 }
 
@@ -195,7 +195,7 @@ func (l *loading) checkPorts(all []*entry) {
 			key := fmt.Sprint(p.Published, "/", p.Protocol)
 			for _, t := range by[key] {
 				if overlap(t.port.HostIP, p.HostIP) {
-					e.badItem(at("ports", i), fmt.Sprint(p.Published), "port %s is published by %s already", key, t.e.at)
+					e.badItem(at("ports", i), fmt.Sprint(p.Published), "port %s is already published by %s", key, t.e.at)
 				}
 			}
 			by[key] = append(by[key], taken{e, p})
@@ -218,7 +218,7 @@ func (l *loading) checkRoutes(all []*entry) {
 		for _, r := range e.spec.Routes {
 			if other, ok := by[routeName(r)]; ok && other != e {
 				pos := l.files.find(other.at.at(where...), "")
-				e.bad(where, "%s is routed to %s already (%s:%d)", routeName(r), other.at, pos.file, pos.line)
+				e.bad(where, "%s is already routed to %s (%s:%d)", routeName(r), other.at, pos.file, pos.line)
 			}
 			by[routeName(r)] = e
 		}

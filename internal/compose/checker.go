@@ -116,7 +116,7 @@ func (c *checker) value(n *yaml.Node, at keyPath) (string, bool) {
 
 func templateError(text string, err error) string {
 	if strings.HasPrefix(strings.ToLower(err.Error()), "invalid template") {
-		return fmt.Sprintf("%q is not a valid variable: write ${NAME}, ${NAME:-default} or ${NAME:?message}, and $$ for a dollar", text)
+		return fmt.Sprintf("%q is not a valid variable: write ${NAME}, ${NAME:-default} or ${NAME:?message}, and $$ for a dollar sign", text)
 	}
 	return plainError(err)
 }
@@ -172,7 +172,7 @@ func describe(n *yaml.Node) string {
 	case n.Kind == yaml.SequenceNode:
 		return "a list"
 	case n.Tag == "!!null":
-		return "empty: write something there, or take the key out"
+		return "empty: set a value, or remove the key"
 	case len(n.Value) > 40:
 		return n.Value[:40] + "…"
 	}
@@ -187,7 +187,7 @@ func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bo
 		key, value := n.Content[i], n.Content[i+1]
 		name := key.Value
 		if line, ok := lines[name]; ok && name != "<<" {
-			c.report(key.Line, at.at(name), "is written twice: first on line %d", line)
+			c.report(key.Line, at.at(name), "duplicate key: first defined on line %d", line)
 			c.cuts = append(c.cuts, cut{n, value})
 			continue
 		}
@@ -199,7 +199,7 @@ func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bo
 		below := at.at(name)
 		switch sub, ok := props[name]; {
 		case key.Tag != "!!str" && key.Kind == yaml.ScalarNode && len(props) > 0:
-			c.report(key.Line, below, "a key must be text: put it in quotes")
+			c.report(key.Line, below, "a key must be a string: put it in quotes")
 			c.cuts = append(c.cuts, cut{n, value})
 		case ok:
 			if !c.node(value, sub, below, join(pat, name)) {
@@ -212,7 +212,7 @@ func (c *checker) mapping(n *yaml.Node, s schemaNode, at keyPath, pat string) bo
 				c.cuts = append(c.cuts, cut{n, value})
 			}
 		case keyed != nil:
-			c.report(key.Line, below, "is not a name: use letters, digits, dots, - and _")
+			c.report(key.Line, below, "is not a valid name: use letters, digits, dots, - and _")
 			c.cuts = append(c.cuts, cut{n, value})
 		case s.closed():
 			c.report(key.Line, below, "unknown key%s", didYouMean(name, sortedKeys(props)))
@@ -264,7 +264,7 @@ func (c *checker) extension(n *yaml.Node, at keyPath) {
 func (c *checker) required(n *yaml.Node, s schemaNode, at keyPath, pat string) bool {
 	if len(at) == 3 && at[0] == "jobs" && at[2] == "triggers" &&
 		!c.l.elsewhere(at.at("manual"), nil) && !c.l.elsewhere(at.at("schedule"), nil) {
-		c.report(n.Line, at, "needs schedule, or manual: true for a job that is only run by hand")
+		c.report(n.Line, at, "needs schedule, or manual: true for a job that is only run manually")
 		return false
 	}
 	if key, container := containerKey(pat); container && key == "volumes.[]" && !c.mountSource(n, at) {
@@ -321,7 +321,7 @@ func (c *checker) list(n *yaml.Node, s schemaNode, at keyPath, pat string) bool 
 // forms describes the expected format of keys that have a pattern.
 var forms = map[string]string{
 	"pull_policy":    ": use always, missing, never, build, refresh, daily, weekly or every_<duration>",
-	"container_name": ": letters, digits, _, . and -, a letter or digit first",
+	"container_name": ": use letters, digits, _, . and -, starting with a letter or digit",
 }
 
 func join(pat, part string) string { return strings.TrimPrefix(pat+"."+part, ".") }
@@ -335,11 +335,11 @@ func (c *checker) scalar(n *yaml.Node, value string, s schemaNode, at keyPath, p
 		for _, w := range words {
 			known = append(known, fmt.Sprint(w))
 		}
-		c.report(n.Line, at, "unknown word %q: use %s", value, orList(known))
+		c.report(n.Line, at, "unknown value %q: use %s", value, orList(known))
 		return false
 	}
 	if pattern, ok := s["pattern"].(string); ok && !regexp.MustCompile(pattern).MatchString(value) {
-		c.report(n.Line, at, "%q is not of the form that this key has%s", value, forms[at[len(at)-1]])
+		c.report(n.Line, at, "%q has an invalid format%s", value, forms[at[len(at)-1]])
 		return false
 	}
 	if why := scalarProblem(pat, value, n.Tag == "!!str", s.types()); why != "" {

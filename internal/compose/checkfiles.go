@@ -108,10 +108,10 @@ func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) 
 	}
 	switch {
 	case len(has) > 1:
-		c.report(n.Line, at, "says %s: give one", strings.Join(has, " and "))
+		c.report(n.Line, at, "sets %s: use only one", strings.Join(has, " and "))
 		c.l.broken = true
 	case len(has) == 0 && !external && !c.l.elsewhere(at.at("external"), nil) && !c.l.elsewhere(at.at("driver"), nil):
-		c.report(n.Line, at, "says nothing of its content: give %s", orList(keys))
+		c.report(n.Line, at, "has no content: set %s", orList(keys))
 		c.l.broken = true
 	}
 }
@@ -124,7 +124,7 @@ func (c *checker) external(section, name string, n *yaml.Node, keys ...string) {
 	}
 	for _, key := range keys {
 		if child, line, _ := step(n, key, ""); child != nil {
-			c.report(line, keyPath{section, name, key}, "is settled by whoever made it, for it is external: take it out")
+			c.report(line, keyPath{section, name, key}, "cannot be set on an external resource: remove it")
 			c.cutKey(n, key)
 		}
 	}
@@ -171,7 +171,7 @@ func (l *loading) unset(warning string) {
 	}
 	l.notes = append(l.notes, Note{
 		File: l.checking.doc.name, Line: l.checking.line, Path: l.checking.at.String(),
-		Message: fmt.Sprintf("variable %s is not set: taken as empty", strings.Trim(name[1], `\`)),
+		Message: fmt.Sprintf("variable %s is not set: using an empty string", strings.Trim(name[1], `\`)),
 	})
 }
 

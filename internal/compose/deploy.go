@@ -25,7 +25,7 @@ func (e *entry) mode() {
 	case "global":
 		e.spec.Mode = holdfast.Global
 	case "replicated-job", "global-job":
-		e.cannot(at("deploy", "mode"), "%s is not done: write it under the top-level jobs", d.Mode)
+		e.cannot(at("deploy", "mode"), "%s is not supported: define it under the top-level jobs", d.Mode)
 	default:
 		e.bad(at("deploy", "mode"), "unknown mode %q: use replicated or global", d.Mode)
 	}
@@ -40,13 +40,13 @@ func (e *entry) replicas(d *types.DeployConfig) {
 	n := d.Replicas
 	if e.c.Scale != nil {
 		if n != nil && *n != *e.c.Scale {
-			e.bad(at("scale"), "%d here and %d in deploy.replicas: give one", *e.c.Scale, *n)
+			e.bad(at("scale"), "%d here and %d in deploy.replicas: use only one", *e.c.Scale, *n)
 		}
 		key, n = at("scale"), e.c.Scale
 	}
 	switch {
 	case e.spec.Mode == holdfast.Global && n != nil:
-		e.remark(key, "changes nothing: a global service has one replica on each node")
+		e.remark(key, "has no effect: a global service has one replica on each node")
 	case e.spec.Mode == holdfast.Global:
 	case n == nil:
 		fill(e, "replicas", &e.spec.Replicas, 1, false)
@@ -79,7 +79,7 @@ func (e *entry) restart() {
 	}
 	if e.oneShot && r.Condition == "any" { // often inherited from a shared YAML anchor
 		r.Condition = "on-failure"
-		e.remark(at(), "others wait for it to complete: so it is started again when it fails, and not whenever it ends")
+		e.remark(at(), "other services wait for it to complete, so it is restarted only when it fails")
 	}
 	fill(e, "restart.delay", &r.Delay, defaultRestartDelay, e.sets("deploy", "restart_policy", "delay"))
 	fill(e, "restart.maxDelay", &r.MaxDelay, max(defaultRestartMax, r.Delay), false)
@@ -217,7 +217,7 @@ func (e *entry) logging() {
 	options := c.Options
 	out.Driver = c.Driver
 	if !slices.Contains([]string{"", "json-file", "local", "none"}, c.Driver) {
-		e.remark(at("logging", "driver"), "output goes nowhere else: it is kept on the node, and read with `holdfast logs`")
+		e.remark(at("logging", "driver"), "logs are not forwarded: they stay on the node; read them with `holdfast logs`")
 		out.Driver, options = "", nil
 	}
 	for _, name := range sortedKeys(options) {
@@ -236,7 +236,7 @@ func (e *entry) logging() {
 			}
 			out.MaxFiles = int(n)
 		default:
-			e.remark(where, "changes nothing here: max-size and max-file do")
+			e.remark(where, "has no effect: only max-size and max-file are supported")
 		}
 	}
 	fill(e, "logging.maxBytes", &out.MaxBytes, defaultLogBytes, out.MaxBytes != 0)

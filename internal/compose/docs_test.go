@@ -47,7 +47,7 @@ func between(t *testing.T, text, marker, table string) string {
 
 func defaultsTable() string {
 	var b strings.Builder
-	b.WriteString("| key | default | |\n|---|---|---|\n")
+	b.WriteString("| Key | Default | Notes |\n|---|---|---|\n")
 	for _, d := range compose.Defaults {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", d.Key, d.Value, d.Why)
 	}
@@ -57,8 +57,8 @@ func defaultsTable() string {
 // keysTable renders the table of keys. Those of all containers are shown once, for services and jobs.
 func keysTable() string {
 	var b strings.Builder
-	b.WriteString("`<name>` is a name that you choose; `[]` is an item of a list. A noted or refused key stands for all below it. " +
-		"What `services.<name>` has from `build` on, `jobs.<name>` has as well.\n\n| key | | |\n|---|---|---|\n")
+	b.WriteString("`<name>` is a name that you choose, and `[]` is a list item. If a key is noted or refused, so are all keys below it. " +
+		"The keys of `services.<name>` from `build` onward also apply to `jobs.<name>`.\n\n| Key | Support | Notes |\n|---|---|---|\n")
 	services := map[string]bool{}
 	for _, k := range compose.Keys() {
 		if rest, ok := strings.CutPrefix(k.Path, "services.*."); ok {

@@ -48,7 +48,7 @@ func (e *entry) extension() *extension {
 	case "", "container":
 		x.Isolation = isolation
 	case "vm":
-		e.cannot(r.at("isolation"), "virtual machines are not in this version yet: use container, or leave it out")
+		e.cannot(r.at("isolation"), "virtual machines are not supported yet: use container, or leave it out")
 	default:
 		e.bad(r.at("isolation"), "unknown isolation %q: use container", isolation)
 	}
@@ -70,7 +70,7 @@ func (e *entry) extension() *extension {
 	r.get("scale")
 	for _, key := range laterKeys {
 		if _, ok := r.get(key); ok {
-			e.cannot(r.at(key), "is not in this version yet: take it out")
+			e.cannot(r.at(key), "is not supported yet: remove it")
 		}
 	}
 	r.done()
@@ -189,7 +189,7 @@ func (e *entry) readGo(r *reader) *holdfast.GoSource {
 		e.bad(r.at("go"), "no such package: %s is not a directory", displayName(absIn(g.Dir, g.Package)))
 	}
 	if strings.HasPrefix(g.Package, "-") {
-		e.bad(r.at("go"), "%q is not a package: flags have a key of their own", g.Package)
+		e.bad(r.at("go"), "%q is not a package: put flags under the flags key", g.Package)
 	}
 	return g
 }
@@ -205,11 +205,11 @@ func (e *entry) readNode(r *reader) *holdfast.NodeSource {
 	switch {
 	case dir == "":
 	case !isDir(dir):
-		e.bad(where, "folder of the Node.js program does not exist: %s", displayName(dir))
+		e.bad(where, "directory of the Node.js program does not exist: %s", displayName(dir))
 	case !isFile(absIn(dir, "package.json")):
-		e.bad(where, "there is no package.json in %s: npm init makes it", displayName(dir))
+		e.bad(where, "there is no package.json in %s: create it with npm init", displayName(dir))
 	case !isFile(absIn(dir, "package-lock.json")):
-		e.bad(where, "there is no package-lock.json in %s: npm install makes it, and it belongs to the program", displayName(dir))
+		e.bad(where, "there is no package-lock.json in %s: create it with npm install, and commit it", displayName(dir))
 	}
 	return n
 }
@@ -228,7 +228,7 @@ func (e *entry) readDir(r *reader, key, with string, keys func(o *reader)) (dir 
 		keys(o)
 		o.done()
 		if _, given := o.m["dir"]; !given {
-			e.bad(r.at(key), "needs a dir: the folder with %s", with)
+			e.bad(r.at(key), "needs a dir: the directory with %s", with)
 		}
 	}
 	if dir == "" {
@@ -266,7 +266,7 @@ func (e *entry) readDebian(r *reader) *holdfast.DebianSource {
 	}
 	for i, p := range d.Packages {
 		if !debianPackage.MatchString(p) {
-			e.bad(o.at("packages", i), "%q is not a Debian package's name", p)
+			e.bad(o.at("packages", i), "%q is not a valid Debian package name", p)
 		}
 	}
 	if d.Variant != "" && !slices.Contains(debianVariants, d.Variant) {
@@ -288,7 +288,7 @@ func (e *entry) debianCopy(o *reader) map[string]string {
 	for _, target := range sortedKeys(r.m) {
 		source := r.text(target)
 		if !path.IsAbs(target) || path.Clean(target) == "/" {
-			e.bad(r.at(target), "the key must be an absolute path in the image, the value a path here")
+			e.bad(r.at(target), "the key must be an absolute path in the image, the value a local path")
 			continue
 		}
 		if source == "" {

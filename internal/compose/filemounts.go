@@ -65,7 +65,7 @@ func (e *entry) id(where []any, text string) int {
 	}
 	n, err := strconv.ParseUint(text, 10, 31)
 	if err != nil {
-		e.bad(where, "%q is not a number: names are not known outside the image", text)
+		e.bad(where, "%q is not a number: user and group names cannot be resolved outside the image", text)
 	}
 	return int(n)
 }
@@ -100,7 +100,7 @@ func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]
 		l.invalid(in.at(key), "", "%s: %s", what, err)
 		return nil, false
 	case len(data) == 0 && o.File != "":
-		l.note(in.at("file"), "", "is empty. It is read now: if a service of this file fills it, run `up` again after that")
+		l.note(in.at("file"), "", "is empty. It is read at deploy time: if a service in this file writes it, run `up` again afterwards")
 	}
 	validate.FileSize(l.rulesAt(in.at(key)), data, secret)
 	return data, true
@@ -125,7 +125,7 @@ func (l *loading) contentBytes(o types.FileObjectConfig) (data []byte, key strin
 			return nil, "file", fmt.Errorf("not a regular file: %s", displayName(o.File))
 		}
 		if info.Size() > 2*validate.MaxConfigBytes {
-			return nil, "file", fmt.Errorf("%s is %d bytes: at most %d KiB; mount a volume for more", displayName(o.File), info.Size(), validate.MaxConfigBytes>>10)
+			return nil, "file", fmt.Errorf("%s is %d bytes: the limit is %d KiB; use a volume for larger files", displayName(o.File), info.Size(), validate.MaxConfigBytes>>10)
 		}
 		data, err := os.ReadFile(o.File)
 		return data, "file", err

@@ -121,7 +121,7 @@ func (l *loading) parse(name, file, dir string, data []byte, as role, env map[st
 		}
 		if line := aliasCycle(root, map[*yaml.Node]int{}); line > 0 {
 			l.problems = append(l.problems, Problem{
-				File: name, Line: line, Kind: holdfast.ErrInvalid, Reason: "not valid YAML here: an alias stands for what it is in",
+				File: name, Line: line, Kind: holdfast.ErrInvalid, Reason: "not valid YAML: an alias refers to a node that contains it",
 			})
 			l.broken = true
 			return docs

@@ -100,7 +100,7 @@ func (l *loading) followIncludes(doc *document, seen map[string]bool) {
 			p = substitute(p, doc.env)
 			if remote(p) {
 				l.fileProblem(doc, item.Line, in, holdfast.ErrUnsupported,
-					fmt.Sprintf("%q is not a file here: fetch it and include the copy", p))
+					fmt.Sprintf("%q is not a local file: download it and include the copy", p))
 				l.broken = true
 				continue
 			}
@@ -227,7 +227,7 @@ func (l *loading) followExtend(doc *document, section, name string, service *yam
 	docs := append([]*document{doc}, l.files.docs...)
 	if file != "" {
 		if remote(file) {
-			l.fileProblem(doc, line, at, holdfast.ErrUnsupported, fmt.Sprintf("%q is not a file here: fetch it and name the copy", file))
+			l.fileProblem(doc, line, at, holdfast.ErrUnsupported, fmt.Sprintf("%q is not a local file: download it and refer to the copy", file))
 			l.broken = true
 			return
 		}

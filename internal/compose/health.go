@@ -63,7 +63,7 @@ func (e *entry) healthTest(test types.HealthCheckTest) []string {
 	case len(test) == 0:
 		return nil
 	case len(test) == 1:
-		e.bad(at("healthcheck", "test"), "has nothing to run after %s", test[0])
+		e.bad(at("healthcheck", "test"), "needs a command after %s", test[0])
 		return nil
 	case test[0] == "CMD":
 		return test[1:]

@@ -24,7 +24,7 @@ func (e *entry) image() {
 		e.source.Name = cmp.Or(e.c.Image, e.source.Ref)
 		e.spec.Image = e.source.Ref
 	case e.c.Image == "":
-		e.bad(at(), "says nothing to run: give image, build, or x-holdfast with go, node, debian, static or tar")
+		e.bad(at(), "has no image: set image, build, or x-holdfast with go, node, debian, static or tar")
 	}
 	if e.c.Image != "" {
 		if why := validate.ImageProblem(e.c.Image); why != "" {
@@ -62,7 +62,7 @@ func (e *entry) imageSource() *holdfast.ImageSource {
 		add("x-holdfast.tar", &holdfast.ImageSource{Tar: e.x.Tar})
 	}
 	if len(out) > 1 {
-		e.bad(at(), "says more than one way to make its image (%s): give one", strings.Join(keys, ", "))
+		e.bad(at(), "has more than one image source (%s): use only one", strings.Join(keys, ", "))
 	}
 	if len(out) == 0 {
 		return nil
@@ -81,10 +81,10 @@ func (e *entry) pulled() bool {
 	dir := e.c.Build.Context
 	switch {
 	case filepath.IsAbs(dir) && !isDir(dir):
-		e.remark(at("build"), "the directory to build from is not here: the image is pulled")
+		e.remark(at("build"), "the build context does not exist, so the image is pulled")
 		return true
 	case e.c.PullPolicy == "":
-		e.remark(at("build"), "is built here: pull_policy: missing takes the image from its registry")
+		e.remark(at("build"), "is built locally: set pull_policy: missing to pull the image from its registry")
 	}
 	return e.c.PullPolicy != "" && e.c.PullPolicy != "build" && e.c.PullPolicy != "never"
 }
@@ -102,14 +102,14 @@ func (e *entry) pullPolicy() {
 	p := e.c.PullPolicy
 	refresh := e.c.PullRefreshAfter
 	if refresh != "" && p != "refresh" {
-		e.bad(at("pull_refresh_after"), "is for pull_policy: refresh")
+		e.bad(at("pull_refresh_after"), "requires pull_policy: refresh")
 	}
 	switch p {
 	case "if_not_present":
 		p = "missing"
 	case "build":
 		if e.source == nil {
-			e.bad(at("pull_policy"), "build needs something to build: give build, or x-holdfast with go, node, debian, static or tar")
+			e.bad(at("pull_policy"), "build needs something to build: set build, or x-holdfast with go, node, debian, static or tar")
 		}
 		p = "never"
 	case "refresh":
@@ -141,7 +141,7 @@ func (e *entry) platform() {
 	if "linux/"+machine == e.opt.Platform && !strings.Contains(variant, "/") {
 		return
 	}
-	e.cannot(at("platform"), "%q: this node runs %s; programs of other machines are not emulated", e.c.Platform, e.opt.Platform)
+	e.cannot(at("platform"), "%q: this node runs %s; other platforms are not emulated", e.c.Platform, e.opt.Platform)
 }
 
 func (e *entry) runtime() {
@@ -156,7 +156,7 @@ func (e *entry) build(b *types.BuildConfig) *holdfast.BuildSource {
 		Platform: e.c.Platform, NoCache: b.NoCache, Pull: b.Pull, ShmBytes: int64(b.ShmSize),
 	}
 	if b.DockerfileInline != "" && e.sets("build", "dockerfile") {
-		e.bad(at("build", "dockerfile_inline"), "cannot be used together with dockerfile: give one")
+		e.bad(at("build", "dockerfile_inline"), "cannot be used together with dockerfile: use only one")
 	} else if b.DockerfileInline != "" {
 		out.Dockerfile = ""
 	}
@@ -191,7 +191,7 @@ func (e *entry) buildFiles(b *types.BuildConfig) {
 		return
 	}
 	if !isDir(b.Context) {
-		e.bad(at("build", "context"), "directory to build from does not exist: %s", displayName(b.Context))
+		e.bad(at("build", "context"), "build context does not exist: %s", displayName(b.Context))
 		return
 	}
 	if b.DockerfileInline != "" {

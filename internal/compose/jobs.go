@@ -12,7 +12,7 @@ func (e *entry) jobTriggers() {
 		return
 	}
 	if m := e.triggers.Manual; m != nil && !*m {
-		e.cannot(at("triggers", "manual"), "a job can always be run by hand: leave it out")
+		e.cannot(at("triggers", "manual"), "a job can always be run manually: remove this key")
 	}
 	for i, s := range e.triggers.Schedule {
 		t := holdfast.Trigger{Cron: s.Cron, Timezone: s.Timezone, Concurrency: s.Concurrency, MissedFires: s.MissedFires}

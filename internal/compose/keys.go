@@ -52,7 +52,7 @@ var Keys = sync.OnceValue(func() []Key {
 var topKeys = []Key{
 	{Path: "name", State: Honoured},
 	{Path: "version", State: Noted, Note: "obsolete: Compose itself ignores it"},
-	{Path: "include", State: Honoured, Note: "files of this machine; remote ones are refused"},
+	{Path: "include", State: Honoured, Note: "local files only; remote files are refused"},
 	{Path: "include.[].path", State: Honoured},
 	{Path: "include.[].project_directory", State: Honoured},
 	{Path: "include.[].env_file", State: Honoured},
@@ -62,24 +62,24 @@ var topKeys = []Key{
 	{Path: "volumes.*", State: Honoured},
 	{Path: "secrets.*", State: Honoured},
 	{Path: "configs.*", State: Honoured},
-	{Path: "models", State: Refused, Note: "there is no model runner here: run the model's server as a service"},
+	{Path: "models", State: Refused, Note: "Holdfast has no model runner: run the model's server as a service"},
 }
 
 var serviceKeys = []Key{
 	{Path: "profiles", State: Honoured},
 	{Path: "extends", State: Honoured},
 	{Path: "extends.service", State: Honoured},
-	{Path: "extends.file", State: Honoured, Note: "files of this machine; remote ones are refused"},
+	{Path: "extends.file", State: Honoured, Note: "local files only; remote files are refused"},
 	{Path: "scale", State: Honoured},
 	{Path: "restart", State: Honoured, Note: "no, always, on-failure[:attempts], unless-stopped (as always)"},
-	{Path: "container_name", State: Honoured, Note: "a DNS name of the one replica; refused with several"},
-	{Path: "links", State: Honoured, Note: "waits for the service; an alias is known to all services on its networks"},
-	{Path: "external_links", State: Refused, Note: "containers outside the app have no names here: share a network with external: true"},
+	{Path: "container_name", State: Honoured, Note: "a DNS name for the single replica; refused with multiple replicas"},
+	{Path: "links", State: Honoured, Note: "waits for the service; an alias is visible to all services on its networks"},
+	{Path: "external_links", State: Refused, Note: "containers outside the app cannot be resolved by name: share a network with external: true"},
 	{Path: "attach", State: Noted, Note: "`up` does not attach to output: read it with `holdfast logs`", unless: true},
 	{Path: "develop", State: Honoured, Note: "by `holdfast watch`"},
 	{Path: "develop.watch", State: Honoured},
 	{Path: "develop.watch.[].path", State: Honoured},
-	{Path: "develop.watch.[].action", State: Honoured, Note: "sync+restart builds the service anew, as what was copied into a replica goes with it"},
+	{Path: "develop.watch.[].action", State: Honoured, Note: "sync+restart rebuilds the service, because files copied into a replica are lost when it is replaced"},
 	{Path: "develop.watch.[].target", State: Honoured},
 	{Path: "develop.watch.[].include", State: Honoured},
 	{Path: "develop.watch.[].ignore", State: Honoured},
@@ -90,7 +90,7 @@ var serviceKeys = []Key{
 	{Path: "develop.watch.[].exec.privileged", State: Honoured},
 	{Path: "develop.watch.[].exec.working_dir", State: Honoured},
 	{Path: "develop.watch.[].exec.environment.*", State: Honoured},
-	{Path: "provider", State: Refused, Note: "programs of Docker's that make services are not run: write the service itself"},
+	{Path: "provider", State: Refused, Note: "Docker provider plugins are not run: define the service directly"},
 	{Path: "pre_start", State: Honoured},
 	{Path: "post_start", State: Honoured},
 	{Path: "post_start.[].command", State: Honoured},
@@ -98,7 +98,7 @@ var serviceKeys = []Key{
 	{Path: "post_start.[].privileged", State: Honoured},
 	{Path: "post_start.[].working_dir", State: Honoured},
 	{Path: "post_start.[].environment.*", State: Honoured},
-	{Path: "pre_stop", State: Honoured, Note: "runs after the gateways have let go of the replica"},
+	{Path: "pre_stop", State: Honoured, Note: "runs after the gateways have drained the replica"},
 	{Path: "pre_stop.[].command", State: Honoured},
 	{Path: "pre_stop.[].user", State: Honoured},
 	{Path: "pre_stop.[].privileged", State: Honoured},
@@ -110,7 +110,7 @@ var serviceKeys = []Key{
 	{Path: "deploy.endpoint_mode", State: Honoured},
 	{Path: "deploy.labels.*", State: Honoured},
 	{Path: "deploy.placement", State: Honoured},
-	{Path: "deploy.placement.constraints", State: Honoured, Note: "node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.* or engine.labels.*, with == and !=; hints on the only node of a cluster"},
+	{Path: "deploy.placement.constraints", State: Honoured, Note: "node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.* or engine.labels.*, with == and !=; only hints in a single-node cluster"},
 	{Path: "deploy.placement.preferences", State: Honoured},
 	{Path: "deploy.placement.preferences.[].spread", State: Honoured, Note: "node.labels.*"},
 	{Path: "deploy.placement.max_replicas_per_node", State: Honoured},
@@ -119,14 +119,14 @@ var serviceKeys = []Key{
 	{Path: "deploy.resources.limits.cpus", State: Honoured},
 	{Path: "deploy.resources.limits.memory", State: Honoured},
 	{Path: "deploy.resources.limits.pids", State: Honoured},
-	{Path: "deploy.resources.reservations", State: Honoured, Note: "hints on the only node of a cluster"},
+	{Path: "deploy.resources.reservations", State: Honoured, Note: "only hints in a single-node cluster"},
 	{Path: "deploy.resources.reservations.cpus", State: Honoured},
 	{Path: "deploy.resources.reservations.memory", State: Honoured},
 	{Path: "deploy.resources.reservations.devices", State: Refused, Note: noGPUs},
 	{Path: "deploy.resources.reservations.generic_resources", State: Refused, Note: "nodes have no such resources: use placement.constraints with node labels"},
-	{Path: "deploy.restart_policy", State: Honoured, Note: "goes before restart"},
+	{Path: "deploy.restart_policy", State: Honoured, Note: "takes precedence over restart"},
 	{Path: "deploy.restart_policy.condition", State: Honoured},
-	{Path: "deploy.restart_policy.delay", State: Honoured, Note: "the first of a doubling delay, from the second failure in a row on"},
+	{Path: "deploy.restart_policy.delay", State: Honoured, Note: "the initial backoff; it applies from the second consecutive failure, and then doubles"},
 	{Path: "deploy.restart_policy.max_attempts", State: Honoured},
 	{Path: "deploy.restart_policy.window", State: Honoured},
 	{Path: "deploy.update_config", State: Honoured},
@@ -145,13 +145,13 @@ var serviceKeys = []Key{
 	{Path: "deploy.rollback_config.order", State: Honoured},
 }
 
-const noGPUs = "GPUs are not handed to containers by this version: map /dev/dri with devices; one of NVIDIA's needs its driver's libraries as volumes too"
+const noGPUs = "this version does not allocate GPUs: map /dev/dri with devices; for an NVIDIA GPU, also mount the driver libraries as volumes"
 
 // hookKeys are those of an init container. It runs with the service's own settings.
 var hookKeys = []Key{
 	{Path: "image", State: Honoured},
 	{Path: "command", State: Honoured, Note: "is run as it is, without the image's entrypoint"},
-	{Path: "entrypoint", State: Honoured, Note: "is put before command"},
+	{Path: "entrypoint", State: Honoured, Note: "is prepended to command"},
 	{Path: "user", State: Honoured},
 	{Path: "privileged", State: Honoured},
 	{Path: "working_dir", State: Honoured},
@@ -167,7 +167,7 @@ var hookKeys = []Key{
 var jobKeys = []Key{
 	{Path: "profiles", State: Honoured},
 	{Path: "triggers", State: Honoured},
-	{Path: "triggers.manual", State: Honoured, Note: "false is refused: a job can always be run by hand"},
+	{Path: "triggers.manual", State: Honoured, Note: "false is refused: a job can always be run manually"},
 	{Path: "triggers.schedule", State: Honoured},
 	{Path: "triggers.schedule.[].cron", State: Honoured, Note: "five fields, or @hourly, @daily, @weekly, @monthly, @yearly, @every <duration>"},
 	{Path: "triggers.schedule.[].timezone", State: Honoured},
@@ -175,26 +175,26 @@ var jobKeys = []Key{
 	{Path: "triggers.schedule.[].missed_fires", State: Honoured},
 }
 
-const noIPv6 = "IPv6 is not in this version: containers have IPv4 addresses only"
+const noIPv6 = "containers have only IPv4 addresses in this version"
 
 var networkKeys = []Key{
 	{Path: "name", State: Honoured},
-	{Path: "driver", State: Honoured, Note: "bridge and overlay, which are the same here: routed; others are refused"},
-	{Path: "driver_opts.*", State: Honoured, Note: "encrypted, by WireGuard between nodes; names and MTU of a bridge are noted; options that restrict traffic, and unknown ones, are refused"},
+	{Path: "driver", State: Honoured, Note: "bridge and overlay, which both create a routed network; other drivers are refused"},
+	{Path: "driver_opts.*", State: Honoured, Note: "encrypted uses WireGuard between nodes; bridge names and MTU are noted; options that restrict traffic, and unknown ones, are refused"},
 	{Path: "ipam", State: Honoured},
 	{Path: "ipam.driver", State: Honoured, Note: "default only"},
 	{Path: "ipam.config", State: Honoured},
-	{Path: "ipam.config.[].subnet", State: Honoured, Note: "one IPv4 subnet; those of IPv6 are noted"},
-	{Path: "ipam.config.[].gateway", State: Noted, Note: "the way out of every container is 169.254.1.1: this address stays an ordinary one"},
-	{Path: "ipam.config.[].ip_range", State: Noted, Note: "addresses are given from the whole subnet, but for the fixed ones of services"},
-	{Path: "ipam.config.[].aux_addresses", State: Refused, Note: "no addresses are kept back: make the subnet smaller"},
-	{Path: "ipam.options", State: Refused, Note: "there is no such driver: take it out"},
+	{Path: "ipam.config.[].subnet", State: Honoured, Note: "one IPv4 subnet; IPv6 subnets are noted"},
+	{Path: "ipam.config.[].gateway", State: Noted, Note: "every container's default gateway is 169.254.1.1, so this address is not reserved"},
+	{Path: "ipam.config.[].ip_range", State: Noted, Note: "addresses are allocated from the whole subnet, except for the fixed addresses of services"},
+	{Path: "ipam.config.[].aux_addresses", State: Refused, Note: "addresses cannot be reserved: use a smaller subnet"},
+	{Path: "ipam.options", State: Refused, Note: "there are no IPAM drivers: remove it"},
 	{Path: "external", State: Honoured},
-	{Path: "external.name", State: Honoured, Note: "the old form of name"},
+	{Path: "external.name", State: Honoured, Note: "the deprecated form of name"},
 	{Path: "internal", State: Honoured},
-	{Path: "enable_ipv4", State: Refused, Note: "networks are IPv4: it cannot be turned off", unless: true},
+	{Path: "enable_ipv4", State: Refused, Note: "IPv4 cannot be disabled", unless: true},
 	{Path: "enable_ipv6", State: Noted, Note: noIPv6, unless: false},
-	{Path: "attachable", State: Noted, Note: "only apps attach to networks here"},
+	{Path: "attachable", State: Noted, Note: "only apps can attach to networks"},
 	{Path: "labels.*", State: Honoured},
 }
 
@@ -203,29 +203,29 @@ var volumeKeys = []Key{
 	{Path: "driver", State: Honoured, Note: "local only"},
 	{Path: "driver_opts.*", State: Honoured, Note: "type, o, device"},
 	{Path: "external", State: Honoured},
-	{Path: "external.name", State: Honoured, Note: "the old form of name"},
+	{Path: "external.name", State: Honoured, Note: "the deprecated form of name"},
 	{Path: "labels.*", State: Honoured},
 }
 
 var secretKeys = []Key{
-	{Path: "name", State: Noted, Note: "services name a secret by its key; nothing outside the app sees it"},
+	{Path: "name", State: Noted, Note: "services refer to a secret by its key; it is not visible outside the app"},
 	{Path: "file", State: Honoured, Note: "at most 500 KiB; read when the file is loaded"},
 	{Path: "environment", State: Honoured},
-	{Path: "external", State: Refused, Note: "there is no store of secrets outside of apps: give file or environment", unless: false},
-	{Path: "labels", State: Noted, Note: "nothing reads them"},
-	{Path: "driver", State: Refused, Note: "there is no store of secrets outside of apps: give file or environment"},
-	{Path: "driver_opts", State: Refused, Note: "there is no store of secrets outside of apps: give file or environment"},
-	{Path: "template_driver", State: Refused, Note: "contents are not templates: fill them in before"},
+	{Path: "external", State: Refused, Note: "there is no external secret store: use file or environment", unless: false},
+	{Path: "labels", State: Noted, Note: "these labels are ignored"},
+	{Path: "driver", State: Refused, Note: "there is no external secret store: use file or environment"},
+	{Path: "driver_opts", State: Refused, Note: "there is no external secret store: use file or environment"},
+	{Path: "template_driver", State: Refused, Note: "templates are not rendered: render the content before you deploy"},
 }
 
 var configKeys = []Key{
-	{Path: "name", State: Noted, Note: "services name a config by its key; nothing outside the app sees it"},
+	{Path: "name", State: Noted, Note: "services refer to a config by its key; it is not visible outside the app"},
 	{Path: "file", State: Honoured, Note: "at most 1 MiB; read when the file is loaded"},
 	{Path: "content", State: Honoured},
 	{Path: "environment", State: Honoured},
-	{Path: "external", State: Refused, Note: "there is no store of configs outside of apps: give file, content or environment", unless: false},
-	{Path: "labels", State: Noted, Note: "nothing reads them"},
-	{Path: "template_driver", State: Refused, Note: "contents are not templates: fill them in before"},
+	{Path: "external", State: Refused, Note: "there is no external config store: use file, content or environment", unless: false},
+	{Path: "labels", State: Noted, Note: "these labels are ignored"},
+	{Path: "template_driver", State: Refused, Note: "templates are not rendered: render the content before you deploy"},
 }
 
 // row is a node in the tree form of the key table.

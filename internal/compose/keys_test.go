@@ -269,7 +269,7 @@ func TestKeysRefused(t *testing.T) {
 			t.Fatalf("Load: %v", err)
 		}
 		for _, p := range problems {
-			if p.Kind != holdfast.ErrUnsupported {
+			if !errors.Is(p.Kind, holdfast.ErrUnsupported) {
 				t.Errorf("not a matter of support: %v", p)
 			} else if k := rowOf(patternOf(p.Path)); k != nil && p.Line > 0 && p.File == "compose.yaml" {
 				named[k] = true

@@ -28,7 +28,7 @@ func (e *entry) kind() {
 		s.Kind, s.KindReason = e.x.Kind, "declared"
 		return
 	case e.job:
-		s.Kind, s.KindReason = holdfast.Stateless, "a job runs to its end"
+		s.Kind, s.KindReason = holdfast.Stateless, "a job runs to completion"
 	default:
 		s.Kind, s.KindReason = e.inferKind()
 	}
@@ -36,10 +36,10 @@ func (e *entry) kind() {
 	switch {
 	case s.Kind != holdfast.Stateful:
 	case e.databaseName() != "":
-		e.remark(at(), "taken as stateful: %s (x-holdfast: {kind: …} declares it)", s.KindReason)
+		e.remark(at(), "treated as stateful: %s (override with x-holdfast: {kind: …})", s.KindReason)
 	default:
-		e.remark(at(), "taken as stateful: %s. So an update stops the old replica before it starts the new one, and nothing answers for some seconds. "+
-			"If two may write there at a time, as with uploads, x-holdfast: {kind: stateless} updates without a gap", s.KindReason)
+		e.remark(at(), "treated as stateful: %s. An update stops the old replica before it starts the new one, causing a few seconds of downtime. "+
+			"If two replicas can safely write there at once, as with uploads, set x-holdfast: {kind: stateless} to update without downtime", s.KindReason)
 	}
 }
 
@@ -53,7 +53,7 @@ func (e *entry) inferKind() (holdfast.Kind, string) {
 		}
 		return holdfast.Stateful, why
 	}
-	return holdfast.Stateless, "keeps nothing: no volume, no writable directory of the node, no known database"
+	return holdfast.Stateless, "no volume, no writable bind mount, not a known database"
 }
 
 // databaseName returns the known database that the service's image or packages match, or "".
@@ -177,5 +177,5 @@ func (e *entry) cannotShare() {
 	if s := e.spec.Scale; s != nil && s.Max > n {
 		key, n = at("x-holdfast", "scale", "max"), s.Max
 	}
-	e.bad(key, "%s cannot run %d replicas on one volume (%s): they would destroy its data", e.databaseName(), n, e.spec.Mounts[i].Source)
+	e.bad(key, "%s cannot run %d replicas on one volume (%s): they would corrupt its data", e.databaseName(), n, e.spec.Mounts[i].Source)
 }

@@ -38,7 +38,7 @@ func readScript(t *testing.T, name string) *script {
 		t.Fatal(err)
 	}
 	s := &script{opt: compose.Options{Platform: "linux/amd64"}}
-	var at *string = &s.head
+	at := &s.head
 	for line := range strings.Lines(string(data)) {
 		if rest, ok := strings.CutPrefix(line, "-- "); ok && strings.HasSuffix(strings.TrimSpace(rest), " --") {
 			file := strings.TrimSuffix(strings.TrimSpace(rest), " --")

@@ -83,7 +83,7 @@ func TestTooLarge(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := load(t, "services: {web: {image: web, configs: [x]}}\nconfigs: {x: {file: big}}")
-	if err == nil || !strings.Contains(err.Error(), "at most 1024 KiB") {
+	if err == nil || !strings.Contains(err.Error(), "the limit is 1024 KiB") {
 		t.Errorf("a config file of 3 MiB: %v", err)
 	}
 }

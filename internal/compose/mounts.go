@@ -97,8 +97,8 @@ func cleanPath(name string) string {
 
 func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.Mount) {
 	if path.Base(v.Source) == "docker.sock" {
-		e.remark(where, "there is no Docker API here, and the service starts only where Docker is installed as well: "+
-			"take this out, or the service if it is for Docker alone, as Traefik is")
+		e.remark(where, "Holdfast has no Docker API, so the service starts only on nodes that also run Docker: "+
+			"remove this mount, or remove the service if it only works with Docker, as Traefik does")
 	}
 	m.Recursive, m.CreateHost = true, true
 	b := v.Bind
@@ -115,7 +115,7 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 		m.WriteBelow = v.ReadOnly
 	case "readonly":
 		if !v.ReadOnly {
-			e.bad(append(where, "bind", "recursive"), "readonly needs read_only: true beside it")
+			e.bad(append(where, "bind", "recursive"), "readonly requires read_only: true")
 		}
 	default:
 		e.bad(append(where, "bind", "recursive"), "unknown value %q: use enabled, disabled, writable or readonly", b.Recursive)
@@ -146,12 +146,12 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 		switch name {
 		case "", "rw", "nosuid", "nodev", "defaults", "atime", "noatime", "relatime", "nodiratime", "async": // the default, or irrelevant
 		case "suid", "dev", "mpol", "huge":
-			e.note(e.at.at(where...), text, "tmpfs option %s changes nothing here", opt)
+			e.note(e.at.at(where...), text, "tmpfs option %s has no effect", opt)
 		case "ro":
 			m.ReadOnly = true
 		case "size":
 			if strings.HasSuffix(value, "%") {
-				e.report(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: give it as in 64m")
+				e.report(holdfast.ErrUnsupported, where, text, "a size in percent is not supported: use a size such as 64m")
 			} else if m.SizeBytes, err = units.RAMInBytes(value); err != nil {
 				e.badItem(where, text, "size %q is not a size such as 64m", value)
 				m.SizeBytes = 0
@@ -175,7 +175,7 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 				m.GID = int(id)
 			}
 		default:
-			e.report(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not done: size, mode, uid, gid, exec and ro are", opt))
+			e.report(holdfast.ErrUnsupported, where, text, fmt.Sprintf("tmpfs option %q is not supported: use size, mode, uid, gid, exec or ro", opt))
 		}
 	}
 	return m
@@ -185,7 +185,7 @@ func (e *entry) tmpfs(where []any, text string) holdfast.Mount {
 func (e *entry) mountsFrom(where []any, from string) {
 	name, mode, _ := strings.Cut(from, ":")
 	if name == "container" {
-		e.report(holdfast.ErrUnsupported, where, from, "mounts of a container outside the app cannot be taken: name a service")
+		e.report(holdfast.ErrUnsupported, where, from, "cannot use the mounts of a container outside the app: name a service")
 		return
 	}
 	if mode != "" && mode != "ro" && mode != "rw" {

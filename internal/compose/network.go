@@ -36,7 +36,7 @@ func (e *entry) networkMode() {
 	case mode == "":
 		return
 	case mode == "bridge" || mode == "default":
-		e.remark(at("network_mode"), "%q is the app's default network here", mode)
+		e.remark(at("network_mode"), "%q is treated as the app's default network", mode)
 		e.c.Networks = map[string]*types.ServiceNetworkConfig{defaultNetwork: nil}
 		if _, ok := e.project.Networks[defaultNetwork]; !ok {
 			e.project.Networks = cloneWith(e.project.Networks, defaultNetwork, types.NetworkConfig{Name: e.project.Name + "_" + defaultNetwork})
@@ -49,7 +49,7 @@ func (e *entry) networkMode() {
 		e.cannot(at("network_mode"), "no service has this container_name, and containers outside the app cannot be joined: use service:<name>")
 	}
 	if e.sets("networks") {
-		e.bad(at("networks"), "cannot be used together with network_mode: give one")
+		e.bad(at("networks"), "cannot be used together with network_mode: use only one")
 	}
 	e.spec.NetworkMode = mode
 }
@@ -73,7 +73,7 @@ func (e *entry) checkNetworkOf(service string) {
 	case !ok:
 		e.bad(at("network_mode"), "no service %q%s", service, didYouMean(service, sortedKeys(e.project.Services)))
 	case service == e.name:
-		e.bad(at("network_mode"), "names the service itself")
+		e.bad(at("network_mode"), "refers to the service itself")
 	}
 }
 
@@ -182,7 +182,7 @@ func (l *loading) networks(all []*entry) map[string]holdfast.Network {
 		if !used[key] {
 			uses := func(s types.ServiceConfig) bool { _, ok := s.Networks[key]; return ok }
 			if key != defaultNetwork && !l.anyDisabled(uses) {
-				l.note(keyPath{"networks", key}, "", "no service uses it, so it is not made")
+				l.note(keyPath{"networks", key}, "", "no service uses it, so it is not created")
 			}
 			continue
 		}
@@ -218,8 +218,8 @@ func (l *loading) driverOptions(where keyPath, options map[string]string) (encry
 			on, err := strconv.ParseBool(options[name])
 			encrypted = on || err != nil
 		case closing && options[name] != open:
-			l.unsupported(where.at(name), "", "is not done, and more would be open without it: use internal: true, "+
-				"a network for those alone that talk, or an address in ports")
+			l.unsupported(where.at(name), "", "is not supported, and ignoring it would allow more traffic: use internal: true, "+
+				"a separate network for the services that communicate, or an address in ports")
 		case closing || slices.Contains(harmlessOptions, name):
 			l.note(where.at(name), "", "has no effect: networks are routed, without a bridge, and take their MTU from the nodes")
 		default:
@@ -235,7 +235,7 @@ func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network 
 		Name: n.Name, Driver: n.Driver, Internal: n.Internal, External: bool(n.External), Labels: nonEmpty(n.Labels),
 	}
 	if d := n.Ipam.Driver; d != "" && d != "default" {
-		l.unsupported(where.at("ipam", "driver"), "", "driver %q is not done: leave it out", d)
+		l.unsupported(where.at("ipam", "driver"), "", "driver %q is not supported: remove it", d)
 	}
 	out.Encrypted = l.driverOptions(where.at("driver_opts"), n.DriverOpts)
 	subnets := 0
@@ -253,7 +253,7 @@ func (l *loading) networkOf(key string, n types.NetworkConfig) holdfast.Network 
 		case err != nil:
 			l.invalid(in, "", "%q is not a subnet such as 10.5.0.0/24", pool.Subnet)
 		case subnets > 0:
-			l.unsupported(in, "", "a network has one subnet")
+			l.unsupported(in, "", "a network can have only one subnet")
 		default:
 			out.Subnet = prefix.Masked()
 		}

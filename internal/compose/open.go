@@ -53,7 +53,7 @@ func checkAppName(name, where string) error {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrInvalid,
-		"invalid app name %q%s: use lower-case letters, digits, - and _, with a letter or digit first", name, where)
+		"invalid app name %q%s: use lower-case letters, digits, - and _, starting with a letter or digit", name, where)
 }
 
 func (l *loading) cliOptions() (*cli.ProjectOptions, error) {

@@ -19,7 +19,7 @@ func (e *entry) ports() {
 			hint = strconv.FormatUint(uint64(p.Target), 10)
 		}
 		if a := addr(p.HostIP); a.Is6() && !a.IsUnspecified() && p.Mode == "host" {
-			e.note(e.at.at("ports", i), hint, "is not published: mode host is for IPv4")
+			e.note(e.at.at("ports", i), hint, "is not published: mode host supports only IPv4")
 			continue
 		}
 		port, ok := e.port(at("ports", i), hint, p)
@@ -30,7 +30,7 @@ func (e *entry) ports() {
 	if len(e.spec.Ports) > 0 && e.spec.NetworkMode != "" {
 		switch e.spec.NetworkMode {
 		case "host":
-			e.remark(at("ports"), "with network_mode host the container's ports are the node's: nothing is published")
+			e.remark(at("ports"), "with network_mode host the container listens directly on the node: nothing is published")
 		case "none":
 			e.remark(at("ports"), "with network_mode none nothing is published")
 		default:

@@ -39,21 +39,21 @@ func decimal(f float32) float64 {
 // agree returns the one of two spellings of a limit that is set.
 func (e *entry) agree(key, deployKey string, short, long float32) float32 {
 	if short != 0 && long != 0 && short != long {
-		e.bad(at(key), "%g here and %g in deploy.resources.limits.%s: give one", short, long, deployKey)
+		e.bad(at(key), "%g here and %g in deploy.resources.limits.%s: use only one", short, long, deployKey)
 	}
 	return cmp.Or(long, short)
 }
 
 func (e *entry) agreeBytes(key, deployKey string, short, long types.UnitBytes) types.UnitBytes {
 	if short != 0 && long != 0 && short != long {
-		e.bad(at(key), "%d bytes here and %d in deploy.resources.%s: give one", short, long, deployKey)
+		e.bad(at(key), "%d bytes here and %d in deploy.resources.%s: use only one", short, long, deployKey)
 	}
 	return cmp.Or(long, short)
 }
 
 func (e *entry) pids(limits *types.Resource) {
 	if e.c.PidsLimit != 0 && limits.Pids != 0 && e.c.PidsLimit != limits.Pids {
-		e.bad(at("pids_limit"), "%d here and %d in deploy.resources.limits.pids: give one", e.c.PidsLimit, limits.Pids)
+		e.bad(at("pids_limit"), "%d here and %d in deploy.resources.limits.pids: use only one", e.c.PidsLimit, limits.Pids)
 	}
 	pids := cmp.Or(limits.Pids, e.c.PidsLimit)
 	if pids == 0 && (e.sets("pids_limit") || e.sets("deploy", "resources", "limits", "pids")) {

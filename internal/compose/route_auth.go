@@ -33,7 +33,7 @@ func (e *entry) serviceAuth(x map[string]any, files map[string]holdfast.File) *h
 		return nil
 	}
 	if _, routed := x["route"]; !routed {
-		e.bad(at("x-holdfast", "auth"), "is for requests that come by a route: give route as well")
+		e.bad(at("x-holdfast", "auth"), "applies only to routed requests: set route as well")
 	}
 	return e.readAuth(at("x-holdfast", "auth"), v, files)
 }
@@ -76,7 +76,7 @@ func (r *routeReader) jwt() *holdfast.JWTAuth {
 func (r *routeReader) algorithms(j *holdfast.JWTAuth) {
 	switch {
 	case j.Algorithms != nil && len(j.Algorithms) == 0:
-		r.e.bad(r.at("algorithms"), "is empty: leave it out")
+		r.e.bad(r.at("algorithms"), "is empty: remove it")
 	case j.Algorithms == nil && j.Secret != nil:
 		j.Algorithms = []string{"HS256"}
 	case j.Algorithms == nil:
@@ -96,7 +96,7 @@ func (r *routeReader) tokenKeys(j *holdfast.JWTAuth) {
 	text, isText := set.(string)
 	switch {
 	case isSet && isSecret:
-		r.e.bad(r.at("secret"), "and jwks both say what to verify with: give one")
+		r.e.bad(r.at("secret"), "cannot be used together with jwks: use only one")
 	case isSecret:
 	case !isSet:
 		j.Discover = true
@@ -128,9 +128,9 @@ func (r *routeReader) resolveKeyService(j *holdfast.JWTAuth) {
 	}
 	switch {
 	case r.e.isStatic(service):
-		r.e.bad(r.at("jwks"), "%s is a static site: name a service that runs", service)
+		r.e.bad(r.at("jwks"), "%s is a static site: name a service that runs a container", service)
 	case port == 0:
-		r.e.bad(r.at("jwks"), "which port of %s? It does not expose exactly one: write http://%s:<port>%s", service, service, u.Path)
+		r.e.bad(r.at("jwks"), "%s does not expose exactly one port: write http://%s:<port>%s", service, service, u.Path)
 	}
 	j.Service, j.Port = service, port
 }
@@ -138,12 +138,12 @@ func (r *routeReader) resolveKeyService(j *holdfast.JWTAuth) {
 // inlineKeys stores a key set written inline in the Compose file as a gateway file.
 func (r *routeReader) inlineKeys(v any) *holdfast.FileRef {
 	data, err := json.Marshal(v)
-	problem := "is no key set"
+	problem := "is not a key set"
 	if err == nil {
 		problem = validate.KeySetProblem(data)
 	}
 	if problem != "" {
-		r.e.bad(r.at("jwks"), "%s: give the URL of one, the name of a config, or {keys: [...]}", problem)
+		r.e.bad(r.at("jwks"), "%s: use a JWKS URL, the name of a config, or {keys: [...]}", problem)
 		return nil
 	}
 	return r.addFile("jwks-"+r.e.name, data, false)
@@ -194,7 +194,7 @@ func (r *routeReader) forward() *holdfast.ForwardAuth {
 	if f.Service != "" {
 		f.Path = cmp.Or(r.text("path"), "/")
 	} else if _, ok := r.get("path"); ok {
-		r.e.bad(r.at("path"), "belongs to service")
+		r.e.bad(r.at("path"), "requires service")
 	}
 	r.done()
 	return f
@@ -206,7 +206,7 @@ func (r *reader) target() (service string, port uint16) {
 	n, given := r.number("port", 1, 65535)
 	if service == "" {
 		if given {
-			r.e.bad(r.at("port"), "belongs to service")
+			r.e.bad(r.at("port"), "requires service")
 		}
 		return "", 0
 	}
@@ -216,9 +216,9 @@ func (r *reader) target() (service string, port uint16) {
 	if _, ok := r.e.project.Services[service]; !ok {
 		r.e.bad(r.at("service"), "no service %q%s", service, didYouMean(service, sortedKeys(r.e.project.Services)))
 	} else if r.e.isStatic(service) {
-		r.e.bad(r.at("service"), "%s is a static site: name a service that runs", service)
+		r.e.bad(r.at("service"), "%s is a static site: name a service that runs a container", service)
 	} else if port == 0 {
-		r.e.bad(r.at("service"), "which port of %s? It does not expose exactly one: give port", service)
+		r.e.bad(r.at("service"), "%s does not expose exactly one port: set port", service)
 	}
 	return service, port
 }

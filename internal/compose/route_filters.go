@@ -91,7 +91,7 @@ func (r *routeReader) limits(out *holdfast.Route) {
 func (r *reader) prefixes(key string) []string {
 	list := r.texts(key)
 	if list != nil && len(list) == 0 {
-		r.e.bad(r.at(key), "is empty: leave it out")
+		r.e.bad(r.at(key), "is empty: remove it")
 	}
 	return list
 }

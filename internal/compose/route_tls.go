@@ -32,7 +32,7 @@ func (r *routeReader) tlsOptions(m map[string]any) *holdfast.TLS {
 	hsts := in.duration("hsts", 0, true)
 	switch {
 	case isFrom && (cert != "" || key != ""), !isFrom && (cert == "" || key == ""):
-		r.e.bad(r.at("tls"), "give cert and key, or from")
+		r.e.bad(r.at("tls"), "set either cert and key, or from")
 		return nil
 	case isFrom:
 		t = in.certSource("from", from)
@@ -64,7 +64,7 @@ func (r *routeReader) certFiles(cert, key string) *holdfast.TLS {
 		return nil
 	}
 	if _, err := tls.X509KeyPair(certData.Data, keyData.Data); err != nil {
-		r.e.bad(r.at("cert"), "%s and %s are no certificate and key in PEM that belong together: %s", cert, key, strings.TrimPrefix(err.Error(), "tls: "))
+		r.e.bad(r.at("cert"), "%s and %s are not a matching PEM certificate and key: %s", cert, key, strings.TrimPrefix(err.Error(), "tls: "))
 		return nil
 	}
 	for _, f := range []holdfast.File{certData, keyData} {

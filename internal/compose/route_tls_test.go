@@ -47,7 +47,7 @@ func TestRouteTLSProblems(t *testing.T) {
 		t.Fatal(err)
 	}
 	for route, want := range map[string]string{
-		"{host: a.com, tls: {cert: a, key: bkey}}": "belong together",
+		"{host: a.com, tls: {cert: a, key: bkey}}": "not a matching PEM certificate and key",
 		"{host: a.com, tls: {cert: a, key: none}}": "declared neither",
 		"{tls: auto}":                  "needs a host",
 		"{host: '*.a.com', tls: auto}": "needs a host",

@@ -21,7 +21,7 @@ func (e *entry) routes(files map[string]holdfast.File) {
 	}
 	where := at("x-holdfast", "route")
 	if e.job {
-		e.bad(where, "a job has no routes: it ends")
+		e.bad(where, "a job cannot have routes")
 		return
 	}
 	list, isList := v.([]any)
@@ -30,7 +30,7 @@ func (e *entry) routes(files map[string]holdfast.File) {
 		return
 	}
 	if len(list) == 0 {
-		e.bad(where, "is empty: give host/path, or leave it out")
+		e.bad(where, "is empty: write host/path, or remove it")
 	}
 	for i, item := range list {
 		e.spec.Routes = e.route(append(where, i), item, e.spec.Routes, files)
@@ -95,7 +95,7 @@ func (e *entry) routeKeys(r *routeReader, out *holdfast.Route) {
 	r.accessLog(out)
 	for _, key := range laterRouteKeys {
 		if _, ok := r.get(key); ok {
-			e.cannot(r.at(key), "is not in this version yet: take it out")
+			e.cannot(r.at(key), "is not supported yet: remove it")
 		}
 	}
 	r.done()
@@ -114,7 +114,7 @@ func (r *routeReader) match(out *holdfast.Route) {
 func (r *reader) methods(key string) []string {
 	list := r.texts(key)
 	if list != nil && len(list) == 0 {
-		r.e.bad(r.at(key), "is empty: leave it out for all")
+		r.e.bad(r.at(key), "is empty: omit it to match all")
 	}
 	return list
 }
@@ -157,7 +157,7 @@ func (e *entry) checkRoute(where []any, r *holdfast.Route) {
 	r.Host = strings.ToLower(r.Host)
 	if e.spec.Static != nil {
 		if r.Port != 0 {
-			e.bad(where, "a static site has no port: leave it out")
+			e.bad(where, "a static site has no port: remove it")
 		}
 		r.Port = staticPort
 		return
@@ -170,7 +170,7 @@ func (e *entry) checkRoute(where []any, r *holdfast.Route) {
 		return
 	}
 	if !ok {
-		e.bad(where, "which port? The service does not expose exactly one: give port: <number>, or one port under expose")
+		e.bad(where, "the service does not expose exactly one port: set port: <number>, or one port under expose")
 		return
 	}
 	r.Port = port
@@ -181,9 +181,9 @@ func routeName(r holdfast.Route) string {
 	name := cmp.Or(r.Host, "any host") + cmp.Or(r.PathPrefix, r.Regexp, "/")
 	switch {
 	case r.Exact:
-		name += " (the whole path)"
+		name += " (exact path)"
 	case r.Regexp != "":
-		name += " (an expression)"
+		name += " (regexp)"
 	}
 	if len(r.Methods) > 0 {
 		name += " " + strings.Join(r.Methods, ",")

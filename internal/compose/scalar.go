@@ -127,7 +127,7 @@ func portsProblem(text string) string {
 		from, _ := strconv.Atoi(m[1])
 		to, _ := strconv.Atoi(m[2])
 		if to-from >= maxPortRange {
-			return fmt.Sprintf("%s is a range of %d ports: at most %d in one item; network_mode: host has them all", m[0], to-from+1, maxPortRange)
+			return fmt.Sprintf("%s is a range of %d ports: at most %d in one item; use network_mode: host for more", m[0], to-from+1, maxPortRange)
 		}
 	}
 	if _, err := types.ParsePortConfig(text); err != nil {

@@ -26,7 +26,7 @@ func (e *entry) scale() {
 	}
 	most, given := r.number("max", 1, validate.MaxReplicas)
 	if !given {
-		e.bad(r.where, "needs max: the most replicas there may be")
+		e.bad(r.where, "needs max: the maximum number of replicas")
 		return
 	}
 	out := autoscale.Defaults(lowest, most)
@@ -95,7 +95,7 @@ func (r *reader) external(v any) []holdfast.Signal {
 		s := r.e.read(where, item)
 		signal := holdfast.Signal{Kind: holdfast.External, URL: s.httpURL("url"), Query: s.text("query"), Target: s.quantity("target")}
 		if signal.URL == "" {
-			r.e.bad(where, "needs a url that answers a number, or a Prometheus server's beside a query")
+			r.e.bad(where, "needs a url that returns a number, or a Prometheus url and a query")
 		}
 		s.done()
 		out = append(out, signal)
@@ -179,7 +179,7 @@ func (r *reader) share(key string) float64 {
 		n /= 100
 	}
 	if err != nil || !(n > 0 && n <= 100) {
-		r.e.bad(r.at(key), "must be a share such as 70%% or 0.7")
+		r.e.bad(r.at(key), "must be a fraction such as 70%% or 0.7")
 		return 1
 	}
 	return n

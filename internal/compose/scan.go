@@ -61,7 +61,7 @@ func (l *loading) found(at keyPath, k *Key) {
 	pos := l.files.find(at, "")
 	reason := k.Note
 	if !strings.HasPrefix(reason, "is ") {
-		reason = "is not done: " + reason
+		reason = "is not supported: " + reason
 	}
 	l.refused = append(l.refused, Problem{
 		File: pos.file, Line: pos.line, Path: at.String(), Reason: reason, Kind: holdfast.ErrUnsupported,
@@ -76,7 +76,7 @@ func (l *loading) scanExtension(at keyPath, name string) {
 	p := Problem{File: pos.file, Line: pos.line, Path: at.String(), Kind: holdfast.ErrInvalid}
 	switch {
 	case name == "x-holdfast" && !meant:
-		p.Reason = "belongs to a service, a job, a volume or a mount, not here"
+		p.Reason = "is only allowed on a service, a job, a volume or a mount"
 	case name != "x-holdfast" && validate.EditDistance(strings.ToLower(name), "x-holdfast") <= 2:
 		p.Reason = `did you mean "x-holdfast"?`
 	default:

@@ -98,10 +98,10 @@ func (e *entry) securityOpt(where []any, opt string) {
 	case name == "label" && !slices.Contains([]string{"disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t"}, value):
 		e.report(holdfast.ErrUnsupported, where, opt, "containers get no SELinux label, so this one would not confine it: use apparmor=<profile>, or remove it")
 	case name == "label":
-		e.remark(where, "no SELinux label is ever put on a container")
+		e.remark(where, "containers never get an SELinux label")
 	default:
-		e.badItem(where, opt, "unknown option %q: no-new-privileges, seccomp=unconfined|<file>, apparmor=unconfined|<profile> and "+
-			"systempaths=unconfined are known", opt)
+		e.badItem(where, opt, "unknown option %q: use no-new-privileges, seccomp=unconfined|<file>, apparmor=unconfined|<profile> or "+
+			"systempaths=unconfined", opt)
 	}
 }
 
@@ -119,7 +119,7 @@ func (e *entry) seccompProfile(where []any, opt, name string) string {
 		DefaultAction string `json:"defaultAction"`
 	}
 	if err := json.Unmarshal(data, &profile); err != nil || profile.DefaultAction == "" {
-		e.badItem(where, opt, "seccomp profile %s is not one: it must be JSON with a defaultAction", displayName(name))
+		e.badItem(where, opt, "seccomp profile %s is invalid: it must be JSON with a defaultAction", displayName(name))
 		return ""
 	}
 	return string(data)

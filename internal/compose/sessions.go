@@ -42,7 +42,7 @@ func (e *entry) readSessions(r *reader) *holdfast.Sessions {
 	}
 	for _, key := range sortedKeys(o.m) {
 		if !slices.Contains(keys, key) && slices.Contains(sessionKeys[holdfast.OwnedSessions], key) {
-			e.bad(o.at(key), "%s is not for %s sessions", key, s.Mode)
+			e.bad(o.at(key), "%s does not apply to %s sessions", key, s.Mode)
 			o.known = append(o.known, key)
 		}
 	}
@@ -119,7 +119,7 @@ func (e *entry) sessionName(o *reader) (name holdfast.SessionName) {
 	name.Generate = name.Cookie != ""
 	if _, given := by.get("made_here"); given {
 		if name.Generate = by.flag("made_here"); name.Cookie == "" {
-			e.bad(by.at("made_here"), "made_here is for a cookie")
+			e.bad(by.at("made_here"), "made_here requires cookie")
 		}
 	}
 	by.done()
@@ -135,7 +135,7 @@ func (e *entry) datagramToken(by *reader) (token holdfast.DatagramToken) {
 	r := e.read(by.at("token"), v)
 	token.At, _ = r.number("at", 0, validate.MaxTokenAt)
 	if token.Bytes, given = r.number("bytes", 1, validate.MaxTokenBytes); !given {
-		e.bad(by.at("token"), "say how many bytes of a datagram name its session: {at: 0, bytes: 8}")
+		e.bad(by.at("token"), "specify which bytes of a datagram identify its session: {at: 0, bytes: 8}")
 		token.Bytes = 1 // keep the token set, to avoid a second error
 	}
 	r.done()
@@ -162,7 +162,7 @@ func (e *entry) sessions() {
 		return
 	}
 	if s.Mode == holdfast.StickySessions {
-		e.remark(at("x-holdfast", "sessions"), "sticky sessions end with their replica, also with each update: shared, owned and sealed ones go on")
+		e.remark(at("x-holdfast", "sessions"), "sticky sessions are lost when their replica stops, including on every update: shared, owned and sealed sessions survive")
 	}
 	e.spec.Sessions = s
 }

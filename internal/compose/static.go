@@ -22,7 +22,7 @@ func (e *entry) readStatic(r *reader) *staticSection {
 	s := &staticSection{Static: holdfast.Static{Index: []string{"index.html"}, Precompressed: true}}
 	dir, where := e.readDir(r, "static", "the files", func(o *reader) { e.staticKeys(o, s) })
 	if s.Dir = dir; dir != "" && !isDir(dir) {
-		e.bad(where, "folder of the static site does not exist: %s", displayName(s.Dir))
+		e.bad(where, "directory of the static site does not exist: %s", displayName(s.Dir))
 	}
 	return s
 }
@@ -93,26 +93,26 @@ var staticDeployAllows = []string{"mode", "labels", "update_config", "rollback_c
 func (e *entry) convertStatic(files map[string]holdfast.File) {
 	e.refuseContainerKeys()
 	if e.job {
-		e.bad(at("x-holdfast", "static"), "a job runs to its end: a static site is a service")
+		e.bad(at("x-holdfast", "static"), "a job cannot be a static site: define it as a service")
 	}
 	if e.x.Readiness != nil || e.x.Liveness != nil {
-		e.bad(at("x-holdfast", "health"), "a static site has no container to ask: it is ready when its files are there")
+		e.bad(at("x-holdfast", "health"), "a static site has no container to probe: it is ready when its files are available")
 	}
 	if e.x.Kind == holdfast.Stateful {
-		e.bad(at("x-holdfast", "kind"), "a static site keeps nothing of its clients: it is stateless")
+		e.bad(at("x-holdfast", "kind"), "a static site is always stateless")
 	}
 	if e.x.Sessions != nil {
-		e.bad(at("x-holdfast", "sessions"), "a static site keeps nothing of its clients: take it out")
+		e.bad(at("x-holdfast", "sessions"), "a static site has no sessions: remove it")
 	}
 	if e.x.Canary != nil {
-		e.cannot(at("x-holdfast", "canary"), "is not done for static sites: all files are of one release")
+		e.cannot(at("x-holdfast", "canary"), "is not supported for static sites: all files are served from one release")
 	}
 	if e.spec.ProxyProtocol != "" {
-		e.bad(at("x-holdfast", "proxy_protocol"), "a static site speaks HTTP: requests have X-Forwarded-For")
+		e.bad(at("x-holdfast", "proxy_protocol"), "does not apply to a static site: HTTP requests carry X-Forwarded-For")
 		e.spec.ProxyProtocol = ""
 	}
 	if e.spec.ClientConnections != 0 {
-		e.bad(at("x-holdfast", "client_connections"), "a static site speaks HTTP: routes have rate_limit")
+		e.bad(at("x-holdfast", "client_connections"), "does not apply to a static site: use rate_limit on the route")
 		e.spec.ClientConnections = 0
 	}
 	e.spec.Static = &e.x.Static.Static
@@ -138,7 +138,7 @@ func (e *entry) refuseContainerKeys() {
 		name := strings.Trim(strings.Join(toTexts(where), "."), ".")
 		if !slices.Contains(allowed, key) && !seen[name] && e.sets(where...) {
 			seen[name] = true
-			e.bad(where, "a static site has no container: take it out")
+			e.bad(where, "a static site has no container: remove it")
 		}
 	}
 	for _, k := range Keys() {
@@ -153,7 +153,7 @@ func (e *entry) refuseContainerKeys() {
 		}
 	}
 	if d := e.c.Deploy; d != nil && d.Mode != "" && d.Mode != "global" {
-		e.bad(at("deploy", "mode"), "a static site is on every node: use global, or leave it out")
+		e.bad(at("deploy", "mode"), "a static site is served by every node: use global, or remove it")
 	}
 }
 

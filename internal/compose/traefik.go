@@ -20,7 +20,7 @@ var (
 	traefikMatcher = regexp.MustCompile("^(Host|PathPrefix|Path|Method|Header|Headers|Query)\\( *(`[^`]*`(?: *, *`[^`]*`)*) *\\)$")
 )
 
-const traefikUnread = "is not read: write what it says as a key of x-holdfast.route, or under ports"
+const traefikUnread = "is ignored: use the equivalent key of x-holdfast.route, or ports"
 
 // traefikRouter holds the labels of one router.
 type traefikRouter struct {
@@ -49,11 +49,11 @@ func (e *entry) traefik() {
 	for _, name := range sortedKeys(t.routers) {
 		r := t.routers[name]
 		if r.restricted != "" && r.rule != "" {
-			e.remark(at("labels", r.restricted), "may keep clients out and is not read, so labels give this service no route: write x-holdfast.route")
+			e.remark(at("labels", r.restricted), "may restrict access and is not supported, so no route is created from the labels: write x-holdfast.route")
 			return
 		}
 		if others := slices.DeleteFunc(slices.Clone(r.middlewares), e.redirectsToHTTPS); len(others) > 0 && r.rule != "" {
-			e.remark(at("labels", r.rule), "middlewares are not read (%s), so labels give this service no route: write x-holdfast.route", strings.Join(others, ", "))
+			e.remark(at("labels", r.rule), "middlewares are not supported (%s), so no route is created from the labels: write x-holdfast.route", strings.Join(others, ", "))
 			return
 		}
 	}
@@ -63,9 +63,9 @@ func (e *entry) traefik() {
 		switch {
 		case r.rule == "":
 		case e.spec.NetworkMode != "":
-			e.remark(where, "gives no route: that needs a network of the service's own")
+			e.remark(where, "creates no route: a route requires the service to have its own network")
 		case t.https:
-			e.remark(where, "gives no route: the gateway speaks HTTP to replicas, not HTTPS")
+			e.remark(where, "creates no route: the gateway speaks HTTP to replicas, not HTTPS")
 		case len(r.middlewares) == 0 || r.tls: // otherwise it only redirects to HTTPS, which a TLS route does anyway
 			e.traefikRoutes(where, e.c.Labels[r.rule], t.port(r), r.tls)
 		}
@@ -153,8 +153,8 @@ func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 	for alternative := range strings.SplitSeq(rule, "||") {
 		own, ok := traefikAlternative(alternative)
 		if !ok {
-			e.remark(where, "gives no route: only Host, PathPrefix, Path, Method, Header and Query with names between backticks are read, "+
-				"&& between them and || between alternatives; write x-holdfast.route instead")
+			e.remark(where, "creates no route: only Host, PathPrefix, Path, Method, Header and Query with values in backticks are supported, "+
+				"combined with && and ||; write x-holdfast.route instead")
 			return
 		}
 		routes = append(routes, own...)
@@ -168,7 +168,7 @@ func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
 		}
 		quiet.checkRoute(where, &r)
 		if len(quiet.problems) > 0 {
-			e.remark(where, "gives no route: %s", quiet.problems[0].Reason)
+			e.remark(where, "creates no route: %s", quiet.problems[0].Reason)
 			continue
 		}
 		same := func(other holdfast.Route) bool { return routeName(other) == routeName(r) }

@@ -22,7 +22,7 @@ func (e *entry) uncloud() {
 		if key == "x-machines" {
 			instead = "deploy.placement.constraints"
 		}
-		e.cannot(at(key), "is Uncloud's and not read: write what it says as %s", instead)
+		e.cannot(at(key), "is an Uncloud extension that is not supported: use %s instead", instead)
 	}
 	v, ok := e.c.Extensions["x-ports"]
 	if _, own := e.extensionValue("route"); !ok || own || e.job {
@@ -42,10 +42,10 @@ func (e *entry) uncloudRoute(where []any, text string) {
 	m := uncloudPort.FindStringSubmatch(text)
 	switch {
 	case m == nil:
-		e.cannot(where, "%q is not read: only host:port/https and host:port/http are; write others under ports", text)
+		e.cannot(where, "%q is not supported: use host:port/https or host:port/http, and list other ports under ports", text)
 		return
 	case m[1] == "":
-		e.cannot(where, "%q names no host, and there is no domain of the cluster's to make one of: write host:%s", text, text)
+		e.cannot(where, "%q has no host, and the cluster has no default domain: write host:%s", text, text)
 		return
 	}
 	port, err := strconv.ParseUint(m[2], 10, 16)

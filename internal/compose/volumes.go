@@ -23,7 +23,7 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 		if !used[key] {
 			mounts := func(v types.ServiceVolumeConfig) bool { return v.Type == "volume" && v.Source == key }
 			if !l.anyDisabled(func(s types.ServiceConfig) bool { return slices.ContainsFunc(s.Volumes, mounts) }) {
-				l.note(keyPath{"volumes", key}, "", "no service mounts it, so it is not made")
+				l.note(keyPath{"volumes", key}, "", "no service mounts it, so it is not created")
 			}
 			continue
 		}

@@ -116,7 +116,7 @@ func (r *reader) texts(key string) []string {
 	for i, item := range list {
 		s, isText := item.(string)
 		if !isText || s == "" {
-			r.e.bad(r.at(key, i), "must be a string that is not empty")
+			r.e.bad(r.at(key, i), "must be a non-empty string")
 			continue
 		}
 		out = append(out, s)

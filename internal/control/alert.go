@@ -115,7 +115,7 @@ func post(ctx context.Context, client *http.Client, to string, what shortage) er
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, bytes.NewReader(body))
 	if err != nil {
-		return errors.New("the url is none")
+		return errors.New("invalid URL")
 	}
 	req.Close = true // no further requests follow
 	req.Header.Set("Content-Type", "application/json")
@@ -128,7 +128,7 @@ func post(ctx context.Context, client *http.Client, to string, what shortage) er
 	}
 	resp.Body.Close()
 	if resp.StatusCode >= 300 {
-		return fmt.Errorf("post to %s: it answers %s", req.URL.Host, resp.Status)
+		return fmt.Errorf("post to %s: status %s", req.URL.Host, resp.Status)
 	}
 	return nil
 }

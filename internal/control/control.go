@@ -86,7 +86,7 @@ func (c *controller) term(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.Log.Info("leads the cluster")
+	c.Log.Info("became the leader")
 	defer c.resign(ctx, l)
 	defer func() { c.planner = plan.Planner{} }() // an idle Planner retains all later changes
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -148,7 +148,7 @@ func (c *controller) follow(ctx context.Context, changed <-chan struct{}, end co
 	}
 }
 
-var errLost = errors.New("no longer leads the cluster")
+var errLost = errors.New("lost leadership")
 
 func (c *controller) resign(ctx context.Context, l *store.Leadership) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)

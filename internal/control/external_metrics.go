@@ -194,7 +194,7 @@ func fetch(ctx context.Context, client *http.Client, key metricKey) (value float
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
-		return 0, errors.New("the url is none")
+		return 0, errors.New("invalid URL")
 	}
 	defer func() {
 		if err != nil {
@@ -214,7 +214,7 @@ func fetch(ctx context.Context, client *http.Client, key metricKey) (value float
 	case err != nil:
 		return 0, err
 	case resp.StatusCode != http.StatusOK:
-		return 0, fmt.Errorf("it answers %s", resp.Status)
+		return 0, fmt.Errorf("unexpected status %s", resp.Status)
 	case key.query != "":
 		return promValue(body)
 	}
@@ -224,7 +224,7 @@ func fetch(ctx context.Context, client *http.Client, key metricKey) (value float
 func plainValue(text string) (float64, error) {
 	v, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
 	if err != nil || !(v >= 0 && v < 1e15) {
-		return 0, fmt.Errorf("%.40q is not a number from 0 up", text)
+		return 0, fmt.Errorf("%.40q is not a non-negative number", text)
 	}
 	return v, nil
 }
@@ -241,10 +241,10 @@ func promValue(body []byte) (float64, error) {
 		}
 	}
 	if err := json.Unmarshal(body, &a); err != nil {
-		return 0, fmt.Errorf("read Prometheus' answer: %w", err)
+		return 0, fmt.Errorf("read Prometheus response: %w", err)
 	}
 	if a.Status != "success" {
-		return 0, fmt.Errorf("Prometheus says: %s", a.Error)
+		return 0, fmt.Errorf("query Prometheus: %s", a.Error)
 	}
 	switch a.Data.ResultType {
 	case "scalar":
@@ -252,7 +252,7 @@ func promValue(body []byte) (float64, error) {
 	case "vector":
 		var list []struct{ Value json.RawMessage }
 		if err := json.Unmarshal(a.Data.Result, &list); err != nil {
-			return 0, fmt.Errorf("read Prometheus' vector: %w", err)
+			return 0, fmt.Errorf("read Prometheus vector: %w", err)
 		}
 		var sum float64
 		for _, s := range list {
@@ -264,14 +264,14 @@ func promValue(body []byte) (float64, error) {
 		}
 		return sum, nil
 	}
-	return 0, fmt.Errorf("the query gives a %s; it must give a scalar or a vector", a.Data.ResultType)
+	return 0, fmt.Errorf("the query returns a %s; it must return a scalar or a vector", a.Data.ResultType)
 }
 
 // promSample reads [time, "value"].
 func promSample(raw json.RawMessage) (float64, error) {
 	var pair [2]any
 	if err := json.Unmarshal(raw, &pair); err != nil {
-		return 0, fmt.Errorf("read Prometheus' sample: %w", err)
+		return 0, fmt.Errorf("read Prometheus sample: %w", err)
 	}
 	text, _ := pair[1].(string)
 	return plainValue(text)

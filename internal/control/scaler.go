@@ -3,6 +3,7 @@ package control
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"reflect"
@@ -224,7 +225,7 @@ func (s *scaler) write(ctx context.Context, l *store.Leadership, now time.Time, 
 			actions, err := plan.Autoscale(snap, c.of.app, c.of.service, holdfast.AutoscaleStatus{
 				Replicas: c.to.Replicas, Reason: c.to.Reason, Changed: now, Pace: c.to.Pace, Spare: c.of.spare(),
 			})
-			if holdfast.KindOf(err) == holdfast.ErrNotFound {
+			if errors.Is(err, holdfast.ErrNotFound) {
 				continue // removed meanwhile
 			}
 			if err != nil {

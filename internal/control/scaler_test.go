@@ -155,12 +155,12 @@ func TestReasonsAreCurrent(t *testing.T) {
 		c.ask(100)
 		reach(t, s, 7)
 		time.Sleep(time.Minute) // of the bubble, as below
-		if got := why(); got != "in_flight of 100 over 20s, 15 for each" {
+		if got := why(); got != "in_flight of 100 over 20s, 15 per replica" {
 			t.Errorf("under load: %q", got)
 		}
 		c.ask(0)
 		time.Sleep(25 * time.Second)
-		if got := why(); got != "7 were wanted within the last 30s" {
+		if got := why(); got != "7 replicas were needed within the last 30s" {
 			t.Errorf("when the load has gone: %q", got)
 		}
 	})
@@ -366,7 +366,7 @@ func TestNoCapacityRaisesAlert(t *testing.T) {
 				told = append(told, e.Message)
 			}
 		}
-		if len(told) != 1 || !strings.HasPrefix(told[0], "no room for 2 more of service large") {
+		if len(told) != 1 || !strings.HasPrefix(told[0], "no capacity for 2 more replicas of service large") {
 			t.Errorf("told %q, want of large once", told)
 		}
 	})

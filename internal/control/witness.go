@@ -46,7 +46,7 @@ func (w *Witness) Serve(node string, conn io.ReadWriter) error {
 	var beat [liveness.HeartbeatSize]byte
 	for {
 		if _, err := io.ReadFull(conn, beat[:]); err != nil {
-			return fmt.Errorf("hear node %s: %w", node, err)
+			return fmt.Errorf("read heartbeat of node %s: %w", node, err)
 		}
 		b := liveness.ParseHeartbeat(node, beat)
 		if !w.Receive(b) {
@@ -64,7 +64,7 @@ func (w *Witness) Run(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		if err := w.report(ctx); err != nil && ctx.Err() == nil {
-			w.log.Warn("write what this member hears", slog.Any("err", err))
+			w.log.Warn("write liveness report", slog.Any("err", err))
 		}
 		select {
 		case <-tick.C:

@@ -70,8 +70,8 @@ func (d *process) openCluster(ctx context.Context) error {
 	streams.Go(func() error { d.cluster.FollowRoster(serving); return nil })
 	streams.Go(func() error { d.cluster.PresentEndorsements(serving); return nil })
 	without := api.Problem{
-		What:   "no other node and no remote CLI reaches this one",
-		Advice: "end the program that has the address, or run the agent with another --listen",
+		What:   "other nodes and remote CLIs cannot reach this node",
+		Advice: "stop the program that uses the address, or run the agent with another --listen",
 	}
 	streams.Go(func() error {
 		if first != nil {
@@ -93,7 +93,7 @@ func (d *process) serveHeartbeats(_ context.Context, conn *cluster.Conn) {
 		return
 	}
 	if err := w.Serve(conn.Peer.ID, conn); err != nil {
-		d.cfg.Log.Debug("beats end", "err", err)
+		d.cfg.Log.Debug("heartbeat stream closed", "err", err)
 	}
 }
 
@@ -128,7 +128,7 @@ func (d *process) awaitUnrouted(ctx context.Context, node, replica string) {
 	}
 	resp, err := d.peerTransport.RoundTrip(req)
 	if err != nil {
-		d.cfg.Log.Debug("ask whether a node still leads to a replica", "node", node, "replica", replica, "err", err)
+		d.cfg.Log.Debug("ask whether a node still routes to a replica", "node", node, "replica", replica, "err", err)
 		return
 	}
 	resp.Body.Close()

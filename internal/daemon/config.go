@@ -170,7 +170,7 @@ func (cfg Config) Validate() error {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--run %s: too long for a unix socket below it; give a path of at most %d bytes", cfg.RunDir, most)
 	}
 	if (cfg.Join == "") != (cfg.Token == "") {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--join and --token go together: `holdfast cluster token` on a member prints both")
+		return holdfast.Errorf(holdfast.ErrInvalid, "--join and --token must be used together: `holdfast cluster token` on a member prints both")
 	}
 	if cfg.Members != 1 && cfg.Members != 3 && cfg.Members != 5 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--members %d: want 1, 3 or 5", cfg.Members)
@@ -196,10 +196,10 @@ func (cfg Config) Validate() error {
 		}
 	}
 	if cfg.TraceSample < 0 || cfg.TraceSample > 1 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--trace-sample %v: want a share from 0 to 1", cfg.TraceSample)
+		return holdfast.Errorf(holdfast.ErrInvalid, "--trace-sample %v: want a fraction from 0 to 1", cfg.TraceSample)
 	}
 	if cfg.ClientConns < -1 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--client-connections %d: want a number above 0, or -1 for any number", cfg.ClientConns)
+		return holdfast.Errorf(holdfast.ErrInvalid, "--client-connections %d: want a number above 0, or -1 for no limit", cfg.ClientConns)
 	}
 	if cfg.PoolMin < 0 || cfg.PoolMax < cfg.PoolMin {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--pool-min %d, --pool-max %d: want 0 <= min <= max", cfg.PoolMin, cfg.PoolMax)
@@ -208,7 +208,7 @@ func (cfg Config) Validate() error {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--node %q: want a name without spaces and slashes", cfg.NodeName)
 	}
 	if os.Geteuid() != 0 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the agent needs root: it makes namespaces, mounts and routes; run it with sudo")
+		return holdfast.Errorf(holdfast.ErrInvalid, "the agent needs root: it creates namespaces, mounts and routes; run it with sudo")
 	}
 	return nil
 }
@@ -232,7 +232,7 @@ func (cfg Config) dir(name string) string { return filepath.Join(cfg.DataDir, na
 func (cfg Config) makeDirs() error {
 	for _, dir := range []string{cfg.DataDir, cfg.RunDir} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return fmt.Errorf("make directory: %w", err)
+			return fmt.Errorf("create directory: %w", err)
 		}
 	}
 	return nil

@@ -41,9 +41,9 @@ func TestConfigMistakes(t *testing.T) {
 		{"external etcd", func(c *Config) { c.Etcd = etcd.External{URLs: []string{"https://10.0.0.1:2379", "http://[::1]:2379"}} }, ""},
 		{"external etcd without a port", func(c *Config) { c.Etcd.URLs = []string{"https://etcd"} }, "--etcd https://etcd: want https://HOST:PORT"},
 		{"external etcd without a scheme", func(c *Config) { c.Etcd.URLs = []string{"10.0.0.1:2379"} }, "--etcd 10.0.0.1:2379: want https://HOST:PORT"},
-		{"external etcd in clear", func(c *Config) { c.Etcd.URLs = []string{"http://10.0.0.1:2379"} }, "--etcd http://10.0.0.1:2379: the state has secrets in it: use https, but for an etcd on this machine"},
-		{"certificate without a key", func(c *Config) { c.Etcd = etcd.External{URLs: []string{"https://e:1"}, CertFile: "c"} }, "--etcd-cert and --etcd-key go together"},
-		{"roots of no etcd", func(c *Config) { c.Etcd.CAFile = "ca" }, "--etcd-ca, --etcd-cert and --etcd-key go with --etcd"},
+		{"external etcd in clear", func(c *Config) { c.Etcd.URLs = []string{"http://10.0.0.1:2379"} }, "--etcd http://10.0.0.1:2379: the cluster state contains secrets: use https unless etcd runs on this machine"},
+		{"certificate without a key", func(c *Config) { c.Etcd = etcd.External{URLs: []string{"https://e:1"}, CertFile: "c"} }, "--etcd-cert and --etcd-key must be used together"},
+		{"roots of no etcd", func(c *Config) { c.Etcd.CAFile = "ca" }, "--etcd-ca, --etcd-cert and --etcd-key require --etcd"},
 		{"node with a space", func(c *Config) { c.NodeName = "my node" }, `--node "my node": want a name without spaces and slashes`},
 		{"node with a slash", func(c *Config) { c.NodeName = "a/b" }, `--node "a/b": want a name without spaces and slashes`},
 	} {
@@ -69,7 +69,7 @@ func TestOneAgentPerDirectory(t *testing.T) {
 	}
 	defer held.Close()
 	err = Run(t.Context(), Config{DataDir: data, RunDir: run, NodeName: "n", HTTP: "off", Registry: "off"})
-	want := "another agent runs on " + data + "; stop it first, or give --data another directory"
+	want := "another agent is running on " + data + "; stop it first, or choose another directory with --data"
 	if !errors.Is(err, holdfast.ErrConflict) || err.Error() != want {
 		t.Errorf("the second agent: %v", err)
 	}

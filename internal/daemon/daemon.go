@@ -119,7 +119,7 @@ func runOnce(ctx context.Context, cfg Config, node holdfast.Node, tried *upgrade
 		return err
 	}
 	if err := d.stopAll(ctx); err != nil { // not a removal error, so the next start detects the removal again and finishes
-		return fmt.Errorf("this node was removed from its cluster: end all replicas: %w", err)
+		return fmt.Errorf("this node was removed from its cluster: stop all replicas: %w", err)
 	}
 	return err
 }

@@ -53,12 +53,12 @@ func TestTakenPorts(t *testing.T) {
 	n.StartAgent()
 	const (
 		routes = "web: its routes are not served over http: tcp :80 is taken by another program or listener on this node\n" +
-			"  ss -ltnp 'sport = :80' names the program; end it, or run the agent with another --http, such as --http :8080\n"
+			"  ss -ltnp 'sport = :80' shows the program; stop it, or run the agent with another --http, such as --http :8080\n"
 		published = "web: published port is not open: tcp 0.0.0.0:18001 is taken by another program or listener on this node\n" +
-			"  ss -ltnp 'sport = :18001' names the program; end it, or publish another port in the Compose file\n"
+			"  ss -ltnp 'sport = :18001' shows the program; stop it, or publish another port in the Compose file\n"
 	)
 	up := deployHello(t, n)
-	if up.Code != 5 || !strings.HasSuffix(up.Err, "holdfast: hello runs, but not all of it can be reached:\n"+routes+published) {
+	if up.Code != 5 || !strings.HasSuffix(up.Err, "holdfast: hello is running, but is not fully reachable:\n"+routes+published) {
 		t.Errorf("up: exit code %d\n%s", up.Code, up.Err)
 	}
 	http.Close()

@@ -147,7 +147,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error {
 		return after(ctx, func() error { return forUsers.Serve(ctx, socket) }, restored, gateway.Tried())
 	})
-	d.cfg.Log.Info("agent runs", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
+	d.cfg.Log.Info("agent started", "node", d.node.Name, "id", d.node.ID, "socket", d.cfg.Socket(), "version", Version)
 	err = group.Wait()
 	if ctx := context.WithoutCancel(ctx); !errors.Is(err, membership.ErrRestart) && !errors.Is(err, upgrade.ErrInstalled) && !membership.IsRemoval(err) && !d.hasReplicas() {
 		d.stopIdle(ctx)

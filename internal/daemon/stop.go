@@ -44,7 +44,7 @@ func (d *process) stopIdle(ctx context.Context) {
 			case err == nil:
 				d.stopProcess(ctx, c.Name, pid)
 			case !errors.Is(err, unix.ECONNREFUSED) && !errors.Is(err, unix.ENOENT): // these mean that it is not running
-				d.cfg.Log.Warn("end process", "process", c.Name, "err", err)
+				d.cfg.Log.Warn("stop process", "process", c.Name, "err", err)
 			}
 		})
 	}
@@ -60,7 +60,7 @@ func (d *process) stopIdle(ctx context.Context) {
 		d.stopProcess(ctx, "supervisor", pid)
 	}
 	if err := d.network.Remove(); err != nil {
-		d.cfg.Log.Warn("take the node's network back", "err", err)
+		d.cfg.Log.Warn("tear down the node's network", "err", err)
 	}
 	if err := subprocess.RemoveCgroups(d.cfg.CgroupParent); err != nil {
 		d.cfg.Log.Warn("remove cgroups", "err", err)
@@ -70,7 +70,7 @@ func (d *process) stopIdle(ctx context.Context) {
 // stopProcess terminates a process and waits for it to exit.
 func (d *process) stopProcess(ctx context.Context, what string, pid int) {
 	if err := pidfd.Terminate(ctx, pid); err != nil {
-		d.cfg.Log.Warn("end process", "process", what, "pid", pid, "err", err)
+		d.cfg.Log.Warn("stop process", "process", what, "pid", pid, "err", err)
 	}
 }
 
@@ -88,7 +88,7 @@ func (d *process) stopAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.cfg.Log.Warn("this node was removed from its cluster: end all replicas")
+	d.cfg.Log.Warn("this node was removed from its cluster: stop all replicas")
 	var ending errgroup.Group
 	for _, c := range all {
 		if c.Phase != container.Running && c.Phase != container.Paused {

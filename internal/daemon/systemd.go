@@ -41,7 +41,7 @@ const (
 
 // shutDown stops the node's replicas before the machine shuts down.
 func (d *process) shutDown(ctx context.Context) {
-	d.cfg.Log.Info("the machine shuts down: end all replicas")
+	d.cfg.Log.Info("the machine is shutting down: stop all replicas")
 	defer d.down.Store(true)
 	ended, done := context.WithTimeout(ctx, shutdownTimeout)
 	go func() {
@@ -50,7 +50,7 @@ func (d *process) shutDown(ctx context.Context) {
 	}()
 	for {
 		if _, err := systemd.SdNotify(false, "EXTEND_TIMEOUT_USEC=30000000"); err != nil {
-			d.cfg.Log.Warn("ask systemd for time", "err", err)
+			d.cfg.Log.Warn("extend the systemd timeout", "err", err)
 		}
 		select {
 		case <-ended.Done():

@@ -149,7 +149,7 @@ func New(cfg Config) (*Gateway, error) {
 	cfg.Hold.OnHold = g.held.notify
 	cfg.Hold.Proxies = cfg.Proxies
 	cfg.Hold.OnTooMany = func(client netip.Addr) {
-		cfg.Log.Warn("refused a connection of a client that has as many as it may", "client", client)
+		cfg.Log.Warn("refused a connection: the client has reached its connection limit", "client", client)
 	}
 	g.set = upstream.New(cfg.Hold)
 	g.filters.now, g.filters.log = cfg.Now, cfg.Log

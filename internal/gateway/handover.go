@@ -44,7 +44,7 @@ func (g *Gateway) HandOver(conn *handover.Conn) error {
 		return err
 	}
 	h := &successor{conn: conn, more: make(chan struct{}, 1), log: func(err error) {
-		g.cfg.Log.Warn("leave to the next gateway", "err", err)
+		g.cfg.Log.Warn("hand over to the next gateway", "err", err)
 	}}
 	g.loops.Handover(h.enqueue)
 	g.end(upstream.ErrHandedOver)
@@ -140,7 +140,7 @@ func (g *Gateway) inherit(ctx context.Context) {
 	defer g.drain.inherit(nil)
 	defer context.AfterFunc(ctx, func() { estate.Close() })()
 	if err := estate.Begin(); err != nil {
-		g.cfg.Log.Warn("take over from the former gateway", "err", err)
+		g.cfg.Log.Warn("take over from the previous gateway", "err", err)
 		return
 	}
 	for {

@@ -173,7 +173,7 @@ type eofCounts struct{ net.Conn }
 
 func (c eofCounts) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if err == io.EOF {
+	if err == io.EOF { //nolint:errorlint // Read returns io.EOF unwrapped
 		err = errCutOff
 	}
 	return n, err

@@ -75,7 +75,7 @@ func (s *httpsState) setOpen(yes bool) {
 // creates it.
 func (g *Gateway) LocalRoot(ctx context.Context) ([]byte, error) {
 	if g.tls == nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "this gateway serves no HTTPS")
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "this gateway does not serve HTTPS")
 	}
 	return g.tls.certs.LocalRoot(ctx)
 }

@@ -100,7 +100,7 @@ func (p *ports) wait() {
 func (p *ports) serve(ctx context.Context, what string, run func(context.Context) error) {
 	p.done.Go(func() {
 		if err := run(ctx); err != nil {
-			p.g.cfg.Log.Error("gateway listener ended", "listen", what, "err", err)
+			p.g.cfg.Log.Error("gateway listener stopped", "listen", what, "err", err)
 		}
 	})
 }

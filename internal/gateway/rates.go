@@ -23,7 +23,7 @@ type RateUsage map[string][]filter.Usage
 func ParseRateUsage(text []byte) (RateUsage, error) {
 	var t RateUsage
 	if err := json.Unmarshal(text, &t); err != nil {
-		return nil, fmt.Errorf("read what another gateway let through: %w", err)
+		return nil, fmt.Errorf("read rate limit counts from another gateway: %w", err)
 	}
 	return t, nil
 }

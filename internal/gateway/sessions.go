@@ -81,7 +81,7 @@ func (s *sessions) follow(ctx context.Context, snap *store.Snapshot) {
 			continue
 		}
 		if err := s.open(ctx, key, k); err != nil {
-			s.log.Error("keep sessions", "service", key, "err", err)
+			s.log.Error("open sessions", "service", key, "err", err)
 			continue
 		}
 		next[key] = k
@@ -314,7 +314,7 @@ func (s *sessions) serve(ctx context.Context, addr string) {
 			}
 			if ctx.Err() == nil && lastErr != err.Error() {
 				lastErr = err.Error()
-				s.log.Warn("answer replicas about their sessions", "addr", addr, "err", err)
+				s.log.Warn("serve session API to replicas", "addr", addr, "err", err)
 			}
 			if errors.Is(err, unix.EADDRINUSE) {
 				again = bindRetryInUse

@@ -93,8 +93,8 @@ func TestStaticSiteIsServed(t *testing.T) {
 			{"GET", "/index.html", []string{"If-Modified-Since", statictest.Modified.Format(http.TimeFormat)}, 304, ""},
 			{"HEAD", "/big.bin", nil, 200, ""},
 			{"GET", "/none", nil, 404, "no such file\n"},
-			{"POST", "/", nil, 405, "this site has files: GET and HEAD are for them\n"},
-			{"GET", "/big.bin", []string{"Range", "bytes=99999999-"}, 416, "the file has no such part\n"},
+			{"POST", "/", nil, 405, "a static site supports only GET and HEAD\n"},
+			{"GET", "/big.bin", []string{"Range", "bytes=99999999-"}, 416, "range not satisfiable\n"},
 		} {
 			resp, body := askSite(t, r, c.method, c.path, c.header...)
 			if resp.StatusCode != c.status || body != c.body {

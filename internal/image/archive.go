@@ -39,7 +39,7 @@ type archiveFile struct {
 
 func (a *archive) close() {
 	for _, f := range a.files {
-		os.Remove(f.path)
+		os.Remove(f.path) //nolint:errcheck // best-effort cleanup
 	}
 }
 
@@ -120,10 +120,10 @@ func (s *Store) readEntry(tr io.Reader, h *tar.Header, a *archive) error {
 	// Top-level names vary by tool, so all are accepted. An unknown directory indicates a root file
 	// system.
 	if strings.Contains("/"+h.Name+"/", "/../") || strings.IndexByte(h.Name, 0) >= 0 || strings.Contains(name, "/") && !isArchiveEntry(name) {
-		return holdfast.Errorf(holdfast.ErrInvalid, "name does not belong into an archive of images")
+		return holdfast.Errorf(holdfast.ErrInvalid, "name is not allowed in an image archive")
 	}
 	if a.files[name] != nil || a.links[name] != "" {
-		return holdfast.Errorf(holdfast.ErrInvalid, "it is there twice")
+		return holdfast.Errorf(holdfast.ErrInvalid, "duplicate entry")
 	}
 	switch h.Typeflag {
 	case tar.TypeDir, tar.TypeXGlobalHeader:
@@ -136,7 +136,7 @@ func (s *Store) readEntry(tr io.Reader, h *tar.Header, a *archive) error {
 		return nil
 	case tar.TypeReg:
 	default:
-		return holdfast.Errorf(holdfast.ErrInvalid, "type %q does not belong into an archive of images", h.Typeflag)
+		return holdfast.Errorf(holdfast.ErrInvalid, "type %q is not allowed in an image archive", h.Typeflag)
 	}
 	f, err := s.spool(tr)
 	if err != nil {
@@ -144,7 +144,7 @@ func (s *Store) readEntry(tr io.Reader, h *tar.Header, a *archive) error {
 	}
 	a.files[name] = f
 	if hexName, ok := strings.CutPrefix(name, "blobs/sha256/"); ok && f.digest != "sha256:"+hexName {
-		return holdfast.Errorf(holdfast.ErrInvalid, "content is %s", f.digest)
+		return holdfast.Errorf(holdfast.ErrInvalid, "content has digest %s", f.digest)
 	}
 	return nil
 }
@@ -162,7 +162,7 @@ func (s *Store) spool(r io.Reader) (*archiveFile, error) {
 	size, err := io.Copy(io.MultiWriter(f, h), br)
 	err = errors.Join(err, f.Close())
 	if err != nil {
-		os.Remove(f.Name())
+		os.Remove(f.Name()) //nolint:errcheck // best-effort cleanup
 		return nil, err
 	}
 	return &archiveFile{f.Name(), "sha256:" + hex.EncodeToString(h.Sum(nil)), size, kind}, nil
@@ -245,7 +245,7 @@ func archiveRefs(ref Ref, names []string) ([]Ref, error) {
 
 func (s *Store) importSavedOne(ctx context.Context, a *archive, ref Ref, config string, layers []string, report *reporter) (Image, error) {
 	if len(layers) > maxLayers {
-		return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "%d layers are more than %d", len(layers), maxLayers)
+		return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "%d layers exceed the limit of %d", len(layers), maxLayers)
 	}
 	var files []*archiveFile
 	var digests []string

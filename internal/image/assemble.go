@@ -25,7 +25,7 @@ func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *re
 			return Image{}, err
 		}
 		if m.image == nil {
-			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "%s is an index in an index", rec.Manifest)
+			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", rec.Manifest)
 		}
 	}
 	rec.Config, rec.Layers = m.image.Config.Digest.String(), layersOf(m.image)
@@ -33,7 +33,7 @@ func (s *Store) assemble(ctx context.Context, ref Ref, digest string, report *re
 	defer release()
 	for _, d := range rec.content(digest) {
 		if !s.hasBlob(d) {
-			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "image %s needs %s, which is not there", digest, d)
+			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "image %s needs %s, which is missing", digest, d)
 		}
 	}
 	data, err := s.readBlob(rec.Config)

@@ -90,7 +90,7 @@ func (s *Store) tempFile() (*os.File, error) { return os.CreateTemp(s.path(tmpDi
 
 func discard(f *os.File) {
 	f.Close()
-	os.Remove(f.Name())
+	os.Remove(f.Name()) //nolint:errcheck // best-effort cleanup
 }
 
 // putBlob stores all of r and returns its digest and size. The content is synced, but the directory
@@ -147,5 +147,5 @@ func (s *Store) explainFull(err error) error {
 	if err == nil || !isFull(err) {
 		return err
 	}
-	return fmt.Errorf("%w (the disk of %s is full; `holdfast image prune` frees what no release needs)", err, s.dir)
+	return fmt.Errorf("%w (the disk of %s is full; `holdfast image prune` removes images that no release uses)", err, s.dir)
 }

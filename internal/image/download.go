@@ -92,9 +92,9 @@ func (s *Store) downloadOnce(ctx context.Context, repo *repository, l Layer, rep
 			return err
 		}
 		if resumed { // the earlier partial download may be corrupt
-			return holdfast.Errorf(holdfast.ErrUnavailable, "resumed download has content %s", got)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "resumed download has digest %s", got)
 		}
-		return holdfast.Errorf(holdfast.ErrInvalid, "corrupted: content is %s", got)
+		return holdfast.Errorf(holdfast.ErrInvalid, "corrupted: content has digest %s", got)
 	}
 	return s.commitBlob(f, l.Digest)
 }
@@ -108,7 +108,7 @@ func (s *Store) receive(ctx context.Context, repo *repository, d *partial, repor
 		header.Set("Range", fmt.Sprintf("bytes=%d-", d.have))
 	}
 	stall := time.AfterFunc(s.opt.Stall, func() {
-		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "nothing came for %s", s.opt.Stall))
+		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "no data received for %s", s.opt.Stall))
 	})
 	defer stall.Stop()
 	resp, err := repo.get(ctx, "/blobs/"+d.layer.Digest, header)

@@ -2,6 +2,7 @@ package image
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -115,7 +116,7 @@ func (s *Store) list(ref, digest string, rec record) (Image, error) {
 	}
 	err := s.decodeBlob(rec.Config, &img.Config)
 	img.Created = img.Config.Created.Time
-	if holdfast.KindOf(err) == holdfast.ErrNotFound { // removed since the index was read
+	if errors.Is(holdfast.KindOf(err), holdfast.ErrNotFound) { // removed since the index was read
 		err = nil
 	}
 	return img, err
@@ -132,7 +133,7 @@ func (s *Store) Tag(_ context.Context, ref, newRef string) error {
 		return err
 	}
 	if to.Digest != "" {
-		return holdfast.Errorf(holdfast.ErrInvalid, "tag %s: a digest cannot be given to an image", newRef)
+		return holdfast.Errorf(holdfast.ErrInvalid, "tag %s: a tag cannot contain a digest", newRef)
 	}
 	digest, _, err := s.find(from)
 	if err != nil {
@@ -168,7 +169,7 @@ func (s *Store) Remove(_ context.Context, ref string) error {
 			return nil
 		}
 		if s.leases[digest] > 0 {
-			return holdfast.Errorf(holdfast.ErrConflict, "remove image %s: it is being used", r)
+			return holdfast.Errorf(holdfast.ErrConflict, "remove image %s: it is in use", r)
 		}
 		for _, name := range refsTo(*idx, digest) {
 			delete(idx.Refs, name)

@@ -36,7 +36,7 @@ func (s *Store) Import(ctx context.Context, r io.Reader, ref string, progress Pr
 			return Image{}, err
 		}
 		if parsed.Digest != "" {
-			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "import as %s: a digest cannot be given to an image", ref)
+			return Image{}, holdfast.Errorf(holdfast.ErrInvalid, "import as %s: a tag cannot contain a digest", ref)
 		}
 	}
 	report := &reporter{fn: progress}

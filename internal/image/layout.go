@@ -103,7 +103,7 @@ func (s *Store) layoutContent(a *archive, top string) ([]string, error) {
 		}
 	}
 	if m.image == nil {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s is an index in an index", top)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", top)
 	}
 	digests = append(digests, m.image.Config.Digest.String())
 	for _, l := range m.image.Layers {

@@ -74,12 +74,12 @@ func decodeManifest(data []byte, mediaType string) (manifest, error) {
 		}
 		return m, checkImage(m.image)
 	}
-	return manifest{}, fmt.Errorf("media type %q is not an image's", m.mediaType)
+	return manifest{}, fmt.Errorf("%q is not an image media type", m.mediaType)
 }
 
 func checkImage(m *v1.Manifest) error {
 	if len(m.Layers) > maxLayers {
-		return fmt.Errorf("%d layers are more than %d", len(m.Layers), maxLayers)
+		return fmt.Errorf("%d layers exceed the limit of %d", len(m.Layers), maxLayers)
 	}
 	if m.Config.Size > maxManifest {
 		return fmt.Errorf("config of %d bytes is larger than %d", m.Config.Size, maxManifest)
@@ -123,7 +123,7 @@ func choose(index *v1.IndexManifest, want v1.Platform) (v1.Descriptor, error) {
 		offered = append(offered, d.Platform.String())
 	}
 	sort.Strings(offered)
-	return v1.Descriptor{}, holdfast.Errorf(holdfast.ErrUnsupported, "no image for %s (there is: %s)", want, strings.Join(offered, ", "))
+	return v1.Descriptor{}, holdfast.Errorf(holdfast.ErrUnsupported, "no image for %s (available: %s)", want, strings.Join(offered, ", "))
 }
 
 func runsOn(p, want v1.Platform) bool {

@@ -52,7 +52,7 @@ type sources struct {
 // the registry can resolve a tag.
 func (s *Store) sources(ctx context.Context, ref Ref, opt PullOptions) *sources {
 	src := &sources{log: func(source string, err error) {
-		s.opt.Log.Info("image is taken from elsewhere", "image", ref.String(), "not", source, "reason", err)
+		s.opt.Log.Info("image source failed, trying the next", "image", ref.String(), "not", source, "reason", err)
 	}}
 	if ref.Host() != LocalHost && opt.Policy != neverPull { // peers are tried regardless
 		src.registry = func(ctx context.Context) (*repository, error) {
@@ -150,7 +150,7 @@ func (src *sources) try(ctx context.Context, first int, get func(*repository) er
 	return get(repo)
 }
 
-var errNoSource = holdfast.Errorf(holdfast.ErrNotFound, "it is not in the store of any node that answers, and no registry has it: it was built or imported under this name")
+var errNoSource = holdfast.Errorf(holdfast.ErrNotFound, "it is not on any reachable node, and no registry has it: it was built or imported under this name")
 
 func (src *sources) login(ctx context.Context) (*repository, error) {
 	src.mu.Lock()

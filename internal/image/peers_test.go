@@ -110,7 +110,7 @@ func TestBuiltImagesComeFromNodes(t *testing.T) {
 		}
 	}
 	_, err = second.store.Pull(t.Context(), ref+"@"+img.Digest, PullOptions{Peers: []Peer{unreachable}})
-	if !errors.Is(err, holdfast.ErrNotFound) || !strings.Contains(fmt.Sprint(err), "not in the store of any node") {
+	if !errors.Is(err, holdfast.ErrNotFound) || !strings.Contains(fmt.Sprint(err), "not on any reachable node") {
 		t.Errorf("no node has it: %v", err)
 	}
 }

@@ -139,7 +139,7 @@ func (p *pull) resolve(ctx context.Context, ref Ref) error {
 			return err
 		}
 		if m.image == nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "%s is an index in an index", p.rec.Manifest)
+			return holdfast.Errorf(holdfast.ErrInvalid, "%s is a nested index", p.rec.Manifest)
 		}
 		p.documents = append(p.documents, data)
 	}
@@ -160,7 +160,7 @@ func (p *pull) resolveConfig(ctx context.Context) error {
 		return fmt.Errorf("fetch image config: %w", remoteError(err))
 	}
 	if got := digestOf(data); got != p.rec.Config {
-		return holdfast.Errorf(holdfast.ErrInvalid, "image config %s has content %s (%d of %d bytes)", p.rec.Config, got, len(data), p.manifest.Config.Size)
+		return holdfast.Errorf(holdfast.ErrInvalid, "image config %s has digest %s (%d of %d bytes)", p.rec.Config, got, len(data), p.manifest.Config.Size)
 	}
 	p.documents = append(p.documents, data)
 	p.config, err = p.store.parseConfig(data, p.manifest)

@@ -115,7 +115,7 @@ func TestCorruptLayersAreRejected(t *testing.T) {
 		kind       error
 		spoil      func(w http.ResponseWriter, data []byte)
 	}{
-		{"flipped bit", "corrupted: content is sha256:", holdfast.ErrInvalid, func(w http.ResponseWriter, data []byte) {
+		{"flipped bit", "corrupted: content has digest sha256:", holdfast.ErrInvalid, func(w http.ResponseWriter, data []byte) {
 			data[len(data)/2] ^= 1
 			w.Write(data)
 		}},

@@ -28,7 +28,7 @@ func (s *Store) Push(ctx context.Context, ref string, auth Auth, progress Progre
 		return err
 	}
 	if r.Host() == LocalHost {
-		return holdfast.Errorf(holdfast.ErrInvalid, "push %s: its name has no registry: give it one, as REGISTRY/NAME:TAG, with image: in the Compose file", r)
+		return holdfast.Errorf(holdfast.ErrInvalid, "push %s: its name has no registry: set image: to REGISTRY/NAME:TAG in the Compose file", r)
 	}
 	defer s.pin(rec.content(digest)...)()
 	if err := s.push(ctx, r, rec, auth, &reporter{fn: progress}); err != nil {

@@ -244,7 +244,7 @@ func writableRef(r *http.Request, rt route) (Ref, error) {
 	}
 	here := localAddr(r)
 	if ref.Host() != here {
-		return Ref{}, apiErr(http.StatusForbidden, "DENIED", "%s is not this registry's: push to %s/NAME, or use holdfast image tag", ref.Name(), here)
+		return Ref{}, apiErr(http.StatusForbidden, "DENIED", "%s does not belong to this registry: push to %s/NAME, or use holdfast image tag", ref.Name(), here)
 	}
 	return ref, nil
 }

@@ -60,7 +60,7 @@ func (g *server) getManifest(w http.ResponseWriter, r *http.Request, rt route) e
 	}
 	m, err := parseManifest(data, "")
 	if err != nil {
-		return apiErr(http.StatusNotFound, "MANIFEST_UNKNOWN", "%s is no manifest", rt.arg)
+		return apiErr(http.StatusNotFound, "MANIFEST_UNKNOWN", "%s is not a manifest", rt.arg)
 	}
 	w.Header().Set("Content-Type", string(m.mediaType))
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))

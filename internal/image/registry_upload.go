@@ -119,11 +119,11 @@ func (g *server) serveUpload(w http.ResponseWriter, r *http.Request, rt route) e
 		return apiErr(http.StatusNotFound, "BLOB_UPLOAD_UNKNOWN", "no such upload")
 	}
 	if !u.mu.TryLock() {
-		return apiErr(http.StatusConflict, "BLOB_UPLOAD_INVALID", "another request works on the upload")
+		return apiErr(http.StatusConflict, "BLOB_UPLOAD_INVALID", "the upload is in use by another request")
 	}
 	defer u.mu.Unlock()
 	if u.file == nil {
-		return apiErr(http.StatusNotFound, "BLOB_UPLOAD_UNKNOWN", "the upload has ended")
+		return apiErr(http.StatusNotFound, "BLOB_UPLOAD_UNKNOWN", "the upload is closed")
 	}
 	u.last = g.store.opt.Now()
 	switch r.Method {
@@ -234,7 +234,7 @@ func (g *server) finish(w http.ResponseWriter, r *http.Request, u *upload, diges
 	}
 	defer g.drop(u)
 	if got := "sha256:" + hex.EncodeToString(u.hash.Sum(nil)); got != digest {
-		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "content is %s (%d bytes), not %s", got, u.size, digest)
+		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "content has digest %s (%d bytes), not %s", got, u.size, digest)
 	}
 	if err := g.store.commitBlob(u.file, digest); err != nil {
 		return err

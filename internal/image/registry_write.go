@@ -21,7 +21,7 @@ func (g *server) putManifest(w http.ResponseWriter, r *http.Request, rt route) e
 	digest := digestOf(data)
 	byDigest := digestPattern.MatchString(rt.arg)
 	if byDigest && digest != rt.arg {
-		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "manifest has content %s", digest)
+		return apiErr(http.StatusBadRequest, "DIGEST_INVALID", "manifest has digest %s", digest)
 	}
 	m, err := parseManifest(data, r.Header.Get("Content-Type"))
 	if err != nil {
@@ -76,7 +76,7 @@ func (g *server) deleteManifest(w http.ResponseWriter, r *http.Request, rt route
 	}
 	for _, name := range g.store.namesOf(parsed.Digest) {
 		if !strings.HasPrefix(name, parsed.Host()+"/") {
-			return apiErr(http.StatusForbidden, "DENIED", "%s is %s as well", parsed, name)
+			return apiErr(http.StatusForbidden, "DENIED", "%s is also tagged %s", parsed, name)
 		}
 	}
 	if err := g.remove(r.Context(), parsed.String()); err != nil {

@@ -144,7 +144,7 @@ func (r *repository) manifest(ctx context.Context, which, want string) (data []b
 		want = resp.Header.Get("Docker-Content-Digest")
 	}
 	if got := digestOf(data); want != "" && strings.HasPrefix(want, "sha256:") && got != want {
-		return nil, manifest{}, holdfast.Errorf(holdfast.ErrInvalid, "manifest %s has content %s", want, got)
+		return nil, manifest{}, holdfast.Errorf(holdfast.ErrInvalid, "manifest %s has digest %s", want, got)
 	}
 	m, err = parseManifest(data, resp.Header.Get("Content-Type"))
 	m.imported = resp.Header.Get(importedHeader) != ""
@@ -160,7 +160,7 @@ func remoteError(err error) error {
 	case errors.As(err, &te) && te.StatusCode == http.StatusNotFound:
 		return holdfast.Errorf(holdfast.ErrNotFound, "%w", err)
 	case errors.As(err, &te) && (te.StatusCode == http.StatusUnauthorized || te.StatusCode == http.StatusForbidden):
-		return holdfast.Errorf(holdfast.ErrInvalid, "%w (is it the right name, and does `docker login` know the registry?)", err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%w (check the name, and run `docker login` for the registry)", err)
 	case errors.As(err, &te) && te.StatusCode < 500 && te.StatusCode != http.StatusTooManyRequests:
 		return holdfast.Errorf(holdfast.ErrInvalid, "%w", err)
 	case errors.Is(err, io.EOF):

@@ -38,7 +38,7 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 		}
 		return zr.IOReadCloser(), nil
 	case bytes.HasPrefix(head, []byte("BZh")), bytes.HasPrefix(head, []byte{0xfd, '7', 'z', 'X'}):
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "compression is bzip2 or xz; gzip, zstd and none are read")
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "bzip2 and xz compression are not supported; use gzip, zstd or no compression")
 	}
 	return io.NopCloser(br), nil
 }

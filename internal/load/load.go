@@ -111,7 +111,7 @@ func Run(ctx context.Context, rate float64, send func(context.Context) error) *R
 	return result
 }
 
-var errBehind = errors.New("too many wait for their answer")
+var errBehind = errors.New("too many requests in flight")
 
 // AtMost wraps send so that calls are skipped while n are outstanding. On an overloaded test
 // machine, requests would otherwise pile up and fail through no fault of the server. A server that

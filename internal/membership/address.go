@@ -31,7 +31,7 @@ func (ms *Membership) address(node string) (string, error) {
 	if addr := ms.savedMembers()[node]; addr != "" {
 		return addr, nil
 	}
-	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
+	return "", holdfast.Errorf(holdfast.ErrNotFound, "node %s has no known address", node)
 }
 
 // OtherMembers returns the IDs of the other members in the order in which to try them. The order is
@@ -73,10 +73,10 @@ func (ms *Membership) saveMembers(members map[string]string) error {
 		return fmt.Errorf("encode members: %w", err)
 	}
 	if err := os.MkdirAll(ms.dir, 0o700); err != nil {
-		return fmt.Errorf("remember members: %w", err)
+		return fmt.Errorf("save member list: %w", err)
 	}
 	if err := durable.Write(ms.membersFile(), text); err != nil {
-		return fmt.Errorf("remember members: %w", err)
+		return fmt.Errorf("save member list: %w", err)
 	}
 	return nil
 }
@@ -106,12 +106,12 @@ func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil {
-		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--listen %s: %s is no port", listen, port)
+		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--listen %s: %s is not a valid port", listen, port)
 	}
 	if advertise != "" {
 		addr, err := netip.ParseAddr(advertise)
 		if err != nil {
-			return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--advertise %s: want an IP address of this machine that other nodes reach", advertise)
+			return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--advertise %s: want an IP address of this machine that other nodes can reach", advertise)
 		}
 		return netip.AddrPortFrom(addr, uint16(number)), nil
 	}

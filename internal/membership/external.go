@@ -25,10 +25,10 @@ func (cfg Config) external() bool { return len(cfg.Etcd.URLs) > 0 }
 // CheckExternal validates the --etcd flags.
 func CheckExternal(e etcd.External) error {
 	if len(e.URLs) == 0 && (e.CAFile != "" || e.CertFile != "" || e.KeyFile != "") {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca, --etcd-cert and --etcd-key go with --etcd")
+		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca, --etcd-cert and --etcd-key require --etcd")
 	}
 	if (e.CertFile == "") != (e.KeyFile == "") {
-		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-cert and --etcd-key go together")
+		return holdfast.Errorf(holdfast.ErrInvalid, "--etcd-cert and --etcd-key must be used together")
 	}
 	for _, text := range e.URLs {
 		u, err := url.Parse(text)
@@ -36,7 +36,7 @@ func CheckExternal(e etcd.External) error {
 			return holdfast.Errorf(holdfast.ErrInvalid, "--etcd %s: want https://HOST:PORT", text)
 		}
 		if host := u.Hostname(); u.Scheme == "http" && host != "localhost" && !isLoopback(host) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "--etcd %s: the state has secrets in it: use https, but for an etcd on this machine", text)
+			return holdfast.Errorf(holdfast.ErrInvalid, "--etcd %s: the cluster state contains secrets: use https unless etcd runs on this machine", text)
 		}
 	}
 	return nil
@@ -61,13 +61,13 @@ func (ms *Membership) checkStateLocation() error {
 	}
 	switch {
 	case err != nil:
-		return fmt.Errorf("read where the state is: %w", err)
+		return fmt.Errorf("read external etcd settings: %w", err)
 	case !ms.cfg.external() && len(urls) > 0:
-		return holdfast.Errorf(holdfast.ErrInvalid, "the state of this node's cluster is in an external etcd: give --etcd %s", strings.Join(urls, ","))
+		return holdfast.Errorf(holdfast.ErrInvalid, "this node's cluster stores its state in an external etcd: use --etcd %s", strings.Join(urls, ","))
 	case ms.cfg.external() && etcd.Exists(ms.cfg.EtcdDir()):
-		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node holds the state of its cluster itself, in %s: an external etcd is for a new cluster", ms.cfg.EtcdDir())
+		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node already stores the cluster state in %s: only a new cluster can use an external etcd", ms.cfg.EtcdDir())
 	case ms.cfg.external() && !ms.creds.Member():
-		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node joined without it, and follows the members: remove it (holdfast node rm), and let it join again with it")
+		return holdfast.Errorf(holdfast.ErrConflict, "--etcd: this node joined as a worker, without --etcd: remove it (holdfast node rm), then join again with --etcd")
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (ms *Membership) checkStateLocation() error {
 func (ms *Membership) saveExternal() error {
 	text, err := json.Marshal(ms.cfg.Etcd.URLs)
 	if err != nil {
-		return fmt.Errorf("encode where the state is: %w", err)
+		return fmt.Errorf("encode external etcd settings: %w", err)
 	}
 	return durable.Write(ms.externalFile(), text)
 }
@@ -85,7 +85,7 @@ func (ms *Membership) saveExternal() error {
 // fails if etcd is unsuitable.
 func (ms *Membership) openExternal(ctx context.Context) error {
 	if _, err := cluster.ReadAuthority(ms.dir); errors.Is(err, holdfast.ErrNotFound) {
-		err := ms.retry(ctx, "get the cluster's key from a member", func() error {
+		err := ms.retry(ctx, "fetch the CA key from a member", func() error {
 			_, err := ms.requestMembership(ctx)
 			return err
 		})
@@ -113,7 +113,7 @@ func (ms *Membership) openExternal(ctx context.Context) error {
 	if _, _, err := ms.kv.Range(ctx, ""); errors.Is(err, store.ErrUndecryptable) { // other errors are retried when the state is read
 		client.Close()
 		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster, or of this one before a CA rotation: "+
-			"join that (--join, --token), or give this one an etcd of its own: %w", strings.Join(cfg.URLs, ", "), err)
+			"join that cluster (--join, --token), or use a separate etcd: %w", strings.Join(cfg.URLs, ", "), err)
 	}
 	return nil
 }
@@ -123,10 +123,10 @@ func (ms *Membership) checkNoOtherCluster(snap *store.Snapshot, tx *store.Tx) er
 	tx.Serialize("founding") // two clusters may bootstrap in one etcd at the same time
 	urls := strings.Join(ms.cfg.Etcd.URLs, ", ")
 	if len(ms.savedMembers()) > 0 {
-		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s does not know this node, which belongs to a cluster: give the --etcd of that cluster's members", urls)
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has no record of this node, which already belongs to a cluster: use the same --etcd as that cluster's members", urls)
 	}
 	for range snap.Principals.All(string(cluster.NodeKind) + "/") {
-		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster: join that (--join, --token), or give this one an etcd of its own", urls)
+		return holdfast.Errorf(holdfast.ErrConflict, "the etcd at %s has the state of another cluster: join that cluster (--join, --token), or use a separate etcd", urls)
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 	state := ms.state.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if state == nil || errors.Is(err, holdfast.ErrNotFound) {
-		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and lets nobody in; join at a member: %s", strings.Join(ms.MemberAddresses(), ", "))
+		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and cannot admit nodes; join through a member: %s", strings.Join(ms.MemberAddresses(), ", "))
 	}
 	if err != nil {
 		return cluster.JoinResponse{}, err
@@ -44,7 +44,7 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 		return cluster.JoinResponse{}, err
 	}
 	if req.External && !ms.cfg.external() {
-		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrInvalid, "the members of this cluster hold its state themselves: join without --etcd")
+		return cluster.JoinResponse{}, holdfast.Errorf(holdfast.ErrInvalid, "this cluster does not use an external etcd: join without --etcd")
 	}
 	if n := skew.TooFar(req.Version, state.Snapshot(), req.ID); n != nil {
 		return cluster.JoinResponse{}, skew.Check(req.Version, n.Version)
@@ -92,10 +92,10 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
 	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
 	if person != (req.Kind == cluster.UserKind) {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: make one with `holdfast cluster token`", record.Role, req.Kind)
+		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: create one with `holdfast cluster token`", record.Role, req.Kind)
 	}
 	if req.External && record.Role == holdfast.RoleWorker {
-		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a node that follows the members: join without --etcd, or make a token without --role worker")
+		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for a worker: join without --etcd, or create a token without --role worker")
 	}
 	for key, a := range snap.Principals.All(string(req.Kind) + "/") {
 		name := a.Name
@@ -103,14 +103,14 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 			name = n.Name // the node may have been renamed since it joined
 		}
 		if name == req.Name && a.Identity != id.Key() && a.Removed.IsZero() {
-			return holdfast.Errorf(holdfast.ErrConflict, "a %s named %s is in the cluster already (%s): give --node another name, or remove it with `holdfast node rm %s`", req.Kind, req.Name, a.Identity, req.Name)
+			return holdfast.Errorf(holdfast.ErrConflict, "a %s named %s is already in the cluster (%s): choose another name with --node, or remove it with `holdfast node rm %s`", req.Kind, req.Name, a.Identity, req.Name)
 		}
 	}
 	_, arrived := snap.Nodes.Get(req.ID)
 	old, known := snap.Principals.Get(id.Key())
 	back := known && !old.Removed.IsZero()
 	if known && !back && (arrived || req.Kind == cluster.UserKind) {
-		return holdfast.Errorf(holdfast.ErrConflict, "%s is in the cluster already: if this machine was copied from it, remove its data directory; if it lost its certificate, `holdfast node rm %s` first", id, old.Name)
+		return holdfast.Errorf(holdfast.ErrConflict, "%s is already in the cluster: if this machine was copied from it, remove its data directory; if it lost its certificate, run `holdfast node rm %s` first", id, old.Name)
 	}
 	record.Used, record.UsedBy = tx.Now(), req.Name
 	tx.Put(&record)
@@ -126,7 +126,7 @@ func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, key
 		}
 		tx.Put(&st)
 	}
-	tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Node: nodeOf(id), Message: fmt.Sprintf("%s %s was let in by a token of %s", req.Kind, req.Name, record.By)})
+	tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Node: nodeOf(id), Message: fmt.Sprintf("%s %s joined with a token created by %s", req.Kind, req.Name, record.By)})
 	return nil
 }
 
@@ -168,7 +168,7 @@ func pairWarning(snap *store.Snapshot) string {
 	if nodes != 2 {
 		return ""
 	}
-	return "two nodes: no majority survives the loss of the one that holds the state; what runs would go on, and nothing new be decided. Add a third."
+	return "two nodes: the cluster loses quorum if its only member fails; replicas would keep running, but no changes could be made. Add a third node."
 }
 
 // renewal is the request for a new certificate, sent before the old one expires or after a change
@@ -233,11 +233,11 @@ func (ms *Membership) postToMember(ctx context.Context, path string, in any) ([]
 	}
 	client := &http.Client{Transport: ms.dialer.Transport(), Timeout: 20 * time.Second}
 	defer client.CloseIdleConnections()
-	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
+	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no cluster member is known")
 	for _, id := range ms.OtherMembers() {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+id+path, bytes.NewReader(body))
 		if err != nil {
-			return nil, fmt.Errorf("make request: %w", err)
+			return nil, fmt.Errorf("create request: %w", err)
 		}
 		resp, err := client.Do(req)
 		if err != nil {

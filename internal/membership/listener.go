@@ -67,7 +67,7 @@ func (ms *Membership) admit(id cluster.Identity) error {
 		return nil
 	}
 	if state == nil {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "the agent starts: it does not know %s yet", id)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the agent is starting and does not know %s yet", id)
 	}
 	a, _ := state.Snapshot().Principals.Get(id.Key())
 	return cluster.Admitted(a, id)
@@ -79,7 +79,7 @@ func (ms *Membership) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	handler := ms.api.Load()
 	switch {
 	case peer.Kind == cluster.UserKind && !ms.HoldsState():
-		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state and serves no users: ask a member: %s", strings.Join(ms.MemberAddresses(), ", ")))
+		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and does not serve users: connect to a member: %s", strings.Join(ms.MemberAddresses(), ", ")))
 		return
 	case peer.Kind == cluster.UserKind:
 		handler = ms.users.Load()
@@ -107,11 +107,11 @@ func (ms *Membership) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	case !ms.IsMember(peer):
 		ms.cfg.Log.Warn("refused a request", "peer", peer.String(), "path", r.URL.Path)
-		http.Error(w, "a node that holds no state may not ask this", http.StatusForbidden)
+		http.Error(w, "a worker may not make this request", http.StatusForbidden)
 		return
 	}
 	if handler == nil {
-		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent starts; ask again"))
+		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "the agent is starting; try again"))
 		return
 	}
 	(*handler).ServeHTTP(w, r)

@@ -32,12 +32,12 @@ func (ms *Membership) url() string { return "https://" + ms.addr.String() }
 // nodes whose desired role is not member.
 func (ms *Membership) serveMember(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
 	if ms.state.Load() == nil || !ms.HoldsState() {
-		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
+		http.Error(w, "this node is not a member", http.StatusServiceUnavailable)
 		return
 	}
 	if !ms.IsMember(peer) {
-		ms.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
-		http.Error(w, "the cluster does not want this node as a member", http.StatusForbidden)
+		ms.cfg.Log.Warn("refused a request for the CA key", "peer", peer.String())
+		http.Error(w, "this node has not been selected as a member", http.StatusForbidden)
 		return
 	}
 	s, err := ms.grantFor(r.Context(), ms.engine.Load(), peer)
@@ -69,7 +69,7 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 	}
 	r := ms.roster.get()
 	if !ms.IsMember(peer) { // checked after r was made: the endorsement must be older than any demotion
-		return memberGrant{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted meanwhile", peer)
+		return memberGrant{}, holdfast.Errorf(holdfast.ErrConflict, "%s was demoted during the request", peer)
 	}
 	if s.Endorsements, err = ms.creds.Endorse(own, peer, r.Revision()); err != nil {
 		return memberGrant{}, err
@@ -115,7 +115,7 @@ func (ms *Membership) requestMembership(ctx context.Context) (map[string]string,
 		return nil, fmt.Errorf("become a member: %w", err)
 	}
 	if !slices.Contains(ms.creds.Trusted(), authority.Fingerprint()) {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the key is of another cluster")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "become a member: the CA key belongs to another cluster")
 	}
 	if err := cluster.SaveAuthority(ms.dir, authority); err != nil {
 		return nil, err
@@ -177,7 +177,7 @@ func (ms *Membership) ReviewPeers(ctx context.Context) error {
 		}
 		admissions = snap.Principals
 		if err := errors.Join(ms.updateRoster(nil), ms.updateMembersFile(snap)); err != nil {
-			ms.cfg.Log.Warn("remember members", "err", err)
+			ms.cfg.Log.Warn("save member list", "err", err)
 		}
 		var err error
 		if snap, err = state.Wait(ctx, snap.Revision); err != nil {
@@ -226,7 +226,7 @@ func (ms *Membership) RenewCertificates(ctx context.Context) error {
 		}
 		err := ms.renew(ctx)
 		if wait = time.Until(ms.creds.RenewAt()); err != nil {
-			ms.cfg.Log.Warn("renew certificate", "err", err, "good until", ms.creds.RenewAt())
+			ms.cfg.Log.Warn("renew certificate", "err", err, "renew_at", ms.creds.RenewAt())
 			wait = again
 		}
 	}
@@ -255,7 +255,7 @@ func (ms *Membership) ReconcileMembers(ctx context.Context) error {
 			}
 			if text := fmt.Sprint(change, err); err != nil && text != told {
 				told = text
-				ms.cfg.Log.Warn("change who holds the state", "change", change.String(), "err", err)
+				ms.cfg.Log.Warn("change membership", "change", change.String(), "err", err)
 			}
 		}
 		timer := time.NewTimer(pause)

@@ -190,7 +190,7 @@ func (ms *Membership) checkSameCluster(creds *cluster.Credentials) error {
 	if known, err := creds.EverTrusted(); err != nil || slices.Contains(known, token.Fingerprint) {
 		return err
 	}
-	return holdfast.Errorf(holdfast.ErrConflict, "this node is in a cluster already, not in the one of the token: to let it change, stop its apps and its agent, remove %s and %s, and join again",
+	return holdfast.Errorf(holdfast.ErrConflict, "this node already belongs to a different cluster than the token: to move it, stop its apps and its agent, remove %s and %s, and join again",
 		ms.dir, ms.cfg.EtcdDir())
 }
 
@@ -218,7 +218,7 @@ func (ms *Membership) bootstrap() (*cluster.Credentials, error) {
 
 func (ms *Membership) join(ctx context.Context) (*cluster.Credentials, error) {
 	if etcd.Exists(ms.cfg.EtcdDir()) {
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "this node has state of its own in %s: to let it join a cluster, stop its apps and its agent, remove that directory, and join again", ms.cfg.EtcdDir())
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "this node has its own cluster state in %s: to join another cluster, stop its apps and its agent, remove that directory, and join again", ms.cfg.EtcdDir())
 	}
 	token, err := cluster.ParseToken(ms.cfg.Token)
 	if err != nil {

@@ -39,7 +39,7 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 	state, held := ms.state.Load(), ms.backend.Load()
 	authority, err := cluster.ReadAuthority(ms.dir)
 	if state == nil || err != nil || held == nil || !(*held).HasLeader() { // a partitioned member may have missed that the node joined again
-		return cluster.ReadmitResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, or does not yet: ask another")
+		return cluster.ReadmitResponse{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node is not a member, or not yet: try another node")
 	}
 	id, err := authority.Holder(req)
 	if err != nil {
@@ -70,7 +70,7 @@ func (ms *Membership) Readmit(ctx context.Context, req cluster.ReadmitRequest) (
 // readmit asks the members whether this node still belongs to the cluster, and returns a removal if
 // not. It replaces an expired certificate.
 func (ms *Membership) readmit(ctx context.Context) error {
-	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known")
+	failed := holdfast.Errorf(holdfast.ErrUnavailable, "no cluster member is known")
 	for _, member := range ms.OtherMembers() {
 		addr, err := ms.address(member)
 		if err != nil {
@@ -145,7 +145,7 @@ func (ms *Membership) checkRecovered(ctx context.Context, ask func(*holdfast.Nod
 func (ms *Membership) usedTokenFile() string { return filepath.Join(ms.dir, "token-id") }
 
 // errRejoin marks a removal after which the agent joins at once, with the token that it was given.
-var errRejoin = errors.New("this node joins again")
+var errRejoin = errors.New("this node is rejoining the cluster")
 
 // CheckNewToken handles a node that has credentials and is started with a join token that it has
 // not used. It returns a removal with errRejoin if the member at --join has removed the node or
@@ -164,10 +164,10 @@ func (ms *Membership) CheckNewToken(ctx context.Context) error {
 	case errors.Is(err, holdfast.ErrNotFound):
 		return removal{errors.Join(err, recovery.ErrSuperseded, errRejoin)}
 	case err != nil:
-		ms.cfg.Log.Warn("the join token is not used: this node has joined before, and --join does not answer; the next start asks again", "err", err)
+		ms.cfg.Log.Warn("join token not used: this node has joined before and the --join address does not respond; the next start will retry", "err", err)
 		return nil
 	}
-	ms.cfg.Log.Info("the join token is not needed: this node is in the cluster already")
+	ms.cfg.Log.Info("the join token is not needed: this node is already in the cluster")
 	return durable.Write(ms.usedTokenFile(), []byte(token.ID))
 }
 
@@ -185,7 +185,7 @@ func (cfg Config) Leave(why error) error {
 		return errors.Join(why, err)
 	}
 	if kept != "" {
-		cfg.Log.Warn("kept the former state, sessions and cluster keys: delete them if the recovered cluster lacks nothing", "dir", kept)
+		cfg.Log.Warn("kept the former state, sessions and cluster keys: delete them once you have verified the recovered cluster", "dir", kept)
 	}
 	err = errors.Join(os.RemoveAll(cfg.ClusterDir()), os.RemoveAll(cfg.EpochFile), etcd.Remove(cfg.EtcdDir()))
 	if errors.Is(why, errRejoin) {
@@ -202,8 +202,8 @@ func (cfg Config) wasRemoved() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read why this node is in no cluster: %w", err)
+		return fmt.Errorf("read the node's removal record: %w", err)
 	}
-	return holdfast.Errorf(holdfast.ErrConflict, "%s, and runs nothing any more. To let it join again, start its agent with --join and a new --token; to delete its volumes and all else, "+
-		"`holdfast agent uninstall --purge`; to begin a cluster of its own, remove %s", strings.TrimSpace(string(why)), cfg.removedFile())
+	return holdfast.Errorf(holdfast.ErrConflict, "%s, and no longer runs replicas. To rejoin, start its agent with --join and a new --token; to delete its volumes and all other data, run "+
+		"`holdfast agent uninstall --purge`; to start a new cluster, remove %s", strings.TrimSpace(string(why)), cfg.removedFile())
 }

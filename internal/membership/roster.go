@@ -68,7 +68,7 @@ func (ms *Membership) isRaftPeer(id cluster.Identity) bool {
 // agent then deletes the Raft log. This node may just be stale, so a member's certificate gets 403
 // only if etcd has recorded that removal.
 func (ms *Membership) refuseRaft(w http.ResponseWriter, r *http.Request, peer cluster.Identity) {
-	ms.cfg.Log.Warn("refused a request for the state's own traffic", "peer", peer.String(), "path", r.URL.Path)
+	ms.cfg.Log.Warn("refused an etcd peer request", "peer", peer.String(), "path", r.URL.Path)
 	status := http.StatusForbidden
 	if engine := ms.engine.Load(); peer.Member && (engine == nil || !engine.SenderIsRemoved(r)) {
 		status = http.StatusServiceUnavailable

@@ -130,7 +130,7 @@ func (ms *Membership) confirmPhase(ctx context.Context, node string, seen *holdf
 		if rotation.Confirm(snap, tx, node, seen) {
 			return nil
 		}
-		return holdfast.Errorf(holdfast.ErrUnavailable, "this member does not see phase %s of the rotation", seen.Phase)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "this member has not reached phase %s of the rotation", seen.Phase)
 	})
 }
 
@@ -140,13 +140,13 @@ func (ms *Membership) serveRotation(w http.ResponseWriter, r *http.Request, peer
 	case err != nil:
 		http.Error(w, "read request: "+err.Error(), http.StatusBadRequest)
 	case ms.state.Load() == nil || !ms.HoldsState():
-		http.Error(w, "this node holds no state", http.StatusServiceUnavailable)
+		http.Error(w, "this node is not a member", http.StatusServiceUnavailable)
 	case r.URL.Path == rotationDonePath:
 		if err := ms.confirmPhase(r.Context(), peer.ID, &seen); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		}
 	case !ms.IsMember(peer):
-		ms.cfg.Log.Warn("refused the cluster's key", "peer", peer.String())
+		ms.cfg.Log.Warn("refused a request for the CA key", "peer", peer.String())
 		http.Error(w, "for members only", http.StatusForbidden)
 	default:
 		authority, err := cluster.ReadAuthority(ms.dir)

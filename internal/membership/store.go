@@ -92,7 +92,7 @@ func (ms *Membership) openState(ctx context.Context) error {
 	}
 	ms.state.Store(state)
 	if n := skew.TooFar(ms.cfg.Version, state.Snapshot(), ms.id); n != nil { // not an error: all nodes may have been reinstalled while off
-		ms.cfg.Log.Warn("versions may be one minor release apart: install a nearer one", "this", ms.cfg.Version, "node", n.Name, "runs", n.Version)
+		ms.cfg.Log.Warn("versions may be at most one minor release apart: install a closer version", "this", ms.cfg.Version, "node", n.Name, "runs", n.Version)
 	}
 	if !ms.HoldsState() {
 		return nil
@@ -119,7 +119,7 @@ func (ms *Membership) openKV(ctx context.Context) (err error) {
 	if ms.creds.Member() {
 		var join map[string]string
 		if !etcd.Exists(dir) && len(ms.OtherMembers()) > 0 {
-			err := ms.retry(ctx, "take a seat among the members", func() (err error) {
+			err := ms.retry(ctx, "join the etcd cluster", func() (err error) {
 				join, err = ms.requestMembership(ctx)
 				return err
 			})
@@ -181,7 +181,7 @@ func (ms *Membership) dialMember(ctx context.Context) (net.Conn, error) {
 		}
 		failed = errors.Join(failed, err)
 	}
-	return nil, cmp.Or(failed, holdfast.Errorf(holdfast.ErrUnavailable, "no member of the cluster is known"))
+	return nil, cmp.Or(failed, holdfast.Errorf(holdfast.ErrUnavailable, "no cluster member is known"))
 }
 
 // ReadQuorum succeeds if a quorum confirms a read.

@@ -416,7 +416,7 @@ func TestTableOfNodesIsChecked(t *testing.T) {
 		{"good", []Node{other}, ""},
 		{"outside the pool", []Node{outside}, "node b: its address 10.0.0.1 is outside 10.223.192.0/18"},
 		{"IPv6", []Node{six}, "node b: address 2001:db8::1: nodes are joined over IPv4 only"},
-		{"twice", []Node{twin}, "node b: another node has its address 10.223.192.1"},
+		{"twice", []Node{twin}, "node b: another node already has address 10.223.192.1"},
 	} {
 		got := ""
 		if err := (Table{This: good, Others: c.others}).Validate(); err != nil {

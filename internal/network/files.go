@@ -90,7 +90,7 @@ func extraHost(e string) (name string, addr netip.Addr, err error) {
 	}
 	addr, err = netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(value, "["), "]"))
 	if err != nil {
-		return "", addr, holdfast.Errorf(holdfast.ErrInvalid, "extra host %q: %q is no address", e, value)
+		return "", addr, holdfast.Errorf(holdfast.ErrInvalid, "extra host %q: %q is not an IP address", e, value)
 	}
 	return name, addr, nil
 }
@@ -141,7 +141,7 @@ func SearchOf(resolvConf []byte) []string {
 func checkWord(what, word string) error {
 	bad := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) || r == '#' }
 	if word == "" || strings.ContainsFunc(word, bad) {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s: %q is no name", what, word)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s: %q is not a valid name", what, word)
 	}
 	return nil
 }

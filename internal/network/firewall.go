@@ -9,7 +9,7 @@ import (
 // passFirewalls allows replica traffic through the node's other firewalls.
 func (n *Network) passFirewalls() error {
 	if err := configureFirewalld(n.cfg.firewalld, n.cfg.Prefix); err != nil {
-		n.cfg.Log.Warn("firewalld may refuse what replicas send", "err", err)
+		n.cfg.Log.Warn("firewalld may block traffic from replicas", "err", err)
 	}
 	return allowInIptables(n.cfg.Prefix)
 }
@@ -36,7 +36,7 @@ func allowInIptables(prefix string) error {
 			continue
 		}
 		if out, err := run(append([]string{"-I"}, rule...)...); err != nil {
-			return fmt.Errorf("let replicas through iptables: %w: %s", err, strings.TrimSpace(out))
+			return fmt.Errorf("allow replica traffic in iptables: %w: %s", err, strings.TrimSpace(out))
 		}
 	}
 	return nil

@@ -65,7 +65,7 @@ func configureFirewalld(dir, prefix string) error {
 			err = durable.WriteMode(file, []byte(text), 0o644)
 		}
 		if err != nil {
-			return fmt.Errorf("let replicas through firewalld: %w", err)
+			return fmt.Errorf("allow replica traffic in firewalld: %w", err)
 		}
 	}
 	if len(news) == 0 {

@@ -120,7 +120,7 @@ func (n *Network) deleteStaleFlows(r, last flowRules) error {
 		r.local[addrOf(a.IP)] = true
 	}
 	if err := deleteFlows(r.stale); err != nil {
-		return fmt.Errorf("cut stale flows: %w", err)
+		return fmt.Errorf("delete stale flows: %w", err)
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func (r *ruleset) countRules() (map[string]int, error) {
 // Probe returns an error unless this process can use nftables on this kernel. It changes nothing.
 func Probe() error {
 	if _, err := generation(); err != nil {
-		return fmt.Errorf("ask nftables: %w", err)
+		return fmt.Errorf("query nftables: %w", err)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func (n *Network) resync() {
 			return
 		case <-ticker.C:
 			if err := n.restore(); err != nil {
-				n.cfg.Log.Warn("bring back the node's network", "err", err)
+				n.cfg.Log.Warn("restore the node's network", "err", err)
 			}
 		}
 	}

@@ -91,7 +91,7 @@ func (n *Network) wantedRoutes(t Table) (map[route]bool, error) {
 	for _, o := range t.Others {
 		r, err := n.routeTo(t.This, o)
 		if err != nil {
-			return nil, fmt.Errorf("find the way to node %s: %w", o.ID, err)
+			return nil, fmt.Errorf("find route to node %s: %w", o.ID, err)
 		}
 		for _, a := range append(remote[o.ID], o.Link.Addr) {
 			if !local[a] {

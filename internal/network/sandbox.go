@@ -94,7 +94,7 @@ func (n *Network) prepare(ctx context.Context, sandboxID, netnsPath string) (*sa
 // comes up, and silently drops packets until then. On newer kernels, querying the link state
 // enables it immediately.
 func (n *Network) awaitCarrier(ctx context.Context, s *sandbox) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Second, errors.New("the link does not come up"))
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Second, errors.New("the link did not come up"))
 	defer cancel()
 	for {
 		link, err := n.nl.LinkByIndex(s.host)

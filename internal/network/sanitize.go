@@ -49,12 +49,12 @@ func (c *sanitizer) reject(kind error, format string, args ...any) {
 
 func (c *sanitizer) network(n Net) {
 	if !n.Subnet.IsValid() || !n.Subnet.Addr().Is4() {
-		c.reject(holdfast.ErrInvalid, "network %s: %s is no IPv4 subnet", n.Name, n.Subnet)
+		c.reject(holdfast.ErrInvalid, "network %s: %s is not an IPv4 subnet", n.Name, n.Subnet)
 		return
 	}
 	n.Subnet = n.Subnet.Masked()
 	if n.Subnet.Overlaps(ipam.Nodes) {
-		c.reject(holdfast.ErrInvalid, "network %s: %s overlaps %s, which is the nodes'", n.Name, n.Subnet, ipam.Nodes)
+		c.reject(holdfast.ErrInvalid, "network %s: %s overlaps %s, which is reserved for nodes", n.Name, n.Subnet, ipam.Nodes)
 		return
 	}
 	for _, other := range c.out.Networks {
@@ -80,7 +80,7 @@ func (c *sanitizer) others(t Table) {
 		switch {
 		case !c.node(o):
 		case seen[own]:
-			c.reject(holdfast.ErrInvalid, "node %s: another node has its address %s", o.ID, own)
+			c.reject(holdfast.ErrInvalid, "node %s: another node already has address %s", o.ID, own)
 		default:
 			seen[own] = true
 			c.out.Others = append(c.out.Others, o)
@@ -159,7 +159,7 @@ func (c *sanitizer) hostPort(h HostPort) {
 	var to []netip.AddrPort
 	for _, target := range h.To {
 		if !target.Addr().Is4() || target.Port() == 0 {
-			c.reject(holdfast.ErrInvalid, "%s: %s is no IPv4 address and port", name, target)
+			c.reject(holdfast.ErrInvalid, "%s: %s is not an IPv4 address and port", name, target)
 			continue
 		}
 		to = append(to, target)

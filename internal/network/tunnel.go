@@ -58,7 +58,7 @@ func (n *Network) ensureVXLAN(this Node) (index int, err error) {
 			return have.Index, nil
 		}
 		if err := n.nl.LinkDel(found); err != nil {
-			return 0, fmt.Errorf("remove the one of another shape: %w", err)
+			return 0, fmt.Errorf("remove existing link with different settings: %w", err)
 		}
 	} else if _, none := errors.AsType[netlink.LinkNotFoundError](err); !none {
 		return 0, err

@@ -46,11 +46,11 @@ func privateKey(file string) (wgtypes.Key, error) {
 		return makeKey(file)
 	}
 	if err != nil {
-		return wgtypes.Key{}, fmt.Errorf("read WireGuard's key: %w", err)
+		return wgtypes.Key{}, fmt.Errorf("read WireGuard key: %w", err)
 	}
 	key, err := wgtypes.ParseKey(strings.TrimSpace(string(text)))
 	if err != nil {
-		return key, holdfast.Errorf(holdfast.ErrInvalid, "%s holds no WireGuard key; remove it, and the next start makes one: %w", file, err)
+		return key, holdfast.Errorf(holdfast.ErrInvalid, "%s does not contain a WireGuard key; remove it, and the next start generates one: %w", file, err)
 	}
 	return key, nil
 }
@@ -58,10 +58,10 @@ func privateKey(file string) (wgtypes.Key, error) {
 func makeKey(file string) (wgtypes.Key, error) {
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
-		return key, fmt.Errorf("make WireGuard's key: %w", err)
+		return key, fmt.Errorf("generate WireGuard key: %w", err)
 	}
 	if err := durable.Write(file, []byte(key.String()+"\n")); err != nil {
-		return key, fmt.Errorf("keep WireGuard's key: %w", err)
+		return key, fmt.Errorf("save WireGuard key: %w", err)
 	}
 	return key, nil
 }
@@ -140,14 +140,14 @@ func (n *Network) makeWireGuard(ctx context.Context, mtu int) (netlink.Link, err
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this kernel has no WireGuard")
 	}
 	if err := n.cfg.StartTunnel(n.cfg.Tunnel, mtu); err != nil {
-		return nil, fmt.Errorf("start WireGuard's process: %w", err)
+		return nil, fmt.Errorf("start WireGuard process: %w", err)
 	}
 	return n.awaitTunnel(ctx)
 }
 
 // awaitTunnel returns the link of a process that has just been started, once it can be configured.
 func (n *Network) awaitTunnel(ctx context.Context) (netlink.Link, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 30*time.Second, errors.New("WireGuard's process makes no link; its log says why"))
+	ctx, cancel := context.WithTimeoutCause(ctx, 30*time.Second, errors.New("the WireGuard process did not create its link; see its log"))
 	defer cancel()
 	for {
 		link, err := n.nl.LinkByName(n.cfg.Tunnel)

@@ -24,7 +24,7 @@ const (
 )
 
 // ErrDump means that a dump is invalid or truncated.
-var ErrDump = errors.New("not a whole dump of sessions")
+var ErrDump = errors.New("not a complete session dump")
 
 // dumpLine is a line of a dump.
 type dumpLine struct {
@@ -86,7 +86,7 @@ func (b *Registry) clientFor(ctx context.Context, db int) (*redis.Client, error)
 	if strings.Contains(err.Error(), "out of range") {
 		return nil, nil
 	}
-	return nil, fmt.Errorf("reach database %d of the sessions' store: %w", db, err)
+	return nil, fmt.Errorf("reach database %d of the session store: %w", db, err)
 }
 
 func exportDatabase(ctx context.Context, client *redis.Client, db int, out *json.Encoder) (count int64, err error) {
@@ -214,9 +214,9 @@ func bytesOf(texts []string) [][]byte {
 
 // Imported summarizes an Import.
 type Imported struct {
-	Read int64 `json:"read" doc:"Sessions and keys of the dump"`
-	Kept int64 `json:"kept" doc:"That were there already, and were left as they were"`
-	Over int64 `json:"over" doc:"Whose time was over"`
+	Read int64 `json:"read" doc:"Number of sessions and keys in the dump"`
+	Kept int64 `json:"kept" doc:"Number that already existed and were left unchanged"`
+	Over int64 `json:"over" doc:"Number that had expired"`
 }
 
 // Import reads a dump into the store. Existing sessions and keys are kept unless replace is set. A
@@ -272,17 +272,17 @@ func readDump(r io.Reader, each func(*dumpLine) error) (count int64, err error) 
 		var line dumpLine
 		switch err := in.Decode(&line); {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return count, fmt.Errorf("%w: it ends after %d lines, without its last one", ErrDump, n)
+			return count, fmt.Errorf("%w: it is truncated after %d lines", ErrDump, n)
 		case err != nil:
 			return count, fmt.Errorf("%w: line %d: %w", ErrDump, n+1, err)
 		case n == 0 && (line.Kind != dumpKind || line.Version < 1):
-			return count, fmt.Errorf("%w: line 1 does not say so", ErrDump)
+			return count, fmt.Errorf("%w: line 1 is not a dump header", ErrDump)
 		case n == 0 && line.Version > dumpVersion:
-			return count, fmt.Errorf("%w: it is of version %d, this is for %d", ErrDump, line.Version, dumpVersion)
+			return count, fmt.Errorf("%w: it has version %d, but this build supports %d", ErrDump, line.Version, dumpVersion)
 		case n == 0:
 			continue
 		case line.End && line.Count != count:
-			return count, fmt.Errorf("%w: it had %d sessions and keys, these are %d", ErrDump, line.Count, count)
+			return count, fmt.Errorf("%w: expected %d sessions and keys, found %d", ErrDump, line.Count, count)
 		case line.End:
 			return count, nil
 		}
@@ -305,21 +305,21 @@ func (l *dumpLine) check() error {
 	case l.DB < 0 || l.DB >= databases:
 		return fmt.Errorf("database %d", l.DB)
 	case strings.HasPrefix(string(l.Key), prefix):
-		return fmt.Errorf("the key %q is Holdfast's own", l.Key)
+		return fmt.Errorf("the key %q is reserved by Holdfast", l.Key)
 	}
 	pairs := len(l.Items)%2 == 0
 	switch l.Type {
 	case "string":
 		if len(l.Items) != 1 {
-			return fmt.Errorf("a string of %d items", len(l.Items))
+			return fmt.Errorf("invalid string with %d items", len(l.Items))
 		}
 	case "hash", "zset":
 		if !pairs || len(l.Items) == 0 {
-			return fmt.Errorf("a %s of %d items", l.Type, len(l.Items))
+			return fmt.Errorf("invalid %s with %d items", l.Type, len(l.Items))
 		}
 	case "list", "set", "stream":
 		if len(l.Items) == 0 {
-			return fmt.Errorf("a %s of no items", l.Type)
+			return fmt.Errorf("invalid %s with no items", l.Type)
 		}
 	default:
 		return fmt.Errorf("type %q", l.Type)
@@ -395,18 +395,18 @@ func writeKey(ctx context.Context, pipe redis.Pipeliner, key string, line *dumpL
 		for i := 0; i < len(line.Items); i += 2 {
 			score, err := strconv.ParseFloat(string(line.Items[i+1]), 64)
 			if err != nil {
-				return fmt.Errorf("a score: %w", err)
+				return fmt.Errorf("parse score: %w", err)
 			}
 			pipe.ZAdd(ctx, key, redis.Z{Score: score, Member: line.Items[i]})
 		}
 	case "stream":
 		for rest := line.Items; len(rest) > 0; {
 			if len(rest) < 2 {
-				return errors.New("a stream's entry without its length")
+				return errors.New("stream entry has no length")
 			}
 			n, err := strconv.Atoi(string(rest[1]))
 			if err != nil || n < 2 || n > len(rest)-2 {
-				return fmt.Errorf("a stream's entry of %q texts", rest[1])
+				return fmt.Errorf("stream entry has invalid length %q", rest[1])
 			}
 			values := make([]any, n)
 			for i, text := range rest[2 : 2+n] {

@@ -129,18 +129,18 @@ func TestInvalidDump(t *testing.T) {
 	b := open(t, serve(t))
 	const head = `{"kind":"holdfast sessions","version":1}` + "\n"
 	for name, c := range map[string]struct{ text, want string }{
-		"nothing":         {"", "it ends after 0 lines"},
-		"no dump":         {`{"a":1}`, "line 1 does not say so"},
+		"nothing":         {"", "it is truncated after 0 lines"},
+		"no dump":         {`{"a":1}`, "line 1 is not a dump header"},
 		"not JSON":        {"PK\x03\x04", "line 1: invalid character"},
-		"cut off":         {head + `{"session":"a","state":"YQ=="}`, "it ends after 2 lines"},
-		"cut in a line":   {head + `{"sess`, "it ends after 1 lines"},
-		"a later version": {`{"kind":"holdfast sessions","version":2}`, "it is of version 2"},
-		"lines missing":   {head + `{"end":true,"count":1}`, "it had 1 sessions and keys, these are 0"},
-		"own keys":        {head + `{"key":"aG9sZGZhc3Q6ZXBvY2g=","type":"string","items":["OQ=="]}`, "Holdfast's own"},
+		"cut off":         {head + `{"session":"a","state":"YQ=="}`, "it is truncated after 2 lines"},
+		"cut in a line":   {head + `{"sess`, "it is truncated after 1 lines"},
+		"a later version": {`{"kind":"holdfast sessions","version":2}`, "it has version 2"},
+		"lines missing":   {head + `{"end":true,"count":1}`, "expected 1 sessions and keys, found 0"},
+		"own keys":        {head + `{"key":"aG9sZGZhc3Q6ZXBvY2g=","type":"string","items":["OQ=="]}`, "reserved by Holdfast"},
 		"a type":          {head + `{"key":"YQ==","type":"module"}`, `type "module"`},
-		"half a pair":     {head + `{"key":"YQ==","type":"hash","items":["YQ=="]}`, "a hash of 1 items"},
+		"half a pair":     {head + `{"key":"YQ==","type":"hash","items":["YQ=="]}`, "invalid hash with 1 items"},
 		"a database":      {head + `{"key":"YQ==","db":16,"type":"string","items":["YQ=="]}`, "database 16"},
-		"no name":         {head + `{"session":""}`, "a session's name has 1 to"},
+		"no name":         {head + `{"session":""}`, "a session name must be 1 to"},
 	} {
 		_, err := b.Import(t.Context(), strings.NewReader(c.text), false)
 		if !errors.Is(err, ownership.ErrDump) || !strings.Contains(err.Error(), c.want) {

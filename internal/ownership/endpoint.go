@@ -79,7 +79,7 @@ func Endpoint(who func(token string) (Holder, bool)) http.Handler {
 			token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 			h, ok := who(token)
 			if !bearer || !ok {
-				http.Error(w, "this is no replica that may own sessions: send HOLDFAST_SESSIONS_TOKEN as the bearer", http.StatusUnauthorized)
+				http.Error(w, "the caller is not a replica that may own sessions: send HOLDFAST_SESSIONS_TOKEN as the bearer token", http.StatusUnauthorized)
 				return
 			}
 			if err := serve(h, w, r); err != nil {
@@ -103,7 +103,7 @@ func fail(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), status)
 }
 
-var errEpoch = fmt.Errorf("%s is to be the number that claim, or the request, came with", epochHeader)
+var errEpoch = fmt.Errorf("%s must be the epoch from the claim or from the proxied request", epochHeader)
 
 func epochOf(r *http.Request) (int64, error) {
 	n, err := strconv.ParseInt(r.Header.Get(epochHeader), 10, 64)

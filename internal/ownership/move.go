@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNone means that a session does not exist.
-var ErrNone = errors.New("there is no such session")
+var ErrNone = errors.New("no such session")
 
 const (
 	moveTries = 5                     // attempts, if the owner keeps changing
@@ -47,7 +47,7 @@ func (b *Registry) Move(ctx context.Context, session, to string, grace time.Dura
 			return Claim{Session: session, Owner: to, Epoch: epoch, State: c.State}, nil
 		}
 	}
-	return Claim{Session: session}, fmt.Errorf("move session: it had %d owners meanwhile", moveTries)
+	return Claim{Session: session}, fmt.Errorf("move session: its owner changed %d times during the move", moveTries)
 }
 
 // requestRelease asks c's owner to release the session, and returns the claim after the release or

@@ -33,11 +33,11 @@ const (
 
 var (
 	// ErrStale means that the writer does not own the session in the given epoch.
-	ErrStale = errors.New("the session has another owner by now")
+	ErrStale = errors.New("the session now has another owner")
 	// ErrName means that a session name is empty or too long.
-	ErrName = fmt.Errorf("a session's name has 1 to %d bytes", MaxName)
+	ErrName = fmt.Errorf("a session name must be 1 to %d bytes long", MaxName)
 	// ErrState means that a session's state is too large.
-	ErrState = fmt.Errorf("a session's state has at most %d bytes", MaxState)
+	ErrState = fmt.Errorf("session state must be at most %d bytes", MaxState)
 )
 
 // Claim describes a session's ownership. If Owner is empty, the session is unowned and Epoch is
@@ -71,7 +71,7 @@ func Open(url string, ttl time.Duration) (*Registry, error) {
 	}
 	opt, err := redis.ParseURL(url)
 	if err != nil {
-		return nil, fmt.Errorf("open the sessions' store: %w", err)
+		return nil, fmt.Errorf("open the session store: %w", err)
 	}
 	opt.DialTimeout, opt.ReadTimeout, opt.WriteTimeout = 2*time.Second, 3*time.Second, 3*time.Second
 	opt.PoolSize, opt.MaxRetries = 32, 3 // the scripts are idempotent, so retries are safe
@@ -183,7 +183,7 @@ func (b *Registry) claim(ctx context.Context, session, owner string, over int64,
 		return c, fmt.Errorf("claim session: %w", err)
 	}
 	if len(reply) != 5 {
-		return c, fmt.Errorf("claim session: an answer of %d parts", len(reply))
+		return c, fmt.Errorf("claim session: unexpected reply with %d elements", len(reply))
 	}
 	c.Owner, _ = reply[0].(string)
 	c.Epoch, _ = reply[1].(int64)
@@ -250,7 +250,7 @@ func (b *Registry) count(ctx context.Context, index string) (int64, error) {
 	}
 	if all.Val() > 2*live.Val()+maxExpired {
 		if err := b.client.ZRemRangeByScore(ctx, index, "-inf", "("+now).Err(); err != nil {
-			return 0, fmt.Errorf("forget sessions that are over: %w", err)
+			return 0, fmt.Errorf("remove expired sessions: %w", err)
 		}
 	}
 	return live.Val(), nil

@@ -15,11 +15,11 @@ func Promote(snap *store.Snapshot, app, service string, now time.Time) ([]Action
 		return nil, err
 	}
 	if s.Rollout.Canary == nil {
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "promote %s: no canary of it runs", service)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "promote %s: no canary is running", service)
 	}
 	on := *s
 	on.Rollout.Canary, on.Rollout.Changed, on.Paused = nil, now, false
-	return []Action{serviceAction(&on, holdfast.RolloutPromoted, "asked for", "promote release %d of service %s from canary to all", s.Release, service)}, nil
+	return []Action{serviceAction(&on, holdfast.RolloutPromoted, "requested", "promote release %d of service %s from canary to all", s.Release, service)}, nil
 }
 
 // startCanary makes the new rollout of s a canary, if spec asks for one and a stable release can

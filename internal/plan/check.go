@@ -25,7 +25,7 @@ func check(snap *store.Snapshot, d *holdfast.Deployment) error {
 			return holdfast.Errorf(holdfast.ErrInvalid, "service name %q: want lower-case letters, digits, '-', '_' and '.', at most 63", spec.Name)
 		}
 		if names[spec.Name] != nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "service %s is there twice", spec.Name)
+			return holdfast.Errorf(holdfast.ErrInvalid, "service %s is defined twice", spec.Name)
 		}
 		names[spec.Name] = spec
 	}
@@ -51,7 +51,7 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 	}
 	switch {
 	case spec.Mode != holdfast.Replicated && spec.Mode != holdfast.Global && spec.Mode != holdfast.Job:
-		return invalid("mode %q is none of replicated, global and job", spec.Mode)
+		return invalid("mode %q is not replicated, global or job", spec.Mode)
 	case spec.Replicas < 0:
 		return invalid("%d replicas", spec.Replicas)
 	case spec.Image == "":
@@ -100,8 +100,8 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 		}
 	}
 	if space, ok := snap.Keyspaces.Get(store.ServiceKey(d.Name, spec.Name)); ok && spec.Sessions.InStore() && spec.Sessions.InMemory != space.InMemory {
-		return invalid("its sessions are kept with durability %s since it was first deployed: leave that as it is, or remove the service first, "+
-			"and carry its sessions over by holdfast sessions export and import", durability(space.InMemory))
+		return invalid("its session durability was set to %s when it was first deployed and cannot change: keep it, or remove the service first "+
+			"and migrate its sessions with holdfast sessions export and import", durability(space.InMemory))
 	}
 	if err := place.Check(spec.Placement.Constraints); err != nil {
 		return invalid("%w", err)

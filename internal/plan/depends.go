@@ -98,7 +98,7 @@ func (w *serviceReconciler) reached(condition string) obstacle {
 	case last != nil && condition == completed:
 		return obstacle{reason: fmt.Sprintf("waits for %s, which didn't complete successfully: %s", name, exitReason(last.st)), permanent: true}
 	case last != nil:
-		return obstacle{reason: fmt.Sprintf("waits for %s, which has ended: %s", name, exitReason(last.st)), permanent: true}
+		return obstacle{reason: fmt.Sprintf("waits for %s, which has exited: %s", name, exitReason(last.st)), permanent: true}
 	case w.svc.Rollout.Phase == holdfast.Halted:
 		return obstacle{reason: fmt.Sprintf("waits for %s, which failed: %s", name, w.svc.Rollout.Reason), permanent: true}
 	case condition == healthy && unhealthy != nil:

@@ -196,7 +196,7 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 		}
 		return "changed"
 	case dp.d.ForceRecreate:
-		return "a new release was asked for"
+		return "a new release was requested"
 	case !dp.d.NoRecreate && slices.ContainsFunc(spec.Mounts, isBind) && spec.Mode != holdfast.Job && ranToCompletion(dp.snap, s):
 		return "it has completed, and what it mounts may have changed"
 	}
@@ -245,7 +245,7 @@ func (dp *deployer) release(s *holdfast.Service, spec *holdfast.Spec, digest, wh
 	}
 	if stable, ok := dp.stable(s); ok && stable.Digest == digest && s.Stable != s.Release && !dp.d.ForceRecreate {
 		startRollout(s, s.Stable, dp.now, "deployed again")
-		a := serviceAction(s, holdfast.RolloutStarted, why, "go back to release %d of service %s", s.Release, s.Name)
+		a := serviceAction(s, holdfast.RolloutStarted, why, "revert to release %d of service %s", s.Release, s.Name)
 		a.puts = append(a.puts, scaledAs(stable, spec))
 		dp.add(a)
 		return
@@ -342,7 +342,7 @@ func scaledAs(r *holdfast.Release, spec *holdfast.Spec) *holdfast.Release {
 
 func (dp *deployer) retry(s *holdfast.Service, current *holdfast.Release) {
 	startRollout(s, current.Number, dp.now, "")
-	a := serviceAction(s, holdfast.RolloutStarted, "deployed again", "try release %d of service %s again", s.Release, s.Name)
+	a := serviceAction(s, holdfast.RolloutStarted, "deployed again", "retry release %d of service %s", s.Release, s.Name)
 	a.puts = append(a.puts, retireFailed(dp.snap, s, dp.now)...)
 	dp.add(a)
 }
@@ -386,7 +386,7 @@ func retireFailed(snap *store.Snapshot, s *holdfast.Service, now time.Time) []an
 	for _, r := range replicasOf(snap, s) {
 		if r.st.State == holdfast.Failed {
 			ended := *r.Replica
-			ended.Desired, ended.StopReason, ended.StopSince = holdfast.Stop, "tried again", now
+			ended.Desired, ended.StopReason, ended.StopSince = holdfast.Stop, "retried", now
 			out = append(out, &ended)
 		}
 	}
@@ -400,7 +400,7 @@ func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current 
 		s.Scale = nil
 		text := fmt.Sprintf("scale service %s from %d to %d", s.Name, was.DesiredReplicas(&current.Spec), s.DesiredReplicas(spec))
 		if spec.Scale != nil {
-			text = fmt.Sprintf("scale service %s by its load, between %d and %d", s.Name, spec.Scale.Min, spec.Scale.Max)
+			text = fmt.Sprintf("autoscale service %s between %d and %d", s.Name, spec.Scale.Min, spec.Scale.Max)
 		}
 		a := serviceAction(s, holdfast.ServiceScaled, "changed in the file", "%s", text)
 		a.puts = append(a.puts, scaledAs(current, spec))
@@ -412,7 +412,7 @@ func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current 
 		return
 	}
 	if !maps.Equal(was.VIPs, s.VIPs) {
-		dp.add(serviceAction(s, "", "networks changed", "give service %s its addresses", s.Name))
+		dp.add(serviceAction(s, "", "networks changed", "assign addresses to service %s", s.Name))
 	}
 	if !reflect.DeepEqual(was.HostPaths, s.HostPaths) {
 		dp.add(serviceAction(s, "", "other nodes have its bind mount sources", "change where service %s may run", s.Name))
@@ -431,13 +431,13 @@ func (dp *deployer) orphans() {
 		if !dp.d.RemoveOrphans {
 			dp.add(Action{
 				App: was.App, Service: was.Name, Note: true, Text: fmt.Sprintf("keep service %s", was.Name),
-				Reason: "the file no longer names it; remove it with --remove-orphans",
+				Reason: "it is no longer in the Compose file; remove it with --remove-orphans",
 			})
 			continue
 		}
 		s := *was
 		s.Removing, s.Grace = true, nil
-		dp.add(serviceAction(&s, holdfast.ServiceRemoved, "the file no longer names it", "remove service %s", s.Name))
+		dp.add(serviceAction(&s, holdfast.ServiceRemoved, "it is no longer in the Compose file", "remove service %s", s.Name))
 	}
 }
 

@@ -76,7 +76,7 @@ func (dp *deployer) checkHostRoutes(n holdfast.Network) error {
 		for _, to := range node.Ranges {
 			if to.Bits() > ipam.Pool.Bits() && to.Overlaps(n.Subnet) {
 				return holdfast.Errorf(holdfast.ErrConflict, "subnet %s overlaps the route of node %s to %s: choose another subnet, or remove the route; "+
-					"if it is Docker's, of the same network: docker network rm %s", n.Subnet, node.Name, to, n.Name)
+					"if it belongs to the same network in Docker: docker network rm %s", n.Subnet, node.Name, to, n.Name)
 			}
 		}
 	}
@@ -90,7 +90,7 @@ func (dp *deployer) network(key string, others map[string]holdfast.Network) (hol
 	owner, taken := others[n.Name]
 	if n.External {
 		if !taken {
-			return n, holdfast.Errorf(holdfast.ErrNotFound, "external network %s does not exist: holdfast network create %s makes it", n.Name, n.Name)
+			return n, holdfast.Errorf(holdfast.ErrNotFound, "external network %s does not exist: create it with holdfast network create %s", n.Name, n.Name)
 		}
 		n.Subnet, n.Internal = owner.Subnet, owner.Internal
 		return n, nil

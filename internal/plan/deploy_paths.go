@@ -129,7 +129,7 @@ func (l *locator) candidates(p holdfast.HostPath) ([]string, error) {
 	}))
 	switch {
 	case len(silent) > 0 && (p.Writable || len(present) == 0):
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "%s did not answer and may have data in %s: bring it back, remove it (holdfast node rm), "+
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "%s did not respond and may have data in %s: bring it back, remove it (holdfast node rm), "+
 			"or choose another node (%s)", nodeNames(l.snap, silent[:1]), p.Path, constraintHint)
 	case len(intersect(present, related)) > 0:
 		return intersect(present, related), nil
@@ -222,7 +222,7 @@ func (l *locator) withFormer(paths []holdfast.HostPath) []holdfast.HostPath {
 }
 
 func (l *locator) noteLocation(p holdfast.HostPath) {
-	why := "it reads " + p.Path + " there; to run it on other nodes, copy that to them and deploy again"
+	why := "it reads " + p.Path + " there; to run it on other nodes, copy it to them and deploy again"
 	if p.Writable {
 		why = "it writes to " + p.Path + " there"
 		if l.d.Paths[p.Nodes[0]][p.Path] != holdfast.PathPresent {
@@ -237,7 +237,7 @@ func (l *locator) noteMissing(paths []holdfast.HostPath) {
 	for _, p := range paths {
 		missing, present := l.having(p.Path, l.eligible, holdfast.PathMissing), l.having(p.Path, sortedKeys(l.d.Paths), holdfast.PathPresent)
 		if len(missing) > 0 && len(present) > 0 {
-			l.note("a global service mounts each node's own, and nothing is copied from "+nodeNames(l.snap, present),
+			l.note("a global service mounts each node's local path, and nothing is copied from "+nodeNames(l.snap, present),
 				"service %s finds nothing in %s on %s", l.spec.Name, p.Path, nodeNames(l.snap, missing))
 		}
 	}

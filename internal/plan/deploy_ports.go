@@ -70,7 +70,7 @@ func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Re
 		}
 		for _, other := range t[portKey{p.Published, p.Protocol}] {
 			if (other.app != app || other.service != spec.Name) && clash(other.port, p) {
-				return nil, holdfast.Errorf(holdfast.ErrConflict, "port %d/%s is published by service %s of app %s already",
+				return nil, holdfast.Errorf(holdfast.ErrConflict, "port %d/%s is already published by service %s of app %s",
 					p.Published, p.Protocol, other.service, other.app)
 			}
 		}
@@ -106,5 +106,5 @@ func (t portTable) choose(p holdfast.Port, current *holdfast.Release) (uint16, e
 			return uint16(n), nil
 		}
 	}
-	return 0, holdfast.Errorf(holdfast.ErrUnavailable, "publish %d/%s: services have all ports from %d to %d", p.Target, p.Protocol, first, last)
+	return 0, holdfast.Errorf(holdfast.ErrUnavailable, "publish %d/%s: all ports from %d to %d are in use", p.Target, p.Protocol, first, last)
 }

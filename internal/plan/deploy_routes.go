@@ -19,7 +19,7 @@ func checkRoutes(snap *store.Snapshot, d *holdfast.Deployment) error {
 			name := spec.Routes[j].Name()
 			if other, taken := by[name]; taken && other != own {
 				return holdfast.Errorf(holdfast.ErrConflict,
-					"service %s: route %s is that of service %s already: give it another host or path, or remove that service", spec.Name, name, other)
+					"service %s: route %s is already used by service %s: give it another host or path, or remove that service", spec.Name, name, other)
 			}
 			by[name] = own
 		}

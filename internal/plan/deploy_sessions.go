@@ -20,11 +20,11 @@ func (dp *deployer) keyspaces() {
 			continue
 		}
 		sum := sha256.Sum256([]byte(key))
-		text := "make a key space for the sessions of service " + spec.Name
+		text := "create a keyspace for the sessions of service " + spec.Name
 		inMemory := spec.Sessions.InStore() && spec.Sessions.InMemory
 		switch {
 		case inMemory && len(hosts) == 1:
-			text += ", in the memory of one node: all of them are lost when its session store ends, as with each upgrade"
+			text += ", in the memory of one node: all of them are lost when its session store restarts, including on every upgrade"
 		case inMemory:
 			text += fmt.Sprintf(", in the memory of %d nodes", len(hosts))
 		}

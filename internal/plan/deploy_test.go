@@ -63,7 +63,7 @@ func TestDeployRefuses(t *testing.T) {
 	}{
 		{"app name", func(d *holdfast.Deployment) { d.Name = "../etc" }, holdfast.ErrInvalid, `app name "../etc"`},
 		{"service name", func(d *holdfast.Deployment) { d.Services[0].Name = "Web" }, holdfast.ErrInvalid, `service name "Web"`},
-		{"twice", func(d *holdfast.Deployment) { d.Services = append(d.Services, d.Services[0]) }, holdfast.ErrInvalid, "there twice"},
+		{"twice", func(d *holdfast.Deployment) { d.Services = append(d.Services, d.Services[0]) }, holdfast.ErrInvalid, "defined twice"},
 		{"no image", func(d *holdfast.Deployment) { d.Services[0].Image = "" }, holdfast.ErrInvalid, "web: no image"},
 		{"mode", func(d *holdfast.Deployment) { d.Services[0].Mode = "some" }, holdfast.ErrInvalid, `mode "some"`},
 		{"count", func(d *holdfast.Deployment) { d.Services[0].Replicas = -1 }, holdfast.ErrInvalid, "-1 replicas"},
@@ -108,12 +108,12 @@ func TestDeployRefuses(t *testing.T) {
 		{"external network", func(d *holdfast.Deployment) {
 			d.Networks["default"] = holdfast.Network{Name: "nowhere", External: true}
 		}, holdfast.ErrNotFound, "external network nowhere"},
-		{"port", func(d *holdfast.Deployment) { d.Services[0].Ports = []holdfast.Port{tcp(443, "")} }, holdfast.ErrConflict, "443/tcp is published by service edge of app other"},
+		{"port", func(d *holdfast.Deployment) { d.Services[0].Ports = []holdfast.Port{tcp(443, "")} }, holdfast.ErrConflict, "443/tcp is already published by service edge of app other"},
 		{"port of one address", func(d *holdfast.Deployment) { d.Services[0].Ports = []holdfast.Port{tcp(443, "127.0.0.1")} }, holdfast.ErrConflict, "443/tcp"},
 		{"port twice", func(d *holdfast.Deployment) {
 			d.Services[0].Ports = []holdfast.Port{tcp(90, "")}
 			d.Services = append(d.Services, spec("zap", func(s *holdfast.Spec) { s.Ports = []holdfast.Port{tcp(90, "")} }))
-		}, holdfast.ErrConflict, "90/tcp is published by service"},
+		}, holdfast.ErrConflict, "90/tcp is already published by service"},
 		{"volume options", func(d *holdfast.Deployment) {
 			d.Volumes = map[string]holdfast.Volume{"data": {Name: "other_data", DriverOpts: map[string]string{"type": "nfs"}}}
 		}, holdfast.ErrConflict, "exists in app other with other options"},
@@ -161,7 +161,7 @@ func TestPortOfARange(t *testing.T) {
 	}
 	d.Services = append(d.Services, spec("more", func(s *holdfast.Spec) { s.Ports = []holdfast.Port{ranged} }))
 	_, err := plan.Deploy(w.snap(), d, start)
-	if err == nil || !strings.Contains(err.Error(), "services have all ports from 65534 to 65535") {
+	if err == nil || !strings.Contains(err.Error(), "all ports from 65534 to 65535 are in use") {
 		t.Errorf("a third on two ports: %v", err)
 	}
 }
@@ -292,7 +292,7 @@ func TestRollbackNamesRevertedSecrets(t *testing.T) {
 	}
 	w.put(&holdfast.Service{App: "shop", Name: "web", Release: 2, Stable: 2}, release(1, "old"), release(2, "new"))
 	actions, err := plan.Rollback(w.snap(), "shop", "web", 0, w.now)
-	if err != nil || len(actions) != 2 || !actions[1].Note || actions[1].Text != "secret pw goes back to its content in release 1" {
+	if err != nil || len(actions) != 2 || !actions[1].Note || actions[1].Text != "secret pw reverts to its content in release 1" {
 		t.Errorf("got %v, %v", actions, err)
 	}
 }

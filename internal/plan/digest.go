@@ -15,7 +15,7 @@ func Digest(spec holdfast.Spec) string {
 	spec.KindReason, spec.Replicas, spec.Scale, spec.ImageVolumes, spec.ContainerName = "", 0, nil, nil, ""
 	data, err := json.Marshal(spec) // struct fields in order, map keys sorted
 	if err != nil {
-		panic("plan: a Spec holds only what JSON can write: " + err.Error())
+		panic("plan: marshal Spec: " + err.Error())
 	}
 	return digestOf(data)
 }

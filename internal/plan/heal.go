@@ -86,7 +86,7 @@ func (w *serviceReconciler) failed(r *replica) {
 func (w *serviceReconciler) reportBackoff() {
 	b := w.svc.Backoff
 	if b.Until.After(w.now) && (b.Failures-1)%w.width() == 0 {
-		w.add(serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name))
+		w.add(serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s is waiting", w.svc.Name))
 	}
 }
 
@@ -359,10 +359,10 @@ func (w *serviceReconciler) updateBackoff() {
 	if *b == was {
 		return
 	}
-	a := serviceAction(&w.svc, "", b.Reason, "service %s is no longer held back", w.svc.Name)
+	a := serviceAction(&w.svc, "", b.Reason, "service %s is no longer blocked", w.svc.Name)
 	a.Quiet = true
 	if b.Reason != "" && b.Reason != was.Reason {
-		a = serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s waits", w.svc.Name)
+		a = serviceAction(&w.svc, holdfast.ServiceBackedOff, b.Reason, "service %s is waiting", w.svc.Name)
 	}
 	w.add(a)
 }

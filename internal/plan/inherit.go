@@ -38,8 +38,8 @@ func (dp *deployer) anonymousVolumes(s *holdfast.Service, spec *holdfast.Spec, c
 	for _, target := range spec.AnonymousVolumes() {
 		if current == nil || current.Spec.Inherits() || !slices.Contains(current.Spec.AnonymousVolumes(), target) {
 			dp.add(Action{
-				App: s.App, Service: s.Name, Note: true, Text: fmt.Sprintf("what service %s writes to %s is gone with each restart and update", s.Name, target),
-				Reason: "to keep it, mount a volume with a name there",
+				App: s.App, Service: s.Name, Note: true, Text: fmt.Sprintf("data that service %s writes to %s is lost on every restart and update", s.Name, target),
+				Reason: "to keep it, mount a named volume there",
 			})
 		}
 	}

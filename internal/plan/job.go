@@ -25,7 +25,7 @@ func ParseTrigger(t holdfast.Trigger) (cron.Schedule, error) {
 		return nil, fmt.Errorf("trigger %q: unknown timezone %q", t.Cron, t.Timezone)
 	}
 	if strings.Contains(t.Cron, "TZ=") || strings.ContainsAny(t.Timezone, " \t") {
-		return nil, fmt.Errorf("trigger %q: give the timezone in its own key", t.Cron)
+		return nil, fmt.Errorf("trigger %q: set the time zone with the timezone key", t.Cron)
 	}
 	s, err := cron.ParseStandard("CRON_TZ=" + zone + " " + t.Cron)
 	if err != nil {
@@ -55,7 +55,7 @@ func (w *serviceReconciler) job() {
 	}
 	if why := w.blocked.reason; w.svc.Backoff.Reason != why {
 		w.svc.Backoff.Reason = why
-		a := serviceAction(&w.svc, "", why, "job %s waits", w.svc.Name)
+		a := serviceAction(&w.svc, "", why, "job %s is waiting", w.svc.Name)
 		a.Quiet = why == ""
 		w.add(a)
 	}
@@ -70,7 +70,7 @@ func (w *serviceReconciler) settleRelease() {
 	w.svc.Stable = w.svc.Release
 	release := *w.target
 	release.Outcome = holdfast.Done
-	a := serviceAction(&w.svc, "", "the next run uses it", "release %d of job %s is in force", release.Number, w.svc.Name)
+	a := serviceAction(&w.svc, "", "the next run uses it", "release %d of job %s is active", release.Number, w.svc.Name)
 	a.puts, a.Quiet = append(a.puts, &release), true
 	w.add(a)
 }
@@ -86,7 +86,7 @@ func (w *serviceReconciler) removeExpired() bool {
 		return false
 	}
 	w.svc.Removing = true
-	w.add(serviceAction(&w.svc, holdfast.ServiceRemoved, "it has ended", "remove service %s", w.svc.Name))
+	w.add(serviceAction(&w.svc, holdfast.ServiceRemoved, "it has finished", "remove service %s", w.svc.Name))
 	return true
 }
 
@@ -124,9 +124,9 @@ func (w *serviceReconciler) requested() {
 	if w.svc.Run.Requested <= w.svc.Run.Started || w.active() {
 		return
 	}
-	if w.startRun("asked for by hand") {
+	if w.startRun("requested manually") {
 		w.svc.Run.Started++
-		w.fired("asked for by hand")
+		w.fired("requested manually")
 	}
 }
 
@@ -152,7 +152,7 @@ func (w *serviceReconciler) fire(t holdfast.Trigger) {
 	case late && t.MissedFires == "skip":
 		w.skip(at, "it was missed")
 	case t.Concurrency == "forbid" && w.active():
-		w.skip(at, "the run before has not ended")
+		w.skip(at, "the previous run has not finished")
 	case w.startRun("fired by " + t.Cron):
 		w.svc.Run.LastFire = at
 		w.fired("fired by " + t.Cron + " at " + at.UTC().Format(time.RFC3339))

@@ -79,7 +79,7 @@ func (p *planner) report(member string) *holdfast.LivenessReport {
 // statusAction returns the action that writes the new status of n.
 func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.NodeStatus) Action {
 	a := Action{
-		Text: "node " + n.Name + " renews its lease anew", Reason: "its witnesses changed", Quiet: true,
+		Text: "node " + n.Name + " must renew its lease again", Reason: "the set of members changed", Quiet: true,
 		puts: []any{next}, depends: []any{&holdfast.Node{ID: n.ID}},
 	}
 	if was.Liveness == next.Liveness {

@@ -122,7 +122,7 @@ func (w *serviceReconciler) wantData(want *place.Want, rel *holdfast.Release, s 
 	want.Pin, want.PinReason = need.nodes[0], "the node that has "+need.strictest()
 	want.Remedy, want.Stays = w.remedy(local, want.Pin), !w.at(want.Pin).removed
 	if w.at(want.Pin).node == nil {
-		return "waits for node " + want.Pin + ", which is gone from the cluster: it is " + want.PinReason + want.Remedy
+		return "waits for node " + want.Pin + ", which was removed from the cluster: it is " + want.PinReason + want.Remedy
 	}
 	return ""
 }
@@ -172,7 +172,7 @@ func (w *serviceReconciler) remedy(local holdfast.LocalData, node string) string
 	}
 	ifLost := "; "
 	if !gone(w.snap, node) {
-		ifLost = "; if the node is lost for good: holdfast node rm " + w.snap.NodeName(node) + ", then "
+		ifLost = "; if the node is permanently lost: holdfast node rm " + w.snap.NodeName(node) + ", then "
 	}
 	switch {
 	case len(local.Volumes) > 0:
@@ -238,5 +238,5 @@ func (w *serviceReconciler) awaitUnreachable() {
 
 // mayStillRun says why an unreachable replica holds up its successor, or the removal of its service.
 func (r *replica) mayStillRun() string {
-	return fmt.Sprintf("waits for node %[1]s, which is dead and may still run %[2]s; if it is lost for good: holdfast node rm %[1]s", r.node.Name, r.ID)
+	return fmt.Sprintf("waits for node %[1]s, which is dead and may still run %[2]s; if it is permanently lost: holdfast node rm %[1]s", r.node.Name, r.ID)
 }

@@ -75,7 +75,7 @@ func Disown(snap *store.Snapshot, volume string) []Action {
 			}
 		}
 	}
-	return []Action{{Text: "forget the owner of volume " + volume, Quiet: true, uses: true, deletes: []any{&holdfast.VolumeOwner{Volume: volume}}}}
+	return []Action{{Text: "delete the owner record of volume " + volume, Quiet: true, uses: true, deletes: []any{&holdfast.VolumeOwner{Volume: volume}}}}
 }
 
 // CheckShared returns ErrConflict if a route or a published port of an earlier release has since been taken by another service.

@@ -80,7 +80,7 @@ func (w *serviceReconciler) note() string {
 	case w.target.Spec.Mode == holdfast.Job:
 		return cmp.Or(w.blocked.reason, "a job is placed when it is triggered")
 	case w.target.Spec.Mode == holdfast.Replicated && w.svc.DesiredReplicas(&w.target.Spec) == 0:
-		return "no replica is wanted"
+		return "it is scaled to zero"
 	case w.svc.Backoff.Until.After(w.now):
 		return fmt.Sprintf("its next replica starts in %v: %s", w.svc.Backoff.Until.Sub(w.now).Round(time.Millisecond), w.svc.Backoff.Reason)
 	}
@@ -121,7 +121,7 @@ func (w *serviceReconciler) waitsIn(s *slot) string {
 	case s.held != nil && s.held.st.State == holdfast.Stopped:
 		return "it has completed"
 	case s.held != nil:
-		return "it is not started again: " + exitReason(s.held.st)
+		return "it is not restarted: " + exitReason(s.held.st)
 	case w.svc.Backoff.Until.After(w.now):
 		return w.svc.Backoff.Reason
 	}

@@ -54,7 +54,7 @@ func (p *planner) reapNodes() {
 			old = append(old, &holdfast.Node{ID: id}, &holdfast.NodeStatus{Node: id}, &holdfast.LivenessReport{Node: id})
 		}
 	}
-	p.deleteRecords(old, "records of nodes", "they were removed")
+	p.deleteRecords(old, "node records", "they were removed")
 }
 
 // reapChanged is reap restricted to apps and to the replicas that changed.
@@ -109,7 +109,7 @@ func (p *planner) reapReplicas(all []*replica) {
 		}
 		if kept[slot]++; kept[slot] > limit {
 			p.add(Action{
-				App: r.App, Service: r.Service, Replica: r.ID, Text: "forget replica " + r.ID, Reason: "it ended long ago",
+				App: r.App, Service: r.Service, Replica: r.ID, Text: "delete the record of replica " + r.ID, Reason: "it stopped long ago",
 				Quiet: true, deletes: p.records(r),
 			})
 		}
@@ -137,7 +137,7 @@ func (p *planner) reapReleases(s *holdfast.Service, replicas []*replica) {
 	for _, n := range numbers[:max(0, len(numbers)-keptReleases)] {
 		if !needed[n] {
 			p.add(Action{
-				App: s.App, Service: s.Name, Release: n, Text: fmt.Sprintf("forget release %d of service %s", n, s.Name),
+				App: s.App, Service: s.Name, Release: n, Text: fmt.Sprintf("delete release %d of service %s", n, s.Name),
 				Reason: fmt.Sprintf("more than %d newer ones", keptReleases), Quiet: true,
 				deletes: []any{&holdfast.Release{App: s.App, Service: s.Name, Number: n}},
 			})
@@ -194,7 +194,7 @@ func (p *planner) reapStrays(reports []any) {
 func (p *planner) deleteRecords(old []any, what, why string) {
 	if len(old) > 0 {
 		p.unsettled = true
-		p.add(Action{Text: fmt.Sprintf("forget %d %s", len(old), what), Reason: why, Quiet: true, deletes: old})
+		p.add(Action{Text: fmt.Sprintf("delete %d %s", len(old), what), Reason: why, Quiet: true, deletes: old})
 	}
 }
 
@@ -217,7 +217,7 @@ func (p *planner) reapFiles() {
 		if !needed[content{f.App, f.Name, f.Digest}] {
 			p.unsettled = true
 			p.add(Action{
-				App: f.App, Text: "forget the content of file " + f.Name, Reason: "no release mounts it", Quiet: true,
+				App: f.App, Text: "delete the content of file " + f.Name, Reason: "no release mounts it", Quiet: true,
 				deletes: []any{&holdfast.File{App: f.App, Name: f.Name, Digest: f.Digest}},
 				depends: []any{&holdfast.App{Name: f.App}},
 			})
@@ -251,7 +251,7 @@ func (p *planner) reapEvents() {
 		}
 		old = append(old, e)
 	}
-	p.add(Action{Text: fmt.Sprintf("forget %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
+	p.add(Action{Text: fmt.Sprintf("delete %d events", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 }
 
 // reapAudit trims the audit log by count and by age.
@@ -268,7 +268,7 @@ func (p *planner) reapAudit() {
 		old = append(old, e)
 	}
 	if len(old) > 0 {
-		p.add(Action{Text: fmt.Sprintf("forget %d entries of the audit log", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
+		p.add(Action{Text: fmt.Sprintf("delete %d audit log entries", len(old)), Reason: "there are newer ones", Quiet: true, deletes: old})
 	}
 }
 

@@ -136,7 +136,7 @@ func (w *serviceReconciler) emptyWhy(s *slot, release int) string {
 	switch {
 	case s.latest == nil || s.latest.StopReason == scaledDown || s.latest.StopReason == stopAsked:
 		if !slices.ContainsFunc(w.all, func(r *replica) bool { return r.Release == release }) {
-			return fmt.Sprintf("first of release %d", release)
+			return fmt.Sprintf("first replica of release %d", release)
 		}
 		return fmt.Sprintf("slot %d is empty", s.number)
 	case s.latest.Successor != 0:

@@ -219,7 +219,7 @@ func (w *serviceReconciler) wantReplicated(n int) {
 // Reasons for emptying a slot.
 const (
 	scaledDown = "scaled down"
-	stopAsked  = "stop asked for"
+	stopAsked  = "stop requested"
 )
 
 // drop stops the replicas of all but n of the used slots, and returns those n. It drops unready
@@ -330,7 +330,7 @@ func (w *serviceReconciler) wantGlobal() {
 		node := s.latest.Node
 		n, there := w.snap.Nodes.Get(node)
 		if !there || !w.eligible(n) || byNode[node] != nil {
-			w.stopSlot(s, "its node is not for this service")
+			w.stopSlot(s, "its node is no longer eligible for this service")
 			continue
 		}
 		s.pin, byNode[node] = node, s
@@ -436,7 +436,7 @@ func (w *serviceReconciler) graceOf(r *replica) *holdfast.Duration {
 // retire sets the desired state of r, which has already ended, to Stop.
 func (w *serviceReconciler) retire(r *replica, why string, quiet bool) {
 	w.end(r, why, 0)
-	a := w.replicaAction(r, "", why, "forget that replica %s is to run", r.ID)
+	a := w.replicaAction(r, "", why, "mark replica %s as stopped", r.ID)
 	a.Quiet = quiet
 	w.add(a)
 }

@@ -34,7 +34,7 @@ func Down(snap *store.Snapshot, app string) ([]Action, error) {
 	}
 	going := *a
 	going.Removing = true
-	actions := []Action{{App: app, Text: "take app " + app + " down", Reason: "asked for", puts: []any{&going}, event: holdfast.AppRemoved}}
+	actions := []Action{{App: app, Text: "take app " + app + " down", Reason: "requested", puts: []any{&going}, event: holdfast.AppRemoved}}
 	for _, s := range snap.Services.All(app + "/") {
 		gone := *s
 		gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
@@ -57,7 +57,7 @@ func Remove(snap *store.Snapshot, app, service string) ([]Action, error) {
 	}
 	gone := *s
 	gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
-	return []Action{serviceAction(&gone, holdfast.ServiceRemoved, "asked for", "remove service %s", service)}, nil
+	return []Action{serviceAction(&gone, holdfast.ServiceRemoved, "requested", "remove service %s", service)}, nil
 }
 
 // Scale returns the actions that set the replica counts of an app's services, by name. It returns
@@ -85,9 +85,9 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 		scaled := *s
 		scaled.Scale, scaled.Stopped = &n, false
 		scaled.Auto.Spare = nil // stale
-		a := serviceAction(&scaled, holdfast.ServiceScaled, "asked for", "scale service %s from %d to %d", name, was, n)
+		a := serviceAction(&scaled, holdfast.ServiceScaled, "requested", "scale service %s from %d to %d", name, was, n)
 		if was == n {
-			a.Text = fmt.Sprintf("keep service %s at %d, whatever its load", name, n)
+			a.Text = fmt.Sprintf("hold service %s at %d, with autoscaling suspended", name, n)
 		}
 		actions = append(actions, a)
 	}
@@ -117,7 +117,7 @@ func Autoscale(snap *store.Snapshot, app, service string, to holdfast.AutoscaleS
 // autoscaler wants.
 func CapacityShortage(app, service string, missing int, why string) Action {
 	return Action{
-		App: app, Service: service, Reason: why, Text: fmt.Sprintf("no room for %d more of service %s", missing, service),
+		App: app, Service: service, Reason: why, Text: fmt.Sprintf("no capacity for %d more replicas of service %s", missing, service),
 		event: holdfast.ServiceShort,
 	}
 }
@@ -125,7 +125,7 @@ func CapacityShortage(app, service string, missing int, why string) Action {
 // Unmeasured returns an action that reports an unavailable autoscaling metric.
 func Unmeasured(app, service, why string) Action {
 	return Action{
-		App: app, Service: service, Reason: why, Text: "the load of service " + service + " is not known: nothing is taken away",
+		App: app, Service: service, Reason: why, Text: "the load of service " + service + " is unknown: not scaling down",
 		event: holdfast.ServiceUnmeasured,
 	}
 }
@@ -137,13 +137,13 @@ func ScaleByLoad(snap *store.Snapshot, app, service string) ([]Action, error) {
 	case err != nil:
 		return nil, err
 	case rel.Spec.Scale == nil:
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s by its load: its Compose file has no x-holdfast.scale", service)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "autoscale %s: its Compose file has no x-holdfast.scale", service)
 	case s.Scale == nil:
 		return nil, nil
 	}
 	freed := *s
 	freed.Scale = nil
-	return []Action{serviceAction(&freed, holdfast.ServiceScaled, "asked for", "scale service %s by its load, between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
+	return []Action{serviceAction(&freed, holdfast.ServiceScaled, "requested", "autoscale service %s between %d and %d", service, rel.Spec.Scale.Min, rel.Spec.Scale.Max)}, nil
 }
 
 // Rollback returns the actions that return a service to release, and marks the release that it
@@ -169,8 +169,8 @@ func Rollback(snap *store.Snapshot, app, service string, release int, now time.T
 		return nil, nil
 	}
 	back := *s
-	startRollout(&back, release, now, fmt.Sprintf("rollback to release %d asked for", release))
-	a := serviceAction(&back, holdfast.RolloutStarted, "asked for", "roll service %s back from release %d to %d", service, s.Release, release)
+	startRollout(&back, release, now, fmt.Sprintf("rollback to release %d requested", release))
+	a := serviceAction(&back, holdfast.RolloutStarted, "requested", "roll service %s back from release %d to %d", service, s.Release, release)
 	if left := *current; release < left.Number {
 		left.Outcome = holdfast.RolledBack
 		a.puts = append(a.puts, &left)
@@ -210,7 +210,7 @@ func revertedFiles(from, to *holdfast.Release) (notes []Action) {
 			kind = "secret"
 		}
 		notes = append(notes, Action{
-			App: to.App, Service: to.Service, Note: true, Text: fmt.Sprintf("%s %s goes back to its content in release %d", kind, f.Name, to.Number),
+			App: to.App, Service: to.Service, Note: true, Text: fmt.Sprintf("%s %s reverts to its content in release %d", kind, f.Name, to.Number),
 			Reason: "to keep the current content, deploy the old version with holdfast up instead",
 		})
 	}
@@ -231,7 +231,7 @@ func Pause(snap *store.Snapshot, app, service string) ([]Action, error) {
 	}
 	paused := *s
 	paused.Paused = true
-	return []Action{serviceAction(&paused, holdfast.RolloutPaused, "asked for", "pause the rollout of release %d of service %s", s.Release, service)}, nil
+	return []Action{serviceAction(&paused, holdfast.RolloutPaused, "requested", "pause the rollout of release %d of service %s", s.Release, service)}, nil
 }
 
 // Resume returns the actions that resume a paused or halted rollout. It returns ErrConflict if
@@ -251,7 +251,7 @@ func Resume(snap *store.Snapshot, app, service string, now time.Time) ([]Action,
 		on.Backoff = holdfast.Backoff{}
 	}
 	on.Rollout.Changed = now
-	a := serviceAction(&on, holdfast.RolloutResumed, "asked for", "resume the rollout of release %d of service %s", s.Release, service)
+	a := serviceAction(&on, holdfast.RolloutResumed, "requested", "resume the rollout of release %d of service %s", s.Release, service)
 	a.puts = append(a.puts, retireFailed(snap, s, now)...)
 	return []Action{a}, nil
 }
@@ -272,7 +272,7 @@ func Restart(snap *store.Snapshot, app, service string, now time.Time) ([]Action
 	svc := *s
 	svc.Stopped = false
 	newRelease(snap, &svc, &r, now)
-	a := serviceAction(&svc, holdfast.ReleaseCreated, "restart asked for", "create release %d of service %s, equal to %d", r.Number, service, rel.Number)
+	a := serviceAction(&svc, holdfast.ReleaseCreated, "restart requested", "create release %d of service %s, equal to %d", r.Number, service, rel.Number)
 	a.puts = append(a.puts, &r)
 	return []Action{a}, nil
 }
@@ -298,7 +298,7 @@ func setStopped(snap *store.Snapshot, app, service string, stopped bool, text st
 	if stopped {
 		changed.Stops++
 	}
-	return []Action{serviceAction(&changed, holdfast.ServiceScaled, "asked for", text, service)}, nil
+	return []Action{serviceAction(&changed, holdfast.ServiceScaled, "requested", text, service)}, nil
 }
 
 // WithGrace sets the time from stop signal to SIGKILL for the replicas that a request's actions
@@ -326,14 +326,14 @@ func Stop(snap *store.Snapshot, id string, kill bool, now time.Time) ([]Action, 
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "replica %s does not exist", id)
 	}
 	if st, ok := snap.Statuses.Get(id); ok && st.State.Ended() {
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "replica %s has ended already", id)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "replica %s has already stopped", id)
 	}
 	if r.Desired == holdfast.Stop && (r.Kill || !kill) {
 		return nil, nil
 	}
-	verb, why := "stop", "restart asked for"
+	verb, why := "stop", "restart requested"
 	if kill {
-		verb, why = "kill", "kill asked for"
+		verb, why = "kill", "kill requested"
 	}
 	stopped := *r
 	stopped.Desired, stopped.Kill = holdfast.Stop, kill
@@ -354,11 +354,11 @@ func RunJob(snap *store.Snapshot, app, service string) ([]Action, error) {
 		return nil, err
 	}
 	if rel.Spec.Mode != holdfast.Job {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "run %s: it is no job", service)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "run %s: it is not a job", service)
 	}
 	asked := *s
 	asked.Run.Requested++
-	return []Action{serviceAction(&asked, "", "asked for", "run job %s", service)}, nil
+	return []Action{serviceAction(&asked, "", "requested", "run job %s", service)}, nil
 }
 
 // find returns a service and its desired release.

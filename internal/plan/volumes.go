@@ -72,7 +72,7 @@ func (w *serviceReconciler) bindVolumes() {
 
 func (w *serviceReconciler) recordBinding(h holdfast.VolumeBinding, r *replica) {
 	w.add(Action{
-		App: w.svc.App, Service: w.svc.Name, Text: "note that volume " + h.Volume + " lives on node " + h.Node,
+		App: w.svc.App, Service: w.svc.Name, Text: "bind volume " + h.Volume + " to node " + h.Node,
 		Reason: "replica " + r.ID + " is there", Quiet: true, puts: []any{&h}, depends: []any{&holdfast.Replica{ID: r.ID}},
 	})
 }
@@ -127,15 +127,15 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if gone(snap, was.Node) {
 		next.Epoch++ // an import that failed halfway may have left a volume of the next epoch on that node
 	}
-	with := "nothing"
-	next.Lost = "all that node " + snap.NodeName(was.Node) + " had of it"
+	with := "no data"
+	next.Lost = "all data that node " + snap.NodeName(was.Node) + " had in the volume"
 	if !empty {
 		with = "its copy of " + stamp(from.Taken)
-		next.Lost = fmt.Sprintf("what was written on node %s after %s", snap.NodeName(was.Node), stamp(from.Taken))
+		next.Lost = fmt.Sprintf("data written on node %s after %s", snap.NodeName(was.Node), stamp(from.Taken))
 	}
 	return append([]Action{{
-		App: AppOfVolume(snap, volume), Text: fmt.Sprintf("volume %s begins anew on node %s with %s", volume, snap.NodeName(from.Node), with),
-		Reason: "asked for; lost to it is " + next.Lost, event: holdfast.VolumeRecovered, puts: []any{&next},
+		App: AppOfVolume(snap, volume), Text: fmt.Sprintf("recover volume %s on node %s with %s", volume, snap.NodeName(from.Node), with),
+		Reason: "requested; this loses " + next.Lost, event: holdfast.VolumeRecovered, puts: []any{&next},
 		depends: []any{&holdfast.NodeStatus{Node: was.Node}, &holdfast.Node{ID: was.Node}, &holdfast.NodeStatus{Node: from.Node}, from},
 	}}, stops...), nil
 }
@@ -156,7 +156,7 @@ func bindingOf(snap *store.Snapshot, volume, on string, now time.Time) (holdfast
 	if node := p.boundNode(volume); node != "" {
 		return holdfast.VolumeBinding{Volume: volume, Node: node}, nil
 	}
-	return holdfast.VolumeBinding{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s lives on no node: nothing that mounts it has run yet", volume)
+	return holdfast.VolumeBinding{}, holdfast.Errorf(holdfast.ErrNotFound, "volume %s is not bound to a node: nothing that mounts it has run yet", volume)
 }
 
 // checkNodeLost returns an error until a volume's node is both dead and removed from the cluster.
@@ -171,10 +171,10 @@ func checkNodeLost(snap *store.Snapshot, was holdfast.VolumeBinding, now time.Ti
 	switch st.Liveness {
 	case holdfast.Dead:
 		if removed && now.Before(st.Since.Add(2*n.Lease.Std())) {
-			return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, was removed a moment ago and may still run what uses it: ask again in a few seconds", n.Name, was.Volume)
+			return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, was removed a moment ago and may still run replicas that use it: try again in a few seconds", n.Name, was.Volume)
 		}
 	case holdfast.Suspect:
-		return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, is suspect and may still run what uses it: wait until it counts as dead", n.Name, was.Volume)
+		return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, is suspect and may still run replicas that use it: wait until it is declared dead", n.Name, was.Volume)
 	default:
 		return holdfast.Errorf(holdfast.ErrConflict, "node %s, which has volume %s, is alive: there is nothing to recover from", n.Name, was.Volume)
 	}
@@ -196,9 +196,9 @@ func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, 
 		b := newestCopy(snap, was.Volume, lost)
 		switch {
 		case empty:
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "to begin volume %s with nothing, say on which node (--on NODE)", was.Volume)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "to recover volume %s without data, choose a node (--on NODE)", was.Volume)
 		case b == nil:
-			return nil, holdfast.Errorf(holdfast.ErrNotFound, "no living node has reported a copy of volume %s: holdfast volume snapshots lists any others, to export and import; to begin it with nothing, give --empty --on NODE", was.Volume)
+			return nil, holdfast.Errorf(holdfast.ErrNotFound, "no live node has reported a copy of volume %s: holdfast volume snapshots lists any others, to export and import; to start with an empty volume, use --empty --on NODE", was.Volume)
 		}
 		return b, nil
 	}
@@ -208,7 +208,7 @@ func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, 
 	case !there:
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s does not exist", on)
 	case on == lost:
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s lives on node %s already", was.Volume, n.Name)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s is already on node %s", was.Volume, n.Name)
 	case st.Dead() || st.Drained && (on != was.Node || snap.Removed(on)):
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "node %s is dead or drained: nothing would run there", n.Name)
 	case empty:
@@ -216,7 +216,7 @@ func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, 
 	}
 	b, ok := snap.Backups.Get(store.BackupKey(was.Volume, on))
 	if !ok || !usable(snap, b) {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no copy of volume %s: to begin it with nothing, give --empty", n.Name, was.Volume)
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no copy of volume %s: to start with an empty volume, use --empty", n.Name, was.Volume)
 	}
 	return b, nil
 }
@@ -243,7 +243,7 @@ func (p *planner) reapVolumes() {
 			old = append(old, b)
 		}
 	}
-	p.deleteRecords(old, "records of volumes", "their nodes are gone")
+	p.deleteRecords(old, "volume records", "their nodes are gone")
 }
 
 // gone reports whether a node is no longer part of the cluster.

@@ -85,7 +85,7 @@ func (p *planner) reapFixedBindings() {
 			old = append(old, h)
 		}
 	}
-	p.deleteRecords(old, "records of volumes", "no replica will mount them")
+	p.deleteRecords(old, "volume records", "no replica will mount them")
 }
 
 // perNodeBinding returns the binding of a global service's volume on node on, or, if on is "", on

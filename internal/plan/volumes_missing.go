@@ -72,7 +72,7 @@ func vacate(snap *store.Snapshot, h holdfast.VolumeBinding, now time.Time) ([]Ac
 		case reported && st.State.Ended():
 		case reported && holdfast.Preparing.Before(st.State):
 			return nil, holdfast.Errorf(holdfast.ErrConflict,
-				"replica %s still runs with volume %s mounted: save what you need of it (holdfast cp), then holdfast stop %s", id, h.Volume, r.Service)
+				"replica %s still runs with volume %s mounted: save the data that you need (holdfast cp), then holdfast stop %s", id, h.Volume, r.Service)
 		case r.Desired == holdfast.Run:
 			stop, err := Stop(snap, id, false, now)
 			if err != nil {

@@ -45,8 +45,8 @@ func (dp *deployer) checkOrphanWriters(spec *holdfast.Spec, current *holdfast.Re
 		}
 		for _, storage := range intersect(wanted, writes(&rel.Spec, dp.old.Volumes)) {
 			if current == nil || !slices.Contains(writes(&current.Spec, dp.old.Volumes), storage) {
-				return holdfast.Errorf(holdfast.ErrConflict, "it would write to %s together with service %s, which the file no longer names: "+
-					"if that is its old name, deploy with --remove-orphans; to run both, name both in the file", storage, orphan.Name)
+				return holdfast.Errorf(holdfast.ErrConflict, "it would write to %s together with service %s, which is no longer in the Compose file: "+
+					"if that is its old name, deploy with --remove-orphans; to run both, define both in the file", storage, orphan.Name)
 			}
 		}
 	}

@@ -36,7 +36,7 @@ func Locate(ctx context.Context, creds *cluster.Credentials, self netip.AddrPort
 		}
 	}
 	if len(found) == 0 {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "only this node answers there: give the addresses of the other members")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "only this node responds at those addresses: give the addresses of the other members")
 	}
 	return found, nil
 }

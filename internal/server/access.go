@@ -167,7 +167,7 @@ func (s *Server) guard(ctx huma.Context, next func(huma.Context)) {
 	switch {
 	case err != nil:
 	case !known:
-		err = holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: nobody may", c, op)
+		err = holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: no role allows it", c, op)
 	default:
 		err = cmp.Or(allow(snap, c, op, rule, ctx.Param), s.allowStale(c, op, rule))
 	}
@@ -202,12 +202,12 @@ func allow(snap *store.Snapshot, c caller, op string, r rule, param func(string)
 	if !ok {
 		return nil // the handler returns ErrNotFound
 	}
-	what := "a release that is no longer known"
+	what := "an unknown release"
 	if rel, ok := snap.ReleaseOfReplica(rep); ok {
 		what = privilegedReason(snap, rep.App, &rel.Spec)
 	}
 	if what != "" {
-		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to replica %s: its service has %s, so that it needs the role admin", c, op, rep.ID, what)
+		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to replica %s: its service has %s, so it needs the role admin", c, op, rep.ID, what)
 	}
 	return nil
 }
@@ -237,7 +237,7 @@ func inScope(snap *store.Snapshot, c caller, op string, r rule, param func(strin
 		name, sees = "all apps", false
 	}
 	if !sees {
-		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to %s: it is of another app, or not there", c, op, name)
+		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s to %s: it belongs to another app or does not exist", c, op, name)
 	}
 	return nil
 }
@@ -275,7 +275,7 @@ func (c caller) namesImage(ref string) error {
 	if !c.scoped() || strings.HasPrefix(ref, image.LocalHost+"/") && c.seesImage(ref) {
 		return nil
 	}
-	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not name an image %q, which other apps may run: it must begin with %s/%s/ (leave out image: beside build:)", c, ref, image.LocalHost, c.apps[0])
+	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not name an image %q, which other apps may run: it must begin with %s/%s/ (omit image: when build: is set)", c, ref, image.LocalHost, c.apps[0])
 }
 
 // mayUseImage refuses other apps' images, and for scoped users the node's own registry: it has the images of all apps, and lets
@@ -291,7 +291,7 @@ func (c caller) mayUseImage(snap *store.Snapshot, ref string) error {
 	if c.seesImage(ref) {
 		return nil
 	}
-	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: it is of another app", c, ref)
+	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: it belongs to another app", c, ref)
 }
 
 // mayUseImages is mayUseImage with the rule for digests. A node finds a pinned image by its digest alone, whatever name stands before
@@ -310,7 +310,7 @@ func (s *Server) mayUseImages(ctx context.Context, refs ...string) error {
 			return err
 		}
 		if sees, known := visible[digest]; pinned && known && !sees {
-			return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: that digest is of another app's image, or of one without a name; an admin can deploy it", c, ref)
+			return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use image %s: that digest belongs to another app's image or to an unnamed image; an admin can deploy it", c, ref)
 		}
 	}
 	return nil

@@ -84,7 +84,7 @@ func (d *auditRecord) setError(err error) {
 	d.err = err
 	d.entry.Outcome, d.entry.Detail = holdfast.OutcomeFailed, strings.TrimPrefix(api.NewErrorResponse(err).Type, api.ErrorTypePrefix)
 	if errors.Is(err, context.Canceled) {
-		d.entry.Detail = "the caller left"
+		d.entry.Detail = "the caller disconnected"
 	}
 	if errors.Is(err, holdfast.ErrForbidden) {
 		d.entry.Outcome = holdfast.OutcomeRefused

@@ -54,7 +54,7 @@ func (c caller) needsAdmin(format string, args ...any) error {
 }
 
 func foreign(c caller, noun, key, name string) error {
-	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use %s %s (%s): it is not of the caller's apps", c, noun, key, name)
+	return holdfast.Errorf(holdfast.ErrForbidden, "%s may not use %s %s (%s): it does not belong to the caller's apps", c, noun, key, name)
 }
 
 // mayRun returns ErrForbidden unless the caller may make spec the release of a service of app, by a deployment or a rollback.
@@ -63,7 +63,7 @@ func (c caller) mayRun(snap *store.Snapshot, app string, spec *holdfast.Spec) er
 		return nil
 	}
 	if what := privilegedReason(snap, app, spec); what != "" {
-		return c.needsAdmin("deploy service %s with %s, which reaches the node's machine", spec.Name, what)
+		return c.needsAdmin("deploy service %s with %s, which gives access to the host", spec.Name, what)
 	}
 	if err := c.mayPublish(snap, app, spec); err != nil || !c.scoped() {
 		return err
@@ -219,7 +219,7 @@ func (c caller) mayRoute(snap *store.Snapshot, app string, spec *holdfast.Spec) 
 			host := plan.RouteHost(r)
 			ownCert := r.TLS != nil && r.TLS.From == holdfast.CertFiles // it would be served for the other app, too
 			if covers(host, theirs) && (!names[r.Name()] || ownCert) || covers(theirs, host) && !hosts[host] {
-				return holdfast.Errorf(holdfast.ErrForbidden, "%s may not route host %q to service %s: app %s answers %q; an admin can deploy the route",
+				return holdfast.Errorf(holdfast.ErrForbidden, "%s may not route host %q to service %s: app %s serves %q; an admin can deploy the route",
 					c, cmp.Or(r.Host, "*"), spec.Name, others[theirs], cmp.Or(theirs, "*"))
 			}
 		}
@@ -244,14 +244,14 @@ func (c caller) mayConnect(spec *holdfast.Spec) error {
 		case bad == nil && slices.Contains([]string{"https", "rediss", "valkeys"}, u.Scheme) && !u.Query().Has("skip_verify"):
 		case bad == nil && service && ownService(spec, u.Hostname()):
 		default:
-			err = holdfast.Errorf(holdfast.ErrForbidden, "%s may not deploy service %s with a URL without TLS in %s: nodes connect to it, and they reach other apps", c, spec.Name, key)
+			err = holdfast.Errorf(holdfast.ErrForbidden, "%s may not deploy service %s with a URL without TLS in %s: nodes make that connection, and they can reach other apps", c, spec.Name, key)
 		}
 	}
 	if spec.Sessions != nil {
 		need("sessions.store", spec.Sessions.Store, false)
 	}
 	if s := spec.Scale; s != nil {
-		const or = " (other than of a service in depends_on)"
+		const or = " (unless it names a service in depends_on)"
 		need("scale.webhook"+or, s.Webhook, true)
 		for _, signal := range s.Signals {
 			need("scale.target.external"+or, signal.URL, true)

@@ -180,7 +180,7 @@ func TestHostsAndPortsHaveOneOwner(t *testing.T) {
 	wantError(t, err, holdfast.ErrConflict, "news/web")
 
 	check(t, w.deployAs(t, "admin", on("blog", "")))
-	wantError(t, w.deployAs(t, "scoped", on("shop", "www.example")), holdfast.ErrForbidden, `app blog answers "*"`)
+	wantError(t, w.deployAs(t, "scoped", on("shop", "www.example")), holdfast.ErrForbidden, `app blog serves "*"`)
 	check(t, w.deployAs(t, "scoped", on("shop", "new.test")))
 
 	proxy := func(port uint16) holdfast.Deployment {
@@ -277,9 +277,9 @@ func TestTheServerValidatesCombinations(t *testing.T) {
 	}
 	toZero := &holdfast.Scale{Max: 2, Use: 1, Window: 1, Burst: 1, Down: 1, Idle: 1, UpRate: 2, DownRate: 2, Signals: []holdfast.Signal{{Kind: holdfast.CPU, Target: 1}}}
 	for want, change := range map[string]func(*D, *S){
-		"one container's name": func(_ *D, s *S) { s.ContainerName, s.Replicas = "a", 2 },
-		"that DNS can serve":   func(_ *D, s *S) { s.ContainerName = "a b" },
-		"web has 1 replicas":   func(d *D, _ *S) { add(d, "side", "service:web", holdfast.Replicated, 2) },
+		"names a single container": func(_ *D, s *S) { s.ContainerName, s.Replicas = "a", 2 },
+		"not a valid DNS name":     func(_ *D, s *S) { s.ContainerName = "a b" },
+		"web has 1 replicas":       func(d *D, _ *S) { add(d, "side", "service:web", holdfast.Replicated, 2) },
 		"no network of its own": func(d *D, _ *S) {
 			add(d, "a", "service:web", holdfast.Replicated, 1)
 			add(d, "b", "service:a", holdfast.Replicated, 1)
@@ -291,14 +291,14 @@ func TestTheServerValidatesCombinations(t *testing.T) {
 		"write the same data":   func(d *D, s *S) { mount(d, s, nil); s.Kind, s.Update.Order = holdfast.Stateful, "start-first" },
 		"same port of the node": func(_ *D, s *S) { s.NetworkMode, s.Routes, s.Rollback.Order = "host", nil, "start-first" },
 		"nothing would start":   func(_ *D, s *S) { s.Scale, s.Routes = toZero, nil },
-		"ports of mode host":    func(_ *D, s *S) { s.Scale, s.Ports = toZero, published(8080, "host") },
+		"ports in mode host":    func(_ *D, s *S) { s.Scale, s.Ports = toZero, published(8080, "host") },
 		"service web is global": func(d *D, s *S) {
 			mount(d, s, &holdfast.SnapshotPolicy{Every: holdfast.Duration(time.Hour), Keep: 1, Copies: 1})
 			s.Mode = holdfast.Global
 		},
-		"is the service itself": func(_ *D, s *S) { s.Routes[0].Mirror = &holdfast.Mirror{Service: "web", Port: 80, Percent: 1} },
-		"is routed twice":       func(_ *D, s *S) { s.Routes = append(s.Routes, s.Routes[0]) },
-		"site is on every node": func(_ *D, s *S) { s.Static = &holdfast.Static{} },
+		"is the service itself":        func(_ *D, s *S) { s.Routes[0].Mirror = &holdfast.Mirror{Service: "web", Port: 80, Percent: 1} },
+		"is routed twice":              func(_ *D, s *S) { s.Routes = append(s.Routes, s.Routes[0]) },
+		"site is served by every node": func(_ *D, s *S) { s.Static = &holdfast.Static{} },
 		"has no subnet": func(d *D, s *S) {
 			d.Networks = map[string]holdfast.Network{"n": {Name: "shop_n"}}
 			s.Networks, s.Update.Order, s.Rollback.Order = []holdfast.Attachment{{Network: "n", IPv4: netip.MustParseAddr("10.208.0.9")}}, "stop-first", "stop-first"

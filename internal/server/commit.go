@@ -20,7 +20,7 @@ type planFunc func(s *store.Snapshot, now time.Time) ([]plan.Action, error)
 func (s *Server) commit(ctx context.Context, dryRun bool, decide planFunc) (api.Changes, error) {
 	if dryRun {
 		if in := s.cfg.Cluster(); in.ID != "" && !in.Member {
-			return api.Changes{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node holds no state, and sees of other nodes' services not all that a plan needs: ask a member (`holdfast cluster status`)")
+			return api.Changes{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and lacks the cluster state needed to plan a change: run the command on a member (`holdfast cluster status`)")
 		}
 		return s.preview(ctx, decide)
 	}

@@ -135,7 +135,7 @@ func deployShop(t *testing.T, c *api.Client) {
 		t.Errorf("dry run made revision %d", dry.Revision)
 	}
 	wantChanges(t, dry, "deploy app shop: new app", "create release 1 of service web (image web:1): new service",
-		"create replica shop-web-1-* of release 1 on node n1: first of release 1", "create replica shop-web-2-* of release 1 on node n1: slot 2 is empty")
+		"create replica shop-web-1-* of release 1 on node n1: first replica of release 1", "create replica shop-web-2-* of release 1 on node n1: slot 2 is empty")
 	if apps, err := c.Apps(ctx); err != nil || len(apps) != 0 {
 		t.Errorf("after a dry run there are %v, %v", apps, err)
 	}
@@ -191,15 +191,15 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 	changes, err := c.Scale(ctx, "shop", "web", 3)
 	check(t, err)
-	wantChanges(t, changes, "scale service web from 2 to 3: asked for")
+	wantChanges(t, changes, "scale service web from 2 to 3: requested")
 	a.World.Hold("web") // a rollout that is done cannot be paused
 	for _, v := range []struct {
 		call serviceCall
 		want string
 	}{
-		{within(c.Restart), "create release 2 of service web, equal to 1: restart asked for"},
-		{c.Pause, "pause the rollout of release 2 of service web: asked for"},
-		{c.Resume, "resume the rollout of release 2 of service web: asked for"},
+		{within(c.Restart), "create release 2 of service web, equal to 1: restart requested"},
+		{c.Pause, "pause the rollout of release 2 of service web: requested"},
+		{c.Resume, "resume the rollout of release 2 of service web: requested"},
 	} {
 		changes, err := v.call(ctx, "shop", "web")
 		check(t, err)
@@ -210,7 +210,7 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 	changes, err = c.Rollback(ctx, "shop", "web", 1, false)
 	check(t, err)
-	wantChanges(t, changes, "roll service web back from release 2 to 1: asked for")
+	wantChanges(t, changes, "roll service web back from release 2 to 1: requested")
 	releases, err := c.Releases(ctx, "shop", "web")
 	check(t, err)
 	if len(releases) != 2 || releases[0].Number != 2 || releases[0].Note != "restart of release 1" {
@@ -241,9 +241,9 @@ func callStops(t *testing.T, c *api.Client) {
 		call serviceCall
 		want string
 	}{
-		{within(c.StopService), "stop service web: asked for"},
-		{c.StartService, "start service web: asked for"},
-		{within(c.RemoveService), "remove service web: asked for"},
+		{within(c.StopService), "stop service web: requested"},
+		{c.StartService, "start service web: requested"},
+		{within(c.RemoveService), "remove service web: requested"},
 	} {
 		changes, err := v.call(t.Context(), "shop", "web")
 		check(t, err)
@@ -326,7 +326,7 @@ func callJob(t *testing.T, c *api.Client) {
 	check(t, err)
 	changes, err := c.RunJob(ctx, "tools", "report")
 	check(t, err)
-	wantChanges(t, changes, "run job report: asked for")
+	wantChanges(t, changes, "run job report: requested")
 	if _, err := c.RunJob(ctx, "shop", "web"); !errors.Is(err, holdfast.ErrInvalid) {
 		t.Errorf("a service run as a job: %v", err)
 	}
@@ -515,7 +515,7 @@ func callSystem(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 	scaling, err := c.Scaling(ctx, "shop", "web")
 	check(t, err)
-	if len(scaling) != 1 || scaling[0].Reason != "in_flight of 12 over 20s, 15 for each" {
+	if len(scaling) != 1 || scaling[0].Reason != "in_flight of 12 over 20s, 15 per replica" {
 		t.Errorf("scaling is %+v", scaling)
 	}
 	rounds := uint64(0)

@@ -19,7 +19,7 @@ var rewrite = flag.Bool("rewrite", false, "rewrite docs/reference/api.md's table
 // TestDocs checks the table of operations in docs/reference/api.md against the OpenAPI document. The -rewrite flag regenerates
 // it.
 func TestDocs(t *testing.T) {
-	const mark = "<!-- What follows is made of the OpenAPI document: go test ./internal/server -rewrite -->\n"
+	const mark = "<!-- The rest of this page is generated from the OpenAPI document: go test ./internal/server -rewrite -->\n"
 	path := filepath.Join("..", "..", "docs", "reference", "api.md")
 	text, err := os.ReadFile(path)
 	check(t, err)
@@ -33,7 +33,7 @@ func TestDocs(t *testing.T) {
 		return
 	}
 	if want != string(text) {
-		t.Error("docs/reference/api.md is not what the document says: go test ./internal/server -rewrite")
+		t.Error("docs/reference/api.md is out of date: run go test ./internal/server -rewrite")
 	}
 }
 

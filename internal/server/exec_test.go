@@ -194,7 +194,7 @@ func TestServerStops(t *testing.T) {
 	if _, err := p.Wait(); !errors.Is(err, holdfast.ErrUnavailable) {
 		t.Errorf("exec of a stopped agent: %v", err)
 	}
-	if _, err := c.Info(t.Context()); !errors.Is(err, holdfast.ErrUnavailable) || err.Error() != "no agent answers on "+c.Socket() {
+	if _, err := c.Info(t.Context()); !errors.Is(err, holdfast.ErrUnavailable) || err.Error() != "no agent is listening on "+c.Socket() {
 		t.Errorf("info of a stopped agent: %v", err)
 	}
 }
@@ -209,7 +209,7 @@ func TestListen(t *testing.T) {
 	if info.Mode().Perm() != 0o600 {
 		t.Errorf("mode of the socket is %o", info.Mode().Perm())
 	}
-	if _, err := server.Listen(path); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "another agent answers on") {
+	if _, err := server.Listen(path); !errors.Is(err, holdfast.ErrConflict) || !strings.Contains(err.Error(), "another agent is listening on") {
 		t.Errorf("second listener: %v", err)
 	}
 	// A killed agent leaves a socket with no listener.

@@ -38,7 +38,7 @@ func grantGroupAccess(group int, dir string) error {
 		err = errors.Join(os.Chown(dir, -1, group), os.Chmod(dir, info.Mode()&^0o070|0o010))
 	}
 	if err != nil {
-		return fmt.Errorf("let group %d reach the socket: %w", group, err)
+		return fmt.Errorf("give group %d access to the socket: %w", group, err)
 	}
 	return nil
 }
@@ -48,11 +48,11 @@ const noGroup = -1
 
 func listen(path string, user, group int) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, fmt.Errorf("make directory of socket: %w", err)
+		return nil, fmt.Errorf("create socket directory: %w", err)
 	}
 	if conn, err := net.Dial("unix", path); err == nil {
 		_ = conn.Close()
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "another agent answers on %s", path)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "another agent is listening on %s", path)
 	}
 	if err := removeSocket(path); err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func listen(path string, user, group int) (net.Listener, error) {
 	}
 	if err := os.Lchown(path, user, group); err != nil {
 		_ = l.Close()
-		return nil, fmt.Errorf("give socket to user %d and group %d: %w", user, group, err)
+		return nil, fmt.Errorf("change socket owner to user %d and group %d: %w", user, group, err)
 	}
 	if err := os.Chmod(path, mode); err != nil {
 		_ = l.Close()
@@ -83,10 +83,10 @@ func removeSocket(path string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("look at socket: %w", err)
+		return fmt.Errorf("stat socket: %w", err)
 	}
 	if info.Mode().Type() != os.ModeSocket {
-		return holdfast.Errorf(holdfast.ErrConflict, "%s is there and is no socket", path)
+		return holdfast.Errorf(holdfast.ErrConflict, "%s exists and is not a socket", path)
 	}
 	if err := os.Remove(path); err != nil {
 		return fmt.Errorf("remove old socket: %w", err)

@@ -18,11 +18,11 @@ func checkSessionsWithout(snap *store.Snapshot, node string) error {
 			continue
 		}
 		if len(voters) == 1 {
-			return holdfast.Errorf(holdfast.ErrConflict, "node %s has the only copy of the sessions of %s: keep it running until a member has copied them, or give --force to lose them", name, key)
+			return holdfast.Errorf(holdfast.ErrConflict, "node %s has the only copy of the sessions of %s: keep it running until a member has copied them, or use --force to lose them", name, key)
 		}
 		others := slices.DeleteFunc(voters, func(id string) bool { return id == node || snap.NodeStatus(id).Dead() })
 		if !dead && 2*len(others) <= len(seats.Voters) {
-			return holdfast.Errorf(holdfast.ErrConflict, "the sessions of %s would lose quorum without node %s: try again when they have moved to other members, or give --force", key, name)
+			return holdfast.Errorf(holdfast.ErrConflict, "the sessions of %s would lose quorum without node %s: try again when they have moved to other members, or use --force", key, name)
 		}
 	}
 	return nil

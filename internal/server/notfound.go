@@ -26,5 +26,5 @@ func hint(name string, names []string) string {
 		return ""
 	}
 	names = slices.Sorted(slices.Values(names))
-	return ": there is " + strings.Join(names, ", ")
+	return ": available: " + strings.Join(names, ", ")
 }

@@ -2,7 +2,6 @@ package server_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -120,7 +119,7 @@ func checkRefs(t *testing.T, d document) {
 		used[name] = true
 	}
 	for name := range d.Components.Schemas {
-		if !used[name] && name != fmt.Sprint("ErrorModel") {
+		if !used[name] && name != "ErrorModel" {
 			t.Errorf("schema %s is used nowhere", name)
 		}
 	}

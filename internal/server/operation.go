@@ -48,7 +48,7 @@ type none struct{}
 
 // handleStream registers a route that responds with a stream of T as JSON lines.
 func handleStream[I, T any](s *Server, op huma.Operation, h func(ctx context.Context, in *I, emit func(T) error) error) {
-	handleRaw(s, op, s.response("Lines of JSON", ndjson, reflect.TypeFor[T]()), func(_ context.Context, in *I) (*huma.StreamResponse, error) {
+	handleRaw(s, op, s.response("Newline-delimited JSON", ndjson, reflect.TypeFor[T]()), func(_ context.Context, in *I) (*huma.StreamResponse, error) {
 		return streamOf(func(ctx context.Context, emit func(T) error) error { return h(ctx, in, emit) }), nil
 	})
 }

@@ -105,9 +105,9 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 	case s.Stopped && liveReplicas(s) == 0:
 		return api.VerdictReached, "" // its rollout continues when it is started
 	case s.Paused:
-		return api.VerdictReached, "paused: holdfast resume " + s.Name + " lets it go on"
+		return api.VerdictReached, "paused: holdfast resume " + s.Name + " continues the rollout"
 	case s.Rollout.Canary != nil && s.Rollout.Phase == holdfast.Rolling && s.Updated > 0:
-		return api.VerdictReached, "serves as a canary: holdfast promote or rollback " + s.Name + " ends that"
+		return api.VerdictReached, "running as a canary: finish with holdfast promote or rollback " + s.Name
 	case s.Backoff.Lost && (changed || g.scaled[s.Name]):
 		return api.VerdictFailed, s.Backoff.Reason
 	case g.scaled[s.Name] && !g.halted[s.Name] && s.Rollout.Phase == holdfast.Halted:
@@ -168,7 +168,7 @@ func judgeRollout(s *api.ServiceView, target int) (api.VerdictState, string) {
 		}
 	}
 	if s.Release > target {
-		return api.VerdictFailed, fmt.Sprintf("overtaken by release %d", s.Release)
+		return api.VerdictFailed, fmt.Sprintf("superseded by release %d", s.Release)
 	}
 	return api.VerdictPending, s.Backoff.Reason
 }

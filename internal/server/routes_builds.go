@@ -29,7 +29,7 @@ func (s *Server) routeBuilds(tag string) {
 // nodeToUpgrade returns a node by its name or ID.
 func (s *Server) nodeToUpgrade(ref string) (*holdfast.Node, error) {
 	if s.cfg.Builds == nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this agent cannot change the program that it runs")
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this agent cannot replace its own binary")
 	}
 	return findNode(s.cfg.State.Snapshot(), ref)
 }
@@ -46,7 +46,7 @@ func (s *Server) upgradeNode(ctx context.Context, in *upgradeInput) (*huma.Strea
 	}
 	if peer, ok := cluster.PeerOf(ctx); ok && peer.Kind == cluster.NodeKind {
 		if role := s.cfg.State.Snapshot().NodeStatus(peer.ID).Role; role != holdfast.RoleMember {
-			return nil, holdfast.Errorf(holdfast.ErrForbidden, "%s holds no state and may not upgrade others: ask at a member", peer)
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "%s is a worker and may not upgrade other nodes: run the command on a member", peer)
 		}
 	}
 	return uploadOf(func(ctx context.Context, program io.Reader) (any, error) {

@@ -37,14 +37,14 @@ func (s *Server) routeCluster() {
 		change        func(*holdfast.NodeStatus) string
 	}{
 		{"drain", "Move a node's replicas away and schedule no new ones", func(st *holdfast.NodeStatus) string { st.Drained = true; return "is drained" }},
-		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.NodeStatus) string { st.Drained = false; return "may have replicas again" }},
+		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.NodeStatus) string { st.Drained = false; return "accepts replicas again" }},
 		{"promote", "Make a node a member", func(st *holdfast.NodeStatus) string {
 			st.Role, st.Pinned = holdfast.RoleMember, true
-			return "is to hold the state"
+			return "will become a member"
 		}},
 		{"demote", "Make a node a worker", func(st *holdfast.NodeStatus) string {
 			st.Role, st.Pinned = holdfast.RoleWorker, true
-			return "is to hold no state"
+			return "will become a worker"
 		}},
 	} {
 		handle(s, operation("POST /v1/nodes/{node}/"+v.name, v.name+"-node", tag, v.summary), s.onNode(v.change))
@@ -68,7 +68,7 @@ func (s *Server) clusterView(context.Context, *struct{}) (api.ClusterView, error
 		}
 	}
 	if len(v.Nodes) == 2 {
-		v.Warning = "two nodes: no majority survives the loss of the one that holds the state; add a third"
+		v.Warning = "two nodes: the cluster loses quorum if its only member fails; add a third node"
 	}
 	return v, nil
 }
@@ -112,7 +112,7 @@ func (s *Server) onNode(change func(*holdfast.NodeStatus) string) func(context.C
 			role, pinned := st.Role, st.Pinned
 			what := change(st)
 			if st.Role != role && len(s.cfg.Cluster().Etcd) > 0 {
-				return "", holdfast.Errorf(holdfast.ErrConflict, "an external etcd has the state: a node is a member if it joined with --etcd")
+				return "", holdfast.Errorf(holdfast.ErrConflict, "the cluster state is in an external etcd: a node is a member if it joined with --etcd")
 			}
 			if st.Role == holdfast.RoleWorker && (st.Role != role || st.Pinned != pinned) {
 				return what, checkOtherMember(snap, st.Node)
@@ -130,7 +130,7 @@ func checkOtherMember(snap *store.Snapshot, node string) error {
 		}
 	}
 	name := snap.NodeName(node)
-	return holdfast.Errorf(holdfast.ErrConflict, "no other node that is alive may hold the state in place of %s: `holdfast node promote` one, or let another machine join (`holdfast cluster token`)", name)
+	return holdfast.Errorf(holdfast.ErrConflict, "no other live node can replace %s as a member: `holdfast node promote` one, or add another machine (`holdfast cluster token`)", name)
 }
 
 // checkQuorumWithout returns ErrConflict if removing a live member would lose quorum. Unlike a demoted member, it would be
@@ -150,7 +150,7 @@ func checkQuorumWithout(snap *store.Snapshot, node string) error {
 		return nil
 	}
 	name := snap.NodeName(node)
-	return holdfast.Errorf(holdfast.ErrConflict, "node %s holds the state, and without it those who do are no majority: `holdfast node demote %s` first", name, name)
+	return holdfast.Errorf(holdfast.ErrConflict, "node %s is a member, and the cluster would lose quorum without it: run `holdfast node demote %s` first", name, name)
 }
 
 func (s *Server) changeNode(ctx context.Context, ref string, change func(*store.Snapshot, *store.Tx, *holdfast.NodeStatus) (string, error)) (api.NodeView, error) {
@@ -190,13 +190,13 @@ func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, e
 				delete(st.Labels, k)
 			}
 		}
-		return "has other labels", nil
+		return "has new labels", nil
 	})
 }
 
 type removeNodeInput struct {
 	NodePath
-	Force bool `query:"force" doc:"Remove it even if sessions depend on it, or if it is alive and has replicas; they are rescheduled once it counts as dead"`
+	Force bool `query:"force" doc:"Remove it even if sessions depend on it, or if it is alive and has replicas; they are rescheduled once it is declared dead"`
 }
 
 // removeNode revokes a node's certificate, which orphans its replicas.
@@ -207,11 +207,11 @@ func (s *Server) removeNode(ctx context.Context, in *removeNodeInput) (api.NodeV
 	return s.changeNode(ctx, in.Node, func(snap *store.Snapshot, tx *store.Tx, st *holdfast.NodeStatus) (string, error) {
 		name := snap.NodeName(st.Node)
 		if v := viewNode(snap, &holdfast.Node{ID: st.Node}); v.Replicas > 0 && !st.Dead() && !in.Force {
-			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is alive and has %d replicas: `holdfast node drain %s` first, or give --force", name, v.Replicas, name)
+			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is alive and has %d replicas: run `holdfast node drain %s` first, or use --force", name, v.Replicas, name)
 		}
 		a, ok := snap.Principals.Get(principal(st.Node))
 		if !ok || st.Node == s.cfg.Info().Node {
-			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: remove it at another node", name)
+			return "", holdfast.Errorf(holdfast.ErrConflict, "node %s is serving this request: remove it from another node", name)
 		}
 		if err := checkQuorumWithout(snap, st.Node); err != nil && len(s.cfg.Cluster().Etcd) == 0 {
 			return "", err
@@ -237,7 +237,7 @@ const tokenLife = time.Hour
 func (s *Server) makeToken(ctx context.Context, in *tokenInput) (api.TokenView, error) {
 	info := s.cfg.Cluster()
 	if info.Fingerprint == "" {
-		return api.TokenView{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for no other nodes (--listen off)")
+		return api.TokenView{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent does not listen for other nodes (--listen off)")
 	}
 	life := tokenLife
 	if in.Body.TTL > 0 {
@@ -256,11 +256,11 @@ func (s *Server) makeToken(ctx context.Context, in *tokenInput) (api.TokenView, 
 				tx.Delete(old)
 			}
 		}
-		tx.Event(holdfast.Event{Type: holdfast.TokenMade, Message: fmt.Sprintf("join token %s was made by %s, good until %s", token.ID, callerIn(ctx).who, v.Expires.UTC().Format(time.RFC3339))})
+		tx.Event(holdfast.Event{Type: holdfast.TokenMade, Message: fmt.Sprintf("join token %s was created by %s, valid until %s", token.ID, callerIn(ctx).who, v.Expires.UTC().Format(time.RFC3339))})
 		return nil
 	})
 	if snap := s.cfg.State.Snapshot(); snap.Nodes.Len() == 1 {
-		v.Warning = "with this node there will be two: no majority survives the loss of the one that holds the state; add a third"
+		v.Warning = "with this node there will be two nodes: the cluster loses quorum if its only member fails; add a third node"
 	}
 	return v, err
 }

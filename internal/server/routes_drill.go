@@ -22,9 +22,9 @@ func (s *Server) killNode(ctx context.Context, in *killNodeInput) (none, error) 
 	case err != nil:
 	case remote && peer.Kind == cluster.NodeKind: // a member has already checked the request
 	case n.ID == s.cfg.Info().Node:
-		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is the one that answers: kill it from another node", n.Name)
+		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is serving this request: kill it from another node", n.Name)
 	case snap.NodeStatus(n.ID).Dead():
-		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is dead already", n.Name)
+		err = holdfast.Errorf(holdfast.ErrConflict, "node %s is already dead", n.Name)
 	default:
 		err = checkQuorumWithout(snap, n.ID)
 	}

@@ -18,9 +18,9 @@ import (
 
 func (s *Server) routeProcesses() {
 	const tag = "processes"
-	const framed = "Frames both ways: one byte of type (0 stdin, 1 stdout, 2 stderr, 3 resize: rows and columns of two bytes, " +
-		"4 signal: one byte, 5 close stdin, 6 exit: code of four bytes, 7 error: a problem, 8 input taken: bytes, in four), " +
-		"four bytes of length, big endian, payload of at most 64 KiB. At most 256 KiB of stdin may be under way: sent, and not yet taken. " +
+	const framed = "Frames in both directions: a one-byte type (0 stdin, 1 stdout, 2 stderr, 3 resize: rows and columns, two bytes each, " +
+		"4 signal: one byte, 5 close stdin, 6 exit: four-byte code, 7 error: a problem, 8 input consumed: four-byte count), " +
+		"a four-byte big-endian length, and a payload of at most 64 KiB. At most 256 KiB of stdin may be in flight (sent but not yet consumed). " +
 		"Exit or error is the last frame."
 	handleRaw(s, operation("POST /v1/replicas/{replica}/exec", "exec", tag, "Run a process in a replica"),
 		upgrade(api.Protocol, framed), s.exec)
@@ -80,7 +80,7 @@ func (s *Server) execDetached(ctx context.Context, in *execInput) (none, error) 
 		}
 		wg.Wait()
 		code, err := p.Wait()
-		s.cfg.Log.Debug("detached process ended", "replica", in.Replica, "command", in.Body.Args[0], "code", code, "err", err)
+		s.cfg.Log.Debug("detached process exited", "replica", in.Replica, "command", in.Body.Args[0], "code", code, "err", err)
 	}()
 	return none{}, nil
 }
@@ -123,7 +123,7 @@ func explainExec(err error, replica string, args []string) error {
 	for _, u := range unrunnable {
 		switch {
 		case !strings.Contains(text, u.words):
-		case u.kind == api.ErrNoProgram:
+		case u.kind == api.ErrNoProgram: //nolint:errorlint // the table holds the sentinel itself
 			return holdfast.Errorf(api.ErrNoProgram, "replica %s has no program %q", replica, program)
 		default:
 			return holdfast.Errorf(u.kind, "replica %s cannot execute %q: %s", replica, program, u.words)

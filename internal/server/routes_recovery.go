@@ -74,7 +74,7 @@ func (s *Server) routeRecovery() {
 		})
 }
 
-var errNoRecovery = holdfast.Errorf(holdfast.ErrUnsupported, "backup and recovery are not offered here")
+var errNoRecovery = holdfast.Errorf(holdfast.ErrUnsupported, "this agent does not support backup and recovery")
 
 // mayRecover refuses remote callers: without quorum a node cannot know whether they have been removed.
 func (s *Server) mayRecover(ctx context.Context) error {

@@ -59,17 +59,17 @@ func (s *Server) openSessionStore(app, service string) (*sessionBackend, error) 
 	}
 	rel, ok := snap.ReleaseOf(&view.Service)
 	if !ok || rel.Spec.Sessions == nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "service %s keeps no sessions: its x-holdfast says nothing of any", service)
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "service %s has no sessions: its x-holdfast does not configure any", service)
 	}
 	k := &sessionBackend{snap: snap, service: &view.Service, sessions: rel.Spec.Sessions}
 	if k.sessions.Mode != holdfast.OwnedSessions && k.sessions.Mode != holdfast.SharedSessions {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are %s: no store has them", service, k.sessions.Mode)
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are %s: they are not kept in the session store", service, k.sessions.Mode)
 	}
 	url := k.sessions.Store
 	if url == "" {
 		space, ok := snap.Keyspaces.Get(store.ServiceKey(app, service))
 		if !ok {
-			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the sessions of service %s have no place yet", service)
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the sessions of service %s have not been assigned to nodes yet", service)
 		}
 		url = space.URL(s.cfg.SessionStore)
 	}
@@ -87,14 +87,14 @@ func (s *Server) sessionImpact(ctx context.Context, svc *holdfast.Service) []api
 	defer k.Close()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // a dry run must not hang on the store
 	defer cancel()
-	count, why := k.Size, "they are shared, and in no replica"
+	count, why := k.Size, "they are shared and stored outside the replicas"
 	if k.owned() {
-		count, why = k.Total, "those of a replica that ends go on at another, with what was saved last"
+		count, why = k.Total, "when a replica stops, its sessions resume on another from their last saved state"
 	}
 	n, err := count(ctx)
 	live := strconv.FormatInt(n, 10) + " live"
 	if err != nil {
-		live = "their store does not say how many"
+		live = "count unavailable"
 	}
 	return []api.Change{{App: svc.App, Service: svc.Name, What: "keep the sessions of service " + svc.Name + " (" + live + ")", Reason: why}}
 }
@@ -115,7 +115,7 @@ func (s *Server) sessions(ctx context.Context, in *sessionsInput) ([]api.Session
 	out := []api.SessionView{}
 	if !k.owned() {
 		if in.Owner != "" {
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "owner: the sessions of service %s are shared, nobody owns them", in.Service)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "owner: the sessions of service %s are shared and have no owner", in.Service)
 		}
 		all, err := k.Keys(ctx, int(in.Limit))
 		for _, key := range all {
@@ -204,7 +204,7 @@ func (s *Server) moveSession(ctx context.Context, in *moveSessionInput) (api.Ses
 	to := seats.fewest()
 	if in.Body.To != "" {
 		if to = in.Body.To; !seats.has(to) && to != now.Owner {
-			return api.SessionView{}, holdfast.Errorf(holdfast.ErrInvalid, "replica %s is none of service %s that is ready and may own sessions: `holdfast ps` lists them", to, in.Service)
+			return api.SessionView{}, holdfast.Errorf(holdfast.ErrInvalid, "replica %s is not a ready replica of service %s that can own sessions: `holdfast ps` lists them", to, in.Service)
 		}
 	}
 	if _, err = k.Move(ctx, now.Name, to, k.sessions.HandOver.Std()); err != nil {
@@ -236,7 +236,7 @@ func (s ownerCandidates) fewest() string {
 // candidates returns the replicas that may take over another replica's sessions. On success there is at least one.
 func (k *sessionBackend) candidates(ctx context.Context, but string) (ownerCandidates, error) {
 	if !k.owned() {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are shared: any replica may answer", k.service.Name)
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "the sessions of service %s are shared: any replica can serve them", k.service.Name)
 	}
 	var out ownerCandidates
 	for _, r := range viewReplicas(k.snap, k.service.App, k.service.Name, false) {
@@ -250,7 +250,7 @@ func (k *sessionBackend) candidates(ctx context.Context, but string) (ownerCandi
 		out = append(out, ownerCandidate{r.ID, n})
 	}
 	if len(out) == 0 {
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "service %s has no other replica that is ready and takes sessions", k.service.Name)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "service %s has no other replica that is ready and accepts sessions", k.service.Name)
 	}
 	return out, nil
 }

@@ -92,9 +92,9 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	}
 	return s.grant(ctx, r.Request, r.Name, life, func(snap *store.Snapshot, tx *store.Tx, keyDigest string) (*holdfast.Principal, error) {
 		if old, ok := snap.Principals.Get(userKey(r.Name)); ok && old.Removed.IsZero() && !r.Replace {
-			return nil, holdfast.Errorf(holdfast.ErrConflict, "user %s is there already: `holdfast cluster user rm %s` first, or give --replace", r.Name, r.Name)
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "user %s already exists: run `holdfast cluster user rm %s` first, or use --replace", r.Name, r.Name)
 		}
-		tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Message: fmt.Sprintf("user %s was let in by %s: %s", r.Name, callerIn(ctx).who, api.User{Role: r.Role, Apps: apps}.Scope())})
+		tx.Event(holdfast.Event{Type: holdfast.IdentityAdmitted, Message: fmt.Sprintf("user %s was added by %s: %s", r.Name, callerIn(ctx).who, api.User{Role: r.Role, Apps: apps}.Scope())})
 		return &holdfast.Principal{
 			Identity: userKey(r.Name), Name: r.Name, Role: r.Role, Apps: apps, Since: tx.Now(),
 			KeyDigest: keyDigest, Lifetime: holdfast.Duration(life), Once: r.Once,
@@ -105,7 +105,7 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 // scopeOf sorts and deduplicates a user's apps. It returns ErrInvalid for an admin who is limited to certain apps.
 func scopeOf(name string, role holdfast.Role, apps []string) ([]string, error) {
 	if role == holdfast.RoleAdmin && len(apps) > 0 {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: an admin may do everything; give the role deployer or viewer with --app", name)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: an admin cannot be limited to apps; use the role deployer or viewer with --app", name)
 	}
 	apps = slices.Clone(apps)
 	slices.Sort(apps)
@@ -131,7 +131,7 @@ func (s *Server) setUser(ctx context.Context, in *setUserInput) (api.User, error
 		tx.Put(&next)
 		user = userOf(&next)
 		auditFrom(ctx).setDetail(user.Scope())
-		tx.Event(holdfast.Event{Type: holdfast.IdentityChanged, Message: fmt.Sprintf("user %s was made %s by %s, instead of %s", in.User, user.Scope(), callerIn(ctx).who, userOf(a).Scope())})
+		tx.Event(holdfast.Event{Type: holdfast.IdentityChanged, Message: fmt.Sprintf("user %s was changed to %s by %s (previously %s)", in.User, user.Scope(), callerIn(ctx).who, userOf(a).Scope())})
 		return nil
 	})
 	return user, err
@@ -151,11 +151,11 @@ func (s *Server) grant(ctx context.Context, request []byte, name string, life ti
 	admit func(*store.Snapshot, *store.Tx, string) (*holdfast.Principal, error),
 ) (api.UserGrant, error) {
 	if s.cfg.Authority == nil {
-		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent listens for nobody (--listen off)")
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent does not accept remote connections (--listen off)")
 	}
 	cert, err := s.cfg.Authority.Sign(request, name, life)
 	if errors.Is(err, holdfast.ErrNotFound) {
-		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node does not hold the cluster's key: ask a member (holdfast node ls)")
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrUnavailable, "this node does not have the CA key: run the command on a member (holdfast node ls)")
 	}
 	if err != nil {
 		return api.UserGrant{}, err
@@ -188,7 +188,7 @@ func (s *Server) grant(ctx context.Context, request []byte, name string, life ti
 func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.UserGrant, error) {
 	name := callerIn(ctx).user
 	if name == "" {
-		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "%s has no certificate of a user", callerIn(ctx).who)
+		return api.UserGrant{}, holdfast.Errorf(holdfast.ErrInvalid, "%s has no user certificate", callerIn(ctx).who)
 	}
 	auditFrom(ctx).setObject(name)
 	a, ok := s.cfg.State.Snapshot().Principals.Get(userKey(name))
@@ -199,9 +199,9 @@ func (s *Server) renewCertificate(ctx context.Context, in *renewInput) (api.User
 		a, ok := snap.Principals.Get(userKey(name))
 		switch {
 		case !ok || !a.Removed.IsZero() || a.KeyDigest != keyDigest:
-			return nil, holdfast.Errorf(holdfast.ErrForbidden, "user %s may renew the certificate of his own key alone", name)
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "user %s may only renew the certificate for their own key", name)
 		case a.Once:
-			return nil, holdfast.Errorf(holdfast.ErrForbidden, "the certificate of user %s is not renewed: ask an admin for another", name)
+			return nil, holdfast.Errorf(holdfast.ErrForbidden, "the certificate of user %s cannot be renewed: ask an admin for a new one", name)
 		}
 		next := *a
 		return &next, nil

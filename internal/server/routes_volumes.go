@@ -32,7 +32,7 @@ func (s *Server) routeVolumes() {
 	handle(s, operation("PUT /v1/volumes/{volume}", "create-volume", tag, "Create an empty volume unless it exists"),
 		func(ctx context.Context, in *createVolumeInput) (api.VolumeInfo, error) {
 			if c := callerIn(ctx); len(in.Body.DriverOpts) > 0 && c.role != admin {
-				return api.VolumeInfo{}, holdfast.Errorf(holdfast.ErrForbidden, "%s may not make volume %s with driver options, which reach the node's machine: it needs the role admin", c, in.Volume)
+				return api.VolumeInfo{}, holdfast.Errorf(holdfast.ErrForbidden, "%s may not create volume %s with driver options, which give access to the host: it needs the role admin", c, in.Volume)
 			}
 			return s.cfg.Volumes.Create(ctx, holdfast.Volume{Name: in.Volume, Driver: in.Body.Driver, DriverOpts: in.Body.DriverOpts, Labels: in.Body.Labels})
 		})

@@ -179,9 +179,9 @@ func document() huma.Config {
 			Info: &huma.Info{
 				Title:   "Holdfast",
 				Version: "1",
-				Description: "The API of one Holdfast agent: on a unix socket that only root may use, and for users by mutual TLS. " +
-					"Errors are RFC 9457 problems; `type` is `" + api.ErrorTypePrefix + "` and one of invalid, not-found, conflict, " +
-					"unavailable, forbidden, unsupported, internal. Streams are lines of JSON; one that fails ends with the line " +
+				Description: "The API of a Holdfast agent. It is served on a unix socket for root, and over mutual TLS for users. " +
+					"Errors are RFC 9457 problems; `type` is `" + api.ErrorTypePrefix + "` followed by one of invalid, not-found, conflict, " +
+					"unavailable, forbidden, unsupported, internal. Streams are newline-delimited JSON; a stream that fails ends with the line " +
 					"`{\"error\": <problem>}`.",
 			},
 			Components: &huma.Components{Schemas: registry},

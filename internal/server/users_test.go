@@ -171,7 +171,7 @@ func TestPermissionsByRole(t *testing.T) {
 			return err
 		}
 	}
-	const role, scope = "it needs the role", "it is of another app, or not there"
+	const role, scope = "it needs the role", "it belongs to another app or does not exist"
 	for _, tt := range []struct {
 		what                            string
 		do                              func(*api.Client) error
@@ -207,7 +207,7 @@ func TestPermissionsByRole(t *testing.T) {
 			}),
 		},
 		{
-			what: "deploy an image of another", viewer: role, scoped: "it is of another app",
+			what: "deploy an image of another", viewer: role, scoped: "it belongs to another app",
 			do: deploy("shop", func(d *holdfast.Deployment) { d.Services[0].Image = "holdfast.local/blog/web:1" }),
 		},
 		{what: "run a program", do: exec(w.shop), viewer: role},
@@ -252,7 +252,7 @@ func TestPermissionsByRole(t *testing.T) {
 		}, viewer: role, scoped: "driver options", deployer: "driver options"},
 		{what: "prune", do: func(c *api.Client) error { _, err := c.PruneImages(ctx, true); return err }, viewer: role, scoped: role, deployer: role},
 		{
-			what: "let machines in", viewer: role, scoped: role, deployer: role, admin: "listens for no other nodes",
+			what: "let machines in", viewer: role, scoped: role, deployer: role, admin: "does not listen for other nodes",
 			do: func(c *api.Client) error { _, err := c.MakeToken(ctx, api.TokenRequest{}); return err },
 		},
 		{what: "drain", do: func(c *api.Client) error { _, err := c.ChangeNode(ctx, "n1", "undrain"); return err }, viewer: role, scoped: role, deployer: role},

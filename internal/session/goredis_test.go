@@ -29,7 +29,7 @@ func goSession(t *testing.T, addr, password string) (string, error) {
 	}
 	say(r.FlushDB(ctx), r.Ping(ctx), r.ClientGetName(ctx))
 
-	say(r.SetEx(ctx, "sess:1", "cart", 24*time.Hour), r.Get(ctx, "sess:1"), r.Get(ctx, "sess:2"), r.TTL(ctx, "sess:1").Val() > 23*time.Hour)
+	say(r.SetEx(ctx, "sess:1", "cart", 24*time.Hour), r.Get(ctx, "sess:1"), r.Get(ctx, "sess:2"), r.TTL(ctx, "sess:1").Val() > 23*time.Hour) //nolint:staticcheck // tests the SETEX command
 	say(r.SetNX(ctx, "lock", "me", 30*time.Second), r.SetNX(ctx, "lock", "you", 30*time.Second))
 	say(r.Expire(ctx, "sess:1", time.Minute), r.Persist(ctx, "sess:1"), r.TTL(ctx, "sess:1"), r.GetEx(ctx, "sess:1", time.Minute), r.Exists(ctx, "sess:1", "none"))
 	replies(r.Pipelined(ctx, func(p goredis.Pipeliner) error {

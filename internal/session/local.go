@@ -1,6 +1,7 @@
 package session
 
 import (
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -106,7 +107,7 @@ func (l *loop) reset(c *conn, _ [][]byte) {
 func (l *loop) login(c *conn, user, password []byte) bool {
 	v, err := l.srv.login(user, password)
 	switch {
-	case err == errLoading && !c.waited:
+	case errors.Is(err, errLoading) && !c.waited:
 		l.await(c)
 		return false
 	case err != nil:

@@ -165,7 +165,7 @@ func (l *loop) acceptAll(fd int32) {
 		switch errno {
 		case 0:
 		case unix.EMFILE, unix.ENFILE, unix.ENOBUFS, unix.ENOMEM:
-			l.srv.cfg.Log.Warn("out of files or memory: accepting no connections for a moment")
+			l.srv.cfg.Log.Warn("out of file descriptors or memory: temporarily not accepting connections")
 			_ = epoll.Mod(l.epoll, fd, 0, 0)
 			time.AfterFunc(acceptPause, func() {
 				l.post(func() {

@@ -125,7 +125,7 @@ func (l *loop) push(c *conn, gen uint32, forms *[2][]byte) {
 		return
 	}
 	if len(c.out) > maxOut {
-		l.srv.cfg.Log.Warn("a subscriber does not keep up: closing its connection", "client", c.client, "name", c.name)
+		l.srv.cfg.Log.Warn("a subscriber is too slow: closing its connection", "client", c.client, "name", c.name)
 		l.close(c)
 		return
 	}

@@ -85,7 +85,7 @@ func New(cfg Config) (*Server, error) {
 		l, err := newLoop(s)
 		if err != nil {
 			end()
-			return nil, fmt.Errorf("make event loop: %w", err)
+			return nil, fmt.Errorf("create event loop: %w", err)
 		}
 		s.loops = append(s.loops, l)
 	}
@@ -145,7 +145,7 @@ func (s *Server) Open(svc Service, connect func(*keyspace.Space) (Log, error)) e
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.services[svc.Name] != nil {
-		return fmt.Errorf("open sessions of %s: they are open", svc.Name)
+		return fmt.Errorf("open sessions of %s: already open", svc.Name)
 	}
 	s.services[svc.Name] = v
 	for _, p := range svc.Passwords {
@@ -223,7 +223,7 @@ func (s *Server) Expect(passwords iter.Seq[string]) {
 }
 
 var (
-	errAuth    = errors.New("WRONGPASS invalid username-password pair or user is disabled.")
+	errAuth    = errors.New("WRONGPASS invalid username-password pair or user is disabled.") //nolint:staticcheck // Redis's exact text
 	errLoading = errors.New("LOADING the sessions of the service are not open here yet: try again")
 )
 
@@ -234,7 +234,7 @@ func (s *Server) login(user, password []byte) (*service, error) {
 	v, expected := s.passwords[hash], s.expected[hash]
 	s.mu.RUnlock()
 	if v == nil && expected {
-		s.cfg.Log.Debug("a client came before its service is open")
+		s.cfg.Log.Debug("a client connected before its keyspace was open")
 		return nil, errLoading
 	}
 	if v == nil || string(user) != "default" && string(user) != v.Name {

@@ -20,7 +20,6 @@ type service struct {
 	settingLimits atomic.Bool // a SetLimits command is in flight
 
 	waiting map[string][]waiter // for streams, by database and key; guarded by the space's lock
-	now     atomic.Int64
 }
 
 // waiter is a connection that waits for a reply or a key.

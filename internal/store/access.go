@@ -150,7 +150,7 @@ func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err e
 func (v NodeView) Commit(ctx context.Context, conditions []Condition, ops []Op) (int64, error) {
 	for _, op := range ops {
 		if !v.mayWrite(op) {
-			err := holdfast.Errorf(holdfast.ErrInvalid, "node %s must not write %s: it holds no copy of the state; ask a member", v.Node, strings.TrimPrefix(op.Key, root))
+			err := holdfast.Errorf(holdfast.ErrInvalid, "node %s must not write %s: it is a worker; run the command on a member", v.Node, strings.TrimPrefix(op.Key, root))
 			v.Refused(err)
 			return 0, err
 		}

@@ -151,7 +151,7 @@ func (l *Leadership) Resign(ctx context.Context) error {
 // Fence makes the transaction fail with ErrConflict unless l is still the leader.
 func (l *Leadership) Fence(tx *Tx) {
 	if revisionOf(tx.snap, leaderKind, l.election) != l.revision {
-		tx.fail(holdfast.Errorf(holdfast.ErrConflict, "no longer holds the office of %s", l.election))
+		tx.fail(holdfast.Errorf(holdfast.ErrConflict, "no longer the leader of election %s", l.election))
 		return
 	}
 	tx.conditions[l.key] = l.revision

@@ -142,7 +142,7 @@ func TestUpdateThatFails(t *testing.T) {
 	if err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {
 		tx.Put(&holdfast.App{Name: "a"})
 		return refused
-	}); err != refused {
+	}); err != refused { //nolint:errorlint // Update must return the error unwrapped
 		t.Errorf("got %v", err)
 	}
 	if err := s.Update(t.Context(), func(_ *store.Snapshot, tx *store.Tx) error {

@@ -89,7 +89,7 @@ func (tx *Tx) depend(v any) (kind, key string) {
 		key = tx.fileKey(f)
 	}
 	if kind == "" || key == "" {
-		tx.fail(fmt.Errorf("write %T with key %q: not a noun of the store", v, key))
+		tx.fail(fmt.Errorf("write %T with key %q: not a type that the store holds", v, key))
 		return kind, key
 	}
 	tx.conditions[root+kind+"/"+key] = revisionOf(tx.snap, kind, key)

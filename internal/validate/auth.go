@@ -30,7 +30,7 @@ func Auth(at At, a *holdfast.Auth) {
 		jwt(at.Key("jwt"), a.JWT)
 	}
 	if a.APIKeys != nil && !isToken(a.APIKeys.Header) {
-		at.Key("api_keys", "header").bad("%q is not a header's name", a.APIKeys.Header)
+		at.Key("api_keys", "header").bad("%q is not a valid header name", a.APIKeys.Header)
 	}
 	if a.Forward != nil {
 		forward(at.Key("forward"), a.Forward)
@@ -49,7 +49,7 @@ var edgeHeaders = []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "
 
 func jwt(at At, j *holdfast.JWTAuth) {
 	if j.Issuer == "" {
-		at.bad("needs an issuer: what tokens say in iss")
+		at.bad("needs an issuer: the iss claim of the tokens")
 	}
 	at.token("header", j.Header)
 	at.token("cookie", j.Cookie)
@@ -60,7 +60,7 @@ func jwt(at At, j *holdfast.JWTAuth) {
 	}
 	for i, name := range j.Algorithms {
 		if !slices.Contains(known, name) {
-			at.Key("algorithms", i).bad("%q is none that keys of this kind sign with: use %s", name, strings.Join(known, ", "))
+			at.Key("algorithms", i).bad("%q is not an algorithm for this type of key: use %s", name, strings.Join(known, ", "))
 		}
 	}
 	switch {
@@ -75,10 +75,10 @@ func jwt(at At, j *holdfast.JWTAuth) {
 		in, header := at.Key("claims", c.Claim), http.CanonicalHeaderKey(c.Header)
 		headerName(in, header, false)
 		if slices.ContainsFunc(j.Claims[:i], func(c holdfast.ClaimHeader) bool { return c.Header == header }) {
-			in.bad("%s is filled by another claim already", header)
+			in.bad("%s is already set by another claim", header)
 		}
 		if slices.Contains(edgeHeaders, header) {
-			in.bad("%s is the gateway's own", header)
+			in.bad("%s is managed by the gateway", header)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func jwt(at At, j *holdfast.JWTAuth) {
 func forward(at At, f *holdfast.ForwardAuth) {
 	at.Key("timeout").Duration(f.Timeout)
 	if !validPath(f.Path) {
-		at.Key("path").bad("a path starts with / and has no query")
+		at.Key("path").bad("the path must start with / and have no query")
 	}
 	for i, name := range f.Headers {
 		headerName(at.Key("headers", i), name, false)
@@ -107,7 +107,7 @@ func trustedURL(at At, key, text string) {
 	case err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http":
 		at.Key(key).bad("must be a URL such as https://example.com/keys")
 	case u.Scheme == "http" && !private(u.Hostname()):
-		at.Key(key).bad("must be https: whoever is on the way could answer in its place")
+		at.Key(key).bad("must be https: plain HTTP responses can be forged in transit")
 	}
 }
 
@@ -169,11 +169,11 @@ func KeySetProblem(data []byte) string {
 		Keys []map[string]any `json:"keys"`
 	}
 	if json.Unmarshal(data, &set) != nil || len(set.Keys) == 0 {
-		return "is no JSON Web Key Set with keys"
+		return "is not a JSON Web Key Set, or has no keys"
 	}
 	for i, key := range set.Keys {
 		if key["d"] != nil || key["k"] != nil {
-			return fmt.Sprintf("key %d is secret: only public keys belong here (a shared one is secret: <name of a secret>)", i+1)
+			return fmt.Sprintf("key %d is private: only public keys are allowed (for a shared key, use secret: <name of a secret>)", i+1)
 		}
 	}
 	return ""
@@ -186,7 +186,7 @@ func KeysProblem(data []byte) string {
 	}
 	for n, line := range strings.Split(string(data), "\n") {
 		if strings.Contains(line, ":$2") && !strings.HasPrefix(strings.TrimSpace(line), "#") {
-			return fmt.Sprintf("line %d is not name:{SHA256}<64 hex digits>: keys are checked at each request, bcrypt is too slow for that", n+1)
+			return fmt.Sprintf("line %d is not name:{SHA256}<64 hex digits>: keys are checked on every request, and bcrypt is too slow for that", n+1)
 		}
 	}
 	return ""
@@ -213,9 +213,9 @@ func UsersProblem(data []byte) string {
 		case name == "" || err != nil && !sha256Hash.MatchString(hash):
 			return fmt.Sprintf("line %d is not name:hash with a bcrypt hash (htpasswd -nB name) or {SHA256}<64 hex digits>", n)
 		case err == nil && cost > maxBcryptCost:
-			return fmt.Sprintf("line %d has a bcrypt hash of cost %d: at most %d", n, cost, maxBcryptCost)
+			return fmt.Sprintf("line %d has a bcrypt hash of cost %d: the maximum is %d", n, cost, maxBcryptCost)
 		case names[name]:
-			return fmt.Sprintf("line %d names a user twice", n)
+			return fmt.Sprintf("line %d repeats a user name", n)
 		}
 		names[name] = true
 	}
@@ -223,7 +223,7 @@ func UsersProblem(data []byte) string {
 		return "a line is too long"
 	}
 	if len(names) == 0 {
-		return "it names no user"
+		return "it lists no users"
 	}
 	return ""
 }

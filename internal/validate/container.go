@@ -46,7 +46,7 @@ func security(at At, s *holdfast.Spec) {
 	}
 	for _, name := range sortedKeys(c.Sysctls) {
 		if strings.Contains(name, "..") || strings.Contains(name, "//") || !slices.ContainsFunc(namespacedSysctls, func(p string) bool { return strings.HasPrefix(name, p) }) {
-			at.Key("sysctls", name).bad("is the node's, not a container's: set it on the node (sysctl -w %s=…)", name)
+			at.Key("sysctls", name).bad("is not a namespaced sysctl: set it on the node (sysctl -w %s=…)", name)
 		} else if strings.HasPrefix(name, "net.") && s.NetworkMode == "host" {
 			at.Key("sysctls", name).bad("with network_mode host it would change the node's network: set it on the node")
 		}
@@ -59,15 +59,15 @@ func security(at At, s *holdfast.Spec) {
 		case limit.Hard >= 0 && (limit.Soft > limit.Hard || limit.Soft < 0):
 			at.Key("ulimits", name).bad("soft limit %d is above the hard limit %d", limit.Soft, limit.Hard)
 		case limit.Soft < -1 || limit.Hard < -1:
-			at.Key("ulimits", name).bad("a limit is -1 (unlimited) or more")
+			at.Key("ulimits", name).bad("a limit must be -1 (unlimited) or more")
 		}
 	}
 	for i, dev := range c.Devices {
 		if !strings.HasPrefix(dev.Source, "/") {
-			at.Key("devices", i).Item(dev.Source).cannot("%q is not a device path: only paths such as /dev/fuse are done, not CDI names", dev.Source)
+			at.Key("devices", i).Item(dev.Source).cannot("%q is not a device path: only paths such as /dev/fuse are supported, not CDI names", dev.Source)
 		}
 		if strings.Trim(dev.Permissions, "rwm") != "" {
-			at.Key("devices", i).Item(dev.Source).bad("permissions %q: use letters of r, w and m", dev.Permissions)
+			at.Key("devices", i).Item(dev.Source).bad("permissions %q: use a combination of r, w and m", dev.Permissions)
 		}
 	}
 	for i, rule := range c.DeviceCgroupRule {
@@ -82,9 +82,9 @@ func security(at At, s *holdfast.Spec) {
 func namespace(at At, key, mode string, modes ...string) {
 	if mode != "" && !slices.Contains(modes, mode) {
 		if strings.HasPrefix(mode, "service:") || strings.HasPrefix(mode, "container:") {
-			at.Key(key).cannot("%q: containers do not share this namespace; only network_mode can name a service", mode)
+			at.Key(key).cannot("%q: containers cannot share this namespace; only network_mode can name a service", mode)
 		} else {
-			at.Key(key).cannot("%q is not done: use %s, or leave it out", mode, OrList(modes))
+			at.Key(key).cannot("%q is not supported: use %s, or remove it", mode, OrList(modes))
 		}
 	}
 }
@@ -122,10 +122,10 @@ func resources(at At, r *holdfast.Resources) {
 		at.Key("deploy", "resources", "reservations", "cpus").bad("%g reserved is more than the limit of %g", r.ReservedCPUs, r.CPUs)
 	}
 	if r.MemoryBytes > 0 && r.ReservedMemBytes > r.MemoryBytes {
-		at.Key("deploy", "resources", "reservations", "memory").bad("more is reserved than the limit allows")
+		at.Key("deploy", "resources", "reservations", "memory").bad("the reservation exceeds the limit")
 	}
 	if r.PIDs < -1 {
-		at.Key("pids_limit").bad("is a number of processes, or -1 for no limit")
+		at.Key("pids_limit").bad("must be a number of processes, or -1 for no limit")
 	}
 	if r.CPUSet != "" && !cpuSet.MatchString(r.CPUSet) {
 		at.Key("cpuset").bad("%q is not a list of CPUs such as 0-3,5", r.CPUSet)
@@ -140,14 +140,14 @@ func resources(at At, r *holdfast.Resources) {
 		at.Key("cpu_quota").bad("must be at least 1000 microseconds, or -1 for none")
 	}
 	if r.CPUs > 0 && (r.CPUPeriodMicros != 0 || r.CPUQuotaMicros != 0) {
-		at.Key("cpus").bad("says the same as cpu_period and cpu_quota: give one")
+		at.Key("cpus").bad("cannot be used together with cpu_period and cpu_quota: use only one")
 	}
 	if r.MemorySwapBytes > 0 && r.MemoryBytes == 0 {
 		at.Key("memswap_limit").bad("needs mem_limit as well: it is the sum of memory and swap")
 	} else if r.MemorySwapBytes > 0 && r.MemorySwapBytes < r.MemoryBytes {
 		at.Key("memswap_limit").bad("is below mem_limit: it is the sum of memory and swap")
 	} else if r.MemorySwapBytes < -1 {
-		at.Key("memswap_limit").bad("is a size, or -1 for no limit")
+		at.Key("memswap_limit").bad("must be a size, or -1 for no limit")
 	}
 	if r.BlkioWeight != 0 && (r.BlkioWeight < 10 || r.BlkioWeight > 1000) {
 		at.Key("blkio_config", "weight").bad("must be between 10 and 1000")

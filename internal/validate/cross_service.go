@@ -36,9 +36,9 @@ func CrossService(at At, services []holdfast.Spec, partial bool) {
 func sharedNetwork(at At, s, other *holdfast.Spec) {
 	switch {
 	case strings.HasPrefix(other.NetworkMode, "service:"):
-		at.cannot("%s has no network of its own: name the service that has", other.Name)
+		at.cannot("%s has no network of its own: name the service that owns the network", other.Name)
 	case MultiReplica(s) && other.Replicas != s.Replicas:
-		at.bad("%s has %d replicas and this has %d: each joins the one of its number", other.Name, other.Replicas, s.Replicas)
+		at.bad("%s has %d replicas and this has %d: each replica joins the one in the same slot", other.Name, other.Replicas, s.Replicas)
 	}
 }
 
@@ -56,9 +56,9 @@ func scaleToZero(at At, s *holdfast.Spec, woken bool) {
 	for _, at := range zeros {
 		switch {
 		case slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return p.Mode == "host" }):
-			at.bad("nobody answers its ports of mode host while it has no replica, and nobody starts one: publish them in mode ingress, or set it to 1")
+			at.bad("connections to ports in mode host cannot start the first replica: publish them in mode ingress, or set it to 1")
 		case !woken:
-			at.bad("nothing would start the first replica: calls by its name inside the app do not. Give it a route or a published port, or set it to 1")
+			at.bad("nothing would start the first replica: requests from inside the app do not trigger scaling. Give it a route or a published port, or set it to 1")
 		}
 	}
 }
@@ -92,7 +92,7 @@ func Copies(at At, key string, v holdfast.Volume, services []holdfast.Spec) {
 	for i := range services {
 		s := &services[i]
 		if s.Mode == holdfast.Global && slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source == key }) {
-			at.Key("x-holdfast", "snapshots", "copies").bad("must be left out: service %s is global, so that each node has a volume of its own by this name", s.Name)
+			at.Key("x-holdfast", "snapshots", "copies").bad("must be omitted: service %s is global, so each node has its own volume with this name", s.Name)
 		}
 	}
 }
@@ -130,7 +130,7 @@ func staticService(at At, s *holdfast.Spec) {
 		return
 	}
 	if s.Mode != holdfast.Global {
-		at.Key("deploy", "mode").bad("a static site is on every node: use global, or leave it out")
+		at.Key("deploy", "mode").bad("a static site is served by every node: use global, or remove it")
 	}
 	if s.Kind == holdfast.Stateful || s.Sessions != nil || len(s.Mounts) > 0 {
 		at.Key("x-holdfast", "static").bad("a static site is stateless: it has no sessions and no mounts")

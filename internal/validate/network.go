@@ -10,8 +10,8 @@ import (
 // Network checks a network.
 func Network(at At, n holdfast.Network) {
 	if !slices.Contains([]string{"", "bridge", "overlay", "default"}, n.Driver) {
-		at.Key("driver").cannot("driver %q is not done: networks are routed, as bridge and overlay say. "+
-			"Leave it out; network_mode: host gives a service the node's addresses", n.Driver)
+		at.Key("driver").cannot("driver %q is not supported: only bridge and overlay are. "+
+			"Remove it, or use network_mode: host to give a service the node's addresses", n.Driver)
 	}
 	if n.Name == "" {
 		at.Key("name").bad("is empty")
@@ -21,7 +21,7 @@ func Network(at At, n holdfast.Network) {
 	case !n.Subnet.Addr().Is4() || n.Subnet != n.Subnet.Masked():
 		in.bad("%q is not a subnet such as 10.5.0.0/24", n.Subnet)
 	case n.Subnet.Bits() > 29:
-		in.bad("%s is too small: at least a /29", n.Subnet)
+		in.bad("%s is too small: use at least a /29", n.Subnet)
 	}
 }
 
@@ -31,7 +31,7 @@ func Port(at At, p holdfast.Port) {
 		at.bad("target 0 is not a port: 1 to 65535")
 	}
 	if p.Protocol == "sctp" {
-		at.cannot("protocol sctp is not done: use tcp or udp")
+		at.cannot("protocol sctp is not supported: use tcp or udp")
 	} else if p.Protocol != "tcp" && p.Protocol != "udp" {
 		at.bad("unknown protocol %q: use tcp or udp", p.Protocol)
 	}
@@ -55,17 +55,17 @@ func networking(at At, s *holdfast.Spec) {
 			at.Key("network_mode").bad("cannot be used together with networks or ports")
 		}
 		if len(s.Routes) > 0 {
-			at.Key("x-holdfast", "route").bad("needs a network of the service's own: not with network_mode %s", mode)
+			at.Key("x-holdfast", "route").bad("requires the service to have its own network: cannot be used with network_mode %s", mode)
 		}
 	}
 	at.Key("deploy", "endpoint_mode").oneOf("mode", s.EndpointMode, "vip", "dnsrr")
 	if s.Hostname != "" && !Hostname(s.Hostname) {
-		at.Key("hostname").bad("%q is not a host name: letters, digits, - and dots, at most 63 a label", s.Hostname)
+		at.Key("hostname").bad("%q is not a host name: use letters, digits, - and dots, at most 63 characters per label", s.Hostname)
 	}
 	if name := s.ContainerName; name != "" && !Hostname(name) {
-		at.Key("container_name").bad("%q is not a name that DNS can serve", name)
+		at.Key("container_name").bad("%q is not a valid DNS name", name)
 	} else if name != "" && MultiReplica(s) {
-		at.Key("container_name").bad("is one container's name, but there may be several replicas: take it out, or use networks.*.aliases")
+		at.Key("container_name").bad("names a single container, but the service can have several replicas: remove it, or use networks.*.aliases")
 	}
 	for i, p := range s.Expose {
 		if why := exposeProblem(p); why != "" {
@@ -79,7 +79,7 @@ func networking(at At, s *holdfast.Spec) {
 		if in := at.Key("networks", a.Network, "ipv4_address"); a.IPv4.Is6() {
 			in.bad("%q is not an IPv4 address", a.IPv4)
 		} else if a.IPv4.IsValid() && MultiReplica(s) {
-			in.bad("is one replica's address, but there may be several")
+			in.bad("is the address of a single replica, but the service can have several")
 		}
 	}
 	for _, entry := range s.ExtraHosts {
@@ -120,16 +120,16 @@ func proxyProtocol(at At, s *holdfast.Spec) {
 	}
 	at = at.Key("x-holdfast", "proxy_protocol")
 	if slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return p.Protocol == "tcp" && p.Mode == "host" }) {
-		at.cannot("the kernel forwards ports of mode host, and clients' addresses with them: publish them in mode ingress")
+		at.cannot("does not apply to ports in mode host, which already preserve the client address: publish them in mode ingress")
 	}
 	if s.Sessions != nil && s.Sessions.By.Flow {
 		if s.ProxyProtocol == "v1" {
-			at.bad("v1 is a line of text for connections: datagrams of sessions by flow have v2")
+			at.bad("v1 supports only TCP: use v2 for UDP sessions by flow")
 		}
 		return
 	}
 	if !slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return isRelayed(s, p) }) {
-		at.bad("is for published TCP ports that are not HTTP, and there is none: requests have X-Forwarded-For")
+		at.bad("requires a published TCP port that is not HTTP: HTTP requests carry X-Forwarded-For")
 	}
 }
 
@@ -142,8 +142,8 @@ func clientConnections(at At, s *holdfast.Spec) {
 	if !slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool {
 		return p.Mode == "ingress" && (p.Protocol == "udp" || isRelayed(s, p))
 	}) {
-		at.Key("x-holdfast", "client_connections").bad("is for published ports of mode ingress that are not HTTP, and there is none: " +
-			"routes have rate_limit")
+		at.Key("x-holdfast", "client_connections").bad("requires a published port in mode ingress that is not HTTP: " +
+			"for routes, use rate_limit")
 	}
 }
 

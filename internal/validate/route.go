@@ -35,7 +35,7 @@ func Route(at At, r *holdfast.Route) {
 			at.Key("basic_auth", "realm").bad("must be plain text without quotes")
 		}
 		if r.Auth != nil {
-			at.Key("auth").bad("and basic_auth both ask who the client is: give one")
+			at.Key("auth").bad("cannot be used together with basic_auth: use only one")
 		}
 	}
 }
@@ -44,7 +44,7 @@ func address(at At, r *holdfast.Route) {
 	host := strings.TrimPrefix(r.Host, "*.")
 	switch {
 	case strings.Contains(r.Host, ":"):
-		at.bad("%q: a route has no scheme and no port of the gateway's; write the host name alone", r.Host)
+		at.bad("%q: a route cannot include a scheme or a port; write only the host name", r.Host)
 	case r.Host != "" && (host == "" || !Hostname(host)):
 		at.bad("%q is not a host name; * may stand for the first label only", r.Host)
 	}
@@ -58,14 +58,14 @@ func address(at At, r *holdfast.Route) {
 	at.oneOf("source", string(r.TLS.From), string(holdfast.CertAuto), string(holdfast.CertLocal), string(holdfast.CertFiles))
 	at.Key("hsts").Duration(r.TLS.HSTS)
 	if r.TLS.From == holdfast.CertAuto && (r.Host == "" || strings.HasPrefix(r.Host, "*")) {
-		at.bad("auto needs a host without *: an authority checks it by asking there")
+		at.bad("auto needs a host without *: the certificate authority validates a host by connecting to it")
 	}
 }
 
 func match(at At, r *holdfast.Route) {
 	pattern(at.Key("regexp"), r.Regexp)
 	if r.Regexp != "" && (r.PathPrefix != "" || r.Exact || r.Strip) {
-		at.Key("regexp").bad("takes the place of path, exact and strip: give one")
+		at.Key("regexp").bad("cannot be used together with path, exact or strip")
 	}
 	if r.Exact && r.PathPrefix == "" {
 		at.Key("exact").bad("needs a path")
@@ -74,7 +74,7 @@ func match(at At, r *holdfast.Route) {
 	for key, list := range map[string][]holdfast.RouteCondition{"headers": r.Headers, "query": r.Query} {
 		for _, c := range list {
 			if c.Name == "" || key == "headers" && (!isToken(c.Name) || strings.EqualFold(c.Name, "host")) {
-				at.Key(key, c.Name).bad("%q cannot be asked for by that name", c.Name)
+				at.Key(key, c.Name).bad("%q is not a valid name to match on", c.Name)
 			}
 			pattern(at.Key(key, c.Name, "regexp"), c.Regexp)
 		}
@@ -86,7 +86,7 @@ var httpMethod = regexp.MustCompile(`^[A-Z][A-Z-]{0,31}$`)
 func methods(at At, list []string) {
 	for i, m := range list {
 		if !httpMethod.MatchString(m) || m == "CONNECT" || slices.Index(list, m) < i {
-			at.Key(i).Item(m).bad("%q is no method such as GET, or is there twice", m)
+			at.Key(i).Item(m).bad("%q is not a method such as GET, or is listed twice", m)
 		}
 	}
 }
@@ -96,7 +96,7 @@ const maxPattern = 1024
 
 func pattern(at At, text string) {
 	if len(text) > maxPattern {
-		at.bad("has %d bytes: a regular expression has at most %d", len(text), maxPattern)
+		at.bad("has %d bytes: the limit for a regular expression is %d", len(text), maxPattern)
 	} else if _, err := regexp.Compile(text); err != nil {
 		at.bad("is not a regular expression (RE2): %v", err)
 	}
@@ -112,10 +112,10 @@ func rewrite(at At, r *holdfast.Route) {
 		at.bad("needs prefix, or regexp and to")
 	}
 	if rw.Prefix != "" && (r.Strip || r.Regexp != "") {
-		at.Key("prefix").bad("takes the place of the route's path: not with strip or regexp")
+		at.Key("prefix").bad("replaces the route's path: it cannot be used with strip or regexp")
 	}
 	if !validPath(rw.Prefix) || !validPath(rw.To) {
-		at.bad("a path starts with / and has no query")
+		at.bad("the path must start with / and have no query")
 	}
 }
 
@@ -133,7 +133,7 @@ func redirect(at At, d *holdfast.Redirect) {
 		at.Key("host").bad("%q is not a host name", d.Host)
 	}
 	if !validPath(d.Path) {
-		at.Key("path").bad("a path starts with / and has no query")
+		at.Key("path").bad("the path must start with / and have no query")
 	}
 }
 
@@ -170,9 +170,9 @@ var framing = []string{
 func headerName(at At, name string, host bool) {
 	switch canonical := http.CanonicalHeaderKey(name); {
 	case !isToken(name):
-		at.bad("%q is not a header's name", name)
+		at.bad("%q is not a valid header name", name)
 	case slices.Contains(framing, canonical) || canonical == "Host" && !host:
-		at.bad("%s is the gateway's own: it cannot be edited", canonical)
+		at.bad("%s is managed by the gateway and cannot be changed", canonical)
 	}
 }
 
@@ -201,7 +201,7 @@ func rateLimit(at At, l *holdfast.RateLimit) {
 		at.Key("by").bad("must be client, route or header")
 	}
 	if (l.By == "header") != (l.Header != "") || l.Header != "" && !isToken(l.Header) {
-		at.bad("by: header needs header: <name>, and nothing else has one")
+		at.bad("by: header needs header: <name>, and header is only allowed with by: header")
 	}
 	if _, ok := l.Step(); !ok && l.Requests > 0 {
 		at.bad("a bucket of %d requests would take more than a year to fill: give it a shorter per, more requests or a smaller burst", l.Burst)
@@ -225,12 +225,12 @@ func cors(at At, c *holdfast.CORS) {
 		}
 	}
 	if c.Credentials && slices.Contains(c.Origins, "*") {
-		at.Key("credentials").bad(`any page could act for its reader: name the origins, not "*"`)
+		at.Key("credentials").bad(`would let any site send requests as the user: list the origins, not "*"`)
 	}
 	for key, list := range map[string][]string{"headers": c.Headers, "expose": c.Expose} {
 		for i, name := range list {
 			if !isToken(name) {
-				at.Key(key, i).bad("%q is not a header's name", name)
+				at.Key(key, i).bad("%q is not a valid header name", name)
 			}
 		}
 	}
@@ -245,7 +245,7 @@ func compress(at At, c *holdfast.Compress) {
 	notNegative(at.Key("min"), c.MinBytes)
 	for i, name := range c.Encodings {
 		if !slices.Contains([]string{"zstd", "br", "gzip"}, name) || slices.Index(c.Encodings, name) < i {
-			at.Key("encodings", i).bad("%q is not zstd, br or gzip, or is there twice", name)
+			at.Key("encodings", i).bad("%q is not zstd, br or gzip, or is listed twice", name)
 		}
 	}
 	for i, kind := range c.Types {
@@ -254,7 +254,7 @@ func compress(at At, c *holdfast.Compress) {
 		}
 	}
 	if len(c.Encodings) == 0 || len(c.Types) == 0 {
-		at.bad("an empty list compresses nothing: leave compress out")
+		at.bad("an empty list compresses nothing: remove compress")
 	}
 }
 
@@ -276,7 +276,7 @@ func responses(at At, r *holdfast.Route) {
 	if l := r.AccessLog; l != nil {
 		notNegative(at.Key("access_log", "sample"), l.Sample)
 		if l.Sample > 1 {
-			at.Key("access_log", "sample").bad("is more than all: give at most 1")
+			at.Key("access_log", "sample").bad("must be at most 1")
 		}
 	}
 }

@@ -14,10 +14,10 @@ func scale(at At, s *holdfast.Spec) {
 	}
 	switch {
 	case s.Mode == holdfast.Job:
-		at.bad("a job has no scale: it runs when it is triggered")
+		at.bad("a job cannot be autoscaled: it runs when it is triggered")
 		return
 	case s.Mode == holdfast.Global:
-		at.bad("a global service has one replica on each node: take one of the two out")
+		at.bad("a global service has one replica on each node: remove either scale or mode: global")
 		return
 	}
 	between(at.Key("min"), c.Min, 0, MaxReplicas)
@@ -39,7 +39,7 @@ func scale(at At, s *holdfast.Spec) {
 	}
 	for key, rate := range map[string]float64{"up_rate": c.UpRate, "down_rate": c.DownRate} {
 		if rate <= 1 {
-			at.Key(key).bad("must be above 1: how many times as many replicas at most")
+			at.Key(key).bad("must be above 1: it is the largest factor by which the number of replicas changes")
 		}
 	}
 	HTTPURL(at.Key("webhook"), c.Webhook)
@@ -57,11 +57,11 @@ func signals(at At, spec *holdfast.Spec) {
 	}
 	if x := spec.Sessions; (x == nil || x.Mode != holdfast.SharedSessions && x.Mode != holdfast.OwnedSessions) &&
 		slices.ContainsFunc(signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.Live }) {
-		at.Key("sessions").bad("only sessions that are shared or owned are counted: say so with sessions")
+		at.Key("sessions").bad("only shared or owned sessions are counted: set x-holdfast.sessions")
 	}
 	if res := spec.Resources; res.MemoryBytes == 0 && res.ReservedMemBytes == 0 &&
 		slices.ContainsFunc(signals, func(s holdfast.Signal) bool { return s.Kind == holdfast.Memory }) {
-		at.Key("memory").bad("a share of what? Write deploy.resources.limits.memory or reservations.memory")
+		at.Key("memory").bad("needs a memory size to compare with: set deploy.resources.limits.memory or reservations.memory")
 	}
 	for _, s := range signals {
 		at.oneOf("signal", string(s.Kind), "in_flight", "rate", "latency", "cpu", "memory", "connections", "sessions", "external")
@@ -75,7 +75,7 @@ func signals(at At, spec *holdfast.Spec) {
 
 func schedule(at At, s holdfast.ScaleSchedule, lowest, most int) {
 	if cronProblem(s.Cron) != "" || !isTimezone(s.Timezone) {
-		at.Key("cron").bad(`%q with timezone %q is no beginning: write five fields, such as "0 8 * * 1-5"`, s.Cron, s.Timezone)
+		at.Key("cron").bad(`%q with timezone %q is not a valid schedule: write five fields, such as "0 8 * * 1-5"`, s.Cron, s.Timezone)
 	}
 	if s.For <= 0 {
 		at.bad("needs for: how long it lasts, such as 10h")
@@ -92,9 +92,9 @@ func schedule(at At, s holdfast.ScaleSchedule, lowest, most int) {
 	case s.Min == nil && s.Max == nil:
 		at.bad("needs min, max or both")
 	case most < lowest && s.Max != nil:
-		at.Key("max").bad("%d is below min, %d: give another min here", most, lowest)
+		at.Key("max").bad("%d is below min, %d: set min in this entry too", most, lowest)
 	case most < lowest:
-		at.Key("min").bad("%d is above max, %d: give another max here", lowest, most)
+		at.Key("min").bad("%d is above max, %d: set max in this entry too", lowest, most)
 	}
 }
 

@@ -19,7 +19,7 @@ func Service(at At, s *holdfast.Spec) {
 	Replicas(at.Key("deploy", "replicas"), s.Replicas)
 	image(at.Key("image"), s.Image)
 	if !slices.Contains([]string{"", "runc", "crun"}, s.Runtime) {
-		at.Key("runtime").cannot("%q is not done: use runc or crun, or leave it out for the one that is built in", s.Runtime)
+		at.Key("runtime").cannot("%q is not supported: use runc or crun, or omit it for the built-in runtime", s.Runtime)
 	}
 	process(at, &s.Process)
 	security(at, s)
@@ -46,7 +46,7 @@ func Service(at At, s *holdfast.Spec) {
 		trigger(at.Key("triggers", "schedule", i), t)
 	}
 	if s.Mode == holdfast.Job && len(s.Routes) > 0 {
-		x.Key("route").bad("a job has no routes: it ends")
+		x.Key("route").bad("a job cannot have routes")
 	}
 	if s.OneOff != nil && s.Mode != holdfast.Job {
 		at.bad("a one-off run must be a job")
@@ -109,7 +109,7 @@ func hooks(at At, all *holdfast.Hooks) {
 	for key, list := range map[string][]holdfast.Hook{"post_start": all.PostStart, "pre_stop": all.PreStop} {
 		for i, h := range list {
 			if len(h.Command) == 0 {
-				at.Key(key, i, "command").bad("is empty: write what to run")
+				at.Key(key, i, "command").bad("is empty: set a command")
 			}
 		}
 	}
@@ -135,7 +135,7 @@ func update(at At, u *holdfast.Update) {
 func rollback(at At, s *holdfast.Spec) {
 	update(at, &s.Rollback)
 	if s.Rollback.FailureAction == "rollback" {
-		at.Key("failure_action").bad("a rollback is not rolled back: use pause or continue")
+		at.Key("failure_action").bad("a rollback cannot be rolled back: use pause or continue")
 	}
 }
 
@@ -155,13 +155,13 @@ func canary(at At, s *holdfast.Spec) {
 	case s.Mode == holdfast.Job:
 		at.bad("a job has no clients")
 	case s.Kind == holdfast.Stateful:
-		at.cannot("is for stateless services: a session or the data of a stateful one has one owner")
+		at.cannot("requires a stateless service: the sessions and data of a stateful service have a single owner")
 	case s.Mode != holdfast.Replicated && s.Mode != "":
-		at.bad("is for replicated services")
+		at.bad("requires a replicated service")
 	case s.Update.Order == "stop-first":
 		at.bad("needs update_config.order start-first: both releases run side by side")
 	case len(s.Routes) == 0:
-		at.bad("shares requests that come by a route: give route as well")
+		at.bad("splits only routed requests: set route as well")
 	}
 }
 
@@ -192,7 +192,7 @@ func logging(at At, l *holdfast.Logging) {
 func trigger(at At, t holdfast.Trigger) {
 	at.Key("cron").Item(t.Cron).problem(cronProblem(t.Cron))
 	if !isTimezone(t.Timezone) {
-		at.Key("timezone").bad("unknown time zone %q: write a name such as Europe/Berlin, or leave it out for UTC", t.Timezone)
+		at.Key("timezone").bad("unknown time zone %q: write a name such as Europe/Berlin, or omit it for UTC", t.Timezone)
 	}
 	at.Key("concurrency").oneOf("word", t.Concurrency, "forbid", "queue")
 	at.Key("missed_fires").oneOf("word", t.MissedFires, "one", "skip")
@@ -204,7 +204,7 @@ func static(at At, s *holdfast.Static) {
 	}
 	for i, name := range s.Index {
 		if strings.Contains(name, "/") {
-			at.Key("index", i).bad("%q: the name of a file in each folder, not a path", name)
+			at.Key("index", i).bad("%q must be a file name, not a path", name)
 		}
 	}
 	for key, name := range map[string]string{"fallback": s.Fallback, "not_found": s.NotFound} {
@@ -217,7 +217,7 @@ func static(at At, s *holdfast.Static) {
 		at.Key("cache", glob).Duration(rule.MaxAge)
 		for segment := range strings.SplitSeq(glob, "/") {
 			if _, err := path.Match(segment, ""); err != nil || glob == "" {
-				at.Key("cache", glob).bad("%q is not a pattern: use *, ?, [a-z] and ** for any folders", glob)
+				at.Key("cache", glob).bad("%q is not a pattern: use *, ?, [a-z] and ** for any directories", glob)
 				break
 			}
 		}

@@ -24,7 +24,7 @@ func sessions(at At, spec *holdfast.Spec) {
 	}
 	in := at.Key("x-holdfast", "sessions")
 	if !slices.Contains([]holdfast.SessionMode{holdfast.SharedSessions, holdfast.OwnedSessions, holdfast.SealedSessions, holdfast.StickySessions}, s.Mode) {
-		in.Key("mode").bad("unknown way to keep sessions %q: use shared, owned, sealed or sticky", s.Mode)
+		in.Key("mode").bad("unknown session mode %q: use shared, owned, sealed or sticky", s.Mode)
 		return
 	}
 	sessionStore(in, s)
@@ -34,18 +34,18 @@ func sessions(at At, spec *holdfast.Spec) {
 	}
 	switch {
 	case spec.Mode == holdfast.Job:
-		at.Key("x-holdfast", "sessions").bad("a job runs to its end: it has no clients whose sessions it could keep")
+		at.Key("x-holdfast", "sessions").bad("a job cannot have sessions")
 		return
 	case s.By.OfDatagrams():
 		datagramSessions(at, spec)
 	case s.Mode != holdfast.SharedSessions && len(spec.Routes) == 0:
-		at.Key("x-holdfast", "sessions").bad("%s sessions are those of a route's clients: give the service a route", s.Mode)
+		at.Key("x-holdfast", "sessions").bad("%s sessions require a route: give the service a route", s.Mode)
 	case s.By.Claim != "" && !slices.ContainsFunc(spec.Routes, func(r holdfast.Route) bool { return r.Auth != nil && r.Auth.JWT != nil }):
-		at.Key("x-holdfast", "sessions", "by", "claim").bad("no route verifies tokens, and anybody can write one: give the service auth: {jwt: …}")
+		at.Key("x-holdfast", "sessions", "by", "claim").bad("no route verifies tokens, so clients could forge the claim: give the service auth: {jwt: …}")
 	}
 	for _, name := range s.Env {
 		if slices.ContainsFunc(spec.Process.Env, func(v string) bool { return strings.HasPrefix(v, name+"=") }) {
-			at.Key("environment", name).bad("sessions sets %s: take it out here, or name another by sessions: {env: …}", name)
+			at.Key("environment", name).bad("sessions sets %s: remove it here, or choose another variable with sessions: {env: …}", name)
 		}
 	}
 }
@@ -53,10 +53,10 @@ func sessions(at At, spec *holdfast.Spec) {
 // datagramSessions checks sessions that are keyed by UDP datagrams.
 func datagramSessions(at At, spec *holdfast.Spec) {
 	if !slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" && p.Mode == "ingress" }) {
-		at.Key("x-holdfast", "sessions", "by").bad("datagrams name sessions at published ports of UDP and mode ingress, and there is none")
+		at.Key("x-holdfast", "sessions", "by").bad("UDP sessions require a published UDP port in mode ingress")
 	}
 	if spec.Sessions.Resume {
-		at.Key("x-holdfast", "sessions", "resume").bad("resume is for WebSockets: what a client sends over UDP goes to the next owner anyhow")
+		at.Key("x-holdfast", "sessions", "resume").bad("resume applies only to WebSockets: UDP datagrams always go to the next owner")
 	}
 }
 
@@ -65,14 +65,14 @@ func sessionStore(at At, s *holdfast.Sessions) {
 	between(at.Key("max_keys"), s.MaxKeys, 0, MaxSessionKeys)
 	const longestKey, longestValue = 1<<16 - 1, 64 << 20
 	if s.MaxKey > longestKey {
-		at.Key("max_key").bad("the largest is %d bytes", longestKey)
+		at.Key("max_key").bad("the maximum is %d bytes", longestKey)
 	}
 	if s.MaxValue > longestValue {
-		at.Key("max_value").bad("the largest is %d bytes", longestValue)
+		at.Key("max_value").bad("the maximum is %d bytes", longestValue)
 	}
 	for _, name := range s.Env {
 		if !variableName.MatchString(name) {
-			at.Key("env").bad("%q is no name of a variable", name)
+			at.Key("env").bad("%q is not a valid variable name", name)
 		}
 	}
 	if s.Store == "" {
@@ -84,20 +84,20 @@ func sessionStore(at At, s *holdfast.Sessions) {
 		return
 	}
 	if s.MaxBytes > 0 || s.MaxKeys > 0 || s.MaxKey > 0 || s.MaxValue > 0 || s.StaleOK || s.InMemory {
-		at.Key("store").bad("limits, durability and stale_ok are for Holdfast's own store: set them in %s itself", u.Redacted())
+		at.Key("store").bad("limits, durability and stale_ok apply only to the built-in session store: set them in %s itself", u.Redacted())
 	}
 }
 
 func sessionOwners(at At, s *holdfast.Sessions) {
 	notNegative(at, s.TTL, s.HandOver)
 	if s.TTL > longestSessionTTL {
-		at.Key("ttl").bad("the longest is %s", longestSessionTTL)
+		at.Key("ttl").bad("the maximum is %s", longestSessionTTL)
 	}
 	if s.HandOver > longestHandOver {
-		at.Key("hand_over").bad("the longest is %s", longestHandOver)
+		at.Key("hand_over").bad("the maximum is %s", longestHandOver)
 	}
 	if s.Mode == holdfast.StickySessions && s.By.Cookie != "" && !s.By.Generate {
-		at.Key("by", "made_here").bad("the cookie of a sticky session says which replica it stuck to: gateways make it")
+		at.Key("by", "made_here").bad("the gateway always creates the cookie of a sticky session, because it identifies the replica")
 	}
 	by, name := at.Key("by"), s.By
 	between(by.Key("segment"), name.Segment, 0, MaxSegment)
@@ -106,10 +106,10 @@ func sessionOwners(at At, s *holdfast.Sessions) {
 	n := count(name.Cookie != "", name.Header != "", name.Query != "", name.Claim != "", name.Segment > 0, name.Token.Bytes > 0, name.Client, name.Flow)
 	switch {
 	case n != 1 && s.Mode != holdfast.SharedSessions:
-		by.bad("say one of cookie, header, query, segment and claim, or client; of datagrams token, or flow")
+		by.bad("set one of cookie, header, query, segment, claim or client; for UDP, token or flow")
 	case name.Cookie != "" && !isToken(name.Cookie):
-		by.Key("cookie").bad("%q is no name of a cookie", name.Cookie)
+		by.Key("cookie").bad("%q is not a valid cookie name", name.Cookie)
 	case name.Header != "" && !isToken(name.Header):
-		by.Key("header").bad("%q is no name of a header", name.Header)
+		by.Key("header").bad("%q is not a valid header name", name.Header)
 	}
 }

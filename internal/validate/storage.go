@@ -20,19 +20,19 @@ func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
 	case path.Clean(m.Target) != m.Target:
 		item.bad("target %q must be written as %s", m.Target, path.Clean(m.Target))
 	case slices.ContainsFunc(before, func(other holdfast.Mount) bool { return other.Target == m.Target }):
-		item.bad("something else is mounted at %s already", m.Target)
+		item.bad("another mount already uses %s", m.Target)
 	}
 	if path.IsAbs(m.Subpath) || slices.Contains(strings.Split(m.Subpath, "/"), "..") {
 		at.Key(m.Type, "subpath").bad("%q must be a relative path without ..", m.Subpath)
 	}
 	at.Key("bind", "propagation").oneOf("propagation", m.Propagation, "private", "rprivate", "shared", "rshared", "slave", "rslave")
 	if m.Shared && m.Type != "bind" {
-		at.Key("x-holdfast", "shared").bad("is for bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
+		at.Key("x-holdfast", "shared").bad("applies only to bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
 	}
 	switch m.Type {
 	case "volume":
 		if m.Source == "" && m.Subpath != "" {
-			at.Key("volume", "subpath").bad("needs a named volume: give a source")
+			at.Key("volume", "subpath").bad("needs a named volume: set source")
 		}
 	case "bind":
 		if m.Source == "" {
@@ -55,7 +55,7 @@ func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
 		}
 		image(at.Key("source"), m.Source)
 	default:
-		at.Key("type").cannot("%q mounts are not done: use volume, bind, tmpfs or image", m.Type)
+		at.Key("type").cannot("%q mounts are not supported: use volume, bind, tmpfs or image", m.Type)
 	}
 }
 
@@ -90,7 +90,7 @@ func FileSize(at At, data []byte, secret bool) {
 		limit, what = MaxSecretBytes, "secret"
 	}
 	if len(data) > limit {
-		at.bad("%s of %d bytes is too large: at most %d KiB; mount a volume for more", what, len(data), limit>>10)
+		at.bad("%s of %d bytes is too large: the limit is %d KiB; use a volume for larger files", what, len(data), limit>>10)
 	}
 }
 
@@ -99,14 +99,14 @@ var volumeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}$`)
 // Volume checks a named volume.
 func Volume(at At, v holdfast.Volume) {
 	if !volumeName.MatchString(v.Name) {
-		at.Key("name").bad("%q is not a volume's name: use at most 200 letters, digits, '_', '.' and '-'", v.Name)
+		at.Key("name").bad("%q is not a valid volume name: use at most 200 letters, digits, '_', '.' and '-'", v.Name)
 	}
 	if v.Driver != "" && v.Driver != "local" {
-		at.Key("driver").cannot("driver %q is not done: leave it out, or use local with driver_opts", v.Driver)
+		at.Key("driver").cannot("driver %q is not supported: remove it, or use local with driver_opts", v.Driver)
 	}
 	for _, opt := range sortedKeys(v.DriverOpts) {
 		if !slices.Contains([]string{"type", "o", "device"}, opt) {
-			at.Key("driver_opts", opt).bad("the local driver has no such option: type, o and device are known%s",
+			at.Key("driver_opts", opt).bad("the local driver has no such option: use type, o or device%s",
 				DidYouMean(opt, []string{"type", "device"}))
 		}
 	}
@@ -128,7 +128,7 @@ func snapshots(at At, v holdfast.Volume) {
 	case every == timed:
 		at.bad("needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")
 	case every && p.Every < holdfast.Duration(time.Second):
-		at.Key("every").bad("must be 1s at least")
+		at.Key("every").bad("must be at least 1s")
 	case timed:
 		if why := cronProblem(p.Cron); why != "" {
 			at.Key("cron").bad("%s", why)
@@ -136,10 +136,10 @@ func snapshots(at At, v holdfast.Volume) {
 	}
 	if p.Timezone != "" {
 		if _, err := time.LoadLocation(p.Timezone); err != nil || !timed {
-			at.Key("timezone").bad("must be a name such as Europe/Berlin, beside cron")
+			at.Key("timezone").bad("must be a name such as Europe/Berlin, and requires cron")
 		}
 	}
 	if v.External || len(v.DriverOpts) > 0 {
-		at.bad("is for volumes that live on a node: take the snapshots where the data of this one is")
+		at.bad("applies only to volumes stored on a node: take snapshots on the storage that holds this volume")
 	}
 }

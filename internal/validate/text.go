@@ -104,7 +104,7 @@ func Hostname(name string) bool {
 // EnvProblem says what is wrong with a variable's name, or "".
 func EnvProblem(name string) string {
 	if name == "" || strings.ContainsAny(name, "=\x00 ") {
-		return "a variable's name has no = and no spaces"
+		return "a variable name cannot contain = or spaces"
 	}
 	return ""
 }
@@ -112,7 +112,7 @@ func EnvProblem(name string) string {
 // ImageProblem says what is wrong with an image's name, or "".
 func ImageProblem(name string) string {
 	if _, err := reference.ParseNormalizedNamed(name); err != nil {
-		return fmt.Sprintf("%q is not an image's name: %s", name, err)
+		return fmt.Sprintf("%q is not a valid image name: %s", name, err)
 	}
 	return ""
 }
@@ -138,14 +138,14 @@ func exposeProblem(text string) string {
 // cronProblem says what is wrong with a schedule, or "".
 func cronProblem(text string) string {
 	if strings.HasPrefix(text, "TZ=") || strings.HasPrefix(text, "CRON_TZ=") {
-		return "the time zone has a key of its own: timezone"
+		return "set the time zone with the timezone key"
 	}
 	schedule, err := cron.ParseStandard(text)
 	if err != nil {
 		return fmt.Sprintf("%q is not a schedule: %s; write five fields such as 30 2 * * *, or @daily", text, err)
 	}
 	if schedule.Next(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
-		return fmt.Sprintf("%q never comes", text)
+		return fmt.Sprintf("%q never fires", text)
 	}
 	return ""
 }

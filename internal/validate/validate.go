@@ -158,7 +158,7 @@ func addresses(at At, services []holdfast.Spec) {
 		s := &services[i]
 		for _, a := range s.Networks {
 			if other := by[a.IPv4]; other != nil && a.IPv4.IsValid() {
-				at.Key(section(s), s.Name, "networks", a.Network, "ipv4_address").bad("%s.%s has this address already", section(other), other.Name)
+				at.Key(section(s), s.Name, "networks", a.Network, "ipv4_address").bad("%s.%s already has this address", section(other), other.Name)
 			}
 			by[a.IPv4] = s
 		}

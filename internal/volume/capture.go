@@ -133,7 +133,7 @@ func (s *Store) checkRoom() error {
 		return fmt.Errorf("read free space of %s: %w", s.dir, err)
 	}
 	if reserve := min(int64(fs.Blocks)*fs.Bsize/20, 1<<30); int64(fs.Bavail)*fs.Bsize < reserve {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would stay free in %s: remove snapshots (holdfast volume snapshots) or add space", reserve>>20, s.dir)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "less than %d MiB would remain free in %s: remove snapshots (holdfast volume snapshots) or add space", reserve>>20, s.dir)
 	}
 	return nil
 }

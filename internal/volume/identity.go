@@ -41,7 +41,7 @@ func (s *Store) CheckPresent(name string) error {
 	case info.Matches(binding):
 		return nil
 	default:
-		problem = "holds another volume of that name"
+		problem = "holds a different volume with the same name"
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is missing: %s %s; %s", name, s.root(name), problem, binding.Remedy())
 }

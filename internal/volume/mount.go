@@ -38,14 +38,14 @@ var mountFlags = map[string]uintptr{
 // option.
 func parseOptions(v holdfast.Volume) (*options, error) {
 	if v.Driver != "" && v.Driver != "local" {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s: driver %q: only local is there", v.Name, v.Driver)
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "volume %s: driver %q: only the local driver is supported", v.Name, v.Driver)
 	}
 	if len(v.DriverOpts) == 0 {
 		return nil, nil
 	}
 	for key := range v.DriverOpts {
 		if !slices.Contains([]string{"type", "o", "device"}, key) {
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s: driver option %q: the local driver has type, o and device", v.Name, key)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s: driver option %q: the local driver supports only type, o and device", v.Name, key)
 		}
 	}
 	m := &options{fsType: v.DriverOpts["type"], device: v.DriverOpts["device"]}
@@ -63,7 +63,7 @@ func parseOptions(v holdfast.Volume) (*options, error) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s: driver option type is missing", v.Name)
 	}
 	if m.fsType == "none" && m.flags&unix.MS_BIND == 0 {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s: driver option type is none: o must have bind", v.Name)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "volume %s: driver option type is none: o must include bind", v.Name)
 	}
 	return m, nil
 }
@@ -137,7 +137,7 @@ func (m *options) explain(err error) error {
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return holdfast.Errorf(holdfast.ErrForbidden, "%s: %w", what, err)
 	case errors.Is(err, unix.EINVAL):
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s: the file system refuses these options: %w", what, err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s: the file system rejected these options: %w", what, err)
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENOTBLK):
 		return holdfast.Errorf(holdfast.ErrNotFound, "%s: %w", what, err)
 	}

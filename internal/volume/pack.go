@@ -181,7 +181,7 @@ func (s *Store) Import(ctx context.Context, name string, r io.Reader) error {
 	defer s.lock(name)() // users wait until the data is complete
 	if _, err := s.Inspect(name); !errors.Is(err, holdfast.ErrNotFound) {
 		if err == nil {
-			err = holdfast.Errorf(holdfast.ErrConflict, "volume %s exists; remove it first (holdfast volume rm %s), or import under another name", name, name)
+			err = holdfast.Errorf(holdfast.ErrConflict, "volume %s already exists; remove it first (holdfast volume rm %s), or import under another name", name, name)
 		}
 		return err
 	}
@@ -209,7 +209,7 @@ func unpack(ctx context.Context, r io.Reader, dir, base string) error {
 	var dirs []*tar.Header // their times are set last: writing entries changes them
 	for in := tar.NewReader(r); ; {
 		h, err := in.Next()
-		if err == io.EOF {
+		if err == io.EOF { //nolint:errorlint // a wrapped EOF is a broken stream, not the end of the archive
 			break
 		}
 		if err == nil {
@@ -219,7 +219,7 @@ func unpack(ctx context.Context, r io.Reader, dir, base string) error {
 			return holdfast.Errorf(holdfast.ErrInvalid, "read tar: %w", err)
 		}
 		if h.Name = filepath.Clean(h.Name); !filepath.IsLocal(h.Name) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "the tar names %q, which is outside of it", h.Name)
+			return holdfast.Errorf(holdfast.ErrInvalid, "tar entry %q is outside the archive root", h.Name)
 		}
 		if _, same := h.PAXRecords[sameRecord]; same {
 			err = linkSame(from, root, h)

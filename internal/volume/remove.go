@@ -52,7 +52,7 @@ func (s *Store) releaseOne(name, replica string) error {
 	case errors.Is(err, fs.ErrNotExist) || err == nil && len(info.Users) > 0:
 		return nil
 	case err != nil: // damaged; keep it, and List reports it
-		s.log.Warn("leave a damaged volume alone", "volume", name, "err", err)
+		s.log.Warn("skip damaged volume", "volume", name, "err", err)
 		return nil
 	case info.Replica != "":
 		return s.removeLocked(name)

@@ -171,7 +171,7 @@ func (s *Store) Snapshots(volume string) ([]Snapshot, error) {
 			continue
 		}
 		if err != nil {
-			s.log.Warn("leave out a damaged snapshot", "err", err)
+			s.log.Warn("skip damaged snapshot", "err", err)
 			continue
 		}
 		all = append(all, snap)

@@ -33,14 +33,14 @@ func BindSource(source, target string, create bool) error {
 	case !create:
 		return holdfast.Errorf(holdfast.ErrNotFound, "bind source %s does not exist on this node (create_host_path is off)", source)
 	case filepath.Base(source) == "docker.sock":
-		return holdfast.Errorf(holdfast.ErrNotFound, "socket %s does not exist: containers are Holdfast's here, and there is no Docker API", source)
+		return holdfast.Errorf(holdfast.ErrNotFound, "socket %s does not exist: Holdfast runs the containers on this node and has no Docker API", source)
 	case isSocket(source):
-		return holdfast.Errorf(holdfast.ErrNotFound, "socket %s does not exist: its program does not run on this node", source)
+		return holdfast.Errorf(holdfast.ErrNotFound, "socket %s does not exist: the program that creates it is not running on this node", source)
 	case isFile(source) && filepath.Ext(source) == filepath.Ext(target):
-		return holdfast.Errorf(holdfast.ErrNotFound, "file %s does not exist on this node: make it first, or a directory of that name if one is meant", source)
+		return holdfast.Errorf(holdfast.ErrNotFound, "file %s does not exist on this node: create it first, or create a directory with that name if you meant a directory", source)
 	}
 	if err := os.MkdirAll(source, 0o755); err != nil {
-		return fmt.Errorf("make bind source: %w", err)
+		return fmt.Errorf("create bind source: %w", err)
 	}
 	return nil
 }

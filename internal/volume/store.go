@@ -95,7 +95,7 @@ func Open(dir string, log *slog.Logger) (*Store, error) {
 func (s *Store) Clear() {
 	for _, path := range s.leftovers {
 		if err := RemoveTree(path); err != nil {
-			s.log.Warn("remove what is left of a volume", "path", path, "err", err)
+			s.log.Warn("remove volume leftovers", "path", path, "err", err)
 		}
 	}
 }
@@ -175,13 +175,13 @@ func (s *Store) Create(v holdfast.Volume) error {
 		return errOtherOptions(v.Name)
 	}
 	if err != nil {
-		return fmt.Errorf("make volume %s: %w", v.Name, err)
+		return fmt.Errorf("create volume %s: %w", v.Name, err)
 	}
 	return nil
 }
 
 func errOtherOptions(name string) error {
-	return holdfast.Errorf(holdfast.ErrConflict, "volume %s exists with other driver options; remove it first, or name another", name)
+	return holdfast.Errorf(holdfast.ErrConflict, "volume %s exists with other driver options; remove it first, or use another name", name)
 }
 
 // Acquire is like Ensure, and records that replica uses v until Release.
@@ -235,12 +235,12 @@ func (s *Store) ensureLocked(ctx context.Context, v holdfast.Volume, replica str
 			return "", err
 		}
 	case fresh && v.External:
-		return "", holdfast.Errorf(holdfast.ErrNotFound, "external volume %s is not on this node: make it with holdfast volume create %s, or bring its data in with holdfast volume import", v.Name, v.Name)
+		return "", holdfast.Errorf(holdfast.ErrNotFound, "external volume %s is not on this node: create it with holdfast volume create %s, or import its data with holdfast volume import", v.Name, v.Name)
 	case fresh:
 		err = s.create(Info{Name: v.Name, DriverOpts: v.DriverOpts, Labels: v.Labels, Replica: replica}, nil)
 	}
 	if err != nil {
-		return "", fmt.Errorf("make volume %s: %w", v.Name, err)
+		return "", fmt.Errorf("create volume %s: %w", v.Name, err)
 	}
 	if err := m.mount(ctx, s.data(v.Name)); err != nil {
 		err = fmt.Errorf("mount volume %s: %w", v.Name, err)
@@ -308,7 +308,7 @@ func (s *Store) read(name string) (Info, error) {
 	}
 	var info Info
 	if err := json.Unmarshal(text, &info); err != nil {
-		return Info{}, fmt.Errorf("%s is damaged: %w; its data is in %s: move that away, remove the volume's directory, and bring the data in again with holdfast volume import",
+		return Info{}, fmt.Errorf("%s is damaged: %w; its data is in %s: move the data elsewhere, remove the volume's directory, and import the data with holdfast volume import",
 			filepath.Join(s.root(name), infoFile), err, s.data(name))
 	}
 	info.Path = s.data(name)
@@ -333,7 +333,7 @@ func (s *Store) users(name string) ([]string, error) {
 func (s *Store) addUser(name, replica string) error {
 	f, err := os.Create(filepath.Join(s.root(name), usersDir, replica))
 	if err != nil {
-		return fmt.Errorf("note that replica %s uses volume %s: %w", replica, name, err)
+		return fmt.Errorf("record that replica %s uses volume %s: %w", replica, name, err)
 	}
 	return f.Close()
 }

@@ -123,7 +123,7 @@ func sameContent(a, b string) (bool, error) {
 // linkSame hard-links an unchanged file from base into root.
 func linkSame(base, root *os.Root, h *tar.Header) error {
 	if base == nil || h.Typeflag != tar.TypeReg {
-		return holdfast.Errorf(holdfast.ErrInvalid, "it is not in the tar, and there is no snapshot to take it from")
+		return holdfast.Errorf(holdfast.ErrInvalid, "it is not in the tar archive, and there is no base snapshot to copy it from")
 	}
 	f, err := base.OpenFile(h.Name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -131,7 +131,7 @@ func linkSame(base, root *os.Root, h *tar.Header) error {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return holdfast.Errorf(holdfast.ErrInvalid, "it is no regular file in the snapshot before")
+		return holdfast.Errorf(holdfast.ErrInvalid, "it is not a regular file in the base snapshot")
 	}
 	if parent := filepath.Dir(h.Name); parent != "." {
 		if err := root.MkdirAll(parent, 0o755); err != nil {
@@ -180,17 +180,17 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 		next.ID = snap.VolumeID
 	}
 	if err == nil {
-		_, err = s.setAsideLocked(info, "before the volume began anew")
+		_, err = s.setAsideLocked(info, "before the volume was recreated")
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("begin volume %s anew: %w", v.Name, err)
+		return fmt.Errorf("recreate volume %s: %w", v.Name, err)
 	}
 	var write func(dir string) error
 	if id != "" {
 		write = func(dir string) error { return copyTree(ctx, s.SnapshotPath(v.Name, id), dir) }
 	}
 	if err := s.create(next, write); err != nil {
-		return fmt.Errorf("begin volume %s anew: %w", v.Name, err)
+		return fmt.Errorf("recreate volume %s: %w", v.Name, err)
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func TestQuorumIsLostAndRecovered(t *testing.T) {
 		client := api.Dial(a.Socket())
 		defer client.Close()
 		if spaces, err := client.Sessions(t.Context()); err != nil || len(spaces) != 1 || len(spaces[0].Voters) != 3 {
-			return fmt.Errorf("%+v, %v", spaces, err)
+			return fmt.Errorf("%+v, %v", spaces, err) //nolint:errorlint // the error may be nil
 		}
 		return nil
 	})
@@ -149,7 +149,7 @@ func TestQuorumIsLostAndRecovered(t *testing.T) {
 	}
 	for _, n := range lost {
 		returning.Go(func() {
-			if log := runAgentToItsEnd(n); !strings.Contains(log, "was removed from the cluster") || strings.Contains(log, "agent runs") {
+			if log := runAgentToItsEnd(n); !strings.Contains(log, "was removed from the cluster") || strings.Contains(log, "agent started") {
 				t.Errorf("the former member %s must learn of its removal before it runs anything:\n%s", n.Name, log)
 			}
 		})

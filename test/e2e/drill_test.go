@@ -24,8 +24,8 @@ func TestDrillOfANode(t *testing.T) {
 		return append([]string{"drill", "web", "--on", node, "--for", "8s", "--url", "http://127.0.0.1/healthz"}, more...)
 	}
 	for want, args := range map[string][]string{
-		"with its replicas of shop/web? Nobody can answer": drill(victim.Name),
-		"is the one that answers":                          drill(on.Name, "--yes"),
+		"with its replicas of shop/web? Cannot prompt": drill(victim.Name),
+		"is serving this request":                      drill(on.Name, "--yes"),
 	} {
 		if out, err := on.inside(args...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, %s; want %q", args, err, out, want)

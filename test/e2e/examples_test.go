@@ -71,7 +71,7 @@ var examples = map[string]func(example){
 				}
 			}
 			if !refused {
-				return fmt.Errorf("none of 20 was refused, the last: %v", last)
+				return fmt.Errorf("none of 20 was refused, the last: %v", last) //nolint:errorlint // the error may be nil
 			}
 			return nil
 		})
@@ -98,7 +98,7 @@ var examples = map[string]func(example){
 			text, err := e.get(":18001/")
 			hosts[text] = true
 			if len(hosts) < 3 {
-				return fmt.Errorf("%v, %v", hosts, err)
+				return fmt.Errorf("%v, %v", hosts, err) //nolint:errorlint // the error may be nil
 			}
 			return nil
 		})
@@ -215,7 +215,7 @@ var examples = map[string]func(example){
 		e.wantResponse("/", map[string]string{"Host": "site.example", "If-Modified-Since": "Fri, 01 Jan 2100 00:00:00 GMT"}, 304, "")
 	},
 	"tokens": func(e example) {
-		e.wantResponse("/me", nil, 401, "needed here")
+		e.wantResponse("/me", nil, 401, "a token or API key is required")
 		resp, err := e.Client().Post("http://127.0.0.1/token?player=ada", "", nil)
 		if err != nil {
 			e.T.Fatal(err)

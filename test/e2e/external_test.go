@@ -40,9 +40,9 @@ func TestExternalEtcd(t *testing.T) {
 		}
 	}
 	refuse("has the state of another cluster", flags...)
-	refuse("look at --etcd-ca", flags[:4]...)
+	refuse("check --etcd-ca", flags[:4]...)
 	first.StopAgent()
-	if r := first.Try(first.Dir, "agent", "--data", first.DataDir(), "--run", t.TempDir()); r.Code == 0 || !strings.Contains(r.Err, "give --etcd "+url) {
+	if r := first.Try(first.Dir, "agent", "--data", first.DataDir(), "--run", t.TempDir()); r.Code == 0 || !strings.Contains(r.Err, "use --etcd "+url) {
 		t.Errorf("a member without --etcd: exit %d, %s", r.Code, r.Err)
 	}
 	first.StartAgain()

@@ -112,7 +112,7 @@ func TestForgedIdentitiesAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, line := range []string{
-		"refused a write", "refused a request", "refused the cluster's key", "refused a request for the state's own traffic",
+		"refused a write", "refused a request", "refused a request for the CA key", "refused an etcd peer request",
 		"refused a certificate", "refused a peer",
 	} {
 		if !strings.Contains(string(log), `msg="`+line+`"`) {

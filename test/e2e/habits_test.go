@@ -83,7 +83,7 @@ func (a app) play(transcript string) {
 			out, err := a.Command("env", "-C", a.dir, "PATH="+filepath.Dir(netlab.Binary(a.T))+":"+os.Getenv("PATH"), "HOLDFAST_SOCKET="+a.Socket(),
 				"NAS="+filepath.Join(a.RunDir(), "nas"), "timeout", "5m", "sh", "-c", command).CombinedOutput()
 			if err != nil || !want.Match(out) {
-				return fmt.Errorf("ended with %v, and printed\n%s\nwant\n%s", err, out, lines)
+				return fmt.Errorf("ended with %v, and printed\n%s\nwant\n%s", err, out, lines) //nolint:errorlint // the error may be nil
 			}
 			return nil
 		}

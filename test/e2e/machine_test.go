@@ -82,7 +82,7 @@ func TestContainersOnAStockMachine(t *testing.T) {
 	if got := a.mustIn("each", "get", "http://127.0.0.1:8080/note"); got != "kept" { // only the file's owner can read it
 		t.Errorf("who may only read the NAS reads %q", got)
 	}
-	if events := a.run("events"); strings.Count(events, "maps no ids") != 4 {
+	if events := a.run("events"); strings.Count(events, "does not support ID-mapped mounts") != 4 {
 		t.Errorf("events do not say that web and the two of each have no user namespace, nor db, whose network another shares:\n%s", events)
 	}
 	if got := a.mustIn("web", "lookup", "outside.example"); got != "192.0.2.1" {
@@ -228,7 +228,7 @@ func TestDNSPortConflict(t *testing.T) {
 	a := app{n, t.TempDir()}
 	a.write(serverApp(t, 1, `VERSION=one`, ""))
 	for _, command := range []string{"up", "doctor"} {
-		if r := a.Try(a.dir, command); !strings.Contains(r.Out+r.Err, "containers find no names") {
+		if r := a.Try(a.dir, command); !strings.Contains(r.Out+r.Err, "containers cannot resolve names") {
 			t.Errorf("%s ends with %d and says\n%s%s", command, r.Code, r.Out, r.Err)
 		}
 	}

@@ -103,7 +103,7 @@ func (s stock) install() {
 	if got := s.mustGet(":18001/"); !strings.HasPrefix(got, "hello from") {
 		s.t.Errorf("the published port answers %q", got)
 	}
-	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+	s.as("root", "holdfast doctor", 0, "the agent starts at boot")
 }
 
 // group has user ada follow the advice in the agent's permission error.
@@ -261,7 +261,7 @@ func (s stock) supervisor() {
 
 // purge checks that a purge leaves only the binary.
 func (s stock) purge() {
-	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the program itself is left")
+	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the binary was kept")
 	s.as("root", `! { pgrep -a holdfast; nft list table ip holdfast; findmnt -l | grep holdfast; getent group holdfast; find /etc -name '*holdfast*'
 		ls -d /sys/fs/cgroup/holdfast /var/lib/holdfast /run/holdfast; ip -o link | grep hf; } 2>/dev/null | grep .`, 0, "")
 }

@@ -263,7 +263,7 @@ func TestScaleInLosesNoSession(t *testing.T) {
 	}
 	each((*player).counts)
 
-	if r := a.Try(a.dir, "up", "--scale", "web=2"); r.Code != 2 || !strings.Contains(r.Err, "scales by its load") {
+	if r := a.Try(a.dir, "up", "--scale", "web=2"); r.Code != 2 || !strings.Contains(r.Err, "is autoscaled") {
 		t.Errorf("a number that would not count is not refused: %d, %s", r.Code, r.Err)
 	}
 	if plan := a.run("plan", "--force-recreate"); !strings.Contains(plan, "sessions of service web (500") { // plus failed first attempts

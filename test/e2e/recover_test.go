@@ -126,7 +126,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 		t.Errorf("recovered from a node that may only be cut off: %s%s", r.Out, r.Err)
 	}
 	left.run("node", "rm", home.Name)
-	if out := left.run("volume", "recover", "shop_data", "--dry-run"); !strings.Contains(out, "lost to it is what was written on node "+home.Name+" after") {
+	if out := left.run("volume", "recover", "shop_data", "--dry-run"); !strings.Contains(out, "this loses data written on node "+home.Name+" after") {
 		t.Errorf("what would be lost: %s", out)
 	}
 	begin := time.Now()
@@ -164,7 +164,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 				return nil
 			}
 		}
-		return fmt.Errorf("there are %+v, %v", all, err)
+		return fmt.Errorf("there are %+v, %v", all, err) //nolint:errorlint // the error may be nil
 	})
 	text, err := client.ExportVolume(t.Context(), "shop_data", aside.ID)
 	if err != nil {
@@ -192,7 +192,7 @@ func TestVolumeRecoversFromBackup(t *testing.T) {
 		t.Errorf("replica %s has become %s", now.ID, replicas[0].ID)
 	}
 	left.Eventually(time.Minute, "an event tells of it", func() error {
-		if events := left.run("events"); !strings.Contains(events, "is not the volume any more") {
+		if events := left.run("events"); !strings.Contains(events, "has an outdated copy of volume") {
 			return fmt.Errorf("there is %s", events)
 		}
 		return nil

@@ -91,7 +91,7 @@ func TestBadReleaseRollsBack(t *testing.T) {
 	for _, tc := range []struct{ name, env, reason string }{
 		{"exits at once", `VERSION=bad, EXIT=3`, "exited with code 3"},
 		{"never listens", `VERSION=bad, DEAF=1`, "connection refused"},
-		{"answers 500 to its health check", `VERSION=bad, UNHEALTHY=1`, "GET /healthz answered 500"},
+		{"answers 500 to its health check", `VERSION=bad, UNHEALTHY=1`, "GET /healthz returned 500"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			a := app{a.Node, a.dir}

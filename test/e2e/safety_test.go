@@ -145,7 +145,7 @@ func (l *safetyLab) copyVolume() {
 		}
 		return errors.New("there is no copy")
 	})
-	if p := l.predictions(safety.NodeLost)["copied"]; !strings.Contains(p.Lost, "what was written to shop_copied after") {
+	if p := l.predictions(safety.NodeLost)["copied"]; !strings.Contains(p.Lost, "data written to shop_copied after") {
 		l.T.Errorf("the copy does not count: %+v", p)
 	}
 }
@@ -189,7 +189,7 @@ func (l *safetyLab) compare(gateways []*netlab.Node, predicted map[string]safety
 	for service, p := range predicted {
 		asking.Go(func() error {
 			if err := l.store(gateways, service, "probe"); (err != nil) != p.Outage {
-				return fmt.Errorf("requests to %s end with %v, predicted %+v", service, err, p)
+				return fmt.Errorf("requests to %s end with %v, predicted %+v", service, err, p) //nolint:errorlint // the error may be nil
 			}
 			return nil
 		})
@@ -308,7 +308,7 @@ func (l *safetyLab) awaitDead() {
 	defer client.Close()
 	l.Eventually(time.Minute, "the node is dead", func() error {
 		if n, err := client.Node(l.T.Context(), l.victimID); err != nil || !n.Status.Dead() {
-			return fmt.Errorf("it is %q, %v", n.Status.Liveness, err)
+			return fmt.Errorf("it is %q, %v", n.Status.Liveness, err) //nolint:errorlint // the error may be nil
 		}
 		return nil
 	})

@@ -114,11 +114,11 @@ func TestNoSessionIsLostOnOneNode(t *testing.T) {
 	drill := func(path string) (string, error) {
 		return a.inside("drill", "web", "--url", "http://127.0.0.1"+path)
 	}
-	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, " failed 0;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "lost 0 of 1 session that it watched") {
+	if out, err := drill("/healthz"); err != nil || !strings.Contains(out, ", 0 failed;") || !strings.Contains(out, "; replaced after ") || !strings.Contains(out, "lost 0 of 1 session tracked") {
 		t.Errorf("the drill: %v, %s", err, out)
 	}
 	v.buys("tea")
-	if out, err := drill("/none"); err == nil || !strings.Contains(err.Error(), "so nothing was") {
+	if out, err := drill("/none"); err == nil || !strings.Contains(err.Error(), "is already failing") {
 		t.Errorf("a drill of what cannot be had: %v, %s", err, out)
 	}
 	a.KillAgent()
@@ -135,7 +135,7 @@ func TestNoSessionIsLostOnOneNode(t *testing.T) {
 	v.buys("tea")
 	a.write(strings.Replace(shop(t, "web", 2), "max_bytes: 64m", "max_keys: 1", 1))
 	for _, command := range []string{"up", "ps"} {
-		if r := a.Try(a.dir, command); !strings.Contains(r.Out+r.Err, "web: its sessions have 100 % of their max_keys: new ones are refused\n") {
+		if r := a.Try(a.dir, command); !strings.Contains(r.Out+r.Err, "web: its sessions use 100 % of their max_keys: new ones are refused\n") {
 			t.Errorf("%s does not say that the store is full:\n%s%s", command, r.Out, r.Err)
 		}
 	}
@@ -184,7 +184,7 @@ func (a app) threeKeepSessions() (leader string) {
 		defer client.Close()
 		all, err := client.Sessions(a.T.Context())
 		if err != nil || len(all) != 1 || len(all[0].Voters) != 3 || all[0].Leader == "" {
-			return fmt.Errorf("%+v, %v", all, err)
+			return fmt.Errorf("%+v, %v", all, err) //nolint:errorlint // the error may be nil
 		}
 		leader = all[0].Leader
 		return nil

@@ -105,7 +105,7 @@ func TestAClusterIsUpgraded(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.underLoadAt(s.Nodes, 50, "/slow?ms=20", func() {
-		if r := a.Try(a.dir, "cluster", "upgrade", "--binary", broken); r.Code == 0 || !strings.Contains(r.Err, "does not say its version") {
+		if r := a.Try(a.dir, "cluster", "upgrade", "--binary", broken); r.Code == 0 || !strings.Contains(r.Err, "does not report its version") {
 			t.Errorf("a broken program: exit %d, %s", r.Code, r.Err)
 		}
 		a.writing(s.Nodes, url, func() {
@@ -159,7 +159,7 @@ func TestFailedUpgradeRollsBack(t *testing.T) {
 	var before, after api.ClusterView
 	a.runJSON(&before, "cluster", "status")
 	a.underLoadAt([]*netlab.Node{n}, 50, "/", func() {
-		if r := a.Try(a.dir, "upgrade", "--binary", bad); r.Code == 0 || !strings.Contains(r.Err, "does not work there, and the node is back at") {
+		if r := a.Try(a.dir, "upgrade", "--binary", bad); r.Code == 0 || !strings.Contains(r.Err, "the new binary failed, and the node rolled back to") {
 			t.Errorf("exit %d, %s", r.Code, r.Err)
 		}
 	})

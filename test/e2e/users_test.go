@@ -90,7 +90,7 @@ func TestRemoteUserRoles(t *testing.T) {
 	write(other, strings.Replace(strings.Replace(compose, "name: shop", "name: blog", 1), "path: /,", "path: /blog,", 1))
 	l.forbidden("it needs the role deployer", dir, "--context", "vic", "up")
 	l.ok(dir, "--context", "dan", "up")
-	l.forbidden("it is of another app", other, "--context", "dan", "up")
+	l.forbidden("it belongs to another app", other, "--context", "dan", "up")
 	l.ok(other, "--context", "ada", "up")
 	if body, err := getFrom(l.Node, first, "/"); err != nil {
 		t.Errorf("what dan deployed answers %q, %v", body, err)
@@ -109,7 +109,7 @@ func TestRemoteUserRoles(t *testing.T) {
 
 	// Select a node by address. Workers do not serve users.
 	l.ok(dir, "--context", "dan", "--node", fmt.Sprintf("%s:7443", first.Address()), "ps")
-	if _, errs, code := l.try(dir, "--context", "dan", "--node", fmt.Sprintf("%s:7443", second.Address()), "ps"); code != 5 || !strings.Contains(errs, "ask a member") {
+	if _, errs, code := l.try(dir, "--context", "dan", "--node", fmt.Sprintf("%s:7443", second.Address()), "ps"); code != 5 || !strings.Contains(errs, "connect to a member") {
 		t.Errorf("a node without the state: exit %d, %s", code, errs)
 	}
 

@@ -89,7 +89,7 @@ func Binary(t TB) string {
 
 func cleanBinary() {
 	if built != "" {
-		os.RemoveAll(filepath.Dir(built))
+		os.RemoveAll(filepath.Dir(built)) //nolint:errcheck // best-effort cleanup
 	}
 }
 

@@ -66,7 +66,7 @@ func BootMachine(t TB, suite string) *Machine {
 		}
 		qemu.Process.Kill() //nolint:errcheck // it may be gone already
 		qemu.Wait()         //nolint:errcheck // killed
-		os.RemoveAll(run)
+		os.RemoveAll(run)   //nolint:errcheck // best-effort cleanup
 	})
 	m.connect()
 	return m

@@ -114,6 +114,6 @@ func (p *program) TempDir() string {
 	if err != nil {
 		p.Fatal(err)
 	}
-	p.Cleanup(func() { os.RemoveAll(dir) })
+	p.Cleanup(func() { os.RemoveAll(dir) }) //nolint:errcheck // best-effort cleanup
 	return dir
 }

@@ -21,7 +21,7 @@ func TestFindsPlantedBugs(t *testing.T) {
 		{"does not see that nodes are drained", notDrained, "which is drained"},
 		{"forgets which addresses are used", noAddresses, "has address"},
 		{"does not see that replicas failed", noFailures, "at rest"},
-		{"takes stopping for stopped", stoppingIsStopped, "has not ended"},
+		{"takes stopping for stopped", stoppingIsStopped, "was created before"},
 		{"does not know of the replicas it made last", noUnreported, "has address"},
 		{"takes a suspicion for a vote", suspectIsDead, "two owners"},
 	}

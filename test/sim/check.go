@@ -81,7 +81,7 @@ func checkCounts(before, after *store.Snapshot, svc *holdfast.Service, rel *hold
 		return nil // the set of eligible nodes can change meanwhile
 	}
 	if now.ready < least && now.ready < was.ready {
-		return fmt.Errorf("%d slots were ready, %d are left; the least is %d", was.ready, now.ready, least)
+		return fmt.Errorf("%d slots were ready, %d are left; the minimum is %d", was.ready, now.ready, least)
 	}
 	return nil
 }
@@ -155,10 +155,10 @@ func checkNew(before, after *store.Snapshot) error {
 			continue
 		}
 		if slices.Contains(drained(before), r.Node) && !hasData(before, r) {
-			return fmt.Errorf("%s was made on node %s, which is drained and has none of its data", id, r.Node)
+			return fmt.Errorf("%s was created on node %s, which is drained and has none of its data", id, r.Node)
 		}
 		if after.NodeStatus(r.Node).Dead() {
-			return fmt.Errorf("%s was made on node %s, which is dead", id, r.Node)
+			return fmt.Errorf("%s was created on node %s, which is dead", id, r.Node)
 		}
 		rel, ok := after.ReleaseOfReplica(r)
 		if !ok || rel.Spec.Update.Order != "stop-first" || rel.Spec.Mode == holdfast.Job {
@@ -167,7 +167,7 @@ func checkNew(before, after *store.Snapshot) error {
 		for other, o := range before.Replicas.All("") {
 			st, reported := before.Statuses.Get(other)
 			if o.Service == r.Service && o.Slot == r.Slot && (!reported || !st.State.Ended()) && !after.NodeStatus(o.Node).Dead() {
-				return fmt.Errorf("%s was made while %s has not ended", id, other)
+				return fmt.Errorf("%s was created before %s stopped", id, other)
 			}
 		}
 	}

@@ -86,7 +86,7 @@ func (s *Sim) outage() {
 
 // heal removes all partitions and starts the agents that are down.
 func (s *Sim) heal() {
-	s.trace("all is mended")
+	s.trace("all faults healed")
 	clear(s.net.cut)
 	for _, n := range s.nodes {
 		if n.down {

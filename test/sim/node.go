@@ -116,7 +116,7 @@ func (n *node) injectFault(s *Sim) {
 	running := slices.DeleteFunc(slices.Clone(n.tasks), func(t *task) bool { return !t.runs() })
 	switch k := s.random.IntN(10); {
 	case k < 1 || n.down:
-		s.trace("node %s: another agent", n.id)
+		s.trace("node %s: agent restarted", n.id)
 		n.startAgent(s)
 	case k < 2:
 		s.trace("node %s: agent down", n.id)

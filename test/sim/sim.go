@@ -194,13 +194,13 @@ func compare(got, want []plan.Action, next, wantNext time.Time) error {
 		case i < len(want) && want[i].Reason == plan.Rebalance: // a rebalance may wait for the next full plan, and later actions depend on it
 			return nil
 		case i >= len(got):
-			return fmt.Errorf("a look at what changed alone misses %v", want[i])
+			return fmt.Errorf("the incremental plan misses %v", want[i])
 		case i >= len(want) || got[i].String() != want[i].String():
-			return fmt.Errorf("a look at what changed alone comes to %v", got[i])
+			return fmt.Errorf("the incremental plan has the extra action %v", got[i])
 		}
 	}
 	if !next.Equal(wantNext) {
-		return fmt.Errorf("a look at what changed alone is to be repeated at %v, not %v", next, wantNext)
+		return fmt.Errorf("the incremental plan's next deadline is %v, not %v", next, wantNext)
 	}
 	return nil
 }
@@ -256,7 +256,7 @@ type faultyKV struct {
 	last  int64 // revision of the newest commit
 }
 
-var errLostAnswer = errors.New("the answer is lost")
+var errLostAnswer = errors.New("the response was lost")
 
 func (kv *faultyKV) Commit(ctx context.Context, conditions []store.Condition, ops []store.Op) (int64, error) {
 	var err error
@@ -282,7 +282,7 @@ func (kv *faultyKV) Commit(ctx context.Context, conditions []store.Condition, op
 func (s *Sim) fault() error {
 	switch n := s.random.IntN(100); {
 	case n < 3:
-		return holdfast.Errorf(holdfast.ErrUnavailable, "the store is away")
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the store is unavailable")
 	case n < 6:
 		return errLostAnswer
 	case n < 16: // a concurrent write wins

@@ -80,7 +80,7 @@ func withPlayer(t tokens, next func(http.ResponseWriter, *http.Request, string))
 		token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 		if !ok {
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			fail(w, http.StatusUnauthorized, "send Authorization: Bearer <token>; POST /token gives one")
+			fail(w, http.StatusUnauthorized, "send Authorization: Bearer <token>; POST /token issues one")
 			return
 		}
 		player, err := t.verify(token)
@@ -103,7 +103,7 @@ func read(w http.ResponseWriter, r *http.Request, into any) bool {
 func answer(w http.ResponseWriter, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	if err := json.NewEncoder(w).Encode(v); err != nil {
-		slog.Warn("write answer", "err", err)
+		slog.Warn("write response", "err", err)
 	}
 }
 

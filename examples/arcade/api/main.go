@@ -25,7 +25,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
 	if err := run(ctx); err != nil {
-		slog.Error("api ends", "err", err)
+		slog.Error("api failed", "err", err)
 		os.Exit(1)
 	}
 }
@@ -56,7 +56,7 @@ func run(ctx context.Context) error {
 		defer cancel()
 		server.Shutdown(grace) //nolint:errcheck // the process ends next
 	}()
-	slog.Info("api listens", "addr", server.Addr, "replica", host)
+	slog.Info("api listening", "addr", server.Addr, "replica", host)
 	if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve: %w", err)
 	}

@@ -30,7 +30,7 @@ type state struct {
 
 var errLost = errors.New("the room has another owner")
 
-func (k *keeper) ask(ctx context.Context, method, room, what, epoch string, body []byte) (*http.Response, []byte, error) {
+func (k *keeper) ask(ctx context.Context, method, room, what, epoch string, body []byte) (http.Header, []byte, error) {
 	req, err := http.NewRequestWithContext(ctx, method, k.url+"/v1/sessions/"+url.PathEscape(room)+what, bytes.NewReader(body))
 	if err != nil {
 		return nil, nil, err
@@ -51,15 +51,15 @@ func (k *keeper) ask(ctx context.Context, method, room, what, epoch string, body
 	case resp.StatusCode >= 300:
 		return nil, nil, fmt.Errorf("%s: %s", resp.Status, data)
 	}
-	return resp, data, nil
+	return resp.Header, data, nil
 }
 
 func (k *keeper) claim(ctx context.Context, room string) (*state, error) {
-	resp, data, err := k.ask(ctx, http.MethodPost, room, "/claim", "", nil)
+	header, data, err := k.ask(ctx, http.MethodPost, room, "/claim", "", nil)
 	if err != nil {
 		return nil, err
 	}
-	return &state{resp.Header.Get("Holdfast-Epoch"), data}, nil
+	return &state{header.Get("Holdfast-Epoch"), data}, nil
 }
 
 func (k *keeper) save(ctx context.Context, room, epoch string, data []byte) error {

@@ -88,7 +88,7 @@ func (a *arena) join(w http.ResponseWriter, r *http.Request) {
 		case <-ctx.Done():
 			return
 		case <-room.over:
-			conn.Close(websocket.StatusServiceRestart, "the room has another owner") //nolint:errcheck // it is closed either way
+			conn.Close(websocket.StatusServiceRestart, "the room has another owner")
 			return
 		case scene := <-p.scenes:
 			writing, done := context.WithTimeout(ctx, 5*time.Second)

@@ -186,11 +186,11 @@ func (r *room) step() (data, show []byte, empty bool) {
 	r.changed = false
 	data, err := json.Marshal(r.world)
 	if err != nil {
-		log.Fatalf("a world that cannot be written: %v", err)
+		log.Fatalf("encode world: %v", err)
 	}
 	show, err = json.Marshal(scene{r.world, r.host, r.epoch})
 	if err != nil {
-		log.Fatalf("a scene that cannot be written: %v", err)
+		log.Fatalf("encode scene: %v", err)
 	}
 	return data, show, empty
 }

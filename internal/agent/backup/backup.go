@@ -149,7 +149,7 @@ func (k *Manager) take(ctx context.Context, snap *store.Snapshot, d policy.Job) 
 	}
 	if err != nil {
 		if !k.backingOff(name) {
-			k.failed(ctx, d, fmt.Errorf("take it: %w", err))
+			k.failed(ctx, d, fmt.Errorf("take snapshot: %w", err))
 		}
 		return
 	}
@@ -199,7 +199,7 @@ func (k *Manager) due(snap *store.Snapshot, d policy.Job, info volume.Info, last
 func (k *Manager) rotate(name, identity string, keep int, spare string) {
 	all, err := k.Volumes.Snapshots(name)
 	if err != nil {
-		k.Log.Warn("forget snapshots", "volume", name, "err", err)
+		k.Log.Warn("prune snapshots", "volume", name, "err", err)
 		return
 	}
 	all = slices.DeleteFunc(all, func(s volume.Snapshot) bool { return !s.Scheduled || s.VolumeID != identity })
@@ -208,7 +208,7 @@ func (k *Manager) rotate(name, identity string, keep int, spare string) {
 			continue
 		}
 		if err := k.Volumes.RemoveSnapshot(s.Volume, s.ID); err != nil {
-			k.Log.Warn("forget a snapshot", "volume", s.Volume, "snapshot", s.ID, "err", err)
+			k.Log.Warn("remove snapshot", "volume", s.Volume, "snapshot", s.ID, "err", err)
 		}
 	}
 }
@@ -279,7 +279,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stalledFor, func() {
-		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "nothing came for %v", stalledFor))
+		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "no data received for %v", stalledFor))
 	})
 	defer stalled.Stop()
 	from := "https://" + b.Node + Path + "/" + url.PathEscape(b.Volume) + "/" + url.PathEscape(b.Snapshot)
@@ -300,7 +300,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	case http.StatusNotFound:
 		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrNotFound, "it has no such snapshot")
 	default:
-		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it answers %s", resp.Status)
+		return volume.Snapshot{}, holdfast.Errorf(holdfast.ErrUnavailable, "it responded with %s", resp.Status)
 	}
 	snap := volume.Snapshot{
 		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Reason: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
@@ -330,17 +330,17 @@ func (k *Manager) setAside(ctx context.Context, snap *store.Snapshot, h *holdfas
 	}
 	var kept volume.Snapshot
 	if err == nil {
-		kept, err = k.Volumes.SetAside(h.Volume, "set aside: the volume began anew on node "+snap.NodeName(h.Node))
+		kept, err = k.Volumes.SetAside(h.Volume, "set aside: the volume was recreated on node "+snap.NodeName(h.Node))
 	}
 	if err != nil {
 		k.Log.Warn("set a volume aside", "volume", h.Volume, "err", err)
 		return
 	}
-	text := "there was nothing in it"
+	text := "it was empty"
 	if kept.ID != "" {
 		text = "kept as " + h.Volume + "@" + kept.ID
 	}
-	text = fmt.Sprintf("what node %s had of volume %s is not the volume any more, since it began anew on node %s: %s", snap.NodeName(k.Node), h.Volume, snap.NodeName(h.Node), text)
+	text = fmt.Sprintf("node %s has an outdated copy of volume %s, which was recreated on node %s: %s", snap.NodeName(k.Node), h.Volume, snap.NodeName(h.Node), text)
 	k.Log.Warn(text)
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
 		tx.Event(holdfast.Event{Type: holdfast.VolumeSetAside, App: plan.AppOfVolume(snap, h.Volume), Node: k.Node, Message: text})
@@ -411,6 +411,6 @@ func (k *Manager) update(ctx context.Context, change func(*store.Snapshot, *stor
 	defer cancel()
 	err := k.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error { change(snap, tx); return nil })
 	if err != nil {
-		k.Log.Warn("write down what is kept of volumes", "err", err)
+		k.Log.Warn("record volume snapshot status", "err", err)
 	}
 }

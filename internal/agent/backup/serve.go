@@ -22,14 +22,14 @@ func (k *Manager) send(w http.ResponseWriter, r *http.Request, node string) {
 	name, id := r.PathValue("volume"), r.PathValue("snapshot")
 	if !k.isHolder(name, node) {
 		k.Log.Warn("refused a snapshot", "peer", node, "volume", name)
-		http.Error(w, "this node is to hold no copy of it", http.StatusForbidden)
+		http.Error(w, "the requesting node is not assigned a copy of this volume", http.StatusForbidden)
 		return
 	}
 	var base time.Time
 	if text := r.URL.Query().Get(baseInQuery); text != "" {
 		var err error
 		if base, err = time.Parse(time.RFC3339Nano, text); err != nil {
-			http.Error(w, "base is no time", http.StatusBadRequest)
+			http.Error(w, "base is not a valid time", http.StatusBadRequest)
 			return
 		}
 	}

@@ -214,7 +214,7 @@ func (p *Sender) extendForRestart(ctx context.Context, why error) {
 		select {
 		case <-renewed:
 		case <-ctx.Done():
-			p.Log.Warn("stretch the lease over the agent's absence: too few members answer")
+			p.Log.Warn("extend the lease to cover the agent's restart: too few members responded")
 			return
 		}
 		p.mu.Lock()
@@ -379,7 +379,7 @@ func (p *Sender) confirm(ctx context.Context, lease time.Duration) {
 	p.mu.Unlock()
 	if p.Remember != nil && epoch != p.remembered {
 		if err := p.Remember(&holdfast.NodeStatus{Node: p.Node, Epoch: epoch, Witnesses: witnesses}); err != nil {
-			p.Log.Warn("remember epoch", "epoch", epoch, "err", err)
+			p.Log.Warn("save epoch", "epoch", epoch, "err", err)
 			return
 		}
 		p.remembered = epoch
@@ -444,7 +444,7 @@ func (p *Sender) stream(ctx context.Context, member string, queue <-chan livenes
 		case b := <-queue:
 			conn.SetDeadline(time.Now().Add(liveness.DefaultLease)) //nolint:errcheck // the write tells
 			if _, err := conn.Write(b.Append(nil)); err != nil {
-				return fmt.Errorf("send beat to member %s: %w", member, err)
+				return fmt.Errorf("send heartbeat to member %s: %w", member, err)
 			}
 		}
 	}

@@ -55,7 +55,7 @@ func (n *Node) Enabled() bool {
 // ErrInvalid if the profile is not loaded.
 func (n *Node) Check(profile string) error {
 	if !n.Enabled() {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "AppArmor profile %q: AppArmor is off on this node", profile)
+		return holdfast.Errorf(holdfast.ErrUnsupported, "AppArmor profile %q: AppArmor is disabled on this node", profile)
 	}
 	has, err := n.has(profile)
 	if err == nil && !has {

@@ -7,6 +7,7 @@
 package archive
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -58,7 +59,7 @@ func relative(name string) string {
 }
 
 func notFound(name string, err error) error {
-	if err == unix.ENOENT || err == unix.ENOTDIR {
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
 		return holdfast.Errorf(holdfast.ErrNotFound, "%s: %w", name, err)
 	}
 	return fmt.Errorf("%s: %w", name, err)

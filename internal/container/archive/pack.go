@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -137,7 +138,7 @@ func (p *packer) addDir(fd int, name string) error {
 	slices.Sort(entries)
 	for _, entry := range entries {
 		child, err := unix.Openat(fd, entry, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-		if err == unix.ENOENT {
+		if errors.Is(err, unix.ENOENT) {
 			continue // deleted in the meantime
 		}
 		if err != nil {

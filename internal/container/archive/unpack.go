@@ -82,7 +82,7 @@ func (u *unpacker) entry(h *tar.Header) error {
 	case tar.TypeXGlobalHeader:
 		return nil
 	default:
-		return holdfast.Errorf(holdfast.ErrUnsupported, "devices are not copied")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "device files cannot be copied")
 	}
 	return u.attributes(parent, base, h)
 }
@@ -91,7 +91,7 @@ func (u *unpacker) entry(h *tar.Header) error {
 func (u *unpacker) inside(name string) (string, error) {
 	full := path.Join(u.dir, name)
 	if full != u.dir && u.dir != "/" && len(full) > len(u.dir) && full[:len(u.dir)+1] != u.dir+"/" || len(full) < len(u.dir) {
-		return "", holdfast.Errorf(holdfast.ErrInvalid, "name leads out of %s", u.dir)
+		return "", holdfast.Errorf(holdfast.ErrInvalid, "path escapes %s", u.dir)
 	}
 	return full, nil
 }
@@ -119,7 +119,7 @@ func (u *unpacker) mkdirs(dir string) (int, error) {
 // replace calls make to create an entry, removing any existing non-directory of that name.
 func replace(parent int, base string, make func() error) error {
 	err := make()
-	if err != unix.EEXIST {
+	if !errors.Is(err, unix.EEXIST) {
 		return err
 	}
 	if err := unix.Unlinkat(parent, base, 0); err != nil {

@@ -20,7 +20,7 @@ import (
 // Adopt permanently makes this process the subreaper of its descendants.
 func Adopt() error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("become reaper of orphans: %w", err)
+		return fmt.Errorf("become child subreaper: %w", err)
 	}
 	return nil
 }

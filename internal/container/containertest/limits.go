@@ -122,7 +122,7 @@ func testUnknownField(h *harness) {
 		_, err := h.rt.Start(h.Context(), h.spec([]string{"sleep"}, change))
 		if err == nil {
 			h.Errorf("%s was ignored", name)
-		} else if kind := holdfast.KindOf(err); kind != holdfast.ErrInvalid && kind != holdfast.ErrUnsupported {
+		} else if kind := holdfast.KindOf(err); !errors.Is(kind, holdfast.ErrInvalid) && !errors.Is(kind, holdfast.ErrUnsupported) {
 			h.Errorf("%s: kind %v of %v", name, kind, err)
 		} else if strings.TrimSpace(err.Error()) == "" {
 			h.Errorf("%s: an error without words", name)

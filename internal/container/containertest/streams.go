@@ -1,6 +1,7 @@
 package containertest
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -234,7 +235,7 @@ func testExec(h *harness) {
 	if strings.Contains(h.log(id), "to out") {
 		h.Error("the output of exec is in the container's log")
 	}
-	if _, err := h.rt.Exec(h.Context(), id, container.ExecSpec{}); holdfast.KindOf(err) != holdfast.ErrInvalid {
+	if _, err := h.rt.Exec(h.Context(), id, container.ExecSpec{}); !errors.Is(holdfast.KindOf(err), holdfast.ErrInvalid) {
 		h.Errorf("exec of nothing: %v", err)
 	}
 }

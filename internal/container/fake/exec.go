@@ -101,7 +101,7 @@ func (p *process) Resize(rows, cols uint16) error { return nil }
 func (p *process) Signal(sig syscall.Signal) error {
 	select {
 	case <-p.done:
-		return holdfast.Errorf(holdfast.ErrNotFound, "the process ended")
+		return holdfast.Errorf(holdfast.ErrNotFound, "the process has exited")
 	default:
 	}
 	if sig == syscall.SIGKILL {

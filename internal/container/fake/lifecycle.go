@@ -36,7 +36,7 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 	}
 	defer r.m.mu.Unlock()
 	if r.m.boxes[spec.ID] != nil {
-		return container.Status{}, holdfast.Errorf(holdfast.ErrConflict, "container %s exists", spec.ID)
+		return container.Status{}, holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
 	}
 	return r.m.runLocked(sandbox, spec, behave)
 }
@@ -52,7 +52,7 @@ func (m *machine) takeLocked(spec container.Spec) (container.Sandbox, error) {
 	case spec.ID == "":
 		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrInvalid, "container has no ID")
 	case m.boxes[spec.ID] != nil:
-		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrConflict, "container %s exists", spec.ID)
+		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
 	case spec.OCI == nil || spec.OCI.Process == nil || len(spec.OCI.Process.Args) == 0:
 		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrInvalid, "container %s has no command", spec.ID)
 	}

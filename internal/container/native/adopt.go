@@ -22,7 +22,7 @@ import (
 // adopt takes over the previous runtime's sandboxes and containers, and removes orphaned resources.
 func (r *Runtime) adopt() error {
 	if err := r.fdStore.adopt(); err != nil {
-		return fmt.Errorf("adopt vault: %w", err)
+		return fmt.Errorf("adopt descriptor store: %w", err)
 	}
 	if err := r.adoptBoxes(); err != nil {
 		return fmt.Errorf("adopt sandboxes: %w", err)
@@ -62,12 +62,12 @@ func (r *Runtime) adoptContainers() error {
 		}
 		rec, err := readRecord(filepath.Join(r.boxDir(e.Name()), recordFile))
 		if err != nil { // a crash during start or removal
-			r.cfg.Log.Info("drop what is no container", "dir", e.Name(), "reason", err)
+			r.cfg.Log.Info("remove directory without a valid container record", "dir", e.Name(), "reason", err)
 			r.removeAll(r.boxDir(e.Name()))
 			continue
 		}
 		if rec.Boot != r.cfg.BootID && rec.Status.Phase != container.Exited { // lost in a reboot, so there is no exit to report
-			r.cfg.Log.Info("drop what was lost with the machine's power", "container", rec.Status.ID)
+			r.cfg.Log.Info("remove container lost in a reboot", "container", rec.Status.ID)
 			r.removeAll(r.boxDir(e.Name()))
 			continue
 		}
@@ -93,7 +93,7 @@ func (r *Runtime) adoptContainer(rec *record) error {
 	}
 	fd, err := r.findProcess(rec)
 	if err != nil {
-		r.cfg.Log.Warn("container ended unseen", "container", c.id, "reason", err)
+		r.cfg.Log.Warn("container exited while unsupervised", "container", c.id, "reason", err)
 		return r.markLost(c)
 	}
 	if c.cgroup.frozen() {
@@ -139,7 +139,7 @@ func (r *Runtime) removeLayer(c *ctr) {
 // removeAll removes path and only logs errors: a leftover file wastes space but breaks nothing.
 func (r *Runtime) removeAll(path string) {
 	if err := os.RemoveAll(path); err != nil {
-		r.cfg.Log.Warn("remove what a container left", "err", err)
+		r.cfg.Log.Warn("remove container leftovers", "err", err)
 	}
 }
 

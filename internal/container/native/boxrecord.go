@@ -51,7 +51,7 @@ func (r *Runtime) makeBoxDirs(b *box) error {
 	pipes := r.pipeDir(b.sandbox.ID)
 	for _, dir := range []string{r.boxDir(b.sandbox.ID), pipes} {
 		if err := os.Mkdir(dir, 0o700); err != nil {
-			return fmt.Errorf("make directory of sandbox: %w", err)
+			return fmt.Errorf("create sandbox directory: %w", err)
 		}
 	}
 	for _, name := range []string{"stdout", "stderr"} {
@@ -67,7 +67,7 @@ func (r *Runtime) makeUpper(b *box) error {
 	for _, name := range []string{"upper", "work"} {
 		dir := filepath.Join(r.boxDir(b.sandbox.ID), name)
 		if err := os.Mkdir(dir, 0o755); err != nil {
-			return fmt.Errorf("make writable layer: %w", err)
+			return fmt.Errorf("create writable layer: %w", err)
 		}
 	}
 	owner := int(b.sandbox.UIDs)
@@ -115,7 +115,7 @@ func (r *Runtime) openBox(file string) (*box, error) {
 		return nil, fmt.Errorf("decode sandbox: %w", err)
 	}
 	if rec.Version != boxVersion || rec.Boot != r.cfg.BootID {
-		return nil, errors.New("sandbox of another boot or version")
+		return nil, errors.New("sandbox is from a different boot or version")
 	}
 	b := &box{sandbox: rec.Sandbox, mounts: rec.Mounts, mnt: -1, child: &child{children: r.cfg.Children, pid: rec.PID, pidfd: -1, ctl: -1}}
 	err = r.connectBox(b, rec)
@@ -169,7 +169,7 @@ func openProcess(pid int, startTime uint64) (int, error) {
 	}
 	if stat, err := pidfd.ReadStat(pid); err != nil || stat.StartTime != startTime {
 		unix.Close(fd)
-		return -1, fmt.Errorf("process %d is another one by now", pid)
+		return -1, fmt.Errorf("PID %d has been reused by another process", pid)
 	}
 	return fd, nil
 }

@@ -122,7 +122,7 @@ func (c *cgroup) oomKills() uint64 {
 func (c *cgroup) stats(now time.Time) (container.Stats, error) {
 	s, err := c.manager.GetStats()
 	if err != nil {
-		return container.Stats{}, fmt.Errorf("read use of resources: %w", err)
+		return container.Stats{}, fmt.Errorf("read resource usage: %w", err)
 	}
 	out := container.Stats{
 		Time:       now,

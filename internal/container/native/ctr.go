@@ -138,7 +138,7 @@ func (r *Runtime) started(s *starting) container.Status {
 	r.background.Go(func() {
 		err := c.proc.Use(func(fd int) error { return r.fdStore.put(s.slots.Process, fd) })
 		if err != nil {
-			r.cfg.Log.Warn("keep process", "container", c.id, "err", err)
+			r.cfg.Log.Warn("store process descriptor", "container", c.id, "err", err)
 		}
 		s.close()
 		s.box.close()
@@ -170,7 +170,7 @@ func (s *starting) abort() {
 	}
 	r.discard(s.box)
 	if err := r.fdStore.drop(s.slots.list()...); err != nil {
-		r.cfg.Log.Warn("empty vault", "container", s.spec.ID, "err", err)
+		r.cfg.Log.Warn("clear descriptor store", "container", s.spec.ID, "err", err)
 	}
 	r.dropImage(s.image)
 	r.mu.Lock()
@@ -195,7 +195,7 @@ func (r *Runtime) await(c *ctr) {
 	}
 	r.cfg.Children.Remove(c.state.PID)
 	if err := c.cgroup.killAll(); err != nil {
-		r.cfg.Log.Warn("kill what the container left", "container", c.id, "err", err)
+		r.cfg.Log.Warn("kill the container's remaining processes", "container", c.id, "err", err)
 	}
 	oom := c.cgroup.oomKills() > 0
 	c.io.finish()
@@ -223,7 +223,7 @@ func (r *Runtime) release(c *ctr) {
 	}
 	c.proc.Close()
 	if err := r.fdStore.drop(c.record.Slots.list()...); err != nil {
-		r.cfg.Log.Warn("empty vault", "container", c.id, "err", err)
+		r.cfg.Log.Warn("clear descriptor store", "container", c.id, "err", err)
 	}
 	r.ids.drop(c.status().Sandbox.UIDs)
 	r.dropImage(c.image)

@@ -55,12 +55,12 @@ func populateDev(root rooted, mounts []*detachedMount, extra []specs.LinuxDevice
 		}
 		err := makeNode(dev, d.name, unix.S_IFCHR|0o666, d.major, d.minor, root.owner, root.owner)
 		if err != nil {
-			return fmt.Errorf("make device /dev/%s: %w", d.name, err)
+			return fmt.Errorf("create device /dev/%s: %w", d.name, err)
 		}
 	}
 	for _, l := range defaultLinks {
 		if err := unix.Symlinkat(l[1], dev, l[0]); err != nil && err != unix.EEXIST {
-			return fmt.Errorf("make link /dev/%s: %w", l[0], err)
+			return fmt.Errorf("create link /dev/%s: %w", l[0], err)
 		}
 	}
 	for _, d := range extra {
@@ -68,7 +68,7 @@ func populateDev(root rooted, mounts []*detachedMount, extra []specs.LinuxDevice
 			continue
 		}
 		if err := makeDevice(root, d); err != nil {
-			return fmt.Errorf("make device %s: %w", d.Path, err)
+			return fmt.Errorf("create device %s: %w", d.Path, err)
 		}
 	}
 	return nil
@@ -189,7 +189,7 @@ func nullMount() (int, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
 		unix.Close(fd)
-		return -1, fmt.Errorf("/dev/null of the node is something else")
+		return -1, fmt.Errorf("the node's /dev/null is not the null device")
 	}
 	return fd, nil
 }

@@ -155,7 +155,7 @@ func execStreams(spec container.ExecSpec, root rooted, u user) (ends []int, file
 	for i, near := range []**os.File{&files.Stdin, &files.Stdout, &files.Stderr} {
 		r, w, err := os.Pipe()
 		if err != nil {
-			return ends, files, fmt.Errorf("make pipe: %w", err)
+			return ends, files, fmt.Errorf("create pipe: %w", err)
 		}
 		far := w
 		if *near = r; i == 0 {
@@ -216,7 +216,7 @@ func terminalIn(root rooted) (master, slave int, err error) {
 	defer unix.Close(dir)
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(dir, &st); err != nil || st.Type != unix.DEVPTS_SUPER_MAGIC {
-		return -1, -1, holdfast.Errorf(holdfast.ErrInvalid, "/dev/pts of the container is no devpts")
+		return -1, -1, holdfast.Errorf(holdfast.ErrInvalid, "the container's /dev/pts is not a devpts mount")
 	}
 	return newTerminal(dir)
 }
@@ -243,7 +243,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 	})
 	if errors.Is(err, os.ErrClosed) { // the container exited before the fork
 		helper.reap()
-		err = holdfast.Errorf(holdfast.ErrNotFound, "the container ended")
+		err = holdfast.Errorf(holdfast.ErrNotFound, "the container has exited")
 	}
 	if err != nil {
 		return nil, err
@@ -256,7 +256,7 @@ func (r *Runtime) inject(c *ctr, l *launch, ends []int) (*process, error) {
 	l.perform(&p)
 	reply, err := p.run(child.ctl, ends...)
 	if err == nil && !reply.gone {
-		err = errors.New("process answered out of turn")
+		err = errors.New("unexpected response from the process")
 	}
 	if err != nil {
 		child.reap()
@@ -302,7 +302,7 @@ func (p *process) Signal(sig syscall.Signal) error {
 	defer p.mu.Unlock()
 	select {
 	case <-p.done:
-		return holdfast.Errorf(holdfast.ErrNotFound, "the process ended")
+		return holdfast.Errorf(holdfast.ErrNotFound, "the process has exited")
 	default:
 	}
 	if err := unix.PidfdSendSignal(p.child.pidfd, sig, nil, 0); err != nil && err != unix.ESRCH {

@@ -106,7 +106,7 @@ func (v *fdStore) take(slot int) (int, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.child == nil || slot == 0 {
-		return -1, errors.New("not kept")
+		return -1, errors.New("descriptor is not stored")
 	}
 	fd, err := unix.PidfdGetfd(v.child.pidfd, slot, 0)
 	if err != nil {
@@ -153,7 +153,7 @@ func (v *fdStore) startLocked() error {
 	}
 	c, err := v.runtime.zygote.spawn(0, v.file("sock"))
 	if err != nil {
-		return fmt.Errorf("start vault: %w", err)
+		return fmt.Errorf("start descriptor store: %w", err)
 	}
 	var p program
 	p.do("make session", unix.SYS_SETSID)
@@ -167,7 +167,7 @@ func (v *fdStore) startLocked() error {
 	}
 	if err != nil {
 		c.reap()
-		return fmt.Errorf("start vault: %w", err)
+		return fmt.Errorf("start descriptor store: %w", err)
 	}
 	v.child = c
 	return nil
@@ -208,7 +208,7 @@ func (v *fdStore) adopt() error {
 		return nil
 	}
 	if !errors.Is(err, os.ErrNotExist) {
-		v.runtime.cfg.Log.Info("drop vault", "reason", err)
+		v.runtime.cfg.Log.Info("discard descriptor store", "reason", err)
 	}
 	return v.sweep()
 }
@@ -220,10 +220,10 @@ func (v *fdStore) connect() error {
 	}
 	var rec fdStoreRecord
 	if err := json.Unmarshal(data, &rec); err != nil {
-		return fmt.Errorf("decode vault: %w", err)
+		return fmt.Errorf("decode descriptor store: %w", err)
 	}
 	if rec.Version != boxVersion || rec.Boot != v.runtime.cfg.BootID {
-		return errors.New("vault of another boot or version")
+		return errors.New("descriptor store is from a different boot or version")
 	}
 	c := &child{children: v.runtime.cfg.Children, pid: rec.PID, ctl: -1}
 	if c.pidfd, err = openProcess(rec.PID, rec.StartTime); err != nil {
@@ -231,7 +231,7 @@ func (v *fdStore) connect() error {
 	}
 	if c.ctl, err = connectControl(v.file("sock")); err != nil {
 		c.close()
-		return fmt.Errorf("connect to vault: %w", err)
+		return fmt.Errorf("connect to descriptor store: %w", err)
 	}
 	c.children.Add(rec.PID)
 	v.child = c
@@ -270,7 +270,7 @@ func (v *fdStore) close() {
 	} else {
 		v.child.reap()
 		if err := errors.Join(os.Remove(v.file("sock")), os.Remove(v.file("json")), v.sweep()); err != nil {
-			v.runtime.cfg.Log.Warn("remove vault", "err", err) // the next runtime copes with leftovers
+			v.runtime.cfg.Log.Warn("remove descriptor store", "err", err) // the next runtime copes with leftovers
 		}
 	}
 	v.child = nil

@@ -47,7 +47,7 @@ func (im *images) use(file string) (*imageMount, error) {
 	defer f.Close()
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
-		return nil, fmt.Errorf("look at image %s: %w", file, err)
+		return nil, fmt.Errorf("stat image %s: %w", file, err)
 	}
 	id := imageID{dev: st.Dev, ino: st.Ino, mtime: st.Mtim}
 	im.mu.Lock()
@@ -94,7 +94,7 @@ func (m *imageMount) place(fd int) error {
 	}
 	root, err := unix.Open(m.point, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		unix.Unmount(m.point, unix.MNT_DETACH)
+		unix.Unmount(m.point, unix.MNT_DETACH) //nolint:errcheck // best-effort cleanup
 		return err
 	}
 	m.root = root
@@ -147,7 +147,7 @@ func attachLoop(f *os.File) (*os.File, error) {
 			return loop, nil
 		}
 		loop.Close()
-		if err != unix.EBUSY { // EBUSY means another process took the device
+		if !errors.Is(err, unix.EBUSY) { // EBUSY means another process took the device
 			return nil, fmt.Errorf("set up loop device: %w", err)
 		}
 	}

@@ -32,7 +32,7 @@ func parseLimits(oci *specs.Spec) (*limits, error) {
 		return nil, err
 	}
 	if in.Network != nil || len(in.Rdma) > 0 {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "limits: network classes and RDMA")
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "limits: network classes and RDMA are not supported")
 	}
 	out := l.resources
 	if p := in.Pids; p != nil && p.Limit != nil {
@@ -46,7 +46,7 @@ func parseLimits(oci *specs.Spec) (*limits, error) {
 	}
 	if len(in.Unified) > 0 {
 		if !cgroups.IsCgroup2UnifiedMode() {
-			return nil, holdfast.Errorf(holdfast.ErrUnsupported, "limits: unified: this machine has cgroup v1")
+			return nil, holdfast.Errorf(holdfast.ErrUnsupported, "limits: unified requires cgroup v2, but this node uses cgroup v1")
 		}
 		out.Unified = in.Unified
 	}

@@ -61,7 +61,7 @@ func parseMount(m specs.Mount) (*mountOptions, error) {
 		}
 	}
 	if o.bind && len(o.fs) > 0 {
-		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "mount %s: option %s of a bind mount", m.Destination, o.fs[0])
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "mount %s: option %s is not supported for bind mounts", m.Destination, o.fs[0])
 	}
 	return o, nil
 }

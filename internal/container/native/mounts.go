@@ -122,8 +122,8 @@ func (m *detachedMount) makeBind(userNS int) error {
 		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(userNS)}
 		err := setAttr(fd, attr, m.opt.recursive)
 		if err != nil && m.opt.idmap {
-			return holdfast.Errorf(holdfast.ErrUnsupported, "map ids of %s, as its file system cannot: read-only, or with userns_mode: host, "+
-				"it can be mounted: %w", m.spec.Source, err)
+			return holdfast.Errorf(holdfast.ErrUnsupported, "the file system of %s cannot be ID-mapped; mount it read-only, "+
+				"or set userns_mode: host: %w", m.spec.Source, err)
 		}
 		if err != nil && m.opt.recursive { // perhaps only a submount cannot be mapped
 			_ = setAttr(fd, attr, false)
@@ -195,7 +195,7 @@ func (m *detachedMount) makeCgroup(b *box) (err error) {
 			return err
 		}
 		if err := unix.Mkdirat(m.fd, c, 0o755); err != nil {
-			return fmt.Errorf("make directory of %s: %w", c, err)
+			return fmt.Errorf("create directory for %s: %w", c, err)
 		}
 		if err := linkControllers(m.fd, c); err != nil {
 			return err

@@ -260,15 +260,15 @@ func checkProcess(proc *specs.Process) error {
 	case !path.IsAbs(proc.Cwd):
 		return holdfast.Errorf(holdfast.ErrInvalid, "working directory %q is not absolute", proc.Cwd)
 	case proc.SelinuxLabel != "":
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: SELinux label")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "process: SELinux labels are not supported")
 	case proc.Scheduler != nil || proc.IOPriority != nil || proc.ExecCPUAffinity != nil:
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: scheduler, I/O priority or CPU affinity")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "process: scheduler, I/O priority and CPU affinity are not supported")
 	case proc.User.Username != "":
-		return holdfast.Errorf(holdfast.ErrUnsupported, "process: Windows user name")
+		return holdfast.Errorf(holdfast.ErrUnsupported, "process: Windows user names are not supported")
 	}
 	for _, s := range slices.Concat(proc.Args, proc.Env) {
 		if strings.ContainsRune(s, 0) {
-			return holdfast.Errorf(holdfast.ErrInvalid, "process: argument or variable with a zero byte")
+			return holdfast.Errorf(holdfast.ErrInvalid, "process: an argument or environment variable contains a NUL byte")
 		}
 	}
 	if proc.ApparmorProfile == "" {

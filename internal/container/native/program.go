@@ -173,9 +173,9 @@ func (p *program) receive(ctl int) (result, error) {
 		case err == unix.ECONNRESET || err == nil && n == 0:
 			return result{gone: true}, nil
 		case err != nil:
-			return result{}, fmt.Errorf("read answer: %w", err)
+			return result{}, fmt.Errorf("read response: %w", err)
 		case n != len(buf):
-			return result{}, fmt.Errorf("read answer: %d bytes", n)
+			return result{}, fmt.Errorf("read response: %d bytes", n)
 		}
 		break
 	}

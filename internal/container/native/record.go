@@ -82,7 +82,7 @@ func readRecord(path string) (*record, error) {
 		return nil, fmt.Errorf("decode record: %w", err)
 	}
 	if rec.Version != recordVersion {
-		return nil, fmt.Errorf("record of version %d", rec.Version)
+		return nil, fmt.Errorf("unsupported record version %d", rec.Version)
 	}
 	return rec, nil
 }

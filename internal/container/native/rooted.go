@@ -51,7 +51,7 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 	}
 	defer unix.Close(parent)
 	err = r.create(func() error { return unix.Mkdirat(parent, name, 0o755) })
-	if err == unix.EEXIST { // a dangling symlink, or a concurrent mkdir
+	if errors.Is(err, unix.EEXIST) { // a dangling symlink, or a concurrent mkdir
 		to, lerr := readlinkAt(parent, name)
 		if lerr != nil {
 			return r.open(p, unix.O_PATH|unix.O_DIRECTORY)
@@ -73,7 +73,7 @@ func (r rooted) mkdir(p string, links int) (int, error) {
 // create calls do, which creates a file. The node's root is unmapped in an ID-mapped volume and
 // cannot own files there, so create retries as the container's root.
 func (r rooted) create(do func() error) error {
-	if err := do(); err != unix.EOVERFLOW {
+	if err := do(); !errors.Is(err, unix.EOVERFLOW) {
 		return err
 	}
 	done := make(chan error)
@@ -106,7 +106,7 @@ func (r rooted) mkfile(p string) (int, error) {
 		fd, err = unix.Openat(parent, name, unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_RDONLY, 0o644)
 		return err
 	})
-	if err == unix.EEXIST { // another replica created it first
+	if errors.Is(err, unix.EEXIST) { // another replica created it first
 		return r.open(p, unix.O_PATH)
 	}
 	if err != nil {
@@ -124,7 +124,7 @@ func (r rooted) mkfile(p string) (int, error) {
 func (r rooted) mountPoint(p string, file bool) (int, error) {
 	p = path.Clean("/" + p)
 	if p == "/" {
-		return -1, holdfast.Errorf(holdfast.ErrInvalid, "mount at /: that is the image's place")
+		return -1, holdfast.Errorf(holdfast.ErrInvalid, "cannot mount at /: the image is mounted there")
 	}
 	var fd int
 	var err error
@@ -139,7 +139,7 @@ func (r rooted) mountPoint(p string, file bool) (int, error) {
 		fd, err = r.mkdirAll(p)
 	}
 	if err != nil {
-		return -1, fmt.Errorf("make mount point %s: %w", p, err)
+		return -1, fmt.Errorf("create mount point %s: %w", p, err)
 	}
 	if err := checkOutsideProc(fd, p); err != nil {
 		unix.Close(fd)
@@ -151,7 +151,7 @@ func (r rooted) mountPoint(p string, file bool) (int, error) {
 func checkOutsideProc(fd int, p string) error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(fd, &st); err != nil {
-		return fmt.Errorf("look at mount point %s: %w", p, err)
+		return fmt.Errorf("stat mount point %s: %w", p, err)
 	}
 	if st.Type != unix.PROC_SUPER_MAGIC || replaceable[p] {
 		return nil

@@ -50,7 +50,7 @@ func (r *Runtime) dropImage(m *imageMount) {
 		return
 	}
 	if err := r.images.drop(m); err != nil {
-		r.cfg.Log.Warn("give up image mount", "err", err)
+		r.cfg.Log.Warn("release image mount", "err", err)
 	}
 }
 
@@ -63,7 +63,7 @@ func (r *Runtime) openLayers(fs *rootfs, spec container.Rootfs, userNS int) (err
 	var sources []int
 	if spec.EROFS != "" {
 		if len(spec.Dirs) > 0 {
-			return holdfast.Errorf(holdfast.ErrInvalid, "rootfs: an image file or directories, not both")
+			return holdfast.Errorf(holdfast.ErrInvalid, "rootfs: specify an image file or directories, not both")
 		}
 		if fs.image, err = r.images.use(spec.EROFS); err != nil {
 			return err
@@ -153,7 +153,7 @@ func closeAll(fds []int) {
 func openUpper(dir string, lower int) (upper, work int, err error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(lower, &st); err != nil {
-		return -1, -1, fmt.Errorf("look at image root: %w", err)
+		return -1, -1, fmt.Errorf("stat image root: %w", err)
 	}
 	const flags = unix.O_DIRECTORY | unix.O_CLOEXEC
 	if upper, err = unix.Open(filepath.Join(dir, "upper"), flags, 0); err != nil {

@@ -190,7 +190,7 @@ func (r *Runtime) running(id string) (*ctr, error) {
 		return nil, err
 	}
 	if c.exited() {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s ended", id)
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
 	}
 	return c, nil
 }
@@ -247,7 +247,7 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 	}
 	if err := c.proc.Signal(sig); err != nil {
 		if errors.Is(err, os.ErrProcessDone) || errors.Is(err, os.ErrClosed) {
-			return holdfast.Errorf(holdfast.ErrNotFound, "container %s ended", id)
+			return holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
 		}
 		return fmt.Errorf("signal container %s: %w", id, err)
 	}

@@ -36,7 +36,7 @@ func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (co
 		return container.Sandbox{}, err
 	}
 	if opt.Runtime != "" {
-		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrUnsupported, "park sandbox: runtime %q is not this one", opt.Runtime)
+		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrUnsupported, "park sandbox: runtime %q is not the native runtime", opt.Runtime)
 	}
 	b, err := r.prewarm(opt)
 	if err != nil {

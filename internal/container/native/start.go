@@ -69,9 +69,9 @@ func (r *Runtime) claim(spec container.Spec) (*box, error) {
 	err := error(nil)
 	switch {
 	case !validID.MatchString(spec.ID):
-		err = holdfast.Errorf(holdfast.ErrInvalid, "%q is no container ID", spec.ID)
+		err = holdfast.Errorf(holdfast.ErrInvalid, "%q is not a valid container ID", spec.ID)
 	case r.containers[spec.ID] != nil || r.claimed[spec.ID]:
-		err = holdfast.Errorf(holdfast.ErrConflict, "there is a container of this ID")
+		err = holdfast.Errorf(holdfast.ErrConflict, "a container with this ID already exists")
 	}
 	if err != nil {
 		go r.discard(b)
@@ -296,7 +296,7 @@ func (l *launch) setHome(root rooted) error {
 func (s *starting) makeWorkingDir(root rooted) error {
 	fd, err := root.mkdirAll(s.launch.cwd)
 	if err != nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "make working directory %s: %w", s.launch.cwd, err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "create working directory %s: %w", s.launch.cwd, err)
 	}
 	return unix.Close(fd)
 }
@@ -307,7 +307,7 @@ func (s *starting) run() (container.Status, error) {
 	s.launch.perform(&p)
 	reply, err := p.run(s.box.child.ctl, s.io.child()...)
 	if err == nil && !reply.gone {
-		err = errors.New("process answered out of turn")
+		err = errors.New("unexpected response from the process")
 	}
 	if err != nil {
 		return container.Status{}, specError(err)
@@ -333,16 +333,16 @@ func checkSpec(oci *specs.Spec) error {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "OCI config: %s", what)
 	}
 	if oci == nil || oci.Linux == nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config without its Linux part")
+		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config has no linux section")
 	}
 	l := oci.Linux
 	switch {
 	case oci.Windows != nil || oci.Solaris != nil || oci.VM != nil || oci.ZOS != nil || oci.FreeBSD != nil:
-		return unsupported("a part for another system")
+		return unsupported("sections for other platforms are not supported")
 	case len(l.Namespaces) > 0:
 		return unsupported("namespaces: the sandbox has its own")
 	case !validPropagation(l.RootfsPropagation):
-		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config: rootfsPropagation %q", l.RootfsPropagation)
+		return holdfast.Errorf(holdfast.ErrInvalid, "OCI config: invalid rootfsPropagation %q", l.RootfsPropagation)
 	case oci.Hooks != nil:
 		return unsupported("hooks")
 	case len(l.UIDMappings) > 0 || len(l.GIDMappings) > 0:

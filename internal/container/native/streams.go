@@ -82,10 +82,10 @@ func (s *streams) reopenOutput(name string) (*stdio.Stream, error) {
 // makePipe creates a FIFO with mode 0666, so that any container user can reopen it as /dev/stdout.
 func makePipe(path string) error {
 	if err := unix.Mkfifo(path, 0o666); err != nil {
-		return fmt.Errorf("make pipe: %w", err)
+		return fmt.Errorf("create pipe: %w", err)
 	}
 	if err := unix.Chmod(path, 0o666); err != nil {
-		return fmt.Errorf("make pipe: %w", err)
+		return fmt.Errorf("create pipe: %w", err)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (s *streams) detach() {
 			<-stream.Done()
 		}
 	}
-	s.closeStdin()
+	s.closeStdin() //nolint:errcheck // only releases a descriptor
 	if s.tty != nil {
 		s.tty.Close()
 	}
@@ -257,7 +257,7 @@ func (s *streams) close() {
 			stream.Stop()
 		}
 	}
-	s.closeStdin()
+	s.closeStdin() //nolint:errcheck // only releases a descriptor
 	if s.tty != nil {
 		s.tty.Close()
 	}

@@ -23,7 +23,7 @@ func parseSysctls(settings map[string]string, opt container.SandboxOptions) ([][
 		p := sysctlPath(name)
 		switch {
 		case strings.Contains(p, "..") || strings.HasPrefix(p, "/") || strings.ContainsRune(value, 0):
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "sysctl %q is not one", name)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "invalid sysctl %q", name)
 		case strings.HasPrefix(p, "net/") && !opt.HostNet:
 		case (strings.HasPrefix(p, "fs/mqueue/") || slices.Contains(ipcSysctls, p)) && !opt.HostIPC:
 		default:

@@ -27,7 +27,7 @@ func (p *userNSProbe) ok(r *Runtime) bool {
 	err := r.tryUserNS()
 	if p.works = err == nil; !p.works && !p.warned {
 		p.warned = true
-		r.cfg.Log.Warn("containers get no user namespaces: root in them is root on the node", "reason", err)
+		r.cfg.Log.Warn("user namespaces are unavailable: root in a container is root on the node", "reason", err)
 	}
 	return p.works
 }

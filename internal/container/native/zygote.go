@@ -105,7 +105,7 @@ var errZygoteGone = errors.New("zygote is gone")
 func (z *zygote) request(flags uint64, address string) (*child, error) {
 	ours, theirs, err := controlSocket(address)
 	if err != nil {
-		return nil, fmt.Errorf("make control socket: %w", err)
+		return nil, fmt.Errorf("create control socket: %w", err)
 	}
 	defer unix.Close(theirs)
 	resp, err := z.roundTrip(initproc.Request{Flags: flags}, theirs)
@@ -199,7 +199,7 @@ func (z *zygote) start() error {
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("make zygote socket: %w", err)
+		return fmt.Errorf("create zygote socket: %w", err)
 	}
 	theirs := os.NewFile(uintptr(pair[1]), "zygote")
 	defer theirs.Close()

@@ -140,7 +140,7 @@ func (c *connection) open() (files stdio.Files, err error) {
 func pump(b *buffer) (*os.File, error) {
 	reader, writer, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	go func() {
 		defer writer.Close()

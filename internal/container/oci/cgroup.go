@@ -93,7 +93,7 @@ func (r *Runtime) oomKills(id string) uint64 {
 func readStats(manager cgroups.Manager, now time.Time) (container.Stats, error) {
 	s, err := manager.GetStats()
 	if err != nil {
-		return container.Stats{}, fmt.Errorf("read use of resources: %w", err)
+		return container.Stats{}, fmt.Errorf("read resource usage: %w", err)
 	}
 	const noLimit = 1 << 62 // cgroup v1 reports no limit as a huge number
 	m := s.MemoryStats

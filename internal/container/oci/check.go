@@ -80,7 +80,7 @@ func checkLinux(id string, l *specs.Linux) error {
 	switch l.RootfsPropagation {
 	case "", "private", "rprivate", "slave", "rslave", "shared", "rshared", "unbindable", "runbindable":
 	default:
-		return invalid("root file system propagation %q", l.RootfsPropagation)
+		return invalid("invalid root file system propagation %q", l.RootfsPropagation)
 	}
 	if _, _, err := seccomp.Compile(l.Seccomp); err != nil {
 		return err
@@ -113,7 +113,7 @@ func checkSysctls(values map[string]string) error {
 			ok = ok || dotted == own || strings.HasSuffix(own, ".") && strings.HasPrefix(dotted, own)
 		}
 		if !ok || strings.Contains(dotted, "..") {
-			return invalid("sysctl %s is not the container's own", name)
+			return invalid("sysctl %s belongs to the node, not to this container", name)
 		}
 	}
 	return nil

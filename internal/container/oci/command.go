@@ -26,7 +26,7 @@ type command struct {
 func (r *Runtime) call(ctx context.Context, c command) error {
 	log, err := os.CreateTemp(r.path("run"), ".log-*")
 	if err != nil {
-		return fmt.Errorf("make log of %s: %w", r.cfg.Program, err)
+		return fmt.Errorf("create log for %s: %w", r.cfg.Program, err)
 	}
 	log.Close()
 	defer os.Remove(log.Name())

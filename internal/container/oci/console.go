@@ -25,7 +25,7 @@ type console struct {
 func (r *Runtime) listenConsole() (*console, error) {
 	dir, err := os.MkdirTemp(r.path("run"), ".console-")
 	if err != nil {
-		return nil, fmt.Errorf("make console socket: %w", err)
+		return nil, fmt.Errorf("create console socket: %w", err)
 	}
 	c := &console{name: dir}
 	if c.dir, err = os.Open(dir); err == nil {
@@ -34,7 +34,7 @@ func (r *Runtime) listenConsole() (*console, error) {
 	}
 	if err != nil {
 		c.close()
-		return nil, fmt.Errorf("make console socket: %w", err)
+		return nil, fmt.Errorf("create console socket: %w", err)
 	}
 	return c, nil
 }
@@ -77,7 +77,7 @@ func (c *console) close() {
 	if c.dir != nil {
 		c.dir.Close()
 	}
-	os.RemoveAll(filepath.Clean(c.name)) // an empty directory may stay behind at worst
+	os.RemoveAll(filepath.Clean(c.name)) //nolint:errcheck // an empty directory may stay behind at worst
 }
 
 // bounded reports whether capability n is in this process's bounding set.

@@ -51,7 +51,7 @@ func (r *Runtime) exec(ctx context.Context, b *box, spec container.ExecSpec) (*p
 	}
 	dir, err := os.MkdirTemp(b.path(r), "exec-")
 	if err != nil {
-		return nil, fmt.Errorf("make directory: %w", err)
+		return nil, fmt.Errorf("create directory: %w", err)
 	}
 	defer os.RemoveAll(dir)
 	if err := r.writeProcess(b, spec, filepath.Join(dir, "process.json")); err != nil {
@@ -223,7 +223,7 @@ func (r *Runtime) execPipes(ctx context.Context, b *box, p *process, c command, 
 	}{{&c.stdin, &p.files.Stdin, true}, {&c.stdout, &p.files.Stdout, false}, {&c.stderr, &p.files.Stderr, false}} {
 		reader, writer, err := os.Pipe()
 		if err != nil {
-			return fmt.Errorf("make pipe: %w", err)
+			return fmt.Errorf("create pipe: %w", err)
 		}
 		if stream.input {
 			reader, writer = writer, reader

@@ -38,7 +38,7 @@ func (r *Runtime) follow(b *box) {
 	})
 	if err != nil && !errors.Is(err, holdfast.ErrUnavailable) {
 		// Publish the exit even if it cannot be saved, as on a full disk.
-		r.cfg.Log.Error("record the end of a container", "container", b.Status.ID, "code", code, "err", err)
+		r.cfg.Log.Error("record container exit", "container", b.Status.ID, "code", code, "err", err)
 		r.mu.Lock()
 		b.Status.Phase, b.Status.ExitCode, b.Status.OOM, b.Status.Finished = container.Exited, code, oom, r.cfg.Now()
 		r.hub.Publish(b.Status)
@@ -54,7 +54,7 @@ func (r *Runtime) Signal(_ context.Context, id string, sig syscall.Signal) error
 		return err
 	}
 	if b.pidfd == nil {
-		return holdfast.Errorf(holdfast.ErrNotFound, "container %s ended", id)
+		return holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
 	}
 	if err := sendSignal(b.pidfd, sig); err != nil {
 		return fmt.Errorf("signal container %s: %w", id, err)
@@ -120,7 +120,7 @@ func (r *Runtime) Stats(_ context.Context, id string) (container.Stats, error) {
 	}
 	stats, err := readStats(manager, r.cfg.Now())
 	if errors.Is(err, os.ErrNotExist) {
-		return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "container %s ended: %w", id, err)
+		return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited: %w", id, err)
 	}
 	stats.OOMKills = int64(r.oomKills(id))
 	return stats, err

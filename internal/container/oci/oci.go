@@ -139,7 +139,7 @@ func New(cfg Config) (*Runtime, error) {
 	r := &Runtime{cfg: cfg, boxes: map[string]*box{}, known: map[int]bool{}, hideCgroup2: filepath.Base(cfg.Program) == "crun" && hybrid()}
 	for _, dir := range []string{cfg.Dir, r.path("net"), r.path("box"), r.path("run")} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("make state directory: %w", err)
+			return nil, fmt.Errorf("create state directory: %w", err)
 		}
 	}
 	if err := r.load(); err != nil {
@@ -229,7 +229,7 @@ func (r *Runtime) running(id string) (*box, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if b.Status.Phase == container.Exited {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s ended", id)
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "container %s has exited", id)
 	}
 	return b, nil
 }

@@ -42,7 +42,7 @@ func waitPID(p *pidfd.Process, pid int, startTime uint64) (code int, err error) 
 func sendSignal(p *pidfd.Process, sig syscall.Signal) error {
 	err := p.Signal(sig)
 	if errors.Is(err, os.ErrProcessDone) || errors.Is(err, os.ErrClosed) {
-		return holdfast.Errorf(holdfast.ErrNotFound, "the process ended")
+		return holdfast.Errorf(holdfast.ErrNotFound, "the process has exited")
 	}
 	return err
 }

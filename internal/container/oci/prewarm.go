@@ -52,7 +52,7 @@ func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (co
 func (r *Runtime) netOf(opt container.SandboxOptions) (string, error) {
 	switch {
 	case opt.HostNet && opt.NetOf != "":
-		return "", holdfast.Errorf(holdfast.ErrInvalid, "the network of the host and of container %s", opt.NetOf)
+		return "", holdfast.Errorf(holdfast.ErrInvalid, "cannot use both the host network and the network of container %s", opt.NetOf)
 	case opt.HostNet:
 		return "/proc/thread-self/ns/net", nil
 	case opt.NetOf != "":
@@ -69,7 +69,7 @@ func (r *Runtime) netOf(opt container.SandboxOptions) (string, error) {
 func bindNet(from, path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("make network namespace: %w", err)
+		return fmt.Errorf("create network namespace: %w", err)
 	}
 	f.Close()
 	if from != "" {
@@ -85,7 +85,7 @@ func bindNet(from, path string) error {
 		return bindFile("/proc/thread-self/ns/net", path)
 	})
 	if err != nil {
-		return fmt.Errorf("make network namespace: %w", err)
+		return fmt.Errorf("create network namespace: %w", err)
 	}
 	return nil
 }

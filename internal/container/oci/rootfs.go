@@ -18,7 +18,7 @@ import (
 func (r *Runtime) mountRootfs(b *box) error {
 	for _, name := range []string{"rootfs", "image", "upper", "work"} {
 		if err := os.Mkdir(b.path(r, name), 0o755); err != nil {
-			return fmt.Errorf("make root file system: %w", err)
+			return fmt.Errorf("create root file system: %w", err)
 		}
 	}
 	layers, err := r.layers(b)
@@ -27,11 +27,11 @@ func (r *Runtime) mountRootfs(b *box) error {
 	}
 	info, err := os.Stat(layers[0])
 	if err != nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "look at image: %w", err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "stat image: %w", err)
 	}
 	// The overlay's root has the mode of the upper layer's.
 	if err := os.Chmod(b.path(r, "upper"), info.Mode()); err != nil {
-		return fmt.Errorf("make root file system: %w", err)
+		return fmt.Errorf("create root file system: %w", err)
 	}
 	return overlay(layers, b.path(r, "upper"), b.path(r, "work"), b.path(r, "rootfs"))
 }
@@ -41,7 +41,7 @@ func (r *Runtime) layers(b *box) ([]string, error) {
 	image := b.Spec.Rootfs
 	switch {
 	case image.EROFS != "" && len(image.Dirs) > 0:
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "rootfs: an image file or directories, not both")
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "rootfs: specify an image file or directories, not both")
 	case image.EROFS != "":
 		point := b.path(r, "image")
 		err := unix.Mount(image.EROFS, point, "erofs", unix.MS_RDONLY, "")
@@ -87,11 +87,11 @@ func placeOverlay(fd int, target string) error {
 		return fmt.Errorf("overlay volatile: %w", err)
 	}
 	if err := unix.FsconfigCreate(fd); err != nil {
-		return fmt.Errorf("make overlay: %w", err)
+		return fmt.Errorf("create overlay: %w", err)
 	}
 	mount, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("make overlay: %w", err)
+		return fmt.Errorf("create overlay: %w", err)
 	}
 	defer unix.Close(mount)
 	if err := unix.MoveMount(mount, "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {

@@ -71,7 +71,7 @@ func (r *Runtime) reserve(ctx context.Context, spec container.Spec) (*box, error
 		err = checkCapabilities(spec.OCI.Process.Capabilities)
 	}
 	if err == nil && r.boxes[spec.ID] != nil {
-		err = holdfast.Errorf(holdfast.ErrConflict, "container %s exists", spec.ID)
+		err = holdfast.Errorf(holdfast.ErrConflict, "container %s already exists", spec.ID)
 	}
 	if err == nil {
 		r.boxes[spec.ID] = b
@@ -147,7 +147,7 @@ func (r *Runtime) create(ctx context.Context, b *box) error {
 	}
 	for _, name := range append([]string{"stdin"}, streamNames...) {
 		if err := unix.Mkfifo(b.path(r, name), 0o600); err != nil {
-			return fmt.Errorf("make pipe for %s: %w", name, err)
+			return fmt.Errorf("create pipe for %s: %w", name, err)
 		}
 	}
 	// Open read-write, so that the container keeps its own FIFOs alive.
@@ -227,7 +227,7 @@ func readPIDFile(file string) (int, pidfd.Stat, error) {
 	}
 	stat, err := pidfd.ReadStat(pid)
 	if err != nil {
-		return 0, pidfd.Stat{}, fmt.Errorf("look at process %d: %w", pid, err)
+		return 0, pidfd.Stat{}, fmt.Errorf("inspect process %d: %w", pid, err)
 	}
 	return pid, stat, nil
 }

@@ -50,7 +50,7 @@ func (r *Runtime) load() error {
 			err = json.Unmarshal(text, &b.record)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			r.cfg.Log.Warn("state of a container is unreadable: it is removed", "container", e.Name(), "err", err)
+			r.cfg.Log.Warn("removing container with unreadable state", "container", e.Name(), "err", err)
 		}
 		b.Status.ID = e.Name()
 		if err != nil || b.Starting || b.Boot != r.cfg.BootID {
@@ -71,7 +71,7 @@ func (r *Runtime) load() error {
 // sweep removes the remains of a container that failed to start or is from an earlier boot.
 func (r *Runtime) sweep(b *box) {
 	if err := r.discard(context.Background(), b); err != nil {
-		r.cfg.Log.Warn("sweep what is left of a container", "container", b.Status.ID, "err", err)
+		r.cfg.Log.Warn("remove container leftovers", "container", b.Status.ID, "err", err)
 	}
 }
 

@@ -104,7 +104,7 @@ func actionOf(act specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	data := uint32(unix.EPERM)
 	if errno != nil {
 		if *errno > maxErrno {
-			return 0, holdfast.Errorf(holdfast.ErrInvalid, "seccomp errno %d is over %d", *errno, maxErrno)
+			return 0, holdfast.Errorf(holdfast.ErrInvalid, "seccomp errno %d exceeds %d", *errno, maxErrno)
 		}
 		data = uint32(*errno)
 	}

@@ -109,7 +109,7 @@ func compile(profile *specs.LinuxSeccomp, goarch string) (program, error) {
 	filter := generate(abis, rules)
 	if len(filter) > maxInstructions {
 		return program{}, holdfast.Errorf(holdfast.ErrInvalid,
-			"the profile needs %d BPF instructions, the kernel takes %d", len(filter), maxInstructions)
+			"the profile needs %d BPF instructions, but the kernel allows %d", len(filter), maxInstructions)
 	}
 	return program{filter: filter, flags: flags}, nil
 }

@@ -120,7 +120,7 @@ func (c *Client) call(ctx context.Context, req request, result any) error {
 	if err != nil {
 		return err
 	}
-	stop := context.AfterFunc(ctx, func() { w.conn.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { w.conn.SetDeadline(time.Unix(1, 0)) }) //nolint:errcheck // fails only on a closed connection
 	rep, files, err := w.roundTrip(req)
 	if !stop() {
 		w.conn.Close()
@@ -137,7 +137,7 @@ func (c *Client) call(ctx context.Context, req request, result any) error {
 		return err
 	}
 	if err := json.Unmarshal(rep.Result, result); err != nil {
-		return fmt.Errorf("decode supervisor's answer to %s: %w", req.Op, err)
+		return fmt.Errorf("decode supervisor's response to %s: %w", req.Op, err)
 	}
 	return nil
 }

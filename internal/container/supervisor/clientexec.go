@@ -76,7 +76,7 @@ func (p *remote) receive() {
 		switch {
 		case err != nil:
 			if !done {
-				p.err = holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process ended: %w", err)
+				p.err = holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process was closed: %w", err)
 				close(p.exited)
 			}
 			close(p.replies)
@@ -99,7 +99,7 @@ func (p *remote) call(msg toProcess) error {
 	}
 	err, open := <-p.replies
 	if !open {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process ended")
+		return holdfast.Errorf(holdfast.ErrUnavailable, "the connection to the process was closed")
 	}
 	return err
 }

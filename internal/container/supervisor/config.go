@@ -70,13 +70,13 @@ func (c Config) Args() []string {
 func ParseArgs(args []string) (c Config, err error) {
 	f := flag.NewFlagSet("supervisor", flag.ContinueOnError)
 	f.SetOutput(io.Discard) // the caller reports the error
-	f.StringVar(&c.Socket, "socket", "", "unix socket to answer on")
+	f.StringVar(&c.Socket, "socket", "", "unix socket to listen on")
 	f.StringVar(&c.OCIDir, "oci-dir", "", "directory of runc's and crun's state")
 	f.StringVar(&c.Runtime.Dir, "dir", "", "directory of containers' state")
 	f.StringVar(&c.Runtime.RunDir, "run", "", "directory of pipes and mount points")
 	f.StringVar(&c.Runtime.CgroupParent, "cgroup-parent", "", "cgroup of all containers")
-	f.StringVar(&c.Runtime.BootID, "boot", "", "another name for this boot of the machine")
-	f.BoolVar(&c.Runtime.HostUserNS, "host-userns", false, "no user namespaces")
+	f.StringVar(&c.Runtime.BootID, "boot", "", "override the machine's boot ID")
+	f.BoolVar(&c.Runtime.HostUserNS, "host-userns", false, "disable user namespaces")
 	id := func(to *uint32, name, usage string) {
 		f.Func(name, usage, func(s string) error {
 			n, err := strconv.ParseUint(s, 10, 32)
@@ -85,8 +85,8 @@ func ParseArgs(args []string) (c Config, err error) {
 		})
 	}
 	id(&c.Runtime.IDBase, "id-base", "first id that containers are mapped to")
-	id(&c.Runtime.IDSize, "id-size", "ids of each container")
-	id(&c.Runtime.IDRanges, "id-ranges", "how many containers can have ids")
+	id(&c.Runtime.IDSize, "id-size", "number of ids per container")
+	id(&c.Runtime.IDRanges, "id-ranges", "number of id ranges")
 	if err := f.Parse(args); err != nil {
 		return c, holdfast.Errorf(holdfast.ErrInvalid, "supervisor: %w", err)
 	}

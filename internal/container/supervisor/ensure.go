@@ -30,7 +30,7 @@ func EnsureRunning(ctx context.Context, cfg Config) (*Client, error) {
 	}
 	for _, dir := range []string{cfg.Runtime.RunDir, filepath.Dir(cfg.Socket), filepath.Dir(cfg.LogFile)} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
-			return nil, fmt.Errorf("make directory: %w", err)
+			return nil, fmt.Errorf("create directory: %w", err)
 		}
 	}
 	unlock, err := lockFile(cfg.Socket + ".lock") // serialize concurrent callers
@@ -89,9 +89,9 @@ func start(ctx context.Context, cfg Config) (*Client, error) {
 		}
 		select {
 		case err := <-ended:
-			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the supervisor ended at its start (%w): %s", err, lastLine(cfg.LogFile))
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the supervisor exited during startup (%w): %s", err, lastLine(cfg.LogFile))
 		case <-ctx.Done():
-			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the supervisor does not answer: %s", lastLine(cfg.LogFile))
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the supervisor is not responding: %s", lastLine(cfg.LogFile))
 		case <-time.After(wait):
 		}
 	}
@@ -165,7 +165,7 @@ func (c *Client) Upgrade(ctx context.Context, binary string) error {
 		h, err := c.hello(ctx)
 		if err == nil && h.Started != before.Started {
 			if h.Binary == before.Binary && h.Binary != fileID(binary) {
-				return holdfast.Errorf(holdfast.ErrUnsupported, "upgrade supervisor: it cannot execute %s, as its log says", binary)
+				return holdfast.Errorf(holdfast.ErrUnsupported, "upgrade supervisor: it cannot execute %s; see its log", binary)
 			}
 			return nil
 		}

@@ -69,7 +69,7 @@ func openFence(path string, rt container.Runtime, log *slog.Logger) (*fence, err
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
 		unix.Munmap(page) //nolint:errcheck // the timer error is reported
-		return nil, fmt.Errorf("make timer of fence: %w", err)
+		return nil, fmt.Errorf("create fence timer: %w", err)
 	}
 	fence := &fence{
 		runtime: rt, log: log, page: page, timer: os.NewFile(uintptr(fd), "fence-timer"), fenced: make(map[string]bool),
@@ -93,7 +93,7 @@ func (f *fence) passed() bool {
 // set changes the deadline. A deadline in the past is enforced immediately.
 func (f *fence) set(to Fence) error {
 	if to.Until < 0 {
-		return holdfast.Errorf(holdfast.ErrInvalid, "fence at %v", to.Until)
+		return holdfast.Errorf(holdfast.ErrInvalid, "invalid fence deadline %v", to.Until)
 	}
 	f.setMu.Lock()
 	defer f.setMu.Unlock()
@@ -123,7 +123,7 @@ func (f *fence) run(ctx context.Context) {
 	for {
 		if _, err := f.timer.Read(fired[:]); err != nil {
 			if !errors.Is(err, os.ErrClosed) {
-				f.log.Error("wait at fence", "err", err)
+				f.log.Error("wait for fence deadline", "err", err)
 			}
 			return
 		}
@@ -156,10 +156,10 @@ func (f *fence) kill(ctx context.Context, id string) {
 	f.fenced[id] = true
 	f.mu.Unlock()
 	if first {
-		f.log.Warn("kill container: the node's lease has run out", "id", id)
+		f.log.Warn("kill container: the node's lease has expired", "id", id)
 	}
 	if err := f.runtime.Kill(ctx, id); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
-		f.log.Error("kill container at fence", "id", id, "err", err)
+		f.log.Error("kill fenced container", "id", id, "err", err)
 	}
 }
 
@@ -167,7 +167,7 @@ func (f *fence) kill(ctx context.Context, id string) {
 func (f *fence) remaining(ctx context.Context) []string {
 	all, err := f.runtime.List(ctx)
 	if err != nil {
-		f.log.Error("list containers at fence", "err", err)
+		f.log.Error("list containers to fence", "err", err)
 	}
 	var ids []string
 	for _, s := range all {
@@ -183,7 +183,7 @@ func (f *fence) remaining(ctx context.Context) []string {
 func (f *fence) start(ctx context.Context, spec container.Spec) (container.Status, error) {
 	fenced := spec.Labels[container.FencedLabel] != ""
 	if fenced && f.passed() {
-		return container.Status{}, holdfast.Errorf(holdfast.ErrUnavailable, "start container %s: the node's lease has run out", spec.ID)
+		return container.Status{}, holdfast.Errorf(holdfast.ErrUnavailable, "start container %s: the node's lease has expired", spec.ID)
 	}
 	status, err := f.runtime.Start(ctx, spec)
 	if err == nil && fenced && f.passed() {

@@ -52,7 +52,7 @@ func openRuntime(cfg Config) (*router, error) {
 			continue
 		}
 		if _, err := r.ociRuntime(name); err != nil {
-			cfg.Runtime.Log.Error("open OCI runtime: its containers are not seen", "runtime", name, "err", err)
+			cfg.Runtime.Log.Error("cannot open OCI runtime: its containers are not tracked", "runtime", name, "err", err)
 		}
 	}
 	return r, nil

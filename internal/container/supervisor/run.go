@@ -50,11 +50,11 @@ func serve(ctx context.Context, cfg Config, l *net.UnixListener, upgrade func(st
 // once.
 func listen(socket string) (*net.UnixListener, error) {
 	if err := os.MkdirAll(filepath.Dir(socket), 0o711); err != nil {
-		return nil, fmt.Errorf("make directory of socket: %w", err)
+		return nil, fmt.Errorf("create socket directory: %w", err)
 	}
 	if c, err := dial(socket); err == nil {
 		c.Close()
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "a supervisor answers at %s already", socket)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "a supervisor is already listening on %s", socket)
 	}
 	if err := os.Remove(socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("remove old socket: %w", err)
@@ -145,7 +145,7 @@ func inherit() (*os.File, error) {
 	if text == "" {
 		return nil, nil
 	}
-	os.Unsetenv(listenEnv)
+	os.Unsetenv(listenEnv) //nolint:errcheck // never fails on Linux
 	fd, err := strconv.Atoi(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", listenEnv, err)

@@ -164,7 +164,7 @@ func (s *server) act(ctx context.Context, req request) error {
 	case "resume":
 		return s.runtime.Resume(ctx, req.ID)
 	}
-	return holdfast.Errorf(holdfast.ErrUnsupported, "the supervisor knows no request %q: it may be older than its client", req.Op)
+	return holdfast.Errorf(holdfast.ErrUnsupported, "the supervisor does not support request %q: it may be older than its client", req.Op)
 }
 
 var errNoArgument = holdfast.Errorf(holdfast.ErrInvalid, "the request lacks its argument")

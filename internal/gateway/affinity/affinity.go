@@ -48,10 +48,10 @@ func strip(h message.Header) {
 var (
 	// ErrMoved means that the session was taken over. Responses from the previous owner are no
 	// longer valid.
-	ErrMoved = errors.New("the session has another owner by now")
+	ErrMoved = errors.New("the session has a new owner")
 	// ErrHandedOn means that the session was moved from a healthy owner. In-flight requests there
 	// may finish.
-	ErrHandedOn = errors.New("the session was handed on")
+	ErrHandedOn = errors.New("the session was handed over")
 )
 
 // Affinity routes the sessions of one service. Safe for concurrent use.

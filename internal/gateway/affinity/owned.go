@@ -105,7 +105,7 @@ func (o *Owners) Run(ctx context.Context) {
 		end()
 		o.watchGen.Store(o.watchGen.Load() | 1)
 		if ctx.Err() == nil {
-			o.log.Debug("watch owners of sessions", "err", err)
+			o.log.Debug("watch session owners", "err", err)
 		}
 		pause.For(ctx, watchRetry) //nolint:errcheck // the loop checks ctx
 	}
@@ -131,7 +131,7 @@ func (o *Owners) renewOne(ctx context.Context, session, by string, epoch int64) 
 	defer cancel()
 	c, err := o.registry.Claim(ctx, session, by, 0)
 	if err != nil {
-		o.log.Debug("tell that a session is in use", "err", err)
+		o.log.Debug("renew session claim", "err", err)
 		return
 	}
 	o.mu.Lock()
@@ -172,7 +172,7 @@ func (o *Owners) catchUp(ctx context.Context, watchGen uint64) {
 	for some := range slices.Chunk(slices.Collect(maps.Keys(missed)), lookupBatch) {
 		claims, err := o.registry.Owners(ctx, some)
 		for err != nil {
-			o.log.Debug("catch up with the owners of sessions", "err", err)
+			o.log.Debug("resync session owners", "err", err)
 			if pause.For(ctx, watchRetry) != nil {
 				return
 			}
@@ -228,7 +228,7 @@ func (h *entry) learn(owner string, epoch int64, why error) {
 	}
 	if rep := h.owners.replica(h.owner); owner != "" && h.owner != "" && (rep == nil || rep.Leaving().Err() == nil) {
 		h.lose(why)
-		if why == ErrMoved && h.inFlight > 0 {
+		if why == ErrMoved && h.inFlight > 0 { //nolint:errorlint // the cause is never wrapped
 			h.owners.onTakeover()
 		}
 		h.lost, h.lose = context.WithCancelCause(context.Background())
@@ -329,7 +329,7 @@ func (o *Owners) move(ctx context.Context, r Request) {
 	r.Deadline = r.Backends[0].Now() + claimTimeout
 	seat, err := o.acquire(ctx, r)
 	if err != nil {
-		o.log.Debug("take a session from an owner that is not well", "err", err)
+		o.log.Debug("take over a session from an unhealthy owner", "err", err)
 		return
 	}
 	seat.Leave()

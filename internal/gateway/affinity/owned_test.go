@@ -146,7 +146,7 @@ func TestRequestSeesMoveBeforeWatch(t *testing.T) {
 				if next.Replica.ID != to || next.Epoch != 3 {
 					t.Errorf("the next request is at %s in epoch %d", next.Replica.ID, next.Epoch)
 				}
-				if why := context.Cause(first.Lost()); why != tc.want {
+				if why := context.Cause(first.Lost()); why != tc.want { //nolint:errorlint // the cause must be this exact error
 					t.Errorf("the first has lost it: %v, want %v", why, tc.want)
 				}
 				leave(first)
@@ -171,7 +171,7 @@ func TestCatchUpAfterMissedChanges(t *testing.T) {
 				v.registry.pass(first.Replica.ID, 2, tc.moved)
 				close(tells)
 				synctest.Wait()
-				if why := context.Cause(first.Lost()); why != tc.want {
+				if why := context.Cause(first.Lost()); why != tc.want { //nolint:errorlint // the cause must be this exact error
 					t.Errorf("it was told: %v, want %v", why, tc.want)
 				}
 				leave(first)

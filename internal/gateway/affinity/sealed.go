@@ -23,7 +23,7 @@ import (
 const MaxSealed = 2800
 
 // ErrSeal is returned for a response whose state is too large to seal.
-var ErrSeal = fmt.Errorf("what is to be sealed is longer than %d bytes", MaxSealed)
+var ErrSeal = fmt.Errorf("the value to seal is longer than %d bytes", MaxSealed)
 
 // Sealer encrypts a service's sessions into cookies and decrypts them, using AES-256-GCM with a
 // random nonce. Each period of length ttl has its own key, derived from the service's secret with
@@ -49,7 +49,7 @@ func (s *Sealer) aead(period int64) (cipher.AEAD, error) {
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return nil, fmt.Errorf("make cipher: %w", err)
+		return nil, fmt.Errorf("create cipher: %w", err)
 	}
 	return cipher.NewGCM(block)
 }
@@ -71,14 +71,14 @@ func (s *Sealer) seal(text string, secure bool) (*http.Cookie, error) {
 		return nil, err
 	}
 	nonce := make([]byte, aead.NonceSize())
-	rand.Read(nonce) //nolint:errcheck // it never fails
+	rand.Read(nonce) // never fails
 	plain := binary.BigEndian.AppendUint64(nil, uint64(now.UnixNano()))
 	sealed := aead.Seal(nonce, nonce, append(plain, text...), []byte(s.service))
 	value := strconv.FormatInt(period, 36) + "." + base64.RawURLEncoding.EncodeToString(sealed)
 	return cookie(s.cookie, value, s.ttl, secure), nil
 }
 
-var errNotSealed = errors.New("not sealed by this service, or too long ago")
+var errNotSealed = errors.New("the value was not sealed by this service or has expired")
 
 // open decrypts a cookie value.
 func (s *Sealer) open(value string) (string, error) {

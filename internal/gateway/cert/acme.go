@@ -102,7 +102,7 @@ func (a *acme) has(name string) bool {
 func (a *acme) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c := a.use.Load()
 	if c == nil {
-		return nil, errors.New("no certificate is asked for")
+		return nil, errors.New("no ACME certificate is configured")
 	}
 	return c.magic.GetCertificate(hello)
 }

@@ -30,7 +30,7 @@ func openKey(path string) (*sealer, error) {
 		return nil, fmt.Errorf("read key: %w", err)
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return nil, holdfast.Errorf(holdfast.ErrInvalid, "key %s may be read by others than its owner: chmod 600 it", path)
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "key %s is readable by other users: run chmod 600 on it", path)
 	}
 	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(key) != 32 {

@@ -101,16 +101,16 @@ func (a *authority) openLocked(ctx context.Context) error {
 	text, err := a.store.Load(ctx, rootName)
 	if errors.Is(err, fs.ErrNotExist) {
 		if text, err = newRoot(a.now()); err != nil {
-			return fmt.Errorf("make local authority: %w", err)
+			return fmt.Errorf("create local certificate authority: %w", err)
 		}
 		text, err = a.store.loadOrStore(ctx, rootName, text)
 	}
 	if err != nil {
-		return fmt.Errorf("open local authority: %w", err)
+		return fmt.Errorf("open local certificate authority: %w", err)
 	}
 	ca, err := tls.X509KeyPair(text, text)
 	if err != nil {
-		return fmt.Errorf("open local authority: %w", err)
+		return fmt.Errorf("open local certificate authority: %w", err)
 	}
 	a.ca = &ca
 	return nil

@@ -48,7 +48,7 @@ type bridgedHead struct {
 // bridgeBytes limits how far a handler can write ahead of the client.
 const bridgeBytes = 64 << 10
 
-var errStreamGone = errors.New("the client gave up the request")
+var errStreamGone = errors.New("the client canceled the request")
 
 // delegateStream passes stream c, whose request head is head, to package nethttp.
 func (l *loop) delegateStream(c *conn, head []byte) {

@@ -224,7 +224,7 @@ func (l *loop) writeRaw(c *conn, parts ...[]byte) bool {
 		return true
 	}
 	var n int
-	errno := unix.EAGAIN
+	var errno unix.Errno
 	if len(parts) == 1 {
 		n, errno = epoll.Send(c.fd, parts[0])
 	} else {

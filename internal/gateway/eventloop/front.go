@@ -170,7 +170,7 @@ func (l *loop) readHead(c *conn) bool {
 	}
 	switch {
 	case err != nil:
-		l.refuse(c, err.(*http1.Error))
+		l.refuse(c, err.(*http1.Error)) //nolint:errorlint // the parser never wraps its errors
 		return false
 	case ok:
 		l.begin(c, data)
@@ -247,7 +247,7 @@ func (l *loop) begin(c *conn, data []byte) {
 	n, err := x.take(data[req.Size:])
 	if err != nil {
 		l.drop(x)
-		l.refuse(c, err.(*http1.Error))
+		l.refuse(c, err.(*http1.Error)) //nolint:errorlint // the parser never wraps its errors
 		return
 	}
 	x.buf = append(x.buf, data[req.Size:req.Size+n]...)
@@ -291,7 +291,7 @@ func (l *loop) readBody(c *conn) bool {
 	data := l.frontBuf[:n]
 	n, err := x.take(data)
 	if err != nil {
-		l.badBody(x, err.(*http1.Error))
+		l.badBody(x, err.(*http1.Error)) //nolint:errorlint // the parser never wraps its errors
 		return false
 	}
 	l.keep(c, data[n:])

@@ -33,7 +33,7 @@ type handshake struct {
 	armed   bool          // registered for EPOLLOUT
 }
 
-var errAborted = errors.New("the handshake was cut off")
+var errAborted = errors.New("the handshake was interrupted")
 
 func (h *handshake) notify() {
 	select {

@@ -28,7 +28,7 @@ func inherited(files []int) (fds []int32, at net.Addr, err error) {
 		at = net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.AddrFrom16(sa.Addr), uint16(sa.Port)))
 	default:
 		handover.CloseAll(files)
-		return nil, nil, fmt.Errorf("inherit listener: no internet address: %T", sa)
+		return nil, nil, fmt.Errorf("inherit listener: not an IP address: %T", sa)
 	}
 	for _, fd := range files {
 		fds = append(fds, int32(fd))

@@ -228,7 +228,7 @@ func (l *loop) takeBody(x *exchange) bool {
 	}
 	n, err := x.take(c.in)
 	if err != nil {
-		l.badBody(x, err.(*http1.Error))
+		l.badBody(x, err.(*http1.Error)) //nolint:errorlint // the parser never wraps its errors
 		return false
 	}
 	x.buf = append(x.buf, c.in[:n]...)

@@ -94,7 +94,7 @@ func New(cfg Config) (*Server, error) {
 				l.destroy()
 			}
 			end()
-			return nil, fmt.Errorf("make event loop: %w", err)
+			return nil, fmt.Errorf("create event loop: %w", err)
 		}
 		s.loops = append(s.loops, l)
 	}
@@ -365,7 +365,7 @@ const acceptPause = 50 * time.Millisecond
 
 // pauseAccept briefly leaves new connections in the kernel's queue, so that the loop does not spin.
 func (l *loop) pauseAccept(s *site) {
-	l.srv.cfg.Log.Warn("out of files or memory: accepting no connections for a moment")
+	l.srv.cfg.Log.Warn("out of file descriptors or memory: temporarily not accepting connections")
 	_ = epoll.Mod(l.epoll, s.fd, 0, 0)
 	time.AfterFunc(acceptPause, func() {
 		l.post(func() {

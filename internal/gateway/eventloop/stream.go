@@ -22,12 +22,12 @@ type stream struct {
 	next          *stream
 }
 
-var errHeadTooLarge = &http1.Error{Status: 431, Text: "the head is too large"}
+var errHeadTooLarge = &http1.Error{Status: 431, Text: "the headers are too large"}
 
 // asHTTP returns err as an *http1.Error. Any other value, such as nil for an incomplete head,
 // becomes a 400.
 func asHTTP(err error) *http1.Error {
-	if e, ok := err.(*http1.Error); ok {
+	if e, ok := err.(*http1.Error); ok { //nolint:errorlint // the parser never wraps its errors
 		return e
 	}
 	return &http1.Error{Status: 400, Text: "malformed request"}

@@ -128,10 +128,10 @@ func (l *loop) readTLS(c *conn, p []byte) (n int, ok bool) {
 	switch {
 	case n > 0: // the next read returns err again
 		return n, true
-	case err == errWouldBlock:
+	case err == errWouldBlock: //nolint:errorlint // hot path; the error is never wrapped
 		c.readable = false
 		return 0, true
-	case err == io.EOF:
+	case err == io.EOF: //nolint:errorlint // hot path; the error is never wrapped
 		c.eof, c.readable = true, false
 		return 0, true
 	}

@@ -105,7 +105,7 @@ func (l *loop) forward(s *site, i, end int, token []byte) {
 		} else {
 			i, errno = l.fromClients.Send(c.fd, i, end, true)
 		}
-		if errno != unix.ECONNREFUSED {
+		if errno != unix.ECONNREFUSED { //nolint:errorlint // hot path; the error is never wrapped
 			l.touchFlow(c)
 			return
 		}

@@ -57,7 +57,7 @@ func addresses(r *holdfast.Route, _ Options) (step, error) {
 
 func (b byAddress) admit(_ context.Context, r *message.Request) *Response {
 	if contains(b.deny, r.Client) || len(b.allow) > 0 && !contains(b.allow, r.Client) {
-		return Plain(http.StatusForbidden, "this address may not ask here")
+		return Plain(http.StatusForbidden, "access from this address is not allowed")
 	}
 	return nil
 }

@@ -83,7 +83,7 @@ func ParseUsers(data []byte) (map[string]string, error) {
 			return nil, fmt.Errorf("line %d is not name:hash with a hash of bcrypt or {SHA256}", n)
 		}
 		if _, twice := out[name]; twice {
-			return nil, fmt.Errorf("line %d names a user twice", n)
+			return nil, fmt.Errorf("line %d has a duplicate user", n)
 		}
 		out[name] = hash
 	}
@@ -91,7 +91,7 @@ func ParseUsers(data []byte) (map[string]string, error) {
 		return nil, fmt.Errorf("read users: %w", lines.Err())
 	}
 	if len(out) == 0 {
-		return nil, errors.New("it names no user")
+		return nil, errors.New("no users are defined")
 	}
 	return out, nil
 }
@@ -118,7 +118,7 @@ func validHash(hash string) bool {
 func (u *users) admit(ctx context.Context, r *message.Request) *Response {
 	name, password, ok := credentials(r)
 	if !ok || !u.check(ctx, name, password) {
-		return Plain(http.StatusUnauthorized, "a name and password are needed here", message.Field{
+		return Plain(http.StatusUnauthorized, "a user name and password are required", message.Field{
 			Name: "WWW-Authenticate", Value: "Basic realm=" + strconv.Quote(u.realm) + `, charset="UTF-8"`,
 		})
 	}

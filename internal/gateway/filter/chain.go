@@ -248,7 +248,7 @@ const maxPattern = 1024
 
 func checkPattern(text string) error {
 	if len(text) > maxPattern {
-		return fmt.Errorf("the regular expression has %d bytes: at most %d", len(text), maxPattern)
+		return fmt.Errorf("the regular expression has %d bytes: the limit is %d", len(text), maxPattern)
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func forwardAuth(r *holdfast.Route, opt Options) (step, error) {
 func (a *forwardAuthStep) admit(ctx context.Context, r *message.Request) *Response {
 	resp, err := a.ask(ctx, r)
 	if err != nil {
-		return unavailable("whoever decides about this request does not answer")
+		return unavailable("the authorization service is not responding")
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode < 200 || resp.StatusCode > 299 {

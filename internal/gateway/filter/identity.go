@@ -79,8 +79,8 @@ func (id *identity) waits(r *message.Request) bool {
 
 // Authentication errors, in addition to those of package token.
 var (
-	errNoCredentials = errors.New("a token or key is needed here")
-	errKey           = errors.New("the key is not known")
+	errNoCredentials = errors.New("a token or API key is required")
+	errKey           = errors.New("unknown API key")
 	errTwice         = errors.New("there is more than one token")
 )
 
@@ -138,7 +138,7 @@ func parseKeys(data []byte) (map[[sha256.Size]byte]string, error) {
 	for name, hash := range users {
 		digest, ok := shaDigest(hash)
 		if !ok {
-			return nil, fmt.Errorf("the key of %s is not {SHA256} and the hex digest: keys are long and random, and asked for with each request", name)
+			return nil, fmt.Errorf("the key of %s must be {SHA256} followed by a hex digest: API keys are long, random and checked on every request", name)
 		}
 		out[digest] = name
 	}

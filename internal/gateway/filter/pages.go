@@ -69,7 +69,7 @@ func errorPages(r *holdfast.Route, opt Options) (pages, error) {
 		}
 		status, err := strconv.Atoi(strings.TrimSuffix(e.Status, "xx"))
 		if err != nil || status > 599 {
-			return nil, fmt.Errorf("%q is no status for an error page", e.Status)
+			return nil, fmt.Errorf("%q is not a valid status for an error page", e.Status)
 		}
 		out[status] = p
 	}

@@ -44,7 +44,7 @@ func rateLimit(r *holdfast.Route, opt Options) (step, error) {
 	}
 	step, ok := l.Step()
 	if !ok {
-		return nil, errors.New("a rate limit needs requests and a time above 0, and a burst that comes back within a year")
+		return nil, errors.New("a rate limit needs a positive request count and period, and a burst that refills within a year")
 	}
 	return &Rate{
 		by: l.By, header: l.Header, step: step, depth: step * time.Duration(max(l.Burst, 1)), now: opt.Now,

@@ -18,15 +18,15 @@ func (e *Error) Error() string { return e.Text }
 var (
 	errRequestLine = &Error{400, "malformed request line"}
 	errVersion     = &Error{505, "HTTP version is not supported"}
-	errLineEnd     = &Error{400, "a line of the head does not end in CRLF"}
+	errLineEnd     = &Error{400, "a header line does not end in CRLF"}
 	errFold        = &Error{400, "folded header line"}
 	errName        = &Error{400, "malformed header name"}
 	errValue       = &Error{400, "malformed header value"}
 	errHost        = &Error{400, "missing, repeated or malformed Host"}
 	errLength      = &Error{400, "repeated or malformed Content-Length"}
-	errBothLengths = &Error{400, "Content-Length beside Transfer-Encoding"}
+	errBothLengths = &Error{400, "both Content-Length and Transfer-Encoding are set"}
 	errCoding      = &Error{501, "transfer coding is not supported"}
-	errTooLarge    = &Error{431, "the head is too large"}
+	errTooLarge    = &Error{431, "the headers are too large"}
 	errStatusLine  = &Error{502, "malformed status line"}
 	errChunk       = &Error{400, "malformed chunk"}
 	errTrailer     = &Error{400, "malformed trailer"}

@@ -14,7 +14,7 @@ func (c *Conn) Feed(p []byte, now time.Duration) (int, error) {
 	for err == nil && len(p)-n >= headerSize {
 		h := readHeader(p[n:])
 		if h.length > maxFrame {
-			err = &Error{FrameSize, "a frame is larger than agreed"}
+			err = &Error{FrameSize, "a frame exceeds the maximum frame size"}
 			break
 		}
 		if len(p)-n < headerSize+h.length {
@@ -27,7 +27,7 @@ func (c *Conn) Feed(p []byte, now time.Duration) (int, error) {
 	if err == nil {
 		return n, nil
 	}
-	e := err.(*Error)
+	e := err.(*Error) //nolint:errorlint // the parser never wraps its errors
 	c.goAway(c.last, e.Code, e.Text)
 	return n, err
 }
@@ -48,7 +48,7 @@ func (c *Conn) preface(p []byte) (int, error) {
 func (c *Conn) frame(h header, p []byte) error {
 	switch {
 	case !c.gotSettings && (h.kind != frameSettings || h.has(flagAck)):
-		return &Error{ProtocolError, "the first frame is no SETTINGS"}
+		return &Error{ProtocolError, "the first frame is not SETTINGS"}
 	case c.blockID != 0 && (h.kind != frameContinuation || h.stream != c.blockID):
 		return &Error{ProtocolError, "a frame within a header block"}
 	}
@@ -64,7 +64,7 @@ func (c *Conn) frame(h header, p []byte) error {
 	case frameSettings:
 		return c.setting(h, p)
 	case framePushPromise:
-		return &Error{ProtocolError, "PUSH_PROMISE of a client"}
+		return &Error{ProtocolError, "PUSH_PROMISE from a client"}
 	case framePing:
 		return c.pinged(h, p)
 	case frameGoAway:
@@ -155,11 +155,11 @@ func (c *Conn) body(s *Stream, p []byte, padding int64, end bool) error {
 func (c *Conn) onClosed(id uint32, kind frame) error {
 	switch {
 	case id > c.last || id%2 == 0:
-		return &Error{ProtocolError, "a frame on a stream that was not begun"}
+		return &Error{ProtocolError, "a frame on an idle stream"}
 	case kind == frameHeaders:
 		switch c.closed.of(id) {
 		case unknown:
-			return &Error{ProtocolError, "the number of a new stream is not above those before"}
+			return &Error{ProtocolError, "a new stream's ID is not greater than the previous IDs"}
 		case byClient:
 			return &Error{StreamClosed, "HEADERS on a stream that the client ended"}
 		}
@@ -208,7 +208,7 @@ func dependsOn(p []byte) uint32 { return binary.BigEndian.Uint32(p) & 0x7fffffff
 func (c *Conn) reset(h header, p []byte) error {
 	switch {
 	case h.stream == 0 || h.stream > c.last:
-		return &Error{ProtocolError, "RST_STREAM on a stream that was not begun"}
+		return &Error{ProtocolError, "RST_STREAM on an idle stream"}
 	case len(p) != 4:
 		return &Error{FrameSize, "RST_STREAM is not 4 bytes long"}
 	}
@@ -243,7 +243,7 @@ func (c *Conn) setting(h header, p []byte) error {
 	case h.stream != 0:
 		return &Error{ProtocolError, "SETTINGS on a stream"}
 	case h.has(flagAck) && len(p) > 0 || len(p)%6 != 0:
-		return &Error{FrameSize, "SETTINGS of an odd length"}
+		return &Error{FrameSize, "SETTINGS has an invalid length"}
 	case h.has(flagAck):
 		return nil
 	}
@@ -329,7 +329,7 @@ func (c *Conn) windowUpdate(h header, p []byte) error {
 	more := int64(binary.BigEndian.Uint32(p) & maxWindow)
 	if h.stream == 0 {
 		if c.send += more; more == 0 || c.send > maxWindow {
-			return &Error{windowCode(more), "WINDOW_UPDATE by nothing or too much"}
+			return &Error{windowCode(more), "WINDOW_UPDATE increment is zero or too large"}
 		}
 		c.handler.Writable(nil)
 		return nil
@@ -337,7 +337,7 @@ func (c *Conn) windowUpdate(h header, p []byte) error {
 	s := c.streams[h.stream]
 	if s == nil {
 		if h.stream > c.last {
-			return &Error{ProtocolError, "WINDOW_UPDATE on a stream that was not begun"}
+			return &Error{ProtocolError, "WINDOW_UPDATE on an idle stream"}
 		}
 		return nil
 	}

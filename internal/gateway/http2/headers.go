@@ -5,7 +5,7 @@ const maxPieces = 32
 
 func (c *Conn) headers(h header, p []byte) error {
 	if h.stream == 0 || h.stream%2 == 0 {
-		return &Error{ProtocolError, "HEADERS on a stream that no client begins"}
+		return &Error{ProtocolError, "HEADERS on an invalid client stream ID"}
 	}
 	p, err := unpad(h, p)
 	if err != nil {
@@ -28,10 +28,10 @@ func (c *Conn) headers(h header, p []byte) error {
 
 func (c *Conn) continuation(h header, p []byte) error {
 	if c.blockID == 0 {
-		return &Error{ProtocolError, "CONTINUATION of nothing"}
+		return &Error{ProtocolError, "CONTINUATION without a header block"}
 	}
 	if c.pieces++; c.pieces > maxPieces {
-		return &Error{EnhanceYourCalm, "a header block comes in too many pieces"}
+		return &Error{EnhanceYourCalm, "a header block has too many fragments"}
 	}
 	if err := c.gather(p); err != nil || !h.has(flagEndHeaders) {
 		return err

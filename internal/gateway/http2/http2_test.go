@@ -3,6 +3,7 @@ package http2
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -225,7 +226,7 @@ func TestFloods(t *testing.T) {
 			}
 			for i := range 10_000 {
 				_, err := conn.Feed([]byte(c.each(i)), 0)
-				if e, ok := err.(*Error); ok {
+				if e, ok := errors.AsType[*Error](err); ok {
 					if e.Code != c.code {
 						t.Errorf("%s after %d: %v", c.source, i, err)
 					}
@@ -358,7 +359,7 @@ func FuzzFeed(f *testing.F) {
 		if err == nil {
 			_, err = conn.Feed(data[n:], time.Second)
 		}
-		if _, ok := err.(*Error); err != nil && !ok {
+		if _, ok := errors.AsType[*Error](err); err != nil && !ok {
 			t.Fatal(err)
 		}
 		if conn.Streams() > 8 || conn.recv > connWindow || len(conn.block) > 8<<10 {

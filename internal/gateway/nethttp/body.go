@@ -67,7 +67,7 @@ func (b *replayBody) failed() error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.err == io.EOF {
+	if b.err == io.EOF { //nolint:errorlint // Read returns io.EOF unwrapped
 		return nil
 	}
 	return b.err
@@ -84,7 +84,7 @@ func (b *replayBody) keep(p []byte) {
 	b.kept = append(b.kept, p...)
 }
 
-var errOldTry = errors.New("the request is sent again")
+var errOldTry = errors.New("the request is being retried")
 
 // tryBody is one attempt's reader of a replayBody.
 type tryBody struct {

@@ -245,7 +245,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() { x.assignment.Leave() }()
 	path := x.request.Path
 	if r.Method == http.MethodConnect || !strings.HasPrefix(path, "/") {
-		write(rec, upstream.Response{Status: http.StatusNotImplemented, Text: "this is no forward proxy"})
+		write(rec, upstream.Response{Status: http.StatusNotImplemented, Text: "this is not a forward proxy"})
 		return
 	}
 	if h.enforceTLS(x.view, rec, r) {

@@ -20,7 +20,7 @@ const (
 	healthInterval = 200 * time.Millisecond // interval between readiness checks
 )
 
-var errResume = errors.New("the session's next owner does not take the WebSocket")
+var errResume = errors.New("the session's next owner refused the WebSocket")
 
 // socket is the replica side of a WebSocket with an owned session. To its one reader and one writer
 // it is a single connection, even when the session changes owner. The next owner receives the
@@ -126,7 +126,7 @@ func (k *socket) detach(up io.ReadWriteCloser) {
 	if k.to == up {
 		k.to = nil
 		if k.sent.Between() {
-			up.Write(websocket.Close(websocket.GoingAway, "the session moves", true)) //nolint:errcheck // the reader sees the error too
+			up.Write(websocket.Close(websocket.GoingAway, "the session is moving", true)) //nolint:errcheck // the reader sees the error too
 		}
 	}
 }
@@ -201,7 +201,7 @@ func (k *socket) move() {
 func (k *socket) end(err error) {
 	k.over = err
 	if !k.split {
-		k.buf = append(k.buf[:k.ready], websocket.Close(websocket.ServiceRestart, "come again", false)...)
+		k.buf = append(k.buf[:k.ready], websocket.Close(websocket.ServiceRestart, "please reconnect", false)...)
 		k.ready = len(k.buf)
 	}
 }

@@ -64,7 +64,7 @@ func Read(c *net.TCPConn, within time.Duration) (Header, error) {
 		_, err = io.ReadFull(c, buf[:size])
 	}
 	if err != nil {
-		return Header{}, fmt.Errorf("read header of the PROXY protocol: %w", err)
+		return Header{}, fmt.Errorf("read PROXY protocol header: %w", err)
 	}
 	return h, c.SetReadDeadline(time.Time{})
 }

@@ -31,8 +31,8 @@ const MaxSize = 4 << 10
 
 // Errors of Parse.
 var (
-	ErrNone      = errors.New("the connection does not begin with a header of the PROXY protocol")
-	ErrMalformed = errors.New("the header of the PROXY protocol is malformed")
+	ErrNone      = errors.New("the connection does not begin with a PROXY protocol header")
+	ErrMalformed = errors.New("malformed PROXY protocol header")
 )
 
 const (

@@ -82,7 +82,7 @@ func (c *Canary) String() string {
 		ways = append(ways, "cookie "+c.Cookie)
 	}
 	if c.Percent > 0 {
-		ways = append(ways, fmt.Sprintf("%d of 100 clients by address", c.Percent))
+		ways = append(ways, fmt.Sprintf("%d%% of clients by address", c.Percent))
 	}
 	return fmt.Sprintf("release %d as a canary: %s", c.Release, cmp.Or(strings.Join(ways, ", "), "nobody"))
 }

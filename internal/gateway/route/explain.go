@@ -57,7 +57,7 @@ func (t *Table) Explain(host, path string, req *message.Request) Explanation {
 		e.Steps = filter.Describe(e.Route.Spec)
 	}
 	if e.Route != nil && e.Route.Canary != nil {
-		e.Steps = append(e.Steps, "asks "+e.Route.Canary.String())
+		e.Steps = append(e.Steps, "routes to "+e.Route.Canary.String())
 	}
 	for _, r := range t.considered(e) {
 		e.Candidates = append(e.Candidates, Candidate{
@@ -116,27 +116,27 @@ func why(e Explanation, r *Route) string {
 	case !r.matches(e.req):
 		return r.mismatch(e.req)
 	case hostRank(r.Host) > hostRank(e.Route.Host):
-		return "its host is less exact"
+		return "its host is less specific"
 	case r.kind() > e.Route.kind():
-		return "a " + [...]string{"whole path", "expression"}[e.Route.kind()] + " goes before"
+		return [...]string{"an exact path", "a regular expression"}[e.Route.kind()] + " takes precedence"
 	case len(r.pathText()) < len(e.Route.pathText()):
 		return "its path is shorter"
 	}
-	return "it asks for less"
+	return "it has fewer conditions"
 }
 
 func matchReason(r *Route) string {
-	text := "the most exact host, then "
+	text := "the most specific host, then "
 	switch {
 	case r.pattern != nil:
-		text += "an expression of the path"
+		text += "a path regular expression"
 	case r.Exact:
-		text += "the whole path"
+		text += "the exact path"
 	default:
 		text += "the longest path"
 	}
 	if r.matchers.any() {
-		text += ", and all else that it asks for"
+		text += ", and all its other conditions match"
 	}
 	return text
 }
@@ -155,7 +155,7 @@ func (e Explanation) String() string {
 		be := e.Route.Backend
 		fmt.Fprintf(&b, "route      %s → %s/%s, path %s\n", e.Route, be.App, be.Service, e.Forwarded)
 		for _, step := range e.Steps {
-			fmt.Fprintf(&b, "on the way %s\n", step)
+			fmt.Fprintf(&b, "step       %s\n", step)
 		}
 		for _, ep := range be.Endpoints {
 			fmt.Fprintf(&b, "replica    %s, release %d, %s\n", ep.Replica, ep.Release, ep.Addr)

@@ -44,7 +44,7 @@ const maxPattern = 1024
 // compileWhole compiles a regular expression anchored at both ends.
 func compileWhole(text string) (*regexp.Regexp, error) {
 	if len(text) > maxPattern {
-		return nil, fmt.Errorf("the regular expression has %d bytes: at most %d", len(text), maxPattern)
+		return nil, fmt.Errorf("the regular expression has %d bytes: the limit is %d", len(text), maxPattern)
 	}
 	return regexp.Compile(`^(?:` + text + `)$`)
 }
@@ -127,12 +127,12 @@ func (r *Route) mismatch(req *message.Request) string {
 	}
 	for _, c := range a.headers {
 		if !preflight && !c.holds(req.Header.Values(c.Name)) {
-			return "it has no header " + c.String()
+			return "the request has no header " + c.String()
 		}
 	}
 	for _, c := range a.query {
 		if !c.holds(req.QueryValues(c.Name)) {
-			return "its query has no " + c.String()
+			return "the query has no " + c.String()
 		}
 	}
 	return ""

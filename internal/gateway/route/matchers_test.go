@@ -126,13 +126,13 @@ func TestExplainMatchers(t *testing.T) {
 	)
 	want := `request    x/f/1
 route      */f → f/web, path /g/1
-on the way takes bodies of at most 5 bytes
+step       limits request bodies to 5 bytes
 replica    none ready: the request is held
 considered * =/e (e/web): path "/f/1" is not "/e"
 considered * ~/[0-9]+ (d/web): path "/f/1" does not match
-considered */f (f/web): taken: the most exact host, then the longest path
+considered */f (f/web): taken: the most specific host, then the longest path
 considered */ PUT (b/web): method GET is not PUT
-considered */ header X-A (c/web): it has no header X-A
+considered */ header X-A (c/web): the request has no header X-A
 considered */ (a/web): its path is shorter
 `
 	if got := table.Explain("x", "/f/1", nil).String(); got != want {

@@ -15,7 +15,7 @@ var (
 	errEscape    = errors.New("invalid path: it has a malformed percent-encoding or a NUL")
 	errDots      = errors.New(`ambiguous path: a server may find a "." or ".." segment in it`)
 	errAmbiguous = errors.New("ambiguous path: a server may read it as a path of another route")
-	errComplex   = errors.New("ambiguous path: it is too long for the number of ways to read it")
+	errComplex   = errors.New("ambiguous path: it is too long to check all of its interpretations")
 )
 
 // Resolve returns the route that serves req, or nil, and prepares req for it: Path becomes the normal form that was

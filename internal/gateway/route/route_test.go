@@ -237,8 +237,8 @@ func TestExplain(t *testing.T) {
 route      a.test/api → exact/web, path /x
 replica    exact-web-1-x, release 1, 10.0.0.1:80
 considered a.test/other (exact/web): path "/api/x" is not below "/other"
-considered a.test/api (exact/web): taken: the most exact host, then the longest path
-considered */ (any/web): its host is less exact
+considered a.test/api (exact/web): taken: the most specific host, then the longest path
+considered */ (any/web): its host is less specific
 `
 	if got := table.Explain("A.test:80", "/api/x", nil).String(); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)

@@ -70,7 +70,7 @@ func (f *File) open() (*os.File, error) {
 	file := os.NewFile(uintptr(fd), f.name)
 	info, err := file.Stat()
 	if err == nil && (!info.Mode().IsRegular() || info.Size() != f.Size) {
-		err = fmt.Errorf("it is not the file of %d bytes that the site lists", f.Size)
+		err = fmt.Errorf("the file does not match the %d bytes in the site's file list", f.Size)
 	}
 	if err != nil {
 		file.Close()

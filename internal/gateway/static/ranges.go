@@ -26,7 +26,7 @@ func (f *File) rangeResponse(r *Request) (Response, bool) {
 	}
 	switch {
 	case len(spans) == 0:
-		return text(r, 416, "the file has no such part", Field{"Content-Range", fmt.Sprintf("bytes */%d", f.Size)}), true
+		return text(r, 416, "range not satisfiable", Field{"Content-Range", fmt.Sprintf("bytes */%d", f.Size)}), true
 	case total > f.Size:
 		return Response{}, false
 	case len(spans) == 1:

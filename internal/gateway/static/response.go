@@ -45,7 +45,7 @@ func (a *Response) Whole() bool { return a.whole && !a.Head }
 // Respond computes the response to r (RFC 9110 §13 and §14).
 func (s *Site) Respond(r *Request) Response {
 	if r.Method != "GET" && r.Method != "HEAD" {
-		return text(r, 405, "this site has files: GET and HEAD are for them", Field{"Allow", "GET, HEAD"})
+		return text(r, 405, "a static site supports only GET and HEAD", Field{"Allow", "GET, HEAD"})
 	}
 	f, status := s.find(r.Path)
 	switch {
@@ -62,7 +62,7 @@ func (s *Site) Respond(r *Request) Response {
 	case 304:
 		return Response{Status: 304, File: f, Head: true}
 	case 412:
-		return text(r, 412, "the file is another by now")
+		return text(r, 412, "the file has changed")
 	}
 	if r.Range != "" && r.Method == "GET" && f.sameAs(r.IfRange) {
 		if a, ok := f.rangeResponse(r); ok {

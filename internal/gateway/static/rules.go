@@ -57,7 +57,7 @@ func (r rules) of(name string) string {
 func CheckGlob(glob string) error {
 	for segment := range strings.SplitSeq(glob, "/") {
 		if _, err := path.Match(segment, ""); err != nil || glob == "" {
-			return holdfast.Errorf(holdfast.ErrInvalid, "pattern %q: want a path with *, ? and [a-z], and ** for any folders", glob)
+			return holdfast.Errorf(holdfast.ErrInvalid, "pattern %q: want a path with *, ? and [a-z], and ** for any directories", glob)
 		}
 	}
 	return nil

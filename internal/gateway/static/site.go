@@ -48,7 +48,7 @@ func Open(dir string, spec holdfast.Static, cache *Cache) (*Site, error) {
 	}
 	fd, err := unix.Open(filepath.Join(dir, holdfast.SiteFiles), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open folder of files: %w", err)
+		return nil, fmt.Errorf("open site directory: %w", err)
 	}
 	s.dir = os.NewFile(uintptr(fd), dir)
 	return s, nil

@@ -89,5 +89,5 @@ func scalar(v any) (string, error) {
 		}
 		return strconv.FormatFloat(v, 'g', -1, 64), nil
 	}
-	return "", errors.New("is an object: name what is in it")
+	return "", errors.New("is an object: select one of its fields")
 }

@@ -91,10 +91,10 @@ func (r *Remote) Find(ctx context.Context, id string) ([]jose.JSONWebKey, uint64
 	if found := named(have.keys, id); len(found) > 0 {
 		return found, have.generation, nil
 	}
-	return nil, 0, fmt.Errorf("%w: the issuer has no key of its name", ErrInvalid)
+	return nil, 0, fmt.Errorf("%w: the issuer has no key with that key ID", ErrInvalid)
 }
 
-var errTooSoon = errors.New("the issuer was asked a moment ago, in vain")
+var errTooSoon = errors.New("a recent request to the issuer failed")
 
 // wait starts or joins a fetch and waits for it. It fails if the last fetch was too recent.
 func (r *Remote) wait(ctx context.Context) error {
@@ -176,7 +176,7 @@ func (r *Remote) get(ctx context.Context) ([]byte, error) {
 			URL    string `json:"jwks_uri"`
 		}
 		if err := json.Unmarshal(text, &about); err != nil || about.URL == "" || about.Issuer != r.issuer {
-			return nil, fmt.Errorf("read the configuration of %s: it names another issuer, or no keys", r.issuer)
+			return nil, fmt.Errorf("read the configuration of %s: it has a different issuer or no jwks_uri", r.issuer)
 		}
 		url = about.URL
 	}
@@ -199,7 +199,7 @@ func (r *Remote) read(ctx context.Context, url string) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("fetch %s: %w", url, err)
 	case resp.StatusCode != http.StatusOK:
-		return nil, fmt.Errorf("fetch %s: answered %d", url, resp.StatusCode)
+		return nil, fmt.Errorf("fetch %s: status %d", url, resp.StatusCode)
 	case len(text) > maxSet:
 		return nil, fmt.Errorf("fetch %s: more than %d bytes", url, maxSet)
 	}

@@ -47,7 +47,7 @@ type static []jose.JSONWebKey
 func Secret(data []byte) (Keys, error) {
 	data = bytes.TrimSpace(data)
 	if len(data) < minSecret {
-		return nil, fmt.Errorf("the secret has %d bytes: at least %d", len(data), minSecret)
+		return nil, fmt.Errorf("the secret has %d bytes: at least %d are required", len(data), minSecret)
 	}
 	return static{{Key: data}}, nil
 }
@@ -71,7 +71,7 @@ func parseSet(data []byte) ([]jose.JSONWebKey, error) {
 		return nil, fmt.Errorf("read key set: %w", err)
 	}
 	if len(set.Keys) > maxKeys {
-		return nil, fmt.Errorf("read key set: it has %d keys: at most %d", len(set.Keys), maxKeys)
+		return nil, fmt.Errorf("read key set: it has %d keys: the limit is %d", len(set.Keys), maxKeys)
 	}
 	var out []jose.JSONWebKey
 	for _, raw := range set.Keys {
@@ -117,7 +117,7 @@ func (s static) Find(_ context.Context, id string) ([]jose.JSONWebKey, uint64, e
 	if found := named(s, id); len(found) > 0 {
 		return found, 0, nil
 	}
-	return nil, 0, fmt.Errorf("%w: the issuer has no key of its name", ErrInvalid)
+	return nil, 0, fmt.Errorf("%w: the issuer has no key with that key ID", ErrInvalid)
 }
 
 func (static) Generation() uint64 { return 0 }

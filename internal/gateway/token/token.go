@@ -58,7 +58,7 @@ func (id *Identity) size() int {
 // Verification errors. ErrUnavailable says nothing about the token: the keys could not be fetched.
 var (
 	ErrInvalid     = errors.New("the token is not valid")
-	ErrUnavailable = errors.New("the issuer's keys cannot be had")
+	ErrUnavailable = errors.New("the issuer's keys are unavailable")
 )
 
 const (
@@ -81,12 +81,12 @@ func New(cfg Config) (*Verifier, error) {
 		cfg.Now = time.Now
 	}
 	if cfg.Issuer == "" || cfg.Keys == nil || len(cfg.Algorithms) == 0 {
-		return nil, errors.New("a verifier of tokens needs an issuer, keys and algorithms")
+		return nil, errors.New("a token verifier needs an issuer, keys and algorithms")
 	}
 	v := &Verifier{cfg: cfg, known: cache.New[*Identity](cacheBytes)}
 	for _, name := range cfg.Algorithms {
 		if !slices.Contains(Algorithms, name) && !slices.Contains(SecretAlgorithms, name) {
-			return nil, fmt.Errorf("%q is no algorithm to sign tokens with", name)
+			return nil, fmt.Errorf("%q is not a supported token signing algorithm", name)
 		}
 		v.algs = append(v.algs, jose.SignatureAlgorithm(name))
 	}
@@ -114,10 +114,10 @@ func (v *Verifier) Verify(ctx context.Context, token string) (*Identity, error) 
 	}
 	signed, err := jwt.ParseSigned(token, v.algs)
 	if err != nil {
-		return nil, fmt.Errorf("%w: it is not signed in a way that is accepted here", ErrInvalid)
+		return nil, fmt.Errorf("%w: it is not signed with an accepted algorithm", ErrInvalid)
 	}
 	if len(signed.Headers) != 1 {
-		return nil, fmt.Errorf("%w: it has not one signature", ErrInvalid)
+		return nil, fmt.Errorf("%w: it must have exactly one signature", ErrInvalid)
 	}
 	head := signed.Headers[0]
 	keys, generation, err := v.cfg.Keys.Find(ctx, head.KeyID)
@@ -156,7 +156,7 @@ func open(signed *jwt.JSONWebToken, keys []jose.JSONWebKey, alg string) (map[str
 		}
 	}
 	if tries == 0 {
-		return nil, fmt.Errorf("%w: no key of the issuer's fits it", ErrInvalid)
+		return nil, fmt.Errorf("%w: none of the issuer's keys matches it", ErrInvalid)
 	}
 	return nil, fmt.Errorf("%w: its signature is wrong", ErrInvalid)
 }
@@ -170,7 +170,7 @@ func (v *Verifier) read(payload map[string]any) (*Identity, error) {
 	want := jwt.Expected{Issuer: v.cfg.Issuer, AnyAudience: v.cfg.Audience, Time: v.cfg.Now()}
 	switch err := claims.ValidateWithLeeway(want, v.cfg.Leeway); {
 	case claims.Expiry == nil:
-		return nil, fmt.Errorf("%w: it does not say when it expires", ErrInvalid)
+		return nil, fmt.Errorf("%w: it has no expiration time", ErrInvalid)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s", ErrInvalid, reason(err))
 	}
@@ -193,13 +193,13 @@ func (v *Verifier) read(payload map[string]any) (*Identity, error) {
 func reason(err error) string {
 	switch {
 	case errors.Is(err, jwt.ErrInvalidIssuer):
-		return "another issued it"
+		return "it has the wrong issuer"
 	case errors.Is(err, jwt.ErrInvalidAudience):
-		return "it is for others"
+		return "it has the wrong audience"
 	case errors.Is(err, jwt.ErrExpired):
 		return "it has expired"
 	case errors.Is(err, jwt.ErrNotValidYet), errors.Is(err, jwt.ErrIssuedInTheFuture):
-		return "it is not good yet"
+		return "it is not valid yet"
 	}
 	return strings.TrimPrefix(err.Error(), "go-jose/go-jose/jwt: ")
 }

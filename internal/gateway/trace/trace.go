@@ -87,7 +87,7 @@ func New(cfg Config) (*Tracer, error) {
 		return nil, err
 	}
 	if cfg.Sample < 0 || cfg.Sample > 1 {
-		return nil, fmt.Errorf("sample %v of the traces: want a share from 0 to 1", cfg.Sample)
+		return nil, fmt.Errorf("trace sample rate %v: want a value from 0 to 1", cfg.Sample)
 	}
 	exporter, err := otlptracehttp.New(context.Background(), otlptracehttp.WithEndpointURL(endpoint), otlptracehttp.WithRetry(retry))
 	if err != nil {
@@ -108,7 +108,7 @@ func New(cfg Config) (*Tracer, error) {
 func endpointOf(text string) (string, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return "", fmt.Errorf("%s is no address of an OTLP receiver: want one such as http://collector:4318", text)
+		return "", fmt.Errorf("%s is not a valid OTLP receiver address: want one such as http://collector:4318", text)
 	}
 	if strings.Trim(u.Path, "/") == "" {
 		u.Path = "/v1/traces"

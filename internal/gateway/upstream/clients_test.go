@@ -50,7 +50,7 @@ func TestClientsLimit(t *testing.T) {
 		c.Leave(addr("192.0.2.1"))
 	}
 	now = now.Add(time.Minute)
-	if !c.Enter(addr("192.0.2.1")) || !c.Enter(addr("192.0.2.1")) || c.Enter(addr("192.0.2.1")) || len(told) != 2 {
+	if !c.Enter(addr("192.0.2.1")) || !c.Enter(addr("192.0.2.1")) || c.Enter(addr("192.0.2.1")) || len(told) != 2 { //nolint:staticcheck // each call counts one more connection
 		t.Errorf("after all left: told of %v", told)
 	}
 }

@@ -106,7 +106,7 @@ func (b *builder) runTool(ctx context.Context, j job) (id string, err error) {
 		}
 	}
 	if id, err = archiveID(j.archive); err != nil {
-		return "", fmt.Errorf("read what %s built: %w", t.name, err)
+		return "", fmt.Errorf("read the image built by %s: %w", t.name, err)
 	}
 	return id, nil
 }

@@ -3,6 +3,7 @@ package build
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
 	"io"
 	"log"
 	"net/http/httptest"
@@ -70,7 +71,7 @@ func TestBuildFromScratch(t *testing.T) {
 		t.Errorf("what did not change: %+v, %v", again, err)
 	}
 	change("hello", "other")
-	if _, err := Build(t.Context(), src, Options{CacheDir: cache, Digest: only(res.Ref)}); holdfast.KindOf(err) != holdfast.ErrUnsupported {
+	if _, err := Build(t.Context(), src, Options{CacheDir: cache, Digest: only(res.Ref)}); !errors.Is(holdfast.KindOf(err), holdfast.ErrUnsupported) {
 		t.Errorf("what changed was not built: %v", err)
 	}
 	change("hello", "hi")
@@ -179,16 +180,16 @@ func TestBuildErrors(t *testing.T) {
 	needBuildah(t)
 	dir := writeFiles(t, map[string]string{"Dockerfile": "FROM scratch\nCOPY nothere /\n"})
 	_, err := Build(t.Context(), holdfast.ImageSource{Ref: "holdfast.local/a/b", Build: &holdfast.BuildSource{Context: dir}}, Options{CacheDir: t.TempDir()})
-	if holdfast.KindOf(err) != holdfast.ErrInvalid || !strings.Contains(err.Error(), "nothere") {
+	if !errors.Is(holdfast.KindOf(err), holdfast.ErrInvalid) || !strings.Contains(err.Error(), "nothere") {
 		t.Errorf("missing file: %v", err)
 	}
 	_, err = Build(t.Context(), holdfast.ImageSource{Ref: "holdfast.local/a/b", Build: &holdfast.BuildSource{Context: t.TempDir()}}, Options{CacheDir: t.TempDir()})
-	if holdfast.KindOf(err) != holdfast.ErrInvalid || !strings.Contains(err.Error(), "Dockerfile") {
+	if !errors.Is(holdfast.KindOf(err), holdfast.ErrInvalid) || !strings.Contains(err.Error(), "Dockerfile") {
 		t.Errorf("missing Dockerfile: %v", err)
 	}
 	t.Setenv("PATH", t.TempDir())
 	_, err = Build(t.Context(), holdfast.ImageSource{Ref: "holdfast.local/a/b", Build: &holdfast.BuildSource{Context: dir}}, Options{CacheDir: t.TempDir()})
-	if holdfast.KindOf(err) != holdfast.ErrUnsupported || !strings.Contains(err.Error(), "apt-get install buildah") {
+	if !errors.Is(holdfast.KindOf(err), holdfast.ErrUnsupported) || !strings.Contains(err.Error(), "apt-get install buildah") {
 		t.Errorf("no builder: %v", err)
 	}
 }

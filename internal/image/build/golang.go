@@ -80,7 +80,7 @@ func (b *builder) compile(ctx context.Context, src holdfast.GoSource, work strin
 		return "", err
 	}
 	if len(entries) != 1 {
-		return "", holdfast.Errorf(holdfast.ErrInvalid, "go build %s in %s made %d programs; it must name one main package", src.Package, src.Dir, len(entries))
+		return "", holdfast.Errorf(holdfast.ErrInvalid, "go build %s in %s built %d programs; it must name one main package", src.Package, src.Dir, len(entries))
 	}
 	return filepath.Join(bin, entries[0].Name()), nil
 }

@@ -72,7 +72,7 @@ func (b *builder) inputs(j job, dockerfile string) (string, error) {
 	h := sha256.New()
 	if !isURL(src.Context) {
 		if err := hashContext(h, src.Context, j.dockerfile); err != nil {
-			return "", fmt.Errorf("read what to build from: %w", err)
+			return "", fmt.Errorf("read build inputs: %w", err)
 		}
 		src.Context, src.Dockerfile = "", ""
 	}

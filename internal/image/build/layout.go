@@ -48,7 +48,7 @@ func (l *layerFile) Write(p []byte) (int, error) {
 
 func (l *layerFile) remove() {
 	l.file.Close()
-	os.Remove(l.file.Name())
+	os.Remove(l.file.Name()) //nolint:errcheck // best-effort cleanup
 }
 
 // finish ends the stream and returns the layer, which is valid until remove.
@@ -168,7 +168,7 @@ func readLayout(f *os.File) ([]layer, error) {
 	tr := tar.NewReader(f)
 	for {
 		h, err := tr.Next()
-		if err == io.EOF {
+		if err == io.EOF { //nolint:errorlint // a wrapped EOF is a broken stream, not the end of the archive
 			break
 		}
 		if err != nil {
@@ -195,7 +195,7 @@ func readLayout(f *os.File) ([]layer, error) {
 	for i, l := range manifest.Layers {
 		content := blobs[l.Digest.Hex]
 		if content == nil || content.Size() != l.Size {
-			return nil, fmt.Errorf("layer %s is not whole", l.Digest)
+			return nil, fmt.Errorf("layer %s is incomplete", l.Digest)
 		}
 		layers = append(layers, layer{config.RootFS.DiffIDs[i], l.Digest, content})
 	}

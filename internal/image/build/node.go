@@ -95,11 +95,11 @@ func copyProgram(from, to string) (digest string, err error) {
 
 func checkProgram(root *os.Root) error {
 	if _, err := root.Stat("package-lock.json"); err != nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%w: npm install makes it, and it belongs to the program", err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%w: run npm install to create it, and keep it with the program", err)
 	}
 	data, err := root.ReadFile("package.json")
 	if err != nil {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%w: npm init makes it", err)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%w: run npm init to create it", err)
 	}
 	var p struct{ Main string }
 	if err := json.Unmarshal(data, &p); err != nil {
@@ -112,9 +112,9 @@ func checkProgram(root *os.Root) error {
 		}
 	}
 	if p.Main == "" {
-		return holdfast.Errorf(holdfast.ErrInvalid, `package.json does not say which file starts the program: add "main": "server.js", or whatever its name is`)
+		return holdfast.Errorf(holdfast.ErrInvalid, `package.json has no entry point: add "main": "server.js", using the name of your main file`)
 	}
-	return holdfast.Errorf(holdfast.ErrInvalid, "package.json names %s as main, which is not there: build it, or name the file that starts the program", p.Main)
+	return holdfast.Errorf(holdfast.ErrInvalid, "package.json names %s as main, which does not exist: build it, or set main to the program's entry point", p.Main)
 }
 
 // notCopied lists the names excluded from images at any depth: npm's output and the user's private
@@ -150,7 +150,7 @@ func (c *programCopy) visit(name string, d fs.DirEntry, err error) error {
 	case d.Type().IsRegular():
 		return c.file(name, to)
 	}
-	return holdfast.Errorf(holdfast.ErrInvalid, "%s is neither a file nor a folder: take it out", name)
+	return holdfast.Errorf(holdfast.ErrInvalid, "%s is neither a file nor a directory: remove it", name)
 }
 
 func (c *programCopy) file(name, to string) error {
@@ -191,7 +191,7 @@ func filePerm(info fs.FileInfo) fs.FileMode {
 // linkWithin returns a symlink's target, which must be within root.
 func linkWithin(root *os.Root, name string) (target string, err error) {
 	if _, err := root.Stat(name); err != nil {
-		return "", holdfast.Errorf(holdfast.ErrInvalid, "%s is a link that leads out of the folder, or to nothing: put there what it leads to: %w", name, err)
+		return "", holdfast.Errorf(holdfast.ErrInvalid, "%s is a symlink that is broken or points outside the directory: replace it with its target: %w", name, err)
 	}
 	return root.Readlink(name)
 }
@@ -219,7 +219,7 @@ func (b *builder) npm(ctx context.Context, dir, work string) error {
 	}
 	switch {
 	case code == "EUSAGE":
-		return holdfast.Errorf(holdfast.ErrInvalid, "package-lock.json in %s is not in step with package.json: run npm install there", dir)
+		return holdfast.Errorf(holdfast.ErrInvalid, "package-lock.json in %s is out of sync with package.json: run npm install there", dir)
 	case npmNetwork.MatchString(code):
 		return holdfast.Errorf(holdfast.ErrUnavailable, "%w", err)
 	}

@@ -242,14 +242,14 @@ func TestNodeSourceErrors(t *testing.T) {
 	}
 	for _, test := range []struct{ want, dir string }{
 		{"no such file", "/nonexistent"},
-		{"package.json: no such file or directory: npm init makes it", program(nil, "package.json")},
-		{"package-lock.json: no such file or directory: npm install makes it", program(nil, "package-lock.json")},
+		{"package.json: no such file or directory: run npm init to create it", program(nil, "package.json")},
+		{"package-lock.json: no such file or directory: run npm install to create it", program(nil, "package-lock.json")},
 		{"read package.json: ", program(map[string]string{"package.json": "{"})},
-		{"package.json names server.js as main, which is not there", program(nil, "server.js")},
-		{`package.json does not say which file starts the program: add "main"`, program(map[string]string{"package.json": "{}"})},
-		{"link is a link that leads out of the folder", link("/etc/passwd")},
-		{"link is a link that leads out of the folder", link("../../x")},
-		{"link is a link that leads out of the folder, or to nothing", link("nothing")},
+		{"package.json names server.js as main, which does not exist", program(nil, "server.js")},
+		{`package.json has no entry point: add "main"`, program(map[string]string{"package.json": "{}"})},
+		{"link is a symlink that is broken or points outside the directory", link("/etc/passwd")},
+		{"link is a symlink that is broken or points outside the directory", link("../../x")},
+		{"link is a symlink that is broken", link("nothing")},
 	} {
 		_, err := Build(t.Context(), nodeSource(test.dir), Options{CacheDir: t.TempDir()})
 		if !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), test.want) || !strings.Contains(err.Error(), test.dir) {
@@ -291,7 +291,7 @@ func TestNodeExplainsNPMErrors(t *testing.T) {
 		files["package.json"] = `{"main": "index.js", "dependencies": {"beside": "file:beside"}}`
 		files["beside/package.json"] = `{"name": "beside", "version": "1.0.0"}`
 		dir := folder(t, files)
-		if err := build(dir); !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "package-lock.json in "+dir+" is not in step") {
+		if err := build(dir); !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "package-lock.json in "+dir+" is out of sync") {
 			t.Error(err)
 		}
 	})

@@ -23,7 +23,7 @@ import (
 func (b *builder) site(repo string, src holdfast.SiteSource) (Result, error) {
 	root, err := os.OpenRoot(src.Dir)
 	if err != nil {
-		return Result{}, holdfast.Errorf(holdfast.ErrInvalid, "open folder of the static site: %w", err)
+		return Result{}, holdfast.Errorf(holdfast.ErrInvalid, "open static site directory: %w", err)
 	}
 	defer root.Close()
 	out, err := newLayerFile(b.CacheDir)
@@ -61,7 +61,7 @@ func writeSite(w io.Writer, root *os.Root) (holdfast.Site, error) {
 		return holdfast.Site{}, err
 	}
 	if len(p.list.Files) == 0 {
-		return holdfast.Site{}, holdfast.Errorf(holdfast.ErrInvalid, "the folder has no files that can be served")
+		return holdfast.Site{}, holdfast.Errorf(holdfast.ErrInvalid, "the directory has no files that can be served")
 	}
 	data, err := json.Marshal(p.list)
 	if err != nil {
@@ -98,7 +98,7 @@ func (p *sitePacker) visit(name string, d fs.DirEntry, err error) error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s is neither a file nor a folder: take it out, or put the files themselves there", name)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s is neither a file nor a directory: remove it, or replace it with the actual files", name)
 	}
 	return p.file(name, info)
 }
@@ -121,7 +121,7 @@ func (p *sitePacker) file(name string, info fs.FileInfo) error {
 		return fmt.Errorf("read %s: %w", name, err)
 	}
 	if n, err := io.Copy(io.Discard, f); n > 0 || err != nil {
-		return holdfast.Errorf(holdfast.ErrConflict, "%s grows while it is read: try again", name)
+		return holdfast.Errorf(holdfast.ErrConflict, "%s grew while it was being read: try again", name)
 	}
 	p.list.Files = append(p.list.Files, holdfast.SiteFile{
 		Path: name, Size: info.Size(), Digest: hex.EncodeToString(h.Sum(nil)), Modified: modified,

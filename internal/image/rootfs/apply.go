@@ -142,7 +142,7 @@ func (t *Tree) node(h *tar.Header, r io.Reader) (*Node, error) {
 
 func contentError(err error) error {
 	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
-		return holdfast.Errorf(holdfast.ErrInvalid, "content is cut short: %w", io.ErrUnexpectedEOF)
+		return holdfast.Errorf(holdfast.ErrInvalid, "content is truncated: %w", io.ErrUnexpectedEOF)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func split(path string) ([]string, error) {
 		switch {
 		case part == "" || part == ".":
 		case part == "..":
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "path %q leaves the image", path)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "path %q escapes the image", path)
 		case len(part) > maxName:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "name %.40q… of %d bytes is longer than %d", part, len(part), maxName)
 		default:
@@ -72,7 +72,7 @@ func (t *Tree) walk(parts []string, create bool) (*Node, error) {
 			stack = stack[:max(1, len(stack)-1)]
 			continue
 		case !dir.IsDir():
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "%q lies below what is not a directory", strings.Join(parts, "/"))
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "a parent of %q is not a directory", strings.Join(parts, "/"))
 		}
 		e, err := t.step(dir, part, create)
 		if err != nil {

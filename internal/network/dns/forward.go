@@ -29,7 +29,7 @@ func (s *Server) forward(ctx context.Context, from netip.Addr, a *clientInfo, qu
 		}
 		reply, err := s.exchange(ctx, r, query, tcp)
 		if err != nil {
-			s.cfg.Log.Debug("ask resolver", "resolver", r, "error", err)
+			s.cfg.Log.Debug("query resolver", "resolver", r, "error", err)
 			continue
 		}
 		if reply.Rcode != dns.RcodeServerFailure && reply.Rcode != dns.RcodeRefused {

@@ -126,7 +126,7 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	_, tcp := w.RemoteAddr().(*net.TCPAddr)
 	reply := s.answer(s.ctx, addrOf(w.RemoteAddr()), query, tcp)
 	if err := w.WriteMsg(reply); err != nil {
-		s.cfg.Log.Debug("write DNS answer", "to", w.RemoteAddr(), "error", err)
+		s.cfg.Log.Debug("write DNS response", "to", w.RemoteAddr(), "error", err)
 	}
 }
 

@@ -24,14 +24,14 @@ var Nodes = netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 223, 192, 0}), 18)
 const SubnetBits = 20
 
 // ErrFull means that the range is exhausted.
-var ErrFull = errors.New("address space is used up")
+var ErrFull = errors.New("address space is exhausted")
 
 // AllocateSubnet returns the lowest /SubnetBits in pool that overlaps neither Nodes nor used. It
 // returns ErrFull if there is none, and another error if pool is not an IPv4 prefix large enough
 // for a subnet.
 func AllocateSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error) {
 	if !pool.IsValid() || !pool.Addr().Is4() || pool.Bits() > SubnetBits {
-		return netip.Prefix{}, fmt.Errorf("allot subnet: %s is no IPv4 prefix of at most /%d", pool, SubnetBits)
+		return netip.Prefix{}, fmt.Errorf("allocate subnet: %s is not an IPv4 prefix of at most /%d", pool, SubnetBits)
 	}
 	first, last := bounds(pool.Masked())
 	const size = 1 << (32 - SubnetBits)
@@ -45,7 +45,7 @@ func AllocateSubnet(pool netip.Prefix, used []netip.Prefix) (netip.Prefix, error
 			at = uint64(end) + 1 - size // skip to the end of a large used prefix; both are aligned
 		}
 	}
-	return netip.Prefix{}, fmt.Errorf("allot subnet of %s: %w", pool, ErrFull)
+	return netip.Prefix{}, fmt.Errorf("allocate subnet of %s: %w", pool, ErrFull)
 }
 
 // AllocateAvoiding allocates a subnet that also avoids foreign, from Pool or else from another
@@ -91,7 +91,7 @@ func AllocateAddr(subnet netip.Prefix, used func(netip.Addr) bool, hint netip.Ad
 			return a, nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("allot address of %s: %w", subnet, ErrFull)
+	return netip.Addr{}, fmt.Errorf("allocate address of %s: %w", subnet, ErrFull)
 }
 
 // AllocateVIP returns the highest free address in subnet, so that VIPs grow downwards towards the
@@ -106,7 +106,7 @@ func AllocateVIP(subnet netip.Prefix, used func(netip.Addr) bool) (netip.Addr, e
 			return a, nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("allot service address of %s: %w", subnet, ErrFull)
+	return netip.Addr{}, fmt.Errorf("allocate service address of %s: %w", subnet, ErrFull)
 }
 
 // AllocateNode returns an address in Nodes for the node id. The result is stable unless another
@@ -124,7 +124,7 @@ func AllocateNode(id string, used func(netip.Addr) bool) (netip.Addr, error) {
 // usable returns the lowest and highest allocatable address of subnet.
 func usable(subnet netip.Prefix) (first, last uint32, err error) {
 	if !subnet.IsValid() || !subnet.Addr().Is4() || subnet.Bits() > 30 {
-		return 0, 0, fmt.Errorf("allot address: %s is no IPv4 subnet of at least 4 addresses", subnet)
+		return 0, 0, fmt.Errorf("allocate address: %s is not an IPv4 subnet of at least 4 addresses", subnet)
 	}
 	first, last = bounds(subnet.Masked())
 	return first + 1, last - 1, nil

@@ -25,7 +25,7 @@ func Lock(dataDir string) (*os.File, error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "another agent runs on %s; stop it first, or give --data another directory", dataDir)
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "another agent is running on %s; stop it first, or choose another directory with --data", dataDir)
 	}
 	return f, nil
 }

@@ -78,7 +78,7 @@ func (r Recoverer) Restore(ctx context.Context, backup io.Reader) (api.RecoveryR
 		return errors.Join(recovery.CheckEmpty(r.State.Snapshot()), skew.Check(r.Cluster.Config().Version, m.Version))
 	})
 	if err == nil {
-		r.Restart(&membership.Restart{Reason: "a backup is to be restored"})
+		r.Restart(&membership.Restart{Reason: "restoring a backup"})
 	}
 	return api.RecoveryReport{Notes: m.Notes}, err
 }
@@ -106,7 +106,7 @@ func (r Recoverer) Recover(ctx context.Context, dryRun bool) (api.RecoveryReport
 		return report, nil
 	}
 	if err = survivor.Stage(ctx); err == nil {
-		r.Restart(&membership.Restart{Reason: "the cluster is to be recovered"})
+		r.Restart(&membership.Restart{Reason: "recovering the cluster"})
 	}
 	return report, err
 }

@@ -75,11 +75,11 @@ func checkPorts(ctx context.Context, cfg Config) []api.Check {
 		case err == nil:
 			l.Close()
 		case p.routes != "" && slices.ContainsFunc(last, func(s gateway.PortStatus) bool { return s.Routes == p.routes && s.Error == "" }):
-			c.Found = fmt.Sprintf("%s is the gateway's, for %s: it goes on without the agent", p.addr, p.why)
+			c.Found = fmt.Sprintf("%s is held by the gateway, for %s: it keeps running without the agent", p.addr, p.why)
 		default:
 			_, port, _ := net.SplitHostPort(p.addr)
 			c.Found = fmt.Sprintf("%s, for %s: %v", p.addr, p.why, err)
-			c.Advice = fmt.Sprintf("ss -ltnp 'sport = :%s' names the program; end it, or give the agent another --%s", port, p.flag)
+			c.Advice = fmt.Sprintf("ss -ltnp 'sport = :%s' shows the program; stop it, or run the agent with another --%s", port, p.flag)
 		}
 		found = append(found, c)
 	}
@@ -123,7 +123,7 @@ func checkCgroups(context.Context, Config) api.Check {
 	}
 	if len(lacking) > 0 {
 		c.Found += ", without " + strings.Join(lacking, ", ")
-		c.Advice = "boot with cgroup_enable=memory where the kernel's command line turns it off; a container needs its host to pass the controllers on"
+		c.Advice = "boot with cgroup_enable=memory if the kernel command line disables it; in a container, the host must delegate the controllers"
 	}
 	return c
 }
@@ -134,7 +134,7 @@ func checkNamespaces(context.Context, Config) api.Check {
 	most, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 	c.Found = fmt.Sprintf("at most %d", most)
 	if err != nil || most == 0 {
-		c.Found, c.Advice = "none are allowed", "sysctl -w user.max_user_namespaces=30000, and the same in /etc/sysctl.d"
+		c.Found, c.Advice = "are disabled", "sysctl -w user.max_user_namespaces=30000, and persist the setting in /etc/sysctl.d"
 	}
 	return c
 }
@@ -150,7 +150,7 @@ func checkAppArmor(context.Context, Config) api.Check {
 }
 
 func checkFirewall(context.Context, Config) api.Check {
-	c := api.Check{What: "firewall", Found: "nftables answers", Severe: true}
+	c := api.Check{What: "firewall", Found: "nftables is available", Severe: true}
 	if err := network.Probe(); err != nil {
 		c.Found, c.Advice = err.Error(), "modprobe nf_tables; run holdfast doctor as root"
 	}
@@ -161,7 +161,7 @@ func checkFirewall(context.Context, Config) api.Check {
 func checkImages(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "images", Found: "are mounted as one file each"}
 	if erofs.Probe(nearestExisting(cfg.DataDir)) != nil {
-		c.Found = "are unpacked to directories: Linux 6.12 would mount them as they are"
+		c.Found = "are unpacked to directories: Linux 6.12 can mount them without unpacking"
 	}
 	return c
 }
@@ -185,17 +185,17 @@ func checkDisk(_ context.Context, cfg Config) api.Check {
 	c := api.Check{What: "disk"}
 	var st unix.Statfs_t
 	if err := unix.Statfs(nearestExisting(cfg.DataDir), &st); err != nil {
-		c.Found, c.Advice = err.Error(), "give the agent another --data"
+		c.Found, c.Advice = err.Error(), "run the agent with another --data"
 		return c
 	}
 	free := st.Bavail * uint64(st.Bsize)
 	c.Found = fmt.Sprintf("%.1f GiB are free for %s", float64(free)/(1<<30), cfg.DataDir)
 	switch {
 	case free < minDisk:
-		c.Advice = "make room: holdfast image prune removes images that nothing uses"
+		c.Advice = "free disk space: holdfast image prune removes unused images"
 	case st.Files > 0 && st.Ffree < st.Files/100:
-		c.Found += ", but hardly any inodes"
-		c.Advice = "remove small files: holdfast image prune removes images that nothing uses"
+		c.Found += ", but few inodes are left"
+		c.Advice = "remove small files: holdfast image prune removes unused images"
 	}
 	return c
 }
@@ -205,7 +205,7 @@ func checkMemory(context.Context, Config) api.Check {
 	left, err := MemoryAvailable()
 	c.Found = fmt.Sprintf("%d MiB are available", left>>20)
 	if err != nil || left < minMemory {
-		c.Advice = "end something, or add memory: Holdfast itself takes about 100 MiB"
+		c.Advice = "stop other programs or add memory: Holdfast itself uses about 100 MiB"
 	}
 	return c
 }
@@ -226,7 +226,7 @@ func checkResolvers(ctx context.Context, cfg Config) api.Check {
 		servers = resolve.Upstreams(text)
 	}
 	if len(servers) == 0 {
-		c.Found, c.Advice = "none are named", "name one in /etc/resolv.conf, or give the agent --dns"
+		c.Found, c.Advice = "no servers are configured", "add one to /etc/resolv.conf, or run the agent with --dns"
 		return c
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -247,13 +247,13 @@ func checkResolvers(ctx context.Context, cfg Config) api.Check {
 	for range servers {
 		select {
 		case s := <-answers:
-			c.Found = s.Addr().String() + " answers"
+			c.Found = s.Addr().String() + " responds"
 			return c
 		case err := <-failures:
 			failed = cmp.Or(failed, err)
 		}
 	}
-	c.Found, c.Advice = "none answers: "+failed.Error(), "containers will not find names outside: see /etc/resolv.conf, or give the agent --dns"
+	c.Found, c.Advice = "no server responds: "+failed.Error(), "containers cannot resolve external names: check /etc/resolv.conf, or run the agent with --dns"
 	return c
 }
 
@@ -261,7 +261,7 @@ func checkClock(context.Context, Config) api.Check {
 	c := api.Check{What: "clock", Found: "is synchronised"}
 	if state, err := unix.Adjtimex(&unix.Timex{}); err != nil || state == unix.TIME_ERROR {
 		c.Found = "is not synchronised"
-		c.Advice = "timedatectl set-ntp true; certificates and other nodes are refused when it is wrong"
+		c.Advice = "timedatectl set-ntp true; a wrong clock causes certificates and other nodes to be rejected"
 	}
 	return c
 }
@@ -270,9 +270,9 @@ func checkUnit(ctx context.Context, _ Config) api.Check {
 	c := api.Check{What: "start"}
 	state, err := exec.CommandContext(ctx, "systemctl", "is-enabled", "holdfast.service").Output()
 	if err == nil && strings.TrimSpace(string(state)) == "enabled" {
-		c.Found = "the agent starts with the machine"
+		c.Found = "the agent starts at boot"
 		return c
 	}
-	c.Found, c.Advice = "no agent starts with the machine", "holdfast agent install"
+	c.Found, c.Advice = "the agent does not start at boot", "holdfast agent install"
 	return c
 }

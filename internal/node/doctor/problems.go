@@ -21,13 +21,13 @@ func Problems(snap *store.Snapshot, node string, local *volume.Store) []api.Prob
 func damagedVolumes(local *volume.Store) (all []api.Problem) {
 	volumes, err := local.List()
 	if err != nil {
-		return []api.Problem{{What: err.Error(), Advice: "see whether the disk is whole"}}
+		return []api.Problem{{What: err.Error(), Advice: "check the disk for errors"}}
 	}
 	for _, v := range volumes {
 		if v.Damage != "" {
 			all = append(all, api.Problem{
 				What:   fmt.Sprintf("volume %s is damaged: %s", v.Name, v.Damage),
-				Advice: fmt.Sprintf("save what you need of %s, then holdfast volume rm %s", v.Path, v.Name),
+				Advice: fmt.Sprintf("copy what you need from %s, then run holdfast volume rm %s", v.Path, v.Name),
 			})
 		}
 	}
@@ -54,7 +54,7 @@ func exposed(snap *store.Snapshot, node string) (all []api.Problem) {
 		if e.Type != holdfast.ReplicaExposed || e.Node != node || !ok || st.State.Ended() {
 			continue
 		}
-		p := api.Problem{App: e.App, Service: e.Service, What: e.Message, Advice: "userns_mode: host in its Compose file says that this is meant"}
+		p := api.Problem{App: e.App, Service: e.Service, What: e.Message, Advice: "if this is intended, set userns_mode: host in its Compose file"}
 		if !slices.Contains(all, p) {
 			all = append(all, p)
 		}

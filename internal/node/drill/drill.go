@@ -42,7 +42,7 @@ func (cfg Config) KillNode(ctx context.Context, others *forward.Forwarder, self,
 		return c.KillNode(ctx, node, dead)
 	}
 	time.AfterFunc(api.KillDelay, func() {
-		cfg.Log.Error("this node cannot die for a drill", "err", upgrade.Exec(deadFor+"="+dead.String()))
+		cfg.Log.Error("simulate node failure", "err", upgrade.Exec(deadFor+"="+dead.String()))
 	})
 	return nil
 }
@@ -54,8 +54,8 @@ func (cfg Config) StayDead(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	os.Unsetenv(deadFor)
-	cfg.Log.Warn("this node is dead for a drill", "for", dead)
+	os.Unsetenv(deadFor) //nolint:errcheck // it never fails on Linux
+	cfg.Log.Warn("simulating a node failure", "for", dead)
 	ctx, cancel := context.WithTimeout(ctx, dead)
 	defer cancel()
 	err = errors.Join(
@@ -63,7 +63,7 @@ func (cfg Config) StayDead(ctx context.Context) {
 		os.RemoveAll(cfg.EpochFile),
 	)
 	if err != nil {
-		cfg.Log.Error("not all of this node has died", "err", err)
+		cfg.Log.Error("some processes survived the simulated failure", "err", err)
 	}
 	<-ctx.Done()
 }

@@ -89,7 +89,7 @@ func (c *Client) AwaitNames(ctx context.Context, revision int64) error {
 			continue
 		}
 		if ctx.Err() == nil {
-			c.log.Warn("a replica starts though names may not resolve", "err", err)
+			c.log.Warn("starting a replica although DNS names may not resolve yet", "err", err)
 		}
 		return context.Cause(ctx)
 	}
@@ -98,15 +98,15 @@ func (c *Client) AwaitNames(ctx context.Context, revision int64) error {
 func getNames(ctx context.Context, gateway *http.Client, url string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("create request: %w", err)
 	}
 	resp, err := gateway.Do(req)
 	if err != nil {
-		return fmt.Errorf("ask gateway: %w", err)
+		return fmt.Errorf("query gateway: %w", err)
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("ask gateway: %s", resp.Status)
+		return fmt.Errorf("query gateway: %s", resp.Status)
 	}
 	return nil
 }
@@ -130,16 +130,16 @@ func (c *Client) RouteLoads(ctx context.Context, node string) ([]api.RouteUsage,
 func getRouteLoads(ctx context.Context, gateway *http.Client) ([]holdfast.RouteLoad, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+routeLoadsPath, nil)
 	if err != nil {
-		return nil, fmt.Errorf("ask the gateway about its routes: %w", err)
+		return nil, fmt.Errorf("query gateway routes: %w", err)
 	}
 	resp, err := gateway.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("%w: ask the gateway about its routes: %w", holdfast.ErrUnavailable, err)
+		return nil, fmt.Errorf("%w: query gateway routes: %w", holdfast.ErrUnavailable, err)
 	}
 	defer resp.Body.Close()
 	var loads []holdfast.RouteLoad
 	if err := json.NewDecoder(resp.Body).Decode(&loads); err != nil {
-		return nil, fmt.Errorf("ask the gateway about its routes: %w", err)
+		return nil, fmt.Errorf("query gateway routes: %w", err)
 	}
 	return loads, nil
 }

@@ -82,8 +82,8 @@ func (n *dnsServer) problems() []api.Problem {
 		return nil
 	}
 	return []api.Problem{{
-		What:   fmt.Sprintf("containers find no names: port %d is taken", network.DNSPort),
-		Advice: portHolderAdvice("udp", strconv.Itoa(network.DNSPort), "have it listen at one address only"),
+		What:   fmt.Sprintf("containers cannot resolve names: port %d is taken", network.DNSPort),
+		Advice: portHolderAdvice("udp", strconv.Itoa(network.DNSPort), "configure it to listen on a single address"),
 	}}
 }
 

@@ -130,7 +130,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	gwConfig.Inherited, err = handover.Claim(home.handover())
 	if err != nil {
-		return fmt.Errorf("take over from the former gateway: %w", err)
+		return fmt.Errorf("take over from the previous gateway: %w", err)
 	}
 	names, err := startDNS(cfg, state, id, gwConfig.Inherited)
 	if err != nil {

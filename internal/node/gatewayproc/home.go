@@ -70,11 +70,11 @@ func (cfg Config) MakeHome() error {
 	}{{h.data, 0, 0o750}, {h.run, 0, 0o750}, {h.own(), gatewayUser, 0o700}, {h.Sites(), 0, 0o750}} {
 		err := os.MkdirAll(dir.path, 0o700)
 		if err = errors.Join(err, os.Lchown(dir.path, dir.user, gatewayUser), os.Chmod(dir.path, dir.mode)); err != nil {
-			return fmt.Errorf("make the gateway's directory: %w", err)
+			return fmt.Errorf("create the gateway's directory: %w", err)
 		}
 	}
 	if err := cfg.migrateHome(); err != nil {
-		return fmt.Errorf("move what is the gateway's: %w", err)
+		return fmt.Errorf("move the gateway's files: %w", err)
 	}
 	return nil
 }
@@ -164,13 +164,13 @@ func (cfg Config) copyFiles() error {
 	for to, from := range copies {
 		text, err := os.ReadFile(from)
 		if err != nil {
-			return fmt.Errorf("read what the gateway needs: %w", err)
+			return fmt.Errorf("read a file for the gateway: %w", err)
 		}
 		if had, err := os.ReadFile(to); err == nil && bytes.Equal(had, text) {
 			continue // a full disk must not keep the gateway from starting
 		}
 		if err := durable.WriteMode(to, text, 0o644); err != nil { // neither is a secret
-			return fmt.Errorf("copy what the gateway needs: %w", err)
+			return fmt.Errorf("copy a file for the gateway: %w", err)
 		}
 	}
 	return nil
@@ -199,7 +199,7 @@ func (cfg Config) startGateway(cmd *exec.Cmd) error {
 	err := subprocess.StartConfined(cmd)
 	if errors.Is(err, fs.ErrPermission) {
 		program, _ := os.Executable()
-		return fmt.Errorf("user %d, whom the gateway runs as, may not run this program: chmod a+rx %s (%w)", gatewayUser, program, err)
+		return fmt.Errorf("the gateway's user %d may not execute this binary: chmod a+rx %s (%w)", gatewayUser, program, err)
 	}
 	return err
 }

@@ -35,7 +35,7 @@ func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
 	}
 	out.ACME.Roots = x509.NewCertPool()
 	if !out.ACME.Roots.AppendCertsFromPEM(text) {
-		return out, holdfast.Errorf(holdfast.ErrInvalid, "--acme-ca %s: no certificate in PEM", cfg.ACME.CA)
+		return out, holdfast.Errorf(holdfast.ErrInvalid, "--acme-ca %s: no PEM certificate found", cfg.ACME.CA)
 	}
 	return out, nil
 }

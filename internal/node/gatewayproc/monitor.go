@@ -45,7 +45,7 @@ func (p *Monitor) Problems(ctx context.Context) []api.Problem {
 	failed := p.failed
 	p.mu.Unlock()
 	if failed != nil {
-		return []api.Problem{{What: "the gateway does not run: " + failed.Error(), Advice: "see " + p.cfg.logFile()}}
+		return []api.Problem{{What: "the gateway is not running: " + failed.Error(), Advice: "see " + p.cfg.logFile()}}
 	}
 	ctx, cancel := context.WithTimeout(ctx, portsTimeout)
 	defer cancel()
@@ -70,7 +70,7 @@ func (p *Monitor) Review(ctx context.Context, failed error) {
 	}
 	for _, t := range p.logged {
 		if !slices.Contains(now, t) {
-			p.log.Info("no longer: "+t.What, logAttrs(t)...)
+			p.log.Info("resolved: "+t.What, logAttrs(t)...)
 		}
 	}
 	p.logged = now
@@ -101,18 +101,18 @@ func gatewayStatusOf(gw *gateway.Gateway, names *dnsServer) gatewayStatus {
 func getPorts(ctx context.Context, client *http.Client) (st gatewayStatus, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway/ports", nil)
 	if err != nil {
-		return st, fmt.Errorf("make request: %w", err)
+		return st, fmt.Errorf("create request: %w", err)
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return st, fmt.Errorf("ask gateway: %w", err)
+		return st, fmt.Errorf("query gateway: %w", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return st, errors.New("ask gateway: " + resp.Status)
+		return st, errors.New("query gateway: " + resp.Status)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(&st); err != nil {
-		return st, fmt.Errorf("ask gateway: %w", err)
+		return st, fmt.Errorf("query gateway: %w", err)
 	}
 	return st, nil
 }
@@ -159,7 +159,7 @@ func portHolderAdvice(protocol, port, other string) string {
 	if protocol == "udp" {
 		flags = "-lunp"
 	}
-	return fmt.Sprintf("ss %s 'sport = :%s' names the program; end it, or %s", flags, port, other)
+	return fmt.Sprintf("ss %s 'sport = :%s' shows the program; stop it, or %s", flags, port, other)
 }
 
 // PublishedPortAdvice says what to do about a published port that another program has.

@@ -79,11 +79,11 @@ func (s RateSharer) Run(ctx context.Context) error {
 		switch err := s.sendAll(ctx); {
 		case !errors.Is(err, errNoRateReports):
 			if said = false; err != nil && ctx.Err() == nil {
-				s.Log.Debug("share limits of rates", "err", err)
+				s.Log.Debug("share rate limits", "err", err)
 			}
 		case !said:
 			said = true
-			s.Log.Warn("limits of rates hold for this node alone until its gateway is replaced", "err", err)
+			s.Log.Warn("rate limits apply to this node only until its gateway is replaced", "err", err)
 		}
 		if pause.For(ctx, time.Second) != nil { // the next gateway is about to start
 			return nil
@@ -92,7 +92,7 @@ func (s RateSharer) Run(ctx context.Context) error {
 }
 
 // errNoRateReports means that the gateway is a build without rate reports.
-var errNoRateReports = errors.New("the gateway does not tell what it lets through")
+var errNoRateReports = errors.New("the gateway does not report rate limit usage")
 
 // sendAll forwards the gateway's reports until the gateway exits or is replaced.
 func (s RateSharer) sendAll(ctx context.Context) error {
@@ -100,11 +100,11 @@ func (s RateSharer) sendAll(ctx context.Context) error {
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+ratePath, nil)
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("create request: %w", err)
 	}
 	resp, err := s.Gateway.streaming().Do(req)
 	if err != nil {
-		return fmt.Errorf("read what the gateway lets through: %w", err)
+		return fmt.Errorf("read the gateway's rate limit usage: %w", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
@@ -161,7 +161,7 @@ func (s RateSharer) sendTo(ctx context.Context, node string, lines <-chan []byte
 				_, err = conn.Write(line)
 			}
 			if err != nil {
-				s.Log.Debug("tell another gateway what was let through", "node", node, "err", err)
+				s.Log.Debug("send rate limit usage to another gateway", "node", node, "err", err)
 				hangUp()
 				failed = time.Now()
 			}
@@ -177,12 +177,12 @@ func (s RateSharer) Serve(ctx context.Context, conn *cluster.Conn) {
 	}
 	resp, err := s.Gateway.streaming().Do(req)
 	if err != nil {
-		s.Log.Debug("lead a stream to the gateway", "peer", conn.Peer.String(), "err", err)
+		s.Log.Debug("relay a stream to the gateway", "peer", conn.Peer.String(), "err", err)
 		return
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		s.Log.Debug("lead a stream to the gateway", "peer", conn.Peer.String(), "status", resp.Status)
+		s.Log.Debug("relay a stream to the gateway", "peer", conn.Peer.String(), "status", resp.Status)
 	}
 }
 

@@ -38,12 +38,12 @@ func (m *Manager) CollectGarbage(ctx context.Context, dataDir string) error {
 			}
 			err = m.state.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
 				tx.Event(holdfast.Event{Type: holdfast.ImagesRemoved, Node: m.node, Message: fmt.Sprintf(
-					"removed images that no release needs, %d MiB: %s", gone.Bytes>>20, strings.Join(names, ", "))})
+					"removed unused images, %d MiB: %s", gone.Bytes>>20, strings.Join(names, ", "))})
 				return nil
 			})
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("remove images that nothing needs", "err", err)
+			m.log.Warn("remove unused images", "err", err)
 		}
 		if err := pause.For(ctx, gcEvery); err != nil {
 			return err

@@ -164,7 +164,7 @@ func (m *Manager) Remove(ctx context.Context, ref string) error {
 		return err
 	}
 	if m.used().keeps(img.Ref, img.Digest) {
-		return holdfast.Errorf(holdfast.ErrConflict, "image %s: a release in history needs it; remove its app first (holdfast down)", ref)
+		return holdfast.Errorf(holdfast.ErrConflict, "image %s: a retained release uses it; remove its app first (holdfast down)", ref)
 	}
 	return m.store.Remove(ctx, ref)
 }

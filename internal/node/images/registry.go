@@ -26,8 +26,8 @@ func (m *Manager) ServeRegistry(ctx context.Context, addr string, warn *warnings
 	}
 	listen := func() (net.Listener, error) { return net.Listen("tcp", addr) }
 	without := api.Problem{
-		What:   "docker push has nowhere to go",
-		Advice: "end the program that has the address, or run the agent with another --registry, such as 127.0.0.1:5051",
+		What:   "the registry for docker push is not listening",
+		Advice: "stop the program that uses the address, or run the agent with another --registry, such as 127.0.0.1:5051",
 	}
 	return warn.KeepServing(ctx, m.log, without, listen, func(l net.Listener) error {
 		m.serving.Store(true)
@@ -49,7 +49,7 @@ func admitLocal(r *http.Request) error {
 	}
 	uid, err := socketOwner(net.TCPAddrFromAddrPort(there), here)
 	if err != nil {
-		return holdfast.Errorf(holdfast.ErrForbidden, "the kernel does not say whose connection this is (%v): use holdfast image import", err)
+		return holdfast.Errorf(holdfast.ErrForbidden, "cannot identify the user of this connection (%v): use holdfast image import", err)
 	}
 	if uid != 0 && !api.InGroup(uid) {
 		return holdfast.Errorf(holdfast.ErrForbidden, "this registry is for root and the group %s, not for user %d: use sudo", api.Group, uid)
@@ -64,7 +64,7 @@ func socketOwner(from, to *net.TCPAddr) (uid int, err error) {
 	case err != nil:
 		return 0, err
 	case !s.ID.Source.Equal(from.IP) || !s.ID.Destination.Equal(to.IP) || int(s.ID.DestinationPort) != to.Port: // the kernel matched on the port alone
-		return 0, errors.New("another has the same port")
+		return 0, errors.New("another socket has the same port")
 	case s.INode == 0: // a closed socket is reported as root's
 		return 0, net.ErrClosed
 	}

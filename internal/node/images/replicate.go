@@ -53,7 +53,7 @@ func (m *Manager) Replicate(ctx context.Context) error {
 				continue
 			}
 			if late = true; !told[ref] && ctx.Err() == nil {
-				m.log.Warn("keep a copy of an image that no registry has", "image", ref, "err", err)
+				m.log.Warn("replicate a local image", "image", ref, "err", err)
 				told[ref] = true
 			}
 		}

@@ -66,7 +66,7 @@ func (cfg Config) Resume(ctx context.Context, openFence func() (heartbeat.Fence,
 		err = json.Unmarshal(text, &last)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the epoch of the last agent: %w", err)
+		return nil, fmt.Errorf("read the previous agent's epoch: %w", err)
 	}
 	f, err := openFence()
 	if err != nil {

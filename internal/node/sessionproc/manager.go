@@ -81,11 +81,11 @@ func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://session"+spacesPath, nil)
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	resp, err := subprocess.UnixClient(m.Config.AdminSocket()).Do(req)
 	if err != nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "ask the session store: %w", err)
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "query the session store: %w", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
@@ -94,7 +94,7 @@ func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error
 	}
 	var out []holdfast.SessionStatus
 	if err := json.NewDecoder(resp.Body).Decode(&out); err != nil {
-		return nil, errors.Join(holdfast.ErrUnavailable, fmt.Errorf("ask the session store: %w", err))
+		return nil, errors.Join(holdfast.ErrUnavailable, fmt.Errorf("query the session store: %w", err))
 	}
 	return out, nil
 }
@@ -121,7 +121,7 @@ func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]hold
 			continue
 		}
 		if snap.NodeStatus(host).Dead() {
-			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: it counts as dead", snap.NodeName(host)))
+			err = errors.Join(err, holdfast.Errorf(holdfast.ErrUnavailable, "list sessions on node %s: the node is dead", snap.NodeName(host)))
 			continue
 		}
 		others, failed := forwarder.Client(host).Sessions(ctx)
@@ -156,7 +156,7 @@ func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (al
 				continue
 			}
 			p := api.Problem{
-				App: s.App, Service: s.Service, Served: l.used < l.limit, What: fmt.Sprintf("its sessions have %d %% of their %s", 100*l.used/l.limit, l.key),
+				App: s.App, Service: s.Service, Served: l.used < l.limit, What: fmt.Sprintf("its sessions use %d %% of their %s", 100*l.used/l.limit, l.key),
 				Advice: "raise sessions." + l.key + " under x-holdfast, or shorten their ttl",
 			}
 			if p.Served {

@@ -57,7 +57,7 @@ func readHeader(conn net.Conn) (string, error) {
 	in := bufio.NewReaderSize(oneByOne{conn}, 16)
 	line, err := in.ReadString('\n')
 	if err != nil {
-		return "", fmt.Errorf("read what the stream is for: %w", err)
+		return "", fmt.Errorf("read stream header: %w", err)
 	}
 	return strings.TrimSuffix(line, "\n"), nil
 }
@@ -93,7 +93,7 @@ func dialUnix(ctx context.Context, socket, line string) (net.Conn, error) {
 	}
 	if _, err := io.WriteString(conn, line+"\n"); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("introduce a stream: %w", err)
+		return nil, fmt.Errorf("write stream header: %w", err)
 	}
 	return conn, nil
 }
@@ -102,7 +102,7 @@ func dialUnix(ctx context.Context, socket, line string) (net.Conn, error) {
 func (r Relay) ServeOutbound(ctx context.Context, l net.Listener) error {
 	return serveConns(ctx, l, func(conn net.Conn) {
 		if err := r.proxyOut(ctx, conn); err != nil && ctx.Err() == nil {
-			r.Config.Log.Debug("lead the session store to another node", "err", err)
+			r.Config.Log.Debug("relay a session store stream to another node", "err", err)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func (r Relay) ServeClient(ctx context.Context, conn *cluster.Conn) {
 func (r Relay) proxyIn(ctx context.Context, conn *cluster.Conn, stream string) {
 	here, err := dialUnix(ctx, r.Config.inboundSocket(), stream)
 	if err != nil {
-		r.Config.Log.Debug("lead a stream to the session store", "peer", conn.Peer.String(), "err", err)
+		r.Config.Log.Debug("relay a stream to the session store", "peer", conn.Peer.String(), "err", err)
 		return
 	}
 	defer context.AfterFunc(ctx, func() { here.Close() })()

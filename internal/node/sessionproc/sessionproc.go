@@ -80,7 +80,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	estate, err := cfg.takeOver()
 	if err != nil {
-		return fmt.Errorf("take over from the former session store: %w", err)
+		return fmt.Errorf("take over from the previous session store: %w", err)
 	}
 	h, err := host.New(host.Config{
 		Node: id, State: state, Dir: cfg.Dir(), Listen: Addr().String(), Dial: cfg.dialSessions,
@@ -108,7 +108,7 @@ func Run(ctx context.Context, cfg Config) error {
 	group.Go(func() error {
 		return serveConns(serving, inbound, func(conn net.Conn) {
 			if err := serveInbound(h, conn); err != nil && serving.Err() == nil {
-				cfg.Log.Debug("stream of another node", "err", err)
+				cfg.Log.Debug("serve a stream from another node", "err", err)
 			}
 		})
 	})

@@ -49,7 +49,7 @@ const (
 	startTimeout = time.Minute // how long a new process has to respond; then the agent continues without it
 )
 
-var errStartTimeout = fmt.Errorf("it does not answer %s after its start", startTimeout)
+var errStartTimeout = fmt.Errorf("no response within %s of starting", startTimeout)
 
 // Ensure starts the process if none responds, and replaces one that hangs or runs another build.
 func (c Child) Ensure(ctx context.Context) (pid int, err error) {
@@ -69,17 +69,17 @@ func (c Child) Ensure(ctx context.Context) (pid int, err error) {
 	case ctx.Err() != nil:
 		return 0, context.Cause(ctx)
 	case hangs(pid, err): // it could not hand anything over
-		c.Log.Error("end the process, which does not answer", "process", c.Name, "pid", pid)
+		c.Log.Error("kill unresponsive process", "process", c.Name, "pid", pid)
 		if err := pidfd.Kill(ctx, pid); err != nil {
-			return 0, fmt.Errorf("end hung %s: %w", c.Name, err)
+			return 0, fmt.Errorf("kill hung %s: %w", c.Name, err)
 		}
 	case err == nil:
-		c.Log.Info("replace the process of another build", "process", c.Name, "pid", pid, "build", version)
+		c.Log.Info("replace a process that runs a different build", "process", c.Name, "pid", pid, "build", version)
 		if _, err := os.Stat(c.HandoverSocket); err == nil {
 			return c.start(ctx, true)
 		}
 		if err := pidfd.Terminate(ctx, pid); err != nil {
-			return 0, fmt.Errorf("end old %s: %w", c.Name, err)
+			return 0, fmt.Errorf("stop old %s: %w", c.Name, err)
 		}
 	}
 	return c.start(ctx, false)
@@ -93,7 +93,7 @@ func hangs(pid int, err error) bool { return pid != 0 && errors.Is(err, context.
 func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://child/version", nil)
 	if err != nil {
-		return "", 0, fmt.Errorf("make request: %w", err)
+		return "", 0, fmt.Errorf("create request: %w", err)
 	}
 	req = req.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) {
 		if peer, err := pidfd.Peer(c.Conn); err == nil { // trust only the kernel: this PID may be killed
@@ -110,7 +110,7 @@ func (c Child) Query(ctx context.Context) (version string, pid int, err error) {
 		return "", pid, fmt.Errorf("ask %s: %w", c.Name, err)
 	}
 	if pid == 0 {
-		return "", 0, fmt.Errorf("ask %s: the kernel does not say which process answers", c.Name)
+		return "", 0, fmt.Errorf("query %s: cannot determine the PID behind the socket", c.Name)
 	}
 	version, _, _ = strings.Cut(strings.TrimSpace(string(text)), " ")
 	return version, pid, nil
@@ -137,7 +137,7 @@ func (c Child) start(ctx context.Context, successor bool) (pid int, err error) {
 		return 0, fmt.Errorf("start %s: %w", c.Name, err)
 	}
 	if err := native.EnterCgroup(c.CgroupParent, c.Name, cmd.Process.Pid); err != nil {
-		c.Log.Warn("a cgroup of its own", "process", c.Name, "err", err)
+		c.Log.Warn("move process to its own cgroup", "process", c.Name, "err", err)
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
@@ -147,11 +147,11 @@ func (c Child) start(ctx context.Context, successor bool) (pid int, err error) {
 		}
 		select {
 		case err := <-ended:
-			return 0, fmt.Errorf("it ended at its start (%w): %s", err, strings.TrimPrefix(lastLineOf(c.LogFile), "holdfast: "))
+			return 0, fmt.Errorf("it exited during startup (%w): %s", err, strings.TrimPrefix(lastLineOf(c.LogFile), "holdfast: "))
 		case <-ctx.Done():
 			if !successor || errors.Is(context.Cause(ctx), errStartTimeout) { // the agent's cleanup would not find it
 				_ = cmd.Process.Kill()
-				<-ended
+				<-ended //nolint:errcheck // it only reports the kill
 			}
 			return 0, context.Cause(ctx)
 		case <-time.After(wait):

@@ -42,7 +42,7 @@ func (cfg Config) BeginTrial() (*Trial, error) {
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			cfg.Log.Warn("whether this build is tried is not known: it stays", "err", err)
+			cfg.Log.Warn("cannot read the upgrade trial record; keeping this build", "err", err)
 		}
 		return &Trial{}, nil
 	}
@@ -51,14 +51,14 @@ func (cfg Config) BeginTrial() (*Trial, error) {
 		return t, err
 	}
 	if t.Starts++; t.Starts > trialStarts {
-		return nil, t.rollback(cfg, fmt.Sprintf("it ended %d times before the node was whole", trialStarts))
+		return nil, t.rollback(cfg, fmt.Sprintf("it exited %d times before the node was ready", trialStarts))
 	}
 	if err := t.write(cfg); err != nil {
 		return nil, err
 	}
 	t.deadline = time.AfterFunc(cfg.Timeout, func() {
-		err := t.rollback(cfg, fmt.Sprintf("the node was not whole within %s", cfg.Timeout))
-		cfg.Log.Error("the former build cannot take its place again", "err", err)
+		err := t.rollback(cfg, fmt.Sprintf("the node was not ready within %s", cfg.Timeout))
+		cfg.Log.Error("roll back to the previous build", "err", err)
 	})
 	return t, nil
 }
@@ -79,19 +79,19 @@ func (u *Upgrader) ConfirmTrial(ctx context.Context) error {
 		return nil // the rollback has begun
 	}
 	t.deadline = nil
-	u.cfg.Log.Info("this build works here, and stays")
+	u.cfg.Log.Info("upgrade confirmed; keeping this build")
 	return os.Remove(u.cfg.trialFile())
 }
 
 // rollback restores the previous executable and executes it. It returns only on failure.
 func (t *Trial) rollback(cfg Config, why string) error {
-	cfg.Log.Error("this build does not work here: the node goes back to the former one", "why", why)
+	cfg.Log.Error("upgrade failed; rolling back to the previous build", "why", why)
 	t.Failed = why
 	if err := t.write(cfg); err != nil {
 		return err
 	}
 	if err := durable.Rename(t.Program+previousSuffix, t.Program); err != nil {
-		return fmt.Errorf("put the former program back: %w", err)
+		return fmt.Errorf("restore the previous binary: %w", err)
 	}
 	return Exec()
 }
@@ -102,7 +102,7 @@ func (t *Trial) write(cfg Config) error {
 		err = durable.Write(cfg.trialFile(), text)
 	}
 	if err != nil {
-		return fmt.Errorf("write down how another build does: %w", err)
+		return fmt.Errorf("save the upgrade trial record: %w", err)
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func (u *Upgrader) API(others *forward.Forwarder) server.Builds { return builds{
 
 // ErrInstalled means that another build has replaced the executable. The agent should stop and call
 // Exec.
-var ErrInstalled = errors.New("another build is in place")
+var ErrInstalled = errors.New("a new build was installed")
 
 const (
 	maxProgram   = 1 << 30          // bytes
@@ -111,12 +111,12 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 		return c.Upgrade(ctx, node, sum, program)
 	}
 	if !b.upgrading.TryLock() {
-		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s is being upgraded already", b.node.Name)
+		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s is already being upgraded", b.node.Name)
 	}
 	defer b.upgrading.Unlock()
 	path, err := os.Executable()
 	if err != nil {
-		return api.Build{}, fmt.Errorf("find this program: %w", err)
+		return api.Build{}, fmt.Errorf("find the running binary: %w", err)
 	}
 	next, err := receiveProgram(ctx, path, sum, program)
 	if err != nil {
@@ -131,12 +131,12 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 	case sum == own:
 		return b.Build(ctx, node)
 	case next.version == b.cfg.Version:
-		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s runs another build of version %s: give each build a version of its own", b.node.Name, b.cfg.Version)
+		return api.Build{}, holdfast.Errorf(holdfast.ErrConflict, "node %s runs another build of version %s: give each build a unique version", b.node.Name, b.cfg.Version)
 	case !skew.Near(next.version, b.cfg.Version):
-		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program is version %s, node %s runs %s: they may be one minor release apart; go by way of a nearer one", next.version, b.node.Name, b.cfg.Version)
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary is version %s, node %s runs %s: they may be at most one minor release apart; upgrade to an intermediate version first", next.version, b.node.Name, b.cfg.Version)
 	}
 	if n := skew.TooFar(next.version, b.node.State.Snapshot(), b.node.ID); n != nil {
-		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program is version %s, and node %s still runs %s: they may be one minor release apart; upgrade that first, or remove it", next.version, n.Name, n.Version)
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary is version %s, and node %s still runs %s: they may be at most one minor release apart; upgrade that node first, or remove it", next.version, n.Name, n.Version)
 	}
 	if err := (&Trial{Program: path, Sum: sum}).write(b.cfg); err != nil {
 		return api.Build{}, err
@@ -144,7 +144,7 @@ func (b builds) Upgrade(ctx context.Context, node, sum string, program io.Reader
 	if err := next.replace(path); err != nil {
 		return api.Build{}, errors.Join(err, os.Remove(b.cfg.trialFile()))
 	}
-	b.cfg.Log.Info("another build is in place", "version", next.version, "sum", sum, "path", path)
+	b.cfg.Log.Info("a new build was installed", "version", next.version, "sum", sum, "path", path)
 	b.installOnce.Do(func() { close(b.installed) })
 	return api.Build{Version: next.version, Sum: sum, Started: b.node.Started}, nil
 }
@@ -160,26 +160,26 @@ type program struct {
 func receiveProgram(ctx context.Context, path, sum string, r io.Reader) (_ program, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), ".holdfast-*")
 	if err != nil {
-		return program{}, fmt.Errorf("make room for the program beside %s: %w", path, err)
+		return program{}, fmt.Errorf("create a temporary file next to %s: %w", path, err)
 	}
 	defer func() {
 		f.Close()
 		if err != nil {
-			os.Remove(f.Name())
+			os.Remove(f.Name()) //nolint:errcheck // best effort; err is the one to report
 		}
 	}()
 	hash := sha256.New()
 	n, err := io.Copy(io.MultiWriter(f, hash), io.LimitReader(r, maxProgram+1))
 	switch got := hex.EncodeToString(hash.Sum(nil)); {
 	case err != nil:
-		return program{}, fmt.Errorf("take the program: %w", err)
+		return program{}, fmt.Errorf("receive the binary: %w", err)
 	case n > maxProgram:
-		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the program has more than %d bytes", maxProgram)
+		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary is larger than %d bytes", maxProgram)
 	case got != sum:
-		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the program came as %s and was sent as %s: it was damaged on its way", got, sum)
+		return program{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary has checksum %s, expected %s: it was corrupted in transit", got, sum)
 	}
 	if err := errors.Join(f.Chmod(0o755), f.Sync(), f.Close()); err != nil {
-		return program{}, fmt.Errorf("keep the program: %w", err)
+		return program{}, fmt.Errorf("save the binary: %w", err)
 	}
 	version, err := versionOf(ctx, f.Name())
 	return program{f.Name(), version}, err
@@ -201,7 +201,7 @@ func versionOf(ctx context.Context, file string) (string, error) {
 			err = json.Unmarshal(out, &said)
 		}
 		if err != nil || said.Client == "" {
-			return "", holdfast.Errorf(holdfast.ErrInvalid, "the program is no holdfast that runs on this machine: it does not say its version (%w)", err)
+			return "", holdfast.Errorf(holdfast.ErrInvalid, "the file is not a holdfast binary that runs on this machine: it does not report its version (%w)", err)
 		}
 		return said.Client, nil
 	}
@@ -213,13 +213,13 @@ const previousSuffix = ".previous"
 // replace installs p at path, and keeps the old executable for a rollback.
 func (p program) replace(path string) error {
 	if err := os.Remove(path + previousSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("keep the former program: %w", err)
+		return fmt.Errorf("back up the previous binary: %w", err)
 	}
 	if err := os.Link(path, path+previousSuffix); err != nil {
-		return fmt.Errorf("keep the former program: %w", err)
+		return fmt.Errorf("back up the previous binary: %w", err)
 	}
 	if err := os.Rename(p.file, path); err != nil {
-		return fmt.Errorf("put the program in place: %w", err)
+		return fmt.Errorf("install the binary: %w", err)
 	}
 	return durable.SyncDir(filepath.Dir(path))
 }
@@ -228,12 +228,12 @@ func (p program) replace(path string) error {
 var ownSum = sync.OnceValues(func() (string, error) {
 	f, err := os.Open("/proc/self/exe")
 	if err != nil {
-		return "", fmt.Errorf("read this program: %w", err)
+		return "", fmt.Errorf("read the running binary: %w", err)
 	}
 	defer f.Close()
 	hash := sha256.New()
 	if _, err := io.Copy(hash, f); err != nil {
-		return "", fmt.Errorf("read this program: %w", err)
+		return "", fmt.Errorf("read the running binary: %w", err)
 	}
 	return hex.EncodeToString(hash.Sum(nil)), nil
 })
@@ -245,5 +245,5 @@ func Exec(env ...string) error {
 	if err == nil {
 		err = syscall.Exec(path, os.Args, append(os.Environ(), env...))
 	}
-	return fmt.Errorf("become the other build: %w", err)
+	return fmt.Errorf("execute the installed binary: %w", err)
 }

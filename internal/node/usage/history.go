@@ -54,7 +54,7 @@ func NewHistory(node string, state *store.Store, s Stats, file string, log *slog
 		err = json.Unmarshal(data, &r.services)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("begin a new record of what replicas use", slog.Any("err", err))
+		log.Warn("start a new resource usage history", slog.Any("err", err))
 	}
 	if err != nil || r.services == nil {
 		r.services = map[string]*period{}
@@ -88,7 +88,7 @@ func (r *History) save() {
 		err = durable.Write(r.file, data)
 	}
 	if err != nil {
-		r.log.Warn("save what replicas use", slog.Any("err", err))
+		r.log.Warn("save resource usage history", slog.Any("err", err))
 	}
 }
 

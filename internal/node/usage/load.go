@@ -145,7 +145,7 @@ func (l Loads) Serve(ctx context.Context, conn *cluster.Conn) {
 		return out.Encode(loads) == nil
 	})
 	if err != nil && ctx.Err() == nil {
-		l.Log.Debug("tell load", "err", err)
+		l.Log.Debug("report load", "err", err)
 	}
 }
 

@@ -38,7 +38,7 @@ func (v allVolumes) owner(name string) (*api.Client, error) {
 		return nil, nil
 	}
 	if snap.NodeStatus(h.Node).Dead() {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "volume %s lives on node %s, which counts as dead", name, snap.NodeName(h.Node))
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "volume %s is on node %s, which is dead", name, snap.NodeName(h.Node))
 	}
 	return v.forwarder.Client(h.Node), nil
 }
@@ -95,7 +95,7 @@ func (v allVolumes) List(ctx context.Context) ([]api.VolumeInfo, error) {
 		if _, answered := said[h.Node]; answered || h.Node == v.node || h.PerNode || h.Lineage != "" {
 			continue
 		}
-		why := "node " + snap.NodeName(h.Node) + " does not answer"
+		why := "node " + snap.NodeName(h.Node) + " does not respond"
 		if snap.Removed(h.Node) {
 			why = "node " + snap.NodeName(h.Node) + " was removed"
 		} else if snap.NodeStatus(h.Node).Dead() {
@@ -124,7 +124,7 @@ func (v allVolumes) Remove(ctx context.Context, name string) error {
 	if nodeIsGone(v.state.Snapshot(), name) {
 		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 			if !nodeIsGone(snap, name) {
-				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was recovered just now, and is not removed", name)
+				return holdfast.Errorf(holdfast.ErrConflict, "volume %s was just recovered and has not been removed", name)
 			}
 			h, _ := snap.VolumeBindings.Get(name)
 			tx.Delete(h)

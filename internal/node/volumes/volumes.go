@@ -113,7 +113,7 @@ func (v Local) awaitReleased(ctx context.Context, name string) error {
 	}
 	for _, replica := range info.Users {
 		if err := v.freed(ctx, replica); err != nil {
-			return fmt.Errorf("wait until %s has let go of volume %s: %w", replica, name, err)
+			return fmt.Errorf("wait until %s has released volume %s: %w", replica, name, err)
 		}
 	}
 	return nil
@@ -309,7 +309,7 @@ func (v Local) bindHere(ctx context.Context, name string) (api.VolumeInfo, error
 		return nil
 	})
 	if err != nil {
-		return api.VolumeInfo{}, fmt.Errorf("note that volume %s lives here: %w", name, err)
+		return api.VolumeInfo{}, fmt.Errorf("bind volume %s to this node: %w", name, err)
 	}
 	return v.Get(ctx, name)
 }

@@ -144,7 +144,7 @@ func (h *History) lower(p *holdfast.Scale, now time.Time, current, recommended i
 	down := time.Duration(p.Down)
 	switch {
 	case now.Before(h.burst):
-		return current, fmt.Sprintf("a burst was less than %s ago", time.Duration(p.Window))
+		return current, fmt.Sprintf("the last burst was less than %s ago", time.Duration(p.Window))
 	case now.Sub(h.since) < down:
 		return current, fmt.Sprintf("measured for less than %s", down)
 	}
@@ -154,13 +154,13 @@ func (h *History) lower(p *holdfast.Scale, now time.Time, current, recommended i
 		n = 0 // DownRate alone would never reach zero
 	}
 	if idle := time.Duration(p.Idle); n == 0 && now.Sub(h.lastActive) < idle {
-		return min(1, current), fmt.Sprintf("something was asked less than %s ago", idle)
+		return min(1, current), fmt.Sprintf("the last request was less than %s ago", idle)
 	}
 	if n >= current {
-		return current, fmt.Sprintf("%d were wanted within the last %s", current, down)
+		return current, fmt.Sprintf("%d replicas were needed within the last %s", current, down)
 	}
 	if n == 0 {
-		return 0, fmt.Sprintf("nothing was asked for %s", time.Duration(p.Idle))
+		return 0, fmt.Sprintf("no requests for %s", time.Duration(p.Idle))
 	}
 	return n, top.why()
 }
@@ -178,13 +178,13 @@ func (w recommendation) why() string {
 	what := string(w.signal.Kind)
 	switch {
 	case w.load < 0:
-		return what + " is not known"
+		return what + " is unknown"
 	case math.IsInf(w.each, 1):
 		return what + " is below its target"
 	case w.signal.Kind == holdfast.Latency:
 		what += ": rate"
 	}
-	return fmt.Sprintf("%s of %s %s, %s for each", what, figure(w.load), over, figure(w.each))
+	return fmt.Sprintf("%s of %s %s, %s per replica", what, figure(w.load), over, figure(w.each))
 }
 
 // figure formats v with three significant digits, and without an exponent for large values.

@@ -410,5 +410,5 @@ func ExampleDecide() {
 	h.Observe(&p, now, autoscale.Sample{Values: []float64{90}, Ready: 2})
 	d := autoscale.Decide(&p, h, now, 2)
 	fmt.Println(d.Replicas, "because of", d.Reason)
-	// Output: 6 because of in_flight of 90 over 20s, 15 for each
+	// Output: 6 because of in_flight of 90 over 20s, 15 per replica
 }

@@ -61,7 +61,7 @@ func ReadTrace(name string, r io.Reader) (Trace, error) {
 		case len(t) > 0 && p.At <= t.Length():
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s:%d: %s is not after the line before it: sort the file by time", name, n, p.At)
 		case len(t) == maxTrace:
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s:%d: more than %d lines: give a shorter trace", name, n, maxTrace)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s:%d: more than %d lines: use a shorter trace", name, n, maxTrace)
 		}
 		t = append(t, p)
 	}

@@ -1,6 +1,7 @@
 package autoscale_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -33,7 +34,7 @@ func TestBrokenTracesNameTheLine(t *testing.T) {
 		"a,b\nseconds,rate\n": `load.csv:2: "seconds" is not a number of seconds`,
 	} {
 		_, err := autoscale.ReadTrace("load.csv", strings.NewReader(text))
-		if holdfast.KindOf(err) != holdfast.ErrInvalid || !strings.HasPrefix(err.Error(), want) {
+		if !errors.Is(err, holdfast.ErrInvalid) || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
 	}

@@ -95,9 +95,9 @@ func (j *judge) liveness() {
 		j.heard(t)
 	case j.next.Liveness == holdfast.Dead:
 	case j.lost(t):
-		j.enter(holdfast.Dead, "not heard by "+strings.Join(t.voted, ", ")+" for longer than its lease")
+		j.enter(holdfast.Dead, "no heartbeat received by "+strings.Join(t.voted, ", ")+" for longer than its lease")
 	case j.next.Liveness != holdfast.Suspect && len(t.miss) >= votes(t.size):
-		j.enter(holdfast.Suspect, "not heard by "+strings.Join(t.miss, ", "))
+		j.enter(holdfast.Suspect, "no heartbeat received by "+strings.Join(t.miss, ", "))
 	}
 }
 
@@ -123,7 +123,7 @@ func (j *judge) heard(t tally) {
 	}
 	if j.next.Liveness == holdfast.Suspect || j.next.Liveness == holdfast.Dead {
 		was := j.now.Sub(j.next.Since).Round(time.Millisecond)
-		why := fmt.Sprintf("heard again after %v", was)
+		why := fmt.Sprintf("heartbeats resumed after %v", was)
 		j.recordFlap()
 		j.enter(holdfast.Alive, why)
 	}

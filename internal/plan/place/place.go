@@ -155,7 +155,7 @@ var filters = []filter{
 			return w.Spec.Resources.ReservedCPUs > 0 && n.freeCPUs() < w.Spec.Resources.ReservedCPUs
 		},
 		why: func(n *Node, w *Want) string {
-			return fmt.Sprintf("has %.2g of %.2g CPUs to reserve", max(n.freeCPUs(), 0), w.Spec.Resources.ReservedCPUs)
+			return fmt.Sprintf("has %.2g of %.2g CPUs available to reserve", max(n.freeCPUs(), 0), w.Spec.Resources.ReservedCPUs)
 		},
 		hint: mustStart,
 	},
@@ -164,7 +164,7 @@ var filters = []filter{
 			return w.Spec.Resources.ReservedMemBytes > 0 && n.freeMem() < w.Spec.Resources.ReservedMemBytes
 		},
 		why: func(n *Node, w *Want) string {
-			return fmt.Sprintf("has %d of %d MiB memory to reserve", max(n.freeMem(), 0)>>20, w.Spec.Resources.ReservedMemBytes>>20)
+			return fmt.Sprintf("has %d of %d MiB memory available to reserve", max(n.freeMem(), 0)>>20, w.Spec.Resources.ReservedMemBytes>>20)
 		},
 		hint: mustStart,
 	},
@@ -172,7 +172,7 @@ var filters = []filter{
 		refuses: func(n *Node, w *Want) bool { return n.taken(w.Spec.Ports) != nil },
 		why: func(n *Node, w *Want) string {
 			p := n.taken(w.Spec.Ports)
-			return fmt.Sprintf("has port %d/%s taken", p.Published, p.Protocol)
+			return fmt.Sprintf("has port %d/%s in use", p.Published, p.Protocol)
 		},
 	},
 }
@@ -213,7 +213,7 @@ func (n *Node) unschedulable(stays bool) string {
 	case n.Status.Drained && !stays:
 		return "drained"
 	case n.Leaving:
-		return "shuts down"
+		return "is shutting down"
 	}
 	return ""
 }

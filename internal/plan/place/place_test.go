@@ -39,7 +39,7 @@ func TestChoose(t *testing.T) {
 	}{
 		{name: "no node", why: "there is no node"},
 		{name: "one node", nodes: []place.Node{node("a")}, node: "a", why: "0 of the service on it"},
-		{name: "equal ones", nodes: []place.Node{node("b"), node("a")}, node: "a", why: "0 replicas in all"},
+		{name: "equal ones", nodes: []place.Node{node("b"), node("a")}, node: "a", why: "0 replicas in total"},
 		{name: "fewest of its own", nodes: []place.Node{node("a", own(2)), node("b", own(1))}, node: "b", why: "1 of the service on it"},
 		{name: "drained", nodes: []place.Node{node("a", func(n *place.Node) { n.Status.Drained = true }), node("b", own(9))}, node: "b"},
 		{
@@ -59,7 +59,7 @@ func TestChoose(t *testing.T) {
 			nodes: []place.Node{node("a", func(n *place.Node) { n.MemoryPressure = true }), node("b", own(1))},
 		},
 		{
-			name: "all short of memory", node: "a", why: "short of memory",
+			name: "all short of memory", node: "a", why: "low on memory",
 			nodes: []place.Node{node("a", func(n *place.Node) { n.MemoryPressure = true })},
 		},
 		{
@@ -94,14 +94,14 @@ func TestChoose(t *testing.T) {
 		{
 			name: "the only node, whatever is reserved", spec: holdfast.Spec{Resources: holdfast.Resources{ReservedCPUs: 8, ReservedMemBytes: 8 << 30}},
 			nodes: []place.Node{node("a", only)}, node: "a",
-			why: "the only node, though it has 4 of 8 CPUs to reserve and has 4096 of 8192 MiB memory to reserve",
+			why: "the only node, although it has 4 of 8 CPUs available to reserve and has 4096 of 8192 MiB memory available to reserve",
 		},
 		{
 			name: "the only node, whatever the constraints", spec: constrained("node.labels.disk == ssd"), want: place.Want{Pin: "a", PinReason: "the node that has volume data"},
-			nodes: []place.Node{node("a", only)}, node: "a", why: "the only node, though it does not meet node.labels.disk == ssd",
+			nodes: []place.Node{node("a", only)}, node: "a", why: "the only node, although it does not meet node.labels.disk == ssd",
 		},
 		{
-			name: "the only node, scaled by load", nodes: []place.Node{node("a", only, own(1))}, why: "has 4 of 8 CPUs to reserve",
+			name: "the only node, scaled by load", nodes: []place.Node{node("a", only, own(1))}, why: "has 4 of 8 CPUs available to reserve",
 			spec: holdfast.Spec{Resources: holdfast.Resources{ReservedCPUs: 8}, Scale: &holdfast.Scale{}},
 		},
 		{
@@ -110,12 +110,12 @@ func TestChoose(t *testing.T) {
 		},
 		{
 			name: "the only node has the port taken", spec: holdfast.Spec{Ports: []holdfast.Port{host}}, nodes: []place.Node{node("a", only, taken)},
-			why: "has port 443/tcp taken",
+			why: "has port 443/tcp in use",
 		},
 		{name: "port", spec: holdfast.Spec{Ports: []holdfast.Port{host}}, nodes: []place.Node{node("a", taken), node("b", own(1))}, node: "b"},
 		{
 			name: "port everywhere", spec: holdfast.Spec{Ports: []holdfast.Port{host}}, nodes: []place.Node{node("a", taken)},
-			why: "has port 443/tcp taken",
+			why: "has port 443/tcp in use",
 		},
 		{
 			name: "pinned", want: place.Want{Pin: "b", PinReason: "the node that has volume data"}, nodes: []place.Node{node("a"), node("b", own(4))},

@@ -143,11 +143,11 @@ func TestExplain(t *testing.T) {
 		node("e", label("disk", "ssd"), func(n *place.Node) { n.Status.Liveness = holdfast.Dead }),
 	}
 	want := []string{
-		"c []: 0 of the service in zone=y, 0 of the service on it, 50 % reserved, 0 replicas in all",
-		"a []: 1 of the service in zone=x, 1 of the service on it, 0 % reserved, 1 replicas in all",
-		"d []: fell lately, 0 of the service in zone=y, 0 of the service on it, 0 % reserved, 0 replicas in all",
-		"b [drained does not meet node.labels.disk == ssd has 1 of 2 CPUs to reserve]: 0 of the service on it, 75 % reserved, 0 replicas in all",
-		"e [is dead]: 0 of the service on it, 0 % reserved, 0 replicas in all",
+		"c []: 0 of the service in zone=y, 0 of the service on it, 50 % reserved, 0 replicas in total",
+		"a []: 1 of the service in zone=x, 1 of the service on it, 0 % reserved, 1 replicas in total",
+		"d []: failed recently, 0 of the service in zone=y, 0 of the service on it, 0 % reserved, 0 replicas in total",
+		"b [drained does not meet node.labels.disk == ssd has 1 of 2 CPUs available to reserve]: 0 of the service on it, 75 % reserved, 0 replicas in total",
+		"e [is dead]: 0 of the service on it, 0 % reserved, 0 replicas in total",
 	}
 	for i, v := range place.Explain(nodes, place.Want{Spec: &spec}) {
 		if got := fmt.Sprintf("%s %v: %s", v.Node, v.Refused, v.Score); got != want[i] {

@@ -23,7 +23,7 @@ func (v Verdict) String() string {
 		return "no: " + strings.Join(v.Refused, "; ")
 	}
 	if len(v.Despite) > 0 {
-		return "the only node, though it " + strings.Join(v.Despite, " and ")
+		return "the only node, although it " + strings.Join(v.Despite, " and ")
 	}
 	return v.Score.String()
 }
@@ -109,10 +109,10 @@ func FalseFirst(a, b bool) int {
 func (s Score) String() string {
 	var b strings.Builder
 	if s.Fell {
-		b.WriteString("fell lately, ")
+		b.WriteString("failed recently, ")
 	}
 	if s.Short {
-		b.WriteString("short of memory, ")
+		b.WriteString("low on memory, ")
 	}
 	for _, d := range s.Domains {
 		if !strings.HasSuffix(d.Domain, "=") {
@@ -120,8 +120,8 @@ func (s Score) String() string {
 		}
 	}
 	if s.Failures > 0 {
-		fmt.Fprintf(&b, "%d of its failures lately, ", s.Failures)
+		fmt.Fprintf(&b, "%d recent failures of the service, ", s.Failures)
 	}
-	fmt.Fprintf(&b, "%d of the service on it, %d %% reserved, %d replicas in all", s.Own, s.Load, s.Replicas)
+	fmt.Fprintf(&b, "%d of the service on it, %d %% reserved, %d replicas in total", s.Own, s.Load, s.Replicas)
 	return b.String()
 }

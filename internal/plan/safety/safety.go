@@ -74,7 +74,7 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 		row.predict(&o)
 		f.lacksVolumes(&o)
 		if f.down != "" {
-			o.fails("it is down already", "")
+			o.fails("it is already down", "")
 		}
 		o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
 		r.Outcomes = append(r.Outcomes, o)
@@ -105,11 +105,11 @@ func (f *facts) killed(o *Outcome) {
 	case f.sticky():
 		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
-		o.loses("what it keeps in memory", "give it a volume for what must survive")
+		o.loses("its in-memory state", "store data that must survive in a volume")
 	case f.spec.Kind == holdfast.Stateful:
 		o.Lost = cmp.Or(o.Lost, "nothing that is on disk")
 	case s == nil && f.udp && f.spec.KindReason != "declared":
-		o.loses("what it keeps in memory for its UDP clients", "if it keeps nothing, declare x-holdfast: {kind: stateless}")
+		o.loses("the in-memory state of its UDP clients", "if it has no state, declare x-holdfast: {kind: stateless}")
 	}
 }
 
@@ -133,7 +133,7 @@ func (f *facts) replicaDies(o *Outcome) {
 	f.killed(o)
 	switch {
 	case f.ready > 1 && f.spec.Kind != holdfast.Stateful:
-		o.Until = "not at all: the others answer"
+		o.Until = "not at all: other replicas serve requests"
 	case f.spec.Restart.Condition == "none":
 		o.fails("until it is deployed again", "set restart: always")
 	default:
@@ -175,7 +175,7 @@ func (f *facts) nodeLost(o *Outcome) {
 			"keep data in a named volume with x-holdfast: {snapshots: {every: 15m, copies: 1}}, or on shared storage")
 	}
 	for _, b := range f.copies {
-		o.loses(fmt.Sprintf("what was written to %s after %s", b.Volume, b.Taken.UTC().Format("2006-01-02 15:04:05 UTC")), "use a service that replicates its data")
+		o.loses(fmt.Sprintf("data written to %s after %s", b.Volume, b.Taken.UTC().Format("2006-01-02 15:04:05 UTC")), "use a service that replicates its data")
 		until = "until holdfast volume recover"
 	}
 	if f.sessionHosts == 1 && !f.sessionsInMemory {
@@ -208,7 +208,7 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	case spread && f.sessionHosts > 0:
 		o.Until = "for about 2s, while the session store fails over"
 	case spread:
-		o.Until = "not at all: those on other nodes answer"
+		o.Until = "not at all: replicas on other nodes serve requests"
 	default:
 		o.Until = fmt.Sprintf("for %v to detect it, then %s", f.detection(), f.startTime())
 	}

@@ -52,21 +52,21 @@ func TestOutcomes(t *testing.T) {
 		safe                     bool
 		text                     string // expected in Lost, Until and Do
 	}{
-		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "the others answer"},
+		{"two of a stateless", holdfast.Stateless, nil, 1, 1, 2, safety.ReplicaDies, true, "other replicas serve requests"},
 		{"one of a stateless", holdfast.Stateless, nil, 1, 1, 1, safety.ReplicaDies, true, "about 300ms"},
 		{"stateful with a volume", holdfast.Stateful, data, 1, 1, 1, safety.ReplicaDies, true, "nothing that is on disk"},
-		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, safety.ReplicaDies, false, "what it keeps in memory"},
+		{"stateful in memory", holdfast.Stateful, nil, 1, 1, 1, safety.ReplicaDies, false, "its in-memory state"},
 		{"one machine", holdfast.Stateless, nil, 1, 1, 3, safety.NodeDown, false, "there is no other"},
-		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDown, true, "those on other nodes answer"},
+		{"three, spread", holdfast.Stateless, nil, 3, 3, 3, safety.NodeDown, true, "replicas on other nodes serve requests"},
 		{"three, all on one", holdfast.Stateless, nil, 3, 3, 1, safety.NodeDown, true, "2s to detect"},
 		{"two members, spread", holdfast.Stateless, nil, 2, 2, 2, safety.NodeDown, true, "nothing is replaced until the node is back"},
 		{"two members, on one", holdfast.Stateless, nil, 2, 2, 1, safety.NodeDown, false, "add nodes"},
 		{"three, its volume on one", holdfast.Stateful, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
 		{"three, uploads on one", holdfast.Stateless, data, 3, 3, 1, safety.NodeLost, false, "everything in data"},
-		{"no replica", holdfast.Stateless, nil, 3, 3, 0, safety.ReplicaDies, false, "down already"},
+		{"no replica", holdfast.Stateless, nil, 3, 3, 0, safety.ReplicaDies, false, "already down"},
 		{"most members", holdfast.Stateless, nil, 3, 3, 3, safety.QuorumLost, true, "none is replaced"},
 		{"most members, stateful", holdfast.Stateful, data, 3, 3, 1, safety.QuorumLost, true, "nothing; not at all"},
-		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.QuorumLost, false, "what it keeps in memory; until quorum is back"},
+		{"most members, stateful in memory", holdfast.Stateful, nil, 3, 3, 1, safety.QuorumLost, false, "its in-memory state; until quorum is back"},
 		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDown, true, "not at all"},
 		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, safety.AgentDown, false, "fenced after 1.5s"},
 		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "nothing that is on disk"},
@@ -114,7 +114,7 @@ func TestOnlyCopiesThatExistCount(t *testing.T) {
 	}{
 		{&holdfast.App{Name: "shop", Volumes: map[string]holdfast.Volume{"data": {Snapshots: &holdfast.SnapshotPolicy{Copies: 1}}}}, "everything in data"},
 		{&holdfast.Backup{Volume: "data", From: "a", Node: "a", Snapshot: "s"}, "everything in data"},
-		{&holdfast.Backup{Volume: "data", From: "a", Node: "d", Snapshot: "s"}, "what was written to data after"},
+		{&holdfast.Backup{Volume: "data", From: "a", Node: "d", Snapshot: "s"}, "data written to data after"},
 		{&holdfast.NodeStatus{Node: "d", Role: holdfast.RoleWorker, Liveness: holdfast.Dead}, "everything in data"},
 	} {
 		state = append(state, step.add)

@@ -15,7 +15,7 @@ func Check(theirs, ours string) error {
 	if Near(theirs, ours) {
 		return nil
 	}
-	return holdfast.Errorf(holdfast.ErrInvalid, "this node runs version %s, the cluster %s: they may be one minor release apart; install a nearer one", theirs, ours)
+	return holdfast.Errorf(holdfast.ErrInvalid, "this node runs version %s, the cluster %s: they may be at most one minor release apart; install a closer version", theirs, ours)
 }
 
 // Near reports whether two versions are at most one minor release apart. A version without a number

@@ -57,7 +57,7 @@ func (f *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, erro
 		return nil, nil, nil
 	}
 	if snap.NodeStatus(r.Node).Dead() {
-		return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "replica %s is on node %s, which counts as dead", replica, snap.NodeName(r.Node))
+		return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "replica %s is on node %s, which is dead", replica, snap.NodeName(r.Node))
 	}
 	return f.Client(r.Node), r, nil
 }
@@ -65,7 +65,7 @@ func (f *Forwarder) locate(replica string) (*api.Client, *holdfast.Replica, erro
 // Remote is like Client, but returns ErrUnavailable unless f is Enabled.
 func (f *Forwarder) Remote(node string) (*api.Client, error) {
 	if f == nil || f.dial == nil {
-		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s cannot be reached from here", node)
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "node %s is unreachable from this node", node)
 	}
 	return f.Client(node), nil
 }
@@ -143,7 +143,7 @@ func (f *Forwarder) Stats(ctx context.Context, replica string) (container.Stats,
 			}
 		}
 	}
-	return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no reading of replica %s", r.Node, replica)
+	return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no stats for replica %s", r.Node, replica)
 }
 
 // Dial implements server.Processes.

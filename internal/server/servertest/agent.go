@@ -175,7 +175,7 @@ func (a *Agent) routeLoads(context.Context) ([]api.RouteUsage, error) {
 func scaling(context.Context) ([]api.ServiceScaling, error) {
 	return []api.ServiceScaling{
 		{App: "arcade", Service: "web", Reason: "a burst was less than 20s ago"},
-		{App: "shop", Service: "web", Reason: "in_flight of 12 over 20s, 15 for each"},
+		{App: "shop", Service: "web", Reason: "in_flight of 12 over 20s, 15 per replica"},
 	}, nil
 }
 

@@ -35,11 +35,11 @@ func (b *Builds) Upgrade(_ context.Context, node, sum string, program io.Reader)
 		return api.Build{}, err
 	}
 	if got := sha256.Sum256(text); hex.EncodeToString(got[:]) != sum {
-		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program was damaged on its way")
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary was corrupted in transit")
 	}
 	version, _, ok := strings.Cut(string(text), " ")
 	if !ok {
-		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the program does not say its version")
+		return api.Build{}, holdfast.Errorf(holdfast.ErrInvalid, "the binary does not report its version")
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()

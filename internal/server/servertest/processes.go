@@ -2,6 +2,7 @@ package servertest
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -153,7 +154,7 @@ func (e *local) Wait() (int, error) {
 	if st, ok := e.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && st.Signaled() {
 		return 128 + int(st.Signal()), nil
 	}
-	if _, ok := err.(*exec.ExitError); ok {
+	if exit := new(exec.ExitError); errors.As(err, &exit) {
 		err = nil
 	}
 	return e.cmd.ProcessState.ExitCode(), err

@@ -92,7 +92,7 @@ func (h *Host) seal(s *space, incarnations *holdfast.Incarnations) error {
 func (h *Host) elect(snap *store.Snapshot, s *space, incarnations *holdfast.Incarnations) error {
 	term, index, err := s.group.Seal()
 	if err != nil {
-		return fmt.Errorf("stop the replica of the sessions of %s: %w", s.name(), err)
+		return fmt.Errorf("stop the session store replica of %s: %w", s.name(), err)
 	}
 	if s.sealed.IsZero() {
 		s.sealed = time.Now()
@@ -193,15 +193,15 @@ func (h *Host) rebootstrap(s *space, incarnations *holdfast.Incarnations, loss s
 // Load reads.
 func (s *space) save() ([]byte, error) {
 	if err := s.group.ApplyLog(); err != nil {
-		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
+		return nil, fmt.Errorf("save remaining sessions: %w", err)
 	}
 	snap, err := s.keys.Begin()
 	if err != nil {
-		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
+		return nil, fmt.Errorf("save remaining sessions: %w", err)
 	}
 	var data bytes.Buffer
 	if err := snap.Save(&data); err != nil {
-		return nil, fmt.Errorf("keep what is left of sessions: %w", err)
+		return nil, fmt.Errorf("save remaining sessions: %w", err)
 	}
 	return data.Bytes(), nil
 }

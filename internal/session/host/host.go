@@ -148,7 +148,7 @@ func (h *Host) Run(ctx context.Context) error {
 	for snap := h.cfg.State.Snapshot(); ; {
 		h.link.follow(sending, snap)
 		if err := h.reconcile(snap, reported); err != nil {
-			h.cfg.Log.Error("keep sessions", "err", err)
+			h.cfg.Log.Error("reconcile session store", "err", err)
 		}
 		if err := h.listener.open(sending, slices.Contains(snap.SessionHosts(), h.cfg.Node) || h.keepsAll(snap)); err != nil {
 			h.cfg.Log.Error("listen for clients of the session store", "addr", h.cfg.Listen, "err", err)
@@ -445,7 +445,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 		select {
 		case all = <-members:
 		case <-ctx.Done():
-			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the replica of the sessions of %s does not answer: is its disk, %s, very slow?",
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the session store replica of %s is not responding: check whether its disk, %s, is slow",
 				s.name(), h.dir(s.ID))
 		}
 		usage, _ := h.server.Usage(s.name())

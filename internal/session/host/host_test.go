@@ -227,7 +227,7 @@ func (v *testCluster) voters(on string, want int) {
 		v.mu.Unlock()
 		all, err := h.Statuses(v.t.Context())
 		if err != nil || len(all) != 1 || len(all[0].Voters) != want || all[0].Leader == "" {
-			return fmt.Errorf("%+v, %v", all, err)
+			return fmt.Errorf("%+v, %v", all, err) //nolint:errorlint // the error may be nil
 		}
 		return nil
 	})
@@ -521,7 +521,7 @@ func TestSingleNodeRestartAndServiceRemoval(t *testing.T) {
 	}
 	v.eventually("the password is good for nothing", func() error {
 		if got, err := v.do("n1", "secret", "GET", "a"); err != nil || !strings.HasPrefix(got, "-WRONGPASS") {
-			return fmt.Errorf("%q, %v", got, err)
+			return fmt.Errorf("%q, %v", got, err) //nolint:errorlint // the error may be nil
 		}
 		return nil
 	})

@@ -64,7 +64,7 @@ const updateTime = 2 * time.Second
 
 // errStale means that the incarnations changed after a decision was made. The next reconcile
 // decides again.
-var errStale = holdfast.Errorf(holdfast.ErrConflict, "the seats have changed")
+var errStale = holdfast.Errorf(holdfast.ErrConflict, "the group's incarnations have changed")
 
 // updateIncarnations changes a keyspace's incarnations, unless the keyspace is gone. After an error
 // the change may still be committed, until a later change is.
@@ -74,7 +74,7 @@ func (h *Host) updateIncarnations(s *holdfast.Keyspace, change func(*store.Snaps
 	var incarnations *holdfast.Incarnations
 	err := h.cfg.State.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		if now, ok := snap.Keyspaces.Get(store.ServiceKey(s.App, s.Service)); !ok || now.ID != s.ID {
-			return holdfast.Errorf(holdfast.ErrNotFound, "the key space is gone")
+			return holdfast.Errorf(holdfast.ErrNotFound, "the keyspace no longer exists")
 		}
 		tx.Depend(s)
 		incarnations = incarnationsOf(snap, s)
@@ -85,7 +85,7 @@ func (h *Host) updateIncarnations(s *holdfast.Keyspace, change func(*store.Snaps
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("update the seats of %s: %w", store.ServiceKey(s.App, s.Service), err)
+		return nil, fmt.Errorf("update the incarnations of %s: %w", store.ServiceKey(s.App, s.Service), err)
 	}
 	return incarnations, nil
 }
@@ -107,7 +107,7 @@ func (h *Host) register(s *holdfast.Keyspace, last, next uint64) (*holdfast.Inca
 
 // Messages of the SessionsLost event.
 const (
-	lostAll  = "all are lost: no replica that had them is left"
+	lostAll  = "all are lost: no replica with a copy remains"
 	lostTail = "the last writes may be lost: too few replicas are left for a quorum, and the group restarts from the most up-to-date one"
 )
 

@@ -30,7 +30,7 @@ const (
 	maxQueue = 64 << 20
 )
 
-var errFrame = errors.New("no frame of the session store")
+var errFrame = errors.New("invalid session store frame")
 
 func appendFrame(to []byte, id string, messages []*raftpb.Message) ([]byte, error) {
 	at := len(to)
@@ -46,7 +46,7 @@ func appendFrame(to []byte, id string, messages []*raftpb.Message) ([]byte, erro
 		binary.BigEndian.PutUint32(to[here:], uint32(len(to)-here-4))
 	}
 	if len(to)-at-4 > maxFrame {
-		return nil, fmt.Errorf("encode message: %d bytes are too many", len(to)-at-4)
+		return nil, fmt.Errorf("encode message: %d bytes exceed the limit", len(to)-at-4)
 	}
 	binary.BigEndian.PutUint32(to[at:], uint32(len(to)-at-4))
 	return to, nil
@@ -257,7 +257,7 @@ const (
 func (l *link) serve(ctx context.Context, p *peer) {
 	for ctx.Err() == nil {
 		if err := l.stream(ctx, p); ctx.Err() == nil {
-			l.log.Debug("other node's session store", "node", p.node, "err", err)
+			l.log.Debug("stream to another node's session store", "node", p.node, "err", err)
 		}
 		pause.For(ctx, redialDelay) //nolint:errcheck // the loop checks ctx
 	}
@@ -269,7 +269,7 @@ func readHeartbeats(conn net.Conn, up func()) error {
 	for timeout := stallTimeout; ; timeout = heartbeatTimeout {
 		conn.SetReadDeadline(time.Now().Add(timeout)) //nolint:errcheck // the read reports it
 		if _, err := conn.Read(beats); err != nil {
-			return fmt.Errorf("wait for a beat: %w", err)
+			return fmt.Errorf("wait for a heartbeat: %w", err)
 		}
 		if timeout == stallTimeout {
 			up()

@@ -140,7 +140,7 @@ func (h *Host) reach(ctx context.Context) (net.Conn, error) {
 	snap := h.cfg.State.Snapshot()
 	hosts := snap.SessionHosts()
 	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
-	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node keeps sessions")
+	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node hosts the session store")
 	for _, node := range hosts {
 		if snap.NodeStatus(node).Dead() {
 			continue
@@ -158,7 +158,7 @@ func (h *Host) reach(ctx context.Context) (net.Conn, error) {
 func (h *Host) ServeClient(conn net.Conn) error {
 	here, err := net.Dial("tcp", h.cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("answer a client of another node: %w", err)
+		return fmt.Errorf("serve a client of another node: %w", err)
 	}
 	Join(conn, here)
 	return nil

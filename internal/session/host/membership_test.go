@@ -170,7 +170,7 @@ func TestTheOnlyReplicaIsKeptWhenItIsCorrupt(t *testing.T) {
 	v.damage("n1", "*/snapshot", truncate)
 	v.eventually("clients are refused", func() error {
 		if got, err := v.do("n1", "secret", "GET", "a"); !strings.HasPrefix(got, "-LOADING") {
-			return fmt.Errorf("%q, %v", got, err)
+			return fmt.Errorf("%q, %v", got, err) //nolint:errorlint // the error may be nil
 		}
 		return nil
 	})

@@ -60,7 +60,7 @@ func (h *Host) prepare(s *holdfast.Keyspace, last, next uint64, create func(dir 
 	}
 	dir := h.replicaDir(s.ID, next)
 	if err := create(dir); err != nil {
-		return errors.Join(fmt.Errorf("create a replica of the sessions of %s/%s: %w", s.App, s.Service, err), os.RemoveAll(dir))
+		return errors.Join(fmt.Errorf("create a session store replica of %s/%s: %w", s.App, s.Service, err), os.RemoveAll(dir))
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func (h *Host) discard(s *holdfast.Keyspace, incarnation uint64, cause error) er
 			return errStale
 		}
 		if !hasOtherVoter(snap, incarnations, incarnation) {
-			return fmt.Errorf("no other living node has a copy: repair %s, or move it away to go on without these sessions", h.replicaDir(s.ID, incarnation))
+			return fmt.Errorf("no other live node has a copy: repair %s, or move it away to continue without these sessions", h.replicaDir(s.ID, incarnation))
 		}
 		delete(incarnations.ByNode, h.cfg.Node)
 		return nil
@@ -91,7 +91,7 @@ func (h *Host) discard(s *holdfast.Keyspace, incarnation uint64, cause error) er
 	if err != nil {
 		return fmt.Errorf("%w; %w", cause, err)
 	}
-	h.cfg.Log.Warn("replace a corrupt replica of sessions from the other nodes", "err", cause)
+	h.cfg.Log.Warn("restore a corrupt session store replica from the other nodes", "err", cause)
 	return nil
 }
 

@@ -25,7 +25,7 @@ const (
 	heartbeatByte = 1 // a heartbeat
 )
 
-var errUnreachable = errors.New("the node is away")
+var errUnreachable = errors.New("the node is unreachable")
 
 // SendSnapshot implements raftgroup.Transport.
 func (c transport) SendSnapshot(ctx context.Context, replica uint64, m *raftpb.Message, save func(io.Writer) error) error {
@@ -95,7 +95,7 @@ func awaitAck(conn net.Conn) error {
 		conn.SetReadDeadline(time.Now().Add(stallTimeout)) //nolint:errcheck // the read reports it
 		n, err := conn.Read(beats)
 		if err != nil {
-			return fmt.Errorf("wait until it has arrived: %w", err)
+			return fmt.Errorf("wait for acknowledgment: %w", err)
 		}
 		if bytes.IndexByte(beats[:n], snapshotAck) >= 0 {
 			return nil

@@ -44,7 +44,7 @@ func AppendCommand(out []byte, db int, proto resp.Version, args [][]byte) []byte
 	return out
 }
 
-var errBatch = errors.New("batch of commands is damaged")
+var errBatch = errors.New("command batch is corrupt")
 
 // decode reads the first command of in into c and returns the rest.
 func (c *Call) decode(in []byte) ([]byte, error) {

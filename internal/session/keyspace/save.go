@@ -104,7 +104,7 @@ func (s *stream) save(out []byte) []byte {
 	return b
 }
 
-var errDamaged = errors.New("it is damaged")
+var errDamaged = errors.New("data is corrupt")
 
 func loadObject(k kind, body []byte) (object, error) {
 	l := &loader{in: body}

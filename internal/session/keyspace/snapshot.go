@@ -27,7 +27,7 @@ type Snapshot struct {
 }
 
 // ErrAborted means that the keyspace was flushed or replaced during a snapshot. Start a new one.
-var ErrAborted = errors.New("snapshot was overtaken by a flush")
+var ErrAborted = errors.New("snapshot was interrupted by a flush")
 
 // SnapshotMagic begins every snapshot and names its version.
 const SnapshotMagic = "holdfast sessions 2\n"
@@ -59,7 +59,7 @@ func (m *marks) set(at ref) bool {
 // Snapshot starts a snapshot. Only one can be in progress. The caller must hold the lock.
 func (s *Space) Snapshot() (*Snapshot, error) {
 	if s.snap != nil {
-		return nil, errors.New("a snapshot is being taken already")
+		return nil, errors.New("a snapshot is already in progress")
 	}
 	s.snap = &Snapshot{space: s, head: s.saveHead(), tail: s.saveTail(), kept: make(marks, len(s.slab.chunks))}
 	return s.snap, nil
@@ -221,7 +221,7 @@ func (s *Space) load(from io.Reader) error {
 		return noEOF(err)
 	}
 	if string(magic[:]) != SnapshotMagic {
-		return errors.New("it is none, or of another version")
+		return errors.New("not a snapshot, or an unsupported version")
 	}
 	frame, err := readFrame(from, nil)
 	if err == nil {

@@ -15,7 +15,7 @@ func ParseRead(args [][]byte) (r Reading, fault string) {
 	for i := 1; i < len(args); i++ {
 		a, more := args[i], i+1 < len(args)
 		var n int64
-		ok := true
+		var ok bool
 		switch {
 		case is(a, "STREAMS"):
 			if rest := len(args) - i - 1; rest == 0 || rest%2 != 0 {

@@ -120,7 +120,7 @@ func xpcall(c *Call) []Value {
 // guard returns the results of f, or its error as transformed by handle.
 func (c *Call) guard(f func() []Value, handle func(Value) Value) []Value {
 	var out []Value
-	switch err := c.try(func() { out = f() }).(type) {
+	switch err := c.try(func() { out = f() }).(type) { //nolint:errorlint // Lua errors are never wrapped
 	case nil:
 		return append([]Value{true}, out...)
 	case *Error:

@@ -85,7 +85,7 @@ func (d *disk) open(least, segment int64, space *keyspace.Space, mem *raft.Memor
 		return nil, err
 	}
 	if err := unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return nil, fmt.Errorf("lock %s, which another process may have: %w", d.dir, err)
+		return nil, fmt.Errorf("lock %s (another process may be using it): %w", d.dir, err)
 	}
 	if err := d.clean(); err != nil {
 		return nil, err
@@ -182,7 +182,7 @@ func (d *disk) saveSnapshot(meta *raftpb.SnapshotMetadata, write func(io.Writer)
 	defer func() {
 		if err != nil {
 			f.Close()
-			os.Remove(f.Name())
+			os.Remove(f.Name()) //nolint:errcheck // best-effort cleanup
 			err = fmt.Errorf("save snapshot: %w", err)
 		}
 	}()

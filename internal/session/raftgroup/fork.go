@@ -99,7 +99,7 @@ func Fork(from, to string, id uint64, limits keyspace.Limits) error {
 	if err != nil {
 		return err
 	}
-	defer old.close()
+	defer old.close() //nolint:errcheck // only releases files
 	if found != nil {
 		space.Lock()
 		err = found.commit(found.base.GetIndex() + uint64(len(found.entries)))

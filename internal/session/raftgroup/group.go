@@ -96,11 +96,11 @@ func Start(cfg Config) (*Group, error) {
 	mem := raft.NewMemoryStorage()
 	logged, err := g.load(mem)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("start replica of sessions: %w", err), g.disk.close())
+		return nil, errors.Join(fmt.Errorf("start session store replica: %w", err), g.disk.close())
 	}
 	now := func() int64 { return cfg.Now().UnixMilli() }
 	if g.core, err = newCore(cfg.ID, rand.Uint64(), cfg.Space, mem, now, raftLog{cfg.Log}); err != nil {
-		return nil, errors.Join(fmt.Errorf("start replica of sessions: %w", err), g.disk.close())
+		return nil, errors.Join(fmt.Errorf("start session store replica: %w", err), g.disk.close())
 	}
 	g.core.logged, g.core.tail.least = logged, g.leastTail()
 	g.close = sync.OnceValue(g.disk.close)
@@ -197,7 +197,7 @@ func (g *Group) run(ctx context.Context) {
 		err = g.advance(ctx)
 	}
 	if !errors.Is(err, ErrClosed) {
-		g.cfg.Log.Error("replica of sessions ends", "replica", g.cfg.ID, "err", err)
+		g.cfg.Log.Error("session store replica stopped", "replica", g.cfg.ID, "err", err)
 	}
 	g.isFresh.Store(false)
 	g.isLeader.Store(false)

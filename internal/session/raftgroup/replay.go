@@ -35,7 +35,7 @@ func newReplay(space *keyspace.Space, from *raftpb.SnapshotMetadata, least int64
 	}
 }
 
-var errRecord = fmt.Errorf("%w: a record is not of this version", wal.ErrCorrupt)
+var errRecord = fmt.Errorf("%w: a record has an unsupported version", wal.ErrCorrupt)
 
 // take reads a record of the log, and returns its mark.
 func (r *replay) take(record []byte) (uint64, error) {

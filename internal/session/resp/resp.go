@@ -39,11 +39,11 @@ func (l Limits) WithDefaults() Limits {
 // Protocol errors, with Redis's messages. The connection must be closed after one, because the
 // start of the next command is unknown.
 var (
-	ErrMultibulk = errors.New("Protocol error: invalid multibulk length")
-	ErrBulk      = errors.New("Protocol error: invalid bulk length")
-	ErrDollar    = errors.New("Protocol error: expected '$'")
-	ErrInline    = errors.New("Protocol error: too big inline request")
-	ErrQuotes    = errors.New("Protocol error: unbalanced quotes in request")
+	ErrMultibulk = errors.New("Protocol error: invalid multibulk length")     //nolint:staticcheck // Redis's exact text
+	ErrBulk      = errors.New("Protocol error: invalid bulk length")          //nolint:staticcheck // Redis's exact text
+	ErrDollar    = errors.New("Protocol error: expected '$'")                 //nolint:staticcheck // Redis's exact text
+	ErrInline    = errors.New("Protocol error: too big inline request")       //nolint:staticcheck // Redis's exact text
+	ErrQuotes    = errors.New("Protocol error: unbalanced quotes in request") //nolint:staticcheck // Redis's exact text
 )
 
 // Parser reads commands. The zero value is ready.

@@ -118,7 +118,7 @@ func (l *Log) load(read func([]byte) (uint64, error)) error {
 		}
 		n, err := strconv.ParseUint(name, 16, 64)
 		if err != nil {
-			return fmt.Errorf("%w: %s is no segment", ErrCorrupt, e.Name())
+			return fmt.Errorf("%w: %s is not a segment", ErrCorrupt, e.Name())
 		}
 		l.segments = append(l.segments, segment{number: n})
 	}
@@ -453,8 +453,8 @@ func (l *Log) zeroed(path string, size int64) (*os.File, error) {
 	}
 	if err != nil {
 		f.Close()
-		os.Remove(path) // it would hold the last free space
-		return nil, fmt.Errorf("make segment of log: %w", err)
+		os.Remove(path) //nolint:errcheck // it would hold the last free space
+		return nil, fmt.Errorf("create log segment: %w", err)
 	}
 	return f, nil
 }
@@ -464,7 +464,7 @@ func (l *Log) Drop(mark uint64) error {
 	for len(l.segments) > 1 && l.segments[0].mark <= mark {
 		// Keep it for recycling: a file with allocated blocks is written in half the time.
 		if err := l.files.Rename(l.path(l.segments[0].number), filepath.Join(l.dir, spareName)); err != nil {
-			return fmt.Errorf("drop segment of log: %w", err)
+			return fmt.Errorf("remove log segment: %w", err)
 		}
 		l.segments = l.segments[1:]
 	}

@@ -36,7 +36,7 @@ func checkWAL(dir string) error {
 		}
 		var seq, first uint64
 		if _, err := fmt.Sscanf(filepath.Base(file), "%016x-%016x.wal", &seq, &first); err != nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "%s is no name of a file of the log", file)
+			return holdfast.Errorf(holdfast.ErrInvalid, "%s is not a valid log file name", file)
 		}
 		if first > 0 {
 			log.last = max(log.last, first-1)
@@ -44,7 +44,7 @@ func checkWAL(dir string) error {
 		end := log.read(data)
 		committed, more := committedAfter(data[end:])
 		if newest := i == len(files)-1; newest && committed > log.last || !newest && more {
-			return holdfast.Errorf(holdfast.ErrUnavailable, "%s is damaged at byte %d, and behind that stands what was acknowledged. If other nodes hold the state, remove %s and start the agent again: it gets the state from them. If none does, put a copy of that directory in its place", file, end, dir)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "%s is damaged at byte %d, and acknowledged writes follow the damage. If the cluster has other members, remove %s and restart the agent: it fetches the state from them. Otherwise, restore that directory from a copy", file, end, dir)
 		}
 	}
 	return nil

@@ -45,7 +45,7 @@ func (d *disk) check() error {
 func (d *disk) need(bytes int64) error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(d.dir, &fs); err != nil {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "look at the disk of %s: %w", d.dir, err)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "check free disk space of %s: %w", d.dir, err)
 	}
 	free := int64(fs.Bavail) * fs.Bsize
 	if free < bytes {
@@ -90,7 +90,7 @@ func lockDir(dir string) (unlock func(), err error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, holdfast.Errorf(holdfast.ErrConflict, "another process uses it")
+			return nil, holdfast.Errorf(holdfast.ErrConflict, "it is in use by another process")
 		}
 		return nil, err
 	}

@@ -49,7 +49,7 @@ const (
 type Client struct{ kv }
 
 // errNoResponse is returned for a write that etcd did not respond to.
-var errNoResponse = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not answer; the change may or may not have been written")
+var errNoResponse = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not respond; the change may or may not have been written")
 
 // Dial connects to an external etcd. It returns ErrInvalid if that etcd is unsuitable, and
 // ErrUnavailable if no member is reachable.
@@ -90,7 +90,7 @@ func (cfg External) tls() (*tls.Config, error) {
 		}
 		out.RootCAs = x509.NewCertPool()
 		if !out.RootCAs.AppendCertsFromPEM(text) {
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca %s: has no certificate in PEM", cfg.CAFile)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "--etcd-ca %s: no PEM certificate found", cfg.CAFile)
 		}
 	}
 	if cfg.CertFile == "" {
@@ -174,7 +174,7 @@ func probeTLS(ctx context.Context, trust *tls.Config, url string) error {
 func memberError(url string, err error) error {
 	text := status.Convert(err).Message()
 	if strings.Contains(text, "tls: ") || strings.Contains(text, "x509: ") {
-		return holdfast.Errorf(holdfast.ErrInvalid, "%s: %s: look at --etcd-ca, --etcd-cert and --etcd-key", url, text)
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s: %s: check --etcd-ca, --etcd-cert and --etcd-key", url, text)
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "%s: %s", url, text)
 }
@@ -204,7 +204,7 @@ func checkLimits(ctx context.Context, client *clientv3.Client) error {
 		case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge), status.Code(err) == codes.ResourceExhausted:
 			return holdfast.Errorf(holdfast.ErrInvalid, "its limits are too low (%w): start its members with --max-txn-ops %d --max-request-bytes %d", err, externalOps, externalBytes)
 		case err != nil:
-			return holdfast.Errorf(holdfast.ErrUnavailable, "ask for its limits: %w", err)
+			return holdfast.Errorf(holdfast.ErrUnavailable, "query its limits: %w", err)
 		}
 	}
 	return nil
@@ -216,7 +216,7 @@ func (c *Client) Range(ctx context.Context, prefix string) ([]store.Entry, int64
 	defer cancel()
 	entries, revision, err := c.kv.Range(reading, prefix)
 	if err != nil && ctx.Err() == nil && reading.Err() != nil {
-		err = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not answer")
+		err = holdfast.Errorf(holdfast.ErrUnavailable, "the external etcd does not respond")
 	}
 	return entries, revision, err
 }

@@ -246,7 +246,7 @@ func kindOf(ctx context.Context, err error) error {
 		errors.Is(err, rpctypes.ErrDuplicateKey):
 		return holdfast.Errorf(holdfast.ErrInvalid, "write state: %w", err)
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		return holdfast.Errorf(holdfast.ErrUnavailable, "state store has reached the limit of its size: %w", err)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "state store has reached its size limit: %w", err)
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "state store: %w", err)
 }

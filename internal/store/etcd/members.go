@@ -110,7 +110,7 @@ func (e *Engine) guard(h http.Handler) http.Handler {
 		}
 		e.mu.Unlock()
 		if closed {
-			http.Error(w, "the member stops", http.StatusServiceUnavailable)
+			http.Error(w, "the member is stopping", http.StatusServiceUnavailable)
 			return
 		}
 		defer e.work.Done()
@@ -216,7 +216,7 @@ func (e *Engine) Readdress(ctx context.Context, url string) error {
 // HandOver transfers leadership to another member.
 func (e *Engine) HandOver(ctx context.Context, to uint64) error {
 	if err := e.server.MoveLeader(ctx, e.Self(), to); err != nil {
-		return changeError("hand leadership over", err)
+		return changeError("transfer leadership", err)
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func (e *Engine) beginWrite(ctx context.Context) (context.Context, context.Cance
 		select {
 		case <-t.over:
 		case <-timeout:
-			return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "no majority of the members of the cluster answers")
+			return nil, nil, holdfast.Errorf(holdfast.ErrUnavailable, "quorum is lost: a majority of the cluster's members is unreachable")
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()
 		case <-e.closing.Done():

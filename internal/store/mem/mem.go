@@ -75,7 +75,7 @@ func (kv *KV) Commit(ctx context.Context, conditions []store.Condition, ops []st
 	}
 	for _, op := range ops {
 		if op.Lease != 0 && kv.leases[op.Lease] == nil {
-			return 0, holdfast.Errorf(holdfast.ErrUnavailable, "lease %d has run out", op.Lease)
+			return 0, holdfast.Errorf(holdfast.ErrUnavailable, "lease %d has expired", op.Lease)
 		}
 	}
 	return kv.applyLocked(ops), nil

@@ -119,7 +119,7 @@ func (s *session) commit(ctx context.Context, req request) response {
 		}
 		ops[i] = store.Op{Key: op.Key, Value: value, Lease: op.Lease}
 		if s.access.Write != nil && !s.access.Write(ops[i]) {
-			return response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written from here, or not with this value", op.Key))}
+			return response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "key %s must not be written by this client, or not with this value", op.Key))}
 		}
 	}
 	revision, err := s.kv.Commit(ctx, req.Conditions, ops)
@@ -146,7 +146,7 @@ func (s *session) grant(ctx context.Context, req request) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if s.access.NoLeases {
-		s.out.Encode(response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "no lease may be held from here"))}) //nolint:errcheck // the connection ends next
+		s.out.Encode(response{Failure: holdfast.NewWireError(holdfast.Errorf(holdfast.ErrInvalid, "this client may not hold leases"))}) //nolint:errcheck // the connection ends next
 		return
 	}
 	lease, err := s.kv.Grant(ctx, req.TTL)
@@ -182,7 +182,7 @@ func (s *session) untilHangUp(ctx context.Context) (context.Context, context.Can
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
 		s.conn.Read(make([]byte, 1)) //nolint:errcheck // any result means a disconnect
-		cancel(errors.New("the client hung up"))
+		cancel(errors.New("the client disconnected"))
 	}()
 	return ctx, func() { cancel(nil) }
 }

@@ -23,7 +23,7 @@ type Mailbox struct {
 func NewMailbox(poll int) (*Mailbox, error) {
 	fd, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make eventfd: %w", err)
+		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
 	if err := Add(poll, int32(fd), 0, unix.EPOLLIN|unix.EPOLLET); err != nil {
 		unix.Close(fd)

@@ -86,7 +86,7 @@ func newConn(c *net.UnixConn) *Conn {
 func Pair() (a, b *Conn, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make sockets: %w", err)
+		return nil, nil, fmt.Errorf("create sockets: %w", err)
 	}
 	var both [2]*Conn
 	for i, fd := range fds {
@@ -94,7 +94,7 @@ func Pair() (a, b *Conn, err error) {
 		c, err := net.FileConn(f)
 		f.Close() // FileConn has a copy
 		if err != nil {
-			return nil, nil, fmt.Errorf("make sockets: %w", err)
+			return nil, nil, fmt.Errorf("create sockets: %w", err)
 		}
 		both[i] = newConn(c.(*net.UnixConn))
 	}
@@ -108,7 +108,7 @@ func (c *Conn) Send(m Message, files ...int) error {
 		return fmt.Errorf("encode %s: %w", m.Kind, err)
 	}
 	if len(text) > maxMessage || len(files) > maxFiles {
-		return fmt.Errorf("send %s: %d bytes and %d files are too many", m.Kind, len(text), len(files))
+		return fmt.Errorf("send %s: %d bytes and %d files exceed the limit", m.Kind, len(text), len(files))
 	}
 	var rights []byte
 	if len(files) > 0 {
@@ -129,10 +129,10 @@ func (c *Conn) Receive() (m Message, files []int, err error) {
 		return m, nil, fmt.Errorf("receive: %w", err)
 	}
 	if files, err = filesOf(rights[:rn]); err == nil && flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 {
-		err = errors.New("receive: a message too long")
+		err = errors.New("receive: message too long")
 	}
 	if err == nil && n == 0 {
-		err = errors.New("receive: the other side ended")
+		err = errors.New("receive: the peer closed the connection")
 	}
 	if err == nil {
 		err = json.Unmarshal(c.buf[:n], &m)
@@ -195,7 +195,7 @@ func (c *Conn) Offer(listeners func(send func(name string, files []int))) error 
 	case err != nil:
 		return fmt.Errorf("wait for the next process: %w", err)
 	case m.Kind != Ready:
-		return fmt.Errorf("the next process says %q", m.Kind)
+		return fmt.Errorf("unexpected message %q from the next process", m.Kind)
 	}
 	return nil
 }

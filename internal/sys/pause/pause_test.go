@@ -18,7 +18,7 @@ func TestFor(t *testing.T) {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		time.AfterFunc(time.Second, func() { cancel(why) })
 		begin = time.Now()
-		if err := For(ctx, time.Minute); err != why || time.Since(begin) != time.Second {
+		if err := For(ctx, time.Minute); err != why || time.Since(begin) != time.Second { //nolint:errorlint // the cause must be this exact error
 			t.Errorf("%v after %s", err, time.Since(begin))
 		}
 	})

@@ -4,6 +4,7 @@ package pidfd
 
 import (
 	"bufio"
+	"errors"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -100,7 +101,7 @@ func TestExitCodeOfNonChild(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := p.Use(func(fd int) error { _, _, err := Reap(fd, unix.WNOHANG); return err }); err != unix.ECHILD {
+	if err := p.Use(func(fd int) error { _, _, err := Reap(fd, unix.WNOHANG); return err }); !errors.Is(err, unix.ECHILD) {
 		t.Errorf("reap another's child: %v", err)
 	}
 	in.Close()

@@ -64,7 +64,7 @@ func openSocket(ctx context.Context, port int) (net.Conn, error) {
 		return c, err
 	}
 	br := bufio.NewReader(c)
-	resp, err := http.ReadResponse(br, nil)
+	resp, err := http.ReadResponse(br, nil) //nolint:bodyclose // the caller closes the connection
 	if err != nil {
 		return c, err
 	}

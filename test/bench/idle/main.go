@@ -119,7 +119,7 @@ func report(before, after map[int]process, took time.Duration) {
 		sum.rss, sum.pss, sum.anonymous, sum.cpu = sum.rss+p.rss, sum.pss+p.pss, sum.anonymous+p.anonymous, sum.cpu+p.cpu-then.cpu
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	defer w.Flush()
+	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "at rest for %.0f s\tprocesses\tRSS MiB\tPSS MiB\tanonymous MiB\tCPU %% of a core\t\n", took.Seconds())
 	for _, group := range groups {
 		s := sums[group]

@@ -50,7 +50,7 @@ func main() {
 			os.Exit(2)
 		}
 		measure(out, world{nodes: 625 * scale}, *more, *rounds)
-		out.Flush()
+		out.Flush() //nolint:errcheck // prints to the terminal
 	}
 }
 

@@ -86,7 +86,7 @@ func newReplica(svc *holdfast.Service, slot int, node string, at netip.Addr) *ho
 	return &holdfast.Replica{
 		ID: fmt.Sprintf("%s-%s-%d-abcdef", svc.App, svc.Name, slot), App: svc.App, Service: svc.Name, Release: 1, Slot: slot,
 		Node: node, Desired: holdfast.Run, Created: start.Add(-time.Hour), Addresses: map[string]netip.Addr{"default": at},
-		Reason: "first of release 1", Placed: "0 of the service in zone=z0, 0 of the service on it, 10 % reserved, 99 replicas in all",
+		Reason: "first replica of release 1", Placed: "0 of the service in zone=z0, 0 of the service on it, 10 % reserved, 99 replicas in total",
 	}
 }
 

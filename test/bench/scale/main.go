@@ -31,7 +31,7 @@ func main() {
 			fmt.Fprintf(out, "%s\t%s\t%.3f\t%s\t%d\t%d\t\n", t.name, r.name, got.Used/got.Needed, got.Over.Round(100*time.Millisecond), got.Changes, got.Turns)
 		}
 	}
-	out.Flush()
+	out.Flush() //nolint:errcheck // prints to the terminal
 }
 
 type namedTrace struct {

@@ -12,10 +12,9 @@ import (
 // 100% or 4 pods per 15 s, whichever is more, and down to the highest recommendation of the last
 // 300 s. It uses the default metric, CPU at 80% of the request.
 type hpa struct {
-	each    float64
-	metric  float64 // per-replica utilization at the last scrape
-	scraped time.Time
-	wishes  []stamped
+	each   float64
+	metric float64 // per-replica utilization at the last scrape
+	wishes []stamped
 }
 
 type stamped struct {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -162,7 +163,7 @@ func pause(sessions int) error {
 	var hold, write longest
 	for end := error(nil); end == nil; {
 		hold.of(func() { part, end = snap.Next(part[:0]) })
-		if end != nil && end != io.EOF {
+		if end != nil && !errors.Is(end, io.EOF) {
 			return end
 		}
 		for range 20 {

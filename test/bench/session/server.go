@@ -107,7 +107,7 @@ func start(dir, password string, command func(port, dir string) *exec.Cmd) (*ser
 
 func (s *server) stop() {
 	s.end()
-	os.RemoveAll(s.dir)
+	os.RemoveAll(s.dir) //nolint:errcheck // best-effort cleanup
 }
 
 func (s *server) end() {

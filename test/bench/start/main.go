@@ -149,7 +149,7 @@ func printTimes(candidates []*candidate) {
 	}
 	base := percentile(candidates[0].times, 50)
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	defer w.Flush()
+	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "to the first instruction\tp50 ms\tp90 ms\tp99 ms\tp50 / %s\t\n", candidates[0].name)
 	for _, c := range candidates {
 		p50 := percentile(c.times, 50)

@@ -15,7 +15,7 @@ import (
 // throughput counts complete container lifecycles: prewarm, start, exit and removal.
 func throughput(ctx context.Context, dir string, image *image, length time.Duration) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	defer w.Flush()
+	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "start, run and remove\tworkers\tper second\t\n")
 	for _, open := range []struct {
 		name string

@@ -60,7 +60,7 @@ func main() {
 func report(contenders []*contender) {
 	own := contenders[0].rate()
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
-	defer w.Flush()
+	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "\tcontainers\tseconds, median\ta second\tholdfast up is faster by\t\n")
 	for _, c := range contenders {
 		fmt.Fprintf(w, "%s\t%d\t%.2f\t%.1f\t%.1f\t\n", c.name, c.n, float64(c.n)/c.rate(), c.rate(), own/c.rate())

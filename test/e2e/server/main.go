@@ -159,4 +159,4 @@ func alone(path, host string) error {
 }
 
 // held keeps the file that alone locked open. Closing it would release the lock.
-var held *os.File
+var held *os.File //nolint:unused // keeps the file from being garbage collected

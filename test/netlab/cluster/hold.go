@@ -30,7 +30,7 @@ type lab struct {
 // hold creates the cluster and serves commands one at a time until it is told to stop.
 func hold(t netlab.TB, p stateDir, nodes int, host string) {
 	l := &lab{t: t, off: map[string]bool{}, bin: netlab.Binary(t), host: host, self: os.Args[0]}
-	t.Cleanup(func() { os.RemoveAll(p.dir) })
+	t.Cleanup(func() { os.RemoveAll(p.dir) }) //nolint:errcheck // best-effort cleanup
 	l.segment = netlab.Cluster(t, nodes)
 	if host != "" {
 		l.segment.AttachHost(host, lastOf(l.segment))

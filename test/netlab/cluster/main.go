@@ -56,7 +56,7 @@ func (p stateDir) log() string    { return filepath.Join(p.dir, "log") }
 
 func run(p stateDir, args []string) error {
 	if len(args) == 0 {
-		return errors.New("no command\n" + usage)
+		return errors.New("no command\n" + usage) //nolint:staticcheck // the usage text ends with a newline
 	}
 	switch args[0] {
 	case "up", "hold":

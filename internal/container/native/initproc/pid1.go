@@ -30,7 +30,7 @@ func initFork() syscall.Errno {
 //go:nocheckptr
 func blockSignals() {
 	sigset = ^uint64(0)
-	syscall.RawSyscall6(syscall.SYS_RT_SIGPROCMASK, sigBlock, uintptr(unsafe.Pointer(&sigset)), 0, 8, 0, 0)
+	syscall.RawSyscall6(syscall.SYS_RT_SIGPROCMASK, sigBlock, uintptr(unsafe.Pointer(&sigset)), 0, 8, 0, 0) //nolint:errcheck // the child cannot report an error
 }
 
 // becomeInit is the main loop of PID 1. forked is the main process, or 0 if there is none.
@@ -40,7 +40,7 @@ func blockSignals() {
 //go:nocheckptr
 func becomeInit() {
 	blockSignals()
-	syscall.RawSyscall(sysCloseRange, 0, ^uintptr(0)>>32, 0)
+	syscall.RawSyscall(sysCloseRange, 0, ^uintptr(0)>>32, 0) //nolint:errcheck // the child cannot report an error
 	for {
 		reapAndForward()
 	}
@@ -66,7 +66,7 @@ func reapAndForward() {
 		exit(0)
 	}
 	if sig != uintptr(syscall.SIGCHLD) {
-		syscall.RawSyscall(syscall.SYS_KILL, forked, sig, 0)
+		syscall.RawSyscall(syscall.SYS_KILL, forked, sig, 0) //nolint:errcheck // the child cannot report an error
 		return
 	}
 	for {

@@ -45,9 +45,9 @@ const (
 //go:norace
 //go:nocheckptr
 func serve(ctl uintptr) {
-	syscall.RawSyscall(syscall.SYS_DUP3, ctl, ctlFD, syscall.O_CLOEXEC)
-	syscall.RawSyscall(sysCloseRange, ctlFD+1, ^uintptr(0)>>32, 0)
-	syscall.RawSyscall(syscall.SYS_PRCTL, syscall.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0)
+	syscall.RawSyscall(syscall.SYS_DUP3, ctl, ctlFD, syscall.O_CLOEXEC)                           //nolint:errcheck // the child cannot report an error
+	syscall.RawSyscall(sysCloseRange, ctlFD+1, ^uintptr(0)>>32, 0)                                //nolint:errcheck // the child cannot report an error
+	syscall.RawSyscall(syscall.SYS_PRCTL, syscall.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0) //nolint:errcheck // the child cannot report an error
 	for {
 		listening := accept()
 		for receive() {
@@ -61,7 +61,7 @@ func serve(ctl uintptr) {
 		if !listening {
 			exit(0)
 		}
-		syscall.RawSyscall(syscall.SYS_CLOSE, connFD, 0, 0)
+		syscall.RawSyscall(syscall.SYS_CLOSE, connFD, 0, 0) //nolint:errcheck // the child cannot report an error
 	}
 }
 
@@ -77,12 +77,12 @@ func accept() (listening bool) {
 		case syscall.EINTR:
 			continue
 		case syscall.EINVAL: // already connected; keep ctlFD open, so that new descriptors start at FirstFree
-			syscall.RawSyscall(syscall.SYS_DUP3, ctlFD, connFD, syscall.O_CLOEXEC)
+			syscall.RawSyscall(syscall.SYS_DUP3, ctlFD, connFD, syscall.O_CLOEXEC) //nolint:errcheck // the child cannot report an error
 			return false
 		case 0:
 			if fd != connFD {
-				syscall.RawSyscall(syscall.SYS_DUP3, fd, connFD, syscall.O_CLOEXEC)
-				syscall.RawSyscall(syscall.SYS_CLOSE, fd, 0, 0)
+				syscall.RawSyscall(syscall.SYS_DUP3, fd, connFD, syscall.O_CLOEXEC) //nolint:errcheck // the child cannot report an error
+				syscall.RawSyscall(syscall.SYS_CLOSE, fd, 0, 0)                     //nolint:errcheck // the child cannot report an error
 			}
 			return true
 		}
@@ -134,7 +134,7 @@ func mapImage() unsafe.Pointer {
 	if errno != 0 {
 		exit(2)
 	}
-	syscall.RawSyscall(syscall.SYS_CLOSE, fd, 0, 0)
+	syscall.RawSyscall(syscall.SYS_CLOSE, fd, 0, 0) //nolint:errcheck // the child cannot report an error
 	base := *(*unsafe.Pointer)(unsafe.Pointer(&addr))
 	for i := uintptr(0); i < uintptr(header.NumRel); i++ {
 		at := *(*uint64)(unsafe.Add(base, uintptr(header.Relocs)+8*i))
@@ -238,13 +238,13 @@ func fork(flags uintptr) syscall.Errno {
 //go:norace
 //go:nocheckptr
 func reply() {
-	syscall.RawSyscall(syscall.SYS_WRITE, connFD, uintptr(unsafe.Pointer(&response)), unsafe.Sizeof(response))
+	syscall.RawSyscall(syscall.SYS_WRITE, connFD, uintptr(unsafe.Pointer(&response)), unsafe.Sizeof(response)) //nolint:errcheck // the child cannot report an error
 }
 
 //go:nosplit
 //go:norace
 func exit(code uintptr) {
 	for {
-		syscall.RawSyscall(syscall.SYS_EXIT_GROUP, code, 0, 0)
+		syscall.RawSyscall(syscall.SYS_EXIT_GROUP, code, 0, 0) //nolint:errcheck // the child cannot report an error
 	}
 }

@@ -14,7 +14,7 @@ const DefaultTableSize = 4096
 var (
 	errTruncated  = errors.New("header block ends within a field")
 	errInteger    = errors.New("integer in a header block is too large")
-	errIndex      = errors.New("index in a header block is of no table")
+	errIndex      = errors.New("index in a header block is out of range")
 	errHuffman    = errors.New("malformed Huffman code in a header block")
 	errTableSize  = errors.New("table size update in a header block is not allowed")
 	errUpdateLate = errors.New("table size update after the first field of a header block")

@@ -2,6 +2,7 @@ package hpack
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -185,7 +186,7 @@ func FuzzDecode(f *testing.F) {
 			if cerr := od.Close(); oerr == nil {
 				oerr = cerr
 			}
-			if err == errUpdateLate {
+			if errors.Is(err, errUpdateLate) {
 				return // the oracle accepts it while its table is empty
 			}
 			if err == nil && oerr != nil && strings.Contains(oerr.Error(), "size update MUST") {

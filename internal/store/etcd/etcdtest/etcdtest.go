@@ -69,7 +69,7 @@ func Start(t testing.TB, cfg Config) *Server {
 			return s
 		}
 	}
-	t.Fatalf("etcd has ended: %s", strings.Join(said, "\n"))
+	t.Fatalf("etcd exited: %s", strings.Join(said, "\n"))
 	return nil
 }
 
