@@ -40,7 +40,7 @@ func (a *app) agentInstallCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			self, err := os.Executable()
 			if err != nil {
-				return fmt.Errorf("find this program: %w", err)
+				return fmt.Errorf("locate the holdfast binary: %w", err)
 			}
 			opt, err := f.options(a)
 			if err != nil {

@@ -24,12 +24,12 @@ func Advertised(listen, advertise, join string) (netip.AddrPort, error) {
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil {
-		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--listen %s: %s is no port", listen, port)
+		return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--listen %s: %s is not a valid port", listen, port)
 	}
 	if advertise != "" {
 		addr, err := netip.ParseAddr(advertise)
 		if err != nil {
-			return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--advertise %s: want an IP address of this machine that other nodes reach", advertise)
+			return netip.AddrPort{}, holdfast.Errorf(holdfast.ErrInvalid, "--advertise %s: want an IP address of this machine that other nodes can reach", advertise)
 		}
 		return netip.AddrPortFrom(addr, uint16(number)), nil
 	}

@@ -28,7 +28,7 @@ func (ms *Membership) address(node string) (string, error) {
 	if addr := ms.savedMembers()[node]; addr != "" {
 		return addr, nil
 	}
-	return "", holdfast.Errorf(holdfast.ErrNotFound, "no address of node %s is known", node)
+	return "", holdfast.Errorf(holdfast.ErrNotFound, "node %s has no known address", node)
 }
 
 // OtherMembers returns the IDs of the other members in the order in which to try them. The order is
@@ -70,10 +70,10 @@ func (ms *Membership) saveMembers(members map[string]string) error {
 		return fmt.Errorf("encode members: %w", err)
 	}
 	if err := os.MkdirAll(ms.dir, 0o700); err != nil {
-		return fmt.Errorf("remember members: %w", err)
+		return fmt.Errorf("save member list: %w", err)
 	}
 	if err := durable.Write(ms.membersFile(), text); err != nil {
-		return fmt.Errorf("remember members: %w", err)
+		return fmt.Errorf("save member list: %w", err)
 	}
 	return nil
 }

@@ -109,7 +109,7 @@ func (s stock) install() {
 	if got := s.mustGet(":18001/"); !strings.HasPrefix(got, "hello from") {
 		s.t.Errorf("the published port answers %q", got)
 	}
-	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+	s.as("root", "holdfast doctor", 0, "the agent starts at boot")
 }
 
 // reinstall installs the package over itself, then removes it and installs it again. The agent must
@@ -140,7 +140,7 @@ func (s stock) nodeAdd() {
 	run(0, "Saved and selected context stock", add...)
 	run(0, "already node debian", add...)
 	run(0, "leader", "node", "ls")
-	s.as("root", "holdfast doctor", 0, "the agent starts with the machine")
+	s.as("root", "holdfast doctor", 0, "the agent starts at boot")
 	s.as("root", "holdfast agent uninstall --purge --force && rm /usr/local/bin/holdfast", 0, "")
 	s.expectNoTraces()
 }
@@ -300,7 +300,7 @@ func (s stock) supervisor() {
 
 // purge checks that purging the agent and its package leaves nothing.
 func (s stock) purge() {
-	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the program itself is left")
+	s.as("root", "systemctl start firewalld && sleep 2 && holdfast agent uninstall --purge --force", 0, "the binary was kept")
 	s.as("root", "dpkg --purge holdfast", 0, "")
 	s.expectNoTraces()
 }
