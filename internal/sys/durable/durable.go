@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 )
 
 // ErrNotSynced means that Write replaced the file, but a power loss may restore the old content.
@@ -43,7 +44,11 @@ func WriteMode(path string, data []byte, mode os.FileMode) error {
 // Rename syncs the file at from and renames it to to, so that a power loss cannot leave a partial
 // file there.
 func Rename(from, to string) error {
-	f, err := os.Open(from)
+	access := os.O_RDONLY
+	if runtime.GOOS == "windows" {
+		access = os.O_RDWR // FlushFileBuffers needs write access
+	}
+	f, err := os.OpenFile(from, access, 0)
 	if err != nil {
 		return err
 	}
@@ -57,11 +62,15 @@ func Rename(from, to string) error {
 }
 
 // SyncDir syncs a directory, which makes creations, renames and removals in it durable.
+// Windows cannot sync a directory, so there a power loss may undo the latest of them.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer d.Close()
+	if runtime.GOOS == "windows" {
+		return nil
+	}
 	return d.Sync()
 }

@@ -3,7 +3,6 @@ package durable
 import (
 	"io"
 	"os"
-	"syscall"
 )
 
 // Trickle returns a writer to f that flushes each write to disk. Syncing a large file only at the
@@ -18,6 +17,5 @@ func (t trickle) Write(p []byte) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	const writeAndWait = 7 // SYNC_FILE_RANGE_WRITE_AND_WAIT; fsync does not repeat errors that this reports
-	return n, os.NewSyscallError("sync_file_range", syscall.SyncFileRange(int(t.file.Fd()), 0, 0, writeAndWait))
+	return n, flush(t.file)
 }
