@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/holdfast/holdfast"
 )
 
@@ -152,20 +150,12 @@ var Plain = &net.Dialer{
 // Listening creates listeners with the same socket options as Plain.
 var Listening = &net.ListenConfig{KeepAliveConfig: Plain.KeepAliveConfig, Control: setUserTimeout}
 
-func setUserTimeout(_, _ string, c syscall.RawConn) error {
-	var failed error
-	err := c.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerTimeout.Milliseconds()))
-	})
-	return errors.Join(err, failed)
-}
-
 // withHint adds troubleshooting advice to a network error.
 func withHint(err error) error {
 	switch {
-	case errors.Is(err, unix.ECONNREFUSED):
+	case errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("nothing listens there (is the agent running, and is the address that of its --listen?): %w", err)
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, unix.EHOSTUNREACH), errors.Is(err, unix.ENETUNREACH):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		return fmt.Errorf("no answer (a firewall, a wrong address, or the machine is down): %w", err)
 	}
 	return err

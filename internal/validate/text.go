@@ -11,7 +11,8 @@ import (
 
 	"github.com/distribution/reference"
 	"github.com/robfig/cron/v3"
-	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/linuxsig"
 )
 
 // DidYouMean returns `: did you mean "x"?` for the known word that is nearest to word, or "".
@@ -80,7 +81,7 @@ func validSignal(s string) bool {
 			return err == nil && n >= -30 && n <= 30
 		}
 	}
-	return unix.SignalNum("SIG"+name) != 0
+	return linuxsig.Number("SIG"+name) != 0
 }
 
 // Hostname reports whether name is a host name by RFC 1123.
