@@ -2,18 +2,8 @@ package image
 
 import (
 	"io"
-	"io/fs"
 	"sync"
-	"syscall"
 )
-
-// allocated returns the bytes that a file takes on disk.
-func allocated(info fs.FileInfo) int64 {
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return st.Blocks * 512
-	}
-	return info.Size()
-}
 
 // reporter serializes calls to a ProgressFunc. A nil reporter or a nil function does nothing.
 type reporter struct {

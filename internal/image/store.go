@@ -14,10 +14,9 @@ import (
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/image/erofs"
+	"github.com/holdfast/holdfast/internal/sys/filelock"
 )
 
 // Options configures a Store. The zero value is valid.
@@ -133,7 +132,7 @@ func (s *Store) probe() (plain bool, err error) {
 	if s.opt.PlainDirs {
 		return true, nil
 	}
-	err = erofs.Probe(s.path(tmpDir))
+	err = probeEROFS(s.path(tmpDir))
 	switch {
 	case errors.Is(err, holdfast.ErrUnsupported):
 		s.opt.Log.Info("images are unpacked to plain directories", "reason", err)
@@ -154,7 +153,7 @@ func (s *Store) lockDir() error {
 	if err != nil {
 		return err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	if err := filelock.TryLock(f); err != nil {
 		f.Close()
 		return holdfast.Errorf(holdfast.ErrConflict, "another process has it open")
 	}

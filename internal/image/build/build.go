@@ -17,13 +17,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/filelock"
 )
 
 // format is part of every cache key. Increment it when the same inputs would produce a different
@@ -34,6 +34,9 @@ const format = "2"
 type Options struct {
 	// CacheDir holds built images and the builders' own caches. It is created if necessary.
 	CacheDir string
+	// Arch is the architecture of the nodes that will run the image, as GOARCH. The default is this
+	// machine's.
+	Arch string
 	// Progress may be nil. It is called by one goroutine at a time.
 	Progress image.ProgressFunc
 	// Digest returns the digest of the agent's image ref, or "" if it has none. If Digest is nil,
@@ -53,7 +56,8 @@ type Result struct {
 }
 
 // Build builds the image for src. It returns ErrInvalid, with the builder's output, if the source
-// is faulty. It returns ErrUnsupported, with installation advice, if a required program is missing.
+// is faulty. It returns ErrUnsupported, with installation advice, if a required program is missing,
+// and if this machine cannot build that kind of source for opt.Arch.
 func Build(ctx context.Context, src holdfast.ImageSource, opt Options) (Result, error) {
 	b := &builder{Options: opt}
 	if err := os.MkdirAll(opt.CacheDir, 0o700); err != nil {
@@ -75,6 +79,9 @@ type builder struct{ Options }
 func (b *builder) build(ctx context.Context, src holdfast.ImageSource) (Result, error) {
 	if src.Ref == "" {
 		return Result{}, holdfast.Errorf(holdfast.ErrInvalid, "the image has no name")
+	}
+	if err := checkHost(src, runtime.GOOS, runtime.GOARCH, b.arch()); err != nil {
+		return Result{}, err
 	}
 	switch {
 	case src.Debian != nil:
@@ -174,7 +181,7 @@ func lockFile(path string) (unlock func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
+	if err := filelock.Lock(f); err != nil {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}

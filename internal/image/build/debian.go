@@ -108,7 +108,7 @@ func (b *builder) onPackages(ctx context.Context, repo string, src holdfast.Debi
 	if err != nil {
 		return err
 	}
-	return writeLayout(out, cfg, append(layers, top)...)
+	return writeLayout(out, b.arch(), cfg, append(layers, top)...)
 }
 
 // checkDebian checks src and fills in defaults.
@@ -194,7 +194,7 @@ func (d *debianBuild) run(ctx context.Context, out string) error {
 	if err != nil {
 		return err
 	}
-	return writeLayout(out, debianConfig, l)
+	return writeLayout(out, d.arch(), debianConfig, l)
 }
 
 // arguments writes the files that mmdebstrap needs into work and returns its arguments.

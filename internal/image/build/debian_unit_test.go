@@ -226,7 +226,7 @@ func TestTarSource(t *testing.T) {
 		}
 	}
 	good := filepath.Join(dir, "good.tar")
-	if err := writeLayout(good, debianConfig); err != nil {
+	if err := writeLayout(good, "amd64", debianConfig); err != nil {
 		t.Fatal(err)
 	}
 	res, err := Build(t.Context(), holdfast.ImageSource{Ref: "a/b", Tar: good}, Options{CacheDir: dir})

@@ -2,6 +2,7 @@ package build
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,10 +13,9 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 )
@@ -34,6 +34,7 @@ var tools = []tool{
 	{name: "buildah", steps: buildahSteps},
 	{name: "buildctl", check: []string{"debug", "workers"}, steps: buildctlSteps},
 	{name: "docker", check: []string{"version"}, steps: dockerSteps},
+	{name: "podman", check: []string{"info"}, steps: dockerSteps},
 }
 
 // job is one Dockerfile build and its working files.
@@ -49,6 +50,7 @@ type job struct {
 
 // external builds a Dockerfile, unless the same inputs were built before.
 func (b *builder) external(ctx context.Context, repo string, src holdfast.BuildSource) (Result, error) {
+	src.Platform = cmp.Or(src.Platform, dockerPlatform(runtime.GOOS, runtime.GOARCH, b.arch()))
 	dir, err := os.MkdirTemp(b.CacheDir, "build-*")
 	if err != nil {
 		return Result{}, err
@@ -111,15 +113,6 @@ func (b *builder) runTool(ctx context.Context, j job) (id string, err error) {
 	return id, nil
 }
 
-// ownMounts gives a builder a private mount namespace when running as root, so that its mounts do
-// not outlive it.
-func ownMounts() *unix.SysProcAttr {
-	if os.Geteuid() != 0 {
-		return &unix.SysProcAttr{}
-	}
-	return &unix.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
-}
-
 func chooseTool(ctx context.Context) (tool, error) {
 	var reasons []string
 	for _, t := range tools {
@@ -135,6 +128,10 @@ func chooseTool(ctx context.Context) (tool, error) {
 		}
 		lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 		reasons = append(reasons, fmt.Sprintf("; %s does not work: %s", t.name, lines[len(lines)-1]))
+	}
+	if runtime.GOOS != "linux" {
+		return tool{}, holdfast.Errorf(holdfast.ErrUnsupported,
+			"images from a Dockerfile need a builder: install and start Docker or Podman%s", strings.Join(reasons, ""))
 	}
 	return tool{}, holdfast.Errorf(holdfast.ErrUnsupported,
 		"images from a Dockerfile need a builder: apt-get install buildah (or buildctl with buildkitd, or docker)%s", strings.Join(reasons, ""))
@@ -196,6 +193,9 @@ func (j job) registriesConf() string { return filepath.Join(j.dir, "registries.c
 // docker does: unqualified names from Docker Hub, and without TLS from loopback registries. The
 // user's own configuration is kept.
 func (j job) environment() ([]string, error) {
+	if runtime.GOOS != "linux" {
+		return nil, nil // the builder's virtual machine has its own configuration
+	}
 	main, err := os.ReadFile("/etc/containers/registries.conf")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err

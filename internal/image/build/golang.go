@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -25,6 +26,9 @@ const caFile = "etc/ssl/certs/ca-certificates.crt"
 func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource) (Result, error) {
 	if _, err := exec.LookPath("go"); err != nil {
 		return Result{}, holdfast.Errorf(holdfast.ErrUnsupported, "images from Go packages need the go command: https://go.dev/dl")
+	}
+	if runtime.GOOS == "windows" && certificates() == nil {
+		return Result{}, holdfast.Errorf(holdfast.ErrUnsupported, "images from Go packages need a CA bundle: install Git for Windows, or set SSL_CERT_FILE to a PEM file")
 	}
 	work, err := os.MkdirTemp(b.CacheDir, "go-*")
 	if err != nil {
@@ -59,7 +63,7 @@ func (b *builder) golang(ctx context.Context, repo string, src holdfast.GoSource
 	if err != nil {
 		return Result{}, err
 	}
-	return b.cached(repo, tag, func(path string) error { return writeLayout(path, cfg, l) })
+	return b.cached(repo, tag, func(path string) error { return writeLayout(path, b.arch(), cfg, l) })
 }
 
 // compile runs go build and returns the binary, which has the name that Go gives it.
@@ -71,7 +75,7 @@ func (b *builder) compile(ctx context.Context, src holdfast.GoSource, work strin
 	args := append([]string{"build", "-trimpath", "-buildvcs=false", "-o", bin + "/"}, src.Flags...)
 	cmd := exec.Command("go", append(args, src.Package)...)
 	cmd.Dir = src.Dir
-	cmd.Env = append(append(os.Environ(), "GOOS=linux", "CGO_ENABLED=0"), src.Env...)
+	cmd.Env = append(append(os.Environ(), "GOOS=linux", "GOARCH="+b.arch(), "CGO_ENABLED=0"), src.Env...)
 	if _, err := b.run(ctx, cmd); err != nil {
 		return "", err
 	}
@@ -102,7 +106,12 @@ func goZones(ctx context.Context, dir string) []byte {
 
 // certificates returns the certificate authorities that this machine trusts, or nil.
 func certificates() []byte {
-	for _, path := range []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"} {
+	bundles := []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"}
+	if runtime.GOOS == "windows" { // it has no bundle, and its certificate store fetches roots on demand
+		git := filepath.Join(os.Getenv("ProgramFiles"), "Git", "mingw64")
+		bundles = []string{os.Getenv("SSL_CERT_FILE"), git + `\etc\ssl\certs\ca-bundle.crt`, git + `\ssl\certs\ca-bundle.crt`}
+	}
+	for _, path := range bundles {
 		if data, err := os.ReadFile(path); err == nil {
 			return data
 		}

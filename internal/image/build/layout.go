@@ -10,7 +10,6 @@ import (
 	"hash"
 	"io"
 	"os"
-	"runtime"
 	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -79,8 +78,8 @@ func (l layer) descriptor() v1.Descriptor {
 
 // writeLayout writes an OCI image layout with the image of these layers, lowest first, and cfg to path. The same inputs
 // give the same bytes.
-func writeLayout(path string, cfg v1.Config, layers ...layer) error {
-	file := v1.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, Config: cfg, RootFS: v1.RootFS{Type: "layers"}}
+func writeLayout(path, arch string, cfg v1.Config, layers ...layer) error {
+	file := v1.ConfigFile{OS: "linux", Architecture: arch, Config: cfg, RootFS: v1.RootFS{Type: "layers"}}
 	var descriptors []v1.Descriptor
 	for _, l := range layers {
 		file.RootFS.DiffIDs = append(file.RootFS.DiffIDs, l.diffID)

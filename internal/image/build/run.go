@@ -6,11 +6,8 @@ import (
 	"errors"
 	"io"
 	"os/exec"
-	"runtime"
 	"strings"
 	"sync"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 )
@@ -18,22 +15,9 @@ import (
 // tailLines is how much of a builder's output an error quotes.
 const tailLines = 12
 
-// niceness is the builders' nice value. Under contention, servers get about ten times a builder's
-// CPU share.
-const niceness = 10
-
-// run runs cmd at low priority and reports each line of its output as progress. On failure, the
-// error quotes the last lines. Canceling ctx terminates cmd's process group.
+// run runs cmd and reports each line of its output as progress. On failure, the
+// error quotes the last lines. Canceling ctx terminates cmd.
 func (b *builder) run(ctx context.Context, cmd *exec.Cmd) (output []string, err error) {
-	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = &unix.SysProcAttr{}
-	}
-	cmd.SysProcAttr.Setpgid = true
-	// If this process is killed, SIGTERM lets the builder undo its mounts. Pdeathsig is tied to the
-	// parent thread, so lock it.
-	cmd.SysProcAttr.Pdeathsig = unix.SIGTERM
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
 	pr, pw := io.Pipe()
 	cmd.Stderr = pw
 	if cmd.Stdout == nil {
@@ -41,12 +25,7 @@ func (b *builder) run(ctx context.Context, cmd *exec.Cmd) (output []string, err 
 	}
 	var reading sync.WaitGroup
 	reading.Go(func() { output = b.follow(pr) })
-	if err = cmd.Start(); err == nil {
-		_ = unix.Setpriority(unix.PRIO_PGRP, cmd.Process.Pid, niceness) // it may have exited already
-		stop := context.AfterFunc(ctx, func() { _ = unix.Kill(-cmd.Process.Pid, unix.SIGTERM) })
-		err = cmd.Wait()
-		stop()
-	}
+	err = runProcess(ctx, cmd)
 	pw.Close()
 	reading.Wait()
 	if ctx.Err() != nil {

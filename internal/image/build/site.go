@@ -39,15 +39,15 @@ func (b *builder) site(repo string, src holdfast.SiteSource) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	tag, err := siteKey(list)
+	tag, err := siteKey(list, b.arch())
 	if err != nil {
 		return Result{}, err
 	}
-	return b.cached(repo, tag, func(path string) error { return writeLayout(path, v1.Config{}, l) })
+	return b.cached(repo, tag, func(path string) error { return writeLayout(path, b.arch(), v1.Config{}, l) })
 }
 
-func siteKey(list holdfast.Site) (string, error) {
-	inputs := []any{"site"}
+func siteKey(list holdfast.Site, arch string) (string, error) {
+	inputs := []any{"site", arch}
 	for _, f := range list.Files {
 		inputs = append(inputs, f.Path, f.Digest)
 	}
