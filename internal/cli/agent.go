@@ -8,55 +8,17 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/recovery"
+	"github.com/holdfast/holdfast/internal/node/config"
 )
 
 // AgentOptions holds the flags of holdfast agent and holdfast gateway. Unset flags have their zero
 // value.
-type AgentOptions struct {
-	DataDir      string
-	RunDir       string
-	NodeName     string
-	Labels       map[string]string
-	HTTP         string
-	HTTPS        string
-	HTTP3        string
-	ACMEEmail    string
-	ACMEURL      string
-	ACMECA       string
-	Registry     string
-	Listen       string
-	Advertise    string
-	Join         string
-	Token        string
-	Members      int
-	Etcd         []string
-	EtcdCA       string
-	EtcdCert     string
-	EtcdKey      string
-	CgroupParent string
-	Network      string
-	Resolvers    []netip.AddrPort
-	AccessLog    bool
-	OTLPEndpoint string
-	TraceSample  float64
-	Proxies      []netip.Prefix
-	HoldFor      time.Duration
-	Trial        time.Duration
-	Lease        time.Duration
-	ClientConns  int
-	PoolMin      int
-	PoolMax      int
-	Log          *slog.Logger
-
-	Backup recovery.Schedule
-}
+type AgentOptions = config.Agent
 
 // agentFlags holds the unparsed flag values.
 type agentFlags struct {
@@ -106,10 +68,10 @@ func (f *agentFlags) register(fl *pflag.FlagSet) {
 	fl.StringVar(&f.Join, "join", "", "HOST:PORT of a cluster member to join; ignored once this node has joined")
 	fl.StringVar(&f.Token, "token", "", "join token from holdfast cluster token")
 	fl.IntVar(&f.Members, "members", 0, "number of members that store the cluster state: 1, 3 or 5 (default 3)")
-	fl.StringSliceVar(&f.Etcd, "etcd", nil, "URL,… of an external etcd to use instead of the embedded one; for a new cluster, and for nodes that join as members")
-	fl.StringVar(&f.EtcdCA, "etcd-ca", "", "FILE of CA certificates for the external etcd (default: the system's)")
-	fl.StringVar(&f.EtcdCert, "etcd-cert", "", "FILE of the client certificate for the external etcd")
-	fl.StringVar(&f.EtcdKey, "etcd-key", "", "FILE of the client key for the external etcd")
+	fl.StringSliceVar(&f.Etcd.URLs, "etcd", nil, "URL,… of an external etcd to use instead of the embedded one; for a new cluster, and for nodes that join as members")
+	fl.StringVar(&f.Etcd.CAFile, "etcd-ca", "", "FILE of CA certificates for the external etcd (default: the system's)")
+	fl.StringVar(&f.Etcd.CertFile, "etcd-cert", "", "FILE of the client certificate for the external etcd")
+	fl.StringVar(&f.Etcd.KeyFile, "etcd-key", "", "FILE of the client key for the external etcd")
 	fl.StringVar(&f.CgroupParent, "cgroup-parent", "", "parent cgroup of all containers (default /holdfast)")
 	fl.StringVar(&f.Network, "network", "", "transport between nodes: auto, routes, vxlan or wireguard (default auto: routes on one segment, else vxlan)")
 	fl.DurationVar(&f.Lease, "lease", 0, "how long this node may miss heartbeats before it is fenced, up to 30s; longer tolerates stalls and delays failover (default 1.5s)")
@@ -129,9 +91,9 @@ func (f *agentFlags) registerShared(fl *pflag.FlagSet) {
 	fl.StringVar(&f.HTTP, "http", "", `address of the gateway for routes; "off" for none (default :80)`)
 	fl.StringVar(&f.HTTPS, "https", "", `address of the gateway for routes with TLS; "off" for none (default :443; off if --http is not :80)`)
 	fl.StringVar(&f.HTTP3, "http3", "", `whether HTTP/3 is served beside HTTPS, over UDP: "on" or "off" (default on)`)
-	fl.StringVar(&f.ACMEEmail, "acme-email", "", "contact address of the ACME account, for routes with tls: auto")
-	fl.StringVar(&f.ACMEURL, "acme-url", "", "ACME directory URL (default: Let's Encrypt)")
-	fl.StringVar(&f.ACMECA, "acme-ca", "", "FILE of CA certificates for the ACME server (default: the system's)")
+	fl.StringVar(&f.ACME.Email, "acme-email", "", "contact address of the ACME account, for routes with tls: auto")
+	fl.StringVar(&f.ACME.URL, "acme-url", "", "ACME directory URL (default: Let's Encrypt)")
+	fl.StringVar(&f.ACME.CA, "acme-ca", "", "FILE of CA certificates for the ACME server (default: the system's)")
 	fl.DurationVar(&f.HoldFor, "hold", 0, "how long the gateway holds a request while no replica is ready (default 10s)")
 	fl.BoolVar(&f.AccessLog, "access-log", false, "log each request at the gateway")
 	fl.StringVar(&f.OTLPEndpoint, "otlp-endpoint", "", `URL of the OTLP/HTTP receiver of the gateway's spans; "off" for none (default $OTEL_EXPORTER_OTLP_ENDPOINT, else off)`)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/node/config"
 )
 
 func TestAgentFlags(t *testing.T) {
@@ -26,7 +27,7 @@ func TestAgentFlags(t *testing.T) {
 	got.Log = nil
 	want := AgentOptions{
 		DataDir: "/d", RunDir: "/r", NodeName: "n", Labels: map[string]string{"disk": "ssd", "zone": ""}, HTTP: ":81", HTTPS: ":444", HTTP3: "off",
-		ACMEEmail: "a@b.test", ACMEURL: "https://ca.test/dir", ACMECA: "/ca.pem", Registry: "off",
+		ACME: config.ACME{Email: "a@b.test", URL: "https://ca.test/dir", CA: "/ca.pem"}, Registry: "off",
 		CgroupParent: "/c", Resolvers: []netip.AddrPort{netip.MustParseAddrPort("1.1.1.1:53"), netip.MustParseAddrPort("[::1]:5353")},
 		Proxies: []netip.Prefix{
 			netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("192.0.2.7/32"), netip.MustParsePrefix("2001:db8::/32"),

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
 
@@ -24,7 +25,7 @@ type rig struct {
 	agent   *servertest.Agent
 	env     Env
 	vars    map[string]string
-	project *Project
+	project *compose.Project
 	ctx     context.Context // default: the test's
 }
 
@@ -41,7 +42,7 @@ func newRig(t *testing.T) *rig {
 	r.env = Env{
 		Stdin: strings.NewReader(""), Now: func() time.Time { return servertest.Epoch.Add(90 * time.Second) },
 		Getenv: func(k string) string { return r.vars[k] }, Version: "1.2.3",
-		Load: func(_ context.Context, opt LoadOptions) (*Project, error) {
+		Load: func(_ context.Context, opt compose.Options) (*compose.Project, error) {
 			if r.project == nil {
 				return nil, holdfast.Errorf(holdfast.ErrInvalid, "no Compose file here")
 			}
@@ -83,8 +84,8 @@ func (r *rig) ok(args ...string) string {
 }
 
 // arcade is a project of two services, of which one is built.
-func arcade(webImage string) *Project {
-	return &Project{
+func arcade(webImage string) *compose.Project {
+	return &compose.Project{
 		Name: "arcade",
 		Deployment: holdfast.Deployment{Name: "arcade", Services: []holdfast.Spec{
 			{

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
 )
@@ -28,7 +29,7 @@ func TestFlagsBeforeTheCommand(t *testing.T) {
 	r.deployed()
 	load := r.env.Load
 	var files []string
-	r.env.Load = func(ctx context.Context, opt LoadOptions) (*Project, error) {
+	r.env.Load = func(ctx context.Context, opt compose.Options) (*compose.Project, error) {
 		files = opt.Files
 		return load(ctx, opt)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/plan"
 )
 
@@ -70,7 +71,7 @@ func (a *app) config(ctx context.Context, f configFlags, services []string) erro
 }
 
 // configText returns the requested output for p: one list, or the whole project.
-func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte, error) {
+func (a *app) configText(ctx context.Context, f configFlags, p *compose.Project) ([]byte, error) {
 	var lines []string
 	asJSON := a.json || f.format == "json"
 	switch d := &p.Deployment; {
@@ -79,9 +80,9 @@ func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte
 	case f.volumes:
 		lines = sortedKeys(d.Volumes)
 	case f.profiles:
-		lines = p.Profiles
+		lines = p.Profiles()
 	case f.environment:
-		lines = p.Environment
+		lines = p.Environment()
 	case f.variables:
 		all, err := p.Variables(ctx)
 		if err != nil {
@@ -107,9 +108,9 @@ func (a *app) configText(ctx context.Context, f configFlags, p *Project) ([]byte
 			}
 		}
 	case f.explain && asJSON:
-		return p.JSON()
+		return compose.ResolvedJSON(p)
 	case f.explain:
-		return p.Text() // includes the notes
+		return compose.Resolved(p) // includes the notes
 	default:
 		a.notes(p)
 		return p.Model(asJSON)

@@ -40,6 +40,12 @@ func (a *app) contexts() (contexts, error) {
 	if dir := a.Getenv("XDG_CONFIG_HOME"); dir != "" {
 		return contexts{filepath.Join(dir, "holdfast")}, nil
 	}
+	if a.goos() == "windows" { // not HOME, which only some shells set there
+		if dir := a.Getenv("APPDATA"); dir != "" {
+			return contexts{filepath.Join(dir, "holdfast")}, nil
+		}
+		return contexts{}, holdfast.Errorf(holdfast.ErrInvalid, "no directory for contexts: set APPDATA or XDG_CONFIG_HOME")
+	}
 	if home := a.Getenv("HOME"); home != "" {
 		return contexts{filepath.Join(home, ".config", "holdfast")}, nil
 	}
@@ -181,6 +187,9 @@ func (a *app) connect() *api.Client {
 		return failing(err)
 	}
 	if c.context == localContext {
+		if a.noEndpoint() {
+			return failing(needsLinux("no cluster is selected, and a local agent"))
+		}
 		return api.Dial(a.socketPath())
 	}
 	all, err := a.contexts()

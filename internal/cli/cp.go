@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -49,10 +50,11 @@ func (a *app) cpCommand() *cobra.Command {
 // location is the source or destination of a copy. replica is "" for a local path.
 type location struct{ replica, path string }
 
-// parseLocation parses REPLICA:PATH. A local path that contains a colon must start with ./ or /.
+// parseLocation parses REPLICA:PATH. A local path that contains a colon must start with ./ or /, or
+// on Windows with a drive letter.
 func parseLocation(text string) location {
 	before, after, ok := strings.Cut(text, ":")
-	if !ok || before == "" || strings.ContainsAny(before, "/") {
+	if !ok || before == "" || strings.Contains(filepath.ToSlash(before), "/") || filepath.VolumeName(text) != "" {
 		return location{path: text}
 	}
 	if !strings.HasPrefix(after, "/") {
@@ -79,10 +81,10 @@ func (a *app) copyOut(ctx context.Context, from location, target string) error {
 	}
 	dir, name := target, ""
 	if info, err := os.Stat(target); err != nil || !info.IsDir() {
-		if strings.HasSuffix(target, "/") {
+		if strings.HasSuffix(filepath.ToSlash(target), "/") {
 			return usage("%s is no directory here", target)
 		}
-		dir, name = path.Split(target)
+		dir, name = filepath.Split(target)
 	}
 	return unpackTar(in, orDot(dir), name)
 }

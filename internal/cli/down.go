@@ -177,7 +177,7 @@ func (a *app) deleteImages(ctx context.Context, screen *live, before api.AppView
 // local Compose file if that file defines the app. If there are none, it returns gone.
 func (a *app) deleteLeft(ctx context.Context, name string, dryRun bool, gone error) error {
 	inFile := map[string]bool{}
-	if p, err := a.Load(ctx, a.load); err == nil && p.Name == name {
+	if p, err := a.Load(ctx, a.loadOptions(ctx)); err == nil && p.Name == name {
 		for _, v := range p.Deployment.Volumes {
 			inFile[v.Name] = !v.External
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // Env holds a command's process environment and the dependencies that it starts or calls.
@@ -21,7 +22,7 @@ type Env struct {
 	Now    func() time.Time
 
 	// Load reads the Compose files.
-	Load func(ctx context.Context, opt LoadOptions) (*Project, error)
+	Load func(ctx context.Context, opt compose.Options) (*compose.Project, error)
 	// Build builds an image from src and returns its reference and a tar to import. The tar is nil
 	// if the image already exists.
 	Build func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error)
@@ -45,44 +46,11 @@ type Env struct {
 	Spawn func(args []string, logFile string) (Spawned, error)
 	// UnitPath is where the systemd unit is installed; default /etc/systemd/system/holdfast.service.
 	UnitPath string
+	// OS is the machine's operating system, as GOOS; default runtime.GOOS. Outside Linux the program
+	// is only a client, and Agent, Gateway, SessionStore, Examine and Spawn are never called.
+	OS string
 	// Version of the program.
 	Version string
-}
-
-// LoadOptions say which Compose files to read, and how.
-type LoadOptions struct {
-	Files       []string
-	ProjectName string
-	ProjectDir  string
-	EnvFiles    []string
-	Profiles    []string
-	Services    []string
-	Override    []byte // a Compose document that is merged last
-}
-
-// Project is a loaded app.
-type Project struct {
-	Name       string
-	Deployment holdfast.Deployment
-	Sources    map[string]holdfast.ImageSource // by service
-	Watch      map[string][]holdfast.WatchRule // by service
-	Notes      []string                        // warnings about the files
-	// Text and JSON return the resolved model, including defaults and service kinds. Neither
-	// includes secret values.
-	Text, JSON func() ([]byte, error)
-	// Model is the merged files in Compose's own form, as JSON or YAML.
-	Model func(asJSON bool) ([]byte, error)
-	// Profiles, Environment (as NAME=value) and Variables are the inputs used to load the files.
-	Profiles, Environment []string
-	Variables             func(ctx context.Context) ([]Variable, error)
-}
-
-// Variable is an interpolation variable used by the Compose files.
-type Variable struct {
-	Name      string
-	Required  bool
-	Default   string
-	Alternate string // replacement used when the variable is set
 }
 
 // BuildOptions of one image.
@@ -93,6 +61,8 @@ type BuildOptions struct {
 	// Registry is the host:port, without TLS, at which local builders can pull the agent's images,
 	// or "" if they cannot.
 	Registry string
+	// Arch is the architecture to build for, as GOARCH.
+	Arch string
 	// Always forces a build even if the image exists.
 	Always bool
 	// Progress takes lines of the builder's output.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/image"
 )
 
@@ -253,7 +254,7 @@ func (a *app) buildCommand() *cobra.Command {
 }
 
 // apply applies the flags to the project's Dockerfile builds.
-func (f *buildFlags) apply(a *app, p *Project) error {
+func (f *buildFlags) apply(a *app, p *compose.Project) error {
 	args, err := a.variables("--build-arg", f.args)
 	if err != nil {
 		return err
@@ -277,7 +278,7 @@ func (f *buildFlags) apply(a *app, p *Project) error {
 	return nil
 }
 
-func (a *app) buildAll(ctx context.Context, p *Project, f upFlags) error {
+func (a *app) buildAll(ctx context.Context, p *compose.Project, f upFlags) error {
 	if len(p.Sources) == 0 {
 		return holdfast.Errorf(holdfast.ErrNotFound, "no service of %s is built: all images come from registries", p.Name)
 	}
@@ -328,7 +329,7 @@ func (a *app) pushCommand() *cobra.Command {
 }
 
 // pushAll pushes each service's latest build under those of its names that include a registry.
-func (a *app) pushAll(ctx context.Context, p *Project, lenient bool) error {
+func (a *app) pushAll(ctx context.Context, p *compose.Project, lenient bool) error {
 	var refs []string
 	for _, service := range sortedKeys(p.Sources) {
 		src := p.Sources[service]

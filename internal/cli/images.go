@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // parallelImages is how many images are got at a time: builds use all cores by themselves.
@@ -21,7 +22,7 @@ const parallelImages = 4
 
 // images gets all that the app's services need, their own images and those of hooks and mounts, and pins each reference
 // to a digest. Equal images are got once.
-func (a *app) images(ctx context.Context, screen *live, p *Project, f upFlags) error {
+func (a *app) images(ctx context.Context, screen *live, p *compose.Project, f upFlags) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup
@@ -59,7 +60,7 @@ type need struct {
 
 // imageNeeds lists the images of a deployment by what tells them apart. A hook or mount that names the image of a
 // service that is built means that one.
-func imageNeeds(p *Project) map[string]*need {
+func imageNeeds(p *compose.Project) map[string]*need {
 	needs := map[string]*need{}
 	built := map[string]string{} // reference in the file → key
 	specs := p.Deployment.Services
@@ -108,7 +109,7 @@ func sortedKeys[V any](m map[string]V) []string {
 }
 
 // image gets one image and returns its pinned reference.
-func (a *app) image(ctx context.Context, screen *live, p *Project, n *need, f upFlags) (string, error) {
+func (a *app) image(ctx context.Context, screen *live, p *compose.Project, n *need, f upFlags) (string, error) {
 	if n.source != nil && !f.noBuild {
 		return a.buildImage(ctx, screen, n.service, *n.source, f)
 	}
@@ -199,7 +200,12 @@ func (a *app) buildImage(ctx context.Context, screen *live, service string, src 
 }
 
 func (a *app) buildAndImport(ctx context.Context, src holdfast.ImageSource, f upFlags, change func(func(*job))) (ref, detail string, err error) {
+	arch, err := a.clusterArch(ctx)
+	if err != nil {
+		return "", "", err
+	}
 	built, err := a.Build(ctx, src, BuildOptions{
+		Arch:     arch,
 		Always:   f.build,
 		Digest:   a.digest,
 		Registry: a.registry(ctx),
@@ -289,7 +295,7 @@ func (a *app) digest(ctx context.Context, ref string) (string, error) {
 
 // registry is where builders on this machine find the agent's images; "" when they cannot.
 func (a *app) registry(ctx context.Context) string {
-	if a.isRemote() {
+	if !a.agentIsLocal() {
 		return ""
 	}
 	info, err := a.api().Info(ctx)

@@ -9,10 +9,11 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // needy is a project whose one service needs images of every kind.
-func needy() *Project {
+func needy() *compose.Project {
 	p := arcade("nginx:1.27")
 	web := &p.Deployment.Services[1]
 	web.Hooks.PreStart = []holdfast.Hook{{Image: "migrate:1", Command: []string{"up"}}, {Command: []string{"true"}}}

@@ -8,10 +8,10 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/sys/linuxsig"
 )
 
 func (a *app) killCommand() *cobra.Command {
@@ -53,7 +53,7 @@ func parseSignal(name string) (syscall.Signal, error) {
 	if !strings.HasPrefix(full, "SIG") {
 		full = "SIG" + full
 	}
-	if sig := unix.SignalNum(full); sig != 0 {
+	if sig := linuxsig.Number(full); sig != 0 {
 		return sig, nil
 	}
 	return 0, usage("--signal %s: no such signal; want a name like TERM or a number from 1 to 64", name)
@@ -96,7 +96,7 @@ func (a *app) signal(ctx context.Context, targets []api.ReplicaView, sig syscall
 			return err
 		}
 		if !a.json {
-			a.printf("sent %s to %s\n", unix.SignalName(sig), r.ID)
+			a.printf("sent %s to %s\n", linuxsig.Name(sig), r.ID)
 		}
 	}
 	if a.json {

@@ -10,10 +10,11 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // project calls loadProject and prints the project's warnings.
-func (a *app) project(ctx context.Context, services []string) (*Project, error) {
+func (a *app) project(ctx context.Context, services []string) (*compose.Project, error) {
 	p, err := a.loadProject(ctx, services)
 	if err == nil {
 		a.notes(p)
@@ -23,14 +24,28 @@ func (a *app) project(ctx context.Context, services []string) (*Project, error) 
 
 // loadProject loads the Compose files named by the flags, or the default ones. If services is not
 // empty, it keeps only those.
-func (a *app) loadProject(ctx context.Context, services []string) (*Project, error) {
-	opt := a.load
+func (a *app) loadProject(ctx context.Context, services []string) (*compose.Project, error) {
+	opt := a.loadOptions(ctx)
 	opt.ProjectName = a.name
 	opt.Services = services
 	return a.Load(ctx, opt)
 }
 
-func (a *app) notes(p *Project) {
+// loadOptions returns the options that the flags set, for the cluster's platform.
+func (a *app) loadOptions(ctx context.Context) compose.Options {
+	opt := a.load
+	opt.Env = os.Environ()
+	opt.Platform = func() string {
+		arch, err := a.clusterArch(ctx)
+		if err != nil {
+			return "" // config needs no cluster, and other commands report the error themselves
+		}
+		return "linux/" + arch
+	}
+	return opt
+}
+
+func (a *app) notes(p *compose.Project) {
 	for _, n := range p.Notes {
 		a.note("%s %s", a.errStyle().yellow("note:"), n)
 	}
@@ -80,8 +95,7 @@ func (a *app) maybeAppName(ctx context.Context) (string, error) {
 	if len(a.load.Files) == 0 && a.Getenv("COMPOSE_FILE") == "" && !composeFileNear(a.load.ProjectDir) {
 		return "", nil
 	}
-	opt := a.load
-	p, err := a.Load(ctx, opt)
+	p, err := a.Load(ctx, a.loadOptions(ctx))
 	if err != nil {
 		// A file that does not load now may have been deployed before: its app can still be named.
 		return "", errors.Join(err, usage("name the app with --app to do without the Compose file"))

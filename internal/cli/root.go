@@ -11,11 +11,14 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/node/config"
 )
 
 // Main runs the command that args name and returns the program's exit code.
 func Main(ctx context.Context, env Env, args []string) int {
 	a := &app{Env: env}
+	defer enableEscapes(env.Stdout, env.Stderr)()
 	root := a.root()
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
@@ -44,7 +47,7 @@ type app struct {
 	quiet   bool // no progress is shown
 	plain   bool // progress is a log, on a terminal too
 	most    int  // concurrent image pulls and builds; 0 means parallelImages
-	load    LoadOptions
+	load    compose.Options
 	naming  *pflag.FlagSet // the flags that name an app
 
 	client    *api.Client
@@ -59,7 +62,10 @@ func (a *app) root() *cobra.Command {
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,
 		RunE:          unknownCommand,
-		PersistentPreRunE: func(*cobra.Command, []string) error {
+		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			if err := a.checkOS(cmd); err != nil {
+				return err
+			}
 			_, err := a.choice()
 			return err
 		},
@@ -202,7 +208,7 @@ func (a *app) namingFlags() *pflag.FlagSet {
 const defaultSocket = "/run/holdfast/api.sock"
 
 // defaultData is the agent's default data directory.
-const defaultData = "/var/lib/holdfast"
+const defaultData = config.DefaultDataDir
 
 func (a *app) socketPath() string {
 	if a.socket != "" {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // runFlags are the flags of run. The user, directory and environment are those of the whole container.
@@ -103,7 +104,7 @@ func (a *app) run(ctx context.Context, f runFlags, service string, command []str
 
 // oneOff loads the app with only the service and its dependencies. The service becomes a job named
 // after the run.
-func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command []string) (*Project, error) {
+func (a *app) oneOff(ctx context.Context, f *runFlags, service string, command []string) (*compose.Project, error) {
 	var err error
 	if a.load.Override, err = f.override(a, service, command); err != nil {
 		return nil, err
@@ -204,7 +205,7 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 }
 
 // startOneOff deploys the run with what it depends on, and returns its replica once that waits for its command.
-func (a *app) startOneOff(ctx context.Context, screen *live, p *Project, f runFlags, before api.AppView) (string, error) {
+func (a *app) startOneOff(ctx context.Context, screen *live, p *compose.Project, f runFlags, before api.AppView) (string, error) {
 	if err := a.images(ctx, screen, p, upFlags{build: f.build}); err != nil {
 		return "", err
 	}

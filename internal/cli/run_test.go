@@ -9,6 +9,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // TestRun: what run makes of a service, and that the rest of the app is left alone.
@@ -19,7 +20,7 @@ func TestRun(t *testing.T) {
 	web.DependsOn = []holdfast.Dependency{{Service: api.Name, Condition: "started"}}
 	load := r.env.Load
 	var said map[string]any
-	r.env.Load = func(ctx context.Context, opt LoadOptions) (*Project, error) {
+	r.env.Load = func(ctx context.Context, opt compose.Options) (*compose.Project, error) {
 		if len(opt.Override) > 0 {
 			if err := yaml.Unmarshal(opt.Override, &said); err != nil {
 				t.Error(err)

@@ -8,11 +8,11 @@ import (
 	"os/signal"
 	"sync"
 	"sync/atomic"
-	"syscall"
 
 	"golang.org/x/term"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/sys/linuxsig"
 )
 
 // session connects the CLI's streams to a remote process.
@@ -143,29 +143,15 @@ func terminalSize(stdout io.Writer) (rows, cols uint16) {
 	return uint16(h), uint16(w)
 }
 
-// followSize forwards terminal size changes to the process until stop is called.
-func followSize(stdout io.Writer, p api.Exec) (stop func()) {
-	changes := make(chan os.Signal, 1)
-	signal.Notify(changes, syscall.SIGWINCH)
-	go func() {
-		for range changes {
-			if rows, cols := terminalSize(stdout); rows > 0 {
-				_ = p.Resize(rows, cols)
-			}
-		}
-	}()
-	return func() { signal.Stop(changes); close(changes) }
-}
-
 // forwardSignals forwards signals to the process until stop is called.
 func forwardSignals(p api.Exec) (stop func()) {
 	sent := make(chan os.Signal, 8)
-	signal.Notify(sent, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
+	for sig := range forwardedSignals {
+		signal.Notify(sent, sig)
+	}
 	go func() {
 		for sig := range sent {
-			if n, ok := sig.(syscall.Signal); ok {
-				_ = p.Signal(n)
-			}
+			_ = p.Signal(linuxsig.Number(forwardedSignals[sig]))
 		}
 	}()
 	return func() { signal.Stop(sent); close(sent) }

@@ -21,7 +21,7 @@ const startTime = 60 * time.Second
 // ensureAgent starts an agent in the background if none is running.
 func (a *app) ensureAgent(ctx context.Context) error {
 	_, err := a.api().Info(ctx)
-	if !errors.Is(err, holdfast.ErrUnavailable) || a.isRemote() {
+	if !errors.Is(err, holdfast.ErrUnavailable) || !a.agentIsLocal() {
 		return err
 	}
 	if _, err := os.Stat(a.unitPath()); err == nil && a.socketPath() == defaultSocket {
@@ -113,7 +113,7 @@ func (a *app) advise(err error) string {
 	if errors.Is(err, context.Canceled) {
 		return "interrupted"
 	}
-	if errors.Is(err, holdfast.ErrUnavailable) && strings.HasPrefix(text, "no agent answers on") && !strings.Contains(text, ": ") {
+	if a.onLinux() && errors.Is(err, holdfast.ErrUnavailable) && strings.HasPrefix(text, "no agent answers on") && !strings.Contains(text, ": ") {
 		text += ": holdfast up starts one, holdfast agent runs one in the foreground"
 	}
 	return text

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -59,11 +60,14 @@ func packEntry(out *tar.Writer, file, name string, d fs.DirEntry) error {
 			return err
 		}
 	}
-	h, err := tar.FileInfoHeader(info, link)
+	h, err := tar.FileInfoHeader(info, filepath.ToSlash(link))
 	if err != nil {
 		return err // a socket: no tar can hold it
 	}
 	h.Name = name
+	if runtime.GOOS == "windows" { // it reports files as writable by all and never as executable
+		h.Mode = h.Mode&0o755 | 0o111
+	}
 	if info.IsDir() {
 		h.Name += "/"
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 )
 
 // upFlags are the flags of up, and of plan, which is up without the doing.
@@ -124,7 +125,7 @@ func (a *app) up(ctx context.Context, f upFlags, services []string) error {
 }
 
 // deploy makes the app what its files and the flags say, and tells what there is to know of it. before is the app as it was.
-func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *Project, before api.AppView, changes api.Changes, err error) {
+func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *compose.Project, before api.AppView, changes api.Changes, err error) {
 	if p, err = a.wanted(ctx, f, services); err != nil {
 		return p, before, changes, err
 	}
@@ -148,7 +149,7 @@ func (a *app) deploy(ctx context.Context, f upFlags, services []string) (p *Proj
 }
 
 // wanted loads the app and applies the flags to it.
-func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*Project, error) {
+func (a *app) wanted(ctx context.Context, f upFlags, services []string) (*compose.Project, error) {
 	switch {
 	case f.pull != "" && f.pull != "always" && f.pull != "missing" && f.pull != "never":
 		return nil, usage("--pull %s: want always, missing or never", f.pull)
@@ -244,7 +245,7 @@ func (a *app) before(ctx context.Context, name string) (api.AppView, error) {
 }
 
 // roll gets the images, deploys and waits.
-func (a *app) roll(ctx context.Context, screen *live, p *Project, f upFlags, before api.AppView) (api.Changes, error) {
+func (a *app) roll(ctx context.Context, screen *live, p *compose.Project, f upFlags, before api.AppView) (api.Changes, error) {
 	if err := a.images(ctx, screen, p, f); err != nil {
 		return api.Changes{}, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 )
@@ -293,7 +294,7 @@ func TestOrphans(t *testing.T) {
 	r := newRig(t)
 	r.agent.World.Run(t)
 	r.project = arcade("nginx:1.27")
-	r.project.Notes = []string{"compose.yaml:1: version: obsolete"}
+	r.project.Notes = []compose.Note{{File: "compose.yaml", Line: 1, Path: "version", Message: "obsolete"}}
 	if first := r.run("up").errout; !strings.Contains(first, "obsolete") {
 		t.Errorf("the first up does not print the notes:\n%s", first)
 	}

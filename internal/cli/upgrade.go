@@ -51,6 +51,9 @@ func (a *app) clusterUpgradeCommand() *cobra.Command {
 			if timeout < time.Second {
 				return usage("--timeout %s: want at least 1s", timeout)
 			}
+			if binary == "" && !a.onLinux() {
+				return usage("the nodes cannot run this %s program: name a Linux build with --binary", a.goos())
+			}
 			var err error
 			if u.file, err = os.Open(cmp.Or(binary, "/proc/self/exe")); err != nil {
 				return usage("--binary: %s", err)

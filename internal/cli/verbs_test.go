@@ -3,7 +3,6 @@ package cli
 import (
 	"bufio"
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -13,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/server/servertest"
 	"github.com/holdfast/holdfast/internal/store"
 )
@@ -223,15 +223,28 @@ func (r *rig) playJob() {
 func TestConfig(t *testing.T) {
 	r := newRig(t)
 	r.project = arcade("nginx:1.27")
-	r.project.Text = func() ([]byte, error) { return []byte("name: arcade\n"), nil }
-	r.project.Model = func(asJSON bool) ([]byte, error) { return fmt.Append(nil, "JSON: ", asJSON), nil }
-	r.project.JSON = func() ([]byte, error) { return []byte("{}\n"), nil }
 	for args, want := range map[string]string{
-		"config": "JSON: false", "config --format json": "JSON: true", "config --json": "JSON: true",
-		"config --explain": "name: arcade\n", "config --explain --json": "{}\n", "config --services": "api\nweb\n",
-		"config --images": "holdfast.local/arcade/api\nnginx:1.27\n",
+		"config --services": "api\nweb\n",
+		"config --images":   "holdfast.local/arcade/api\nnginx:1.27\n",
 	} {
 		if out := r.ok(strings.Fields(args)...); out != want {
+			t.Errorf("%s printed %q", args, out)
+		}
+	}
+}
+
+func TestConfigFormats(t *testing.T) {
+	r := newRig(t)
+	r.env.Load = func(ctx context.Context, opt compose.Options) (*compose.Project, error) {
+		opt.Files, opt.Stdin = []string{"-"}, strings.NewReader("{name: arcade, services: {web: {image: nginx}}}")
+		return compose.Load(ctx, opt)
+	}
+	for args, want := range map[string]struct{ json, explained bool }{
+		"config": {}, "config --format json": {json: true}, "config --json": {json: true},
+		"config --explain": {explained: true}, "config --explain --json": {json: true, explained: true},
+	} {
+		out := r.ok(strings.Fields(args)...)
+		if !strings.Contains(out, "nginx") || strings.HasPrefix(out, "{") != want.json || strings.Contains(out, "stateless") != want.explained {
 			t.Errorf("%s printed %q", args, out)
 		}
 	}

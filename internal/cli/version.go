@@ -27,7 +27,7 @@ func (a *app) versionCommand() *cobra.Command {
 				return printRows(a, f, false, []versionRow{{a.Version}})
 			}
 			info, err := a.api().Info(cmd.Context())
-			if err != nil && !errors.Is(err, holdfast.ErrUnavailable) {
+			if err != nil && !errors.Is(err, holdfast.ErrUnavailable) && !a.noEndpoint() {
 				return err
 			}
 			return a.printVersion(info, err == nil)
@@ -54,6 +54,10 @@ func (a *app) printVersion(info api.Info, answered bool) error {
 	a.printf("client  %s (%s)\n", a.Version, runtime.Version())
 	if answered {
 		a.printf("agent   %s (pid %d, up %s, node %s, %s)\n", info.Version, info.PID, since(a.Now(), info.Started), info.Node, a.endpointName())
+		return nil
+	}
+	if a.noEndpoint() {
+		a.printf("agent   no cluster is selected\n")
 		return nil
 	}
 	a.printf("agent   none answers on %s\n", a.endpointName())

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/volume"
 )
 
 func (a *app) volumeCreateCommand() *cobra.Command {
@@ -99,6 +98,6 @@ func (a *app) openData(ctx context.Context, path string) (io.ReadCloser, error) 
 		return nil, usage("import: %s is where Docker keeps a volume; the volume's data is in %s", path, filepath.Join(path, "_data"))
 	}
 	r, w := io.Pipe()
-	go func() { w.CloseWithError(volume.Pack(ctx, path, w)) }()
+	go func() { w.CloseWithError(packVolume(ctx, path, w)) }()
 	return r, nil
 }

@@ -133,15 +133,15 @@ func (e *entry) pullPolicy() {
 // platform rejects any platform other than the nodes'.
 func (e *entry) platform() {
 	p := strings.TrimPrefix(e.c.Platform, "linux/")
-	if p == "" || p == "linux" {
+	if p == "" || p == "linux" || e.opt.Platform() == "" {
 		return
 	}
 	machine, variant, _ := strings.Cut(p, "/")
 	machine = cmp.Or(map[string]string{"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}[machine], machine)
-	if "linux/"+machine == e.opt.Platform && !strings.Contains(variant, "/") {
+	if "linux/"+machine == e.opt.Platform() && !strings.Contains(variant, "/") {
 		return
 	}
-	e.cannot(at("platform"), "%q: this node runs %s; programs of other machines are not emulated", e.c.Platform, e.opt.Platform)
+	e.cannot(at("platform"), "%q: this node runs %s; programs of other machines are not emulated", e.c.Platform, e.opt.Platform())
 }
 
 func (e *entry) runtime() {
@@ -160,11 +160,11 @@ func (e *entry) build(b *types.BuildConfig) *holdfast.BuildSource {
 	} else if b.DockerfileInline != "" {
 		out.Dockerfile = ""
 	}
-	if len(b.Platforms) > 0 && !slices.Contains(b.Platforms, e.opt.Platform) {
-		e.cannot(at("build", "platforms"), "%s: this machine builds for %s", strings.Join(b.Platforms, ", "), e.opt.Platform)
+	if len(b.Platforms) > 0 && e.opt.Platform() != "" && !slices.Contains(b.Platforms, e.opt.Platform()) {
+		e.cannot(at("build", "platforms"), "%s: this machine builds for %s", strings.Join(b.Platforms, ", "), e.opt.Platform())
 	}
 	if out.Platform == "" && len(b.Platforms) > 0 {
-		out.Platform = e.opt.Platform
+		out.Platform = e.opt.Platform()
 	}
 	for name, value := range b.Args {
 		if value == nil {

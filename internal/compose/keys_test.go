@@ -100,7 +100,7 @@ func loadTree(t *testing.T, tree map[string]any) (*Project, error) {
 	if err := os.WriteFile("compose.yaml", data, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	return Load(t.Context(), Options{Env: []string{"TOKEN=token"}, Platform: "linux/amd64"})
+	return Load(t.Context(), Options{Env: []string{"TOKEN=token"}, Platform: func() string { return "linux/amd64" }})
 }
 
 // keyFiles makes the files that testdata/keys names, and changes to their directory.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"io"
 	"runtime"
+	"sync"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
 	"github.com/holdfast/holdfast"
 )
 
@@ -32,9 +34,10 @@ type Options struct {
 	Env []string
 	// Stdin is read for the file "-". The default is os.Stdin.
 	Stdin io.Reader
-	// Platform is the target platform of images. The default is "linux/" and this program's
-	// architecture.
-	Platform string
+	// Platform returns the nodes' platform, such as "linux/amd64". It is called only if the files
+	// name a platform. If it returns "", any platform is accepted. The default is "linux/" and this
+	// program's architecture.
+	Platform func() string
 }
 
 // Project is a loaded app.
@@ -55,9 +58,10 @@ type Project struct {
 // files that they name. Errors in the files' content are returned together as Problems. Other
 // errors concern reading the files.
 func Load(ctx context.Context, opt Options) (*Project, error) {
-	if opt.Platform == "" {
-		opt.Platform = "linux/" + runtime.GOARCH
+	if opt.Platform == nil {
+		opt.Platform = func() string { return "linux/" + runtime.GOARCH }
 	}
+	opt.Platform = sync.OnceValue(opt.Platform)
 	registerRaw()
 	l := &loading{opt: opt}
 	if err := l.open(); err != nil {

@@ -37,7 +37,7 @@ func readScript(t *testing.T, name string) *script {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &script{opt: compose.Options{Platform: "linux/amd64"}}
+	s := &script{opt: compose.Options{Platform: func() string { return "linux/amd64" }}}
 	var at *string = &s.head
 	for line := range strings.Lines(string(data)) {
 		if rest, ok := strings.CutPrefix(line, "-- "); ok && strings.HasSuffix(strings.TrimSpace(rest), " --") {

@@ -19,7 +19,7 @@ import (
 func load(t *testing.T, text string, env ...string) (*compose.Project, error) {
 	t.Helper()
 	return compose.Load(t.Context(), compose.Options{
-		Files: []string{"-"}, Stdin: strings.NewReader(text), Env: env, Platform: "linux/amd64",
+		Files: []string{"-"}, Stdin: strings.NewReader(text), Env: env, Platform: func() string { return "linux/amd64" },
 	})
 }
 
@@ -190,7 +190,7 @@ func FuzzLoad(f *testing.F) {
 			return // do not read the files of the machine that runs the fuzzer
 		}
 		p, err := compose.Load(t.Context(), compose.Options{
-			Files: []string{"-"}, Stdin: bytes.NewReader(data), ProjectDir: empty, ProjectName: "fuzz", Platform: "linux/amd64",
+			Files: []string{"-"}, Stdin: bytes.NewReader(data), ProjectDir: empty, ProjectName: "fuzz", Platform: func() string { return "linux/amd64" },
 		})
 		if err != nil {
 			if holdfast.KindOf(err) == nil {

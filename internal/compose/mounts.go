@@ -3,12 +3,14 @@ package compose
 import (
 	"fmt"
 	"path"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/docker/go-units"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
 )
@@ -99,6 +101,9 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 	if path.Base(v.Source) == "docker.sock" {
 		e.remark(where, "there is no Docker API here, and the service starts only where Docker is installed as well: "+
 			"take this out, or the service if it is for Docker alone, as Traefik is")
+	}
+	if filepath.VolumeName(v.Source) != "" {
+		e.bad(where, "%s is a Windows path, and a bind mount's source is a path on the node: use configs or a volume, or copy the files into the image", v.Source)
 	}
 	m.Recursive, m.CreateHost = true, true
 	b := v.Bind

@@ -28,7 +28,7 @@ func (cfg Config) membership(nodeID string) membership.Config {
 	c := membership.Config{
 		NodeID: nodeID, NodeName: cfg.NodeName, Version: Version, DataDir: cfg.DataDir,
 		EpochFile: cfg.epochFile(), SessionDir: cfg.sessionStore().Dir(),
-		Join: cfg.Join, Token: cfg.Token, Members: cfg.Members, Etcd: cfg.Etcd,
+		Join: cfg.Join, Token: cfg.Token, Members: cfg.Members, Etcd: cfg.externalEtcd(),
 		NodePaths: []string{images.PeerPath, unroutedPath, backup.Path}, WorkerView: stateview.Worker, Log: cfg.Log,
 	}
 	c.Enrolled = func() error { return cfg.gateway().InstallKey(c.ClusterDir()) }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,7 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
-	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store/etcd"
@@ -28,84 +27,13 @@ import (
 // Version is the version of this build. The Makefile sets it.
 var Version = "dev"
 
-// Defaults of Config that other programs need to know.
-const (
-	DefaultDataDir = "/var/lib/holdfast"
-	DefaultRunDir  = "/run/holdfast"
-)
-
-// Config configures an agent. After Defaults, the zero value suits a machine with a single agent.
-type Config struct {
-	DataDir  string // persistent data; default /var/lib/holdfast
-	RunDir   string // sockets and short-lived files; default /run/holdfast
-	NodeName string // default: the machine's host name
-	Labels   map[string]string
-	// HTTP is the gateway's address for routes; default ":80".
-	HTTP string
-	// HTTPS is the gateway's address for routes with TLS, "off" for none; default ":443" if HTTP is
-	// ":80", else "off".
-	HTTPS string
-	// HTTP3 is "on" to serve HTTP/3 alongside HTTPS, or "off"; default "on".
-	HTTP3 string
-	ACME  ACME
-	// Registry is the address of the node's OCI registry, or "off"; default "127.0.0.1:5050".
-	Registry string
-	// Listen is the mutual TLS address for other nodes and remote CLIs, or "off" for a standalone
-	// node; default ":7443".
-	Listen string
-	// Advertise is the IP address at which other nodes reach Listen; default: the machine's
-	// outbound address.
-	Advertise string
-	// Join is the address of a member of the cluster to join, and Token is the join token. See
-	// membership.Membership.CheckNewToken for their effect on a node that has joined already.
-	Join, Token string
-	// Members is how many nodes run etcd; default 3.
-	Members int
-	// Lease is how long this node may go without an acknowledged heartbeat before its fenced
-	// replicas are killed; default 1.5 s.
-	Lease time.Duration
-	// Etcd, if it has URLs, is an external etcd that stores the cluster state. Nodes started with
-	// it are members.
-	Etcd etcd.External
-	// Backup, if it has a Dir, schedules backups on this member; by default one every 6 h, of which
-	// 8 are kept.
-	Backup recovery.Schedule
-	// CgroupParent is the absolute path under which containers' cgroups are made; default
-	// "/holdfast".
-	CgroupParent string
-	// Resolvers are the DNS servers for names outside the cluster; default: those of
-	// /etc/resolv.conf.
-	Resolvers []netip.AddrPort
-	// Network is how replica traffic travels between nodes, one of network.Modes; default "auto".
-	Network string
-	// AccessLog makes the gateway log every request. Otherwise it logs only the routes that enable
-	// it.
-	AccessLog bool
-	// OTLPEndpoint is the URL of the OTLP/HTTP receiver for the gateway's spans; default "off".
-	// TraceSample is the sampling rate for traces that start at the gateway.
-	OTLPEndpoint string
-	TraceSample  float64
-	// Proxies are the source prefixes whose connections to the gateway start with a PROXY protocol
-	// header.
-	Proxies []netip.Prefix
-	// HoldFor is how long the gateway holds a request while its service has no ready replica;
-	// default 10 s.
-	HoldFor time.Duration
-	// ClientConns limits the open gateway connections per client address, -1 for no limit; default
-	// 10,000.
-	ClientConns int
-	// Trial is how long a new build has to make the node ready before the upgrade is rolled back;
-	// default 2 min.
-	Trial   time.Duration
-	PoolMin int // prewarmed sandboxes when idle; default 2
-	PoolMax int // prewarmed sandboxes during a burst of starts; default 16
-	Log     *slog.Logger
-}
+// Config adds defaults and validation, which need the components, to config.Agent.
+type Config config.Agent
 
 // Defaults returns cfg with its unset fields set to their defaults.
 func (cfg Config) Defaults() Config {
-	setDefault(&cfg.DataDir, DefaultDataDir)
-	setDefault(&cfg.RunDir, DefaultRunDir)
+	setDefault(&cfg.DataDir, config.DefaultDataDir)
+	setDefault(&cfg.RunDir, config.DefaultRunDir)
 	if cfg.NodeName == "" {
 		cfg.NodeName, _ = os.Hostname()
 	}
@@ -175,7 +103,7 @@ func (cfg Config) Validate() error {
 	if cfg.Members != 1 && cfg.Members != 3 && cfg.Members != 5 {
 		return holdfast.Errorf(holdfast.ErrInvalid, "--members %d: want 1, 3 or 5", cfg.Members)
 	}
-	if err := membership.CheckExternal(cfg.Etcd); err != nil {
+	if err := membership.CheckExternal(cfg.externalEtcd()); err != nil {
 		return err
 	}
 	if cfg.Lease < heartbeat.MinLease || cfg.Lease > heartbeat.MaxLease {
@@ -227,6 +155,10 @@ func (cfg Config) listenForUsers() (net.Listener, error) {
 	return server.Listen(cfg.Socket())
 }
 
+func (cfg Config) externalEtcd() etcd.External {
+	return etcd.External{URLs: cfg.Etcd.URLs, CAFile: cfg.Etcd.CAFile, CertFile: cfg.Etcd.CertFile, KeyFile: cfg.Etcd.KeyFile}
+}
+
 func (cfg Config) dir(name string) string { return filepath.Join(cfg.DataDir, name) }
 
 func (cfg Config) makeDirs() error {
@@ -265,6 +197,3 @@ func (cfg Config) checkBackup() error {
 	}
 	return nil
 }
-
-// ACME configures the issuer of certificates for routes with "tls: auto".
-type ACME = gatewayproc.ACME

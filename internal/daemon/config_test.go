@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/internal/node/datadir"
-	"github.com/holdfast/holdfast/internal/store/etcd"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
@@ -38,11 +38,11 @@ func TestConfigMistakes(t *testing.T) {
 		{"negative hold", func(c *Config) { c.HoldFor = -time.Second }, "--hold -1s: must not be negative"},
 		{"negative pool", func(c *Config) { c.PoolMin = -1 }, "--pool-min -1, --pool-max 16: want 0 <= min <= max"},
 		{"small pool", func(c *Config) { c.PoolMin, c.PoolMax = 4, 3 }, "--pool-min 4, --pool-max 3: want 0 <= min <= max"},
-		{"external etcd", func(c *Config) { c.Etcd = etcd.External{URLs: []string{"https://10.0.0.1:2379", "http://[::1]:2379"}} }, ""},
+		{"external etcd", func(c *Config) { c.Etcd = config.Etcd{URLs: []string{"https://10.0.0.1:2379", "http://[::1]:2379"}} }, ""},
 		{"external etcd without a port", func(c *Config) { c.Etcd.URLs = []string{"https://etcd"} }, "--etcd https://etcd: want https://HOST:PORT"},
 		{"external etcd without a scheme", func(c *Config) { c.Etcd.URLs = []string{"10.0.0.1:2379"} }, "--etcd 10.0.0.1:2379: want https://HOST:PORT"},
 		{"external etcd in clear", func(c *Config) { c.Etcd.URLs = []string{"http://10.0.0.1:2379"} }, "--etcd http://10.0.0.1:2379: the state has secrets in it: use https, but for an etcd on this machine"},
-		{"certificate without a key", func(c *Config) { c.Etcd = etcd.External{URLs: []string{"https://e:1"}, CertFile: "c"} }, "--etcd-cert and --etcd-key go together"},
+		{"certificate without a key", func(c *Config) { c.Etcd = config.Etcd{URLs: []string{"https://e:1"}, CertFile: "c"} }, "--etcd-cert and --etcd-key go together"},
 		{"roots of no etcd", func(c *Config) { c.Etcd.CAFile = "ca" }, "--etcd-ca, --etcd-cert and --etcd-key go with --etcd"},
 		{"node with a space", func(c *Config) { c.NodeName = "my node" }, `--node "my node": want a name without spaces and slashes`},
 		{"node with a slash", func(c *Config) { c.NodeName = "a/b" }, `--node "a/b": want a name without spaces and slashes`},

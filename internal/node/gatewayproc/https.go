@@ -9,14 +9,11 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway"
 	"github.com/holdfast/holdfast/internal/gateway/cert"
+	"github.com/holdfast/holdfast/internal/node/config"
 )
 
 // ACME configures the issuer of certificates for routes with "tls: auto".
-type ACME struct {
-	Email string // of the account
-	URL   string // of the ACME directory; default: Let's Encrypt
-	CA    string // PEM file of roots that verify URL's certificate; default: the system's
-}
+type ACME = config.ACME
 
 func (cfg Config) gatewayTLS(home Home) (gateway.TLS, error) {
 	if cfg.HTTPS == "off" {

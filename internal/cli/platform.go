@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast"
+)
+
+// nodeCommands are the commands that, with their subcommands, act on this machine as a node.
+var nodeCommands = []string{"agent", "doctor", "gateway", "session-store", "trust"}
+
+func (a *app) goos() string { return cmp.Or(a.OS, runtime.GOOS) }
+
+func (a *app) onLinux() bool { return a.goos() == "linux" }
+
+// agentIsLocal reports whether commands go to an agent on this machine.
+func (a *app) agentIsLocal() bool { return a.onLinux() && !a.isRemote() }
+
+// noEndpoint reports whether commands have nowhere to go: this system cannot run an agent, and
+// neither a context nor a socket, which SSH may forward, is selected.
+func (a *app) noEndpoint() bool {
+	return !a.onLinux() && !a.isRemote() && a.socketPath() == defaultSocket
+}
+
+// checkOS returns ErrUnsupported if cmd cannot run on this operating system.
+func (a *app) checkOS(cmd *cobra.Command) error {
+	words := strings.Fields(cmd.CommandPath())
+	if !a.onLinux() && len(words) > 1 && slices.Contains(nodeCommands, words[1]) {
+		return needsLinux(cmd.CommandPath())
+	}
+	return nil
+}
+
+// needsLinux returns the error for something that only a node can do.
+func needsLinux(what string) error {
+	return holdfast.Errorf(holdfast.ErrUnsupported, "%s needs Linux; on this system holdfast is a client of a remote cluster\n"+
+		"  set up a server:          holdfast node add user@host\n"+
+		"  use an existing cluster:  holdfast context add, then holdfast context use", what)
+}
+
+// clusterArch returns the architecture, as GOARCH, of the node that commands go to. That node
+// refuses images for any other.
+func (a *app) clusterArch(ctx context.Context) (string, error) {
+	if a.agentIsLocal() {
+		return runtime.GOARCH, nil
+	}
+	info, err := a.api().Info(ctx)
+	if err != nil {
+		return "", err
+	}
+	nodes, err := a.api().Nodes(ctx)
+	if err != nil {
+		return "", fmt.Errorf("get the cluster's architecture: %w", err)
+	}
+	for _, n := range nodes {
+		if n.ID == info.Node && n.Arch != "" {
+			return n.Arch, nil
+		}
+	}
+	return runtime.GOARCH, nil // the node has not reported one
+}

@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/server/servertest"
+)
+
+func TestClientWithoutAContext(t *testing.T) {
+	r := newRig(t)
+	r.env.OS, r.project = "darwin", arcade("nginx:1.27")
+	clear(r.vars)
+	for _, args := range []string{"agent", "agent install", "agent stop", "agent uninstall --purge", "doctor", "gateway", "session-store", "trust", "up", "ps"} {
+		got := r.run(strings.Fields(args)...)
+		if got.code != exitUnsupported || !strings.Contains(got.errout, "needs Linux") || !strings.Contains(got.errout, "holdfast context add") {
+			t.Errorf("%s: exit code %d\n%s", args, got.code, got.errout)
+		}
+	}
+	if out := r.ok("version"); !strings.Contains(out, "no cluster is selected") {
+		t.Errorf("version printed %q", out)
+	}
+}
+
+func TestClientStartsNoAgent(t *testing.T) {
+	r := newRig(t) // its Spawn is nil
+	r.env.OS, r.project = "darwin", arcade("nginx:1.27")
+	r.vars["HOLDFAST_SOCKET"] = "api.sock"
+	if got := r.run("up"); got.code != exitUnavailable || strings.Contains(got.errout, "starts one") {
+		t.Errorf("exit code %d\n%s", got.code, got.errout)
+	}
+}
+
+func TestClientBuildsForTheClustersArchitecture(t *testing.T) {
+	r := newRig(t)
+	r.env.OS, r.project = "darwin", arcade("nginx:1.27")
+	r.agent.Put(t, &holdfast.Node{ID: "n1", Name: "one", Arch: "riscv64", Started: servertest.Epoch, Seen: servertest.Epoch})
+	var platform, arch string
+	load, build := r.env.Load, r.env.Build
+	r.env.Load = func(ctx context.Context, opt compose.Options) (*compose.Project, error) {
+		platform = opt.Platform()
+		return load(ctx, opt)
+	}
+	r.env.Build = func(ctx context.Context, src holdfast.ImageSource, b BuildOptions) (Built, error) {
+		arch = b.Arch
+		return build(ctx, src, b)
+	}
+	r.ok("build")
+	if platform != "linux/riscv64" || arch != "riscv64" {
+		t.Errorf("loaded for %q and built for %q", platform, arch)
+	}
+}
+
+func TestContextsDirectory(t *testing.T) {
+	vars := map[string]string{"HOME": "home", "APPDATA": "appdata"}
+	for goos, want := range map[string]string{"darwin": "home/.config/holdfast", "windows": "appdata/holdfast"} {
+		a := &app{Env: Env{OS: goos, Getenv: func(name string) string { return vars[name] }}}
+		if got, err := a.contexts(); err != nil || filepath.ToSlash(got.dir) != want {
+			t.Errorf("%s: got %q, %v; want %q", goos, got.dir, err, want)
+		}
+	}
+}
