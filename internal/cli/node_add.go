@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/user"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -219,7 +218,7 @@ func (n *nodeAdd) findCluster(ctx context.Context) error {
 		case err == nil:
 			n.note("Adding to the cluster of the agent on this machine. To create a new cluster instead, give --context NAME.")
 			return nil
-		case explicit || runtime.GOOS == "linux" && !errors.Is(err, holdfast.ErrUnavailable):
+		case explicit || n.onLinux() && !errors.Is(err, holdfast.ErrUnavailable):
 			return fmt.Errorf("%w\nTo create a new cluster, give --context NAME", err)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -71,7 +70,7 @@ func (n *nodeAdd) onEach(f func(*machine) error) error {
 func (n *nodeAdd) start(ctx context.Context) error {
 	binaries := map[string]*provision.Binary{} // by architecture
 	paths := n.binaries
-	if self, err := os.Executable(); err == nil && len(paths) == 0 && runtime.GOOS == "linux" {
+	if self, err := os.Executable(); err == nil && len(paths) == 0 && n.onLinux() {
 		paths = []string{self}
 	}
 	for _, path := range paths {

@@ -3,12 +3,14 @@ package compose
 import (
 	"fmt"
 	"path"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/docker/go-units"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
 )
@@ -99,6 +101,9 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 	if path.Base(v.Source) == "docker.sock" {
 		e.remark(where, "Holdfast has no Docker API, so the service starts only on nodes that also run Docker: "+
 			"remove this mount, or remove the service if it only works with Docker, as Traefik does")
+	}
+	if filepath.VolumeName(v.Source) != "" {
+		e.bad(where, "%s is a Windows path, and a bind mount's source is a path on the node: use configs or a volume, or copy the files into the image", v.Source)
 	}
 	m.Recursive, m.CreateHost = true, true
 	b := v.Bind
