@@ -4,7 +4,8 @@ GO      ?= go
 TOOL    := $(GO) tool -modfile=scripts/tools/go.mod
 BIN     := bin/holdfast
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-LDFLAGS := -s -w -X github.com/holdfast/holdfast/internal/daemon.Version=$(VERSION)
+# A client for macOS or Windows does not contain package daemon, so package main has its own stamp.
+LDFLAGS := -s -w -X github.com/holdfast/holdfast/internal/daemon.Version=$(VERSION) -X main.version=$(VERSION)
 export CGO_ENABLED = 0
 # Tests that build programs use the same flags, so they share the build cache.
 export GOFLAGS += -trimpath

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -88,6 +89,11 @@ func (a *app) tokenPath() string { return a.unitPath() + ".token" }
 
 // writeUnit writes the unit file and its token file.
 func (a *app) writeUnit(u agentUnit) error {
+	for _, flag := range u.flags {
+		if strings.ContainsFunc(flag, unicode.IsControl) {
+			return holdfast.Errorf(holdfast.ErrInvalid, "%q: a flag in a systemd unit cannot contain control characters", flag)
+		}
+	}
 	if u.token != "" {
 		if err := durable.Write(a.tokenPath(), []byte(u.token+"\n")); err != nil {
 			return err
@@ -138,6 +144,7 @@ func unitText(program string, flags []string, dataDir string) string {
 Description=Holdfast agent: runs servers
 After=network-online.target local-fs.target
 Wants=network-online.target
+ConditionFileIsExecutable=` + strings.ReplaceAll(program, "%", "%%") + `
 RequiresMountsFor=` + quoteUnit(dataDir) + `
 StartLimitIntervalSec=0
 

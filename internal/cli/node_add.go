@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"os/user"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -87,6 +88,7 @@ func (a *app) nodeAddCommand() *cobra.Command {
 			for _, o := range options {
 				n.ssh.SSH = append(n.ssh.SSH, "-o", o)
 			}
+			n.ssh.Stderr = a.Stderr
 			if isTerminal(a.Stdin) {
 				n.ssh.Password = a.askSudoPassword
 			}
@@ -143,6 +145,8 @@ func (n *nodeAdd) parse(given []string) error {
 		return usage("--node: name a node with NAME=HOST")
 	case fl.Changed("advertise") && len(n.machines) > 1:
 		return usage("--advertise applies to one machine: add the machines one at a time")
+	case !path.IsAbs(cmp.Or(opt.DataDir, "/")) || !path.IsAbs(cmp.Or(opt.RunDir, "/")):
+		return usage("--data and --run need absolute paths")
 	case opt.Listen == "off":
 		return usage("--listen off: node add and your context need the cluster port; use holdfast agent install on the machine")
 	}
@@ -165,11 +169,28 @@ func (a *app) parseAgentFlags(words []string) (AgentOptions, *pflag.FlagSet, err
 	return opt, fl, err
 }
 
-func (a *app) askSudoPassword(destination string) (string, error) {
+// askSudoPassword reads a password from the terminal. It restores the terminal if ctx ends first.
+func (a *app) askSudoPassword(ctx context.Context, destination string) (string, error) {
+	fd := int(a.Stdin.(*os.File).Fd())
+	state, err := term.GetState(fd)
+	if err != nil {
+		return "", err
+	}
 	fmt.Fprintf(a.Stderr, "sudo password on %s: ", destination)
 	defer fmt.Fprintln(a.Stderr)
-	password, err := term.ReadPassword(int(a.Stdin.(*os.File).Fd()))
-	return string(password), err
+	var password []byte
+	read := make(chan error, 1)
+	go func() {
+		var err error
+		password, err = term.ReadPassword(fd)
+		read <- err
+	}()
+	select {
+	case err := <-read:
+		return string(password), err
+	case <-ctx.Done():
+		return "", errors.Join(ctx.Err(), term.Restore(fd, state))
+	}
 }
 
 func (n *nodeAdd) run(ctx context.Context) error {

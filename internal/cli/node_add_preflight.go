@@ -17,7 +17,7 @@ import (
 )
 
 // preflight connects to all machines and checks everything that can be checked without installing.
-// For a new cluster it moves the machine that the others join to the front of n.machines.
+// If there is no cluster yet and the first machine is a node, it saves a context for that node's cluster.
 func (n *nodeAdd) preflight(ctx context.Context) error {
 	if n.view.Stale != nil {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "the cluster has no quorum, so no node can join: see holdfast cluster status")
@@ -27,6 +27,14 @@ func (n *nodeAdd) preflight(ctx context.Context) error {
 	}
 	if err := n.inspect(); err != nil {
 		return err
+	}
+	if first := n.machines[0]; n.view.ID == "" && first.isNode() {
+		if err := n.findEndpoint(ctx, first); err != nil {
+			return fmt.Errorf("%s: %w", first.destination, err)
+		}
+		if err := n.createContext(ctx, first); err != nil {
+			return fmt.Errorf("%s: %w", first.destination, err)
+		}
 	}
 	if err := n.checkIdentities(); err != nil {
 		return err
@@ -120,9 +128,6 @@ func (n *nodeAdd) inspect() error {
 		return err
 	}
 	if n.view.ID == "" {
-		if i := slices.IndexFunc(n.machines, (*machine).isNode); i > 0 {
-			n.machines[0], n.machines[i] = n.machines[i], n.machines[0]
-		}
 		// A machine with several addresses advertises the one that faces the node it joins.
 		first := n.machines[0]
 		join = first.facts.Address
@@ -155,10 +160,7 @@ func (n *nodeAdd) inspect() error {
 // checkIdentities checks that all machines fit into one cluster: by membership, name, address and
 // version.
 func (n *nodeAdd) checkIdentities() error {
-	id, nodes := n.view.ID, slices.Clone(n.view.Nodes)
-	if id == "" {
-		id = n.machines[0].facts.Cluster
-	}
+	nodes := slices.Clone(n.view.Nodes)
 	addresses := map[string]*machine{}
 	for _, m := range n.machines {
 		if other := addresses[m.facts.Address]; other != nil {
@@ -171,7 +173,9 @@ func (n *nodeAdd) checkIdentities() error {
 			if err := checkNewNode(m, nodes); err != nil {
 				return fmt.Errorf("%s: %w", m.destination, err)
 			}
-		case m.facts.Cluster != id:
+		case n.view.ID == "":
+			return holdfast.Errorf(holdfast.ErrConflict, "%s is already a node: to add the other machines to its cluster, name it first", m.destination)
+		case m.facts.Cluster != n.view.ID:
 			return holdfast.Errorf(holdfast.ErrConflict, "%s is a node of another cluster (%s): to delete its apps and data, run `holdfast agent uninstall --purge` there",
 				m.destination, m.facts.Cluster)
 		case len(n.flags) > 0 || n.role != "" || m.name != "" && m.name != m.facts.Name:
@@ -231,30 +235,16 @@ func (n *nodeAdd) dialPeers(m *machine) error {
 	return nil
 }
 
-// findEndpoints finds the address at which this computer reaches each machine's cluster port. That
-// is the advertised address or, behind NAT, the host that ssh connects to.
+// findEndpoints finds the endpoint of each machine. Only the first node of a new cluster must have one.
 func (n *nodeAdd) findEndpoints(ctx context.Context) error {
 	if n.contextName == "" {
 		return nil
 	}
 	err := n.onEach(func(m *machine) error {
-		host, err := provision.Hostname(ctx, m.destination, n.ssh)
-		if err != nil {
+		if err := n.findEndpoint(ctx, m); err != nil && m == n.machines[0] && n.view.ID == "" {
 			return err
 		}
-		_, port, _ := net.SplitHostPort(m.facts.Address)
-		addresses := slices.Compact([]string{net.JoinHostPort(host, port), m.facts.Address})
-		for _, address := range addresses {
-			if err = (provision.Target{Address: address, Greeting: m.greeting}).Dial(ctx); err == nil {
-				m.endpoint = address
-				return nil
-			}
-		}
-		if m != n.machines[0] || n.view.ID != "" {
-			return nil
-		}
-		return holdfast.Errorf(holdfast.ErrUnavailable, "this computer cannot connect to %s: %v; allow TCP port %s from here in the machine's firewall",
-			strings.Join(addresses, " or "), err, port)
+		return nil
 	})
 	if err != nil {
 		return err
@@ -265,4 +255,23 @@ func (n *nodeAdd) findEndpoints(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// findEndpoint finds the address at which this computer reaches m's cluster port. That is the host
+// that ssh connects to, which differs from the advertised address behind NAT, or the advertised one.
+func (n *nodeAdd) findEndpoint(ctx context.Context, m *machine) error {
+	host, err := provision.Hostname(ctx, m.destination, n.ssh)
+	if err != nil {
+		return err
+	}
+	_, port, _ := net.SplitHostPort(m.facts.Address)
+	addresses := slices.Compact([]string{net.JoinHostPort(host, port), m.facts.Address})
+	for _, address := range addresses {
+		if err = (provision.Target{Address: address, Greeting: m.greeting}).Dial(ctx); err == nil {
+			m.endpoint = address
+			return nil
+		}
+	}
+	return holdfast.Errorf(holdfast.ErrUnavailable, "this computer cannot connect to %s: %v; allow TCP port %s from here in the machine's firewall",
+		strings.Join(addresses, " or "), err, port)
 }

@@ -19,6 +19,7 @@ func TestNodeAddRejectsBadInputBeforeConnecting(t *testing.T) {
 		"a -- --nonsense":             "unknown flag: --nonsense",
 		"a -- b":                      `"b" is not a flag`,
 		"a -- --token x":              "creates the join tokens itself",
+		"a -- --data here":            "absolute paths",
 		"a -- --node x":               "NAME=HOST",
 		"a -- --listen off":           "need the cluster port",
 		"a b -- --advertise 10.0.0.1": "applies to one machine",

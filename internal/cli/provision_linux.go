@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -20,6 +21,8 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/provision"
 	"github.com/holdfast/holdfast/internal/sys/durable"
+	"github.com/holdfast/holdfast/internal/sys/filelock"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // agentProvisionCommand is the remote side of node add.
@@ -43,7 +46,34 @@ func (a *app) agentProvisionCommand() *cobra.Command {
 type thisMachine struct {
 	*app
 	uploaded bool
+	lock     *os.File // held until the process exits
 }
+
+// provisionLock is locked by the process that serves node add.
+const provisionLock = "/run/holdfast-provision.lock"
+
+// acquire excludes other runs of node add. An interrupted run may still be installing or reverting.
+func (m *thisMachine) acquire() error {
+	if m.lock != nil {
+		return nil
+	}
+	file, err := os.OpenFile(provisionLock, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	if filelock.TryLock(file) != nil {
+		file.Close()
+		return holdfast.Errorf(holdfast.ErrConflict, "another holdfast node add is working on this machine, or the machine is given twice: wait for it to finish")
+	}
+	m.lock = file
+	return nil
+}
+
+// errAgentStopped means that the machine is a node whose agent does not respond.
+var errAgentStopped = holdfast.Errorf(holdfast.ErrConflict, "its agent is not running")
+
+// restartTime is how long Inspect waits for an agent. An agent restarts when its role changes.
+const restartTime = 20 * time.Second
 
 // agent returns a client for the installed agent's socket. The caller closes it.
 func (m *thisMachine) agent() (*api.Client, error) {
@@ -56,6 +86,20 @@ func (m *thisMachine) agent() (*api.Client, error) {
 
 // Inspect implements provision.Machine.
 func (m *thisMachine) Inspect(ctx context.Context, s provision.Setup) (provision.Facts, error) {
+	if err := m.acquire(); err != nil {
+		return provision.Facts{}, err
+	}
+	waiting, cancel := context.WithTimeout(ctx, restartTime)
+	defer cancel()
+	for {
+		facts, err := m.inspect(ctx, s)
+		if !errors.Is(err, errAgentStopped) && !errors.Is(err, holdfast.ErrUnavailable) || pause.For(waiting, 200*time.Millisecond) != nil {
+			return facts, err
+		}
+	}
+}
+
+func (m *thisMachine) inspect(ctx context.Context, s provision.Setup) (provision.Facts, error) {
 	client, err := m.agent()
 	if err != nil {
 		return provision.Facts{}, err
@@ -116,11 +160,15 @@ func (m *thisMachine) newAgentOptions(s provision.Setup) (AgentOptions, error) {
 	if err != nil {
 		return opt, err
 	}
-	for _, dir := range []string{opt.DataDir, cmp.Or(previous.DataDir, defaultData)} {
+	previous.DataDir = cmp.Or(previous.DataDir, defaultData)
+	for _, dir := range []string{opt.DataDir, previous.DataDir} {
 		if hasCredentials(dir) {
-			return opt, holdfast.Errorf(holdfast.ErrConflict, "the machine is a node with data in %s, but its agent is not running: "+
-				"start it (systemctl start holdfast, or holdfast agent install) and check journalctl -u holdfast", dir)
+			return opt, fmt.Errorf("the machine is a node with data in %s, but %w: start it (systemctl start holdfast) and check journalctl -u holdfast", dir, errAgentStopped)
 		}
+	}
+	if volumes := filepath.Join(previous.DataDir, "volumes"); filepath.Clean(opt.DataDir) != filepath.Clean(previous.DataDir) && !isEmpty(volumes) {
+		return opt, holdfast.Errorf(holdfast.ErrConflict, "the machine has volumes in %s, which the new agent would not use: add it with `-- --data %s`, or move them away",
+			volumes, previous.DataDir)
 	}
 	return opt, nil
 }
@@ -131,58 +179,103 @@ func hasCredentials(dataDir string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// Install implements provision.Machine.
+// Install implements provision.Machine. The installation is final once the agent has credentials,
+// because a cluster then counts on this node. Until then the agent has started nothing else.
 func (m *thisMachine) Install(ctx context.Context, s provision.Setup) error {
+	if err := m.acquire(); err != nil {
+		return err
+	}
 	opt, err := m.newAgentOptions(s)
 	if err != nil {
 		return err
 	}
-	flags := s.Flags
+	unit := agentUnit{flags: s.Flags, dataDir: opt.DataDir, token: s.Token}
 	if s.Join != "" {
-		flags = append(flags, "--join="+s.Join)
+		unit.flags = append(unit.flags, "--join="+s.Join)
 	}
 	socket := m.agentSocket(opt)
-	created := slices.DeleteFunc([]string{filepath.Dir(socket), opt.DataDir}, func(dir string) bool { return !isEmpty(dir) })
-	_, hadGroup := api.GroupID()
-
-	program, err := m.installProgram()
-	if err != nil {
-		return err
+	before, err := m.record(opt.DataDir, filepath.Dir(socket))
+	if err == nil {
+		unit.program, err = m.installProgram()
+		before.program = err == nil && m.uploaded
 	}
-	if err = m.install(ctx, agentUnit{program, flags, opt.DataDir, s.Token}, socket); err == nil {
-		return nil
+	if err == nil {
+		if err = m.install(ctx, unit, socket); err == nil {
+			return nil
+		}
+		if log := agentLog(ctx); log != "" {
+			err = fmt.Errorf("%w\nThe agent logged:\n%s", err, log)
+		}
 	}
-	if log := agentLog(ctx); log != "" {
-		err = fmt.Errorf("%w\nThe agent logged:\n%s", err, log)
+	if _, statErr := os.Stat(m.unitPath()); statErr == nil {
+		// Stop the agent first, so that it cannot get credentials after the following check.
+		if stopErr := systemctl(ctx, "stop", unitName); stopErr != nil {
+			return fmt.Errorf("%w\nThe installation could not be reverted: %w", err, stopErr)
+		}
 	}
-	// Stop the agent first, so that it cannot join after the following check.
-	undo := systemctl(ctx, "stop", unitName)
-	if s.Join != "" && hasCredentials(opt.DataDir) {
-		return errors.Join(fmt.Errorf("%w\nThe machine has joined the cluster, so Holdfast stays installed", err), systemctl(ctx, "start", "--no-block", unitName))
+	if hasCredentials(opt.DataDir) {
+		err = fmt.Errorf("%w\nThe machine is already a node of the cluster, so Holdfast stays installed and systemd keeps restarting the agent", err)
+		return errors.Join(err, systemctl(ctx, "start", "--no-block", unitName))
 	}
-	if undo == nil {
-		undo = m.revert(ctx, created, hadGroup)
-	}
-	if undo != nil {
-		return fmt.Errorf("%w\nThe installation could not be reverted: %w", err, undo)
+	if revertErr := m.revert(ctx, before); revertErr != nil {
+		return fmt.Errorf("%w\nThe installation could not be reverted: %w", err, revertErr)
 	}
 	return fmt.Errorf("%w\nThe installation was reverted", err)
 }
 
-// revert removes the unit, the given directories, an uploaded binary, and the group unless it existed
-// before.
-func (m *thisMachine) revert(ctx context.Context, dirs []string, keepGroup bool) error {
+// undoRecord holds what is needed to revert an installation.
+type undoRecord struct {
+	dirs    map[string]fs.FileInfo // directories that the installation created
+	files   map[string][]byte      // the previous unit and its token file
+	group   bool                   // whether the installation creates the group
+	program bool                   // whether it installed the binary
+}
+
+// record saves the previous unit and creates those of dirs that are missing.
+func (m *thisMachine) record(dirs ...string) (undoRecord, error) {
+	_, hasGroup := api.GroupID()
+	r := undoRecord{dirs: map[string]fs.FileInfo{}, files: map[string][]byte{}, group: !hasGroup}
+	for _, path := range []string{m.unitPath(), m.tokenPath()} {
+		if text, err := os.ReadFile(path); err == nil {
+			r.files[path] = text
+		}
+	}
+	for _, dir := range dirs {
+		if os.Mkdir(dir, 0o700) != nil {
+			continue // it exists, or the agent creates it with its parents; either way it is never deleted
+		}
+		info, err := os.Lstat(dir)
+		if err != nil {
+			return r, err
+		}
+		r.dirs[dir] = info
+	}
+	return r, nil
+}
+
+// revert undoes an installation whose agent is stopped.
+func (m *thisMachine) revert(ctx context.Context, r undoRecord) error {
 	if err := m.removeUnit(ctx); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
 		return err
 	}
-	var errs []error
-	for _, dir := range dirs {
-		errs = append(errs, removeUnmounted(dir))
+	errs := []error{os.RemoveAll(m.tokenPath())}
+	for path, text := range r.files {
+		mode := os.FileMode(0o600)
+		if path == m.unitPath() {
+			mode = 0o644
+		}
+		errs = append(errs, durable.WriteMode(path, text, mode))
 	}
-	if _, ok := api.GroupID(); ok && !keepGroup {
+	for dir, created := range r.dirs {
+		// Starting the unit may have mounted a disk with other data at this path.
+		if now, err := os.Lstat(dir); err == nil && os.SameFile(created, now) {
+			errs = append(errs, removeUnmounted(dir))
+		}
+	}
+	if _, ok := api.GroupID(); ok && r.group {
 		errs = append(errs, call(ctx, "groupdel", api.Group))
 	}
-	if m.uploaded {
+	if r.program {
 		errs = append(errs, os.Remove(provision.Program))
 	}
 	return errors.Join(errs...)

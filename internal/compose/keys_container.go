@@ -2,7 +2,7 @@ package compose
 
 // workloadKeys are those that services and jobs have and hooks do not.
 var workloadKeys = []Key{
-	{Path: "build", State: Honoured, Note: "uses the first of buildah, buildctl and docker that is installed; rebuilds when a file, an argument or a locally built base image changes, or with --build"},
+	{Path: "build", State: Honoured, Note: "uses the first of buildah, buildctl, docker and podman that is installed; rebuilds when a file, an argument or a locally built base image changes, or with --build"},
 	{Path: "build.context", State: Honoured},
 	{Path: "build.dockerfile", State: Honoured},
 	{Path: "build.dockerfile_inline", State: Honoured},

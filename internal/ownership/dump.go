@@ -42,7 +42,7 @@ type dumpLine struct {
 	// number of strings that follow, and those strings.
 	Items [][]byte `json:"items,omitempty"`
 
-	Dies int64 `json:"dies,omitempty"` // expiry in Unix ms; 0 for none
+	Dies int64 `json:"expires,omitempty"` // expiry in Unix ms; 0 for none
 
 	End   bool  `json:"end,omitempty"`
 	Count int64 `json:"count,omitempty"` // lines between header and trailer
@@ -214,9 +214,9 @@ func bytesOf(texts []string) [][]byte {
 
 // Imported summarizes an Import.
 type Imported struct {
-	Read int64 `json:"read" doc:"Number of sessions and keys in the dump"`
-	Kept int64 `json:"kept" doc:"Number that already existed and were left unchanged"`
-	Over int64 `json:"over" doc:"Number that had expired"`
+	Read     int64 `json:"read" doc:"Number of sessions and keys in the dump"`
+	Existing int64 `json:"existing" doc:"Number that already existed and were left unchanged"`
+	Expired  int64 `json:"expired" doc:"Number that had expired"`
 }
 
 // Import reads a dump into the store. Existing sessions and keys are kept unless replace is set. A
@@ -233,7 +233,7 @@ func (b *Registry) Import(ctx context.Context, r io.Reader, replace bool) (done 
 	}()
 	done.Read, err = readDump(r, func(line *dumpLine) error {
 		if line.Dies > 0 && line.Dies <= time.Now().UnixMilli() {
-			done.Over++
+			done.Expired++
 			return nil
 		}
 		client := clients[line.DB]
@@ -255,7 +255,7 @@ func (b *Registry) Import(ctx context.Context, r io.Reader, replace bool) (done 
 			put, err = importKey(ctx, client, line, replace)
 		}
 		if err == nil && !put {
-			done.Kept++
+			done.Existing++
 		}
 		return err
 	})

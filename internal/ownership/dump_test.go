@@ -64,13 +64,13 @@ func TestDump(t *testing.T) {
 			dst.want("save", dst.Save(t.Context(), "the cart", "b", there.Epoch, []byte("more")), nil)
 
 			done, err = dst.Import(t.Context(), bytes.NewReader(dump.Bytes()), false)
-			if want := (ownership.Imported{Read: n, Kept: n}); err != nil || done != want {
+			if want := (ownership.Imported{Read: n, Existing: n}); err != nil || done != want {
 				t.Errorf("imported again %+v, %v", done, err)
 			}
 			if c := dst.claims("the cart", "b", 0, "b"); string(c.State) != "more" {
 				t.Errorf("the session is %+v after an import that leaves it alone", c)
 			}
-			if done, err = dst.Import(t.Context(), bytes.NewReader(dump.Bytes()), true); err != nil || done.Kept != 0 {
+			if done, err = dst.Import(t.Context(), bytes.NewReader(dump.Bytes()), true); err != nil || done.Existing != 0 {
 				t.Errorf("imported over %+v, %v", done, err)
 			}
 			dst.want("save from before the import", dst.Save(t.Context(), "the cart", "b", there.Epoch, nil), ownership.ErrStale)

@@ -32,8 +32,8 @@ type SlotPlacement struct {
 	State   holdfast.State `json:"state,omitempty"`
 	// Placed is the reason recorded when the replica was placed on Node.
 	Placed string `json:"placed,omitempty"`
-	// Waits is why the slot has no replica, or why its replica is stopping.
-	Waits string `json:"waits,omitempty"`
+	// WaitReason is why the slot has no replica, or why its replica is stopping.
+	WaitReason string `json:"waitReason,omitempty"`
 	// Nodes ranks each node, best first, as if the slot were placed now.
 	Nodes []place.Verdict `json:"nodes,omitempty"`
 }
@@ -88,7 +88,7 @@ func (w *serviceReconciler) note() string {
 }
 
 func slotPlacement(r *replica) SlotPlacement {
-	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, Waits: r.StopReason}
+	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, WaitReason: r.StopReason}
 }
 
 // slotPlacements describes the replicas that a slot had before planning, or why it has none.
@@ -103,7 +103,7 @@ func (w *serviceReconciler) slotPlacements(s *slot, there []*replica) []SlotPlac
 		}
 	}
 	if len(out) == 0 {
-		out = append(out, SlotPlacement{Slot: s.number, Waits: cmp.Or(w.waitsIn(s), waits)})
+		out = append(out, SlotPlacement{Slot: s.number, WaitReason: cmp.Or(w.waitsIn(s), waits)})
 	}
 	for i := range out {
 		out[i].Nodes = verdicts

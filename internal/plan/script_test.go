@@ -286,7 +286,7 @@ func (s *scripted) why(service string) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%s %s: %q\n", service, at.Mode, at.Note)
 	for _, r := range at.Slots {
-		fmt.Fprintf(&out, "slot %d: %q on %q %s, placed %q, waits %q\n", r.Slot, r.Replica, r.Node, r.State, r.Placed, r.Waits)
+		fmt.Fprintf(&out, "slot %d: %q on %q %s, placed %q, waits %q\n", r.Slot, r.Replica, r.Node, r.State, r.Placed, r.WaitReason)
 		s.verdicts(&out, r.Nodes)
 	}
 	if len(at.Unused) > 0 {

@@ -19,7 +19,9 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+	"unicode"
 
 	"github.com/holdfast/holdfast"
 )
@@ -32,7 +34,10 @@ type Config struct {
 	// SSH holds options for ssh, such as "-i" and a file name.
 	SSH []string
 	// Password asks the user for the sudo password on destination. It is nil if nobody can be asked.
-	Password func(destination string) (string, error)
+	Password func(ctx context.Context, destination string) (string, error)
+	// Stderr, if not nil, receives the messages of ssh while a login is slow. They may ask the user to
+	// touch a key or to visit a URL.
+	Stderr io.Writer
 }
 
 // Host is a root session on a machine. Call Start once, then the methods that call the binary, then
@@ -82,7 +87,7 @@ func Connect(ctx context.Context, destination string, cfg Config) (*Host, error)
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "run ssh: %w: install an OpenSSH client", err)
 	}
 	h.in, h.out = in, bufio.NewReaderSize(out, maxLine)
-	if err := h.probe(cfg); err != nil {
+	if err := h.probe(ctx, cfg); err != nil {
 		h.Close()
 		return nil, err
 	}
@@ -90,8 +95,10 @@ func Connect(ctx context.Context, destination string, cfg Config) (*Host, error)
 }
 
 // probe checks that the machine can be a node, and becomes root.
-func (h *Host) probe(cfg Config) error {
+func (h *Host) probe(ctx context.Context, cfg Config) error {
+	stop := h.stderr.showAfter(2*time.Second, cfg.Stderr)
 	facts, err := h.shell(`echo ` + marker + ` "$(uname -s)" "$(uname -m)" "$(id -u)" "$(test -d /run/systemd/system && echo systemd || echo other)"`)
+	stop()
 	if err != nil {
 		return err
 	}
@@ -106,7 +113,7 @@ func (h *Host) probe(cfg Config) error {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "the machine does not run systemd: copy the binary there and run `holdfast agent` under its init system")
 	}
 	if uid != "0" {
-		if err := h.sudo(cfg); err != nil {
+		if err := h.sudo(ctx, cfg); err != nil {
 			return err
 		}
 	}
@@ -115,20 +122,22 @@ func (h *Host) probe(cfg Config) error {
 }
 
 // sudo replaces the user's shell with a root shell.
-func (h *Host) sudo(cfg Config) error {
-	state, err := h.shell(`if ! command -v sudo >/dev/null; then s=missing; elif sudo -n true </dev/null 2>/dev/null; then s=ok; else s=password; fi; echo ` + marker + ` $s`)
+func (h *Host) sudo(ctx context.Context, cfg Config) error {
+	state, err := h.shell(`if ! command -v sudo >/dev/null; then s=missing; elif sudo -n true </dev/null; then s=ok; else s=password; fi; echo ` + marker + ` $s`)
 	switch {
 	case err != nil:
 		return err
 	case state == "missing":
 		return holdfast.Errorf(holdfast.ErrForbidden, "the user is not root and sudo is not installed: connect as root, or install sudo")
 	case state != "ok" && cfg.Password == nil:
-		return holdfast.Errorf(holdfast.ErrForbidden, "the user cannot run sudo without a password: connect as root, or run this command in a terminal to enter the password")
+		h.Close()
+		return holdfast.Errorf(holdfast.ErrForbidden, "the user cannot run sudo without a password (%s): connect as root, or run this command in a terminal to enter the password", h.stderr.String())
 	case state != "ok":
-		password, err := cfg.Password(h.Destination)
+		password, err := cfg.Password(ctx, h.Destination)
 		if err != nil {
 			return err
 		}
+		h.stderr.reset()
 		// printf is built into the shell. sudo remembers the authentication for the shell's other children.
 		if _, err := h.shell(`printf '%s\n' ` + quote(password) + ` | sudo -S -p '' -v || exit; echo ` + marker); err != nil {
 			return holdfast.Errorf(holdfast.ErrForbidden, "sudo failed: %s", h.stderr.String())
@@ -183,7 +192,7 @@ func (h *Host) reply() (string, error) {
 			return "", h.failure()
 		}
 		if _, text, ok := bytes.Cut(line, []byte(marker)); ok {
-			return string(bytes.TrimSpace(text)), nil
+			return printable(string(bytes.TrimSpace(text))), nil
 		}
 	}
 }
@@ -226,18 +235,63 @@ func Hostname(ctx context.Context, destination string, cfg Config) (string, erro
 // quote quotes a word for a POSIX shell.
 func quote(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
 
+// printable removes control characters other than newlines, so that a machine cannot control the
+// user's terminal.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\n' {
+			return -1
+		}
+		return r
+	}, text)
+}
+
 // tail keeps the end of what is written to it.
-type tail struct{ text []byte }
+type tail struct {
+	mu   sync.Mutex
+	text []byte
+	show io.Writer // also receives the text, if not nil
+}
 
 func (t *tail) Write(p []byte) (int, error) {
 	const keep = 2 << 10
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	t.text = append(t.text, p...)
 	t.text = t.text[max(0, len(t.text)-keep):]
+	if t.show != nil {
+		fmt.Fprint(t.show, printable(string(p)))
+	}
 	return len(p), nil
 }
 
+// showAfter copies the text, old and new, to w from delay on and until stop is called.
+func (t *tail) showAfter(delay time.Duration, w io.Writer) (stop func()) {
+	timer := time.AfterFunc(delay, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.show = w; w != nil {
+			fmt.Fprint(w, printable(string(t.text)))
+		}
+	})
+	return func() {
+		timer.Stop()
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.show, w = nil, nil
+	}
+}
+
+func (t *tail) reset() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text = nil
+}
+
 func (t *tail) String() string {
-	return strings.TrimSpace(strings.ReplaceAll(string(t.text), "\r", ""))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return strings.TrimSpace(printable(string(t.text)))
 }
 
 // Binary is a Linux executable to upload.

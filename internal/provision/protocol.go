@@ -134,6 +134,17 @@ func (h *Host) call(req request) (response, error) {
 	if err := json.Unmarshal([]byte(text), &resp); err != nil {
 		return response{}, fmt.Errorf("decode the machine's response: %w", err)
 	}
+	shown := []*string{&resp.Facts.Name, &resp.Facts.Version, &resp.Facts.Address, &resp.Facts.Cluster}
+	for i := range resp.Facts.Checks {
+		c := &resp.Facts.Checks[i]
+		shown = append(shown, &c.What, &c.Found, &c.Advice)
+	}
+	if resp.Error != nil {
+		shown = append(shown, &resp.Error.Text)
+	}
+	for _, text := range shown {
+		*text = printable(*text)
+	}
 	return resp, resp.Error.Err()
 }
 

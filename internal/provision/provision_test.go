@@ -61,14 +61,14 @@ func TestConnect(t *testing.T) {
 		{name: "no sudo", kind: holdfast.ErrForbidden, text: "sudo is not installed"},
 		{name: "no systemd", systemd: "no", kind: holdfast.ErrUnsupported, text: "does not run systemd"},
 		{name: "32 bits", scripts: map[string]string{"uname": `case $1 in -s) echo Linux;; *) echo armv7l;; esac`}, kind: holdfast.ErrUnsupported, text: "Linux on armv7l"},
-		{name: "ssh fails", scripts: map[string]string{"ssh": "echo 'No route to host' >&2; exit 255"}, kind: holdfast.ErrUnavailable, text: "No route to host"},
+		{name: "ssh fails", scripts: map[string]string{"ssh": "printf 'No route\\033 to host' >&2; exit 255"}, kind: holdfast.ErrUnavailable, text: "No route to host"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fakeRemote(t, tt.scripts)
 			t.Setenv("SYSTEMD", tt.systemd)
 			var cfg Config
 			if tt.password != "" {
-				cfg.Password = func(string) (string, error) { return tt.password, nil }
+				cfg.Password = func(context.Context, string) (string, error) { return tt.password, nil }
 			}
 			h, err := Connect(t.Context(), "host", cfg)
 			if !errors.Is(err, tt.kind) || err != nil && !strings.Contains(err.Error(), tt.text) {

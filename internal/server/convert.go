@@ -26,7 +26,7 @@ func safetyReport(r *safety.Report) api.SafetyReport {
 }
 
 func faultOutcome(o safety.Outcome) api.FaultOutcome {
-	return api.FaultOutcome{Fault: api.Fault(o.Fault), Safe: o.Safe, DataLoss: o.DataLoss, Outage: o.Outage, Lost: o.Lost, Until: o.Until, Remedy: o.Do}
+	return api.FaultOutcome{Fault: api.Fault(o.Fault), Safe: o.Safe, DataLoss: o.DataLoss, Outage: o.Outage, Lost: o.Lost, Until: o.Until, Remedy: o.Remedy}
 }
 
 func placementReport(r *plan.PlacementReport) api.PlacementReport {
@@ -39,14 +39,14 @@ func placementReport(r *plan.PlacementReport) api.PlacementReport {
 func slotPlacement(s plan.SlotPlacement) api.SlotPlacement {
 	return api.SlotPlacement{
 		Slot: s.Slot, Replica: s.Replica, Release: s.Release, Node: s.Node, State: s.State,
-		Placed: s.Placed, WaitReason: s.Waits, Nodes: convertAll(s.Nodes, nodeVerdict),
+		Placed: s.Placed, WaitReason: s.WaitReason, Nodes: convertAll(s.Nodes, nodeVerdict),
 	}
 }
 
 func nodeVerdict(v place.Verdict) api.NodeVerdict {
 	s := v.Score
-	return api.NodeVerdict{Node: v.Node, Refused: v.Refused, Waived: v.Despite, Summary: v.String(), Score: api.NodeScore{
-		Cooldown: s.Fell, MemoryPressure: s.Short, Failures: s.Failures, Own: s.Own, Load: s.Load, Replicas: s.Replicas,
+	return api.NodeVerdict{Node: v.Node, Refused: v.Refused, Waived: v.Waived, Summary: v.String(), Score: api.NodeScore{
+		Cooldown: s.Cooldown, MemoryPressure: s.MemoryPressure, Failures: s.Failures, Own: s.Own, Load: s.Load, Replicas: s.Replicas,
 		Domains: convertAll(s.Domains, func(c place.Count) api.DomainCount { return api.DomainCount(c) }),
 	}}
 }

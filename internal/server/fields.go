@@ -122,7 +122,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Signal]():        open("Kind Target URL Query"),
 	reflect.TypeFor[holdfast.ScaleSchedule](): open("Cron Timezone For Min Max"),
 	reflect.TypeFor[holdfast.Sessions]():      open("Mode Env Store MaxBytes MaxKeys MaxKey MaxValue InMemory StaleOK By TTL HandOver Resume"),
-	reflect.TypeFor[holdfast.SessionName]():   open("Cookie MadeHere Header Query Segment Claim Client Flow Token"),
+	reflect.TypeFor[holdfast.SessionName]():   open("Cookie Generate Header Query Segment Claim Client Flow Token"),
 	reflect.TypeFor[holdfast.DatagramToken](): open("At Bytes"),
 
 	reflect.TypeFor[holdfast.Route](): open(`Host PathPrefix Exact Regexp Methods Headers Query Port Strip Rewrite Redirect RequestHeaders

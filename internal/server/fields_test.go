@@ -24,7 +24,7 @@ func TestEveryFieldIsClassified(t *testing.T) {
 		case reflect.Struct:
 			for _, f := range wireFields(typ) {
 				if allowList[typ][f.Name] == nil {
-					t.Errorf("%s.%s is not in allowList (api/fields.go): decide whether users other than admins may set it", typ, f.Name)
+					t.Errorf("%s.%s is not in allowList (fields.go): decide whether users other than admins may set it", typ, f.Name)
 				}
 				visit(f.Type)
 			}

@@ -73,7 +73,7 @@ func (l workstation) run(line string, code int, texts ...string) string {
 
 // traces lists everything that an installation leaves on a server.
 func traces(n *netlab.Node) string {
-	return n.Output("sh", "-c", `find /usr/local/bin /etc/systemd/system /var/lib /run -mindepth 1 -maxdepth 1 -name '*holdfast*'
+	return n.Output("sh", "-c", `find /usr/local/bin /etc/systemd/system /var/lib /run -mindepth 1 -maxdepth 1 -name '*holdfast*' ! -name '*.lock'
 		getent group holdfast; pgrep -a holdfast; true`)
 }
 
@@ -127,7 +127,14 @@ func TestNodeAdd(t *testing.T) {
 	l.run("node add ada@n2", 4, "the cluster cannot connect to the machine")
 	unblock()
 	l.run("node add n1=ada@n2", 4, "another node is named n1")
+	// This join is refused after the agent has written to its directories. They are deleted unless they existed before.
+	l.run("node add ada@n2 -- --etcd http://127.0.0.1:1", 1, "without --etcd", "The installation was reverted")
 	untouched(n2, n3)
+	n3.Output("sh", "-c", "mkdir /var/lib/holdfast && echo precious >/var/lib/holdfast/file")
+	l.run("node add root@n3 -- --etcd http://127.0.0.1:1", 1, "without --etcd", "The installation was reverted")
+	if left := traces(n3) + n3.Output("cat", "/var/lib/holdfast/file"); left != "/var/lib/holdfast\nprecious\n" {
+		t.Fatalf("a reverted installation left this on n3:\n%s", left)
+	}
 
 	l.run("node add root@n1 ada@n2 third=root@n3 -- --label zone=a", 0, "already node n1", "joining as n2", "joining as third")
 	agents := n1.Output("pgrep", "-f", "^/usr/local/bin/holdfast agent") + n2.Output("pgrep", "-f", "^/usr/local/bin/holdfast agent")
@@ -141,6 +148,12 @@ func TestNodeAdd(t *testing.T) {
 	if public := n2.Output("sh", "-c", "cat /etc/systemd/system/holdfast.service; ps -ef; ls -A /usr/local/bin"); strings.Contains(public, "hfjoin-") || strings.Contains(public, ".holdfast-") {
 		t.Errorf("the join token or the upload is left where every user can see it:\n%s", public)
 	}
+
+	if mode := n2.Output("stat", "-c", "%a %U", "/etc/systemd/system/holdfast.service.token"); mode != "600 root\n" {
+		t.Errorf("the token file has mode and owner %s", mode)
+	}
+	// A second context for the same cluster. The user name is taken, and its certificate must stay valid.
+	l.run("--context second node add root@n2", 0, "Saved context second", "already node n2")
 
 	image, err := build.Build(t.Context(), holdfast.ImageSource{
 		Ref: "hello", Go: &holdfast.GoSource{Dir: repository(t), Package: "./examples/hello"},

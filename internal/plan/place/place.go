@@ -75,7 +75,7 @@ func Choose(nodes []Node, want Want) Choice {
 }
 
 func chosen(best Verdict, want Want) Choice {
-	if want.Pin != "" && len(best.Despite) == 0 {
+	if want.Pin != "" && len(best.Waived) == 0 {
 		return Choice{Node: best.Node, Reason: want.PinReason}
 	}
 	return Choice{Node: best.Node, Reason: best.String()}

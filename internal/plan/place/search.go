@@ -136,7 +136,7 @@ func (s *Search) Choose(want Want, freed []Freed) Choice {
 		return Choice{}
 	}
 	_, despite := refusals(best.node, &want)
-	return chosen(Verdict{Node: best.node.ID, Despite: despite, Score: s.score(best)}, want)
+	return chosen(Verdict{Node: best.node.ID, Waived: despite, Score: s.score(best)}, want)
 }
 
 // setApart returns copies of the nodes in freed with those resources released, and subtracts the
@@ -206,7 +206,7 @@ func (s *Search) pinned(want Want, apart map[string]*Node) Choice {
 		return Choice{}
 	}
 	_, despite := refusals(n, &want)
-	return chosen(Verdict{Node: n.ID, Despite: despite}, want)
+	return chosen(Verdict{Node: n.ID, Waived: despite}, want)
 }
 
 // candidate is a node with its complete sort key.
@@ -229,7 +229,7 @@ func (s *Search) candidate(n *Node) candidate {
 }
 
 func (s *Search) score(c candidate) Score {
-	out := Score{Fell: !c.node.Stable, Short: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
+	out := Score{Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
 	for i, label := range spreadOver(s.spec) {
 		out.Domains = append(out.Domains, Count{domain(c.node, label), c.counts[i]})
 	}

@@ -13,7 +13,7 @@ import (
 type Verdict struct {
 	Node    string   `json:"node"`              // ID
 	Refused []string `json:"refused,omitempty"` // all reasons why it cannot take the replica; empty if it can
-	Despite []string `json:"despite,omitempty"` // reasons that are waived because it is the only node
+	Waived  []string `json:"waived,omitempty"`  // reasons that are waived because it is the only node
 	Score   Score    `json:"score"`
 }
 
@@ -22,21 +22,21 @@ func (v Verdict) String() string {
 	if len(v.Refused) > 0 {
 		return "no: " + strings.Join(v.Refused, "; ")
 	}
-	if len(v.Despite) > 0 {
-		return "the only node, although it " + strings.Join(v.Despite, " and ")
+	if len(v.Waived) > 0 {
+		return "the only node, although it " + strings.Join(v.Waived, " and ")
 	}
 	return v.Score.String()
 }
 
 // Score ranks the nodes that fit. Fields are compared in order, and lower is better.
 type Score struct {
-	Fell     bool    `json:"fell,omitempty"`  // in a cooldown after flapping
-	Short    bool    `json:"short,omitempty"` // under memory pressure, regardless of reservations
-	Domains  []Count `json:"domains"`
-	Failures int     `json:"failures,omitempty"` // recent failures of the service
-	Own      int     `json:"own"`                // replicas of the service
-	Load     int     `json:"load"`               // the higher of CPU and memory allocation, in percent; limits count where there is no reservation
-	Replicas int     `json:"replicas"`           // of any service
+	Cooldown       bool    `json:"cooldown,omitempty"`       // in a cooldown after flapping
+	MemoryPressure bool    `json:"memoryPressure,omitempty"` // under memory pressure, regardless of reservations
+	Domains        []Count `json:"domains"`
+	Failures       int     `json:"failures,omitempty"` // recent failures of the service
+	Own            int     `json:"own"`                // replicas of the service
+	Load           int     `json:"load"`               // the higher of CPU and memory allocation, in percent; limits count where there is no reservation
+	Replicas       int     `json:"replicas"`           // of any service
 }
 
 // Count is how many replicas of the service are in one failure domain.
@@ -53,7 +53,7 @@ func Explain(nodes []Node, want Want) []Verdict {
 	for i := range nodes {
 		n := &nodes[i]
 		out[i] = Verdict{Node: n.ID, Score: score(n, want.Spec, counts)}
-		out[i].Refused, out[i].Despite = refusals(n, &want)
+		out[i].Refused, out[i].Waived = refusals(n, &want)
 	}
 	slices.SortFunc(out, func(a, b Verdict) int {
 		refused := cmp.Compare(min(len(a.Refused), 1), min(len(b.Refused), 1))
@@ -66,7 +66,7 @@ func Explain(nodes []Node, want Want) []Verdict {
 }
 
 func score(n *Node, spec *holdfast.Spec, counts map[string]int) Score {
-	s := Score{Fell: !n.Stable, Short: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
+	s := Score{Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
 	for _, label := range spreadOver(spec) {
 		d := domain(n, label)
 		s.Domains = append(s.Domains, Count{d, counts[d]})
@@ -89,7 +89,7 @@ func countDomains(nodes []Node, spread []string) map[string]int {
 func (s Score) compare(o Score) int {
 	domains := slices.CompareFunc(s.Domains, o.Domains, func(a, b Count) int { return cmp.Compare(a.Own, b.Own) })
 	return cmp.Or(
-		FalseFirst(s.Fell || s.Short, o.Fell || o.Short), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own), cmp.Compare(s.Load, o.Load),
+		FalseFirst(s.Cooldown || s.MemoryPressure, o.Cooldown || o.MemoryPressure), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own), cmp.Compare(s.Load, o.Load),
 		cmp.Compare(s.Replicas, o.Replicas),
 	)
 }
@@ -108,10 +108,10 @@ func FalseFirst(a, b bool) int {
 // String describes the score, most significant part first. It omits unnamed domains.
 func (s Score) String() string {
 	var b strings.Builder
-	if s.Fell {
+	if s.Cooldown {
 		b.WriteString("failed recently, ")
 	}
-	if s.Short {
+	if s.MemoryPressure {
 		b.WriteString("low on memory, ")
 	}
 	for _, d := range s.Domains {

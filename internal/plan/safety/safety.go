@@ -32,12 +32,12 @@ const (
 // Outcome is what a fault would do to a service.
 type Outcome struct {
 	Fault    Fault  `json:"fault"`
-	Safe     bool   `json:"safe"`         // neither DataLoss nor Outage
-	DataLoss bool   `json:"dataLoss"`     // state that was acknowledged to clients is lost
-	Outage   bool   `json:"outage"`       // requests at some running gateway fail until the fault is repaired
-	Lost     string `json:"lost"`         // description of what is lost, or "nothing"
-	Until    string `json:"until"`        // description of how long clients wait
-	Do       string `json:"do,omitempty"` // advice for making it safe
+	Safe     bool   `json:"safe"`             // neither DataLoss nor Outage
+	DataLoss bool   `json:"dataLoss"`         // state that was acknowledged to clients is lost
+	Outage   bool   `json:"outage"`           // requests at some running gateway fail until the fault is repaired
+	Lost     string `json:"lost"`             // description of what is lost, or "nothing"
+	Until    string `json:"until"`            // description of how long clients wait
+	Remedy   string `json:"remedy,omitempty"` // advice for making it safe
 }
 
 // Report holds the predicted outcome of each fault for one service.
@@ -87,11 +87,11 @@ func (o *Outcome) loses(what, advice string) {
 	if o.DataLoss {
 		what = o.Lost + "; " + what
 	}
-	o.DataLoss, o.Lost, o.Do = true, what, cmp.Or(o.Do, advice)
+	o.DataLoss, o.Lost, o.Remedy = true, what, cmp.Or(o.Remedy, advice)
 }
 
 func (o *Outcome) fails(until, advice string) {
-	o.Outage, o.Until, o.Do = true, until, cmp.Or(o.Do, advice)
+	o.Outage, o.Until, o.Remedy = true, until, cmp.Or(o.Remedy, advice)
 }
 
 const (
@@ -120,7 +120,7 @@ func (f *facts) lacksVolumes(o *Outcome) {
 	if len(f.missing) == 0 || spared && f.ready > f.intact {
 		return
 	}
-	o.Do = f.missing[0].remedy
+	o.Remedy = f.missing[0].remedy
 	for _, m := range f.missing {
 		o.loses(m.what, "")
 	}

@@ -79,7 +79,7 @@ func TestOutcomes(t *testing.T) {
 				if o.Fault != tt.fault {
 					continue
 				}
-				if text := o.Lost + "; " + o.Until + "; " + o.Do; o.Safe != tt.safe || !strings.Contains(text, tt.text) {
+				if text := o.Lost + "; " + o.Until + "; " + o.Remedy; o.Safe != tt.safe || !strings.Contains(text, tt.text) {
 					t.Errorf("safe %v, %s; want %v, %s", o.Safe, text, tt.safe, tt.text)
 				}
 				return
@@ -94,8 +94,8 @@ func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
 	for _, o := range safety.Of(snap, svc).Outcomes {
-		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Do, "bring back the nodes that are dead")) {
-			t.Errorf("safe %t, %s", o.Safe, o.Do)
+		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Remedy, "bring back the nodes that are dead")) {
+			t.Errorf("safe %t, %s", o.Safe, o.Remedy)
 		}
 	}
 }
@@ -191,7 +191,7 @@ func TestAMissingVolumeIsNotSafe(t *testing.T) {
 		if o := outcome(running, fault); o.DataLoss != ends || o.Outage != ends || strings.Contains(o.Lost, "volume data, which is missing on node a") != ends {
 			t.Errorf("while its replica still runs: %+v", o)
 		}
-		if o := outcome(waiting, fault); !o.DataLoss || !strings.Contains(o.Do, "volume recover data") || strings.Contains(o.Lost, "nothing") {
+		if o := outcome(waiting, fault); !o.DataLoss || !strings.Contains(o.Remedy, "volume recover data") || strings.Contains(o.Lost, "nothing") {
 			t.Errorf("while its replica waits: %+v", o)
 		}
 	}
