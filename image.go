@@ -1,7 +1,5 @@
 package holdfast
 
-import ()
-
 // ImageSource describes how to build an image that is not in a registry. Exactly one of the pointer
 // fields, or Tar, is set.
 type ImageSource struct {

@@ -65,7 +65,8 @@ func exitCode(err error) int {
 	if errors.Is(err, context.Canceled) {
 		return exitInterrupted
 	}
-	switch holdfast.KindOf(err) { //nolint:errorlint // KindOf returns the sentinel itself
+	//nolint:errorlint // KindOf returns the sentinel itself
+	switch holdfast.KindOf(err) {
 	case holdfast.ErrInvalid:
 		return exitUsage
 	case holdfast.ErrNotFound:

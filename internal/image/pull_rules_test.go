@@ -92,7 +92,7 @@ func TestPullErrors(t *testing.T) {
 		{"a:b:c", "parse image reference", holdfast.ErrInvalid},
 		{host + "/none:1", "NAME_UNKNOWN", holdfast.ErrNotFound},
 		{host + "/other:1", "image is for linux/s390x, this node is linux/", holdfast.ErrUnsupported},
-		{host + "/index:1", "(there is: linux/s390x, windows/amd64)", holdfast.ErrUnsupported},
+		{host + "/index:1", "(available: linux/s390x, windows/amd64)", holdfast.ErrUnsupported},
 		{"holdfast.local/app/web:1", "no registry has it", holdfast.ErrNotFound},
 		{"localhost:1/app", "connect to registry localhost:1", holdfast.ErrUnavailable},
 	}

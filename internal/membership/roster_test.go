@@ -121,7 +121,7 @@ func TestOnlyMembersReachRaft(t *testing.T) {
 	expect("running")
 	foreign, err := peers["unknown"].Request()
 	check(err)
-	if _, err := as(peers["worker"]).postToMember(ctx, renewPath, renewal{Request: foreign}); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := as(peers["worker"]).postToMember(ctx, renewPath, renewal{Request: foreign}); err == nil || !strings.Contains(err.Error(), "a key other than its own") {
 		t.Errorf("renewal for another key: %v", err)
 	}
 

@@ -67,7 +67,7 @@ func (a *arena) join(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
-	defer conn.CloseNow()
+	defer conn.CloseNow() //nolint:errcheck // the connection may be closed already
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	p := room.enter(id, name)

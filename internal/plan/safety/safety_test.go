@@ -70,7 +70,7 @@ func TestOutcomes(t *testing.T) {
 		{"the agent of one machine", holdfast.Stateful, data, 1, 1, 1, safety.AgentDown, true, "not at all"},
 		{"the agent of one of three, stateful", holdfast.Stateful, nil, 3, 3, 1, safety.AgentDown, false, "fenced after 1.5s"},
 		{"power", holdfast.Stateful, data, 3, 3, 1, safety.PowerCut, true, "nothing that is on disk"},
-		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, safety.PowerCut, false, "in memory"},
+		{"power, in memory", holdfast.Stateful, nil, 3, 3, 1, safety.PowerCut, false, "its in-memory state"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			snap := cluster(tt.kind, tt.mounts, tt.nodes, tt.members, tt.replicas)
