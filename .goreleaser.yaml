@@ -7,7 +7,6 @@ builds:
     env: [CGO_ENABLED=0]
     flags: [-trimpath]
     ldflags: ["{{ .Env.LDFLAGS }}"] # from the Makefile, so that every build is stamped alike
-    mod_timestamp: "{{ .CommitTimestamp }}"
     targets: [linux_amd64, linux_arm64, darwin_amd64, darwin_arm64, windows_amd64]
 
 archives:
@@ -50,7 +49,7 @@ checksum:
   name_template: checksums.txt
 
 snapshot:
-  version_template: "{{ incpatch .Version }}-dev.{{ .CommitTimestamp }}.{{ .ShortCommit }}"
+  version_template: "{{ incpatch .Version }}-dev.{{ .Env.REVISION }}"
 
 changelog:
   disable: true # CHANGELOG.md is written by hand

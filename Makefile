@@ -27,7 +27,8 @@ build: ## build the one binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/holdfast
 
 release: release-inputs ## build archives, .deb packages and checksums into dist/; PUBLISH=1 uploads a tagged commit's as a draft release
-	LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(if $(PUBLISH),,--snapshot)
+	LDFLAGS='$(LDFLAGS)' REVISION=$$(git rev-list --count HEAD).g$$(git rev-parse --short HEAD) \
+		goreleaser release --clean $(if $(PUBLISH),,--snapshot)
 
 release-inputs: build
 	@command -v goreleaser >/dev/null || { echo 'this target needs GoReleaser 2.11 or newer: https://goreleaser.com/install'; exit 1; }
