@@ -2,7 +2,7 @@
 // disk before it acknowledges them. It has no listener of its own: peer requests arrive through an
 // HTTP handler. Client uses an external etcd instead.
 //
-// May import store, the root package and libraries.
+// May import store, sys, the root package and libraries.
 package etcd
 
 import (
@@ -16,6 +16,8 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/config"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
@@ -25,6 +27,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // Config configures an embedded member.
@@ -180,12 +183,29 @@ func (e *Engine) ready(ctx context.Context) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	resp, err := e.client.Get(ctx, "\x00")
+	revision, err := readRevision(ctx, e.client)
 	if err != nil {
 		return fmt.Errorf("read revision: %w", err)
 	}
-	e.compacted.Store(max(0, resp.Header.Revision-compactEvery))
+	e.compacted.Store(max(0, revision-compactEvery))
 	return nil
+}
+
+// readRevision returns the current revision. It repeats a read that an election interrupts, which is
+// common while members restart.
+func readRevision(ctx context.Context, kv clientv3.KV) (int64, error) {
+	for {
+		resp, err := kv.Get(ctx, "\x00")
+		if err == nil {
+			return resp.Header.Revision, nil
+		}
+		if !errors.Is(err, rpctypes.ErrLeaderChanged) && !errors.Is(err, rpctypes.ErrNoLeader) && !errors.Is(err, rpctypes.ErrTimeout) {
+			return 0, err
+		}
+		if err := pause.For(ctx, 50*time.Millisecond); err != nil {
+			return 0, err
+		}
+	}
 }
 
 func serverConfig(cfg Config, log *zap.Logger) (config.ServerConfig, error) {
