@@ -81,6 +81,20 @@ func (d *disk) allocate() {
 	_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, d.ahead)
 }
 
+// keepSpareSegment preallocates the file that etcd prepares as its next WAL segment. etcd deletes
+// that file when it stops. At the next start it allocates the file again while it briefly frees the
+// unused end of the current segment. On a full disk the two compete, and the start can fail.
+func (d *disk) keepSpareSegment() {
+	dir := filepath.Join(d.dir, "etcd", "member", "wal")
+	_ = os.Remove(filepath.Join(dir, "1.tmp")) // left by a crash; etcd starts with 0.tmp
+	f, err := os.OpenFile(filepath.Join(dir, "0.tmp"), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return // the member is new
+	}
+	defer f.Close()
+	_ = unix.Fallocate(int(f.Fd()), 0, 0, segmentBytes)
+}
+
 // lockDir ensures that only one process runs a member in dir. etcd itself would block forever.
 func lockDir(dir string) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)

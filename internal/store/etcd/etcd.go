@@ -118,6 +118,7 @@ func start(ctx context.Context, cfg Config) (*Engine, error) {
 		unlock()
 		return nil, err
 	}
+	disk.keepSpareSegment()
 	fault := newFault(cfg.Log)
 	config, err := serverConfig(cfg, fault.logger())
 	if err != nil {
@@ -280,6 +281,7 @@ func (e *Engine) Close() error {
 		err = nil
 	}
 	e.server.HardStop()
+	e.disk.keepSpareSegment()
 	e.disk.unlock()
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -68,7 +69,7 @@ func TestFewLargeRevisionsAreCompacted(t *testing.T) {
 }
 
 func TestALeaderWithAFullDiskStepsDownAndRestarts(t *testing.T) {
-	a, b := newSeat(t, "a"), newSeat(t, "b")
+	a, b := newPeerPort(t, "a"), newPeerPort(t, "b")
 	a.dir = smallDisk(t, 96)
 	a.start(t, nil)
 	eventually(t, "add b", func() error { return a.engine.AddLearner(t.Context(), b.name, b.url) })
@@ -76,7 +77,7 @@ func TestALeaderWithAFullDiskStepsDownAndRestarts(t *testing.T) {
 	eventually(t, "promote b", func() error { return a.engine.Promote(t.Context(), b.engine.Self()) })
 	a.put(t, "k0")
 	filler := fill(t, a.dir)
-	a.put(t, "k1") // which a leader refuses
+	a.put(t, "k1") // a leader with a full disk refuses this, so a must step down
 	if err := putBytes(t, a.engine, "large", 1<<20); !errors.Is(err, holdfast.ErrUnavailable) {
 		t.Errorf("a large commit on a full disk: %v", err)
 	}
@@ -86,6 +87,9 @@ func TestALeaderWithAFullDiskStepsDownAndRestarts(t *testing.T) {
 	fill(t, a.dir) // what Close has freed
 	a.start(t, nil)
 	a.put(t, "k2")
+	if spare, err := os.Stat(filepath.Join(a.dir, "etcd", "member", "wal", "0.tmp")); err != nil || spare.Size() == 0 {
+		t.Errorf("etcd has no space for its next WAL segment: %v", err)
+	}
 	if err := os.Remove(filler); err != nil || b.count(t) != 3 {
 		t.Errorf("%d keys, %v", b.count(t), err)
 	}

@@ -21,7 +21,7 @@ type peerPort struct {
 	engine         *etcd.Engine
 }
 
-func newSeat(t *testing.T, name string) *peerPort {
+func newPeerPort(t *testing.T, name string) *peerPort {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -42,15 +42,15 @@ func newSeat(t *testing.T, name string) *peerPort {
 
 func (s *peerPort) start(t *testing.T, join map[string]string) {
 	t.Helper()
-	var err error
-	s.engine, err = etcd.Start(t.Context(), etcd.Config{
+	engine, err := etcd.Start(t.Context(), etcd.Config{
 		Dir: s.dir, Name: s.name, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Peers: &etcd.Peers{URL: s.url, Token: "test", Join: join, Serve: func(h http.Handler) { s.handler.Store(&h) }},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { s.engine.Close() })
+	s.engine = engine
+	t.Cleanup(func() { engine.Close() })
 }
 
 // eventually retries until the result is nil. etcd requires members to be healthy for some seconds
@@ -100,7 +100,7 @@ func leaderOf(seats []*peerPort) *peerPort {
 // Acknowledged writes survive growing from one member to three, losing the leader, and removing a
 // member.
 func TestOneBecomesThreeAndLosesItsLeader(t *testing.T) {
-	seats := []*peerPort{newSeat(t, "a"), newSeat(t, "b"), newSeat(t, "c")}
+	seats := []*peerPort{newPeerPort(t, "a"), newPeerPort(t, "b"), newPeerPort(t, "c")}
 	first := seats[0]
 	first.start(t, nil)
 	first.put(t, "k0")
