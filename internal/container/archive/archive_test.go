@@ -122,6 +122,7 @@ func TestPathsCannotEscapeRoot(t *testing.T) {
 		kind    error // nil means it unpacks inside the root
 	}{
 		{"dots", []tar.Header{reg("../../escaped")}, holdfast.ErrInvalid},
+		{"sibling of the same length", []tar.Header{reg("../abc")}, holdfast.ErrInvalid},
 		{"link, then through it", []tar.Header{{Name: "l", Typeflag: tar.TypeSymlink, Linkname: "/"}, reg("l/escaped")}, nil},
 		{"relative link, then through it", []tar.Header{{Name: "l", Typeflag: tar.TypeSymlink, Linkname: "../../../.."}, reg("l/escaped")}, nil},
 		{"hard link to outside", []tar.Header{{Name: "h", Typeflag: tar.TypeLink, Linkname: "../../../etc/passwd"}}, holdfast.ErrInvalid},

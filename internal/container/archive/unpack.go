@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -90,7 +91,7 @@ func (u *unpacker) entry(h *tar.Header) error {
 // inside returns the path in the container of a name in the tar.
 func (u *unpacker) inside(name string) (string, error) {
 	full := path.Join(u.dir, name)
-	if full != u.dir && u.dir != "/" && len(full) > len(u.dir) && full[:len(u.dir)+1] != u.dir+"/" || len(full) < len(u.dir) {
+	if full != u.dir && u.dir != "/" && !strings.HasPrefix(full, u.dir+"/") {
 		return "", holdfast.Errorf(holdfast.ErrInvalid, "path escapes %s", u.dir)
 	}
 	return full, nil
