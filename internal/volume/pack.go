@@ -104,6 +104,9 @@ func (p packer) add(path string) error {
 	if err := unix.Lstat(path, &st); err != nil {
 		return &fs.PathError{Op: "stat", Path: path, Err: err}
 	}
+	if st.Mode&unix.S_IFMT == unix.S_IFSOCK {
+		return nil // a socket is useless without its process
+	}
 	name, err := filepath.Rel(p.root, path)
 	if err != nil {
 		return err
@@ -146,8 +149,6 @@ func (p packer) addKind(path string, h *tar.Header, st *unix.Stat_t) (err error)
 		h.Typeflag = tar.TypeChar
 	case unix.S_IFBLK:
 		h.Typeflag = tar.TypeBlock
-	default:
-		return nil // a socket belongs to a process
 	}
 	h.Devmajor, h.Devminor = int64(unix.Major(st.Rdev)), int64(unix.Minor(st.Rdev))
 	if h.Typeflag == tar.TypeReg && p.base != "" {
