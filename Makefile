@@ -65,7 +65,8 @@ cluster-down: ## remove that cluster
 
 # Most of these tests wait, so more packages run at once than there are cores.
 test: ## run the fast tests: no root, no system packages
-	$(GO) test -short -shuffle=on -vet=off -p $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab|bench)')
+	$(GO) test -short -shuffle=on -vet=off -p $$(($$(getconf _NPROCESSORS_ONLN) * 2)) $$($(GO) list ./... | grep -vE '/test/(e2e|escape|netlab)')
+	$(GO) test -C examples -short -shuffle=on -vet=off ./...
 
 # Compiling starves the servers that tests run, so it comes first.
 test-e2e: setup-test build ## run the tests that need root or real servers, and the concurrent ones with the race detector
@@ -81,6 +82,7 @@ check: build lint ## lint, and check dead code and the version stamp
 lint: ## run gofmt, golangci-lint (which includes go vet) and actionlint
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run make fmt'; exit 1; }
 	$(TOOL) golangci-lint run
+	$(GO) vet -C examples ./...
 	$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
 fmt: ## format all code
@@ -113,7 +115,7 @@ overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no 
 test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot and purge; MACHINES=trixie for one
 	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES) -deb $$(ls $(CURDIR)/dist/*_amd64.deb)
 
-bench: build ## compare the hot paths with their peers; takes some minutes
+bench: setup-test build ## compare with Docker, nginx and Redis, and update docs/design/benchmarks.md; takes about ten minutes
 	./scripts/bench
 
 bench-%: build ## run one benchmark of test/bench/

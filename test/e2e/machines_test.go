@@ -95,7 +95,7 @@ func (s stock) copyTo(path, file string) {
 
 func (s stock) install() {
 	image, err := build.Build(s.t.Context(), holdfast.ImageSource{
-		Ref: "hello", Go: &holdfast.GoSource{Dir: repository(s.t), Package: "./examples/hello"},
+		Ref: "hello", Go: &holdfast.GoSource{Dir: filepath.Join(repository(s.t), "examples"), Package: "./hello"},
 	}, build.Options{CacheDir: s.t.TempDir()})
 	if err != nil {
 		s.t.Fatal(err)

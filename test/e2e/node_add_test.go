@@ -156,7 +156,7 @@ func TestNodeAdd(t *testing.T) {
 	l.run("--context second node add root@n2", 0, "Saved context second", "already node n2")
 
 	image, err := build.Build(t.Context(), holdfast.ImageSource{
-		Ref: "hello", Go: &holdfast.GoSource{Dir: repository(t), Package: "./examples/hello"},
+		Ref: "hello", Go: &holdfast.GoSource{Dir: filepath.Join(repository(t), "examples"), Package: "./hello"},
 	}, build.Options{CacheDir: t.TempDir()})
 	if err != nil {
 		t.Fatal(err)

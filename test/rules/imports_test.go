@@ -28,7 +28,7 @@ var layers = []layer{
 	{"node management", []string{"internal/node"}},
 	{"wiring", []string{"internal/daemon"}},
 	{"command line", []string{"internal/cli"}},
-	{"programs and test harnesses", []string{"cmd", "examples", "test"}},
+	{"programs and test harnesses", []string{"cmd", "test"}},
 }
 
 type layer struct {

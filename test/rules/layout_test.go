@@ -11,7 +11,7 @@ import (
 func TestOnlyTheDomainTypesAndTheClientArePublic(t *testing.T) {
 	for _, p := range packages(t) {
 		top, _, _ := strings.Cut(component(p.ImportPath), "/")
-		private := slices.Contains([]string{"internal", "cmd", "examples", "test"}, top)
+		private := slices.Contains([]string{"internal", "cmd", "test"}, top)
 		if !private && p.ImportPath != module && p.ImportPath != module+"/api" {
 			t.Errorf("%s is public: move it under internal", p.ImportPath)
 		}
