@@ -98,7 +98,7 @@ soak: ## half an hour of rollouts, crashes and misbehaving clients at the gatewa
 starts: setup-test build ## start ordinary apps 20 times, each time from nothing: all must work the first time
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAnOrdinaryAppWorksTheFirstTime -starts 20
 
-faults: build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
+faults: setup-test build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store

@@ -24,8 +24,8 @@ import (
 )
 
 var (
-	chaosCount = flag.Int("chaos", 6, "how many faults TestAClusterSurvivesChaos makes; with more than 20 the arcade is there, too, and members and disks are hit; `make chaos` makes 100")
-	chaosSeed  = flag.Uint64("chaosseed", 1, "what they are drawn from")
+	chaosCount = flag.Int("chaos", 0, "number of faults in TestAClusterSurvivesChaos; above 20, it also runs PostgreSQL and hits members and disks")
+	chaosSeed  = flag.Uint64("chaosseed", 1, "seed of the random faults")
 	chaosOnly  = flag.String("chaosonly", "", "make only these faults, in order: any of demote,shrink,remove,replace,wipe,corrupt,full,recover")
 )
 
@@ -67,6 +67,9 @@ var chaosReplicas = map[string]int{"web": 6, "sole": 1, "room": 2}
 // acknowledged write to the cluster state is lost. The cluster recovers soon after each fault, and
 // the recovery times are logged.
 func TestAClusterSurvivesChaos(t *testing.T) {
+	if *chaosCount == 0 && *chaosOnly == "" {
+		t.Skip("a long fault run: make chaos")
+	}
 	s, whole := netlab.Cluster(t, 3), *chaosCount > 20
 	if whole || *chaosOnly != "" {
 		for _, n := range s.Nodes {

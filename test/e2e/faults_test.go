@@ -24,8 +24,8 @@ import (
 )
 
 var (
-	faultCount = flag.Int("faults", 5, "how many faults TestNoSessionIsLostUnderFaults makes; `make faults` makes 30")
-	faultSeed  = flag.Uint64("faultseed", 1, "what they are drawn from")
+	faultCount = flag.Int("faults", 0, "number of faults in TestNoSessionIsLostUnderFaults")
+	faultSeed  = flag.Uint64("faultseed", 1, "seed of the random faults")
 )
 
 // storeFaults lists the faults injected into nodes that store sessions.
@@ -49,6 +49,9 @@ const (
 // faults hit one at a time. The history must be linearizable: no acknowledged write is lost or
 // applied twice, and all sessions survive. Owned sessions keep counting.
 func TestNoSessionIsLostUnderFaults(t *testing.T) {
+	if *faultCount == 0 {
+		t.Skip("a long fault run: make faults")
+	}
 	s := netlab.Cluster(t, 3)
 	for _, n := range s.Nodes {
 		n.LimitDisk("640m")
