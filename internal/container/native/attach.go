@@ -6,10 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/stdio"
@@ -30,7 +27,7 @@ func (r *Runtime) Attach(ctx context.Context, id string) (container.Exec, error)
 		files.Close()
 		return nil, fmt.Errorf("attach to container %s: %w", id, err)
 	}
-	return stdio.NewExec(files, &attached{r: r, c: c}), nil
+	return stdio.NewExec(files, &attached{r: r, c: c, files: files}), nil
 }
 
 func (s *streams) attach() (files stdio.Files, err error) {
@@ -42,38 +39,20 @@ func (s *streams) attach() (files stdio.Files, err error) {
 			return files, err
 		}
 	}
-	if files.Terminal, err = dupFile(s.tty); err != nil {
+	if files.Terminal, err = stdio.Dup(s.tty); err != nil {
 		return files, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	files.Stdin, err = dupFile(s.stdin)
+	files.Stdin, err = stdio.Dup(s.stdin)
 	return files, err
-}
-
-// dupFile duplicates f. It returns nil if f is nil.
-func dupFile(f *os.File) (*os.File, error) {
-	if f == nil {
-		return nil, nil
-	}
-	raw, err := f.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-	fd := -1
-	if cerr := raw.Control(func(p uintptr) { fd, err = unix.FcntlInt(p, unix.F_DUPFD_CLOEXEC, 0) }); cerr != nil {
-		return nil, cerr
-	}
-	if err != nil {
-		return nil, fmt.Errorf("copy descriptor: %w", err)
-	}
-	return os.NewFile(uintptr(fd), f.Name()), nil
 }
 
 // attached is a connection to a container's main process.
 type attached struct {
-	r *Runtime
-	c *ctr
+	r     *Runtime
+	c     *ctr
+	files stdio.Files
 }
 
 // Signal implements stdio.Control.
@@ -95,4 +74,10 @@ func (a *attached) CloseStdin() error {
 }
 
 // Close implements stdio.Control.
-func (a *attached) Close() error { return nil }
+func (a *attached) Close() error {
+	a.c.io.out.Detach(a.files.Stdout)
+	if a.c.io.err != nil {
+		a.c.io.err.Detach(a.files.Stderr)
+	}
+	return nil
+}

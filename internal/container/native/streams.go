@@ -138,7 +138,7 @@ func (s *streams) terminalOutput() (*stdio.Stream, error) {
 	if s.tty == nil {
 		return nil, errors.New("the terminal is lost")
 	}
-	f, err := dupFile(s.tty)
+	f, err := stdio.Dup(s.tty)
 	if err != nil {
 		return nil, err
 	}

@@ -29,6 +29,27 @@ func (f Files) Close() {
 	}
 }
 
+// Dup duplicates f. It returns nil if f is nil.
+func Dup(f *os.File) (*os.File, error) {
+	if f == nil {
+		return nil, nil
+	}
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var dup uintptr
+	var errno syscall.Errno
+	err = raw.Control(func(fd uintptr) { dup, _, errno = syscall.Syscall(syscall.SYS_FCNTL, fd, syscall.F_DUPFD_CLOEXEC, 0) })
+	if err != nil {
+		return nil, err
+	}
+	if errno != 0 {
+		return nil, fmt.Errorf("duplicate descriptor: %w", errno)
+	}
+	return os.NewFile(dup, f.Name()), nil
+}
+
 // Control controls the process behind a Files.
 type Control interface {
 	Signal(sig syscall.Signal) error

@@ -3,9 +3,11 @@ package stdio
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/holdfast/holdfast/internal/container"
@@ -110,16 +112,31 @@ func (l *Log) appendLocked(data []byte) error {
 }
 
 func (l *Log) openLocked() error {
-	f, err := os.OpenFile(l.opt.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o640)
+	f, err := os.OpenFile(l.opt.Path, os.O_RDWR|os.O_CREATE|os.O_APPEND|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
 	}
-	info, err := f.Stat()
+	size, err := endTornLine(f)
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	l.file, l.size = f, info.Size()
+	l.file, l.size = f, size
 	return nil
+}
+
+// endTornLine terminates a line left incomplete by a crash, so that readers skip only that line. It
+// returns the file size.
+func endTornLine(f *os.File) (int64, error) {
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil || size == 0 {
+		return size, err
+	}
+	last := make([]byte, 1)
+	if _, err := f.ReadAt(last, size-1); err != nil || last[0] == '\n' {
+		return size, err
+	}
+	_, err = f.Write([]byte("\n"))
+	return size + 1, err
 }
 
 // rotateLocked renames Path to Path.1, Path.1 to Path.2 and so on, and opens a new file. It keeps
@@ -132,12 +149,10 @@ func (l *Log) rotateLocked() error {
 		return fmt.Sprintf("%s.%d", l.opt.Path, i)
 	}
 	last := max(l.opt.MaxFiles, 1) - 1
-	if last == 0 {
-		if err := l.file.Truncate(0); err != nil {
+	if last == 0 { // a follower would not notice truncation
+		if err := os.Remove(l.opt.Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		l.size = 0
-		return nil
 	}
 	for i := last; i > 0; i-- {
 		if err := os.Rename(name(i-1), name(i)); err != nil && !errors.Is(err, fs.ErrNotExist) {

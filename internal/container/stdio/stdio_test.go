@@ -51,12 +51,14 @@ func FuzzSplit(f *testing.F) {
 	f.Add([]byte("one\ntwo\nthree"), uint16(3))
 	f.Add([]byte(strings.Repeat("é", MaxLine)+"\nend\n"), uint16(1000))
 	f.Add([]byte("\n\n"), uint16(1))
+	f.Add([]byte("one\ntwo"), uint16(2))
+	f.Add(bytes.Repeat([]byte("x"), 40_000), uint16(6999))
 	f.Fuzz(func(t *testing.T, data []byte, piece uint16) {
 		s := NewStream("stdout", nil, NewLog(container.Log{}, at))
 		var all []byte
 		take := func(list []entry) {
 			for _, e := range list {
-				if len(e.text) > MaxLine {
+				if len(e.text) > MaxLine || bytes.IndexByte(e.text, '\n') >= 0 {
 					t.Fatalf("entry of %d bytes", len(e.text))
 				}
 				all = append(all, e.text...)
@@ -272,5 +274,101 @@ func TestExec(t *testing.T) {
 	}
 	if c.stdinClosed != 1 || c.closed != 1 {
 		t.Errorf("%+v", c)
+	}
+}
+
+// TestTapsAreReleased checks that the stream closes its end of a client's pipe: on Detach, or on
+// the next output if the client only closed the pipe.
+func TestTapsAreReleased(t *testing.T) {
+	s := NewStream("stdout", nil, NewLog(container.Log{}, at))
+	for name, release := range map[string]func(*os.File){
+		"output": func(*os.File) { s.take([]byte("x")) },
+		"detach": s.Detach,
+	} {
+		tap, err := s.Attach()
+		if err != nil {
+			t.Fatal(err)
+		}
+		tap.Close()
+		if release(tap); len(s.taps) != 0 {
+			t.Errorf("%s: the pipe is still open", name)
+		}
+	}
+}
+
+// TestStopBusyStream checks that Stop does not wait for the container to pause its output.
+func TestStopBusyStream(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	refill := func() time.Time { // called for each log write, so the pipe is never empty
+		io.WriteString(w, "more\n")
+		return at()
+	}
+	l, _ := newLog(t, container.Log{MaxBytes: 1 << 20})
+	l.now = refill
+	s := NewStream("stdout", r, l)
+	tap, err := s.Attach()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tap.Close()
+	refill()
+	go s.Run()
+	if _, err := tap.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	go s.Stop()
+	select {
+	case <-s.Done():
+	case <-time.After(10 * time.Second):
+		t.Fatal("the stream is still running")
+	}
+}
+
+func TestLogEndsTornLine(t *testing.T) {
+	l, path := newLog(t, container.Log{})
+	const torn = `{"t":"20`
+	if err := os.WriteFile(path, []byte(torn), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want := []byte(torn + "\n")
+	for range 2 { // the second open finds a complete line
+		l.write("stdout", []entry{{text: []byte("a")}})
+		l.Close()
+		want = appendEntry(want, at(), "stdout", false, []byte("a"))
+	}
+	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%q, %v", got, err)
+	}
+}
+
+func TestLogRefusesSymlink(t *testing.T) {
+	l, path := newLog(t, container.Log{})
+	if err := os.Symlink(path+".target", path); err != nil {
+		t.Fatal(err)
+	}
+	l.write("stdout", []entry{{text: []byte("a")}})
+	if n, err := l.Lost(); n != 1 || !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("lost %d, %v", n, err)
+	}
+}
+
+// A follower detects rotation by the file's identity, so a log of one file must be replaced, not
+// truncated.
+func TestRotationReplacesOnlyFile(t *testing.T) {
+	l, path := newLog(t, container.Log{MaxBytes: 1, MaxFiles: 1})
+	l.write("stdout", []entry{{text: []byte("a")}})
+	follower, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer follower.Close()
+	l.write("stdout", []entry{{text: []byte("b")}})
+	before, _ := follower.Stat()
+	if after, err := os.Stat(path); err != nil || os.SameFile(before, after) {
+		t.Errorf("the file was not replaced: %v", err)
 	}
 }

@@ -17,7 +17,7 @@ type Stream struct {
 	done chan struct{}
 
 	mu    sync.Mutex
-	taps  map[*os.File]struct{}
+	taps  map[*os.File]*os.File // pipes of attached clients: the write end for each read end
 	ended bool
 
 	rest []byte // incomplete last line
@@ -32,7 +32,7 @@ var buffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }
 // NewStream returns a stream that reads src, a pipe, FIFO or terminal in non-blocking mode. Call
 // Run to start it.
 func NewStream(name string, src *os.File, log *Log) *Stream {
-	return &Stream{name: name, src: src, log: log, done: make(chan struct{}), taps: map[*os.File]struct{}{}}
+	return &Stream{name: name, src: src, log: log, done: make(chan struct{}), taps: map[*os.File]*os.File{}}
 }
 
 // Run copies output until EOF, then closes src and the pipes of attached clients.
@@ -46,7 +46,15 @@ func (s *Stream) Run() {
 	if err != nil {
 		return
 	}
-	_ = raw.Read(func(fd uintptr) bool { return s.drain(int(fd)) }) // closing src interrupts this
+	// Stop takes effect only between calls of raw.Read, so each call reads once.
+	var readErr error
+	read := func(fd uintptr) bool {
+		readErr = s.read(int(fd))
+		return !errors.Is(readErr, syscall.EAGAIN)
+	}
+	for err == nil && (readErr == nil || errors.Is(readErr, syscall.EINTR)) {
+		err = raw.Read(read)
+	}
 }
 
 // Done returns a channel that is closed when Run returns.
@@ -59,28 +67,27 @@ func (s *Stream) Stop() {
 	}
 }
 
-// drain reads the available data and reports whether the stream has ended.
-func (s *Stream) drain(fd int) bool {
+// read copies one buffer of output. At the end it returns io.EOF, or EIO for a terminal.
+func (s *Stream) read(fd int) error {
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
-	for {
-		n, err := syscall.Read(fd, *buf)
-		switch {
-		case err == syscall.EINTR:
-			continue
-		case err == syscall.EAGAIN:
-			return false
-		case err != nil || n <= 0: // EIO means the terminal's other end is closed
-			return true
-		}
-		s.take((*buf)[:n])
+	n, err := syscall.Read(fd, *buf)
+	if err != nil {
+		return err
 	}
+	if n == 0 {
+		return io.EOF
+	}
+	s.take((*buf)[:n])
+	return nil
 }
 
 func (s *Stream) take(data []byte) {
 	s.mu.Lock()
-	for tap := range s.taps {
-		s.sendLocked(tap, data)
+	for r, w := range s.taps {
+		if err := send(w, data); err != nil {
+			s.detachLocked(r)
+		}
 	}
 	s.mu.Unlock()
 	s.log.write(s.name, s.split(data))
@@ -120,14 +127,13 @@ func (s *Stream) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ended = true
-	for tap := range s.taps {
-		tap.Close()
+	for r := range s.taps {
+		s.detachLocked(r)
 	}
-	s.taps = nil
 }
 
 // Attach returns a pipe that delivers new output. A slow reader misses output; the container never
-// waits for it. Close the pipe to detach.
+// waits for it. The caller must close the pipe.
 func (s *Stream) Attach() (*os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -139,20 +145,35 @@ func (s *Stream) Attach() (*os.File, error) {
 		w.Close()
 		return r, nil
 	}
-	s.taps[w] = struct{}{}
+	s.taps[r] = w
 	return r, nil
 }
 
-// sendLocked writes as much of data to tap as fits without blocking.
-func (s *Stream) sendLocked(tap *os.File, data []byte) {
-	raw, err := tap.SyscallConn()
-	if err == nil {
-		err = raw.Control(func(fd uintptr) { err = writeSome(int(fd), data) })
+// Detach ends delivery to a pipe that Attach returned. Without it, the stream notices a closed pipe
+// only on the next output.
+func (s *Stream) Detach(r *os.File) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.detachLocked(r)
+}
+
+func (s *Stream) detachLocked(r *os.File) {
+	if w := s.taps[r]; w != nil {
+		w.Close()
+		delete(s.taps, r)
 	}
-	if err != nil && !errors.Is(err, io.ErrShortWrite) {
-		delete(s.taps, tap)
-		tap.Close()
+}
+
+// send writes as much of data to w as fits without blocking, and drops the rest.
+func send(w *os.File, data []byte) error {
+	raw, err := w.SyscallConn()
+	if err != nil {
+		return err
 	}
+	if cerr := raw.Control(func(fd uintptr) { err = writeSome(int(fd), data) }); cerr != nil {
+		return cerr
+	}
+	return err
 }
 
 func writeSome(fd int, data []byte) error {
@@ -161,7 +182,7 @@ func writeSome(fd int, data []byte) error {
 		switch {
 		case err == syscall.EINTR:
 		case err == syscall.EAGAIN:
-			return io.ErrShortWrite
+			return nil
 		case err != nil:
 			return err
 		default:
