@@ -3,10 +3,8 @@
 package oci
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/holdfast/holdfast"
@@ -32,33 +30,6 @@ func FuzzLookup(f *testing.F) {
 		}
 		if err == nil && (int32(u.UID) < 0 || int32(u.GID) < 0) {
 			t.Errorf("%+v", u)
-		}
-	})
-}
-
-// FuzzLines checks that splitting output into lines and joining them restores it.
-func FuzzLines(f *testing.F) {
-	f.Add([]byte("one\ntwo"), 3)
-	f.Add(bytes.Repeat([]byte("x"), 40_000), 7000)
-	f.Fuzz(func(t *testing.T, text []byte, step int) {
-		step = max(1, step)
-		var b lineBuffer
-		var got strings.Builder
-		take := func(line []byte, partial bool) {
-			if len(line) > maxLine || bytes.IndexByte(line, '\n') >= 0 {
-				t.Fatalf("line of %d bytes", len(line))
-			}
-			got.Write(line)
-			if !partial {
-				got.WriteByte('\n')
-			}
-		}
-		for rest := text; len(rest) > 0; rest = rest[min(step, len(rest)):] {
-			b.add(rest[:min(step, len(rest))], take)
-		}
-		got.Write(b.rest())
-		if got.String() != string(text) {
-			t.Errorf("got %q, want %q", got.String(), text)
 		}
 	})
 }

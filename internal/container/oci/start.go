@@ -195,11 +195,6 @@ func (r *Runtime) openStdin(b *box) (theirs *os.File, err error) {
 }
 
 func (r *Runtime) createTerminal(ctx context.Context, b *box, c command) error {
-	out, err := r.openOutput(b)
-	if err != nil {
-		return err
-	}
-	b.out = out
 	console, err := r.listenConsole()
 	if err != nil {
 		return err
@@ -212,8 +207,8 @@ func (r *Runtime) createTerminal(ctx context.Context, b *box, c command) error {
 	if b.master, err = console.accept(); err != nil {
 		return err
 	}
-	out.read(b.master, streamNames[0])
-	return nil
+	b.out, err = r.openOutput(b)
+	return err
 }
 
 func readPIDFile(file string) (int, pidfd.Stat, error) {
