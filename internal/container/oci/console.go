@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/fdpass"
 )
 
 // console is the socket on which the OCI runtime passes a terminal's master.
@@ -49,23 +51,15 @@ func (c *console) accept() (*os.File, error) {
 		return nil, fmt.Errorf("receive terminal: %w", err)
 	}
 	defer conn.Close()
-	data, oob := make([]byte, 4096), make([]byte, unix.CmsgSpace(4))
-	_, n, _, _, err := conn.ReadMsgUnix(data, oob)
+	_, fds, err := fdpass.Receive(conn, make([]byte, 4096), 1)
 	if err != nil {
 		return nil, fmt.Errorf("receive terminal: %w", err)
 	}
-	messages, err := unix.ParseSocketControlMessage(oob[:n])
-	if err != nil || len(messages) != 1 {
-		return nil, fmt.Errorf("receive terminal: %d control messages: %w", len(messages), err)
-	}
-	fds, err := unix.ParseUnixRights(&messages[0])
-	if err != nil || len(fds) != 1 {
-		return nil, fmt.Errorf("receive terminal: %d files: %w", len(fds), err)
-	}
-	unix.CloseOnExec(fds[0])
-	if err := unix.SetNonblock(fds[0], true); err != nil {
-		unix.Close(fds[0])
-		return nil, fmt.Errorf("receive terminal: %w", err)
+	if len(fds) != 1 {
+		for _, fd := range fds {
+			unix.Close(fd)
+		}
+		return nil, fmt.Errorf("receive terminal: got %d descriptors", len(fds))
 	}
 	return os.NewFile(uintptr(fds[0]), "terminal"), nil
 }

@@ -11,7 +11,7 @@
 // Standard input and terminals do not survive a restart. With crun, a program that Exec starts in a
 // terminal may see a zero size at first and get SIGWINCH shortly afterwards.
 //
-// May import only the root package, container and its sub-packages, sys/durable, sys/pidfd and
+// May import only the root package, container and its sub-packages, sys/{durable,fdpass,pidfd} and
 // libraries.
 package oci
 

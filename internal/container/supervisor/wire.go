@@ -5,7 +5,6 @@ package supervisor
 import (
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -13,6 +12,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/fdpass"
 )
 
 // maxFrame is the maximum frame size, ample for any spec.
@@ -81,19 +82,12 @@ func (w *wire) read(v any) ([]*os.File, error) {
 
 func (w *wire) readHeader() (length uint32, files []*os.File, err error) {
 	header := make([]byte, 4)
-	oob := make([]byte, unix.CmsgSpace(4*maxFiles))
-	n, oobn, flags, _, err := w.conn.ReadMsgUnix(header, oob)
+	n, fds, err := fdpass.Receive(w.conn, header, maxFiles)
 	if err != nil {
 		return 0, nil, err
 	}
-	if n == 0 {
-		return 0, nil, io.EOF
-	}
-	if files, err = parseFiles(oob[:oobn]); err != nil {
-		return 0, nil, err
-	}
-	if flags&unix.MSG_CTRUNC != 0 {
-		return 0, files, errors.New("too many descriptors")
+	for _, fd := range fds {
+		files = append(files, os.NewFile(uintptr(fd), "stream"))
 	}
 	if _, err := io.ReadFull(w.conn, header[n:]); err != nil {
 		return 0, files, fmt.Errorf("read frame: %w", err)
@@ -113,28 +107,6 @@ func (w *wire) readBody(length uint32, v any) error {
 		return fmt.Errorf("decode message: %w", err)
 	}
 	return nil
-}
-
-func parseFiles(oob []byte) (files []*os.File, err error) {
-	messages, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return nil, fmt.Errorf("parse descriptors: %w", err)
-	}
-	for _, m := range messages {
-		fds, err := unix.ParseUnixRights(&m)
-		if err != nil {
-			continue // credentials or the like
-		}
-		for _, fd := range fds {
-			unix.CloseOnExec(fd)
-			if err := unix.SetNonblock(fd, true); err != nil { // for Go's poller
-				unix.Close(fd)
-				continue
-			}
-			files = append(files, os.NewFile(uintptr(fd), "stream"))
-		}
-	}
-	return files, nil
 }
 
 func closeFiles(files []*os.File) {

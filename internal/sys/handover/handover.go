@@ -8,7 +8,7 @@
 //	new: Ready
 //	old: Client, Relay, Flow, Flows and Counts messages, then closes
 //
-// May import only the standard library and golang.org/x/sys.
+// May import only sys/fdpass, the standard library and golang.org/x/sys.
 package handover
 
 import (
@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/fdpass"
 )
 
 // Kind of a Message.
@@ -123,45 +125,15 @@ func (c *Conn) Send(m Message, files ...int) error {
 // Receive returns the next message and its files, which the caller must close. An error means that
 // the peer disconnected or does not speak this protocol.
 func (c *Conn) Receive() (m Message, files []int, err error) {
-	rights := make([]byte, unix.CmsgSpace(4*maxFiles))
-	n, rn, flags, _, err := c.conn.ReadMsgUnix(c.buf, rights)
+	n, files, err := fdpass.Receive(c.conn, c.buf, maxFiles)
 	if err != nil {
 		return m, nil, fmt.Errorf("receive: %w", err)
 	}
-	if files, err = filesOf(rights[:rn]); err == nil && flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 {
-		err = errors.New("receive: message too long")
-	}
-	if err == nil && n == 0 {
-		err = errors.New("receive: the peer closed the connection")
-	}
-	if err == nil {
-		err = json.Unmarshal(c.buf[:n], &m)
-	}
-	if err != nil {
+	if err := json.Unmarshal(c.buf[:n], &m); err != nil {
 		CloseAll(files)
 		return m, nil, err
 	}
 	return m, files, nil
-}
-
-func filesOf(rights []byte) ([]int, error) {
-	messages, err := unix.ParseSocketControlMessage(rights)
-	if err != nil {
-		return nil, fmt.Errorf("parse control message: %w", err)
-	}
-	var all []int
-	for i := range messages {
-		files, err := unix.ParseUnixRights(&messages[i])
-		if err != nil {
-			return all, fmt.Errorf("parse files: %w", err)
-		}
-		all = append(all, files...)
-	}
-	for _, fd := range all {
-		unix.CloseOnExec(fd)
-		_ = unix.SetNonblock(fd, true)
-	}
-	return all, nil
 }
 
 // CloseAll closes files.
