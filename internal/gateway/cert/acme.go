@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -14,7 +13,8 @@ import (
 
 	"github.com/caddyserver/certmagic"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
+
+	"github.com/holdfast/holdfast/internal/sys/zaplog"
 )
 
 // acmeProtocol is the ALPN protocol of TLS-ALPN-01 challenges (RFC 8737).
@@ -69,7 +69,7 @@ func (a *acme) manage(hosts []string) {
 func (a *acme) newClient() *client {
 	c := &client{}
 	c.ctx, c.end = context.WithCancel(context.Background())
-	log := zap.New(zapSlog{a.cfg.Log, nil})
+	log := zap.New(zaplog.NewCore(a.cfg.Log, "certificates: "))
 	c.cache = certmagic.NewCache(certmagic.CacheOptions{
 		GetConfigForCert:   func(certmagic.Certificate) (*certmagic.Config, error) { return c.magic, nil },
 		RenewCheckInterval: a.cfg.check, Logger: log,
@@ -120,41 +120,3 @@ func (a *acme) close() {
 		c.cache.Stop()
 	}
 }
-
-// zapSlog forwards certmagic's warnings and errors to slog.
-type zapSlog struct {
-	log    *slog.Logger
-	fields []zapcore.Field
-}
-
-func (z zapSlog) Enabled(level zapcore.Level) bool { return level >= zapcore.WarnLevel }
-
-func (z zapSlog) With(fields []zapcore.Field) zapcore.Core {
-	return zapSlog{z.log, slices.Concat(z.fields, fields)}
-}
-
-func (z zapSlog) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if z.Enabled(e.Level) {
-		return checked.AddCore(e, z)
-	}
-	return checked
-}
-
-func (z zapSlog) Write(e zapcore.Entry, fields []zapcore.Field) error {
-	enc := zapcore.NewMapObjectEncoder()
-	for _, field := range slices.Concat(z.fields, fields) {
-		field.AddTo(enc)
-	}
-	var attrs []slog.Attr
-	for key, value := range enc.Fields {
-		attrs = append(attrs, slog.Any(key, value))
-	}
-	level := slog.LevelWarn
-	if e.Level > zapcore.WarnLevel {
-		level = slog.LevelError
-	}
-	z.log.LogAttrs(context.Background(), level, "certificates: "+e.Message, attrs...)
-	return nil
-}
-
-func (z zapSlog) Sync() error { return nil }

@@ -7,7 +7,7 @@
 //	                     └── acme: certmagic obtains and renews certificates
 //	                           └── certStore: keys, accounts and certificates, encrypted in the store
 //
-// May import holdfast (the root), store and libraries.
+// May import holdfast (the root), store, sys/zaplog and libraries.
 package cert
 
 import (

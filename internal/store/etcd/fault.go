@@ -1,7 +1,6 @@
 package etcd
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"runtime"
@@ -12,6 +11,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/zaplog"
 )
 
 // fault intercepts the errors on which etcd would exit the process. The goroutine that hits one
@@ -41,7 +41,8 @@ func (f *fault) err() error {
 // Each message is limited to two per minute, because etcd reports an unreachable member ten times
 // per second.
 func (f *fault) logger() *zap.Logger {
-	return zap.New(zapcore.NewSamplerWithOptions(&core{log: f.log}, time.Minute, 2, 0), zap.WithFatalHook(f), zap.WithPanicHook(f))
+	core := zaplog.NewCore(f.log, "etcd: ", expected...)
+	return zap.New(zapcore.NewSamplerWithOptions(core, time.Minute, 2, 0), zap.WithFatalHook(f), zap.WithPanicHook(f))
 }
 
 // OnWrite implements zapcore.CheckWriteHook.
@@ -67,48 +68,10 @@ func causeOf(fields []zapcore.Field) error {
 	return errors.New("")
 }
 
-// core writes zap entries to slog.
-type core struct {
-	log    *slog.Logger
-	fields []zapcore.Field
-}
-
 // expected lists the warnings that etcd logs on every first start. Its files have no schema version
 // until the first snapshot.
-var expected = map[string]bool{
-	"Failed to detect schema version":  true,
-	"failed to update storage version": true,
-	"Failed to detect storage schema version. Please wait till wal snapshot before upgrading cluster.": true,
+var expected = []string{
+	"Failed to detect schema version",
+	"failed to update storage version",
+	"Failed to detect storage schema version. Please wait till wal snapshot before upgrading cluster.",
 }
-
-func (c *core) Enabled(level zapcore.Level) bool { return level >= zapcore.WarnLevel }
-
-func (c *core) With(fields []zapcore.Field) zapcore.Core {
-	return &core{log: c.log, fields: append(c.fields[:len(c.fields):len(c.fields)], fields...)}
-}
-
-func (c *core) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if c.Enabled(entry.Level) && !expected[entry.Message] {
-		return checked.AddCore(entry, c)
-	}
-	return checked
-}
-
-func (c *core) Write(entry zapcore.Entry, fields []zapcore.Field) error {
-	enc := zapcore.NewMapObjectEncoder()
-	for _, field := range append(c.fields[:len(c.fields):len(c.fields)], fields...) {
-		field.AddTo(enc)
-	}
-	attrs := make([]slog.Attr, 0, len(enc.Fields))
-	for key, value := range enc.Fields {
-		attrs = append(attrs, slog.Any(key, value))
-	}
-	level := slog.LevelWarn
-	if entry.Level > zapcore.WarnLevel {
-		level = slog.LevelError
-	}
-	c.log.LogAttrs(context.Background(), level, "etcd: "+entry.Message, attrs...)
-	return nil
-}
-
-func (c *core) Sync() error { return nil }
