@@ -151,7 +151,7 @@ func (a *app) attachCommand() *cobra.Command {
 		Short: "Attach to a replica's standard streams",
 		Long: "Attaches this terminal to a replica's main process. Detach with ctrl-c, or with ctrl-p ctrl-q if the\n" +
 			"process has a TTY. Neither detaching nor the end of input stops the process. For earlier output, use\n" +
-			"holdfast logs.",
+			"holdfast logs. The process never waits for this command, so a slow reader misses output.",
 		Args:              args(1, 1),
 		ValidArgsFunction: a.complete(1, a.replicaNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
