@@ -247,6 +247,8 @@ func (c *Call) subcall(sub *Call) {
 		sub.fail("ERR Unknown Redis command called from script")
 	case cmd.script:
 		sub.fail("ERR This Redis command is not allowed from script")
+	case cmd.Write && (is(c.Args[0], "EVAL_RO") || is(c.Args[0], "EVALSHA_RO")):
+		sub.fail("ERR Write commands are not allowed from read-only scripts.")
 	default:
 		sub.ignoreLimits = c.wrote
 		c.s.dispatch(sub)

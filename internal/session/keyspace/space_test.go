@@ -452,3 +452,21 @@ func TestRepliesOfScriptsAreBounded(t *testing.T) {
 		}
 	}
 }
+
+func TestAReadOnlyScriptCannotWrite(t *testing.T) {
+	s := New(6, Limits{}, Hooks{})
+	const (
+		remove  = "return{redis.call('DEL',KEYS[1])}"
+		refused = "-ERR Write commands are not allowed from read-only scripts."
+	)
+	for _, step := range []struct{ line, want string }{
+		{"SET k v", "+OK"},
+		{"EVAL_RO " + remove + " 1 k", refused},
+		{"evalsha_ro " + scriptHash(remove) + " 1 k", refused},
+		{"EVAL_RO return{redis.call('EXISTS',KEYS[1])} 1 k", "*1 :1"},
+	} {
+		if got := do(s, 1, step.line); got != step.want {
+			t.Errorf("%s: %s, want %s", step.line, got, step.want)
+		}
+	}
+}
