@@ -98,9 +98,9 @@ func (c *Client) Safety(ctx context.Context, app string) ([]SafetyReport, error)
 	return get[[]SafetyReport](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "safety")})
 }
 
-// Whereabouts reports where each replica of a service runs and why, or returns ErrNotFound.
-func (c *Client) Whereabouts(ctx context.Context, app, service string) (PlacementReport, error) {
-	return get[PlacementReport](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "services", service, "whereabouts")})
+// Placement reports where each replica of a service runs and why, or returns ErrNotFound.
+func (c *Client) Placement(ctx context.Context, app, service string) (PlacementReport, error) {
+	return get[PlacementReport](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "services", service, "placement")})
 }
 
 // Scale sets the number of replicas of a service.

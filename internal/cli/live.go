@@ -16,12 +16,12 @@ import (
 // live displays a progressView while a command waits. On a terminal it redraws in place. Otherwise
 // it prints one line per change.
 type live struct {
-	mu    sync.Mutex
-	w     io.Writer
-	now   func() time.Time
-	st    style
-	tty   bool
-	board progressView
+	mu   sync.Mutex
+	w    io.Writer
+	now  func() time.Time
+	st   style
+	tty  bool
+	view progressView
 
 	drawn int               // lines on the terminal
 	frame int               // spinner frame
@@ -42,7 +42,7 @@ func (a *app) show(title string) *live {
 	if a.quiet {
 		l.w, l.tty = io.Discard, false
 	}
-	l.board = progressView{title: title, started: a.Now()}
+	l.view = progressView{title: title, started: a.Now()}
 	go l.animate()
 	return l
 }
@@ -72,7 +72,7 @@ func (l *live) animate() {
 func (l *live) update(change func(b *progressView)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	change(&l.board)
+	change(&l.view)
 	if l.tty {
 		l.drawLocked()
 		return
@@ -112,7 +112,7 @@ func (l *live) drawLocked() {
 			width, height = w, h
 		}
 	}
-	lines := l.board.lines(l.st, l.now(), l.frame, width, height)
+	lines := l.view.lines(l.st, l.now(), l.frame, width, height)
 	var b strings.Builder
 	if l.drawn > 0 {
 		fmt.Fprintf(&b, "\x1b[%dA", l.drawn)
@@ -128,12 +128,12 @@ func (l *live) drawLocked() {
 
 // printFactsLocked prints each fact whose text changed, with the time since the start.
 func (l *live) printFactsLocked() {
-	for _, f := range l.board.facts() {
+	for _, f := range l.view.facts() {
 		if l.told[f.key] == f.text {
 			continue
 		}
 		l.told[f.key] = f.text
-		fmt.Fprintf(l.w, "%7s  %s\n", age(l.now().Sub(l.board.started)), f.text)
+		fmt.Fprintf(l.w, "%7s  %s\n", age(l.now().Sub(l.view.started)), f.text)
 	}
 }
 

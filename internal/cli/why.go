@@ -17,7 +17,7 @@ func (a *app) why(ctx context.Context, service string) error {
 	if err != nil {
 		return err
 	}
-	at, err := a.api().Whereabouts(ctx, app, service)
+	at, err := a.api().Placement(ctx, app, service)
 	if err != nil {
 		return err
 	}

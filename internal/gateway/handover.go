@@ -132,19 +132,19 @@ func (p *ports) each(f func(name string, files []int)) {
 // inherit tells the previous gateway that this one is accepting, then adopts its connections until
 // it exits.
 func (g *Gateway) inherit(ctx context.Context) {
-	estate := g.cfg.Inherited
-	if estate == nil {
+	inherited := g.cfg.Inherited
+	if inherited == nil {
 		return
 	}
-	defer estate.Close()
+	defer inherited.Close()
 	defer g.drain.inherit(nil)
-	defer context.AfterFunc(ctx, func() { estate.Close() })()
-	if err := estate.Begin(); err != nil {
+	defer context.AfterFunc(ctx, func() { inherited.Close() })()
+	if err := inherited.Begin(); err != nil {
 		g.cfg.Log.Warn("take over from the previous gateway", "err", err)
 		return
 	}
 	for {
-		m, files, err := estate.Receive()
+		m, files, err := inherited.Receive()
 		if err != nil {
 			return // the previous gateway has exited
 		}

@@ -310,7 +310,7 @@ func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cl
 			members[ms.id] = m
 		}
 	}
-	var seats []cluster.Candidate
+	var candidates []cluster.Candidate
 	for key, a := range snap.Principals.All(string(cluster.NodeKind) + "/") {
 		id := key[len(cluster.NodeKind)+1:]
 		node, known := snap.Nodes.Get(id)
@@ -323,9 +323,9 @@ func (ms *Membership) candidates(engine *etcd.Engine, snap *store.Snapshot) []cl
 		if known {
 			s.Zone = st.Label(node, "zone")
 		}
-		seats = append(seats, s)
+		candidates = append(candidates, s)
 	}
-	return seats
+	return candidates
 }
 
 func (ms *Membership) apply(ctx context.Context, engine *etcd.Engine, state *store.Store, c cluster.MemberChange) error {

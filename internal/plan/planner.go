@@ -81,7 +81,7 @@ func (m *Planner) follow(p *planner) changes {
 			c.files = true
 		}
 	}
-	if calm := !m.nodeDeadline.IsZero() && !m.nodeDeadline.After(p.now); !ok || calm {
+	if due := !m.nodeDeadline.IsZero() && !m.nodeDeadline.After(p.now); !ok || due {
 		m.invalidate()
 		return c
 	}

@@ -102,8 +102,8 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 		tx.Delete(token)
 	}
 	if m.Kind == backupKind {
-		for _, seats := range snap.Incarnations.All("") { // the session store then bootstraps each keyspace again
-			tx.Delete(seats)
+		for _, group := range snap.Incarnations.All("") { // the session store then bootstraps each keyspace again
+			tx.Delete(group)
 		}
 	}
 	tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: self, Message: command + ": it is the only member now"})

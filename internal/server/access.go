@@ -114,7 +114,7 @@ var access = map[string]rule{
 	"stop-service":     {role: deployer, scope: scopeApp, audit: auditOnFinish},
 	"start-service":    {role: deployer, scope: scopeApp, audit: auditOnFinish},
 	"run-service":      {role: deployer, scope: scopeApp, audit: auditOnFinish},
-	"whereabouts":      {role: viewer, scope: scopeApp},
+	"placement":        {role: viewer, scope: scopeApp},
 
 	"list-sessions":         {role: viewer, scope: scopeFiltered},
 	"list-service-sessions": {role: deployer, scope: scopeApp}, // a session's name is its client's credential

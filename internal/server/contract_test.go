@@ -499,14 +499,14 @@ func callSystem(t *testing.T, a *servertest.Agent, c *api.Client) {
 	if len(reports) == 0 || len(reports[0].Outcomes) != 7 {
 		t.Errorf("safety is %+v", reports)
 	}
-	where, err := c.Whereabouts(ctx, "shop", "web")
+	where, err := c.Placement(ctx, "shop", "web")
 	check(t, err)
 	if len(where.Slots) == 0 || len(where.Slots[0].Nodes) != 1 {
-		t.Errorf("whereabouts are %+v", where)
+		t.Errorf("the placement is %+v", where)
 	}
-	_, err = c.Whereabouts(ctx, "shop", "wbe")
+	_, err = c.Placement(ctx, "shop", "wbe")
 	if !errors.Is(err, holdfast.ErrNotFound) {
-		t.Errorf("whereabouts of a service that is not there: %v", err)
+		t.Errorf("placement of a service that is not there: %v", err)
 	}
 	advice, err := c.Advice(ctx, "shop", "web")
 	check(t, err)

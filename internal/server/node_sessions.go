@@ -12,7 +12,7 @@ import (
 // checkSessionsWithout returns ErrConflict if a node has the only copy of a keyspace, or is alive and needed for its quorum.
 func checkSessionsWithout(snap *store.Snapshot, node string) error {
 	name, dead := snap.NodeName(node), snap.NodeStatus(node).Dead()
-	for key, seats := range snap.Incarnations.All("") {
+	for key, group := range snap.Incarnations.All("") {
 		voters := snap.SessionVoters(key)
 		if !snap.Stored(key) || !slices.Contains(voters, node) {
 			continue
@@ -21,7 +21,7 @@ func checkSessionsWithout(snap *store.Snapshot, node string) error {
 			return holdfast.Errorf(holdfast.ErrConflict, "node %s has the only copy of the sessions of %s: keep it running until a member has copied them, or use --force to lose them", name, key)
 		}
 		others := slices.DeleteFunc(voters, func(id string) bool { return id == node || snap.NodeStatus(id).Dead() })
-		if !dead && 2*len(others) <= len(seats.Voters) {
+		if !dead && 2*len(others) <= len(group.Voters) {
 			return holdfast.Errorf(holdfast.ErrConflict, "the sessions of %s would lose quorum without node %s: try again when they have moved to other members, or use --force", key, name)
 		}
 	}

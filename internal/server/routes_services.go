@@ -18,7 +18,7 @@ func (s *Server) routeServices() {
 	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "Get a service with its replicas"), s.service)
 	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "List a service's releases, newest first"), s.releases)
 	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "Predict the effect of faults on each service"), s.safety)
-	handle(s, operation("GET "+at+"/{service}/whereabouts", "whereabouts", tag, "Explain the placement of a service's replicas"), s.placement)
+	handle(s, operation("GET "+at+"/{service}/placement", "placement", tag, "Explain the placement of a service's replicas"), s.placement)
 	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set the number of replicas"), s.scale)
 	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Roll back to an earlier release"), s.rollback)
 	type verbRoute struct {

@@ -194,16 +194,16 @@ func (s *Server) moveSession(ctx context.Context, in *moveSessionInput) (api.Ses
 	}
 	defer k.Close()
 	now, _, missing := k.Session(ctx, in.Body.Session)
-	seats, err := k.candidates(ctx, now.Owner)
+	candidates, err := k.candidates(ctx, now.Owner)
 	if k.owned() && missing != nil {
 		err = sessionStoreError(missing)
 	}
 	if err != nil {
 		return api.SessionView{}, err
 	}
-	to := seats.fewest()
+	to := candidates.fewest()
 	if in.Body.To != "" {
-		if to = in.Body.To; !seats.has(to) && to != now.Owner {
+		if to = in.Body.To; !candidates.has(to) && to != now.Owner {
 			return api.SessionView{}, holdfast.Errorf(holdfast.ErrInvalid, "replica %s is not a ready replica of service %s that can own sessions: `holdfast ps` lists them", to, in.Service)
 		}
 	}
@@ -312,12 +312,12 @@ func (k *sessionBackend) moveAll(ctx context.Context, replica string) (moved int
 	if err != nil || len(names) == 0 {
 		return 0, sessionStoreError(err)
 	}
-	seats, err := k.candidates(ctx, replica)
+	candidates, err := k.candidates(ctx, replica)
 	if err != nil {
 		return 0, err
 	}
 	for _, name := range names {
-		_, err := k.Move(ctx, name, seats.fewest(), k.sessions.HandOver.Std())
+		_, err := k.Move(ctx, name, candidates.fewest(), k.sessions.HandOver.Std())
 		if errors.Is(err, ownership.ErrNone) {
 			continue
 		}

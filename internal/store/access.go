@@ -181,8 +181,8 @@ func (v NodeView) mayWrite(op Op) bool {
 		_, there := v.Snapshot().Events.Get(key)
 		return put && !there && (e.Node == v.Node || v.own(e.Replica))
 	case incarnationsKind: // a demoted member may lead a group until it has handed it over
-		seats, there := v.Snapshot().Incarnations.Get(key)
-		return op.Value != nil && there && seats.ByNode[v.Node] != 0
+		group, there := v.Snapshot().Incarnations.Get(key)
+		return op.Value != nil && there && group.ByNode[v.Node] != 0
 	case bindingKind: // the node may delete or report on the binding of its own volume
 		h, there := v.Snapshot().VolumeBindings.Get(key)
 		next, put := record.(*holdfast.VolumeBinding)

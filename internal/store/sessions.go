@@ -8,8 +8,8 @@ import (
 // HasSessionReplica reports whether node has a replica of any keyspace. A demoted member keeps its
 // replicas until the Raft groups remove them.
 func (s *Snapshot) HasSessionReplica(node string) bool {
-	for _, seats := range s.Incarnations.All("") {
-		if seats.ByNode[node] != 0 {
+	for _, group := range s.Incarnations.All("") {
+		if group.ByNode[node] != 0 {
 			return true
 		}
 	}
@@ -19,12 +19,12 @@ func (s *Snapshot) HasSessionReplica(node string) bool {
 // SessionVoters returns the sorted IDs of the nodes with a voting replica of the keyspace of the
 // service at key.
 func (s *Snapshot) SessionVoters(key string) (nodes []string) {
-	seats, ok := s.Incarnations.Get(key)
+	group, ok := s.Incarnations.Get(key)
 	if !ok {
 		return nil
 	}
-	for node, replica := range seats.ByNode {
-		if slices.Contains(seats.Voters, replica) {
+	for node, replica := range group.ByNode {
+		if slices.Contains(group.Voters, replica) {
 			nodes = append(nodes, node)
 		}
 	}
@@ -36,11 +36,11 @@ func (s *Snapshot) SessionVoters(key string) (nodes []string) {
 // most once per transaction.
 func (tx *Tx) RevokeSessionReplicas(match func(node string) bool) {
 	for _, old := range tx.snap.Incarnations.All("") {
-		seats := *old
-		seats.ByNode = maps.Clone(old.ByNode)
-		maps.DeleteFunc(seats.ByNode, func(node string, _ uint64) bool { return match(node) })
-		if len(seats.ByNode) < len(old.ByNode) {
-			tx.Put(&seats)
+		group := *old
+		group.ByNode = maps.Clone(old.ByNode)
+		maps.DeleteFunc(group.ByNode, func(node string, _ uint64) bool { return match(node) })
+		if len(group.ByNode) < len(old.ByNode) {
+			tx.Put(&group)
 		}
 	}
 }

@@ -173,9 +173,9 @@ func (at At) hostname(name string) {
 }
 
 // token accepts the name of a header or cookie, or "".
-func (at At) token(noun, name string) {
+func (at At) token(kind, name string) {
 	if name != "" && !isToken(name) {
-		at.Key(noun).bad("%q is not the name of a %s", name, noun)
+		at.Key(kind).bad("%q is not the name of a %s", name, kind)
 	}
 }
 

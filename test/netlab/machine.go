@@ -212,7 +212,7 @@ func (m *Machine) Reboot() string {
 	m.master("", "-O", "exit").Run() //nolint:errcheck // the connection may have ended
 	m.connect()
 	if m.bootID() == before {
-		m.T.Errorf("%s has not booted anew", m.Name)
+		m.T.Errorf("%s has not rebooted", m.Name)
 	}
 	return down
 }

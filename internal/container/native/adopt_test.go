@@ -68,7 +68,7 @@ func TestTornState(t *testing.T) {
 		t.Fatal(err)
 	}
 	processes := map[string]int{}
-	for id, pid := range map[string]int{"torn": torn.PID, "lost": lost.PID, "the vault": fdStoreOf(t, r)} {
+	for id, pid := range map[string]int{"torn": torn.PID, "lost": lost.PID, "the fd store": fdStoreOf(t, r)} {
 		fd, err := unix.PidfdOpen(pid, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -98,7 +98,7 @@ func TestTornState(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(cfg.Dir, whole.Sandbox.ID, recordFile+".new"), []byte("{half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(cfg.RunDir, "vault.json"), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(cfg.RunDir, "fdstore.json"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if r, err = New(cfg); err != nil {

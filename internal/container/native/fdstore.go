@@ -47,7 +47,7 @@ type fdStoreRecord struct {
 	StartTime uint64 `json:"startTime"`
 }
 
-func (v *fdStore) file(name string) string { return filepath.Join(v.runtime.cfg.RunDir, "vault."+name) }
+func (v *fdStore) file(name string) string { return filepath.Join(v.runtime.cfg.RunDir, "fdstore."+name) }
 
 // reserve returns the number of a free slot.
 func (v *fdStore) reserve() int {
@@ -175,7 +175,7 @@ func (v *fdStore) startLocked() error {
 
 // fdStoreCgroup is the fd store's cgroup under Config.CgroupParent. It lets a later runtime find
 // and kill an unreachable fd store.
-const fdStoreCgroup = "vault"
+const fdStoreCgroup = "fdstore"
 
 func (v *fdStore) register(pid int) error {
 	g, err := newCgroup(v.runtime.cfg.CgroupParent, fdStoreCgroup)

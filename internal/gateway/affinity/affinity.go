@@ -149,8 +149,8 @@ func (a *Affinity) Known(r Request) *Assignment {
 // Acquire returns the assignment for r's session, waiting for a replica if necessary. Errors come
 // from upstream.Backend.Wait or the session store.
 func (a *Affinity) Acquire(ctx context.Context, r Request) (*Assignment, error) {
-	if seat := a.Known(r); seat != nil {
-		return seat, nil
+	if assignment := a.Known(r); assignment != nil {
+		return assignment, nil
 	}
 	if a.Owned(r.Session) {
 		return a.owners.acquire(ctx, r)

@@ -327,13 +327,13 @@ func (o *Owners) move(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
 	r.Deadline = r.Backends[0].Now() + claimTimeout
-	seat, err := o.acquire(ctx, r)
+	assignment, err := o.acquire(ctx, r)
 	if err != nil {
 		o.log.Debug("take over a session from an unhealthy owner", "err", err)
 		return
 	}
-	seat.Leave()
-	seat.Done()
+	assignment.Leave()
+	assignment.Done()
 }
 
 // acquire returns the endpoint of the session's owner.
@@ -368,8 +368,8 @@ func (o *Owners) known(r Request) *Assignment {
 		return nil
 	}
 	h.lastRequest = time.Now()
-	seat, _ := o.tryAssignLocked(h, r, false)
-	return seat
+	assignment, _ := o.tryAssignLocked(h, r, false)
+	return assignment
 }
 
 // tryAssign returns an assignment to the cached owner if it is usable and the session needs no
@@ -419,9 +419,9 @@ func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Assignment, er
 	asked := false           // the store was queried since the last pause
 	claims := 0              // since the last pause
 	for {
-		seat, found := o.tryAssign(h, r, asked)
-		if seat != nil {
-			return seat, nil
+		assignment, found := o.tryAssign(h, r, asked)
+		if assignment != nil {
+			return assignment, nil
 		}
 		now := b.Now()
 		if now >= r.Deadline {
@@ -436,11 +436,11 @@ func (o *Owners) find(ctx context.Context, h *entry, r Request) (*Assignment, er
 			continue
 		}
 		claims++
-		seat, err := o.claim(ctx, h, r, over)
+		assignment, err := o.claim(ctx, h, r, over)
 		asked = err == nil
 		switch {
-		case seat != nil:
-			return seat, nil
+		case assignment != nil:
+			return assignment, nil
 		case errors.Is(err, upstream.ErrSessions):
 			o.log.Debug("claim a session", "err", err)
 			if err := pause.For(ctx, pollInterval); err != nil {

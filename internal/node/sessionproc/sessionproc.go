@@ -49,9 +49,9 @@ func (cfg Config) StoreSocket() string { return filepath.Join(cfg.RunDir, "sessi
 func (cfg Config) AdminSocket() string { return filepath.Join(cfg.RunDir, "session.sock") }
 
 // OutboundSocket returns the socket at which the agent relays the store's streams to other nodes.
-func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-door.sock") }
+func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-out.sock") }
 
-func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-window.sock") }
+func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-in.sock") }
 
 // handoverSocket is where the store's process waits for its successor.
 func (cfg Config) handoverSocket() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
@@ -78,13 +78,13 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("follow the store: %w", err)
 	}
-	estate, err := cfg.takeOver()
+	inherited, err := cfg.takeOver()
 	if err != nil {
 		return fmt.Errorf("take over from the previous session store: %w", err)
 	}
 	h, err := host.New(host.Config{
 		Node: id, State: state, Dir: cfg.Dir(), Listen: Addr().String(), Dial: cfg.dialSessions,
-		Inherited: estate, Log: cfg.Log,
+		Inherited: inherited, Log: cfg.Log,
 	})
 	if err != nil {
 		return err

@@ -61,9 +61,9 @@ var SessionStore = remote.Access{
 	},
 	Redact: shorten,
 	Write: func(op store.Op) bool {
-		noun, ok := op.Record()
+		record, ok := op.Record()
 		table := store.TableOf(op.Key)
-		return ok && (table == "incarnations" || table == "events" && noun != nil)
+		return ok && (table == "incarnations" || table == "events" && record != nil)
 	},
 	NoLeases: true,
 }

@@ -153,13 +153,13 @@ func (j *judge) recordFlap() {
 // Cooldown returns how long a node gets no new replicas after the given number of consecutive
 // flaps.
 func Cooldown(flaps int) time.Duration {
-	calm := minCooldown
+	cooldown := minCooldown
 	for range flaps - 1 {
-		if calm *= 2; calm >= maxCooldown {
+		if cooldown *= 2; cooldown >= maxCooldown {
 			return maxCooldown
 		}
 	}
-	return calm
+	return cooldown
 }
 
 // updateWitnesses makes the current members the node's witnesses.

@@ -33,7 +33,7 @@ func NewWitness(self string, now time.Duration) *Witness {
 }
 
 // Nodes updates the set of nodes and their epochs. Votes from past epochs are dropped.
-func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func(id string) *holdfast.NodeStatus) {
+func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, status func(id string) *holdfast.NodeStatus) {
 	w.wake(now)
 	known := make(map[string]bool, len(nodes))
 	for _, n := range nodes {
@@ -48,7 +48,7 @@ func (w *Witness) Nodes(now time.Duration, nodes []*holdfast.Node, standing func
 			h.lease = min(lease, LongestLease)
 			h.expiry = max(h.expiry, h.acked+DeadAfter(h.lease))
 		}
-		h.advanceEpoch(now, standing(n.ID).Epoch)
+		h.advanceEpoch(now, status(n.ID).Epoch)
 	}
 	maps.DeleteFunc(w.nodes, func(id string, _ *nodeState) bool { return !known[id] })
 }

@@ -25,7 +25,7 @@ import (
 
 func main() {
 	scales := flag.String("scales", "1,4,16", "sizes, each a multiple of 625 nodes with 62,500 replicas")
-	more := flag.Int("new", 10_000, "replicas that are placed anew")
+	more := flag.Int("new", 10_000, "replicas to place")
 	rounds := flag.Int("rounds", 7, "of each measurement; the shortest counts: others on the machine only add to it")
 	profile := flag.String("cpuprofile", "", "FILE for a profile of the planning")
 	flag.Parse()
@@ -58,7 +58,7 @@ func main() {
 // incremental plans.
 func measure(out *tabwriter.Writer, w world, more, rounds int) {
 	before := heap()
-	snap := store.NewSnapshot(1, w.nouns()...)
+	snap := store.NewSnapshot(1, w.records()...)
 	state := heap() - before
 	for _, c := range w.changes(more) {
 		all, _ := timed(c.actions, rounds, func() (*plan.Planner, *store.Snapshot) { return new(plan.Planner), try(snap, c.change) })

@@ -23,10 +23,10 @@ type world struct{ nodes int }
 
 func (w world) replicas() int { return w.nodes * perNode }
 
-func (w world) nouns() []any {
-	nouns := make([]any, 0, 2*w.nodes+2*w.replicas()+w.replicas()/10)
+func (w world) records() []any {
+	records := make([]any, 0, 2*w.nodes+2*w.replicas()+w.replicas()/10)
 	for i := range w.nodes {
-		nouns = append(nouns, &holdfast.Node{
+		records = append(records, &holdfast.Node{
 			ID: nodeID(i), Name: nodeID(i), CPUs: 64, MemBytes: 256 << 30, Labels: map[string]string{"zone": zone(i)}, Gateway: true,
 		})
 	}
@@ -34,18 +34,18 @@ func (w world) nouns() []any {
 	for service := range w.replicas() / perService {
 		app := service / perApp
 		if service%perApp == 0 {
-			nouns = append(nouns, newApp(app))
+			records = append(records, newApp(app))
 		}
 		svc, rel := newService(app, fmt.Sprintf("s%03d", service%perApp), perService, true)
 		svc.Stable, svc.Rollout = 1, holdfast.Rollout{To: 1, Phase: holdfast.Done}
-		nouns = append(nouns, svc, rel)
+		records = append(records, svc, rel)
 		for slot := 1; slot <= perService; slot++ {
 			r := newReplica(svc, slot, nodeID(next%w.nodes), address(app, service%perApp*perService+slot))
-			nouns = append(nouns, r, ready(r))
+			records = append(records, r, ready(r))
 			next++
 		}
 	}
-	return nouns
+	return records
 }
 
 func nodeID(i int) string  { return fmt.Sprintf("n%05d", i) }
