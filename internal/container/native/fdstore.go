@@ -47,7 +47,9 @@ type fdStoreRecord struct {
 	StartTime uint64 `json:"startTime"`
 }
 
-func (v *fdStore) file(name string) string { return filepath.Join(v.runtime.cfg.RunDir, "fdstore."+name) }
+func (v *fdStore) file(name string) string {
+	return filepath.Join(v.runtime.cfg.RunDir, "fdstore."+name)
+}
 
 // reserve returns the number of a free slot.
 func (v *fdStore) reserve() int {
