@@ -95,7 +95,7 @@ func dial(ctx context.Context, addr string, config *tls.Config) (net.Conn, error
 	if err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, withHint(err))
 	}
-	conn := tls.Client(raw, config)
+	conn := tls.Client(closeOnDeadPeer(raw), config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, handshakeError(addr, err)
@@ -140,15 +140,14 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// Plain is the TCP dialer that Dialer uses. Its connections detect a dead peer within seconds.
+// Plain is the TCP dialer that Dialer uses. Its keepalives detect the dead peer of an idle connection.
 var Plain = &net.Dialer{
 	Timeout:         dialTimeout,
 	KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: peerTimeout / 3, Interval: peerTimeout / 3, Count: 2},
-	Control:         setUserTimeout,
 }
 
 // Listening creates listeners with the same socket options as Plain.
-var Listening = &net.ListenConfig{KeepAliveConfig: Plain.KeepAliveConfig, Control: setUserTimeout}
+var Listening = &net.ListenConfig{KeepAliveConfig: Plain.KeepAliveConfig}
 
 // withHint adds troubleshooting advice to a network error.
 func withHint(err error) error {

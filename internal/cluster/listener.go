@@ -76,7 +76,7 @@ func (s *Listener) Serve(ctx context.Context, l net.Listener) error {
 			cancel()
 			return fmt.Errorf("accept cluster connection: %w", err)
 		}
-		raw := s.track(conn)
+		raw := s.track(closeOnDeadPeer(conn))
 		handlers.Go(func() { s.serveConn(ctx, raw, config, requests) })
 	}
 }
