@@ -70,7 +70,8 @@ func (a *app) nodeAddCommand() *cobra.Command {
 			"The machines join the cluster of the current context, or of the agent on this machine. If there is\n" +
 			"neither, or if --context gives a new name, the first machine creates a cluster, and you get an admin\n" +
 			"context for it. It is safe to repeat the command: machines that are already nodes are left unchanged.\n\n" +
-			"A node is named after its host name, unless you give NAME=. Flags after -- are passed to each new agent.",
+			"A node is named after its host name, plus a number if that is taken, unless you give a name as in\n" +
+			"web1=HOST. Flags after -- are passed to each new agent.",
 		Example: "  holdfast node add root@10.0.0.1 root@10.0.0.2 root@10.0.0.3\n" +
 			"  holdfast node add --context staging web1=ssh://ada@example.com:2222\n" +
 			"  holdfast node add --binary ./holdfast-linux-arm64 pi@10.0.0.4 -- --label zone=b",
@@ -209,7 +210,7 @@ func (n *nodeAdd) run(ctx context.Context) error {
 	}
 	if n.view.ID == "" {
 		if err := n.createContext(ctx, n.machines[0]); err != nil {
-			return fmt.Errorf("%s: %w", n.machines[0].destination, err)
+			return fmt.Errorf("%s: %w\nFix this and run the command again", n.machines[0].destination, err)
 		}
 	}
 	for _, m := range n.machines {

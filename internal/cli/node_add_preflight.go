@@ -170,6 +170,10 @@ func (n *nodeAdd) checkIdentities() error {
 		addresses[m.facts.Address] = m
 		switch {
 		case !m.isNode():
+			if free := freeName(m.facts.Name, nodes); m.name == "" && free != m.facts.Name {
+				n.note("%s: another node is named %s, so this one will be %s", m.destination, m.facts.Name, free)
+				m.name, m.facts.Name = free, free
+			}
 			if err := checkNewNode(m, nodes); err != nil {
 				return fmt.Errorf("%s: %w", m.destination, err)
 			}
@@ -188,11 +192,21 @@ func (n *nodeAdd) checkIdentities() error {
 	return nil
 }
 
+// freeName returns name, with a number appended if a node has it. Machines made from one image often
+// share a host name.
+func freeName(name string, nodes []api.NodeView) string {
+	free := name
+	for i := 2; slices.ContainsFunc(nodes, func(n api.NodeView) bool { return n.Name == free }); i++ {
+		free = fmt.Sprintf("%.58s-%d", name, i)
+	}
+	return free
+}
+
 // checkNewNode checks m's name and version against the other nodes.
 func checkNewNode(m *machine, nodes []api.NodeView) error {
 	for _, other := range nodes {
 		if other.Name == m.facts.Name {
-			return holdfast.Errorf(holdfast.ErrConflict, "another node is named %s: choose a name with NAME=%s", other.Name, m.destination)
+			return holdfast.Errorf(holdfast.ErrConflict, "another node is named %s: choose a different name, as in web1=%s", other.Name, m.destination)
 		}
 		if err := skew.Check(m.facts.Version, other.Version); err != nil && !other.Status.Dead() {
 			return err

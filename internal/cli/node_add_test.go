@@ -63,3 +63,14 @@ func TestSettled(t *testing.T) {
 		}
 	}
 }
+
+func TestMachinesWithOneHostNameGetNumbers(t *testing.T) {
+	var nodes []api.NodeView
+	for _, want := range []string{"debian", "debian-2", "debian-3"} {
+		got := freeName("debian", nodes)
+		if got != want {
+			t.Fatalf("got %s, want %s", got, want)
+		}
+		nodes = append(nodes, api.NodeView{Node: holdfast.Node{Name: got}})
+	}
+}

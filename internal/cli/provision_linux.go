@@ -312,8 +312,9 @@ func (m *thisMachine) installProgram() (string, error) {
 
 // agentLog returns the agent's last log lines, or "" if there are none.
 func agentLog(ctx context.Context) string {
-	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--boot", "--lines=5", "--output=cat", "_SYSTEMD_UNIT="+unitName).Output()
-	lines := slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")) // each restart repeats the error
+	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--boot", "--lines=200", "--output=cat", "_SYSTEMD_UNIT="+unitName).Output()
+	lines := slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")) // restarts and retries repeat errors
+	lines = lines[max(0, len(lines)-5):]
 	if lines[0] == "" {
 		return ""
 	}

@@ -179,7 +179,7 @@ func (r *ruleset) dial() (*nftables.Conn, error) {
 		return errors.Join(
 			c.SetWriteBuffer(16<<20), // one message per transaction
 			c.SetReadBuffer(16<<20),
-			c.SetDeadline(time.Now().Add(10*time.Second)),
+			c.SetDeadline(time.Now().Add(30*time.Second)), // the first transaction loads kernel modules
 		)
 	}))
 	if err != nil {

@@ -134,7 +134,7 @@ func chooseTool(ctx context.Context) (tool, error) {
 			"images from a Dockerfile need a builder: install and start Docker or Podman%s", strings.Join(reasons, ""))
 	}
 	return tool{}, holdfast.Errorf(holdfast.ErrUnsupported,
-		"images from a Dockerfile need a builder: apt-get install buildah (or buildctl with buildkitd, or docker)%s", strings.Join(reasons, ""))
+		"images from a Dockerfile need a builder: apt-get install buildah (podman, docker and buildctl with buildkitd also work)%s", strings.Join(reasons, ""))
 }
 
 func (b *builder) newJob(repo string, src holdfast.BuildSource, dir string) (job, error) {
