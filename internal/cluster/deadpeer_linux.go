@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"net"
 	"os"
 	"sync/atomic"
@@ -13,13 +14,32 @@ import (
 // acknowledged data for peerTimeout. Keepalives cover only connections with no data outstanding.
 //
 // TCP_USER_TIMEOUT would also close the connection to a live peer that has stopped reading, such as
-// a pager, or a node that is writing an image to a slow disk.
+// a pager, or a node that is writing an image to a slow disk. If such a peer then dies, that is
+// detected after two window probes, which can be two minutes apart.
 func closeOnDeadPeer(conn net.Conn) net.Conn {
 	tcp, ok := conn.(*net.TCPConn)
 	if !ok {
 		return conn
 	}
 	return &watchedConn{Conn: conn, tcp: tcp}
+}
+
+// requireReader makes a connection from closeOnDeadPeer also fail when its peer stops reading for
+// peerTimeout. Streams need that: their senders would queue messages for a hung process.
+func requireReader(conn net.Conn) error {
+	c, ok := conn.(*watchedConn)
+	if !ok {
+		return nil
+	}
+	raw, err := c.tcp.SyscallConn()
+	if err != nil {
+		return err
+	}
+	c.userTimeout.Store(true)
+	controlErr := raw.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerTimeout.Milliseconds()))
+	})
+	return errors.Join(controlErr, err)
 }
 
 // watchedConn polls the socket's state once a second while it has data outstanding.
@@ -29,6 +49,8 @@ type watchedConn struct {
 	writers  atomic.Int32 // calls of Write in progress
 	watching atomic.Bool
 	dead     atomic.Bool
+
+	userTimeout atomic.Bool // the kernel watches instead
 }
 
 func (c *watchedConn) Read(p []byte) (int, error) {
@@ -39,7 +61,7 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 func (c *watchedConn) Write(p []byte) (int, error) {
 	c.writers.Add(1)
 	defer c.writers.Add(-1)
-	if c.watching.CompareAndSwap(false, true) {
+	if !c.userTimeout.Load() && c.watching.CompareAndSwap(false, true) {
 		go c.watch()
 	}
 	n, err := c.Conn.Write(p)
@@ -58,7 +80,7 @@ func (c *watchedConn) explain(op string, err error) error {
 func (c *watchedConn) watch() {
 	const interval = time.Second
 	var silence time.Duration
-	for last := c.info(); last != nil; {
+	for last := c.info(); last != nil && !c.userTimeout.Load(); {
 		time.Sleep(interval)
 		// Clear the flag first, so that a concurrent Write is either seen below or starts a new watch.
 		c.watching.Store(false)

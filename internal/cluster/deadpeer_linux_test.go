@@ -58,7 +58,9 @@ func TestUnacknowledgedDataClosesTheConnection(t *testing.T) {
 	}
 	// The server drops all packets and sends none, like a machine without power.
 	dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
-	controlErr := raw.Control(func(fd uintptr) { err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll) })
+	controlErr := raw.Control(func(fd uintptr) {
+		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
+	})
 	if errors.Is(err, unix.EPERM) {
 		t.Skip("this kernel allows TCP socket filters only with CAP_NET_ADMIN")
 	}
@@ -70,5 +72,16 @@ func TestUnacknowledgedDataClosesTheConnection(t *testing.T) {
 	}
 	if _, err := client.Read(make([]byte, 1)); !errors.Is(err, unix.ETIMEDOUT) {
 		t.Fatalf("read: %v, want ETIMEDOUT", err)
+	}
+}
+
+func TestAStreamNeedsAReader(t *testing.T) {
+	t.Parallel()
+	client, _ := tcpPair(t)
+	if err := errors.Join(requireReader(client), client.SetDeadline(time.Now().Add(time.Minute))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Write(make([]byte, 64<<20)); !errors.Is(err, unix.ETIMEDOUT) {
+		t.Fatalf("write: %v, want ETIMEDOUT", err)
 	}
 }

@@ -95,7 +95,14 @@ func dial(ctx context.Context, addr string, config *tls.Config) (net.Conn, error
 	if err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, withHint(err))
 	}
-	conn := tls.Client(closeOnDeadPeer(raw), config)
+	raw = closeOnDeadPeer(raw)
+	if config.NextProtos[0] != webProtocol {
+		if err := requireReader(raw); err != nil {
+			raw.Close()
+			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, err)
+		}
+	}
+	conn := tls.Client(raw, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, handshakeError(addr, err)

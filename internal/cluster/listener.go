@@ -109,7 +109,7 @@ func (s *Listener) serveConn(ctx context.Context, raw *tracked, config *tls.Conf
 		return
 	}
 	defer conn.Close()
-	if handle := s.Streams[name]; handle != nil && known && id.Kind == NodeKind {
+	if handle := s.Streams[name]; handle != nil && known && id.Kind == NodeKind && requireReader(raw.Conn) == nil {
 		handle(ctx, &Conn{Conn: conn, Peer: id})
 	}
 }

@@ -34,9 +34,9 @@ type RateSharer struct {
 const (
 	// ratePath is where the gateway streams its rate usage (GET) and receives that of other
 	// gateways (POST).
-	ratePath = "/taken"
+	ratePath = "/rates"
 	// RateStream carries rate usage between nodes.
-	RateStream = "taken"
+	RateStream = "rates"
 	// rateTimeout is the write timeout of a report, and the delay before a failed node is dialed
 	// again.
 	rateTimeout = 2 * time.Second

@@ -87,7 +87,7 @@ func TestALeaderWithAFullDiskStepsDownAndRestarts(t *testing.T) {
 	fill(t, a.dir) // what Close has freed
 	a.start(t, nil)
 	a.put(t, "k2")
-	if spare, err := os.Stat(filepath.Join(a.dir, "etcd", "member", "wal", "0.tmp")); err != nil || spare.Size() == 0 {
+	if spare, err := os.Stat(filepath.Join(a.dir, "etcd", "member", "wal", "0.tmp")); err != nil || spare.Size() != 8<<20 {
 		t.Errorf("etcd has no space for its next WAL segment: %v", err)
 	}
 	if err := os.Remove(filler); err != nil || b.count(t) != 3 {
