@@ -230,10 +230,10 @@ func (a *app) install(ctx context.Context, unit agentUnit, socket string) error 
 	}
 	groupErr := call(ctx, "groupadd", "--system", "--force", api.Group)
 	if err := systemctl(ctx, "enable", "--now", unitName); err != nil {
-		return err
+		return withAgentLog(ctx, err)
 	}
 	if err := awaitAgent(ctx, socket, nil, "journalctl -u "+unitName); err != nil {
-		return err
+		return withAgentLog(ctx, err)
 	}
 	if groupErr != nil {
 		a.note("Only root can use the agent, because the group %s could not be created: %v", api.Group, groupErr)
@@ -241,6 +241,16 @@ func (a *app) install(ctx context.Context, unit agentUnit, socket string) error 
 	}
 	a.note("Members of the group %s can use the agent, which is equivalent to root: usermod -aG %s NAME", api.Group, api.Group)
 	return nil
+}
+
+// withAgentLog appends the agent's last log lines to err, if there are any.
+func withAgentLog(ctx context.Context, err error) error {
+	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--boot", "--lines=200", "--output=cat", "_SYSTEMD_UNIT="+unitName).Output()
+	lines := slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")) // restarts and retries repeat errors
+	if lines[0] == "" {
+		return err
+	}
+	return fmt.Errorf("%w\nThe agent logged:\n  %s", err, strings.Join(lines[max(0, len(lines)-5):], "\n  "))
 }
 
 func systemctl(ctx context.Context, args ...string) error { return call(ctx, "systemctl", args...) }

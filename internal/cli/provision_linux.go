@@ -8,10 +8,8 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -203,9 +201,6 @@ func (m *thisMachine) Install(ctx context.Context, s provision.Setup) error {
 		if err = m.install(ctx, unit, socket); err == nil {
 			return nil
 		}
-		if log := agentLog(ctx); log != "" {
-			err = fmt.Errorf("%w\nThe agent logged:\n%s", err, log)
-		}
 	}
 	if _, statErr := os.Stat(m.unitPath()); statErr == nil {
 		// Stop the agent first, so that it cannot get credentials after the following check.
@@ -308,17 +303,6 @@ func (m *thisMachine) installProgram() (string, error) {
 		return "", fmt.Errorf("install the binary: %w", err)
 	}
 	return provision.Program, nil
-}
-
-// agentLog returns the agent's last log lines, or "" if there are none.
-func agentLog(ctx context.Context) string {
-	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--boot", "--lines=200", "--output=cat", "_SYSTEMD_UNIT="+unitName).Output()
-	lines := slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")) // restarts and retries repeat errors
-	lines = lines[max(0, len(lines)-5):]
-	if lines[0] == "" {
-		return ""
-	}
-	return "  " + strings.Join(lines, "\n  ")
 }
 
 // AddUser implements provision.Machine.
