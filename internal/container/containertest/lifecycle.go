@@ -14,7 +14,7 @@ import (
 )
 
 var lifecycleTests = []contractTest{
-	{"park", nil, testPrewarm},
+	{"prewarm", nil, testPrewarm},
 	{"park-hostnet", []Feature{Kernel}, testPrewarmHostNet},
 	{"park-netof", []Feature{Kernel}, testPrewarmNetOf},
 	{"start", nil, testStart},

@@ -155,7 +155,7 @@ func (w *wire) roundTrip(req request) (rep reply, files []*os.File, err error) {
 
 // Prewarm implements container.Runtime.
 func (c *Client) Prewarm(ctx context.Context, opt container.SandboxOptions) (s container.Sandbox, err error) {
-	err = c.call(ctx, request{Op: "park", Prewarm: &opt}, &s)
+	err = c.call(ctx, request{Op: "prewarm", Prewarm: &opt}, &s)
 	return s, err
 }
 

@@ -174,7 +174,7 @@ func (c *Client) Upgrade(ctx context.Context, binary string) error {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(upgradeDelay):
+		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/holdfast/holdfast/internal/container/native"
 )
 
-func serve(ctx context.Context, cfg Config, l *net.UnixListener, upgrade func(string) error) error {
+func serve(ctx context.Context, cfg Config, l *net.UnixListener, upgrade upgradeFunc) error {
 	defer l.Close()
 	rt, err := openRuntime(cfg)
 	if err != nil {
@@ -164,24 +164,18 @@ func runOnce(ctx context.Context, cfg Config, sock *os.File, failed string) (nex
 		return "", fmt.Errorf("listen: %w", err)
 	}
 	var once sync.Once
-	err = serve(ctx, cfg, l.(*net.UnixListener), func(binary string) error {
+	err = serve(ctx, cfg, l.(*net.UnixListener), func(binary string) (func(), error) {
 		if err := unix.Access(binary, unix.X_OK); err != nil {
-			return holdfast.Errorf(holdfast.ErrInvalid, "upgrade to %s: %w", binary, err)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "upgrade to %s: %w", binary, err)
 		}
 		if failed != "" && fileID(binary) == failed {
-			return holdfast.Errorf(holdfast.ErrUnsupported, "upgrade to %s: it cannot be executed", binary)
+			return nil, holdfast.Errorf(holdfast.ErrUnsupported, "upgrade to %s: it cannot be executed", binary)
 		}
-		once.Do(func() {
-			next = binary
-			time.AfterFunc(upgradeDelay, cancel)
-		})
-		return nil
+		once.Do(func() { next = binary })
+		return cancel, nil
 	})
 	return next, err
 }
-
-// upgradeDelay gives the server time to reply to the upgrade request.
-const upgradeDelay = 10 * time.Millisecond
 
 // replace execs binary and returns only on failure. Clients that connect in the meantime wait in
 // the socket's backlog.

@@ -20,15 +20,17 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
+// upgradeFunc checks a request to upgrade to binary. Calling begin stops the server, which closes all
+// connections.
+type upgradeFunc func(binary string) (begin func(), err error)
+
 // server handles client requests.
 type server struct {
 	runtime container.Runtime
 	fence   *fence
 	log     *slog.Logger
 	started time.Time
-	// upgrade is called with the new binary's path when a client requests an upgrade. It does not
-	// block.
-	upgrade func(binary string) error
+	upgrade upgradeFunc
 
 	conns sync.WaitGroup
 }
@@ -99,6 +101,12 @@ func (s *server) handle(ctx context.Context, w *wire, req request) error {
 		return s.watch(ctx, w)
 	case "exec", "attach":
 		return s.process(ctx, w, req)
+	case "upgrade":
+		begin, err := s.upgrade(req.Binary)
+		if err == nil {
+			defer begin() // after the reply
+		}
+		return w.write(reply{Err: holdfast.NewWireError(err)})
 	}
 	result, err := s.call(ctx, req)
 	if err != nil {
@@ -116,9 +124,7 @@ func (s *server) call(ctx context.Context, req request) (any, error) {
 	switch req.Op {
 	case "hello":
 		return hello{PID: os.Getpid(), Binary: binaryID(), Started: s.started.UnixNano()}, nil
-	case "upgrade":
-		return nil, s.upgrade(req.Binary)
-	case "park":
+	case "prewarm":
 		if req.Prewarm == nil {
 			return nil, errNoArgument
 		}

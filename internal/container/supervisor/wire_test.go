@@ -129,10 +129,10 @@ func FuzzServer(f *testing.F) {
 		}
 		return append(binary.LittleEndian.AppendUint32(nil, uint32(len(body))), body...)
 	}
-	for _, op := range []string{"hello", "park", "start", "list", "stats", "signal", "kill", "remove", "pause", "resume", "exec", "attach", "watch", "fence", "nonsense"} {
+	for _, op := range []string{"hello", "prewarm", "start", "list", "stats", "signal", "kill", "remove", "pause", "resume", "exec", "attach", "watch", "fence", "nonsense"} {
 		f.Add(frame(request{Op: op, ID: "x", Signal: -1}))
 	}
-	f.Add(bytes.Join([][]byte{frame(request{Op: "park", Prewarm: &container.SandboxOptions{}}), frame(request{Op: "list"})}, nil))
+	f.Add(bytes.Join([][]byte{frame(request{Op: "prewarm", Prewarm: &container.SandboxOptions{}}), frame(request{Op: "list"})}, nil))
 	f.Add([]byte{255, 255, 255, 255, 1})
 	f.Add([]byte{4, 0, 0, 0, '{'})
 	log := slog.New(slog.DiscardHandler)
@@ -142,7 +142,7 @@ func FuzzServer(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		a, b := socketpair(t)
-		s := &server{runtime: fake.New(fake.Config{}), fence: gate, log: log, upgrade: func(string) error { return nil }}
+		s := &server{runtime: fake.New(fake.Config{}), fence: gate, log: log, upgrade: func(string) (func(), error) { return func() {}, nil }}
 		served := make(chan struct{})
 		go func() {
 			defer close(served)

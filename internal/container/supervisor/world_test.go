@@ -31,8 +31,8 @@ func serveHere(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer os.Remove(cfg.Socket)
-	return serve(ctx, cfg, l, func(string) error {
-		return holdfast.Errorf(holdfast.ErrUnsupported, "this supervisor cannot upgrade itself: it is part of another process")
+	return serve(ctx, cfg, l, func(string) (func(), error) {
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this supervisor cannot upgrade itself: it is part of another process")
 	})
 }
 
