@@ -122,8 +122,8 @@ func (s stock) reinstall() {
 	s.as("root", "dpkg -i /srv/holdfast.deb && "+replicas, 0, before)
 }
 
-// nodeAdd installs Holdfast on the empty machine through sudo, and uses it through NAT. An
-// installation that fails under the real systemd must be reverted.
+// nodeAdd installs Holdfast on the empty machine through sudo, and uses it through NAT. A closed
+// firewall must be reported, and an installation that fails under the real systemd must be reverted.
 func (s stock) nodeAdd() {
 	config := s.t.TempDir()
 	run := func(code int, text string, args ...string) {
@@ -135,6 +135,9 @@ func (s stock) nodeAdd() {
 		}
 	}
 	add := append(s.machine.NodeAdd("ada"), "--", "--listen", ":"+s.machine.ClusterPort)
+	s.as("root", "systemctl start firewalld", 0, "")
+	run(5, "allow TCP port "+s.machine.ClusterPort, add...)
+	s.as("root", "firewall-cmd --add-port "+s.machine.ClusterPort+"/tcp", 0, "")
 	run(1, "want 1, 3 or 5\nThe installation was reverted", append(add, "--members", "2")...)
 	s.expectNoTraces()
 	run(0, "Saved and selected context stock", add...)
