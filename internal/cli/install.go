@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/spf13/cobra"
@@ -229,11 +230,12 @@ func (a *app) install(ctx context.Context, unit agentUnit, socket string) error 
 		return err
 	}
 	groupErr := call(ctx, "groupadd", "--system", "--force", api.Group)
+	started := a.Now()
 	if err := systemctl(ctx, "enable", "--now", unitName); err != nil {
-		return withAgentLog(ctx, err)
+		return withAgentLog(ctx, err, started)
 	}
 	if err := awaitAgent(ctx, socket, nil, "journalctl -u "+unitName); err != nil {
-		return withAgentLog(ctx, err)
+		return withAgentLog(ctx, err, started)
 	}
 	if groupErr != nil {
 		a.note("Only root can use the agent, because the group %s could not be created: %v", api.Group, groupErr)
@@ -243,9 +245,10 @@ func (a *app) install(ctx context.Context, unit agentUnit, socket string) error 
 	return nil
 }
 
-// withAgentLog appends the agent's last log lines to err, if there are any.
-func withAgentLog(ctx context.Context, err error) error {
-	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--boot", "--lines=200", "--output=cat", "_SYSTEMD_UNIT="+unitName).Output()
+// withAgentLog appends the agent's last log lines since a time to err, if there are any.
+func withAgentLog(ctx context.Context, err error, since time.Time) error {
+	out, _ := exec.CommandContext(ctx, "journalctl", "--quiet", fmt.Sprint("--since=@", since.Unix()), "--lines=200", "--output=cat",
+		"_SYSTEMD_UNIT="+unitName).Output()
 	lines := slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")) // restarts and retries repeat errors
 	if lines[0] == "" {
 		return err
