@@ -137,7 +137,7 @@ func (s stock) nodeAdd() {
 	add := append(s.machine.NodeAdd("ada"), "--", "--listen", ":"+s.machine.ClusterPort)
 	s.as("root", "systemctl start firewalld", 0, "")
 	run(5, "allow TCP port "+s.machine.ClusterPort, add...)
-	s.as("root", "firewall-cmd --add-port "+s.machine.ClusterPort+"/tcp", 0, "")
+	s.as("root", "firewall-cmd --permanent --add-port "+s.machine.ClusterPort+"/tcp && firewall-cmd --reload", 0, "")
 	run(1, "want 1, 3 or 5\nThe installation was reverted", append(add, "--members", "2")...)
 	s.expectNoTraces()
 	run(0, "Saved and selected context stock", add...)
