@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { netlab.Main(m) }
 const hello = `name: hello
 services:
   web:
-    x-holdfast: {go: "%s/examples/hello", route: {port: 8080}}
+    x-holdfast: {go: {dir: "%s/examples", package: ./hello}, route: {port: 8080}}
     ports: ["18001:8080"]
     stop_grace_period: 1s
     deploy: {replicas: 2, update_config: {monitor: 0s}}

@@ -22,7 +22,7 @@ func arena(t netlab.TB, replicas int) string {
 services:
   arena:
     x-holdfast:
-      go: "%s/examples/arcade/arena"
+      go: {dir: "%s/examples", package: ./arcade/arena}
       kind: stateless
       route: {path: /arena, port: 8080}
       sessions: {mode: owned, by: {query: room}, ttl: 1h, resume: true}

@@ -89,7 +89,7 @@ func shop(t *testing.T, service string, replicas int) string {
 	for compose := range strings.SplitSeq(services, "\n\n") {
 		if strings.Contains("\n"+compose, "\n  "+service+":\n") {
 			return head + "services:\n" + strings.NewReplacer(
-				"go: ./server", fmt.Sprintf("go: %q", filepath.Join(repository(t), "examples/shop/server")),
+				"go: ./server", fmt.Sprintf("go: {dir: %q, package: ./server}", filepath.Join(repository(t), "examples/shop")),
 				"node: ./express", fmt.Sprintf("node: %q", filepath.Join(repository(t), "examples/shop/express")),
 				"replicas: 2", fmt.Sprint("replicas: ", replicas)).Replace(compose) + "\n"
 		}
