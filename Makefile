@@ -115,7 +115,7 @@ overload: build ## starve three nodes of CPU for ten minutes (OVERLOAD=10m): no 
 test-machines: setup-machines release ## boot stock Debian machines in QEMU, and install the .deb, upgrade, reboot and purge; MACHINES=trixie for one
 	$(GO) test ./test/e2e -run TestStockMachines -v -count 1 -timeout 6h -machines $(MACHINES) -deb $$(ls $(CURDIR)/dist/*_amd64.deb)
 
-bench: build ## compare the hot paths with their peers; takes some minutes
+bench: setup-test build ## compare with Docker, nginx and Redis, and update docs/design/benchmarks.md; takes about ten minutes
 	./scripts/bench
 
 bench-%: build ## run one benchmark of test/bench/

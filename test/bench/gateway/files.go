@@ -47,7 +47,7 @@ func (b *bench) files(ctx context.Context, rounds int) error {
 	candidates := b.proxies[len(b.proxies)-2:]
 	for _, f := range fileSizes {
 		what := fmt.Sprintf("static file of %d bytes, %d connections", f.bytes, f.conns)
-		err := b.turns(what, rounds, candidates, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(f.bytes), f.conns) })
+		err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(f.bytes), f.conns) })
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ func (b *bench) http2(ctx context.Context, rounds int, sizes []int, how string, 
 	for _, size := range sizes {
 		for _, load := range []struct{ conns, streams int }{{16, 32}, {64, 1}} {
 			what := fmt.Sprintf("HTTP/2 %s, %d bytes, %d connections of %d streams", how, size, load.conns, load.streams)
-			err := b.turns(what, rounds, candidates, func(p *proxy) (result, error) {
+			err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) {
 				return b.h2load(ctx, p, url(p, size), load.conns, load.streams)
 			})
 			if err != nil {
@@ -45,8 +45,8 @@ var (
 	h2loadRate = regexp.MustCompile(`([\d.]+) req/s`)
 )
 
-func (b *bench) h2load(ctx context.Context, p *proxy, url string, conns, streams int) (result, error) {
-	return b.used(p, func() (r result, requests int, err error) {
+func (b *bench) h2load(ctx context.Context, p *proxy, url string, conns, streams int) (sample, error) {
+	return b.used(p, func() (r sample, requests int, err error) {
 		out, err := exec.CommandContext(ctx, "taskset", "-c", loadCPU, "h2load", "-t1", "-c", strconv.Itoa(conns),
 			"-m", strconv.Itoa(streams), "-D", strconv.Itoa(int(b.length.Seconds())), url).CombinedOutput()
 		if err != nil {

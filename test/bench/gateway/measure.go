@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/holdfast/holdfast/test/bench/result"
 )
 
 type bench struct {
@@ -21,8 +23,8 @@ type bench struct {
 	started []*exec.Cmd
 }
 
-// result is one measurement of one candidate.
-type result struct {
+// sample is one measurement of one candidate.
+type sample struct {
 	cpu      float64 // seconds per 100,000 requests
 	rate     float64 // requests per second
 	p50, p99 time.Duration
@@ -34,7 +36,7 @@ func (b *bench) proxied(ctx context.Context, rounds int, sizes, conns []int, can
 	for _, size := range sizes {
 		for _, n := range conns {
 			what := fmt.Sprintf("%d bytes, %d connections", size, n)
-			err := b.turns(what, rounds, candidates, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(size), n) })
+			err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(size), n) })
 			if err != nil {
 				return err
 			}
@@ -44,8 +46,8 @@ func (b *bench) proxied(ctx context.Context, rounds int, sizes, conns []int, can
 }
 
 // turns measures the candidates in alternation, and prints their medians and ratios to the first.
-func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func(*proxy) (result, error)) error {
-	all := make([][]result, len(candidates))
+func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func(*proxy) (sample, error)) error {
+	all := make([][]sample, len(candidates))
 	for range rounds {
 		for i, p := range candidates {
 			r, err := measure(p)
@@ -61,6 +63,7 @@ func (b *bench) turns(what string, rounds int, candidates []*proxy, measure func
 	base := median(all[0])
 	for i, p := range candidates {
 		m := median(all[i])
+		result.Record(what, "CPU s per 100,000 requests", p.name, m.cpu)
 		latency := ""
 		if m.p99 > 0 { // h2load reports no p99
 			latency = m.p99.Round(10 * time.Microsecond).String()
@@ -84,8 +87,8 @@ func load() string {
 	return first
 }
 
-func median(all []result) result {
-	pick := func(key func(result) float64) float64 {
+func median(all []sample) sample {
+	pick := func(key func(sample) float64) float64 {
 		v := make([]float64, len(all))
 		for i, r := range all {
 			v[i] = key(r)
@@ -93,17 +96,17 @@ func median(all []result) result {
 		slices.Sort(v)
 		return v[len(v)/2]
 	}
-	return result{
-		cpu:  pick(func(r result) float64 { return r.cpu }),
-		rate: pick(func(r result) float64 { return r.rate }),
-		p50:  time.Duration(pick(func(r result) float64 { return float64(r.p50) })),
-		p99:  time.Duration(pick(func(r result) float64 { return float64(r.p99) })),
-		rss:  int64(pick(func(r result) float64 { return float64(r.rss) })),
+	return sample{
+		cpu:  pick(func(r sample) float64 { return r.cpu }),
+		rate: pick(func(r sample) float64 { return r.rate }),
+		p50:  time.Duration(pick(func(r sample) float64 { return float64(r.p50) })),
+		p99:  time.Duration(pick(func(r sample) float64 { return float64(r.p99) })),
+		rss:  int64(pick(func(r sample) float64 { return float64(r.rss) })),
 	}
 }
 
 // wrk runs wrk against url, adding the header lines to each request.
-func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header ...string) (result, error) {
+func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header ...string) (sample, error) {
 	argv := []string{"-c", loadCPU, "wrk", "--latency", "-t1", "-c" + strconv.Itoa(conns), fmt.Sprintf("-d%ds", int(b.length.Seconds()))}
 	if p.script != "" {
 		argv = append(argv, "-s", p.script)
@@ -111,10 +114,10 @@ func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header
 	for _, h := range header {
 		argv = append(argv, "-H", h)
 	}
-	return b.used(p, func() (result, int, error) {
+	return b.used(p, func() (sample, int, error) {
 		out, err := exec.CommandContext(ctx, "taskset", append(argv, url)...).CombinedOutput()
 		if err != nil {
-			return result{}, 0, fmt.Errorf("run wrk: %w: %s", err, out)
+			return sample{}, 0, fmt.Errorf("run wrk: %w: %s", err, out)
 		}
 		return parseWrk(string(out))
 	})
@@ -122,17 +125,17 @@ func (b *bench) wrk(ctx context.Context, p *proxy, url string, conns int, header
 
 // used runs load and adds the candidate's resource usage to its result. load also returns the
 // number of operations.
-func (b *bench) used(p *proxy, load func() (result, int, error)) (result, error) {
+func (b *bench) used(p *proxy, load func() (sample, int, error)) (sample, error) {
 	before, _, err := usage(p.cmd.Process.Pid)
 	if err != nil {
-		return result{}, err
+		return sample{}, err
 	}
 	r, done, err := load()
 	if err != nil {
-		return result{}, err
+		return sample{}, err
 	}
 	if done == 0 {
-		return result{}, errors.New("nothing was answered: -seconds is too short for this machine")
+		return sample{}, errors.New("nothing was answered: -seconds is too short for this machine")
 	}
 	after, rss, err := usage(p.cmd.Process.Pid)
 	r.cpu, r.rss = (after-before).Seconds()/float64(done)*1e5, rss
@@ -146,7 +149,7 @@ var (
 	wrk99       = regexp.MustCompile(`\s99%\s+([\d.]+\w+)`)
 )
 
-func parseWrk(out string) (r result, requests int, err error) {
+func parseWrk(out string) (r sample, requests int, err error) {
 	if strings.Contains(out, "Non-2xx") || strings.Contains(out, "Socket errors") {
 		return r, 0, errors.New("requests failed: " + out)
 	}

@@ -68,12 +68,12 @@ func (b *bench) relay(ctx context.Context, rounds int) error {
 		if r.window > 1 {
 			what += fmt.Sprintf(", %d at a time each", r.window)
 		}
-		err := b.turns(what, rounds, candidates, func(p *proxy) (result, error) {
+		err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) {
 			port := p.tcp
 			if r.network == "udp" {
 				port = p.udp
 			}
-			return b.used(p, func() (result, int, error) {
+			return b.used(p, func() (sample, int, error) {
 				return b.messages(ctx, self, r.network, port, r.conns, r.ask, r.answer, r.window)
 			})
 		})
@@ -167,7 +167,7 @@ type told struct {
 }
 
 // messages runs the load generator in a separate process.
-func (b *bench) messages(ctx context.Context, self, network string, port int, numbers ...int) (r result, done int, err error) {
+func (b *bench) messages(ctx context.Context, self, network string, port int, numbers ...int) (r sample, done int, err error) {
 	argv := []string{"-c", loadCPU, self, "messages", network, strconv.Itoa(port), b.length.String()}
 	for _, n := range numbers {
 		argv = append(argv, strconv.Itoa(n))
@@ -187,7 +187,7 @@ func (b *bench) messages(ctx context.Context, self, network string, port int, nu
 	if t.Messages == 0 {
 		return r, 0, errors.New("exchange messages: none was answered")
 	}
-	return result{rate: float64(t.Messages) / t.Took.Seconds(), p99: t.P99}, t.Messages, nil
+	return sample{rate: float64(t.Messages) / t.Took.Seconds(), p99: t.P99}, t.Messages, nil
 }
 
 // exchange is the load generator. It takes the arguments of messages.

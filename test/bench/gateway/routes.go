@@ -30,7 +30,7 @@ func (b *bench) routes(ctx context.Context, rounds, n int) error {
 		return fmt.Errorf("measure routes: -engines has no loops")
 	}
 	return b.turns("cost of routes, 200 bytes, 64 connections; ratios to the first", rounds,
-		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
+		[]*proxy{few, b.proxies[len(b.proxies)-1]}, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
 // seedRoutes adds n routes that match no request.

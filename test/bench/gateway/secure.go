@@ -73,12 +73,12 @@ func (b *bench) secure(ctx context.Context, rounds int, sizes []int) error {
 	}
 	for _, size := range sizes {
 		what := fmt.Sprintf("TLS 1.3, HTTP/1.1, %d bytes, 64 connections", size)
-		err := b.turns(what, rounds, candidates, func(p *proxy) (result, error) { return b.wrk(ctx, p, p.secureURL(size), 64) })
+		err := b.turns(what, rounds, candidates, func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.secureURL(size), 64) })
 		if err != nil {
 			return err
 		}
 	}
-	err = b.turns("TLS 1.3, a full handshake and a request of 200 bytes each, 16 at a time", rounds, candidates, func(p *proxy) (result, error) {
+	err = b.turns("TLS 1.3, a full handshake and a request of 200 bytes each, 16 at a time", rounds, candidates, func(p *proxy) (sample, error) {
 		return b.wrk(ctx, p, p.secureURL(200), 16, "Connection: close")
 	})
 	if err != nil {

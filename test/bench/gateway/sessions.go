@@ -47,7 +47,7 @@ func (b *bench) sessions(ctx context.Context, rounds int) error {
 		p.script = script
 	}
 	return b.turns("10,000 sessions, 200 bytes, 64 connections; ratios to the loops without", rounds, b.proxies[before:],
-		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
+		func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
 // manySessions is a wrk script that cycles through the sessions.

@@ -43,7 +43,7 @@ func (b *bench) tokens(ctx context.Context, rounds int) error {
 	known.name, known.path, known.script = "token, remembered", "/members", b.file("one.lua")
 	fresh.name, fresh.path, fresh.script = "token, verified", "/members", b.file("many.lua")
 	return b.turns("rules of routes, 200 bytes, 64 connections", rounds, []*proxy{free, &limited, &known, &fresh},
-		func(p *proxy) (result, error) { return b.wrk(ctx, p, p.url(200), 64) })
+		func(p *proxy) (sample, error) { return b.wrk(ctx, p, p.url(200), 64) })
 }
 
 // issue writes tokens, wrk scripts that send them, and the key set. It returns the key set's path.
@@ -106,7 +106,7 @@ func seedTokens(tx *store.Tx, keys string) error {
 	}}, {
 		PathPrefix: "/limited", Strip: true, Port: backendPort,
 		RateLimit:       &holdfast.RateLimit{Requests: 1_000_000, Per: holdfast.Duration(time.Second), Burst: 1_000_000, By: "client"},
-		RequestHeaders:  &holdfast.HeaderEdits{Set: map[string]string{"X-Door": "bench"}, Remove: []string{"User-Agent"}},
+		RequestHeaders:  &holdfast.HeaderEdits{Set: map[string]string{"X-Bench": "bench"}, Remove: []string{"User-Agent"}},
 		ResponseHeaders: &holdfast.HeaderEdits{Set: map[string]string{"X-Content-Type-Options": "nosniff"}, Remove: []string{"Server"}},
 	}}})
 }

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -54,7 +55,7 @@ func nameOf(t netlab.TB, n *netlab.Node) string {
 		t.Fatalf("ask node %s for its cluster: %v", n.Name, err)
 	}
 	if v.Member {
-		return n.Name + ", holds the state"
+		return n.Name + ", member"
 	}
 	return n.Name
 }
@@ -120,10 +121,13 @@ func report(before, after map[int]process, took time.Duration) {
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer w.Flush() //nolint:errcheck // prints to the terminal
-	fmt.Fprintf(w, "at rest for %.0f s\tprocesses\tRSS MiB\tPSS MiB\tanonymous MiB\tCPU %% of a core\t\n", took.Seconds())
+	fmt.Fprintf(w, "idle for %.0f s\tprocesses\tRSS MiB\tPSS MiB\tanonymous MiB\tCPU %% of a core\t\n", took.Seconds())
 	for _, group := range groups {
 		s := sums[group]
-		fmt.Fprintf(w, "%s\t%d\t%.1f\t%.1f\t%.1f\t%.2f\t\n", group, counts[group], mib(s.rss), mib(s.pss), mib(s.anonymous), 100*s.cpu.Seconds()/took.Seconds())
+		cpu := 100 * s.cpu.Seconds() / took.Seconds()
+		result.Record("idle", "MiB", group, mib(s.rss))
+		result.Record("idle", "% of a core", group, cpu)
+		fmt.Fprintf(w, "%s\t%d\t%.1f\t%.1f\t%.1f\t%.2f\t\n", group, counts[group], mib(s.rss), mib(s.pss), mib(s.anonymous), cpu)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"os"
 	"slices"
+
+	"github.com/holdfast/holdfast/test/bench/result"
 )
 
 func main() {
@@ -93,7 +95,7 @@ func (c comparison) run(requests int) error {
 					name += " WAIT 1"
 					load = func(s *server) (figures, error) { return s.loadWaiting(requests, clients, pipeline) }
 				}
-				if err := alternate(ours, theirs, name, load); err != nil {
+				if err := c.alternate(ours, theirs, name, load); err != nil {
 					return err
 				}
 			}
@@ -105,7 +107,7 @@ func (c comparison) run(requests int) error {
 // rounds of each measurement; the two servers take turns, and the median counts.
 const rounds = 3
 
-func alternate(ours, theirs *server, name string, load func(*server) (figures, error)) error {
+func (c comparison) alternate(ours, theirs *server, name string, load func(*server) (figures, error)) error {
 	var a, b []figures
 	for range rounds {
 		for _, s := range []struct {
@@ -120,6 +122,8 @@ func alternate(ours, theirs *server, name string, load func(*server) (figures, e
 		}
 	}
 	x, y := median(a), median(b)
+	result.Record(c.name+": "+name, "requests/s", "holdfast", x.rate)
+	result.Record(c.name+": "+name, "requests/s", "redis", y.rate)
 	fmt.Printf("%-22s %14.3f %14.3f %8.2f %12.0f %12.0f %8.2f %10.2f %7.2f\n",
 		name, x.cpu, y.cpu, x.cpu/y.cpu, x.rate, y.rate, x.rate/y.rate, x.p99, y.p99)
 	return nil

@@ -27,6 +27,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/test/bench/result"
 )
 
 func main() {
@@ -153,6 +154,7 @@ func printTimes(candidates []*candidate) {
 	fmt.Fprintf(w, "to the first instruction\tp50 ms\tp90 ms\tp99 ms\tp50 / %s\t\n", candidates[0].name)
 	for _, c := range candidates {
 		p50 := percentile(c.times, 50)
+		result.Record("start", "ms", c.name, ms(p50))
 		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%.1f\t%.1f\t\n", c.name, ms(p50), ms(percentile(c.times, 90)), ms(percentile(c.times, 99)), float64(p50)/float64(base))
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -63,6 +64,7 @@ func report(contenders []*contender) {
 	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "\tcontainers\tseconds, median\ta second\tholdfast up is faster by\t\n")
 	for _, c := range contenders {
+		result.Record("up", "containers/s", c.name, c.rate())
 		fmt.Fprintf(w, "%s\t%d\t%.2f\t%.1f\t%.1f\t\n", c.name, c.n, float64(c.n)/c.rate(), c.rate(), own/c.rate())
 	}
 }
