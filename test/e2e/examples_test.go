@@ -34,6 +34,9 @@ var examples = map[string]func(example){
 			for _, r := range e.waitReady(service, 2) {
 				e.run("kill", r.ID)
 			}
+			if e.Slow > 1 { // an emulated start outlasts the time for which the gateway holds a request
+				e.waitReady(service, 2)
+			}
 			v.buys("tea")
 		}
 		if out := e.run("sessions", "ls"); !strings.Contains(out, "shop/web") {
@@ -322,8 +325,16 @@ func runExamples(t *testing.T, n *netlab.Node) {
 			e := example{app{&on, filepath.Join(dir, entry.Name())}}
 			defer e.wantOnly(e.present()...) // ignore leftovers of other examples
 			defer e.run("down", "--volumes")
+			up := []string{"up"}
+			if e.Slow > 1 && entry.Name() == "shop" { // under emulation, Node.js needs over a minute to load its modules
+				patient := filepath.Join(t.TempDir(), "slow.yaml")
+				if err := os.WriteFile(patient, []byte("services: {express: {x-holdfast: {health: {readiness: {start_period: 10m}}}}}"), 0o644); err != nil {
+					t.Fatal(err)
+				}
+				up = append(up, "-f", "compose.yaml", "-f", patient)
+			}
 			// up may report the failure of an example that is deliberately broken.
-			if r := e.Try(e.dir, "up"); r.Code != 0 && (entry.Name() != "restart" || r.Code != 6) {
+			if r := e.Try(e.dir, up...); r.Code != 0 && (entry.Name() != "restart" || r.Code != 6) {
 				t.Fatalf("up: exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			check(e)
