@@ -165,4 +165,16 @@ const (
 	SnapshotFailed    EventType = "snapshot.failed"    // taking or copying a snapshot failed
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeSetAside    EventType = "volume.set-aside"
+
+	DatabaseFailover      EventType = "database.failover-started"
+	DatabaseSwitchover    EventType = "database.switchover-started"
+	DatabasePromoted      EventType = "database.promoted"
+	DatabaseOpened        EventType = "database.opened"  // clients reach the primary
+	DatabaseUnavailable   EventType = "database.closed"  // there is no primary, and no safe way to get one yet
+	DatabaseBlocked       EventType = "database.blocked" // commits wait for a standby
+	DatabaseProtected     EventType = "database.protected"
+	DatabaseUnprotected   EventType = "database.unprotected" // commits are stored on one node only
+	DatabaseMemberRemoved EventType = "database.member-removed"
+	DatabaseRebuilt       EventType = "database.rebuild-requested"
+	DatabaseWarned        EventType = "database.warned"
 )

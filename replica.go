@@ -99,6 +99,8 @@ type Status struct {
 	// also receive traffic anyway, if the check has never passed or the service is stateful.
 	Unhealthy bool `json:"unhealthy,omitempty"`
 	Hook      bool `json:"hook,omitempty"` // a pre_start hook is running, with no time limit
+	// Database is set for a member of a replicated database.
+	Database *MemberStatus `json:"database,omitempty"`
 }
 
 // Drain is a gateway's confirmation that it no longer routes to a replica, with the number of

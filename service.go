@@ -24,10 +24,11 @@ type Service struct {
 	// HostPaths says which nodes have the bind mount sources of its releases, as of the last deployment. Sorted by path.
 	HostPaths []HostPath `json:"hostPaths,omitempty"`
 
-	Rollout Rollout               `json:"rollout"`
-	Backoff Backoff               `json:"backoff"`
-	VIPs    map[string]netip.Addr `json:"vips,omitempty"` // by network key
-	Run     JobRun                `json:"run"`            // for Job
+	Rollout      Rollout               `json:"rollout"`
+	Backoff      Backoff               `json:"backoff"`
+	VIPs         map[string]netip.Addr `json:"vips,omitempty"`         // by network key
+	ReadOnlyVIPs map[string]netip.Addr `json:"readOnlyVips,omitempty"` // of a database's standbys, by network key
+	Run          JobRun                `json:"run"`                    // for Job
 }
 
 // AutoscaleStatus is the autoscaler's latest decision.

@@ -67,6 +67,7 @@ type Spec struct {
 	Expose        []string          `json:"expose,omitempty"`
 	Routes        []Route           `json:"routes,omitempty"`
 	Sessions      *Sessions         `json:"sessions,omitempty"` // nil if the service has no managed sessions
+	Database      *DatabaseSpec     `json:"database,omitempty"` // nil unless Holdfast replicates it
 	Health        Health            `json:"health"`
 	Hooks         Hooks             `json:"hooks"`
 	DependsOn     []Dependency      `json:"dependsOn,omitempty"` // sorted by service

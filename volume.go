@@ -19,6 +19,8 @@ type VolumeBinding struct {
 	// PerNode marks a volume of a global service. Each node has its own volume of that name, with
 	// its own binding.
 	PerNode bool `json:"perNode,omitempty"`
+	// Standby marks the PerNode binding of a database's present or former standby. It is removed with the volume.
+	Standby bool `json:"standby,omitempty"`
 	// Lineage is set for an inherited anonymous volume: see Replica.Lineage.
 	Lineage string `json:"lineage,omitempty"`
 	// Epoch increases each time an operator recovers the volume on another node. Data from an
@@ -96,7 +98,7 @@ func (s *Spec) AnonymousVolumes() (targets []string) {
 // Inherits reports whether a replica inherits the anonymous volumes of its predecessor in the slot,
 // which must stop first. Otherwise anonymous volumes are removed with their replica.
 func (s *Spec) Inherits() bool {
-	return s.Kind == Stateful && s.Mode != Job && s.Update.Canary == nil && len(s.AnonymousVolumes()) > 0
+	return s.Kind == Stateful && s.Mode != Job && s.Update.Canary == nil && s.Database == nil && len(s.AnonymousVolumes()) > 0
 }
 
 // AnonymousName returns the name of the anonymous volume created for a replica at target.

@@ -115,7 +115,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 			if !v.SharedFile(FileName(e.Key)) && !mine.has(app) {
 				continue
 			}
-		case appKind, releaseKind:
+		case appKind, releaseKind, databaseKind:
 			if e.Value != nil && !mine.has(app) {
 				e.Value = v.Redact(e.Key, e.Value)
 			}
@@ -130,7 +130,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 // reveal returns the entries that only nodes with replicas of apps may read in full.
 func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err error) {
 	for _, app := range apps {
-		for _, kind := range []string{appKind, releaseKind, fileKind} {
+		for _, kind := range []string{appKind, releaseKind, fileKind, databaseKind} {
 			key := root + kind + "/" + app
 			entries, _, err := v.KV.Range(ctx, key)
 			if err != nil {

@@ -12,6 +12,7 @@ const (
 	NodeStatuses    = nodeStatusKind
 	LivenessReports = livenessKind
 	VolumeBindings  = bindingKind
+	Databases       = databaseKind
 	Files           = fileKind
 	Principals      = principalKind
 )

@@ -33,6 +33,7 @@ const (
 	ownerKind        = "owners"
 	bindingKind      = "bindings"
 	backupKind       = "backups"
+	databaseKind     = "databases"
 	leaderKind       = "leaders"
 	markKind         = "marks"
 )
@@ -57,6 +58,9 @@ func perNodeBindingKey(volume, node string) string { return volume + "/" + node 
 // BackupKey returns a backup's key in Snapshot.Backups. With an empty node, it is the prefix of all
 // backups of the volume.
 func BackupKey(volume, node string) string { return volume + "/" + node }
+
+// DatabaseKey is the key of a database in Snapshot.Databases.
+func DatabaseKey(app, volume string) string { return app + "/" + volume }
 
 // SealedKey is the key of a value in Snapshot.Sealed.
 func SealedKey(key, name string) string { return key + "/" + name }
@@ -110,6 +114,8 @@ func keyOf(record any) (kind, key string) {
 		return bindingKind, v.Volume
 	case *holdfast.Backup:
 		return backupKind, BackupKey(v.Volume, v.Node)
+	case *holdfast.Database:
+		return databaseKind, DatabaseKey(v.App, v.Volume)
 	case *leader:
 		return leaderKind, v.Election
 	case *mark:
@@ -170,6 +176,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.VolumeBindings
 	case backupKind:
 		table = s.Backups
+	case databaseKind:
+		table = s.Databases
 	case leaderKind:
 		table = s.leaders
 	case markKind:

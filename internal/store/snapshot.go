@@ -2,6 +2,7 @@ package store
 
 import (
 	"iter"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -35,6 +36,7 @@ type Snapshot struct {
 	Owners         Table[holdfast.VolumeOwner]   // key: name of the volume
 	VolumeBindings Table[holdfast.VolumeBinding] // key: name of the volume; with "/node id" if PerNode
 	Backups        Table[holdfast.Backup]        // key: name of the volume/node id
+	Databases      Table[holdfast.Database]      // key: app/name of the volume
 
 	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name
@@ -211,4 +213,31 @@ func (s *Snapshot) BindingOn(volume, node string) holdfast.VolumeBinding {
 		home = *h
 	}
 	return home
+}
+
+// DatabaseOf returns the database that a service runs, or nil.
+func (s *Snapshot) DatabaseOf(app, service string) *holdfast.Database {
+	for _, db := range s.Databases.All(app + "/") {
+		if db.Service == service {
+			return db
+		}
+	}
+	return nil
+}
+
+// HasCopy reports whether a node of the cluster still has, or is about to create, a copy of db.
+func (s *Snapshot) HasCopy(db *holdfast.Database) bool {
+	return db.SystemID == "" || slices.ContainsFunc(db.Members, func(m holdfast.DatabaseMember) bool {
+		return !s.Removed(m.Node) && s.BindingOn(db.Volume, m.Node).Node == m.Node
+	})
+}
+
+// DatabaseIn returns the database whose data is in the named volume, or nil. It ignores one that has no copy left.
+func (s *Snapshot) DatabaseIn(volume string) *holdfast.Database {
+	for _, db := range s.Databases.All("") {
+		if db.Volume == volume && s.HasCopy(db) {
+			return db
+		}
+	}
+	return nil
 }

@@ -37,6 +37,7 @@ type state struct {
 	owners       *live[holdfast.VolumeOwner]
 	bindings     *live[holdfast.VolumeBinding]
 	backups      *live[holdfast.Backup]
+	databases    *live[holdfast.Database]
 	rotations    *live[holdfast.Rotation]
 	leaders      *live[leader]
 	marks        *live[mark]
@@ -58,14 +59,14 @@ func newState() *state {
 		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Principal](), audit: newLive[holdfast.AuditEntry](),
 		keyspaces: newLive[holdfast.Keyspace](), incarnations: newLive[holdfast.Incarnations](),
 		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](),
-		leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
+		databases: newLive[holdfast.Database](), leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
 		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, nodeStatusKind: s.nodeStatuses, livenessKind: s.liveness, fileKind: s.files,
 		eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, principalKind: s.principals, auditKind: s.audit, keyspaceKind: s.keyspaces, incarnationsKind: s.incarnations,
-		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
+		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, databaseKind: s.databases, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
 	return s
 }
@@ -106,7 +107,7 @@ func (s *state) snapshot() *Snapshot {
 		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(),
 		Nodes: s.nodes.freeze(), NodeStatuses: s.nodeStatuses.freeze(), LivenessReports: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
 		Tokens: s.tokens.freeze(), Principals: s.principals.freeze(), Audit: s.audit.freeze(), Keyspaces: s.keyspaces.freeze(), Incarnations: s.incarnations.freeze(),
-		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(),
+		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(), Databases: s.databases.freeze(),
 		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}

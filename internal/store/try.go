@@ -57,6 +57,7 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.owners, s.Owners)
 	thaw(st.bindings, s.VolumeBindings)
 	thaw(st.backups, s.Backups)
+	thaw(st.databases, s.Databases)
 	thaw(st.leaders, s.leaders)
 	thaw(st.rotations, s.rotations)
 	thaw(st.marks, s.marks)
