@@ -63,6 +63,7 @@ type ServiceView struct {
 	Routes        []holdfast.Route      `json:"routes,omitempty"`
 	Triggers      []holdfast.Trigger    `json:"triggers,omitempty" doc:"Triggers of a job"`
 	DependsOn     []holdfast.Dependency `json:"dependsOn,omitempty"`
+	Database      *holdfast.Database    `json:"database,omitempty" doc:"Replication state, if the service is a replicated database"`
 	Problems      []Problem             `json:"problems,omitempty" doc:"Problems that make it unreachable although it runs"`
 	Verdict       Verdict               `json:"verdict" doc:"Whether it has reached its desired state"`
 	Replicas      []ReplicaView         `json:"replicas" doc:"Sorted by slot, then by creation time"`

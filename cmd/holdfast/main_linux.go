@@ -28,6 +28,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.Gateway = process(daemon.RunGateway)
 	e.SessionStore = process(daemon.RunSessionStore)
 	e.Supervisor = supervisor.Run
+	e.DatabaseManager = daemon.RunDatabaseManager
 	e.Tunnel = daemon.RunTunnel
 }
 

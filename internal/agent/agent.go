@@ -64,6 +64,7 @@ type Volumes interface {
 	AcquireAnonymous(ctx context.Context, replica, target string, fill volume.Populate) (path string, err error)
 	Subpath(ctx context.Context, name, replica, sub string) (path string, err error)
 	Recover(ctx context.Context, v holdfast.Volume, snapshot string) error
+	DatabaseState(name string) (path string, err error)
 	Release(ctx context.Context, replica string) error
 	Adopt(ctx context.Context, live []string) error
 }
@@ -72,6 +73,8 @@ type Volumes interface {
 type Lease interface {
 	// Wait blocks until the node holds the lease, or returns ctx's error.
 	Wait(ctx context.Context) error
+	// Holds reports whether the node holds the lease now.
+	Holds() bool
 }
 
 // Config configures an Agent. Fields are required unless their comment describes a nil value.
@@ -130,6 +133,7 @@ type Agent struct {
 	freezer  *Freezer
 	reports  *reporter
 	sites    sites
+	manager  managerProgram
 	adopted  chan struct{}
 	applied  progress // of the network table
 
@@ -149,6 +153,7 @@ func New(cfg Config) *Agent {
 		reports: newReporter(cfg.Store, cfg.Log),
 		freezer: cfg.Freezer,
 		sites:   sites{dir: cfg.Sites},
+		manager: managerProgram{path: filepath.Join(cfg.DataDir, ManagerCommand)},
 		adopted: make(chan struct{}),
 		applied: progress{moved: make(chan struct{})},
 		tasks:   map[string]*task{},
@@ -249,7 +254,11 @@ func (a *Agent) newTaskFor(snap *store.Snapshot, replica holdfast.Replica) (*tas
 	if !ok {
 		app = &holdfast.App{Name: replica.App}
 	}
-	return newTask(a, replica, *app, release.Spec), nil
+	spec := release.Spec
+	if db := snap.DatabaseOf(replica.App, replica.Service); spec.Database != nil && db != nil && db.SystemID != "" {
+		spec = spec.WithoutInitScripts()
+	}
+	return newTask(a, replica, *app, spec), nil
 }
 
 // launch registers t and runs life in a goroutine. t is unregistered when its replica's record is

@@ -754,3 +754,7 @@ func TestPreStartHookLeavesTheNetworkToTheReplica(t *testing.T) {
 		}
 	})
 }
+
+func (stubVolumes) DatabaseState(string) (string, error) { return "/state", nil }
+
+func (leaseBy) Holds() bool { return true }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/network"
 )
 
@@ -31,6 +32,11 @@ func (t *task) writeFiles(context.Context) error {
 			continue
 		}
 		if err := t.mountFile(dir, f); err != nil {
+			return err
+		}
+	}
+	if t.managerConfig != nil {
+		if err := t.mountFile(dir, file{target: database.ConfigPath, data: t.managerConfig, mode: 0o444}); err != nil {
 			return err
 		}
 	}

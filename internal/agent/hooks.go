@@ -128,7 +128,7 @@ func hookSpec(spec holdfast.Spec, hook holdfast.Hook) holdfast.Spec {
 		spec.Process.WorkingDir = hook.WorkingDir
 	}
 	spec.Security.Privileged = spec.Security.Privileged || hook.Privileged
-	spec.Hooks = holdfast.Hooks{}
+	spec.Hooks, spec.Database = holdfast.Hooks{}, nil
 	spec.Process.Stdin, spec.Process.TTY = false, false
 	return spec
 }

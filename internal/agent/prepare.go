@@ -465,7 +465,7 @@ func (t *task) containerSpec() container.Spec {
 	return container.Spec{
 		ID: t.replica.ID, Sandbox: t.sandbox.ID, OCI: t.oci, Rootfs: t.image.Rootfs,
 		User: userOf(t.spec.Process.User, t.config.User), Groups: t.spec.Process.GroupAdd,
-		Init: t.spec.Process.Init, Hold: t.spec.OneOff != nil && t.spec.OneOff.Hold, Stdin: t.spec.Process.Stdin, Log: t.logFile(),
+		Init: t.spec.Process.Init || t.spec.Database != nil, Hold: t.spec.OneOff != nil && t.spec.OneOff.Hold, Stdin: t.spec.Process.Stdin, Log: t.logFile(),
 		Labels: t.labels(),
 	}
 }

@@ -57,6 +57,9 @@ func (t *task) shutDown(ctx context.Context) {
 // reconnecting client finds another replica. Draining plain connections to the only replica just
 // delays the disconnect, and a database's may last for days.
 func (t *task) drains() bool {
+	if t.spec.Database != nil {
+		return false
+	}
 	if s := t.spec.Sessions; s != nil && s.HandOver > 0 {
 		return true
 	}
@@ -159,6 +162,9 @@ func (t *task) killed(ctx context.Context) (container.Status, bool) {
 }
 
 func (t *task) stopSignal() syscall.Signal {
+	if t.spec.Database != nil { // the manager stops the server
+		return syscall.SIGTERM
+	}
 	name := t.spec.Process.StopSignal
 	if name == "" {
 		name = t.config.StopSignal

@@ -189,6 +189,11 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 	if nodeStatus.Dead() && !peer.Local { // remove it from DNS but keep its address, since it may still be alive
 		peer.Ready, peer.Leaving = false, true
 	}
+	if spec.Database != nil {
+		db := b.snap.DatabaseOf(r.App, r.Service)
+		peer.Standby = peer.Ready && db != nil && db.Primary != r.Node
+		peer.Ready = peer.Ready && db != nil && db.Serves(id)
+	}
 	if reported && status.State == holdfast.Starting && !peer.Leaving && isHealthcheck(spec.Health) {
 		key := store.ServiceKey(r.App, r.Service)
 		b.unchecked[key] = append(b.unchecked[key], len(b.table.Endpoints))
@@ -262,12 +267,25 @@ func (b *tableBuilder) addService(s *holdfast.Service) {
 		service.Networks = append(service.Networks, network.ServiceNet{Network: n.Name, VIP: s.VIPs[a.Network], Aliases: a.Aliases})
 	}
 	b.table.Services = append(b.table.Services, service)
+	if spec.Database == nil {
+		return
+	}
+	standbys := network.Service{App: s.App, Name: s.Name + holdfast.ReadOnlySuffix, StandbysOf: s.Name, Awaited: service.Awaited}
+	for _, a := range spec.Networks {
+		if n := app.Networks[a.Network]; n.Subnet.IsValid() {
+			standbys.Networks = append(standbys.Networks, network.ServiceNet{Network: n.Name, VIP: s.ReadOnlyVIPs[a.Network]})
+		}
+	}
+	b.table.Services = append(b.table.Services, standbys)
 }
 
 // awaited reports whether a service that has been up is only waiting for its next replica, as
 // during a stop-first update, a restart, or the loss of its only replica. It is false if the
 // service keeps failing, needs intervention, or has a running replica that is no longer ready.
 func (b *tableBuilder) awaited(s *holdfast.Service, spec *holdfast.Spec) bool {
+	if spec.Database != nil { // a primary is on its way, whichever replica it will be
+		return !s.Removing && !s.Backoff.Lost && s.DesiredReplicas(spec) > 0
+	}
 	if s.Stable == 0 || s.Removing || s.Backoff.Failures > 1 || s.Backoff.Lost || spec.Mode == holdfast.Replicated && s.DesiredReplicas(spec) == 0 {
 		return false
 	}

@@ -51,6 +51,9 @@ type task struct {
 	hooks   preStart
 	exposed string // why the replica unexpectedly has no private user namespace
 	started bool   // the container exists, or may exist
+
+	managerConfig []byte    // of a database's manager
+	lagReported   time.Time // when Status.Database was last written
 }
 
 func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast.Spec) *task {
@@ -94,6 +97,7 @@ var prepareSteps = []step{
 	{"get image", (*task).getImage},
 	{"prepare container", (*task).prepareConfig},
 	{"mount volumes", (*task).prepareVolumes},
+	{"prepare database", (*task).prepareDatabase},
 	{"park sandbox", (*task).takeSandbox},
 	{"write files", (*task).writeFiles},
 	{"wait for names", (*task).waitPeers},
@@ -228,8 +232,12 @@ func (t *task) endEarly(ctx context.Context, err error) {
 func (t *task) supervise(ctx context.Context) {
 	probing, stopProbes := context.WithCancel(ctx)
 	defer stopProbes()
-	verdicts := make(chan verdict)
-	t.startProbes(probing, verdicts)
+	verdicts, members := make(chan verdict), make(chan memberUpdate)
+	if t.spec.Database != nil {
+		go t.manage(probing, members)
+	} else {
+		t.startProbes(probing, verdicts)
+	}
 	for {
 		select {
 		case <-ctx.Done():
@@ -241,6 +249,12 @@ func (t *task) supervise(ctx context.Context) {
 			stopProbes()
 			t.shutDown(ctx)
 			return
+		case u := <-members:
+			if t.handleMember(u); u.status.State == holdfast.MemberFailed {
+				stopProbes()
+				t.replaceUnhealthy(ctx, u.status.Detail)
+				return
+			}
 		case v := <-verdicts:
 			if !t.handleVerdict(v) {
 				stopProbes()

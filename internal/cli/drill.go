@@ -49,8 +49,9 @@ type drillResult struct {
 	Failed   int               `json:"failed"`
 	Failures map[string]int    `json:"failures,omitempty"`
 	Longest  holdfast.Duration `json:"longest"`
-	Sessions int               `json:"sessions"`     // number of sessions tracked
-	Gone     int               `json:"sessionsGone"` // tracked sessions lost before they expired
+	Sessions int               `json:"sessions"`         // number of sessions tracked
+	Gone     int               `json:"sessionsGone"`     // tracked sessions lost before they expired
+	Writes   *drillWrites      `json:"writes,omitempty"` // of a replicated database
 	Promised *api.FaultOutcome `json:"promised"`
 }
 
@@ -64,13 +65,15 @@ func (a *app) drillCommand() *cobra.Command {
 			"replacement and any lost sessions, next to the prediction of `holdfast safety`. It exits with 1 if\n" +
 			"something predicted safe was lost. If a loss is predicted, it kills nothing without --force. It\n" +
 			"tracks up to 10,000 sessions; a session that logs out during the drill counts as lost.\n\n" +
+			"For a replicated database it kills the primary while it commits to the table holdfast_drill, counts\n" +
+			"the lost transactions, and drops the table.\n\n" +
 			"With --on NODE it asks for confirmation and kills the whole node: agent, gateway, etcd member,\n" +
 			"session store and the replicas of all apps. The node restarts by itself, even if the drill is\n" +
 			"interrupted. Run this as an admin through another member. The machine stays up, so connections to it\n" +
 			"are refused at once; after a real power cut they would hang until the node is declared dead.",
 		Example: "  holdfast drill web\n" +
 			"  holdfast drill web --url http://127.0.0.1:8080/health --rate 200\n" +
-			"  holdfast drill db             a service without a route: measure the time to replacement\n" +
+			"  holdfast drill db             a database: count lost transactions, or measure the time to replacement\n" +
 			"  holdfast drill web --on n2    measure how a failure of node n2 affects web",
 		Args:              args(1, 1),
 		ValidArgsFunction: a.completeServices,
@@ -130,8 +133,13 @@ func (a *app) drill(ctx context.Context, service string, d drill) error {
 		}
 		result <- load.Run(asking, d.rate, ask)
 	}()
-	if err := a.strike(ctx, victim, d, &out); err != nil {
+	finishWrites, err := a.startWrites(ctx, victim, out.Killed)
+	if err != nil {
 		return err
+	}
+	struck := a.strike(ctx, victim, d, &out)
+	if out.Writes, err = finishWrites(); struck != nil || err != nil {
+		return cmp.Or(struck, err)
 	}
 	stop()
 	r := <-result
@@ -310,7 +318,7 @@ func (a *app) readyReplicas(ctx context.Context, r api.ReplicaView) ([]api.Repli
 }
 
 func (a *app) report(d *drillResult) error {
-	lost := d.Failed > 0 || d.Gone > 0
+	lost := d.Failed > 0 || d.Gone > 0 || d.Writes != nil && d.Writes.Lost > 0
 	if a.json {
 		if err := a.printJSON(d); err != nil {
 			return err
@@ -330,6 +338,9 @@ func (a *app) report(d *drillResult) error {
 		}
 		if d.Sessions > 0 {
 			a.printf("lost %d of %s tracked\n", d.Gone, plural(d.Sessions, "session"))
+		}
+		if w := d.Writes; w != nil {
+			a.printf("lost %d of %s; the longest wait for a commit was %s\n", w.Lost, plural(w.Acknowledged, "acknowledged transaction"), w.Gap.Std().Round(time.Millisecond))
 		}
 		a.printf("holdfast safety predicted: lost: %s; clients wait %s\n", d.Promised.Lost, d.Promised.Until)
 	}

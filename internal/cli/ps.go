@@ -244,7 +244,7 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 		}
 		rows = append(rows, []string{
 			s.Name, strconv.Itoa(r.Slot), r.ID, strconv.Itoa(r.Release), paintState(st, stateOf(r)), ready(st, r), strconv.Itoa(r.Restarts),
-			since(now, r.Created), cmp.Or(reasonOf(r), placedAs(r)), named.Replace(r.Node), portsOf(s.Ports),
+			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), placedAs(r)), named.Replace(r.Node), portsOf(s.Ports),
 		})
 	}
 	return rows

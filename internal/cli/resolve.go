@@ -55,6 +55,9 @@ func rank(r api.ReplicaView) int {
 	if r.Status.Ready {
 		n += 1 << 31
 	}
+	if isPrimary(r) {
+		n += 1 << 29
+	}
 	return n
 }
 

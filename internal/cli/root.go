@@ -98,6 +98,9 @@ func (a *app) root() *cobra.Command {
 	if a.Tunnel != nil {
 		root.AddCommand(a.tunnelCommand())
 	}
+	if a.DatabaseManager != nil {
+		root.AddCommand(a.databaseManagerCommand())
+	}
 	if a.Supervisor != nil {
 		root.AddCommand(a.supervisorCommand())
 	}
@@ -132,7 +135,7 @@ var groups = []struct {
 	{"change", "Change an app:", true, []func(*app) *cobra.Command{
 		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).restartCommand,
 		(*app).stopCommand, (*app).startCommand, (*app).rmCommand,
-		(*app).killCommand, (*app).jobCommand,
+		(*app).killCommand, (*app).jobCommand, (*app).dbCommand,
 	}},
 	{"inside", "Access replicas:", true, []func(*app) *cobra.Command{
 		(*app).execCommand, (*app).attachCommand, (*app).cpCommand, (*app).portForwardCommand,

@@ -190,6 +190,9 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 	spec.OneOff = &holdfast.OneOff{Of: spec.Name, Hold: !f.detach, Remove: f.remove || !f.detach}
 	spec.Name, spec.Mode, spec.Replicas, spec.Scale = f.name, holdfast.Job, 0, nil
 	spec.Restart.Condition = "none"
+	if data, _ := spec.DataMount(); spec.Database != nil { // the run is a client; the data belongs to the members
+		spec.Database, spec.Mounts = nil, slices.DeleteFunc(spec.WithoutInitScripts().Mounts, func(m holdfast.Mount) bool { return m == data })
+	}
 	spec.Health, spec.Hooks, spec.Routes, spec.Triggers = holdfast.Health{}, holdfast.Hooks{}, nil, nil
 	spec.Process.TTY, spec.Process.Stdin = false, false
 	if !f.servicePorts && len(f.ports) == 0 {

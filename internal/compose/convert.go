@@ -43,6 +43,7 @@ func (l *loading) convert() *Project {
 	for _, key := range sortedKeys(out.Deployment.Volumes) {
 		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes[key], out.Deployment.Services)
 	}
+	validate.Databases(rules, &out.Deployment)
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
 	}
@@ -76,6 +77,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.traefik()
 	e.uncloud()
 	e.health()
+	e.database()
 	e.hooks()
 	e.dependencies()
 	e.kind()

@@ -64,6 +64,7 @@ var Defaults = []Default{
 	{"deploy.mode", "replicated", ""},
 	{"deploy.replicas, scale", "1", ""},
 	{"x-holdfast.sessions.mode, env, durability", "shared, " + defaultSessionEnv + ", fsync", ""},
+	{"x-holdfast.database.durability", "required", "commits wait while no standby is available"},
 	{"deploy.endpoint_mode", "vip", ""},
 	{
 		"restart, deploy.restart_policy.condition", "any with a port, a route or a health check, else on-failure",

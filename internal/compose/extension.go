@@ -27,7 +27,7 @@ type extension struct {
 }
 
 // laterKeys are x-holdfast keys reserved for later versions.
-var laterKeys = []string{"database", "fleet"}
+var laterKeys = []string{"fleet"}
 
 // extension reads the entry's x-holdfast section. route and auth are read later by e.routes, which
 // needs the ports, and scale by e.scale, which needs the mode.
@@ -63,6 +63,7 @@ func (e *entry) extension() *extension {
 	x.Static = e.readStatic(r)
 	x.Canary = e.readCanary(r)
 	x.Sessions = e.readSessions(r)
+	e.spec.Database = e.readDatabase(r)
 	e.spec.ProxyProtocol = r.text("proxy_protocol")
 	e.spec.ClientConnections, _ = r.number("client_connections", 1, validate.MaxCount)
 	r.get("route") // and auth: read with the routes, once ports are known

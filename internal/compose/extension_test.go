@@ -36,8 +36,12 @@ var extensionCases = map[string]bool{
 	`{isolation: container}`:    true,
 	`{isolation: vm}`:           false,
 	`{scale: {min: 1}}`:         false,
-	`{sessions: shared}`:        true,
-	`{sessions: {}}`:            true,
+	`{database: postgres}`:      true,
+	`{database: {engine: postgres, durability: preferred}}`: true,
+	`{database: oracle}`:                             false,
+	`{database: {durability: required}}`:             false,
+	`{sessions: shared}`:                             true,
+	`{sessions: {}}`:                                 true,
 	`{route: {path: /, port: 80}, sessions: owned}`:  true,
 	`{route: {path: /, port: 80}, sessions: sticky}`: true,
 	`{route: {path: /, port: 80}, sessions: sealed}`: true,
@@ -431,6 +435,9 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 			}
 			if strings.Contains(text, "by: {claim:") {
 				file = strings.Replace(file, "port: 80}", "port: 80, auth: {jwt: {issuer: a, jwks: set}}}", 1)
+			}
+			if strings.Contains(text, "database:") {
+				file = strings.Replace(file, "    image: web\n", "    image: web\n    volumes: [data:/data]\n", 1) + "volumes: {data: {}}\n"
 			}
 			if strings.Contains(text, "memory:") { // is a share of the limit
 				file = strings.Replace(file, "    image: web\n", "    image: web\n    mem_limit: 1g\n", 1)

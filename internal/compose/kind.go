@@ -27,6 +27,9 @@ func (e *entry) kind() {
 	case e.x.Kind != "":
 		s.Kind, s.KindReason = e.x.Kind, "declared"
 		return
+	case s.Database != nil:
+		s.Kind, s.KindReason = holdfast.Stateful, "a replicated database"
+		return
 	case e.job:
 		s.Kind, s.KindReason = holdfast.Stateless, "a job runs to completion"
 	default:
@@ -163,7 +166,7 @@ func isData(source string) bool {
 
 // cannotShare rejects a database with several replicas on one volume, which would corrupt its data.
 func (e *entry) cannotShare() {
-	if !e.several() || e.databaseName() == "" {
+	if !e.several() || e.databaseName() == "" || e.spec.Database != nil {
 		return
 	}
 	i := slices.IndexFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source != "" && !m.ReadOnly })
@@ -177,5 +180,9 @@ func (e *entry) cannotShare() {
 	if s := e.spec.Scale; s != nil && s.Max > n {
 		key, n = at("x-holdfast", "scale", "max"), s.Max
 	}
-	e.bad(key, "%s cannot run %d replicas on one volume (%s): they would corrupt its data", e.databaseName(), n, e.spec.Mounts[i].Source)
+	advice := ""
+	if isPostgres(e.databaseName()) {
+		advice = "; for a primary with standbys, add x-holdfast: {database: postgres}"
+	}
+	e.bad(key, "%s cannot run %d replicas on one volume (%s): they would corrupt its data%s", e.databaseName(), n, e.spec.Mounts[i].Source, advice)
 }

@@ -7,6 +7,7 @@ package control
 import (
 	"cmp"
 	"context"
+	cryptorand "crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -63,7 +64,11 @@ func Run(ctx context.Context, cfg Config) error {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	c.random = rand.New(rand.NewPCG(cmp.Or(cfg.Seed, rand.Uint64()), 0))
+	var seed [32]byte // database passwords come from this generator
+	cryptorand.Read(seed[:])
+	if c.random = rand.New(rand.NewChaCha8(seed)); cfg.Seed != 0 {
+		c.random = rand.New(rand.NewPCG(cfg.Seed, 0))
+	}
 	for ctx.Err() == nil {
 		if err := c.term(ctx); err != nil && ctx.Err() == nil {
 			c.Log.Warn("lead the cluster", slog.Any("err", err))

@@ -27,6 +27,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/images"
 	"github.com/holdfast/holdfast/internal/node/lease"
+	"github.com/holdfast/holdfast/internal/node/metrics"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
@@ -113,7 +114,7 @@ func (d *process) open(ctx context.Context) error {
 		}
 	}
 	d.metrics = prometheus.NewRegistry()
-	d.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	d.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), metrics.Databases(d.state.Snapshot))
 	d.monitor = gatewayproc.NewMonitor(d.cfg.gateway())
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,

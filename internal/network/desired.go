@@ -151,11 +151,23 @@ func backendsOf(t Table) map[netip.Addr][]netip.Addr {
 // readyPeers returns each service's ready replicas, nearest first. It includes those on suspect
 // nodes only if there are no others.
 func readyPeers(t Table) map[serviceKey][]Peer {
-	ready := map[serviceKey][]Peer{}
+	ready, standbys := map[serviceKey][]Peer{}, map[serviceKey][]Peer{}
 	for _, p := range t.Endpoints {
-		if p.Ready && !p.Leaving {
-			k := serviceKey{p.App, p.Service}
+		switch k := (serviceKey{p.App, p.Service}); {
+		case p.Leaving:
+		case p.Ready:
 			ready[k] = append(ready[k], p)
+		case p.Standby:
+			standbys[k] = append(standbys[k], p)
+		}
+	}
+	for _, s := range t.Services {
+		switch k, of := (serviceKey{s.App, s.Name}), (serviceKey{s.App, s.StandbysOf}); {
+		case s.StandbysOf == "":
+		case len(standbys[of]) > 0:
+			ready[k] = standbys[of]
+		default:
+			ready[k] = slices.Clone(ready[of])
 		}
 	}
 	for k, peers := range ready {

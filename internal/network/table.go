@@ -53,6 +53,8 @@ type Peer struct {
 	Distance Distance              // from this node
 	// Ready peers receive their service's traffic, by VIP and by name.
 	Ready bool
+	// Standby peers receive the traffic of a Service with StandbysOf instead.
+	Standby bool
 	// Leaving peers are draining or stopping. They are removed from DNS and get no new flows
 	// through the VIP, but their TCP connections continue.
 	Leaving bool
@@ -77,6 +79,8 @@ type Service struct {
 	App      string
 	Name     string
 	Networks []ServiceNet
+	// StandbysOf names a service of the app whose Standby peers receive this service's traffic, or its ready ones if there are none.
+	StandbysOf string
 	// Awaited means that a replica is on its way. While none is ready, new flows to the service's
 	// VIPs wait instead of being refused.
 	Awaited bool

@@ -71,6 +71,9 @@ func (a *addresses) reserve(snap *store.Snapshot, s *holdfast.Service, by int) {
 	for _, vip := range s.VIPs {
 		a.take(vip, by)
 	}
+	for _, vip := range s.ReadOnlyVIPs {
+		a.take(vip, by)
+	}
 	r, ok := snap.ReleaseOf(s)
 	if !ok {
 		return

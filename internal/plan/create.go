@@ -58,7 +58,7 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 		s.olds = append(s.olds, r)
 	}
 	a := w.replicaAction(r, holdfast.ReplicaCreated, why, "create replica %s of release %d on node %s", r.ID, release, r.Node)
-	a.uses = true
+	a.uses, a.puts = true, append(a.puts, w.addMember(r)...)
 	a.depends = []any{
 		&holdfast.Service{App: w.svc.App, Name: w.svc.Name}, &holdfast.App{Name: w.svc.App}, &holdfast.Node{ID: r.Node},
 		&holdfast.NodeStatus{Node: r.Node},

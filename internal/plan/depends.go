@@ -119,6 +119,7 @@ func (w *serviceReconciler) remove() {
 	if w.awaitsDependents() {
 		return
 	}
+	w.closeDatabase()
 	left := false
 	for _, r := range w.all {
 		switch {
@@ -190,6 +191,11 @@ func (w *serviceReconciler) deleteService() {
 	}
 	if space, ok := w.snap.Keyspaces.Get(store.ServiceKey(w.svc.App, w.svc.Name)); ok {
 		a.deletes = append(a.deletes, space, &holdfast.Incarnations{App: w.svc.App, Service: w.svc.Name})
+	}
+	if w.db != nil { // the record stays with the data
+		released := w.db.Database
+		released.Service = ""
+		a.puts = append(a.puts, &released)
 	}
 	for _, r := range w.all {
 		a.deletes = append(a.deletes, w.records(r)...)

@@ -167,8 +167,16 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	if err := checkRoutePorts(dp.snap, svc.App, &resolved); err != nil {
 		return err
 	}
-	if svc.VIPs, err = dp.serviceAddresses(&svc, spec); err != nil {
+	if err := dp.checkDatabase(&svc, spec, current); err != nil {
 		return err
+	}
+	if svc.VIPs, err = dp.serviceAddresses(svc.VIPs, spec); err != nil {
+		return err
+	}
+	if spec.Database != nil || svc.ReadOnlyVIPs != nil { // kept for a rollback
+		if svc.ReadOnlyVIPs, err = dp.serviceAddresses(svc.ReadOnlyVIPs, spec); err != nil {
+			return err
+		}
 	}
 	why := dp.whyNewRelease(&svc, spec, current, digest)
 	switch {

@@ -119,14 +119,14 @@ func otherNetworks(snap *store.Snapshot, app string) map[string]holdfast.Network
 
 // serviceAddresses returns the service's VIP on each of its networks, keeping existing ones that
 // are still in the subnet.
-func (dp *deployer) serviceAddresses(s *holdfast.Service, spec *holdfast.Spec) (map[string]netip.Addr, error) {
+func (dp *deployer) serviceAddresses(existing map[string]netip.Addr, spec *holdfast.Spec) (map[string]netip.Addr, error) {
 	if spec.EndpointMode == "dnsrr" || spec.Mode == holdfast.Job || spec.NetworkMode != "" {
 		return nil, nil
 	}
 	out := make(map[string]netip.Addr, len(spec.Networks))
 	for _, at := range spec.Networks {
 		subnet := dp.app.Networks[at.Network].Subnet
-		if has := s.VIPs[at.Network]; has.IsValid() && subnet.Contains(has) {
+		if has := existing[at.Network]; has.IsValid() && subnet.Contains(has) {
 			out[at.Network] = has
 			continue
 		}

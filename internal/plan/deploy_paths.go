@@ -28,6 +28,9 @@ func (dp *deployer) locatePaths() error {
 	}
 	var writers, readers []*locator
 	for _, spec := range inOrder(dp.d.Services) {
+		if db := dp.snap.DatabaseIn(dataVolume(dp.d.Volumes, spec)); spec.Database != nil && db != nil && db.SystemID != "" {
+			spec = new(spec.WithoutInitScripts())
+		}
 		if paths := spec.LocalData(dp.d.Volumes).Paths; slices.ContainsFunc(paths, writable) {
 			writers = append(writers, dp.locator(spec))
 		} else if len(paths) > 0 {
@@ -67,7 +70,7 @@ func (l *locator) locate() (err error) {
 	}
 	var need requirement
 	for _, volume := range local.Volumes {
-		if h, ok := l.snap.VolumeBindings.Get(volume); ok {
+		if h, ok := l.snap.VolumeBindings.Get(volume); ok && (l.spec.Database == nil || l.snap.DatabaseIn(volume) == nil) {
 			need.add("volume "+volume, h.Node)
 		}
 	}

@@ -102,6 +102,9 @@ func (w *serviceReconciler) stopHung(r *replica) {
 	var limit time.Duration
 	switch r.st.State {
 	case holdfast.Starting:
+		if r.copying() {
+			return
+		}
 		since, limit = r.st.Since, w.policy.Deadline.Std()
 	case holdfast.Assigned, holdfast.Preparing:
 		if r.st.Hook {
@@ -175,6 +178,9 @@ func (w *serviceReconciler) lostSharedNetwork(r *replica) bool {
 // still starting. If not, r keeps running, as under Docker. It may be a database that is
 // initializing or replaying its log, and would never finish if restarted.
 func (w *serviceReconciler) dispensable(r *replica) bool {
+	if r.st.Database != nil { // it may be waiting for another member; its manager fails it if it cannot work
+		return false
+	}
 	return w.fallback(r.Release) != 0 || w.target.Spec.Kind != holdfast.Stateful && slices.ContainsFunc(w.all, (*replica).ready)
 }
 

@@ -60,6 +60,10 @@ func intersect(a, b []string) []string {
 // want returns the placement request for slot s, or the reason that placement must wait.
 func (w *serviceReconciler) want(rel *holdfast.Release, s *slot) (want place.Want, waits string) {
 	want.Spec = &rel.Spec
+	if w.db != nil && len(w.db.Members) > 0 {
+		waits = w.wantMember(&want, s)
+		return want, waits
+	}
 	if s.pin != "" {
 		want.Pin, want.PinReason = s.pin, "the node of slot "+fmt.Sprint(s.number)
 	} else if waits = w.wantData(&want, rel, s); waits != "" {
@@ -90,6 +94,9 @@ func (w *serviceReconciler) hasDataOn(service, node string) bool {
 // evicted reports whether r, a replica of the target in slot s, must leave its node because the
 // node is drained.
 func (w *serviceReconciler) evicted(r *replica, s *slot) bool {
+	if w.db != nil { // its member leaves instead
+		return false
+	}
 	if !r.nodeStatus.Drained || w.target.Spec.Mode == holdfast.Global {
 		return r.nodeStatus.Drained
 	}
@@ -207,6 +214,9 @@ func (w *serviceReconciler) pinned(spec *holdfast.Spec) bool {
 func NeedsNode(snap *store.Snapshot, r *holdfast.Replica) bool {
 	svc, exists := snap.Services.Get(store.ServiceKey(r.App, r.Service))
 	rel, ok := snap.ReleaseOfReplica(r)
+	if exists && ok && rel.Spec.Database != nil {
+		return memberStays(snap, svc, &rel.Spec, r)
+	}
 	return exists && ok && rel.Spec.Mode != holdfast.Global && localData(snap, r.App, &rel.Spec).OnOneNode(svc)
 }
 

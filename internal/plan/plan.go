@@ -10,7 +10,8 @@ import (
 
 // Plan returns the actions that move snap towards the desired state, or none if it is there. next
 // is when to plan again if nothing changes, or the zero time for never. The result is deterministic
-// for equal arguments and an equally seeded random, which is used only for new replica IDs.
+// for equal arguments and an equally seeded random, which is used for new replica IDs and
+// database passwords, and so must be unpredictable.
 //
 // A service never has more replicas with desired state Run than its desired count, plus its
 // parallelism during a start-first update. An update never stops more ready replicas than its

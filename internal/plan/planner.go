@@ -77,6 +77,8 @@ func (m *Planner) follow(p *planner) changes {
 			c.replicas[app] = true // a drain's key starts with the replica ID
 		case store.VolumeBindings:
 			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
+		case store.Databases:
+			c.apps[app] = true
 		case store.Files:
 			c.files = true
 		}

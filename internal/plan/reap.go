@@ -33,6 +33,7 @@ func (p *planner) reap() {
 	p.reapAudit()
 	p.reapFixedBindings()
 	p.reapVolumes()
+	p.reapDatabases()
 	p.reapNodes()
 }
 

@@ -15,7 +15,7 @@ func (w *serviceReconciler) roll() {
 	w.blocked = obstacle{}
 	w.stopReplaced()
 	w.limit = w.policy.Parallelism
-	if w.limit <= 0 {
+	if w.limit <= 0 || w.db != nil && !w.db.Open {
 		w.limit = len(w.slots)
 	}
 	w.countBusy()
@@ -97,7 +97,13 @@ func (w *serviceReconciler) fill() {
 				continue
 			}
 		}
+		if w.db != nil && !w.sameDatabase(release) || w.db == nil && w.release(&w.svc, release).Spec.Database != nil { // it would use the wrong data
+			release = w.svc.Release
+		}
 		if !w.create(s, release, w.emptyWhy(s, release)) {
+			if w.db != nil { // each member waits for its own node
+				continue
+			}
 			return
 		}
 		if counts {
@@ -186,7 +192,7 @@ func (w *serviceReconciler) updateSlot(s *slot) bool {
 		w.busy++
 		return w.create(s, w.svc.Release, why)
 	}
-	if s.ready() && w.down >= w.limit {
+	if s.ready() && w.down >= w.limit || !w.mayReplaceMember(old) {
 		return true
 	}
 	if choice := w.place(w.target, s); choice.Node == "" {
@@ -272,7 +278,7 @@ func (w *serviceReconciler) monitored() bool {
 
 func (w *serviceReconciler) firstWatch() time.Duration {
 	switch spec := &w.target.Spec; {
-	case spec.Health.Readiness != nil || spec.Health.Liveness != nil || spec.Static != nil:
+	case spec.Health.Readiness != nil || spec.Health.Liveness != nil || spec.Static != nil || spec.Database != nil:
 		return 0
 	case len(spec.Ports)+len(spec.Routes) > 0:
 		return watchListening

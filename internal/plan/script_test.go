@@ -88,7 +88,7 @@ func (s *scripted) do(command string) string {
 	case "confirm": // all nodes confirm their current epoch
 		s.confirm()
 		return ""
-	case "hear": // node suspect|dead|back|well: the other members' reports on it
+	case "hear": // node[,node] suspect|dead|back|well: the other members' reports on it
 		s.hear(args[0], args[1])
 		return ""
 	case "service": // name [setting=value …]: changes what the next deploy sends
@@ -160,6 +160,10 @@ func (s *scripted) do(command string) string {
 		return s.show(s.world.plan())
 	case "settle":
 		return s.show(s.world.settle())
+	case "converge":
+		return s.converge()
+	case "db": // [switchover|promote|rebuild [node]]
+		return s.database(args)
 	case "starting":
 		s.starting(s.at(args))
 	case "ready": // service slot …
@@ -357,18 +361,20 @@ func (s *scripted) confirm() {
 	}
 }
 
-func (s *scripted) hear(node, what string) {
-	silence := holdfast.Suspicion{Liveness: holdfast.Liveness(what), Epoch: s.snap().NodeStatus(node).Epoch}
+func (s *scripted) hear(list, what string) {
+	nodes, silence := strings.Split(list, ","), holdfast.Suspicion{Liveness: holdfast.Liveness(what)}
 	if what == "back" {
 		silence.Liveness, silence.Resumed = holdfast.Dead, true
 	}
 	for id, st := range s.snap().NodeStatuses.All("") {
-		if st.Role != holdfast.RoleMember || id == node {
+		if st.Role != holdfast.RoleMember || slices.Contains(nodes, id) {
 			continue
 		}
 		report := &holdfast.LivenessReport{Node: id, Suspicions: map[string]holdfast.Suspicion{}}
-		if what != "well" {
-			report.Suspicions[node] = silence
+		for _, node := range nodes {
+			if silence.Epoch = s.snap().NodeStatus(node).Epoch; what != "well" {
+				report.Suspicions[node] = silence
+			}
 		}
 		s.put(report)
 	}
@@ -437,6 +443,11 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "volume", Source: value, Target: "/data"})
 		case "bind", "ro", "shared":
 			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "bind", Source: value, Target: value, ReadOnly: key == "ro", Shared: key == "shared"})
+		case "database": // major version[,durability]; "" turns replication off
+			version, durability, _ := strings.Cut(value, ",")
+			if sp.Database = nil; value != "" {
+				sp.Database = &holdfast.DatabaseSpec{Engine: holdfast.Postgres, Version: version, Durability: holdfast.DatabaseDurability(durability)}
+			}
 		case "network":
 			sp.NetworkMode = value
 		case "cron":

@@ -19,6 +19,7 @@ type serviceReconciler struct {
 	all    []*replica        // of the service, oldest first
 	slots  []*slot
 	policy holdfast.Update // of the current rollout
+	db     *databaseState  // nil unless the service is a replicated database
 
 	own, failures map[string]int        // replicas and recent failures by node; built lazily
 	searches      map[int]*place.Search // placement searches by release
@@ -68,6 +69,10 @@ func (w *serviceReconciler) plan() {
 	}
 	w.handleFailures()
 	w.checkFailureRatio()
+	if !w.database() {
+		w.updateBackoff()
+		return
+	}
 	w.fillSlots()
 	w.surplus()
 	w.giveUp()
@@ -104,6 +109,9 @@ func (w *serviceReconciler) loadTarget() bool {
 		if failed := w.release(&w.svc, w.svc.Rollout.From); failed != nil {
 			w.policy = failed.Spec.Rollback
 		}
+	}
+	if w.target.Spec.Database != nil {
+		w.policy.Order, w.policy.Parallelism = stopFirst, 1
 	}
 	if exclusive(&w.target.Spec) {
 		w.policy.Order = stopFirst
@@ -157,6 +165,9 @@ func (w *serviceReconciler) fillSlots() {
 	}
 	byNumber := make(map[int]*slot, len(w.all))
 	for _, r := range w.all {
+		if w.isFormerMember(r) {
+			continue
+		}
 		s := byNumber[r.Slot]
 		if s == nil {
 			s = &slot{number: r.Slot}
@@ -168,9 +179,12 @@ func (w *serviceReconciler) fillSlots() {
 		w.slots = append(w.slots, s)
 	}
 	slices.SortFunc(w.slots, func(a, b *slot) int { return cmp.Compare(a.number, b.number) })
-	if w.target.Spec.Mode == holdfast.Global && !w.svc.Stopped {
+	switch {
+	case w.target.Spec.Mode == holdfast.Global && !w.svc.Stopped:
 		w.wantGlobal()
-	} else {
+	case w.db != nil && w.db.wanted > 0:
+		w.wantMembers()
+	default:
 		w.wantReplicated(w.svc.DesiredReplicas(&w.target.Spec))
 	}
 }

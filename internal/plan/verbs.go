@@ -79,6 +79,8 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s: its mode is %s, only replicated services have a number of replicas", name, rel.Spec.Mode)
 		case fixed && n > 1:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: it has a fixed address, which is for one replica only", name, n)
+		case rel.Spec.Database != nil && n > holdfast.MaxDatabaseReplicas:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: a replicated database has at most %d replicas", name, n, holdfast.MaxDatabaseReplicas)
 		case was == n && !byLoad:
 			continue
 		}
@@ -167,6 +169,9 @@ func Rollback(snap *store.Snapshot, app, service string, release int, now time.T
 	}
 	if s.Release == release {
 		return nil, nil
+	}
+	if db := snap.DatabaseOf(app, service); db != nil && target.Spec.Database == nil && whyReplicated(db, app) != "" {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "roll %s back: release %d is not replicated, and the database has no primary now: see holdfast db status", service, release)
 	}
 	back := *s
 	startRollout(&back, release, now, fmt.Sprintf("rollback to release %d requested", release))

@@ -49,6 +49,10 @@ func (w *serviceReconciler) bindVolumes() {
 	if w.target == nil {
 		return
 	}
+	if w.db != nil {
+		w.bindPrimary(&w.db.Database)
+		return
+	}
 	w.bindFixedVolumes()
 	if w.target.Spec.Mode == holdfast.Global { // each node has its own volume
 		return
@@ -63,7 +67,7 @@ func (w *serviceReconciler) bindVolumes() {
 				continue
 			}
 			h := w.snap.BindingOn(volume, r.Node) // a volume that a global service used there keeps its identity
-			h.Volume, h.Node, h.Since, h.PerNode = volume, r.Node, w.now, false
+			h.Volume, h.Node, h.Since, h.PerNode, h.Standby = volume, r.Node, w.now, false, false
 			w.recordBinding(h, r)
 			break
 		}
@@ -92,7 +96,11 @@ func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 }
 
 func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
-	if h := snap.BindingOn(b.Volume, b.Node); h.ID != "" && h.ID != b.VolumeID || h.Device != "" {
+	h := snap.BindingOn(b.Volume, b.Node)
+	if from := snap.BindingOn(b.Volume, b.From); h.Standby || from.Standby { // each member of a database has its own volume
+		h = from
+	}
+	if h.ID != "" && h.ID != b.VolumeID || h.Device != "" {
 		return false // of an earlier volume of that name
 	}
 	_, there := snap.Nodes.Get(b.Node)
@@ -109,6 +117,9 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
+	if db := snap.DatabaseIn(volume); db != nil && !was.PerNode {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "volume %s holds a replicated database: see holdfast db status, or remove x-holdfast.database and deploy first", volume)
+	}
 	if was.PerNode || was.Lineage != "" {
 		if on = cmp.Or(on, was.Node); on != was.Node {
 			return nil, holdfast.Errorf(holdfast.ErrInvalid,
@@ -123,7 +134,7 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	next := holdfast.VolumeBinding{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Lineage: was.Lineage}
+	next := holdfast.VolumeBinding{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Standby: was.Standby, Lineage: was.Lineage}
 	if gone(snap, was.Node) {
 		next.Epoch++ // an import that failed halfway may have left a volume of the next epoch on that node
 	}

@@ -54,6 +54,11 @@ func (w *serviceReconciler) fixedBindings(r *replica) (homes []holdfast.VolumeBi
 func obsolete(snap *store.Snapshot, h *holdfast.VolumeBinding) bool {
 	switch {
 	case h.PerNode:
+		for _, db := range snap.Databases.All("") {
+			if db.Volume == h.Volume && db.Member(h.Node) != nil { // its node may join again
+				return false
+			}
+		}
 		shared, ok := snap.VolumeBindings.Get(h.Volume)
 		return gone(snap, h.Node) || ok && shared.Node == h.Node
 	case h.Lineage != "":

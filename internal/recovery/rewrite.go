@@ -8,6 +8,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/plan/failover"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -54,6 +55,13 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 			}
 		}
 	}
+	for _, db := range snap.Databases.All("") {
+		if slices.ContainsFunc(db.Members, func(m holdfast.DatabaseMember) bool { return slices.Contains(removed, m.Node) }) {
+			lines = append(lines, fmt.Sprintf("The database in volume %s waits until all its nodes join again, or for `holdfast db promote`.", db.Volume))
+		} else if len(removed) > 0 {
+			lines = append(lines, fmt.Sprintf("The database in volume %s continues on the nodes that had it then. If it has moved to a removed node since, its later commits are missing.", db.Volume))
+		}
+	}
 	for key, space := range snap.Keyspaces.All("") {
 		switch {
 		case m.Kind == backupKind || !snap.Stored(key):
@@ -95,6 +103,9 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 		Node: self, Role: holdfast.RoleMember, Liveness: holdfast.Alive, Since: tx.Now(), Labels: own.Labels,
 		Epoch: own.Epoch + epochBump, Witnesses: []string{self},
 	})
+	for _, db := range snap.Databases.All("") {
+		tx.Put(new(failover.Reset(*db, epochBump, tx.Now())))
+	}
 	for _, w := range snap.LivenessReports.All("") {
 		tx.Delete(w)
 	}

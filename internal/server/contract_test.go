@@ -96,6 +96,7 @@ func TestEveryRoute(t *testing.T) {
 	callUsers(t, c)
 	callImages(t, a, c)
 	callVolumes(t, a, c)
+	callDatabases(t, c)
 	callStops(t, c)
 	if _, err := c.Down(ctx, "shop", nil, false); err != nil {
 		t.Fatal(err)
@@ -539,5 +540,18 @@ func callSystem(t *testing.T, a *servertest.Agent, c *api.Client) {
 	check(t, err)
 	if m.Service != "shop/web" || m.Forwarded != "/x" {
 		t.Errorf("match is %+v", m)
+	}
+}
+
+// callDatabases checks that the database operations refuse an ordinary service. Package plan tests their decisions.
+func callDatabases(t *testing.T, c *api.Client) {
+	ctx := t.Context()
+	_, switchover := c.Switchover(ctx, "shop", "web", "")
+	_, promote := c.ForcePromotion(ctx, "shop", "web", "n1", true)
+	_, rebuild := c.RebuildStandby(ctx, "shop", "web", "n1", false)
+	for _, err := range []error{switchover, promote, rebuild} {
+		if !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "not a replicated database") {
+			t.Errorf("for a stateless service: %v", err)
+		}
 	}
 }

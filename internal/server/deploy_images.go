@@ -33,6 +33,9 @@ func (s *Server) resolveImages(ctx context.Context, d *holdfast.Deployment, dryR
 			if ref == &spec.Image {
 				spec.ImageVolumes = img.Volumes
 				inheritHealth(spec, img.Health)
+				if err := describeDatabase(spec, img); err != nil {
+					return fmt.Errorf("service %s: %w", spec.Name, err)
+				}
 			}
 		}
 	}

@@ -68,13 +68,14 @@ var allowList = map[reflect.Type]fieldRules{
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Image Static PullPolicy Isolation Process Security Resources
 		Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections
-		ProxyProtocol Expose Routes Sessions Health Hooks DependsOn Restart Update Rollback Placement Logging Triggers OneOff
+		ProxyProtocol Expose Routes Sessions Database Health Hooks DependsOn Restart Update Rollback Placement Logging Triggers OneOff
 		Labels DeployLabels`).
 		admin("Runtime", "runtime").         // runc and crun run without a user namespace
 		admin("Annotations", "annotations"). // runtimes take instructions from them
 		with("NetworkMode", adminUnless("network_mode host", func(s holdfast.Spec) bool {
 			return s.NetworkMode == "none" || strings.HasPrefix(s.NetworkMode, "service:")
 		})),
+	reflect.TypeFor[holdfast.DatabaseSpec](): open("Engine Durability Version DataDir"),
 	reflect.TypeFor[holdfast.Process](): open("Entrypoint Command Env WorkingDir User GroupAdd Umask TTY Stdin Init StopSignal StopGrace").
 		with("OOMScoreAdj", adminUnless("a negative oom_score_adj", func(p holdfast.Process) bool { return p.OOMScoreAdj > 0 })),
 	// Package validate admits only sysctls of the container's own namespaces.

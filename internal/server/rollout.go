@@ -147,6 +147,9 @@ func hasStarted(s *api.ServiceView) bool {
 
 // surplus reports whether r is stopping and no other release takes its place.
 func surplus(s *api.ServiceView, r api.ReplicaView) bool {
+	if s.Database != nil && r.Status.State == holdfast.Unknown && s.Desired > 0 { // a standby that was rebuilt elsewhere
+		return false
+	}
 	return r.Desired == holdfast.Stop && !r.Status.State.Ended() && (r.Release == s.Release || s.Desired == 0)
 }
 

@@ -21,6 +21,9 @@ func (s *Server) routeServices() {
 	handle(s, operation("GET "+at+"/{service}/placement", "placement", tag, "Explain the placement of a service's replicas"), s.placement)
 	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set the number of replicas"), s.scale)
 	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Roll back to an earlier release"), s.rollback)
+	handle(s, operation("POST "+at+"/{service}/database/switchover", "switchover-database", tag, "Move a database's primary to a standby"), s.onMember(plan.Switchover, false))
+	handle(s, operation("POST "+at+"/{service}/database/promote", "promote-database", tag, "Promote a member that may lack commits"), s.onMember(plan.ForcePromotion, true))
+	handle(s, operation("POST "+at+"/{service}/database/rebuild", "rebuild-database", tag, "Replace a standby's data with a copy of the primary's"), s.onMember(plan.RebuildStandby, true))
 	type verbRoute struct {
 		name, summary string
 		decide        serviceAction

@@ -6,6 +6,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
 )
@@ -77,8 +78,12 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 		v.Kind, v.KindReason = spec.ReportedKind()
 		v.Mode, v.Image = spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
-		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil
+		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil || spec.Database != nil
 		v.Desired = want(s, svc, spec)
+		if db := s.DatabaseOf(svc.App, svc.Name); db != nil {
+			v.Database = new(*db)
+			v.Database.Password = ""
+		}
 		v.Finished = finished(svc, spec, replicas)
 	}
 	for i := range replicas {
@@ -111,6 +116,8 @@ func want(s *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) int {
 	switch {
 	case svc.Removing || svc.Stopped || spec.Mode == holdfast.Job:
 		return 0
+	case spec.Database != nil:
+		return plan.DatabaseReplicas(s, svc, spec)
 	case spec.Mode == holdfast.Global:
 		eligible := 0
 		for id, n := range s.Nodes.All("") {

@@ -124,6 +124,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 		}
 	}
 	CrossService(at, d.Services, len(d.Others) > 0)
+	Databases(at, d)
 	for i := range d.Services {
 		s := &d.Services[i]
 		in := at.Key(section(s), s.Name)

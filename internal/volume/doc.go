@@ -4,6 +4,7 @@
 //	<dir>/<name>/volume.json      metadata; synced before first use
 //	<dir>/<name>/_data            the data, or the mount point of a volume with driver options
 //	<dir>/<name>/users/<id>       one empty file per replica that uses the volume
+//	<dir>/<name>/database/state   a database manager's records, and diverged logs
 //	<dir>/.subpaths/<id>/…        subpath mounts for replica <id>
 //	<dir>/.snapshots/<name>/<id>  snapshot.json and _data; snapshots outlive the volume
 //	<dir>/.new-…, .gone-…         partly created or removed; deleted by Clear

@@ -374,3 +374,17 @@ func (s *Store) List() ([]Info, error) {
 	slices.SortFunc(out, func(a, b Info) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
 }
+
+// DatabaseState returns the directory in which a database's manager keeps its records about the volume's data, creating it if
+// necessary. Any user of a container that mounts it may write there. The volume must exist.
+func (s *Store) DatabaseState(name string) (string, error) {
+	if _, err := s.Inspect(name); err != nil {
+		return "", err
+	}
+	private := filepath.Join(s.root(name), "database") // keeps the node's own users out
+	dir := filepath.Join(private, "state")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", fmt.Errorf("create the database state of volume %s: %w", name, err)
+	}
+	return dir, errors.Join(os.Chmod(dir, 0o777), durable.SyncDir(private), durable.SyncDir(s.root(name)))
+}

@@ -63,6 +63,11 @@ func (b *builder) replicas() {
 	for _, rep := range b.snap.Replicas.All("") {
 		status, _ := b.snap.Statuses.Get(rep.ID)
 		r := replica{Replica: rep, phase: b.phase(rep, status), spec: b.spec(rep.App, rep.Service, rep.Release)}
+		if r.phase == Ready && r.spec != nil && r.spec.Database != nil {
+			if db := b.snap.DatabaseOf(rep.App, rep.Service); db == nil || !db.Serves(rep.ID) {
+				r.phase = Waiting // a standby may become the primary
+			}
+		}
 		b.table.Replicas = append(b.table.Replicas, Replica{
 			ID: rep.ID, App: rep.App, Service: rep.Service, Release: rep.Release, Phase: r.phase, Closed: rep.Closed, Files: b.files(r),
 		})

@@ -184,7 +184,7 @@ func (m *Manager) view(img image.Image) api.Image {
 	return api.Image{
 		Name: img.Ref, Digest: img.Digest, SizeBytes: size, Created: img.Created,
 		Platform: img.Config.OS + "/" + img.Config.Architecture, Health: healthOf(img.Config.Config),
-		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)),
+		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)), Env: img.Config.Config.Env,
 	}
 }
 

@@ -50,7 +50,7 @@ func gatewayReads(key string) bool {
 
 // gatewayTables are the tables that the gateway may read, after shorten.
 var gatewayTables = []string{
-	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "nodestatuses", "sealed", "keyspaces",
+	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "nodestatuses", "sealed", "keyspaces", "databases",
 }
 
 // SessionStore is the access of the session store's process. It may write only incarnations and
@@ -93,8 +93,15 @@ func shorten(key string, value []byte) []byte {
 		return rewrite(value, func(r *holdfast.Release) any {
 			return &holdfast.Release{App: r.App, Service: r.Service, Number: r.Number, Spec: publicSpec(&r.Spec)}
 		})
+	case "databases":
+		return rewrite(value, withoutPassword)
 	}
 	return value
+}
+
+func withoutPassword(db *holdfast.Database) any {
+	db.Password = ""
+	return db
 }
 
 // publicSpec returns the fields of a service that clients and other services see.
@@ -102,7 +109,7 @@ func publicSpec(s *holdfast.Spec) holdfast.Spec {
 	return holdfast.Spec{
 		Mode: s.Mode, Replicas: s.Replicas, Scale: s.Scale, Image: s.Image, Static: s.Static, Sessions: s.Sessions, Routes: s.Routes,
 		Ports: s.Ports, ClientConnections: s.ClientConnections, ProxyProtocol: s.ProxyProtocol,
-		Networks: s.Networks, NetworkMode: s.NetworkMode, Hostname: s.Hostname, DNS: s.DNS,
+		Networks: s.Networks, NetworkMode: s.NetworkMode, Hostname: s.Hostname, DNS: s.DNS, Database: s.Database,
 	}
 }
 
@@ -133,6 +140,8 @@ func outline(key string, value []byte) []byte {
 				App: r.App, Service: r.Service, Number: r.Number, Spec: spec, Created: r.Created, Note: r.Note, Outcome: r.Outcome,
 			}
 		})
+	case "databases":
+		return rewrite(value, withoutPassword)
 	}
 	return value
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -121,6 +122,49 @@ func (v allVolumes) Get(ctx context.Context, name string) (api.VolumeInfo, error
 // Remove implements server.Volumes. It removes the volume on its node, or else on the first node
 // that has one of that name. If the volume's node is gone for good, only the binding is deleted.
 func (v allVolumes) Remove(ctx context.Context, name string) error {
+	snap := v.state.Snapshot()
+	if db := snap.DatabaseIn(name); db != nil && db.Service != "" {
+		return holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by database %s: remove that service first", name, db.Service)
+	}
+	if err := v.removeStandbys(ctx, snap, name); err != nil {
+		return err
+	}
+	return v.removeBound(ctx, name) // the planner then drops the database's record
+}
+
+// removeStandbys removes the copies that a database's standbys have of a volume. It removes nothing while the volume is in use, or
+// one of the nodes is dead.
+func (v allVolumes) removeStandbys(ctx context.Context, snap *store.Snapshot, name string) error {
+	var nodes []string
+	for _, h := range snap.VolumeBindings.All(name + "/") {
+		if !h.Standby || snap.Removed(h.Node) {
+			continue
+		}
+		if snap.NodeStatus(h.Node).Dead() {
+			return holdfast.Errorf(holdfast.ErrUnavailable, "volume %s has a copy on node %s, which is dead", name, snap.NodeName(h.Node))
+		}
+		nodes = append(nodes, h.Node)
+	}
+	if len(nodes) > 0 && !nodeIsGone(snap, name) {
+		if info, err := v.Get(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
+			return err
+		} else if slices.ContainsFunc(info.UsedBy, func(id string) bool { r, ok := snap.Replicas.Get(id); return ok && r.Desired == holdfast.Run }) {
+			return holdfast.Errorf(holdfast.ErrConflict, "volume %s is in use by %s", name, strings.Join(info.UsedBy, ", "))
+		}
+	}
+	for _, node := range nodes {
+		remove := v.Local.Remove
+		if node != v.node {
+			remove = v.forwarder.Client(node).RemoveVolume
+		}
+		if err := remove(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (v allVolumes) removeBound(ctx context.Context, name string) error {
 	if nodeIsGone(v.state.Snapshot(), name) {
 		return v.state.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 			if !nodeIsGone(snap, name) {

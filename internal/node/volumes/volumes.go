@@ -229,6 +229,9 @@ func (v Local) Freezer(name string) volume.Freezer {
 
 // Restore implements server.Volumes.
 func (v Local) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
+	if err := v.checkUnreplicated(name); err != nil {
+		return api.VolumeSnapshot{}, err
+	}
 	if err := v.awaitReleased(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a restore recreates a deleted volume
 		return api.VolumeSnapshot{}, err
 	}
@@ -240,6 +243,14 @@ func (v Local) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot
 		return api.VolumeSnapshot{}, err
 	}
 	return v.snapshotView(s), nil
+}
+
+// checkUnreplicated refuses to replace the data of one member of a database, which the others would then contradict.
+func (v Local) checkUnreplicated(name string) error {
+	if v.state.Snapshot().DatabaseIn(name) == nil {
+		return nil
+	}
+	return holdfast.Errorf(holdfast.ErrConflict, "volume %s holds a replicated database: to replace its data, deploy the service without x-holdfast.database first", name)
 }
 
 // RemoveSnapshot implements server.Volumes.
@@ -257,6 +268,9 @@ func (v Local) Export(ctx context.Context, name, id string, w io.Writer) error {
 
 // Import implements server.Volumes.
 func (v Local) Import(ctx context.Context, name string, r io.Reader) (api.VolumeInfo, error) {
+	if err := v.checkUnreplicated(name); err != nil {
+		return api.VolumeInfo{}, err
+	}
 	if err := v.store.Import(ctx, name, r); err != nil {
 		return api.VolumeInfo{}, err
 	}

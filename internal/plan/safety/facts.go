@@ -30,6 +30,8 @@ type facts struct {
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
+	standbys int // of a replicated database that can fail over
+
 	nodes                int // that are not dead
 	members, deadMembers int
 
@@ -47,6 +49,7 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *f
 	f.gatherReplicas(snap, svc)
 	f.gatherData(snap, svc)
 	f.gatherMissing(snap, svc)
+	f.gatherDatabase(snap, svc)
 	if space, ok := snap.Keyspaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
 		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
 		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet

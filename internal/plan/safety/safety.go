@@ -104,6 +104,8 @@ func (f *facts) killed(o *Outcome) {
 	switch s := f.spec.Sessions; {
 	case f.sticky():
 		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
+	case f.standbys > 0:
+		o.Lost = "no committed transaction"
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
 		o.loses("its in-memory state", "store data that must survive in a volume")
 	case f.spec.Kind == holdfast.Stateful:
@@ -134,6 +136,8 @@ func (f *facts) replicaDies(o *Outcome) {
 	switch {
 	case f.ready > 1 && f.spec.Kind != holdfast.Stateful:
 		o.Until = "not at all: other replicas serve requests"
+	case f.standbys > 1:
+		o.Until = "for about 1s, while a standby is promoted"
 	case f.spec.Restart.Condition == "none":
 		o.fails("until it is deployed again", "set restart: always")
 	default:
@@ -154,6 +158,9 @@ func (f *facts) agentDown(o *Outcome) {
 	const supervise = "let systemd restart the agent: holdfast agent install"
 	switch {
 	case f.nodes < 2:
+	case f.standbys > 0:
+		f.killed(o)
+		o.fails("at that node, until the agent is back; other nodes fail over", supervise)
 	case f.fenced:
 		o.fails(fmt.Sprintf("at that node, until the agent is back: replicas are fenced after %v", f.lease), supervise)
 		f.killed(o)
@@ -197,6 +204,8 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	switch {
 	case f.nodes < 2 && f.deadMembers == 0:
 		o.fails(until+": there is no other node", addNodes)
+	case f.standbys > 0:
+		f.databaseWithoutNode(o, until)
 	case f.pinned:
 		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
 	case !f.spareMember() && spread && f.sessionHosts == 0:
@@ -223,6 +232,9 @@ func (f *facts) quorumLost(o *Outcome) {
 	case f.fenced:
 		f.killed(o)
 		o.fails(until+": its replicas are fenced", "")
+	case f.standbys > 0:
+		f.killed(o)
+		o.fails(until+", unless the primary and a standby survive", "")
 	case f.sessionHosts > 0:
 		o.fails(until+": the session store needs it", "")
 	default:

@@ -1,0 +1,58 @@
+// Package metrics exports the cluster's state to Prometheus. Every node reports the same values.
+package metrics
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+func describe(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc("holdfast_database_"+name, help, append([]string{"app", "service"}, labels...), nil)
+}
+
+var (
+	writable  = describe("writable", "1 if the database has a primary that can commit.")
+	protected = describe("protected", "1 if each commit is on two nodes, so that failover is automatic.")
+	timeline  = describe("timeline", "Increases with each promotion.")
+	primary   = describe("primary", "1 for the member that clients are routed to, and 0 for the others.", "node")
+	lag       = describe("replication_lag_bytes", "Log that a connected standby has yet to replay.", "node")
+)
+
+// Databases collects the state of replicated databases from the snapshot that it returns.
+type Databases func() *store.Snapshot
+
+// Describe implements prometheus.Collector.
+func (Databases) Describe(out chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{writable, protected, timeline, primary, lag} {
+		out <- d
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (snapshot Databases) Collect(out chan<- prometheus.Metric) {
+	snap := snapshot()
+	number := map[bool]float64{true: 1}
+	for _, db := range snap.Databases.All("") {
+		if db.Service == "" {
+			continue
+		}
+		gauge := func(d *prometheus.Desc, value float64, labels ...string) {
+			out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, append([]string{db.App, db.Service}, labels...)...)
+		}
+		gauge(writable, number[db.Open && db.Alone.IsZero()])
+		gauge(protected, number[db.Protected])
+		gauge(timeline, float64(db.Timeline))
+		for _, m := range db.Members {
+			if snap.Removed(m.Node) { // another node may have its name
+				continue
+			}
+			gauge(primary, number[db.Open && m.Node == db.Primary], snap.NodeName(m.Node))
+			if st, ok := snap.Statuses.Get(db.Replica); ok && st.Database != nil {
+				if bytes, connected := st.Database.Lag[m.Node]; connected {
+					gauge(lag, float64(bytes), snap.NodeName(m.Node))
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,66 @@
+package server
+
+import (
+	"context"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/plan"
+	"github.com/holdfast/holdfast/internal/store"
+)
+
+type memberInput struct {
+	ServicePath
+	DryRun bool   `query:"dryRun" doc:"Only report what would change"`
+	Node   string `query:"node" maxLength:"253" doc:"Name or ID of the member's node; optional for a switchover"`
+}
+
+type memberAction func(snap *store.Snapshot, app, service, node string) ([]plan.Action, error)
+
+// onMember returns the handler of an action on one member of a database.
+func (s *Server) onMember(decide memberAction, needsNode bool) func(context.Context, *memberInput) (api.Changes, error) {
+	return func(ctx context.Context, in *memberInput) (api.Changes, error) {
+		if needsNode && in.Node == "" {
+			return api.Changes{}, holdfast.Errorf(holdfast.ErrInvalid, "query parameter node is missing")
+		}
+		return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, _ time.Time) ([]plan.Action, error) {
+			node := in.Node
+			for id, n := range snap.Nodes.All("") {
+				if n.Name == in.Node && !snap.Removed(id) {
+					node = id
+				}
+			}
+			return decide(snap, in.App, in.Service, node)
+		})
+	}
+}
+
+// describeDatabase sets a database's version and data directory from the variables that the official images define. img is zero
+// in a dry run without the image.
+func describeDatabase(spec *holdfast.Spec, img api.Image) error {
+	if spec.Database == nil {
+		return nil
+	}
+	lookup := func(env []string, name string) (value string) {
+		for _, entry := range env {
+			if v, ok := strings.CutPrefix(entry, name+"="); ok {
+				value = v
+			}
+		}
+		return value
+	}
+	db := *spec.Database
+	db.Version, db.DataDir = lookup(img.Env, "PG_MAJOR"), lookup(slices.Concat(img.Env, spec.Process.Env), "PGDATA")
+	switch {
+	case path.IsAbs(db.DataDir):
+		db.DataDir = path.Clean(db.DataDir)
+	case img.Digest != "":
+		return holdfast.Errorf(holdfast.ErrInvalid, "x-holdfast.database is postgres, but neither the image nor the service sets PGDATA to an absolute path: use a PostgreSQL image")
+	}
+	spec.Database = &db
+	return nil
+}
