@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults db-faults db-postgres18 db-gap bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -88,9 +88,10 @@ lint: ## run gofmt, golangci-lint (which includes go vet) and actionlint
 fmt: ## format all code
 	gofmt -w .
 
-sim: ## simulate the cluster with 10,000 seeds: the planner, and the leases
+sim: ## simulate the cluster with 10,000 seeds: the planner, the leases, and database failover
 	$(GO) test ./test/sim -run TestSimulation -timeout 2h -seeds 10000
 	$(GO) test ./internal/plan/liveness -run TestNeverTwoOwners -timeout 2h -seeds 10000
+	$(GO) test ./internal/plan/failover -run TestNoAcknowledgedCommitIsLost -timeout 2h -seeds 10000
 
 soak: ## half an hour of rollouts, crashes and misbehaving clients at the gateway (SOAK=15m: on each of two data paths)
 	$(GO) test ./internal/gateway -run TestSoak -v -timeout 3h -soak $(or $(SOAK),15m)
@@ -100,6 +101,18 @@ starts: setup-test build ## start ordinary apps 20 times, each time from nothing
 
 faults: setup-test build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
+
+db-faults: setup-test build ## hit a replicated PostgreSQL with 100 random faults; SEED=n repeats a run
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 3h -run TestDatabaseSurvivesFaults -dbfaults 100 \
+		-dbseed $(or $(SEED),$(shell date +%s))
+
+db-postgres18: setup-test build ## run the failover test with PostgreSQL 18 from conda-forge
+	@command -v micromamba >/dev/null || { echo 'this needs micromamba: https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'; exit 1; }
+	test -d /opt/holdfast-postgres18 || micromamba create -y -p /opt/holdfast-postgres18 -c conda-forge postgresql=18
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run TestDatabaseFailover -postgres18 /opt/holdfast-postgres18
+
+db-gap: setup-test build ## measure the write gap of ten PostgreSQL failovers and switchovers
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run TestDatabaseWriteGap -failovers 10
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl

@@ -99,11 +99,32 @@ var python = group{
 // Save writes all images to a file under dir in docker save format, and returns its path. Installed
 // packages are cached in cache, the CacheDir of build.Options.
 func Save(ctx context.Context, cache, dir string) (string, error) {
+	return save(ctx, cache, dir, servers(dir), python)
+}
+
+// SavePostgres is like Save for the one image postgres:18, whose server is the installation at prefix, such as a conda
+// environment. It has the data directory and volume of the official image of that version.
+func SavePostgres(ctx context.Context, cache, dir, prefix string) (string, error) {
+	return save(ctx, cache, dir, group{
+		name: "postgres",
+		from: holdfast.DebianSource{
+			Packages: []string{"gosu", "util-linux"}, Users: map[string]int{"postgres": 999},
+			Copy: map[string]string{"/hub": filepath.Join(dir, "files"), prefix: prefix},
+		},
+		images: map[string]v1.Config{"postgres:18": {
+			Entrypoint: []string{"/hub/postgres"}, Cmd: []string{"postgres"}, StopSignal: "SIGINT",
+			Env:          []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin:" + prefix + "/bin", "LANG=C.UTF-8", "PGDATA=/var/lib/postgresql/18/docker"},
+			ExposedPorts: set{"5432/tcp": {}}, Volumes: set{"/var/lib/postgresql": {}},
+		}},
+	})
+}
+
+func save(ctx context.Context, cache, dir string, groups ...group) (string, error) {
 	if err := writeFiles(dir); err != nil {
 		return "", err
 	}
 	images := map[name.Reference]v1.Image{}
-	for _, g := range []group{servers(dir), python} {
+	for _, g := range groups {
 		base, err := g.install(ctx, cache, filepath.Join(dir, g.name))
 		if err != nil {
 			return "", fmt.Errorf("install what %s has: %w", g.name, err)
