@@ -84,8 +84,9 @@ func (g *gamer) play(ctx context.Context) {
 			g.mu.Unlock()
 			return
 		}
-		before, now := g.seen.Players[g.id], next.Players[g.id]
-		if far := math.Hypot(now.At.X-before.At.X, now.At.Y-before.At.Y); g.scenes > 0 && (now.Score < before.Score || far > 250) {
+		before, joined := g.seen.Players[g.id] // the first scenes can precede the join
+		now := next.Players[g.id]
+		if far := math.Hypot(now.At.X-before.At.X, now.At.Y-before.At.Y); joined && (now.Score < before.Score || far > 250) {
 			g.T.Errorf("%s went from %v to %v at %s", g.id, before, now, next.Server)
 		}
 		if g.scenes > 0 {
