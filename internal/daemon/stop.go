@@ -48,7 +48,7 @@ func (d *process) stopIdle(ctx context.Context) {
 			}
 		})
 	}
-	ending.Wait()
+	// The sandboxes must not wait for those: they ignore SIGTERM, and any that is left delays a reboot by 90 s.
 	parked, err := d.runtime.List(ctx)
 	for _, box := range parked {
 		err = errors.Join(err, d.runtime.Remove(ctx, box.ID))
@@ -59,6 +59,7 @@ func (d *process) stopIdle(ctx context.Context) {
 	if pid, err := d.runtime.PID(ctx); err == nil {
 		d.stopProcess(ctx, "supervisor", pid)
 	}
+	ending.Wait()
 	if err := d.network.Remove(); err != nil {
 		d.cfg.Log.Warn("tear down the node's network", "err", err)
 	}
