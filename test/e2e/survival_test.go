@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -93,6 +94,22 @@ func TestMachineShutdown(t *testing.T) {
 	a.mustGet("/")
 	if events := a.run("events"); strings.Count(events, "its machine was shut down") < 2 || strings.Contains(events, "is gone") {
 		t.Errorf("events do not say how the replicas ended:\n%s", events)
+	}
+}
+
+// A gateway that is slow to exit must not use up the time for stopping the sandboxes, which ignore systemd's SIGTERM.
+func TestMachineShutdownWithAStuckGateway(t *testing.T) {
+	t.Parallel()
+	n := netlab.New(t, "one")
+	shutsDown(t, n)
+	n.StartAgent()
+	deploy(t, n, serverApp(t, 1, `VERSION=one`, "")).waitReady("web", 1)
+	if err := syscall.Kill(n.Process("gateway"), syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	n.StopAgent()
+	if left := n.Output("sh", "-c", "pgrep -a -r R,S,D holdfast-init; true"); left != "" || n.Process("supervisor") != 0 {
+		t.Errorf("the supervisor or sandboxes are left running: %s", left)
 	}
 }
 
