@@ -225,3 +225,22 @@ func TestUpgradeOverHTTP3(t *testing.T) {
 		t.Errorf("from the next gateway: %q", body)
 	}
 }
+
+// An HTTP/2 client that has connected just before a handover gets to send its first request.
+func TestUpgradeServesANewHTTP2Connection(t *testing.T) {
+	var secured TLS
+	r, port := newQUICRig(t, func(c *Config) { secured = c.TLS })
+	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "served") }))
+	conn, err := r.https("h2").Transport.(*http.Transport).NewClientConn(t.Context(), "https", "shop.test:443")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	former, wait := r.replace(func(c *Config) { c.TLS = secured })
+	r.eventually("the former gateway is stopping", func() bool { return former.tls.AltSvc() == "" })
+	time.Sleep(50 * time.Millisecond) // lets a premature GOAWAY arrive
+	if _, body := r.ask(&http.Client{Transport: conn}, "https://shop.test/"); body != "served" {
+		t.Errorf("got %q", body)
+	}
+	wait()
+}

@@ -16,6 +16,8 @@ type mux struct {
 	pending   []connRef // streams ready to write, served round-robin
 	dirty     bool      // must be flushed at the end of the iteration
 	headTimer bool      // the head timeout is running
+	used      bool      // has had a request
+	deferred  bool      // drains at its first request
 	over      bool      // accepts no more input and must be closed
 	broken    bool      // a write failed
 }
@@ -63,7 +65,7 @@ func (l *loop) startMux(c *conn, data []byte) {
 	l.touch(m)
 	m.Start(l.muxes.shared, m, l.now)
 	if c.site.closing || c.site.successor != nil {
-		m.Drain()
+		l.drainMux(m)
 	}
 	l.feed(m, data)
 	l.putBuffer(in)
@@ -180,6 +182,8 @@ func (l *loop) feed(m *mux, data []byte) {
 func (l *loop) muxIdle(m *mux) {
 	switch {
 	case m.headTimer || m.conn.blocked():
+	case m.deferred:
+		l.setTimeout(m.conn, firstRequestTimeout)
 	case m.Draining():
 		l.setTimeout(m.conn, drainFor)
 	case m.Streams() == 0:
@@ -210,10 +214,13 @@ func (l *loop) muxTimeout(c *conn) {
 	}
 }
 
-// drainMux tells the client to open no more streams.
+// drainMux tells the client to open no more streams. A client that has just connected may send a request first, because
+// clients report a new connection that they cannot use as an error instead of retrying.
 func (l *loop) drainMux(m *mux) {
 	l.touch(m)
-	m.Drain()
+	if m.deferred = !m.used; m.used {
+		m.Drain()
+	}
 	l.muxIdle(m)
 }
 
@@ -253,6 +260,10 @@ var _ http2.Handler = (*mux)(nil)
 // Request implements http2.Handler.
 func (m *mux) Request(s *http2.Stream, head []byte) {
 	l := m.loop
+	if m.used = true; m.deferred {
+		m.deferred = false
+		m.Drain()
+	}
 	c := l.newStream(m, s)
 	l.wheel.set(m.conn, never)
 	ok, err := l.req.Parse(head, 2*len(head))
