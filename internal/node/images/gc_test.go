@@ -7,6 +7,7 @@ import (
 	"io"
 	"log"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -20,15 +21,23 @@ import (
 	"github.com/holdfast/holdfast/internal/store/mem"
 )
 
-func importImage(t *testing.T, to *image.Store, ref string) {
+// rootWith returns a file system with one empty file. The current user owns it, so that it can be unpacked without root.
+func rootWith(t *testing.T, file string) io.Reader {
 	t.Helper()
 	var root bytes.Buffer
 	w := tar.NewWriter(&root)
-	if err := w.WriteHeader(&tar.Header{Name: "of-" + strings.ReplaceAll(ref, "/", "-"), Mode: 0o644}); err != nil {
-		t.Fatal(err)
+	for _, name := range []string{"./", file} {
+		if err := w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Uid: os.Getuid(), Gid: os.Getgid()}); err != nil {
+			t.Fatal(err)
+		}
 	}
 	w.Close()
-	if _, err := to.Import(t.Context(), &root, ref, nil); err != nil {
+	return &root
+}
+
+func importImage(t *testing.T, to *image.Store, ref string) {
+	t.Helper()
+	if _, err := to.Import(t.Context(), rootWith(t, "of-"+strings.ReplaceAll(ref, "/", "-")), ref, nil); err != nil {
 		t.Fatal(err)
 	}
 }

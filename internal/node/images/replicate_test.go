@@ -1,8 +1,6 @@
 package images
 
 import (
-	"archive/tar"
-	"bytes"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -25,13 +23,7 @@ func TestWhatNoRegistryHasIsKept(t *testing.T) {
 	}
 	bring := func(to *image.Store, ref string) (pinned string) {
 		t.Helper()
-		var root bytes.Buffer
-		w := tar.NewWriter(&root)
-		if err := w.WriteHeader(&tar.Header{Name: strings.Map(func(r rune) rune { return max(r, 'a') }, ref), Mode: 0o644}); err != nil {
-			t.Fatal(err)
-		}
-		w.Close()
-		img, err := to.Import(t.Context(), &root, ref, nil)
+		img, err := to.Import(t.Context(), rootWith(t, strings.Map(func(r rune) rune { return max(r, 'a') }, ref)), ref, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
