@@ -4,15 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/compose"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // upFlags are the flags of up, and of plan, which is up without the doing.
@@ -262,12 +265,14 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 	defer cancel()
 	req := api.RolloutRequest{After: revision, Before: before.Baseline(), Started: w.detached(), Healthy: w.wait}
 	screen.known(before)
-	for status, err := range a.api().WatchRollout(ctx, name, req) {
+	for status, err := range a.followRollout(ctx, name, req) {
 		switch {
 		case errors.Is(err, context.Canceled):
 			return &exitError{exitInterrupted, "interrupted; the change continues in the background: holdfast ps, holdfast events -f"}
 		case errors.Is(err, context.DeadlineExceeded):
 			return &exitError{exitRollout, fmt.Sprintf("not done after %s (--wait-timeout); the rollout continues: holdfast ps, holdfast events -f", &w.most)}
+		case errors.Is(err, holdfast.ErrUnavailable):
+			return fmt.Errorf("%w; the change continues in the background: holdfast ps, holdfast events -f", err)
 		case err != nil:
 			return err
 		}
@@ -277,6 +282,36 @@ func (a *app) await(ctx context.Context, screen *live, w waiting, name string, r
 		}
 	}
 	return &exitError{exitRollout, fmt.Sprintf("app %s was removed while waiting for it", name)}
+}
+
+// reconnectFor is how long followRollout tries to reach the agent again.
+const reconnectFor = 30 * time.Second
+
+// followRollout is WatchRollout, except that it resumes a stream that breaks. An agent closes remote connections when it
+// restarts, or loses quorum for a moment.
+func (a *app) followRollout(ctx context.Context, name string, req api.RolloutRequest) iter.Seq2[api.RolloutStatus, error] {
+	return func(yield func(api.RolloutStatus, error) bool) {
+		var giveUp time.Time // zero while connected
+		for resume := true; resume; {
+			resume = false
+			for status, err := range a.api().WatchRollout(ctx, name, req) {
+				if err == nil {
+					giveUp = time.Time{}
+				} else if giveUp.IsZero() {
+					giveUp = time.Now().Add(reconnectFor)
+				}
+				if errors.Is(err, holdfast.ErrUnavailable) && time.Now().Before(giveUp) {
+					if err = pause.For(ctx, 500*time.Millisecond); err == nil {
+						resume = true
+						break
+					}
+				}
+				if !yield(status, err) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // printChanges prints what a verb did or would do, with reasons.
