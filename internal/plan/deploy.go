@@ -213,6 +213,11 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 			return "network " + at.Network + " changed"
 		}
 	}
+	for _, m := range spec.Mounts {
+		if was, had := dp.old.Volumes[m.Source]; m.Type == "volume" && had && was.Name != dp.app.Volumes[m.Source].Name {
+			return "volume " + m.Source + " has another name"
+		}
+	}
 	for _, dep := range spec.DependsOn {
 		if dep.Restart && dp.released[dep.Service] {
 			return "restarts with " + dep.Service
