@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults db-faults db-postgres18 db-gap bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -102,17 +102,29 @@ starts: setup-test build ## start ordinary apps 20 times, each time from nothing
 faults: setup-test build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
 
-db-faults: setup-test build ## hit a replicated PostgreSQL with 100 random faults; SEED=n repeats a run
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 3h -run TestDatabaseSurvivesFaults -dbfaults 100 \
-		-dbseed $(or $(SEED),$(shell date +%s))
+# The database targets take ENGINE=postgres, postgres18, mariadb or mysql. Debian has the first and third; the others come from conda-forge.
+ENGINE := postgres
+CONDA_postgres18 := postgresql=18
+CONDA_mysql := mysql-server=8.4 mysql-client=8.4
+CONDA_seaweedfs := seaweedfs
+DB_TEST = HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 3h -engine $(ENGINE:18=) $(if $(CONDA_$(ENGINE)),-server /opt/holdfast-$(ENGINE))
+setup-db: setup-test build $(if $(CONDA_$(ENGINE)),/opt/holdfast-$(ENGINE))
 
-db-postgres18: setup-test build ## run the failover test with PostgreSQL 18 from conda-forge
+/opt/holdfast-%:
 	@command -v micromamba >/dev/null || { echo 'this needs micromamba: https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'; exit 1; }
-	test -d /opt/holdfast-postgres18 || micromamba create -y -p /opt/holdfast-postgres18 -c conda-forge postgresql=18
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run TestDatabaseFailover -postgres18 /opt/holdfast-postgres18
+	micromamba create -y -p $@ -c conda-forge $(CONDA_$*)
 
-db-gap: setup-test build ## measure the write gap of ten PostgreSQL failovers and switchovers
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -run TestDatabaseWriteGap -failovers 10
+db-failover: setup-db ## run the failover test of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
+	$(DB_TEST) -run 'TestDatabaseFailover/$(ENGINE:18=)'
+
+db-faults: setup-db ## hit a replicated database with 100 random faults; ENGINE as above, and SEED=n repeats a run
+	$(DB_TEST) -run TestDatabaseSurvivesFaults -dbfaults 100 -dbseed $(or $(SEED),$(shell date +%s))
+
+db-restore: setup-db /opt/holdfast-seaweedfs ## drop a table, destroy all nodes, and restore from an S3 server; ENGINE as above
+	$(DB_TEST) -run TestDatabaseRestore -seaweedfs /opt/holdfast-seaweedfs/bin/weed
+
+db-gap: setup-db ## measure the write gap of ten failovers and switchovers; ENGINE as above
+	$(DB_TEST) -run TestDatabaseWriteGap -failovers 10
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl

@@ -177,4 +177,5 @@ const (
 	DatabaseMemberRemoved EventType = "database.member-removed"
 	DatabaseRebuilt       EventType = "database.rebuild-requested"
 	DatabaseWarned        EventType = "database.warned"
+	DatabaseBackupFailed  EventType = "database.backup-failed"
 )

@@ -12,8 +12,70 @@ import (
 // DatabaseEngine names a database server that Holdfast can replicate.
 type DatabaseEngine string
 
-// Postgres is PostgreSQL 14 or newer.
-const Postgres DatabaseEngine = "postgres"
+// Engines.
+const (
+	Postgres DatabaseEngine = "postgres" // PostgreSQL 14 or newer
+	MariaDB  DatabaseEngine = "mariadb"  // 10.11 or newer
+	MySQL    DatabaseEngine = "mysql"    // 8.4 or newer
+)
+
+// EngineOf returns the engine of the image or Debian package with this base name, or "".
+func EngineOf(name string) DatabaseEngine {
+	for prefix, engine := range map[string]DatabaseEngine{
+		"postg": Postgres, "pgvector": Postgres, "timescaledb": Postgres, "mariadb": MariaDB, "mysql": MySQL, "percona": MySQL,
+	} {
+		if strings.HasPrefix(name, prefix) {
+			return engine
+		}
+	}
+	return ""
+}
+
+// Position formats p as the engine's users know it.
+func (e DatabaseEngine) Position(p DatabasePosition) string {
+	if e == MariaDB || e == MySQL {
+		return fmt.Sprintf("transaction %d on timeline %d", p.Offset, p.Timeline)
+	}
+	return fmt.Sprintf("%X/%X on timeline %d", p.Offset>>32, uint32(p.Offset), p.Timeline)
+}
+
+// MySQLOption splits an argument of a MariaDB or MySQL server, such as --loose-sync_binlog=1, into the option's name with
+// dashes and its value. The name is "" if arg is no long option.
+func MySQLOption(arg string) (name, value string) {
+	arg, ok := strings.CutPrefix(arg, "--")
+	if !ok {
+		return "", ""
+	}
+	name, value, _ = strings.Cut(arg, "=")
+	return strings.TrimPrefix(strings.ReplaceAll(strings.ToLower(name), "_", "-"), "loose-"), value
+}
+
+// ConflictsWithMySQLReplication reports whether an argument of a MariaDB or MySQL server would defeat replication, or sets
+// something that Holdfast sets differently.
+func ConflictsWithMySQLReplication(arg string) bool {
+	name, value := MySQLOption(arg)
+	unless := func(allowed ...string) bool { return !slices.Contains(allowed, strings.ToLower(value)) }
+	switch name {
+	case "sync-binlog", "innodb-flush-log-at-trx-commit", "sync-relay-log":
+		return unless("1")
+	case "binlog-format":
+		return unless("row")
+	case "gtid-mode", "enforce-gtid-consistency", "gtid-strict-mode", "log-slave-updates", "log-replica-updates":
+		return unless("", "1", "on", "true")
+	case "bind-address":
+		return unless("*", "0.0.0.0")
+	case "log-bin":
+		return unless("", "binlog")
+	case "skip-networking", "read-only", "super-read-only", "wsrep-on":
+		return unless("0", "off", "false")
+	case "skip-log-bin", "disable-log-bin", "skip-grant-tables", "init-file", "relay-log", "relay-log-recovery", "gtid-domain-id",
+		"binlog-do-db", "binlog-ignore-db", "replicate-do-db", "replicate-ignore-db", "replicate-do-table", "replicate-ignore-table",
+		"replicate-wild-do-table", "replicate-wild-ignore-table", "replicate-rewrite-db", "slave-skip-errors", "replica-skip-errors",
+		"init-rpl-role", "relay-log-index", "slave-exec-mode", "replica-exec-mode", "replicate-events-marked-for-skip", "transaction-read-only":
+		return true
+	}
+	return strings.HasPrefix(name, "rpl-semi-sync-")
+}
 
 // DatabaseDurability says what a primary does while none of its standbys is available.
 type DatabaseDurability string
@@ -32,6 +94,24 @@ type DatabaseSpec struct {
 	// container. The API server derives both from the image.
 	Version string `json:"version,omitempty"`
 	DataDir string `json:"dataDir,omitempty"`
+
+	Backup *BackupSpec `json:"backup,omitempty"` // nil for none
+}
+
+// BackupSpec schedules encrypted backups of a database. The primary's container writes them.
+type BackupSpec struct {
+	To          string   `json:"to"`                    // see ParseDestination; a directory is a path in the container
+	Credentials string   `json:"credentials,omitempty"` // for S3: the path of a secret in the container
+	Recipients  []string `json:"recipients"`            // age public keys
+	Every       Duration `json:"every"`
+	Keep        int      `json:"keep"` // number of backups; PostgreSQL's log is kept since the oldest
+}
+
+// BackupStatus is the state of a database's backups, by the clock of its primary.
+type BackupStatus struct {
+	Last     time.Time `json:"last,omitzero"`     // when the newest backup finished
+	Archived time.Time `json:"archived,omitzero"` // all commits before then are in the archived log; PostgreSQL only
+	Error    string    `json:"error,omitempty"`   // one line: why the last attempt failed
 }
 
 // MaxDatabaseReplicas limits the members of a database. PostgreSQL allows ten replication connections by default, and a clone takes two.
@@ -66,7 +146,7 @@ type DatabasePhase string
 // Phases. A failover goes Active → Sealing → Promoting → Active. A switchover goes through Demoting first.
 const (
 	DatabaseActive    DatabasePhase = "active"    // Primary serves clients, or will once it runs
-	DatabaseDemoting  DatabasePhase = "demoting"  // Primary shuts down cleanly
+	DatabaseDemoting  DatabasePhase = "demoting"  // Primary stops committing
 	DatabaseSealing   DatabasePhase = "sealing"   // all members stop replicating and report their log positions
 	DatabasePromoting DatabasePhase = "promoting" // Primary leaves recovery and waits for a standby
 )
@@ -133,16 +213,12 @@ func (d *Database) Serves(replica string) bool { return d.Open && d.Replica == r
 // DatabasePosition is the end of a member's transaction log.
 type DatabasePosition struct {
 	Timeline uint32 `json:"timeline"`
-	Offset   uint64 `json:"offset"` // bytes; PostgreSQL's LSN
+	Offset   uint64 `json:"offset"` // PostgreSQL's LSN, or a number of transactions
 }
 
 // Compare orders positions by timeline, then by offset.
 func (p DatabasePosition) Compare(o DatabasePosition) int {
 	return cmp.Or(cmp.Compare(p.Timeline, o.Timeline), cmp.Compare(p.Offset, o.Offset))
-}
-
-func (p DatabasePosition) String() string {
-	return fmt.Sprintf("%X/%X on timeline %d", p.Offset>>32, uint32(p.Offset), p.Timeline)
 }
 
 // MemberState is the observed state of a database member.
@@ -156,7 +232,7 @@ const (
 	MemberCatchingUp   MemberState = "catching-up"  // a standby that is behind or disconnected
 	MemberCloning      MemberState = "cloning"      // copying the primary's data
 	MemberRewinding    MemberState = "rewinding"    // undoing changes that the primary does not have
-	MemberDemoted      MemberState = "demoted"      // shut down for a switchover
+	MemberDemoted      MemberState = "demoted"      // stopped committing for a switchover
 	MemberSealed       MemberState = "sealed"       // neither writes nor replicates until a later epoch
 	MemberEmpty        MemberState = "empty"        // has no usable data
 	MemberUnresponsive MemberState = "unresponsive" // its server hangs
@@ -175,4 +251,5 @@ type MemberStatus struct {
 	SystemID string           `json:"systemId,omitempty"`
 	Version  string           `json:"version,omitempty"`
 	Lag      map[string]int64 `json:"lag,omitempty"`
+	Backup   BackupStatus     `json:"backup,omitzero"`
 }

@@ -71,6 +71,7 @@ type SnapshotPolicy struct {
 	Timezone string   `json:"timezone,omitempty"` // of Cron; "" is UTC
 	Keep     int      `json:"keep"`               // snapshots retained on each node
 	Copies   int      `json:"copies,omitempty"`   // number of other nodes that store copies
+	Upload   bool     `json:"upload,omitempty"`   // the volume's node stores them, encrypted, at its --backup-to
 	// MaxPause limits how long a snapshot freezes the containers that use the volume. Zero means 10
 	// s.
 	MaxPause Duration `json:"maxPause,omitempty"`

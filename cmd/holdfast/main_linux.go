@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cli"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/daemon"
+	"github.com/holdfast/holdfast/internal/database/program"
 	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
@@ -28,7 +29,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.Gateway = process(daemon.RunGateway)
 	e.SessionStore = process(daemon.RunSessionStore)
 	e.Supervisor = supervisor.Run
-	e.DatabaseManager = daemon.RunDatabaseManager
+	e.DatabaseManager = program.Run
 	e.Tunnel = daemon.RunTunnel
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
+	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -153,7 +154,7 @@ func New(cfg Config) *Agent {
 		reports: newReporter(cfg.Store, cfg.Log),
 		freezer: cfg.Freezer,
 		sites:   sites{dir: cfg.Sites},
-		manager: managerProgram{path: filepath.Join(cfg.DataDir, ManagerCommand)},
+		manager: managerProgram{path: filepath.Join(cfg.DataDir, database.ManagerCommand)},
 		adopted: make(chan struct{}),
 		applied: progress{moved: make(chan struct{})},
 		tasks:   map[string]*task{},

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,9 +23,6 @@ import (
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
-
-// ManagerCommand is the subcommand of the binary that runs a database's manager.
-const ManagerCommand = "database-manager"
 
 // prepareDatabase makes the manager the main process of a database's container. See package database.
 func (t *task) prepareDatabase(context.Context) error {
@@ -45,13 +43,31 @@ func (t *task) prepareDatabase(context.Context) error {
 	}
 	t.managerConfig, err = json.Marshal(database.Config{
 		Engine: db.Engine, ID: db.ID, Node: t.replica.Node, Password: db.Password, DataDir: t.spec.Database.DataDir, Command: t.oci.Process.Args,
+		Backup: t.backupConfig(),
 	})
-	t.oci.Process.Args = []string{database.ProgramPath, ManagerCommand}
+	t.oci.Process.Args = []string{database.ProgramPath, database.ManagerCommand}
 	t.oci.Mounts = append(t.oci.Mounts,
 		specs.Mount{Destination: database.ProgramPath, Type: "bind", Source: program, Options: []string{"bind", "ro", "rprivate", "nosuid", "nodev"}},
 		t.bind(state, holdfast.Mount{Type: "volume", Target: database.StatePath}),
 		tmpfsMount(holdfast.Mount{Target: database.RunPath, FileMode: 0o777, SizeBytes: 16 << 20}))
 	return err
+}
+
+// nodeRoots is where Debian and Ubuntu keep the trusted certificates.
+const nodeRoots = "/etc/ssl/certs/ca-certificates.crt"
+
+func (t *task) backupConfig() *database.BackupConfig {
+	db := t.spec.Database
+	if db.Backup == nil {
+		return nil
+	}
+	data, _ := t.spec.DataMount()
+	c := &database.BackupConfig{
+		BackupSpec: *db.Backup, Folder: t.replica.App + "." + t.replica.Service,
+		Subdir: filepath.Join(".", data.Subpath, strings.TrimPrefix(db.DataDir, data.Target)),
+	}
+	c.Roots, _ = os.ReadFile(nodeRoots) // without it, the image's own are used
+	return c
 }
 
 // managerProgram is a copy of the agent's binary for containers. They never see the installed one.
@@ -204,6 +220,9 @@ func (t *task) handleMember(u memberUpdate) {
 	var events []holdfast.Event
 	if u.status.Warning != "" && u.status.Warning != was.Warning {
 		events = append(events, t.event(holdfast.DatabaseWarned, u.status.Warning))
+	}
+	if u.status.Backup.Error != "" && was.Backup.Error == "" {
+		events = append(events, t.event(holdfast.DatabaseBackupFailed, u.status.Backup.Error))
 	}
 	t.agent.reports.put(t.status, events...)
 }

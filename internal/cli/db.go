@@ -13,18 +13,23 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/database"
 )
 
 func (a *app) dbCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "db", Short: "Manage replicated databases", Args: cobra.ArbitraryArgs, RunE: unknownCommand,
-		Long: "A service with x-holdfast: {database: postgres} runs as one primary and synchronous standbys, and fails over\n" +
-			"automatically. SERVICE may be omitted if the app has only one such database.",
+		Long: "A service with x-holdfast: {database: postgres}, or mariadb or mysql, runs as one primary and synchronous standbys,\n" +
+			"and fails over automatically. SERVICE may be omitted if the app has only one such database.",
 	}
-	for _, sub := range []*cobra.Command{a.dbStatusCommand(), a.dbShellCommand(), a.dbSwitchoverCommand(), a.dbPromoteCommand(), a.dbRebuildCommand()} {
+	for _, sub := range []*cobra.Command{
+		a.dbStatusCommand(), a.dbShellCommand(), a.dbSwitchoverCommand(), a.dbPromoteCommand(), a.dbRebuildCommand(),
+		a.dbBackupCommand(), a.dbBackupsCommand(), a.dbRestoreCommand(),
+	} {
 		sub.ValidArgsFunction = a.complete(1, a.databaseNames)
 		cmd.AddCommand(sub)
 	}
+	cmd.AddCommand(a.dbKeyCommand())
 	return cmd
 }
 
@@ -59,7 +64,7 @@ func (a *app) databases(ctx context.Context, given []string) ([]api.ServiceView,
 		if len(given) > 0 {
 			what = "service " + given[0] + " is not a replicated database"
 		}
-		err = holdfast.Errorf(holdfast.ErrNotFound, "%s: add x-holdfast: {database: postgres} to a PostgreSQL service", what)
+		err = holdfast.Errorf(holdfast.ErrNotFound, "%s: add x-holdfast: {database: postgres}, or mariadb or mysql, to a database service", what)
 	}
 	return all, err
 }
@@ -139,6 +144,8 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 		if db.Phase == holdfast.DatabaseSealing || db.Replica == "" && !s.Stopped && len(db.Members) > 1 {
 			advice = "to promote a member although commits may be lost: holdfast db promote " + s.Name + " --node NODE"
 		}
+	case !slices.ContainsFunc(s.Replicas, isPrimary):
+		summary = st.red("unavailable") + ": the primary is not ready"
 	case !db.Protected:
 		summary = st.yellow("unprotected") + ": commits are on one node only, so there is no automatic failover"
 	case !db.Alone.IsZero():
@@ -157,10 +164,14 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 		}
 		t.row(strconv.Itoa(m.Slot), named.Replace(m.Node), role, sync, lagOf(s, m.Node), detail)
 	}
-	if err := t.write(a.Stdout); err != nil || advice == "" {
+	if err := t.write(a.Stdout); err != nil {
 		return err
 	}
-	a.printf("%s\n", advice)
+	for _, line := range []string{a.backupLine(s), advice} {
+		if line != "" {
+			a.printf("%s\n", line)
+		}
+	}
 	return nil
 }
 
@@ -174,7 +185,7 @@ func memberRole(s *api.ServiceView, node string) (role, detail string) {
 		case st == nil:
 			return stateOf(r), reasonOf(r)
 		case st.State == holdfast.MemberSealed:
-			return string(st.State), "its log ends at " + st.Position.String()
+			return string(st.State), "its log ends at " + s.Database.Engine.Position(st.Position)
 		default:
 			return string(st.State), cmp.Or(st.Detail, st.Warning)
 		}
@@ -184,8 +195,9 @@ func memberRole(s *api.ServiceView, node string) (role, detail string) {
 
 func (a *app) dbShellCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "shell [SERVICE] [-- PSQL-ARG...]", Short: "Open psql on the primary",
-		Long:    "Connects as POSTGRES_USER to POSTGRES_DB, over the server's local socket.",
+		Use: "shell [SERVICE] [-- CLIENT-ARG...]", Short: "Open psql, mariadb or mysql on the primary",
+		Long: "Connects over the server's local socket, with the user and database from the service's environment: POSTGRES_USER for\n" +
+			"PostgreSQL, and otherwise root, or MYSQL_USER if the root password is random.",
 		Example: "  holdfast db shell\n  holdfast db shell db -- -c 'select count(*) from orders'\n  holdfast db shell < dump.sql",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			dash := cmd.ArgsLenAtDash()
@@ -193,7 +205,7 @@ func (a *app) dbShellCommand() *cobra.Command {
 				dash = len(given)
 			}
 			if dash > 1 {
-				return usage("db shell takes one service: put psql's arguments after --")
+				return usage("db shell takes one service: put the client's arguments after --")
 			}
 			s, err := a.database(cmd.Context(), given[:dash])
 			if err != nil {
@@ -206,17 +218,25 @@ func (a *app) dbShellCommand() *cobra.Command {
 			if err := a.terminal(&f); err != nil {
 				return err
 			}
-			command := append([]string{"sh", "-c", psqlScript, "psql"}, given[dash:]...)
-			return a.execIn(cmd.Context(), f, s.Database.Replica, command, []string{"PGPORT=" + strconv.Itoa(int(s.Database.Port))})
+			command := append([]string{"sh", "-c", shellScript(s.Database), "sh"}, given[dash:]...)
+			return a.execIn(cmd.Context(), f, s.Database.Replica, command, nil)
 		},
 	}
 }
 
-// psqlScript runs psql with the credentials that the official image takes from its environment.
-const psqlScript = `setting() { eval "v=\${$1:-} f=\${$1_FILE:-}"; [ -z "$f" ] || v=$(cat "$f"); printf %s "${v:-$2}"; }
-export PGUSER="$(setting POSTGRES_USER postgres)" PGPASSWORD="$(setting POSTGRES_PASSWORD)"
-export PGDATABASE="$(setting POSTGRES_DB "$PGUSER")"
+// shellScript returns a script that runs db's client with the credentials that the official image takes from its environment.
+func shellScript(db *holdfast.Database) string {
+	const setting = `setting() { eval "v=\${$1:-} f=\${$1_FILE:-}"; [ -z "$f" ] || v=$(cat "$f"); printf %s "${v:-$2}"; }` + "\n"
+	if db.Engine == holdfast.Postgres {
+		return setting + `export PGUSER="$(setting POSTGRES_USER postgres)" PGPASSWORD="$(setting POSTGRES_PASSWORD)"
+export PGDATABASE="$(setting POSTGRES_DB "$PGUSER")" PGPORT=` + strconv.Itoa(int(db.Port)) + `
 exec psql "$@"`
+	}
+	return setting + `either() { setting "MARIADB_$1" "$(setting "MYSQL_$1")"; }
+user=root password=$(either ROOT_PASSWORD) database=$(either DATABASE)
+[ -z "$(either RANDOM_ROOT_PASSWORD)" ] || user=$(either USER) password=$(either PASSWORD)
+MYSQL_PWD=$password exec ` + string(db.Engine) + ` --user="$user" ${database:+"--database=$database"} "$@"`
+}
 
 // nodeFlag adds the flag that selects a member.
 func (a *app) nodeFlag(cmd *cobra.Command, to *string, help string) {
@@ -286,8 +306,8 @@ func (a *app) dbPromoteCommand() *cobra.Command {
 	return a.riskyMemberCommand(&cobra.Command{
 		Use: "promote [SERVICE] --node NODE", Short: "Force a failover that may lose commits",
 		Long: "Holdfast fails over by itself whenever it can prove that no commit is lost. Use this command when it cannot, and the\n" +
-			"nodes that it waits for will not return. It first says what may be lost. If the old primary returns, it is rewound,\n" +
-			"and its diverged log is kept.",
+			"nodes that it waits for will not return. It first says what may be lost. If the old primary returns, it is rewound or\n" +
+			"copied again, and its diverged log is kept.",
 	}, (*api.Client).ForcePromotion, a.awaitPrimary)
 }
 
@@ -339,8 +359,8 @@ func (a *app) riskyMemberCommand(cmd *cobra.Command, call memberCall, finish fun
 // databaseManagerCommand runs the main process of a database's container.
 func (a *app) databaseManagerCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "database-manager", Short: "Run a database's manager in its container (started by the agent)", Hidden: true, Args: args(0, 0),
+		Use: database.ManagerCommand + " [TOOL]", Short: "Run a database's manager in its container (started by the agent)", Hidden: true, Args: args(0, 1),
 		PersistentPreRun: func(*cobra.Command, []string) {}, // the container's environment selects no context
-		RunE:             func(cmd *cobra.Command, _ []string) error { return a.DatabaseManager(cmd.Context()) },
+		RunE:             func(cmd *cobra.Command, given []string) error { return a.DatabaseManager(cmd.Context(), given) },
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -22,11 +23,19 @@ type drillWrites struct {
 	Gap          holdfast.Duration `json:"longestGap"` // between two acknowledgments
 }
 
-// drillClient runs psql in a standby's container, against the service's address.
+// drillClient runs the database's client in a standby's container, against the service's address.
 type drillClient struct {
 	api     *api.Client
 	replica string
-	env     []string
+	command string // takes a statement as its last argument, and prints bare rows
+}
+
+// clientCommand returns a drillClient's command for db at host. It uses the manager's account.
+func clientCommand(db *holdfast.Database, host netip.Addr) string {
+	if db.Engine == holdfast.Postgres {
+		return fmt.Sprintf("PGCONNECT_TIMEOUT=10 PGPASSFILE=%s/pgpass PGPASSWORD= psql -h %s -p %d -U %s -d postgres -XqAtc", database.RunPath, host, db.Port, database.Account)
+	}
+	return fmt.Sprintf("%s --defaults-file=%s/client.cnf --connect-timeout=10 -h %s -D mysql -NBe", db.Engine, database.RunPath, host)
 }
 
 // startWrites starts committing to the victim's database from a standby that the drill spares. finish stops that, counts the
@@ -41,14 +50,11 @@ func (a *app) startWrites(ctx context.Context, victim api.ReplicaView, killed []
 	if err != nil || i < 0 || s.Database == nil {
 		return nothing, err
 	}
-	c := drillClient{a.api(), s.Replicas[i].ID, []string{
-		"PGHOST=" + s.VIPs[slices.Min(slices.Collect(maps.Keys(s.VIPs)))].String(), fmt.Sprint("PGPORT=", s.Database.Port), "PGCONNECT_TIMEOUT=10",
-		"PGUSER=" + database.Account, "PGPASSFILE=" + database.RunPath + "/pgpass", "PGPASSWORD=", "PGDATABASE=postgres",
-	}}
-	if _, err := c.query(ctx, "DROP TABLE IF EXISTS holdfast_drill; CREATE TABLE holdfast_drill (n bigint)"); err != nil {
+	c := drillClient{a.api(), s.Replicas[i].ID, clientCommand(s.Database, s.VIPs[slices.Min(slices.Collect(maps.Keys(s.VIPs)))])}
+	if _, err := c.query(ctx, "DROP TABLE IF EXISTS holdfast_drill; CREATE TABLE holdfast_drill (n bigint PRIMARY KEY)"); err != nil {
 		return nil, fmt.Errorf("nothing was killed: %w", err)
 	}
-	writer, err := c.start(ctx, `n=0; while n=$((n+1)); do psql -Xqc "INSERT INTO holdfast_drill VALUES ($n)" 2>/dev/null && echo $n; sleep 0.01; done`)
+	writer, err := c.start(ctx, `n=0; while n=$((n+1)); do `+c.command+` "INSERT INTO holdfast_drill VALUES ($n)" 2>/dev/null && echo $n; sleep 0.01; done`)
 	if err != nil {
 		return nil, fmt.Errorf("nothing was killed: %w", err)
 	}
@@ -69,7 +75,7 @@ func (a *app) startWrites(ctx context.Context, victim api.ReplicaView, killed []
 		<-done
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second) // also clean up after Ctrl-C
 		defer cancel()
-		rows, err := c.query(ctx, "TABLE holdfast_drill")
+		rows, err := c.query(ctx, "SELECT n FROM holdfast_drill")
 		if err != nil {
 			return nil, err
 		}
@@ -82,11 +88,11 @@ func (a *app) startWrites(ctx context.Context, victim api.ReplicaView, killed []
 }
 
 func (c drillClient) start(ctx context.Context, script string, args ...string) (api.Exec, error) {
-	return c.api.Exec(ctx, c.replica, api.ExecSpec{Args: append([]string{"sh", "-c", script, "sh"}, args...), Env: c.env})
+	return c.api.Exec(ctx, c.replica, api.ExecSpec{Args: append([]string{"sh", "-c", script, "sh"}, args...)})
 }
 
 func (c drillClient) query(ctx context.Context, sql string) (string, error) {
-	p, err := c.start(ctx, `exec psql -XqAtc "$1" 2>&1`, sql)
+	p, err := c.start(ctx, c.command+` "$1" 2>&1`, sql)
 	if err != nil {
 		return "", err
 	}
@@ -95,7 +101,7 @@ func (c drillClient) query(ctx context.Context, sql string) (string, error) {
 	out, _ := io.ReadAll(p.Stdout()) // Wait reports a broken connection
 	code, err := p.Wait()
 	if err == nil && code != 0 {
-		err = fmt.Errorf("psql in %s: %s", c.replica, strings.TrimSpace(string(out)))
+		err = fmt.Errorf("query the database from %s: %s", c.replica, strings.TrimSpace(string(out)))
 	}
 	return string(out), err
 }

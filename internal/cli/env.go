@@ -37,8 +37,8 @@ type Env struct {
 	SessionStore func(ctx context.Context, opt AgentOptions) error
 	// Tunnel runs WireGuard on a link in this process, for kernels without it, until ctx ends or the link is deleted.
 	Tunnel func(ctx context.Context, link string, mtu int) error
-	// DatabaseManager runs the main process of a database's container until ctx ends.
-	DatabaseManager func(ctx context.Context) error
+	// DatabaseManager runs the main process of a database's container until ctx ends, or one of its tools.
+	DatabaseManager func(ctx context.Context, args []string) error
 	// Supervisor runs the parent of all containers in this process until ctx ends.
 	Supervisor func(ctx context.Context, args []string) error
 	// Examine runs the preflight checks for an agent on this machine. It also checks ports, unless

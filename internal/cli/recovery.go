@@ -60,7 +60,7 @@ func (a *app) clusterBackupCommand() *cobra.Command {
 		Use: "backup FILE", Short: "Write an encrypted backup of the cluster", Args: args(1, 1),
 		Long: "The backup has the state, the certificate authority, the keys, the sessions, and the images that are in no registry.\n" +
 			"It has no volumes: see holdfast volume export. It is encrypted with age. FILE - is standard output.\n" +
-			"For backups on a schedule, see holdfast agent --backup-dir.",
+			"For backups on a schedule, see holdfast agent --backup-to.",
 		Example: "  holdfast cluster backup cluster.age --key backup.key\n  holdfast cluster backup cluster.age --recipient age1…",
 		RunE: func(cmd *cobra.Command, given []string) error {
 			if keyFile != "" {

@@ -2,9 +2,11 @@ package compose
 
 import (
 	"cmp"
-	"strings"
+	"slices"
+	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/validate"
 )
 
 // readDatabase reads x-holdfast.database, which is an engine or a mapping.
@@ -21,7 +23,42 @@ func (e *entry) readDatabase(r *reader) *holdfast.DatabaseSpec {
 	return &holdfast.DatabaseSpec{
 		Engine:     holdfast.DatabaseEngine(o.text("engine")),
 		Durability: cmp.Or(holdfast.DatabaseDurability(o.text("durability")), holdfast.DurabilityRequired),
+		Backup:     e.readBackup(o),
 	}
+}
+
+// readBackup reads x-holdfast.database.backup. Credentials is the name of a secret until entry.database resolves it.
+func (e *entry) readBackup(r *reader) *holdfast.BackupSpec {
+	v, ok := r.get("backup")
+	if !ok {
+		return nil
+	}
+	o := e.read(r.at("backup"), v)
+	defer o.done()
+	b := &holdfast.BackupSpec{To: o.text("to"), Credentials: o.text("credentials"), Every: o.duration("every", holdfast.Duration(24*time.Hour), false), Keep: defaultKeep}
+	if n, ok := o.number("keep", 1, validate.MaxSnapshots); ok {
+		b.Keep = n
+	}
+	if _, several := o.m["recipient"].([]any); several {
+		b.Recipients = o.texts("recipient")
+	} else if one := o.text("recipient"); one != "" {
+		b.Recipients = []string{one}
+	}
+	return b
+}
+
+// backupCredentials replaces the name of the backup's secret with its path in the container.
+func (e *entry) backupCredentials(b *holdfast.BackupSpec) {
+	if b == nil || b.Credentials == "" {
+		return
+	}
+	i := slices.IndexFunc(e.spec.Files, func(f holdfast.FileMount) bool { return f.Secret && f.Name == b.Credentials })
+	if i < 0 {
+		e.bad(at("x-holdfast", "database", "backup", "credentials"), "must be the name of one of the service's secrets")
+		b.Credentials = "/" // report it once
+		return
+	}
+	b.Credentials = e.spec.Files[i].Target
 }
 
 // database completes the spec of a replicated database. Its replicas are ready according to their roles, not a health check.
@@ -29,8 +66,10 @@ func (e *entry) database() {
 	if e.spec.Database == nil {
 		return
 	}
-	if name := e.databaseName(); name != "" && e.spec.Database.Engine == holdfast.Postgres && !isPostgres(name) {
-		e.bad(at("x-holdfast", "database"), "says postgres, but the image is %s", name)
+	e.backupCredentials(e.spec.Database.Backup)
+	// Package validate reports unknown engines.
+	if name, engine := e.databaseName(), e.spec.Database.Engine; name != "" && engine != "" && holdfast.EngineOf(string(engine)) == engine && holdfast.EngineOf(name) != engine {
+		e.bad(at("x-holdfast", "database"), "says %s, but the image is %s", engine, name)
 	}
 	if e.x.Readiness != nil || e.x.Liveness != nil {
 		return // refused by package validate
@@ -39,8 +78,4 @@ func (e *entry) database() {
 		e.remark(at("healthcheck"), "has no effect: Holdfast checks a replicated database itself, also for depends_on")
 	}
 	e.spec.Health = holdfast.Health{Disabled: true}
-}
-
-func isPostgres(name string) bool {
-	return strings.HasPrefix(name, "postg") || strings.HasPrefix(name, "pgvector") || strings.HasPrefix(name, "timescaledb")
 }

@@ -38,6 +38,9 @@ var extensionCases = map[string]bool{
 	`{scale: {min: 1}}`:         false,
 	`{database: postgres}`:      true,
 	`{database: {engine: postgres, durability: preferred}}`: true,
+	`{database: mariadb}`: true,
+	`{database: {engine: mysql, backup: {to: /backups}}}`: false,
+	`{database: {engine: mysql, backup: {to: "s3://b", credentials: long, recipient: age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p, every: 1h, keep: 3}}}`: true,
 	`{database: oracle}`:                             false,
 	`{database: {durability: required}}`:             false,
 	`{sessions: shared}`:                             true,
@@ -437,7 +440,7 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 				file = strings.Replace(file, "port: 80}", "port: 80, auth: {jwt: {issuer: a, jwks: set}}}", 1)
 			}
 			if strings.Contains(text, "database:") {
-				file = strings.Replace(file, "    image: web\n", "    image: web\n    volumes: [data:/data]\n", 1) + "volumes: {data: {}}\n"
+				file = strings.Replace(file, "    image: web\n", "    image: web\n    volumes: [data:/data]\n    secrets: [long]\n", 1) + "volumes: {data: {}}\n"
 			}
 			if strings.Contains(text, "memory:") { // is a share of the limit
 				file = strings.Replace(file, "    image: web\n", "    image: web\n    mem_limit: 1g\n", 1)

@@ -181,8 +181,8 @@ func (e *entry) cannotShare() {
 		key, n = at("x-holdfast", "scale", "max"), s.Max
 	}
 	advice := ""
-	if isPostgres(e.databaseName()) {
-		advice = "; for a primary with standbys, add x-holdfast: {database: postgres}"
+	if engine := holdfast.EngineOf(e.databaseName()); engine != "" {
+		advice = "; for a primary with standbys, add x-holdfast: {database: " + string(engine) + "}"
 	}
 	e.bad(key, "%s cannot run %d replicas on one volume (%s): they would corrupt its data%s", e.databaseName(), n, e.spec.Mounts[i].Source, advice)
 }

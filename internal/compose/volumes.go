@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
 )
@@ -64,6 +65,7 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 		p.Keep = n
 	}
 	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
+	p.Upload = s.flag("upload")
 	p.MaxPause = s.duration("max_pause", 0, false)
 	s.done()
 	return p

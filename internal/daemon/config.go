@@ -53,7 +53,7 @@ func (cfg Config) Defaults() Config {
 	setDefault(&cfg.Trial, 2*time.Minute)
 	setDefault(&cfg.PoolMin, 2)
 	setDefault(&cfg.PoolMax, 16)
-	if cfg.Backup.Dir != "" {
+	if cfg.Backup.To != "" {
 		setDefault(&cfg.Backup.Every, 6*time.Hour)
 		setDefault(&cfg.Backup.Keep, 8)
 	}
@@ -182,16 +182,19 @@ func defaultHTTPS(http string) string {
 // checkBackup validates the flags of scheduled backups.
 func (cfg Config) checkBackup() error {
 	switch s := cfg.Backup; {
-	case s.Dir == "" && s.Every == 0 && s.Keep == 0 && len(s.Recipients) == 0:
+	case s.To == "" && s.Credentials == "" && s.Every == 0 && s.Keep == 0 && len(s.Recipients) == 0:
 		return nil
-	case !filepath.IsAbs(s.Dir):
-		return holdfast.Errorf(holdfast.ErrInvalid, "scheduled backups need --backup-dir with an absolute path")
-	case len(cfg.Etcd.URLs) > 0:
-		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-dir does not work with --etcd: use etcd's own tools")
+	case s.Credentials != "" && (!filepath.IsAbs(s.Credentials) || filepath.IsAbs(s.To)):
+		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-credentials needs an absolute path, and applies only to S3")
+	case s.To == "":
+		return holdfast.Errorf(holdfast.ErrInvalid, "scheduled backups need --backup-to")
 	case s.Every < time.Minute:
 		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-every %s: want at least 1m", s.Every)
 	case s.Keep < 1:
 		return holdfast.Errorf(holdfast.ErrInvalid, "--backup-keep %d: want at least 1", s.Keep)
+	}
+	if _, err := cfg.Backup.Open(); err != nil {
+		return fmt.Errorf("--backup-to, --backup-credentials: %w", err)
 	}
 	if _, err := recovery.ParseRecipients(cfg.Backup.Recipients); err != nil {
 		return fmt.Errorf("--backup-recipient: %w", err)

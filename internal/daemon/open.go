@@ -248,10 +248,13 @@ func (d *process) openVolumes(context.Context) (err error) {
 		Freed: func(ctx context.Context, replica string) error { return d.agent.Freed(ctx, replica) }, // d.agent is set later
 	})
 	d.volumeStore.Follow(d.node.ID, d.volumes.Binding)
+	destination, err := d.cfg.Backup.Open()
+	recipients, _ := recovery.ParseRecipients(d.cfg.Backup.Recipients) // validated if there is a destination
 	d.backups = backup.New(backup.Config{
 		Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Freezer: d.volumes.Freezer, Nodes: d.peerTransport, Now: time.Now, Log: d.cfg.Log,
+		Destination: backup.Destination{Store: destination, Recipients: recipients},
 	})
-	return nil
+	return err
 }
 
 func (d *process) openNetwork(context.Context) (err error) {

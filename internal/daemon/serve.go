@@ -73,7 +73,7 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.importSessions(ctx, restored) }, d.agent.Adopted())
 	})
 	group.Go(func() error {
-		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, recovery.Schedule(d.cfg.Backup), &d.warnings) }, restored)
+		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.warnings) }, restored)
 	})
 	group.Go(func() error { return d.quorum.Run(ctx, d.cluster.ReadQuorum) })
 	group.Go(func() error { d.cluster.DisconnectUsersWhenStale(ctx, &d.quorum); return nil })

@@ -4,13 +4,16 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/holdfast/holdfast"
@@ -76,10 +79,32 @@ func decodeResponse(r io.Reader, o Orders) (syncResponse, error) {
 		return syncResponse{}, fmt.Errorf("read the database manager's status: %w", err)
 	}
 	st := &got.Status
-	for _, text := range []*string{(*string)(&st.State), &st.Detail, &st.Warning, &st.SystemID, &st.Version} {
+	for _, text := range []*string{(*string)(&st.State), &st.Detail, &st.Warning, &st.Backup.Error, &st.SystemID, &st.Version} {
 		runes := slices.DeleteFunc([]rune(strings.ReplaceAll(*text, "\n", " ")), func(r rune) bool { return !unicode.IsPrint(r) })
 		*text = string(runes[:min(len(runes), maxText)])
 	}
 	maps.DeleteFunc(st.Lag, func(node string, _ int64) bool { return !slices.Contains(o.Members, node) })
 	return got, nil
+}
+
+// PeerPath is the prefix of the paths at which an engine serves other members.
+const PeerPath = "/v1/peer/"
+
+var peers = &http.Transport{DisableCompression: true, DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext}
+
+// CallPeer posts body to the manager of another member. It returns an error unless the status is 200, and otherwise the caller
+// closes the response's body.
+func CallPeer(ctx context.Context, member netip.Addr, password, path string, body io.Reader) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+netip.AddrPortFrom(member, ManagerPort).String()+path, body)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Authorization", "Bearer "+token(password))
+	resp, err := peers.RoundTrip(req)
+	if err != nil || resp.StatusCode == http.StatusOK {
+		return resp, err
+	}
+	defer resp.Body.Close()
+	reason, _ := io.ReadAll(io.LimitReader(resp.Body, maxText)) // a part will do
+	return nil, errors.New(strings.TrimSpace(string(reason)))
 }

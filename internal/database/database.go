@@ -5,7 +5,8 @@
 // it Orders and gets its status through a Client. Without new orders it keeps its role, so replication does not depend on the
 // agent or on the cluster's quorum. internal/plan/failover decides the orders.
 //
-// Each engine has a subpackage that implements Engine. They may import the root package, internal/sys and libraries.
+// Each engine has a subpackage that implements Engine. They may import package driver, the root package, internal/sys and
+// libraries.
 package database
 
 import (
@@ -16,6 +17,7 @@ import (
 	"net/netip"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/database/backup"
 )
 
 // Paths in a database's container.
@@ -40,7 +42,19 @@ type Config struct {
 	Password string                  `json:"password"` // of Holdfast's account in the database
 	DataDir  string                  `json:"dataDir"`
 	Command  []string                `json:"command"` // the entrypoint and command that would start the server without Holdfast
+
+	Backup *BackupConfig `json:"backup,omitempty"` // nil for none
 }
+
+// ManagerCommand is the subcommand of the binary that runs the manager. With one of these arguments it runs a tool instead.
+const (
+	ManagerCommand = "database-manager"
+
+	TakeTool  = "take"  // takes a backup, and prints its backup.Base
+	FlushTool = "flush" // archives the log up to now
+	ListTool  = "list"  // prints a list of backup.Series
+	SendTool  = "send"  // reads a list of object names, and prints backup.Send's stream
+)
 
 // Role is what a member is ordered to be.
 type Role string
@@ -49,7 +63,7 @@ type Role string
 const (
 	Wait   Role = "wait"   // do nothing: the database has no data yet
 	Lead   Role = "lead"   // be the primary
-	Demote Role = "demote" // shut down cleanly, after sending the whole log to the standbys
+	Demote Role = "demote" // stop committing, after sending the whole log to the standbys
 	Seal   Role = "seal"   // neither write nor replicate, and report the log position
 	Follow Role = "follow" // be a standby of Source
 )
@@ -104,7 +118,15 @@ func OrdersFor(db *holdfast.Database, node string, source netip.Addr) Orders {
 // Engine controls one database server. The manager calls one method at a time, and cancels ctx when the orders change. Each
 // method starts from whatever state the server and its files are in, also after a power cut. Any other error than ctx's ends
 // the replica.
+//
+// An Engine that is also an http.Handler gets the requests of other members below PeerPath, concurrently with these calls.
 type Engine interface {
+	// The methods of Source, and of backup.LogSource if it has them, are called from the first report of MemberPrimary until
+	// shortly after the member gets another role.
+	backup.Source
+	// Size returns an upper bound of the data's size, in bytes.
+	Size() uint64
+
 	// Lead makes the server the primary, and monitors it until ctx is done. It reports MemberPrimary only once o.Sync is in
 	// effect and, unless it is empty, one of its members has the whole log.
 	Lead(ctx context.Context, o Orders, m Monitor) error
@@ -112,6 +134,8 @@ type Engine interface {
 	Follow(ctx context.Context, o Orders, m Monitor) error
 	// Seal stops all writing and replication, reports MemberSealed or MemberEmpty, and waits until ctx is done.
 	Seal(ctx context.Context, o Orders, m Monitor) error
+	// Demote makes a primary stop committing: cleanly until ctx is done, and then immediately.
+	Demote(ctx context.Context)
 	// Stop shuts the server down: cleanly until ctx is done, and then immediately. It returns once the server has exited.
 	Stop(ctx context.Context)
 }
@@ -124,7 +148,7 @@ type Monitor interface {
 	Leased() bool
 }
 
-// token returns the credential with which the agent calls the manager.
+// token returns the credential with which the agent and other members call the manager.
 func token(password string) string {
 	mac := hmac.New(sha256.New, []byte(password))
 	mac.Write([]byte("manager"))

@@ -13,7 +13,9 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/holdfast/holdfast"
@@ -49,6 +51,8 @@ type Manager struct {
 	epochFile string
 	log       *slog.Logger
 
+	backups atomic.Pointer[backups] // nil unless they run
+
 	mu       sync.Mutex
 	orders   Orders
 	ordered  chan struct{} // capacity 1
@@ -73,6 +77,7 @@ func (m *Manager) Run(ctx context.Context, l net.Listener) error {
 	go server.Serve(l) //nolint:errcheck // ends with Close
 	defer server.Close()
 	err := m.obey(ctx)
+	m.stopBackups()
 	if ctx.Err() != nil {
 		m.engine.Stop(context.WithoutCancel(ctx)) // the stop grace period limits this
 		return nil
@@ -130,7 +135,9 @@ func (m *Manager) obey(ctx context.Context) error {
 					return err
 				}
 			}
-			current, seen = next, next.Epoch
+			if current, seen = next, next.Epoch; next.Role != Lead {
+				m.stopBackups()
+			}
 			done, cancel = m.start(ctx, next)
 		}
 	}
@@ -164,7 +171,7 @@ func (m *Manager) start(ctx context.Context, o Orders) (chan error, context.Canc
 		case Demote:
 			limited, stop := context.WithTimeout(ctx, demoteTimeout)
 			defer stop()
-			m.engine.Stop(limited)
+			m.engine.Demote(limited)
 			monitor.Report(holdfast.MemberStatus{State: holdfast.MemberDemoted})
 		case Wait:
 			monitor.Report(holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "waiting for the primary"})
@@ -232,7 +239,9 @@ type monitor struct {
 
 func (t monitor) Report(st holdfast.MemberStatus) {
 	st.Epoch = t.epoch
-	t.manager.publish(st)
+	if t.manager.publish(st); st.State == holdfast.MemberPrimary {
+		t.manager.startBackups()
+	}
 }
 
 func (t monitor) Leased() bool {
@@ -241,11 +250,19 @@ func (t monitor) Leased() bool {
 	return time.Since(t.manager.leasedAt) < leaseGrace
 }
 
-func (m *Manager) publish(st holdfast.MemberStatus) {
+// publish replaces the part of the status that the engine reports.
+func (m *Manager) publish(next holdfast.MemberStatus) {
+	m.update(func(st *holdfast.MemberStatus) {
+		next.Backup = st.Backup
+		*st = next
+	})
+}
+
+func (m *Manager) update(change func(*holdfast.MemberStatus)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	was := m.latest.Status
-	if reflect.DeepEqual(was, st) {
+	was, st := m.latest.Status, m.latest.Status
+	if change(&st); reflect.DeepEqual(was, st) {
 		return
 	}
 	if was.State != st.State || was.Detail != st.Detail {
@@ -260,6 +277,14 @@ func (m *Manager) publish(st holdfast.MemberStatus) {
 func (m *Manager) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+token(m.cfg.Password))) != 1 {
 		http.Error(w, "wrong token", http.StatusUnauthorized)
+		return
+	}
+	if peers, ok := m.engine.(http.Handler); ok && strings.HasPrefix(r.URL.Path, PeerPath) {
+		peers.ServeHTTP(w, r)
+		return
+	}
+	if strings.HasPrefix(r.URL.Path, BackupPath) {
+		m.serveBackup(w, r)
 		return
 	}
 	var req syncRequest

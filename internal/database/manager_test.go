@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 	"unicode"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/database/backup"
 )
 
 // obedient is an engine that reaches each role at once.
@@ -44,6 +46,14 @@ func (e *obedient) Follow(ctx context.Context, _ Orders, m Monitor) error {
 
 func (e *obedient) Seal(ctx context.Context, _ Orders, m Monitor) error {
 	return e.reach(ctx, m, holdfast.MemberSealed)
+}
+
+func (e *obedient) Demote(ctx context.Context) { e.Stop(ctx) }
+
+func (*obedient) Size() uint64 { return 0 }
+
+func (*obedient) WriteBase(context.Context, io.Writer) (backup.Base, error) {
+	return backup.Base{}, nil
 }
 
 func (e *obedient) Stop(context.Context) { e.stops.Add(1) }

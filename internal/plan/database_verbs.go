@@ -81,7 +81,7 @@ func ForcePromotion(snap *store.Snapshot, app, service, node string) ([]Action, 
 		loss = "commits that only " + strings.Join(others, " or ") + " has are lost"
 	}
 	if st.State == holdfast.MemberSealed {
-		loss += "; its own log ends at " + st.Position.String()
+		loss += "; its own log ends at " + db.Engine.Position(st.Position)
 	}
 	db.Forced = node
 	return databaseAction(db, holdfast.DatabaseFailover, loss, "force the promotion of database %s on node %s", service, snap.NodeName(node)), nil
@@ -133,10 +133,12 @@ func (dp *deployer) checkDatabase(svc *holdfast.Service, spec *holdfast.Spec, cu
 		}
 	}
 	if spec.Database == nil {
-		if _, keepsData := spec.DataMount(); keepsData && current == nil && spec.KindReason == "postgres is a database" && dp.snap.Nodes.Len() > 1 {
+		name, known := strings.CutSuffix(spec.KindReason, " is a database")
+		engine := holdfast.DatabaseEngine(name)
+		if _, keepsData := spec.DataMount(); keepsData && current == nil && known && holdfast.EngineOf(name) == engine && dp.snap.Nodes.Len() > 1 {
 			dp.add(Action{
 				App: dp.d.Name, Service: spec.Name, Note: true, Text: "database " + spec.Name + " is down whenever its node is",
-				Reason: "for automatic failover, add x-holdfast: {database: postgres} and deploy: {replicas: 3}",
+				Reason: "for automatic failover, add x-holdfast: {database: " + name + "} and deploy: {replicas: 3}",
 			})
 		}
 		return nil
@@ -145,10 +147,21 @@ func (dp *deployer) checkDatabase(svc *holdfast.Service, spec *holdfast.Spec, cu
 		return err
 	}
 	volume := dataVolume(dp.d.Volumes, spec)
+	if db := dp.snap.DatabaseIn(volume); db != nil && db.Engine != spec.Database.Engine {
+		return holdfast.Errorf(holdfast.ErrConflict, "volume %s holds a %s database, which %s cannot run: use a new volume", volume, db.Engine, spec.Database.Engine)
+	}
 	if db := dp.snap.DatabaseIn(volume); db != nil && db.Version != "" && spec.Database.Version != "" && db.Version != spec.Database.Version {
 		return holdfast.Errorf(holdfast.ErrConflict, "volume %s has data of major version %s, and the image has version %s: "+
-			"to upgrade, add a second database service with the new image and a new volume, copy the data with pg_dumpall, and switch the clients to it",
+			"to upgrade, add a second database service with the new image and a new volume, copy the data with a dump, and switch the clients to it",
 			volume, db.Version, spec.Database.Version)
+	}
+	if held := dp.snap.DatabaseOf(svc.App, svc.Name); held != nil && held.Volume != volume {
+		if _, exists := dp.snap.VolumeBindings.Get(volume); !exists {
+			dp.add(Action{
+				App: dp.d.Name, Service: spec.Name, Note: true, Text: "database " + spec.Name + " starts empty, because volume " + volume + " does not exist",
+				Reason: "its current data stays in volume " + held.Volume,
+			})
+		}
 	}
 	running := DatabaseReplicas(dp.snap, &holdfast.Service{App: svc.App, Name: svc.Name, HostPaths: svc.HostPaths}, spec)
 	if changed := current == nil || current.Spec.Database == nil || current.Spec.Replicas != spec.Replicas; changed && running < spec.Replicas {

@@ -22,6 +22,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/objstore"
 )
 
 func check(t testing.TB, err error) {
@@ -236,19 +237,22 @@ func TestInterruptedRestore(t *testing.T) {
 }
 
 func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
-	s := Schedule{Dir: t.TempDir(), Every: time.Hour, Keep: 2}
-	for _, name := range []string{"other-19990101T000000Z.age", "p-19990101T000000Z.age.tmp"} {
-		check(t, os.WriteFile(filepath.Join(s.Dir, name), nil, 0o600))
+	dir := t.TempDir()
+	destination, err := objstore.Open(dir, objstore.Options{})
+	check(t, errors.Join(err, os.Mkdir(filepath.Join(dir, "p"), 0o700)))
+	s := Schedule{Store: destination, Folder: "p", Every: time.Hour, Keep: 2}
+	for _, name := range []string{"other-19990101T000000Z.age", "19990101T000000Z.age.tmp"} {
+		check(t, os.WriteFile(filepath.Join(dir, "p", name), nil, 0o600))
 	}
 	synctest.Test(t, func(t *testing.T) {
 		for _, outcome := range []error{nil, io.ErrShortWrite} {
 			ctx, cancel := context.WithTimeout(t.Context(), 210*time.Minute)
 			var reported error
-			s.Run(ctx, "p-", func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err })
+			s.Run(ctx, func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err })
 			cancel()
-			names, err := fs.Glob(os.DirFS(s.Dir), "*")
+			names, err := fs.Glob(os.DirFS(filepath.Join(dir, "p")), "*")
 			check(t, err)
-			if want := []string{"other-19990101T000000Z.age", "p-20000101T020000Z.age", "p-20000101T030000Z.age"}; !slices.Equal(names, want) || !errors.Is(reported, outcome) {
+			if want := []string{"20000101T020000Z.age", "20000101T030000Z.age", "other-19990101T000000Z.age"}; !slices.Equal(names, want) || !errors.Is(reported, outcome) {
 				t.Errorf("when backups return %v: files %v, reported %v", outcome, names, reported)
 			}
 		}

@@ -63,7 +63,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Deployment]():     open("Name Services Networks Volumes Files Others RemoveOrphans ForceRecreate RenewVolumes NoRecreate NoStart Grace"),
 	reflect.TypeFor[holdfast.Network]():        open("Name Driver Internal Subnet External Labels Encrypted"),
 	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts"),
-	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause"),
+	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause").admin("Upload", "snapshots.upload"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Image Static PullPolicy Isolation Process Security Resources
@@ -75,7 +75,8 @@ var allowList = map[reflect.Type]fieldRules{
 		with("NetworkMode", adminUnless("network_mode host", func(s holdfast.Spec) bool {
 			return s.NetworkMode == "none" || strings.HasPrefix(s.NetworkMode, "service:")
 		})),
-	reflect.TypeFor[holdfast.DatabaseSpec](): open("Engine Durability Version DataDir"),
+	reflect.TypeFor[holdfast.DatabaseSpec](): open("Engine Durability Version DataDir Backup"),
+	reflect.TypeFor[holdfast.BackupSpec]():   open("To Credentials Recipients Every Keep"), // the container accesses the destination
 	reflect.TypeFor[holdfast.Process](): open("Entrypoint Command Env WorkingDir User GroupAdd Umask TTY Stdin Init StopSignal StopGrace").
 		with("OOMScoreAdj", adminUnless("a negative oom_score_adj", func(p holdfast.Process) bool { return p.OOMScoreAdj > 0 })),
 	// Package validate admits only sysctls of the container's own namespaces.

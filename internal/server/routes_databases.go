@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -39,7 +40,10 @@ func (s *Server) onMember(decide memberAction, needsNode bool) func(context.Cont
 	}
 }
 
-// describeDatabase sets a database's version and data directory from the variables that the official images define. img is zero
+// releaseSeries matches 11.4 in 1:11.4.2+maria~ubu2404.
+var releaseSeries = regexp.MustCompile(`\d+\.\d+`)
+
+// describeDatabase sets a database's version and data directory as the official images define them. img is zero
 // in a dry run without the image.
 func describeDatabase(spec *holdfast.Spec, img api.Image) error {
 	if spec.Database == nil {
@@ -54,10 +58,21 @@ func describeDatabase(spec *holdfast.Spec, img api.Image) error {
 		return value
 	}
 	db := *spec.Database
-	db.Version, db.DataDir = lookup(img.Env, "PG_MAJOR"), lookup(slices.Concat(img.Env, spec.Process.Env), "PGDATA")
+	if db.Engine == holdfast.Postgres {
+		db.Version, db.DataDir = lookup(img.Env, "PG_MAJOR"), lookup(slices.Concat(img.Env, spec.Process.Env), "PGDATA")
+	} else {
+		db.Version, db.DataDir = releaseSeries.FindString(lookup(img.Env, strings.ToUpper(string(db.Engine))+"_VERSION")), "/var/lib/mysql"
+		for _, arg := range spec.Process.Command {
+			if name, value := holdfast.MySQLOption(arg); name == "datadir" {
+				db.DataDir = value
+			}
+		}
+	}
 	switch {
 	case path.IsAbs(db.DataDir):
 		db.DataDir = path.Clean(db.DataDir)
+	case db.Engine != holdfast.Postgres:
+		return holdfast.Errorf(holdfast.ErrInvalid, "the command must set the data directory as --datadir=PATH, with an absolute path")
 	case img.Digest != "":
 		return holdfast.Errorf(holdfast.ErrInvalid, "x-holdfast.database is postgres, but neither the image nor the service sets PGDATA to an absolute path: use a PostgreSQL image")
 	}

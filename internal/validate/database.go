@@ -4,6 +4,9 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
+
+	"filippo.io/age"
 
 	"github.com/holdfast/holdfast"
 )
@@ -16,12 +19,13 @@ func database(at At, s *holdfast.Spec) {
 	x := at.Key("x-holdfast", "database")
 	switch engine := s.Database.Engine; engine {
 	case holdfast.Postgres:
-	case "mysql", "mariadb":
-		x.cannot("%s cannot be replicated yet: remove the key to run a single server", engine)
+		postgresSettings(at.Key("command"), s.Process.Command)
+	case holdfast.MariaDB, holdfast.MySQL:
+		mysqlSettings(at.Key("command"), s.Process.Command)
 	case "":
-		x.bad("needs an engine: postgres")
+		x.bad("needs an engine: postgres, mariadb or mysql")
 	default:
-		x.bad("unknown engine %q: use postgres", engine)
+		x.bad("unknown engine %q: use postgres, mariadb or mysql", engine)
 	}
 	x.Key("durability").oneOf("durability", string(s.Database.Durability), "required", "preferred")
 	for _, rule := range []struct {
@@ -39,7 +43,7 @@ func database(at At, s *holdfast.Spec) {
 		{slices.ContainsFunc(s.Networks, func(a holdfast.Attachment) bool { return a.IPv4.IsValid() }), at.Key("networks"), "cannot have a fixed address"},
 		{slices.ContainsFunc(s.Ports, func(p holdfast.Port) bool { return p.Mode == "host" }), at.Key("ports"), "must publish its ports in mode ingress, which follows its primary"},
 		{s.Restart.Condition != "any" || s.Restart.MaxAttempts > 0, at.Key("restart"), "must always be restarted: use always, or remove the key"},
-		{s.Process.StopSignal != "", at.Key("stop_signal"), "is always stopped with a fast shutdown: remove the key"},
+		{s.Process.StopSignal != "", at.Key("stop_signal"), "is stopped by Holdfast: remove the key"},
 		{s.Health.Readiness != nil || s.Health.Liveness != nil, at.Key("x-holdfast", "health"), "is checked by Holdfast: remove the key"},
 	} {
 		if rule.broken {
@@ -47,13 +51,45 @@ func database(at At, s *holdfast.Spec) {
 		}
 	}
 	databaseMounts(at, s)
-	databaseSettings(at.Key("command"), s.Process.Command)
+	if s.Database.Backup != nil {
+		databaseBackup(x.Key("backup"), s)
+	}
+}
+
+func databaseBackup(at At, s *holdfast.Spec) {
+	b := s.Database.Backup
+	shared := func(dir string) bool {
+		return slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool {
+			return m.Shared && !m.ReadOnly && strings.HasPrefix(dir+"/", m.Target+"/")
+		})
+	}
+	switch to, err := holdfast.ParseDestination(b.To); {
+	case err != nil:
+		at.Key("to").bad("%v", err)
+	case to.Bucket != "" && !path.IsAbs(b.Credentials):
+		at.Key("to").bad("needs credentials: the name of a secret with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…")
+	case to.Bucket == "" && b.Credentials != "":
+		at.Key("credentials").bad("applies only to S3")
+	case to.Bucket == "" && !shared(to.Path):
+		at.Key("to").bad("must be on storage that all nodes share, because the primary moves: add a bind mount with target %s and x-holdfast: {shared: true}", to.Path)
+	}
+	if _, err := age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n"))); err != nil { // its text may quote a secret key
+		at.Key("recipient").bad("must be an age public key (age1…), as holdfast db key FILE prints it")
+	}
+	if b.Every < holdfast.Duration(time.Minute) {
+		at.Key("every").bad("must be at least 1m")
+	}
+	between(at.Key("keep"), b.Keep, 1, MaxSnapshots)
 }
 
 func databaseMounts(at At, s *holdfast.Spec) {
 	data, ok := s.DataMount()
 	if !ok {
-		at.Key("x-holdfast", "database").bad("needs a named volume for its data, such as volumes: [data:/var/lib/postgresql/data]")
+		dir := "/var/lib/mysql"
+		if s.Database.Engine == holdfast.Postgres {
+			dir = "/var/lib/postgresql/data"
+		}
+		at.Key("x-holdfast", "database").bad("needs a named volume for its data, such as volumes: [data:%s]", dir)
 		return
 	}
 	for _, m := range s.Mounts {
@@ -67,12 +103,28 @@ func databaseMounts(at At, s *holdfast.Spec) {
 	}
 }
 
-// databaseSettings refuses server options that would defeat replication.
-func databaseSettings(at At, command []string) {
-	if len(command) > 0 && path.Base(command[0]) != "postgres" && !strings.HasPrefix(command[0], "-") { // such as that of holdfast run
-		return
+// serverOptions returns command if it runs a server with one of these names. The command of holdfast run, for one, does not.
+func serverOptions(command []string, names ...string) []string {
+	if len(command) > 0 && !slices.Contains(names, path.Base(command[0])) && !strings.HasPrefix(command[0], "-") {
+		return nil
 	}
-	for _, arg := range command {
+	return command
+}
+
+const conflictingOption = "%s conflicts with replication, which Holdfast configures: remove it"
+
+// mysqlSettings refuses server options that would defeat replication.
+func mysqlSettings(at At, command []string) {
+	for _, arg := range serverOptions(command, "mariadbd", "mysqld") {
+		if name, _ := holdfast.MySQLOption(arg); name == "server-id" || holdfast.ConflictsWithMySQLReplication(arg) {
+			at.Item(arg).bad(conflictingOption, arg)
+		}
+	}
+}
+
+// postgresSettings refuses server options that would defeat replication.
+func postgresSettings(at At, command []string) {
+	for _, arg := range serverOptions(command, "postgres") {
 		name, value, _ := strings.Cut(strings.ToLower(strings.TrimPrefix(strings.TrimPrefix(arg, "--"), "-c")), "=")
 		off := slices.Contains([]string{"off", "false", "no", "0"}, value)
 		conflicts := arg == "-F"
@@ -89,7 +141,7 @@ func databaseSettings(at At, command []string) {
 			conflicts = true
 		}
 		if conflicts {
-			at.Item(arg).bad("%s conflicts with replication, which Holdfast configures: remove it", arg)
+			at.Item(arg).bad(conflictingOption, arg)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -22,8 +23,8 @@ var (
 // replicatedBank deploys the app with three members on three nodes.
 func replicatedBank(t *testing.T, s *netlab.Segment) *bank {
 	t.Helper()
-	b := newBank(t, s)
-	b.describe(replicatedLines)
+	b := newBank(t, s, engineOf(t, holdfast.DatabaseEngine(*engineName)))
+	b.describe(b.replicated())
 	b.run("up")
 	b.protected(b.Node, 2)
 	return b
@@ -68,22 +69,22 @@ func (b *bank) primaryIsCutOff(s *netlab.Segment, _ *rand.Rand) netlab.Fault {
 	return netlab.Fault{Text: "the primary on " + n.Name + " is cut off", Node: n, Break: func() { s.Isolate(n); time.Sleep(2 * time.Second) }, Mend: func() { s.Heal() }}
 }
 
-// signalServer sends a signal to all PostgreSQL processes of n, if there are any.
-func signalServer(n *netlab.Node, signal string) {
-	n.Output("sh", "-c", "pkill -"+signal+" -x postgres; true")
+// signalServer sends a signal to all database server processes of n, if there are any.
+func (b *bank) signalServer(n *netlab.Node, signal string) {
+	n.Output("sh", "-c", "pkill -"+signal+" -x "+b.process+"; true")
 }
 
 func (b *bank) serverHangs(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 	n, long := s.Nodes[r.IntN(len(s.Nodes))], time.Duration(r.IntN(2))*12*time.Second
 	return netlab.Fault{
 		Text: fmt.Sprintf("the server on %s hangs for %v, and then", n.Name, long), Node: n,
-		Break: func() { signalServer(n, "STOP"); time.Sleep(long) }, Mend: func() { signalServer(n, "CONT") },
+		Break: func() { b.signalServer(n, "STOP"); time.Sleep(long) }, Mend: func() { b.signalServer(n, "CONT") },
 	}
 }
 
 func (b *bank) serverDies(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 	n := s.Nodes[r.IntN(len(s.Nodes))]
-	return netlab.Fault{Text: "the server on " + n.Name + " is killed", Node: n, Break: func() { signalServer(n, "KILL") }, Mend: func() {}}
+	return netlab.Fault{Text: "the server on " + n.Name + " is killed", Node: n, Break: func() { b.signalServer(n, "KILL") }, Mend: func() {}}
 }
 
 // secondFaultInPromotion kills the primary, and cuts the power of another node about when one is promoted.
@@ -92,7 +93,7 @@ func (b *bank) secondFaultInPromotion(_ *netlab.Segment, r *rand.Rand) netlab.Fa
 	n, delay := others[r.IntN(2)], time.Duration(r.IntN(400))*time.Millisecond
 	return netlab.Fault{
 		Text: fmt.Sprintf("the primary on %s is killed, and %v later %s loses power", primary.Name, delay, n.Name), Node: n,
-		Break: func() { signalServer(primary, "KILL"); time.Sleep(delay); n.PowerOff() }, Mend: func() { netlab.PowerOn(n) },
+		Break: func() { b.signalServer(primary, "KILL"); time.Sleep(delay); n.PowerOff() }, Mend: func() { netlab.PowerOn(n) },
 	}
 }
 

@@ -3,10 +3,10 @@ package e2e
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -14,43 +14,53 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
-	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
-var postgres18 = flag.String("postgres18", "", "installation of PostgreSQL 18 that the database tests use instead of Debian's server; `make db-postgres18`")
-
-// bank is an app with a PostgreSQL service db and a client container, on a cluster.
+// bank is an app with a database service db and a client container, on a cluster.
 type bank struct {
 	app
-	segment    *netlab.Segment
-	image      string
-	dataDir    string // where the volume is mounted
-	initScript string // mount
+	engine
+	segment *netlab.Segment
+
+	// Parts of the Compose file.
+	mounts   string // of db, after that of its data
+	keys     string // of db, if they do not change
+	volume   string // the definition of the data volume
+	sections string // at the top level
 }
 
-const replicatedLines = "x-holdfast: {database: postgres}\n    deploy: {replicas: 3}"
+// replicated returns the keys that make db a replicated database.
+func (b *bank) replicated() string {
+	return "x-holdfast: {database: " + string(b.name) + "}\n    deploy: {replicas: 3}"
+}
+
+var managerWarning = regexp.MustCompile(`level=WARN .*process=holdfast.*`)
 
 // newBank prepares the app on s, without deploying it.
-func newBank(t *testing.T, s *netlab.Segment) *bank {
+func newBank(t *testing.T, s *netlab.Segment, e engine) *bank {
 	t.Helper()
-	b := &bank{app{s.Nodes[0], t.TempDir()}, s, "postgres:17", "/var/lib/postgresql/data", "./init.sql:/docker-entrypoint-initdb.d/init.sql"}
+	b := &bank{app: app{s.Nodes[0], t.TempDir()}, engine: e, segment: s, mounts: "./init.sql:/docker-entrypoint-initdb.d/init.sql"}
 	b.Own(b.dir) // the init script is on this node only
-	if *postgres18 == "" {
+	if e.save == nil {
 		b.run("image", "import", hubImages(t))
 	} else {
-		saved, err := hub.SavePostgres(t.Context(), t.TempDir(), t.TempDir(), *postgres18)
+		saved, err := e.save(t.Context(), imageCache(t), t.TempDir(), *serverDir)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b.run("image", "import", saved)
-		b.image, b.dataDir = "postgres:18", "/var/lib/postgresql"
 	}
-	script := "CREATE TABLE ledger (id bigint PRIMARY KEY); CREATE TABLE inits AS SELECT now();"
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(b.Try(b.Dir, "logs", "--app", "bank", "--tail", "60", "db").Out)
+		} else if warnings := managerWarning.FindAllString(b.Try(b.Dir, "logs", "--app", "bank", "db").Out, 20); warnings != nil {
+			t.Log(strings.Join(warnings, "\n"))
+		}
+	})
+	script := "CREATE TABLE ledger (id bigint PRIMARY KEY); CREATE TABLE inits AS SELECT now() AS at;"
 	if err := os.WriteFile(filepath.Join(b.dir, "init.sql"), []byte(script), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -63,19 +73,34 @@ func (b *bank) describe(more string) {
 services:
   db:
     image: %s
-    environment: {POSTGRES_USER: teller, POSTGRES_PASSWORD: secret, POSTGRES_DB: bank}
+    environment: &env %s
     volumes: [data:%s, %s]
-    ports: ["15432:5432"]
+    ports: ["15432:%d"]
     %s
   client:
     image: %[1]s
     command: [sleep, inf]
     init: true
-    environment: {PGUSER: teller, PGPASSWORD: secret, PGDATABASE: bank}
+    environment: *env
     deploy: {mode: global}
 volumes:
-  data:
-`, b.image, b.dataDir, b.initScript, more))
+  data: %[7]s
+%s
+`, b.image, b.env, b.dataDir, b.mounts, b.port, more, b.volume, b.sections))
+}
+
+// query runs a statement at host from a client container, and returns the rows.
+func (b *bank) query(host, statement string) string {
+	b.T.Helper()
+	return strings.TrimSpace(b.run(b.queryArgs(host, statement)...))
+}
+
+func (b *bank) queryArgs(host, statement string) []string {
+	args := []string{"exec", "client"}
+	for _, arg := range b.client {
+		args = append(args, strings.Replace(arg, "HOST", host, 1))
+	}
+	return append(args, statement)
 }
 
 // at returns the app as the CLI on n sees it.
@@ -105,15 +130,6 @@ func (b *bank) protected(n *netlab.Node, standbys int) (primary *netlab.Node, ot
 		}
 	}
 	return primary, others
-}
-
-func connectBank(ctx context.Context, n *netlab.Node) (*pgx.Conn, error) {
-	cfg, err := pgx.ParseConfig("host=127.0.0.1 port=15432 user=teller password=secret dbname=bank sslmode=disable connect_timeout=10")
-	if err != nil {
-		return nil, err
-	}
-	cfg.DialFunc = n.Dial
-	return pgx.ConnectConfig(ctx, cfg)
 }
 
 // commit is one acknowledged transaction.
@@ -154,15 +170,15 @@ func (b *bank) startTellers(perNode int, pause time.Duration) *tellers {
 
 // session commits until its connection fails.
 func (w *tellers) session(ctx context.Context, n *netlab.Node, pause time.Duration) {
-	conn, err := connectBank(ctx, n)
+	conn, err := w.connect(ctx, n)
 	if err != nil {
 		return
 	}
-	defer conn.Close(ctx)
+	defer conn.close()
 	for ; err == nil; time.Sleep(pause) {
 		c := commit{id: w.next.Add(1), sent: time.Now()}
 		limited, cancel := context.WithTimeout(ctx, 15*time.Second)
-		err = conn.QueryRow(limited, "INSERT INTO ledger VALUES ($1) RETURNING left(pg_walfile_name(pg_current_wal_insert_lsn()), 8)", c.id).Scan(&c.timeline)
+		c.timeline, err = conn.insert(limited, c.id)
 		if cancel(); err == nil {
 			w.mu.Lock()
 			c.acked = time.Now()
@@ -210,12 +226,13 @@ func (w *tellers) audit(n *netlab.Node) error {
 	commits := w.acknowledged()
 	var ids []int64
 	n.Eventually(2*time.Minute, "the ledger can be read", func() error {
-		conn, err := connectBank(w.T.Context(), n)
+		conn, err := w.connect(w.T.Context(), n)
 		if err != nil {
 			return err
 		}
-		defer conn.Close(w.T.Context())
-		return conn.QueryRow(w.T.Context(), "SELECT array_agg(id ORDER BY id) FROM ledger").Scan(&ids)
+		defer conn.close()
+		ids, err = conn.ids(w.T.Context())
+		return err
 	})
 	return checkCommits(commits, ids)
 }
@@ -250,22 +267,33 @@ func (w *tellers) mustAudit(n *netlab.Node) {
 	}
 }
 
-// A single PostgreSQL becomes replicated, survives the power cut of its primary's node, is updated and drained, and becomes
+// A single database server becomes replicated, survives the power cut of its primary's node, is updated and drained, and becomes
 // a single server again. Clients commit through all nodes the whole time.
 func TestDatabaseFailover(t *testing.T) {
-	b := newBank(t, three(t))
+	for _, name := range []holdfast.DatabaseEngine{holdfast.Postgres, holdfast.MariaDB, holdfast.MySQL} {
+		t.Run(string(name), func(t *testing.T) { testFailover(t, engineOf(t, name)) })
+	}
+}
+
+func testFailover(t *testing.T, e engine) {
+	b := newBank(t, three(t), e)
 	b.describe("")
 	b.run("up")
 	w := b.startTellers(1, 20*time.Millisecond)
-	inits := b.run("exec", "client", "psql", "-h", "db", "-Atc", "TABLE inits")
+	w.awaitCommits("at first")
+	inits := b.query("db", "SELECT * FROM inits")
 
-	b.describe(replicatedLines)
+	b.describe(b.replicated())
 	w.during("turning replication on", func() { b.run("up") })
 	primary, others := b.protected(b.Node, 2)
-	for host, want := range map[string]string{"db": "f\n", "db-ro": "t\n"} {
-		if got := b.run("exec", "client", "psql", "-h", host, "-Atc", "SELECT pg_is_in_recovery()"); got != want {
-			t.Errorf("%s is in recovery: %q", host, got)
+	for host, want := range map[string]string{"db": "0", "db-ro": "1"} {
+		if got := b.query(host, b.standby); got != want {
+			t.Errorf("%s is a standby: %q", host, got)
 		}
+	}
+
+	if r := b.Try(b.dir, b.queryArgs("db-ro", "INSERT INTO ledger VALUES (0)")...); r.Code == 0 || !strings.Contains(r.Err, "read-only") {
+		t.Errorf("a superuser writes on a standby: exit %d: %s", r.Code, r.Err)
 	}
 
 	w.during("a power cut of the primary's node", func() {
@@ -279,13 +307,16 @@ func TestDatabaseFailover(t *testing.T) {
 	primary.StartAgain()
 	primary, _ = b.protected(others[0], 2)
 
-	b.describe(replicatedLines + "\n    command: [postgres, -c, work_mem=5MB]")
+	b.describe(b.replicated() + "\n    command: " + b.option)
 	w.during("an update", func() { b.run("up", "--no-deps", "db") })
 	updated, _ := b.protected(b.Node, 2)
-	if got := b.run("db", "shell", "--", "-Atc", "SHOW work_mem"); got != "5MB\n" || updated == primary {
-		t.Errorf("after the update, work_mem is %q, and the primary moved from %s to %s", got, primary.Name, updated.Name)
+	if got := b.run("db", "shell", "--", b.shell, b.tuned); got != "500\n" || updated == primary {
+		t.Errorf("after the update, the option is %q, and the primary moved from %s to %s", got, primary.Name, updated.Name)
 	}
 
+	if b.name != holdfast.Postgres {
+		b.query("db", "ALTER USER holdfast_manager IDENTIFIED BY 'from another server'") // the next steps need it
+	}
 	w.during("a drain", func() {
 		b.run("node", "drain", updated.Name)
 		primary, _ = b.protected(b.Node, 1)
@@ -301,13 +332,16 @@ func TestDatabaseFailover(t *testing.T) {
 		t.Errorf("the drill reports:\n%s", got)
 	}
 
-	b.initScript = "" // the primary may have moved to a node that lacks it
+	b.mounts = "" // the primary may have moved to a node that lacks it
 	b.describe("")
 	w.during("turning replication off", func() { b.run("up", "--no-deps", "db") })
 	w.stop()
 	w.mustAudit(b.Node)
-	if got := b.run("exec", "client", "psql", "-h", "db", "-Atc", "TABLE inits"); got != inits {
+	if got := b.query("db", "SELECT * FROM inits"); got != inits {
 		t.Errorf("the init script ran again: %q, then %q", inits, got)
+	}
+	if b.name != holdfast.Postgres {
+		b.query("db", "CREATE USER admin; GRANT ALL ON *.* TO admin") // root has all of its privileges
 	}
 	b.run("down", "--volumes")
 	if got := b.run("volume", "ls"); strings.Contains(got, "bank_data") {

@@ -258,7 +258,7 @@ func TestBackupIsRestoredAndNodesAreRenumbered(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.StartAgent("--backup-dir", scheduled, "--backup-recipient", key.Recipient().String())
+	a.StartAgent("--backup-to", scheduled, "--backup-recipient", key.Recipient().String())
 	a.refuses("damaged or incomplete", "cluster", "restore", "half.age", "--key", "backup.key")
 	buysAt := func(nodes ...*netlab.Node) {
 		t.Helper()
@@ -283,7 +283,7 @@ func TestBackupIsRestoredAndNodesAreRenumbered(t *testing.T) {
 		expectMembers(t, n, 3)
 	}
 	buysAt(s.Nodes...)
-	pattern := filepath.Join(scheduled, "holdfast-"+expectMembers(t, a.Node, 3).ID+"-*.age")
+	pattern := filepath.Join(scheduled, "cluster", expectMembers(t, a.Node, 3).ID, "*", "*.age")
 	a.Eventually(2*time.Minute, "there is a scheduled backup", func() error { return a.Command("sh", "-c", "ls "+pattern).Run() })
 
 	addresses := map[string]netip.Addr{}

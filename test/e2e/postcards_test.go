@@ -26,15 +26,21 @@ var firstStarts = flag.Int("starts", 2, "how often TestAnOrdinaryAppWorksTheFirs
 // hubImages builds the images of package hub in the CLI's cache.
 func hubImages(t *testing.T) string {
 	t.Helper()
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	saved, err := hub.Save(t.Context(), filepath.Join(cache, "holdfast"), t.TempDir())
+	saved, err := hub.Save(t.Context(), imageCache(t), t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	return saved
+}
+
+// imageCache returns the directory in which the CLI caches built images.
+func imageCache(t *testing.T) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return filepath.Join(cache, "holdfast")
 }
 
 // postcards is a copy of examples/postcards.

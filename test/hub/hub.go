@@ -46,15 +46,16 @@ func servers(dir string) group {
 	return group{
 		name: "servers",
 		from: holdfast.DebianSource{
-			Packages: []string{"gettext-base", "gosu", "mariadb-server", "nginx-light", "postgresql-15", "redis-server", "util-linux"},
+			Packages: []string{"gettext-base", "gosu", "mariadb-backup", "mariadb-server", "nginx-light", "postgresql-15", "redis-server", "util-linux"},
 			Users:    map[string]int{"mysql": 997, "nginx": 101, "postgres": 999, "redis": 998},
 			Copy: map[string]string{
 				"/hub": at(""), "/etc/nginx/nginx.conf": at("nginx.conf"), "/etc/nginx/conf.d/default.conf": at("default.conf"),
+				"/etc/my.cnf": at("my.cnf"),
 			},
 		},
 		images: map[string]v1.Config{
 			"mariadb:10.11": {
-				Entrypoint: []string{"/hub/mariadb"}, Cmd: []string{"mariadbd"}, Env: environment,
+				Entrypoint: []string{"/hub/mariadb"}, Cmd: []string{"mariadbd"}, Env: append(environment, "MARIADB_VERSION=1:10.11.0"),
 				ExposedPorts: set{"3306/tcp": {}}, Volumes: set{"/var/lib/mysql": {}},
 			},
 			"nginx:1.28": {
@@ -115,6 +116,22 @@ func SavePostgres(ctx context.Context, cache, dir, prefix string) (string, error
 			Entrypoint: []string{"/hub/postgres"}, Cmd: []string{"postgres"}, StopSignal: "SIGINT",
 			Env:          []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin:" + prefix + "/bin", "LANG=C.UTF-8", "PGDATA=/var/lib/postgresql/18/docker"},
 			ExposedPorts: set{"5432/tcp": {}}, Volumes: set{"/var/lib/postgresql": {}},
+		}},
+	})
+}
+
+// SaveMySQL is like SavePostgres for the image mysql:8.4.
+func SaveMySQL(ctx context.Context, cache, dir, prefix string) (string, error) {
+	return save(ctx, cache, dir, group{
+		name: "mysql",
+		from: holdfast.DebianSource{
+			Packages: []string{"gosu", "util-linux"}, Users: map[string]int{"mysql": 999},
+			Copy: map[string]string{"/hub": filepath.Join(dir, "files"), "/etc/my.cnf": filepath.Join(dir, "files", "my.cnf"), prefix: prefix},
+		},
+		images: map[string]v1.Config{"mysql:8.4": {
+			Entrypoint: []string{"/hub/mysql"}, Cmd: []string{"mysqld"},
+			Env:          []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin:" + prefix + "/bin", "LANG=C.UTF-8", "MYSQL_VERSION=8.4.0-1.el9"},
+			ExposedPorts: set{"3306/tcp": {}}, Volumes: set{"/var/lib/mysql": {}},
 		}},
 	})
 }

@@ -1,5 +1,5 @@
 // Package backup manages the volume snapshots on one node. It takes scheduled snapshots of local
-// volumes, fetches copies from other nodes, and deletes old ones. It sets aside the stale data of
+// volumes, fetches copies from other nodes, uploads them, and deletes old ones. It sets aside the stale data of
 // volumes that were recovered elsewhere, and reports which volumes exist on this node and which are
 // missing. Its durable state is on disk and in the store.
 //
@@ -35,22 +35,24 @@ type State interface {
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
-// Config configures a Manager. All fields except Nodes are required.
+// Config configures a Manager. All fields except Nodes and Destination are required.
 type Config struct {
 	Node    string
 	State   State
 	Volumes *volume.Store
 	// Freezer returns a freezer for the replicas that use a volume.
-	Freezer func(volume string) volume.Freezer
-	Nodes   http.RoundTripper // to other nodes, by ID; nil without a cluster
-	Now     func() time.Time
-	Log     *slog.Logger
+	Freezer     func(volume string) volume.Freezer
+	Nodes       http.RoundTripper // to other nodes, by ID; nil without a cluster
+	Destination Destination
+	Now         func() time.Time
+	Log         *slog.Logger
 }
 
 // Manager manages the snapshots of one node.
 type Manager struct {
 	Config
-	listed map[string]ownSnapshots // by volume; used only by syncLocal
+	listed  map[string]ownSnapshots // by volume; used only by syncLocal
+	uploads map[string]upload       // by volume; used only by syncUploads
 
 	mu      sync.Mutex
 	retryAt map[string]time.Time // next retry after a failure, by volume
@@ -59,7 +61,7 @@ type Manager struct {
 
 // New returns a Manager that does nothing until Run.
 func New(cfg Config) *Manager {
-	return &Manager{Config: cfg, listed: map[string]ownSnapshots{}, retryAt: map[string]time.Time{}, sending: map[string]int{}}
+	return &Manager{Config: cfg, listed: map[string]ownSnapshots{}, uploads: map[string]upload{}, retryAt: map[string]time.Time{}, sending: map[string]int{}}
 }
 
 const (
@@ -79,6 +81,7 @@ func (k *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return k.loop(ctx, k.syncLocal) })
 	group.Go(func() error { return k.loop(ctx, k.reportBindings) })
+	group.Go(func() error { return k.loop(ctx, k.syncUploads) })
 	if k.Nodes != nil {
 		group.Go(func() error { return k.loop(ctx, k.syncCopies) })
 	}

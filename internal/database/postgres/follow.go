@@ -11,6 +11,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/database/driver"
 )
 
 // Follow implements database.Engine.
@@ -35,19 +36,19 @@ type standby struct {
 }
 
 func (s *standby) progress(state holdfast.MemberState, detail string) {
-	s.report(s.monitor, holdfast.MemberStatus{State: state, Detail: detail, Position: holdfast.DatabasePosition{Timeline: s.orders.Timeline}})
+	s.Report(s.monitor, holdfast.MemberStatus{State: state, Detail: detail, Position: holdfast.DatabasePosition{Timeline: s.orders.Timeline}})
 }
 
 // sourceInfo returns the libpq connection string for the primary.
 func (s *standby) sourceInfo() string {
 	return fmt.Sprintf("host=%s port=%d user=%s passfile=%s connect_timeout=5 tcp_user_timeout=20000 keepalives_idle=5 keepalives_interval=5",
-		s.orders.Source.Addr(), s.orders.Source.Port(), account, s.runPath(passFile))
+		s.orders.Source.Addr(), s.orders.Source.Port(), account, s.RunPath(passFile))
 }
 
 // run attaches the server to the primary, and returns when it stops streaming.
 func (s *standby) run(ctx context.Context) error {
-	keep := s.usable() && !s.stalled && s.state.Rebuilds >= s.orders.Rebuilds && (s.state.Pending == 0 || s.state.Pending == s.orders.Timeline)
-	if keep && s.state.Pending == 0 && s.at == nil {
+	keep := s.usable() && !s.stalled && s.State.Rebuilds >= s.orders.Rebuilds && (s.State.Pending == 0 || s.State.Pending == s.orders.Timeline)
+	if keep && s.State.Pending == 0 && s.at == nil {
 		at, err := s.detach(ctx)
 		if err != nil {
 			return err
@@ -87,7 +88,7 @@ func (s *standby) connectSource(ctx context.Context) (primary identity, err erro
 		}
 	}()
 	for primary, err = identify(ctx, s.source); err == nil && primary.timeline == 0; primary, err = identify(ctx, s.source) {
-		if err := s.sleep(ctx, fastPoll/2); err != nil {
+		if err := s.Sleep(ctx, driver.FastPoll/2); err != nil {
 			return primary, err
 		}
 	}
@@ -97,10 +98,15 @@ func (s *standby) connectSource(ctx context.Context) (primary identity, err erro
 	if primary.systemID != s.orders.SystemID || primary.timeline != s.orders.Timeline {
 		return primary, fmt.Errorf("the server at %s is not the primary of timeline %d", s.orders.Source, s.orders.Timeline)
 	}
-	slot := quote(memberName(s.cfg.Node))
-	_, err = queryAt(ctx, s.source, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE wal_status = 'lost' AND slot_name = "+slot+
+	return primary, reserveLog(ctx, s.source, s.Node)
+}
+
+// reserveLog makes a primary retain its log for node.
+func reserveLog(ctx context.Context, primary *pgconn.PgConn, node string) error {
+	slot := quote(memberName(node))
+	_, err := queryAt(ctx, primary, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE wal_status = 'lost' AND slot_name = "+slot+
 		"; SELECT pg_create_physical_replication_slot("+slot+", true) WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = "+slot+")")
-	return primary, err
+	return err
 }
 
 // reconcile rewinds or clones unless the primary can continue the log that ends at at.
@@ -144,24 +150,24 @@ func (s *standby) reconcile(ctx context.Context, at holdfast.DatabasePosition, p
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		s.cfg.Log.Warn("cloning instead of rewinding", "err", err)
+		s.Log.Warn("cloning instead of rewinding", "err", err)
 	}
 	return s.clone(ctx)
 }
 
 // attach points the server at the primary, starting it if necessary.
 func (s *standby) attach(ctx context.Context) error {
-	s.conninfo = s.sourceInfo() + " application_name=" + memberName(s.cfg.Node)
+	s.conninfo = s.sourceInfo() + " application_name=" + memberName(s.Node)
 	err := s.startStandby(ctx)
-	if isFatal(err) && s.state.Pending != 0 { // the next replica clones, in case the copy is at fault
-		return errors.Join(err, s.advance(rewinding))
+	if driver.IsFatal(err) && s.State.Pending != 0 { // the next replica clones, in case the copy is at fault
+		return errors.Join(err, s.Advance(driver.Rewinding))
 	}
 	if err != nil {
 		return err
 	}
-	if s.state.Pending != 0 {
-		if err := s.save(state{Rebuilds: s.state.Rebuilds}); err != nil {
-			return fatal{err}
+	if s.State.Pending != 0 {
+		if err := s.Save(driver.State{Rebuilds: s.State.Rebuilds}); err != nil {
+			return driver.Fatal(err)
 		}
 	}
 	if err := s.configure(ctx); err != nil {
@@ -188,7 +194,7 @@ func (s *standby) watch(ctx context.Context) error {
 		if len(rows) > 0 {
 			streamed = time.Now()
 		}
-		wait := min(fastPoll+time.Since(begun)/20, slowPoll)
+		wait := driver.Backoff(begun)
 		switch {
 		case len(rows) == 0 && (caughtUp || time.Since(streamed) > reattachAfter):
 			return errors.New("not streaming from the primary")
@@ -199,7 +205,7 @@ func (s *standby) watch(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("query the primary: %w", err)
 			}
-			caughtUp = parseLSN(rows[0][0])+caughtUpWithin >= primary.flushed && number(rows[0][1]) == uint64(s.orders.Timeline)
+			caughtUp = parseLSN(rows[0][0])+caughtUpWithin >= primary.flushed && driver.Number(rows[0][1]) == uint64(s.orders.Timeline)
 			if caughtUp {
 				hangUp(s.source)
 			} else {
@@ -207,15 +213,15 @@ func (s *standby) watch(ctx context.Context) error {
 			}
 		}
 		if caughtUp {
-			wait = slowPoll
+			wait = driver.SlowPoll
 			s.progress(holdfast.MemberStandby, "")
 		}
-		if s.maintenanceDue() {
+		if s.MaintenanceDue() {
 			if _, err := s.enforce(ctx); err != nil {
 				return err
 			}
 		}
-		if err := s.sleep(ctx, wait); err != nil {
+		if err := s.Sleep(ctx, wait); err != nil {
 			return err
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
-	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/internal/database/driver"
 )
 
 // Lead implements database.Engine.
@@ -19,14 +19,14 @@ func (e *Engine) Lead(ctx context.Context, o database.Orders, m database.Monitor
 		return err
 	}
 	if !e.usable() && o.SystemID != "" {
-		return e.reportEmpty(ctx, m)
+		return e.ReportEmpty(ctx, m)
 	}
 	if !e.usable() {
 		if err := e.create(ctx, m); err != nil {
 			return err
 		}
 	}
-	if !o.Promote && e.exists(standbySignal) {
+	if !o.Promote && e.Exists(standbySignal) {
 		return errors.New("its volume holds a standby's copy, and no promotion was ordered")
 	}
 	e.conninfo, e.sync = "", syncSetting(o.Sync)
@@ -62,7 +62,7 @@ func (p *primary) run(ctx context.Context) error {
 		return err
 	}
 	if o := p.orders; o.SystemID != "" && (self.systemID != o.SystemID || self.timeline != o.Timeline) {
-		return fatal{fmt.Errorf("its volume holds database %s on timeline %d, not %s on timeline %d", self.systemID, self.timeline, o.SystemID, o.Timeline)}
+		return driver.Fatal(fmt.Errorf("its volume holds database %s on timeline %d, not %s on timeline %d", self.systemID, self.timeline, o.SystemID, o.Timeline))
 	}
 	if err := p.settle(ctx); err != nil {
 		return err
@@ -73,22 +73,22 @@ func (p *primary) run(ctx context.Context) error {
 // promote ends recovery on the ordered timeline.
 func (p *primary) promote(ctx context.Context) error {
 	if err := p.reserveTimelines(p.orders.Timeline); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
 	p.standby = false                // from here on it may be writable
 	ctx = context.WithoutCancel(ctx) // the next orders must not find it half promoted
 	if _, err := p.query(ctx, "SELECT pg_promote(false)"); err != nil {
-		return fatal{fmt.Errorf("promote: %w", err)}
+		return driver.Fatal(fmt.Errorf("promote: %w", err))
 	}
 	for {
 		rows, err := p.query(ctx, "SELECT pg_is_in_recovery()")
 		if err != nil {
-			return fatal{fmt.Errorf("promote: %w", err)}
+			return driver.Fatal(fmt.Errorf("promote: %w", err))
 		}
 		if rows[0][0] == "f" {
 			return nil
 		}
-		time.Sleep(fastPoll / 2)
+		time.Sleep(driver.FastPoll / 2)
 	}
 }
 
@@ -149,37 +149,22 @@ func (p *primary) watch(ctx context.Context, self identity) error {
 			needed = flushed
 		}
 		confirmed = confirmed || needed != 0 && slices.ContainsFunc(senders, func(s walSender) bool { return inSync(s) && s.flushed >= needed })
-		wait := slowPoll
+		wait := driver.SlowPoll
 		if confirmed {
 			p.served = true
-			p.report(p.monitor, p.status(self, senders, flushed))
-		} else if wait = min(fastPoll+time.Since(begun)/20, slowPoll); !p.served {
-			p.report(p.monitor, holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "waiting for a synchronous standby"})
+			p.Report(p.monitor, p.status(self, senders, flushed))
+		} else if wait = driver.Backoff(begun); !p.served {
+			p.Report(p.monitor, holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "waiting for a synchronous standby"})
 		}
-		if time.Since(lastSlow) >= slowPoll {
+		if time.Since(lastSlow) >= driver.SlowPoll {
 			lastSlow = time.Now()
 			if err := errors.Join(p.checkIsolation(senders), p.maintain(ctx)); err != nil {
 				return err
 			}
 		}
-		if err := p.sleep(ctx, wait); err != nil {
+		if err := p.Sleep(ctx, wait); err != nil {
 			return err
 		}
-	}
-}
-
-// sleep waits for d, and returns an error as soon as ctx is done or the server exits.
-func (e *Engine) sleep(ctx context.Context, d time.Duration) error {
-	if e.server == nil {
-		return pause.For(ctx, d)
-	}
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-e.server.done:
-		return e.alive()
-	case <-time.After(d):
-		return nil
 	}
 }
 
@@ -200,8 +185,7 @@ func (p *primary) status(self identity, senders []walSender, flushed uint64) hol
 const isolatedAfter = 5
 
 // checkIsolation fails a primary that may have been replaced: its node has no lease, and no synchronous standby replies. One
-// that replies is not sealed, which proves that there is no successor. A replaced primary cannot commit anyway, but its local
-// clients would wait forever and read stale data.
+// that replies is not sealed, which proves that there is no successor.
 func (p *primary) checkIsolation(senders []walSender) error {
 	p.silent++
 	for _, s := range senders {
@@ -210,32 +194,27 @@ func (p *primary) checkIsolation(senders []walSender) error {
 		}
 	}
 	if p.served && len(p.orders.Sync) > 0 && p.silent >= isolatedAfter && !p.monitor.Leased() {
-		return fatal{errors.New("fenced: the node has lost its lease, and no standby replies")}
+		return driver.ErrFenced
 	}
 	return nil
 }
 
 // maintain checks the settings and the postmaster, and releases the log that was retained for former members.
 func (p *primary) maintain(ctx context.Context) error {
-	if !p.maintenanceDue() {
+	if !p.MaintenanceDue() {
 		return nil
 	}
 	if _, err := p.enforce(ctx); err != nil {
 		return err
 	}
-	if err := p.dropSlots(ctx, p.orders.Members); err != nil {
+	keep := p.orders.Members
+	if p.Backup != nil {
+		keep = append(slices.Clone(keep), archiver)
+	}
+	if err := p.dropSlots(ctx, keep); err != nil {
 		return err
 	}
 	return p.ping(ctx)
-}
-
-// maintenanceDue reports true at most every two seconds.
-func (e *Engine) maintenanceDue() bool {
-	due := time.Since(e.maintained) >= 4*slowPoll
-	if due {
-		e.maintained = time.Now()
-	}
-	return due
 }
 
 // dropSlots drops Holdfast's unused replication slots, except those of the members in keep.

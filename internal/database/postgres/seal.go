@@ -10,6 +10,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/database/driver"
 )
 
 // Seal implements database.Engine.
@@ -17,18 +18,18 @@ func (e *Engine) Seal(ctx context.Context, o database.Orders, m database.Monitor
 	if err := e.prepare(ctx, o); err != nil {
 		return err
 	}
-	if !e.usable() || e.state.Pending != 0 {
+	if !e.usable() || e.State.Pending != 0 {
 		e.stopNow()
-		return e.reportEmpty(ctx, m)
+		return e.ReportEmpty(ctx, m)
 	}
 	return e.retry(ctx, m, holdfast.MemberStarting, func() error {
 		at, err := e.detach(ctx)
 		if err != nil {
 			return err
 		}
-		e.report(m, holdfast.MemberStatus{State: holdfast.MemberSealed, Position: at})
+		e.Report(m, holdfast.MemberStatus{State: holdfast.MemberSealed, Position: at})
 		for err == nil {
-			err = e.sleep(ctx, hangTimeout)
+			err = e.Sleep(ctx, driver.HangTimeout)
 		}
 		return err
 	})
@@ -58,8 +59,8 @@ func (e *Engine) detach(ctx context.Context) (holdfast.DatabasePosition, error) 
 		}
 		e.Stop(ctx)
 		for _, timeline := range slices.Backward(unused) {
-			if err := e.data.Remove(historyFile(timeline)); err != nil {
-				return at, fatal{err}
+			if err := e.Data.Remove(historyFile(timeline)); err != nil {
+				return at, driver.Fatal(err)
 			}
 		}
 	}
@@ -68,7 +69,7 @@ func (e *Engine) detach(ctx context.Context) (holdfast.DatabasePosition, error) 
 // awaitReplay waits until the WAL receiver has exited and the startup process has nothing more to replay. It ends all
 // client sessions, whose queries could delay that.
 func (e *Engine) awaitReplay(ctx context.Context) (at holdfast.DatabasePosition, _ error) {
-	replication, err := e.connect(ctx, loopback, e.user.port, "sslmode=disable replication=true")
+	replication, err := e.connect(ctx, driver.Loopback, e.user.port, "sslmode=disable replication=true")
 	if err != nil {
 		return at, err
 	}
@@ -90,11 +91,11 @@ func (e *Engine) awaitReplay(ctx context.Context) (at holdfast.DatabasePosition,
 			if rows, err = queryAt(ctx, replication, "IDENTIFY_SYSTEM"); err != nil {
 				return at, err
 			}
-			if at = (holdfast.DatabasePosition{Timeline: uint32(number(rows[0][1])), Offset: parseLSN(rows[0][2])}); at.Offset >= received {
+			if at = (holdfast.DatabasePosition{Timeline: uint32(driver.Number(rows[0][1])), Offset: parseLSN(rows[0][2])}); at.Offset >= received {
 				return at, nil
 			}
 		}
-		if err := e.sleep(ctx, fastPoll/2); err != nil {
+		if err := e.Sleep(ctx, driver.FastPoll/2); err != nil {
 			return at, err
 		}
 	}
@@ -104,7 +105,7 @@ func historyFile(timeline uint32) string { return fmt.Sprintf("pg_wal/%08X.histo
 
 // historyAfter returns the timelines above timeline that have a history file, in ascending order.
 func (e *Engine) historyAfter(timeline uint32) (later []uint32, _ error) {
-	names, err := e.entries("pg_wal")
+	names, err := e.Entries("pg_wal")
 	for _, name := range names {
 		digits, ok := strings.CutSuffix(name, ".history")
 		if n, err := strconv.ParseUint(digits, 16, 32); ok && err == nil && uint32(n) > timeline {
@@ -125,7 +126,7 @@ func (e *Engine) reserveTimelines(timeline uint32) error {
 		return err
 	}
 	for next := slices.Max(append(known, 1)) + 1; next < timeline; next++ {
-		if err := e.writeData(historyFile(next), placeholder); err != nil {
+		if err := e.WriteData(historyFile(next), placeholder); err != nil {
 			return err
 		}
 	}
@@ -136,11 +137,11 @@ func (e *Engine) reserveTimelines(timeline uint32) error {
 func (e *Engine) removePlaceholders() error {
 	known, err := e.historyAfter(0)
 	for _, timeline := range slices.Backward(known) {
-		text, readErr := e.data.ReadFile(historyFile(timeline))
+		text, readErr := e.Data.ReadFile(historyFile(timeline))
 		if readErr != nil || !strings.HasPrefix(placeholder, string(text)) {
 			return errors.Join(err, readErr)
 		}
-		err = errors.Join(err, e.data.Remove(historyFile(timeline)))
+		err = errors.Join(err, e.Data.Remove(historyFile(timeline)))
 	}
 	return err
 }
@@ -153,10 +154,10 @@ func forkPoint(history string, end, at holdfast.DatabasePosition) (offset uint64
 	}
 	for line := range strings.Lines(history) {
 		fields := strings.Fields(line)
-		if len(fields) < 2 || strings.HasPrefix(line, "#") || uint32(number(fields[0])) > at.Timeline {
+		if len(fields) < 2 || strings.HasPrefix(line, "#") || uint32(driver.Number(fields[0])) > at.Timeline {
 			continue
 		}
-		if offset = parseLSN(fields[1]); uint32(number(fields[0])) == at.Timeline {
+		if offset = parseLSN(fields[1]); uint32(driver.Number(fields[0])) == at.Timeline {
 			return offset, at.Offset > offset
 		}
 	}

@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/database/driver"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -39,25 +38,8 @@ func (e *Engine) readUserSettings(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	e.Port = uint16(driver.Number(e.user.port))
 	return nil
-}
-
-func (e *Engine) runPath(name string) string { return filepath.Join(e.cfg.RunDir, name) }
-
-// writeRunFile atomically replaces a file that only the server's user can read.
-func (e *Engine) writeRunFile(name, text string) error {
-	dir, err := os.OpenRoot(e.cfg.RunDir)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	if err := dir.WriteFile(name+".new", []byte(text), 0o600); err != nil {
-		return err
-	}
-	if err := e.own(dir, name+".new"); err != nil {
-		return err
-	}
-	return dir.Rename(name+".new", name)
 }
 
 func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
@@ -79,12 +61,11 @@ const noCommits = "ANY 1 (holdfast_nobody)"
 
 // writeConfig writes the server's configuration: defaults, then the user's settings, then those that replication owns.
 func (e *Engine) writeConfig() error {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(e.cfg.DataDir, &disk); err != nil {
-		return fmt.Errorf("measure the data directory's disk: %w", err)
+	limit, err := e.LogLimit()
+	if err != nil {
+		return err
 	}
-	tenthMB := max(disk.Blocks*uint64(disk.Bsize)/10>>20, 64)
-	return e.writeRunFile(configFile, fmt.Sprintf(`# Written by Holdfast.
+	return e.WriteRunFile(configFile, fmt.Sprintf(`# Written by Holdfast.
 wal_keep_size = %dMB
 max_slot_wal_keep_size = %dMB
 wal_sender_timeout = 10s
@@ -93,14 +74,16 @@ include %s
 primary_conninfo = %s
 primary_slot_name = %s
 synchronous_standby_names = %s
-`, min(tenthMB, 256), tenthMB, quote(e.user.configFile), quote(e.conninfo), quote(memberName(e.cfg.Node)), quote(e.sync)))
+`, min(limit>>20, 256), limit>>20, quote(e.user.configFile), quote(e.conninfo), quote(memberName(e.Node)), quote(e.sync)))
 }
 
 // fixedArgs are the settings that not even ALTER SYSTEM may change.
 func (e *Engine) fixedArgs() (args []string) {
 	for _, setting := range []string{
-		"config_file=" + e.runPath(configFile), "hba_file=" + e.runPath(hbaFile),
+		"config_file=" + e.RunPath(configFile), "hba_file=" + e.RunPath(hbaFile),
 		"listen_addresses=*", "hot_standby=on", "recovery_target_timeline=latest", "recovery_min_apply_delay=0",
+		// A restore leaves these in the data directory, and they would end a standby's recovery.
+		"restore_command=", "recovery_target=", "recovery_target_lsn=", "recovery_target_name=", "recovery_target_time=", "recovery_target_xid=",
 		"wal_log_hints=on",                  // pg_rewind needs it
 		"restart_after_crash=off",           // crash recovery would expose commits that no standby has
 		"wal_retrieve_retry_interval=100ms", // the delay before a standby connects to a new primary
@@ -122,16 +105,16 @@ func (e *Engine) writeHBA(ctx context.Context) (changed bool, _ error) {
 		return false, err
 	}
 	e.user.hbaChanged = info.ModTime()
-	return true, e.writeRunFile(hbaFile, fmt.Sprintf("# Written by Holdfast. Edit %[2]s instead.\nhost all %[1]s all scram-sha-256\nhost replication %[1]s all scram-sha-256\n%[3]s\n",
+	return true, e.WriteRunFile(hbaFile, fmt.Sprintf("# Written by Holdfast. Edit %[2]s instead.\nhost all %[1]s all scram-sha-256\nhost replication %[1]s all scram-sha-256\n%[3]s\n",
 		account, e.user.hbaFile, rules))
 }
 
 // configure puts e.conninfo and e.sync into effect in the running server.
 func (e *Engine) configure(ctx context.Context) error {
 	if err := e.writeConfig(); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
-	for wait := time.Millisecond; ; wait = min(2*wait, fastPoll) {
+	for wait := time.Millisecond; ; wait = min(2*wait, driver.FastPoll) {
 		if settled, err := e.enforce(ctx); settled || err != nil {
 			return err
 		}
@@ -162,7 +145,7 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		switch {
 		case slices.Contains(allowed[name], value):
 		case strings.HasSuffix(file, "postgresql.auto.conf"):
-			e.warning = fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name)
+			e.Warning = fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name)
 			if _, err := e.query(ctx, "ALTER SYSTEM RESET "+name); err != nil {
 				return false, err
 			}
@@ -170,9 +153,9 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		case ours && source != "command line":
 			settled = false
 		case source == "command line" || source == "configuration file":
-			return false, fatal{fmt.Errorf("%s = %s (from the %s) conflicts with replication: remove the setting", name, value, source)}
+			return false, driver.Fatal(fmt.Errorf("%s = %s (from the %s) conflicts with replication: remove the setting", name, value, source))
 		default:
-			e.warning = fmt.Sprintf("%s is %s for a database or role, whose commits can be lost in a failover", name, value)
+			e.Warning = fmt.Sprintf("%s is %s for a database or role, whose commits can be lost in a failover", name, value)
 		}
 	}
 	// An error in a file makes the server ignore reloads, which a failover needs.
@@ -181,8 +164,8 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		return false, err
 	}
 	if rows[0][0] != "" {
-		if e.warning = "the server cannot reload its configuration, which a failover needs: " + rows[0][0]; !settled {
-			return false, errors.New(e.warning)
+		if e.Warning = "the server cannot reload its configuration, which a failover needs: " + rows[0][0]; !settled {
+			return false, errors.New(e.Warning)
 		}
 	}
 	if !settled {
@@ -209,9 +192,9 @@ func (e *Engine) raisedLimits(ctx context.Context) (args []string, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		if needed := control[standbyLimits[name]]; number(needed) > number(own) {
+		if needed := control[standbyLimits[name]]; driver.Number(needed) > driver.Number(own) {
 			args = append(args, "-c", name+"="+needed)
-			e.warning = fmt.Sprintf("%s stays at the primary's %s: to lower it to %s, stop and start the service", name, needed, own)
+			e.Warning = fmt.Sprintf("%s stays at the primary's %s: to lower it to %s, stop and start the service", name, needed, own)
 		}
 	}
 	return args, nil

@@ -12,13 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
-)
 
-const (
-	fastPoll = 10 * time.Millisecond  // while clients wait
-	slowPoll = 500 * time.Millisecond // otherwise
-	// hangTimeout is how long a server may take for a trivial request before it counts as unresponsive.
-	hangTimeout = 10 * time.Second
+	"github.com/holdfast/holdfast/internal/database/driver"
 )
 
 // connect opens a session of the manager's account at a member of this database. params are further connection parameters.
@@ -27,12 +22,12 @@ func (e *Engine) connect(ctx context.Context, host, port, params string) (*pgcon
 	if err != nil {
 		return nil, err
 	}
-	cfg.Password = e.cfg.Password
+	cfg.Password = e.Password
 	maps.Copy(cfg.RuntimeParams, map[string]string{
 		"search_path": "pg_catalog", "statement_timeout": "0", "log_statement": "none", "idle_session_timeout": "0",
 		"default_transaction_isolation": "read committed", "default_transaction_read_only": "off",
 	})
-	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
+	ctx, cancel := context.WithTimeout(ctx, driver.HangTimeout)
 	defer cancel()
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
 	// Commits that wait for a standby can occupy every connection slot. A WAL sender has its own, and runs SQL too.
@@ -43,16 +38,13 @@ func (e *Engine) connect(ctx context.Context, host, port, params string) (*pgcon
 	return conn, err
 }
 
-const (
-	loopback           = "127.0.0.1"
-	tooManyConnections = "53300"
-)
+const tooManyConnections = "53300"
 
 // session returns the connection to the local server, opening it if necessary.
 func (e *Engine) session(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	if e.local == nil || e.local.IsClosed() {
-		ctx, done := e.request(ctx)
-		e.local, err = e.connect(ctx, loopback, e.user.port, "sslmode=disable")
+		ctx, done := e.Request(ctx)
+		e.local, err = e.connect(ctx, driver.Loopback, e.user.port, "sslmode=disable")
 		done()
 	}
 	return e.local, err
@@ -77,28 +69,14 @@ func (e *Engine) query(ctx context.Context, sql string) ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, done := e.request(ctx)
+	ctx, done := e.Request(ctx)
 	defer done()
 	return queryAt(ctx, conn, sql)
 }
 
-// request limits a request to the local server to hangTimeout, and returns the function to call after it. Time spent on
-// requests that new orders canceled counts too, so that they do not delay the detection of a hang.
-func (e *Engine) request(ctx context.Context) (_ context.Context, done func()) {
-	begun := time.Now()
-	limited, cancel := context.WithTimeout(ctx, max(hangTimeout-e.unanswered, time.Second))
-	return limited, func() {
-		if cancel(); ctx.Err() != nil {
-			e.unanswered += time.Since(begun)
-		} else {
-			e.unanswered = 0
-		}
-	}
-}
-
-// queryAt runs one statement within hangTimeout, and returns its rows as text. NULL is "".
+// queryAt runs one statement within driver.HangTimeout, and returns its rows as text. NULL is "".
 func queryAt(ctx context.Context, conn *pgconn.PgConn, sql string) ([][]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
+	ctx, cancel := context.WithTimeout(ctx, driver.HangTimeout)
 	defer cancel()
 	results, err := conn.Exec(ctx, sql).ReadAll()
 	if err != nil {
@@ -124,9 +102,9 @@ func checkpoint(ctx context.Context, conn *pgconn.PgConn) error {
 // ping waits until the postmaster has accepted a new connection, which also means that it has handled earlier signals. It
 // hangs up at the password request, as pg_isready does.
 func (e *Engine) ping(ctx context.Context) error {
-	ctx, done := e.request(ctx)
+	ctx, done := e.Request(ctx)
 	defer done()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(loopback, e.user.port))
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(driver.Loopback, e.user.port))
 	if err != nil {
 		return err
 	}
@@ -141,16 +119,6 @@ func (e *Engine) ping(ctx context.Context) error {
 		return ctx.Err()
 	}
 	return err
-}
-
-func isTimeout(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || pgconn.Timeout(err)
-}
-
-// number parses a decimal number that the server printed. NULL is 0.
-func number(text string) uint64 {
-	n, _ := strconv.ParseUint(text, 10, 64)
-	return n
 }
 
 // parseLSN parses a log sequence number such as 16/B374D848. NULL is 0.

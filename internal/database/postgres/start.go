@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/database/driver"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -28,41 +29,54 @@ const standbySignal = "standby.signal"
 
 // create initializes a database in an empty data directory, or adopts the one that is there.
 func (e *Engine) create(ctx context.Context, m database.Monitor) error {
-	if e.state.Step == creating { // no client has seen it, and its init scripts may be incomplete
-		if err := e.emptyData(); err != nil {
+	if e.State.Step == driver.Creating { // no client has seen it, and its init scripts may be incomplete
+		if err := e.EmptyData(); err != nil {
 			return err
 		}
 	}
-	version, err := e.data.ReadFile("PG_VERSION")
+	version, err := e.Data.ReadFile("PG_VERSION")
 	switch found := strings.TrimSpace(string(version)); {
 	case err != nil:
-		e.report(m, holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "creating the database"})
+		e.Report(m, holdfast.MemberStatus{State: holdfast.MemberStarting, Detail: "creating the database"})
 		if err := e.initialize(ctx); err != nil {
 			return err
 		}
 	case found != e.version:
-		return errOtherVersion(found, e.version)
-	case e.exists(standbySignal):
+		return e.CheckVersion(found, e.version)
+	case e.Exists(standbySignal):
 		return errors.New("the volume on this node holds a standby's copy, which may be outdated: deploy on the node of the last primary, or delete " + standbySignal + " to use this copy")
+	case e.Exists(recoverySignal):
+		e.Report(m, holdfast.MemberStatus{State: holdfast.MemberCatchingUp}) // a rollout waits for this state without a limit
+		if err := e.runUntilReady(ctx, e.serverEnv(), "-c", "hot_standby=off"); err != nil {
+			return fmt.Errorf("replay the restored backup: %w", err)
+		}
 	}
-	if wal, err := e.data.Lstat("pg_wal"); err == nil && !wal.IsDir() {
+	if wal, err := e.Data.Lstat("pg_wal"); err == nil && !wal.IsDir() {
 		return errors.New("pg_wal is a symbolic link, and replication needs it inside the data directory: move it there, and do not set POSTGRES_INITDB_WALDIR")
 	}
 	if err := e.createAccount(ctx); err != nil {
 		return err
 	}
-	return e.save(state{})
+	return e.Save(driver.State{})
 }
 
 // initialize lets the entrypoint create the database and run the init scripts, and then stops the server.
 func (e *Engine) initialize(ctx context.Context) error {
-	if err := e.requireEmpty(); err != nil {
+	if err := e.RequireEmpty(); err != nil {
 		return err
 	}
-	if err := e.advance(creating); err != nil {
+	if err := e.Advance(driver.Creating); err != nil {
 		return err
 	}
-	if err := e.startServer(append(slices.Clone(e.cfg.Env), "PGDATA="+e.cfg.DataDir), "-c", "listen_addresses="+loopback); err != nil {
+	if err := e.runUntilReady(ctx, append(slices.Clone(e.Env), "PGDATA="+e.DataDir)); err != nil {
+		return fmt.Errorf("create the database: %w", err)
+	}
+	return nil
+}
+
+// runUntilReady runs the server out of the clients' reach until it accepts connections, and then stops it.
+func (e *Engine) runUntilReady(ctx context.Context, env []string, args ...string) error {
+	if err := e.startServer(env, append(args, "-c", "listen_addresses="+driver.Loopback)...); err != nil {
 		return err
 	}
 	defer e.Stop(ctx)
@@ -70,18 +84,10 @@ func (e *Engine) initialize(ctx context.Context) error {
 		if _, listens, status := e.lockFile(); listens != "" && status == "ready" {
 			return nil
 		}
-		if err := errors.Join(e.alive(), pause.For(ctx, 2*fastPoll)); err != nil {
-			return fmt.Errorf("create the database: %w", err)
+		if err := e.Sleep(ctx, 2*driver.FastPoll); err != nil {
+			return err
 		}
 	}
-}
-
-func (e *Engine) requireEmpty() error {
-	names, err := e.entries(".")
-	if err == nil && len(names) > 0 {
-		err = fmt.Errorf("%s holds no database, but is not empty (it has %s): set PGDATA to a subdirectory, or use another volume", e.cfg.DataDir, names[0])
-	}
-	return err
 }
 
 // createAccount creates the managers' role in single-user mode, which needs none of the user's credentials.
@@ -89,7 +95,7 @@ func (e *Engine) createAccount(ctx context.Context) error {
 	if err := e.removeLock(); err != nil {
 		return err
 	}
-	verifier, err := scramVerifier(e.cfg.Password) // statements can end up in logs and statistics
+	verifier, err := scramVerifier(e.Password) // statements can end up in logs and statistics
 	if err != nil {
 		return err
 	}
@@ -101,9 +107,9 @@ func (e *Engine) createAccount(ctx context.Context) error {
 	}
 	cmd := e.tool(ctx, "postgres", append(args, "postgres")...)
 	cmd.Stdout = io.Discard
-	cmd.Stdin = strings.NewReader(fmt.Sprintf("DO $$ BEGIN CREATE ROLE %[1]s; EXCEPTION WHEN duplicate_object THEN NULL; END $$\n"+
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("DO $$ BEGIN IF to_regrole('%[1]s') IS NULL THEN CREATE ROLE %[1]s; END IF; END $$\n"+
 		"ALTER ROLE %[1]s LOGIN SUPERUSER REPLICATION PASSWORD %s\n", account, quote(verifier)))
-	if err := e.runTool(cmd, func(string) {}); err != nil {
+	if err := e.Run(cmd, nil); err != nil {
 		return fmt.Errorf("create role %s: %w", account, err)
 	}
 	return nil
@@ -126,24 +132,24 @@ func scramVerifier(password string) (string, error) {
 // start starts the server with e.conninfo and e.sync unless it runs, and waits until it accepts connections. It starts a standby
 // if the data directory says so.
 func (e *Engine) start(ctx context.Context) error {
-	if e.server != nil {
+	if e.Server != nil {
 		return e.awaitConnection(ctx)
 	}
 	if err := e.readUserSettings(ctx); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
-	e.standby, e.user.hbaChanged = e.exists(standbySignal), time.Time{}
+	e.standby, e.user.hbaChanged = e.Exists(standbySignal), time.Time{}
 	if _, err := e.writeHBA(ctx); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
 	if err := errors.Join(e.writeConfig(), e.removePlaceholders()); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
 	if err := e.startServer(e.serverEnv(), e.fixedArgs()...); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
 	failed := e.awaitConnection(ctx)
-	if !e.standby || !e.server.exited() {
+	if !e.standby || !e.Server.Exited() {
 		return failed
 	}
 	raised, err := e.raisedLimits(ctx)
@@ -151,7 +157,7 @@ func (e *Engine) start(ctx context.Context) error {
 		return failed
 	}
 	if err := e.startServer(e.serverEnv(), append(e.fixedArgs(), raised...)...); err != nil {
-		return fatal{err}
+		return driver.Fatal(err)
 	}
 	return e.awaitConnection(ctx)
 }
@@ -171,19 +177,19 @@ func (e *Engine) awaitConnection(ctx context.Context) error {
 		if e.stalled = e.standby && time.Since(moved) > stallTimeout; e.stalled {
 			return errors.New("recovery is stuck in log segment " + segment)
 		}
-		if err := e.alive(); err != nil {
+		if err := e.Alive(); err != nil {
 			return err
 		}
 		if _, _, status := e.lockFile(); status == "ready" || status == "standby" { // earlier attempts would clutter the log
 			_, err := e.session(ctx)
 			if refusal := (*pgconn.PgError)(nil); errors.As(err, &refusal) && (refusal.Code == "3D000" || strings.HasPrefix(refusal.Code, "28")) {
-				return fatal{fmt.Errorf("the server refuses role %s on database postgres, which Holdfast needs: %s", account, refusal.Message)}
+				return driver.Fatal(fmt.Errorf("the server refuses role %s on database postgres, which Holdfast needs: %s", account, refusal.Message))
 			}
-			if err == nil || isTimeout(err) {
+			if err == nil || driver.IsTimeout(err) {
 				return err
 			}
 		}
-		if err := pause.For(ctx, min(fastPoll+time.Since(begun)/20, slowPoll)); err != nil {
+		if err := pause.For(ctx, driver.Backoff(begun)); err != nil {
 			return err
 		}
 	}
@@ -205,51 +211,25 @@ func replayedSegment() string {
 
 // startStandby makes sure that the server runs in recovery. A running primary is stopped at once, with its connections.
 func (e *Engine) startStandby(ctx context.Context) error {
-	if e.server != nil && !e.standby {
+	if e.Server != nil && !e.standby {
 		e.stopNow()
 	}
 	e.sync = noCommits
-	if e.server == nil {
-		if err := e.writeData(standbySignal, ""); err != nil {
-			return fatal{err}
+	if e.Server == nil {
+		if err := e.WriteData(standbySignal, ""); err != nil {
+			return driver.Fatal(err)
 		}
 	}
 	return e.start(ctx)
 }
 
-// retry repeats task until it succeeds, ctx is done, or it fails fatally. It reports each failure as the given state.
+// retry is Retry, except that it gives up on a standby that hangs.
 func (e *Engine) retry(ctx context.Context, m database.Monitor, state holdfast.MemberState, task func() error) error {
-	for wait := fastPoll; ; wait = min(wait+wait/4, 15*time.Second) {
-		begun := time.Now()
+	return e.Retry(ctx, m, state, func() error {
 		err := task()
-		if err == nil || ctx.Err() != nil || isFatal(err) {
-			return err
+		if driver.IsTimeout(err) && e.standby && driver.IsTimeout(e.ping(ctx)) {
+			return driver.Fatal(errors.New("the server does not respond"))
 		}
-		if err := e.alive(); err != nil {
-			return err
-		}
-		if isTimeout(err) && e.standby && isTimeout(e.ping(ctx)) {
-			return errors.New("the server does not respond")
-		}
-		if time.Since(begun) > time.Minute {
-			wait = fastPoll
-		}
-		st := holdfast.MemberStatus{State: state, Detail: err.Error()}
-		if isTimeout(err) && state == holdfast.MemberStarting {
-			st.State = holdfast.MemberUnresponsive
-		}
-		e.report(m, st)
-		limit := time.Second
-		if errors.As(err, new(expensive)) {
-			wait, limit = max(2*wait, time.Second), 30*time.Second
-		}
-		if err := pause.For(ctx, min(wait, limit)); err != nil {
-			return err
-		}
-	}
+		return err
+	})
 }
-
-// expensive marks the failure of an attempt that burdens the primary, so that it is repeated less often.
-type expensive struct{ error }
-
-func (x expensive) Unwrap() error { return x.error }

@@ -7,7 +7,10 @@ package config
 import (
 	"log/slog"
 	"net/netip"
+	"os"
 	"time"
+
+	"github.com/holdfast/holdfast/internal/sys/objstore"
 )
 
 // Defaults of Agent that other programs need to know.
@@ -49,7 +52,7 @@ type Agent struct {
 	// Etcd, if it has URLs, is an external etcd that stores the cluster state. Nodes started with
 	// it are members.
 	Etcd Etcd
-	// Backup, if it has a Dir, schedules backups on this member; by default one every 6 h, of which
+	// Backup, if it has a destination, schedules backups on this member; by default one every 6 h, of which
 	// 8 are kept.
 	Backup Backup
 	// CgroupParent is the absolute path under which containers' cgroups are made; default
@@ -98,10 +101,25 @@ type Etcd struct {
 	CertFile, KeyFile string // client certificate; default: none
 }
 
-// Backup schedules backups of the cluster. It converts to recovery.Schedule.
+// Backup says where a node stores scheduled backups of the cluster, and uploads volume snapshots.
 type Backup struct {
-	Dir        string
-	Every      time.Duration
-	Keep       int
-	Recipients []string // age public keys
+	To          string // see holdfast.ParseDestination
+	Credentials string // for S3: a file; see objstore.Options
+	Every       time.Duration
+	Keep        int
+	Recipients  []string // age public keys
+}
+
+// Open returns the destination, or nil if there is none.
+func (b Backup) Open() (_ objstore.Store, err error) {
+	var credentials []byte
+	if b.To == "" {
+		return nil, nil
+	}
+	if b.Credentials != "" {
+		if credentials, err = os.ReadFile(b.Credentials); err != nil {
+			return nil, err
+		}
+	}
+	return objstore.Open(b.To, objstore.Options{Credentials: string(credentials), Largest: 500 << 30})
 }

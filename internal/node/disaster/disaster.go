@@ -15,12 +15,14 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/node/config"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/plan/skew"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store/etcd"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // Recoverer implements server.Recovery, with and without quorum.
@@ -130,17 +132,23 @@ func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report ap
 }
 
 // RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning until the
-// next success.
-func (r Recoverer) RunSchedule(ctx context.Context, s recovery.Schedule, warn *warnings.Set) error {
+// next success. It waits until the node is a member of the embedded etcd.
+func (r Recoverer) RunSchedule(ctx context.Context, b config.Backup, warn *warnings.Set) error {
 	cfg := r.Cluster.Config()
-	if s.Dir == "" {
-		return nil
+	store, err := b.Open()
+	if store == nil {
+		return err
+	}
+	for r.Cluster.BootedEngine() == nil {
+		if err := pause.For(ctx, 5*time.Second); err != nil {
+			return err
+		}
 	}
 	// With the cluster's ID in the name, a reinstalled node never rotates away the backups that it
 	// is to be restored from.
-	prefix := fmt.Sprintf("holdfast-%s-%s-", r.Cluster.Credentials().Identity().Cluster, cfg.NodeID)
-	backup := func(ctx context.Context, w io.Writer) error { return r.Backup(ctx, s.Recipients, w) }
-	return s.Run(ctx, prefix, backup, func(err error) {
+	s := recovery.Schedule{Store: store, Folder: "cluster/" + r.Cluster.Credentials().Identity().Cluster + "/" + cfg.NodeID, Every: b.Every, Keep: b.Keep}
+	backup := func(ctx context.Context, w io.Writer) error { return r.Backup(ctx, b.Recipients, w) }
+	return s.Run(ctx, backup, func(err error) {
 		if err == nil {
 			warn.Delete("backup")
 			return

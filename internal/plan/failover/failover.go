@@ -437,7 +437,7 @@ func (s *stepper) promote(chosen Member, sealed []Member, why string) {
 	s.enter(holdfast.DatabasePromoting, "node "+chosen.Name+" is being promoted, and waits for a standby")
 	db.Timeline++
 	db.Primary, db.Replica, db.Floor, db.Successor, db.Forced = chosen.Node, chosen.Replica, at, "", ""
-	s.change(holdfast.DatabasePromoted, why+" (at "+at.String()+")", "promote the member of database %s on node %s", db.Service, chosen.Name)
+	s.change(holdfast.DatabasePromoted, why+" (at "+db.Engine.Position(at)+")", "promote the member of database %s on node %s", db.Service, chosen.Name)
 	if len(sync) == 0 && db.Protected {
 		s.change(holdfast.DatabaseUnprotected, "it has no other member", "database %s stores commits on one node only, and cannot fail over", db.Service)
 	}

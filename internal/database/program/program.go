@@ -1,4 +1,5 @@
-package daemon
+// Package program is what the holdfast binary does inside a database's container.
+package program
 
 import (
 	"context"
@@ -13,17 +14,22 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/database/driver"
+	"github.com/holdfast/holdfast/internal/database/mysql"
 	"github.com/holdfast/holdfast/internal/database/postgres"
 )
 
-// RunDatabaseManager runs the main process of a database's container until ctx is done.
-func RunDatabaseManager(ctx context.Context) error {
+// Run runs the manager until ctx is done, or the tool that args name.
+func Run(ctx context.Context, args []string) error {
 	var cfg database.Config
 	if err := database.LoadState(database.ConfigPath, &cfg); err != nil {
 		return err
 	}
-	if cfg.Engine != holdfast.Postgres {
-		return fmt.Errorf("%s names no known engine: only the agent starts this command, inside a container", database.ConfigPath)
+	if cfg.Engine == "" {
+		return fmt.Errorf("%s names no engine: only the agent starts this command, inside a container", database.ConfigPath)
+	}
+	if len(args) > 0 {
+		return runTool(ctx, cfg, args[0])
 	}
 	if os.Geteuid() == 0 { // they are writable for all, because the agent does not know the container's user
 		if err := errors.Join(os.Chmod(database.StatePath, 0o755), os.Chmod(database.RunPath, 0o755)); err != nil {
@@ -49,6 +55,10 @@ func RunDatabaseManager(ctx context.Context) error {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil)).With("process", "holdfast")
-	engine := postgres.New(postgres.Config{Config: cfg, StateDir: database.StatePath, RunDir: database.RunPath, Env: env, Output: os.Stderr, Log: log})
+	full := driver.Config{Config: cfg, StateDir: database.StatePath, RunDir: database.RunPath, Env: env, Output: os.Stderr, Log: log}
+	var engine database.Engine = mysql.New(full)
+	if cfg.Engine == holdfast.Postgres {
+		engine = postgres.New(full)
+	}
 	return database.NewManager(cfg, engine, database.StatePath, log).Run(ctx, l)
 }
