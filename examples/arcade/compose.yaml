@@ -52,26 +52,27 @@ services:
         readiness: {http: {port: 8080, path: /healthz}, interval: 500ms, timeout: 1s, retries: 2}
     deploy: {replicas: 2}
 
-  # PostgreSQL, with a volume: stateful. One replica, replaced stop-first.
+  # PostgreSQL: a primary, and on a cluster two synchronous standbys with automatic failover.
   db:
     x-holdfast:
+      database: postgres
       debian:
         packages: [postgresql-15]
         copy: {/usr/local/bin/start-postgres: ./db/start-postgres}
         users: {postgres: 999}
         run: [install -d -o postgres -g postgres -m 700 /var/lib/postgresql/data]
-    command: [/usr/local/bin/start-postgres]
+    entrypoint: [/usr/local/bin/start-postgres]
+    command: [postgres]
+    environment:
+      PATH: /usr/lib/postgresql/15/bin:/usr/bin:/bin
+      PGDATA: /var/lib/postgresql/data/15
+      PGHOST: /tmp
     user: postgres
     volumes: [data:/var/lib/postgresql/data]
     secrets: [db_password]
     ports: ["15432:5432"]
-    stop_signal: SIGINT
     stop_grace_period: 30s
-    healthcheck:
-      test: [CMD, /usr/lib/postgresql/15/bin/pg_isready, -h, 127.0.0.1]
-      interval: 2s
-      start_interval: 100ms
-      start_period: 60s
+    deploy: {replicas: 3}
 
 volumes:
   data:

@@ -27,12 +27,25 @@ var stateless = []string{"web", "site", "api"}
 type arcade struct {
 	app
 	password string
+	db       string // overrides for service db, as a YAML mapping
 }
 
 // deployArcade brings examples/arcade up on n.
 func deployArcade(t *testing.T, n *netlab.Node) arcade {
 	t.Helper()
-	a := arcade{app{n, t.TempDir()}, `it's a \ "secret"`}
+	return deployArcadeWith(t, n, "{}")
+}
+
+// deployPlainArcade is like deployArcade, except that PostgreSQL is an ordinary service on a local volume.
+func deployPlainArcade(t *testing.T, n *netlab.Node) arcade {
+	t.Helper()
+	return deployArcadeWith(t, n, `{x-holdfast: {database: !reset null}, deploy: {replicas: 1}, stop_signal: SIGINT,
+    healthcheck: {test: [CMD, pg_isready, -h, 127.0.0.1], interval: 2s, start_interval: 100ms, start_period: 60s}}`)
+}
+
+func deployArcadeWith(t *testing.T, n *netlab.Node, db string) arcade {
+	t.Helper()
+	a := arcade{app{n, t.TempDir()}, `it's a \ "secret"`, db}
 	for name, secret := range map[string]string{"db_password": a.password, "jwt_key": "0123456789abcdef0123456789abcdef"} {
 		if err := os.WriteFile(filepath.Join(a.dir, name), []byte(secret), 0o600); err != nil {
 			t.Fatal(err)
@@ -46,7 +59,7 @@ func deployArcade(t *testing.T, n *netlab.Node) arcade {
 func (a arcade) up(release string) {
 	a.T.Helper()
 	var override strings.Builder
-	fmt.Fprintf(&override, "secrets: {db_password: {file: %s/db_password}, jwt_key: {file: %s/jwt_key}}\nservices:\n", a.dir, a.dir)
+	fmt.Fprintf(&override, "secrets: {db_password: {file: %s/db_password}, jwt_key: {file: %s/jwt_key}}\nservices:\n  db: %s\n", a.dir, a.dir, a.db)
 	for _, service := range stateless {
 		fmt.Fprintf(&override, "  %s: {environment: {RELEASE: %q}, deploy: {update_config: {monitor: 1s}}}\n", service, release)
 	}

@@ -80,7 +80,7 @@ func TestAClusterSurvivesChaos(t *testing.T) {
 	c := newChaos(t, s)
 	var l *ledger
 	if whole {
-		l = newLedger(deployArcade(t, s.Nodes[0]))
+		l = newLedger(deployPlainArcade(t, s.Nodes[0]))
 	}
 	c.settle()
 	t.Logf("go test ./test/e2e -run %s -chaos %d -chaosseed %d", t.Name(), *chaosCount, *chaosSeed)

@@ -18,7 +18,7 @@ func TestOverloadRestartsNoDatabase(t *testing.T) {
 	if *overload == 0 {
 		t.Skip("takes every CPU for minutes: make overload")
 	}
-	l := newLedger(deployArcade(t, three(t).Nodes[0]))
+	l := newLedger(deployPlainArcade(t, three(t).Nodes[0]))
 	before := l.waitReady("db", 1)[0]
 	l.during("the overload", func() {
 		ctx, cancel := context.WithTimeout(t.Context(), *overload)

@@ -119,7 +119,7 @@ func (l *ledger) check(after string) {
 }
 
 func TestPostgreSQLKeepsAcknowledgedWrites(t *testing.T) {
-	l := newLedger(deployArcade(t, started(t)))
+	l := newLedger(deployPlainArcade(t, started(t)))
 	stranger := l.arcade
 	stranger.password = "secret"
 	if _, err := stranger.connect(t.Context()); err == nil || !strings.Contains(err.Error(), "password authentication failed") {
