@@ -45,11 +45,7 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	running.Go(func() { b.FollowRoster(ctx) })
 	running.Go(func() { b.PresentEndorsements(ctx) })
 	running.Go(func() {
-		var join map[string]string
-		if !etcd.Exists(filepath.Join(dir, "etcd")) && len(b.OtherMembers()) > 0 {
-			b.retry(ctx, "take a seat", func() (err error) { join, err = b.requestMembership(ctx); return err })
-		}
-		engine, err := etcd.Start(ctx, etcd.Config{Dir: filepath.Join(dir, "etcd"), Name: b.id, Peers: b.enginePeers(join)})
+		engine, err := startEngine(ctx, b)
 		if err != nil {
 			t.Log(err)
 			return
@@ -66,6 +62,23 @@ func startMember(t *testing.T, dir string, addr netip.AddrPort) testMember {
 	stop := func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
 	return testMember{b, stop}
+}
+
+// startEngine starts the member's etcd. Like the agent, it repeats a join that met a member whose list is behind.
+func startEngine(ctx context.Context, b *Membership) (*etcd.Engine, error) {
+	for dir := filepath.Join(b.dir, "etcd"); ; {
+		var join map[string]string
+		if !etcd.Exists(dir) && len(b.OtherMembers()) > 0 {
+			b.retry(ctx, "join the etcd cluster", func() (err error) { join, err = b.requestMembership(ctx); return err })
+		}
+		engine, err := etcd.Start(ctx, etcd.Config{Dir: dir, Name: b.id, Peers: b.enginePeers(join)})
+		if err == nil || join == nil || etcd.Exists(dir) || pause.For(ctx, 100*time.Millisecond) != nil {
+			return engine, err
+		}
+		if err := etcd.Remove(dir); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // TestAMemberThatMissedAPromotionFormsAQuorumWithTheNewMember: c is off while d replaces b and e.

@@ -31,10 +31,12 @@ func TestAFullDatabaseRecovers(t *testing.T) {
 		defer kv.Flush()
 		return putBytes(t, kv, key, 200<<10)
 	}
-	for range 32 {
-		if err := grow(); err != nil {
-			t.Fatal(err)
-		}
+	for i := range 32 {
+		// Free pages can take the file to the quota early. Writes then fail until it is defragmented.
+		key := fmt.Sprint("k", i)
+		deletes = append(deletes, store.Op{Key: key})
+		eventually(t, "fill", func() error { return putBytes(t, kv, key, 200<<10) })
+		kv.Flush()
 	}
 	if err := putBytes(t, kv, "large", 300<<10); err == nil || !strings.Contains(err.Error(), "nearly full") {
 		t.Errorf("a large commit near the quota: %v", err)
