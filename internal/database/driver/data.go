@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"syscall"
+	"time"
 
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/sys/durable"
@@ -223,7 +224,7 @@ func (b *Base) WriteRunFile(name, text string) error {
 }
 
 // KeepDiverged durably copies log files from the data directory to diverged/label in the state directory, for an operator to
-// inspect, and says so in the warning.
+// inspect, and says so in a notice. It deletes copies that are older than 30 days.
 func (b *Base) KeepDiverged(label string, names []string) error {
 	parent := filepath.Join(b.StateDir, "diverged")
 	dir := filepath.Join(parent, label)
@@ -236,8 +237,24 @@ func (b *Base) KeepDiverged(label string, names []string) error {
 	if err != nil {
 		return Expensive(fmt.Errorf("keep the diverged log: %w", err))
 	}
-	b.Warning = "log that the primary does not have was kept in " + dir
+	b.Notice("log that the primary does not have was kept in " + dir)
+	if err := pruneDiverged(parent); err != nil {
+		b.Log.Warn("delete old diverged log", "err", err)
+	}
 	return errors.Join(durable.SyncDir(parent), durable.SyncDir(b.StateDir))
+}
+
+// divergedRetention is how long diverged log is kept at least.
+const divergedRetention = 30 * 24 * time.Hour
+
+func pruneDiverged(dir string) error {
+	all, err := os.ReadDir(dir)
+	for _, entry := range all {
+		if info, statErr := entry.Info(); statErr == nil && time.Since(info.ModTime()) > divergedRetention {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, entry.Name())))
+		}
+	}
+	return err
 }
 
 func (b *Base) copyOut(name, path string) error {

@@ -50,14 +50,14 @@ type Config struct {
 // Base is embedded by each engine. It is not safe for concurrent use, except where a method says so.
 type Base struct {
 	Config
-	Owner   *syscall.Credential // the server's user; nil if that is this process's
-	Data    *os.Root            // the data directory, which the server's user may fill with symbolic links
-	State   State
-	Server  *Process // nil if stopped
-	Port    uint16   // on which the server listens
-	Warning string   // included in each report
+	Owner  *syscall.Credential // the server's user; nil if that is this process's
+	Data   *os.Root            // the data directory, which the server's user may fill with symbolic links
+	State  State
+	Server *Process // nil if stopped
+	Port   uint16   // on which the server listens
 
-	unanswered time.Duration // see Request
+	warnings   map[string]warning // by topic
+	unanswered time.Duration      // see Request
 	maintained time.Time
 }
 
@@ -117,9 +117,9 @@ func (b *Base) CheckVersion(data, image string) error {
 	return fmt.Errorf("the data is from %s %s, and the image has version %s: use an image of version %[2]s, or dump and restore into a new volume", b.Engine, data, image)
 }
 
-// Report publishes a status with the current warning and port.
+// Report publishes a status with the current warnings and port.
 func (b *Base) Report(m database.Monitor, st holdfast.MemberStatus) {
-	st.Warning, st.Port = b.Warning, b.Port
+	st.Warning, st.Port = b.warningsAt(time.Now()), b.Port
 	m.Report(st)
 }
 

@@ -1,11 +1,14 @@
 package driver
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/holdfast/holdfast/internal/database"
 )
@@ -79,5 +82,35 @@ func TestCloneIsAllOrNothing(t *testing.T) {
 		if fmt.Sprint(names) != c.want || err != nil || !e.Complete() {
 			t.Errorf("%s: got %v, %v, usable %v", name, names, err, e.Complete())
 		}
+	}
+}
+
+func TestWarningsEnd(t *testing.T) {
+	var b Base
+	b.SetWarning("tables", "a MEMORY table")
+	b.SetWarning("events", "a disabled event")
+	b.Notice("undone")
+	b.SetWarning("events", "")
+	if got := b.warningsAt(time.Now()); got != "a MEMORY table; undone" {
+		t.Errorf("now: %q", got)
+	}
+	if got := b.warningsAt(time.Now().Add(time.Hour)); got != "a MEMORY table" {
+		t.Errorf("in an hour: %q", got)
+	}
+}
+
+func TestOnlyOldDivergedLogIsDeleted(t *testing.T) {
+	b := baseWith(t, State{}, "log")
+	for _, c := range []struct {
+		label string
+		days  int
+	}{{"a", 31}, {"b", 29}, {"c", 0}} {
+		then := time.Now().AddDate(0, 0, -c.days)
+		if err := errors.Join(b.KeepDiverged(c.label, []string{"log"}), os.Chtimes(filepath.Join(b.StateDir, "diverged", c.label), then, then)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if kept, _ := fs.Glob(os.DirFS(b.StateDir), "diverged/*/log"); fmt.Sprint(kept) != "[diverged/b/log diverged/c/log]" {
+		t.Errorf("kept %v", kept)
 	}
 }

@@ -87,13 +87,12 @@ func (e *Engine) whileCopying(ctx context.Context, s *source, f func(context.Con
 	return f(ctx)
 }
 
-const cannotCopy = "standbys and backups cannot be copied"
-
 // uncopyable describes a table whose rows a copy would lack, or returns "". It is safe for concurrent use.
 func (e *Engine) uncopyable(ctx context.Context) (problem string, _ error) {
 	err := e.scan(ctx, `SELECT table_schema AS db, table_name AS name, engine AS kind FROM information_schema.tables WHERE engine NOT IN (`+e.traits().engines+`)
 		AND table_schema NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys') LIMIT 1`, func(r row) {
-		problem = fmt.Sprintf("%s, because table %s.%s uses %s: convert it with ALTER TABLE … ENGINE=InnoDB", cannotCopy, r["db"], r["name"], r["kind"])
+		problem = fmt.Sprintf("standbys and backups cannot be copied, because table %s.%s uses %s: convert it with ALTER TABLE … ENGINE=InnoDB",
+			r["db"], r["name"], r["kind"])
 	})
 	return problem, err
 }

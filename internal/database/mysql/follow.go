@@ -44,7 +44,7 @@ func (e *Engine) Seal(ctx context.Context, o database.Orders, m database.Monitor
 	return e.retry(ctx, m, holdfast.MemberStarting, func() error {
 		own, err := e.detach(ctx)
 		if isBroken(err) { // it may have acknowledged the transaction, so its position would understate its log
-			e.Warning = err.Error()
+			e.Notice(err.Error())
 			return e.ReportEmpty(ctx, m)
 		}
 		if err == nil {
@@ -128,6 +128,8 @@ func (e *Engine) Follow(ctx context.Context, o database.Orders, m database.Monit
 	if err := e.prepare(ctx, o); err != nil {
 		return err
 	}
+	e.SetWarning("events", "") // only a primary checks these
+	e.SetWarning("tables", "")
 	s := &standby{Engine: e, orders: o, monitor: m}
 	s.progress(holdfast.MemberCatchingUp, "connecting to the primary")
 	return e.retry(ctx, m, holdfast.MemberCatchingUp, func() error { return s.run(ctx) })

@@ -215,11 +215,7 @@ func (p *primary) confirm(ctx context.Context) error {
 		return err
 	}
 	p.opened = true
-	events, err := p.query(ctx, "SELECT event_schema AS db, event_name AS name FROM information_schema.events WHERE status LIKE '%SIDE_DISABLED' LIMIT 1")
-	if len(events) > 0 {
-		p.Warning = fmt.Sprintf("scheduled events such as %s.%s are disabled on this former standby: enable them with ALTER EVENT", events[0]["db"], events[0]["name"])
-	}
-	return err
+	return nil
 }
 
 const (
@@ -248,21 +244,27 @@ func (p *primary) check(ctx context.Context, s *source) (standbys uint64, _ erro
 	case stalled > 3*restartAfter && standbys == 0 && s.silence() < isolatedAfter: // as when they occupy all connections
 		return 0, driver.Fatal(errors.New("restarting, because commits wait for a standby that cannot connect"))
 	case stalled == 0 && p.MaintenanceDue():
-		p.checkTables(ctx, s)
+		p.checkSchema(ctx, s)
 		return standbys, p.maintain(ctx, synchronous)
 	}
 	return standbys, nil
 }
 
-// checkTables warns of tables that would prevent a clone, while the user can still convert them.
-func (p *primary) checkTables(ctx context.Context, s *source) {
-	if time.Since(s.tablesChecked) < 5*time.Minute {
+// checkSchema warns of tables that would prevent a clone, while the user can still convert them, and of scheduled events that
+// a failover has disabled.
+func (p *primary) checkSchema(ctx context.Context, s *source) {
+	if time.Since(s.schemaChecked) < 5*time.Minute {
 		return
 	}
-	s.tablesChecked = time.Now()
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // there may be many
+	s.schemaChecked = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // there may be many tables
 	defer cancel()
-	if warning, err := p.uncopyable(ctx); err == nil && (warning != "" || strings.HasPrefix(p.Warning, cannotCopy)) {
-		p.Warning = warning
+	if events, err := p.query(ctx, "SELECT event_schema AS db, event_name AS name FROM information_schema.events WHERE status LIKE '%SIDE_DISABLED' LIMIT 1"); len(events) > 0 {
+		p.SetWarning("events", fmt.Sprintf("scheduled events such as %s.%s are disabled on this former standby: enable them with ALTER EVENT", events[0]["db"], events[0]["name"]))
+	} else if err == nil {
+		p.SetWarning("events", "")
+	}
+	if warning, err := p.uncopyable(ctx); err == nil {
+		p.SetWarning("tables", warning)
 	}
 }

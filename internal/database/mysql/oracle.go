@@ -87,7 +87,19 @@ func (o oracle) drain(ctx context.Context) error {
 			return err
 		}
 	}
-	// If the log ends in the middle of a transaction, the applier would wait a minute for the rest. The timeout restarts the server.
+	// If the log ends in the middle of a transaction, STOP REPLICA waits a minute for the rest, but KILL rolls it back.
+	if r, _ := e.fetch(ctx, `SELECT processlist_id AS id FROM performance_schema.threads, performance_schema.replication_connection_status
+		WHERE name = 'thread/sql/replica_sql' AND queueing_transaction <> ''`); r != nil {
+		if err := e.exec(ctx, "KILL "+r["id"]); err != nil {
+			return err
+		}
+		for begun := time.Now(); time.Since(begun) < time.Second; time.Sleep(driver.FastPoll) {
+			if st, _ := e.replication(ctx); st["replica_sql_running"] != "Yes" {
+				break
+			}
+		}
+	}
+	// The performance schema may be off. The timeout then restarts the server.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
 	defer cancel()
 	_, err := e.db.ExecContext(ctx, "STOP REPLICA")

@@ -120,7 +120,7 @@ func (e *Engine) enforce(ctx context.Context) error {
 	values, err := e.show(ctx, "VARIABLES", slices.Collect(maps.Keys(durability))...)
 	for name, want := range durability {
 		if err == nil && values[name] != want {
-			e.Warning = fmt.Sprintf("a change of %s was undone, because replication depends on that setting", e.traits().dialect.Replace(name))
+			e.Notice(fmt.Sprintf("a change of %s was undone, because replication depends on that setting", e.traits().dialect.Replace(name)))
 			err = e.exec(ctx, "SET GLOBAL "+name+" = "+want)
 		}
 	}

@@ -25,7 +25,7 @@ type source struct {
 	copying  chan struct{} // has an element during a clone or backup; the servers allow only one
 	cloners  atomic.Int32  // standbys that are being cloned, or wait for their turn
 
-	tablesChecked time.Time // used only by Lead
+	schemaChecked time.Time // used only by Lead
 
 	mu       sync.Mutex
 	admitted bool     // the replication accounts exist

@@ -142,10 +142,11 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 	for _, row := range rows {
 		name, value, source, file := row[0], row[1], row[2], row[3]
 		_, ours := owned[name]
+		e.SetWarning(name, "")
 		switch {
 		case slices.Contains(allowed[name], value):
 		case strings.HasSuffix(file, "postgresql.auto.conf"):
-			e.Warning = fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name)
+			e.Notice(fmt.Sprintf("ALTER SYSTEM SET %s was undone, because replication depends on that setting", name))
 			if _, err := e.query(ctx, "ALTER SYSTEM RESET "+name); err != nil {
 				return false, err
 			}
@@ -155,7 +156,7 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 		case source == "command line" || source == "configuration file":
 			return false, driver.Fatal(fmt.Errorf("%s = %s (from the %s) conflicts with replication: remove the setting", name, value, source))
 		default:
-			e.Warning = fmt.Sprintf("%s is %s for a database or role, whose commits can be lost in a failover", name, value)
+			e.SetWarning(name, fmt.Sprintf("%s is %s for a database or role, whose commits can be lost in a failover", name, value))
 		}
 	}
 	// An error in a file makes the server ignore reloads, which a failover needs.
@@ -163,9 +164,11 @@ func (e *Engine) enforce(ctx context.Context) (settled bool, _ error) {
 	if err != nil {
 		return false, err
 	}
+	e.SetWarning("reload", "")
 	if rows[0][0] != "" {
-		if e.Warning = "the server cannot reload its configuration, which a failover needs: " + rows[0][0]; !settled {
-			return false, errors.New(e.Warning)
+		problem := "the server cannot reload its configuration, which a failover needs: " + rows[0][0]
+		if e.SetWarning("reload", problem); !settled {
+			return false, errors.New(problem)
 		}
 	}
 	if !settled {
@@ -192,9 +195,10 @@ func (e *Engine) raisedLimits(ctx context.Context) (args []string, _ error) {
 		if err != nil {
 			return nil, err
 		}
+		e.SetWarning(name, "")
 		if needed := control[standbyLimits[name]]; driver.Number(needed) > driver.Number(own) {
 			args = append(args, "-c", name+"="+needed)
-			e.Warning = fmt.Sprintf("%s stays at the primary's %s: to lower it to %s, stop and start the service", name, needed, own)
+			e.SetWarning(name, fmt.Sprintf("%s stays at the primary's %s: to lower it to %s, stop and start the service", name, needed, own))
 		}
 	}
 	return args, nil
