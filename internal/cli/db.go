@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -277,6 +278,7 @@ func (a *app) awaitPrimary(ctx context.Context, before *api.ServiceView, changes
 	waiting, cancel := context.WithTimeout(ctx, primaryTimeout)
 	defer cancel()
 	reason := "the switchover is still being prepared"
+	var explain sync.Once
 	for v, err := range a.api().WatchApp(waiting, before.App, changes.Revision) {
 		if err != nil && waiting.Err() == nil {
 			return err
@@ -286,6 +288,11 @@ func (a *app) awaitPrimary(ctx context.Context, before *api.ServiceView, changes
 			break
 		}
 		db := v.Services[i].Database
+		if db.Phase == holdfast.DatabasePromoting && !db.Alone.IsZero() && !before.Database.Open {
+			explain.Do(func() {
+				a.note("it opens once it has a standby; to continue without one, run holdfast scale %s=1", before.Name)
+			})
+		}
 		if reason = cmp.Or(db.Reason, reason); !db.Open || db.Successor != "" || db.Forced != "" {
 			continue
 		}
@@ -314,7 +321,7 @@ func (a *app) dbPromoteCommand() *cobra.Command {
 func (a *app) dbRebuildCommand() *cobra.Command {
 	return a.riskyMemberCommand(&cobra.Command{
 		Use: "rebuild [SERVICE] --node NODE", Short: "Replace a standby's data with a new copy of the primary's",
-		Long: "Use it for a standby that does not start, or whose volume holds another database. holdfast db status shows the progress.",
+		Long: "Use it for a standby that does not start, or whose volume is lost or holds another database. holdfast db status shows the progress.",
 	}, (*api.Client).RebuildStandby, func(ctx context.Context, _ *api.ServiceView, changes api.Changes) error {
 		return a.printChanges(ctx, changes, "")
 	})

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
@@ -91,10 +92,10 @@ func memberAfterOrders(snap *store.Snapshot, r *holdfast.Replica) (st *holdfast.
 // database is the script command "db", with a verb or without.
 func (s *scripted) database(args []string) string {
 	if len(args) > 0 {
-		verb := map[string]func(*store.Snapshot, string, string, string) ([]plan.Action, error){
+		verb := map[string]func(*store.Snapshot, string, string, string, time.Time) ([]plan.Action, error){
 			"switchover": plan.Switchover, "promote": plan.ForcePromotion, "rebuild": plan.RebuildStandby,
 		}[args[0]]
-		return s.request(verb(s.snap(), "shop", "db", strings.Join(args[1:], "")))
+		return s.request(verb(s.snap(), "shop", "db", strings.Join(args[1:], ""), s.now))
 	}
 	var out strings.Builder
 	for _, db := range s.snap().Databases.All("") {

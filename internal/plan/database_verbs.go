@@ -5,6 +5,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
@@ -31,7 +32,7 @@ func databaseAction(db *holdfast.Database, event holdfast.EventType, reason, for
 
 // Switchover returns the actions that move a database's primary to the synchronous standby on node, or to any if node is "".
 // It returns ErrConflict if there is no such standby, or a failover is in progress.
-func Switchover(snap *store.Snapshot, app, service, node string) ([]Action, error) {
+func Switchover(snap *store.Snapshot, app, service, node string, _ time.Time) ([]Action, error) {
 	db, err := findDatabase(snap, app, service, node)
 	if err != nil {
 		return nil, err
@@ -57,7 +58,7 @@ func Switchover(snap *store.Snapshot, app, service, node string) ([]Action, erro
 
 // ForcePromotion returns the actions that promote the member on node although it may lack acknowledged commits. The action's
 // reason says which. It returns ErrConflict while the database has a working primary, or if the member cannot be promoted.
-func ForcePromotion(snap *store.Snapshot, app, service, node string) ([]Action, error) {
+func ForcePromotion(snap *store.Snapshot, app, service, node string, _ time.Time) ([]Action, error) {
 	db, err := findDatabase(snap, app, service, node)
 	switch {
 	case err != nil:
@@ -97,9 +98,9 @@ func memberStatus(snap *store.Snapshot, db *holdfast.Database, node string) *hol
 	return nil
 }
 
-// RebuildStandby returns the actions that replace the data of the standby on node with a new copy of the primary's. It returns
-// ErrConflict unless another member is the primary.
-func RebuildStandby(snap *store.Snapshot, app, service, node string) ([]Action, error) {
+// RebuildStandby returns the actions that replace the data of the standby on node with a new copy of the primary's. If its
+// volume is missing, it gets a new one. It returns ErrConflict unless another member is the primary.
+func RebuildStandby(snap *store.Snapshot, app, service, node string, now time.Time) ([]Action, error) {
 	db, err := findDatabase(snap, app, service, node)
 	switch {
 	case err != nil:
@@ -110,7 +111,19 @@ func RebuildStandby(snap *store.Snapshot, app, service, node string) ([]Action, 
 	db.Members = slices.Clone(db.Members)
 	db.Member(node).Rebuilds = int(db.Epoch) + 1 // higher than under any earlier membership of this node
 	db.Epoch++
-	return databaseAction(db, holdfast.DatabaseRebuilt, "its data there is deleted once the copy is complete", "rebuild the standby of database %s on node %s", service, snap.NodeName(node)), nil
+	actions := databaseAction(db, holdfast.DatabaseRebuilt, "its data there is deleted once the copy is complete", "rebuild the standby of database %s on node %s", service, snap.NodeName(node))
+	was := snap.BindingOn(db.Volume, node)
+	if was.Node != node || !confirmedMissing(snap, was) {
+		return actions, nil
+	}
+	stops, err := vacate(snap, was, now)
+	if err != nil {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "the replica on node %s still runs with the missing volume mounted: stop it with holdfast kill %s.%d, and try again",
+			snap.NodeName(node), service, db.Member(node).Slot)
+	}
+	actions[0].Reason = "its volume there is missing, and is created again"
+	actions[0].puts = append(actions[0].puts, &holdfast.VolumeBinding{Volume: db.Volume, Node: node, Since: now, Epoch: was.Epoch + 1, PerNode: was.PerNode, Standby: was.Standby})
+	return append(actions, stops...), nil
 }
 
 // checkDatabase refuses a service that would misuse a database's volume, before anything is stopped. It also adds notes about

@@ -52,7 +52,11 @@ func (w *serviceReconciler) waitsForVolume(r *replica) bool {
 	if len(missing) == 0 {
 		return false
 	}
-	w.late = "volume " + missing[0].Volume + " is missing on node " + w.snap.NodeName(r.Node) + ": " + missing[0].Remedy()
+	node, remedy := w.snap.NodeName(r.Node), missing[0].Remedy()
+	if w.db != nil && w.db.Volume == missing[0].Volume && w.db.Primary != r.Node {
+		remedy = "mount its disk, or copy the primary with holdfast db rebuild --node " + node
+	}
+	w.late = "volume " + missing[0].Volume + " is missing on node " + node + ": " + remedy
 	return true
 }
 

@@ -20,7 +20,7 @@ type memberInput struct {
 	Node   string `query:"node" maxLength:"253" doc:"Name or ID of the member's node; optional for a switchover"`
 }
 
-type memberAction func(snap *store.Snapshot, app, service, node string) ([]plan.Action, error)
+type memberAction func(snap *store.Snapshot, app, service, node string, now time.Time) ([]plan.Action, error)
 
 // onMember returns the handler of an action on one member of a database.
 func (s *Server) onMember(decide memberAction, needsNode bool) func(context.Context, *memberInput) (api.Changes, error) {
@@ -28,14 +28,14 @@ func (s *Server) onMember(decide memberAction, needsNode bool) func(context.Cont
 		if needsNode && in.Node == "" {
 			return api.Changes{}, holdfast.Errorf(holdfast.ErrInvalid, "query parameter node is missing")
 		}
-		return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, _ time.Time) ([]plan.Action, error) {
+		return s.commitService(ctx, in.ServicePath, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 			node := in.Node
 			for id, n := range snap.Nodes.All("") {
 				if n.Name == in.Node && !snap.Removed(id) {
 					node = id
 				}
 			}
-			return decide(snap, in.App, in.Service, node)
+			return decide(snap, in.App, in.Service, node, now)
 		})
 	}
 }
