@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -107,15 +107,15 @@ ENGINE := postgres
 CONDA_postgres18 := postgresql=18
 CONDA_mysql := mysql-server=8.4 mysql-client=8.4
 CONDA_seaweedfs := seaweedfs
-DB_TEST = HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 3h -engine $(ENGINE:18=) $(if $(CONDA_$(ENGINE)),-server /opt/holdfast-$(ENGINE))
+DB_TEST = HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 3h -dblong -engine $(ENGINE:18=) $(if $(CONDA_$(ENGINE)),-server /opt/holdfast-$(ENGINE))
 setup-db: setup-test build $(if $(CONDA_$(ENGINE)),/opt/holdfast-$(ENGINE))
 
 /opt/holdfast-%:
 	@command -v micromamba >/dev/null || { echo 'this needs micromamba: https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'; exit 1; }
 	micromamba create -y -p $@ -c conda-forge $(CONDA_$*)
 
-db-failover: setup-db ## run the failover test of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
-	$(DB_TEST) -run 'TestDatabaseFailover/$(ENGINE:18=)'
+db-failover: setup-db ## run the failover tests of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
+	$(DB_TEST) -run 'TestDatabase(Failover|ServesWithoutQuorum|ForcedPromotion|KeepsALargeTransaction)/$(ENGINE:18=)'
 
 db-faults: setup-db ## hit a replicated database with 100 random faults; ENGINE as above, and SEED=n repeats a run
 	$(DB_TEST) -run TestDatabaseSurvivesFaults -dbfaults 100 -dbseed $(or $(SEED),$(shell date +%s))
@@ -123,8 +123,19 @@ db-faults: setup-db ## hit a replicated database with 100 random faults; ENGINE 
 db-restore: setup-db /opt/holdfast-seaweedfs ## drop a table, destroy all nodes, and restore from an S3 server; ENGINE as above
 	$(DB_TEST) -run TestDatabaseRestore -seaweedfs /opt/holdfast-seaweedfs/bin/weed
 
-db-gap: setup-db ## measure the write gap of ten failovers and switchovers; ENGINE as above
+db-gap: setup-db ## measure the write gap of ten failovers and switchovers, for PostgreSQL also Patroni's; ENGINE as above
+	@./scripts/install postgresql-15 patroni python3-etcd
 	$(DB_TEST) -run TestDatabaseWriteGap -failovers 10
+
+db-pgbench: setup-db ## compare pgbench through Holdfast with the same replication set up by hand
+	@./scripts/install postgresql-15
+	$(DB_TEST) -run TestDatabaseThroughput
+
+db-apps: setup-db ## cut the primary's power under WordPress, Django and the arcade
+	$(DB_TEST) -run TestDatabaseApps
+
+db-mutants: setup-db ## check that the fault test catches builds with asynchronous replication or without the seal
+	$(DB_TEST) -run TestDatabaseCheckerFindsBrokenBuilds
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl

@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -12,11 +15,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"filippo.io/age"
+	"github.com/klauspost/compress/zstd"
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
@@ -45,10 +52,16 @@ func startS3(t *testing.T) string {
 	}
 	server := exec.CommandContext(t.Context(), *seaweedFS, args...)
 	server.Env, server.SysProcAttr = []string{"AWS_ACCESS_KEY_ID=" + s3Key, "AWS_SECRET_ACCESS_KEY=" + s3Secret}, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := server.Start(); err != nil {
+	started, exited := make(chan error), make(chan error)
+	go func() {
+		runtime.LockOSThread() // the signal is sent when this thread ends
+		started <- server.Start()
+		exited <- server.Wait()
+	}()
+	if err := <-started; err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { server.Wait() })
+	t.Cleanup(func() { <-exited })
 	client, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), MaxRetries: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -65,12 +78,13 @@ func startS3(t *testing.T) string {
 
 // offsite is a backup destination that outlives clusters.
 type offsite struct {
-	dir, s3 string // the latter is "" for a directory
+	dir, s3 string       // the latter is "" for a directory
+	down    *atomic.Bool // S3 responds with errors
 }
 
 func newOffsite(t *testing.T) offsite {
 	t.Helper()
-	v := offsite{dir: t.TempDir()}
+	v := offsite{dir: t.TempDir(), down: new(atomic.Bool)}
 	if *seaweedFS != "" {
 		v.s3 = startS3(t)
 	}
@@ -78,6 +92,27 @@ func newOffsite(t *testing.T) offsite {
 }
 
 func (v offsite) key() string { return filepath.Join(v.dir, "backup.key") }
+
+// serveS3 makes the S3 server reachable at n's address, and returns the bucket's URL and the path of a credentials file.
+func (v offsite) serveS3(n *netlab.Node) (bucket, credentials string) {
+	l := n.Listen(n.Address().String() + ":8333")
+	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: v.s3})
+		r.Out.Host = r.In.Host // it is signed
+	}}
+	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if v.down.Load() {
+			http.Error(w, "outage", http.StatusServiceUnavailable)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	credentials = filepath.Join(v.dir, "s3")
+	if err := os.WriteFile(credentials, []byte("AWS_ACCESS_KEY_ID="+s3Key+"\nAWS_SECRET_ACCESS_KEY="+s3Secret), 0o600); err != nil {
+		n.T.Fatal(err)
+	}
+	return "s3://backups/bank?endpoint=http://" + l.Addr().String(), credentials
+}
 
 // deploy deploys the bank on new nodes, with backups to v.
 func (v offsite) deploy(t *testing.T, s *netlab.Segment) *bank {
@@ -90,16 +125,8 @@ func (v offsite) deploy(t *testing.T, s *netlab.Segment) *bank {
 		}
 		b.mounts += ", {type: bind, source: " + v.dir + "/backups, target: /backups, x-holdfast: {shared: true}}"
 	} else {
-		l := b.Listen(b.Address().String() + ":8333")
-		t.Cleanup(func() { l.Close() })
-		go http.Serve(l, &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-			r.SetURL(&url.URL{Scheme: "http", Host: v.s3})
-			r.Out.Host = r.In.Host // it is signed
-		}})
-		if err := os.WriteFile(filepath.Join(b.dir, "s3"), []byte("AWS_ACCESS_KEY_ID="+s3Key+"\nAWS_SECRET_ACCESS_KEY="+s3Secret), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		to, b.keys, b.sections = "to: 's3://backups/bank?endpoint=http://"+l.Addr().String()+"', credentials: s3", "\n    secrets: [s3]", "secrets: {s3: {file: ./s3}}"
+		bucket, credentials := v.serveS3(b.Node)
+		to, b.keys, b.sections = "to: '"+bucket+"', credentials: s3", "\n    secrets: [s3]", "secrets: {s3: {file: "+credentials+"}}"
 	}
 	b.keys = fmt.Sprintf("x-holdfast: {database: {engine: %s, backup: {%s, recipient: %s, keep: 2}}}\n    deploy: {replicas: 3}", b.name, to, recipient) + b.keys
 	b.describe(b.keys)
@@ -156,11 +183,7 @@ func TestDatabaseRestore(t *testing.T) {
 			t.Errorf("db restore %s: exit %d, want %q: %s", flags, r.Code, want, r.Err)
 		}
 	}
-	restored := b.run("db", "restore", "--key", v.key(), "--time", before.Format(time.RFC3339Nano))
-	b.volume = "{name: " + regexp.MustCompile(`volume (\S+)`).FindStringSubmatch(restored)[1] + "}"
-	b.describe(b.keys)
-	b.run("up")
-	b.protected(b.Node, 2)
+	b.switchToRestored(b.run("db", "restore", "--key", v.key(), "--time", before.Format(time.RFC3339Nano)))
 	w := &tellers{bank: b, commits: commits}
 	w.mustAudit(b.Node)
 	b.run("db", "switchover") // the standbys are unaffected by the restore's recovery settings
@@ -170,4 +193,97 @@ func TestDatabaseRestore(t *testing.T) {
 		t.Errorf("the replaced data is gone:\n%s", volumes)
 	}
 	t.Logf("all %d transactions before the drop were restored", len(commits))
+}
+
+// While S3 is down, the database commits and the failure is reported. Afterwards, backups resume.
+func TestDatabaseRestoreAfterAnS3Outage(t *testing.T) {
+	if *seaweedFS == "" {
+		t.Skip("it needs an S3 server: make db-restore")
+	}
+	v := newOffsite(t)
+	b := v.deploy(t, three(t))
+	w := b.startTellers(1, 20*time.Millisecond)
+	b.run("db", "backup")
+	v.down.Store(true)
+	w.during("an outage", func() {
+		if r := b.Try(b.dir, "db", "backup"); r.Code == 0 {
+			t.Errorf("a backup succeeds: %s", r.Out)
+		}
+		b.Eventually(3*time.Minute, "the failure is reported", func() error {
+			if status := b.run("db", "status"); !strings.Contains(status, "backups fail") || !strings.Contains(b.run("events"), string(holdfast.DatabaseBackupFailed)) {
+				return errors.New(status)
+			}
+			return nil
+		})
+	})
+	v.down.Store(false)
+	if w.stop(); b.name != holdfast.Postgres { // PostgreSQL has retained its log
+		b.run("db", "backup")
+	}
+	b.switchToRestored(b.run("db", "restore", "--key", v.key()))
+	w.mustAudit(b.Node)
+}
+
+// switchToRestored deploys db on the volume that the output of db restore names.
+func (b *bank) switchToRestored(output string) {
+	b.volume = "{name: " + regexp.MustCompile(`volume (\S+)`).FindStringSubmatch(output)[1] + "}"
+	b.describe(b.keys)
+	b.run("up")
+	b.protected(b.Node, 2)
+}
+
+// Cluster backups and volume snapshots go to the same kind of destination, and can be restored from it.
+func TestDatabaseRestoreOfClusterAndVolumeFromS3(t *testing.T) {
+	if *seaweedFS == "" {
+		t.Skip("it needs an S3 server: make db-restore")
+	}
+	v, s := newOffsite(t), netlab.Cluster(t, 2)
+	old, fresh := s.Nodes[0], s.Nodes[1]
+	bucket, secret := v.serveS3(fresh)
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	old.StartAgent("--backup-to", bucket, "--backup-credentials", secret, "--backup-recipient", key.Recipient().String())
+	old.Holdfast(old.Dir, "image", "import", hubImages(t))
+	deploy(t, old, `name: notes
+services:
+  writer: {image: "redis:8", command: [sh, -c, echo kept >/data/note; exec sleep inf], init: true, volumes: ["data:/data"]}
+volumes:
+  data: {x-holdfast: {snapshots: {every: 1h, upload: true}}}
+`)
+	client, err := minio.New(v.s3, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, "")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	download := func(prefix string) (data []byte) {
+		old.Eventually(3*time.Minute, "there is an object below "+prefix, func() error {
+			for o := range client.ListObjectsIter(t.Context(), "backups", minio.ListObjectsOptions{Prefix: "bank/" + prefix, Recursive: true}) {
+				object, err := client.GetObject(t.Context(), "backups", o.Key, minio.GetObjectOptions{})
+				if err == nil {
+					data, err = io.ReadAll(object)
+				}
+				return err
+			}
+			return errors.New("none")
+		})
+		return data
+	}
+	state, snapshot := download("cluster/"), download("volumes/notes_data/")
+	old.PowerOff()
+
+	decrypted, err := age.Decrypt(bytes.NewReader(snapshot), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	archive, _ := zstd.NewReader(decrypted)
+	defer archive.Close()
+	if files, err := io.ReadAll(archive); err != nil || !bytes.Contains(files, []byte("kept\n")) {
+		t.Errorf("the snapshot lacks the file: %v", err)
+	}
+	if err := errors.Join(os.WriteFile(v.key(), []byte(key.String()), 0o600), os.WriteFile(filepath.Join(v.dir, "cluster.age"), state, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	fresh.StartAgent()
+	t.Log(fresh.Holdfast(v.dir, "cluster", "restore", "cluster.age", "--key", v.key()))
 }

@@ -5,6 +5,9 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -17,8 +20,15 @@ import (
 var (
 	databaseFaults = flag.Int("dbfaults", 0, "number of faults in TestDatabaseSurvivesFaults; `make db-faults`")
 	databaseSeed   = flag.Uint64("dbseed", 1, "seed of those faults")
-	failovers      = flag.Int("failovers", 0, "number of failovers and switchovers that TestDatabaseWriteGap measures; `make db-gap`")
+	databaseLong   = flag.Bool("dblong", false, "run the database tests that are too slow for CI")
 )
+
+func skipUnlessLong(t *testing.T, target string) {
+	t.Helper()
+	if !*databaseLong {
+		t.Skip("it takes long: make " + target)
+	}
+}
 
 // replicatedBank deploys the app with three members on three nodes.
 func replicatedBank(t *testing.T, s *netlab.Segment) *bank {
@@ -132,26 +142,74 @@ func allLosePower(s *netlab.Segment, r *rand.Rand) netlab.Fault {
 	}
 }
 
-// TestDatabaseWriteGap measures how long clients of the published port cannot commit.
-func TestDatabaseWriteGap(t *testing.T) {
-	if *failovers == 0 {
-		t.Skip("it is a measurement: make db-gap")
+// TestDatabaseCheckerFindsBrokenBuilds shows that the fault test can fail: with one safety measure removed from the PostgreSQL
+// driver, its audit reports a violation.
+func TestDatabaseCheckerFindsBrokenBuilds(t *testing.T) {
+	skipUnlessLong(t, "db-mutants")
+	for name, c := range map[string]struct {
+		file, line, replacement string
+		fault                   func(s *netlab.Segment, primary *netlab.Node) netlab.Fault
+	}{
+		// Commits wait for the local disk only.
+		"asynchronous replication": {
+			"settings.go", "if len(nodes) == 0 {", "if true {",
+			func(s *netlab.Segment, primary *netlab.Node) netlab.Fault {
+				return netlab.Fault{Text: "the primary is cut off", Node: primary, Break: func() { s.Isolate(primary) }, Mend: func() { s.Heal() }}
+			},
+		},
+		// Standbys report their position, but keep replicating from the old primary.
+		"a skipped seal": {
+			"seal.go", "at, err := e.detach(ctx)",
+			`rows, err := e.query(ctx, "SELECT pg_last_wal_receive_lsn()"); at := holdfast.DatabasePosition{Timeline: o.Timeline}; if err == nil { at.Offset = parseLSN(rows[0][0]) }`,
+			func(_ *netlab.Segment, primary *netlab.Node) netlab.Fault {
+				return netlab.Fault{Text: "the primary's agent dies", Node: primary, Break: primary.KillAgent, Mend: primary.StartAgain}
+			},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, broken := netlab.Cluster(t, 3), buildWith(t, "internal/database/postgres/"+c.file, c.line, c.replacement)
+			for _, n := range s.Nodes {
+				n.Program = broken
+			}
+			startAll(t, s)
+			b := replicatedBank(t, s)
+			w := b.startTellers(2, 5*time.Millisecond)
+			for i := range 10 {
+				primary, _ := b.protected(b.Node, 2)
+				fault := c.fault(s, primary)
+				fault.Hold = 6 * time.Second
+				w.during("the fault", func() { fault.Do() })
+				if err := w.audit(b.otherThan(primary)); err != nil {
+					t.Logf("after fault %d, the checker reports: %v", i+1, err)
+					return
+				}
+			}
+			t.Error("the checker finds nothing")
+		})
 	}
-	b := replicatedBank(t, three(t))
-	w := b.startTellers(1, 5*time.Millisecond)
-	gaps := map[string][]time.Duration{}
-	for range *failovers {
-		primary, others := b.protected(b.Node, 2)
-		gaps["power cut"] = append(gaps["power cut"], w.during("a power cut", primary.PowerOff))
-		netlab.PowerOn(primary)
-		b.protected(others[0], 2)
-		gaps["switchover"] = append(gaps["switchover"], w.during("a switchover", func() { b.run("db", "switchover") }))
+}
+
+// buildWith builds holdfast with one piece of a source file replaced, and returns the binary's path.
+func buildWith(t *testing.T, file, old, replacement string) string {
+	t.Helper()
+	dir, file := t.TempDir(), filepath.Join(repository(t), file)
+	source, err := os.ReadFile(file)
+	if err != nil || strings.Count(string(source), old) != 1 {
+		t.Fatalf("%s must contain %q once: %v", file, old, err)
 	}
-	w.mustAudit(b.Node)
-	for what, all := range gaps {
-		slices.Sort(all)
-		t.Logf("%s: median %.2f s, from %.2f to %.2f s, in %d runs", what, all[len(all)/2].Seconds(), all[0].Seconds(), all[len(all)-1].Seconds(), len(all))
+	changed, overlay, binary := filepath.Join(dir, "changed.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast")
+	if err := errors.Join(
+		os.WriteFile(changed, []byte(strings.Replace(string(source), old, replacement, 1)), 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, file, changed), 0o600),
+	); err != nil {
+		t.Fatal(err)
 	}
+	build := exec.Command("go", "build", "-overlay", overlay, "-o", binary, "github.com/holdfast/holdfast/cmd/holdfast")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return binary
 }
 
 func TestCheckCommitsFindsViolations(t *testing.T) {
@@ -166,4 +224,100 @@ func TestCheckCommitsFindsViolations(t *testing.T) {
 			t.Errorf("got %v, want %s", err, want)
 		}
 	}
+}
+
+// With the agents of two nodes dead, the primary keeps committing, because its standbys respond.
+func TestDatabaseServesWithoutQuorum(t *testing.T) {
+	skipUnlessLong(t, "db-failover")
+	b := replicatedBank(t, three(t))
+	_, standbys := b.protected(b.Node, 2)
+	w := b.startTellers(1, 20*time.Millisecond)
+	w.during("the loss of quorum", func() {
+		for _, n := range standbys {
+			n.KillAgent()
+		}
+		time.Sleep(15 * time.Second) // several leases
+	})
+	standbys[0].StartAgain()
+	standbys[1].StartAgain()
+	b.protected(b.Node, 2)
+	w.mustAudit(b.Node)
+}
+
+// The primary's node returns without its disk, and a standby that was ahead of the other does not return. Holdfast promotes
+// the standby that is behind only when told to.
+func TestDatabaseForcedPromotion(t *testing.T) {
+	skipUnlessLong(t, "db-failover")
+	b := replicatedBank(t, three(t))
+	primary, standbys := b.protected(b.Node, 2)
+	behind, ahead := standbys[0], standbys[1]
+	w := b.startTellers(1, 20*time.Millisecond)
+	w.awaitCommits("at first")
+	safe := w.acknowledged()
+	w.awaitCommits("until both standbys have those")
+	behind.PowerOff()
+	w.awaitCommits("with one standby")
+	ahead.PowerOff()
+	primary.PowerOff()
+	if err := os.RemoveAll(filepath.Join(primary.DataDir(), "volumes", "bank_data")); err != nil {
+		t.Fatal(err)
+	}
+	netlab.PowerOn(behind, primary)
+	at := app{behind, b.dir}
+	at.Eventually(time.Minute, "the status names the remedy", func() error {
+		if status := at.Try(at.dir, "db", "status").Out; !strings.Contains(status, "db promote") || !strings.Contains(status, "sealed") {
+			return errors.New(status)
+		}
+		return nil
+	})
+	stuck := len(w.acknowledged())
+	if r := at.Try(at.dir, "db", "promote", "--node", behind.Name); r.Code == 0 || !strings.Contains(r.Out+r.Err, "lost") {
+		t.Errorf("without confirmation: exit %d: %s%s", r.Code, r.Out, r.Err)
+	}
+	if time.Sleep(10 * time.Second); len(w.acknowledged()) != stuck {
+		t.Fatal("a standby that is behind was promoted automatically")
+	}
+
+	promoted := make(chan netlab.Result)
+	go func() { promoted <- at.Try(at.dir, "db", "promote", "--node", behind.Name, "--force") }()
+	at.Eventually(time.Minute, "the node without a volume is rebuilt", func() error {
+		if r := at.Try(at.dir, "db", "rebuild", "--node", primary.Name, "--force"); r.Code != 0 {
+			return errors.New(r.Err)
+		}
+		return nil
+	})
+	if r := <-promoted; r.Code != 0 {
+		t.Fatalf("db promote: exit %d: %s", r.Code, r.Err)
+	}
+	w.awaitCommits("after the promotion")
+	netlab.PowerOn(ahead)
+	if now, _ := b.protected(behind, 2); now != behind {
+		t.Errorf("the primary is on %s", now.Name)
+	}
+	w.stop()
+	w.commits = slices.Concat(safe, w.commits[stuck:])
+	w.mustAudit(behind)
+	if events := at.run("events"); !strings.Contains(events, "diverged") {
+		t.Errorf("the log that was given up was not kept:\n%s", events)
+	}
+}
+
+// The primary loses power right after it has committed a transaction of 100 MB.
+func TestDatabaseKeepsALargeTransaction(t *testing.T) {
+	skipUnlessLong(t, "db-failover")
+	b := replicatedBank(t, three(t))
+	primary, others := b.protected(b.Node, 2)
+	w := b.startTellers(1, 20*time.Millisecond)
+	b.query("db", "CREATE TABLE digits (d int PRIMARY KEY); INSERT INTO digits VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9);"+
+		"CREATE TABLE large (id int PRIMARY KEY, filler text)")
+	w.during("a large transaction and a power cut", func() {
+		b.query("db", "INSERT INTO large SELECT a.d + 10*b.d + 100*c.d + 1000*d.d + 10000*e.d, repeat('x', 1000) FROM digits a, digits b, digits c, digits d, digits e")
+		primary.PowerOff()
+	})
+	netlab.PowerOn(primary)
+	b.protected(others[0], 2)
+	if got := b.query("db", "SELECT count(*) FROM large"); got != "100000" {
+		t.Errorf("it has %s rows", got)
+	}
+	w.mustAudit(b.Node)
 }

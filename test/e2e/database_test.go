@@ -117,7 +117,7 @@ func (b *bank) protected(n *netlab.Node, standbys int) (primary *netlab.Node, ot
 		}
 		s := b.at(n).service("db")
 		if db = s.Database; db == nil || !db.Open || db.Successor != "" || len(db.Voters) != standbys || len(db.Sync) != standbys || s.Ready != standbys+1 {
-			return errors.New(n.Try(n.Dir, "db", "status", "--app", "bank").Out)
+			return errors.New(n.Try(n.Dir, "db", "status", "--app", s.App).Out)
 		}
 		return nil
 	})
