@@ -46,15 +46,7 @@ func (s *Store) push(ctx context.Context, ref Ref, rec record, auth Auth, report
 	if err != nil {
 		return holdfast.Errorf(holdfast.ErrInvalid, "parse name: %w", err)
 	}
-	data, err := s.readBlob(rec.Manifest)
-	if err != nil {
-		return err
-	}
-	m, err := parseManifest(data, "")
-	if err != nil {
-		return err
-	}
-	img, err := v1partial.CompressedToImage(&stored{s, rec, data, m.mediaType, report})
+	img, err := s.asImage(rec, report)
 	if err != nil {
 		return err
 	}
@@ -64,6 +56,19 @@ func (s *Store) push(ctx context.Context, ref Ref, rec record, auth Auth, report
 	}
 	report.report(Progress{Step: Done, Text: ref.String()})
 	return nil
+}
+
+// asImage returns a stored image for the registry library. The caller pins its content.
+func (s *Store) asImage(rec record, report *reporter) (v1.Image, error) {
+	data, err := s.readBlob(rec.Manifest)
+	if err != nil {
+		return nil, err
+	}
+	m, err := parseManifest(data, "")
+	if err != nil {
+		return nil, err
+	}
+	return v1partial.CompressedToImage(&stored{s, rec, data, m.mediaType, report})
 }
 
 // stored adapts a stored image to the registry client's interface.

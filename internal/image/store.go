@@ -26,6 +26,8 @@ type Options struct {
 	Platform v1.Platform
 	// PlainDirs unpacks to directories even where the kernel mounts EROFS files.
 	PlainDirs bool
+	// NoUnpack stores images only to push, export and inspect them. That needs neither root nor Linux.
+	NoUnpack bool
 	// Parallel is how many layers of one image are downloaded at a time; default 4.
 	Parallel int
 	// Attempts is the maximum number of tries per layer download; default 5.
@@ -129,7 +131,7 @@ func (s *Store) open() error {
 // probe reports whether root file systems must be plain directories. That depends on both the
 // kernel and the underlying file system.
 func (s *Store) probe() (plain bool, err error) {
-	if s.opt.PlainDirs {
+	if s.opt.PlainDirs || s.opt.NoUnpack {
 		return true, nil
 	}
 	err = probeEROFS(s.path(tmpDir))

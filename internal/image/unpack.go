@@ -53,7 +53,9 @@ func allReady(context.Context, int) error { return nil }
 // unpack builds the root file system for u's layers unless the store has it, and returns its name
 // and size. The caller must have pinned the name.
 func (s *Store) unpack(ctx context.Context, u unpacking) (name string, size int64, err error) {
-	name = s.rootfsName(u.diffIDs)
+	if name = s.rootfsName(u.diffIDs); s.opt.NoUnpack {
+		return name, 0, nil
+	}
 	unlock, err := s.locks.lock(ctx, name, nil)
 	if err != nil {
 		return "", 0, err
