@@ -204,6 +204,9 @@ type Attachment struct {
 	Priority int        `json:"priority,omitempty"`
 }
 
+// HostGateway is the node's address in every container. It stands for host-gateway in Spec.ExtraHosts.
+const HostGateway = "169.254.1.1"
+
 // DNS is a container's resolver configuration, in addition to the built-in server.
 type DNS struct {
 	Servers []string `json:"servers,omitempty"`

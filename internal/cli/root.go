@@ -128,6 +128,7 @@ var groups = []struct {
 }{
 	{"run", "Run an app:", true, []func(*app) *cobra.Command{
 		(*app).upCommand, (*app).downCommand, (*app).runCommand, (*app).planCommand, (*app).configCommand, (*app).buildCommand, (*app).pullCommand, (*app).watchCommand,
+		(*app).kubeCommand,
 	}},
 	{"look", "Inspect an app:", true, []func(*app) *cobra.Command{
 		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).historyCommand, (*app).inspectCommand,

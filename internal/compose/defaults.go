@@ -37,7 +37,6 @@ const (
 	defaultForwardTimeout   = holdfast.Duration(5 * time.Second)
 	defaultRatePer          = holdfast.Duration(time.Second)
 	defaultCompressMin      = 1 << 10
-	hostGateway             = "169.254.1.1" // the node's address in every container
 	defaultNetwork          = "default"
 	localRepository         = "holdfast.local/"
 	secretDir, configDir    = "/run/secrets/", "/"

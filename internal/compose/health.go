@@ -1,10 +1,12 @@
 package compose
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/compose-spec/compose-go/v2/types"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
 )
@@ -74,10 +76,12 @@ func (e *entry) healthTest(test types.HealthCheckTest) []string {
 	return nil
 }
 
-// ImageHealth returns the health checks for a service that defines none, from its image's
-// HEALTHCHECK. Unset fields of p get the healthcheck defaults. test is the image's test. shell runs
-// a CMD-SHELL test, and defaults to /bin/sh -c. An empty or NONE test gives the zero value.
-func ImageHealth(test, shell []string, p holdfast.Probe) holdfast.Health {
+// ImageHealth returns the health checks for a service that defines none, from its image's HEALTHCHECK. Unset fields get the
+// healthcheck defaults. Without a test, or with NONE, it returns the zero value.
+func ImageHealth(c v1.Config) holdfast.Health {
+	h := cmp.Or(c.Healthcheck, &v1.HealthConfig{})
+	test, shell := h.Test, c.Shell
+	p := holdfast.Probe{Interval: holdfast.Duration(h.Interval), Timeout: holdfast.Duration(h.Timeout), StartPeriod: holdfast.Duration(h.StartPeriod), Retries: h.Retries}
 	switch {
 	case len(test) > 1 && test[0] == "CMD":
 		p.Exec = test[1:]

@@ -83,7 +83,7 @@ func Load(ctx context.Context, opt Options) (*Project, error) {
 	if len(l.problems) > 0 {
 		return nil, l.problems.sorted().limited()
 	}
-	out.Notes = sortNotes(l.notes)
+	out.Notes = SortNotes(l.notes)
 	return out, nil
 }
 

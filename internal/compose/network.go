@@ -157,7 +157,7 @@ func (e *entry) extraHosts() {
 		for _, ip := range e.c.ExtraHosts[host] {
 			ip = strings.Trim(ip, "[]")
 			if ip == "host-gateway" {
-				ip = hostGateway
+				ip = holdfast.HostGateway
 			}
 			e.spec.ExtraHosts = append(e.spec.ExtraHosts, host+"="+ip)
 		}

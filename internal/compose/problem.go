@@ -94,9 +94,9 @@ func (p Problems) sorted() Problems {
 	})
 }
 
-// sortNotes sorts the notes by file, line and path. Identical notes on several keys in one section
+// SortNotes sorts the notes by file, line and path. Identical notes on several keys in one section
 // of a file are collapsed into the first.
-func sortNotes(notes []Note) []Note {
+func SortNotes(notes []Note) []Note {
 	slices.SortFunc(notes, func(a, b Note) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line),
 			cmp.Compare(a.Path, b.Path), cmp.Compare(a.Message, b.Message))
@@ -139,4 +139,22 @@ func (l *loading) problem(kind error, at keyPath, hint, reason string) {
 func (l *loading) note(at keyPath, hint, format string, args ...any) {
 	pos := l.files.find(at, hint)
 	l.notes = append(l.notes, Note{File: pos.file, Line: pos.line, Path: at.String(), Message: fmt.Sprintf(format, args...)})
+}
+
+// NoteAt returns a note that is located at a key of a service or job. key is dot-separated, and "" for the service itself.
+// item, if set, is text of the list item below key that is meant.
+func (p *Project) NoteAt(service, key, item, message string) Note {
+	at := keyPath{"services", service}
+	if _, isJob := p.loaded.project.Jobs[service]; isJob {
+		at[0] = "jobs"
+	}
+	if key != "" {
+		at = append(at, strings.Split(key, ".")...)
+	}
+	within := at
+	if item != "" {
+		within = at.at(-1)
+	}
+	pos := p.loaded.files.find(within, item)
+	return Note{File: pos.file, Line: pos.line, Path: at.String(), Message: message}
 }

@@ -23,7 +23,7 @@ var layers = []layer{
 	}},
 	{"pure decisions", []string{"internal/plan"}},
 	{"Compose loader", []string{"internal/compose"}},
-	{"services", []string{"internal/control", "internal/agent", "internal/gateway", "internal/session", "internal/recovery", "internal/server"}},
+	{"services", []string{"internal/control", "internal/agent", "internal/gateway", "internal/session", "internal/recovery", "internal/server", "internal/kube"}},
 	{"cluster membership", []string{"internal/membership"}},
 	{"node management", []string{"internal/node"}},
 	{"wiring", []string{"internal/daemon"}},

@@ -13,8 +13,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agent"
@@ -183,21 +181,9 @@ func (m *Manager) view(img image.Image) api.Image {
 	}
 	return api.Image{
 		Name: img.Ref, Digest: img.Digest, SizeBytes: size, Created: img.Created,
-		Platform: img.Config.OS + "/" + img.Config.Architecture, Health: healthOf(img.Config.Config),
+		Platform: img.Config.OS + "/" + img.Config.Architecture, Health: compose.ImageHealth(img.Config.Config),
 		Volumes: slices.Sorted(maps.Keys(img.Config.Config.Volumes)), Env: img.Config.Config.Env,
 	}
-}
-
-// healthOf returns an image's HEALTHCHECK.
-func healthOf(c v1.Config) holdfast.Health {
-	h := c.Healthcheck
-	if h == nil {
-		return holdfast.Health{}
-	}
-	return compose.ImageHealth(h.Test, c.Shell, holdfast.Probe{
-		Interval: holdfast.Duration(h.Interval), Timeout: holdfast.Duration(h.Timeout),
-		StartPeriod: holdfast.Duration(h.StartPeriod), Retries: h.Retries,
-	})
 }
 
 // imageUse is the set of images that releases in history reference.

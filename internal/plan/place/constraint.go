@@ -16,7 +16,7 @@ const labelPrefix = "node.labels."
 // node.labels.<label> with == or !=.
 func Check(constraints []string) error {
 	for _, c := range constraints {
-		key, _, _, ok := split(c)
+		key, _, _, ok := SplitConstraint(c)
 		if !ok {
 			return holdfast.Errorf(holdfast.ErrInvalid, "placement constraint %q: not of the form <key> == <value> or <key> != <value>", c)
 		}
@@ -30,7 +30,7 @@ func Check(constraints []string) error {
 // NamesOneNode reports whether constraints allow only one node, whatever labels nodes get.
 func NamesOneNode(constraints []string) bool {
 	return slices.ContainsFunc(constraints, func(c string) bool {
-		key, _, equal, _ := split(c)
+		key, _, equal, _ := SplitConstraint(c)
 		return equal && (key == "node.id" || key == "node.hostname" || key == "node.name")
 	})
 }
@@ -38,7 +38,7 @@ func NamesOneNode(constraints []string) bool {
 // unmet returns the first constraint that n does not meet, or "".
 func unmet(n *holdfast.Node, st *holdfast.NodeStatus, constraints []string) string {
 	for _, c := range constraints {
-		key, value, equal, _ := split(c)
+		key, value, equal, _ := SplitConstraint(c)
 		if meets(n, st, key, value) != equal {
 			return c
 		}
@@ -46,7 +46,8 @@ func unmet(n *holdfast.Node, st *holdfast.NodeStatus, constraints []string) stri
 	return ""
 }
 
-func split(constraint string) (key, value string, equal, ok bool) {
+// SplitConstraint parses "key == value" or "key != value". ok is false if it is malformed.
+func SplitConstraint(constraint string) (key, value string, equal, ok bool) {
 	key, value, equal = strings.Cut(constraint, "==")
 	if !equal {
 		if key, value, ok = strings.Cut(constraint, "!="); !ok {

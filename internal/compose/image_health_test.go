@@ -1,4 +1,4 @@
-package images
+package compose
 
 import (
 	"reflect"
@@ -34,7 +34,7 @@ func TestHealthOfImages(t *testing.T) {
 			Exec: []string{"/bin/bash", "-ec", "true"}, Interval: 10 * second, Timeout: 30 * second, StartPeriod: 60 * second, StartInterval: second, Retries: 3,
 		}},
 	} {
-		got := healthOf(tt.config)
+		got := ImageHealth(tt.config)
 		if !reflect.DeepEqual(got.Readiness, tt.want) || !reflect.DeepEqual(got.Liveness, tt.want) {
 			t.Errorf("%s: readiness %+v, liveness %+v, want %+v", tt.name, got.Readiness, got.Liveness, tt.want)
 		}

@@ -1,0 +1,128 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"runtime"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/image"
+	"github.com/holdfast/holdfast/internal/kube"
+	"github.com/holdfast/holdfast/internal/kube/render"
+	"github.com/holdfast/holdfast/internal/sys/durable"
+)
+
+func (a *app) kubeCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "kube", Short: "Move an app to Kubernetes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd.AddCommand(a.kubeExportCommand())
+	return cmd
+}
+
+func (a *app) kubeExportCommand() *cobra.Command {
+	var opt kube.ExportOptions
+	var output, volumeSize string
+	cmd := &cobra.Command{
+		Use: "export", Short: "Print the app as Kubernetes manifests", Args: args(0, 0),
+		Long: "Translates the Compose file to manifests that need no Holdfast in the cluster. They contain the app's secrets.\n" +
+			"A setting that Kubernetes cannot express is an error, with its file and line. Needs no agent, root or kubeconfig.",
+		Example: "  holdfast kube export | kubectl apply -f -\n" +
+			"  holdfast kube export --push ghcr.io/me --gateway infra/public -o app.yaml\n" +
+			"  holdfast kube export --save images -o app.yaml     for a cluster without a registry",
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if opt.VolumeSize, err = resource.ParseQuantity(volumeSize); err != nil || opt.VolumeSize.Value() < 1<<20 {
+				return usage("--volume-size %s: want a size such as 500Mi or 10Gi", volumeSize)
+			}
+			if err := checkExportFlags(&opt); err != nil {
+				return err
+			}
+			if a.json {
+				return usage("--json: the manifests are YAML")
+			}
+			return a.kubeExport(cmd.Context(), opt, output)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVarP(&output, "output", "o", "", "write to this file, readable only by you")
+	f.StringVarP(&opt.Namespace, "namespace", "n", "", "existing namespace to use (default: create one named after the app)")
+	f.StringVar(&opt.Gateway, "gateway", "", "[NAMESPACE/]NAME of the Gateway that routes attach to")
+	f.StringVar(&opt.Push, "push", "", "build the project's images, and push them below this REGISTRY/PATH")
+	f.StringVar(&opt.Save, "save", "", "build the project's images, and write an archive of each to this directory")
+	f.BoolVar(&opt.NoBuild, "no-build", false, "use the project's images under their image keys; they are pushed already")
+	f.BoolVar(&opt.Offline, "offline", false, "do not ask registries for the health checks, ports and volumes of images")
+	f.StringVar(&opt.Arch, "arch", runtime.GOARCH, "architecture of the nodes: amd64 or arm64")
+	f.StringVar(&opt.PullSecret, "pull-secret", "", "existing secret with the credentials for pulling images")
+	f.StringVar(&volumeSize, "volume-size", "10Gi", "size of each volume's claim")
+	f.StringVar(&opt.StorageClass, "storage-class", "", "storage class of volumes (default: the cluster's)")
+	f.StringVar(&opt.SharedStorageClass, "shared-storage-class", "", "ReadWriteMany class for volumes that pods share (default: run those on one node)")
+	f.StringVar(&opt.BusyBoxImage, "busybox-image", render.DefaultBusyBoxImage, "image with a static BusyBox, for init containers")
+	f.StringVar(&opt.KubectlImage, "kubectl-image", render.DefaultKubectlImage, "kubectl image, for waiting on depends_on")
+	f.BoolVar(&opt.SkipUnsupported, "skip-unsupported", false, "leave out what Kubernetes cannot express, with a warning")
+	f.Lookup("arch").DefValue = "this machine's"
+	return cmd
+}
+
+func checkExportFlags(opt *kube.ExportOptions) error {
+	if opt.Push != "" && opt.Save != "" || opt.NoBuild && opt.Push+opt.Save != "" {
+		return usage("use only one of --push, --save and --no-build")
+	}
+	if oneOf(opt.Arch, "amd64", "arm64") != nil {
+		return usage("--arch %s: want amd64 or arm64", opt.Arch)
+	}
+	if opt.Push = strings.TrimSuffix(opt.Push, "/"); opt.Push != "" {
+		if _, err := image.ParseRef(opt.Push + "/image"); err != nil {
+			return usage("--push %s: want a registry and path, such as ghcr.io/me", opt.Push)
+		}
+	}
+	if opt.Namespace != "" && len(validation.IsDNS1123Label(opt.Namespace)) > 0 {
+		return usage("--namespace %s: want lower-case letters, digits and dashes", opt.Namespace)
+	}
+	for _, name := range [][2]string{
+		{"gateway", strings.Replace(opt.Gateway, "/", ".", 1)}, {"pull-secret", opt.PullSecret},
+		{"storage-class", opt.StorageClass}, {"shared-storage-class", opt.SharedStorageClass},
+	} {
+		if name[1] != "" && len(validation.IsDNS1123Subdomain(name[1])) > 0 {
+			return usage("--%s: want the name of a Kubernetes object: lower-case letters, digits, dashes and dots", name[0])
+		}
+	}
+	return nil
+}
+
+// kubeExport exports the whole app, because a service's kind and placement depend on the others.
+func (a *app) kubeExport(ctx context.Context, opt kube.ExportOptions, output string) error {
+	load := a.loadOptions(ctx)
+	load.ProjectName, load.Platform = a.name, func() string { return "linux/" + opt.Arch }
+	p, err := a.Load(ctx, load)
+	if err != nil {
+		return err
+	}
+	a.notes(p)
+	opt.Published = func(where string) { a.note("published %s", where) }
+	opt.Build = func(ctx context.Context, service string, src holdfast.ImageSource) (io.ReadCloser, error) {
+		a.note("building %s", service)
+		built, err := a.Build(ctx, src, BuildOptions{Arch: opt.Arch})
+		return built.Tar, err
+	}
+	exported, err := kube.Export(ctx, p, opt)
+	if err != nil {
+		return err
+	}
+	for _, n := range exported.Notes {
+		a.note("%s %s", a.errStyle().yellow("note:"), n)
+	}
+	for _, n := range exported.Warnings {
+		a.note("%s %s", a.errStyle().red("warning:"), n)
+	}
+	if output == "" || output == "-" {
+		_, err = a.Stdout.Write(exported.Manifests)
+		return err
+	}
+	if err := durable.Write(output, exported.Manifests); err != nil {
+		return usage("--output: %s", err)
+	}
+	return nil
+}
