@@ -9,11 +9,15 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
 // command is one invocation of the OCI runtime.
@@ -51,6 +55,33 @@ func (r *Runtime) call(ctx context.Context, c command) error {
 			return ctx.Err()
 		}
 		return holdfast.Errorf(holdfast.ErrInvalid, "%s %s: %s (%w)", cmd.Path, c.args[0], lastError(log.Name(), stderr.String()), err)
+	}
+	return nil
+}
+
+// orphanTimeout bounds killOrphans.
+const orphanTimeout = 10 * time.Second
+
+// killOrphans kills the commands for container id that a crashed Runtime left running. A create
+// command would otherwise make the container again after it has been removed.
+func (r *Runtime) killOrphans(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, orphanTimeout)
+	defer cancel()
+	root, last := "\x00--root\x00"+r.path("run")+"\x00", "\x00"+id+"\x00"
+	for found := true; found; { // a command may fork before it is killed
+		found = false
+		files, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
+		for _, file := range files {
+			args, _ := os.ReadFile(file) // empty if the process has exited
+			if !bytes.Contains(args, []byte(root)) || !bytes.HasSuffix(args, []byte(last)) {
+				continue
+			}
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+			if err := pidfd.Kill(ctx, pid); err != nil {
+				return fmt.Errorf("kill leftover %s process %d: %w", r.cfg.Program, pid, err)
+			}
+			found = true
+		}
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -172,4 +173,36 @@ func TestTornState(t *testing.T) {
 		t.Error(err)
 	}
 	nothingLeft(t, dir)
+}
+
+// A create command outlives the process that started it. The next runtime must end it before it
+// removes the container.
+func TestOrphanedCreate(t *testing.T) {
+	needs(t, "crun")
+	dir := filepath.Join(t.TempDir(), "oci")
+	if err := os.MkdirAll(filepath.Join(dir, "box", "half"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	command := func(id string) *exec.Cmd {
+		cmd := exec.Command("sh", "-c", "read line", "crun", "--root", filepath.Join(dir, "run"), "create", id)
+		if _, err := cmd.StdinPipe(); err != nil {
+			t.Fatal(err)
+		}
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		return cmd
+	}
+	orphan, other := command("half"), command("other")
+	r, err := New(Config{Program: "crun", Dir: dir, CgroupParent: testCgroup("orphan")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	for cmd, want := range map[*exec.Cmd]string{orphan: "signal: killed", other: "signal: terminated"} {
+		_ = cmd.Process.Signal(syscall.SIGTERM) // has no effect on a process that New killed
+		if err := cmd.Wait(); err == nil || err.Error() != want {
+			t.Errorf("%v ended with %v, want %s", cmd.Args, err, want)
+		}
+	}
 }

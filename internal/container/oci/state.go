@@ -70,7 +70,8 @@ func (r *Runtime) load() error {
 
 // sweep removes the remains of a container that failed to start or is from an earlier boot.
 func (r *Runtime) sweep(b *box) {
-	if err := r.discard(context.Background(), b); err != nil {
+	ctx := context.Background()
+	if err := errors.Join(r.killOrphans(ctx, b.Status.ID), r.discard(ctx, b)); err != nil {
 		r.cfg.Log.Warn("remove container leftovers", "container", b.Status.ID, "err", err)
 	}
 }
