@@ -79,8 +79,10 @@ func (ms *Membership) grantFor(ctx context.Context, engine *etcd.Engine, peer cl
 		return memberGrant{}, err
 	}
 	url := "https://" + addr
+	state := ms.State()
 	for _, m := range engine.Members() {
-		if m.Name == node { // it was a member and has lost its Raft log and votes
+		// It was a member and has lost its Raft log and votes, or it has the address of a removed node that etcd still lists.
+		if m.Name == node || m.URL == url && state != nil && state.Snapshot().Removed(m.Name) {
 			if err := engine.RemoveMember(ctx, m.ID); err != nil {
 				return memberGrant{}, err
 			}
