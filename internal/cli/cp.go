@@ -79,7 +79,7 @@ func (a *app) copyOut(ctx context.Context, from location, target string) error {
 		_, err := io.Copy(a.Stdout, in)
 		return err
 	}
-	dir, name := target, ""
+	dir, name := target, strings.TrimPrefix(path.Base(path.Clean(from.path)), "/") // on Kubernetes the container writes the names
 	if info, err := os.Stat(target); err != nil || !info.IsDir() {
 		if strings.HasSuffix(filepath.ToSlash(target), "/") {
 			return usage("%s is not a local directory", target)

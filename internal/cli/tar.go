@@ -84,7 +84,7 @@ func packEntry(out *tar.Writer, file, name string, d fs.DirEntry) error {
 }
 
 // unpackTar unpacks r into dir. If rename is not "", it replaces the first element of each name. No
-// name or link in r can cause a write outside dir.
+// name or link in r can cause a write outside dir, or outside dir/rename.
 func unpackTar(r io.Reader, dir, rename string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -119,6 +119,9 @@ func localName(name, rename string) string {
 
 // unpackEntry unpacks one entry to name; target is where the entry that a hard link names was unpacked to.
 func unpackEntry(root *os.Root, in io.Reader, h *tar.Header, name, target string) error {
+	if belowSymlink(root, name) || h.Typeflag == tar.TypeLink && belowSymlink(root, target) {
+		return errors.New("its path leads through a symbolic link")
+	}
 	mode := fs.FileMode(h.Mode).Perm()
 	switch h.Typeflag {
 	case tar.TypeDir:
@@ -131,6 +134,15 @@ func unpackEntry(root *os.Root, in io.Reader, h *tar.Header, name, target string
 		return replace(root, name, func() error { return unpackFile(root, in, name, mode) })
 	}
 	return nil // skip devices, FIFOs and other special files
+}
+
+func belowSymlink(root *os.Root, name string) bool {
+	for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+		if info, err := root.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // replace creates an entry, replacing any existing one.

@@ -115,3 +115,18 @@ func TestUnpackStaysInside(t *testing.T) {
 		}
 	}
 }
+
+func TestUnpackingStaysInTheCopiedDirectory(t *testing.T) {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	for _, h := range []tar.Header{{Name: ".bashrc/file"}, {Name: "logs/up", Typeflag: tar.TypeSymlink, Linkname: ".."}, {Name: "logs/up/.bashrc"}} {
+		if err := w.WriteHeader(&h); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := t.TempDir()
+	err := unpackTar(&b, dir, "logs")
+	if entries, _ := os.ReadDir(dir); err == nil || len(entries) != 1 {
+		t.Errorf("error %v, and the directory has %v", err, entries)
+	}
+}
