@@ -101,6 +101,7 @@ type Status struct {
 	Hook      bool `json:"hook,omitempty"` // a pre_start hook is running, with no time limit
 	// Database is set for a member of a replicated database.
 	Database *MemberStatus `json:"database,omitempty"`
+	Pod      PodStatus     `json:"pod,omitzero"`
 }
 
 // Drain is a gateway's confirmation that it no longer routes to a replica, with the number of

@@ -1,6 +1,9 @@
 package holdfast
 
-import "net/netip"
+import (
+	"net/netip"
+	"slices"
+)
 
 // Kind says whether a service is stateless or keeps state between requests.
 type Kind string
@@ -194,6 +197,8 @@ type FileMount struct {
 	UID    int    `json:"uid,omitempty"`
 	GID    int    `json:"gid,omitempty"`
 	Mode   uint32 `json:"mode"` // permission bits
+	// Archive means that the File holds a file or directory of the project, which stands in for a bind mount on Kubernetes.
+	Archive bool `json:"archive,omitempty"`
 }
 
 // Attachment connects a service to a network.
@@ -349,4 +354,9 @@ func (s *Spec) ImageRefs() []*string {
 		}
 	}
 	return refs
+}
+
+// Routed reports whether gateways may send traffic to replicas of s.
+func (s *Spec) Routed() bool {
+	return len(s.Routes) > 0 || slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Mode != "host" })
 }

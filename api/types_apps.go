@@ -16,6 +16,7 @@ type Info struct {
 	RunDir   string    `json:"runDir"`
 	Started  time.Time `json:"started"`
 	Gateway  []string  `json:"gateway,omitempty" doc:"HTTP addresses of the gateway, as host:port"`
+	Address  string    `json:"address,omitempty" doc:"Host at which clients reach the gateways, if that is not the node's own"`
 	Registry string    `json:"registry,omitempty" doc:"Address of the image registry, as host:port"`
 	Problems []Problem `json:"problems,omitempty" doc:"Problems on this node"`
 	Stale    *Stale    `json:"stale,omitempty" doc:"Set while the node has no quorum"`

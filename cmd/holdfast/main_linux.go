@@ -13,6 +13,7 @@ import (
 	"github.com/holdfast/holdfast/internal/daemon"
 	"github.com/holdfast/holdfast/internal/database/program"
 	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/internal/node/kubepod"
 	"github.com/holdfast/holdfast/internal/sys/logfile"
 )
 
@@ -30,6 +31,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.SessionStore = process(daemon.RunSessionStore)
 	e.Supervisor = supervisor.Run
 	e.DatabaseManager = program.Run
+	e.KubePod = kubepod.Run
 	e.Tunnel = daemon.RunTunnel
 }
 

@@ -223,7 +223,7 @@ func (a *Agent) reconcile(ctx context.Context, snap *store.Snapshot) {
 			continue
 		}
 		t.applyDesired(replica)
-		if replica.Desired == holdfast.Stop && drained(snap, id) {
+		if replica.Desired == holdfast.Stop && snap.Drained(id) {
 			t.confirmDrained()
 		}
 	}
@@ -343,34 +343,6 @@ func (a *Agent) deliver(status container.Status) {
 	case t.exited <- status:
 	default: // already delivered
 	}
-}
-
-// drained reports whether every gateway has confirmed that nothing is in flight to the replica. It
-// ignores the gateways of dead and removed nodes.
-func drained(snap *store.Snapshot, replica string) bool {
-	for id, node := range snap.Nodes.All("") {
-		if !node.Gateway || snap.NodeStatus(id).Dead() || snap.Removed(id) {
-			continue
-		}
-		d, ok := snap.Drains.Get(replica + "/" + id)
-		if !ok || d.InFlight > 0 {
-			return false
-		}
-	}
-	return true
-}
-
-// routed reports whether gateways may send requests to replicas of spec.
-func (a *Agent) routed(spec *holdfast.Spec) bool {
-	if len(spec.Routes) > 0 {
-		return true
-	}
-	for _, p := range spec.Ports {
-		if p.Mode != "host" {
-			return true
-		}
-	}
-	return false
 }
 
 func (a *Agent) logPath(replica string) string {

@@ -43,7 +43,7 @@ func (t *task) prepareConfig(ctx context.Context) (err error) {
 		return err
 	}
 	t.oci.Process.ApparmorProfile = t.profile(ctx)
-	env, err := t.sessionEnv(t.spec.Sessions)
+	env, err := ownership.Env(&t.replica, &t.spec, t.agent.store.Snapshot().KeyspaceOf(&t.replica, &t.spec), network.Gateway)
 	if err != nil {
 		return err
 	}
@@ -61,34 +61,6 @@ func (t *task) profile(ctx context.Context) string {
 		return s.AppArmor
 	}
 	return t.agent.apparmor.Confine(ctx)
-}
-
-// sessionEnv returns the environment variables with the session store's URL and password and, for
-// owned sessions, the ownership API's URL and token.
-func (t *task) sessionEnv(s *holdfast.Sessions) (env []string, err error) {
-	if s == nil || len(s.Env) == 0 && s.Mode != holdfast.OwnedSessions {
-		return nil, nil
-	}
-	service := t.replica.Service
-	if once := t.spec.OneOff; once != nil {
-		service = once.Of
-	}
-	space, ok := t.agent.store.Snapshot().Keyspaces.Get(store.ServiceKey(t.replica.App, service))
-	if !ok && s.NeedSecret() {
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no keyspace for its sessions yet: deploy it first, with holdfast up", service)
-	}
-	url := s.Store
-	if url == "" {
-		url = space.URL(netip.AddrPortFrom(network.Gateway, holdfast.SessionPort).String())
-	}
-	for _, name := range s.Env {
-		env = append(env, name+"="+url)
-	}
-	if s.Mode == holdfast.OwnedSessions {
-		env = append(env, fmt.Sprintf("HOLDFAST_SESSIONS_URL=http://%s:%d", network.Gateway, holdfast.OwnedPort),
-			"HOLDFAST_SESSIONS_TOKEN="+ownership.Token(space.Password, t.replica.ID))
-	}
-	return env, nil
 }
 
 // identity is a container's name, addresses and resolver configuration.

@@ -9,6 +9,7 @@ import (
 	"iter"
 	"net"
 	"net/netip"
+	"slices"
 	"syscall"
 	"time"
 
@@ -17,6 +18,16 @@ import (
 	"github.com/holdfast/holdfast/internal/container/archive"
 	"github.com/holdfast/holdfast/internal/container/logs"
 )
+
+// Admit implements server.Engine. The loader has refused everything else that a node cannot run.
+func (a *Agent) Admit(_ context.Context, d *holdfast.Deployment, _ bool) error {
+	for _, s := range d.Services {
+		if slices.ContainsFunc(s.Files, func(f holdfast.FileMount) bool { return f.Archive }) {
+			return holdfast.Errorf(holdfast.ErrUnsupported, "service %s: archives of project files are for Kubernetes: use a bind mount", s.Name)
+		}
+	}
+	return nil
+}
 
 // Exec runs another process in the replica's container.
 func (a *Agent) Exec(ctx context.Context, replica string, spec container.ExecSpec) (container.Exec, error) {

@@ -41,7 +41,7 @@ func (t *task) runStatic(ctx context.Context) {
 	case <-t.stop:
 	}
 	t.status.Ready = false
-	if t.agent.routed(&t.spec) && !closed(t.kill) {
+	if t.spec.Routed() && !closed(t.kill) {
 		t.report(holdfast.Draining, t.stopReason)
 		t.waitDrained(ctx)
 	}

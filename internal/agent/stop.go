@@ -30,7 +30,7 @@ func (t *task) replaceUnhealthy(ctx context.Context, detail string) {
 // stop signal, grace period, SIGKILL.
 func (t *task) shutDown(ctx context.Context) {
 	t.status.Ready = false
-	if t.agent.routed(&t.spec) && !closed(t.kill) && t.drains() {
+	if t.spec.Routed() && !closed(t.kill) && t.drains() {
 		t.report(holdfast.Draining, t.stopReason)
 		if found, ended := t.waitDrained(ctx); ended {
 			t.ended(found)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
@@ -52,8 +53,7 @@ type task struct {
 	exposed string // why the replica unexpectedly has no private user namespace
 	started bool   // the container exists, or may exist
 
-	managerConfig []byte    // of a database's manager
-	lagReported   time.Time // when Status.Database was last written
+	managerConfig []byte // of a database's manager
 }
 
 func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast.Spec) *task {
@@ -232,7 +232,7 @@ func (t *task) endEarly(ctx context.Context, err error) {
 func (t *task) supervise(ctx context.Context) {
 	probing, stopProbes := context.WithCancel(ctx)
 	defer stopProbes()
-	verdicts, members := make(chan verdict), make(chan memberUpdate)
+	verdicts, members := make(chan verdict), make(chan database.Report)
 	if t.spec.Database != nil {
 		go t.manage(probing, members)
 	} else {
@@ -250,9 +250,9 @@ func (t *task) supervise(ctx context.Context) {
 			t.shutDown(ctx)
 			return
 		case u := <-members:
-			if t.handleMember(u); u.status.State == holdfast.MemberFailed {
+			if t.handleMember(u); u.Status.State == holdfast.MemberFailed {
 				stopProbes()
-				t.replaceUnhealthy(ctx, u.status.Detail)
+				t.replaceUnhealthy(ctx, u.Status.Detail)
 				return
 			}
 		case v := <-verdicts:

@@ -243,11 +243,14 @@ func (a *app) renew(all contexts, c choice, pass *cluster.Context) *cluster.Cont
 	return next
 }
 
-// hostOf returns the host at which services are reachable: this machine, or the context's node.
-func (a *app) hostOf() string {
+// hostOf returns the host at which services are reachable: this machine, a load balancer, or the context's node.
+func (a *app) hostOf(ctx context.Context) string {
 	c, err := a.choice()
 	if err != nil || c.context == localContext {
 		return "localhost"
+	}
+	if info, err := a.api().Info(ctx); err == nil && info.Address != "" {
+		return info.Address
 	}
 	addr := c.node
 	if all, err := a.contexts(); err == nil && addr == "" {
@@ -470,5 +473,12 @@ func (a *app) contextNames(context.Context) []string {
 
 // dialContext returns a client for the node at addr (HOST:PORT) or, if addr is empty, for the first reachable node of the context.
 func dialContext(to *cluster.Context, addr string) *api.Client {
-	return api.NewClient("cluster "+to.Cluster, func(ctx context.Context) (net.Conn, error) { return to.Dial(ctx, addr) })
+	if to.Kubernetes == nil || addr != "" {
+		return api.NewClient("cluster "+to.Cluster, func(ctx context.Context) (net.Conn, error) { return to.Dial(ctx, addr) })
+	}
+	in, err := openInstallation(*to.Kubernetes)
+	if err != nil {
+		return failing(err)
+	}
+	return api.NewClient("cluster "+to.Cluster, func(ctx context.Context) (net.Conn, error) { return in.Dial(ctx, to.Handshake) })
 }

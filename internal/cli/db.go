@@ -163,7 +163,7 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 		if m.Node != db.Primary {
 			sync = map[bool]string{true: "yes", false: "no"}[slices.Contains(db.Sync, m.Node)]
 		}
-		t.row(strconv.Itoa(m.Slot), named.Replace(m.Node), role, sync, lagOf(s, m.Node), detail)
+		t.row(strconv.Itoa(m.Slot), memberNode(s, m.Node, named), role, sync, lagOf(s, m.Node), detail)
 	}
 	if err := t.write(a.Stdout); err != nil {
 		return err
@@ -174,6 +174,16 @@ func (a *app) printDatabase(s *api.ServiceView, named *strings.Replacer) error {
 		}
 	}
 	return nil
+}
+
+// memberNode returns the name of a member's node. On Kubernetes that is the node of its pod, if it has one.
+func memberNode(s *api.ServiceView, node string, named *strings.Replacer) string {
+	for _, r := range s.Replicas {
+		if r.Node == node && !r.Status.State.Ended() && r.Status.Pod.Node != "" {
+			return r.Status.Pod.Node
+		}
+	}
+	return named.Replace(node)
 }
 
 // memberRole returns the state of the member on node, and any details.
@@ -296,7 +306,7 @@ func (a *app) awaitPrimary(ctx context.Context, before *api.ServiceView, changes
 		if reason = cmp.Or(db.Reason, reason); !db.Open || db.Successor != "" || db.Forced != "" {
 			continue
 		}
-		at := a.nodeNames(ctx).Replace(db.Primary)
+		at := memberNode(&v.Services[i], db.Primary, a.nodeNames(ctx))
 		if before.Database.Open && db.Primary == before.Database.Primary {
 			return holdfast.Errorf(holdfast.ErrConflict, "the primary of database %s is still on node %s: see holdfast events", before.Name, at)
 		}

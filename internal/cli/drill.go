@@ -196,7 +196,7 @@ func (a *app) chooseTarget(ctx context.Context, d *drill, victim api.ReplicaView
 		if r.App == victim.App && r.Service == victim.Service {
 			host := "127.0.0.1"
 			if a.isRemote() {
-				host = a.hostOf()
+				host = a.hostOf(ctx)
 			}
 			d.url = "http://" + host + cmp.Or(r.Route.PathPrefix, "/")
 			d.host = cmp.Or(d.host, r.Route.Host)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/database"
+	"github.com/holdfast/holdfast/internal/kube/render"
 )
 
 // drillWrites is what a drill observed of a replicated database.
@@ -31,7 +31,7 @@ type drillClient struct {
 }
 
 // clientCommand returns a drillClient's command for db at host. It uses the manager's account.
-func clientCommand(db *holdfast.Database, host netip.Addr) string {
+func clientCommand(db *holdfast.Database, host string) string {
 	if db.Engine == holdfast.Postgres {
 		return fmt.Sprintf("PGCONNECT_TIMEOUT=10 PGPASSFILE=%s/pgpass PGPASSWORD= psql -h %s -p %d -U %s -d postgres -XqAtc", database.RunPath, host, db.Port, database.Account)
 	}
@@ -50,7 +50,11 @@ func (a *app) startWrites(ctx context.Context, victim api.ReplicaView, killed []
 	if err != nil || i < 0 || s.Database == nil {
 		return nothing, err
 	}
-	c := drillClient{a.api(), s.Replicas[i].ID, clientCommand(s.Database, s.VIPs[slices.Min(slices.Collect(maps.Keys(s.VIPs)))])}
+	host := s.VIPs[slices.Min(slices.Collect(maps.Keys(s.VIPs)))].String()
+	if holdfast.IsVirtual(victim.Node) { // the address is that of its Service
+		host = render.ContainerName(s.Name)
+	}
+	c := drillClient{a.api(), s.Replicas[i].ID, clientCommand(s.Database, host)}
 	if _, err := c.query(ctx, "DROP TABLE IF EXISTS holdfast_drill; CREATE TABLE holdfast_drill (n bigint PRIMARY KEY)"); err != nil {
 		return nil, fmt.Errorf("nothing was killed: %w", err)
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/holdfast/holdfast"
@@ -18,7 +17,11 @@ import (
 )
 
 func (a *app) kubeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "kube", Short: "Move an app to Kubernetes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	cmd := &cobra.Command{Use: "kube", Short: "Run Holdfast on Kubernetes, or export an app for it", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
+	for _, sub := range []*cobra.Command{a.kubeInstallCommand(), a.kubeUninstallCommand(), a.kubeImageCommand()} {
+		sub.Annotations = map[string]string{noProject: "true"}
+		cmd.AddCommand(sub)
+	}
 	cmd.AddCommand(a.kubeExportCommand())
 	return cmd
 }
@@ -34,8 +37,8 @@ func (a *app) kubeExportCommand() *cobra.Command {
 			"  holdfast kube export --push ghcr.io/me --gateway infra/public -o app.yaml\n" +
 			"  holdfast kube export --save images -o app.yaml     for a cluster without a registry",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if opt.VolumeSize, err = resource.ParseQuantity(volumeSize); err != nil || opt.VolumeSize.Value() < 1<<20 {
-				return usage("--volume-size %s: want a size such as 500Mi or 10Gi", volumeSize)
+			if opt.VolumeSize, err = parseClaimSize("volume-size", volumeSize); err != nil {
+				return err
 			}
 			if err := checkExportFlags(&opt); err != nil {
 				return err

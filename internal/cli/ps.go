@@ -244,7 +244,7 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 		}
 		rows = append(rows, []string{
 			s.Name, strconv.Itoa(r.Slot), r.ID, strconv.Itoa(r.Release), paintState(st, stateOf(r)), ready(st, r), strconv.Itoa(r.Restarts),
-			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), placedAs(r)), named.Replace(r.Node), portsOf(s.Ports),
+			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), placedAs(r)), nodeOf(r, named), portsOf(s.Ports),
 		})
 	}
 	return rows
@@ -368,4 +368,12 @@ func portsOf(ports []holdfast.Port) string {
 		out = append(out, fmt.Sprintf("%s->%d/%s", published, p.Target, p.Protocol))
 	}
 	return strings.Join(out, ", ")
+}
+
+// nodeOf returns the name of a replica's machine, or "" if its pod has none yet.
+func nodeOf(r api.ReplicaView, names *strings.Replacer) string {
+	if holdfast.IsVirtual(r.Node) {
+		return r.Status.Pod.Node
+	}
+	return names.Replace(r.Node)
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -67,7 +68,7 @@ func (a *app) root() *cobra.Command {
 				return err
 			}
 			_, err := a.choice()
-			return err
+			return cmp.Or(err, a.checkEngine(cmd))
 		},
 	}
 	root.SetIn(a.Stdin)
@@ -100,6 +101,9 @@ func (a *app) root() *cobra.Command {
 	}
 	if a.DatabaseManager != nil {
 		root.AddCommand(a.databaseManagerCommand())
+	}
+	if a.KubePod != nil {
+		root.AddCommand(a.kubePodCommand())
 	}
 	if a.Supervisor != nil {
 		root.AddCommand(a.supervisorCommand())
@@ -180,13 +184,16 @@ func (a *app) composeFlags(root *cobra.Command) {
 	}
 }
 
+// noProject annotates a command that concerns no app, although its parent does.
+const noProject = "no-project"
+
 // projectFlags adds the flags that select an app to cmd and its subcommands. A shorthand such as -f
 // is added only where it is free.
 func (a *app) projectFlags(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		a.projectFlags(sub)
 	}
-	if cmd.HasSubCommands() && !cmd.Runnable() {
+	if cmd.HasSubCommands() && !cmd.Runnable() || cmd.Annotations[noProject] != "" {
 		return
 	}
 	a.naming.VisitAll(func(f *pflag.Flag) {

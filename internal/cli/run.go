@@ -209,6 +209,9 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 
 // startOneOff deploys the run with what it depends on, and returns its replica once that waits for its command.
 func (a *app) startOneOff(ctx context.Context, screen *live, p *compose.Project, f runFlags, before api.AppView) (string, error) {
+	if err := a.adapt(ctx, p, false); err != nil {
+		return "", err
+	}
 	if err := a.images(ctx, screen, p, upFlags{build: f.build}); err != nil {
 		return "", err
 	}

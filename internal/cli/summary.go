@@ -27,7 +27,7 @@ func (a *app) summary(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	local, t := a.hostOf(), &table{}
+	local, t := a.hostOf(ctx), &table{}
 	for i := range v.Services {
 		s := &v.Services[i]
 		urls := append(routeURLs(info, s, local), portURLs(s, local)...)

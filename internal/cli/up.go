@@ -249,6 +249,9 @@ func (a *app) before(ctx context.Context, name string) (api.AppView, error) {
 
 // roll gets the images, deploys and waits.
 func (a *app) roll(ctx context.Context, screen *live, p *compose.Project, f upFlags, before api.AppView) (api.Changes, error) {
+	if err := a.adapt(ctx, p, f.dryRun); err != nil {
+		return api.Changes{}, err
+	}
 	if err := a.images(ctx, screen, p, f); err != nil {
 		return api.Changes{}, err
 	}

@@ -104,6 +104,9 @@ func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error)
 	if err != nil {
 		return errors.Join(err, out.Close())
 	}
+	if at := a.currentKubernetes(); at != nil { // the user has a kubeconfig of their own
+		pass.Kubernetes = &cluster.Kubernetes{Namespace: at.Namespace}
+	}
 	_, err = out.Write(pass.Encode())
 	if err = errors.Join(err, out.Close()); err != nil {
 		return fmt.Errorf("write the context: %w", err)

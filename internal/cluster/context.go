@@ -28,8 +28,17 @@ type Context struct {
 	Key         string            `json:"key"`
 	// Endpoints holds, by node ID, the HOST:PORT at which this client reaches a node that is behind NAT.
 	Endpoints map[string]string `json:"endpoints,omitempty"`
+	// Kubernetes is set if the cluster's nodes are pods. They are then reached through its API server, not at their addresses.
+	Kubernetes *Kubernetes `json:"kubernetes,omitempty"`
 
 	credentials *Credentials
+}
+
+// Kubernetes locates an installation of Holdfast.
+type Kubernetes struct {
+	Kubeconfig string `json:"kubeconfig,omitempty"` // path; "" for the files that kubectl would read
+	Context    string `json:"context,omitempty"`    // in the kubeconfig; "" for its current one
+	Namespace  string `json:"namespace"`
 }
 
 // MaxContext limits the size of a context file, which may be untrusted.
@@ -110,7 +119,7 @@ func (c *Context) Request() ([]byte, error) { return c.credentials.Request() }
 // Renewed returns a copy of the context with a new certificate and node list. It returns ErrInvalid
 // if the certificate is for another user or key.
 func (c *Context) Renewed(certPEM []byte, nodes map[string]string) (*Context, error) {
-	next := &Context{Cluster: c.Cluster, User: c.User, Nodes: nodes, Root: c.Root, Certificate: string(certPEM), Key: c.Key, Endpoints: c.Endpoints}
+	next := &Context{Cluster: c.Cluster, User: c.User, Nodes: nodes, Root: c.Root, Certificate: string(certPEM), Key: c.Key, Endpoints: c.Endpoints, Kubernetes: c.Kubernetes}
 	if len(nodes) == 0 {
 		next.Nodes = c.Nodes
 	}
@@ -163,6 +172,15 @@ func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		failed = cmp.Or(failed, err)
 	}
 	return nil, failed
+}
+
+// Handshake is like Dial, on a connection that already leads to some node. It closes raw if it fails.
+func (c *Context) Handshake(ctx context.Context, raw net.Conn) (net.Conn, error) {
+	conn, err := handshake(ctx, raw, "the member", c.credentials.anyNode("the member"))
+	if err != nil {
+		return nil, err
+	}
+	return &userConn{Conn: conn, user: c.User}, nil
 }
 
 // nodeAt returns the ID of the node that is known to be at addr, or "".

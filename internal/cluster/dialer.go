@@ -65,6 +65,11 @@ func (d *Dialer) Transport() *http.Transport {
 // DialAddress opens a connection for HTTP requests to any cluster node at addr. It is for callers
 // that do not know the node's ID.
 func DialAddress(ctx context.Context, c *Credentials, addr string) (net.Conn, error) {
+	return dial(ctx, addr, c.anyNode(addr))
+}
+
+// anyNode returns the configuration for HTTP requests to whichever node is at addr.
+func (c *Credentials) anyNode(addr string) *tls.Config {
 	config := c.client("", webProtocol)
 	config.InsecureSkipVerify = true // only the name is unknown; the chain is verified below
 	config.VerifyConnection = func(state tls.ConnectionState) error {
@@ -78,7 +83,7 @@ func DialAddress(ctx context.Context, c *Credentials, addr string) (net.Conn, er
 		}
 		return err
 	}
-	return dial(ctx, addr, config)
+	return config
 }
 
 func (c *Credentials) client(name, protocol string) *tls.Config {
@@ -102,6 +107,10 @@ func dial(ctx context.Context, addr string, config *tls.Config) (net.Conn, error
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "reach %s: %w", addr, err)
 		}
 	}
+	return handshake(ctx, raw, addr, config)
+}
+
+func handshake(ctx context.Context, raw net.Conn, addr string, config *tls.Config) (net.Conn, error) {
 	conn := tls.Client(raw, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()

@@ -36,6 +36,8 @@ type Config struct {
 	Loads Loads
 	// Reasons, if not nil, receives the autoscaler's current reason for each service.
 	Reasons *Reasons
+	// WhileLeading, if not nil, runs during each term, and must return when its context is done.
+	WhileLeading func(context.Context, *store.Leadership)
 	// Leads reports whether this process should lead now, and returns a channel that is closed when
 	// that may have changed. By default, the first process to win the election leads until its
 	// lease expires.
@@ -104,14 +106,17 @@ func (c *controller) term(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}()
-	var scaling sync.WaitGroup
-	defer scaling.Wait()
+	var helpers sync.WaitGroup
+	defer helpers.Wait()
 	defer cancel(nil)
 	if c.Loads != nil {
 		s := &scaler{
 			store: c.Store, loads: c.Loads, reasons: cmp.Or(c.Reasons, &Reasons{}), log: c.Log, now: c.Now, services: map[string]*scaled{},
 		}
-		scaling.Go(func() { s.run(ctx, l) })
+		helpers.Go(func() { s.run(ctx, l) })
+	}
+	if c.WhileLeading != nil {
+		helpers.Go(func() { c.WhileLeading(ctx, l) })
 	}
 	return c.lead(ctx, l)
 }

@@ -20,7 +20,7 @@ import (
 // api returns an API server. With a forwarder it serves users, and covers all nodes. Without one it
 // serves other nodes, and covers this node only.
 func (d *process) api(
-	replicas forward.Local, routes func(context.Context) ([]api.RouteUsage, error), forwarder *forward.Forwarder,
+	replicas server.Engine, routes func(context.Context) ([]api.RouteUsage, error), forwarder *forward.Forwarder,
 ) (*server.Server, error) {
 	var vols server.Volumes = d.volumes
 	var recoverer server.Recovery
@@ -29,8 +29,8 @@ func (d *process) api(
 		vols = d.volumes.ClusterWide(forwarder)
 	}
 	return server.New(server.Config{
-		State: d.state, Processes: replicas, Logs: replicas, Copier: replicas,
-		Images: d.images, Volumes: vols, Stale: d.quorum.Stale, Recovery: recoverer,
+		State: d.state, Engine: replicas,
+		Images: d.images, Volumes: vols, Stale: d.peer.Quorum.Stale, Recovery: recoverer,
 		Router: gatewayproc.Router{State: d.state, NodeID: d.node.ID}, Metrics: d.gateway.MetricsHandler(d.metrics), Info: d.info, Cluster: d.cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
 			return slices.Concat(
@@ -54,7 +54,7 @@ func (d *process) api(
 
 func (d *process) recoverer() disaster.Recoverer {
 	return disaster.Recoverer{
-		Cluster: d.cluster, State: d.state, Stale: d.quorum.Stale, Restart: d.restart, Images: d.imageStore, FetchImage: d.images.EnsureCopy,
+		Cluster: d.cluster, State: d.state, Stale: d.peer.Quorum.Stale, Restart: d.restart, Images: d.imageStore, FetchImage: d.images.EnsureCopy,
 	}
 }
 
@@ -69,7 +69,7 @@ func (d *process) basicInfo() api.Info {
 
 func (d *process) info() api.Info {
 	info := d.basicInfo()
-	info.Problems = slices.Concat(d.warnings.All(), doctor.Problems(d.state.Snapshot(), d.node.ID, d.volumeStore))
+	info.Problems = slices.Concat(d.peer.Warnings.All(), doctor.Problems(d.state.Snapshot(), d.node.ID, d.volumeStore))
 	if d.cfg.HTTP != "off" {
 		info.Gateway = []string{d.cfg.HTTP}
 	}

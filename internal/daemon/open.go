@@ -28,12 +28,12 @@ import (
 	"github.com/holdfast/holdfast/internal/node/images"
 	"github.com/holdfast/holdfast/internal/node/lease"
 	"github.com/holdfast/holdfast/internal/node/metrics"
+	"github.com/holdfast/holdfast/internal/node/peer"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/node/usage"
 	"github.com/holdfast/holdfast/internal/node/volumes"
-	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
@@ -70,15 +70,10 @@ type process struct {
 	upgrader      *upgrade.Upgrader
 	metrics       *prometheus.Registry
 
-	// Other nodes' streams can arrive before these are set.
-	witness atomic.Pointer[control.Witness] // stays nil on a worker
-	loads   atomic.Pointer[usage.Loads]
-
-	freezer  agent.Freezer
-	reasons  control.Reasons
-	quorum   recovery.Monitor
-	warnings warnings.Set
-	down     atomic.Bool // the machine is shutting down, and the replicas have stopped
+	freezer agent.Freezer
+	reasons control.Reasons
+	peer    peer.Peer
+	down    atomic.Bool // the machine is shutting down, and the replicas have stopped
 }
 
 func (d *process) onClose(f func() error) { d.closers = append(d.closers, f) }
@@ -122,7 +117,7 @@ func (d *process) open(ctx context.Context) error {
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
 		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
 	})
-	d.loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
+	d.peer.Loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
 	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)
 	d.sessions = sessionproc.Manager{Config: d.cfg.sessionStore(), NodeID: d.node.ID, State: d.state, IsMember: d.cluster.HoldsState}
 	d.upgrader = upgrade.New(d.cfg.upgrade(), upgrade.Node{ID: d.node.ID, Name: d.node.Name, Started: d.started, State: d.state, Ready: d.ready}, d.trial)
@@ -210,15 +205,9 @@ func (d *process) openHeartbeat(ctx context.Context) error {
 		Node: d.node.ID, Store: d.state, Lease: d.cfg.Lease, Fence: lease.Fence{Supervisor: d.runtime}, Keeps: d.keepsLease, Remember: d.lease().SaveEpoch,
 		Dial: d.lease().Dial, Now: supervisor.Boottime, Log: d.cfg.Log,
 	}
-	if d.cluster.HoldsState() {
-		witness := control.NewWitness(d.state, d.node.ID, supervisor.Boottime, d.cfg.Log)
-		d.witness.Store(witness)
-		cfg.Local = witness.Receive
-		ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-		ended := make(chan error, 1)
-		go func() { ended <- witness.Run(ctx) }()
-		d.onClose(func() error { cancel(); return <-ended })
-	}
+	receive, stop := d.peer.StartWitness(ctx)
+	d.onClose(stop)
+	cfg.Local = receive
 	d.heartbeat = heartbeat.New(cfg)
 	return nil
 }

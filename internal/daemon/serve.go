@@ -73,10 +73,9 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.importSessions(ctx, restored) }, d.agent.Adopted())
 	})
 	group.Go(func() error {
-		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.warnings) }, restored)
+		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings) }, restored)
 	})
-	group.Go(func() error { return d.quorum.Run(ctx, d.cluster.ReadQuorum) })
-	group.Go(func() error { d.cluster.DisconnectUsersWhenStale(ctx, &d.quorum); return nil })
+	d.peer.Start(ctx, group, d.heartbeat.Holds)
 	if engine == nil {
 		group.Go(func() error {
 			return recovery.KeepOutline(ctx, d.cfg.membership(d.node.ID).ClusterDir(), d.state, d.node.ID, d.cfg.Log)
@@ -89,7 +88,7 @@ func (d *process) serve(ctx context.Context) error {
 			if !d.cluster.HoldsState() {
 				return nil // only members run the controller
 			}
-			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.loads.Load(), Reasons: &d.reasons, Log: d.cfg.Log}
+			cfg := control.Config{Store: d.state, Holder: d.node.ID, Loads: d.peer.Loads.Load(), Reasons: &d.reasons, Log: d.cfg.Log}
 			if engine != nil {
 				cfg.Leads = engine.Leads
 			} else {
@@ -105,21 +104,11 @@ func (d *process) serve(ctx context.Context) error {
 		}
 		return d.heartbeat.Run(ctx)
 	})
-	group.Go(func() error { return d.cluster.WatchEngine(ctx) })
 	group.Go(func() error { return after(ctx, func() error { return upgrade.ErrInstalled }, d.upgrader.Installed()) })
 	group.Go(func() error { return d.upgrader.ConfirmTrial(ctx) })
-	group.Go(func() error { return d.cluster.FollowRole(ctx) })
-	group.Go(func() error {
-		return d.cluster.WatchRemoval(ctx, func() bool { _, stale := d.quorum.Stale(); return stale || !d.heartbeat.Holds() })
-	})
-	group.Go(func() error { return d.cluster.ReviewPeers(ctx) })
 	group.Go(func() error {
 		return after(ctx, func() error { return d.cluster.FollowRotation(ctx) }, d.agent.Adopted())
 	})
-	group.Go(func() error { return d.cluster.RenewCertificates(ctx) })
-	if engine != nil {
-		group.Go(func() error { return d.cluster.ReconcileMembers(ctx) })
-	}
 	d.cluster.HandleMembers(forNodes.Handler())
 	// Remote users are served only after the agent has adopted its containers.
 	group.Go(func() error {
@@ -139,11 +128,10 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return sessions.Run(ctx) })
 	parent := subprocess.NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)
 	group.Go(func() error { return parent.Run(ctx) })
-	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.warnings) })
+	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.peer.Warnings) })
 	group.Go(func() error { return d.images.CollectGarbage(ctx, d.cfg.DataDir) })
 	group.Go(func() error { return d.images.Replicate(ctx) })
 	group.Go(func() error { return d.history.Run(ctx) })
-	group.Go(func() error { return d.rateSharer(d.state).Run(ctx) })
 	group.Go(func() error {
 		return after(ctx, func() error { return forUsers.Serve(ctx, socket) }, restored, gateway.Tried())
 	})

@@ -21,6 +21,9 @@ import (
 
 // Client is the agent's connection to one manager. It is not safe for concurrent use.
 type Client struct {
+	// Node, if set, makes the manager of any other member refuse the orders.
+	Node string
+
 	url       string
 	transport *http.Transport
 	seen      uint64
@@ -40,7 +43,7 @@ func (c *Client) Close() { c.transport.CloseIdleConnections() }
 // Sync sends the orders and whether the node holds its lease. It returns the member's status as soon as that differs from
 // the previous result, and after half a second otherwise. password is the database's.
 func (c *Client) Sync(ctx context.Context, password string, o Orders, leased bool) (holdfast.MemberStatus, error) {
-	body, err := json.Marshal(syncRequest{Orders: o, Leased: leased, Seen: c.seen})
+	body, err := json.Marshal(syncRequest{Node: c.Node, Orders: o, Leased: leased, Seen: c.seen})
 	if err != nil {
 		return holdfast.MemberStatus{}, err
 	}

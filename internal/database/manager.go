@@ -34,6 +34,7 @@ const (
 
 // syncRequest and syncResponse are the only messages between agent and manager. A manager may be older than its agent.
 type syncRequest struct {
+	Node   string `json:"node,omitempty"` // the member that is meant; another may have taken over its address
 	Orders Orders `json:"orders"`
 	Leased bool   `json:"leased"`
 	Seen   uint64 `json:"seen"` // the last Sequence that the agent has; the response waits for a later one
@@ -290,6 +291,10 @@ func (m *Manager) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var req syncRequest
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxMessage)).Decode(&req); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	if req.Node != "" && req.Node != m.cfg.Node {
+		http.Error(w, "this is another member", http.StatusMisdirectedRequest)
 		return
 	}
 	if unchanged := m.accept(req); unchanged != nil {

@@ -127,6 +127,11 @@ func TestNewEpochDoesNotInterruptAStandby(t *testing.T) {
 
 func TestEngineFailureIsReported(t *testing.T) {
 	c, stop := managed(t, &obedient{fail: errors.New("no\ntools\x1b")}, "one", t.TempDir())
+	c.Node = "another"
+	if _, err := c.Sync(t.Context(), "secret", Orders{Epoch: 9, Role: Lead}, true); err == nil || !strings.Contains(err.Error(), "421") {
+		t.Errorf("orders for another member: %v", err)
+	}
+	c.Node = ""
 	if _, err := c.Sync(t.Context(), "guess", Orders{Epoch: 9, Role: Lead}, true); err == nil || !strings.Contains(err.Error(), "401") {
 		t.Errorf("with a wrong password: %v", err)
 	}

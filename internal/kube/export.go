@@ -1,7 +1,6 @@
 package kube
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,13 +52,11 @@ func Export(ctx context.Context, p *compose.Project, opt ExportOptions) (Exporte
 		case f.Severity == render.Unsupported && opt.SkipUnsupported:
 			out.Warnings = append(out.Warnings, note)
 		default:
-			problems = append(problems, compose.Problem{File: note.File, Line: note.Line, Path: note.Path, Reason: note.Message, Kind: holdfast.ErrUnsupported})
+			problems = append(problems, problemOf(note))
 		}
 	}
 	if problems != nil {
-		slices.SortStableFunc(problems, func(a, b compose.Problem) int {
-			return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
-		})
+		problems = sortProblems(problems)
 		if !slices.ContainsFunc(findings, func(f render.Finding) bool { return f.Severity == render.Invalid }) {
 			problems = append(problems, compose.Problem{Reason: "to export the app without these settings, add --skip-unsupported", Kind: holdfast.ErrUnsupported})
 		}

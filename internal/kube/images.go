@@ -79,11 +79,8 @@ func resolveImages(ctx context.Context, p *compose.Project, opt ImageOptions) (_
 	return i, i.inspectOthers(ctx)
 }
 
-// accountFiles are read from an image to resolve the names of users and groups.
-var accountFiles = []string{"etc/passwd", "etc/group"}
-
 func describe(ref string, d image.Details) render.Image {
-	return render.Image{Ref: ref, Config: d.Config, Health: compose.ImageHealth(d.Config), Passwd: d.Files[accountFiles[0]], Group: d.Files[accountFiles[1]]}
+	return render.Image{Ref: ref, Config: d.Config, Health: compose.ImageHealth(d.Config), Passwd: d.Files[render.AccountFiles[0]], Group: d.Files[render.AccountFiles[1]]}
 }
 
 // inspectOthers asks the registries about the images that are not built.
@@ -95,7 +92,7 @@ func (i *images) inspectOthers(ctx context.Context) error {
 				continue
 			}
 			if render.NamesUsers(&s) {
-				files[*ref] = accountFiles
+				files[*ref] = render.AccountFiles
 			} else if _, listed := files[*ref]; !listed {
 				files[*ref] = nil
 			}
@@ -133,7 +130,7 @@ func (i *images) resolveSource(ctx context.Context, s *holdfast.Spec, src holdfa
 	ref := i.built[n].ref
 	var files []string
 	if render.NamesUsers(s) {
-		files = accountFiles
+		files = render.AccountFiles
 	}
 	details, err := i.store.Inspect(ref, files...)
 	if i.known[ref].Passwd == nil {

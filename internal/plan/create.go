@@ -1,7 +1,9 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -27,8 +29,7 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 		w.noCapacity(choice.Reason)
 		return false
 	}
-	app, _ := w.snap.Apps.Get(w.svc.App)
-	addrs, err := w.clusterView().addresses.allocate(app, &rel.Spec)
+	addrs, err := w.allocate(rel)
 	if err != nil {
 		w.noCapacity(err.Error())
 		return false
@@ -49,15 +50,20 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 	w.all = append(w.all, r)
 	w.made[r.ID] = true
 	w.ownByNode()[r.Node]++
-	w.view.count(r, rel, 1)
-	w.created = append(w.created, created{r, rel})
+	if !w.delegates {
+		w.view.count(r, rel, 1)
+		w.created = append(w.created, created{r, rel})
+	}
 	w.recordVolumeUse(r, rel)
 	if release == w.svc.Release {
 		s.news = append(s.news, r)
 	} else {
 		s.olds = append(s.olds, r)
 	}
-	a := w.replicaAction(r, holdfast.ReplicaCreated, why, "create replica %s of release %d on node %s", r.ID, release, r.Node)
+	a := w.replicaAction(r, holdfast.ReplicaCreated, why, "create replica %s of release %d", r.ID, release)
+	if !w.delegates {
+		a.Text += " on node " + r.Node
+	}
 	a.uses, a.puts = true, append(a.puts, w.addMember(r)...)
 	a.depends = []any{
 		&holdfast.Service{App: w.svc.App, Name: w.svc.Name}, &holdfast.App{Name: w.svc.App}, &holdfast.Node{ID: r.Node},
@@ -66,6 +72,18 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 	w.add(a)
 	return true
 }
+
+// allocate chooses the addresses of a new replica of rel. A pod gets its address from Kubernetes.
+func (w *serviceReconciler) allocate(rel *holdfast.Release) (map[string]netip.Addr, error) {
+	if w.delegates {
+		return nil, nil
+	}
+	app, _ := w.snap.Apps.Get(w.svc.App)
+	return w.clusterView().addresses.allocate(app, &rel.Spec)
+}
+
+// delegated is the reason for every placement on Kubernetes.
+const delegated = "Kubernetes schedules its pod"
 
 // capacityTimeout is how long a service waits for capacity before it is reported as needing
 // intervention.
@@ -147,6 +165,9 @@ func (w *serviceReconciler) place(rel *holdfast.Release, s *slot) place.Choice {
 	want, waits := w.want(rel, s)
 	if waits != "" {
 		return place.Choice{Reason: waits}
+	}
+	if w.delegates {
+		return place.Choice{Node: cmp.Or(want.Pin, slices.Concat(want.Among, holdfast.VirtualNodes)[0]), Reason: delegated}
 	}
 	if len(want.Among) > 0 {
 		return place.Choose(w.candidates(s), want)

@@ -167,6 +167,7 @@ func (w *serviceReconciler) observeMember(node string) failover.Member {
 	for _, r := range w.all {
 		if r.Node == node && !r.ended() && w.isMember(r) {
 			m.Replica, m.Stopping, m.Outdated = r.ID, r.Desired == holdfast.Stop, r.Release != w.svc.Release
+			m.Name, m.Drained = cmp.Or(r.st.Pod.Node, m.Name), m.Drained || r.st.Pod.Cordoned
 			if m.Status = (holdfast.MemberStatus{}); r.st.Database != nil {
 				m.Status = *r.st.Database
 			}

@@ -35,6 +35,9 @@ func DatabaseReplicas(snap *store.Snapshot, svc *holdfast.Service, spec *holdfas
 
 // mayHost reports whether a member of svc may run on n, apart from the node's health.
 func mayHost(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, n *holdfast.Node) bool {
+	if holdfast.IsVirtual(n.ID) {
+		return true
+	}
 	candidate := place.Node{Node: n, Status: snap.NodeStatus(n.ID), Only: snap.Nodes.Len() == 1}
 	standby := spec.WithoutInitScripts()
 	return !snap.Removed(n.ID) && candidate.Allowed(spec) && !slices.ContainsFunc(localData(snap, svc.App, &standby).Paths, func(p holdfast.HostPath) bool {
@@ -47,7 +50,7 @@ func mayHost(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, n
 func planMembers(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, db *holdfast.Database, now time.Time) (m membership) {
 	var good, poor []string
 	open, drained, spare := 0, 0, 0
-	for id, n := range snap.Nodes.All("") {
+	for id, n := range snap.Hosts() {
 		st, member := snap.NodeStatus(id), db.Member(id) != nil
 		switch {
 		case !mayHost(snap, svc, spec, n), st.Drained && !member:

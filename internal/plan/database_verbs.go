@@ -21,7 +21,7 @@ func findDatabase(snap *store.Snapshot, app, service, node string) (*holdfast.Da
 	case db == nil:
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "service %s is not a replicated database: see x-holdfast.database", service)
 	case node != "" && db.Member(node) == nil:
-		return nil, holdfast.Errorf(holdfast.ErrNotFound, "database %s has no member on node %s: see holdfast db status", service, snap.NodeName(node))
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "database %s has no member on node %s: see holdfast db status", service, snap.MemberNodeName(db, node))
 	}
 	return new(*db), nil
 }
@@ -45,7 +45,7 @@ func Switchover(snap *store.Snapshot, app, service, node string, _ time.Time) ([
 	case !db.Open:
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "database %s has no primary to switch over from: %s", service, db.Reason)
 	case db.Successor != "":
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "database %s is already switching over to node %s", service, snap.NodeName(db.Successor))
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "database %s is already switching over to node %s", service, snap.MemberNodeName(db, db.Successor))
 	case node == db.Primary:
 		return nil, nil
 	case len(candidates) == 0 || !db.Protected || !db.Alone.IsZero():
@@ -53,7 +53,7 @@ func Switchover(snap *store.Snapshot, app, service, node string, _ time.Time) ([
 	}
 	db.Epoch++
 	db.Successor = candidates[0]
-	return databaseAction(db, holdfast.DatabaseSwitchover, "requested", "switch database %s over to node %s", service, snap.NodeName(db.Successor)), nil
+	return databaseAction(db, holdfast.DatabaseSwitchover, "requested", "switch database %s over to node %s", service, snap.MemberNodeName(db, db.Successor)), nil
 }
 
 // ForcePromotion returns the actions that promote the member on node although it may lack acknowledged commits. The action's
@@ -68,13 +68,13 @@ func ForcePromotion(snap *store.Snapshot, app, service, node string, _ time.Time
 	}
 	st := memberStatus(snap, db, node)
 	if st == nil || db.SystemID == "" || !slices.Contains([]holdfast.MemberState{holdfast.MemberSealed, holdfast.MemberStandby, holdfast.MemberCatchingUp}, st.State) {
-		return nil, holdfast.Errorf(holdfast.ErrConflict, "the member on node %s is not running with a complete copy: see holdfast db status", snap.NodeName(node))
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "the member on node %s is not running with a complete copy: see holdfast db status", snap.MemberNodeName(db, node))
 	}
 	var others []string
 	for _, m := range db.Members {
 		other := memberStatus(snap, db, m.Node)
 		if m.Node != node && (other == nil || other.State != holdfast.MemberSealed || other.Position.Compare(st.Position) > 0) {
-			others = append(others, snap.NodeName(m.Node))
+			others = append(others, snap.MemberNodeName(db, m.Node))
 		}
 	}
 	loss := "no other member has a longer log"
@@ -85,7 +85,7 @@ func ForcePromotion(snap *store.Snapshot, app, service, node string, _ time.Time
 		loss += "; its own log ends at " + db.Engine.Position(st.Position)
 	}
 	db.Forced = node
-	return databaseAction(db, holdfast.DatabaseFailover, loss, "force the promotion of database %s on node %s", service, snap.NodeName(node)), nil
+	return databaseAction(db, holdfast.DatabaseFailover, loss, "force the promotion of database %s on node %s", service, snap.MemberNodeName(db, node)), nil
 }
 
 // memberStatus returns the status of the member on node, or nil if it does not run.
@@ -111,7 +111,7 @@ func RebuildStandby(snap *store.Snapshot, app, service, node string, now time.Ti
 	db.Members = slices.Clone(db.Members)
 	db.Member(node).Rebuilds = int(db.Epoch) + 1 // higher than under any earlier membership of this node
 	db.Epoch++
-	actions := databaseAction(db, holdfast.DatabaseRebuilt, "its data there is deleted once the copy is complete", "rebuild the standby of database %s on node %s", service, snap.NodeName(node))
+	actions := databaseAction(db, holdfast.DatabaseRebuilt, "its data there is deleted once the copy is complete", "rebuild the standby of database %s on node %s", service, snap.MemberNodeName(db, node))
 	was := snap.BindingOn(db.Volume, node)
 	if was.Node != node || !confirmedMissing(snap, was) {
 		return actions, nil
@@ -119,7 +119,7 @@ func RebuildStandby(snap *store.Snapshot, app, service, node string, now time.Ti
 	stops, err := vacate(snap, was, now)
 	if err != nil {
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "the replica on node %s still runs with the missing volume mounted: stop it with holdfast kill %s.%d, and try again",
-			snap.NodeName(node), service, db.Member(node).Slot)
+			snap.MemberNodeName(db, node), service, db.Member(node).Slot)
 	}
 	actions[0].Reason = "its volume there is missing, and is created again"
 	actions[0].puts = append(actions[0].puts, &holdfast.VolumeBinding{Volume: db.Volume, Node: node, Since: now, Epoch: was.Epoch + 1, PerNode: was.PerNode, Standby: was.Standby})

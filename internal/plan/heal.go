@@ -27,11 +27,17 @@ func (w *serviceReconciler) handleFailures() {
 	for _, r := range w.all {
 		switch {
 		case r.Desired != holdfast.Run, r.unreachable():
+		case r.st.Pod.Evicted && r.ended():
+			w.retire(r, r.st.Reason, true)
+		case r.st.Pod.Evicted:
+			w.stop(r, r.st.Reason)
 		case r.ended() && w.keepsEnded(r):
 		case r.ended() && r.Release != w.svc.Release && r.st.Finished.Before(w.svc.Rollout.Started):
 			w.retire(r, "replaced by release "+strconv.Itoa(w.svc.Release), true) // it was retained until now
 		case r.ended(), r.st.State == holdfast.Draining, r.st.State == holdfast.Stopping:
 			w.failed(r) // includes one that its node is still stopping: the replacement need not wait
+		case r.st.Pod.Blocked: // a replacement would be blocked too
+			w.late = r.st.Reason
 		case w.lostSharedNetwork(r):
 			w.stopFailed(r, "the replica whose network it shared is gone")
 		default:

@@ -88,7 +88,7 @@ func (w *serviceReconciler) note() string {
 }
 
 func slotPlacement(r *replica) SlotPlacement {
-	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: r.Node, State: r.st.State, Placed: r.Placed, WaitReason: r.StopReason}
+	return SlotPlacement{Slot: r.Slot, Replica: r.ID, Release: r.Release, Node: cmp.Or(r.st.Pod.Node, r.Node), State: r.st.State, Placed: r.Placed, WaitReason: r.StopReason}
 }
 
 // slotPlacements describes the replicas that a slot had before planning, or why it has none.
@@ -131,7 +131,7 @@ func (w *serviceReconciler) waitsIn(s *slot) string {
 // verdicts returns the placement verdict on each node for slot s, and a one-line summary.
 func (w *serviceReconciler) verdicts(s *slot) ([]place.Verdict, string) {
 	want, waits := w.want(w.target, s)
-	if waits != "" {
+	if waits != "" || w.delegates {
 		return nil, waits
 	}
 	nodes := w.candidates(s)

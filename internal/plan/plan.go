@@ -25,6 +25,8 @@ type planner struct {
 	snap   *store.Snapshot
 	now    time.Time
 	random *rand.Rand
+	// delegates means that Kubernetes chooses machines and addresses, and replicas are assigned to virtual nodes.
+	delegates bool
 
 	all          []*replica                      // of the apps being planned, in ID order
 	replicas     map[string][]*replica           // by service key, in ID order
@@ -62,7 +64,7 @@ var notReported holdfast.Status
 
 func newPlanner(snap *store.Snapshot, now time.Time, random *rand.Rand) *planner {
 	return &planner{
-		snap: snap, now: now, random: random, replicas: make(map[string][]*replica),
+		snap: snap, now: now, random: random, delegates: snap.OnKubernetes(), replicas: make(map[string][]*replica),
 		nodeStatuses: make(map[string]*holdfast.NodeStatus), nodeInfos: make(map[string]nodeInfo),
 		releases: make(map[releaseID]*holdfast.Release), domains: make(map[string]map[string]bool), waits: make(map[string]bool),
 	}
@@ -131,7 +133,7 @@ type nodeInfo struct {
 func (p *planner) at(node string) nodeInfo {
 	k, ok := p.nodeInfos[node]
 	if !ok {
-		k.node, _ = p.snap.Nodes.Get(node)
+		k.node, _ = p.snap.Host(node)
 		k.status, k.removed = p.nodeStatus(node), p.snap.Removed(node)
 		p.nodeInfos[node] = k
 	}

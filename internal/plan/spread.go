@@ -90,7 +90,7 @@ func (w *serviceReconciler) mayMove() bool {
 	free := spec.Kind != holdfast.Stateful && spec.Mode == holdfast.Replicated && spec.NetworkMode == "" &&
 		w.policy.Order != stopFirst && localData(w.snap, w.svc.App, spec).Empty()
 	rests := ro != holdfast.Rolling && ro != holdfast.RollingBack && ro != holdfast.Monitoring && !w.svc.Paused
-	return free && rests && w.snap.Nodes.Len() > 1 && w.svc.Backoff == holdfast.Backoff{} && w.allSatisfied()
+	return free && rests && !w.delegates && w.snap.Nodes.Len() > 1 && w.svc.Backoff == holdfast.Backoff{} && w.allSatisfied()
 }
 
 // sharesNetwork reports whether other services use this service's network namespace, which a move

@@ -173,7 +173,7 @@ func bindingOf(snap *store.Snapshot, volume, on string, now time.Time) (holdfast
 // checkNodeLost returns an error until a volume's node is both dead and removed from the cluster.
 // Writers of local volumes are not fenced, so only an operator can confirm that they have stopped.
 func checkNodeLost(snap *store.Snapshot, was holdfast.VolumeBinding, now time.Time) error {
-	n, there := snap.Nodes.Get(was.Node)
+	n, there := snap.Host(was.Node)
 	if !there {
 		return nil
 	}
@@ -213,7 +213,7 @@ func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, 
 		}
 		return b, nil
 	}
-	n, there := snap.Nodes.Get(on)
+	n, there := snap.Host(on)
 	st := snap.NodeStatus(on)
 	switch {
 	case !there:
@@ -259,6 +259,6 @@ func (p *planner) reapVolumes() {
 
 // gone reports whether a node is no longer part of the cluster.
 func gone(snap *store.Snapshot, node string) bool {
-	_, there := snap.Nodes.Get(node)
+	_, there := snap.Host(node)
 	return !there || snap.Removed(node)
 }

@@ -10,7 +10,7 @@ import (
 
 // confirmedMissing reports whether h's node is alive and says that the volume is not on its disk.
 func confirmedMissing(snap *store.Snapshot, h holdfast.VolumeBinding) bool {
-	_, there := snap.Nodes.Get(h.Node)
+	_, there := snap.Host(h.Node)
 	st := snap.NodeStatus(h.Node)
 	return h.Missing && there && !st.Dead() && st.Liveness != holdfast.Suspect
 }
@@ -23,7 +23,7 @@ func isMissing(snap *store.Snapshot, volume string) bool {
 // MissingVolumes returns the bindings of the volumes that r mounts and that its node reports
 // missing.
 func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfast.VolumeBinding) {
-	for _, volume := range volumesOf(snap, r) {
+	for _, volume := range VolumesOf(snap, r) {
 		if h := snap.BindingOn(volume, r.Node); h.Missing && h.Node == r.Node {
 			missing = append(missing, h)
 		}
@@ -31,8 +31,8 @@ func MissingVolumes(snap *store.Snapshot, r *holdfast.Replica) (missing []holdfa
 	return missing
 }
 
-// volumesOf names the local volumes that r mounts and that outlive it.
-func volumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
+// VolumesOf names the local volumes that r mounts and that outlive it.
+func VolumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
 	rel, ok := snap.ReleaseOfReplica(r)
 	if !ok {
 		return nil
@@ -69,7 +69,7 @@ func vacate(snap *store.Snapshot, h holdfast.VolumeBinding, now time.Time) ([]Ac
 	}
 	var actions []Action
 	for id, r := range snap.Replicas.All("") {
-		if r.Node != h.Node || !slices.Contains(volumesOf(snap, r), h.Volume) {
+		if r.Node != h.Node || !slices.Contains(VolumesOf(snap, r), h.Volume) {
 			continue
 		}
 		switch st, reported := snap.Statuses.Get(id); {

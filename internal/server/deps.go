@@ -22,6 +22,16 @@ type State interface {
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
+// Engine runs replicas: on the cluster's own nodes, or as pods of Kubernetes. The server knows no other difference between them.
+type Engine interface {
+	Processes
+	Logs
+	Copier
+	// Admit is called before a deployment is committed, once its images are pinned. It returns ErrUnsupported for a setting that
+	// the engine cannot run. Unless dryRun is set, it also makes the images available to the engine.
+	Admit(ctx context.Context, d *holdfast.Deployment, dryRun bool) error
+}
+
 // Processes gives access to the processes of replicas on any node. Its methods return ErrNotFound if the replica has no
 // container.
 type Processes interface {

@@ -103,7 +103,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Hook](): open("Image Command User WorkingDir Env PerReplica").admin("Privileged", "a privileged hook"),
 
 	reflect.TypeFor[holdfast.Hooks]():      open("PreStart PostStart PreStop"),
-	reflect.TypeFor[holdfast.FileMount]():  open("Name Digest Secret Target UID GID Mode"),
+	reflect.TypeFor[holdfast.FileMount]():  open("Name Digest Secret Target UID GID Mode Archive"),
 	reflect.TypeFor[holdfast.Attachment](): open("Network Aliases IPv4 Priority"),
 	reflect.TypeFor[holdfast.DNS]():        open("Servers Search Options"),
 	reflect.TypeFor[holdfast.Health]():     open("Readiness Liveness Disabled"),

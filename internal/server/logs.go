@@ -97,7 +97,7 @@ func (f *logFollower) history(ctx context.Context, snap *store.Snapshot, emit fu
 		var each []iter.Seq2[api.LogLine, error]
 		for _, r := range slot {
 			f.marks[r.ID] = logMark{at: f.in.Since}
-			each = append(each, f.trackMark(linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, f.in.Since, -1, false), r)))
+			each = append(each, f.trackMark(linesOf(f.server.cfg.Engine.Logs(ctx, r.ID, f.in.Since, -1, false), r)))
 		}
 		all := mergeLogs(each)
 		if !f.in.Until.IsZero() {
@@ -286,7 +286,7 @@ func (f *logFollower) watch(ctx context.Context, after int64, snaps chan<- *stor
 
 // read sends a replica's lines from its mark on. Since is inclusive, so it skips the lines that the mark has counted.
 func (f *logFollower) read(ctx context.Context, r api.ReplicaView, mark logMark) {
-	for line, err := range linesOf(f.server.cfg.Logs.Logs(ctx, r.ID, mark.at, -1, true), r) {
+	for line, err := range linesOf(f.server.cfg.Engine.Logs(ctx, r.ID, mark.at, -1, true), r) {
 		if err != nil {
 			f.failed(err)
 			return

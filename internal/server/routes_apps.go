@@ -70,6 +70,12 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (api.Changes, erro
 	if err := s.resolveImages(ctx, &in.Body, in.DryRun); err != nil {
 		return api.Changes{}, err
 	}
+	if err := mayDeploy(s.cfg.State.Snapshot(), callerIn(ctx), &in.Body); err != nil { // before the engine or a node acts on it
+		return api.Changes{}, err
+	}
+	if err := s.cfg.Engine.Admit(ctx, &in.Body, in.DryRun); err != nil {
+		return api.Changes{}, err
+	}
 	if err := s.surveyMounts(ctx, &in.Body); err != nil {
 		return api.Changes{}, err
 	}

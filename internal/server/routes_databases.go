@@ -35,6 +35,11 @@ func (s *Server) onMember(decide memberAction, needsNode bool) func(context.Cont
 					node = id
 				}
 			}
+			for _, r := range viewReplicas(snap, in.App, in.Service, false) {
+				if in.Node != "" && r.Status.Pod.Node == in.Node {
+					node = r.Node
+				}
+			}
 			return decide(snap, in.App, in.Service, node, now)
 		})
 	}

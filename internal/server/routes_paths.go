@@ -25,10 +25,6 @@ func (s *Server) surveyMounts(ctx context.Context, d *holdfast.Deployment) (err 
 	if len(paths) == 0 {
 		return nil
 	}
-	// Nodes must not touch a path for a caller who may not mount it.
-	if err := mayDeploy(s.cfg.State.Snapshot(), callerIn(ctx), d); err != nil {
-		return err
-	}
 	d.Origin = s.cfg.Info().Node
 	d.Paths, err = s.cfg.Volumes.Survey(ctx, paths)
 	return err

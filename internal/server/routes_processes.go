@@ -55,7 +55,7 @@ func (s *Server) startExec(ctx context.Context, in *execInput) (container.Exec, 
 	if len(in.Body.Args) == 0 && !isHeld(specOfReplica(s.cfg.State.Snapshot(), in.Replica)) {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "exec without a command")
 	}
-	p, err := s.cfg.Processes.Exec(ctx, in.Replica, container.ExecSpec(in.Body))
+	p, err := s.cfg.Engine.Exec(ctx, in.Replica, container.ExecSpec(in.Body))
 	if err != nil {
 		return nil, explainExec(err, in.Replica, in.Body.Args)
 	}
@@ -136,7 +136,7 @@ func (s *Server) attach(ctx context.Context, in *ReplicaPath) (*huma.StreamRespo
 	if _, err := s.replica(in.Replica); err != nil {
 		return nil, err
 	}
-	p, err := s.cfg.Processes.Attach(ctx, in.Replica)
+	p, err := s.cfg.Engine.Attach(ctx, in.Replica)
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +159,7 @@ func (s *Server) forward(ctx context.Context, in *forwardInput) (*huma.StreamRes
 	if _, err := s.replica(in.Replica); err != nil {
 		return nil, err
 	}
-	target, err := s.cfg.Processes.Dial(ctx, in.Replica, in.Port)
+	target, err := s.cfg.Engine.Dial(ctx, in.Replica, in.Port)
 	if err != nil {
 		return nil, err
 	}

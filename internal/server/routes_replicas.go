@@ -66,7 +66,7 @@ func (s *Server) signal(ctx context.Context, in *signalInput) (none, error) {
 	if _, err := s.replica(in.Replica); err != nil {
 		return none{}, err
 	}
-	return none{}, s.cfg.Processes.Signal(ctx, in.Replica, syscall.Signal(in.Body.Signal))
+	return none{}, s.cfg.Engine.Signal(ctx, in.Replica, syscall.Signal(in.Body.Signal))
 }
 
 type copyInput struct {
@@ -81,7 +81,7 @@ func (s *Server) copyFrom(_ context.Context, in *copyInput) (*huma.StreamRespons
 	return &huma.StreamResponse{Body: func(hctx huma.Context) {
 		_, w := humago.Unwrap(hctx)
 		out := &tarWriter{w: w}
-		err := s.cfg.Copier.CopyFrom(hctx.Context(), in.Replica, in.Path, out)
+		err := s.cfg.Engine.CopyFrom(hctx.Context(), in.Replica, in.Path, out)
 		auditFrom(hctx.Context()).setError(err)
 		out.finish(err)
 	}}, nil
@@ -92,6 +92,6 @@ func (s *Server) copyTo(_ context.Context, in *copyInput) (*huma.StreamResponse,
 		return nil, err
 	}
 	return uploadOf(func(ctx context.Context, tar io.Reader) (any, error) {
-		return nil, s.cfg.Copier.CopyTo(ctx, in.Replica, in.Path, tar)
+		return nil, s.cfg.Engine.CopyTo(ctx, in.Replica, in.Path, tar)
 	}), nil
 }

@@ -82,7 +82,7 @@ func (s *Server) usage(ctx context.Context, in *statsInput) (api.Usage, error) {
 		if r.Status.Started.IsZero() || !callerIn(ctx).sees(r.App) {
 			continue
 		}
-		st, err := s.cfg.Processes.Stats(ctx, r.ID)
+		st, err := s.cfg.Engine.Stats(ctx, r.ID)
 		if errors.Is(err, holdfast.ErrNotFound) || errors.Is(err, holdfast.ErrUnavailable) {
 			continue // the replica exited, or its node is unreachable
 		}

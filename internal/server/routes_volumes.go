@@ -45,7 +45,7 @@ func (s *Server) routeVolumes() {
 		func(ctx context.Context, in *recoverInput) (api.Changes, error) {
 			return s.commit(ctx, in.DryRun, func(snap *store.Snapshot, now time.Time) ([]plan.Action, error) {
 				on := in.Body.On
-				if on != "" {
+				if on != "" && !holdfast.IsVirtual(on) {
 					n, err := findNode(snap, on)
 					if err != nil {
 						return nil, err

@@ -17,15 +17,13 @@ import (
 
 // Config holds the server's dependencies. Fields without a documented default are required.
 type Config struct {
-	State     State
-	Processes Processes
-	Logs      Logs
-	Copier    Copier
-	Images    Images
-	Volumes   Volumes
-	Router    Router
-	Metrics   http.Handler // serves the Prometheus text format
-	Info      func() api.Info
+	State   State
+	Engine  Engine
+	Images  Images
+	Volumes Volumes
+	Router  Router
+	Metrics http.Handler // serves the Prometheus text format
+	Info    func() api.Info
 	// Cluster describes this node's cluster. Default: no cluster.
 	Cluster func() api.ClusterInfo
 	// Problems returns the problems that make this node's services unreachable. It must be fast. Default: none.
@@ -50,7 +48,7 @@ type Config struct {
 	// Stale reports whether the node lacks quorum, and when a quorum last confirmed State (zero if never). Default: the
 	// node has quorum.
 	Stale func() (confirmed time.Time, stale bool)
-	// LocalOnly refuses all but status, logs, volume export and recovery. Processes, Copier, Images, Router and Metrics may be nil then.
+	// LocalOnly refuses all but status, logs, volume export and recovery. Images, Router and Metrics may be nil then.
 	LocalOnly bool
 	// Recovery backs up and restores the cluster. Default: those requests are refused.
 	Recovery Recovery
@@ -67,9 +65,7 @@ func (c Config) Validate() error {
 		missing bool
 	}{
 		{"State", c.State == nil},
-		{"Processes", c.Processes == nil && !c.LocalOnly},
-		{"Logs", c.Logs == nil},
-		{"Copier", c.Copier == nil && !c.LocalOnly},
+		{"Engine", c.Engine == nil},
 		{"Images", c.Images == nil && !c.LocalOnly},
 		{"Volumes", c.Volumes == nil},
 		{"Router", c.Router == nil && !c.LocalOnly},

@@ -153,7 +153,7 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 	if st, ok := s.Statuses.Get(r.ID); ok {
 		v.Status = *st
 	}
-	if _, there := s.Nodes.Get(r.Node); !v.Status.State.Ended() && (!there || s.NodeStatus(r.Node).Dead()) {
+	if _, there := s.Host(r.Node); !v.Status.State.Ended() && (!there || s.NodeStatus(r.Node).Dead()) {
 		v.Status.Ready, v.Status.Reason = false, "node "+s.NodeName(r.Node)+" is dead"
 		if r.Pinned && there && !s.Removed(r.Node) {
 			v.Status.State = holdfast.Unknown
@@ -164,7 +164,7 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 	for _, d := range s.Drains.All(r.ID + "/") {
 		v.InFlight += d.InFlight
 	}
-	if s.Nodes.Len() < 2 { // placement had no choice to explain
+	if s.Nodes.Len() < 2 || holdfast.IsVirtual(r.Node) { // placement had no choice to explain
 		v.Placed = ""
 	}
 	return v

@@ -3,6 +3,8 @@ package store
 import (
 	"maps"
 	"slices"
+
+	"github.com/holdfast/holdfast"
 )
 
 // HasSessionReplica reports whether node has a replica of any keyspace. A demoted member keeps its
@@ -14,6 +16,16 @@ func (s *Snapshot) HasSessionReplica(node string) bool {
 		}
 	}
 	return false
+}
+
+// KeyspaceOf returns the keyspace of r, a replica of spec, or nil. A one-off run uses that of the service that it was made from.
+func (s *Snapshot) KeyspaceOf(r *holdfast.Replica, spec *holdfast.Spec) *holdfast.Keyspace {
+	service := r.Service
+	if spec.OneOff != nil {
+		service = spec.OneOff.Of
+	}
+	space, _ := s.Keyspaces.Get(ServiceKey(r.App, service))
+	return space
 }
 
 // SessionVoters returns the sorted IDs of the nodes with a voting replica of the keyspace of the

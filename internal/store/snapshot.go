@@ -145,6 +145,60 @@ func (s *Snapshot) NodesRevision() (last int64) {
 	return last
 }
 
+// OnKubernetes reports whether the cluster runs its replicas as pods.
+func (s *Snapshot) OnKubernetes() bool {
+	for _, n := range s.Nodes.All("") {
+		return n.Pod
+	}
+	return false
+}
+
+// Host returns a node that replicas and volumes can be assigned to: one of Nodes, or a virtual node.
+func (s *Snapshot) Host(id string) (*holdfast.Node, bool) {
+	if holdfast.IsVirtual(id) {
+		return &holdfast.Node{ID: id, Name: id}, true
+	}
+	return s.Nodes.Get(id)
+}
+
+// Hosts yields the nodes that can run replicas, by ID: Nodes or, on Kubernetes, the virtual nodes.
+func (s *Snapshot) Hosts() iter.Seq2[string, *holdfast.Node] {
+	if !s.OnKubernetes() {
+		return s.Nodes.All("")
+	}
+	return func(yield func(string, *holdfast.Node) bool) {
+		for _, id := range holdfast.VirtualNodes {
+			if n, _ := s.Host(id); !yield(id, n) {
+				return
+			}
+		}
+	}
+}
+
+// Drained reports whether every gateway has confirmed that nothing is in flight to the replica. It
+// ignores the gateways of dead and removed nodes.
+func (s *Snapshot) Drained(replica string) bool {
+	for id, node := range s.Nodes.All("") {
+		if !node.Gateway || s.NodeStatus(id).Dead() || s.Removed(id) {
+			continue
+		}
+		if d, ok := s.Drains.Get(DrainKey(replica, id)); !ok || d.InFlight > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// MemberNodeName returns NodeName for a member of db. On Kubernetes it is the node of the member's pod, if that has one.
+func (s *Snapshot) MemberNodeName(db *holdfast.Database, node string) string {
+	for id, r := range s.Replicas.All(db.App + "-" + db.Service + "-") {
+		if st, ok := s.Statuses.Get(id); ok && r.App == db.App && r.Service == db.Service && r.Node == node && !st.State.Ended() && st.Pod.Node != "" {
+			return st.Pod.Node
+		}
+	}
+	return s.NodeName(node)
+}
+
 // NodeName returns the name of a node, or its ID when there is no record of it.
 func (s *Snapshot) NodeName(id string) string {
 	if n, ok := s.Nodes.Get(id); ok {

@@ -158,3 +158,12 @@ func TestTheSupervisorStaysSmall(t *testing.T) {
 		}
 	}
 }
+
+// The clientset and the informers link every API group, which would double the binary.
+func TestOnlyTheSmallPartOfClientGoIsLinked(t *testing.T) {
+	for _, dep := range find(t, packages(t), "cmd/holdfast").Deps {
+		if dep == "k8s.io/client-go/kubernetes" || strings.HasPrefix(dep, "k8s.io/client-go/informers") || strings.HasPrefix(dep, "sigs.k8s.io/controller-runtime") {
+			t.Errorf("the binary links %s", dep)
+		}
+	}
+}

@@ -133,7 +133,7 @@ func (s *service) waitsFor() (others []*service) {
 
 // awaitDependencies adds an init container for each dependency. Only those get a token, which can read just these workloads.
 func (s *service) awaitDependencies() {
-	const token, tokenPath = "wait-token", "/var/run/secrets/kubernetes.io/serviceaccount"
+	const token = "wait-token"
 	var rules []rbacv1.PolicyRule
 	for _, other := range s.waitsFor() {
 		resource, name, _ := strings.Cut(other.workload, "/")
@@ -163,13 +163,21 @@ func (s *service) awaitDependencies() {
 		Subjects: []rbacv1.Subject{{Kind: rbacv1.ServiceAccountKind, Name: name}},
 	})
 	s.pod.ServiceAccountName = name
-	s.addVolume(token, corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{Sources: []corev1.VolumeProjection{
+	s.addVolume(token, tokenVolume())
+}
+
+// tokenPath is where clients of the API server look for a pod's credentials.
+const tokenPath = "/var/run/secrets/kubernetes.io/serviceaccount"
+
+// tokenVolume holds a pod's credentials, for mounting them in only some of its containers.
+func tokenVolume() corev1.VolumeSource {
+	return corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{Sources: []corev1.VolumeProjection{
 		{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{Path: "token"}},
 		{ConfigMap: &corev1.ConfigMapProjection{LocalObjectReference: corev1.LocalObjectReference{Name: "kube-root-ca.crt"}}},
 		{DownwardAPI: &corev1.DownwardAPIProjection{Items: []corev1.DownwardAPIVolumeFile{
 			{Path: "namespace", FieldRef: &corev1.ObjectFieldSelector{FieldPath: "metadata.namespace"}},
 		}}},
-	}}})
+	}}}
 }
 
 // toolsPath is where containers of the service's own image, which may have no shell, find BusyBox.
@@ -185,7 +193,13 @@ func (s *service) shell(script string) ([]string, corev1.VolumeMount) {
 		})
 	}
 	mount.ReadOnly = true
-	return []string{toolsPath + "/busybox", "sh", "-ec", script, toolsPath + "/busybox"}, mount
+	return Shell(script), mount
+}
+
+// Shell returns a command that runs script in a container that has BusyBox mounted, as all of the engine's have. The script
+// calls applets as "$0 NAME", and has args as "$@".
+func Shell(script string, args ...string) []string {
+	return append([]string{toolsPath + "/busybox", "sh", "-ec", script, toolsPath + "/busybox"}, args...)
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
@@ -204,21 +218,30 @@ func shellWords(words ...string) string {
 // endpointDelay is how many seconds a stopping pod keeps serving, until proxies have removed it.
 const endpointDelay = 5
 
+// stopDelay returns endpointDelay if clients may reach the pod through a Service, and 0 otherwise. Holdfast's gateways do not.
+func (s *service) stopDelay() int64 {
+	served := len(s.declaredPorts()) > 0
+	if s.Engine != nil {
+		served = s.isMentioned()
+	}
+	if !served || s.completes || s.Kind == holdfast.Stateful {
+		return 0
+	}
+	return endpointDelay
+}
+
 func (s *service) setHooks() {
 	for i, h := range s.Hooks.PreStart {
 		s.addPreStart(i+1, h)
 	}
-	var delay int64
-	if !s.completes && s.Kind != holdfast.Stateful && len(s.declaredPorts()) > 0 {
-		delay = endpointDelay
-	}
+	delay := s.stopDelay()
 	s.pod.TerminationGracePeriodSeconds = new(int64(seconds(s.Process.StopGrace)) + delay)
 	s.main.Lifecycle = &corev1.Lifecycle{PostStart: s.handler(s.hookLines("post_start", s.Hooks.PostStart))}
-	lines := append(s.hookLines("pre_stop", s.Hooks.PreStop), s.stopSignalLines()...)
+	drain, lines := s.drainLines(), append(s.hookLines("pre_stop", s.Hooks.PreStop), s.stopSignalLines()...)
 	switch {
-	case lines != nil:
+	case drain != nil || lines != nil:
 		// A failed hook must not prevent the signal.
-		s.main.Lifecycle.PreStop = s.handler(append([]string{"set +e", fmt.Sprint("$0 sleep ", delay)}, lines...))
+		s.main.Lifecycle.PreStop = s.handler(slices.Concat([]string{"set +e"}, drain, []string{fmt.Sprint("$0 sleep ", delay)}, lines))
 	case delay > 0:
 		s.main.Lifecycle.PreStop = &corev1.LifecycleHandler{Sleep: &corev1.SleepAction{Seconds: delay}}
 	}
@@ -228,6 +251,9 @@ func (s *service) setHooks() {
 func (s *service) stopSignalLines() []string {
 	name := func(signal string) string { return strings.TrimPrefix(strings.ToUpper(signal), "SIG") }
 	signal := name(s.Process.StopSignal)
+	if s.replicatesDatabase() { // its manager stops the server, whichever signal it gets
+		return nil
+	}
 	if signal == "" || signal == name(cmp.Or(s.image.Config.StopSignal, "TERM")) {
 		return nil
 	}
@@ -257,11 +283,18 @@ func (s *service) handler(lines []string) *corev1.LifecycleHandler {
 		return nil
 	}
 	command, mount := s.shell(strings.Join(lines, "\n") + "\n")
+	s.mountOnce(mount)
+	return &corev1.LifecycleHandler{Exec: &corev1.ExecAction{Command: command}}
+}
+
+func (s *service) mountOnce(mount corev1.VolumeMount) {
 	if !slices.ContainsFunc(s.main.VolumeMounts, func(m corev1.VolumeMount) bool { return m.Name == mount.Name }) {
 		s.main.VolumeMounts = append(s.main.VolumeMounts, mount)
 	}
-	return &corev1.LifecycleHandler{Exec: &corev1.ExecAction{Command: command}}
 }
+
+// PreStartPrefix starts the names of the init containers that run pre_start hooks.
+const PreStartPrefix = "pre-start-"
 
 func (s *service) addPreStart(number int, h holdfast.Hook) {
 	if !h.PerReplica {
@@ -269,7 +302,7 @@ func (s *service) addPreStart(number int, h holdfast.Hook) {
 	}
 	image := s.imageOf(cmp.Or(h.Image, s.Image))
 	c := corev1.Container{
-		Name: fmt.Sprint("pre-start-", number), Image: image.Ref, Command: escapeAll(h.Command), WorkingDir: cmp.Or(h.WorkingDir, s.main.WorkingDir),
+		Name: fmt.Sprint(PreStartPrefix, number), Image: image.Ref, Command: escapeAll(h.Command), WorkingDir: cmp.Or(h.WorkingDir, s.main.WorkingDir),
 		Env: envVars(slices.Concat(s.Process.Env, h.Env)), VolumeMounts: slices.Clone(s.main.VolumeMounts), SecurityContext: s.main.SecurityContext.DeepCopy(),
 	}
 	if h.User != "" {

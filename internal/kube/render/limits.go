@@ -9,21 +9,24 @@ import (
 
 // checkLimits reports the settings that have no translation at all.
 func (s *service) checkLimits() {
-	p, sec, r, sessions := s.Process, s.Security, s.Resources, s.Sessions
+	p, sec, r, sessions, export := s.Process, s.Security, s.Resources, s.Sessions, s.Engine == nil
 	for _, c := range []struct {
 		set          bool
 		severity     Severity
 		key, message string
 	}{
-		{s.Database != nil, Unsupported, "x-holdfast.database", "replication, failover and backups need Holdfast, so this is a single server: use a database operator or a managed database"},
+		{export && s.Database != nil, Unsupported, "x-holdfast.database", "replication, failover and backups need Holdfast, so this is a single server: use a database operator or a managed database"},
 		{
-			sessions != nil && (sessions.Mode != holdfast.SharedSessions || sessions.InStore()), Unsupported, "x-holdfast.sessions",
+			export && sessions != nil && (sessions.Mode != holdfast.SharedSessions || sessions.InStore()), Unsupported, "x-holdfast.sessions",
 			"the session store and session routing need Holdfast: for shared sessions, add a Redis or Valkey service and set store to its URL",
 		},
-		{s.Update.Canary != nil, Unsupported, "x-holdfast.canary", "a Deployment has no canary, so a new release goes to all clients"},
-		{s.ProxyProtocol != "", Unsupported, "x-holdfast.proxy_protocol", "a Service sends no PROXY header: turn it on in your load balancer"},
-		{s.ClientConnections > 0, Unsupported, "x-holdfast.client_connections", "a Service does not limit connections"},
+		{export && s.Update.Canary != nil, Unsupported, "x-holdfast.canary", "a Deployment has no canary, so a new release goes to all clients"},
+		{export && s.ProxyProtocol != "", Unsupported, "x-holdfast.proxy_protocol", "a Service sends no PROXY header: turn it on in your load balancer"},
+		{export && s.ClientConnections > 0, Unsupported, "x-holdfast.client_connections", "a Service does not limit connections"},
 		{strings.HasPrefix(s.NetworkMode, "service:"), Unsupported, "network_mode", "pods cannot share a network, so this one has no network access"},
+		{!export && s.NetworkMode == "host", Unsupported, "network_mode", "the gateways cannot reach a pod in its node's network: publish ports with mode: host"},
+		{!export && s.Mode == holdfast.Global, Unsupported, "deploy.mode", "the engine has no DaemonSets: use holdfast kube export for this service"},
+		{!export && len(s.metrics()) > 0, Unsupported, "x-holdfast.scale", "the engine does not measure cpu or memory: scale on requests, latency or an external metric"},
 		{len(sec.Devices) > 0, Unsupported, "devices", "devices need a device plugin in Kubernetes"},
 		{len(sec.DeviceCgroupRule) > 0, Unsupported, "device_cgroup_rules", "devices need a device plugin in Kubernetes"},
 		{sec.UnmaskPaths, Unsupported, "security_opt", "systempaths=unconfined needs a pod with a user namespace"},
@@ -45,7 +48,7 @@ func (s *service) checkLimits() {
 			"a pod has no fixed address: use the service's name",
 		},
 		{
-			slices.ContainsFunc(s.DependsOn, func(d holdfast.Dependency) bool { return d.Restart }), Note, "depends_on",
+			export && slices.ContainsFunc(s.DependsOn, func(d holdfast.Dependency) bool { return d.Restart }), Note, "depends_on",
 			"Kubernetes does not restart a service when its dependency changes",
 		},
 	} {

@@ -91,16 +91,16 @@ func (s *service) knownPorts() []port {
 // takesClients reports whether the service is reached from outside the app.
 func (s *service) takesClients() bool { return len(s.Ports)+len(s.routedPorts()) > 0 }
 
-// published returns the ports that are open to everyone.
-func (s *service) published() []holdfast.Port {
-	return slices.DeleteFunc(slices.Clone(s.Ports), func(p holdfast.Port) bool {
+// public returns the ports that are open to everyone.
+func public(ports []holdfast.Port) []holdfast.Port {
+	return slices.DeleteFunc(slices.Clone(ports), func(p holdfast.Port) bool {
 		address, err := netip.ParseAddr(p.HostIP)
 		return err == nil && !address.IsUnspecified()
 	})
 }
 
 func (s *service) containerPorts() (ports []corev1.ContainerPort) {
-	for _, p := range s.published() {
+	for _, p := range public(s.Ports) {
 		if p.Mode == "host" {
 			ports = append(ports, corev1.ContainerPort{ContainerPort: int32(p.Target), HostPort: int32(publishedNumber(p)), Protocol: newPort(0, p.Protocol).protocol})
 		}
@@ -122,6 +122,9 @@ func servicePort(p port, target int32) corev1.ServicePort {
 // addService adds a Service for the pods; a headless one if there are no ports.
 func (s *service) addService(name string, ports []port) {
 	spec := corev1.ServiceSpec{Selector: s.labels()}
+	if s.replicatesDatabase() {
+		spec.Selector[roleSelector(name == s.name+holdfast.ReadOnlySuffix)] = "true"
+	}
 	for _, p := range ports {
 		entry := servicePort(p, p.number)
 		if slices.ContainsFunc(s.Ports, func(own holdfast.Port) bool {
@@ -176,16 +179,18 @@ func (s *service) addServices() {
 			s.unsupported("", "Kubernetes cannot resolve the name %s unless the ports are known: list them in expose", name)
 		}
 	}
-	if len(s.routedPorts()) > 0 || len(s.hostsEntries()) > 0 && len(s.knownPorts()) > 0 {
+	if len(s.routedPorts()) > 0 && s.Engine == nil || len(s.hostsEntries()) > 0 && len(s.knownPorts()) > 0 {
 		s.addService(s.clusterIPName(), s.knownPorts())
 	}
-	s.addLoadBalancer()
+	if s.Engine == nil {
+		s.addLoadBalancer()
+	}
 }
 
 func (s *service) addLoadBalancer() {
 	// The local policy keeps clients' addresses.
 	spec := corev1.ServiceSpec{Type: corev1.ServiceTypeLoadBalancer, ExternalTrafficPolicy: corev1.ServiceExternalTrafficPolicyLocal, Selector: s.labels()}
-	published := s.published()
+	published := public(s.Ports)
 	for _, p := range s.Ports {
 		entry := servicePort(newPort(publishedNumber(p), p.Protocol), int32(p.Target))
 		if !slices.Contains(published, p) {
@@ -205,6 +210,11 @@ func (s *service) configuration() string {
 	if readiness, _ := s.health(); readiness != nil {
 		texts = append(texts, readiness.Exec...)
 	}
+	return strings.Join(append(texts, s.fileTexts()...), " ")
+}
+
+// fileTexts returns the content of the project files, configs and secrets that the service mounts.
+func (s *service) fileTexts() (texts []string) {
 	for _, m := range s.Mounts {
 		for _, f := range s.Project[m.Source].Files {
 			texts = append(texts, string(f.Data))
@@ -215,7 +225,7 @@ func (s *service) configuration() string {
 			texts = append(texts, string(f.Data))
 		}
 	}
-	return strings.Join(texts, " ")
+	return texts
 }
 
 // usesHost reports whether text uses name as a host: in a URL, with a port, or as the value of a host option or variable.
@@ -289,7 +299,7 @@ cat /etc/hosts
 	s.addVolume("hosts", corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}})
 	s.addInit(corev1.Container{
 		Name: "write-hosts", Image: s.BusyBoxImage, Command: escapeAll([]string{"sh", "-ec", script}), SecurityContext: unprivileged(),
-		Env:          []corev1.EnvVar{{Name: "POD_IP", ValueFrom: &corev1.EnvVarSource{FieldRef: &corev1.ObjectFieldSelector{FieldPath: "status.podIP"}}}},
+		Env:          []corev1.EnvVar{fieldVariable("POD_IP", "status.podIP")},
 		VolumeMounts: []corev1.VolumeMount{{Name: "hosts", MountPath: "/out"}},
 	})
 	s.mount("hosts", holdfast.Mount{Target: "/etc/hosts"}, "hosts")
@@ -329,6 +339,9 @@ func (a *app) networkPolicies() {
 		for _, key := range s.networks() {
 			peers = append(peers, networkingv1.NetworkPolicyPeer{PodSelector: a.onNetwork(key)})
 		}
+		if peers != nil && a.Engine != nil {
+			peers = append(peers, a.Engine.peer())
+		}
 		if peers != nil {
 			spec.Ingress = append(spec.Ingress, networkingv1.NetworkPolicyIngressRule{From: peers})
 		}
@@ -345,10 +358,12 @@ func (a *app) networkPolicies() {
 // openPorts returns the ports that accept connections from outside the app. A Gateway's proxies can be anywhere.
 func (s *service) openPorts() []port {
 	var open []port
-	for _, p := range s.published() {
-		open = append(open, newPort(p.Target, p.Protocol))
+	for _, p := range public(s.Ports) {
+		if s.Engine == nil || p.Mode == "host" {
+			open = append(open, newPort(p.Target, p.Protocol))
+		}
 	}
-	if !s.guarded() {
+	if s.Engine == nil && !s.guarded() {
 		open = append(open, s.routedPorts()...)
 	}
 	return distinct(open)
@@ -359,7 +374,7 @@ func (s *service) internalEgress(peers []networkingv1.NetworkPolicyPeer) (rules 
 	if peers != nil {
 		rules = append(rules, networkingv1.NetworkPolicyEgressRule{To: peers}, networkingv1.NetworkPolicyEgressRule{Ports: policyPorts(newPort(53, "udp"), newPort(53, "tcp"))})
 	}
-	if len(s.waitsFor()) > 0 {
+	if s.Engine == nil && len(s.waitsFor()) > 0 {
 		s.note("depends_on", "waiting needs the API server, so this otherwise internal service can connect to the ports 443 and 6443 anywhere")
 		rules = append(rules, networkingv1.NetworkPolicyEgressRule{Ports: policyPorts(newPort(443, "tcp"), newPort(6443, "tcp"))})
 	}

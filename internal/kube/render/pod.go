@@ -43,10 +43,15 @@ func (s *service) buildPod() {
 	s.setNamespaces()
 	s.setPlacement()
 	s.setProbes()
-	s.awaitDependencies()
+	if s.Engine == nil { // the planner waits for them
+		s.awaitDependencies()
+	}
 	s.setNameResolution()
 	s.mountAll()
 	s.setHooks()
+	if s.Engine != nil {
+		s.managePod()
+	}
 	s.pod.Containers = []corev1.Container{s.main}
 }
 
@@ -159,6 +164,9 @@ var safeSysctls = []string{
 	"net.ipv4.tcp_keepalive_time", "net.ipv4.tcp_rmem", "net.ipv4.tcp_syncookies", "net.ipv4.tcp_wmem",
 }
 
+// AccountFiles are the paths of Image.Passwd and Image.Group in an image.
+var AccountFiles = []string{"etc/passwd", "etc/group"}
+
 // NamesUsers reports whether spec names a user or group that must be looked up in its images.
 func NamesUsers(spec *holdfast.Spec) bool {
 	names := append([]string{spec.Process.User}, spec.Process.GroupAdd...)
@@ -188,7 +196,7 @@ func (s *service) lookUp(key, name string, database []byte) *int64 {
 	}
 	id, err := strconv.ParseInt(number, 10, 32)
 	if err != nil {
-		s.report(Invalid, key, name, "Kubernetes needs a numeric ID, and %s was not found in the image: write the number", name)
+		s.addFinding(Finding{Invalid, s.Name, key, name, "Kubernetes needs a numeric ID, and " + name + " was not found in the image: write the number", true})
 		return nil
 	}
 	return &id
@@ -199,13 +207,13 @@ func (s *service) setNamespaces() {
 	if s.NetworkMode == "host" {
 		s.pod.HostNetwork, s.pod.DNSPolicy = true, corev1.DNSClusterFirstWithHostNet
 	}
-	if s.Process.Init && !s.pod.HostPID { // the pause container becomes PID 1, and reaps orphans
+	if (s.Process.Init || s.replicatesDatabase()) && !s.pod.HostPID { // the pause container becomes PID 1, and reaps orphans
 		s.pod.ShareProcessNamespace = new(true)
 	}
 	switch {
 	case s.Hostname == "":
-	case s.Kind == holdfast.Stateful && s.Mode == holdfast.Replicated:
-		s.note("hostname", "the host name of a StatefulSet's pod is %s-0, and so on", s.name)
+	case s.Engine != nil && WorkloadKind(s.Spec) == StatefulSet, s.Engine == nil && s.Kind == holdfast.Stateful && s.Mode == holdfast.Replicated:
+		s.note("hostname", "the host name of a StatefulSet's pod is the pod's name")
 	case len(validation.IsDNS1123Label(s.Hostname)) > 0:
 		s.unsupported("hostname", "a pod's host name has only lower-case letters, digits and dashes")
 	default:
@@ -261,13 +269,13 @@ func (s *service) setPlacement() {
 	if _, most := s.replicas(); group != "" && most > 1 && s.holdsNode() {
 		s.report(Invalid, "volumes", "", "its pods need a node each, and share a volume: name a ReadWriteMany class with --shared-storage-class")
 	}
-	if s.Placement.MaxPerNode == 1 {
+	if s.Placement.MaxPerNode == 1 || s.replicatesDatabase() {
 		affinity.PodAntiAffinity = &corev1.PodAntiAffinity{RequiredDuringSchedulingIgnoredDuringExecution: onNodeWith(s.labels())}
 	} else if s.Placement.MaxPerNode > 1 {
 		s.note("deploy.placement.max_replicas_per_node", "Kubernetes can only enforce a limit of 1; it spreads the pods if it can")
 	}
 	s.pod.Affinity = affinity
-	if _, most := s.replicas(); most < 2 || group != "" {
+	if _, most := s.replicas(); most < 2 && s.Engine == nil || group != "" {
 		return
 	}
 	for _, over := range slices.Compact(append(slices.Clone(s.Placement.Spread), "node.hostname")) {

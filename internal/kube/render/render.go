@@ -3,7 +3,10 @@
 //
 // Each setting of a service is translated, or reported as a Finding.
 //
-// It may import the root package, internal/plan/place and Kubernetes' API types.
+// Render gives an export. Shared and Workload give the objects of the engine, in which Holdfast runs the app; Install gives
+// Holdfast's own.
+//
+// It may import the root package, internal/database, internal/plan/place and Kubernetes' API types.
 package render
 
 import (
@@ -30,6 +33,8 @@ type Input struct {
 	Images map[string]Image
 	// Project holds the content of the bind mount sources that are in the project, by source. Others are paths on the nodes.
 	Project map[string]Tree
+	// Engine is the installation that runs the objects; nil for an export, which needs no Holdfast.
+	Engine *Settings
 }
 
 // Options describes the Kubernetes cluster.
@@ -95,6 +100,8 @@ type Finding struct {
 	Key      string // dot-separated Compose key below the service; "" for the service itself
 	Item     string // text of the list item that is meant, or ""
 	Message  string // what differs, and what to do
+	// NeedsImage means that the finding rests on the image's files, so that it is void if the image was not in Input.Images.
+	NeedsImage bool
 }
 
 // Object is a Kubernetes object whose kind and API version are set.
@@ -105,18 +112,9 @@ type Object interface {
 
 // Render returns the objects of an app, and what they leave out.
 func Render(in Input) ([]Object, []Finding) {
-	a := &app{Input: in, services: map[string]*service{}, owners: map[string]string{}}
-	a.namespace = cmp.Or(in.Namespace, Label(in.App.Name))
-	if in.Namespace == "" {
+	a := newApp(in)
+	if a.Namespace == "" {
 		a.objects = append(a.objects, &corev1.Namespace{TypeMeta: kind("v1", "Namespace"), ObjectMeta: metav1.ObjectMeta{Name: a.namespace, Labels: a.labels()}})
-	}
-	for i := range in.App.Services {
-		if s := a.newService(&in.App.Services[i]); s != nil {
-			a.services[s.Name], a.ordered = s, append(a.ordered, s)
-		}
-	}
-	for _, s := range a.ordered {
-		s.completes = s.meantToExit()
 	}
 	a.networkPolicies()
 	a.claims()
@@ -126,6 +124,20 @@ func Render(in Input) ([]Object, []Finding) {
 	return a.objects, a.findings
 }
 
+func newApp(in Input) *app {
+	a := &app{Input: in, services: map[string]*service{}, owners: map[string]string{}}
+	a.namespace = cmp.Or(in.Namespace, Label(in.App.Name))
+	for i := range in.App.Services {
+		if s := a.newService(&in.App.Services[i]); s != nil {
+			a.services[s.Name], a.ordered = s, append(a.ordered, s)
+		}
+	}
+	for _, s := range a.ordered {
+		s.completes = s.meantToExit()
+	}
+	return a
+}
+
 // app is the state of one Render.
 type app struct {
 	Input
@@ -133,6 +145,7 @@ type app struct {
 	services  map[string]*service
 	ordered   []*service        // by name
 	colocated map[string]string // by service: its group of services that must share a node for their volumes
+	shared    map[string]bool   // names of the volumes that several pods mount
 
 	objects  []Object
 	owners   map[string]string // by kind and name of an object: the service that it is for
@@ -149,13 +162,14 @@ type service struct {
 	pinned    bool // to one node
 	pod       corev1.PodSpec
 	main      corev1.Container
-	workload  string // as kubectl names it, such as deployment/web; "" until it is rendered
+	workload  string   // as kubectl names it, such as deployment/web; "" until it is rendered
+	instance  Instance // with an Engine: whose pod this is
 }
 
 func (a *app) newService(spec *holdfast.Spec) *service {
-	s := &service{app: a, Spec: spec, name: dnsLabel(spec.Name, maxWorkloadName), image: a.imageOf(spec.Image)}
+	s := &service{app: a, Spec: spec, name: ContainerName(spec.Name), image: a.imageOf(spec.Image)}
 	if spec.Static != nil {
-		s.unsupported("x-holdfast.static", "Holdfast's gateway serves static sites, so the service is left out: copy the files into a web server's image")
+		s.unsupported("x-holdfast.static", "static sites are not served on Kubernetes, so the service is left out: copy the files into a web server's image")
 		return nil
 	}
 	return s
@@ -190,12 +204,17 @@ func kind(apiVersion, name string) metav1.TypeMeta {
 
 // Labels.
 const (
-	nameLabel = "app.kubernetes.io/name"
+	// NameLabel is the name of a service, and of the main container of its pods.
+	NameLabel = "app.kubernetes.io/name"
 	appLabel  = "app.kubernetes.io/part-of"
 )
 
 func (a *app) labels() map[string]string {
-	return map[string]string{appLabel: Label(a.App.Name)}
+	labels := map[string]string{appLabel: Label(a.App.Name)}
+	if a.Engine != nil { // its selectors must match no one else's pods
+		labels[OwnerLabel] = a.Engine.Namespace
+	}
+	return labels
 }
 
 func (a *app) meta(name string) metav1.ObjectMeta {
@@ -205,7 +224,7 @@ func (a *app) meta(name string) metav1.ObjectMeta {
 // labels returns the labels that select the service's pods.
 func (s *service) labels() map[string]string {
 	labels := s.app.labels()
-	labels[nameLabel] = s.name
+	labels[NameLabel] = s.name
 	return labels
 }
 
@@ -236,7 +255,10 @@ func (s *service) addShared(o Object) {
 }
 
 func (s *service) report(severity Severity, key, item, format string, args ...any) {
-	f := Finding{severity, s.Name, key, item, fmt.Sprintf(format, args...)}
+	s.addFinding(Finding{Severity: severity, Service: s.Name, Key: key, Item: item, Message: fmt.Sprintf(format, args...)})
+}
+
+func (s *service) addFinding(f Finding) {
 	if !slices.Contains(s.findings, f) {
 		s.findings = append(s.findings, f)
 	}

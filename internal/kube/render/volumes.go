@@ -22,14 +22,14 @@ const (
 	dataDir = "data"
 )
 
-func (a *app) claimSpec(shared bool) corev1.PersistentVolumeClaimSpec {
-	mode, class := corev1.ReadWriteOnce, a.StorageClass
+func (o Options) claimSpec(shared bool) corev1.PersistentVolumeClaimSpec {
+	mode, class := corev1.ReadWriteOnce, o.StorageClass
 	if shared {
-		mode, class = corev1.ReadWriteMany, a.SharedStorageClass
+		mode, class = corev1.ReadWriteMany, o.SharedStorageClass
 	}
 	spec := corev1.PersistentVolumeClaimSpec{
 		AccessModes: []corev1.PersistentVolumeAccessMode{mode},
-		Resources:   corev1.VolumeResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceStorage: a.VolumeSize}},
+		Resources:   corev1.VolumeResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceStorage: o.VolumeSize}},
 	}
 	if class != "" {
 		spec.StorageClassName = &class
@@ -38,13 +38,14 @@ func (a *app) claimSpec(shared bool) corev1.PersistentVolumeClaimSpec {
 }
 
 // claimName returns the name of the claim for a volume. One with a name of its own, as after a restore, is another claim.
-func (a *app) claimName(key string) string {
-	return uniqueLabel(strings.TrimPrefix(a.App.Volumes[key].Name, a.App.Name+"_"))
-}
+func (a *app) claimName(key string) string { return ClaimName(a.App.Name, a.App.Volumes[key].Name) }
+
+// ClaimName returns the name of the claim for an app's volume. Further copies add a dot and a number.
+func ClaimName(app, volume string) string { return uniqueLabel(strings.TrimPrefix(volume, app+"_")) }
 
 // claims adds a claim for each named volume, and groups the services that must share a node to share one.
 func (a *app) claims() {
-	a.colocated = map[string]string{}
+	a.colocated, a.shared = map[string]string{}, map[string]bool{}
 	claimed := map[string]string{} // volume names by claim
 	for _, key := range slices.Sorted(maps.Keys(a.App.Volumes)) {
 		v := a.App.Volumes[key]
@@ -64,13 +65,16 @@ func (a *app) claims() {
 		shared := len(users) > 1 || most > 1 || first.Kind != holdfast.Stateful && !first.completes
 		if v.External {
 			first.report(Note, "volumes", key, "volume %s is external: create the claim %s, with its files in the directory %s", key, a.claimName(key), dataDir)
-		} else {
+		} else if a.Engine == nil { // the engine's claims are made with the pods
 			first.addShared(&corev1.PersistentVolumeClaim{
 				TypeMeta: kind("v1", "PersistentVolumeClaim"), ObjectMeta: a.meta(a.claimName(key)), Spec: a.claimSpec(shared && a.SharedStorageClass != ""),
 			})
 		}
 		if v.Snapshots != nil {
-			first.report(Unsupported, "volumes", key, "the scheduled snapshots of volume %s need Holdfast: use your cluster's backup tool", key)
+			first.report(Unsupported, "volumes", key, "volume %s gets no scheduled snapshots on Kubernetes: use your cluster's backup tool", key)
+		}
+		if shared {
+			a.shared[v.Name] = true
 		}
 		if shared && a.SharedStorageClass == "" {
 			first.report(Note, "volumes", key, "the pods that share volume %s run on one node; with --shared-storage-class they can spread", key)
@@ -101,6 +105,9 @@ func (s *service) anonymousVolumes() []string {
 
 // keepsAnonymous reports whether a pod inherits the anonymous volumes of its predecessor.
 func (s *service) keepsAnonymous() bool {
+	if s.Engine != nil {
+		return s.Inherits()
+	}
 	return s.Kind == holdfast.Stateful && s.Mode == holdfast.Replicated && !s.completes
 }
 
@@ -129,7 +136,7 @@ type seed struct{ volume, target string }
 
 // checkUnnamedData reports data outside named volumes that a new pod would lack.
 func (s *service) checkUnnamedData() {
-	if s.Kind != holdfast.Stateful || s.completes {
+	if s.Kind != holdfast.Stateful || s.completes || s.Engine != nil {
 		return
 	}
 	_, inspected := s.Images[s.Image]
@@ -166,7 +173,7 @@ func (s *service) mountAll() {
 			s.report(Invalid, "volumes", m.Target, "a DaemonSet cannot have a claim for each node: mount a directory of the nodes instead")
 		default:
 			name := "volume-" + uniqueLabel(m.Source)
-			s.addVolume(name, corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: s.claimName(m.Source)}})
+			s.addVolume(name, corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: s.claimOf(m.Source)}})
 			mountVolume(name, m)
 		}
 	}
@@ -179,6 +186,8 @@ func (s *service) mountAll() {
 		}
 		if !s.keepsAnonymous() {
 			s.addVolume(uniqueLabel(target), corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}})
+		} else if s.Engine != nil {
+			s.addInheritedClaim(target)
 		}
 		mountVolume(uniqueLabel(target), m)
 	}
@@ -194,7 +203,7 @@ func (s *service) mountAll() {
 // seedVolumes gives each empty volume the files, owner and mode of its target in the image, as Docker does. It never
 // overwrites a file, because other pods may use the volume. The marker makes the next pod finish an interrupted copy.
 func (s *service) seedVolumes(seeds []seed) {
-	if seeds == nil {
+	if seeds == nil && !s.replicatesDatabase() {
 		return
 	}
 	script := `seed() {
@@ -215,6 +224,10 @@ func (s *service) seedVolumes(seeds []seed) {
 	for _, d := range seeds {
 		mounts = append(mounts, corev1.VolumeMount{Name: d.volume, MountPath: "/.volumes/" + d.volume})
 		script += shellWords("seed", "/.volumes/"+d.volume, d.target) + "\n"
+	}
+	if s.replicatesDatabase() { // the manager's user is not known
+		const at = "/.volumes/holdfast"
+		mounts, script = append(mounts, corev1.VolumeMount{Name: s.dataVolume(), MountPath: at}), script+"$0 mkdir -p -m 777 "+at+"/"+managerDir+"\n"
 	}
 	command, tools := s.shell(script)
 	s.addInit(corev1.Container{
@@ -277,8 +290,11 @@ func (s *service) mountBind(m holdfast.Mount) {
 }
 
 func (s *service) mountHostPath(m holdfast.Mount) {
+	if s.Engine != nil && !m.Shared && !holdfast.IsSystemPath(path.Clean(m.Source)) {
+		s.report(Invalid, "volumes", m.Target, "%s is outside the project: move it there, use a named volume, or declare that all nodes have it (x-holdfast: {shared: true})", m.Source)
+	}
 	samePath := m.Shared || m.ReadOnly || holdfast.IsSystemPath(m.Source) || s.Mode == holdfast.Global
-	if !samePath && !s.pinned {
+	if !samePath && !s.pinned && s.Engine == nil {
 		s.report(Invalid, "volumes", m.Target, "a pod that moves would leave its data in %s behind: use a named volume, or constrain the service to one node.hostname", m.Source)
 	}
 	s.report(Note, "volumes", m.Target, "it is a path on the node (hostPath), which the baseline Pod Security level forbids")
@@ -302,9 +318,8 @@ func (s *service) mountHostPath(m holdfast.Mount) {
 // mountFile mounts a Compose secret or config.
 func (s *service) mountFile(f holdfast.FileMount) {
 	key := map[bool]string{true: "secrets", false: "configs"}[f.Secret]
-	file := s.App.Files[slices.IndexFunc(s.App.Files, func(other holdfast.File) bool { return other.Digest == f.Digest })]
-	mode := fs.FileMode(f.Mode)
-	if len(file.Data) > MaxTreeBytes {
+	data, mode := s.content(f), fs.FileMode(f.Mode)
+	if len(data) > MaxTreeBytes {
 		s.report(Invalid, key, f.Name, "%s is larger than Kubernetes' limit of 1 MiB", f.Name)
 		return
 	}
@@ -312,7 +327,7 @@ func (s *service) mountFile(f holdfast.FileMount) {
 		s.report(Note, key, f.Name, "%s belongs to root, so it is made readable for all users in the container", f.Name)
 		mode = readableByAll(mode)
 	}
-	s.mountFiles(f.Name, f.Target, f.Secret, []File{{Mode: mode, Data: file.Data}})
+	s.mountFiles(f.Name, f.Target, f.Secret, []File{{Mode: mode, Data: data}})
 }
 
 func readableByAll(mode fs.FileMode) fs.FileMode {
@@ -361,7 +376,7 @@ func (s *service) mountFiles(name, target string, secret bool, files []File) {
 	for _, content := range data {
 		size += len(content)
 	}
-	if size > clientSideLimit {
+	if size > clientSideLimit && s.Engine == nil {
 		s.note("", "%s is too large for a plain kubectl apply: add --server-side", target)
 	}
 	s.mount(volume, holdfast.Mount{Target: target, ReadOnly: true}, root)

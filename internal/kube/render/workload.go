@@ -44,6 +44,8 @@ func (s *service) replicas() (least, most int) {
 	switch {
 	case s.Database != nil:
 		return 1, 1
+	case s.Engine != nil && s.Scale != nil:
+		return s.Scale.Min, s.Scale.Max
 	case len(s.metrics()) > 0:
 		return max(s.Scale.Min, 1), s.Scale.Max
 	case s.Scale != nil:
@@ -70,10 +72,13 @@ func (s *service) template() corev1.PodTemplateSpec {
 func (s *service) annotations(key string, labels map[string]string) map[string]string {
 	valid := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		if len(validation.IsQualifiedName(name)) == 0 {
-			valid[name] = labels[name]
-		} else {
+		switch {
+		case len(validation.IsQualifiedName(name)) > 0:
 			s.report(Note, key, name, "%s is left out, because it is not a valid annotation name", name)
+		case s.Engine != nil && key == "labels" && strings.Contains(name, "/"): // any deployer may set labels
+			s.report(Note, key, name, "%s is left out, because it could change the pod's privileges: an admin can set it under annotations", name)
+		default:
+			valid[name] = labels[name]
 		}
 	}
 	return valid

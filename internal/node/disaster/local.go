@@ -87,7 +87,7 @@ func (l LocalAPI) serveLocal(ctx context.Context) error {
 		LocalOnly: true, Stale: stale, State: stateview.Static{Snap: snap}, Cluster: l.Cluster.Info, Log: l.Log,
 		Recovery: Recoverer{Cluster: l.Cluster, State: stateview.Static{Snap: snap}, Stale: stale, Restart: l.Restart},
 		Volumes:  volumes.New(volumes.Config{Store: local, State: state, NodeID: l.Node.ID, Freezer: l.Freezer, Pauser: runtime}),
-		Logs:     localLogs{agent.New(agent.Config{Node: l.Node, Store: stateview.Static{Snap: snap}, DataDir: l.Cluster.Config().DataDir, Now: time.Now, Log: l.Log})},
+		Engine:   localLogs{agent.New(agent.Config{Node: l.Node, Store: stateview.Static{Snap: snap}, DataDir: l.Cluster.Config().DataDir, Now: time.Now, Log: l.Log})},
 		Info:     l.Info,
 	})
 	if err != nil {
@@ -143,7 +143,7 @@ func (l LocalAPI) withoutStopped(ctx context.Context, snap *store.Snapshot, runt
 }
 
 // localLogs reads this node's log files through an agent that is never started.
-type localLogs struct{ agent *agent.Agent }
+type localLogs struct{ *agent.Agent }
 
 // Logs implements server.Logs. Replicas of other nodes have none.
 func (l localLogs) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
@@ -152,7 +152,7 @@ func (l localLogs) Logs(ctx context.Context, replica string, since time.Time, ta
 			yield(logs.Entry{}, holdfast.Errorf(holdfast.ErrUnavailable, "the agent is waiting for quorum: read the logs without --follow"))
 			return
 		}
-		for entry, err := range l.agent.Logs(ctx, replica, since, tail, false) {
+		for entry, err := range l.Agent.Logs(ctx, replica, since, tail, false) {
 			if errors.Is(err, holdfast.ErrUnavailable) || !yield(entry, err) {
 				return
 			}

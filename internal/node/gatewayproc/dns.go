@@ -29,6 +29,7 @@ type dnsServer struct {
 	cfg   dns.Config
 	state *store.Store
 	node  string
+	off   bool // it never listens
 
 	mu       sync.Mutex  // guards the rest
 	server   *dns.Server // nil while another program has the port
@@ -46,6 +47,9 @@ const (
 // also responds until it exits. If another program has the port, run retries later: routes work
 // without DNS.
 func startDNS(cfg Config, state *store.Store, node string, former *handover.State) (*dnsServer, error) {
+	if cfg.InPod {
+		return &dnsServer{state: state, off: true}, nil
+	}
 	sockets, err := inheritSockets(former)
 	if err != nil {
 		return nil, fmt.Errorf("take over DNS: %w", err)
@@ -78,7 +82,7 @@ func (n *dnsServer) current() *dns.Server {
 }
 
 func (n *dnsServer) problems() []api.Problem {
-	if n.current() != nil {
+	if n.off || n.current() != nil {
 		return nil
 	}
 	return []api.Problem{{
@@ -125,6 +129,9 @@ func (n *dnsServer) sendSockets(send func(name string, files []int)) {
 
 // run follows the state until ctx is done, and then closes the server.
 func (n *dnsServer) run(ctx context.Context) error {
+	if n.off {
+		return nil
+	}
 	for n.current() == nil {
 		if pause.For(ctx, time.Second) != nil {
 			return nil

@@ -40,6 +40,9 @@ import (
 // Config configures the gateway's process. The fields mean the same as in daemon.Config, and have
 // no defaults here.
 type Config struct {
+	// InPod means that the gateway is a container of a member's pod on Kubernetes. It then has the member's user and paths, serves
+	// the apps' pods on all its addresses, and has no DNS server.
+	InPod              bool
 	DataDir, RunDir    string // the agent's
 	CgroupParent       string
 	Version            string // of this build
@@ -90,20 +93,20 @@ func (cfg Config) args() []string {
 	return args
 }
 
-// ownedAddr is where replicas ask the gateway about the sessions that they own.
-func ownedAddr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.OwnedPort) }
-
 // Run is the gateway's process. It takes over from the running gateway, if any. It serves until ctx
 // is done or a successor takes over, and then drains.
 func Run(ctx context.Context, cfg Config) error {
-	home := ownHome
+	home, owned := ownHome, netip.AddrPortFrom(network.Gateway, holdfast.OwnedPort).String()
+	if cfg.InPod {
+		home, owned = cfg.Home(), fmt.Sprint(":", holdfast.OwnedPort)
+	}
 	id, err := datadir.NodeID(home.data)
 	if err != nil {
 		return err
 	}
-	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(home.store())))
+	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(home.StoreSocket())))
 	if err != nil {
-		return fmt.Errorf("follow the store: %w", err)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "follow the store: %v", err)
 	}
 	tls, err := cfg.gatewayTLS(home)
 	if err != nil {
@@ -113,7 +116,7 @@ func Run(ctx context.Context, cfg Config) error {
 	gwConfig := gateway.Config{
 		State: state, NodeID: id, Listen: []string{cfg.HTTP}, TLS: tls, Metrics: metrics, Log: cfg.Log,
 		Sites:        home.Sites(),
-		SessionStore: sessionproc.Addr().String(), OwnedSessions: ownedAddr().String(),
+		SessionStore: sessionproc.Config{InPod: cfg.InPod}.Local(), OwnedSessions: owned,
 		Proxies: cfg.Proxies,
 		Limits:  upstream.Limits{HoldFor: cfg.HoldFor},
 		Hold:    upstream.Options{ClientConns: cfg.ClientConns},

@@ -48,7 +48,8 @@ func (h Home) roots() string { return filepath.Join(h.data, "acme-ca.pem") }
 // Sites returns the directory of static sites.
 func (h Home) Sites() string { return filepath.Join(h.data, "sites") }
 
-func (h Home) store() string { return filepath.Join(h.run, "store.sock") } // the agent listens here
+// StoreSocket returns the socket at which the agent serves the state to the gateway.
+func (h Home) StoreSocket() string { return filepath.Join(h.run, "store.sock") }
 
 // own is where the gateway creates its sockets. The agent creates nothing there, because a
 // compromised gateway could trick it into changing another file.
@@ -63,6 +64,9 @@ func (h Home) handover() string { return filepath.Join(h.own(), "handover.sock")
 // MakeHome creates the gateway's directories if necessary.
 func (cfg Config) MakeHome() error {
 	h := cfg.Home()
+	if cfg.InPod {
+		return errors.Join(os.MkdirAll(h.Sites(), 0o750), os.MkdirAll(h.own(), 0o700), cfg.copyFiles())
+	}
 	for _, dir := range []struct {
 		path string
 		user int
@@ -90,6 +94,9 @@ func (cfg Config) InstallKey(clusterDir string) error {
 		if err := durable.Write(path, key); err != nil {
 			return fmt.Errorf("copy the gateway key: %w", err)
 		}
+	}
+	if cfg.InPod {
+		return nil
 	}
 	return os.Lchown(path, gatewayUser, gatewayUser)
 }
@@ -139,7 +146,7 @@ func moveToGateway(from, to string, isDir bool) (err error) {
 
 // ListenStore opens the socket through which the gateway follows the state.
 func (cfg Config) ListenStore() (net.Listener, error) {
-	at := cfg.Home().store()
+	at := cfg.Home().StoreSocket()
 	l, err := server.ListenFor(gatewayUser, at)
 	if err != nil {
 		return nil, err

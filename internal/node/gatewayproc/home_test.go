@@ -130,7 +130,7 @@ func TestFormerGatewaysFilesAreMoved(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, at := range []string{cfg.Home().store(), filepath.Join(cfg.RunDir, "store.sock")} {
+		for _, at := range []string{cfg.Home().StoreSocket(), filepath.Join(cfg.RunDir, "store.sock")} {
 			if conn, err := net.Dial("unix", at); err != nil {
 				t.Error(err)
 			} else {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/holdfast/holdfast"
@@ -36,6 +37,7 @@ type Manager struct {
 	node    string
 	log     *slog.Logger
 	serving atomic.Bool // the registry is listening
+	settled sync.Map    // references that are stored here or in a registry
 
 	store *image.Store
 	state *store.Store

@@ -41,15 +41,12 @@ const replicateEvery = time.Second
 // ctx is done. No registry has these images. Without copies they would be lost with their node, and
 // other nodes could not take over its replicas.
 func (m *Manager) Replicate(ctx context.Context) error {
-	settled, told := map[string]bool{}, map[string]bool{} // settled: stored locally or in a registry
+	told := map[string]bool{}
 	for snap := m.state.Snapshot(); ; {
 		late := false
 		for _, ref := range imagesOf(snap) {
-			if settled[ref] {
-				continue
-			}
-			err := m.EnsureCopy(ctx, ref)
-			if settled[ref] = err == nil; err == nil {
+			err := m.settle(ctx, ref)
+			if err == nil {
 				continue
 			}
 			if late = true; !told[ref] && ctx.Err() == nil {
@@ -69,6 +66,18 @@ func (m *Manager) Replicate(ctx context.Context) error {
 			return nil //nolint:nilerr // ctx is done
 		}
 	}
+}
+
+// settle calls EnsureCopy until it has succeeded once.
+func (m *Manager) settle(ctx context.Context, ref string) error {
+	if _, done := m.settled.Load(ref); done {
+		return nil
+	}
+	err := m.EnsureCopy(ctx, ref)
+	if err == nil {
+		m.settled.Store(ref, true)
+	}
+	return err
 }
 
 // EnsureCopy copies an image to this node, unless it is here already or a registry has it.

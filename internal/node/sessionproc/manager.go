@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -132,6 +133,12 @@ func (m Manager) List(ctx context.Context, forwarder *forward.Forwarder) ([]hold
 		}
 	}
 	return own, err
+}
+
+// CaughtUp reports whether each of the node's keyspaces has a leader, and counts on the node as a voter.
+func (m Manager) CaughtUp(ctx context.Context) bool {
+	spaces, err := m.listLocal(ctx)
+	return err == nil && !slices.ContainsFunc(spaces, func(s holdfast.SessionStatus) bool { return s.Leader == "" || slices.Contains(s.Lagging, m.NodeID) })
 }
 
 // Problems lists the services whose sessions have reached 90% of a limit.

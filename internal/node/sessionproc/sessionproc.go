@@ -33,6 +33,7 @@ import (
 
 // Config configures the session store's process.
 type Config struct {
+	InPod           bool   // it is a container of a member's pod on Kubernetes, and serves the apps' pods on all its addresses
 	DataDir, RunDir string // the agent's
 	CgroupParent    string
 	Version         string // of this build
@@ -61,6 +62,14 @@ func (cfg Config) logFile() string { return filepath.Join(cfg.DataDir, "session.
 // Addr returns the address at which replicas, and the node itself, reach the session store.
 func Addr() netip.AddrPort { return netip.AddrPortFrom(network.Gateway, holdfast.SessionPort) }
 
+// Local returns the HOST:PORT at which the node's other processes reach the session store.
+func (cfg Config) Local() string {
+	if cfg.InPod {
+		return fmt.Sprint("0.0.0.0:", holdfast.SessionPort) // as a destination, that is the loopback address
+	}
+	return Addr().String()
+}
+
 const (
 	spacesPath    = "/keyspaces" // lists the store's keyspaces, within spacesTimeout
 	spacesTimeout = 3 * time.Second
@@ -76,14 +85,14 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	state, err := store.Open(context.WithoutCancel(ctx), remote.Dial(remote.Unix(cfg.StoreSocket())))
 	if err != nil {
-		return fmt.Errorf("follow the store: %w", err)
+		return holdfast.Errorf(holdfast.ErrUnavailable, "follow the store: %v", err)
 	}
 	inherited, err := cfg.takeOver()
 	if err != nil {
 		return fmt.Errorf("take over from the previous session store: %w", err)
 	}
 	h, err := host.New(host.Config{
-		Node: id, State: state, Dir: cfg.Dir(), Listen: Addr().String(), Dial: cfg.dialSessions,
+		Node: id, State: state, Dir: cfg.Dir(), Listen: cfg.Local(), Dial: cfg.dialSessions,
 		Inherited: inherited, Log: cfg.Log,
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package safety
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
@@ -29,13 +30,13 @@ func (f *facts) gatherDatabase(snap *store.Snapshot, svc *holdfast.Service) {
 const addStandbys = "run three replicas on three nodes"
 
 // databaseWithoutNode predicts the loss of a node for a database that has standbys. until says how an outage would end.
-func (f *facts) databaseWithoutNode(o *Outcome, until string) {
+func (f *facts) databaseWithoutNode(o *Outcome, until string, detection time.Duration) {
 	switch {
 	case !f.spareMember():
 		o.fails(until+": quorum would be lost", addNodes)
 	case f.standbys < 2 && f.spec.Database.Durability != holdfast.DurabilityPreferred:
 		o.fails("until another standby is streaming: commits need two nodes", addStandbys)
 	default:
-		o.Until = fmt.Sprintf("for %v to detect it, then about 1s for the failover", f.detection())
+		o.Until = fmt.Sprintf("for %v to detect it, then about 1s for the failover", detection)
 	}
 }

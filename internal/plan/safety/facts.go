@@ -15,15 +15,16 @@ import (
 
 // facts are the inputs to the predictions for one service.
 type facts struct {
-	spec   *holdfast.Spec
-	down   string          // see Report.Down
-	ready  int             // replicas
-	runsOn map[string]bool // nodes with a ready replica
-	start  time.Duration   // median time from creation to ready; 0: unknown
-	lease  time.Duration   // the longest of the nodes in runsOn
-	udp    bool            // it publishes a UDP port
-	fenced bool            // a replica is killed when its node's lease expires
-	pinned bool            // no other node can take a replica over
+	spec     *holdfast.Spec
+	down     string          // see Report.Down
+	ready    int             // replicas
+	runsOn   map[string]bool // nodes with a ready replica
+	machines map[string]bool // the same, but Kubernetes' nodes instead of virtual ones
+	start    time.Duration   // median time from creation to ready; 0: unknown
+	lease    time.Duration   // the longest of the nodes in runsOn
+	udp      bool            // it publishes a UDP port
+	fenced   bool            // a replica is killed when its node's lease expires
+	pinned   bool            // no other node can take a replica over
 
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // the newest backup of each remaining local volume
@@ -43,7 +44,7 @@ type facts struct {
 type missingVolume struct{ what, remedy string }
 
 func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *facts {
-	f := &facts{spec: spec, runsOn: map[string]bool{}, lease: liveness.DefaultLease}
+	f := &facts{spec: spec, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
 	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
@@ -82,12 +83,12 @@ func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
 	var starts []time.Duration
 	for id, r := range snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
 		st, reported := snap.Statuses.Get(id)
-		n, there := snap.Nodes.Get(r.Node)
+		n, there := snap.Host(r.Node)
 		if r.App != svc.App || r.Service != svc.Name || r.Desired != holdfast.Run || !reported || !st.Ready || !there || snap.NodeStatus(r.Node).Dead() {
 			continue
 		}
-		f.runsOn[r.Node], f.lease = true, max(f.lease, n.Lease.Std())
-		f.fenced, f.pinned = f.fenced || r.Fenced(f.spec), f.pinned || r.Pinned
+		f.runsOn[r.Node], f.machines[cmp.Or(st.Pod.Node, r.Node)], f.lease = true, true, max(f.lease, n.Lease.Std())
+		f.fenced, f.pinned = f.fenced || r.Fenced(f.spec) && !holdfast.IsVirtual(r.Node), f.pinned || r.Pinned
 		starts = append(starts, st.ReadyAt.Sub(r.Created))
 	}
 	slices.Sort(starts)

@@ -49,6 +49,15 @@ type Report struct {
 	Outcomes []Outcome     `json:"outcomes"`
 }
 
+// predictor predicts the faults whose outcome depends on the engine.
+type predictor interface {
+	agentRestarts(*Outcome)
+	agentDown(*Outcome)
+	nodeDown(*Outcome)
+	nodeLost(*Outcome)
+	quorumLost(*Outcome)
+}
+
 // Of returns the report for a service, or nil if it has no release, is a job, or is being removed.
 func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	rel, ok := snap.ReleaseOf(svc)
@@ -58,16 +67,20 @@ func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
 	f := gather(snap, svc, &rel.Spec)
 	kind, _ := rel.Spec.ReportedKind()
 	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
+	var engine predictor = f
+	if snap.OnKubernetes() {
+		engine = onKubernetes{f}
+	}
 	for _, row := range []struct {
 		fault   Fault
 		predict func(*Outcome)
 	}{
 		{ReplicaDies, f.replicaDies},
-		{AgentRestarts, f.agentRestarts},
-		{AgentDown, f.agentDown},
-		{NodeDown, f.nodeDown},
-		{NodeLost, f.nodeLost},
-		{QuorumLost, f.quorumLost},
+		{AgentRestarts, engine.agentRestarts},
+		{AgentDown, engine.agentDown},
+		{NodeDown, engine.nodeDown},
+		{NodeLost, engine.nodeLost},
+		{QuorumLost, engine.quorumLost},
 		{PowerCut, f.powerCut},
 	} {
 		o := Outcome{Fault: row.fault, Until: "not at all"}
@@ -205,7 +218,7 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	case f.nodes < 2 && f.deadMembers == 0:
 		o.fails(until+": there is no other node", addNodes)
 	case f.standbys > 0:
-		f.databaseWithoutNode(o, until)
+		f.databaseWithoutNode(o, until, f.detection())
 	case f.pinned:
 		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
 	case !f.spareMember() && spread && f.sessionHosts == 0:

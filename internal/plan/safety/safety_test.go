@@ -219,3 +219,29 @@ func TestOwnedAndStickySessionsAreReportedAsStateful(t *testing.T) {
 		}
 	}
 }
+
+func TestOutcomesOnKubernetes(t *testing.T) {
+	for _, tt := range []struct {
+		kind    holdfast.Kind
+		members int
+		fault   safety.Fault
+		safe    bool
+		text    string
+	}{
+		{holdfast.Stateless, 3, safety.NodeDown, true, "until Kubernetes notices"},
+		{holdfast.Stateless, 1, safety.AgentRestarts, false, "the only gateway"},
+		{holdfast.Stateful, 3, safety.AgentDown, true, "load balancer"},
+		{holdfast.Stateful, 3, safety.NodeDown, false, "cannot fence"},
+		{holdfast.Stateful, 3, safety.NodeLost, false, "unless its StorageClass"},
+	} {
+		records := []any{&holdfast.Replica{ID: "shop-web-1", App: "shop", Service: "web", Release: 1, Slot: 1, Node: holdfast.VirtualNodes[0], Desired: holdfast.Run}}
+		for _, id := range []string{"a", "b", "c"}[:tt.members] {
+			records = append(records, &holdfast.Node{ID: id, Pod: true})
+		}
+		mounts := map[holdfast.Kind][]holdfast.Mount{holdfast.Stateful: data}[tt.kind]
+		o := outcome(cluster(tt.kind, mounts, tt.members, tt.members, 1, records...), tt.fault)
+		if text := o.Lost + "; " + o.Until; o.Safe != tt.safe || !strings.Contains(text, tt.text) {
+			t.Errorf("%s with %d members, %s: safe %v, %s; want %v, %s", tt.kind, tt.members, tt.fault, o.Safe, text, tt.safe, tt.text)
+		}
+	}
+}

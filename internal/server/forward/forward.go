@@ -20,18 +20,11 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
-// Local serves requests for the replicas of this node.
-type Local interface {
-	server.Processes
-	server.Logs
-	server.Copier
-}
-
 // Forwarder performs operations on a replica wherever it runs: through the local agent, or through
 // its node's API. It serves this node's users only. Requests from other nodes are never forwarded
 // again.
 type Forwarder struct {
-	local Local
+	local server.Engine
 	state *store.Store
 	node  string
 	dial  func(ctx context.Context, node string) (net.Conn, error) // nil if no other node can be reached
@@ -42,7 +35,7 @@ type Forwarder struct {
 
 // New returns the Forwarder of node. dial connects to another node's API; it is nil if no other
 // node can be reached.
-func New(local Local, state *store.Store, node string, dial func(ctx context.Context, node string) (net.Conn, error)) *Forwarder {
+func New(local server.Engine, state *store.Store, node string, dial func(ctx context.Context, node string) (net.Conn, error)) *Forwarder {
 	return &Forwarder{local: local, state: state, node: node, dial: dial, clients: map[string]*api.Client{}}
 }
 
@@ -81,6 +74,11 @@ func (f *Forwarder) Client(node string) *api.Client {
 		f.clients[node] = c
 	}
 	return c
+}
+
+// Admit implements server.Engine.
+func (f *Forwarder) Admit(ctx context.Context, d *holdfast.Deployment, dryRun bool) error {
+	return f.local.Admit(ctx, d, dryRun)
 }
 
 // Exec implements server.Processes.

@@ -5,6 +5,7 @@ package servertest
 import (
 	"context"
 	"fmt"
+	"iter"
 	"log/slog"
 	"net/http"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/container/logs"
 	"github.com/holdfast/holdfast/internal/server"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
@@ -102,7 +104,7 @@ func (a *Agent) serve(ctx context.Context, t testing.TB) {
 // Config returns the agent's server configuration.
 func (a *Agent) Config() server.Config {
 	return server.Config{
-		State: a.Store, Processes: a.Processes, Logs: a.Logs, Copier: a.Files, Images: a.Images, Volumes: a.Volumes,
+		State: a.Store, Engine: engine{a.Processes, a.Logs, a.Files}, Images: a.Images, Volumes: a.Volumes,
 		Router: Router{a.Store}, Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return Epoch },
 		Metrics: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintln(w, "holdfast_test 1")
@@ -190,3 +192,16 @@ func advice(context.Context) ([]api.ServiceAdvice, error) {
 	}
 	return out, nil
 }
+
+// engine combines the fakes into a server.Engine that admits every deployment.
+type engine struct {
+	server.Processes
+	logs server.Logs
+	server.Copier
+}
+
+func (e engine) Logs(ctx context.Context, replica string, since time.Time, tail int, follow bool) iter.Seq2[logs.Entry, error] {
+	return e.logs.Logs(ctx, replica, since, tail, follow)
+}
+
+func (engine) Admit(context.Context, *holdfast.Deployment, bool) error { return nil }
