@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants test-kube bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-kube bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -138,9 +138,13 @@ db-apps: setup-db ## cut the primary's power under WordPress, Django and the arc
 db-mutants: setup-db ## check that the fault test catches builds with asynchronous replication or without the seal
 	$(DB_TEST) -run TestDatabaseCheckerFindsBrokenBuilds
 
-test-kube: setup-test build /opt/holdfast-kubernetes ## apply exported apps to a real three-node Kubernetes; RUN=REGEXP selects subtests
+KUBE_TEST = HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/kube -v -count 1 -timeout 2h -kubernetes /opt/holdfast-kubernetes/bin
+
+setup-kube: setup-test build /opt/holdfast-kubernetes
 	@./scripts/install containerd containernetworking-plugins jq openssl
-	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/kube -v -count 1 -timeout 1h -kubernetes /opt/holdfast-kubernetes/bin -run 'TestExport/($(RUN))'
+
+test-kube: setup-kube ## test on a real three-node Kubernetes; RUN=REGEXP selects subtests; CLUSTER=KUBECONFIG REGISTRY=HOST/PATH uses your cluster
+	$(KUBE_TEST) -run 'TestKubernetes/($(RUN))' $(if $(CLUSTER),-cluster $(abspath $(CLUSTER)) -registry '$(REGISTRY)')
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"testing"
 	"time"
 
 	"github.com/coder/websocket"
@@ -23,14 +22,6 @@ import (
 	"github.com/holdfast/holdfast/test/hub"
 	"github.com/holdfast/holdfast/test/netlab"
 )
-
-func TestExport(t *testing.T) {
-	l := startLab(t)
-	t.Run("pitfalls", func(t *testing.T) { testPitfalls(l.on(t)) })
-	t.Run("postcards", func(t *testing.T) { testPostcards(l.on(t)) })
-	t.Run("routes", func(t *testing.T) { testRoutes(l.on(t)) })
-	t.Run("examples", func(t *testing.T) { testExamples(l.on(t)) })
-}
 
 func (l lab) example(name string) string {
 	return filepath.Join(netlab.Repository(l), "examples", name)
@@ -163,7 +154,7 @@ spec:
 	restricted := filepath.Join(l.TempDir(), "compose.yaml")
 	l.check(os.WriteFile(restricted, []byte("services: {api: {x-holdfast: {route: {allow: [192.0.2.0/24]}}}}"), 0o600))
 	l.apply(l.export(l.example("routes"), "--push", "registry.example/me", "--gateway", "default/public", "-f", "compose.yaml", "-f", restricted, "--skip-unsupported"))
-	l.eventually("a restricted route is closed, and does not fall through to /", func() error {
+	eventually(l.T, "a restricted route is closed, and does not fall through to /", func() error {
 		resp, err := l.client("127.0.0.1:8000").Get("http://shop.example/api/")
 		if err == nil && resp.Body.Close() == nil && resp.StatusCode < 500 {
 			err = errors.New(resp.Status)

@@ -4,6 +4,9 @@
 #   lab.sh up DIR                start the cluster; DIR must not exist
 #   lab.sh down DIR              stop it, and remove DIR
 #   lab.sh run DIR COMMAND...    run a command in its network, with KUBECONFIG set
+#   lab.sh import DIR ARCHIVE    load an image archive on every node
+#   lab.sh kill-node DIR NODE    cut a node's power; "run" reaches Services through node1
+#   lab.sh start-node DIR NODE   boot it again, with its disk
 #
 # Each machine has its own network, mount, PID, UTS, IPC and cgroup namespaces, and no link to the host.
 #   control  10.99.0.1       bridge, etcd, API server, controller manager, scheduler, DNS
@@ -188,7 +191,7 @@ boot_node() {
 	ip address add "$(address "$1")/24" dev eth0
 	ip route add default via $control
 	route_pods "$1"
-	mkdir -p /run/cni /var/lib/volumes/{1..8}
+	mkdir -p /run/cni /var/lib/volumes/{1..16}
 
 	cat >/run/cni/lab.conflist <<-END
 		{"cniVersion": "1.0.0", "name": "lab", "plugins": [
@@ -237,6 +240,16 @@ start_node() {
 		peer name eth0 address "$(printf '02:00:00:00:01:%02x' "${1#node}")" netns "$(pid_of "$1")"
 }
 
+kill_node() {
+	run ip link delete "$1" # first, or its dying sockets would tell their peers
+	power_off "$1"
+}
+
+import() {
+	local node
+	for node in $(nodes); do nsenter -t "$(pid_of "$node")" -m -n -p ctr -n k8s.io images import - <"$1"; done
+}
+
 # --- Certificates
 
 new_key() { openssl ecparam -name prime256v1 -genkey -noout -out "$dir/pki/$1.key"; }
@@ -272,7 +285,7 @@ make_identities() {
 
 # --- The cluster
 
-# Eight local volumes on each node, of the default class. Each serves one claim, once.
+# Sixteen local volumes on each node, of the default class. Each serves one claim, once.
 volumes() {
 	local node n
 	cat <<-END
@@ -282,7 +295,7 @@ volumes() {
 		provisioner: kubernetes.io/no-provisioner
 		volumeBindingMode: WaitForFirstConsumer
 	END
-	for node in $(nodes); do for n in {1..8}; do
+	for node in $(nodes); do for n in {1..16}; do
 		cat <<-END
 			---
 			apiVersion: v1
@@ -340,7 +353,8 @@ verb=$1 dir=$(realpath -m "$2")
 shift 2
 [[ $verb == up || -f $dir/cgroups && -f $dir/nodes ]] || die "$dir is not a lab"
 case $verb in
-up | down | run) "$verb" "$@" ;;
+up | down | run | import) "$verb" "$@" ;;
+kill-node | start-node) "${verb/-/_}" "${1:?name a node}" ;;
 _boot) boot "$@" ;;
 *) usage ;;
 esac

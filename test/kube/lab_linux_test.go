@@ -42,13 +42,54 @@ import (
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
-var kubernetesBin = flag.String("kubernetes", "", "directory with the programs of Kubernetes, etcd, CoreDNS and Traefik; `make test-kube`")
+var (
+	kubernetesBin = flag.String("kubernetes", "", "directory with the programs of Kubernetes, etcd, CoreDNS and Traefik; `make test-kube`")
+	namedCluster  = flag.String("cluster", "", "kubeconfig file of a cluster to use instead of the lab; the tests create and delete namespaces there")
+	namedRegistry = flag.String("registry", "", "REGISTRY/PATH that this machine can push to and the nodes of -cluster can pull from")
+)
+
+var scenarios = []struct {
+	name string
+	run  func(lab)
+}{
+	{"export-pitfalls", testPitfalls},
+	{"export-postcards", testPostcards},
+	{"export-routes", testRoutes},
+	{"export-examples", testExamples},
+	{"engine-smoke", testSmoke},
+	{"engine-commands", func(l lab) { testCommands(l.install()) }},
+	{"native-commands", func(l lab) { l.needsLab(); testCommands(native(l.T)) }},
+	{"engine-migration", testMigration},
+	{"engine-database", func(l lab) { testDatabaseCommands(l.withServers(l.install())) }},
+	{"engine-updates", testUpdates},
+	{"engine-errors", testErrors},
+	{"engine-examples", testEngineExamples},
+	{"engine-node-loss", testNodeLoss},
+	{"engine-install", testInstall},
+}
+
+func TestKubernetes(t *testing.T) { startLab(t).runScenarios() }
+
+func (l lab) runScenarios() {
+	for _, s := range scenarios {
+		l.Run(s.name, func(t *testing.T) {
+			if strings.HasPrefix(s.name, "export-") {
+				l.on(t).needsLab()
+			}
+			s.run(l.on(t))
+		})
+	}
+}
 
 func TestMain(m *testing.M) { netlab.Main(m) }
 
 // lab is a cluster, and a registry that stands in for all public ones.
 type lab struct {
 	*testing.T
+	kubeconfig string
+	pushTo     string // REGISTRY/PATH, as the nodes name it
+	config     string // the CLI's configuration directory
+	// The rest is unset for a named cluster.
 	dir      string
 	network  netns.NsHandle // of the control machine
 	registry string         // HOST:PORT on the host
@@ -59,12 +100,16 @@ func startLab(t *testing.T) lab {
 	if *kubernetesBin == "" {
 		t.Skip("it needs Kubernetes: make test-kube")
 	}
+	if *namedCluster != "" {
+		return useCluster(t)
+	}
 	testenv.Root(t)
 	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
 		t.Skip("the lab needs cgroup v1")
 	}
 	t.Setenv("PATH", os.Getenv("PATH")+":"+*kubernetesBin)
 	l := lab{T: t, dir: filepath.Join(t.TempDir(), "lab")}
+	l.kubeconfig, l.pushTo, l.config = filepath.Join(l.dir, "pki/admin.conf"), "10.99.0.1:5000/me", t.TempDir()
 	t.Cleanup(func() { l.must(exec.Command("./lab.sh", "down", l.dir)) })
 	up := exec.Command("./lab.sh", "up", l.dir)
 	up.Env = append(os.Environ(), "PATH="+*kubernetesBin+":"+os.Getenv("PATH")) // its etcd, not Debian's
@@ -78,6 +123,29 @@ func startLab(t *testing.T) lab {
 	l.serveRegistry()
 	l.pushTools()
 	return l
+}
+
+// useCluster returns the cluster of -cluster, which must have none of the tests' namespaces.
+func useCluster(t *testing.T) lab {
+	l := lab{T: t, kubeconfig: *namedCluster, pushTo: *namedRegistry, config: t.TempDir()}
+	if l.pushTo == "" {
+		t.Fatal("-cluster needs -registry")
+	}
+	const used = namespace + " servers bank arcade shop postcards"
+	if taken := l.kubectl("get namespaces --ignore-not-found -o name " + used); taken != "" {
+		t.Fatalf("the tests would delete what exists already:\n%s", taken)
+	}
+	t.Cleanup(func() {
+		l.install().run("kube uninstall --force --delete-data -n " + namespace)
+		l.kubectl("delete namespaces --ignore-not-found " + used)
+	})
+	return l
+}
+
+func (l lab) needsLab() {
+	if l.dir == "" {
+		l.Skip("it needs the lab's nodes or registry")
+	}
 }
 
 // on returns l for a subtest.
@@ -111,10 +179,16 @@ func (l lab) must(cmd *exec.Cmd) string {
 	return out
 }
 
-// command returns a command in the cluster's network, with its kubeconfig.
+// command returns a command in the cluster's network, with its kubeconfig. program is a path, or a name in -kubernetes.
 func (l lab) command(program string, args ...string) *exec.Cmd {
-	cmd := exec.Command("nsenter", append([]string{fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), l.network), filepath.Join(*kubernetesBin, program)}, args...)...)
-	cmd.Env = []string{"KUBECONFIG=" + filepath.Join(l.dir, "pki/admin.conf"), "HOME=" + l.dir}
+	if !filepath.IsAbs(program) {
+		program = filepath.Join(*kubernetesBin, program)
+	}
+	cmd := exec.Command(program, args...)
+	if l.dir != "" {
+		cmd = exec.Command("nsenter", append([]string{fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), l.network)}, cmd.Args...)...)
+	}
+	cmd.Env = []string{"KUBECONFIG=" + l.kubeconfig, "HOME=" + l.config, "PATH=" + os.Getenv("PATH")}
 	return cmd
 }
 
@@ -132,21 +206,24 @@ func (l lab) apply(manifests string, flags ...string) string {
 	return l.must(cmd)
 }
 
-func (l lab) eventually(what string, ask func() error) {
-	l.Helper()
+func eventually(t *testing.T, what string, ask func() error) {
+	t.Helper()
 	for deadline := time.Now().Add(4 * time.Minute); ; time.Sleep(500 * time.Millisecond) {
 		err := ask()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			l.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s: %v", what, err)
 		}
 	}
 }
 
 // inNetwork runs open in the cluster's network, where its socket then stays.
 func inNetwork[S any](l lab, open func() (S, error)) (socket S, err error) {
+	if l.dir == "" {
+		return open()
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -302,7 +379,7 @@ func (l lab) published(namespace, service string) *http.Client {
 // expect waits until a GET of url returns a body that contains want.
 func (l lab) expect(client *http.Client, url, want string) {
 	l.Helper()
-	l.eventually("GET "+url, func() error {
+	eventually(l.T, "GET "+url, func() error {
 		ctx, cancel := context.WithTimeout(l.Context(), 10*time.Second)
 		defer cancel()
 		req, _ := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
