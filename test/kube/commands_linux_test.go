@@ -142,9 +142,9 @@ func testDatabaseCommands(s site) {
 	s.play([]step{
 		{line: "db status", want: `(?s)(standby.*){2}`, await: true},
 		{line: "safety", want: `no committed transaction`, await: true},
-		{line: "db switchover"},
-		{line: "safety", want: `no committed transaction`, await: true},
 		{line: "drill db", want: `lost 0 of`},
+		{line: "safety", want: `no committed transaction`, await: true},
+		{line: "db switchover"},
 	})
 	s.run("down")
 	s.run("up")
