@@ -146,7 +146,7 @@ func New(t TB, name string) *Node {
 		}
 		n.PowerOff()
 		if t.Failed() {
-			n.T.Logf("at the node's end the machine's load was %s\n%s", load, n.logs())
+			Attach(t, fmt.Sprintf("at the node's end the machine's load was %s\n%s", load, n.logs()))
 		}
 		if err := errors.Join(containertest.RemoveCgroups(n.cgroup()), os.RemoveAll(n.run), os.RemoveAll(dir)); err != nil {
 			t.Errorf("remove node: %v", err)
@@ -387,7 +387,21 @@ func (n *Node) dumpEvents() {
 		}
 		fmt.Fprintf(&text, "%s %s %s: %s\n", e.Time.Format(time.StampMilli), e.Type, cmp.Or(e.Replica, e.Service), e.Message)
 	}
-	n.T.Logf("events at %s:\n%s", n.Name, text.String())
+	Attach(n.T, fmt.Sprintf("events at %s:\n%s", n.Name, &text))
+}
+
+// Attach logs long evidence of a failed test. If HOLDFAST_TEST_LOGS names a file, it goes there instead, so that the test's output
+// ends with the reason for the failure.
+func Attach(t TB, text string) {
+	t.Helper()
+	if test, ok := t.(testing.TB); ok {
+		if f, err := os.OpenFile(os.Getenv("HOLDFAST_TEST_LOGS"), os.O_WRONLY|os.O_APPEND, 0); err == nil {
+			defer f.Close()
+			fmt.Fprintf(f, "### %s\n%s\n", test.Name(), text)
+			return
+		}
+	}
+	t.Log(text)
 }
 
 // logs returns the tail of the log of each Holdfast process on the node.
