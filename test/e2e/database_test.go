@@ -55,7 +55,7 @@ func newBank(t *testing.T, s *netlab.Segment, e engine) *bank {
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(b.Try(b.Dir, "logs", "--app", "bank", "--tail", "60", "db").Out)
+			netlab.Attach(t, b.Try(b.Dir, "logs", "--app", "bank", "--tail", "60", "db").Out)
 		} else if warnings := managerWarning.FindAllString(b.Try(b.Dir, "logs", "--app", "bank", "db").Out, 20); warnings != nil {
 			t.Log(strings.Join(warnings, "\n"))
 		}
@@ -334,7 +334,13 @@ func testFailover(t *testing.T, e engine) {
 
 	b.mounts = "" // the primary may have moved to a node that lacks it
 	b.describe("")
-	w.during("turning replication off", func() { b.run("up", "--no-deps", "db") })
+	_, others = b.protected(b.Node, 2)
+	w.during("turning replication off", func() {
+		for _, n := range others { // the primary stops while commits wait for a standby
+			b.signalServer(n, "STOP")
+		}
+		b.run("up", "--no-deps", "db")
+	})
 	w.stop()
 	w.mustAudit(b.Node)
 	if got := b.query("db", "SELECT * FROM inits"); got != inits {

@@ -55,9 +55,9 @@ func (e *Engine) initialize(ctx context.Context) error {
 	return e.runEntrypoint(ctx)
 }
 
-// runEntrypoint runs the server with the user's arguments and out of the clients' reach until it is ready, and then stops it.
-func (e *Engine) runEntrypoint(ctx context.Context) error {
-	if err := e.StartServer(e.Env, "--bind-address="+driver.Loopback); err != nil {
+// runEntrypoint runs the server with the user's arguments and args, out of the clients' reach, until it is ready. It then stops it.
+func (e *Engine) runEntrypoint(ctx context.Context, args ...string) error {
+	if err := e.StartServer(e.Env, append(args, "--bind-address="+driver.Loopback)...); err != nil {
 		return err
 	}
 	defer e.Stop(ctx)
@@ -150,12 +150,27 @@ func (e *Engine) stepDown(ctx context.Context, final bool) {
 
 // Stop implements database.Engine.
 func (e *Engine) Stop(ctx context.Context) {
-	e.stepDown(ctx, true)
+	led := e.leading
+	if e.stepDown(ctx, true); led && e.Server == nil && ctx.Err() == nil {
+		if err := e.recoverFromKill(ctx); err != nil {
+			e.Log.Warn("crash recovery failed, so the data can start only as a replicated database", "err", err)
+		}
+	}
 	for e.Server != nil && !e.Server.Exited() && !e.suspect && ctx.Err() == nil { // repeat, because the entrypoint may be between two programs
 		_ = syscall.Kill(-e.Server.PID(), syscall.SIGTERM) // it may just have exited
 		_ = e.Sleep(ctx, time.Second)                      // the loop checks why it ended
 	}
 	e.kill()
+}
+
+// recoverFromKill runs crash recovery, and shuts the server down. The data may next run without Holdfast's arguments. That server
+// would not find the binary log, which it needs to resolve the commits that were waiting for a standby.
+func (e *Engine) recoverFromKill(ctx context.Context) error {
+	args, err := e.beforeStart()
+	if err != nil {
+		return err
+	}
+	return e.runEntrypoint(ctx, append(args, e.fixedArgs()...)...)
 }
 
 func (e *Engine) kill() {
