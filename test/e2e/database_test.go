@@ -271,7 +271,10 @@ func (w *tellers) mustAudit(n *netlab.Node) {
 // a single server again. Clients commit through all nodes the whole time.
 func TestDatabaseFailover(t *testing.T) {
 	for _, name := range []holdfast.DatabaseEngine{holdfast.Postgres, holdfast.MariaDB, holdfast.MySQL} {
-		t.Run(string(name), func(t *testing.T) { testFailover(t, engineOf(t, name)) })
+		t.Run(string(name), func(t *testing.T) {
+			t.Parallel() // with each other only
+			testFailover(t, engineOf(t, name))
+		})
 	}
 }
 

@@ -327,7 +327,7 @@ func backlog(st row) *int64 {
 func (s *standby) clone(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, driver.HangTimeout)
 	defer cancel()
-	if s.Stop(limited); !s.Replaceable(s.orders) && s.systemID() != s.orders.SystemID {
+	if s.shutDown(limited); !s.Replaceable(s.orders) && s.systemID() != s.orders.SystemID {
 		return driver.ErrForeign("other data")
 	}
 	primary, err := s.ask(ctx, nil)

@@ -32,7 +32,11 @@ func (e *Engine) create(ctx context.Context, m database.Monitor) error {
 			return fmt.Errorf("create the database: %w", err)
 		}
 	} else if slices.ContainsFunc(e.Env, func(entry string) bool { return strings.HasPrefix(entry, "MARIADB_AUTO_UPGRADE=") }) {
-		if err := e.runEntrypoint(ctx); err != nil { // its upgrade does not work with Holdfast's arguments
+		var args []string
+		if len(e.logFiles(binaryLog)) > 0 { // crash recovery may need it
+			args = []string{"--log-bin=" + binaryLog}
+		}
+		if err := e.runEntrypoint(ctx, args...); err != nil { // its upgrade does not work with Holdfast's other arguments
 			return err
 		}
 	}
@@ -60,7 +64,7 @@ func (e *Engine) runEntrypoint(ctx context.Context, args ...string) error {
 	if err := e.StartServer(e.Env, append(args, "--bind-address="+driver.Loopback)...); err != nil {
 		return err
 	}
-	defer e.Stop(ctx)
+	defer e.shutDown(ctx)
 	for begun := time.Now(); !e.greets(ctx); { // the entrypoint's temporary server does not listen on TCP
 		if err := e.Sleep(ctx, driver.Backoff(begun)); err != nil {
 			return err
@@ -150,17 +154,26 @@ func (e *Engine) stepDown(ctx context.Context, final bool) {
 
 // Stop implements database.Engine.
 func (e *Engine) Stop(ctx context.Context) {
-	led := e.leading
-	if e.stepDown(ctx, true); led && e.Server == nil && ctx.Err() == nil {
+	responsive := e.leading && !e.suspect // a failover must not wait for the recovery of a server that hangs
+	if e.shutDown(ctx) && responsive && ctx.Err() == nil {
+		e.Log.Warn("running crash recovery; until that has finished, the data can start only as a replicated database")
 		if err := e.recoverFromKill(ctx); err != nil {
-			e.Log.Warn("crash recovery failed, so the data can start only as a replicated database", "err", err)
+			e.Log.Warn("crash recovery failed", "err", err)
 		}
 	}
+}
+
+// shutDown stops the server, and reports whether it was a primary that had to be killed.
+func (e *Engine) shutDown(ctx context.Context) (killed bool) {
+	led := e.leading
+	e.stepDown(ctx, true)
+	killed = led && e.Server == nil
 	for e.Server != nil && !e.Server.Exited() && !e.suspect && ctx.Err() == nil { // repeat, because the entrypoint may be between two programs
 		_ = syscall.Kill(-e.Server.PID(), syscall.SIGTERM) // it may just have exited
 		_ = e.Sleep(ctx, time.Second)                      // the loop checks why it ended
 	}
 	e.kill()
+	return killed
 }
 
 // recoverFromKill runs crash recovery, and shuts the server down. The data may next run without Holdfast's arguments. That server
@@ -170,7 +183,7 @@ func (e *Engine) recoverFromKill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return e.runEntrypoint(ctx, append(args, e.fixedArgs()...)...)
+	return e.runEntrypoint(ctx, slices.Concat(args, e.fixedArgs(), []string{"--loose-mysqlx=OFF"})...)
 }
 
 func (e *Engine) kill() {
