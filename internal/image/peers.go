@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 	"sync"
 	"time"
@@ -174,6 +175,23 @@ func (s *Store) ReadOnly() http.Handler {
 			http.Error(w, fmt.Sprintf("%s: other nodes may only read", r.Method), http.StatusMethodNotAllowed)
 			return
 		}
+		// A pull stores the manifest first, and records last whether the image was imported.
+		if dir, digest := path.Split(r.URL.Path); path.Base(dir) == "manifests" && digestPattern.MatchString(digest) && !s.hasManifest(digest) {
+			http.Error(w, digest+" is not in the store", http.StatusNotFound)
+			return
+		}
 		inner.ServeHTTP(w, r)
 	})
+}
+
+// hasManifest reports whether digest is the index or the manifest of a complete image.
+func (s *Store) hasManifest(digest string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for top, rec := range s.idx.Images {
+		if top == digest || rec.Manifest == digest {
+			return true
+		}
+	}
+	return false
 }

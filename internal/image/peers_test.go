@@ -132,3 +132,24 @@ func TestNodesOnlyReadFromEachOther(t *testing.T) {
 		}
 	}
 }
+
+// A node that is still copying an image cannot say that it was imported, so it must not serve the manifest.
+func TestAnIncompleteImageIsNotServedToPeers(t *testing.T) {
+	store, err := Open(t.TempDir(), Options{NoUnpack: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	manifest, err := imageOf(t, tarOf(t, map[string]string{"a": "1"})).RawManifest()
+	if err == nil {
+		_, err = store.putBytes(t.Context(), manifest)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	response := httptest.NewRecorder()
+	store.ReadOnly().ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/v2/app/manifests/"+digestOf(manifest), nil))
+	if response.Code != http.StatusNotFound {
+		t.Errorf("status %d", response.Code)
+	}
+}
