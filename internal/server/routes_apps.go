@@ -170,6 +170,7 @@ func (s *Server) watchApp(ctx context.Context, in *watchInput, emit func(api.App
 	}
 	var last []byte
 	for {
+		began := time.Now()
 		v, err := s.appWithProblems(ctx, snap, in.App)
 		if errors.Is(err, holdfast.ErrNotFound) {
 			return nil
@@ -177,7 +178,7 @@ func (s *Server) watchApp(ctx context.Context, in *watchInput, emit func(api.App
 		if last, err = emitChanged(v, last, emit); err != nil {
 			return err
 		}
-		if snap, err = s.nextPaced(ctx, snap.Revision); err != nil {
+		if snap, err = s.nextPaced(ctx, snap.Revision, began); err != nil {
 			return err
 		}
 	}
@@ -197,12 +198,15 @@ func emitChanged(v api.AppView, last []byte, emit func(api.AppView) error) ([]by
 	return text, emit(v)
 }
 
-// nextPaced waits for a change and then for watchPace, and returns the latest snapshot.
-func (s *Server) nextPaced(ctx context.Context, after int64) (*store.Snapshot, error) {
+// nextPaced waits for a change, pauses, and returns the latest snapshot. The pause grows with the time that the last update, begun
+// at began, took to send. Watching thousands of replicas then takes only a part of a core.
+func (s *Server) nextPaced(ctx context.Context, after int64, began time.Time) (*store.Snapshot, error) {
+	const longest = 2 * time.Second
+	delay := min(max(watchPace, 3*time.Since(began)), longest)
 	if _, err := s.cfg.State.Wait(ctx, after); err != nil {
 		return nil, err
 	}
-	pace := time.NewTimer(watchPace)
+	pace := time.NewTimer(delay)
 	defer pace.Stop()
 	select {
 	case <-ctx.Done():
