@@ -84,6 +84,7 @@ func (a *app) jobRunCommand() *cobra.Command {
 	var detach bool
 	cmd := &cobra.Command{
 		Use: "run JOB", Short: "Run a job once, print its output and exit with its exit code", Args: args(1, 1),
+		Long:              "It follows the first attempt. If that fails, the job's restart policy may retry it in the background.",
 		ValidArgsFunction: a.complete(1, a.jobNames),
 		RunE: func(cmd *cobra.Command, given []string) error {
 			return a.jobRun(cmd.Context(), given[0], detach)
