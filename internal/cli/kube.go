@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"io"
+	"path/filepath"
 	"runtime"
 	"strings"
 
@@ -109,6 +110,11 @@ func (a *app) kubeExport(ctx context.Context, opt kube.ExportOptions, output str
 		a.note("building %s", service)
 		built, err := a.Build(ctx, src, BuildOptions{Arch: opt.Arch})
 		return built.Tar, err
+	}
+	if output != "" && output != "-" {
+		if opt.Output, err = filepath.Abs(output); err != nil {
+			return err
+		}
 	}
 	exported, err := kube.Export(ctx, p, opt)
 	if err != nil {

@@ -21,6 +21,8 @@ type ExportOptions struct {
 	ImageOptions
 	// SkipUnsupported turns the settings that the manifests lack from errors into warnings.
 	SkipUnsupported bool
+	// Output is the absolute path of the file that the manifests are for, or "". No service may mount it.
+	Output string
 }
 
 // Exported is an app's manifests, and how they differ from its Compose file.
@@ -35,6 +37,11 @@ func Export(ctx context.Context, p *compose.Project, opt ExportOptions) (Exporte
 	files, err := projectFiles(p)
 	if err != nil {
 		return Exported{}, err
+	}
+	for source := range files {
+		if relative, err := filepath.Rel(source, opt.Output); err == nil && filepath.IsLocal(relative) {
+			return Exported{}, holdfast.Errorf(holdfast.ErrInvalid, "--output: a service mounts %s, so the next export would give it all secrets: write the file elsewhere", source)
+		}
 	}
 	images, err := resolveImages(ctx, p, opt.ImageOptions)
 	if err != nil {

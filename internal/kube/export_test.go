@@ -82,3 +82,28 @@ func TestProjectFilesStayPrivate(t *testing.T) {
 		t.Errorf("a link out of the project:\n%s", got)
 	}
 }
+
+func TestTheOutputIsNotMounted(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	os.WriteFile("compose.yaml", []byte("services: {web: {image: web, volumes: ['.:/site:ro']}}"), 0o644)
+	p, err := compose.Load(t.Context(), compose.Options{Files: []string{"compose.yaml"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for output, refused := range map[string]bool{filepath.Join(dir, "app.yaml"): true, filepath.Join(dir, "../app.yaml"): false, "": false} {
+		_, err := Export(t.Context(), p, ExportOptions{ImageOptions: ImageOptions{Offline: true}, Output: output})
+		if (err != nil) != refused {
+			t.Errorf("output %q: %v", output, err)
+		}
+	}
+}
+
+// A health check that fails while a database runs its init scripts must not kill it.
+func TestNoHealthcheckKillsAStatefulService(t *testing.T) {
+	dir := t.TempDir()
+	os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte("{services: {db: {image: postgres, volumes: ['data:/data'], healthcheck: {test: pg_isready}}}, volumes: {data: }}"), 0o644)
+	if got := export(t, dir, false); strings.Contains(got, "livenessProbe") || !strings.Contains(got, "readinessProbe") || !strings.Contains(got, "failureThreshold: 2147483647") {
+		t.Error(got)
+	}
+}

@@ -3,10 +3,13 @@ package render
 import (
 	"cmp"
 	"fmt"
+	"math"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
@@ -77,6 +80,10 @@ func (s *service) setProbes() {
 	s.main.StartupProbe = probe(&startup)
 	s.main.StartupProbe.PeriodSeconds = max(s.main.StartupProbe.PeriodSeconds, 1)
 	s.main.StartupProbe.FailureThreshold = seconds(max(patience, s.Update.Deadline))/s.main.StartupProbe.PeriodSeconds + 1
+	// As natively, a healthcheck only marks a stateful service as unready. A kill could interrupt its initialization.
+	if s.Kind == holdfast.Stateful && reflect.DeepEqual(readiness, liveness) {
+		s.main.StartupProbe.FailureThreshold, s.main.LivenessProbe = math.MaxInt32, nil
+	}
 }
 
 var changesListener = regexp.MustCompile(`(?i)(\b|_|pg)port\b|\s-p ?\d|bind.(address|ip)|listen.addresses|skip.networking`)
@@ -134,6 +141,12 @@ func (s *service) waitsFor() (others []*service) {
 // awaitDependencies adds an init container for each dependency. Only those get a token, which can read just these workloads.
 func (s *service) awaitDependencies() {
 	const token = "wait-token"
+	kubectl := func(name string, env []corev1.EnvVar, args ...string) {
+		s.addInit(corev1.Container{
+			Name: name, Image: s.KubectlImage, Args: args, Env: env,
+			SecurityContext: unprivileged(), VolumeMounts: []corev1.VolumeMount{{Name: token, MountPath: tokenPath, ReadOnly: true}},
+		})
+	}
 	var rules []rbacv1.PolicyRule
 	for _, other := range s.waitsFor() {
 		resource, name, _ := strings.Cut(other.workload, "/")
@@ -146,17 +159,19 @@ func (s *service) awaitDependencies() {
 		rules = append(rules, rbacv1.PolicyRule{
 			APIGroups: []string{group}, Resources: []string{resource + "s"}, ResourceNames: []string{name}, Verbs: []string{"get", "list", "watch"},
 		})
-		s.addInit(corev1.Container{
-			Name: "wait-for-" + other.name, Image: s.KubectlImage, Args: []string{"wait", other.workload, "--for=" + condition, "--timeout=1h"},
-			SecurityContext: unprivileged(), VolumeMounts: []corev1.VolumeMount{{Name: token, MountPath: tokenPath, ReadOnly: true}},
-		})
+		kubectl("wait-for-"+other.name, nil, "wait", other.workload, "--for="+condition, "--timeout=1h")
 	}
 	if rules == nil {
 		return
 	}
 	name, rbac := s.name+"-wait", rbacv1.SchemeGroupVersion.String()
 	s.add(&corev1.ServiceAccount{TypeMeta: kind("v1", "ServiceAccount"), ObjectMeta: s.meta(name)})
-	s.add(&rbacv1.Role{TypeMeta: kind(rbac, "Role"), ObjectMeta: s.meta(name), Rules: rules})
+	role := &rbacv1.Role{TypeMeta: kind(rbac, "Role"), ObjectMeta: s.meta(name), Rules: rules}
+	if s.add(role); s.completes && s.Mode != holdfast.Job {
+		// A Job that was superseded while it waited must not run. The role can read only the newest, whose name addJobs adds.
+		s.jobRole = role
+		kubectl("check-newest", []corev1.EnvVar{fieldVariable("JOB", "metadata.labels['"+batchv1.JobNameLabel+"']")}, "get", "job/$(JOB)")
+	}
 	s.add(&rbacv1.RoleBinding{
 		TypeMeta: kind(rbac, "RoleBinding"), ObjectMeta: s.meta(name),
 		RoleRef:  rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "Role", Name: name},

@@ -18,6 +18,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -164,6 +165,8 @@ type service struct {
 	main      corev1.Container
 	workload  string   // as kubectl names it, such as deployment/web; "" until it is rendered
 	instance  Instance // with an Engine: whose pod this is
+
+	jobRole *rbacv1.Role // of a Job that waits for dependencies
 }
 
 func (a *app) newService(spec *holdfast.Spec) *service {

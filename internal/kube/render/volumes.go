@@ -201,7 +201,8 @@ func (s *service) mountAll() {
 }
 
 // seedVolumes gives each empty volume the files, owner and mode of its target in the image, as Docker does. It never
-// overwrites a file, because other pods may use the volume. The marker makes the next pod finish an interrupted copy.
+// overwrites a file, because other pods may use the volume, and keeps an owner that one of them has set.
+// The marker makes the next pod finish an interrupted copy.
 func (s *service) seedVolumes(seeds []seed) {
 	if seeds == nil && !s.replicatesDatabase() {
 		return
@@ -214,8 +215,10 @@ func (s *service) seedVolumes(seeds []seed) {
   copy=$($0 mktemp -d "$1/copy.XXXXXX")
   $0 cp -a "$2/." "$copy"
   $0 sync -f "$copy"
-  $0 chown "$($0 stat -Lc %u:%g "$2")" "$1/data"
-  $0 chmod "$($0 stat -Lc %a "$2")" "$1/data"
+  if [ "$($0 stat -c %u "$1/data")" = 0 ]; then
+    $0 chmod "$($0 stat -Lc %a "$2")" "$1/data"
+    $0 chown "$($0 stat -Lc %u:%g "$2")" "$1/data"
+  fi
   $0 find "$copy" -mindepth 1 -maxdepth 1 -exec $0 mv -n {} "$1/data" ';'
   $0 rm -rf "$1/seeding" "$copy"
 }
@@ -284,7 +287,9 @@ func (s *service) mountBind(m holdfast.Mount) {
 		if !m.ReadOnly {
 			s.report(Note, "volumes", m.Target, "it is a read-only copy of the project's files")
 		}
-		private := slices.ContainsFunc(tree.Files, func(f File) bool { return f.Mode&0o004 == 0 })
+		private := slices.ContainsFunc(tree.Files, func(f File) bool {
+			return f.Mode&0o004 == 0 || strings.HasPrefix(path.Base(cmp.Or(f.Path, m.Source)), ".env") || strings.HasPrefix(f.Path, ".git/")
+		})
 		s.mountTree(s.name+"-"+path.Base(m.Target), m.Target, private, tree.Files)
 	}
 }
@@ -342,6 +347,12 @@ func (s *service) mountTree(name, target string, secret bool, files []File) {
 	files = slices.Clone(files)
 	for i := range files {
 		files[i].Mode = readableByAll(files[i].Mode)
+	}
+	for _, m := range s.Mounts { // a read-only mount must contain the directories of the mounts below it
+		dir, below := strings.CutPrefix(path.Clean(m.Target)+"/", path.Clean(target)+"/")
+		if below && dir != "" && m.Type != "bind" && !slices.ContainsFunc(files, func(f File) bool { return strings.HasPrefix(f.Path, dir) }) {
+			files = append(files, File{Path: dir + ".keep", Mode: 0o444, Data: []byte{}})
+		}
 	}
 	s.mountFiles(name, target, secret, files)
 }

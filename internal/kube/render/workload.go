@@ -13,6 +13,7 @@ import (
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
@@ -178,6 +179,9 @@ func (s *service) addJobs() {
 	if s.Mode != holdfast.Job || s.awaited() {
 		name := versioned(s.name, spec) // a Job cannot be changed, and a new one runs again
 		s.workload = "job/" + name
+		if s.jobRole != nil {
+			s.jobRole.Rules = append(s.jobRole.Rules, rbacv1.PolicyRule{APIGroups: []string{"batch"}, Resources: []string{"jobs"}, ResourceNames: []string{name}, Verbs: []string{"get"}})
+		}
 		s.add(&batchv1.Job{TypeMeta: kind("batch/v1", "Job"), ObjectMeta: s.workloadMeta(name), Spec: spec})
 	}
 	if s.Mode != holdfast.Job {
