@@ -165,6 +165,7 @@ const (
 	SnapshotFailed    EventType = "snapshot.failed"    // taking or copying a snapshot failed
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeSetAside    EventType = "volume.set-aside"
+	VolumeDeleting    EventType = "volume.deleting" // on Kubernetes, someone has deleted a claim that is in use
 
 	DatabaseFailover      EventType = "database.failover-started"
 	DatabaseSwitchover    EventType = "database.switchover-started"

@@ -130,5 +130,5 @@ func (in *Installation) Dial(ctx context.Context, handshake func(context.Context
 			}
 		}
 	}
-	return nil, cmp.Or(failed, holdfast.Errorf(holdfast.ErrUnavailable, "no pod of Holdfast runs in namespace %s of Kubernetes context %s: see holdfast kube install", in.Namespace, in.Client.Context))
+	return nil, cmp.Or(failed, holdfast.Errorf(holdfast.ErrUnavailable, "no pod of Holdfast runs in namespace %[1]s of Kubernetes context %[2]s: see kubectl get pods -n %[1]s; if there are none, run holdfast kube install", in.Namespace, in.Client.Context))
 }

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/holdfast/holdfast"
@@ -40,9 +41,8 @@ func Watch[T, S any](ctx context.Context, c *Client, r Ref, selector string, sum
 		return summarize(typed), nil
 	}}
 	source := &cache.ListWatch{
-		ListWithContextFunc: func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
-			options.LabelSelector, options.ResourceVersion = selector, "" // a stale list would make pods look deleted
-			list, err := c.resource(r).List(ctx, options)
+		ListWithContextFunc: func(ctx context.Context, _ metav1.ListOptions) (runtime.Object, error) {
+			list, err := items.list(ctx, c.resource(r), selector)
 			if err != nil {
 				items.fail(classify(err))
 			}
@@ -57,6 +57,37 @@ func Watch[T, S any](ctx context.Context, c *Client, r Ref, selector string, sum
 	return items
 }
 
+// pageSize limits how many whole objects are in memory. A pod takes about a hundred times as much as its summary.
+const pageSize = 250
+
+// listed is an item of a list.
+type listed[S any] struct {
+	runtime.Object // never used
+	name           string
+	summary        S
+}
+
+// list returns all objects as *listed[S]. It asks for the newest version, because a stale list would make pods look deleted.
+func (c *Cache[S]) list(ctx context.Context, objects dynamic.ResourceInterface, selector string) (*metav1.List, error) {
+	all := new(metav1.List)
+	for options := (metav1.ListOptions{LabelSelector: selector, Limit: pageSize}); ; {
+		page, err := objects.List(ctx, options)
+		if err != nil {
+			return nil, err
+		}
+		for i := range page.Items {
+			summary, err := c.summarize(&page.Items[i])
+			if err != nil {
+				return nil, err
+			}
+			all.Items = append(all.Items, runtime.RawExtension{Object: &listed[S]{name: page.Items[i].GetName(), summary: summary}})
+		}
+		if all.ResourceVersion, options.Continue = page.GetResourceVersion(), page.GetContinue(); options.Continue == "" {
+			return all, nil
+		}
+	}
+}
+
 // listThenWatch turns off streaming lists, whose errors would not reach the Cache.
 type listThenWatch struct{ *cache.ListWatch }
 
@@ -67,6 +98,13 @@ func (c *Cache[S]) Items() (map[string]S, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.items), c.err
+}
+
+// Len returns the number of objects.
+func (c *Cache[S]) Len() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.items)
 }
 
 // update runs change under the lock, and announces the change if it reports one.
@@ -108,13 +146,11 @@ func (s *store[S]) Delete(object any) error {
 	return nil
 }
 
-func (s *store[S]) Replace(objects []any, _ string) (err error) {
+func (s *store[S]) Replace(objects []any, _ string) error {
 	items := make(map[string]S, len(objects))
 	for _, object := range objects {
-		u := object.(*unstructured.Unstructured)
-		if items[u.GetName()], err = s.summarize(u); err != nil {
-			return err
-		}
+		item := object.(*listed[S])
+		items[item.name] = item.summary
 	}
 	(*Cache[S])(s).update(func() bool { s.items, s.err = items, nil; return true })
 	return nil

@@ -23,7 +23,7 @@ type app struct {
 	name, namespace string
 	changed         signal
 
-	pods    *client.Cache[mirror.Pod]
+	pods    *client.Cache[*mirror.Pod]
 	objects map[string]*client.Cache[object] // by kind
 	members members
 
@@ -33,11 +33,12 @@ type app struct {
 	obstacles map[mirror.Workload]string // why a workload has no pod
 	obstacle  string                     // the same for all of them
 	recent    map[write]time.Time        // writes that the caches may not show yet
+	warned    map[string]bool            // the UIDs of claims whose deletion was reported
 	next      time.Time                  // when to reconcile although nothing has changed; zero for never
 }
 
 func newApp(l *leader, name string) *app {
-	return &app{leader: l, name: name, namespace: render.Label(name), changed: newSignal(), recent: map[write]time.Time{}}
+	return &app{leader: l, name: name, namespace: render.Label(name), changed: newSignal(), recent: map[write]time.Time{}, warned: map[string]bool{}}
 }
 
 func (a *app) ref(kind, name string) client.Ref {
@@ -49,6 +50,9 @@ func (a *app) wakeAt(t time.Time) {
 		a.next = t
 	}
 }
+
+// pausePerPod spaces out the passes over a large app, which changes constantly while it starts. Each pass visits every pod.
+const pausePerPod = 30 * time.Microsecond
 
 // run reconciles the app until ctx is done, or the app and its objects are gone.
 func (a *app) run(ctx context.Context) {
@@ -64,7 +68,6 @@ func (a *app) run(ctx context.Context) {
 		case <-a.changed:
 		case <-timer.C:
 		}
-		began := time.Now()
 		a.next = time.Time{}
 		gone, err := a.reconcile(ctx)
 		if gone && a.retire(a) {
@@ -79,7 +82,7 @@ func (a *app) run(ctx context.Context) {
 		if timer.Stop(); !a.next.IsZero() {
 			timer.Reset(time.Until(a.next))
 		}
-		_ = pause.For(ctx, min(time.Since(began)/4, 100*time.Millisecond)) // a large app changes constantly while it starts
+		_ = pause.For(ctx, time.Duration(a.pods.Len())*pausePerPod) // the loop checks ctx
 	}
 }
 
@@ -116,7 +119,7 @@ func (a *app) reconcile(ctx context.Context) (gone bool, _ error) {
 const batch = 64
 
 // observe writes the statuses that pods imply. It returns the state in which they are all current.
-func (a *app) observe(ctx context.Context, pods map[string]mirror.Pod) (*store.Snapshot, mirror.State, error) {
+func (a *app) observe(ctx context.Context, pods map[string]*mirror.Pod) (*store.Snapshot, mirror.State, error) {
 	for {
 		snap := a.State.Snapshot()
 		state := a.stateOf(snap, pods)
@@ -161,7 +164,7 @@ func put(snap *store.Snapshot, tx *store.Tx, u mirror.Update) {
 	}
 }
 
-func (a *app) stateOf(snap *store.Snapshot, pods map[string]mirror.Pod) mirror.State {
+func (a *app) stateOf(snap *store.Snapshot, pods map[string]*mirror.Pod) mirror.State {
 	nodes := *a.nodes.Load()
 	state := mirror.State{Pods: pods, Node: func(name string) mirror.Node { return nodes[name] }, Now: time.Now().Round(0).UTC()}
 	serving := map[string]bool{} // by service

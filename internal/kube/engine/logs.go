@@ -110,7 +110,7 @@ func (e *Engine) keptLog(ctx context.Context, t target) []logs.Entry {
 }
 
 // saveLogs keeps the last lines of the replicas that have failed by themselves, whose pods are about to be reused or deleted.
-func (a *app) saveLogs(ctx context.Context, updates []mirror.Update, pods map[string]mirror.Pod) {
+func (a *app) saveLogs(ctx context.Context, updates []mirror.Update, pods map[string]*mirror.Pod) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second) // the replacements are waiting
 	defer cancel()
 	var saving sync.WaitGroup
@@ -128,7 +128,7 @@ func (a *app) saveLogs(ctx context.Context, updates []mirror.Update, pods map[st
 	}
 }
 
-func (a *app) saveLog(ctx context.Context, u mirror.Update, pod mirror.Pod) error {
+func (a *app) saveLog(ctx context.Context, u mirror.Update, pod *mirror.Pod) error {
 	log, err := a.Client.Log(ctx, client.Container{Namespace: a.namespace, Pod: pod.Name, Name: cmp.Or(pod.FailedInit, render.ContainerName(u.Replica.Replica.Service))}, url.Values{
 		"timestamps": {"true"}, "tailLines": {"200"}, "limitBytes": {"65536"}, "previous": {strconv.FormatBool(pod.Restarts != u.Status.Pod.Restarts)},
 	})

@@ -112,7 +112,7 @@ func (a *app) once(r client.Ref, what string, do func() error) error {
 // write changes the app's objects. An error about one workload becomes its obstacle, and does not hold up the others.
 func (a *app) write(ctx context.Context, snap *store.Snapshot, state mirror.State, objects map[client.Ref]object) error {
 	maps.DeleteFunc(a.recent, func(_ write, at time.Time) bool { return time.Since(at) >= cacheLag })
-	errs := []error{a.setRoles(ctx, snap, state), a.recordClaims(ctx, objects)}
+	errs := []error{a.setRoles(ctx, snap, state), a.recordClaims(ctx, objects), a.warnOfDeletedClaims(ctx, snap, objects)}
 	a.obstacle = ""
 	shared := a.applyShared(ctx, snap, objects)
 	if shared != nil { // no pod starts without its network policy

@@ -99,6 +99,26 @@ func (a *app) recordClaims(ctx context.Context, objects map[client.Ref]object) e
 	})
 }
 
+// warnOfDeletedClaims raises an event for each claim that is being deleted while replicas use it. Kubernetes keeps such a claim
+// only until their pods stop.
+func (a *app) warnOfDeletedClaims(ctx context.Context, snap *store.Snapshot, objects map[client.Ref]object) error {
+	for r, o := range objects {
+		if r.Kind != claimKind || !o.deleting || a.warned[o.uid] || len(users(snap, o.volume, o.node)) == 0 {
+			continue
+		}
+		err := a.State.Update(ctx, func(_ *store.Snapshot, tx *store.Tx) error {
+			tx.Event(holdfast.Event{Type: holdfast.VolumeDeleting, App: a.name, Message: fmt.Sprintf(
+				"%s was deleted, so volume %s is lost when its pod stops: copy the data now, or set its PersistentVolume's reclaim policy to Retain", r, o.volume)})
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		a.warned[o.uid] = true
+	}
+	return nil
+}
+
 // Volumes implements server.Volumes with the apps' claims.
 type Volumes struct{ *Engine }
 

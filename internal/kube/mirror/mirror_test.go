@@ -22,14 +22,14 @@ type world struct {
 // running returns a world in which replicas r0, r1 and so on are ready in pods p0, p1 on nodes n0, n1.
 func running(t *testing.T, kind string, count int) *world {
 	w := &world{workload: Workload{kind, "web"}, have: Existing{Identity: "1", Count: int32(count), Current: true}, nodes: map[string]Node{}}
-	w.State = State{Pods: map[string]Pod{}, Node: func(name string) Node { return w.nodes[name] }, Now: time.Unix(1e9, 0)}
+	w.State = State{Pods: map[string]*Pod{}, Node: func(name string) Node { return w.nodes[name] }, Now: time.Unix(1e9, 0)}
 	release := &holdfast.Release{Spec: holdfast.Spec{
 		Kind: map[bool]holdfast.Kind{false: holdfast.Stateless, true: holdfast.Stateful}[kind == render.StatefulSet], Ports: []holdfast.Port{{Target: 80, Published: 8080, Protocol: "tcp"}},
 		Process: holdfast.Process{StopGrace: holdfast.Duration(10 * time.Second)},
 	}}
 	for i := range count {
 		name := fmt.Sprint("p", i)
-		w.Pods[name] = Pod{
+		w.Pods[name] = &Pod{
 			Name: name, UID: name, Workload: w.workload, Identity: "1", Node: fmt.Sprint("n", i), IP: netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}),
 			Started: w.Now, Ready: true, Grace: 20,
 		}
@@ -44,11 +44,7 @@ func (w *world) add(release *holdfast.Release) {
 	w.Replicas = append(w.Replicas, &Replica{Instance: render.Instance{Replica: record, Release: release}, Workload: w.workload, Identity: "1", HasPeer: true})
 }
 
-func (w *world) change(name string, change func(*Pod)) {
-	pod := w.Pods[name]
-	change(&pod)
-	w.Pods[name] = pod
-}
+func (w *world) change(name string, change func(*Pod)) { change(w.Pods[name]) }
 
 // expect stores the updates, as the engine does, and checks the replicas' states and the writes to Kubernetes.
 func (w *world) expect(t *testing.T, states, writes string) {

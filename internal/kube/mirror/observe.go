@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -57,8 +56,8 @@ func Troubled(all map[string]Node) map[string]Node {
 // State is an app at one moment.
 type State struct {
 	Replicas []*Replica
-	// Pods is keyed by name. It is nil while the pods cannot be listed.
-	Pods map[string]Pod
+	// Pods is keyed by name. It is nil while the pods cannot be listed. The pods are shared, and never modified.
+	Pods map[string]*Pod
 	Node func(name string) Node
 	Now  time.Time
 }
@@ -66,7 +65,7 @@ type State struct {
 // podOf returns the pod in which r runs or ran, or nil.
 func (s *State) podOf(r *Replica) *Pod {
 	if pod, ok := s.Pods[r.Status.Pod.Name]; ok && pod.UID == r.Status.Pod.UID {
-		return &pod
+		return pod
 	}
 	return nil
 }
@@ -82,14 +81,19 @@ func (s *State) owners() map[string]*Replica {
 	return owners
 }
 
-// podsByWorkload returns each workload's pods, those that are best to keep first.
-func (s *State) podsByWorkload() map[Workload][]Pod {
-	rank := func(p Pod) int { return slices.Index([]bool{p.Ready, !p.Started.IsZero(), p.Node != "", true}, true) }
-	pods := map[Workload][]Pod{}
-	for _, p := range slices.SortedFunc(maps.Values(s.Pods), func(a, b Pod) int {
-		return cmp.Or(rank(a)-rank(b), a.Created.Compare(b.Created), cmp.Compare(a.Name, b.Name))
-	}) {
-		pods[p.Workload] = append(pods[p.Workload], p)
+// podsByWorkload returns each workload's pods, those that are best to keep first. It omits the pods whose UIDs are in except.
+func (s *State) podsByWorkload(except map[string]*Replica) map[Workload][]*Pod {
+	rank := func(p *Pod) int { return slices.Index([]bool{p.Ready, !p.Started.IsZero(), p.Node != "", true}, true) }
+	pods := map[Workload][]*Pod{}
+	for _, p := range s.Pods {
+		if except[p.UID] == nil {
+			pods[p.Workload] = append(pods[p.Workload], p)
+		}
+	}
+	for _, list := range pods {
+		slices.SortFunc(list, func(a, b *Pod) int {
+			return cmp.Or(rank(a)-rank(b), a.Created.Compare(b.Created), cmp.Compare(a.Name, b.Name))
+		})
 	}
 	return pods
 }
@@ -116,7 +120,7 @@ const (
 
 // Observe returns the statuses that have changed, and when to observe again if nothing else does; the zero time for never.
 func Observe(s State) (updates []Update, next time.Time) {
-	owners, free := s.owners(), s.podsByWorkload()
+	free := s.podsByWorkload(s.owners())
 	for _, r := range s.Replicas {
 		if r.ended() || s.Pods == nil && r.Status.Pod.UID != "" {
 			continue
@@ -126,8 +130,10 @@ func Observe(s State) (updates []Update, next time.Time) {
 		pod := s.podOf(r)
 		if r.Status.Pod.UID == "" && r.wanted() {
 			pods := free[r.Workload]
-			if i := slices.IndexFunc(pods, func(p Pod) bool { return owners[p.UID] == nil && s.usable(p, r) }); i >= 0 {
-				pod, owners[pods[i].UID] = &pods[i], r
+			if i := slices.IndexFunc(pods, func(p *Pod) bool { return s.usable(p, r) }); i >= 0 {
+				pod = pods[i]
+				copy(pods[1:], pods[:i]) // closes the gap from the front, where it usually is
+				free[r.Workload] = pods[1:]
 				o.Status.Pod = holdfast.PodStatus{Name: pod.Name, UID: pod.UID, Restarts: pod.Restarts}
 			}
 		}
@@ -152,7 +158,7 @@ func sameStatus(a, b *holdfast.Status) bool {
 }
 
 // usable reports whether r may run in p, which no replica has.
-func (s *State) usable(p Pod, r *Replica) bool {
+func (s *State) usable(p *Pod, r *Replica) bool {
 	return p.Identity == r.Identity && (r.Workload.Kind == render.Job || !p.Deleting && !p.Marked && !p.Finished && !s.Node(p.Node).Down)
 }
 

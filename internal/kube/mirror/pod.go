@@ -68,8 +68,8 @@ type Exit struct {
 }
 
 // Summarize returns the Pod of p.
-func Summarize(p *corev1.Pod) Pod {
-	pod := Pod{
+func Summarize(p *corev1.Pod) *Pod {
+	pod := &Pod{
 		Name: p.Name, UID: string(p.UID), Service: p.Labels[render.NameLabel], Identity: p.Annotations[render.IdentityAnnotation], Node: p.Spec.NodeName, Created: p.CreationTimestamp.Time,
 		Uses: Uses(&p.Spec), Grace: *cmp.Or(p.DeletionGracePeriodSeconds, p.Spec.TerminationGracePeriodSeconds, new(int64)), Deleting: p.DeletionTimestamp != nil,
 		Marked: p.Annotations[corev1.PodDeletionCost] != "", Finished: p.Status.Phase == corev1.PodFailed || p.Status.Phase == corev1.PodSucceeded,

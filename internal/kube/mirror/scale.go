@@ -24,8 +24,8 @@ type Step struct {
 	Workload Workload
 	// Starting is a replica whose container has yet to start, or nil. The objects that its pod needs must exist.
 	Starting *Replica
-	Apply    bool  // apply the workload of Starting, with Count
-	Mark     []Pod // make these the first that their ReplicaSet removes
+	Apply    bool   // apply the workload of Starting, with Count
+	Mark     []*Pod // make these the first that their ReplicaSet removes
 	Delete   []Deletion
 	Scale    bool // set the workload's count to Count
 	Count    int32
@@ -34,7 +34,7 @@ type Step struct {
 
 // Deletion deletes a pod, or shortens its grace period, in seconds.
 type Deletion struct {
-	Pod   Pod
+	Pod   *Pod
 	Grace int64
 }
 
@@ -48,7 +48,7 @@ func Scale(s State, existing map[Workload]Existing) (steps []Step) {
 	for _, r := range s.Replicas {
 		replicas[r.Workload] = append(replicas[r.Workload], r)
 	}
-	pods, owners := s.podsByWorkload(), s.owners()
+	pods, owners := s.podsByWorkload(nil), s.owners()
 	for _, w := range slices.SortedFunc(maps.Keys(replicas), func(a, b Workload) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
 	}) {
@@ -66,15 +66,22 @@ type group struct {
 	Step
 	state    *State
 	replicas []*Replica
-	pods     []Pod
+	pods     []*Pod
 	owners   map[string]*Replica
 	have     Existing
 	exists   bool
+
+	// The identities of the wanted replicas, and of those among them that have no pod.
+	wanted, waiting map[string]bool
 }
 
 func (g *group) plan() {
 	live := false
+	g.wanted, g.waiting = map[string]bool{}, map[string]bool{}
 	for _, r := range g.replicas {
+		if r.wanted() {
+			g.wanted[r.Identity], g.waiting[r.Identity] = true, g.waiting[r.Identity] || r.Status.Pod.UID == ""
+		}
 		if live = live || !r.ended(); g.awaitsPredecessor(r) {
 			continue
 		}
@@ -134,12 +141,12 @@ func (g *group) needsPod(r *Replica) bool {
 
 // keepsLog reports whether the workload is a finished Job whose replica is still on record.
 func (g *group) keepsLog() bool {
-	return g.Workload.Kind == render.Job && len(g.replicas) > 0 && slices.ContainsFunc(g.pods, func(p Pod) bool { return p.Finished })
+	return g.Workload.Kind == render.Job && len(g.replicas) > 0 && slices.ContainsFunc(g.pods, func(p *Pod) bool { return p.Finished })
 }
 
 // shrink sets the workload's count, and removes the pods that no replica will use.
 func (g *group) shrink() {
-	var active, spent, unowned []Pod
+	var active, spent, unowned []*Pod
 	for _, p := range g.pods {
 		switch owner := g.owners[p.UID]; {
 		case p.Deleting:
@@ -164,7 +171,7 @@ func (g *group) shrink() {
 		// Deleting a pod would make its ReplicaSet start another, so the ReplicaSet is told which ones to remove.
 		if surplus := len(active) - int(g.Count); g.have.Count > g.Count && surplus > 0 {
 			unowned = unowned[max(len(unowned)-max(surplus-len(spent), 0), 0):]
-			g.Mark = slices.DeleteFunc(slices.Concat(spent, unowned), func(p Pod) bool { return p.Marked })
+			g.Mark = slices.DeleteFunc(slices.Concat(spent, unowned), func(p *Pod) bool { return p.Marked })
 			g.Scale = len(g.Mark) == 0
 		}
 		if g.have.Count != g.Count || len(active) > int(g.Count) {
@@ -177,24 +184,23 @@ func (g *group) shrink() {
 }
 
 // spent reports whether no replica will run in p any more.
-func (g *group) spent(p Pod) bool {
+func (g *group) spent(p *Pod) bool {
 	owner := g.owners[p.UID]
-	waiting := slices.ContainsFunc(g.replicas, func(r *Replica) bool { return r.wanted() && r.Status.Pod.UID == "" && r.Identity == p.Identity })
 	switch {
 	case owner == nil:
-		return p.Marked || g.state.Node(p.Node).Down || !slices.ContainsFunc(g.replicas, func(r *Replica) bool { return r.wanted() && r.Identity == p.Identity })
+		return p.Marked || g.state.Node(p.Node).Down || !g.wanted[p.Identity]
 	case g.Workload.Kind == render.Job && p.Exit != nil: // it is about to be Finished
 		return false
 	case owner.wanted() && g.Workload.Kind != render.Job: // the planner has yet to decide
 		return false
-	case owner.ended() && p.Exit != nil && p.Restarts == 0 && waiting && !p.Marked: // the kubelet's first restart is immediate
+	case owner.ended() && p.Exit != nil && p.Restarts == 0 && g.waiting[p.Identity] && !p.Marked: // the kubelet's first restart is immediate
 		return false
 	}
 	return !owner.Status.State.Before(holdfast.Stopping)
 }
 
 // grace returns how long a pod that has been drained gets to stop. It is never 0, which would let a successor start at once.
-func (g *group) grace(p Pod) int64 {
+func (g *group) grace(p *Pod) int64 {
 	switch owner := g.owners[p.UID]; {
 	case owner == nil:
 		return max(p.Grace, 1)
