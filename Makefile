@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-kube bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-kube kube-compare kube-scale bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -145,6 +145,17 @@ setup-kube: setup-test build /opt/holdfast-kubernetes
 
 test-kube: setup-kube ## test on a real three-node Kubernetes; RUN=REGEXP selects subtests; CLUSTER=KUBECONFIG REGISTRY=HOST/PATH uses your cluster
 	$(KUBE_TEST) -run 'TestKubernetes/($(RUN))' $(if $(CLUSTER),-cluster $(abspath $(CLUSTER)) -registry '$(REGISTRY)')
+
+kube-compare: setup-kube ## compare the native engine, Holdfast on Kubernetes and plain Kubernetes
+	$(KUBE_TEST) -run TestCompare -long
+
+KWOK := sigs.k8s.io/kwok@v0.8.0
+bin/kwok/kwok:
+	GOBIN=$(abspath $(@D)) $(GO) install $(subst @,/cmd/kwok@,$(KWOK))
+	cd $$($(GO) env GOMODCACHE)/$(KWOK)/kustomize/stage && install -m 644 -t $(abspath $(@D)) node/fast/node-*.yaml node/heartbeat-with-lease/node-*.yaml pod/fast/pod-*.yaml
+
+kube-scale: setup-kube bin/kwok/kwok ## measure Holdfast with up to 1,000 simulated Kubernetes nodes and 10,000 pods; SCALE=1 or 4 stops earlier
+	$(KUBE_TEST) -run TestScale -kwok $(abspath bin/kwok) -scale $(or $(SCALE),16)
 
 redis-suite: setup-test ## Redis' own tests, from Debian's source package, against the session store
 	@./scripts/install tcl

@@ -18,11 +18,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/holdfast/holdfast/internal/kube/render"
 	"github.com/holdfast/holdfast/internal/load"
 	"github.com/holdfast/holdfast/test/netlab"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // testSmoke is the short test of CI: an update under load fails no request and keeps a session.
@@ -205,7 +208,16 @@ func testNodeLoss(l lab) {
 	}
 	lostRows := slices.DeleteFunc(slices.Clone(rows.acked), func(id int64) bool { return stored[fmt.Sprint(id)] })
 	lostKeys := slices.DeleteFunc(slices.Clone(sessions.acked), func(id int64) bool {
-		return matches(request(l.Context(), servers.client(), fmt.Sprint("GET /web/recall?name=k", id)), `^200 :1`) == nil
+		var response string
+		eventually(l.T, "the session store answers", func() error { // its first answer counts, but an error is none
+			response = request(l.Context(), servers.client(), fmt.Sprint("GET /web/recall?name=k", id))
+			err := matches(response, `^200 :\d`)
+			if err != nil {
+				l.Logf("read key %d: %s", id, response)
+			}
+			return err
+		})
+		return strings.HasPrefix(response, "200 :1")
 	})
 	l.Logf("%d of %d transactions lost, longest gap %.1f s; %d of %d session writes lost, longest gap %.1f s",
 		len(lostRows), len(rows.acked), rows.gap.Seconds(), len(lostKeys), len(sessions.acked), sessions.gap.Seconds())
@@ -221,7 +233,8 @@ func testErrors(l lab) {
 	if l.dir != "" { // only the nodes have a mirror of Docker Hub
 		server = strings.Replace(server, render.DefaultBusyBoxImage, "10.99.0.1:5000/library/"+path.Base(render.DefaultBusyBoxImage), 1)
 	}
-	cases := map[string]struct{ service, prepare, want string }{
+	type obstacle struct{ service, prepare, want string }
+	cases := map[string]obstacle{
 		"quota":         {server, "create quota none --hard pods=0", `web.*exceeded quota`},
 		"security":      {server + ", privileged: true", "label namespace error-security pod-security.kubernetes.io/enforce=baseline", `web.*PodSecurity`},
 		"unschedulable": {server + ", deploy: {resources: {reservations: {memory: 9000g}}}", "", `web.*cannot be scheduled.*memory`},
@@ -229,6 +242,12 @@ func testErrors(l lab) {
 		"foreign":       {server, "create service clusterip web --tcp 1", `(?s)web.*Holdfast did not create it`},
 		"namespace":     {server, "", `namespace error-namespace exists`},
 		"unsupported":   {server + ", deploy: {mode: global}", "", `compose.yaml:1: services.web.deploy.mode`},
+	}
+	if l.dir != "" {
+		const setDefault = "annotate --overwrite storageclass local storageclass.kubernetes.io/is-default-class="
+		l.kubectl(setDefault + "false")
+		defer l.kubectl(setDefault + "true")
+		cases["storage"] = obstacle{server + ", volumes: [/data], x-holdfast: {kind: stateful}", "", `web.*no default StorageClass`}
 	}
 	var running sync.WaitGroup
 	for _, name := range slices.Sorted(maps.Keys(cases)) {
@@ -262,6 +281,29 @@ func testErrors(l lab) {
 			l.Errorf("can the members %s: %q, want %s", action, got, want)
 		}
 	}
+}
+
+// An image disappears from its registry before a node has pulled it, and someone deletes a claim that is in use.
+func testDeletions(l lab) {
+	l.needsLab()
+	dir := l.TempDir()
+	img := l.imageOf(testenv.Program(l, "busybox"), []string{"sleep"}, "/bin/sleep", "1000")
+	l.push("registry.example/gone:1", img)
+	l.check(os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte("{name: gone, services: {web: {image: '10.99.0.1:5000/gone:1'}}}"), 0o600))
+	s := l.install().app(dir)
+	s.run("up --no-start")
+	digest, err := img.Digest()
+	l.check(err)
+	ref, err := name.NewDigest(l.registry + "/gone@" + digest.String())
+	l.check(err)
+	l.check(remote.Delete(ref))
+	s.play([]step{{line: "up", code: 6, want: `web.*cannot pull an image`}})
+
+	s = s.app("testdata/servers")
+	s.run("up notes")
+	l.kubectl("delete pvc --all --wait=false -n servers")
+	s.await("events", `volume.deleting.*is lost when its pod stops`)
+	s.play([]step{{line: "kill notes.1"}, {line: "ps notes", want: `is missing`, await: true}})
 }
 
 // Uninstalling keeps the apps' data, a member that loses its volume is replaced, and images need no registry.

@@ -81,6 +81,7 @@ func (l lab) pushServers() {
 
 // examples/postcards works after kubectl apply, with no container restarted, and keeps its data when its pods are deleted.
 func testPostcards(l lab) {
+	l.Cleanup(func() { l.kubectl("delete namespace postcards --ignore-not-found") }) // the engine runs it later
 	l.pushServers()
 	l.deploy("postcards", l.export(l.example("postcards"), "--push", "registry.example/me"))
 	if restarts := l.kubectl("get pods -n postcards -o jsonpath={..restartCount}"); strings.Trim(restarts, "0 ") != "" {
@@ -188,4 +189,22 @@ func testExamples(l lab) {
 		validate(filepath.Base(dir), l.export(dir, flags...))
 	}
 	validate("everything", l.export(filepath.Join(netlab.Repository(l), "internal/kube/testdata/everything"), append(common, "--offline")...))
+}
+
+// Only the newest of two waiting migrations runs, the owner that it gives a volume stays, and a volume works below project files.
+func testSuperseded(l lab) {
+	export := func(env ...string) string {
+		cmd := l.exportCommand("testdata/superseded")
+		cmd.Env = append(cmd.Env, env...)
+		return l.must(cmd)
+	}
+	l.apply(export("RELEASE=1", "CHECK=false"))
+	old := strings.TrimSpace(l.kubectl("get jobs -n superseded -o name"))
+	l.deploy("superseded", export("RELEASE=2", "CHECK=true"))
+	eventually(l.T, "the superseded Job ends", func() error {
+		return matches(l.kubectl("get -n superseded -o jsonpath={.status.failed}{.status.succeeded} "+old), `\d`)
+	})
+	got := l.kubectl("exec -n superseded statefulset/app -- sh -c", "cat /log/runs; stat -c %u /srv/owned; touch /site/cache/x")
+	l.check(matches(got, "^2\n1234\n$"))
+	l.kubectl("delete namespace superseded")
 }

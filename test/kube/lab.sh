@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs a real Kubernetes cluster of three nodes on this machine. Needs root and cgroup v1.
+# Runs a real Kubernetes cluster of three nodes on this machine. Needs root.
 #
 #   lab.sh up DIR                start the cluster; DIR must not exist
 #   lab.sh down DIR              stop it, and remove DIR
@@ -12,6 +12,7 @@
 #   control  10.99.0.1       bridge, etcd, API server, controller manager, scheduler, DNS
 #   nodeN    10.99.0.(10+N)  containerd, kubelet, kube-proxy; its pods are in 10.244.N.0/24
 # Nodes pull all images from http://10.99.0.1:5000, which the caller serves. Logs are in DIR/MACHINE/log.
+# NODE_GRACE is how long a node may be silent before it counts as down. Its default is that of Kubernetes.
 # The cluster enforces no NetworkPolicy, and has no load balancer or metrics server.
 set -euo pipefail
 
@@ -53,9 +54,16 @@ run() {
 }
 kube() { run kubectl "$@"; }
 
-# cgroup_roots NAME prints a new cgroup for each hierarchy. They are below the caller's, so its limits apply.
+cgroup_v2() { [[ $(<"$dir/cgroup-version") == 2 ]]; }
+
+# cgroup_roots NAME prints a new cgroup for each hierarchy. With v1 they are below the caller's, so its limits apply. With v2 a
+# cgroup that has processes cannot give controllers to its children.
 cgroup_roots() {
 	local controllers path mount
+	if cgroup_v2; then
+		echo "/sys/fs/cgroup/$1"
+		return
+	fi
 	while IFS=: read -r _ controllers path; do
 		controllers=${controllers#name=}
 		mount=/sys/fs/cgroup/${controllers:-unified}
@@ -65,11 +73,23 @@ cgroup_roots() {
 
 make_cgroup() {
 	mkdir -p "$1"
-	if [[ -f $1/cpuset.cpus ]]; then # a new cpuset is empty, and accepts no process
+	if cgroup_v2; then
+		enable_controllers "$1/.."
+	elif [[ -f $1/cpuset.cpus ]]; then # a new cpuset is empty, and accepts no process
 		cat "$1/../cpuset.cpus" >"$1/cpuset.cpus"
 		cat "$1/../cpuset.mems" >"$1/cpuset.mems"
 	fi
 }
+enable_controllers() { sed -E 's/[^ ]+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }
+
+# delegate CGROUP moves a machine's processes into a child, so that its kubelet can use the v2 controllers. It fails if one forked.
+delegate() {
+	local pid
+	mkdir -p "$1/init"
+	for pid in $(<"$1/cgroup.procs"); do echo "$pid" >"$1/init/cgroup.procs" || true; done
+	enable_controllers "$1"
+}
+
 remove_cgroup() { [[ ! -d $1 ]] || find "$1" -depth -type d -exec rmdir {} +; }
 
 power_on() {
@@ -80,12 +100,14 @@ power_on() {
 			make_cgroup "$root"
 			# The default CPU weight is that of one process, which would starve the daemons on a busy machine.
 			[[ ! -f $root/cpu.shares ]] || echo $(((5 + 3 * $(<"$dir/nodes")) * 1024)) >"$root/cpu.shares"
+			[[ ! -f $root/cpu.weight ]] || echo $(((5 + 3 * $(<"$dir/nodes")) * 100)) >"$root/cpu.weight"
 			make_cgroup "$root/$1"
 			echo "$BASHPID" >"$root/$1/cgroup.procs"
 		done <"$dir/cgroups"
 		exec env -i PATH="$PATH" setsid -f unshare -n -m -p -u -i -C --fork "$self" _boot "$dir" "$1"
 	) </dev/null &>>"$dir/$1/log/boot.log"
 	await "$1" runs "$1"
+	if cgroup_v2; then await "the cgroups of $1" delegate "$(<"$dir/cgroups")/$1"; fi
 }
 
 # Killing init ends its PID namespace, and with it the mounts, links and firewall rules.
@@ -96,9 +118,23 @@ power_off() {
 	while read -r root; do await "the cgroups of $1" remove_cgroup "$root/$1"; done <"$dir/cgroups"
 }
 
+mount_cgroup_v1() {
+	local root name
+	mount -t tmpfs tmpfs /sys/fs/cgroup
+	while read -r root; do
+		name=$(cut -d/ -f5 <<<"$root")
+		mkdir "/sys/fs/cgroup/$name"
+		case $name in
+		unified) mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified ;;
+		systemd) mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/systemd ;;
+		*) mount -t cgroup -o "$name" cgroup "/sys/fs/cgroup/$name" ;;
+		esac
+	done <"$dir/cgroups"
+}
+
 # boot MACHINE is a machine's init process.
 boot() {
-	local pid root name
+	local pid name
 	(($$ == 1)) || die "_boot is internal"
 	read -r pid _ </proc/self/stat # the PID on the host, whose /proc is still mounted
 	echo "$pid $(started_at "$pid")" >"$dir/$1/pid"
@@ -111,16 +147,7 @@ boot() {
 	# The machine sees its own cgroups as the root, and no others.
 	umount -R /sys/fs/cgroup
 	mount -t sysfs sysfs /sys
-	mount -t tmpfs tmpfs /sys/fs/cgroup
-	while read -r root; do
-		name=$(cut -d/ -f5 <<<"$root")
-		mkdir "/sys/fs/cgroup/$name"
-		case $name in
-		unified) mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified ;;
-		systemd) mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/systemd ;;
-		*) mount -t cgroup -o "$name" cgroup "/sys/fs/cgroup/$name" ;;
-		esac
-	done <"$dir/cgroups"
+	if cgroup_v2; then mount -t cgroup2 cgroup2 /sys/fs/cgroup; else mount_cgroup_v1; fi
 
 	# The kubelet sets these sysctls, which are not namespaced. Plain files keep it from changing the host's.
 	for name in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops,keys/root_maxkeys,keys/root_maxbytes}; do
@@ -170,7 +197,7 @@ boot_control() {
 
 	daemon kube-controller-manager --kubeconfig controller.conf --leader-elect=false --secure-port 0 --root-ca-file ca.crt \
 		--use-service-account-credentials --service-account-private-key-file tokens.key \
-		--flex-volume-plugin-dir /var/lib/flex
+		--flex-volume-plugin-dir /var/lib/flex --node-monitor-grace-period "$(<"$dir/node-grace")"
 	daemon kube-scheduler --kubeconfig scheduler.conf --leader-elect=false --secure-port 0
 
 	cat >/run/Corefile <<-END
@@ -320,7 +347,6 @@ up() {
 	local count=3 program node
 	[[ ! -e $dir ]] || die "$dir already exists"
 	[[ $dir =~ ^[[:alnum:]/._-]+$ && ! $dir =~ ^/(run|var/lib|var/log)/ ]] || die "DIR must be a plain path outside /run, /var/lib and /var/log"
-	[[ -d /sys/fs/cgroup/memory ]] || die "needs cgroup v1"
 	for program in etcd kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl coredns \
 		containerd runc /usr/lib/cni/ptp catatonit ip iptables jq openssl; do
 		command -v "$program" >/dev/null || die "$program is missing"
@@ -328,6 +354,8 @@ up() {
 	mkdir -p "$dir/pki"
 	chmod 700 "$dir"
 	echo "$count" >"$dir/nodes"
+	echo "${NODE_GRACE:-50s}" >"$dir/node-grace"
+	if [[ -f /sys/fs/cgroup/cgroup.controllers ]]; then echo 2; else echo 1; fi >"$dir/cgroup-version"
 	cgroup_roots "holdfast-kube-$(openssl rand -hex 4)" >"$dir/cgroups"
 
 	make_identities

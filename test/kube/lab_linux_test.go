@@ -53,6 +53,7 @@ var scenarios = []struct {
 	run  func(lab)
 }{
 	{"export-pitfalls", testPitfalls},
+	{"export-superseded", testSuperseded},
 	{"export-postcards", testPostcards},
 	{"export-routes", testRoutes},
 	{"export-examples", testExamples},
@@ -63,6 +64,7 @@ var scenarios = []struct {
 	{"engine-database", func(l lab) { testDatabaseCommands(l.withServers(l.install())) }},
 	{"engine-updates", testUpdates},
 	{"engine-errors", testErrors},
+	{"engine-deletions", testDeletions},
 	{"engine-examples", testEngineExamples},
 	{"engine-node-loss", testNodeLoss},
 	{"engine-install", testInstall},
@@ -104,9 +106,6 @@ func startLab(t *testing.T) lab {
 		return useCluster(t)
 	}
 	testenv.Root(t)
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
-		t.Skip("the lab needs cgroup v1")
-	}
 	t.Setenv("PATH", os.Getenv("PATH")+":"+*kubernetesBin)
 	l := lab{T: t, dir: filepath.Join(t.TempDir(), "lab")}
 	l.kubeconfig, l.pushTo, l.config = filepath.Join(l.dir, "pki/admin.conf"), "10.99.0.1:5000/me", t.TempDir()

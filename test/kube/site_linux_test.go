@@ -120,7 +120,7 @@ func (s site) try(line string, more ...string) (output string, code int) {
 	if err := cmd.Start(); err != nil {
 		s.Fatal(err)
 	}
-	defer time.AfterFunc(10*time.Minute, func() { cmd.Process.Kill() }).Stop()
+	defer time.AfterFunc(30*time.Minute, func() { cmd.Process.Kill() }).Stop()
 	cmd.Wait()
 	return out.String(), cmd.ProcessState.ExitCode()
 }
