@@ -11,17 +11,13 @@ import (
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/fake"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // freePort returns an unused local port and a function that listens on it.
 func freePort(t *testing.T) (port uint16, open func()) {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := l.Addr().(*net.TCPAddr)
-	l.Close()
+	addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(testenv.Port(t))}
 	return uint16(addr.Port), func() {
 		l, err := net.ListenTCP("tcp", addr)
 		if err != nil {

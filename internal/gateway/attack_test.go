@@ -13,6 +13,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestSmuggledRequestsDoNotReachTheReplica sends messages with ambiguous framing. However the
@@ -21,7 +22,7 @@ func TestSmuggledRequestsDoNotReachTheReplica(t *testing.T) {
 	const inner = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	sized := fmt.Sprintf("Content-Length: %d\r\n", len(inner)+5)
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		// A second request that the gateway parses has no route, so only a smuggled one can get
 		// through.
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{PathPrefix: "/outer", Port: port}}})
@@ -105,7 +106,7 @@ func smuggled(seen <-chan string) bool {
 
 func TestMalformedRequestsAreRefused(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, text("ok"))
 		for head, want := range map[string]string{
@@ -134,7 +135,7 @@ func TestSlowClientsAreCutOff(t *testing.T) {
 		r, port := newRig(t, func(c *Config) {
 			engine(c)
 			c.Limits = upstream.Limits{Head: 100 * time.Millisecond, Idle: 100 * time.Millisecond, Stall: 100 * time.Millisecond}
-		}), freePort(t)
+		}), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		rep := r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/big" {
@@ -174,7 +175,7 @@ func TestSlowReplicaIs504(t *testing.T) {
 		r, port := newRig(t, func(c *Config) {
 			engine(c)
 			c.Limits.Response = 100 * time.Millisecond
-		}), freePort(t)
+		}), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		hang := make(chan bool)
 		defer close(hang)
@@ -210,7 +211,7 @@ func TestOddReplicas(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			onEach(t, func(t *testing.T, engine func(*Config)) {
-				r, port := newRig(t, engine), freePort(t)
+				r, port := newRig(t, engine), testenv.Port(t)
 				r.deploy(1, httpSpec(port))
 				r.serveRaw(1, port, func(conn net.Conn) {
 					defer conn.Close()
@@ -258,7 +259,7 @@ func TestOddReplicas(t *testing.T) {
 // gateway's rules are not.
 func TestUpgradeToOwnProtocol(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			protocol := req.Header.Get("Upgrade")

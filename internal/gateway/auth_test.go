@@ -21,6 +21,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 const tokenSecret = "0123456789abcdef0123456789abcdef"
@@ -49,7 +50,7 @@ var echoIdentity = http.HandlerFunc(func(w http.ResponseWriter, req *http.Reques
 
 func TestTokensAndKeys(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		secret, keys := r.putFile("secret", tokenSecret+"\n"), r.putFile("keys", "robot:{SHA256}"+sha256Of("long and random")+"\n")
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Host: "a.test", Auth: &holdfast.Auth{
 			JWT: &holdfast.JWTAuth{
@@ -164,7 +165,7 @@ func TestForwardAuth(t *testing.T) {
 		}
 	})
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r := newRig(t, engine)
 		r.putService("door", port, http.HandlerFunc(decide))
 		route := asks(holdfast.ForwardAuth{Service: "door", Port: port, Path: "/auth"})
@@ -230,7 +231,7 @@ func TestPendingAuthIsLimited(t *testing.T) {
 // machine's DNS.
 func TestKeysFetchedFromService(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		if err != nil {
 			t.Fatal(err)
@@ -280,7 +281,7 @@ func (r *rig) putService(name string, port uint16, h http.Handler) {
 // bcrypt hashes are rejected for API keys: bcrypt is too slow to run on every request.
 func TestBcryptAPIKeysAreRejected(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		keys := r.putFile("keys", "robot:"+bcryptOf(t, "x"))
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Auth: &holdfast.Auth{
 			APIKeys: &holdfast.APIKeyAuth{Keys: keys, Header: "X-Api-Key"},

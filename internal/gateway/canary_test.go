@@ -6,6 +6,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // canary starts a canary rollout of release 2.
@@ -26,7 +27,7 @@ func (r *rig) settled() {
 
 func TestCanaryServesAPartOfTheClients(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Host: "a.test"}}})
 		r.serve(1, port, text("stable"))
 		r.canary(port, &holdfast.Canary{Header: "X-Canary", Cookie: "canary"})
@@ -60,7 +61,7 @@ func TestCanaryServesAPartOfTheClients(t *testing.T) {
 
 // A client's address pins it to one release while the canary runs.
 func TestOneClientSeesOneRelease(t *testing.T) {
-	r, port := newRig(t, nil), freePort(t)
+	r, port := newRig(t, nil), testenv.Port(t)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Host: "a.test"}}})
 	r.serve(1, port, text("stable"))
 	r.canary(port, &holdfast.Canary{Percent: 50})

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // refused reports whether a connection from the loopback address from to addr is closed without a
@@ -36,7 +37,7 @@ func refused(t *testing.T, from, addr, first string) bool {
 func TestClientConnectionLimit(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Hold.ClientConns, c.Proxies = 2, proxies })
-		port, published := freePort(t), freePort(t)
+		port, published := testenv.Port(t), testenv.Port(t)
 		spec := secureSpec(port, local())
 		spec.Ports = []holdfast.Port{{Target: port + 1, Published: published, Protocol: "tcp", Mode: "ingress", HostIP: "127.0.0.1"}}
 		r.deploy(1, spec)
@@ -87,7 +88,7 @@ func TestClientConnectionLimit(t *testing.T) {
 func TestClosedConnectionsAreUncounted(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Hold.ClientConns = 1 })
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(echoClient))
 		const from = "127.8.0.3"

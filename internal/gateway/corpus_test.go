@@ -233,7 +233,7 @@ backend u
 func startAttacked(t *testing.T, name string) *proxyUnderAttack {
 	t.Helper()
 	p := &proxyUnderAttack{name: name, replica: &recorder{}}
-	port := freePort(t)
+	port := testenv.Port(t)
 	r := newRig(t, func(c *Config) {
 		c.Limits = upstream.Limits{Head: 3 * time.Second, Stall: 3 * time.Second, Response: 3 * time.Second}
 	})
@@ -242,7 +242,7 @@ func startAttacked(t *testing.T, name string) *proxyUnderAttack {
 	if p.addr, p.h2 = r.addr, r.addr; name == "holdfast" {
 		return p
 	}
-	one, two := freePort(t), freePort(t)
+	one, two := testenv.Port(t), testenv.Port(t)
 	p.addr, p.h2 = fmt.Sprintf("127.0.0.1:%d", one), fmt.Sprintf("127.0.0.1:%d", two)
 	replica, dir, conf := netip.AddrPortFrom(rep.ip, port), t.TempDir(), ""
 	argv := []string{"nginx", "-c", filepath.Join(dir, "conf")}

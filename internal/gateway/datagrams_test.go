@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/ownership"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var (
@@ -25,7 +26,7 @@ var (
 // datagramRig is a gateway whose service has sessions identified by datagrams.
 func datagramRig(t *testing.T, mode holdfast.SessionMode, by holdfast.SessionName, change func(*Config)) (r *rig, book *ownership.Registry, published, target uint16) {
 	t.Helper()
-	published, target = freePort(t), freePort(t)
+	published, target = testenv.Port(t), testenv.Port(t)
 	if change == nil {
 		change = func(*Config) {}
 	}
@@ -257,7 +258,7 @@ func TestPreviousOwnerDatagramsAreDropped(t *testing.T) {
 
 // A service that enables the PROXY protocol gets a header with each datagram.
 func TestDatagramProxyHeader(t *testing.T) {
-	published, target := freePort(t), freePort(t)
+	published, target := testenv.Port(t), testenv.Port(t)
 	spec := portSpec("udp", published, target)
 	spec.ProxyProtocol = "v2"
 	r, _ := sessionsOf(t, func(*Config) {}, spec, holdfast.Sessions{Mode: holdfast.OwnedSessions, By: byFlow, TTL: holdfast.Duration(time.Hour)})

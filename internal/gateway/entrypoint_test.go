@@ -12,6 +12,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // Entrypoints are open while a route needs them. They yield to another program or to a service that
@@ -19,7 +20,7 @@ import (
 func TestEntrypoints(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.TLS.HTTP3 = true })
-		port, published := freePort(t), freePort(t)
+		port, published := testenv.Port(t), testenv.Port(t)
 		program := func(addr string) net.Listener {
 			t.Helper()
 			l, err := net.Listen("tcp", addr)
@@ -123,7 +124,7 @@ func TestEntrypoints(t *testing.T) {
 // A port published without an address listens on IPv4 and IPv6. With an address, it listens only
 // there.
 func TestPublishedPortsAreDualStack(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	spec := portSpec("tcp", published, target)
 	spec.Ports = append(spec.Ports, portSpec("udp", published, target).Ports...)
 	spec.Ports[0].HostIP, spec.Ports[1].HostIP = "", ""

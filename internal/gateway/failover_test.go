@@ -14,11 +14,12 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestRollingReplacementDropsNothing(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		h := http.HandlerFunc(echoNonce)
 		live := []*replica{r.serve(1, port, h), r.serve(1, port, h), r.serve(1, port, h)}
@@ -44,7 +45,7 @@ func TestRollingReplacementDropsNothing(t *testing.T) {
 
 func TestKilledReplicasGetsAreRetried(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		var reached atomic.Int32
 		hang := make(chan struct{})
@@ -78,7 +79,7 @@ func TestKilledReplicasGetsAreRetried(t *testing.T) {
 
 func TestSentPostIsNotRetried(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		var seen atomic.Int32
 		breakOff := func(c net.Conn) {
@@ -104,7 +105,7 @@ func TestSentPostIsNotRetried(t *testing.T) {
 
 func TestPutWithBodyIsRetried(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		var tries atomic.Int32
 		h := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -130,7 +131,7 @@ func TestPutWithBodyIsRetried(t *testing.T) {
 
 func TestRequestsAreHeldUntilAReplicaIsReady(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.eventually("routed", func() bool { return len(r.gw.Table().Routes) == 1 })
 		results := make(chan error, 20)
@@ -216,7 +217,7 @@ func TestServiceScaledToZeroIsNotWaitedFor(t *testing.T) {
 
 func TestRefusingReplicaIsSkipped(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.add(1, nextIP(), nil) // nothing listens there
 		r.serve(1, port, http.HandlerFunc(echoNonce))
@@ -230,7 +231,7 @@ func TestRefusingReplicaIsSkipped(t *testing.T) {
 
 func TestDrainWaitsForWhatIsInFlight(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		reached, finish := make(chan bool), make(chan bool)
 		old := r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -274,7 +275,7 @@ func TestDrainWaitsForWhatIsInFlight(t *testing.T) {
 
 func TestGoneReplicaSeversWhatIsInFlight(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		reached := make(chan bool)
 		hang := make(chan bool)
@@ -308,7 +309,7 @@ func TestGoneReplicaSeversWhatIsInFlight(t *testing.T) {
 
 func TestClientThatGoesAwayFreesTheReplica(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		reached, left := make(chan bool, 1), make(chan bool)
 		rep := r.serve(1, port, http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
@@ -342,7 +343,7 @@ func TestReplicaConnectionIsReusedAfterClientLeaves(t *testing.T) {
 		"in a chunk": {"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhe", "llo\r\n0\r\n\r\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), freePort(t)
+			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), testenv.Port(t)
 			r.deploy(1, httpSpec(port))
 			asked, goOn := make(chan net.Conn), make(chan bool)
 			rep := r.serveRaw(1, port, func(c net.Conn) {
@@ -381,7 +382,7 @@ func TestReplicaConnectionIsReusedAfterClientLeaves(t *testing.T) {
 // replicas.
 func TestNewGatewayTakesOverTheDrains(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		reached, hang := make(chan bool), make(chan bool)
 		defer close(hang)
@@ -411,7 +412,7 @@ func TestNewGatewayTakesOverTheDrains(t *testing.T) {
 func TestTruncatedResponseIsRetried(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		t.Run(method, func(t *testing.T) {
-			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), freePort(t)
+			r, port := newRig(t, func(c *Config) { c.Engine = "loops" }), testenv.Port(t)
 			r.deploy(1, httpSpec(port))
 			var asked atomic.Bool
 			half := r.serveRaw(1, port, func(conn net.Conn) {

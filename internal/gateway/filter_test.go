@@ -23,12 +23,13 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // filtered is a rig whose service has one route and a replica that echoes the request.
 func filtered(t *testing.T, engine func(*Config), route holdfast.Route, h http.Handler) *rig {
 	t.Helper()
-	r, port := newRig(t, engine), freePort(t)
+	r, port := newRig(t, engine), testenv.Port(t)
 	route.Port = port
 	if h == nil {
 		h = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -201,7 +202,7 @@ func TestRateIsLimitedAcrossTables(t *testing.T) {
 func TestBasicAuth(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		ref := r.putFile("users", "ann:"+bcryptOf(t, "secret")+"\nbob:{SHA256}"+sha256Of("long and random")+"\n")
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, BasicAuth: &holdfast.BasicAuth{Realm: "shop", Users: ref}}}})
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -268,7 +269,7 @@ func TestMissingFileIsLoggedOnce(t *testing.T) {
 
 func TestErrorPages(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, ErrorPages: []holdfast.ErrorPage{
 			{Status: "404", Page: r.putFile("missing.html", "<h1>not here</h1>")},
 			{Status: "5xx", Page: r.putFile("sorry.json", `{"sorry":true}`)},
@@ -410,7 +411,7 @@ func decode(coding, body string) (string, error) {
 func TestCompressedResponseStaysTruncated(t *testing.T) {
 	rules := &holdfast.Compress{Encodings: []string{"gzip"}, MinBytes: 1, Types: []string{"text/plain"}}
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Compress: rules}}})
 		r.serveRaw(1, port, func(c net.Conn) {
 			defer c.Close()
@@ -446,7 +447,7 @@ func TestRouteTimeoutAndAttempts(t *testing.T) {
 	})
 	for attempts, want := range map[int]int{0: 4, 1: 1, 2: 2} {
 		onEach(t, func(t *testing.T, engine func(*Config)) {
-			r, port := newRig(t, engine), freePort(t)
+			r, port := newRig(t, engine), testenv.Port(t)
 			r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Retries: &holdfast.RouteRetries{Attempts: attempts}}}})
 			seen := make(chan bool, 10)
 			r.serveRaw(1, port, func(c net.Conn) {

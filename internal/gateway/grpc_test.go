@@ -15,11 +15,12 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // Unary and streaming gRPC calls work through a route and through a published port that has one.
 func TestGRPC(t *testing.T) {
-	r, port, published := newRig(t, nil), freePort(t), freePort(t)
+	r, port, published := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	spec := portSpec("tcp", published, port)
 	spec.Routes = []holdfast.Route{{Host: "grpc.test", Port: port}}
 	r.deploy(1, spec)
@@ -69,8 +70,8 @@ func TestGRPC(t *testing.T) {
 // Routes to a port whose app_protocol is h2c use HTTP/2, whatever the client's protocol.
 func TestRouteToHTTP2(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
-		spec := portSpec("tcp", freePort(t), port)
+		r, port := newRig(t, engine), testenv.Port(t)
+		spec := portSpec("tcp", testenv.Port(t), port)
 		spec.Ports[0].AppProtocol = "h2c"
 		spec.Routes = []holdfast.Route{{Port: port}}
 		r.deploy(1, spec)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/handover"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // replace hands the rig's gateway over to a new one. It returns the old gateway and a function that
@@ -56,7 +57,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	for _, loops := range []int{1, 4} {
 		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) {
 			some := func(c *Config) { c.Engine, c.Loops = "loops", loops }
-			r, port := newRig(t, some), freePort(t)
+			r, port := newRig(t, some), testenv.Port(t)
 			r.deploy(1, httpSpec(port))
 			r.serve(1, port, http.HandlerFunc(echoNonce))
 			stop := make(chan struct{})
@@ -82,7 +83,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 // connection. The drain counts them, and the old gateway stops.
 func TestUpgradeKeepsConnections(t *testing.T) {
 	r := newRig(t, nil)
-	port, published := freePort(t), freePort(t)
+	port, published := testenv.Port(t), testenv.Port(t)
 	spec := portSpec("tcp", published, port)
 	spec.Routes = []holdfast.Route{{Host: "h", Port: port}}
 	spec.Ports[0].Target = port + 1
@@ -181,7 +182,7 @@ func TestUpgradeKeepsFlows(t *testing.T) {
 	for _, loops := range []int{1, 3} {
 		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) {
 			some := func(c *Config) { c.Loops = loops }
-			r, published, target := newRig(t, some), freePort(t), freePort(t)
+			r, published, target := newRig(t, some), testenv.Port(t), testenv.Port(t)
 			r.deploy(1, portSpec("udp", published, target))
 			r.serveDatagrams(target, func(_ []byte, from netip.AddrPort) []byte { return []byte(from.String()) })
 			rep := r.serveDatagrams(target, func(_ []byte, from netip.AddrPort) []byte { return []byte(from.String()) })
@@ -241,7 +242,7 @@ func expect(t *testing.T, br *bufio.Reader, want string) {
 
 // A successor that dies before it is ready changes nothing.
 func TestUpgradeThatFailsChangesNothing(t *testing.T) {
-	r, port := newRig(t, nil), freePort(t)
+	r, port := newRig(t, nil), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	r.serve(1, port, text("hello"))
 	ours, theirs, err := handover.Pair()
@@ -267,7 +268,7 @@ func TestUpgradeThatFailsChangesNothing(t *testing.T) {
 
 // If the successor dies after it has started, a fresh gateway replaces it and the old one stops.
 func TestUpgradeWhenSuccessorDies(t *testing.T) {
-	r, port := newRig(t, nil), freePort(t)
+	r, port := newRig(t, nil), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	reached, finish := make(chan bool), make(chan bool)
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -75,7 +75,7 @@ func roundTrip(t *testing.T, c net.Conn, br *bufio.Reader, head string) (*http.R
 func TestRecordsAreSplitAndJoined(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			n, _ := io.Copy(io.Discard, req.Body)
@@ -113,7 +113,7 @@ func TestRecordsAreSplitAndJoined(t *testing.T) {
 func TestLargeResponseOverTLS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		const size = 8 << 20
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -141,7 +141,7 @@ func TestLargeResponseOverTLS(t *testing.T) {
 func TestCloseNotify(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/cut" {
@@ -183,7 +183,7 @@ func (c eofCounts) Read(p []byte) (int, error) {
 func TestHalfCloseOverTLS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, text("hello"))
 		c := r.secured(r.dialTCP(), nil)
@@ -203,7 +203,7 @@ func TestHalfCloseOverTLS(t *testing.T) {
 // A route that compresses is delegated to package nethttp, together with the input already read.
 func TestTLSConnectionIsDelegated(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
-	port := freePort(t)
+	port := testenv.Port(t)
 	spec := secureSpec(port, local())
 	spec.Routes = append(spec.Routes, holdfast.Route{
 		Host: "shop.test", PathPrefix: "/old", Port: port, Redirect: &holdfast.Redirect{Code: 302, Path: "/new"},
@@ -234,7 +234,7 @@ func TestTLSConnectionIsDelegated(t *testing.T) {
 // others.
 func TestBadHellos(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Loops, c.Limits.Head = 1, time.Second })
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	r.serve(1, port, text("hello"))
 	for name, c := range map[string]struct{ sent, want string }{
@@ -260,7 +260,7 @@ func TestBadHellos(t *testing.T) {
 // Stalled handshakes do not delay other clients.
 func TestSlowHandshakes(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Loops, c.Limits.Head = 1, time.Second })
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	r.serve(1, port, text("hello"))
 	var stuck []net.Conn
@@ -289,7 +289,7 @@ func TestRenegotiationIsRefused(t *testing.T) {
 	testenv.Program(t, "openssl")
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, text("hello"))
 		root := filepath.Join(t.TempDir(), "root.pem")
@@ -309,7 +309,7 @@ func TestRenegotiationIsRefused(t *testing.T) {
 func TestSessionsAreResumed(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Loops = 4 })
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, text("hello"))
 		cache := tls.NewLRUClientSessionCache(1)

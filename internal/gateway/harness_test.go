@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/mem"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // rig is the test harness: a gateway on an in-memory store, with in-process replicas. Like
@@ -222,18 +223,7 @@ func (rep *replica) remove() {
 	})
 }
 
-// freePort returns a port that is free on all loopback addresses, most likely.
-func freePort(t testing.TB) uint16 {
-	t.Helper()
-	l, err := net.Listen("tcp", "0.0.0.0:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return uint16(l.Addr().(*net.TCPAddr).Port)
-}
-
-func freeAddr(t testing.TB) string { return fmt.Sprint("127.0.0.1:", freePort(t)) }
+func freeAddr(t testing.TB) string { return fmt.Sprint("127.0.0.1:", testenv.Port(t)) }
 
 // serve starts an HTTP server on port of a new address and adds a replica for it.
 func (r *rig) serve(release int, port uint16, h http.Handler) *replica {

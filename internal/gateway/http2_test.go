@@ -15,11 +15,12 @@ import (
 	"github.com/summerwind/h2spec/spec"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestConformsToHTTP2 runs all of h2spec in strict mode, in cleartext and over TLS.
 func TestConformsToHTTP2(t *testing.T) {
-	r, port := newTLSRig(t, func(*Config) {}), freePort(t)
+	r, port := newTLSRig(t, func(*Config) {}), testenv.Port(t)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
 		{Port: port}, {Host: "localhost", Port: port, TLS: &holdfast.TLS{From: holdfast.CertLocal}},
 	}})

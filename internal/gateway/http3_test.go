@@ -14,6 +14,8 @@ import (
 
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // newQUICRig returns a rig whose gateway is serving the routes of secureSpec over HTTP/3.
@@ -22,7 +24,7 @@ func newQUICRig(t *testing.T, change func(*Config)) (r *tlsRig, port uint16) {
 	r, port = newTLSRig(t, func(c *Config) {
 		c.TLS.HTTP3 = true
 		change(c)
-	}), freePort(t)
+	}), testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	r.eventually("HTTP/3, with the routes", func() bool { return r.gw.tls.AltSvc() != "" && r.gw.tls.certs.Ready("shop.test") })
 	return r, port

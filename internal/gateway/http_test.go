@@ -12,11 +12,12 @@ import (
 	"testing"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func TestRequestIsForwarded(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Host: "a.test", PathPrefix: "/api", Port: port, Strip: true}}})
 		var got *http.Request
 		var body []byte
@@ -79,7 +80,7 @@ func TestUnknownHostIs404(t *testing.T) {
 
 func TestBodiesStreamBothWays(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			http.NewResponseController(w).EnableFullDuplex()
@@ -112,7 +113,7 @@ func TestBodiesStreamBothWays(t *testing.T) {
 
 func TestResponseStreamsAsItComes(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		step := make(chan bool)
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -147,7 +148,7 @@ func TestResponseStreamsAsItComes(t *testing.T) {
 
 func TestHeadAndBodylessResponses(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			switch req.URL.Path {
@@ -183,7 +184,7 @@ func TestHeadAndBodylessResponses(t *testing.T) {
 
 func TestExpectContinue(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/no" {
@@ -214,7 +215,7 @@ func TestExpectContinue(t *testing.T) {
 
 func TestPipelinedRequests(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			body, _ := io.ReadAll(req.Body)
@@ -240,7 +241,7 @@ func TestPipelinedRequests(t *testing.T) {
 
 func TestHTTP10(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			io.WriteString(w, "one")
@@ -258,7 +259,7 @@ func TestHTTP10(t *testing.T) {
 // TestResponseBeforeTheBodyIsSent has a replica refuse an upload without reading it.
 func TestResponseBeforeTheBodyIsSent(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		rep := r.serveRaw(1, port, func(c net.Conn) {
 			defer c.Close()

@@ -88,7 +88,7 @@ func local() *holdfast.TLS {
 func TestHTTPS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			w.Header().Set("Strict-Transport-Security", "max-age=1")
@@ -115,7 +115,7 @@ func TestHTTPS(t *testing.T) {
 func TestClearTextGoesToHTTPS(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, engine)
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, text("hello"))
 		_, number, _ := net.SplitHostPort(r.secure)
@@ -145,7 +145,7 @@ func TestClearTextGoesToHTTPS(t *testing.T) {
 // open.
 func TestCertificateOfFilesIsRenewed(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
-	port := freePort(t)
+	port := testenv.Port(t)
 	c := r.https("h2")
 	var was string
 	for release := 1; release <= 2; release++ {
@@ -207,7 +207,7 @@ func leafPEM(t *testing.T) []byte {
 func TestCurl(t *testing.T) {
 	testenv.Program(t, "curl")
 	r := newTLSRig(t, func(*Config) {})
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	r.serve(1, port, text("hello"))
 	root := filepath.Join(t.TempDir(), "root.pem")
@@ -231,7 +231,7 @@ func TestCurl(t *testing.T) {
 
 func TestWebSocketOverTLS(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		c, err := websocket.Accept(w, req, nil)
@@ -263,7 +263,7 @@ func TestWebSocketOverTLS(t *testing.T) {
 // and the next request goes to another.
 func TestHTTP2HoldsAndDrains(t *testing.T) {
 	r := newTLSRig(t, func(*Config) {})
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	c := r.https("h2")
 	answers := make(chan string, 2)
@@ -307,7 +307,7 @@ func held(r *rig) int {
 // On shutdown, in-flight HTTP/2 requests finish and clients get a GOAWAY.
 func TestHTTP2Shutdown(t *testing.T) {
 	r := newTLSRig(t, func(c *Config) { c.Grace = 10 * time.Second })
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, secureSpec(port, local()))
 	reached, finish := make(chan bool), make(chan bool)
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -355,7 +355,7 @@ func (r *rig) wantNoClearText(host string) {
 func TestHostsWithTLSAreNeverServedInClearText(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
 		for _, r := range []*rig{newRig(t, engine), newTLSRig(t, engine).rig} { // without HTTPS, and without the certificate
-			port, missing := freePort(t), &holdfast.TLS{From: holdfast.CertFiles}
+			port, missing := testenv.Port(t), &holdfast.TLS{From: holdfast.CertFiles}
 			r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
 				{Port: port}, {Host: "shop.test", PathPrefix: "/cart", Port: port, TLS: missing}, {Host: "*.shop.test", Port: port, TLS: missing},
 			}})

@@ -11,11 +11,12 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // mirrored is a rig whose route mirrors all requests to a service served by h.
 func mirrored(t *testing.T, engine func(*Config), h http.Handler) *rig {
-	port := freePort(t)
+	port := testenv.Port(t)
 	r := newRig(t, engine)
 	r.putService("shadow", port, h)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{
@@ -108,7 +109,7 @@ func TestMirrorThatHangs(t *testing.T) {
 // The route works as if it had no mirror.
 func TestMirrorThatIsGone(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, Mirror: &holdfast.Mirror{Service: "shadow", Port: port, Percent: 100}}}})
 		r.serve(1, port, text("real"))
 		if resp, body := r.ask("GET /"); resp.StatusCode != 200 || body != "real" {

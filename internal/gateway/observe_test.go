@@ -15,11 +15,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // TestLoopsDoNotAllocatePerRequest counts the whole process: the client and the replica here allocate nothing either.
 func TestLoopsDoNotAllocatePerRequest(t *testing.T) {
-	r, port := newRig(t, func(c *Config) { c.Engine, c.Loops = "loops", 1 }), freePort(t)
+	r, port := newRig(t, func(c *Config) { c.Engine, c.Loops = "loops", 1 }), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	if got := r.allocations(port, "GET /a/b?c HTTP/1.1\r\nHost: a.test\r\nAccept: */*\r\n\r\n"); got > 0.2 { // the rig's own goroutines allocate now and then
 		t.Errorf("%.2f allocations per request", got)
@@ -71,7 +72,7 @@ func (r *rig) allocations(port uint16, text string) float64 {
 func TestMetricLabels(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		registry := prometheus.NewRegistry()
-		r, port := newRig(t, func(c *Config) { engine(c); c.Metrics = registry }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.Metrics = registry }), testenv.Port(t)
 		r.deploy(3, httpSpec(port))
 		rep := r.serve(3, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			io.Copy(io.Discard, req.Body)
@@ -130,7 +131,7 @@ func TestAccessLog(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		var log bytes.Buffer
 		out := &lockedWriter{w: &log}
-		r, port := newRig(t, func(c *Config) { engine(c); c.AccessLog, c.AccessSample = out, 1 }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.AccessLog, c.AccessSample = out, 1 }), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		rep := r.serve(1, port, text("hello"))
 		r.get(r.client(), "/a?b=c")
@@ -153,7 +154,7 @@ func TestAccessLog(t *testing.T) {
 
 func TestRouteLoads(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		asked, may := make(chan bool), make(chan bool)
 		r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -189,7 +190,7 @@ func TestAccessLogOfARoute(t *testing.T) {
 		for _, sample := range []float64{-1, 1} {
 			var log bytes.Buffer
 			out := &lockedWriter{w: &log}
-			r, port := newRig(t, func(c *Config) { engine(c); c.AccessLog, c.AccessSample = out, sample }), freePort(t)
+			r, port := newRig(t, func(c *Config) { engine(c); c.AccessLog, c.AccessSample = out, sample }), testenv.Port(t)
 			r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
 				{Port: port},
 				{PathPrefix: "/all", Port: port, AccessLog: &holdfast.AccessLog{Sample: 1}},

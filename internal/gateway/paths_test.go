@@ -96,7 +96,7 @@ func FuzzPathsAgainstRealServers(f *testing.F) {
 		"/x": "", "/a/x": "", "/admin/x": "admin", "/admin/open/x": "open", "/@é/x": "odd", "/a/1.key": "key", "/a/one": "one",
 		"/a/private/x": "private",
 	}
-	port := freePort(f)
+	port := testenv.Port(f)
 	named := func(name string, r holdfast.Route) holdfast.Route {
 		r.Port, r.ResponseHeaders = port, &holdfast.HeaderEdits{Set: map[string]string{"X-Route": name}}
 		return r
@@ -194,7 +194,7 @@ func TestTheMatchedPathIsForwarded(t *testing.T) {
 
 func TestClientsCannotSetOrRemoveIdentityHeaders(t *testing.T) {
 	onText(t, func(t *testing.T, engine func(*Config)) {
-		r, port, published := newRig(t, engine), freePort(t), freePort(t)
+		r, port, published := newRig(t, engine), testenv.Port(t), testenv.Port(t)
 		keys := r.putFile("keys", "robot:{SHA256}"+sha256Of("key")+"\n")
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{
 			{Port: port},

@@ -19,7 +19,7 @@ import (
 // TestCurlModes runs curl in each of its modes. Browsers are tested in test/e2e.
 func TestCurlModes(t *testing.T) {
 	testenv.Program(t, "curl")
-	r, port := newRig(t, nil), freePort(t)
+	r, port := newRig(t, nil), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	content := bytes.Repeat([]byte("0123456789"), 50_000)
 	r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -63,7 +63,7 @@ func TestCurlModes(t *testing.T) {
 func TestLoadPrograms(t *testing.T) {
 	testenv.Program(t, "h2load")
 	testenv.Program(t, "wrk")
-	r, port := newRig(t, nil), freePort(t)
+	r, port := newRig(t, nil), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	r.serve(1, port, text("hello"))
 	url := "http://" + r.addr + "/"

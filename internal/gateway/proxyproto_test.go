@@ -63,7 +63,7 @@ const (
 func TestProxyHeaderSetsClientAddress(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		r := newTLSRig(t, func(c *Config) { engine(c); c.Proxies = proxies })
-		port := freePort(t)
+		port := testenv.Port(t)
 		r.deploy(1, secureSpec(port, local()))
 		r.serve(1, port, http.HandlerFunc(echoClient))
 		for _, request := range []string{plainRequest, rareRequest} {
@@ -94,7 +94,7 @@ func TestProxyHeaderSetsClientAddress(t *testing.T) {
 
 func TestFragmentedProxyHeader(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies }), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(echoClient))
 		c := dialFrom(t, "127.7.0.1", r.addr)
@@ -110,7 +110,7 @@ func TestFragmentedProxyHeader(t *testing.T) {
 
 func TestProxiesWithoutAHeaderAreRefused(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies }), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(echoClient))
 		for _, data := range []string{plainRequest, "PROXY TCP4 1.1.1.1\r\n" + plainRequest} {
@@ -134,7 +134,7 @@ func TestTCPServicesGetProxyHeader(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		for _, v := range []proxyproto.Version{proxyproto.V1, proxyproto.V2} {
 			r := newRig(t, func(c *Config) { engine(c); c.Proxies = proxies })
-			published, target := freePort(t), freePort(t)
+			published, target := testenv.Port(t), testenv.Port(t)
 			spec := portSpec("tcp", published, target)
 			spec.ProxyProtocol = string(v)
 			r.deploy(1, spec)
@@ -163,7 +163,7 @@ func TestTCPServicesGetProxyHeader(t *testing.T) {
 func TestNginxAcceptsProxyHeader(t *testing.T) {
 	path := testenv.Program(t, "nginx")
 	for _, v := range []proxyproto.Version{proxyproto.V1, proxyproto.V2} {
-		r, published, target, ip := newRig(t, nil), freePort(t), freePort(t), nextIP()
+		r, published, target, ip := newRig(t, nil), testenv.Port(t), testenv.Port(t), nextIP()
 		conf := filepath.Join(t.TempDir(), "nginx.conf")
 		err := os.WriteFile(conf, fmt.Appendf(nil, `daemon off; master_process off; pid %[1]s/pid; error_log stderr crit; events {}
 http { access_log off; server { listen %[2]s:%[3]d proxy_protocol; return 200 $proxy_protocol_addr:$proxy_protocol_port; } }`,

@@ -8,13 +8,14 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/filter"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // limited returns a gateway whose route allows the given requests per hour, and a function that
 // sends one.
 func limited(t *testing.T, requests int) (r *rig, ask func() int) {
 	r = newRig(t, nil)
-	port := freePort(t)
+	port := testenv.Port(t)
 	r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port, RateLimit: &holdfast.RateLimit{
 		Requests: requests, Per: holdfast.Duration(time.Hour), Burst: requests, By: "client",
 	}}}})

@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/eventloop"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 func portSpec(protocol string, published, target uint16) holdfast.Spec {
@@ -35,7 +36,7 @@ func (r *rig) waitPort() {
 }
 
 func TestTCPIsRelayedBothWaysWithHalfClose(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("tcp", published, target))
 	rep := r.serveRaw(1, target, func(c net.Conn) {
 		defer c.Close()
@@ -64,7 +65,7 @@ func TestTCPIsRelayedBothWaysWithHalfClose(t *testing.T) {
 }
 
 func TestTCPConnectionIsHeldAndRetried(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("tcp", published, target))
 	r.waitPort()
 	c, err := net.Dial("tcp", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), published).String())
@@ -95,7 +96,7 @@ func TestTCPConnectionIsHeldAndRetried(t *testing.T) {
 }
 
 func TestTakenPortIsReportedAndOpenedLater(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	l, err := net.Listen("tcp", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), published).String())
 	if err != nil {
 		t.Fatal(err)
@@ -119,7 +120,7 @@ func TestTakenPortIsReportedAndOpenedLater(t *testing.T) {
 
 func TestPublishedHTTPPortBalancesRequests(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, published, target := newRig(t, engine), freePort(t), freePort(t)
+		r, published, target := newRig(t, engine), testenv.Port(t), testenv.Port(t)
 		spec := portSpec("tcp", published, target)
 		spec.Ports[0].AppProtocol = "http"
 		r.deploy(1, spec)
@@ -140,7 +141,7 @@ func TestPublishedHTTPPortBalancesRequests(t *testing.T) {
 
 // Datagrams sent while there is no replica request a scale-up and are then delivered in order.
 func TestDatagramsWaitForAReplica(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("udp", published, target))
 	r.waitPort()
 	c := dialDatagrams(t, published)
@@ -162,7 +163,7 @@ func TestUDPFlowsFollowTheReplicas(t *testing.T) {
 	r := newRig(t, func(c *Config) {
 		c.UDP = eventloop.Flows{Idle: 200 * time.Millisecond, Linger: 50 * time.Millisecond}
 	})
-	published, target := freePort(t), freePort(t)
+	published, target := testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("udp", published, target))
 	first := r.serveUDP(target, "first")
 	r.waitPort()
@@ -249,7 +250,7 @@ func answerDatagrams(t testing.TB, at netip.AddrPort, answer func([]byte, netip.
 func TestUDPBatches(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		t.Run(host, func(t *testing.T) {
-			r, published, target := newRig(t, func(c *Config) { c.Loops = 2 }), freePort(t), freePort(t)
+			r, published, target := newRig(t, func(c *Config) { c.Loops = 2 }), testenv.Port(t), testenv.Port(t)
 			spec := portSpec("udp", published, target)
 			spec.Ports[0].HostIP = host
 			r.deploy(1, spec)
@@ -315,7 +316,7 @@ func echoBursts(t *testing.T, to netip.AddrPort, seed int) {
 
 // Datagrams sent with UDP_SEGMENT are forwarded as separate datagrams.
 func TestUDPSegments(t *testing.T) {
-	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), freePort(t), freePort(t)
+	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("udp", published, target))
 	sizes := make(chan int, 100)
 	r.serveDatagrams(target, func(data []byte, _ netip.AddrPort) []byte {
@@ -347,7 +348,7 @@ func TestUDPSegments(t *testing.T) {
 
 // When the kernel reports a replica's port as closed, the flow moves to another replica.
 func TestUDPFlowLeavesAClosedPort(t *testing.T) {
-	r, published, target := newRig(t, nil), freePort(t), freePort(t)
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("udp", published, target))
 	first := r.serveUDP(target, "first")
 	r.waitPort()
@@ -373,7 +374,7 @@ func TestUDPFlowLeavesAClosedPort(t *testing.T) {
 // Flows have a global limit and count against the per-client connection limit.
 func TestUDPFlowsAreBounded(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.UDP.Max, c.Hold.ClientConns = 4, 2 })
-	published, target := freePort(t), freePort(t)
+	published, target := testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("udp", published, target))
 	rep := r.serveUDP(target, "here")
 	r.waitPort()
@@ -405,8 +406,8 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 
 // A service's per-client limit covers connections and flows together, over all its non-HTTP ports.
 func TestServiceClientConnectionLimit(t *testing.T) {
-	r, target := newRig(t, nil), freePort(t)
-	tcp, udp := freePort(t), freePort(t)
+	r, target := newRig(t, nil), testenv.Port(t)
+	tcp, udp := testenv.Port(t), testenv.Port(t)
 	spec := portSpec("tcp", tcp, target)
 	spec.Ports = append(spec.Ports, portSpec("udp", udp, target).Ports...)
 	spec.ClientConnections = 2
@@ -451,7 +452,7 @@ func TestServiceClientConnectionLimit(t *testing.T) {
 
 func TestWebSocketIsRelayedAndSeveredAtTheEnd(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		rep := r.serve(1, port, http.HandlerFunc(echoSocket))
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -486,7 +487,7 @@ func TestWebSocketIsRelayedAndSeveredAtTheEnd(t *testing.T) {
 
 func TestClosedWebSocketIsNoLongerInFlight(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		rep := r.serve(1, port, http.HandlerFunc(echoSocket))
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -527,7 +528,7 @@ func echoSocket(w http.ResponseWriter, req *http.Request) {
 func TestStoppedReplicaDataIsDelivered(t *testing.T) {
 	words := bytes.Repeat([]byte("0123456789abcdef"), 1<<16) // fits into the sockets' buffers on the way
 	t.Run("tcp", func(t *testing.T) {
-		r, published, target := newRig(t, nil), freePort(t), freePort(t)
+		r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
 		r.deploy(1, portSpec("tcp", published, target))
 		said := make(chan bool, 1)
 		rep := r.serveRaw(1, target, func(c net.Conn) {
@@ -540,7 +541,7 @@ func TestStoppedReplicaDataIsDelivered(t *testing.T) {
 		r.readAfterStop(rep, said, "", words)
 	})
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		said := make(chan bool, 1)
 		rep := r.serveRaw(1, port, func(c net.Conn) {
@@ -576,7 +577,7 @@ func (r *rig) readAfterStop(rep *replica, said <-chan bool, request string, want
 // Bulk data in both directions, small messages in between, and a client that reads late: every byte
 // arrives in order.
 func TestTCPBulkBothWays(t *testing.T) {
-	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), freePort(t), freePort(t)
+	r, published, target := newRig(t, func(c *Config) { c.Loops = 1 }), testenv.Port(t), testenv.Port(t)
 	r.deploy(1, portSpec("tcp", published, target))
 	const size = 24 << 20
 	r.serveRaw(1, target, func(c net.Conn) {

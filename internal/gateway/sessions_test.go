@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/ownership"
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // withSessions returns a rig whose service has the given sessions, and the registry of owned
@@ -107,7 +108,7 @@ func TestOneReplicaServesASession(t *testing.T) {
 		} {
 			for _, mode := range []holdfast.SessionMode{holdfast.OwnedSessions, holdfast.StickySessions} {
 				t.Run(name+" "+string(mode), func(t *testing.T) {
-					port := freePort(t)
+					port := testenv.Port(t)
 					r, _ := withSessions(t, engine, port, holdfast.Sessions{Mode: mode, By: c.by, TTL: holdfast.Duration(time.Hour)})
 					replicas := map[string]*replica{}
 					for i := range 3 {
@@ -139,7 +140,7 @@ func TestOneReplicaServesASession(t *testing.T) {
 // An unverified token identifies no session, because anyone can forge one.
 func TestOnlyVerifiedTokensNameSessions(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		sessions := holdfast.Sessions{Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Claim: "sub"}, TTL: holdfast.Duration(time.Hour)}
 		r, _ := withSessions(t, engine, port, sessions)
 		secret := r.putFile("secret", tokenSecret)
@@ -169,7 +170,7 @@ func TestOnlyVerifiedTokensNameSessions(t *testing.T) {
 
 func TestRequestsWithoutASessionGoAnywhere(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r, _ := withSessions(t, engine, port, holdfast.Sessions{
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})
@@ -193,7 +194,7 @@ func TestRequestsWithoutASessionGoAnywhere(t *testing.T) {
 // goes to the new owner. Requests still waiting on the previous owner are aborted.
 func TestAnotherGatewayMovesASession(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r, book := withSessions(t, engine, port, holdfast.Sessions{
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})
@@ -247,7 +248,7 @@ func TestAnotherGatewayMovesASession(t *testing.T) {
 // needing another request of the session.
 func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r, _ := withSessions(t, engine, port, holdfast.Sessions{
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})
@@ -279,7 +280,7 @@ func TestARequestIsRescuedFromAnOwnerThatHangs(t *testing.T) {
 // A replica that saves sessions after responding is not stopped until it has released them, even if
 // the next release has no handover timeout.
 func TestDrainingOwnerSavesSessionsFirst(t *testing.T) {
-	port := freePort(t)
+	port := testenv.Port(t)
 	r, book := withSessions(t, func(*Config) {}, port, holdfast.Sessions{
 		Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour), HandOver: holdfast.Duration(time.Hour),
 	})
@@ -301,7 +302,7 @@ func TestDrainingOwnerSavesSessionsFirst(t *testing.T) {
 
 func TestSealedSessionsTravelWithTheClient(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r, _ := withSessions(t, engine, port, holdfast.Sessions{Mode: holdfast.SealedSessions, TTL: holdfast.Duration(time.Hour)})
 		for i := range 3 {
 			r.serve(1, port, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -347,7 +348,7 @@ func TestSealedSessionsTravelWithTheClient(t *testing.T) {
 // owner.
 func TestAMoveBreaksNoRequest(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		port := freePort(t)
+		port := testenv.Port(t)
 		r, book := withSessions(t, engine, port, holdfast.Sessions{
 			Mode: holdfast.OwnedSessions, By: holdfast.SessionName{Query: "room"}, TTL: holdfast.Duration(time.Hour),
 		})

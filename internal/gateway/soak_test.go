@@ -24,6 +24,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var soakFor = flag.Duration("soak", 7*time.Second, "how long the soak test runs on each data path")
@@ -67,7 +68,7 @@ func soak(t *testing.T, engine string) {
 	r := newRig(t, func(c *Config) {
 		c.Engine, c.Loops, c.Log, c.UDP.Idle = engine, 4, slog.New(slog.DiscardHandler), time.Second
 	})
-	s := &soaking{rig: r, http: freePort(t), echo: freePort(t), tcp: freePort(t), udp: freePort(t), stop: make(chan struct{})}
+	s := &soaking{rig: r, http: testenv.Port(t), echo: testenv.Port(t), tcp: testenv.Port(t), udp: testenv.Port(t), stop: make(chan struct{})}
 	s.deploy(1)
 	live := []*replica{s.serve(1), s.serve(1), s.serve(1)}
 	result := r.loadWith(8, s.stop, &s.answered, func(c *http.Client, nonce string, _ bool) error { return r.one(c, nonce, false) })

@@ -16,6 +16,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/gateway/trace"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 // spans is an OTLP/HTTP receiver.
@@ -101,7 +102,7 @@ func (r *rig) askTraced(path string, header http.Header) (id, parent, flags, sta
 func TestTraceContextIsPassedOn(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		out := receiveSpans(t)
-		r, port := newRig(t, func(c *Config) { engine(c); c.Tracer = tracer(t, out.url, 0) }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.Tracer = tracer(t, out.url, 0) }), testenv.Port(t)
 		r.deploy(1, holdfast.Spec{Routes: []holdfast.Route{{Port: port}, {PathPrefix: "/filtered", Port: port, RequestHeaders: &holdfast.HeaderEdits{Remove: []string{"X-A"}}}}})
 		rep := r.serve(1, port, http.HandlerFunc(echoTrace))
 		for _, path := range []string{"/", "/filtered"} {
@@ -148,7 +149,7 @@ func TestTraceContextIsPassedOn(t *testing.T) {
 func TestNewTracesAreSampled(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
 		out := receiveSpans(t)
-		r, port := newRig(t, func(c *Config) { engine(c); c.Tracer = tracer(t, out.url, 1) }), freePort(t)
+		r, port := newRig(t, func(c *Config) { engine(c); c.Tracer = tracer(t, out.url, 1) }), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(echoTrace))
 		id, _, flags, _ := r.askTraced("/", http.Header{})
@@ -165,7 +166,7 @@ func TestNewTracesAreSampled(t *testing.T) {
 
 func TestTraceHeadersPassWithoutTracer(t *testing.T) {
 	onEach(t, func(t *testing.T, engine func(*Config)) {
-		r, port := newRig(t, engine), freePort(t)
+		r, port := newRig(t, engine), testenv.Port(t)
 		r.deploy(1, httpSpec(port))
 		r.serve(1, port, http.HandlerFunc(echoTrace))
 		id, parent, flags, state := r.askTraced("/", http.Header{"Traceparent": {"00-" + aTrace + "-" + aParent + "-01"}, "Tracestate": {"a=1"}})
@@ -180,7 +181,7 @@ func TestTracingDoesNotAllocatePerRequest(t *testing.T) {
 	r, port := newRig(t, func(c *Config) {
 		c.Engine, c.Loops = "loops", 1
 		c.Tracer = tracer(t, "http://127.0.0.1:1", 0)
-	}), freePort(t)
+	}), testenv.Port(t)
 	r.deploy(1, httpSpec(port))
 	if got := r.allocations(port, "GET /a/b?c HTTP/1.1\r\nHost: a.test\r\ntraceparent: 00-"+aTrace+"-"+aParent+"-00\r\nTracestate: a=1\r\n\r\n"); got > 0.2 {
 		t.Errorf("%.2f allocations per request", got)

@@ -55,12 +55,7 @@ func serveOn(t testing.TB, connect func(*keyspace.Space) (Log, error), change fu
 func redis(t testing.TB, flags ...string) string {
 	t.Helper()
 	path := testenv.Program(t, "redis-server")
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := strconv.Itoa(ln.Addr().(*net.TCPAddr).Port)
-	ln.Close()
+	port := fmt.Sprint(testenv.Port(t))
 	cmd := exec.Command(path, append([]string{"--port", port, "--save", "", "--dir", t.TempDir(), "--bind", "127.0.0.1"}, flags...)...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

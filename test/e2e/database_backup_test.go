@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
@@ -29,6 +28,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/test/netlab"
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var seaweedFS = flag.String("seaweedfs", "", "the weed program; with it, the backup tests use S3 instead of a directory; `make db-restore`")
@@ -41,13 +41,9 @@ func startS3(t *testing.T) string {
 	args, address := []string{"server", "-s3", "-ip=127.0.0.1", "-dir=" + t.TempDir(), "-master.telemetry=false", "-master.volumeSizeLimitMB=256", "-s3.port.iceberg=0"}, ""
 	for _, service := range []string{"master", "volume", "filer", "s3"} {
 		for _, protocol := range []string{".grpc", ""} {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			address = l.Addr().String()
-			args = append(args, fmt.Sprintf("-%s.port%s=%d", service, protocol, l.Addr().(*net.TCPAddr).Port))
-			l.Close()
+			port := testenv.Port(t)
+			address = fmt.Sprint("127.0.0.1:", port)
+			args = append(args, fmt.Sprintf("-%s.port%s=%d", service, protocol, port))
 		}
 	}
 	server := exec.CommandContext(t.Context(), *seaweedFS, args...)

@@ -1,4 +1,4 @@
-// Package testenv assigns tests to the two tiers.
+// Package testenv assigns tests to the two tiers, and reserves ports for them.
 //
 // `make test` runs with -short and needs only Go and a base system. A test that needs more declares it with one of these
 // functions, which skip it under -short. `make test-e2e` runs without -short. There an unmet requirement fails the test, so a

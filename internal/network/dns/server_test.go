@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/holdfast/holdfast/test/testenv"
 )
 
 var (
@@ -327,12 +329,7 @@ func TestListen(t *testing.T) {
 
 func freePort(t *testing.T) netip.AddrPort {
 	t.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return netip.MustParseAddrPort(l.Addr().String())
+	return netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), testenv.Port(t))
 }
 
 func TestConnectionsAreLimited(t *testing.T) {

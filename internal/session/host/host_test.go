@@ -102,12 +102,7 @@ func (v *testCluster) start(id string) { v.inherit(id, HandoverState{}) }
 func (v *testCluster) inherit(id string, estate HandoverState) {
 	v.t.Helper()
 	if v.addrs[id] == "" {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			v.t.Fatal(err)
-		}
-		v.addrs[id] = l.Addr().String()
-		l.Close()
+		v.addrs[id] = fmt.Sprint("127.0.0.1:", testenv.Port(v.t))
 	}
 	h, err := New(Config{
 		Node: id, State: v.state, Dir: filepath.Join(v.dir, id), Listen: v.addrs[id], Inherited: estate,

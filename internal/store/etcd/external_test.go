@@ -3,6 +3,7 @@ package etcd_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"strings"
@@ -67,12 +68,7 @@ func startOld(t *testing.T) string {
 // unused is an address with no listener.
 func unused(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return "http://" + l.Addr().String()
+	return fmt.Sprint("http://127.0.0.1:", testenv.Port(t))
 }
 
 func TestExternalRequirements(t *testing.T) {
