@@ -45,8 +45,8 @@ func Dial(socket string) *Client {
 func NewClient(where string, dial func(context.Context) (net.Conn, error)) *Client {
 	c := &Client{socket: where, dial: dial}
 	c.http = &http.Client{Transport: &http.Transport{
-		DialContext:        func(ctx context.Context, _, _ string) (net.Conn, error) { return c.connect(ctx) },
-		DisableCompression: true, ExpectContinueTimeout: continueTimeout,
+		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return c.connect(ctx) },
+		ExpectContinueTimeout: continueTimeout,
 	}}
 	return c
 }

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -552,6 +553,21 @@ func callDatabases(t *testing.T, c *api.Client) {
 	for _, err := range []error{switchover, promote, rebuild} {
 		if !errors.Is(err, holdfast.ErrInvalid) || !strings.Contains(err.Error(), "not a replicated database") {
 			t.Errorf("for a stateless service: %v", err)
+		}
+	}
+}
+
+func TestAppsAreCompressed(t *testing.T) {
+	a := servertest.Start(t)
+	c, rec := serveRecorded(t, a)
+	a.World.Run(t)
+	deployShop(t, c)
+	for path, want := range map[string]string{"/v1/apps": "gzip", "/v1/apps/shop": "gzip", "/v1/nodes": ""} {
+		req, resp := httptest.NewRequest(http.MethodGet, path, nil), httptest.NewRecorder()
+		req.Header.Set("Accept-Encoding", "gzip")
+		rec.ServeHTTP(resp, req)
+		if got := resp.Header().Get("Content-Encoding"); resp.Code != http.StatusOK || got != want {
+			t.Errorf("GET %s: status %d, encoding %q, want %q", path, resp.Code, got, want)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/klauspost/compress/gzhttp"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
@@ -82,9 +83,9 @@ func (c Config) Validate() error {
 
 // Server serves the API.
 type Server struct {
-	cfg Config
-	mux *http.ServeMux
-	api huma.API
+	cfg     Config
+	handler http.Handler
+	api     huma.API
 
 	auditLimiter auditLimiter
 }
@@ -115,8 +116,8 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Problems == nil {
 		cfg.Problems = func(context.Context) []api.Problem { return nil }
 	}
-	s := &Server{cfg: cfg, mux: http.NewServeMux()}
-	s.api = humago.New(s.mux, document())
+	mux := http.NewServeMux()
+	s := &Server{cfg: cfg, handler: compressApps(mux), api: humago.New(mux, document())}
 	s.api.UseMiddleware(s.markStale, s.guard)
 	s.routeSystem()
 	s.routeApps()
@@ -135,13 +136,23 @@ func New(cfg Config) (*Server, error) {
 
 // Handler returns the API's HTTP handler. Requests from cluster.Listener carry an authenticated identity. All other
 // requests are treated as coming from a local admin, so they must arrive only through a socket restricted to root.
-func (s *Server) Handler() http.Handler { return s.mux }
+func (s *Server) Handler() http.Handler { return s.handler }
+
+// compressApps compresses the responses that list every replica. With 10,000 replicas they have several megabytes,
+// and on Kubernetes they pass through the API server and a kubelet.
+func compressApps(routes http.Handler) http.Handler {
+	mux, compressed := http.NewServeMux(), gzhttp.GzipHandler(routes)
+	mux.Handle("GET /v1/apps", compressed)
+	mux.Handle("GET /v1/apps/{app}", compressed)
+	mux.Handle("/", routes)
+	return mux
+}
 
 // Serve serves on l until ctx is done. It then ends all streams, closes connections to processes, closes l
 // and returns nil.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
-		Handler:           s.mux,
+		Handler:           s.handler,
 		ReadHeaderTimeout: 10 * time.Second,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ConnContext:       withLocal,
