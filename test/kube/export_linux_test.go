@@ -31,7 +31,7 @@ func (l lab) example(name string) string {
 func testPitfalls(l lab) {
 	dir := l.publicDir()
 	l.check(os.CopyFS(dir, os.DirFS("testdata/pitfalls")))
-	l.must(exec.Command("install", netlab.Binary(l), dir))
+	l.must(exec.Command("install", netlab.Binary(l), filepath.Join(dir, "holdfast")))
 	export := func(env ...string) string {
 		cmd := l.exportCommand(dir)
 		cmd.Path, cmd.Env = filepath.Join(dir, "holdfast"), append(env, append(l.env, "HOME="+dir)...)
