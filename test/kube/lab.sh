@@ -218,7 +218,7 @@ boot_node() {
 	ip address add "$(address "$1")/24" dev eth0
 	ip route add default via $control
 	route_pods "$1"
-	mkdir -p /run/cni /var/lib/volumes/{1..16}
+	mkdir -p /run/cni /var/lib/volumes/{1..40}
 
 	cat >/run/cni/lab.conflist <<-END
 		{"cniVersion": "1.0.0", "name": "lab", "plugins": [
@@ -322,7 +322,8 @@ volumes() {
 		provisioner: kubernetes.io/no-provisioner
 		volumeBindingMode: WaitForFirstConsumer
 	END
-	for node in $(nodes); do for n in {1..16}; do
+	# A released volume is not reused, so each node needs enough for all scenarios.
+	for node in $(nodes); do for n in {1..40}; do
 		cat <<-END
 			---
 			apiVersion: v1
