@@ -164,6 +164,9 @@ const (
 	SessionsSetAside  EventType = "sessions.set-aside" // a node retains an old replica that may have the only copy of some sessions
 	SnapshotFailed    EventType = "snapshot.failed"    // taking or copying a snapshot failed
 	VolumeRecovered   EventType = "volume.recovered"
+	VolumeMoving      EventType = "volume.moving"
+	VolumeMoved       EventType = "volume.moved"
+	VolumeMoveFailed  EventType = "volume.move-failed"
 	VolumeSetAside    EventType = "volume.set-aside"
 	VolumeDeleting    EventType = "volume.deleting" // on Kubernetes, someone has deleted a claim that is in use
 

@@ -37,6 +37,9 @@ type Replica struct {
 	Grace      *Duration             `json:"grace,omitempty"`     // from stop signal to SIGKILL; nil uses the release's
 	Closed     bool                  `json:"closed,omitempty"`    // its owned sessions were drained, and it gets no new ones
 	Successor  int                   `json:"successor,omitempty"` // release that takes the slot once it has stopped; 0 if not stopped for an update
+	// DrainUntil is when the replica's clients are disconnected, by the leader's clock like StopSince. It is zero unless the replica
+	// must leave and its service waits for clients. While Desired is Run, the replica also accepts new ones.
+	DrainUntil time.Time `json:"drainUntil,omitzero"`
 	// Lineage identifies the anonymous volumes that the replica inherits and passes on. It is the
 	// ID of the first replica that had them. If it is "", the volumes are removed with the replica.
 	Lineage string `json:"lineage,omitempty"`
@@ -111,4 +114,11 @@ type Drain struct {
 	Node     string    `json:"node"` // the gateway's node
 	InFlight int       `json:"inFlight"`
 	Changed  time.Time `json:"changed"`
+}
+
+// Occupancy is a gateway's count of the TCP and UDP clients of replicas that keep theirs: see Spec.KeepsClients. It lags by up to
+// two seconds. A gateway without such clients has no record.
+type Occupancy struct {
+	Node    string         `json:"node"`    // the gateway's node
+	Clients map[string]int `json:"clients"` // by replica ID; never 0
 }

@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"net/netip"
-	"slices"
 )
 
 // Kind says whether a service is stateless or keeps state between requests.
@@ -64,6 +63,8 @@ type Spec struct {
 	// ClientConnections limits each client's connections and flows, per gateway, to the service's
 	// published non-HTTP ports. Zero means no limit.
 	ClientConnections int `json:"clientConnections,omitempty"`
+	// Drain is how long a replica's clients may stay once it must leave; nil is the default. See ClientDrain.
+	Drain *Duration `json:"drain,omitempty"`
 	// ProxyProtocol is the version of the PROXY header that the gateway sends on relayed TCP
 	// connections: v1, v2, or "" for none.
 	ProxyProtocol string            `json:"proxyProtocol,omitempty"`
@@ -219,22 +220,6 @@ type DNS struct {
 	Options []string `json:"options,omitempty"`
 }
 
-// Port publishes a container's port on nodes.
-type Port struct {
-	Name      string `json:"name,omitempty"`
-	Target    uint16 `json:"target"`
-	Published uint16 `json:"published"`       // 0: chosen at deploy
-	First     uint16 `json:"first,omitempty"` // First to Last is the range to choose Published from; 0: the default range
-	Last      uint16 `json:"last,omitempty"`
-	HostIP    string `json:"hostIP,omitempty"`
-	Protocol  string `json:"protocol"` // tcp, udp
-	Mode      string `json:"mode"`     // ingress: through the gateway; host: kernel DNAT on the replica's node
-	// AppProtocol is Compose's app_protocol. With "http", the gateway balances, queues and retries
-	// individual requests on an ingress port. "" means the same if a Route points at Target.
-	// Anything else is relayed as bytes.
-	AppProtocol string `json:"appProtocol,omitempty"`
-}
-
 // Health holds a service's health checks.
 type Health struct {
 	Readiness *Probe `json:"readiness,omitempty"` // gates traffic and rollouts
@@ -354,9 +339,4 @@ func (s *Spec) ImageRefs() []*string {
 		}
 	}
 	return refs
-}
-
-// Routed reports whether gateways may send traffic to replicas of s.
-func (s *Spec) Routed() bool {
-	return len(s.Routes) > 0 || slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Mode != "host" })
 }

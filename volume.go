@@ -23,7 +23,7 @@ type VolumeBinding struct {
 	Standby bool `json:"standby,omitempty"`
 	// Lineage is set for an inherited anonymous volume: see Replica.Lineage.
 	Lineage string `json:"lineage,omitempty"`
-	// Epoch increases each time an operator recovers the volume on another node. Data from an
+	// Epoch increases each time the volume is recovered on another node, or moves there. Data from an
 	// earlier epoch is stale, and its node sets it aside as a snapshot.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Snapshot is the snapshot on Node that the volume starts from in Epoch. If it is "", the
@@ -75,6 +75,8 @@ type SnapshotPolicy struct {
 	// MaxPause limits how long a snapshot freezes the containers that use the volume. Zero means 10
 	// s.
 	MaxPause Duration `json:"maxPause,omitempty"`
+	// Failover, if not zero, lets the planner recover the volume from a copy that is at most this old when its node dies.
+	Failover Duration `json:"failover,omitempty"`
 }
 
 // LineageLabel marks anonymous volumes that outlive their replica. See Replica.Lineage.

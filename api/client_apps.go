@@ -118,6 +118,11 @@ func (c *Client) Rollback(ctx context.Context, app, service string, release int,
 	return c.serviceAction(ctx, app, service, "rollback", map[string]int{"release": release}, dryRun)
 }
 
+// Disconnect stops waiting for the clients of a service's outgoing replicas. It returns holdfast.ErrConflict if there are none.
+func (c *Client) Disconnect(ctx context.Context, app, service string) (Changes, error) {
+	return c.serviceAction(ctx, app, service, "disconnect", nil, false)
+}
+
 // Pause pauses a service's rollout.
 func (c *Client) Pause(ctx context.Context, app, service string) (Changes, error) {
 	return c.serviceAction(ctx, app, service, "pause", nil, false)

@@ -31,6 +31,27 @@ func (c *Client) RemoveVolume(ctx context.Context, name string) error {
 	return err
 }
 
+// MoveVolume starts moving a volume and its services to node to, or to the best node if to is "". With dryRun it only reports the
+// changes. It returns holdfast.ErrConflict if the volume cannot move there.
+func (c *Client) MoveVolume(ctx context.Context, name, to string, dryRun bool) (Changes, error) {
+	return get[Changes](ctx, c, call{method: http.MethodPost, path: apiPath("volumes", name, "move"), query: values("dryRun", flag(dryRun)), json: MoveRequest{to}})
+}
+
+// MoveVolumesOff starts moving all named volumes off a node. The notes name those that must stay.
+func (c *Client) MoveVolumesOff(ctx context.Context, node string) (Changes, error) {
+	return get[Changes](ctx, c, call{method: http.MethodPost, path: apiPath("nodes", node, "move-volumes")})
+}
+
+// CancelMove ends the move of a volume, which stays where it is. It returns holdfast.ErrConflict if it is not moving.
+func (c *Client) CancelMove(ctx context.Context, name string) (Changes, error) {
+	return get[Changes](ctx, c, call{method: http.MethodDelete, path: apiPath("volumes", name, "move")})
+}
+
+// Moves lists the moves in progress, and those that ended in the last ten minutes.
+func (c *Client) Moves(ctx context.Context) ([]holdfast.Move, error) {
+	return get[[]holdfast.Move](ctx, c, call{method: http.MethodGet, path: apiPath("moves")})
+}
+
 // RecoverVolume recreates a dead node's volume on another node. With dryRun it only reports the changes.
 func (c *Client) RecoverVolume(ctx context.Context, name string, r RecoverRequest, dryRun bool) (Changes, error) {
 	return get[Changes](ctx, c, call{method: http.MethodPost, path: apiPath("volumes", name, "recover"), query: values("dryRun", flag(dryRun)), json: r})

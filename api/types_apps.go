@@ -75,7 +75,13 @@ type ReplicaView struct {
 	holdfast.Replica
 	Status   holdfast.Status `json:"status"`
 	InFlight int             `json:"inFlight,omitempty" doc:"Requests still in flight at gateways, while draining"`
+	Clients  int             `json:"clients,omitempty" doc:"TCP connections and UDP flows on published ports that are not HTTP, once they have lasted a second"`
 	Ports    []holdfast.Port `json:"ports,omitempty"`
+}
+
+// WaitsForClients reports whether the replica will stop once its clients have left, or at DrainUntil.
+func (r ReplicaView) WaitsForClients() bool {
+	return r.Clients > 0 && r.DrainUntil.After(r.StopSince) && r.Status.State.Before(holdfast.Stopping)
 }
 
 // Changes lists what a request changed or, in a dry run, would change.

@@ -27,6 +27,7 @@ type VolumeInfo struct {
 	Policy      *holdfast.SnapshotPolicy `json:"policy,omitempty" doc:"Snapshot schedule and retention"`
 	Backups     []holdfast.Backup        `json:"backups,omitempty" doc:"The newest scheduled snapshot on each node"`
 	Unavailable string                   `json:"unavailable,omitempty" doc:"Why its node cannot report on it; empty if it can"`
+	Move        *holdfast.Move           `json:"move,omitempty" doc:"Its move to another node, while that is in progress"`
 }
 
 // VolumeSnapshot is a point-in-time copy of a volume.
@@ -45,6 +46,11 @@ type CreateVolume struct {
 	Driver     string            `json:"driver,omitempty" doc:"Only local, the default, is supported"`
 	DriverOpts map[string]string `json:"driverOpts,omitempty" doc:"type, o and device, as in mount(8)"`
 	Labels     map[string]string `json:"labels,omitempty"`
+}
+
+// MoveRequest says where to move a volume.
+type MoveRequest struct {
+	To string `json:"to,omitempty" maxLength:"255" doc:"Name or ID of the node; defaults to the best one for its services"`
 }
 
 // RecoverRequest says how to recreate a dead node's volume.

@@ -226,8 +226,17 @@ func (a *Agent) reconcile(ctx context.Context, snap *store.Snapshot) {
 		if replica.Desired == holdfast.Stop && snap.Drained(id) {
 			t.confirmDrained()
 		}
+		if replica.Desired == holdfast.Stop && !replica.DrainUntil.IsZero() && isShutDown(snap, replica) {
+			t.cutDrain()
+		}
 	}
 	a.killOrphans(snap)
+}
+
+// isShutDown reports whether a user has stopped or removed r's service. That does not wait for clients to leave.
+func isShutDown(snap *store.Snapshot, r *holdfast.Replica) bool {
+	s, ok := snap.Services.Get(store.ServiceKey(r.App, r.Service))
+	return !ok || s.Stopped || s.Removing
 }
 
 // startTask starts a task for a new replica. It returns nil if the replica has ended or cannot be
@@ -312,7 +321,7 @@ func (a *Agent) killOrphans(snap *store.Snapshot) {
 			a.removeLog(id)
 			continue
 		}
-		t.requestStop("its record was removed", nil, true)
+		t.requestStop(&holdfast.Replica{StopReason: "its record was removed", Kill: true})
 	}
 }
 

@@ -69,6 +69,9 @@ func (t *task) leave() {
 		t.stopReason, t.interrupted = "its machine was shut down", true
 		close(t.stop)
 	})
+	if t.clientDrain != nil { // it was waiting for its clients already
+		t.cutDrain()
+	}
 }
 
 func await(ctx context.Context, done <-chan struct{}) {

@@ -43,7 +43,7 @@ func (t *task) runStatic(ctx context.Context) {
 	t.status.Ready = false
 	if t.spec.Routed() && !closed(t.kill) {
 		t.report(holdfast.Draining, t.stopReason)
-		t.waitDrained(ctx)
+		t.waitDrained(ctx, t.drainTime(), nil)
 	}
 	if ctx.Err() == nil {
 		t.endStatic(holdfast.Stopped, t.stopReason)

@@ -31,8 +31,7 @@ func (t *task) replaceUnhealthy(ctx context.Context, detail string) {
 func (t *task) shutDown(ctx context.Context) {
 	t.status.Ready = false
 	if t.spec.Routed() && !closed(t.kill) && t.drains() {
-		t.report(holdfast.Draining, t.stopReason)
-		if found, ended := t.waitDrained(ctx); ended {
+		if found, ended := t.drain(ctx); ended {
 			t.ended(found)
 			return
 		}
@@ -54,9 +53,12 @@ func (t *task) shutDown(ctx context.Context) {
 }
 
 // drains reports whether draining benefits clients: requests finish by themselves, or a
-// reconnecting client finds another replica. Draining plain connections to the only replica just
-// delays the disconnect, and a database's may last for days.
+// reconnecting client finds another replica. Unless the service asks for it, draining plain
+// connections to the only replica just delays the disconnect. A database's may last for days.
 func (t *task) drains() bool {
+	if t.clientDrain != nil {
+		return true
+	}
 	if t.spec.Database != nil {
 		return false
 	}
@@ -67,14 +69,29 @@ func (t *task) drains() bool {
 	return http || t.anyPeer(serves)
 }
 
+// drain waits until the replica has no traffic or the drain time is over. ended is set if the container exited meanwhile.
+func (t *task) drain(ctx context.Context) (found container.Status, ended bool) {
+	t.report(holdfast.Draining, t.stopReason)
+	limit := t.drainTime()
+	if t.clientDrain != nil { // a previous agent may have used some of it
+		limit = *t.clientDrain - t.agent.now().Sub(t.status.Since)
+	}
+	if found, ended = t.waitDrained(ctx, limit, t.cut); ended || ctx.Err() != nil || closed(t.drained) || !t.spec.RelaysUDP() {
+		return found, ended
+	}
+	t.report(holdfast.Stopping, t.stopReason) // gateways now move the remaining flows, so that no datagram reaches a closed port
+	return t.waitDrained(ctx, stuckAfter, nil)
+}
+
 // waitDrained waits until every gateway has confirmed that no requests are in flight and no
-// sessions need saving, or until the drain time is over.
-func (t *task) waitDrained(ctx context.Context) (found container.Status, ended bool) {
-	deadline := time.NewTimer(t.drainTime())
+// sessions need saving, limit has passed, or cut is closed.
+func (t *task) waitDrained(ctx context.Context, limit time.Duration, cut <-chan struct{}) (found container.Status, ended bool) {
+	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
 	select {
 	case <-ctx.Done():
 	case <-t.drained:
+	case <-cut:
 	case <-t.kill:
 	case <-deadline.C:
 		t.log.Info("drain deadline passed")

@@ -226,7 +226,7 @@ func (b *tableBuilder) addHostPorts(spec *holdfast.Spec, r *holdfast.Replica) {
 	if !to.IsValid() {
 		return
 	}
-	for _, p := range spec.Ports {
+	for _, p := range holdfast.PortsInSlot(spec.Ports, r.Slot) {
 		if p.Mode == "host" {
 			b.addHostPort(p, netip.AddrPortFrom(to, p.Target))
 		}

@@ -28,16 +28,19 @@ type task struct {
 	app     holdfast.App
 	spec    holdfast.Spec
 
-	stop       chan struct{} // closed to request a stop
-	kill       chan struct{} // closed to request a stop without drain or grace period
-	stopOnce   sync.Once
-	killOnce   sync.Once
-	stopReason string             // valid once stop is closed, like grace
-	grace      *holdfast.Duration // from stop signal to SIGKILL; nil uses the service's
+	stop        chan struct{} // closed to request a stop
+	kill        chan struct{} // closed to request a stop without drain or grace period
+	stopOnce    sync.Once
+	killOnce    sync.Once
+	stopReason  string             // valid once stop is closed, like grace
+	grace       *holdfast.Duration // from stop signal to SIGKILL; nil uses the service's
+	clientDrain *time.Duration     // from Replica.DrainUntil; nil if that is not set
 	// interrupted means that the replica is stopping although its desired state is Run.
 	interrupted bool
 	drained     chan struct{} // closed when every gateway has confirmed
 	drainSet    sync.Once
+	cut         chan struct{} // closed to stop waiting for that
+	cutOnce     sync.Once
 	exited      chan container.Status // capacity 1
 	done        chan struct{}         // closed when the goroutine ended
 
@@ -59,7 +62,7 @@ type task struct {
 func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast.Spec) *task {
 	return &task{
 		agent: a, log: a.log.With("replica", replica.ID), replica: replica, app: app, spec: spec,
-		stop: make(chan struct{}), kill: make(chan struct{}), drained: make(chan struct{}),
+		stop: make(chan struct{}), kill: make(chan struct{}), drained: make(chan struct{}), cut: make(chan struct{}),
 		exited: make(chan container.Status, 1), done: make(chan struct{}),
 		status: holdfast.Status{ID: replica.ID, Node: replica.Node},
 	}
@@ -68,23 +71,32 @@ func newTask(a *Agent, replica holdfast.Replica, app holdfast.App, spec holdfast
 // applyDesired requests a stop if the replica's desired state is Stop.
 func (t *task) applyDesired(r *holdfast.Replica) {
 	if r.Desired == holdfast.Stop {
-		t.requestStop(r.StopReason, r.Grace, r.Kill)
+		t.requestStop(r)
 	}
 }
 
-// requestStop asks the task to stop, immediately if kill is set. It may be called again, for
-// example to escalate a stop to a kill.
-func (t *task) requestStop(why string, grace *holdfast.Duration, kill bool) {
+// requestStop asks the task to stop as r says. It may be called again, to end the drain or to
+// escalate a stop to a kill.
+func (t *task) requestStop(r *holdfast.Replica) {
+	wait := r.DrainUntil.Sub(r.StopSince)
 	t.stopOnce.Do(func() {
-		t.stopReason, t.grace = why, grace
+		t.stopReason, t.grace = r.StopReason, r.Grace
+		if !r.DrainUntil.IsZero() {
+			t.clientDrain = &wait
+		}
 		close(t.stop)
 	})
-	if kill {
+	if !r.DrainUntil.IsZero() && wait <= 0 {
+		t.cutDrain()
+	}
+	if r.Kill {
 		t.killOnce.Do(func() { close(t.kill) })
 	}
 }
 
 func (t *task) confirmDrained() { t.drainSet.Do(func() { close(t.drained) }) }
+
+func (t *task) cutDrain() { t.cutOnce.Do(func() { close(t.cut) }) }
 
 // step is one step of starting a replica. cleanup undoes any number of completed steps.
 type step struct {

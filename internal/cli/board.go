@@ -213,6 +213,9 @@ func replicaFact(s *api.ServiceView, r api.ReplicaView) string {
 	if replicaState(r) == "ready" {
 		return text + " after " + age(r.Status.ReadyAt.Sub(r.Created))
 	}
+	if r.WaitsForClients() {
+		return text + ": waiting for its clients to leave (holdfast disconnect " + s.Name + " ends the wait)"
+	}
 	if r.InFlight > 0 {
 		return text // the number of requests in flight changes too often for a log
 	}

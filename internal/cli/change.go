@@ -59,6 +59,11 @@ func (a *app) change(ctx context.Context, app string, opt verbOptions, do func(c
 	for _, c := range all.Changes {
 		a.printf("%s\n", shortDigests(c.What))
 	}
+	if after, err := a.api().App(ctx, app); err == nil && !opt.not() { // the change may have removed the app
+		for _, note := range drainNotes(a.Now(), after.Services) {
+			a.note("%s", note)
+		}
+	}
 	return nil
 }
 
@@ -127,6 +132,13 @@ func (a *app) pauseCommand() *cobra.Command {
 
 func (a *app) resumeCommand() *cobra.Command {
 	return a.simpleVerb("resume SERVICE...", "Resume a paused rollout", func() serviceCall { return a.api().Resume })
+}
+
+func (a *app) disconnectCommand() *cobra.Command {
+	cmd := a.simpleVerb("disconnect SERVICE...", "Stop waiting for clients to leave a service's old replicas", func() serviceCall { return a.api().Disconnect })
+	cmd.Long = `An update, a scale-in or a node drain waits for the TCP and UDP clients of a replica, such as the players of a game.
+This command ends the wait. The replicas get their stop signal and grace period, so they can save their data.`
+	return cmd
 }
 
 func (a *app) promoteCommand() *cobra.Command {

@@ -87,12 +87,12 @@ func containerName(s *api.ServiceView, r api.ReplicaView) string {
 }
 
 func (a *app) containerRow(s *api.ServiceView, r api.ReplicaView) containerRow {
-	name := containerName(s, r)
+	name, ports := containerName(s, r), holdfast.PortsInSlot(s.Ports, r.Slot)
 	row := containerRow{
-		CreatedAt: r.Created.String(), ID: r.ID, Image: shortImage(s.Image), Name: name, Names: name, Ports: portsOf(s.Ports), Project: s.App,
+		CreatedAt: r.Created.String(), ID: r.ID, Image: shortImage(s.Image), Name: name, Names: name, Ports: portsOf(ports), Project: s.App,
 		Publishers: []publisher{}, RunningFor: since(a.Now(), r.Created) + " ago", Service: s.Name, State: containerState(r),
 	}
-	for _, p := range s.Ports {
+	for _, p := range ports {
 		row.Publishers = append(row.Publishers, publisher{cmp.Or(p.HostIP, "0.0.0.0"), int(p.Target), int(p.Published), p.Protocol})
 	}
 	row.Health, row.Status = health(r, row.State, s.Probed, a.Now())

@@ -16,7 +16,7 @@ func (a *app) nodeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "node", Short: "Manage the cluster's nodes", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
 		a.nodeAddCommand(), a.nodeListCommand(), a.nodeInspectCommand(),
-		a.nodeVerb("drain", "Move a node's replicas to other nodes, and schedule no new ones on it"),
+		a.nodeDrainCommand(),
 		a.nodeVerb("undrain", "Allow scheduling on a drained node again"),
 		a.nodeVerb("promote", "Make a node a member, which stores the cluster state"),
 		a.nodeVerb("demote", "Make a node a worker, which does not store the cluster state"),
@@ -103,10 +103,6 @@ func (a *app) nodeVerb(verb, short string) *cobra.Command {
 					return err
 				}
 				a.printf("%s: %s, %s\n", n.Name, nodeState(n), nodeRole(n, ""))
-				if verb == "drain" && len(n.Immovable) > 0 {
-					a.printf("these replicas stay, because their data is on %s: %s\n"+
-						"they are restarted and updated there; to stop one: holdfast stop SERVICE\n", n.Name, strings.Join(n.Immovable, ", "))
-				}
 			}
 			return nil
 		},

@@ -70,7 +70,7 @@ func (a *app) ps(ctx context.Context, f psFlags, services []string) error {
 	if err := psTable(a.outStyle(), a.Now(), a.nodeNames(ctx), views, f.all).write(a.Stdout); err != nil {
 		return err
 	}
-	for _, line := range psNotes(views) {
+	for _, line := range psNotes(a.Now(), views) {
 		a.printf("%s\n", line)
 	}
 	return nil
@@ -130,10 +130,11 @@ func problemNotes(services []api.ServiceView, served bool) []string {
 }
 
 // psNotes describes the services and rollouts that need attention.
-func psNotes(views []api.AppView) []string {
+func psNotes(now time.Time, views []api.AppView) []string {
 	var out []string
 	for _, v := range views {
 		out = append(append(out, problemNotes(v.Services, false)...), problemNotes(v.Services, true)...)
+		out = append(out, drainNotes(now, v.Services)...)
 		for _, s := range v.Services {
 			if missingReplicas(&s) > 0 {
 				out = append(out, fmt.Sprintf("%s: %d of %d replicas are not placed (holdfast plan --why %s)", s.Name, missingReplicas(&s), s.Desired, s.Name))
@@ -244,7 +245,7 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 		}
 		rows = append(rows, []string{
 			s.Name, strconv.Itoa(r.Slot), r.ID, strconv.Itoa(r.Release), paintState(st, stateOf(r)), ready(st, r), strconv.Itoa(r.Restarts),
-			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), placedAs(r)), nodeOf(r, named), portsOf(s.Ports),
+			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), clientsOf(r), placedAs(r)), nodeOf(r, named), portsOf(holdfast.PortsInSlot(s.Ports, r.Slot)),
 		})
 	}
 	return rows
@@ -336,6 +337,8 @@ func ready(st style, r api.ReplicaView) string {
 // reasonOf returns the reason for a replica's state: the one its node reported, or the stop reason.
 func reasonOf(r api.ReplicaView) string {
 	switch {
+	case r.WaitsForClients():
+		return "waiting for " + clientsOf(r)
 	case r.Status.Reason != "":
 		return r.Status.Reason
 	case r.InFlight > 0:
@@ -346,6 +349,34 @@ func reasonOf(r api.ReplicaView) string {
 		return fmt.Sprintf("exit code %d", r.Status.ExitCode)
 	}
 	return ""
+}
+
+func clientsOf(r api.ReplicaView) string {
+	if r.Clients == 0 {
+		return ""
+	}
+	return plural(r.Clients, "client")
+}
+
+// drainNotes describes, for each service, the clients that its outgoing replicas wait for.
+func drainNotes(now time.Time, services []api.ServiceView) (notes []string) {
+	for _, s := range services {
+		replicas, clients, until := 0, 0, now
+		for _, r := range s.Replicas {
+			if !r.WaitsForClients() {
+				continue
+			}
+			replicas, clients = replicas+1, clients+r.Clients
+			if r.DrainUntil.After(until) {
+				until = r.DrainUntil
+			}
+		}
+		if replicas > 0 {
+			notes = append(notes, fmt.Sprintf("%[1]s: waiting up to %[2]s for %[3]s to leave %[4]s (holdfast disconnect %[1]s ends the wait)",
+				s.Name, age(until.Sub(now)), plural(clients, "client"), plural(replicas, "replica")))
+		}
+	}
+	return notes
 }
 
 // placedAs returns the placement reason of a replica that should be running, if there was a choice
@@ -361,13 +392,21 @@ func placedAs(r api.ReplicaView) string {
 func portsOf(ports []holdfast.Port) string {
 	var out []string
 	for _, p := range ports {
-		published := strconv.Itoa(int(p.Published))
+		published := publishedText(p)
 		if p.HostIP != "" {
 			published = net.JoinHostPort(p.HostIP, published)
 		}
 		out = append(out, fmt.Sprintf("%s->%d/%s", published, p.Target, p.Protocol))
 	}
 	return strings.Join(out, ", ")
+}
+
+// publishedText returns p's published port, or its range if each replica has one.
+func publishedText(p holdfast.Port) string {
+	if p.PerReplica {
+		return fmt.Sprintf("%d-%d", p.First, p.Last)
+	}
+	return strconv.Itoa(int(p.Published))
 }
 
 // nodeOf returns the name of a replica's machine, or "" if its pod has none yet.

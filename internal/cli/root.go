@@ -138,7 +138,7 @@ var groups = []struct {
 		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).historyCommand, (*app).inspectCommand,
 	}},
 	{"change", "Change an app:", true, []func(*app) *cobra.Command{
-		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).restartCommand,
+		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).disconnectCommand, (*app).restartCommand,
 		(*app).stopCommand, (*app).startCommand, (*app).rmCommand,
 		(*app).killCommand, (*app).jobCommand, (*app).dbCommand,
 	}},

@@ -198,6 +198,10 @@ func (f *runFlags) apply(spec *holdfast.Spec) {
 	if !f.servicePorts && len(f.ports) == 0 {
 		spec.Ports = nil
 	}
+	spec.Ports = slices.Clone(spec.Ports)
+	for i := range spec.Ports {
+		spec.Ports[i].PerReplica = false
+	}
 	spec.Networks = slices.Clone(spec.Networks)
 	for i := range spec.Networks {
 		spec.Networks[i].IPv4 = holdfast.Attachment{}.IPv4

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/holdfast/holdfast"
@@ -46,7 +45,7 @@ func (a *app) summary(ctx context.Context, name string) error {
 	} else {
 		a.printf("%s is up: %s\n", name, plural(len(v.Services), "service"))
 	}
-	for _, note := range problemNotes(v.Services, true) {
+	for _, note := range append(problemNotes(v.Services, true), drainNotes(a.Now(), v.Services)...) {
 		a.note("%s", note)
 	}
 	return unreachable(v)
@@ -92,7 +91,7 @@ func portURLs(s *api.ServiceView, local string) []string {
 		if host == "0.0.0.0" || host == "::" {
 			host = local
 		}
-		out = append(out, portURL(p, net.JoinHostPort(host, strconv.Itoa(int(p.Published)))))
+		out = append(out, portURL(p, net.JoinHostPort(host, publishedText(p))))
 	}
 	return slices.Compact(out)
 }

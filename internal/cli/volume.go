@@ -15,7 +15,7 @@ import (
 func (a *app) volumeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Manage volumes and their snapshots", Args: cobra.ArbitraryArgs, RunE: unknownCommand}
 	cmd.AddCommand(
-		a.volumeListCommand(), a.recoverCommand(), a.snapshotCommand(), a.snapshotsCommand(), a.restoreCommand(), a.exportCommand(), a.importCommand(), a.volumeCreateCommand(),
+		a.volumeListCommand(), a.volumeMoveCommand(), a.recoverCommand(), a.snapshotCommand(), a.snapshotsCommand(), a.restoreCommand(), a.exportCommand(), a.importCommand(), a.volumeCreateCommand(),
 		&cobra.Command{
 			Use: "inspect VOLUME...", Short: "Print details of volumes as JSON",
 			Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.volumeNames),
@@ -176,6 +176,9 @@ func (a *app) newestCopies(v *api.VolumeInfo) string {
 func volumeNotes(volumes []api.VolumeInfo) []string {
 	var out []string
 	for _, v := range volumes {
+		if v.Move != nil && v.Move.Volumes[0] == v.Name {
+			out = append(out, moveText(*v.Move))
+		}
 		if v.Damage != "" {
 			out = append(out, v.Name+": "+v.Damage)
 		}

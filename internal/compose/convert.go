@@ -41,7 +41,7 @@ func (l *loading) convert() *Project {
 	out.Deployment.Networks = l.networks(all)
 	out.Deployment.Volumes = l.volumes(all)
 	for _, key := range sortedKeys(out.Deployment.Volumes) {
-		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes[key], out.Deployment.Services)
+		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes, out.Deployment.Services)
 	}
 	validate.Databases(rules, &out.Deployment)
 	for _, key := range sortedKeys(files) {
@@ -82,6 +82,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.dependencies()
 	e.kind()
 	e.mode()
+	e.portRanges()
 	e.scale()
 	e.sessions()
 	e.restart()

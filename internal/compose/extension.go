@@ -66,6 +66,9 @@ func (e *entry) extension() *extension {
 	e.spec.Database = e.readDatabase(r)
 	e.spec.ProxyProtocol = r.text("proxy_protocol")
 	e.spec.ClientConnections, _ = r.number("client_connections", 1, validate.MaxCount)
+	if _, ok := r.m["drain"]; ok {
+		e.spec.Drain = new(r.duration("drain", 0, true))
+	}
 	r.get("route") // and auth: read with the routes, once ports are known
 	r.get("auth")
 	r.get("scale")

@@ -25,6 +25,8 @@ var extensionCases = map[string]bool{
 	`{proxy_protocol: v3}`: false,
 	`{proxy_protocol: 2}`:  false,
 
+	`{drain: 30m}`:              true,
+	`{drain: long}`:             false,
 	`{client_connections: 20}`:  true,
 	`{client_connections: 0}`:   false,
 	`{client_connections: all}`: false,
@@ -430,7 +432,7 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 			if strings.Contains(text, "static:") { // has no container to expose ports of
 				file = strings.Replace(file, "    expose: [\"80\"]\n", "", 1)
 			}
-			if strings.Contains(text, "proxy_protocol:") || strings.Contains(text, "client_connections:") { // is for a published port
+			if strings.Contains(text, "proxy_protocol:") || strings.Contains(text, "client_connections:") || strings.Contains(text, "drain:") { // is for a published port
 				file = strings.Replace(file, "    image: web\n", "    image: web\n    ports: [\"25:25\"]\n", 1)
 			}
 			if strings.Contains(text, "by: flow") || strings.Contains(text, "by: {token:") {

@@ -49,7 +49,7 @@ var workloadKeys = []Key{
 	{Path: "ports", State: Honoured},
 	{Path: "ports.[].name", State: Honoured},
 	{Path: "ports.[].target", State: Honoured},
-	{Path: "ports.[].published", State: Honoured, Note: "with a range for one target, the first port that no other service publishes"},
+	{Path: "ports.[].published", State: Honoured, Note: "with a range for one target, each replica gets its own port, and the service reserves them all; a job, a global service or a database gets the first free one"},
 	{Path: "ports.[].host_ip", State: Honoured, Note: "IPv4, and IPv6 in mode ingress; if omitted, an ingress port listens on both"},
 	{Path: "ports.[].protocol", State: Honoured, Note: "tcp, udp"},
 	{Path: "ports.[].mode", State: Honoured, Note: "ingress: through the gateway; host: forwarded by the kernel on the replica's node"},

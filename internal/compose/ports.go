@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
+
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/validate"
 )
@@ -41,6 +42,14 @@ func (e *entry) ports() {
 	slices.SortStableFunc(e.spec.Ports, func(a, b holdfast.Port) int {
 		return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.Published, b.Published))
 	})
+}
+
+// portRanges gives each replica its own port of a range. Other services get one port of it.
+func (e *entry) portRanges() {
+	for i := range e.spec.Ports {
+		p := &e.spec.Ports[i]
+		p.PerReplica = p.First < p.Last && e.spec.Mode == holdfast.Replicated && e.spec.Database == nil
+	}
 }
 
 // bothFamilies merges p into an existing port that differs only in its overlapping host address, as

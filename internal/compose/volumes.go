@@ -67,6 +67,7 @@ func (l *loading) snapshotPolicy(where keyPath, v types.VolumeConfig) *holdfast.
 	p.Copies, _ = s.number("copies", 0, validate.MaxCopies)
 	p.Upload = s.flag("upload")
 	p.MaxPause = s.duration("max_pause", 0, false)
+	p.Failover = s.duration("failover", 0, false)
 	s.done()
 	return p
 }

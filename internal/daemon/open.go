@@ -241,6 +241,7 @@ func (d *process) openVolumes(context.Context) (err error) {
 	recipients, _ := recovery.ParseRecipients(d.cfg.Backup.Recipients) // validated if there is a destination
 	d.backups = backup.New(backup.Config{
 		Node: d.node.ID, State: d.state, Volumes: d.volumeStore, Freezer: d.volumes.Freezer, Nodes: d.peerTransport, Now: time.Now, Log: d.cfg.Log,
+		FetchImage:  func(ctx context.Context, ref string) error { _, err := d.images.Ensure(ctx, ref, ""); return err },
 		Destination: backup.Destination{Store: destination, Recipients: recipients},
 	})
 	return err

@@ -116,6 +116,13 @@ func TestDatagramsOfASession(t *testing.T) {
 				}
 				replicas[first].drain()
 				r.routed(replicas[first].id, false)
+				if mode == holdfast.StickySessions { // no other replica can take those over
+					if who := together(); who != first {
+						t.Errorf("%s answers while %s drains", who, first)
+					}
+					replicas[first].status(holdfast.Stopping, false)
+					r.eventually("flows move", func() bool { return !r.gw.set.Replica(replicas[first].id).KeepsFlows() })
+				}
 				second := together()
 				replicas[second].status(holdfast.Running, false)
 				r.routed(replicas[second].id, false)

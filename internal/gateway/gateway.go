@@ -230,6 +230,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	table := g.route(life, snap) // before the first request
 	var loops sync.WaitGroup
 	loops.Go(func() { g.drain.run(ctx) })
+	loops.Go(func() { g.reportOccupancy(ctx) })
 	loops.Go(func() { g.sessions.serve(ctx, g.cfg.OwnedSessions) })
 	g.ports.start(ctx)
 	loops.Go(func() {

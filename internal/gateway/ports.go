@@ -237,10 +237,8 @@ func (p *ports) listenPort(network, addr string, key portKey) (listener, error) 
 func (p *ports) backend(key portKey) func() *upstream.Backend {
 	return func() *upstream.Backend {
 		view := p.g.set.View()
-		for _, port := range view.Table.Ports {
-			if port.Listen == key.listen {
-				return view.Backends[port.Backend.Index]
-			}
+		if port := view.Table.Port(key.listen); port != nil {
+			return view.Backends[port.Backend.Index]
 		}
 		return nil
 	}

@@ -184,14 +184,59 @@ func TestUDPFlowsFollowTheReplicas(t *testing.T) {
 	second := r.serveUDP(target, "second")
 	first.drain()
 	r.routed(first.id, false)
-	if got := ask(t, c); got != "second" {
-		t.Errorf("after the drain: got %q", got)
-	}
+	first.status(holdfast.Stopping, false)
+	r.eventually("the flow moves before the stop signal", func() bool { return ask(t, c) == "second" })
 	first.drained()
 	r.eventually("the idle flow expires", func() bool { n, _ := r.gw.InFlight(second.id); return n == 0 })
 	if got := ask(t, c); got != "second" {
 		t.Errorf("after expiry: got %q", got)
 	}
+}
+
+// A draining replica keeps its UDP clients, also through an upgrade of the gateway, until they fall silent.
+func TestUDPClientsStayOnADrainingReplica(t *testing.T) {
+	quiet := time.Minute
+	limits := func(c *Config) { c.UDP = eventloop.Flows{Settle: 500 * time.Millisecond, Quiet: quiet} }
+	r, published, target := newRig(t, limits), testenv.Port(t), testenv.Port(t)
+	r.deploy(1, portSpec("udp", published, target))
+	old := r.serveUDP(target, "old")
+	r.waitPort()
+	player, query := dialDatagrams(t, published), dialDatagrams(t, published)
+	ask(t, query)
+	r.eventually("the player counts, and the query does not", func() bool { ask(t, player); return r.store.Snapshot().Clients(old.id) == 1 })
+
+	r.serveUDP(target, "new")
+	old.drain()
+	r.routed(old.id, false)
+	if stays, arrives := ask(t, player), ask(t, dialDatagrams(t, published)); stays != "old" || arrives != "new" {
+		t.Fatalf("the player reaches %s, and a new one %s", stays, arrives)
+	}
+	r.eventually("the drain waits only for the player", func() bool { return old.record() == 1 })
+	_, wait := r.replace(limits)
+	wait()
+	if got := ask(t, player); got != "old" {
+		t.Fatalf("after an upgrade the player reaches %s", got)
+	}
+
+	quiet = 100 * time.Millisecond
+	_, wait = r.replace(limits)
+	wait()
+	old.drained()
+	r.eventually("no clients", func() bool { return r.store.Snapshot().Clients(old.id) == 0 })
+}
+
+func TestTCPClientsAreCounted(t *testing.T) {
+	r, published, target := newRig(t, nil), testenv.Port(t), testenv.Port(t)
+	r.deploy(1, portSpec("tcp", published, target))
+	rep := r.serveRaw(1, target, func(c net.Conn) { io.Copy(c, c); c.Close() })
+	r.waitPort()
+	c, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", published))
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.eventually("one client", func() bool { return r.store.Snapshot().Clients(rep.id) == 1 })
+	c.Close()
+	r.eventually("no record", func() bool { return r.store.Snapshot().Occupancies.Len() == 0 })
 }
 
 func ask(t *testing.T, c net.Conn) string {

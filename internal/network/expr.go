@@ -174,8 +174,23 @@ func isForClient() []expr.Any {
 	)
 }
 
-func snatToClient() []expr.Any {
-	return []expr.Any{priority(firstReg), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: firstReg}}
+// ipHeader loads size bytes of the IP header.
+func ipHeader(offset, size uint32) load {
+	return func(r uint32) expr.Any {
+		return &expr.Payload{DestRegister: r, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size}
+	}
+}
+
+// clientOption loads the client's address from the IP option in which another node's gateway passes it. See epoll.Origin.
+var clientOption = ipHeader(24, 4)
+
+// hasClientOption matches packets whose header has 28 bytes and that option.
+func hasClientOption() []expr.Any {
+	return append(eq(ipHeader(0, 1), []byte{0x47}), eq(ipHeader(20, 4), []byte{1, 1, 30, 6})...)
+}
+
+func snatToClient(client load) []expr.Any {
+	return []expr.Any{client(firstReg), &expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: firstReg}}
 }
 
 func snatTo(a netip.Addr) []expr.Any {

@@ -13,7 +13,7 @@ import (
 
 // schema is the version of the table's layout. A table with another version is replaced entirely,
 // in one transaction. Increment it with every change to chains, rules or sets.
-const schema = "schema_8"
+const schema = "schema_9"
 
 // Names of sets.
 const (
@@ -174,7 +174,8 @@ func staticChains(prefix string) []chain {
 		{name: "srcnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPostrouting, priority: 100, rules: [][]expr.Any{
 			rule(toReplica, isLoopback(saddr), snatTo(Gateway)),
 			rule(toReplica, in(setSelf, saddr, daddr), snatTo(Gateway)),
-			rule(toReplica, isForClient(), notIn(setSubnets, priority), snatToClient()), // a replica must not see itself as the client
+			rule(toReplica, isForClient(), notIn(setSubnets, priority), snatToClient(priority)), // a replica must not see itself as the client
+			rule(toReplica, in(setNodes, saddr), hasClientOption(), notIn(setSubnets, clientOption), snatToClient(clientOption)),
 			rule(toElsewhere, in(setOpen, saddr), notIn(setSubnets, daddr), masquerade()),
 		}},
 	}

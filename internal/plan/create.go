@@ -21,6 +21,10 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 		w.blocked = obstacle{reason: "waits for " + before.ID + " to stop, whose volumes it takes over"}
 		return false
 	}
+	if m := w.moveOf(rel); m != nil && m.Exclusive() {
+		w.blocked = obstacle{reason: "waits for its volume to move to node " + w.snap.NodeName(m.To)}
+		return false
+	}
 	if w.awaitsFormerWriter(rel) {
 		return false
 	}

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"iter"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
@@ -43,7 +44,7 @@ func publishedPorts(snap *store.Snapshot, d *holdfast.Deployment) portTable {
 	}
 	for _, spec := range d.Services {
 		for _, p := range spec.Ports {
-			if p.Published != 0 {
+			if p.Published != 0 || p.PerReplica {
 				table.add(publisher{d.Name, spec.Name, p})
 			}
 		}
@@ -52,8 +53,18 @@ func publishedPorts(snap *store.Snapshot, d *holdfast.Deployment) portTable {
 }
 
 func (t portTable) add(p publisher) {
-	key := portKey{p.port.Published, p.port.Protocol}
-	t[key] = append(t[key], p)
+	for key := range keysOf(p.port) {
+		t[key] = append(t[key], p)
+	}
+}
+
+// keysOf yields the ports that p occupies.
+func keysOf(p holdfast.Port) iter.Seq[portKey] {
+	return func(yield func(portKey) bool) {
+		first, last := p.Span()
+		for n := int(first); n <= int(last) && yield(portKey{uint16(n), p.Protocol}); n++ {
+		}
+	}
 }
 
 // resolve returns spec's ports with the unspecified ones allocated, preferring those of the current
@@ -61,6 +72,9 @@ func (t portTable) add(p publisher) {
 func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Release) ([]holdfast.Port, error) {
 	out := make([]holdfast.Port, len(spec.Ports))
 	for i, p := range spec.Ports {
+		if p.PerReplica {
+			p.Published = p.First
+		}
 		if p.Published == 0 {
 			var err error
 			if p.Published, err = t.choose(p, current); err != nil {
@@ -68,11 +82,8 @@ func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Re
 			}
 			t.add(publisher{app, spec.Name, p})
 		}
-		for _, other := range t[portKey{p.Published, p.Protocol}] {
-			if (other.app != app || other.service != spec.Name) && clash(other.port, p) {
-				return nil, holdfast.Errorf(holdfast.ErrConflict, "port %d/%s is already published by service %s of app %s",
-					p.Published, p.Protocol, other.service, other.app)
-			}
+		if err := t.checkFree(publisher{app, spec.Name, p}); err != nil {
+			return nil, err
 		}
 		out[i] = p
 	}
@@ -82,13 +93,29 @@ func (t portTable) resolve(app string, spec *holdfast.Spec, current *holdfast.Re
 	return out, nil
 }
 
-// clash reports whether two services cannot both publish their port. Conflicts between host-mode
-// ports are left to placement.
+func (t portTable) checkFree(p publisher) error {
+	for key := range keysOf(p.port) {
+		for _, other := range t[key] {
+			if other.app == p.app && other.service == p.service || !clash(other.port, p.port) {
+				continue
+			}
+			hint := ""
+			if other.port.PerReplica || p.port.PerReplica {
+				hint = ": a service reserves its whole range, one port for each replica"
+			}
+			return holdfast.Errorf(holdfast.ErrConflict, "port %d/%s is already published by service %s of app %s%s", key.number, key.protocol, other.service, other.app, hint)
+		}
+	}
+	return nil
+}
+
+// clash reports whether two services cannot both publish their port. Conflicts between single
+// host-mode ports are left to placement.
 func clash(a, b holdfast.Port) bool {
 	if a.HostIP != "" && b.HostIP != "" && a.HostIP != b.HostIP {
 		return false
 	}
-	return a.Mode != "host" || b.Mode != "host"
+	return a.Mode != "host" || b.Mode != "host" || a.PerReplica || b.PerReplica
 }
 
 func (t portTable) choose(p holdfast.Port, current *holdfast.Release) (uint16, error) {

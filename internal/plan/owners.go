@@ -128,14 +128,15 @@ type routeListener struct {
 func contested(listeners map[routeListener]bool, ports []holdfast.Port, routes []holdfast.Route) uint16 {
 	for _, p := range ports {
 		for l := range listeners {
-			if p.Protocol == "udp" || p.Published == 0 || p.Published != PortOf(l.address) {
+			port := PortOf(l.address)
+			if first, last := p.Span(); p.Protocol == "udp" || p.Published == 0 || port < first || port > last {
 				continue
 			}
 			host, _, _ := net.SplitHostPort(l.address)
 			a, b := net.ParseIP(host), net.ParseIP(p.HostIP)
 			apart := a != nil && b != nil && !a.IsUnspecified() && !b.IsUnspecified() && !a.Equal(b)
 			if !apart && slices.ContainsFunc(routes, func(r holdfast.Route) bool { return !l.tls || r.TLS != nil }) {
-				return p.Published
+				return port
 			}
 		}
 	}

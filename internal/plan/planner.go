@@ -63,7 +63,7 @@ func (m *Planner) follow(p *planner) changes {
 		switch change.Table {
 		case store.Nodes:
 			ok = ok && isHeartbeat(m.last, p.snap, change.Key)
-		case store.NodeStatuses, store.LivenessReports, store.Principals:
+		case store.NodeStatuses, store.LivenessReports, store.Principals, store.Moves:
 			ok = false
 		case store.Apps, store.Services, store.Releases:
 			c.apps[app] = true
@@ -75,6 +75,8 @@ func (m *Planner) follow(p *planner) changes {
 			c.replicas[change.Key] = true
 		case store.Drains:
 			c.replicas[app] = true // a drain's key starts with the replica ID
+		case store.Occupancies:
+			occupancyChanges(m.last, p.snap, change.Key, c.replicas)
 		case store.VolumeBindings:
 			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
 		case store.Databases:
@@ -141,6 +143,7 @@ func (m *Planner) planAll(p *planner) {
 	m.lastFullPass, m.due, p.fullPass = p.now, make(map[string]time.Time), true
 	p.judgeNodes()
 	p.group()
+	p.moves()
 	app := ""
 	for _, s := range p.snap.Services.All("") {
 		if s.App != app {

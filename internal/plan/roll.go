@@ -166,6 +166,7 @@ func (w *serviceReconciler) update() {
 	if w.waits(w.svc.Release) {
 		return
 	}
+	todo = slices.DeleteFunc(todo, w.waitsUntilEmpty)
 	slices.SortStableFunc(todo, func(a, b *slot) int { return cmp.Compare(readiness(a), readiness(b)) })
 	for _, s := range todo {
 		if w.canary() && w.canaryFull() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,9 +65,10 @@ func run(t *testing.T, script string) string {
 
 type scripted struct {
 	*world
-	specs map[string]holdfast.Spec
-	order []string
-	paths map[string]holdfast.PathState // by node and path
+	specs  map[string]holdfast.Spec
+	order  []string
+	paths  map[string]holdfast.PathState // by node and path
+	policy *holdfast.SnapshotPolicy      // of all volumes
 }
 
 // do runs one command and returns what it prints.
@@ -144,6 +146,40 @@ func (s *scripted) do(command string) string {
 		h := *was
 		h.Missing = true
 		s.put(&h)
+	case "clients": // service slot number: at the gateway of its node
+		r, o := s.at(args), &holdfast.Occupancy{Clients: map[string]int{}}
+		if was, ok := s.snap().Occupancies.Get(r.Node); ok {
+			maps.Copy(o.Clients, was.Clients)
+		}
+		if o.Clients[r.ID], _ = strconv.Atoi(args[2]); o.Clients[r.ID] == 0 {
+			delete(o.Clients, r.ID)
+		}
+		o.Node = r.Node
+		s.put(o)
+	case "disconnect":
+		return s.request(plan.Disconnect(s.snap(), "shop", args[0], s.now))
+	case "deadlines":
+		return s.deadlines()
+	case "failover": // accepted loss, for the volumes of the next deploy
+		s.policy = &holdfast.SnapshotPolicy{Every: *s.span("1s"), Keep: 2, Copies: 1, Failover: *s.span(args[0])}
+	case "created": // the nodes report the identities of their volumes
+		for _, h := range s.snap().VolumeBindings.All("") {
+			seen := *h
+			seen.ID = "id"
+			s.put(&seen)
+		}
+	case "move": // volume [node]
+		return s.request(plan.MoveVolume(s.snap(), args[0], strings.Join(args[1:], ""), s.now))
+	case "cancel": // volume
+		return s.request(plan.CancelMove(s.snap(), args[0], s.now))
+	case "report": // volume copied|received|failed
+		s.reportMove(*s.snap().MoveOf(args[0]), args[1])
+	case "moves":
+		var out strings.Builder
+		for _, m := range s.snap().Moves.All("") {
+			fmt.Fprintf(&out, "%v to %s: %s %q\n", m.Volumes, m.To, m.Phase, m.Reason)
+		}
+		return out.String()
 	case "homes":
 		return s.homes()
 	case "recover": // volume [node|empty node]
@@ -199,6 +235,30 @@ func (s *scripted) do(command string) string {
 		s.t.Fatalf("unknown command %q", command)
 	}
 	return ""
+}
+
+func (s *scripted) reportMove(m holdfast.Move, what string) {
+	switch m.Report.Copied = true; what {
+	case "received":
+		m.Report.Snapshots = map[string]string{}
+		for _, volume := range m.Volumes {
+			m.Report.Snapshots[volume] = "s"
+		}
+	case "failed":
+		m.Report.Error = "the disk is full"
+	}
+	s.put(&m)
+}
+
+// deadlines prints how long the clients of each replica may still stay.
+func (s *scripted) deadlines() string {
+	var out strings.Builder
+	for id, r := range s.snap().Replicas.All("") {
+		if st, ok := s.snap().Statuses.Get(id); ok && !st.State.Ended() && !r.DrainUntil.IsZero() {
+			fmt.Fprintf(&out, "%s: %s, %v\n", id, r.Desired, r.DrainUntil.Sub(s.now))
+		}
+	}
+	return out.String()
 }
 
 func (s *scripted) homes() string {
@@ -314,7 +374,7 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 		specs = append(specs, sp)
 		for _, m := range sp.Mounts {
 			if m.Type == "volume" {
-				volumes[m.Source] = holdfast.Volume{Name: "shop_" + m.Source}
+				volumes[m.Source] = holdfast.Volume{Name: "shop_" + m.Source, Snapshots: s.policy}
 			}
 		}
 	}
@@ -464,6 +524,12 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Placement.Spread = append(sp.Placement.Spread, value)
 		case "port":
 			sp.Ports = append(sp.Ports, holdfast.Port{Target: 80, Published: uint16(n), Protocol: "tcp", Mode: "ingress"})
+		case "range": // first-last
+			p := holdfast.Port{Target: 80, Protocol: "tcp", Mode: "ingress", PerReplica: true}
+			fmt.Sscanf(value, "%d-%d", &p.First, &p.Last)
+			sp.Ports = append(sp.Ports, p)
+		case "drain":
+			sp.Drain = s.span(value)
 		case "hostport":
 			sp.Ports = append(sp.Ports, holdfast.Port{Target: 80, Published: uint16(n), Protocol: "tcp", Mode: "host"})
 		case "cpus":

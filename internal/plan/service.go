@@ -73,8 +73,10 @@ func (w *serviceReconciler) plan() {
 		w.updateBackoff()
 		return
 	}
+	w.failOverVolume()
 	w.fillSlots()
 	w.surplus()
+	w.cancelWaits()
 	w.giveUp()
 	w.roll()
 	w.progress()
@@ -211,7 +213,11 @@ func (w *serviceReconciler) wantReplicated(n int) {
 	for _, s := range w.slots {
 		known[s.number] = s
 	}
-	kept := w.drop(slices.DeleteFunc(slices.Clone(w.slots), (*slot).empty), n)
+	used := slices.DeleteFunc(slices.Clone(w.slots), (*slot).empty)
+	if ports := w.target.Spec.PortSlots(); ports > 0 {
+		n, used = min(n, ports), w.dropAbove(used, ports)
+	}
+	kept := w.drop(used, n)
 	wanted := make(map[int]bool, n)
 	for _, s := range kept {
 		wanted[s.number] = true
@@ -230,6 +236,16 @@ func (w *serviceReconciler) wantReplicated(n int) {
 	w.slots = kept
 }
 
+// dropAbove stops the slots with higher numbers than last, for which the port range has no port. It returns the others.
+func (w *serviceReconciler) dropAbove(used []*slot, last int) []*slot {
+	return slices.DeleteFunc(used, func(s *slot) bool {
+		if s.number > last {
+			w.stopSlot(s, "the port range has no port for its slot")
+		}
+		return s.number > last
+	})
+}
+
 // Reasons for emptying a slot.
 const (
 	scaledDown = "scaled down"
@@ -237,9 +253,9 @@ const (
 )
 
 // drop stops the replicas of all but n of the used slots, and returns those n. It drops unready
-// slots first, then those in the most crowded spread domain or node, then those that the autoscaler
-// found cheapest to stop, then the highest numbers. A stateful service with persistent data always
-// drops the highest numbers, because its slots have identities.
+// slots first, then those with the fewest clients, then those in the most crowded spread domain or
+// node, then those that the autoscaler found cheapest to stop, then the highest numbers. A stateful
+// service with persistent data always drops the highest numbers, because its slots have identities.
 func (w *serviceReconciler) drop(used []*slot, n int) []*slot {
 	identity := w.target.Spec.Kind == holdfast.Stateful && w.target.Spec.Persists()
 	slices.SortStableFunc(used, func(a, b *slot) int {
@@ -268,11 +284,12 @@ func (w *serviceReconciler) drop(used []*slot, n int) []*slot {
 }
 
 // evenly moves to the front the n slots that are best spread over domains and nodes. Ready slots
-// take precedence, and ties keep their order.
+// and those with more clients take precedence, and ties keep their order.
 func (w *serviceReconciler) evenly(used []*slot, n int) {
 	type place struct {
 		*slot
 		unready      int
+		clients      int
 		domain, node *int // number of slots already chosen there
 	}
 	counts := make(map[string]*int)
@@ -284,7 +301,7 @@ func (w *serviceReconciler) evenly(used []*slot, n int) {
 	}
 	places := make([]place, len(used))
 	for i, s := range used {
-		places[i] = place{slot: s, domain: count("domain " + w.domain(s.latest.Node)), node: count("node " + s.latest.Node)}
+		places[i] = place{slot: s, clients: w.clientsOf(s), domain: count("domain " + w.domain(s.latest.Node)), node: count("node " + s.latest.Node)}
 		if !s.ready() {
 			places[i].unready = 1
 		}
@@ -292,7 +309,7 @@ func (w *serviceReconciler) evenly(used []*slot, n int) {
 	for i := range n {
 		best := i
 		for j := i + 1; j < len(places); j++ {
-			if p, b := &places[j], &places[best]; cmp.Or(p.unready-b.unready, *p.domain-*b.domain, *p.node-*b.node) < 0 {
+			if p, b := &places[j], &places[best]; cmp.Or(p.unready-b.unready, b.clients-p.clients, *p.domain-*b.domain, *p.node-*b.node) < 0 {
 				best = j
 			}
 		}
@@ -434,7 +451,7 @@ func (w *serviceReconciler) stopFor(r *replica, why string, successor int) {
 func (w *serviceReconciler) end(r *replica, why string, successor int) {
 	ended := *r.Replica
 	ended.Desired, ended.StopReason, ended.StopSince, ended.Successor = holdfast.Stop, why, w.now, successor
-	ended.Grace = w.graceOf(r)
+	ended.Grace, ended.DrainUntil = w.graceOf(r), w.drainDeadline(r)
 	r.Replica = &ended
 }
 

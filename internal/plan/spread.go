@@ -32,6 +32,9 @@ func (w *serviceReconciler) spread() {
 // move creates a replacement for the replica in s on the node that placement now chooses.
 func (w *serviceReconciler) move(s *slot, why string) {
 	from, was := s.news[0], w.blocked
+	if w.snap.Clients(from.ID) > 0 { // an even spread is not worth their disconnection
+		return
+	}
 	if w.create(s, w.svc.Release, why) {
 		moved := s.news[len(s.news)-1]
 		moved.Replaces = from.ID

@@ -71,6 +71,7 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, err
 		}
 		fixed := slices.ContainsFunc(rel.Spec.Networks, func(at holdfast.Attachment) bool { return at.IPv4.IsValid() })
+		ports := rel.Spec.PortSlots()
 		was, byLoad := s.DesiredReplicas(&rel.Spec), rel.Spec.Scale != nil && s.Scale == nil
 		switch {
 		case n < 0:
@@ -81,6 +82,10 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: it has a fixed address, which is for one replica only", name, n)
 		case rel.Spec.Database != nil && n > holdfast.MaxDatabaseReplicas:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: a replicated database has at most %d replicas", name, n, holdfast.MaxDatabaseReplicas)
+		case ports > 0 && n > ports:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: each replica needs its own port, and its range has %d: widen it in the Compose file", name, n, ports)
+		case ports > 0 && n > 1 && snap.OnKubernetes():
+			return nil, holdfast.Errorf(holdfast.ErrUnsupported, "scale %s to %d: on Kubernetes, replicas cannot each have a port: publish one port instead of a range", name, n)
 		case was == n && !byLoad:
 			continue
 		}

@@ -170,9 +170,10 @@ func (c caller) mayPublish(snap *store.Snapshot, app string, spec *holdfast.Spec
 	own := activeReleases(snap, app+"/")
 	reserved := reservedPorts(snap, c.scoped())
 	for _, p := range spec.Ports {
-		first, last := cmp.Or(p.Published, p.First), cmp.Or(p.Published, p.Last)
+		first, last := p.Span()
 		same := func(has holdfast.Port) bool {
-			return has.Protocol == p.Protocol && has.HostIP == p.HostIP && first == last && has.Published == first
+			from, to := has.Span()
+			return has.Protocol == p.Protocol && has.HostIP == p.HostIP && from <= first && last <= to
 		}
 		if first == 0 || slices.ContainsFunc(own, func(r *holdfast.Release) bool { return slices.ContainsFunc(r.Spec.Ports, same) }) {
 			continue

@@ -57,8 +57,23 @@ func callImages(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 }
 
+func callMoves(t *testing.T, c *api.Client) {
+	t.Helper()
+	if _, err := c.MoveVolume(t.Context(), "data", "n1", false); !errors.Is(err, holdfast.ErrNotFound) {
+		t.Errorf("move a volume that has no node: %v", err)
+	}
+	if _, err := c.CancelMove(t.Context(), "data"); !errors.Is(err, holdfast.ErrConflict) {
+		t.Errorf("cancel no move: %v", err)
+	}
+	_, err := c.MoveVolumesOff(t.Context(), "n1")
+	check(t, err)
+	_, err = c.Moves(t.Context())
+	check(t, err)
+}
+
 func callVolumes(t *testing.T, a *servertest.Agent, c *api.Client) {
 	t.Helper()
+	callMoves(t, c)
 	ctx := t.Context()
 	a.Volumes.Add(api.VolumeInfo{Name: "data", App: "shop"})
 	a.Volumes.Add(api.VolumeInfo{Name: "old", SizeBytes: 7})

@@ -210,6 +210,9 @@ func callApps(t *testing.T, a *servertest.Agent, c *api.Client) {
 		}
 		wantChanges(t, changes, v.want)
 	}
+	if _, err = c.Disconnect(ctx, "shop", "web"); err != nil && !errors.Is(err, holdfast.ErrConflict) { // the old replicas may have stopped
+		t.Errorf("disconnect: %v", err)
+	}
 	changes, err = c.Rollback(ctx, "shop", "web", 1, false)
 	check(t, err)
 	wantChanges(t, changes, "roll service web back from release 2 to 1: requested")

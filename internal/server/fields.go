@@ -63,11 +63,11 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Deployment]():     open("Name Services Networks Volumes Files Others RemoveOrphans ForceRecreate RenewVolumes NoRecreate NoStart Grace"),
 	reflect.TypeFor[holdfast.Network]():        open("Name Driver Internal Subnet External Labels Encrypted"),
 	reflect.TypeFor[holdfast.Volume]():         open("Name Driver External Labels Snapshots").admin("DriverOpts", "driver_opts"),
-	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause").admin("Upload", "snapshots.upload"),
+	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause Failover").admin("Upload", "snapshots.upload"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
 	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Image Static PullPolicy Isolation Process Security Resources
-		Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections
+		Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections Drain
 		ProxyProtocol Expose Routes Sessions Database Health Hooks DependsOn Restart Update Rollback Placement Logging Triggers OneOff
 		Labels DeployLabels`).
 		admin("Runtime", "runtime").         // runc and crun run without a user namespace
@@ -98,7 +98,7 @@ var allowList = map[reflect.Type]fieldRules{
 		admin("Propagation", "bind.propagation").admin("Recursive", "bind.recursive").admin("WriteBelow", "bind.recursive").
 		admin("CreateHost", "bind.create_host_path").admin("Shared", "shared storage"),
 	// The kernel forwards a port of mode host even if a program of the node, such as sshd, listens on it.
-	reflect.TypeFor[holdfast.Port](): open("Name Target Published First Last HostIP Protocol AppProtocol").
+	reflect.TypeFor[holdfast.Port](): open("Name Target Published First Last PerReplica HostIP Protocol AppProtocol").
 		with("Mode", adminUnless("a port of mode host", func(p holdfast.Port) bool { return p.Mode == "ingress" })),
 	reflect.TypeFor[holdfast.Hook](): open("Image Command User WorkingDir Env PerReplica").admin("Privileged", "a privileged hook"),
 

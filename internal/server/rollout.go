@@ -150,6 +150,9 @@ func surplus(s *api.ServiceView, r api.ReplicaView) bool {
 	if s.Database != nil && r.Status.State == holdfast.Unknown && s.Desired > 0 { // a standby that was rebuilt elsewhere
 		return false
 	}
+	if r.WaitsForClients() { // that may take hours
+		return false
+	}
 	return r.Desired == holdfast.Stop && !r.Status.State.Ended() && (r.Release == s.Release || s.Desired == 0)
 }
 

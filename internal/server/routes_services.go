@@ -38,6 +38,9 @@ func (s *Server) routeServices() {
 		{"promote", "Send all traffic to the canary release", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
 			return plan.Promote(s, app, service, now)
 		}},
+		{"disconnect", "Stop waiting for the clients of outgoing replicas", func(s *store.Snapshot, now time.Time, app, service string) ([]plan.Action, error) {
+			return plan.Disconnect(s, app, service, now)
+		}},
 		{"start", "Start a stopped service", func(s *store.Snapshot, _ time.Time, app, service string) ([]plan.Action, error) {
 			return plan.StartService(s, app, service)
 		}},
@@ -80,7 +83,7 @@ func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, err
 	}
 	out := []api.SafetyReport{}
 	for _, svc := range snap.Services.All(in.App + "/") {
-		if r := safety.Of(snap, svc); r != nil {
+		if r := safety.Of(snap, svc, s.cfg.Now()); r != nil {
 			out = append(out, safetyReport(r))
 		}
 	}

@@ -57,6 +57,7 @@ func (s *Server) routeVolumes() {
 		})
 	handle(s, operation("POST /v1/paths/survey", "survey-paths", tag, "Report which nodes have the given host paths"), s.surveyPaths)
 	s.routeSnapshots(tag)
+	s.routeMoves(tag)
 }
 
 // removeVolume deletes a volume, and the record of its owner unless an app still declares it or snapshots of it remain. Only

@@ -88,7 +88,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 	}
 	for i := range replicas {
 		r := &v.Replicas[i]
-		r.Ports = v.Ports
+		r.Ports = holdfast.PortsInSlot(v.Ports, r.Slot)
 		if r.Status.Ready && r.Desired == holdfast.Run {
 			v.Ready++
 			if r.Release == svc.Release {
@@ -163,6 +163,9 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 	}
 	for _, d := range s.Drains.All(r.ID + "/") {
 		v.InFlight += d.InFlight
+	}
+	if !v.Status.State.Ended() {
+		v.Clients = s.Clients(r.ID)
 	}
 	if s.Nodes.Len() < 2 || holdfast.IsVirtual(r.Node) { // placement had no choice to explain
 		v.Placed = ""

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"slices"
@@ -170,8 +171,8 @@ func (v NodeView) mayWrite(op Op) bool {
 	case statusKind:
 		st, put := record.(*holdfast.Status)
 		return v.own(key) && (!put || st.Node == v.Node)
-	case drainKind:
-		return op.DrainOf(v.Node)
+	case drainKind, occupancyKind:
+		return op.ReportOf(v.Node)
 	case backupKind:
 		_, node, _ := strings.Cut(key, "/")
 		b, put := record.(*holdfast.Backup)
@@ -187,6 +188,10 @@ func (v NodeView) mayWrite(op Op) bool {
 		h, there := v.Snapshot().VolumeBindings.Get(key)
 		next, put := record.(*holdfast.VolumeBinding)
 		return there && h.Node == v.Node && (record == nil || put && isReportOn(*h, *next))
+	case moveKind: // the receiving node may report
+		m, there := v.Snapshot().Moves.Get(key)
+		next, put := record.(*holdfast.Move)
+		return there && put && m.Active() && m.To == v.Node && isMoveReport(*m, *next)
 	case auditKind:
 		e, put := record.(*holdfast.AuditEntry)
 		_, there := v.Snapshot().Audit.Get(key)
@@ -215,4 +220,12 @@ func isReportOn(h, next holdfast.VolumeBinding) bool {
 	h.ID, h.Missing, h.Since = next.ID, next.Missing, next.Since
 	h.Device, h.DeviceID = next.Device, next.DeviceID
 	return h == next
+}
+
+// isMoveReport reports whether next differs from m only in its report.
+func isMoveReport(m, next holdfast.Move) bool {
+	m.Report = next.Report
+	was, errWas := json.Marshal(m)
+	is, err := json.Marshal(next)
+	return errWas == nil && err == nil && bytes.Equal(was, is)
 }

@@ -8,10 +8,12 @@ const (
 	Replicas        = replicaKind
 	Statuses        = statusKind
 	Drains          = drainKind
+	Occupancies     = occupancyKind
 	Nodes           = nodeKind
 	NodeStatuses    = nodeStatusKind
 	LivenessReports = livenessKind
 	VolumeBindings  = bindingKind
+	Moves           = moveKind
 	Databases       = databaseKind
 	Files           = fileKind
 	Principals      = principalKind

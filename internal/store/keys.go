@@ -18,6 +18,7 @@ const (
 	replicaKind      = "replicas"
 	statusKind       = "statuses"
 	drainKind        = "drains"
+	occupancyKind    = "occupancies"
 	nodeKind         = "nodes"
 	nodeStatusKind   = "nodestatuses"
 	livenessKind     = "livenessreports"
@@ -33,6 +34,7 @@ const (
 	ownerKind        = "owners"
 	bindingKind      = "bindings"
 	backupKind       = "backups"
+	moveKind         = "moves"
 	databaseKind     = "databases"
 	leaderKind       = "leaders"
 	markKind         = "marks"
@@ -81,6 +83,8 @@ func keyOf(record any) (kind, key string) {
 		return statusKind, v.ID
 	case *holdfast.Drain:
 		return drainKind, DrainKey(v.Replica, v.Node)
+	case *holdfast.Occupancy:
+		return occupancyKind, v.Node
 	case *holdfast.Node:
 		return nodeKind, v.ID
 	case *holdfast.NodeStatus:
@@ -107,6 +111,8 @@ func keyOf(record any) (kind, key string) {
 		return incarnationsKind, ServiceKey(v.App, v.Service)
 	case *holdfast.VolumeOwner:
 		return ownerKind, v.Volume
+	case *holdfast.Move:
+		return moveKind, v.ID
 	case *holdfast.VolumeBinding:
 		if v.PerNode {
 			return bindingKind, perNodeBindingKey(v.Volume, v.Node)
@@ -146,6 +152,10 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Statuses
 	case drainKind:
 		table = s.Drains
+	case occupancyKind:
+		table = s.Occupancies
+	case moveKind:
+		table = s.Moves
 	case nodeKind:
 		table = s.Nodes
 	case nodeStatusKind:

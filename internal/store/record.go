@@ -25,9 +25,9 @@ func (op Op) Record() (record any, ok bool) {
 	return record, err == nil
 }
 
-// DrainOf reports whether op's key is a drain confirmation by node's gateway.
-func (op Op) DrainOf(node string) bool {
+// ReportOf reports whether op's key is a drain confirmation or the occupancy of node's gateway.
+func (op Op) ReportOf(node string) bool {
 	key, isDrain := strings.CutPrefix(op.Key, root+drainKind+"/")
 	_, by, _ := strings.Cut(key, "/")
-	return isDrain && by == node
+	return isDrain && by == node || op.Key == root+occupancyKind+"/"+node
 }

@@ -21,6 +21,7 @@ type Snapshot struct {
 	Replicas        Table[holdfast.Replica]        // key: id
 	Statuses        Table[holdfast.Status]         // key: replica id
 	Drains          Table[holdfast.Drain]          // key: replica id/node id
+	Occupancies     Table[holdfast.Occupancy]      // key: node id
 	Nodes           Table[holdfast.Node]           // key: id
 	NodeStatuses    Table[holdfast.NodeStatus]     // key: node id; see Snapshot.NodeStatus
 	LivenessReports Table[holdfast.LivenessReport] // key: node id of the member
@@ -36,6 +37,7 @@ type Snapshot struct {
 	Owners         Table[holdfast.VolumeOwner]   // key: name of the volume
 	VolumeBindings Table[holdfast.VolumeBinding] // key: name of the volume; with "/node id" if PerNode
 	Backups        Table[holdfast.Backup]        // key: name of the volume/node id
+	Moves          Table[holdfast.Move]          // key: id
 	Databases      Table[holdfast.Database]      // key: app/name of the volume
 
 	leaders Table[leader] // key: election name
@@ -189,6 +191,16 @@ func (s *Snapshot) Drained(replica string) bool {
 	return true
 }
 
+// Clients returns how many TCP and UDP clients a replica has at the gateways of live nodes.
+func (s *Snapshot) Clients(replica string) (n int) {
+	for node, o := range s.Occupancies.All("") {
+		if clients := o.Clients[replica]; clients > 0 && !s.NodeStatus(node).Dead() && !s.Removed(node) {
+			n += clients
+		}
+	}
+	return n
+}
+
 // MemberNodeName returns NodeName for a member of db. On Kubernetes it is the node of the member's pod, if that has one.
 func (s *Snapshot) MemberNodeName(db *holdfast.Database, node string) string {
 	for id, r := range s.Replicas.All(db.App + "-" + db.Service + "-") {
@@ -267,6 +279,16 @@ func (s *Snapshot) BindingOn(volume, node string) holdfast.VolumeBinding {
 		home = *h
 	}
 	return home
+}
+
+// MoveOf returns the active move of a volume, or nil.
+func (s *Snapshot) MoveOf(volume string) *holdfast.Move {
+	for _, m := range s.Moves.All("") {
+		if m.Active() && slices.Contains(m.Volumes, volume) {
+			return m
+		}
+	}
+	return nil
 }
 
 // DatabaseOf returns the database that a service runs, or nil.

@@ -23,6 +23,7 @@ type state struct {
 	replicas     *live[holdfast.Replica]
 	statuses     *live[holdfast.Status]
 	drains       *live[holdfast.Drain]
+	occupancies  *live[holdfast.Occupancy]
 	nodes        *live[holdfast.Node]
 	nodeStatuses *live[holdfast.NodeStatus]
 	liveness     *live[holdfast.LivenessReport]
@@ -37,6 +38,7 @@ type state struct {
 	owners       *live[holdfast.VolumeOwner]
 	bindings     *live[holdfast.VolumeBinding]
 	backups      *live[holdfast.Backup]
+	moves        *live[holdfast.Move]
 	databases    *live[holdfast.Database]
 	rotations    *live[holdfast.Rotation]
 	leaders      *live[leader]
@@ -54,19 +56,19 @@ type kind interface {
 func newState() *state {
 	s := &state{
 		apps: newLive[holdfast.App](), services: newLive[holdfast.Service](), releases: newLive[holdfast.Release](),
-		replicas: newLive[holdfast.Replica](), statuses: newLive[holdfast.Status](), drains: newLive[holdfast.Drain](),
+		replicas: newLive[holdfast.Replica](), statuses: newLive[holdfast.Status](), drains: newLive[holdfast.Drain](), occupancies: newLive[holdfast.Occupancy](),
 		nodes: newLive[holdfast.Node](), nodeStatuses: newLive[holdfast.NodeStatus](), liveness: newLive[holdfast.LivenessReport](), files: newLive[holdfast.File](), events: newLive[holdfast.Event](), sealed: newLive[holdfast.Sealed](),
 		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Principal](), audit: newLive[holdfast.AuditEntry](),
 		keyspaces: newLive[holdfast.Keyspace](), incarnations: newLive[holdfast.Incarnations](),
-		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](),
+		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](), moves: newLive[holdfast.Move](),
 		databases: newLive[holdfast.Database](), leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
 		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, nodeStatusKind: s.nodeStatuses, livenessKind: s.liveness, fileKind: s.files,
-		eventKind: s.events, sealedKind: s.sealed,
+		occupancyKind: s.occupancies, eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, principalKind: s.principals, auditKind: s.audit, keyspaceKind: s.keyspaces, incarnationsKind: s.incarnations,
-		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, databaseKind: s.databases, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
+		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, moveKind: s.moves, databaseKind: s.databases, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
 	return s
 }
@@ -104,10 +106,10 @@ func (s *state) snapshot() *Snapshot {
 	return &Snapshot{
 		Revision: s.revision,
 		Apps:     s.apps.freeze(), Services: s.services.freeze(), Releases: s.releases.freeze(),
-		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(),
+		Replicas: s.replicas.freeze(), Statuses: s.statuses.freeze(), Drains: s.drains.freeze(), Occupancies: s.occupancies.freeze(),
 		Nodes: s.nodes.freeze(), NodeStatuses: s.nodeStatuses.freeze(), LivenessReports: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
 		Tokens: s.tokens.freeze(), Principals: s.principals.freeze(), Audit: s.audit.freeze(), Keyspaces: s.keyspaces.freeze(), Incarnations: s.incarnations.freeze(),
-		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(), Databases: s.databases.freeze(),
+		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(), Moves: s.moves.freeze(), Databases: s.databases.freeze(),
 		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}

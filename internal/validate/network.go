@@ -44,6 +44,34 @@ func Port(at At, p holdfast.Port) {
 	if p.Last < p.First || p.First == 0 && p.Last != 0 {
 		at.bad("published %d-%d is not a range of ports", p.First, p.Last)
 	}
+	if p.PerReplica && (p.First == 0 || p.Published != 0 && p.Published != p.First) {
+		at.bad("a port for each replica needs a range that starts with the published port")
+	}
+}
+
+// portRanges checks that each replica can have a port of its own.
+func portRanges(at At, s *holdfast.Spec) {
+	ports, most := s.PortSlots(), s.Replicas
+	if s.Scale != nil {
+		most = max(most, s.Scale.Max)
+	}
+	switch {
+	case ports == 0:
+	case s.Mode != holdfast.Replicated || s.Database != nil:
+		at.Key("ports").bad("only the replicas of a replicated service that is not a database can each have a port")
+	case most > ports:
+		at.Key("ports").bad("each replica gets its own port of a range, but there are %d ports for up to %d replicas: widen the range, or publish one port for all", ports, most)
+	}
+}
+
+func drain(at At, s *holdfast.Spec) {
+	if s.Drain == nil || s.OneOff != nil {
+		return
+	}
+	at.Duration(*s.Drain)
+	if !s.KeepsClients() {
+		at.bad("requires a published TCP or UDP port in mode ingress that is not HTTP, and does not apply to jobs, replicated databases and owned sessions: use stop_grace_period")
+	}
 }
 
 func networking(at At, s *holdfast.Spec) {
@@ -152,8 +180,5 @@ func isRelayed(s *holdfast.Spec, p holdfast.Port) bool {
 	if p.Protocol != "tcp" || p.Mode == "host" {
 		return p.Protocol == "tcp" // callers check the mode separately
 	}
-	if p.AppProtocol != "" {
-		return !strings.EqualFold(p.AppProtocol, "http")
-	}
-	return !slices.ContainsFunc(s.Routes, func(r holdfast.Route) bool { return r.Port == p.Target })
+	return !s.SpeaksHTTP(p)
 }

@@ -28,6 +28,8 @@ func Service(at At, s *holdfast.Spec) {
 	networking(at, s)
 	proxyProtocol(at, s)
 	clientConnections(at, s)
+	portRanges(at, s)
+	drain(x.Key("drain"), s)
 	probe(x.Key("health", "readiness"), s.Health.Readiness)
 	probe(x.Key("health", "liveness"), s.Health.Liveness)
 	hooks(at, &s.Hooks)

@@ -124,6 +124,10 @@ func snapshots(at At, v holdfast.Volume) {
 	between(at.Key("keep"), p.Keep, 1, MaxSnapshots)
 	between(at.Key("copies"), p.Copies, 0, MaxCopies)
 	at.Key("max_pause").Duration(p.MaxPause)
+	at.Key("failover").Duration(p.Failover)
+	if p.Failover > 0 && (p.Copies == 0 || p.Keep < 2 || !every || p.Failover < 2*p.Every) {
+		at.Key("failover").bad("needs recent copies: set every to at most half of it, copies to at least 1, and keep to at least 2")
+	}
 	switch {
 	case every == timed:
 		at.bad("needs one of every, such as 15m, and cron, such as \"0 3 * * *\"")

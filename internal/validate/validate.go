@@ -137,7 +137,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 	}
 	for _, key := range sortedKeys(d.Volumes) {
 		Volume(at.Key("volumes", key), d.Volumes[key])
-		Copies(at.Key("volumes", key), key, d.Volumes[key], d.Services)
+		Copies(at.Key("volumes", key), key, d.Volumes, d.Services)
 	}
 	if d.Grace != nil {
 		at.Key("grace").Duration(*d.Grace)

@@ -7,6 +7,7 @@
 //	<dir>/<name>/database/state   a database manager's records, and diverged logs
 //	<dir>/.subpaths/<id>/…        subpath mounts for replica <id>
 //	<dir>/.snapshots/<name>/<id>  snapshot.json and _data; snapshots outlive the volume
+//	<dir>/.incoming/<name>/…      file content of a volume that moves here
 //	<dir>/.new-…, .gone-…         partly created or removed; deleted by Clear
 //
 // Creating, removing and populating a volume each take effect with one rename. After a crash a

@@ -172,8 +172,10 @@ func (m *mirror) file(ctx context.Context, fd int, dst string, st *unix.Stat_t) 
 	}
 	defer in.Close()
 	if m.live {
-		if err := m.note(in, dst, st); err != nil {
+		if stable, err := settle(in, st); err != nil {
 			return err
+		} else if stable {
+			m.copied[dst] = stateOf(st)
 		}
 	}
 	out, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -207,21 +209,18 @@ func makeDir(dst string) error {
 	return os.Mkdir(dst, 0o700)
 }
 
-// note refreshes st and records it just before the file is copied. It flushes the file first,
-// because a write through a memory mapping updates the timestamps only if the page is clean. A file
-// that has just changed is not recorded, as it may change again within the same tick.
-func (m *mirror) note(f *os.File, dst string, st *unix.Stat_t) error {
+// settle refreshes st just before f is read, and reports whether any later change to f will change its state. It flushes the file
+// first, because a write through a memory mapping updates the timestamps only if the page is clean. A file that has just changed
+// may change again within the same tick.
+func settle(f *os.File, st *unix.Stat_t) (stable bool, err error) {
 	at := time.Now()
 	if err := unix.Fdatasync(int(f.Fd())); err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL: a read-only file system
-		return os.NewSyscallError("fdatasync", err)
+		return false, os.NewSyscallError("fdatasync", err)
 	}
 	if err := unix.Fstat(int(f.Fd()), st); err != nil {
-		return os.NewSyscallError("fstat", err)
+		return false, os.NewSyscallError("fstat", err)
 	}
-	if time.Unix(st.Ctim.Unix()).Add(timestampLag).Before(at) {
-		m.copied[dst] = stateOf(st)
-	}
-	return nil
+	return time.Unix(st.Ctim.Unix()).Add(timestampLag).Before(at), nil
 }
 
 // unchanged reports whether dst is certainly a current copy of the file with status st.

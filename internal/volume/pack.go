@@ -32,7 +32,7 @@ func (s *Store) Export(ctx context.Context, volume, id string, w io.Writer) erro
 	if err != nil {
 		return err
 	}
-	if err := pack(ctx, s.SnapshotPath(volume, snap.ID), "", w); err != nil {
+	if err := pack(ctx, s.SnapshotPath(volume, snap.ID), w); err != nil {
 		return fmt.Errorf("export volume %s: %w", volume, err)
 	}
 	return nil
@@ -54,7 +54,7 @@ func (s *Store) ExportCurrent(ctx context.Context, name string, f Freezer, w io.
 		_, err = s.capture(ctx, name, data, f, nil)
 	}
 	if err == nil {
-		err = pack(ctx, data, "", w)
+		err = pack(ctx, data, w)
 	}
 	if err != nil {
 		return fmt.Errorf("export volume %s: %w", name, err)
@@ -64,7 +64,7 @@ func (s *Store) ExportCurrent(ctx context.Context, name string, f Freezer, w io.
 
 // Pack writes the contents of dir to w as a tar that Import can read.
 func Pack(ctx context.Context, dir string, w io.Writer) error {
-	if err := pack(ctx, dir, "", w); err != nil {
+	if err := pack(ctx, dir, w); err != nil {
 		return fmt.Errorf("pack %s: %w", dir, err)
 	}
 	return nil
@@ -74,13 +74,16 @@ type packer struct {
 	tar    *tar.Writer
 	root   string
 	base   string // if set, files that are unchanged from this directory are sent without content
+	diff   differ // if set, other regular files are sent as patches
 	linked map[inode]string
 }
 
-// pack writes the contents of root as a tar. It omits the content of regular files that are the
-// same in base.
-func pack(ctx context.Context, root, base string, w io.Writer) error {
-	return packer{tar: tar.NewWriter(w), root: root, base: base, linked: map[inode]string{}}.pack(ctx)
+// differ returns the blocks of the file f that the receiver lacks, in order. If ok is false, the file is sent in full.
+type differ func(name string, f *os.File, st *unix.Stat_t) (blocks []int64, ok bool, err error)
+
+// pack writes the contents of root as a tar.
+func pack(ctx context.Context, root string, w io.Writer) error {
+	return packer{tar: tar.NewWriter(w), root: root, linked: map[inode]string{}}.pack(ctx)
 }
 
 func (p packer) pack(ctx context.Context) error {
@@ -161,14 +164,28 @@ func (p packer) addKind(path string, h *tar.Header, st *unix.Stat_t) (err error)
 			return p.tar.WriteHeader(h)
 		}
 	}
-	if err := p.tar.WriteHeader(h); err != nil || h.Typeflag != tar.TypeReg {
-		return err
+	if h.Typeflag != tar.TypeReg {
+		return p.tar.WriteHeader(h)
 	}
+	return p.addFile(path, h, st)
+}
+
+func (p packer) addFile(path string, h *tar.Header, st *unix.Stat_t) error {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	if p.diff != nil {
+		if blocks, ok, err := p.diff(h.Name, f, st); err != nil {
+			return err
+		} else if ok {
+			return writePatch(p.tar, h, f, blocks)
+		}
+	}
+	if err := p.tar.WriteHeader(h); err != nil {
+		return err
+	}
 	_, err = io.Copy(p.tar, f)
 	return err
 }
@@ -186,27 +203,20 @@ func (s *Store) Import(ctx context.Context, name string, r io.Reader) error {
 		}
 		return err
 	}
-	if err := s.create(Info{Name: name}, func(dir string) error { return unpack(ctx, r, dir, "") }); err != nil {
+	if err := s.create(Info{Name: name}, func(dir string) error { return unpack(ctx, r, dir, nil, nil) }); err != nil {
 		return fmt.Errorf("import volume %s: %w", name, err)
 	}
 	return nil
 }
 
 // unpack extracts a tar into dir. Paths and symlinks are resolved inside dir. Entries marked with
-// sameRecord are hard-linked from base, which must then not be "".
-func unpack(ctx context.Context, r io.Reader, dir, base string) error {
+// sameRecord are hard-linked from base, and patch creates the files of patches. Either may be nil.
+func unpack(ctx context.Context, r io.Reader, dir string, base *os.Root, patch func(*os.Root, *tar.Header, io.Reader) error) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	var from *os.Root
-	if base != "" {
-		if from, err = os.OpenRoot(base); err != nil {
-			return err
-		}
-		defer from.Close()
-	}
 	var dirs []*tar.Header // their times are set last: writing entries changes them
 	for in := tar.NewReader(r); ; {
 		h, err := in.Next()
@@ -222,10 +232,17 @@ func unpack(ctx context.Context, r io.Reader, dir, base string) error {
 		if h.Name = filepath.Clean(h.Name); !filepath.IsLocal(h.Name) {
 			return holdfast.Errorf(holdfast.ErrInvalid, "tar entry %q is outside the archive root", h.Name)
 		}
-		if _, same := h.PAXRecords[sameRecord]; same {
-			err = linkSame(from, root, h)
-		} else {
+		switch {
+		case h.PAXRecords[sameRecord] != "":
+			err = linkSame(base, root, h)
+		case h.PAXRecords[patchRecord] == "":
 			err = unpackEntry(root, in, h)
+		case patch == nil:
+			err = errors.New("it is only a patch")
+		default:
+			if err = patch(root, h, in); err == nil {
+				err = unpackMeta(root, h)
+			}
 		}
 		if err != nil {
 			return holdfast.Errorf(holdfast.ErrInvalid, "unpack %s: %w", h.Name, err)

@@ -31,6 +31,7 @@ type Snapshot struct {
 	Live       bool              `json:"live,omitempty"`       // taken while replicas used the volume
 	Scheduled  bool              `json:"scheduled,omitempty"`  // taken and later pruned by the volume's policy
 	Manual     bool              `json:"manual,omitempty"`     // taken on request, not left by a restore or a recovery
+	Moved      bool              `json:"moved,omitempty"`      // the result of a move, which Recover consumes
 	From       string            `json:"from,omitempty"`       // node it was copied from; "" for a local snapshot
 	DriverOpts map[string]string `json:"driverOpts,omitempty"` // of the volume
 	Labels     map[string]string `json:"labels,omitempty"`
@@ -81,6 +82,7 @@ func (s *Store) take(ctx context.Context, snap Snapshot, f Freezer) (Snapshot, e
 	}
 	err := s.addSnapshot(&snap, func(dir string) error {
 		info, err := s.capture(ctx, snap.Volume, dir, f, s.checkRoom)
+		snap.Created = s.now().UTC() // failover measures its loss from this time
 		snap.VolumeID, snap.DriverOpts, snap.Labels, snap.Live = info.ID, info.DriverOpts, info.Labels, len(info.Users) > 0
 		return err
 	})
@@ -180,6 +182,19 @@ func (s *Store) Snapshots(volume string) ([]Snapshot, error) {
 		return cmp.Or(strings.Compare(a.Volume, b.Volume), a.Created.Compare(b.Created), strings.Compare(a.ID, b.ID))
 	})
 	return all, nil
+}
+
+// Moved returns the snapshots that moves have created. It lists them only if there may be any.
+func (s *Store) Moved() ([]Snapshot, error) {
+	added := s.Added() + 1
+	if s.noneMoved.Load() == added {
+		return nil, nil
+	}
+	all, err := s.Snapshots("")
+	if all = slices.DeleteFunc(all, func(snap Snapshot) bool { return !snap.Moved }); err == nil && len(all) == 0 {
+		s.noneMoved.Store(added)
+	}
+	return all, err
 }
 
 func readSnapshot(file string) (Snapshot, error) {

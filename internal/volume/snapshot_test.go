@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"archive/tar"
 	"bytes"
 	"context"
 	"errors"
@@ -243,16 +244,26 @@ func FuzzUnpack(f *testing.F) {
 	}
 	f.Add(out.Bytes())
 	var same bytes.Buffer
-	if err := pack(context.Background(), s.SnapshotPath("data", snap.ID), s.SnapshotPath("data", snap.ID), &same); err != nil {
+	if err := s.Send(context.Background(), "data", snap.ID, snap.Created, true, &same); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(same.Bytes())
+	var patches bytes.Buffer
+	if err := s.Sender("data").Finish(context.Background(), nil, &patches); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(patches.Bytes())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		dir := t.TempDir()
 		inside, base := filepath.Join(dir, "in"), t.TempDir()
 		must(t, os.Mkdir(inside, 0o755))
 		write(t, base+"/a", "b")
-		_ = unpack(t.Context(), io.LimitReader(bytes.NewReader(data), 1<<20), inside, base)
+		old, err := os.OpenRoot(base)
+		must(t, err)
+		defer old.Close()
+		_ = unpack(t.Context(), io.LimitReader(bytes.NewReader(data), 1<<20), inside, old, func(root *os.Root, h *tar.Header, r io.Reader) error {
+			return patchCopy(old, root, h, r, s.checkRoom)
+		})
 		if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 {
 			t.Errorf("landed outside: %v, %v", entries, err)
 		}

@@ -56,6 +56,7 @@ type Store struct {
 	// capturing has the names of the volumes that are being copied, and whether a replica has used each since the copy began.
 	capturing sync.Map
 	added     atomic.Uint64 // snapshots
+	noneMoved atomic.Uint64 // added+1 when Moved last found none
 	maxManual int           // snapshots per volume
 	// leftovers are the partly created or removed directories found by Open.
 	leftovers []string

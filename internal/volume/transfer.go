@@ -22,9 +22,9 @@ import (
 const sameRecord = "HOLDFAST.same"
 
 // Send writes a snapshot as a tar for Receive on another node. If the local snapshot taken at the
-// time base still exists, Send omits the content of files that are unchanged since. It returns
-// ErrNotFound if the snapshot to send does not exist.
-func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, w io.Writer) error {
+// time base still exists, Send omits the content of files that are unchanged since. With patches,
+// which older receivers do not understand, it also omits the unchanged blocks of other files. It returns ErrNotFound if the snapshot to send does not exist.
+func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, patches bool, w io.Writer) error {
 	snap, err := s.FindSnapshot(volume, id)
 	if err != nil {
 		return err
@@ -33,7 +33,16 @@ func (s *Store) Send(ctx context.Context, volume, id string, base time.Time, w i
 	if err != nil {
 		return err
 	}
-	if err := pack(ctx, s.SnapshotPath(volume, snap.ID), dir, w); err != nil {
+	p := packer{tar: tar.NewWriter(w), root: s.SnapshotPath(volume, snap.ID), base: dir, linked: map[inode]string{}}
+	if dir != "" && patches {
+		old, err := os.OpenRoot(dir)
+		if err != nil {
+			return err
+		}
+		defer old.Close()
+		p.diff = changedSince(old)
+	}
+	if err := p.pack(ctx); err != nil {
 		return fmt.Errorf("send snapshot %s of volume %s: %w", id, volume, err)
 	}
 	return nil
@@ -60,8 +69,15 @@ func (s *Store) Receive(ctx context.Context, snap Snapshot, base time.Time, r io
 		return Snapshot{}, err
 	}
 	dir, err := s.takenAt(snap.Volume, snap.From, base)
+	var old *os.Root
+	if dir != "" {
+		if old, err = os.OpenRoot(dir); err == nil {
+			defer old.Close()
+		}
+	}
+	patch := func(root *os.Root, h *tar.Header, r io.Reader) error { return patchCopy(old, root, h, r, s.checkRoom) }
 	if err == nil {
-		err = s.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, s.checkRoom}, to, dir) })
+		err = s.addSnapshot(&snap, func(to string) error { return unpack(ctx, checkedReader{r, s.checkRoom}, to, old, patch) })
 	}
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("receive snapshot of volume %s: %w", snap.Volume, err)
@@ -133,17 +149,22 @@ func linkSame(base, root *os.Root, h *tar.Header) error {
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		return holdfast.Errorf(holdfast.ErrInvalid, "it is not a regular file in the base snapshot")
 	}
-	if parent := filepath.Dir(h.Name); parent != "." {
+	return linkInto(root, h.Name, f)
+}
+
+// linkInto creates name in root as a hard link to f.
+func linkInto(root *os.Root, name string, f *os.File) error {
+	if parent := filepath.Dir(name); parent != "." {
 		if err := root.MkdirAll(parent, 0o755); err != nil {
 			return err
 		}
 	}
-	dir, err := root.Open(filepath.Dir(h.Name))
+	dir, err := root.Open(filepath.Dir(name))
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	return unix.Linkat(unix.AT_FDCWD, fdPath(int(f.Fd())), int(dir.Fd()), filepath.Base(h.Name), unix.AT_SYMLINK_FOLLOW)
+	return unix.Linkat(unix.AT_FDCWD, fdPath(int(f.Fd())), int(dir.Fd()), filepath.Base(name), unix.AT_SYMLINK_FOLLOW)
 }
 
 // Recover re-creates a volume in the epoch of its binding, from snapshot id, or empty if id is "".
@@ -172,9 +193,10 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	if v.External { // its options were given to volume create
 		next.DriverOpts = info.DriverOpts
 	}
+	var snap Snapshot
 	if id != "" {
-		snap, err := s.FindSnapshot(v.Name, id)
-		if err != nil {
+		var err error
+		if snap, err = s.FindSnapshot(v.Name, id); err != nil {
 			return err
 		}
 		next.ID = snap.VolumeID
@@ -189,7 +211,12 @@ func (s *Store) Recover(ctx context.Context, v holdfast.Volume, id string) error
 	if id != "" {
 		write = func(dir string) error { return copyTree(ctx, s.SnapshotPath(v.Name, id), dir) }
 	}
-	if err := s.create(next, write); err != nil {
+	if snap.Moved {
+		err = s.promote(snap, next)
+	} else {
+		err = s.create(next, write)
+	}
+	if err != nil {
 		return fmt.Errorf("recreate volume %s: %w", v.Name, err)
 	}
 	return nil

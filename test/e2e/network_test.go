@@ -174,21 +174,58 @@ func TestClientIPIsPreserved(t *testing.T) {
 	s.Nodes[0].StartAgent()
 	a, client := deploy(t, s.Nodes[0], strings.Replace(networksApp(t), "{target: 8080, published: \"18090\", mode: host}", "\"18090:8080\"", 1)), s.Nodes[1]
 	at := a.Address().String()
-	a.becomes("the TCP port", client.Address().String(), func() (string, error) {
-		resp, err := client.Client().Get("http://" + at + ":18090/client")
-		if err != nil {
-			return "", err
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		return strings.TrimSpace(string(body)), err
-	})
+	a.becomes("the TCP port", client.Address().String(), func() (string, error) { return get(client, "http://"+at+":18090/client") })
 	a.becomes("the UDP port", client.Address().String(), func() (string, error) { return packet(client, at+":15353", "client") })
 	for _, service := range []string{"web", "api"} {
 		if got := a.mustIn(service, "get", "http://"+at+":18090/client"); got != "169.254.1.1" {
 			t.Errorf("web sees %s as %s", service, got)
 		}
 	}
+}
+
+// The same holds through another node, on each kind of path between nodes.
+func TestClientIPIsPreservedAcrossNodes(t *testing.T) {
+	t.Parallel()
+	for _, path := range []string{"routes", "vxlan", "wireguard"} {
+		t.Run(path, func(t *testing.T) {
+			t.Parallel()
+			s := netlab.Cluster(t, 2)
+			if path == "wireguard" { // without the kernel's, each node needs its own directory for the control socket
+				if err := os.MkdirAll("/var/run/wireguard", 0o755); err != nil {
+					t.Fatal(err)
+				}
+				s.Nodes[0].Own("/var/run/wireguard")
+			}
+			s.StartAgents("--network", path)
+			client := netlab.New(t, "client")
+			s.Attach(client)
+			a := deploy(t, s.Nodes[0], fmt.Sprintf(`name: shop
+services:
+  web:
+    x-holdfast: {go: {dir: %q, package: ./test/e2e/server}}
+    ports: ["18090:8080", "15353:5353/udp"]
+    deploy: {placement: {constraints: [node.hostname == n1]}}
+`, repository(t)))
+			at, want := s.Nodes[1].Address().String(), client.Address().String()
+			a.becomes("the TCP port", want, func() (string, error) { return get(client, "http://"+at+":18090/client") })
+			a.becomes("the UDP port", want, func() (string, error) { return packet(client, at+":15353", "client") })
+			large := strings.Repeat("x", 1472) // with the option, it is fragmented
+			a.becomes("a full datagram", "true", func() (string, error) {
+				echo, err := packet(client, at+":15353", large)
+				return fmt.Sprint(strings.Contains(echo, large)), err
+			})
+		})
+	}
+}
+
+func get(from *netlab.Node, url string) (string, error) {
+	resp, err := from.Client().Get(url)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	return strings.TrimSpace(string(body)), err
 }
 
 // packet sends a packet from the node and returns the answer.

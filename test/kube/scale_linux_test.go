@@ -31,7 +31,7 @@ const (
 // TestScale measures the members while KWOK simulates the nodes and pods of a large app. The pods carry no traffic.
 func TestScale(t *testing.T) {
 	if *kwokDir == "" {
-		t.Skip("it takes 40 minutes: make kube-scale")
+		t.Skip("it takes 25 minutes: make kube-scale")
 	}
 	t.Setenv("NODE_GRACE", "2h") // KWOK misses heartbeats on a busy machine
 	l := startLab(t)

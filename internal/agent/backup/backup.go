@@ -1,10 +1,10 @@
 // Package backup manages the volume snapshots on one node. It takes scheduled snapshots of local
-// volumes, fetches copies from other nodes, uploads them, and deletes old ones. It sets aside the stale data of
-// volumes that were recovered elsewhere, and reports which volumes exist on this node and which are
+// volumes, fetches copies from other nodes, uploads them, and deletes old ones. It sends and receives volumes that move,
+// sets aside the stale data of those that are now elsewhere, and reports which volumes exist on this node and which are
 // missing. Its durable state is on disk and in the store.
 //
-// It may import the root package, internal/plan, internal/plan/backup, internal/store and
-// internal/volume.
+// It may import the root package, internal/plan, internal/plan/backup, internal/store,
+// internal/sys/pause and internal/volume.
 package backup
 
 import (
@@ -32,6 +32,7 @@ import (
 // State is the part of the store that a Manager uses.
 type State interface {
 	Snapshot() *store.Snapshot
+	Wait(ctx context.Context, after int64) (*store.Snapshot, error)
 	Update(ctx context.Context, change func(*store.Snapshot, *store.Tx) error) error
 }
 
@@ -41,7 +42,9 @@ type Config struct {
 	State   State
 	Volumes *volume.Store
 	// Freezer returns a freezer for the replicas that use a volume.
-	Freezer     func(volume string) volume.Freezer
+	Freezer func(volume string) volume.Freezer
+	// FetchImage makes an image available on this node.
+	FetchImage  func(ctx context.Context, ref string) error
 	Nodes       http.RoundTripper // to other nodes, by ID; nil without a cluster
 	Destination Destination
 	Now         func() time.Time
@@ -54,6 +57,9 @@ type Manager struct {
 	listed  map[string]ownSnapshots // by volume; used only by syncLocal
 	uploads map[string]upload       // by volume; used only by syncUploads
 
+	senders  sync.Map // *volume.Sender, by senderKey
+	incoming sync.Map // *sync.Mutex that a receiver holds, by volume
+
 	mu      sync.Mutex
 	retryAt map[string]time.Time // next retry after a failure, by volume
 	sending map[string]int       // transfers in progress, by volume@id
@@ -65,11 +71,12 @@ func New(cfg Config) *Manager {
 }
 
 const (
-	pollInterval = time.Second
-	retryAfter   = time.Minute
-	writeLimit   = 10 * time.Second
-	stalledFor   = 30 * time.Second
-	baseInQuery  = "base"
+	pollInterval   = time.Second
+	retryAfter     = time.Minute
+	writeLimit     = 10 * time.Second
+	stalledFor     = 30 * time.Second
+	baseInQuery    = "base"
+	patchesInQuery = "patches"
 )
 
 // Path is the URL path at which a node serves its snapshots on the cluster port.
@@ -84,6 +91,8 @@ func (k *Manager) Run(ctx context.Context) error {
 	group.Go(func() error { return k.loop(ctx, k.syncUploads) })
 	if k.Nodes != nil {
 		group.Go(func() error { return k.loop(ctx, k.syncCopies) })
+		group.Go(func() error { return k.loop(ctx, k.settleMoves) })
+		group.Go(func() error { return k.followMoves(ctx) })
 	}
 	return group.Wait()
 }
@@ -139,6 +148,9 @@ func (k *Manager) record(snap *store.Snapshot, d policy.Job) *holdfast.Backup {
 // take takes a snapshot when one is due, and announces the newest, scheduled or manual, to the nodes that hold copies.
 func (k *Manager) take(ctx context.Context, snap *store.Snapshot, d policy.Job) {
 	name := d.Volume.Name
+	if m := snap.MoveOf(name); m != nil && m.Exclusive() { // it would add to the downtime
+		return
+	}
 	info, err := k.Volumes.Inspect(name)
 	if errors.Is(err, holdfast.ErrNotFound) || err == nil && !info.Matches(snap.BindingOn(name, k.Node)) {
 		return // it is missing, or its next replica creates it
@@ -287,7 +299,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	defer stalled.Stop()
 	from := "https://" + b.Node + Path + "/" + url.PathEscape(b.Volume) + "/" + url.PathEscape(b.Snapshot)
 	if !base.IsZero() {
-		from += "?" + baseInQuery + "=" + url.QueryEscape(base.Format(time.RFC3339Nano))
+		from += "?" + patchesInQuery + "=1&" + baseInQuery + "=" + url.QueryEscape(base.Format(time.RFC3339Nano))
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, from, nil)
 	if err != nil {
@@ -308,19 +320,19 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	snap := volume.Snapshot{
 		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Reason: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
 	}
-	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func() { stalled.Reset(stalledFor) }})
+	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func(int) { stalled.Reset(stalledFor) }})
 }
 
 // progress calls onRead after each read that returns data.
 type progress struct {
 	r      io.Reader
-	onRead func()
+	onRead func(n int)
 }
 
 func (p progress) Read(b []byte) (int, error) {
 	n, err := p.r.Read(b)
 	if n > 0 {
-		p.onRead()
+		p.onRead(n)
 	}
 	return n, err
 }
@@ -332,8 +344,12 @@ func (k *Manager) setAside(ctx context.Context, snap *store.Snapshot, h *holdfas
 		return
 	}
 	var kept volume.Snapshot
+	how := "was recreated on"
+	if h.Lost == "" && h.Snapshot != "" {
+		how = "has moved to"
+	}
 	if err == nil {
-		kept, err = k.Volumes.SetAside(h.Volume, "set aside: the volume was recreated on node "+snap.NodeName(h.Node))
+		kept, err = k.Volumes.SetAside(h.Volume, "set aside: the volume "+how+" node "+snap.NodeName(h.Node))
 	}
 	if err != nil {
 		k.Log.Warn("set a volume aside", "volume", h.Volume, "err", err)
@@ -343,7 +359,7 @@ func (k *Manager) setAside(ctx context.Context, snap *store.Snapshot, h *holdfas
 	if kept.ID != "" {
 		text = "kept as " + h.Volume + "@" + kept.ID
 	}
-	text = fmt.Sprintf("node %s has an outdated copy of volume %s, which was recreated on node %s: %s", snap.NodeName(k.Node), h.Volume, snap.NodeName(h.Node), text)
+	text = fmt.Sprintf("node %s has an outdated copy of volume %s, which %s node %s: %s", snap.NodeName(k.Node), h.Volume, how, snap.NodeName(h.Node), text)
 	k.Log.Warn(text)
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
 		tx.Event(holdfast.Event{Type: holdfast.VolumeSetAside, App: plan.AppOfVolume(snap, h.Volume), Node: k.Node, Message: text})

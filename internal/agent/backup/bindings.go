@@ -26,11 +26,12 @@ func (k *Manager) reportBindings(ctx context.Context, _ *store.Snapshot) {
 
 // observe returns h with its identity and Missing updated from the disk.
 func (k *Manager) observe(h holdfast.VolumeBinding) holdfast.VolumeBinding {
+	sourceLost := h.ID == "" && h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot) // first, as it may become the volume
 	info, err := k.Volumes.Inspect(h.Volume)
 	switch {
 	case err != nil && !errors.Is(err, holdfast.ErrNotFound): // damaged, which volume ls and doctor report
 	case err != nil || !info.Matches(h):
-		h.Missing = h.ID != "" || volume.DeviceMissing(h) || h.Snapshot != "" && !k.Volumes.HasSnapshot(h.Volume, h.Snapshot)
+		h.Missing = h.ID != "" || volume.DeviceMissing(h) || sourceLost
 	case len(info.DriverOpts) == 0:
 		h.ID, h.Missing, h.Device, h.DeviceID = info.ID, false, "", ""
 	default: // its data is elsewhere, and its own directory can be recreated

@@ -8,13 +8,15 @@ import (
 	policy "github.com/holdfast/holdfast/internal/plan/backup"
 )
 
-// Handler serves snapshots, but only to the nodes that should hold copies. node returns the ID of
+// Handler serves snapshots, but only to the nodes that should hold copies, and volumes to the nodes that they move to. node returns the ID of
 // the requesting node.
 func (k *Manager) Handler(node func(*http.Request) string) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+Path+"/{volume}/{snapshot}", func(w http.ResponseWriter, r *http.Request) {
 		k.send(w, r, node(r))
 	})
+	mux.HandleFunc("POST "+Path+"/{volume}/precopy", func(w http.ResponseWriter, r *http.Request) { k.sendPass(w, r, node(r), false) })
+	mux.HandleFunc("POST "+Path+"/{volume}/finish", func(w http.ResponseWriter, r *http.Request) { k.sendPass(w, r, node(r), true) })
 	return mux
 }
 
@@ -38,7 +40,7 @@ func (k *Manager) send(w http.ResponseWriter, r *http.Request, node string) {
 		http.Error(w, "no such snapshot", http.StatusNotFound)
 		return
 	}
-	if err := k.Volumes.Send(r.Context(), name, id, base, w); err != nil {
+	if err := k.Volumes.Send(r.Context(), name, id, base, r.URL.Query().Has(patchesInQuery), w); err != nil {
 		k.Log.Warn("send a snapshot", "peer", node, "volume", name, "err", err)
 		panic(http.ErrAbortHandler) // so that the truncated response does not look complete
 	}

@@ -1,7 +1,6 @@
 package eventloop
 
 import (
-	"net/netip"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -231,11 +230,11 @@ func (l *loop) wake(x *exchange, id uint64) {
 
 // connect starts connecting to x's endpoint. It reports false if that fails immediately.
 func (l *loop) connect(x *exchange) bool {
-	var client netip.Addr // unset for HTTP: those connections are shared between clients
-	if x.tcp && x.ep.Near() {
-		client = x.front.client.Addr()
+	var from epoll.Origin // unset for HTTP: those connections are shared between clients
+	if x.tcp {
+		from = origin(x.front.client, x.ep)
 	}
-	fd, err := epoll.Connect(x.ep.Addr, client)
+	fd, err := epoll.Connect(x.ep.Addr, from)
 	if err == nil {
 		if b := l.open(fd, bothEvents); b != nil {
 			b.phase = connecting

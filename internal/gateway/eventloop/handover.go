@@ -183,6 +183,7 @@ func (l *loop) adoptRelay(b ConnState, at *site, ep *upstream.Endpoint) {
 	l.resumed(c)
 	x := l.newExchange(c)
 	x.view, x.ep, x.last, x.tcp, x.started, x.status = l.srv.cfg.Set.View(), ep, ep, b.Bare, true, 101
+	x.began = l.now - l.srv.cfg.Flows.Settle // it counts as a client already
 	back := l.open(int32(b.Files[1]), readEvents)
 	if back == nil {
 		l.abort(c)

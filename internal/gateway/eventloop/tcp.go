@@ -1,10 +1,13 @@
 package eventloop
 
 import (
+	"net/netip"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/gateway/proxyproto"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
+	"github.com/holdfast/holdfast/internal/sys/epoll"
 )
 
 // Relay makes ln relay TCP or UDP instead of serving HTTP. backend returns the current backend, or
@@ -36,11 +39,20 @@ func (l *loop) beginTCP(c *conn) {
 func (l *loop) connectedTCP(x *exchange) {
 	x.ep.Responded(l.now-x.began, l.now)
 	x.started = true
+	origin(x.front.client, x.ep).Established(x.back.fd)
 	if v := x.ep.ProxyProtocol; v != proxyproto.None && !l.write(x.back, proxyproto.Append(nil, v, x.front.client, localOf(x.front.fd))) {
 		l.abort(x.front)
 		return
 	}
 	l.startRelay(x, nil, nil)
+}
+
+// origin returns how ep learns the address of a client whose traffic is relayed to it.
+func origin(client netip.AddrPort, ep *upstream.Endpoint) epoll.Origin {
+	if !ep.NodeNetwork {
+		return epoll.Origin{}
+	}
+	return epoll.Origin{Client: client.Addr(), Remote: !ep.Near()}
 }
 
 // reset closes a client connection with a TCP reset, so the client sees that it was not served.

@@ -1,6 +1,7 @@
 package eventloop
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -17,6 +18,8 @@ import (
 type Flows struct {
 	Idle   time.Duration // timeout without traffic in either direction; 60 s
 	Linger time.Duration // how long a moved flow still relays replies from its old replica; 1 s
+	Settle time.Duration // how long after its first reply a flow is more than a single query; 1 s
+	Quiet  time.Duration // silence after which a settled flow's client has left, for draining and occupancy; 10 s
 	Max    int           // concurrent flows over all ports; 65,536
 }
 
@@ -25,15 +28,8 @@ type Flows struct {
 const unansweredPart = 4
 
 func (f Flows) withDefaults() Flows {
-	if f.Idle == 0 {
-		f.Idle = time.Minute
-	}
-	if f.Linger == 0 {
-		f.Linger = time.Second
-	}
-	if f.Max == 0 {
-		f.Max = 65536
-	}
+	f.Idle, f.Linger, f.Max = cmp.Or(f.Idle, time.Minute), cmp.Or(f.Linger, time.Second), cmp.Or(f.Max, 65536)
+	f.Settle, f.Quiet = cmp.Or(f.Settle, time.Second), min(cmp.Or(f.Quiet, 10*time.Second), f.Idle)
 	return f
 }
 
@@ -45,14 +41,16 @@ func (s *Server) Flows() (open int, refused uint64) {
 // flow connects one client address to one replica through a dedicated socket, by which the replica
 // identifies the client. All datagrams from the address go to that replica, or all of one session
 // if datagrams carry a session token. The flow moves when the replica is no longer ready or no
-// longer owns the session. The client's datagrams are buffered while no replica is ready or the
-// owner is being looked up.
+// longer owns the session, except that it may stay on a draining replica. The client's datagrams
+// are buffered while no replica is ready or the owner is being looked up.
 type flow struct {
-	to       epoll.Peer
-	token    string
-	answered bool
-	moved    bool   // the client has a newer flow
-	prefix   []byte // PROXY protocol header prepended to each datagram
+	to                 epoll.Peer
+	token              string
+	answered           bool
+	settled            bool          // it had traffic Flows.Settle after its first reply
+	firstReply, active time.Duration // active is the time of the last datagram in either direction
+	moved              bool          // the client has a newer flow
+	prefix             []byte        // PROXY protocol header prepended to each datagram
 
 	// Session state.
 	assignment *affinity.Assignment // the assignment to the owner; nil if unknown or there is none
@@ -67,6 +65,10 @@ type flowKey struct {
 }
 
 func (c *conn) flowKey() flowKey { return flowKey{c.client, c.flow.token} }
+
+// stays reports whether c is a flow to a draining replica that keeps it. A client that has never had a reply, as with syslog, loses
+// nothing by moving.
+func (c *conn) stays() bool { return c.flow.answered && c.ep.Replica.KeepsFlows() }
 
 // readDatagrams forwards a batch of the datagrams that clients sent to s.
 func (l *loop) readDatagrams(s *site) {
@@ -119,7 +121,7 @@ func (l *loop) forward(s *site, i, end int, token []byte) {
 func (l *loop) flowOf(s *site, from *epoll.Peer, token []byte) (*conn, *lookup) {
 	client := from.Addr()
 	if c := s.flows[flowKey{client, string(token)}]; c != nil {
-		if c.ep.Replica.Ready() && (!s.by.OfDatagrams() || l.belongs(c)) {
+		if c.ep.Replica.Ready() && (!s.by.OfDatagrams() || l.belongs(c)) || c.stays() {
 			return c, nil
 		}
 		l.moveFlow(c)
@@ -163,11 +165,7 @@ func (l *loop) openFlow(s *site, from *epoll.Peer, key flowKey, backend *upstrea
 }
 
 func (l *loop) connectFlow(s *site, from *epoll.Peer, key flowKey, assignment *affinity.Assignment) *conn {
-	var client netip.Addr
-	if assignment.Near() {
-		client = key.client.Addr()
-	}
-	fd, err := epoll.ConnectDatagrams(assignment.Addr, client)
+	fd, err := epoll.ConnectDatagrams(assignment.Addr, origin(key.client, assignment.Endpoint))
 	if err != nil {
 		return nil
 	}
@@ -200,16 +198,28 @@ func (l *loop) addFlow(s *site, fd int32, from *epoll.Peer, token string, ep *up
 	return c
 }
 
-// touchFlow extends the idle deadline of a flow that had traffic.
+// touchFlow records that a flow had traffic.
 func (l *loop) touchFlow(c *conn) {
-	idle := l.srv.cfg.Flows.Idle
-	switch {
-	case c.flow.moved:
+	f := c.flow
+	f.active, f.settled = l.now, f.settled || f.answered && l.now-f.firstReply >= l.srv.cfg.Flows.Settle
+	l.scheduleFlow(c)
+}
+
+// scheduleFlow sets a flow's idle deadline. A drain should not wait long for a client that has left.
+func (l *loop) scheduleFlow(c *conn) {
+	f, limits := c.flow, &l.srv.cfg.Flows
+	idle := limits.Idle
+	switch stays := c.stays(); {
+	case f.moved:
 		return
-	case !c.flow.answered:
+	case !f.answered:
 		idle /= unansweredPart
+	case stays && f.settled:
+		idle = limits.Quiet
+	case stays:
+		idle = min(2*limits.Settle, limits.Quiet)
 	}
-	l.setTimeout(c, idle)
+	l.setTimeout(c, f.active+idle-l.now)
 }
 
 // readReplies reads the replies of c's replica and queues them for sendReplies.
@@ -231,7 +241,9 @@ func (l *loop) readReplies(c *conn) {
 	l.replies += n
 	l.toClients.Address(at, l.replies, &c.flow.to)
 	c.ep.Traffic.Bytes(0, int64(l.toClients.Size(at, l.replies)))
-	c.flow.answered = true
+	if f := c.flow; !f.answered {
+		f.answered, f.firstReply = true, l.now
+	}
 	l.touchFlow(c)
 }
 
@@ -248,6 +260,8 @@ func (l *loop) reroute(c *conn) {
 	switch {
 	case c.ep.Replica.Gone().Err() != nil:
 		l.endFlow(c)
+	case c.stays():
+		l.scheduleFlow(c)
 	case !c.ep.Replica.Ready():
 		l.moveFlow(c)
 	}
@@ -327,5 +341,7 @@ func (l *loop) adoptFlow(b ConnState, s *site, ep *upstream.Endpoint) {
 		ep.Done()
 		return
 	}
+	c.flow.answered, c.flow.settled = true, true // unknown, and this keeps a client on its replica
 	l.resumed(c)
+	l.reroute(c)
 }

@@ -33,6 +33,7 @@ func Build(snap *store.Snapshot, self string) *Table {
 			exact:    map[string]*paths{},
 			wildcard: map[string]*paths{},
 			secure:   map[string]bool{},
+			ports:    map[Listen]*Port{},
 		},
 	}
 	b.replicas()
@@ -55,8 +56,9 @@ type builder struct {
 // replica is a replica with the data needed to reach it.
 type replica struct {
 	*holdfast.Replica
-	phase Phase
-	spec  *holdfast.Spec
+	phase      Phase
+	keepsFlows bool // see Replica
+	spec       *holdfast.Spec
 }
 
 func (b *builder) replicas() {
@@ -68,8 +70,12 @@ func (b *builder) replicas() {
 				r.phase = Waiting // a standby may become the primary
 			}
 		}
+		keeps := r.spec != nil && r.spec.KeepsClients()
+		r.keepsFlows = keeps && r.phase == Draining && status != nil && status.State.Before(holdfast.Stopping)
+		b.table.KeepsClients = b.table.KeepsClients || keeps
 		b.table.Replicas = append(b.table.Replicas, Replica{
 			ID: rep.ID, App: rep.App, Service: rep.Service, Release: rep.Release, Phase: r.phase, Closed: rep.Closed, Files: b.files(r),
+			KeepsClients: keeps, KeepsFlows: r.keepsFlows,
 		})
 		key := rep.App + "/" + rep.Service
 		b.byID[key] = append(b.byID[key], r)
@@ -116,10 +122,11 @@ func (b *builder) service(svc *holdfast.Service) {
 		for i := range spec.Routes {
 			b.route(svc, spec, &spec.Routes[i], replicas)
 		}
-		for _, p := range spec.Ports {
-			if p.Mode == "ingress" && p.Published != 0 {
-				b.port(svc, spec, p, replicas)
-			}
+		b.ports(svc, spec, replicas)
+	}
+	for _, r := range replicas {
+		if r.keepsFlows && !slices.Contains(specs, r.spec) { // closing its ports would end the flows
+			b.ports(svc, &holdfast.Spec{Ports: udpPorts(r.spec), Sessions: r.spec.Sessions}, replicas)
 		}
 	}
 	routes := slices.Clone(b.table.Routes[firstRoute:])
@@ -163,7 +170,7 @@ func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast
 		b.conflict(svc, "route "+r.name, by)
 		return
 	}
-	r.Backend = b.backend(svc, "route "+r.name, replicas, func(s *holdfast.Spec) uint16 { return b.routePorts(s)[r.name] })
+	r.Backend = b.backend(svc, "route "+r.name, replicas, func(to replica) uint16 { return b.routePorts(to.spec)[r.name] })
 	r.Std = r.Std || slices.ContainsFunc(r.Backend.Endpoints, func(e Endpoint) bool { return e.HTTP2 })
 	if spec.Retries != nil {
 		r.Backend.RetryPercent = spec.Retries.Percent
@@ -198,7 +205,7 @@ func (b *builder) inner(svc *holdfast.Service, name string, port uint16) {
 	}
 	b.inners[key] = true
 	what := fmt.Sprintf("inner %d", port)
-	b.backend(other, what, b.byID[svc.App+"/"+name], func(*holdfast.Spec) uint16 { return port })
+	b.backend(other, what, b.byID[svc.App+"/"+name], func(replica) uint16 { return port })
 }
 
 // routePorts returns the ports of spec's routes by route name.
@@ -214,45 +221,65 @@ func (b *builder) routePorts(spec *holdfast.Spec) map[string]uint16 {
 	return ports
 }
 
+func udpPorts(spec *holdfast.Spec) []holdfast.Port {
+	return slices.DeleteFunc(slices.Clone(spec.Ports), func(p holdfast.Port) bool { return p.Protocol != "udp" })
+}
+
+// ports adds the ports that spec publishes. Of a range, those are the ports of the slots in use.
+func (b *builder) ports(svc *holdfast.Service, spec *holdfast.Spec, replicas []replica) {
+	for _, p := range spec.Ports {
+		switch {
+		case p.Mode != "ingress" || p.Published == 0:
+		case p.PerReplica:
+			for _, slot := range slotsInUse(replicas) {
+				if own, ok := p.InSlot(slot[0].Slot); ok {
+					b.port(svc, spec, own, slot)
+				}
+			}
+		default:
+			b.port(svc, spec, p, replicas)
+		}
+	}
+}
+
+// slotsInUse groups replicas by slot. It omits a slot whose replicas have all ended, unless a successor is on its way.
+func slotsInUse(replicas []replica) (slots [][]replica) {
+	sorted := slices.SortedStableFunc(slices.Values(replicas), func(a, b replica) int {
+		return cmp.Or(cmp.Compare(a.Slot, b.Slot), b.Created.Compare(a.Created))
+	})
+	for len(sorted) > 0 {
+		newest, n := sorted[0], 1
+		for n < len(sorted) && sorted[n].Slot == newest.Slot {
+			n++
+		}
+		if newest.Desired == holdfast.Run || newest.Successor != 0 || slices.ContainsFunc(sorted[:n], func(r replica) bool { return r.phase != Ended }) {
+			slots = append(slots, sorted[:n])
+		}
+		sorted = sorted[n:]
+	}
+	return slots
+}
+
 func (b *builder) port(svc *holdfast.Service, spec *holdfast.Spec, p holdfast.Port, replicas []replica) {
 	listen, err := listenOf(p)
 	if err != nil {
 		b.problem(svc, fmt.Sprintf("port %s:%d", p.HostIP, p.Published), err.Error())
 		return
 	}
-	for _, other := range b.table.Ports {
-		if other.Listen == listen {
-			b.conflict(svc, "port "+listen.String(), other.Backend)
-			return
-		}
+	if other := b.table.ports[listen]; other != nil {
+		b.conflict(svc, "port "+listen.String(), other.Backend)
+		return
 	}
-	backend := b.backend(svc, "port "+listen.String(), replicas, func(s *holdfast.Spec) uint16 {
-		return publishedPort(s, listen)
-	})
+	backend := b.backend(svc, "port "+listen.String(), replicas, func(r replica) uint16 { return publishedPort(r, listen) })
 	if s := spec.Sessions; listen.Protocol == "udp" && s != nil && s.By.OfDatagrams() {
 		backend.Sessions = s
 	}
 	port := &Port{Listen: listen, DualStack: p.HostIP == "", Backend: backend}
-	if speaksHTTP(spec, p) {
+	if spec.SpeaksHTTP(p) {
 		port.HTTP = &Route{Index: -1, Path: "/", Backend: backend, name: "*/"}
 		b.split(svc, port.HTTP)
 	}
-	b.table.Ports = append(b.table.Ports, port)
-}
-
-// speaksHTTP reports whether p carries HTTP: either it declares so, or one of the service's routes
-// has the same target port.
-func speaksHTTP(spec *holdfast.Spec, p holdfast.Port) bool {
-	if protocolOf(p) != "tcp" {
-		return false
-	}
-	if spec.Static != nil {
-		return true
-	}
-	if p.AppProtocol != "" {
-		return strings.EqualFold(p.AppProtocol, "http")
-	}
-	return slices.ContainsFunc(spec.Routes, func(r holdfast.Route) bool { return r.Port == p.Target })
+	b.table.Ports, b.table.ports[listen] = append(b.table.Ports, port), port
 }
 
 // speaksHTTP2 reports whether spec declares that the port target accepts only cleartext HTTP/2.
@@ -279,8 +306,9 @@ func listenOf(p holdfast.Port) (Listen, error) {
 	return Listen{Protocol: protocol, Addr: netip.AddrPortFrom(addr, p.Published)}, nil
 }
 
-func publishedPort(spec *holdfast.Spec, want Listen) uint16 {
-	for _, p := range spec.Ports {
+// publishedPort returns the port of r that it publishes at want, or 0.
+func publishedPort(r replica, want Listen) uint16 {
+	for _, p := range holdfast.PortsInSlot(r.spec.Ports, r.Slot) {
 		if l, err := listenOf(p); err == nil && l == want && p.Mode == "ingress" {
 			return p.Target
 		}
@@ -301,7 +329,7 @@ func (b *builder) problem(svc *holdfast.Service, what, why string) {
 	b.table.Problems = append(b.table.Problems, Problem{App: svc.App, Service: svc.Name, What: what, Why: why})
 }
 
-func (b *builder) backend(svc *holdfast.Service, what string, replicas []replica, port func(*holdfast.Spec) uint16) *Backend {
+func (b *builder) backend(svc *holdfast.Service, what string, replicas []replica, port func(replica) uint16) *Backend {
 	be := &Backend{Key: svc.App + "/" + svc.Name + " " + what, App: svc.App, Service: svc.Name, Idle: b.idle(svc)}
 	if spec := b.spec(svc.App, svc.Name, svc.Release); spec != nil {
 		be.ClientConns = spec.ClientConnections
@@ -313,13 +341,18 @@ func (b *builder) backend(svc *holdfast.Service, what string, replicas []replica
 		}
 	}
 	for _, r := range replicas {
-		if r.phase != Ready || r.spec == nil || r.spec.Static != nil {
+		if r.phase != Ready && r.phase != Draining || r.spec == nil || r.spec.Static != nil {
 			continue
 		}
-		if n, addr := port(r.spec), b.address(r); n != 0 && addr.IsValid() {
-			be.Endpoints = append(be.Endpoints, Endpoint{
+		list := &be.Endpoints
+		if r.phase == Draining {
+			list = &be.Draining
+		}
+		if n, addr := port(r), b.address(r); n != 0 && addr.IsValid() {
+			*list = append(*list, Endpoint{
 				Replica: r.ID, Release: r.Release, Addr: netip.AddrPortFrom(addr, n), Distance: b.distance(r.Node),
 				ProxyProtocol: proxyproto.Version(r.spec.ProxyProtocol), HTTP2: speaksHTTP2(r.spec, n),
+				NodeNetwork: r.spec.NetworkMode != "host" && !holdfast.IsVirtual(r.Node),
 			})
 		}
 	}

@@ -15,10 +15,10 @@ func (b *builder) files(r replica) *Files {
 // static returns the endpoint for svc's static files on this node. It picks the ready replica of
 // the desired release, or else the newest. There is only one endpoint, so that during a rollout all
 // files of a page come from the same release.
-func (b *builder) static(svc *holdfast.Service, replicas []replica, port func(*holdfast.Spec) uint16) (Endpoint, bool) {
+func (b *builder) static(svc *holdfast.Service, replicas []replica, port func(replica) uint16) (Endpoint, bool) {
 	var best Endpoint
 	for _, r := range replicas {
-		if r.phase != Ready || b.files(r) == nil || port(r.spec) == 0 {
+		if r.phase != Ready || b.files(r) == nil || port(r) == 0 {
 			continue
 		}
 		wanted := r.Release == svc.Release

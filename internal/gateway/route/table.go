@@ -27,6 +27,9 @@ type Table struct {
 	Replicas []Replica  // all replicas in the store, including stopped ones; sorted by ID
 	Problems []Problem  // routes and ports that cannot be served
 
+	KeepsClients bool // some replica does
+
+	ports    map[Listen]*Port
 	exact    map[string]*paths // by host
 	wildcard map[string]*paths // by the host without its first label, starting with the dot
 	any      *paths
@@ -40,6 +43,8 @@ type Backend struct {
 	App       string
 	Service   string
 	Endpoints []Endpoint // ready only; sorted by distance, then by replica
+	// Draining are the endpoints that only serve existing clients. A gateway may inherit those from its predecessor.
+	Draining []Endpoint
 	// Idle is the reason why no endpoint is expected, such as the service being scaled to zero. It
 	// is "" if waiting makes sense.
 	Idle string
@@ -77,6 +82,8 @@ type Endpoint struct {
 	ProxyProtocol proxyproto.Version
 	// HTTP2 is set if the port accepts only HTTP/2.
 	HTTP2 bool
+	// NodeNetwork is set if Addr is in the network between nodes, whose rules can give relayed traffic its client's address.
+	NodeNetwork bool
 }
 
 // Distance says how far a replica is from the gateway.
@@ -185,6 +192,9 @@ func (l Listen) Conflicts(m Listen) bool {
 	return l.Protocol == m.Protocol && l.Addr.Port() == m.Addr.Port() && (any || a.Unmap() == b.Unmap())
 }
 
+// Port returns the published port at l, or nil.
+func (t *Table) Port(l Listen) *Port { return t.ports[l] }
+
 // Publisher returns the backend whose published port conflicts with l, or nil.
 func (t *Table) Publisher(l Listen) *Backend {
 	for _, p := range t.Ports {
@@ -216,8 +226,10 @@ type Replica struct {
 	Service string
 	Release int
 	Phase   Phase
-	Closed  bool   // gets no new owned sessions
-	Files   *Files // set for a static replica on this gateway's node
+	Closed  bool // gets no new owned sessions
+	// KeepsClients is as in holdfast.Spec. KeepsFlows is set while such a replica is draining, until it is about to get its stop signal.
+	KeepsClients, KeepsFlows bool
+	Files                    *Files // set for a static replica on this gateway's node
 }
 
 // Files describes where a static replica's files are and how they are served.

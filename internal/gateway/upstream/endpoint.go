@@ -23,6 +23,7 @@ type Endpoint struct {
 	// ProxyProtocol is the header version sent at the start of relayed TCP connections.
 	ProxyProtocol proxyproto.Version
 	HTTP2         bool // the port accepts only HTTP/2
+	NodeNetwork   bool // see route.Endpoint
 
 	set      *Set
 	weight   atomic.Int64 // load multiplier for the endpoint's distance
@@ -55,8 +56,7 @@ func distanceWeight(d route.Distance) int64 {
 	return 1 << 20 // Doubtful
 }
 
-// Near reports whether the replica is on this node, where network rules let it see the client's
-// address on relayed traffic (epoll.Connect).
+// Near reports whether the replica is on this node.
 func (e *Endpoint) Near() bool { return e.weight.Load() == distanceWeight(route.SameNode) }
 
 // acquire increments the in-flight count, unless the replica is not ready or the endpoint is full.

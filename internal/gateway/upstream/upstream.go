@@ -219,6 +219,7 @@ func (s *Set) applyReplicas(t *route.Table) {
 			rep = newReplica(r)
 			s.replicas[r.ID] = rep
 		}
+		rep.keepsFlows.Store(r.KeepsFlows) // before it is no longer ready
 		rep.enter(r.Phase)
 		rep.closed.Store(r.Closed)
 	}
@@ -240,6 +241,9 @@ func (s *Set) applyBackend(b *route.Backend) *Backend {
 	endpoints := make([]*Endpoint, 0, len(b.Endpoints))
 	for _, e := range b.Endpoints {
 		endpoints = append(endpoints, s.endpoint(b, e))
+	}
+	for _, e := range b.Draining {
+		s.endpoint(b, e) // for Resume
 	}
 	live.desc.Store(b)
 	live.clients.Store(s.clientsOf(b))
@@ -271,7 +275,7 @@ func (s *Set) endpoint(b *route.Backend, e route.Endpoint) *Endpoint {
 	if ep == nil || ep.Replica != s.replicas[e.Replica] {
 		ep = &Endpoint{
 			App: b.App, Service: b.Service, Release: e.Release, Addr: e.Addr, Site: e.Site, Replica: s.replicas[e.Replica],
-			ProxyProtocol: e.ProxyProtocol, HTTP2: e.HTTP2, set: s, created: s.Now(),
+			ProxyProtocol: e.ProxyProtocol, HTTP2: e.HTTP2, NodeNetwork: e.NodeNetwork, set: s, created: s.Now(),
 		}
 		s.endpoints[key] = ep
 	}
@@ -351,19 +355,21 @@ func (s *Set) wake() {
 
 // Replica is the live state of one replica, over all its ports.
 type Replica struct {
-	ID      string
-	App     string
-	Service string
-	Release int
+	ID           string
+	App          string
+	Service      string
+	Release      int
+	KeepsClients bool // see holdfast.Spec
 
-	inFlight atomic.Int64
-	ready    atomic.Bool
-	closed   atomic.Bool
-	leaving  context.Context // done once it permanently stops getting new traffic
-	leave    context.CancelFunc
-	gone     context.Context // done when its processes are gone
-	sever    context.CancelCauseFunc
-	changed  atomic.Pointer[func(int)]
+	keepsFlows atomic.Bool
+	inFlight   atomic.Int64
+	ready      atomic.Bool
+	closed     atomic.Bool
+	leaving    context.Context // done once it permanently stops getting new traffic
+	leave      context.CancelFunc
+	gone       context.Context // done when its processes are gone
+	sever      context.CancelCauseFunc
+	changed    atomic.Pointer[func(int)]
 }
 
 // ErrGone is the cause of Replica.Gone.
@@ -374,7 +380,7 @@ type goneError struct{}
 func (goneError) Error() string { return "the replica is gone" }
 
 func newReplica(r route.Replica) *Replica {
-	rep := &Replica{ID: r.ID, App: r.App, Service: r.Service, Release: r.Release}
+	rep := &Replica{ID: r.ID, App: r.App, Service: r.Service, Release: r.Release, KeepsClients: r.KeepsClients}
 	rep.leaving, rep.leave = context.WithCancel(context.Background())
 	rep.gone, rep.sever = context.WithCancelCause(context.Background())
 	return rep
@@ -396,6 +402,9 @@ func (r *Replica) InFlight() int { return int(r.inFlight.Load()) }
 
 // Ready reports whether the replica may get new traffic.
 func (r *Replica) Ready() bool { return r.ready.Load() }
+
+// KeepsFlows reports whether the replica is draining and its UDP clients should stay.
+func (r *Replica) KeepsFlows() bool { return r.keepsFlows.Load() }
 
 // Closed reports whether the replica should get new sessions only if there is no other.
 func (r *Replica) Closed() bool { return r.closed.Load() }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast/holdfast/internal/validate"
+
 	"github.com/holdfast/holdfast"
 )
 
@@ -23,6 +25,8 @@ func (s *service) checkLimits() {
 		{export && s.Update.Canary != nil, Unsupported, "x-holdfast.canary", "a Deployment has no canary, so a new release goes to all clients"},
 		{export && s.ProxyProtocol != "", Unsupported, "x-holdfast.proxy_protocol", "a Service sends no PROXY header: turn it on in your load balancer"},
 		{export && s.ClientConnections > 0, Unsupported, "x-holdfast.client_connections", "a Service does not limit connections"},
+		{s.Drain != nil, Unsupported, "x-holdfast.drain", "a pod waits for its clients only within its grace period: use stop_grace_period"},
+		{s.PortSlots() > 0 && validate.MultiReplica(s.Spec), Unsupported, "ports", "replicas cannot each have a port, so all share the first of the range: publish one port"},
 		{strings.HasPrefix(s.NetworkMode, "service:"), Unsupported, "network_mode", "pods cannot share a network, so this one has no network access"},
 		{!export && s.NetworkMode == "host", Unsupported, "network_mode", "the gateways cannot reach a pod in its node's network: publish ports with mode: host"},
 		{!export && s.Mode == holdfast.Global, Unsupported, "deploy.mode", "the engine has no DaemonSets: use holdfast kube export for this service"},

@@ -75,7 +75,8 @@ func TakenPorts(snap *store.Snapshot, nodeNetwork *network.Network) (all []api.P
 		}
 		for _, h := range taken {
 			if slices.ContainsFunc(rel.Spec.Ports, func(p holdfast.Port) bool {
-				return p.Mode == "host" && p.Published == h.Port && p.Protocol == h.Protocol
+				first, last := p.Span()
+				return p.Mode == "host" && first <= h.Port && h.Port <= last && p.Protocol == h.Protocol
 			}) {
 				port := fmt.Sprint(h.Port)
 				all = append(all, api.Problem{

@@ -201,7 +201,7 @@ func (cfg Config) startGateway(cmd *exec.Cmd) error {
 	cmd.SysProcAttr.Credential = &syscall.Credential{Uid: gatewayUser, Gid: gatewayUser}
 	cmd.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_NET_BIND_SERVICE}
 	if has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_NET_RAW, 0, 0, 0); err == nil && has == 1 { // some containers lack it
-		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to connect from the client's address; see epoll.Connect
+		cmd.SysProcAttr.AmbientCaps = append(cmd.SysProcAttr.AmbientCaps, unix.CAP_NET_RAW) // to connect from the client's address; see epoll.Origin
 	}
 	err := subprocess.StartConfined(cmd)
 	if errors.Is(err, fs.ErrPermission) {

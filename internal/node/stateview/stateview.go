@@ -32,7 +32,7 @@ func Gateway(node string) remote.Access {
 		Redact: shorten,
 		Write: func(op store.Op) bool {
 			_, ok := op.Record()
-			return ok && gatewayWrites(op.Key) && (store.TableOf(op.Key) != "drains" || op.DrainOf(node))
+			return ok && (gatewayWrites(op.Key) || op.ReportOf(node))
 		},
 	}
 }
@@ -50,7 +50,7 @@ func gatewayReads(key string) bool {
 
 // gatewayTables are the tables that the gateway may read, after shorten.
 var gatewayTables = []string{
-	"apps", "services", "releases", "replicas", "statuses", "drains", "nodes", "nodestatuses", "sealed", "keyspaces", "databases",
+	"apps", "services", "releases", "replicas", "statuses", "drains", "occupancies", "nodes", "nodestatuses", "sealed", "keyspaces", "databases",
 }
 
 // SessionStore is the access of the session store's process. It may write only incarnations and
@@ -68,11 +68,11 @@ var SessionStore = remote.Access{
 	NoLeases: true,
 }
 
-// gatewayWrites reports whether the gateway's process may write key: drain confirmations, sealed
+// gatewayWrites reports whether the gateway's process may write key, besides its own reports: sealed
 // data, and the elections that decide which gateway obtains a certificate.
 func gatewayWrites(key string) bool {
 	switch store.TableOf(key) {
-	case "drains", "sealed":
+	case "sealed":
 		return true
 	case "leaders":
 		return strings.HasPrefix(store.ElectionOf(key), cert.ElectionPrefix)

@@ -277,6 +277,8 @@ func TestChildProcessesWriteOnlyWellFormedRecords(t *testing.T) {
 		{gateway, "drains/r/n", `{"replica":"r","node":"n"}`, true},
 		{gateway, "drains/r/m", `{"replica":"r","node":"m"}`, false},
 		{gateway, "drains/r/n", `{"replica":"r","node":"m"}`, false},
+		{gateway, "occupancies/n", `{"node":"n"}`, true},
+		{gateway, "occupancies/m", `{"node":"m"}`, false},
 		{gateway, "sealed/k/a", `{"key":"k","name":"b"}`, false},
 		{SessionStore, "events/1", `{"id":"1"}`, true},
 		{SessionStore, "events/1", `{}`, false},
@@ -302,7 +304,7 @@ func BenchmarkShorten(b *testing.B) {
 
 func TestGatewayWrites(t *testing.T) {
 	for key, want := range map[string]bool{
-		"holdfast/drains/r/n": true, "holdfast/sealed/k/a/b": true, "holdfast/leaders/certificates/x": true,
+		"holdfast/sealed/k/a/b": true, "holdfast/leaders/certificates/x": true,
 		"holdfast/leaders/control": false, "holdfast/files/a/gateway:x/d": false, "holdfast/services/a/b": false, "other": false,
 	} {
 		if got := gatewayWrites(key); got != want {

@@ -94,6 +94,9 @@ func (v Local) Get(ctx context.Context, name string) (api.VolumeInfo, error) {
 
 // Remove implements server.Volumes. It also deletes the volume's binding.
 func (v Local) Remove(ctx context.Context, name string) error {
+	if err := v.checkNotMoving(name); err != nil {
+		return err
+	}
 	if err := v.awaitReleased(ctx, name); errors.Is(err, holdfast.ErrNotFound) && v.store.CheckPresent(name) != nil {
 		return v.unbind(ctx, name) // it is missing, and the user gives it up
 	} else if err != nil {
@@ -177,6 +180,7 @@ func (v Local) view(ctx context.Context, info volume.Info, owners map[string]str
 // addPolicy adds a volume's snapshot policy and backups from the state.
 func (v Local) addPolicy(out *api.VolumeInfo) {
 	snap := v.state.Snapshot()
+	out.Move = snap.MoveOf(out.Name)
 	if app, ok := snap.Apps.Get(out.App); ok {
 		for _, vol := range app.Volumes {
 			if vol.Name == out.Name && !vol.External {
@@ -229,7 +233,7 @@ func (v Local) Freezer(name string) volume.Freezer {
 
 // Restore implements server.Volumes.
 func (v Local) Restore(ctx context.Context, name, id string) (api.VolumeSnapshot, error) {
-	if err := v.checkUnreplicated(name); err != nil {
+	if err := cmp.Or(v.checkUnreplicated(name), v.checkNotMoving(name)); err != nil {
 		return api.VolumeSnapshot{}, err
 	}
 	if err := v.awaitReleased(ctx, name); err != nil && !errors.Is(err, holdfast.ErrNotFound) { // a restore recreates a deleted volume
@@ -251,6 +255,13 @@ func (v Local) checkUnreplicated(name string) error {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrConflict, "volume %s holds a replicated database: to replace its data, deploy the service without x-holdfast.database first", name)
+}
+
+func (v Local) checkNotMoving(name string) error {
+	if v.state.Snapshot().MoveOf(name) == nil {
+		return nil
+	}
+	return holdfast.Errorf(holdfast.ErrConflict, "volume %[1]s is moving to another node: wait, or run holdfast volume move --cancel %[1]s", name)
 }
 
 // RemoveSnapshot implements server.Volumes.

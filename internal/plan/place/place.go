@@ -224,7 +224,7 @@ func (n *Node) freeMem() int64    { return n.Node.MemBytes - n.MemBytes }
 // taken returns the first host-mode port in ports that is already in use on n, or nil.
 func (n *Node) taken(ports []holdfast.Port) *holdfast.Port {
 	for i := range ports {
-		if ports[i].Mode == "host" && n.Ports[HostPort(ports[i])] > 0 {
+		if ports[i].Mode == "host" && !ports[i].PerReplica && n.Ports[HostPort(ports[i])] > 0 {
 			return &ports[i]
 		}
 	}
@@ -266,7 +266,7 @@ func (n *Node) reserve(spec *holdfast.Spec, by int) {
 		n.LimitMemBytes += int64(by) * res.MemoryBytes
 	}
 	for _, p := range spec.Ports {
-		if p.Mode != "host" {
+		if p.Mode != "host" || p.PerReplica { // a range is reserved on every node
 			continue
 		}
 		if n.Ports == nil {

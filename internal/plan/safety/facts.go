@@ -16,6 +16,7 @@ import (
 // facts are the inputs to the predictions for one service.
 type facts struct {
 	spec     *holdfast.Spec
+	now      time.Time
 	down     string          // see Report.Down
 	ready    int             // replicas
 	runsOn   map[string]bool // nodes with a ready replica
@@ -28,6 +29,7 @@ type facts struct {
 
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // the newest backup of each remaining local volume
+	failover *volumeFailover    // nil unless its volume has automatic failover
 	missing  []missingVolume
 	intact   int // ready replicas that lack no volume
 
@@ -40,15 +42,43 @@ type facts struct {
 	sessionsInMemory bool
 }
 
+// volumeFailover is the state of a volume with automatic failover.
+type volumeFailover struct {
+	volume  string
+	maxLoss time.Duration
+	copy    *holdfast.Backup // that a failover would use
+	blocked string           // what must be done before it can fail over; "" if nothing
+}
+
+func (f *facts) gatherFailover(snap *store.Snapshot, svc *holdfast.Service, now time.Time) {
+	volume, maxLoss, ok := plan.FailoverVolume(snap, svc.App, f.spec)
+	if !ok {
+		return
+	}
+	v := &volumeFailover{volume: volume, maxLoss: maxLoss, copy: plan.FailoverCopy(snap, volume, f.spec)}
+	switch r := plan.UnfencedWriter(snap, volume); {
+	case r != nil:
+		v.blocked = "restart " + r.Service + ": it started without failover, so nothing fences it"
+	case v.copy == nil:
+		v.blocked = "no node that can run it has a copy of " + volume + " yet: see holdfast volume ls"
+	case now.Sub(v.copy.Taken)+f.detection() > maxLoss:
+		v.blocked = fmt.Sprintf("the newest copy of %s is %v old, too old for failover: see holdfast volume ls", volume, now.Sub(v.copy.Taken).Round(time.Second))
+	default:
+		f.pinned, f.copies = false, nil
+	}
+	f.failover = v
+}
+
 // missingVolume is a volume that a replica's node reports missing.
 type missingVolume struct{ what, remedy string }
 
-func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) *facts {
-	f := &facts{spec: spec, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
+func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, now time.Time) *facts {
+	f := &facts{spec: spec, now: now, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
 	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
 	f.gatherData(snap, svc)
+	f.gatherFailover(snap, svc, now)
 	f.gatherMissing(snap, svc)
 	f.gatherDatabase(snap, svc)
 	if space, ok := snap.Keyspaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {

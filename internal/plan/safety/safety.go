@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
@@ -59,12 +60,12 @@ type predictor interface {
 }
 
 // Of returns the report for a service, or nil if it has no release, is a job, or is being removed.
-func Of(snap *store.Snapshot, svc *holdfast.Service) *Report {
+func Of(snap *store.Snapshot, svc *holdfast.Service, now time.Time) *Report {
 	rel, ok := snap.ReleaseOf(svc)
 	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
 		return nil
 	}
-	f := gather(snap, svc, &rel.Spec)
+	f := gather(snap, svc, &rel.Spec, now)
 	kind, _ := rel.Spec.ReportedKind()
 	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
 	var engine predictor = f
@@ -212,6 +213,11 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	f.killed(o)
 	if f.sessionsInMemory && f.sessionHosts < 2 {
 		o.loses("all sessions: they are in the memory of one node", useDisk)
+	}
+	if v := f.failover; v != nil && v.blocked != "" {
+		o.Remedy = v.blocked
+	} else if v != nil && f.spareMember() {
+		o.loses(fmt.Sprintf("the last %v of writes to %s, and never more than %v", f.now.Sub(v.copy.Taken).Round(time.Second), v.volume, v.maxLoss), "")
 	}
 	spread := len(f.runsOn) > 1 && f.spec.Kind != holdfast.Stateful
 	switch {

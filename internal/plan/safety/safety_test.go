@@ -75,7 +75,7 @@ func TestOutcomes(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			snap := cluster(tt.kind, tt.mounts, tt.nodes, tt.members, tt.replicas)
 			svc, _ := snap.Services.Get("shop/web")
-			for _, o := range safety.Of(snap, svc).Outcomes {
+			for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
 				if o.Fault != tt.fault {
 					continue
 				}
@@ -93,7 +93,7 @@ func TestOutcomes(t *testing.T) {
 func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 	snap := cluster(holdfast.Stateless, nil, 4, 3, 1, &holdfast.NodeStatus{Node: "c", Role: holdfast.RoleMember, Liveness: holdfast.Dead})
 	svc, _ := snap.Services.Get("shop/web")
-	for _, o := range safety.Of(snap, svc).Outcomes {
+	for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
 		if o.Fault == safety.NodeDown && (o.Safe || !strings.Contains(o.Remedy, "bring back the nodes that are dead")) {
 			t.Errorf("safe %t, %s", o.Safe, o.Remedy)
 		}
@@ -102,7 +102,7 @@ func TestDeadMemberReducesFaultTolerance(t *testing.T) {
 
 func outcome(snap *store.Snapshot, fault safety.Fault) safety.Outcome {
 	svc, _ := snap.Services.Get("shop/web")
-	all := safety.Of(snap, svc).Outcomes
+	all := safety.Of(snap, svc, time.Time{}).Outcomes
 	return all[slices.IndexFunc(all, func(o safety.Outcome) bool { return o.Fault == fault })]
 }
 
@@ -154,7 +154,7 @@ func TestSessionsInMemory(t *testing.T) {
 				Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: holdfast.SharedSessions, InMemory: true},
 			}}, &holdfast.Keyspace{App: "shop", Service: "web", InMemory: true})
 		svc, _ := snap.Services.Get("shop/web")
-		for _, o := range safety.Of(snap, svc).Outcomes {
+		for _, o := range safety.Of(snap, svc, time.Time{}).Outcomes {
 			if o.Fault == tt.fault && (o.Safe != tt.safe || !strings.Contains(o.Lost, tt.lost)) {
 				t.Errorf("%d nodes, %s: safe %v, lost: %s; want %v, %s", tt.nodes, o.Fault, o.Safe, o.Lost, tt.safe, tt.lost)
 			}
@@ -175,7 +175,7 @@ func TestJobsHaveNoReport(t *testing.T) {
 	snap := store.NewSnapshot(1, &holdfast.Service{App: "shop", Name: "job", Release: 1},
 		&holdfast.Release{App: "shop", Service: "job", Number: 1, Spec: holdfast.Spec{Mode: holdfast.Job}})
 	svc, _ := snap.Services.Get("shop/job")
-	if r := safety.Of(snap, svc); r != nil {
+	if r := safety.Of(snap, svc, time.Time{}); r != nil {
 		t.Errorf("a job has %+v", r)
 	}
 }
@@ -214,7 +214,7 @@ func TestOwnedAndStickySessionsAreReportedAsStateful(t *testing.T) {
 			Name: "web", Kind: holdfast.Stateless, Mode: holdfast.Replicated, Sessions: &holdfast.Sessions{Mode: mode},
 		}})
 		svc, _ := snap.Services.Get("shop/web")
-		if got := safety.Of(snap, svc).Kind; got != want {
+		if got := safety.Of(snap, svc, time.Time{}).Kind; got != want {
 			t.Errorf("%s sessions: reported as %s, want %s", mode, got, want)
 		}
 	}

@@ -398,14 +398,14 @@ func bindDatagrams(addr netip.AddrPort) (int32, error) {
 	return int32(fd), nil
 }
 
-// ConnectDatagrams returns a UDP socket connected to addr. client is as for Connect.
-func ConnectDatagrams(addr netip.AddrPort, client netip.Addr) (int32, error) {
+// ConnectDatagrams returns a UDP socket connected to addr, which sends on behalf of from.
+func ConnectDatagrams(addr netip.AddrPort, from Origin) (int32, error) {
 	family, sa := sockaddr(addr)
 	fd, err := datagramSocket(family)
 	if err != nil {
 		return -1, fmt.Errorf("open socket: %w", err)
 	}
-	setClientIP(fd, client)
+	from.apply(fd)
 	if err := unix.Connect(fd, sa); err != nil {
 		unix.Close(fd)
 		return -1, fmt.Errorf("connect to %s: %w", addr, err)

@@ -6,7 +6,6 @@
 package epoll
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -88,32 +87,21 @@ func AddrOf(sa *unix.RawSockaddrAny) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Connect starts a non-blocking connection to addr on behalf of client, or of the node itself; see
-// setClientIP. Once the socket is writable, Connected returns the result.
-func Connect(addr netip.AddrPort, client netip.Addr) (int32, error) {
+// Connect starts a non-blocking connection to addr on behalf of from.
+// Once the socket is writable, Connected returns the result.
+func Connect(addr netip.AddrPort, from Origin) (int32, error) {
 	family, sa := sockaddr(addr)
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return -1, fmt.Errorf("open socket: %w", err)
 	}
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
-	setClientIP(fd, client)
+	from.apply(fd)
 	if err := unix.Connect(fd, sa); err != nil && err != unix.EINPROGRESS {
 		unix.Close(fd)
 		return -1, fmt.Errorf("connect to %s: %w", addr, err)
 	}
 	return int32(fd), nil
-}
-
-// setClientIP makes a replica on this node see client as the source address of fd's packets. It
-// stores the address in SO_PRIORITY, where the rules of package network read it. Nothing else on
-// that path uses the priority. Without CAP_NET_RAW, or for a client without an IPv4 address, the
-// source remains the node.
-func setClientIP(fd int, client netip.Addr) {
-	if client = client.Unmap(); client.Is4() && !client.IsLoopback() {
-		a := client.As4()
-		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PRIORITY, int(binary.NativeEndian.Uint32(a[:])))
-	}
 }
 
 func sockaddr(addr netip.AddrPort) (int, unix.Sockaddr) {
