@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-kube kube-compare kube-scale bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-kube kube-compare kube-scale bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -114,6 +114,9 @@ setup-db: setup-test build $(if $(CONDA_$(ENGINE)),/opt/holdfast-$(ENGINE))
 /opt/holdfast-%:
 	@command -v micromamba >/dev/null || { echo 'this needs micromamba: https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'; exit 1; }
 	micromamba create -y -p $@ -c conda-forge $(CONDA_$*)
+
+test-games: setup-test build ## move and fail over a Minetest world of 1 GiB, and measure allocations and UDP latency; RUN=REGEXP selects tests
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -parallel 1 -games -world 1024 -run '$(or $(RUN),TestGames|TestAVolumeMovesAndFailsOver)'
 
 db-failover: setup-db ## run the failover tests of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
 	$(DB_TEST) -run 'TestDatabase(Failover|ServesWithoutQuorum|ForcedPromotion|KeepsALargeTransaction)/$(ENGINE:18=)'

@@ -147,6 +147,8 @@ const (
 	ReplicaStopped    EventType = "replica.stopped"
 	ReplicaFailed     EventType = "replica.failed"
 	ReplicaExposed    EventType = "replica.exposed" // root in the container is root on the node, though the spec did not ask for that
+	ServerAllocated   EventType = "fleet.allocated"
+	ServerReleased    EventType = "fleet.released"
 	NodeJoined        EventType = "node.joined"
 	NodeSuspected     EventType = "node.suspected"
 	NodeLost          EventType = "node.lost"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Port publishes a container's port on nodes.
@@ -85,8 +86,11 @@ func (s *Spec) SpeaksHTTP(p Port) bool {
 }
 
 // KeepsClients reports whether gateways relay TCP connections or UDP flows to s that no other replica can take over. Databases and
-// owned sessions have their own handover.
+// owned sessions have their own handover, except in a fleet.
 func (s *Spec) KeepsClients() bool {
+	if s.Fleet != nil {
+		return true
+	}
 	if s.Mode == Job || s.Database != nil || s.Sessions != nil && s.Sessions.Mode == OwnedSessions {
 		return false
 	}
@@ -107,6 +111,8 @@ func (s *Spec) ClientDrain() (Duration, bool) {
 		return 0, false
 	case s.Drain != nil:
 		return *s.Drain, true
+	case s.Fleet != nil: // for those who joined a server just before it was stopped as unused
+		return Duration(time.Hour), true
 	}
 	return s.Process.StopGrace, s.RelaysUDP() || s.PortSlots() > 0
 }

@@ -46,6 +46,8 @@ type Replica struct {
 	// Pinned marks a stateful replica that no other node can take over. It is not fenced, and it keeps its slot while its node is
 	// dead, until the node is removed from the cluster.
 	Pinned bool `json:"pinned,omitempty"`
+	// Resumes is the ServerID of the lost game server whose match the replica continues.
+	Resumes string `json:"resumes,omitempty"`
 }
 
 // State is a replica's observed state. States only move forward, in the order of the constants.
@@ -104,6 +106,7 @@ type Status struct {
 	Hook      bool `json:"hook,omitempty"` // a pre_start hook is running, with no time limit
 	// Database is set for a member of a replicated database.
 	Database *MemberStatus `json:"database,omitempty"`
+	Game     *GameStatus   `json:"game,omitempty"` // set for a game server that uses an SDK
 	Pod      PodStatus     `json:"pod,omitzero"`
 }
 

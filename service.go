@@ -45,13 +45,15 @@ type AutoscaleStatus struct {
 }
 
 // DesiredReplicas returns the replica count of a replicated service whose desired release has the
-// given spec. A stopped service has none. Otherwise a manual count takes precedence, then the
+// given spec. A stopped service has none, and a fleet has this many while it is unused. Otherwise a manual count takes precedence, then the
 // autoscaler's, then the spec's. An autoscaled service has at least one during a rollout, so that a
 // release cannot become stable without having run.
 func (s *Service) DesiredReplicas(spec *Spec) int {
 	switch {
 	case s.Stopped:
 		return 0
+	case spec.Fleet != nil:
+		return spec.Fleet.Size.Spare(0, 0, 0)
 	case s.Scale != nil:
 		return *s.Scale
 	case spec.Scale == nil:

@@ -166,6 +166,9 @@ type SessionStatus struct {
 // ReportedKind returns the kind that users are shown, and the reason for it. A service with owned or sticky sessions is stateful
 // for its clients, because only one replica can serve each of them. Spec.Kind still decides how its replicas are replaced.
 func (s *Spec) ReportedKind() (Kind, string) {
+	if s.Kind != Stateful && s.Fleet != nil {
+		return Stateful, "is a fleet of game servers"
+	}
 	if s.Kind != Stateful && s.Sessions != nil && (s.Sessions.Mode == OwnedSessions || s.Sessions.Mode == StickySessions) {
 		return Stateful, "has " + string(s.Sessions.Mode) + " sessions"
 	}

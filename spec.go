@@ -34,6 +34,7 @@ type Spec struct {
 	Mode       Mode   `json:"mode"`
 	Replicas   int    `json:"replicas"`        // for Replicated
 	Scale      *Scale `json:"scale,omitempty"` // for Replicated; nil disables autoscaling
+	Fleet      *Fleet `json:"fleet,omitempty"` // for Replicated; it replaces Replicas and Scale
 
 	Image      string   `json:"image"`                // reference; pinned to a digest at deploy
 	Static     *Static  `json:"static,omitempty"`     // nil for a container service

@@ -65,6 +65,7 @@ type ServiceView struct {
 	Triggers      []holdfast.Trigger    `json:"triggers,omitempty" doc:"Triggers of a job"`
 	DependsOn     []holdfast.Dependency `json:"dependsOn,omitempty"`
 	Database      *holdfast.Database    `json:"database,omitempty" doc:"Replication state, if the service is a replicated database"`
+	Fleet         *FleetView            `json:"fleet,omitempty"`
 	Problems      []Problem             `json:"problems,omitempty" doc:"Problems that make it unreachable although it runs"`
 	Verdict       Verdict               `json:"verdict" doc:"Whether it has reached its desired state"`
 	Replicas      []ReplicaView         `json:"replicas" doc:"Sorted by slot, then by creation time"`
@@ -77,6 +78,13 @@ type ReplicaView struct {
 	InFlight int             `json:"inFlight,omitempty" doc:"Requests still in flight at gateways, while draining"`
 	Clients  int             `json:"clients,omitempty" doc:"TCP connections and UDP flows on published ports that are not HTTP, once they have lasted a second"`
 	Ports    []holdfast.Port `json:"ports,omitempty"`
+
+	Allocation *holdfast.Allocation `json:"allocation,omitempty" doc:"The allocation that holds this game server, without its annotations"`
+}
+
+// Reserved reports whether the replica is a game server that has reserved itself through the SDK.
+func (r ReplicaView) Reserved() bool {
+	return r.Status.Ready && r.Status.Game != nil && r.Status.Game.State == holdfast.GameReserved
 }
 
 // WaitsForClients reports whether the replica will stop once its clients have left, or at DrainUntil.

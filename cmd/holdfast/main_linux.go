@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/agones/sidecar"
 	"github.com/holdfast/holdfast/internal/cli"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
 	"github.com/holdfast/holdfast/internal/daemon"
@@ -31,6 +32,7 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.SessionStore = process(daemon.RunSessionStore)
 	e.Supervisor = supervisor.Run
 	e.DatabaseManager = program.Run
+	e.AgonesSidecar = sidecar.Run
 	e.KubePod = kubepod.Run
 	e.Tunnel = daemon.RunTunnel
 }

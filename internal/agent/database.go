@@ -29,8 +29,7 @@ func (t *task) prepareDatabase(context.Context) error {
 	if db == nil || db.Password == "" {
 		return holdfast.Errorf(holdfast.ErrUnavailable, "the database's record has not reached this node")
 	}
-	program, err := t.agent.manager.install()
-	if err != nil {
+	if err := t.mountProgram(); err != nil {
 		return err
 	}
 	state, err := t.agent.volumes.DatabaseState(db.Volume)
@@ -40,9 +39,16 @@ func (t *task) prepareDatabase(context.Context) error {
 	t.managerConfig, err = json.Marshal(database.ConfigFor(db, &t.spec, t.replica.Node, t.oci.Process.Args))
 	t.oci.Process.Args = []string{database.ProgramPath, database.ManagerCommand}
 	t.oci.Mounts = append(t.oci.Mounts,
-		specs.Mount{Destination: database.ProgramPath, Type: "bind", Source: program, Options: []string{"bind", "ro", "rprivate", "nosuid", "nodev"}},
 		t.bind(state, holdfast.Mount{Type: "volume", Target: database.StatePath}),
 		tmpfsMount(holdfast.Mount{Target: database.RunPath, FileMode: 0o777, SizeBytes: 16 << 20}))
+	return err
+}
+
+// mountProgram puts Holdfast's binary at database.ProgramPath in the container.
+func (t *task) mountProgram() error {
+	program, err := t.agent.manager.install()
+	t.oci.Mounts = append(t.oci.Mounts,
+		specs.Mount{Destination: database.ProgramPath, Type: "bind", Source: program, Options: []string{"bind", "ro", "rprivate", "nosuid", "nodev"}})
 	return err
 }
 

@@ -17,7 +17,7 @@ import (
 
 // startProbes starts the replica's probes. Without a probe, a service with TCP ports is ready once
 // one of them accepts a connection, since requests would fail before that. A service with neither
-// is ready immediately.
+// is ready immediately, except that a fleet's server must have opened its UDP port or have called its SDK.
 func (t *task) startProbes(ctx context.Context, verdicts chan<- verdict) {
 	readiness, liveness := t.spec.Health.Readiness, t.spec.Health.Liveness
 	ports := declaredPorts(&t.spec)
@@ -26,7 +26,9 @@ func (t *task) startProbes(ctx context.Context, verdicts chan<- verdict) {
 		t.startProbe(ctx, *readiness, t.healthcheckProbe(*readiness), verdicts, false, true)
 	case readiness == nil && liveness != nil:
 		t.startProbe(ctx, *liveness, t.probeFunc(*liveness), verdicts, false, true)
-	case readiness == nil && len(ports) == 0:
+	case readiness == nil && len(ports) == 0 && t.spec.Fleet != nil && !t.usesSDK():
+		t.startProbe(ctx, holdfast.Probe{StartPeriod: holdfast.Duration(time.Hour)}, t.udpPortsProbe(), verdicts, false)
+	case readiness == nil && (len(ports) == 0 || t.usesSDK()):
 		t.setReady(true, "")
 	case readiness == nil:
 		t.startProbe(ctx, holdfast.Probe{StartPeriod: holdfast.Duration(time.Hour)}, t.declaredPortsProbe(ports), verdicts, false)
@@ -212,6 +214,8 @@ func (t *task) openPorts() []uint16 {
 func (t *task) startingReason() string {
 	ports := declaredPorts(&t.spec)
 	switch {
+	case t.usesSDK():
+		return "waiting for the server to call Ready"
 	case t.spec.Health.Readiness != nil || t.spec.Health.Liveness != nil:
 		return "waiting for its health check"
 	case len(ports) > 0:

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/agones"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -110,6 +111,7 @@ var prepareSteps = []step{
 	{"prepare container", (*task).prepareConfig},
 	{"mount volumes", (*task).prepareVolumes},
 	{"prepare database", (*task).prepareDatabase},
+	{"prepare game server", (*task).prepareGameServer},
 	{"park sandbox", (*task).takeSandbox},
 	{"write files", (*task).writeFiles},
 	{"wait for names", (*task).waitPeers},
@@ -244,11 +246,15 @@ func (t *task) endEarly(ctx context.Context, err error) {
 func (t *task) supervise(ctx context.Context) {
 	probing, stopProbes := context.WithCancel(ctx)
 	defer stopProbes()
-	verdicts, members := make(chan verdict), make(chan database.Report)
-	if t.spec.Database != nil {
+	verdicts, members, games := make(chan verdict), make(chan database.Report), make(chan agones.Report)
+	startProbes := sync.OnceFunc(func() { t.startProbes(probing, verdicts) })
+	switch {
+	case t.spec.Database != nil:
 		go t.manage(probing, members)
-	} else {
-		t.startProbes(probing, verdicts)
+	case t.usesSDK():
+		go t.relaySDK(probing, games)
+	default:
+		startProbes()
 	}
 	for {
 		select {
@@ -267,6 +273,13 @@ func (t *task) supervise(ctx context.Context) {
 				t.replaceUnhealthy(ctx, u.Status.Detail)
 				return
 			}
+		case r := <-games:
+			if r.Unhealthy != "" {
+				stopProbes()
+				t.replaceUnhealthy(ctx, r.Unhealthy)
+				return
+			}
+			t.handleGame(r.Status, startProbes)
 		case v := <-verdicts:
 			if !t.handleVerdict(v) {
 				stopProbes()

@@ -39,6 +39,8 @@ type Env struct {
 	Tunnel func(ctx context.Context, link string, mtu int) error
 	// DatabaseManager runs the main process of a database's container until ctx ends, or one of its tools.
 	DatabaseManager func(ctx context.Context, args []string) error
+	// AgonesSidecar runs the main process of a game server's container, or its SDK server. It returns only on failure.
+	AgonesSidecar func(args []string) error
 	// KubePod runs a process of Holdfast's pods on Kubernetes until it is finished or ctx ends.
 	KubePod func(ctx context.Context, version string, args []string) error
 	// Supervisor runs the parent of all containers in this process until ctx ends.

@@ -347,6 +347,8 @@ func reasonOf(r api.ReplicaView) string {
 		return r.StopReason
 	case r.Status.State == holdfast.Failed:
 		return fmt.Sprintf("exit code %d", r.Status.ExitCode)
+	case r.Allocation != nil:
+		return "allocated, " + plural(r.Clients, "client")
 	}
 	return ""
 }
@@ -358,7 +360,7 @@ func clientsOf(r api.ReplicaView) string {
 	return plural(r.Clients, "client")
 }
 
-// drainNotes describes, for each service, the clients that its outgoing replicas wait for.
+// drainNotes describes, for each service, the clients and matches that its outgoing replicas wait for.
 func drainNotes(now time.Time, services []api.ServiceView) (notes []string) {
 	for _, s := range services {
 		replicas, clients, until := 0, 0, now
@@ -376,7 +378,7 @@ func drainNotes(now time.Time, services []api.ServiceView) (notes []string) {
 				s.Name, age(until.Sub(now)), plural(clients, "client"), plural(replicas, "replica")))
 		}
 	}
-	return notes
+	return append(notes, fleetNotes(services)...)
 }
 
 // placedAs returns the placement reason of a replica that should be running, if there was a choice

@@ -102,6 +102,9 @@ func (a *app) root() *cobra.Command {
 	if a.DatabaseManager != nil {
 		root.AddCommand(a.databaseManagerCommand())
 	}
+	if a.AgonesSidecar != nil {
+		root.AddCommand(a.agonesCommand())
+	}
 	if a.KubePod != nil {
 		root.AddCommand(a.kubePodCommand())
 	}
@@ -140,7 +143,7 @@ var groups = []struct {
 	{"change", "Change an app:", true, []func(*app) *cobra.Command{
 		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).disconnectCommand, (*app).restartCommand,
 		(*app).stopCommand, (*app).startCommand, (*app).rmCommand,
-		(*app).killCommand, (*app).jobCommand, (*app).dbCommand,
+		(*app).killCommand, (*app).jobCommand, (*app).dbCommand, (*app).fleetCommand,
 	}},
 	{"inside", "Access replicas:", true, []func(*app) *cobra.Command{
 		(*app).execCommand, (*app).attachCommand, (*app).cpCommand, (*app).portForwardCommand,

@@ -188,7 +188,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 // apply converts a service's spec into the spec of the one-off run.
 func (f *runFlags) apply(spec *holdfast.Spec) {
 	spec.OneOff = &holdfast.OneOff{Of: spec.Name, Hold: !f.detach, Remove: f.remove || !f.detach}
-	spec.Name, spec.Mode, spec.Replicas, spec.Scale = f.name, holdfast.Job, 0, nil
+	spec.Name, spec.Mode, spec.Replicas, spec.Scale, spec.Fleet = f.name, holdfast.Job, 0, nil, nil
 	spec.Restart.Condition = "none"
 	if data, _ := spec.DataMount(); spec.Database != nil { // the run is a client; the data belongs to the members
 		spec.Database, spec.Mounts = nil, slices.DeleteFunc(spec.WithoutInitScripts().Mounts, func(m holdfast.Mount) bool { return m == data })

@@ -83,6 +83,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.kind()
 	e.mode()
 	e.portRanges()
+	e.fleet()
 	e.scale()
 	e.sessions()
 	e.restart()

@@ -89,7 +89,7 @@ func (e *entry) restart() {
 // isServer reports whether the Compose file shows the service to be a long-running server.
 func (e *entry) isServer() bool {
 	database := e.databaseName() != "" && (len(e.c.Command) == 0 || len(e.c.Volumes) > 0) // otherwise it is a client, as in image: postgres, command: psql
-	return e.spec.Static != nil || database || len(e.c.Ports)+len(e.c.Expose)+len(e.spec.Routes) > 0 || e.spec.Health != (holdfast.Health{})
+	return e.spec.Static != nil || e.spec.Fleet != nil || database || len(e.c.Ports)+len(e.c.Expose)+len(e.spec.Routes) > 0 || e.spec.Health != (holdfast.Health{})
 }
 
 // restartKey reads Compose's restart: no, always, on-failure[:n], unless-stopped.

@@ -26,9 +26,6 @@ type extension struct {
 	Sessions  *holdfast.Sessions
 }
 
-// laterKeys are x-holdfast keys reserved for later versions.
-var laterKeys = []string{"fleet"}
-
 // extension reads the entry's x-holdfast section. route and auth are read later by e.routes, which
 // needs the ports, and scale by e.scale, which needs the mode.
 func (e *entry) extension() *extension {
@@ -64,6 +61,7 @@ func (e *entry) extension() *extension {
 	x.Canary = e.readCanary(r)
 	x.Sessions = e.readSessions(r)
 	e.spec.Database = e.readDatabase(r)
+	e.spec.Fleet = e.readFleet(r)
 	e.spec.ProxyProtocol = r.text("proxy_protocol")
 	e.spec.ClientConnections, _ = r.number("client_connections", 1, validate.MaxCount)
 	if _, ok := r.m["drain"]; ok {
@@ -72,11 +70,6 @@ func (e *entry) extension() *extension {
 	r.get("route") // and auth: read with the routes, once ports are known
 	r.get("auth")
 	r.get("scale")
-	for _, key := range laterKeys {
-		if _, ok := r.get(key); ok {
-			e.cannot(r.at(key), "is not supported yet: remove it")
-		}
-	}
 	r.done()
 	return x
 }

@@ -86,7 +86,10 @@ var extensionCases = map[string]bool{
 	`{sessions: {store: "http://kv"}}`:                                                                                                                           false,
 	`{sessions: {key: 1}}`:                                                                                                                                       false,
 	`{database: {}}`:                                                                                                                                             false,
-	`{fleet: {}}`:                                                                                                                                                false,
+	`{fleet: {buffer: -1}}`:                                                                                                                                      false,
+	`{fleet: {max: 2, sdk: gamelift}}`:                                                                                                                           false,
+	`{fleet: {max: 2, sdk: agones, lists: {players: {capacity: 8}}}, route: {port: 80}}`:                                                                         true,
+	`{fleet: {maximum: 2}}`:                                                                                                                                      false,
 	`{static: .}`:                                                                                                                                                true,
 	`{static: ""}`:                                                                                                                                               false,
 	`{static: 5}`:                                                                                                                                                false,
@@ -365,9 +368,14 @@ var extensionCases = map[string]bool{
 	`{node: {suite: trixie}}`:                                                                                           false,
 	`{node: {dir: ., suite: "18"}}`:                                                                                     false,
 	`{node: {dir: ., main: x}}`:                                                                                         false,
-	`{tar: file}`:                                                                                                       true,
-	`{tar: ""}`:                                                                                                         false,
-	`{tar: [file]}`:                                                                                                     false,
+	`{fleet: {buffer: 2, min: 1, max: 5, capacity: 16, labels: {mode: ctf}, join_timeout: 1m, idle_timeout: 0s}}`:             true,
+	`{fleet: {sdk: agones, health_timeout: 5s, counters: {rooms: {count: 1, capacity: 4}}, lists: {players: {capacity: 8}}}}`: true,
+	`{fleet: {sdk: gamelift}}`:                             false,
+	`{fleet: {buffer: -1}}`:                                false,
+	`{fleet: {sdk: agones, lists: {players: {count: 1}}}}`: false,
+	`{tar: file}`:                                          true,
+	`{tar: ""}`:                                            false,
+	`{tar: [file]}`:                                        false,
 }
 
 // extensionSchema compiles the part of the schema that is about one x-holdfast.
@@ -396,7 +404,7 @@ func extensionSchema(t *testing.T) (map[string]any, *jsonschema.Schema) {
 
 func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 	root, s := extensionSchema(t)
-	source := readSources(t, "extension.go", "routes.go", "route_filters.go", "route_responses.go", "route_tls.go", "route_auth.go", "route_mirror.go", "route_log.go", "scale.go", "canary.go", "static.go")
+	source := readSources(t, "extension.go", "routes.go", "route_filters.go", "route_responses.go", "route_tls.go", "route_auth.go", "route_mirror.go", "route_log.go", "scale.go", "canary.go", "static.go", "fleet.go")
 	dir := t.TempDir()
 	for _, name := range []string{"file", "cmd/main.go", "package.json", "package-lock.json"} {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755); err != nil {
@@ -435,6 +443,9 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 			if strings.Contains(text, "proxy_protocol:") || strings.Contains(text, "client_connections:") || strings.Contains(text, "drain:") { // is for a published port
 				file = strings.Replace(file, "    image: web\n", "    image: web\n    ports: [\"25:25\"]\n", 1)
 			}
+			if strings.Contains(text, "fleet:") {
+				file = strings.Replace(file, "    image: web\n", "    image: web\n    ports: [\"7000-7009:7654/udp\"]\n", 1)
+			}
 			if strings.Contains(text, "by: flow") || strings.Contains(text, "by: {token:") {
 				file = strings.Replace(file, "    image: web\n", "    image: web\n    ports: [\"25:25/udp\"]\n", 1)
 			}
@@ -463,7 +474,7 @@ func TestExtensionSchemaAndDecoderAgree(t *testing.T) {
 		}
 	}
 	for _, m := range regexp.MustCompile(`\.(?:text|flag|number|duration|texts|get|pattern|methods|conditions|edits|fields|prefixes|size)\("([a-z_]+)"`).FindAllStringSubmatch(source, -1) {
-		if !known[m[1]] && !slices.Contains(laterKeys, m[1]) && !slices.Contains(laterRouteKeys, m[1]) {
+		if !known[m[1]] && !slices.Contains(laterRouteKeys, m[1]) {
 			t.Errorf("the decoder reads %s, which the schema does not have", m[1])
 		}
 	}

@@ -18,7 +18,7 @@ func (g *Gateway) reportOccupancy(ctx context.Context) {
 	for pause.For(ctx, occupancyEvery) == nil {
 		now := &holdfast.Occupancy{Node: g.cfg.NodeID}
 		if g.Table().KeepsClients {
-			now.Clients = g.loops.Occupancy(ctx)
+			now.Clients = g.countClients(ctx)
 		}
 		was, there := g.cfg.State.Snapshot().Occupancies.Get(now.Node)
 		if ctx.Err() != nil || !there && len(now.Clients) == 0 || there && maps.Equal(was.Clients, now.Clients) {
@@ -36,4 +36,14 @@ func (g *Gateway) reportOccupancy(ctx context.Context) {
 			g.cfg.Log.Debug("write occupancy", "err", err) // as long as there is no quorum
 		}
 	}
+}
+
+func (g *Gateway) countClients(ctx context.Context) map[string]int {
+	clients := g.loops.Occupancy(ctx)
+	for _, r := range g.Table().Replicas {
+		if rep := g.sessions.replica(r.ID); r.KeepsClients && rep != nil && rep.Upgraded.Load() > 0 {
+			clients[r.ID] += int(rep.Upgraded.Load())
+		}
+	}
+	return clients
 }

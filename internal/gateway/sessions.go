@@ -282,7 +282,13 @@ func (s *sessions) holder(token string) (ownership.Holder, bool) {
 	if k == nil || k.affinity == nil || k.registry == nil || !ownership.CheckToken(k.keyspace.Password, token) {
 		return ownership.Holder{}, false
 	}
-	return ownership.Holder{Replica: id, Registry: k.registry, Ending: rep.Leaving().Done()}, true
+	return ownership.Holder{Replica: id, Registry: k.registry, Ending: rep.Leaving().Done(), Gone: s.gone}, true
+}
+
+// gone reports whether a replica has ended, or its node is dead. A replica that this gateway does not know may be new, so it is not.
+func (s *sessions) gone(replica string) bool {
+	rep := s.replica(replica)
+	return rep != nil && rep.Gone().Err() != nil
 }
 
 const (

@@ -90,8 +90,7 @@ func (ms *Membership) Join(ctx context.Context, req cluster.JoinRequest) (cluste
 // token.
 func recordJoin(snap *store.Snapshot, tx *store.Tx, req cluster.JoinRequest, keyDigest string, record holdfast.Token) error {
 	id := cluster.Identity{Kind: req.Kind, ID: req.ID}
-	person := record.Role == holdfast.RoleAdmin || record.Role == holdfast.RoleDeployer || record.Role == holdfast.RoleViewer
-	if person != (req.Kind == cluster.UserKind) {
+	if record.Role.ForUsers() != (req.Kind == cluster.UserKind) {
 		return holdfast.Errorf(holdfast.ErrInvalid, "the token is for %s, not for a %s: create one with `holdfast cluster token`", record.Role, req.Kind)
 	}
 	if req.External && record.Role == holdfast.RoleWorker {

@@ -213,6 +213,20 @@ func neighbour(link int, addr netip.Addr, mac net.HardwareAddr) *netlink.Neigh {
 	return &netlink.Neigh{LinkIndex: link, State: netlink.NUD_PERMANENT, IP: addr.AsSlice(), HardwareAddr: mac}
 }
 
+// DialIn connects to a socket from the network namespace at path. address must not need resolving.
+func DialIn(ctx context.Context, path, network, address string) (conn net.Conn, _ error) {
+	ns, err := netns.GetFromPath(path)
+	if err != nil {
+		return nil, fmt.Errorf("open network namespace: %w", err)
+	}
+	defer func() { _ = ns.Close() }()
+	err = inNamespace(ns, func() (err error) {
+		conn, err = new(net.Dialer).DialContext(ctx, network, address)
+		return err
+	})
+	return conn, err
+}
+
 // inNamespace runs f on a thread that has entered ns.
 func inNamespace(ns netns.NsHandle, f func() error) error {
 	result := make(chan error, 1)

@@ -42,6 +42,8 @@ type Holder struct {
 	Replica  string
 	Registry *Registry
 	Ending   <-chan struct{} // closed when the replica is told to stop
+	// Gone reports whether another replica has ended, so that its sessions may be taken over. Nil means never.
+	Gone func(replica string) bool
 }
 
 // Headers of the endpoint.
@@ -55,7 +57,7 @@ const (
 //
 //	GET    /v1/sessions               list the replica's session names as a JSON array
 //	GET    /v1/sessions/NAME          get the state
-//	POST   /v1/sessions/NAME/claim    claim the session and get its state
+//	POST   /v1/sessions/NAME/claim    claim the session, unless a live replica owns it, and get its state
 //	PUT    /v1/sessions/NAME          save the state
 //	POST   /v1/sessions/NAME/release  release the session and keep its state
 //	DELETE /v1/sessions/NAME          delete the session
@@ -136,6 +138,9 @@ func (h Holder) get(w http.ResponseWriter, r *http.Request) error {
 
 func (h Holder) claim(w http.ResponseWriter, r *http.Request) error {
 	c, err := h.Registry.claim(r.Context(), r.PathValue("name"), h.Replica, 0, 0)
+	if err == nil && c.Owner != h.Replica && h.Gone != nil && h.Gone(c.Owner) {
+		c, err = h.Registry.claim(r.Context(), c.Session, h.Replica, c.Epoch, 0)
+	}
 	if err != nil {
 		return err
 	}

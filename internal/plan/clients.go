@@ -84,7 +84,7 @@ func (w *serviceReconciler) clientsOf(s *slot) (n int) {
 // Disconnect returns the actions that stop waiting for the clients of a service's outgoing replicas: those that are draining, of
 // another release, or on a drained node. They are stopped gracefully. It returns ErrConflict if there are none.
 func Disconnect(snap *store.Snapshot, app, service string, now time.Time) ([]Action, error) {
-	s, _, err := find(snap, app, service)
+	s, rel, err := find(snap, app, service)
 	if err != nil {
 		return nil, err
 	}
@@ -92,9 +92,10 @@ func Disconnect(snap *store.Snapshot, app, service string, now time.Time) ([]Act
 		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "disconnect %s: on Kubernetes, a pod waits for its clients until its grace period ends; holdfast kill stops it now", service)
 	}
 	var actions []Action
+	holders := snap.Holders(app)
 	for id, r := range snap.Replicas.All(app + "-" + service + "-") {
 		st, reported := snap.Statuses.Get(id)
-		if r.App != app || r.Service != service || !reported || !st.State.Before(holdfast.Stopping) {
+		if r.App != app || r.Service != service || !reported || !st.State.Before(holdfast.Stopping) || holders[id] != nil {
 			continue
 		}
 		cut := *r
@@ -110,6 +111,9 @@ func Disconnect(snap *store.Snapshot, app, service string, now time.Time) ([]Act
 			App: app, Service: service, Replica: id, Release: r.Release, Reason: "requested", puts: []any{&cut},
 			Text: fmt.Sprintf("stop waiting for the clients of replica %s", id),
 		})
+	}
+	if len(actions) == 0 && rel.Spec.Fleet != nil {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "disconnect %s: no replica is waiting to stop; to stop an allocated server, use holdfast fleet release", service)
 	}
 	if len(actions) == 0 {
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "disconnect %s: no replica is waiting to stop; to replace them all, use holdfast restart first", service)

@@ -192,6 +192,11 @@ func (w *serviceReconciler) deleteService() {
 	if space, ok := w.snap.Keyspaces.Get(store.ServiceKey(w.svc.App, w.svc.Name)); ok {
 		a.deletes = append(a.deletes, space, &holdfast.Incarnations{App: w.svc.App, Service: w.svc.Name})
 	}
+	for _, allocation := range w.snap.Allocations.All(w.svc.App + "/") {
+		if allocation.Service == w.svc.Name {
+			a.deletes = append(a.deletes, allocation)
+		}
+	}
 	if w.db != nil { // the record stays with the data
 		released := w.db.Database
 		released.Service = ""

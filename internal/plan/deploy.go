@@ -152,7 +152,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	digest := Digest(*spec)
 	if dp.d.NoRecreate && current != nil && !svc.Removing {
 		same := current.Spec
-		same.Replicas, same.Scale = spec.Replicas, spec.Scale
+		scaleAs(&same, spec)
 		spec, digest = &same, current.Digest // the digest predates port allocation
 	}
 	if err := dp.checkOrphanWriters(spec, current); err != nil {
@@ -341,15 +341,24 @@ func (dp *deployer) revive(s *holdfast.Service) {
 	s.Removing, s.Stable = false, 0
 }
 
-// scalingChanged reports whether a and b differ in replica count or autoscaling policy.
+// scalingChanged reports whether a and b differ in replica count, autoscaling policy or fleet size.
 func scalingChanged(a, b *holdfast.Spec) bool {
-	return a.Replicas != b.Replicas || !reflect.DeepEqual(a.Scale, b.Scale)
+	return a.Replicas != b.Replicas || !reflect.DeepEqual(a.Scale, b.Scale) || a.Fleet != nil && b.Fleet != nil && a.Fleet.Size != b.Fleet.Size
+}
+
+// scaleAs gives spec the replica count, autoscaling policy and fleet size of other.
+func scaleAs(spec, other *holdfast.Spec) {
+	spec.Replicas, spec.Scale = other.Replicas, other.Scale
+	if spec.Fleet != nil && other.Fleet != nil {
+		spec.Fleet = new(*spec.Fleet)
+		spec.Fleet.Size = other.Fleet.Size
+	}
 }
 
 // scaledAs returns a copy of r with the replica count and autoscaling policy of spec.
 func scaledAs(r *holdfast.Release, spec *holdfast.Spec) *holdfast.Release {
 	scaled := *r
-	scaled.Spec.Replicas, scaled.Spec.Scale = spec.Replicas, spec.Scale
+	scaleAs(&scaled.Spec, spec)
 	return &scaled
 }
 
@@ -414,6 +423,9 @@ func (dp *deployer) keep(was, s *holdfast.Service, spec *holdfast.Spec, current 
 		text := fmt.Sprintf("scale service %s from %d to %d", s.Name, was.DesiredReplicas(&current.Spec), s.DesiredReplicas(spec))
 		if spec.Scale != nil {
 			text = fmt.Sprintf("autoscale service %s between %d and %d", s.Name, spec.Scale.Min, spec.Scale.Max)
+		}
+		if f := spec.Fleet; f != nil {
+			text = fmt.Sprintf("keep between %d and %d servers in fleet %s, with a buffer of %d", f.Size.Min, f.Size.Max, s.Name, f.Size.Buffer)
 		}
 		a := serviceAction(s, holdfast.ServiceScaled, "changed in the file", "%s", text)
 		a.puts = append(a.puts, scaledAs(current, spec))

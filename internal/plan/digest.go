@@ -9,10 +9,11 @@ import (
 )
 
 // Digest returns "sha256:<hex>" of spec. Equal specs have equal digests. It excludes fields that do
-// not change what runs: KindReason, Replicas, Scale, and those derived from the image or the
+// not change what runs: KindReason, Replicas, Scale, a fleet's size, and those derived from the image or the
 // aliases.
 func Digest(spec holdfast.Spec) string {
-	spec.KindReason, spec.Replicas, spec.Scale, spec.ImageVolumes, spec.ContainerName = "", 0, nil, nil, ""
+	spec.KindReason, spec.ImageVolumes, spec.ContainerName = "", nil, ""
+	scaleAs(&spec, &holdfast.Spec{Fleet: new(holdfast.Fleet)})
 	data, err := json.Marshal(spec) // struct fields in order, map keys sorted
 	if err != nil {
 		panic("plan: marshal Spec: " + err.Error())

@@ -362,7 +362,7 @@ func (w *serviceReconciler) updateBackoff() {
 		b.Reason, b.Lost = w.late, true
 	case b.Failures == 0:
 		*b = holdfast.Backoff{}
-	case w.allSatisfied() && w.due(w.latestReady().Add(w.window())):
+	case w.allSatisfied() && w.due(w.latestReady().Add(w.window())) && !w.fleet.inUse(), w.fleetRecovered():
 		*b = holdfast.Backoff{}
 	case w.gaveUp() != nil:
 		b.Until = time.Time{}

@@ -250,9 +250,12 @@ func (p *planner) whyMoveFails(m *holdfast.Move) string {
 	return m.Report.Error
 }
 
-// awaitUsers returns what a move waits for before it stops users: a job, or clients. It returns "" if nothing.
+// awaitUsers returns what a move waits for before it stops users: a job, a match, or clients. It returns "" if nothing.
 func (p *planner) awaitUsers(users []*replica) (waits string) {
 	for _, r := range users {
+		if a := p.snap.Holders(r.App)[r.ID]; a != nil {
+			return "the matches of " + r.Service + " to end (holdfast fleet release ends one)"
+		}
 		w := p.reconcilerOf(r)
 		if p.isJob(r) {
 			waits = "job " + r.Service + " to finish"

@@ -79,7 +79,7 @@ func (m *Planner) follow(p *planner) changes {
 			occupancyChanges(m.last, p.snap, change.Key, c.replicas)
 		case store.VolumeBindings:
 			ok = ok && isMissing(m.last, change.Key) == isMissing(p.snap, change.Key)
-		case store.Databases:
+		case store.Databases, store.Allocations:
 			c.apps[app] = true
 		case store.Files:
 			c.files = true

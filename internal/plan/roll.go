@@ -22,6 +22,9 @@ func (w *serviceReconciler) roll() {
 	w.fill()
 	w.update()
 	w.awaitUnreachable()
+	if w.fleet != nil {
+		w.blocked = cmp.Or(w.fleet.blocked, w.blocked)
+	}
 }
 
 // mayUpdate reports whether replicas of another release may be replaced now.
@@ -213,7 +216,7 @@ func (w *serviceReconciler) updateSlot(s *slot) bool {
 // its release.
 func (w *serviceReconciler) progress() {
 	ro := &w.svc.Rollout
-	if ro.To != w.svc.Release || w.svc.Paused || w.svc.Stopped || !w.allSatisfied() {
+	if ro.To != w.svc.Release || w.svc.Paused || w.svc.Stopped || !w.rolledOut() {
 		return
 	}
 	switch {
@@ -257,6 +260,9 @@ const (
 // monitored reports whether the newest replica has been ready for the policy's monitor period. For
 // a first release, it is enough that the oldest has stayed up for firstWatch.
 func (w *serviceReconciler) monitored() bool {
+	if w.fleet.inUse() { // it always has a new replica
+		return w.due(w.svc.Rollout.Changed.Add(w.policy.Monitor.Std()))
+	}
 	var oldest, newest time.Time
 	for _, s := range w.slots {
 		for _, r := range s.news {

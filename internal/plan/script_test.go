@@ -158,6 +158,28 @@ func (s *scripted) do(command string) string {
 		s.put(o)
 	case "disconnect":
 		return s.request(plan.Disconnect(s.snap(), "shop", args[0], s.now))
+	case "allocate": // id [counter=amount | label=value]
+		var r holdfast.AllocationRequest
+		for _, arg := range args[1:] {
+			key, value, _ := strings.Cut(arg, "=")
+			if n, err := strconv.ParseInt(value, 10, 64); err == nil {
+				r.Counter, r.Amount = key, n
+			} else {
+				r.Labels = map[string]string{key: value}
+			}
+		}
+		return s.request(plan.Allocate(s.snap(), "shop", args[0], r, s.now))
+	case "allocations":
+		var out strings.Builder
+		for _, a := range s.snap().Allocations.All("") {
+			fmt.Fprintf(&out, "%s: %s, slot %d, release %d, expects %d %q\n", a.ID, a.State, a.Slot, a.Release, a.Expects, a.Reason)
+		}
+		return out.String()
+	case "game": // service slot state reuses: what it reports through the SDK
+		reuses, _ := strconv.Atoi(args[3])
+		s.status(s.at(args), func(st *holdfast.Status) {
+			st.Game = &holdfast.GameStatus{State: holdfast.GameState(args[2]), Reuses: reuses}
+		})
 	case "deadlines":
 		return s.deadlines()
 	case "failover": // accepted loss, for the volumes of the next deploy
@@ -530,6 +552,14 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Ports = append(sp.Ports, p)
 		case "drain":
 			sp.Drain = s.span(value)
+		case "fleet": // buffer,max
+			f := *cmp.Or(sp.Fleet, &holdfast.Fleet{Capacity: 4, JoinTimeout: *s.span("1m"), IdleTimeout: *s.span("30s")})
+			fmt.Sscanf(value, "%d,%d", &f.Size.Buffer, &f.Size.Max)
+			sp.Fleet = &f
+		case "sdk":
+			sp.Fleet.SDK, sp.Fleet.IdleTimeout = value, 0
+		case "sessions":
+			sp.Sessions = &holdfast.Sessions{Mode: holdfast.SessionMode(value)}
 		case "hostport":
 			sp.Ports = append(sp.Ports, holdfast.Port{Target: 80, Published: uint16(n), Protocol: "tcp", Mode: "host"})
 		case "cpus":

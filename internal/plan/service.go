@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ type serviceReconciler struct {
 	slots  []*slot
 	policy holdfast.Update // of the current rollout
 	db     *databaseState  // nil unless the service is a replicated database
+	fleet  *fleetState     // nil unless the service is a fleet
 
 	own, failures map[string]int        // replicas and recent failures by node; built lazily
 	searches      map[int]*place.Search // placement searches by release
@@ -67,6 +69,8 @@ func (w *serviceReconciler) plan() {
 	if w.svc.Stopped && w.awaitsDependents() {
 		return
 	}
+	w.loadFleet()
+	w.endMatches()
 	w.handleFailures()
 	w.checkFailureRatio()
 	if !w.database() {
@@ -74,6 +78,7 @@ func (w *serviceReconciler) plan() {
 		return
 	}
 	w.failOverVolume()
+	w.reconcileFleet()
 	w.fillSlots()
 	w.surplus()
 	w.cancelWaits()
@@ -167,7 +172,7 @@ func (w *serviceReconciler) fillSlots() {
 	}
 	byNumber := make(map[int]*slot, len(w.all))
 	for _, r := range w.all {
-		if w.isFormerMember(r) {
+		if w.isFormerMember(r) || w.fleet.busy(r.Slot) {
 			continue
 		}
 		s := byNumber[r.Slot]
@@ -187,7 +192,7 @@ func (w *serviceReconciler) fillSlots() {
 	case w.db != nil && w.db.wanted > 0:
 		w.wantMembers()
 	default:
-		w.wantReplicated(w.svc.DesiredReplicas(&w.target.Spec))
+		w.wantReplicated(w.desiredSlots())
 	}
 }
 
@@ -214,16 +219,14 @@ func (w *serviceReconciler) wantReplicated(n int) {
 		known[s.number] = s
 	}
 	used := slices.DeleteFunc(slices.Clone(w.slots), (*slot).empty)
-	if ports := w.target.Spec.PortSlots(); ports > 0 {
-		n, used = min(n, ports), w.dropAbove(used, ports)
-	}
-	kept := w.drop(used, n)
+	last := cmp.Or(w.target.Spec.PortSlots(), math.MaxInt)
+	kept := w.drop(w.dropAbove(used, last), n)
 	wanted := make(map[int]bool, n)
 	for _, s := range kept {
 		wanted[s.number] = true
 	}
-	for number := 1; len(kept) < n; number++ {
-		if wanted[number] {
+	for number := 1; len(kept) < n && number <= last; number++ {
+		if wanted[number] || w.fleet.busy(number) {
 			continue
 		}
 		s := known[number]

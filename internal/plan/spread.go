@@ -90,7 +90,7 @@ func (w *serviceReconciler) rebalance() {
 // mayMove reports whether the service is settled and its replicas can run on any node.
 func (w *serviceReconciler) mayMove() bool {
 	spec, ro := &w.target.Spec, w.svc.Rollout.Phase
-	free := spec.Kind != holdfast.Stateful && spec.Mode == holdfast.Replicated && spec.NetworkMode == "" &&
+	free := spec.Kind != holdfast.Stateful && spec.Mode == holdfast.Replicated && spec.NetworkMode == "" && w.fleet == nil &&
 		w.policy.Order != stopFirst && localData(w.snap, w.svc.App, spec).Empty()
 	rests := ro != holdfast.Rolling && ro != holdfast.RollingBack && ro != holdfast.Monitoring && !w.svc.Paused
 	return free && rests && !w.delegates && w.snap.Nodes.Len() > 1 && w.svc.Backoff == holdfast.Backoff{} && w.allSatisfied()

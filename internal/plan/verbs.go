@@ -78,6 +78,8 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: must not be negative", name, n)
 		case rel.Spec.Mode != holdfast.Replicated:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s: its mode is %s, only replicated services have a number of replicas", name, rel.Spec.Mode)
+		case rel.Spec.Fleet != nil:
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s: a fleet grows with its allocations: change buffer, min or max in x-holdfast.fleet, and run holdfast up", name)
 		case fixed && n > 1:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: it has a fixed address, which is for one replica only", name, n)
 		case rel.Spec.Database != nil && n > holdfast.MaxDatabaseReplicas:

@@ -47,9 +47,12 @@ type rule struct {
 }
 
 const (
-	viewer   = holdfast.RoleViewer
-	deployer = holdfast.RoleDeployer
-	admin    = holdfast.RoleAdmin
+	viewer    = holdfast.RoleViewer
+	allocator = holdfast.RoleAllocator
+	deployer  = holdfast.RoleDeployer
+	admin     = holdfast.RoleAdmin
+
+	anyUser holdfast.Role = "any" // admits every user role
 )
 
 // access maps operation IDs to rules. An operation without a rule is always refused.
@@ -94,8 +97,8 @@ var access = map[string]rule{
 	"add-user":          {role: admin, audit: auditOnFinish},
 	"set-user":          {role: admin, audit: auditOnFinish},
 	"remove-user":       {role: admin, audit: auditOnFinish},
-	"get-caller":        {role: viewer},
-	"renew-certificate": {role: viewer, audit: auditOnFinish},
+	"get-caller":        {role: anyUser},
+	"renew-certificate": {role: anyUser, audit: auditOnFinish},
 
 	"list-apps":           {role: viewer, scope: scopeFiltered},
 	"get-app":             {role: viewer, scope: scopeApp},
@@ -123,6 +126,9 @@ var access = map[string]rule{
 	"start-service":       {role: deployer, scope: scopeApp, audit: auditOnFinish},
 	"run-service":         {role: deployer, scope: scopeApp, audit: auditOnFinish},
 	"placement":           {role: viewer, scope: scopeApp},
+
+	"allocate":           {role: allocator, scope: scopeApp}, // recorded as an event; audit entries would displace all others
+	"release-allocation": {role: deployer, scope: scopeApp, audit: auditOnFinish},
 
 	"list-sessions":         {role: viewer, scope: scopeFiltered},
 	"list-service-sessions": {role: deployer, scope: scopeApp}, // a session's name is its client's credential
@@ -200,7 +206,7 @@ func (s *Server) guard(ctx huma.Context, next func(huma.Context)) {
 // allow authorizes an operation with the given path parameters. An ErrForbidden names the required role. An ErrNotFound
 // reveals nothing outside the caller's scope.
 func allow(snap *store.Snapshot, c caller, op string, r rule, param func(string) string) error {
-	if !c.role.Covers(r.role) {
+	if !c.role.Covers(r.role) && (r.role != anyUser || !c.role.ForUsers()) {
 		return holdfast.Errorf(holdfast.ErrForbidden, "%s may not do %s: it needs the role %s", c, op, r.role)
 	}
 	if err := inScope(snap, c, op, r, param); err != nil || !r.entersReplica || c.role == admin {

@@ -98,6 +98,7 @@ func TestEveryRoute(t *testing.T) {
 	callImages(t, a, c)
 	callVolumes(t, a, c)
 	callDatabases(t, c)
+	callFleets(t, a, c)
 	callStops(t, c)
 	if _, err := c.Down(ctx, "shop", nil, false); err != nil {
 		t.Fatal(err)

@@ -66,7 +66,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.SnapshotPolicy](): open("Every Cron Timezone Keep Copies MaxPause Failover").admin("Upload", "snapshots.upload"),
 	reflect.TypeFor[holdfast.File]():           open("App Name Secret Digest Data"),
 
-	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Image Static PullPolicy Isolation Process Security Resources
+	reflect.TypeFor[holdfast.Spec](): open(`Name Kind KindReason Mode Replicas Scale Fleet Image Static PullPolicy Isolation Process Security Resources
 		Mounts ImageVolumes Files Networks ExtraHosts DNS Hostname ContainerName Domainname EndpointMode Ports ClientConnections Drain
 		ProxyProtocol Expose Routes Sessions Database Health Hooks DependsOn Restart Update Rollback Placement Logging Triggers OneOff
 		Labels DeployLabels`).
@@ -121,6 +121,9 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.SiteCache]():  open("Glob MaxAge Immutable"),
 
 	reflect.TypeFor[holdfast.Scale]():         open("Min Max Signals Limit Use Window Burst Down Idle Hold UpRate DownRate Tolerance Schedules Webhook"),
+	reflect.TypeFor[holdfast.Fleet]():         open("Size SDK Labels Capacity Counters Lists JoinTimeout IdleTimeout HealthTimeout"),
+	reflect.TypeFor[holdfast.FleetSize]():     open("Buffer Min Max"),
+	reflect.TypeFor[holdfast.Counter]():       open("Count Capacity"),
 	reflect.TypeFor[holdfast.Signal]():        open("Kind Target URL Query"),
 	reflect.TypeFor[holdfast.ScaleSchedule](): open("Cron Timezone For Min Max"),
 	reflect.TypeFor[holdfast.Sessions]():      open("Mode Env Store MaxBytes MaxKeys MaxKey MaxValue InMemory StaleOK By TTL HandOver Resume"),

@@ -112,6 +112,8 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 		return api.VerdictFailed, s.Backoff.Reason
 	case g.scaled[s.Name] && !g.halted[s.Name] && s.Rollout.Phase == holdfast.Halted:
 		return api.VerdictFailed, s.Rollout.Reason
+	case s.Fleet != nil && s.Fleet.Allocated+s.Fleet.Reserved >= s.Fleet.Size.Max && s.Rollout.Phase == holdfast.Rolling:
+		return api.VerdictReached, "all servers are in use: the rollout continues when one is released"
 	case g.started && hasStarted(s):
 		return api.VerdictReached, ""
 	case changed:
@@ -162,7 +164,8 @@ func troubled(s *api.ServiceView) bool {
 }
 
 func judgeRollout(s *api.ServiceView, target int) (api.VerdictState, string) {
-	full := s.Release == target && s.Updated+s.Finished >= s.Desired
+	inUse := s.Fleet != nil && s.Fleet.Allocated+s.Fleet.Reserved > 0 // those servers keep their release
+	full := s.Release == target && (s.Updated+s.Finished >= s.Desired || inUse)
 	switch s.Rollout.Phase {
 	case holdfast.RolledBack, holdfast.Halted:
 		return api.VerdictFailed, s.Rollout.Reason

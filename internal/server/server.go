@@ -122,6 +122,7 @@ func New(cfg Config) (*Server, error) {
 	s.routeSystem()
 	s.routeApps()
 	s.routeServices()
+	s.routeFleets()
 	s.routeReplicas()
 	s.routeProcesses()
 	s.routeImages()

@@ -84,11 +84,17 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 			v.Database = new(*db)
 			v.Database.Password = ""
 		}
-		v.Finished = finished(svc, spec, replicas)
+		if v.Finished = finished(svc, spec, replicas); spec.Fleet != nil {
+			viewFleet(s, &v, spec.Fleet)
+		}
 	}
 	for i := range replicas {
 		r := &v.Replicas[i]
-		r.Ports = holdfast.PortsInSlot(v.Ports, r.Slot)
+		if r.Ports = holdfast.PortsInSlot(v.Ports, r.Slot); r.Allocation != nil { // it may outlast its release's ports
+			if rel, ok := s.ReleaseOfReplica(&r.Replica); ok {
+				r.Ports = holdfast.PortsInSlot(rel.Spec.Ports, r.Slot)
+			}
+		}
 		if r.Status.Ready && r.Desired == holdfast.Run {
 			v.Ready++
 			if r.Release == svc.Release {

@@ -116,7 +116,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 			if !v.SharedFile(FileName(e.Key)) && !mine.has(app) {
 				continue
 			}
-		case appKind, releaseKind, databaseKind:
+		case appKind, releaseKind, databaseKind, allocationKind:
 			if e.Value != nil && !mine.has(app) {
 				e.Value = v.Redact(e.Key, e.Value)
 			}
@@ -131,7 +131,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 // reveal returns the entries that only nodes with replicas of apps may read in full.
 func (v NodeView) reveal(ctx context.Context, apps []string) (out []Entry, err error) {
 	for _, app := range apps {
-		for _, kind := range []string{appKind, releaseKind, fileKind, databaseKind} {
+		for _, kind := range []string{appKind, releaseKind, fileKind, databaseKind, allocationKind} {
 			key := root + kind + "/" + app
 			entries, _, err := v.KV.Range(ctx, key)
 			if err != nil {

@@ -32,3 +32,30 @@ func TestANodeReportsOnItsOwnVolumesOnly(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeOnlyReportsOnMovesToItself(t *testing.T) {
+	v := viewOf("n2", mem.New())
+	own, other := holdfast.Move{ID: "own", From: "n1", To: "n2", Phase: holdfast.MoveCopying}, holdfast.Move{ID: "other", From: "n2", To: "n3", Phase: holdfast.MoveCopying}
+	v.Snapshot = func() *store.Snapshot { return store.NewSnapshot(1, &own, &other) }
+	for name, c := range map[string]struct {
+		move   holdfast.Move
+		change func(*holdfast.Move)
+		want   bool
+	}{
+		"a report":           {own, func(m *holdfast.Move) { m.Report.Copied = true }, true},
+		"another's report":   {other, func(m *holdfast.Move) { m.Report.Copied = true }, false},
+		"another volume":     {own, func(m *holdfast.Move) { m.Volumes = []string{"secrets"} }, false},
+		"the next phase":     {own, func(m *holdfast.Move) { m.Phase = holdfast.MoveDone }, false},
+		"a new move":         {own, func(m *holdfast.Move) { m.ID = "new" }, false},
+		"itself as receiver": {other, func(m *holdfast.Move) { m.To = "n2" }, false},
+	} {
+		c.change(&c.move)
+		value, err := json.Marshal(c.move)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := v.Commit(t.Context(), nil, []store.Op{{Key: "holdfast/moves/" + c.move.ID, Value: value}}); (err == nil) != c.want {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}

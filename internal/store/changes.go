@@ -13,6 +13,7 @@ const (
 	NodeStatuses    = nodeStatusKind
 	LivenessReports = livenessKind
 	VolumeBindings  = bindingKind
+	Allocations     = allocationKind
 	Moves           = moveKind
 	Databases       = databaseKind
 	Files           = fileKind

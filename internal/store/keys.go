@@ -35,6 +35,7 @@ const (
 	bindingKind      = "bindings"
 	backupKind       = "backups"
 	moveKind         = "moves"
+	allocationKind   = "allocations"
 	databaseKind     = "databases"
 	leaderKind       = "leaders"
 	markKind         = "marks"
@@ -63,6 +64,9 @@ func BackupKey(volume, node string) string { return volume + "/" + node }
 
 // DatabaseKey is the key of a database in Snapshot.Databases.
 func DatabaseKey(app, volume string) string { return app + "/" + volume }
+
+// AllocationKey is the key of an allocation in Snapshot.Allocations.
+func AllocationKey(app, id string) string { return app + "/" + id }
 
 // SealedKey is the key of a value in Snapshot.Sealed.
 func SealedKey(key, name string) string { return key + "/" + name }
@@ -111,6 +115,8 @@ func keyOf(record any) (kind, key string) {
 		return incarnationsKind, ServiceKey(v.App, v.Service)
 	case *holdfast.VolumeOwner:
 		return ownerKind, v.Volume
+	case *holdfast.Allocation:
+		return allocationKind, AllocationKey(v.App, v.ID)
 	case *holdfast.Move:
 		return moveKind, v.ID
 	case *holdfast.VolumeBinding:
@@ -154,6 +160,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Drains
 	case occupancyKind:
 		table = s.Occupancies
+	case allocationKind:
+		table = s.Allocations
 	case moveKind:
 		table = s.Moves
 	case nodeKind:

@@ -22,6 +22,7 @@ type Snapshot struct {
 	Statuses        Table[holdfast.Status]         // key: replica id
 	Drains          Table[holdfast.Drain]          // key: replica id/node id
 	Occupancies     Table[holdfast.Occupancy]      // key: node id
+	Allocations     Table[holdfast.Allocation]     // key: app/id
 	Nodes           Table[holdfast.Node]           // key: id
 	NodeStatuses    Table[holdfast.NodeStatus]     // key: node id; see Snapshot.NodeStatus
 	LivenessReports Table[holdfast.LivenessReport] // key: node id of the member
@@ -201,6 +202,17 @@ func (s *Snapshot) Clients(replica string) (n int) {
 	return n
 }
 
+// Holders returns the allocations that hold the servers of an app's fleets, by replica ID.
+func (s *Snapshot) Holders(app string) map[string]*holdfast.Allocation {
+	holders := map[string]*holdfast.Allocation{}
+	for _, a := range s.Allocations.All(app + "/") {
+		if a.Holds() {
+			holders[a.Replica] = a
+		}
+	}
+	return holders
+}
+
 // MemberNodeName returns NodeName for a member of db. On Kubernetes it is the node of the member's pod, if that has one.
 func (s *Snapshot) MemberNodeName(db *holdfast.Database, node string) string {
 	for id, r := range s.Replicas.All(db.App + "-" + db.Service + "-") {
@@ -217,6 +229,17 @@ func (s *Snapshot) NodeName(id string) string {
 		return n.Name
 	}
 	return id
+}
+
+// PublicAddress returns the address or host name at which players reach n.
+func (s *Snapshot) PublicAddress(n *holdfast.Node) string {
+	if address := s.NodeStatus(n.ID).Label(n, holdfast.PublicAddressLabel); address != "" {
+		return address
+	}
+	if !n.Address.IsValid() {
+		return "127.0.0.1"
+	}
+	return n.Address.String()
 }
 
 // sessionHosts is the maximum number of nodes that store session data.

@@ -39,6 +39,7 @@ type state struct {
 	bindings     *live[holdfast.VolumeBinding]
 	backups      *live[holdfast.Backup]
 	moves        *live[holdfast.Move]
+	allocations  *live[holdfast.Allocation]
 	databases    *live[holdfast.Database]
 	rotations    *live[holdfast.Rotation]
 	leaders      *live[leader]
@@ -61,12 +62,12 @@ func newState() *state {
 		tokens: newLive[holdfast.Token](), principals: newLive[holdfast.Principal](), audit: newLive[holdfast.AuditEntry](),
 		keyspaces: newLive[holdfast.Keyspace](), incarnations: newLive[holdfast.Incarnations](),
 		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](), moves: newLive[holdfast.Move](),
-		databases: newLive[holdfast.Database](), leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
+		allocations: newLive[holdfast.Allocation](), databases: newLive[holdfast.Database](), leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
 		statusKind: s.statuses, drainKind: s.drains, nodeKind: s.nodes, nodeStatusKind: s.nodeStatuses, livenessKind: s.liveness, fileKind: s.files,
-		occupancyKind: s.occupancies, eventKind: s.events, sealedKind: s.sealed,
+		occupancyKind: s.occupancies, allocationKind: s.allocations, eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, principalKind: s.principals, auditKind: s.audit, keyspaceKind: s.keyspaces, incarnationsKind: s.incarnations,
 		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, moveKind: s.moves, databaseKind: s.databases, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
 	}
@@ -110,7 +111,7 @@ func (s *state) snapshot() *Snapshot {
 		Nodes: s.nodes.freeze(), NodeStatuses: s.nodeStatuses.freeze(), LivenessReports: s.liveness.freeze(), Files: s.files.freeze(), Events: s.events.freeze(), Sealed: s.sealed.freeze(),
 		Tokens: s.tokens.freeze(), Principals: s.principals.freeze(), Audit: s.audit.freeze(), Keyspaces: s.keyspaces.freeze(), Incarnations: s.incarnations.freeze(),
 		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(), Moves: s.moves.freeze(), Databases: s.databases.freeze(),
-		leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
+		Allocations: s.allocations.freeze(), leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
 		last: s.advance(),
 	}
 }

@@ -58,6 +58,7 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.owners, s.Owners)
 	thaw(st.bindings, s.VolumeBindings)
 	thaw(st.backups, s.Backups)
+	thaw(st.allocations, s.Allocations)
 	thaw(st.moves, s.Moves)
 	thaw(st.databases, s.Databases)
 	thaw(st.leaders, s.leaders)

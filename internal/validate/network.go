@@ -55,12 +55,19 @@ func portRanges(at At, s *holdfast.Spec) {
 	if s.Scale != nil {
 		most = max(most, s.Scale.Max)
 	}
+	if s.Fleet != nil {
+		most = s.Fleet.Size.Max
+	}
 	switch {
 	case ports == 0:
 	case s.Mode != holdfast.Replicated || s.Database != nil:
 		at.Key("ports").bad("only the replicas of a replicated service that is not a database can each have a port")
 	case most > ports:
-		at.Key("ports").bad("each replica gets its own port of a range, but there are %d ports for up to %d replicas: widen the range, or publish one port for all", ports, most)
+		advice := "publish one port for all"
+		if s.Fleet != nil {
+			advice = "lower the fleet's max"
+		}
+		at.Key("ports").bad("each replica gets its own port of a range, but there are %d ports for up to %d replicas: widen the range, or %s", ports, most, advice)
 	}
 }
 
@@ -137,7 +144,7 @@ func subnets(at At, s *holdfast.Spec, networks map[string]holdfast.Network) {
 
 // MultiReplica reports whether more than one replica of s may run.
 func MultiReplica(s *holdfast.Spec) bool {
-	return s.Mode == holdfast.Global || s.Replicas > 1 || s.Scale != nil && s.Scale.Max > 1
+	return s.Mode == holdfast.Global || s.Replicas > 1 || s.Scale != nil && s.Scale.Max > 1 || s.Fleet != nil && s.Fleet.Size.Max > 1
 }
 
 // proxyProtocol rejects proxy_protocol if no published port could use it.

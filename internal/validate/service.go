@@ -44,6 +44,7 @@ func Service(at At, s *holdfast.Spec) {
 	staticService(at, s)
 	scale(x.Key("scale"), s)
 	sessions(at, s)
+	fleet(at, s)
 	database(at, s)
 	for i, t := range s.Triggers {
 		trigger(at.Key("triggers", "schedule", i), t)

@@ -36,6 +36,7 @@ func sessions(at At, spec *holdfast.Spec) {
 	case spec.Mode == holdfast.Job:
 		at.Key("x-holdfast", "sessions").bad("a job cannot have sessions")
 		return
+	case spec.Fleet != nil: // its servers claim their sessions themselves
 	case s.By.OfDatagrams():
 		datagramSessions(at, spec)
 	case s.Mode != holdfast.SharedSessions && len(spec.Routes) == 0:

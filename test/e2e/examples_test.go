@@ -148,6 +148,8 @@ var examples = map[string]func(example){
 		e.T.Error("no port was chosen")
 	},
 	"postcards": nil,
+	"minetest":  nil,
+	"teeworlds": nil,
 	"profiles": func(e example) {
 		e.wantGet(":18018/", "hello from")
 		if len(e.replicas("debug", true)) > 0 {

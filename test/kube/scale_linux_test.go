@@ -43,7 +43,7 @@ func TestScale(t *testing.T) {
 
 	var table bytes.Buffer
 	w := tabwriter.NewWriter(&table, 0, 0, 3, ' ', 0)
-	fmt.Fprintln(w, "nodes\tpods\tgrowing, s\tCPU for it, s\tps, s\tidle CPU, %\tidle API writes\tpeak memory, MiB\tof a gateway")
+	fmt.Fprintln(w, "nodes\tpods\tgrowing, s\tCPU for it, s\tps right after, s\tps once idle, s\tidle CPU, %\tidle API writes\tpeak memory, MiB\tof a gateway")
 	for size, last := 1, 0; size <= *maxScale; size, last = 4*size, size {
 		l.addFakeNodes(last*nodesAt16/16, size*nodesAt16/16)
 		before := l.controlCPU()
@@ -62,8 +62,8 @@ func TestScale(t *testing.T) {
 	t.Log("\n" + table.String())
 }
 
-// measureLarge returns the columns of TestScale from ps on. The memory includes that of a new leader, which lists every pod.
-func (l lab) measureLarge(s site, pods int) string {
+// timePS returns the median time of five runs of ps, in seconds.
+func (l lab) timePS(s site, pods int) float64 {
 	var ps []float64
 	for range 5 {
 		var out string
@@ -72,7 +72,12 @@ func (l lab) measureLarge(s site, pods int) string {
 		}
 	}
 	slices.Sort(ps)
+	return ps[2]
+}
 
+// measureLarge returns the columns of TestScale from ps on. The memory includes that of a new leader, which lists every pod.
+func (l lab) measureLarge(s site, pods int) string {
+	busyPS := l.timePS(s, pods)
 	l.replacePod(s) // its successor starts only once Kubernetes has worked off its queues
 	writes, before := l.apiWrites(), l.controlCPU()
 	time.Sleep(idleFor) // an observation, not a wait
@@ -81,13 +86,13 @@ func (l lab) measureLarge(s site, pods int) string {
 		l.Errorf("with %d pods, an idle cluster made %d writes to the API server", pods, writes)
 	}
 
-	memory := l.peakMemory(render.MemberRole)
+	ps, memory := l.timePS(s, pods), l.peakMemory(render.MemberRole)
 	l.restartMembers(s)
 	l.replacePod(s)
 	if memory = max(memory, l.peakMemory(render.MemberRole)); memory == 0 || memory >= 1024 {
 		l.Errorf("with %d pods, the control process took %.0f MiB", pods, memory)
 	}
-	return fmt.Sprintf("%.2f\t%.0f\t%d\t%.0f\t%.0f", ps[2], 100*idleCPU, writes, memory, l.peakMemory(render.GatewayRole))
+	return fmt.Sprintf("%.2f\t%.2f\t%.0f\t%d\t%.0f\t%.0f", busyPS, ps, 100*idleCPU, writes, memory, l.peakMemory(render.GatewayRole))
 }
 
 func largeApp(services int) []byte {

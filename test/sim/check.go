@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -14,7 +15,7 @@ func check(before, after *store.Snapshot) error {
 	if err := checkAddresses(after); err != nil {
 		return err
 	}
-	if err := checkNew(before, after); err != nil {
+	if err := cmp.Or(checkNew(before, after), checkFleet(before, after)); err != nil {
 		return err
 	}
 	for key, svc := range after.Services.All("") {
@@ -25,7 +26,7 @@ func check(before, after *store.Snapshot) error {
 		if _, ok := after.Releases.Get(store.ReleaseKey(svc.App, svc.Name, svc.Stable)); svc.Stable != 0 && !ok {
 			return fmt.Errorf("service %s has lost its stable release %d", key, svc.Stable)
 		}
-		if rel.Spec.Mode == holdfast.Job || svc.Removing {
+		if rel.Spec.Mode == holdfast.Job || rel.Spec.Fleet != nil || svc.Removing {
 			continue
 		}
 		if err := checkCounts(before, after, svc, rel); err != nil {
@@ -207,6 +208,9 @@ func (s *Sim) atRest() error {
 		if svc.Rollout.Phase != holdfast.Done || svc.Stable != svc.Release {
 			return fmt.Errorf("at rest, the rollout of %s is %+v, stable %d", key, svc.Rollout, svc.Stable)
 		}
+	}
+	for _, a := range snap.Allocations.All("") {
+		return fmt.Errorf("an allocation was left behind: %+v", a)
 	}
 	for id, st := range snap.Statuses.All("") {
 		if _, ok := snap.Replicas.Get(id); !ok {

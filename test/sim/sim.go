@@ -28,6 +28,8 @@ import (
 type Config struct {
 	Seed  uint64
 	Steps int // number of steps with faults and requests before the cluster must converge
+	// Fleet adds a fleet of game servers, with a matchmaker and players.
+	Fleet bool
 	// Tamper, if not nil, alters the planner's input to plant a bug.
 	Tamper func(*store.Snapshot) *store.Snapshot
 	// Trace, if not nil, is called for every step.
@@ -84,6 +86,9 @@ func (s *Sim) run() error {
 
 // step runs one step of a randomly chosen actor.
 func (s *Sim) step() error {
+	if s.cfg.Fleet && s.random.IntN(4) == 0 {
+		s.play()
+	}
 	switch n := s.random.IntN(100); {
 	case n < 35:
 		return s.plan()

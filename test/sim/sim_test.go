@@ -15,13 +15,13 @@ var (
 
 func TestSimulation(t *testing.T) {
 	if *seed != 0 {
-		if err := sim.Run(sim.Config{Seed: *seed, Steps: *steps, Trace: t.Logf}); err != nil {
+		if err := sim.Run(sim.Config{Seed: *seed, Steps: *steps, Fleet: *seed%2 == 0, Trace: t.Logf}); err != nil {
 			t.Fatal(err)
 		}
 		return
 	}
 	for n := uint64(1); n <= *seeds; n++ {
-		if err := sim.Run(sim.Config{Seed: n, Steps: *steps}); err != nil {
+		if err := sim.Run(sim.Config{Seed: n, Steps: *steps, Fleet: n%2 == 0}); err != nil {
 			t.Errorf("%v\nagain: go test ./test/sim -run TestSimulation -seed %d -steps %d -v", err, n, *steps)
 		}
 		if t.Failed() && n > 5 {

@@ -110,6 +110,9 @@ func (s *Sim) specs(f behaviour) []holdfast.Spec {
 		tidy.Image = rel.Spec.Image
 	}
 	tidy.Mode, tidy.Restart.Condition, tidy.Restart.MaxAttempts = holdfast.Job, "on-failure", 2
+	if s.cfg.Fleet {
+		return []holdfast.Spec{db, every, game, ledger, s.fleetSpec(image(fleetName)), tidy, web}
+	}
 	return []holdfast.Spec{db, every, game, ledger, tidy, web}
 }
 
@@ -157,6 +160,7 @@ func (s *Sim) repair() {
 			next := *snap.NodeStatus(n.id)
 			next.Drained = false
 			tx.Put(&next)
+			tx.Delete(&holdfast.Occupancy{Node: n.id})
 			return nil
 		})
 	}

@@ -2,7 +2,7 @@ package eventloop
 
 import "context"
 
-// Occupancy counts the clients of the replicas that keep theirs, by replica ID. A client is a relayed TCP connection or an answered
+// Occupancy counts the clients of the replicas that keep theirs, by replica ID. A client is a TCP connection, a WebSocket or an answered
 // UDP flow that has lasted for Flows.Settle, which excludes single queries. A flow must also have had traffic within Flows.Quiet.
 // The result is incomplete if ctx is done first.
 func (s *Server) Occupancy(ctx context.Context) map[string]int {
@@ -30,7 +30,7 @@ func (l *loop) occupancy() map[string]int {
 			continue
 		}
 		if f := b.flow; f != nil && f.settled && !f.moved && now-f.active < limits.Quiet ||
-			b.phase == relaying && b.x.tcp && now-b.x.began >= limits.Settle {
+			b.phase == relaying && now-b.x.began >= limits.Settle {
 			clients[b.ep.Replica.ID]++
 		}
 	}

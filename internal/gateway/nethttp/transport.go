@@ -134,7 +134,11 @@ func (t roundTripper) try(r *http.Request, x *exchange, ep *upstream.Endpoint) (
 		t.closeIdle(ep)
 	})
 	if body := resp.Body; resp.StatusCode == http.StatusSwitchingProtocols {
-		context.AfterFunc(flight, func() { body.Close() })
+		ep.Replica.Upgraded.Add(1)
+		context.AfterFunc(flight, func() {
+			body.Close()
+			ep.Replica.Upgraded.Add(-1)
+		})
 	}
 	return resp, nil
 }

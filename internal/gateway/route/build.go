@@ -120,7 +120,11 @@ func (b *builder) service(svc *holdfast.Service) {
 	specs, firstRoute, firstPort := b.specs(svc, replicas), len(b.table.Routes), len(b.table.Ports)
 	for _, spec := range specs {
 		for i := range spec.Routes {
-			b.route(svc, spec, &spec.Routes[i], replicas)
+			if spec.Fleet != nil {
+				b.fleetRoutes(svc, spec, &spec.Routes[i], replicas)
+			} else {
+				b.route(svc, spec, &spec.Routes[i], nameOf(&spec.Routes[i]), replicas)
+			}
 		}
 		b.ports(svc, spec, replicas)
 	}
@@ -160,22 +164,33 @@ func (b *builder) specs(svc *holdfast.Service, replicas []replica) []*holdfast.S
 	return specs
 }
 
-func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast.Route, replicas []replica) {
+// fleetRoutes adds a route to each server of a fleet. The route itself leads to none, but keeps the host's certificate.
+func (b *builder) fleetRoutes(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast.Route, replicas []replica) {
+	if r := b.route(svc, of, spec, "", nil); r != nil {
+		r.Backend.Idle = "there is no game server at this path: use the URL of an allocation"
+	}
+	for _, slot := range slotsInUse(replicas) {
+		b.route(svc, of, spec.OfSlot(slot[0].Slot), nameOf(spec), slot)
+	}
+}
+
+// route adds a route to the port that each replica's release has for the route named name. It returns nil if it cannot.
+func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast.Route, name string, replicas []replica) *Route {
 	r, err := newRoute(spec)
 	if err != nil {
 		b.problem(svc, "route "+nameOf(spec), err.Error())
-		return
+		return nil
 	}
 	if by := b.owners[r.name]; by != nil {
 		b.conflict(svc, "route "+r.name, by)
-		return
+		return nil
 	}
-	r.Backend = b.backend(svc, "route "+r.name, replicas, func(to replica) uint16 { return b.routePorts(to.spec)[r.name] })
+	r.Backend = b.backend(svc, "route "+r.name, replicas, func(to replica) uint16 { return b.routePorts(to.spec)[name] })
 	r.Std = r.Std || slices.ContainsFunc(r.Backend.Endpoints, func(e Endpoint) bool { return e.HTTP2 })
 	if spec.Retries != nil {
 		r.Backend.RetryPercent = spec.Retries.Percent
 	}
-	if s := of.Sessions; s != nil && s.Mode != holdfast.SharedSessions {
+	if s := of.Sessions; s != nil && s.Mode != holdfast.SharedSessions && of.Fleet == nil {
 		r.Sessions, r.NeedsRequest = s, true
 	}
 	b.split(svc, r)
@@ -184,6 +199,7 @@ func (b *builder) route(svc *holdfast.Service, of *holdfast.Spec, spec *holdfast
 	}
 	b.owners[r.name] = r.Backend
 	b.table.Routes = append(b.table.Routes, r)
+	return r
 }
 
 // InnerKey returns the key of the backend through which an app's routes reach one of its services,

@@ -361,6 +361,9 @@ type Replica struct {
 	Release      int
 	KeepsClients bool // see holdfast.Spec
 
+	// Upgraded counts the WebSockets that package nethttp relays to it. The event loops count their own.
+	Upgraded atomic.Int64
+
 	keepsFlows atomic.Bool
 	inFlight   atomic.Int64
 	ready      atomic.Bool

@@ -107,7 +107,7 @@ func withoutPassword(db *holdfast.Database) any {
 // publicSpec returns the fields of a service that clients and other services see.
 func publicSpec(s *holdfast.Spec) holdfast.Spec {
 	return holdfast.Spec{
-		Mode: s.Mode, Replicas: s.Replicas, Scale: s.Scale, Image: s.Image, Static: s.Static, Sessions: s.Sessions, Routes: s.Routes,
+		Mode: s.Mode, Replicas: s.Replicas, Scale: s.Scale, Fleet: s.Fleet, Image: s.Image, Static: s.Static, Sessions: s.Sessions, Routes: s.Routes,
 		Ports: s.Ports, ClientConnections: s.ClientConnections, ProxyProtocol: s.ProxyProtocol,
 		Networks: s.Networks, NetworkMode: s.NetworkMode, Hostname: s.Hostname, DNS: s.DNS, Database: s.Database,
 	}
@@ -142,6 +142,11 @@ func outline(key string, value []byte) []byte {
 		})
 	case "databases":
 		return rewrite(value, withoutPassword)
+	case "allocations":
+		return rewrite(value, func(a *holdfast.Allocation) any {
+			a.Request.Annotations = nil
+			return a
+		})
 	}
 	return value
 }

@@ -127,7 +127,7 @@ func (f *facts) gatherReplicas(snap *store.Snapshot, svc *holdfast.Service) {
 		f.start = starts[f.ready/2]
 	case svc.Stopped:
 		f.down = "it is stopped"
-	case f.spec.Scale == nil || svc.DesiredReplicas(f.spec) > 0: // else the next request starts it
+	case f.spec.Scale == nil && f.spec.Fleet == nil || svc.DesiredReplicas(f.spec) > 0: // else the next request starts it
 		f.down = cmp.Or(svc.Backoff.Reason, "no replica is ready")
 	}
 }
@@ -176,6 +176,9 @@ func (f *facts) gatherMissing(snap *store.Snapshot, svc *holdfast.Service) {
 func (f *facts) sticky() bool {
 	return f.spec.Sessions != nil && f.spec.Sessions.Mode == holdfast.StickySessions
 }
+
+// interchangeable reports whether a replica's clients can use another one.
+func (f *facts) interchangeable() bool { return f.spec.Kind != holdfast.Stateful && f.spec.Fleet == nil }
 
 // spareMember reports whether the cluster keeps its quorum without one more member.
 func (f *facts) spareMember() bool { return f.members-f.deadMembers-1 > f.members/2 }

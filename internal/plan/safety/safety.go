@@ -118,6 +118,10 @@ func (f *facts) killed(o *Outcome) {
 	switch s := f.spec.Sessions; {
 	case f.sticky():
 		o.loses("the sticky sessions of the affected replicas", "use sessions: owned, shared or sealed")
+	case f.spec.Fleet != nil && (s == nil || s.Mode != holdfast.OwnedSessions):
+		o.loses("the matches on the affected servers", "have the server save its state: sessions: owned")
+	case f.spec.Fleet != nil:
+		o.Lost = "nothing that the server has saved"
 	case f.standbys > 0:
 		o.Lost = "no committed transaction"
 	case f.spec.Kind == holdfast.Stateful && !f.spec.Persists():
@@ -148,7 +152,7 @@ func (f *facts) lacksVolumes(o *Outcome) {
 func (f *facts) replicaDies(o *Outcome) {
 	f.killed(o)
 	switch {
-	case f.ready > 1 && f.spec.Kind != holdfast.Stateful:
+	case f.ready > 1 && f.interchangeable():
 		o.Until = "not at all: other replicas serve requests"
 	case f.standbys > 1:
 		o.Until = "for about 1s, while a standby is promoted"
@@ -219,7 +223,7 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	} else if v != nil && f.spareMember() {
 		o.loses(fmt.Sprintf("the last %v of writes to %s, and never more than %v", f.now.Sub(v.copy.Taken).Round(time.Second), v.volume, v.maxLoss), "")
 	}
-	spread := len(f.runsOn) > 1 && f.spec.Kind != holdfast.Stateful
+	spread := len(f.runsOn) > 1 && f.interchangeable()
 	switch {
 	case f.nodes < 2 && f.deadMembers == 0:
 		o.fails(until+": there is no other node", addNodes)

@@ -1,0 +1,272 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/agones"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+func (a *app) fleetCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "fleet", Short: "List, allocate and release game servers", Args: cobra.ArbitraryArgs, RunE: unknownCommand,
+		Long: "A service with x-holdfast.fleet keeps a buffer of ready game servers. An allocated server is never stopped by\n" +
+			"an update, by scaling or by a node drain.",
+	}
+	cmd.AddCommand(a.fleetLsCommand(), a.fleetAllocateCommand(), a.fleetReleaseCommand())
+	return cmd
+}
+
+func (a *app) fleetLsCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "ls [SERVICE...]", Short: "List the servers of fleets", Args: args(0, -1), ValidArgsFunction: a.complete(-1, a.fleetNames),
+		RunE: func(cmd *cobra.Command, given []string) error {
+			views, err := a.views(cmd.Context())
+			if err == nil {
+				views, err = onlyServices(views, given)
+			}
+			if err != nil {
+				return err
+			}
+			fleets := fleetsOf(views)
+			switch {
+			case len(fleets) == 0 || len(fleets) < len(given):
+				return holdfast.Errorf(holdfast.ErrNotFound, "no such fleet: a service becomes one with x-holdfast: {fleet: {}}")
+			case a.json:
+				return a.printJSON(fleets)
+			}
+			return a.printFleets(fleets, a.nodeNames(cmd.Context()))
+		},
+	}
+}
+
+func (a *app) printFleets(fleets []api.ServiceView, named *strings.Replacer) error {
+	t, notes := newTable("FLEET", "SLOT", "STATE", "CLIENTS", "COUNTERS", "PORTS", "RELEASE", "NODE", "ALLOCATION"), ""
+	for _, s := range fleets {
+		ready := 0
+		for _, r := range s.Replicas {
+			if r.Status.State.Ended() && r.Allocation == nil {
+				continue
+			}
+			clients, state := strconv.Itoa(r.Clients), serverState(r)
+			if s.Fleet.Capacity > 0 {
+				clients += fmt.Sprint("/", s.Fleet.Capacity)
+			}
+			if state == "ready" {
+				ready++
+			}
+			t.row(s.Name, strconv.Itoa(r.Slot), state, clients, countersOf(r), portsOf(r.Ports), strconv.Itoa(r.Release), nodeOf(r, named), allocationOf(r))
+		}
+		notes += fmt.Sprintf("%s: %d ready, %d allocated, at most %d", s.Name, ready, s.Fleet.Allocated, s.Fleet.Size.Max)
+		if s.Fleet.Pending > 0 {
+			notes += "; " + plural(s.Fleet.Pending, "request") + " waiting"
+		}
+		if s.Backoff.Reason != "" {
+			notes += "; " + named.Replace(s.Backoff.Reason)
+		}
+		notes += "\n"
+	}
+	err := t.write(a.Stdout)
+	a.printf("\n%s", notes)
+	return err
+}
+
+// serverState returns a game server's state as one word.
+func serverState(r api.ReplicaView) string {
+	switch {
+	case r.Allocation != nil && !r.Status.Ready:
+		return "resuming"
+	case r.Allocation != nil:
+		return "allocated"
+	case r.Reserved():
+		return "reserved"
+	case r.Desired == holdfast.Stop:
+		return "stopping"
+	case r.Status.Ready:
+		return "ready"
+	}
+	return "starting"
+}
+
+func allocationOf(r api.ReplicaView) string {
+	if r.Allocation == nil {
+		return ""
+	}
+	return r.Allocation.ID
+}
+
+// countersOf lists a server's counters and lists: "players=3/16".
+func countersOf(r api.ReplicaView) string {
+	var out []string
+	if g := r.Status.Game; g != nil {
+		for _, name := range slices.Sorted(maps.Keys(g.Counters)) {
+			out = append(out, fmt.Sprintf("%s=%d/%d", name, g.Counters[name].Count, g.Counters[name].Capacity))
+		}
+	}
+	return strings.Join(out, " ")
+}
+
+func (a *app) fleetAllocateCommand() *cobra.Command {
+	var r holdfast.AllocationRequest
+	var id, free string
+	var annotations []string
+	var wait time.Duration
+	cmd := &cobra.Command{
+		Use: "allocate [SERVICE]", Short: "Allocate a game server, and print where its players connect",
+		Long: "Without SERVICE, any fleet of the app that matches is used. The server is released if no player arrives within\n" +
+			"the fleet's join_timeout.",
+		Example: "  holdfast fleet allocate\n  holdfast fleet allocate --id match-1842 --label mode=ctf\n  holdfast fleet allocate --free clients=2",
+		Args:    args(0, 1), ValidArgsFunction: a.complete(1, a.fleetNames),
+		RunE: func(cmd *cobra.Command, given []string) (err error) {
+			r.Service, r.Wait, r.Annotations = strings.Join(given, ""), new(holdfast.Duration(wait)), map[string]string{}
+			if name, amount, _ := strings.Cut(free, "="); free != "" {
+				if r.Amount, err = strconv.ParseInt(amount, 10, 64); err != nil || name == "" {
+					return usage("--free %s: want NAME=NUMBER, such as clients=2", free)
+				}
+				r.Counter = name
+			}
+			for _, text := range annotations {
+				key, value, ok := strings.Cut(text, "=")
+				if r.Annotations[key] = value; !ok {
+					return usage("--annotation %s: want KEY=VALUE", text)
+				}
+			}
+			return a.allocate(cmd.Context(), cmp.Or(id, strings.ToLower(rand.Text()[:12])), r)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&id, "id", "", "ID of the allocation; repeating it returns the same server (default: random)")
+	f.StringToStringVarP(&r.Labels, "label", "l", nil, "KEY=VALUE: only a server with this label; repeat for several")
+	f.StringVar(&free, "free", "", "NAME=NUMBER: share a server with this much room in a counter or list, or in clients")
+	f.StringArrayVar(&annotations, "annotation", nil, "KEY=VALUE to pass to a server that uses the SDK; repeat for several")
+	f.DurationVar(&wait, "wait", r.Timeout(), "how long to wait for a server")
+	return cmd
+}
+
+// failoverPatience is how long an allocation is repeated while the cluster is unavailable.
+const failoverPatience = 15 * time.Second
+
+// fleetApp is appName, but defaults to the only app of the user, because an allocator may not list apps.
+func (a *app) fleetApp(ctx context.Context) (string, error) {
+	if app, err := a.maybeAppName(ctx); app != "" || err != nil {
+		return app, err
+	}
+	if me, err := a.api().Caller(ctx); err == nil && len(me.Apps) == 1 {
+		a.name = me.Apps[0]
+	}
+	return a.appName(ctx)
+}
+
+func (a *app) allocate(ctx context.Context, id string, r holdfast.AllocationRequest) error {
+	app, err := a.fleetApp(ctx)
+	if err != nil {
+		return err
+	}
+	server, err := a.api().Allocate(ctx, app, id, r)
+	for until := a.Now().Add(failoverPatience); errors.Is(err, holdfast.ErrUnavailable) && a.Now().Before(until) && pause.For(ctx, 250*time.Millisecond) == nil; {
+		server, err = a.api().Allocate(ctx, app, id, r)
+	}
+	switch {
+	case errors.Is(err, holdfast.ErrUnavailable):
+		return fmt.Errorf("%w; repeat it with --id %s", err, id)
+	case err != nil:
+		return err
+	case a.json:
+		return a.printJSON(server)
+	}
+	a.note("allocation %s: server %d of fleet %s", server.ID, server.Slot, server.Service)
+	if server.URL != "" {
+		a.printf("%s\n", server.URL)
+	}
+	for _, p := range server.Ports {
+		a.printf("%s://%s\n", p.Protocol, net.JoinHostPort(server.Address, strconv.Itoa(int(p.Port))))
+	}
+	return nil
+}
+
+func (a *app) fleetReleaseCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "release ALLOCATION...", Short: "End allocations, and stop their servers",
+		Long: "The server gets its stop signal at once, even if it has players. An allocation that was made with --free only\n" +
+			"gives up its room; to stop that server, release the allocation that `holdfast fleet ls` shows.",
+		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.allocationIDs),
+		RunE: func(cmd *cobra.Command, ids []string) error {
+			app, err := a.fleetApp(cmd.Context())
+			if err != nil {
+				return err
+			}
+			all, errs := api.Changes{Changes: []api.Change{}}, []error{}
+			for _, id := range ids {
+				c, err := a.api().ReleaseAllocation(cmd.Context(), app, id)
+				all.Changes, errs = append(all.Changes, c.Changes...), append(errs, err)
+			}
+			if err := errors.Join(errs...); err != nil && len(all.Changes) == 0 {
+				return err
+			}
+			return errors.Join(append(errs, a.printChanges(cmd.Context(), all, "Already released."))...)
+		},
+	}
+}
+
+func fleetsOf(views []api.AppView) (fleets []api.ServiceView) {
+	for _, v := range views {
+		for _, s := range v.Services {
+			if s.Fleet != nil {
+				fleets = append(fleets, s)
+			}
+		}
+	}
+	return fleets
+}
+
+func (a *app) fleetNames(ctx context.Context) (names []string) {
+	for _, s := range fleetsOf(a.viewsOrNone(ctx)) {
+		names = append(names, s.Name)
+	}
+	return names
+}
+
+func (a *app) allocationIDs(ctx context.Context) (ids []string) {
+	for _, s := range fleetsOf(a.viewsOrNone(ctx)) {
+		for _, r := range s.Replicas {
+			if r.Allocation != nil {
+				ids = append(ids, r.Allocation.ID)
+			}
+		}
+	}
+	return ids
+}
+
+// fleetNotes says how many allocated servers of each fleet still run another release.
+func fleetNotes(services []api.ServiceView) (notes []string) {
+	for _, s := range services {
+		old := slices.DeleteFunc(slices.Clone(s.Replicas), func(r api.ReplicaView) bool { return r.Allocation == nil || r.Release == s.Release })
+		if len(old) > 0 {
+			notes = append(notes, fmt.Sprintf("%s: %s of an earlier release will stay until released (holdfast fleet ls)", s.Name, plural(len(old), "allocated server")))
+		}
+	}
+	return notes
+}
+
+// agonesCommand runs a game server's main process, and its SDK server.
+func (a *app) agonesCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: agones.Command, Short: "Serve the Agones SDK in a game server's container (started by the agent)", Hidden: true, DisableFlagParsing: true,
+		PersistentPreRun: func(*cobra.Command, []string) {}, // the container's environment selects no context
+		RunE:             func(_ *cobra.Command, given []string) error { return a.AgonesSidecar(given) },
+	}
+}
