@@ -49,6 +49,8 @@ const (
 	ClientsCounter = "clients"
 	// MaxGameLabels is how many labels a fleet may declare, and how many a server may set.
 	MaxGameLabels = 64
+	// MaxGameCounters is how many counters and lists a fleet may have together.
+	MaxGameCounters = 32
 	// MaxListCapacity is the largest capacity of a list, as in Agones.
 	MaxListCapacity = 1000
 	// PublicAddressLabel is the node label that holds the address or host name at which players reach the node.

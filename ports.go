@@ -57,6 +57,14 @@ func PortsInSlot(ports []Port, slot int) []Port {
 	return own
 }
 
+// Publishes reports whether the replica of s in slot has the published port and protocol of p as its own.
+func (s *Spec) Publishes(slot int, p Port) bool {
+	return slices.ContainsFunc(s.Ports, func(other Port) bool {
+		own, ok := other.InSlot(slot)
+		return ok && other.PerReplica && own.Published == p.Published && own.Protocol == p.Protocol
+	})
+}
+
 // PortSlots returns for how many replicas the port ranges of s suffice, or 0 if its replicas share their ports.
 func (s *Spec) PortSlots() (n int) {
 	for _, p := range s.Ports {

@@ -62,7 +62,7 @@ func (t *task) gameViews(ctx context.Context, send func(agones.View) error) erro
 		changes, known := next.Since(snap)
 		snap, changed = next, !known || slices.ContainsFunc(changes, func(c store.Change) bool {
 			if c.Table != store.Allocations {
-				return false
+				return c.Table == store.Statuses && c.Key == t.replica.ID
 			}
 			a, ok := next.Allocations.Get(c.Key)
 			return ok && t.inSlot(a)
@@ -76,6 +76,9 @@ func (t *task) inSlot(a *holdfast.Allocation) bool {
 
 func (t *task) gameView(snap *store.Snapshot) agones.View {
 	v := agones.View{Replica: t.replica, Fleet: *t.spec.Fleet, Address: snap.PublicAddress(&t.agent.node), Ports: holdfast.PortsInSlot(t.spec.Ports, t.replica.Slot)}
+	if st, ok := snap.Statuses.Get(t.replica.ID); ok && st.Game != nil {
+		v.Reserved = st.Game.State == holdfast.GameReserved
+	}
 	holder := snap.Holders(t.replica.App)[t.replica.ID]
 	for _, a := range snap.Allocations.All(t.replica.App + "/") {
 		if holder != nil && a.State == holdfast.AllocationActive && (a == holder || a.Shares == holder.ID) {

@@ -69,7 +69,7 @@ func (t *task) leave() {
 		t.stopReason, t.interrupted = "its machine was shut down", true
 		close(t.stop)
 	})
-	if t.clientDrain != nil { // it was waiting for its clients already
+	if t.clientDrain != nil || t.spec.RelaysUDP() { // its clients may stay for longer than the machine waits
 		t.cutDrain()
 	}
 }

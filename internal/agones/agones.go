@@ -15,9 +15,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
+
+	"golang.org/x/time/rate"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/pause"
@@ -44,6 +47,8 @@ type View struct {
 	Fleet   holdfast.Fleet   `json:"fleet"`
 	Address string           `json:"address"`
 	Ports   []holdfast.Port  `json:"ports"`
+	// Reserved is set once the cluster has recorded that the server is reserved.
+	Reserved bool `json:"reserved,omitempty"`
 	// Allocations are those that hold or share the server, oldest first.
 	Allocations []*holdfast.Allocation `json:"allocations"`
 }
@@ -56,7 +61,9 @@ type Report struct {
 
 // check refuses what a sidecar never sends. Reports are shown on terminals.
 func (r *Report) check() error {
-	valid := !strings.ContainsFunc(r.Unhealthy+string(r.Status.State), unicode.IsControl)
+	states := []holdfast.GameState{"", holdfast.GameReady, holdfast.GameReserved, holdfast.GameAllocated, holdfast.GameShutdown}
+	valid := slices.Contains(states, r.Status.State) && r.Status.Reuses >= 0 && len(r.Unhealthy) <= 200 && !strings.ContainsFunc(r.Unhealthy, unicode.IsControl) &&
+		len(r.Status.Labels) <= holdfast.MaxGameLabels && len(r.Status.Counters) <= holdfast.MaxGameCounters
 	for key, value := range r.Status.Labels {
 		name, own := strings.CutPrefix(key, holdfast.SDKLabelPrefix)
 		valid = valid && own && holdfast.GameLabelProblem(name, value) == ""
@@ -72,8 +79,9 @@ func (r *Report) check() error {
 
 // The server can impersonate its sidecar, so these limit what it can make the agent write to the store.
 const (
-	maxReport      = 32 << 10
-	reportInterval = 20 * time.Millisecond
+	maxReport        = 32 << 10
+	reportsPerSecond = 2
+	reportBurst      = 20
 )
 
 // Relay connects the agent to one sidecar.
@@ -89,9 +97,14 @@ type Relay struct {
 // Run passes the sidecar's reports to report until ctx is done or the sidecar stays unreachable. It reconnects as necessary.
 func (r Relay) Run(ctx context.Context, report func(Report)) {
 	const firstRetry, lastRetry = time.Millisecond, time.Second
+	limit := rate.NewLimiter(reportsPerSecond, reportBurst)
 	for wait, waited := firstRetry, time.Duration(0); pause.For(ctx, wait) == nil; wait = min(wait+wait/4, lastRetry) {
 		heard := false
-		err := r.relay(ctx, func(next Report) { heard = true; report(next) })
+		err := r.relay(ctx, func(next Report) {
+			if heard = true; limit.Wait(ctx) == nil {
+				report(next)
+			}
+		})
 		if waited += wait; heard {
 			wait, waited = firstRetry, 0
 		} else if waited > r.Patience {
@@ -124,9 +137,6 @@ func (r Relay) relay(ctx context.Context, report func(Report)) error {
 			return err
 		}
 		report(next)
-		if err := pause.For(ctx, reportInterval); err != nil {
-			return err
-		}
 	}
 	return lines.Err()
 }

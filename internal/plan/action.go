@@ -30,6 +30,7 @@ type Action struct {
 	depends   []any
 	event     holdfast.EventType
 	allocates bool // allocates subnets, addresses or ports
+	holds     bool // allocates a game server
 	uses      bool // must not be concurrent with an action that allocates
 }
 
@@ -47,6 +48,9 @@ func (a Action) Apply(tx *store.Tx) {
 	}
 	if a.allocates {
 		tx.Serialize(allocationKey)
+	}
+	if a.holds { // an earlier commit that timed out may yet give the server to another request
+		tx.Serialize("game servers")
 	}
 	for _, v := range a.puts {
 		tx.Put(v)

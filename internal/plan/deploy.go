@@ -186,7 +186,7 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	case why != "":
 		dp.release(&svc, &resolved, digest, cmp.Or(why, "was being removed"), current)
 	case existed && (svc.Rollout.Phase == holdfast.Halted || svc.Backoff.Lost):
-		dp.retry(&svc, current)
+		dp.retry(&svc, spec, current)
 	default:
 		dp.keep(was, &svc, spec, current)
 	}
@@ -362,10 +362,16 @@ func scaledAs(r *holdfast.Release, spec *holdfast.Spec) *holdfast.Release {
 	return &scaled
 }
 
-func (dp *deployer) retry(s *holdfast.Service, current *holdfast.Release) {
+func (dp *deployer) retry(s *holdfast.Service, spec *holdfast.Spec, current *holdfast.Release) {
+	scaled := spec.Mode == holdfast.Replicated && scalingChanged(spec, &current.Spec)
+	if scaled {
+		s.Scale = nil
+	}
 	startRollout(s, current.Number, dp.now, "")
 	a := serviceAction(s, holdfast.RolloutStarted, "deployed again", "retry release %d of service %s", s.Release, s.Name)
-	a.puts = append(a.puts, retireFailed(dp.snap, s, dp.now)...)
+	if a.puts = append(a.puts, retireFailed(dp.snap, s, dp.now)...); scaled {
+		a.puts = append(a.puts, scaledAs(current, spec))
+	}
 	dp.add(a)
 }
 

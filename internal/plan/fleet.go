@@ -15,6 +15,9 @@ const (
 	keptRefusal    = 10 * time.Second // long enough for its request to read it
 )
 
+// recountTime is enough for every gateway to report its clients.
+const recountTime = 5 * time.Second
+
 // fleetState holds a service's allocations during one plan. The slots of allocated and reserved servers are left out of
 // serviceReconciler.slots, so updates, scaling and drains never see them.
 type fleetState struct {
@@ -33,6 +36,24 @@ func (f *fleetState) busy(slot int) bool {
 
 // inUse reports whether any server is allocated or reserved. f may be nil.
 func (f *fleetState) inUse() bool { return f != nil && len(f.holders)+len(f.reserved) > 0 }
+
+// portAllocated reports whether a port that the target has in slot belongs to an allocated server of a release with another range.
+func (w *serviceReconciler) portAllocated(slot int) bool {
+	if w.fleet == nil {
+		return false
+	}
+	for _, a := range w.fleet.holders {
+		if a.Release == w.svc.Release {
+			continue
+		}
+		for _, p := range holdfast.PortsInSlot(w.target.Spec.Ports, slot) {
+			if w.specOf(a.Release).Publishes(a.Slot, p) {
+				return true
+			}
+		}
+	}
+	return false
+}
 
 // loadFleet sets w.fleet if the service is a fleet, or still has the allocations of one.
 func (w *serviceReconciler) loadFleet() {
@@ -192,7 +213,11 @@ func (w *serviceReconciler) followClients(a *holdfast.Allocation, r *replica, ex
 	case a.Joined && a.Deadline.IsZero() && idle > 0:
 		a.Deadline = w.now.Add(idle)
 		w.wake(a.Deadline)
-	case !a.Deadline.IsZero() && w.due(a.Deadline) && !expecting:
+	case a.Deadline.IsZero() || !w.due(a.Deadline) || expecting:
+	case w.now.Sub(a.Deadline) > recountTime: // there was no quorum, so gateways could not report the clients
+		a.Deadline = w.now.Add(recountTime)
+		w.wake(a.Deadline)
+	default:
 		w.releaseServer(a, absence(a), r)
 		return
 	}
@@ -296,14 +321,18 @@ func (w *serviceReconciler) hold(a *holdfast.Allocation, r *replica, why string)
 		a.Deadline = w.joinDeadline(r.Release)
 	}
 	w.fleet.holders[r.Slot] = a
-	w.add(allocationAction(a, holdfast.ServerAllocated, why, "allocate server %d of fleet %s to %s", a.Slot, a.Service, a.ID))
+	action := allocationAction(a, holdfast.ServerAllocated, why, "allocate server %d of fleet %s to %s", a.Slot, a.Service, a.ID)
+	if action.holds = true; r.st.Game != nil { // it may be reserving itself
+		action.depends = []any{r.st}
+	}
+	w.add(action)
 }
 
 // reapAllocations deletes the allocations that no repeated request is expected for.
 func (w *serviceReconciler) reapAllocations() {
 	for _, a := range w.fleet.allocations {
 		kept := keptAllocation
-		if a.State == holdfast.AllocationRefused {
+		if a.State == holdfast.AllocationRefused || a.Automatic() {
 			kept = keptRefusal
 		}
 		if a.State != holdfast.AllocationPending && !a.Holds() && a.Expects == 0 && w.due(a.Since.Add(kept)) {

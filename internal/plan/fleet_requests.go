@@ -168,6 +168,9 @@ type server struct {
 
 // servers returns the ready servers that are not about to be replaced, those of the target first and then the oldest.
 func (w *serviceReconciler) servers() []*server {
+	if w.aboutToMove() {
+		return nil
+	}
 	alive, bySlot := map[int]int{}, map[int]*server{}
 	for _, r := range w.all {
 		if r.alive() {
@@ -176,7 +179,7 @@ func (w *serviceReconciler) servers() []*server {
 	}
 	var servers []*server
 	for _, r := range w.all {
-		leaving := !r.DrainUntil.IsZero() || r.nodeStatus.Drained || r.nodeStatus.Liveness == holdfast.Suspect
+		leaving := !r.DrainUntil.IsZero() || r.nodeStatus.Drained && !NeedsNode(w.snap, r.Replica) || r.nodeStatus.Liveness == holdfast.Suspect
 		if r.ready() && alive[r.Slot] == 1 && !leaving && !w.fleet.reserved[r.Slot] && w.specOf(r.Release).Fleet != nil {
 			bySlot[r.Slot] = &server{replica: r, expects: map[string]int64{}}
 			servers = append(servers, bySlot[r.Slot])
@@ -189,6 +192,12 @@ func (w *serviceReconciler) servers() []*server {
 	}
 	slices.SortStableFunc(servers, func(a, b *server) int { return cmp.Compare(w.outdated(a.replica), w.outdated(b.replica)) })
 	return servers
+}
+
+// aboutToMove reports whether a move of the fleet's volume waits only for its matches to end.
+func (w *serviceReconciler) aboutToMove() bool {
+	m := w.moveOf(w.target)
+	return m != nil && m.Report.Copied
 }
 
 func (w *serviceReconciler) outdated(r *replica) int {
@@ -318,6 +327,8 @@ func (w *serviceReconciler) shortage(a *holdfast.Allocation) string {
 		return fmt.Sprintf("all %d ports of its range are in use: widen the range", most)
 	case busy >= most:
 		return fmt.Sprintf("all %d servers are in use: raise its max", most)
+	case w.aboutToMove():
+		return "its volume moves to another node once its matches have ended: see holdfast volume ls"
 	case w.svc.Backoff.Reason != "":
 		return "no server can start: " + w.svc.Backoff.Reason
 	case slices.ContainsFunc(w.all, func(r *replica) bool { return r.ready() && !w.fleet.busy(r.Slot) }) && (len(a.Request.Labels) > 0 || a.Request.Counter != ""):

@@ -219,7 +219,7 @@ func (p *planner) advanceMove(m holdfast.Move) {
 	case m.Phase == holdfast.MoveStopping:
 		for _, r := range users {
 			if w := p.reconcilerOf(r); w != nil && r.alive() && !p.isJob(r) {
-				w.stopFor(r, "its volume moves to node "+p.snap.NodeName(m.To), w.svc.Release)
+				w.stopForMove(r, &m)
 			}
 		}
 	case m.Phase == holdfast.MoveFinishing && len(m.Report.Snapshots) > 0:
@@ -229,6 +229,17 @@ func (p *planner) advanceMove(m holdfast.Move) {
 		a := p.moveAction(&m, string(m.Phase), "keep moving")
 		a.Quiet, a.event = true, ""
 		p.add(a)
+	}
+}
+
+// lateClientDrain is how long a move waits for clients that were not counted yet when it began to stop their server.
+const lateClientDrain = 2 * time.Second
+
+// stopForMove stops r, whose clients m has already waited for.
+func (w *serviceReconciler) stopForMove(r *replica, m *holdfast.Move) {
+	w.stopFor(r, "its volume moves to node "+w.snap.NodeName(m.To), w.svc.Release)
+	if limit := w.now.Add(lateClientDrain); r.DrainUntil.After(limit) {
+		r.DrainUntil = limit
 	}
 }
 
@@ -247,13 +258,25 @@ func (p *planner) whyMoveFails(m *holdfast.Move) string {
 			return "volume " + volume + " did not arrive"
 		}
 	}
+	if p.at(m.To).status.Drained {
+		return "node " + p.snap.NodeName(m.To) + " was drained meanwhile"
+	}
+	if m.Report.Copied && p.at(m.To).status.Liveness != holdfast.Suspect { // a deployment may have changed what the services need
+		volumes, services := p.colocated(m.Volumes[0], m.From)
+		if slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(m.Volumes, v) }) {
+			return "its services have mounted another volume meanwhile: move it again"
+		}
+		if _, err := p.moveTarget(services, m.From, m.To); err != nil {
+			return err.Error()
+		}
+	}
 	return m.Report.Error
 }
 
 // awaitUsers returns what a move waits for before it stops users: a job, a match, or clients. It returns "" if nothing.
 func (p *planner) awaitUsers(users []*replica) (waits string) {
 	for _, r := range users {
-		if a := p.snap.Holders(r.App)[r.ID]; a != nil {
+		if state := r.game().State; state == holdfast.GameReserved || state == holdfast.GameAllocated || p.snap.Holders(r.App)[r.ID] != nil {
 			return "the matches of " + r.Service + " to end (holdfast fleet release ends one)"
 		}
 		w := p.reconcilerOf(r)
@@ -283,7 +306,7 @@ func (p *planner) completeMove(m holdfast.Move) {
 	a.event, a.depends = holdfast.VolumeMoved, []any{&holdfast.NodeStatus{Node: m.To}}
 	for _, volume := range m.Volumes {
 		was, _ := p.snap.VolumeBindings.Get(volume)
-		a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: was.Epoch + 1, Snapshot: m.Report.Snapshots[volume]})
+		a.puts = append(a.puts, &holdfast.VolumeBinding{Volume: volume, Node: m.To, Since: p.now, Epoch: nextEpoch(p.snap, was), Snapshot: m.Report.Snapshots[volume]})
 	}
 	p.add(a)
 }

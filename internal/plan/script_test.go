@@ -549,7 +549,7 @@ func (s *scripted) set(name string, settings []string) {
 		case "range": // first-last
 			p := holdfast.Port{Target: 80, Protocol: "tcp", Mode: "ingress", PerReplica: true}
 			fmt.Sscanf(value, "%d-%d", &p.First, &p.Last)
-			sp.Ports = append(sp.Ports, p)
+			sp.Ports = []holdfast.Port{p}
 		case "drain":
 			sp.Drain = s.span(value)
 		case "fleet": // buffer,max

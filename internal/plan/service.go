@@ -220,32 +220,34 @@ func (w *serviceReconciler) wantReplicated(n int) {
 	}
 	used := slices.DeleteFunc(slices.Clone(w.slots), (*slot).empty)
 	last := cmp.Or(w.target.Spec.PortSlots(), math.MaxInt)
-	kept := w.drop(w.dropAbove(used, last), n)
+	kept := w.drop(w.dropPortless(used, last), n)
 	wanted := make(map[int]bool, n)
 	for _, s := range kept {
 		wanted[s.number] = true
 	}
+	var delayed []*slot // a fleet's slots that are free only once their replica has stopped
 	for number := 1; len(kept) < n && number <= last; number++ {
-		if wanted[number] || w.fleet.busy(number) {
-			continue
+		switch s := cmp.Or(known[number], &slot{number: number}); {
+		case wanted[number] || w.fleet.busy(number) || w.portAllocated(number):
+		case w.fleet != nil && w.policy.Order == stopFirst && len(s.stopping) > 0 && !s.successorDue():
+			delayed = append(delayed, s)
+		default:
+			kept = append(kept, s)
 		}
-		s := known[number]
-		if s == nil {
-			s = &slot{number: number}
-		}
-		kept = append(kept, s)
 	}
+	kept = append(kept, delayed[:min(len(delayed), max(0, n-len(kept)))]...)
 	slices.SortFunc(kept, func(a, b *slot) int { return cmp.Compare(a.number, b.number) })
 	w.slots = kept
 }
 
-// dropAbove stops the slots with higher numbers than last, for which the port range has no port. It returns the others.
-func (w *serviceReconciler) dropAbove(used []*slot, last int) []*slot {
+// dropPortless stops the slots for which the port range, which ends at slot last, has no free port. It returns the others.
+func (w *serviceReconciler) dropPortless(used []*slot, last int) []*slot {
 	return slices.DeleteFunc(used, func(s *slot) bool {
-		if s.number > last {
+		portless := s.number > last || w.portAllocated(s.number)
+		if portless {
 			w.stopSlot(s, "the port range has no port for its slot")
 		}
-		return s.number > last
+		return portless
 	})
 }
 

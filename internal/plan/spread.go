@@ -32,7 +32,7 @@ func (w *serviceReconciler) spread() {
 // move creates a replacement for the replica in s on the node that placement now chooses.
 func (w *serviceReconciler) move(s *slot, why string) {
 	from, was := s.news[0], w.blocked
-	if w.snap.Clients(from.ID) > 0 { // an even spread is not worth their disconnection
+	if _, waits := w.target.Spec.ClientDrain(); waits && w.snap.Clients(from.ID) > 0 { // an even spread is not worth their disconnection
 		return
 	}
 	if w.create(s, w.svc.Release, why) {

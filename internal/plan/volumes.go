@@ -134,10 +134,7 @@ func Recover(snap *store.Snapshot, volume, on string, empty bool, now time.Time)
 	if err != nil {
 		return nil, err
 	}
-	next := holdfast.VolumeBinding{Volume: volume, Node: from.Node, Since: now, Epoch: was.Epoch + 1, Snapshot: from.Snapshot, PerNode: was.PerNode, Standby: was.Standby, Lineage: was.Lineage}
-	if gone(snap, was.Node) {
-		next.Epoch++ // an import that failed halfway may have left a volume of the next epoch on that node
-	}
+	next := holdfast.VolumeBinding{Volume: volume, Node: from.Node, Since: now, Epoch: nextEpoch(snap, &was), Snapshot: from.Snapshot, PerNode: was.PerNode, Standby: was.Standby, Lineage: was.Lineage}
 	with := "no data"
 	next.Lost = "all data that node " + snap.NodeName(was.Node) + " had in the volume"
 	if !empty {
@@ -261,4 +258,11 @@ func (p *planner) reapVolumes() {
 func gone(snap *store.Snapshot, node string) bool {
 	_, there := snap.Host(node)
 	return !there || snap.Removed(node)
+}
+
+// nextEpoch returns an epoch that no data of the volume has on any node. An import that failed halfway may have left data of
+// was.Epoch+1. A node that was down while the volume was removed and created again has data of an unrelated epoch, which the store's
+// revision exceeds.
+func nextEpoch(snap *store.Snapshot, was *holdfast.VolumeBinding) uint64 {
+	return max(was.Epoch+2, uint64(snap.Revision))
 }

@@ -29,8 +29,13 @@ func FailoverVolume(snap *store.Snapshot, app string, spec *holdfast.Spec) (volu
 // FailoverCopy returns the newest copy of a volume on another node that can run spec, or nil.
 func FailoverCopy(snap *store.Snapshot, volume string, spec *holdfast.Spec) (newest *holdfast.Backup) {
 	h, bound := snap.VolumeBindings.Get(volume)
+	if !bound {
+		return nil
+	}
+	own, announced := snap.Backups.Get(store.BackupKey(volume, h.Node))
 	for _, b := range snap.Backups.All(store.BackupKey(volume, "")) {
-		if !bound || b.Node == h.Node || !usable(snap, b) || newest != nil && !b.Taken.After(newest.Taken) {
+		forged := announced && own.Snapshot != "" && b.Taken.After(own.Taken)
+		if b.Node == h.Node || forged || !usable(snap, b) || newest != nil && !b.Taken.After(newest.Taken) {
 			continue
 		}
 		n, _ := snap.Nodes.Get(b.Node)
@@ -84,7 +89,7 @@ func (w *serviceReconciler) failOverVolume() {
 	}
 	w.failedOver[volume] = true
 	next := holdfast.VolumeBinding{
-		Volume: volume, Node: b.Node, Since: w.now, Epoch: was.Epoch + 2, Snapshot: b.Snapshot, // 2: as in Recover, for a removed node
+		Volume: volume, Node: b.Node, Since: w.now, Epoch: nextEpoch(w.snap, was), Snapshot: b.Snapshot,
 		Lost: fmt.Sprintf("data written on node %s after %s", w.snap.NodeName(was.Node), stamp(b.Taken)),
 	}
 	w.add(Action{

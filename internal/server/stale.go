@@ -36,7 +36,7 @@ var localOperations = []string{
 // allowStale limits remote users to status requests while the node has no quorum, because it cannot know whether they
 // have been removed.
 func (s *Server) allowStale(c caller, op string, r rule) error {
-	if c.user == "" || s.stale() == nil || (r.role == viewer || r.role == "") && r.audit == auditNever && op != "logs" {
+	if c.user == "" || s.stale() == nil || (r.role == viewer || r.role == anyUser) && r.audit == auditNever && op != "logs" {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum and cannot check that %s is still admitted: "+

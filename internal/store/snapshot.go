@@ -196,7 +196,7 @@ func (s *Snapshot) Drained(replica string) bool {
 func (s *Snapshot) Clients(replica string) (n int) {
 	for node, o := range s.Occupancies.All("") {
 		if clients := o.Clients[replica]; clients > 0 && !s.NodeStatus(node).Dead() && !s.Removed(node) {
-			n += clients
+			n += min(clients, 1<<20) // so that a false report cannot overflow the sum
 		}
 	}
 	return n

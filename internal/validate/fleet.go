@@ -1,6 +1,7 @@
 package validate
 
 import (
+	"encoding/json"
 	"regexp"
 	"strings"
 	"time"
@@ -10,7 +11,6 @@ import (
 
 // Limits of fleets and allocation requests.
 const (
-	maxGameCounters    = 32 // counters and lists together
 	maxAnnotationBytes = 16 << 10
 	maxAllocationWait  = holdfast.Duration(10 * time.Minute)
 )
@@ -62,7 +62,7 @@ func suitsFleet(s *holdfast.Sessions) bool {
 }
 
 func fleetCounters(at At, f *holdfast.Fleet) {
-	between(at.Key("counters"), len(f.Counters)+len(f.Lists), 0, maxGameCounters)
+	between(at.Key("counters"), len(f.Counters)+len(f.Lists), 0, holdfast.MaxGameCounters)
 	for _, name := range sortedKeys(f.Counters) {
 		c, in := f.Counters[name], at.Key("counters", name)
 		counterName(in, f, name)
@@ -109,13 +109,8 @@ func fleetPorts(at At, s *holdfast.Spec) {
 
 // Allocation returns ErrInvalid if id or r is malformed.
 func Allocation(id string, r *holdfast.AllocationRequest) error {
-	size := 0
-	for _, m := range []map[string]string{r.Labels, r.Annotations} {
-		for key, value := range m {
-			size += len(key) + len(value) + 1
-		}
-	}
-	why := ""
+	stored, _ := json.Marshal(r) // it cannot fail
+	size, why := len(stored), ""
 	switch {
 	case !allocationID.MatchString(id) || strings.HasPrefix(id, holdfast.AutomaticAllocation):
 		why = "the ID must have up to 128 letters, digits and . _ : -, and not start with " + holdfast.AutomaticAllocation

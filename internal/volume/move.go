@@ -35,6 +35,11 @@ type Inventory map[string][]byte
 
 const sumSize = 16 // of a truncated SHA-256
 
+// maxMoveSize limits the apparent size of a volume's files, because their checksums are in memory and a sparse file can have any size.
+const maxMoveSize = 1 << 40
+
+var errTooLarge = holdfast.Errorf(holdfast.ErrUnsupported, "its files exceed 1 TiB, counting holes: use holdfast volume export and import")
+
 func fileKey(name string) string {
 	sum := sha256.Sum256([]byte(name))
 	return hex.EncodeToString(sum[:sumSize])
@@ -106,7 +111,7 @@ func (d *Sender) Precopy(ctx context.Context, have Inventory, w io.Writer) error
 	}
 	defer root.Close()
 	out, diff := tar.NewWriter(w), d.changedFrom(ctx, have, true)
-	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
+	err = fs.WalkDir(directories{root}, ".", func(name string, e fs.DirEntry, err error) error {
 		if err != nil || !e.Type().IsRegular() {
 			return context.Cause(ctx) // whatever is skipped, the last pass sends
 		}
@@ -125,6 +130,13 @@ func (d *Sender) Precopy(ctx context.Context, have Inventory, w io.Writer) error
 		return err
 	}
 	return out.Close()
+}
+
+// directories opens only the directories of a root. Opening a FIFO that has replaced one would block.
+type directories struct{ root *os.Root }
+
+func (d directories) Open(name string) (fs.File, error) {
+	return d.root.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY, 0)
 }
 
 // Finish writes the input of Incoming.Finish. It returns ErrConflict, and writes nothing, while a replica uses the volume.
@@ -158,12 +170,13 @@ func (d *Sender) inspect() (Info, error) {
 
 // changedFrom returns a differ that compares files with have. live means that they may change meanwhile.
 func (d *Sender) changedFrom(ctx context.Context, have Inventory, live bool) differ {
-	zeros := blockSum(make([]byte, blockSize))
+	zeros, room := blockSum(make([]byte, blockSize)), int64(maxMoveSize)
 	return func(name string, f *os.File, st *unix.Stat_t) (blocks []int64, ok bool, err error) {
-		sums, err := d.sums(ctx, name, f, st, live)
+		sums, err := d.sums(ctx, name, f, st, live, room)
 		if err != nil {
 			return nil, false, err
 		}
+		room -= st.Size
 		theirs := have[fileKey(name)]
 		for i := range blockCount(st.Size) {
 			was := sumOf(theirs, i)
@@ -178,8 +191,9 @@ func (d *Sender) changedFrom(ctx context.Context, have Inventory, live bool) dif
 	}
 }
 
-// sums returns the checksums of f, and refreshes st. It reads the file only if it may have changed since an earlier pass.
-func (d *Sender) sums(ctx context.Context, name string, f *os.File, st *unix.Stat_t, live bool) (_ []byte, err error) {
+// sums returns the checksums of f, and refreshes st. It reads the file only if it may have changed since an earlier pass. It
+// returns errTooLarge if f has more than room bytes.
+func (d *Sender) sums(ctx context.Context, name string, f *os.File, st *unix.Stat_t, live bool, room int64) (_ []byte, err error) {
 	if was, ok := d.known.Load(name); ok && was.(summed).state == stateOf(st) {
 		return was.(summed).sums, nil
 	}
@@ -188,6 +202,9 @@ func (d *Sender) sums(ctx context.Context, name string, f *os.File, st *unix.Sta
 		if stable, err = settle(f, st); err != nil {
 			return nil, err
 		}
+	}
+	if st.Size > room {
+		return nil, errTooLarge
 	}
 	sums, err := sumBlocks(ctx, f, st.Size, nil, nil)
 	if err == nil && stable {
@@ -202,6 +219,7 @@ type Incoming struct {
 	name  string
 	dir   string
 	have  Inventory
+	sums  int64 // bytes in have
 }
 
 // Incoming starts or resumes receiving a volume. Call DiscardIncoming when the move has ended.
@@ -239,7 +257,15 @@ func (in *Incoming) resume(ctx context.Context, key string) error {
 	if st.Nlink > 1 {
 		return os.Remove(f.Name())
 	}
-	in.have[key], err = sumBlocks(ctx, f, st.Size, nil, nil)
+	return in.sum(ctx, key, f, st.Size, nil)
+}
+
+// sum updates the inventory for a file. See sumBlocks. The limit leaves room for files that were deleted between passes.
+func (in *Incoming) sum(ctx context.Context, key string, f *os.File, size int64, stale func(int64) bool) (err error) {
+	if in.sums += blockCount(size)*sumSize - int64(len(in.have[key])); in.sums > 2*blockCount(maxMoveSize)*sumSize {
+		return errTooLarge
+	}
+	in.have[key], err = sumBlocks(ctx, f, size, in.have[key], stale)
 	return err
 }
 
@@ -254,14 +280,13 @@ func (in *Incoming) Precopy(ctx context.Context, r io.Reader) error {
 			return syncTree(in.dir)
 		}
 		if err == nil {
-			err = in.patch(h, entries, func(f *os.File, size int64, blocks []int64) (err error) {
+			err = in.patch(h, entries, func(f *os.File, size int64, blocks []int64) error {
 				key := fileKey(h.Name)
 				resized := min(int64(len(in.have[key]))/sumSize, blockCount(size)) - 1
-				in.have[key], err = sumBlocks(ctx, f, size, in.have[key], func(i int64) bool {
+				return in.sum(ctx, key, f, size, func(i int64) bool {
 					_, written := slices.BinarySearch(blocks, i)
 					return written || i >= resized
 				})
-				return err
 			})
 		}
 		if err != nil {

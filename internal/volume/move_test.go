@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"archive/tar"
 	"bytes"
 	"errors"
 	"io"
@@ -103,20 +104,46 @@ func TestInterruptedMovesLoseNothing(t *testing.T) {
 			}
 		}
 		for range 6 {
-			change()
+			if change(); seed%4 == 0 {
+				time.Sleep(2 * timestampLag) // so that the sender remembers the checksums
+			}
 			var wire bytes.Buffer
 			must(t, from.Precopy(t.Context(), in.Inventory(), &wire))
 			if random.IntN(2) == 0 {
 				must(t, in.Precopy(t.Context(), &wire))
 				continue
 			}
-			_ = in.Precopy(t.Context(), io.LimitReader(&wire, random.Int64N(int64(wire.Len()))))
+			if random.IntN(2) == 0 {
+				_ = in.Precopy(t.Context(), io.LimitReader(&wire, random.Int64N(int64(wire.Len()))))
+			} else { // a last pass that breaks off, or whose report is lost
+				wire.Reset()
+				must(t, from.Finish(t.Context(), in.Inventory(), &wire))
+				_, _ = in.Finish(t.Context(), Snapshot{}, io.LimitReader(&wire, random.Int64N(2*int64(wire.Len()))))
+			}
 			writeAt(t, in.dir+"/"+fileKey("a"), "torn", random.Int64N(3*blockSize))
 			in, err = there.Incoming(t.Context(), "data")
 			must(t, err)
 		}
 		change()
 		finishMove(t, from, in)
+	}
+}
+
+func TestMoveRefusesHugeSparseFiles(t *testing.T) {
+	testenv.Root(t)
+	here, data := newVolume(t)
+	writeAt(t, data+"/sparse", "end", 4*maxMoveSize)
+	if err := here.Sender("data").Precopy(t.Context(), nil, io.Discard); !errors.Is(err, errTooLarge) {
+		t.Errorf("the sender: %v", err)
+	}
+	var wire bytes.Buffer
+	out := tar.NewWriter(&wire)
+	must(t, writePatch(out, &tar.Header{Name: "sparse", Size: 4 * maxMoveSize, PAXRecords: map[string]string{}}, nil, nil))
+	must(t, out.Close())
+	in, err := open(t).Incoming(t.Context(), "data")
+	must(t, err)
+	if err := in.Precopy(t.Context(), &wire); !errors.Is(err, errTooLarge) {
+		t.Errorf("the receiver: %v", err)
 	}
 }
 

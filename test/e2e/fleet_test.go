@@ -167,7 +167,7 @@ services:
 		{`"getListCapacity","players"`, `3`},
 		{`"getListValues","players"`, `["ada"]`},
 	} {
-		if got := sdk.call(c[0]); !strings.Contains(got, c[1]) {
+		if got := sdk.call(c[0]); got != c[1] && (len(c[1]) <= 2 || !strings.Contains(got, c[1])) {
 			t.Errorf("the SDK call %s returns %s, want %s", c[0], got, c[1])
 		}
 	}
@@ -228,7 +228,7 @@ func dialSDK(from, through *netlab.Node, server api.GameServer) sdkProxy {
 		p.t.Fatalf("the URL is %s, want %s", server.URL, want)
 	}
 	from.Eventually(time.Minute, "connect to "+server.URL, func() (err error) {
-		p.conn, _, err = websocket.Dial(p.t.Context(), server.URL, &websocket.DialOptions{HTTPClient: client}) //nolint:bodyclose // Dial closes it
+		p.conn, _, err = websocket.Dial(p.t.Context(), server.URL, &websocket.DialOptions{HTTPClient: client})
 		return err
 	})
 	p.t.Cleanup(func() { p.conn.CloseNow() })

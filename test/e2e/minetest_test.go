@@ -24,17 +24,8 @@ import (
 // A player collects blocks in examples/minetest, while its node is drained and later loses power.
 func TestGamesMinetestKeepsItsWorld(t *testing.T) {
 	_, nodes, home := gameCluster(t)
-	a := deploy(t, nodes[0], exampleFile(t, "minetest", "server_name = Holdfast", "default_privs = interact, shout, give"))
-	host := func() *netlab.Node {
-		id := a.waitReady("server", 1)[0].Node
-		for _, n := range expectMembers(t, a.Node, 3).Nodes {
-			if n.ID == id {
-				return nodes[slices.IndexFunc(nodes, func(lab *netlab.Node) bool { return lab.Name == n.Name })]
-			}
-		}
-		panic("no node " + id)
-	}
-	first := host()
+	a := deploy(t, nodes[0], exampleFile(t, "minetest", "server_name = Holdfast", "default_privs = interact, shout, give\n      chat_message_limit_per_10sec = 0"))
+	first := a.hostOf("server", nodes)
 	a.Node = nodes[(slices.Index(nodes, first)+1)%3]
 	join := func() *miner { return joinMinetest(home, netip.AddrPortFrom(a.Address(), 30000)) }
 	ballast := filepath.Join(first.DataDir(), "volumes/minetest_world/_data/ballast")
@@ -50,12 +41,14 @@ func TestGamesMinetestKeepsItsWorld(t *testing.T) {
 		return nil
 	})
 	p.collect()
-	had, stopped := p.blocks, time.Now()
+	had := p.blocks
 	a.run("disconnect", "server")
-	p.await(mtAccessDenied)
+	p.await(mtAccessDenied) // the server's goodbye
+	stopped := time.Now()
 	p = join()
-	t.Logf("with %d MiB, the player was back %v after the disconnect, with %d of %d blocks", *worldMiB, time.Since(stopped).Round(time.Millisecond), p.blocks, had)
-	victim := host()
+	t.Logf("with %d MiB, the new server answered %v after the old one's goodbye; the player was back after %v, with %d of %d blocks",
+		*worldMiB, p.greeted.Sub(stopped).Round(time.Millisecond), time.Since(stopped).Round(time.Millisecond), p.blocks, had)
+	victim := a.hostOf("server", nodes)
 	if p.blocks != had || victim == first {
 		t.Fatalf("the world is on %s", victim.Name)
 	}
@@ -85,14 +78,15 @@ func TestGamesMinetestKeepsItsWorld(t *testing.T) {
 
 // miner is a Minetest 5.6 player. It acknowledges the server's packets, and relies on the lab not to lose its own.
 type miner struct {
-	t      netlab.TB
-	conn   net.PacketConn
-	server *net.UDPAddr
-	peer   uint16
-	seq    uint16
-	seen   map[[3]byte]bool           // reliable packets, by channel and number
-	parts  map[[3]byte]map[int][]byte // of split packets, likewise
-	blocks int                        // in its inventory
+	t       netlab.TB
+	conn    net.PacketConn
+	server  *net.UDPAddr
+	peer    uint16
+	seq     uint16
+	seen    map[[3]byte]bool           // reliable packets, by channel and number
+	parts   map[[3]byte]map[int][]byte // of split packets, likewise
+	greeted time.Time                  // when the server answered its first command
+	blocks  int                        // in its inventory
 }
 
 // Commands of the protocol.
@@ -116,6 +110,7 @@ func joinMinetest(from *netlab.Node, server netip.AddrPort) *miner {
 		}
 		return err
 	})
+	p.greeted = time.Now()
 	p.logIn(hello[8]&4 != 0)
 	p.send(mtInit2)
 	p.await(mtMedia)

@@ -6,12 +6,16 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -79,22 +83,26 @@ func (w *noteWriter) lost(a app) (at []time.Time) {
 	return at
 }
 
+// hostOf returns the node that runs the only replica of a service, once that is ready.
+func (a app) hostOf(service string, nodes []*netlab.Node) *netlab.Node {
+	a.T.Helper()
+	id := a.waitReady(service, 1)[0].Node
+	cluster, err := clusterOf(a.Node)
+	for _, n := range cluster.Nodes {
+		if n.ID == id {
+			return nodes[slices.IndexFunc(nodes, func(lab *netlab.Node) bool { return lab.Name == n.Name })]
+		}
+	}
+	a.T.Fatalf("no node %s: %v", id, err)
+	return nil
+}
+
 func TestAVolumeMovesAndFailsOver(t *testing.T) {
 	t.Parallel()
 	s := netlab.Cluster(t, 3)
 	s.StartAgents()
 	a := deploy(t, s.Nodes[0], notesApp(t, ""))
-	home := func() *netlab.Node {
-		id := a.waitReady("notes", 1)[0].Node
-		cluster, err := clusterOf(a.Node)
-		for _, n := range cluster.Nodes {
-			if i := slices.IndexFunc(s.Nodes, func(lab *netlab.Node) bool { return lab.Name == n.Name }); n.ID == id {
-				return s.Nodes[i]
-			}
-		}
-		t.Fatalf("no node %s: %v", id, err)
-		return nil
-	}
+	home := func() *netlab.Node { return a.hostOf("notes", s.Nodes) }
 	world := func() string { return filepath.Join(home().DataDir(), "volumes/shop_data/_data/world") }
 	first := home()
 	first.Output("dd", "if=/dev/urandom", "of="+world(), "bs=1M", fmt.Sprint("count=", *worldMiB), "status=none")
@@ -131,14 +139,83 @@ func TestAVolumeMovesAndFailsOver(t *testing.T) {
 	a.becomes("safety predicts the failover", "true", func() (string, error) {
 		return fmt.Sprint(strings.Contains(a.run("safety"), "never more than 30s")), nil
 	})
+	early := time.Now() // notes from before this must survive, once a later snapshot has been copied
+	a.becomes("a newer snapshot is copied", "true", func() (string, error) {
+		age := regexp.MustCompile(`the last (\d+)s of writes`).FindStringSubmatch(a.run("safety"))
+		if age == nil {
+			return "no failover", nil
+		}
+		seconds, err := strconv.Atoi(age[1])
+		return fmt.Sprint(time.Since(early) > time.Duration(seconds+2)*time.Second), err
+	})
 	victim.PowerOff()
-	cut := time.Now()
 	a.Eventually(time.Minute, "the service fails over", func() error { _, err := a.get("/note"); return err })
 	notes.progress(a)
 	stop()
 	lost := notes.lost(a)
 	t.Logf("a power cut lost %d of %d notes; the longest gap was %v", len(lost), len(notes.acked), notes.gap)
-	if slices.ContainsFunc(lost, func(at time.Time) bool { return cut.Sub(at) > maxLoss }) || len(strings.Fields(a.mustGet("/note"))) <= len(notes.acked)-len(lost) {
-		t.Errorf("notes from before the bound are lost: %v", lost)
+	if slices.ContainsFunc(lost, early.After) || len(strings.Fields(a.mustGet("/note"))) <= len(notes.acked)-len(lost) {
+		t.Errorf("notes from before the copy are lost: %v", lost)
+	}
+}
+
+// Each fault hits each end of a move in each phase. The move may fail, but no acknowledged note is lost.
+func TestGamesVolumeMovesSurviveFaults(t *testing.T) {
+	_, nodes, _ := gameCluster(t)
+	a := deploy(t, nodes[0], notesApp(t, ""))
+	world := func(n *netlab.Node) string { return filepath.Join(n.DataDir(), "volumes/shop_data/_data/world") }
+	from := a.hostOf("notes", nodes)
+	from.Output("dd", "if=/dev/urandom", "of="+world(from), "bs=1M", "count=128", "status=none", "conv=fsync")
+	sum := strings.Fields(from.Output("sha256sum", world(from)))[0]
+	for _, phase := range []holdfast.MovePhase{holdfast.MoveCopying, holdfast.MoveStopping, holdfast.MoveFinishing, holdfast.MoveDone} {
+		for _, fault := range []string{
+			"kill the sender's agent", "reboot the sender", "power off the sender", "kill the receiver's agent", "reboot the receiver", "power off the receiver",
+		} {
+			i := slices.Index(nodes, from)
+			to, victim := nodes[(i+1)%3], from
+			if a.Node = nodes[(i+2)%3]; strings.Contains(fault, "receiver") {
+				victim = to
+			}
+			notes, stop := writeNotes(a.Node)
+			notes.progress(a)
+			a.run("volume", "move", "--detach", "shop_data", "--to", to.Name)
+			hit := awaitMove(a.Node, phase)
+			if strings.HasPrefix(fault, "kill") {
+				victim.KillAgent()
+				victim.StartAgain()
+			} else {
+				if victim.PowerOff(); strings.HasPrefix(fault, "power off") {
+					awaitMove(a.Node, holdfast.MoveDone)
+				}
+				netlab.PowerOn(victim)
+			}
+			end := awaitMove(a.Node, holdfast.MoveDone)
+			notes.progress(a)
+			stop()
+			from = a.hostOf("notes", nodes)
+			t.Logf("%s while %s: %s %s; %d notes", fault, hit.Phase, end.Phase, end.Reason, len(notes.acked))
+			if lost := notes.lost(a); len(lost) > 0 || (from == to) != (end.Phase == holdfast.MoveDone) || !strings.HasPrefix(from.Output("sha256sum", world(from)), sum) {
+				t.Fatalf("the volume is on %s, and lacks %d notes or has another world", from.Name, len(lost))
+			}
+			expectMembers(t, a.Node, 3)
+		}
+	}
+}
+
+// awaitMove returns the newest move once it has reached phase, or has failed.
+func awaitMove(n *netlab.Node, phase holdfast.MovePhase) holdfast.Move {
+	n.T.Helper()
+	client := api.Dial(n.Socket())
+	defer client.Close()
+	order := []holdfast.MovePhase{holdfast.MoveCopying, holdfast.MoveStopping, holdfast.MoveFinishing, holdfast.MoveDone, holdfast.MoveFailed}
+	for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(time.Millisecond) { // some phases are short
+		moves, err := client.Moves(n.T.Context())
+		slices.SortFunc(moves, func(a, b holdfast.Move) int { return b.Started.Compare(a.Started) })
+		if len(moves) > 0 && slices.Index(order, moves[0].Phase) >= slices.Index(order, phase) {
+			return moves[0]
+		}
+		if time.Now().After(deadline) {
+			n.T.Fatalf("no move is %s: %+v, %v", phase, moves, err)
+		}
 	}
 }

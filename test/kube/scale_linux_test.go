@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -62,9 +63,31 @@ func TestScale(t *testing.T) {
 	t.Log("\n" + table.String())
 }
 
+// asMachine returns s with commands that get the CPU share of one of the lab's machines. Outside the lab, they would get
+// a fifteenth of the CPU whenever Kubernetes is busy.
+func (l lab) asMachine(s site) site {
+	roots, err := os.ReadFile(filepath.Join(l.dir, "cgroups"))
+	l.check(err)
+	for root := range strings.FieldsSeq(string(roots)) {
+		_, errV1 := os.Stat(root + "/cpu.shares")
+		if _, errV2 := os.Stat(root + "/cpu.weight"); errV1 != nil && errV2 != nil {
+			continue
+		}
+		cgroup, cli := filepath.Join(root, "client"), s.cli
+		l.check(os.MkdirAll(cgroup, 0o755))
+		s.cli = func(dir string, args ...string) *exec.Cmd {
+			cmd := cli(dir, args...)
+			cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, cmd.Args...)
+			return cmd
+		}
+	}
+	return s
+}
+
 // timePS returns the median time of five runs of ps, in seconds.
 func (l lab) timePS(s site, pods int) float64 {
 	var ps []float64
+	s = l.asMachine(s)
 	for range 5 {
 		var out string
 		if ps = append(ps, timed(func() { out = s.run("ps") })); strings.Count(out, " yes ") != pods {

@@ -70,7 +70,7 @@ func checkFleet(before, after *store.Snapshot) error {
 	held := before.Holders(app)
 	for id, r := range after.Replicas.All(app + "-" + fleetName + "-") {
 		slots[r.Slot] = slots[r.Slot] || r.Desired == holdfast.Run
-		for _, why := range []string{"scaled", "updated", "rolled", "drained", "moved", "slot"} {
+		for _, why := range []string{"scaled", "updated", "rolled", "drained", "moves", "moved to", "slot"} {
 			if held[id] != nil && strings.Contains(r.StopReason, why) {
 				return fmt.Errorf("%s was stopped while it was allocated to %s: %s", id, held[id].ID, r.StopReason)
 			}

@@ -288,13 +288,20 @@ func (k *Manager) nearest(b *holdfast.Backup) (volume.Snapshot, error) {
 	return volume.Snapshot{}, err
 }
 
+// slowDisk is the throughput that timeouts allow for, in bytes per second.
+const slowDisk = 10 << 20
+
 // fetch downloads a snapshot from the node that took it. base is the time of a snapshot that the
 // node may send a delta against.
 func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, base time.Time) (volume.Snapshot, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stalled := time.AfterFunc(stalledFor, func() {
-		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "no data received for %v", stalledFor))
+	patience := stalledFor
+	if !base.IsZero() { // no data flows while the sender compares a file, or while this node copies one
+		patience += time.Duration(b.Bytes/slowDisk) * time.Second
+	}
+	stalled := time.AfterFunc(patience, func() {
+		cancel(holdfast.Errorf(holdfast.ErrUnavailable, "no data received for %v", patience))
 	})
 	defer stalled.Stop()
 	from := "https://" + b.Node + Path + "/" + url.PathEscape(b.Volume) + "/" + url.PathEscape(b.Snapshot)
@@ -320,7 +327,7 @@ func (k *Manager) fetch(ctx context.Context, d policy.Job, b *holdfast.Backup, b
 	snap := volume.Snapshot{
 		Volume: b.Volume, VolumeID: b.VolumeID, Created: b.Taken, From: b.Node, Scheduled: true, Reason: "copy, " + policy.Reason(d.Volume.Snapshots), Labels: d.Volume.Labels,
 	}
-	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func(int) { stalled.Reset(stalledFor) }})
+	return k.Volumes.Receive(ctx, snap, base, progress{resp.Body, func(int) { stalled.Reset(patience) }})
 }
 
 // progress calls onRead after each read that returns data.

@@ -280,9 +280,11 @@ func (k *Manager) sendPass(w http.ResponseWriter, r *http.Request, node string, 
 	if last {
 		send = known.(*volume.Sender).Finish
 	}
-	err := send(r.Context(), have, out)
+	moving, stop := k.whileMoving(r.Context(), w, name, m.ID)
+	defer stop()
+	err := send(moving, have, out)
 	for errors.Is(err, holdfast.ErrConflict) && pause.For(ctx, 10*time.Millisecond) == nil {
-		err = send(r.Context(), have, out)
+		err = send(moving, have, out)
 	}
 	switch {
 	case err == nil:
@@ -292,6 +294,20 @@ func (k *Manager) sendPass(w http.ResponseWriter, r *http.Request, node string, 
 		k.Log.Warn("send a volume", "peer", node, "volume", name, "err", err)
 		panic(http.ErrAbortHandler) // so that the truncated response does not look complete
 	}
+}
+
+// whileMoving returns a context that is done once the move has ended, and then interrupts writes to w. Otherwise a receiver that hangs
+// would keep the volume locked. Call stop before the handler returns.
+func (k *Manager) whileMoving(ctx context.Context, w http.ResponseWriter, name, id string) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer cancel()
+		if k.awaitMove(ctx, name, func(m *holdfast.Move) bool { return m == nil || m.ID != id }); ctx.Err() == nil {
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now()) // it fails only if the connection is closed
+		}
+	})
+	return ctx, func() { cancel(); watching.Wait() }
 }
 
 type countingWriter struct {

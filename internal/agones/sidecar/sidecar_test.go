@@ -15,6 +15,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones"
+	"github.com/holdfast/holdfast/internal/agones/sdkpb"
 )
 
 func view(allocations ...*holdfast.Allocation) agones.View {
@@ -48,7 +49,7 @@ func TestREST(t *testing.T) {
 		{"POST /ready {}", 200, "{}"},
 		{"POST /health", 200, "{}"},
 		{`POST /reserve {"seconds": "5"}`, 200, "{}"},
-		{"GET /gameserver", 200, `"state":"Reserved"`},
+		{"GET /gameserver", 200, `"state":"Ready"`}, // until the cluster has recorded it
 		{`PUT /metadata/label {"key": "map", "value": "harbor"}`, 200, "{}"},
 		{`PUT /metadata/label {"key": "a b", "value": ""}`, 400, `"code":3`},
 		{`PUT /metadata/annotation {"key": "motd", "value": "¡hola!"}`, 200, "{}"},
@@ -91,7 +92,7 @@ func TestWatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	conn, _, err := websocket.Dial(t.Context(), server.URL+"/watch/gameserver", nil) //nolint:bodyclose // Dial closes it
+	conn, _, err := websocket.Dial(t.Context(), server.URL+"/watch/gameserver", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,6 +106,23 @@ func TestWatch(t *testing.T) {
 		}
 		rest(s, "POST /ready")
 	}
+}
+
+func TestWatchersSeeEachAllocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, tickets := newState(), ""
+		s.setView(view())
+		go s.watch(t.Context(), func(g *sdkpb.GameServer) error { tickets += g.ObjectMeta.Annotations["ticket"]; return nil })
+		share := func(id string) *holdfast.Allocation {
+			return &holdfast.Allocation{ID: id, Request: holdfast.AllocationRequest{Annotations: map[string]string{"ticket": id}}}
+		}
+		synctest.Wait()
+		s.setView(view(share("a"), share("b")))
+		s.setView(view(share("c"), share("a"), share("b"))) // by the slower clock of a new leader
+		if synctest.Wait(); tickets != "abc" {
+			t.Errorf("the server saw the tickets %q", tickets)
+		}
+	})
 }
 
 func TestAllocationsAndHealthThroughTheRelay(t *testing.T) {
@@ -158,6 +176,10 @@ func TestAllocationsAndHealthThroughTheRelay(t *testing.T) {
 		expect(soon, "Allocated", holdfast.GameAllocated, 1)
 		rest(s, "POST /ready")
 		rest(s, `POST /reserve {"seconds": 5}`)
+		expect(soon, "Ready", holdfast.GameReserved, 2)
+		reserved := view()
+		reserved.Reserved = true
+		views <- reserved
 		expect(4*time.Second, "Reserved", holdfast.GameReserved, 2)
 		expect(2*time.Second, "Ready", holdfast.GameReady, 2)
 		rest(s, "POST /health")

@@ -37,12 +37,15 @@ type state struct {
 	annotations map[string]string // set by the server and by allocations
 	counters    map[string]holdfast.Counter
 	lists       map[string]*sdkpb.List
-	applied     time.Time   // of the newest allocation whose annotations were applied
-	reservation *time.Timer // nil unless it is reserved for a limited time
-	health      *time.Timer // nil until it is ready
+	applied     map[string]bool               // IDs of the allocations in view whose annotations were applied
+	backlogs    map[*[]*sdkpb.GameServer]bool // for each watcher, the allocations that it has yet to see
+	reservation *time.Timer                   // nil unless it is reserved for a limited time
+	health      *time.Timer                   // nil until it is ready
 }
 
-func newState() *state { return &state{known: make(chan struct{}), changed: make(chan struct{})} }
+func newState() *state {
+	return &state{known: make(chan struct{}), changed: make(chan struct{}), backlogs: map[*[]*sdkpb.GameServer]bool{}}
+}
 
 // lock waits for the first View, and locks s unless it returns an error.
 func (s *state) lock(ctx context.Context) error {
@@ -74,14 +77,25 @@ func (s *state) setView(v agones.View) {
 			s.lists[name] = &sdkpb.List{Name: name, Capacity: l.Capacity}
 		}
 	}
-	applied := s.applied
+	before := s.applied
+	s.applied = map[string]bool{}
 	for _, a := range v.Allocations {
-		if a.Since.After(applied) {
-			maps.Copy(s.annotations, a.Request.Annotations)
-			s.annotations["agones.dev/last-allocated"], s.applied = a.Since.UTC().Format(time.RFC3339Nano), a.Since
+		if s.applied[a.ID] = true; before[a.ID] {
+			continue
+		}
+		maps.Copy(s.annotations, a.Request.Annotations)
+		s.annotations["agones.dev/last-allocated"] = a.Since.UTC().Format(time.RFC3339Nano)
+		s.version++
+		for backlog := range s.backlogs {
+			if len(*backlog) < maxBacklog {
+				*backlog = append(*backlog, s.gameServerLocked())
+			}
 		}
 	}
 }
+
+// maxBacklog limits the memory that a watcher takes which does not read.
+const maxBacklog = 1000
 
 // allocatedLocked reports whether the cluster has allocated the server, and the server has not ended that allocation.
 func (s *state) allocatedLocked() bool {
@@ -107,7 +121,7 @@ func (s *state) requestLocked(next holdfast.GameState) {
 	}
 }
 
-// phaseLocked returns the state that the server sees. Allocated means that the cluster has recorded it.
+// phaseLocked returns the state that the server sees. Allocated and Reserved mean that the cluster has recorded it.
 func (s *state) phaseLocked() string {
 	switch {
 	case s.requested == holdfast.GameShutdown:
@@ -118,7 +132,7 @@ func (s *state) phaseLocked() string {
 		return "Scheduled"
 	case s.allocatedLocked():
 		return string(holdfast.GameAllocated)
-	case s.requested == holdfast.GameAllocated:
+	case s.requested == holdfast.GameAllocated, s.requested == holdfast.GameReserved && !s.view.Reserved:
 		return string(holdfast.GameReady)
 	}
 	return string(s.requested)
@@ -155,18 +169,25 @@ func (s *state) gameServerLocked() *sdkpb.GameServer {
 	}
 }
 
-// watch calls send with the game server now and after each change, until ctx is done or send fails.
+// watch calls send with the game server now and after each change, until ctx is done or send fails. Changes may be merged, but
+// never two allocations.
 func (s *state) watch(ctx context.Context, send func(*sdkpb.GameServer) error) error {
+	backlog := new([]*sdkpb.GameServer)
+	defer func() { s.mu.Lock(); defer s.mu.Unlock(); delete(s.backlogs, backlog) }()
 	for last := new(sdkpb.GameServer); ; {
 		if err := s.lock(ctx); err != nil {
 			return err
 		}
-		now, changed := s.gameServerLocked(), s.changed
+		updates, changed := append(*backlog, s.gameServerLocked()), s.changed
+		*backlog, s.backlogs[backlog] = nil, true
 		s.mu.Unlock()
-		if last.ObjectMeta != nil {
-			last.ObjectMeta.ResourceVersion = now.ObjectMeta.ResourceVersion
-		}
-		if !proto.Equal(last, now) {
+		for _, now := range updates {
+			if last.ObjectMeta != nil {
+				last.ObjectMeta.ResourceVersion = now.ObjectMeta.ResourceVersion
+			}
+			if proto.Equal(last, now) {
+				continue
+			}
 			last = proto.CloneOf(now)
 			if err := send(now); err != nil {
 				return err

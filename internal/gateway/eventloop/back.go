@@ -123,7 +123,7 @@ func (l *loop) backTimeout(b *conn) {
 	case discarding:
 		l.close(b)
 	case flowing:
-		l.endFlow(b)
+		l.expireFlow(b)
 	case connecting:
 		c, gen := b.peer, b.peer.gen
 		b.ep.Unanswered()

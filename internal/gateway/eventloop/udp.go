@@ -50,6 +50,7 @@ type flow struct {
 	settled            bool          // it had traffic Flows.Settle after its first reply
 	firstReply, active time.Duration // active is the time of the last datagram in either direction
 	moved              bool          // the client has a newer flow
+	released           bool          // it no longer counts as in flight
 	prefix             []byte        // PROXY protocol header prepended to each datagram
 
 	// Session state.
@@ -277,10 +278,24 @@ func (l *loop) moveFlow(c *conn) {
 	}
 }
 
+// expireFlow handles a flow's timeout. A player's flow to a replica that is about to stop stays open a while longer, without delaying
+// the stop, so that the server can say goodbye.
+func (l *loop) expireFlow(c *conn) {
+	if f := c.flow; f.moved && f.settled && !f.released && c.ep.Replica.KeepsClients {
+		f.released = true
+		c.ep.Done()
+		l.setTimeout(c, l.srv.cfg.Flows.Quiet)
+		return
+	}
+	l.endFlow(c)
+}
+
 func (l *loop) endFlow(c *conn) {
-	ep := c.ep
+	ep, released := c.ep, c.flow.released
 	s := l.forgetFlow(c, l.close)
-	ep.Done()
+	if !released {
+		ep.Done()
+	}
 	l.connClosed(s)
 }
 

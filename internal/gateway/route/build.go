@@ -241,21 +241,34 @@ func udpPorts(spec *holdfast.Spec) []holdfast.Port {
 	return slices.DeleteFunc(slices.Clone(spec.Ports), func(p holdfast.Port) bool { return p.Protocol != "udp" })
 }
 
-// ports adds the ports that spec publishes. Of a range, those are the ports of the slots in use.
+// ports adds the ports that spec publishes. Of a range, those are the ports of the slots in use, or the first if a client may wake the service.
 func (b *builder) ports(svc *holdfast.Service, spec *holdfast.Spec, replicas []replica) {
 	for _, p := range spec.Ports {
 		switch {
 		case p.Mode != "ingress" || p.Published == 0:
 		case p.PerReplica:
-			for _, slot := range slotsInUse(replicas) {
-				if own, ok := p.InSlot(slot[0].Slot); ok {
+			slots := slotsInUse(replicas)
+			for _, slot := range slots {
+				// After the range has changed, a slot with only old replicas must not claim the port of another old replica.
+				current := slices.ContainsFunc(slot, func(r replica) bool { return r.spec == spec && r.phase != Ended })
+				if own, ok := p.InSlot(slot[0].Slot); ok && (current || !usedByOther(own, slot[0].Slot, replicas)) {
 					b.port(svc, spec, own, slot)
 				}
+			}
+			if first, _ := p.InSlot(1); len(slots) == 0 && spec.Scale != nil {
+				b.port(svc, spec, first, nil)
 			}
 		default:
 			b.port(svc, spec, p, replicas)
 		}
 	}
+}
+
+// usedByOther reports whether a replica that is not in slot still publishes p.
+func usedByOther(p holdfast.Port, slot int, replicas []replica) bool {
+	return slices.ContainsFunc(replicas, func(r replica) bool {
+		return r.Slot != slot && r.phase != Ended && r.spec != nil && r.spec.Publishes(r.Slot, p)
+	})
 }
 
 // slotsInUse groups replicas by slot. It omits a slot whose replicas have all ended, unless a successor is on its way.

@@ -134,7 +134,10 @@ func Keeps(snap *store.Snapshot, d Job, node string) bool {
 // MayReport reports whether a node may claim to have the snapshot in b. Without this check, any
 // node could make itself a holder and be sent the volume.
 func MayReport(snap *store.Snapshot, b *holdfast.Backup) bool {
-	if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); b.Snapshot == "" || ok && was.Snapshot == b.Snapshot {
+	if b.Snapshot == "" {
+		return b.Taken.IsZero()
+	}
+	if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); ok && was.Snapshot == b.Snapshot && was.Taken.Equal(b.Taken) {
 		return true
 	}
 	for _, d := range Jobs(snap) {

@@ -101,6 +101,10 @@ func TestMayReport(t *testing.T) {
 			t.Errorf("%s: credible is %v", c.name, !c.want)
 		}
 		claim.Snapshot = ""
+		if snap, _ := world(c.more...); backup.MayReport(snap, claim) {
+			t.Errorf("%s may date a copy that it does not have", c.name)
+		}
+		claim.Taken = time.Time{}
 		if snap, _ := world(c.more...); !backup.MayReport(snap, claim) {
 			t.Errorf("%s may not say that it has none", c.name)
 		}

@@ -63,7 +63,7 @@ func (f *facts) gatherFailover(snap *store.Snapshot, svc *holdfast.Service, now 
 		v.blocked = "no node that can run it has a copy of " + volume + " yet: see holdfast volume ls"
 	case now.Sub(v.copy.Taken)+f.detection() > maxLoss:
 		v.blocked = fmt.Sprintf("the newest copy of %s is %v old, too old for failover: see holdfast volume ls", volume, now.Sub(v.copy.Taken).Round(time.Second))
-	default:
+	case f.spareMember():
 		f.pinned, f.copies = false, nil
 	}
 	f.failover = v
@@ -178,7 +178,9 @@ func (f *facts) sticky() bool {
 }
 
 // interchangeable reports whether a replica's clients can use another one.
-func (f *facts) interchangeable() bool { return f.spec.Kind != holdfast.Stateful && f.spec.Fleet == nil }
+func (f *facts) interchangeable() bool {
+	return f.spec.Kind != holdfast.Stateful && f.spec.Fleet == nil
+}
 
 // spareMember reports whether the cluster keeps its quorum without one more member.
 func (f *facts) spareMember() bool { return f.members-f.deadMembers-1 > f.members/2 }
