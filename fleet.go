@@ -174,6 +174,7 @@ type Allocation struct {
 	Replica string `json:"replica,omitempty"`
 	Reuses  int    `json:"reuses,omitempty"` // its GameStatus.Reuses at the time
 	Joined  bool   `json:"joined,omitempty"` // a client has arrived
+	Shared  bool   `json:"shared,omitempty"` // other allocations may have room on it
 
 	// Shares is the ID of the allocation that holds the server, if this one has only room on it. Expects is the value that the
 	// counter has once its players have arrived, and is 0 from then on. Until then, later requests count them as present.

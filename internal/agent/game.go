@@ -100,11 +100,11 @@ func (t *task) handleGame(next holdfast.GameStatus, startProbes func()) {
 	}
 }
 
-// udpPortsProbe passes once the container has bound one of its published UDP ports, or has had portTimeoutWithPeer to do so.
+// udpPortsProbe passes once the container has bound one of its published UDP ports, or has had the time to do so. See portTimeout.
 func (t *task) udpPortsProbe() func(context.Context) error {
 	started, pid := t.status.Started, t.status.PID
 	return func(context.Context) error {
-		if t.agent.now().Sub(started) >= portTimeoutWithPeer {
+		if waited := t.agent.now().Sub(started); waited >= portTimeoutWithPeer || waited >= portTimeout && t.spec.Fleet == nil && !t.anyPeer(serves) {
 			return nil
 		}
 		for _, family := range []string{"udp", "udp6"} {

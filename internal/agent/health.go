@@ -16,8 +16,8 @@ import (
 )
 
 // startProbes starts the replica's probes. Without a probe, a service with TCP ports is ready once
-// one of them accepts a connection, since requests would fail before that. A service with neither
-// is ready immediately, except that a fleet's server must have opened its UDP port or have called its SDK.
+// one of them accepts a connection, since requests would fail before that. One with only UDP ports
+// must have opened one. Any other service is ready immediately, or once it has called its SDK.
 func (t *task) startProbes(ctx context.Context, verdicts chan<- verdict) {
 	readiness, liveness := t.spec.Health.Readiness, t.spec.Health.Liveness
 	ports := declaredPorts(&t.spec)
@@ -26,7 +26,7 @@ func (t *task) startProbes(ctx context.Context, verdicts chan<- verdict) {
 		t.startProbe(ctx, *readiness, t.healthcheckProbe(*readiness), verdicts, false, true)
 	case readiness == nil && liveness != nil:
 		t.startProbe(ctx, *liveness, t.probeFunc(*liveness), verdicts, false, true)
-	case readiness == nil && len(ports) == 0 && t.spec.Fleet != nil && !t.usesSDK():
+	case readiness == nil && len(ports) == 0 && t.spec.RelaysUDP() && !t.usesSDK():
 		t.startProbe(ctx, holdfast.Probe{StartPeriod: holdfast.Duration(time.Hour)}, t.udpPortsProbe(), verdicts, false)
 	case readiness == nil && (len(ports) == 0 || t.usesSDK()):
 		t.setReady(true, "")

@@ -88,6 +88,8 @@ func (a *app) printFleets(fleets []api.ServiceView, named *strings.Replacer) err
 // serverState returns a game server's state as one word.
 func serverState(r api.ReplicaView) string {
 	switch {
+	case r.Allocation != nil && r.Status.State.Ended() && r.Desired == holdfast.Run:
+		return "unreachable"
 	case r.Allocation != nil && !r.Status.Ready:
 		return "resuming"
 	case r.Allocation != nil:
@@ -157,9 +159,6 @@ func (a *app) fleetAllocateCommand() *cobra.Command {
 	return cmd
 }
 
-// failoverPatience is how long an allocation is repeated while the cluster is unavailable.
-const failoverPatience = 15 * time.Second
-
 // fleetApp is appName, but defaults to the only app of the user, because an allocator may not list apps.
 func (a *app) fleetApp(ctx context.Context) (string, error) {
 	if app, err := a.maybeAppName(ctx); app != "" || err != nil {
@@ -176,8 +175,9 @@ func (a *app) allocate(ctx context.Context, id string, r holdfast.AllocationRequ
 	if err != nil {
 		return err
 	}
+	until := a.Now().Add(r.Timeout())
 	server, err := a.api().Allocate(ctx, app, id, r)
-	for until := a.Now().Add(failoverPatience); errors.Is(err, holdfast.ErrUnavailable) && a.Now().Before(until) && pause.For(ctx, 250*time.Millisecond) == nil; {
+	for errors.Is(err, holdfast.ErrUnavailable) && a.Now().Before(until) && pause.For(ctx, 250*time.Millisecond) == nil {
 		server, err = a.api().Allocate(ctx, app, id, r)
 	}
 	switch {

@@ -245,7 +245,7 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 		}
 		rows = append(rows, []string{
 			s.Name, strconv.Itoa(r.Slot), r.ID, strconv.Itoa(r.Release), paintState(st, stateOf(r)), ready(st, r), strconv.Itoa(r.Restarts),
-			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), clientsOf(r), placedAs(r)), nodeOf(r, named), portsOf(holdfast.PortsInSlot(s.Ports, r.Slot)),
+			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), clientsOf(r), placedAs(r)), nodeOf(r, named), portsOf(r.Ports),
 		})
 	}
 	return rows

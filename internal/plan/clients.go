@@ -9,9 +9,13 @@ import (
 	"github.com/holdfast/holdfast/internal/store"
 )
 
+// agentOutage is for how long players are assumed to go on playing on or through a dead node. Its containers and its gateway keep
+// running if only its agent is down.
+const agentOutage = 5 * time.Minute
+
 // drainDeadline returns until when the clients of r may stay if r must leave now. It is zero if its service does not wait for them.
 func (w *serviceReconciler) drainDeadline(r *replica) time.Time {
-	if w.target == nil || w.svc.Stopped || w.svc.Removing || !r.ready() {
+	if w.target == nil || w.svc.Stopped || w.svc.Removing || !r.ready() && !r.silent() {
 		return time.Time{}
 	}
 	if !r.DrainUntil.IsZero() {
@@ -119,6 +123,17 @@ func Disconnect(snap *store.Snapshot, app, service string, now time.Time) ([]Act
 		return nil, holdfast.Errorf(holdfast.ErrConflict, "disconnect %s: no replica is waiting to stop; to replace them all, use holdfast restart first", service)
 	}
 	return actions, nil
+}
+
+// reapOccupancies forgets the clients at the gateways of nodes that have been dead for agentOutage.
+func (p *planner) reapOccupancies() {
+	var old []any
+	for node, o := range p.snap.Occupancies.All("") {
+		if st := p.nodeStatus(node); st.Dead() && p.now.Sub(st.Since) > agentOutage {
+			old = append(old, o)
+		}
+	}
+	p.deleteRecords(old, "client counts", "their nodes are dead")
 }
 
 // occupancyChanges adds to changed the replicas that became empty or occupied at the gateway of node.

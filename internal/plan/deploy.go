@@ -167,6 +167,9 @@ func (dp *deployer) service(spec *holdfast.Spec) error {
 	if err := checkRoutePorts(dp.snap, svc.App, &resolved); err != nil {
 		return err
 	}
+	if err := checkAllocatedPorts(dp.snap, svc.App, &resolved); err != nil {
+		return err
+	}
 	if err := dp.checkDatabase(&svc, spec, current); err != nil {
 		return err
 	}

@@ -135,3 +135,22 @@ func (t portTable) choose(p holdfast.Port, current *holdfast.Release) (uint16, e
 	}
 	return 0, holdfast.Errorf(holdfast.ErrUnavailable, "publish %d/%s: all ports from %d to %d are in use", p.Target, p.Protocol, first, last)
 }
+
+// checkAllocatedPorts refuses a port range that gives the port of an allocated server to another slot, which could then not be used.
+func checkAllocatedPorts(snap *store.Snapshot, app string, spec *holdfast.Spec) error {
+	for _, a := range snap.Allocations.All(app + "/") {
+		rel, ok := snap.Releases.Get(store.ReleaseKey(app, a.Service, a.Release))
+		if !ok || !a.Holds() || a.Service != spec.Name {
+			continue
+		}
+		for _, held := range holdfast.PortsInSlot(rel.Spec.Ports, a.Slot) {
+			for _, p := range spec.Ports {
+				if p.PerReplica && p.Protocol == held.Protocol && p.First <= held.Published && held.Published <= p.Last && !spec.Publishes(a.Slot, held) {
+					return holdfast.Errorf(holdfast.ErrConflict, "allocation %s uses port %d, which the range %d-%d gives to another server: "+
+						"keep the first port of the range, or choose one that does not overlap", a.ID, held.Published, p.First, p.Last)
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -172,7 +172,7 @@ func (w *serviceReconciler) reconcileFleet() {
 	shared := w.followShares()
 	for _, a := range w.fleet.allocations {
 		switch r := w.fleet.replicas[a.Replica]; {
-		case !a.Holds():
+		case !a.Holds(), w.awaitsNode(r):
 		case r != nil && r.alive():
 			w.followClients(a, r, shared[a.ID])
 		default:
@@ -182,6 +182,20 @@ func (w *serviceReconciler) reconcileFleet() {
 	w.holdOccupied()
 	w.serveRequests()
 	w.reapAllocations()
+}
+
+// awaitsNode reports whether r is an allocated server whose node was declared dead a short while ago. If only the agent is down, its
+// match goes on. A match that can resume elsewhere does not wait. r may be nil.
+func (w *serviceReconciler) awaitsNode(r *replica) bool {
+	if w.fleet == nil || r == nil || r.Desired != holdfast.Run || !r.silent() {
+		return false
+	}
+	holder, spec := w.fleet.holders[r.Slot], w.specOf(r.Release)
+	return holder != nil && holder.Replica == r.ID && !resumes(spec) && !r.Fenced(spec) && !w.due(r.nodeStatus.Since.Add(agentOutage))
+}
+
+func resumes(spec *holdfast.Spec) bool {
+	return spec.Sessions != nil && spec.Sessions.Mode == holdfast.OwnedSessions
 }
 
 // followShares stops expecting the players that have arrived or are overdue, and releases the shares of released servers. It
@@ -251,7 +265,7 @@ func (w *serviceReconciler) resumeMatch(a *holdfast.Allocation, r *replica) {
 	case r == nil || w.release(&w.svc, a.Release) == nil:
 		w.releaseServer(a, "the server is gone", nil)
 		return
-	case spec.Sessions == nil || spec.Sessions.Mode != holdfast.OwnedSessions:
+	case !resumes(spec):
 		w.releaseServer(a, "the server was lost: "+cmp.Or(r.StopReason, exitReason(r.st)), nil)
 		return
 	case a.Joined: // the players must come back
@@ -294,9 +308,9 @@ func (w *serviceReconciler) holdOccupied() {
 		case r.game().State == holdfast.GameReserved:
 			w.fleet.reserved[r.Slot], keep[r.ID] = true, true
 		case r.game().State == holdfast.GameAllocated:
-			w.holdAutomatically(r, "the server has allocated itself", true)
+			w.holdAutomatically(r, "the server has allocated itself", holdfast.Allocation{Joined: true})
 		case fleet.SDK == "" && w.snap.Clients(r.ID) > 0:
-			w.holdAutomatically(r, "clients have joined it", true)
+			w.holdAutomatically(r, "clients have joined it", holdfast.Allocation{Joined: true, Shared: true})
 		}
 	}
 	for _, r := range w.all {
@@ -306,11 +320,12 @@ func (w *serviceReconciler) holdOccupied() {
 	}
 }
 
-func (w *serviceReconciler) holdAutomatically(r *replica, why string, joined bool) *holdfast.Allocation {
-	id := fmt.Sprintf("%s%s-%d", holdfast.AutomaticAllocation, r.ID, r.game().Reuses)
-	a := &holdfast.Allocation{App: r.App, ID: id, Service: r.Service, Requested: w.now, Joined: joined}
-	w.hold(a, r, why)
-	return a
+// holdAutomatically names a, and allocates r to it.
+func (w *serviceReconciler) holdAutomatically(r *replica, why string, a holdfast.Allocation) *holdfast.Allocation {
+	a.App, a.Service, a.Requested = r.App, r.Service, w.now
+	a.ID = fmt.Sprintf("%s%s-%d", holdfast.AutomaticAllocation, r.ID, r.game().Reuses)
+	w.hold(&a, r, why)
+	return &a
 }
 
 // hold allocates the server r to a.

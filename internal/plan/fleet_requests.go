@@ -228,7 +228,7 @@ func (w *serviceReconciler) room(s *server, name string) int64 {
 // release, which could then stay in use forever, unless the rollout has yet to prove the target.
 func (w *serviceReconciler) fits(s *server, req *holdfast.AllocationRequest) bool {
 	if holder := w.fleet.holders[s.Slot]; holder != nil {
-		if req.Counter == "" || !holder.Automatic() || s.Release != w.svc.Release && s.Release != w.svc.Stable {
+		if req.Counter == "" || !holder.Shared || s.Release != w.svc.Release && s.Release != w.svc.Stable {
 			return false
 		}
 	}
@@ -289,7 +289,7 @@ func (w *serviceReconciler) serveRequests() {
 func (w *serviceReconciler) share(a *holdfast.Allocation, s *server) {
 	holder, counter := w.fleet.holders[s.Slot], a.Request.Counter
 	if holder == nil {
-		holder = w.holdAutomatically(s.replica, "for allocation "+a.ID, false)
+		holder = w.holdAutomatically(s.replica, "for allocation "+a.ID, holdfast.Allocation{Shared: true})
 	}
 	s.expects[counter] = max(w.counterOf(s.replica, counter).Count, s.expects[counter]) + a.Request.Amount
 	a.State, a.Since, a.Deadline = holdfast.AllocationActive, w.now, w.now.Add(cmp.Or(w.fleetOf(s.Release).JoinTimeout, defaultShareTimeout).Std())

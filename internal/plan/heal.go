@@ -26,7 +26,7 @@ const (
 func (w *serviceReconciler) handleFailures() {
 	for _, r := range w.all {
 		switch {
-		case r.Desired != holdfast.Run, r.unreachable():
+		case r.Desired != holdfast.Run, r.unreachable(), w.awaitsNode(r):
 		case r.st.Pod.Evicted && r.ended():
 			w.retire(r, r.st.Reason, true)
 		case r.st.Pod.Evicted:

@@ -118,6 +118,8 @@ func (p *planner) whyFixed(volume string) string {
 		return "is anonymous: only named volumes can move"
 	case h.Missing:
 		return "is missing: " + h.Remedy()
+	case h.ID == "" && h.Snapshot != "":
+		return "has only just arrived on its node: try again in a moment"
 	case h.ID == "":
 		return "has not been created yet, or is mounted from elsewhere"
 	}

@@ -150,6 +150,9 @@ func (r *replica) lost() bool {
 // unreachable reports whether r may still run although its node is dead: it is pinned, so nothing fences it.
 func (r *replica) unreachable() bool { return r.nodeStatus.Dead() && !r.lost() && !r.ended() }
 
+// silent reports whether r counts as failed only because its node is dead.
+func (r *replica) silent() bool { return r.node != nil && !r.removed && r.lost() && !r.reportedEnd }
+
 func (r *replica) ended() bool { return r.st.State.Ended() }
 
 // alive reports whether r has desired state Run and has not ended.

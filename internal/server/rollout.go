@@ -113,7 +113,7 @@ func (g goal) judge(s *api.ServiceView) (api.VerdictState, string) {
 	case g.scaled[s.Name] && !g.halted[s.Name] && s.Rollout.Phase == holdfast.Halted:
 		return api.VerdictFailed, s.Rollout.Reason
 	case s.Fleet != nil && s.Fleet.Allocated+s.Fleet.Reserved >= s.Fleet.Size.Max && s.Rollout.Phase == holdfast.Rolling:
-		return api.VerdictReached, "all servers are in use: the rollout continues when one is released"
+		return api.VerdictReached, "it has not run yet, because all servers are in use: the rollout continues when one is released"
 	case g.started && hasStarted(s):
 		return api.VerdictReached, ""
 	case changed:

@@ -15,6 +15,7 @@ import (
 	"github.com/holdfast/holdfast/internal/plan"
 	"github.com/holdfast/holdfast/internal/plan/rotation"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/validate"
 )
 
 func (s *Server) routeCluster() {
@@ -183,6 +184,9 @@ type labelInput struct {
 }
 
 func (s *Server) labelNode(ctx context.Context, in *labelInput) (api.NodeView, error) {
+	if address := in.Body[holdfast.PublicAddressLabel]; address != "" && net.ParseIP(address) == nil && !validate.Hostname(address) {
+		return api.NodeView{}, holdfast.Errorf(holdfast.ErrInvalid, "label %s=%q: want an IP address or a host name", holdfast.PublicAddressLabel, address)
+	}
 	return s.changeNode(ctx, in.Node, func(_ *store.Snapshot, _ *store.Tx, st *holdfast.NodeStatus) (string, error) {
 		if st.Labels == nil {
 			st.Labels = map[string]string{}

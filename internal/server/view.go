@@ -90,8 +90,8 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 	}
 	for i := range replicas {
 		r := &v.Replicas[i]
-		if r.Ports = holdfast.PortsInSlot(v.Ports, r.Slot); r.Allocation != nil { // it may outlast its release's ports
-			if rel, ok := s.ReleaseOfReplica(&r.Replica); ok {
+		if r.Ports = holdfast.PortsInSlot(v.Ports, r.Slot); r.Release != svc.Release {
+			if rel, ok := s.ReleaseOfReplica(&r.Replica); ok && rel.Spec.KeepsClients() { // it keeps its ports for them
 				r.Ports = holdfast.PortsInSlot(rel.Spec.Ports, r.Slot)
 			}
 		}

@@ -179,10 +179,17 @@ func (s *Snapshot) Hosts() iter.Seq2[string, *holdfast.Node] {
 }
 
 // Drained reports whether every gateway has confirmed that nothing is in flight to the replica. It
-// ignores the gateways of dead and removed nodes.
+// ignores the gateways of removed nodes, and those of dead nodes unless the replica waits for their clients.
 func (s *Snapshot) Drained(replica string) bool {
+	r, known := s.Replicas.Get(replica)
 	for id, node := range s.Nodes.All("") {
-		if !node.Gateway || s.NodeStatus(id).Dead() || s.Removed(id) {
+		if !node.Gateway || s.Removed(id) {
+			continue
+		}
+		if s.NodeStatus(id).Dead() {
+			if o, ok := s.Occupancies.Get(id); ok && o.Clients[replica] > 0 && known && !r.DrainUntil.IsZero() {
+				return false
+			}
 			continue
 		}
 		if d, ok := s.Drains.Get(DrainKey(replica, id)); !ok || d.InFlight > 0 {
@@ -192,10 +199,10 @@ func (s *Snapshot) Drained(replica string) bool {
 	return true
 }
 
-// Clients returns how many TCP and UDP clients a replica has at the gateways of live nodes.
+// Clients returns how many TCP and UDP clients a replica has. It includes the last counts of nodes that died minutes ago at most.
 func (s *Snapshot) Clients(replica string) (n int) {
 	for node, o := range s.Occupancies.All("") {
-		if clients := o.Clients[replica]; clients > 0 && !s.NodeStatus(node).Dead() && !s.Removed(node) {
+		if clients := o.Clients[replica]; clients > 0 && !s.Removed(node) {
 			n += min(clients, 1<<20) // so that a false report cannot overflow the sum
 		}
 	}

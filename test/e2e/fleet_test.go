@@ -117,6 +117,22 @@ func teeworldsFleet(t *testing.T, nodes []*netlab.Node, home *netlab.Node) {
 	a.run("node", "drain", node)
 	defer a.run("node", "undrain", node)
 
+	host := nodes[slices.IndexFunc(nodes, func(n *netlab.Node) bool { return n.Address().String() == final.Address })]
+	other := app{nodes[(slices.Index(nodes, host)+1)%3], a.dir}
+	local := joinTeeworlds(home, home.Address(), gamePort(host, final))
+	host.KillAgent()
+	other.Eventually(time.Minute, "the node is declared dead", func() error {
+		if r := other.Try(a.dir, "fleet", "ls"); !strings.Contains(r.Out, "unreachable") {
+			return errors.New(r.Out + r.Err)
+		}
+		return nil
+	})
+	host.StartAgain()
+	a.fleetBecomes("ctf", "final r1", "ready r2")
+	local.awaitKeepalive()
+	player.awaitKeepalive()
+	local.leave()
+
 	guest := joinTeeworlds(home, home.Address(), netip.AddrPortFrom(nodes[1].Address(), 8311)) // without an allocation
 	a.fleetBecomes("ctf", "final r1", "auto r2", "ready r2")
 	if shared := a.allocate("--free", "clients=15"); shared.Slot != 2 {

@@ -82,10 +82,14 @@ func (b *builder) replicas() {
 	}
 }
 
-// phase is like phaseOf, but treats replicas on dead nodes as Ended until the node recovers.
+// phase is like phaseOf, but treats replicas on dead nodes as Ended until the node recovers. The exceptions keep players connected
+// if only the node's agent is down: a fleet's server that the planner waits for, and a game server on this gateway's own node.
 func (b *builder) phase(rep *holdfast.Replica, status *holdfast.Status) Phase {
 	if b.snap.NodeStatus(rep.Node).Dead() {
-		return Ended
+		spec := b.spec(rep.App, rep.Service, rep.Release)
+		if spec == nil || !spec.KeepsClients() || rep.Fenced(spec) || rep.Node != b.self && (spec.Fleet == nil || rep.Desired != holdfast.Run) {
+			return Ended
+		}
 	}
 	return phaseOf(rep, status)
 }
