@@ -1,6 +1,6 @@
 # A persistent Minetest world, as Debian 12 ships it. See docs/guides/game-servers.md.
 #
-#   holdfast up                 connect to port 30000 of any node
+#   holdfast up -f examples/minetest/compose.yaml    then connect to port 30000 of any node
 #   holdfast node drain NODE    moves the world once its players have left, and loses nothing
 #   holdfast safety             shows what a dead node would cost
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

@@ -1,6 +1,6 @@
-# A fleet of Teeworlds servers, as Debian ships them. See docs/guides/game-servers.md.
+# A fleet of Teeworlds servers, as Debian ships them. See docs/guides/fleets.md.
 #
-#   holdfast up
+#   holdfast up -f examples/teeworlds/compose.yaml
 #   holdfast fleet allocate    prints the address of a server for one match
 #   holdfast fleet ls
 # yaml-language-server: $schema=../../internal/compose/x-holdfast.schema.json

@@ -46,8 +46,10 @@ func TestGamesAllocationTime(t *testing.T) {
 		clients = append(clients, api.Dial(n.Socket()))
 		defer clients[len(clients)-1].Close()
 	}
+	var pace time.Duration // without it, the nodes are still removing the previous server
 	measure := func(id string, i int, idle ...string) (took, start time.Duration) {
 		a.fleetBecomes("ctf", idle...)
+		time.Sleep(pace)
 		began := time.Now()
 		server, err := clients[i%3].Allocate(t.Context(), "teeworlds", id, holdfast.AllocationRequest{})
 		took = time.Since(began)
@@ -57,22 +59,25 @@ func TestGamesAllocationTime(t *testing.T) {
 		}
 		return took, r.Status.ReadyAt.Sub(r.Status.Started)
 	}
-	var buffered, starts, added []time.Duration
-	for i := range 300 {
-		took, _ := measure(fmt.Sprint("buffered-", i), i, "ready r1", "ready r1")
-		buffered = append(buffered, took)
+	for _, pace = range []time.Duration{200 * time.Millisecond, 0} {
+		var buffered []time.Duration
+		for i := range 300 {
+			took, _ := measure(fmt.Sprint("buffered-", pace, "-", i), i, "ready r1", "ready r1")
+			buffered = append(buffered, took)
+		}
+		p50, p99 := percentiles(buffered)
+		t.Logf("from the buffer, %d allocations, each %v after it is full: p50 %v, p99 %v", len(buffered), pace, p50, p99)
 	}
-	p50, p99 := percentiles(buffered)
-	t.Logf("from the buffer, %d allocations: p50 %v, p99 %v", len(buffered), p50, p99)
 
 	a.write(exampleFile(t, "teeworlds", "buffer: 2", "buffer: 0"))
 	a.run("up")
+	var starts, added []time.Duration
 	for i := range 100 {
 		took, start := measure(fmt.Sprint("cold-", i), i)
 		starts, added = append(starts, start), append(added, took-start)
 	}
 	start, _ := percentiles(starts)
-	p50, p99 = percentiles(added)
+	p50, p99 := percentiles(added)
 	t.Logf("from zero, %d allocations: the server's own start of %v, plus p50 %v, p99 %v", len(added), start, p50, p99)
 }
 
