@@ -190,6 +190,7 @@ func TestUpgradeKeepsFlows(t *testing.T) {
 			stop := make(chan struct{})
 			var talk sync.WaitGroup
 			var asked atomic.Int64
+			seenAs := map[net.Conn]string{}
 			for range 8 {
 				c, err := net.Dial("udp", fmt.Sprint("127.0.0.1:", published))
 				if err != nil {
@@ -197,6 +198,7 @@ func TestUpgradeKeepsFlows(t *testing.T) {
 				}
 				defer c.Close()
 				first := ask(t, c)
+				seenAs[c] = first
 				talk.Go(func() {
 					for !closed(stop) {
 						_ = c.SetDeadline(time.Now().Add(20 * time.Second))
@@ -221,6 +223,12 @@ func TestUpgradeKeepsFlows(t *testing.T) {
 			}
 			close(stop)
 			talk.Wait()
+			// The last gateway may still be adopting flows. It reads a client's datagram only after it has adopted that client's flow.
+			for c, first := range seenAs {
+				if last := ask(t, c); last != first {
+					t.Errorf("the replica sees a client at %s, and saw it at %s before the handovers", last, first)
+				}
+			}
 			if open, _ := r.gw.loops.Flows(); open != 8 {
 				t.Errorf("%d flows of 8 clients", open)
 			}
