@@ -36,6 +36,8 @@ type Node struct {
 	// Leaving is set while the machine shuts down. The node gets no replicas until its agent starts
 	// again.
 	Leaving bool `json:"leaving,omitempty"`
+	// VM is how the node runs services with IsolationVM. It is empty if the node cannot run them.
+	VM Accelerator `json:"vm,omitempty"`
 	// Pod marks a node that is a pod of Holdfast on Kubernetes. It runs no replicas; see VirtualNodes.
 	Pod bool `json:"pod,omitempty"`
 }

@@ -40,7 +40,7 @@ type Spec struct {
 	Static     *Static  `json:"static,omitempty"`     // nil for a container service
 	PullPolicy string   `json:"pullPolicy,omitempty"` // always, missing, never, daily, weekly, every_<duration>
 	Runtime    string   `json:"runtime,omitempty"`    // "" (native), runc or crun
-	Isolation  string   `json:"isolation,omitempty"`  // "" or "container"
+	Isolation  string   `json:"isolation,omitempty"`  // "", IsolationContainer or IsolationVM
 	Process    Process  `json:"process"`
 	Security   Security `json:"security"`
 
