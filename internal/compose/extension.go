@@ -14,7 +14,6 @@ import (
 // extension is a service's x-holdfast section.
 type extension struct {
 	Kind      holdfast.Kind
-	Isolation string
 	Readiness *holdfast.Probe
 	Liveness  *holdfast.Probe
 	Debian    *holdfast.DebianSource
@@ -41,13 +40,8 @@ func (e *entry) extension() *extension {
 	default:
 		e.bad(r.at("kind"), "unknown kind %q: use stateless or stateful", kind)
 	}
-	switch isolation := r.text("isolation"); isolation {
-	case "", "container":
-		x.Isolation = isolation
-	case "vm":
-		e.cannot(r.at("isolation"), "virtual machines are not supported yet: use container, or leave it out")
-	default:
-		e.bad(r.at("isolation"), "unknown isolation %q: use container", isolation)
+	if isolation := r.text("isolation"); isolation != holdfast.IsolationContainer { // naming the default changes nothing
+		e.spec.Isolation = isolation
 	}
 	e.readHealth(r, x)
 	x.Go, x.Node, x.Debian = e.readGo(r), e.readNode(r), e.readDebian(r)

@@ -145,7 +145,7 @@ func (e *entry) platform() {
 }
 
 func (e *entry) runtime() {
-	e.spec.Runtime, e.spec.Isolation = e.c.Runtime, e.x.Isolation
+	e.spec.Runtime = e.c.Runtime
 }
 
 // build resolves Compose's build section.

@@ -13,6 +13,9 @@ import (
 // aliases.
 func Digest(spec holdfast.Spec) string {
 	spec.KindReason, spec.ImageVolumes, spec.ContainerName = "", nil, ""
+	if spec.Isolation == holdfast.IsolationContainer {
+		spec.Isolation = ""
+	}
 	scaleAs(&spec, &holdfast.Spec{Fleet: new(holdfast.Fleet)})
 	data, err := json.Marshal(spec) // struct fields in order, map keys sorted
 	if err != nil {

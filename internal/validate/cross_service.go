@@ -37,6 +37,8 @@ func sharedNetwork(at At, s, other *holdfast.Spec) {
 	switch {
 	case strings.HasPrefix(other.NetworkMode, "service:"):
 		at.cannot("%s has no network of its own: name the service that owns the network", other.Name)
+	case other.Isolation == holdfast.IsolationVM:
+		at.cannot("%s runs in a virtual machine, whose network cannot be shared: remove it, and connect to %[1]s by name", other.Name)
 	case MultiReplica(s) && other.Replicas != s.Replicas:
 		at.bad("%s has %d replicas and this has %d: each replica joins the one in the same slot", other.Name, other.Replicas, s.Replicas)
 	}

@@ -15,7 +15,7 @@ import (
 func Service(at At, s *holdfast.Spec) {
 	x := at.Key("x-holdfast")
 	x.Key("kind").oneOf("kind", string(s.Kind), "stateless", "stateful")
-	x.Key("isolation").oneOf("isolation", s.Isolation, "container")
+	isolation(at, s)
 	Replicas(at.Key("deploy", "replicas"), s.Replicas)
 	image(at.Key("image"), s.Image)
 	if !slices.Contains([]string{"", "runc", "crun"}, s.Runtime) {
