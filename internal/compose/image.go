@@ -33,7 +33,7 @@ func (e *entry) image() {
 	}
 	e.pullPolicy()
 	e.platform()
-	e.runtime()
+	e.spec.Runtime = e.c.Runtime
 }
 
 // imageSource returns how to build the image, or nil if it comes from a registry.
@@ -142,10 +142,6 @@ func (e *entry) platform() {
 		return
 	}
 	e.cannot(at("platform"), "%q: this node runs %s; other platforms are not emulated", e.c.Platform, e.opt.Platform())
-}
-
-func (e *entry) runtime() {
-	e.spec.Runtime = e.c.Runtime
 }
 
 // build resolves Compose's build section.

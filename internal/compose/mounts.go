@@ -17,7 +17,7 @@ import (
 
 func (e *entry) mounts() {
 	add := func(where []any, m holdfast.Mount) {
-		validate.Mount(e.rules(where...), m, e.spec.Mounts)
+		validate.Mount(e.rules(where...), m, e.spec.Mounts, e.spec.Isolation)
 		e.spec.Mounts = append(e.spec.Mounts, m)
 	}
 	for i, v := range e.c.Volumes {
@@ -208,6 +208,9 @@ func (e *entry) mountsFrom(where []any, from string) {
 		quiet := entry{loading: &loading{project: e.project, files: e.files}, at: e.at}
 		m := quiet.mount(where, v)
 		m.ReadOnly = m.ReadOnly || mode == "ro"
+		if e.spec.Isolation == holdfast.IsolationVM { // the other service may be a container, which allows more
+			validate.Mount(e.rules(where...), m, nil, e.spec.Isolation)
+		}
 		e.spec.Mounts = append(e.spec.Mounts, m)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/holdfast/holdfast"
 )
 
-// Mount checks one mount of a container. before lists the mounts that precede it.
-func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
+// Mount checks one mount of a replica with the given isolation. before lists the mounts that precede it.
+func Mount(at At, m holdfast.Mount, before []holdfast.Mount, isolation string) {
 	switch item := at.Item(m.Target); {
 	case !path.IsAbs(m.Target):
 		item.bad("target %q must be an absolute path in the container", m.Target)
@@ -37,6 +37,8 @@ func Mount(at At, m holdfast.Mount, before []holdfast.Mount) {
 	case "bind":
 		if m.Source == "" {
 			at.bad("a bind mount needs a source: a path on the node")
+		} else if isolation == holdfast.IsolationVM {
+			vmBind(at.Item(m.Target), m)
 		}
 	case "tmpfs":
 		if m.Source != "" {

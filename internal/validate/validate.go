@@ -169,7 +169,7 @@ func addresses(at At, services []holdfast.Spec) {
 // items checks the lists that Service leaves out.
 func items(at At, s *holdfast.Spec, files map[holdfast.FileRef][]byte) {
 	for i, m := range s.Mounts {
-		Mount(at.Key("volumes", i), m, s.Mounts[:i])
+		Mount(at.Key("volumes", i), m, s.Mounts[:i], s.Isolation)
 	}
 	for i, p := range s.Ports {
 		Port(at.Key("ports", i), p)

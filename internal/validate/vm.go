@@ -43,11 +43,6 @@ func isolation(at At, s *holdfast.Spec) {
 			at.Key(rule.key).notInVM(rule.cannot)
 		}
 	}
-	for i, m := range s.Mounts {
-		if m.Type == "bind" {
-			vmBind(at.Key("volumes", i).Item(m.Target), m)
-		}
-	}
 }
 
 // vmBind refuses a bind mount that a file system shared between two kernels cannot provide.
