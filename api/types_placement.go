@@ -39,6 +39,7 @@ type NodeVerdict struct {
 
 // NodeScore ranks the nodes that can take a replica. Fields are compared in order, and lower is better.
 type NodeScore struct {
+	Emulated       bool          `json:"emulated,omitempty"`       // the replica's virtual machine would run under emulation
 	Cooldown       bool          `json:"cooldown,omitempty"`       // the node failed recently and is still cooling down
 	MemoryPressure bool          `json:"memoryPressure,omitempty"` // the node is low on memory, regardless of reservations
 	Domains        []DomainCount `json:"domains"`

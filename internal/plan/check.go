@@ -106,7 +106,7 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 	if err := place.Check(spec.Placement.Constraints); err != nil {
 		return invalid("%w", err)
 	}
-	return nil
+	return checkVM(snap, d, spec)
 }
 
 func durability(inMemory bool) string {

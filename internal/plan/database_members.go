@@ -53,7 +53,7 @@ func planMembers(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spe
 	for id, n := range snap.Hosts() {
 		st, member := snap.NodeStatus(id), db.Member(id) != nil
 		switch {
-		case !mayHost(snap, svc, spec, n), st.Drained && !member:
+		case member && !mayHost(snap, svc, asContainer(spec), n), !member && (st.Drained || !mayHost(snap, svc, spec, n)):
 		case st.Drained:
 			drained, poor = drained+1, append(poor, id)
 		case !member:

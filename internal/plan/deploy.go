@@ -74,6 +74,7 @@ func (dp *deployer) run() error {
 		}
 	}
 	dp.noteSharedHosts()
+	dp.noteEmulation()
 	dp.keyspaces()
 	dp.orphans()
 	dp.files()

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
-	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -49,14 +48,7 @@ func (dp *deployer) locatePaths() error {
 func writable(p holdfast.HostPath) bool { return p.Writable }
 
 func (dp *deployer) locator(spec *holdfast.Spec) *locator {
-	l := &locator{deployer: dp, spec: spec, was: &holdfast.Service{HostPaths: dp.hostPaths[spec.Name]}}
-	for id, n := range dp.snap.Nodes.All("") {
-		c := place.Node{Node: n, Status: dp.snap.NodeStatus(id), Only: dp.snap.Nodes.Len() == 1}
-		if c.Allowed(spec) && !dp.snap.Removed(id) {
-			l.eligible = append(l.eligible, id)
-		}
-	}
-	return l
+	return &locator{deployer: dp, spec: spec, was: &holdfast.Service{HostPaths: dp.hostPaths[spec.Name]}, eligible: allowedNodes(dp.snap, spec)}
 }
 
 func (l *locator) locate() (err error) {

@@ -165,6 +165,9 @@ func (w *serviceReconciler) requireForPeers(need *requirement, local holdfast.Lo
 			continue
 		}
 		both := *need
+		if isVM(&rel.Spec) && !isVM(&w.target.Spec) && !w.delegates {
+			both.add("VM support for "+peer.Name, slices.DeleteFunc(allowedNodes(w.snap, &rel.Spec), func(id string) bool { return w.nodeStatus(id).Drained })...)
+		}
 		volumes := w.require(&both, peer, &rel.Spec).Volumes
 		if follows := rel.Spec.NetworkMode == "service:"+w.svc.Name || len(intersect(created, volumes)) > 0; follows && len(both.nodes) > 0 {
 			*need = both

@@ -132,6 +132,9 @@ func (c *crowd) deployment(app string) holdfast.Deployment {
 			if c.random.IntN(4) == 0 {
 				s.Ports = []holdfast.Port{{Target: 80, Published: 8080, Protocol: "tcp", Mode: "host"}}
 			}
+			if c.random.IntN(6) == 0 {
+				s.Isolation = holdfast.IsolationVM
+			}
 			if name == "web" {
 				s.DependsOn = []holdfast.Dependency{{Service: "db", Condition: "healthy"}}
 			}
@@ -141,7 +144,7 @@ func (c *crowd) deployment(app string) holdfast.Deployment {
 	return d
 }
 
-// node drains, kills or revives a node.
+// node drains, kills or revives a node, or changes its VM support.
 func (c *crowd) node() {
 	st := holdfast.NodeStatus{Node: nodeName(c.random.IntN(4))}
 	switch c.random.IntN(6) {
@@ -151,6 +154,12 @@ func (c *crowd) node() {
 		st.Liveness = holdfast.Dead
 	case 2:
 		st.CooldownUntil = c.now.Add(10 * time.Second)
+	case 3, 4:
+		n, _ := c.store.Snapshot().Nodes.Get(st.Node)
+		n = new(*n)
+		n.VM = []holdfast.Accelerator{"", holdfast.KVM, holdfast.Emulation}[c.random.IntN(3)]
+		c.put(n)
+		return
 	}
 	c.put(&st)
 }

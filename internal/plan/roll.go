@@ -199,6 +199,9 @@ func (w *serviceReconciler) updateSlot(s *slot) bool {
 	if s.ready() && w.down >= w.limit || !w.mayReplaceMember(old) {
 		return true
 	}
+	if w.awaitsVMPlacement(old) {
+		return false
+	}
 	if choice := w.place(w.target, s); choice.Node == "" {
 		w.noCapacity(choice.Reason)
 		return false

@@ -76,7 +76,7 @@ func (s *scripted) do(command string) string {
 	words := strings.Fields(command)
 	args := words[1:]
 	switch words[0] {
-	case "node": // id [drained] [label=value …]
+	case "node": // id [drained] [vm=accelerator] [label=value …]
 		n, standing := scriptNode(args)
 		s.put(n, standing)
 		return ""
@@ -473,6 +473,7 @@ func scriptNode(args []string) (*holdfast.Node, *holdfast.NodeStatus) {
 			standing.Drained = arg == "drained"
 		}
 	}
+	n.VM = holdfast.Accelerator(n.Labels["vm"])
 	return n, standing
 }
 
@@ -492,6 +493,8 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Image = value
 		case "replicas":
 			sp.Replicas = n
+		case "isolation":
+			sp.Isolation = value
 		case "kind":
 			sp.Kind = holdfast.Kind(value)
 		case "mode":

@@ -350,10 +350,10 @@ func (w *serviceReconciler) stopSlot(s *slot, why string) {
 	}
 }
 
-// eligible reports whether the global service should run on n.
-func (w *serviceReconciler) eligible(n *holdfast.Node) bool {
+// eligible reports whether a global service with spec should run on n.
+func (w *serviceReconciler) eligible(n *holdfast.Node, spec *holdfast.Spec) bool {
 	c := w.candidate(n)
-	return c.Eligible(&w.target.Spec)
+	return c.Eligible(spec)
 }
 
 // wantGlobal keeps one slot per node that the service may run on.
@@ -365,7 +365,7 @@ func (w *serviceReconciler) wantGlobal() {
 		}
 		node := s.latest.Node
 		n, there := w.snap.Nodes.Get(node)
-		if !there || !w.eligible(n) || byNode[node] != nil {
+		if !there || !w.eligible(n, asContainer(&w.target.Spec)) || byNode[node] != nil {
 			w.stopSlot(s, "its node is no longer eligible for this service")
 			continue
 		}
@@ -388,7 +388,7 @@ func (w *serviceReconciler) wantGlobal() {
 	w.slots = nil
 	free := 1
 	for id, n := range w.snap.Nodes.All("") {
-		if !w.eligible(n) {
+		if byNode[id] == nil && !w.eligible(n, &w.target.Spec) {
 			continue
 		}
 		s := byNode[id]

@@ -3,7 +3,6 @@ package plan
 import (
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
@@ -146,7 +145,7 @@ func (w *serviceReconciler) uneven(own, domains map[string]int) bool {
 
 // openDomains returns the spread domains of the nodes that spec may run on.
 func (p *planner) openDomains(spec *holdfast.Spec) map[string]bool {
-	key := strings.Join(spec.Placement.Spread, "\x00") + "\x01" + strings.Join(spec.Placement.Constraints, "\x00")
+	key := place.Key(spec)
 	if known := p.domains[key]; known != nil {
 		return known
 	}

@@ -24,11 +24,12 @@ type pool struct {
 }
 
 // group holds the nodes of a pool that tie on the criteria ranked above per-node counts: they have
-// the same failure domains and the same isLast.
+// the same failure domains and the same emulates and isLast.
 type group struct {
-	last    bool
-	domains []string // one for each spread label
-	order   *btree.BTreeG[entry]
+	emulated bool
+	last     bool
+	domains  []string // one for each spread label
+	order    *btree.BTreeG[entry]
 }
 
 // entry is a node's sort key within a group. The best node for a service sorts first.
@@ -111,20 +112,25 @@ func (x *Index) Fewest() int {
 // Settle invalidates all Searches.
 func (x *Index) Settle() { x.log = nil }
 
-// poolOf returns the nodes that spec allows. Pools are cached by constraints and spread labels.
+// Key is equal for specs that allow the same nodes and rank them in the same way.
+func Key(spec *holdfast.Spec) string {
+	p := &spec.Placement
+	return strings.Join([]string{strings.Join(p.Spread, "\x00"), strings.Join(p.Constraints, "\x00"), spec.Isolation}, "\x01")
+}
+
+// poolOf returns the nodes that spec allows. Pools are cached by Key.
 func (x *Index) poolOf(spec *holdfast.Spec) *pool {
-	spread := spreadOver(spec)
-	key := strings.Join(spread, "\x00") + "\x01" + strings.Join(spec.Placement.Constraints, "\x00")
+	key := Key(spec)
 	if p := x.pools[key]; p != nil {
 		return p
 	}
-	p := &pool{spread: spread}
+	p := &pool{spread: spreadOver(spec)}
 	groups := make(map[string]*group)
 	for id, n := range x.nodes {
 		if n.unschedulable(false) != "" || !n.Allowed(spec) {
 			continue
 		}
-		g := p.group(groups, n)
+		g := p.group(groups, n, spec)
 		g.order.Set(entryOf(n, 0, 0))
 		x.groupsOf[id] = append(x.groupsOf[id], g)
 	}
@@ -133,19 +139,22 @@ func (x *Index) poolOf(spec *holdfast.Spec) *pool {
 }
 
 // group returns the group of n from groups, creating it if necessary.
-func (p *pool) group(groups map[string]*group, n *Node) *group {
+func (p *pool) group(groups map[string]*group, n *Node, spec *holdfast.Spec) *group {
 	var name strings.Builder
 	domains := make([]string, len(p.spread))
 	for i, label := range p.spread {
 		domains[i] = domain(n, label)
 		name.WriteString(domains[i] + "\x00")
 	}
+	if n.emulates(spec) {
+		name.WriteString("emulated")
+	}
 	if n.isLast() {
 		name.WriteString("last")
 	}
 	g := groups[name.String()]
 	if g == nil {
-		g = &group{last: n.isLast(), domains: domains, order: newOrder()}
+		g = &group{emulated: n.emulates(spec), last: n.isLast(), domains: domains, order: newOrder()}
 		groups[name.String()] = g
 		p.groups = append(p.groups, g)
 	}

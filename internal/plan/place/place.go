@@ -59,7 +59,7 @@ type Choice struct {
 }
 
 // Choose returns the best of nodes for want. It filters out unusable nodes and ranks the rest by,
-// in order: no recent flap or memory pressure; fewest replicas of the service in the same spread
+// in order: no emulation; no recent flap or memory pressure; fewest replicas of the service in the same spread
 // domain (Placement.Spread, or the label zone); fewest recent failures of the service; fewest
 // replicas of the service; least reserved; fewest replicas in total. Ties are broken by ID, so the
 // choice is deterministic.
@@ -105,9 +105,27 @@ func (n *Node) Eligible(spec *holdfast.Spec) bool {
 	return !n.Status.Drained && !n.Status.Dead() && n.Allowed(spec)
 }
 
-// Allowed reports whether the constraints of spec let it run on n.
+// Allowed reports whether the isolation and constraints of spec let it run on n.
 func (n *Node) Allowed(spec *holdfast.Spec) bool {
-	return n.Only || unmet(n.Node, n.Status, spec.Placement.Constraints) == ""
+	return n.supports(spec) && (n.Only || unmet(n.Node, n.Status, spec.Placement.Constraints) == "")
+}
+
+// supports reports whether n provides the isolation of spec. On Kubernetes, the scheduler decides that.
+func (n *Node) supports(spec *holdfast.Spec) bool {
+	return spec.Isolation != holdfast.IsolationVM || n.VM != "" || n.Pod
+}
+
+// emulates reports whether a replica of spec would run on n under emulation.
+func (n *Node) emulates(spec *holdfast.Spec) bool {
+	return spec.Isolation == holdfast.IsolationVM && n.VM == holdfast.Emulation
+}
+
+// reservedMem returns the bytes of memory that a replica of spec reserves.
+func reservedMem(spec *holdfast.Spec) int64 {
+	if spec.Isolation == holdfast.IsolationVM {
+		return spec.Resources.ReservedMemBytes + holdfast.VMOverhead
+	}
+	return spec.Resources.ReservedMemBytes
 }
 
 // filter is one reason for which a node cannot take a replica.
@@ -143,6 +161,10 @@ var filters = []filter{
 		hint: func(*Node, *Want) bool { return true },
 	},
 	{
+		refuses: func(n *Node, w *Want) bool { return !n.supports(w.Spec) },
+		why:     func(*Node, *Want) string { return "cannot run virtual machines until you run holdfast vm setup on it" },
+	},
+	{
 		refuses: func(n *Node, w *Want) bool {
 			return w.Spec.Placement.MaxPerNode > 0 && n.Own >= w.Spec.Placement.MaxPerNode
 		},
@@ -161,10 +183,10 @@ var filters = []filter{
 	},
 	{
 		refuses: func(n *Node, w *Want) bool {
-			return w.Spec.Resources.ReservedMemBytes > 0 && n.freeMem() < w.Spec.Resources.ReservedMemBytes
+			return reservedMem(w.Spec) > 0 && n.freeMem() < reservedMem(w.Spec)
 		},
 		why: func(n *Node, w *Want) string {
-			return fmt.Sprintf("has %d of %d MiB memory available to reserve", max(n.freeMem(), 0)>>20, w.Spec.Resources.ReservedMemBytes>>20)
+			return fmt.Sprintf("has %d of %d MiB memory available to reserve", max(n.freeMem(), 0)>>20, reservedMem(w.Spec)>>20)
 		},
 		hint: mustStart,
 	},
@@ -258,7 +280,7 @@ func (n *Node) reserve(spec *holdfast.Spec, by int) {
 	more := func(cpus *float64, by float64) { *cpus = math.Round((*cpus+by)*exact) / exact }
 	res := &spec.Resources
 	more(&n.CPUs, float64(by)*res.ReservedCPUs)
-	n.MemBytes += int64(by) * res.ReservedMemBytes
+	n.MemBytes += int64(by) * reservedMem(spec)
 	if res.ReservedCPUs == 0 {
 		more(&n.LimitCPUs, float64(by)*res.CPUs)
 	}

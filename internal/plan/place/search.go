@@ -212,16 +212,16 @@ func (s *Search) pinned(want Want, apart map[string]*Node) Choice {
 // candidate is a node with its complete sort key.
 type candidate struct {
 	entry
-	last   bool
-	counts []int
+	emulated, last bool
+	counts         []int
 }
 
 func (c candidate) compare(o candidate) int {
-	return cmp.Or(FalseFirst(c.last, o.last), slices.Compare(c.counts, o.counts), c.entry.compare(o.entry))
+	return cmp.Or(FalseFirst(c.emulated, o.emulated), FalseFirst(c.last, o.last), slices.Compare(c.counts, o.counts), c.entry.compare(o.entry))
 }
 
 func (s *Search) candidate(n *Node) candidate {
-	c := candidate{entry: entryOf(n, n.Failures, n.Own), last: n.isLast()}
+	c := candidate{entry: entryOf(n, n.Failures, n.Own), emulated: n.emulates(s.spec), last: n.isLast()}
 	for _, label := range spreadOver(s.spec) {
 		c.counts = append(c.counts, *s.count(domain(n, label)))
 	}
@@ -229,7 +229,7 @@ func (s *Search) candidate(n *Node) candidate {
 }
 
 func (s *Search) score(c candidate) Score {
-	out := Score{Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
+	out := Score{Emulated: c.emulated, Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
 	for i, label := range spreadOver(s.spec) {
 		out.Domains = append(out.Domains, Count{domain(c.node, label), c.counts[i]})
 	}
@@ -250,7 +250,7 @@ func (s *Search) bestOf(want *Want, apart map[string]*Node) (best candidate) {
 				continue
 			}
 			if e, ok := r.first(want, apart); ok && (best.node == nil || e.compare(best.entry) < 0) {
-				best = candidate{entry: e, last: r.last, counts: r.now()}
+				best = candidate{entry: e, emulated: r.emulated, last: r.last, counts: r.now()}
 			}
 		}
 		if best.node != nil {
@@ -271,7 +271,7 @@ func (s *Search) nextLevel(after *rank) (next *rank) {
 }
 
 func (r *rank) compare(o *rank) int {
-	return cmp.Or(FalseFirst(r.last, o.last), slices.CompareFunc(r.counts, o.counts, func(a, b *int) int { return *a - *b }))
+	return cmp.Or(FalseFirst(r.emulated, o.emulated), FalseFirst(r.last, o.last), slices.CompareFunc(r.counts, o.counts, func(a, b *int) int { return *a - *b }))
 }
 
 func (r *rank) now() []int {

@@ -38,6 +38,9 @@ func anySpec(random *rand.Rand) *holdfast.Spec {
 	if pick(4) {
 		s.Ports = []holdfast.Port{{Published: uint16(80 + random.IntN(2)), Protocol: "tcp", Mode: "host"}}
 	}
+	if pick(3) {
+		s.Isolation = holdfast.IsolationVM
+	}
 	return &s
 }
 
@@ -47,8 +50,9 @@ func anyNode(random *rand.Rand, i int) place.Node {
 	n.Labels["rack"] = string(rune('p' + random.IntN(2)))
 	n.Labels["disk"] = []string{"ssd", "hdd"}[random.IntN(2)]
 	n.Stable, n.MemoryPressure = random.IntN(6) > 0, random.IntN(6) == 0
+	n.VM = []holdfast.Accelerator{"", holdfast.KVM, holdfast.Emulation}[random.IntN(3)]
 	n.Status.Drained = random.IntN(8) == 0
-	n.Status.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[min(random.IntN(16), 3)]
+	n.Status.Liveness = []holdfast.Liveness{"", holdfast.Alive, holdfast.Suspect, holdfast.Dead}[max(random.IntN(16)-12, 0)]
 	return n
 }
 

@@ -30,6 +30,7 @@ func (v Verdict) String() string {
 
 // Score ranks the nodes that fit. Fields are compared in order, and lower is better.
 type Score struct {
+	Emulated       bool    `json:"emulated,omitempty"`       // the replica's virtual machine would run under emulation
 	Cooldown       bool    `json:"cooldown,omitempty"`       // in a cooldown after flapping
 	MemoryPressure bool    `json:"memoryPressure,omitempty"` // under memory pressure, regardless of reservations
 	Domains        []Count `json:"domains"`
@@ -66,7 +67,7 @@ func Explain(nodes []Node, want Want) []Verdict {
 }
 
 func score(n *Node, spec *holdfast.Spec, counts map[string]int) Score {
-	s := Score{Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
+	s := Score{Emulated: n.emulates(spec), Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
 	for _, label := range spreadOver(spec) {
 		d := domain(n, label)
 		s.Domains = append(s.Domains, Count{d, counts[d]})
@@ -89,6 +90,7 @@ func countDomains(nodes []Node, spread []string) map[string]int {
 func (s Score) compare(o Score) int {
 	domains := slices.CompareFunc(s.Domains, o.Domains, func(a, b Count) int { return cmp.Compare(a.Own, b.Own) })
 	return cmp.Or(
+		FalseFirst(s.Emulated, o.Emulated),
 		FalseFirst(s.Cooldown || s.MemoryPressure, o.Cooldown || o.MemoryPressure), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own), cmp.Compare(s.Load, o.Load),
 		cmp.Compare(s.Replicas, o.Replicas),
 	)
@@ -108,6 +110,9 @@ func FalseFirst(a, b bool) int {
 // String describes the score, most significant part first. It omits unnamed domains.
 func (s Score) String() string {
 	var b strings.Builder
+	if s.Emulated {
+		b.WriteString("uses emulation, ")
+	}
 	if s.Cooldown {
 		b.WriteString("failed recently, ")
 	}
