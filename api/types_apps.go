@@ -79,6 +79,9 @@ type ReplicaView struct {
 	Clients  int             `json:"clients,omitempty" doc:"TCP connections and UDP flows on published ports that are not HTTP, once they have lasted a second"`
 	Ports    []holdfast.Port `json:"ports,omitempty"`
 
+	Isolation   string               `json:"isolation,omitempty" doc:"vm if the replica is a virtual machine"`
+	Accelerator holdfast.Accelerator `json:"accelerator,omitempty" doc:"How its node now runs virtual machines: kvm or emulation; omitted for containers and on Kubernetes"`
+
 	Allocation *holdfast.Allocation `json:"allocation,omitempty" doc:"The allocation that holds this game server, without its annotations"`
 }
 

@@ -42,11 +42,11 @@ func (a *app) printNodes(v api.ClusterView) error {
 	if a.json {
 		return a.printJSON(v.Nodes)
 	}
-	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION")
+	t := newTable("NODE", "ID", "STATE", "ROLE", "REPLICAS", "ADDRESS", "VERSION", "VM")
 	for _, n := range v.Nodes {
-		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version)
+		t.row(n.Name, n.ID, nodeState(n), nodeRole(n, v.Leader), fmt.Sprint(n.Replicas), nodeAddress(n), n.Version, string(n.VM))
 	}
-	return t.write(a.Stdout)
+	return t.omitEmpty("VM").write(a.Stdout)
 }
 
 func nodeState(n api.NodeView) string {

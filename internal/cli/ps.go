@@ -215,7 +215,7 @@ func checkName(noun, name string, known []string, others ...string) error {
 
 // psTable lists replicas, and services that have none. With several apps the app is a column.
 func psTable(st style, now time.Time, named *strings.Replacer, views []api.AppView, all bool) *table {
-	head := []string{"SERVICE", "SLOT", "REPLICA", "RELEASE", "STATE", "READY", "RESTARTS", "AGE", "REASON", "NODE", "PORTS"}
+	head := []string{"SERVICE", "SLOT", "REPLICA", "RELEASE", "STATE", "READY", "RESTARTS", "AGE", "REASON", "NODE", "VM", "PORTS"}
 	if len(views) > 1 {
 		head = append([]string{"APP"}, head...)
 	}
@@ -234,7 +234,7 @@ func psTable(st style, now time.Time, named *strings.Replacer, views []api.AppVi
 			}
 		}
 	}
-	return t
+	return t.omitEmpty("VM")
 }
 
 func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView, all bool) [][]string {
@@ -245,7 +245,8 @@ func psRows(st style, now time.Time, named *strings.Replacer, s *api.ServiceView
 		}
 		rows = append(rows, []string{
 			s.Name, strconv.Itoa(r.Slot), r.ID, strconv.Itoa(r.Release), paintState(st, stateOf(r)), ready(st, r), strconv.Itoa(r.Restarts),
-			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), clientsOf(r), placedAs(r)), nodeOf(r, named), portsOf(r.Ports),
+			since(now, r.Created), cmp.Or(reasonOf(r), roleOf(s, r), clientsOf(r), placedAs(r)), nodeOf(r, named),
+			cmp.Or(string(r.Accelerator), r.Isolation), portsOf(r.Ports),
 		})
 	}
 	return rows
@@ -274,7 +275,7 @@ func psLacking(st style, now time.Time, named *strings.Replacer, s *api.ServiceV
 	}
 	return []string{
 		s.Name, "", missing, strconv.Itoa(s.Release), paintState(st, serviceState(now, s)), "", "", "",
-		named.Replace(serviceReason(now, s)), "", portsOf(s.Ports),
+		named.Replace(serviceReason(now, s)), "", "", portsOf(s.Ports),
 	}
 }
 

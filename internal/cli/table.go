@@ -2,6 +2,7 @@ package cli
 
 import (
 	"io"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -21,6 +22,17 @@ func (t *table) row(cells ...string) {
 		}
 	}
 	t.rows = append(t.rows, cells)
+}
+
+// omitEmpty removes the column with the given heading if no row has a value in it.
+func (t *table) omitEmpty(heading string) *table {
+	column := slices.Index(t.rows[0], heading)
+	if !slices.ContainsFunc(t.rows[1:], func(row []string) bool { return row[column] != "-" }) {
+		for i, row := range t.rows {
+			t.rows[i] = slices.Delete(row, column, column+1)
+		}
+	}
+	return t
 }
 
 func (t *table) write(w io.Writer) error {

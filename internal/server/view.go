@@ -167,6 +167,12 @@ func viewReplica(s *store.Snapshot, r *holdfast.Replica) api.ReplicaView {
 			v.Status.State = holdfast.Failed
 		}
 	}
+	if rel, ok := s.ReleaseOfReplica(r); ok && rel.Spec.Isolation == holdfast.IsolationVM {
+		v.Isolation = holdfast.IsolationVM
+		if n, ok := s.Nodes.Get(r.Node); ok {
+			v.Accelerator = n.VM
+		}
+	}
 	for _, d := range s.Drains.All(r.ID + "/") {
 		v.InFlight += d.InFlight
 	}
