@@ -63,6 +63,7 @@ func (a *app) kubeExportCommand() *cobra.Command {
 	f.StringVar(&volumeSize, "volume-size", "10Gi", "size of each volume's claim")
 	f.StringVar(&opt.StorageClass, "storage-class", "", "storage class of volumes (default: the cluster's)")
 	f.StringVar(&opt.SharedStorageClass, "shared-storage-class", "", "ReadWriteMany class for volumes that pods share (default: run those on one node)")
+	f.StringVar(&opt.VMRuntimeClass, "vm-runtime-class", render.DefaultVMRuntimeClass, "RuntimeClass of the services with isolation vm")
 	f.StringVar(&opt.BusyBoxImage, "busybox-image", render.DefaultBusyBoxImage, "image with a static BusyBox, for init containers")
 	f.StringVar(&opt.KubectlImage, "kubectl-image", render.DefaultKubectlImage, "kubectl image, for waiting on depends_on")
 	f.BoolVar(&opt.SkipUnsupported, "skip-unsupported", false, "leave out what Kubernetes cannot express, with a warning")
@@ -87,7 +88,7 @@ func checkExportFlags(opt *kube.ExportOptions) error {
 	}
 	for _, name := range [][2]string{
 		{"gateway", strings.Replace(opt.Gateway, "/", ".", 1)}, {"pull-secret", opt.PullSecret},
-		{"storage-class", opt.StorageClass}, {"shared-storage-class", opt.SharedStorageClass},
+		{"storage-class", opt.StorageClass}, {"shared-storage-class", opt.SharedStorageClass}, {"vm-runtime-class", opt.VMRuntimeClass},
 	} {
 		if name[1] != "" && len(validation.IsDNS1123Subdomain(name[1])) > 0 {
 			return usage("--%s: want the name of a Kubernetes object: lower-case letters, digits, dashes and dots", name[0])

@@ -86,6 +86,7 @@ func (a *app) kubeInstallCommand() *cobra.Command {
 	fl.StringVar(&f.volumeSize, "volume-size", "10Gi", "size of each new volume's claim")
 	fl.StringVar(&f.stateSize, "state-size", "10Gi", "size of each member's claim, for the state, sessions and images")
 	fl.StringVar(&f.Options.BusyBoxImage, "busybox-image", render.DefaultBusyBoxImage, "image with a static BusyBox, which every pod gets for hooks, exec and cp")
+	fl.StringVar(&f.Options.VMRuntimeClass, "vm-runtime-class", render.DefaultVMRuntimeClass, "RuntimeClass of the services with isolation vm")
 	fl.Uint16Var(&f.RelayPort, "relay-port", 5051, "loopback port on each node for pulling from the members, without --registry")
 	fl.StringVar(&f.ACMEEmail, "acme-email", "", "contact address of the ACME account, for routes with tls: auto")
 	return cmd
@@ -99,6 +100,7 @@ func (f *kubeInstallFlags) merge(old render.Settings, given *pflag.FlagSet) (s r
 		"registry": {&s.Registry, &f.Registry}, "image": {&s.Image, &f.Image}, "acme-email": {&s.ACMEEmail, &f.ACMEEmail},
 		"pull-secret": {&s.Options.PullSecret, &f.Options.PullSecret}, "busybox-image": {&s.Options.BusyBoxImage, &f.Options.BusyBoxImage},
 		"storage-class": {&s.Options.StorageClass, &f.Options.StorageClass}, "shared-storage-class": {&s.Options.SharedStorageClass, &f.Options.SharedStorageClass},
+		"vm-runtime-class": {&s.Options.VMRuntimeClass, &f.Options.VMRuntimeClass},
 	} {
 		if set(flag) {
 			*field[0] = *field[1]

@@ -107,3 +107,11 @@ func TestNoHealthcheckKillsAStatefulService(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestVMsHaveARuntimeClass(t *testing.T) {
+	dir := t.TempDir()
+	os.WriteFile(filepath.Join(dir, "compose.yaml"), []byte("services: {plain: {image: web}, guest: {image: web, x-holdfast: {isolation: vm}}}"), 0o644)
+	if got := export(t, dir, true); strings.Count(got, "runtimeClassName: kata") != 1 {
+		t.Error(got)
+	}
+}

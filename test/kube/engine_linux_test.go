@@ -247,6 +247,7 @@ func testErrors(l lab) {
 		const setDefault = "annotate --overwrite storageclass local storageclass.kubernetes.io/is-default-class="
 		l.kubectl(setDefault + "false")
 		defer l.kubectl(setDefault + "true")
+		cases["vm"] = obstacle{server + ", x-holdfast: {isolation: vm}", "", `web.*no RuntimeClass kata`}
 		cases["storage"] = obstacle{server + ", volumes: [/data], x-holdfast: {kind: stateful}", "", `web.*no default StorageClass`}
 	}
 	var running sync.WaitGroup

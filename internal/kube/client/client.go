@@ -36,7 +36,7 @@ import (
 var groups = map[string]string{
 	"Namespace": "", "Node": "", "Pod": "", "Service": "", "Secret": "", "ConfigMap": "", "PersistentVolumeClaim": "", "ServiceAccount": "",
 	"Deployment": "apps", "StatefulSet": "apps", "DaemonSet": "apps", "Job": "batch", "PodDisruptionBudget": "policy",
-	"NetworkPolicy": "networking.k8s.io", "StorageClass": "storage.k8s.io",
+	"NetworkPolicy": "networking.k8s.io", "StorageClass": "storage.k8s.io", "RuntimeClass": "node.k8s.io",
 	"Role": rbac, "RoleBinding": rbac, "ClusterRole": rbac, "ClusterRoleBinding": rbac,
 }
 

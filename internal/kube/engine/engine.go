@@ -65,6 +65,9 @@ func (e *Engine) Admit(ctx context.Context, d *holdfast.Deployment, dryRun bool)
 	if err := e.checkVolumes(ctx, d); err != nil {
 		return err
 	}
+	if err := e.checkRuntimeClass(ctx, d); err != nil {
+		return err
+	}
 	in := render.Input{App: *d, Engine: &e.Settings, Images: map[string]render.Image{}}
 	for i := 0; i < len(d.Services) && !dryRun; i++ {
 		if err := e.resolveImages(ctx, in.Images, &d.Services[i]); err != nil {
@@ -87,6 +90,24 @@ func (e *Engine) Admit(ctx context.Context, d *holdfast.Deployment, dryRun bool)
 		}
 		if err != nil {
 			return fmt.Errorf("push to %s with the installation's --pull-secret: %w", e.Settings.Registry, err)
+		}
+	}
+	return nil
+}
+
+// checkRuntimeClass refuses virtual machines if the cluster lacks their RuntimeClass.
+func (e *Engine) checkRuntimeClass(ctx context.Context, d *holdfast.Deployment) error {
+	for i := range d.Services {
+		class := e.Settings.Options.RuntimeClass(&d.Services[i])
+		if class == nil {
+			continue
+		}
+		_, err := client.Get[client.Metadata](ctx, e.Client, client.Ref{Kind: "RuntimeClass", Name: *class})
+		if errors.Is(err, holdfast.ErrNotFound) {
+			return holdfast.Errorf(holdfast.ErrConflict, "service %s has isolation vm, but the cluster has no RuntimeClass %s: "+
+				"install Kata Containers, or name another class with holdfast kube install --vm-runtime-class", d.Services[i].Name, *class)
+		} else if err != nil {
+			return fmt.Errorf("service %s: read RuntimeClass %s: %w", d.Services[i].Name, *class, err)
 		}
 	}
 	return nil

@@ -242,7 +242,7 @@ func (s *Settings) access() []Object {
 			RoleRef: rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "Role", Name: Name},
 		},
 		&rbacv1.ClusterRole{TypeMeta: kind(rbacVersion, "ClusterRole"), ObjectMeta: s.clusterMeta(s.clusterRole("cluster")), Rules: []rbacv1.PolicyRule{
-			rule("", readVerbs, "nodes"), rule("storage.k8s.io", readVerbs, "storageclasses"),
+			rule("", readVerbs, "nodes"), rule("storage.k8s.io", readVerbs, "storageclasses"), rule("node.k8s.io", readVerbs, "runtimeclasses"),
 		}},
 		&rbacv1.ClusterRoleBinding{
 			TypeMeta: kind(rbacVersion, "ClusterRoleBinding"), ObjectMeta: s.clusterMeta(s.clusterRole("cluster")), Subjects: s.subjects(),

@@ -24,6 +24,7 @@ func (s *service) buildPod() {
 		AutomountServiceAccountToken: new(false),
 		EnableServiceLinks:           new(false), // variables such as REDIS_PORT=tcp://… break many images
 		SecurityContext:              &corev1.PodSecurityContext{},
+		RuntimeClassName:             s.RuntimeClass(s.Spec),
 	}
 	if s.PullSecret != "" {
 		s.pod.ImagePullSecrets = []corev1.LocalObjectReference{{Name: s.PullSecret}}
@@ -53,6 +54,14 @@ func (s *service) buildPod() {
 		s.managePod()
 	}
 	s.pod.Containers = []corev1.Container{s.main}
+}
+
+// RuntimeClass returns the name of the RuntimeClass that the pods of spec need, or nil for the default runtime.
+func (o Options) RuntimeClass(spec *holdfast.Spec) *string {
+	if spec.Isolation != holdfast.IsolationVM {
+		return nil
+	}
+	return new(cmp.Or(o.VMRuntimeClass, DefaultVMRuntimeClass))
 }
 
 func (s *service) pullPolicy() corev1.PullPolicy {

@@ -46,9 +46,13 @@ type Options struct {
 	SharedStorageClass string            // a ReadWriteMany class; if "", pods that share a volume run on one node
 	VolumeSize         resource.Quantity // of each claim
 	PullSecret         string            // name of an existing image pull secret
+	VMRuntimeClass     string            // runs the services with isolation vm; "" is DefaultVMRuntimeClass
 	BusyBoxImage       string            // has a statically linked /bin/busybox
 	KubectlImage       string            // has kubectl as its entrypoint
 }
+
+// DefaultVMRuntimeClass is the RuntimeClass of Kata Containers.
+const DefaultVMRuntimeClass = "kata"
 
 // Default images of init containers.
 const (

@@ -20,7 +20,7 @@ import (
 
 // ignored lists the fields that the translation neither uses nor reports, with the reason.
 var ignored = map[string]string{
-	"Spec.KindReason": "an explanation", "Spec.Isolation": "has one value", "Spec.OneOff": "is not in Compose files",
+	"Spec.KindReason": "an explanation", "Spec.OneOff": "is not in Compose files",
 	"Spec.ContainerName": "is also an alias", "Security.UserNS": "pods have no user namespace by default",
 	"Spec.Rollback": "the guide: no automatic rollback", "Update.Monitor": "the same", "Update.FailureAction": "the same", "Update.MaxFailureRatio": "the same",
 	"Restart.MaxDelay": "the guide: the kubelet's backoff", "Restart.Window": "the same",
