@@ -300,6 +300,7 @@ type Placement struct {
 	Constraints []string `json:"constraints,omitempty"` // "node.labels.disk == ssd"
 	Spread      []string `json:"spread,omitempty"`      // node labels to spread over, in order
 	MaxPerNode  int      `json:"maxPerNode,omitempty"`
+	Binpack     bool     `json:"binpack,omitempty"` // prefer the fullest node that fits to the emptiest
 }
 
 // Logging limits how much of a replica's output is retained.

@@ -47,6 +47,7 @@ type NodeScore struct {
 	Own            int           `json:"own"`                // replicas of the service on the node
 	Load           int           `json:"load"`               // higher of the CPU and memory percentages reserved, or usable where nothing is reserved
 	Replicas       int           `json:"replicas"`           // replicas of all services on the node
+	Binpack        bool          `json:"binpack,omitempty"`  // higher is better for Load and Replicas
 }
 
 // DomainCount is the number of a service's replicas in one failure domain.

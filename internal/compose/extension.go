@@ -43,6 +43,12 @@ func (e *entry) extension() *extension {
 	if isolation := r.text("isolation"); isolation != holdfast.IsolationContainer { // naming the default changes nothing
 		e.spec.Isolation = isolation
 	}
+	switch strategy := r.text("placement"); strategy {
+	case "", "spread", "binpack":
+		e.spec.Placement.Binpack = strategy == "binpack"
+	default:
+		e.bad(r.at("placement"), "unknown strategy %q: use spread or binpack", strategy)
+	}
 	e.readHealth(r, x)
 	x.Go, x.Node, x.Debian = e.readGo(r), e.readNode(r), e.readDebian(r)
 	if tar := r.text("tar"); tar != "" {

@@ -37,6 +37,8 @@ var extensionCases = map[string]bool{
 	`{knd: stateful}`:           false,
 	`{isolation: container}`:    true,
 	`{isolation: vm}`:           true,
+	`{placement: spread}`:       true,
+	`{placement: random}`:       false,
 	`{isolation: jail}`:         false,
 	`{scale: {min: 1}}`:         false,
 	`{database: postgres}`:      true,

@@ -15,7 +15,7 @@ import (
 const fullPassInterval = time.Minute
 
 // Planner plans incrementally over successive snapshots. It gives the same result as Plan, except
-// for Rebalance moves. It examines only the apps that changed since the previous plan, had pending
+// for Rebalance and Consolidate moves. It examines only the apps that changed since the previous plan, had pending
 // work then, or have a deadline due. Any change to nodes causes a full pass.
 //
 // The zero value is ready to use. Discard a Planner that is no longer used, because it retains all

@@ -78,7 +78,7 @@ func (c *crowd) plan(seed uint64, step int) bool {
 	got, next := c.planner.Plan(snap, c.now, ids())
 	want, wantNext := plan.Plan(snap, c.now, ids())
 	moves := func(a plan.Action) bool {
-		return a.Reason == "spreads the service over nodes" || a.Reason == "its node has more than twice as many replicas"
+		return a.Reason == "spreads the service over nodes" || a.Reason == plan.Rebalance || a.Reason == plan.Consolidate
 	}
 	same := slices.ContainsFunc(want, moves)
 	if !same && (fmt.Sprint(got) != fmt.Sprint(want) || !next.Equal(wantNext)) {
@@ -135,6 +135,7 @@ func (c *crowd) deployment(app string) holdfast.Deployment {
 			if c.random.IntN(6) == 0 {
 				s.Isolation = holdfast.IsolationVM
 			}
+			s.Placement.Binpack = c.random.IntN(3) == 0
 			if name == "web" {
 				s.DependsOn = []holdfast.Dependency{{Service: "db", Condition: "healthy"}}
 			}

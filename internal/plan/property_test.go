@@ -85,6 +85,7 @@ func anyService(random *rand.Rand, name string, one func(...string) string, when
 			s.DependsOn = []holdfast.Dependency{{Service: one("web", "db", "tidy", "gone"), Condition: one("started", "healthy", "completed")}}
 			s.Networks = []holdfast.Attachment{{Network: one("default", "gone")}}
 			s.Mounts = []holdfast.Mount{{Type: "volume", Source: one("data", "", "gone")}}
+			s.Isolation, s.Placement.Binpack = one("", "", "", "vm"), random.IntN(3) == 0
 			s.NetworkMode = one("", "", "", "host", "service:db")
 		})
 		nouns = append(nouns, &holdfast.Release{App: "shop", Service: name, Number: number, Spec: sp})

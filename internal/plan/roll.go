@@ -50,6 +50,8 @@ func (w *serviceReconciler) stopReplaced() {
 
 func (w *serviceReconciler) replacedWhy(r *replica) string {
 	switch {
+	case r.Release == w.svc.Release && w.moved[r.ID] && w.target.Spec.Placement.Binpack:
+		return "moved to another node"
 	case r.Release == w.svc.Release && w.moved[r.ID]:
 		return "moved to a node with fewer replicas"
 	case r.Release == w.svc.Release:

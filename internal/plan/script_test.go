@@ -545,6 +545,8 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Triggers[0].Timezone = value
 		case "constraint":
 			sp.Placement.Constraints = append(sp.Placement.Constraints, value)
+		case "binpack":
+			sp.Placement.Binpack = true
 		case "spread":
 			sp.Placement.Spread = append(sp.Placement.Spread, value)
 		case "port":

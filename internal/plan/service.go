@@ -259,7 +259,8 @@ const (
 
 // drop stops the replicas of all but n of the used slots, and returns those n. It drops unready
 // slots first, then those with the fewest clients, then those in the most crowded spread domain or
-// node, then those that the autoscaler found cheapest to stop, then the highest numbers. A stateful
+// node, then those on the emptiest node if the service is bin-packed,
+// then those that the autoscaler found cheapest to stop, then the highest numbers. A stateful
 // service with persistent data always drops the highest numbers, because its slots have identities.
 func (w *serviceReconciler) drop(used []*slot, n int) []*slot {
 	identity := w.target.Spec.Kind == holdfast.Stateful && w.target.Spec.Persists()
@@ -273,7 +274,7 @@ func (w *serviceReconciler) drop(used []*slot, n int) []*slot {
 			}
 			return 1
 		}
-		return cmp.Or(cmp.Compare(w.spare(b), w.spare(a)), cmp.Compare(a.number, b.number))
+		return cmp.Or(w.fullerFirst(a, b), cmp.Compare(w.spare(b), w.spare(a)), cmp.Compare(a.number, b.number))
 	})
 	if len(used) > n && !identity {
 		w.evenly(used, n)

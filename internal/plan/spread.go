@@ -31,7 +31,7 @@ func (w *serviceReconciler) spread() {
 // move creates a replacement for the replica in s on the node that placement now chooses.
 func (w *serviceReconciler) move(s *slot, why string) {
 	from, was := s.news[0], w.blocked
-	if _, waits := w.target.Spec.ClientDrain(); waits && w.snap.Clients(from.ID) > 0 { // an even spread is not worth their disconnection
+	if w.holdsClients(s) {
 		return
 	}
 	if w.create(s, w.svc.Release, why) {
@@ -40,6 +40,12 @@ func (w *serviceReconciler) move(s *slot, why string) {
 		s.news, s.olds = []*replica{moved}, []*replica{from}
 	}
 	w.blocked = was
+}
+
+// holdsClients reports whether moving the replica in s would disconnect clients. A better placement is not worth that.
+func (w *serviceReconciler) holdsClients(s *slot) bool {
+	_, waits := w.target.Spec.ClientDrain()
+	return waits && w.snap.Clients(s.news[0].ID) > 0
 }
 
 // Rebalance is the reason given for moving a replica to an underused node. A Planner makes such
@@ -52,7 +58,7 @@ const maxRebalances = 4
 
 // rebalance moves one replica of an evenly spread service to a node with less than half as many
 // replicas in total, such as one that just joined or returned. Otherwise single-replica services
-// would never move there.
+// would never move there. A bin-packed service is consolidated instead.
 func (w *serviceReconciler) rebalance() {
 	sessions := w.target.Spec.Sessions
 	if !w.fullPass || w.rebalanced == maxRebalances || sessions != nil && sessions.Mode == holdfast.StickySessions {
@@ -67,6 +73,10 @@ func (w *serviceReconciler) rebalance() {
 		if n := nodes.Replicas(s.news[0].Node); n > most {
 			from, most = s, n
 		}
+	}
+	if w.target.Spec.Placement.Binpack {
+		w.consolidate()
+		return
 	}
 	fuller := func(than int) bool { return most > 2*than+2 }
 	if from == nil {

@@ -47,6 +47,7 @@ func nodeVerdict(v place.Verdict) api.NodeVerdict {
 	s := v.Score
 	return api.NodeVerdict{Node: v.Node, Refused: v.Refused, Waived: v.Waived, Summary: v.String(), Score: api.NodeScore{
 		Emulated: s.Emulated, Cooldown: s.Cooldown, MemoryPressure: s.MemoryPressure, Failures: s.Failures, Own: s.Own, Load: s.Load, Replicas: s.Replicas,
+		Binpack: s.Binpack,
 		Domains: convertAll(s.Domains, func(c place.Count) api.DomainCount { return api.DomainCount(c) }),
 	}}
 }

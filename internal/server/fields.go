@@ -113,7 +113,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Restart]():    open("Condition Delay MaxDelay MaxAttempts Window"),
 	reflect.TypeFor[holdfast.Update]():     open("Order Parallelism Delay Monitor FailureAction MaxFailureRatio Deadline Canary"),
 	reflect.TypeFor[holdfast.Canary]():     open("Percent Header Cookie"),
-	reflect.TypeFor[holdfast.Placement]():  open("Constraints Spread MaxPerNode"),
+	reflect.TypeFor[holdfast.Placement]():  open("Constraints Spread MaxPerNode Binpack"),
 	reflect.TypeFor[holdfast.Logging]():    open("Driver MaxBytes MaxFiles"),
 	reflect.TypeFor[holdfast.Trigger]():    open("Cron Timezone Concurrency MissedFires"),
 	reflect.TypeFor[holdfast.OneOff]():     open("Of Hold Remove"),

@@ -39,6 +39,7 @@ func Service(at At, s *holdfast.Spec) {
 	order(at.Key("deploy"), s)
 	canary(x.Key("canary"), s)
 	placement(at, &s.Placement)
+	binpack(x.Key("placement"), s)
 	logging(at.Key("logging"), &s.Logging)
 	static(x.Key("static"), s.Static)
 	staticService(at, s)
@@ -183,6 +184,16 @@ func placement(at At, p *holdfast.Placement) {
 		}
 	}
 	between(at.Key("deploy", "placement", "max_replicas_per_node"), p.MaxPerNode, 0, MaxReplicas)
+}
+
+func binpack(at At, s *holdfast.Spec) {
+	switch {
+	case !s.Placement.Binpack:
+	case s.Mode == holdfast.Global:
+		at.bad("a global service runs on every node: remove it")
+	case s.Resources.ReservedMemBytes == 0 && s.Resources.ReservedCPUs == 0:
+		at.bad("binpack needs a reservation to tell when a node is full: set memory or cpus under deploy.resources.reservations")
+	}
 }
 
 func logging(at At, l *holdfast.Logging) {

@@ -196,7 +196,7 @@ func (s *Sim) plan() error {
 func compare(got, want []plan.Action, next, wantNext time.Time) error {
 	for i := range max(len(got), len(want)) {
 		switch {
-		case i < len(want) && want[i].Reason == plan.Rebalance: // a rebalance may wait for the next full plan, and later actions depend on it
+		case i < len(want) && (want[i].Reason == plan.Rebalance || want[i].Reason == plan.Consolidate): // a rebalance may wait for the next full plan, and later actions depend on it
 			return nil
 		case i >= len(got):
 			return fmt.Errorf("the incremental plan misses %v", want[i])

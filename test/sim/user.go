@@ -100,6 +100,10 @@ func (s *Sim) specs(f behaviour) []holdfast.Spec {
 	game := s.spec("game", image("game")) // no volume keeps it on a node
 	game.Kind, game.Replicas, game.Update, game.Rollback = holdfast.Stateful, 2, db.Update, db.Rollback
 	game.Rollback.Parallelism = 1
+	if s.cfg.Seed%3 == 0 {
+		web.Placement.Binpack, web.Resources.ReservedCPUs = true, 0.25
+		game.Placement, game.Resources = web.Placement, web.Resources
+	}
 	ledger := s.spec("ledger", image("ledger"))
 	ledger.Kind, ledger.Replicas, ledger.Update, ledger.Rollback = holdfast.Stateful, 1, db.Update, db.Rollback
 	ledger.Mounts = []holdfast.Mount{{Type: "bind", Source: ledgerPath, Target: "/data"}}

@@ -46,6 +46,7 @@ func (s *service) checkLimits() {
 		{r.CPUSet != "", Note, "cpuset", "a pod cannot choose its CPUs"},
 		{r.BlkioWeight != 0 || len(r.BlkioRates) > 0, Note, "blkio_config", "a pod has no I/O limits"},
 		{export && s.Isolation == holdfast.IsolationVM, Note, "x-holdfast.isolation", "its pods start only if the cluster has the RuntimeClass that --vm-runtime-class names"},
+		{s.Placement.Binpack, Note, "x-holdfast.placement", "a pod cannot ask for bin packing: set the scheduler's scoring strategy to MostAllocated"},
 		{s.Runtime != "", Note, "runtime", "a pod uses the node's default runtime"},
 		{s.Domainname != "", Note, "domainname", "a pod's domain is that of its namespace"},
 		{s.Logging.Driver == "none", Note, "logging", "Kubernetes keeps the output of all containers"},

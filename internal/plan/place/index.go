@@ -1,7 +1,9 @@
 package place
 
 import (
+	"cmp"
 	"math"
+	"strconv"
 	"strings"
 
 	"github.com/tidwall/btree"
@@ -43,16 +45,16 @@ func entryOf(n *Node, failures, own int) entry {
 	return entry{int32(failures), int32(own), int32(n.load()), int32(n.Replicas), n}
 }
 
-func (a entry) compare(b entry) int {
+func (a entry) compare(b entry, binpack bool) int {
 	switch {
 	case a.failures != b.failures:
 		return int(a.failures - b.failures)
 	case a.own != b.own:
 		return int(a.own - b.own)
 	case a.load != b.load:
-		return int(a.load - b.load)
+		return byStrategy(int(a.load-b.load), binpack)
 	case a.replicas != b.replicas:
-		return int(a.replicas - b.replicas)
+		return byStrategy(int(a.replicas-b.replicas), binpack)
 	}
 	return strings.Compare(a.node.ID, b.node.ID)
 }
@@ -78,6 +80,9 @@ func (x *Index) Add(node string, spec *holdfast.Spec, by int) {
 	}
 	was := entryOf(n, 0, 0)
 	n.Replicas += by
+	if spec.Placement.Binpack {
+		n.packed += by
+	}
 	n.reserve(spec, by)
 	if len(x.pools) == 0 {
 		return
@@ -90,20 +95,30 @@ func (x *Index) Add(node string, spec *holdfast.Spec, by int) {
 	}
 }
 
-// Replicas returns the number of replicas on a node, or 0 if the node is unknown.
+// CompareUsage orders two nodes by load and then by replicas, the emptier first. An unknown node is empty.
+func (x *Index) CompareUsage(a, b string) int {
+	m, n := x.nodes[a], x.nodes[b]
+	if m == nil || n == nil {
+		return FalseFirst(m != nil, n != nil)
+	}
+	return cmp.Or(m.load()-n.load(), m.Replicas-n.Replicas)
+}
+
+// Replicas returns the number of replicas on a node, or 0 if the node is unknown. It leaves out
+// bin-packed replicas: they would follow a replica that rebalancing moved away from them, forever.
 func (x *Index) Replicas(node string) int {
 	if n := x.nodes[node]; n != nil {
-		return n.Replicas
+		return n.Replicas - n.packed
 	}
 	return 0
 }
 
-// Fewest returns the lowest replica count of any schedulable node that is not a last resort.
+// Fewest returns the lowest Replicas of any schedulable node that is not a last resort.
 func (x *Index) Fewest() int {
 	fewest := math.MaxInt32
 	for _, n := range x.nodes {
 		if !n.isLast() && n.unschedulable(false) == "" {
-			fewest = min(fewest, n.Replicas)
+			fewest = min(fewest, n.Replicas-n.packed)
 		}
 	}
 	return fewest
@@ -115,7 +130,7 @@ func (x *Index) Settle() { x.log = nil }
 // Key is equal for specs that allow the same nodes and rank them in the same way.
 func Key(spec *holdfast.Spec) string {
 	p := &spec.Placement
-	return strings.Join([]string{strings.Join(p.Spread, "\x00"), strings.Join(p.Constraints, "\x00"), spec.Isolation}, "\x01")
+	return strings.Join([]string{strings.Join(p.Spread, "\x00"), strings.Join(p.Constraints, "\x00"), spec.Isolation, strconv.FormatBool(p.Binpack)}, "\x01")
 }
 
 // poolOf returns the nodes that spec allows. Pools are cached by Key.
@@ -154,7 +169,7 @@ func (p *pool) group(groups map[string]*group, n *Node, spec *holdfast.Spec) *gr
 	}
 	g := groups[name.String()]
 	if g == nil {
-		g = &group{emulated: n.emulates(spec), last: n.isLast(), domains: domains, order: newOrder()}
+		g = &group{emulated: n.emulates(spec), last: n.isLast(), domains: domains, order: newOrder(spec.Placement.Binpack)}
 		groups[name.String()] = g
 		p.groups = append(p.groups, g)
 	}
@@ -162,6 +177,6 @@ func (p *pool) group(groups map[string]*group, n *Node, spec *holdfast.Spec) *gr
 }
 
 // newOrder returns a B-tree with small nodes, because each Search modifies a copy-on-write clone.
-func newOrder() *btree.BTreeG[entry] {
-	return btree.NewBTreeGOptions(func(a, b entry) bool { return a.compare(b) < 0 }, btree.Options{NoLocks: true, Degree: 8})
+func newOrder(binpack bool) *btree.BTreeG[entry] {
+	return btree.NewBTreeGOptions(func(a, b entry) bool { return a.compare(b, binpack) < 0 }, btree.Options{NoLocks: true, Degree: 8})
 }

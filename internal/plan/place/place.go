@@ -29,6 +29,8 @@ type Node struct {
 	Own           int // replicas of the service to be placed
 	Failures      int // recent failures on it of the service to be placed
 	Ports         map[holdfast.Port]int
+
+	packed int // those of Replicas that are bin-packed; counted by Index
 }
 
 // Want is a placement request.
@@ -61,8 +63,8 @@ type Choice struct {
 // Choose returns the best of nodes for want. It filters out unusable nodes and ranks the rest by,
 // in order: no emulation; no recent flap or memory pressure; fewest replicas of the service in the same spread
 // domain (Placement.Spread, or the label zone); fewest recent failures of the service; fewest
-// replicas of the service; least reserved; fewest replicas in total. Ties are broken by ID, so the
-// choice is deterministic.
+// replicas of the service; least reserved; fewest replicas in total. Placement.Binpack reverses
+// the last two. Ties are broken by ID, so the choice is deterministic.
 func Choose(nodes []Node, want Want) Choice {
 	if why := waitsForPin(nodes, want); why != "" {
 		return Choice{Reason: why}

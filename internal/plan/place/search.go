@@ -128,7 +128,7 @@ func (s *Search) Choose(want Want, freed []Freed) Choice {
 	}
 	best := s.bestOf(&want, apart)
 	for _, n := range apart {
-		if c := s.candidate(n); fits(n, &want) && (best.node == nil || c.compare(best) < 0) {
+		if c := s.candidate(n); fits(n, &want) && (best.node == nil || c.compare(best, s.spec.Placement.Binpack) < 0) {
 			best = c
 		}
 	}
@@ -216,8 +216,8 @@ type candidate struct {
 	counts         []int
 }
 
-func (c candidate) compare(o candidate) int {
-	return cmp.Or(FalseFirst(c.emulated, o.emulated), FalseFirst(c.last, o.last), slices.Compare(c.counts, o.counts), c.entry.compare(o.entry))
+func (c candidate) compare(o candidate, binpack bool) int {
+	return cmp.Or(FalseFirst(c.emulated, o.emulated), FalseFirst(c.last, o.last), slices.Compare(c.counts, o.counts), c.entry.compare(o.entry, binpack))
 }
 
 func (s *Search) candidate(n *Node) candidate {
@@ -230,6 +230,7 @@ func (s *Search) candidate(n *Node) candidate {
 
 func (s *Search) score(c candidate) Score {
 	out := Score{Emulated: c.emulated, Cooldown: !c.node.Stable, MemoryPressure: c.node.MemoryPressure, Failures: int(c.failures), Own: int(c.own), Load: int(c.load), Replicas: int(c.replicas)}
+	out.Binpack = s.spec.Placement.Binpack
 	for i, label := range spreadOver(s.spec) {
 		out.Domains = append(out.Domains, Count{domain(c.node, label), c.counts[i]})
 	}
@@ -249,7 +250,7 @@ func (s *Search) bestOf(want *Want, apart map[string]*Node) (best candidate) {
 			if r.compare(next) != 0 {
 				continue
 			}
-			if e, ok := r.first(want, apart); ok && (best.node == nil || e.compare(best.entry) < 0) {
+			if e, ok := r.first(want, apart); ok && (best.node == nil || e.compare(best.entry, s.spec.Placement.Binpack) < 0) {
 				best = candidate{entry: e, emulated: r.emulated, last: r.last, counts: r.now()}
 			}
 		}

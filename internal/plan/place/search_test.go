@@ -41,6 +41,7 @@ func anySpec(random *rand.Rand) *holdfast.Spec {
 	if pick(3) {
 		s.Isolation = holdfast.IsolationVM
 	}
+	s.Placement.Binpack = pick(3)
 	return &s
 }
 

@@ -38,6 +38,7 @@ type Score struct {
 	Own            int     `json:"own"`                // replicas of the service
 	Load           int     `json:"load"`               // the higher of CPU and memory allocation, in percent; limits count where there is no reservation
 	Replicas       int     `json:"replicas"`           // of any service
+	Binpack        bool    `json:"binpack,omitempty"`  // higher is better for Load and Replicas
 }
 
 // Count is how many replicas of the service are in one failure domain.
@@ -68,6 +69,7 @@ func Explain(nodes []Node, want Want) []Verdict {
 
 func score(n *Node, spec *holdfast.Spec, counts map[string]int) Score {
 	s := Score{Emulated: n.emulates(spec), Cooldown: !n.Stable, MemoryPressure: n.MemoryPressure, Failures: n.Failures, Own: n.Own, Load: n.load(), Replicas: n.Replicas}
+	s.Binpack = spec.Placement.Binpack
 	for _, label := range spreadOver(spec) {
 		d := domain(n, label)
 		s.Domains = append(s.Domains, Count{d, counts[d]})
@@ -91,9 +93,17 @@ func (s Score) compare(o Score) int {
 	domains := slices.CompareFunc(s.Domains, o.Domains, func(a, b Count) int { return cmp.Compare(a.Own, b.Own) })
 	return cmp.Or(
 		FalseFirst(s.Emulated, o.Emulated),
-		FalseFirst(s.Cooldown || s.MemoryPressure, o.Cooldown || o.MemoryPressure), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own), cmp.Compare(s.Load, o.Load),
-		cmp.Compare(s.Replicas, o.Replicas),
+		FalseFirst(s.Cooldown || s.MemoryPressure, o.Cooldown || o.MemoryPressure), domains, cmp.Compare(s.Failures, o.Failures), cmp.Compare(s.Own, o.Own),
+		byStrategy(cmp.Or(s.Load-o.Load, s.Replicas-o.Replicas), s.Binpack),
 	)
+}
+
+// byStrategy turns a comparison of two nodes' usage into their placement order.
+func byStrategy(usage int, binpack bool) int {
+	if binpack {
+		return -usage
+	}
+	return usage
 }
 
 // FalseFirst compares for an order in which false comes before true.
@@ -128,5 +138,8 @@ func (s Score) String() string {
 		fmt.Fprintf(&b, "%d recent failures of the service, ", s.Failures)
 	}
 	fmt.Fprintf(&b, "%d of the service on it, %d %% reserved, %d replicas in total", s.Own, s.Load, s.Replicas)
+	if s.Binpack {
+		b.WriteString(", fullest first")
+	}
 	return b.String()
 }
