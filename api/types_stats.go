@@ -47,6 +47,8 @@ type ContainerStats struct {
 	WriteBytes  int64         `json:"writeBytes"`
 	OOMKills    int64         `json:"oomKills"`
 	Throttled   time.Duration `json:"throttled,omitempty"`
+	// MemoryOverhead is what a virtual machine uses on the node in addition to Memory: its kernel, its page cache and QEMU.
+	MemoryOverhead int64 `json:"memoryOverhead,omitempty"`
 }
 
 // UsageHistograms is the distribution of a service's resource use. Each sample is one reading of one replica.

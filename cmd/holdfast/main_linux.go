@@ -7,10 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/agones/sidecar"
 	"github.com/holdfast/holdfast/internal/cli"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/container/vm/setup"
 	"github.com/holdfast/holdfast/internal/daemon"
 	"github.com/holdfast/holdfast/internal/database/program"
 	"github.com/holdfast/holdfast/internal/node/config"
@@ -34,6 +36,9 @@ func setUpPlatform(ctx context.Context, e *cli.Env) {
 	e.DatabaseManager = program.Run
 	e.AgonesSidecar = sidecar.Run
 	e.KubePod = kubepod.Run
+	e.SetUpVMs = func(ctx context.Context, opt cli.VMOptions) (holdfast.Accelerator, error) {
+		return setup.Run(ctx, setup.Config(opt))
+	}
 	e.Tunnel = daemon.RunTunnel
 }
 

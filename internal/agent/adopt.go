@@ -165,7 +165,7 @@ func (a *Agent) registerNode(ctx context.Context) error {
 	}
 	return a.store.Update(ctx, func(snap *store.Snapshot, tx *store.Tx) error {
 		node.Started, node.Seen = a.now(), a.now()
-		node.Ranges = ranges
+		node.Ranges, node.VM = ranges, a.vm()
 		old, known := snap.Nodes.Get(node.ID)
 		if !known || old.Name != node.Name {
 			if err := nameIsFree(snap, node); err != nil {
@@ -212,7 +212,8 @@ func (a *Agent) heartbeat(ctx context.Context) error {
 	var ranges []netip.Prefix
 	for last := a.now(); pause.For(ctx, time.Second) == nil; {
 		found, err := a.network.Ranges()
-		if a.now().Sub(last) < heartbeatEvery && (err != nil || slices.Equal(found, ranges)) {
+		node, known := a.store.Snapshot().Nodes.Get(a.node.ID)
+		if a.now().Sub(last) < heartbeatEvery && (!known || node.VM == a.vm()) && (err != nil || slices.Equal(found, ranges)) {
 			continue
 		}
 		last, ranges = a.now(), found
@@ -233,7 +234,7 @@ func (a *Agent) refreshNode(ctx context.Context, ranges []netip.Prefix) error {
 			return holdfast.Errorf(holdfast.ErrNotFound, "node %s is not in the store", a.node.ID)
 		}
 		seen := *node
-		seen.Seen, seen.Ranges, seen.MemoryPressure = a.now(), ranges, a.memoryPressure(node)
+		seen.Seen, seen.Ranges, seen.MemoryPressure, seen.VM = a.now(), ranges, a.memoryPressure(node), a.vm()
 		tx.Put(&seen)
 		return nil
 	})

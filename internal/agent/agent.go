@@ -28,6 +28,7 @@ import (
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/sys/pause"
+	"github.com/holdfast/holdfast/internal/sys/selfcopy"
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
@@ -104,6 +105,8 @@ type Config struct {
 	// AppArmor provides the default profile. If it is nil, containers have a profile only if their
 	// service names one.
 	AppArmor *apparmor.Node
+	// VM returns the current value of Node.VM. Nil means that the node runs no virtual machines.
+	VM func() holdfast.Accelerator
 	// MemoryAvailable returns the machine's available memory in bytes. Nil disables the detection
 	// of memory pressure.
 	MemoryAvailable func() (int64, error)
@@ -134,7 +137,8 @@ type Agent struct {
 	freezer  *Freezer
 	reports  *reporter
 	sites    sites
-	manager  managerProgram
+	program  selfcopy.File
+	vm       func() holdfast.Accelerator
 	adopted  chan struct{}
 	applied  progress // of the network table
 
@@ -146,6 +150,9 @@ type Agent struct {
 
 // New returns an agent that does nothing until Run.
 func New(cfg Config) *Agent {
+	if cfg.VM == nil {
+		cfg.VM = func() holdfast.Accelerator { return "" }
+	}
 	return &Agent{
 		node: cfg.Node, store: cfg.Store, runtime: cfg.Runtime, images: cfg.Images, network: cfg.Network,
 		volumes: cfg.Volumes, lease: cfg.Lease, names: cfg.Names, unrouted: cfg.Unrouted, apparmor: cfg.AppArmor, memory: cfg.MemoryAvailable,
@@ -154,7 +161,8 @@ func New(cfg Config) *Agent {
 		reports: newReporter(cfg.Store, cfg.Log),
 		freezer: cfg.Freezer,
 		sites:   sites{dir: cfg.Sites},
-		manager: managerProgram{path: filepath.Join(cfg.DataDir, database.ManagerCommand)},
+		vm:      cfg.VM,
+		program: selfcopy.File{Path: filepath.Join(cfg.DataDir, database.ManagerCommand)},
 		adopted: make(chan struct{}),
 		applied: progress{moved: make(chan struct{})},
 		tasks:   map[string]*task{},

@@ -4,20 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
-	"io"
 	"net/netip"
-	"os"
-	"path/filepath"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/database"
-	"github.com/holdfast/holdfast/internal/sys/durable"
 )
 
 // prepareDatabase makes the manager the main process of a database's container. See package database.
@@ -46,43 +39,9 @@ func (t *task) prepareDatabase(context.Context) error {
 
 // mountProgram puts Holdfast's binary at database.ProgramPath in the container.
 func (t *task) mountProgram() error {
-	program, err := t.agent.manager.install()
 	t.oci.Mounts = append(t.oci.Mounts,
-		specs.Mount{Destination: database.ProgramPath, Type: "bind", Source: program, Options: []string{"bind", "ro", "rprivate", "nosuid", "nodev"}})
-	return err
-}
-
-// managerProgram is a copy of the agent's binary for containers. They never see the installed one.
-type managerProgram struct {
-	path string
-	mu   sync.Mutex
-}
-
-// install updates the copy if necessary, and returns its path. Running containers keep the previous one.
-func (p *managerProgram) install() (string, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	self, err := os.Open("/proc/self/exe")
-	if err != nil {
-		return "", err
-	}
-	defer self.Close()
-	want, err := self.Stat()
-	if err != nil {
-		return "", err
-	}
-	if has, err := os.Stat(p.path); err == nil && has.Size() == want.Size() && has.ModTime().Equal(want.ModTime()) {
-		return p.path, nil
-	}
-	tmp, err := os.OpenFile(p.path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700)
-	if err != nil {
-		return "", err
-	}
-	_, err = io.Copy(tmp, self)
-	if err = errors.Join(err, tmp.Chmod(0o755), tmp.Close(), os.Chtimes(tmp.Name(), time.Time{}, want.ModTime())); err != nil {
-		return "", fmt.Errorf("copy the binary to %s: %w", filepath.Dir(p.path), errors.Join(err, os.Remove(tmp.Name())))
-	}
-	return p.path, durable.Rename(tmp.Name(), p.path)
+		specs.Mount{Destination: database.ProgramPath, Type: "bind", Source: t.agent.program.Path, Options: []string{"bind", "ro", "rprivate", "nosuid", "nodev"}})
+	return t.agent.program.Update()
 }
 
 // assignment implements database.Relay.Assignment.

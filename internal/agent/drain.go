@@ -25,7 +25,7 @@ func (t *task) drainConns(ctx context.Context) {
 	ctx, forget := until(ctx, t.kill)
 	defer forget()
 	if t.awaitUnroutedEverywhere(ctx) && t.spec.NetworkMode == "" {
-		awaitAccepted(ctx, func() int { return backlog(t.status.PID) + unanswered(t.status.PID, stuckAfter) })
+		awaitAccepted(ctx, func() int { return inspector(t.sandbox, t.status.PID).Pending(ctx, stuckAfter) })
 	}
 }
 

@@ -3,18 +3,16 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agones"
 	"github.com/holdfast/holdfast/internal/database"
-	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
 
 func (t *task) usesSDK() bool { return t.spec.Fleet != nil && t.spec.Fleet.SDK != "" }
@@ -36,7 +34,7 @@ func (t *task) prepareGameServer(context.Context) error {
 func (t *task) relaySDK(ctx context.Context, reports chan<- agones.Report) {
 	agones.Relay{
 		Dial: func(ctx context.Context) (net.Conn, error) {
-			return network.DialIn(ctx, t.sandbox.NetNS, "unix", agones.Socket)
+			return nsenter.Dial(ctx, t.sandbox.NetNS, "unix", agones.Socket)
 		},
 		Views: t.gameViews, Patience: 30 * time.Second,
 	}.Run(ctx, func(r agones.Report) {
@@ -102,17 +100,14 @@ func (t *task) handleGame(next holdfast.GameStatus, startProbes func()) {
 
 // udpPortsProbe passes once the container has bound one of its published UDP ports, or has had the time to do so. See portTimeout.
 func (t *task) udpPortsProbe() func(context.Context) error {
-	started, pid := t.status.Started, t.status.PID
-	return func(context.Context) error {
+	started, inside := t.status.Started, inspector(t.sandbox, t.status.PID)
+	return func(ctx context.Context) error {
 		if waited := t.agent.now().Sub(started); waited >= portTimeoutWithPeer || waited >= portTimeout && t.spec.Fleet == nil && !t.anyPeer(serves) {
 			return nil
 		}
-		for _, family := range []string{"udp", "udp6"} {
-			for fields := range socketTable(pid, family) {
-				if len(fields) > 1 && slices.ContainsFunc(t.spec.Ports, func(p holdfast.Port) bool { return strings.HasSuffix(fields[1], fmt.Sprintf(":%04X", p.Target)) }) {
-					return nil
-				}
-			}
+		bound := inside.UDPPorts(ctx)
+		if slices.ContainsFunc(t.spec.Ports, func(p holdfast.Port) bool { return slices.Contains(bound, p.Target) }) {
+			return nil
 		}
 		return errors.New("it has not opened its UDP port")
 	}

@@ -83,7 +83,7 @@ const (
 // unless the check's program is missing, that verdict waits for the start period and all but the
 // last retry, at which a rollout would give up.
 func (t *task) healthcheckProbe(probe holdfast.Probe) func(context.Context) error {
-	check, ports, started, pid, failures := t.probeFunc(probe), t.openPorts(), t.status.Started, t.status.PID, 0
+	check, ports, started, inside, failures := t.probeFunc(probe), t.openPorts(), t.status.Started, inspector(t.sandbox, t.status.PID), 0
 	if !t.address().IsValid() { // it shares another network or has none
 		ports = nil
 	}
@@ -93,7 +93,7 @@ func (t *task) healthcheckProbe(probe holdfast.Probe) func(context.Context) erro
 		age := t.agent.now().Sub(started)
 		early := age < dockerFirstCheck
 		closed := dialAny(ctx, t.address(), ports)
-		if closed != nil && (early || isInitializing(pid)) {
+		if closed != nil && (early || inside.Initializing(ctx)) {
 			return closed
 		}
 		err := check(ctx)

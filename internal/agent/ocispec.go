@@ -154,6 +154,9 @@ func seccompProfile(s holdfast.Security, caps []string) (*specs.LinuxSeccomp, er
 
 func setResources(oci *specs.Spec, spec *holdfast.Spec) error {
 	r := spec.Resources
+	if spec.Isolation == holdfast.IsolationVM && r.MemoryBytes <= 0 {
+		r.MemoryBytes = holdfast.VMDefaultMemory
+	}
 	res := oci.Linux.Resources
 	setCPU(res, r)
 	setMemory(res, r)

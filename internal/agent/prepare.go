@@ -299,7 +299,7 @@ func (t *task) takeSandbox(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if c := nodeCapability(caps); c != "" && !opt.HostUserNS && opt.NetOf == "" {
+	if c := nodeCapability(caps); c != "" && !opt.HostUserNS && opt.NetOf == "" && opt.Runtime != container.VM {
 		opt.HostUserNS = true
 		t.exposed = c + " would have no effect in a user namespace"
 	}
@@ -369,6 +369,9 @@ func isKernelFS(path string) bool {
 }
 
 func (t *task) parkOptions() container.SandboxOptions {
+	if t.spec.Isolation == holdfast.IsolationVM {
+		return container.SandboxOptions{Runtime: container.VM}
+	}
 	s := t.spec.Security
 	return container.SandboxOptions{
 		HostUserNS: s.UserNS == "host" || s.Privileged || s.PID == "host" || t.spec.NetworkMode == "host",
@@ -495,6 +498,12 @@ func (t *task) logFile() container.Log {
 func (t *task) startContainer(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Dir(t.agent.logPath(t.replica.ID)), 0o700); err != nil {
 		return fmt.Errorf("create log directory: %w", err)
+	}
+	if t.sandbox.IsVM() { // a stop does not wait for the boot
+		if t.owner() == t.replica.ID {
+			t.report(holdfast.Preparing, "booting its virtual machine")
+		}
+		defer context.AfterFunc(ctx, func() { _ = t.agent.runtime.Kill(context.WithoutCancel(ctx), t.replica.ID) })()
 	}
 	status, err := t.agent.runtime.Start(ctx, t.containerSpec())
 	switch {

@@ -15,8 +15,9 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
-	"github.com/holdfast/holdfast/internal/container/archive"
+	"github.com/holdfast/holdfast/internal/container/inspect"
 	"github.com/holdfast/holdfast/internal/container/logs"
+	"github.com/holdfast/holdfast/internal/container/vm"
 )
 
 // Admit implements server.Engine. The loader has refused everything else that a node cannot run.
@@ -180,47 +181,45 @@ func (a *Agent) live(replica string) (*task, error) {
 	return t, nil
 }
 
-// process returns the host PID of the replica's first process and the host UID of its root user.
-func (a *Agent) process(ctx context.Context, replica string) (pid int, uids uint32, err error) {
+// inspector returns the inspect.Container for the sandbox s, whose main process is pid.
+func inspector(s container.Sandbox, pid int) inspect.Container {
+	if s.IsVM() {
+		return vm.GuestOf(s)
+	}
+	return inspect.Process{PID: pid, UIDs: s.UIDs}
+}
+
+// inspect returns the inspector of the replica's running container.
+func (a *Agent) inspect(ctx context.Context, replica string) (inspect.Container, error) {
 	if _, err := a.live(replica); err != nil {
-		return 0, 0, err
+		return nil, err
 	}
 	all, err := a.runtime.List(ctx)
 	if err != nil {
-		return 0, 0, fmt.Errorf("list containers: %w", err)
+		return nil, fmt.Errorf("list containers: %w", err)
 	}
 	for _, s := range all {
 		if s.ID == replica && s.PID > 0 && s.Phase != container.Exited {
-			return s.PID, s.Sandbox.UIDs, nil
+			return inspector(s.Sandbox, s.PID), nil
 		}
 	}
-	return 0, 0, holdfast.Errorf(holdfast.ErrNotFound, "replica %s has no running container", replica)
+	return nil, holdfast.Errorf(holdfast.ErrNotFound, "replica %s has no running container", replica)
 }
 
 // CopyFrom writes the file or directory tree at path in the replica to w as a tar archive.
 func (a *Agent) CopyFrom(ctx context.Context, replica, path string, w io.Writer) error {
-	root, err := a.root(ctx, replica)
+	c, err := a.inspect(ctx, replica)
 	if err != nil {
 		return err
 	}
-	defer root.Close()
-	return root.Pack(path, w)
+	return c.Pack(ctx, path, w)
 }
 
 // CopyTo unpacks the tar r into the directory dir of the replica.
 func (a *Agent) CopyTo(ctx context.Context, replica, dir string, r io.Reader) error {
-	root, err := a.root(ctx, replica)
+	c, err := a.inspect(ctx, replica)
 	if err != nil {
 		return err
 	}
-	defer root.Close()
-	return root.Unpack(dir, r)
-}
-
-func (a *Agent) root(ctx context.Context, replica string) (*archive.Root, error) {
-	pid, ids, err := a.process(ctx, replica)
-	if err != nil {
-		return nil, err
-	}
-	return archive.Open(pid, ids)
+	return c.Unpack(ctx, dir, r)
 }

@@ -45,6 +45,8 @@ type Env struct {
 	KubePod func(ctx context.Context, version string, args []string) error
 	// Supervisor runs the parent of all containers in this process until ctx ends.
 	Supervisor func(ctx context.Context, args []string) error
+	// SetUpVMs prepares this machine to run virtual machines.
+	SetUpVMs func(ctx context.Context, opt VMOptions) (holdfast.Accelerator, error)
 	// Examine runs the preflight checks for an agent on this machine. It also checks ports, unless
 	// an agent is running.
 	Examine func(ctx context.Context, opt AgentOptions, running bool) []api.Check

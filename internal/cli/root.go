@@ -152,7 +152,7 @@ var groups = []struct {
 		(*app).createCommand, (*app).imagesCommand, (*app).lsCommand, (*app).portCommand, (*app).pushCommand, (*app).volumesCommand, (*app).waitCommand,
 	}},
 	{"node", "Manage nodes and the cluster:", false, []func(*app) *cobra.Command{
-		(*app).agentCommand, (*app).clusterCommand, (*app).contextCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).versionCommand,
+		(*app).agentCommand, (*app).clusterCommand, (*app).contextCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
 		(*app).completionCommand,
 	}},
 }

@@ -1,7 +1,8 @@
 // Package container defines Runtime, the interface for running containers on the local node.
 // container/native is Holdfast's own implementation and runs inside the supervisor process.
-// container/supervisor has that process's client and server, container/oci drives runc or crun, and
-// container/fake is for tests. container/containertest is the contract suite that all of them pass.
+// container/supervisor has that process's client and server, container/oci drives runc or crun,
+// container/vm runs containers in virtual machines, and container/fake is for tests.
+// container/containertest is the contract suite that all of them pass.
 //
 // May import only the root package and libraries.
 package container
@@ -60,9 +61,12 @@ type SandboxOptions struct {
 	HostUTS    bool `json:"hostUTS,omitempty"`
 	// NetOf, if set, is the ID of the container whose network namespace the sandbox joins.
 	NetOf string `json:"netOf,omitempty"`
-	// Runtime is "runc", "crun", or empty for the native runtime.
+	// Runtime is "runc", "crun", VM, or empty for the native runtime.
 	Runtime string `json:"runtime,omitempty"`
 }
+
+// VM is the SandboxOptions.Runtime that runs the container in a virtual machine.
+const VM = "vm"
 
 // Sandbox is a prewarmed sandbox.
 type Sandbox struct {
@@ -73,6 +77,9 @@ type Sandbox struct {
 	UIDs uint32         `json:"uids"`
 	Opt  SandboxOptions `json:"opt"`
 }
+
+// IsVM reports whether the sandbox is a virtual machine's. Its namespaces and Status.PID then belong to the container that confines QEMU.
+func (s Sandbox) IsVM() bool { return s.Opt.Runtime == VM }
 
 // UserNS returns the path of the sandbox's user namespace, or "" if it uses the node's.
 func (s Sandbox) UserNS() string {
@@ -193,4 +200,6 @@ type Stats struct {
 	WriteBytes  int64         `json:"writeBytes"`
 	OOMKills    int64         `json:"oomKills"`
 	Throttled   time.Duration `json:"throttled,omitempty"`
+	// MemoryOverhead is what a virtual machine uses on the node in addition to Memory: its kernel, its page cache and QEMU.
+	MemoryOverhead int64 `json:"memoryOverhead,omitempty"`
 }

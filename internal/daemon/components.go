@@ -12,6 +12,7 @@ import (
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/node/drill"
@@ -75,7 +76,7 @@ func (cfg Config) supervisor() supervisor.Config {
 
 func (cfg Config) network() network.Config {
 	return network.Config{
-		Log: cfg.Log, KeyFile: filepath.Join(cfg.DataDir, "wireguard.key"), StartTunnel: cfg.startTunnel,
+		Log: cfg.Log, KeyFile: filepath.Join(cfg.DataDir, "wireguard.key"), StartTunnel: cfg.startTunnel, AbortInVM: vm.Abort,
 	}
 }
 

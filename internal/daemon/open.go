@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/agent/heartbeat"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/control"
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/membership"
@@ -115,7 +116,7 @@ func (d *process) open(ctx context.Context) error {
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
 		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,
 		AppArmor: &apparmor.Node{Log: d.cfg.Log}, Lease: d.heartbeat, Names: d.gateway.AwaitNames, Unrouted: d.awaitUnrouted,
-		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, Now: time.Now, Log: d.cfg.Log,
+		Freezer: &d.freezer, MemoryAvailable: doctor.MemoryAvailable, VM: vm.DirIn(d.cfg.DataDir).Accelerator, Now: time.Now, Log: d.cfg.Log,
 	})
 	d.peer.Loads.Store(&usage.Loads{NodeID: d.node.ID, State: d.state, Stats: d.agent, Gateway: d.gateway, Dialer: d.cluster.Dialer(), Log: d.cfg.Log})
 	d.history = usage.NewHistory(d.node.ID, d.state, d.agent, filepath.Join(d.cfg.DataDir, "use.json"), d.cfg.Log)

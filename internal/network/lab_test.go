@@ -22,6 +22,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/holdfast/holdfast/internal/network/dns"
+	"github.com/holdfast/holdfast/internal/sys/nsenter"
 	"github.com/holdfast/holdfast/test/testenv"
 )
 
@@ -95,7 +96,7 @@ func randomID() string {
 func (b *box) path() string { return fmt.Sprintf("/proc/self/fd/%d", int(b.ns)) }
 
 // do runs f in the box. Sockets that f makes stay in it.
-func (b *box) do(f func() error) error { return inNamespace(b.ns, f) }
+func (b *box) do(f func() error) error { return nsenter.Net(b.ns, f) }
 
 // echo responds with name on TCP and UDP until the test ends or stop is called.
 func (b *box) echo(name string, port uint16) (stop func()) {

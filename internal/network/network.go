@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/holdfast/holdfast/internal/sys/sockdiag"
 )
 
 // Gateway is the node's address on each replica's link: its default route, its DNS server, and the source of what the
@@ -37,6 +39,9 @@ type Config struct {
 	// StartTunnel, if set, starts a process that runs wireguard.Serve and outlives this one. It is
 	// for kernels without WireGuard.
 	StartTunnel func(link string, mtu int) error
+	// AbortInVM, if set, is told of each sandbox's connections to a dead node. A virtual machine's sockets are not in the namespace at
+	// netnsPath, so only its guest can abort them. It must not block.
+	AbortInVM func(netnsPath string, conns []sockdiag.Conn)
 
 	reapAfter   time.Duration // default reapAfter
 	resyncEvery time.Duration // default 1 s

@@ -3,13 +3,13 @@ package network
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"net/netip"
 	"slices"
 
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/sockdiag"
 )
 
 // A machine that loses power closes none of its connections. Their other ends would retransmit for 15 minutes, or wait
@@ -50,14 +50,17 @@ func (n *Network) resetLost(lost map[netip.Addr]bool) error {
 	if len(lost) == 0 {
 		return nil
 	}
-	broken, local := map[connection]bool{}, map[netip.Addr]bool{}
+	broken := map[netip.Addr][]sockdiag.Conn{} // by local address
+	add := func(local, remote netip.AddrPort) {
+		broken[local.Addr()] = append(broken[local.Addr()], sockdiag.Conn{Local: local, Remote: remote})
+	}
 	err := eachFlow(func(f flow, _ []byte) bool {
 		switch {
 		case f.protocol != unix.IPPROTO_TCP || f.closed:
 		case lost[f.server.Addr()]:
-			broken[connection{f.client, f.origDst}], local[f.client.Addr()] = true, true
+			add(f.client, f.origDst)
 		case lost[f.client.Addr()]:
-			broken[connection{f.server, f.client}], local[f.server.Addr()] = true, true
+			add(f.server, f.client)
 		}
 		return true
 	})
@@ -69,25 +72,24 @@ func (n *Network) resetLost(lost map[netip.Addr]bool) error {
 	n.mu.Unlock()
 	var errs []error
 	for _, s := range sandboxes {
-		errs = append(errs, s.abort(local, broken))
+		errs = append(errs, n.abort(s, broken))
 	}
 	return errors.Join(errs...)
 }
 
-// abort aborts the sandbox's connections that are in broken, if it has one of the addresses in local.
-func (s *sandbox) abort(local map[netip.Addr]bool, broken map[connection]bool) error {
+// abort aborts those of the connections in broken that belong to s.
+func (n *Network) abort(s *sandbox, broken map[netip.Addr][]sockdiag.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !slices.ContainsFunc(s.addrs, func(a netip.Addr) bool { return local[a] }) {
+	var conns []sockdiag.Conn
+	for _, addr := range s.addrs {
+		conns = append(conns, broken[addr]...)
+	}
+	if len(conns) == 0 {
 		return nil
 	}
-	ns, err := netns.GetFromPath(s.netns)
-	if errors.Is(err, fs.ErrNotExist) { // its container has ended
-		return nil
+	if n.cfg.AbortInVM != nil {
+		n.cfg.AbortInVM(s.netns, conns)
 	}
-	if err != nil {
-		return fmt.Errorf("open %s: %w", s.netns, err)
-	}
-	defer func() { _ = ns.Close() }()
-	return inNamespace(ns, func() error { return abortSockets(broken) })
+	return sockdiag.Abort(s.netns, conns)
 }

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"strings"
 	"sync"
 	"time"
@@ -17,6 +16,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
 
 // sandbox is the state of one veth. Everything except netns can be read back from the kernel.
@@ -178,7 +179,7 @@ func (s *sandbox) openInner(ns netns.NsHandle) error {
 }
 
 func (s *sandbox) setUpInner(ns netns.NsHandle) error {
-	if err := inNamespace(ns, func() error {
+	if err := nsenter.Net(ns, func() error {
 		// As in Docker, non-root programs may listen on privileged ports in their own namespace.
 		return setSysctl("net/ipv4/ip_unprivileged_port_start", "0")
 	}); err != nil {
@@ -211,44 +212,6 @@ func (s *sandbox) link() netlink.Link {
 
 func neighbour(link int, addr netip.Addr, mac net.HardwareAddr) *netlink.Neigh {
 	return &netlink.Neigh{LinkIndex: link, State: netlink.NUD_PERMANENT, IP: addr.AsSlice(), HardwareAddr: mac}
-}
-
-// DialIn connects to a socket from the network namespace at path. address must not need resolving.
-func DialIn(ctx context.Context, path, network, address string) (conn net.Conn, _ error) {
-	ns, err := netns.GetFromPath(path)
-	if err != nil {
-		return nil, fmt.Errorf("open network namespace: %w", err)
-	}
-	defer func() { _ = ns.Close() }()
-	err = inNamespace(ns, func() (err error) {
-		conn, err = new(net.Dialer).DialContext(ctx, network, address)
-		return err
-	})
-	return conn, err
-}
-
-// inNamespace runs f on a thread that has entered ns.
-func inNamespace(ns netns.NsHandle, f func() error) error {
-	result := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread()
-		old, err := netns.Get()
-		if err != nil {
-			result <- fmt.Errorf("get own namespace: %w", err)
-			return // the locked thread ends with the goroutine
-		}
-		defer func() { _ = old.Close() }()
-		if err := netns.Set(ns); err != nil {
-			result <- fmt.Errorf("enter the sandbox's namespace: %w", err)
-			return
-		}
-		err = f()
-		if netns.Set(old) == nil {
-			runtime.UnlockOSThread()
-		}
-		result <- err
-	}()
-	return <-result
 }
 
 // findSandboxes discovers a previous agent's veths and the addresses routed to them.

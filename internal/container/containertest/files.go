@@ -22,7 +22,7 @@ var fileTests = []contractTest{
 	{"bind-missing", []Feature{Kernel}, testBindMissing},
 	{"tmpfs", []Feature{Kernel}, testTmpfs},
 	{"devices", []Feature{Kernel}, testDevices},
-	{"device", []Feature{Kernel}, testDevice},
+	{"device", []Feature{Kernel, SharedKernel}, testDevice},
 	{"masked", []Feature{Kernel}, testMasked},
 	{"readonly-paths", []Feature{Kernel}, testReadonlyPaths},
 	{"standard-mounts", []Feature{Kernel}, testStandardMounts},

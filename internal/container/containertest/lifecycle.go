@@ -15,8 +15,8 @@ import (
 
 var lifecycleTests = []contractTest{
 	{"prewarm", nil, testPrewarm},
-	{"park-hostnet", []Feature{Kernel}, testPrewarmHostNet},
-	{"park-netof", []Feature{Kernel}, testPrewarmNetOf},
+	{"park-hostnet", []Feature{Kernel, SharedKernel}, testPrewarmHostNet},
+	{"park-netof", []Feature{Kernel, SharedKernel}, testPrewarmNetOf},
 	{"start", nil, testStart},
 	{"exit-codes", nil, testExitCodes},
 	{"signals", nil, testSignals},

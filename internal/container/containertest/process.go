@@ -26,7 +26,7 @@ var processTests = []contractTest{
 	{"oom-score", []Feature{Kernel}, testOOMScore},
 	{"open-files", []Feature{Kernel}, testOpenFiles},
 	{"own-processes", []Feature{Kernel}, testOwnProcesses},
-	{"host-processes", []Feature{Kernel}, testHostProcesses},
+	{"host-processes", []Feature{Kernel, SharedKernel}, testHostProcesses},
 	{"init", []Feature{Kernel, Init}, testInit},
 	{"hold", []Feature{Kernel, Init}, testHold},
 	{"userns", []Feature{UserNS}, testUserNS},

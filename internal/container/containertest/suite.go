@@ -23,16 +23,17 @@ type Feature string
 
 // Features.
 const (
-	Kernel      Feature = "kernel"       // real processes in namespaces, with a root file system, limits and statistics
-	Terminal    Feature = "terminal"     // pseudo terminals
-	Rotation    Feature = "rotation"     // Log.MaxBytes and MaxFiles
-	UserNS      Feature = "userns"       // Sandbox.UIDs is not 0
-	Init        Feature = "init"         // Spec.Init
-	EROFS       Feature = "erofs"        // Rootfs.EROFS
-	Stdin       Feature = "stdin"        // Spec.Stdin with Attach
-	ExitOffline Feature = "exit-offline" // exit codes of containers that exited while no Runtime was open
-	OOM         Feature = "oom"          // Status.OOM
-	ExecSize    Feature = "exec-size"    // an Exec terminal has its size before the program starts
+	Kernel       Feature = "kernel"        // real processes in namespaces, with a root file system, limits and statistics
+	SharedKernel Feature = "shared-kernel" // containers can use the namespaces and devices of the node and of each other
+	Terminal     Feature = "terminal"      // pseudo terminals
+	Rotation     Feature = "rotation"      // Log.MaxBytes and MaxFiles
+	UserNS       Feature = "userns"        // Sandbox.UIDs is not 0
+	Init         Feature = "init"          // Spec.Init
+	EROFS        Feature = "erofs"         // Rootfs.EROFS
+	Stdin        Feature = "stdin"         // Spec.Stdin with Attach
+	ExitOffline  Feature = "exit-offline"  // exit codes of containers that exited while no Runtime was open
+	OOM          Feature = "oom"           // Status.OOM
+	ExecSize     Feature = "exec-size"     // an Exec terminal has its size before the program starts
 )
 
 // Config describes the runtime under test.

@@ -57,6 +57,15 @@ func EnterCgroup(parent, name string, pid int) error {
 	return c.attach(pid)
 }
 
+// RemoveCgroup removes the Config.CgroupParent of a runtime that is closed and has no containers.
+func RemoveCgroup(parent string) error {
+	c, err := newCgroup(parent, "")
+	if err != nil {
+		return err
+	}
+	return c.remove()
+}
+
 // set applies limits.
 func (c *cgroup) set(r *cgroups.Resources) error {
 	if err := c.manager.Set(r); err != nil {

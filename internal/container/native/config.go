@@ -3,6 +3,7 @@
 package native
 
 import (
+	"io"
 	"log/slog"
 	"path/filepath"
 	"time"
@@ -32,6 +33,9 @@ type Config struct {
 	// Children tracks the processes that the runtime waits for, so that an orphan reaper in this
 	// process skips them. Default: a private set with no reaper.
 	Children *children.Set
+	// Stdout and Stderr, if set, receive the unchanged output of the containers that this runtime starts, instead of their logs. A
+	// container waits for a slow writer.
+	Stdout, Stderr io.Writer
 	// Log defaults to slog.Default().
 	Log *slog.Logger
 	// Now defaults to time.Now.

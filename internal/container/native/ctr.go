@@ -127,6 +127,7 @@ func (r *Runtime) started(s *starting) container.Status {
 		r.cfg.Log.Error("watch container", "container", c.id, "err", err)
 	}
 	s.box.child.pidfd = -1
+	s.io.redirect(r.cfg.Stdout, r.cfg.Stderr)
 	s.io.start()
 	r.mu.Lock()
 	delete(r.claimed, c.id)

@@ -183,6 +183,19 @@ func (r *Runtime) find(id string) (*ctr, error) {
 	return nil, holdfast.Errorf(holdfast.ErrNotFound, "no container %q", id)
 }
 
+// Status returns the status of a sandbox or container, or the zero Status if there is none.
+func (r *Runtime) Status(id string) container.Status {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if b := r.boxes[id]; b != nil {
+		return b.status()
+	}
+	if c := r.containers[id]; c != nil {
+		return c.status()
+	}
+	return container.Status{}
+}
+
 // running returns the container if it has not exited.
 func (r *Runtime) running(id string) (*ctr, error) {
 	c, err := r.find(id)

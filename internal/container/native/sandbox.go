@@ -35,7 +35,7 @@ func (r *Runtime) Prewarm(ctx context.Context, opt container.SandboxOptions) (co
 	if err := ctx.Err(); err != nil {
 		return container.Sandbox{}, err
 	}
-	if opt.Runtime != "" {
+	if opt.Runtime != "" && opt.Runtime != container.VM { // package vm runs QEMU in a native container
 		return container.Sandbox{}, holdfast.Errorf(holdfast.ErrUnsupported, "park sandbox: runtime %q is not the native runtime", opt.Runtime)
 	}
 	b, err := r.prewarm(opt)

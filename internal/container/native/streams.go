@@ -5,6 +5,7 @@ package native
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"sync"
@@ -180,6 +181,13 @@ func resize(master int, rows, cols uint16) error {
 
 // child returns the container's ends, in order.
 func (s *streams) child() []int { return s.ends[:] }
+
+// redirect applies Config.Stdout and Config.Stderr. It must precede start.
+func (s *streams) redirect(stdout, stderr io.Writer) {
+	if s.out.Redirect = stdout; s.err != nil {
+		s.err.Redirect = stderr
+	}
+}
 
 // start begins copying output. The container must already have its ends.
 func (s *streams) start() {

@@ -11,6 +11,9 @@ import (
 
 // Stream reads a container's stdout or stderr until all writers have closed it.
 type Stream struct {
+	// Redirect, if set before Run, receives the output instead of the log and attached clients.
+	Redirect io.Writer
+
 	name string
 	src  *os.File // non-blocking
 	log  *Log
@@ -77,6 +80,10 @@ func (s *Stream) read(fd int) error {
 	}
 	if n == 0 {
 		return io.EOF
+	}
+	if s.Redirect != nil {
+		_, err = s.Redirect.Write((*buf)[:n])
+		return err
 	}
 	s.take((*buf)[:n])
 	return nil

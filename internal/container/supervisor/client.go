@@ -160,7 +160,7 @@ func (c *Client) Prewarm(ctx context.Context, opt container.SandboxOptions) (s c
 }
 
 // Start implements container.Runtime. It ignores cancellation once the request is under way,
-// because a start takes only milliseconds.
+// because a start takes only milliseconds. Kill interrupts the boot of a virtual machine.
 func (c *Client) Start(ctx context.Context, spec container.Spec) (s container.Status, err error) {
 	if err := ctx.Err(); err != nil {
 		return s, err

@@ -15,5 +15,5 @@
 // a request turns it into a status stream (watch) or a process connection (exec, attach).
 //
 // May import only the root package, sys/{fdpass,logfile,pause,pidfd}, container,
-// container/{children,native,oci,stdio,watch} and libraries.
+// container/{children,native,oci,stdio,vm,watch} and libraries.
 package supervisor

@@ -15,8 +15,8 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
-	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/oci"
+	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/container/watch"
 )
 
@@ -24,8 +24,8 @@ import (
 // SandboxOptions.Runtime.
 type router struct {
 	cfg    Config
-	native *native.Runtime
-	hub    watch.Hub // status changes from the OCI runtimes
+	native *vm.Runtime // the native runtime, with virtual machines
+	hub    watch.Hub   // status changes from the OCI runtimes
 
 	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
@@ -36,12 +36,12 @@ type router struct {
 
 var _ container.Runtime = (*router)(nil)
 
-// programs are the valid values of SandboxOptions.Runtime.
+// programs are the OCI runtimes that SandboxOptions.Runtime may name.
 var programs = []string{"runc", "crun"}
 
 // openRuntime opens the native runtime and any OCI runtime that has been used before.
 func openRuntime(cfg Config) (*router, error) {
-	own, err := native.New(cfg.Runtime)
+	own, err := vm.New(cfg.Runtime, vm.DirIn(filepath.Dir(cfg.Runtime.Dir)))
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (r *router) Close() error {
 
 // Prewarm and the following methods implement container.Runtime.
 func (r *router) Prewarm(ctx context.Context, opt container.SandboxOptions) (container.Sandbox, error) {
-	if opt.Runtime == "" {
+	if opt.Runtime == "" || opt.Runtime == container.VM {
 		return r.native.Prewarm(ctx, opt)
 	}
 	rt, err := r.ociRuntime(opt.Runtime)

@@ -4,6 +4,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -19,8 +20,11 @@ import (
 	"github.com/opencontainers/cgroups"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/container/apparmor"
+	"github.com/holdfast/holdfast/internal/container/vm"
+	"github.com/holdfast/holdfast/internal/container/vm/shim"
 	"github.com/holdfast/holdfast/internal/gateway"
 	"github.com/holdfast/holdfast/internal/image/erofs"
 	"github.com/holdfast/holdfast/internal/network"
@@ -41,7 +45,7 @@ type Config struct {
 func Preflight(ctx context.Context, cfg Config, running bool) []api.Check {
 	checks := []func(context.Context, Config) api.Check{
 		checkKernel, checkCgroups, checkNamespaces, checkAppArmor, checkFirewall, checkImages, checkDisk, checkMemory, checkResolvers, checkClock,
-		checkUnit,
+		checkUnit, checkVMs,
 	}
 	found := make([]api.Check, 0, len(checks))
 	for _, check := range checks {
@@ -274,5 +278,22 @@ func checkUnit(ctx context.Context, _ Config) api.Check {
 		return c
 	}
 	c.Found, c.Advice = "the agent does not start at boot", "holdfast agent install"
+	return c
+}
+
+func checkVMs(_ context.Context, cfg Config) api.Check {
+	c := api.Check{What: "virtual machines"}
+	switch s, err := vm.DirIn(cfg.DataDir).Check(); {
+	case errors.Is(err, vm.ErrNotSetUp):
+		c.Found = "not set up: for isolation: vm, holdfast vm setup installs " + strings.Join(append(shim.MissingPackages(), "a guest kernel"), ", ")
+	case errors.Is(err, os.ErrPermission):
+		c.Found = "unknown: only root can check"
+	case err != nil:
+		c.Found, c.Advice = err.Error(), "run holdfast vm setup"
+	case s.Accelerator == holdfast.Emulation:
+		c.Found, c.Advice = "emulated, with Linux "+s.Kernel, "emulation is not a security boundary: enable KVM and run holdfast vm setup"
+	default:
+		c.Found = "KVM, with Linux " + s.Kernel
+	}
 	return c
 }

@@ -11,7 +11,7 @@
 // avoids starting the Go runtime again, and a waiting child shares nearly all of its memory with
 // the zygote.
 //
-// This package is the project's one exception to the rule against init functions. The init of a
+// This package and container/vm are the only exceptions to the rule against init functions. The init of a
 // leaf package runs before the rest of a large binary is initialized, which keeps the zygote small.
 // It also works in every binary, including tests, without a call in main.
 //

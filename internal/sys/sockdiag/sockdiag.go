@@ -1,22 +1,29 @@
-package network
+// Package sockdiag aborts TCP sockets through sock_diag(7).
+//
+// May import only sys/nsenter and libraries.
+package sockdiag
 
 import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
 
 	"github.com/mdlayher/netlink"
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
 
-// connection is a TCP connection as one of its sockets sees it.
-type connection struct{ local, remote netip.AddrPort }
+// Conn is a TCP connection as one of its sockets sees it.
+type Conn struct{ Local, Remote netip.AddrPort }
 
 // socketID is struct inet_diag_sockid of sock_diag(7): two ports, two addresses, an interface and a cookie.
 type socketID [48]byte
 
-func (id socketID) connection(family byte) connection {
+func (id socketID) connection(family byte) Conn {
 	end := func(port, addr []byte) netip.AddrPort {
 		a := netip.AddrFrom16([16]byte(addr)).Unmap()
 		if family == unix.AF_INET {
@@ -24,15 +31,30 @@ func (id socketID) connection(family byte) connection {
 		}
 		return netip.AddrPortFrom(a, binary.BigEndian.Uint16(port))
 	}
-	return connection{end(id[0:], id[4:]), end(id[2:], id[20:])}
+	return Conn{end(id[0:], id[4:]), end(id[2:], id[20:])}
 }
 
-// abortSockets aborts the sockets of the given connections in the calling thread's namespace, as `ss --kill` does. Their
-// programs get ECONNABORTED.
-//
-// It names each socket by its cookie. The library's SocketDestroy names only addresses, and so destroys the listening
+// Abort aborts the sockets of conns in the network namespace at path, as `ss --kill` does. Their programs get ECONNABORTED. It is not an
+// error if the namespace is gone.
+func Abort(path string, conns []Conn) error {
+	ns, err := netns.GetFromPath(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("open %s: %w", path, err)
+	}
+	defer ns.Close()
+	broken := map[Conn]bool{}
+	for _, c := range conns {
+		broken[c] = true
+	}
+	return nsenter.Net(ns, func() error { return abortSockets(broken) })
+}
+
+// abortSockets names each socket by its cookie. The library's SocketDestroy names only addresses, and so destroys the listening
 // socket if the connection has just ended.
-func abortSockets(broken map[connection]bool) error {
+func abortSockets(broken map[Conn]bool) error {
 	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
 	if err != nil {
 		return fmt.Errorf("open sock_diag: %w", err)
