@@ -180,6 +180,11 @@ func (s *sandbox) openInner(ns netns.NsHandle) error {
 
 func (s *sandbox) setUpInner(ns netns.NsHandle) error {
 	if err := nsenter.Net(ns, func() error {
+		// The host end has no IPv6. Autoconfiguration would only add multicast entries to the
+		// neighbour table, which all namespaces share and which holds 1,024 by default.
+		if err := setOptionalSysctl("net/ipv6/conf/eth0/disable_ipv6", "1"); err != nil {
+			return err
+		}
 		// As in Docker, non-root programs may listen on privileged ports in their own namespace.
 		return setSysctl("net/ipv4/ip_unprivileged_port_start", "0")
 	}); err != nil {

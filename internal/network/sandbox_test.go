@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -70,6 +71,28 @@ func TestReplicaWithoutRootListensOnLowPorts(t *testing.T) {
 	out, err := cmd.Output()
 	if err != nil || strings.TrimSpace(string(out)) != "0" {
 		t.Errorf("ip_unprivileged_port_start is %q, %v", out, err)
+	}
+}
+
+// An IPv6 address on eth0 would take entries of the machine's neighbour table.
+func TestOnlyLoopbackHasIPv6(t *testing.T) {
+	if !onNode(t) {
+		return
+	}
+	if _, err := os.Stat("/proc/sys/net/ipv6"); err != nil {
+		t.Skip("the kernel has no IPv6")
+	}
+	n := newNode(t)
+	n.net("front", "10.208.0.0/20", false)
+	a := n.replica("a", 1, "front=10.208.0.1")
+	for link, want := range map[string]string{"lo": "0\n", "eth0": "1\n"} {
+		must(t, a.do(func() error {
+			got, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + link + "/disable_ipv6")
+			if string(got) != want {
+				t.Errorf("disable_ipv6 of %s is %q, want %q", link, got, want)
+			}
+			return err
+		}))
 	}
 }
 
