@@ -19,7 +19,7 @@ import (
 type flowRules struct {
 	subnets []netip.Prefix                      // of all networks
 	known   map[netip.Addr]bool                 // replicas and service addresses
-	vips    map[netip.Addr][]netip.Addr         // ready replicas by service address
+	vips    map[netip.Addr][]netip.Addr         // ready replicas by service address, sorted
 	udp     map[netip.AddrPort][]netip.AddrPort // targets by published UDP port; an invalid address means any local one
 	local   map[netip.Addr]bool                 // addresses of the node
 }
@@ -64,8 +64,8 @@ func (r flowRules) stale(f flow) bool {
 	if f.protocol != unix.IPPROTO_UDP {
 		return false
 	}
-	if backends, ok := r.vips[dst]; ok {
-		return !slices.Contains(backends, server)
+	if _, ok := r.vips[dst]; ok {
+		return !r.serves(dst, server)
 	}
 	if !r.local[dst] {
 		return false
@@ -75,6 +75,12 @@ func (r flowRules) stale(f flow) bool {
 		targets, ok = r.udp[netip.AddrPortFrom(netip.Addr{}, f.origDst.Port())]
 	}
 	return ok && !slices.Contains(targets, f.server)
+}
+
+// serves reports whether a is a ready replica behind vip.
+func (r flowRules) serves(vip, a netip.Addr) bool {
+	_, found := slices.BinarySearchFunc(r.vips[vip], a, netip.Addr.Compare)
+	return found
 }
 
 // gone reports whether a is an unassigned address in one of our networks.
@@ -96,8 +102,7 @@ func (r flowRules) takesAway(last flowRules) bool {
 		}
 	}
 	for vip, backends := range last.vips {
-		left := r.vips[vip]
-		if slices.ContainsFunc(backends, func(a netip.Addr) bool { return !slices.Contains(left, a) }) {
+		if slices.ContainsFunc(backends, func(a netip.Addr) bool { return !r.serves(vip, a) }) {
 			return true
 		}
 	}
