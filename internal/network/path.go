@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
+
 	"github.com/holdfast/holdfast"
 )
 
@@ -66,19 +68,15 @@ func nodeMAC(id string) net.HardwareAddr {
 // LinkOf returns the segment, MAC and MTU of the local interface that has address, or the zero Link
 // if there is none.
 func LinkOf(address netip.Addr) holdfast.Link {
-	interfaces, err := net.Interfaces()
-	if err != nil {
-		return holdfast.Link{}
-	}
-	for _, i := range interfaces {
-		addrs, err := i.Addrs()
-		if err != nil {
+	// Package net would list all addresses once per interface, and each replica has an interface.
+	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump is still worth searching
+	for _, a := range addrs {
+		if addrOf(a.IP) != address {
 			continue
 		}
-		for _, a := range addrs {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr() == address {
-				return holdfast.Link{Segment: p.Masked(), MAC: i.HardwareAddr.String(), MTU: i.MTU}
-			}
+		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil {
+			bits, _ := cmp.Or(a.Peer, a.IPNet).Mask.Size()
+			return holdfast.Link{Segment: netip.PrefixFrom(address, bits).Masked(), MAC: link.Attrs().HardwareAddr.String(), MTU: link.Attrs().MTU}
 		}
 	}
 	return holdfast.Link{}
