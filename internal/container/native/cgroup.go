@@ -129,7 +129,7 @@ func (c *cgroup) oomKills() uint64 {
 }
 
 func (c *cgroup) stats(now time.Time) (container.Stats, error) {
-	s, err := c.manager.GetStats()
+	s, err := c.manager.Stats(&cgroups.StatsOptions{Controllers: cgroups.CPU | cgroups.Memory | cgroups.Pids | cgroups.IO})
 	if err != nil {
 		return container.Stats{}, fmt.Errorf("read resource usage: %w", err)
 	}
