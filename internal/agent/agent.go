@@ -192,7 +192,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	close(a.adopted)
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return a.reports.run(ctx) })
+	group.Go(func() error { return a.reports.run(ctx, a.taskCount) })
 	group.Go(func() error { return a.pool.run(ctx) })
 	group.Go(func() error { return a.watchContainers(ctx) })
 	group.Go(func() error { return a.follow(ctx) })
@@ -314,6 +314,12 @@ func (a *Agent) task(id string) *task {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.tasks[id]
+}
+
+func (a *Agent) taskCount() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.tasks)
 }
 
 // killOrphans kills the tasks of deleted replicas, and unregisters them once they have ended.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 )
 
 // reporter writes statuses to the store. It batches the latest status of each replica into one
@@ -49,8 +50,8 @@ func (r *reporter) signal() {
 	}
 }
 
-// run writes statuses until ctx is done, and then flushes once more.
-func (r *reporter) run(ctx context.Context) error {
+// run writes statuses until ctx is done, and then flushes once more. replicas counts the node's replicas.
+func (r *reporter) run(ctx context.Context, replicas func() int) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,8 +63,17 @@ func (r *reporter) run(ctx context.Context) error {
 		}
 		if !r.flush(ctx) {
 			r.retryLater(ctx)
+		} else if gap := commitGap(replicas()); gap > 0 {
+			pause.For(ctx, gap) //nolint:errcheck // the loop asks ctx
 		}
 	}
+}
+
+// commitGap returns the pause after a commit. Each commit rebuilds the routes, rules and names of
+// all replicas, so one commit per status would make the cost of starting them quadratic.
+func commitGap(replicas int) time.Duration {
+	const perHundred, most = 25 * time.Millisecond, 250 * time.Millisecond
+	return min(time.Duration(replicas/100)*perHundred, most)
 }
 
 func (r *reporter) retryLater(ctx context.Context) {
