@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/bench/procs"
 	"github.com/holdfast/holdfast/test/bench/result"
 	"github.com/holdfast/holdfast/test/netlab"
 )
@@ -31,15 +32,15 @@ func main() {
 			node := netlab.New(t, "idle")
 			node.StartAgent()
 			deployArcade(t, node)
-			look(t, *seconds, func() map[int]process { return processesOf(t, node, "") })
+			look(t, *seconds, func() map[int]procs.Process { return procs.Of(t, node, "") })
 			return
 		}
 		s := netlab.Cluster(t, *nodes)
 		s.StartAgents()
-		look(t, *seconds, func() map[int]process {
-			all := map[int]process{}
+		look(t, *seconds, func() map[int]procs.Process {
+			all := map[int]procs.Process{}
 			for _, n := range s.Nodes {
-				maps.Copy(all, processesOf(t, n, nameOf(t, n)+": "))
+				maps.Copy(all, procs.Of(t, n, nameOf(t, n)+": "))
 			}
 			return all
 		})
@@ -61,7 +62,7 @@ func nameOf(t netlab.TB, n *netlab.Node) string {
 }
 
 // look reports resource usage over the given number of seconds.
-func look(t netlab.TB, seconds int, processes func() map[int]process) {
+func look(t netlab.TB, seconds int, processes func() map[int]procs.Process) {
 	before, began := processes(), time.Now()
 	select {
 	case <-time.After(time.Duration(seconds) * time.Second):
@@ -101,33 +102,33 @@ func deployArcade(t netlab.TB, node *netlab.Node) {
 }
 
 // report prints a line for each group of processes that ran for the whole interval.
-func report(before, after map[int]process, took time.Duration) {
+func report(before, after map[int]procs.Process, took time.Duration) {
 	var groups []string
-	sums := map[string]*process{}
+	sums := map[string]*procs.Process{}
 	counts := map[string]int{}
-	for _, pid := range sortedPIDs(after) {
+	for _, pid := range procs.SortedPIDs(after) {
 		then, ok := before[pid]
 		if !ok {
 			continue
 		}
 		p := after[pid]
-		sum := sums[p.group]
+		sum := sums[p.Group]
 		if sum == nil {
-			sum = &process{}
-			sums[p.group], groups = sum, append(groups, p.group)
+			sum = &procs.Process{}
+			sums[p.Group], groups = sum, append(groups, p.Group)
 		}
-		counts[p.group]++
-		sum.rss, sum.pss, sum.anonymous, sum.cpu = sum.rss+p.rss, sum.pss+p.pss, sum.anonymous+p.anonymous, sum.cpu+p.cpu-then.cpu
+		counts[p.Group]++
+		sum.RSS, sum.PSS, sum.Anonymous, sum.CPU = sum.RSS+p.RSS, sum.PSS+p.PSS, sum.Anonymous+p.Anonymous, sum.CPU+p.CPU-then.CPU
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer w.Flush() //nolint:errcheck // prints to the terminal
 	fmt.Fprintf(w, "idle for %.0f s\tprocesses\tRSS MiB\tPSS MiB\tanonymous MiB\tCPU %% of a core\t\n", took.Seconds())
 	for _, group := range groups {
 		s := sums[group]
-		cpu := 100 * s.cpu.Seconds() / took.Seconds()
-		result.Record("idle", "MiB", group, mib(s.rss))
+		cpu := 100 * s.CPU.Seconds() / took.Seconds()
+		result.Record("idle", "MiB", group, mib(s.RSS))
 		result.Record("idle", "% of a core", group, cpu)
-		fmt.Fprintf(w, "%s\t%d\t%.1f\t%.1f\t%.1f\t%.2f\t\n", group, counts[group], mib(s.rss), mib(s.pss), mib(s.anonymous), cpu)
+		fmt.Fprintf(w, "%s\t%d\t%.1f\t%.1f\t%.1f\t%.2f\t\n", group, counts[group], mib(s.RSS), mib(s.PSS), mib(s.Anonymous), cpu)
 	}
 }
 

@@ -44,7 +44,7 @@ func main() {
 		flag.Parse()
 		contenders := []*contender{holdfast(t, *replicas)}
 		server := buildServer(t)
-		for _, p := range []peer{podman(t, server), docker(t, server)} {
+		for _, p := range []peer{podmanPeer(t, server), dockerPeer(t, server)} {
 			contenders = append(contenders, p.contenders(t, *peers)...)
 		}
 		for round := range *rounds + 1 {

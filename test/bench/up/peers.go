@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/test/bench/podman"
 	"github.com/holdfast/holdfast/test/netlab"
 )
 
@@ -50,25 +51,19 @@ func buildServer(t netlab.TB) string {
 	return archive
 }
 
-func podman(t netlab.TB, server string) peer {
+func podmanPeer(t netlab.TB, server string) peer {
 	p := peer{name: "podman"}
 	if _, err := exec.LookPath("podman"); err != nil {
 		p.missing = err.Error()
 		return p
 	}
 	p.node = netlab.New(t, "podman")
-	p.node.Output("mount", "-t", "tmpfs", "tmpfs", "/dev/shm") // podman keeps machine-wide locks there
-	p.args = []string{
-		"podman", "--root", filepath.Join(p.node.Dir, "podman"), "--runroot", filepath.Join(p.node.Dir, "podman-run"),
-		"--cgroup-manager", "cgroupfs", "--events-backend", "none",
-	}
-	// It cannot raise limits where CAP_SYS_RESOURCE is missing, and crun refuses a machine with both versions of cgroups.
-	p.args, p.run = append(p.args, "--runtime", "runc"), []string{"--ulimit", "host", "--network", "none"}
+	p.args, p.run = podman.Setup(p.node), []string{"--ulimit", "host", "--network", "none"}
 	p.ask(t, "import", server, "server")
 	return p
 }
 
-func docker(t netlab.TB, server string) peer {
+func dockerPeer(t netlab.TB, server string) peer {
 	p := peer{name: "docker"}
 	if _, err := exec.LookPath("dockerd"); err != nil {
 		p.missing = err.Error()
