@@ -18,7 +18,7 @@ TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-kube kube-compare kube-scale bench bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-kube kube-compare kube-scale bench bench-density bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -176,6 +176,10 @@ test-machines: setup-machines release ## boot stock Debian machines in QEMU, and
 
 bench: setup-test build ## compare with Docker, nginx and Redis, and update docs/design/benchmarks.md; takes about ten minutes
 	./scripts/bench
+
+bench-density: build ## run 1,000 containers on one node, and compare with Podman
+	@./scripts/install $(DEMO_PACKAGES) busybox-static podman runc iptables
+	HOLDFAST_BIN=$(CURDIR)/$(BIN) $(GO) run ./test/bench/density
 
 bench-%: build ## run one benchmark of test/bench/
 	$(GO) run ./test/bench/$*
