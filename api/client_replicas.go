@@ -22,6 +22,12 @@ func (c *Client) Replica(ctx context.Context, id string) (ReplicaView, error) {
 	return get[ReplicaView](ctx, c, call{method: http.MethodGet, path: apiPath("replicas", id)})
 }
 
+// DiskUsage measures a replica's disk use by walking its writable layer. It returns ErrNotFound if the replica has no
+// container, and ErrUnsupported for runc, crun and Kubernetes.
+func (c *Client) DiskUsage(ctx context.Context, id string) (DiskUsage, error) {
+	return get[DiskUsage](ctx, c, call{method: http.MethodGet, path: apiPath("replicas", id, "disk")})
+}
+
 // Signal sends sig to a replica's main process.
 func (c *Client) Signal(ctx context.Context, id string, sig syscall.Signal) error {
 	_, err := get[none](ctx, c, call{method: http.MethodPost, path: apiPath("replicas", id, "signal"), json: map[string]int{"signal": int(sig)}})

@@ -51,6 +51,12 @@ type ContainerStats struct {
 	MemoryOverhead int64 `json:"memoryOverhead,omitempty"`
 }
 
+// DiskUsage is the disk space allocated to a replica, in bytes, without its image, volumes and logs.
+type DiskUsage struct {
+	Writable int64 `json:"writable" doc:"The replica's writable layer"`
+	Guest    int64 `json:"guest" doc:"The kernel and initramfs that all virtual machines on its node share"`
+}
+
 // UsageHistograms is the distribution of a service's resource use. Each sample is one reading of one replica.
 type UsageHistograms struct {
 	CPU    Histogram `json:"cpu"`    // cores

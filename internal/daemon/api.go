@@ -44,6 +44,9 @@ func (d *process) api(
 		Scaling: func(ctx context.Context) ([]api.ServiceScaling, error) {
 			return usage.Scaling(ctx, &d.reasons, forwarder)
 		},
+		DiskUsage: usage.Disk{
+			Node: d.node.ID, Runtime: d.runtime, Sandboxes: d.cfg.supervisor().Runtime.Dir, Guest: d.cfg.dir("vm"), Forwarder: forwarder,
+		}.Measure,
 		Authority: d.cluster.Authority(), NewCA: d.cluster.NewCA, Builds: d.upgrader.API(forwarder),
 		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
 			return d.cfg.drill().KillNode(ctx, forwarder, d.node.ID, node, dead)

@@ -140,6 +140,7 @@ var access = map[string]rule{
 
 	"list-replicas":  {role: viewer, scope: scopeFiltered},
 	"get-replica":    {role: viewer, scope: scopeReplica},
+	"disk-usage":     {role: deployer, scope: scopeReplica}, // it walks a file tree
 	"signal-replica": {role: deployer, scope: scopeReplica, audit: auditOnFinish},
 	"copy-from":      {role: deployer, scope: scopeReplica, audit: auditOnFinish, entersReplica: true},
 	"copy-to":        {role: deployer, scope: scopeReplica, audit: auditOnFinish, entersReplica: true},

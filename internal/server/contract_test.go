@@ -348,6 +348,9 @@ func callReplicas(t *testing.T, a *servertest.Agent, c *api.Client) {
 	}
 	r, err := c.Replica(ctx, all[0].ID)
 	check(t, err)
+	if _, err := c.DiskUsage(ctx, r.ID); !errors.Is(err, holdfast.ErrUnsupported) {
+		t.Errorf("disk use without a runtime: %v", err)
+	}
 	check(t, c.Signal(ctx, r.ID, syscall.SIGHUP))
 	if got := a.Processes.Signals(); !slices.Contains(got, r.ID+" hangup") {
 		t.Errorf("signals are %v", got)

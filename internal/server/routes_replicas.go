@@ -8,6 +8,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/store"
 )
@@ -17,6 +18,7 @@ func (s *Server) routeReplicas() {
 	handle(s, operation("GET /v1/replicas", "list-replicas", tag, "List replicas, of all apps or of one"), s.replicas)
 	handle(s, operation("GET /v1/replicas/{replica}", "get-replica", tag, "Get a replica"),
 		func(_ context.Context, in *ReplicaPath) (api.ReplicaView, error) { return s.replica(in.Replica) })
+	handle(s, operation("GET /v1/replicas/{replica}/disk", "disk-usage", tag, "Measure a replica's disk use"), s.diskUsage)
 	handle(s, operation("POST /v1/replicas/{replica}/signal", "signal-replica", tag,
 		"Signal a replica's main process; a replica that exits is replaced"), s.signal)
 	handleRaw(s, operation("GET /v1/replicas/{replica}/files", "copy-from", tag, "Download a file or directory of a replica as a tar"),
@@ -53,6 +55,17 @@ func viewOneReplica(snap *store.Snapshot, id string) (api.ReplicaView, error) {
 		return api.ReplicaView{}, notFound("replica", id, keysOf(snap.Replicas))
 	}
 	return viewReplica(snap, r), nil
+}
+
+func (s *Server) diskUsage(ctx context.Context, in *ReplicaPath) (api.DiskUsage, error) {
+	r, err := s.replica(in.Replica)
+	if err != nil {
+		return api.DiskUsage{}, err
+	}
+	if s.cfg.DiskUsage == nil {
+		return api.DiskUsage{}, holdfast.Errorf(holdfast.ErrUnsupported, "this agent cannot measure disk use")
+	}
+	return s.cfg.DiskUsage(ctx, r.Replica)
 }
 
 type signalInput struct {

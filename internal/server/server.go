@@ -44,6 +44,8 @@ type Config struct {
 	RouteLoads func(context.Context) ([]api.RouteUsage, error)
 	// Advice returns resource use by service. Default: none.
 	Advice func(context.Context) ([]api.ServiceAdvice, error)
+	// DiskUsage measures a replica's disk use. Default: the request is refused.
+	DiskUsage func(context.Context, holdfast.Replica) (api.DiskUsage, error)
 	// Scaling explains the replica counts of autoscaled services. Default: none.
 	Scaling func(context.Context) ([]api.ServiceScaling, error)
 	// Stale reports whether the node lacks quorum, and when a quorum last confirmed State (zero if never). Default: the

@@ -123,15 +123,15 @@ func (s *Store) Size(ctx context.Context, name string) (int64, error) {
 	if _, err := s.Inspect(name); err != nil {
 		return 0, err
 	}
-	total, err := sizeOf(ctx, s.data(name))
+	total, err := SizeOf(ctx, s.data(name))
 	if err != nil {
 		return 0, fmt.Errorf("size volume %s: %w", name, err)
 	}
 	return total, nil
 }
 
-// sizeOf returns the disk usage of the tree at dir, counting only the file system of dir's parent.
-func sizeOf(ctx context.Context, dir string) (int64, error) {
+// SizeOf returns the disk usage of the tree at dir, counting only the file system of dir's parent.
+func SizeOf(ctx context.Context, dir string) (int64, error) {
 	var root unix.Stat_t
 	if err := unix.Lstat(filepath.Dir(dir), &root); err != nil {
 		return 0, err

@@ -115,7 +115,7 @@ func (s *Store) addSnapshot(snap *Snapshot, write func(dir string) error) (err e
 		return err
 	}
 	if snap.Bytes == 0 {
-		if snap.Bytes, err = sizeOf(context.Background(), data); err != nil {
+		if snap.Bytes, err = SizeOf(context.Background(), data); err != nil {
 			return err
 		}
 	}
@@ -306,7 +306,7 @@ func (s *Store) Restore(ctx context.Context, name, id string) (restored Snapshot
 // volume's. The snapshot then holds the volume's old content. If that is empty, exchange deletes it
 // and returns the zero Snapshot. A crash can leave an extra snapshot but never loses one.
 func (s *Store) exchange(kept Snapshot, write func(dir string) error) (_ Snapshot, err error) {
-	if kept.Bytes, err = sizeOf(context.Background(), s.data(kept.Volume)); err != nil {
+	if kept.Bytes, err = SizeOf(context.Background(), s.data(kept.Volume)); err != nil {
 		return Snapshot{}, err
 	}
 	if err := s.addSnapshot(&kept, write); err != nil {
