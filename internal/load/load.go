@@ -111,6 +111,28 @@ func Run(ctx context.Context, rate float64, send func(context.Context) error) *R
 	return result
 }
 
+// Saturate calls send from n clients, each as fast as it can, until ctx is done. This closed loop measures throughput;
+// use Run for latency. A client stops at its first failure.
+func Saturate(ctx context.Context, n int, send func(context.Context) error) *Result {
+	result := &Result{Failures: map[string]int{}}
+	var mu sync.Mutex
+	var clients sync.WaitGroup
+	for range n {
+		clients.Go(func() {
+			for err := error(nil); err == nil && ctx.Err() == nil; {
+				begin := time.Now()
+				err = send(context.WithoutCancel(ctx))
+				mu.Lock()
+				result.Sent++
+				result.record(err, time.Since(begin))
+				mu.Unlock()
+			}
+		})
+	}
+	clients.Wait()
+	return result
+}
+
 var errBehind = errors.New("too many requests in flight")
 
 // AtMost wraps send so that calls are skipped while n are outstanding. On an overloaded test
