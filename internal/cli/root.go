@@ -138,7 +138,8 @@ var groups = []struct {
 		(*app).kubeCommand,
 	}},
 	{"look", "Inspect an app:", true, []func(*app) *cobra.Command{
-		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).historyCommand, (*app).inspectCommand,
+		(*app).psCommand, (*app).logsCommand, (*app).eventsCommand, (*app).topCommand, (*app).safetyCommand, (*app).drillCommand, (*app).benchCommand,
+		(*app).historyCommand, (*app).inspectCommand,
 	}},
 	{"change", "Change an app:", true, []func(*app) *cobra.Command{
 		(*app).scaleCommand, (*app).rollbackCommand, (*app).promoteCommand, (*app).pauseCommand, (*app).resumeCommand, (*app).disconnectCommand, (*app).restartCommand,
