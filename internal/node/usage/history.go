@@ -42,6 +42,7 @@ type period struct {
 
 const (
 	recordEvery = 10 * time.Second // sampling interval
+	maxSampled  = 32               // replicas of one service; more would cost CPU time and hardly change its histogram
 	saveEvery   = 5 * time.Minute
 	recordFor   = 7 * 24 * time.Hour
 )
@@ -92,10 +93,16 @@ func (r *History) save() {
 	}
 }
 
-// read adds one sample of each running replica, and drops deleted services.
+// read adds one sample of each running replica, up to maxSampled, and drops deleted services.
 func (r *History) read(ctx context.Context) {
 	snap := r.state.Snapshot()
-	r.readings.read(ctx, snap, func(*holdfast.Replica) bool { return true }, func(now reading) {
+	sampled := map[string]int{}
+	want := func(rep *holdfast.Replica) bool {
+		service := store.ServiceKey(rep.App, rep.Service)
+		sampled[service]++
+		return sampled[service] <= maxSampled
+	}
+	r.readings.read(ctx, snap, want, func(now reading) {
 		if !now.first {
 			r.add(store.ServiceKey(now.App, now.Service), now.cores, float64(now.Memory), now.Time)
 		}
