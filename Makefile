@@ -14,11 +14,11 @@ export GOFLAGS += -trimpath
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
-	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps
+	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-kube kube-compare kube-scale bench bench-density bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -117,6 +117,12 @@ setup-db: setup-test build $(if $(CONDA_$(ENGINE)),/opt/holdfast-$(ENGINE))
 
 test-games: setup-test build ## move and fail over a Minetest world of 1 GiB, and measure allocations and UDP latency; RUN=REGEXP selects tests
 	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -parallel 1 -games -world 1024 -run '$(or $(RUN),TestGames|TestAVolumeMovesAndFailsOver)'
+
+test-vms: setup-test build ## run nginx and PostgreSQL as virtual machines, break them, and run holdfast bench isolation; RUN=REGEXP selects tests
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 1h -parallel 1 -vms -run '$(or $(RUN),TestVM)'
+
+vm-contract: setup-test ## run the runtime's contract suite on virtual machines; takes half an hour without KVM
+	$(GO) test ./internal/container/vm -v -count 1 -timeout 3h -vms -run TestContract
 
 db-failover: setup-db ## run the failover tests of one database engine: ENGINE=postgres, postgres18, mariadb or mysql
 	$(DB_TEST) -run 'TestDatabase(Failover|ServesWithoutQuorum|ForcedPromotion|KeepsALargeTransaction)/$(ENGINE:18=)'

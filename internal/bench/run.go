@@ -185,7 +185,7 @@ func (r *run) footprint(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			memory, writable, n = memory+replica.Stats.Memory, writable+disk.Writable, n+1
+			memory, writable, n = memory+replica.Stats.Memory+replica.Stats.MemoryOverhead, writable+disk.Writable, n+1
 			if r.spec.Isolation == holdfast.IsolationVM {
 				guest = disk.Guest
 			}

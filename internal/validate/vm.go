@@ -19,6 +19,14 @@ func isolation(at At, s *holdfast.Spec) {
 	if s.Static != nil {
 		key.bad("a static site has no process to isolate: remove it")
 	}
+	if s.Fleet != nil && s.Fleet.SDK != "" {
+		at.Key("x-holdfast", "fleet", "sdk").notInVM("use the Agones SDK")
+	}
+	for i, hook := range s.Hooks.PreStart {
+		if hook.Privileged {
+			at.Key("pre_start", i, "privileged").notInVM("have privileges on the node")
+		}
+	}
 	c := &s.Security
 	for _, rule := range []struct {
 		key    string

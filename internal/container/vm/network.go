@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -55,6 +56,7 @@ func addTap(owner uint32, mtu int) (netlink.Link, error) {
 	if err := netlink.LinkSetMTU(tap, mtu); err != nil {
 		return nil, err
 	}
+	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+shim.Tap+"/disable_ipv6", []byte("1"), 0) // as on eth0; the kernel may lack IPv6
 	return tap, netlink.LinkSetUp(tap)
 }
 
