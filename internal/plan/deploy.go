@@ -75,6 +75,7 @@ func (dp *deployer) run() error {
 	}
 	dp.noteSharedHosts()
 	dp.noteEmulation()
+	dp.noteUnsharedLocks()
 	dp.keyspaces()
 	dp.orphans()
 	dp.files()

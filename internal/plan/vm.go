@@ -8,6 +8,7 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/validate"
 )
 
 func isVM(spec *holdfast.Spec) bool { return spec.Isolation == holdfast.IsolationVM }
@@ -82,6 +83,33 @@ func (dp *deployer) noteEmulation() {
 			App: dp.d.Name, Note: true, Reason: "it is slow, and not a security boundary",
 			Text: fmt.Sprintf("any replica of %s on %s runs under emulation", strings.Join(sortedKeys(services), ", "), nodeNames(dp.snap, sortedKeys(nodes))),
 		})
+	}
+}
+
+// noteUnsharedLocks warns of each mount that a virtual machine and another replica can write to at the same time. A guest's file locks are
+// invisible to other kernels.
+func (dp *deployer) noteUnsharedLocks() {
+	writers, inVM, changed := map[string]int{}, map[string]string{}, map[string]bool{} // by source
+	for _, spec := range inOrder(dp.d.Services) {
+		for _, m := range spec.Mounts {
+			if m.ReadOnly || m.Source == "" || m.Type == "image" || spec.Database != nil {
+				continue
+			}
+			if writers[m.Source]++; validate.MultiReplica(spec) || spec.Mode != holdfast.Job && spec.Update.Order == "start-first" {
+				writers[m.Source]++
+			}
+			if changed[m.Source] = changed[m.Source] || dp.released[spec.Name]; isVM(spec) {
+				inVM[m.Source] = spec.Name
+			}
+		}
+	}
+	for _, source := range sortedKeys(inVM) {
+		if writers[source] > 1 && changed[source] {
+			dp.add(Action{
+				App: dp.d.Name, Note: true, Text: fmt.Sprintf("several replicas can write to %s, and those of %s are virtual machines", source, inVM[source]),
+				Reason: "file locks do not work between them, so keep no SQLite or other database there",
+			})
+		}
 	}
 }
 

@@ -109,7 +109,7 @@ var (
 // confine sets the outer container's privileges. Its capabilities let virtiofsd act for the guest's users, and the shim kill QEMU.
 func (s *specPair) confine() (err error) {
 	outer, inner := s.outer.OCI, s.inner.OCI
-	if len(inner.Linux.Devices) > 0 || slices.ContainsFunc(inner.Linux.Resources.Devices, func(r specs.LinuxDeviceCgroup) bool { return r.Allow }) {
+	if len(inner.Linux.Devices) > 0 {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "a virtual machine cannot use the node's devices")
 	}
 	caps := []string{"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_SETFCAP", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID", "CAP_SYS_CHROOT"}
