@@ -166,6 +166,11 @@ func (h *harness) log(id string) string {
 // waitForLog waits until the container's log contains text.
 func (h *harness) waitForLog(id, text string) {
 	h.Helper()
+	defer func() {
+		if h.Failed() {
+			h.Logf("the log of %s is %q", id, h.log(id))
+		}
+	}()
 	h.eventually("log of "+id+" says "+text, func() bool { return strings.Contains(h.log(id), text) })
 }
 

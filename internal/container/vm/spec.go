@@ -199,6 +199,9 @@ func (s *specPair) shareFiles() error {
 		shared := fmt.Sprint("/mounts/", i)
 		s.bind(m.Source, shim.SharePath+shared, append(slices.Clone(m.Options), "rnodev")...)
 		m.Source = shared
+		if slices.Contains(m.Options, "rbind") { // in the guest, "ro" would apply to the submounts too
+			m.Options = slices.DeleteFunc(m.Options, func(o string) bool { return o == "ro" })
+		}
 	}
 	return nil
 }
