@@ -20,6 +20,7 @@ import (
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/ownership"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/volume"
 )
 
@@ -499,11 +500,11 @@ func (t *task) startContainer(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Dir(t.agent.logPath(t.replica.ID)), 0o700); err != nil {
 		return fmt.Errorf("create log directory: %w", err)
 	}
-	if t.sandbox.IsVM() { // a stop does not wait for the boot
+	if t.sandbox.IsVM() {
 		if t.owner() == t.replica.ID {
 			t.report(holdfast.Preparing, "booting its virtual machine")
 		}
-		defer context.AfterFunc(ctx, func() { _ = t.agent.runtime.Kill(context.WithoutCancel(ctx), t.replica.ID) })()
+		defer t.interruptBoot(ctx)()
 	}
 	status, err := t.agent.runtime.Start(ctx, t.containerSpec())
 	switch {
@@ -518,6 +519,16 @@ func (t *task) startContainer(ctx context.Context) error {
 	t.started = true
 	t.status.Started, t.status.PID = status.Started, status.PID
 	return nil
+}
+
+// interruptBoot kills the VM if ctx ends before done is called. It repeats that, because Start may not have created the container yet.
+func (t *task) interruptBoot(ctx context.Context) (done func()) {
+	booting, booted := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		for t.agent.runtime.Kill(booting, t.replica.ID) != nil && pause.For(booting, firstRetry) == nil {
+		}
+	})
+	return func() { stop(); booted() }
 }
 
 // cleanup frees everything that the replica held on this node except its log. Errors are only

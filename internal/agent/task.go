@@ -192,6 +192,10 @@ func (t *task) adopt(last holdfast.Status, found container.Status) (life func(co
 	case found.Phase == container.Exited:
 		t.report(t.outcome(found))
 		return t.cleanupOnly
+	case found.Booting && last.State.Before(holdfast.Starting): // probes must not start before the program does
+		return func(ctx context.Context) {
+			t.endEarly(ctx, holdfast.Errorf(holdfast.ErrUnavailable, "the agent restarted while its virtual machine was booting"))
+		}
 	}
 	if last.State.Before(holdfast.Starting) {
 		t.status.Started, t.status.PID = found.Started, found.PID

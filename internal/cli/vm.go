@@ -71,7 +71,7 @@ func (a *app) setUpVMs(ctx context.Context, opt VMOptions) error {
 	case accelerator == holdfast.Emulation:
 		a.printf("This node runs virtual machines under emulation, which is slow and not a security boundary.\n")
 	default:
-		a.printf("This node runs virtual machines with KVM.\n")
+		a.printf("This node runs virtual machines with KVM. Any that are running keep their old kernel and accelerator until you restart them.\n")
 	}
 	return nil
 }

@@ -160,6 +160,7 @@ type Status struct {
 	ExitCode int               `json:"exitCode,omitempty"` // 128+signal when killed by one
 	OOM      bool              `json:"oom,omitempty"`      // the OOM killer killed one of its processes
 	Fenced   bool              `json:"fenced,omitempty"`   // killed because the node's lease expired
+	Booting  bool              `json:"booting,omitempty"`  // a VM whose Start has not returned; Watch does not report the end of that
 	Sandbox  Sandbox           `json:"sandbox"`
 	Labels   map[string]string `json:"labels,omitempty"`
 }

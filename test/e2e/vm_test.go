@@ -6,7 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -85,8 +87,9 @@ func TestVMIsARollingUpdate(t *testing.T) {
 		if out := a.run("exec", "web", "sh", "-c", "cat /motd; head -1 /tmp/compose.yaml; getent hosts 1.web"); !strings.HasPrefix(out, "helloname: shop\n") {
 			t.Errorf("the config, the copied file and the replica's name: %q", out)
 		}
+		root, _ := strconv.Atoi(strings.Fields(a.Output("cat", fmt.Sprintf("/proc/%d/uid_map", vm.Status.PID)))[1])
 		status := a.Output("cat", "/proc/"+qemu(a.Node, vm)+"/status")
-		if strings.Contains(status, "Uid:\t0\t") || !strings.Contains(status, "CapPrm:\t0000000000000000") || !strings.Contains(status, "Seccomp_filters:\t2") {
+		if !strings.Contains(status, fmt.Sprint("Uid:\t", root+65534, "\t")) || !strings.Contains(status, "CapPrm:\t0000000000000000") || !strings.Contains(status, "Seccomp_filters:\t2") {
 			t.Errorf("QEMU is not confined:\n%s", status)
 		}
 		a.run("rollback", "web")
@@ -164,4 +167,19 @@ services:
 	if got := a.mustGet("/recall?name=ada"); !strings.HasPrefix(got, ":1") {
 		t.Errorf("the session after the fence: %q", got)
 	}
+}
+
+// A worker has no probe, so it would be ready as soon as the next agent adopted it.
+func TestVMIsNotReadyWhileItBoots(t *testing.T) {
+	longVMTest(t)
+	a := app{withVMs(t, started(t)), t.TempDir()}
+	a.write(fmt.Sprintf("name: shop\nservices: {web: {x-holdfast: {go: {dir: %q, package: ./test/e2e/server}, isolation: vm}}}", repository(t)))
+	var up sync.WaitGroup
+	defer up.Wait()
+	up.Go(func() { a.Try(a.dir, "up", "--detach") })
+	a.Output("timeout", "300", "sh", "-c", "until pkill -STOP qemu; do sleep 0.05; done") // it sees only the node's processes
+	victim := a.replicas("web", false)[0]
+	a.KillAgent()
+	a.StartAgent()
+	a.waitBooted(victim)
 }

@@ -18,6 +18,7 @@ var fileTests = []contractTest{
 	{"rootfs-erofs", []Feature{Kernel, EROFS}, testEROFS},
 	{"rootfs-readonly", []Feature{Kernel}, testReadonly},
 	{"bind", []Feature{Kernel}, testBind},
+	{"bind-groups", []Feature{Kernel}, testBindGroups},
 	{"bind-links", []Feature{Kernel}, testBindLinks},
 	{"bind-missing", []Feature{Kernel}, testBindMissing},
 	{"tmpfs", []Feature{Kernel}, testTmpfs},
@@ -100,6 +101,16 @@ func testBind(h *harness) {
 		h.Errorf("wrote to a mount below a read-only one: %s", out)
 	}
 	equal(h, "single file", h.output([]string{"read", "/etc/one"}, bind(h.file("one", "1"), "/etc/one", "ro")), "1")
+}
+
+func testBindGroups(h *harness) {
+	dir := h.dirWith("x")
+	must(h, os.Chown(dir, 0, 2000))
+	must(h, os.Chmod(dir, 0o775))
+	h.output([]string{"write", "/mnt/member", "x"}, bind(dir, "/mnt"), user(1000, 1001, 2000))
+	if code, _ := h.run([]string{"write", "/mnt/stranger", "x"}, bind(dir, "/mnt"), user(1000, 1001)); code == 0 {
+		h.Error("a user outside the directory's group created a file")
+	}
 }
 
 // Symlinks in the image resolve inside the image: an absolute one starts at the container's root.

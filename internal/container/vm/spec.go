@@ -35,7 +35,7 @@ func (r *Runtime) prepare(spec container.Spec, box container.Sandbox) (outer con
 	}
 	network, err := connectTap(box)
 	if err != nil {
-		return outer, start, err
+		return outer, start, holdfast.Errorf(holdfast.ErrUnsupported, "%w", err)
 	}
 	if network != nil {
 		s.machine.MAC = network.MAC.String()
@@ -176,9 +176,11 @@ func (s *specPair) splitResources() {
 // shareFiles moves the image and the bind mounts to the outer container, and points the guest at them. The mounts keep their options there,
 // so the node enforces read-only.
 func (s *specPair) shareFiles() error {
-	s.outer.OCI.Mounts = append(s.outer.OCI.Mounts, specs.Mount{
-		Destination: shim.SharePath, Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "nodev", "mode=700", "size=64k", "nr_inodes=4096"},
-	})
+	for _, dir := range []string{shim.RootPath, protocol.MountsDir} {
+		s.outer.OCI.Mounts = append(s.outer.OCI.Mounts, specs.Mount{
+			Destination: dir, Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "nodev", "mode=700", "size=64k", "nr_inodes=4096"},
+		})
+	}
 	rootfs := &s.inner.Rootfs
 	if rootfs.EROFS != "" {
 		s.bind(rootfs.EROFS, shim.ImagePath, "ro")
@@ -186,7 +188,7 @@ func (s *specPair) shareFiles() error {
 	}
 	for i, dir := range rootfs.Dirs {
 		rootfs.Dirs[i] = fmt.Sprint("/layers/", i)
-		s.bind(dir, shim.SharePath+rootfs.Dirs[i], "ro", "nodev")
+		s.bind(dir, shim.RootPath+rootfs.Dirs[i], "ro", "nodev")
 	}
 	for i := range s.inner.OCI.Mounts {
 		m := &s.inner.OCI.Mounts[i]
@@ -196,8 +198,8 @@ func (s *specPair) shareFiles() error {
 		if f, err := os.Stat(m.Source); err == nil && !f.IsDir() && !f.Mode().IsRegular() {
 			return holdfast.Errorf(holdfast.ErrUnsupported, "mount %s: a virtual machine can mount only files and directories", m.Source)
 		}
-		shared := fmt.Sprint("/mounts/", i)
-		s.bind(m.Source, shim.SharePath+shared, append(slices.Clone(m.Options), "rnodev")...)
+		shared := fmt.Sprint(protocol.MountsDir, "/", i)
+		s.bind(m.Source, shared, append(slices.Clone(m.Options), "rnodev")...)
 		m.Source = shared
 		if slices.Contains(m.Options, "rbind") { // in the guest, "ro" would apply to the submounts too
 			m.Options = slices.DeleteFunc(m.Options, func(o string) bool { return o == "ro" })

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 )
@@ -20,8 +21,15 @@ func (r *Runtime) Stats(ctx context.Context, id string) (container.Stats, error)
 	if err != nil || !isVM {
 		return stats, err
 	}
-	u, _ := r.usage.LoadOrStore(id, new(usage))
-	return merge(stats, u.(*usage).read(GuestOf(s.Sandbox))), nil
+	if r.complete(s).Booting {
+		return container.Stats{}, holdfast.Errorf(holdfast.ErrNotFound, "container %s is booting", id)
+	}
+	u, known := r.usage.LoadOrStore(id, new(usage))
+	patience := 5 * time.Second
+	if known { // callers read all containers in turn, so a slow guest must not hold them up
+		patience = 50 * time.Millisecond
+	}
+	return merge(stats, u.(*usage).read(GuestOf(s.Sandbox), patience)), nil
 }
 
 // merge combines the outer container's figures with the guest's, which may be lies.
@@ -44,11 +52,11 @@ type usage struct {
 	latest atomic.Value // container.Stats
 }
 
-// read asks the guest, and returns the previous figures if it is slow. The call stays open until the guest responds or dies, so a hung
+// read asks the guest, and returns the previous figures after patience. The call stays open until the guest responds or dies, so a hung
 // guest delays only one reader.
-func (u *usage) read(g Guest) container.Stats {
+func (u *usage) read(g Guest, patience time.Duration) container.Stats {
 	if u.asking.TryLock() {
-		waiting, done := context.WithTimeout(context.Background(), 2*time.Second)
+		waiting, done := context.WithTimeout(context.Background(), patience)
 		go func() {
 			defer done()
 			defer u.asking.Unlock()

@@ -131,6 +131,8 @@ func (r *Runtime) Start(ctx context.Context, spec container.Spec) (container.Sta
 
 // startGuest waits for the shim and the boot, and starts the service's container.
 func (r *Runtime) startGuest(ctx context.Context, outer container.Status, request protocol.Request) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute) // the shim gives up sooner, unless the guest hangs after its boot
+	defer cancel()
 	resp, err := GuestOf(outer.Sandbox).call(ctx, request, protocol.Streams{})
 	for errors.Is(err, syscall.ECONNREFUSED) && r.Status(outer.ID).Phase != container.Exited && pause.For(ctx, 5*time.Millisecond) == nil {
 		resp, err = GuestOf(outer.Sandbox).call(ctx, request, protocol.Streams{})
@@ -152,7 +154,9 @@ func (r *Runtime) complete(s container.Status) container.Status {
 	if !s.Sandbox.IsVM() {
 		return s
 	}
-	if f, err := os.Stat(r.path(s.Sandbox, startedFile)); err == nil && (s.Finished.IsZero() || f.ModTime().Before(s.Finished)) {
+	if f, err := os.Stat(r.path(s.Sandbox, startedFile)); err != nil {
+		s.Booting = s.Phase == container.Running || s.Phase == container.Paused
+	} else if s.Finished.IsZero() || f.ModTime().Before(s.Finished) {
 		s.Started = f.ModTime()
 	}
 	if f, err := os.Stat(r.path(s.Sandbox, oomFile)); err == nil && f.Size() > 0 {

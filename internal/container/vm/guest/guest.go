@@ -39,6 +39,10 @@ func Run() error {
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}); err != nil { // the container inherits it
 		return err
 	}
+	// Elasticsearch needs this, and a service cannot set it.
+	if err := os.WriteFile("/proc/sys/vm/max_map_count", []byte("1048576"), 0); err != nil {
+		return err
+	}
 	port, err := openPort()
 	if err != nil {
 		return fmt.Errorf("open serial port: %w", err)
@@ -65,6 +69,7 @@ func mountAll() error {
 		{"sysfs", "/sys", "sysfs", ""},
 		{"cgroup2", "/sys/fs/cgroup", "cgroup2", ""},
 		{"tmpfs", "/run", "tmpfs", ""},
+		{protocol.MountsDir, protocol.MountsDir, "virtiofs", ""},
 		{protocol.ScratchDisk, scratchDir, "ext4", "discard,noinit_itable,no_prefetch_block_bitmaps"},
 	} {
 		if err := os.MkdirAll(m.target, 0o755); err != nil {
@@ -110,8 +115,11 @@ type guest struct {
 	last      int // the highest process number so far
 }
 
-// abandonedAfter is how long the guest waits for a call that must follow: Start after the boot, or Wait after Exec. The caller may have crashed.
-const abandonedAfter = 2 * time.Minute
+// How long the guest waits for a call that must follow. The caller may have crashed or given up.
+const (
+	startWithin = 3 * time.Minute  // Start, after the boot
+	waitWithin  = 20 * time.Second // Wait, after Exec
+)
 
 func (g *guest) handle(ctx context.Context, req protocol.Request, s protocol.Streams) (resp protocol.Response, err error) {
 	switch req.Op {
@@ -123,7 +131,7 @@ func (g *guest) handle(ctx context.Context, req protocol.Request, s protocol.Str
 	}
 	select {
 	case <-g.started:
-	case <-time.After(abandonedAfter):
+	case <-time.After(startWithin):
 		return resp, holdfast.Errorf(holdfast.ErrUnavailable, "the container was not started")
 	}
 	inside := inspect.Process{PID: g.main.PID}

@@ -98,7 +98,7 @@ func (g *guest) exec(ctx context.Context, spec container.ExecSpec) (int, error) 
 		defer g.mu.Unlock()
 		delete(g.processes, number)
 	}
-	abandoned := time.AfterFunc(abandonedAfter, remove)
+	abandoned := time.AfterFunc(waitWithin, remove)
 	g.processes[number] = &process{conn, func(ctx context.Context, s protocol.Streams) (protocol.Response, error) {
 		abandoned.Stop()
 		context.AfterFunc(ctx, remove)

@@ -95,6 +95,9 @@ type Route struct {
 	Src     net.IP     `json:"src,omitempty"`
 }
 
+// MountsDir holds the sources of the container's bind mounts, in the outer container and in the guest. It is also their virtiofs tag.
+const MountsDir = "/mounts"
+
 // The guest's disks.
 const (
 	ScratchDisk = "/dev/vda" // an empty ext4 file system for the writable layer

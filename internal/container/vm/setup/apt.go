@@ -35,8 +35,8 @@ func (cfg Config) withFreshLists(ctx context.Context, step func() error) error {
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		return holdfast.Errorf(holdfast.ErrUnsupported, "this needs the packages of Debian or Ubuntu, and there is no apt-get")
 	}
-	if err := step(); err == nil || ctx.Err() != nil {
-		return err
+	if step() == nil || ctx.Err() != nil {
+		return ctx.Err()
 	}
 	cfg.Progress("Updating the package lists")
 	if _, err := run(ctx, "", nil, "apt-get", "update"); err != nil {

@@ -22,7 +22,7 @@ import (
 )
 
 // modules are loaded in every guest, unless they are built in.
-var modules = []string{"virtio_mmio", "virtio_rng", "virtio_console", "virtio_blk", "virtio_net", "virtio_balloon", "virtiofs", "erofs", "overlay", "tcp_diag"}
+var modules = []string{"virtio_mmio", "virtio_rng", "virtio_console", "virtio_blk", "virtio_net", "virtio_balloon", "virtiofs", "erofs", "ext4", "overlay", "tcp_diag"}
 
 // initScript is the initramfs' first process. Holdfast's binary comes from the share, so that the guest holds only the pages that it uses,
 // and an upgrade needs no new initramfs.

@@ -11,20 +11,24 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container"
+	"github.com/holdfast/holdfast/internal/container/apparmor"
 	"github.com/holdfast/holdfast/internal/container/native"
 	"github.com/holdfast/holdfast/internal/container/vm"
 	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/filelock"
+	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
 
 // Config configures Run.
@@ -173,8 +177,14 @@ func (cfg Config) trial(ctx context.Context, rt *vm.Runtime, dir vm.Dir, setting
 	if err != nil {
 		return err
 	}
+	defer rt.Remove(context.WithoutCancel(ctx), box.ID) //nolint:errcheck // Start normally consumes it
+	link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
+	if err := nsenter.NetAt(box.NetNS, func() error { return netlink.LinkAdd(link) }); err != nil {
+		return fmt.Errorf("create the trial's network: %w", err)
+	}
 	spec := container.Spec{ID: "trial", Sandbox: box.ID, OCI: container.DefaultSpec(), Rootfs: container.Rootfs{Dirs: []string{dir.EmptyImage()}}, Hold: true}
 	spec.OCI.Process.Args = []string{"/none"}
+	spec.OCI.Process.ApparmorProfile = (&apparmor.Node{Log: slog.Default()}).Confine(ctx)
 	booting, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the guest did not boot within %s", timeout))
 	defer cancel()
 	if _, err := rt.Start(booting, spec); err != nil {

@@ -63,7 +63,7 @@ func MissingPackages() (names []string) {
 
 func exists(program string) bool { return unix.Access(program, unix.X_OK) == nil }
 
-// boot starts virtiofsd and QEMU, and waits for the guest's init process. The session ends if either program exits.
+// boot starts virtiofsd and QEMU, and waits for the guest's init process. The session ends if one of them exits.
 func (m Machine) boot(console *console) (*yamux.Session, error) {
 	if err := makeScratchDisk(); err != nil {
 		return nil, fmt.Errorf("create the writable layer: %w", err)
@@ -73,12 +73,19 @@ func (m Machine) boot(console *console) (*yamux.Session, error) {
 		return nil, err
 	}
 	port, guestPort := os.NewFile(uintptr(pair[0]), "serial port"), os.NewFile(uintptr(pair[1]), "serial port")
-	fsListener, fsConn, err := virtiofsSockets()
-	if err != nil {
-		return nil, err
+	vmm := exec.Command(qemu, m.args()...)
+	vmm.ExtraFiles = []*os.File{guestPort}
+	programs := []*exec.Cmd{vmm}
+	// With "auto", the guest drops its cache of a file on each open. The root's files are programs, and never change.
+	for _, share := range []struct{ dir, cache string }{{RootPath, "always"}, {protocol.MountsDir, "auto"}} {
+		listener, conn, err := virtiofsSockets()
+		if err != nil {
+			return nil, err
+		}
+		fs := virtiofsdCommand(share.dir, share.cache)
+		fs.ExtraFiles, fs.SysProcAttr = []*os.File{listener}, &syscall.SysProcAttr{Setsid: true}
+		programs, vmm.ExtraFiles = append(programs, fs), append(vmm.ExtraFiles, conn)
 	}
-	fs, vmm := virtiofsdCommand(), exec.Command(qemu, m.args()...)
-	fs.ExtraFiles, vmm.ExtraFiles = []*os.File{fsListener}, []*os.File{guestPort, fsConn}
 	if m.Image {
 		image, err := os.Open(ImagePath)
 		if err != nil {
@@ -86,9 +93,15 @@ func (m Machine) boot(console *console) (*yamux.Session, error) {
 		}
 		vmm.ExtraFiles = append(vmm.ExtraFiles, image)
 	}
-	fs.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	vmm.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: QEMUUser, Gid: QEMUUser}}
-	for _, cmd := range []*exec.Cmd{fs, vmm} {
+	// virtiofsd creates files as the guest's user, but without that user's supplementary groups. The guest has already checked the
+	// permissions, so let virtiofsd keep its capabilities meanwhile. QEMU still loses them, in execve.
+	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP, which the children of this thread inherit
+	runtime.LockOSThread()
+	if err := unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0); err != nil {
+		return nil, fmt.Errorf("set securebits: %w", err)
+	}
+	for _, cmd := range programs {
 		cmd.Stdout, cmd.Stderr = console, console
 		if err := cmd.Start(); err != nil {
 			return nil, fmt.Errorf("%w: run holdfast vm setup", err)
@@ -113,7 +126,7 @@ func (m Machine) boot(console *console) (*yamux.Session, error) {
 
 // makeScratchDisk creates a sparse file with an empty file system. It needs no journal, because it is discarded with the VM.
 func makeScratchDisk() error {
-	cmd := exec.Command(mkfs, "-q", "-F", "-m0", "-O", "^has_journal,^resize_inode,sparse_super2",
+	cmd := exec.Command(mkfs, "-q", "-F", "-m0", "-O", "^has_journal,^metadata_csum,^metadata_csum_seed,uninit_bg,^resize_inode,sparse_super2",
 		"-E", "lazy_itable_init,nodiscard,num_backup_sb=0", scratchPath, fmt.Sprintf("%dk", scratchBytes>>10))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
@@ -142,23 +155,24 @@ func virtiofsSockets() (listener, conn *os.File, _ error) {
 
 // virtiofsdCommand leaves the writeback cache off, so that a write has reached the node when it returns. The thread pool keeps one fsync
 // from blocking all other requests.
-func virtiofsdCommand() *exec.Cmd {
+func virtiofsdCommand(dir, cache string) *exec.Cmd {
 	common := []string{"--fd=3", "--thread-pool-size=16", "--rlimit-nofile=0"}
 	if exists(virtiofsd) {
-		return exec.Command(virtiofsd, append(common, "--shared-dir="+SharePath, "--sandbox=chroot", "--cache=auto", "--xattr",
+		return exec.Command(virtiofsd, append(common, "--shared-dir="+dir, "--sandbox=chroot", "--cache="+cache, "--xattr",
 			"--announce-submounts", "--modcaps=-mknod", "--inode-file-handles=never", "--log-level=warn")...)
 	}
 	return exec.Command(legacyVirtiofsd, append(common, "-o",
-		"source="+SharePath+",sandbox=chroot,cache=auto,xattr,announce_submounts,modcaps=-mknod,log_level=warn")...)
+		"source="+dir+",sandbox=chroot,cache="+cache+",xattr,announce_submounts,modcaps=-mknod,log_level=warn")...)
 }
 
-// args returns QEMU's arguments. Descriptors 3, 4 and 5 are the serial port, the connection to virtiofsd and the image.
+// args returns QEMU's arguments. Descriptors 3 to 6 are the serial port, the two connections to virtiofsd and the image.
 func (m Machine) args() []string {
-	cmdline := "console=ttyS0 loglevel=2 panic=-1 reboot=t no_timer_check cryptomgr.notests rcupdate.rcu_expedited=1 lsm=capability audit=0"
-	cpu := "-accel kvm -cpu host"
+	cmdline := "console=ttyS0 loglevel=2 panic=-1 reboot=t no_timer_check cryptomgr.notests rcupdate.rcu_expedited=1 lsm=capability audit=0" +
+		" transparent_hugepage=madvise"
+	cpu := "-accel kvm -cpu host,vmx=off,svm=off,pmu=off" // nested virtualization would expose more of KVM
 	if m.Accelerator == holdfast.Emulation {
-		// An emulated guest reads the node's TSC, and cannot calibrate it on a busy node.
-		cpu, cmdline = "-accel tcg,tb-size=64 -cpu max,la57=off", fmt.Sprintf("%s mitigations=off tsc=reliable tsc_early_khz=%d", cmdline, tscKHz())
+		// An emulated guest reads the node's TSC, and cannot calibrate it on a busy node. With ERMS, it would copy memory byte by byte.
+		cpu, cmdline = "-accel tcg,tb-size=64 -cpu max,la57=off,erms=off,fsrm=off", fmt.Sprintf("%s mitigations=off tsc=reliable tsc_early_khz=%d", cmdline, tscKHz())
 	}
 	options := []string{
 		"-M microvm,rtc=on,memory-backend=ram -nodefaults -no-user-config -display none -no-reboot -serial stdio", cpu,
@@ -168,11 +182,12 @@ func (m Machine) args() []string {
 		"-global virtio-mmio.force-legacy=false",
 		"-device virtio-balloon-device,free-page-reporting=on -device virtio-rng-device",
 		"-chardev socket,id=port,fd=3 -device virtio-serial-device,max_ports=2 -device virtserialport,chardev=port",
-		"-chardev socket,id=fs,fd=4 -device vhost-user-fs-device,chardev=fs,tag=share",
+		"-chardev socket,id=root,fd=4 -device vhost-user-fs-device,chardev=root,tag=share",
+		"-chardev socket,id=mounts,fd=5 -device vhost-user-fs-device,chardev=mounts,tag=" + protocol.MountsDir,
 		"-drive id=scratch,if=none,format=raw,cache=unsafe,discard=unmap,werror=report,file=" + scratchPath, "-device virtio-blk-device,drive=scratch",
 	}
 	if m.Image {
-		options = append(options, "-add-fd fd=5,set=1 -drive id=image,if=none,format=raw,readonly=on,file.locking=off,file=/dev/fdset/1 -device virtio-blk-device,drive=image")
+		options = append(options, "-add-fd fd=6,set=1 -drive id=image,if=none,format=raw,readonly=on,file.locking=off,file=/dev/fdset/1 -device virtio-blk-device,drive=image")
 	}
 	if m.MAC != "" {
 		options = append(options, "-netdev tap,id=net,script=no,downscript=no,ifname="+Tap, "-device virtio-net-device,netdev=net,mac="+m.MAC)

@@ -35,8 +35,8 @@ const (
 	InitramfsPath = "/vm/initramfs"
 	ImagePath     = "/vm/image"
 	OOMPath       = "/vm/oom" // the shim writes to it if the guest reports an OOM kill
-	SharePath     = "/share"  // the guest's root file system
-	ProgramPath   = SharePath + "/bin/holdfast"
+	RootPath      = "/share"  // the guest's root file system
+	ProgramPath   = RootPath + "/bin/holdfast"
 	scratchPath   = "/vm/scratch"
 )
 
