@@ -107,7 +107,8 @@ func (o Options) notes() []string {
 		load = fmt.Sprintf("Port %d does not speak HTTP, so throughput and latency were not measured.", o.Port)
 	}
 	return []string{
-		"Memory is that of an idle replica, including a VM's QEMU and kernel. The replicas that fit are calculated from it.",
+		"Memory is that of an idle replica's cgroup, including a VM's QEMU and kernel.",
+		"The replicas that fit are the budget divided by that memory. This is an upper bound: it omits the node's own use.",
 		"Disk per replica is the writable layer. Shared disk is the compressed image, plus a VM's kernel and initramfs.",
 		"Updates and rollbacks replace one replica at a time.",
 		load,
