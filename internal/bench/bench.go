@@ -19,16 +19,17 @@ import (
 
 // Options describe a benchmark.
 type Options struct {
-	Service     string            `json:"service"`
-	Port        uint16            `json:"port"`           // in the replica; 0 infers it from the service
-	Path        string            `json:"path,omitempty"` // to GET; "" infers it, and in a Report means that the service is not HTTP
-	Rounds      int               `json:"rounds"`
-	Replicas    int               `json:"replicas"` // to scale to, update and roll back
-	Budget      int64             `json:"budgetBytes"`
-	Duration    holdfast.Duration `json:"duration"`    // of each load test
-	Connections int               `json:"connections"` // for throughput
-	Rate        int               `json:"rate"`        // requests per second, for latency
-	Egress      bool              `json:"egress"`      // lets the copy connect to addresses outside the scratch app
+	Service        string            `json:"service"`
+	Port           uint16            `json:"port"`           // in the replica; 0 infers it from the service
+	Path           string            `json:"path,omitempty"` // to GET; "" infers it, and in a Report means that the service is not HTTP
+	Rounds         int               `json:"rounds"`
+	Replicas       int               `json:"replicas"` // to scale to, update and roll back
+	Budget         int64             `json:"budgetBytes"`
+	Duration       holdfast.Duration `json:"duration"`    // of each load test
+	Connections    int               `json:"connections"` // for throughput
+	Rate           int               `json:"rate"`        // requests per second, for latency
+	Egress         bool              `json:"egress"`      // lets the copy connect to addresses outside the scratch app
+	AllowContainer bool              `json:"-"`           // lets a service with isolation: vm run on the node's kernel
 }
 
 // Progress is called when a task begins. The task reports each of its steps, and then its end.
@@ -52,6 +53,10 @@ func ChooseNode(nodes []api.NodeView, name string) (holdfast.Node, error) {
 // Isolation measures a service of d on node. The other services of d are its dependencies, and all images must be in the
 // cluster. It removes its scratch app before it returns, even if ctx is canceled.
 func Isolation(ctx context.Context, c *api.Client, d holdfast.Deployment, node holdfast.Node, opt Options, progress Progress) (*Report, error) {
+	if !opt.AllowContainer && slices.ContainsFunc(d.Services, func(s holdfast.Spec) bool { return s.Name == opt.Service && s.Isolation == holdfast.IsolationVM }) {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid,
+			"service %s has isolation: vm, and the comparison would run it on the node's kernel: add --allow-container if you trust it", opt.Service)
+	}
 	r := &run{client: c, Options: opt, samples: samples{}}
 	if err := r.prepare(ctx, d, node.ID); err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ services:
     image: web
     ports: ["8080:80"]
     networks: [live]
-    volumes: ["/srv/code:/code", "/srv/live:/data"]
+    volumes: ["/srv/code:/code", "/srv/live:/data", "/srv/live-sockets:/var/run/postgresql:ro"]
     x-holdfast:
       kind: stateless
       route: {host: live.example, port: 80}
@@ -124,5 +124,15 @@ func TestNoSpeedRatioUnderEmulation(t *testing.T) {
 		if strings.Contains(out.String(), "overstate") != (accelerator == holdfast.Emulation) {
 			t.Errorf("%s: the caveat is %q", accelerator, r.Caveat)
 		}
+	}
+}
+
+func TestAVMIsNotRunAsAContainerWithoutConsent(t *testing.T) {
+	d := deployment(t, "services: {web: {image: web, x-holdfast: {isolation: vm}}}")
+	if _, err := Isolation(t.Context(), nil, d, holdfast.Node{}, Options{Service: "web"}, nil); !errors.Is(err, holdfast.ErrInvalid) {
+		t.Errorf("the measured service: %v", err)
+	}
+	if out, err := scratch(d, newScratchName(), "n1", false); err != nil || out.Services[0].Isolation != holdfast.IsolationVM {
+		t.Errorf("a dependency: %+v, %v", out, err)
 	}
 }

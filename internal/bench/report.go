@@ -109,7 +109,7 @@ func (o Options) notes() []string {
 	return []string{
 		"Memory is that of an idle replica's cgroup, including a VM's QEMU and kernel.",
 		"The replicas that fit are the budget divided by that memory. This is an upper bound: it omits the node's own use.",
-		"Disk per replica is the writable layer. Shared disk is the compressed image, plus a VM's kernel and initramfs.",
+		"Disk per replica is the writable layer. Shared disk is the compressed image, plus a VM's kernel, initramfs and init program.",
 		"Updates and rollbacks replace one replica at a time.",
 		load,
 	}

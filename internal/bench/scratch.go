@@ -3,6 +3,7 @@ package bench
 import (
 	"cmp"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,7 +60,7 @@ func unsupported(s *holdfast.Spec) string {
 func scratchSpec(s *holdfast.Spec, node string) holdfast.Spec {
 	update := holdfast.Update{Order: s.Update.Order, Parallelism: 1, FailureAction: "pause", Deadline: holdfast.Duration(stepTimeout)}
 	out := holdfast.Spec{
-		Name: s.Name, Kind: s.Kind, KindReason: s.KindReason, Mode: holdfast.Replicated, Replicas: 1,
+		Name: s.Name, Kind: s.Kind, KindReason: s.KindReason, Mode: holdfast.Replicated, Replicas: 1, Isolation: s.Isolation,
 		Image: s.Image, PullPolicy: s.PullPolicy, Process: s.Process, Security: s.Security, Resources: s.Resources, Files: s.Files,
 		ExtraHosts: s.ExtraHosts, DNS: s.DNS, Hostname: s.Hostname, Domainname: s.Domainname, EndpointMode: s.EndpointMode,
 		Health: scratchHealth(s, portOf(s)), Hooks: s.Hooks, DependsOn: s.DependsOn, Restart: s.Restart, Logging: s.Logging,
@@ -87,16 +88,19 @@ func scratchSpec(s *holdfast.Spec, node string) holdfast.Spec {
 }
 
 // scratchMount replaces data with an empty volume for each replica. A writable bind mount counts as data if the image declares a
-// volume there. Other bind mounts usually hold code or configuration, and become read-only.
+// volume there. So does any at the usual places for sockets, through which the copy could reach the running app.
+// Other bind mounts usually hold code or configuration, and become read-only.
 func scratchMount(m holdfast.Mount, imageVolumes []string) holdfast.Mount {
 	switch {
-	case m.Type == "volume", m.Type == "bind" && !m.ReadOnly && slices.Contains(imageVolumes, m.Target):
+	case m.Type == "volume", m.Type == "bind" && (socketDir.MatchString(m.Target) || !m.ReadOnly && slices.Contains(imageVolumes, m.Target)):
 		return holdfast.Mount{Type: "volume", Target: m.Target, NoCopy: m.NoCopy}
 	case m.Type == "bind":
 		return holdfast.Mount{Type: "bind", Source: m.Source, Target: m.Target, ReadOnly: true, Recursive: m.Recursive, Shared: true}
 	}
 	return m
 }
+
+var socketDir = regexp.MustCompile(`^(/tmp|(/var)?/run(/(postgresql|mysqld|redis|php))?)/?$`)
 
 // scratchHealth returns the service's readiness probe, or one for port. It allows for a slow start, and has no liveness
 // probe, which could fail under load.

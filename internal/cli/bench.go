@@ -43,7 +43,7 @@ func (a *app) benchIsolationCommand() *cobra.Command {
 			"It copies the service and its dependencies to a scratch app with empty volumes, read-only bind mounts,\n" +
 			"an internal network, and no published ports or routes. The running app is not changed, but shares the\n" +
 			"node's CPU and memory. The scratch app is removed at the end and after ctrl-c. A run first removes the\n" +
-			"scratch apps of other runs, so start one at a time.",
+			"scratch apps of other runs, so start one at a time. The copy can reach Unix sockets in its bind mounts.",
 		Example: "  holdfast bench isolation                            nginx\n" +
 			"  holdfast bench isolation web --html report.html     your service, with charts\n" +
 			"  holdfast bench isolation db --replicas 10 --json\n" +
@@ -85,6 +85,7 @@ func (f *benchFlags) register(cmd *cobra.Command) {
 	fl.StringVar(&f.Path, "path", "", "path that answers a GET with 200 (default: the first route's, or /)")
 	fl.StringSliceVar(&f.with, "with", nil, "services that it needs besides those in depends_on")
 	fl.BoolVar(&f.Egress, "allow-egress", false, "let the copy connect to outside addresses, which may include production systems")
+	fl.BoolVar(&f.AllowContainer, "allow-container", false, "run a service that has isolation: vm as a container too, on the node's kernel")
 	fl.StringVar(&f.on, "on", "", "node to run on (default: one that runs VMs, with KVM if possible)")
 	fl.StringVar(&f.html, "html", "", "also write a report with charts to this file")
 	fl.BoolVar(&f.clean, "clean", false, "only remove the scratch apps of other runs")
