@@ -27,7 +27,7 @@ func TestFullNodeBatchesStatuses(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var state commitCounter
 			r := newReporter(&state, slog.New(slog.DiscardHandler))
-			go r.run(t.Context(), func() int { return replicas }) //nolint:errcheck // ends with the test
+			go r.run(t.Context(), func() int { return replicas })
 			for range 90 {
 				r.put(holdfast.Status{ID: "web"})
 				time.Sleep(10 * time.Millisecond)

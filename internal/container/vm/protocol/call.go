@@ -77,7 +77,7 @@ func readResponse(r io.Reader, s Streams) (resp Response, _ error) {
 			if err == nil {
 				return resp, nil
 			}
-			err = fmt.Errorf("invalid response: %.100q", err)
+			err = fmt.Errorf("invalid response: %.100q", err.Error())
 		case kind == stdout && s.Stdout != nil:
 			_, err = s.Stdout.Write(payload)
 		case kind == stderr && s.Stderr != nil:
