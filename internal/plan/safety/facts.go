@@ -26,7 +26,9 @@ type facts struct {
 	udp      bool            // it publishes a UDP port
 	fenced   bool            // a replica is killed when its node's lease expires
 	pinned   bool            // no other node can take a replica over
+	noRoom   bool            // a replica of the failing node fits on no other
 
+	volumes  []string           // its local named volumes
 	onlyCopy []string           // local data that no other node has
 	copies   []*holdfast.Backup // the newest backup of each remaining local volume
 	failover *volumeFailover    // nil unless its volume has automatic failover
@@ -37,6 +39,7 @@ type facts struct {
 
 	nodes                int // that are not dead
 	members, deadMembers int
+	nonVoter             bool // the failing node is known not to count for quorum
 
 	sessionHosts     int // nodes that store its sessions; 0: it has none in the session store
 	sessionsInMemory bool
@@ -72,8 +75,8 @@ func (f *facts) gatherFailover(snap *store.Snapshot, svc *holdfast.Service, now 
 // missingVolume is a volume that a replica's node reports missing.
 type missingVolume struct{ what, remedy string }
 
-func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, now time.Time) *facts {
-	f := &facts{spec: spec, now: now, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
+func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, now time.Time, nonVoter bool) *facts {
+	f := &facts{spec: spec, now: now, nonVoter: nonVoter, runsOn: map[string]bool{}, machines: map[string]bool{}, lease: liveness.DefaultLease}
 	f.udp = slices.ContainsFunc(spec.Ports, func(p holdfast.Port) bool { return p.Protocol == "udp" })
 	f.gatherNodes(snap)
 	f.gatherReplicas(snap, svc)
@@ -138,6 +141,7 @@ func (f *facts) gatherData(snap *store.Snapshot, svc *holdfast.Service) {
 		volumes = app.Volumes
 	}
 	local := f.spec.LocalData(volumes)
+	f.volumes = local.Volumes
 	f.pinned = f.pinned || f.spec.Mode != holdfast.Global && local.OnOneNode(svc)
 	for _, volume := range local.Volumes {
 		if b := plan.NewestCopy(snap, volume); b != nil {
@@ -182,8 +186,8 @@ func (f *facts) interchangeable() bool {
 	return f.spec.Kind != holdfast.Stateful && f.spec.Fleet == nil
 }
 
-// spareMember reports whether the cluster keeps its quorum without one more member.
-func (f *facts) spareMember() bool { return f.members-f.deadMembers-1 > f.members/2 }
+// spareMember reports whether the cluster keeps its quorum without the failing node.
+func (f *facts) spareMember() bool { return f.nonVoter || f.members-f.deadMembers-1 > f.members/2 }
 
 // detection is how long it takes to declare a silent node dead.
 func (f *facts) detection() time.Duration { return liveness.DeadAfter(f.lease).Round(time.Second) }

@@ -65,13 +65,13 @@ func Of(snap *store.Snapshot, svc *holdfast.Service, now time.Time) *Report {
 	if !ok || svc.Removing || rel.Spec.Mode == holdfast.Job {
 		return nil
 	}
-	f := gather(snap, svc, &rel.Spec, now)
+	f := gather(snap, svc, &rel.Spec, now, false)
+	for node := range f.runsOn {
+		f.noRoom = f.noRoom || !f.spread() && !f.pinned && stranded(snap, node)[store.ServiceKey(svc.App, svc.Name)]
+	}
 	kind, _ := rel.Spec.ReportedKind()
 	r := &Report{App: svc.App, Service: svc.Name, Kind: kind, Down: f.down}
-	var engine predictor = f
-	if snap.OnKubernetes() {
-		engine = onKubernetes{f}
-	}
+	engine := f.engine(snap)
 	for _, row := range []struct {
 		fault   Fault
 		predict func(*Outcome)
@@ -84,16 +84,28 @@ func Of(snap *store.Snapshot, svc *holdfast.Service, now time.Time) *Report {
 		{QuorumLost, engine.quorumLost},
 		{PowerCut, f.powerCut},
 	} {
-		o := Outcome{Fault: row.fault, Until: "not at all"}
-		row.predict(&o)
-		f.lacksVolumes(&o)
-		if f.down != "" {
-			o.fails("it is already down", "")
-		}
-		o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
-		r.Outcomes = append(r.Outcomes, o)
+		r.Outcomes = append(r.Outcomes, f.outcome(row.fault, row.predict))
 	}
 	return r
+}
+
+func (f *facts) engine(snap *store.Snapshot) predictor {
+	if snap.OnKubernetes() {
+		return onKubernetes{f}
+	}
+	return f
+}
+
+// outcome completes a prediction with the problems that the service already has.
+func (f *facts) outcome(fault Fault, predict func(*Outcome)) Outcome {
+	o := Outcome{Fault: fault, Until: "not at all"}
+	predict(&o)
+	f.lacksVolumes(&o)
+	if f.down != "" {
+		o.fails("it is already down", "")
+	}
+	o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
+	return o
 }
 
 // loses records a data loss. The first advice given is kept.
@@ -223,12 +235,14 @@ func (f *facts) withoutNode(o *Outcome, until string) {
 	} else if v != nil && f.spareMember() {
 		o.loses(fmt.Sprintf("the last %v of writes to %s, and never more than %v", f.now.Sub(v.copy.Taken).Round(time.Second), v.volume, v.maxLoss), "")
 	}
-	spread := len(f.runsOn) > 1 && f.interchangeable()
+	spread := f.spread()
 	switch {
 	case f.nodes < 2 && f.deadMembers == 0:
 		o.fails(until+": there is no other node", addNodes)
 	case f.standbys > 0:
 		f.databaseWithoutNode(o, until, f.detection())
+	case f.noRoom && !spread && f.spareMember() && (!f.pinned || len(f.volumes)+len(f.onlyCopy) == 0):
+		o.fails(until+": it fits on no other node", "add a node, or relax its reservations and constraints")
 	case f.pinned:
 		o.fails(until+": no other node can run it", "use shared storage, or a service that replicates its data")
 	case !f.spareMember() && spread && f.sessionHosts == 0:
