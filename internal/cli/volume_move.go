@@ -156,7 +156,7 @@ func moveText(m holdfast.Move) string {
 	case m.Phase == holdfast.MoveFailed:
 		return fmt.Sprintf("%s stays on %s: %s", name, m.From, m.Reason)
 	case m.Phase == holdfast.MoveDone:
-		return fmt.Sprintf("%s is on %s: sent %s, unavailable for %s", name, m.To, size(m.Report.Bytes), age(m.Ended.Sub(m.Stopped)))
+		return fmt.Sprintf("%s is on %s: sent %s, unavailable for %s plus the start of its services", name, m.To, size(m.Report.Bytes), age(m.Ended.Sub(m.Stopped)))
 	case m.Reason != "":
 		return fmt.Sprintf("%s: copied to %s, waiting for %s", name, m.To, m.Reason)
 	}
