@@ -14,11 +14,11 @@ export GOFLAGS += -trimpath
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
-	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4
+	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -186,6 +186,15 @@ bench: setup-test build ## compare with Docker, nginx and Redis, and update docs
 bench-density: build ## run 1,000 containers on one node, and compare with Podman
 	@./scripts/install $(DEMO_PACKAGES) busybox-static podman runc iptables
 	HOLDFAST_BIN=$(CURDIR)/$(BIN) $(GO) run ./test/bench/density
+
+bench-console: setup-test ## measure the console in Chromium with 50 nodes and 5,000 replicas
+	$(GO) test ./internal/console -v -count 1 -run TestLargeCluster -measure
+
+screenshots: setup-test build ## use the console on three nodes, save every page in bin/screenshots, and update the README's
+	@./scripts/install fonts-inter
+	@mkdir -p bin/screenshots
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 30m -run 'TestConsole$$' -screenshots $(CURDIR)/bin/screenshots
+	cp bin/screenshots/node-light.png docs/images/console.png
 
 bench-%: build ## run one benchmark of test/bench/
 	$(GO) run ./test/bench/$*

@@ -48,18 +48,24 @@ const (
 // RoleAllocator is the user role of a matchmaker. It may only allocate game servers, which deployers and admins may do too.
 const RoleAllocator Role = "allocator"
 
+// RoleMetrics is the user role of Prometheus. It may only read metrics, which viewers may do too.
+const RoleMetrics Role = "metrics"
+
 // Covers reports whether role r includes the permissions of role need. It returns false unless both
 // are user roles.
 func (r Role) Covers(need Role) bool {
 	if need == RoleAllocator {
 		return r == need || r.Covers(RoleDeployer)
 	}
+	if need == RoleMetrics {
+		return r == need || r.Covers(RoleViewer)
+	}
 	order := map[Role]int{RoleViewer: 1, RoleDeployer: 2, RoleAdmin: 3}
 	return order[r] > 0 && order[need] > 0 && order[r] >= order[need]
 }
 
 // ForUsers reports whether r is a user role.
-func (r Role) ForUsers() bool { return r == RoleAllocator || r.Covers(RoleViewer) }
+func (r Role) ForUsers() bool { return r == RoleAllocator || r.Covers(RoleMetrics) }
 
 // Rotation is a replacement of the cluster's certificate authority (CA) that is in progress. It holds no private key.
 type Rotation struct {

@@ -187,6 +187,8 @@ type Database struct {
 	Floor     DatabasePosition `json:"floor,omitzero"` // the log position of Primary when it was promoted
 	// Alone is when the primary lost its last standby; zero while it has one.
 	Alone time.Time `json:"alone,omitzero"`
+	// FailedOver is when the latest failover began. A switchover does not count.
+	FailedOver time.Time `json:"failedOver,omitzero"`
 
 	Successor string `json:"successor,omitempty"` // target of the switchover in progress
 	Forced    string `json:"forced,omitempty"`    // member that an operator chose to promote although commits may be lost

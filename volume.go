@@ -56,6 +56,8 @@ type Backup struct {
 	Taken    time.Time `json:"taken,omitzero"` // by From's clock
 	Bytes    int64     `json:"bytes,omitempty"`
 	Failed   string    `json:"failed,omitempty"` // one line: why the latest attempt failed
+	// UploadFailed is why the latest upload failed, in one line. See SnapshotPolicy.Upload.
+	UploadFailed string `json:"uploadFailed,omitempty"`
 	// VolumeID identifies the volume that the snapshot was taken of. See VolumeBinding.ID.
 	VolumeID string `json:"volumeId,omitempty"`
 }

@@ -38,7 +38,7 @@ type CallerView struct {
 // UserRequest is a request to create a user. The private key stays with the client.
 type UserRequest struct {
 	Name     string        `json:"name" minLength:"1" maxLength:"63"`
-	Role     holdfast.Role `json:"role" enum:"admin,deployer,viewer,allocator"`
+	Role     holdfast.Role `json:"role" enum:"admin,deployer,viewer,allocator,metrics"`
 	Apps     []string      `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
 	Lifetime int           `json:"lifetime,omitempty" minimum:"60" maximum:"31622400" doc:"Certificate lifetime in seconds; default 90 days"`
 	Once     bool          `json:"once,omitempty" doc:"Do not allow renewal"`
@@ -48,7 +48,7 @@ type UserRequest struct {
 
 // UserChange updates a user. Omitted fields are unchanged.
 type UserChange struct {
-	Role holdfast.Role `json:"role,omitempty" enum:"admin,deployer,viewer,allocator"`
+	Role holdfast.Role `json:"role,omitempty" enum:"admin,deployer,viewer,allocator,metrics"`
 	Apps *[]string     `json:"apps,omitempty" maxItems:"100" doc:"Apps that the user may access; empty means all"`
 }
 

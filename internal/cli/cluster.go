@@ -57,7 +57,8 @@ func (a *app) clusterTokenCommand() *cobra.Command {
 func (a *app) clusterStatusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show members, leader, quorum and fault tolerance", Args: args(0, 0),
-		Long: "Exits with a non-zero code when the responding node has no quorum.",
+		Long: "Exits with a non-zero code when the responding node has no quorum. To fail on a dead node too, use\n" +
+			"`holdfast alerts --fail-on critical`.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v, err := a.api().Cluster(cmd.Context())
 			if err != nil {
@@ -88,6 +89,11 @@ func (a *app) clusterStatusCommand() *cobra.Command {
 			for _, n := range v.Nodes {
 				if n.ID == v.Leader {
 					a.printf("leader    %s\n", n.Name)
+				}
+			}
+			for _, n := range v.Nodes {
+				if n.Status.Dead() {
+					a.printf("dead      %s\n", n.Name)
 				}
 			}
 			if v.Warning != "" {

@@ -185,13 +185,13 @@ func TestMistakesWithContexts(t *testing.T) {
 		code int
 		text string
 	}{
-		{"cluster user add eve", 2, `--role : want admin, deployer, viewer or allocator`},
-		{"cluster user add eve --role root", 2, `--role root: want admin, deployer, viewer or allocator`},
+		{"cluster user add eve", 2, `--role : want admin, deployer, viewer, allocator or metrics`},
+		{"cluster user add eve --role root", 2, `--role root: want admin, deployer, viewer, allocator or metrics`},
 		{"cluster user add e/ve --role viewer", 2, `user "e/ve": want letters, digits and . _ @ -, at most 63`},
 		{"cluster user add bob --role viewer --for soon", 2, `--for soon: want days like 90d, or a duration of at least a minute, like 12h`},
 		{"cluster user set bob --role viewer", 3, "no user bob; `holdfast cluster user ls` lists them"},
 		{"cluster user set ada", 2, "nothing to change: use --role, --app or --all-apps"},
-		{"cluster user set ada --role root", 2, "--role root: want admin, deployer, viewer or allocator"},
+		{"cluster user set ada --role root", 2, "--role root: want admin, deployer, viewer, allocator or metrics"},
 		{"cluster user set ada --app shop --all-apps", 2, "--all-apps cannot be used with --app"},
 		{"cluster user rm bob", 3, "no user bob; `holdfast cluster user ls` lists them"},
 		{"context add local ada.context", 2, `context "local": want letters, digits and . _ @ -, at most 63, and not "local"`},

@@ -91,7 +91,9 @@ func (a *app) nodeAddCommand() *cobra.Command {
 			}
 			n.ssh.Stderr = a.Stderr
 			if isTerminal(a.Stdin) {
-				n.ssh.Password = a.askSudoPassword
+				n.ssh.Password = func(ctx context.Context, destination string) (string, error) {
+					return a.askSecret(ctx, "sudo password on "+destination)
+				}
 			}
 			if err := n.parse(given); err != nil {
 				return err
@@ -170,14 +172,14 @@ func (a *app) parseAgentFlags(words []string) (AgentOptions, *pflag.FlagSet, err
 	return opt, fl, err
 }
 
-// askSudoPassword reads a password from the terminal. It restores the terminal if ctx ends first.
-func (a *app) askSudoPassword(ctx context.Context, destination string) (string, error) {
+// askSecret reads a secret from the terminal. It restores the terminal if ctx ends first.
+func (a *app) askSecret(ctx context.Context, prompt string) (string, error) {
 	fd := int(a.Stdin.(*os.File).Fd())
 	state, err := term.GetState(fd)
 	if err != nil {
 		return "", err
 	}
-	fmt.Fprintf(a.Stderr, "sudo password on %s: ", destination)
+	fmt.Fprintf(a.Stderr, "%s: ", prompt)
 	defer fmt.Fprintln(a.Stderr)
 	var password []byte
 	read := make(chan error, 1)

@@ -48,7 +48,7 @@ func (a *app) userAddCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, given []string) error { return a.addUser(cmd.Context(), given[0], f) },
 	}
 	fl := cmd.Flags()
-	fl.StringVar(&f.role, "role", "", "admin, deployer, viewer or allocator")
+	fl.StringVar(&f.role, "role", "", "admin, deployer, viewer, allocator or metrics")
 	fl.StringArrayVar(&f.apps, "app", nil, "app the user may access; repeat for several (default: all)")
 	fl.StringVar(&f.life, "for", "90d", "certificate lifetime: days (90d) or a duration (12h)")
 	fl.StringVar(&f.out, "out", "", "file to write, - for standard output (default: NAME.context)")
@@ -74,7 +74,7 @@ func parseLife(text string) (time.Duration, error) {
 func (a *app) addUser(ctx context.Context, name string, f userFlags) (err error) {
 	role := holdfast.Role(f.role)
 	if !role.ForUsers() {
-		return usage("--role %s: want admin, deployer, viewer or allocator", f.role)
+		return usage("--role %s: want admin, deployer, viewer, allocator or metrics", f.role)
 	}
 	if !cluster.ValidName(name) {
 		return usage("user %q: want letters, digits and . _ @ -, at most 63", name)
@@ -190,7 +190,7 @@ func (a *app) userSetCommand() *cobra.Command {
 			change := api.UserChange{Role: holdfast.Role(role)}
 			switch {
 			case role != "" && !change.Role.ForUsers():
-				return usage("--role %s: want admin, deployer, viewer or allocator", role)
+				return usage("--role %s: want admin, deployer, viewer, allocator or metrics", role)
 			case all && len(apps) > 0:
 				return usage("--all-apps cannot be used with --app")
 			case role == "" && !all && len(apps) == 0:
@@ -210,7 +210,7 @@ func (a *app) userSetCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&role, "role", "", "admin, deployer, viewer or allocator")
+	f.StringVar(&role, "role", "", "admin, deployer, viewer, allocator or metrics")
 	f.StringArrayVar(&apps, "app", nil, "app the user may access, replacing the current list; repeat for several")
 	f.BoolVar(&all, "all-apps", false, "allow access to all apps")
 	return cmd

@@ -174,7 +174,7 @@ func (a *Authority) Sign(request []byte, g Grant) ([]byte, error) {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, NotBefore: g.Now.Add(-backdate), NotAfter: g.Now.Add(g.Life),
 	}
 	if g.Identity.Kind == NodeKind {
-		template.DNSNames = []string{nodeName(g.Identity.ID)}
+		template.DNSNames = []string{nodeName(g.Identity.ID), AnyNodeName}
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
 	if g.Member {

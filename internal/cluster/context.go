@@ -32,6 +32,7 @@ type Context struct {
 	Kubernetes *Kubernetes `json:"kubernetes,omitempty"`
 
 	credentials *Credentials
+	first       atomic.Int64 // index of the node that Dial tries first, in the order of their IDs
 }
 
 // Kubernetes locates an installation of Holdfast.
@@ -154,6 +155,8 @@ func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	var failed error
 	nodes := slices.Sorted(maps.Keys(c.Nodes))
+	first := int(c.first.Load()) % max(len(nodes), 1)
+	nodes = slices.Concat(nodes[first:], nodes[:first])
 	for _, node := range nodes { // endpoints come first: a client that needs them may reach no advertised address
 		if c.Endpoints[node] == "" {
 			continue
@@ -173,6 +176,9 @@ func (c *Context) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	return nil, failed
 }
+
+// SkipNode makes Dial start with the node after the one that it last reached.
+func (c *Context) SkipNode() { c.first.Add(1) }
 
 // Handshake is like Dial, on a connection that already leads to some node. It closes raw if it fails.
 func (c *Context) Handshake(ctx context.Context, raw net.Conn) (net.Conn, error) {
@@ -202,6 +208,7 @@ func (c *Context) dial(ctx context.Context, node, addr string) (conn net.Conn, e
 	if err != nil {
 		return nil, err
 	}
+	c.first.Store(int64(max(slices.Index(slices.Sorted(maps.Keys(c.Nodes)), node), 0))) // so that a dead node delays only one connection
 	return &userConn{Conn: conn, user: c.User}, nil
 }
 

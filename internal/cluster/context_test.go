@@ -47,8 +47,8 @@ func TestContextRoundTrip(t *testing.T) {
 		{"another's key", func(p *cluster.Context) { p.Key = c.user(t, "bob").Key }},
 		{"another root", func(p *cluster.Context) { p.Root = found(t, "c1").user(t, "ada").Root }},
 	} {
-		one := *pass
-		bad.change(&one)
+		one := &cluster.Context{Cluster: pass.Cluster, User: pass.User, Nodes: pass.Nodes, Root: pass.Root, Certificate: pass.Certificate, Key: pass.Key}
+		bad.change(one)
 		text, err := json.Marshal(one)
 		if err != nil {
 			t.Fatal(err)

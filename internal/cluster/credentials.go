@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -176,10 +177,19 @@ func (c *Credentials) Identity() Identity {
 func (c *Credentials) Member() bool { return c.Identity().Member }
 
 // RenewAt returns when the certificate should be renewed, which is when a third of its lifetime is
-// left.
+// left. A node certificate without AnyNodeName is due at once.
 func (c *Credentials) RenewAt() time.Time {
 	leaf := c.certificate().Leaf
+	if len(leaf.DNSNames) > 0 && !slices.Contains(leaf.DNSNames, AnyNodeName) {
+		return leaf.NotBefore
+	}
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
+}
+
+// Validity returns the period in which the certificate is valid.
+func (c *Credentials) Validity() (from, until time.Time) {
+	leaf := c.certificate().Leaf
+	return leaf.NotBefore, leaf.NotAfter
 }
 
 // Expired reports whether the certificate has expired.

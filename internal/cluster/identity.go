@@ -95,5 +95,8 @@ func validID(id string) bool {
 // nodeName returns the DNS name in a node's certificate, which dialers verify.
 func nodeName(id string) string { return id + ".node.holdfast" }
 
+// AnyNodeName is a DNS name in every node's certificate, for clients that verify one name for all nodes, such as Prometheus.
+const AnyNodeName = "node.holdfast"
+
 // MemberName is a DNS name found only in member certificates.
 const MemberName = "member.holdfast"

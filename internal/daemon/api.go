@@ -31,7 +31,7 @@ func (d *process) api(
 	return server.New(server.Config{
 		State: d.state, Engine: replicas,
 		Images: d.images, Volumes: vols, Stale: d.peer.Quorum.Stale, Recovery: recoverer,
-		Router: gatewayproc.Router{State: d.state, NodeID: d.node.ID}, Metrics: d.gateway.MetricsHandler(d.metrics), Info: d.info, Cluster: d.cluster.Info,
+		Router: gatewayproc.Router{State: d.state, NodeID: d.node.ID}, Metrics: d.peer.Metrics(), Info: d.info, Cluster: d.cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
 			return slices.Concat(
 				d.monitor.Problems(ctx), doctor.TakenPorts(d.state.Snapshot(), d.network),
@@ -39,7 +39,7 @@ func (d *process) api(
 			)
 		},
 		Advice:     func(ctx context.Context) ([]api.ServiceAdvice, error) { return d.history.Advice(ctx, forwarder) },
-		RouteLoads: routes, SessionStore: sessionproc.Addr().String(),
+		RouteLoads: routes, Samples: d.peer.Samples, SessionStore: sessionproc.Addr().String(),
 		Sessions: func(ctx context.Context) ([]holdfast.SessionStatus, error) { return d.sessions.List(ctx, forwarder) },
 		Scaling: func(ctx context.Context) ([]api.ServiceScaling, error) {
 			return usage.Scaling(ctx, &d.reasons, forwarder)
@@ -51,7 +51,7 @@ func (d *process) api(
 		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
 			return d.cfg.drill().KillNode(ctx, forwarder, d.node.ID, node, dead)
 		},
-		Log: d.cfg.Log,
+		TestWebhook: d.peer.Notifier().Test, Log: d.cfg.Log,
 	})
 }
 

@@ -9,9 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
-
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/agent"
 	"github.com/holdfast/holdfast/internal/agent/backup"
@@ -28,7 +25,6 @@ import (
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/images"
 	"github.com/holdfast/holdfast/internal/node/lease"
-	"github.com/holdfast/holdfast/internal/node/metrics"
 	"github.com/holdfast/holdfast/internal/node/peer"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
@@ -69,7 +65,6 @@ type process struct {
 	sessions      sessionproc.Manager
 	history       *usage.History
 	upgrader      *upgrade.Upgrader
-	metrics       *prometheus.Registry
 
 	freezer agent.Freezer
 	reasons control.Reasons
@@ -109,8 +104,6 @@ func (d *process) open(ctx context.Context) error {
 			return fmt.Errorf("open %s: %w", part.what, err)
 		}
 	}
-	d.metrics = prometheus.NewRegistry()
-	d.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), metrics.Databases(d.state.Snapshot))
 	d.monitor = gatewayproc.NewMonitor(d.cfg.gateway())
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
@@ -181,7 +174,7 @@ func (d *process) openStore(ctx context.Context) error {
 	}.Start(ctx)
 	defer stop()
 	d.onClose(d.cluster.CloseStore)
-	err := d.cluster.OpenStore(ctx, d.stopResumed != nil)
+	err := d.peer.OpenStore(ctx, d.stopResumed != nil)
 	d.state = d.cluster.State()
 	return err
 }

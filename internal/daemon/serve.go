@@ -73,7 +73,7 @@ func (d *process) serve(ctx context.Context) error {
 		return after(ctx, func() error { return d.importSessions(ctx, restored) }, d.agent.Adopted())
 	})
 	group.Go(func() error {
-		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings) }, restored)
+		return after(ctx, func() error { return d.recoverer().RunSchedule(ctx, d.cfg.Backup, &d.peer.Warnings, &d.peer.Health) }, restored)
 	})
 	d.peer.Start(ctx, group, d.heartbeat.Holds)
 	if engine == nil {
@@ -131,7 +131,7 @@ func (d *process) serve(ctx context.Context) error {
 	group.Go(func() error { return d.images.ServeRegistry(ctx, d.cfg.Registry, &d.peer.Warnings) })
 	group.Go(func() error { return d.images.CollectGarbage(ctx, d.cfg.DataDir) })
 	group.Go(func() error { return d.images.Replicate(ctx) })
-	group.Go(func() error { return d.history.Run(ctx) })
+	group.Go(func() error { return d.history.Run(ctx, d.peer.Series.SetCurrent) })
 	group.Go(func() error {
 		return after(ctx, func() error { return forUsers.Serve(ctx, socket) }, restored, gateway.Tried())
 	})

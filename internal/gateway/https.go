@@ -71,6 +71,14 @@ func (s *httpsState) setOpen(yes bool) {
 	}
 }
 
+// Certificates returns the validity of the routes' certificates, by host.
+func (g *Gateway) Certificates() map[string]cert.Validity {
+	if g.tls == nil {
+		return nil
+	}
+	return g.tls.certs.Certificates()
+}
+
 // LocalRoot returns the PEM root certificate of the cluster's local CA. The first call in a cluster
 // creates it.
 func (g *Gateway) LocalRoot(ctx context.Context) ([]byte, error) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
@@ -78,7 +79,7 @@ func (ms *Membership) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	handler := ms.api.Load()
 	switch {
-	case peer.Kind == cluster.UserKind && !ms.HoldsState():
+	case peer.Kind == cluster.UserKind && !ms.HoldsState() && r.URL.Path != api.MetricsPath:
 		server.Refuse(w, holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and does not serve users: connect to a member: %s", strings.Join(ms.MemberAddresses(), ", ")))
 		return
 	case peer.Kind == cluster.UserKind:

@@ -229,6 +229,8 @@ func (ms *Membership) RenewCertificates(ctx context.Context) error {
 		err := ms.renew(ctx)
 		if wait = time.Until(ms.creds.RenewAt()); err != nil {
 			ms.cfg.Log.Warn("renew certificate", "err", err, "renew_at", ms.creds.RenewAt())
+		}
+		if err != nil || wait <= 0 { // a member of an older version issues certificates that are due at once
 			wait = again
 		}
 	}

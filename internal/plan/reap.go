@@ -53,7 +53,7 @@ func (p *planner) reapNodes() {
 	for id := range p.snap.Nodes.All("") {
 		_, removed := p.removal(id)
 		if st := p.nodeStatus(id); removed && st.Dead() && p.now.Sub(st.Since) > keptNodes && !homes[id] {
-			old = append(old, &holdfast.Node{ID: id}, &holdfast.NodeStatus{Node: id}, &holdfast.LivenessReport{Node: id})
+			old = append(old, &holdfast.Node{ID: id}, &holdfast.NodeStatus{Node: id}, &holdfast.LivenessReport{Node: id}, &holdfast.NodeHealth{Node: id})
 		}
 	}
 	p.deleteRecords(old, "node records", "they were removed")

@@ -88,14 +88,15 @@ func stamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC"
 func newestCopy(snap *store.Snapshot, volume, home string) *holdfast.Backup {
 	var newest *holdfast.Backup
 	for _, b := range snap.Backups.All(store.BackupKey(volume, "")) {
-		if usable(snap, b) && b.Node != home && (newest == nil || b.Taken.After(newest.Taken)) {
+		if UsableCopy(snap, b) && b.Node != home && (newest == nil || b.Taken.After(newest.Taken)) {
 			newest = b
 		}
 	}
 	return newest
 }
 
-func usable(snap *store.Snapshot, b *holdfast.Backup) bool {
+// UsableCopy reports whether its volume could be recovered from b now.
+func UsableCopy(snap *store.Snapshot, b *holdfast.Backup) bool {
 	h := snap.BindingOn(b.Volume, b.Node)
 	if from := snap.BindingOn(b.Volume, b.From); h.Standby || from.Standby { // each member of a database has its own volume
 		h = from
@@ -223,7 +224,7 @@ func restoreSource(snap *store.Snapshot, was holdfast.VolumeBinding, on string, 
 		return &holdfast.Backup{Volume: was.Volume, Node: on}, nil
 	}
 	b, ok := snap.Backups.Get(store.BackupKey(was.Volume, on))
-	if !ok || !usable(snap, b) {
+	if !ok || !UsableCopy(snap, b) {
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s has no copy of volume %s: to start with an empty volume, use --empty", n.Name, was.Volume)
 	}
 	return b, nil

@@ -35,7 +35,7 @@ func FailoverCopy(snap *store.Snapshot, volume string, spec *holdfast.Spec) (new
 	own, announced := snap.Backups.Get(store.BackupKey(volume, h.Node))
 	for _, b := range snap.Backups.All(store.BackupKey(volume, "")) {
 		forged := announced && !own.Copy() && own.Taken.After(h.Since) && b.Taken.After(own.Taken) // no copy is newer than the original
-		if b.Node == h.Node || forged || !usable(snap, b) || newest != nil && !b.Taken.After(newest.Taken) {
+		if b.Node == h.Node || forged || !UsableCopy(snap, b) || newest != nil && !b.Taken.After(newest.Taken) {
 			continue
 		}
 		n, _ := snap.Nodes.Get(b.Node)

@@ -248,7 +248,7 @@ func TestScheduleKeepsTheNewestAndSurvivesFailures(t *testing.T) {
 		for _, outcome := range []error{nil, io.ErrShortWrite} {
 			ctx, cancel := context.WithTimeout(t.Context(), 210*time.Minute)
 			var reported error
-			s.Run(ctx, func(context.Context, io.Writer) error { return outcome }, func(err error) { reported = err })
+			s.Run(ctx, func(context.Context, io.Writer) error { return outcome }, func(_ time.Time, err error) { reported = err })
 			cancel()
 			names, err := fs.Glob(os.DirFS(filepath.Join(dir, "p")), "*")
 			check(t, err)

@@ -48,6 +48,7 @@ type rule struct {
 
 const (
 	viewer    = holdfast.RoleViewer
+	scraper   = holdfast.RoleMetrics
 	allocator = holdfast.RoleAllocator
 	deployer  = holdfast.RoleDeployer
 	admin     = holdfast.RoleAdmin
@@ -62,7 +63,6 @@ var access = map[string]rule{
 	"list-nodes":        {role: viewer},
 	"get-node":          {role: viewer},
 	"get-cluster":       {role: viewer},
-	"metrics":           {role: viewer, scope: scopeCluster},
 	"match-route":       {role: viewer, scope: scopeCluster},
 	"events":            {role: viewer, scope: scopeFiltered},
 	"stats":             {role: viewer, scope: scopeFiltered},
@@ -92,6 +92,19 @@ var access = map[string]rule{
 	"restore-cluster":   {role: admin, scope: scopeCluster, audit: auditOnFinish},
 	"recover-cluster":   {role: admin, scope: scopeCluster, audit: auditOnFinish},
 	"readdress-cluster": {role: admin, scope: scopeCluster, audit: auditOnFinish},
+
+	"watch-overview": {role: viewer, scope: scopeFiltered},
+	"node-impact":    {role: viewer, scope: scopeFiltered},
+	"list-samples":   {role: viewer, scope: scopeApp},
+	"list-diffs":     {role: viewer, scope: scopeApp},
+
+	"metrics":         {role: scraper, scope: scopeCluster},
+	"metrics-targets": {role: scraper, scope: scopeCluster},
+	"list-alerts":     {role: viewer, scope: scopeFiltered},
+	"list-webhooks":   {role: admin},
+	"add-webhook":     {role: admin, audit: auditOnFinish},
+	"remove-webhook":  {role: admin, audit: auditOnFinish},
+	"test-webhook":    {role: admin, audit: auditOnFinish},
 
 	"list-users":        {role: admin},
 	"add-user":          {role: admin, audit: auditOnFinish},

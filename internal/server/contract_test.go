@@ -95,6 +95,7 @@ func TestEveryRoute(t *testing.T) {
 	callRecovery(t, c)
 	callSessions(t, c)
 	callUsers(t, c)
+	callAlerts(t, c)
 	callImages(t, a, c)
 	callVolumes(t, a, c)
 	callDatabases(t, c)
@@ -508,6 +509,7 @@ func callSystem(t *testing.T, a *servertest.Agent, c *api.Client) {
 	if len(reports) == 0 || len(reports[0].Outcomes) != 7 {
 		t.Errorf("safety is %+v", reports)
 	}
+	callOverview(t, c)
 	where, err := c.Placement(ctx, "shop", "web")
 	check(t, err)
 	if len(where.Slots) == 0 || len(where.Slots[0].Nodes) != 1 {

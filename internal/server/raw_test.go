@@ -19,7 +19,7 @@ import (
 // rawGets requests the routes that have no client method.
 func rawGets(t *testing.T, c *api.Client) {
 	t.Helper()
-	for path, want := range map[string]string{"/v1/metrics": "holdfast_test 1", "/v1/apps/none/services": "no app", "/openapi.json": "3.1.0"} {
+	for path, want := range map[string]string{"/v1/metrics": "holdfast_test 1", api.MetricsTargetsPath: "[", "/v1/apps/none/services": "no app", "/openapi.json": "3.1.0"} {
 		if got := rawGet(t, c, path); !strings.Contains(got, want) {
 			t.Errorf("GET %s gave %.200s", path, got)
 		}

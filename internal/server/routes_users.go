@@ -102,10 +102,13 @@ func (s *Server) addUser(ctx context.Context, in *addUserInput) (api.UserGrant, 
 	})
 }
 
-// scopeOf sorts and deduplicates a user's apps. It returns ErrInvalid for an admin who is limited to certain apps.
+// scopeOf sorts and deduplicates a user's apps. It returns ErrInvalid for an admin or a metrics user who is limited to certain apps.
 func scopeOf(name string, role holdfast.Role, apps []string) ([]string, error) {
 	if role == holdfast.RoleAdmin && len(apps) > 0 {
 		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: an admin cannot be limited to apps; use the role deployer or viewer with --app", name)
+	}
+	if role == holdfast.RoleMetrics && len(apps) > 0 {
+		return nil, holdfast.Errorf(holdfast.ErrInvalid, "user %s: the role metrics cannot be limited to apps", name)
 	}
 	apps = slices.Clone(apps)
 	slices.Sort(apps)

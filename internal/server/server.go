@@ -44,6 +44,8 @@ type Config struct {
 	RouteLoads func(context.Context) ([]api.RouteUsage, error)
 	// Advice returns resource use by service. Default: none.
 	Advice func(context.Context) ([]api.ServiceAdvice, error)
+	// Samples returns a service's load in the last hour. Default: none.
+	Samples func(ctx context.Context, app, service string) ([]api.Sample, error)
 	// DiskUsage measures a replica's disk use. Default: the request is refused.
 	DiskUsage func(context.Context, holdfast.Replica) (api.DiskUsage, error)
 	// Scaling explains the replica counts of autoscaled services. Default: none.
@@ -53,6 +55,8 @@ type Config struct {
 	Stale func() (confirmed time.Time, stale bool)
 	// LocalOnly refuses all but status, logs, volume export and recovery. Images, Router and Metrics may be nil then.
 	LocalOnly bool
+	// TestWebhook sends a test message. Its error must not contain the URL. Default: the request is refused.
+	TestWebhook func(ctx context.Context, url string) error
 	// Recovery backs up and restores the cluster. Default: those requests are refused.
 	Recovery Recovery
 	// Authority issues user certificates. Default: none are issued.
@@ -122,6 +126,7 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{cfg: cfg, handler: compressApps(mux), api: humago.New(mux, document())}
 	s.api.UseMiddleware(s.markStale, s.guard)
 	s.routeSystem()
+	s.routeOverview()
 	s.routeApps()
 	s.routeServices()
 	s.routeFleets()
@@ -134,6 +139,7 @@ func New(cfg Config) (*Server, error) {
 	s.routeRecovery()
 	s.routeUsers()
 	s.routeAudit()
+	s.routeAlerts()
 	return s, nil
 }
 

@@ -28,7 +28,7 @@ func (s *Server) stale() *api.Stale {
 
 // localOperations are the operations allowed with Config.LocalOnly.
 var localOperations = []string{
-	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes",
+	"openapi", "info", "get-caller", "get-cluster", "list-nodes", "get-node", "events", "list-audit", "list-routes", "list-alerts", "watch-overview", "list-diffs",
 	"list-apps", "get-app", "list-services", "get-service", "list-releases", "list-replicas", "get-replica", "logs",
 	"list-volumes", "get-volume", "list-snapshots", "export-volume", "recover-cluster", "readdress-cluster",
 }
@@ -36,7 +36,7 @@ var localOperations = []string{
 // allowStale limits remote users to status requests while the node has no quorum, because it cannot know whether they
 // have been removed.
 func (s *Server) allowStale(c caller, op string, r rule) error {
-	if c.user == "" || s.stale() == nil || (r.role == viewer || r.role == anyUser) && r.audit == auditNever && op != "logs" {
+	if c.user == "" || s.stale() == nil || (r.role == viewer || r.role == scraper || r.role == anyUser) && r.audit == auditNever && op != "logs" {
 		return nil
 	}
 	return holdfast.Errorf(holdfast.ErrUnavailable, "this node has no quorum and cannot check that %s is still admitted: "+

@@ -300,6 +300,7 @@ func TestScopedUserSeesOnlyItsApps(t *testing.T) {
 		"images":    func() (any, error) { return c.Images(ctx) },
 		"advice":    func() (any, error) { return c.Advice(ctx, "", "") },
 		"scaling":   func() (any, error) { return c.Scaling(ctx, "", "") },
+		"impact":    func() (any, error) { return c.NodeImpact(ctx, "n1") },
 		"sessions":  func() (any, error) { return c.Sessions(ctx) },
 		"events": func() (any, error) {
 			return all(c.Events(ctx, api.EventsRequest{Tail: -1}))
@@ -315,7 +316,7 @@ func TestScopedUserSeesOnlyItsApps(t *testing.T) {
 		if strings.Contains(string(text), "blog") {
 			t.Errorf("%s show another app: %s", name, text)
 		}
-		if slices.Contains([]string{"apps", "replicas", "routes", "volumes", "events", "stats"}, name) && !strings.Contains(string(text), "shop") {
+		if slices.Contains([]string{"apps", "replicas", "routes", "volumes", "events", "stats", "impact"}, name) && !strings.Contains(string(text), "shop") {
 			t.Errorf("%s do not show his own: %s", name, text)
 		}
 	}

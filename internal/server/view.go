@@ -7,7 +7,6 @@ import (
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/plan"
-	"github.com/holdfast/holdfast/internal/plan/place"
 	"github.com/holdfast/holdfast/internal/store"
 )
 
@@ -79,7 +78,7 @@ func viewService(s *store.Snapshot, svc *holdfast.Service, replicas []api.Replic
 		v.Mode, v.Image = spec.Mode, spec.Image
 		v.Ports, v.Routes, v.Triggers, v.Scaling, v.DependsOn = spec.Ports, spec.Routes, spec.Triggers, spec.Scale, spec.DependsOn
 		v.ContainerName, v.Probed = spec.ContainerName, spec.Health.Readiness != nil || spec.Health.Liveness != nil || spec.Database != nil
-		v.Desired = want(s, svc, spec)
+		v.Desired = plan.DesiredReplicas(s, svc, spec)
 		if db := s.DatabaseOf(svc.App, svc.Name); db != nil {
 			v.Database = new(*db)
 			v.Database.Password = ""
@@ -115,25 +114,6 @@ func finished(svc *holdfast.Service, spec *holdfast.Spec, replicas []api.Replica
 		}
 	}
 	return n
-}
-
-// want returns the desired number of replicas. It is 0 for a job.
-func want(s *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec) int {
-	switch {
-	case svc.Removing || svc.Stopped || spec.Mode == holdfast.Job:
-		return 0
-	case spec.Database != nil:
-		return plan.DatabaseReplicas(s, svc, spec)
-	case spec.Mode == holdfast.Global:
-		eligible := 0
-		for id, n := range s.Nodes.All("") {
-			if c := (place.Node{Node: n, Status: s.NodeStatus(id), Only: s.Nodes.Len() == 1}); c.Eligible(spec) {
-				eligible++
-			}
-		}
-		return eligible
-	}
-	return svc.DesiredReplicas(spec)
 }
 
 // replicasOf groups an app's replicas by service, each by slot and then by creation.

@@ -120,7 +120,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 			if e.Value != nil && !mine.has(app) {
 				e.Value = v.Redact(e.Key, e.Value)
 			}
-		case eventKind, tokenKind, auditKind:
+		case eventKind, tokenKind, auditKind, webhookKind:
 			continue
 		}
 		out = append(out, e)
@@ -166,7 +166,7 @@ func (v NodeView) mayWrite(op Op) bool {
 	}
 	table, key, _ := strings.Cut(strings.TrimPrefix(op.Key, root), "/")
 	switch table {
-	case nodeKind:
+	case nodeKind, healthKind:
 		return key == v.Node && record != nil
 	case statusKind:
 		st, put := record.(*holdfast.Status)

@@ -37,6 +37,8 @@ const (
 	moveKind         = "moves"
 	allocationKind   = "allocations"
 	databaseKind     = "databases"
+	healthKind       = "health"
+	webhookKind      = "webhooks"
 	leaderKind       = "leaders"
 	markKind         = "marks"
 )
@@ -128,6 +130,10 @@ func keyOf(record any) (kind, key string) {
 		return backupKind, BackupKey(v.Volume, v.Node)
 	case *holdfast.Database:
 		return databaseKind, DatabaseKey(v.App, v.Volume)
+	case *holdfast.NodeHealth:
+		return healthKind, v.Node
+	case *holdfast.Webhook:
+		return webhookKind, v.Name
 	case *leader:
 		return leaderKind, v.Election
 	case *mark:
@@ -196,6 +202,10 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Backups
 	case databaseKind:
 		table = s.Databases
+	case healthKind:
+		table = s.Health
+	case webhookKind:
+		table = s.Webhooks
 	case leaderKind:
 		table = s.leaders
 	case markKind:

@@ -40,6 +40,8 @@ type Snapshot struct {
 	Backups        Table[holdfast.Backup]        // key: name of the volume/node id
 	Moves          Table[holdfast.Move]          // key: id
 	Databases      Table[holdfast.Database]      // key: app/name of the volume
+	Health         Table[holdfast.NodeHealth]    // key: node id; a node that never had a problem has none
+	Webhooks       Table[holdfast.Webhook]       // key: name; empty on workers
 
 	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name

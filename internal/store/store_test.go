@@ -53,14 +53,15 @@ func TestEveryRecordTypeIsStored(t *testing.T) {
 		&holdfast.Release{App: "shop", Service: "web", Number: 12}, &holdfast.Replica{ID: "r1"},
 		&holdfast.Status{ID: "r1", State: holdfast.Running}, &holdfast.Drain{Replica: "r1", Node: "n1"},
 		&holdfast.Node{ID: "n1"}, &holdfast.NodeStatus{Node: "n1"}, &holdfast.LivenessReport{Node: "n1"}, &holdfast.File{App: "shop", Name: "key", Digest: "sha256:00", Data: []byte{0, 1}},
-		&holdfast.Sealed{Key: "k1", Name: "a/b"}, &holdfast.Token{ID: "t1"}, &holdfast.Principal{Identity: "user/eve"}, &holdfast.AuditEntry{ID: "a1"})
+		&holdfast.Sealed{Key: "k1", Name: "a/b"}, &holdfast.Token{ID: "t1"}, &holdfast.Principal{Identity: "user/eve"}, &holdfast.AuditEntry{ID: "a1"},
+		&holdfast.NodeHealth{Node: "n1"}, &holdfast.Webhook{Name: "ops"})
 	for what, snap := range map[string]*store.Snapshot{"writer": s.Snapshot(), "new reader": open(t, kv).Snapshot()} {
 		got := strings.Join([]string{
 			keys(snap.Apps, ""), keys(snap.Services, ""), keys(snap.Releases, ""), keys(snap.Replicas, ""),
 			keys(snap.Statuses, ""), keys(snap.Drains, ""), keys(snap.Nodes, ""), keys(snap.NodeStatuses, ""), keys(snap.LivenessReports, ""), keys(snap.Files, ""), keys(snap.Sealed, ""),
-			keys(snap.Tokens, ""), keys(snap.Principals, ""), keys(snap.Audit, ""),
+			keys(snap.Tokens, ""), keys(snap.Principals, ""), keys(snap.Audit, ""), keys(snap.Health, ""), keys(snap.Webhooks, ""),
 		}, " ")
-		if want := "shop shop/web shop/web/00000012 r1 r1 r1/n1 n1 n1 n1 shop/key/1 k1/a/b t1 user/eve a1"; got != want {
+		if want := "shop shop/web shop/web/00000012 r1 r1 r1/n1 n1 n1 n1 shop/key/1 k1/a/b t1 user/eve a1 n1 ops"; got != want {
 			t.Errorf("%s sees %q, want %q", what, got, want)
 		}
 		if st, ok := snap.Statuses.Get("r1"); !ok || st.State != holdfast.Running {

@@ -61,6 +61,8 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.allocations, s.Allocations)
 	thaw(st.moves, s.Moves)
 	thaw(st.databases, s.Databases)
+	thaw(st.health, s.Health)
+	thaw(st.webhooks, s.Webhooks)
 	thaw(st.leaders, s.leaders)
 	thaw(st.rotations, s.rotations)
 	thaw(st.marks, s.marks)

@@ -383,7 +383,11 @@ func (k *Manager) recordSnapshot(ctx context.Context, d policy.Job, from string,
 		b.Snapshot, b.Taken, b.Bytes, b.VolumeID = s.ID, s.Created, s.Bytes, s.VolumeID
 	}
 	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
-		if was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node)); !ok || *was != b {
+		was, ok := snap.Backups.Get(store.BackupKey(b.Volume, b.Node))
+		if ok && d.Volume.Snapshots.Upload && !b.Copy() {
+			b.UploadFailed = was.UploadFailed
+		}
+		if !ok || *was != b {
 			tx.Put(&b)
 		}
 	})

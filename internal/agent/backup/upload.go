@@ -31,13 +31,14 @@ type upload struct {
 func (k *Manager) syncUploads(ctx context.Context, snap *store.Snapshot) {
 	for _, d := range policy.Jobs(snap) {
 		b, last := k.record(snap, d), k.uploads[d.Volume.Name]
-		if !d.Volume.Snapshots.Upload || b == nil || b.Snapshot == "" || b.Copy() || last.taken.Equal(b.Taken) || k.Now().Before(last.retryAt) {
+		if !d.Volume.Snapshots.Upload || b == nil || b.Snapshot == "" || b.Copy() || last.taken.Equal(b.Taken) && b.UploadFailed == "" || k.Now().Before(last.retryAt) {
 			continue
 		}
 		err := k.upload(ctx, b, d.Volume.Snapshots.Keep)
 		if ctx.Err() != nil {
 			return
 		}
+		k.recordUpload(ctx, d, err)
 		if k.uploads[b.Volume] = (upload{taken: b.Taken}); err == nil {
 			continue
 		}
@@ -51,6 +52,21 @@ func (k *Manager) syncUploads(ctx context.Context, snap *store.Snapshot) {
 			})
 		}
 	}
+}
+
+// recordUpload stores the result of an upload in the volume's backup record.
+func (k *Manager) recordUpload(ctx context.Context, d policy.Job, err error) {
+	var why string
+	if err != nil {
+		why = err.Error()
+	}
+	k.update(ctx, func(snap *store.Snapshot, tx *store.Tx) {
+		if was := k.record(snap, d); was != nil && was.UploadFailed != why {
+			b := *was
+			b.UploadFailed = why
+			tx.Put(&b)
+		}
+	})
 }
 
 func (k *Manager) upload(ctx context.Context, b *holdfast.Backup, keep int) error {

@@ -36,6 +36,10 @@ func TestSnapshotsAreUploaded(t *testing.T) {
 			time.Sleep(time.Minute)
 			r.look()
 			r.a.syncUploads(t.Context(), r.state.Snapshot())
+			b, _ := r.state.Snapshot().Backups.Get("data/" + r.a.Node)
+			if (b.UploadFailed != "") != (text == "one" || text == "two") {
+				t.Errorf("after snapshot %s the record is %+v", text, b)
+			}
 		}
 		objects := must(r.a.Destination.Store.List(t.Context(), ""))
 		if len(objects) != 2 || r.failures() != 1 {

@@ -122,7 +122,7 @@ func obtain(t *testing.T, by string, validity uint64, check time.Duration) (*Man
 func newer(t *testing.T, m *Manager, was *x509.Certificate) *x509.Certificate {
 	t.Helper()
 	for end := time.Now().Add(60 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) { // poll
-		if !m.Ready("shop.test") {
+		if !m.Ready("shop.test") || m.Certificates()["shop.test"].Until.IsZero() {
 			continue
 		}
 		got, err := handshake(t, m, "shop.test", nil)

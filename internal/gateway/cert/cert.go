@@ -167,6 +167,29 @@ func (m *Manager) Ready(name string) bool {
 	return h.err == nil
 }
 
+// Validity is the period in which a certificate is valid.
+type Validity struct{ From, Until time.Time }
+
+// Certificates returns the validity of each host's newest certificate. It omits those of the local CA, which are issued on demand.
+func (m *Manager) Certificates() map[string]Validity {
+	all := map[string]Validity{}
+	for name, h := range m.hosts.Load().byName {
+		add := func(leaf *x509.Certificate) {
+			if leaf != nil && leaf.NotAfter.After(all[name].Until) {
+				all[name] = Validity{leaf.NotBefore, leaf.NotAfter}
+			}
+		}
+		if h.pair != nil {
+			add(h.pair.Leaf)
+		} else if c := m.acme.use.Load(); c != nil && h.From == holdfast.CertAuto {
+			for _, obtained := range c.cache.AllMatchingCertificates(name) {
+				add(obtained.Leaf)
+			}
+		}
+	}
+	return all
+}
+
 // TLS returns the server configuration: TLS 1.3, or TLS 1.2 with forward secrecy and authenticated
 // encryption only.
 func (m *Manager) TLS() *tls.Config {

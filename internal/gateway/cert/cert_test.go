@@ -117,6 +117,9 @@ func TestHostChoosesCertificate(t *testing.T) {
 		filesOf(t, "a.example.test", 4), broken,
 		{Host: "late.test", From: holdfast.CertFiles},
 	})
+	if all := m.Certificates(); len(all) != 3 || !all["example.test"].Until.After(time.Now()) {
+		t.Errorf("the certificates are %v", all)
+	}
 	for _, c := range []struct {
 		name   string
 		serial int64 // 0: no certificate

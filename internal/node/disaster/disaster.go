@@ -16,6 +16,7 @@ import (
 	"github.com/holdfast/holdfast/internal/image"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/node/config"
+	"github.com/holdfast/holdfast/internal/node/health"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/plan/skew"
@@ -131,15 +132,17 @@ func (r Recoverer) Readdress(ctx context.Context, addresses []string) (report ap
 	return report, nil
 }
 
-// RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning until the
+// RunSchedule takes the scheduled backups until ctx is done. A failure raises a warning and an alert until the
 // next success. It waits until the node is a member of the embedded etcd.
-func (r Recoverer) RunSchedule(ctx context.Context, b config.Backup, warn *warnings.Set) error {
+func (r Recoverer) RunSchedule(ctx context.Context, b config.Backup, warn *warnings.Set, report *health.Reporter) error {
 	cfg := r.Cluster.Config()
 	store, err := b.Open()
 	if store == nil {
+		report.BackedUp(time.Time{}, err)
 		return err
 	}
 	for r.Cluster.BootedEngine() == nil {
+		report.BackedUp(time.Time{}, nil)
 		if err := pause.For(ctx, 5*time.Second); err != nil {
 			return err
 		}
@@ -148,7 +151,8 @@ func (r Recoverer) RunSchedule(ctx context.Context, b config.Backup, warn *warni
 	// is to be restored from.
 	s := recovery.Schedule{Store: store, Folder: "cluster/" + r.Cluster.Credentials().Identity().Cluster + "/" + cfg.NodeID, Every: b.Every, Keep: b.Keep}
 	backup := func(ctx context.Context, w io.Writer) error { return r.Backup(ctx, b.Recipients, w) }
-	return s.Run(ctx, backup, func(err error) {
+	return s.Run(ctx, backup, func(newest time.Time, err error) {
+		report.BackedUp(newest, err)
 		if err == nil {
 			warn.Delete("backup")
 			return

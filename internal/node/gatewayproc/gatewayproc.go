@@ -199,6 +199,9 @@ func adminHandler(gw *gateway.Gateway, names *dnsServer, metrics prometheus.Gath
 		w.Header().Set("Content-Type", "application/json")
 		json.NewEncoder(w).Encode(gw.RouteLoads()) //nolint:errcheck // the client is gone
 	})
+	mux.HandleFunc("GET "+certificatesPath, func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(gw.Certificates()) //nolint:errcheck // the client is gone
+	})
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "%s %d\n", version, os.Getpid())
 	})

@@ -1,7 +1,9 @@
 package gatewayproc
 
 import (
+	"context"
 	"crypto/x509"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -48,6 +50,26 @@ func (cfg Config) tlsArgs() []string {
 		}
 	}
 	return args
+}
+
+// certificatesPath is where the admin socket serves gateway.Gateway.Certificates.
+const certificatesPath = "/certificates"
+
+// Certificates returns the validity of the routes' certificates, by host.
+func (c *Client) Certificates(ctx context.Context) (all map[string]cert.Validity, _ error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://gateway"+certificatesPath, nil)
+	if err != nil {
+		return nil, fmt.Errorf("create request: %w", err)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return nil, fmt.Errorf("query gateway certificates: %w", err)
+	}
+	defer resp.Body.Close()
+	if err := json.NewDecoder(resp.Body).Decode(&all); err != nil {
+		return nil, fmt.Errorf("query gateway certificates: %w", err)
+	}
+	return all, nil
 }
 
 // localRootPath is where the admin socket serves the root certificate of the cluster's local CA.

@@ -16,8 +16,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/holdfast/holdfast"
@@ -35,7 +33,6 @@ import (
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/images"
 	"github.com/holdfast/holdfast/internal/node/lease"
-	"github.com/holdfast/holdfast/internal/node/metrics"
 	"github.com/holdfast/holdfast/internal/node/peer"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/stateview"
@@ -57,7 +54,6 @@ type member struct {
 	images  *images.Manager
 	engine  *engine.Engine
 	reasons control.Reasons
-	metrics *prometheus.Registry
 }
 
 // runMember runs the member until ctx is done.
@@ -128,7 +124,7 @@ func (m *member) run(ctx context.Context, cfg membership.Config) (err error) {
 		return err
 	}
 	defer m.Cluster.CloseStore() //nolint:errcheck // as above
-	if err := m.Cluster.OpenStore(ctx, false); err != nil {
+	if err := m.OpenStore(ctx, false); err != nil {
 		return err
 	}
 	m.state = m.Cluster.State()
@@ -148,8 +144,6 @@ func (m *member) run(ctx context.Context, cfg membership.Config) (err error) {
 	m.engine = engine.New(engine.Config{
 		Settings: m.Settings, Client: kubernetes, State: m.state, Images: m.images, LogDir: filepath.Join(render.DataDir, "logs"), Log: m.log,
 	})
-	m.metrics = prometheus.NewRegistry()
-	m.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), metrics.Databases(m.state.Snapshot))
 	m.Loads.Store(&usage.Loads{NodeID: m.node.ID, State: m.state, Stats: m.engine, Gateway: m.Gateway, Dialer: m.Cluster.Dialer(), Log: m.log})
 	return m.serve(ctx)
 }
@@ -291,14 +285,14 @@ func (m *member) api(replicas *engine.Engine, others *forward.Forwarder) (*serve
 	gateway := gatewayproc.NewMonitor(m.gateway())
 	return server.New(server.Config{
 		State: m.state, Engine: replicas, Images: m.images, Volumes: engine.Volumes{Engine: replicas}, Stale: m.Quorum.Stale,
-		Router: gatewayproc.Router{State: m.state, NodeID: m.node.ID}, Metrics: m.Gateway.MetricsHandler(m.metrics), Info: m.info, Cluster: m.Cluster.Info,
+		Router: gatewayproc.Router{State: m.state, NodeID: m.node.ID}, Metrics: m.Metrics(), Info: m.info, Cluster: m.Cluster.Info,
 		Problems: func(ctx context.Context) []api.Problem {
 			return slices.Concat(gateway.Problems(ctx), sessions.Problems(ctx, others))
 		},
 		RouteLoads:   others.RouteLoads(func(ctx context.Context) ([]api.RouteUsage, error) { return m.Gateway.RouteLoads(ctx, m.node.ID) }),
 		Sessions:     func(ctx context.Context) ([]holdfast.SessionStatus, error) { return sessions.List(ctx, others) },
 		Scaling:      func(ctx context.Context) ([]api.ServiceScaling, error) { return usage.Scaling(ctx, &m.reasons, others) },
-		SessionStore: m.sessions().Local(), Authority: m.Cluster.Authority(), NewCA: m.Cluster.NewCA, Log: m.log,
+		SessionStore: m.sessions().Local(), Samples: m.Samples, Authority: m.Cluster.Authority(), NewCA: m.Cluster.NewCA, TestWebhook: m.Notifier().Test, Log: m.log,
 	})
 }
 

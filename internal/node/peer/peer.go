@@ -19,6 +19,7 @@ import (
 	"github.com/holdfast/holdfast/internal/control"
 	"github.com/holdfast/holdfast/internal/membership"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/node/health"
 	"github.com/holdfast/holdfast/internal/node/lease"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/usage"
@@ -38,6 +39,8 @@ type Peer struct {
 
 	Quorum   recovery.Monitor
 	Warnings warnings.Set
+	Health   health.Reporter
+	Series   usage.Series
 	// Loads is set once the node can report its load. Other nodes' streams may arrive earlier.
 	Loads   atomic.Pointer[usage.Loads]
 	witness atomic.Pointer[control.Witness] // stays nil on a worker
@@ -72,6 +75,7 @@ func (p *Peer) Listen(ctx context.Context, address string) (stop func() error, _
 	p.Cluster.EnableListener(map[string]func(context.Context, *cluster.Conn){
 		lease.Stream:           p.serveHeartbeats,
 		usage.LoadStream:       p.serveLoads,
+		usage.SeriesStream:     p.serveSeries,
 		gatewayproc.RateStream: p.rateSharer().Serve,
 		host.PeerStream:        relay.ServePeer,
 		host.ClientStream:      relay.ServeClient,
@@ -147,4 +151,6 @@ func (p *Peer) Start(ctx context.Context, group *errgroup.Group, holdsLease func
 		group.Go(func() error { return p.Cluster.ReconcileMembers(ctx) })
 	}
 	group.Go(func() error { return p.rateSharer().Run(ctx) })
+	p.startMonitoring(ctx, group)
+	group.Go(func() error { return p.recordSeries(ctx) })
 }

@@ -63,8 +63,8 @@ func NewHistory(node string, state *store.Store, s Stats, file string, log *slog
 	return r
 }
 
-// Run samples usage until ctx is done, and returns ctx's cause.
-func (r *History) Run(ctx context.Context) error {
+// Run samples usage until ctx is done, and returns ctx's cause. It reports the totals of each sample.
+func (r *History) Run(ctx context.Context, report func([]ServiceUse)) error {
 	tick, save := time.NewTicker(recordEvery), time.NewTicker(saveEvery)
 	defer tick.Stop()
 	defer save.Stop()
@@ -72,7 +72,7 @@ func (r *History) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-tick.C:
-			r.read(ctx)
+			report(r.read(ctx))
 		case <-save.C:
 			r.save()
 		case <-ctx.Done():
@@ -93,20 +93,27 @@ func (r *History) save() {
 	}
 }
 
-// read adds one sample of each running replica, up to maxSampled, and drops deleted services.
-func (r *History) read(ctx context.Context) {
+// read adds one sample of each running replica, up to maxSampled, and drops deleted services. It returns each service's
+// total, extrapolated from the sampled replicas.
+func (r *History) read(ctx context.Context) (totals []ServiceUse) {
 	snap := r.state.Snapshot()
-	sampled := map[string]int{}
+	sampled, sums := map[string]int{}, map[string]ServiceUse{}
 	want := func(rep *holdfast.Replica) bool {
 		service := store.ServiceKey(rep.App, rep.Service)
 		sampled[service]++
 		return sampled[service] <= maxSampled
 	}
 	r.readings.read(ctx, snap, want, func(now reading) {
+		service := store.ServiceKey(now.App, now.Service)
+		sums[service] = ServiceUse{now.App, now.Service, sums[service].Cores + now.cores, sums[service].MemoryBytes + now.Memory}
 		if !now.first {
-			r.add(store.ServiceKey(now.App, now.Service), now.cores, float64(now.Memory), now.Time)
+			r.add(service, now.cores, float64(now.Memory), now.Time)
 		}
 	})
+	for service, sum := range sums {
+		scale := max(1, float64(sampled[service])/maxSampled)
+		totals = append(totals, ServiceUse{sum.App, sum.Service, sum.Cores * scale, int64(float64(sum.MemoryBytes) * scale)})
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for key := range r.services {
@@ -114,6 +121,7 @@ func (r *History) read(ctx context.Context) {
 			delete(r.services, key)
 		}
 	}
+	return totals
 }
 
 func (r *History) add(service string, cores, bytes float64, now time.Time) {

@@ -1,5 +1,5 @@
-// Package usage measures what a node's replicas use: the current load for the autoscaler, and a
-// history for resource advice.
+// Package usage measures what a node's replicas use: the current load for the autoscaler, a
+// history for resource advice, and the last hour for the console's charts.
 package usage
 
 import (

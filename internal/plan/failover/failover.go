@@ -365,7 +365,7 @@ func (s *stepper) awaitDemotion() {
 
 func (s *stepper) seal(why string) {
 	s.enter(holdfast.DatabaseSealing, why)
-	s.db.Replica, s.db.Successor = "", ""
+	s.db.Replica, s.db.Successor, s.db.FailedOver = "", "", s.in.Now
 	s.change(holdfast.DatabaseFailover, why, "fail database %s over", s.db.Service)
 }
 
