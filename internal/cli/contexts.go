@@ -208,6 +208,7 @@ func (a *app) connect() *api.Client {
 	if now.After(pass.RenewAt()) {
 		pass = a.renew(all, c, pass)
 	}
+	a.remote = pass
 	return dialContext(pass, c.node)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/compose"
 	"github.com/holdfast/holdfast/internal/node/config"
 )
@@ -52,6 +53,7 @@ type app struct {
 	naming  *pflag.FlagSet // the flags that name an app
 
 	client    *api.Client
+	remote    *cluster.Context // that client dials; nil for a socket
 	staleOnce sync.Once
 }
 
@@ -153,7 +155,7 @@ var groups = []struct {
 		(*app).createCommand, (*app).imagesCommand, (*app).lsCommand, (*app).portCommand, (*app).pushCommand, (*app).volumesCommand, (*app).waitCommand,
 	}},
 	{"node", "Manage nodes and the cluster:", false, []func(*app) *cobra.Command{
-		(*app).agentCommand, (*app).clusterCommand, (*app).contextCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
+		(*app).agentCommand, (*app).clusterCommand, (*app).consoleCommand, (*app).contextCommand, (*app).alertsCommand, (*app).metricsCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
 		(*app).completionCommand,
 	}},
 }

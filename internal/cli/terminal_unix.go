@@ -33,3 +33,6 @@ func followSize(stdout io.Writer, p api.Exec) (stop func()) {
 
 // enableEscapes has nothing to do: Unix terminals always interpret escape sequences.
 func enableEscapes(...io.Writer) (restore func()) { return func() {} }
+
+// allowBackgroundReads makes a read of the terminal fail in a background job, instead of stopping the process.
+func allowBackgroundReads() { signal.Ignore(syscall.SIGTTIN) }

@@ -59,3 +59,6 @@ func enableEscapes(streams ...io.Writer) (restore func()) {
 		}
 	}
 }
+
+// allowBackgroundReads does nothing: Windows has no job control.
+func allowBackgroundReads() {}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net"
 	"testing"
 	"time"
 
@@ -13,7 +12,7 @@ import (
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
 
-	"github.com/holdfast/holdfast/internal/session/host"
+	"github.com/holdfast/holdfast/test/consoletest"
 	"github.com/holdfast/holdfast/test/netlab"
 	"github.com/holdfast/holdfast/test/testenv"
 )
@@ -49,39 +48,12 @@ func browse(t *testing.T, n *netlab.Node, room string) *browser {
 	if err := chromedp.Do(page); err != nil { // starts the browser
 		t.Fatalf("browser: %v", err)
 	}
-	run(b, chromedp.Navigate("http://"+forward(t, n)+"/arena/?name=ada&room="+room))
+	run(b, chromedp.Navigate("http://"+consoletest.Forward(t, n.Dial, "127.0.0.1:80")+"/arena/?name=ada&room="+room))
 	n.Eventually(time.Minute, "the player is in the room", func() error {
 		_, err := b.look()
 		return err
 	})
 	return b
-}
-
-// forward returns an address in the test's network that forwards to the node's gateway.
-func forward(t *testing.T, n *netlab.Node) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { l.Close() })
-	go func() {
-		for {
-			here, err := l.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				defer here.Close()
-				there, err := n.Dial(t.Context(), "tcp", "127.0.0.1:80")
-				if err != nil {
-					return
-				}
-				host.Join(here, there)
-			}()
-		}
-	}()
-	return l.Addr().String()
 }
 
 func run[T any](b *browser, a chromedp.Action[T]) T {

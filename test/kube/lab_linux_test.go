@@ -62,6 +62,7 @@ var scenarios = []struct {
 	{"native-commands", func(l lab) { l.needsLab(); testCommands(native(l.T)) }},
 	{"engine-migration", testMigration},
 	{"engine-database", func(l lab) { testDatabaseCommands(l.withServers(l.install())) }},
+	{"engine-console", testConsole},
 	{"engine-updates", testUpdates},
 	{"engine-errors", testErrors},
 	{"engine-deletions", testDeletions},

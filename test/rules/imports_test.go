@@ -27,7 +27,7 @@ var layers = []layer{
 	{"cluster membership", []string{"internal/membership"}},
 	{"node management", []string{"internal/node"}},
 	{"wiring", []string{"internal/daemon"}},
-	{"API clients", []string{"internal/bench"}},
+	{"API clients", []string{"internal/bench", "internal/console"}},
 	{"command line", []string{"internal/cli"}},
 	{"programs and test harnesses", []string{"cmd", "test"}},
 }
