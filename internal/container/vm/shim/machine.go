@@ -161,8 +161,11 @@ func virtiofsdCommand(dir, cache string) *exec.Cmd {
 		return exec.Command(virtiofsd, append(common, "--shared-dir="+dir, "--sandbox=chroot", "--cache="+cache, "--xattr",
 			"--announce-submounts", "--modcaps=-mknod", "--inode-file-handles=never", "--log-level=warn")...)
 	}
-	return exec.Command(legacyVirtiofsd, append(common, "-o",
+	cmd := exec.Command(legacyVirtiofsd, append(common, "-o",
 		"source="+dir+",sandbox=chroot,cache="+cache+",xattr,announce_submounts,modcaps=-mknod,log_level=warn")...)
+	// Without a limit, glibc counts the CPUs when it needs a ninth arena. This virtiofsd's own seccomp filter kills it for that call.
+	cmd.Env = append(os.Environ(), "MALLOC_ARENA_MAX=4")
+	return cmd
 }
 
 // args returns QEMU's arguments. Descriptors 3 to 6 are the serial port, the two connections to virtiofsd and the image.
