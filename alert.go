@@ -34,6 +34,7 @@ type NodeHealth struct {
 	// routes. They are set only for certificates that are overdue for renewal.
 	Expires     time.Time            `json:"expires,omitzero"`
 	HostsExpire map[string]time.Time `json:"hostsExpire,omitempty"`
+	Ingress     IngressStatus        `json:"ingress,omitzero"`
 }
 
 // Webhook is a receiver of notifications.

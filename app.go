@@ -107,6 +107,25 @@ type File struct {
 	Data   []byte `json:"data,omitempty"`
 }
 
+// Secret is an external secret or config: one that is managed apart from the apps that mount it. A deployment copies its
+// content into a File of the app.
+type Secret struct {
+	Name   string `json:"name"`
+	Config bool   `json:"config,omitempty"` // configs and secrets have separate names
+	// Apps lists the apps that may mount it. If it is empty, any app may, when a user with access to all apps deploys it.
+	Apps    []string  `json:"apps,omitempty"`
+	Data    []byte    `json:"data"`
+	Updated time.Time `json:"updated"`
+}
+
+// String returns "secret NAME" or "config NAME".
+func (s Secret) String() string {
+	if s.Config {
+		return "config " + s.Name
+	}
+	return "secret " + s.Name
+}
+
 // Event is a user-visible change. It is written in the same transaction as the change.
 type Event struct {
 	ID      string    `json:"id"` // sorts by time
@@ -164,6 +183,7 @@ const (
 	JobFired          EventType = "job.fired"
 	SessionsLost      EventType = "sessions.lost"      // a keyspace permanently lost quorum and restarted from one replica, or empty
 	SessionsSetAside  EventType = "sessions.set-aside" // a node retains an old replica that may have the only copy of some sessions
+	SessionsRefused   EventType = "sessions.refused"   // a service sent a Redis command that the session store does not support
 	SnapshotFailed    EventType = "snapshot.failed"    // taking or copying a snapshot failed
 	VolumeRecovered   EventType = "volume.recovered"
 	VolumeMoving      EventType = "volume.moving"

@@ -18,9 +18,10 @@ type Node struct {
 	MemoryPressure bool              `json:"memoryPressure,omitempty"` // under memory pressure: the last choice for new replicas
 	Arch           string            `json:"arch,omitempty"`           // as GOARCH
 	Version        string            `json:"version"`
-	Gateway        bool              `json:"gateway"` // runs a gateway, which must confirm drains
-	Started        time.Time         `json:"started"` // when its agent started
-	Seen           time.Time         `json:"seen"`    // last heartbeat, by the node's own clock
+	SessionLevel   int               `json:"sessionLevel,omitempty"` // of that version
+	Gateway        bool              `json:"gateway"`                // runs a gateway, which must confirm drains
+	Started        time.Time         `json:"started"`                // when its agent started
+	Seen           time.Time         `json:"seen"`                   // last heartbeat, by the node's own clock
 	Link           Link              `json:"link"`
 	// HTTP and HTTPS are where its gateway serves routes, and Registry is where its image registry listens: HOST:PORT, :PORT or "off".
 	HTTP     string `json:"http,omitempty"`
@@ -84,6 +85,7 @@ type NodeStatus struct {
 	Flaps         int               `json:"flaps,omitempty"`
 	CooldownUntil time.Time         `json:"cooldownUntil,omitzero"` // a node that flapped gets no new replicas until then
 	Drained       bool              `json:"drained,omitempty"`      // gets no new replicas, and its replicas move to other nodes
+	DrainAt       time.Time         `json:"drainAt,omitzero"`       // when Drained will be set; until then the node only turns new clients away
 	Labels        map[string]string `json:"labels,omitempty"`       // set by operators; they override the node's own labels
 	Role          Role              `json:"role,omitempty"`
 	Pinned        bool              `json:"pinned,omitempty"` // an operator chose Role, so the cluster does not change it
@@ -111,6 +113,9 @@ type Suspicion struct {
 
 // Dead reports whether the node has been declared dead.
 func (s *NodeStatus) Dead() bool { return s.Liveness == Dead }
+
+// Withdrawn reports whether the node is drained or about to be, so that clients should use other gateways.
+func (s *NodeStatus) Withdrawn() bool { return s.Drained || !s.DrainAt.IsZero() }
 
 // Label returns the value of n's label key. A label set by an operator overrides the node's own.
 func (s *NodeStatus) Label(n *Node, key string) string {

@@ -1,6 +1,11 @@
 package holdfast
 
-import "time"
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"time"
+)
 
 // SessionMode selects how a service's sessions are stored and routed.
 type SessionMode string
@@ -26,6 +31,9 @@ type Sessions struct {
 	// Env names the environment variables that receive the store's redis:// URL. SharedSessions
 	// have at least one.
 	Env []string `json:"env,omitempty"`
+	// Keyspace names another service of the app, whose keyspace this service uses as a guest. It
+	// applies to SharedSessions, and excludes all settings but Env.
+	Keyspace string `json:"keyspace,omitempty"`
 	// Store is the URL of an external Redis or Valkey. If it is "", the built-in session store is
 	// used.
 	Store    string `json:"store,omitempty"`
@@ -55,6 +63,14 @@ type Sessions struct {
 // InStore reports whether the service uses the built-in session store.
 func (s *Sessions) InStore() bool {
 	return s != nil && s.Store == "" && (s.Mode == SharedSessions || s.Mode == OwnedSessions)
+}
+
+// GuestOf returns the service whose keyspace this one uses instead of its own, or "".
+func (s *Sessions) GuestOf() string {
+	if s == nil {
+		return ""
+	}
+	return s.Keyspace
 }
 
 // NeedSecret reports whether the service, or gateways acting for it, need the password of its
@@ -142,6 +158,20 @@ func (s *Keyspace) URL(addr string) string {
 	return "redis://default:" + s.Password + "@" + addr + "/0"
 }
 
+// ForGuest returns a copy of s with the password of a guest service. That password identifies the
+// guest, and does not reveal the keyspace's own.
+func (s *Keyspace) ForGuest(service string) *Keyspace {
+	mac := hmac.New(sha256.New, []byte(s.Password))
+	mac.Write([]byte("guest " + service))
+	guest := *s
+	guest.Password = hex.EncodeToString(mac.Sum(nil)[:16])
+	return &guest
+}
+
+// SessionLevel numbers the session store's command set. Level 1 added what job queues need. A
+// keyspace accepts those commands once all nodes that replicate it have that level.
+const SessionLevel = 1
+
 // SessionPort is the session store's port on each node, at the address where replicas reach their
 // node. OwnedPort is the port of the gateway's session ownership API for replicas.
 const (
@@ -153,6 +183,7 @@ const (
 type SessionStatus struct {
 	App      string   `json:"app"`
 	Service  string   `json:"service"`
+	Guests   []string `json:"guests,omitempty" doc:"Other services of the app that use the keyspace"`
 	Keys     int64    `json:"keys"`
 	Bytes    int64    `json:"bytes" doc:"Size of the keys and values"`
 	Reserved int64    `json:"reserved" doc:"Bytes of memory reserved for them"`

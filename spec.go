@@ -170,9 +170,10 @@ type Blkio struct {
 	Rate uint64 `json:"rate"`
 }
 
-// Mount is a volume, bind mount, tmpfs or image mount of a container.
+// Mount is a volume, bind mount, tmpfs or image mount of a container, or a copy of project files. The Source of such a copy
+// is "", or the image that carries it if it is too large for a File; see FileMount.Archive.
 type Mount struct {
-	Type        string `json:"type"`             // volume, bind, tmpfs, image
+	Type        string `json:"type"`             // volume, bind, tmpfs, image, project
 	Source      string `json:"source,omitempty"` // volume: key in App.Volumes, "" anonymous; bind: absolute host path; image: reference
 	Target      string `json:"target"`
 	ReadOnly    bool   `json:"readOnly,omitempty"`
@@ -181,6 +182,7 @@ type Mount struct {
 	WriteBelow  bool   `json:"writeBelow,omitempty"`  // bind, read-only: submounts stay writable
 	CreateHost  bool   `json:"createHost,omitempty"`  // bind: create a missing source
 	Shared      bool   `json:"shared,omitempty"`      // bind: the source is the same storage on every node
+	PerSlot     bool   `json:"perSlot,omitempty"`     // volume: each slot has its own; see SlotVolume
 	NoCopy      bool   `json:"noCopy,omitempty"`      // volume: do not populate an empty volume from the image
 	Subpath     string `json:"subpath,omitempty"`     // volume, image
 	SizeBytes   int64  `json:"sizeBytes,omitempty"`   // tmpfs
@@ -199,8 +201,11 @@ type FileMount struct {
 	UID    int    `json:"uid,omitempty"`
 	GID    int    `json:"gid,omitempty"`
 	Mode   uint32 `json:"mode"` // permission bits
-	// Archive means that the File holds a file or directory of the project, which stands in for a bind mount on Kubernetes.
+	// Archive means that the File holds a file or directory of the project, which stands in for a bind mount. Except on
+	// Kubernetes, a Mount of type project has the same Target.
 	Archive bool `json:"archive,omitempty"`
+	// External names the Secret whose content this is. The server fills in Digest at each deployment.
+	External string `json:"external,omitempty"`
 }
 
 // Attachment connects a service to a network.
@@ -213,6 +218,9 @@ type Attachment struct {
 
 // HostGateway is the node's address in every container. It stands for host-gateway in Spec.ExtraHosts.
 const HostGateway = "169.254.1.1"
+
+// DockerResolver is the address of Docker's DNS server, which many images and configuration files name. It leads to the node's.
+const DockerResolver = "127.0.0.11"
 
 // DNS is a container's resolver configuration, in addition to the built-in server.
 type DNS struct {
@@ -298,7 +306,7 @@ type Update struct {
 // Placement restricts where replicas may run.
 type Placement struct {
 	Constraints []string `json:"constraints,omitempty"` // "node.labels.disk == ssd"
-	Spread      []string `json:"spread,omitempty"`      // node labels to spread over, in order
+	Spread      []string `json:"spread,omitempty"`      // node labels or attributes to spread over, in order
 	MaxPerNode  int      `json:"maxPerNode,omitempty"`
 	Binpack     bool     `json:"binpack,omitempty"` // prefer the fullest node that fits to the emptiest
 }
@@ -327,7 +335,7 @@ type OneOff struct {
 }
 
 // ImageRefs returns pointers to all image references in the spec: the service's own, and those of
-// its pre-start hooks and image mounts.
+// its pre-start hooks and mounts.
 func (s *Spec) ImageRefs() []*string {
 	refs := []*string{&s.Image}
 	for i := range s.Hooks.PreStart {
@@ -336,7 +344,7 @@ func (s *Spec) ImageRefs() []*string {
 		}
 	}
 	for i := range s.Mounts {
-		if s.Mounts[i].Type == "image" {
+		if m := s.Mounts[i]; m.Type == "image" || m.Type == "project" && m.Source != "" {
 			refs = append(refs, &s.Mounts[i].Source)
 		}
 	}

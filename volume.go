@@ -160,11 +160,15 @@ type PathSurvey map[string]map[string]PathState
 func (s *Spec) LocalData(volumes map[string]Volume) LocalData {
 	var d LocalData
 	for _, m := range s.Mounts {
-		switch v := volumes[m.Source]; {
-		case m.Type == "bind" && !m.Shared:
+		if m.Type == "bind" && !m.Shared {
 			d.addPath(m.Source, !m.ReadOnly)
-		case m.Type == "volume" && m.Source != "" && !v.Remote():
-			d.Volumes = append(d.Volumes, cmp.Or(v.Name, m.Source))
+		}
+		for _, key := range m.VolumeKeys(volumes) {
+			v := volumes[key]
+			if v.Remote() {
+				continue
+			}
+			d.Volumes = append(d.Volumes, cmp.Or(v.Name, key))
 			if options := strings.Split(v.DriverOpts["o"], ","); slices.Contains(options, "bind") || slices.Contains(options, "rbind") {
 				d.addPath(v.DriverOpts["device"], !m.ReadOnly)
 			}

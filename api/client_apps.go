@@ -93,6 +93,11 @@ func (c *Client) Releases(ctx context.Context, app, service string) ([]holdfast.
 	return get[[]holdfast.Release](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "services", service, "releases")})
 }
 
+// SinglePoints lists an app's single points of failure. It returns ErrUnsupported on a single node and on Kubernetes.
+func (c *Client) SinglePoints(ctx context.Context, app string) ([]SinglePoint, error) {
+	return get[[]SinglePoint](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "single-points")})
+}
+
 // Safety predicts the effect of each fault on each service of an app. The result is sorted by service.
 func (c *Client) Safety(ctx context.Context, app string) ([]SafetyReport, error) {
 	return get[[]SafetyReport](ctx, c, call{method: http.MethodGet, path: apiPath("apps", app, "safety")})

@@ -22,6 +22,14 @@ type FaultOutcome struct {
 	Remedy   string `json:"remedy,omitempty"` // how to make it safe
 }
 
+// SinglePoint is a single point of failure: the loss of one node causes an outage that lasts, or loses data.
+type SinglePoint struct {
+	Service string   `json:"service,omitempty"` // "" if it concerns the whole app
+	Nodes   []string `json:"nodes,omitempty"`   // names of the nodes, any one of which is enough; empty if that depends on DNS
+	Effect  string   `json:"effect"`
+	Remedy  string   `json:"remedy"`
+}
+
 // Fault is a kind of failure. Where it could hit any node, the prediction is for the worst one.
 type Fault string
 

@@ -120,7 +120,7 @@ func (v NodeView) show(entries []Entry, mine assigned) []Entry {
 			if e.Value != nil && !mine.has(app) {
 				e.Value = v.Redact(e.Key, e.Value)
 			}
-		case eventKind, tokenKind, auditKind, webhookKind:
+		case eventKind, tokenKind, auditKind, webhookKind, secretKind:
 			continue
 		}
 		out = append(out, e)

@@ -64,7 +64,7 @@ func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 	for _, app := range []string{"bank", "bank2", "shop"} {
 		put(&holdfast.App{Name: app}, release(app, 1), &holdfast.File{App: app, Name: "key", Digest: "1"})
 	}
-	put(&holdfast.Replica{ID: "s", App: "shop", Node: "n2"}, &holdfast.Token{ID: "t"}, &holdfast.Webhook{Name: "ops", URL: "PASSWORD"})
+	put(&holdfast.Replica{ID: "s", App: "shop", Node: "n2"}, &holdfast.Token{ID: "t"}, &holdfast.Webhook{Name: "ops", URL: "PASSWORD"}, &holdfast.Secret{Name: "shop"})
 
 	v := viewOf("n2", kv)
 	entries, revision, err := v.Range(ctx, "")
@@ -77,6 +77,7 @@ func TestWorkerSeesOnlyItsAppsSecrets(t *testing.T) {
 	want("at first", seen, "releases/bank/db/00000001", short)
 	want("at first", seen, "files/bank/key/1", none)
 	want("at first", seen, "webhooks/ops", none)
+	want("at first", seen, "secrets/shop/secret", none)
 	if strings.Contains(fmt.Sprint(entries), "tokens") {
 		t.Error("it sees tokens")
 	}

@@ -27,6 +27,7 @@ const (
 	sealedKind       = "sealed"
 	tokenKind        = "tokens"
 	principalKind    = "principals"
+	ingressKind      = "ingress"
 	rotationKind     = "rotations"
 	auditKind        = "audit"
 	keyspaceKind     = "keyspaces"
@@ -38,10 +39,14 @@ const (
 	allocationKind   = "allocations"
 	databaseKind     = "databases"
 	healthKind       = "health"
+	secretKind       = "secrets"
 	webhookKind      = "webhooks"
 	leaderKind       = "leaders"
 	markKind         = "marks"
 )
+
+// ingressKey is the key of the only ingress record.
+const ingressKey = "cluster"
 
 // rotationKey is the key of the only rotation.
 const rotationKey = "ca"
@@ -69,6 +74,14 @@ func DatabaseKey(app, volume string) string { return app + "/" + volume }
 
 // AllocationKey is the key of an allocation in Snapshot.Allocations.
 func AllocationKey(app, id string) string { return app + "/" + id }
+
+// SecretKey is the key of an external secret or config in Snapshot.Secrets.
+func SecretKey(name string, config bool) string {
+	if config {
+		return name + "/config"
+	}
+	return name + "/secret"
+}
 
 // SealedKey is the key of a value in Snapshot.Sealed.
 func SealedKey(key, name string) string { return key + "/" + name }
@@ -107,6 +120,8 @@ func keyOf(record any) (kind, key string) {
 		return tokenKind, v.ID
 	case *holdfast.Principal:
 		return principalKind, v.Identity
+	case *holdfast.Ingress:
+		return ingressKind, ingressKey
 	case *holdfast.Rotation:
 		return rotationKind, rotationKey
 	case *holdfast.AuditEntry:
@@ -132,6 +147,8 @@ func keyOf(record any) (kind, key string) {
 		return databaseKind, DatabaseKey(v.App, v.Volume)
 	case *holdfast.NodeHealth:
 		return healthKind, v.Node
+	case *holdfast.Secret:
+		return secretKind, SecretKey(v.Name, v.Config)
 	case *holdfast.Webhook:
 		return webhookKind, v.Name
 	case *leader:
@@ -186,6 +203,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Tokens
 	case principalKind:
 		table = s.Principals
+	case ingressKind:
+		table = s.ingress
 	case rotationKind:
 		table = s.rotations
 	case auditKind:
@@ -204,6 +223,8 @@ func (s *Snapshot) table(kind string) revisioned {
 		table = s.Databases
 	case healthKind:
 		table = s.Health
+	case secretKind:
+		table = s.Secrets
 	case webhookKind:
 		table = s.Webhooks
 	case leaderKind:

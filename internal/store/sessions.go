@@ -19,13 +19,30 @@ func (s *Snapshot) HasSessionReplica(node string) bool {
 }
 
 // KeyspaceOf returns the keyspace of r, a replica of spec, or nil. A one-off run uses that of the service that it was made from.
+// A guest gets the keyspace with its own password.
 func (s *Snapshot) KeyspaceOf(r *holdfast.Replica, spec *holdfast.Spec) *holdfast.Keyspace {
+	if of := spec.Sessions.GuestOf(); of != "" {
+		if space, ok := s.Keyspaces.Get(ServiceKey(r.App, of)); ok {
+			return space.ForGuest(r.Service)
+		}
+		return nil
+	}
 	service := r.Service
 	if spec.OneOff != nil {
 		service = spec.OneOff.Of
 	}
 	space, _ := s.Keyspaces.Get(ServiceKey(r.App, service))
 	return space
+}
+
+// Guests returns the sorted names of the services that use the keyspace of service, and are not being removed.
+func (s *Snapshot) Guests(app, service string) (names []string) {
+	for key, other := range s.Services.All(app + "/") {
+		if !other.Removing && s.SessionsOf(key).GuestOf() == service {
+			names = append(names, other.Name)
+		}
+	}
+	return names
 }
 
 // SessionVoters returns the sorted IDs of the nodes with a voting replica of the keyspace of the

@@ -41,15 +41,25 @@ type Snapshot struct {
 	Moves          Table[holdfast.Move]          // key: id
 	Databases      Table[holdfast.Database]      // key: app/name of the volume
 	Health         Table[holdfast.NodeHealth]    // key: node id; a node that never had a problem has none
+	Secrets        Table[holdfast.Secret]        // key: SecretKey; empty on workers
 	Webhooks       Table[holdfast.Webhook]       // key: name; empty on workers
 
 	leaders Table[leader] // key: election name
 	marks   Table[mark]   // key: name
 
+	ingress   Table[holdfast.Ingress]
 	rotations Table[holdfast.Rotation]
 
 	last  *delta    // changes since the previous snapshot
 	tried *Snapshot // the snapshot that Try derived this one from
+}
+
+// Ingress returns the cluster's ingress settings. It never returns nil.
+func (s *Snapshot) Ingress() *holdfast.Ingress {
+	if in, ok := s.ingress.Get(ingressKey); ok {
+		return in
+	}
+	return &holdfast.Ingress{}
 }
 
 // Rotation returns the CA rotation that is in progress, or nil.

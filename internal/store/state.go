@@ -42,7 +42,9 @@ type state struct {
 	allocations  *live[holdfast.Allocation]
 	databases    *live[holdfast.Database]
 	health       *live[holdfast.NodeHealth]
+	secrets      *live[holdfast.Secret]
 	webhooks     *live[holdfast.Webhook]
+	ingress      *live[holdfast.Ingress]
 	rotations    *live[holdfast.Rotation]
 	leaders      *live[leader]
 	marks        *live[mark]
@@ -65,7 +67,7 @@ func newState() *state {
 		keyspaces: newLive[holdfast.Keyspace](), incarnations: newLive[holdfast.Incarnations](),
 		owners: newLive[holdfast.VolumeOwner](), bindings: newLive[holdfast.VolumeBinding](), backups: newLive[holdfast.Backup](), moves: newLive[holdfast.Move](),
 		allocations: newLive[holdfast.Allocation](), databases: newLive[holdfast.Database](), leaders: newLive[leader](), marks: newLive[mark](), rotations: newLive[holdfast.Rotation](),
-		health: newLive[holdfast.NodeHealth](), webhooks: newLive[holdfast.Webhook](),
+		health: newLive[holdfast.NodeHealth](), webhooks: newLive[holdfast.Webhook](), secrets: newLive[holdfast.Secret](), ingress: newLive[holdfast.Ingress](),
 	}
 	s.kinds = map[string]kind{
 		appKind: s.apps, serviceKind: s.services, releaseKind: s.releases, replicaKind: s.replicas,
@@ -73,7 +75,7 @@ func newState() *state {
 		occupancyKind: s.occupancies, allocationKind: s.allocations, eventKind: s.events, sealedKind: s.sealed,
 		tokenKind: s.tokens, principalKind: s.principals, auditKind: s.audit, keyspaceKind: s.keyspaces, incarnationsKind: s.incarnations,
 		ownerKind: s.owners, bindingKind: s.bindings, backupKind: s.backups, moveKind: s.moves, databaseKind: s.databases, leaderKind: s.leaders, markKind: s.marks, rotationKind: s.rotations,
-		healthKind: s.health, webhookKind: s.webhooks,
+		healthKind: s.health, webhookKind: s.webhooks, secretKind: s.secrets, ingressKind: s.ingress,
 	}
 	return s
 }
@@ -116,7 +118,7 @@ func (s *state) snapshot() *Snapshot {
 		Tokens: s.tokens.freeze(), Principals: s.principals.freeze(), Audit: s.audit.freeze(), Keyspaces: s.keyspaces.freeze(), Incarnations: s.incarnations.freeze(),
 		Owners: s.owners.freeze(), VolumeBindings: s.bindings.freeze(), Backups: s.backups.freeze(), Moves: s.moves.freeze(), Databases: s.databases.freeze(),
 		Allocations: s.allocations.freeze(), leaders: s.leaders.freeze(), marks: s.marks.freeze(), rotations: s.rotations.freeze(),
-		Health: s.health.freeze(), Webhooks: s.webhooks.freeze(),
+		Health: s.health.freeze(), Webhooks: s.webhooks.freeze(), Secrets: s.secrets.freeze(), ingress: s.ingress.freeze(),
 		last: s.advance(),
 	}
 }

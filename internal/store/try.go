@@ -62,8 +62,10 @@ func (s *Snapshot) thaw() *state {
 	thaw(st.moves, s.Moves)
 	thaw(st.databases, s.Databases)
 	thaw(st.health, s.Health)
+	thaw(st.secrets, s.Secrets)
 	thaw(st.webhooks, s.Webhooks)
 	thaw(st.leaders, s.leaders)
+	thaw(st.ingress, s.ingress)
 	thaw(st.rotations, s.rotations)
 	thaw(st.marks, s.marks)
 	return st
