@@ -126,6 +126,19 @@ func (c *Credentials) Renew(certPEM []byte) error {
 	return nil
 }
 
+// Follow takes over the certificate of newer, which another process may have renewed. It reports false, and changes nothing,
+// if the key or the trusted CAs differ.
+func (c *Credentials) Follow(newer *Credentials) bool {
+	if !c.key.Equal(newer.key) || !slices.Equal(c.Trusted(), newer.Trusted()) {
+		return false
+	}
+	cert, id := newer.certificate(), newer.Identity()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cert, c.id = cert, id
+	return true
+}
+
 func (c *Credentials) use(certPEM []byte) error {
 	leaf, err := parseCertificate(certPEM)
 	if err != nil {

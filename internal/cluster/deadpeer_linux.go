@@ -1,11 +1,13 @@
 package cluster
 
 import (
+	"crypto/tls"
 	"errors"
 	"net"
 	"os"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -119,4 +121,19 @@ func (c *watchedConn) info() (info *unix.TCPInfo) {
 		return nil
 	}
 	return info
+}
+
+// Fits reports whether a connection from a Dialer has ample room for n bytes in its send buffer, so that writing them does not block.
+func Fits(conn net.Conn, n int) (fits bool) {
+	raw, err := conn.(*tls.Conn).NetConn().(*watchedConn).tcp.SyscallConn()
+	if err != nil {
+		return false
+	}
+	_ = raw.Control(func(fd uintptr) { // fails only if it is closed
+		var mem [unix.SK_MEMINFO_VARS]uint32
+		size := uint32(unsafe.Sizeof(mem))
+		_, _, errno := unix.RawSyscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO, uintptr(unsafe.Pointer(&mem)), uintptr(unsafe.Pointer(&size)), 0)
+		fits = errno == 0 && int(mem[unix.SK_MEMINFO_WMEM_QUEUED])+n < int(mem[unix.SK_MEMINFO_SNDBUF])/2
+	})
+	return fits
 }

@@ -25,7 +25,7 @@ type Listener struct {
 	// Streams holds the raw stream handlers by name. Only nodes may open streams. A handler owns
 	// its connection until it returns.
 	Streams map[string]func(context.Context, *Conn)
-	// HTTP serves authenticated requests. PeerOf returns the caller.
+	// HTTP serves authenticated requests. PeerOf returns the caller. If it and Join are nil, only streams are served.
 	HTTP http.Handler
 	// Join serves clients without a certificate. If nil, they are refused.
 	Join http.Handler
@@ -104,7 +104,7 @@ func (s *Listener) serveConn(ctx context.Context, raw *tracked, config *tls.Conf
 		return
 	}
 	name, stream := cutPrefix(state.NegotiatedProtocol, streamPrefix)
-	if !stream {
+	if !stream && (s.HTTP != nil || s.Join != nil) {
 		requests.push(ctx, conn)
 		return
 	}

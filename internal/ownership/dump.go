@@ -140,6 +140,9 @@ func exportKey(ctx context.Context, client *redis.Client, db int, key string) (*
 		return nil, err
 	}
 	items := read()
+	if len(items) == 0 { // a stream that was trimmed to nothing, which a dump cannot hold
+		return nil, nil
+	}
 	line := dumpLine{Key: []byte(key), DB: db, Type: kind, Items: items}
 	if left := ttl.Val(); left > 0 {
 		line.Dies = now.Add(left).UnixMilli()

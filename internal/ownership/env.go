@@ -15,7 +15,7 @@ func Env(r *holdfast.Replica, spec *holdfast.Spec, space *holdfast.Keyspace, hos
 		return nil, nil
 	}
 	if space == nil && s.NeedSecret() {
-		service := cmp.Or(spec.OneOff, &holdfast.OneOff{Of: r.Service}).Of
+		service := cmp.Or(s.Keyspace, cmp.Or(spec.OneOff, &holdfast.OneOff{Of: r.Service}).Of)
 		return nil, holdfast.Errorf(holdfast.ErrNotFound, "service %s has no keyspace for its sessions yet: deploy it first, with holdfast up", service)
 	}
 	url := s.Store

@@ -12,7 +12,11 @@ type batch struct {
 }
 
 func (b *batch) add(c *conn, args [][]byte) {
+	at := len(b.data)
 	b.data = keyspace.AppendCommand(b.data, c.db, c.proto, args)
+	if b.service.legacy.Load() {
+		keyspace.MarkLegacy(b.data[at:])
+	}
 	b.from = append(b.from, waiter{c, c.gen})
 }
 
@@ -73,6 +77,7 @@ func (l *loop) applied(b *batch, replies [][]byte, err error) {
 			continue
 		}
 		c.out = append(c.out, replies[i]...)
+		l.checkScriptReply(c, replies[i])
 		if c.before >= 0 && c.writes == 0 {
 			c.executed(replies[i])
 		}

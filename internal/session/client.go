@@ -2,6 +2,7 @@ package session
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
@@ -17,6 +18,7 @@ func (l *loop) client(c *conn, args [][]byte) {
 	switch {
 	case arity == 0:
 		l.fail("ERR unknown subcommand '" + string(args[1]) + "'. Try CLIENT HELP.")
+		l.unsupported(c, args[:2]...)
 		return
 	case !takes(arity, len(args)):
 		l.fail("ERR wrong number of arguments for 'client|" + strings.ToLower(sub) + "' command")
@@ -36,14 +38,20 @@ func (l *loop) client(c *conn, args [][]byte) {
 			l.fail(badName)
 			return
 		}
-		c.name = string(args[2])
+		c.setName(string(args[2]))
 		l.out = resp.AppendOK(l.out)
 	case "SETINFO":
 		l.setInfo(c, args)
-	case "INFO", "LIST": // list only this client, because others may belong to another service
+	case "LIST": // this client, and the keyspace's named clients
+		l.lock(c.service.space)
+		others := slices.DeleteFunc(c.service.space.Topics(keyspace.NamedClient), func(line string) bool { return line == c.listed.Name })
+		l.unlock()
+		l.out = resp.AppendBulk(l.out, strings.Join(append(others, c.describe(l)), "\n")+"\n")
+	case "INFO":
 		l.out = resp.AppendBulk(l.out, c.describe(l)+"\n")
 	case "REPLY":
 		l.fail("ERR CLIENT REPLY is not supported")
+		l.unsupported(c, args[:2]...)
 	default:
 		l.out = resp.AppendOK(l.out)
 	}

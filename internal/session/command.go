@@ -2,10 +2,12 @@ package session
 
 import (
 	"bytes"
+	"cmp"
+	"regexp"
 	"strings"
+	"time"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
-	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
 // lookup finds a keyspace command. It caches the last result, because clients often repeat a
@@ -32,6 +34,7 @@ func (l *loop) command(c *conn, args [][]byte) bool {
 			return false
 		}
 		l.slowPath(c, cmd, args)
+		l.announce(c)
 		return !c.awaits
 	}
 	return l.keyed(c, cmd, args)
@@ -47,6 +50,7 @@ func (l *loop) slowPath(c *conn, cmd *keyspace.Command, args [][]byte) {
 	case cmd == nil && local == nil:
 		c.abortMulti()
 		l.fail(unknown(args))
+		l.unsupported(c, args[:1]...)
 	case cmd != nil && !cmd.Takes(len(args)) || local != nil && !takes(local.arity, len(args)):
 		c.abortMulti()
 		l.fail("ERR wrong number of arguments for '" + strings.ToLower(string(args[0])) + "' command")
@@ -75,7 +79,7 @@ func unknown(args [][]byte) string {
 // keyed executes a keyspace command.
 func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 	v := c.service
-	reading := !cmd.Write && c.writes == 0
+	reading := (!cmd.Write || cmd.Blocks()) && c.writes == 0
 	switch {
 	case v.log == nil || reading && c.reads == 0 && (v.StaleOK || v.log.Fresh()):
 		l.execute(c, cmd, args)
@@ -83,9 +87,9 @@ func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 	case reading && !c.last:
 		l.batch(v, true).add(c, args)
 		c.reads++
-		c.last = cmd.Name == "XREAD"
+		c.last = cmd.Blocks()
 		return true
-	case c.reads > 0 || c.writes >= maxWaiting || cmd.Name == "XREAD":
+	case c.reads > 0 || c.writes >= maxWaiting || cmd.Blocks():
 		return false
 	}
 	l.batch(v, false).add(c, args)
@@ -97,21 +101,31 @@ func (l *loop) keyed(c *conn, cmd *keyspace.Command, args [][]byte) bool {
 func (l *loop) execute(c *conn, cmd *keyspace.Command, args [][]byte) {
 	l.lock(c.service.space)
 	l.call.Args, l.call.DB, l.call.Now, l.call.Proto, l.call.Out = args, c.db, l.clock(c.service), c.proto, l.out
-	before := len(l.out)
-	c.service.space.Execute(cmd, &l.call)
+	if l.call.Legacy = c.service.legacy.Load(); !cmd.Blocks() {
+		c.service.space.Execute(cmd, &l.call)
+	} else if l.executeBlocking(c, cmd); c.blocked == nil {
+		c.deadline = time.Time{}
+	}
+	l.checkScriptReply(c, l.call.Out[len(l.out):])
 	l.out, l.call.Out = l.call.Out, nil
-	if cmd.Name == "XREAD" {
-		l.maybeBlock(c, args, before)
+}
+
+// commandName matches what is safe to put in an event. Anything else may be a confused client's data.
+var commandName = regexp.MustCompile(`^[A-Z._]{2,24}( [A-Z_-]{2,24})?$`)
+
+// unsupported reports a command, or a command and its subcommand, to Config.Unsupported.
+func (l *loop) unsupported(c *conn, words ...[]byte) {
+	name := strings.ToUpper(strings.Join(strs(words), " "))
+	probe := name == "SENTINEL" || name == "CLIENT MAINT_NOTIFICATIONS" // libraries try these when they connect, and expect an error
+	if report := l.srv.cfg.Unsupported; report != nil && !probe && commandName.MatchString(name) {
+		report(cmp.Or(c.guest, c.service.Name), name)
 	}
 }
 
-// maybeBlock blocks c if its XREAD has the BLOCK option and found nothing.
-func (l *loop) maybeBlock(c *conn, args [][]byte, before int) {
-	nothing := resp.AppendNullArray(nil, c.proto)
-	r, fault := keyspace.ParseRead(args)
-	if fault != "" || r.Block < 0 || c.multi != nil || !bytes.Equal(l.out[before:], nothing) {
-		return
+// checkScriptReply reports the command if reply says that a script called an unsupported one.
+func (l *loop) checkScriptReply(c *conn, reply []byte) {
+	const prefix = "-" + keyspace.UnknownInScript + ": "
+	if len(reply) > len(prefix) && string(reply[:len(prefix)]) == prefix {
+		l.unsupported(c, bytes.TrimSpace(reply[len(prefix):]))
 	}
-	l.out = l.out[:before]
-	l.block(c, args, r)
 }

@@ -20,6 +20,7 @@ type conn struct {
 	client  netip.AddrPort
 	since   time.Time
 	service *service // nil until authenticated
+	guest   string   // the client's service, if it uses another's keyspace
 	limits  resp.Limits
 	proto   resp.Version
 	db      int
@@ -34,13 +35,18 @@ type conn struct {
 	waited bool   // that wait has timed out
 	writes int    // commands that wait for the log
 	reads  int    // commands that wait for Log.Read
-	last   bool   // the last of those is an XREAD, which nothing may overtake
+	last   bool   // the last of those may block, so nothing may overtake it
+	held   bool   // out waits for an announcement
 
 	multi   *transaction
 	before  int // the database selected before the transaction in flight, or -1
 	watched []keyspace.Watch
-	subs    map[subscription]bool
+	subs    map[keyspace.Topic]bool
 	blocked *blocked
+
+	deadline    time.Time      // of the blocked command
+	listed      keyspace.Topic // its entry in CLIENT LIST, if it has a name
+	unannounced *service       // whose hub its current command has changed
 }
 
 // Per-connection limits.
@@ -81,15 +87,14 @@ func (l *loop) close(c *conn) {
 	l.conns[c.fd] = nil
 	closeFD(c.fd)
 	c.gen = 0
-	if c.service != nil {
-		c.service.hub.leave(c)
-	}
+	c.leave()
+	l.announce(c)
 	l.unblock(c)
 }
 
 // stalled reports whether c's input must not be processed for now.
 func (c *conn) stalled() bool {
-	return c.eof || c.awaits || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
+	return c.eof || c.awaits || c.held || c.blocked != nil || len(c.out) > pauseOut || c.loop.successor != nil
 }
 
 func (l *loop) readable(c *conn) {
@@ -164,7 +169,7 @@ func (l *loop) process(c *conn, in []byte) int {
 // send sends the replies to c.
 func (l *loop) send(c *conn) {
 	if len(l.out) > 0 {
-		if len(c.out) > 0 {
+		if len(c.out) > 0 || c.held {
 			c.out = append(c.out, l.out...)
 		} else {
 			n, errno := epoll.Send(c.fd, l.out)
@@ -191,7 +196,7 @@ func (l *loop) send(c *conn) {
 
 // flush sends c's buffered output. It reports false if c is closed.
 func (l *loop) flush(c *conn) bool {
-	for len(c.out) > 0 {
+	for len(c.out) > 0 && !c.held {
 		n, errno := epoll.Send(c.fd, c.out)
 		if errno == unix.EAGAIN {
 			break
@@ -218,7 +223,7 @@ func (l *loop) watch(c *conn) bool {
 	if !c.stalled() && !c.backlogged() {
 		events |= unix.EPOLLIN
 	}
-	if len(c.out) > 0 {
+	if len(c.out) > 0 && !c.held {
 		events |= unix.EPOLLOUT
 	}
 	if c.blocked != nil {

@@ -20,6 +20,7 @@ import (
 type ConnState struct {
 	FD      int    `json:"-"` // valid in the receiving process
 	Service string // "" if not authenticated
+	Guest   string
 	ID      uint64
 	Client  netip.AddrPort
 	Since   time.Time
@@ -31,6 +32,8 @@ type ConnState struct {
 	Subs    []SubscriptionState
 	Watched []keyspace.Watch
 	Multi   *MultiState
+
+	Deadline time.Time // of the blocking command at the start of In
 }
 
 // SubscriptionState is a subscription in a ConnState.
@@ -71,11 +74,11 @@ func (s *Server) Handover(ctx context.Context, take func(ConnState)) {
 
 // handOverIdle hands over all connections that have no pending commands.
 func (l *loop) handOverIdle() {
-	left := 0
+	left := l.pops
 	for _, c := range l.conns {
 		switch {
 		case c == nil:
-		case c.writes+c.reads > 0:
+		case c.writes+c.reads > 0, c.blocked != nil && c.blocked.attempting:
 			left++
 		case c.eof:
 			l.close(c)
@@ -101,13 +104,13 @@ func (l *loop) handOver(c *conn) {
 	}
 	b := ConnState{
 		FD: int(c.fd), ID: c.id, Client: c.client, Since: c.since, Proto: c.proto, DB: c.db, Name: c.name, Library: c.library,
-		In: in, Out: c.out, Watched: c.watched,
+		In: in, Out: c.out, Watched: c.watched, Guest: c.guest, Deadline: c.deadline,
 	}
 	if c.service != nil {
 		b.Service = c.service.Name
 	}
 	for s := range c.subs {
-		b.Subs = append(b.Subs, SubscriptionState{uint8(s.kind), s.name})
+		b.Subs = append(b.Subs, SubscriptionState{uint8(s.Kind), s.Name})
 	}
 	size := len(b.In)
 	if m := c.multi; m != nil {
@@ -130,9 +133,7 @@ func (s *Server) Adopt(all []ConnState) {
 }
 
 func (l *loop) adopt(b *ConnState) {
-	l.srv.mu.RLock()
-	v := l.srv.services[b.Service]
-	l.srv.mu.RUnlock()
+	v := l.srv.service(b.Service)
 	if v == nil && b.Service != "" {
 		unix.Close(b.FD)
 		return
@@ -146,17 +147,19 @@ func (l *loop) adopt(b *ConnState) {
 	if c == nil {
 		return
 	}
-	c.since, c.proto, c.db, c.name, c.library = b.Since, b.Proto, b.DB, b.Name, b.Library
+	c.since, c.proto, c.db, c.deadline, c.library = b.Since, b.Proto, b.DB, b.Deadline, b.Library
 	c.in, c.out, c.watched = b.In, b.Out, b.Watched
 	if m := b.Multi; m != nil {
 		c.multi = &transaction{m.Queue, m.N, m.DB, m.Spoilt}
 	}
 	if v != nil {
-		c.enter(v)
+		c.enter(v, b.Guest)
+		c.setName(b.Name)
 	}
 	for _, sub := range b.Subs {
-		c.subscribe(subscription{channelKind(sub.Kind), sub.Name})
+		c.subscribe(keyspace.Topic{Kind: keyspace.TopicKind(sub.Kind), Name: sub.Name})
 	}
+	l.announce(c)
 	if l.flush(c) {
 		l.resume(c)
 	}

@@ -45,13 +45,12 @@ var _ = func() int {
 		"DISCARD":      {arity: 1, immediate: true, run: (*loop).discard},
 		"WATCH":        {arity: -2, immediate: true, run: (*loop).watchKeys},
 		"UNWATCH":      {arity: 1, plain: true, run: (*loop).unwatch},
-		"SUBSCRIBE":    {arity: -2, subscribed: true, run: subscribe(plain)},
-		"PSUBSCRIBE":   {arity: -2, subscribed: true, run: subscribe(pattern)},
-		"SSUBSCRIBE":   {arity: -2, subscribed: true, run: subscribe(sharded)},
-		"UNSUBSCRIBE":  {arity: -1, subscribed: true, run: unsubscribe(plain)},
-		"PUNSUBSCRIBE": {arity: -1, subscribed: true, run: unsubscribe(pattern)},
-		"SUNSUBSCRIBE": {arity: -1, subscribed: true, run: unsubscribe(sharded)},
-		"PUBSUB":       {arity: -2, plain: true, run: (*loop).pubsub},
+		"SUBSCRIBE":    {arity: -2, subscribed: true, run: subscribe(keyspace.Channel)},
+		"PSUBSCRIBE":   {arity: -2, subscribed: true, run: subscribe(keyspace.Pattern)},
+		"SSUBSCRIBE":   {arity: -2, subscribed: true, run: subscribe(keyspace.ShardChannel)},
+		"UNSUBSCRIBE":  {arity: -1, subscribed: true, run: unsubscribe(keyspace.Channel)},
+		"PUNSUBSCRIBE": {arity: -1, subscribed: true, run: unsubscribe(keyspace.Pattern)},
+		"SUNSUBSCRIBE": {arity: -1, subscribed: true, run: unsubscribe(keyspace.ShardChannel)},
 		"WAIT":         {arity: 3, plain: true, run: (*loop).waitOthers},
 		"WAITAOF":      {arity: 4, run: (*loop).waitSynced},
 		"CLUSTER":      {arity: -2, run: simple(noCluster)},
@@ -96,16 +95,14 @@ func (l *loop) quit(c *conn, _ [][]byte) {
 
 // reset restores c's initial state.
 func (l *loop) reset(c *conn, _ [][]byte) {
-	if c.service != nil {
-		c.service.hub.leave(c)
-	}
-	c.subs, c.multi, c.watched = nil, nil, nil
-	c.service, c.limits, c.db, c.proto, c.name = nil, resp.Untrusted, 0, 2, ""
+	c.leave()
+	c.multi, c.watched = nil, nil
+	c.service, c.limits, c.db, c.proto, c.guest = nil, resp.Untrusted, 0, 2, ""
 	l.out = resp.AppendSimple(l.out, "RESET")
 }
 
 func (l *loop) login(c *conn, user, password []byte) bool {
-	v, err := l.srv.login(user, password)
+	v, guest, err := l.srv.login(user, password)
 	switch {
 	case errors.Is(err, errLoading) && !c.waited:
 		l.await(c)
@@ -115,10 +112,11 @@ func (l *loop) login(c *conn, user, password []byte) bool {
 		return false
 	}
 	if c.service != nil && c.service != v {
-		c.service.hub.leave(c)
-		c.subs, c.watched = nil, nil
+		c.leave()
+		l.announce(c)
+		c.watched = nil
 	}
-	c.enter(v)
+	c.enter(v, guest)
 	return true
 }
 
@@ -146,8 +144,8 @@ func (l *loop) awaited(c *conn) {
 }
 
 // enter attaches an authenticated connection to its service.
-func (c *conn) enter(v *service) {
-	c.service, c.limits = v, resp.Limits{}.WithDefaults()
+func (c *conn) enter(v *service, guest string) {
+	c.service, c.guest, c.limits = v, guest, resp.Limits{}.WithDefaults()
 }
 
 func (l *loop) auth(c *conn, args [][]byte) {
@@ -205,7 +203,8 @@ func (l *loop) hello(c *conn, args [][]byte) {
 			"<pass> option can be used to authenticate the client and select the RESP protocol version at the same time")
 		return
 	}
-	c.proto, c.name = proto, name
+	c.proto = proto
+	c.setName(name)
 	l.out = resp.AppendMap(l.out, proto, 7)
 	for _, kv := range [][2]string{{"server", "redis"}, {"version", Compatible}} {
 		l.out = resp.AppendBulk(resp.AppendBulk(l.out, kv[0]), kv[1])

@@ -34,6 +34,8 @@ type loop struct {
 	spare     []*batch
 	batchHint int // recent batch size in bytes
 
+	pops int // blocking pops, and their undoing, in the log
+
 	successor    func(ConnState) // set during a handover; no more commands are served
 	handoverDone func()          // called once all connections are handed over
 }

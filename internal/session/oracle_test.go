@@ -153,6 +153,23 @@ LRANGE k 0 -1
 LTRIM k i i
 LREM k i v
 LSET k i v
+LPOS k v
+LPOS k v RANK i COUNT i
+LPOS k v COUNT 0 MAXLEN i
+LMOVE k k LEFT RIGHT
+LMOVE k k RIGHT RIGHT
+LMOVE k k UP LEFT
+RPOPLPUSH k k
+BLPOP k k 0.002
+BRPOP k k 0.002
+BRPOP k -1
+BLMOVE k k LEFT LEFT 0.002
+BRPOPLPUSH k k 0.002
+BRPOPLPUSH k k x
+BZPOPMIN k k 0.002
+BZPOPMAX k 0.002
+ZLEXCOUNT k - +
+ZREVRANGEBYSCORE k +inf -inf LIMIT i i
 XADD k I f v
 XADD k I f v f v
 XADD k MAXLEN 3 I f v
@@ -269,7 +286,7 @@ func TestReplicatedRepliesMatchRedis(t *testing.T) {
 }
 
 func compareAll(t *testing.T, ours string) {
-	theirs := redis(t)
+	theirs := redis(t, "--hz", "500") // it checks timeouts at that rate
 	seeds := []uint64{1, 2, 3, 4}
 	if s, err := strconv.ParseUint(os.Getenv("SEED"), 10, 64); err == nil {
 		seeds = []uint64{s}
@@ -406,6 +423,14 @@ b"}`, "0"},
 	{`return redis.call('nonsense')`, "0"},
 	{`error('mine')`, "0"},
 	{`error({err = 'MINE it is'})`, "0"},
+	{`return {cjson.encode({1, 'a/"\n\1\127\255', true, {}, {k = {0.1, 1e15, 1700000000000}}, cjson.null}), cjson.encode({[1] = 1, [4] = 4}), cjson.encode({[0.5] = 1})}`, "0"},
+	{`local t = cjson.decode(' {"a": [1, null, -2.5e2, false], "s": " \\u00e9\\ud83d\\ude00 \\n\\/\255"} ') return {#t.a, t.a[2] == cjson.null, type(t.a[2]), t.a[3], t.s, t.a}`, "0"},
+	{`local r = {} for i, s in ipairs({'', '[1,]', '[1 2]', '{"a"}', '{1:2}', '"a', '"\\ud83d"', '"\\x"', '1 2', '[]', ('['):rep(2000)}) do r[i] = pcall(cjson.decode, s) end return r`, "0"},
+	{`local r, loop = {}, {} loop[1] = loop for i, v in ipairs({{[100] = 1}, 1/0, pairs, {[true] = 1}, loop}) do r[i] = select(2, pcall(cjson.encode, v)) end return r`, "0"},
+	{`local r = {} for e = 0, 62 do local s = cmsgpack.pack(2^e, 2^e - 1, -2^e, -2^e - 1) r[e + 1] = {s, cmsgpack.unpack(s)} end return r`, "0"},
+	{`local s = cmsgpack.pack(0.5, 0.1, true, {}, {a = {1, 2}}, {[2] = 1}, ('x'):rep(32), ('y'):rep(256), {('z'):rep(16):byte(1, -1)}) return {s, cjson.encode({cmsgpack.unpack(s)})}`, "0"},
+	{`local t = cmsgpack.unpack('\147\1\192\222\0\1\161k\3') return {t[1], t[2] == nil, t[3].k, select(2, pcall(cmsgpack.unpack, '\147\1')), select(2, pcall(cmsgpack.unpack, '\193'))}`, "0"},
+	{`local now = redis.call('time') return {#now, type(now[1]), tonumber(now[1]) > 1e9}`, "0"},
 	{`return 3.99`, "0"},
 	{`return {1, 2, nil, 4}`, "0"},
 	{`return {1, {2, {3, 'x'}}, false, true, 3.5}`, "0"},

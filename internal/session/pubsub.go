@@ -2,20 +2,10 @@ package session
 
 import (
 	"sort"
-	"strings"
 	"sync"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/resp"
-)
-
-// Kinds of subscription.
-type channelKind uint8
-
-const (
-	plain channelKind = iota
-	pattern
-	sharded
 )
 
 var (
@@ -24,56 +14,76 @@ var (
 	messageNames = [...]string{"message", "pmessage", "smessage"}
 )
 
-// subscription is a channel, or a pattern of channels.
-type subscription struct {
-	kind channelKind
-	name string
-}
-
-// hub tracks one service's subscriptions on this node.
+// hub tracks one service's subscriptions and named clients on this node.
 type hub struct {
-	mu   sync.Mutex
-	subs map[subscription]map[*conn]uint32 // with the connection's generation
-	n    [3]int                            // subscriptions by kind
+	mu      sync.Mutex
+	subs    map[keyspace.Topic]map[*conn]uint32 // with the connection's generation
+	n       [keyspace.TopicKinds]int            // topics by kind
+	bytes   int                                 // of the topics
+	changed map[keyspace.Topic]int              // numbers of clients that are not announced yet
 }
 
-func (h *hub) init() { h.subs = map[subscription]map[*conn]uint32{} }
+// A hub's topics are limited, because they must fit in one announcement.
+const (
+	maxTopicBytes = 32 << 20
+	perTopic      = 16
+)
 
-func (h *hub) join(c *conn, s subscription) {
+func (h *hub) init() {
+	h.subs, h.changed = map[keyspace.Topic]map[*conn]uint32{}, map[keyspace.Topic]int{}
+}
+
+func (h *hub) fits(bytes int) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.bytes+bytes <= maxTopicBytes
+}
+
+func (h *hub) join(c *conn, s keyspace.Topic) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.subs[s] == nil {
 		h.subs[s] = map[*conn]uint32{}
-		h.n[s.kind]++
+		h.n[s.Kind]++
+		h.bytes += len(s.Name) + perTopic
 	}
 	h.subs[s][c] = c.gen
+	h.changed[s], c.unannounced = len(h.subs[s]), c.service
 }
 
-func (h *hub) part(c *conn, s subscription) {
+// part undoes join.
+func (h *hub) part(c *conn, s keyspace.Topic) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.partLocked(c, s)
+	if delete(h.subs[s], c); len(h.subs[s]) == 0 {
+		delete(h.subs, s)
+		h.n[s.Kind]--
+		h.bytes -= len(s.Name) + perTopic
+	}
+	h.changed[s], c.unannounced = len(h.subs[s]), c.service
 }
 
-func (h *hub) partLocked(c *conn, s subscription) {
-	if all := h.subs[s]; all != nil {
-		if delete(all, c); len(all) == 0 {
-			delete(h.subs, s)
-			h.n[s.kind]--
+// counts returns the number of clients of all topics, or of those that changed since the last call.
+func (h *hub) counts(all bool) map[keyspace.Topic]int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	counts := h.changed
+	h.changed = map[keyspace.Topic]int{}
+	if all {
+		for s, clients := range h.subs {
+			counts[s] = len(clients)
 		}
 	}
+	return counts
 }
 
-// leave ends all subscriptions of c.
-func (h *hub) leave(c *conn) {
-	if len(c.subs) == 0 {
-		return
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
+// leave removes c's subscriptions and name.
+func (c *conn) leave() {
 	for s := range c.subs {
-		h.partLocked(c, s)
+		c.service.hub.part(c, s)
 	}
+	c.subs = nil
+	c.setName("")
 }
 
 // publish delivers a message and returns the number of receivers.
@@ -83,33 +93,33 @@ func (h *hub) publish(channel, message []byte, shard bool) int {
 	if len(h.subs) == 0 {
 		return 0
 	}
-	s := subscription{plain, string(channel)}
+	s := keyspace.Topic{Kind: keyspace.Channel, Name: string(channel)}
 	if shard {
-		s.kind = sharded
+		s.Kind = keyspace.ShardChannel
 	}
 	n := h.deliver(s, channel, message)
-	if shard || h.n[pattern] == 0 {
+	if shard || h.n[keyspace.Pattern] == 0 {
 		return n
 	}
 	for p := range h.subs {
-		if p.kind == pattern && keyspace.Glob(p.name, s.name) {
+		if p.Kind == keyspace.Pattern && keyspace.Glob(p.Name, s.Name) {
 			n += h.deliver(p, channel, message)
 		}
 	}
 	return n
 }
 
-func (h *hub) deliver(s subscription, channel, message []byte) int {
+func (h *hub) deliver(s keyspace.Topic, channel, message []byte) int {
 	all := h.subs[s]
 	if len(all) == 0 {
 		return 0
 	}
 	var forms [2][]byte // encoded for RESP2 and RESP3
 	for i := range forms {
-		out := resp.AppendPush(nil, resp.Version(2+i), len(messageNames)+map[bool]int{true: 1}[s.kind == pattern])
-		out = resp.AppendBulk(out, messageNames[s.kind])
-		if s.kind == pattern {
-			out = resp.AppendBulk(out, s.name)
+		out := resp.AppendPush(nil, resp.Version(2+i), len(messageNames)+map[bool]int{true: 1}[s.Kind == keyspace.Pattern])
+		out = resp.AppendBulk(out, messageNames[s.Kind])
+		if s.Kind == keyspace.Pattern {
+			out = resp.AppendBulk(out, s.Name)
 		}
 		forms[i] = resp.AppendBulk(resp.AppendBulk(out, channel), message)
 	}
@@ -133,19 +143,23 @@ func (l *loop) push(c *conn, gen uint32, forms *[2][]byte) {
 	l.flush(c)
 }
 
-func subscribe(kind channelKind) func(*loop, *conn, [][]byte) {
+func subscribe(kind keyspace.TopicKind) func(*loop, *conn, [][]byte) {
 	return func(l *loop, c *conn, args [][]byte) {
 		for _, name := range args[1:] {
-			s := subscription{kind, string(name)}
+			s := keyspace.Topic{Kind: kind, Name: string(name)}
+			if !c.service.hub.fits(len(name)) {
+				l.fail("OOM this node has too many channels of the keyspace")
+				return
+			}
 			c.subscribe(s)
 			l.confirm(c, joinNames, kind, &s)
 		}
 	}
 }
 
-func (c *conn) subscribe(s subscription) {
+func (c *conn) subscribe(s keyspace.Topic) {
 	if c.subs == nil {
-		c.subs = map[subscription]bool{}
+		c.subs = map[keyspace.Topic]bool{}
 	}
 	if !c.subs[s] {
 		c.subs[s] = true
@@ -153,19 +167,19 @@ func (c *conn) subscribe(s subscription) {
 	}
 }
 
-func unsubscribe(kind channelKind) func(*loop, *conn, [][]byte) {
+func unsubscribe(kind keyspace.TopicKind) func(*loop, *conn, [][]byte) {
 	return func(l *loop, c *conn, args [][]byte) {
 		names := strs(args[1:])
 		if len(names) == 0 {
 			for s := range c.subs {
-				if s.kind == kind {
-					names = append(names, s.name)
+				if s.Kind == kind {
+					names = append(names, s.Name)
 				}
 			}
 			sort.Strings(names)
 		}
 		for _, name := range names {
-			s := subscription{kind, name}
+			s := keyspace.Topic{Kind: kind, Name: name}
 			if c.subs[s] {
 				delete(c.subs, s)
 				c.service.hub.part(c, s)
@@ -179,57 +193,18 @@ func unsubscribe(kind channelKind) func(*loop, *conn, [][]byte) {
 }
 
 // confirm appends the reply to a subscribe or unsubscribe, with the subscription count.
-func (l *loop) confirm(c *conn, names [3]string, kind channelKind, s *subscription) {
+func (l *loop) confirm(c *conn, names [3]string, kind keyspace.TopicKind, s *keyspace.Topic) {
 	n := 0
 	for other := range c.subs {
-		if (other.kind == sharded) == (kind == sharded) {
+		if (other.Kind == keyspace.ShardChannel) == (kind == keyspace.ShardChannel) {
 			n++
 		}
 	}
 	l.out = resp.AppendBulk(resp.AppendPush(l.out, c.proto, 3), names[kind])
 	if s != nil {
-		l.out = resp.AppendBulk(l.out, s.name)
+		l.out = resp.AppendBulk(l.out, s.Name)
 	} else {
 		l.out = resp.AppendNull(l.out, c.proto)
 	}
 	l.out = resp.AppendInt(l.out, int64(n))
-}
-
-// pubsub implements PUBSUB for this node's subscribers.
-func (l *loop) pubsub(c *conn, args [][]byte) {
-	h := &c.service.hub
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	switch sub := strings.ToUpper(string(args[1])); {
-	case (sub == "CHANNELS" || sub == "SHARDCHANNELS") && len(args) <= 3:
-		kind := plain
-		if sub == "SHARDCHANNELS" {
-			kind = sharded
-		}
-		var names []string
-		for s := range h.subs {
-			if s.kind == kind && (len(args) == 2 || keyspace.Glob(string(args[2]), s.name)) {
-				names = append(names, s.name)
-			}
-		}
-		sort.Strings(names)
-		l.out = resp.AppendArray(l.out, len(names))
-		for _, name := range names {
-			l.out = resp.AppendBulk(l.out, name)
-		}
-	case sub == "NUMSUB" || sub == "SHARDNUMSUB":
-		kind := plain
-		if sub == "SHARDNUMSUB" {
-			kind = sharded
-		}
-		l.out = resp.AppendArray(l.out, 2*len(args[2:]))
-		for _, name := range args[2:] {
-			l.out = resp.AppendBulk(l.out, name)
-			l.out = resp.AppendInt(l.out, int64(len(h.subs[subscription{kind, string(name)}])))
-		}
-	case sub == "NUMPAT" && len(args) == 2:
-		l.out = resp.AppendInt(l.out, int64(h.n[pattern]))
-	default:
-		l.fail("ERR unknown subcommand or wrong number of arguments for '" + string(args[1]) + "'. Try PUBSUB HELP.")
-	}
 }

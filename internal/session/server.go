@@ -33,9 +33,12 @@ import (
 
 // Config of a Server.
 type Config struct {
-	Loops int              // default: one per CPU
+	Loops int              // default: one per two CPUs
 	Now   func() time.Time // default: time.Now
 	Log   *slog.Logger
+	Node  string // identifies the server among a service's replicas, also after a restart; default: random
+	// Unsupported, if not nil, is called when a service sends an unsupported command. It must not block.
+	Unsupported func(service, command string)
 }
 
 // Service describes a service whose sessions the server stores.
@@ -44,6 +47,7 @@ type Service struct {
 	Passwords []string        // accepted passwords; at least one
 	Limits    keyspace.Limits // initial limits, until the log sets others; see Server.SetLimits
 	StaleOK   bool            // reads may miss writes just acknowledged on other nodes
+	Legacy    bool            // initially; see Server.SetLegacy
 }
 
 // Server serves sessions. Safe for concurrent use.
@@ -60,12 +64,16 @@ type Server struct {
 	services  map[string]*service
 	passwords map[[sha256.Size]byte]*service
 	expected  map[[sha256.Size]byte]bool
+	guests    map[[sha256.Size]byte]Guest
 }
 
 // New returns a running Server with no services and no listeners. Close ends it.
 func New(cfg Config) (*Server, error) {
 	if cfg.Loops == 0 {
-		cfg.Loops = runtime.NumCPU()
+		cfg.Loops = max(1, runtime.NumCPU()/2) // Raft needs the rest, and fewer loops make larger batches
+	}
+	if cfg.Node == "" {
+		cfg.Node = fmt.Sprint(rand.Uint64())
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -157,6 +165,13 @@ func (s *Server) Open(svc Service, connect func(*keyspace.Space) (Log, error)) e
 	return nil
 }
 
+// service returns an open service, or nil.
+func (s *Server) service(name string) *service {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.services[name]
+}
+
 // Drop closes a service's connections and discards its Space. It does nothing if the service is not
 // open.
 func (s *Server) Drop(name string) {
@@ -181,9 +196,7 @@ func (s *Server) Drop(name string) {
 // refuse the same commands, including during replay. Existing data is kept. The command may be lost
 // like any other, so call SetLimits periodically.
 func (s *Server) SetLimits(name string, l keyspace.Limits) {
-	s.mu.RLock()
-	v := s.services[name]
-	s.mu.RUnlock()
+	v := s.service(name)
 	if v == nil || v.log == nil {
 		return
 	}
@@ -193,15 +206,12 @@ func (s *Server) SetLimits(name string, l keyspace.Limits) {
 	if stated && (now == l.WithDefaults() || !v.log.Leads()) || !v.settingLimits.CompareAndSwap(false, true) {
 		return
 	}
-	batch := keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), 0, 2, keyspace.LimitsCommand(l))
-	v.log.Submit(batch, func([][]byte, error) { v.settingLimits.Store(false) })
+	v.submit(0, 2, keyspace.LimitsCommand(l), func(error) { v.settingLimits.Store(false) })
 }
 
 // Usage returns what a service's Space holds.
 func (s *Server) Usage(name string) (keyspace.Usage, bool) {
-	s.mu.RLock()
-	v := s.services[name]
-	s.mu.RUnlock()
+	v := s.service(name)
 	if v == nil {
 		return keyspace.Usage{}, false
 	}
@@ -227,20 +237,25 @@ var (
 	errLoading = errors.New("LOADING the sessions of the service are not open here yet: try again")
 )
 
-// login returns the service that password belongs to. user must be the service's name or "default".
-func (s *Server) login(user, password []byte) (*service, error) {
+// login returns the service that password opens, and the name of the guest if it is a guest's. user
+// must be the service's name or "default".
+func (s *Server) login(user, password []byte) (*service, string, error) {
 	hash := sha256.Sum256(password)
 	s.mu.RLock()
 	v, expected := s.passwords[hash], s.expected[hash]
+	guest, admitted := s.guests[hash]
+	if admitted {
+		v, expected = s.services[guest.Of], true
+	}
 	s.mu.RUnlock()
 	if v == nil && expected {
 		s.cfg.Log.Debug("a client connected before its keyspace was open")
-		return nil, errLoading
+		return nil, "", errLoading
 	}
 	if v == nil || string(user) != "default" && string(user) != v.Name {
-		return nil, errAuth
+		return nil, "", errAuth
 	}
-	return v, nil
+	return v, guest.Name, nil
 }
 
 // Listen serves clients on addr until ctx is done, and returns the bound address. It fails if the
@@ -285,6 +300,7 @@ func (s *Server) sweep(ctx context.Context) {
 		}
 		s.mu.RUnlock()
 		for _, v := range all {
+			v.repairPresence()
 			v.sweep(s.cfg.Now().UnixMilli(), time.Now().Add(sweepEvery/sweepShare/time.Duration(len(all))))
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/holdfast/holdfast/internal/session/keyspace"
+	"github.com/holdfast/holdfast/internal/session/resp"
 )
 
 // service is an open Service.
@@ -19,22 +20,30 @@ type service struct {
 
 	settingLimits atomic.Bool // a SetLimits command is in flight
 
-	waiting map[string][]waiter // for streams, by database and key; guarded by the space's lock
+	legacy    atomic.Bool // see Server.SetLegacy
+	announcer announcer
+
+	// Guarded by the space's lock.
+	waiting  map[waitKey][]*blocked // oldest first
+	attempts map[string]*blocked    // pops in the log, by ID
 }
 
-// waiter is a connection that waits for a reply or a key.
+// waiter is a connection that waits for a reply.
 type waiter struct {
 	conn *conn
 	gen  uint32
 }
 
 func newService(srv *Server, s Service) *service {
-	v := &service{Service: s, srv: srv, waiting: map[string][]waiter{}}
+	v := &service{Service: s, srv: srv, waiting: map[waitKey][]*blocked{}, attempts: map[string]*blocked{}}
+	v.legacy.Store(s.Legacy)
 	v.hub.init()
 	v.space = keyspace.New(seedOf(s.Name), s.Limits, keyspace.Hooks{
 		Publish: v.hub.publish,
 		Ready:   v.ready,
 		Full:    v.full,
+		Loaded:  v.loaded,
+		Popped:  v.popped,
 	})
 	return v
 }
@@ -63,18 +72,17 @@ func (l *loop) clock(v *service) int64 {
 	return l.now + v.log.Ahead()
 }
 
-func waitKey(db int, key []byte) string { return strconv.Itoa(db) + ":" + string(key) }
-
-// ready wakes the clients that are blocked on a key. The caller holds the keyspace's lock.
-func (v *service) ready(db int, key []byte) {
-	if len(v.waiting) == 0 {
+// submit executes an internal command, through the log if there is one. The caller must not hold
+// the keyspace's lock. done may be called from any goroutine, also before submit returns.
+func (v *service) submit(db int, proto resp.Version, args [][]byte, done func(error)) {
+	if v.log != nil {
+		v.log.Submit(keyspace.AppendCommand(keyspace.AppendBatch(nil, 0, 0), db, proto, args), func(_ [][]byte, err error) { done(err) })
 		return
 	}
-	name := waitKey(db, key)
-	for _, w := range v.waiting[name] {
-		w.conn.loop.post(func() { w.conn.loop.retry(w.conn, w.gen) })
-	}
-	delete(v.waiting, name)
+	v.space.Lock()
+	v.space.Execute(keyspace.Lookup(args[0]), &keyspace.Call{Args: args, DB: db, Proto: proto, Now: v.srv.cfg.Now().UnixMilli()})
+	v.space.Unlock()
+	done(nil)
 }
 
 // sweep removes expired keys until the time limit.

@@ -109,7 +109,7 @@ func (p pod) describe() (holdfast.Node, error) {
 	id, err := datadir.NodeID(render.DataDir)
 	return holdfast.Node{
 		ID: id, Name: name, Address: p.Members[ordinal], Port: render.ClusterPort, Pod: true, Gateway: true, HTTP: p.gateway().HTTP, HTTPS: p.gateway().HTTPS,
-		Registry: "off", Version: p.version, Arch: runtime.GOARCH, Members: len(p.Members), Started: time.Now(), Seen: time.Now(),
+		Registry: "off", Version: p.version, SessionLevel: holdfast.SessionLevel, Arch: runtime.GOARCH, Members: len(p.Members), Started: time.Now(), Seen: time.Now(),
 	}, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"sync/atomic"
 
@@ -27,7 +28,6 @@ import (
 	"github.com/holdfast/holdfast/internal/plan/liveness"
 	"github.com/holdfast/holdfast/internal/recovery"
 	"github.com/holdfast/holdfast/internal/server"
-	"github.com/holdfast/holdfast/internal/session/host"
 )
 
 // Peer is one node, for one run of its agent. The fields up to Log must be set first.
@@ -58,6 +58,9 @@ func (p *Peer) Listen(ctx context.Context, address string) (stop func() error, _
 		cancel()
 		return streams.Wait()
 	}
+	if err := p.Sessions.SetListen(address); err != nil {
+		return stop, fmt.Errorf("configure the session store: %w", err)
+	}
 	outbound, err := server.Listen(relay.Config.OutboundSocket())
 	if err != nil {
 		return stop, fmt.Errorf("listen for the session store: %w", err)
@@ -72,14 +75,14 @@ func (p *Peer) Listen(ctx context.Context, address string) (stop func() error, _
 	if err != nil && !errors.Is(err, unix.EADDRINUSE) {
 		return stop, fmt.Errorf("listen for other nodes (--listen): %w", err)
 	}
-	p.Cluster.EnableListener(map[string]func(context.Context, *cluster.Conn){
+	handlers := relay.Streams()
+	maps.Copy(handlers, map[string]func(context.Context, *cluster.Conn){
 		lease.Stream:           p.serveHeartbeats,
 		usage.LoadStream:       p.serveLoads,
 		usage.SeriesStream:     p.serveSeries,
 		gatewayproc.RateStream: p.rateSharer().Serve,
-		host.PeerStream:        relay.ServePeer,
-		host.ClientStream:      relay.ServeClient,
 	})
+	p.Cluster.EnableListener(handlers)
 	streams.Go(func() error { p.Cluster.FollowRoster(serving); return nil })
 	streams.Go(func() error { p.Cluster.PresentEndorsements(serving); return nil })
 	without := api.Problem{
@@ -151,6 +154,10 @@ func (p *Peer) Start(ctx context.Context, group *errgroup.Group, holdsLease func
 		group.Go(func() error { return p.Cluster.ReconcileMembers(ctx) })
 	}
 	group.Go(func() error { return p.rateSharer().Run(ctx) })
+	group.Go(func() error {
+		sessionproc.Manager{Config: p.Sessions, State: p.Cluster.State()}.WarnOfRelays(ctx, &p.Warnings)
+		return nil
+	})
 	p.startMonitoring(ctx, group)
 	group.Go(func() error { return p.recordSeries(ctx) })
 }

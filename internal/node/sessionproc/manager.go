@@ -14,9 +14,12 @@ import (
 
 	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
+	"github.com/holdfast/holdfast/internal/node/warnings"
 	"github.com/holdfast/holdfast/internal/server/forward"
 	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
 	"github.com/holdfast/holdfast/internal/sys/pidfd"
 )
 
@@ -42,9 +45,9 @@ func (cfg Config) Child() subprocess.Child {
 	}
 }
 
-// Yield makes this node's session store transfer its Raft leaderships. Errors are ignored: a store
-// that is not running leads nothing, and one that does not respond loses its leaderships a second
-// later.
+// Yield makes this node's session store transfer its Raft leaderships if it depends on the Relay.
+// Errors are ignored: a store that is not running leads nothing, and one that does not respond loses
+// its leaderships a second later.
 func (cfg Config) Yield() {
 	resp, err := subprocess.UnixClient(cfg.AdminSocket()).Post("http://session"+yieldPath, "", nil)
 	if err == nil {
@@ -77,10 +80,15 @@ func (m Manager) Ensure(ctx context.Context) (pid int, err error) {
 
 // listLocal returns the keyspaces of this node's session store.
 func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error) {
+	return query[holdfast.SessionStatus](ctx, m, spacesPath)
+}
+
+// query returns a list from this node's session store, which is empty if no store is needed.
+func query[T any](ctx context.Context, m Manager, path string) ([]T, error) {
 	if !Needed(m.State.Snapshot()) {
 		return nil, nil
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://session"+spacesPath, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://session"+path, nil)
 	if err != nil {
 		return nil, fmt.Errorf("create request: %w", err)
 	}
@@ -93,7 +101,7 @@ func (m Manager) listLocal(ctx context.Context) ([]holdfast.SessionStatus, error
 		why, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
 		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "%s", bytes.TrimSpace(why))
 	}
-	var out []holdfast.SessionStatus
+	var out []T
 	if err := json.NewDecoder(resp.Body).Decode(&out); err != nil {
 		return nil, errors.Join(holdfast.ErrUnavailable, fmt.Errorf("query the session store: %w", err))
 	}
@@ -175,4 +183,25 @@ func (m Manager) Problems(ctx context.Context, forwarder *forward.Forwarder) (al
 		}
 	}
 	return all
+}
+
+// WarnOfRelays keeps a warning in set while this node's store cannot reach another's port, until ctx is done.
+func (m Manager) WarnOfRelays(ctx context.Context, set *warnings.Set) {
+	for pause.For(ctx, relayedAfter/2) == nil {
+		nodes, _ := query[string](ctx, m, relayedPath) // a store that is down is the watchdog's concern
+		snap, ports := m.State.Snapshot(), []string{}
+		for _, id := range nodes {
+			if n, ok := snap.Nodes.Get(id); ok && !snap.NodeStatus(id).Dead() {
+				ports = append(ports, fmt.Sprintf("%d of node %s", int(n.Port)+cluster.SessionPortOffset, n.Name))
+			}
+		}
+		if slices.Sort(ports); len(ports) == 0 {
+			set.Delete(relayedPath)
+			continue
+		}
+		set.Store(relayedPath, api.Problem{
+			What:   "the session store cannot reach TCP port " + strings.Join(ports, ", ") + ": sessions there are slower, and fail while the agent is down",
+			Advice: "allow that port between the nodes, and finish any upgrade; session.log there shows if another program has the port", Served: true,
+		})
+	}
 }

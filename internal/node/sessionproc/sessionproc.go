@@ -1,6 +1,6 @@
 // Package sessionproc runs the session store as a process of its own, so that its clients'
-// connections outlive the agent. It holds both sides: the process (Run), and the agent's Manager
-// and Relay.
+// connections and its replication outlive the agent. It holds both sides: the process (Run), and
+// the agent's Manager and Relay.
 package sessionproc
 
 import (
@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -28,6 +29,7 @@ import (
 	"github.com/holdfast/holdfast/internal/session/host"
 	"github.com/holdfast/holdfast/internal/store"
 	"github.com/holdfast/holdfast/internal/store/remote"
+	"github.com/holdfast/holdfast/internal/sys/durable"
 	"github.com/holdfast/holdfast/internal/sys/handover"
 )
 
@@ -49,10 +51,20 @@ func (cfg Config) StoreSocket() string { return filepath.Join(cfg.RunDir, "sessi
 // AdminSocket returns the socket at which the session store serves the agent.
 func (cfg Config) AdminSocket() string { return filepath.Join(cfg.RunDir, "session.sock") }
 
-// OutboundSocket returns the socket at which the agent relays the store's streams to other nodes.
+// OutboundSocket returns the socket of Relay.ServeOutbound.
 func (cfg Config) OutboundSocket() string { return filepath.Join(cfg.RunDir, "session-out.sock") }
 
 func (cfg Config) inboundSocket() string { return filepath.Join(cfg.RunDir, "session-in.sock") }
+
+func (cfg Config) listenFile() string { return filepath.Join(cfg.RunDir, "session-listen") }
+
+// SetListen tells the store the agent's --listen, from which it derives its own address.
+func (cfg Config) SetListen(address string) error {
+	if old, err := os.ReadFile(cfg.listenFile()); err == nil && string(old) == address {
+		return nil // an agent must be able to restart on a full disk
+	}
+	return durable.Write(cfg.listenFile(), []byte(address))
+}
 
 // handoverSocket is where the store's process waits for its successor.
 func (cfg Config) handoverSocket() string { return filepath.Join(cfg.RunDir, "session-handover.sock") }
@@ -73,7 +85,9 @@ func (cfg Config) Local() string {
 const (
 	spacesPath    = "/keyspaces" // lists the store's keyspaces, within spacesTimeout
 	spacesTimeout = 3 * time.Second
-	yieldPath     = "/yield" // transfers the store's leaderships
+	yieldPath     = "/yield"   // transfers the store's leaderships, if they depend on the agent
+	relayedPath   = "/relayed" // lists the nodes whose session port has been unreachable for relayedAfter
+	relayedAfter  = 10 * time.Second
 )
 
 // Run is the session store's process. It takes over from the running one, if any, and serves until
@@ -91,8 +105,9 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("take over from the previous session store: %w", err)
 	}
+	others := &peers{cfg: cfg, state: state}
 	h, err := host.New(host.Config{
-		Node: id, State: state, Dir: cfg.Dir(), Listen: cfg.Local(), Dial: cfg.dialSessions,
+		Node: id, State: state, Dir: cfg.Dir(), Listen: cfg.Local(), Dial: others.dial,
 		Inherited: inherited, Log: cfg.Log,
 	})
 	if err != nil {
@@ -109,19 +124,31 @@ func Run(ctx context.Context, cfg Config) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	serving, ended := context.WithCancel(context.WithoutCancel(ctx)) // serve peers until the host has given up its leaderships
+	others.serve = func(stream string, conn net.Conn) {
+		serve := h.ServeClient
+		if stream == host.PeerStream {
+			serve = h.ServePeer
+		}
+		if err := serve(conn); err != nil && serving.Err() == nil {
+			cfg.Log.Debug("serve a stream from another node", "err", err)
+		}
+	}
+	_ = others.refresh(serving) // before the first client; run repeats it and logs the error
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		defer ended()
 		return h.Run(ctx)
 	})
+	group.Go(func() error { others.run(serving); return nil })
+	var throughAgent atomic.Int32
 	group.Go(func() error {
-		return serveConns(serving, inbound, func(conn net.Conn) {
-			if err := serveInbound(h, conn); err != nil && serving.Err() == nil {
-				cfg.Log.Debug("serve a stream from another node", "err", err)
-			}
+		return serveConns(serving, inbound, func(stream string, conn net.Conn) {
+			throughAgent.Add(1)
+			defer throughAgent.Add(-1)
+			others.serve(stream, conn)
 		})
 	})
-	group.Go(func() error { return subprocess.ServeHTTP(serving, control, adminHandler(h, cfg.Version)) })
+	group.Go(func() error { return subprocess.ServeHTTP(serving, control, adminHandler(h, others, &throughAgent)) })
 	var successor *handover.Conn
 	group.Go(func() error {
 		return subprocess.AwaitSuccessor(ctx, cfg.handoverSocket(), func(conn *handover.Conn) error {
@@ -206,10 +233,10 @@ func (cfg Config) takeOver() (all host.HandoverState, err error) {
 	}
 }
 
-func adminHandler(h *host.Host, version string) http.Handler {
+func adminHandler(h *host.Host, others *peers, throughAgent *atomic.Int32) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, "%s %d\n", version, os.Getpid())
+		fmt.Fprintf(w, "%s %d\n", others.cfg.Version, os.Getpid())
 	})
 	mux.HandleFunc("GET "+spacesPath, func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), spacesTimeout)
@@ -222,6 +249,13 @@ func adminHandler(h *host.Host, version string) http.Handler {
 		w.Header().Set("Content-Type", "application/json")
 		json.NewEncoder(w).Encode(all) //nolint:errcheck // the client is gone
 	})
-	mux.HandleFunc("POST "+yieldPath, func(http.ResponseWriter, *http.Request) { h.Yield() })
+	mux.HandleFunc("POST "+yieldPath, func(http.ResponseWriter, *http.Request) {
+		if throughAgent.Load() > 0 {
+			h.Yield()
+		}
+	})
+	mux.HandleFunc("GET "+relayedPath, func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(others.relayed(relayedAfter)) //nolint:errcheck // the client is gone
+	})
 	return mux
 }

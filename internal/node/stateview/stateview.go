@@ -4,6 +4,7 @@ package stateview
 
 import (
 	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -50,14 +51,15 @@ func gatewayReads(key string) bool {
 
 // gatewayTables are the tables that the gateway may read, after shorten.
 var gatewayTables = []string{
-	"apps", "services", "releases", "replicas", "statuses", "drains", "occupancies", "nodes", "nodestatuses", "sealed", "keyspaces", "databases",
+	"apps", "services", "releases", "replicas", "statuses", "drains", "occupancies", "nodes", "nodestatuses", "sealed", "keyspaces", "databases", "ingress",
 }
 
 // SessionStore is the access of the session store's process. It may write only incarnations and
 // events.
 var SessionStore = remote.Access{
 	Read: func(key string) bool {
-		return slices.Contains([]string{"services", "releases", "nodes", "nodestatuses", "keyspaces", "incarnations"}, store.TableOf(key))
+		return slices.Contains([]string{"services", "releases", "nodes", "nodestatuses", "keyspaces", "incarnations"}, store.TableOf(key)) ||
+			store.TableOf(key) == "principals" && strings.Contains(key, "principals/node/")
 	},
 	Redact: shorten,
 	Write: func(op store.Op) bool {
@@ -110,7 +112,17 @@ func publicSpec(s *holdfast.Spec) holdfast.Spec {
 		Mode: s.Mode, Replicas: s.Replicas, Scale: s.Scale, Fleet: s.Fleet, Image: s.Image, Static: s.Static, Sessions: s.Sessions, Routes: s.Routes,
 		Ports: s.Ports, ClientConnections: s.ClientConnections, ProxyProtocol: s.ProxyProtocol,
 		Networks: s.Networks, NetworkMode: s.NetworkMode, Hostname: s.Hostname, DNS: s.DNS, Database: s.Database,
+		Health: publicHealth(s.Health),
 	}
+}
+
+// publicHealth keeps only the fact that h is a Compose health check, on which DNS and virtual addresses depend. Its command may hold a password.
+func publicHealth(h holdfast.Health) holdfast.Health {
+	if h.Readiness == nil || len(h.Readiness.Exec) == 0 || !reflect.DeepEqual(h.Readiness, h.Liveness) {
+		return holdfast.Health{}
+	}
+	blank := &holdfast.Probe{Exec: []string{""}}
+	return holdfast.Health{Readiness: blank, Liveness: blank}
 }
 
 // outline reduces apps and releases for nodes that run no replica of the app. It keeps what shorten

@@ -72,10 +72,11 @@ type Host struct {
 	server   *session.Server
 	link     *link
 	listener listener
+	refusals refusals
 
 	quorumWait time.Duration // defaultQuorumWait, except in tests
 
-	reconfiguring sync.WaitGroup       // calls of reconfigure
+	reconfiguring sync.WaitGroup       // calls of reconfigure and reportRefusals
 	rebalancedAt  time.Time            // used only by Run
 	retryAt       map[string]time.Time // earliest next attempt to open each keyspace, by ID; used only by Run
 
@@ -101,11 +102,12 @@ type space struct {
 
 // New returns a host that does nothing until Run.
 func New(cfg Config) (*Host, error) {
-	server, err := session.New(session.Config{Log: cfg.Log})
+	refused := make(refusals, 64)
+	server, err := session.New(session.Config{Node: cfg.Node, Unsupported: refused.add, Log: cfg.Log})
 	if err != nil {
 		return nil, fmt.Errorf("start session store: %w", err)
 	}
-	h := &Host{cfg: cfg, server: server, quorumWait: defaultQuorumWait, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
+	h := &Host{cfg: cfg, server: server, refusals: refused, quorumWait: defaultQuorumWait, spaces: map[string]*space{}, retryAt: map[string]time.Time{}}
 	h.link = newLink(cfg.Node, cfg.Dial, cfg.Log)
 	h.listener.host, h.listener.fds = h, cfg.Inherited.Listening
 	return h, nil
@@ -144,6 +146,7 @@ func (h *Host) Run(ctx context.Context) error {
 	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer h.listener.close()
+	h.reconfiguring.Go(func() { h.reportRefusals(ctx) })
 	reported := map[string]string{}
 	for snap := h.cfg.State.Snapshot(); ; {
 		h.link.follow(sending, snap)
@@ -189,6 +192,7 @@ const maxRetry = 5 * time.Second
 // each, to avoid repeats.
 func (h *Host) reconcile(snap *store.Snapshot, reported map[string]string) error {
 	h.server.Expect(passwords(snap))
+	h.server.Admit(guests(snap))
 	hosts := snap.SessionHosts()
 	wanted := map[string]bool{}
 	var errs []error
@@ -261,7 +265,7 @@ func (h *Host) start(s *holdfast.Keyspace, limits keyspace.Limits, staleOK bool,
 	}
 	cfg.Transport = transport{h.link, opened.route}
 	svc := session.Service{
-		Name: opened.name(), Passwords: []string{s.Password}, Limits: limits, StaleOK: staleOK,
+		Name: opened.name(), Passwords: []string{s.Password}, Limits: limits, StaleOK: staleOK, Legacy: h.legacy(h.cfg.State.Snapshot(), incarnations),
 	}
 	err := h.server.Open(svc, func(keys *keyspace.Space) (log session.Log, err error) {
 		opened.keys, cfg.Space = keys, keys
@@ -451,7 +455,7 @@ func (h *Host) Statuses(ctx context.Context) ([]holdfast.SessionStatus, error) {
 		usage, _ := h.server.Usage(s.name())
 		st := holdfast.SessionStatus{
 			App: s.App, Service: s.Service, Keys: usage.Keys, Bytes: usage.Bytes, Reserved: usage.Held,
-			Reads: usage.Reads, Writes: usage.Writes, Leader: name(s.group.Leader()), Voters: []string{},
+			Reads: usage.Reads, Writes: usage.Writes, Leader: name(s.group.Leader()), Voters: []string{}, Guests: snap.Guests(s.App, s.Service),
 		}
 		incarnations := incarnationsOf(snap, &s.Keyspace)
 		for _, m := range all {

@@ -231,7 +231,7 @@ func (v *testCluster) voters(on string, want int) {
 var cart = &holdfast.Keyspace{App: "shop", Service: "cart", ID: "c0ffee", Password: "secret"}
 
 func memberNode(id string) []any {
-	return []any{&holdfast.Node{ID: id, Name: id}, &holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember}}
+	return []any{&holdfast.Node{ID: id, Name: id, SessionLevel: holdfast.SessionLevel}, &holdfast.NodeStatus{Node: id, Role: holdfast.RoleMember}}
 }
 
 // cut partitions two nodes from each other, and heals the previous partition.

@@ -117,6 +117,7 @@ type peer struct {
 	mu    sync.Mutex
 	queue []byte
 	up    bool
+	idle  net.Conn // the connection, while its goroutine is not writing
 }
 
 func newLink(node string, dial func(context.Context, string, string) (net.Conn, error), log *slog.Logger) *link {
@@ -130,7 +131,7 @@ func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 	defer l.mu.Unlock()
 	there := map[uint64]bool{}
 	for id := range snap.Nodes.All("") {
-		if id == l.node || !takesPart(snap, l.node) || !takesPart(snap, id) {
+		if id == l.node || !TakesPart(snap, l.node) || !TakesPart(snap, id) {
 			continue
 		}
 		replica := replicaOf(id) >> incarnationBits
@@ -150,9 +151,9 @@ func (l *link) follow(ctx context.Context, snap *store.Snapshot) {
 	}
 }
 
-// takesPart reports whether a node is a member, or a former one that a group has not removed yet.
-func takesPart(snap *store.Snapshot, node string) bool {
-	return snap.NodeStatus(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node)
+// TakesPart reports whether a node is a member, or a former one that a group has not removed yet.
+func TakesPart(snap *store.Snapshot, node string) bool {
+	return !snap.Removed(node) && (snap.NodeStatus(node).Role == holdfast.RoleMember || snap.HasSessionReplica(node))
 }
 
 func (l *link) addGroup(id string, g *raftgroup.Group) {
@@ -221,7 +222,10 @@ func (l *link) detour() (via *peer) {
 	return via
 }
 
-// send queues a frame. It drops the frame if p is nil or unreachable, or its queue is full.
+// buffered is a connection that knows whether it can write n bytes without blocking.
+type buffered interface{ Fits(n int) bool }
+
+// send writes or queues a frame. It drops the frame if p is nil or unreachable, or its queue is full.
 func (l *link) send(p *peer, route string, messages []*raftpb.Message) {
 	if p == nil {
 		return
@@ -235,7 +239,15 @@ func (l *link) send(p *peer, route string, messages []*raftpb.Message) {
 			l.log.Warn("send to another node's session store", "node", p.node, "err", err)
 		}
 	}
-	p.mu.Unlock()
+	defer p.mu.Unlock()
+	if conn, ok := p.idle.(buffered); ok && len(p.queue) > 0 && conn.Fits(len(p.queue)) { // saves waking a thread
+		if _, err := (deadlineConn{p.idle}).Write(p.queue); err != nil {
+			go p.idle.Close() // readHeartbeats then ends the stream
+			p.up = false
+		}
+		p.queue = p.queue[:0]
+		return
+	}
 	select {
 	case p.wake <- struct{}{}:
 	default:
@@ -295,18 +307,21 @@ func (l *link) stream(ctx context.Context, p *peer) error {
 	defer func() {
 		cancel(nil)
 		p.mu.Lock()
-		p.up, p.queue = false, nil
+		p.up, p.queue, p.idle = false, nil, nil
 		p.mu.Unlock()
 	}()
 	var sending []byte
 	for {
+		p.mu.Lock()
+		p.idle = conn
+		p.mu.Unlock()
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-p.wake:
 		}
 		p.mu.Lock()
-		sending, p.queue = p.queue, sending[:0]
+		sending, p.queue, p.idle = p.queue, sending[:0], nil
 		p.mu.Unlock()
 		if len(sending) == 0 {
 			continue

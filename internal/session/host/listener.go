@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -131,25 +132,52 @@ func (h *Host) relay(ctx context.Context, client net.Conn) {
 	Join(client, there)
 }
 
-// reachTime limits the search for a reachable node.
-const reachTime = 3 * time.Second
+const (
+	reachTime = 3 * time.Second        // limits the search for a reachable node
+	reachNext = 250 * time.Millisecond // before the next node is tried as well
+)
 
+// reach returns a stream to the first host that responds. Liveness only orders the attempts: a dead
+// node may have lost just its agent, and this node's state may be stale.
 func (h *Host) reach(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, reachTime)
 	defer cancel()
 	snap := h.cfg.State.Snapshot()
-	hosts := snap.SessionHosts()
-	rand.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
-	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node hosts the session store")
-	for _, node := range hosts {
+	var alive, dead []string
+	for _, node := range snap.SessionHosts() {
 		if snap.NodeStatus(node).Dead() {
-			continue
+			dead = append(dead, node)
+		} else {
+			alive = slices.Insert(alive, rand.IntN(len(alive)+1), node)
 		}
-		conn, failed := h.cfg.Dial(ctx, node, ClientStream)
-		if failed == nil {
+	}
+	hosts := append(alive, dead...)
+	conns, errs := make(chan net.Conn), make(chan error, len(hosts))
+	try := func(node string) {
+		conn, err := h.cfg.Dial(ctx, node, ClientStream)
+		if err != nil {
+			errs <- err
+			return
+		}
+		select {
+		case conns <- conn:
+		case <-ctx.Done():
+			conn.Close()
+			errs <- ctx.Err()
+		}
+	}
+	err := holdfast.Errorf(holdfast.ErrUnavailable, "no node hosts the session store")
+	for next, failed := 0, 0; failed < len(hosts); next++ {
+		if next < len(hosts) {
+			go try(hosts[next])
+		}
+		select {
+		case conn := <-conns:
 			return conn, nil
+		case err = <-errs:
+			failed++
+		case <-time.After(reachNext):
 		}
-		err = failed
 	}
 	return nil, err
 }

@@ -109,6 +109,7 @@ func (h *Host) maintain(snap *store.Snapshot, hosts []string, s *space) error {
 		return h.discard(&s.Keyspace, s.replica, failed)
 	}
 	h.server.SetLimits(s.name(), s.limits)
+	h.followPeers(snap, s, incarnations)
 	if incarnations.Sealed {
 		return h.elect(snap, s, incarnations)
 	}

@@ -35,7 +35,7 @@ func Stamped(batch []byte) int64 { return int64(binary.LittleEndian.Uint64(batch
 
 // AppendCommand adds a command to a batch.
 func AppendCommand(out []byte, db int, proto resp.Version, args [][]byte) []byte {
-	out = append(out, byte(proto), byte(db))
+	out = append(out, byte(proto)|level1Flag, byte(db))
 	out = binary.AppendUvarint(out, uint64(len(args)))
 	for _, a := range args {
 		out = binary.AppendUvarint(out, uint64(len(a)))
@@ -44,6 +44,12 @@ func AppendCommand(out []byte, db int, proto resp.Version, args [][]byte) []byte
 	return out
 }
 
+// level1Flag is set in a command's protocol byte, unless Call.Legacy applies.
+const level1Flag = 0x80
+
+// MarkLegacy sets Call.Legacy in a command that AppendCommand wrote.
+func MarkLegacy(command []byte) { command[0] &^= level1Flag }
+
 var errBatch = errors.New("command batch is corrupt")
 
 // decode reads the first command of in into c and returns the rest.
@@ -51,7 +57,7 @@ func (c *Call) decode(in []byte) ([]byte, error) {
 	if len(in) < 3 || in[1] >= Databases {
 		return nil, errBatch
 	}
-	c.Proto, c.DB = resp.Version(in[0]), int(in[1])
+	c.Proto, c.DB, c.Legacy = resp.Version(in[0]&^level1Flag), int(in[1]), in[0]&level1Flag == 0
 	count, n := binary.Uvarint(in[2:])
 	in = in[2+max(n, 0):]
 	c.Args = c.Args[:0]
@@ -236,6 +242,7 @@ func (c *Call) exec() {
 	sub.Out = c.Out
 	for in := queue; len(in) > 0; {
 		in, _ = sub.decode(in)
+		sub.Legacy = c.Legacy
 		c.s.dispatch(&sub)
 	}
 	c.Out = sub.Out

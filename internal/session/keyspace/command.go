@@ -21,6 +21,8 @@ type Command struct {
 
 	grows  bool // may need memory, so it is refused when the keyspace is full
 	script bool // a scripting command; not allowed inside scripts
+	level1 bool // see Call.Legacy
+	awaits kind // the type of key that it may block for
 	run    func(*Call)
 }
 
@@ -31,14 +33,18 @@ type Call struct {
 	Now   int64        // leader time, ms since 1970
 	Proto resp.Version // of the reply
 	Out   []byte       // the reply is appended to it
+	// Legacy means that a replica without the commands and Lua libraries of level 1 executes the
+	// call too, or did so in the past. The call must have the same effect here.
+	Legacy bool
 
 	s   *Space
 	cmd *Command
 	db  *db
 
-	ignoreLimits bool // called by a script that has already written, which must not stop halfway
-	refused      bool // the keyspace is full
-	wrote        bool // this script has run a write command
+	ignoreLimits bool     // called by a script that has already written, which must not stop halfway
+	refused      bool     // the keyspace is full
+	wrote        bool     // this script has run a write command
+	undo         [][]byte // the command that reverts a blocking pop
 }
 
 // Lookup returns the command with this case-insensitive name, or nil.
@@ -88,7 +94,7 @@ var commands = map[string]*Command{}
 var _ = func() int {
 	for _, part := range [][]Command{
 		stringCommands, counterCommands, keyCommands, expiryCommands, hashCommands, setCommands, zsetCommands, zrangeCommands,
-		listCommands, streamCommands, scanCommands, serverCommands, execCommands, scriptCommands,
+		listCommands, streamCommands, scanCommands, serverCommands, execCommands, scriptCommands, blockingCommands, presenceCommands,
 	} {
 		for i := range part {
 			c := &part[i]
@@ -107,6 +113,7 @@ const (
 	errWrongType = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errNotInt    = "ERR value is not an integer or out of range"
 	errNotFloat  = "ERR value is not a valid float"
+	errLegacy    = "TRYAGAIN this command is available once all nodes of the session store are upgraded"
 	errNoKey     = "ERR no such key"
 )
 

@@ -23,8 +23,6 @@ var serverCommands = []Command{
 	{Name: "DBSIZE", Arity: 1, run: (*Call).dbSize},
 	{Name: "FLUSHDB", Arity: -1, Write: true, run: (*Call).flushDB},
 	{Name: "FLUSHALL", Arity: -1, Write: true, run: (*Call).flushAll},
-	{Name: "PUBLISH", Arity: 3, Write: true, run: (*Call).publish},
-	{Name: "SPUBLISH", Arity: 3, Write: true, run: (*Call).publish},
 	{Name: "HOLDFAST.NOTIFY", Arity: 2, Write: true, Internal: true, run: (*Call).setEvents},
 	{Name: "HOLDFAST.LIMITS", Arity: 5, Write: true, Internal: true, run: (*Call).setLimits},
 	{Name: "HOLDFAST.SWEEP", Arity: 3, Write: true, Internal: true, run: (*Call).sweep},
@@ -130,6 +128,7 @@ func (c *Call) move(from, to []byte, target place) {
 	c.s.remove(c.db, c.s.find(c.db, from))
 	c.s.notify(c.DB, onGeneric, "rename_from", from)
 	c.s.notify(c.DB, onGeneric, "rename_to", to)
+	c.s.ready(c.DB, to)
 }
 
 func (c *Call) dbSize() {
@@ -163,16 +162,6 @@ func (c *Call) flushAll() {
 		}
 		c.ok()
 	}
-}
-
-// publish runs on every replica and delivers a message to that node's subscribers. The reply counts
-// only this node's.
-func (c *Call) publish() {
-	n := 0
-	if c.s.hooks.Publish != nil {
-		n = c.s.hooks.Publish(c.Args[1], c.Args[2], c.cmd.Name == "SPUBLISH")
-	}
-	c.int(int64(n))
 }
 
 // sweep deletes the expired records of one shard. The leader submits this command.

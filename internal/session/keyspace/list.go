@@ -1,6 +1,7 @@
 package keyspace
 
 import (
+	"math"
 	"slices"
 
 	"github.com/holdfast/holdfast/internal/session/resp"
@@ -19,6 +20,10 @@ var listCommands = []Command{
 	{Name: "LTRIM", Arity: 4, First: 1, Write: true, run: (*Call).ltrim},
 	{Name: "LREM", Arity: 4, First: 1, Write: true, run: (*Call).lrem},
 	{Name: "LSET", Arity: 4, First: 1, Write: true, grows: true, run: (*Call).lset},
+	{Name: "LPOS", Arity: -3, First: 1, level1: true, run: (*Call).lpos},
+	// A move is allowed in a full keyspace, so that workers can drain it.
+	{Name: "LMOVE", Arity: 5, First: 1, Last: 2, Write: true, level1: true, run: (*Call).lmove},
+	{Name: "RPOPLPUSH", Arity: 3, First: 1, Last: 2, Write: true, level1: true, run: (*Call).lmove},
 }
 
 // list is a deque of two slices. front is stored in reverse, so both ends grow in amortized
@@ -110,11 +115,7 @@ func (c *Call) push(front, onlyThere bool) {
 	for _, a := range c.Args[2:] {
 		l.push(string(a), front)
 	}
-	event := "rpush"
-	if front {
-		event = "lpush"
-	}
-	c.changed(p, c.Args[1], l, before, onList, event)
+	c.changed(p, c.Args[1], l, before, onList, atEnd(front, "lpush", "rpush"))
 	c.s.ready(c.DB, c.Args[1])
 	c.int(int64(l.len()))
 }
@@ -158,12 +159,8 @@ func (c *Call) pop(front bool) {
 	for range count {
 		c.Out = resp.AppendBulk(c.Out, l.pop(front))
 	}
-	event := "rpop"
-	if front {
-		event = "lpop"
-	}
 	if count > 0 {
-		c.changed(p, c.Args[1], l, before, onList, event)
+		c.changed(p, c.Args[1], l, before, onList, atEnd(front, "lpop", "rpop"))
 	}
 }
 
@@ -291,4 +288,117 @@ func (c *Call) lset() {
 	*at = string(c.Args[3])
 	c.changed(p, c.Args[1], l, before, onList, "lset")
 	c.ok()
+}
+
+// atEnd chooses between what applies to the front and to the back.
+func atEnd[T any](front bool, first, last T) T {
+	if front {
+		return first
+	}
+	return last
+}
+
+// moveEnds reports whether a move takes from the front, and whether it adds to the front.
+func moveEnds(args [][]byte) (from, to, ok bool) {
+	if len(args) < 5 { // RPOPLPUSH
+		return false, true, true
+	}
+	from, to = is(args[3], "LEFT"), is(args[4], "LEFT")
+	return from, to, (from || is(args[3], "RIGHT")) && (to || is(args[4], "RIGHT"))
+}
+
+func (c *Call) lmove() {
+	fromFront, toFront, ok := moveEnds(c.Args)
+	if !ok {
+		c.fail(errSyntax)
+		return
+	}
+	source, target := c.Args[1], c.Args[2]
+	from, _, ok := objectAt[*list](c, source, listKind)
+	if !ok {
+		return
+	}
+	if from == nil {
+		c.null()
+		return
+	}
+	to, p, ok := objectAt[*list](c, target, listKind)
+	if ok && to == nil {
+		to = &list{}
+		ok = c.create(&p, target, to)
+	}
+	if !ok {
+		return
+	}
+	// Push first, so that a list that is rotated is never empty and keeps its expiry.
+	element, before := *from.at(atEnd(fromFront, 0, from.len()-1)), to.weight()
+	to.push(element, toFront)
+	c.changed(p, target, to, before, onList, atEnd(toFront, "lpush", "rpush"))
+	p, before = c.find(source), from.weight() // the target may have displaced it
+	from.pop(fromFront)
+	c.changed(p, source, from, before, onList, atEnd(fromFront, "lpop", "rpop"))
+	c.s.ready(c.DB, target)
+	c.bulk(bytesOf(element))
+}
+
+// search holds the options of LPOS. count is -1 if it was not given.
+type search struct{ rank, count, maxLen int64 }
+
+func parseSearch(args [][]byte) (o search, fault string) {
+	o = search{rank: 1, count: -1}
+	for ; len(args) > 1; args = args[2:] {
+		switch n, ok := parseInt(args[1]); {
+		case is(args[0], "COUNT"):
+			if o.count = n; !ok || n < 0 {
+				return o, "ERR COUNT can't be negative"
+			}
+		case is(args[0], "MAXLEN"):
+			if o.maxLen = n; !ok || n < 0 {
+				return o, "ERR MAXLEN can't be negative"
+			}
+		case !is(args[0], "RANK"):
+			return o, errSyntax
+		case !ok:
+			return o, errNotInt
+		case n == math.MinInt64:
+			return o, "ERR value is out of range"
+		case n == 0:
+			return o, "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list"
+		default:
+			o.rank = n
+		}
+	}
+	if len(args) > 0 {
+		return o, errSyntax
+	}
+	return o, ""
+}
+
+func (c *Call) lpos() {
+	o, fault := parseSearch(c.Args[3:])
+	if fault != "" {
+		c.fail(fault)
+		return
+	}
+	l, _, ok := objectAt[*list](c, c.Args[1], listKind)
+	if !ok {
+		return
+	}
+	var found []int
+	skip := max(o.rank, -o.rank) - 1
+	for n := 0; l != nil && n < l.len() && (o.maxLen == 0 || int64(n) < o.maxLen) && (o.count == 0 || int64(len(found)) < max(o.count, 1)); n++ {
+		if i := atEnd(o.rank > 0, n, l.len()-1-n); *l.at(i) == string(c.Args[2]) {
+			if skip--; skip < 0 {
+				found = append(found, i)
+			}
+		}
+	}
+	if o.count >= 0 {
+		c.array(len(found))
+	} else if len(found) == 0 {
+		c.null()
+	}
+	for _, i := range found {
+		c.int(int64(i))
+	}
 }

@@ -14,12 +14,12 @@ import (
 )
 
 // Scripts run on every replica as part of their command, so they must be deterministic. They can
-// access only the keyspace and their arguments, have no clock or random numbers, and have a step
-// limit.
+// access only the keyspace and their arguments, have the leader's time and no random numbers, and
+// have a step limit.
 
 var scriptCommands = []Command{
-	{Name: "EVAL", Arity: -3, Write: true, script: true, run: func(c *Call) { c.eval(string(c.Args[1]), true) }},
-	{Name: "EVAL_RO", Arity: -3, Write: true, script: true, run: func(c *Call) { c.eval(string(c.Args[1]), true) }},
+	{Name: "EVAL", Arity: -3, Write: true, script: true, run: func(c *Call) { c.eval("") }},
+	{Name: "EVAL_RO", Arity: -3, Write: true, script: true, run: func(c *Call) { c.eval("") }},
 	{Name: "EVALSHA", Arity: -3, Write: true, script: true, run: (*Call).evalSHA},
 	{Name: "EVALSHA_RO", Arity: -3, Write: true, script: true, run: (*Call).evalSHA},
 	{Name: "SCRIPT", Arity: -2, Write: true, script: true, run: (*Call).script},
@@ -76,12 +76,12 @@ func (s *scripts) compile(hash string) (*lua.Program, error) {
 }
 
 func (c *Call) evalSHA() {
-	text, ok := c.s.scripts.text[strings.ToLower(string(c.Args[1]))]
-	if !ok {
+	hash := strings.ToLower(string(c.Args[1]))
+	if _, ok := c.s.scripts.text[hash]; !ok {
 		c.fail("NOSCRIPT No matching script. Please use EVAL.")
 		return
 	}
-	c.eval(text, false)
+	c.eval(hash)
 }
 
 func (c *Call) script() {
@@ -118,7 +118,8 @@ func (c *Call) loadScript(text string) (string, bool) {
 	return hash, true
 }
 
-func (c *Call) eval(text string, load bool) {
+// eval runs the cached script with this hash or, if that is "", the script in the arguments.
+func (c *Call) eval(hash string) {
 	n, ok := parseInt(c.Args[2])
 	switch {
 	case !ok:
@@ -131,9 +132,8 @@ func (c *Call) eval(text string, load bool) {
 		c.fail("ERR Number of keys can't be greater than number of args")
 		return
 	}
-	hash := scriptHash(text)
-	if load {
-		if hash, ok = c.loadScript(text); !ok {
+	if hash == "" {
+		if hash, ok = c.loadScript(string(c.Args[1])); !ok {
 			return
 		}
 	}
@@ -144,8 +144,11 @@ func (c *Call) eval(text string, load bool) {
 		c.fail("ERR " + err.Error())
 		return
 	}
-	out, err := program.Run(maxSteps, lua.Global{Name: "KEYS", Value: listOf(keys)}, lua.Global{Name: "ARGV", Value: listOf(args)},
-		lua.Global{Name: "redis", Value: c.redis()})
+	globals := []lua.Global{{Name: "KEYS", Value: listOf(keys)}, {Name: "ARGV", Value: listOf(args)}, {Name: "redis", Value: c.redis()}}
+	if !c.Legacy {
+		globals = append(globals, lua.Codecs()...)
+	}
+	out, err := program.Run(maxSteps, globals...)
 	switch {
 	case err != nil:
 		c.fail(scriptError(err, hash))
@@ -206,7 +209,7 @@ func field(name, text string) *lua.Table {
 
 // luaCall is redis.call, which raises errors, or redis.pcall, which returns them.
 func (c *Call) luaCall(l *lua.Call, raise bool) []lua.Value {
-	sub := Call{DB: c.DB, Now: c.Now, Proto: 2}
+	sub := Call{DB: c.DB, Now: c.Now, Proto: 2, Legacy: c.Legacy}
 	for _, arg := range l.Args {
 		var b []byte
 		switch arg := arg.(type) {
@@ -237,14 +240,23 @@ func formatArgument(n float64) []byte {
 	return strconv.AppendFloat(nil, n, 'g', 17, 64)
 }
 
+// UnknownInScript begins the error for a command that scripts do not have. A colon and its name follow.
+const UnknownInScript = "ERR Unknown Redis command called from script"
+
 func (c *Call) subcall(sub *Call) {
 	var cmd *Command
 	if len(sub.Args) > 0 {
 		cmd = Lookup(sub.Args[0])
 	}
 	switch {
+	case len(sub.Args) == 0, c.Legacy && (cmd == nil || cmd.Internal || cmd.level1):
+		sub.fail(UnknownInScript)
+	case len(sub.Args) == 1 && is(sub.Args[0], "TIME"):
+		sub.array(2)
+		sub.bulk(strconv.AppendInt(nil, c.Now/1000, 10))
+		sub.bulk(strconv.AppendInt(nil, c.Now%1000*1000, 10))
 	case cmd == nil || cmd.Internal:
-		sub.fail("ERR Unknown Redis command called from script")
+		sub.fail(UnknownInScript + ": " + string(sub.Args[0]))
 	case cmd.script:
 		sub.fail("ERR This Redis command is not allowed from script")
 	case cmd.Write && (is(c.Args[0], "EVAL_RO") || is(c.Args[0], "EVALSHA_RO")):

@@ -90,17 +90,20 @@ func (s *Space) saveHead() []byte {
 	return out
 }
 
-// tailLayout is the version of the tail frame, unchanged since the limits were added to it.
-const tailLayout = 2
+// tailLayout is the version of the tail frame. Version 2 has only the limits, if they are set.
+// Version 3 always has them, followed by whether they are set, and the announcements.
+const tailLayout = 3
 
 func (s *Space) saveTail() []byte {
 	var b saver
-	b.uint(tailLayout)
+	set := 0
 	if s.limitsSet {
-		for _, n := range []uint64{uint64(s.limits.Keys), uint64(s.limits.Bytes), uint64(s.limits.Key), uint64(s.limits.Value)} {
-			b.uint(n)
-		}
+		set = 1
 	}
+	for _, n := range []int64{tailLayout, s.limits.Keys, s.limits.Bytes, int64(s.limits.Key), int64(s.limits.Value), int64(set)} {
+		b.uint(uint64(n))
+	}
+	s.savePresence(&b)
 	return b
 }
 
@@ -209,8 +212,12 @@ func (s *Space) Load(from io.Reader) error {
 	}
 	s.dbs, s.slab, s.heap, s.keys, s.snap, s.origins = [Databases]*db{}, slab{prefaulter: s.slab.prefaulter}, objects{}, 0, nil, nil
 	s.limitsSet = false
+	clear(s.present)
 	if err := s.load(from); err != nil {
 		return fmt.Errorf("load snapshot: %w", err)
+	}
+	if s.hooks.Loaded != nil {
+		s.hooks.Loaded()
 	}
 	return nil
 }
@@ -307,9 +314,15 @@ func (s *Space) loadTail(from io.Reader) error {
 		return err
 	}
 	l := &loader{in: tail}
-	if l.uint(); len(l.in) > 0 {
+	layout := l.uint()
+	if len(l.in) > 0 {
 		limits := Limits{int64(l.uint()), int64(l.uint()), int(l.uint()), int(l.uint())}
-		s.limits, s.limitsSet = limits.WithDefaults(), true
+		if layout < 3 || l.uint() == 1 {
+			s.limits, s.limitsSet = limits.WithDefaults(), true
+		}
+	}
+	if layout >= 3 {
+		s.loadPresence(l)
 	}
 	if l.bad {
 		return errDamaged

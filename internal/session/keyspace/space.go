@@ -26,14 +26,18 @@ type Limits struct {
 	Value int   // bytes of a string; 64 MiB
 }
 
-// Hooks are callbacks for keyspace activity. They run with the Space locked and must not call it.
+// Hooks are callbacks for keyspace activity. They run with the Space locked and must not change it.
 // Any may be nil.
 type Hooks struct {
 	// Publish delivers a message to this node's subscribers and returns their number. sharded is
 	// set for SPUBLISH.
 	Publish func(channel, message []byte, sharded bool) int
-	Ready   func(db int, key []byte)           // a list or stream grew; blocked clients may retry
+	Ready   func(db int, key []byte)           // a list, sorted set or stream grew; blocked clients may retry
 	Full    func(keys, bytes int64, full bool) // over 90% of a limit is used, or (full) a write was refused
+	Loaded  func()                             // a snapshot has replaced all keys
+	// Popped receives the result of a PopCommand, and may keep it. reply is nil if there was nothing
+	// to pop. undo, if not nil, is the command that puts the element back.
+	Popped func(id string, reply []byte, undo [][]byte)
 }
 
 // Space is the keyspace of one service. Callers must hold its lock unless a method's doc says
@@ -58,7 +62,8 @@ type Space struct {
 	snap    *Snapshot
 	origins origins
 	scripts scripts
-	call    Call // of Apply
+	present map[string]*presence // by node
+	call    Call                 // of Apply
 }
 
 const (
@@ -76,7 +81,7 @@ type db struct {
 
 // New returns an empty keyspace. The hash seed must be the same on all replicas.
 func New(seed uint64, limits Limits, hooks Hooks) *Space {
-	return &Space{seed: seed, hooks: hooks, limits: limits.WithDefaults()}
+	return &Space{seed: seed, hooks: hooks, limits: limits.WithDefaults(), present: map[string]*presence{}}
 }
 
 // WithDefaults returns l with its sizes filled in.
@@ -322,6 +327,10 @@ func (s *Space) Execute(cmd *Command, c *Call) {
 	if !cmd.Write {
 		s.reads++
 	} else {
+		if cmd.level1 && c.Legacy {
+			c.fail(errLegacy)
+			return
+		}
 		s.writes++
 		s.clock = c.Now
 		if c.refused = cmd.grows && !c.ignoreLimits && !s.room(c); c.refused {

@@ -15,7 +15,7 @@ var streamCommands = []Command{
 	{Name: "XLEN", Arity: 2, First: 1, run: func(c *Call) { c.length(streamKind) }},
 	{Name: "XRANGE", Arity: -4, First: 1, run: func(c *Call) { c.xrange(false) }},
 	{Name: "XREVRANGE", Arity: -4, First: 1, run: func(c *Call) { c.xrange(true) }},
-	{Name: "XREAD", Arity: -4, run: (*Call).xread},
+	{Name: "XREAD", Arity: -4, awaits: streamKind, run: (*Call).xread},
 	{Name: "XDEL", Arity: -3, First: 1, Write: true, run: (*Call).xdel},
 	{Name: "XTRIM", Arity: -4, First: 1, Write: true, run: (*Call).xtrim},
 }

@@ -3,7 +3,6 @@ package keyspace
 import (
 	"bytes"
 	"math"
-	"slices"
 )
 
 var zrangeCommands = []Command{
@@ -12,7 +11,9 @@ var zrangeCommands = []Command{
 	{Name: "ZRANGEBYSCORE", Arity: -4, First: 1, run: func(c *Call) { c.zrange(window{by: byScore, fixed: true}) }},
 	{Name: "ZREVRANGEBYSCORE", Arity: -4, First: 1, run: func(c *Call) { c.zrange(window{by: byScore, reverse: true, fixed: true}) }},
 	{Name: "ZRANGEBYLEX", Arity: -4, First: 1, run: func(c *Call) { c.zrange(window{by: byLex, fixed: true}) }},
-	{Name: "ZCOUNT", Arity: 4, First: 1, run: (*Call).zcount},
+	{Name: "ZREVRANGEBYLEX", Arity: -4, First: 1, level1: true, run: func(c *Call) { c.zrange(window{by: byLex, reverse: true, fixed: true}) }},
+	{Name: "ZCOUNT", Arity: 4, First: 1, run: func(c *Call) { c.zcount(byScore) }},
+	{Name: "ZLEXCOUNT", Arity: 4, First: 1, level1: true, run: func(c *Call) { c.zcount(byLex) }},
 	{Name: "ZREMRANGEBYRANK", Arity: 4, First: 1, Write: true, run: func(c *Call) { c.zremRange(byRank) }},
 	{Name: "ZREMRANGEBYSCORE", Arity: 4, First: 1, Write: true, run: func(c *Call) { c.zremRange(byScore) }},
 }
@@ -178,23 +179,15 @@ func (c *Call) zrange(w window) {
 	if !ok {
 		return
 	}
-	list := make([]scored, 0, to-from)
-	for i := from; i < to; i++ {
-		s, _ := z.order.GetAt(i)
+	var list []scored
+	for i := w.offset; i >= 0 && i < int64(to-from) && int64(len(list)) != w.count; i++ {
+		s, _ := z.order.GetAt(atEnd(!w.reverse, from+int(i), to-1-int(i)))
 		list = append(list, s)
-	}
-	if w.reverse {
-		slices.Reverse(list)
-	}
-	if w.offset < 0 || w.offset > int64(len(list)) {
-		list = nil
-	} else if list = list[w.offset:]; w.count >= 0 && w.count < int64(len(list)) {
-		list = list[:w.count]
 	}
 	c.scoredList(list, w.scores, true)
 }
 
-func (c *Call) zcount() {
+func (c *Call) zcount(by by) {
 	z, _, ok := objectAt[*zset](c, c.Args[1], zsetKind)
 	if !ok {
 		return
@@ -202,7 +195,7 @@ func (c *Call) zcount() {
 	if z == nil {
 		z = newZset()
 	}
-	if from, to, ok := c.bounds(z, window{by: byScore}, c.Args[2], c.Args[3]); ok {
+	if from, to, ok := c.bounds(z, window{by: by}, c.Args[2], c.Args[3]); ok {
 		c.int(int64(to - from))
 	}
 }

@@ -80,6 +80,13 @@ func (z *zset) del(member []byte) bool {
 	return true
 }
 
+// pop removes the lowest or highest member of a non-empty set.
+func (z *zset) pop(highest bool) scored {
+	s, _ := z.order.GetAt(atEnd(!highest, 0, z.len()-1))
+	z.del(bytesOf(s.member))
+	return s
+}
+
 // rank returns the number of members before s.
 func (z *zset) rank(s scored) int {
 	lo, hi := 0, z.order.Len()
@@ -216,6 +223,7 @@ func (c *Call) zput(key []byte, pairs [][]byte, scores []float64, o addOptions) 
 		}
 		if added+moved > 0 || z.len() == 0 {
 			c.changed(p, key, z, before, onZset, event)
+			c.s.ready(c.DB, key)
 		}
 	}
 	switch {
@@ -316,17 +324,10 @@ func (c *Call) zpop(highest bool) {
 	var taken []scored
 	if z != nil && count > 0 {
 		before := z.weight()
-		event := "zpopmin"
 		for int64(len(taken)) < count && z.len() > 0 {
-			s, _ := z.order.Min()
-			if highest {
-				s, _ = z.order.Max()
-				event = "zpopmax"
-			}
-			taken = append(taken, s)
-			z.del(bytesOf(s.member))
+			taken = append(taken, z.pop(highest))
 		}
-		c.changed(p, c.Args[1], z, before, onZset, event)
+		c.changed(p, c.Args[1], z, before, onZset, atEnd(!highest, "zpopmin", "zpopmax"))
 	}
 	c.scoredList(taken, true, len(c.Args) == 3)
 }

@@ -203,6 +203,8 @@ func (r *Run) text(v Value) string {
 			return "true"
 		}
 		return "false"
+	case null:
+		return "userdata: (nil)"
 	case *Table:
 		return r.nameOf("table", &v.id)
 	case *Function:

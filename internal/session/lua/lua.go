@@ -16,7 +16,7 @@ import (
 	"strconv"
 )
 
-// Value is nil, a bool, a float64, a string, a *Table or a *Function.
+// Value is nil, a bool, a float64, a string, a *Table, a *Function or cjson.null.
 type Value any
 
 // Function is a Lua function or a Go function.

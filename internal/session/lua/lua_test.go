@@ -1,6 +1,7 @@
 package lua
 
 import (
+	"encoding/json"
 	"errors"
 	"runtime"
 	"strings"
@@ -13,7 +14,7 @@ func run(text string, steps int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	out, err := p.Run(steps)
+	out, err := p.Run(steps, Codecs()...)
 	var parts []string
 	for _, v := range out {
 		parts = append(parts, (&Run{steps: 1e9, strings: &Table{}}).text(v))
@@ -26,7 +27,7 @@ func TestScripts(t *testing.T) {
 	for text, want := range map[string]string{
 		`return tostring({}), tostring({}), tostring(tostring), tostring(function() end)`:                  "table: 0x00000001 table: 0x00000002 function: builtin: tostring function: 0x00000003",
 		`string.rep = nil x = 1 return _G.x, string.rep, type(string.sub), pairs == _G.pairs`:              "1 nil function true",
-		`local n = 0 for k in pairs(_G) do n = n + 1 end for k in pairs(string) do n = n + 1 end return n`: "35",
+		`local n = 0 for k in pairs(_G) do n = n + 1 end for k in pairs(string) do n = n + 1 end return n`: "37",
 		`local t = {} for i = 1, 100 do t[i] = i t['k' .. i] = i end for i = 1, 100 do t['k' .. i] = nil end for i = 1, 20 do t['n' .. i] = i end
 		 local s = '' for k in pairs(t) do if type(k) == 'string' then s = s .. k end end return #t, s`: "100 n1n2n3n4n5n6n7n8n9n10n11n12n13n14n15n16n17n18n19n20",
 		`return ` + strings.Repeat("1 .. ", 1000) + `1`:                                                    strings.Repeat("1", 1001),
@@ -61,6 +62,11 @@ func TestScriptsAreBounded(t *testing.T) {
 	const steps = 5_000_000
 	for _, text := range []string{
 		`while true do end`,
+		`local t = {} for i = 1, 100 do t = {t, t} end return cjson.encode(t)`,
+		`local t = {('\0'):rep(1e6)} for i = 1, 100 do t = {t, t} end return cjson.encode(t)`,
+		`local t = {('x'):rep(1e6)} for i = 2, 9 do t[i] = t end return cmsgpack.pack(t)`,
+		`return cjson.decode('[' .. ('{},'):rep(3e6))`,
+		`return cmsgpack.unpack('\221\255\255\255\255' .. ('\144'):rep(1e7))`,
 		`while true do pcall(function() while true do end end) end`,
 		`local s = 'x' while true do s = s .. s end`,
 		`local s = ('x'):rep(1e6) local t = {} for i = 1, 1e6 do t[i] = s .. i end`,
@@ -104,6 +110,23 @@ func FuzzScript(f *testing.F) {
 		two, err2 := run(text, 20_000)
 		if one != two || (err1 == nil) != (err2 == nil) || err1 != nil && err1.Error() != err2.Error() {
 			t.Errorf("%q, %v, then %q, %v", one, err1, two, err2)
+		}
+	})
+}
+
+// Any input is safe to decode, and what decodes is encoded as valid JSON.
+func FuzzCodecs(f *testing.F) {
+	f.Add(`{"a": [1, null, "\ud83d\ude00\n"], "b": -1e3}`)
+	f.Add("\x93\xd1\xff\x00\xc0\x81\xa1k\xca\x00\x00\x00\x01")
+	f.Fuzz(func(t *testing.T, in string) {
+		for _, decode := range []string{"cjson.decode", "cmsgpack.unpack"} {
+			p, err := Compile("local v = " + decode + "(input) return cjson.encode(v), cmsgpack.pack(v)")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if out, err := p.Run(1e5, append(Codecs(), Global{"input", in})...); err == nil && !json.Valid([]byte(out[0].(string))) {
+				t.Errorf("%s: %q", decode, out[0])
+			}
 		}
 	})
 }

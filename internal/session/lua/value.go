@@ -19,6 +19,8 @@ func typeOf(v Value) string {
 		return "string"
 	case *Table:
 		return "table"
+	case null:
+		return "userdata"
 	}
 	return "function"
 }

@@ -3,7 +3,7 @@ package raftgroup
 import "time"
 
 // batcher implements group commit for this node's client batches. One round of batches is in flight
-// at a time. When it completes, the next round waits briefly for the clients that just got their
+// at a time, unless it is slow. When it completes, the next round waits briefly for the clients that just got their
 // replies. Otherwise clients would split into two alternating sets, each at half the rate that one
 // shared disk write allows.
 type batcher struct {
@@ -15,6 +15,7 @@ type batcher struct {
 	begun      time.Time
 	until      time.Time // end of the wait; zero for no wait
 	skip       int       // rounds to submit without waiting, because waiting recently did not help
+	armed      time.Time // when timer fires
 	timer      *time.Timer
 }
 
@@ -28,7 +29,7 @@ const (
 	maxWait      = 2 * time.Millisecond
 	minWait      = 50 * time.Microsecond
 	skipRounds   = 16
-	roundTimeout = time.Second // stop waiting for a round in flight, whose leader may be lost
+	roundTimeout = 10 * time.Millisecond // then rounds overlap: waiting for a distant leader would only add latency
 )
 
 func (w *batcher) add(b batch) {
@@ -41,20 +42,37 @@ func (w *batcher) add(b batch) {
 	w.arrived += len(b.data)
 }
 
+// due reports whether the waiting batches should be submitted now.
+func (w *batcher) due(now time.Time) bool {
+	at := w.until
+	switch {
+	case len(w.waiting) == 0:
+		return false
+	case w.inFlight > 0:
+		at = w.begun.Add(roundTimeout)
+	case w.arrived >= w.roundBytes:
+		return true
+	}
+	if !now.Before(at) {
+		return true
+	}
+	if !w.armed.Equal(at) {
+		w.armed = at
+		w.timer.Reset(at.Sub(now))
+	}
+	return false
+}
+
 // take returns the batches to submit now, if any.
 func (w *batcher) take(now time.Time) []batch {
-	if len(w.waiting) == 0 || w.inFlight > 0 && now.Sub(w.begun) < roundTimeout {
+	if !w.due(now) {
 		return nil
 	}
-	if !w.until.IsZero() && w.arrived < w.roundBytes {
-		if left := w.until.Sub(now); left > 0 {
-			w.timer.Reset(left)
-			return nil
-		}
-		if w.arrived < w.roundBytes/2 {
-			w.skip = skipRounds
-		}
+	if !w.until.IsZero() && w.arrived < w.roundBytes/2 {
+		w.skip = skipRounds
 	}
+	w.timer.Stop()
+	w.armed = time.Time{}
 	round := w.waiting
 	w.roundBytes, w.begun = w.bytes, now
 	w.waiting, w.bytes = nil, 0

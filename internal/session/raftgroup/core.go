@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync/atomic"
 
 	"go.etcd.io/raft/v3"
@@ -37,7 +38,7 @@ const maxPending = 64 << 20
 const maxUncommitted = 2 * maxPending
 
 // core is the logic of one replica, without timers, network or disk. It receives events and queues
-// the messages to send and write. It is used by one goroutine.
+// the messages to send and write. It is used by one goroutine at a time.
 type core struct {
 	id    uint64
 	space *keyspace.Space
@@ -54,16 +55,22 @@ type core struct {
 
 	origin, sequence uint64
 	pending          []*proposal
+	unproposed       []*proposal // the end of pending
 	pendingBytes     int
 	repeatAt         int // tick at which pending is proposed again, if nothing is applied before
 	repeatAfter      int
 
 	ticks     int
+	hurried   int    // ticks that hurryElection has sped up since there was a leader
 	asked     uint64 // number of the last ReadIndex request
 	queued    []read // waiting for the next ReadIndex request
 	asking    []read // covered by the request in flight
 	askedAt   int
 	confirmed []read
+	beating   bool   // the heartbeats of the last tick are not sent yet
+	partner   uint64 // on the leader, the first voter to answer a heartbeat since the last tick
+
+	lastAck [2]uint64 // term and index
 
 	send  []*raftpb.Message // to other nodes
 	write []*raftpb.Message // MsgStorageAppend, in order
@@ -121,7 +128,9 @@ func (c *core) fresh() bool { return c.alone() && c.appliedTerm == c.term }
 
 func (c *core) tick() {
 	c.ticks++
+	c.partner, c.beating = raft.None, true
 	c.rn.Tick()
+	c.hurryElection()
 	if len(c.pending) > 0 && c.ticks >= c.repeatAt {
 		c.repeat()
 		c.scheduleRetry(2 * c.repeatAfter)
@@ -140,6 +149,19 @@ func (c *core) tick() {
 	}
 	c.queued = c.expireReads(c.queued)
 	c.asking = c.expireReads(c.asking)
+}
+
+// hurryElection makes a candidate's time run four times as fast, so that a split vote does not double the
+// outage. It stops after electionTicks, because votes on slow disks need the full timeout.
+func (c *core) hurryElection() {
+	if c.leader != raft.None {
+		c.hurried = 0
+	} else if c.hurried < electionTicks && c.rn.BasicStatus().RaftState != raft.StateFollower {
+		c.hurried++
+		for range 3 {
+			c.rn.Tick()
+		}
+	}
 }
 
 // giveUp returns the error for a batch that timed out. If no leader can have the batch, an empty
@@ -162,7 +184,7 @@ func (c *core) expireReads(reads []read) []read {
 	return reads
 }
 
-// submit fills in a batch's origin and sequence, and proposes it.
+// submit fills in a batch's origin and sequence, and queues it for work to propose.
 func (c *core) submit(data []byte, done func([][]byte, error)) {
 	if c.pendingBytes+len(data) > maxPending {
 		done(nil, ErrBusy)
@@ -176,15 +198,24 @@ func (c *core) submit(data []byte, done func([][]byte, error)) {
 	p := &proposal{sequence: c.sequence, data: data, done: done, since: c.ticks}
 	c.pending = append(c.pending, p)
 	c.pendingBytes += len(data)
-	c.propose(p, p.data)
+	c.unproposed = append(c.unproposed, p)
 }
 
-// propose proposes data for p. A proposal may be lost, so it is repeated until it is applied.
-func (c *core) propose(p *proposal, data []byte) {
-	err := c.step(&raftpb.Message{
-		Type: raftpb.MsgProp.Enum(), From: new(c.id), Entries: []*raftpb.Entry{{Data: data}},
-	})
-	p.offered = p.offered || !errors.Is(err, raft.ErrProposalDropped)
+// propose proposes batches in one message. A proposal may be lost, so it is repeated until it is applied.
+func (c *core) propose(all ...*proposal) {
+	m := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(c.id)}
+	for _, p := range all {
+		data := p.data
+		if p.offered { // the log may hold it, and step writes to it
+			data = slices.Clone(data)
+		}
+		m.Entries = append(m.Entries, &raftpb.Entry{Data: data})
+	}
+	if !errors.Is(c.step(m), raft.ErrProposalDropped) {
+		for _, p := range all {
+			p.offered = true
+		}
+	}
 }
 
 // scheduleRetry sets the delay before pending batches are proposed again. Early retries would only
@@ -197,8 +228,9 @@ func (c *core) scheduleRetry(ticks int) {
 // repeat proposes all pending batches again, in order. Duplicates in the log are applied only once.
 func (c *core) repeat() {
 	for _, p := range c.pending {
-		c.propose(p, append([]byte(nil), p.data...))
+		c.propose(p)
 	}
+	c.unproposed = nil
 }
 
 // step processes a message from this or another node. The leader stamps proposals with its time. A
@@ -210,6 +242,12 @@ func (c *core) step(m *raftpb.Message) error {
 				keyspace.Stamp(e.GetData(), c.now())
 			}
 		}
+	}
+	if m.GetType() == raftpb.MsgReadIndex && c.answerRead(m) {
+		return nil
+	}
+	if m.GetType() == raftpb.MsgHeartbeatResp && c.partner == raft.None && c.quorumWith(m.GetFrom()) {
+		c.partner = m.GetFrom()
 	}
 	err := c.rn.Step(m)
 	if at := m.GetRejectHint(); at != 0 && carriesTime(m) && m.GetFrom() == c.rn.BasicStatus().Lead {
@@ -282,6 +320,10 @@ func (c *core) serveReads() {
 // work applies committed entries and queues outgoing messages in send and write. It returns an
 // error if the state machine cannot continue.
 func (c *core) work() error {
+	if len(c.unproposed) > 0 {
+		c.propose(c.unproposed...)
+		c.unproposed = nil
+	}
 	for c.rn.HasReady() {
 		rd := c.rn.Ready()
 		if rd.SoftState != nil {
@@ -297,16 +339,14 @@ func (c *core) work() error {
 				}
 				c.respond(m)
 			default:
-				if carriesTime(m) {
-					m.RejectHint = new(uint64(c.now()))
-				}
-				c.send = append(c.send, m)
+				c.enqueue(m)
 			}
 		}
 		for _, rs := range rd.ReadStates {
 			c.handleReadState(rs)
 		}
 	}
+	c.beating = false
 	c.serveReads()
 	return nil
 }
@@ -329,10 +369,21 @@ func (c *core) respond(m *raftpb.Message) {
 	for _, r := range m.GetResponses() {
 		if r.GetTo() == c.id {
 			_ = c.step(r)
-		} else {
+		} else if !c.repeatsAck(m, r) {
 			c.send = append(c.send, r)
 		}
 	}
+}
+
+// repeatsAck reports whether r, a response to the write m, only answers a new commit index with the
+// previous acknowledgment. If that one was lost, the leader asks again after its next heartbeat.
+func (c *core) repeatsAck(m, r *raftpb.Message) bool {
+	if r.GetType() != raftpb.MsgAppResp || r.GetReject() {
+		return false
+	}
+	last := c.lastAck
+	c.lastAck = [2]uint64{r.GetTerm(), r.GetIndex()}
+	return c.lastAck == last && m.GetCommit() == r.GetIndex()
 }
 
 // stored must be called once a message from write is on disk.

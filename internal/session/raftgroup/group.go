@@ -1,6 +1,6 @@
 // Package raftgroup replicates one keyspace with Raft. A change is acknowledged once a majority of
 // the replicas have it, on disk unless the group is in-memory. core holds the logic and does no
-// I/O, disk persists the log, and Group drives both from one goroutine.
+// I/O, disk persists the log, and Group drives both.
 //
 //	Submit ─► core ─► messages to peers ─► disk ─► committed ─► applied to the Space ─► replies
 //
@@ -18,6 +18,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,6 +63,7 @@ type Group struct {
 	end        context.CancelFunc
 	running    sync.WaitGroup
 	compacting bool
+	drained    bool // run is waiting, and core has no work left
 	batcher    batcher
 	broken     error        // raft has panicked: nothing more is sent or written
 	err        error        // why the replica stopped
@@ -70,6 +72,8 @@ type Group struct {
 	isFresh, isLeader atomic.Bool
 	leader            atomic.Uint64
 	others            atomic.Int32
+
+	turn sync.Mutex // held while using core and batcher; run releases it only to wait
 
 	mu     sync.Mutex
 	closed bool
@@ -160,13 +164,48 @@ func (g *Group) post(f func()) bool {
 		return false
 	}
 	if g.mail = append(g.mail, f); len(g.mail) == 1 {
-		select {
-		case g.wake <- struct{}{}:
-		default:
-		}
+		g.wakeUp()
 	}
 	return true
 }
+
+func (g *Group) wakeUp() {
+	select {
+	case g.wake <- struct{}{}:
+	default:
+	}
+}
+
+// borrow takes the turn if the group is running and has nothing to do. The caller can then do short
+// work itself, which costs far less than waking another thread.
+func (g *Group) borrow() bool {
+	if !g.turn.TryLock() {
+		return false
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	idle := g.drained && len(g.mail) == 0
+	if !idle {
+		g.turn.Unlock()
+	}
+	return idle
+}
+
+// giveBack sends what a borrower has produced, and leaves anything slow to run.
+func (g *Group) giveBack() {
+	defer g.turn.Unlock()
+	if g.broken == nil {
+		g.broken = g.core.work()
+	}
+	if g.broken != nil || len(g.core.write) > 0 || g.core.leader != g.Leader() || slices.ContainsFunc(g.core.send, isSnapshot) {
+		g.drained = false
+		g.wakeUp()
+		return
+	}
+	g.sendAll()
+}
+
+func isSnapshot(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgSnap }
 
 func (g *Group) readMail() {
 	g.mu.Lock()
@@ -182,19 +221,26 @@ func (g *Group) run(ctx context.Context) {
 	ticker := time.NewTicker(g.cfg.Tick)
 	defer ticker.Stop()
 	defer g.batcher.timer.Stop()
+	g.turn.Lock()
+	defer g.turn.Unlock()
 	err := g.advance(ctx)
 	for err == nil {
+		g.drained = true
+		g.turn.Unlock()
+		event := g.readMail
 		select {
 		case <-ctx.Done():
 			err = ErrClosed
-			continue
 		case <-ticker.C:
-			g.core.tick()
+			event = g.core.tick
 		case <-g.wake:
-			g.readMail()
 		case <-g.batcher.timer.C:
 		}
-		err = g.advance(ctx)
+		g.turn.Lock()
+		if g.drained = false; err == nil {
+			event()
+			err = g.advance(ctx)
+		}
 	}
 	if !errors.Is(err, ErrClosed) {
 		g.cfg.Log.Error("session store replica stopped", "replica", g.cfg.ID, "err", err)
@@ -243,7 +289,12 @@ func (g *Group) step(ctx context.Context) error {
 		g.isFresh.Store(g.core.fresh())
 		g.leader.Store(g.core.leader)
 		g.others.Store(int32(len(g.core.conf.GetVoters()) / 2))
-		g.sendAll(ctx)
+		for _, m := range g.core.send {
+			if isSnapshot(m) {
+				g.sendSnapshot(ctx, m)
+			}
+		}
+		g.sendAll()
 		writes := g.core.write
 		if len(writes) == 0 {
 			break
@@ -264,17 +315,16 @@ func (g *Group) step(ctx context.Context) error {
 	return nil
 }
 
-func (g *Group) sendAll(ctx context.Context) {
+// sendAll sends the queued messages, except for snapshots.
+func (g *Group) sendAll() {
 	if len(g.core.send) == 0 {
 		return
 	}
 	byNode := map[uint64][]*raftpb.Message{}
 	for _, m := range g.core.send {
-		if m.GetType() == raftpb.MsgSnap {
-			g.sendSnapshot(ctx, m)
-			continue
+		if !isSnapshot(m) {
+			byNode[m.GetTo()] = append(byNode[m.GetTo()], m)
 		}
-		byNode[m.GetTo()] = append(byNode[m.GetTo()], m)
 	}
 	g.core.send = nil
 	for node, all := range byNode {
@@ -353,14 +403,23 @@ func (g *Group) drop(index uint64) error {
 
 // Submit proposes a batch of commands. See session.Log.
 func (g *Group) Submit(data []byte, done func([][]byte, error)) {
-	if !g.post(func() { g.batcher.add(batch{data, done}) }) {
+	if g.borrow() {
+		g.batcher.add(batch{data, done})
+		due := g.batcher.due(time.Now())
+		if g.turn.Unlock(); due {
+			g.wakeUp()
+		}
+	} else if !g.post(func() { g.batcher.add(batch{data, done}) }) {
 		done(nil, ErrClosed)
 	}
 }
 
-// Read calls done once the Space holds all previously acknowledged writes.
+// Read calls done once the Space holds all previously acknowledged writes, possibly before it returns.
 func (g *Group) Read(done func(error)) {
-	if !g.post(func() { g.core.read(done) }) {
+	if g.borrow() {
+		g.core.read(done)
+		g.giveBack()
+	} else if !g.post(func() { g.core.read(done) }) {
 		done(ErrClosed)
 	}
 }
@@ -383,23 +442,33 @@ func (g *Group) Leader() uint64 { return g.leader.Load() }
 // Step processes messages from another node's Transport. It drops messages addressed to another ID,
 // such as an earlier incarnation on this node, because raft does not check the recipient.
 func (g *Group) Step(messages []*raftpb.Message) {
-	g.post(func() {
-		defer func() {
-			// Raft panics when the leader refers to entries that this replica acknowledged and lost. Other groups go on.
-			switch p := recover().(type) {
-			case nil:
-			case raftPanic:
-				g.broken = fmt.Errorf("%w: %s", ErrCorrupt, p)
-			default:
-				panic(p)
-			}
-		}()
-		for _, m := range messages {
-			if m.GetTo() == g.cfg.ID && g.broken == nil {
-				_ = g.core.step(m)
-			}
+	if g.borrow() {
+		if !slices.ContainsFunc(messages, g.core.mayApply) {
+			g.receive(messages)
+			g.giveBack()
+			return
 		}
-	})
+		g.turn.Unlock()
+	}
+	g.post(func() { g.receive(messages) })
+}
+
+func (g *Group) receive(messages []*raftpb.Message) {
+	defer func() {
+		// Raft panics when the leader refers to entries that this replica acknowledged and lost. Other groups go on.
+		switch p := recover().(type) {
+		case nil:
+		case raftPanic:
+			g.broken = fmt.Errorf("%w: %s", ErrCorrupt, p)
+		default:
+			panic(p)
+		}
+	}()
+	for _, m := range messages {
+		if m.GetTo() == g.cfg.ID && g.broken == nil {
+			_ = g.core.step(m)
+		}
+	}
 }
 
 // HandOff transfers leadership to another replica, which takes a round trip. It does nothing on a

@@ -39,8 +39,8 @@ var rows = []row{
 	gateway("16 KB, 64 connections", "16384 bytes, 64 connections", false),
 	gateway("16 KB, 512 connections", "16384 bytes, 512 connections", false),
 	sessions("in memory", "memory: set c=50 P=1", 1, false),
-	sessions("on one disk", "disk: set c=50 P=1", 2, false),
-	sessions("on three nodes", "three nodes: set c=50 P=1 WAIT 1", 1, true),
+	sessions("on one disk", "disk: set c=50 P=1", 1, false),
+	sessions("on three nodes", "three nodes: set c=50 P=1 WAIT 1", 2, true),
 }
 
 func gateway(title, workload string, chart bool) row {

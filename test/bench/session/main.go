@@ -1,93 +1,107 @@
 // Command session compares the session store with Redis: the same client, redis-benchmark, against both in turn, and the
 // processor time that each server's process took. It then fills both with a million sessions. It needs redis-server and
-// redis-benchmark.
+// redis-benchmark. The three nodes are simulated machines with real agents, and need root.
 //
-//	go run ./test/bench/session [-n requests] [-sessions n] [-only memory|disk|'three nodes'|sessions|restart]
+//	go run ./test/bench/session [-targets] [-n requests] [-sessions n] [-only memory|disk|'three nodes'|sessions|restart]
 package main
 
 import (
 	"flag"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/holdfast/holdfast/test/bench/result"
+	"github.com/holdfast/holdfast/test/netlab"
 )
 
+var targets = flag.Bool("targets", false, "measure only durable stores with 50 clients and no pipelining")
+
 func main() {
+	netlab.BeNode()
 	requests := flag.Int("n", 200_000, "requests of each run without a disk; those with one have a quarter")
 	sessions := flag.Int("sessions", 1_000_000, "sessions of 500 bytes in the measurement of memory; 0 leaves it out")
 	only := flag.String("only", "", "one of memory, disk, three nodes, sessions, restart (which sessions has, too); all when empty")
 	serve := flag.String("serve", "", "be the server of a run (internal)")
 	flag.Parse()
-	var err error
-	if *serve != "" {
-		err = runServer(*serve)
-	} else {
-		err = run(*only, *requests, *sessions)
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "bench/session:", err)
-		os.Exit(1)
-	}
+	netlab.Program("bench-session", func(t netlab.TB) {
+		var err error
+		if *serve != "" {
+			err = runServer(t.Context(), *serve)
+		} else {
+			err = run(t, *only, *requests, *sessions)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	})
 }
 
 // comparison is a pair of servers with similar guarantees.
 type comparison struct {
-	name         string
-	ours, theirs []string // session store modes and Redis flags
-	part         int      // of the requests
-	pipelines    []int
-	clients      []int
-	replica      bool // Redis has a replica, and clients WAIT for it
+	name    string
+	flags   []string // of Redis
+	part    int      // of the requests
+	replica bool     // Redis has a replica, and clients WAIT for it
 }
+
+var durable = []string{"--appendonly", "yes", "--appendfsync", "always"}
 
 var comparisons = []comparison{
-	{name: "memory", ours: []string{"memory"}, theirs: []string{"--appendonly", "no"}, part: 1, pipelines: []int{1, 16}, clients: []int{50, 500}},
-	{
-		name: "disk", ours: []string{"disk"}, theirs: []string{"--appendonly", "yes", "--appendfsync", "always"},
-		part: 4, pipelines: []int{1, 16}, clients: []int{50, 500},
-	},
-	{
-		name: "three nodes", ours: []string{"three"}, theirs: []string{"--appendonly", "yes", "--appendfsync", "always"},
-		part: 4, pipelines: []int{1, 16}, clients: []int{50, 500}, replica: true,
-	},
+	{name: "memory", flags: []string{"--appendonly", "no"}, part: 1},
+	{name: "disk", flags: durable, part: 4},
+	{name: "three nodes", flags: durable, part: 4, replica: true},
 }
 
-func run(only string, requests, sessions int) error {
+func run(t netlab.TB, only string, requests, sessions int) error {
 	for _, c := range comparisons {
-		if only != "" && only != c.name {
+		if only != "" && only != c.name || *targets && c.name == "memory" {
 			continue
 		}
-		if err := c.run(requests / c.part); err != nil {
+		if err := c.run(t, requests/c.part); err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
 	}
 	if only == "restart" {
 		return restart(sessions)
 	}
-	if sessions == 0 || only != "" && only != "sessions" {
+	if *targets || sessions == 0 || only != "" && only != "sessions" {
 		return nil
 	}
 	return memory(sessions)
 }
 
-func (c comparison) run(requests int) error {
-	fmt.Printf("\n%s: holdfast against redis-server %v\n", c.name, c.theirs)
-	fmt.Printf("%-22s %14s %14s %8s %12s %12s %8s %18s\n",
-		"", "CPU s/100k", "Redis", "ratio", "req/s", "Redis", "ratio", "p99 ms, Redis")
-	ours, err := startOurs(c.ours[0], "")
+func (c comparison) run(t netlab.TB, requests int) error {
+	if c.replica {
+		leader, follower := deployOurs(t, netlab.Cluster(t, 3))
+		local, remote := deployRedis(t, leader.node, follower.node, c.flags)
+		if err := c.compare(leader, local, requests); err != nil {
+			return err
+		}
+		c.name += ", clients at a follower"
+		return c.compare(follower, remote, requests)
+	}
+	ours, err := startOurs(c.name, "")
 	if err != nil {
 		return err
 	}
 	defer ours.stop()
-	theirs, err := startRedis(c.theirs, c.replica)
+	theirs, err := startRedis(c.flags)
 	if err != nil {
 		return err
 	}
 	defer theirs.stop()
-	for _, clients := range c.clients {
-		for _, pipeline := range c.pipelines {
+	return c.compare(ours, theirs, requests)
+}
+
+func (c comparison) compare(ours, theirs *server, requests int) error {
+	fmt.Printf("\n%s: holdfast against redis-server %v\n", c.name, c.flags)
+	fmt.Printf("%-22s %14s %14s %8s %12s %12s %8s %18s\n",
+		"", "CPU s/100k", "Redis", "ratio", "req/s", "Redis", "ratio", "p99 ms, Redis")
+	for _, clients := range []int{50, 500} {
+		for _, pipeline := range []int{1, 16} {
+			if *targets && (clients != 50 || pipeline != 1) {
+				continue
+			}
 			for _, test := range []string{"set", "get"} {
 				load := func(s *server) (figures, error) { return s.load(test, requests, clients, pipeline) }
 				name := fmt.Sprintf("%s c=%d P=%d", test, clients, pipeline)

@@ -25,7 +25,7 @@ func memory(sessions int) error {
 		return err
 	}
 	defer ours.stop()
-	theirs, err := startRedis([]string{"--appendonly", "no"}, false)
+	theirs, err := startRedis([]string{"--appendonly", "no"})
 	if err != nil {
 		return err
 	}

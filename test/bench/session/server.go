@@ -1,29 +1,22 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/csv"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
-
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/holdfast/holdfast/internal/session"
 	"github.com/holdfast/holdfast/internal/session/keyspace"
 	"github.com/holdfast/holdfast/internal/session/raftgroup"
+	"github.com/holdfast/holdfast/test/netlab"
 )
 
 const password = "bench"
@@ -34,7 +27,10 @@ type server struct {
 	dir      string
 	port     string
 	password string
-	others   []*server
+	host     string
+	pids     []int        // of all its processes
+	node     *netlab.Node // where its clients run; nil for this machine
+	waits    bool         // clients must WAIT for its replica
 }
 
 func freePort() (string, error) {
@@ -57,24 +53,10 @@ func startOurs(mode, dir string) (*server, error) {
 	})
 }
 
-func startRedis(flags []string, replica bool) (*server, error) {
-	redis := func(more ...string) func(port, dir string) *exec.Cmd {
-		return func(port, dir string) *exec.Cmd {
-			args := append([]string{"--port", port, "--dir", dir, "--bind", "127.0.0.1", "--save", ""}, flags...)
-			return exec.Command("redis-server", append(args, more...)...)
-		}
-	}
-	s, err := start("", "", redis())
-	if err != nil || !replica {
-		return s, err
-	}
-	other, err := start("", "", redis("--replicaof", "127.0.0.1 "+s.port))
-	if err != nil {
-		s.stop()
-		return nil, err
-	}
-	s.others = append(s.others, other)
-	return s, nil
+func startRedis(flags []string) (*server, error) {
+	return start("", "", func(port, dir string) *exec.Cmd {
+		return exec.Command("redis-server", append([]string{"--port", port, "--dir", dir, "--bind", "127.0.0.1", "--save", ""}, flags...)...)
+	})
 }
 
 func start(dir, password string, command func(port, dir string) *exec.Cmd) (*server, error) {
@@ -92,6 +74,7 @@ func start(dir, password string, command func(port, dir string) *exec.Cmd) (*ser
 	if err := s.process.Start(); err != nil {
 		return nil, err
 	}
+	s.host, s.pids = "127.0.0.1", []int{s.process.Process.Pid}
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
 		c, err := net.Dial("tcp", "127.0.0.1:"+port)
 		if err == nil {
@@ -111,31 +94,25 @@ func (s *server) stop() {
 }
 
 func (s *server) end() {
-	for _, other := range s.others {
-		other.stop()
-	}
 	_ = s.process.Process.Kill()
 	_ = s.process.Wait()
 }
 
 // cpu is the processor time that the server has used, its replicas included.
 func (s *server) cpu() (all time.Duration, err error) {
-	for _, other := range s.others {
-		took, err := other.cpu()
+	for _, pid := range s.pids {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
 			return 0, err
 		}
-		all += took
+		_, rest, _ := strings.Cut(string(stat), ") ")
+		var user, system time.Duration
+		if _, err := fmt.Sscan(strings.Join(strings.Fields(rest)[11:13], " "), &user, &system); err != nil {
+			return 0, err
+		}
+		all += (user + system) * 10 * time.Millisecond
 	}
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.process.Process.Pid))
-	if err != nil {
-		return 0, err
-	}
-	_, rest, _ := strings.Cut(string(stat), ") ")
-	fields := strings.Fields(rest)
-	user, err := strconv.Atoi(fields[11])
-	system, err2 := strconv.Atoi(fields[12])
-	return all + time.Duration(user+system)*10*time.Millisecond, errors.Join(err, err2)
+	return all, nil
 }
 
 // resident is how much memory the server has, in bytes.
@@ -150,7 +127,7 @@ func (s *server) resident() (int64, error) {
 
 func (s *server) load(test string, requests, clients, pipeline int) (figures, error) {
 	args := []string{
-		"-p", s.port, "-t", test, "-n", fmt.Sprint(requests), "-c", fmt.Sprint(clients), "-P", fmt.Sprint(pipeline),
+		"-h", s.host, "-p", s.port, "-t", test, "-n", fmt.Sprint(requests), "-c", fmt.Sprint(clients), "-P", fmt.Sprint(pipeline),
 		"-d", "500", "-r", "100000", "--csv",
 	}
 	if s.password != "" {
@@ -160,7 +137,11 @@ func (s *server) load(test string, requests, clients, pipeline int) (figures, er
 	if err != nil {
 		return figures{}, err
 	}
-	out, err := exec.Command("redis-benchmark", args...).Output()
+	command := exec.Command
+	if s.node != nil {
+		command = s.node.Command
+	}
+	out, err := command("redis-benchmark", args...).Output()
 	if err != nil {
 		return figures{}, fmt.Errorf("redis-benchmark: %w", err)
 	}
@@ -179,28 +160,14 @@ func (s *server) load(test string, requests, clients, pipeline int) (figures, er
 	return f, errors.Join(err, err2)
 }
 
-// runServer is the server's process: mode is memory, disk or three, then port and directory.
-func runServer(arg string) error {
+// runServer is the server's process: mode is memory or disk, then port and directory.
+func runServer(ctx context.Context, arg string) error {
 	mode, rest, _ := strings.Cut(arg, ":")
 	port, dir, _ := strings.Cut(rest, ":")
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	w := &wire{groups: map[uint64]*raftgroup.Group{}}
-	join := func(id uint64, voters ...uint64) func(*keyspace.Space) (session.Log, error) {
-		return func(space *keyspace.Space) (session.Log, error) {
-			return w.start(raftgroup.Config{ID: id, Voters: voters, Dir: filepath.Join(dir, fmt.Sprint(id)), Space: space, Transport: w})
-		}
-	}
 	var connect func(*keyspace.Space) (session.Log, error)
-	switch mode {
-	case "disk":
-		connect = join(1, 1)
-	case "three":
-		connect = join(1, 1, 2, 3)
-		for id := uint64(2); id <= 3; id++ {
-			if _, err := join(id, 1, 2, 3)(keyspace.New(1, keyspace.Limits{}, keyspace.Hooks{})); err != nil {
-				return err
-			}
+	if mode == "disk" {
+		connect = func(space *keyspace.Space) (session.Log, error) {
+			return raftgroup.Start(raftgroup.Config{ID: 1, Voters: []uint64{1}, Dir: filepath.Join(dir, "1"), Space: space})
 		}
 	}
 	s, err := session.New(session.Config{})
@@ -210,66 +177,9 @@ func runServer(arg string) error {
 	if err := s.Open(session.Service{Name: "bench", Passwords: []string{password}}, connect); err != nil {
 		return err
 	}
-	if mode == "three" {
-		w.lead(1)
-	}
 	if _, err := s.Listen(ctx, "127.0.0.1:"+port); err != nil {
 		return err
 	}
 	<-ctx.Done()
 	return nil
-}
-
-// wire is an in-process transport for the three nodes, so network latency is not measured.
-type wire struct {
-	mu     sync.Mutex
-	groups map[uint64]*raftgroup.Group
-}
-
-func (w *wire) start(cfg raftgroup.Config) (*raftgroup.Group, error) {
-	g, err := raftgroup.Start(cfg)
-	if err == nil {
-		w.mu.Lock()
-		w.groups[cfg.ID] = g
-		w.mu.Unlock()
-	}
-	return g, err
-}
-
-// Send implements raftgroup.Transport.
-func (w *wire) Send(node uint64, messages []*raftpb.Message) {
-	w.mu.Lock()
-	g := w.groups[node]
-	w.mu.Unlock()
-	if g == nil {
-		return
-	}
-	all := make([]*raftpb.Message, len(messages))
-	for i, m := range messages {
-		all[i] = proto.Clone(m).(*raftpb.Message)
-	}
-	g.Step(all)
-}
-
-// SendSnapshot implements raftgroup.Transport.
-func (w *wire) SendSnapshot(_ context.Context, node uint64, m *raftpb.Message, save func(io.Writer) error) error {
-	var data bytes.Buffer
-	if err := save(&data); err != nil {
-		return err
-	}
-	m.Snapshot.Data = data.Bytes()
-	w.Send(node, []*raftpb.Message{m})
-	return nil
-}
-
-// lead waits until node leads.
-func (w *wire) lead(node uint64) {
-	for !w.groups[node].Leads() {
-		for _, g := range w.groups {
-			if g.Leads() {
-				g.HandOff(node)
-			}
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
 }

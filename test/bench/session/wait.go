@@ -46,7 +46,7 @@ func (s *server) loadWaiting(requests, clients, pipeline int) (figures, error) {
 
 // setAndWait is one client. It returns how long each pipeline took.
 func (s *server) setAndWait(rounds, pipeline int) (took []time.Duration, err error) {
-	c, err := net.Dial("tcp", "127.0.0.1:"+s.port)
+	c, err := s.node.Dial(s.node.T.Context(), "tcp", net.JoinHostPort(s.host, s.port))
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func (s *server) setAndWait(rounds, pipeline int) (took []time.Duration, err err
 			out = fmt.Appendf(out, "*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$500\r\n%s\r\n", rand.IntN(100_000), value)
 		}
 		want := pipeline
-		if len(s.others) > 0 {
+		if s.waits {
 			out = append(out, "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"...)
 			want++
 		}

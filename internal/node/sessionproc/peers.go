@@ -1,0 +1,249 @@
+package sessionproc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
+	"github.com/holdfast/holdfast/internal/membership"
+	"github.com/holdfast/holdfast/internal/session/host"
+	"github.com/holdfast/holdfast/internal/store"
+	"github.com/holdfast/holdfast/internal/sys/pause"
+)
+
+const (
+	// reviewEvery is how often the store rereads its credentials, and retries a port that it could not bind or reach.
+	reviewEvery = time.Second
+	// directTimeout is how long another store may take to accept a stream before its agent is tried.
+	directTimeout = time.Second
+)
+
+// peers connects the session store to those of other nodes, over mutual TLS with the node's certificate. It reads only files and
+// the last known state, so it works while the agent is down.
+type peers struct {
+	cfg   Config
+	state host.State
+	serve func(stream string, conn net.Conn)
+
+	endpoint  atomic.Pointer[endpoint] // nil without credentials
+	fallbacks sync.Map                 // *fallback by node ID
+	inbound   sync.Map                 // stream name by *cluster.Conn
+}
+
+// endpoint is the store's port under one key, set of CAs and address. All its streams end with it.
+type endpoint struct {
+	cluster.Listener
+	address string // the agent's --listen
+	port    net.Listener
+	life    context.Context
+	end     context.CancelFunc
+}
+
+// fallback records that a node's agent is reachable and its store's port is not.
+type fallback struct {
+	since time.Time
+	cause error
+	life  context.Context
+}
+
+// authorize decides whether the holder of a valid certificate may open a stream. Any admitted node may relay clients, which still
+// need their password. Raft is for the nodes that take part in groups.
+func authorize(snap *store.Snapshot, id cluster.Identity, stream string) error {
+	if id.Kind != cluster.NodeKind || stream != host.ClientStream && !host.TakesPart(snap, id.ID) {
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s may not open stream %s", id, stream)
+	}
+	principal, _ := snap.Principals.Get(id.Key())
+	return cluster.Admitted(principal, id)
+}
+
+// run keeps the port open and disconnects peers that have lost their access, until ctx is done.
+func (p *peers) run(ctx context.Context) {
+	defer p.close()
+	var refreshed time.Time
+	for reported := ""; ctx.Err() == nil; {
+		if time.Since(refreshed) >= reviewEvery {
+			refreshed = time.Now()
+			err := p.refresh(ctx)
+			if err != nil && err.Error() != reported {
+				p.cfg.Log.Warn("listen for other session stores", "err", err)
+			}
+			reported = fmt.Sprint(err)
+		}
+		snap := p.state.Snapshot()
+		for key, stream := range p.inbound.Range {
+			if conn := key.(*cluster.Conn); authorize(snap, conn.Peer, stream.(string)) != nil {
+				conn.Close()
+			}
+		}
+		waiting, cancel := context.WithDeadline(ctx, refreshed.Add(reviewEvery))
+		if _, err := p.state.Wait(waiting, snap.Revision); err != nil {
+			<-waiting.Done()
+		}
+		cancel()
+	}
+}
+
+func (p *peers) close() {
+	if e := p.endpoint.Swap(nil); e != nil {
+		if e.end(); e.port != nil {
+			e.port.Close() // now, so that a successor can bind it
+		}
+	}
+}
+
+// refresh applies the credentials and the address that the agent has last written.
+func (p *peers) refresh(ctx context.Context) error {
+	creds, err := cluster.ReadCredentials(membership.Config{DataDir: p.cfg.DataDir}.ClusterDir())
+	if errors.Is(err, holdfast.ErrNotFound) { // the node has left its cluster
+		p.close()
+	}
+	if err != nil {
+		return err
+	}
+	address, err := os.ReadFile(p.cfg.listenFile())
+	if err != nil {
+		return err
+	}
+	e := p.endpoint.Load()
+	if e == nil || e.address != string(address) || !e.Credentials.Follow(creds) {
+		p.close()
+		e = &endpoint{address: string(address), Listener: cluster.Listener{
+			Credentials: creds, Log: p.cfg.Log, Streams: streams(p.accept),
+			Admit: func(id cluster.Identity) error { return authorize(p.state.Snapshot(), id, host.ClientStream) },
+		}}
+		e.life, e.end = context.WithCancel(ctx)
+		p.endpoint.Store(e)
+	}
+	if e.port != nil || e.address == "off" {
+		return nil
+	}
+	ip, port, _ := net.SplitHostPort(e.address)
+	number, err := strconv.Atoi(port)
+	if err != nil || number+cluster.SessionPortOffset > math.MaxUint16 {
+		return holdfast.Errorf(holdfast.ErrInvalid, "--listen %s leaves no port for the session store: choose a lower one", e.address)
+	}
+	if e.port, err = cluster.Listening.Listen(ctx, "tcp", net.JoinHostPort(ip, strconv.Itoa(number+cluster.SessionPortOffset))); err != nil {
+		return err
+	}
+	go e.Serve(e.life, e.port) //nolint:errcheck // it retries until the port is closed
+	return nil
+}
+
+// streams returns the handlers of a cluster.Listener that pass both kinds of stream to serve.
+func streams(serve func(ctx context.Context, stream string, conn *cluster.Conn)) map[string]func(context.Context, *cluster.Conn) {
+	return map[string]func(context.Context, *cluster.Conn){
+		host.PeerStream:   func(ctx context.Context, conn *cluster.Conn) { serve(ctx, host.PeerStream, conn) },
+		host.ClientStream: func(ctx context.Context, conn *cluster.Conn) { serve(ctx, host.ClientStream, conn) },
+	}
+}
+
+func (p *peers) accept(_ context.Context, stream string, conn *cluster.Conn) {
+	p.inbound.Store(conn, stream) // before the check, so that run sees any later change
+	defer p.inbound.Delete(conn)
+	if authorize(p.state.Snapshot(), conn.Peer, stream) == nil {
+		p.serve(stream, conn)
+	}
+}
+
+// dial opens a stream to another node's store, through that node's agent if the store's port is unreachable.
+func (p *peers) dial(ctx context.Context, node, stream string) (conn net.Conn, err error) {
+	e := p.endpoint.Load()
+	if e == nil {
+		return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the session store has no credentials")
+	}
+	if f, ok := p.fallbacks.Load(node); ok {
+		err = f.(*fallback).cause
+	}
+	if !errors.Is(err, context.DeadlineExceeded) { // behind a firewall, every client would wait for the timeout
+		if conn, err = p.dialStore(ctx, e, node, stream); err == nil {
+			return closeWith(e.life, conn), nil
+		}
+	}
+	conn, failed := p.dialPort(ctx, e, node, stream, 0)
+	if failed != nil {
+		return nil, errors.Join(err, failed)
+	}
+	if f := p.fallBack(e, node, err); stream == host.PeerStream {
+		return closeWith(f.life, conn), nil // Raft then reconnects directly; a client would see an error
+	}
+	return closeWith(e.life, conn), nil
+}
+
+func (p *peers) dialStore(ctx context.Context, e *endpoint, node, stream string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, directTimeout)
+	defer cancel()
+	return p.dialPort(ctx, e, node, stream, cluster.SessionPortOffset)
+}
+
+// dialPort dials the port at offset from a node's cluster port.
+func (p *peers) dialPort(ctx context.Context, e *endpoint, node, stream string, offset int) (net.Conn, error) {
+	snap := p.state.Snapshot()
+	n, ok := snap.Nodes.Get(node)
+	if !ok || !host.TakesPart(snap, node) {
+		return nil, holdfast.Errorf(holdfast.ErrNotFound, "node %s stores no sessions", node)
+	}
+	address := net.JoinHostPort(n.Address.String(), strconv.Itoa(int(n.Port)+offset))
+	dialer := cluster.Dialer{Credentials: e.Credentials, Address: func(string) (string, error) { return address, nil }}
+	return dialer.Dial(ctx, node, stream)
+}
+
+// fallBack returns the fallback for node, which lasts until its store's port responds or is no longer needed.
+func (p *peers) fallBack(e *endpoint, node string, cause error) *fallback {
+	life, end := context.WithCancel(e.life)
+	f, known := p.fallbacks.LoadOrStore(node, &fallback{time.Now(), cause, life})
+	if known {
+		end()
+		return f.(*fallback)
+	}
+	go func() {
+		defer end()
+		defer p.fallbacks.Delete(node)
+		for {
+			conn, err := p.dialStore(life, e, node, host.ClientStream)
+			if err == nil {
+				conn.Close()
+			}
+			if err == nil || errors.Is(err, holdfast.ErrNotFound) || pause.For(life, reviewEvery) != nil {
+				return
+			}
+		}
+	}()
+	return f.(*fallback)
+}
+
+// relayed returns the IDs of the nodes that have been reachable only through their agents for some time.
+func (p *peers) relayed(atLeast time.Duration) (nodes []string) {
+	for node, f := range p.fallbacks.Range {
+		if time.Since(f.(*fallback).since) >= atLeast {
+			nodes = append(nodes, node.(string))
+		}
+	}
+	return nodes
+}
+
+// closeWith returns a connection that closes when ctx is done.
+func closeWith(ctx context.Context, conn net.Conn) net.Conn {
+	return &scopedConn{conn, context.AfterFunc(ctx, func() { conn.Close() })}
+}
+
+type scopedConn struct {
+	net.Conn
+	stop func() bool
+}
+
+func (c *scopedConn) Close() error {
+	c.stop()
+	return c.Conn.Close()
+}
+
+// Fits lets the host write without a goroutine.
+func (c *scopedConn) Fits(n int) bool { return cluster.Fits(c.Conn, n) }
