@@ -69,7 +69,7 @@ func (s *sessions) follow(ctx context.Context, snap *store.Snapshot) {
 			continue
 		}
 		k := &serviceSessions{spec: rel.Spec.Sessions, counted: counts(&rel.Spec)}
-		space, ok := snap.Keyspaces.Get(key)
+		space, ok := snap.Keyspaces.Get(store.ServiceKey(svc.App, cmp.Or(k.spec.Keyspace, svc.Name)))
 		switch {
 		case k.spec.Mode == holdfast.SharedSessions && !k.counted, !ok && k.spec.NeedSecret():
 			continue

@@ -70,6 +70,7 @@ type entry struct {
 	renewed     time.Time // last renewal in the store; zero if the store saw only the first request
 	lastRequest time.Time // time of the last request
 	inFlight    int
+	outdated    []string            // owners that lost it to a replica that this gateway does not know
 	backends    []*upstream.Backend // of the latest request
 	users       int                 // goroutines that hold a pointer to it
 	lost        context.Context
@@ -232,6 +233,9 @@ func (h *entry) learn(owner string, epoch int64, why error) {
 			h.owners.onTakeover()
 		}
 		h.lost, h.lose = context.WithCancelCause(context.Background())
+	}
+	if owner != "" && h.owners.replica(owner) == nil && h.owners.replica(h.owner) != nil && !slices.Contains(h.outdated, h.owner) {
+		h.outdated = append(h.outdated, h.owner)
 	}
 	h.owners.count(h.owner, -1)
 	h.owners.count(owner, 1)
@@ -486,13 +490,14 @@ func (o *Owners) decide(
 }
 
 // leastLoaded returns the endpoint of the replica that owns the fewest cached sessions, or nil if
-// none is ready. Closed replicas come last.
-func (o *Owners) leastLoaded(r Request) *upstream.Endpoint {
+// none is ready. Closed replicas come last, followed by h's outdated owners: while this node's agent is down,
+// other gateways consider its replicas dead, and would take the session away again.
+func (o *Owners) leastLoaded(h *entry, r Request) *upstream.Endpoint {
 	ids := slices.Collect(r.Backends[0].Usable)
 	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 	o.mu.Lock()
 	slices.SortStableFunc(ids, func(a, b string) int {
-		return cmp.Or(o.closed(a)-o.closed(b), cmp.Compare(o.owned[a], o.owned[b]))
+		return cmp.Or(slices.Index(h.outdated, a)-slices.Index(h.outdated, b), o.closed(a)-o.closed(b), cmp.Compare(o.owned[a], o.owned[b]))
 	})
 	o.mu.Unlock()
 	for _, id := range ids {
@@ -522,7 +527,7 @@ func (o *Owners) claim(ctx context.Context, h *entry, r Request, over int64) (*A
 	o.mu.Unlock()
 	ep, _ := pick(r.Backends, known)
 	if ep == nil {
-		ep = o.leastLoaded(r)
+		ep = o.leastLoaded(h, r)
 	}
 	if ep == nil {
 		var err error

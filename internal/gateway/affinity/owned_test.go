@@ -353,3 +353,22 @@ func TestRefusedClaimsArePaced(t *testing.T) {
 		}
 	})
 }
+
+// A gateway with a stale table does not keep giving a session to a replica that the others consider dead.
+func TestAContestedSessionSettles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 {
+			v := newTown(t, &oneSession{}, 0)
+			first := v.mustTake(t)
+			dead := first.Replica.ID
+			leave(first)
+			v.registry.owner, v.registry.epoch = "replacement", 2
+			v.owners.changed(ownership.Change{Session: "cart", Owner: "replacement", Epoch: 2})
+			next := v.mustTake(t)
+			if next.Replica.ID == dead {
+				t.Fatalf("it went back to %s", dead)
+			}
+			leave(next)
+		}
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/holdfast/holdfast/internal/gateway/access"
 	"github.com/holdfast/holdfast/internal/gateway/http1"
 	"github.com/holdfast/holdfast/internal/gateway/http2"
+	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/trace"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
@@ -22,6 +23,7 @@ type exchange struct {
 	back    *conn
 	view    *upstream.View
 	route   *route.Route
+	from    message.Origin
 	backend *upstream.Backend
 	ep      *upstream.Endpoint // counts this exchange as in flight
 	last    *upstream.Endpoint // last endpoint tried
@@ -82,7 +84,7 @@ func (l *loop) newExchange(c *conn) *exchange {
 		l.xfree = x.next
 	}
 	l.serial++
-	*x = exchange{id: l.serial, front: c, buf: l.buffer(), since: l.now}
+	*x = exchange{id: l.serial, front: c, from: message.Origin{Client: c.client}, buf: l.buffer(), since: l.now}
 	c.x = x
 	return x
 }
@@ -186,7 +188,7 @@ func (l *loop) sendTo(x *exchange, ep *upstream.Endpoint) bool {
 // instead.
 func (l *loop) hold(x *exchange) bool {
 	id := x.id
-	x.waiter.Client, x.waiter.Bytes = x.front.client.Addr(), x.maxHeldBytes()
+	x.waiter.Client, x.waiter.Bytes = x.from.Client.Addr(), x.maxHeldBytes()
 	x.waiter.Wake = func() { l.post(func() { l.wake(x, id) }) }
 	queued, err := x.backend.Hold(&x.waiter, l.now)
 	switch {

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/holdfast/holdfast/internal/gateway/http1"
+	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/nethttp"
 	"github.com/holdfast/holdfast/internal/gateway/route"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
@@ -206,7 +207,8 @@ func (l *loop) begin(c *conn, data []byte) {
 		return
 	}
 	view := l.srv.cfg.Set.View()
-	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.HandlesCleartext(view, c.site.Site, text(req.Host), text(req.Path)) {
+	from := originOf(c, view.Table, req, data)
+	if rare(req) || c.stream != nil && isGRPC(req, data) || l.srv.cfg.Std.HandlesCleartext(view, c.site.Site, from, text(req.Host), text(req.Path)) {
 		l.delegate(c, data)
 		return
 	}
@@ -214,7 +216,7 @@ func (l *loop) begin(c *conn, data []byte) {
 	var v *requestContext
 	var refused error
 	if r != nil && (r.NeedsRequest || c.site.Port == nil && !route.Plain(text(req.Path))) {
-		v = l.newRequestContext(c, data)
+		v = l.newRequestContext(from, data)
 		r, refused = c.site.Resolve(view, &v.Request)
 	}
 	if r == nil {
@@ -230,8 +232,8 @@ func (l *loop) begin(c *conn, data []byte) {
 		return
 	}
 	x := l.newExchange(c)
-	x.view, x.route, x.backend, x.reqCtx = view, r, view.Backend(r), v
-	x.hsts, x.altSvc = l.srv.cfg.Std.HSTS(c.site.Site, text(req.Host)), l.srv.cfg.Std.AltSvc(c.site.Site)
+	x.view, x.route, x.backend, x.reqCtx, x.from = view, r, view.Backend(r), v, from
+	x.hsts, x.altSvc = l.srv.cfg.Std.HSTS(from, text(req.Host)), l.srv.cfg.Std.AltSvc(from)
 	t := l.trace(x, req, data)
 	l.newLogEntry(x, req, t)
 	if v != nil {
@@ -257,6 +259,24 @@ func (l *loop) begin(c *conn, data []byte) {
 		c.phase = readBody
 	}
 	l.dispatch(x)
+}
+
+// originOf returns the peer of c or, if that is a trusted proxy, the client that the request names.
+func originOf(c *conn, t *route.Table, req *http1.Request, data []byte) message.Origin {
+	peer := message.Origin{Client: c.client, Secure: c.site.TLS != nil}
+	if !t.TrustedProxies.Has(c.client.Addr()) {
+		return peer
+	}
+	var hops, protos []string
+	for name, value := range req.Fields(data) {
+		switch {
+		case http1.Folded(name, "x-forwarded-for"):
+			hops = append(hops, text(value))
+		case http1.Folded(name, "x-forwarded-proto"):
+			protos = append(protos, text(value))
+		}
+	}
+	return peer.Forwarded(t.TrustedProxies.Has, hops, protos)
 }
 
 // rare reports whether the request uses a feature that only package nethttp supports.

@@ -109,7 +109,7 @@ func (l *loop) newLogEntry(x *exchange, req *http1.Request, t traced) {
 		return
 	}
 	x.entry = &access.Entry{
-		Start: time.Now(), Client: x.front.client.String(), Method: string(req.Method), Host: string(req.Host),
+		Start: time.Now(), Client: x.from.Client.String(), Method: string(req.Method), Host: string(req.Host),
 		Path: string(req.Target), App: x.route.Backend.App, Service: x.route.Backend.Service, Trace: t.id(req),
 	}
 }
@@ -139,7 +139,7 @@ func appendHead(to []byte, req *http1.Request, data []byte, x *exchange, t trace
 	to = append(to, " HTTP/1.1\r\n"...)
 	to = x.appendBodyHead(req.AppendFields(to, data))
 	to = t.append(to, req, data)
-	return appendForwarded(to, req.Host, nil, x.front.client.Addr(), x.front.site.scheme)
+	return appendForwarded(to, req.Host, nil, x.from.Client.Addr(), x.from.Scheme())
 }
 
 // appendBodyHead appends the body framing and upgrade headers.

@@ -46,7 +46,7 @@ type requestContext struct {
 const maxMisdirected = 3
 
 // newRequestContext copies the request in l.req, whose head is at the start of data.
-func (l *loop) newRequestContext(c *conn, data []byte) *requestContext {
+func (l *loop) newRequestContext(from message.Origin, data []byte) *requestContext {
 	v := l.freeContexts
 	if v == nil {
 		v = &requestContext{}
@@ -69,7 +69,7 @@ func (l *loop) newRequestContext(c *conn, data []byte) *requestContext {
 		v.fields = append(v.fields, message.Field{Name: "Upgrade", Value: part(req.Upgrade)})
 	}
 	v.Request = message.Request{
-		Method: part(req.Method), Path: part(req.Path), Client: c.client.Addr().Unmap().WithZone(""), Secure: c.site.TLS != nil,
+		Method: part(req.Method), Path: part(req.Path), Client: from.Client.Addr().Unmap().WithZone(""), Secure: from.Secure,
 		Length: req.Length, Header: &v.fields,
 	}
 	if len(req.Host) > 0 {
@@ -140,7 +140,7 @@ func (l *loop) beginWithContext(x *exchange, data []byte, t traced) {
 func offload[T any](l *loop, x *exchange, work func(ctx context.Context) T, resume func(ctx context.Context, done T), gone func(done T)) {
 	id, v, b := x.id, x.reqCtx, x.backend
 	ctx, end := context.WithCancelCause(context.Background())
-	aside := &upstream.Waiter{Client: x.front.client.Addr(), Bytes: x.maxHeldBytes(), Wake: func() { end(upstream.ErrHoldFull) }}
+	aside := &upstream.Waiter{Client: x.from.Client.Addr(), Bytes: x.maxHeldBytes(), Wake: func() { end(upstream.ErrHoldFull) }}
 	if err := b.AddPending(aside); err != nil {
 		end(err)
 		b.Refused.Add(1)
@@ -276,7 +276,7 @@ func (l *loop) appendContextHead(x *exchange) {
 	to = append(append(append(to, " HTTP/1.1\r\nHost: "...), host...), crlf...)
 	to = out.Append(to)
 	to = append(x.appendBodyHead(to), v.trace...)
-	x.buf = appendForwarded(to, viewOf(v.Host), &out, v.Client, x.front.site.scheme)
+	x.buf = appendForwarded(to, viewOf(v.Host), &out, v.Client, x.from.Scheme())
 	v.epochAt, v.headEnd = len(x.buf)-len(crlf), len(x.buf)
 	l.fields = out[:0]
 }

@@ -193,7 +193,6 @@ type site struct {
 	nethttp.Site
 	fd        int32
 	name      string
-	scheme    string
 	delegated chan<- net.Conn          // connections delegated to package nethttp
 	backend   func() *upstream.Backend // set for a TCP or UDP service
 	flows     map[flowKey]*conn        // nil for TCP
@@ -223,7 +222,7 @@ func (ln *Listener) Serve(ctx context.Context, grace time.Duration) error {
 		l := ln.loop(i)
 		loops.Add(1)
 		sites[i] = &site{
-			Site: ln.site, fd: fd, name: ln.name, scheme: ln.site.Scheme(), backend: ln.backend, socket: i, watched: true,
+			Site: ln.site, fd: fd, name: ln.name, backend: ln.backend, socket: i, watched: true,
 			delegated: handed.conns, done: loops.Done,
 		}
 		if ln.udp {

@@ -34,7 +34,7 @@ func (l *loop) noteSpan(x *exchange, s *trace.Span, req *http1.Request, data []b
 		}
 	}
 	s.Note(req.Method, req.Target, req.Host, agent)
-	s.Client, s.Scheme, s.Protocol, s.Start = x.front.client, x.front.site.scheme, "1.1", time.Now()
+	s.Client, s.Scheme, s.Protocol, s.Start = x.from.Client, x.from.Scheme(), "1.1", time.Now()
 	if x.front.stream != nil {
 		s.Protocol = "2"
 	}

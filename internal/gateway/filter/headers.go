@@ -12,7 +12,7 @@ import (
 
 // edits is a list of header changes.
 type edits struct {
-	remove   []string
+	remove   []string // includes the names in set, whose other spellings must go too
 	set, add []message.Field
 }
 
@@ -24,7 +24,7 @@ func newEdits(e *holdfast.HeaderEdits) *edits {
 		}
 		return out
 	}
-	return &edits{remove: e.Remove, set: fields(e.Set), add: fields(e.Add)}
+	return &edits{remove: slices.AppendSeq(slices.Clone(e.Remove), maps.Keys(e.Set)), set: fields(e.Set), add: fields(e.Add)}
 }
 
 // apply edits h. Host is handled separately, by host. It may be called on nil.
@@ -32,9 +32,7 @@ func (e *edits) apply(h message.Header) {
 	if e == nil {
 		return
 	}
-	for _, name := range e.remove {
-		h.Del(name)
-	}
+	DropFields(h, e.remove)
 	for _, f := range e.set {
 		if f.Name != "Host" {
 			h.Set(f.Name, f.Value)

@@ -18,7 +18,7 @@ type Request struct {
 	Path   string // without the query; as sent before routing, normalized after
 	Query  string // as sent; "": none
 	Client netip.Addr
-	Secure bool  // it came over TLS
+	Secure bool  // the client uses HTTPS
 	Length int64 // of the body; -1 if unknown
 	Header Header
 	Claim  string // the session claim of the verified token, or ""
@@ -59,12 +59,7 @@ func (r *Request) Target() string {
 }
 
 // Scheme returns the request's URL scheme.
-func (r *Request) Scheme() string {
-	if r.Secure {
-		return "https"
-	}
-	return "http"
-}
+func (r *Request) Scheme() string { return Origin{Secure: r.Secure}.Scheme() }
 
 // Cookie returns the value of the first cookie of that name, or "". Cookies are read as net/http reads them.
 func (r *Request) Cookie(name string) string {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/holdfast/holdfast/internal/gateway/message"
 	"github.com/holdfast/holdfast/internal/gateway/upstream"
 )
 
@@ -28,24 +29,24 @@ const challengePath = "/.well-known/acme-challenge/"
 // HandlesCleartext reports whether this package must serve a cleartext request to site, because its
 // host requires TLS or it is an ACME challenge. v must be the view that would otherwise route the
 // request.
-func (s *Server) HandlesCleartext(v *upstream.View, site Site, host, path string) bool {
-	if site.Port != nil || site.TLS != nil {
+func (s *Server) HandlesCleartext(v *upstream.View, site Site, from message.Origin, host, path string) bool {
+	if site.Port != nil {
 		return false
 	}
-	return v.Table.RequiresTLS(host) || s.cfg.Secure != nil && strings.HasPrefix(path, challengePath)
+	return !from.Secure && v.Table.RequiresTLS(host) || site.TLS == nil && s.cfg.Secure != nil && strings.HasPrefix(path, challengePath)
 }
 
-// HSTS returns the Strict-Transport-Security header of host's responses on site; "" for none.
-func (s *Server) HSTS(site Site, host string) string {
-	if s.cfg.Secure == nil || site.TLS == nil {
+// HSTS returns the Strict-Transport-Security header of host's responses to a client; "" for none.
+func (s *Server) HSTS(from message.Origin, host string) string {
+	if s.cfg.Secure == nil || !from.Secure {
 		return ""
 	}
 	return s.cfg.Secure.HSTS(host)
 }
 
-// AltSvc returns the Alt-Svc header of the responses on site; "" for none.
-func (s *Server) AltSvc(site Site) string {
-	if s.cfg.Secure == nil || site.TLS == nil {
+// AltSvc returns the Alt-Svc header of the responses to a client; "" for none.
+func (s *Server) AltSvc(from message.Origin) string {
+	if s.cfg.Secure == nil || !from.Secure || from.Proxied {
 		return ""
 	}
 	return s.cfg.Secure.AltSvc()
@@ -60,20 +61,20 @@ var noHTTPS = upstream.Response{
 
 // enforceTLS serves ACME challenges and cleartext requests for HTTPS hosts. It reports whether it
 // responded.
-func (h handler) enforceTLS(v *upstream.View, rec *recorder, r *http.Request) bool {
+func (h handler) enforceTLS(v *upstream.View, from message.Origin, rec *recorder, r *http.Request) bool {
 	switch {
-	case h.site.Port != nil:
-		return false
-	case h.site.TLS != nil:
-		rec.hsts, rec.altSvc = h.HSTS(h.site, r.Host), h.AltSvc(h.site)
-		return false
-	case h.cfg.Secure != nil && h.cfg.Secure.Challenge(rec, r):
+	case h.site.Port == nil && h.site.TLS == nil && h.cfg.Secure != nil && h.cfg.Secure.Challenge(rec, r):
 		return true
-	case !v.Table.RequiresTLS(r.Host):
+	case from.Secure:
+		rec.hsts, rec.altSvc = h.HSTS(from, r.Host), h.AltSvc(from)
+		return false
+	case h.site.Port != nil, !v.Table.RequiresTLS(r.Host):
 		return false
 	}
 	port := 0
-	if h.cfg.Secure != nil {
+	if from.Proxied {
+		port = 443 // the proxy's
+	} else if h.cfg.Secure != nil {
 		port = h.cfg.Secure.Port(r.Host)
 	}
 	if port == 0 {

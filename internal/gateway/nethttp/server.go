@@ -62,14 +62,6 @@ type Site struct {
 	TLS  *tls.Config // nil: clear text
 }
 
-// Scheme returns the site's URL scheme.
-func (s Site) Scheme() string {
-	if s.TLS != nil {
-		return "https"
-	}
-	return "http"
-}
-
 // Route returns the route of a request as route.Table.Match does, or nil.
 func (s Site) Route(v *upstream.View, host, path string) *route.Route {
 	if s.Port == nil {
@@ -232,14 +224,28 @@ type handler struct {
 	site Site
 }
 
+// originOf returns the peer of r's connection or, if that is a trusted proxy, the client that it names. It updates r.RemoteAddr.
+func (h handler) originOf(v *upstream.View, r *http.Request) message.Origin {
+	peer, _ := netip.ParseAddrPort(r.RemoteAddr)
+	from := message.Origin{Client: peer, Secure: h.site.TLS != nil}
+	if proxies := v.Table.TrustedProxies; proxies.Has(peer.Addr()) {
+		from = from.Forwarded(proxies.Has, r.Header["X-Forwarded-For"], r.Header["X-Forwarded-Proto"])
+		r.RemoteAddr = from.Client.String()
+	}
+	return from
+}
+
 func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	view := h.cfg.Set.View()
+	from := h.originOf(view, r)
 	for name := range r.Header {
 		if http1.Claimed([]byte(name)) {
 			delete(r.Header, name)
 		}
 	}
 	dropNominated(r.Header)
-	x := &exchange{start: time.Now(), view: h.cfg.Set.View(), request: message.Of(r)}
+	x := &exchange{start: time.Now(), view: view, request: message.Of(r)}
+	x.request.Secure = from.Secure
 	rec := &recorder{ResponseWriter: w, control: http.NewResponseController(w), stall: h.cfg.Limits.Stall, streams: r.ProtoMajor >= 2}
 	defer h.finish(x, rec, r)
 	defer func() { x.assignment.Leave() }()
@@ -248,7 +254,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		write(rec, upstream.Response{Status: http.StatusNotImplemented, Text: "this is not a forward proxy"})
 		return
 	}
-	if h.enforceTLS(x.view, rec, r) {
+	if h.enforceTLS(view, from, rec, r) {
 		return
 	}
 	if x.route, x.err = h.site.Resolve(x.view, x.request); x.route == nil {
@@ -353,10 +359,8 @@ func rewrite(p *httputil.ProxyRequest) {
 		p.Out.Header.Del("Connection")
 	}
 	p.SetXForwarded()
-	proto := "http"
-	if p.In.TLS != nil {
-		proto = "https"
-	}
+	proto := x.request.Scheme()
+	p.Out.Header.Set("X-Forwarded-Proto", proto)
 	p.Out.Header.Set("Forwarded", Forwarded(p.In.RemoteAddr, p.In.Host, proto))
 	if _, ok := p.In.Header["User-Agent"]; !ok {
 		p.Out.Header["User-Agent"] = nil // or the transport adds its own

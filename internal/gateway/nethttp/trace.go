@@ -42,7 +42,7 @@ func (h handler) trace(x *exchange, r *http.Request) {
 	s := t.span
 	s.Note([]byte(r.Method), []byte(r.RequestURI), []byte(r.Host), []byte(r.UserAgent()))
 	s.Client, _ = netip.ParseAddrPort(r.RemoteAddr)
-	s.Scheme, s.Protocol, s.Start = h.site.Scheme(), protocol(r), x.start
+	s.Scheme, s.Protocol, s.Start = x.request.Scheme(), protocol(r), x.start
 	s.App, s.Service, s.Route, s.Template = x.route.Backend.App, x.route.Backend.Service, x.route.String(), x.route.Template()
 }
 

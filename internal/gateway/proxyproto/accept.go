@@ -16,7 +16,7 @@ import (
 // Proxies are the address prefixes of trusted proxies, whose connections start with a header.
 type Proxies []netip.Prefix
 
-// Has reports whether a connection from addr begins with a header.
+// Has reports whether addr is one of the proxies.
 func (p Proxies) Has(addr netip.Addr) bool {
 	if len(p) == 0 {
 		return false

@@ -29,7 +29,7 @@ func Build(snap *store.Snapshot, self string) *Table {
 		byName: map[*holdfast.Spec]map[string]uint16{},
 		inners: map[string]bool{},
 		table: &Table{
-			Revision: snap.Revision,
+			Revision: snap.Revision, TrustedProxies: snap.Ingress().TrustedProxies,
 			exact:    map[string]*paths{},
 			wildcard: map[string]*paths{},
 			secure:   map[string]bool{},

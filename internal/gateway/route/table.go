@@ -27,7 +27,8 @@ type Table struct {
 	Replicas []Replica  // all replicas in the store, including stopped ones; sorted by ID
 	Problems []Problem  // routes and ports that cannot be served
 
-	KeepsClients bool // some replica does
+	KeepsClients   bool               // some replica does
+	TrustedProxies proxyproto.Proxies // see holdfast.Ingress
 
 	ports    map[Listen]*Port
 	exact    map[string]*paths // by host

@@ -21,6 +21,7 @@ const DefaultClientConns = 10000
 type Clients struct {
 	limit      atomic.Int32
 	proxies    proxyproto.Proxies
+	trusted    atomic.Pointer[proxyproto.Proxies] // HTTP proxies: not limited, but counted, because the list can change
 	onTooMany  func(client netip.Addr)
 	now        func() time.Time
 	refused    atomic.Uint64
@@ -62,6 +63,10 @@ func (c *Clients) Enter(client netip.Addr) bool {
 		return true
 	}
 	if c.add(client, c.limit.Load()) {
+		return true
+	}
+	if trusted := c.trusted.Load(); trusted != nil && trusted.Has(client) {
+		c.Resume(client)
 		return true
 	}
 	c.refused.Add(1)

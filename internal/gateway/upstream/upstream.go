@@ -164,6 +164,9 @@ func (s *Set) Apply(t *route.Table) {
 		view.Backends[i] = s.applyBackend(b)
 	}
 	s.limit(view)
+	if s.clients != nil {
+		s.clients.trusted.Store(&t.TrustedProxies)
+	}
 	view.measure(s.view.Load(), t)
 	s.view.Store(view)
 	s.forget(t)
