@@ -34,7 +34,7 @@ nfpms:
       or a cluster. Start it with "holdfast agent install" or "holdfast node add".
     dependencies: [ca-certificates]
     recommends: [apparmor]
-    suggests: [buildah, mmdebstrap]
+    suggests: [buildah, keepalived, mmdebstrap]
     contents:
       - {src: LICENSE, dst: /usr/share/doc/holdfast/copyright}
       - {src: bin/completions/holdfast.bash, dst: /usr/share/bash-completion/completions/holdfast}

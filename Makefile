@@ -14,11 +14,11 @@ export GOFLAGS += -trimpath
 DEMO_PACKAGES := mmdebstrap erofs-utils nftables iproute2 ca-certificates
 TEST_PACKAGES := gcc libc6-dev libseccomp-dev crun runc podman buildah catatonit busybox-static nftables iptables \
 	nginx-light libnginx-mod-stream apache2-bin haproxy wrk nghttp2-client postgresql-client curl tmux redis-server redis-tools \
-	python3-redis php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus
+	python3-redis python3-celery python3-rq php-cli php-redis nodejs chromium etcd-server apparmor openssh-server sudo procps qemu-system-x86 lz4 prometheus keepalived
 MACHINE_PACKAGES := $(DEMO_PACKAGES) qemu-system-x86 openssh-client e2fsprogs nodejs
 MACHINES := bookworm,trixie
 
-.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload soak starts faults setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
+.PHONY: help build release release-inputs setup setup-test setup-machines test test-e2e test-machines check sim chaos overload whole-app latency soak starts faults agent-outage setup-db db-failover db-restore db-faults db-gap db-pgbench db-apps db-mutants setup-kube test-games test-vms vm-contract test-kube kube-compare kube-scale bench bench-density bench-console screenshots bench-% fmt lint demo demo-down cluster cluster-down redis-suite
 
 help: ## list the targets
 	@grep -hE '^[a-z%-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -93,6 +93,12 @@ sim: ## simulate the cluster with 10,000 seeds: the planner, the leases, and dat
 	$(GO) test ./internal/plan/liveness -run TestNeverTwoOwners -timeout 2h -seeds 10000
 	$(GO) test ./internal/plan/failover -run TestNoAcknowledgedCommitIsLost -timeout 2h -seeds 10000
 
+whole-app: setup-test build ## cut the power of each node in turn under Django, Celery and PostgreSQL; CUTS=3; FREEJOBS=1 lets workers fetch meanwhile
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestAWholeApp -powercuts $(or $(CUTS),3) $(if $(FREEJOBS),-freejobs)
+
+latency: setup-test build ## run that app for ten minutes (FOR=10m) with 20 ± 10 ms between nodes: nothing may fail over
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -v -count 1 -timeout 2h -run TestLatency -latency $(or $(FOR),10m)
+
 soak: ## half an hour of rollouts, crashes and misbehaving clients at the gateway (SOAK=15m: on each of two data paths)
 	$(GO) test ./internal/gateway -run TestSoak -v -timeout 3h -soak $(or $(SOAK),15m)
 
@@ -101,6 +107,9 @@ starts: setup-test build ## start ordinary apps 20 times, each time from nothing
 
 faults: setup-test build ## 30 faults on three nodes that keep 10,000 sessions; SEED=n repeats a run
 	$(GO) test ./test/e2e -run TestNoSessionIsLostUnderFaults -v -timeout 1h -faults 30 -faultseed $(or $(SEED),$(shell date +%s))
+
+agent-outage: setup-test build ## kill the agents of the session leader, a worker and a follower for 60 s each; no request may fail
+	HOLDFAST_BIN=$(abspath $(BIN)) $(GO) test ./test/e2e -run TestSessionsNeedNoAgent -v -count 1 -agentoutage 60s
 
 # The database targets take ENGINE=postgres, postgres18, mariadb or mysql. Debian has the first and third; the others come from conda-forge.
 ENGINE := postgres

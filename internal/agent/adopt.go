@@ -87,7 +87,8 @@ func (a *Agent) adoptResources(ctx context.Context, parked []container.Sandbox, 
 		return fmt.Errorf("adopt network: %w", err)
 	}
 	parked = slices.DeleteFunc(parked, func(s container.Sandbox) bool {
-		unusable := slices.Contains(missing, s.ID)
+		// An older agent may have prepared less than this one does.
+		unusable := slices.Contains(missing, s.ID) || a.network.Prepare(ctx, s.ID, s.NetNS) != nil
 		if unusable {
 			a.pool.discard(s.ID)
 		}

@@ -272,7 +272,7 @@ func (a *Agent) newTaskFor(snap *store.Snapshot, replica holdfast.Replica) (*tas
 	if !ok {
 		app = &holdfast.App{Name: replica.App}
 	}
-	spec := release.Spec
+	spec := specOf(snap, &release.Spec, &replica)
 	if db := snap.DatabaseOf(replica.App, replica.Service); spec.Database != nil && db != nil && db.SystemID != "" {
 		spec = spec.WithoutInitScripts()
 	}

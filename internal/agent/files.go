@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,9 +12,11 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/bundle"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/database"
 	"github.com/holdfast/holdfast/internal/network"
+	"github.com/holdfast/holdfast/internal/volume"
 )
 
 // writeFiles writes the container's hosts, resolv.conf, hostname, secrets and configs, and adds
@@ -41,6 +45,9 @@ func (t *task) writeFiles(context.Context) error {
 		}
 	}
 	for _, m := range t.spec.Files {
+		if m.Archive {
+			continue // see projectMount
+		}
 		data, err := t.agent.file(t.replica.App, m)
 		if err != nil {
 			return err
@@ -127,6 +134,45 @@ func (t *task) mountFile(dir string, f file) error {
 	}
 	t.oci.Mounts = append(t.oci.Mounts, specs.Mount{Destination: f.target, Type: "bind", Source: path, Options: options})
 	return nil
+}
+
+// projectMount mounts a copy of project files. The copy is removed with the replica.
+func (t *task) projectMount(ctx context.Context, m holdfast.Mount) (specs.Mount, error) {
+	fill := func(ctx context.Context, dir string) error { return t.unpackProject(ctx, m, dir) }
+	if _, err := t.agent.volumes.AcquireAnonymous(ctx, t.replica.ID, m.Target, fill); err != nil {
+		return specs.Mount{}, err
+	}
+	path, err := t.agent.volumes.Subpath(ctx, holdfast.AnonymousName(t.replica.ID, m.Target), t.replica.ID, bundle.Content)
+	return t.bind(path, m), err
+}
+
+// unpackProject gives the files the time of their release. Web servers derive ETags from it, which must be the same on all
+// replicas and change with the content.
+func (t *task) unpackProject(ctx context.Context, m holdfast.Mount, dir string) error {
+	i := slices.IndexFunc(t.spec.Files, func(f holdfast.FileMount) bool { return f.Archive && f.Target == m.Target })
+	release, ok := t.agent.store.Snapshot().ReleaseOfReplica(&t.replica)
+	if i < 0 || !ok {
+		return holdfast.Errorf(holdfast.ErrNotFound, "the release has no copy of these project files")
+	}
+	data, err := t.agent.file(t.replica.App, t.spec.Files[i])
+	if err != nil {
+		return err
+	}
+	if m.Source == "" {
+		return bundle.Unpack(bytes.NewReader(data), dir, release.Created)
+	}
+	image, err := t.agent.images.Ensure(ctx, m.Source, "")
+	if err != nil {
+		return err
+	}
+	rootfs, err := os.MkdirTemp(dir, "image")
+	if err != nil {
+		return err
+	}
+	if err = volume.FromImage(image.Rootfs.EROFS, image.Rootfs.Dirs, "/")(ctx, rootfs); err == nil {
+		err = bundle.UnpackImage(rootfs, data, dir, release.Created)
+	}
+	return errors.Join(err, os.RemoveAll(rootfs))
 }
 
 // file returns the content of a secret or config.

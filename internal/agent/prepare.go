@@ -96,7 +96,7 @@ func (t *task) identify() (identity, error) {
 			id.dns = spec.DNS
 		}
 	}
-	id.name = hostnameOf(spec, of)
+	id.name = hostnameOf(t.agent.store.Snapshot(), spec, of)
 	if t.spec.NetworkMode == "host" {
 		if name, err := os.Hostname(); err == nil {
 			id.name = name
@@ -112,13 +112,6 @@ func (t *task) identify() (identity, error) {
 		}
 	}
 	return id, nil
-}
-
-func hostnameOf(spec *holdfast.Spec, r *holdfast.Replica) string {
-	if spec.Hostname != "" {
-		return spec.Hostname
-	}
-	return fmt.Sprintf("%s-%d", r.Service, r.Slot)
 }
 
 // prepareVolumes prepares the mount sources and adds the mounts.
@@ -160,6 +153,8 @@ func (t *task) mount(ctx context.Context, m holdfast.Mount) (specs.Mount, error)
 		return t.bindMount(m)
 	case "volume":
 		return t.volumeMount(ctx, m)
+	case "project":
+		return t.projectMount(ctx, m)
 	case "image":
 		return t.imageMount(ctx, m)
 	default:

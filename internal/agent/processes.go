@@ -23,8 +23,10 @@ import (
 // Admit implements server.Engine. The loader has refused everything else that a node cannot run.
 func (a *Agent) Admit(_ context.Context, d *holdfast.Deployment, _ bool) error {
 	for _, s := range d.Services {
-		if slices.ContainsFunc(s.Files, func(f holdfast.FileMount) bool { return f.Archive }) {
-			return holdfast.Errorf(holdfast.ErrUnsupported, "service %s: archives of project files are for Kubernetes: use a bind mount", s.Name)
+		for _, f := range s.Files {
+			if f.Archive && !slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return m.Type == "project" && m.Target == f.Target }) {
+				return holdfast.Errorf(holdfast.ErrUnsupported, "service %s: the archive at %s is for Kubernetes: use a bind mount", s.Name, f.Target)
+			}
 		}
 	}
 	return nil

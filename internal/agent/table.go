@@ -169,7 +169,7 @@ func (b *tableBuilder) addReplica(id string, r *holdfast.Replica) {
 		return
 	}
 	peer := network.Peer{
-		Replica: id, App: r.App, Service: r.Service, Slot: r.Slot, Hostname: hostnameOf(spec, r), Local: r.Node == b.node,
+		Replica: id, App: r.App, Service: r.Service, Slot: r.Slot, Hostname: hostnameOf(b.snap, spec, r), Local: r.Node == b.node,
 		Addrs: map[string]netip.Addr{}, Resolvers: resolvers(spec.DNS.Servers),
 	}
 	if !peer.Local {

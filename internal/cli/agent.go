@@ -126,7 +126,7 @@ func (f *agentFlags) options(a *app) (AgentOptions, error) {
 		}
 		opt.Resolvers = append(opt.Resolvers, addr)
 	}
-	if opt.Proxies, err = parseProxies(f.proxies); err != nil {
+	if opt.Proxies, err = parseProxies("--proxy-protocol", f.proxies); err != nil {
 		return opt, err
 	}
 	if opt.OTLPEndpoint == "" {
@@ -152,15 +152,15 @@ func (f *agentFlags) readToken(opt *AgentOptions) error {
 	return nil
 }
 
-// parseProxies reads the addresses and prefixes of --proxy-protocol.
-func parseProxies(texts []string) (all []netip.Prefix, err error) {
+// parseProxies reads the addresses and prefixes that were given to flag.
+func parseProxies(flag string, texts []string) (all []netip.Prefix, err error) {
 	for _, text := range texts {
 		prefix, err := netip.ParsePrefix(text)
 		if addr, addrErr := netip.ParseAddr(text); addrErr == nil && addr.Zone() == "" {
 			prefix, err = netip.PrefixFrom(addr, addr.BitLen()), nil
 		}
 		if err != nil {
-			return nil, holdfast.Errorf(holdfast.ErrInvalid, "--proxy-protocol %s: want an address or a prefix such as 10.0.0.0/8", text)
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "%s %s: want an address or a prefix such as 10.0.0.0/8", flag, text)
 		}
 		all = append(all, prefix.Masked())
 	}

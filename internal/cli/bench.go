@@ -131,6 +131,9 @@ func (a *app) benchIsolation(ctx context.Context, f benchFlags) (*bench.Report, 
 	if err := a.images(ctx, screen, p, upFlags{}); err != nil {
 		return nil, err
 	}
+	if err := a.sendFiles(ctx, screen, p, upFlags{}); err != nil {
+		return nil, err
+	}
 	return bench.Isolation(ctx, a.api(), p.Deployment, node, f.Options, screen.task)
 }
 

@@ -102,13 +102,16 @@ func (a *app) restartCommand() *cobra.Command {
 	return cmd
 }
 
-// noteChangedFiles warns about secrets and configs whose local files differ from the deployed
+// noteChangedFiles warns about secrets, configs and copies whose local files differ from the deployed
 // release. Docker rereads them on restart. Holdfast requires an up, because the local files may not
 // be the ones the app was deployed from. With no services, it checks all.
 func (a *app) noteChangedFiles(ctx context.Context, services []string) {
 	p, err := a.loadProject(ctx, nil)
 	if err != nil {
 		return // a restart needs no Compose file
+	}
+	if a.currentKubernetes() == nil {
+		_, _ = a.packFiles(ctx, p) // up reports what cannot be copied
 	}
 	for _, spec := range p.Deployment.Services {
 		if len(spec.Files) == 0 || len(services) > 0 && !slices.Contains(services, spec.Name) {
@@ -119,7 +122,10 @@ func (a *app) noteChangedFiles(ctx context.Context, services []string) {
 			continue
 		}
 		for _, f := range spec.Files {
-			if !slices.Contains(releases[0].Spec.Files, f) {
+			if f.External == "" && !slices.Contains(releases[0].Spec.Files, f) {
+				if f.Archive {
+					f.Name = f.Target
+				}
 				a.note("%s %s of service %s has changed, but a restart uses the deployed version: run holdfast up", a.errStyle().yellow("note:"), f.Name, spec.Name)
 			}
 		}

@@ -53,6 +53,8 @@ func nodeState(n api.NodeView) string {
 	state := string(cmp.Or(n.Status.Liveness, holdfast.Alive))
 	if n.Status.Drained {
 		state += ", drained"
+	} else if n.Status.Withdrawn() {
+		state += ", about to drain"
 	}
 	if n.Leaving {
 		state += ", shut down"

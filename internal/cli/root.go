@@ -155,7 +155,7 @@ var groups = []struct {
 		(*app).createCommand, (*app).imagesCommand, (*app).lsCommand, (*app).portCommand, (*app).pushCommand, (*app).volumesCommand, (*app).waitCommand,
 	}},
 	{"node", "Manage nodes and the cluster:", false, []func(*app) *cobra.Command{
-		(*app).agentCommand, (*app).clusterCommand, (*app).consoleCommand, (*app).contextCommand, (*app).alertsCommand, (*app).metricsCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).sessionsCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
+		(*app).agentCommand, (*app).clusterCommand, (*app).consoleCommand, (*app).contextCommand, (*app).alertsCommand, (*app).metricsCommand, (*app).auditCommand, (*app).nodeCommand, (*app).imageCommand, (*app).volumeCommand, (*app).networkCommand, (*app).secretCommand, (*app).sessionsCommand, (*app).ingressCommand, (*app).routeCommand, (*app).trustCommand, (*app).doctorCommand, (*app).vmCommand, (*app).versionCommand,
 		(*app).completionCommand,
 	}},
 }

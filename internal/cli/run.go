@@ -189,7 +189,7 @@ func (f *runFlags) override(a *app, service string, command []string) ([]byte, e
 func (f *runFlags) apply(spec *holdfast.Spec) {
 	spec.OneOff = &holdfast.OneOff{Of: spec.Name, Hold: !f.detach, Remove: f.remove || !f.detach}
 	spec.Name, spec.Mode, spec.Replicas, spec.Scale, spec.Fleet = f.name, holdfast.Job, 0, nil, nil
-	spec.Restart.Condition = "none"
+	spec.Restart.Condition, spec.Mounts = "none", spec.InSlot(1).Mounts
 	if data, _ := spec.DataMount(); spec.Database != nil { // the run is a client; the data belongs to the members
 		spec.Database, spec.Mounts = nil, slices.DeleteFunc(spec.WithoutInitScripts().Mounts, func(m holdfast.Mount) bool { return m == data })
 	}
@@ -217,6 +217,9 @@ func (a *app) startOneOff(ctx context.Context, screen *live, p *compose.Project,
 		return "", err
 	}
 	if err := a.images(ctx, screen, p, upFlags{build: f.build}); err != nil {
+		return "", err
+	}
+	if err := a.sendFiles(ctx, screen, p, upFlags{}); err != nil {
 		return "", err
 	}
 	changes, err := a.api().Deploy(ctx, p.Deployment, false)

@@ -1,11 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 )
 
@@ -69,7 +73,30 @@ func (a *app) safety(ctx context.Context, services []string) error {
 			}
 		}
 	}
+	if len(services) == 0 {
+		a.noteSinglePoints(ctx, name)
+	}
 	return nil
+}
+
+// noteSinglePoints names an app's single points of failure, if it runs on a cluster.
+func (a *app) noteSinglePoints(ctx context.Context, name string) {
+	switch points, err := a.api().SinglePoints(ctx, name); {
+	case errors.Is(err, holdfast.ErrUnsupported), errors.Is(err, holdfast.ErrNotFound): // the latter from an older agent
+	case err != nil:
+		a.note("warning: look for single points of failure: %v", err)
+	case len(points) == 0:
+		a.note("\nNo single point of failure: the running services recover by themselves from the loss of any one node.")
+	default:
+		a.note("\nSingle points of failure:")
+		for _, p := range points {
+			subject := cmp.Or(p.Service, "all services")
+			if len(p.Nodes) > 0 {
+				subject += ", without " + strings.Join(p.Nodes, " or ")
+			}
+			a.note("  %s: %s\n    remedy: %s", subject, p.Effect, p.Remedy)
+		}
+	}
 }
 
 func safeWord(style style, o api.FaultOutcome) string {

@@ -54,9 +54,10 @@ func (a *app) sessionsListCommand() *cobra.Command {
 				a.note(noSessions)
 				return nil
 			}
-			t := newTable("SERVICE", "KEYS", "BYTES", "LEADER", "NODES", "LAGGING")
+			t := newTable("SERVICE", "KEYS", "BYTES", "LEADER", "NODES", "LAGGING", "SHARED WITH")
 			for _, s := range all {
-				t.row(s.App+"/"+s.Service, fmt.Sprint(s.Keys), size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Lagging))
+				t.row(s.App+"/"+s.Service, fmt.Sprint(s.Keys), size(s.Bytes), names[s.Leader], named(names, s.Voters), named(names, s.Lagging),
+					cmp.Or(strings.Join(s.Guests, ", "), "-"))
 			}
 			return t.write(a.Stdout)
 		},

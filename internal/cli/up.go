@@ -124,7 +124,11 @@ func (a *app) up(ctx context.Context, f upFlags, services []string) error {
 	case f.noStart, f.detached() && len(changes.Changes) == 0:
 		return a.printChanges(ctx, changes, "Nothing to change.")
 	}
-	return a.summary(ctx, p.Name)
+	if err := a.summary(ctx, p.Name); err != nil || f.not() {
+		return err
+	}
+	a.noteSinglePoints(ctx, p.Name)
+	return nil
 }
 
 // deploy makes the app what its files and the flags say, and tells what there is to know of it. before is the app as it was.
@@ -253,6 +257,9 @@ func (a *app) roll(ctx context.Context, screen *live, p *compose.Project, f upFl
 		return api.Changes{}, err
 	}
 	if err := a.images(ctx, screen, p, f); err != nil {
+		return api.Changes{}, err
+	}
+	if err := a.sendFiles(ctx, screen, p, f); err != nil {
 		return api.Changes{}, err
 	}
 	changes, err := a.api().DeployWith(ctx, p.Deployment, api.DeployOptions{DryRun: f.dryRun, NoDeps: f.noDeps})

@@ -62,6 +62,9 @@ func (a *app) nodeDrainCommand() *cobra.Command {
 		Use: "drain NODE...", Short: "Move a node's replicas and volumes to other nodes, and schedule no new ones on it",
 		Args: args(1, -1), ValidArgsFunction: a.complete(-1, a.allNodeNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
+			if in, err := a.api().Ingress(cmd.Context()); err == nil && in.WithdrawalTime() > 0 {
+				a.note("turning new clients away for %v before the drain starts", in.WithdrawalTime())
+			}
 			var nodes []api.NodeView
 			for _, name := range names { // first, so that no volume moves to one of them
 				n, err := a.api().ChangeNode(cmd.Context(), name, "drain")

@@ -90,6 +90,10 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 	if err != nil {
 		return nil, err
 	}
+	copies, err := a.copiesFiles(ctx, p)
+	if err != nil {
+		return nil, err
+	}
 	w := &watch{app: a, name: p.Name, synced: map[string]map[string]string{}, has: map[string]bool{}}
 	for _, spec := range p.Deployment.Services {
 		service := spec.Name
@@ -99,7 +103,9 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 			switch {
 			case src.Site != nil:
 				rule.Action = "rebuild" // there is no container to copy into
-			case !rebuilds(rule) && rule.Target != "" && mounts(&spec, rule.Path):
+			case copies && slices.ContainsFunc(mountsOf(&spec, rule.Path), p.Copies):
+				rule.Action = "rebuild" // only a deployment replaces the copy
+			case !rebuilds(rule) && rule.Target != "" && len(mountsOf(&spec, rule.Path)) > 0:
 				a.note("%s service %s has %s mounted: changes appear without a sync", a.errStyle().yellow("note:"), service, rule.Path)
 				continue
 			case !built && rebuilds(rule):
@@ -123,11 +129,11 @@ func (a *app) newWatch(ctx context.Context, services []string) (*watch, error) {
 	return w, nil
 }
 
-// mounts reports whether a service bind-mounts the local file or directory.
-func mounts(spec *holdfast.Spec, file string) bool {
-	return slices.ContainsFunc(spec.Mounts, func(m holdfast.Mount) bool {
+// mountsOf returns the service's bind mounts that contain the local file or directory.
+func mountsOf(spec *holdfast.Spec, file string) []holdfast.Mount {
+	return slices.DeleteFunc(slices.Clone(spec.Mounts), func(m holdfast.Mount) bool {
 		_, inside := belowOf(m.Source, file)
-		return m.Type == "bind" && inside
+		return m.Type != "bind" || !inside
 	})
 }
 

@@ -110,6 +110,9 @@ func (c *checker) fileObject(section, name string, n *yaml.Node, keys []string) 
 	case len(has) > 1:
 		c.report(n.Line, at, "sets %s: use only one", strings.Join(has, " and "))
 		c.l.broken = true
+	case len(has) == 1 && external:
+		c.report(n.Line, at, "sets %s and external: use only one", has[0])
+		c.l.broken = true
 	case len(has) == 0 && !external && !c.l.elsewhere(at.at("external"), nil) && !c.l.elsewhere(at.at("driver"), nil):
 		c.report(n.Line, at, "has no content: set %s", orList(keys))
 		c.l.broken = true

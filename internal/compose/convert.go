@@ -43,6 +43,7 @@ func (l *loading) convert() *Project {
 	for _, key := range sortedKeys(out.Deployment.Volumes) {
 		validate.Copies(rules.Key("volumes", key), key, out.Deployment.Volumes, out.Deployment.Services)
 	}
+	validate.Keyspaces(rules, &out.Deployment)
 	validate.Databases(rules, &out.Deployment)
 	for _, key := range sortedKeys(files) {
 		out.Deployment.Files = append(out.Deployment.Files, files[key])
@@ -59,6 +60,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 		return // rejected by the key table
 	}
 	e.resolveEnvironment()
+	e.templates()
 	e.spec.Name = e.name
 	e.x = e.extension()
 	e.image()
@@ -74,7 +76,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.network()
 	e.ports()
 	e.routes(files)
-	e.traefik()
+	e.traefik(files)
 	e.uncloud()
 	e.health()
 	e.database()
@@ -85,6 +87,7 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.portRanges()
 	e.fleet()
 	e.scale()
+	e.volumeTemplates()
 	e.sessions()
 	e.restart()
 	e.updates()
@@ -92,14 +95,6 @@ func (e *entry) convert(files map[string]holdfast.File) {
 	e.logging()
 	e.jobTriggers()
 	e.labels()
-}
-
-func (e *entry) labels() {
-	e.spec.Labels = nonEmpty(e.c.Labels)
-	e.spec.Annotations = nonEmpty(e.c.Annotations)
-	if e.c.Deploy != nil {
-		e.spec.DeployLabels = nonEmpty(e.c.Deploy.Labels)
-	}
 }
 
 func nonEmpty[M ~map[string]string](m M) map[string]string {

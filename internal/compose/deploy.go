@@ -199,12 +199,15 @@ func (e *entry) placement() {
 		return
 	}
 	p := e.c.Deploy.Placement
-	for _, text := range p.Constraints {
+	for i, text := range p.Constraints {
+		if strings.ReplaceAll(text, " ", "") == "node.role==worker" {
+			e.note(e.at.at("deploy", "placement", "constraints", i), text, "has no effect, because every node is a worker: node.role != manager excludes the members")
+		}
 		text = strings.Replace(text, "engine.labels.", "node.labels.", 1)
 		e.spec.Placement.Constraints = append(e.spec.Placement.Constraints, text)
 	}
 	for _, pref := range p.Preferences {
-		e.spec.Placement.Spread = append(e.spec.Placement.Spread, pref.Spread)
+		e.spec.Placement.Spread = append(e.spec.Placement.Spread, strings.Replace(pref.Spread, "engine.labels.", "node.labels.", 1))
 	}
 	e.spec.Placement.MaxPerNode = int(min(p.MaxReplicas, validate.MaxReplicas))
 }

@@ -76,6 +76,8 @@ var extensionCases = map[string]bool{
 	`{route: {path: /, port: 80}, sessions: {mode: sealed, by: client}}`:                                                                                         false,
 	`{sessions: {mode: shared, resume: true}}`:                                                                                                                   false,
 	`{sessions: {resume: true}}`:                                                                                                                                 false,
+	`{sessions: {keyspace: [web]}}`:                                                                                                                              false,
+	`{sessions: {keyspace: web}}`:                                                                                                                                true,
 	`{sessions: 5}`:                                                                                                                                              false,
 	`{sessions: {mode: shared, env: [REDIS_URL, CACHE_URL], durability: fsync, max_bytes: 64m, max_keys: 1000, stale_ok: true}}`:                                 true,
 	`{sessions: {env: SESSIONS}}`:                                                                                                                                true,

@@ -1,8 +1,9 @@
 package compose
 
 import (
+	"cmp"
 	"crypto/sha256"
-	"encoding/hex"
+	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -33,16 +34,15 @@ func (e *entry) fileMount(files map[string]holdfast.File, key string, i int, ref
 			didYouMean(ref.Source, e.fileNames(secret)))
 		return
 	}
-	data, ok := e.content(keyPath{key, ref.Source}, object, secret)
-	if !ok {
+	m := holdfast.FileMount{Name: ref.Source, Secret: secret, Mode: defaultFileMode, Target: ref.Target}
+	if object.External {
+		m.External = cmp.Or(object.Name, ref.Source)
+	} else if data, ok := e.content(keyPath{key, ref.Source}, object, secret); ok {
+		m.Digest = fmt.Sprintf("sha256:%x", sha256.Sum256(data))
+		files[m.Name+"\x00"+m.Digest] = holdfast.File{App: e.project.Name, Name: m.Name, Secret: secret, Digest: m.Digest, Data: data}
+	} else {
 		return
 	}
-	sum := sha256.Sum256(data)
-	file := holdfast.File{
-		App: e.project.Name, Name: ref.Source, Secret: secret, Digest: "sha256:" + hex.EncodeToString(sum[:]), Data: data,
-	}
-	files[ref.Source+"\x00"+file.Digest] = file
-	m := holdfast.FileMount{Name: ref.Source, Digest: file.Digest, Secret: secret, Mode: defaultFileMode, Target: ref.Target}
 	if m.Target == "" {
 		m.Target = ref.Source
 	}
@@ -94,8 +94,6 @@ func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]
 	}
 	data, key, err := l.contentBytes(o)
 	switch {
-	case bool(o.External):
-		return nil, false // rejected by the key table
 	case err != nil:
 		l.invalid(in.at(key), "", "%s: %s", what, err)
 		return nil, false
@@ -109,7 +107,7 @@ func (l *loading) content(in keyPath, o types.FileObjectConfig, secret bool) ([]
 func (l *loading) contentBytes(o types.FileObjectConfig) (data []byte, key string, err error) {
 	switch {
 	case bool(o.External):
-		return nil, "external", nil
+		return nil, "external", errors.New("a route cannot use an external one, because its content is checked when the file is loaded: use file or environment")
 	case o.Environment != "":
 		v, ok := l.env[o.Environment]
 		if !ok {

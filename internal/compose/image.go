@@ -212,6 +212,9 @@ func (e *entry) buildSecrets(b *types.BuildConfig) []holdfast.BuildSecret {
 				didYouMean(s.Source, sortedKeys(e.project.Secrets)))
 			continue
 		}
+		if object.External {
+			e.badItem(at("build", "secrets", i), s.Source, "%q is external, and its content never leaves the cluster: use file or environment", s.Source)
+		}
 		out = append(out, holdfast.BuildSecret{ID: cmp.Or(s.Target, s.Source), File: object.File, Env: object.Environment})
 	}
 	return out

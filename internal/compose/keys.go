@@ -108,11 +108,11 @@ var serviceKeys = []Key{
 	{Path: "deploy.mode", State: Honoured, Note: "replicated, global; for the -job modes use the top-level jobs"},
 	{Path: "deploy.replicas", State: Honoured, Note: "0 to 10000"},
 	{Path: "deploy.endpoint_mode", State: Honoured},
-	{Path: "deploy.labels.*", State: Honoured},
+	{Path: "deploy.labels.*", State: Honoured, Note: labelsNote},
 	{Path: "deploy.placement", State: Honoured},
 	{Path: "deploy.placement.constraints", State: Honoured, Note: "node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.* or engine.labels.*, with == and !=; only hints in a single-node cluster"},
 	{Path: "deploy.placement.preferences", State: Honoured},
-	{Path: "deploy.placement.preferences.[].spread", State: Honoured, Note: "node.labels.*"},
+	{Path: "deploy.placement.preferences.[].spread", State: Honoured, Note: "node.labels.*, engine.labels.*, node.id or node.hostname"},
 	{Path: "deploy.placement.max_replicas_per_node", State: Honoured},
 	{Path: "deploy.resources", State: Honoured},
 	{Path: "deploy.resources.limits", State: Honoured},
@@ -195,11 +195,11 @@ var networkKeys = []Key{
 	{Path: "enable_ipv4", State: Refused, Note: "IPv4 cannot be disabled", unless: true},
 	{Path: "enable_ipv6", State: Noted, Note: noIPv6, unless: false},
 	{Path: "attachable", State: Noted, Note: "only apps can attach to networks"},
-	{Path: "labels.*", State: Honoured},
+	{Path: "labels", State: Noted, Note: "these labels are ignored"},
 }
 
 var volumeKeys = []Key{
-	{Path: "name", State: Honoured},
+	{Path: "name", State: Honoured, Note: "with {{.Task.Slot}}, each replica has its own volume"},
 	{Path: "driver", State: Honoured, Note: "local only"},
 	{Path: "driver_opts.*", State: Honoured, Note: "type, o, device"},
 	{Path: "external", State: Honoured},
@@ -208,22 +208,24 @@ var volumeKeys = []Key{
 }
 
 var secretKeys = []Key{
-	{Path: "name", State: Noted, Note: "services refer to a secret by its key; it is not visible outside the app"},
+	{Path: "name", State: Honoured, Note: "names an external secret; any other is not visible outside the app"},
 	{Path: "file", State: Honoured, Note: "at most 500 KiB; read when the file is loaded"},
 	{Path: "environment", State: Honoured},
-	{Path: "external", State: Refused, Note: "there is no external secret store: use file or environment", unless: false},
+	{Path: "external", State: Honoured, Note: "create it with holdfast secret create"},
+	{Path: "external.name", State: Honoured, Note: "the deprecated form of name"},
 	{Path: "labels", State: Noted, Note: "these labels are ignored"},
-	{Path: "driver", State: Refused, Note: "there is no external secret store: use file or environment"},
-	{Path: "driver_opts", State: Refused, Note: "there is no external secret store: use file or environment"},
+	{Path: "driver", State: Refused, Note: "there are no secret drivers: use file, environment or external"},
+	{Path: "driver_opts", State: Refused, Note: "there are no secret drivers: use file, environment or external"},
 	{Path: "template_driver", State: Refused, Note: "templates are not rendered: render the content before you deploy"},
 }
 
 var configKeys = []Key{
-	{Path: "name", State: Noted, Note: "services refer to a config by its key; it is not visible outside the app"},
+	{Path: "name", State: Honoured, Note: "names an external config; any other is not visible outside the app"},
 	{Path: "file", State: Honoured, Note: "at most 1 MiB; read when the file is loaded"},
 	{Path: "content", State: Honoured},
 	{Path: "environment", State: Honoured},
-	{Path: "external", State: Refused, Note: "there is no external config store: use file, content or environment", unless: false},
+	{Path: "external", State: Honoured, Note: "create it with holdfast secret create --config"},
+	{Path: "external.name", State: Honoured, Note: "the deprecated form of name"},
 	{Path: "labels", State: Noted, Note: "these labels are ignored"},
 	{Path: "template_driver", State: Refused, Note: "templates are not rendered: render the content before you deploy"},
 }

@@ -59,8 +59,9 @@ var workloadKeys = []Key{
 }
 
 const (
-	builders = "buildah, buildctl and docker handle it differently: remove it, or build the image separately and set image"
-	windows  = "is only for Windows"
+	labelsNote = "Traefik's become routes; others are only stored, with a note"
+	builders   = "buildah, buildctl and docker handle it differently: remove it, or build the image separately and set image"
+	windows    = "is only for Windows"
 )
 
 // containerKeys are those of all containers.
@@ -85,7 +86,7 @@ var containerKeys = []Key{
 	{Path: "blkio_config.device_write_iops.[].rate", State: Honoured},
 	{Path: "cap_add", State: Honoured},
 	{Path: "cap_drop", State: Honoured, Note: "refused together with privileged"},
-	{Path: "cgroup", State: Honoured},
+	{Path: "cgroup", State: Noted, Note: "a container cannot share the node's cgroup namespace", unless: "private"},
 	{Path: "cgroup_parent", State: Refused, Note: "the limits of that cgroup would not apply: use deploy.resources.limits"},
 	{Path: "command", State: Honoured},
 	{Path: "configs", State: Honoured},
@@ -118,17 +119,17 @@ var containerKeys = []Key{
 	{Path: "env_file.[].path", State: Honoured},
 	{Path: "env_file.[].format", State: Honoured, Note: "raw"},
 	{Path: "env_file.[].required", State: Honoured},
-	{Path: "environment.*", State: Honoured},
+	{Path: "environment.*", State: Honoured, Note: "Swarm's placeholders are expanded"},
 	{Path: "extra_hosts.*", State: Honoured, Note: "host-gateway is the node"},
 	{Path: "gpus", State: Refused, Note: noGPUs},
 	{Path: "group_add", State: Honoured},
-	{Path: "hostname", State: Honoured},
+	{Path: "hostname", State: Honoured, Note: "Swarm's placeholders are expanded"},
 	{Path: "image", State: Honoured},
 	{Path: "init", State: Honoured},
 	{Path: "ipc", State: Honoured, Note: "host, private, shareable"},
 	{Path: "isolation", State: Refused, Note: windows, unless: "default"},
 	{Path: "label_file", State: Honoured},
-	{Path: "labels.*", State: Honoured},
+	{Path: "labels.*", State: Honoured, Note: labelsNote},
 	{Path: "logging", State: Honoured},
 	{Path: "logging.driver", State: Honoured, Note: "json-file and local, which are equivalent, and none; with any other driver, logs are still stored on the node"},
 	{Path: "logging.options.*", State: Honoured, Note: "max-size, max-file"},

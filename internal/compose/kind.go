@@ -143,7 +143,7 @@ func (l *loading) awaited(name string) bool {
 // writesAll reports whether other has write access to all of e's data mounts.
 func (e *entry) writesAll(other *types.ServiceConfig) bool {
 	return !slices.ContainsFunc(e.spec.Mounts, func(m holdfast.Mount) bool {
-		return keepsData(m) && (m.Subpath != "" || !slices.ContainsFunc(other.Volumes, func(v types.ServiceVolumeConfig) bool {
+		return keepsData(m) && (m.Subpath != "" || swarmAction.MatchString(e.project.Volumes[m.Source].Name) || !slices.ContainsFunc(other.Volumes, func(v types.ServiceVolumeConfig) bool {
 			return v.Type == m.Type && v.Source == m.Source && !v.ReadOnly
 		}))
 	})
@@ -169,7 +169,7 @@ func (e *entry) cannotShare() {
 	if !e.several() || e.databaseName() == "" || e.spec.Database != nil {
 		return
 	}
-	i := slices.IndexFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source != "" && !m.ReadOnly })
+	i := slices.IndexFunc(e.spec.Mounts, func(m holdfast.Mount) bool { return m.Type == "volume" && m.Source != "" && !m.ReadOnly && !m.PerSlot })
 	if i < 0 {
 		return
 	}

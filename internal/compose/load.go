@@ -109,6 +109,8 @@ type loading struct {
 	refused Problems       // refused keys, including those of inactive services
 	remarks []remark       // noted keys, including those of inactive services
 	project *types.Project // nil when merging failed
+	// expanded holds the volumes that a templated one stands for, by its key and then by theirs.
+	expanded map[string]map[string]holdfast.Volume
 }
 
 // has reports whether the files set the key at p.

@@ -70,6 +70,9 @@ func (e *entry) mountExtension(where []any, v types.ServiceVolumeConfig, m *hold
 	}
 	r := e.read(append(where, "x-holdfast"), section)
 	defer r.done()
+	if r.flag("copy") { // needsNodePath reads it
+		e.bad(r.at("copy"), "can only be false: read-only files of the project are copied whenever other machines need them")
+	}
 	if m.Shared = r.flag("shared"); !m.Shared {
 		return
 	}
@@ -102,8 +105,8 @@ func (e *entry) bindMount(where []any, v types.ServiceVolumeConfig, m *holdfast.
 		e.remark(where, "Holdfast has no Docker API, so the service starts only on nodes that also run Docker: "+
 			"remove this mount, or remove the service if it only works with Docker, as Traefik does")
 	}
-	if filepath.VolumeName(v.Source) != "" {
-		e.bad(where, "%s is a Windows path, and a bind mount's source is a path on the node: use configs or a volume, or copy the files into the image", v.Source)
+	if filepath.VolumeName(v.Source) != "" && !e.copies(v.Source) {
+		e.bad(where, "%s is a Windows path, and a bind mount's source is a path on the node: mount files of the project read-only, use configs or a volume, or copy the files into the image", v.Source)
 	}
 	m.Recursive, m.CreateHost = true, true
 	b := v.Bind

@@ -166,7 +166,8 @@ func (e *entry) extraHosts() {
 
 func (e *entry) dns() {
 	c := &e.c
-	e.spec.DNS = holdfast.DNS{Servers: c.DNS, Search: c.DNSSearch, Options: c.DNSOpts}
+	servers := slices.DeleteFunc(slices.Clone(c.DNS), func(s string) bool { return s == holdfast.DockerResolver }) // it is always asked first
+	e.spec.DNS = holdfast.DNS{Servers: servers, Search: c.DNSSearch, Options: c.DNSOpts}
 }
 
 // networks returns the networks that entries are attached to.

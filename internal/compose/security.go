@@ -21,6 +21,9 @@ func (e *entry) security() {
 	s.IPC = c.Ipc
 	s.UTS = c.Uts
 	s.CgroupNS = c.Cgroup
+	if c.OomKillDisable {
+		e.remark(at("oom_kill_disable"), "has no effect on nodes with cgroup v2")
+	}
 	s.Sysctls = nonEmpty(c.Sysctls)
 	s.Ulimits = e.ulimits()
 	s.Devices = e.devices()

@@ -14,9 +14,9 @@ const (
 )
 
 // sessionKeys lists the keys that each session mode accepts besides mode. Owned sessions accept all
-// of them.
+// of them but keyspace.
 var sessionKeys = map[holdfast.SessionMode][]string{
-	holdfast.SharedSessions: {"env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
+	holdfast.SharedSessions: {"keyspace", "env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
 	holdfast.OwnedSessions:  {"by", "ttl", "hand_over", "resume", "env", "durability", "store", "max_bytes", "max_keys", "max_key", "max_value", "stale_ok"},
 	holdfast.StickySessions: {"by"},
 	holdfast.SealedSessions: {"ttl"},
@@ -41,13 +41,21 @@ func (e *entry) readSessions(r *reader) *holdfast.Sessions {
 		return s
 	}
 	for _, key := range sortedKeys(o.m) {
-		if !slices.Contains(keys, key) && slices.Contains(sessionKeys[holdfast.OwnedSessions], key) {
+		if !slices.Contains(keys, key) && (key == "keyspace" || slices.Contains(sessionKeys[holdfast.OwnedSessions], key)) {
 			e.bad(o.at(key), "%s does not apply to %s sessions", key, s.Mode)
 			o.known = append(o.known, key)
 		}
 	}
 	if slices.Contains(keys, "store") {
 		e.sessionStorage(o, s)
+	}
+	if slices.Contains(keys, "keyspace") {
+		if s.Keyspace = o.text("keyspace"); s.Keyspace == e.name { // so that all services can use one YAML anchor
+			s.Keyspace = ""
+		}
+		if _, given := o.m["durability"]; given && s.Keyspace != "" && !s.InMemory { // validation cannot tell this from the default
+			e.bad(o.at("durability"), "the keyspace belongs to %s: set its durability there", s.Keyspace)
+		}
 	}
 	e.sessionOwnership(o, s, keys)
 	o.done()

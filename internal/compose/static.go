@@ -124,6 +124,7 @@ func (e *entry) convertStatic(files map[string]holdfast.File) {
 	fill(e, "process.stopGrace", &e.spec.Process.StopGrace, defaultStopGrace, e.c.StopGracePeriod != nil)
 	e.ports()
 	e.routes(files)
+	e.traefik(files)
 	e.fleet()
 	e.dependencies()
 	e.restart()

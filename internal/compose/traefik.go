@@ -1,243 +1,315 @@
 package compose
 
 import (
-	"net/http"
+	"cmp"
+	"errors"
+	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
 	"github.com/holdfast/holdfast"
 )
 
-// Patterns for Traefik labels, which are matched in lower case.
 var (
-	traefikLabel = regexp.MustCompile(`^traefik\.http\.(routers|services|middlewares)\.([^.]+)\.(.+)$`)
-	traefikOther = regexp.MustCompile(`^traefik\.(tcp|udp|frontend|port)\b`) // the last two are from Traefik 1
+	traefikLabel = regexp.MustCompile(`(?i)^traefik\.http\.(routers|services|middlewares)\.([^.]+)\.(.+)$`)
+	// traefikDiscovery matches the labels that only tell Traefik how to find containers.
+	traefikDiscovery = regexp.MustCompile(`(?i)^traefik\.(docker|swarm)\.(network|lbswarm)$`)
 	// traefikHTTPS matches the usual names of the public TLS entry point.
 	traefikHTTPS = regexp.MustCompile(`^(https|(web[-_]?)?secured?)$`)
-	// traefikMatcher is one part of a rule: a name and values between backticks.
-	traefikMatcher = regexp.MustCompile("^(Host|PathPrefix|Path|Method|Header|Headers|Query)\\( *(`[^`]*`(?: *, *`[^`]*`)*) *\\)$")
+	// traefikHarmless matches the router options that cannot restrict access.
+	traefikHarmless = regexp.MustCompile(`^(priority|rulesyntax|observability\..*|tls\.domains.*)$`)
+	// traefikDefaults matches the flags and variables of Traefik itself that protect all routers of an entry point.
+	traefikDefaults = regexp.MustCompile(`(?i)entrypoints[._][^=]+[._]http[._](middlewares|tls[._]options)`)
+	// traefikOptIn matches the flag or variable with which Traefik ignores services that lack traefik.enable.
+	traefikOptIn = regexp.MustCompile(`(?i)exposedbydefault=(false|0)`)
 )
 
 const traefikUnread = "is ignored: use the equivalent key of x-holdfast.route, or ports"
 
-// traefikRouter holds the labels of one router.
-type traefikRouter struct {
-	rule        string // label of its rule
-	tls         bool
-	service     string
-	middlewares []string
-	restricted  string // an unsupported label that may restrict access
-}
+// traefikOptions are the labels of one router, service or middleware, by the rest of their name in lower case.
+type traefikOptions map[string]label
 
-// traefikLabels holds a service's parsed Traefik labels.
+// traefikLabels holds the Traefik labels of a Compose service.
 type traefikLabels struct {
-	routers map[string]traefikRouter
-	ports   map[string]string // by Traefik service
-	https   bool              // the replica speaks HTTPS
+	routers, services, middlewares map[string]traefikOptions // by name
+	enabled                        bool                      // by traefik.enable
+	unread                         []label
+	conflict                       []any // where a label is set again with another value
 }
 
-// traefik derives routes from Traefik labels, if x-holdfast has no route. An unsupported label
-// produces a note instead of a route. If a middleware may restrict access, the service gets no
-// routes at all, since another route could bypass it.
-func (e *entry) traefik() {
-	if _, own := e.extensionValue("route"); own || e.job || e.c.Labels["traefik.enable"] == "false" {
-		return
-	}
-	t := e.traefikLabels()
-	for _, name := range sortedKeys(t.routers) {
-		r := t.routers[name]
-		if r.restricted != "" && r.rule != "" {
-			e.remark(at("labels", r.restricted), "may restrict access and is not supported, so no route is created from the labels: write x-holdfast.route")
-			return
-		}
-		if others := slices.DeleteFunc(slices.Clone(r.middlewares), e.redirectsToHTTPS); len(others) > 0 && r.rule != "" {
-			e.remark(at("labels", r.rule), "middlewares are not supported (%s), so no route is created from the labels: write x-holdfast.route", strings.Join(others, ", "))
-			return
-		}
-	}
-	for _, name := range sortedKeys(t.routers) {
-		r := t.routers[name]
-		where := at("labels", r.rule)
-		switch {
-		case r.rule == "":
-		case e.spec.NetworkMode != "":
-			e.remark(where, "creates no route: a route requires the service to have its own network")
-		case t.https:
-			e.remark(where, "creates no route: the gateway speaks HTTP to replicas, not HTTPS")
-		case len(r.middlewares) == 0 || r.tls: // otherwise it only redirects to HTTPS, which a TLS route does anyway
-			e.traefikRoutes(where, e.c.Labels[r.rule], t.port(r), r.tls)
-		}
-	}
-}
-
-func (e *entry) traefikLabels() traefikLabels {
-	t := traefikLabels{routers: map[string]traefikRouter{}, ports: map[string]string{}}
-	for _, label := range sortedKeys(e.c.Labels) {
-		value := e.c.Labels[label]
-		m := traefikLabel.FindStringSubmatch(strings.ToLower(label))
-		if m == nil {
-			if traefikOther.MatchString(label) {
-				e.remark(at("labels", label), traefikUnread)
+// readTraefik returns nothing for a service that turns Traefik off.
+func readTraefik(s types.ServiceConfig) traefikLabels {
+	all := map[string]map[string]traefikOptions{"routers": {}, "services": {}, "middlewares": {}}
+	t := traefikLabels{routers: all["routers"], services: all["services"], middlewares: all["middlewares"]}
+	for _, l := range labelsOf(s) {
+		switch m, name := traefikLabel.FindStringSubmatch(l.name), strings.ToLower(l.name); {
+		case name == "traefik.enable":
+			if t.enabled = l.isTrue(); !t.enabled {
+				return traefikLabels{}
 			}
-			continue
-		}
-		r, name := t.routers[m[2]], m[2]
-		switch m[1] + "." + m[3] {
-		case "routers.rule":
-			r.rule = label
-		case "routers.tls":
-			r.tls = r.tls || value == "true"
-		case "routers.tls.certresolver":
-			r.tls = true
-		case "routers.entrypoints":
-			entries := strings.Split(strings.ToLower(strings.ReplaceAll(value, " ", "")), ",")
-			secure := slices.ContainsFunc(entries, traefikHTTPS.MatchString)
-			r.tls = r.tls || secure
-			if !secure && !slices.Contains(entries, "web") && !slices.Contains(entries, "http") {
-				r.restricted = label // it may listen on a private address
+		case m != nil:
+			named, option := all[strings.ToLower(m[1])], strings.ToLower(m[3])
+			if was, ok := named[m[2]][option]; ok && was.value != l.value {
+				t.conflict = l.where
 			}
-		case "routers.tls.options": // such as client certificates
-			r.restricted = label
-		case "routers.service":
-			r.service = strings.ToLower(value)
-		case "routers.middlewares":
-			for m := range strings.SplitSeq(strings.ToLower(value), ",") {
-				r.middlewares = append(r.middlewares, strings.TrimSuffix(strings.TrimSpace(m), "@docker"))
-			}
-		case "services.loadbalancer.server.port":
-			t.ports[name] = value
-		case "services.loadbalancer.server.scheme":
-			t.https = value != "http"
-		default:
-			r.tls = r.tls || strings.HasPrefix(m[3], "tls.")
-			if m[1] != "middlewares" { // middlewares are reported where they are used
-				e.remark(at("labels", label), traefikUnread)
-			}
-		}
-		if m[1] == "routers" {
-			t.routers[name] = r
+			named[m[2]] = cloneWith(named[m[2]], option, l)
+		case strings.HasPrefix(name, "traefik.") && !traefikDiscovery.MatchString(name):
+			t.unread = append(t.unread, l)
 		}
 	}
 	return t
 }
 
-// redirectsToHTTPS reports whether a middleware, defined in any service's labels, is a redirect to
-// HTTPS.
-func (e *entry) redirectsToHTTPS(middleware string) bool {
-	for _, s := range e.project.Services {
-		for label, value := range s.Labels {
-			if strings.EqualFold(label, "traefik.http.middlewares."+middleware+".redirectscheme.scheme") {
-				return value == "https"
+// traefikName returns a reference to a service or middleware without its provider, if that is the labels.
+func traefikName(ref string) string {
+	return strings.TrimSuffix(strings.TrimSuffix(ref, "@docker"), "@swarm")
+}
+
+// traefikRoute is a route and the label of its rule.
+type traefikRoute struct {
+	holdfast.Route
+	where []any
+	users string // of its basic authentication
+}
+
+// exposure warns of an open route, because Traefik's own configuration may have protected it.
+func (r traefikRoute) exposure() string {
+	if r.BasicAuth == nil && len(r.Allow) == 0 {
+		return ", which is open to everyone"
+	}
+	return ""
+}
+
+// traefik derives routes from Traefik labels, if x-holdfast has no route. If anything that may restrict access cannot be
+// translated, the service gets no routes at all, since another route could bypass the restriction.
+func (e *entry) traefik(files map[string]holdfast.File) {
+	t := readTraefik(e.c)
+	if _, own := e.extensionValue("route"); own || e.job || e.spec.Static != nil {
+		for _, router := range t.routers {
+			e.remark(router.where(), "is ignored, with its middlewares: only x-holdfast.route routes requests here")
+		}
+		return
+	}
+	e.noteUnread(t)
+	routes, where, err := e.traefikRoutes(t)
+	if err == nil {
+		where, err = e.uncovers(routes)
+	}
+	if err != nil {
+		e.remark(where, "%v, so no route is created from the labels: write x-holdfast.route", err)
+		return
+	}
+	for _, r := range routes {
+		if r.BasicAuth != nil {
+			r.BasicAuth.Users = *(&routeReader{&reader{e: e}, files}).addFile("traefik-"+e.name, []byte(r.users), true)
+		}
+		switch i := slices.IndexFunc(e.spec.Routes, func(other holdfast.Route) bool { return routeName(other) == routeName(r.Route) }); {
+		case i < 0:
+			e.spec.Routes = append(e.spec.Routes, r.Route)
+			e.remark(r.where, "is read as x-holdfast.route %s%s", routeName(r.Route), r.exposure())
+		case r.TLS != nil && e.spec.Routes[i].TLS == nil: // plain HTTP redirects to HTTPS
+			e.spec.Routes[i] = r.Route
+		case !reflect.DeepEqual(e.spec.Routes[i], r.Route):
+			e.remark(r.where, "is ignored for %s, which another router serves", routeName(r.Route))
+		}
+	}
+}
+
+// noteUnread reports the labels outside routers that have no effect.
+func (e *entry) noteUnread(t traefikLabels) {
+	for _, l := range t.unread {
+		if strings.EqualFold(l.name, "traefik.constraint-label") {
+			e.remark(l.where, "is ignored: every gateway serves every route")
+		} else {
+			e.remark(l.where, traefikUnread)
+		}
+	}
+	for _, service := range t.services {
+		for option, l := range service {
+			switch {
+			case len(t.routers) == 0:
+				e.remark(l.where, "creates no route without a router: write x-holdfast.route")
+			case strings.HasPrefix(option, "loadbalancer.sticky"):
+				e.remark(l.where, "is ignored: use x-holdfast: {sessions: sticky}")
+			case option == "loadbalancer.server.port", option == "loadbalancer.server.scheme", option == "loadbalancer.passhostheader" && l.isTrue():
+			default:
+				e.remark(l.where, traefikUnread)
 			}
+		}
+	}
+}
+
+// traefikRoutes returns the routes of all routers, or why there must be none and the label that causes it.
+func (e *entry) traefikRoutes(t traefikLabels) (routes []traefikRoute, where []any, _ error) {
+	if t.conflict != nil {
+		return nil, t.conflict, errors.New("is set twice with different values")
+	}
+	for _, name := range sortedKeys(t.routers) {
+		router := t.routers[name]
+		if err := e.protectedElsewhere(t); err != nil {
+			return nil, router.where(), err
+		}
+		if t.hasTLSTwin(router) {
+			e.remark(router.where(), "is replaced by a redirect to HTTPS")
+			continue
+		}
+		if where := e.restriction(t, router); where != nil {
+			return nil, where, errors.New("may restrict access and is not supported")
+		}
+		own, err := e.routesOf(t, router)
+		if err != nil && (router["middlewares"].value != "" || len(t.services) > 1) { // another port may be an auth proxy
+			return nil, router.where(), err
+		} else if err != nil {
+			e.remark(router.where(), "creates no route: %v", err)
+		}
+		routes = append(routes, own...)
+	}
+	// Traefik ranks routers by priority and length, and its prefixes also match within a path segment. A request that it gives to
+	// a protected router could take an open route here.
+	for i, a := range routes {
+		for _, b := range routes[:i] {
+			overlap := a.Host == b.Host || a.Host == "" || b.Host == "" || strings.Contains(a.Host+b.Host, "*")
+			if overlap && (a.users != b.users || !slices.Equal(a.Allow, b.Allow)) {
+				return nil, a.where, errors.New("shares its host with a router that has other access restrictions")
+			}
+		}
+	}
+	return routes, nil, nil
+}
+
+// uncovers returns an error if one of routes would get the requests of another service's routers, which restrict access and create no routes.
+func (e *entry) uncovers(routes []traefikRoute) (where []any, _ error) {
+	for _, name := range sortedKeys(e.project.Services) {
+		other := *e
+		other.name, other.c, other.loading = name, e.project.Services[name], &loading{project: e.project, files: e.files}
+		t := readTraefik(other.c)
+		if _, own := other.extensionValue("route"); own || name == e.name || len(routes) == 0 {
+			continue
+		}
+		if _, _, err := other.traefikRoutes(t); err == nil {
+			continue
+		}
+		for _, r := range routes {
+			for _, router := range t.routers {
+				if rule := strings.ToLower(router["rule"].value); r.Host == "" || !strings.Contains(rule, "host") || strings.Contains(rule, "`"+strings.ToLower(r.Host)+"`") {
+					return r.where, fmt.Errorf("could get the requests of service %s, whose routers are not supported", name)
+				}
+			}
+		}
+	}
+	return nil, nil
+}
+
+// protectedElsewhere returns an error if another service of the file may restrict access to the one with the labels t.
+func (e *entry) protectedElsewhere(t traefikLabels) error {
+	for _, name := range sortedKeys(e.project.Services) {
+		s := e.project.Services[name]
+		settings := slices.Concat([]string(s.Command), s.Environment.ToMapping().Values())
+		if !t.enabled && slices.ContainsFunc(settings, traefikOptIn.MatchString) {
+			return fmt.Errorf("service %s exposes only services with traefik.enable=true", name)
+		}
+		if slices.ContainsFunc(slices.Concat(settings, sortedKeys(s.Environment)), traefikDefaults.MatchString) {
+			return fmt.Errorf("service %s sets middlewares or TLS options for a whole entry point", name)
+		}
+		for _, router := range readTraefik(s).routers {
+			if name != e.name && router["middlewares"].value != "" && t.services[traefikName(router["service"].value)] != nil {
+				return fmt.Errorf("service %s has a router with middlewares for this service", name)
+			}
+		}
+	}
+	return nil
+}
+
+// where returns the location of a router: its rule, or else its first label.
+func (o traefikOptions) where() []any {
+	if rule, ok := o["rule"]; ok {
+		return rule.where
+	}
+	return o[sortedKeys(o)[0]].where
+}
+
+func (o traefikOptions) entryPoints() []string {
+	return commaList(strings.ToLower(o["entrypoints"].value))
+}
+
+func (o traefikOptions) hasTLS() bool {
+	return o["tls"].isTrue() || slices.ContainsFunc(o.entryPoints(), traefikHTTPS.MatchString) ||
+		slices.ContainsFunc(sortedKeys(o), func(option string) bool { return strings.HasPrefix(option, "tls.") })
+}
+
+// hasTLSTwin reports whether router serves plain HTTP for the rule of a router with TLS. It then needs no route, whatever its middlewares are.
+func (t traefikLabels) hasTLSTwin(router traefikOptions) bool {
+	for _, other := range t.routers {
+		if !router.hasTLS() && len(router.entryPoints()) > 0 && other.hasTLS() && other["rule"].value == router["rule"].value {
+			return true
 		}
 	}
 	return false
 }
 
-// port returns the port of the router's named or only service, or 0 if the labels give none.
-func (t traefikLabels) port(r traefikRouter) uint16 {
-	text, ok := t.ports[r.service]
-	if !ok && len(t.ports) == 1 {
-		for _, text = range t.ports {
+// restriction returns the location of a router's option that is not translated and may restrict access, or nil. It notes harmless ones.
+func (e *entry) restriction(t traefikLabels, router traefikOptions) []any {
+	public := func(entry string) bool { return entry == "web" || entry == "http" || traefikHTTPS.MatchString(entry) }
+	for _, option := range sortedKeys(router) {
+		switch l := router[option]; {
+		case option == "rule", option == "tls", option == "tls.certresolver", option == "middlewares":
+		case option == "entrypoints" && slices.ContainsFunc(router.entryPoints(), public): // others may listen on a private address
+		case option == "service" && t.services[traefikName(l.value)] != nil: // others, such as noop@internal, hide a path
+		case traefikHarmless.MatchString(option):
+			e.remark(l.where, traefikUnread)
+		default:
+			return l.where
 		}
 	}
-	port, _ := strconv.ParseUint(text, 10, 16)
-	return uint16(port)
+	return nil
 }
 
-// traefikRoutes adds the routes for a rule: one for each host and path in each alternative.
-func (e *entry) traefikRoutes(where []any, rule string, port uint16, tls bool) {
-	var routes []holdfast.Route
-	for alternative := range strings.SplitSeq(rule, "||") {
-		own, ok := traefikAlternative(alternative)
-		if !ok {
-			e.remark(where, "creates no route: only Host, PathPrefix, Path, Method, Header and Query with values in backticks are supported, "+
-				"combined with && and ||; write x-holdfast.route instead")
-			return
-		}
-		routes = append(routes, own...)
+// routesOf returns the routes of one router.
+func (e *entry) routesOf(t traefikLabels, router traefikOptions) (routes []traefikRoute, _ error) {
+	service := t.services[traefikName(router["service"].value)]
+	if service == nil && len(t.services) == 1 {
+		service = t.services[sortedKeys(t.services)[0]]
 	}
-	for _, r := range routes {
-		quiet := *e
-		quiet.loading = &loading{project: e.project, files: e.files}
-		r.Port, r.Auth = port, e.auth
-		if tls {
+	port, err := strconv.ParseUint(cmp.Or(service["loadbalancer.server.port"].value, "0"), 10, 16)
+	switch scheme := cmp.Or(service["loadbalancer.server.scheme"].value, "http"); {
+	case err != nil:
+		return nil, errors.New("loadbalancer.server.port is not a port")
+	case e.spec.NetworkMode != "":
+		return nil, errors.New("a route requires the service to have its own network")
+	case router["rule"].value == "", strings.Contains(router["rule"].value, "``"):
+		return nil, errors.New("the rule is missing or has an empty value")
+	case scheme != "http":
+		return nil, fmt.Errorf("the gateway speaks HTTP to replicas, not %s", strings.ToUpper(scheme))
+	}
+	matches := traefikRule(router["rule"].value)
+	if matches == nil {
+		return nil, errors.New("a rule can only combine Host, PathPrefix, Path, Method, Header and Query with && and ||")
+	}
+	for _, match := range matches {
+		r := traefikRoute{Route: match, where: router.where()}
+		r.Port = uint16(port)
+		if router.hasTLS() {
 			r.TLS = &holdfast.TLS{From: holdfast.CertAuto}
 		}
-		quiet.checkRoute(where, &r)
-		if len(quiet.problems) > 0 {
-			e.remark(where, "creates no route: %s", quiet.problems[0].Reason)
-			continue
+		if err := e.applyMiddlewares(&r, commaList(router["middlewares"].value)); errors.Is(err, errOnlyRedirects) {
+			e.remark(r.where, "creates no route: %v", errOnlyRedirects)
+			return nil, nil
+		} else if err != nil {
+			return nil, err
 		}
-		same := func(other holdfast.Route) bool { return routeName(other) == routeName(r) }
-		if i := slices.IndexFunc(e.spec.Routes, same); i >= 0 {
-			if r.TLS != nil { // the existing route is plain HTTP, which redirects to HTTPS
-				e.spec.Routes[i] = r
-			}
-			continue
+		quiet := *e
+		quiet.loading = &loading{project: e.project, files: e.files}
+		if quiet.checkRoute(r.where, &r.Route); len(quiet.problems) > 0 {
+			return nil, errors.New(quiet.problems[0].Reason)
 		}
-		e.spec.Routes = append(e.spec.Routes, r)
-		e.remark(where, "is read as x-holdfast.route %s", routeName(r))
+		routes = append(routes, r)
 	}
-}
-
-// traefikAlternative returns the routes for a list of matchers joined by &&.
-func traefikAlternative(text string) ([]holdfast.Route, bool) {
-	routes := []holdfast.Route{{}}
-	seen := map[string]bool{}
-	for part := range strings.SplitSeq(text, "&&") {
-		m := traefikMatcher.FindStringSubmatch(strings.TrimSpace(part))
-		if m == nil {
-			return nil, false
-		}
-		kind := strings.TrimSuffix(m[1], "Prefix")
-		values := strings.Split(m[2], ",")
-		for i, v := range values {
-			values[i] = strings.Trim(v, " `")
-		}
-		pair := kind == "Header" || kind == "Headers" || kind == "Query"
-		if !pair && seen[kind] || pair && len(values) != 2 || slices.Contains(values, "") {
-			return nil, false
-		}
-		seen[kind] = true
-		var next []holdfast.Route
-		for _, r := range routes {
-			switch kind {
-			case "Method":
-				r.Methods = values
-				next = append(next, r)
-			case "Query":
-				r.Query = withCondition(r.Query, values[0], values[1])
-				next = append(next, r)
-			case "Header", "Headers":
-				r.Headers = withCondition(r.Headers, http.CanonicalHeaderKey(values[0]), values[1])
-				next = append(next, r)
-			case "Host":
-				for _, r.Host = range values {
-					next = append(next, r)
-				}
-			case "Path":
-				for _, path := range values {
-					r.PathPrefix, r.Exact = path, m[1] == "Path"
-					if !r.Exact {
-						r.PathPrefix = strings.TrimRight(path, "/")
-					}
-					next = append(next, r)
-				}
-			}
-		}
-		routes = next
-	}
-	return routes, true
-}
-
-// withCondition returns a copy of list with one more condition, sorted by name.
-func withCondition(list []holdfast.RouteCondition, name, value string) []holdfast.RouteCondition {
-	out := append(slices.Clone(list), holdfast.RouteCondition{Name: name, Value: value})
-	slices.SortStableFunc(out, func(a, b holdfast.RouteCondition) int { return strings.Compare(a.Name, b.Name) })
-	return out
+	return routes, nil
 }
 
 func (e *entry) extensionValue(key string) (any, bool) {

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -21,6 +22,10 @@ func (l *loading) volumes(all []*entry) map[string]holdfast.Volume {
 	}
 	out := map[string]holdfast.Volume{}
 	for _, key := range sortedKeys(l.project.Volumes) {
+		if own, ok := l.expanded[key]; ok {
+			maps.Copy(out, own)
+			continue
+		}
 		if !used[key] {
 			mounts := func(v types.ServiceVolumeConfig) bool { return v.Type == "volume" && v.Source == key }
 			if !l.anyDisabled(func(s types.ServiceConfig) bool { return slices.ContainsFunc(s.Volumes, mounts) }) {

@@ -11,6 +11,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/disaster"
 	"github.com/holdfast/holdfast/internal/node/doctor"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
+	"github.com/holdfast/holdfast/internal/node/ingress"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/usage"
 	"github.com/holdfast/holdfast/internal/server"
@@ -51,7 +52,7 @@ func (d *process) api(
 		KillNode: func(ctx context.Context, node string, dead time.Duration) error {
 			return d.cfg.drill().KillNode(ctx, forwarder, d.node.ID, node, dead)
 		},
-		TestWebhook: d.peer.Notifier().Test, Log: d.cfg.Log,
+		CheckUnused: ingress.CheckUnused, TestWebhook: d.peer.Notifier().Test, Log: d.cfg.Log,
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/drill"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/images"
+	"github.com/holdfast/holdfast/internal/node/ingress"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
 	"github.com/holdfast/holdfast/internal/node/stateview"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
@@ -54,6 +55,10 @@ func (cfg Config) sessionStore() sessionproc.Config {
 	return sessionproc.Config{DataDir: cfg.DataDir, RunDir: cfg.RunDir, CgroupParent: cfg.CgroupParent, Version: Version, Log: cfg.Log}
 }
 
+func (cfg Config) keepalived() *ingress.Keepalived {
+	return &ingress.Keepalived{Dir: filepath.Join(cfg.RunDir, "keepalived"), CgroupParent: cfg.CgroupParent}
+}
+
 func (cfg Config) upgrade() upgrade.Config {
 	return upgrade.Config{DataDir: cfg.DataDir, Version: Version, Timeout: cfg.Trial, Log: cfg.Log}
 }
@@ -61,7 +66,7 @@ func (cfg Config) upgrade() upgrade.Config {
 func (cfg Config) drill() drill.Config {
 	return drill.Config{
 		SessionSocket: cfg.sessionStore().AdminSocket(), GatewaySocket: cfg.gateway().Home().Socket(),
-		EpochFile: cfg.epochFile(), Supervisor: cfg.supervisor(), Log: cfg.Log,
+		EpochFile: cfg.epochFile(), Supervisor: cfg.supervisor(), Keepalived: cfg.keepalived(), Log: cfg.Log,
 	}
 }
 

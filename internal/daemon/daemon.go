@@ -159,7 +159,7 @@ func thisNode(cfg Config, id string) (holdfast.Node, error) {
 	return holdfast.Node{
 		ID: id, Name: cfg.NodeName, Labels: cfg.Labels, Version: Version, Gateway: true,
 		HTTP: cfg.HTTP, HTTPS: cfg.HTTPS, Registry: cfg.Registry,
-		CPUs: float64(runtime.NumCPU()), MemBytes: int64(info.Totalram) * int64(info.Unit), Arch: runtime.GOARCH,
+		CPUs: float64(runtime.NumCPU()), MemBytes: int64(info.Totalram) * int64(info.Unit), Arch: runtime.GOARCH, SessionLevel: holdfast.SessionLevel,
 		Members: cfg.Members,
 	}, nil
 }

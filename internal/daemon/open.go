@@ -24,6 +24,7 @@ import (
 	"github.com/holdfast/holdfast/internal/node/doctor"
 	"github.com/holdfast/holdfast/internal/node/gatewayproc"
 	"github.com/holdfast/holdfast/internal/node/images"
+	"github.com/holdfast/holdfast/internal/node/ingress"
 	"github.com/holdfast/holdfast/internal/node/lease"
 	"github.com/holdfast/holdfast/internal/node/peer"
 	"github.com/holdfast/holdfast/internal/node/sessionproc"
@@ -61,6 +62,7 @@ type process struct {
 	network       *network.Network
 	agent         *agent.Agent
 	gateway       *gatewayproc.Client
+	ingress       *ingress.Manager
 	monitor       *gatewayproc.Monitor
 	sessions      sessionproc.Manager
 	history       *usage.History
@@ -105,6 +107,9 @@ func (d *process) open(ctx context.Context) error {
 		}
 	}
 	d.monitor = gatewayproc.NewMonitor(d.cfg.gateway())
+	d.ingress = &ingress.Manager{
+		Node: d.node, State: d.state, Keepalived: d.cfg.keepalived(), Ports: d.gateway.Ports, HasLease: d.heartbeat.Holds, Log: d.cfg.Log,
+	}
 	d.agent = agent.New(agent.Config{
 		Node: d.node, Store: d.state, Runtime: d.runtime, Images: d.images, Network: d.network,
 		Volumes: d.volumeStore, DataDir: d.cfg.DataDir, RunDir: d.cfg.RunDir, Sites: d.cfg.gateway().Home().Sites(), PoolMin: d.cfg.PoolMin, PoolMax: d.cfg.PoolMax,

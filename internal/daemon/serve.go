@@ -124,6 +124,7 @@ func (d *process) serve(ctx context.Context) error {
 	gateway := subprocess.NewWatchdog("gateway", d.cfg.gateway().Child().Ensure, d.cfg.Log)
 	gateway.Review = d.monitor.Review
 	group.Go(func() error { return gateway.Run(ctx) })
+	group.Go(func() error { return d.ingress.Run(ctx) })
 	sessions := subprocess.NewWatchdog("session store", d.sessions.Ensure, d.cfg.Log)
 	group.Go(func() error { return sessions.Run(ctx) })
 	parent := subprocess.NewWatchdog("supervisor", d.ensureSupervisor, d.cfg.Log)

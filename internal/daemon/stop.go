@@ -36,6 +36,9 @@ func (d *process) hasReplicas() bool {
 func (d *process) stopIdle(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
+	if err := d.cfg.keepalived().Stop(ctx); err != nil { // while the gateway still serves
+		d.cfg.Log.Warn("release floating IPs", "err", err)
+	}
 	var ending sync.WaitGroup // in parallel: each may need most of the timeout
 	for _, c := range []subprocess.Child{d.cfg.gateway().Child(), d.cfg.sessionStore().Child()} {
 		ending.Go(func() {

@@ -46,6 +46,7 @@ func (d *process) shutDown(ctx context.Context) {
 	ended, done := context.WithTimeout(ctx, shutdownTimeout)
 	go func() {
 		defer done()
+		d.ingress.Withdraw(ended)
 		d.agent.ShutDown(ended)
 	}()
 	for {

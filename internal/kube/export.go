@@ -82,7 +82,7 @@ func projectFiles(p *compose.Project) (map[string]render.Tree, error) {
 	for _, s := range p.Deployment.Services {
 		for _, m := range s.Mounts {
 			relative, err := filepath.Rel(p.Dir, m.Source)
-			if m.Type != "bind" || m.Shared || err != nil || !filepath.IsLocal(relative) {
+			if m.Type != "bind" || m.Shared || p.NoCopy(m.Source) || err != nil || !filepath.IsLocal(relative) {
 				continue
 			}
 			if trees[m.Source], err = readTree(p.Dir, filepath.ToSlash(relative)); err != nil {

@@ -2,6 +2,7 @@ package network
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -29,7 +30,12 @@ func query(t *testing.T, b *box, name string, qtype uint16) []string {
 
 func exchange(t *testing.T, b *box, proto, name string, qtype uint16) *dns.Msg {
 	t.Helper()
-	c, err := b.dial(proto, "169.254.1.1:53")
+	return exchangeWith(t, b, "169.254.1.1:53", proto, name, qtype)
+}
+
+func exchangeWith(t *testing.T, b *box, server, proto, name string, qtype uint16) *dns.Msg {
+	t.Helper()
+	c, err := b.dial(proto, server)
 	must(t, err)
 	defer c.Close()
 	conn := &dns.Conn{Conn: c}
@@ -54,7 +60,7 @@ func TestNames(t *testing.T) {
 	n.replica("web", 1, "front=10.208.0.1", "back=10.208.16.3")
 	n.replica("web", 2, "front=10.208.0.2", "back=10.208.16.4")
 	n.replica("web", 3, "front=10.208.0.3", "back=10.208.16.5")
-	n.replica("web", 4, "front=10.208.0.4", "back=10.208.16.6")
+	starting := n.replica("web", 4, "front=10.208.0.4", "back=10.208.16.6")
 	n.table.Endpoints[4].Leaving = true // web 3
 	n.table.Endpoints[5].Ready = false  // web 4
 	n.table.Endpoints[2].Hostname = "Frontdoor"
@@ -74,6 +80,10 @@ func TestNames(t *testing.T) {
 		{client, "web.app.", "10.208.15.254"},
 		{client, "tasks.web.", "10.208.0.1 10.208.0.2"},
 		{client, "tasks.www.", "10.208.0.1 10.208.0.2"},
+		{client, "app_web.", "10.208.15.254"},
+		{client, "tasks.app_web.", "10.208.0.1 10.208.0.2"},
+		{client, "app_db.", "NXDOMAIN"},
+		{starting, "tasks.www.", "10.208.0.1 10.208.0.2 10.208.0.4"},
 		{client, "2.web.", "10.208.0.2"},
 		{client, "3.web.", "NXDOMAIN"}, // leaving
 		{client, "4.web.", "10.208.0.4"},
@@ -129,5 +139,32 @@ func TestLargeResponsesAreTruncatedOnlyForUDP(t *testing.T) {
 	whole := exchange(t, client, "tcp", "web.", dns.TypeA)
 	if whole.Truncated || len(whole.Answer) != 200 {
 		t.Errorf("TCP: truncated %v, %d answers", whole.Truncated, len(whole.Answer))
+	}
+}
+
+func TestDockerResolverAddress(t *testing.T) {
+	if !onNode(t) {
+		return
+	}
+	n := newNode(t)
+	n.net("front", "10.208.0.0/20", false)
+	n.net("back", "10.208.16.0/20", true)
+	boxes := []*box{n.replica("web", 1, "front=10.208.0.1"), n.replica("web", 2, "back=10.208.16.1")}
+	n.service("web", on("front", "10.208.15.254"), on("back", "10.208.31.254"))
+	n.apply()
+	for _, b := range boxes {
+		b.echo("its own DNS server", 53)
+		for _, proto := range []string{"udp", "tcp"} {
+			if reply := exchangeWith(t, b, "127.0.0.11:53", proto, "web.", dns.TypeA); len(reply.Answer) != 1 {
+				t.Errorf("%s: %v", proto, reply)
+			}
+		}
+	}
+	l, err := net.Listen("tcp4", ":7777")
+	must(t, err)
+	defer l.Close()
+	if c, err := boxes[0].dial("tcp", "127.0.0.11:7777"); err == nil {
+		c.Close()
+		t.Error("a replica reached the node's loopback")
 	}
 }

@@ -13,7 +13,9 @@ import (
 
 // schema is the version of the table's layout. A table with another version is replaced entirely,
 // in one transaction. Increment it with every change to chains, rules or sets.
-const schema = "schema_9"
+const schema = "schema_11"
+
+const protoVRRP = 112 // IP protocol number
 
 // Names of sets.
 const (
@@ -121,13 +123,16 @@ func staticChains(prefix string) []chain {
 		{name: schema},
 		{name: "raw", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookPrerouting, priority: -300, rules: [][]expr.Any{
 			rule(fromReplica, isSpoofed(), drop()),
+			rule(fromReplica, isAddr(daddr, dockerResolver), isPort(53), accept()),
 			rule(fromReplica, isLoopback(daddr), drop()),
+			rule(fromReplica, isProto(protoVRRP), notIn(setSubnets, daddr), drop()), // masqueraded, it could take a floating IP down
 			rule(isLocal(), in(setTunnels, l4proto, dport), notIn(setHosts, saddr), drop()),
 			rule(notFromReplica, notLo, in(setSubnets, saddr), isSpoofed(), drop()), // reverse path check
 			rule(notFromReplica, notLo, in(setSubnets, saddr), notFrom(setOrigins), drop()),
 		}},
 		{name: "dstnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPrerouting, priority: -100, rules: [][]expr.Any{
 			rule(fromReplica, isAddr(daddr, Gateway), isPort(53), dnatToAddr(netip.AddrPortFrom(Gateway, DNSPort))),
+			rule(fromReplica, isAddr(daddr, dockerResolver), isPort(53), dnatToAddr(netip.AddrPortFrom(Gateway, DNSPort))),
 			rule(in(setPeers, saddr, daddr), verdictOf(vips.name, daddr)),
 			rule(in(setPeers, saddr, daddr), in(setAwaited, daddr), drop()), // the client retransmits
 			rule(isLocal(), jump("published")),
@@ -144,6 +149,7 @@ func staticChains(prefix string) []chain {
 			rule(toReplica, jump("judge")),
 		}},
 		{name: "judge", rules: [][]expr.Any{
+			rule(isLoopback(saddr), drop()), // sandboxes would accept it: see dockerResolver
 			rule(isKnown(), accept()),
 			rule(isInvalid(), drop()),
 			rule(in(setPeers, saddr, daddr), accept()),
@@ -157,6 +163,7 @@ func staticChains(prefix string) []chain {
 			rule(fromReplica, jump("node")),
 		}},
 		{name: "node", rules: [][]expr.Any{
+			rule(isAddr(daddr, dockerResolver), drop()), // it escaped translation, as invalid packets do
 			rule(isKnown(), accept()),
 			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_UDP), isPort(DNSPort), accept()),
 			rule(isAddr(daddr, Gateway), isProto(unix.IPPROTO_TCP), isPort(DNSPort), accept()),
@@ -174,6 +181,8 @@ func staticChains(prefix string) []chain {
 		{name: "srcnat", kind: nftables.ChainTypeNAT, hook: nftables.ChainHookPostrouting, priority: 100, rules: [][]expr.Any{
 			rule(toReplica, isLoopback(saddr), snatTo(Gateway)),
 			rule(toReplica, in(setSelf, saddr, daddr), snatTo(Gateway)),
+			rule(toReplica, isForClient(), isLoopback(priority), accept()), // no client may appear to be inside the sandbox
+			rule(toReplica, hasClientOption(), isLoopback(clientOption), accept()),
 			rule(toReplica, isForClient(), notIn(setSubnets, priority), snatToClient(priority)), // a replica must not see itself as the client
 			rule(toReplica, in(setNodes, saddr), hasClientOption(), notIn(setSubnets, clientOption), snatToClient(clientOption)),
 			rule(toElsewhere, in(setOpen, saddr), notIn(setSubnets, daddr), masquerade()),

@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
 
@@ -185,6 +186,10 @@ func (s *sandbox) setUpInner(ns netns.NsHandle) error {
 		if err := setOptionalSysctl("net/ipv6/conf/eth0/disable_ipv6", "1"); err != nil {
 			return err
 		}
+		// For dockerResolver. The node forwards no packets to or from loopback addresses, so the sandbox's own stay private.
+		if err := setSysctl("net/ipv4/conf/eth0/route_localnet", "1"); err != nil {
+			return err
+		}
 		// As in Docker, non-root programs may listen on privileged ports in their own namespace.
 		return setSysctl("net/ipv4/ip_unprivileged_port_start", "0")
 	}); err != nil {
@@ -207,8 +212,16 @@ func (s *sandbox) setUpInner(ns netns.NsHandle) error {
 	if err := s.inner.RouteReplace(route); err != nil {
 		return fmt.Errorf("add the default route in the sandbox: %w", err)
 	}
+	route.Dst, route.Table = hostNet(dockerResolver), unix.RT_TABLE_LOCAL // where it takes precedence over 127.0.0.0/8
+	if err := s.inner.RouteReplace(route); err != nil {
+		return fmt.Errorf("route %s in the sandbox: %w", dockerResolver, err)
+	}
 	return nil
 }
+
+// dockerResolver is routed to the node, whose rules pass port 53 to the DNS server. A sandbox needs no socket, rules or connection
+// tracking for it, and its own programs can still listen on port 53.
+var dockerResolver = netip.MustParseAddr(holdfast.DockerResolver)
 
 // link is eth0 in the sandbox.
 func (s *sandbox) link() netlink.Link {

@@ -3,6 +3,7 @@ package network
 import (
 	"net/netip"
 	"strconv"
+	"strings"
 
 	"github.com/holdfast/holdfast/internal/network/dns"
 )
@@ -15,10 +16,19 @@ import (
 //	<slot>.<service>   the replica in the slot, even if unready, since peers may need it to start
 //	<replica>          one replica, by ID, host name or Compose name (<app>-<service>-<slot>)
 //
-// The first four and the Compose name also resolve with ".<app>" or ".<network>" appended.
+// The first four and the Compose name also resolve with ".<app>" or ".<network>" appended. As in Swarm, <app>_<service> stands for
+// <service>, and <app>_<service>.<slot>.<task ID> for a replica. A replica also gets its unready peers where others get the ready ones.
 func Zone(t Table) dns.Zone {
 	t, _ = sanitize(t)
-	b := zoneBuilder{ready: readyPeers(t)}
+	b := zoneBuilder{ready: readyPeers(t), unready: map[serviceKey][]Peer{}, named: map[serviceKey]bool{}}
+	for _, s := range t.Services {
+		b.named[serviceKey{s.App, s.Name}] = true
+		for _, on := range s.Networks {
+			for _, alias := range on.Aliases {
+				b.named[serviceKey{s.App, alias}] = true
+			}
+		}
+	}
 	b.zone.Hosts = map[string]netip.Addr{"host.docker.internal": Gateway}
 	for name, addr := range t.Hosts {
 		b.zone.Hosts[name] = addr
@@ -43,12 +53,13 @@ func Zone(t Table) dns.Zone {
 type serviceKey struct{ app, service string }
 
 type zoneBuilder struct {
-	zone  dns.Zone
-	ready map[serviceKey][]Peer
+	zone           dns.Zone
+	ready, unready map[serviceKey][]Peer
+	named          map[serviceKey]bool // services and aliases
 }
 
 func (b *zoneBuilder) addClient(p Peer) {
-	asker := dns.Client{App: p.App, Resolvers: p.Resolvers}
+	asker := dns.Client{App: p.App, Service: p.Service, Resolvers: p.Resolvers}
 	for network, addr := range p.Addrs {
 		asker.Networks = append(asker.Networks, network)
 		asker.Addrs = append(asker.Addrs, addr)
@@ -57,10 +68,14 @@ func (b *zoneBuilder) addClient(p Peer) {
 }
 
 func (b *zoneBuilder) addPeer(p Peer) {
+	if k := (serviceKey{p.App, p.Service}); !p.Ready {
+		b.unready[k] = append(b.unready[k], p)
+	}
 	slot := strconv.Itoa(p.Slot) + "." + p.Service
 	for network, addr := range p.Addrs {
 		r := dns.Record{Network: network, App: p.App, Addrs: []netip.Addr{addr}}
 		b.add(r, p.Replica)
+		b.add(r, p.App+"_"+p.Service+"."+strconv.Itoa(p.Slot)+"."+p.Replica[strings.LastIndex(p.Replica, "-")+1:])
 		if p.Hostname != "" && p.Hostname != p.Replica {
 			b.add(r, p.Hostname)
 		}
@@ -82,14 +97,24 @@ func (b *zoneBuilder) addService(s Service, on ServiceNet) {
 			}
 		}
 	}
-	addrs := ready
+	tasks := dns.Record{Network: on.Network, App: s.App, Service: s.Name, Addrs: ready, Near: near}
+	for _, p := range b.unready[serviceKey{s.App, s.Name}] {
+		if addr, ok := p.Addrs[on.Network]; ok {
+			tasks.Unready = append(tasks.Unready, addr)
+		}
+	}
+	service := tasks
 	if on.VIP.IsValid() {
-		addrs = []netip.Addr{on.VIP}
+		service.Addrs, service.Unready = []netip.Addr{on.VIP}, nil
 		b.zone.Pointers = append(b.zone.Pointers, dns.Pointer{Network: on.Network, Addr: on.VIP, Name: s.Name + "." + s.App})
 	}
-	for _, name := range append([]string{s.Name}, on.Aliases...) {
-		b.addQualified(dns.Record{Network: on.Network, App: s.App, Addrs: addrs, Near: near}, name)
-		b.addQualified(dns.Record{Network: on.Network, App: s.App, Addrs: ready, Near: near}, "tasks."+name)
+	names := append([]string{s.Name}, on.Aliases...)
+	if swarm := s.App + "_" + s.Name; !b.named[serviceKey{s.App, swarm}] {
+		names = append(names, swarm)
+	}
+	for _, name := range names {
+		b.addQualified(service, name)
+		b.addQualified(tasks, "tasks."+name)
 	}
 }
 

@@ -39,6 +39,9 @@ func check(snap *store.Snapshot, d *holdfast.Deployment) error {
 			return err
 		}
 	}
+	if err := checkGuests(snap, d); err != nil {
+		return err
+	}
 	if err := checkRoutes(snap, d); err != nil {
 		return err
 	}
@@ -68,7 +71,7 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 			return invalid("address %s is for one replica only", at.IPv4)
 		}
 	}
-	for _, m := range spec.Mounts {
+	for _, m := range spec.InSlot(1).Mounts {
 		if _, ok := d.Volumes[m.Source]; m.Type == "volume" && m.Source != "" && !ok {
 			return invalid("volume %s is not defined", m.Source)
 		}
@@ -99,7 +102,8 @@ func checkSpec(snap *store.Snapshot, d *holdfast.Deployment, spec *holdfast.Spec
 			return invalid("%v", err)
 		}
 	}
-	if space, ok := snap.Keyspaces.Get(store.ServiceKey(d.Name, spec.Name)); ok && spec.Sessions.InStore() && spec.Sessions.InMemory != space.InMemory {
+	if space, ok := snap.Keyspaces.Get(store.ServiceKey(d.Name, spec.Name)); ok && spec.Sessions.InStore() &&
+		spec.Sessions.Keyspace == "" && spec.Sessions.InMemory != space.InMemory {
 		return invalid("its session durability was set to %s when it was first deployed and cannot change: keep it, or remove the service first "+
 			"and migrate its sessions with holdfast sessions export and import", durability(space.InMemory))
 	}

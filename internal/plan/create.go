@@ -21,7 +21,7 @@ func (w *serviceReconciler) create(s *slot, release int, why string) bool {
 		w.blocked = obstacle{reason: "waits for " + before.ID + " to stop, whose volumes it takes over"}
 		return false
 	}
-	if m := w.moveOf(rel); m != nil && m.Exclusive() {
+	if m := w.moveOf(&holdfast.Release{App: rel.App, Spec: *rel.Spec.InSlot(s.number)}); m != nil && m.Exclusive() {
 		w.blocked = obstacle{reason: "waits for its volume to move to node " + w.snap.NodeName(m.To)}
 		return false
 	}

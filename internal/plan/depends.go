@@ -133,9 +133,14 @@ func (w *serviceReconciler) remove() {
 	if i := slices.IndexFunc(w.all, (*replica).unreachable); i >= 0 {
 		w.keepFor(w.all[i].mayStillRun())
 	}
-	if !left {
-		w.deleteService()
+	if left {
+		return
 	}
+	if guest := w.runningGuest(); guest != "" {
+		w.keepFor("waits for " + guest + " to stop using its keyspace")
+		return
+	}
+	w.deleteService()
 }
 
 // awaitsDependents reports whether a stopped or removed service must keep its replicas until its

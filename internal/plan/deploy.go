@@ -92,6 +92,13 @@ func (dp *deployer) keepShared() {
 	if volumes == nil {
 		volumes = make(map[string]holdfast.Volume)
 	}
+	keep := func(m holdfast.Mount) {
+		for _, key := range m.VolumeKeys(dp.old.Volumes) {
+			if v, was := dp.old.Volumes[key]; was && volumes[key].Name == "" {
+				volumes[key] = v
+			}
+		}
+	}
 	for _, s := range dp.snap.Services.All(dp.d.Name + "/") {
 		rel, ok := dp.snap.ReleaseOf(s)
 		if !ok || s.Removing || dp.includes(s.Name) && !dp.d.NoRecreate || dp.d.RemoveOrphans && dp.d.Orphan(s.Name) && rel.Spec.OneOff == nil {
@@ -103,8 +110,13 @@ func (dp *deployer) keepShared() {
 			}
 		}
 		for _, m := range rel.Spec.Mounts {
-			if v, was := dp.old.Volumes[m.Source]; was && m.Type == "volume" && volumes[m.Source].Name == "" {
-				volumes[m.Source] = v
+			keep(m)
+		}
+	}
+	for _, spec := range dp.d.Services { // slots that were scaled away keep their volumes
+		for _, m := range spec.Mounts {
+			if first := holdfast.SlotVolume(m.Source, 1); m.PerSlot && volumes[first].Name == dp.old.Volumes[first].Name {
+				keep(m)
 			}
 		}
 	}
@@ -218,7 +230,7 @@ func (dp *deployer) whyNewRelease(s *holdfast.Service, spec *holdfast.Spec, curr
 			return "network " + at.Network + " changed"
 		}
 	}
-	for _, m := range spec.Mounts {
+	for _, m := range spec.InSlot(1).Mounts {
 		if was, had := dp.old.Volumes[m.Source]; m.Type == "volume" && had && was.Name != dp.app.Volumes[m.Source].Name {
 			return "volume " + m.Source + " has another name"
 		}

@@ -52,7 +52,7 @@ func (dp *deployer) locator(spec *holdfast.Spec) *locator {
 }
 
 func (l *locator) locate() (err error) {
-	local := l.spec.LocalData(l.d.Volumes)
+	local := l.spec.InSlot(1).LocalData(l.d.Volumes)
 	switch {
 	case l.spec.Mode == holdfast.Global:
 		l.noteMissing(local.Paths)

@@ -21,12 +21,24 @@ func (p *planner) judgeNodes() {
 		if removed && !next.Dead() && p.removalTimedOut(a) {
 			next.Liveness, next.Since, next.Reason, changed = holdfast.Dead, p.now, "removed from the cluster", true
 		}
+		if p.drainIsDue(&next) {
+			next.Drained, next.DrainAt, changed = true, time.Time{}, true
+		}
 		if !changed {
 			continue
 		}
 		p.nodeStatuses[id], p.unsettled = &next, true
 		p.add(p.statusAction(n, was, &next))
 	}
+}
+
+// drainIsDue reports whether load balancers have had the time to take a withdrawn node out of rotation.
+func (p *planner) drainIsDue(st *holdfast.NodeStatus) bool {
+	if st.DrainAt.After(p.now) {
+		p.nodesDue = earliest(p.nodesDue, st.DrainAt)
+		return false
+	}
+	return !st.DrainAt.IsZero()
 }
 
 // removal returns a node's principal and whether the node was removed from the cluster.
@@ -82,6 +94,9 @@ func (p *planner) statusAction(n *holdfast.Node, was, next *holdfast.NodeStatus)
 		Text: "node " + n.Name + " must renew its lease again", Reason: "the set of members changed", Quiet: true,
 		puts: []any{next}, depends: []any{&holdfast.Node{ID: n.ID}},
 	}
+	if next.Drained && !was.Drained {
+		a.Text, a.Reason, a.Quiet, a.event = "node "+n.Name+" is drained", "its drain delay has passed", false, holdfast.NodeChanged
+	}
 	if was.Liveness == next.Liveness {
 		return a
 	}
@@ -107,7 +122,7 @@ func (p *planner) nodeStatus(node string) *holdfast.NodeStatus {
 	return st
 }
 
-// nextNodeCheck returns the earliest time at which a cooldown or removal timeout expires, or the
+// nextNodeCheck returns the earliest time at which a cooldown, drain delay or removal timeout expires, or the
 // zero time if there is none.
 func (p *planner) nextNodeCheck() (at time.Time) {
 	at = p.nodesDue

@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -18,6 +19,16 @@ func localData(snap *store.Snapshot, app string, spec *holdfast.Spec) holdfast.L
 		return holdfast.LocalData{}
 	}
 	return spec.LocalData(a.Volumes)
+}
+
+// volumeSlots returns the last slot of spec, a service of app, that has its volumes.
+func volumeSlots(snap *store.Snapshot, app string, spec *holdfast.Spec) int {
+	if a, ok := snap.Apps.Get(app); ok {
+		if n, limited := spec.VolumeSlots(a.Volumes); limited && n > 0 {
+			return n
+		}
+	}
+	return math.MaxInt
 }
 
 // requirement collects what a replica needs on its node. The zero value allows every node.
@@ -107,7 +118,7 @@ func (w *serviceReconciler) evicted(r *replica, s *slot) bool {
 // wantData restricts want to the nodes that have the replica's local data. It returns why there is none, or "".
 func (w *serviceReconciler) wantData(want *place.Want, rel *holdfast.Release, s *slot) (waits string) {
 	var need requirement
-	local := w.require(&need, &w.svc, &rel.Spec)
+	local := w.require(&need, &w.svc, rel.Spec.InSlot(s.number))
 	if before := w.predecessor(rel, s); before != nil {
 		// Anonymous volumes are abandoned only if their node was removed and an operator has
 		// recovered the other data elsewhere.
@@ -116,7 +127,7 @@ func (w *serviceReconciler) wantData(want *place.Want, rel *holdfast.Release, s 
 			need.add("its anonymous volumes", before.Node)
 		}
 	}
-	w.requireForPeers(&need, local)
+	w.requireForPeers(&need, local, s.number)
 	switch {
 	case len(need.needs) == 0:
 		return ""
@@ -157,7 +168,7 @@ func (w *serviceReconciler) require(need *requirement, svc *holdfast.Service, sp
 
 // requireForPeers adds, where possible, the needs of the services that must follow this replica to its node: those that share its
 // network, or a volume that it is about to create.
-func (w *serviceReconciler) requireForPeers(need *requirement, local holdfast.LocalData) {
+func (w *serviceReconciler) requireForPeers(need *requirement, local holdfast.LocalData, slot int) {
 	created := slices.DeleteFunc(slices.Clone(local.Volumes), func(volume string) bool { return w.boundNode(volume) != "" })
 	for _, peer := range w.snap.Services.All(w.svc.App + "/") {
 		rel := w.release(peer, peer.Release)
@@ -168,7 +179,7 @@ func (w *serviceReconciler) requireForPeers(need *requirement, local holdfast.Lo
 		if isVM(&rel.Spec) && !isVM(&w.target.Spec) && !w.delegates {
 			both.add("VM support for "+peer.Name, slices.DeleteFunc(allowedNodes(w.snap, &rel.Spec), func(id string) bool { return w.nodeStatus(id).Drained })...)
 		}
-		volumes := w.require(&both, peer, &rel.Spec).Volumes
+		volumes := w.require(&both, peer, rel.Spec.InSlot(slot)).Volumes
 		if follows := rel.Spec.NetworkMode == "service:"+w.svc.Name || len(intersect(created, volumes)) > 0; follows && len(both.nodes) > 0 {
 			*need = both
 		}

@@ -145,6 +145,9 @@ func (p *planner) moveTarget(services []*holdfast.Release, from, to string) (str
 		if local.Volumes = nil; local.OnOneNode(svc) {
 			return "", holdfast.Errorf(holdfast.ErrConflict, "service %s also needs a directory or an anonymous volume of node %s", rel.Service, p.snap.NodeName(from))
 		}
+		for i := range nodes { // with a volume for each slot, other replicas of the service are elsewhere
+			nodes[i].Own = p.runningOn(svc, nodes[i].ID)
+		}
 		refusal := place.Choose(nodes, want).Reason
 		nodes = slices.DeleteFunc(nodes, func(n place.Node) bool {
 			lacks := func(path holdfast.HostPath) bool { return !slices.Contains(svc.HostPath(path.Path).Nodes, n.ID) }
@@ -324,4 +327,14 @@ func (p *planner) moveOf(rel *holdfast.Release) (found *holdfast.Move) {
 		}
 	}
 	return found
+}
+
+// runningOn counts the replicas of svc that should run on a node.
+func (p *planner) runningOn(svc *holdfast.Service, node string) (n int) {
+	for _, r := range p.snap.Replicas.All(svc.App + "-" + svc.Name + "-") {
+		if r.App == svc.App && r.Service == svc.Name && r.Node == node && r.Desired == holdfast.Run && !p.observe(p.snap, r).ended() {
+			n++
+		}
+	}
+	return n
 }

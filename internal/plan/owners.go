@@ -93,10 +93,13 @@ func PortOf(address string) uint16 {
 }
 
 // checkRoutePorts prevents one app from publishing a port on which gateways serve another app's
-// routes, whichever is deployed first.
+// routes, whichever is deployed first. It also protects the health port.
 func checkRoutePorts(snap *store.Snapshot, app string, spec *holdfast.Spec) error {
 	if len(spec.Ports)+len(spec.Routes) == 0 {
 		return nil
+	}
+	if port := snap.Ingress().HealthPort; publishesTCP(spec, port) {
+		return holdfast.Errorf(holdfast.ErrConflict, "port %d/tcp serves the nodes' health checks: publish another port", port)
 	}
 	listeners := map[routeListener]bool{}
 	for _, n := range snap.Nodes.All("") {

@@ -395,7 +395,10 @@ func (s *scripted) sendDeploy(args []string) ([]plan.Action, error) {
 		sp := s.specs[name]
 		specs = append(specs, sp)
 		for _, m := range sp.Mounts {
-			if m.Type == "volume" {
+			for slot := 1; m.PerSlot && slot <= sp.Replicas; slot++ {
+				volumes[holdfast.SlotVolume(m.Source, slot)] = holdfast.Volume{Name: fmt.Sprintf("shop_%s-%d", m.Source, slot)}
+			}
+			if m.Type == "volume" && !m.PerSlot {
 				volumes[m.Source] = holdfast.Volume{Name: "shop_" + m.Source, Snapshots: s.policy}
 			}
 		}
@@ -524,6 +527,9 @@ func (s *scripted) set(name string, settings []string) {
 			sp.DependsOn = append(sp.DependsOn, holdfast.Dependency{Service: service, Condition: condition})
 		case "once": // the service that it is a run of
 			sp.OneOff = &holdfast.OneOff{Of: value, Remove: true}
+		case "slotvolume":
+			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "volume", Source: value, Target: "/data", PerSlot: true})
+			sp.Placement.MaxPerNode = 1
 		case "volume":
 			sp.Mounts = append(sp.Mounts, holdfast.Mount{Type: "volume", Source: value, Target: "/data"})
 		case "bind", "ro", "shared":
@@ -565,6 +571,8 @@ func (s *scripted) set(name string, settings []string) {
 			sp.Fleet.SDK, sp.Fleet.IdleTimeout = value, 0
 		case "sessions":
 			sp.Sessions = &holdfast.Sessions{Mode: holdfast.SessionMode(value)}
+		case "keyspace":
+			sp.Sessions = &holdfast.Sessions{Mode: holdfast.SharedSessions, Keyspace: value}
 		case "hostport":
 			sp.Ports = append(sp.Ports, holdfast.Port{Target: 80, Published: uint16(n), Protocol: "tcp", Mode: "host"})
 		case "cpus":

@@ -220,6 +220,15 @@ func (w *serviceReconciler) wantReplicated(n int) {
 	}
 	used := slices.DeleteFunc(slices.Clone(w.slots), (*slot).empty)
 	last := cmp.Or(w.target.Spec.PortSlots(), math.MaxInt)
+	if volumes := volumeSlots(w.snap, w.svc.App, &w.target.Spec); volumes < math.MaxInt && n > 0 {
+		n = min(n, volumes)
+		used = slices.DeleteFunc(used, func(s *slot) bool { // slots are not interchangeable, so the last ones go
+			if s.number > n {
+				w.stopSlot(s, scaledDown)
+			}
+			return s.number > n
+		})
+	}
 	kept := w.drop(w.dropPortless(used, last), n)
 	wanted := make(map[int]bool, n)
 	for _, s := range kept {

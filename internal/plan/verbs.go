@@ -55,6 +55,9 @@ func Remove(snap *store.Snapshot, app, service string) ([]Action, error) {
 			return nil, holdfast.Errorf(holdfast.ErrConflict, "remove %s: service %s depends on it: remove that first", service, other.Name)
 		}
 	}
+	if guests := snap.Guests(app, service); len(guests) > 0 {
+		return nil, holdfast.Errorf(holdfast.ErrConflict, "remove %s: service %s uses its keyspace: remove that first", service, guests[0])
+	}
 	gone := *s
 	gone.Removing, gone.Backoff, gone.Grace = true, holdfast.Backoff{}, nil
 	return []Action{serviceAction(&gone, holdfast.ServiceRemoved, "requested", "remove service %s", service)}, nil
@@ -84,6 +87,8 @@ func Scale(snap *store.Snapshot, app string, counts map[string]int) ([]Action, e
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: it has a fixed address, which is for one replica only", name, n)
 		case rel.Spec.Database != nil && n > holdfast.MaxDatabaseReplicas:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: a replicated database has at most %d replicas", name, n, holdfast.MaxDatabaseReplicas)
+		case n > volumeSlots(snap, app, &rel.Spec):
+			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: each replica needs its own volume: raise deploy.replicas in the Compose file, and run holdfast up", name, n)
 		case ports > 0 && n > ports:
 			return nil, holdfast.Errorf(holdfast.ErrInvalid, "scale %s to %d: each replica needs its own port, and its range has %d: widen it in the Compose file", name, n, ports)
 		case ports > 0 && n > 1 && snap.OnKubernetes():
@@ -218,7 +223,9 @@ func revertedFiles(from, to *holdfast.Release) (notes []Action) {
 			continue
 		}
 		kind := "config"
-		if f.Secret {
+		if f.Archive {
+			kind, f.Name = "mount", f.Target
+		} else if f.Secret {
 			kind = "secret"
 		}
 		notes = append(notes, Action{

@@ -36,7 +36,7 @@ func (p *planner) volumeUsers() map[string]*holdfast.Replica {
 
 // recordVolumeUse records that r, a replica of rel, mounts its local volumes.
 func (p *planner) recordVolumeUse(r *replica, rel *holdfast.Release) {
-	for _, volume := range localData(p.snap, r.App, &rel.Spec).Volumes {
+	for _, volume := range localData(p.snap, r.App, rel.Spec.InSlot(r.Slot)).Volumes {
 		if has := p.volumeUsers()[volume]; has == nil || r.Created.After(has.Created) {
 			p.volumeUser[volume] = r.Replica
 		}
@@ -63,7 +63,7 @@ func (w *serviceReconciler) bindVolumes() {
 		}
 		for _, r := range slices.Backward(w.all) {
 			rel := w.release(&w.svc, r.Release)
-			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, &rel.Spec).Volumes, volume) {
+			if rel == nil || w.at(r.Node).node == nil || !slices.Contains(localData(w.snap, w.svc.App, rel.Spec.InSlot(r.Slot)).Volumes, volume) {
 				continue
 			}
 			h := w.snap.BindingOn(volume, r.Node) // a volume that a global service used there keeps its identity

@@ -54,7 +54,7 @@ func UnfencedWriter(snap *store.Snapshot, volume string) *holdfast.Replica {
 		}
 		rel, _ := snap.ReleaseOfReplica(r)
 		app, _ := snap.Apps.Get(r.App)
-		writes := slices.ContainsFunc(rel.Spec.Mounts, func(m holdfast.Mount) bool {
+		writes := slices.ContainsFunc(rel.Spec.InSlot(r.Slot).Mounts, func(m holdfast.Mount) bool {
 			return m.Type == "volume" && !m.ReadOnly && app.Volumes[m.Source].Name == volume
 		})
 		if writes && rel.Spec.Mode != holdfast.Job && !r.Fenced(&rel.Spec) {

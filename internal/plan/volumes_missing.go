@@ -37,7 +37,7 @@ func VolumesOf(snap *store.Snapshot, r *holdfast.Replica) []string {
 	if !ok {
 		return nil
 	}
-	local := localData(snap, r.App, &rel.Spec)
+	local := localData(snap, r.App, rel.Spec.InSlot(r.Slot))
 	for _, target := range local.Anonymous {
 		local.Volumes = append(local.Volumes, r.InheritedVolume(target))
 	}

@@ -18,7 +18,7 @@ func writes(spec *holdfast.Spec, volumes map[string]holdfast.Volume) (storage []
 	if spec.Kind != holdfast.Stateful || spec.Mode == holdfast.Job {
 		return nil
 	}
-	for _, m := range spec.Mounts {
+	for _, m := range spec.InSlot(1).Mounts {
 		switch {
 		case m.ReadOnly || m.Source == "":
 		case m.Type == "volume":

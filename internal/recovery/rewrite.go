@@ -62,6 +62,11 @@ func (m *Manifest) consequences(snap *store.Snapshot, self string) []string {
 			lines = append(lines, fmt.Sprintf("The database in volume %s continues on the nodes that had it then. If it has moved to a removed node since, its later commits are missing.", db.Volume))
 		}
 	}
+	for _, ip := range snap.Ingress().FloatingIPs {
+		if m.Kind == backupKind {
+			lines = append(lines, fmt.Sprintf("Floating IP %s is not restored: run `holdfast ingress add-ip` once the original cluster is off.", ip.Address))
+		}
+	}
 	for key, space := range snap.Keyspaces.All("") {
 		switch {
 		case m.Kind == backupKind || !snap.Stored(key):
@@ -115,6 +120,10 @@ func (m *Manifest) rewrite(snap *store.Snapshot, tx *store.Tx, identity cluster.
 	if m.Kind == backupKind {
 		for _, group := range snap.Incarnations.All("") { // the session store then bootstraps each keyspace again
 			tx.Delete(group)
+		}
+		if in := *snap.Ingress(); len(in.FloatingIPs) > 0 { // a trial restore must not take them from the original cluster
+			in.FloatingIPs = nil
+			tx.Put(&in)
 		}
 	}
 	tx.Event(holdfast.Event{Type: holdfast.NodeRoleChanged, Node: self, Message: command + ": it is the only member now"})

@@ -26,6 +26,7 @@ const (
 	scopeReplica                   // the app of the replica in the path
 	scopeVolume                    // the app of the volume in the path
 	scopeImage                     // the app that the image in the query or body is named after; checked by the handler
+	scopeSecret                    // the apps of the secret in the path; checked by the handler
 	scopeCluster                   // all apps; refused for scoped users
 )
 
@@ -106,6 +107,16 @@ var access = map[string]rule{
 	"remove-webhook":  {role: admin, audit: auditOnFinish},
 	"test-webhook":    {role: admin, audit: auditOnFinish},
 
+	"list-secrets":  {role: viewer, scope: scopeFiltered},
+	"create-secret": {role: deployer, scope: scopeSecret, audit: auditOnFinish},
+	"update-secret": {role: deployer, scope: scopeSecret, audit: auditOnFinish},
+	"remove-secret": {role: deployer, scope: scopeSecret, audit: auditOnFinish},
+
+	"get-ingress":        {role: viewer},
+	"update-ingress":     {role: admin, scope: scopeCluster, audit: auditOnFinish},
+	"put-floating-ip":    {role: admin, scope: scopeCluster, audit: auditOnFinish},
+	"remove-floating-ip": {role: admin, scope: scopeCluster, audit: auditOnFinish},
+
 	"list-users":        {role: admin},
 	"add-user":          {role: admin, audit: auditOnFinish},
 	"set-user":          {role: admin, audit: auditOnFinish},
@@ -118,6 +129,7 @@ var access = map[string]rule{
 	"watch-app":           {role: viewer, scope: scopeApp},
 	"watch-rollout":       {role: viewer, scope: scopeApp},
 	"logs":                {role: viewer, scope: scopeApp},
+	"single-points":       {role: viewer, scope: scopeApp},
 	"safety":              {role: viewer, scope: scopeApp},
 	"list-services":       {role: viewer, scope: scopeApp},
 	"get-service":         {role: viewer, scope: scopeApp},

@@ -49,7 +49,7 @@ func (s *Server) newAuditRecord(ctx huma.Context, c caller, r rule) *auditRecord
 	if c.node || hasDryRun && ctx.Query("dryRun") == "true" {
 		d.mode = auditNever
 	}
-	for _, object := range []string{ctx.Param("replica"), ctx.Param("volume"), ctx.Param("node"), ctx.Param("user"), ctx.Query("ref")} {
+	for _, object := range []string{ctx.Param("replica"), ctx.Param("volume"), ctx.Param("node"), ctx.Param("user"), ctx.Param("secret"), ctx.Query("ref")} {
 		if object != "" {
 			d.setObject(object)
 			break

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/internal/cluster"
 	"github.com/holdfast/holdfast/internal/network"
 	"github.com/holdfast/holdfast/internal/network/ipam"
 	"github.com/holdfast/holdfast/internal/plan"
@@ -84,8 +85,8 @@ func privilegedReason(snap *store.Snapshot, app string, spec *holdfast.Spec) str
 	}
 	if a, ok := snap.Apps.Get(app); ok {
 		for _, m := range spec.Mounts {
-			if v, named := a.Volumes[m.Source]; named && m.Type == "volume" {
-				if what := adminVolume(snap, v.Name); what != "" {
+			for _, key := range m.VolumeKeys(a.Volumes) {
+				if what := adminVolume(snap, a.Volumes[key].Name); what != "" {
 					return what + " on volume " + m.Source
 				}
 			}
@@ -192,9 +193,9 @@ func (c caller) mayPublish(snap *store.Snapshot, app string, spec *holdfast.Spec
 
 // reservedPorts returns the ports on which Holdfast itself listens on any node, with or without those of routes.
 func reservedPorts(snap *store.Snapshot, routes bool) []uint16 {
-	ports := []uint16{holdfast.SessionPort, holdfast.OwnedPort, network.DNSPort, network.VXLANPort, network.WireGuardPort}
+	ports := []uint16{holdfast.SessionPort, holdfast.OwnedPort, network.DNSPort, network.VXLANPort, network.WireGuardPort, snap.Ingress().HealthPort}
 	for _, n := range snap.Nodes.All("") {
-		ports = append(ports, n.Port, plan.PortOf(n.Registry))
+		ports = append(ports, n.Port, n.Port+cluster.SessionPortOffset, plan.PortOf(n.Registry))
 		if routes {
 			ports = append(ports, plan.PortOf(n.HTTP), plan.PortOf(n.HTTPS))
 		}

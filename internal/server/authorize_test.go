@@ -87,6 +87,10 @@ func TestWhatAScopedDeployerMayNotDeploy(t *testing.T) {
 			s.Routes[0].Auth = &holdfast.Auth{Forward: &holdfast.ForwardAuth{URL: "http://10.208.0.5"}}
 		},
 		"with driver_opts": func(d *D, _ *S) { d.Volumes = map[string]holdfast.Volume{"v": {Name: "shop_etc", External: true}} },
+		"volume v#2 (bank_2)": func(d *D, s *S) {
+			s.Mounts = []holdfast.Mount{{Type: "volume", Source: "v", Target: "/v", PerSlot: true}}
+			d.Volumes = map[string]holdfast.Volume{"v#1": {Name: "shop_1"}, "v#2": {Name: "bank_2"}}
+		},
 		"subnet 8.8.8.0/24": func(d *D, _ *S) {
 			d.Networks = map[string]holdfast.Network{"n": {Name: "shop_n", Subnet: netip.MustParsePrefix("8.8.8.0/24")}}
 		},

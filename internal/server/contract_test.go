@@ -96,6 +96,8 @@ func TestEveryRoute(t *testing.T) {
 	callSessions(t, c)
 	callUsers(t, c)
 	callAlerts(t, c)
+	callIngress(t, c)
+	callSecrets(t, c)
 	callImages(t, a, c)
 	callVolumes(t, a, c)
 	callDatabases(t, c)

@@ -48,7 +48,7 @@ func adminUnless[T any](key string, harmless func(T) bool) fieldRule {
 
 func mountType(parent any) string {
 	m := parent.(holdfast.Mount)
-	if m.Type == "volume" || m.Type == "tmpfs" || m.Type == "image" {
+	if m.Type == "volume" || m.Type == "tmpfs" || m.Type == "image" || m.Type == "project" {
 		return ""
 	}
 	return "a " + m.Type + " mount of " + m.Source
@@ -94,7 +94,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Resources](): open(`CPUs CPUShares CPUSet CPUPeriodMicros CPUQuotaMicros MemoryBytes MemorySwapBytes MemoryLowBytes
 		PIDs BlkioWeight ReservedCPUs ReservedMemBytes`).
 		admin("OOMKillDisable", "oom_kill_disable").admin("BlkioRates", "devices in blkio_config"),
-	reflect.TypeFor[holdfast.Mount](): open("Source Target ReadOnly NoCopy Subpath SizeBytes FileMode UID GID Exec").with("Type", mountType).
+	reflect.TypeFor[holdfast.Mount](): open("Source Target ReadOnly PerSlot NoCopy Subpath SizeBytes FileMode UID GID Exec").with("Type", mountType).
 		admin("Propagation", "bind.propagation").admin("Recursive", "bind.recursive").admin("WriteBelow", "bind.recursive").
 		admin("CreateHost", "bind.create_host_path").admin("Shared", "shared storage"),
 	// The kernel forwards a port of mode host even if a program of the node, such as sshd, listens on it.
@@ -103,7 +103,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Hook](): open("Image Command User WorkingDir Env PerReplica").admin("Privileged", "a privileged hook"),
 
 	reflect.TypeFor[holdfast.Hooks]():      open("PreStart PostStart PreStop"),
-	reflect.TypeFor[holdfast.FileMount]():  open("Name Digest Secret Target UID GID Mode Archive"),
+	reflect.TypeFor[holdfast.FileMount]():  open("Name Digest Secret Target UID GID Mode Archive External"),
 	reflect.TypeFor[holdfast.Attachment](): open("Network Aliases IPv4 Priority"),
 	reflect.TypeFor[holdfast.DNS]():        open("Servers Search Options"),
 	reflect.TypeFor[holdfast.Health]():     open("Readiness Liveness Disabled"),
@@ -126,7 +126,7 @@ var allowList = map[reflect.Type]fieldRules{
 	reflect.TypeFor[holdfast.Counter]():       open("Count Capacity"),
 	reflect.TypeFor[holdfast.Signal]():        open("Kind Target URL Query"),
 	reflect.TypeFor[holdfast.ScaleSchedule](): open("Cron Timezone For Min Max"),
-	reflect.TypeFor[holdfast.Sessions]():      open("Mode Env Store MaxBytes MaxKeys MaxKey MaxValue InMemory StaleOK By TTL HandOver Resume"),
+	reflect.TypeFor[holdfast.Sessions]():      open("Mode Env Keyspace Store MaxBytes MaxKeys MaxKey MaxValue InMemory StaleOK By TTL HandOver Resume"),
 	reflect.TypeFor[holdfast.SessionName]():   open("Cookie Generate Header Query Segment Claim Client Flow Token"),
 	reflect.TypeFor[holdfast.DatagramToken](): open("At Bytes"),
 

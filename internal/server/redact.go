@@ -53,6 +53,7 @@ func (c caller) redactRelease(r holdfast.Release) holdfast.Release {
 		s.Files[i].Digest = ""
 	}
 	s.Process.Env = withoutValues(s.Process.Env)
+	s.Labels, s.DeployLabels = redactLabels(s.Labels), redactLabels(s.DeployLabels)
 	s.Hooks = holdfast.Hooks{
 		PreStart: hooksWithoutValues(s.Hooks.PreStart), PostStart: hooksWithoutValues(s.Hooks.PostStart), PreStop: hooksWithoutValues(s.Hooks.PreStop),
 	}
@@ -168,4 +169,15 @@ func hooksWithoutValues(hooks []holdfast.Hook) []holdfast.Hook {
 		out = append(out, h)
 	}
 	return out
+}
+
+// redactLabels hides the options of Traefik middlewares, which hold password hashes and header values.
+func redactLabels(labels map[string]string) map[string]string {
+	labels = maps.Clone(labels)
+	for name := range labels {
+		if strings.HasPrefix(strings.ToLower(name), "traefik.http.middlewares.") {
+			labels[name] = hiddenValue
+		}
+	}
+	return labels
 }

@@ -65,10 +65,10 @@ func (s *Server) metricsTargets(context.Context, *struct{}) ([]api.MetricsTarget
 	return out, nil
 }
 
-// hasWebhooks returns ErrUnavailable on a worker, whose view of the state omits them.
-func (s *Server) hasWebhooks() error {
+// holds returns ErrUnavailable on a worker, whose view of the state omits these records.
+func (s *Server) holds(records string) error {
 	if in := s.cfg.Cluster(); in.ID != "" && !in.Member {
-		return holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and has no webhooks: run the command on a member (holdfast node ls)")
+		return holdfast.Errorf(holdfast.ErrUnavailable, "this node is a worker and has no %s: run the command on a member (holdfast node ls)", records)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (s *Server) listWebhooks(context.Context, *struct{}) ([]api.WebhookView, er
 	for _, w := range s.cfg.State.Snapshot().Webhooks.All("") {
 		out = append(out, viewWebhook(w))
 	}
-	return out, s.hasWebhooks()
+	return out, s.holds("webhooks")
 }
 
 // checkWebhook returns ErrInvalid without quoting the request. An invalid name may be a misplaced URL.
@@ -124,12 +124,12 @@ func (s *Server) addWebhook(ctx context.Context, in *addWebhookInput) (api.Webho
 			}
 		}
 		tx.Put(w)
-		return s.hasWebhooks()
+		return s.holds("webhooks")
 	})
 }
 
 func (s *Server) findWebhook(ctx context.Context, snap *store.Snapshot, name string) (*holdfast.Webhook, error) {
-	if err := s.hasWebhooks(); err != nil {
+	if err := s.holds("webhooks"); err != nil {
 		return nil, err
 	}
 	w, ok := snap.Webhooks.Get(name)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -60,6 +61,9 @@ func (s *Server) deploy(ctx context.Context, in *deployInput) (api.Changes, erro
 	}
 	if err := validate.Check(&in.Body); err != nil {
 		return api.Changes{}, err
+	}
+	if err := plan.ResolveSecrets(s.cfg.State.Snapshot(), &in.Body, callerIn(ctx).scoped()); err != nil {
+		return api.Changes{}, cmp.Or(s.holds("external secrets"), err)
 	}
 	if err := s.mayMount(ctx, callerIn(ctx), in.Body.Volumes); err != nil {
 		return api.Changes{}, err

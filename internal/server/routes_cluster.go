@@ -35,12 +35,15 @@ func (s *Server) routeCluster() {
 	s.routeRotation(tag)
 	s.routeBuilds(tag)
 	handle(s, operation("POST /v1/nodes/{node}/labels", "label-node", tag, "Set node labels; an empty value deletes a label"), s.labelNode)
+	handle(s, operation("POST /v1/nodes/{node}/drain", "drain-node", tag, "Move a node's replicas away and schedule no new ones"), s.drainNode)
 	for _, v := range []struct {
 		name, summary string
 		change        func(*holdfast.NodeStatus) string
 	}{
-		{"drain", "Move a node's replicas away and schedule no new ones", func(st *holdfast.NodeStatus) string { st.Drained = true; return "is drained" }},
-		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.NodeStatus) string { st.Drained = false; return "accepts replicas again" }},
+		{"undrain", "Allow scheduling on a drained node", func(st *holdfast.NodeStatus) string {
+			st.Drained, st.DrainAt = false, time.Time{}
+			return "accepts replicas again"
+		}},
 		{"promote", "Make a node a member", func(st *holdfast.NodeStatus) string {
 			st.Role, st.Pinned = holdfast.RoleMember, true
 			return "will become a member"

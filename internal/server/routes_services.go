@@ -18,6 +18,7 @@ func (s *Server) routeServices() {
 	handle(s, operation("GET "+at+"/{service}", "get-service", tag, "Get a service with its replicas"), s.service)
 	handle(s, operation("GET "+at+"/{service}/releases", "list-releases", tag, "List a service's releases, newest first"), s.releases)
 	handle(s, operation("GET /v1/apps/{app}/safety", "safety", tag, "Predict the effect of faults on each service"), s.safety)
+	handle(s, operation("GET /v1/apps/{app}/single-points", "single-points", tag, "List the single points of failure"), s.singlePoints)
 	handle(s, operation("GET "+at+"/{service}/placement", "placement", tag, "Explain the placement of a service's replicas"), s.placement)
 	handle(s, operation("POST "+at+"/{service}/scale", "scale-service", tag, "Set the number of replicas"), s.scale)
 	handle(s, operation("POST "+at+"/{service}/rollback", "rollback-service", tag, "Roll back to an earlier release"), s.rollback)
@@ -74,6 +75,21 @@ type ServicePath struct {
 func (s *Server) services(ctx context.Context, in *AppPath) ([]api.ServiceView, error) {
 	v, err := s.appWithProblems(ctx, s.cfg.State.Snapshot(), in.App)
 	return v.Services, err
+}
+
+func (s *Server) singlePoints(_ context.Context, in *AppPath) ([]api.SinglePoint, error) {
+	snap := s.cfg.State.Snapshot()
+	if _, err := viewApp(snap, in.App); err != nil {
+		return nil, err
+	}
+	if snap.Nodes.Len() < 2 || snap.OnKubernetes() {
+		return nil, holdfast.Errorf(holdfast.ErrUnsupported, "this report needs a cluster of machines: see holdfast safety")
+	}
+	out := []api.SinglePoint{}
+	for _, p := range safety.SinglePoints(snap, in.App, s.cfg.Now()) {
+		out = append(out, api.SinglePoint(p))
+	}
+	return out, nil
 }
 
 func (s *Server) safety(_ context.Context, in *AppPath) ([]api.SafetyReport, error) {

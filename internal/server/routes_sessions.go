@@ -67,7 +67,7 @@ func (s *Server) openSessionStore(app, service string) (*sessionBackend, error) 
 	}
 	url := k.sessions.Store
 	if url == "" {
-		space, ok := snap.Keyspaces.Get(store.ServiceKey(app, service))
+		space, ok := snap.Keyspaces.Get(store.ServiceKey(app, cmp.Or(k.sessions.Keyspace, service)))
 		if !ok {
 			return nil, holdfast.Errorf(holdfast.ErrUnavailable, "the sessions of service %s have not been assigned to nodes yet", service)
 		}

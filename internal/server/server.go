@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -55,6 +56,8 @@ type Config struct {
 	Stale func() (confirmed time.Time, stale bool)
 	// LocalOnly refuses all but status, logs, volume export and recovery. Images, Router and Metrics may be nil then.
 	LocalOnly bool
+	// CheckUnused returns ErrConflict if a machine has the address of a new floating IP. Default: no check.
+	CheckUnused func(context.Context, netip.Addr) error
 	// TestWebhook sends a test message. Its error must not contain the URL. Default: the request is refused.
 	TestWebhook func(ctx context.Context, url string) error
 	// Recovery backs up and restores the cluster. Default: those requests are refused.
@@ -140,6 +143,8 @@ func New(cfg Config) (*Server, error) {
 	s.routeUsers()
 	s.routeAudit()
 	s.routeAlerts()
+	s.routeIngress()
+	s.routeSecrets()
 	return s, nil
 }
 

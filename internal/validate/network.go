@@ -94,7 +94,7 @@ func networking(at At, s *holdfast.Spec) {
 		}
 	}
 	at.Key("deploy", "endpoint_mode").oneOf("mode", s.EndpointMode, "vip", "dnsrr")
-	if s.Hostname != "" && !Hostname(s.Hostname) {
+	if s.Hostname != "" && !Hostname(holdfast.ExamplePlaceholders.Expand(s.Hostname)) {
 		at.Key("hostname").bad("%q is not a host name: use letters, digits, - and dots, at most 63 characters per label", s.Hostname)
 	}
 	if name := s.ContainerName; name != "" && !Hostname(name) {

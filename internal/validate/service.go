@@ -179,8 +179,8 @@ func placement(at At, p *holdfast.Placement) {
 		}
 	}
 	for i, spread := range p.Spread {
-		if label, ok := strings.CutPrefix(spread, "node.labels."); !ok || label == "" {
-			at.Key("deploy", "placement", "preferences", i, "spread").bad("%q is not a node label: write node.labels.<name>", spread)
+		if label, ok := strings.CutPrefix(spread, "node.labels."); (!ok || label == "") && spread != "node.id" && spread != "node.hostname" {
+			at.Key("deploy", "placement", "preferences", i, "spread").bad("%q is not a node label: write node.labels.<name>, node.id or node.hostname", spread)
 		}
 	}
 	between(at.Key("deploy", "placement", "max_replicas_per_node"), p.MaxPerNode, 0, MaxReplicas)

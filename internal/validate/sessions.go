@@ -33,8 +33,8 @@ func sessions(at At, spec *holdfast.Spec) {
 		return
 	}
 	switch {
-	case spec.Mode == holdfast.Job:
-		at.Key("x-holdfast", "sessions").bad("a job cannot have sessions")
+	case spec.Mode == holdfast.Job && s.Keyspace == "":
+		at.Key("x-holdfast", "sessions").bad("a job cannot have sessions of its own: use those of a service, with sessions: {keyspace: SERVICE}")
 		return
 	case spec.Fleet != nil: // its servers claim their sessions themselves
 	case s.By.OfDatagrams():
@@ -76,6 +76,14 @@ func sessionStore(at At, s *holdfast.Sessions) {
 			at.Key("env").bad("%q is not a valid variable name", name)
 		}
 	}
+	tuned := s.MaxBytes > 0 || s.MaxKeys > 0 || s.MaxKey > 0 || s.MaxValue > 0 || s.StaleOK || s.InMemory
+	switch {
+	case s.Keyspace == "":
+	case s.Mode != holdfast.SharedSessions:
+		at.Key("keyspace").bad("keyspace does not apply to %s sessions", s.Mode)
+	case tuned || s.Store != "":
+		at.Key("keyspace").bad("the keyspace belongs to %s: set store, limits, durability and stale_ok there", s.Keyspace)
+	}
 	if s.Store == "" {
 		return
 	}
@@ -84,7 +92,7 @@ func sessionStore(at At, s *holdfast.Sessions) {
 		at.Key("store").bad("want redis://HOST:PORT, or rediss:// for TLS")
 		return
 	}
-	if s.MaxBytes > 0 || s.MaxKeys > 0 || s.MaxKey > 0 || s.MaxValue > 0 || s.StaleOK || s.InMemory {
+	if tuned {
 		at.Key("store").bad("limits, durability and stale_ok apply only to the built-in session store: set them in %s itself", u.Redacted())
 	}
 }
@@ -112,5 +120,33 @@ func sessionOwners(at At, s *holdfast.Sessions) {
 		by.Key("cookie").bad("%q is not a valid cookie name", name.Cookie)
 	case name.Header != "" && !isToken(name.Header):
 		by.Key("header").bad("%q is not a valid header name", name.Header)
+	}
+}
+
+// Keyspaces checks the keyspaces that the services of a Compose file share. The planner checks
+// those of services that d leaves out.
+func Keyspaces(at At, d *holdfast.Deployment) {
+	for i := range d.Services {
+		s := &d.Services[i]
+		of, key := s.Sessions.GuestOf(), at.Key(section(s), s.Name, "x-holdfast", "sessions", "keyspace")
+		switch owner := slices.IndexFunc(d.Services, func(other holdfast.Spec) bool { return other.Name == of }); {
+		case of == "":
+		case owner >= 0:
+			sharedKeyspace(key, &d.Services[owner])
+		case d.Orphan(of):
+			key.bad("the app has no service %s: name one with sessions: shared", of)
+		}
+	}
+}
+
+// sharedKeyspace checks the service whose keyspace another one uses.
+func sharedKeyspace(at At, owner *holdfast.Spec) {
+	switch s := owner.Sessions; {
+	case s == nil || s.Mode != holdfast.SharedSessions:
+		at.bad("%s has no keyspace to share: give it sessions: shared", owner.Name)
+	case s.Keyspace != "":
+		at.bad("%s has no keyspace of its own: name the service that owns the keyspace", owner.Name)
+	case s.Store != "":
+		at.bad("%s does not use the session store: replace keyspace with the same store", owner.Name)
 	}
 }

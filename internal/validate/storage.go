@@ -29,6 +29,13 @@ func Mount(at At, m holdfast.Mount, before []holdfast.Mount, isolation string) {
 	if m.Shared && m.Type != "bind" {
 		at.Key("x-holdfast", "shared").bad("applies only to bind mounts: a volume is shared if its driver_opts have type nfs or cifs")
 	}
+	if m.Type == "bind" && !m.Shared && holdfast.PerReplica(m.Source) {
+		at.Item(m.Target).cannot("a bind mount's source can differ between replicas only on shared storage: " +
+			"use a volume with {{.Task.Slot}} in its name, or set x-holdfast: {shared: true} on the mount")
+	}
+	if m.Type == "volume" && m.Source == "" && holdfast.PerReplica(m.Target) {
+		at.Item(m.Target).cannot("the target of an anonymous volume cannot differ between replicas: name the volume")
+	}
 	switch m.Type {
 	case "volume":
 		if m.Source == "" && m.Subpath != "" {
@@ -56,6 +63,11 @@ func Mount(at At, m holdfast.Mount, before []holdfast.Mount, isolation string) {
 			at.bad("an image mount needs a source: the image's name")
 		}
 		image(at.Key("source"), m.Source)
+	case "project":
+		if !m.ReadOnly {
+			at.bad("a copy of project files must be read-only")
+		}
+		image(at.Key("source"), m.Source)
 	default:
 		at.Key("type").cannot("%q mounts are not supported: use volume, bind, tmpfs or image", m.Type)
 	}
@@ -77,6 +89,9 @@ func fileMounts(at At, files []holdfast.FileMount) {
 		if !path.IsAbs(f.Target) || path.Clean(f.Target) != f.Target || f.Target == "/" {
 			in.bad("target %q must be the absolute path of a file in the container", f.Target)
 		}
+		if f.External != "" && !secretName.MatchString(f.External) {
+			in.bad(badSecretName, f.External)
+		}
 		if f.Mode > 0o777 {
 			in.Key("mode").bad("must be permission bits such as 0440 in octal")
 		}
@@ -94,6 +109,27 @@ func FileSize(at At, data []byte, secret bool) {
 	if len(data) > limit {
 		at.bad("%s of %d bytes is too large: the limit is %d KiB; use a volume for larger files", what, len(data), limit>>10)
 	}
+}
+
+var secretName = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,199}$`)
+
+const badSecretName = "%q is not a valid name: use at most 200 letters, digits, '_', '.' and '-'"
+
+// Secret returns ErrInvalid unless s can be stored.
+func Secret(s *holdfast.Secret) error {
+	for _, name := range append([]string{s.Name}, s.Apps...) {
+		if !secretName.MatchString(name) {
+			return holdfast.Errorf(holdfast.ErrInvalid, badSecretName, name)
+		}
+	}
+	limit := MaxSecretBytes
+	if s.Config {
+		limit = MaxConfigBytes
+	}
+	if len(s.Data) == 0 || len(s.Data) > limit {
+		return holdfast.Errorf(holdfast.ErrInvalid, "%s must have between 1 byte and %d KiB", s, limit>>10)
+	}
+	return nil
 }
 
 var volumeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}$`)
@@ -147,5 +183,25 @@ func snapshots(at At, v holdfast.Volume) {
 	}
 	if v.External || len(v.DriverOpts) > 0 {
 		at.bad("applies only to volumes stored on a node: take snapshots on the storage that holds this volume")
+	}
+}
+
+// slotVolumes checks a service whose slots have their own volumes.
+func slotVolumes(at At, s *holdfast.Spec, volumes map[string]holdfast.Volume) {
+	slots, limited := s.VolumeSlots(volumes)
+	switch {
+	case !limited:
+	case s.Mode != holdfast.Replicated || s.Database != nil || s.Fleet != nil:
+		at.cannot("a volume for each slot needs a replicated service that is not a fleet or a managed database: remove {{.Task.Slot}} from its name")
+	case slots < max(s.Replicas, 1):
+		at.bad("only %d slots have a volume: set deploy.replicas in the Compose file", slots)
+	}
+	for _, m := range s.Mounts {
+		for _, key := range m.VolumeKeys(volumes) {
+			if p := volumes[key].Snapshots; m.PerSlot && p != nil && p.Failover > 0 {
+				at.cannot("a volume for each slot cannot fail over: remove snapshots.failover from volume %s", m.Source)
+				break
+			}
+		}
 	}
 }

@@ -131,6 +131,7 @@ func Deployment(at At, d *holdfast.Deployment) {
 		Service(in, s)
 		items(in, s, files)
 		subnets(in, s, d.Networks)
+		slotVolumes(in.Key("volumes"), s, d.Volumes)
 	}
 	for _, key := range sortedKeys(d.Networks) {
 		Network(at.Key("networks", key), d.Networks[key])

@@ -33,6 +33,7 @@ func TestDockerComposeCompatibility(t *testing.T) {
 	tools := toolsImage(t)
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
+			t.Parallel()
 			archive, err := txtar.ParseFile(file)
 			if err != nil {
 				t.Fatal(err)

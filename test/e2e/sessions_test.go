@@ -1,19 +1,26 @@
 package e2e
 
 import (
+	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"golang.org/x/sys/unix"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/test/netlab"
 	"github.com/holdfast/holdfast/test/npmtest"
@@ -174,6 +181,88 @@ func loseSessionsNode(t *testing.T, service, path string) {
 	for _, v := range visitors {
 		v.buys("tea")
 	}
+}
+
+var agentOutage = flag.Duration("agentoutage", 0, "how long each agent stays dead in TestSessionsNeedNoAgent, one at a time; `make agent-outage`")
+
+// No session request fails at any node while an agent is dead, nor when it returns.
+func TestSessionsNeedNoAgent(t *testing.T) {
+	s := netlab.Cluster(t, 4)
+	s.StartAgents()
+	a := deploy(t, s.Nodes[0], strings.Replace(serverApp(t, 4, "", ""), "      route:", "      sessions: shared\n      route:", 1))
+	replica := a.waitReady("web", 4)[0]
+	on, _ := nodeOf(t, s, replica.Node)
+	url := app{on, a.dir}.environ(replica, "REDIS_URL")
+	leader, _ := nodeOf(t, s, a.threeKeepSessions())
+	var followers, workers []*netlab.Node
+	for _, v := range expectMembers(t, leader, 3).Nodes {
+		if n, _ := nodeOf(t, s, v.ID); v.Status.Role == holdfast.RoleWorker {
+			workers = append(workers, n)
+		} else if n != leader {
+			followers = append(followers, n)
+		}
+	}
+	rounds := [][]*netlab.Node{{leader, workers[0]}}
+	if *agentOutage > 0 {
+		rounds = [][]*netlab.Node{{leader}, {workers[0]}, {followers[1]}}
+	}
+	a.Node = followers[0]
+	ctx, cancel := context.WithCancel(t.Context())
+	var counting sync.WaitGroup
+	defer counting.Wait()
+	defer cancel()
+	for _, n := range s.Nodes {
+		counting.Go(func() { countOn(ctx, n, url) })
+	}
+	a.underLoadAt(s.Nodes, 10, "/remember?name=ada", func() {
+		for _, victims := range rounds {
+			for _, n := range victims {
+				n.KillAgent()
+			}
+			a.awaitDeadNodes(len(victims))
+			a.waitReady("web", 4)
+			time.Sleep(max(*agentOutage, time.Second)) // the length of the fault
+			for _, n := range victims {
+				n.StartAgain()
+			}
+			a.awaitDeadNodes(0)
+			a.waitReady("web", 4)
+		}
+	})
+}
+
+func (a app) awaitDeadNodes(want int) {
+	a.Eventually(time.Minute, fmt.Sprint(want, " nodes are dead"), func() error {
+		v, err := clusterOf(a.Node)
+		if dead := slices.DeleteFunc(v.Nodes, func(n api.NodeView) bool { return !n.Status.Dead() }); err == nil && len(dead) != want {
+			return fmt.Errorf("%d are", len(dead))
+		}
+		return err
+	})
+}
+
+// countOn increments and reads a counter on one connection to n's session store, without retries, until ctx is done.
+func countOn(ctx context.Context, n *netlab.Node, url string) {
+	opt, dials := oneConnection(n.T, url), 0
+	opt.ReadTimeout = 10 * time.Second
+	opt.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		dials++
+		return n.Dial(ctx, network, addr)
+	}
+	client := redis.NewClient(opt)
+	defer client.Close()
+	var count int64
+	var slowest time.Duration
+	for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
+		begin := time.Now()
+		written, read := client.Incr(n.T.Context(), n.Name), client.Get(n.T.Context(), n.Name)
+		if count++; written.Val() != count || read.Val() != fmt.Sprint(count) || dials != 1 {
+			n.T.Errorf("at %s, number %d on connection %d: %v, %v", n.Name, count, dials, written, read)
+			return
+		}
+		slowest = max(slowest, time.Since(begin))
+	}
+	n.T.Logf("at %s: %d writes and reads; the slowest pair took %v", n.Name, count, slowest)
 }
 
 // threeKeepSessions waits until three nodes store the app's sessions, and returns the leader's ID.

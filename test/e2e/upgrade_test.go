@@ -23,7 +23,7 @@ import (
 func buildOf(t *testing.T, version string, flags ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "holdfast-"+version)
-	cmd := exec.Command("go", append(append([]string{"build"}, flags...), "-ldflags", "-X github.com/holdfast/holdfast/internal/daemon.Version="+version,
+	cmd := exec.Command("go", append(append([]string{"build"}, flags...), "-ldflags", "-s -X github.com/holdfast/holdfast/internal/daemon.Version="+version,
 		"-o", path, "github.com/holdfast/holdfast/cmd/holdfast")...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

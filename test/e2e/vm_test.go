@@ -78,6 +78,7 @@ func TestVMIsARollingUpdate(t *testing.T) {
 		a.run("up")
 		vm := a.waitReady("web", 1)[0]
 		t.Logf("the VM was ready after %v (%s)", vm.Status.ReadyAt.Sub(vm.Created), vm.Accelerator)
+		a.run("exec", "web", "sh", "-c", "echo nameserver 127.0.0.11 >/etc/resolv.conf && getent ahostsv4 shop_web")
 		a.KillAgent()
 		a.StartAgent()
 		if bootID() == node || !sameReplica(vm, a.waitReady("web", 1)[0]) {

@@ -19,7 +19,7 @@ var layers = []layer{
 	{"OS utilities and the public API client", []string{"internal/sys", "api"}},
 	{"independent capabilities", []string{
 		"internal/store", "internal/image", "internal/container", "internal/network", "internal/volume", "internal/validate",
-		"internal/cluster", "internal/ownership", "internal/load", "internal/provision", "internal/database", "internal/agones",
+		"internal/cluster", "internal/ownership", "internal/load", "internal/provision", "internal/database", "internal/agones", "internal/bundle",
 	}},
 	{"pure decisions", []string{"internal/plan"}},
 	{"Compose loader", []string{"internal/compose"}},

@@ -61,12 +61,13 @@ type Enrollment struct{ Join, Token string }
 
 // Ports of a member's pod, besides the gateway's and those of package holdfast.
 const (
-	ClusterPort  = 7443
-	HookPort     = 7381 // serves ReadyPath and DrainedPath
-	RegistryPort = 7382
+	ClusterPort     = 7443
+	ReplicationPort = 7446 // of the session store: ClusterPort plus cluster.SessionPortOffset
+	HookPort        = 7381 // serves ReadyPath and DrainedPath
+	RegistryPort    = 7382
 )
 
-var reservedPorts = []uint16{ClusterPort, HookPort, RegistryPort, holdfast.SessionPort, holdfast.OwnedPort}
+var reservedPorts = []uint16{ClusterPort, ReplicationPort, HookPort, RegistryPort, holdfast.SessionPort, holdfast.OwnedPort}
 
 // Paths at HookPort.
 const (
@@ -154,7 +155,7 @@ func (s *Settings) Addresses(members int) []*corev1.Service {
 	}}}
 	for i := range members {
 		all = append(all, &corev1.Service{TypeMeta: kind("v1", "Service"), ObjectMeta: s.meta(MemberName(i)), Spec: corev1.ServiceSpec{
-			Selector: map[string]string{appsv1.StatefulSetPodNameLabel: MemberName(i)}, Ports: tcpPorts(ClusterPort), PublishNotReadyAddresses: true,
+			Selector: map[string]string{appsv1.StatefulSetPodNameLabel: MemberName(i)}, Ports: tcpPorts(ClusterPort, ReplicationPort), PublishNotReadyAddresses: true,
 		}})
 	}
 	return all

@@ -32,6 +32,13 @@ func (s *service) checkLimits() {
 		{!export && s.NetworkMode == "host", Unsupported, "network_mode", "the gateways cannot reach a pod in its node's network: publish ports with mode: host"},
 		{!export && s.Mode == holdfast.Global, Unsupported, "deploy.mode", "the engine has no DaemonSets: use holdfast kube export for this service"},
 		{!export && len(s.metrics()) > 0, Unsupported, "x-holdfast.scale", "the engine does not measure cpu or memory: scale on requests, latency or an external metric"},
+		{slices.ContainsFunc(p.Env, holdfast.PerReplica), Unsupported, "environment", "Kubernetes does not expand .Task and .Node placeholders: derive the value from the host name"},
+		{holdfast.PerReplica(s.Hostname), Unsupported, "hostname", "Kubernetes does not expand .Task and .Node placeholders: remove it"},
+		{
+			slices.ContainsFunc(s.Mounts, func(m holdfast.Mount) bool { return m.PerSlot || holdfast.PerReplica(m.Source+m.Target) }), Invalid, "volumes",
+			"on Kubernetes, mounts cannot differ between replicas: define a service for each",
+		},
+		{strings.Contains(s.configuration(), holdfast.DockerResolver), Note, "", "a pod has no DNS server at " + holdfast.DockerResolver + ": use the one in /etc/resolv.conf"},
 		{len(sec.Devices) > 0, Unsupported, "devices", "devices need a device plugin in Kubernetes"},
 		{len(sec.DeviceCgroupRule) > 0, Unsupported, "device_cgroup_rules", "devices need a device plugin in Kubernetes"},
 		{sec.UnmaskPaths, Unsupported, "security_opt", "systempaths=unconfined needs a pod with a user namespace"},

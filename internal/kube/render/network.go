@@ -172,6 +172,11 @@ func (s *service) addServices() {
 	} else if s.EndpointMode != "dnsrr" && s.isMentioned() {
 		s.note("", "its name resolves to its pods, whose addresses change; if a client caches addresses, as nginx does, list the ports in expose")
 	}
+	for _, name := range []string{s.App.Name + "_" + s.Name, "tasks." + s.Name, "tasks." + s.App.Name + "_" + s.Name} {
+		if !slices.Contains(s.hostNames(), name) && slices.ContainsFunc(s.ordered, func(o *service) bool { return strings.Contains(o.configuration(), name) }) {
+			s.note("", "Kubernetes does not resolve the Swarm name %s: use %s", name, s.Name)
+		}
+	}
 	for _, name := range s.hostNames() {
 		if isServiceName(name) {
 			s.addService(name, ports)

@@ -220,7 +220,7 @@ func (s *service) setNamespaces() {
 		s.pod.ShareProcessNamespace = new(true)
 	}
 	switch {
-	case s.Hostname == "":
+	case s.Hostname == "", holdfast.PerReplica(s.Hostname):
 	case s.Engine != nil && WorkloadKind(s.Spec) == StatefulSet, s.Engine == nil && s.Kind == holdfast.Stateful && s.Mode == holdfast.Replicated:
 		s.note("hostname", "the host name of a StatefulSet's pod is the pod's name")
 	case len(validation.IsDNS1123Label(s.Hostname)) > 0:
@@ -287,7 +287,8 @@ func (s *service) setPlacement() {
 	if _, most := s.replicas(); most < 2 && s.Engine == nil || group != "" {
 		return
 	}
-	for _, over := range slices.Compact(append(slices.Clone(s.Placement.Spread), "node.hostname")) {
+	labels := slices.DeleteFunc(slices.Clone(s.Placement.Spread), func(over string) bool { return over == "node.id" || over == "node.hostname" })
+	for _, over := range slices.Compact(append(labels, "node.hostname")) {
 		s.pod.TopologySpreadConstraints = append(s.pod.TopologySpreadConstraints, corev1.TopologySpreadConstraint{
 			MaxSkew: 1, TopologyKey: cmp.Or(nodeLabel(over), over), WhenUnsatisfiable: corev1.ScheduleAnyway, LabelSelector: s.selector(),
 		})

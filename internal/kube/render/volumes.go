@@ -162,6 +162,8 @@ func (s *service) mountAll() {
 			s.mountMemory(m)
 		case m.Type == "bind":
 			s.mountBind(m)
+		case m.Type == "project":
+			s.report(Invalid, "volumes", m.Target, "this copy of project files is for machines: deploy with the context that holdfast kube install made")
 		case m.Type == "image":
 			s.addVolume(uniqueLabel(m.Target), corev1.VolumeSource{Image: &corev1.ImageVolumeSource{Reference: s.imageOf(m.Source).Ref}})
 			s.mount(uniqueLabel(m.Target), m, m.Subpath)
@@ -332,7 +334,23 @@ func (s *service) mountFile(f holdfast.FileMount) {
 		s.report(Note, key, f.Name, "%s belongs to root, so it is made readable for all users in the container", f.Name)
 		mode = readableByAll(mode)
 	}
+	if f.External != "" && s.Engine == nil {
+		s.mountExternal(key, f, mode)
+		return
+	}
 	s.mountFiles(f.Name, f.Target, f.Secret, []File{{Mode: mode, Data: data}})
+}
+
+// mountExternal mounts a Secret or ConfigMap that the user creates.
+func (s *service) mountExternal(key string, f holdfast.FileMount, mode fs.FileMode) {
+	name, items := Label(f.External), []corev1.KeyToPath{{Key: f.External, Path: f.External, Mode: new(int32(mode))}}
+	what, source := "secret generic", corev1.VolumeSource{Secret: &corev1.SecretVolumeSource{SecretName: name, Items: items}}
+	if !f.Secret {
+		what, source = "configmap", corev1.VolumeSource{ConfigMap: &corev1.ConfigMapVolumeSource{LocalObjectReference: corev1.LocalObjectReference{Name: name}, Items: items}}
+	}
+	s.report(Note, key, f.Name, "%s is external: in the app's namespace, run kubectl create %s %s --from-file=%s=FILE", f.Name, what, name, f.External)
+	s.addVolume(uniqueLabel(f.Target), source)
+	s.mount(uniqueLabel(f.Target), holdfast.Mount{Target: f.Target, ReadOnly: true}, f.External)
 }
 
 func readableByAll(mode fs.FileMode) fs.FileMode {

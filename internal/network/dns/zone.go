@@ -30,6 +30,7 @@ type Network struct {
 // Client is a replica that sends queries.
 type Client struct {
 	App       string
+	Service   string
 	Addrs     []netip.Addr
 	Networks  []string
 	Resolvers []netip.AddrPort // used instead of the server's default
@@ -44,6 +45,9 @@ type Record struct {
 	Name    string // without a trailing dot; case-insensitive
 	Addrs   []netip.Addr
 	Near    int // number of leading Addrs to list first in responses; 0 means all
+	// Unready are further addresses, which only the replicas of Service in App get.
+	Unready []netip.Addr
+	Service string
 }
 
 // Pointer is a PTR record, visible to clients on its network.
@@ -64,6 +68,7 @@ type index struct {
 
 type clientInfo struct {
 	app       string
+	service   string
 	networks  []string
 	resolvers []netip.AddrPort
 	isolated  bool // on internal networks only
@@ -83,7 +88,7 @@ func newIndex(z Zone) *index {
 	}
 	for _, a := range z.Clients {
 		open := slices.ContainsFunc(a.Networks, func(n string) bool { return !internal[n] })
-		entry := &clientInfo{app: a.App, networks: a.Networks, resolvers: a.Resolvers, isolated: !open}
+		entry := &clientInfo{app: a.App, service: a.Service, networks: a.Networks, resolvers: a.Resolvers, isolated: !open}
 		for _, addr := range a.Addrs {
 			x.clients[addr] = entry
 		}
@@ -124,7 +129,7 @@ func (x *index) lookup(a *clientInfo, name string) (addrs []netip.Addr, visible,
 		return []netip.Addr{addr}, true, true
 	}
 	records := x.names[name]
-	var near, far []netip.Addr
+	var near, far, unready []netip.Addr
 	ownApp := false
 	for _, r := range records {
 		if !slices.Contains(a.networks, r.Network) {
@@ -139,10 +144,13 @@ func (x *index) lookup(a *clientInfo, name string) (addrs []netip.Addr, visible,
 			n := r.near()
 			near, far = appendNew(near, r.Addrs[:n]), appendNew(far, r.Addrs[n:])
 		}
+		if own && r.Service == a.service {
+			unready = appendNew(unready, r.Unready)
+		}
 	}
 	shuffle(near)
 	shuffle(far)
-	return appendNew(near, far), visible, len(records) > 0
+	return appendNew(appendNew(near, far), unready), visible, len(records) > 0
 }
 
 func (r Record) near() int {

@@ -14,6 +14,7 @@ import (
 	"github.com/holdfast/holdfast/api"
 	"github.com/holdfast/holdfast/internal/container"
 	"github.com/holdfast/holdfast/internal/container/supervisor"
+	"github.com/holdfast/holdfast/internal/node/ingress"
 	"github.com/holdfast/holdfast/internal/node/subprocess"
 	"github.com/holdfast/holdfast/internal/node/upgrade"
 	"github.com/holdfast/holdfast/internal/server/forward"
@@ -25,6 +26,7 @@ type Config struct {
 	GatewaySocket string // the gateway's admin socket
 	EpochFile     string // removed, so that the next agent does not resume the lease
 	Supervisor    supervisor.Config
+	Keepalived    *ingress.Keepalived
 	Log           *slog.Logger
 }
 
@@ -60,7 +62,7 @@ func (cfg Config) StayDead(ctx context.Context) {
 	defer cancel()
 	err = errors.Join(
 		subprocess.KillListener(ctx, cfg.SessionSocket), subprocess.KillListener(ctx, cfg.GatewaySocket), cfg.killReplicas(ctx),
-		os.RemoveAll(cfg.EpochFile),
+		cfg.Keepalived.Stop(ctx), os.RemoveAll(cfg.EpochFile),
 	)
 	if err != nil {
 		cfg.Log.Error("some processes survived the simulated failure", "err", err)

@@ -21,6 +21,7 @@ const (
 	QuorumLost           = "QuorumLost"
 	NodeDead             = "NodeDead"
 	DiskNearlyFull       = "DiskNearlyFull"
+	IngressFailing       = "IngressFailing"
 	ServiceDown          = "ServiceDown"
 	ServiceBlocked       = "ServiceBlocked"
 	CrashLoop            = "CrashLoop"
@@ -130,6 +131,9 @@ func (f *finder) node(n *holdfast.Node) {
 		return
 	}
 	a := holdfast.Alert{Node: n.Name}
+	if problem := ingressProblem(h.Ingress); problem != "" && !st.Dead() {
+		f.add(a, IngressFailing, warning, "see `holdfast ingress`", "node %s cannot %s", n.Name, problem)
+	}
 	if h.DiskLow {
 		f.add(a, DiskNearlyFull, warning, "enlarge it, or free space with `holdfast image prune`", "the disk of node %s is nearly full", n.Name)
 	}
@@ -275,4 +279,17 @@ func (f *finder) monitoring() {
 			f.certificate(holdfast.Alert{Object: u.Name}, "user "+u.Name, u.Until, "run `holdfast metrics setup DIR --replace`")
 		}
 	}
+}
+
+// ingressProblem returns the first thing that a node cannot do, or "".
+func ingressProblem(st holdfast.IngressStatus) string {
+	for _, ip := range st.FloatingIPs {
+		if ip.Error != "" {
+			return "hold " + ip.Address.String() + ": " + ip.Error
+		}
+	}
+	if st.HealthError != "" {
+		return "serve health checks: " + st.HealthError
+	}
+	return ""
 }

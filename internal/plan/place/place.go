@@ -306,7 +306,7 @@ func (n *Node) reserve(spec *holdfast.Spec, by int) {
 func Domain(n *holdfast.Node, st *holdfast.NodeStatus, spec *holdfast.Spec) string {
 	parts := make([]string, 0, 1)
 	for _, label := range spreadOver(spec) {
-		parts = append(parts, st.Label(n, strings.TrimPrefix(label, labelPrefix)))
+		parts = append(parts, spreadValue(n, st, label))
 	}
 	return strings.Join(parts, "/")
 }
@@ -322,8 +322,13 @@ var defaultSpread = []string{labelPrefix + "zone"}
 
 // domain returns a spread label with its value, such as "zone=a".
 func domain(n *Node, label string) string {
-	label = strings.TrimPrefix(label, labelPrefix)
-	return label + "=" + n.Status.Label(n.Node, label)
+	return strings.TrimPrefix(label, labelPrefix) + "=" + spreadValue(n.Node, n.Status, label)
+}
+
+// spreadValue returns a node's value for an entry of Placement.Spread.
+func spreadValue(n *holdfast.Node, st *holdfast.NodeStatus, over string) string {
+	value, _ := attribute(n, st, over)
+	return value
 }
 
 // noneFits summarizes the first rejection reason of each node.

@@ -84,9 +84,10 @@ func gather(snap *store.Snapshot, svc *holdfast.Service, spec *holdfast.Spec, no
 	f.gatherFailover(snap, svc, now)
 	f.gatherMissing(snap, svc)
 	f.gatherDatabase(snap, svc)
-	if space, ok := snap.Keyspaces.Get(store.ServiceKey(svc.App, svc.Name)); ok && spec.Sessions.InStore() {
+	keyspace := store.ServiceKey(svc.App, cmp.Or(spec.Sessions.GuestOf(), svc.Name))
+	if space, ok := snap.Keyspaces.Get(keyspace); ok && spec.Sessions.InStore() {
 		f.sessionHosts, f.sessionsInMemory = len(snap.SessionHosts()), space.InMemory
-		if voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name)); len(voters) > 0 { // else nothing is stored yet
+		if voters := snap.SessionVoters(keyspace); len(voters) > 0 { // else nothing is stored yet
 			f.sessionHosts = len(voters)
 		}
 	}

@@ -1,6 +1,7 @@
 package safety
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -17,19 +18,24 @@ type Impact struct {
 // OfNode predicts the failure of one node, where Of assumes the worst one. It returns the affected services. node is an ID or, on
 // Kubernetes, the name of a machine, which is assumed to run a member too.
 func OfNode(snap *store.Snapshot, node string, now time.Time) (impacts []Impact, losesQuorum bool) {
+	return ofNode(snap, node, "", now)
+}
+
+// ofNode is OfNode for the services whose keys start with prefix.
+func ofNode(snap *store.Snapshot, node, prefix string, now time.Time) (impacts []Impact, losesQuorum bool) {
 	st := snap.NodeStatus(node)
 	nonVoter := st.Role == holdfast.RoleWorker || st.Dead()
 	cluster := &facts{spec: &holdfast.Spec{}, nonVoter: nonVoter}
 	cluster.gatherNodes(snap)
 	noRoom := stranded(snap, node)
-	for _, svc := range snap.Services.All("") {
+	for _, svc := range snap.Services.All(prefix) {
 		rel, ok := snap.ReleaseOf(svc)
 		if !ok || svc.Removing {
 			continue
 		}
 		f := gather(snap, svc, &rel.Spec, now, nonVoter)
 		f.noRoom = noRoom[store.ServiceKey(svc.App, svc.Name)]
-		voters := snap.SessionVoters(store.ServiceKey(svc.App, svc.Name))
+		voters := snap.SessionVoters(store.ServiceKey(svc.App, cmp.Or(rel.Spec.Sessions.GuestOf(), svc.Name)))
 		if down, lost := f.predictionsFor(snap, svc, node, voters); down != nil {
 			down, lost = withSessionQuorum(snap, voters, node, down), withSessionQuorum(snap, voters, node, lost)
 			impacts = append(impacts, Impact{App: svc.App, Service: svc.Name, Down: f.outcome(NodeDown, down), Lost: f.outcome(NodeLost, lost)})

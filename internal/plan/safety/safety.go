@@ -96,13 +96,15 @@ func (f *facts) engine(snap *store.Snapshot) predictor {
 	return f
 }
 
+const alreadyDown = "it is already down"
+
 // outcome completes a prediction with the problems that the service already has.
 func (f *facts) outcome(fault Fault, predict func(*Outcome)) Outcome {
 	o := Outcome{Fault: fault, Until: "not at all"}
 	predict(&o)
 	f.lacksVolumes(&o)
 	if f.down != "" {
-		o.fails("it is already down", "")
+		o.fails(alreadyDown, "")
 	}
 	o.Safe, o.Lost = !o.DataLoss && !o.Outage, cmp.Or(o.Lost, "nothing")
 	return o
@@ -176,9 +178,6 @@ func (f *facts) replicaDies(o *Outcome) {
 }
 
 func (f *facts) agentRestarts(o *Outcome) {
-	if f.sessionHosts > 1 {
-		o.Until = "for their sessions, on that node, while it restarts"
-	}
 	if f.sessionsInMemory && f.sessionHosts < 2 {
 		o.loses("all sessions, if it is an upgrade", useDisk)
 	}
@@ -196,10 +195,14 @@ func (f *facts) agentDown(o *Outcome) {
 		f.killed(o)
 	case f.pinned:
 		o.fails("at other nodes, until the agent is back: it keeps running", supervise)
-	case f.sessionHosts > 0:
-		o.fails("for their sessions, at that node, until the agent is back", supervise)
+	case f.sessionHosts > 0 && f.spec.Sessions.Mode == holdfast.OwnedSessions && len(f.runsOn) < 2:
+		f.killed(o)
+		o.fails("in sessions that use both that node and another, until the agent is back", "run replicas on at least two nodes")
 	default: // other nodes replace its replicas
 		f.killed(o)
+		if f.sessionHosts > 0 {
+			o.Until = "not at all, if the session store's port is open: holdfast doctor"
+		}
 	}
 }
 

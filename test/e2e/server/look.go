@@ -33,6 +33,15 @@ func look(args []string) error {
 	switch args[0] {
 	case "lookup":
 		return lookup(ctx, os.Stdout, args[1])
+	case "read": // files, separated by commas
+		for name := range strings.SplitSeq(args[1], ",") {
+			data, err := os.ReadFile(name)
+			if err != nil {
+				return err
+			}
+			fmt.Print(string(data))
+		}
+		return nil
 	case "get":
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, args[1], nil)
 		if err != nil {

@@ -9,11 +9,12 @@ services:
     image: shell
     annotations: {a: b}
     cap_add: [NET_ADMIN]
-    cgroup: host
     command: [run]
     configs:
       - {source: text, target: /etc/text, uid: "1", gid: "2", mode: 0400}
       - {source: from_file}
+      - {source: theirs}
+      - {source: old}
       - {source: from_env}
     cpu_shares: 512
     cpus: 0.5
@@ -56,6 +57,8 @@ services:
     secrets:
       - {source: token, target: renamed, uid: "1", gid: "2", mode: 0400}
       - {source: from_file}
+      - {source: theirs}
+      - {source: old}
     security_opt: ["seccomp=unconfined"]
     shm_size: 128m
     stop_grace_period: 3s
@@ -188,9 +191,13 @@ volumes:
   theirs: {external: true}
   old: {external: {name: old-volume}}
 secrets:
+  theirs: {external: true, name: their-secret}
+  old: {external: {name: old-secret}}
   token: {environment: TOKEN}
   from_file: {file: content}
 configs:
+  theirs: {external: true, name: their-config}
+  old: {external: {name: old-config}}
   text: {content: text}
   from_file: {file: content}
   from_env: {environment: TOKEN}

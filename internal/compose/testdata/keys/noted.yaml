@@ -6,6 +6,7 @@ services:
     build:
       {dockerfile_inline: FROM scratch, cache_to: [example.com/cache], no_cache_filter: [a], provenance: "true", sbom: "true", secrets: [{source: token, uid: "1", gid: "1", mode: 0400}]}
     mac_address: "02:42:ac:11:00:02"
+    cgroup: host
     cpu_count: 1
     cpu_percent: 50
     cpu_rt_period: 1000
@@ -19,8 +20,8 @@ services:
 x-service-only:
   only: {image: only, attach: false}
 networks:
-  net: {attachable: true, enable_ipv6: true, ipam: {config: [{subnet: 10.5.0.0/24, gateway: 10.5.0.1, ip_range: 10.5.0.0/25}]}}
+  net: {labels: {a: b}, attachable: true, enable_ipv6: true, ipam: {config: [{subnet: 10.5.0.0/24, gateway: 10.5.0.1, ip_range: 10.5.0.0/25}]}}
 secrets:
-  token: {environment: TOKEN, name: a, labels: {a: b}}
+  token: {environment: TOKEN, labels: {a: b}}
 configs:
-  text: {content: text, name: a, labels: {a: b}}
+  text: {content: text, labels: {a: b}}

@@ -16,8 +16,6 @@ services:
     use_api_socket: true
     volumes:
       - {type: volume, source: data, target: /data, volume: {labels: {a: b}}}
-    secrets: [theirs]
-    configs: [theirs]
     build:
       dockerfile_inline: FROM scratch
       additional_contexts: {a: .}
@@ -46,10 +44,8 @@ networks:
 volumes: {data: }
 secrets:
   token: {environment: TOKEN}
-  theirs: {external: true}
   driven: {driver: a, driver_opts: {a: b}}
   template: {environment: TOKEN, template_driver: golang}
 configs:
-  theirs: {external: true}
   template: {content: a, template_driver: golang}
 models: {model: {model: a}}

@@ -4,11 +4,14 @@ package guest
 
 import (
 	"fmt"
+	"net"
 	"os"
+	"syscall"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 
+	"github.com/holdfast/holdfast"
 	"github.com/holdfast/holdfast/internal/container/vm/protocol"
 	"github.com/holdfast/holdfast/internal/sys/nsenter"
 )
@@ -59,6 +62,16 @@ func configureLink(n *protocol.Network) error {
 		if err := netlink.RouteAdd(&netlink.Route{LinkIndex: index, Dst: r.Dst, Gw: r.Gateway, Src: r.Src, Flags: int(netlink.FLAG_ONLINK)}); err != nil {
 			return fmt.Errorf("add route to %s: %w", r.Dst, err)
 		}
+	}
+	err = netlink.RouteAdd(&netlink.Route{
+		LinkIndex: index, Dst: netlink.NewIPNet(net.ParseIP(holdfast.DockerResolver).To4()), Gw: net.ParseIP(holdfast.HostGateway),
+		Table: syscall.RT_TABLE_LOCAL, Flags: int(netlink.FLAG_ONLINK),
+	})
+	if err != nil {
+		return fmt.Errorf("add route to %s: %w", holdfast.DockerResolver, err)
+	}
+	if err := os.WriteFile("/proc/sys/net/ipv4/conf/eth0/route_localnet", []byte("1"), 0); err != nil {
+		return err
 	}
 	return os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0) // as in a container
 }

@@ -29,7 +29,7 @@ services:
     ports: ["80:8080", "5353:53/udp", "127.0.0.1:9090:9090"]
     networks: {front: {aliases: [www]}, back: {}}
     volumes: ["./conf:/etc/app:ro", "./conf/app.ini:/etc/app.ini", "/etc/localtime:/etc/localtime:ro", "media:/media", /cache]
-    configs: [{source: motd, target: /etc/motd, mode: 0440, gid: "2000"}]
+    configs: [{source: motd, target: /etc/motd, mode: 0440, gid: "2000"}, site]
     depends_on: {Main_DB: {condition: service_healthy, restart: true}, agent: {condition: service_started}}
     pre_start: [{command: [prepare], image: "tools:1", user: root}]
     post_start: [{command: [warm, it's], environment: {A: b}}]
@@ -99,3 +99,4 @@ volumes:
   media: {driver_opts: {type: nfs, o: "addr=192.0.2.9,nfsvers=4", device: ":/media"}}
 configs:
   motd: {content: "Welcome\n  to the shop\n"}
+  site: {external: true, name: site_v2}

@@ -1,0 +1,166 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/holdfast/holdfast"
+	"github.com/holdfast/holdfast/api"
+	"github.com/holdfast/holdfast/internal/validate"
+)
+
+// secretCommands are the subcommands of secret, with their shared flag.
+type secretCommands struct {
+	*app
+	configs bool
+}
+
+func (a *app) secretCommand() *cobra.Command {
+	s := &secretCommands{app: a}
+	cmd := &cobra.Command{
+		Use: "secret", Short: "Manage external secrets and configs", Args: cobra.ArbitraryArgs, RunE: unknownCommand,
+		Long: "A Compose file refers to these with external: true. Their content is stored encrypted, and is never shown again.",
+	}
+	cmd.AddCommand(s.write(true, &cobra.Command{
+		Use: "create NAME [FILE|-]", Short: "Create a secret from a file or from standard input",
+		Long: "Without --app, any app may mount it when a user with access to all apps deploys it. The secret of a user who is\n" +
+			"limited to some apps is limited to those. On a terminal, the command asks for the content.",
+		Example: "  openssl rand -hex 16 | holdfast secret create db_password --app shop\n" +
+			"  holdfast secret create --config nginx nginx.conf",
+	}), s.write(false, &cobra.Command{
+		Use: "update NAME [FILE|-]", Aliases: []string{"rotate"}, Short: "Replace a secret's content, or the apps that may mount it",
+		Long: "Services get the new content in a rolling update at their next holdfast up. With --app and no input, the content stays.",
+		Example: "  holdfast secret update api_token token.txt && holdfast up\n" +
+			"  holdfast secret update api_token --app shop --app blog",
+	}), &cobra.Command{
+		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove secrets that no service mounts",
+		Args: args(1, -1), ValidArgsFunction: a.complete(-1, s.names),
+		RunE: func(cmd *cobra.Command, names []string) error {
+			return a.removeEach(names, func(name string) error {
+				_, err := a.api().RemoveSecret(cmd.Context(), name, s.configs)
+				return err
+			})
+		},
+	})
+	for _, sub := range cmd.Commands() {
+		sub.Flags().BoolVar(&s.configs, "config", false, "NAME is a config, not a secret")
+	}
+	cmd.AddCommand(&cobra.Command{
+		Use: "ls", Aliases: []string{"list"}, Short: "List the secrets and configs, and the services that mount them", Args: args(0, 0), RunE: s.list,
+	})
+	return cmd
+}
+
+// write completes the command create or update.
+func (s *secretCommands) write(create bool, cmd *cobra.Command) *cobra.Command {
+	var r api.SecretRequest
+	cmd.Flags().StringArrayVar(&r.Apps, "app", nil, "app that may mount it; repeat for several")
+	cmd.Args = args(1, 2)
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, given []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		if len(given) == 1 {
+			return nil, cobra.ShellCompDirectiveDefault
+		} else if create {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return s.complete(1, s.names)(cmd, given, prefix)
+	}
+	cmd.RunE = func(cmd *cobra.Command, given []string) (err error) {
+		ctx, secret := cmd.Context(), holdfast.Secret{Name: given[0], Config: s.configs}
+		if required := create || len(given) == 2 || r.Apps == nil; required || !s.stdinIsTerminal() {
+			if r.Data, err = s.read(ctx, secret, given[1:]); err != nil {
+				return fmt.Errorf("read %s: %w", secret, err)
+			}
+			if len(r.Data) == 0 && !required {
+				r.Data = nil
+			} else if len(r.Data) == 0 {
+				return usage("%s would be empty: pass a file, or the content on standard input", secret)
+			}
+		}
+		send := (*api.Client).UpdateSecret
+		if create {
+			if err := s.ensureAgent(ctx); err != nil { // a secret precedes the first up
+				return err
+			}
+			send = (*api.Client).CreateSecret
+		}
+		changes, err := send(s.api(), ctx, secret.Name, secret.Config, r)
+		if err != nil {
+			return err
+		}
+		if s.json {
+			return s.printJSON(changes)
+		}
+		if r.Data == nil {
+			s.printf("%s keeps its content, and is for %s\n", secret, strings.Join(r.Apps, ", "))
+		} else {
+			s.printf("stored %s\n", secret)
+		}
+		s.printNotes(changes)
+		return nil
+	}
+	return cmd
+}
+
+func (s *secretCommands) stdinIsTerminal() bool {
+	f, ok := s.Stdin.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// read returns the content of the named file, if any, or of standard input.
+func (s *secretCommands) read(ctx context.Context, secret holdfast.Secret, file []string) ([]byte, error) {
+	in := s.Stdin
+	if len(file) > 0 && file[0] != "-" {
+		f, err := os.Open(file[0])
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		in = f
+	} else if len(file) == 0 && s.stdinIsTerminal() {
+		text, err := s.askSecret(ctx, secret.String())
+		return []byte(text), err
+	}
+	return io.ReadAll(io.LimitReader(in, validate.MaxConfigBytes+1)) // the server refuses that much
+}
+
+func (s *secretCommands) list(cmd *cobra.Command, _ []string) error {
+	all, err := s.api().Secrets(cmd.Context())
+	if err != nil {
+		return err
+	}
+	if s.json {
+		return s.printJSON(all)
+	}
+	t := newTable("NAME", "KIND", "APPS", "UPDATED", "USED BY")
+	for _, v := range all {
+		kind := "secret"
+		if v.Config {
+			kind = "config"
+		}
+		for i, service := range v.UsedBy {
+			if slices.Contains(v.Outdated, service) {
+				v.UsedBy[i] += " (outdated)"
+			}
+		}
+		t.row(v.Name, kind, cmp.Or(strings.Join(v.Apps, ", "), "any"), s.timeAgo(v.Updated), strings.Join(v.UsedBy, ", "))
+	}
+	return t.write(s.Stdout)
+}
+
+func (s *secretCommands) names(ctx context.Context) (names []string) {
+	all, _ := s.api().Secrets(ctx) // completion shows no errors
+	for _, v := range all {
+		if v.Config == s.configs {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
